@@ -57,11 +57,11 @@ RACE = CGO_ENABLED=1 $(GO) test -race -short -cpu 1
 
 # Tests that repeat one step until a limit is reached, or with a power cut at each operation. make test has them. They are left
 # out of the second and third run of the core, and race-all and test-arm have them again.
-REPETITIVE = TestNeverTwoHolders TestTooManyLargeMessages TestGreedyPublisher TestManyFacts TestGreedyClientLeavesFlash \
-	TestGreedyUserAtAnotherGateway TestUnwrittenSessionsAreLimited TestAccountsAreLimited TestLargestGroupOfAHolder TestMutants \
-	TestRepackingModel TestLostRegions TestDamagedFiles TestFreedRoomIsUsed TestRandomChanges TestDrainersRandomly \
+REPETITIVE = TestNeverTwoOwners TestTooManyLargeMessages TestGreedyPublisher TestManyStateEntries TestGreedyClientLeavesSpace \
+	TestGreedyUserAtAnotherGateway TestUnwrittenSessionsAreLimited TestAccountsAreLimited TestLargestGroupOfAPrincipal TestMutants \
+	TestRepackingModel TestLostRegions TestDamagedFiles TestFreedSpaceIsUsed TestRandomChanges TestDrainersRandomly \
 	TestApplyDoesNotDependOnELR TestPartitionsAtAfterElections TestRefusedRecords TestKeepingUpIsNoWarning \
-	TestUpstreamRestoredAfterManyTenures TestPowerCutAtEveryOperationOfRepacking TestLocalReserve TestLocalReserveAfterLossOfRoom
+	TestUpstreamRestoredAfterManyTenures TestPowerCutAtEveryOperationOfRepacking TestLocalReserve TestLocalReserveAfterLossOfSpace
 # With the race detector these are slow too. make test and race-all have them.
 SLOW_WITH_RACE = TestPowerCut.* TestPatchRepairs.* TestDecompressionLimit TestFallingBehind TestManyRescuedMessages \
 	TestTableOutgrowsLocalReserve TestLargeTableIsCompacted

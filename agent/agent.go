@@ -60,7 +60,7 @@ type Agent struct {
 
 	// The parts, in the order in which open makes them.
 	store        *segstore.Store
-	flashShares  *quota.Flash
+	flashShares  *quota.Disk
 	relay        *relay.Relay  // nil on a standalone gateway
 	instanceID   string        // see newInstanceID
 	dataDisk     hardware.Disk // at the start

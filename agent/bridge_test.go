@@ -57,7 +57,7 @@ func (p *peer) read() {
 		if m.Retain {
 			text += " retained"
 		}
-		for name, value := range m.Properties.Users() {
+		for name, value := range m.Properties.UserProperties() {
 			text += fmt.Sprintf(" %s:%s", name, value)
 		}
 		p.received <- text
@@ -79,7 +79,7 @@ func (p *peer) publish(messages ...string) {
 		m := packet.Publish{QoS: 1, PacketID: 1, Topic: []byte(topic), Payload: []byte(payload), Retain: slices.Contains(words, "retained")}
 		for _, word := range words[1:] {
 			if name, value, isProperty := strings.Cut(word, ":"); isProperty {
-				m.Properties.AddUser(name, value)
+				m.Properties.AddUserProperty(name, value)
 			}
 		}
 		p.request(m.AppendTo(nil, packet.V5))

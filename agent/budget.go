@@ -24,7 +24,7 @@ func chooseWriteBudget(configured int64, disk hardware.Disk) (daily int64, why s
 		return configured, "set by daily_write_budget"
 	case disk.Device == "":
 		return 0, "no card was found under the data folder"
-	case !disk.IsCard():
+	case !disk.IsLowEndurance():
 		return 0, disk.Device + " is not a card"
 	}
 	return disk.Bytes * cardEraseCycles / (cardAmplification * cardYears * 365),

@@ -302,7 +302,7 @@ func TestCommandsWaitForSiteAndDevice(t *testing.T) {
 	m := p.receive("1")
 	p.ack(m, packet.Success)
 	var properties []string
-	for name, value := range m.Properties.Users() {
+	for name, value := range m.Properties.UserProperties() {
 		properties = append(properties, fmt.Sprintf("%s=%s", name, value))
 	}
 	if want := []string{record.HeaderCommand + "=1"}; !slices.Equal(properties, want) {

@@ -32,7 +32,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 		Appender: a.ingest, Refused: a.refused, Logs: a.findLogWhenCaughtUp, Retained: a.retained, Shares: a.tables.shares, Version: a.version, Metrics: a.metrics, Logger: a.log,
 		Commands: a.downlink, Flash: a.flashShares, Origin: a.origin, LoopOf: a.loopOf, Revision: a.accessRevision, QueueQoS0: m.QueueQoS0,
 	}
-	c.Retain = a.retained.Keep
+	c.Retain = a.retained.RetainUnstored
 	c.Connections = a.connectionStates()
 	c.MayBeFull = func() bool { return a.store.IsFull() || a.flashShares.IsLow() || a.site.IsAnyDiskLow() }
 	c.IsFull = func(p metadata.PartitionID) bool { return errors.Is(a.site.Forward.CheckWritable(p), ingest.ErrFull) }
@@ -104,7 +104,7 @@ func (a *Agent) newSessions(server **mqtt.Server) *session.Durable {
 		Live: func() map[metadata.PartitionID]int64 { return (*server).LivePositions() },
 	}
 	if a.hasPeers() {
-		c.Parked, c.MayPark = a.tables.parkedSessions, a.site.ConfirmsParked
+		c.Parked, c.MayPark = a.tables.parkedSessions, a.site.CanAckParked
 		c.IsAlive = func(gateway string) bool {
 			m, ok := a.site.Image().Member(gateway)
 			return ok && !m.Fenced

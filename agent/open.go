@@ -42,8 +42,8 @@ func (a *Agent) openStore() error {
 	if err != nil {
 		return err
 	}
-	a.store, a.flashShares = store, quota.NewFlash(store.Stats().MaxBytes, a.mqtt.reportShortage)
-	a.instanceID, a.dataDisk = a.newInstanceID(), board.DiskOf(a.config.Gateway.Data)
+	a.store, a.flashShares = store, quota.NewDisk(store.Stats().MaxBytes, a.mqtt.reportShortage)
+	a.instanceID, a.dataDisk = a.newInstanceID(), board.DiskFor(a.config.Gateway.Data)
 	o := store.Opened()
 	a.log.Info("journal open", "segments", o.Segments, "scanned", o.Scanned, "damaged", o.Damaged, "clean", o.Clean,
 		"took", o.Took.String(), "max_bytes", store.Stats().MaxBytes)

@@ -51,7 +51,7 @@ func (l *refusedLog) make() error {
 	case err == nil:
 		l.isMade = true
 		return nil
-	case errors.Is(err, segstore.ErrFull), errors.Is(err, segstore.ErrLatched), errors.Is(err, segstore.ErrClosed):
+	case errors.Is(err, segstore.ErrFull), errors.Is(err, segstore.ErrFailed), errors.Is(err, segstore.ErrClosed):
 		return fmt.Errorf("%w: %w", ingest.ErrUnavailable, err)
 	}
 	return fmt.Errorf("%w: %w", ingest.ErrUnknownPartition, err) // the store has too many streams

@@ -50,7 +50,7 @@ func TestRefusedMessages(t *testing.T) {
 	}
 	for _, from := range []int64{0, export.Undrained} {
 		records := int64(0)
-		err := a.outbox.Export(t.Context(), transfer.Query{Stream: metadata.RefusedStream, From: from}, func(p *transfer.Piece) error {
+		err := a.outbox.Export(t.Context(), transfer.Query{Stream: metadata.RefusedStream, From: from}, func(p *transfer.Fragment) error {
 			records += p.Records
 			return nil
 		})

@@ -325,7 +325,7 @@ func (c *rawClient) payload() string {
 	if c.err != nil {
 		return c.err.Error()
 	}
-	return string(body[2+len(packet.TopicOf(body))+2:])
+	return string(body[2+len(packet.PeekTopic(body))+2:])
 }
 
 // Imported records, and replayed ones that a mirror copies from another site, reach no kind of subscriber. They neither set nor
@@ -369,7 +369,7 @@ func TestCopiesReachNoDevice(t *testing.T) {
 	for _, mark := range []string{record.HeaderImported, record.HeaderReplayed} {
 		for _, topic := range []string{"door/set", "oven/set"} {
 			marked := packet.Publish{Topic: []byte(topic), Payload: []byte("old"), Retain: true}
-			marked.Properties.AddUser(mark, "")
+			marked.Properties.AddUserProperty(mark, "")
 			other.send(marked.AppendTo(nil, packet.V5))
 		}
 	}

@@ -59,7 +59,7 @@ func (a *Agent) routes() []record.Route {
 	// Subscribers also get commands, and messages from streams that only other gateways have a route to. Messages that arrive
 	// here match an earlier route.
 	if a.config.Downlink.Topic != "" {
-		routes = append(routes, record.Route{Filter: "#", Stream: metadata.OrdersStream, Acks: metadata.AcksAll})
+		routes = append(routes, record.Route{Filter: "#", Stream: metadata.CommandsStream, Acks: metadata.AcksAll})
 	}
 	if !a.hasPeers() {
 		return routes

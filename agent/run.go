@@ -110,10 +110,10 @@ func (a *Agent) open() error {
 	return nil
 }
 
-// room returns the bytes that records can still take. Store.Room omits the journal slots that repacking is about to free.
+// room returns the bytes that records can still take. Store.AvailableBytes omits the journal slots that repacking is about to free.
 func (a *Agent) room(ctx context.Context, atMost int64) int64 {
 	u := a.store.Usage()
-	return max(a.store.Room(ctx, atMost), u.CapacityBytes-u.BacklogBytes)
+	return max(a.store.AvailableBytes(ctx, atMost), u.CapacityBytes-u.BacklogBytes)
 }
 
 // start starts all parts but the servers for operators and devices, which serve starts.

@@ -315,8 +315,8 @@ func (c *rawClient) publish(topic string, payload []byte, retain bool) {
 }
 
 func (c *rawClient) expect(topic string) {
-	if body := c.next(packet.TypePublish); c.err == nil && string(packet.TopicOf(body)) != topic {
-		c.err = fmt.Errorf("got a message of %s, want %s", packet.TopicOf(body), topic)
+	if body := c.next(packet.TypePublish); c.err == nil && string(packet.PeekTopic(body)) != topic {
+		c.err = fmt.Errorf("got a message of %s, want %s", packet.PeekTopic(body), topic)
 	}
 }
 

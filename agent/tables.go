@@ -56,14 +56,14 @@ func (a *Agent) openRetained() {
 // openTable opens a table of the site. c has only the settings of this table. The table's
 // stream is made with the first value.
 func (a *Agent) openTable(c table.Config) *table.Table {
-	c.Records, c.Replicas, c.Make = a.ingest, a.site.Replicas, a.site.MakeTable
+	c.Records, c.Replicas, c.CreateStream = a.ingest, a.site.Replicas, a.site.MakeTable
 	return a.addTable(c)
 }
 
 // openOwnTable opens a table that only this gateway has.
 func (a *Agent) openOwnTable(c table.Config) *table.Table {
 	c.Records = a.ownIngest
-	c.Make = func(_ context.Context, c metadata.StreamConfig) error { return a.store.PutStream(c) }
+	c.CreateStream = func(_ context.Context, c metadata.StreamConfig) error { return a.store.PutStream(c) }
 	return a.addTable(c)
 }
 

@@ -89,7 +89,7 @@ func wantOnSite(t *testing.T, a *Agent, stream string) {
 	}
 	for _, q := range []transfer.Query{{From: export.Undrained}, {From: export.Undrained, Stream: stream}} {
 		exported := 0
-		err := a.outbox.Export(t.Context(), q, func(p *transfer.Piece) error {
+		err := a.outbox.Export(t.Context(), q, func(p *transfer.Fragment) error {
 			if metadata.Origin(p.Partition.Stream) == stream {
 				exported++
 			}
@@ -123,7 +123,7 @@ func wantNoTable(t *testing.T, a *Agent) {
 			continue
 		}
 		for _, q := range []transfer.Query{{}, {Stream: name}, {Stream: metadata.Origin(name)}} {
-			_ = a.outbox.Export(context.Background(), q, func(p *transfer.Piece) error {
+			_ = a.outbox.Export(context.Background(), q, func(p *transfer.Fragment) error {
 				if metadata.IsTable(p.Partition.Stream) {
 					t.Errorf("%s is exported", name)
 				}

@@ -30,7 +30,7 @@ const (
 	linkTunnel                     // a tunnel or a modem
 	linkVirtual                    // named like a veth or dummy interface, or without a carrier
 	linkWireless
-	linkCable
+	linkWired
 )
 
 // candidate is one of this host's addresses.
@@ -47,12 +47,12 @@ type candidate struct {
 //
 // It returns an error if the interfaces can't be listed, if the host has no usable address yet, or if several
 // addresses are equally good. There are no sentinel errors.
-func Choose(peers []string, floating netip.Addr) (Choice, error) {
+func Choose(peers []string, vip netip.Addr) (Choice, error) {
 	all, err := candidates()
 	if err != nil {
 		return Choice{}, fmt.Errorf("can't list the addresses of this host: %w", err)
 	}
-	all = slices.DeleteFunc(all, func(c candidate) bool { return c.prefix.Addr() == floating })
+	all = slices.DeleteFunc(all, func(c candidate) bool { return c.prefix.Addr() == vip })
 	var others []netip.Addr
 	for _, s := range peers {
 		host, _, _ := splitAddr(s, 0)
@@ -81,7 +81,7 @@ func choose(all []candidate, peers []netip.Addr, source func(netip.Addr) netip.A
 	}
 	kind := func(c candidate) linkKind {
 		if hasDefaultRoute(c) && c.kind != linkTunnel && c.kind != linkWireless {
-			return linkCable // the host's primary link, whatever its name
+			return linkWired // the host's primary link, whatever its name
 		}
 		return c.kind
 	}
@@ -96,7 +96,7 @@ func choose(all []candidate, peers []netip.Addr, source func(netip.Addr) netip.A
 	}
 	prefer(leadsToPeer)
 	prefer(func(c candidate) bool { return c.prefix.Addr().Is4() })
-	for k := linkCable; k > linkContainers; k-- {
+	for k := linkWired; k > linkContainers; k-- {
 		prefer(func(c candidate) bool { return kind(c) == k })
 	}
 	prefer(hasDefaultRoute)
@@ -123,7 +123,7 @@ func candidates() (all []candidate, err error) {
 		addrs, _ := i.Addrs() // the interface may have disappeared
 		for _, a := range addrs {
 			if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr().IsGlobalUnicast() && i.Flags&net.FlagUp != 0 {
-				all = append(all, candidate{p, i.Name, kindOf(sysfsNet, &i)})
+				all = append(all, candidate{p, i.Name, linkKindOf(sysfsNet, &i)})
 			}
 		}
 	}
@@ -132,28 +132,28 @@ func candidates() (all []candidate, err error) {
 
 const sysfsNet = "/sys/class/net"
 
-// kindOf classifies an interface using its name, its flags and sysfs.
-func kindOf(sysfs string, i *net.Interface) linkKind {
-	begins := func(prefixes string) bool {
+// linkKindOf classifies an interface using its name, its flags and sysfs.
+func linkKindOf(sysfs string, i *net.Interface) linkKind {
+	hasPrefix := func(prefixes string) bool {
 		return slices.ContainsFunc(strings.Fields(prefixes), func(p string) bool { return strings.HasPrefix(i.Name, p) })
 	}
 	_, notBridge := os.Stat(filepath.Join(sysfs, i.Name, "bridge"))
 	devices, _ := filepath.Glob(filepath.Join(sysfs, i.Name, "lower_*", "device"))
 	switch {
 	case len(devices) > 0: // a bridge, bond or VLAN on top of a physical NIC
-		return linkCable
-	case begins("docker br- podman cni flannel cali kube- virbr lxcbr lxdbr incusbr balena hassio vboxnet vmnet"):
+		return linkWired
+	case hasPrefix("docker br- podman cni flannel cali kube- virbr lxcbr lxdbr incusbr balena hassio vboxnet vmnet"):
 		return linkContainers
 	case notBridge == nil:
 		return linkBridge
-	case i.Flags&net.FlagPointToPoint != 0 || len(i.HardwareAddr) == 0 || begins("tun tap wg zt tailscale ww ppp usb"):
+	case i.Flags&net.FlagPointToPoint != 0 || len(i.HardwareAddr) == 0 || hasPrefix("tun tap wg zt tailscale ww ppp usb"):
 		return linkTunnel
-	case begins("veth dummy") || i.Flags&net.FlagRunning == 0:
+	case hasPrefix("veth dummy") || i.Flags&net.FlagRunning == 0:
 		return linkVirtual
-	case isWireless(sysfs, i) || begins("wl"):
+	case isWireless(sysfs, i) || hasPrefix("wl"):
 		return linkWireless
 	}
-	return linkCable
+	return linkWired
 }
 
 // sourceFor returns the source address that packets to the given address would have, or the zero value if

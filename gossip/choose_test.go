@@ -41,7 +41,7 @@ func TestChoose(t *testing.T) {
 		var routed netip.Addr
 		for word := range strings.FieldsSeq(test.own) {
 			name, prefix, _ := strings.Cut(strings.TrimPrefix(word, "*"), "=")
-			all = append(all, candidate{netip.MustParsePrefix(prefix), name, kindOf(sysfs, &net.Interface{Name: name, HardwareAddr: []byte{1}, Flags: net.FlagRunning})})
+			all = append(all, candidate{netip.MustParsePrefix(prefix), name, linkKindOf(sysfs, &net.Interface{Name: name, HardwareAddr: []byte{1}, Flags: net.FlagRunning})})
 			if word[0] == '*' {
 				routed = netip.MustParsePrefix(prefix).Addr()
 			}

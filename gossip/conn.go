@@ -19,26 +19,26 @@ var errConnTooLong = errors.New("gossip: a peer sent more than any site needs")
 // limitedConn is a gossip TCP connection from which at most connBytesMax bytes can be read.
 type limitedConn struct {
 	net.Conn
-	left     int           // bytes that may still be read; used by the reading goroutine only
-	answered atomic.Bool   // at least one byte was read
-	extra    time.Duration // added to deadlines
-	closing  sync.Once
-	closed   func(answered bool) // called once, by Close
+	remaining int           // bytes that may still be read; used by the reading goroutine only
+	responded atomic.Bool   // at least one byte was read
+	extra     time.Duration // added to deadlines
+	closeOnce sync.Once
+	onClose   func(responded bool) // called once, by Close
 }
 
-func newLimitedConn(c net.Conn, closed func(answered bool)) *limitedConn {
-	return &limitedConn{Conn: c, left: connBytesMax, closed: closed}
+func newLimitedConn(c net.Conn, onClose func(responded bool)) *limitedConn {
+	return &limitedConn{Conn: c, remaining: connBytesMax, onClose: onClose}
 }
 
 // Read implements net.Conn. It returns errConnTooLong once connBytesMax bytes have been read.
 func (l *limitedConn) Read(b []byte) (int, error) {
-	if l.left == 0 {
+	if l.remaining == 0 {
 		return 0, errConnTooLong
 	}
-	n, err := l.Conn.Read(b[:min(len(b), l.left)])
-	l.left -= n
+	n, err := l.Conn.Read(b[:min(len(b), l.remaining)])
+	l.remaining -= n
 	if n > 0 {
-		l.answered.Store(true)
+		l.responded.Store(true)
 	}
 	return n, err
 }
@@ -49,7 +49,7 @@ func (l *limitedConn) SetDeadline(t time.Time) error { return l.Conn.SetDeadline
 // Close implements net.Conn. The first call invokes the callback, telling it whether anything was read.
 func (l *limitedConn) Close() error {
 	err := l.Conn.Close()
-	l.closing.Do(func() { l.closed(l.answered.Load()) })
+	l.closeOnce.Do(func() { l.onClose(l.responded.Load()) })
 	return err
 }
 
@@ -91,27 +91,27 @@ func (t *netTransport) DialAddressTimeout(a memberlist.Address, timeout time.Dur
 	if _, err := netip.ParseAddrPort(a.Addr); err != nil {
 		return nil, fmt.Errorf("gossip: %w", err) // host names are resolved by the joiner
 	}
-	ended := func(answered bool) {
-		t.noteReached(a.Name, answered)
+	onClose := func(responded bool) {
+		t.recordReached(a.Name, responded)
 		if isProbe := timeout != t.paths.profile.StreamTimeout; isProbe {
-			t.paths.noteTCPProbe(a.Addr, answered)
+			t.paths.recordTCPProbe(a.Addr, responded)
 		}
 	}
 	ctx, cancel := context.WithTimeout(t.ctx, timeout+t.paths.extraTime(a.Addr))
 	defer cancel()
-	began := time.Now()
+	start := time.Now()
 	c, err := t.network.dial(ctx, a.Addr)
 	if err != nil {
-		ended(false)
+		onClose(false)
 		return nil, err
 	}
-	t.paths.use(a.Addr, func(p *path) { p.measured(time.Since(began)) })
-	s := newLimitedConn(c, ended)
+	t.paths.with(a.Addr, func(p *path) { p.recordRTT(time.Since(start)) })
+	s := newLimitedConn(c, onClose)
 	s.extra = t.paths.extraTime(a.Addr)
 	return s, nil
 }
 
-func (t *netTransport) noteReached(name string, ok bool) {
+func (t *netTransport) recordReached(name string, ok bool) {
 	if name != "" && t.ctx.Err() == nil {
 		t.reached(name, ok)
 	}

@@ -41,7 +41,7 @@ func TestConnectionBytesMax(t *testing.T) {
 	ours, theirs := net.Pipe()
 	defer theirs.Close()
 	closed := make(chan bool, 2)
-	s := newLimitedConn(ours, func(answered bool) { closed <- answered })
+	s := newLimitedConn(ours, func(responded bool) { closed <- responded })
 	go func() {
 		for {
 			if _, err := theirs.Write(make([]byte, 100_000)); err != nil {
@@ -61,7 +61,7 @@ func TestConnectionBytesMax(t *testing.T) {
 	}
 	s.Close()
 	s.Close()
-	if answered := <-closed; !answered || len(closed) != 0 {
-		t.Errorf("responded %v, %d more calls to closed; want true, 0", answered, len(closed))
+	if responded := <-closed; !responded || len(closed) != 0 {
+		t.Errorf("responded %v, %d more calls to closed; want true, 0", responded, len(closed))
 	}
 }

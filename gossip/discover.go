@@ -23,13 +23,13 @@ import (
 )
 
 const (
-	mdnsService  = "_cistern._tcp"
-	mdnsWait     = time.Second // how long to wait for responses to a query
-	mdnsBytesMax = 9000        // maximum size of a response (RFC 6762)
-	mdnsFailures = 2           // consecutive failed queries before Search reports an error; a single response may just be late
-	// neighborsMax and neighborFor limit the number and age of stored responses.
+	mdnsService          = "_cistern._tcp"
+	mdnsTimeout          = time.Second // how long to wait for responses to a query
+	mdnsBytesMax         = 9000        // maximum size of a response (RFC 6762)
+	mdnsFailureThreshold = 2           // consecutive failed queries before Search reports an error; a single response may just be late
+	// neighborsMax and neighborTTL limit the number and age of stored responses.
 	neighborsMax = 64
-	neighborFor  = 10 * time.Minute
+	neighborTTL  = 10 * time.Minute
 )
 
 // neighbors is the set of this site's gateways that were discovered through mDNS.
@@ -52,13 +52,13 @@ func (n *neighbors) add(addr netip.AddrPort) {
 func (n *neighbors) list() []netip.AddrPort {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	maps.DeleteFunc(n.seen, func(_ netip.AddrPort, at time.Time) bool { return time.Since(at) > neighborFor })
+	maps.DeleteFunc(n.seen, func(_ netip.AddrPort, at time.Time) bool { return time.Since(at) > neighborTTL })
 	return slices.SortedFunc(maps.Keys(n.seen), netip.AddrPort.Compare)
 }
 
-// keepDiscovering announces this gateway over mDNS and queries for the other gateways of its site. It queries
+// discoverLoop announces this gateway over mDNS and queries for the other gateways of its site. It queries
 // often while it has no peers, and rarely otherwise.
-func (m *Membership) keepDiscovering(ctx context.Context) {
+func (m *Membership) discoverLoop(ctx context.Context) {
 	if !m.config.MDNS {
 		return
 	}
@@ -67,53 +67,53 @@ func (m *Membership) keepDiscovering(ctx context.Context) {
 		log.Info("mDNS is disabled on loopback")
 		return
 	}
-	iface := interfaceOf(self.Addr())
+	iface := interfaceFor(self.Addr())
 	stop, announceErr := m.announce(iface)
 	if announceErr == nil {
 		defer stop()
 	}
 	for failures := 0; ; {
-		isHeard, err := m.discover(ctx, iface)
+		responded, err := m.discover(ctx, iface)
 		switch {
 		case ctx.Err() != nil:
 			return
 		case err == nil && announceErr != nil:
 			err = fmt.Errorf("this gateway can't respond on UDP port 5353: %w", announceErr)
-		case err == nil && !isHeard:
+		case err == nil && !responded:
 			err = errors.New("no response, not even from this gateway itself: a firewall is blocking UDP port 5353")
 		}
 		if failures++; err == nil {
 			failures = 0
-			m.searchErr.Store(nil)
+			m.discoveryErr.Store(nil)
 		}
-		if failures == mdnsFailures {
+		if failures == mdnsFailureThreshold {
 			log.Warn("can't discover gateways over mDNS", "error", err)
-			m.searchErr.Store(&err)
+			m.discoveryErr.Store(&err)
 		}
-		pause := m.config.Profile.MDNSInterval
-		if m.alone() {
-			pause = m.config.Profile.JoinBackoffMax
+		delay := m.config.Profile.MDNSInterval
+		if m.hasNoPeers() {
+			delay = m.config.Profile.JoinBackoffMax
 		}
-		if failures > 0 && failures < mdnsFailures {
-			pause = m.config.Profile.JoinBackoffMin
+		if failures > 0 && failures < mdnsFailureThreshold {
+			delay = m.config.Profile.JoinBackoffMin
 		}
-		if retry.Sleep(ctx, pause) != nil {
+		if retry.Sleep(ctx, delay) != nil {
 			return
 		}
 	}
 }
 
-// Search is the state of mDNS discovery.
-type Search struct {
-	IsOn   bool     // false if Config.MDNS is unset or gossip is on loopback
-	Err    error    // why discovery is failing; nil if it works
-	Absent []string // discovered addresses at which no member is present
+// DiscoveryStatus is the state of mDNS discovery.
+type DiscoveryStatus struct {
+	Enabled bool     // false if Config.MDNS is unset or gossip is on loopback
+	Err     error    // why discovery is failing; nil if it works
+	Absent  []string // discovered addresses at which no member is present
 }
 
-// Search returns the state of mDNS discovery.
-func (m *Membership) Search() Search {
-	s := Search{IsOn: m.config.MDNS && !m.transport.advertise.Addr().IsLoopback()}
-	if err := m.searchErr.Load(); err != nil {
+// DiscoveryStatus returns the state of mDNS discovery.
+func (m *Membership) DiscoveryStatus() DiscoveryStatus {
+	s := DiscoveryStatus{Enabled: m.config.MDNS && !m.transport.advertise.Addr().IsLoopback()}
+	if err := m.discoveryErr.Load(); err != nil {
 		s.Err = *err
 	}
 	members := m.roster.list()
@@ -125,7 +125,7 @@ func (m *Membership) Search() Search {
 	return s
 }
 
-func (m *Membership) alone() bool { return len(m.others()) == 0 }
+func (m *Membership) hasNoPeers() bool { return len(m.others()) == 0 }
 
 // mdnsTags returns the TXT tags by which the gateways of a site recognize each other, one per site key. An
 // observer on the network can tell which gateways belong to the same site, but does not learn the key.
@@ -159,26 +159,26 @@ func (m *Membership) announce(iface *net.Interface) (stop func() error, err erro
 	return server.Shutdown, nil
 }
 
-// discover sends one query and stores the gateways of this site that respond. isHeard reports whether any
+// discover sends one query and stores the gateways of this site that respond. responded reports whether any
 // did, counting this gateway itself. The mdns package's client is not used because it requires a default
 // route and merges responses from gateways that have the same name.
-func (m *Membership) discover(ctx context.Context, iface *net.Interface) (isHeard bool, err error) {
+func (m *Membership) discover(ctx context.Context, iface *net.Interface) (responded bool, err error) {
 	c, err := sendQuery(m.transport.advertise.Addr().Is4(), iface)
 	if err != nil {
 		return false, err
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { c.Close() })()
-	if err := c.SetReadDeadline(time.Now().Add(mdnsWait)); err != nil {
+	if err := c.SetReadDeadline(time.Now().Add(mdnsTimeout)); err != nil {
 		return false, err
 	}
 	for packet := make([]byte, mdnsBytesMax); ; {
 		n, err := c.Read(packet)
 		if err != nil { // the deadline has passed, or ctx was canceled
-			return isHeard, nil
+			return responded, nil
 		}
 		if addr, ok := m.neighbor(parseAnswer(packet[:n])); ok {
-			isHeard = true
+			responded = true
 			m.neighbors.add(addr)
 		}
 	}

@@ -24,7 +24,7 @@ func (e events) NotifyJoin(n *memberlist.Node) { e.NotifyUpdate(n) }
 // NotifyUpdate implements memberlist.EventDelegate: a member has a new Meta.
 func (e events) NotifyUpdate(n *memberlist.Node) {
 	if n.Name != e.m.roster.self {
-		e.m.roster.alive(n.Name, addrOf(n), decodeMeta(n.Meta))
+		e.m.roster.markAlive(n.Name, addrOf(n), decodeMeta(n.Meta))
 	}
 }
 
@@ -32,7 +32,7 @@ func (e events) NotifyUpdate(n *memberlist.Node) {
 // apart by the member's Meta.
 func (e events) NotifyLeave(n *memberlist.Node) {
 	if n.Name != e.m.roster.self {
-		e.m.roster.gone(n.Name)
+		e.m.roster.markAbsent(n.Name)
 	}
 }
 
@@ -42,7 +42,7 @@ func (e events) NotifyAlive(n *memberlist.Node) error {
 	if err := sitekey.CheckName(n.Name); err != nil {
 		return err
 	}
-	return e.m.roster.admits(n.Name)
+	return e.m.roster.checkCapacity(n.Name)
 }
 
 // NotifyConflict implements memberlist.ConflictDelegate: two gateways have the same name.
@@ -51,10 +51,10 @@ func (e events) NotifyConflict(existing, other *memberlist.Node) {
 }
 
 // NotifyPingComplete implements memberlist.PingDelegate: a member has responded to a probe.
-func (e events) NotifyPingComplete(n *memberlist.Node, roundTrip time.Duration, mark []byte) {
-	e.m.transport.paths.noteUDPAnswer(addrOf(n), roundTrip)
+func (e events) NotifyPingComplete(n *memberlist.Node, roundTrip time.Duration, token []byte) {
+	e.m.transport.paths.recordUDPResponse(addrOf(n), roundTrip)
 	e.m.roster.reached(n.Name, true)
-	e.m.restarts.setMark(n.Name, addrOf(n), mark)
+	e.m.restarts.setToken(n.Name, addrOf(n), token)
 	e.m.pauseProbes()
 }
 
@@ -64,12 +64,12 @@ func (e events) AckPayload() []byte { return e.m.restarts.own[:] }
 // NotifyMsg implements memberlist.Delegate. b is either a message from Send or a heartbeat, which consists of
 // the sender's name.
 func (e events) NotifyMsg(b []byte) {
-	if len(b) > 0 && b[0] == messageMark {
+	if len(b) > 0 && b[0] == messagePrefix {
 		e.m.queueMessage(b[1:])
 		return
 	}
 	select {
-	case e.m.rest.heartbeats <- string(b):
+	case e.m.idle.heartbeats <- string(b):
 	default:
 	}
 }

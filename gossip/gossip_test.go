@@ -48,7 +48,7 @@ func TestJoinAndMeta(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *memoryNetwork) {
 		all := n.site(t, 3, newKey(t), Wired())
 		a, c := all[0], all[2]
-		if got := a.seesState("c", Alive).Meta; got != (Meta{Address: "127.0.0.1:3", Zone: "north", Keys: a.keys.marks()}) {
+		if got := a.seesState("c", Alive).Meta; got != (Meta{Address: "127.0.0.1:3", Zone: "north", Keys: a.keys.fingerprints()}) {
 			t.Errorf("a has %+v as the Meta of c, want address 127.0.0.1:3 in zone north", got)
 		}
 		self := c.seesState("c", Alive)
@@ -154,12 +154,12 @@ func TestFastRestart(t *testing.T) {
 		b := n.start(t, Config{Name: "b", Key: k, Join: []string{a.Addr()}, Meta: Meta{Incarnation: 1}})
 		a.sees("b", "first", func(m Member) bool { return m.State == Alive && m.Meta.Incarnation == 1 })
 		for i := range 3 { // give the old process a higher memberlist incarnation number
-			b.UpdateMeta(func(m *Meta) { m.Expect = i + 1 })
-			a.sees("b", "new", func(m Member) bool { return m.Meta.Expect == i+1 })
+			b.UpdateMeta(func(m *Meta) { m.BootstrapExpect = i + 1 })
+			a.sees("b", "new", func(m Member) bool { return m.Meta.BootstrapExpect == i+1 })
 		}
 		b.kill()
 		n.start(t, Config{Name: "b", Bind: b.Addr(), Key: k, Join: []string{a.Addr()}, Meta: Meta{Incarnation: 2}})
-		a.sees("b", "again", func(m Member) bool { return m.State == Alive && m.Meta.Incarnation == 2 && m.Meta.Expect == 0 })
+		a.sees("b", "again", func(m Member) bool { return m.State == Alive && m.Meta.Incarnation == 2 && m.Meta.BootstrapExpect == 0 })
 	})
 }
 
@@ -214,7 +214,7 @@ func TestSuspectBeforeDead(t *testing.T) {
 	})
 }
 
-func TestOtherKeyCantJoin(t *testing.T) {
+func TestDifferentKeyCantJoin(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *memoryNetwork) {
 		a := n.start(t, Config{Name: "a", Key: newKey(t)})
 		logged := &logRecorder{lines: make(chan string, 100)}
@@ -223,7 +223,7 @@ func TestOtherKeyCantJoin(t *testing.T) {
 		if len(a.Members()) != 1 || len(b.Members()) != 1 {
 			t.Errorf("a sees %v, b sees %v, want each to see only itself", a.Members(), b.Members())
 		}
-		await.True(t, func() bool { return slices.Equal(b.OtherKey(), []string{a.Addr()}) }, "b to report the address of the other key")
+		await.True(t, func() bool { return slices.Equal(b.KeyMismatches(), []string{a.Addr()}) }, "b to report the address of the other key")
 	})
 }
 
@@ -307,21 +307,21 @@ func TestProbe(t *testing.T) {
 			t.Errorf("x: got %v, want %v", err, ErrUnknownMember)
 		}
 		c.kill()
-		if err := a.Probe(ctx, "c"); !errors.Is(err, ErrRefused) {
-			t.Errorf("c, killed: got %v, want %v", err, ErrRefused)
+		if err := a.Probe(ctx, "c"); !errors.Is(err, ErrConnRefused) {
+			t.Errorf("c, killed: got %v, want %v", err, ErrConnRefused)
 		}
 		b.kill() // its site port still accepts connections, like that of a suspended process
-		if err := a.Probe(ctx, "b"); !errors.Is(err, ErrSilent) {
-			t.Errorf("b, unresponsive: got %v, want %v", err, ErrSilent)
+		if err := a.Probe(ctx, "b"); !errors.Is(err, ErrNoResponse) {
+			t.Errorf("b, unresponsive: got %v, want %v", err, ErrNoResponse)
 		}
 		cancelled, cancel := context.WithCancel(ctx)
 		cancel()
-		if err := a.Probe(cancelled, "b"); !errors.Is(err, ErrSilent) || !errors.Is(err, context.Canceled) {
-			t.Errorf("b, canceled: got %v, want %v and %v", err, ErrSilent, context.Canceled)
+		if err := a.Probe(cancelled, "b"); !errors.Is(err, ErrNoResponse) || !errors.Is(err, context.Canceled) {
+			t.Errorf("b, canceled: got %v, want %v and %v", err, ErrNoResponse, context.Canceled)
 		}
 		close(dying)
-		if err := a.Probe(ctx, "b"); !errors.Is(err, ErrRefused) {
-			t.Errorf("b, closing: got %v, want %v", err, ErrRefused)
+		if err := a.Probe(ctx, "b"); !errors.Is(err, ErrConnRefused) {
+			t.Errorf("b, closing: got %v, want %v", err, ErrConnRefused)
 		}
 		a.stop()
 		if err := a.Probe(ctx, "b"); !errors.Is(err, ErrNotRunning) {

@@ -13,19 +13,19 @@ import (
 )
 
 // Probes would make up half of all packets on an idle site. To avoid that, an idle gateway announces
-// Meta.Resting and sends heartbeats to the next member in name order. While all members are idle, they rarely
+// Meta.Idle and sends heartbeats to the next member in name order. While all members are idle, they rarely
 // probe. A gateway that misses a heartbeat leaves idle mode, which makes all members resume probing
 // immediately. As a result, only memberlist ever declares a member dead, and a lost heartbeat costs nothing
 // but a few packets.
 const (
-	busyFor           = 10 * time.Second       // how long to probe at the full rate after Config.Busy returns true
-	alertFor          = 2 * time.Second        // the same after a member leaves idle mode
-	heartbeatInterval = 375 * time.Millisecond // detects a failure as quickly as one probe per ProbePause
-	restPause         = 30 * time.Second       // time between probes while all members are idle; these measure round-trip times
+	busyPeriod           = 10 * time.Second       // how long to probe at the full rate after Config.Busy returns true
+	alertPeriod          = 2 * time.Second        // the same after a member leaves idle mode
+	heartbeatInterval    = 375 * time.Millisecond // detects a failure as quickly as one probe per IdleProbeInterval
+	allIdleProbeInterval = 30 * time.Second       // time between probes while all members are idle; these measure round-trip times
 )
 
-// rest is the idle-mode state shared by keepResting and memberlist's goroutines.
-type rest struct {
+// idleState is the idle-mode state shared by idleLoop and memberlist's goroutines.
+type idleState struct {
 	heartbeats chan string // sender names of received heartbeats
 
 	mu     sync.Mutex
@@ -36,16 +36,16 @@ type rest struct {
 
 // isAlert reports whether members must be probed at the full rate.
 func (m *Membership) isAlert() bool {
-	m.rest.mu.Lock()
-	defer m.rest.mu.Unlock()
+	m.idle.mu.Lock()
+	defer m.idle.mu.Unlock()
 	if m.config.Busy != nil && m.config.Busy() {
-		m.rest.busyAt = time.Now()
+		m.idle.busyAt = time.Now()
 	}
-	return time.Since(m.rest.busyAt) <= busyFor || time.Since(m.rest.wokeAt) <= alertFor
+	return time.Since(m.idle.busyAt) <= busyPeriod || time.Since(m.idle.wokeAt) <= alertPeriod
 }
 
 // set records whether all members are idle, and reports whether that is a change.
-func (r *rest) set(all bool) (isChanged bool) {
+func (r *idleState) set(all bool) (isChanged bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
@@ -68,11 +68,11 @@ func (m *Membership) pauseProbes() {
 	if m.isAlert() {
 		return
 	}
-	m.rest.mu.Lock()
-	ended, pause := m.rest.ended, m.config.Profile.ProbePause
-	m.rest.mu.Unlock()
+	m.idle.mu.Lock()
+	ended, pause := m.idle.ended, m.config.Profile.IdleProbeInterval
+	m.idle.mu.Unlock()
 	if ended != nil {
-		pause = restPause
+		pause = allIdleProbeInterval
 	}
 	select {
 	case <-time.After(pause):
@@ -81,8 +81,8 @@ func (m *Membership) pauseProbes() {
 	}
 }
 
-// keepResting maintains Meta.Resting and sends and monitors heartbeats until ctx is canceled.
-func (m *Membership) keepResting(ctx context.Context, list *memberlist.Memberlist) {
+// idleLoop maintains Meta.Idle and sends and monitors heartbeats until ctx is canceled.
+func (m *Membership) idleLoop(ctx context.Context, list *memberlist.Memberlist) {
 	if m.config.Busy == nil {
 		return
 	}
@@ -99,24 +99,24 @@ func (m *Membership) keepResting(ctx context.Context, list *memberlist.Memberlis
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-			isResting := !m.isAlert() && ring.isUsable
-			_ = m.UpdateMeta(func(meta *Meta) { meta.Resting = isResting }) // if the flag does not fit in Meta, the gateway never goes idle
-			if to, err := net.ResolveUDPAddr("udp", ring.next.Addr); isResting && err == nil {
+			idle := !m.isAlert() && ring.isUsable
+			_ = m.UpdateMeta(func(meta *Meta) { meta.Idle = idle }) // if the flag does not fit in Meta, the gateway never goes idle
+			if to, err := net.ResolveUDPAddr("udp", ring.next.Addr); idle && err == nil {
 				_ = list.SendBestEffort(&memberlist.Node{Name: ring.next.Name, Addr: to.IP, Port: uint16(to.Port)}, []byte(m.config.Name))
 			}
-		case from := <-m.rest.heartbeats:
+		case from := <-m.idle.heartbeats:
 			if from == ring.previous.Name {
 				missed.Reset(timeout)
 			}
 			continue
 		case <-missed.C:
-			if ring.allRest {
-				_ = m.UpdateMeta(func(meta *Meta) { meta.Resting = false })
+			if ring.allIdle {
+				_ = m.UpdateMeta(func(meta *Meta) { meta.Idle = false })
 			}
 		case <-changed:
 		}
-		ring = ringOf(m.Members(), m.config.Name)
-		if m.rest.set(ring.allRest) {
+		ring = ringFor(m.Members(), m.config.Name)
+		if m.idle.set(ring.allIdle) {
 			missed.Reset(timeout)
 		}
 	}
@@ -126,11 +126,11 @@ func (m *Membership) keepResting(ctx context.Context, list *memberlist.Memberlis
 type ring struct {
 	previous, next Member
 	isUsable       bool // there are other members, and all are reachable over UDP
-	allRest        bool
+	allIdle        bool
 }
 
-// ringOf returns the ring as seen by the member named self. members must be sorted by name.
-func ringOf(members []Member, self string) ring {
+// ringFor returns the ring as seen by the member named self. members must be sorted by name.
+func ringFor(members []Member, self string) ring {
 	members = slices.DeleteFunc(members, func(x Member) bool { return !x.State.Present() })
 	i, n := slices.IndexFunc(members, func(x Member) bool { return x.Name == self }), len(members)
 	if i < 0 || n < 2 {
@@ -138,6 +138,6 @@ func ringOf(members []Member, self string) ring {
 	}
 	r := ring{previous: members[(i+n-1)%n], next: members[(i+1)%n]}
 	r.isUsable = !slices.ContainsFunc(members, func(x Member) bool { return x.State != Alive || x.UDPBlocked })
-	r.allRest = r.isUsable && !slices.ContainsFunc(members, func(x Member) bool { return !x.Meta.Resting })
+	r.allIdle = r.isUsable && !slices.ContainsFunc(members, func(x Member) bool { return !x.Meta.Idle })
 	return r
 }

@@ -23,20 +23,20 @@ func packets(all []*gateway, span time.Duration) float64 {
 	return float64(sent()-before) / span.Seconds()
 }
 
-// expectRest checks that all gateways are alive and idle, and then waits until each knows that about the
+// expectIdle checks that all gateways are alive and idle, and then waits until each knows that about the
 // others. Gossip may miss a gateway, which then keeps probing until its next full state exchange.
-func expectRest(t *testing.T, all []*gateway) {
+func expectIdle(t *testing.T, all []*gateway) {
 	t.Helper()
 	limit := time.Now().Add(2 * all[0].config.Profile.PushPullInterval)
 	for _, g := range all {
 		for _, x := range g.Members() {
-			if x.State != Alive || x.Name == g.config.Name && !x.Meta.Resting {
-				t.Errorf("%s sees %s as %s, idle: %t", g.config.Name, x.Name, x.State, x.Meta.Resting)
+			if x.State != Alive || x.Name == g.config.Name && !x.Meta.Idle {
+				t.Errorf("%s sees %s as %s, idle: %t", g.config.Name, x.Name, x.State, x.Meta.Idle)
 			}
 		}
 	}
 	for _, g := range all {
-		for !ringOf(g.Members(), g.config.Name).allRest {
+		for !ringFor(g.Members(), g.config.Name).allIdle {
 			if time.Now().After(limit) {
 				t.Fatalf("%s does not see all members as idle: %+v", g.config.Name, g.Members())
 			}
@@ -55,22 +55,22 @@ func TestPacketsOfIdleSite(t *testing.T) {
 		for _, name := range []string{"b", "c"} {
 			all = append(all, n.start(t, Config{Name: name, Key: k, Busy: busy.Load, Join: []string{all[0].Addr()}}))
 		}
-		time.Sleep(2 * youngFor)
+		time.Sleep(2 * startupPeriod)
 		if n := packets(all, time.Minute); n < 25 || n > 31 { // one probe and its response per gateway per ProbeInterval
 			t.Errorf("%.1f packets per second while the site is busy, want 25 to 31", n)
 		}
 		busy.Store(false)
-		time.Sleep(busyFor + time.Second)
-		expectRest(t, all)
+		time.Sleep(busyPeriod + time.Second)
+		expectIdle(t, all)
 		if n := packets(all, time.Minute); n > 8.5 { // one heartbeat per gateway per heartbeatInterval
 			t.Errorf("%.1f packets per second while the site is idle, want at most 8.5", n)
 		}
 	})
 }
 
-// restingSite starts gateways without load and waits until they enter idle mode. Those with a nil Busy never
+// idleSite starts gateways without load and waits until they enter idle mode. Those with a nil Busy never
 // do.
-func restingSite(t *testing.T, n *memoryNetwork, busy ...func() bool) (all []*gateway) {
+func idleSite(t *testing.T, n *memoryNetwork, busy ...func() bool) (all []*gateway) {
 	k := newKey(t)
 	for i := range busy {
 		c := Config{Name: fmt.Sprint("g", i), Key: k, Busy: busy[i]}
@@ -79,7 +79,7 @@ func restingSite(t *testing.T, n *memoryNetwork, busy ...func() bool) (all []*ga
 		}
 		all = append(all, n.start(t, c))
 	}
-	time.Sleep(youngFor)
+	time.Sleep(startupPeriod)
 	return all
 }
 
@@ -87,10 +87,10 @@ func never() bool { return false }
 
 // Unresponsive gateways are declared dead long before an idle site's next probe is due. The cases cover
 // neighbors in the ring, a gateway that never goes idle, and the one whose heartbeats that gateway ignores.
-func TestFailureAtRest(t *testing.T) {
+func TestFailureWhileIdle(t *testing.T) {
 	for name, c := range map[string]struct {
-		busy   []func() bool
-		silent []int
+		busy         []func() bool
+		unresponsive []int
 	}{
 		"one of two":                          {[]func() bool{never, never}, []int{1}},
 		"neighbors":                           {[]func() bool{never, never, never, never, never}, []int{1, 2}},
@@ -99,14 +99,14 @@ func TestFailureAtRest(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T, n *memoryNetwork) {
-				all := restingSite(t, n, c.busy...)
-				for _, i := range c.silent {
+				all := idleSite(t, n, c.busy...)
+				for _, i := range c.unresponsive {
 					n.setCut(all[i].Addr(), true)
 				}
-				time.Sleep(restPause / 4)
+				time.Sleep(allIdleProbeInterval / 4)
 				for i, g := range all {
 					for k, x := range g.Members() {
-						if !slices.Contains(c.silent, i) && slices.Contains(c.silent, k) != (x.State == Dead) {
+						if !slices.Contains(c.unresponsive, i) && slices.Contains(c.unresponsive, k) != (x.State == Dead) {
 							t.Errorf("g%d sees %s as %s", i, x.Name, x.State)
 						}
 					}
@@ -119,12 +119,12 @@ func TestFailureAtRest(t *testing.T) {
 // The site returns to idle mode after a lost heartbeat.
 func TestLostHeartbeat(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *memoryNetwork) {
-		all := restingSite(t, n, never, never, never)
+		all := idleSite(t, n, never, never, never)
 		n.setCut(all[0].Addr(), true)
 		time.Sleep(heartbeatInterval + time.Millisecond)
 		n.setCut(all[0].Addr(), false)
-		time.Sleep(busyFor)
-		expectRest(t, all)
+		time.Sleep(busyPeriod)
+		expectIdle(t, all)
 		if n := packets(all, 20*time.Second); n > 9 {
 			t.Errorf("%.1f packets per second, want at most 9", n)
 		}
@@ -162,22 +162,22 @@ func detectionTime(t *testing.T, busy bool) time.Duration {
 	c := n.start(t, Config{Name: "c", Key: k, Busy: isBusy, Join: []string{a.Addr()}})
 	b.seesState("c", Alive)
 	c.seesState("b", Alive)
-	time.Sleep(youngFor)
-	began := time.Now()
+	time.Sleep(startupPeriod)
+	start := time.Now()
 	n.setCut(a.Addr(), true)
 	b.seesState("a", Dead)
 	c.seesState("a", Dead)
-	return time.Since(began)
+	return time.Since(start)
 }
 
 // A clean shutdown does not wait for GossipInterval.
 func TestLeaveTime(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *memoryNetwork) {
 		all := n.site(t, 3, newKey(t), Wired())
-		time.Sleep(2 * youngFor)
-		began := time.Now()
+		time.Sleep(2 * startupPeriod)
+		start := time.Now()
 		all[2].stop()
-		if took := time.Since(began); took > 150*time.Millisecond {
+		if took := time.Since(start); took > 150*time.Millisecond {
 			t.Errorf("it took %s, want at most 150ms", took)
 		}
 		all[0].seesState("c", Left)

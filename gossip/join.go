@@ -22,17 +22,17 @@ import (
 // joinMax is the maximum number of addresses tried at once.
 const joinMax = 64
 
-// youngFor is how long after startup a gateway also joins members that it already sees. See joinPresent.
-const youngFor = 30 * time.Second
+// startupPeriod is how long after startup a gateway also joins members that it already sees. See joinPresent.
+const startupPeriod = 30 * time.Second
 
 // joiner contacts gateways that should be members but are not present.
 type joiner struct {
-	m        *Membership
-	list     *memberlist.Memberlist
-	began    time.Time
-	resolved map[string]lookup
-	settled  map[netip.AddrPort]time.Time // when each address was last joined successfully
-	failing  map[netip.AddrPort]string    // the log message for each address's last failure
+	m          *Membership
+	list       *memberlist.Memberlist
+	started    time.Time
+	resolved   map[string]lookup
+	lastJoined map[netip.AddrPort]time.Time // when each address was last joined successfully
+	failing    map[netip.AddrPort]string    // the log message for each address's last failure
 }
 
 type lookup struct {
@@ -40,15 +40,15 @@ type lookup struct {
 	at    time.Time
 }
 
-// keepJoined keeps joining missing gateways until ctx is canceled. It backs off between attempts, and resets
+// joinLoop keeps joining missing gateways until ctx is canceled. It backs off between attempts, and resets
 // the backoff when a new address appears.
-func (m *Membership) keepJoined(ctx context.Context, list *memberlist.Memberlist) {
-	j := &joiner{m: m, list: list, began: time.Now(), resolved: map[string]lookup{}, settled: map[netip.AddrPort]time.Time{},
+func (m *Membership) joinLoop(ctx context.Context, list *memberlist.Memberlist) {
+	j := &joiner{m: m, list: list, started: time.Now(), resolved: map[string]lookup{}, lastJoined: map[netip.AddrPort]time.Time{},
 		failing: map[netip.AddrPort]string{}}
 	p := m.config.Profile
 	backoff := retry.Backoff{Min: p.JoinBackoffMin, Max: p.JoinBackoffMax}
 	for {
-		if j.round(ctx) {
+		if j.attempt(ctx) {
 			backoff.Reset()
 		}
 		if backoff.Sleep(ctx) != nil {
@@ -57,9 +57,9 @@ func (m *Membership) keepJoined(ctx context.Context, list *memberlist.Memberlist
 	}
 }
 
-// round tries the addresses of all missing gateways concurrently. fresh reports whether any of them was not
+// attempt tries the addresses of all missing gateways concurrently. fresh reports whether any of them was not
 // among the failures of the previous attempt.
-func (j *joiner) round(ctx context.Context) (fresh bool) {
+func (j *joiner) attempt(ctx context.Context) (fresh bool) {
 	addrs := j.missing(ctx)
 	errs := make([]error, len(addrs))
 	var tries sync.WaitGroup
@@ -68,23 +68,23 @@ func (j *joiner) round(ctx context.Context) (fresh bool) {
 	}
 	tries.Wait()
 	j.joinPresent()
-	failing, otherKeys := map[netip.AddrPort]string{}, []string{}
+	failing, keyMismatches := map[netip.AddrPort]string{}, []string{}
 	for i, addr := range addrs {
 		before, tried := j.failing[addr]
 		fresh = fresh || !tried
 		if errs[i] == nil {
-			j.settled[addr] = time.Now()
+			j.lastJoined[addr] = time.Now()
 			continue
 		}
 		failing[addr] = j.logFailure(ctx, addr, errs[i], before)
-		if failing[addr] == otherKey {
-			otherKeys = append(otherKeys, addr.String())
+		if failing[addr] == keyMismatchMessage {
+			keyMismatches = append(keyMismatches, addr.String())
 		}
 	}
 	j.failing = failing
-	j.m.otherKeys.Store(&otherKeys)
-	if len(otherKeys) > 0 && j.m.alone() {
-		j.m.keys.next()
+	j.m.keyMismatches.Store(&keyMismatches)
+	if len(keyMismatches) > 0 && j.m.hasNoPeers() {
+		j.m.keys.useNext()
 	}
 	return fresh
 }
@@ -95,7 +95,7 @@ func (j *joiner) round(ctx context.Context) (fresh bool) {
 // old address they ignore the new one, and memberlist reports no error. Joining again succeeds once they have
 // declared the old address dead.
 func (j *joiner) joinPresent() {
-	if time.Since(j.began) > youngFor {
+	if time.Since(j.started) > startupPeriod {
 		return
 	}
 	if present := j.m.others(); len(present) > 0 {
@@ -103,7 +103,7 @@ func (j *joiner) joinPresent() {
 	}
 }
 
-const otherKey = "can't join a gateway: it has a different site key"
+const keyMismatchMessage = "can't join a gateway: it has a different site key"
 
 // logFailure logs why addr could not be joined and returns the message. It logs nothing if the message equals
 // before.
@@ -112,8 +112,8 @@ func (j *joiner) logFailure(ctx context.Context, addr netip.AddrPort, err error,
 	// memberlist has no sentinel errors. The text is the same whether the other gateway can't decrypt our
 	// message or we can't decrypt its response.
 	if strings.Contains(err.Error(), "could decrypt") {
-		level, message = slog.LevelError, otherKey
-		err = fmt.Errorf("%w: copy one gateway's key file to all gateways of the site", sitekey.ErrKeysDiffer)
+		level, message = slog.LevelError, keyMismatchMessage
+		err = fmt.Errorf("%w: copy one gateway's key file to all gateways of the site", sitekey.ErrKeyMismatch)
 	} else if only := errors.Unwrap(err); only != nil {
 		err = only // memberlist wraps the single error in a list with a multi-line message
 	}
@@ -154,7 +154,7 @@ func (j *joiner) missing(ctx context.Context) []netip.AddrPort {
 	seen := map[netip.AddrPort]bool{}
 	kept := addrs[:0]
 	for _, addr := range addrs {
-		settled := !dead[addr] && time.Since(j.settled[addr]) < j.m.config.Profile.PushPullInterval
+		settled := !dead[addr] && time.Since(j.lastJoined[addr]) < j.m.config.Profile.PushPullInterval
 		if seen[addr] || present[addr] || settled {
 			continue
 		}

@@ -38,14 +38,14 @@ func newKeys(key sitekey.Key, older []sitekey.Key) (*keys, error) {
 	return k, err
 }
 
-// mark returns a prefix of the key's fingerprint, by which other gateways recognize the key. See Meta.Keys.
-func mark(k sitekey.Key) string { return k.Fingerprint()[:sitekey.MarkLen] }
+// shortFingerprint returns a prefix of the key's fingerprint, by which other gateways recognize the key. See Meta.Keys.
+func shortFingerprint(k sitekey.Key) string { return k.Fingerprint()[:sitekey.ShortFingerprintLen] }
 
-// marks returns the fingerprint prefixes of all of this gateway's keys, in the format of Meta.Keys.
-func (k *keys) marks() string {
+// fingerprints returns the fingerprint prefixes of all of this gateway's keys, in the format of Meta.Keys.
+func (k *keys) fingerprints() string {
 	var all []string
 	for _, one := range k.all {
-		all = append(all, mark(one))
+		all = append(all, shortFingerprint(one))
 	}
 	return strings.Join(all, " ")
 }
@@ -61,7 +61,7 @@ func (k *keys) choose(others []Member) {
 		return
 	}
 	for i, one := range all {
-		if !slices.ContainsFunc(others, func(m Member) bool { return !strings.Contains(m.Meta.Keys, mark(one)) }) {
+		if !slices.ContainsFunc(others, func(m Member) bool { return !strings.Contains(m.Meta.Keys, shortFingerprint(one)) }) {
 			k.use(i)
 			return
 		}
@@ -76,12 +76,12 @@ func (k *keys) drop(others []Member) {
 		if !isKnown && len(k.announced) == announcedMax {
 			continue
 		}
-		now := m.Meta.Keys
-		k.announced[m.Name] = now
+		current := m.Meta.Keys
+		k.announced[m.Name] = current
 		for all := k.accepted(); len(all) > 1; all = k.accepted() {
-			newest, oldest := mark(all[0]), mark(all[len(all)-1])
+			newest, oldest := shortFingerprint(all[0]), shortFingerprint(all[len(all)-1])
 			hadBoth := strings.Contains(before, newest) && strings.Contains(before, oldest)
-			droppedOldest := strings.Contains(now, newest) && !strings.Contains(now, oldest)
+			droppedOldest := strings.Contains(current, newest) && !strings.Contains(current, oldest)
 			if !hadBoth || !droppedOldest {
 				break
 			}
@@ -92,11 +92,11 @@ func (k *keys) drop(others []Member) {
 	}
 }
 
-// next switches to the next key. It is used when this gateway can't join any other with the current one.
-func (k *keys) next() {
+// useNext switches to the next key. It is used when this gateway can't join any other with the current one.
+func (k *keys) useNext() {
 	all := k.accepted()
-	now := slices.IndexFunc(all, func(one sitekey.Key) bool { return string(one.Gossip()) == string(k.ring.GetPrimaryKey()) })
-	k.use((now + 1) % len(all))
+	current := slices.IndexFunc(all, func(one sitekey.Key) bool { return string(one.Gossip()) == string(k.ring.GetPrimaryKey()) })
+	k.use((current + 1) % len(all))
 }
 
 func (k *keys) use(i int) {

@@ -11,16 +11,16 @@ import (
 
 // The site key is rotated one gateway at a time: first every gateway gets the new key alongside the old one,
 // then the old one is removed. The gateways that are not being restarted keep seeing each other as alive.
-func TestKeyChange(t *testing.T) {
+func TestKeyRotation(t *testing.T) {
 	old, new := newKey(t), newKey(t)
 	for name, both := range map[string][]sitekey.Key{"new key first": {new, old}, "old key first": {old, new}} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, n *memoryNetwork) { changeKey(t, n, old, both, new) })
+			inBubble(t, func(t *testing.T, n *memoryNetwork) { rotateKey(t, n, old, both, new) })
 		})
 	}
 }
 
-func changeKey(t *testing.T, n *memoryNetwork, old sitekey.Key, both []sitekey.Key, new sitekey.Key) {
+func rotateKey(t *testing.T, n *memoryNetwork, old sitekey.Key, both []sitekey.Key, new sitekey.Key) {
 	all := n.site(t, 3, old, Wired())
 	incarnation := uint64(1)
 	for _, keys := range [][]sitekey.Key{both, {new}} {
@@ -62,15 +62,15 @@ func TestJoinWithOldKey(t *testing.T) {
 
 // An attacker with a stolen disk has the old key and takes part in gossip during the rotation. The attacker
 // is permanently locked out as soon as the first gateway restarts without the old key.
-func TestThiefIsOutAfterKeyChange(t *testing.T) {
+func TestStolenKeyIsLockedOutAfterRotation(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *memoryNetwork) {
 		old, new := newKey(t), newKey(t)
 		a := n.start(t, Config{Name: "a", Key: new, Older: []sitekey.Key{old}})
 		b := n.start(t, Config{Name: "b", Key: new, Older: []sitekey.Key{old}, Join: []string{a.Addr()}})
-		thief := n.start(t, Config{Name: "thief", Key: old, Join: []string{a.Addr(), b.Addr()}})
+		attacker := n.start(t, Config{Name: "thief", Key: old, Join: []string{a.Addr(), b.Addr()}})
 		for _, g := range []*gateway{a, b} {
 			g.seesState("thief", Alive)
-			thief.seesState(g.config.Name, Alive)
+			attacker.seesState(g.config.Name, Alive)
 		}
 		addr := a.Addr()
 		a.stop()

@@ -10,22 +10,22 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-const linesMax = 64 // capacity of the queue for memberlist's log lines
+const maxQueuedLines = 64 // capacity of the queue for memberlist's log lines
 
-// lines receives memberlist's log. memberlist often logs while it holds its lock, so
+// logWriter receives memberlist's log. memberlist often logs while it holds its lock, so
 // Write only queues a line, and drops it if the queue is full.
-type lines struct {
+type logWriter struct {
 	log     *slog.Logger
 	queue   chan string
 	limiter *retry.LogLimiter
 }
 
-func newLines(log *slog.Logger) *lines {
-	return &lines{log: log, queue: make(chan string, linesMax), limiter: retry.NewLogLimiter(log)}
+func newLogWriter(log *slog.Logger) *logWriter {
+	return &logWriter{log: log, queue: make(chan string, maxQueuedLines), limiter: retry.NewLogLimiter(log)}
 }
 
 // Write implements io.Writer. memberlist writes one line per call.
-func (l *lines) Write(b []byte) (int, error) {
+func (l *logWriter) Write(b []byte) (int, error) {
 	if debug := strings.HasPrefix(string(b), "[DEBUG]"); debug && !l.log.Enabled(context.Background(), slog.LevelDebug) {
 		return len(b), nil
 	}
@@ -39,7 +39,7 @@ func (l *lines) Write(b []byte) (int, error) {
 // logLine logs one line from memberlist. Its errors and warnings are mostly about unresponsive peers, and are
 // logged as warnings, at most once a minute per kind. Everything else is logged at debug level, because
 // logStates already reports membership changes.
-func (l *lines) logLine(line string) {
+func (l *logWriter) logLine(line string) {
 	line = strings.TrimSpace(line)
 	level, text, ok := strings.Cut(strings.TrimPrefix(line, "["), "] ")
 	if !ok {
@@ -68,8 +68,8 @@ func (m *Membership) logChanges(changed <-chan struct{}, end <-chan struct{}) {
 			}
 			m.logStates(logged)
 			m.logConflicts(conflicts)
-		case line := <-m.lines.queue:
-			m.lines.logLine(line)
+		case line := <-m.logWriter.queue:
+			m.logWriter.logLine(line)
 		case <-end:
 			m.logStates(logged)
 			return
@@ -113,7 +113,7 @@ func (m *Membership) logState(x Member, before State, known bool) {
 func (m *Membership) logConflicts(logged map[string]time.Time) {
 	for _, c := range m.roster.listConflicts() {
 		key := c.Name + " " + c.Other
-		if time.Since(logged[key]) > conflictFor {
+		if time.Since(logged[key]) > conflictTTL {
 			m.config.Logger.Error("two gateways have the same name: rename one of them",
 				"gateway", c.Name, "address", c.Addr, "other", c.Other)
 		}

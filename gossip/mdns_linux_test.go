@@ -72,8 +72,8 @@ func mdnsChild() int {
 		return 1
 	}
 	mute := start(&t, Config{Name: "m", Bind: "10.98.0.1:7946", Key: sitekey.Key{3}, MDNS: true})
-	if !await.Until(func() bool { return mute.Search().Err != nil }) || !strings.Contains(mute.Search().Err.Error(), "mute0 does not support multicast") {
-		fmt.Printf("without multicast: %+v\n", mute.Search())
+	if !await.Until(func() bool { return mute.DiscoveryStatus().Err != nil }) || !strings.Contains(mute.DiscoveryStatus().Err.Error(), "mute0 does not support multicast") {
+		fmt.Printf("without multicast: %+v\n", mute.DiscoveryStatus())
 		return 1
 	}
 	mute.stop()

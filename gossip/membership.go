@@ -28,7 +28,7 @@ type Config struct {
 	Join      []string      // host or host:port of other gateways; may include this one
 	MDNS      bool          // use mDNS to discover other gateways and be discovered; ignored on loopback
 	Site      string        // the site's name, shown by mDNS browsers
-	Profile   Profile       // if zero, ProfileOf selects one
+	Profile   Profile       // if zero, ProfileFor selects one
 	Meta      Meta
 	Logger    *slog.Logger
 	// Busy reports whether this gateway has handled records since the last call. While it does, members are
@@ -48,16 +48,16 @@ type Membership struct {
 	transport *netTransport
 	roster    *roster
 	restarts  *restartDetector
-	lines     *lines
+	logWriter *logWriter
 	keys      *keys
 	neighbors neighbors // discovered through mDNS
-	rest      rest
+	idle      idleState
 	messages  chan []byte
 
-	ran       atomic.Bool
-	list      atomic.Pointer[memberlist.Memberlist] // nil unless Run is running
-	searchErr atomic.Pointer[error]                 // see Search
-	otherKeys atomic.Pointer[[]string]              // addresses of gateways with a different site key
+	ran           atomic.Bool
+	list          atomic.Pointer[memberlist.Memberlist] // nil unless Run is running
+	discoveryErr  atomic.Pointer[error]                 // see Search
+	keyMismatches atomic.Pointer[[]string]              // addresses of gateways with a different site key
 
 	mu        sync.Mutex
 	meta      Meta
@@ -75,7 +75,7 @@ var ErrNotRunning = errors.New("gossip is not running")
 // in use.
 func New(c Config) (*Membership, error) {
 	m := &Membership{config: c, meta: c.Meta, republish: make(chan struct{}, 1), messages: make(chan []byte, messagesMax)}
-	m.rest.heartbeats = make(chan string, 4)
+	m.idle.heartbeats = make(chan string, 4)
 	if err := m.prepare(); err != nil {
 		return nil, fmt.Errorf("gossip: %w", err)
 	}
@@ -90,7 +90,7 @@ func (m *Membership) prepare() (err error) {
 	if m.keys, err = newKeys(c.Key, c.Older); err != nil {
 		return err
 	}
-	m.meta.Keys = m.keys.marks()
+	m.meta.Keys = m.keys.fingerprints()
 	if m.encoded, err = m.meta.encode(); err != nil {
 		return err
 	}
@@ -101,7 +101,7 @@ func (m *Membership) prepare() (err error) {
 		return errors.New("without a site key, gossip can only listen on loopback: create one with cistern site init")
 	}
 	if c.Profile == (Profile{}) {
-		_, c.Profile = ProfileOf(c.Bind)
+		_, c.Profile = ProfileFor(c.Bind)
 	}
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	if c.network == nil {
@@ -118,7 +118,7 @@ func (m *Membership) prepare() (err error) {
 		advertise = netip.AddrPortFrom(advertise.Addr(), m.transport.port())
 	}
 	m.transport.advertise = advertise
-	m.lines, m.restarts = newLines(c.Logger), newRestartDetector()
+	m.logWriter, m.restarts = newLogWriter(c.Logger), newRestartDetector()
 	m.roster = newRoster(Member{Name: c.Name, Addr: advertise.String(), State: Alive, Since: time.Now(), Meta: m.meta})
 	m.transport.reached, m.transport.paths = m.roster.reached, newPaths(c.Profile)
 	return nil
@@ -165,9 +165,9 @@ func (m *Membership) Watch() (<-chan struct{}, func()) { return m.roster.watcher
 // Conflicts returns the names that two gateways have recently claimed.
 func (m *Membership) Conflicts() []Conflict { return m.roster.listConflicts() }
 
-// OtherKey returns the addresses at which gateways with a different site key have recently responded.
-func (m *Membership) OtherKey() []string {
-	if s := m.otherKeys.Load(); s != nil {
+// KeyMismatches returns the addresses at which gateways with a different site key have recently responded.
+func (m *Membership) KeyMismatches() []string {
+	if s := m.keyMismatches.Load(); s != nil {
 		return *s
 	}
 	return nil
@@ -188,7 +188,7 @@ func (m *Membership) Packets() (sent, received int64) {
 }
 
 // UpdateMeta applies change to this gateway's Meta. The result is gossiped to the other gateways
-// asynchronously. An update that only changes FlashFree by a small amount is not worth a packet and is
+// asynchronously. An update that only changes DiskFree by a small amount is not worth a packet and is
 // dropped.
 //
 // It returns an error, and leaves the Meta unchanged, if the encoded result would not fit within
@@ -206,7 +206,7 @@ func (m *Membership) UpdateMeta(change func(*Meta)) error {
 		return fmt.Errorf("gossip: %w", err)
 	}
 	m.meta, m.encoded = meta, encoded
-	m.roster.alive(m.config.Name, m.Addr(), meta)
+	m.roster.markAlive(m.config.Name, m.Addr(), meta)
 	retry.Wake(m.republish)
 	return nil
 }
@@ -226,7 +226,7 @@ func (m *Membership) memberlistConfig() *memberlist.Config {
 	c.Name, c.Transport, c.Keyring = m.config.Name, m.transport, m.keys.ring
 	c.BindAddr, c.BindPort = m.bind.Addr().String(), int(m.transport.port())
 	c.Delegate, c.Events, c.Conflict, c.Alive, c.Ping = e, e, e, e, e
-	c.Logger = log.New(m.lines, "", 0)
+	c.Logger = log.New(m.logWriter, "", 0)
 	c.EnableCompression = false // packets are too small to benefit
 	c.UDPBufferSize = 1200      // small enough for tunnels; see transport.LimitSegments
 

@@ -7,9 +7,9 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// messageMark is the first byte of every message sent with Send. No gateway name starts with it, so a version
+// messagePrefix is the first byte of every message sent with Send. No gateway name starts with it, so a version
 // that predates messages ignores one as a heartbeat from an unknown member.
-const messageMark = 0
+const messagePrefix = 0
 
 // messagesMax is the capacity of the queue of unread messages.
 const messagesMax = 64
@@ -23,7 +23,7 @@ func (m *Membership) Send(to string, b []byte) {
 		return
 	}
 	if addr, err := net.ResolveUDPAddr("udp", members[i].Addr); err == nil {
-		_ = list.SendBestEffort(&memberlist.Node{Name: to, Addr: addr.IP, Port: uint16(addr.Port)}, append([]byte{messageMark}, b...))
+		_ = list.SendBestEffort(&memberlist.Node{Name: to, Addr: addr.IP, Port: uint16(addr.Port)}, append([]byte{messagePrefix}, b...))
 	}
 }
 

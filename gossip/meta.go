@@ -15,35 +15,35 @@ const MetaBytesMax = memberlist.MetaMaxSize
 // For compatibility between versions, fields may be added but their tags never change, and unknown fields are
 // ignored. `cistern status --json` shows it under the names in the json tags.
 type Meta struct {
-	Address       string `msgpack:"a,omitempty" json:"address"` // host:port of its site port
-	Zone          string `msgpack:"z,omitempty" json:"zone"`
-	Version       string `msgpack:"v,omitempty" json:"version"`
-	Formed        string `msgpack:"f,omitempty" json:"site_id,omitempty"` // random ID of its site; "" if the site has not formed yet
-	Expect        int    `msgpack:"x,omitempty" json:"-"`                 // bootstrap_expect
-	Incarnation   uint64 `msgpack:"i,omitempty" json:"-"`                 // see metadata.Member.Incarnation
-	Uplink        string `msgpack:"u,omitempty" json:"uplink"`            // state of its connection to the upstream
-	FlashFree     int64  `msgpack:"ff,omitempty" json:"flash_free_bytes"`
-	SegmentBytes  int64  `msgpack:"sb,omitempty" json:"-"`                             // limits batches above metadata.ClientBatchBytesMax
-	FlashLatched  bool   `msgpack:"fl,omitempty" json:"flash_latched"`                 // its disk has failed, so it acknowledges no records
-	FlushSeconds  int    `msgpack:"fs,omitempty" json:"flush_seconds"`                 // duration of a flush, rounded down; 0 on a healthy disk
-	RaftFails     bool   `msgpack:"rf,omitempty" json:"-"`                             // its writes of the site's metadata are failing or hanging
-	FlushStalls   bool   `msgpack:"st,omitempty" json:"-"`                             // its disk was full, stalled or failed in the last few minutes
-	DiskLow       bool   `msgpack:"lo,omitempty" json:"-"`                             // it may soon run out of space for its backlog
-	FullLanes     uint8  `msgpack:"fu,omitempty" json:"-"`                             // bit i is set if lane metadata.Lanes[i] has no space for more backlog
-	DrainStopped  bool   `msgpack:"ds,omitempty" json:"drain_stopped"`                 // the records that it drains are not reaching the upstream
-	HasQuarantine bool   `msgpack:"sa,omitempty" json:"set_aside"`                     // its dead-letter queue holds records that the upstream rejected
-	Keys          string `msgpack:"k,omitempty" json:"keys"`                           // fingerprint prefixes of the site keys that it accepts
-	NoMajority    bool   `msgpack:"nm,omitempty" json:"-"`                             // it has no raft leader because too few voters are reachable
-	Voter         bool   `msgpack:"vo,omitempty" json:"-"`                             // it is a voter in the quorum
-	Unreached     Names  `msgpack:"un,omitempty" json:"unreached,omitempty"`           // live gateways whose site port it can't connect to
-	LosesLarge    Names  `msgpack:"ll,omitempty" json:"loses_large_packets,omitempty"` // gateways whose link to it drops large packets
+	Address           string `msgpack:"a,omitempty" json:"address"` // host:port of its site port
+	Zone              string `msgpack:"z,omitempty" json:"zone"`
+	Version           string `msgpack:"v,omitempty" json:"version"`
+	SiteID            string `msgpack:"f,omitempty" json:"site_id,omitempty"` // random ID of its site; "" if the site has not formed yet
+	BootstrapExpect   int    `msgpack:"x,omitempty" json:"-"`                 // bootstrap_expect
+	Incarnation       uint64 `msgpack:"i,omitempty" json:"-"`                 // see metadata.Member.Incarnation
+	Uplink            string `msgpack:"u,omitempty" json:"uplink"`            // state of its connection to the upstream
+	DiskFree          int64  `msgpack:"ff,omitempty" json:"flash_free_bytes"`
+	SegmentBytes      int64  `msgpack:"sb,omitempty" json:"-"`                             // limits batches above metadata.ClientBatchBytesMax
+	DiskFailed        bool   `msgpack:"fl,omitempty" json:"flash_latched"`                 // its disk has failed, so it acknowledges no records
+	FlushSeconds      int    `msgpack:"fs,omitempty" json:"flush_seconds"`                 // duration of a flush, rounded down; 0 on a healthy disk
+	RaftFailing       bool   `msgpack:"rf,omitempty" json:"-"`                             // its writes of the site's metadata are failing or hanging
+	FlushStalls       bool   `msgpack:"st,omitempty" json:"-"`                             // its disk was full, stalled or failed in the last few minutes
+	DiskLow           bool   `msgpack:"lo,omitempty" json:"-"`                             // it may soon run out of space for its backlog
+	FullLanes         uint8  `msgpack:"fu,omitempty" json:"-"`                             // bit i is set if lane metadata.Lanes[i] has no space for more backlog
+	DrainStopped      bool   `msgpack:"ds,omitempty" json:"drain_stopped"`                 // the records that it drains are not reaching the upstream
+	HasDeadLetters    bool   `msgpack:"sa,omitempty" json:"set_aside"`                     // its dead-letter queue holds records that the upstream rejected
+	Keys              string `msgpack:"k,omitempty" json:"keys"`                           // fingerprint prefixes of the site keys that it accepts
+	NoMajority        bool   `msgpack:"nm,omitempty" json:"-"`                             // it has no raft leader because too few voters are reachable
+	Voter             bool   `msgpack:"vo,omitempty" json:"-"`                             // it is a voter in the quorum
+	Unreachable       Names  `msgpack:"un,omitempty" json:"unreached,omitempty"`           // live gateways whose site port it can't connect to
+	DropsLargePackets Names  `msgpack:"ll,omitempty" json:"loses_large_packets,omitempty"` // gateways whose link to it drops large packets
 	// InheritedRecords and InheritedAt describe the records that it parked before it last started. See
 	// forward.Inherited.
 	InheritedRecords int64 `msgpack:"pr,omitempty" json:"-"`
 	InheritedAt      int64 `msgpack:"pt,omitempty" json:"-"`
 	// RareHeartbeats is described in quorum.Config.
 	RareHeartbeats bool `msgpack:"rh,omitempty" json:"-"`
-	Resting        bool `msgpack:"r,omitempty" json:"-"` // it is idle and sends heartbeats; set by Run, see idle.go
+	Idle           bool `msgpack:"r,omitempty" json:"-"` // it is idle and sends heartbeats; set by Run, see idle.go
 	Leaving        bool `msgpack:"l,omitempty" json:"-"` // it is about to stop; set by Run
 }
 
@@ -88,16 +88,16 @@ func decodeMeta(b []byte) Meta {
 	return m
 }
 
-// flashFreeStep throttles updates of FlashFree, which changes with every commit. A new value is sent only
+// diskFreeStep throttles updates of DiskFree, which changes with every commit. A new value is sent only
 // when it differs by more than one sixteenth.
-const flashFreeStep = 16
+const diskFreeStep = 16
 
 // worthSending reports whether b differs enough from a to be sent.
 func worthSending(a, b Meta) bool {
-	free := b.FlashFree
-	diff := max(free-a.FlashFree, a.FlashFree-free)
-	b.FlashFree = a.FlashFree
-	largeChange := diff > a.FlashFree/flashFreeStep
+	free := b.DiskFree
+	diff := max(free-a.DiskFree, a.DiskFree-free)
+	b.DiskFree = a.DiskFree
+	largeChange := diff > a.DiskFree/diskFreeStep
 	becameFull := free == 0 && diff > 0
 	return a != b || largeChange || becameFull
 }

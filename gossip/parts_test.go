@@ -21,8 +21,8 @@ import (
 )
 
 func fullMeta() Meta {
-	return Meta{Address: "10.0.0.1:9094", Zone: "north", Version: "v1.2.3", Formed: "0123456789abcdef", Expect: 3,
-		Incarnation: 1 << 60, Uplink: "up", FlashFree: 1 << 40, FlashLatched: true, Voter: true}
+	return Meta{Address: "10.0.0.1:9094", Zone: "north", Version: "v1.2.3", SiteID: "0123456789abcdef", BootstrapExpect: 3,
+		Incarnation: 1 << 60, Uplink: "up", DiskFree: 1 << 40, DiskFailed: true, Voter: true}
 }
 
 func TestMetaEncoding(t *testing.T) {
@@ -72,15 +72,15 @@ func FuzzMeta(f *testing.F) {
 func TestWorthSending(t *testing.T) {
 	a := fullMeta()
 	change := func(f func(*Meta)) bool { b := a; f(&b); return worthSending(a, b) }
-	if change(func(*Meta) {}) || change(func(m *Meta) { m.FlashFree -= m.FlashFree / 100 }) {
+	if change(func(*Meta) {}) || change(func(m *Meta) { m.DiskFree -= m.DiskFree / 100 }) {
 		t.Error("a small change of DiskFree was sent")
 	}
-	if !change(func(m *Meta) { m.FlashFree /= 2 }) || !change(func(m *Meta) { m.FlashFree *= 2 }) ||
-		!change(func(m *Meta) { m.FlashFree--; m.Uplink = "down" }) || !change(func(m *Meta) { m.FlashFree = 0 }) {
+	if !change(func(m *Meta) { m.DiskFree /= 2 }) || !change(func(m *Meta) { m.DiskFree *= 2 }) ||
+		!change(func(m *Meta) { m.DiskFree--; m.Uplink = "down" }) || !change(func(m *Meta) { m.DiskFree = 0 }) {
 		t.Error("a change was not sent")
 	}
-	a.FlashFree = 0
-	if !change(func(m *Meta) { m.FlashFree = 1 }) {
+	a.DiskFree = 0
+	if !change(func(m *Meta) { m.DiskFree = 1 }) {
 		t.Error("the first DiskFree was not sent")
 	}
 }
@@ -104,16 +104,16 @@ func TestRosterStates(t *testing.T) {
 			want      State
 			unchanged bool // watchers are not notified
 		}{
-			{"joins", func() { r.alive("b", "addr", Meta{}) }, Alive, false},
+			{"joins", func() { r.markAlive("b", "addr", Meta{}) }, Alive, false},
 			{"answers", func() { r.reached("b", true) }, Alive, true},
 			{"does not respond", func() { r.reached("b", false) }, Suspect, false},
 			{"does not respond again", func() { r.reached("b", false) }, Suspect, true},
 			{"answers", func() { r.reached("b", true) }, Alive, false},
-			{"dies", func() { r.gone("b") }, Dead, false},
+			{"dies", func() { r.markAbsent("b") }, Dead, false},
 			{"responds when dead", func() { r.reached("b", true) }, Dead, true},
 			{"does not respond when dead", func() { r.reached("b", false) }, Dead, true},
-			{"returns", func() { r.alive("b", "addr2", Meta{Leaving: true}) }, Alive, false},
-			{"leaves", func() { r.gone("b") }, Left, false},
+			{"returns", func() { r.markAlive("b", "addr2", Meta{Leaving: true}) }, Alive, false},
+			{"leaves", func() { r.markAbsent("b") }, Left, false},
 		}
 		for _, s := range steps {
 			before, _ := r.get("b")
@@ -137,13 +137,13 @@ func TestRosterStates(t *testing.T) {
 			}
 		}
 		stop()
-		r.alive("c", "addr", Meta{})
+		r.markAlive("c", "addr", Meta{})
 		if len(changed) != 0 {
 			t.Error("notified after the watch was stopped")
 		}
 		r.reached("a", false)
 		r.reached("nobody", false)
-		r.gone("nobody")
+		r.markAbsent("nobody")
 		if stateOf(t, r, "a") != Alive || len(r.list()) != 3 {
 			t.Errorf("got %+v, want 3 members, with a alive", r.list())
 		}
@@ -155,30 +155,30 @@ func TestRosterIsBounded(t *testing.T) {
 		r := newRoster(Member{Name: "self", State: Alive})
 		for i := range metadata.MembersMax - 1 {
 			name := fmt.Sprint("m", i)
-			if err := r.admits(name); err != nil {
+			if err := r.checkCapacity(name); err != nil {
 				t.Fatal(err)
 			}
-			r.alive(name, "addr", Meta{})
+			r.markAlive(name, "addr", Meta{})
 		}
-		if err := r.admits("one more"); err == nil {
+		if err := r.checkCapacity("one more"); err == nil {
 			t.Error("more than MembersMax gateways were admitted")
 		}
-		if err := r.admits("m0"); err != nil {
+		if err := r.checkCapacity("m0"); err != nil {
 			t.Errorf("a present member: %v", err)
 		}
-		for i := range 3 * goneMax {
+		for i := range 3 * maxAbsent {
 			name := fmt.Sprint("g", i)
-			r.alive(name, "addr", Meta{})
+			r.markAlive(name, "addr", Meta{})
 			time.Sleep(time.Second)
-			r.gone(name)
+			r.markAbsent(name)
 		}
-		if n := len(r.list()); n != metadata.MembersMax+goneMax {
-			t.Errorf("%d members, want %d", n, metadata.MembersMax+goneMax)
+		if n := len(r.list()); n != metadata.MembersMax+maxAbsent {
+			t.Errorf("%d members, want %d", n, metadata.MembersMax+maxAbsent)
 		}
 		if _, ok := r.get("g0"); ok {
 			t.Error("the oldest absent member was not deleted")
 		}
-		if stateOf(t, r, fmt.Sprint("g", 3*goneMax-1)) != Dead {
+		if stateOf(t, r, fmt.Sprint("g", 3*maxAbsent-1)) != Dead {
 			t.Error("the most recently absent member was deleted")
 		}
 		for i := range 100 {
@@ -212,8 +212,8 @@ func TestAddresses(t *testing.T) {
 	}
 }
 
-func TestProfileOf(t *testing.T) {
-	if name, p := ProfileOf("127.0.0.1:7946"); name != "wired" || p != Wired() {
+func TestProfileFor(t *testing.T) {
+	if name, p := ProfileFor("127.0.0.1:7946"); name != "wired" || p != Wired() {
 		t.Errorf("profile of loopback: got %s, want wired", name)
 	}
 	dir := t.TempDir()
@@ -230,19 +230,19 @@ func TestProfileOf(t *testing.T) {
 	if isWireless(dir, nil) {
 		t.Error("a nil interface counts as wireless")
 	}
-	if i := interfaceOf(netip.MustParseAddr("127.0.0.1")); i == nil || i.Flags&net.FlagLoopback == 0 {
+	if i := interfaceFor(netip.MustParseAddr("127.0.0.1")); i == nil || i.Flags&net.FlagLoopback == 0 {
 		t.Errorf("127.0.0.1 is on %v, want the loopback interface", i)
 	}
 }
 
-func TestLines(t *testing.T) {
-	r := &logRecorder{lines: make(chan string, 2*linesMax)}
-	l := newLines(slog.New(r))
-	for range 2 * linesMax { // must not block without a reader
+func TestLogWriter(t *testing.T) {
+	r := &logRecorder{lines: make(chan string, 2*maxQueuedLines)}
+	l := newLogWriter(slog.New(r))
+	for range 2 * maxQueuedLines { // must not block without a reader
 		fmt.Fprint(l, "[ERR] memberlist: Push/Pull with b failed: timeout\n")
 	}
-	if len(l.queue) != linesMax {
-		t.Errorf("%d lines are queued, want %d", len(l.queue), linesMax)
+	if len(l.queue) != maxQueuedLines {
+		t.Errorf("%d lines are queued, want %d", len(l.queue), maxQueuedLines)
 	}
 	for len(l.queue) > 0 {
 		l.logLine(<-l.queue)
@@ -318,22 +318,22 @@ func TestNeighbor(t *testing.T) {
 	if n := len(m.neighbors.list()); n != neighborsMax {
 		t.Errorf("%d neighbors, want %d", n, neighborsMax)
 	}
-	m.neighbors.seen[netip.MustParseAddrPort("10.0.0.1:1")] = time.Now().Add(-2 * neighborFor)
+	m.neighbors.seen[netip.MustParseAddrPort("10.0.0.1:1")] = time.Now().Add(-2 * neighborTTL)
 	if n := len(m.neighbors.list()); n != neighborsMax-1 {
 		t.Errorf("%d neighbors after one has expired, want %d", n, neighborsMax-1)
 	}
 }
 
 // A conflict is resolved when one of the two gateways returns under a different name.
-func TestConflictEndsWithNewName(t *testing.T) {
+func TestRenameResolvesConflict(t *testing.T) {
 	r := newRoster(Member{Name: "pi", Addr: "10.0.0.1:7610"})
 	r.addConflict("pi", "10.0.0.1:7610", "10.0.0.2:7610")
-	r.alive("pi", "10.0.0.1:7610", Meta{})
-	r.alive("third", "10.0.0.3:7610", Meta{})
+	r.markAlive("pi", "10.0.0.1:7610", Meta{})
+	r.markAlive("third", "10.0.0.3:7610", Meta{})
 	if len(r.listConflicts()) != 1 {
 		t.Error("the conflict was cleared although both gateways still use the name")
 	}
-	r.alive("second", "10.0.0.2:7610", Meta{})
+	r.markAlive("second", "10.0.0.2:7610", Meta{})
 	if got := r.listConflicts(); len(got) > 0 {
 		t.Errorf("got %v, want no conflict", got)
 	}

@@ -16,20 +16,20 @@ import (
 // falls back to a TCP probe and waits for it to finish. The transport uses this: it gives those probes as
 // much time as the path needs, and exchanges state with such members over TCP.
 
-// udpSilentFor is how long a member must respond only to TCP probes before UDP is considered blocked.
-const udpSilentFor = 5 * time.Second
+// udpBlockedAfter is how long a member must respond only to TCP probes before UDP is considered blocked.
+const udpBlockedAfter = 5 * time.Second
 
 // path holds this gateway's measurements of the network path to one address.
 type path struct {
-	last, before time.Duration // the last two round-trip times, from UDP probes or TCP handshakes
-	isMeasured   bool
-	udpSilent    time.Time // when UDP probes started timing out; zero if the last one succeeded
-	answersTCP   bool      // the last TCP probe succeeded, and no UDP probe has since
-	isExchanging bool      // a push/pull is queued or in progress
+	last, before    time.Duration // the last two round-trip times, from UDP probes or TCP handshakes
+	measured        bool
+	udpFailingSince time.Time // when UDP probes started timing out; zero if the last one succeeded
+	tcpResponds     bool      // the last TCP probe succeeded, and no UDP probe has since
+	isExchanging    bool      // a push/pull is queued or in progress
 }
 
-func (p *path) measured(roundTrip time.Duration) {
-	p.last, p.before, p.isMeasured = roundTrip, p.last, true
+func (p *path) recordRTT(roundTrip time.Duration) {
+	p.last, p.before, p.measured = roundTrip, p.last, true
 }
 
 // paths tracks the path to each address. Its methods do not block.
@@ -45,8 +45,8 @@ func newPaths(p Profile) *paths {
 	return &paths{profile: p, exchange: make(chan string, metadata.MembersMax), byAddr: map[string]*path{}}
 }
 
-// use calls f with the path to addr, under the lock.
-func (ps *paths) use(addr string, f func(*path)) {
+// with calls f with the path to addr, under the lock.
+func (ps *paths) with(addr string, f func(*path)) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	if ps.byAddr[addr] == nil {
@@ -60,11 +60,11 @@ func (ps *paths) use(addr string, f func(*path)) {
 
 // extraTime returns how much time to add to memberlist's timeout for a TCP connection to addr.
 func (ps *paths) extraTime(addr string) (extra time.Duration) {
-	ps.use(addr, func(p *path) {
+	ps.with(addr, func(p *path) {
 		switch {
-		case !p.isMeasured:
+		case !p.measured:
 			extra = ps.profile.StreamTimeout
-		case p.answersTCP:
+		case p.tcpResponds:
 			extra = 4*p.last + ps.profile.ProbeInterval // the UDP probe has already used half of the time
 		default:
 			extra = 4 * p.last
@@ -73,22 +73,22 @@ func (ps *paths) extraTime(addr string) (extra time.Duration) {
 	return extra
 }
 
-// noteUDPAnswer records a timely response to a UDP probe.
-func (ps *paths) noteUDPAnswer(addr string, roundTrip time.Duration) {
-	ps.use(addr, func(p *path) {
-		p.measured(roundTrip)
-		p.udpSilent, p.answersTCP = time.Time{}, false
+// recordUDPResponse records a timely response to a UDP probe.
+func (ps *paths) recordUDPResponse(addr string, roundTrip time.Duration) {
+	ps.with(addr, func(p *path) {
+		p.recordRTT(roundTrip)
+		p.udpFailingSince, p.tcpResponds = time.Time{}, false
 	})
 }
 
-// noteTCPProbe records the result of a TCP probe. From the second consecutive one onward, it also requests a
+// recordTCPProbe records the result of a TCP probe. From the second consecutive one onward, it also requests a
 // push/pull. The push/pull carries the state changes, and its longer timeout allows a sudden increase in
 // round-trip time to be measured.
-func (ps *paths) noteTCPProbe(addr string, answered bool) {
-	ps.use(addr, func(p *path) {
-		p.answersTCP = answered
-		if p.udpSilent.IsZero() {
-			p.udpSilent = time.Now()
+func (ps *paths) recordTCPProbe(addr string, responded bool) {
+	ps.with(addr, func(p *path) {
+		p.tcpResponds = responded
+		if p.udpFailingSince.IsZero() {
+			p.udpFailingSince = time.Now()
 		} else if !p.isExchanging {
 			select {
 			case ps.exchange <- addr:
@@ -101,15 +101,15 @@ func (ps *paths) noteTCPProbe(addr string, answered bool) {
 
 // describe fills in the fields of m that come from its path.
 func (ps *paths) describe(m *Member) {
-	ps.use(m.Addr, func(p *path) {
+	ps.with(m.Addr, func(p *path) {
 		m.RoundTrip = min(p.last, p.before) // a single slow sample may be due to a lost packet or a busy CPU
 		isNear := m.RoundTrip < ps.profile.ProbeTimeout/2
-		m.UDPBlocked = p.answersTCP && isNear && time.Since(p.udpSilent) >= udpSilentFor
+		m.UDPBlocked = p.tcpResponds && isNear && time.Since(p.udpFailingSince) >= udpBlockedAfter
 	})
 }
 
-// keepExchanging performs the requested push/pulls until ctx is canceled.
-func (ps *paths) keepExchanging(ctx context.Context, list *memberlist.Memberlist) {
+// exchangeLoop performs the requested push/pulls until ctx is canceled.
+func (ps *paths) exchangeLoop(ctx context.Context, list *memberlist.Memberlist) {
 	var exchanges sync.WaitGroup
 	defer exchanges.Wait()
 	for {
@@ -119,7 +119,7 @@ func (ps *paths) keepExchanging(ctx context.Context, list *memberlist.Memberlist
 		case addr := <-ps.exchange:
 			exchanges.Go(func() {
 				_, _ = list.Join([]string{addr}) // the next probe tries again
-				ps.use(addr, func(p *path) { p.isExchanging = false })
+				ps.with(addr, func(p *path) { p.isExchanging = false })
 			})
 		}
 	}

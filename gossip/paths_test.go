@@ -15,11 +15,11 @@ func (g *gateway) member(name string) Member {
 // checkSteady checks that no gateway considers another dead or suspect for one minute.
 func checkSteady(t *testing.T, all []*gateway) {
 	t.Helper()
-	began := time.Now()
+	start := time.Now()
 	time.Sleep(time.Minute)
 	for _, g := range all {
 		for _, m := range g.Members() {
-			if m.State != Alive || m.Since.After(began) {
+			if m.State != Alive || m.Since.After(start) {
 				t.Errorf("%s sees %s %s for %s, want it alive throughout", g.config.Name, m.Name, m.State, time.Since(m.Since))
 			}
 		}
@@ -46,7 +46,7 @@ func TestMemberWithoutUDP(t *testing.T) {
 		}
 
 		n.change(func() { n.noUDP = b.transport.advertise })
-		time.Sleep(2 * udpSilentFor)
+		time.Sleep(2 * udpBlockedAfter)
 		if a.member("c").UDPBlocked {
 			t.Error("UDP reaches c again but is still reported as blocked")
 		}

@@ -18,10 +18,10 @@ import (
 // if other members confirm the suspicion. If none do, the second term grows by a factor of up to
 // SuspicionMaxMult.
 type Profile struct {
-	ProbeInterval time.Duration // time between probes; members are probed in turn
-	ProbePause    time.Duration // the same on an idle gateway, as long as members respond; see also idle.go
-	ProbeTimeout  time.Duration // wait for a UDP probe before falling back to indirect probes and TCP
-	ProbeAttempts int           // UDP probes sent by one call to Membership.Probe
+	ProbeInterval     time.Duration // time between probes; members are probed in turn
+	IdleProbeInterval time.Duration // the same on an idle gateway, as long as members respond; see also idle.go
+	ProbeTimeout      time.Duration // wait for a UDP probe before falling back to indirect probes and TCP
+	ProbeAttempts     int           // UDP probes sent by one call to Membership.Probe
 
 	IndirectChecks   int // number of members asked to probe indirectly
 	SuspicionMult    int
@@ -50,7 +50,7 @@ type Profile struct {
 // Wired returns the profile for wired networks. All gateways learn of a failure within about a second.
 func Wired() Profile {
 	return Profile{
-		ProbeInterval: 200 * time.Millisecond, ProbePause: 300 * time.Millisecond, ProbeTimeout: 100 * time.Millisecond, ProbeAttempts: 3,
+		ProbeInterval: 200 * time.Millisecond, IdleProbeInterval: 300 * time.Millisecond, ProbeTimeout: 100 * time.Millisecond, ProbeAttempts: 3,
 		IndirectChecks: 3, SuspicionMult: 3, SuspicionMaxMult: 3, AwarenessMax: 8,
 		GossipInterval: time.Second, GossipNodes: 3, GossipToTheDead: 30 * time.Second, RetransmitMult: 4,
 		PushPullInterval: time.Minute, StreamTimeout: 2 * time.Second,
@@ -64,18 +64,18 @@ func Wired() Profile {
 // about two seconds, and brief interference does not cause false positives.
 func Wifi() Profile {
 	p := Wired()
-	p.ProbeInterval, p.ProbePause, p.ProbeTimeout = 300*time.Millisecond, 450*time.Millisecond, 200*time.Millisecond
+	p.ProbeInterval, p.IdleProbeInterval, p.ProbeTimeout = 300*time.Millisecond, 450*time.Millisecond, 200*time.Millisecond
 	p.SuspicionMult, p.SuspicionMaxMult = 4, 6
 	p.StreamTimeout, p.LeaveTimeout = 4*time.Second, 3*time.Second
 	return p
 }
 
-// ProfileOf returns the profile for an address, given as host or host:port as in Config.Bind. The name is
+// ProfileFor returns the profile for an address, given as host or host:port as in Config.Bind. The name is
 // "wifi" if the address belongs to a wireless interface and "wired" otherwise. An unspecified address stands
 // for the one that New would advertise.
-func ProfileOf(bindAddr string) (name string, p Profile) {
+func ProfileFor(bindAddr string) (name string, p Profile) {
 	addr, err := advertised(bindAddr)
-	if err == nil && isWireless(sysfsNet, interfaceOf(addr)) {
+	if err == nil && isWireless(sysfsNet, interfaceFor(addr)) {
 		return "wifi", Wifi()
 	}
 	return "wired", Wired()
@@ -86,16 +86,16 @@ func isWireless(sysfs string, i *net.Interface) bool {
 	if i == nil {
 		return false
 	}
-	for _, mark := range []string{"wireless", "phy80211"} {
-		if _, err := os.Stat(filepath.Join(sysfs, i.Name, mark)); err == nil {
+	for _, entry := range []string{"wireless", "phy80211"} {
+		if _, err := os.Stat(filepath.Join(sysfs, i.Name, entry)); err == nil {
 			return true
 		}
 	}
 	return false
 }
 
-// interfaceOf returns the interface to which addr is assigned, or nil if there is none.
-func interfaceOf(addr netip.Addr) *net.Interface {
+// interfaceFor returns the interface to which addr is assigned, or nil if there is none.
+func interfaceFor(addr netip.Addr) *net.Interface {
 	all, _ := net.Interfaces()
 	for _, i := range all {
 		if addrs, _ := i.Addrs(); hasAddr(addrs, addr.WithZone("")) {

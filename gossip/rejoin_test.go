@@ -4,7 +4,7 @@ import "testing"
 
 // Two gateways that have declared each other dead rejoin after a network partition, even though their only
 // configured address belongs to a gateway that has left.
-func TestJoinAfterNetworkFailure(t *testing.T) {
+func TestJoinAfterNetworkPartition(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *memoryNetwork) {
 		k := newKey(t)
 		seed := n.start(t, Config{Name: "seed", Key: k})

@@ -11,30 +11,30 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// processMarkLen is the length of a process token: random bytes that a process includes in its responses to
+// processTokenLen is the length of a process token: random bytes that a process includes in its responses to
 // probes.
-const processMarkLen = 8
+const processTokenLen = 8
 
 // restartDetector detects gateways that restarted so quickly that no probe failed. They are still considered
 // alive, so the joiner does not contact them, yet they may know no other gateway if their configured
 // addresses are unreachable. This gateway therefore joins a member again whenever its process token changes.
 type restartDetector struct {
-	own       [processMarkLen]byte
+	own       [processTokenLen]byte
 	restarted chan netip.AddrPort // addresses of restarted gateways
 
 	mu   sync.Mutex
-	seen map[string][processMarkLen]byte // each member's last token, by name
+	seen map[string][processTokenLen]byte // each member's last token, by name
 }
 
 func newRestartDetector() *restartDetector {
-	p := &restartDetector{restarted: make(chan netip.AddrPort, metadata.MembersMax), seen: map[string][processMarkLen]byte{}}
+	p := &restartDetector{restarted: make(chan netip.AddrPort, metadata.MembersMax), seen: map[string][processTokenLen]byte{}}
 	rand.Read(p.own[:]) // never fails
 	return p
 }
 
-// setMark stores the token from a member's response. It does not block.
-func (r *restartDetector) setMark(name, addr string, mark []byte) {
-	if len(mark) != processMarkLen {
+// setToken stores the token from a member's response. It does not block.
+func (r *restartDetector) setToken(name, addr string, token []byte) {
+	if len(token) != processTokenLen {
 		return
 	}
 	at, err := netip.ParseAddrPort(addr)
@@ -44,8 +44,8 @@ func (r *restartDetector) setMark(name, addr string, mark []byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	before, known := r.seen[name]
-	now := [processMarkLen]byte(mark)
-	if known && before != now {
+	current := [processTokenLen]byte(token)
+	if known && before != current {
 		select {
 		case r.restarted <- at:
 		default:
@@ -55,7 +55,7 @@ func (r *restartDetector) setMark(name, addr string, mark []byte) {
 	if !known && len(r.seen) >= 2*metadata.MembersMax {
 		clear(r.seen) // drops departed members; the next responses repopulate it
 	}
-	r.seen[name] = now
+	r.seen[name] = current
 }
 
 // joinRestarted joins restarted gateways until ctx is canceled.

@@ -33,13 +33,13 @@ func (g *gateway) knowsProcess(name string) bool {
 	return ok
 }
 
-func TestProcessMarks(t *testing.T) {
+func TestProcessTokens(t *testing.T) {
 	p := newRestartDetector()
 	one, other := newRestartDetector().own[:], newRestartDetector().own[:]
 	for _, c := range []struct {
 		name      string
 		addr      string
-		mark      []byte
+		token     []byte
 		restarted bool
 	}{
 		{"the first response", "10.0.0.1:7610", one, false},
@@ -51,7 +51,7 @@ func TestProcessMarks(t *testing.T) {
 		{"no address", "nowhere", one, false},
 		{"the first one again", "10.0.0.2:7610", one, true},
 	} {
-		p.setMark("a", c.addr, c.mark)
+		p.setToken("a", c.addr, c.token)
 		select {
 		case at := <-p.restarted:
 			if !c.restarted || at.String() != c.addr {

@@ -13,12 +13,12 @@ import (
 )
 
 const (
-	// goneMax limits the number of dead and departed members in the roster.
-	goneMax = metadata.MembersMax
-	// conflictsMax and conflictFor limit the number and age of stored conflicts. memberlist reports a
+	// maxAbsent limits the number of dead and departed members in the roster.
+	maxAbsent = metadata.MembersMax
+	// conflictsMax and conflictTTL limit the number and age of stored conflicts. memberlist reports a
 	// conflict again on every push/pull for as long as it lasts.
 	conflictsMax = 16
-	conflictFor  = 3 * time.Minute
+	conflictTTL  = 3 * time.Minute
 )
 
 // roster holds the latest state of every member. memberlist calls its methods while holding its own lock, so
@@ -36,8 +36,8 @@ func newRoster(self Member) *roster {
 	return &roster{self: self.Name, members: map[string]*Member{self.Name: &self}, conflicts: map[string]Conflict{}}
 }
 
-// admits returns an error if admitting the named gateway would exceed the member limit.
-func (r *roster) admits(name string) error {
+// checkCapacity returns an error if admitting the named gateway would exceed the member limit.
+func (r *roster) checkCapacity(name string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if m := r.members[name]; m != nil && m.State.Present() {
@@ -55,8 +55,8 @@ func (r *roster) admits(name string) error {
 	return nil
 }
 
-// alive records that a member joined, returned or has a new Meta.
-func (r *roster) alive(name, addr string, meta Meta) {
+// markAlive records that a member joined, returned or has a new Meta.
+func (r *roster) markAlive(name, addr string, meta Meta) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	m := r.members[name]
@@ -66,12 +66,12 @@ func (r *roster) alive(name, addr string, meta Meta) {
 	}
 	m.Addr, m.Meta = addr, meta
 	maps.DeleteFunc(r.conflicts, func(_ string, c Conflict) bool { return c.Name != name && (c.Other == addr || c.Addr == addr) }) // it was renamed
-	r.move(m, Alive)
+	r.setState(m, Alive)
 	r.watchers.Wake()
 }
 
-// gone records that a member is dead, or that it has left if it announced its departure.
-func (r *roster) gone(name string) {
+// markAbsent records that a member is dead, or that it has left if it announced its departure.
+func (r *roster) markAbsent(name string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	m := r.members[name]
@@ -83,7 +83,7 @@ func (r *roster) gone(name string) {
 		to = Left
 	}
 	if m.State != to {
-		r.move(m, to)
+		r.setState(m, to)
 		r.forgetOldest()
 		r.watchers.Wake()
 	}
@@ -97,35 +97,35 @@ func (r *roster) reached(name string, ok bool) {
 	switch {
 	case m == nil || name == r.self:
 	case ok && m.State == Suspect:
-		r.move(m, Alive)
+		r.setState(m, Alive)
 		r.watchers.Wake()
 	case !ok && m.State == Alive:
-		r.move(m, Suspect)
+		r.setState(m, Suspect)
 		r.watchers.Wake()
 	}
 }
 
-// move sets a member's state. Since is updated only if the state changes.
-func (r *roster) move(m *Member, to State) {
+// setState sets a member's state. Since is updated only if the state changes.
+func (r *roster) setState(m *Member, to State) {
 	if m.State != to || m.Since.IsZero() {
 		m.State, m.Since = to, time.Now()
 	}
 }
 
-// forgetOldest deletes the longest-absent member if more than goneMax are absent.
+// forgetOldest deletes the longest-absent member if more than maxAbsent are absent.
 func (r *roster) forgetOldest() {
 	var oldest *Member
-	gone := 0
+	absent := 0
 	for _, m := range r.members {
 		if m.State.Present() || m.Name == r.self {
 			continue
 		}
-		gone++
+		absent++
 		if oldest == nil || m.Since.Before(oldest.Since) {
 			oldest = m
 		}
 	}
-	if gone > goneMax {
+	if absent > maxAbsent {
 		delete(r.members, oldest.Name)
 	}
 }
@@ -142,11 +142,11 @@ func (r *roster) addConflict(name, addr, other string) {
 	r.watchers.Wake()
 }
 
-// listConflicts returns the conflicts seen within the last conflictFor.
+// listConflicts returns the conflicts seen within the last conflictTTL.
 func (r *roster) listConflicts() []Conflict {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	maps.DeleteFunc(r.conflicts, func(_ string, c Conflict) bool { return time.Since(c.At) > conflictFor })
+	maps.DeleteFunc(r.conflicts, func(_ string, c Conflict) bool { return time.Since(c.At) > conflictTTL })
 	list := slices.Collect(maps.Values(r.conflicts))
 	slices.SortFunc(list, func(a, b Conflict) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Other, b.Other)) })
 	return list

@@ -14,8 +14,8 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// republishPause is the minimum time between two Meta updates.
-const republishPause = 250 * time.Millisecond
+// republishInterval is the minimum time between two Meta updates.
+const republishInterval = 250 * time.Millisecond
 
 // Run takes part in gossip until ctx is canceled. It then announces that this gateway is leaving, which takes
 // at most LeaveTimeout, waits for all its goroutines, and returns nil.
@@ -28,7 +28,7 @@ func (m *Membership) Run(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	var parts, logger sync.WaitGroup
+	var wg, logger sync.WaitGroup
 	endLog := make(chan struct{})
 	changed, unwatch := m.roster.watchers.Watch()
 	logger.Go(func() { m.logChanges(changed, endLog) })
@@ -42,15 +42,15 @@ func (m *Membership) Run(ctx context.Context) error {
 		return fmt.Errorf("gossip: %w", errors.Join(err, m.transport.Shutdown()))
 	}
 	m.list.Store(list)
-	parts.Go(func() { m.keepJoined(ctx, list) })
-	parts.Go(func() { m.joinRestarted(ctx, list) })
-	parts.Go(func() { m.transport.paths.keepExchanging(ctx, list) })
-	parts.Go(func() { m.keepPublished(ctx, list) })
-	parts.Go(func() { m.keepSpreading(ctx, list) })
-	parts.Go(func() { m.keepResting(ctx, list) })
-	parts.Go(func() { m.keepDiscovering(ctx) })
+	wg.Go(func() { m.joinLoop(ctx, list) })
+	wg.Go(func() { m.joinRestarted(ctx, list) })
+	wg.Go(func() { m.transport.paths.exchangeLoop(ctx, list) })
+	wg.Go(func() { m.publishLoop(ctx, list) })
+	wg.Go(func() { m.spreadLoop(ctx, list) })
+	wg.Go(func() { m.idleLoop(ctx, list) })
+	wg.Go(func() { m.discoverLoop(ctx) })
 	<-ctx.Done()
-	parts.Wait()
+	wg.Wait()
 
 	m.leave(list)
 	m.list.Store(nil)
@@ -60,9 +60,9 @@ func (m *Membership) Run(ctx context.Context) error {
 	return nil
 }
 
-// keepPublished gossips this gateway's Meta after each change. It has its own goroutine because memberlist's
+// publishLoop gossips this gateway's Meta after each change. It has its own goroutine because memberlist's
 // UpdateNode blocks until the new Meta has been sent.
-func (m *Membership) keepPublished(ctx context.Context, list *memberlist.Memberlist) {
+func (m *Membership) publishLoop(ctx context.Context, list *memberlist.Memberlist) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -70,22 +70,22 @@ func (m *Membership) keepPublished(ctx context.Context, list *memberlist.Memberl
 		case <-m.republish:
 		}
 		// If this times out, the next push/pull carries the new Meta.
-		_ = m.spread(list, list.UpdateNode, republishPause)
-		if retry.Sleep(ctx, republishPause) != nil {
+		_ = m.spread(list, list.UpdateNode, republishInterval)
+		if retry.Sleep(ctx, republishInterval) != nil {
 			return
 		}
 	}
 }
 
 const (
-	spreadPause  = 10 * time.Millisecond // time between two bursts of probes
-	spreadRounds = 2                     // bursts sent after another member changes state
+	spreadInterval = 10 * time.Millisecond // time between two bursts of probes
+	spreadBursts   = 2                     // bursts sent after another member changes state
 )
 
-// keepSpreading forwards other members' state changes immediately. It does so by probing a few members,
+// spreadLoop forwards other members' state changes immediately. It does so by probing a few members,
 // because memberlist piggybacks pending changes on every probe. Otherwise the changes would wait for the next
 // GossipInterval, which is kept long to save CPU on an idle site.
-func (m *Membership) keepSpreading(ctx context.Context, list *memberlist.Memberlist) {
+func (m *Membership) spreadLoop(ctx context.Context, list *memberlist.Memberlist) {
 	changed, unwatch := m.roster.watchers.Watch()
 	defer unwatch()
 	for {
@@ -94,9 +94,9 @@ func (m *Membership) keepSpreading(ctx context.Context, list *memberlist.Memberl
 		case <-ctx.Done():
 			return
 		}
-		for range spreadRounds {
+		for range spreadBursts {
 			m.probeSome(list)
-			if retry.Sleep(ctx, spreadPause) != nil {
+			if retry.Sleep(ctx, spreadInterval) != nil {
 				return
 			}
 		}
@@ -112,7 +112,7 @@ func (m *Membership) spread(list *memberlist.Memberlist, announce func(time.Dura
 		select {
 		case err := <-done:
 			return err
-		case <-time.After(spreadPause):
+		case <-time.After(spreadInterval):
 			m.probeSome(list)
 		}
 	}
@@ -153,5 +153,5 @@ func (m *Membership) leave(list *memberlist.Memberlist) {
 	if err != nil {
 		m.config.Logger.Info("left the site, but could not announce it; the others will notice", "error", err)
 	}
-	m.roster.gone(m.config.Name)
+	m.roster.markAbsent(m.config.Name)
 }

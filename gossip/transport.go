@@ -24,7 +24,7 @@ const (
 	connBytesMax    = 256 << 10 // read per connection; the state of a maximum-size site is 60 KiB
 	connsMax        = 32        // inbound connections
 	connsPerHostMax = 8
-	acceptPause     = 50 * time.Millisecond
+	acceptBackoff   = 50 * time.Millisecond
 )
 
 // netTransport implements memberlist.NodeAwareTransport for packets (UDP) and connections (TCP). Unlike
@@ -119,7 +119,7 @@ func (t *netTransport) readPackets() {
 			return
 		}
 		if err != nil || n == 0 {
-			if err != nil && retry.Sleep(t.ctx, acceptPause) != nil {
+			if err != nil && retry.Sleep(t.ctx, acceptBackoff) != nil {
 				return
 			}
 			continue
@@ -145,7 +145,7 @@ func (t *netTransport) acceptStreams() {
 			return
 		}
 		if err != nil {
-			if retry.Sleep(t.ctx, acceptPause) != nil {
+			if retry.Sleep(t.ctx, acceptBackoff) != nil {
 				return
 			}
 			continue

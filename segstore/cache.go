@@ -26,9 +26,9 @@ type fileCache struct {
 
 type cachedFile struct {
 	vfs.File
-	users int
-	last  int64
-	gone  bool // evicted; the last user closes it
+	users   int
+	last    int64
+	evicted bool // evicted; the last user closes it
 }
 
 func newFileCache(open func(fileName) (vfs.File, error)) *fileCache {
@@ -70,7 +70,7 @@ func (c *fileCache) release(f *cachedFile) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	f.users--
-	if f.gone && f.users == 0 {
+	if f.evicted && f.users == 0 {
 		f.Close()
 	}
 }
@@ -94,7 +94,7 @@ func (c *fileCache) drop(name fileName) {
 		return
 	}
 	delete(c.files, name)
-	if f.gone = true; f.users == 0 {
+	if f.evicted = true; f.users == 0 {
 		f.Close()
 	}
 }
@@ -140,14 +140,14 @@ func (c *lruCache[K, V]) get(key K) (V, bool) { return c.find(key, true) }
 // peek is like get, but does not mark the value as recently used.
 func (c *lruCache[K, V]) peek(key K) (V, bool) { return c.find(key, false) }
 
-func (c *lruCache[K, V]) find(key K, isUse bool) (value V, ok bool) {
+func (c *lruCache[K, V]) find(key K, touch bool) (value V, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	el := c.byKey[key]
 	if el == nil {
 		return value, false
 	}
-	if isUse {
+	if touch {
 		c.order.MoveToFront(el)
 	}
 	return el.Value.(*lruEntry[K, V]).value, true

@@ -72,7 +72,7 @@ type followerModel struct {
 	drained   [crashPartitions]int64
 	epoch     int32
 
-	intoSealed, restartsUp, restartsDown, olderEpochs int // how often the script hit each case
+	intoSealed, resetsUp, resetsDown, olderEpochs int // how often the script hit each case
 }
 
 func newFollowerModel(seed uint64) *followerModel {
@@ -119,7 +119,7 @@ func (m *followerModel) run(s *Store) error {
 		case 0, 1:
 			err = m.truncate(s, p)
 		case 2:
-			err = m.restart(s, p)
+			err = m.reset(s, p)
 		case 3, 4:
 			for p := range crashPartitions {
 				g := s.Log(pid(p))
@@ -183,24 +183,24 @@ func (m *followerModel) truncate(s *Store, p int) error {
 	return m.commit(s, p, []logState{now.cut(to)}, Entry{Log: g, Truncate: true, Offset: to})
 }
 
-func (m *followerModel) restart(s *Store, p int) error {
+func (m *followerModel) reset(s *Store, p int) error {
 	end := m.confirmed[p].end()
 	at := max(0, end+int64(m.rng.IntN(60))-30)
 	if at > end {
-		m.restartsUp++
+		m.resetsUp++
 	} else {
-		m.restartsDown++
+		m.resetsDown++
 	}
 	next := logState{start: at}
 	if m.rng.IntN(2) == 0 {
-		return m.commit(s, p, []logState{next}, Entry{Log: s.Log(pid(p)), Restart: true, Offset: at})
+		return m.commit(s, p, []logState{next}, Entry{Log: s.Log(pid(p)), Reset: true, Offset: at})
 	}
 	// Include a batch from the new leader in the same commit.
 	v := fmt.Sprintf("%d-%d-new", p, at)
 	b := makeBatch(&testing.T{}, v)
 	batch.Stamp(b, at, m.epoch)
 	return m.commit(s, p, []logState{next, next.with(logRecord{m.epoch, v})},
-		Entry{Log: s.Log(pid(p)), Restart: true, Offset: at}, Entry{Log: s.Log(pid(p)), Batch: b, Verbatim: true})
+		Entry{Log: s.Log(pid(p)), Reset: true, Offset: at}, Entry{Log: s.Log(pid(p)), Batch: b, Verbatim: true})
 }
 
 // check compares a reopened store with the possible logs. Whatever it finds is treated as acknowledged from
@@ -254,7 +254,7 @@ func readLog(t *testing.T, g *Log) (c logState) {
 	var buf []byte
 	for c.end() < g.EndOffset() {
 		var err error
-		if buf, err = g.ReadPlaced(c.end(), buf[:0], 1<<20); err != nil || len(buf) == 0 {
+		if buf, err = g.ReadUnsynced(c.end(), buf[:0], 1<<20); err != nil || len(buf) == 0 {
 			t.Fatalf("%s at %d of %d: %d bytes, %v", g.Partition(), c.end(), g.EndOffset(), len(buf), err)
 		}
 		for rest := buf; len(rest) > 0; {
@@ -288,24 +288,24 @@ func TestPowerCutOnFollower(t *testing.T) {
 	for i := range tears {
 		m := newFollowerModel(uint64(i))
 		for k, w := range crashStates(t, tears[i:i+1], m, m.script) {
-			goesOn := k%8 == 0
-			if !t.Run(fmt.Sprintf("%d/%s", i, w.name), func(t *testing.T) { checkCrashState(t, w, goesOn) }) {
+			rerun := k%8 == 0
+			if !t.Run(fmt.Sprintf("%d/%s", i, w.name), func(t *testing.T) { checkCrashState(t, w, rerun) }) {
 				return
 			}
 		}
 		sum.intoSealed += m.intoSealed
-		sum.restartsUp += m.restartsUp
-		sum.restartsDown += m.restartsDown
+		sum.resetsUp += m.resetsUp
+		sum.resetsDown += m.resetsDown
 		sum.olderEpochs += m.olderEpochs
 	}
-	if sum.intoSealed == 0 || sum.restartsUp == 0 || sum.restartsDown == 0 || sum.olderEpochs == 0 {
+	if sum.intoSealed == 0 || sum.resetsUp == 0 || sum.resetsDown == 0 || sum.olderEpochs == 0 {
 		t.Errorf("got %+v, want each case at least once", sum)
 	}
 }
 
-// checkCrashState checks the logs after a power cut. If goesOn is set, it then runs the script twice more,
+// checkCrashState checks the logs after a power cut. If rerun is set, it then runs the script twice more,
 // each time followed by a clean shutdown and another check.
-func checkCrashState(t *testing.T, w crashState[followerModel], goesOn bool) {
+func checkCrashState(t *testing.T, w crashState[followerModel], rerun bool) {
 	m := &w.model
 	m.rng = rand.New(rand.NewPCG(uint64(w.n), 8))
 	for run := range 3 {
@@ -314,7 +314,7 @@ func checkCrashState(t *testing.T, w crashState[followerModel], goesOn bool) {
 			t.Fatalf("reopen: %v", err)
 		}
 		m.check(t, s)
-		if !goesOn || run == 2 {
+		if !rerun || run == 2 {
 			s.Close()
 			return
 		}

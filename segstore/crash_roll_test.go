@@ -15,7 +15,7 @@ import (
 // tornRoll is a store that loses power during a roll. The test chooses which unsynced bytes are lost.
 type tornRoll struct {
 	t         *testing.T
-	card      *vfstest.PowerCut
+	disk      *vfstest.PowerCut
 	s         *Store
 	confirmed []string
 }
@@ -27,7 +27,7 @@ const (
 )
 
 func newTornRoll(t *testing.T) *tornRoll {
-	r := &tornRoll{t: t, card: vfstest.NewPowerCut()}
+	r := &tornRoll{t: t, disk: vfstest.NewPowerCut()}
 	r.open()
 	t.Cleanup(func() { r.s.Close() })
 	await.NoError(t, r.s.PutStream(testStream("a", 2)))
@@ -35,7 +35,7 @@ func newTornRoll(t *testing.T) *tornRoll {
 }
 
 func (r *tornRoll) open() {
-	r.s = openStore(r.t, Config{Dir: "store", FS: r.card, SegmentBytes: SegmentBytesMin, MaxBytes: 64 * SegmentBytesMin, Clock: Clock{Sleep: func(time.Duration) {}}})
+	r.s = openStore(r.t, Config{Dir: "store", FS: r.disk, SegmentBytes: SegmentBytesMin, MaxBytes: 64 * SegmentBytesMin, Clock: Clock{Sleep: func(time.Duration) {}}})
 	r.s.pool.refill(r.t.Context(), r.s.spareSlots())
 }
 
@@ -58,7 +58,7 @@ func (r *tornRoll) roll(size int) (sealed, begun string) {
 
 // cutPower stops the store abruptly. The disk keeps all writes unless the test calls lose.
 func (r *tornRoll) cutPower() {
-	r.card = r.card.Crash(0, vfstest.Tear{Unsynced: vfstest.Kept})
+	r.disk = r.disk.Crash(0, vfstest.Tear{Unsynced: vfstest.Kept})
 	r.s.Close()
 }
 
@@ -90,7 +90,7 @@ func (r *tornRoll) restore(before *vfstest.PowerCut, path string, from, to int64
 
 func (r *tornRoll) write(path string, at int64, data []byte) {
 	r.t.Helper()
-	f, err := r.card.Open(path)
+	f, err := r.disk.Open(path)
 	await.NoError(r.t, err)
 	defer f.Close()
 	if _, err := f.WriteAt(data, at); err != nil {
@@ -112,7 +112,7 @@ func (r *tornRoll) check() {
 
 // A power cut leaves only the first commit header of a new segment, so the next Open cannot determine its
 // lane. A later Open can, and must not confuse the file with another segment that has the same ID.
-func TestIDOfTornSegmentIsNotUsedAgain(t *testing.T) {
+func TestTornSegmentIDIsNotReused(t *testing.T) {
 	r := newTornRoll(t)
 	sealed, begun := r.cutRoll(100)
 	r.lose(sealed, footerPos, SegmentBytesMin)
@@ -156,7 +156,7 @@ func TestTornSegmentBehindOldFooterStaysHidden(t *testing.T) {
 	}
 	// cutRollIntoFirst returns the disk as it was before the first commit in that slot.
 	cutRollIntoFirst := func() (before *vfstest.PowerCut) {
-		r.card.BeforeEach(func(op string, crash vfstest.Crash) {
+		r.disk.BeforeEach(func(op string, crash vfstest.Crash) {
 			if l := r.s.Log(pid(0)).lane; before == nil && op == "write "+first && l.pos == 0 && r.s.pool.path(l.slot) == first {
 				before = crash(0, vfstest.Tear{Unsynced: vfstest.Kept})
 			}
@@ -191,7 +191,7 @@ func TestSegmentOutlivesTheNextOne(t *testing.T) {
 		r.s.pool.refill(t.Context(), r.s.spareSlots())
 		_, begun = r.roll(largeValue)
 	}
-	r.card = r.card.Crash(0, vfstest.Tear{Unsynced: vfstest.Lost})
+	r.disk = r.disk.Crash(0, vfstest.Tear{Unsynced: vfstest.Lost})
 	r.s.Close()
 	r.open()
 	r.check()

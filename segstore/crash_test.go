@@ -242,7 +242,7 @@ func TestPowerCutAtEveryOperation(t *testing.T) {
 
 // The disk loses power while the process keeps running for a while. The store must not acknowledge anything
 // that is not on the disk.
-func TestNothingConfirmedAfterPowerCut(t *testing.T) {
+func TestNothingAckedAfterPowerCut(t *testing.T) {
 	step := int64(7)
 	if testing.Short() {
 		step = 21
@@ -254,7 +254,7 @@ func TestNothingConfirmedAfterPowerCut(t *testing.T) {
 		if err == nil {
 			return // the script has fewer operations
 		}
-		if !errors.Is(err, vfstest.ErrPowerCut) && !errors.Is(err, ErrLatched) {
+		if !errors.Is(err, vfstest.ErrPowerCut) && !errors.Is(err, ErrFailed) {
 			t.Fatalf("power cut after %d operations: the script returned %v, want ErrPowerCut or ErrFailed", n, err)
 		}
 		after := p.Crash(uint64(n), crashTears[n%int64(len(crashTears))])

@@ -17,24 +17,24 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// card is a copy of a store's directory, taken either after Close or while the store was open.
-type card struct {
-	t       *testing.T
-	dir     string
-	live    []string // segment files in use, oldest first
-	spare   string   // an unused segment file
-	foreign *card    // belongs to another store
-	backup  string   // a copy of the directory with half of the records
-	records int      // number of acknowledged records
-	late    int      // how many of them are newer than the manifest
+// diskImage is a copy of a store's directory, taken either after Close or while the store was open.
+type diskImage struct {
+	t          *testing.T
+	dir        string
+	live       []string   // segment files in use, oldest first
+	spare      string     // an unused segment file
+	otherStore *diskImage // belongs to another store
+	backup     string     // a copy of the directory with half of the records
+	records    int        // number of acknowledged records
+	late       int        // how many of them are newer than the manifest
 }
 
-const cardPartitions = 3
+const imagePartitions = 3
 
-// newCard fills about ten segments of a store and returns a copy of its directory.
-func newCard(t *testing.T, closed bool, size int) *card {
-	c := &card{t: t, dir: t.TempDir()}
-	s := openCard(t, Config{Dir: c.dir, SegmentBytes: SegmentBytesMin})
+// newDiskImage fills about ten segments of a store and returns a copy of its directory.
+func newDiskImage(t *testing.T, closed bool, size int) *diskImage {
+	c := &diskImage{t: t, dir: t.TempDir()}
+	s := openImageStore(t, Config{Dir: c.dir, SegmentBytes: SegmentBytesMin})
 	defer s.Close()
 	c.backup = filepath.Join(t.TempDir(), "backup")
 	const commits, late = 120, 4
@@ -46,8 +46,8 @@ func newCard(t *testing.T, closed bool, size int) *card {
 		if i == 70 {
 			await.NoError(t, os.CopyFS(c.backup, os.DirFS(c.dir)))
 		}
-		entries := make([]Entry, 0, cardPartitions)
-		for p := range cardPartitions {
+		entries := make([]Entry, 0, imagePartitions)
+		for p := range imagePartitions {
 			if i%3 > 0 && p > 0 { // some commits contain only partition 0
 				continue
 			}
@@ -57,7 +57,7 @@ func newCard(t *testing.T, closed bool, size int) *card {
 		}
 		mustCommit(t, entries...)
 	}
-	for _, id := range s.order[1] {
+	for _, id := range s.segmentsByLane[1] {
 		c.live = append(c.live, s.pool.path(s.segment(id).slot))
 	}
 	c.late = c.records - c.late
@@ -74,7 +74,7 @@ func newCard(t *testing.T, closed bool, size int) *card {
 }
 
 // copy returns a copy of c for one test.
-func (c *card) copy(t *testing.T) *card {
+func (c *diskImage) copy(t *testing.T) *diskImage {
 	o := *c
 	o.t, o.dir = t, filepath.Join(t.TempDir(), "store")
 	await.NoError(t, os.CopyFS(o.dir, os.DirFS(c.dir)))
@@ -86,15 +86,17 @@ func (c *card) copy(t *testing.T) *card {
 	return &o
 }
 
-func (c *card) path(name string) string { return filepath.Join(c.dir, "segments", filepath.Base(name)) }
+func (c *diskImage) path(name string) string {
+	return filepath.Join(c.dir, "segments", filepath.Base(name))
+}
 
-func (c *card) remove(files ...string) {
+func (c *diskImage) remove(files ...string) {
 	for _, name := range files {
 		await.NoError(c.t, os.Remove(name))
 	}
 }
 
-func (c *card) change(name string, fn func(b []byte) []byte) {
+func (c *diskImage) change(name string, fn func(b []byte) []byte) {
 	b, err := os.ReadFile(name)
 	if err == nil {
 		err = os.WriteFile(name, fn(b), 0o600)
@@ -102,7 +104,7 @@ func (c *card) change(name string, fn func(b []byte) []byte) {
 	await.NoError(c.t, err)
 }
 
-func (c *card) fill(name string, with byte, from, to int) {
+func (c *diskImage) fill(name string, with byte, from, to int) {
 	c.change(name, func(b []byte) []byte {
 		for i := from; i < min(to, len(b)); i++ {
 			b[i] = with
@@ -111,15 +113,17 @@ func (c *card) fill(name string, with byte, from, to int) {
 	})
 }
 
-func (c *card) cut(name string, size int) { c.change(name, func(b []byte) []byte { return b[:size] }) }
+func (c *diskImage) cut(name string, size int) {
+	c.change(name, func(b []byte) []byte { return b[:size] })
+}
 
-func (c *card) swap(a, b string) {
+func (c *diskImage) swap(a, b string) {
 	await.NoError(c.t, errors.Join(os.Rename(a, a+"x"), os.Rename(b, a), os.Rename(a+"x", b)))
 }
 
 // flip flips one bit in each of several bytes, starting at position from, or at random positions if from is
 // 0.
-func (c *card) flip(name string, from, bits int) {
+func (c *diskImage) flip(name string, from, bits int) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	c.change(name, func(b []byte) []byte {
 		for i := range bits {
@@ -133,9 +137,9 @@ func (c *card) flip(name string, from, bits int) {
 	})
 }
 
-func (c *card) last() string { return c.live[len(c.live)-1] }
+func (c *diskImage) last() string { return c.live[len(c.live)-1] }
 
-func (c *card) copyFile(from, to string) {
+func (c *diskImage) copyFile(from, to string) {
 	b, err := os.ReadFile(from)
 	await.NoError(c.t, err)
 	c.change(to, func([]byte) []byte { return b })
@@ -151,61 +155,61 @@ var damages = []struct {
 	name     string
 	maxLost  int  // records that may be lost
 	harmless bool // Verify finds no problem
-	damage   func(c *card)
+	damage   func(c *diskImage)
 }{
-	{name: "no change", harmless: true, damage: func(c *card) {}},
-	{name: "first removed", maxLost: perFile, damage: func(c *card) { c.remove(c.live[0]) }},
-	{name: "middle removed", maxLost: perFile, damage: func(c *card) { c.remove(c.live[4]) }},
-	{name: "last removed", maxLost: perFile, damage: func(c *card) { c.remove(c.last()) }},
-	{name: "last two removed", maxLost: 2 * perFile, damage: func(c *card) { c.remove(c.live[len(c.live)-2:]...) }},
-	{name: "first and last removed", maxLost: 2 * perFile, damage: func(c *card) { c.remove(c.live[0], c.last()) }},
-	{name: "all but one removed", maxLost: 8 * perFile, damage: func(c *card) { c.remove(append(c.live[:3:3], c.live[4:]...)...) }},
-	{name: "all removed", maxLost: 9 * perFile, damage: func(c *card) { c.remove(c.live...) }},
-	{name: "directory removed", maxLost: 9 * perFile, damage: func(c *card) { os.RemoveAll(filepath.Join(c.dir, "segments")) }},
-	{name: "spare removed", harmless: true, damage: func(c *card) { c.remove(c.spare) }},
-	{name: "first zeroed", maxLost: perFile, damage: func(c *card) { c.fill(c.live[0], 0, 0, whole) }},
-	{name: "middle zeroed", maxLost: perFile, damage: func(c *card) { c.fill(c.live[4], 0, 0, whole) }},
-	{name: "last zeroed", maxLost: perFile, damage: func(c *card) { c.fill(c.last(), 0, 0, whole) }},
-	{name: "middle noise", maxLost: perFile, damage: func(c *card) { c.fill(c.live[4], 0xa5, 0, whole) }},
-	{name: "last noise", maxLost: perFile, damage: func(c *card) { c.fill(c.last(), 0xa5, 0, whole) }},
-	{name: "front of the middle zeroed", maxLost: 3 * 6, damage: func(c *card) { c.fill(c.live[4], 0, 0, 16<<10) }},
-	{name: "front of the last zeroed", maxLost: 6, damage: func(c *card) { c.fill(c.last(), 0, 0, 8<<10) }},
-	{name: "first emptied", maxLost: perFile, damage: func(c *card) { c.cut(c.live[0], 0) }},
-	{name: "middle emptied", maxLost: perFile, damage: func(c *card) { c.cut(c.live[4], 0) }},
-	{name: "last emptied", maxLost: perFile, damage: func(c *card) { c.cut(c.last(), 0) }},
-	{name: "spare emptied", damage: func(c *card) { c.cut(c.spare, 0) }},
-	{name: "first truncated", maxLost: perFile / 2, damage: func(c *card) { c.cut(c.live[0], 40<<10) }},
-	{name: "middle truncated", maxLost: perFile / 2, damage: func(c *card) { c.cut(c.live[4], 40<<10+77) }},
-	{name: "last truncated", maxLost: perFile - 2, damage: func(c *card) { c.cut(c.last(), 8<<10) }},
-	{name: "two swapped", harmless: true, damage: func(c *card) { c.swap(c.live[2], c.live[5]) }},
-	{name: "last swapped", harmless: true, damage: func(c *card) { c.swap(c.live[2], c.last()) }},
-	{name: "a segment overwritten by another", maxLost: perFile, damage: func(c *card) { c.copyFile(c.live[5], c.live[2]) }},
-	{name: "a segment copied into a spare file", damage: func(c *card) { c.copyFile(c.live[5], c.spare) }},
-	{name: "a segment from another store", maxLost: perFile, damage: func(c *card) { c.copyFile(c.foreign.live[4], c.live[4]) }},
-	{name: "the last segment from another store", maxLost: perFile, damage: func(c *card) { c.copyFile(c.foreign.last(), c.last()) }},
-	{name: "half of the segments from a backup", maxLost: SpareSegments * perFile, damage: func(c *card) { // the backup includes files that were spare at the time
+	{name: "no change", harmless: true, damage: func(c *diskImage) {}},
+	{name: "first removed", maxLost: perFile, damage: func(c *diskImage) { c.remove(c.live[0]) }},
+	{name: "middle removed", maxLost: perFile, damage: func(c *diskImage) { c.remove(c.live[4]) }},
+	{name: "last removed", maxLost: perFile, damage: func(c *diskImage) { c.remove(c.last()) }},
+	{name: "last two removed", maxLost: 2 * perFile, damage: func(c *diskImage) { c.remove(c.live[len(c.live)-2:]...) }},
+	{name: "first and last removed", maxLost: 2 * perFile, damage: func(c *diskImage) { c.remove(c.live[0], c.last()) }},
+	{name: "all but one removed", maxLost: 8 * perFile, damage: func(c *diskImage) { c.remove(append(c.live[:3:3], c.live[4:]...)...) }},
+	{name: "all removed", maxLost: 9 * perFile, damage: func(c *diskImage) { c.remove(c.live...) }},
+	{name: "directory removed", maxLost: 9 * perFile, damage: func(c *diskImage) { os.RemoveAll(filepath.Join(c.dir, "segments")) }},
+	{name: "spare removed", harmless: true, damage: func(c *diskImage) { c.remove(c.spare) }},
+	{name: "first zeroed", maxLost: perFile, damage: func(c *diskImage) { c.fill(c.live[0], 0, 0, whole) }},
+	{name: "middle zeroed", maxLost: perFile, damage: func(c *diskImage) { c.fill(c.live[4], 0, 0, whole) }},
+	{name: "last zeroed", maxLost: perFile, damage: func(c *diskImage) { c.fill(c.last(), 0, 0, whole) }},
+	{name: "middle noise", maxLost: perFile, damage: func(c *diskImage) { c.fill(c.live[4], 0xa5, 0, whole) }},
+	{name: "last noise", maxLost: perFile, damage: func(c *diskImage) { c.fill(c.last(), 0xa5, 0, whole) }},
+	{name: "front of the middle zeroed", maxLost: 3 * 6, damage: func(c *diskImage) { c.fill(c.live[4], 0, 0, 16<<10) }},
+	{name: "front of the last zeroed", maxLost: 6, damage: func(c *diskImage) { c.fill(c.last(), 0, 0, 8<<10) }},
+	{name: "first emptied", maxLost: perFile, damage: func(c *diskImage) { c.cut(c.live[0], 0) }},
+	{name: "middle emptied", maxLost: perFile, damage: func(c *diskImage) { c.cut(c.live[4], 0) }},
+	{name: "last emptied", maxLost: perFile, damage: func(c *diskImage) { c.cut(c.last(), 0) }},
+	{name: "spare emptied", damage: func(c *diskImage) { c.cut(c.spare, 0) }},
+	{name: "first truncated", maxLost: perFile / 2, damage: func(c *diskImage) { c.cut(c.live[0], 40<<10) }},
+	{name: "middle truncated", maxLost: perFile / 2, damage: func(c *diskImage) { c.cut(c.live[4], 40<<10+77) }},
+	{name: "last truncated", maxLost: perFile - 2, damage: func(c *diskImage) { c.cut(c.last(), 8<<10) }},
+	{name: "two swapped", harmless: true, damage: func(c *diskImage) { c.swap(c.live[2], c.live[5]) }},
+	{name: "last swapped", harmless: true, damage: func(c *diskImage) { c.swap(c.live[2], c.last()) }},
+	{name: "a segment overwritten by another", maxLost: perFile, damage: func(c *diskImage) { c.copyFile(c.live[5], c.live[2]) }},
+	{name: "a segment copied into a spare file", damage: func(c *diskImage) { c.copyFile(c.live[5], c.spare) }},
+	{name: "a segment from another store", maxLost: perFile, damage: func(c *diskImage) { c.copyFile(c.otherStore.live[4], c.live[4]) }},
+	{name: "the last segment from another store", maxLost: perFile, damage: func(c *diskImage) { c.copyFile(c.otherStore.last(), c.last()) }},
+	{name: "half of the segments from a backup", maxLost: SpareSegments * perFile, damage: func(c *diskImage) { // the backup includes files that were spare at the time
 		for _, name := range c.live {
 			if old := filepath.Join(c.backup, "segments", filepath.Base(name)); exists(old) {
 				c.copyFile(old, name)
 			}
 		}
 	}},
-	{name: "header damaged", damage: func(c *card) { c.fill(c.live[4], 1, 30, 31) }},
-	{name: "last header damaged", damage: func(c *card) { c.fill(c.last(), 1, 30, 31) }},
-	{name: "footer damaged", damage: func(c *card) { c.fill(c.live[4], 1, SegmentBytesMin-5, SegmentBytesMin-4) }},
-	{name: "header, snapshot and footer damaged", damage: func(c *card) {
+	{name: "header damaged", damage: func(c *diskImage) { c.fill(c.live[4], 1, 30, 31) }},
+	{name: "last header damaged", damage: func(c *diskImage) { c.fill(c.last(), 1, 30, 31) }},
+	{name: "footer damaged", damage: func(c *diskImage) { c.fill(c.live[4], 1, SegmentBytesMin-5, SegmentBytesMin-4) }},
+	{name: "header, snapshot and footer damaged", damage: func(c *diskImage) {
 		c.fill(c.live[4], 1, 30, 31)
 		c.fill(c.live[4], 1, 4096+70, 4096+71)
 		c.fill(c.live[4], 1, SegmentBytesMin-5, SegmentBytesMin-4)
 	}},
-	{name: "last header and snapshot damaged", damage: func(c *card) {
+	{name: "last header and snapshot damaged", damage: func(c *diskImage) {
 		c.fill(c.last(), 1, 30, 31)
 		c.fill(c.last(), 1, 4096+70, 4096+71)
 	}},
-	{name: "bits of a batch flipped", maxLost: 2, damage: func(c *card) { c.flip(c.live[4], 6*4096+200, 2) }},
-	{name: "bits of the middle flipped", maxLost: 30 * 2, damage: func(c *card) { c.flip(c.live[4], 0, 30) }},
-	{name: "bits of the last flipped", maxLost: 30 * 2, damage: func(c *card) { c.flip(c.last(), 0, 30) }},
-	{name: "bits of each flipped", maxLost: 9 * 20 * 2, damage: func(c *card) {
+	{name: "bits of a batch flipped", maxLost: 2, damage: func(c *diskImage) { c.flip(c.live[4], 6*4096+200, 2) }},
+	{name: "bits of the middle flipped", maxLost: 30 * 2, damage: func(c *diskImage) { c.flip(c.live[4], 0, 30) }},
+	{name: "bits of the last flipped", maxLost: 30 * 2, damage: func(c *diskImage) { c.flip(c.last(), 0, 30) }},
+	{name: "bits of each flipped", maxLost: 9 * 20 * 2, damage: func(c *diskImage) {
 		for _, name := range c.live {
 			c.flip(name, 0, 20)
 		}
@@ -219,8 +223,8 @@ func exists(name string) bool {
 
 // open opens the store the way a standalone gateway does. lost returns the number of records in Losses and
 // whether there may be more.
-func (c *card) open() (s *Store, lost func() (records int, more bool)) {
-	s = openCard(c.t, Config{Dir: c.dir, SegmentBytes: SegmentBytesMin})
+func (c *diskImage) open() (s *Store, lost func() (records int, more bool)) {
+	s = openImageStore(c.t, Config{Dir: c.dir, SegmentBytes: SegmentBytesMin})
 	c.t.Cleanup(func() { s.Close() })
 	return s, func() (records int, more bool) {
 		for _, l := range s.Losses() {
@@ -232,7 +236,7 @@ func (c *card) open() (s *Store, lost func() (records int, more bool)) {
 }
 
 // files returns the content of all files.
-func (c *card) files() map[string]string {
+func (c *diskImage) files() map[string]string {
 	all := map[string]string{}
 	if err := filepath.WalkDir(c.dir, func(name string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
@@ -249,7 +253,7 @@ func (c *card) files() map[string]string {
 
 // check returns the results of Inspector.Verify: the problems, the number of missing records, and the number
 // that earlier runs found lost. It fails the test if Verify modifies any file.
-func (c *card) check() (problems []string, missing, before int) {
+func (c *diskImage) check() (problems []string, missing, before int) {
 	files := c.files()
 	defer func() {
 		if !maps.Equal(files, c.files()) {
@@ -267,8 +271,8 @@ func (c *card) check() (problems []string, missing, before int) {
 }
 
 // drain reads the undrained records and returns how many there were.
-func (c *card) drain(s *Store) (arrived int) {
-	for p := range cardPartitions {
+func (c *diskImage) drain(s *Store) (arrived int) {
+	for p := range imagePartitions {
 		g := s.Log(pid(p))
 		for at := max(g.StartOffset(), g.Released()); at < g.HighWatermark(); {
 			buf, err := g.Read(at, nil, 3000)
@@ -290,8 +294,8 @@ func (c *card) drain(s *Store) (arrived int) {
 // counted exactly once.
 func TestDamagedFiles(t *testing.T) {
 	for _, closed := range []bool{true, false} {
-		original := newCard(t, closed, 400)
-		original.foreign = newCard(t, closed, 900)
+		original := newDiskImage(t, closed, 400)
+		original.otherStore = newDiskImage(t, closed, 900)
 		for _, h := range damages {
 			t.Run(fmt.Sprintf("%s, closed %v", h.name, closed), func(t *testing.T) {
 				t.Parallel()
@@ -315,7 +319,7 @@ func TestLostRegions(t *testing.T) {
 		{"second half", SegmentBytesMin / 2, whole}, {"last commits", 3 * page, whole}, {"footer", SegmentBytesMin - page, whole},
 	}
 	for _, closed := range []bool{true, false} {
-		original := newCard(t, closed, 400)
+		original := newDiskImage(t, closed, 400)
 		n := len(original.live)
 		files := map[string]string{"first": original.live[0], "middle": original.live[n/2], "second to last": original.live[n-2], "last": original.last(),
 			"spare": original.spare, "manifest": filepath.Join(original.dir, witnessFile)}
@@ -339,7 +343,7 @@ func TestLostRegions(t *testing.T) {
 
 // verify opens the damaged store twice and compares the numbers of drained, missing and lost records. maxLost
 // and harmless have the same meaning as in damages.
-func (c *card) verify(maxLost int, closed, harmless bool) {
+func (c *diskImage) verify(maxLost int, closed, harmless bool) {
 	t := c.t
 	problems, checked, _ := c.check()
 	s, lost := c.open()
@@ -357,7 +361,7 @@ func (c *card) verify(maxLost int, closed, harmless bool) {
 		t.Errorf("Verify found %d missing records, problems %q; want %d", checked, problems, missing)
 	}
 
-	for p := range cardPartitions {
+	for p := range imagePartitions {
 		mustAppend(t, s.Log(pid(p)), "new")
 	}
 	await.NoError(t, s.Close())
@@ -366,8 +370,8 @@ func (c *card) verify(maxLost int, closed, harmless bool) {
 	}
 	s, lost = c.open()
 	await.NoError(t, errors.Join(s.SetWithoutReplicas(), s.findLosses()))
-	if got := c.drain(s); got != arrived+cardPartitions {
-		t.Errorf("after another start %d records are drained, want %d", got, arrived+cardPartitions)
+	if got := c.drain(s); got != arrived+imagePartitions {
+		t.Errorf("after another start %d records are drained, want %d", got, arrived+imagePartitions)
 	}
 	if again, _ := lost(); again != n {
 		t.Errorf("after another start %d records are lost, want %d", again, n)
@@ -379,8 +383,8 @@ func (c *card) verify(maxLost int, closed, harmless bool) {
 	for _, g := range s.Logs() {
 		dropped += int(g.Dropped())
 	}
-	if again, _ := lost(); held+dropped != arrived+cardPartitions || again != n {
-		t.Errorf("after segments were freed %d records are read, %d dropped and %d lost; want %d read or dropped, and %d lost", held, dropped, again, arrived+cardPartitions, n)
+	if again, _ := lost(); held+dropped != arrived+imagePartitions || again != n {
+		t.Errorf("after segments were freed %d records are read, %d dropped and %d lost; want %d read or dropped, and %d lost", held, dropped, again, arrived+imagePartitions, n)
 	}
 }
 
@@ -388,21 +392,21 @@ func (c *card) verify(maxLost int, closed, harmless bool) {
 // Verify must find the same missing records as opening the copy does.
 func TestVerifyCopyOfOpenStore(t *testing.T) {
 	dir := t.TempDir()
-	s := openCard(t, Config{Dir: dir, SegmentBytes: SegmentBytesMin})
+	s := openImageStore(t, Config{Dir: dir, SegmentBytes: SegmentBytesMin})
 	defer s.Close()
 	commits := 0
 	write := func(n int) {
 		for range n {
-			mustAppend(t, s.Log(pid(commits%cardPartitions)), padded(commits, 400))
+			mustAppend(t, s.Log(pid(commits%imagePartitions)), padded(commits, 400))
 			commits++
 		}
 	}
 	write(45)
 	active := s.lanes[1].active.id
-	c := &card{t: t, dir: filepath.Join(t.TempDir(), "store")}
+	c := &diskImage{t: t, dir: filepath.Join(t.TempDir(), "store")}
 	await.NoError(t, os.CopyFS(c.dir, os.DirFS(dir)))
 	write(55)
-	for _, id := range s.order[1] {
+	for _, id := range s.segmentsByLane[1] {
 		if from := s.pool.path(s.segment(id).slot); id > active {
 			b, err := os.ReadFile(from)
 			if err == nil {
@@ -422,8 +426,8 @@ func TestVerifyCopyOfOpenStore(t *testing.T) {
 
 // One stream is orphaned and another removed. Verify must report the missing records of the orphaned stream
 // and of the new stream with its old name, but none for the removed stream.
-func TestVerifyAfterSetAside(t *testing.T) {
-	c := &card{t: t, dir: t.TempDir()}
+func TestVerifyAfterOrphaning(t *testing.T) {
+	c := &diskImage{t: t, dir: t.TempDir()}
 	s := openStore(t, Config{Dir: c.dir, SegmentBytes: SegmentBytesMin})
 	defer s.Close()
 	var names []string
@@ -434,15 +438,15 @@ func TestVerifyAfterSetAside(t *testing.T) {
 		}
 		if round == 0 { // fully drained
 			s.Log(pid(0)).Release(40)
-			mustCommit(t, Entry{Log: s.Log(pid(0)), Restart: true, Offset: 40})
+			mustCommit(t, Entry{Log: s.Log(pid(0)), Reset: true, Offset: 40})
 			await.NoError(t, s.Remove("a"))
 		} else if round == 1 {
-			name, err := s.SetAside("a")
+			name, err := s.OrphanStream("a")
 			await.NoError(t, err)
 			names = append(names, name+"/0")
 		}
 	}
-	first := s.pool.path(s.segment(s.order[1][0]).slot)
+	first := s.pool.path(s.segment(s.segmentsByLane[1][0]).slot)
 	last := s.pool.path(s.lanes[1].active.slot)
 	await.NoError(t, s.Close())
 	for _, lost := range []string{"", first, last} {
@@ -458,16 +462,16 @@ func TestVerifyAfterSetAside(t *testing.T) {
 }
 
 // Records that the disk loses after they were drained do not count as lost.
-func TestDrainedRecordsAreNoLoss(t *testing.T) {
-	original := newCard(t, true, 400)
-	original.foreign = newCard(t, true, 900)
+func TestDrainedRecordsAreNotLost(t *testing.T) {
+	original := newDiskImage(t, true, 400)
+	original.otherStore = newDiskImage(t, true, 900)
 	for _, h := range damages {
 		t.Run(h.name, func(t *testing.T) {
 			t.Parallel()
 			c := original.copy(t)
 			h.damage(c)
 			s, lost := c.open()
-			for p := range cardPartitions {
+			for p := range imagePartitions {
 				s.Log(pid(p)).Release(int64(c.records)) // more than any log has
 			}
 			await.NoError(t, errors.Join(s.SetWithoutReplicas(), s.findLosses()))
@@ -478,9 +482,9 @@ func TestDrainedRecordsAreNoLoss(t *testing.T) {
 	}
 }
 
-// openCard opens a store with the partitions that a disk image has.
-func openCard(t *testing.T, cfg Config) *Store {
-	s := openWithStream(t, cfg, cardPartitions-1)
+// openImageStore opens a store with the partitions that a disk image has.
+func openImageStore(t *testing.T, cfg Config) *Store {
+	s := openWithStream(t, cfg, imagePartitions-1)
 	await.NoError(t, s.PutStream(testStream("b", 1)))
 	return s
 }

@@ -26,7 +26,7 @@ type CommitDelay struct {
 }
 
 const (
-	delayShare   = 4 // the delay is 1/delayShare of a commit's duration
+	delayDivisor = 4 // the delay is 1/delayDivisor of a commit's duration
 	delayMax     = 5 * time.Millisecond
 	delayHistory = 8  // number of commits in the moving average
 	delaySkipMax = 64 // commits
@@ -39,7 +39,7 @@ func (c *CommitDelay) Ended(n int, took time.Duration, now time.Time) {
 		c.typical = took
 	}
 	c.typical += (took - c.typical) / delayHistory
-	c.expected, c.until = n, now.Add(min(max(c.typical/delayShare, c.Min), c.typical, delayMax))
+	c.expected, c.until = n, now.Add(min(max(c.typical/delayDivisor, c.Min), c.typical, delayMax))
 	if c.skip > 0 {
 		c.skip--
 		c.expected = 0

@@ -23,10 +23,10 @@ func TestCommitDelay(t *testing.T) {
 	}{
 		{"before the first commit", 0, 1, 0, 0},
 		{"a single device", 1, 1, 0, 0},
-		{"half of the records are queued", 8, 4, 0, commit / delayShare},
+		{"half of the records are queued", 8, 4, 0, commit / delayDivisor},
 		{"all records are queued", 8, 8, 0, 0},
 		{"more than expected", 8, 9, 0, 0},
-		{"some time has passed", 8, 4, commit / delayShare / 2, commit / delayShare / 2},
+		{"some time has passed", 8, 4, commit / delayDivisor / 2, commit / delayDivisor / 2},
 		{"the delay is over", 8, 4, commit, 0},
 	} {
 		var d CommitDelay
@@ -117,7 +117,7 @@ func TestSourcesShareACommit(t *testing.T) {
 
 // twoSources commits 50 batches from each source and returns the number of commits and the time taken.
 func twoSources(t *testing.T, replicated bool, pause time.Duration) (commits int64, took time.Duration) {
-	s := openStore(t, Config{Dir: t.TempDir(), FS: vfstest.NewSlowCard(vfs.OS), MaxBytes: 64 << 20})
+	s := openStore(t, Config{Dir: t.TempDir(), FS: vfstest.NewSlowDisk(vfs.OS), MaxBytes: 64 << 20})
 	defer s.Close()
 	c := testStream("s", 2)
 	await.NoError(t, s.PutStream(c))

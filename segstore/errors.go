@@ -9,8 +9,8 @@ import (
 var (
 	// ErrInUse means that another process has the store open.
 	ErrInUse = errors.New("the store is in use by another process")
-	// ErrForeign means that a file belongs to another store.
-	ErrForeign = errors.New("this segment belongs to another store")
+	// ErrWrongStore means that a file belongs to another store.
+	ErrWrongStore = errors.New("this segment belongs to another store")
 	// ErrFormat means that the store was written by a version older than 0.9.0 or newer than this one. Open
 	// leaves such a store unmodified.
 	ErrFormat = errors.New("this version can't read its format: drain or export the records with the version that wrote the directory, then start with an empty directory")
@@ -20,9 +20,9 @@ var (
 var (
 	// ErrFull means that the disk is full and none of the records on it may be dropped.
 	ErrFull = errors.New("the disk is full and no records can be dropped yet")
-	// ErrLatched means that a write or sync has failed. Nothing can be acknowledged until the tail of the
+	// ErrFailed means that a write or sync has failed. Nothing can be acknowledged until the tail of the
 	// journal has been read back from the device.
-	ErrLatched = errors.New("the journal has failed after a write error")
+	ErrFailed = errors.New("the journal has failed after a write error")
 	// ErrClosed means that the store is closing.
 	ErrClosed = errors.New("the store is closed")
 	// ErrTooLarge means that a batch does not fit in a segment.
@@ -39,9 +39,9 @@ var (
 
 // Errors returned when patching. Nothing was stored.
 var (
-	// ErrForeignBatch means that a batch is not one that this log lost: either its checksum is wrong, or the
+	// ErrBatchMismatch means that a batch is not one that this log lost: either its checksum is wrong, or the
 	// log does not contain its offsets in its leader epoch.
-	ErrForeignBatch = errors.New("the batch is not one that this log lost")
+	ErrBatchMismatch = errors.New("the batch is not one that this log lost")
 	// ErrPatchesFull means that the store is full and patches already exceed MaxBytes by as much as is
 	// allowed.
 	ErrPatchesFull = errors.New("the disk is full and has lost more data than can be patched: replace it")
@@ -66,11 +66,11 @@ type CorruptError struct {
 }
 
 func (e *CorruptError) Error() string {
-	place := ""
+	location := ""
 	if e.File != "" {
-		place = fmt.Sprintf(" (%s at %d)", e.File, e.Position)
+		location = fmt.Sprintf(" (%s at %d)", e.File, e.Position)
 	}
-	return fmt.Sprintf("%s/%d: records %d to %d can't be read%s: %v", e.Stream, e.Partition, e.FirstOffset, e.LastOffset, place, e.Cause)
+	return fmt.Sprintf("%s/%d: records %d to %d can't be read%s: %v", e.Stream, e.Partition, e.FirstOffset, e.LastOffset, location, e.Cause)
 }
 
 func (e *CorruptError) Unwrap() error { return e.Cause }

@@ -26,7 +26,7 @@ func faultyStore(t *testing.T) (*Store, *vfstest.Faulty, *Log) {
 
 // A write or sync fails once and would succeed if retried. No record may be acknowledged until the journal's
 // tail has been read back, and no acknowledged record may be lost.
-func TestFailedSyncLatches(t *testing.T) {
+func TestSyncErrorFailsLane(t *testing.T) {
 	for _, op := range []vfstest.Op{vfstest.OpSync, vfstest.OpWrite} {
 		t.Run(string(op), func(t *testing.T) {
 			s, f, g := faultyStore(t)
@@ -37,15 +37,15 @@ func TestFailedSyncLatches(t *testing.T) {
 				confirmed = append(confirmed, v)
 			}
 			f.Inject(vfstest.Rule{Op: op, Path: "*.seg", Fail: 1, Err: syscall.EIO})
-			if err := appendValue(s, g, t, "lost"); !errors.Is(err, ErrLatched) || !errors.Is(err, syscall.EIO) {
+			if err := appendValue(s, g, t, "lost"); !errors.Is(err, ErrFailed) || !errors.Is(err, syscall.EIO) {
 				t.Fatalf("append while a %s fails: %v, want ErrFailed and EIO", op, err)
 			}
 			for range 3 {
-				if err := appendValue(s, g, t, "too early"); !errors.Is(err, ErrLatched) {
+				if err := appendValue(s, g, t, "too early"); !errors.Is(err, ErrFailed) {
 					t.Fatalf("append before the log was read back: %v, want ErrFailed", err)
 				}
 			}
-			if st := s.Stats(); !st.Latched || !strings.Contains(st.LatchCause, ".seg: ") || g.Condition() != Latched {
+			if st := s.Stats(); !st.Failed || !strings.Contains(st.FailureReason, ".seg: ") || g.Condition() != Failed {
 				t.Errorf("condition %v, stats %+v; want failed, with the file in the reason", g.Condition(), st)
 			}
 			s.lanes[1].repair()
@@ -76,14 +76,14 @@ func TestFailedSyncLatches(t *testing.T) {
 }
 
 // If a disk fails every operation, the lane stays in the failed state until the disk works again.
-func TestDeadCardStaysLatched(t *testing.T) {
+func TestDeadDiskStaysFailed(t *testing.T) {
 	s, f, g := faultyStore(t)
 	mustAppend(t, g, "kept")
 	for _, op := range []vfstest.Op{vfstest.OpSync, vfstest.OpWrite, vfstest.OpRead, vfstest.OpCreate} {
 		f.Inject(vfstest.Rule{Op: op, Path: "*.seg*", Err: syscall.EIO})
 	}
 	for range 3 {
-		if err := appendValue(s, g, t, "no"); !errors.Is(err, ErrLatched) {
+		if err := appendValue(s, g, t, "no"); !errors.Is(err, ErrFailed) {
 			t.Fatalf("append to a dead disk: %v, want ErrFailed", err)
 		}
 		s.lanes[1].repair()
@@ -117,7 +117,7 @@ func TestFailedCommitsCostNoSpace(t *testing.T) {
 			f.Inject(r)
 		}
 		for range failures {
-			if err := appendValue(s, g, t, "lost"); !errors.Is(err, ErrLatched) {
+			if err := appendValue(s, g, t, "lost"); !errors.Is(err, ErrFailed) {
 				t.Fatalf("append to a failing disk: %v, want ErrFailed", err)
 			}
 			g.lane.repair()
@@ -151,7 +151,7 @@ func TestFailedCommitsCostNoSpace(t *testing.T) {
 // One lane lists the live segments while another lane's first commits fail, so the IDs of those segments are
 // not in any file. If they were reused after a restart, the list would imply that the new segments have
 // expired.
-func TestListedSegmentIDsAreNotUsedAgain(t *testing.T) {
+func TestListedSegmentIDsAreNotReused(t *testing.T) {
 	disk := vfstest.NewPowerCut()
 	f := vfstest.NewFaulty(disk)
 	s := openWithStream(t, crashConfig(f), 1)
@@ -166,16 +166,16 @@ func TestListedSegmentIDsAreNotUsedAgain(t *testing.T) {
 	s.pool.refill(t.Context(), 4)
 	for range 3 {
 		f.Inject(vfstest.Rule{Op: vfstest.OpWrite, Path: "*.seg"})
-		if err := appendValue(s, a, t, "lost"); !errors.Is(err, ErrLatched) {
+		if err := appendValue(s, a, t, "lost"); !errors.Is(err, ErrFailed) {
 			t.Fatalf("append to a failing disk: %v, want ErrFailed", err)
 		}
 		f.Clear()
 		a.lane.repair()
 	}
 	s.pool.freePack(fileName{1, ".pack"}, 0, func() {}) // waits for a list of live segments
-	b.lane.work.Lock()
+	b.lane.writeMu.Lock()
 	await.NoError(t, b.lane.listLive())
-	b.lane.work.Unlock()
+	b.lane.writeMu.Unlock()
 
 	s = openStore(t, crashConfig(disk.Crash(1, vfstest.Tear{})))
 	for range 12 {

@@ -39,14 +39,14 @@ func TestOtherFormatsAreRefused(t *testing.T) {
 	}
 	snapshot := func(fields ...any) func(*Store) error {
 		return func(s *Store) error {
-			l := s.factsLane()
-			l.work.Lock()
-			defer l.work.Unlock()
+			l := s.stateLane()
+			l.writeMu.Lock()
+			defer l.writeMu.Unlock()
 			l.enc.Reset(l.header, l.pos)
 			l.enc.End(append(l.enc.Begin(segment.FrameSnapshot, 0), array(fields...)...))
 			l.changes = append(l.changes, &change{})
 			l.flush()
-			return l.latched
+			return l.failure
 		}
 	}
 	for name, write := range map[string]func(*Store) error{

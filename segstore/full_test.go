@@ -21,7 +21,7 @@ type fullStore struct {
 	disk                   *vfstest.Faulty
 	slots                  int // number of segments that fit on the disk
 	batchBytes, valueBytes int
-	facts                  int // number of the next state entry
+	nextEntry              int // number of the next state entry
 }
 
 // newFullStore opens a store limited to limit segments, on a disk with space for slots segments. Each commit
@@ -66,11 +66,11 @@ func (f *fullStore) fill() (n int) {
 	return n
 }
 
-// saveFacts writes state entries until they have filled a segment.
-func (f *fullStore) saveFacts() {
+// fillWithState writes state entries until they have filled a segment.
+func (f *fullStore) fillWithState() {
 	f.t.Helper()
-	for before := f.lastID(); f.lastID() < before+2; f.facts++ {
-		if err := f.State().PutSync("cursor", append(fmt.Append(nil, f.facts), make([]byte, 3000)...)); err != nil {
+	for before := f.lastID(); f.lastID() < before+2; f.nextEntry++ {
+		if err := f.State().PutSync("cursor", append(fmt.Append(nil, f.nextEntry), make([]byte, 3000)...)); err != nil {
 			if !errors.Is(err, ErrFull) {
 				f.t.Fatal(err)
 			}
@@ -81,7 +81,7 @@ func (f *fullStore) saveFacts() {
 
 // State entries have used up the last free slots of a full store. As soon as segments are freed, the store
 // must accept records again. Commits of every size are tested, because state entries go into their padding.
-func TestFreedRoomIsUsed(t *testing.T) {
+func TestFreedSpaceIsUsed(t *testing.T) {
 	policies := map[string]func(*metadata.StreamConfig){
 		"reject":      func(*metadata.StreamConfig) {},
 		"drop oldest": func(c *metadata.StreamConfig) { c.WhenFull = metadata.DropOldest },
@@ -103,7 +103,7 @@ func TestFreedRoomIsUsed(t *testing.T) {
 					for pages := 1; pages <= 12; pages += step {
 						for _, padding := range []int{0, 200} {
 							f := newFullStore(t, lanes, slots, limit, pages*segment.PageSize-padding, change)
-							f.useFreedRoom(fmt.Sprint(pages, " pages minus ", padding), policy == "drop oldest")
+							f.useFreedSpace(fmt.Sprint(pages, " pages minus ", padding), policy == "drop oldest")
 							f.Close()
 						}
 					}
@@ -113,9 +113,9 @@ func TestFreedRoomIsUsed(t *testing.T) {
 	}
 }
 
-// useFreedRoom fills the store with records and state entries, frees segments and appends again, three times
+// useFreedSpace fills the store with records and state entries, frees segments and appends again, three times
 // over.
-func (f *fullStore) useFreedRoom(name string, drops bool) {
+func (f *fullStore) useFreedSpace(name string, drops bool) {
 	for f.Stats().TotalBytes < int64(f.slots)*SegmentBytesMin && f.append() == nil {
 	}
 	if f.pool.maxBytes > int64(f.slots)*SegmentBytesMin {
@@ -127,7 +127,7 @@ func (f *fullStore) useFreedRoom(name string, drops bool) {
 			f.fill()
 		}
 		for range round + 1 {
-			f.saveFacts()
+			f.fillWithState()
 		}
 		if !drops {
 			for _, g := range f.Logs() {
@@ -206,7 +206,7 @@ func (f *fullStore) beginEmptySegment(g *Log) {
 
 // A state entry takes the last spare slot, and records in the same group commit fill that segment. They must
 // leave space for the list of live segments, which makes the slots they freed usable.
-func TestFirstCommitLeavesRoomForList(t *testing.T) {
+func TestFirstCommitLeavesSpaceForList(t *testing.T) {
 	const slots, batchesPerSegment = 16, SegmentBytesMin / segment.PageSize
 	for batches := batchesPerSegment / 2; batches <= batchesPerSegment; batches++ {
 		t.Run(fmt.Sprint(batches, " batches"), func(t *testing.T) {

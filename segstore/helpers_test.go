@@ -156,7 +156,7 @@ func flipBit(t testing.TB, path string, pos int64) {
 func (s *Store) removeFreedPacks() {
 	s.freeReplacedPacks(math.MaxInt64)
 	mark, _ := s.pool.mark()
-	if s.SaveFacts() == nil {
+	if s.SaveState() == nil {
 		s.pool.mu.Lock()
 		s.pool.durable = max(s.pool.durable, mark)
 		s.pool.mu.Unlock()

@@ -20,10 +20,10 @@ import (
 func OpenDryRun(cfg Config) (s *Store, running bool, err error) { return openDryRun(vfs.OS, cfg) }
 
 func openDryRun(fsys vfs.FS, cfg Config) (s *Store, running bool, err error) {
-	flash := vfs.NewDryRun(fsys)
-	cfg.FS = flash
+	dryRun := vfs.NewDryRun(fsys)
+	cfg.FS = dryRun
 	s, err = Open(cfg)
-	return s, flash.WasLocked, err
+	return s, dryRun.WasLocked, err
 }
 
 // Inspector gives read-only access to a store's segments and packed files. It lives in this package because
@@ -67,17 +67,17 @@ func inspect(fsys vfs.FS, dir string) (*Inspector, error) {
 	if err := checkFormat(fsys, dir); err != nil {
 		return nil, err
 	}
-	flash := vfs.NewDryRun(fsys)
-	s := &Store{cfg: cfg, fs: flash, log: cfg.Logger, limiter: retry.NewLogLimiter(cfg.Logger)}
+	dryRun := vfs.NewDryRun(fsys)
+	s := &Store{cfg: cfg, fs: dryRun, log: cfg.Logger, limiter: retry.NewLogLimiter(cfg.Logger)}
 	n := &Inspector{store: s}
 	if _, err := fsys.List(cfg.segmentDir()); err != nil && !n.hasWitness() { // a store that has lost all its segments still has a manifest
 		return nil, fmt.Errorf("%s holds no store: %w", dir, err)
 	}
-	_, err := flash.Lock(filepath.Join(dir, lockFile))
+	_, err := dryRun.Lock(filepath.Join(dir, lockFile))
 	if err != nil {
 		return nil, err
 	}
-	n.InUse = flash.WasLocked
+	n.InUse = dryRun.WasLocked
 	if s.id, _, err = s.storeOfFiles(); err != nil {
 		return nil, err
 	}
@@ -85,7 +85,7 @@ func inspect(fsys vfs.FS, dir string) (*Inspector, error) {
 		return nil, err
 	}
 	s.findLanes(n.slots)
-	s.findForeign(n.slots)
+	s.markUnusable(n.slots)
 	slices.SortFunc(n.slots, func(a, b slotInfo) int {
 		return cmp.Or(cmp.Compare(a.lane, b.lane), cmp.Compare(a.id, b.id), cmp.Compare(a.slot, b.slot))
 	})

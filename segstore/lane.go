@@ -33,7 +33,7 @@ type Entry struct {
 	// Truncate removes the records at and after Offset. Reset removes all records and makes Offset the next
 	// offset, which may be above or below the log's end. In both cases Batch is nil.
 	Truncate bool
-	Restart  bool
+	Reset    bool
 	Offset   int64
 
 	// The result, set by the time the group is done.
@@ -42,7 +42,7 @@ type Entry struct {
 }
 
 // isTruncation reports whether e is a truncation or a reset.
-func (e *Entry) isTruncation() bool { return e.Truncate || e.Restart }
+func (e *Entry) isTruncation() bool { return e.Truncate || e.Reset }
 
 // Group is a set of entries that are committed together, with one write and one sync if they fit in one
 // segment. Done is called once, on the lane's goroutine, after every entry has its BaseOffset or Err set. It
@@ -69,14 +69,14 @@ type lane struct {
 	lostEnd bool // Open found that the last commits are lost; immutable afterward
 
 	// Any goroutine may read these without a lock.
-	full      [forFacts]atomic.Bool         // indexed by space class; see isFullFor
-	isLatched atomic.Bool                   // mirrors failure != nil
-	cause     atomic.Pointer[string]        // reason for the most recent failure
-	damaged   atomic.Bool                   // the disk lost commits in this lane; see Store.Unclean
-	confirmed atomic.Uint64                 // sequence number of the last synced commit
-	needed    atomic.Uint64                 // segment ID of parts[0]; only older segments may be freed; 0 if the lane is unused
-	flushed   atomic.Pointer[chan struct{}] // closed when the commit being written is on disk; nil if there is none
-	flushes   flushtime.Meter
+	full          [forState]atomic.Bool         // indexed by space class; see isFullFor
+	failed        atomic.Bool                   // mirrors failure != nil
+	failureReason atomic.Pointer[string]        // reason for the most recent failure
+	damaged       atomic.Bool                   // the disk lost commits in this lane; see Store.Unclean
+	syncedSeq     atomic.Uint64                 // sequence number of the last synced commit
+	firstNeeded   atomic.Uint64                 // segment ID of parts[0]; only older segments may be freed; 0 if the lane is unused
+	flushDone     atomic.Pointer[chan struct{}] // closed when the commit being written is on disk; nil if there is none
+	flushes       flushtime.Meter
 
 	// queueMu guards queue and stopped. Done is called exactly once for every queued group, even after stop.
 	queueMu sync.Mutex
@@ -86,27 +86,27 @@ type lane struct {
 	done    chan struct{} // closed when the goroutine has exited
 	delay   CommitDelay   // used by the goroutine only
 
-	// work guards the fields below, as well as Log.next and the fields grouped with it. Whoever holds it is
+	// writeMu guards the fields below, as well as Log.next and the fields grouped with it. Whoever holds it is
 	// the lane's only writer: the goroutine during a commit, Run while repairing the lane or listing live
-	// segments, rename, or SaveFacts. While it is unlocked, staged, changes and shared are empty, and
+	// segments, rename, or SaveState. While it is unlocked, staged, changes and shared are empty, and
 	// everything before pos is synced.
-	work     sync.Mutex
+	writeMu  sync.Mutex
 	enc      segment.Encoder
 	begun    bool // enc holds the start of the next commit
-	placed   []placed
+	staged   []stagedEntry
 	changes  []*change // state changes in the open commit
 	shared   []*Log    // replicated logs with batches in the open commit
 	header   segment.Header
-	file     vfs.File // the active segment's file; nil if there is none
-	slot     uint32   // slot number of file
-	pos      int64    // file position of the next commit; 0 if the header page is still to be written
-	seq      uint64   // sequence number of the next commit
-	batches  int      // number of batches in the active segment
-	latched  error    // if not nil, nothing is written until repair succeeds
-	snapMark uint64   // the pool's mark when the active segment's snapshot was taken
-	snapPart part     // key range of that snapshot
-	parts    []part   // the parts that form a complete snapshot, oldest first; needed by Open
-	takes    demand   // lowest space class known to be allowed in the active segment
+	file     vfs.File       // the active segment's file; nil if there is none
+	slot     uint32         // slot number of file
+	pos      int64          // file position of the next commit; 0 if the header page is still to be written
+	seq      uint64         // sequence number of the next commit
+	batches  int            // number of batches in the active segment
+	failure  error          // if not nil, nothing is written until repair succeeds
+	snapMark uint64         // the pool's mark when the active segment's snapshot was taken
+	snapPart snapshotPart   // key range of that snapshot
+	parts    []snapshotPart // the parts that form a complete snapshot, oldest first; needed by Open
+	minClass spaceClass     // lowest space class known to be allowed in the active segment
 
 	// Writing active or activeIndex requires both writeMu and activeMu; reading requires either. The index
 	// contains only synced batches.
@@ -115,8 +115,8 @@ type lane struct {
 	activeIndex segment.Index
 }
 
-// placed is an entry that has been added to the open commit but not yet synced.
-type placed struct {
+// stagedEntry is an entry that has been added to the open commit but not yet synced.
+type stagedEntry struct {
 	entry     *Entry
 	next      int64
 	epoch     int32
@@ -125,8 +125,8 @@ type placed struct {
 	frameSize int
 }
 
-// encoderKeep is the size of the largest buffer that a lane retains between commits.
-const encoderKeep = 2 << 20
+// maxRetainedEncoderBytes is the size of the largest buffer that a lane retains between commits.
+const maxRetainedEncoderBytes = 2 << 20
 
 func newLane(s *Store, index uint8) *lane {
 	return &lane{store: s, index: index, signal: make(chan struct{}, 1), done: make(chan struct{}), activeIndex: segment.Index{}}
@@ -177,7 +177,7 @@ func (l *lane) isDue() bool {
 // Commit submits entries for one lane, waits until they are on disk, and returns them along with the first
 // error.
 //
-// Any entry can fail with [ErrClosed], [ErrFull], [ErrLatched] or the error from its Admit. An append can
+// Any entry can fail with [ErrClosed], [ErrFull], [ErrFailed] or the error from its Admit. An append can
 // also fail with [ErrTooLarge], [ErrWrongOffset], [ErrWrongEpoch], [ErrEpochSpent] or [batch.ErrMalformed],
 // and a truncation or reset with [ErrOffsetOutOfRange]. Other errors come from the file system.
 func (s *Store) Commit(entries ...Entry) ([]Entry, error) {
@@ -232,8 +232,8 @@ func (l *lane) commitAll(groups []*Group) {
 	}
 	if several {
 		now := time.Now()
-		waiting, _ := l.queued()
-		l.delay.Ended(len(groups)+waiting, now.Sub(began), now)
+		queued, _ := l.queued()
+		l.delay.Ended(len(groups)+queued, now.Sub(began), now)
 	}
 }
 
@@ -259,18 +259,18 @@ func (l *lane) save(c *change) error {
 
 // commit writes groups in as few commits as possible. It acquires l.writeMu.
 func (l *lane) commit(groups []*Group) {
-	l.work.Lock()
-	defer l.work.Unlock()
-	var refused [forFacts]error // by space class; after ErrFull, later entries are rejected too, to preserve each log's order
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	var refused [forState]error // by space class; after ErrFull, later entries are rejected too, to preserve each log's order
 	for _, g := range groups {
 		if g.change != nil {
-			l.placeFacts(g.change)
+			l.stageChange(g.change)
 		}
 		for i := range g.Entries {
 			e := &g.Entries[i]
-			d := e.Log.demand()
+			d := e.Log.spaceClass()
 			if e.Err = refused[d]; e.Err == nil {
-				e.Err = l.placeOrAwaitSlot(e)
+				e.Err = l.stageOrAwaitSlot(e)
 			}
 			if errors.Is(e.Err, ErrFull) {
 				refused[d] = e.Err
@@ -278,26 +278,26 @@ func (l *lane) commit(groups []*Group) {
 		}
 	}
 	l.flush()
-	if l.enc.Cap() > encoderKeep && !l.begun {
+	if l.enc.Cap() > maxRetainedEncoderBytes && !l.begun {
 		l.enc = segment.Encoder{}
 	}
 }
 
-// placeOrAwaitSlot is like stage, but if freed slots cannot be used until the list of live segments is
+// stageOrAwaitSlot is like stage, but if freed slots cannot be used until the list of live segments is
 // written, it has another lane write the list, and returns ErrFull only if no lane can. l.writeMu must be
 // held. It is released between commits, because lanes must not wait for each other's locks.
-func (l *lane) placeOrAwaitSlot(e *Entry) error {
+func (l *lane) stageOrAwaitSlot(e *Entry) error {
 	pool := l.store.pool
 	for {
 		listed := pool.durableMark()
-		if err := l.place(e); !errors.Is(err, errSlotsPending) {
+		if err := l.stage(e); !errors.Is(err, errSlotsPending) {
 			return err
 		}
-		l.work.Unlock()
+		l.writeMu.Unlock()
 		l.store.listLiveInAnyLane()
-		l.work.Lock()
-		if pool.isWaiting() && pool.durableMark() == listed {
-			l.noteRoom(e.Log.demand(), ErrFull)
+		l.writeMu.Lock()
+		if pool.needsLiveList() && pool.durableMark() == listed {
+			l.setFull(e.Log.spaceClass(), ErrFull)
 			return ErrFull
 		}
 	}
@@ -306,72 +306,72 @@ func (l *lane) placeOrAwaitSlot(e *Entry) error {
 // flush writes and syncs the open commit and notifies its logs and groups. On error, it marks the lane as
 // failed and fails every entry in the commit. l.writeMu must be held.
 func (l *lane) flush() {
-	if len(l.placed)+len(l.changes) == 0 {
+	if len(l.staged)+len(l.changes) == 0 {
 		return
 	}
-	var facts []string
+	var stateKeys []string
 	flushed := make(chan struct{})
-	l.flushed.Store(&flushed)
+	l.flushDone.Store(&flushed)
 	err := l.flushes.Measure(func() (err error) {
-		facts, err = l.write()
+		stateKeys, err = l.write()
 		return err
 	})
-	l.flushed.Store(nil)
+	l.flushDone.Store(nil)
 	close(flushed)
 	l.begun = false
 	if err != nil {
-		l.store.state.setDirty(facts)
-		l.latch(err)
+		l.store.state.setDirty(stateKeys)
+		l.markFailed(err)
 		l.undo()
 	} else {
 		l.publish()
 	}
-	for _, p := range l.placed {
+	for _, p := range l.staged {
 		p.entry.Log.open = openNone
 	}
 	for _, c := range l.changes {
-		if c.err = l.latched; c.err == nil {
+		if c.err = l.failure; c.err == nil {
 			l.store.state.saved(c)
 		}
 	}
 	l.changes = nil
-	clear(l.placed)
-	l.placed = l.placed[:0]
+	clear(l.staged)
+	l.staged = l.staged[:0]
 	clear(l.shared)
 	l.shared = l.shared[:0]
 }
 
 // write writes and syncs the open commit and returns the keys of the state entries it included. l.writeMu
 // must be held.
-func (l *lane) write() (facts []string, err error) {
-	l.noteEpochs()
-	facts, mark := l.appendFacts()
+func (l *lane) write() (stateKeys []string, err error) {
+	l.recordEpochs()
+	stateKeys, mark := l.appendState()
 	data := l.enc.Finish(l.seq, l.store.age(), l.store.cfg.Clock.Wall().UnixMilli())
-	l.share(data)
+	l.shareWithFollowers(data)
 	if l.pos == 0 {
 		// Erase the footer left by the slot's previous segment.
 		if _, err := l.file.WriteAt(zeroPage, int64(l.header.SizeBytes)-segment.PageSize); err != nil {
-			return facts, err
+			return stateKeys, err
 		}
 		l.store.stats.bytesWritten.Add(segment.PageSize)
 	}
 	if _, err := l.file.WriteAt(data, l.pos); err != nil {
-		return facts, err
+		return stateKeys, err
 	}
 	if err := l.file.Sync(); err != nil {
-		return facts, err
+		return stateKeys, err
 	}
 	l.store.pool.makeSpare(mark)
-	l.store.stats.committed(len(data), len(l.placed))
+	l.store.stats.committed(len(data), len(l.staged))
 	l.store.stats.committedAt.Store(l.store.age())
 	if l.pos == 0 {
 		l.register()
 	}
 	l.pos += int64(len(data))
-	l.store.openRoom.Store(int64(l.header.SizeBytes) - l.pos)
-	l.confirmed.Store(l.seq)
+	l.store.activeRemaining.Store(int64(l.header.SizeBytes) - l.pos)
+	l.syncedSeq.Store(l.seq)
 	l.seq++
-	return facts, nil
+	return stateKeys, nil
 }
 
 var zeroPage = make([]byte, segment.PageSize)
@@ -389,19 +389,19 @@ func (l *lane) register() {
 	l.batches = 0
 }
 
-// placeFacts adds a state change to the open commit. State entries may use space that is off limits to
+// stageChange adds a state change to the open commit. State entries may use space that is off limits to
 // records, because drain cursors must be saved before segments can be freed. l.writeMu must be held.
-func (l *lane) placeFacts(c *change) {
-	if c.err = l.reserve(c.size(), forFacts); c.err == nil {
+func (l *lane) stageChange(c *change) {
+	if c.err = l.reserve(c.size(), forState); c.err == nil {
 		c.appendTo(&l.enc)
 		l.changes = append(l.changes, c)
 	}
 }
 
-// commitFacts commits state changes and returns the first error. l.writeMu must be held.
-func (l *lane) commitFacts(changes ...*change) error {
+// commitChanges commits state changes and returns the first error. l.writeMu must be held.
+func (l *lane) commitChanges(changes ...*change) error {
 	for _, c := range changes {
-		l.placeFacts(c)
+		l.stageChange(c)
 	}
 	l.flush()
 	for _, c := range changes {
@@ -412,14 +412,14 @@ func (l *lane) commitFacts(changes ...*change) error {
 	return nil
 }
 
-// latch puts the lane into the failed state after a write or sync error. At that point the contents of the
+// markFailed puts the lane into the failed state after a write or sync error. At that point the contents of the
 // device are unknown, and a later sync could succeed even though data was lost. l.writeMu must be held.
-func (l *lane) latch(cause error) {
-	l.latched = fmt.Errorf("%w: %w", ErrLatched, cause)
-	why := fmt.Sprintf("%s: %v", slotName(l.slot), cause)
-	l.cause.Store(&why)
-	l.isLatched.Store(true)
-	l.store.stats.latched.Add(1)
+func (l *lane) markFailed(cause error) {
+	l.failure = fmt.Errorf("%w: %w", ErrFailed, cause)
+	reason := fmt.Sprintf("%s: %v", slotName(l.slot), cause)
+	l.failureReason.Store(&reason)
+	l.failed.Store(true)
+	l.store.stats.failures.Add(1)
 	l.store.log.Error("journal failed: nothing is acknowledged until its tail has been read back from the device",
 		"lane", l.name(), "segment", l.header.ID, "position", l.pos, "cause", cause)
 	l.store.wake()

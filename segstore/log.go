@@ -24,7 +24,7 @@ import (
 type Log struct {
 	store *Store
 	lane  *lane
-	name  atomic.Pointer[metadata.PartitionID] // written under mu; see SetAside
+	name  atomic.Pointer[metadata.PartitionID] // written under mu; see OrphanStream
 	ref   uint32                               // the log's number in this store
 
 	mu         sync.Mutex
@@ -40,7 +40,7 @@ type Log struct {
 	extents    []extent
 	packs      packSet
 	growth     growth
-	flight     []inFlight     // batches currently being written, if the log is replicated
+	inFlight   []inFlight     // batches currently being written, if the log is replicated
 	watchers   retry.Watchers // woken when the high watermark moves
 
 	dropped     int64  // total number of records dropped before they were drained
@@ -48,7 +48,7 @@ type Log struct {
 	deletedAge  int64  // store age by which all records below start had been committed; 0 if unknown
 	truncated   int64  // total number of truncated records
 	truncations uint64 // truncations plus resets; the generation of packs, also compared before and after a read
-	restarts    uint64 // total number of resets; reveals whether a stored start offset predates the last reset
+	resets      uint64 // total number of resets; reveals whether a stored start offset predates the last reset
 
 	knownEnd int64 // an offset the log is known to have reached; if end is lower, the disk lost the rest
 
@@ -62,7 +62,7 @@ type Log struct {
 	isLocal    atomic.Bool // the stream is not drained; see spaceClass
 	unclean    atomic.Bool // see Store.Unclean
 	replicated atomic.Bool
-	onPlaced   atomic.Pointer[func()]
+	onUnsynced atomic.Pointer[func()]
 	beforeFree atomic.Pointer[func(start int64)]
 
 	// The state the log will have after the open commit. Guarded by lane.writeMu.
@@ -202,7 +202,7 @@ func (l *Log) SetEpoch(epoch int32) {
 func (l *Log) EndOffsetForEpoch(epoch int32) (int32, int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.epochs.endOffset(epoch, l.placedEnd())
+	return l.epochs.endOffset(epoch, l.unsyncedEnd())
 }
 
 // Truncations returns the number of times the log has been truncated or reset. If it has changed, offsets
@@ -256,17 +256,17 @@ func (l *Log) ForgetCursor() {
 type Condition int
 
 const (
-	Ready   Condition = iota
-	Full              // there is no space for the log's records
-	Latched           // a write or sync has failed
+	Ready  Condition = iota
+	Full             // there is no space for the log's records
+	Failed           // a write or sync has failed
 )
 
 // Condition returns the condition of the log and its lane.
 func (l *Log) Condition() Condition {
 	switch {
-	case l.lane.isLatched.Load():
-		return Latched
-	case l.lane.isFullFor(l.demand()):
+	case l.lane.failed.Load():
+		return Failed
+	case l.lane.isFullFor(l.spaceClass()):
 		return Full
 	}
 	return Ready
@@ -288,8 +288,8 @@ func (l *Log) published(end, bytes int64) {
 	l.end = end
 	l.bytes += bytes
 	l.growth.appended += max(0, bytes)
-	if n := len(l.flight); n > 0 && l.flight[n-1].next <= end {
-		l.clearFlight()
+	if n := len(l.inFlight); n > 0 && l.inFlight[n-1].next <= end {
+		l.clearInFlight()
 	}
 	if !l.replicated.Load() {
 		l.hw = end
@@ -420,7 +420,7 @@ func (l *Log) leaveSegment(id, nextID uint64, next int64) {
 // storeStart saves the log's start offset and its counts of dropped and truncated records with an upcoming
 // commit. They are stored as a single value so that a power failure cannot separate them.
 func (l *Log) storeStart() {
-	l.store.state.Put(startKey(l.Partition()), logStart{l.start, l.restarts, l.dropped, l.truncated, l.droppedAt,
+	l.store.state.Put(startKey(l.Partition()), logStart{l.start, l.resets, l.dropped, l.truncated, l.droppedAt,
 		l.truncations, l.packs.reliedOn, l.packs.cuts, l.deletedAge}.encode())
 }
 
@@ -428,7 +428,7 @@ func (l *Log) storeStart() {
 // been reset since.
 type logStart struct {
 	offset                        int64
-	restarts                      uint64
+	resets                        uint64
 	dropped, truncated, droppedAt int64
 
 	// Added in format 2; see packSet.
@@ -442,7 +442,7 @@ type logStart struct {
 }
 
 func (s logStart) encode() (b []byte) {
-	for _, v := range []uint64{uint64(s.offset), s.restarts, uint64(s.dropped), uint64(s.truncated), uint64(s.droppedAt), s.truncations, uint64(s.reliedOn)} {
+	for _, v := range []uint64{uint64(s.offset), s.resets, uint64(s.dropped), uint64(s.truncated), uint64(s.droppedAt), s.truncations, uint64(s.reliedOn)} {
 		b = binary.BigEndian.AppendUint64(b, v)
 	}
 	if b = appendCuts(b, s.cuts); s.deletedAge > 0 {

@@ -37,7 +37,7 @@ type loss struct {
 	First, Last int64
 	Age         int64 // store age, in ms
 	Dismissed   bool
-	Kept        int64 // number of records between First and Last that are not lost
+	Intact      int64 `msgpack:"Kept"` // number of records between First and Last that are not lost
 	Unknown     int64
 }
 
@@ -46,7 +46,7 @@ func (s *Store) Losses() (out []Loss) {
 	for _, l := range s.losses() {
 		if g := s.logByRef(l.Ref); g != nil {
 			p := g.Partition()
-			out = append(out, Loss{p.Stream, p.Partition, l.First, l.Last, l.Last + 1 - l.First - l.Kept, l.Unknown, s.since(l.Age).Seconds(), l.Dismissed})
+			out = append(out, Loss{p.Stream, p.Partition, l.First, l.Last, l.Last + 1 - l.First - l.Intact, l.Unknown, s.since(l.Age).Seconds(), l.Dismissed})
 		}
 	}
 	return out
@@ -54,25 +54,25 @@ func (s *Store) Losses() (out []Loss) {
 
 // NewlyDropped returns the number of undrained records dropped since the last call to DismissLosses.
 func (l *Log) NewlyDropped() int64 {
-	dismissed, _ := binary.Varint(l.store.state.Get(dismissedFact + l.Partition().String())) // 0 if there is no entry
+	dismissed, _ := binary.Varint(l.store.state.Get(dismissedPrefix + l.Partition().String())) // 0 if there is no entry
 	return max(0, l.Dropped()-dismissed)
 }
 
 // HasNewLosses reports whether a stream has losses or drops that have not been dismissed. Removing the stream
 // would erase the record of them.
 func (s *Store) HasNewLosses(stream string) bool {
-	isNew := func(l Loss) bool { return l.Stream == stream && !l.Dismissed }
+	fresh := func(l Loss) bool { return l.Stream == stream && !l.Dismissed }
 	hasDropped := func(g *Log) bool { return g.Partition().Stream == stream && g.NewlyDropped() > 0 }
-	return slices.ContainsFunc(s.Losses(), isNew) || slices.ContainsFunc(s.Logs(), hasDropped)
+	return slices.ContainsFunc(s.Losses(), fresh) || slices.ContainsFunc(s.Logs(), hasDropped)
 }
 
 // DismissLosses records that an operator has seen all losses and drops so far, which sets Loss.Dismissed and
 // resets NewlyDropped. A loss that later grows is no longer dismissed. The change is durable unless an error
-// from [Store.SaveFacts] is returned.
+// from [Store.SaveState] is returned.
 func (s *Store) DismissLosses() error {
 	for _, g := range s.Logs() {
 		if g.NewlyDropped() > 0 {
-			s.state.Put(dismissedFact+g.Partition().String(), binary.AppendVarint(nil, g.Dropped()))
+			s.state.Put(dismissedPrefix+g.Partition().String(), binary.AppendVarint(nil, g.Dropped()))
 		}
 	}
 	s.lossesMu.Lock()
@@ -88,7 +88,7 @@ func (s *Store) DismissLosses() error {
 	if err != nil {
 		return err
 	}
-	return s.SaveFacts()
+	return s.SaveState()
 }
 
 // AddLoss adds records that no replica has anymore to Losses. It ignores records that are already in Losses,
@@ -104,9 +104,9 @@ func (l *Log) reportLoss(x loss) {
 	s := l.store
 	l.mu.Lock() // keeps retention from dropping the same records concurrently and counting them twice
 	x.First = max(x.First, l.released)
-	isNew := s.storeLoss(x)
+	fresh := s.storeLoss(x)
 	l.mu.Unlock()
-	if !isNew {
+	if !fresh {
 		return
 	}
 	const message = "the disk lost acknowledged records, and there is no other replica"
@@ -118,7 +118,7 @@ func (s *Store) lostBetween(ref uint32, from, to int64) (n int64) {
 	for _, l := range s.losses() {
 		if l.Ref == ref {
 			// If only some records in the range are lost, we don't know which, so count the first ones.
-			below := func(offset int64) int64 { return min(max(0, offset-l.First), l.Last+1-l.First-l.Kept) }
+			below := func(offset int64) int64 { return min(max(0, offset-l.First), l.Last+1-l.First-l.Intact) }
 			n += below(to) - below(from)
 		}
 	}
@@ -133,8 +133,8 @@ func (s *Store) storeLoss(x loss) bool {
 	s.lossesMu.Lock()
 	defer s.lossesMu.Unlock()
 	x.Age = s.age()
-	all, isNew := addLoss(s.losses(), x)
-	if !isNew {
+	all, fresh := addLoss(s.losses(), x)
+	if !fresh {
 		return false
 	}
 	b, err := msgpack.Marshal(all)
@@ -171,9 +171,9 @@ func addLoss(all []loss, x loss) ([]loss, bool) {
 // merge returns a loss that covers both l and k.
 func (l loss) merge(k loss) loss {
 	if k.First < l.First || k.Last > l.Last {
-		l.Kept += k.Kept // otherwise all of k is lost
+		l.Intact += k.Intact // otherwise all of k is lost
 	}
-	l.Kept += max(0, k.First-l.Last-1, l.First-k.Last-1)
+	l.Intact += max(0, k.First-l.Last-1, l.First-k.Last-1)
 	l.Dismissed = l.Dismissed && k.Dismissed
 	l.First, l.Last, l.Unknown = min(l.First, k.First), max(l.Last, k.Last), max(l.Unknown, k.Unknown)
 	return l
@@ -224,18 +224,18 @@ func (s *Store) SetWithoutReplicas() error {
 			g.tailFirst, g.tailNext, g.tailUnknown = at, at, s.cfg.SegmentBytes
 		}
 		g.mu.Unlock()
-		if _, err := s.Commit(Entry{Log: g, Restart: true, Offset: at}); err != nil {
+		if _, err := s.Commit(Entry{Log: g, Reset: true, Offset: at}); err != nil {
 			return fmt.Errorf("%s: skip past the drained records: %w", g.Partition(), err)
 		}
 	}
-	s.alone.Store(true)
+	s.unreplicated.Store(true)
 	s.wake()
 	return nil
 }
 
 // reportUnreadable adds the records that a reader could not read to Losses.
 func (l *Log) reportUnreadable(err error) {
-	if c := (*CorruptError)(nil); l.store.alone.Load() && errors.As(err, &c) {
+	if c := (*CorruptError)(nil); l.store.unreplicated.Load() && errors.As(err, &c) {
 		l.store.AddLoss(l.Partition(), c.FirstOffset, c.LastOffset)
 	}
 }
@@ -251,7 +251,7 @@ func (s *Store) findLostEnds(files []slotInfo) {
 	if s.opened.Clean {
 		return // the end of every log is known
 	}
-	gone, unidentified := lostFiles(files, s.witness)
+	gone, unidentified := lostFiles(files, s.manifest)
 	if s.lostBytesMax = s.pool.total + gone*s.cfg.SegmentBytes; len(files) == 0 {
 		s.lostBytesMax = s.pool.maxBytes
 	}
@@ -259,7 +259,7 @@ func (s *Store) findLostEnds(files []slotInfo) {
 		unknown, sure := (gone+unidentified)*s.cfg.SegmentBytes, gone > 0
 		switch {
 		case l.active != nil:
-			unknown = l.cutShort()
+			unknown = l.missingBytes()
 			sure = unknown > 0
 		case len(files) == 0:
 			unknown, sure = s.lostBytesMax, true
@@ -303,9 +303,9 @@ func lostFiles(files []slotInfo, w *witness) (gone, unidentified int64) {
 	return gone + max(0, expected-int64(len(files))), unidentified
 }
 
-// cutShort returns the number of bytes missing from the end of the active segment's file. It is only called
+// missingBytes returns the number of bytes missing from the end of the active segment's file. It is only called
 // by Open.
-func (l *lane) cutShort() int64 {
+func (l *lane) missingBytes() int64 {
 	h, err := readHeader(l.file)
 	if err != nil {
 		return 0
@@ -316,7 +316,7 @@ func (l *lane) cutShort() int64 {
 // findLosses searches damaged logs for lost records once SetWithoutReplicas has been called. If it fails, the
 // next call retries.
 func (s *Store) findLosses() error {
-	if !s.alone.Load() {
+	if !s.unreplicated.Load() {
 		return s.saveLosses()
 	}
 	unclean := s.Unclean()

@@ -24,7 +24,7 @@ func ranges(s *Store) (out []string) {
 
 // A standalone gateway finds a damaged segment at startup. Losses must list the segment's undrained records
 // exactly once, even after restarts.
-func TestLostSegmentWithoutSite(t *testing.T) {
+func TestLostSegmentStandalone(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.fill(150)
 	seg := pair.store.segmentFrom(1, pair.store.segmentFrom(1, 0).id+1)
@@ -115,7 +115,7 @@ func TestLostEndAndRot(t *testing.T) {
 
 // The end of a log is lost, and the manifest is too old to show it. A drain cursor or log start offset beyond
 // the end proves the loss instead. The log must then continue at that offset, even after restarts.
-func TestLostEndProvenByFacts(t *testing.T) {
+func TestLostEndProvenByState(t *testing.T) {
 	nothing := func(*Log) {}
 	for _, c := range []struct {
 		proof         string
@@ -142,7 +142,7 @@ func TestLostEndProvenByFacts(t *testing.T) {
 			}
 			c.before(g)
 			mustAppend(t, s.Log(pid(crashPartitions-1)), "in the other lane")
-			copied := &card{t: t, dir: filepath.Join(t.TempDir(), "store")}
+			copied := &diskImage{t: t, dir: filepath.Join(t.TempDir(), "store")}
 			await.NoError(t, os.CopyFS(copied.dir, os.DirFS(dir)))
 			const lost = 5
 			l := s.lanes[1]

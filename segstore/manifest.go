@@ -55,10 +55,10 @@ const (
 	witnessFile      = "witness"
 	witnessHeaderLen = 8 // length and CRC
 
-	// The manifest is rewritten when the journal has grown by witnessShare times the manifest's size, or by
-	// 1/witnessStartShare of the bytes written since Open.
-	witnessShare      = 64
-	witnessStartShare = 16
+	// The manifest is rewritten when the journal has grown by manifestGrowthFactor times the manifest's size, or by
+	// 1/manifestStartDivisor of the bytes written since Open.
+	manifestGrowthFactor = 64
+	manifestStartDivisor = 16
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -146,20 +146,20 @@ func (s *Store) writeWitness(clean bool) error {
 		return nil
 	}
 	s.witnessNumber++
-	s.witnessedBytes = s.stats.bytesWritten.Load()
+	s.bytesAtManifest = s.stats.bytesWritten.Load()
 	w := witness{Version: Format, Writer: s.writer, Number: s.witnessNumber, Store: s.id, Starts: s.incarnation, Clean: clean}
 	w.Slots, w.NextSlot = s.pool.slotFiles()
 	s.mu.RLock()
 	w.Logs = slices.Clone(s.lostLogs)
 	s.mu.RUnlock()
 	for _, g := range s.Logs() {
-		if !g.lane.isLatched.Load() { // after a failed commit, the log's end on disk is unknown
+		if !g.lane.failed.Load() { // after a failed commit, the log's end on disk is unknown
 			id := g.Partition()
 			w.Logs = append(w.Logs, logEnd{Ref: g.ref, Stream: id.Stream, Partition: id.Partition, End: g.EndOffset()})
 		}
 	}
 	for _, l := range s.lanes { // after the logs, so that these commits include all records counted above
-		w.Commits = append(w.Commits, l.confirmed.Load())
+		w.Commits = append(w.Commits, l.syncedSeq.Load())
 	}
 	b, err := w.encode()
 	if err != nil {
@@ -197,7 +197,7 @@ func (s *Store) writeOver(path string, data []byte, at int64) error {
 func (s *Store) updateWitness() {
 	s.witnessMu.Lock()
 	written := s.stats.bytesWritten.Load()
-	grown, enough := written-s.witnessedBytes, min(witnessShare*s.witnessHalf, written/witnessStartShare)
+	grown, enough := written-s.bytesAtManifest, min(manifestGrowthFactor*s.witnessHalf, written/manifestStartDivisor)
 	s.witnessMu.Unlock()
 	if !s.witnessDue.Swap(false) && (grown == 0 || grown < enough) {
 		return

@@ -45,7 +45,7 @@ const lockFile = "lock"
 // power failure was never acknowledged.
 //
 // Open returns [ErrInUse] if another process has the store open, [ErrFormat] if this version cannot read it,
-// and [ErrForeign] if all segments belong to another store. If it cannot read something it needs, it returns
+// and [ErrWrongStore] if all segments belong to another store. If it cannot read something it needs, it returns
 // the file system's error, since a read error does not prove that data is lost.
 func Open(cfg Config) (*Store, error) {
 	if err := cfg.setDefaults(); err != nil {
@@ -55,9 +55,9 @@ func Open(cfg Config) (*Store, error) {
 	s := &Store{
 		cfg: cfg, fs: cfg.FS, log: cfg.Logger, limiter: retry.NewLogLimiter(cfg.Logger),
 		streams: map[string]metadata.StreamConfig{}, logs: map[metadata.PartitionID]*Log{}, refs: map[uint32]*Log{},
-		segments: map[uint64]*segmentInfo{}, begunSegments: map[uint64]uint32{}, order: make([][]uint64, len(metadata.Lanes)),
+		segments: map[uint64]*segmentInfo{}, begunSegments: map[uint64]uint32{}, segmentsByLane: make([][]uint64, len(metadata.Lanes)),
 		reclaim:  make(chan struct{}, 1),
-		pacer:    pacer{turn: make(chan struct{}, 1)},
+		pacer:    pacer{sem: make(chan struct{}, 1)},
 		repacker: repacker{lock: make(chan struct{}, 1), due: make(chan struct{}, 1)},
 		monoBase: cfg.Clock.Mono(),
 
@@ -102,7 +102,7 @@ func (s *Store) open() error {
 		}
 		return err
 	}
-	s.state = newState(func(c *change) error { return s.factsLane().save(c) }, s.log)
+	s.state = newState(func(c *change) error { return s.stateLane().save(c) }, s.log)
 	w, err := s.readWitness()
 	if err != nil && !errors.Is(err, errNoWitness) {
 		return err
@@ -112,7 +112,7 @@ func (s *Store) open() error {
 			return err
 		}
 	}
-	s.witness, s.id, s.incarnation, s.witnessNumber = w, w.Store, w.Starts, w.Number
+	s.manifest, s.id, s.incarnation, s.witnessNumber = w, w.Store, w.Starts, w.Number
 	s.writer = cmp.Or(s.cfg.Version, w.Writer)
 	err = s.recover()
 	if errors.Is(err, ErrFormat) && w.Writer != "" {
@@ -124,8 +124,8 @@ func (s *Store) open() error {
 	return s.saveStart()
 }
 
-// checkFacts rejects state entries that this version would ignore or overwrite.
-func (s *Store) checkFacts() error {
+// checkState rejects state entries that this version would ignore or overwrite.
+func (s *Store) checkState() error {
 	if keys := s.state.Keys("dropped/"); len(keys) > 0 {
 		return fmt.Errorf("state entry %s: %w", keys[0], ErrFormat)
 	}
@@ -137,10 +137,10 @@ func (s *Store) checkFacts() error {
 
 // replaceWitness creates a replacement for a missing manifest. It takes the store ID from the segments, in
 // which case nothing proves that the journal is complete. A new store gets a random ID.
-func (s *Store) replaceWitness(why error) (w *witness, err error) {
+func (s *Store) replaceWitness(reason error) (w *witness, err error) {
 	w = &witness{}
 	if w.Store, s.witnessMissing, err = s.storeOfFiles(); err != nil || s.witnessMissing {
-		s.log.Error("without the manifest the journal may be incomplete: all partitions are marked unclean", incident.DiskDamage.Attr(), "error", why)
+		s.log.Error("without the manifest the journal may be incomplete: all partitions are marked unclean", incident.DiskDamage.Attr(), "error", reason)
 		return w, err
 	}
 	_, err = rand.Read(w.Store[:])
@@ -197,10 +197,10 @@ func (s *Store) storeOfFiles() (id segment.StoreID, ok bool, err error) {
 // saveStart makes the new incarnation and the results of recovery durable.
 func (s *Store) saveStart() error {
 	s.incarnation++
-	if s.factsLane().needed.Load() > 0 { // otherwise there is nothing to lose yet
+	if s.stateLane().firstNeeded.Load() > 0 { // otherwise there is nothing to lose yet
 		s.state.Put(startsKey, binary.BigEndian.AppendUint64(nil, s.incarnation))
 	}
-	err := s.SaveFacts()
+	err := s.SaveState()
 	isStored := err == nil && s.state.Get(startsKey) != nil
 	if err != nil && !errors.Is(err, ErrFull) {
 		return err
@@ -255,13 +255,13 @@ func (s *Store) recover() error {
 		return err
 	}
 	s.files = newFileCache(func(name fileName) (vfs.File, error) { return s.fs.OpenRead(s.pool.pathOf(name)) })
-	s.pool.nextSlot = max(s.pool.nextSlot, s.witness.NextSlot)
-	byLane, foreign := make([][]slotInfo, len(s.lanes)), ""
+	s.pool.nextSlot = max(s.pool.nextSlot, s.manifest.NextSlot)
+	byLane, wrongStore := make([][]slotInfo, len(s.lanes)), ""
 	bySlot := map[uint32]slotInfo{}
 	if err := s.findLanes(slots); err != nil {
 		return err
 	}
-	s.findForeign(slots)
+	s.markUnusable(slots)
 	for _, f := range slots {
 		bySlot[f.slot] = f
 		switch {
@@ -269,8 +269,8 @@ func (s *Store) recover() error {
 			s.recycle(f)
 		case f.damaged != nil:
 			s.log.Error("a segment file can't be used and is left unchanged", "file", slotName(f.slot), "error", f.damaged)
-			if errors.Is(f.damaged, ErrForeign) {
-				foreign = slotName(f.slot)
+			if errors.Is(f.damaged, ErrWrongStore) {
+				wrongStore = slotName(f.slot)
 			} else {
 				s.newestID = max(s.newestID, f.id) // don't reuse the ID, since a later Open may identify the file's lane
 			}
@@ -281,8 +281,8 @@ func (s *Store) recover() error {
 			s.newestID = max(s.newestID, f.id)
 		}
 	}
-	if foreign != "" && s.newestID == 0 {
-		return fmt.Errorf("%s: %w, and no segment belongs to this one: move these files away, or restore the missing ones", foreign, ErrForeign)
+	if wrongStore != "" && s.newestID == 0 {
+		return fmt.Errorf("%s: %w, and no segment belongs to this one: move these files away, or restore the missing ones", wrongStore, ErrWrongStore)
 	}
 	if err := s.recoverLanes(byLane, bySlot); err != nil {
 		return err
@@ -343,10 +343,10 @@ func (s *Store) recoverLanes(byLane [][]slotInfo, bySlot map[uint32]slotInfo) er
 	return nil
 }
 
-// findForeign marks duplicate segments and those from other stores as damaged. Footers do not contain the
+// markUnusable marks duplicate segments and those from other stores as damaged. Footers do not contain the
 // store ID, so it also reads the header of any segment whose first commit does not follow the previous
 // segment's last.
-func (s *Store) findForeign(files []slotInfo) {
+func (s *Store) markUnusable(files []slotInfo) {
 	slices.SortFunc(files, func(a, b slotInfo) int { return cmp.Or(cmp.Compare(a.lane, b.lane), cmp.Compare(a.id, b.id)) })
 	before := slotInfo{}
 	for i := range files {
@@ -365,7 +365,7 @@ func (s *Store) findForeign(files []slotInfo) {
 		err := readSlot(s.fs, s.pool.path(f.slot), func(file vfs.File, _ int64) error {
 			h, err := readHeader(file)
 			if err == nil && h.Store != s.id {
-				f.damaged = ErrForeign
+				f.damaged = ErrWrongStore
 			}
 			return err
 		})
@@ -454,7 +454,7 @@ func (s *Store) readSlotHead(f *slotInfo, file vfs.File) error {
 	}
 	f.id, f.first, f.lane, f.hasNoLane, f.damaged = h.ID, h.FirstSeq, h.Lane, hasNoLane, err
 	if err == nil && h.Store != s.id {
-		f.damaged = ErrForeign
+		f.damaged = ErrWrongStore
 	}
 	return nil
 }

@@ -16,18 +16,18 @@ import (
 // ErrNotEmpty means that a stream cannot be removed because it still holds records.
 var ErrNotEmpty = errors.New("the stream has records")
 
-// partitionFacts lists the key prefixes of the per-partition state entries written by this and other
+// partitionKeyPrefixes lists the key prefixes of the per-partition state entries written by this and other
 // packages. A full key is the prefix followed by the partition.
-var partitionFacts = []string{startFact, checkpointFact, "drain/", dismissedFact, siteFact}
+var partitionKeyPrefixes = []string{startPrefix, checkpointPrefix, "drain/", dismissedPrefix, sitePrefix}
 
 const (
-	startFact      = "start/"
-	checkpointFact = "replica/"   // see Log.BeforeFree
-	dismissedFact  = "dismissed/" // see Store.DismissLosses
-	siteFact       = "stream/"    // dropped when a stream is orphaned
+	startPrefix      = "start/"
+	checkpointPrefix = "replica/"   // see Log.BeforeFree
+	dismissedPrefix  = "dismissed/" // see Store.DismissLosses
+	sitePrefix       = "stream/"    // dropped when a stream is orphaned
 )
 
-// SetAside orphans a stream by renaming it, along with its records and the state entries of its partitions,
+// OrphanStream orphans a stream by renaming it, along with its records and the state entries of its partitions,
 // and returns the new name (a [metadata.OrphanName]). The rename is durable on return; on error, nothing has
 // changed. The old name becomes free, and PutStream creates new, empty logs under it. A stream that is
 // already orphaned keeps its name unless a site has adopted it.
@@ -36,17 +36,17 @@ const (
 // Admit acquires, and must ensure that no state entry for the stream is written during the call.
 //
 // It returns the same errors as [Store.OrphanPartitions].
-func (s *Store) SetAside(stream string) (string, error) { return s.OrphanPartitions(stream, nil) }
+func (s *Store) OrphanStream(stream string) (string, error) { return s.OrphanPartitions(stream, nil) }
 
-// OrphanPartitions is like SetAside, but orphans only the given partitions (all of them if partitions is
+// OrphanPartitions is like OrphanStream, but orphans only the given partitions (all of them if partitions is
 // nil). The original stream remains and gets new, empty logs for those partitions. The orphaned stream gets
 // empty logs for the others.
 //
 // It returns [ErrUnknownStream] if there is no such stream or partition, [ErrClosed] if the store is closing,
-// [ErrFull] or [ErrLatched] if the rename cannot be committed, and an error if the store would exceed
+// [ErrFull] or [ErrFailed] if the rename cannot be committed, and an error if the store would exceed
 // PartitionsMax.
 func (s *Store) OrphanPartitions(stream string, partitions []int32) (string, error) {
-	if _, known := s.Stream(stream); known && metadata.IsForeign(stream) && metadata.IsOfGateway(stream) {
+	if _, known := s.Stream(stream); known && metadata.IsOrphan(stream) && metadata.IsGatewayLocal(stream) {
 		return stream, nil
 	}
 	name := s.orphanName(stream)
@@ -81,9 +81,9 @@ func (s *Store) orphanName(stream string) string {
 	}
 }
 
-// PrepareAdoption renames an orphaned stream to a new [metadata.AdoptedName], in the same way as SetAside,
+// PrepareAdoption renames an orphaned stream to a new [metadata.AdoptedName], in the same way as OrphanStream,
 // and returns that name. It returns [ErrUnknownStream] if the store has no such orphaned stream, and
-// [ErrClosed], [ErrFull] or [ErrLatched] if the rename cannot be committed.
+// [ErrClosed], [ErrFull] or [ErrFailed] if the rename cannot be committed.
 func (s *Store) PrepareAdoption(stream string) (string, error) {
 	number, previous, ok := metadata.ParseOrphanName(stream)
 	name, err := metadata.AdoptedName(number, rand.Uint32(), previous), ErrUnknownStream
@@ -106,7 +106,7 @@ func (s *Store) StreamsByAge() []metadata.StreamConfig {
 
 // Remove durably removes an empty stream and the state entries of its partitions. It returns [ErrNotEmpty] if
 // the stream holds records, [ErrUnknownStream] if it does not exist, and [ErrClosed], [ErrFull] or
-// [ErrLatched] if the removal cannot be committed.
+// [ErrFailed] if the removal cannot be committed.
 func (s *Store) Remove(stream string) error {
 	if err := s.rename(stream, "", nil); err != nil {
 		return fmt.Errorf("remove stream %q: %w", stream, err)
@@ -114,31 +114,31 @@ func (s *Store) Remove(stream string) error {
 	return nil
 }
 
-// renaming describes how a rename replaces a stream's record.
-type renaming struct {
+// streamRename describes how a rename replaces a stream's record.
+type streamRename struct {
 	old, next *streamRecord
 	rest      *streamRecord // what remains under the old name; nil if all partitions move
 }
 
 // results returns the records that replace the old one.
-func (r *renaming) results() []*streamRecord {
+func (r *streamRename) results() []*streamRecord {
 	if r.rest == nil {
 		return []*streamRecord{r.next}
 	}
 	return []*streamRecord{r.next, r.rest}
 }
 
-// movedFacts returns the key ranges of the state entries that belong to the partitions being moved.
-func (r *renaming) movedFacts() (keys []span) {
-	for _, kind := range partitionFacts {
+// movedKeys returns the key ranges of the state entries that belong to the partitions being moved.
+func (r *streamRename) movedKeys() (keys []keyRange) {
+	for _, kind := range partitionKeyPrefixes {
 		prefix := kind + r.old.Config.Name + "/"
 		if r.rest == nil {
-			keys = append(keys, prefixed(prefix))
+			keys = append(keys, prefixRange(prefix))
 			continue
 		}
 		for p, ref := range r.old.Refs {
 			if r.next.Refs[p] == ref {
-				keys = append(keys, exactly(fmt.Sprint(prefix, p)))
+				keys = append(keys, singleKey(fmt.Sprint(prefix, p)))
 			}
 		}
 	}
@@ -149,20 +149,20 @@ func (r *renaming) movedFacts() (keys []span) {
 // those logs move. All lanes are locked for the duration so that no other commit can contain half of the
 // change.
 func (s *Store) rename(stream, to string, partitions []int32) error {
-	s.changing.Lock()
-	defer s.changing.Unlock()
+	s.streamsMu.Lock()
+	defer s.streamsMu.Unlock()
 	c, known := s.Stream(stream)
 	if _, taken := s.Stream(to); !known || taken {
 		return ErrUnknownStream
 	}
 	for _, l := range s.lanes {
-		l.work.Lock()
-		defer l.work.Unlock()
+		l.writeMu.Lock()
+		defer l.writeMu.Unlock()
 	}
 	if s.closing.Load() {
 		return ErrClosed
 	}
-	r := renaming{old: &streamRecord{Config: c}, next: &streamRecord{Config: c}}
+	r := streamRename{old: &streamRecord{Config: c}, next: &streamRecord{Config: c}}
 	for p := range c.Partitions {
 		g := s.Log(metadata.PartitionID{Stream: stream, Partition: p})
 		if to == "" && g.StartOffset() < g.EndOffset() {
@@ -178,16 +178,16 @@ func (s *Store) rename(stream, to string, partitions []int32) error {
 	}
 	// Reserve space first, so that if a new segment has to be started, its snapshot has the old names.
 	l := s.lanes[r.old.lane()]
-	if err := l.reserve(s.state.renameSize(&r), forFacts); err != nil {
+	if err := l.reserve(s.state.renameSize(&r), forState); err != nil {
 		return err
 	}
 	if to == "" {
 		r.next.Config.Name, r.next.Removed = stream, s.lastID()+1
 	}
-	var facts *change
+	var stateChange *change
 	var undo func()
-	s.swap([]*streamRecord{r.old}, r.results(), func() { facts, undo = s.state.rename(&r) })
-	if err := l.commitFacts(facts); err != nil {
+	s.swap([]*streamRecord{r.old}, r.results(), func() { stateChange, undo = s.state.rename(&r) })
+	if err := l.commitChanges(stateChange); err != nil {
 		s.swap(r.results(), []*streamRecord{r.old}, undo)
 		return err
 	}
@@ -197,7 +197,7 @@ func (s *Store) rename(stream, to string, partitions []int32) error {
 
 // planSplit divides the old logs between r.next, which gets the given partitions, and r.rest, which gets the
 // others. The gaps in both are filled with new logs.
-func (s *Store) planSplit(r *renaming, partitions []int32) error {
+func (s *Store) planSplit(r *streamRename, partitions []int32) error {
 	if slices.ContainsFunc(partitions, func(p int32) bool { return p < 0 || p >= r.old.Config.Partitions }) {
 		return ErrUnknownStream
 	}
@@ -216,7 +216,7 @@ func (s *Store) planSplit(r *renaming, partitions []int32) error {
 
 // swap replaces the stream records in old with those in next. The locks it holds prevent concurrent writes to
 // the streams' state entries while they are being changed.
-func (s *Store) swap(old, next []*streamRecord, facts func()) {
+func (s *Store) swap(old, next []*streamRecord, updateState func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var unnamed []*Log
@@ -230,7 +230,7 @@ func (s *Store) swap(old, next []*streamRecord, facts func()) {
 		}
 		delete(s.streams, rec.Config.Name)
 	}
-	facts()
+	updateState()
 	for _, rec := range next {
 		s.bindStream(rec)
 	}
@@ -242,11 +242,11 @@ func (s *Store) swap(old, next []*streamRecord, facts func()) {
 }
 
 // renameSize returns an upper bound on the size of the commit for r, in bytes.
-func (s *State) renameSize(r *renaming) int {
+func (s *State) renameSize(r *streamRename) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n := (1 + len(r.results())) * len(r.next.encode())
-	for _, keys := range r.movedFacts() {
+	for _, keys := range r.movedKeys() {
 		n += 2 * (segment.FrameHeaderLen + len(keys.From) + len(keys.To))
 		for key, e := range s.entries {
 			if keys.has(key) {
@@ -259,13 +259,13 @@ func (s *State) renameSize(r *renaming) int {
 
 // rename replaces the old stream record and moves or drops the state entries of its partitions. It returns
 // the change that makes this durable and a function that reverts it in memory.
-func (s *State) rename(r *renaming) (c *change, undo func()) {
+func (s *State) rename(r *streamRename) (c *change, undo func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c = &change{}
 	old, next := r.old, r.next
 	var gone []stateEntry
-	drop := func(keys span) {
+	drop := func(keys keyRange) {
 		s.version++
 		keys.Version = s.version
 		c.drop = append(c.drop, keys)
@@ -280,15 +280,15 @@ func (s *State) rename(r *renaming) (c *change, undo func()) {
 		s.entries[key] = stateEntry{Version: s.version, Key: key, Value: value}
 		c.put = append(c.put, s.entries[key])
 	}
-	drop(exactly(old.key()))
-	for _, keys := range r.movedFacts() {
+	drop(singleKey(old.key()))
+	for _, keys := range r.movedKeys() {
 		drop(keys)
 	}
 	for _, e := range gone {
 		delete(s.entries, e.Key)
 		delete(s.dirty, e.Key)
 		kind, partition, _ := strings.Cut(e.Key, "/")
-		if !isOwn(e.Key) && next.Removed == 0 && kind+"/" != siteFact {
+		if !isOwn(e.Key) && next.Removed == 0 && kind+"/" != sitePrefix {
 			put(kind+"/"+next.Config.Name+strings.TrimPrefix(partition, old.Config.Name), e.Value)
 		}
 	}

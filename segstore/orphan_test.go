@@ -15,41 +15,41 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// asideModel tracks how far its script got.
-type asideModel struct {
-	begun, aside int // number of times the stream was filled, and orphaned
-	removing     int // removals started
-	removed      int // removals completed
-	names        [asideRounds]string
+// orphanModel tracks how far its script got.
+type orphanModel struct {
+	begun, orphaned int // number of times the stream was filled, and orphaned
+	removing        int // removals started
+	removed         int // removals completed
+	names           [orphanRounds]string
 }
 
-const asideRounds = 3
+const orphanRounds = 3
 
 // script fills and orphans stream "a" several times, then empties and removes the orphaned streams.
-func (m *asideModel) script(fsys vfs.FS) error {
-	s, err := Open(asideConfig(fsys))
+func (m *orphanModel) script(fsys vfs.FS) error {
+	s, err := Open(orphanConfig(fsys))
 	if err != nil {
 		return err
 	}
 	defer s.Close()
-	for round := range asideRounds {
-		if err := fillAside(s, round); err != nil {
+	for round := range orphanRounds {
+		if err := fillForOrphaning(s, round); err != nil {
 			return err
 		}
 		m.begun++
-		if m.names[round], err = s.SetAside("a"); err != nil {
+		if m.names[round], err = s.OrphanStream("a"); err != nil {
 			return err
 		}
-		m.aside++
+		m.orphaned++
 	}
-	if err := fillAside(s, asideRounds); err != nil {
+	if err := fillForOrphaning(s, orphanRounds); err != nil {
 		return err
 	}
 	for _, name := range m.names {
 		m.removing++
 		for p := range int32(2) {
 			g := s.Log(metadata.PartitionID{Stream: name, Partition: p})
-			if _, err := s.Commit(Entry{Log: g, Restart: true, Offset: g.EndOffset()}); err != nil {
+			if _, err := s.Commit(Entry{Log: g, Reset: true, Offset: g.EndOffset()}); err != nil {
 				return err
 			}
 		}
@@ -61,15 +61,15 @@ func (m *asideModel) script(fsys vfs.FS) error {
 	return nil
 }
 
-func asideConfig(fsys vfs.FS) Config {
+func orphanConfig(fsys vfs.FS) Config {
 	c := crashConfig(fsys)
 	c.MaxBytes *= 2
 	return c
 }
 
-// fillAside writes ten records and some state entries to each of two partitions. Each round uses different
+// fillForOrphaning writes ten records and some state entries to each of two partitions. Each round uses different
 // leader epochs.
-func fillAside(s *Store, round int) error {
+func fillForOrphaning(s *Store, round int) error {
 	if err := s.PutStream(testStream("a", 2)); err != nil {
 		return err
 	}
@@ -93,11 +93,11 @@ func fillAside(s *Store, round int) error {
 
 // The power is cut before each operation of the script in turn. Every orphaned stream must then be complete
 // under exactly one name, with its state entries, and the new stream must have none of its records.
-func TestPowerCutWhileSetAside(t *testing.T) {
-	m := &asideModel{}
+func TestPowerCutWhileOrphaning(t *testing.T) {
+	m := &orphanModel{}
 	for _, w := range crashStates(t, crashTears[:3], m, m.script) {
 		t.Run(w.name, func(t *testing.T) {
-			s := openStore(t, asideConfig(w.disk))
+			s := openStore(t, orphanConfig(w.disk))
 			defer s.Close()
 			w.model.check(t, s)
 		})
@@ -106,10 +106,10 @@ func TestPowerCutWhileSetAside(t *testing.T) {
 
 // check verifies that each stream holds records from only one round, and that each round's records are in the
 // expected stream.
-func (m *asideModel) check(t *testing.T, s *Store) {
+func (m *orphanModel) check(t *testing.T, s *Store) {
 	where := map[int]string{}
 	for _, c := range s.Streams() {
-		round := asideRound(t, s, c.Name)
+		round := orphanRound(t, s, c.Name)
 		if round < 0 {
 			continue
 		}
@@ -118,7 +118,7 @@ func (m *asideModel) check(t *testing.T, s *Store) {
 		}
 		where[round] = c.Name
 	}
-	for round := range m.aside {
+	for round := range m.orphaned {
 		_, known := s.Stream(m.names[round])
 		if kept := where[round] == m.names[round]; !kept && round >= m.removing || known && round < m.removed {
 			t.Errorf("the records of round %d are in %q, want %q; %d streams were removed", round, where[round], m.names[round], m.removed)
@@ -128,14 +128,14 @@ func (m *asideModel) check(t *testing.T, s *Store) {
 		t.Errorf("damage %v, unclean %v; want none", d, s.Unclean())
 	}
 	if _, ok := s.Stream("a"); !ok {
-		if err := fillAside(s, 0); err != nil {
+		if err := fillForOrphaning(s, 0); err != nil {
 			t.Errorf("fill a new stream with the old name: %v", err)
 		}
 	}
 }
 
-// asideRound returns the round in which a stream's records were written, or -1 if it has none.
-func asideRound(t *testing.T, s *Store, stream string) int {
+// orphanRound returns the round in which a stream's records were written, or -1 if it has none.
+func orphanRound(t *testing.T, s *Store, stream string) int {
 	round := -1
 	for p := range int32(2) {
 		g := s.Log(metadata.PartitionID{Stream: stream, Partition: p})
@@ -158,11 +158,11 @@ func asideRound(t *testing.T, s *Store, stream string) int {
 		if epoch, end := g.EndOffsetForEpoch(wantEpoch); epoch != wantEpoch || end != wantEnd {
 			t.Errorf("%s: epoch %d ends at %d, want %d and %d", g.Partition(), epoch, end, wantEpoch, wantEnd)
 		}
-		foreign := metadata.IsForeign(stream)
-		for _, kind := range partitionFacts[2:] {
-			fact := s.State().Get(kind + g.Partition().String())
-			if want := !foreign || kind != siteFact; want != (fact != nil) || want && int(fact[0]) != round {
-				t.Errorf("%s%s is %v, but the records are from round %d", kind, g.Partition(), fact, round)
+		foreign := metadata.IsOrphan(stream)
+		for _, kind := range partitionKeyPrefixes[2:] {
+			entry := s.State().Get(kind + g.Partition().String())
+			if want := !foreign || kind != sitePrefix; want != (entry != nil) || want && int(entry[0]) != round {
+				t.Errorf("%s%s is %v, but the records are from round %d", kind, g.Partition(), entry, round)
 			}
 		}
 	}
@@ -171,7 +171,7 @@ func asideRound(t *testing.T, s *Store, stream string) int {
 
 // A stream is orphaned while records are being appended and drained. All records must end up in its log under
 // the new name.
-func TestSetAsideDuringWrites(t *testing.T) {
+func TestOrphanDuringWrites(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
 	s := openStore(t, cfg)
 	const rounds, records = 5, 60
@@ -194,17 +194,17 @@ func TestSetAsideDuringWrites(t *testing.T) {
 			}
 		})
 		<-begun
-		name, err := s.SetAside("a")
+		name, err := s.OrphanStream("a")
 		await.NoError(t, err)
 		work.Wait()
 		logs[name] = g
 		if err := s.Remove(name); !errors.Is(err, ErrNotEmpty) {
 			t.Errorf("remove a stream with records: %v, want ErrNotEmpty", err)
 		}
-		if again, err := s.SetAside(name); again != name || err != nil {
+		if again, err := s.OrphanStream(name); again != name || err != nil {
 			t.Errorf("orphan %s again: new name %s, error %v; want the same name", name, again, err)
 		}
-		if _, err := s.SetAside("a"); !errors.Is(err, ErrUnknownStream) {
+		if _, err := s.OrphanStream("a"); !errors.Is(err, ErrUnknownStream) {
 			t.Errorf("orphan a missing stream: %v, want ErrUnknownStream", err)
 		}
 	}
@@ -239,7 +239,7 @@ func TestRemovedStreamsAreFreed(t *testing.T) {
 		if got := readValues(t, g, 0); len(got) != 20 || got[0] != fmt.Sprint(round, "-0") {
 			t.Fatalf("round %d: read %v, want the 20 records of this round", round, got)
 		}
-		mustCommit(t, Entry{Log: g, Restart: true, Offset: 20})
+		mustCommit(t, Entry{Log: g, Reset: true, Offset: 20})
 		await.NoError(t, s.Remove("a"))
 		if round%3 == 0 {
 			s.Close()
@@ -259,12 +259,12 @@ func TestRemovedStreamsAreFreed(t *testing.T) {
 type splitModel struct{ isFilled, isOrphaned bool }
 
 func (m *splitModel) script(fsys vfs.FS) error {
-	s, err := Open(asideConfig(fsys))
+	s, err := Open(orphanConfig(fsys))
 	if err != nil {
 		return err
 	}
 	defer s.Close()
-	if err := fillAside(s, 0); err != nil {
+	if err := fillForOrphaning(s, 0); err != nil {
 		return err
 	}
 	m.isFilled = true
@@ -285,7 +285,7 @@ func TestPowerCutWhilePartitionIsOrphaned(t *testing.T) {
 			continue
 		}
 		t.Run(w.name, func(t *testing.T) {
-			s := openStore(t, asideConfig(w.disk))
+			s := openStore(t, orphanConfig(w.disk))
 			defer s.Close()
 			var got []string
 			for _, g := range s.Logs() {
@@ -307,15 +307,15 @@ func TestPowerCutWhilePartitionIsOrphaned(t *testing.T) {
 
 // Later orphans sort after earlier ones, including those copied from another gateway.
 func TestOrphanNamesSortByAge(t *testing.T) {
-	s := openStore(t, asideConfig(vfstest.NewPowerCut()))
+	s := openStore(t, orphanConfig(vfstest.NewPowerCut()))
 	defer s.Close()
 	copied := metadata.AdoptedName(0x500, 7, "a")
-	if err := errors.Join(fillAside(s, 0), s.PutStream(testStream(copied, 1))); err != nil {
+	if err := errors.Join(fillForOrphaning(s, 0), s.PutStream(testStream(copied, 1))); err != nil {
 		t.Fatal(err)
 	}
-	own, err1 := s.SetAside("a")
+	own, err1 := s.OrphanStream("a")
 	adopted, err2 := s.PrepareAdoption(own)
-	again, err3 := s.SetAside(copied)
+	again, err3 := s.OrphanStream(copied)
 	if err := errors.Join(err1, err2, err3); err != nil {
 		t.Fatal(err)
 	}

@@ -12,9 +12,9 @@ import (
 // all others are read serially, in small chunks. While the store is busy committing, each chunk is read right
 // after a commit, and then the disk is left to commits for a while.
 const (
-	pacedPieceBytes = 64 << 10
-	pacedRest       = 12                     // length of that pause, as a multiple of the time the chunk took
-	pacedWaitMax    = 500 * time.Millisecond // cap on each of the two waits, so that readers always make progress
+	pacedChunkBytes  = 64 << 10
+	pacedPauseFactor = 12                     // length of that pause, as a multiple of the time the chunk took
+	pacedWaitMax     = 500 * time.Millisecond // cap on each of the two waits, so that readers always make progress
 )
 
 // ReadPaced is like [Log.Read] and returns the same errors, but gives commits priority if the records are not
@@ -29,8 +29,8 @@ func (l *Log) ReadPaced(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 
 // pacer serializes paced disk reads.
 type pacer struct {
-	turn chan struct{} // semaphore, held during a read
-	rest time.Time     // until this time, commits (if any) have the disk to themselves
+	sem        chan struct{} // semaphore, held during a read
+	pauseUntil time.Time     // until this time, commits (if any) have the disk to themselves
 }
 
 // readAt is like f.ReadAt, but optionally paces the read.
@@ -42,19 +42,19 @@ func (s *Store) readAt(f vfs.File, b []byte, off int64, isPaced bool) error {
 	if ok, err := vfs.ReadMemory(f, b, off); ok || err != nil {
 		return err
 	}
-	s.pacer.turn <- struct{}{}
-	defer func() { <-s.pacer.turn }()
+	s.pacer.sem <- struct{}{}
+	defer func() { <-s.pacer.sem }()
 	for len(b) > 0 {
 		if s.isCommitting() {
-			time.Sleep(time.Until(s.pacer.rest))
+			time.Sleep(time.Until(s.pacer.pauseUntil))
 			s.awaitCommits()
 		}
-		n, began := min(len(b), pacedPieceBytes), time.Now()
+		n, began := min(len(b), pacedChunkBytes), time.Now()
 		if _, err := f.ReadAt(b[:n], off); err != nil {
 			return err
 		}
 		now := time.Now()
-		s.pacer.rest = now.Add(min(pacedRest*now.Sub(began), pacedWaitMax))
+		s.pacer.pauseUntil = now.Add(min(pacedPauseFactor*now.Sub(began), pacedWaitMax))
 		b, off = b[n:], off+int64(n)
 	}
 	return nil
@@ -62,14 +62,14 @@ func (s *Store) readAt(f vfs.File, b []byte, off int64, isPaced bool) error {
 
 // isCommitting reports whether a commit is being written.
 func (s *Store) isCommitting() bool {
-	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.flushed.Load() != nil })
+	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.flushDone.Load() != nil })
 }
 
 // awaitCommits waits up to pacedWaitMax for the commits in progress to reach the disk.
 func (s *Store) awaitCommits() {
 	expired := time.After(pacedWaitMax)
 	for _, l := range s.lanes {
-		flushed := l.flushed.Load()
+		flushed := l.flushDone.Load()
 		if flushed == nil {
 			continue
 		}

@@ -13,9 +13,9 @@ import (
 // Commits stay fast while clients read old records from a slow disk, and the clients still make progress.
 func TestPacedReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		card := vfstest.NewSlowCard(vfstest.NewPowerCut())
-		card.SlowReads = true
-		s := openStore(t, Config{Dir: "d", MaxBytes: 64 << 20, FS: card})
+		disk := vfstest.NewSlowDisk(vfstest.NewPowerCut())
+		disk.SlowReads = true
+		s := openStore(t, Config{Dir: "d", MaxBytes: 64 << 20, FS: disk})
 		c := metadata.DefaultStreamConfig("s")
 		await.NoError(t, s.PutStream(c))
 		g := s.Log(metadata.PartitionID{Stream: "s"})

@@ -266,11 +266,11 @@ type packedSize struct {
 func (l *Log) packedFrom(offset int64) (size packedSize) {
 	for _, p := range l.packs.live {
 		records := max(0, p.next-max(offset, p.First))
-		shareOf := func(bytes int64) int64 { return int64(float64(bytes) * float64(records) / float64(p.Next-p.First)) }
+		prorate := func(bytes int64) int64 { return int64(float64(bytes) * float64(records) / float64(p.Next-p.First)) }
 		size.records += records
-		size.raw += shareOf(p.RawBytes)
-		size.compressed += shareOf(p.Size())
-		size.disk += shareOf(p.diskBytes())
+		size.raw += prorate(p.RawBytes)
+		size.compressed += prorate(p.Size())
+		size.disk += prorate(p.diskBytes())
 		offset = max(offset, p.next)
 	}
 	return size

@@ -28,11 +28,11 @@ func (s *Store) largePackBytes() int64 {
 // A pack is merged if it is at most twice as large as everything after it. The sizes of a log's small packs
 // therefore decrease geometrically, so there are only a few of them, and a record is copied only a few times
 // before it ends up in a large pack.
-func (l *Log) smallPacksBefore(first, size int64, room *int64) (ranges []agedRange) {
+func (l *Log) smallPacksBefore(first, size int64, space *int64) (ranges []agedRange) {
 	fileBytes := l.store.cfg.SegmentBytes
 	for _, p := range slices.Backward(l.packsIn(offsets{0, first})) {
 		isSmall := p.Size() <= max(2*size, int64(l.store.blockBytes()/4)) && p.Size() < l.store.largePackBytes()
-		fits := p.Size()+size <= fileBytes && p.Size() <= *room
+		fits := p.Size()+size <= fileBytes && p.Size() <= *space
 		isAdjacent := p.offsets.next == first
 		isOrdinary := !p.IsPatch && !p.damaged.Load() // the others are left to mergeOverlaps
 		isWorthMerging := isSmall && fits
@@ -40,7 +40,7 @@ func (l *Log) smallPacksBefore(first, size int64, room *int64) (ranges []agedRan
 			break
 		}
 		ranges = append(l.agedRanges(p), ranges...)
-		first, size, *room = p.offsets.first, size+p.Size(), *room-p.Size()
+		first, size, *space = p.offsets.first, size+p.Size(), *space-p.Size()
 	}
 	return ranges
 }
@@ -116,12 +116,12 @@ func (s *Store) mergeOverlaps(ctx context.Context) bool {
 			p.retryAt.Store(int64(s.cfg.Clock.Mono() + repackDelay))
 		}
 		slices.SortFunc(ranges, func(a, b agedRange) int { return cmp.Compare(a.first, b.first) })
-		if room, _ := s.pool.packRoom(); size > room || !s.isReadable(ctx, []segmentPart{{log: g, offsets: all}}, false) {
+		if space, _ := s.pool.packSpace(); size > space || !s.isReadable(ctx, []segmentPart{{log: g, offsets: all}}, false) {
 			return ctx.Err() == nil
 		}
 		err := w.write(all, w.logSource(ranges))
 		if _, isUnreadable := errors.AsType[*sourceError](err); !isUnreadable && !errors.Is(err, errLogChanged) {
-			s.noteRepackResult(ctx, err)
+			s.recordRepackResult(ctx, err)
 		}
 		return err == nil
 	}

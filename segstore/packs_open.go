@@ -56,7 +56,7 @@ func (s *Store) readPackHeaders(names []fileName) []foundPack {
 					return err
 				})
 				if f.err == nil && (f.Store != s.id || int(f.Lane) >= len(metadata.Lanes)) {
-					f.err = errForeignPack
+					f.err = errPackWrongStore
 				}
 			}
 		})
@@ -65,13 +65,13 @@ func (s *Store) readPackHeaders(names []fileName) []foundPack {
 	return slices.DeleteFunc(found, func(f foundPack) bool { return errors.Is(f.err, fs.ErrNotExist) }) // see listSlots
 }
 
-var errForeignPack = errors.New("the file belongs to another store")
+var errPackWrongStore = errors.New("the file belongs to another store")
 
 // addLogsOfPacks creates the logs that are known only from their packs because the disk has lost their lane's
 // journal.
 func (s *Store) addLogsOfPacks() error {
 	for _, f := range s.foundPacks {
-		if f.err != nil && f.err != errForeignPack && !provesDamage(f.err) {
+		if f.err != nil && f.err != errPackWrongStore && !provesDamage(f.err) {
 			return fmt.Errorf("%s: %w", f.name, f.err)
 		}
 		if f.err == nil && !f.IsPatch {
@@ -105,17 +105,17 @@ func (s *Store) loadPacks() {
 
 // loadCuts adds the cuts in the log's start entry to those found during replay.
 func (l *Log) loadCuts() {
-	noted := parseLogStart(l.store.state.Get(startKey(l.Partition())))
-	l.packs.reliedOn = noted.reliedOn
+	stored := parseLogStart(l.store.state.Get(startKey(l.Partition())))
+	l.packs.reliedOn = stored.reliedOn
 	for _, c := range l.packs.cuts {
-		if c.generation > noted.truncations {
+		if c.generation > stored.truncations {
 			l.packs.reliedOn = min(l.packs.reliedOn, c.offset)
 		}
 	}
-	for _, c := range noted.cuts {
+	for _, c := range stored.cuts {
 		l.packs.addCut(c)
 	}
-	l.truncations = max(l.truncations, noted.truncations)
+	l.truncations = max(l.truncations, stored.truncations)
 }
 
 // mayKeepPatch reports whether a patch still belongs to the log. If the disk has lost the end of the log,
@@ -123,7 +123,7 @@ func (l *Log) loadCuts() {
 // reveals whether its patches were truncated.
 func (l *Log) mayKeepPatch(p *pack) bool {
 	next := l.packs.validEnd(p)
-	return next <= l.end && (!p.IsVersion1() || l.ofEpoch(p.First, next, p.LastEpoch))
+	return next <= l.end && (!p.IsVersion1() || l.mayBeInEpoch(p.First, next, p.LastEpoch))
 }
 
 // restoreEnd advances the log's end offset past its packs if the journal has lost so much that it ends before
@@ -192,7 +192,7 @@ func (s *Store) checkPacks() error {
 			obsolete = append(obsolete, f)
 		default:
 			s.log.Error("a packed file can't be used and is left unchanged", "file", f.name, "error", cmp.Or(f.err, ErrUnknownStream))
-			s.hasUnreadablePacks = s.hasUnreadablePacks || f.err != nil && f.err != errForeignPack
+			s.hasUnreadablePacks = s.hasUnreadablePacks || f.err != nil && f.err != errPackWrongStore
 		}
 	}
 	s.foundPacks = nil

@@ -119,7 +119,7 @@ func blockAt(index []packed.Block, offset, next int64) (b packed.Block, ok bool)
 // packError returns a *CorruptError for an unreadable block, unless the failure is due to this process rather
 // than the disk.
 func (l *Log) packError(p packView, b packed.Block, cause error) error {
-	if !isFlashDamage(cause) && !errors.Is(cause, fs.ErrNotExist) && !errors.Is(cause, errNoBlock) {
+	if !isDiskDamage(cause) && !errors.Is(cause, fs.ErrNotExist) && !errors.Is(cause, errNoBlock) {
 		return cause
 	}
 	p.damaged.Store(true)
@@ -159,7 +159,7 @@ func (s *Store) packIndex(p *pack, f vfs.File) ([]packed.Block, error) {
 	}
 	index, err := p.ReadIndex(f)
 	if err != nil {
-		if isFlashDamage(err) {
+		if isDiskDamage(err) {
 			p.damaged.Store(true)
 		}
 		if index, err = p.FindBlocks(f); err != nil {

@@ -47,7 +47,7 @@ func (w *packWriter) logSource(ranges []agedRange) source {
 	var buf []byte
 	return func(offset int64) (_ []byte, age int64, err error) {
 		r := ranges[slices.IndexFunc(ranges, func(r agedRange) bool { return r.next > offset })]
-		if err := w.rest(len(buf) + segment.PageSize); err != nil {
+		if err := w.throttle(len(buf) + segment.PageSize); err != nil {
 			return nil, 0, err
 		}
 		buf, err = w.log.readTo(func() bounds {
@@ -76,12 +76,12 @@ func (e *sourceError) Unwrap() error { return e.error }
 
 var errLogChanged = errors.New("the log was truncated concurrently")
 
-func (w *packWriter) isAwaited() bool { return w.isUrgent || w.log.store.repacker.waiting.Load() > 0 }
+func (w *packWriter) isAwaited() bool { return w.isUrgent || w.log.store.repacker.waiters.Load() > 0 }
 
-// rest is called between steps with the number of bytes processed in the last one. After each block's worth
+// throttle is called between steps with the number of bytes processed in the last one. After each block's worth
 // of work it pauses to leave the CPU and the disk to commits, unless they are waiting for this writer. It
 // returns an error if the writer must stop.
-func (w *packWriter) rest(work int) error {
+func (w *packWriter) throttle(work int) error {
 	s := w.log.store
 	if s.repacker.work += work; s.repacker.work >= maxBlockBytes {
 		if s.repacker.work = 0; !w.isAwaited() {
@@ -101,14 +101,14 @@ func (w *packWriter) write(r offsets, read source) error {
 	repacker := &w.log.store.repacker
 	for r.first < r.next {
 		p, err := w.writePack(r, read)
-		if noSpace(err) && !repacker.deletedInVain && w.log.store.makeSpace() {
+		if noSpace(err) && !repacker.deleteDidNotHelp && w.log.store.makeSpace() {
 			p, err = w.writePack(r, read)
-			repacker.deletedInVain = noSpace(err)
+			repacker.deleteDidNotHelp = noSpace(err)
 		}
 		if err != nil {
 			return err
 		}
-		repacker.deletedInVain = false
+		repacker.deleteDidNotHelp = false
 		r.first = p.Next
 	}
 	return nil
@@ -220,7 +220,7 @@ func (w *packWriter) verify(p *pack, f vfs.File) error {
 		return fmt.Errorf("%s can't be read back: %w", p.name, errors.Join(err, packed.ErrDamaged))
 	}
 	damage, err := checkPack(&p.Header, f, &w.log.store.codec, func(_ packed.Block, raw []byte) error {
-		return w.rest(len(raw) / 4) // decompressing is about four times as fast as repacking
+		return w.throttle(len(raw) / 4) // decompressing is about four times as fast as repacking
 	})
 	if len(damage) > 0 {
 		p.damaged.Store(true)

@@ -26,10 +26,10 @@ type patch struct {
 // raw must contain whole, consecutive batches. Batches that are readable locally or have expired are skipped.
 // Patch returns the number of records restored to disk.
 //
-// It returns [ErrForeignBatch] if the log never had a batch with that offset and leader epoch, and
+// It returns [ErrBatchMismatch] if the log never had a batch with that offset and leader epoch, and
 // [ErrClosed] if the store is closing. If the patch cannot be written, because of [ErrPatchesFull] or a file
 // system error, the first of the lost records remain readable from memory; see [Log.IsInMemory].
-func (l *Log) Patch(raw []byte) (kept int64, err error) {
+func (l *Log) Patch(raw []byte) (stored int64, err error) {
 	s := l.store
 	s.repacker.acquire()
 	defer s.repacker.release()
@@ -45,16 +45,16 @@ func (l *Log) Patch(raw []byte) (kept int64, err error) {
 	for _, p := range lost {
 		err := w.write(p.offsets, p.source())
 		if errors.Is(err, errLogChanged) {
-			return 0, l.foreignError("%v", err)
+			return 0, l.mismatchError("%v", err)
 		}
 		if err != nil {
 			s.inMemory.replace(l, p)
 			return 0, fmt.Errorf("%s: patch offsets %d to %d: %w", l.Partition(), p.first, p.next-1, err)
 		}
-		kept += p.next - p.first
+		stored += p.next - p.first
 		s.readFailures.forget(l, p.offsets)
 	}
-	return kept, nil
+	return stored, nil
 }
 
 // from returns the batches starting with the one that contains offset.
@@ -165,9 +165,9 @@ func (l *Log) IsInMemory(offset int64) bool {
 // readFromMemory completes a read that failed with err, provided that the records are lost and an in-memory
 // patch has them.
 func (l *Log) readFromMemory(offset int64, b bounds, buf []byte, err error, sizeMax int) ([]byte, error) {
-	lost, isLost := errors.AsType[*CorruptError](err)
+	lost, ok := errors.AsType[*CorruptError](err)
 	p := l.store.inMemory.of(l)
-	if !isLost || p == nil {
+	if !ok || p == nil {
 		return buf, err
 	}
 	if offset < p.first || offset >= p.next {
@@ -187,26 +187,26 @@ func (l *Log) findLost(raw []byte) (lost []*patch, err error) {
 			_, err = batch.Verify(one)
 		}
 		if err != nil {
-			return nil, l.foreignError("%v", err)
+			return nil, l.mismatchError("%v", err)
 		}
 		if next >= 0 && h.BaseOffset != next {
-			return nil, l.foreignError("it starts at %d, but the previous batch ends at %d", h.BaseOffset, next-1)
+			return nil, l.mismatchError("it starts at %d, but the previous batch ends at %d", h.BaseOffset, next-1)
 		}
 		next = h.NextOffset()
 		at += len(one)
-		isLost, err := l.isLost(h, one)
+		missing, err := l.isLost(h, one)
 		if err != nil {
 			return nil, err
 		}
-		if isLost {
+		if missing {
 			lost = l.addLost(lost, h, raw[:at], generation)
 		}
 	}
 	return lost, nil
 }
 
-func (l *Log) foreignError(format string, args ...any) error {
-	return fmt.Errorf("%s: %w: %s", l.Partition(), ErrForeignBatch, fmt.Sprintf(format, args...))
+func (l *Log) mismatchError(format string, args ...any) error {
+	return fmt.Errorf("%s: %w: %s", l.Partition(), ErrBatchMismatch, fmt.Sprintf(format, args...))
 }
 
 // isLost reports whether a batch is one that this log once held and can no longer read.
@@ -216,22 +216,22 @@ func (l *Log) isLost(h batch.Header, one []byte) (bool, error) {
 	case h.NextOffset() <= b.start:
 		return false, nil
 	case h.BaseOffset < b.start || h.NextOffset() > b.limit:
-		return false, l.foreignError("it has offsets %d to %d, but the log has %d to %d", h.BaseOffset, h.LastOffset(), b.start, b.limit-1)
+		return false, l.mismatchError("it has offsets %d to %d, but the log has %d to %d", h.BaseOffset, h.LastOffset(), b.start, b.limit-1)
 	}
 	if !l.hasEpochOf(h) {
-		return false, l.foreignError("it has offsets %d to %d in leader epoch %d, but the log has them in another epoch", h.BaseOffset, h.LastOffset(), h.LeaderEpoch)
+		return false, l.mismatchError("it has offsets %d to %d in leader epoch %d, but the log has them in another epoch", h.BaseOffset, h.LastOffset(), h.LeaderEpoch)
 	}
 	buf, err := l.readTo(l.synced, h.BaseOffset, nil, len(one))
-	failed, isFailed := failedRange(err)
+	failed, ok := failedRange(err)
 	switch {
 	case err == nil && bytes.HasPrefix(buf, one), errors.Is(err, ErrOffsetOutOfRange):
 		return false, nil
 	case err == nil:
-		return false, l.foreignError("the batch at %d is readable locally and differs", h.BaseOffset)
-	case !isFailed:
+		return false, l.mismatchError("the batch at %d is readable locally and differs", h.BaseOffset)
+	case !ok:
 		return false, err
 	case failed.next < h.NextOffset():
-		return false, l.foreignError("it has offsets %d to %d, but the lost range is %d to %d", h.BaseOffset, h.LastOffset(), failed.first, failed.next-1)
+		return false, l.mismatchError("it has offsets %d to %d, but the lost range is %d to %d", h.BaseOffset, h.LastOffset(), failed.first, failed.next-1)
 	}
 	return true, nil
 }
@@ -244,7 +244,7 @@ func (l *Log) hasEpochOf(h batch.Header) bool {
 	known := l.epochs.at(max(h.BaseOffset, l.start)) >= 0
 	l.mu.Unlock()
 	if known {
-		return l.ofEpoch(h.BaseOffset, h.NextOffset(), h.LeaderEpoch)
+		return l.mayBeInEpoch(h.BaseOffset, h.NextOffset(), h.LeaderEpoch)
 	}
 	return l.epochNear(h.BaseOffset-1, func(r offsets) int64 { return r.first - 1 }) == h.LeaderEpoch &&
 		l.epochNear(h.NextOffset(), func(r offsets) int64 { return r.next }) == h.LeaderEpoch
@@ -270,9 +270,9 @@ func (l *Log) epochNear(offset int64, next func(offsets) int64) int32 {
 	return -1
 }
 
-// ofEpoch reports whether the records first to next-1 could belong to the given leader epoch. If the log has
+// mayBeInEpoch reports whether the records first to next-1 could belong to the given leader epoch. If the log has
 // lost its epochs for that range, any epoch up to the oldest known one is possible.
-func (l *Log) ofEpoch(first, next int64, epoch int32) bool {
+func (l *Log) mayBeInEpoch(first, next int64, epoch int32) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.epochMayBe(max(first, l.start), epoch) && l.epochMayBe(next-1, epoch)

@@ -39,7 +39,7 @@ func TestPatchInMemory(t *testing.T) {
 	if !ok || err != nil || last-first < 9 {
 		t.Fatalf("the hole is %d to %d (%v, %v), want at least 10 records", first, last, ok, err)
 	}
-	undo := pair.leaveRoomForPatches(0)
+	undo := pair.leaveSpaceForPatches(0)
 	patchInMemory := func(raw []byte) {
 		t.Helper()
 		if n, err := g.Patch(raw); n != 0 || !errors.Is(err, ErrPatchesFull) {
@@ -72,7 +72,7 @@ func TestPatchInMemory(t *testing.T) {
 	if n, err := g.Patch(fetch(t, peer, first+3, 1)); n != 1 || err != nil || g.IsInMemory(first+3) {
 		t.Errorf("stored %d records, error %v; want 1", n, err)
 	}
-	pair.leaveRoomForPatches(0)
+	pair.leaveSpaceForPatches(0)
 	patchInMemory(fetch(t, peer, first+2, 1))
 	mustCommit(t, Entry{Log: g, Truncate: true, Offset: first + 1})
 	if g.IsInMemory(first + 2) {

@@ -43,7 +43,7 @@ func (pair *replicaPair) wantCorrupt(p int, offset int64) *CorruptError {
 }
 
 // Patches with batches other than those the log lost are rejected and not stored.
-func TestForeignPatchIsRefused(t *testing.T) {
+func TestMismatchedPatchIsRejected(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.appendMany(10, 0, 3, 50)
 	pair.epoch = 2
@@ -72,7 +72,7 @@ func TestForeignPatchIsRefused(t *testing.T) {
 		"good, then another epoch":      append(slices.Clone(good), stamped(12, 2, fetch(t, peer, 12, 1))...),
 		"longer than the lost batch":    stamped(9, 1, makeBatch(t, "1", "2", "3", "4")),
 	} {
-		if _, err := g.Patch(raw); !errors.Is(err, ErrForeignBatch) {
+		if _, err := g.Patch(raw); !errors.Is(err, ErrBatchMismatch) {
 			t.Errorf("%s: %v, want ErrForeignBatch", name, err)
 		}
 		if st := pair.store.Stats(); st.Patches != 0 || len(pair.patchFiles()) != 0 {
@@ -232,7 +232,7 @@ func TestPatchesAreRemoved(t *testing.T) {
 	}{
 		"truncated":            {Entry{Truncate: true, Offset: 105}, 10},
 		"truncated to a patch": {Entry{Truncate: true, Offset: 100}, 9},
-		"restarted":            {Entry{Restart: true, Offset: 7}, 0},
+		"restarted":            {Entry{Reset: true, Offset: 7}, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			pair, g := build(t)
@@ -280,8 +280,8 @@ func TestTruncationInPatch(t *testing.T) {
 	}
 }
 
-// leaveRoomForPatches makes the store appear so full that only the given number of bytes remain for patches.
-func (pair *replicaPair) leaveRoomForPatches(bytes int64) (undo func()) {
+// leaveSpaceForPatches makes the store appear so full that only the given number of bytes remain for patches.
+func (pair *replicaPair) leaveSpaceForPatches(bytes int64) (undo func()) {
 	taken := pair.store.pool.maxBytes + maxPatchOverdraft - pair.store.Stats().TotalBytes - bytes
 	pair.store.pool.countPacks(0, taken)
 	return func() { pair.store.pool.countPacks(0, -taken) }
@@ -296,7 +296,7 @@ func TestPatchesAreLimited(t *testing.T) {
 		pair.damageBatch(0, at)
 	}
 	g, peer := pair.store.Log(pid(0)), pair.peer.Log(pid(0))
-	undo := pair.leaveRoomForPatches(segment.PageSize)
+	undo := pair.leaveSpaceForPatches(segment.PageSize)
 	if _, err := g.Patch(fetchTo(t, peer, 0, 50)); !errors.Is(err, ErrPatchesFull) || !strings.Contains(err.Error(), "replace") {
 		t.Errorf("patched beyond the limit: %v, want ErrPatchesFull", err)
 	}
@@ -369,7 +369,7 @@ func TestPowerCutWhilePatching(t *testing.T) {
 		if err == nil {
 			return // the power cut would have come later
 		}
-		if !errors.Is(err, vfstest.ErrPowerCut) && !errors.Is(err, ErrLatched) {
+		if !errors.Is(err, vfstest.ErrPowerCut) && !errors.Is(err, ErrFailed) {
 			t.Fatalf("power cut after %d operations: %v", n, err)
 		}
 		for i, tear := range tears {
@@ -434,7 +434,7 @@ func TestPatchDuringOtherWork(t *testing.T) {
 	work(func(rng *rand.Rand) {
 		at := rng.Int64N(400)
 		_, err := g.Patch(fetch(t, peer, at, 3000))
-		if err != nil && !errors.Is(err, ErrForeignBatch) && !errors.Is(err, ErrOffsetOutOfRange) {
+		if err != nil && !errors.Is(err, ErrBatchMismatch) && !errors.Is(err, ErrOffsetOutOfRange) {
 			t.Errorf("patch at %d: %v", at, err)
 		}
 	})
@@ -486,21 +486,21 @@ func TestVerifyRepairedRecords(t *testing.T) {
 			segs := pair.store.segmentFrom(1, 0)
 			pair.restart(func() { pair.flip(pair.store.pool.path(segs.slot), SegmentBytesMin-5) })
 		}
-		if r := check(); len(r.Problems) == 0 || len(r.Mended) > 0 {
-			t.Errorf("footer intact: %v; problems %q, repaired %q; want only problems", footer, r.Problems, r.Mended)
+		if r := check(); len(r.Problems) == 0 || len(r.Repaired) > 0 {
+			t.Errorf("footer intact: %v; problems %q, repaired %q; want only problems", footer, r.Problems, r.Repaired)
 		}
 		pair.repair(1000)
 		problems := 0
 		if !footer {
 			problems = 2 // without the footer, it is unknown which batches were lost
 		}
-		if r := check(); len(r.Problems) != problems || len(r.Mended) == 0 {
-			t.Errorf("footer intact: %v; problems %q, repaired %q; want %d problems", footer, r.Problems, r.Mended, problems)
+		if r := check(); len(r.Problems) != problems || len(r.Repaired) == 0 {
+			t.Errorf("footer intact: %v; problems %q, repaired %q; want %d problems", footer, r.Problems, r.Repaired, problems)
 		}
 		pair.flip(pair.patchFiles()[0], packed.HeaderLen+60)
 		patchDamaged = true
-		if r := check(); len(r.Problems) <= problems || len(r.Mended) == 0 {
-			t.Errorf("footer intact: %v, patch damaged; problems %q, repaired %q; want another problem", footer, r.Problems, r.Mended)
+		if r := check(); len(r.Problems) <= problems || len(r.Repaired) == 0 {
+			t.Errorf("footer intact: %v, patch damaged; problems %q, repaired %q; want another problem", footer, r.Problems, r.Repaired)
 		}
 	}
 }
@@ -520,7 +520,7 @@ func TestVerifyLostEndOfLog(t *testing.T) {
 	pair.restart(func() {
 		r := verifyStore(t, pair.disk, "store")
 		if len(r.Problems) == 0 {
-			t.Errorf("got no problem, want one about record 0 of partition 1; repaired %q", r.Mended)
+			t.Errorf("got no problem, want one about record 0 of partition 1; repaired %q", r.Repaired)
 		}
 	})
 }
@@ -540,11 +540,11 @@ func TestPatchWithoutEpochs(t *testing.T) {
 	pair.store.Log(pid(0)).epochs = nil
 	newer := fetch(t, peer, 7, 1)
 	batch.Stamp(newer, 7, 9)
-	if _, err := pair.store.Log(pid(0)).Patch(newer); !errors.Is(err, ErrForeignBatch) {
+	if _, err := pair.store.Log(pid(0)).Patch(newer); !errors.Is(err, ErrBatchMismatch) {
 		t.Errorf("a patch with a newer epoch than the log has: %v, want ErrForeignBatch", err)
 	}
 	pair.damageBatch(0, 29)
-	if _, err := pair.store.Log(pid(0)).Patch(fetch(t, peer, 29, 1)); !errors.Is(err, ErrForeignBatch) {
+	if _, err := pair.store.Log(pid(0)).Patch(fetch(t, peer, 29, 1)); !errors.Is(err, ErrBatchMismatch) {
 		t.Errorf("a patch between two epochs: %v, want ErrForeignBatch", err)
 	}
 	pair.damageBatch(0, 29) // flips the same bit back

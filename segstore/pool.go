@@ -33,8 +33,8 @@ type pool struct {
 	maxBytes int64
 	sleep    func(time.Duration)
 
-	makeMu  sync.Mutex   // serializes file creation
-	waiting atomic.Int32 // number of take calls waiting for makeMu; refill does not pause while there are any
+	createMu sync.Mutex   // serializes file creation
+	waiters  atomic.Int32 // number of take calls waiting for createMu; refill does not pause while there are any
 
 	largeCommits atomic.Bool // the most recently sealed segment had large commits; see largeCommitBytes
 	hasRepacked  atomic.Bool // the most recently freed segment was repacked, so its slot will be reused soon
@@ -58,7 +58,7 @@ type pool struct {
 	freedBytes int64  // size of freedPacks; included in packBytes
 	nextSlot   uint32
 	noSpace    time.Time // when the file system was last full
-	isTight    bool      // the file system was full at the last attempt to create a slot
+	fsFull     bool      // the file system was full at the last attempt to create a slot
 }
 
 // pendingFree is a slot whose segment has expired. The slot must not be overwritten until the expiry is
@@ -140,15 +140,15 @@ func (p *pool) take(keep int) (uint32, error) {
 	if slot, ok := p.pop(keep); ok {
 		return slot, nil
 	}
-	p.waiting.Add(1)
-	p.makeMu.Lock()
-	p.waiting.Add(-1)
-	defer p.makeMu.Unlock()
+	p.waiters.Add(1)
+	p.createMu.Lock()
+	p.waiters.Add(-1)
+	defer p.createMu.Unlock()
 	for {
 		if slot, ok := p.pop(keep); ok {
 			return slot, nil
 		}
-		slot, err := p.make(context.Background(), 0, keep == 0)
+		slot, err := p.create(context.Background(), 0, keep == 0)
 		if errors.Is(err, ErrFull) {
 			p.makeSpare(0) // let the next call try the failed slots; see putFailed
 		}
@@ -194,9 +194,9 @@ func (p *pool) durableMark() uint64 {
 	return p.durable
 }
 
-// isWaiting reports whether freed space is needed but cannot be used until a list of the live segments is on
+// needsLiveList reports whether freed space is needed but cannot be used until a list of the live segments is on
 // disk. It is needed if no slot is spare, the files exceed maxBytes, or a pack is due for removal.
-func (p *pool) isWaiting() bool {
+func (p *pool) needsLiveList() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	hasPack := len(p.freedPacks) > 0 && p.freedPacks[len(p.freedPacks)-1].seq > p.durable
@@ -230,9 +230,9 @@ func (p *pool) makeSpare(mark uint64) {
 	}
 }
 
-// room returns the number of slots that are free, will become free, or can be created within the limit. Slots
+// freeSlots returns the number of slots that are free, will become free, or can be created within the limit. Slots
 // created beyond the limit for state entries are subtracted.
-func (p *pool) room() int {
+func (p *pool) freeSlots() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n, more := len(p.spare)+len(p.pending), int(math.Floor(float64(p.limit()-p.total+p.freedBytes)/float64(p.size)))
@@ -242,16 +242,16 @@ func (p *pool) room() int {
 	return n + more
 }
 
-// roomOnDisk is like freeSlots, but excludes slots for which the file system has no space.
-func (p *pool) roomOnDisk() int {
+// freeSlotsOnDisk is like freeSlots, but excludes slots for which the file system has no space.
+func (p *pool) freeSlotsOnDisk() int {
 	free, err := p.fs.Free(p.dir)
 	if err != nil {
-		return p.room()
+		return p.freeSlots()
 	}
 	p.mu.Lock()
 	slots := int64(len(p.spare)+len(p.pending)) + (free+p.freedBytes)/p.size
 	p.mu.Unlock()
-	return int(min(int64(p.room()), slots))
+	return int(min(int64(p.freeSlots()), slots))
 }
 
 // usableSlots returns the size of the store in slots, based on maxBytes or on the file system's capacity if
@@ -262,7 +262,7 @@ func (p *pool) usableSlots() int {
 	defer p.mu.Unlock()
 	bytes := p.maxBytes
 	switch {
-	case p.isTight:
+	case p.fsFull:
 		bytes = min(bytes, p.total)
 	case err == nil && free < bytes:
 		bytes = min(bytes, p.total+free)
@@ -327,16 +327,16 @@ func (p *pool) usage() (total, spareBytes int64, spare int) {
 // refill creates slots until want of them are spare. It works slowly, because zeroing at full speed stalls
 // cheap SD cards.
 func (p *pool) refill(ctx context.Context, want int) {
-	p.makeMu.Lock()
-	defer p.makeMu.Unlock()
+	p.createMu.Lock()
+	defer p.createMu.Unlock()
 	for ctx.Err() == nil {
 		if _, _, spare := p.usage(); spare >= want && !p.needsMoreSlots() {
 			return
 		}
-		if p.isOverdrawn() || p.isStillTight() {
+		if p.isOverdrawn() || p.isFSStillFull() {
 			return
 		}
-		slot, err := p.make(ctx, zeroPaceSleep, false)
+		slot, err := p.create(ctx, zeroPaceSleep, false)
 		if err != nil {
 			return // take will retry and return the error
 		}
@@ -344,22 +344,22 @@ func (p *pool) refill(ctx context.Context, want int) {
 	}
 }
 
-// isStillTight reports whether the file system was full and still has less than a slot's worth of free space.
+// isFSStillFull reports whether the file system was full and still has less than a slot's worth of free space.
 // Trying to create a slot would temporarily take that space away from the packs.
-func (p *pool) isStillTight() bool {
+func (p *pool) isFSStillFull() bool {
 	free, _ := p.fs.Free(p.dir) // 0 on error
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !p.isTight || free == 0 || free >= p.size {
+	if !p.fsFull || free == 0 || free >= p.size {
 		return false
 	}
 	p.noSpace = time.Now()
 	return true
 }
 
-// make creates a file that reads as zeros, and syncs the file and its directory entry. If must is set, the
-// file may exceed maxBytes. makeMu must be held.
-func (p *pool) make(ctx context.Context, pause time.Duration, must bool) (uint32, error) {
+// create creates a file that reads as zeros, and syncs the file and its directory entry. If must is set, the
+// file may exceed maxBytes. createMu must be held.
+func (p *pool) create(ctx context.Context, pause time.Duration, must bool) (uint32, error) {
 	p.removeFreedPacks()
 	p.mu.Lock()
 	full := !must && (p.total+p.size > p.limit() || time.Since(p.noSpace) < noSpaceRetry)
@@ -375,7 +375,7 @@ func (p *pool) make(ctx context.Context, pause time.Duration, must bool) (uint32
 	err := p.write(ctx, slot, pause)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.isTight = noSpace(err); err == nil {
+	if p.fsFull = noSpace(err); err == nil {
 		p.slots++
 		return slot, nil
 	}
@@ -421,7 +421,7 @@ func (p *pool) write(ctx context.Context, slot uint32, pause time.Duration) (err
 		if _, err := f.WriteAt(zeros[:min(int64(len(zeros)), p.size-pos)], pos); err != nil {
 			return err
 		}
-		if pause > 0 && p.waiting.Load() == 0 {
+		if pause > 0 && p.waiters.Load() == 0 {
 			// Syncing chunk by chunk keeps each stall short, and the pause gives commits time on the disk.
 			if err := f.Sync(); err != nil {
 				return err
@@ -432,9 +432,9 @@ func (p *pool) write(ctx context.Context, slot uint32, pause time.Duration) (err
 	return f.Sync()
 }
 
-// The journal keeps 1/journalShare of the store, clamped to these numbers of slots.
+// The journal keeps 1/journalDivisor of the store, clamped to these numbers of slots.
 const (
-	journalShare    = 16
+	journalDivisor  = 16
 	minJournalSlots = 4
 	maxJournalSlots = 32
 )
@@ -444,7 +444,7 @@ const (
 // leveling.
 func (p *pool) journalSlots() int {
 	all := p.maxBytes / p.size
-	return int(min(max(all/journalShare, minJournalSlots), maxJournalSlots, all-1))
+	return int(min(max(all/journalDivisor, minJournalSlots), maxJournalSlots, all-1))
 }
 
 // needsMoreSlots reports whether repacking is keeping the journal below journalSlots. It returns true at most
@@ -466,7 +466,7 @@ func (p *pool) slotFiles() (slots int, next uint32) {
 func (p *pool) canReserveForRepacking() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.isTight {
+	if p.fsFull {
 		return p.slots >= minJournalSlots
 	}
 	return p.maxBytes/p.size >= 2*minJournalSlots
@@ -522,11 +522,11 @@ func (p *pool) restore(slot uint32) {
 // packLimit returns the maximum total size of packs.
 func (p *pool) packLimit() int64 { return p.maxBytes - int64(p.journalSlots())*p.size }
 
-// packRoom returns how many bytes are available for new packs; see Store.allocate. beyondLimit is the same
+// packSpace returns how many bytes are available for new packs; see Store.allocate. beyondLimit is the same
 // amount when packLimit is ignored.
-func (p *pool) packRoom() (room, beyondLimit int64) {
+func (p *pool) packSpace() (space, beyondLimit int64) {
 	p.mu.Lock()
-	ofSlots, isTight := int64(max(0, len(p.spare)-1))*p.size, p.isTight
+	ofSlots, isTight := int64(max(0, len(p.spare)-1))*p.size, p.fsFull
 	belowLimit := p.packLimit() - p.packBytes + p.freedBytes
 	beyondLimit = max(p.limit()-p.total+ofSlots, min(max(p.ceiling, p.limit())-p.total, 0)+p.size)
 	p.mu.Unlock()

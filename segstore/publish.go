@@ -2,9 +2,9 @@ package segstore
 
 import "cistern/segstore/segment"
 
-// noteEpochs records the leader epochs that start in this commit. l.writeMu must be held.
-func (l *lane) noteEpochs() {
-	for _, p := range l.placed {
+// recordEpochs records the leader epochs that start in this commit. l.writeMu must be held.
+func (l *lane) recordEpochs() {
+	for _, p := range l.staged {
 		if g := p.entry.Log; !p.entry.isTruncation() {
 			g.mu.Lock()
 			if p.epoch > g.epochs.last() {
@@ -16,23 +16,23 @@ func (l *lane) noteEpochs() {
 	}
 }
 
-// share makes the batches that are about to be written available to followers, so that they can sync in
+// shareWithFollowers makes the batches that are about to be written available to followers, so that they can sync in
 // parallel with this gateway. The batches stay in the encoder's buffer, which is not reused until publish or
 // undo has run. l.writeMu must be held.
-func (l *lane) share(commit []byte) {
+func (l *lane) shareWithFollowers(commit []byte) {
 	if len(l.shared) == 0 {
 		return
 	}
-	for _, p := range l.placed {
+	for _, p := range l.staged {
 		if g := p.entry.Log; g.open == openShared {
 			frame := commit[p.pos-l.pos:][:p.frameSize]
 			g.mu.Lock()
-			g.flight = append(g.flight, inFlight{p.next, frame[segment.FrameHeaderLen:]})
+			g.inFlight = append(g.inFlight, inFlight{p.next, frame[segment.FrameHeaderLen:]})
 			g.mu.Unlock()
 		}
 	}
 	for _, g := range l.shared {
-		if fn := g.onPlaced.Load(); fn != nil {
+		if fn := g.onUnsynced.Load(); fn != nil {
 			(*fn)()
 		}
 	}
@@ -43,13 +43,13 @@ func (l *lane) share(commit []byte) {
 // a reader that gets them later does not ask for removed records. l.writeMu must be held.
 func (l *lane) publish() {
 	l.active.lastSeq, l.active.age = l.seq-1, l.store.age()
-	for _, p := range l.placed {
+	for _, p := range l.staged {
 		if p.entry.isTruncation() {
 			l.cutBounds(p)
 		}
 	}
 	l.updateIndex()
-	for _, p := range l.placed {
+	for _, p := range l.staged {
 		g := p.entry.Log
 		g.mu.Lock()
 		if !p.entry.isTruncation() {
@@ -61,12 +61,12 @@ func (l *lane) publish() {
 }
 
 // cutBounds applies a truncation or reset to its log. l.writeMu must be held.
-func (l *lane) cutBounds(p placed) {
+func (l *lane) cutBounds(p stagedEntry) {
 	g := p.entry.Log
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if p.entry.Restart {
-		g.restart(l.active.id, p.next)
+	if p.entry.Reset {
+		g.reset(l.active.id, p.next)
 		return
 	}
 	g.truncateTo(l.active.id, p.next)
@@ -77,7 +77,7 @@ func (l *lane) cutBounds(p placed) {
 func (l *lane) updateIndex() {
 	l.activeMu.Lock()
 	defer l.activeMu.Unlock()
-	for i, p := range l.placed {
+	for i, p := range l.staged {
 		ref := p.entry.Log.ref
 		if !p.entry.isTruncation() {
 			l.activeIndex.Append(ref, p.entry.BaseOffset, p.next, p.times, p.pos, p.frameSize)
@@ -85,12 +85,12 @@ func (l *lane) updateIndex() {
 			continue
 		}
 		before := l.activeIndex.Partition(ref).Bytes
-		if p.entry.Restart {
-			l.activeIndex.Restart(ref, p.next)
+		if p.entry.Reset {
+			l.activeIndex.Reset(ref, p.next)
 		} else {
 			l.activeIndex.Truncate(ref, p.next)
 		}
-		l.placed[i].frameSize = int(l.activeIndex.Partition(ref).Bytes - before)
+		l.staged[i].frameSize = int(l.activeIndex.Partition(ref).Bytes - before)
 	}
 }
 
@@ -98,14 +98,14 @@ func (l *lane) updateIndex() {
 // batches, no more batches are accepted in that leader epoch, because followers could not tell them from the
 // failed ones at the same offsets. l.writeMu must be held.
 func (l *lane) undo() {
-	for _, p := range l.placed {
+	for _, p := range l.staged {
 		g := p.entry.Log
-		p.entry.Err = l.latched
+		p.entry.Err = l.failure
 		if g.open == openShared && !p.entry.Verbatim {
 			g.refusedEpoch = max(g.refusedEpoch, p.epoch)
 		}
 		g.mu.Lock()
-		g.clearFlight()
+		g.clearInFlight()
 		g.epochs.truncate(g.end)
 		g.next, g.lastEpoch = g.end, g.epochs.last()
 		g.mu.Unlock()

@@ -66,7 +66,7 @@ func (l *Log) readTo(now func() bounds, offset int64, buf []byte, sizeMax int) (
 		case err != nil && after.packChanges != b.packChanges:
 			buf = out[:len(buf)] // the record may have moved to a new pack
 		default:
-			err = l.store.readFailures.note(l, offset, err)
+			err = l.store.readFailures.record(l, offset, err)
 			if err != nil {
 				l.reportUnreadable(err)
 			}
@@ -190,7 +190,7 @@ func (l *Log) locate(offset, limit int64) (run, error) {
 	l.mu.Unlock()
 	for seg := l.store.segmentFrom(l.lane.index, id); seg != nil && seg.sealed.Load() && seg.id <= lastID; seg = l.store.segmentFrom(l.lane.index, seg.id+1) {
 		x, err := l.store.indexOf(seg)
-		if isFlashDamage(err) {
+		if isDiskDamage(err) {
 			return run{}, l.corruptError(offset, max(end, offset+1)-1, seg, 0, err)
 		}
 		if err != nil {
@@ -215,17 +215,17 @@ func (l *Log) locate(offset, limit int64) (run, error) {
 // errUnclean is Linux's EUCLEAN, which indicates a corrupt file system. macOS does not define the name.
 const errUnclean = syscall.Errno(117)
 
-// isFlashDamage reports whether err indicates damage on the disk. Errors local to this process, such as too
+// isDiskDamage reports whether err indicates damage on the disk. Errors local to this process, such as too
 // many open files, and errors due to freed segments do not count.
-func isFlashDamage(err error) bool {
-	return slices.ContainsFunc(flashDamages, func(damage error) bool { return errors.Is(err, damage) })
+func isDiskDamage(err error) bool {
+	return slices.ContainsFunc(diskDamageErrors, func(damage error) bool { return errors.Is(err, damage) })
 }
 
 // provesDamage reports whether the disk returned wrong or too few bytes. Open fails on any other error,
 // because whatever it concluded from the missing data would remain in effect after the disk recovered.
-func provesDamage(err error) bool { return isFlashDamage(err) && !isDeviceError(err) }
+func provesDamage(err error) bool { return isDiskDamage(err) && !isDeviceError(err) }
 
-var flashDamages = []error{packed.ErrDamaged, segment.ErrChecksum, segment.ErrNotWritten, io.EOF, syscall.EIO, syscall.ENODATA, syscall.EBADMSG, errUnclean, syscall.EILSEQ}
+var diskDamageErrors = []error{packed.ErrDamaged, segment.ErrChecksum, segment.ErrNotWritten, io.EOF, syscall.EIO, syscall.ENODATA, syscall.EBADMSG, errUnclean, syscall.EILSEQ}
 
 // A single device read covers at most readSpanMax bytes. No more than half of them, plus slackMax, may belong
 // to other partitions.
@@ -236,7 +236,7 @@ const (
 
 // readRun reads the batches of a run, coalescing neighboring batches into a single read.
 func (l *Log) readRun(r run, offset int64, b bounds, buf []byte, sizeMax int) ([]byte, error) {
-	start, behind := len(buf), int64(-1)
+	start, prevEnd := len(buf), int64(-1)
 	err := l.store.files.with(slotFile(r.seg.slot), func(f vfs.File) error {
 		var y retry.Yielder
 		for i := 0; i < len(r.refs); {
@@ -246,10 +246,10 @@ func (l *Log) readRun(r run, offset int64, b bounds, buf []byte, sizeMax int) ([
 				return nil
 			}
 			n = max(n, 1)
-			out, more, err := l.readSpan(f, r, i, n, offset, b, &behind, buf)
+			out, more, err := l.readSpan(f, r, i, n, offset, b, &prevEnd, buf)
 			if err != nil && n > 1 && len(out) == len(buf) {
 				n = 1 // one damaged page fails the whole read
-				out, more, err = l.readSpan(f, r, i, n, offset, b, &behind, buf)
+				out, more, err = l.readSpan(f, r, i, n, offset, b, &prevEnd, buf)
 			}
 			if buf = out; err != nil || !more {
 				return err
@@ -270,7 +270,7 @@ func (l *Log) readRun(r run, offset int64, b bounds, buf []byte, sizeMax int) ([
 // readSpan reads n batches of a run with a single read and appends them to buf, omitting the bytes between
 // them. *prevEnd is the end offset of the last batch read. If the next batch starts later than that, readSpan
 // stops, and the next read returns the error. more is false if it stopped at such a gap or at the limit.
-func (l *Log) readSpan(f vfs.File, r run, i, n int, offset int64, b bounds, behind *int64, buf []byte) (out []byte, more bool, err error) {
+func (l *Log) readSpan(f vfs.File, r run, i, n int, offset int64, b bounds, prevEnd *int64, buf []byte) (out []byte, more bool, err error) {
 	first, last := r.refs[i], r.refs[i+n-1]
 	start, size := len(buf), int(last.Pos+last.Len-first.Pos)
 	buf = slices.Grow(buf, size)[:start+size]
@@ -278,10 +278,10 @@ func (l *Log) readSpan(f vfs.File, r run, i, n int, offset int64, b bounds, behi
 	if err := l.store.readAt(f, span, int64(first.Pos), b.isPaced); err != nil {
 		return buf[:start], false, l.corruptError(first.Offset, r.lastOffset(i), r.seg, int64(first.Pos), err)
 	}
-	end, identity := start, segment.IdentityOf(l.store.id, r.seg.id)
+	end, identity := start, segment.NewIdentity(l.store.id, r.seg.id)
 	for k := i; k < i+n; k++ {
 		ref := r.refs[k]
-		if *behind >= 0 && ref.Offset > *behind {
+		if *prevEnd >= 0 && ref.Offset > *prevEnd {
 			return buf[:end], false, nil
 		}
 		payload, next, err := l.checkFrame(span[ref.Pos-first.Pos:][:ref.Len], identity, ref)
@@ -296,7 +296,7 @@ func (l *Log) readSpan(f vfs.File, r run, i, n int, offset int64, b bounds, behi
 			return buf[:end], false, nil
 		}
 		end += copy(buf[end:], payload)
-		*behind = next
+		*prevEnd = next
 	}
 	return buf[:end], true, nil
 }

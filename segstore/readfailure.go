@@ -66,9 +66,9 @@ type readFailure struct {
 	cause error
 }
 
-// note records the result of a read at offset and returns the error to pass to the reader. A CorruptError
+// record records the result of a read at offset and returns the error to pass to the reader. A CorruptError
 // caused by a device error is turned into an UnreadableError.
-func (f *readFailures) note(g *Log, offset int64, err error) error {
+func (f *readFailures) record(g *Log, offset int64, err error) error {
 	c, isCorrupt := errors.AsType[*CorruptError](err)
 	if !isCorrupt || !isDeviceError(c) {
 		if !isDeviceError(err) { // otherwise the failure is local to this process and says nothing about the disk
@@ -85,12 +85,12 @@ func (f *readFailures) note(g *Log, offset int64, err error) error {
 			failure.since = min(failure.since, known.since)
 		}
 	}
-	isNew := !f.remove(g, failure.offsets)
+	fresh := !f.remove(g, failure.offsets)
 	if len(f.failed) == maxReadFailures {
 		f.failed = slices.Delete(f.failed, 0, 1)
 	}
 	f.failed = append(f.failed, failure)
-	if isNew {
+	if fresh {
 		f.watchers.Wake()
 	}
 	return &UnreadableError{g.Partition(), failure.first, c.LastOffset, now - failure.since, c.Cause}

@@ -38,7 +38,7 @@ func (l *lane) replayLast(segs []slotInfo) (r *replay, err error) {
 	if last < 0 {
 		return nil, nil
 	}
-	l.needed.Store(segs[from].id)
+	l.firstNeeded.Store(segs[from].id)
 	snapshot := &snapshot{}
 	for i := from; i <= last; i++ {
 		if r, err = l.replay(segs[:last+1], i); err != nil {
@@ -53,7 +53,7 @@ func (l *lane) replayLast(segs []slotInfo) (r *replay, err error) {
 		r.live[seg.ID] = true
 	}
 	l.seq = max(r.lastSeq, r.slot.last) + 1
-	l.confirmed.Store(l.seq - 1)
+	l.syncedSeq.Store(l.seq - 1)
 	l.store.ageBase = max(l.store.ageBase, r.age, r.slot.age)
 	return r, nil
 }
@@ -62,14 +62,14 @@ var errSeen = errors.New("seen")
 
 // peek reads the first complete commit of a segment and returns the key range of its snapshot. used reports
 // whether there is such a commit.
-func (l *lane) peek(f slotInfo) (p *part, used bool, err error) {
+func (l *lane) peek(f slotInfo) (p *snapshotPart, used bool, err error) {
 	_, _, err = l.store.scan(f.slot, 0, func(c segment.Commit) error {
 		used = true
 		if len(c.Frames) == 0 || c.Frames[0].Type != segment.FrameSnapshot {
 			return errSeen
 		}
 		snap, err := parseSnapshot(c.Frames[0].Payload)
-		p = &part{f.id, snap.From, snap.To}
+		p = &snapshotPart{f.id, snap.From, snap.To}
 		return errors.Join(err, errSeen)
 	}, func(*segment.Damage) {})
 	if errors.Is(err, errSeen) || f.sealed && provesDamage(err) {
@@ -182,7 +182,7 @@ func (l *lane) adopt(segs []slotInfo, last *replay, expired func(uint64) bool) e
 	l.active, l.activeIndex = seg, last.index
 	_, l.batches = last.index.Counts()
 	l.pos, l.slot = last.end, seg.slot
-	l.takes = forLocal // the segment may be part of the local reserve
+	l.minClass = forLocal // the segment may be part of the local reserve
 	var err error
 	if l.file, err = l.store.fs.Open(l.store.pool.path(seg.slot)); err != nil {
 		return err
@@ -201,7 +201,7 @@ func (l *lane) reportTornCommit() {
 	if _, err := l.file.ReadAt(b, l.pos); err != nil {
 		return // the scan read it a moment ago, or the segment is full
 	}
-	if h, err := segment.ParseCommitHeader(b, segment.IdentityOf(l.store.id, l.active.id)); err == nil && h.Seq == l.seq {
+	if h, err := segment.ParseCommitHeader(b, segment.NewIdentity(l.store.id, l.active.id)); err == nil && h.Seq == l.seq {
 		l.store.log.Warn("the journal ends with a commit that can't be read", incident.TornCommit.Attr(), "lane", l.name(), "bytes", h.Length)
 	}
 }
@@ -316,7 +316,7 @@ func (s *Store) findLane(f *slotInfo, partitions map[uint32]uint8) error {
 				if known = err == nil && snap.Lane > 0; known {
 					f.lane = snap.Lane - 1
 				}
-			case segment.FrameBatch, segment.FrameTruncate, segment.FrameRestart:
+			case segment.FrameBatch, segment.FrameTruncate, segment.FrameReset:
 				f.lane, known = partitions[fr.Partition]
 			}
 			if known {
@@ -348,17 +348,17 @@ func (s *Store) setLogBounds() {
 	}
 	damaged := s.damagedSegments()
 	for _, g := range s.logs {
-		noted := parseLogStart(s.state.Get(startKey(g.Partition())))
-		if noted.restarts >= g.restarts {
-			g.start, g.knownEnd = max(g.start, noted.offset), max(g.knownEnd, noted.offset)
+		stored := parseLogStart(s.state.Get(startKey(g.Partition())))
+		if stored.resets >= g.resets {
+			g.start, g.knownEnd = max(g.start, stored.offset), max(g.knownEnd, stored.offset)
 		}
-		g.dropped, g.truncated, g.droppedAt = noted.dropped, noted.truncated, noted.droppedAt
+		g.dropped, g.truncated, g.droppedAt = stored.dropped, stored.truncated, stored.droppedAt
 		if first, lost := g.firstHeld(damaged); !lost && g.packs.reliedOn <= g.start {
 			g.start = max(g.start, first)
 		}
 		g.start = min(g.start, g.end)
-		if g.start == noted.offset {
-			g.deletedAge = noted.deletedAge
+		if g.start == stored.offset {
+			g.deletedAge = stored.deletedAge
 		}
 		g.hw, g.next, g.released = g.end, g.end, g.start
 		g.epochs.truncate(g.end)
@@ -394,7 +394,7 @@ func (s *Store) scanIndex(slot uint32, lane uint8, seqEnd uint64, damaged func(*
 		t.LastSeq, t.AgeMillis = c.Seq, c.AgeMillis
 		for _, fr := range c.Frames {
 			switch fr.Type {
-			case segment.FrameBatch, segment.FrameTruncate, segment.FrameRestart:
+			case segment.FrameBatch, segment.FrameTruncate, segment.FrameReset:
 				if _, err := indexFrame(x, fr); err != nil {
 					return err
 				}
@@ -435,7 +435,7 @@ func (s *Store) loadIndex(seg *segmentInfo) (segment.Index, error) {
 func (s *Store) reportDamage(l *lane, d *segment.Damage) {
 	s.stats.damaged.Add(1)
 	s.log.Error("the disk lost acknowledged commits", incident.DiskDamage.Attr(), "lane", l.name(), "error", d)
-	note := func() {
+	record := func() {
 		key := damageKey(l, d.SegmentID) + fmt.Sprintf("%010d", d.From)
 		if s.state.Get(key) != nil {
 			return // already reported by an earlier Open
@@ -446,9 +446,9 @@ func (s *Store) reportDamage(l *lane, d *segment.Damage) {
 		}
 	}
 	if s.loaded {
-		note()
+		record()
 	} else {
-		s.onLoaded = append(s.onLoaded, note)
+		s.onLoaded = append(s.onLoaded, record)
 	}
 }
 
@@ -468,4 +468,4 @@ func (s *Store) Damage() (out []string) {
 	return out
 }
 
-func startKey(p metadata.PartitionID) string { return startFact + p.String() }
+func startKey(p metadata.PartitionID) string { return startPrefix + p.String() }

@@ -27,9 +27,9 @@ import (
 
 // Records are repacked if their packed size is at most this fraction of their segment.
 const (
-	cheapShare  = 0.05  // cheap enough to also keep drained records for their retention time
-	sparseShare = 0.5   // for the backlog
-	urgentShare = 0.875 // for a backlog that may not be dropped, if the disk would otherwise be full
+	cheapFraction  = 0.05  // cheap enough to also keep drained records for their retention time
+	sparseFraction = 0.5   // for the backlog
+	urgentFraction = 0.875 // for a backlog that may not be dropped, if the disk would otherwise be full
 )
 
 const (
@@ -56,7 +56,7 @@ const (
 // repacker holds the state of repacking. Only one pack is written at a time.
 type repacker struct {
 	lock     chan struct{} // semaphore; acquired after a lane's writeMu and before reclaimMu
-	waiting  atomic.Int32  // number of lanes and patches waiting for lock; the holder does not pause while there are any
+	waiters  atomic.Int32  // number of lanes and patches waiting for lock; the holder does not pause while there are any
 	due      chan struct{} // wakes the background goroutine
 	progress atomic.Uint64 // counts events that may allow more freeing or repacking: a reliable pack, an unreadable segment
 	failure  atomic.Pointer[string]
@@ -65,21 +65,21 @@ type repacker struct {
 	nextNumber    uint32
 	retryAt       time.Duration // Clock.Mono
 	urgentRetryAt time.Duration // like retryAt, but for a full disk, which rejects records until then
-	// deletedInVain is set if the file system was still full after a slot was deleted, which means that root
+	// deleteDidNotHelp is set if the file system was still full after a slot was deleted, which means that root
 	// has filled it beyond what this user can reclaim. Further attempts would only shrink the journal.
-	deletedInVain bool
-	work          int // bytes processed since the last pause
+	deleteDidNotHelp bool
+	work             int // bytes processed since the last pause
 }
 
 func (r *repacker) acquire() {
-	r.waiting.Add(1)
+	r.waiters.Add(1)
 	r.lock <- struct{}{}
-	r.waiting.Add(-1)
+	r.waiters.Add(-1)
 }
 
 func (r *repacker) release() { <-r.lock }
 
-func (r *repacker) postpone(now, delay time.Duration) {
+func (r *repacker) backOff(now, delay time.Duration) {
 	r.retryAt, r.urgentRetryAt = now+delay, now+retentionInterval
 }
 
@@ -90,9 +90,9 @@ type repackState struct {
 	readRetry time.Duration // nonzero if the last pass could not read it; urgent passes then honor skipUntil too
 }
 
-// postponeUnreadable skips a segment with exponential backoff, since the disk may recover or a patch may
+// backOffUnreadable skips a segment with exponential backoff, since the disk may recover or a patch may
 // arrive.
-func (r *repackState) postponeUnreadable(now time.Duration) {
+func (r *repackState) backOffUnreadable(now time.Duration) {
 	r.readRetry = min(max(2*r.readRetry, retentionInterval), replanDelay)
 	r.skipUntil = now + r.readRetry
 }
@@ -138,7 +138,7 @@ func (s *Store) repackInBackground(ctx context.Context) {
 
 // repack runs one pass or merge that is due, and reports whether more may be due.
 func (s *Store) repack(ctx context.Context) bool {
-	if s.hasOverlaps() && s.SaveFacts() == nil && s.mergeOverlaps(ctx) {
+	if s.hasOverlaps() && s.SaveState() == nil && s.mergeOverlaps(ctx) {
 		return true
 	}
 	s.repacker.lock <- struct{}{}
@@ -146,8 +146,8 @@ func (s *Store) repack(ctx context.Context) bool {
 	return s.repackOnce(ctx, false)
 }
 
-// repackForRoom runs an urgent pass when no slot is free. It reports whether more segments can now be freed.
-func (s *Store) repackForRoom() bool {
+// repackForSpace runs an urgent pass when no slot is free. It reports whether more segments can now be freed.
+func (s *Store) repackForSpace() bool {
 	before := s.repacker.progress.Load()
 	s.repacker.acquire()
 	defer s.repacker.release()
@@ -174,9 +174,9 @@ func (s *Store) repackOnce(ctx context.Context, isUrgent bool) bool {
 				break
 			}
 			before := s.repacker.progress.Load()
-			room, _ := s.pool.packRoom()
-			err := s.runPass(ctx, pass, room, isUrgent)
-			s.noteRepackResult(ctx, err)
+			space, _ := s.pool.packSpace()
+			err := s.runPass(ctx, pass, space, isUrgent)
+			s.recordRepackResult(ctx, err)
 			if progress := s.repacker.progress.Load() != before; progress || err != nil {
 				return progress
 			}
@@ -186,18 +186,18 @@ func (s *Store) repackOnce(ctx context.Context, isUrgent bool) bool {
 	return false
 }
 
-// noteRepackResult saves the error from a pass for Stats and delays the next attempt. The repacker's lock
+// recordRepackResult saves the error from a pass for Stats and delays the next attempt. The repacker's lock
 // must be held.
-func (s *Store) noteRepackResult(ctx context.Context, err error) {
+func (s *Store) recordRepackResult(ctx context.Context, err error) {
 	switch {
 	case err == nil:
 		s.repacker.failure.Store(nil)
 	case ctx.Err() != nil, errors.Is(err, ErrClosed):
 	case errors.Is(err, ErrFull), noSpace(err): // the estimate was too low, or a lane took the space; a full store is reported elsewhere
-		s.repacker.postpone(s.cfg.Clock.Mono(), retentionInterval)
+		s.repacker.backOff(s.cfg.Clock.Mono(), retentionInterval)
 	default:
-		if _, isOfOneSegment := errors.AsType[*sourceError](err); !isOfOneSegment {
-			s.repacker.postpone(s.cfg.Clock.Mono(), repackRetry)
+		if _, segmentSpecific := errors.AsType[*sourceError](err); !segmentSpecific {
+			s.repacker.backOff(s.cfg.Clock.Mono(), repackRetry)
 		}
 		text := err.Error()
 		if s.repacker.failure.Swap(&text) == nil {
@@ -211,11 +211,11 @@ func (s *Store) noteRepackResult(ctx context.Context, err error) {
 func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent bool) []segmentPlan {
 	var pass []segmentPlan
 	logs, bytes := map[*Log]bool{}, int64(0)
-	room, _ := s.pool.packRoom()
+	space, _ := s.pool.packSpace()
 	fillsFiles := func() bool { return float64(len(logs)) <= filesPerSegment*float64(len(pass)) }
 	// isDue reports whether a pass that cannot currently grow any further should run.
 	isDue := func() bool {
-		gainsSpace := float64(bytes) <= urgentShare*float64(len(pass))*float64(s.cfg.SegmentBytes)
+		gainsSpace := float64(bytes) <= urgentFraction*float64(len(pass))*float64(s.cfg.SegmentBytes)
 		if len(pass) == 0 || !gainsSpace {
 			return false
 		}
@@ -223,7 +223,7 @@ func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent boo
 		hasWaited := s.since(oldest.age) >= repackDelay || oldest.age <= s.ageBase
 		// Further segments would use up the space that the pass needs for its own records and the small packs
 		// it merges.
-		isLastChance := len(pass) >= s.pool.journalSlots()/2 && room < 2*bytes+2*s.cfg.SegmentBytes
+		isLastChance := len(pass) >= s.pool.journalSlots()/2 && space < 2*bytes+2*s.cfg.SegmentBytes
 		isOverdue := hasWaited && fillsFiles()
 		return isUrgent || isLastChance || isOverdue
 	}
@@ -235,7 +235,7 @@ func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent boo
 				more += segment.PageSize // its file ends with a partial page
 			}
 		}
-		if !ok || bytes+more > room {
+		if !ok || bytes+more > space {
 			if isDue() {
 				return pass
 			}
@@ -260,7 +260,7 @@ func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent boo
 // mayRepack reports whether a segment is old enough to be repacked. The newest sealed segment is kept, space
 // permitting, because Open needs its snapshot if the active segment is damaged.
 func (s *Store) mayRepack(seg *segmentInfo, isUrgent bool) bool {
-	if seg == nil || !seg.sealed.Load() || seg.id >= s.lanes[seg.lane].needed.Load() {
+	if seg == nil || !seg.sealed.Load() || seg.id >= s.lanes[seg.lane].firstNeeded.Load() {
 		return false
 	}
 	after := s.segmentFrom(seg.lane, seg.id+1)
@@ -278,26 +278,26 @@ func (s *Store) planSegment(ctx context.Context, seg *segmentInfo, isUrgent bool
 	state.estimate(parts, isUrgent)
 	// planFor selects the parts that the rule does not allow dropping, and reports whether they fit in the
 	// given fraction of the segment.
-	planFor := func(may dropRule, share float64) bool {
+	planFor := func(may dropRule, fraction float64) bool {
 		plan = segmentPlan{seg: seg}
 		for _, part := range parts {
-			if s.needs(need{part.log, part.next}, may) {
+			if s.needs(recordRange{part.log, part.next}, may) {
 				plan.parts, plan.bytes = append(plan.parts, part), plan.bytes+part.packedBytes
 			}
 		}
-		return len(plan.parts) > 0 && float64(plan.bytes) <= share*float64(seg.size)
+		return len(plan.parts) > 0 && float64(plan.bytes) <= fraction*float64(seg.size)
 	}
 	switch {
-	case !isUrgent && planFor(keepAll, cheapShare):
-	case planFor(releasedBelow, sparseShare):
-	case planFor(mayDrop, sparseShare):
-	case isUrgent && planFor(mayDrop, urgentShare):
+	case !isUrgent && planFor(keepAll, cheapFraction):
+	case planFor(releasedBelow, sparseFraction):
+	case planFor(mayDrop, sparseFraction):
+	case isUrgent && planFor(mayDrop, urgentFraction):
 	default:
 		state.skipUntil, state.readRetry = now+replanDelay, 0
 		return segmentPlan{}, false
 	}
 	if state.readRetry > 0 && !s.isReadable(ctx, plan.parts, isUrgent) {
-		state.postponeUnreadable(now)
+		state.backOffUnreadable(now)
 		return segmentPlan{}, false
 	}
 	state.readRetry = 0
@@ -323,7 +323,7 @@ func (s *Store) liveParts(seg *segmentInfo) (parts []segmentPart) {
 			continue
 		}
 		part := segmentPart{log: g, offsets: offsets{max(e.Base, g.StartOffset()), g.liveEnd(seg.id, e.Base, e.Next)}, bytes: e.Bytes}
-		if part.first < part.next && s.needs(need{g, part.next}, expired) {
+		if part.first < part.next && s.needs(recordRange{g, part.next}, expired) {
 			parts = append(parts, part)
 		}
 	}
@@ -421,15 +421,15 @@ func (s *Store) isReadable(ctx context.Context, parts []segmentPart, isUrgent bo
 // runPass repacks the planned segments. If some records are unreadable, it continues with the other logs and
 // returns a *sourceError. Their segment stays in the journal, since a failed read does not prove a loss.
 // Whatever the segments leave of the given space, in bytes, is used to merge small packs.
-func (s *Store) runPass(ctx context.Context, pass []segmentPlan, room int64, isUrgent bool) (err error) {
+func (s *Store) runPass(ctx context.Context, pass []segmentPlan, space int64, isUrgent bool) (err error) {
 	var logs []*Log
 	var unreadable error
 	ranges, sizes := map[*Log][]agedRange{}, map[*Log]int64{}
 	for _, plan := range pass {
-		room -= plan.bytes
+		space -= plan.bytes
 		for _, part := range plan.parts {
 			if ranges[part.log] == nil {
-				logs, room = append(logs, part.log), room-segment.PageSize
+				logs, space = append(logs, part.log), space-segment.PageSize
 			}
 			ranges[part.log] = append(ranges[part.log], agedRange{part.offsets, plan.seg.age})
 			sizes[part.log] += part.packedBytes
@@ -442,7 +442,7 @@ func (s *Store) runPass(ctx context.Context, pass []segmentPlan, room int64, isU
 			for n < len(rest) && rest[n].first == rest[n-1].next {
 				n++
 			}
-			run := append(g.smallPacksBefore(rest[0].first, sizes[g], &room), rest[:n]...)
+			run := append(g.smallPacksBefore(rest[0].first, sizes[g], &space), rest[:n]...)
 			err, rest = w.write(offsets{run[0].first, rest[n-1].next}, w.logSource(run)), rest[n:]
 		}
 		if errors.Is(err, errLogChanged) || errors.Is(err, ErrOffsetOutOfRange) { // the records were truncated or expired in the meantime
@@ -468,7 +468,7 @@ func (s *Store) skipUnreadable(pass []segmentPlan, g *Log, e *sourceError) {
 	for _, plan := range pass {
 		hasOffset := func(p segmentPart) bool { return p.log == g && p.first <= e.offset && e.offset < p.next }
 		if slices.ContainsFunc(plan.parts, hasOffset) {
-			plan.seg.repack.postponeUnreadable(s.cfg.Clock.Mono())
+			plan.seg.repack.backOffUnreadable(s.cfg.Clock.Mono())
 			return
 		}
 	}
@@ -477,29 +477,29 @@ func (s *Store) skipUnreadable(pass []segmentPlan, g *Log, e *sourceError) {
 	}
 }
 
-// markPacked records the logs whose records in a segment have a reliable copy. isNew is set if the copy was
+// markPacked records the logs whose records in a segment have a reliable copy. fresh is set if the copy was
 // just written.
-func (s *Store) markPacked(seg *segmentInfo, isNew bool) {
+func (s *Store) markPacked(seg *segmentInfo, fresh bool) {
 	s.reclaimMu.Lock()
 	defer s.reclaimMu.Unlock()
-	isAll := true
+	allPacked := true
 	for _, part := range s.liveParts(seg) {
 		g := part.log
 		switch {
 		case !g.isPacked(part.offsets):
-			isAll = false
+			allPacked = false
 		case !slices.Contains(seg.packedLogs, g.ref):
-			isNew, seg.packedLogs = true, append(seg.packedLogs, g.ref)
+			fresh, seg.packedLogs = true, append(seg.packedLogs, g.ref)
 			g.mu.Lock()
 			g.bytes -= part.bytes // they now count toward its packs
 			g.mu.Unlock()
 		}
 	}
-	if isNew {
+	if fresh {
 		seg.packedAt = s.cfg.Clock.Mono()
 	}
-	seg.need.Store(nil)
-	seg.isAllPacked = isAll && len(seg.packedLogs) > 0
+	seg.neededBy.Store(nil)
+	seg.isAllPacked = allPacked && len(seg.packedLogs) > 0
 }
 
 // trimJournal deletes spare slots that exceed the limit. It also deletes slots that the journal no longer
@@ -508,7 +508,7 @@ func (s *Store) markPacked(seg *segmentInfo, isNew bool) {
 func (s *Store) trimJournal(ctx context.Context) {
 	if s.pool.isOverdrawn() || s.pool.extraSlots() > 0 {
 		s.extendLimit()
-		for s.pool.room() <= 0 && s.freeOldest(0, releasedBelow) { // otherwise an idle store would keep its drained backlog beyond the limit
+		for s.pool.freeSlots() <= 0 && s.freeOldest(0, releasedBelow) { // otherwise an idle store would keep its drained backlog beyond the limit
 		}
 	}
 	for ctx.Err() == nil {

@@ -95,7 +95,7 @@ func (r *repackScript) step() (err error) {
 	case n < 59:
 		*l = modelLog{first: somewhere(0, l.end()+100)}
 		l.released = l.first
-		err = r.commit(p, Entry{Log: g, Restart: true, Offset: l.first})
+		err = r.commit(p, Entry{Log: g, Reset: true, Offset: l.first})
 	case n < 65:
 		l.released = somewhere(l.released, l.end())
 		r.before[p] = *l

@@ -485,7 +485,7 @@ func TestFullDiskRetriesRepackingSoon(t *testing.T) {
 
 // The power is cut right after packed records are truncated, so the truncation is recorded only in its frame.
 // The truncated records must stay hidden after later restarts too, which no longer replay that frame.
-func TestTruncationOfPackSurvivesTwoStarts(t *testing.T) {
+func TestPackTruncationSurvivesTwoRestarts(t *testing.T) {
 	runLong(t)
 	b := newBacklog(t, 64, nil)
 	b.trickle(200)
@@ -562,7 +562,7 @@ func TestUnreadableSegmentStays(t *testing.T) {
 
 // The disk acknowledges the syncs of new packs but loses their data in a power cut, while keeping later
 // commits.
-func TestLyingFlushOfPack(t *testing.T) {
+func TestIgnoredSyncOfPack(t *testing.T) {
 	runLong(t)
 	for name, lose := range map[string]func(b *backlog, path string, size int64){
 		"its name":  func(b *backlog, path string, _ int64) { await.NoError(b.t, b.disk.Remove(path)) },
@@ -651,13 +651,13 @@ func TestBitRotInPack(t *testing.T) {
 	}
 	b.trickle(500) // the damaged pack is not merged and does not block repacking
 	b.repair(want)
-	if r := b.verify(); len(r.Problems) > 0 || len(r.Mended) == 0 {
-		t.Errorf("after the repair: problems %q, repaired %q", r.Problems, r.Mended)
+	if r := b.verify(); len(r.Problems) > 0 || len(r.Repaired) == 0 {
+		t.Errorf("after the repair: problems %q, repaired %q", r.Problems, r.Repaired)
 	}
 	b.settle()
 	b.wantIntact()
-	if r := b.verify(); len(r.Problems)+len(r.Mended) > 0 || b.Stats().Patches > 0 || slices.Contains(packFiles(t, b.Store), path) {
-		t.Errorf("problems %q, repaired %q, %d patches; want the damaged file replaced", r.Problems, r.Mended, b.Stats().Patches)
+	if r := b.verify(); len(r.Problems)+len(r.Repaired) > 0 || b.Stats().Patches > 0 || slices.Contains(packFiles(t, b.Store), path) {
+		t.Errorf("problems %q, repaired %q, %d patches; want the damaged file replaced", r.Problems, r.Repaired, b.Stats().Patches)
 	}
 }
 
@@ -669,13 +669,13 @@ func TestPackWithoutIndexIsRewritten(t *testing.T) {
 	b.settle()
 	p := b.first().packsIn(allOffsets)[0]
 	b.restart(func() { b.overwrite(b.pool.pathOf(p.name), int64(p.IndexPos)+5, []byte("rot")) })
-	if r := b.verify(); len(r.Problems) > 0 || len(r.Mended) != 1 {
-		t.Errorf("problems %q, repaired %q; want only a note about %s", r.Problems, r.Mended, p.name)
+	if r := b.verify(); len(r.Problems) > 0 || len(r.Repaired) != 1 {
+		t.Errorf("problems %q, repaired %q; want only a note about %s", r.Problems, r.Repaired, p.name)
 	}
 	b.wantIntact()
 	b.settle()
-	if r := b.verify(); len(r.Problems)+len(r.Mended) > 0 {
-		t.Errorf("problems %q, repaired %q; want the file rewritten", r.Problems, r.Mended)
+	if r := b.verify(); len(r.Problems)+len(r.Repaired) > 0 {
+		t.Errorf("problems %q, repaired %q; want the file rewritten", r.Problems, r.Repaired)
 	}
 	b.wantIntact()
 }
@@ -770,7 +770,7 @@ func TestRetentionInPacks(t *testing.T) {
 
 // An expired pack is kept until the log's new start offset is durable. Otherwise its records would count as
 // lost after a power cut.
-func TestExpiredPackWaitsForTheStart(t *testing.T) {
+func TestExpiredPackWaitsForStartOffset(t *testing.T) {
 	runLong(t)
 	b := newBacklog(t, 64, nil)
 	b.trickle(1000)

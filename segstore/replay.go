@@ -49,7 +49,7 @@ func (r *replay) frame(f segment.Frame) error {
 		return r.restore(&snap)
 	case segment.FrameState, segment.FrameDrop:
 		return s.state.loadFrame(f)
-	case segment.FrameBatch, segment.FrameTruncate, segment.FrameRestart:
+	case segment.FrameBatch, segment.FrameTruncate, segment.FrameReset:
 		g := s.logOf(f.Partition, r.lane.index)
 		end, err := indexFrame(r.index, f)
 		if err != nil {
@@ -60,8 +60,8 @@ func (r *replay) frame(f segment.Frame) error {
 		case segment.FrameTruncate:
 			g.epochs.truncate(end)
 			g.replayCut(f.Payload[8:], end)
-		case segment.FrameRestart:
-			g.start, g.restarts, g.epochs = end, binary.BigEndian.Uint64(f.Payload[8:]), nil
+		case segment.FrameReset:
+			g.start, g.resets, g.epochs = end, binary.BigEndian.Uint64(f.Payload[8:]), nil
 			g.replayCut(f.Payload[16:], 0)
 		default:
 			h, _ := batch.ParseHeader(f.Payload)
@@ -93,19 +93,19 @@ func indexFrame(x segment.Index, f segment.Frame) (end int64, err error) {
 		end = int64(binary.BigEndian.Uint64(f.Payload))
 		x.Truncate(f.Partition, end)
 		return end, nil
-	case segment.FrameRestart:
+	case segment.FrameReset:
 		if len(f.Payload) != 16 && len(f.Payload) != 24 {
 			return 0, fmt.Errorf("reset frame has %d bytes, expected 16 or 24", len(f.Payload))
 		}
 		end = int64(binary.BigEndian.Uint64(f.Payload))
-		x.Restart(f.Partition, end)
+		x.Reset(f.Partition, end)
 		return end, nil
 	}
 	h, err := batch.ParseHeader(f.Payload)
 	if err != nil {
 		return 0, err
 	}
-	x.Append(f.Partition, h.BaseOffset, h.NextOffset(), packed.TimesOf(&h), f.Pos, segment.FrameHeaderLen+len(f.Payload))
+	x.Append(f.Partition, h.BaseOffset, h.NextOffset(), packed.BatchTimes(&h), f.Pos, segment.FrameHeaderLen+len(f.Payload))
 	return h.NextOffset(), nil
 }
 
@@ -118,7 +118,7 @@ func (r *replay) restore(snap *snapshot) error {
 			return fmt.Errorf("partition %d is in both lane %s and lane %s", p.Ref, g.lane.name(), r.lane.name())
 		}
 		g.name.Store(&metadata.PartitionID{Stream: p.Stream, Partition: p.Partition}) // in case the disk has lost its stream record
-		g.start, g.end, g.restarts = p.Start, p.End, p.Restarts
+		g.start, g.end, g.resets = p.Start, p.End, p.Resets
 		var err error
 		if g.epochs, err = decodeEpochs(p.Epochs); err != nil {
 			return err
@@ -130,18 +130,18 @@ func (r *replay) restore(snap *snapshot) error {
 // bindNames gives the recovered logs the current names of their streams.
 func (s *Store) bindNames() error {
 	s.state.forgetDropped()
-	if err := s.checkFacts(); err != nil {
+	if err := s.checkState(); err != nil {
 		return err
 	}
 	s.loaded = true
-	for _, note := range s.onLoaded {
-		note()
+	for _, record := range s.onLoaded {
+		record()
 	}
 	s.onLoaded = nil
 	if err := s.eachStream(s.bindStream); err != nil {
 		return err
 	}
-	for _, x := range s.witness.Logs {
+	for _, x := range s.manifest.Logs {
 		if g := s.refs[x.Ref]; g != nil && g.Partition().Stream == "" {
 			id := x.id()
 			g.name.Store(&id)
@@ -203,7 +203,7 @@ func (s *Store) forgetRemoved() error {
 		if oldest := s.segmentFrom(rec.lane(), 0); oldest != nil && oldest.id < rec.Removed {
 			return
 		}
-		s.state.remove(exactly(rec.key()))
+		s.state.remove(singleKey(rec.key()))
 		for _, ref := range rec.Refs {
 			delete(s.refs, ref)
 		}

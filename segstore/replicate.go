@@ -18,15 +18,15 @@ type inFlight struct {
 // Replicate marks the log as one of several replicas. Its high watermark moves back to the start offset, and
 // from then on is advanced only by SetHighWatermark.
 //
-// The lane's goroutine calls the callback just before it writes batches to the log, at which point ReadPlaced
+// The lane's goroutine calls the callback just before it writes batches to the log, at which point ReadUnsynced
 // can already return them. The callback must not block.
 //
 // Replicate must be called before [Store.Run] and before the first read.
-func (l *Log) Replicate(placed func()) {
+func (l *Log) Replicate(onUnsynced func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if placed != nil {
-		l.onPlaced.Store(&placed)
+	if onUnsynced != nil {
+		l.onUnsynced.Store(&onUnsynced)
 	}
 	if !l.replicated.Swap(true) {
 		l.hw = l.start
@@ -49,17 +49,17 @@ func (l *Log) SetHighWatermark(offset int64) {
 	}
 }
 
-// PlacedOffset returns the end offset of the log including the batches that are still being written. It falls
+// UnsyncedOffset returns the end offset of the log including the batches that are still being written. It falls
 // back to EndOffset if the write fails.
-func (l *Log) PlacedOffset() int64 {
+func (l *Log) UnsyncedOffset() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.placedEnd()
+	return l.unsyncedEnd()
 }
 
-func (l *Log) placedEnd() int64 {
-	if n := len(l.flight); n > 0 {
-		return l.flight[n-1].next
+func (l *Log) unsyncedEnd() int64 {
+	if n := len(l.inFlight); n > 0 {
+		return l.inFlight[n-1].next
 	}
 	return l.end
 }
@@ -76,25 +76,25 @@ func (l *Log) LastEpoch() int32 {
 // be missing from the count after a crash.
 func (l *Log) Truncated() int64 { return l.get(&l.truncated) }
 
-// ReadPlaced is like [Log.Read] and returns the same errors, but reads up to PlacedOffset. A leader uses it
+// ReadUnsynced is like [Log.Read] and returns the same errors, but reads up to UnsyncedOffset. A leader uses it
 // to serve its followers. Batches that are not yet on disk are read from memory.
-func (l *Log) ReadPlaced(offset int64, buf []byte, sizeMax int) ([]byte, error) {
-	if out, ok := l.readFlight(offset, buf, sizeMax); ok {
+func (l *Log) ReadUnsynced(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+	if out, ok := l.readInFlight(offset, buf, sizeMax); ok {
 		return out, nil
 	}
 	return l.readTo(l.synced, offset, buf, sizeMax)
 }
 
-// readFlight reads from the commit that is being written, if offset is in it.
-func (l *Log) readFlight(offset int64, buf []byte, sizeMax int) ([]byte, bool) {
+// readInFlight reads from the commit that is being written, if offset is in it.
+func (l *Log) readInFlight(offset int64, buf []byte, sizeMax int) ([]byte, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(l.flight) == 0 || offset < l.end || offset > l.placedEnd() {
+	if len(l.inFlight) == 0 || offset < l.end || offset > l.unsyncedEnd() {
 		return buf, false
 	}
-	i := sort.Search(len(l.flight), func(i int) bool { return l.flight[i].next > offset })
+	i := sort.Search(len(l.inFlight), func(i int) bool { return l.inFlight[i].next > offset })
 	start := len(buf)
-	for _, b := range l.flight[i:] {
+	for _, b := range l.inFlight[i:] {
 		if len(buf) > start && len(buf)-start+len(b.data) > sizeMax {
 			break
 		}
@@ -103,10 +103,10 @@ func (l *Log) readFlight(offset int64, buf []byte, sizeMax int) ([]byte, bool) {
 	return buf, true
 }
 
-// clearFlight forgets the in-flight batches. l.mu must be held.
-func (l *Log) clearFlight() {
-	clear(l.flight)
-	l.flight = l.flight[:0]
+// clearInFlight forgets the in-flight batches. l.mu must be held.
+func (l *Log) clearInFlight() {
+	clear(l.inFlight)
+	l.inFlight = l.inFlight[:0]
 }
 
 // batchAt returns the base offset of the batch that contains offset, since only whole batches can be
@@ -137,11 +137,11 @@ func (l *Log) batchAt(offset int64) (int64, error) {
 	return h.BaseOffset, err
 }
 
-// restart empties the log, which then continues at offset in segment id. l.mu must be held.
-func (l *Log) restart(id uint64, offset int64) {
+// reset empties the log, which then continues at offset in segment id. l.mu must be held.
+func (l *Log) reset(id uint64, offset int64) {
 	l.epochs = nil
 	l.truncated += l.end - l.start
-	l.restarts++
+	l.resets++
 	l.truncations++
 	l.lastEpoch = -1
 	l.extents = append(l.extents[:0], extent{segment: id, base: offset, isTruncation: true})

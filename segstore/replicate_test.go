@@ -65,28 +65,28 @@ func admitEpoch(epoch int32) func(*batch.Header, int64) (int32, error) {
 func TestFollowersReadBeforeTheSync(t *testing.T) {
 	s, h, g := heldStore(t)
 	placed := make(chan int64, 10)
-	g.Replicate(func() { placed <- g.PlacedOffset() })
+	g.Replicate(func() { placed <- g.UnsyncedOffset() })
 	mustCommit(t, Entry{Log: g, Batch: makeBatch(t, "a", "b"), Admit: admitEpoch(4)})
 	if end := <-placed; end != 2 || g.EndOffset() != 2 || g.HighWatermark() != 0 {
 		t.Fatalf("unsynced offset %d, end %d, high watermark %d; want 2, 2, 0", end, g.EndOffset(), g.HighWatermark())
 	}
 	h.armed = make(chan error)
 	done := submit(s, Entry{Log: g, Batch: makeBatch(t, "c"), Admit: admitEpoch(4)}, Entry{Log: g, Batch: makeBatch(t, "d", "e"), Admit: admitEpoch(4)})
-	if end := <-placed; end != 5 || g.EndOffset() != 2 || g.PlacedOffset() != 5 {
+	if end := <-placed; end != 5 || g.EndOffset() != 2 || g.UnsyncedOffset() != 5 {
 		t.Fatalf("unsynced offset %d, end %d; want 5, 2", end, g.EndOffset())
 	}
 	if epoch, end := g.EndOffsetForEpoch(4); epoch != 4 || end != 5 || g.LastEpoch() != 4 {
 		t.Errorf("epoch %d ends at %d, the last is %d; want 4, 5, 4", epoch, end, g.LastEpoch())
 	}
 	for offset, want := range map[int64]string{0: "[0 1]", 2: "[2 3 4]", 3: "[3 4]", 4: "[3 4]", 5: "[]"} {
-		if buf, err := g.ReadPlaced(offset, nil, 1<<20); err != nil || fmt.Sprint(offsetsOf(t, buf)) != want {
+		if buf, err := g.ReadUnsynced(offset, nil, 1<<20); err != nil || fmt.Sprint(offsetsOf(t, buf)) != want {
 			t.Errorf("unsynced read from %d: %v, %v; want %s", offset, offsetsOf(t, buf), err, want)
 		}
 	}
-	if buf, err := g.ReadPlaced(2, nil, 1); err != nil || fmt.Sprint(offsetsOf(t, buf)) != "[2]" {
+	if buf, err := g.ReadUnsynced(2, nil, 1); err != nil || fmt.Sprint(offsetsOf(t, buf)) != "[2]" {
 		t.Errorf("one byte at most: %v, %v; want one batch", offsetsOf(t, buf), err)
 	}
-	if _, err := g.ReadPlaced(6, nil, 1); !errors.Is(err, ErrOffsetOutOfRange) {
+	if _, err := g.ReadUnsynced(6, nil, 1); !errors.Is(err, ErrOffsetOutOfRange) {
 		t.Errorf("read beyond the last unsynced batch: %v, want ErrOffsetOutOfRange", err)
 	}
 	if _, err := g.Read(1, nil, 1); !errors.Is(err, ErrOffsetOutOfRange) {
@@ -105,8 +105,8 @@ func TestFollowersReadBeforeTheSync(t *testing.T) {
 			t.Fatal(e.Err)
 		}
 	}
-	if g.HighWatermark() != 2 || g.EndOffset() != 5 || len(g.flight) != 0 {
-		t.Errorf("high watermark %d, end %d, %d in flight; want 2, 5, 0", g.HighWatermark(), g.EndOffset(), len(g.flight))
+	if g.HighWatermark() != 2 || g.EndOffset() != 5 || len(g.inFlight) != 0 {
+		t.Errorf("high watermark %d, end %d, %d in flight; want 2, 5, 0", g.HighWatermark(), g.EndOffset(), len(g.inFlight))
 	}
 	g.SetHighWatermark(5)
 	g.SetHighWatermark(1)
@@ -122,7 +122,7 @@ func TestFailedCommitSpendsTheEpoch(t *testing.T) {
 	s, h, g := heldStore(t)
 	fetched := make(chan []byte, 10)
 	g.Replicate(func() {
-		buf, err := g.ReadPlaced(g.EndOffset(), nil, 1<<20)
+		buf, err := g.ReadUnsynced(g.EndOffset(), nil, 1<<20)
 		if err != nil {
 			t.Error(err)
 		}
@@ -136,14 +136,14 @@ func TestFailedCommitSpendsTheEpoch(t *testing.T) {
 	<-fetched
 	h.armed = make(chan error, 1)
 	h.armed <- syscall.EIO
-	if err := lead(5, "lost"); !errors.Is(err, ErrLatched) {
+	if err := lead(5, "lost"); !errors.Is(err, ErrFailed) {
 		t.Fatal(err)
 	}
 	if got := offsetsOf(t, <-fetched); fmt.Sprint(got) != "[1]" {
 		t.Fatalf("followers got %v, want offset 1", got)
 	}
-	if epoch, end := g.EndOffsetForEpoch(9); epoch != 4 || end != 1 || g.PlacedOffset() != 1 || g.LastEpoch() != 4 {
-		t.Errorf("epoch %d ends at %d, unsynced offset %d; want 4, 1, 1", epoch, end, g.PlacedOffset())
+	if epoch, end := g.EndOffsetForEpoch(9); epoch != 4 || end != 1 || g.UnsyncedOffset() != 1 || g.LastEpoch() != 4 {
+		t.Errorf("epoch %d ends at %d, unsynced offset %d; want 4, 1, 1", epoch, end, g.UnsyncedOffset())
 	}
 	close(h.armed)
 	s.lanes[1].repair()
@@ -214,7 +214,7 @@ func TestAdmit(t *testing.T) {
 
 // A follower's log is reset to another offset, above or below its end. It must hold only the new records,
 // even after the store is reopened.
-func TestRestart(t *testing.T) {
+func TestReset(t *testing.T) {
 	p := vfstest.NewPowerCut()
 	s := openWithStream(t, crashConfig(p), 1)
 	var first int64
@@ -249,16 +249,16 @@ func TestRestart(t *testing.T) {
 			t.Fatalf("unclean %v, want none", u)
 		}
 	}
-	restart := func(at int64) {
+	reset := func(at int64) {
 		t.Helper()
-		mustCommit(t, Entry{Log: s.Log(pid(0)), Restart: true, Offset: at})
+		mustCommit(t, Entry{Log: s.Log(pid(0)), Reset: true, Offset: at})
 		first, want = at, nil
 		if e := s.Log(pid(0)).LastEpoch(); e != -1 {
 			t.Errorf("the last epoch of an empty log is %d, want -1", e)
 		}
 	}
 	add(12, 3, "a")
-	restart(500)
+	reset(500)
 	check()
 	reopen()
 	check()
@@ -266,14 +266,14 @@ func TestRestart(t *testing.T) {
 	check()
 	reopen()
 	check()
-	restart(100)
+	reset(100)
 	add(2, 5, "c")
 	check()
 	reopen()
 	check()
 	s.Log(pid(0)).Release(101)
 	add(8, 6, "d")
-	restart(101) // older segments contain this offset
+	reset(101) // older segments contain this offset
 	add(3, 6, "e")
 	check()
 	reopen()
@@ -332,16 +332,16 @@ func TestFreeTruncatedSegment(t *testing.T) {
 // A truncation or reset must update the log's bounds before the index. Otherwise a reader running between the
 // two updates would report the records as lost.
 func TestCutChangesBoundsFirst(t *testing.T) {
-	for _, restart := range []bool{false, true} {
+	for _, reset := range []bool{false, true} {
 		s, _, g := heldStore(t)
 		for range 4 {
 			mustAppend(t, g, "v")
 		}
 		g.lane.activeMu.RLock() // blocks the index update
-		cut := submit(s, Entry{Log: g, Truncate: !restart, Restart: restart, Offset: 2})
+		cut := submit(s, Entry{Log: g, Truncate: !reset, Reset: reset, Offset: 2})
 		moved := await.Until(func() bool { return g.EndOffset() == 2 })
 		if !moved {
-			t.Errorf("reset %v: the log ends at %d before the index changes, want 2", restart, g.EndOffset())
+			t.Errorf("reset %v: the log ends at %d before the index changes, want 2", reset, g.EndOffset())
 		}
 		g.lane.activeMu.RUnlock()
 		if done := <-cut; done[0].Err != nil {

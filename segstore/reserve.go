@@ -14,17 +14,17 @@ import (
 // backlog must leave some slots free or filled with droppable records. Local records recycle those slots, so
 // they are never rejected because of an outage.
 
-// demand classifies what a lane needs space for. A higher class may use space that is denied to a lower one.
-type demand int
+// spaceClass classifies what a lane needs space for. A higher class may use space that is denied to a lower one.
+type spaceClass int
 
 const (
-	forBacklog demand = iota // records of streams that are drained
-	forLocal                 // all other records
-	forFacts                 // state entries and truncations, without which no segment could be freed
+	forBacklog spaceClass = iota // records of streams that are drained
+	forLocal                     // all other records
+	forState                     // state entries and truncations, without which no segment could be freed
 )
 
-// demand returns the space class of the log's records.
-func (l *Log) demand() demand {
+// spaceClass returns the space class of the log's records.
+func (l *Log) spaceClass() spaceClass {
 	if l.isLocal.Load() {
 		return forLocal
 	}
@@ -32,7 +32,7 @@ func (l *Log) demand() demand {
 }
 
 const (
-	localShare    = 64 // the local reserve is 1/localShare of a large store
+	localDivisor  = 64 // the local reserve is 1/localDivisor of a large store
 	maxLocalSlots = 32
 	// A store with fewer slots than this has a reserve only if some stream has drain = false. With fewer than
 	// half this many, it never has one.
@@ -50,7 +50,7 @@ func (s *Store) localSlots() int {
 		return 0
 	}
 	usable := s.pool.usableSlots()
-	wanted := min(max(usable/localShare, s.minLocalSlots()), intended/reserveShare, maxLocalSlots)
+	wanted := min(max(usable/localDivisor, s.minLocalSlots()), intended/reserveDivisor, maxLocalSlots)
 	return max(0, min(wanted, usable-s.workingSlots()))
 }
 
@@ -123,7 +123,7 @@ func (s *Store) tableBytes() (records, files int64) {
 func (s *Store) pinnedBytes() (bytes int64) {
 	for _, g := range s.Logs() {
 		for _, p := range g.packsIn(allOffsets) {
-			if !g.isLocal.Load() && s.needs(need{g, p.offsets.next}, mayDrop) {
+			if !g.isLocal.Load() && s.needs(recordRange{g, p.offsets.next}, mayDrop) {
 				bytes += p.diskBytes()
 			}
 		}
@@ -133,7 +133,7 @@ func (s *Store) pinnedBytes() (bytes int64) {
 			if !s.isNeeded(seg) {
 				continue
 			}
-			if n := seg.need.Load(); n == nil || n.isBacklog() {
+			if n := seg.neededBy.Load(); n == nil || n.isBacklog() {
 				bytes += seg.size
 			}
 		}
@@ -153,12 +153,12 @@ func (s *Store) hasLocalStream() bool {
 }
 
 // isFullFor reports whether the lane's last search for space in class d failed.
-func (l *lane) isFullFor(d demand) bool { return d != forFacts && l.full[d].Load() }
+func (l *lane) isFullFor(d spaceClass) bool { return d != forState && l.full[d].Load() }
 
-// noteRoom records the result of a search for space. Space for one class implies space for the higher
+// setFull records the result of a search for space. Space for one class implies space for the higher
 // classes, and a lack of space applies to the lower classes too.
-func (l *lane) noteRoom(d demand, err error) {
-	if d == forFacts {
+func (l *lane) setFull(d spaceClass, err error) {
+	if d == forState {
 		return
 	}
 	isFull := errors.Is(err, ErrFull)
@@ -170,14 +170,14 @@ func (l *lane) noteRoom(d demand, err error) {
 	}
 }
 
-// findRecordRoom frees enough space for records to use the given number of slots, or returns ErrFull.
-func (s *Store) findRecordRoom(l *lane, slots int, d demand) error {
+// findRecordSpace frees enough space for records to use the given number of slots, or returns ErrFull.
+func (s *Store) findRecordSpace(l *lane, slots int, d spaceClass) error {
 	keep := 0
 	if d == forBacklog {
 		keep = s.localSlots() + s.pool.extraSlots()
 	}
 	now := s.cfg.Clock.Mono()
-	if s.pool.room() < s.reservedSlots()+slots+keep {
+	if s.pool.freeSlots() < s.reservedSlots()+slots+keep {
 		if l.isFullFor(d) && now-time.Duration(s.reclaimLast.Load()) < fullRetry {
 			return ErrFull
 		}
@@ -186,7 +186,7 @@ func (s *Store) findRecordRoom(l *lane, slots int, d demand) error {
 	if keep > 0 && !s.repackUntilFreeable(l, slots+keep) {
 		return ErrFull
 	}
-	return s.findRoom(l, s.reservedSlots()+slots, d)
+	return s.findSpace(l, s.reservedSlots()+slots, d)
 }
 
 // repackUntilFreeable reports whether the given number of slots could be freed, repacking first if necessary.
@@ -195,7 +195,7 @@ func (s *Store) findRecordRoom(l *lane, slots int, d demand) error {
 func (s *Store) repackUntilFreeable(l *lane, slots int) bool {
 	for !s.canFree(slots) {
 		// Repacking uses the space of the reserved slots, which its last pass may have consumed.
-		hasProgress := s.findRoom(l, s.reservedSlots(), forBacklog) == nil && s.repackForRoom()
+		hasProgress := s.findSpace(l, s.reservedSlots(), forBacklog) == nil && s.repackForSpace()
 		for s.freeOldest(0, keepAll) || s.freeReplacedPacks(math.MaxInt64) {
 			hasProgress = true
 		}
@@ -213,16 +213,16 @@ func (s *Store) repackReserve() bool {
 	s.repacker.acquire()
 	defer s.repacker.release()
 	ctx, before := context.Background(), s.repacker.progress.Load()
-	_, room := s.pool.packRoom()
+	_, space := s.pool.packSpace()
 	for _, l := range s.lanes {
 		for seg := s.segmentFrom(l.index, 0); s.mayRepack(seg, true); seg = s.segmentFrom(l.index, seg.id+1) {
 			if s.isNeeded(seg) {
 				continue
 			}
-			if plan, ok := s.planSegment(ctx, seg, true); ok && plan.bytes <= room {
+			if plan, ok := s.planSegment(ctx, seg, true); ok && plan.bytes <= space {
 				// Small packs must be merged, or one pack per recycled segment would use up the reserve. The
 				// old and new copies have to fit in the space of one slot together.
-				s.noteRepackResult(ctx, s.runPass(ctx, []segmentPlan{plan}, min(room, s.cfg.SegmentBytes/4), true))
+				s.recordRepackResult(ctx, s.runPass(ctx, []segmentPlan{plan}, min(space, s.cfg.SegmentBytes/4), true))
 				return s.repacker.progress.Load() != before
 			}
 		}
@@ -233,6 +233,6 @@ func (s *Store) repackReserve() bool {
 // canFree reports whether this many more slots would be available to records if everything droppable were
 // dropped.
 func (s *Store) canFree(slots int) bool {
-	missing := int64(slots+s.reservedSlots()-s.pool.roomOnDisk()) * s.cfg.SegmentBytes
+	missing := int64(slots+s.reservedSlots()-s.pool.freeSlotsOnDisk()) * s.cfg.SegmentBytes
 	return missing <= 0 || s.droppableBytes(context.Background(), missing) >= missing
 }

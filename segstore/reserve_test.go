@@ -207,7 +207,7 @@ func TestLargeTableIsCompacted(t *testing.T) {
 
 // Local streams and tables keep working when the store loses space it was counting on, either because another
 // file fills the file system or because the limit is lowered below the size of the backlog.
-func TestLocalReserveAfterLossOfRoom(t *testing.T) {
+func TestLocalReserveAfterLossOfSpace(t *testing.T) {
 	const slots = 24
 	dense := func(int) string { return noise(9000) }
 	for _, test := range []struct {

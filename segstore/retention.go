@@ -20,15 +20,15 @@ const retentionInterval = 5 * time.Second
 const fullRetry = 200 * time.Millisecond
 
 // errSlotsPending means that slots have been freed, but the lane's segment has no space for the list of live
-// segments that would make them usable. Another lane has to write the list; see lane.placeOrAwaitSlot.
+// segments that would make them usable. Another lane has to write the list; see lane.stageOrAwaitSlot.
 var errSlotsPending = errors.New("the freed slots are waiting for the list of live segments to be written")
 
 // takeSlot returns a slot for l's next segment. If none is free, it frees the oldest droppable segments,
 // starting with the lowest-priority lane, and returns ErrFull or errSlotsPending if that does not help. State
 // entries may use the last slots, and may create a new one beyond the limit.
-func (s *Store) takeSlot(l *lane, d demand) (uint32, error) {
-	if d == forFacts {
-		for s.pool.room() <= 0 && s.freeOldest(0, releasedBelow) {
+func (s *Store) takeSlot(l *lane, d spaceClass) (uint32, error) {
+	if d == forState {
+		for s.pool.freeSlots() <= 0 && s.freeOldest(0, releasedBelow) {
 		}
 		if err := l.listLive(); err != nil {
 			return 0, err
@@ -36,7 +36,7 @@ func (s *Store) takeSlot(l *lane, d demand) (uint32, error) {
 		return s.pool.take(0)
 	}
 	for {
-		if err := s.findRecordRoom(l, 1, d); err != nil {
+		if err := s.findRecordSpace(l, 1, d); err != nil {
 			return 0, err
 		}
 		if err := l.listLive(); err != nil {
@@ -46,7 +46,7 @@ func (s *Store) takeSlot(l *lane, d demand) (uint32, error) {
 		if !errors.Is(err, ErrFull) {
 			return slot, err
 		}
-		if s.pool.room() > s.reservedSlots() && s.pool.isWaiting() {
+		if s.pool.freeSlots() > s.reservedSlots() && s.pool.needsLiveList() {
 			return 0, errSlotsPending
 		}
 		// Another lane or the repacker took the space, or has freed some since. Try again.
@@ -58,7 +58,7 @@ func (s *Store) takeSlot(l *lane, d demand) (uint32, error) {
 // because a freed slot is only usable once the lane's next snapshot is on disk. Repacking needs the space of
 // a second slot, because it writes a pack before freeing anything.
 func (s *Store) reservedSlots() int {
-	slots := min(max(s.usedLanes(), 1), max(1, int(s.pool.maxBytes/s.pool.size/reserveShare)))
+	slots := min(max(s.usedLanes(), 1), max(1, int(s.pool.maxBytes/s.pool.size/reserveDivisor)))
 	if s.pool.canReserveForRepacking() {
 		return max(slots, 2)
 	}
@@ -67,32 +67,32 @@ func (s *Store) reservedSlots() int {
 
 func (s *Store) usedLanes() (n int) {
 	for _, l := range s.lanes {
-		if l.needed.Load() > 0 {
+		if l.firstNeeded.Load() > 0 {
 			n++
 		}
 	}
 	return n
 }
 
-// The reserve is at most 1/reserveShare of a store.
-const reserveShare = 4
+// The reserve is at most 1/reserveDivisor of a store.
+const reserveDivisor = 4
 
-// findRoom reclaims space until the given number of slots is free. It first frees what is no longer needed,
+// findSpace reclaims space until the given number of slots is free. It first frees what is no longer needed,
 // then repacks the backlog, and only then drops undrained records from streams that allow it. A backlog
 // cannot displace the records of a higher-priority lane. Local records can, since those records may be what
 // fills their reserve.
-func (s *Store) findRoom(l *lane, slots int, d demand) error {
+func (s *Store) findSpace(l *lane, slots int, d spaceClass) error {
 	lastLane := l.index
 	if d == forLocal && s.localSlots() > 0 {
 		lastLane = 0
 	}
-	for s.pool.room() < slots {
+	for s.pool.freeSlots() < slots {
 		switch {
 		case s.freeOldest(0, releasedBelow):
 		case s.freeReplacedPacks(math.MaxInt64):
 		case d == forLocal && s.repackReserve():
-		case s.repackForRoom():
-		case s.pool.room() >= slots: // another lane or Run freed space in the meantime
+		case s.repackForSpace():
+		case s.pool.freeSlots() >= slots: // another lane or Run freed space in the meantime
 		case s.closing.Load():
 			return ErrFull
 		case s.freeOldest(lastLane, mayDrop):
@@ -138,8 +138,8 @@ func (s *Store) freeFirst(l *lane, may dropRule) bool {
 		if !ok {
 			continue
 		}
-		isOldest := owner == nil || p.NewestAge < oldest.NewestAge
-		if isOldest && !s.needs(need{g, p.offsets.next}, may) {
+		older := owner == nil || p.NewestAge < oldest.NewestAge
+		if older && !s.needs(recordRange{g, p.offsets.next}, may) {
 			oldest, owner = p, g
 		}
 	}
@@ -218,7 +218,7 @@ func (s *Store) expiringBlocks(l *lane, now int64) *blockExpiry {
 }
 
 func (e *blockExpiry) isExpired(g *Log, r agedRange) bool {
-	return !e.store.needs(need{g, r.next}, e.store.expired(e.now-r.age))
+	return !e.store.needs(recordRange{g, r.next}, e.store.expired(e.now-r.age))
 }
 
 // add adds a log if its first block may have expired. The pack's index is read only in that case.
@@ -261,21 +261,21 @@ func (e *blockExpiry) expireUpTo(age int64) {
 // would trigger the search.
 func (s *Store) reopenLanes() {
 	for _, l := range s.lanes {
-		for _, d := range []demand{forLocal, forBacklog} {
+		for _, d := range []spaceClass{forLocal, forBacklog} {
 			if l.isFullFor(d) {
 				s.reclaimLast.Store(int64(s.cfg.Clock.Mono() - fullRetry))
-				l.noteRoom(d, s.findRecordRoom(l, 1, d))
+				l.setFull(d, s.findRecordSpace(l, 1, d))
 			}
 		}
 	}
 	s.listLiveInAnyLane()
-	if s.pool.isWaiting() && s.pool.canTradeSlot() { // no lane has space for the list, and none will start a new segment unprompted
-		l := s.factsLane()
-		l.work.Lock()
-		defer l.work.Unlock()
+	if s.pool.needsLiveList() && s.pool.canTradeSlot() { // no lane has space for the list, and none will start a new segment unprompted
+		l := s.stateLane()
+		l.writeMu.Lock()
+		defer l.writeMu.Unlock()
 		isFresh := l.file != nil && l.pos == 0
-		if l.latched == nil && (isFresh || l.roll(forFacts) == nil) {
-			_ = l.commitFacts(&change{}) // an error marks the lane as failed
+		if l.failure == nil && (isFresh || l.roll(forState) == nil) {
+			_ = l.commitChanges(&change{}) // an error marks the lane as failed
 		}
 	}
 }
@@ -319,7 +319,7 @@ func (s *Store) streamBytes(c metadata.StreamConfig) (sum int64) {
 // droppable according to the rule. Records above the high watermark are never dropped. Dropping undrained
 // records is counted and logged.
 func (s *Store) free(seg *segmentInfo, may dropRule) bool {
-	if seg.id >= s.lanes[seg.lane].needed.Load() {
+	if seg.id >= s.lanes[seg.lane].firstNeeded.Load() {
 		return false // its snapshot has state entries that no later snapshot has
 	}
 	x, err := s.summary(seg)
@@ -327,8 +327,8 @@ func (s *Store) free(seg *segmentInfo, may dropRule) bool {
 		s.log.Error("segment can't be freed: its footer can't be read", incident.TaskFailed.Attr(), "segment", seg.id, "error", err)
 		return false
 	}
-	fates, ok := s.fatesOf(seg, x, may)
-	if !ok || s.hidesRecords(seg, x, fates) {
+	disps, ok := s.dispositions(seg, x, may)
+	if !ok || s.hidesRecords(seg, x, disps) {
 		return false
 	}
 	if before := s.segmentBefore(seg); before != nil {
@@ -336,14 +336,14 @@ func (s *Store) free(seg *segmentInfo, may dropRule) bool {
 	}
 	nextID, isRepacked := s.segmentFrom(seg.lane, seg.id+1).id, false // the segment with the last snapshot is never freed
 	for ref, e := range x {
-		g, fate := s.logByRef(ref), fates[ref]
+		g, disp := s.logByRef(ref), disps[ref]
 		if !slices.Contains(seg.packedLogs, ref) {
 			g.mu.Lock()
 			g.bytes -= e.Bytes
 			g.mu.Unlock()
 		}
-		switch next := g.liveEnd(seg.id, e.Base, fate.next); { // the log may have been truncated during the sync
-		case fate.isPacked:
+		switch next := g.liveEnd(seg.id, e.Base, disp.next); { // the log may have been truncated during the sync
+		case disp.isPacked:
 			g.leaveSegment(seg.id, nextID, next)
 			isRepacked = true
 		case next > e.Base: // otherwise all were truncated, and the log's start offset is unchanged
@@ -378,45 +378,45 @@ func (s *Store) syncFooter(seg *segmentInfo) {
 	}
 }
 
-// fate describes what happens to a log's records when their segment is freed.
-type fate struct {
+// disposition describes what happens to a log's records when their segment is freed.
+type disposition struct {
 	next     int64 // end offset of the records that belong to the log
 	isPacked bool  // they are in packs; otherwise they are dropped
 }
 
-// fatesOf returns the disposition of each log's records in a segment. ok is false if any of them are still
+// dispositions returns the disposition of each log's records in a segment. ok is false if any of them are still
 // needed.
-func (s *Store) fatesOf(seg *segmentInfo, x segment.Index, may dropRule) (fates map[uint32]fate, ok bool) {
-	fates = map[uint32]fate{}
+func (s *Store) dispositions(seg *segmentInfo, x segment.Index, may dropRule) (disps map[uint32]disposition, ok bool) {
+	disps = map[uint32]disposition{}
 	for ref, e := range x {
 		g := s.logByRef(ref)
 		if g == nil || g.Partition().Stream == "" && !g.removed.Load() {
 			return nil, false // these batches belong to an unknown partition, which Open has logged
 		}
-		f := fate{next: g.liveEnd(seg.id, e.Base, e.Next)}
+		f := disposition{next: g.liveEnd(seg.id, e.Base, e.Next)}
 		if f.next > max(e.Base, g.StartOffset()) {
 			f.isPacked = g.isPacked(offsets{e.Base, f.next})
-			if !f.isPacked && s.needs(need{g, f.next}, may) {
-				seg.need.Store(nil) // the upstream may have lost records, or a pack was damaged
+			if !f.isPacked && s.needs(recordRange{g, f.next}, may) {
+				seg.neededBy.Store(nil) // the upstream may have lost records, or a pack was damaged
 				return nil, false
 			}
 		}
-		fates[ref] = f
+		disps[ref] = f
 	}
-	return fates, true
+	return disps, true
 }
 
 // hidesRecords reports whether a segment holds a truncation of records that are still present in an older
 // segment. Without the truncation, Open would mistake them for a copy of the records that now have those
 // offsets, once the latter are repacked.
-func (s *Store) hidesRecords(seg *segmentInfo, x segment.Index, fates map[uint32]fate) bool {
+func (s *Store) hidesRecords(seg *segmentInfo, x segment.Index, disps map[uint32]disposition) bool {
 	for ref, e := range x {
 		g := s.logByRef(ref)
 		if e.TruncatedTo < 0 || g.removed.Load() {
 			continue
 		}
 		visibleFrom := max(e.TruncatedTo, g.StartOffset())
-		if f := fates[ref]; !f.isPacked && f.next > e.Base {
+		if f := disps[ref]; !f.isPacked && f.next > e.Base {
 			visibleFrom = max(visibleFrom, f.next)
 		}
 		for older := s.segmentBefore(seg); older != nil; older = s.segmentBefore(older) {

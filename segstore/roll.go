@@ -15,15 +15,15 @@ func (l *lane) name() string { return metadata.Lanes[l.index] }
 // roll seals the active segment and starts the next one. The new header page and snapshot are written with
 // the next commit, so roll itself does not sync. Nor is the sealed segment's footer synced; if it is lost in
 // a power failure, Open scans the segment instead. l.writeMu must be held.
-func (l *lane) roll(d demand) error {
+func (l *lane) roll(d spaceClass) error {
 	slot, err := l.store.takeSlot(l, d)
-	l.noteRoom(d, err)
+	l.setFull(d, err)
 	if err != nil {
 		return err
 	}
-	l.takes = d
-	if l.store.pool.room() < l.store.reservedSlots() {
-		l.takes = forFacts
+	l.minClass = d
+	if l.store.pool.freeSlots() < l.store.reservedSlots() {
+		l.minClass = forState
 	}
 	file, size, err := l.openSlot(slot)
 	if err != nil {
@@ -37,7 +37,7 @@ func (l *lane) roll(d demand) error {
 	l.enc.Reset(l.header, 0)
 	l.snapMark, _ = l.store.pool.mark()
 	snap := l.snapshot()
-	l.snapPart = part{l.header.ID, snap.From, snap.To}
+	l.snapPart = snapshotPart{l.header.ID, snap.From, snap.To}
 	buf, err := appendSnapshot(l.enc.Begin(segment.FrameSnapshot, 0), snap)
 	if err != nil {
 		return err
@@ -137,9 +137,9 @@ func writeFooter(file vfs.File, f segment.Footer, size int64) (written int64, er
 // segment. Open ignores unacknowledged commits in the old segment, because the new one reuses their sequence
 // numbers. repair acquires l.writeMu.
 func (l *lane) repair() {
-	l.work.Lock()
-	defer l.work.Unlock()
-	if l.latched == nil {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	if l.failure == nil {
 		return
 	}
 	if err := l.readBack(); err != nil {
@@ -147,12 +147,12 @@ func (l *lane) repair() {
 		return
 	}
 	l.begun = false
-	if err := l.roll(forFacts); err != nil {
-		l.latched = fmt.Errorf("%w: no new segment: %w", ErrLatched, err)
+	if err := l.roll(forState); err != nil {
+		l.failure = fmt.Errorf("%w: no new segment: %w", ErrFailed, err)
 		return
 	}
-	l.latched = nil
-	l.isLatched.Store(false)
+	l.failure = nil
+	l.failed.Store(false)
 	l.store.log.Warn("journal repaired: its tail was read back, and the lane continues in a new segment",
 		"lane", l.name(), "segment", l.header.ID)
 }

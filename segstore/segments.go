@@ -11,16 +11,16 @@ func (s *Store) addSegment(seg *segmentInfo) {
 	defer s.mu.Unlock()
 	delete(s.begunSegments, seg.id)
 	s.segments[seg.id] = seg
-	s.order[seg.lane] = append(s.order[seg.lane], seg.id)
+	s.segmentsByLane[seg.lane] = append(s.segmentsByLane[seg.lane], seg.id)
 }
 
 func (s *Store) removeSegment(seg *segmentInfo) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.segments, seg.id)
-	ids := s.order[seg.lane]
+	ids := s.segmentsByLane[seg.lane]
 	i, _ := slices.BinarySearch(ids, seg.id)
-	s.order[seg.lane] = append(ids[:i:i], ids[i+1:]...)
+	s.segmentsByLane[seg.lane] = append(ids[:i:i], ids[i+1:]...)
 }
 
 func (s *Store) segment(id uint64) *segmentInfo {
@@ -33,7 +33,7 @@ func (s *Store) segment(id uint64) *segmentInfo {
 func (s *Store) segmentFrom(lane uint8, id uint64) *segmentInfo {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	ids := s.order[lane]
+	ids := s.segmentsByLane[lane]
 	i, _ := slices.BinarySearch(ids, id)
 	if i == len(ids) {
 		return nil
@@ -45,7 +45,7 @@ func (s *Store) segmentFrom(lane uint8, id uint64) *segmentInfo {
 func (s *Store) segmentBefore(seg *segmentInfo) *segmentInfo {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	ids := s.order[seg.lane]
+	ids := s.segmentsByLane[seg.lane]
 	i, _ := slices.BinarySearch(ids, seg.id)
 	if i == 0 {
 		return nil

@@ -21,9 +21,9 @@ func TestSiteOnlyRecordsAreFreed(t *testing.T) {
 		"site-only":           {"s", func(f *fullStore) {}, false},
 		"site-only later":     {"s", func(f *fullStore) { f.fill(); f.alter(setSiteOnly); f.reopenLanes() }, false},
 		"rejected messages":   {metadata.RefusedStream, func(f *fullStore) {}, false},
-		"orphaned":            {"s", func(f *fullStore) { f.setAside() }, false},
+		"orphaned":            {"s", func(f *fullStore) { f.orphan() }, false},
 		"parked":              {metadata.ParkedPrefix + "s", func(f *fullStore) {}, true},
-		"parked, orphaned":    {metadata.ParkedPrefix + "s", func(f *fullStore) { f.setAside() }, false},
+		"parked, orphaned":    {metadata.ParkedPrefix + "s", func(f *fullStore) { f.orphan() }, false},
 		"no longer site-only": {"s", func(f *fullStore) { f.alter(func(c *metadata.StreamConfig) { c.SiteOnly = false }) }, true},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -52,9 +52,9 @@ func (f *fullStore) alter(change func(*metadata.StreamConfig)) {
 	await.NoError(f.t, f.PutStream(c))
 }
 
-func (f *fullStore) setAside() {
+func (f *fullStore) orphan() {
 	f.t.Helper()
-	if _, err := f.SetAside(f.Streams()[0].Name); err != nil {
+	if _, err := f.OrphanStream(f.Streams()[0].Name); err != nil {
 		f.t.Fatal(err)
 	}
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // snapshot is the first frame of every segment. It holds the lane's logs and all state entries, so Open needs
-// only the last segment and the footers. If the contents would exceed 1/snapshotShare of a segment, each
+// only the last segment and the footers. If the contents would exceed 1/snapshotDivisor of a segment, each
 // snapshot holds one part of them, and Open replays enough segments to cover all parts.
 type snapshot struct {
 	_msgpack   struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
@@ -32,7 +32,7 @@ type snapPartition struct {
 	Partition int32
 	Start     int64
 	End       int64
-	Restarts  uint64
+	Resets    uint64 `msgpack:"Restarts"`
 	Epochs    []byte // see epochCache.encode
 }
 
@@ -46,8 +46,8 @@ type snapSegment struct {
 	More     uint32
 }
 
-// snapshotShare limits the state entries in a snapshot to 1/snapshotShare of a segment.
-const snapshotShare = 4
+// snapshotDivisor limits the state entries in a snapshot to 1/snapshotDivisor of a segment.
+const snapshotDivisor = 4
 
 // continues reports whether s can be encoded as one more segment in the run that prev describes.
 func (s snapSegment) continues(prev snapSegment) bool {
@@ -103,13 +103,13 @@ func logKey(ref uint32) string { return string(binary.BigEndian.AppendUint32([]b
 func (l *lane) snapshot() snapshot {
 	s := l.store
 	snap := snapshot{Lane: l.index + 1, From: l.nextPart()}
-	room := int(l.header.SizeBytes) / snapshotShare
+	space := int(l.header.SizeBytes) / snapshotDivisor
 	// take reserves space for an entry and reports whether it belongs in this part.
 	take := func(key string, size int) bool {
 		if key < snap.From || snap.To != "" {
 			return false
 		}
-		if room -= size; room < 0 && len(snap.Partitions)+len(snap.State) > 0 {
+		if space -= size; space < 0 && len(snap.Partitions)+len(snap.State) > 0 {
 			snap.To = key
 			return false
 		}
@@ -132,14 +132,14 @@ func (l *lane) snapshot() snapshot {
 	return snap
 }
 
-// appendFacts fills the rest of the open commit's last page with dirty state entries and returns their keys.
+// appendState fills the rest of the open commit's last page with dirty state entries and returns their keys.
 // If segments have expired since the last snapshot, it then appends the list of live segments; once the
 // commit is on disk, the slots freed up to mark become spare. If no other slot is spare, the commit is
 // allowed extra pages for this. l.writeMu must be held.
-func (l *lane) appendFacts() (keys []string, mark uint64) {
+func (l *lane) appendState() (keys []string, mark uint64) {
 	slack := func() int { return int(segment.PageAlign(int64(l.enc.Len()))) - l.enc.Len() }
-	if l.pos > 0 && l.store.pool.isWaiting() {
-		slack = l.room
+	if l.pos > 0 && l.store.pool.needsLiveList() {
+		slack = l.remaining
 	}
 	mark, useful := l.store.pool.mark()
 	var live []byte
@@ -157,32 +157,32 @@ func (l *lane) appendFacts() (keys []string, mark uint64) {
 // listLive writes the list of live segments in a commit of its own if all free slots are waiting for it.
 // l.writeMu must be held.
 func (l *lane) listLive() error {
-	isWritable := l.latched == nil && l.file != nil
-	if !isWritable || !l.store.pool.isWaiting() {
+	isWritable := l.failure == nil && l.file != nil
+	if !isWritable || !l.store.pool.needsLiveList() {
 		return nil
 	}
 	if l.pos == 0 { // the segment's snapshot must be written first, but it predates some of the freed slots
-		if err := l.commitFacts(&change{}); err != nil || !l.store.pool.isWaiting() {
+		if err := l.commitChanges(&change{}); err != nil || !l.store.pool.needsLiveList() {
 			return err
 		}
 	}
 	l.enc.Reset(l.header, l.pos)
-	if l.room() <= 0 {
+	if l.remaining() <= 0 {
 		l.begun = false
 		return nil
 	}
 	l.changes = append(l.changes, &change{})
 	l.flush()
-	return l.latched
+	return l.failure
 }
 
 // listLiveInAnyLane calls listLive on every lane, since the lane that needs a slot may have no space for the
 // list. The caller must not hold any lock.
 func (s *Store) listLiveInAnyLane() {
 	for _, l := range s.lanes {
-		l.work.Lock()
+		l.writeMu.Lock()
 		l.listLive() // an error marks the lane as failed
-		l.work.Unlock()
+		l.writeMu.Unlock()
 	}
 }
 
@@ -203,11 +203,11 @@ func (l *Log) position() snapPartition {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return snapPartition{Ref: l.ref, Stream: id.Stream, Partition: id.Partition,
-		Start: l.start, End: l.end, Restarts: l.restarts, Epochs: l.epochs.encode()}
+		Start: l.start, End: l.end, Resets: l.resets, Epochs: l.epochs.encode()}
 }
 
-// part is the key range covered by a segment's snapshot.
-type part struct {
+// snapshotPart is the key range covered by a segment's snapshot.
+type snapshotPart struct {
 	segment  uint64
 	from, to string
 }
@@ -222,18 +222,18 @@ func (l *lane) nextPart() string {
 
 // completeFrom returns the index from which parts, sorted oldest first, cover every key. ok is false if even
 // all of them together do not.
-func completeFrom(parts []part) (from int, ok bool) {
-	round, need := false, ""
+func completeFrom(parts []snapshotPart) (from int, ok bool) {
+	wrapped, need := false, ""
 	for i := len(parts) - 1; i >= 0; i-- {
 		p := parts[i]
 		if i == len(parts)-1 || p.to != parts[i+1].from { // the last part, or one followed by a gap
-			round, need = false, p.to
+			wrapped, need = false, p.to
 		}
-		if round && p.from <= need {
+		if wrapped && p.from <= need {
 			return i, true
 		}
 		if p.from == "" {
-			if round = true; need == "" {
+			if wrapped = true; need == "" {
 				return i, true
 			}
 		}
@@ -243,12 +243,12 @@ func completeFrom(parts []part) (from int, ok bool) {
 
 // addPart records that a new segment's snapshot is on disk, and forgets the parts that are no longer needed.
 // l.writeMu must be held.
-func (l *lane) addPart(p part) {
+func (l *lane) addPart(p snapshotPart) {
 	l.parts = append(l.parts, p)
 	if from, ok := completeFrom(l.parts); ok {
 		l.parts = l.parts[from:]
 	}
-	l.needed.Store(l.parts[0].segment)
+	l.firstNeeded.Store(l.parts[0].segment)
 }
 
 // The store's own keys in State start with a byte that no other key starts with, and sort first.

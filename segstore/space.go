@@ -4,20 +4,20 @@ import (
 	"context"
 )
 
-// need identifies the records of a log, up to an offset, that may keep a segment from being freed.
-type need struct {
+// recordRange identifies the records of a log, up to an offset, that may keep a segment from being freed.
+type recordRange struct {
 	log  *Log // nil if the segment is not needed
 	next int64
 }
 
 // isBacklog reports whether the records belong to a stream that is drained.
-func (n need) isBacklog() bool { return n.log != nil && !n.log.isLocal.Load() }
+func (n recordRange) isBacklog() bool { return n.log != nil && !n.log.isLocal.Load() }
 
-// Room estimates how many more bytes of backlog the store can hold: the free slots plus the droppable
+// AvailableBytes estimates how many more bytes of backlog the store can hold: the free slots plus the droppable
 // segments and packs, minus the local reserve. It stops counting once it exceeds atMost or ctx is canceled.
 // The first call may read many footers.
-func (s *Store) Room(ctx context.Context, atMost int64) int64 {
-	free := int64(s.pool.room()-s.reservedSlots()-s.localSlots()-s.pool.extraSlots())*s.cfg.SegmentBytes + s.openRoom.Load()
+func (s *Store) AvailableBytes(ctx context.Context, atMost int64) int64 {
+	free := int64(s.pool.freeSlots()-s.reservedSlots()-s.localSlots()-s.pool.extraSlots())*s.cfg.SegmentBytes + s.activeRemaining.Load()
 	return max(0, free+s.droppableBytes(ctx, atMost-free))
 }
 
@@ -26,7 +26,7 @@ func (s *Store) Room(ctx context.Context, atMost int64) int64 {
 func (s *Store) droppableBytes(ctx context.Context, atMost int64) (bytes int64) {
 	for _, g := range s.Logs() {
 		for _, p := range g.packsIn(allOffsets) {
-			if bytes > atMost || s.needs(need{g, p.offsets.next}, mayDrop) {
+			if bytes > atMost || s.needs(recordRange{g, p.offsets.next}, mayDrop) {
 				break
 			}
 			bytes += p.diskBytes()
@@ -49,7 +49,7 @@ func (s *Store) droppableBytes(ctx context.Context, atMost int64) (bytes int64) 
 // rereads the footer only when that reason no longer applies. Tables and pinned logs do not count, since
 // their few records are repacked when space is needed.
 func (s *Store) isNeeded(seg *segmentInfo) bool {
-	if n := seg.need.Load(); n != nil && (n.log == nil || s.needs(*n, mayDrop)) {
+	if n := seg.neededBy.Load(); n != nil && (n.log == nil || s.needs(*n, mayDrop)) {
 		return n.log != nil
 	}
 	s.reclaimMu.Lock()
@@ -61,24 +61,24 @@ func (s *Store) isNeeded(seg *segmentInfo) bool {
 	if err != nil {
 		return true
 	}
-	var found need
+	var found recordRange
 	for ref, e := range x {
 		if found.isBacklog() { // this is the reason that pinnedBytes looks for
 			break
 		}
 		if g := s.logByRef(ref); g != nil && !g.isLiveState() {
-			if n := (need{g, g.liveEnd(seg.id, e.Base, e.Next)}); n.next > e.Base && s.needs(n, mayDrop) && !g.isPacked(offsets{e.Base, n.next}) {
+			if n := (recordRange{g, g.liveEnd(seg.id, e.Base, e.Next)}); n.next > e.Base && s.needs(n, mayDrop) && !g.isPacked(offsets{e.Base, n.next}) {
 				found = n
 			}
 		}
 	}
-	seg.need.Store(&found)
+	seg.neededBy.Store(&found)
 	return found.log != nil
 }
 
 // needs reports whether the log still holds records in n that are unacknowledged or that the rule does not
 // allow dropping.
-func (s *Store) needs(n need, may dropRule) bool {
+func (s *Store) needs(n recordRange, may dropRule) bool {
 	c, _ := s.Stream(n.log.Partition().Stream)
 	return n.next > n.log.StartOffset() && (n.next > n.log.HighWatermark() || !may(n.log, c, n.next))
 }

@@ -11,7 +11,7 @@ import (
 
 // Room matches what the store then accepts without further repacking, regardless of which records are
 // drained.
-func TestRoom(t *testing.T) {
+func TestAvailableBytes(t *testing.T) {
 	for name, prepare := range map[string]func(s *Store, old, rare *Log){
 		"none is drained":               func(*Store, *Log, *Log) {},
 		"half is drained":               func(_ *Store, old, _ *Log) { old.Release(old.EndOffset() / 2) },
@@ -43,17 +43,17 @@ func TestRoom(t *testing.T) {
 				write(log(1), 1)
 				write(log(0), 100)
 			}
-			s.Room(t.Context(), math.MaxInt64) // its results are cached and must be invalidated when their reasons no longer apply
+			s.AvailableBytes(t.Context(), math.MaxInt64) // its results are cached and must be invalidated when their reasons no longer apply
 			prepare(s, log(0), log(1))
-			for s.repackForRoom() { // as background repacking would within minutes, so the rare records pin no segment
+			for s.repackForSpace() { // as background repacking would within minutes, so the rare records pin no segment
 			}
 			s.retain()
-			room := s.Room(t.Context(), math.MaxInt64)
-			if written := write(log(2), math.MaxInt); written > room*11/10 || written < room*9/10 {
-				t.Errorf("%d bytes were reported available, but %d were written", room, written)
+			space := s.AvailableBytes(t.Context(), math.MaxInt64)
+			if written := write(log(2), math.MaxInt); written > space*11/10 || written < space*9/10 {
+				t.Errorf("%d bytes were reported available, but %d were written", space, written)
 			}
-			if room := s.Room(t.Context(), math.MaxInt64); room > SegmentBytesMin/2 {
-				t.Errorf("a full store reports %d bytes available", room)
+			if space := s.AvailableBytes(t.Context(), math.MaxInt64); space > SegmentBytesMin/2 {
+				t.Errorf("a full store reports %d bytes available", space)
 			}
 		})
 	}

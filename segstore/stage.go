@@ -19,11 +19,11 @@ const (
 	openTruncation
 )
 
-// place adds an entry to the open commit. If the entry does not fit, the commit is written first, and a new
+// stage adds an entry to the open commit. If the entry does not fit, the commit is written first, and a new
 // segment is started if necessary. l.writeMu must be held.
-func (l *lane) place(e *Entry) error {
+func (l *lane) stage(e *Entry) error {
 	if e.isTruncation() {
-		return l.placeCut(e)
+		return l.stageCut(e)
 	}
 	g := e.Log
 	h, err := batch.ParseHeader(e.Batch)
@@ -37,7 +37,7 @@ func (l *lane) place(e *Entry) error {
 			return err
 		}
 	}
-	if err := l.reserve(need, g.demand()); err != nil {
+	if err := l.reserve(need, g.spaceClass()); err != nil {
 		return err
 	}
 	epoch, err := l.admit(e, h)
@@ -107,14 +107,14 @@ func (l *lane) append(e *Entry, h batch.Header, epoch int32) {
 			l.shared = append(l.shared, g)
 		}
 	}
-	l.placed = append(l.placed, placed{entry: e, next: g.next, epoch: epoch, times: packed.TimesOf(&h), pos: pos, frameSize: segment.FrameHeaderLen + len(e.Batch)})
+	l.staged = append(l.staged, stagedEntry{entry: e, next: g.next, epoch: epoch, times: packed.BatchTimes(&h), pos: pos, frameSize: segment.FrameHeaderLen + len(e.Batch)})
 }
 
-// placeCut adds a truncation or reset to the open commit. l.writeMu must be held.
-func (l *lane) placeCut(e *Entry) error {
+// stageCut adds a truncation or reset to the open commit. l.writeMu must be held.
+func (l *lane) stageCut(e *Entry) error {
 	g := e.Log
 	l.flushConflicting(e)
-	if err := l.reserve(segment.FrameHeaderLen+24, forFacts); err != nil { // must precede the checks, since it may free records above Offset
+	if err := l.reserve(segment.FrameHeaderLen+24, forState); err != nil { // must precede the checks, since it may free records above Offset
 		return err
 	}
 	at, kind := e.Offset, segment.FrameTruncate
@@ -122,8 +122,8 @@ func (l *lane) placeCut(e *Entry) error {
 	switch {
 	case !g.isValidCut(e):
 		return fmt.Errorf("%s: cut to %d: %w", g.Partition(), at, ErrOffsetOutOfRange)
-	case e.Restart:
-		kind = segment.FrameRestart
+	case e.Reset:
+		kind = segment.FrameReset
 	default:
 		at, err = g.batchAt(at)
 	}
@@ -136,43 +136,43 @@ func (l *lane) placeCut(e *Entry) error {
 		}
 	}
 	buf := binary.BigEndian.AppendUint64(l.enc.Begin(kind, g.ref), uint64(at))
-	if e.Restart {
-		buf = binary.BigEndian.AppendUint64(buf, g.restarts+1)
+	if e.Reset {
+		buf = binary.BigEndian.AppendUint64(buf, g.resets+1)
 	}
 	pos, _ := l.enc.End(binary.BigEndian.AppendUint64(buf, g.Truncations()+1))
 	g.next, g.open = at, openTruncation
-	l.placed = append(l.placed, placed{entry: e, next: at, pos: pos})
+	l.staged = append(l.staged, stagedEntry{entry: e, next: at, pos: pos})
 	return nil
 }
 
 // isValidCut reports whether e is either a reset to a non-negative offset or a truncation to an offset within
 // the log. The lane's writeMu must be held.
 func (l *Log) isValidCut(e *Entry) bool {
-	if e.Restart {
+	if e.Reset {
 		return !e.Truncate && e.Offset >= 0
 	}
 	return e.Offset >= l.StartOffset() && e.Offset <= l.next
 }
 
 // reserve makes space for need more bytes in the open commit. l.writeMu must be held.
-func (l *lane) reserve(need int, d demand) error {
-	if l.latched != nil {
-		return l.latched
+func (l *lane) reserve(need int, d spaceClass) error {
+	if l.failure != nil {
+		return l.failure
 	}
-	if d < l.takes {
-		err := l.store.findRecordRoom(l, 0, d)
-		if l.noteRoom(d, err); err != nil {
+	if d < l.minClass {
+		err := l.store.findRecordSpace(l, 0, d)
+		if l.setFull(d, err); err != nil {
 			return err
 		}
-		l.takes = d
+		l.minClass = d
 	}
 	if l.file != nil && l.fits(need) {
 		return nil
 	}
-	if len(l.placed)+len(l.changes) > 0 {
+	if len(l.staged)+len(l.changes) > 0 {
 		l.flush()
-		if l.latched != nil {
-			return l.latched
+		if l.failure != nil {
+			return l.failure
 		}
 		if l.fits(need) {
 			return nil
@@ -197,22 +197,22 @@ func (l *lane) fits(need int) bool {
 		l.enc.Reset(l.header, l.pos)
 		l.begun = true
 	}
-	room := l.room()
-	isFirst := l.pos == 0 && len(l.placed)+len(l.changes) == 0 // the first entry may need the whole segment
+	space := l.remaining()
+	isFirst := l.pos == 0 && len(l.staged)+len(l.changes) == 0 // the first entry may need the whole segment
 	if !isFirst && l.store.pool.isExhausted() {
-		room -= int(l.header.SizeBytes) / listShare
+		space -= int(l.header.SizeBytes) / listDivisor
 	}
-	return need <= room
+	return need <= space
 }
 
-// listShare sets the fraction of a segment (1/listShare) that is held back for the list of live segments and
+// listDivisor sets the fraction of a segment (1/listDivisor) that is held back for the list of live segments and
 // for the state entries that must be durable no later than the list.
-const listShare = 8
+const listDivisor = 8
 
-// room returns how many more bytes the open commit can hold, allowing for the footer that the segment would
+// remaining returns how many more bytes the open commit can hold, allowing for the footer that the segment would
 // need with one more batch. l.writeMu must be held.
-func (l *lane) room() int {
-	partitions, batches := len(l.placed)+1, len(l.placed)+1
+func (l *lane) remaining() int {
+	partitions, batches := len(l.staged)+1, len(l.staged)+1
 	if l.pos > 0 {
 		partitions, batches = partitions+len(l.activeIndex), batches+l.batches
 	}

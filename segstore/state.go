@@ -35,7 +35,7 @@ type State struct {
 	entries map[string]stateEntry
 	dirty   map[string]struct{}
 	version uint64
-	dropped []span // dropped key ranges found during Open
+	dropped []keyRange // dropped key ranges found during Open
 }
 
 type stateEntry struct {
@@ -47,22 +47,22 @@ type stateEntry struct {
 	seen uint64 // latest version at which the entry was known to exist; see forgetDropped
 }
 
-// span is the range of keys [From, To). If To is "", it has no upper bound.
-type span struct {
+// keyRange is the range of keys [From, To). If To is "", it has no upper bound.
+type keyRange struct {
 	From, To string
 	Version  uint64
 }
 
-func (s span) has(key string) bool { return key >= s.From && (s.To == "" || key < s.To) }
+func (s keyRange) has(key string) bool { return key >= s.From && (s.To == "" || key < s.To) }
 
-// prefixed returns the range of keys that start with prefix.
-func prefixed(prefix string) span {
+// prefixRange returns the range of keys that start with prefix.
+func prefixRange(prefix string) keyRange {
 	last := len(prefix) - 1
-	return span{From: prefix, To: prefix[:last] + string(prefix[last]+1)}
+	return keyRange{From: prefix, To: prefix[:last] + string(prefix[last]+1)}
 }
 
-// exactly returns the range that contains only key.
-func exactly(key string) span { return span{From: key, To: key + "\x00"} }
+// singleKey returns the range that contains only key.
+func singleKey(key string) keyRange { return keyRange{From: key, To: key + "\x00"} }
 
 func newState(save func(*change) error, log *slog.Logger) *State {
 	return &State{save: save, log: log, entries: map[string]stateEntry{}, dirty: map[string]struct{}{}}
@@ -102,7 +102,7 @@ func (s *State) Put(key string, value []byte) {
 }
 
 // PutSync sets key to value and waits until the entry is durable. An entry that exceeds the limits is
-// rejected with an error. If the commit fails, with [ErrClosed], [ErrFull], [ErrLatched] or a file system
+// rejected with an error. If the commit fails, with [ErrClosed], [ErrFull], [ErrFailed] or a file system
 // error, Get still returns the new value, which may or may not become durable later.
 func (s *State) PutSync(key string, value []byte) error {
 	s.mu.Lock()
@@ -134,19 +134,19 @@ func (s *State) putOwn(key string, value []byte, save func(*change) error) error
 	if err = save(&change{put: []stateEntry{e}}); err != nil && known {
 		s.Put(key, before.Value)
 	} else if err != nil {
-		s.remove(exactly(key))
+		s.remove(singleKey(key))
 	}
 	return err
 }
 
 // Drop removes the entries whose keys start with prefix and for which gone returns true. It waits until the
-// removal is durable and returns the number of entries. It returns [ErrClosed], [ErrFull], [ErrLatched] or a
+// removal is durable and returns the number of entries. It returns [ErrClosed], [ErrFull], [ErrFailed] or a
 // file system error if the commit fails.
 func (s *State) Drop(prefix string, gone func(key string) bool) (int, error) {
 	c := &change{}
 	for _, key := range s.Keys(prefix) {
 		if gone(key) {
-			c.drop = append(c.drop, s.remove(exactly(key)))
+			c.drop = append(c.drop, s.remove(singleKey(key)))
 		}
 	}
 	if len(c.drop) == 0 {
@@ -157,7 +157,7 @@ func (s *State) Drop(prefix string, gone func(key string) bool) (int, error) {
 
 // remove removes the entries in a key range. It returns the span to write in order to make the removal
 // durable.
-func (s *State) remove(r span) span {
+func (s *State) remove(r keyRange) keyRange {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.version++
@@ -228,11 +228,11 @@ func (s *State) appendDirty(enc *segment.Encoder, slack int) (keys []string, all
 // dirtyCheckpoint reports whether key is a log's start entry that must wait for a dirty checkpoint, and
 // returns the checkpoint's key. s.mu must be held.
 func (s *State) dirtyCheckpoint(key string) (checkpoint string, isDirty bool) {
-	partition, isStart := strings.CutPrefix(key, startFact)
+	partition, isStart := strings.CutPrefix(key, startPrefix)
 	if !isStart {
 		return "", false
 	}
-	checkpoint = checkpointFact + partition
+	checkpoint = checkpointPrefix + partition
 	_, isDirty = s.dirty[checkpoint]
 	return checkpoint, isDirty
 }

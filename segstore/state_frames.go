@@ -11,7 +11,7 @@ import (
 // change is a set of state updates that become durable atomically, in one commit.
 type change struct {
 	put  []stateEntry
-	drop []span
+	drop []keyRange
 	err  error // set once the commit is done
 }
 
@@ -63,7 +63,7 @@ func (s *State) loadFrame(f segment.Frame) error {
 	case err != nil:
 		return err
 	case f.Type == segment.FrameDrop:
-		s.dropped = append(s.dropped, span{key, string(rest), version})
+		s.dropped = append(s.dropped, keyRange{key, string(rest), version})
 		s.version = max(s.version, version)
 	default:
 		s.load(stateEntry{Version: version, Key: key, Value: append([]byte{}, rest...)}, version)
@@ -91,7 +91,7 @@ func (s *State) loadPart(snap *snapshot) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.version = max(s.version, snap.Version)
-	s.dropped = append(s.dropped, span{snap.From, snap.To, snap.Version})
+	s.dropped = append(s.dropped, keyRange{snap.From, snap.To, snap.Version})
 }
 
 // forgetDropped is called after all copies of all entries have been loaded. It removes each entry that is
@@ -100,7 +100,7 @@ func (s *State) forgetDropped() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for key, e := range s.entries {
-		if slices.ContainsFunc(s.dropped, func(r span) bool { return r.Version > e.seen && r.has(key) }) {
+		if slices.ContainsFunc(s.dropped, func(r keyRange) bool { return r.Version > e.seen && r.has(key) }) {
 			delete(s.entries, key)
 		}
 	}

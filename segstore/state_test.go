@@ -15,12 +15,12 @@ import (
 
 // The state entries of all partitions together are larger than a segment. Records must still be accepted, and
 // no entry may be lost, even across restarts.
-func TestManyFacts(t *testing.T) {
+func TestManyStateEntries(t *testing.T) {
 	for _, partitions := range []int{1, 20, 200, 2048} {
 		t.Run(fmt.Sprint(partitions), func(t *testing.T) {
 			cfg := Config{Dir: t.TempDir(), MaxBytes: 256 << 20, SegmentBytes: 1 << 20}
 			if partitions == metadata.PartitionsMax*2 {
-				cfg.SegmentBytes = SegmentBytesDefault
+				cfg.SegmentBytes = DefaultSegmentBytes
 			}
 			s := openStore(t, cfg)
 			for first := 0; first < partitions; first += metadata.PartitionsMax {
@@ -59,7 +59,7 @@ func TestManyFacts(t *testing.T) {
 
 // When the disk is full of records, state entries are still stored and the store barely grows. Once the
 // records have been drained, it accepts new ones.
-func TestFactsWhenFull(t *testing.T) {
+func TestStateWhenFull(t *testing.T) {
 	s, _, g := faultyStore(t)
 	n := 0
 	for err := error(nil); err == nil; n++ {
@@ -114,20 +114,20 @@ func TestOpenWhenFull(t *testing.T) {
 }
 
 // While a lane is in the failed state, changes to state entries and streams fail and have no effect.
-func TestLatchedLaneStoresNoFacts(t *testing.T) {
+func TestFailedLaneStoresNoState(t *testing.T) {
 	s, f, g := faultyStore(t)
 	f.Inject(vfstest.Rule{Op: vfstest.OpSync, Path: "*.seg", Err: syscall.EIO})
-	if err := appendValue(s, g, t, "no"); !errors.Is(err, ErrLatched) {
+	if err := appendValue(s, g, t, "no"); !errors.Is(err, ErrFailed) {
 		t.Fatal(err)
 	}
 	for name, change := range map[string]func() error{
 		"put a state entry": func() error { return s.State().PutSync("k", []byte("v")) },
 		"add a stream":      func() error { return s.PutStream(testStream("new", 1)) },
 		"add partitions":    func() error { return s.PutStream(testStream("a", 4)) },
-		"orphan a stream":   func() error { _, err := s.SetAside("a"); return err },
+		"orphan a stream":   func() error { _, err := s.OrphanStream("a"); return err },
 		"remove":            func() error { return s.Remove("a") },
 	} {
-		if err := change(); !errors.Is(err, ErrLatched) {
+		if err := change(); !errors.Is(err, ErrFailed) {
 			t.Errorf("%s: %v, want ErrFailed", name, err)
 		}
 	}
@@ -182,8 +182,8 @@ func TestIdleStoreWritesNothing(t *testing.T) {
 // partsModel tracks the state entries that the script has stored and dropped. tried holds the entry being
 // changed.
 type partsModel struct {
-	kept, tried map[string]int
-	dropped     map[string]bool
+	stored, tried map[string]int
+	dropped       map[string]bool
 }
 
 // script changes more state entries than fit in a snapshot, so that every snapshot is partial. It fills many
@@ -199,7 +199,7 @@ func (m *partsModel) script(fsys vfs.FS) error {
 	}
 	for i := range 160 {
 		key, kept, dropped := fmt.Sprintf("f%d", i*7%40), map[string]int{}, map[string]bool{}
-		for k, v := range m.kept { // earlier crash states still refer to the old maps
+		for k, v := range m.stored { // earlier crash states still refer to the old maps
 			kept[k] = v
 		}
 		for k := range m.dropped {
@@ -219,7 +219,7 @@ func (m *partsModel) script(fsys vfs.FS) error {
 			kept[key] = i
 			delete(dropped, key)
 		}
-		m.kept, m.dropped, m.tried = kept, dropped, nil
+		m.stored, m.dropped, m.tried = kept, dropped, nil
 	}
 	return nil
 }
@@ -234,7 +234,7 @@ func TestPowerCutBetweenParts(t *testing.T) {
 			s := openStore(t, crashConfig(w.disk))
 			defer s.Close()
 			scanned = max(scanned, s.Opened().Scanned)
-			for key, want := range w.model.kept {
+			for key, want := range w.model.stored {
 				got := 0
 				fmt.Sscanf(string(s.State().Get(key)), "%06d", &got)
 				if _, maybe := w.model.tried[key]; got != want && !maybe {
@@ -256,13 +256,13 @@ func TestPowerCutBetweenParts(t *testing.T) {
 // A log's start offset must not become durable before its replica's checkpoint, even if only the start offset
 // fits in a commit's padding.
 func TestLogStartWaitsForCheckpoint(t *testing.T) {
-	card := vfstest.NewPowerCut()
-	s := openStore(t, crashConfig(card))
+	disk := vfstest.NewPowerCut()
+	s := openStore(t, crashConfig(disk))
 	defer s.Close()
 	c := testStream("a", 1)
 	c.RetentionBytes = 1
 	await.NoError(t, s.PutStream(c))
-	g, key := s.Log(pid(0)), checkpointFact+pid(0).String()
+	g, key := s.Log(pid(0)), checkpointPrefix+pid(0).String()
 	for range 20 {
 		mustAppend(t, g, "x")
 	}
@@ -276,7 +276,7 @@ func TestLogStartWaitsForCheckpoint(t *testing.T) {
 		isDurable bool
 	}{{3000, false}, {1, true}} {
 		mustAppend(t, g, padded(0, step.size))
-		after := openStore(t, crashConfig(card.Crash(0, vfstest.Tear{})))
+		after := openStore(t, crashConfig(disk.Crash(0, vfstest.Tear{})))
 		start, hasCheckpoint := after.Log(pid(0)).StartOffset(), after.State().Get(key) != nil
 		after.Close()
 		if hasMoved := start > 0; hasMoved != step.isDurable || hasCheckpoint != step.isDurable {

@@ -13,7 +13,7 @@ type counters struct {
 	repackWritten atomic.Int64
 	repacked      atomic.Int64 // number of segments
 	batches       atomic.Int64
-	latched       atomic.Int64
+	failures      atomic.Int64
 	damaged       atomic.Int64
 	committedAt   atomic.Int64 // store age at the last commit, in ms
 }
@@ -30,7 +30,7 @@ type Stats struct {
 	Commits      int64 `json:"commits"`       // one write and one flush each
 	BytesWritten int64 `json:"written_bytes"` // whole pages, including segment footers and packed files, but not the zeros that initialize a segment file
 	Batches      int64 `json:"batches"`
-	Latches      int64 `json:"latches"` // failed writes or syncs
+	Failures     int64 `json:"latches"` // failed writes or syncs
 	Damaged      int64 `json:"damaged"` // ranges of acknowledged commits that the disk has lost
 
 	PackedFiles      int    `json:"packed_files"`
@@ -43,13 +43,13 @@ type Stats struct {
 	PatchedRecords int64 `json:"patched_records"` // excludes records that are no longer in their logs
 	PatchedBytes   int64 `json:"patched_bytes"`
 
-	UsedBytes  int64  `json:"used_bytes"`
-	TotalBytes int64  `json:"total_bytes"` // includes spare segments
-	MaxBytes   int64  `json:"max_bytes"`   // limit on total_bytes
-	Segments   int    `json:"segments"`    // in use
-	Latched    bool   `json:"latched"`     // a lane has stopped after a failed write or sync and is not acknowledging anything
-	LatchCause string `json:"latch_cause,omitempty"`
-	Full       bool   `json:"full"` // a lane has no space for records
+	UsedBytes     int64  `json:"used_bytes"`
+	TotalBytes    int64  `json:"total_bytes"` // includes spare segments
+	MaxBytes      int64  `json:"max_bytes"`   // limit on total_bytes
+	Segments      int    `json:"segments"`    // in use
+	Failed        bool   `json:"latched"`     // a lane has stopped after a failed write or sync and is not acknowledging anything
+	FailureReason string `json:"latch_cause,omitempty"`
+	Full          bool   `json:"full"` // a lane has no space for records
 
 	Unreadable []string `json:"unreadable,omitempty"` // the first few ranges of records that the disk cannot read, each with its error
 
@@ -59,7 +59,7 @@ type Stats struct {
 // WritesFail reports whether a lane has stopped after a write error or its last commit failed. Both are
 // checked because a lane stops only briefly if the disk is still readable.
 func (s *Store) WritesFail() bool {
-	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.isLatched.Load() || l.flushes.Fails() })
+	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.failed.Load() || l.flushes.Failing() })
 }
 
 // PendingFlush returns how long the oldest flush in progress has been running, or 0 if there is none. It
@@ -101,7 +101,7 @@ func (s *Store) Stats() Stats {
 	s.mu.RUnlock()
 	st := Stats{
 		Commits: s.stats.commits.Load(), BytesWritten: s.stats.bytesWritten.Load(), Batches: s.stats.batches.Load(),
-		Latches: s.stats.latched.Load(), Damaged: s.stats.damaged.Load(),
+		Failures: s.stats.failures.Load(), Damaged: s.stats.damaged.Load(),
 		UsedBytes: total - spareBytes, TotalBytes: total, MaxBytes: s.pool.maxBytes, Segments: segments, Full: s.IsFull(),
 	}
 	st.PackedFiles, st.PackedBytes = s.pool.packUsage()
@@ -116,8 +116,8 @@ func (s *Store) Stats() Stats {
 	}
 	st.Patches, st.PatchedRecords, st.PatchedBytes = s.patchUsage()
 	for _, l := range s.lanes {
-		if l.isLatched.Load() {
-			st.Latched, st.LatchCause = true, *l.cause.Load()
+		if l.failed.Load() {
+			st.Failed, st.FailureReason = true, *l.failureReason.Load()
 		}
 		st.FlushSeconds = max(st.FlushSeconds, l.flushes.Typical().Seconds())
 	}

@@ -12,14 +12,14 @@ import (
 
 func TestFlushTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		card := vfstest.NewSlowCard(vfs.OS)
-		s := openWithStream(t, Config{Dir: t.TempDir(), FS: card, MaxBytes: 64 << 20}, 1)
+		disk := vfstest.NewSlowDisk(vfs.OS)
+		s := openWithStream(t, Config{Dir: t.TempDir(), FS: disk, MaxBytes: 64 << 20}, 1)
 		log := s.Logs()[0]
 		for _, flush := range []time.Duration{0, 0, 3 * time.Second, 3 * time.Second} {
 			if got := s.Stats().FlushSeconds; got >= 1 {
 				t.Errorf("FlushSeconds is %g after at most one slow flush, want less than 1", got)
 			}
-			card.PerFlush = flush
+			disk.PerFlush = flush
 			mustAppend(t, log, "x")
 		}
 		if got := s.Stats().FlushSeconds; got < 3 {

@@ -23,19 +23,19 @@ import (
 
 // Defaults and limits of a store.
 const (
-	SegmentBytesDefault = 4 << 20
+	DefaultSegmentBytes = 4 << 20
 	SegmentBytesMin     = 64 << 10
 	SegmentBytesMax     = 64 << 20
 	PartitionsMax       = 4096 // across all streams; each partition has state entries in every snapshot
 	SpareSegments       = 3    // minimum zeroed in advance: for the next segment, and for state entries and repacking if the file system fills up
-	maxBytesShare       = 0.8
+	defaultDiskFraction = 0.8
 )
 
 // Config specifies a store's directory and limits.
 type Config struct {
 	Dir          string
 	MaxBytes     int64 // total size of segments and packed files; 0 means 80% of the file system's free space
-	SegmentBytes int64 // size of one segment; 0 means SegmentBytesDefault
+	SegmentBytes int64 // size of one segment; 0 means DefaultSegmentBytes
 	Logger       *slog.Logger
 	Version      string // version of this binary, which other versions report in FormatError; "" keeps the stored one
 
@@ -76,7 +76,7 @@ type Store struct {
 	blocks      *lruCache[blockKey, []byte] // decompressed
 
 	incarnation        uint64
-	witness            *witness    // as read by Open
+	manifest           *witness    // as read by Open
 	witnessMissing     bool        // Open found segments but no manifest
 	lostLogs           []logEnd    // logs that are in the manifest but not in the journal; see claimLostLog
 	lostBytesMax       int64       // upper bound on the size of those logs
@@ -88,46 +88,46 @@ type Store struct {
 	ageBase            int64       // store age at monoBase, in ms
 	monoBase           time.Duration
 
-	changing   sync.Mutex  // serializes changes to streams
+	streamsMu  sync.Mutex  // serializes changes to streams
 	witnessDue atomic.Bool // a stream, leader epoch or segment is newer than the manifest
 
-	writer         string     // see manifest.Writer
-	witnessMu      sync.Mutex // guards the following fields; held while writing the manifest
-	witnessHalf    int64      // size of each half of the file; 0 if there is no file yet
-	witnessNumber  uint64     // number of the last manifest written
-	witnessedBytes int64      // stats.bytesWritten at that time
+	writer          string     // see manifest.Writer
+	witnessMu       sync.Mutex // guards the following fields; held while writing the manifest
+	witnessHalf     int64      // size of each half of the file; 0 if there is no file yet
+	witnessNumber   uint64     // number of the last manifest written
+	bytesAtManifest int64      // stats.bytesWritten at that time
 
-	mu            sync.RWMutex
-	streams       map[string]metadata.StreamConfig
-	logs          map[metadata.PartitionID]*Log
-	refs          map[uint32]*Log // by number
-	nextRef       uint32
-	segments      map[uint64]*segmentInfo // sealed and active, by segment ID
-	order         [][]uint64              // segment IDs by lane, oldest first
-	begunSegments map[uint64]uint32       // segment ID → slot, until the first commit is on disk
-	newestID      uint64                  // highest segment ID
+	mu             sync.RWMutex
+	streams        map[string]metadata.StreamConfig
+	logs           map[metadata.PartitionID]*Log
+	refs           map[uint32]*Log // by number
+	nextRef        uint32
+	segments       map[uint64]*segmentInfo // sealed and active, by segment ID
+	segmentsByLane [][]uint64              // segment IDs by lane, oldest first
+	begunSegments  map[uint64]uint32       // segment ID → slot, until the first commit is on disk
+	newestID       uint64                  // highest segment ID
 
 	reclaimMu   sync.Mutex   // held while freeing segments and packs
 	reclaimLast atomic.Int64 // Clock.Mono time of the last search for space
 
 	beforeFree []func(*Log, int64) // see BeforeFree; guarded by reclaimMu
 
-	reclaim  chan struct{} // wakes Run to look for segments to free
-	closing  atomic.Bool
-	openRoom atomic.Int64 // bytes remaining in the segment of the last commit
-	stats    counters
-	repacker repacker
-	inMemory memoryPatches
-	usageMu  sync.Mutex // held by Usage
-	added    float64    // see Usage.AddedBytes; guarded by usageMu
-	pacer    pacer
+	reclaim         chan struct{} // wakes Run to look for segments to free
+	closing         atomic.Bool
+	activeRemaining atomic.Int64 // bytes remaining in the segment of the last commit
+	stats           counters
+	repacker        repacker
+	inMemory        memoryPatches
+	usageMu         sync.Mutex // held by Usage
+	added           float64    // see Usage.AddedBytes; guarded by usageMu
+	pacer           pacer
 
 	readFailures readFailures
 
-	alone     atomic.Bool       // see SetWithoutReplicas
-	lossesMu  sync.Mutex        // held while modifying Losses
-	lossesNew atomic.Bool       // some Losses are not yet durable
-	limiter   *retry.LogLimiter // a disk that lost one range may have lost a thousand; the status lists them all
+	unreplicated atomic.Bool       // see SetWithoutReplicas
+	lossesMu     sync.Mutex        // held while modifying Losses
+	lossesNew    atomic.Bool       // some Losses are not yet durable
+	limiter      *retry.LogLimiter // a disk that lost one range may have lost a thousand; the status lists them all
 }
 
 // segmentInfo describes a live segment. It is only a few dozen bytes, so that a large backlog needs little
@@ -144,7 +144,7 @@ type segmentInfo struct {
 	age     int64 // store age, in ms
 	sealed  atomic.Bool
 
-	need atomic.Pointer[need] // see isNeeded; nil if unknown
+	neededBy atomic.Pointer[recordRange] // see isNeeded; nil if unknown
 
 	// Guarded by Store.reclaimMu; see markPacked.
 	packedLogs  []uint32      // logs whose records in this segment have been repacked
@@ -158,7 +158,7 @@ func (c *Config) setDefaults() error {
 	if c.Dir == "" {
 		return errors.New("store: no directory specified")
 	}
-	c.SegmentBytes = cmp.Or(c.SegmentBytes, SegmentBytesDefault)
+	c.SegmentBytes = cmp.Or(c.SegmentBytes, DefaultSegmentBytes)
 	if c.SegmentBytes < SegmentBytesMin || c.SegmentBytes > SegmentBytesMax || c.SegmentBytes%segment.PageSize != 0 {
 		return fmt.Errorf("store: segment size is %d, but must be a multiple of %d from %d to %d",
 			c.SegmentBytes, segment.PageSize, SegmentBytesMin, SegmentBytesMax)
@@ -191,9 +191,9 @@ func (s *Store) maxBytes(own int64) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	share := int64(float64(free+own) * maxBytesShare)
-	s.isCrowded = share < own
-	return max(share, own), nil
+	limit := int64(float64(free+own) * defaultDiskFraction)
+	s.isCrowded = limit < own
+	return max(limit, own), nil
 }
 
 // age returns the total time the store has been open, in ms. Retention uses it instead of the wall clock so
@@ -290,7 +290,7 @@ func (s *Store) Run(ctx context.Context) error {
 func (s *Store) wake() { retry.Wake(s.reclaim) }
 
 // Close commits the queued groups, saves the state entries and unlocks the directory. Subsequent appends fail
-// with [ErrClosed]. Close returns any error from [Store.SaveFacts] or from writing the manifest; the store is
+// with [ErrClosed]. Close returns any error from [Store.SaveState] or from writing the manifest; the store is
 // closed regardless.
 func (s *Store) Close() error {
 	if s.closing.Swap(true) {
@@ -301,40 +301,40 @@ func (s *Store) Close() error {
 	}
 	s.repacker.acquire() // wait for any pack being written to be abandoned
 	s.repacker.release()
-	err := errors.Join(s.SaveFacts(), s.writeWitness(true))
+	err := errors.Join(s.SaveState(), s.writeWitness(true))
 	s.closeFiles()
 	return err
 }
 
-// factsLane returns the lane for state entries that belong to no stream, preferring one that is in use and
+// stateLane returns the lane for state entries that belong to no stream, preferring one that is in use and
 // has not failed.
-func (s *Store) factsLane() *lane {
-	home := s.lanes[factsLaneDefault]
+func (s *Store) stateLane() *lane {
+	best := s.lanes[defaultStateLane]
 	for _, l := range s.lanes {
-		works, used := !l.isLatched.Load(), l.needed.Load() > 0
+		works, used := !l.failed.Load(), l.firstNeeded.Load() > 0
 		if !works || !used {
 			continue
 		}
-		if home.needed.Load() == 0 || home.isLatched.Load() {
-			home = l
+		if best.firstNeeded.Load() == 0 || best.failed.Load() {
+			best = l
 		}
 	}
-	return home
+	return best
 }
 
-const factsLaneDefault = 1 // the "normal" lane
+const defaultStateLane = 1 // the "normal" lane
 
-// SaveFacts makes all state entries durable in one commit. It returns [ErrFull], [ErrLatched] or a file
+// SaveState makes all state entries durable in one commit. It returns [ErrFull], [ErrFailed] or a file
 // system error if the commit fails.
-func (s *Store) SaveFacts() error {
+func (s *Store) SaveState() error {
 	changes := s.state.changed()
 	if len(changes) == 0 {
 		return nil
 	}
-	l := s.factsLane()
-	l.work.Lock()
-	defer l.work.Unlock()
-	return l.commitFacts(changes...)
+	l := s.stateLane()
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	return l.commitChanges(changes...)
 }
 
 // closeFiles closes all open files.

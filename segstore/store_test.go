@@ -142,7 +142,7 @@ func TestStateLoadOrder(t *testing.T) {
 	for _, e := range []stateEntry{{Version: 3, Key: "n/1"}, {Version: 9, Key: "n/2"}, {Version: 7, Key: "n/3"}, {Version: 7, Key: "m"}} {
 		found.load(e, e.Version)
 	}
-	found.dropped = append(found.dropped, span{"n/", "n0", 8})
+	found.dropped = append(found.dropped, keyRange{"n/", "n0", 8})
 	found.loadPart(&snapshot{Lane: 1, From: "p", Version: 20, State: []stateEntry{{Version: 2, Key: "p/old"}}})
 	found.load(stateEntry{Version: 19, Key: "p/dropped"}, 19)
 	found.load(stateEntry{Version: 21, Key: "p/new"}, 21)

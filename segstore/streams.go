@@ -56,13 +56,13 @@ func (s *Store) eachStream(fn func(*streamRecord)) error {
 // changing the lane is rejected, because stored records would become unreadable.
 //
 // It returns a descriptive error if the configuration is invalid or exceeds a limit, and [ErrClosed],
-// [ErrFull], [ErrLatched] or a file system error if the commit fails.
+// [ErrFull], [ErrFailed] or a file system error if the commit fails.
 func (s *Store) PutStream(c metadata.StreamConfig) error {
 	if err := c.Validate(); err != nil {
 		return err
 	}
-	s.changing.Lock()
-	defer s.changing.Unlock()
+	s.streamsMu.Lock()
+	defer s.streamsMu.Unlock()
 	if old, known := s.Stream(c.Name); known && old == c {
 		return nil
 	}
@@ -133,7 +133,7 @@ func (s *Store) bindStream(rec *streamRecord) {
 		g := s.logOf(ref, rec.lane())
 		g.removed.Store(rec.Removed > 0)
 		g.siteOnly.Store(isSiteOnly(&rec.Config))
-		if rec.Removed > 0 || metadata.IsForeign(rec.Config.Name) {
+		if rec.Removed > 0 || metadata.IsOrphan(rec.Config.Name) {
 			g.isPinned.Store(false)
 		}
 		g.isLocal.Store(!rec.Config.Drains())
@@ -147,7 +147,7 @@ func (s *Store) bindStream(rec *streamRecord) {
 // isSiteOnly reports whether a stream's records are kept by retention alone. By contrast, parked records are
 // kept until their leader has them and table records until Release, unless the stream has been orphaned.
 func isSiteOnly(c *metadata.StreamConfig) bool {
-	return !c.Drains() && (!metadata.IsReserved(c.Name) || metadata.IsOfGateway(c.Name))
+	return !c.Drains() && (!metadata.IsReserved(c.Name) || metadata.IsGatewayLocal(c.Name))
 }
 
 // logOf returns the log with the given number, creating an unnamed one if necessary.

@@ -63,7 +63,7 @@ func (l *lane) setUnclean() {
 // commit, the disk has lost commits. After a clean shutdown, each log must end exactly at the offset in the
 // manifest. After a crash that lost commits, it must not end below that offset.
 func (s *Store) checkWitness() {
-	w := s.witness
+	w := s.manifest
 	if b := s.state.Get(startsKey); len(b) == 8 && binary.BigEndian.Uint64(b) > w.Starts { // a later Open could not write the manifest because the disk was full
 		s.incarnation, w.Clean = binary.BigEndian.Uint64(b), false
 	}
@@ -73,11 +73,11 @@ func (s *Store) checkWitness() {
 		if s.witnessMissing {
 			l.setUnclean()
 		}
-		if i >= len(w.Commits) || w.Commits[i] <= l.confirmed.Load() {
+		if i >= len(w.Commits) || w.Commits[i] <= l.syncedSeq.Load() {
 			continue
 		}
 		l.lostEnd = true
-		s.log.Error("the disk lost acknowledged commits: the journal ends too early", incident.DiskDamage.Attr(), "lane", l.name(), "end", l.confirmed.Load(), "knownEnd", w.Commits[i])
+		s.log.Error("the disk lost acknowledged commits: the journal ends too early", incident.DiskDamage.Attr(), "lane", l.name(), "end", l.syncedSeq.Load(), "knownEnd", w.Commits[i])
 		if !w.Clean {
 			l.setUnclean()
 		}
@@ -111,7 +111,7 @@ func (l *Log) claimLostLog() {
 		return
 	}
 	l.mu.Lock()
-	if l.tailNext = s.lostLogs[i].End; !s.witness.Clean {
+	if l.tailNext = s.lostLogs[i].End; !s.manifest.Clean {
 		l.tailUnknown = s.lostBytesMax
 	}
 	l.mu.Unlock()

@@ -24,7 +24,7 @@ type VerifyReport struct {
 	Bytes       int64                      `json:"bytes"` // total size of the batches
 	Partitions  map[string]PartitionReport `json:"partitions"`
 	Problems    []string                   `json:"problems"`
-	Mended      []string                   `json:"mended,omitempty"` // damage that loses no records because there is another copy
+	Repaired    []string                   `json:"mended,omitempty"` // damage that loses no records because there is another copy
 	Lost        []Loss                     `json:"lost,omitempty"`   // permanent losses found by earlier runs
 }
 
@@ -112,7 +112,7 @@ func (v *verifier) readSegments(s *Store) {
 		for seg := s.segmentFrom(l.index, 0); seg != nil; seg = s.segmentFrom(l.index, seg.id+1) {
 			v.report.Commits += int64(seg.lastSeq + 1 - seg.firstSeq)
 			for _, key := range s.state.Keys(damageKey(l, seg.id)) {
-				v.problems.addPlace(slotName(seg.slot), string(s.state.Get(key)))
+				v.problems.addLocation(slotName(seg.slot), string(s.state.Get(key)))
 			}
 			if seg.sealed.Load() {
 				x, _ := s.indexOf(seg) // on error, later reads will find the records missing
@@ -133,11 +133,11 @@ func (v *verifier) read(p *verifiedLog, limit int64) {
 	for p.Next < min(limit, b.limit) {
 		from := p.Next
 		raw, err := p.log.read(from, b, v.buf[:0], readSpanMax)
-		lost, isLost := errors.AsType[*CorruptError](err)
+		lost, ok := errors.AsType[*CorruptError](err)
 		switch v.buf = raw; {
 		case err == nil:
 			v.count(p, raw)
-		case isLost:
+		case ok:
 			lost.FirstOffset = from
 			v.problems.add("%v", lost)
 			p.Next = lost.LastOffset + 1
@@ -161,12 +161,12 @@ func (v *verifier) addRepairs(log *verifiedLog) {
 		for next, end, more := g.Patched(last + 1); more && next == last+1; next, end, more = g.Patched(last + 1) {
 			last = end
 		}
-		place := ""
+		location := ""
 		_, err := g.readJournal(first, g.synced(), nil, 1)
 		if lost, ok := errors.AsType[*CorruptError](err); ok && lost.File != "" {
-			place = " from " + lost.File
+			location = " from " + lost.File
 		}
-		v.repaired.add("%s: records %d to %d can't be read%s, and were fetched from another gateway", g.Partition(), first, last, place)
+		v.repaired.add("%s: records %d to %d can't be read%s, and were fetched from another gateway", g.Partition(), first, last, location)
 		at = last + 1
 	}
 	for _, p := range g.packsIn(allOffsets) {
@@ -217,7 +217,7 @@ func (v *verifier) finish(lost []logEnd) VerifyReport {
 		v.problems.add("%s: the disk has lost all of it", x.id())
 		v.report.Partitions[x.id().String()] = PartitionReport{Next: x.End, Missing: x.End}
 	}
-	v.report.Problems, v.report.Mended = v.problems.lines(), v.repaired.lines()
+	v.report.Problems, v.report.Repaired = v.problems.lines(), v.repaired.lines()
 	return v.report
 }
 
@@ -238,9 +238,9 @@ func (f *findings) add(format string, args ...any) {
 	f.all = append(f.all, fmt.Sprintf(format, args...))
 }
 
-// addPlace adds the location of a loss, along with the file it is in. If Open has just found and logged the
+// addLocation adds the location of a loss, along with the file it is in. If Open has just found and logged the
 // loss, the existing line is amended instead.
-func (f *findings) addPlace(file, text string) {
+func (f *findings) addLocation(file, text string) {
 	i := slices.IndexFunc(f.all, func(line string) bool { return strings.HasSuffix(line, text) })
 	if i >= 0 {
 		f.all[i] = file + ": " + text

@@ -127,7 +127,7 @@ func TestRemoteClientWithoutKey(t *testing.T) {
 	r := startRemote(t, nil)
 	other, err := sitekey.Generate()
 	await.NoError(t, err)
-	if _, err := r.client(t, other).Status(t.Context()); !errors.Is(err, sitekey.ErrKeysDiffer) {
+	if _, err := r.client(t, other).Status(t.Context()); !errors.Is(err, sitekey.ErrKeyMismatch) {
 		t.Errorf("another key: got %v, want ErrKeysDiffer", err)
 	}
 	// A client without a certificate that accepts any server.

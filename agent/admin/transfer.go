@@ -16,7 +16,7 @@ import (
 
 // RecordTransfer exports stored records, and imports those of another gateway.
 type RecordTransfer interface {
-	Export(ctx context.Context, q transfer.Query, give func(*transfer.Piece) error) error
+	Export(ctx context.Context, q transfer.Query, give func(*transfer.Fragment) error) error
 	Import(ctx context.Context, c transfer.Chunk) (transfer.ImportResult, error)
 }
 
@@ -37,7 +37,7 @@ func (s *Server) export(w http.ResponseWriter, r *http.Request) {
 	}
 	control, out := http.NewResponseController(w), msgpack.NewEncoder(w)
 	last := api.ExportMessage{Ended: true}
-	err := s.Transfer.Export(r.Context(), q, func(p *transfer.Piece) error {
+	err := s.Transfer.Export(r.Context(), q, func(p *transfer.Fragment) error {
 		_ = control.SetWriteDeadline(time.Now().Add(transferTimeout))
 		return out.Encode(api.ExportMessage{Piece: p})
 	})

@@ -17,19 +17,19 @@ import (
 // fakeTransfer is a RecordTransfer that exports pieces and records its calls.
 type fakeTransfer struct {
 	query   transfer.Query
-	moved   transfer.MoveOrder
+	moved   transfer.MoveRequest
 	chunks  []transfer.Chunk
 	err     error
 	entered chan struct{} // if not nil, Import sends here, and then waits for leave
 	leave   chan struct{}
 }
 
-var pieces = []transfer.Piece{
+var pieces = []transfer.Fragment{
 	{Origin: transfer.Origin{Site: "s", Gateway: "g", Store: "01"}, Partition: metadata.PartitionID{Stream: "mqtt", Partition: 3}, First: 1, Next: 3, Records: 2, Batches: []byte{0, 255}},
 	{Partition: metadata.PartitionID{Stream: "mqtt", Partition: 3}, First: 3, Next: 9, Lost: "a \"bad\" block\nof flash"},
 }
 
-func (f *fakeTransfer) Export(_ context.Context, q transfer.Query, give func(*transfer.Piece) error) error {
+func (f *fakeTransfer) Export(_ context.Context, q transfer.Query, give func(*transfer.Fragment) error) error {
 	f.query = q
 	for i := range pieces {
 		if err := give(&pieces[i]); err != nil {
@@ -39,7 +39,7 @@ func (f *fakeTransfer) Export(_ context.Context, q transfer.Query, give func(*tr
 	return f.err
 }
 
-func (f *fakeTransfer) Move(_ context.Context, o transfer.MoveOrder) (transfer.MoveResult, error) {
+func (f *fakeTransfer) Move(_ context.Context, o transfer.MoveRequest) (transfer.MoveResult, error) {
 	f.moved = o
 	return transfer.MoveResult{Skipped: []drain.Range{{From: 1, To: 2}}, InDoubt: true}, f.err
 }
@@ -66,13 +66,13 @@ func serveTransfer(t *testing.T, c *fakeTransfer) *api.Client {
 func TestExport(t *testing.T) {
 	fake := &fakeTransfer{}
 	c := serveTransfer(t, fake)
-	var got []transfer.Piece
-	collect := func(p *transfer.Piece) error { got = append(got, *p); return nil }
+	var got []transfer.Fragment
+	collect := func(p *transfer.Fragment) error { got = append(got, *p); return nil }
 	q := transfer.Query{Stream: "a&b", From: export.Undrained, To: 7, Move: true}
 	if err := c.Export(t.Context(), q, collect); err != nil || fake.query != q || !reflect.DeepEqual(got, pieces) {
 		t.Errorf("got query %+v, pieces %+v, %v; want %+v, %+v", fake.query, got, err, q, pieces)
 	}
-	o := transfer.MoveOrder{Store: "01", Export: "x", Partition: pieces[0].Partition, To: 9}
+	o := transfer.MoveRequest{Store: "01", Export: "x", Partition: pieces[0].Partition, To: 9}
 	if m, err := c.Move(t.Context(), o); err != nil || fake.moved != o || !m.InDoubt || !slices.Equal(m.Skipped, []drain.Range{{From: 1, To: 2}}) {
 		t.Errorf("got %+v, %v for order %+v; want the answer to %+v", m, err, fake.moved, o)
 	}
@@ -81,7 +81,7 @@ func TestExport(t *testing.T) {
 		t.Errorf("got %v, want the error of the RecordTransfer", err)
 	}
 	full := errors.New("the stick is full")
-	if err := c.Export(t.Context(), q, func(*transfer.Piece) error { return full }); !errors.Is(err, full) {
+	if err := c.Export(t.Context(), q, func(*transfer.Fragment) error { return full }); !errors.Is(err, full) {
 		t.Errorf("got %v, want the error of the callback", err)
 	}
 }

@@ -57,5 +57,5 @@ func (d *Document) Counts() (stored, drained int64) {
 
 // IsOfClients reports whether devices and other clients on site write to the stream, and not the gateways themselves.
 func (s *Stream) IsOfClients() bool {
-	return !metadata.IsReserved(s.Name) && !metadata.IsOfDownlink(s.Name)
+	return !metadata.IsReserved(s.Name) && !metadata.IsDownlink(s.Name)
 }

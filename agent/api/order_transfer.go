@@ -17,7 +17,7 @@ import (
 // Orders for exports and imports.
 var (
 	// MoveExported lets the drain leave out records that were exported.
-	MoveExported = order[transfer.MoveOrder, transfer.MoveResult](Route{Pattern: "POST /export/move"})
+	MoveExported = order[transfer.MoveRequest, transfer.MoveResult](Route{Pattern: "POST /export/move"})
 	// ExportRoute is the route of Client.Export.
 	ExportRoute = declare(Route{Pattern: "GET /export", Audit: AuditAsExport})
 	// ImportRoute is the route of Client.Import.
@@ -26,14 +26,14 @@ var (
 
 // ExportMessage is one message of an export.
 type ExportMessage struct {
-	Piece   *transfer.Piece // nil in the last message
-	Ended   bool            // this is the last message
-	Problem string          // error that ended the export; "" if it is complete
+	Piece   *transfer.Fragment // nil in the last message
+	Ended   bool               // this is the last message
+	Problem string             // error that ended the export; "" if it is complete
 }
 
 // Export calls give with the records that match q, and implements export.Source. It returns the first error of give, the error with
 // which the gateway has ended the export, or that of any [Client] request. An export that is cut short is an error.
-func (c *Client) Export(ctx context.Context, q transfer.Query, give func(*transfer.Piece) error) error {
+func (c *Client) Export(ctx context.Context, q transfer.Query, give func(*transfer.Fragment) error) error {
 	text, err := json.Marshal(q)
 	if err != nil {
 		return err
@@ -62,7 +62,7 @@ func (c *Client) Export(ctx context.Context, q transfer.Query, give func(*transf
 }
 
 // Move sends MoveExported, and implements export.Source. Its errors are those of any [Client] request.
-func (c *Client) Move(ctx context.Context, o transfer.MoveOrder) (transfer.MoveResult, error) {
+func (c *Client) Move(ctx context.Context, o transfer.MoveRequest) (transfer.MoveResult, error) {
 	return MoveExported.Send(ctx, c, o)
 }
 

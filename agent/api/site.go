@@ -255,12 +255,12 @@ type Quorum struct {
 
 // VirtualIP is the site's virtual IP as one gateway knows it. It mirrors vip.Status.
 type VirtualIP struct {
-	Address       string  `json:"address"`                  // the holder's, or else this gateway's; without a prefix length
-	Holder        string  `json:"holder"`                   // "": this gateway knows none
-	VacantSeconds float64 `json:"vacant_seconds,omitempty"` // since this gateway has last known a holder, or since its start
-	Failure       string  `json:"failure,omitempty"`        // why this gateway has not got the vacant address
-	Conflict      string  `json:"conflict,omitempty"`       // hardware address of a second machine that answers for the address
-	Unusable      string  `json:"unusable,omitempty"`       // why this gateway could not hold it, with the cure; set by the agent
+	Address           string  `json:"address"`                  // the holder's, or else this gateway's; without a prefix length
+	Owner             string  `json:"holder"`                   // "": this gateway knows none
+	UnassignedSeconds float64 `json:"vacant_seconds,omitempty"` // since this gateway has last known a holder, or since its start
+	Failure           string  `json:"failure,omitempty"`        // why this gateway has not got the vacant address
+	Conflict          string  `json:"conflict,omitempty"`       // hardware address of a second machine that answers for the address
+	Unusable          string  `json:"unusable,omitempty"`       // why this gateway could not hold it, with the cure; set by the agent
 }
 
 // ReplicaStats are counters since the process started. They mirror replica.Stats.
@@ -281,7 +281,7 @@ type Starved struct {
 // ParkingStats are counters since the process started, summed over all partitions. They mirror forward.Counts.
 type ParkingStats struct {
 	Parked     int64 `json:"batches_parked"`
-	Confirmed  int64 `json:"records_confirmed"`   // because they were parked
+	Acked      int64 `json:"records_confirmed"`   // because they were parked
 	HandedOver int64 `json:"batches_handed_over"` // sent from the parked log to the leader
 	Resent     int64 `json:"batches_resent"`
 	Renewed    int64 `json:"producers_renewed"` // new producer ids after a leader forgot the old one

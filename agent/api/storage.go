@@ -33,7 +33,7 @@ type StoreStats struct {
 	Commits      int64 `json:"commits"`       // one write and one flush each
 	BytesWritten int64 `json:"written_bytes"` // whole pages, with the footers of segments and packed files, without the zeros that prepare a segment file
 	Batches      int64 `json:"batches"`
-	Latches      int64 `json:"latches"` // failed writes or syncs
+	Failures     int64 `json:"latches"` // failed writes or syncs
 	Damaged      int64 `json:"damaged"` // ranges of commits that were confirmed and that flash has lost
 
 	PackedFiles      int    `json:"packed_files"`
@@ -46,13 +46,13 @@ type StoreStats struct {
 	PatchedRecords int64 `json:"patched_records"` // without those that their logs no longer have
 	PatchedBytes   int64 `json:"patched_bytes"`
 
-	UsedBytes  int64  `json:"used_bytes"`
-	TotalBytes int64  `json:"total_bytes"` // with segments that are ready for use
-	MaxBytes   int64  `json:"max_bytes"`   // limit of total_bytes
-	Segments   int    `json:"segments"`    // in use
-	Latched    bool   `json:"latched"`     // a lane has stopped after a failed write or sync, and confirms nothing
-	LatchCause string `json:"latch_cause,omitempty"`
-	Full       bool   `json:"full"` // a lane has no space for records
+	UsedBytes     int64  `json:"used_bytes"`
+	TotalBytes    int64  `json:"total_bytes"` // with segments that are ready for use
+	MaxBytes      int64  `json:"max_bytes"`   // limit of total_bytes
+	Segments      int    `json:"segments"`    // in use
+	Failed        bool   `json:"latched"`     // a lane has stopped after a failed write or sync, and confirms nothing
+	FailureReason string `json:"latch_cause,omitempty"`
+	Full          bool   `json:"full"` // a lane has no space for records
 
 	Unreadable []string `json:"unreadable,omitempty"` // the first ranges of records that the disk fails to read, with the error
 

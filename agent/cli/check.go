@@ -161,7 +161,7 @@ func showCheck(b *strings.Builder, p colors, r *segstore.VerifyReport) {
 	switch {
 	case len(r.Problems) > 0:
 		found = p.red("damage found")
-	case len(r.Mended) > 0:
+	case len(r.Repaired) > 0:
 		found = "all damage is mended"
 	}
 	writeLine(b, "%s, %s, %s, %s, %s: %s", files, human.Plural(r.Commits, "commit"),
@@ -169,10 +169,10 @@ func showCheck(b *strings.Builder, p colors, r *segstore.VerifyReport) {
 	for _, problem := range r.Problems {
 		writeLine(b, "%s", problem)
 	}
-	if len(r.Mended) > 0 {
+	if len(r.Repaired) > 0 {
 		b.WriteString("mended:\n")
 	}
-	for _, mended := range r.Mended {
+	for _, mended := range r.Repaired {
 		writeLine(b, "%s", mended)
 	}
 	if len(r.Lost) > 0 {

@@ -94,7 +94,7 @@ func classify(err error) *exitError {
 	case errors.Is(err, api.ErrUnreachable):
 		return &exitError{err, "check that this gateway is on, its address, and whether a firewall lets you reach the port; " +
 			"`cistern site` at another gateway shows whether it is alive", exitNotRunning}
-	case errors.Is(err, sitekey.ErrKeysDiffer):
+	case errors.Is(err, sitekey.ErrKeyMismatch):
 		return &exitError{err, "the file in --key-file has no key of this site, or an old one: copy it from a gateway that runs", exitFailed}
 	case errors.Is(err, api.ErrNoUplink):
 		return &exitError{err, "configure one in [uplink], or carry the records by hand with `cistern export`", exitFailed}

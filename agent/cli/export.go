@@ -144,7 +144,7 @@ func (f *exportFlags) run(c *cobra.Command, from export.Source, disk vfs.FS) err
 	o := export.Options{Dir: f.out, Producer: "cistern " + fullVersion(), Query: f.query, Progress: byteMeter(c, "exported"), FS: disk}
 	m, err := export.Export(c.Context(), from, o)
 	switch {
-	case errors.Is(err, export.ErrOccupied):
+	case errors.Is(err, export.ErrNotEmpty):
 		return withHint(err, "name an empty or a new folder; if it holds an interrupted export, delete that")
 	case errors.Is(err, export.ErrNotMoved):
 		return withHint(err, "run the same command again")

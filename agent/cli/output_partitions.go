@@ -159,7 +159,7 @@ func partitionTitle(name string) string {
 	if of, parked := strings.CutPrefix(name, metadata.ParkedPrefix); parked {
 		return of + " (parked)"
 	}
-	if metadata.IsForeign(name) {
+	if metadata.IsOrphan(name) {
 		return metadata.Origin(name) + " (orphaned)"
 	}
 	return name

@@ -63,7 +63,7 @@ func electAll(c *cobra.Command, client *api.Client, o api.ElectOrder) error {
 	}
 	n := 0
 	for s, p := range d.Partitions() {
-		if d.Site == nil || p.Leader != "" || metadata.IsOfGateway(s.Name) {
+		if d.Site == nil || p.Leader != "" || metadata.IsGatewayLocal(s.Name) {
 			continue
 		}
 		n++

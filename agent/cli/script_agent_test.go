@@ -69,7 +69,7 @@ func (s *script) startFake(file string) error {
 // emptyTransfer has no records to export.
 type emptyTransfer struct{ admin.RecordTransfer }
 
-func (emptyTransfer) Export(context.Context, transfer.Query, func(*transfer.Piece) error) error {
+func (emptyTransfer) Export(context.Context, transfer.Query, func(*transfer.Fragment) error) error {
 	return nil
 }
 

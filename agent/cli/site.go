@@ -143,7 +143,7 @@ func memberNotes(m *api.Member, all bool) []string {
 
 // addressLine returns the site's address for devices, and its holder.
 func addressLine(a *api.VirtualIP) string {
-	return human.Printable(a.Address + ", held by " + cmp.Or(a.Holder, "no gateway"))
+	return human.Printable(a.Address + ", held by " + cmp.Or(a.Owner, "no gateway"))
 }
 
 // quorumLine returns the number of gateways that are alive, and the state of the quorum.

@@ -54,7 +54,7 @@ func newSiteKey() *cobra.Command {
 	c.AddCommand(
 		newKeyOrder("add", "add a new key to a key file, before the old ones", func(path string) (string, error) {
 			k, err := sitekey.Add(path)
-			return fmt.Sprintf(keyAddNext, path, k.Fingerprint(), k.Fingerprint()[:sitekey.MarkLen]), err
+			return fmt.Sprintf(keyAddNext, path, k.Fingerprint(), k.Fingerprint()[:sitekey.ShortFingerprintLen]), err
 		}),
 		newKeyOrder("drop", "remove all keys but the newest from a key file", func(path string) (string, error) {
 			k, dropped, err := sitekey.Drop(path)

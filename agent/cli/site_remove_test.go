@@ -108,7 +108,7 @@ func makeSite(t *testing.T, dir string) {
 	await.NoError(t, err)
 	ctx, cancel := context.WithCancel(await.Context(t))
 	defer cancel()
-	self := gossip.Member{Name: "gateway-1", Meta: gossip.Meta{Address: address, Expect: 1}}
+	self := gossip.Member{Name: "gateway-1", Meta: gossip.Meta{Address: address, BootstrapExpect: 1}}
 	keeper := &quorum.Keeper{Quorum: q, Members: func() []gossip.Member { return []gossip.Member{self} }, Logger: quiet,
 		Changed: func() (<-chan struct{}, func()) { return nil, func() {} }}
 	var running sync.WaitGroup

@@ -101,7 +101,7 @@ func TestLimitsInSample(t *testing.T) {
 		{"[stream]", "partitions", 1, metadata.PartitionsMax},
 		{"[stream]", "replicas", 0, metadata.ReplicasMax},
 		{"[stream]", "min_insync", 0, metadata.ReplicasMax},
-		{"[mqtt.source]", "window", 1, source.WindowMax},
+		{"[mqtt.source]", "window", 1, source.MaxWindow},
 		{"kafka", "client_bytes_per_second", 1 << 10, 1 << 40},
 	} {
 		for value, allowed := range map[int64]bool{test.low: true, test.high: true, test.low - 1: false, test.high + 1: false} {
@@ -157,7 +157,7 @@ ca_file = "ca.pem"
 	await.NoError(t, err)
 	want := metadata.StreamConfig{
 		Name: "alarms", Partitions: 3, Lane: "alarm", Acks: metadata.AcksLeader, Codec: metadata.CodecLZ4,
-		CommitWindow: 20 * time.Millisecond, CommitLatencyMax: time.Second, CommitBytes: metadata.CommitBytesDefault,
+		CommitWindow: 20 * time.Millisecond, CommitLatencyMax: time.Second, CommitBytes: metadata.DefaultCommitBytes,
 		RetentionTime: 14 * day, RetentionBytes: 2 << 30, DropUndrained: true, WhenFull: metadata.DropOldest,
 	}
 	if got := c.Streams[0]; got != want {

@@ -11,7 +11,7 @@ type Internal struct {
 	RampUp         bool          `toml:"ramp_up"`          // see pace.Config
 	RebalanceAfter time.Duration `toml:"rebalance_after"`  // see controller.Policy
 	DrainBackAfter time.Duration `toml:"drain_back_after"` // 0 for that of controller.DefaultPolicy
-	ParkAfter      time.Duration `toml:"park_after"`       // 0 for forward.ParkAfterDefault
+	ParkAfter      time.Duration `toml:"park_after"`       // 0 for forward.DefaultParkAfter
 	ProbeInterval  time.Duration `toml:"probe_interval"`   // 0 for that of the gossip.Profile
 	ProbeTimeout   time.Duration `toml:"probe_timeout"`    // the same
 }

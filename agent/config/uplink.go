@@ -97,7 +97,7 @@ func (u *Uplink) HasFixedTopic() bool {
 // These two have topics of their own.
 func (c *Config) DrainedStreams() (names []string) {
 	for _, s := range c.Streams {
-		if s.Drains() && !metadata.IsOfDownlink(s.Name) && s.Name != metadata.AuditStream {
+		if s.Drains() && !metadata.IsDownlink(s.Name) && s.Name != metadata.AuditStream {
 			names = append(names, s.Name)
 		}
 	}

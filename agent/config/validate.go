@@ -232,7 +232,7 @@ func (d *document) validateRoutes(c *Config) {
 		d.require(!strings.HasPrefix(r.Filter, "$"), path+".filter", "", "is %q; topics that start with $ are never stored", r.Filter)
 		hint := cmp.Or(didYouMean(r.Stream, names), fmt.Sprintf("add [[stream]] with name = %q", r.Stream))
 		d.require(slices.Contains(names, r.Stream), path+".stream", hint, "stream %q is not declared", r.Stream)
-		d.require(!metadata.IsOfDownlink(r.Stream), path+".stream", "", "is %q; only [downlink] writes to this stream", r.Stream)
+		d.require(!metadata.IsDownlink(r.Stream), path+".stream", "", "is %q; only [downlink] writes to this stream", r.Stream)
 		d.require(r.Stream != metadata.AuditStream, path+".stream", "", "is %q; only the gateway writes to the audit log", r.Stream)
 		s, _ := c.Stream(r.Stream)
 		d.require(!r.Tombstone || s.Partitioner == metadata.PartitionByKey, path+".tombstone", "use the partitioner \"key\" for this stream",
@@ -362,14 +362,14 @@ func (d *document) validateDownlink(c *Config) {
 	}
 	d.require(c.HasSiteName(), "gateway.site", `give the site a name that no other one has, such as site = "plant-7" in [gateway]`,
 		"is %q, like that of every site without a name; with [downlink], all of them would get the same commands", c.Gateway.Site)
-	for _, name := range []string{metadata.OrdersStream, metadata.ReceiptsStream} {
+	for _, name := range []string{metadata.CommandsStream, metadata.ReceiptsStream} {
 		i := slices.IndexFunc(c.Streams, func(s metadata.StreamConfig) bool { return s.Name == name })
 		if i < 0 {
 			i, c.Streams = len(c.Streams), append(c.Streams, metadata.DefaultStreamConfig(name))
 		}
 		s := &c.Streams[i]
 		d.require(s.Partitions == 1, fmt.Sprintf("stream[%d].partitions", i), "", "is %d; the streams of [downlink] have one partition", s.Partitions)
-		s.SiteOnly, s.Acks = name == metadata.OrdersStream, metadata.AcksAll
+		s.SiteOnly, s.Acks = name == metadata.CommandsStream, metadata.AcksAll
 	}
 }
 

@@ -161,7 +161,7 @@ func (d *document) readList(path string, values []any, into reflect.Value, k dec
 			d.written[p] = value{}
 		}
 		if s, isStream := entry.Addr().Interface().(*metadata.StreamConfig); isStream {
-			s.CommitBytes = metadata.CommitBytesDefault // it has no key
+			s.CommitBytes = metadata.DefaultCommitBytes // it has no key
 		}
 		if s, isStream := entry.Addr().Interface().(*metadata.StreamConfig); isStream && nameOf(v) == metadata.AuditStream {
 			*s = metadata.AuditStreamConfig()

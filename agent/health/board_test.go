@@ -16,8 +16,8 @@ func TestPatternOf(t *testing.T) {
 		{nil, board.OK},
 		{[]api.Code{api.ClockUnsynced, api.NoUplinkConfigured}, board.OK},
 		{[]api.Code{api.UplinkDown}, board.NoUplink},
-		{[]api.Code{api.RecordsParked, api.UplinkDown}, board.Site},
-		{[]api.Code{api.DiskNearlyFull, api.RecordsParked}, board.Card},
+		{[]api.Code{api.RecordsParked, api.UplinkDown}, board.SiteProblem},
+		{[]api.Code{api.DiskNearlyFull, api.RecordsParked}, board.DiskProblem},
 		{[]api.Code{api.StoreLatched, api.GatewayFenced}, board.Failing},
 	} {
 		var active []api.ActiveWarning

@@ -56,7 +56,7 @@ type Config struct {
 
 	Store          *segstore.Store
 	Records        *ingest.Accumulator // of Store, for the history
-	Flash          *quota.Flash
+	Flash          *quota.Disk
 	Budget         *ingest.Budget // nil without a write budget
 	WriteBudget    int64          // bytes a day; 0 without a limit
 	WriteBudgetWhy string

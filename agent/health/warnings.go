@@ -35,7 +35,7 @@ func (r *Reporter) warn(d *api.Document) {
 // warnOfGateway updates the warnings about flash, the clock, the drain, the site and the sources.
 func (r *Reporter) warnOfGateway(d *api.Document) {
 	h, s := r.health, &d.Storage
-	h.Update(api.StoreLatched, s.Latched, "%s", s.LatchCause)
+	h.Update(api.StoreLatched, s.Failed, "%s", s.FailureReason)
 	h.Update(api.ClockUnset, d.Gateway.Clock == clock.Unset, "it shows %s", time.Now().UTC().Format(time.DateTime))
 	h.Update(api.ClockUnsynced, d.Gateway.Clock == clock.Unsynced, "it shows %s", time.Now().UTC().Format(time.DateTime))
 	zone := ZoneWarning(&r.config.Uplink)

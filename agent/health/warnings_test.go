@@ -22,7 +22,7 @@ func TestWarningsOfGateway(t *testing.T) {
 	}{
 		"no problem":      {api.Document{}, ""},
 		"full, drained":   {api.Document{Storage: api.Storage{StoreStats: api.StoreStats{UsedBytes: 90, MaxBytes: 100}, CapacityBytes: 90, BacklogBytes: 9}}, ""},
-		"latched":         {api.Document{Storage: api.Storage{StoreStats: api.StoreStats{Latched: true}}}, api.StoreLatched},
+		"latched":         {api.Document{Storage: api.Storage{StoreStats: api.StoreStats{Failed: true}}}, api.StoreLatched},
 		"uplink down":     {api.Document{Uplink: status.Uplink{State: status.UplinkDown}}, api.UplinkDown},
 		"uplink connects": {api.Document{Uplink: status.Uplink{State: status.UplinkConnecting, Since: time.Now()}}, ""},
 		"centre too old":  {api.Document{Uplink: status.Uplink{State: status.UplinkUp, TooOld: "the brokers lack Fetch"}}, api.CentreTooOld},
@@ -36,7 +36,7 @@ func TestWarningsOfGateway(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := config.Default()
-			a := New(Config{File: &c, Health: new(warn.Health), Metrics: metrics.NewSet(), Flash: quota.NewFlash(0, nil)})
+			a := New(Config{File: &c, Health: new(warn.Health), Metrics: metrics.NewSet(), Flash: quota.NewDisk(0, nil)})
 			a.warnOfGateway(&test.doc)
 			active := a.health.Active()
 			switch {

@@ -22,13 +22,13 @@ func (s *Site) openAlone() error {
 	}
 	s.Quorum = standalone.New(standalone.Config{
 		Site: fmt.Sprintf("%x", s.store.ID()), Name: s.name,
-		Streams:   slices.DeleteFunc(s.store.Streams(), func(c metadata.StreamConfig) bool { return metadata.IsOfGateway(c.Name) }),
+		Streams:   slices.DeleteFunc(s.store.Streams(), func(c metadata.StreamConfig) bool { return metadata.IsGatewayLocal(c.Name) }),
 		Epoch:     func(p metadata.PartitionID) int32 { return s.store.Log(p).Epoch() },
 		PutStream: s.store.PutStream,
 		Apply:     s.applyToReplicas,
 	})
 	s.lastStop, s.removal = s.Quorum.Image(), &removal{}
-	s.openReplicas(replica.Config{IsAlone: true}, forward.Config{IsAlone: true})
+	s.openReplicas(replica.Config{IsAlone: true}, forward.Config{Standalone: true})
 	_ = s.Replicas.Registered(standalone.Node, standalone.Incarnation) // can't fail: it has no metadata yet
 	s.applyToReplicas(s.Quorum.Image())
 	return nil

@@ -115,8 +115,8 @@ func (s *Site) dropFenced(before, image *metadata.Image) {
 func (s *Site) storeIdentity() (r registration, isReady bool) {
 	stats := s.store.Stats()
 	r.storeID = s.cfg.storeName(&s.owner)
-	r.storeIncarnation = s.store.Incarnation()*metadata.StartStep + s.random<<4 + uint64(stats.Latches) + s.skipped.Load()
-	return r, !stats.Latched
+	r.storeIncarnation = s.store.Incarnation()*metadata.StartStep + s.random<<4 + uint64(stats.Failures) + s.skipped.Load()
+	return r, !stats.Failed
 }
 
 // skipIncarnations raises the store incarnation above the last one in the site's metadata, if this card was restored from
@@ -241,7 +241,7 @@ func (s *Site) register(ctx context.Context) error {
 	}
 	r := metadata.Register{Name: c.Gateway.Name, Address: s.Address, Zone: c.Site.Zone, Weight: int32(c.Site.Weight), Version: s.cfg.Version,
 		StoreID: want.storeID, StoreIncarnation: want.storeIncarnation, Unclean: s.isUnclean(), Restored: s.skipped.Load() > 0 && s.isFirstRegistration(),
-		SetAside: s.owner.SetAside, Unreplicated: s.unreplicated(), Kafka: c.Kafka.AdvertisedAddress(s.Address)}
+		Orphans: s.owner.SetAside, Unreplicated: s.unreplicated(), Kafka: c.Kafka.AdvertisedAddress(s.Address)}
 	for _, src := range c.MQTT.Sources {
 		r.Sources = append(r.Sources, src.URL)
 	}
@@ -345,8 +345,8 @@ func (s *Site) gossipUpdate() func(*gossip.Meta) {
 	inherited := s.Forward.Inherited()
 	return func(m *gossip.Meta) {
 		m.InheritedRecords, m.InheritedAt = inherited.Records, inherited.LastAt
-		m.DrainStopped, m.NoMajority, m.HasQuarantine = drain.Stopped, noMajority, drain.Quarantined > 0
-		m.Formed, m.Incarnation, m.Uplink, m.FlashFree, m.FlashLatched, m.FlushSeconds = formed, incarnation, drain.Uplink, free, fails, flush
+		m.DrainStopped, m.NoMajority, m.HasDeadLetters = drain.Stopped, noMajority, drain.Quarantined > 0
+		m.SiteID, m.Incarnation, m.Uplink, m.DiskFree, m.DiskFailed, m.FlushSeconds = formed, incarnation, drain.Uplink, free, fails, flush
 	}
 }
 

@@ -83,7 +83,7 @@ func (s *Site) electUnclean(ctx context.Context, id metadata.PartitionID, image 
 	if end, ok := ends[to]; ok {
 		response.GivenUp = fmt.Sprintf("every record from offset %d on that only %s had", end.Offset, lastComplete(p, image))
 	}
-	if image.IsSetAside(image.CompleteLogs(p)) && image.Streams[id.Stream].Config.Drains() {
+	if image.IsOrphaned(image.CompleteLogs(p)) && image.Streams[id.Stream].Config.Drains() {
 		response.GivenUp += ", but only on site: upstream still gets them from an orphaned log"
 	}
 	if dryRun {

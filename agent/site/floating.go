@@ -124,7 +124,7 @@ func (f *fitnessFacts) fitness() (vip.Fitness, string) {
 
 // isSelfCutOff reports whether m is this gateway, and can't connect to a majority of the site.
 func (f *fitnessFacts) isSelfCutOff(m gossip.Member) bool {
-	return m.Name == f.name && 2*len(m.Meta.Unreached.List()) > len(f.present)
+	return m.Name == f.name && 2*len(m.Meta.Unreachable.List()) > len(f.present)
 }
 
 // isOtherWithRoom reports whether m is another gateway whose disk is far from full. During a long outage of the uplink all disks fill
@@ -140,7 +140,7 @@ func (f *fitnessFacts) isOtherWithRoom(m gossip.Member) bool {
 func (f *fitnessFacts) unreachedLeader() string {
 	var doubted []string
 	for _, m := range f.present {
-		if unreached := m.Meta.Unreached.List(); len(unreached) > 0 {
+		if unreached := m.Meta.Unreachable.List(); len(unreached) > 0 {
 			doubted = append(append(doubted, m.Name), unreached...)
 		}
 	}
@@ -167,7 +167,7 @@ func (s *Site) floatingStatus() *vip.Status {
 	if !s.config.ListensOnAll() {
 		status.Unusable = errNoListener.Error()
 	} else if status.Address != prefix.Addr().String() {
-		status.Unusable = fmt.Sprintf("%s holds %s, and this gateway has %s: use the same address in [site] on all", status.Holder, status.Address, prefix.Addr())
+		status.Unusable = fmt.Sprintf("%s holds %s, and this gateway has %s: use the same address in [site] on all", status.Owner, status.Address, prefix.Addr())
 	} else if err := vip.Check(prefix); err != nil {
 		status.Unusable = err.Error()
 	}

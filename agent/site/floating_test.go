@@ -29,12 +29,12 @@ func TestFitness(t *testing.T) {
 			f.diskFull, f.present[1].Meta.FullLanes, f.present[2].Meta.DiskLow = true, 1, true
 		}, vip.Fit},
 		"partition without a leader":                {func(f *fitnessFacts) { f.image.Streams["s"].Partitions[0].Leader = metadata.NoNode }, vip.Fit},
-		"can't reach anybody":                       {func(f *fitnessFacts) { f.present[0].Meta.Unreached = "g2,g3" }, vip.Isolated},
-		"can't reach the leader":                    {func(f *fitnessFacts) { f.present[0].Meta.Unreached = "g2" }, vip.Impaired},
-		"can't reach a follower":                    {func(f *fitnessFacts) { f.present[0].Meta.Unreached = "g3" }, vip.Fit},
-		"g3 can't reach the leader, not probed yet": {func(f *fitnessFacts) { f.present[2].Meta.Unreached = "g2" }, vip.Impaired},
+		"can't reach anybody":                       {func(f *fitnessFacts) { f.present[0].Meta.Unreachable = "g2,g3" }, vip.Isolated},
+		"can't reach the leader":                    {func(f *fitnessFacts) { f.present[0].Meta.Unreachable = "g2" }, vip.Impaired},
+		"can't reach a follower":                    {func(f *fitnessFacts) { f.present[0].Meta.Unreachable = "g3" }, vip.Fit},
+		"g3 can't reach the leader, not probed yet": {func(f *fitnessFacts) { f.present[2].Meta.Unreachable = "g2" }, vip.Impaired},
 		"only g3 can't reach the leader": {func(f *fitnessFacts) {
-			f.present[2].Meta.Unreached, f.reached = "g2", []string{"g2"}
+			f.present[2].Meta.Unreachable, f.reached = "g2", []string{"g2"}
 		}, vip.Fit},
 	} {
 		f := fitnessFacts{name: "g1", image: metadata.NewImage(), raftLeader: "g2"}

@@ -121,7 +121,7 @@ func (f *Folder) beginLogs(o *logOwner, keep func(metadata.StreamConfig) bool) e
 	}
 	if isComplete {
 		all := append(o.SetAside, metadata.Logs{Store: f.storeName(o), Incarnation: f.Store.Incarnation() * metadata.StartStep})
-		o.SetAside = all[max(0, len(all)-metadata.AsideMax):]
+		o.SetAside = all[max(0, len(all)-metadata.MaxOrphans):]
 	}
 	o.Logs = rand.Text()[:8]
 	return nil
@@ -134,7 +134,7 @@ func (f *Folder) setAside(keep func(metadata.StreamConfig) bool) error {
 		return err
 	}
 	for _, c := range f.Store.StreamsByAge() {
-		if metadata.IsOfGateway(c.Name) || keep(c) {
+		if metadata.IsGatewayLocal(c.Name) || keep(c) {
 			continue
 		}
 		aside, err := replica.FreeName(f.Store, c.Name)

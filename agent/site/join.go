@@ -24,7 +24,7 @@ type joinState struct {
 	gossip      string   // address on which this gateway listens for gossip
 
 	inTouch, expect int // gateways that gossip reaches, and that form a site; expect is 0 if this one was invited to a site
-	search          gossip.Search
+	search          gossip.DiscoveryStatus
 	advertised      string   // gossip address of this gateway, for the others
 	remembered      []string // gossip addresses of other gateways
 }
@@ -38,10 +38,10 @@ func (s *Site) joinState(q quorum.Status) *joinState {
 		return nil
 	}
 	j := &joinState{refused: refused, site: q.Site, forming: q.Forming, leader: q.Leader, seesLeader: s.seesLeader(), siteAddress: s.Address, gossip: s.config.Site.Gossip}
-	j.inTouch, j.expect, j.search, j.advertised, j.remembered = s.inTouch(), s.expect(), s.Gossip.Search(), s.Gossip.Addr(), s.memory.Load().addresses()
+	j.inTouch, j.expect, j.search, j.advertised, j.remembered = s.inTouch(), s.expect(), s.Gossip.DiscoveryStatus(), s.Gossip.Addr(), s.memory.Load().addresses()
 	j.noMajority = true
 	for _, m := range s.Gossip.Members() {
-		if m.State == gossip.Alive && m.Meta.Formed != "" && m.Name != s.name {
+		if m.State == gossip.Alive && m.Meta.SiteID != "" && m.Name != s.name {
 			j.members = append(j.members, m.Name)
 			j.noMajority = j.noMajority && m.Meta.NoMajority
 		}
@@ -85,7 +85,7 @@ func (j *joinState) whyTooFew() string {
 	switch {
 	case j.expect == 0 && len(j.remembered) > 0:
 		return fmt.Sprintf("it was invited to a site, and can't reach %s: allow UDP and TCP to that port, and to %s", strings.Join(j.remembered, ", "), j.advertised)
-	case !j.search.IsOn || j.inTouch >= j.expect:
+	case !j.search.Enabled || j.inTouch >= j.expect:
 		return ""
 	case len(j.search.Absent) > 0:
 		return fmt.Sprintf("%s. mDNS has found %s, which is no member: it needs a name of its own, and UDP and TCP to that port", count, strings.Join(j.search.Absent, ", "))

@@ -35,7 +35,7 @@ func (s *Site) checkSegmentsOf(gateway string, batchBytes int) error {
 
 // checkSegment returns an error if a large batch does not fit the segments of a gateway.
 func checkSegment(gateway string, segmentBytes int64, batchBytes int) error {
-	if segmentBytes < min(int64(batchBytes)+segmentReserve, segstore.SegmentBytesDefault) {
+	if segmentBytes < min(int64(batchBytes)+segmentReserve, segstore.DefaultSegmentBytes) {
 		return fmt.Errorf("gateway %s has segments of %s: its [storage] needs max_bytes of 48MiB", gateway, human.Bytes(segmentBytes))
 	}
 	return nil

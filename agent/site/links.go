@@ -43,12 +43,12 @@ func (s *Site) reportLinks(ctx context.Context) error {
 			} else {
 				reached = append(reached, m.Name)
 			}
-			if links[i].LosesLarge {
+			if links[i].DropsLargePackets {
 				losesLarge = losesLarge.With(m.Name)
 			}
 		}
 		s.reached.Store(&reached)
-		if err := s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.Unreached, m.LosesLarge = unreached, losesLarge }); err != nil {
+		if err := s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.Unreachable, m.DropsLargePackets = unreached, losesLarge }); err != nil {
 			s.log.Warn("links that don't work can't be reported to the site", "unreached", unreached, "error", err)
 		}
 	}
@@ -67,7 +67,7 @@ func (s *Site) longestRoundTrip() (longest time.Duration) {
 func (s *Site) isUnreached(n metadata.NodeID) bool {
 	name := s.Quorum.Image().NameOf(n)
 	return slices.ContainsFunc(s.Gossip.Members(), func(m gossip.Member) bool {
-		return m.Name == s.name && slices.Contains(m.Meta.Unreached.List(), name)
+		return m.Name == s.name && slices.Contains(m.Meta.Unreachable.List(), name)
 	})
 }
 
@@ -109,7 +109,7 @@ func (s *Site) doubtfulMembers() []gossip.Member {
 		}
 	}
 	for _, m := range present {
-		if reported := slices.Concat(m.Meta.Unreached.List(), m.Meta.LosesLarge.List()); len(reported) > 0 {
+		if reported := slices.Concat(m.Meta.Unreachable.List(), m.Meta.DropsLargePackets.List()); len(reported) > 0 {
 			names = append(append(names, m.Name), reported...)
 		}
 	}
@@ -133,7 +133,7 @@ func (s *Site) reportStalls(ctx context.Context) error {
 	for {
 		stalls := s.Replicas.IsUnfitToLead(s.config.Internal.RebalanceAfter) || s.raft.FlushStalls()
 		_ = s.Gossip.UpdateMeta(func(m *gossip.Meta) { // run logs an error
-			m.FlushStalls, m.RaftFails, m.FullLanes = stalls, s.raft.IsStuck(), s.store.FullLanes()
+			m.FlushStalls, m.RaftFailing, m.FullLanes = stalls, s.raft.IsStuck(), s.store.FullLanes()
 			m.DiskLow = s.cfg.IsDiskLow != nil && s.cfg.IsDiskLow()
 		})
 		s.noteFullDisks()
@@ -147,8 +147,8 @@ func (s *Site) reportStalls(ctx context.Context) error {
 // or assignments then, so it must give up its duties by itself.
 func (s *Site) isLeftBehind() bool {
 	present := s.presentMembers()
-	isStuck := slices.ContainsFunc(present, func(m gossip.Member) bool { return m.Name == s.name && m.Meta.RaftFails })
-	return isStuck && slices.ContainsFunc(present, func(m gossip.Member) bool { return !m.Meta.RaftFails })
+	isStuck := slices.ContainsFunc(present, func(m gossip.Member) bool { return m.Name == s.name && m.Meta.RaftFailing })
+	return isStuck && slices.ContainsFunc(present, func(m gossip.Member) bool { return !m.Meta.RaftFailing })
 }
 
 // HasPeerWithUplink reports whether another gateway that is alive says that its uplink is up.

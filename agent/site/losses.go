@@ -101,7 +101,7 @@ func (s *Site) unreplicated() int64 {
 	records, image := s.cfg.Drain().Quarantined, s.Quorum.Image()
 	for _, log := range s.store.Logs() {
 		name := log.Partition().Stream
-		if !metadata.IsForeign(name) || image.Streams[name] != nil {
+		if !metadata.IsOrphan(name) || image.Streams[name] != nil {
 			continue
 		}
 		if c, _ := s.store.Stream(name); c.Drains() {

@@ -97,10 +97,10 @@ func (s *Site) minInsync(id metadata.PartitionID) int {
 	return controller.MinInsync(image.Streams[id.Stream].Config, p.Settled())
 }
 
-// ConfirmsParked reports whether a stream of the site confirms messages that only this gateway has.
-func (s *Site) ConfirmsParked() bool {
+// CanAckParked reports whether a stream of the site confirms messages that only this gateway has.
+func (s *Site) CanAckParked() bool {
 	return slices.ContainsFunc(s.Streams(), func(c metadata.StreamConfig) bool {
-		return !metadata.IsReserved(c.Name) && s.Forward.ConfirmsParked(metadata.PartitionID{Stream: c.Name}, c.Acks)
+		return !metadata.IsReserved(c.Name) && s.Forward.CanAckParked(metadata.PartitionID{Stream: c.Name}, c.Acks)
 	})
 }
 

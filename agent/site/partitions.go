@@ -166,7 +166,7 @@ func awaitedLast(p *metadata.PartitionState, image *metadata.Image) string {
 	switch {
 	case logs.Store == "":
 		return "records that the flash of " + strings.Join(image.NamesOf(p.LastISR), ", ") + " lost"
-	case image.IsSetAside(logs):
+	case image.IsOrphaned(logs):
 		return api.AwaitsElection
 	case len(p.ISR) == 0:
 		return "the former card of " + strings.Join(image.NamesOf(p.LastISR), ", ")

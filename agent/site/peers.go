@@ -57,7 +57,7 @@ func (s *Site) checkPeer(to metadata.Member, _ error) {
 		}()
 		ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
 		defer cancel()
-		if err := s.Gossip.Probe(ctx, to.Name); !errors.Is(err, gossip.ErrRefused) {
+		if err := s.Gossip.Probe(ctx, to.Name); !errors.Is(err, gossip.ErrConnRefused) {
 			return
 		}
 		level := s.endedLevel(to)

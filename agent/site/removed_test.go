@@ -102,7 +102,7 @@ func TestRemovedGatewayTruncatesUnconfirmedRecords(t *testing.T) {
 		if err := errors.Join(owner.save(state), f.claimLogsAlone()); err != nil {
 			t.Fatal(err)
 		}
-		if !metadata.IsForeign(log.Partition().Stream) || log.EndOffset() != want {
+		if !metadata.IsOrphan(log.Partition().Stream) || log.EndOffset() != want {
 			t.Errorf("clean removal %v: %s ends at %d, want a log that is set aside and ends at %d", isClean, log.Partition(), log.EndOffset(), want)
 		}
 	}

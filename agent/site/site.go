@@ -71,7 +71,7 @@ type Site struct {
 	// A site of one has none of these.
 	Port     *transport.Port
 	Gossip   *gossip.Membership
-	Floating *vip.Address // Start does not run it
+	Floating *vip.Manager // Start does not run it
 	Address  string       // of the site port, for other gateways
 	SaltKey  []byte       // see users.Verifier
 
@@ -162,7 +162,7 @@ func (s *Site) open() error {
 	if s.Gossip, err = gossip.New(gossip.Config{
 		Name: s.name, Bind: c.Gossip, Advertise: host, Key: keys[0], Older: keys[1:], Join: c.Join, MDNS: c.MDNS, Site: s.config.Gateway.Site,
 		Profile: gossipProfile, Logger: s.log, Busy: s.newActivity(), Remembered: func() []string { return s.memory.Load().addresses() },
-		Meta: gossip.Meta{Address: s.Address, Zone: c.Zone, Version: s.cfg.Version, Expect: s.expect(), Formed: s.ID(), RareHeartbeats: s.allowsRareHeartbeats(),
+		Meta: gossip.Meta{Address: s.Address, Zone: c.Zone, Version: s.cfg.Version, BootstrapExpect: s.expect(), SiteID: s.ID(), RareHeartbeats: s.allowsRareHeartbeats(),
 			SegmentBytes: s.config.Internal.SegmentBytes},
 	}); err != nil {
 		return listen.Explain(listen.KeyGossip, err)
@@ -216,7 +216,7 @@ func (s *Site) openQuorum(profile quorum.Profile) (err error) {
 	if err := s.claimLogs(); err != nil {
 		return err
 	}
-	s.lost = slices.DeleteFunc(replica.Unclean(s.store), func(p metadata.PartitionID) bool { return metadata.IsOfGateway(p.Stream) })
+	s.lost = slices.DeleteFunc(replica.Unclean(s.store), func(p metadata.PartitionID) bool { return metadata.IsGatewayLocal(p.Stream) })
 	s.removal, err = newRemoval(s.store.State(), s.ID())
 	return err
 }
@@ -248,7 +248,7 @@ func (s *Site) openReplicas(r replica.Config, f forward.Config) {
 // profiles returns the timings of gossip and raft for the configured kind of network, or that of the host's interface. Timings
 // in the configuration override them.
 func profiles(c *config.Config, host string) (gossip.Profile, quorum.Profile) {
-	name, g := gossip.ProfileOf(host)
+	name, g := gossip.ProfileFor(host)
 	switch c.Site.Profile {
 	case config.ProfileWired:
 		name, g = c.Site.Profile, gossip.Wired()
@@ -305,7 +305,7 @@ func (s *Site) runQuorum(ctx context.Context) error {
 	switch {
 	case errors.Is(err, quorum.ErrDiverged):
 		return errors.Join(err, s.noteRollback(), s.restartWithoutLogs())
-	case errors.Is(err, quorum.ErrNotEnded):
+	case errors.Is(err, quorum.ErrShutdownTimeout):
 		return nil
 	}
 	return err
@@ -344,8 +344,8 @@ func (s *Site) missingStream() string {
 			return r.Stream
 		}
 	}
-	if _, ok := s.Stream(metadata.OrdersStream); !ok && s.config.Downlink.Topic != "" { // a connection keeps its routes
-		return metadata.OrdersStream
+	if _, ok := s.Stream(metadata.CommandsStream); !ok && s.config.Downlink.Topic != "" { // a connection keeps its routes
+		return metadata.CommandsStream
 	}
 	return ""
 }

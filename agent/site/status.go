@@ -19,13 +19,13 @@ func (s *Site) Describe(d *api.Document, addStreams func(*api.Document)) {
 	addStreams(d)
 	image := s.Image()
 	d.Site = s.status(image)
-	d.Site.HealthScore, d.Site.NameConflict, d.Site.OtherKey = s.Gossip.HealthScore(), s.nameConflict(), s.Gossip.OtherKey()
+	d.Site.HealthScore, d.Site.NameConflict, d.Site.OtherKey = s.Gossip.HealthScore(), s.nameConflict(), s.Gossip.KeyMismatches()
 	d.Site.ConfigDiffs, d.Site.ReplicaStats, d.Site.ReplicaError = []string{}, api.ReplicaStats(s.Replicas.Stats()), s.ReplicaError()
 	if !s.cfg.IsChanging() {
 		d.Site.ConfigDiffs = s.configDiffs()
 	}
 	d.Site.Parking, d.Site.Mending = api.ParkingStats(f.Counts), s.mending(image)
-	if err := s.Gossip.Search().Err; err != nil {
+	if err := s.Gossip.DiscoveryStatus().Err; err != nil {
 		d.Site.NoMDNS = fmt.Sprintf("%v. %s", err, joinCure(s.Gossip.Addr()))
 	}
 	d.Site.Address = (*api.VirtualIP)(s.floatingStatus())
@@ -132,15 +132,15 @@ func metaStatus(m *gossip.Meta) api.Meta {
 		Address:       m.Address,
 		Zone:          m.Zone,
 		Version:       m.Version,
-		Formed:        m.Formed,
+		Formed:        m.SiteID,
 		Uplink:        m.Uplink,
-		FlashFree:     m.FlashFree,
-		FlashLatched:  m.FlashLatched,
+		FlashFree:     m.DiskFree,
+		FlashLatched:  m.DiskFailed,
 		FlushSeconds:  m.FlushSeconds,
 		DrainStopped:  m.DrainStopped,
-		HasQuarantine: m.HasQuarantine,
+		HasQuarantine: m.HasDeadLetters,
 		Keys:          m.Keys,
-		Unreached:     api.Names(m.Unreached),
-		LosesLarge:    api.Names(m.LosesLarge),
+		Unreached:     api.Names(m.Unreachable),
+		LosesLarge:    api.Names(m.DropsLargePackets),
 	}
 }

@@ -63,7 +63,7 @@ func TestAwaited(t *testing.T) {
 		{metadata.PartitionState{Replicas: all, LastISR: []metadata.NodeID{1}}, 0, "records that the flash of g1 lost"},
 	} {
 		m := image.Members[2]
-		m.SetAside = []metadata.Logs{{Store: "card", Incarnation: test.aside * metadata.StartStep}}
+		m.Orphans = []metadata.Logs{{Store: "card", Incarnation: test.aside * metadata.StartStep}}
 		image.Members[2] = m
 		if got := awaited(&test.p, image); got != test.want {
 			t.Errorf("%+v, set aside at start %d: got %q, want %q", test.p, test.aside, got, test.want)

@@ -44,7 +44,7 @@ func (o *Outbox) TryUpstream(ctx context.Context, hasSite func(*segstore.Store) 
 		o.checkLeftoverStreams(&report, hasSite)
 		return report, nil
 	case *mqttsink.Sink:
-		needs := mqttsink.Needs{ViaProxy: viaProxy, LiveFirst: liveFirst, IsRandomID: o.config.Uplink.MQTT.ClientID == ""}
+		needs := mqttsink.Needs{ViaProxy: viaProxy, LiveFirst: liveFirst, RandomID: o.config.Uplink.MQTT.ClientID == ""}
 		return sink.Check(ctx, needs), nil
 	}
 	return preflight.Report{}, fmt.Errorf("there is no check for an upstream of type %T", sink)
@@ -87,7 +87,7 @@ func (o *Outbox) streamsWithoutTopic(store *segstore.Store) (names []string) {
 		p := log.Partition()
 		origin := metadata.Origin(p.Stream)
 		isDeclared := slices.ContainsFunc(o.config.Streams, func(s metadata.StreamConfig) bool { return s.Name == origin })
-		if isDeclared || metadata.IsReserved(origin) || metadata.IsOfDownlink(origin) {
+		if isDeclared || metadata.IsReserved(origin) || metadata.IsDownlink(origin) {
 			continue
 		}
 		stream, _ := store.Stream(p.Stream)

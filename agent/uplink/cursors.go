@@ -105,7 +105,7 @@ func partitionOf(key string) (metadata.PartitionID, error) {
 
 // isOwn reports whether the log of p is orphaned and not adopted, or belongs to a site of one.
 func (c *Cursors) isOwn(p metadata.PartitionID) bool {
-	return c.cfg.IsAlone || metadata.IsOfGateway(p.Stream)
+	return c.cfg.IsAlone || metadata.IsGatewayLocal(p.Stream)
 }
 
 // Get implements drain.State.

@@ -20,7 +20,7 @@ func (o *Outbox) CommandSource() (downlink.Source, error) {
 	}
 	c, err := o.kafkaConfig()
 	source := &kafkasource.Source{Client: sink.Client(), Login: c.Client, Topic: topic, Group: commandGroup(site), SiteID: o.siteID, Fallbacks: sink.Fallbacks(),
-		Wait: kafkasink.ProbeInterval - 2*time.Second, Answered: sink.NoteAnswer, Logger: o.log}
+		Wait: kafkasink.ProbeInterval - 2*time.Second, Answered: sink.RecordResponse, Logger: o.log}
 	if c.CreateTopics {
 		source.CreateTopic = sink.CreateTopic
 	}

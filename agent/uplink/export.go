@@ -16,7 +16,7 @@ import (
 )
 
 // Export implements export.Source.
-func (o *Outbox) Export(ctx context.Context, q transfer.Query, emit func(*transfer.Piece) error) error {
+func (o *Outbox) Export(ctx context.Context, q transfer.Query, emit func(*transfer.Fragment) error) error {
 	logs := slices.DeleteFunc(o.store.Logs(), func(log *segstore.Log) bool {
 		stream, _ := o.store.Stream(log.Partition().Stream)
 		return !isExported(&stream, &q)
@@ -38,7 +38,7 @@ func (o *Outbox) Export(ctx context.Context, q transfer.Query, emit func(*transf
 	for i, log := range logs {
 		stream, _ := o.store.Stream(log.Partition().Stream)
 		for _, r := range ranges[i] {
-			err := export.Read(ctx, log, r, shaper, o.codecOf(log.Partition().Stream), func(p *transfer.Piece) error {
+			err := export.Read(ctx, log, r, shaper, o.codecOf(log.Partition().Stream), func(p *transfer.Fragment) error {
 				p.Origin, p.SiteOnly = origin, !stream.Drains()
 				return emit(p)
 			})
@@ -57,7 +57,7 @@ func isExported(c *metadata.StreamConfig, q *transfer.Query) bool {
 	if metadata.IsTable(name) || q.Stream == "" && !c.Drains() { // tables may have secrets
 		return false
 	}
-	if metadata.IsForeign(name) && q.From <= 0 && q.To == 0 {
+	if metadata.IsOrphan(name) && q.From <= 0 && q.To == 0 {
 		return q.Stream == "" || q.Stream == name || q.Stream == metadata.Origin(name)
 	}
 	return q.Stream == name || q.Stream == "" && !metadata.IsReserved(name)
@@ -89,7 +89,7 @@ func (o *Outbox) rangesOf(log *segstore.Log, q *transfer.Query) ([]drain.Range, 
 }
 
 // Move implements export.Source.
-func (o *Outbox) Move(ctx context.Context, order transfer.MoveOrder) (m transfer.MoveResult, err error) {
+func (o *Outbox) Move(ctx context.Context, order transfer.MoveRequest) (m transfer.MoveResult, err error) {
 	log := o.store.Log(order.Partition)
 	if log == nil || order.Store != o.exportOrigin().Store {
 		return m, errors.New("the export is of another gateway's records")

@@ -136,7 +136,7 @@ func (o *Outbox) drainedPartitions(stream string, partition int32) ([]metadata.P
 
 // isDrained reports whether the records of a stream go to the centre.
 func (o *Outbox) isDrained(stream string) bool {
-	if metadata.IsOfGateway(stream) {
+	if metadata.IsGatewayLocal(stream) {
 		c, _ := o.store.Stream(stream)
 		return c.Drains()
 	}
@@ -173,7 +173,7 @@ func (o *Outbox) pauseHere(ctx context.Context, all []metadata.PartitionID, on b
 
 // pause pauses or resumes a partition that this gateway drains. The site stores that, which needs a majority.
 func (o *Outbox) pause(ctx context.Context, p metadata.PartitionID, on bool) error {
-	if !metadata.IsOfGateway(p.Stream) {
+	if !metadata.IsGatewayLocal(p.Stream) {
 		if err := o.site.CheckMajority(); err != nil {
 			return err
 		}

@@ -100,7 +100,7 @@ func TestOrdersWithoutUplink(t *testing.T) {
 	if _, err := a.SkipDrain(t.Context(), order); !errors.Is(err, api.ErrNoUplink) {
 		t.Errorf("skip: got %v, want %v", err, api.ErrNoUplink)
 	}
-	move := transfer.MoveOrder{Store: a.exportOrigin().Store, Partition: p, To: 4}
+	move := transfer.MoveRequest{Store: a.exportOrigin().Store, Partition: p, To: 4}
 	if got, err := a.Move(t.Context(), move); err != nil || len(got.Skipped) != 1 || got.Skipped[0] != (drain.Range{From: 0, To: 4}) {
 		t.Errorf("move: got %+v, %v; want offsets 0 to 4", got, err)
 	}

@@ -79,7 +79,7 @@ func (o *Orphans) Update(ctx context.Context) error {
 		switch {
 		case metadata.IsAdopted(c.Name):
 			errs = append(errs, o.updateAdopted(ctx, c))
-		case metadata.IsForeign(c.Name):
+		case metadata.IsOrphan(c.Name):
 			errs = append(errs, o.updateOwn(ctx, c))
 		}
 	}
@@ -116,7 +116,7 @@ func hasBacklog(log *segstore.Log) bool {
 func (o *Orphans) updateOwn(ctx context.Context, c metadata.StreamConfig) error {
 	logs := o.logs(c)
 	image, isMember := o.siteImage()
-	mayAdopt := isMember && !o.rejected[c.Name] && controller.HasRoomToAdopt(image, c.Partitions)
+	mayAdopt := isMember && !o.rejected[c.Name] && controller.CanAdopt(image, c.Partitions)
 	switch {
 	case !slices.ContainsFunc(logs, hasRecords):
 		o.stopDrains(logs)
@@ -200,7 +200,7 @@ func (o *Orphans) AwaitAdoption(ctx context.Context) {
 	ctx, stop := context.WithTimeout(ctx, maxAdoptionWait)
 	defer stop()
 	isUnknown := func(c metadata.StreamConfig) bool {
-		isOrphan := metadata.IsForeign(c.Name) && c.Drains()
+		isOrphan := metadata.IsOrphan(c.Name) && c.Drains()
 		return isOrphan && o.cfg.Replicas.Image().Streams[c.Name] == nil && slices.ContainsFunc(o.logs(c), hasBacklog)
 	}
 	for !o.cfg.IsAlone && ctx.Err() == nil && slices.ContainsFunc(o.cfg.Store.Streams(), isUnknown) {
@@ -227,7 +227,7 @@ func (o *Orphans) updateAdopted(ctx context.Context, c metadata.StreamConfig) er
 	if !errors.Is(err, metadata.ErrNotAllowed) && !errors.Is(err, metadata.ErrInvalid) {
 		return err // it is adopted, or may be
 	}
-	name, renameErr := o.cfg.Store.SetAside(c.Name)
+	name, renameErr := o.cfg.Store.OrphanStream(c.Name)
 	o.rejected[name] = true
 	return errors.Join(fmt.Errorf("this gateway keeps the only copy of %s: %w", name, err), renameErr)
 }

@@ -103,7 +103,7 @@ func New(c Config) *Outbox {
 // not connect yet. The caller has to call Close, also after an error.
 func (o *Outbox) Open() error {
 	journal := o.cfg.Journal
-	journal.SegmentBytes = segstore.SegmentBytesDefault // it holds any batch; three of the largest would take 192 MiB for one record
+	journal.SegmentBytes = segstore.DefaultSegmentBytes // it holds any batch; three of the largest would take 192 MiB for one record
 	o.quarantine = openQuarantine(journal)
 	if err := o.beginTenures(o.store.Logs()); err != nil {
 		return err
@@ -182,7 +182,7 @@ func (o *Outbox) beginTenures(logs []*segstore.Log) error {
 		return nil
 	}
 	for _, log := range logs {
-		if stream := log.Partition().Stream; metadata.IsTable(stream) || metadata.IsOfGateway(stream) {
+		if stream := log.Partition().Stream; metadata.IsTable(stream) || metadata.IsGatewayLocal(stream) {
 			continue
 		}
 		tenure := drain.Tenure{Epoch: log.Epoch(), Alone: true, Folder: fmt.Sprintf("%x", o.store.ID())}

@@ -124,7 +124,7 @@ mode = "at_least_once"
 		t.Errorf("linger: got %s, want 2s", c.Linger)
 	}
 	for _, lane := range []string{"alarm", "normal"} {
-		a.limiter.Ask(pace.Class{Lane: lane}, 10)
+		a.limiter.Reserve(pace.Class{Lane: lane}, 10)
 	}
 	s := a.limiter.Status()
 	want := status.Pacing{
@@ -173,7 +173,7 @@ func TestModes(t *testing.T) {
 // TestPaceMemoryRestart: today's byte count survives a restart.
 func TestPaceMemoryRestart(t *testing.T) {
 	a := open(t, "[uplink]\ndaily_bytes = '1MiB'\nkafka.brokers = ['127.0.0.1:1']")
-	<-a.limiter.Ask(pace.Class{}, 12_345).Granted()
+	<-a.limiter.Reserve(pace.Class{}, 12_345).Granted()
 	a.close()
 	if s := openWith(t, a.config).limiter.Status(); s.BytesToday != 12_345 {
 		t.Errorf("after the restart: got %d bytes, want 12345", s.BytesToday)
@@ -181,7 +181,7 @@ func TestPaceMemoryRestart(t *testing.T) {
 }
 
 func TestPaceMemory(t *testing.T) {
-	for _, m := range []pace.Memory{{}, {Day: "2026-11-22", Used: 1 << 50}, {Used: 7, UpAt: time.Unix(1795348800, 0)}} {
+	for _, m := range []pace.State{{}, {Day: "2026-11-22", Used: 1 << 50}, {Used: 7, UpAt: time.Unix(1795348800, 0)}} {
 		if got, err := decodePace(encodePace(m)); err != nil || got != m {
 			t.Errorf("got %+v, %v; want %+v", got, err, m)
 		}

@@ -22,10 +22,10 @@ type paceMemory struct {
 }
 
 // load returns the stored counts. If they can't be decoded, the limiter counts from 0.
-func (p paceMemory) load() pace.Memory {
+func (p paceMemory) load() pace.State {
 	stored := p.state.Get(paceKey)
 	if stored == nil {
-		return pace.Memory{}
+		return pace.State{}
 	}
 	m, err := decodePace(string(stored))
 	if err != nil {
@@ -34,7 +34,7 @@ func (p paceMemory) load() pace.Memory {
 	return m
 }
 
-func (p paceMemory) save(m pace.Memory, durable bool) {
+func (p paceMemory) save(m pace.State, durable bool) {
 	if !durable {
 		p.state.Put(paceKey, []byte(encodePace(m)))
 		return
@@ -45,7 +45,7 @@ func (p paceMemory) save(m pace.Memory, durable bool) {
 }
 
 // encodePace returns Day ("-" if it is empty), Used, UpAt as a Unix time (0 if it is zero), and Unset in seconds.
-func encodePace(m pace.Memory) string {
+func encodePace(m pace.State) string {
 	day, up := m.Day, int64(0)
 	if day == "" {
 		day = "-"
@@ -56,22 +56,22 @@ func encodePace(m pace.Memory) string {
 	return fmt.Sprintf("%s %d %d %d", day, m.Used, up, int64(m.ClockUnset/time.Second))
 }
 
-func decodePace(s string) (pace.Memory, error) {
+func decodePace(s string) (pace.State, error) {
 	fields := strings.Fields(s)
 	if len(fields) != 3 && len(fields) != 4 {
-		return pace.Memory{}, fmt.Errorf("%q does not have 3 or 4 fields", s)
+		return pace.State{}, fmt.Errorf("%q does not have 3 or 4 fields", s)
 	}
-	m := pace.Memory{Day: fields[0]}
+	m := pace.State{Day: fields[0]}
 	if m.Day == "-" {
 		m.Day = ""
 	}
 	var err error
 	if m.Used, err = strconv.ParseInt(fields[1], 10, 64); err != nil || m.Used < 0 {
-		return pace.Memory{}, fmt.Errorf("invalid number of bytes: %q", fields[1])
+		return pace.State{}, fmt.Errorf("invalid number of bytes: %q", fields[1])
 	}
 	up, err := strconv.ParseInt(fields[2], 10, 64)
 	if err != nil {
-		return pace.Memory{}, fmt.Errorf("invalid time: %q", fields[2])
+		return pace.State{}, fmt.Errorf("invalid time: %q", fields[2])
 	}
 	if up > 0 {
 		m.UpAt = time.Unix(up, 0)
@@ -79,7 +79,7 @@ func decodePace(s string) (pace.Memory, error) {
 	if len(fields) == 4 {
 		seconds, err := strconv.ParseInt(fields[3], 10, 32)
 		if err != nil || seconds < 0 {
-			return pace.Memory{}, fmt.Errorf("invalid number of seconds: %q", fields[3])
+			return pace.State{}, fmt.Errorf("invalid number of seconds: %q", fields[3])
 		}
 		m.ClockUnset = time.Duration(seconds) * time.Second
 	}

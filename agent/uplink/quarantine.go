@@ -189,7 +189,7 @@ func (q *quarantine) setFor(p metadata.PartitionID, isDamaged bool) (*refusedSet
 // remove deletes a set with its records. The caller holds q.mu.
 func (q *quarantine) remove(s *refusedSet) error {
 	for _, log := range []*segstore.Log{s.records, s.notes} {
-		if _, err := q.store.Commit(segstore.Entry{Log: log, Restart: true, Offset: log.EndOffset()}); err != nil {
+		if _, err := q.store.Commit(segstore.Entry{Log: log, Reset: true, Offset: log.EndOffset()}); err != nil {
 			return err
 		}
 	}

@@ -45,7 +45,7 @@ func findSet(store *segstore.Store, name string) *refusedSet {
 	number, stream, _ := strings.Cut(strings.TrimPrefix(metadata.Origin(name), metadata.ReservedPrefix), ".")
 	number, isDamaged := strings.CutSuffix(number, damagedMark)
 	n, err := strconv.ParseInt(number, 10, 32)
-	s := &refusedSet{name: name, origin: metadata.PartitionID{Stream: stream, Partition: int32(n)}, isDamaged: isDamaged, isSent: metadata.IsForeign(name),
+	s := &refusedSet{name: name, origin: metadata.PartitionID{Stream: stream, Partition: int32(n)}, isDamaged: isDamaged, isSent: metadata.IsOrphan(name),
 		records: store.Log(metadata.PartitionID{Stream: name}), notes: store.Log(metadata.PartitionID{Stream: name, Partition: 1})}
 	if err != nil || s.records == nil || s.notes == nil {
 		return nil

@@ -161,7 +161,7 @@ func TestQuarantineStatus(t *testing.T) {
 		t.Fatalf("new quarantine: got status %+v and files %v; want none", q.status(nil), names)
 	}
 	damaged, aside, other := damagedBatch(10, 12, metadata.LargeBatchBytesMax), refusedRecord(t, 20, 500), refusedRecord(t, 20, 500)
-	aside.Partition.Stream, other.Partition.Stream = metadata.ForeignPrefix+"0000000a.mqtt", strings.Repeat("x", metadata.StreamNameMax)
+	aside.Partition.Stream, other.Partition.Stream = metadata.OrphanPrefix+"0000000a.mqtt", strings.Repeat("x", metadata.MaxStreamNameBytes)
 	q.mustAdd(t, damaged, damaged, aside, other, aside) // the drain may add a batch again
 	for range 2 {
 		s := q.status(nil)
@@ -231,7 +231,7 @@ func TestQuarantineSegments(t *testing.T) {
 	for _, size := range []string{"2MiB", "16MiB"} {
 		a := open(t, fmt.Sprintf("[internal]\nsegment_bytes = %q", size))
 		a.quarantine.mustAdd(t, refusedRecord(t, 0, 3_000_000))
-		if used := a.quarantine.store.Stats().UsedBytes; used > 2*segstore.SegmentBytesDefault {
+		if used := a.quarantine.store.Stats().UsedBytes; used > 2*segstore.DefaultSegmentBytes {
 			t.Errorf("segments of %s: the quarantine takes %d bytes, want two segments of the default size at most", size, used)
 		}
 	}

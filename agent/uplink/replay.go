@@ -76,7 +76,7 @@ func (o *Outbox) planReplay(ctx context.Context, stream string) (*replayPlan, er
 	for _, reply := range o.askReplayable(ctx, api.ReplayableQuery{Stream: stream}) {
 		failures[reply.Gateway] = reply.Err
 		for _, x := range reply.Answer {
-			if !metadata.IsOfGateway(x.Partition.Stream) && (planned[x.Partition] || o.drainer(x.Partition) != reply.Gateway) {
+			if !metadata.IsGatewayLocal(x.Partition.Stream) && (planned[x.Partition] || o.drainer(x.Partition) != reply.Gateway) {
 				continue // it is being handed over
 			}
 			planned[x.Partition] = true
@@ -350,7 +350,7 @@ type replayLog struct {
 
 // Read implements replay.Log.
 func (l replayLog) Read(offset int64, buf []byte, maxBytes int) ([]byte, error) {
-	if metadata.IsOfGateway(l.Partition().Stream) { // it has no replicas
+	if metadata.IsGatewayLocal(l.Partition().Stream) { // it has no replicas
 		return l.ReadPaced(offset, buf, maxBytes)
 	}
 	return l.replicas.ReadCommitted(l.Log, offset, buf, maxBytes)

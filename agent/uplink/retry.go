@@ -35,7 +35,7 @@ func (l retryLog) Partition() metadata.PartitionID { return l.id }
 
 // retryLog returns the log for the drain. Its name is never used again, so a cursor that a crash has left does no harm.
 func (q *quarantine) retryLog(s *refusedSet) retryLog {
-	number, _, _ := strings.Cut(strings.TrimPrefix(s.name, metadata.ForeignPrefix), ".")
+	number, _, _ := strings.Cut(strings.TrimPrefix(s.name, metadata.OrphanPrefix), ".")
 	name := fmt.Sprintf("%s%x-%s.%s", metadata.RetryPrefix, q.store.ID(), number, s.origin.Stream)
 	return retryLog{s.records, metadata.PartitionID{Stream: name, Partition: s.origin.Partition}}
 }
@@ -55,7 +55,7 @@ func (q *quarantine) startRetry(p metadata.PartitionID) (records int64, err erro
 		return 0, nil
 	}
 	records = s.count()
-	_, err = q.store.SetAside(s.name)
+	_, err = q.store.OrphanStream(s.name)
 	return records, err
 }
 

@@ -49,7 +49,7 @@ func SaveCursors(store *segstore.Store, gateway string, before, image *metadata.
 	if !hasNewSeed {
 		return nil
 	}
-	return store.SaveFacts()
+	return store.SaveState()
 }
 
 // isUnchanged reports whether two images have the same state and cursor of a partition that the second one has.

@@ -109,7 +109,7 @@ func (o *Outbox) newMQTTSink() (drain.Sink, error) {
 		return nil, err
 	}
 	c.Password, c.TLS = login.Password, login.TLS
-	o.network.OmitsProbes = o.config.Downlink.Topic != "" // that saves more than the connection for commands costs
+	o.network.DisableKeepAlive = o.config.Downlink.Topic != "" // that saves more than the connection for commands costs
 	return mqttsink.New(c)
 }
 

@@ -49,7 +49,7 @@ func (o *Outbox) Quarantined() (records int64) {
 }
 
 // LosesLarge reports whether large packets to the centre get no answer, although small ones do.
-func (o *Outbox) LosesLarge() bool { return o.network.LosesLarge() }
+func (o *Outbox) LosesLarge() bool { return o.network.DropsLargePackets() }
 
 // uplinkStatus returns the status of the uplink, and of all streams.
 func (o *Outbox) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
@@ -69,7 +69,7 @@ func (o *Outbox) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
 	streams := []api.Stream{}
 	for _, c := range o.streams() {
 		s := o.streamStatus(c, drains, now)
-		if metadata.IsForeign(c.Name) || o.site.IsOutside() {
+		if metadata.IsOrphan(c.Name) || o.site.IsOutside() {
 			hasDropped := slices.ContainsFunc(s.Partitions, func(p api.Partition) bool { return p.NewlyDropped > 0 })
 			if s.Backlog.Records == 0 && !hasDropped && !o.hasDiverged(c.Name) {
 				continue
@@ -89,7 +89,7 @@ func (o *Outbox) streams() (all []metadata.StreamConfig) {
 		all = slices.DeleteFunc(all, func(c metadata.StreamConfig) bool { return metadata.IsTable(c.Name) })
 	}
 	for _, c := range o.store.Streams() {
-		isOrphan := metadata.IsForeign(c.Name) || o.site.IsOutside() && !metadata.IsReserved(c.Name)
+		isOrphan := metadata.IsOrphan(c.Name) || o.site.IsOutside() && !metadata.IsReserved(c.Name)
 		isListed := metadata.IsAdopted(c.Name) && o.site.Image().Streams[c.Name] != nil
 		if isOrphan && !isListed {
 			all = append(all, c)

@@ -49,12 +49,12 @@ func (o Origin) header() batch.RecordHeader {
 	if o.Unproven != 0 {
 		value = fmt.Appendf(value, "/%d", o.Unproven)
 	}
-	return batch.RecordHeader{Key: record.HeaderOrder, Value: value}
+	return batch.RecordHeader{Key: record.HeaderCommandPosition, Value: value}
 }
 
 // originOf returns the origin of a record of the commands stream. ok is false for a record that the downlink has not written.
 func originOf(r *batch.Record) (o Origin, ok bool) {
-	text, _ := header(r, record.HeaderOrder)
+	text, _ := header(r, record.HeaderCommandPosition)
 	n, _ := fmt.Sscanf(text, originFormat+"/%d", &o.Partition, &o.Next, &o.Time, &o.Sum, &o.Unproven)
 	return o, n >= 4
 }
@@ -134,7 +134,7 @@ func (c *Command) parse(config *Config) (p parsed, err error) {
 	topic := record.TopicOf(&c.Record)
 	site, hasSite := header(&c.Record, record.HeaderSite)
 	isRequest := strings.HasPrefix(topic, RequestPrefix) && config.Answer != nil
-	switch size := batch.SizeAlone(&c.Record); {
+	switch size := batch.SingleRecordSize(&c.Record); {
 	case c.Invalid != nil:
 		return p, c.Invalid
 	case !hasSite && config.IsShared:
@@ -206,7 +206,7 @@ func (p *parsed) add(h batch.RecordHeader) error {
 		}
 		p.retain, h.Value = true, []byte("1")
 	default:
-		if record.IsReserved(strings.ToLower(h.Key)) && record.PropertyOf(h.Key) == 0 {
+		if record.IsReserved(strings.ToLower(h.Key)) && record.PropertyFor(h.Key) == 0 {
 			return errors.New("a command has no such header; docs/commands.md lists them, all in lower case")
 		}
 	}

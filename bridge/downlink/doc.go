@@ -11,7 +11,7 @@
 //
 // # Stored once
 //
-// A command is a record of metadata.OrdersStream, so sessions, retained messages and the ACL apply to it. The record has its
+// A command is a record of metadata.CommandsStream, so sessions, retained messages and the ACL apply to it. The record has its
 // [Origin] in a header, so the position upstream is stored in the same commit. A reader finds it at the end of the stream, and
 // appends only if the stream still ends there: see batch.Conditional. It does not matter which gateway reads, or whether two do.
 //

@@ -18,7 +18,7 @@ import (
 )
 
 var (
-	commandsPartition = metadata.PartitionID{Stream: metadata.OrdersStream}
+	commandsPartition = metadata.PartitionID{Stream: metadata.CommandsStream}
 	receiptsPartition = metadata.PartitionID{Stream: metadata.ReceiptsStream}
 )
 

@@ -332,7 +332,7 @@ func (in *Inbox) add(ctx context.Context, r *batch.Record, o Origin) error {
 	r.Headers = append(r.Headers, textHeader(record.HeaderSite, in.d.c.Site), o.header())
 	in.last[o.Partition] = o
 	delete(in.skipped, o.Partition)
-	if in.open.Count() > 0 && in.open.Size()+batch.SizeAlone(r) > stepBytes {
+	if in.open.Count() > 0 && in.open.Size()+batch.SingleRecordSize(r) > stepBytes {
 		if err := in.append(ctx); err != nil {
 			return err
 		}

@@ -634,7 +634,7 @@ func (l *ledger) book(r *batch.Record) bool {
 		}
 	}
 	l.Last[origin.Partition] = origin
-	l.Bytes += int64(batch.SizeAlone(r))
+	l.Bytes += int64(batch.SingleRecordSize(r))
 	return true
 }
 

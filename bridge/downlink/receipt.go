@@ -23,7 +23,7 @@ type Receipt struct {
 	Reason string          `json:"reason,omitempty"`
 	Answer json.RawMessage `json:"answer,omitempty"` // see Config.Answer
 	Time   time.Time       `json:"time"`
-	Offset int64           `json:"offset"` // of the command in metadata.OrdersStream
+	Offset int64           `json:"offset"` // of the command in metadata.CommandsStream
 }
 
 // ReceiptKey returns the key of the receipts of a command.

@@ -134,7 +134,7 @@ func (s *search) visit(p metadata.PartitionID, r *batch.Record) {
 		delete(s.retained, topic)
 	}
 	commands := s.byTopic[topic]
-	if len(commands) == 0 || record.IsUnconfirmed(r) || record.IsCopy(r) {
+	if len(commands) == 0 || record.IsQoS0(r) || record.IsCopy(r) {
 		return
 	}
 	for ; len(commands) > 0; commands = commands[1:] {

@@ -406,7 +406,7 @@ func (p *partition) reportLost(first, next int64) {
 	case from >= end:
 	case p.isOrphanedReplica(): // the site has most of them too, and each log sends them again from its own start
 		p.reportUnproven(from, end, DoubtOrphaned)
-	case metadata.IsForeign(p.id.Stream): // other logs have the newer records, and did not wait for these
+	case metadata.IsOrphan(p.id.Stream): // other logs have the newer records, and did not wait for these
 		p.reportUnproven(from, end, DoubtResent)
 	}
 	p.logger.Error("the centre lost records that it had acknowledged; sending those again that are still on flash", "first", first, "next", next)
@@ -416,7 +416,7 @@ func (p *partition) reportLost(first, next int64) {
 func (p *partition) isOrphanedReplica() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return metadata.IsForeign(p.id.Stream) && p.seeds.Seed != 0
+	return metadata.IsOrphan(p.id.Stream) && p.seeds.Seed != 0
 }
 
 // reportMovedOrphan reports the rest of an orphaned replica when the flow continues at another cluster or topic, or at a recreated

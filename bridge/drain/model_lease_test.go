@@ -13,7 +13,7 @@ import (
 func (s *modelSink) lease(ctx context.Context, w *modelSender, c *Cursor, opening Opening, up Upstream) error {
 	producer := c.Producer
 	flow := fmt.Sprint(producer)
-	taken, found, err := s.leases.Take(ctx, flow, modelRegister{s, flow}, s.background, func() { opening.Waiter.Wait("another gateway drains these records") })
+	taken, found, err := s.leases.Acquire(ctx, flow, modelRegister{s, flow}, s.background, func() { opening.Waiter.Wait("another gateway drains these records") })
 	if err != nil {
 		return err
 	}
@@ -48,9 +48,9 @@ func (m *modelSender) withLease(next int64, done func(int64, error)) func(int64,
 	return func(centreOffset int64, err error) {
 		switch {
 		case err == nil:
-			m.lease.Answered(lease.Mark{Position: next, CentreOffset: centreOffset, Anchored: true})
+			m.lease.Acked(lease.Mark{Position: next, CentreOffset: centreOffset, Anchored: true})
 		case err == errCut:
-			m.lease.Unanswered()
+			m.lease.ResponseLost()
 		default:
 			m.lease.Refused()
 		}

@@ -21,7 +21,7 @@ type readyPiece struct {
 	merge      rebatch.Merge // that it was made with
 	full       bool          // it could not have taken more records
 	used       int           // number of bytes of the chunk that no later piece needs
-	stamps     rebatch.Stamps
+	stamps     rebatch.TimeStats
 	stampedAt  int64         // the timestamp of its retimed records
 	madeAt     time.Time     // by Config.Now
 	clockAhead time.Duration // Traits.ClockAhead when it was made
@@ -81,7 +81,7 @@ func (a *attempt) options() rebatch.Options {
 	o.Flow, o.Identified, o.Envelope = a.name, a.traits.Identified, a.d.cfg.Envelope
 	o.Codecs, o.Uncompressed = a.traits.Codecs, a.traits.Unbatched
 	o.StreamCodec = a.d.cfg.CodecOf(a.log.Partition().Stream)
-	o.OwnTime, o.Times = a.traits.Times.Replaced, a.keptTimes()
+	o.OriginalTime, o.Times = a.traits.Times.Replaced, a.keptTimes()
 	return o
 }
 
@@ -130,7 +130,7 @@ func (a *attempt) shape(h *batch.Header) (bool, error) {
 		return a.handleDamage(err)
 	}
 	a.ready = &readyPiece{bytes: piece.Bytes, header: piece.Header, stored: *h, merge: o.Merge, full: full, used: piece.Used,
-		stamps: piece.Stamps, stampedAt: o.Times.Now, madeAt: a.d.cfg.Now(), clockAhead: a.traits.ClockAhead, memory: c}
+		stamps: piece.TimeStats, stampedAt: o.Times.Now, madeAt: a.d.cfg.Now(), clockAhead: a.traits.ClockAhead, memory: c}
 	if piece.Copied {
 		a.ready.memory = a.accountFor(piece.Bytes)
 	}
@@ -146,7 +146,7 @@ func (a *attempt) shape(h *batch.Header) (bool, error) {
 }
 
 // build makes a piece of the batches at the start of run.
-func (a *attempt) build(run []byte, o rebatch.Options) (rebatch.Piece, error) {
+func (a *attempt) build(run []byte, o rebatch.Options) (rebatch.OutBatch, error) {
 	scratch := a.d.pool.get()
 	piece, err := a.d.cfg.Shaper.Next(run, scratch, o)
 	if err == nil && piece.Header.Count == 1 && o.BytesMax != a.traits.BytesMax {
@@ -168,7 +168,7 @@ func (a *attempt) centreTime() time.Time { return a.d.cfg.Now().Add(-a.traits.Cl
 
 // checkPiece returns an error if a piece lacks records of run, or if Used does not match its end. Otherwise an error in
 // package shape could lose records. oldest is the lowest MaxTimestamp of the piece's stored batches, as they are sent.
-func checkPiece(p *rebatch.Piece, run []byte, o *rebatch.Options) (oldest int64, err error) {
+func checkPiece(p *rebatch.OutBatch, run []byte, o *rebatch.Options) (oldest int64, err error) {
 	from, used, end := o.From, 0, p.Header.NextOffset()
 	oldest = math.MaxInt64
 	for next := from; next < end; {
@@ -216,8 +216,8 @@ func (a *attempt) handleDamage(err error) (bool, error) {
 
 // passRequest is a flow's request to the limiter for its next piece.
 type passRequest struct {
-	pass  *pace.Pass // nil: not requested
-	asked time.Time  // when the pass was requested
+	pass  *pace.Reservation // nil: not requested
+	asked time.Time         // when the pass was requested
 }
 
 // granted returns a channel that is closed when the piece may leave. It returns nil if the piece may leave now, or
@@ -232,7 +232,7 @@ func (r *passRequest) granted() <-chan struct{} {
 func (r *passRequest) open() bool { return retry.IsReady(r.pass.Granted()) }
 
 // use returns the pass for the piece that leaves now. The next piece needs another one.
-func (r *passRequest) use() *pace.Pass {
+func (r *passRequest) use() *pace.Reservation {
 	p := r.pass
 	r.pass = nil
 	return p
@@ -251,7 +251,7 @@ func (a *attempt) mayPass() bool {
 		return true
 	}
 	if a.request.pass == nil {
-		a.request.pass = a.d.cfg.Limiter.Ask(pace.Class{Lane: a.d.cfg.LaneOf(a.id.Stream), Backfill: a.kind == Backfill}, len(a.ready.bytes))
+		a.request.pass = a.d.cfg.Limiter.Reserve(pace.Class{Lane: a.d.cfg.LaneOf(a.id.Stream), Backfill: a.kind == Backfill}, len(a.ready.bytes))
 		a.request.asked = time.Now()
 	}
 	return a.request.open()

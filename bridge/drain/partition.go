@@ -249,8 +249,8 @@ func isOlder(o, p metadata.PartitionID) bool {
 // IsOlderStream reports whether older is an orphaned stream with the same origin as newer, which is in use or was orphaned later. The
 // names of orphaned streams sort by age. Quarantined records that are sent again don't count.
 func IsOlderStream(older, newer string) bool {
-	isOrphan := metadata.IsForeign(older) && !metadata.IsRetry(older)
-	isEarlier := !metadata.IsForeign(newer) || older < newer
+	isOrphan := metadata.IsOrphan(older) && !metadata.IsRetry(older)
+	isEarlier := !metadata.IsOrphan(newer) || older < newer
 	return isOrphan && isEarlier && metadata.Origin(older) == metadata.Origin(newer)
 }
 

@@ -55,7 +55,7 @@ func (m *mending) retry() { m.until = time.Time{} }
 // mend has the Repairer restore a range that flash lost. It returns nil if the range can be read now, errMending
 // if the attempt has to wait, and lost if no replica has the records.
 func (a *attempt) mend(lost *segstore.CorruptError) error {
-	if a.d.cfg.Repairer == nil || metadata.IsOfGateway(a.id.Stream) { // such a log has no replicas
+	if a.d.cfg.Repairer == nil || metadata.IsGatewayLocal(a.id.Stream) { // such a log has no replicas
 		return lost
 	}
 	w := &a.mending

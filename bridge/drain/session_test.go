@@ -282,7 +282,7 @@ type foreignLog struct {
 }
 
 func (f foreignLog) Partition() metadata.PartitionID {
-	return metadata.PartitionID{Stream: metadata.ForeignPrefix + f.digits + "." + testPartition.Stream}
+	return metadata.PartitionID{Stream: metadata.OrphanPrefix + f.digits + "." + testPartition.Stream}
 }
 
 // TestForeignFirst: logs that were set aside are sent before newer records, the oldest log first. That

@@ -588,11 +588,11 @@ type flight struct {
 	bytes      int
 	alone      bool // nothing else was in flight when it was sent
 	sentAt     time.Time
-	stamps     rebatch.Stamps
+	stamps     rebatch.TimeStats
 	stampedAt  int64         // as in readyPiece
 	clockAhead time.Duration // as in readyPiece
 	memory     *chunk
-	pass       *pace.Pass // nil: no limiter
+	pass       *pace.Reservation // nil: no limiter
 }
 
 func (f *flight) first() int64 { return f.header.BaseOffset }

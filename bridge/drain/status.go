@@ -56,7 +56,7 @@ func (p *partition) status(now time.Time) status.PartitionStatus {
 		Quarantined: p.counts.Quarantined.Records, Missed: p.counts.Gaps.Records, Skipped: p.counts.Skipped.Records,
 		Retimed: p.counts.Retimed.Records, Abandoned: p.counts.Abandoned.Records, Resent: p.resent.Load(), Throughput: p.meter.read(now),
 		ProducerID: p.live.view.producer, Times: p.times, Behind: p.growth.behind()}
-	if metadata.IsForeign(p.id.Stream) {
+	if metadata.IsOrphan(p.id.Stream) {
 		s.Abandoned = 0 // its site has gone on with the same producer id
 	}
 	for i, f := range append(slices.Clone(p.older), p.live) {
@@ -93,7 +93,7 @@ func (p *partition) setTimes(t status.Times) {
 func (f *flow) publish() {
 	f.show()
 	f.notifyCursor()
-	if metadata.IsForeign(f.id.Stream) {
+	if metadata.IsOrphan(f.id.Stream) {
 		f.d.notifyOlderLog(f.partition)
 	}
 }

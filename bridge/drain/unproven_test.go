@@ -100,7 +100,7 @@ func TestUnprovenList(t *testing.T) {
 	state := newFakeState(nil)
 	const logs, first = 3 * maxUnproven, 1 << 60
 	for n := range logs {
-		name := fmt.Sprint(metadata.ForeignPrefix, strings.Repeat("x", 2*len(metadata.ParkedPrefix)+metadata.StreamNameMax), n)
+		name := fmt.Sprint(metadata.OrphanPrefix, strings.Repeat("x", 2*len(metadata.ParkedPrefix)+metadata.MaxStreamNameBytes), n)
 		for _, from := range []int64{first + 5, first, first + 2} {
 			if err := AddUnproven(state, status.Unproven{Stream: name, First: from, Last: first + 9, Doubt: DoubtOrphaned}); err != nil {
 				t.Fatal(err)

@@ -38,17 +38,17 @@ type Destination struct {
 }
 
 const (
-	importKeys = "import/"
-	// importNotesMax is the maximum number of checkpoints. The store's State can hold segstore.StateKeysMax
+	importKeyPrefix = "import/"
+	// maxImportCheckpoints is the maximum number of checkpoints. The store's State can hold segstore.StateKeysMax
 	// keys.
-	importNotesMax = 2048
+	maxImportCheckpoints = 2048
 	// importEndsMax is the maximum number of offsets in a checkpoint. A stream with more partitions is
 	// imported the same way as in a multi-gateway site.
 	importEndsMax = 128
 )
 
-// importNote records the progress of importing one partition of an export.
-type importNote struct {
+// importCheckpoint records the progress of importing one partition of an export.
+type importCheckpoint struct {
 	Version uint8           `msgpack:"v"`    // 1
 	Next    int64           `msgpack:"next"` // all records below this offset in the export have been acknowledged
 	Ends    map[int32]int64 `msgpack:"ends"` // local end offsets before the last chunk, by partition; nil if unknown
@@ -65,8 +65,8 @@ type incoming struct {
 // CheckImportable returns an error if the records of a stream can't be imported into any gateway. That is
 // only true of the command stream.
 func CheckImportable(stream string) error {
-	if metadata.Origin(stream) == metadata.OrdersStream { // its records also hold the downlink's position and the commands that are awaiting a delivery receipt
-		return fmt.Errorf("stream %q contains commands to devices, which can't be imported: send them with `cistern send`", metadata.OrdersStream)
+	if metadata.Origin(stream) == metadata.CommandsStream { // its records also hold the downlink's position and the commands that are awaiting a delivery receipt
+		return fmt.Errorf("stream %q contains commands to devices, which can't be imported: send them with `cistern send`", metadata.CommandsStream)
 	}
 	return nil
 }
@@ -84,8 +84,8 @@ func (d *Destination) Import(ctx context.Context, chunk transfer.Chunk) (t trans
 	if in.stream.Partitions == 0 || metadata.IsReserved(name) {
 		return t, fmt.Errorf("there is no stream %q here: declare it in the configuration ([[stream]] name = %q) and restart the gateway", name, name)
 	}
-	key := importKeys + chunk.Export + "/" + chunk.Partition.String()
-	n, err := d.importNote(key)
+	key := importKeyPrefix + chunk.Export + "/" + chunk.Partition.String()
+	n, err := d.loadCheckpoint(key)
 	if err != nil {
 		return t, err
 	}
@@ -123,20 +123,20 @@ func (d *Destination) ends(s metadata.StreamConfig) map[int32]int64 {
 	return ends
 }
 
-// importNote returns the checkpoint with the given key, or an empty one. If there are too many checkpoints to
+// loadCheckpoint returns the checkpoint with the given key, or an empty one. If there are too many checkpoints to
 // add another, it deletes those of other exports.
-func (d *Destination) importNote(key string) (n importNote, err error) {
+func (d *Destination) loadCheckpoint(key string) (n importCheckpoint, err error) {
 	state := d.Store.State()
 	if b := state.Get(key); b != nil {
 		return n, msgpack.Unmarshal(b, &n)
 	}
-	if len(state.Keys(importKeys)) >= importNotesMax {
-		_, err = state.Drop(importKeys, func(other string) bool { return path.Dir(path.Dir(other)) != path.Dir(path.Dir(key)) })
+	if len(state.Keys(importKeyPrefix)) >= maxImportCheckpoints {
+		_, err = state.Drop(importKeyPrefix, func(other string) bool { return path.Dir(path.Dir(other)) != path.Dir(path.Dir(key)) })
 	}
 	return n, err
 }
 
-func (n *importNote) encode() []byte {
+func (n *importCheckpoint) encode() []byte {
 	n.Version = 1
 	b, err := msgpack.Marshal(n)
 	if err != nil { // can't happen: the struct only has plain fields
@@ -214,11 +214,11 @@ func (d *Destination) findImported(ctx context.Context, in *incoming, ends map[i
 	}
 	for p, end := range ends {
 		log := d.Store.Log(metadata.PartitionID{Stream: in.stream.Name, Partition: p})
-		err := Read(ctx, log, drain.Range{From: end, To: log.HighWatermark()}, nil, metadata.CodecNone, func(piece *transfer.Piece) error {
-			if piece.Lost != "" {
+		err := Read(ctx, log, drain.Range{From: end, To: log.HighWatermark()}, nil, metadata.CodecNone, func(frag *transfer.Fragment) error {
+			if frag.Lost != "" {
 				return nil
 			}
-			_, _, err := eachRecord(piece.Batches, compare)
+			_, _, err := eachRecord(frag.Batches, compare)
 			return err
 		})
 		if err != nil {
@@ -231,7 +231,7 @@ func (d *Destination) findImported(ctx context.Context, in *incoming, ends map[i
 // appendChunk appends the new records of a chunk in order, and waits until all are acknowledged. It keeps
 // waiting even if ctx is canceled, because the next chunk will be compared against the logs.
 func (d *Destination) appendChunk(ctx context.Context, in *incoming) (t transfer.ImportResult, err error) {
-	var open confirmations
+	var acks ackGroup
 	ctx = ingest.Imported{Context: ctx}
 	t.Bytes, t.Next, err = in.each(func(r *batch.Record, p metadata.PartitionID, from batch.RecordHeader) error {
 		switch {
@@ -241,35 +241,35 @@ func (d *Destination) appendChunk(ctx context.Context, in *incoming) (t transfer
 			t.Before++
 			return nil
 		}
-		if err := open.failure(); err != nil { // a later record must not overtake one that failed
+		if err := acks.failure(); err != nil { // a later record must not overtake one that failed
 			return err
 		}
-		own := r.Headers
-		r.Headers = append(own[:len(own):len(own)], from)
-		open.Add(1)
-		err := d.Records.Append(ctx, p, r, &open, 0)
+		headers := r.Headers
+		r.Headers = append(headers[:len(headers):len(headers)], from)
+		acks.Add(1)
+		err := d.Records.Append(ctx, p, r, &acks, 0)
 		if errors.Is(err, ingest.ErrTooLarge) { // drop the origin but keep the header, which hides the record from subscribers
-			r.Headers[len(own)].Value = []byte{}
-			err = d.Records.Append(ctx, p, r, &open, 0)
+			r.Headers[len(headers)].Value = []byte{}
+			err = d.Records.Append(ctx, p, r, &acks, 0)
 		}
 		if err != nil {
-			open.Done()
+			acks.Done()
 			return fmt.Errorf("offset %d: %w", r.Offset, err)
 		}
 		t.Records++
 		return nil
 	})
-	open.Wait()
-	return t, cmp.Or(err, open.failure())
+	acks.Wait()
+	return t, cmp.Or(err, acks.failure())
 }
 
-// confirmations waits until all appended records are acknowledged. It implements ingest.Completion.
-type confirmations struct {
+// ackGroup waits until all appended records are acknowledged. It implements ingest.Completion.
+type ackGroup struct {
 	sync.WaitGroup
 	failed atomic.Pointer[error]
 }
 
-func (c *confirmations) Complete(_ uint64, _ int64, err error) bool {
+func (c *ackGroup) Complete(_ uint64, _ int64, err error) bool {
 	if err != nil {
 		c.failed.CompareAndSwap(nil, &err)
 	}
@@ -277,10 +277,10 @@ func (c *confirmations) Complete(_ uint64, _ int64, err error) bool {
 	return false
 }
 
-func (c *confirmations) Flush() {}
+func (c *ackGroup) Flush() {}
 
 // failure returns the first error.
-func (c *confirmations) failure() error {
+func (c *ackGroup) failure() error {
 	if err := c.failed.Load(); err != nil {
 		return *err
 	}

@@ -146,8 +146,8 @@ func TestImportStoresRecordsOnce(t *testing.T) {
 // only imports the records in the chunk named stored.
 func (d *Destination) interruptImport(t *testing.T, whole, stored transfer.Chunk) {
 	t.Helper()
-	in, key := incoming{Chunk: stored, stream: d.Stream("mqtt")}, importKeys+whole.Export+"/"+whole.Partition.String()
-	n, err := d.importNote(key)
+	in, key := incoming{Chunk: stored, stream: d.Stream("mqtt")}, importKeyPrefix+whole.Export+"/"+whole.Partition.String()
+	n, err := d.loadCheckpoint(key)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -182,7 +182,7 @@ func TestImportAfterCrash(t *testing.T) {
 }
 
 // After a failure, the command resends the whole file, including the chunks that were already acknowledged.
-func TestImportContinuesFromStartOfFile(t *testing.T) {
+func TestImportResumesFromStartOfFile(t *testing.T) {
 	c := newDestination(t)
 	c.importChunk(t, testChunk(t, 0, 30), 30)
 	c.interruptImport(t, testChunk(t, 30, 30), testChunk(t, 30, 12))
@@ -209,18 +209,18 @@ func TestImportFromTwoGatewaysWithSameName(t *testing.T) {
 	c.importChunk(t, first, 15)
 }
 
-func TestImportNotesAreBounded(t *testing.T) {
+func TestImportCheckpointsAreBounded(t *testing.T) {
 	c := newDestination(t)
 	first, other := testChunk(t, 0, 6), testChunk(t, 0, 6)
 	other.Partition.Partition++
 	c.importChunk(t, first, 6)
-	for i := 1; i < importNotesMax; i++ {
-		c.Store.State().Put(fmt.Sprintf("%s%016x/mqtt/2", importKeys, i), []byte("a note"))
+	for i := 1; i < maxImportCheckpoints; i++ {
+		c.Store.State().Put(fmt.Sprintf("%s%016x/mqtt/2", importKeyPrefix, i), []byte("a note"))
 	}
 	c.importChunk(t, other, 6)
 	c.importChunk(t, first, 0)
 	c.importChunk(t, other, 0)
-	if n := len(c.Store.State().Keys(importKeys)); n != 2 {
+	if n := len(c.Store.State().Keys(importKeyPrefix)); n != 2 {
 		t.Errorf("got %d checkpoints, want 2", n)
 	}
 }
@@ -299,7 +299,7 @@ func TestImportOfPicture(t *testing.T) {
 // A record that has no space for its origin still gets the header that hides it from subscribers.
 func TestImportMarksLargestRecord(t *testing.T) {
 	r := batch.Record{Key: []byte("plant/door")}
-	r.Value = make([]byte, metadata.LargeBatchBytesMax-batch.SizeAlone(&r)-25)
+	r.Value = make([]byte, metadata.LargeBatchBytesMax-batch.SingleRecordSize(&r)-25)
 	b, chunk := batch.NewBuilder(metadata.CodecSnappy), testChunk(t, 0, 0)
 	_, err := b.Append(&r)
 	if err == nil {
@@ -320,10 +320,10 @@ func TestImportMarksLargestRecord(t *testing.T) {
 // Imported commands would move the downlink's position back, making it redeliver old commands.
 func TestImportRejectsCommands(t *testing.T) {
 	c, chunk := newDestination(t), testChunk(t, 0, 3)
-	if err := c.Store.PutStream(metadata.DefaultStreamConfig(metadata.OrdersStream)); err != nil {
+	if err := c.Store.PutStream(metadata.DefaultStreamConfig(metadata.CommandsStream)); err != nil {
 		t.Fatal(err)
 	}
-	chunk.Partition.Stream = metadata.OrdersStream
+	chunk.Partition.Stream = metadata.CommandsStream
 	if got, err := c.Import(t.Context(), chunk); err == nil || got.Records > 0 {
 		t.Errorf("got %+v, %v; want an error", got, err)
 	}

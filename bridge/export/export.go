@@ -33,8 +33,8 @@ type Options struct {
 }
 
 var (
-	// ErrOccupied is returned if the directory contains other files.
-	ErrOccupied = errors.New("the directory is not empty")
+	// ErrNotEmpty is returned if the directory contains other files.
+	ErrNotEmpty = errors.New("the directory is not empty")
 	// ErrNotMoved is returned if the files are complete but the move failed.
 	ErrNotMoved = errors.New("the records are exported, but the gateway may still drain them")
 )
@@ -43,7 +43,7 @@ var (
 // manifest without partitions. If o.Dir contains an export with an unfinished move, Export just completes
 // that move.
 //
-// It returns [ErrOccupied] if o.Dir is not empty, [ErrDamaged] if the files of a move fail verification, and
+// It returns [ErrNotEmpty] if o.Dir is not empty, [ErrDamaged] if the files of a move fail verification, and
 // [ErrNotMoved] if the files were written but the move failed. Other errors come from the source or the file
 // system.
 func Export(ctx context.Context, from Source, o Options) (*Manifest, error) {
@@ -83,20 +83,20 @@ func (o *Options) move(ctx context.Context, from Source, m *Manifest) error {
 		if p.Move == Done {
 			continue
 		}
-		again := p.Move == Pending
+		retrying := p.Move == Pending
 		p.Move = Pending
 		if err := writeManifest(o.FS, o.Dir, m); err != nil {
 			return err
 		}
-		a, err := from.Move(ctx, transfer.MoveOrder{Store: m.Store, Export: m.ID, Partition: p.ID(), To: p.NextOffset})
+		result, err := from.Move(ctx, transfer.MoveRequest{Store: m.Store, Export: m.ID, Partition: p.ID(), To: p.NextOffset})
 		if err != nil {
 			return err
 		}
-		p.InDoubt, p.Move = a.InDoubt, Done
-		if again && len(a.Skipped) == 0 {
+		p.InDoubt, p.Move = result.InDoubt, Done
+		if retrying && len(result.Skipped) == 0 {
 			p.InDoubt = true // either the previous attempt skipped the records or the gateway drained them
 		} else {
-			p.setDrained(a.Skipped)
+			p.setDrained(result.Skipped)
 		}
 	}
 	m.Move = Done
@@ -114,51 +114,51 @@ type writer struct {
 }
 
 // add writes one fragment. The fragments of a partition arrive consecutively.
-func (w *writer) add(piece *transfer.Piece) error {
+func (w *writer) add(frag *transfer.Fragment) error {
 	if w.p == nil {
-		w.m.Origin = piece.Origin
+		w.m.Origin = frag.Origin
 		if err := w.prepare(); err != nil {
 			return err
 		}
 	}
-	if w.p == nil || w.p.ID() != piece.Partition {
+	if w.p == nil || w.p.ID() != frag.Partition {
 		if err := w.finish(); err != nil {
 			return err
 		}
-		w.p = &Partition{Stream: piece.Partition.Stream, Partition: piece.Partition.Partition, SiteOnly: piece.SiteOnly, FirstOffset: piece.First, Files: []*File{}}
+		w.p = &Partition{Stream: frag.Partition.Stream, Partition: frag.Partition.Partition, SiteOnly: frag.SiteOnly, FirstOffset: frag.First, Files: []*File{}}
 		w.m.Partitions = append(w.m.Partitions, w.p)
 	}
-	w.p.NextOffset = piece.Next
-	if piece.Lost != "" {
+	w.p.NextOffset = frag.Next
+	if frag.Lost != "" {
 		if len(w.p.Lost) < lostMax {
-			w.p.Lost = append(w.p.Lost, transfer.Span{FirstOffset: piece.First, LastOffset: piece.Next - 1, Cause: piece.Lost})
+			w.p.Lost = append(w.p.Lost, transfer.Span{FirstOffset: frag.First, LastOffset: frag.Next - 1, Cause: frag.Lost})
 		}
 		return nil
 	}
 	if w.file == nil || w.f.Bytes >= fileBytes {
-		if err := errors.Join(w.finish(), w.begin(piece.First)); err != nil {
+		if err := errors.Join(w.finish(), w.begin(frag.First)); err != nil {
 			return err
 		}
 	}
-	if _, err := w.file.WriteAt(piece.Batches, w.f.Bytes); err != nil {
+	if _, err := w.file.WriteAt(frag.Batches, w.f.Bytes); err != nil {
 		return err
 	}
-	w.sum.Write(piece.Batches)
-	size := int64(len(piece.Batches))
-	w.f.NextOffset, w.f.Records, w.f.Bytes = piece.Next, w.f.Records+piece.Records, w.f.Bytes+size
-	w.p.Records, w.p.Bytes = w.p.Records+piece.Records, w.p.Bytes+size
+	w.sum.Write(frag.Batches)
+	size := int64(len(frag.Batches))
+	w.f.NextOffset, w.f.Records, w.f.Bytes = frag.Next, w.f.Records+frag.Records, w.f.Bytes+size
+	w.p.Records, w.p.Bytes = w.p.Records+frag.Records, w.p.Bytes+size
 	w.Progress(size)
 	return nil
 }
 
-// prepare creates the directory. It returns ErrOccupied if the directory is not empty.
+// prepare creates the directory. It returns ErrNotEmpty if the directory is not empty.
 func (w *writer) prepare() error {
 	// Sync the parent so that the new directory survives a power cut.
 	if err := errors.Join(w.FS.MkdirAll(w.Dir), w.FS.SyncDir(filepath.Dir(w.Dir))); err != nil {
 		return err
 	}
 	if names, err := w.FS.List(w.Dir); err != nil || len(names) > 0 {
-		return cmp.Or(err, fmt.Errorf("%s: %w", w.Dir, ErrOccupied))
+		return cmp.Or(err, fmt.Errorf("%s: %w", w.Dir, ErrNotEmpty))
 	}
 	return nil
 }

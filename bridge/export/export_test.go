@@ -154,7 +154,7 @@ func TestTimestampsAreCorrected(t *testing.T) {
 	l.add(t, false, batch.Record{Timestamp: bootAt + 9})
 	shaper := rebatch.New(rebatch.Config{BootAt: func(boot string) (int64, bool) { return bootAt, boot == "known" }})
 	var got []string
-	err := Read(t.Context(), l, drain.Range{To: l.next}, shaper, metadata.CodecNone, func(p *transfer.Piece) error {
+	err := Read(t.Context(), l, drain.Range{To: l.next}, shaper, metadata.CodecNone, func(p *transfer.Fragment) error {
 		for rest := p.Batches; len(rest) > 0; {
 			var r kmsg.RecordBatch
 			one, more, err := batch.Next(rest)
@@ -195,7 +195,7 @@ func TestIncompleteExport(t *testing.T) {
 		t.Errorf("got %v, want errPulled", err)
 	}
 	g.fail = 0
-	if _, err := Export(t.Context(), g, Options{Dir: dir, Progress: noProgress, FS: vfs.OS}); !errors.Is(err, ErrOccupied) {
+	if _, err := Export(t.Context(), g, Options{Dir: dir, Progress: noProgress, FS: vfs.OS}); !errors.Is(err, ErrNotEmpty) {
 		t.Errorf("got %v, want ErrOccupied", err)
 	}
 	if m := export(t, g, Options{Dir: t.TempDir()}); m.Partitions[0].Records != 27 || m.Partitions[1].Records != 27 {
@@ -280,7 +280,7 @@ func TestSmallBatchesAreExportedCompressed(t *testing.T) {
 	l.codec = metadata.CodecNone
 	l.add(t, false, slices.Repeat([]batch.Record{{Value: bytes.Repeat([]byte("reading "), 12)}}, 10)...)
 	var got []metadata.Codec
-	err := Read(t.Context(), l, drain.Range{To: l.next}, nil, metadata.CodecLZ4, func(p *transfer.Piece) error {
+	err := Read(t.Context(), l, drain.Range{To: l.next}, nil, metadata.CodecLZ4, func(p *transfer.Fragment) error {
 		h, err := batch.Verify(p.Batches)
 		got = append(got, h.Codec())
 		return err
@@ -296,8 +296,8 @@ type oneStream struct {
 	name string
 }
 
-func (s oneStream) Export(_ context.Context, _ transfer.Query, add func(*transfer.Piece) error) error {
-	return add(&transfer.Piece{Partition: metadata.PartitionID{Stream: s.name}, Batches: []byte("chosen by the gateway")})
+func (s oneStream) Export(_ context.Context, _ transfer.Query, add func(*transfer.Fragment) error) error {
+	return add(&transfer.Fragment{Partition: metadata.PartitionID{Stream: s.name}, Batches: []byte("chosen by the gateway")})
 }
 
 func TestGatewayCannotChooseWhereExportWrites(t *testing.T) {

@@ -111,7 +111,7 @@ func newGateway(logs ...*memLog) *gateway {
 
 var errPulled = errors.New("the USB stick was removed")
 
-func (g *gateway) Export(ctx context.Context, _ transfer.Query, give func(*transfer.Piece) error) error {
+func (g *gateway) Export(ctx context.Context, _ transfer.Query, yield func(*transfer.Fragment) error) error {
 	pieces := 0
 	for i, l := range g.logs {
 		ranges := []drain.Range{{From: g.position[l.id], To: l.next}}
@@ -119,12 +119,12 @@ func (g *gateway) Export(ctx context.Context, _ transfer.Query, give func(*trans
 			ranges = g.ranges
 		}
 		for _, r := range ranges {
-			err := Read(ctx, l, r, nil, metadata.CodecGzip, func(p *transfer.Piece) error {
+			err := Read(ctx, l, r, nil, metadata.CodecGzip, func(p *transfer.Fragment) error {
 				if pieces++; pieces == g.fail {
 					return errPulled
 				}
 				p.Origin = transfer.Origin{Site: "plant-7", Gateway: "gateway-1", Store: "01"}
-				return give(p)
+				return yield(p)
 			})
 			if err != nil {
 				return err
@@ -134,9 +134,9 @@ func (g *gateway) Export(ctx context.Context, _ transfer.Query, give func(*trans
 	return nil
 }
 
-func (g *gateway) Move(_ context.Context, o transfer.MoveOrder) (m transfer.MoveResult, err error) {
-	if from := g.position[o.Partition]; from < o.To {
-		m.Skipped, g.position[o.Partition] = []drain.Range{{From: from, To: o.To}}, o.To
+func (g *gateway) Move(_ context.Context, req transfer.MoveRequest) (m transfer.MoveResult, err error) {
+	if from := g.position[req.Partition]; from < req.To {
+		m.Skipped, g.position[req.Partition] = []drain.Range{{From: from, To: req.To}}, req.To
 	}
 	return m, nil
 }

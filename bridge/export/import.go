@@ -81,7 +81,7 @@ type progress struct {
 //
 // It returns [ErrDamaged] if a file does not match its checksum, and [fs.ErrNotExist] if one is missing.
 // Other errors come from the importer or the file system.
-func Import(ctx context.Context, dir string, m *Manifest, to Importer, taken func(transfer.ImportResult)) error {
+func Import(ctx context.Context, dir string, m *Manifest, to Importer, onChunk func(transfer.ImportResult)) error {
 	done, path := progress{}, filepath.Join(dir, progressName)
 	b, err := os.ReadFile(path)
 	if err == nil {
@@ -98,7 +98,7 @@ func Import(ctx context.Context, dir string, m *Manifest, to Importer, taken fun
 		c := transfer.Chunk{Export: m.ID, Origin: m.Origin, Partition: p.ID(), From: done.Partitions[name], Drained: p.Drained}
 		for _, f := range p.Files {
 			err := f.importInto(ctx, dir, c, to, func(t transfer.ImportResult) {
-				taken(t)
+				onChunk(t)
 				done.Partitions[name] = max(done.Partitions[name], t.Next)
 				b, _ := json.Marshal(done)                       // never fails
 				_ = atomicfile.WriteBytes(path, append(b, '\n')) // if the directory is read-only, the gateway still recognizes the records
@@ -112,9 +112,9 @@ func Import(ctx context.Context, dir string, m *Manifest, to Importer, taken fun
 }
 
 // importInto imports a file into a gateway, chunk by chunk.
-func (f *File) importInto(ctx context.Context, dir string, c transfer.Chunk, to Importer, taken func(transfer.ImportResult)) error {
+func (f *File) importInto(ctx context.Context, dir string, c transfer.Chunk, to Importer, onChunk func(transfer.ImportResult)) error {
 	if f.NextOffset <= c.From {
-		taken(transfer.ImportResult{Bytes: f.Bytes, Before: f.Records})
+		onChunk(transfer.ImportResult{Bytes: f.Bytes, Before: f.Records})
 		return nil
 	}
 	if err := f.verify(vfs.OS, dir); err != nil {
@@ -135,7 +135,7 @@ func (f *File) importInto(ctx context.Context, dir string, c transfer.Chunk, to 
 			return err
 		}
 		pos += t.Bytes
-		taken(t)
+		onChunk(t)
 	}
 	return nil
 }

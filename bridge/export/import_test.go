@@ -65,8 +65,8 @@ func (f *fakeImporter) Import(_ context.Context, c transfer.Chunk) (t transfer.I
 	return t, nil
 }
 
-// take imports the export in dir and returns the sum of the results.
-func (f *fakeImporter) take(t *testing.T, dir string) (all transfer.ImportResult, err error) {
+// importDir imports the export in dir and returns the sum of the results.
+func (f *fakeImporter) importDir(t *testing.T, dir string) (all transfer.ImportResult, err error) {
 	t.Helper()
 	m, err := ReadManifest(dir)
 	if err != nil {
@@ -101,14 +101,14 @@ func exportLargeBatches(t *testing.T) (dir string, values []string) {
 func TestImport(t *testing.T) {
 	dir, values := exportLargeBatches(t)
 	var g fakeImporter
-	all, err := g.take(t, dir)
+	all, err := g.importDir(t, dir)
 	if err != nil || all.Records != 30 || all.Before != 0 || !slices.Equal(g.values, values) || g.chunks < 4 {
 		t.Fatalf("got %+v, %v, in %d chunks; want 30 new records in at least 4 chunks", all, err, g.chunks)
 	}
 	// A second import has no effect, even into another gateway, because the directory records the progress.
 	for _, again := range []*fakeImporter{&g, {}} {
 		n := len(again.values)
-		if all, err = again.take(t, dir); err != nil || all.Records != 0 || all.Before != 30 || len(again.values) != n {
+		if all, err = again.importDir(t, dir); err != nil || all.Records != 0 || all.Before != 30 || len(again.values) != n {
 			t.Errorf("second import: got %+v, %v; want no new record", all, err)
 		}
 	}
@@ -123,20 +123,20 @@ func TestImportPicture(t *testing.T) {
 	}
 	export(t, newGateway(l), Options{Dir: dir})
 	var g fakeImporter
-	if all, err := g.take(t, dir); err != nil || !slices.Equal(g.values, values) {
+	if all, err := g.importDir(t, dir); err != nil || !slices.Equal(g.values, values) {
 		t.Errorf("got %+v, %v; want 3 records", all, err)
 	}
 }
 
 // An import can be resumed after a lost response, and after the USB stick was pulled.
-func TestImportContinues(t *testing.T) {
+func TestImportResumes(t *testing.T) {
 	dir, values := exportLargeBatches(t)
 	for fail := 1; ; fail++ {
 		if err := os.RemoveAll(filepath.Join(dir, progressName)); err != nil {
 			t.Fatal(err)
 		}
 		g := fakeImporter{fail: fail}
-		_, err := g.take(t, dir)
+		_, err := g.importDir(t, dir)
 		if err == nil {
 			if fail < 4 {
 				t.Errorf("got %d chunks, want at least 3", fail-1)
@@ -146,7 +146,7 @@ func TestImportContinues(t *testing.T) {
 		if !errors.Is(err, errNoAnswer) {
 			t.Fatal(err)
 		}
-		if _, err := g.take(t, dir); err != nil || !slices.Equal(g.values, values) {
+		if _, err := g.importDir(t, dir); err != nil || !slices.Equal(g.values, values) {
 			t.Errorf("response %d lost: got %d values, %v; want %d", fail, len(g.values), err, len(values))
 		}
 	}
@@ -166,7 +166,7 @@ func TestImportContinues(t *testing.T) {
 	if err := os.Rename(last+"x", last); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := g.take(t, dir); err != nil || !slices.Equal(g.values, values) {
+	if _, err := g.importDir(t, dir); err != nil || !slices.Equal(g.values, values) {
 		t.Errorf("after the stick was pulled: got %d values, %v; want %d", len(g.values), err, len(values))
 	}
 }
@@ -179,7 +179,7 @@ func TestImportFromOlderVersion(t *testing.T) {
 		t.Fatal(err)
 	}
 	var g fakeImporter
-	if all, err := g.take(t, dir); err != nil || all.Records != 10 || g.values[0] != "value 45 of mqtt/1" || g.values[9] != "value 54 of mqtt/1" {
+	if all, err := g.importDir(t, dir); err != nil || all.Records != 10 || g.values[0] != "value 45 of mqtt/1" || g.values[9] != "value 54 of mqtt/1" {
 		t.Errorf("got %+v, %v, %q; want the values 45 to 54", all, err, g.values)
 	}
 }
@@ -203,7 +203,7 @@ func TestDamagedFiles(t *testing.T) {
 			t.Fatal(err)
 		}
 		var g fakeImporter
-		if _, err := g.take(t, dir); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), "00000.log") || g.chunks > 0 {
+		if _, err := g.importDir(t, dir); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), "00000.log") || g.chunks > 0 {
 			t.Errorf("%s: got %v after %d chunks, want ErrDamaged before the first", name, err, g.chunks)
 		}
 	}

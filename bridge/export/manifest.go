@@ -90,9 +90,9 @@ func (p *Partition) ID() metadata.PartitionID {
 }
 
 // setDrained sets Drained to all records outside the given ranges.
-func (p *Partition) setDrained(left []drain.Range) {
+func (p *Partition) setDrained(skipped []drain.Range) {
 	next := p.FirstOffset
-	for _, r := range append(left, drain.Range{From: p.NextOffset, To: p.NextOffset}) {
+	for _, r := range append(skipped, drain.Range{From: p.NextOffset, To: p.NextOffset}) {
 		if r.From > next {
 			p.Drained = append(p.Drained, transfer.Span{FirstOffset: next, LastOffset: r.From - 1})
 		}

@@ -20,9 +20,9 @@ const readBytes = 1 << 20
 // one.
 type Source interface {
 	// Export passes the records that match q to the callback, each partition in order.
-	Export(ctx context.Context, q transfer.Query, give func(*transfer.Piece) error) error
+	Export(ctx context.Context, q transfer.Query, yield func(*transfer.Fragment) error) error
 	// Move makes the drain skip exported records.
-	Move(ctx context.Context, o transfer.MoveOrder) (transfer.MoveResult, error)
+	Move(ctx context.Context, req transfer.MoveRequest) (transfer.MoveResult, error)
 }
 
 // Undrained, as the value of Query.From, stands for the first record that has not been sent upstream.
@@ -38,19 +38,19 @@ type Log interface {
 // Read passes the records of a log that are in the given range to the callback. If a batch is only partly in
 // the range, only that part is passed, since the drain may have sent the rest. Read strips the headers that
 // only gateways use. shaper corrects the timestamps of records that were stored before the clock was set, and
-// small batches that are stored uncompressed are compressed with codec. A [Piece] is only valid until the
+// small batches that are stored uncompressed are compressed with codec. A [Fragment] is only valid until the
 // callback returns.
 //
-// Records that are corrupt or were deleted by retention are reported in [Piece.Lost] rather than as an error.
+// Records that are corrupt or were deleted by retention are reported in [Fragment.Lost] rather than as an error.
 // Errors come from ctx, the log or the callback, or wrap a [*rebatch.DamageError] if a batch that has to be
 // rebuilt is damaged.
-func Read(ctx context.Context, log Log, in drain.Range, shaper *rebatch.Shaper, codec metadata.Codec, give func(*transfer.Piece) error) error {
+func Read(ctx context.Context, log Log, in drain.Range, shaper *rebatch.Shaper, codec metadata.Codec, yield func(*transfer.Fragment) error) error {
 	var read, batches []byte
 	for next := in.From; next < in.To; {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		p := transfer.Piece{Partition: log.Partition(), First: next, Next: next, Batches: batches[:0]}
+		p := transfer.Fragment{Partition: log.Partition(), First: next, Next: next, Batches: batches[:0]}
 		var err error
 		read, err = log.Read(next, read[:0], readBytes)
 		lost, isLost := errors.AsType[*segstore.CorruptError](err)
@@ -70,7 +70,7 @@ func Read(ctx context.Context, log Log, in drain.Range, shaper *rebatch.Shaper, 
 		if p.Next == next {
 			return nil
 		}
-		if err := give(&p); err != nil {
+		if err := yield(&p); err != nil {
 			return err
 		}
 		next = p.Next
@@ -79,7 +79,7 @@ func Read(ctx context.Context, log Log, in drain.Range, shaper *rebatch.Shaper, 
 }
 
 // addToPiece appends the batches in read to p, up to offset to. It skips records that p already has.
-func addToPiece(p *transfer.Piece, read []byte, to int64, shaper *rebatch.Shaper, codec metadata.Codec) error {
+func addToPiece(p *transfer.Fragment, read []byte, to int64, shaper *rebatch.Shaper, codec metadata.Codec) error {
 	for len(read) > 0 {
 		h, one, rest, err := batch.Cut(read)
 		from, next := max(h.BaseOffset, p.Next), min(h.NextOffset(), to)

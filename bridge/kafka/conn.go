@@ -151,7 +151,7 @@ func (c *Conn) write(req kmsg.Request, o SendOptions, done func(kmsg.Response, e
 	resp := req.ResponseKind()
 	resp.SetVersion(version)
 	call := rpc.Call[kmsg.Response]{Name: kmsg.Key(req.Key()).Name(), Answer: resp, BytesMax: sizeMax,
-		Timeout: c.timeout + o.ExtraTime, WriteBy: o.WriteBy, BeforeLastByte: o.BeforeLastByte, Done: done}
+		Timeout: c.timeout + o.ExtraTime, WriteDeadline: o.WriteBy, BeforeLastByte: o.BeforeLastByte, Done: done}
 	return c.Conn.Start(call, func(buf []byte, id uint32) ([]byte, error) {
 		return c.formatter.AppendRequest(buf, req, int32(id)), nil
 	})

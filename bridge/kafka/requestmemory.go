@@ -30,7 +30,7 @@ func NewRequestMemory(thing string, sizeMax int64, report func(quota.Shortage)) 
 }
 
 // acquire waits until the first bytes of a request have arrived, and then for room.
-func (m *RequestMemory) acquire(c *ServerConn, size int64) (*quota.Use, error) {
+func (m *RequestMemory) acquire(c *ServerConn, size int64) (*quota.Lease, error) {
 	c.nc.SetReadDeadline(time.Now().Add(ServerFrameTimeout))
 	if _, err := c.in.Peek(int(min(size, readBufferBytes))); err != nil {
 		return nil, err

@@ -46,7 +46,7 @@ func (r *encodedResponse) AppendTo(dst []byte) []byte { return append(dst, r.byt
 
 // encode encodes a response, and makes its size that of pending: a small request may have a large response, which the client
 // need not read. It does nothing if pending is nil, or the response has memory of its own.
-func (s *Server) encode(resp kmsg.Response, version int16, pending *quota.Use) kmsg.Response {
+func (s *Server) encode(resp kmsg.Response, version int16, pending *quota.Lease) kmsg.Response {
 	if _, isParted := resp.(PartedResponse); isParted || resp == nil || pending == nil {
 		return resp
 	}
@@ -57,7 +57,7 @@ func (s *Server) encode(resp kmsg.Response, version int16, pending *quota.Use) k
 }
 
 // resize sets the memory of a pending request. Far above the limit, connections of the holder with the most end.
-func (s *Server) resize(pending *quota.Use, bytes int64) {
+func (s *Server) resize(pending *quota.Lease, bytes int64) {
 	pending.Resize(pendingOverhead + bytes)
 	s.cfg.Pending.Trim()
 }
@@ -83,7 +83,7 @@ type queuedResponse struct {
 	bytes       int // of the request
 	done        bool
 	resp        kmsg.Response // nil if the request gets no response
-	pending     *quota.Use    // may be nil
+	pending     *quota.Lease  // may be nil
 }
 
 func (r *queuedResponse) release() {
@@ -134,7 +134,7 @@ func (q *responseQueue) push(correlation int32, bytes int) (number uint64, ok bo
 }
 
 // hold releases use when the response of an entry is written. If the connection has ended, it does so now, and returns false.
-func (q *responseQueue) hold(number uint64, use *quota.Use) bool {
+func (q *responseQueue) hold(number uint64, use *quota.Lease) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.closed {

@@ -52,7 +52,7 @@ type ServerConn struct {
 	State any
 
 	// Holder is charged for the memory of the next requests. Only ServerConfig.Admit may set it.
-	Holder quota.Holder
+	Holder quota.Principal
 
 	// Raw, if not nil, answers the next messages in place of requests. Before each message and answer is only its size. After
 	// SaslHandshake version 0, clients log in with such messages. Only a Handler and Raw may set it, before they return. Raw
@@ -68,7 +68,7 @@ type ServerConn struct {
 	end    context.CancelFunc
 	work   sync.WaitGroup // the writer, and goroutines of handlers
 	client string         // client id of the last request; used only by the reader
-	memory *quota.Use     // of the last request, in Route.Memory; used only by the reader
+	memory *quota.Lease   // of the last request, in Route.Memory; used only by the reader
 	size   int            // of the request that is being served
 
 	responses responseQueue
@@ -90,7 +90,7 @@ func (c *ServerConn) End() { c.end() }
 func (c *ServerConn) ClientID() string { return c.client }
 
 // RequestMemory returns the request's part of Route.Memory. Only a Handler may call it, before it returns.
-func (c *ServerConn) RequestMemory() *quota.Use { return c.memory }
+func (c *ServerConn) RequestMemory() *quota.Lease { return c.memory }
 
 // RequestBytes returns the size of the request. Call it before the handler returns.
 func (c *ServerConn) RequestBytes() int { return c.size }
@@ -173,7 +173,7 @@ func (c *ServerConn) read() error {
 }
 
 // acquirePending waits for room in ServerConfig.Pending. The responseQueue releases it. ok is false if the connection has ended.
-func (c *ServerConn) acquirePending(route Route, number uint64, size int64) (use *quota.Use, ok bool) {
+func (c *ServerConn) acquirePending(route Route, number uint64, size int64) (use *quota.Lease, ok bool) {
 	pool := c.server.cfg.Pending
 	if pool == nil {
 		return nil, true
@@ -242,8 +242,8 @@ type requestHead struct {
 	key         kmsg.Key
 	version     int16
 	correlation int32
-	number      uint64     // in the responseQueue
-	pending     *quota.Use // in ServerConfig.Pending; nil without it
+	number      uint64       // in the responseQueue
+	pending     *quota.Lease // in ServerConfig.Pending; nil without it
 }
 
 // head waits for the fixed part of the next request, and leaves it in the buffer. The connection may be idle
@@ -264,7 +264,7 @@ func (c *ServerConn) head() ([]byte, error) {
 
 // body returns the rest of a request, in new memory: decoded records refer to it. It allocates memory for a large
 // request while the bytes arrive. use may be nil.
-func (c *ServerConn) body(size int, use *quota.Use) ([]byte, error) {
+func (c *ServerConn) body(size int, use *quota.Lease) ([]byte, error) {
 	if size > c.in.Buffered() {
 		c.nc.SetReadDeadline(time.Now().Add(ServerFrameTimeout))
 	}
@@ -282,8 +282,8 @@ func (c *ServerConn) body(size int, use *quota.Use) ([]byte, error) {
 // for its memory after each arrivalBytes.
 type arrivals struct {
 	from  *ServerConn
-	use   *quota.Use // may be nil
-	bytes int        // so far
+	use   *quota.Lease // may be nil
+	bytes int          // so far
 }
 
 func (a *arrivals) Read(b []byte) (int, error) {

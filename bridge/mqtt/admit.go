@@ -15,12 +15,12 @@ import (
 
 // Clients share the limits for connections and memory. At a limit the holder with the most gives way: see package share.
 
-// Holder implements fanout.Client. Before the login the holder is the address. Any goroutine may call it.
-func (c *conn) Holder() quota.Holder {
+// Principal implements fanout.Client. Before the login the holder is the address. Any goroutine may call it.
+func (c *conn) Principal() quota.Principal {
 	if c.isClient.Load() {
 		return c.holder
 	}
-	return quota.HolderOf("", addressOf(c.net.RemoteAddr()))
+	return quota.PrincipalFor("", addressOf(c.net.RemoteAddr()))
 }
 
 // admit starts to serve a new connection, and returns false if the server stops.
@@ -45,11 +45,11 @@ func (s *Server) admitClient(c *conn) error {
 	if c.certified || s.config.Auth != nil { // without users, a client may send any name
 		user = c.verifiedUser()
 	}
-	c.holder = quota.HolderOf(user, addressOf(c.net.RemoteAddr()))
+	c.holder = quota.PrincipalFor(user, addressOf(c.net.RemoteAddr()))
 	c.isClient.Store(true)
 	replacesOther := slices.ContainsFunc(c.connectedKeys(), c.mayUseSession)
 	switch {
-	case c.slot.LogIn(c.holder.User, replacesOther):
+	case c.slot.Authenticate(c.holder.User, replacesOther):
 		return nil
 	case c.ended.Load():
 		return errEnded
@@ -173,9 +173,9 @@ func (s *Server) makeRoom(c *conn, n int) {
 		if silence < stalledAfter {
 			rank += math.MinInt64
 		}
-		claims = append(claims, quota.Claim{Holder: o.Holder(), Size: size, Rank: rank, End: func() {
-			o.GiveWay("unfinished messages")
+		claims = append(claims, quota.Claim{Principal: o.Principal(), Size: size, Rank: rank, Evict: func() {
+			o.Evict("unfinished messages")
 		}})
 	}
-	s.packets.Admit(quota.Claim{Holder: c.Holder(), Size: int64(n)}, slices.Values(claims))
+	s.packets.Admit(quota.Claim{Principal: c.Principal(), Size: int64(n)}, slices.Values(claims))
 }

@@ -95,7 +95,7 @@ func TestQoS2WithoutPubrelIsBounded(t *testing.T) {
 	g := autoCommit(start(t, func(c *setup) { c.Limits.MemoryBytes = 64 << 10 }))
 	c := g.connect(packet.V311, "dev")
 	go func() {
-		for id := range uint16(packet.IDsMax) {
+		for id := range uint16(packet.MaxPacketIDs) {
 			p := packet.Publish{Topic: []byte("a"), QoS: 2, PacketID: id + 1}
 			if _, err := c.nc.Write(p.AppendTo(nil, c.v)); err != nil {
 				return

@@ -145,7 +145,7 @@ func (c *conn) mayAdopt(u session.KeyUse) bool {
 	case u.Address == "" && !u.IsConnected: // its client had a name that nothing proved
 		return true
 	}
-	return u.Address == quota.HolderOf("", addressOf(c.net.RemoteAddr())).Address
+	return u.Address == quota.PrincipalFor("", addressOf(c.net.RemoteAddr())).Address
 }
 
 // isAnonymous reports whether o has no user, or only a name that nothing proves.
@@ -160,7 +160,7 @@ func (s *Server) isGone(o session.Owner) bool {
 	}
 	// On a site, a user that is unknown here may be in the password file of another gateway. That does not apply to a name from
 	// before the site had users.
-	mayBeElsewhere := s.config.WasAway != nil && o.Holder().User != ""
+	mayBeElsewhere := s.config.WasAway != nil && o.Principal().User != ""
 	if o.Certified || mayBeElsewhere {
 		return false
 	}
@@ -183,7 +183,7 @@ func (s *Server) rivalFor(o session.Owner, client, topic string) (user string, o
 // findRival returns another user that has at least as good a claim to a client id as o, and whose permissions are sufficient. The
 // best claim is that of the user whose name is the id, the next is that of the id's owner in the registry, and the last is a session.
 func (s *Server) findRival(o session.Owner, client string, suffices func(auth.Rights) bool) (rival session.Owner, ok bool) {
-	user := o.Holder().User
+	user := o.Principal().User
 	if s.isAnonymous(o) {
 		user = ""
 	}

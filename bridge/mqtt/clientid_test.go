@@ -111,7 +111,7 @@ func TestChooseKey(t *testing.T) {
 		"names prove nothing without users": {client: anonymous, uses: uses{online("plc", eve)}, want: "plc", noUsers: true},
 	} {
 		pipe, _ := net.Pipe()
-		c := &conn{s: &Server{}, net: pipe, client: "plc", holder: tc.client.Holder(), rights: userRights{tc.client.User}}
+		c := &conn{s: &Server{}, net: pipe, client: "plc", holder: tc.client.Principal(), rights: userRights{tc.client.User}}
 		if !tc.noUsers {
 			c.s.config.Auth = users
 		}

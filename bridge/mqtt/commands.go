@@ -14,7 +14,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// A command from upstream is a record of metadata.OrdersStream, which subscribers read like any other. Package downlink decides
+// A command from upstream is a record of metadata.CommandsStream, which subscribers read like any other. Package downlink decides
 // who gets it and when, through a CommandGate for each subscriber. This file has what only a connection can do: report what
 // became of a delivery, and keep an expired command from arriving.
 
@@ -288,7 +288,7 @@ type PendingCommand struct {
 	Topic  string
 	Device string // see message.Command
 	QoS    byte
-	Offset int64 // in metadata.OrdersStream
+	Offset int64 // in metadata.CommandsStream
 
 	// A client that doesn't count, since it has had the command; both may be "".
 	ExceptClient, ExceptUser string
@@ -313,7 +313,7 @@ func (s *Server) isFor(p *PendingCommand, o session.Owner, client string, isExac
 	return rights == nil || rights.MayReceive(p.Topic)
 }
 
-var commandsPartition = metadata.PartitionID{Stream: metadata.OrdersStream}
+var commandsPartition = metadata.PartitionID{Stream: metadata.CommandsStream}
 
 // IsAwaitedHere reports whether an addressee of a command is connected to this gateway, and has yet to be offered it.
 func (s *Server) IsAwaitedHere(p *PendingCommand) bool {

@@ -90,9 +90,9 @@ type Config struct {
 	// ListenerAccess has the ACL of each Listener.ACLFile.
 	ListenerAccess map[string]auth.Access
 
-	Commands Commands // nil if records of metadata.OrdersStream are like all others
+	Commands Commands // nil if records of metadata.CommandsStream are like all others
 
-	Flash *quota.Flash // shares the room for the backlog; nil if each client may fill it
+	Flash *quota.Disk // shares the room for the backlog; nil if each client may fill it
 
 	// These are for a full disk, see unstored.go. Each may be nil.
 	MayBeFull func() bool                     // reports whether a disk of the site is nearly full; it is called for each message
@@ -172,7 +172,7 @@ type Limits struct {
 	StopTime   time.Duration // how long a stopping server waits for the remaining acks
 	ResendTime time.Duration // from a message that can't be stored now to the end of its connection
 
-	TakeoverPause time.Duration // between connections to this gateway; see session.TakeoverPause
+	TakeoverPause time.Duration // between connections to this gateway; see session.TakeoverDelay
 }
 
 // withDefaults returns l with defaults instead of zeros.
@@ -183,7 +183,7 @@ func (l Limits) withDefaults() Limits {
 		FailureBurst:   cmp.Or(l.FailureBurst, 2000),
 		ConnectTime:    cmp.Or(l.ConnectTime, 30*time.Second),
 		KeepAlive:      l.KeepAlive,
-		TakeoverPause:  cmp.Or(l.TakeoverPause, session.TakeoverPause),
+		TakeoverPause:  cmp.Or(l.TakeoverPause, session.TakeoverDelay),
 		SessionExpiry:  l.SessionExpiry,
 		PacketTime:     cmp.Or(l.PacketTime, 2*time.Minute),
 		PacketBytes:    cmp.Or(l.PacketBytes, PacketBytesMax),

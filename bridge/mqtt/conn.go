@@ -51,7 +51,7 @@ type conn struct {
 	client        string          // set with mu held, since endLocked logs it
 	user          string          // the same; as the client sent it, or from its certificate
 	sessionKey    string          // the client id, scoped by user: see clientid.go. Never shown or in a record; set with Server.mu held
-	holder        quota.Holder    // set before isClient
+	holder        quota.Principal // set before isClient
 	rights        auth.Rights     // nil if the client may use every topic
 	keepAlive     time.Duration   // 1.5 times the keep alive; 0 without one
 	router        *Router         // nil before the CONNACK

@@ -32,7 +32,7 @@ func (c *conn) connect() (*session.State, error) {
 		c.refuse(err)
 		return nil, err
 	}
-	c.slot.BeginLogin()
+	c.slot.BeginAuth()
 	ctx, cancel := context.WithTimeout(c.ctx, loginTime)
 	defer cancel()
 	err = c.identify(ctx, p)

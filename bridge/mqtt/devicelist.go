@@ -80,10 +80,10 @@ func (s *Server) Devices() iter.Seq[status.Device] {
 			}
 		}
 		if away, ok := s.sessions.(session.Lister); ok {
-			for a := range away.Away() {
+			for a := range away.OfflineClients() {
 				d := status.Device{Client: a.Client, User: a.User}
-				if a.For >= 0 {
-					d.Seen = now.Add(-a.For)
+				if a.OfflineFor >= 0 {
+					d.Seen = now.Add(-a.OfflineFor)
 				}
 				if !yield(d) {
 					return

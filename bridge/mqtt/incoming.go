@@ -304,7 +304,7 @@ func (c *conn) recoverIDs(s *session.State) {
 	defer cancel()
 	c.awaitUnsettled(ctx)
 	// A gateway that can save the session is in touch with its site, and finds all records.
-	if err := c.s.sessions.Save(ctx, c.sessionKey, func() *session.State { return s }); err != nil && !session.HasNoRoom(err) {
+	if err := c.s.sessions.Save(ctx, c.sessionKey, func() *session.State { return s }); err != nil && !session.IsNoSpace(err) {
 		c.end(packet.ServerBusy, "its QoS 2 messages can't be searched now: "+err.Error())
 		return
 	}
@@ -313,8 +313,8 @@ func (c *conn) recoverIDs(s *session.State) {
 	for p, from := range s.Published {
 		c.s.awaitCommitted(ctx, p)
 		err := c.s.scan(ctx, p, from, func(r *batch.Record) {
-			n, ok := record.NumberedOf(r, c.client)
-			if ahead := n.Number - s.Number; !ok || ahead > packet.IDsMax {
+			n, ok := record.ParseNumbered(r, c.client)
+			if ahead := n.Number - s.Number; !ok || ahead > packet.MaxPacketIDs {
 				return
 			}
 			c.mu.Lock()

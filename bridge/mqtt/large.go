@@ -90,7 +90,7 @@ func (lc *largeCache) acquire(m *record.Message) (*largeMessage, *content) {
 // load sets the content of l to m, and drops other content until there is room. mu is held.
 func (lc *largeCache) load(l *largeMessage, m *record.Message) bool {
 	c := &content{Message: record.Message{Topic: m.Topic, Payload: m.Payload, Expires: m.Expires, Properties: m.Properties}}
-	c.users = c.Properties.CutUsers()
+	c.users = c.Properties.CutUserProperties()
 	size := m.Size + len(c.users)
 	if l.key.unstored != nil {
 		if !lc.pinned.Reserve(size) {

@@ -67,9 +67,9 @@ func (m *lastingMemory) claims(yield func(quota.Claim) bool) {
 const rankBytes = 64 << 10
 
 func (m *lastingMemory) claim(c *conn, size int64) quota.Claim {
-	return quota.Claim{Holder: c.Holder(), Name: c.client, Size: size, Rank: size / rankBytes, End: func() {
+	return quota.Claim{Principal: c.Principal(), Name: c.client, Size: size, Rank: size / rankBytes, Evict: func() {
 		m.release(c, size)
-		go c.GiveWay("subscriptions") // in a goroutine, since the caller may hold the lock of another connection
+		go c.Evict("subscriptions") // in a goroutine, since the caller may hold the lock of another connection
 	}}
 }
 
@@ -79,7 +79,7 @@ func (c *conn) SessionKey() string { return c.sessionKey }
 // Memory implements fanout.Client. Any goroutine may call it.
 func (c *conn) Memory() packet.Budget { return (*lastingBudget)(c) }
 
-// GiveWay implements fanout.Client. Any goroutine may call it.
-func (c *conn) GiveWay(thing string) {
+// Evict implements fanout.Client. Any goroutine may call it.
+func (c *conn) Evict(thing string) {
 	c.end(packet.QuotaExceeded, "there is no room for more "+thing+", and this user or address has the most")
 }

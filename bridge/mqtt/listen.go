@@ -141,7 +141,7 @@ func (s *Server) accept(ctx context.Context, l *listener, socket net.Listener) {
 	for {
 		nc, err := retry.Accept(ctx, socket.Accept, func(err error) {
 			s.count.acceptErrors.Inc()
-			s.connectionsOf(l).EndPending()
+			s.connectionsOf(l).EvictPending()
 			s.problems.add(problem.Problem{Kind: problem.DevicesLimited, Reason: err.Error() + " (LimitNOFILE in the service's unit, or ulimit -n)"})
 		})
 		if err != nil {

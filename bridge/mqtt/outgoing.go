@@ -82,7 +82,7 @@ func (c *conn) sendHeld(h *held) {
 func (c *conn) saveDeliveries() {
 	for {
 		err := c.s.sessions.Save(c.ctx, c.sessionKey, c.state)
-		if err == nil || session.HasNoRoom(err) || retry.Sleep(c.ctx, time.Second) != nil {
+		if err == nil || session.IsNoSpace(err) || retry.Sleep(c.ctx, time.Second) != nil {
 			return
 		}
 	}

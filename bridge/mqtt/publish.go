@@ -77,7 +77,7 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 func (c *conn) decode(p *packet.Publish, h packet.Header, body []byte) error {
 	err := p.Decode(c.version, h.Flags, body)
 	switch {
-	case h.Cut:
+	case h.Truncated:
 		return c.tooLarge(h)
 	case err != nil:
 		return err
@@ -195,11 +195,11 @@ func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, 
 	}
 	m := &c.scratch.mapper
 	form := c.router.form(d, client)
-	form.Holder = c.holder
+	form.Principal = c.holder
 	if p.QoS == 2 && c.expiry != 0 {
 		form.Client, form.Number, form.IsNumbered = c.client, c.incoming.next-1, true
 	}
-	r := m.Make(p, &form, c.clock.lastRead)
+	r := m.ToRecord(p, &form, c.clock.lastRead)
 	if m.Dropped > 0 {
 		c.s.count.reservedNames.Add(m.Dropped)
 	}
@@ -228,7 +228,7 @@ func (c *conn) store(ctx context.Context, d *destination, p *packet.Publish, r *
 	if !d.route.IsLocal && !c.s.config.Flash.Take(c.holder, c.client, p.Size(packet.V5)) {
 		return errFlashShare
 	}
-	c.scratch.sender = ingest.Sender{Context: ctx, Holder: c.holder, Client: c.client}
+	c.scratch.sender = ingest.Sender{Context: ctx, Principal: c.holder, Client: c.client}
 	var live *liveCopy
 	if p.QoS < 2 && !d.route.IsLocal && c.s.mayBeFull() {
 		live = c.liveCopyOf(d, p, r)

@@ -245,7 +245,7 @@ func TestHeaders(t *testing.T) {
 		p.Properties.SetNumber(packet.PayloadFormatIndicator, 1)
 		p.Properties.SetNumber(packet.MessageExpiryInterval, 4294967295)
 		for _, kv := range [][2]string{{"b", "1"}, {"mqtt.qos", "9"}, {"a", "2"}, {"cistern.site", "evil"}, {"cistern.imported", "x"}, {"cistern.replayed", "x"}, {"b", "3"}} {
-			p.Properties.AddUser(kv[0], kv[1])
+			p.Properties.AddUserProperty(kv[0], kv[1])
 		}
 	})
 	c.expectAck(packet.TypePuback)
@@ -286,7 +286,7 @@ func TestPublishAllocatesNothing(t *testing.T) {
 	c.version, c.client, c.router = packet.V5, "dev", g.config.Router()
 	p := packet.Publish{Topic: []byte("plant/line3/temp"), QoS: 1, PacketID: 1, Payload: make([]byte, 256)}
 	p.Properties.SetField(packet.ContentType, []byte("application/json"))
-	p.Properties.AddUser("unit", "C")
+	p.Properties.AddUserProperty("unit", "C")
 	whole := p.AppendTo(nil, packet.V5)
 	h, n, _ := packet.ParseHeader(whole)
 	c.closed = true // nothing is written

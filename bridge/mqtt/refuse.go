@@ -118,7 +118,7 @@ func (c *conn) refuseMessage(p *packet.Publish, why error, size int, seq uint64)
 	c.reportRefusedMessage(p.Topic, why)
 	from := record.Refusal{Reason: reasonText(why), Client: c.client, User: c.user, Address: c.address(), Size: size}
 	if len(p.Payload) > metadata.BatchBytesMax { // only the stored part counts for the holder
-		p.Payload = p.Payload[:packet.CutBytes]
+		p.Payload = p.Payload[:packet.TruncatedSize]
 	}
 	if !c.s.mayKeepRefused(c.holder, p) {
 		c.settle(p, seq, reason)
@@ -165,16 +165,16 @@ const (
 type refusedBytes struct {
 	mu       sync.Mutex
 	since    time.Time
-	byHolder map[quota.Holder]int
+	byHolder map[quota.Principal]int
 }
 
 // mayKeepRefused counts a refused message, and reports whether it is to be stored.
-func (s *Server) mayKeepRefused(h quota.Holder, p *packet.Publish) bool {
+func (s *Server) mayKeepRefused(h quota.Principal, p *packet.Publish) bool {
 	r, size := &s.refusedBytes, p.Size(packet.V5)+record.Overhead
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if time.Since(r.since) >= refusedInterval {
-		r.since, r.byHolder = time.Now(), map[quota.Holder]int{}
+		r.since, r.byHolder = time.Now(), map[quota.Principal]int{}
 	}
 	if r.byHolder[h] >= refusedBytesMax {
 		return false
@@ -189,12 +189,12 @@ func (s *Server) storeRefused(ctx context.Context, router *Router, p *packet.Pub
 		return ingest.ErrUnknownPartition
 	}
 	var m record.Mapper
-	form := record.Form{Key: p.Topic, Refusal: why, Site: router.site, ClockMark: router.clockMark}
+	form := record.Options{Key: p.Topic, Refusal: why, Site: router.site, ClockMark: router.clockMark}
 	appendRecord := func(r *batch.Record) error { return s.config.Refused.Append(ctx, refusedPartition, r, done, seq) }
-	err := appendRecord(m.Make(p, &form, time.Now()))
+	err := appendRecord(m.ToRecord(p, &form, time.Now()))
 	if errors.Is(err, ingest.ErrTooLarge) {
-		firstPart := packet.Publish{QoS: p.QoS, Retain: p.Retain, Payload: p.Payload[:min(len(p.Payload), packet.CutBytes)]}
-		err = appendRecord(m.Make(&firstPart, &form, time.Now()))
+		firstPart := packet.Publish{QoS: p.QoS, Retain: p.Retain, Payload: p.Payload[:min(len(p.Payload), packet.TruncatedSize)]}
+		err = appendRecord(m.ToRecord(&firstPart, &form, time.Now()))
 	}
 	if err != nil {
 		s.limiter.Warn("mqtt: a refused message is not stored", "client", why.Client, "topic", displayName(p.Topic), "reason", why.Reason, "error", err)
@@ -210,7 +210,7 @@ func (s *Server) refuseWill(client string, o session.Owner, w *session.Will, why
 	s.count.refused.Inc()
 	reason := "its will: " + reasonText(why)
 	s.problems.add(problem.Problem{Kind: problem.MessagesRefused, Client: client, User: o.User, Topic: displayName(w.Message.Topic), Reason: reason})
-	if s.mayKeepRefused(o.Holder(), &w.Message) {
+	if s.mayKeepRefused(o.Principal(), &w.Message) {
 		s.storeRefused(noWait, s.config.Router(), &w.Message, &record.Refusal{Reason: reason, Client: client, User: o.User, Size: len(w.Message.Payload)}, nil, 0)
 	}
 }

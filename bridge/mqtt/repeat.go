@@ -78,14 +78,14 @@ func (c *conn) isTolerated(err error, p *packet.Publish, h packet.Header, body [
 	if err == packet.ErrNoMemory { // it may be accepted later
 		return false
 	}
-	if !p.DecodePartly(c.version, body) {
+	if !p.DecodePartial(c.version, body) {
 		return false
 	}
 	rest := body[2+len(p.Topic):]
 	if p.QoS > 0 {
 		rest = rest[2:]
 	}
-	return h.Cut || c.s.broken.isRepeat(c.sessionKey, h, contentOf(p.Topic, rest))
+	return h.Truncated || c.s.broken.isRepeat(c.sessionKey, h, contentOf(p.Topic, rest))
 }
 
 // isCut reports whether a too large packet is read to its end and then refused. Otherwise the connection is closed. That

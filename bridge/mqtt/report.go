@@ -90,7 +90,7 @@ func (c *conn) reportPacket(err error, h packet.Header, body []byte) {
 	}
 	topic := ""
 	if h.Type == packet.TypePublish {
-		topic = displayName(packet.TopicOf(body))
+		topic = displayName(packet.PeekTopic(body))
 	}
 	c.report(problem.Problem{Kind: problem.MessagesRefused, Topic: topic, Reason: reasonText(wrong)})
 }

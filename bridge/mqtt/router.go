@@ -47,7 +47,7 @@ func (r *Router) Map(p *packet.Publish, rec *batch.Record) (metadata.PartitionID
 	var m record.Mapper
 	m.Reuse(rec)
 	form := r.form(d, "")
-	*rec = *m.Make(p, &form, time.Now())
+	*rec = *m.ToRecord(p, &form, time.Now())
 	return d.partition, nil
 }
 
@@ -61,8 +61,8 @@ func (r *Router) PartitionOf(topic string) metadata.PartitionID {
 
 // form returns the key and the headers for records with a destination. If client is not "", there is a header with the
 // client id.
-func (r *Router) form(d *destination, client string) record.Form {
-	f := record.Form{Key: d.key, Client: client, Tombstone: d.route.Tombstone, Site: r.site, ClockMark: r.clockMark}
+func (r *Router) form(d *destination, client string) record.Options {
+	f := record.Options{Key: d.key, Client: client, Tombstone: d.route.Tombstone, Site: r.site, ClockMark: r.clockMark}
 	if !d.route.keyIsTopic || !d.route.OmitsTopic {
 		f.Topic = d.topic
 	}
@@ -124,7 +124,7 @@ func (r *Router) Partitions(filter string) (ids []metadata.PartitionID) {
 
 // withCommands returns a topic's partition, and that of the commands if a route names their stream. A command may have any topic.
 func (r *Router) withCommands(p metadata.PartitionID) []metadata.PartitionID {
-	if slices.ContainsFunc(r.routes, func(r *route) bool { return r.Stream == metadata.OrdersStream }) {
+	if slices.ContainsFunc(r.routes, func(r *route) bool { return r.Stream == metadata.CommandsStream }) {
 		return []metadata.PartitionID{p, commandsPartition}
 	}
 	return []metadata.PartitionID{p}

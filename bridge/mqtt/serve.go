@@ -120,7 +120,7 @@ func (c *conn) next() (packet.Header, []byte, error) {
 			}
 		}
 		if err != nil && c.isCut(h, err) {
-			c.in.Cut()
+			c.in.Truncate()
 			continue
 		}
 		c.clock.packetSince, c.clock.packetBytes = time.Time{}, 0

@@ -77,10 +77,10 @@ func New(config Config) *Server {
 		unsettled: map[string][]*unsettledConn{},
 	}
 	s.connections = admission.NewTable(limits.Connections, limits.Connections, "connections", s.connectionLimit(&Listener{}), s.reportShortage)
-	s.packets = quota.Limit{Thing: fmt.Sprintf("memory for unfinished messages (%d MiB)", limits.MemoryBytes>>20), Waits: true, Report: s.reportShortage}
+	s.packets = quota.Limit{Resource: fmt.Sprintf("memory for unfinished messages (%d MiB)", limits.MemoryBytes>>20), Waits: true, Report: s.reportShortage}
 	lasting := &s.memory.lasting
 	lasting.held, lasting.limit = map[*conn]int64{}, quota.Limit{Max: s.memory.max / 4 * 3, Report: s.reportShortage}
-	lasting.limit.Thing = fmt.Sprintf("subscriptions (%s of memory)", human.Bytes(lasting.limit.Max))
+	lasting.limit.Resource = fmt.Sprintf("subscriptions (%s of memory)", human.Bytes(lasting.limit.Max))
 	s.memory.queues.of, s.memory.large.of = s.memory, s.memory
 	s.large = largeCache{memory: &s.memory.large, pinned: &s.memory.queues, all: map[largeKey]*largeMessage{}}
 	s.workers.running = &s.serving

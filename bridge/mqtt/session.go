@@ -23,7 +23,7 @@ func (c *conn) openSession(ctx context.Context, p *packet.Connect) (*session.Sta
 		Key: c.sessionKey, Owner: c.owner(), MayUseSession: c.mayUseSession, CleanStart: p.CleanStart, Expiry: expiryOf(p), Will: willOf(p),
 		OnlyResumes: c.hasNoRights(), TookOver: c.keepsIDUntil.Load() != 0,
 		TakenOver: func() { c.end(packet.SessionTakenOver, "the client has connected to another gateway") },
-		GiveWay:   func() { c.GiveWay("sessions") },
+		Evict:     func() { c.Evict("sessions") },
 		IsIdle:    c.isSessionIdle, State: c.state,
 	}
 	s, err := c.s.sessions.Open(ctx, client)
@@ -320,9 +320,9 @@ func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, do
 	} else if d.route != nil {
 		var m record.Mapper
 		form := router.form(d, client)
-		form.Holder, err = o.Holder(), errFlashShare
-		r := m.Make(&w.Message, &form, time.Now())
-		if d.route.IsLocal || s.config.Flash.Take(form.Holder, client, w.Message.Size(packet.V5)) {
+		form.Principal, err = o.Principal(), errFlashShare
+		r := m.ToRecord(&w.Message, &form, time.Now())
+		if d.route.IsLocal || s.config.Flash.Take(form.Principal, client, w.Message.Size(packet.V5)) {
 			err = s.config.Appender.Append(noWait, d.partition, r, willStored(done), 0)
 		}
 		if s.noteError(err) {

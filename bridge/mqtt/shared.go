@@ -94,7 +94,7 @@ func (d *deliveries) returnShared() {
 }
 
 // topicFilter returns the filter of a subscription without the prefix $share/GROUP.
-func topicFilter(filter string) string { return cmp.Or(fanout.FilterOfShared(filter), filter) }
+func topicFilter(filter string) string { return cmp.Or(fanout.SharedFilter(filter), filter) }
 
 // partitions returns the partitions that a subscription reads.
 func (c *conn) partitions(filter string) []metadata.PartitionID {

@@ -209,7 +209,7 @@ func (c crowd) message(subscriber, n int) packet.Publish {
 	}
 	p := packet.Publish{Topic: []byte(c.topic(subscriber)), QoS: 1, PacketID: 1, Retain: c.source == "retained", Payload: noise(subscriber*c.count+n, c.size)}
 	for c.inProperties && len(p.Payload) > 10_000 {
-		p.Properties.AddUser("part", fmt.Sprintf("%x", p.Payload[:5000]))
+		p.Properties.AddUserProperty("part", fmt.Sprintf("%x", p.Payload[:5000]))
 		p.Payload = p.Payload[10_000:]
 	}
 	p.QoS = max(1, c.qos)

@@ -137,7 +137,7 @@ func withDelayedWill(delay uint32) func(*packet.Connect) {
 		if p.Version == packet.V5 {
 			p.Will.Properties.SetNumber(packet.WillDelayInterval, delay)
 			p.Will.Properties.SetField(packet.ContentType, []byte("text/plain"))
-			p.Will.Properties.AddUser("k", "v")
+			p.Will.Properties.AddUserProperty("k", "v")
 		}
 	}
 }
@@ -151,7 +151,7 @@ func TestWills(t *testing.T) {
 			t.Helper()
 			before := time.Now()
 			p := sub.expectPublish()
-			if string(p.Payload) != id || p.Retain != (id != "disconnects with will") || string(p.Properties.Field(packet.ContentType)) != "text/plain" || p.Properties.UserCount() != 1 {
+			if string(p.Payload) != id || p.Retain != (id != "disconnects with will") || string(p.Properties.Field(packet.ContentType)) != "text/plain" || p.Properties.UserPropertyCount() != 1 {
 				t.Errorf("got %s, retain %t, %+v", p.Payload, p.Retain, p.Properties)
 			}
 			if took := time.Since(before); took != after {

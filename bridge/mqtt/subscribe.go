@@ -100,7 +100,7 @@ func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {
 	switch {
 	case strings.Count(filter, "/") >= topicLevelsMax:
 		return packet.TopicFilterInvalid
-	case strings.HasPrefix(filter, packet.SharedPrefix) && fanout.FilterOfShared(filter) == "":
+	case strings.HasPrefix(filter, packet.SharedPrefix) && fanout.SharedFilter(filter) == "":
 		return packet.TopicFilterInvalid
 	case c.rights != nil && !c.rights.MaySubscribe(topicFilter(filter)):
 		c.report(problem.Problem{Kind: problem.SubscriptionsRefused, Topic: filter, Reason: problem.ACLReason + "allow it to receive none of these topics"})

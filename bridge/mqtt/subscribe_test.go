@@ -91,15 +91,15 @@ func TestDeliveredProperties(t *testing.T) {
 			p.Properties.SetField(packet.CorrelationData, []byte{7})
 			p.Properties.SetNumber(packet.PayloadFormatIndicator, 1)
 			p.Properties.SetNumber(packet.MessageExpiryInterval, 100)
-			p.Properties.AddUser("k", "1")
-			p.Properties.AddUser("k", "2")
+			p.Properties.AddUserProperty("k", "1")
+			p.Properties.AddUserProperty("k", "2")
 		})
 		g.store.await(1)
 		time.Sleep(10 * time.Second)
 		g.store.commit(1)
 		p := sub.expectDelivery()
 		var users string
-		for k, v := range p.Properties.Users() {
+		for k, v := range p.Properties.UserProperties() {
 			users += fmt.Sprintf("%s=%s ", k, v)
 		}
 		expiry := p.Properties.Number(packet.MessageExpiryInterval, 0)

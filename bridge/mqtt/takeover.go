@@ -66,7 +66,7 @@ func (c *conn) takeOver(ctx context.Context, old *conn) {
 	old.end(packet.SessionTakenOver, "another connection uses this client id")
 }
 
-// keepID lets the next connection with the client id of c wait: see session.TakeoverPause.
+// keepID lets the next connection with the client id of c wait: see session.TakeoverDelay.
 func (c *conn) keepID() {
 	c.keepsIDUntil.Store(int64(time.Since(c.s.began) + c.s.limits.TakeoverPause))
 }

@@ -52,5 +52,5 @@ func (p *Problem) IsDenial() bool { return strings.Contains(p.Reason, ACLReason)
 
 // ShareProblem returns the problem of a holder that has given way.
 func ShareProblem(s quota.Shortage) Problem {
-	return Problem{Kind: ShareUsedUp, User: s.Holder.User, Address: s.Holder.Address, Reason: s.String(), Limit: s.Thing}
+	return Problem{Kind: ShareUsedUp, User: s.Principal.User, Address: s.Principal.Address, Reason: s.String(), Limit: s.Resource}
 }

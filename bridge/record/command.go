@@ -74,7 +74,7 @@ func ParseBarrier(text string) (b Barrier) {
 
 // WithExpires returns a copy of m that expires at t. The copy shares m's payload.
 func (m *Message) WithExpires(t time.Time) *Message {
-	return &Message{Topic: m.Topic, Client: m.Client, Holder: m.Holder, Payload: m.Payload, QoS: m.QoS, Retain: m.Retain, Time: m.Time,
+	return &Message{Topic: m.Topic, Client: m.Client, Principal: m.Principal, Payload: m.Payload, QoS: m.QoS, Retain: m.Retain, Time: m.Time,
 		ClockUnset: m.ClockUnset, Expires: t, Properties: m.Properties, Command: m.Command, Partition: m.Partition, Offset: m.Offset, Size: m.Size}
 }
 

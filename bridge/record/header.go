@@ -51,9 +51,9 @@ const (
 	HeaderDevice  = "cistern.device"  // see Command.Device
 
 	// Only the site sets these.
-	HeaderCommand = "cistern.command" // the command's ID; MQTT 5 subscribers receive it as a user property
-	HeaderAfter   = "cistern.after"   // see Command.After
-	HeaderOrder   = "cistern.order"   // the command's position upstream
+	HeaderCommand         = "cistern.command" // the command's ID; MQTT 5 subscribers receive it as a user property
+	HeaderAfter           = "cistern.after"   // see Command.After
+	HeaderCommandPosition = "cistern.order"   // the command's position upstream
 )
 
 // User properties that are added, besides the headers, to messages sent to an MQTT upstream.
@@ -68,8 +68,8 @@ var propertyHeaders = map[string]packet.Property{
 	headerPayloadFormat: packet.PayloadFormatIndicator, HeaderExpiry: packet.MessageExpiryInterval,
 }
 
-// PropertyOf returns the PUBLISH property that a record header represents, or 0 if there is none.
-func PropertyOf(header string) packet.Property { return propertyHeaders[header] }
+// PropertyFor returns the PUBLISH property that a record header represents, or 0 if there is none.
+func PropertyFor(header string) packet.Property { return propertyHeaders[header] }
 
 // TopicOf returns the topic to which a record was published: its mqtt.topic header, or its key if that header
 // is missing.
@@ -104,8 +104,8 @@ func IsCopy(r *batch.Record) bool {
 
 func isCopyMark(name string) bool { return name == HeaderImported || name == HeaderReplayed }
 
-// IsUnconfirmed reports whether a record was published at QoS 0.
-func IsUnconfirmed(r *batch.Record) bool { return string(header(r, HeaderQoS)) == "0" }
+// IsQoS0 reports whether a record was published at QoS 0.
+func IsQoS0(r *batch.Record) bool { return string(header(r, HeaderQoS)) == "0" }
 
 // header returns the value of the first header with this name, or nil.
 func header(r *batch.Record, name string) []byte {
@@ -134,7 +134,7 @@ func IsGatewayHeader(h *batch.RecordHeader, site string) bool {
 	case HeaderSite:
 		return string(h.Value) != site
 	}
-	return IsReserved(h.Key) && PropertyOf(h.Key) == 0
+	return IsReserved(h.Key) && PropertyFor(h.Key) == 0
 }
 
 // UnsafeString and UnsafeBytes convert between strings and bytes without copying. The result is valid only

@@ -27,8 +27,8 @@ type Mapper struct {
 	mark   [64]byte // buffer for the header that marks an unset clock
 }
 
-// Form holds the parts of a record that do not come from the PUBLISH.
-type Form struct {
+// Options holds the parts of a record that do not come from the PUBLISH.
+type Options struct {
 	Key       []byte
 	Topic     string // written to a header unless empty; required if the key is not the topic
 	Client    string // written to a header unless empty
@@ -41,7 +41,7 @@ type Form struct {
 	Number     uint32
 	IsNumbered bool
 
-	Holder quota.Holder // written to a header if the message is retained
+	Principal quota.Principal // written to a header if the message is retained
 
 	Refusal *Refusal // nil unless the message was rejected
 
@@ -56,8 +56,8 @@ type Refusal struct {
 	Size int // size of the full payload
 }
 
-// Make converts p to a record.
-func (m *Mapper) Make(p *packet.Publish, f *Form, now time.Time) *batch.Record {
+// ToRecord converts p to a record.
+func (m *Mapper) ToRecord(p *packet.Publish, f *Options, now time.Time) *batch.Record {
 	r := &m.record
 	m.Dropped = 0
 	r.Timestamp = now.UnixMilli()
@@ -82,8 +82,8 @@ func (m *Mapper) Make(p *packet.Publish, f *Form, now time.Time) *batch.Record {
 		m.addRefusal(f.Refusal)
 	}
 	if p.Retain {
-		m.addText(headerUser, f.Holder.User)
-		m.addText(headerAddress, f.Holder.Address)
+		m.addText(headerUser, f.Principal.User)
+		m.addText(headerAddress, f.Principal.Address)
 	}
 	if len(f.Site) > 0 {
 		m.add(HeaderSite, f.Site)
@@ -152,7 +152,7 @@ func (m *Mapper) addProperties(p *packet.Properties) {
 	if p.Has(packet.MessageExpiryInterval) {
 		m.add(HeaderExpiry, strconv.AppendUint(m.number[:0], uint64(p.Number(packet.MessageExpiryInterval, 0)), 10))
 	}
-	for name, value := range p.Users() {
+	for name, value := range p.UserProperties() {
 		if key := UnsafeString(name); IsReserved(key) && !isCopyMark(key) {
 			m.Dropped++
 		} else {

@@ -14,8 +14,8 @@ import (
 // Message is an MQTT message in flight to subscribers. It is shared between them and must not be modified.
 type Message struct {
 	Topic      string
-	Client     string       // the publisher's client ID, if the record has it
-	Holder     quota.Holder // the principal of a retained message, if the record has it
+	Client     string          // the publisher's client ID, if the record has it
+	Principal  quota.Principal // the principal of a retained message, if the record has it
 	Payload    []byte
 	QoS        byte
 	Retain     bool
@@ -51,7 +51,7 @@ func FromRecord(p metadata.PartitionID, r *batch.Record, topic string) *Message 
 		m.setHeader(r.Headers[i].Key, r.Headers[i].Value)
 		m.Size += headerOverhead + len(r.Headers[i].Key) + len(r.Headers[i].Value)
 	}
-	if p.Stream == metadata.OrdersStream { // in other streams, a Kafka client with permission to mirror could set these headers
+	if p.Stream == metadata.CommandsStream { // in other streams, a Kafka client with permission to mirror could set these headers
 		m.setCommand(r)
 	}
 	m.SetExpires()
@@ -61,7 +61,7 @@ func FromRecord(p metadata.PartitionID, r *batch.Record, topic string) *Message 
 func (m *Message) setCommand(r *batch.Record) {
 	if id := header(r, HeaderCommand); id != nil {
 		m.Command = &Command{Device: string(header(r, HeaderDevice)), After: ParseBarrier(string(header(r, HeaderAfter)))}
-		m.Properties.AddUser(HeaderCommand, string(id))
+		m.Properties.AddUserProperty(HeaderCommand, string(id))
 	}
 }
 
@@ -83,7 +83,7 @@ func (m *Message) expiry() time.Duration {
 }
 
 func (m *Message) setHeader(name string, value []byte) {
-	id := PropertyOf(name)
+	id := PropertyFor(name)
 	// A second content-type header is a user property. The first is always treated as the content type, even
 	// if it was also a user property, because the record does not distinguish them.
 	if id == packet.ContentType && m.Properties.Has(id) {
@@ -114,12 +114,12 @@ func (m *Message) setHeader(name string, value []byte) {
 	case HeaderClient:
 		m.Client = string(value)
 	case headerUser:
-		m.Holder.User = string(value)
+		m.Principal.User = string(value)
 	case headerAddress:
-		m.Holder.Address = string(value)
+		m.Principal.Address = string(value)
 	default:
 		if !IsReserved(name) && isValidString(UnsafeBytes(name)) && isValidString(value) {
-			m.Properties.AddUser(name, string(value))
+			m.Properties.AddUserProperty(name, string(value))
 		}
 	}
 }

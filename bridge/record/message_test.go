@@ -18,11 +18,11 @@ func TestProperties(t *testing.T) {
 	sent.Properties.SetField(packet.ResponseTopic, []byte("answers"))
 	sent.Properties.SetField(packet.CorrelationData, []byte{0, 1})
 	sent.Properties.SetNumber(packet.PayloadFormatIndicator, 1)
-	sent.Properties.AddUser("a", "1")
-	sent.Properties.AddUser("content-type", "other")
-	sent.Properties.AddUser("a", "2")
+	sent.Properties.AddUserProperty("a", "1")
+	sent.Properties.AddUserProperty("content-type", "other")
+	sent.Properties.AddUserProperty("a", "2")
 	var m Mapper
-	got := FromRecord(metadata.PartitionID{}, m.Make(&sent, &Form{Key: sent.Topic}, time.Now()), "t").Publish(time.Now())
+	got := FromRecord(metadata.PartitionID{}, m.ToRecord(&sent, &Options{Key: sent.Topic}, time.Now()), "t").Publish(time.Now())
 	if want := sent.AppendTo(nil, packet.V5); !bytes.Equal(got.AppendTo(nil, packet.V5), want) {
 		t.Errorf("got properties %+v, want %+v", got.Properties, sent.Properties)
 	}
@@ -35,7 +35,7 @@ func TestBinaryHeaders(t *testing.T) {
 		{Key: "content-type", Value: []byte{0xff}}, {Key: "mqtt.response-topic", Value: []byte("a/#")}, {Key: "mqtt.correlation-data", Value: []byte{0xff}}, {Key: "d"}}}
 	var want packet.Properties
 	want.SetField(packet.CorrelationData, []byte{0xff})
-	want.AddUser("d", "")
+	want.AddUserProperty("d", "")
 	got := FromRecord(metadata.PartitionID{}, r, "t").Publish(time.Now())
 	expected := packet.Publish{Topic: []byte("t"), Properties: want}
 	if !bytes.Equal(got.AppendTo(nil, packet.V5), expected.AppendTo(nil, packet.V5)) {

@@ -21,9 +21,9 @@ func appendID(dst []byte, id uint16, number uint32) []byte {
 	return strconv.AppendUint(dst, uint64(number), 16)
 }
 
-// NumberedOf returns the identity of a record's QoS 2 message. ok is false if the record has none or is from
+// ParseNumbered returns the identity of a record's QoS 2 message. ok is false if the record has none or is from
 // another client.
-func NumberedOf(r *batch.Record, client string) (n Numbered, ok bool) {
+func ParseNumbered(r *batch.Record, client string) (n Numbered, ok bool) {
 	isClient := false
 	for i := range r.Headers {
 		switch h := &r.Headers[i]; h.Key {

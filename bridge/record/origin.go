@@ -17,7 +17,7 @@ type Origin func() string
 // Mark adds the site's marker to p.
 func (o Origin) Mark(p *packet.Publish) {
 	if o != nil {
-		p.Properties.AddUser(propertyOrigin, o.markOf(p))
+		p.Properties.AddUserProperty(propertyOrigin, o.markerFor(p))
 	}
 }
 
@@ -26,17 +26,17 @@ func (o Origin) IsOwn(p *packet.Publish) bool {
 	if o == nil || p.Properties.Empty() {
 		return false
 	}
-	for name, value := range p.Properties.Users() {
-		if string(name) == propertyOrigin && string(value) == o.markOf(p) {
+	for name, value := range p.Properties.UserProperties() {
+		if string(name) == propertyOrigin && string(value) == o.markerFor(p) {
 			return true
 		}
 	}
 	return false
 }
 
-// markOf returns the marker for p. It depends on the topic and payload, since some applications copy a
+// markerFor returns the marker for p. It depends on the topic and payload, since some applications copy a
 // message's properties to their response.
-func (o Origin) markOf(p *packet.Publish) string {
+func (o Origin) markerFor(p *packet.Publish) string {
 	h := fnv.New64a()
 	fmt.Fprintf(h, "%s\x00%s\x00", o(), p.Topic)
 	h.Write(p.Payload)

@@ -95,7 +95,7 @@ type Awaited struct {
 // Pacing is the state of a pace.Limiter.
 type Pacing struct {
 	Open           bool          `json:"open"`
-	Why            string        `json:"why,omitempty"`              // pace.ClosedHours, ClosedBudget or ClosedRamp
+	Why            string        `json:"why,omitempty"`              // pace.ClosedSchedule, ClosedBudget or ClosedRamp
 	Until          time.Time     `json:"until,omitzero"`             // wall clock; zero: open, or not known
 	ClockUnset     bool          `json:"clock_unset,omitempty"`      // the schedule is ignored, and a day is 24 hours of running
 	Schedule       []string      `json:"schedule,omitempty"`         // windows of local time

@@ -15,8 +15,8 @@ type Query struct {
 	Move   bool   `json:"move"`   // the drain shall skip the records
 }
 
-// Piece is a part of a partition: complete batches, or a range that can't be read.
-type Piece struct {
+// Fragment is a part of a partition: complete batches, or a range that can't be read.
+type Fragment struct {
 	Origin      Origin
 	Partition   metadata.PartitionID
 	First, Next int64 // offsets First to Next-1
@@ -33,15 +33,15 @@ type Origin struct {
 	Store   string `json:"store,omitempty"` // the id of its data folder
 }
 
-// MoveOrder makes the drain skip the exported records of a partition: all below offset To.
-type MoveOrder struct {
+// MoveRequest makes the drain skip the exported records of a partition: all below offset To.
+type MoveRequest struct {
 	Store     string               `json:"store"`  // ID of the data folder
 	Export    string               `json:"export"` // ID of the export
 	Partition metadata.PartitionID `json:"partition"`
 	To        int64                `json:"to"`
 }
 
-// MoveResult is the result of a MoveOrder.
+// MoveResult is the result of a MoveRequest.
 type MoveResult struct {
 	Skipped []status.Range `json:"left"`     // records that the drain skips
 	InDoubt bool           `json:"in_doubt"` // the first of them may be at the centre

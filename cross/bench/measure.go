@@ -29,7 +29,7 @@ type Journal interface {
 // Setting are the parameters of a measurement.
 type Setting struct {
 	Dir        string    // on the device; the measurement makes and removes it
-	Card       bool      // simulate a card, with vfstest.SlowCard
+	Card       bool      // simulate a card, with vfstest.SlowDisk
 	Disk       *rig.Disk // whose counters are read, or nil
 	Producers  int
 	Batch      int           // records per Append
@@ -61,7 +61,7 @@ func measure(ctx context.Context, open func(Setting, vfs.FS) (Journal, error), s
 	defer os.RemoveAll(s.Dir)
 	fs := vfs.OS
 	if s.Card {
-		fs = vfstest.NewSlowCard(fs)
+		fs = vfstest.NewSlowDisk(fs)
 	}
 	j, err := open(s, fs)
 	if err != nil {

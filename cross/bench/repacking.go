@@ -183,7 +183,7 @@ func countWrites(ctx context.Context, g *rig.Gateway, m *machine) (writeCounts, 
 	syscall.Sync()
 	device, err := m.counters()
 	s := &d.Storage
-	return writeCounts{device.BytesWritten, s.Commits, s.RepackedSegments, (s.TotalBytes - s.PackedBytes) / segstore.SegmentBytesDefault}, err
+	return writeCounts{device.BytesWritten, s.Commits, s.RepackedSegments, (s.TotalBytes - s.PackedBytes) / segstore.DefaultSegmentBytes}, err
 }
 
 // startOffline starts a standalone gateway whose uplink is down.

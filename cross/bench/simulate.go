@@ -221,7 +221,7 @@ func (w *writePath) appendCommit() {
 		topic, payload := w.series.next()
 		w.now.Store(w.timeOf(i))
 		publish := packet.Publish{QoS: 1, Topic: []byte(topic), Payload: payload}
-		record := w.mapper.Make(&publish, &record.Form{Key: publish.Topic, Topic: topic, Site: w.site}, time.UnixMilli(w.timeOf(i)))
+		record := w.mapper.ToRecord(&publish, &record.Options{Key: publish.Topic, Topic: topic, Site: w.site}, time.UnixMilli(w.timeOf(i)))
 		if err := w.ingest.Append(w.ctx, readingsPartition, record, w, uint64(i)); err != nil {
 			w.fail(fmt.Errorf("reading %d: %w", i, err))
 			return

@@ -73,9 +73,9 @@ type logState struct {
 	batches []stored
 }
 
-func (j *journal) StartOffset() int64  { return j.start }
-func (j *journal) EndOffset() int64    { return j.end }
-func (j *journal) PlacedOffset() int64 { return endOf(j.start, j.batches) }
+func (j *journal) StartOffset() int64    { return j.start }
+func (j *journal) EndOffset() int64      { return j.end }
+func (j *journal) UnsyncedOffset() int64 { return endOf(j.start, j.batches) }
 func (j *journal) state() logState {
 	return logState{j.start, j.batches[:len(j.batches):len(j.batches)]}
 }
@@ -130,7 +130,7 @@ func (j *journal) begin() {
 // place appends a batch with its offset and leader epoch.
 func (j *journal) place(b []byte, epoch int32) stored {
 	b = slices.Clone(b)
-	batch.Stamp(b, j.PlacedOffset(), epoch)
+	batch.Stamp(b, j.UnsyncedOffset(), epoch)
 	h, err := batch.ParseHeader(b)
 	if err != nil {
 		panic("sim: " + err.Error())
@@ -157,7 +157,7 @@ func (j *journal) restart(at int64) {
 
 // synced ends a commit.
 func (j *journal) synced() {
-	j.before, j.end = nil, j.PlacedOffset()
+	j.before, j.end = nil, j.UnsyncedOffset()
 }
 
 // crash ends a commit that was being written. If keep is false, a random part of it is lost.
@@ -165,7 +165,7 @@ func (j *journal) crash(l *loop, keep bool) (lost bool) {
 	if j.before == nil {
 		return false
 	}
-	end := j.PlacedOffset()
+	end := j.UnsyncedOffset()
 	if !keep {
 		remaining := *j.before
 		if n := l.random.IntN(len(j.steps) + 1); n > 0 {
@@ -173,7 +173,7 @@ func (j *journal) crash(l *loop, keep bool) (lost bool) {
 		}
 		j.start, j.batches = remaining.start, remaining.batches
 	}
-	j.before, j.end = nil, j.PlacedOffset()
+	j.before, j.end = nil, j.UnsyncedOffset()
 	return end != j.end
 }
 

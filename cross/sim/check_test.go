@@ -119,7 +119,7 @@ func (c *checker) batchPlaced(g *gateway, b stored, leads bool) {
 // checkHighWatermark checks the batches that are newly below a replica's high watermark.
 func (c *checker) checkHighWatermark(g *gateway) {
 	log, hw := &g.card.log, g.part.HighWatermark()
-	if (hw < log.start || hw > log.PlacedOffset()) && log.before == nil {
+	if (hw < log.start || hw > log.UnsyncedOffset()) && log.before == nil {
 		c.s.violate("R", "%s: high watermark %d is outside of the log %s", g.name, hw, show(log))
 	}
 	if g.part.LeaderEpoch() < c.uncleanEpoch || c.unclean {

@@ -68,9 +68,9 @@ func (g *gateway) place(e *entry) (base, end int64, err error) {
 	}
 	var epoch int32
 	if e.leads {
-		epoch, err = g.part.Admit(&h, log.PlacedOffset(), e.acks)
+		epoch, err = g.part.Admit(&h, log.UnsyncedOffset(), e.acks)
 	} else {
-		epoch, err = g.part.AdmitFetched(&h, log.PlacedOffset(), e.epoch)
+		epoch, err = g.part.AdmitFetched(&h, log.UnsyncedOffset(), e.epoch)
 	}
 	if err != nil {
 		if g.s.tracing() {

@@ -264,7 +264,7 @@ func (g *gateway) confirm() {
 
 // show describes a log for traces: its offsets, and the first offset of each leader epoch.
 func show(j *journal) string {
-	out := fmt.Sprintf("[%d..%d", j.start, j.PlacedOffset())
+	out := fmt.Sprintf("[%d..%d", j.start, j.UnsyncedOffset())
 	epoch := int32(-1)
 	for _, b := range j.batches {
 		if b.epoch != epoch {

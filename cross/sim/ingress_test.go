@@ -31,7 +31,7 @@ func (s *Simulation) clockTime() time.Time { return time.Unix(1e6, 0).Add(s.now)
 
 func (in *ingress) open(g *gateway) {
 	p := &g.card.parked
-	parkAfter := func() time.Duration { return cmp.Or(g.s.ParkAfter, forward.ParkAfterDefault) }
+	parkAfter := func() time.Duration { return cmp.Or(g.s.ParkAfter, forward.DefaultParkAfter) }
 	newID := func() int64 { g.s.producers++; return 1<<62 | g.s.producers }
 	*in = ingress{g: g, leader: metadata.NoNode,
 		queue: forward.NewQueue(partition, parkAfter, newID, func(metadata.Acks) bool { return g.s.MinInsync == 1 }, p.pos, p.end, p.remap, g.s.clockTime())}
@@ -96,7 +96,7 @@ func (in *ingress) metadataChanged(img *metadata.Image) {
 func (in *ingress) apply(e *forward.Effects) {
 	g, s := in.g, in.g.s
 	// Copies, because the queue uses its slices again.
-	answers, sends, park := slices.Clone(e.Answer), slices.Clone(e.Send), slices.Clone(e.Park)
+	answers, sends, park := slices.Clone(e.Completed), slices.Clone(e.Send), slices.Clone(e.Park)
 	save, read, moved, wake := e.Save, e.Read, e.Moved, e.Wake
 	for _, it := range answers {
 		in.outstanding--
@@ -166,7 +166,7 @@ func (in *ingress) send(a *forward.Attempt) {
 		}
 		if !answered && g.process == process {
 			answered = true
-			in.apply(in.queue.Answered(s.clockTime(), a, base, err))
+			in.apply(in.queue.Responded(s.clockTime(), a, base, err))
 		}
 	}
 	to := s.byID(in.leader)

@@ -127,7 +127,7 @@ func (s *Simulation) decide() {
 		if down, known := s.quorum.down[g.name]; !known || down == isAlive {
 			s.quorum.down[g.name], s.quorum.since[g.name] = !isAlive, s.now
 		}
-		l := controller.Liveness{Name: g.name, Alive: isAlive, For: s.now - s.quorum.since[g.name], Unreached: s.unreached(g)}
+		l := controller.Liveness{Name: g.name, Alive: isAlive, For: s.now - s.quorum.since[g.name], Unreachable: s.unreached(g)}
 		if m, ok := s.image().Member(g.name); ok && isAlive && (m.StoreID != g.card.storeID || m.StoreIncarnation != g.card.starts) {
 			l.Unregistered = s.now - g.started
 		}

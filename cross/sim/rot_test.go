@@ -117,7 +117,7 @@ func (g *gateway) repair(at int64) {
 		s.commit(metadata.Change{Register: &metadata.Register{Name: g.name, Address: g.name + ":1", StoreID: g.card.storeID, StoreIncarnation: g.card.starts + 1, Unclean: true}})
 		g.crash(false)
 		log.batches = log.batches[:i:i]
-		log.end, g.card.highWatermark, g.card.producers, g.card.producersEnd = log.PlacedOffset(), min(g.card.highWatermark, at), nil, 0
+		log.end, g.card.highWatermark, g.card.producers, g.card.producersEnd = log.UnsyncedOffset(), min(g.card.highWatermark, at), nil, 0
 		g.boot()
 	}
 	s.checkRotten()

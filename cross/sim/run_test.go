@@ -181,7 +181,7 @@ func (s *Simulation) allConfirmed() bool {
 		if g.part != nil && s.partitionState().IsReplica(g.id) && g.part.HighWatermark() != int64(len(s.check.committed)) {
 			return false
 		}
-		if g.card.log.PlacedOffset() != int64(len(s.check.committed)) && s.partitionState().IsReplica(g.id) {
+		if g.card.log.UnsyncedOffset() != int64(len(s.check.committed)) && s.partitionState().IsReplica(g.id) {
 			return false
 		}
 	}

@@ -63,8 +63,8 @@ type Event struct {
 	At   time.Time // when the level changed
 }
 
-// eventsPending is the capacity of the Events channel.
-const eventsPending = 4
+// maxPendingEvents is the capacity of the Events channel.
+const maxPendingEvents = 4
 
 // Board holds the open peripherals. The zero value has none.
 type Board struct {
@@ -72,7 +72,7 @@ type Board struct {
 
 	ctx     context.Context // canceled by Close
 	cancel  context.CancelFunc
-	parts   sync.WaitGroup
+	wg      sync.WaitGroup
 	release []func()      // close the lines and restore the LED
 	changed chan struct{} // signaled when pattern changes
 
@@ -91,7 +91,7 @@ type lineOpener func(Line) (pin gpio.PinIO, release func(), err error)
 func Open(c Config) *Board { return open(c, "/", openLine) }
 
 func open(c Config, root string, openLine lineOpener) *Board {
-	b := &Board{Events: make(chan Event, eventsPending), changed: make(chan struct{}, 1)}
+	b := &Board{Events: make(chan Event, maxPendingEvents), changed: make(chan struct{}, 1)}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	if c.PowerFail.Chip != "" {
 		b.openInput("power fail", c.PowerFail.Line, openLine, func(in *input) { in.watchPower(c.PowerFail.Settle) })
@@ -117,7 +117,7 @@ func (b *Board) openInput(part string, l Line, openLine lineOpener, watch func(*
 		b.setProblem(in.prefix+err.Error(), true)
 		return
 	}
-	b.parts.Go(func() { watch(in) })
+	b.wg.Go(func() { watch(in) })
 }
 
 // setProblem adds text to Problems if isPresent is true, and removes it otherwise. The text names the
@@ -143,7 +143,7 @@ func (b *Board) Problems() []string {
 // Close closes the lines and restores the LED's trigger.
 func (b *Board) Close() {
 	b.cancel()
-	b.parts.Wait()
+	b.wg.Wait()
 	for _, release := range b.release {
 		release()
 	}

@@ -11,8 +11,8 @@ const (
 	readInterval = 200 * time.Millisecond
 	// unstableMax is how long a line may keep toggling before it is reported as a problem.
 	unstableMax = 4 * time.Second
-	// edgePause is slept after each edge, to limit the CPU used by a line that toggles constantly.
-	edgePause = time.Millisecond
+	// edgeDelay is slept after each edge, to limit the CPU used by a line that toggles constantly.
+	edgeDelay = time.Millisecond
 	// releaseTime is how long a button must be up to count as released.
 	releaseTime = 50 * time.Millisecond
 )
@@ -34,16 +34,16 @@ func (in *input) await(wantActive bool, hold time.Duration) (since time.Time) {
 	since = time.Now()
 	lastStable := since // when a wait last ended without an edge
 	for in.ctx.Err() == nil {
-		wait, isReached := readInterval, in.isActive() == wantActive
-		if isReached {
-			left := hold - time.Since(since)
-			if left <= 0 {
+		wait, atLevel := readInterval, in.isActive() == wantActive
+		if atLevel {
+			remaining := hold - time.Since(since)
+			if remaining <= 0 {
 				break
 			}
-			wait = min(wait, left)
+			wait = min(wait, remaining)
 		}
 		hadEdge := in.awaitEdge(wait)
-		if hadEdge || !isReached {
+		if hadEdge || !atLevel {
 			since = time.Now()
 		}
 		if !hadEdge {
@@ -57,12 +57,12 @@ func (in *input) await(wantActive bool, hold time.Duration) (since time.Time) {
 // awaitEdge waits up to wait for an edge. A failing driver returns immediately, in which case awaitEdge
 // sleeps for the remaining time so that its caller does not spin.
 func (in *input) awaitEdge(wait time.Duration) (hadEdge bool) {
-	began := time.Now()
+	start := time.Now()
 	if in.pin.WaitForEdge(wait) {
-		time.Sleep(edgePause)
+		time.Sleep(edgeDelay)
 		return true
 	}
-	time.Sleep(wait - time.Since(began))
+	time.Sleep(wait - time.Since(start))
 	return false
 }
 

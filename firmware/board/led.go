@@ -22,8 +22,8 @@ const (
 	Dark         Pattern = iota // before the first Show
 	OK                          // on, with a short gap every 3 s
 	NoUplink                    // the upstream is unreachable: one blink, pause
-	Site                        // a site problem: two blinks, pause
-	Card                        // a disk problem: three blinks, pause
+	SiteProblem                 // a site problem: two blinks, pause
+	DiskProblem                 // a disk problem: three blinks, pause
 	Failing                     // any other problem: fast blinking
 	ShuttingDown                // one second on, one off
 	SafeToCut                   // power can be cut: dark, with a short blink every 5 s
@@ -31,7 +31,7 @@ const (
 
 const (
 	short = 150 * time.Millisecond // the shortest change that is reliably visible
-	flash = 200 * time.Millisecond
+	blink = 200 * time.Millisecond
 	gap   = 300 * time.Millisecond  // between two blinks
 	pause = 1500 * time.Millisecond // between two groups of blinks
 )
@@ -44,9 +44,9 @@ var patterns = [...]struct {
 }{
 	Dark:         {"dark", nil},
 	OK:           {"ok", []time.Duration{3*time.Second - short, short}},
-	NoUplink:     {"no uplink", []time.Duration{flash, pause}},
-	Site:         {"site", []time.Duration{flash, gap, flash, pause}},
-	Card:         {"card", []time.Duration{flash, gap, flash, gap, flash, pause}},
+	NoUplink:     {"no uplink", []time.Duration{blink, pause}},
+	SiteProblem:  {"site", []time.Duration{blink, gap, blink, pause}},
+	DiskProblem:  {"card", []time.Duration{blink, gap, blink, gap, blink, pause}},
 	Failing:      {"failing", []time.Duration{short, short}},
 	ShuttingDown: {"shutting down", []time.Duration{time.Second, time.Second}},
 	SafeToCut:    {"safe to cut", []time.Duration{short, 5*time.Second - short}},
@@ -88,11 +88,11 @@ func (b *Board) openLED(l LED, root string, openLine lineOpener) {
 		b.setProblem("led: "+err.Error(), true)
 		return
 	}
-	b.parts.Go(func() { b.play(setLight) })
+	b.wg.Go(func() { b.blinkLoop(setLight) })
 }
 
-// play shows the current pattern until Close.
-func (b *Board) play(setLight lightSwitch) {
+// blinkLoop shows the current pattern until Close.
+func (b *Board) blinkLoop(setLight lightSwitch) {
 	next := time.NewTimer(0)
 	defer next.Stop()
 	for step := 0; ; step++ {
@@ -134,10 +134,10 @@ const ledsDir = "sys/class/leds"
 // openNamedLED takes control of the LED by removing its kernel trigger. release restores the trigger.
 func openNamedLED(dir string) (setLight lightSwitch, release func(), err error) {
 	brightness, trigger := filepath.Join(dir, "brightness"), filepath.Join(dir, "trigger")
-	brightest, oldTrigger := read(dir, "max_brightness"), ledTrigger(dir)
+	maxBrightness, oldTrigger := read(dir, "max_brightness"), ledTrigger(dir)
 	setLight = func(on bool) error {
 		if on {
-			return os.WriteFile(brightness, []byte(brightest), 0)
+			return os.WriteFile(brightness, []byte(maxBrightness), 0)
 		}
 		return os.WriteFile(brightness, []byte("0"), 0)
 	}

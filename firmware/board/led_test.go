@@ -39,8 +39,8 @@ func TestPatterns(t *testing.T) {
 			{Dark, off(60)},
 			{OK, on(57) + off(3) + on(10)},
 			{NoUplink, "####" + off(30) + "####"},
-			{Site, "####......####" + off(30) + "####"},
-			{Card, "####......####......####" + off(30) + "####"},
+			{SiteProblem, "####......####" + off(30) + "####"},
+			{DiskProblem, "####......####......####" + off(30) + "####"},
 			{Failing, "###...###...###"},
 			{ShuttingDown, on(20) + off(20) + on(20)},
 			{OK, off(20) + on(20)}, // ignored after ShuttingDown

@@ -76,11 +76,11 @@ func expectNoEvent(t *testing.T, b *Board, d time.Duration) {
 // expectEvent fails the test unless the next event is of the given kind and arrives after hold.
 func expectEvent(t *testing.T, b *Board, kind EventKind, hold time.Duration) {
 	t.Helper()
-	began := time.Now()
+	start := time.Now()
 	select {
 	case e := <-b.Events:
-		took, since := time.Since(began), time.Since(e.At)
-		if e.Kind != kind || took < hold || took > hold+3*edgePause || since < hold || since > took {
+		took, since := time.Since(start), time.Since(e.At)
+		if e.Kind != kind || took < hold || took > hold+3*edgeDelay || since < hold || since > took {
 			t.Fatalf("got %q after %v, %v after the level changed; want %q after %v", e.Kind, took, since, kind, hold)
 		}
 	case <-time.After(time.Hour):
@@ -209,12 +209,12 @@ func TestCloseWithPendingEvents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFakeChip(t)
 		b := f.openBoard(powerFail())
-		for i := range eventsPending + 1 {
+		for i := range maxPendingEvents + 1 {
 			f.setLevel(4, i%2 == 1)
 			time.Sleep(time.Second)
 		}
-		if n := len(b.Events); n != eventsPending {
-			t.Errorf("got %d pending events, want %d", n, eventsPending)
+		if n := len(b.Events); n != maxPendingEvents {
+			t.Errorf("got %d pending events, want %d", n, maxPendingEvents)
 		}
 	})
 }

@@ -80,24 +80,24 @@ func readDisk(dir string) hardware.Disk {
 	return d
 }
 
-// DiskOf returns the disk that holds a directory, looking through encryption, logical volumes and loop
+// DiskFor returns the disk that holds a directory, looking through encryption, logical volumes and loop
 // devices. The result's Device is "" if the directory is in RAM, on an overlay, on the network, or spread
 // over several disks.
-func DiskOf(folder string) hardware.Disk { return diskOf("/", folder) }
+func DiskFor(path string) hardware.Disk { return diskFor("/", path) }
 
 // layersMax bounds the search. In a container, the path of a backing file may lead back to the loop device
 // itself.
 const layersMax = 8
 
-func diskOf(root, folder string) hardware.Disk {
-	dir, err := filepath.EvalSymlinks(blockDeviceOf(root, folder))
+func diskFor(root, path string) hardware.Disk {
+	dir, err := filepath.EvalSymlinks(blockDeviceFor(root, path))
 	for layer := 0; err == nil && layer < layersMax; layer++ {
 		if read(dir, "partition") != "" {
 			dir = filepath.Dir(dir)
 		}
 		below := entries(dir, "slaves/*")
 		if file := read(dir, "loop/backing_file"); file != "" {
-			below = []string{blockDeviceOf(root, file)}
+			below = []string{blockDeviceFor(root, file)}
 		}
 		if len(below) == 0 {
 			return readDisk(dir)
@@ -110,9 +110,9 @@ func diskOf(root, folder string) hardware.Disk {
 	return hardware.Disk{}
 }
 
-// blockDeviceOf returns the sysfs directory of the block device that holds file. If there is no such device,
+// blockDeviceFor returns the sysfs directory of the block device that holds file. If there is no such device,
 // the returned directory does not exist.
-func blockDeviceOf(root, file string) string {
+func blockDeviceFor(root, file string) string {
 	var s sys.Stat // no device has the number 0:0
 	if info, err := os.Stat(file); err == nil {
 		s, _ = sys.StatOf(info)

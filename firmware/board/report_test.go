@@ -111,7 +111,7 @@ func TestDiskID(t *testing.T) {
 	}
 }
 
-func TestDiskOf(t *testing.T) {
+func TestDiskFor(t *testing.T) {
 	data := t.TempDir()
 	var s unix.Stat_t
 	if err := unix.Stat(data, &s); err != nil {
@@ -119,19 +119,19 @@ func TestDiskOf(t *testing.T) {
 	}
 	number := fmt.Sprintf("sys/dev/block/%d:%d", unix.Major(uint64(s.Dev)), unix.Minor(uint64(s.Dev)))
 	for name, test := range map[string]struct {
-		device string // the device that gets the directory's device number
-		source string // source of the directory's mount
-		want   string
-		isCard bool
+		device       string // the device that gets the directory's device number
+		source       string // source of the directory's mount
+		want         string
+		lowEndurance bool
 	}{
-		"an SD card":                     {device: "mmcblk0", want: "mmcblk0", isCard: true},
-		"its partition":                  {device: "mmcblk0/mmcblk0p4", want: "mmcblk0", isCard: true},
-		"encrypted":                      {device: "dm-0", want: "mmcblk0", isCard: true},
-		"LVM on that":                    {device: "dm-1", want: "mmcblk0", isCard: true},
-		"an image file":                  {device: "loop0", want: "mmcblk0", isCard: true},
-		"btrfs":                          {source: "/dev/mmcblk0p4", want: "mmcblk0", isCard: true},
-		"encrypted btrfs":                {source: "/dev/mapper/data", want: "mmcblk0", isCard: true},
-		"a USB stick":                    {device: "usb1/sdb", want: "sdb", isCard: true},
+		"an SD card":                     {device: "mmcblk0", want: "mmcblk0", lowEndurance: true},
+		"its partition":                  {device: "mmcblk0/mmcblk0p4", want: "mmcblk0", lowEndurance: true},
+		"encrypted":                      {device: "dm-0", want: "mmcblk0", lowEndurance: true},
+		"LVM on that":                    {device: "dm-1", want: "mmcblk0", lowEndurance: true},
+		"an image file":                  {device: "loop0", want: "mmcblk0", lowEndurance: true},
+		"btrfs":                          {source: "/dev/mmcblk0p4", want: "mmcblk0", lowEndurance: true},
+		"encrypted btrfs":                {source: "/dev/mapper/data", want: "mmcblk0", lowEndurance: true},
+		"a USB stick":                    {device: "usb1/sdb", want: "sdb", lowEndurance: true},
 		"an SSD on USB":                  {device: "usb1/sdc", want: "sdc"},
 		"an SSD in a hot-swap bay":       {device: "sda", want: "sda"},
 		"RAID":                           {device: "md0"},
@@ -162,16 +162,16 @@ func TestDiskOf(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if got := diskOf(root, data); got.Device != test.want || got.IsCard() != test.isCard {
-			t.Errorf("%s: got %+v, want %q, low endurance: %t", name, got, test.want, test.isCard)
+		if got := diskFor(root, data); got.Device != test.want || got.IsLowEndurance() != test.lowEndurance {
+			t.Errorf("%s: got %+v, want %q, low endurance: %t", name, got, test.want, test.lowEndurance)
 		}
 	}
-	if got := DiskOf("/proc"); got.Device != "" {
+	if got := DiskFor("/proc"); got.Device != "" {
 		t.Errorf("/proc: got disk %q, want none", got.Device)
 	}
 }
 
-func TestLEDsWithoutDeviceAreLeftOut(t *testing.T) {
+func TestLEDsWithoutDeviceAreOmitted(t *testing.T) {
 	root := writeFiles(t, map[string]string{
 		"sys/class/leds/ACT/trigger": "none [mmc0] timer", "sys/class/leds/ACT/device/uevent": "",
 		"sys/class/leds/default-on/trigger": "none [default-on]", // has no device

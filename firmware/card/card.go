@@ -37,8 +37,8 @@ const trigger = `#cloud-boothook
 
 // Names on the FAT partition.
 const (
-	folder      = "cistern"
-	setupFile   = folder + "/setup"
+	installDir  = "cistern"
+	setupFile   = installDir + "/setup"
 	triggerFile = "vendor-data"
 	// UserDataFile holds the cloud-init configuration: user, SSH key, time zone.
 	UserDataFile = "user-data"
@@ -59,12 +59,12 @@ type Content struct {
 // Write adds c to an SD card, replacing the directory from any earlier Write. place is either the mounted FAT
 // partition or an image file of the whole SD card. hasBooted reports whether the SD card appears to have
 // booted before it had the trigger, in which case cloud-init may ignore the trigger.
-func Write(place string, c Content) (hasBooted bool, err error) {
+func Write(target string, c Content) (hasBooted bool, err error) {
 	files, err := c.read()
 	if err != nil {
 		return false, err
 	}
-	d, err := openDrive(place)
+	d, err := openDrive(target)
 	if err == nil {
 		hasBooted, err = inspect(d)
 	}
@@ -72,7 +72,7 @@ func Write(place string, c Content) (hasBooted bool, err error) {
 		err = write(d, files)
 	}
 	if err != nil {
-		return false, fmt.Errorf("%s: %w", place, err)
+		return false, fmt.Errorf("%s: %w", target, err)
 	}
 	return hasBooted, nil
 }
@@ -81,7 +81,7 @@ func Write(place string, c Content) (hasBooted bool, err error) {
 func (c *Content) read() (files map[string][]byte, err error) {
 	paths, folded := map[string]string{}, map[string]string{}
 	for arch, file := range c.Packages {
-		paths[folder+"/cistern_"+arch+".deb"] = file
+		paths[installDir+"/cistern_"+arch+".deb"] = file
 	}
 	for name, file := range c.Site {
 		if other, found := folded[strings.ToLower(name)]; found {
@@ -90,14 +90,14 @@ func (c *Content) read() (files map[string][]byte, err error) {
 		if !isValidName(name) {
 			return nil, fmt.Errorf("%q is not a valid file name on the SD card: use letters, digits, and . _ - + @", name)
 		}
-		folded[strings.ToLower(name)], paths[folder+"/site/"+name] = name, file
+		folded[strings.ToLower(name)], paths[installDir+"/site/"+name] = name, file
 	}
 	if c.UserData != "" {
 		paths[UserDataFile] = c.UserData
 	}
 	files = map[string][]byte{triggerFile: []byte(trigger)}
 	if c.Downgrade {
-		files[folder+"/downgrade"] = nil
+		files[installDir+"/downgrade"] = nil
 	}
 	for name, file := range paths {
 		if files[name], err = os.ReadFile(file); err != nil {
@@ -140,7 +140,7 @@ func inspect(d drive) (hasBooted bool, err error) {
 
 // write writes the setup script last, so that an SD card that is pulled too early installs nothing.
 func write(d drive, files map[string][]byte) error {
-	if err := d.removeAll(folder); err != nil {
+	if err := d.removeAll(installDir); err != nil {
 		return err
 	}
 	for _, name := range slices.Sorted(maps.Keys(files)) {

@@ -13,16 +13,16 @@ import (
 )
 
 // eachDrive runs a test against a mounted drive and against an image file, both containing files.
-func eachDrive(t *testing.T, files map[string]string, test func(t *testing.T, place string, d drive)) {
+func eachDrive(t *testing.T, files map[string]string, test func(t *testing.T, target string, d drive)) {
 	for name, makeDrive := range map[string]func(*testing.T) string{"drive": (*testing.T).TempDir, "image": newImage} {
 		t.Run(name, func(t *testing.T) {
-			place := makeDrive(t)
-			d, err := openDrive(place)
+			target := makeDrive(t)
+			d, err := openDrive(target)
 			await.NoError(t, err)
 			for name, text := range files {
 				await.NoError(t, d.write(name, []byte(text)))
 			}
-			test(t, place, d)
+			test(t, target, d)
 		})
 	}
 }
@@ -55,9 +55,9 @@ func site(t *testing.T, names ...string) Content {
 
 // A second Write leaves nothing behind from the first. Neither touches the files of Raspberry Pi Imager.
 func TestWrite(t *testing.T) {
-	eachDrive(t, map[string]string{"meta-data": "m", "user-data": "u", "cmdline.txt": "rootwait resize\n"}, func(t *testing.T, place string, d drive) {
+	eachDrive(t, map[string]string{"meta-data": "m", "user-data": "u", "cmdline.txt": "rootwait resize\n"}, func(t *testing.T, target string, d drive) {
 		for _, c := range []Content{site(t, "cistern.toml", "old.key"), site(t, "cistern.toml", "tls/Hall 1.pem", "USERS")} {
-			if hasBooted, err := Write(place, c); err != nil || hasBooted {
+			if hasBooted, err := Write(target, c); err != nil || hasBooted {
 				t.Fatalf("got %t, %v, want an SD card that has never booted", hasBooted, err)
 			}
 		}
@@ -86,8 +86,8 @@ func TestWriteRefuses(t *testing.T) {
 		"not ASCII":       {map[string]string{"meta-data": ""}, []string{"schlüssel"}, "not a valid file name"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			eachDrive(t, test.drive, func(t *testing.T, place string, d drive) {
-				_, err := Write(place, site(t, append(test.files, "site.key")...))
+			eachDrive(t, test.drive, func(t *testing.T, target string, d drive) {
+				_, err := Write(target, site(t, append(test.files, "site.key")...))
 				if err == nil || !strings.Contains(err.Error(), test.want) {
 					t.Errorf("got %v, want %q", err, test.want)
 				}
@@ -100,9 +100,9 @@ func TestWriteRefuses(t *testing.T) {
 }
 
 func TestBootedCard(t *testing.T) {
-	eachDrive(t, map[string]string{"meta-data": "", "cmdline.txt": "rootwait\n"}, func(t *testing.T, place string, _ drive) {
+	eachDrive(t, map[string]string{"meta-data": "", "cmdline.txt": "rootwait\n"}, func(t *testing.T, target string, _ drive) {
 		for _, want := range []bool{true, false} { // the second Write finds the trigger
-			if hasBooted, err := Write(place, Content{}); err != nil || hasBooted != want {
+			if hasBooted, err := Write(target, Content{}); err != nil || hasBooted != want {
 				t.Errorf("got %t, %v, want %t", hasBooted, err, want)
 			}
 		}
@@ -112,11 +112,11 @@ func TestBootedCard(t *testing.T) {
 // fullDrive has space for only a limited number of files.
 type fullDrive struct {
 	drive
-	room int
+	space int
 }
 
 func (d *fullDrive) write(name string, content []byte) error {
-	if d.room--; d.room < 0 {
+	if d.space--; d.space < 0 {
 		return errors.New("the drive is full")
 	}
 	return d.drive.write(name, content)
@@ -125,12 +125,12 @@ func (d *fullDrive) write(name string, content []byte) error {
 // An SD card that is missing a file has no setup script, not even the one from an earlier Write.
 func TestIncompleteCardInstallsNothing(t *testing.T) {
 	files := map[string][]byte{triggerFile: nil, "cistern/cistern_arm64.deb": nil, "cistern/site/users": nil}
-	for room := range len(files) + 1 {
+	for space := range len(files) + 1 {
 		d := mounted(t.TempDir())
 		await.NoError(t, write(d, files))
-		err := write(&fullDrive{d, room}, files)
+		err := write(&fullDrive{d, space}, files)
 		if _, missing := d.read(setupFile); err == nil || missing == nil {
-			t.Errorf("space for %d files: got %v, and a setup script: %t", room, err, missing == nil)
+			t.Errorf("space for %d files: got %v, and a setup script: %t", space, err, missing == nil)
 		}
 	}
 }

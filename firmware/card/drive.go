@@ -23,17 +23,17 @@ type drive interface {
 	removeAll(name string) error
 }
 
-func openDrive(place string) (drive, error) {
-	info, err := os.Stat(place)
+func openDrive(target string) (drive, error) {
+	info, err := os.Stat(target)
 	switch {
 	case err != nil:
 		return nil, errors.Unwrap(err) // drop the path, which the caller adds
 	case info.IsDir():
-		return mounted(place), nil
+		return mounted(target), nil
 	case !info.Mode().IsRegular():
 		return nil, errors.New(`this is a device: mount its "bootfs" partition and pass the mount point`)
 	}
-	return openImage(place)
+	return openImage(target)
 }
 
 // mounted is the directory at which a partition is mounted.
@@ -78,13 +78,13 @@ func openImage(file string) (image, error) {
 
 // run runs an mtools command and returns its output.
 func (i image) run(input []byte, tool string, args ...string) ([]byte, error) {
-	var problem strings.Builder
+	var stderr strings.Builder
 	c := exec.Command(tool, append([]string{"-i", string(i)}, args...)...)
 	c.Env = append(os.Environ(), "MTOOLS_SKIP_CHECK=1") // skip the geometry check; an image has no geometry
-	c.Stdin, c.Stderr = bytes.NewReader(input), &problem
+	c.Stdin, c.Stderr = bytes.NewReader(input), &stderr
 	out, err := c.Output()
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w: %s", tool, err, strings.TrimSpace(problem.String()))
+		return nil, fmt.Errorf("%s: %w: %s", tool, err, strings.TrimSpace(stderr.String()))
 	}
 	return out, nil
 }

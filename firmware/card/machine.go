@@ -34,22 +34,22 @@ var (
 )
 
 // Check calls fail for each option with an invalid value. Valid values contain no shell metacharacters.
-func (m *Machine) Check(fail func(key, problem string)) {
-	require := func(ok bool, key, value, rule string) {
+func (m *Machine) Check(fail func(option, problem string)) {
+	require := func(ok bool, option, value, rule string) {
 		if !ok {
-			fail(key, fmt.Sprintf("has %.80q; %s", value, rule))
+			fail(option, fmt.Sprintf("has %.80q; %s", value, rule))
 		}
 	}
 	require(validHostname.MatchString(m.Hostname), "hostname", m.Hostname, "must be at most 63 letters, digits and hyphens, and not start or end with a hyphen")
 	require(validInterface.MatchString(m.Interface), "interface", m.Interface, `must be a name like "eth0"`)
 	require(validCountry.MatchString(m.WiFiCountry), "wifi_country", m.WiFiCountry, `must be a code like "DE"`)
 	network, err := netip.ParsePrefix(m.Address)
-	isFixed := err == nil && isHostAddress(network)
-	require(isFixed || m.Address == dhcp, "address", m.Address, `must be "dhcp", or an IPv4 host address with its prefix length: "10.0.0.5/24"`)
+	static := err == nil && isHostAddress(network)
+	require(static || m.Address == dhcp, "address", m.Address, `must be "dhcp", or an IPv4 host address with its prefix length: "10.0.0.5/24"`)
 	if m.Router != "" {
 		router, _ := netip.ParseAddr(m.Router)
 		require(m.Address != dhcp, "router", m.Router, "is only allowed with a static address, since DHCP sets its own router")
-		require(!isFixed || network.Contains(router) && router != network.Addr(), "router", m.Router, "must be a different address in "+network.Masked().String())
+		require(!static || network.Contains(router) && router != network.Addr(), "router", m.Router, "must be a different address in "+network.Masked().String())
 	}
 	for _, server := range m.DNS {
 		a, _ := netip.ParseAddr(server)

@@ -78,8 +78,8 @@ func (d *Disk) ID() string {
 	return ""
 }
 
-// IsCard reports whether the disk is flash of little endurance: an SD card, an eMMC or a USB stick.
-func (d *Disk) IsCard() bool { return d.Kind == SD || d.Kind == EMMC || d.Stick }
+// IsLowEndurance reports whether the disk is flash of little endurance: an SD card, an eMMC or a USB stick.
+func (d *Disk) IsLowEndurance() bool { return d.Kind == SD || d.Kind == EMMC || d.Stick }
 
 // LifeUsed returns the greater of LifeA and LifeB.
 func (d *Disk) LifeUsed() int { return max(d.LifeA, d.LifeB) }

@@ -6,9 +6,9 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// HasRoomToAdopt reports whether a site has capacity to adopt a stream with the given number of partitions.
+// CanAdopt reports whether a site has capacity to adopt a stream with the given number of partitions.
 // The last quarter of its stream and partition limits is reserved for tables and configured streams.
-func HasRoomToAdopt(img *metadata.Image, partitions int32) bool {
+func CanAdopt(img *metadata.Image, partitions int32) bool {
 	return len(img.Streams) < metadata.StreamsMax*3/4 && countPartitions(img)+int(partitions) <= PartitionsMax*3/4
 }
 
@@ -16,7 +16,7 @@ func HasRoomToAdopt(img *metadata.Image, partitions int32) bool {
 // Decide adds the others.
 func (d *draft) adopt(a *metadata.Adopt) metadata.Result {
 	c := a.Config
-	if err := validStream(c); err != nil {
+	if err := validateStream(c); err != nil {
 		return refuse(metadata.ErrInvalid, "%s", err)
 	}
 	m, isMember := d.img.Members[a.Node]
@@ -31,7 +31,7 @@ func (d *draft) adopt(a *metadata.Adopt) metadata.Result {
 		return unknownMember(a.Node)
 	case m.Incarnation != a.Incarnation || m.Fenced:
 		return refuse(metadata.ErrStaleIncarnation, "%s is fenced, or not in incarnation %d", m.Name, a.Incarnation)
-	case !HasRoomToAdopt(d.img, c.Partitions):
+	case !CanAdopt(d.img, c.Partitions):
 		return refuse(metadata.ErrNotAllowed, "stream %q: the site has too many streams or partitions", c.Name)
 	}
 	s := &metadata.StreamState{ID: d.img.Index, Config: c}

@@ -70,13 +70,13 @@ func (d *draft) apply(c *metadata.Change) metadata.Result {
 	return refuse(metadata.ErrInvalid, "this version does not know this kind of change")
 }
 
-// SiteMax limits the length of the site's random ID.
-const SiteMax = 64
+// MaxSiteIDBytes limits the length of the site's random ID.
+const MaxSiteIDBytes = 64
 
 // form sets the site's ID. Several gateways may propose one: the first wins, and the others are ignored
 // without an error.
 func (d *draft) form(f *metadata.Form) metadata.Result {
-	if err := checkText("site", f.Site, SiteMax, true); err != nil {
+	if err := checkText("site", f.Site, MaxSiteIDBytes, true); err != nil {
 		return refuse(metadata.ErrInvalid, "%s", err)
 	}
 	if d.img.Site == "" {
@@ -90,7 +90,7 @@ func (d *draft) beginEra(r *metadata.BeginEra) metadata.Result {
 	if r.Era > d.img.Era {
 		d.img.Era, d.img.Salt = r.Era, r.Salt
 		d.eraStep = metadata.EpochGap + int32(r.Spread%metadata.EpochSpread)
-		each(d.old, func(id metadata.PartitionID, p *metadata.PartitionState) { d.put(id, *p, true) })
+		forEachPartition(d.old, func(id metadata.PartitionID, p *metadata.PartitionState) { d.put(id, *p, true) })
 	}
 	return metadata.Result{}
 }
@@ -100,7 +100,7 @@ func refuse(err error, format string, args ...any) metadata.Result {
 }
 
 func unknownPartition(id metadata.PartitionID) metadata.Result {
-	return refuse(metadata.ErrUnknownPartition, "%.*q/%d", metadata.StreamNameMax, id.Stream, id.Partition)
+	return refuse(metadata.ErrUnknownPartition, "%.*q/%d", metadata.MaxStreamNameBytes, id.Stream, id.Partition)
 }
 
 func unknownMember(n metadata.NodeID) metadata.Result {

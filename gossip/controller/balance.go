@@ -14,7 +14,7 @@ import (
 // gateway within 1/16 of its fair share receives no more replicas, because the gain would not be worth the
 // flash wear.
 func (d *decider) rebalance(budget int) {
-	pl := newPlacement(d.img, byID(d.img, d.steady), 0)
+	pl := newPlacement(d.img, membersByID(d.img, d.steady), 0)
 	moving := map[metadata.PartitionID]bool{}
 	for range budget {
 		m, ok := d.spreadZones(pl, moving)
@@ -49,18 +49,18 @@ func isStable(p *metadata.PartitionState) bool {
 
 // spreadZones returns a move for a partition that has two replicas in one zone and none in another.
 func (d *decider) spreadZones(pl *placement, moving map[metadata.PartitionID]bool) (found move, ok bool) {
-	most := pl.zones(nodeIDs(pl.members))
-	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	zoneCount := pl.zones(nodeIDs(pl.members))
+	forEachPartition(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		have := pl.zones(p.Replicas)
 		movable := !moving[id] && isStable(p)
-		fullySpread := have >= min(len(p.Replicas), most)
+		fullySpread := have >= min(len(p.Replicas), zoneCount)
 		if ok || !movable || fullySpread {
 			return
 		}
-		elsewhere := slices.DeleteFunc(slices.Clone(pl.members), func(m metadata.Member) bool {
+		otherZones := slices.DeleteFunc(slices.Clone(pl.members), func(m metadata.Member) bool {
 			return slices.ContainsFunc(p.Replicas, func(n metadata.NodeID) bool { return pl.zone[n] == m.Zone })
 		})
-		if by := Place(elsewhere, id, 1); len(by) > 0 {
+		if by := Place(otherZones, id, 1); len(by) > 0 {
 			found, ok = move{id, pl.inSharedZone(p), by[0]}, true
 		}
 	})
@@ -93,7 +93,7 @@ func (pl *placement) inSharedZone(p *metadata.PartitionState) metadata.NodeID {
 
 // evenLoad returns a move from a gateway with many replicas to one with few.
 func (d *decider) evenLoad(pl *placement, moving map[metadata.PartitionID]bool) (found move, ok bool) {
-	total, weights := pl.shares()
+	total, weights := pl.totals()
 	for _, to := range pl.byLoad(false) {
 		if uint64(pl.replicas[to.ID]+1)*weights*16 > total*weight(&to)*15 {
 			continue // it already has its fair share
@@ -114,7 +114,7 @@ func (d *decider) evenLoad(pl *placement, moving map[metadata.PartitionID]bool) 
 // as many zones, it picks the one for which the destination has the best score.
 func (d *decider) transfer(pl *placement, moving map[metadata.PartitionID]bool, from metadata.NodeID, to *metadata.Member) (found move, ok bool) {
 	var best score
-	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if moving[id] || !isStable(p) {
 			return
 		}
@@ -124,7 +124,7 @@ func (d *decider) transfer(pl *placement, moving map[metadata.PartitionID]bool, 
 		if pl.zones(append(without(p.Replicas, from), to.ID)) < pl.zones(p.Replicas) {
 			return
 		}
-		if l := scoreOf(id, to); !ok || l.beats(best) {
+		if l := scoreFor(id, to); !ok || l.beats(best) {
 			best, found, ok = l, move{id, from, to.ID}, true
 		}
 	})

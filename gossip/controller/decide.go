@@ -18,8 +18,8 @@ type Liveness struct {
 	Unregistered time.Duration
 
 	Disk Disk
-	// Unreached lists the live members whose site port this member can't connect to.
-	Unreached []string
+	// Unreachable lists the live members whose site port this member can't connect to.
+	Unreachable []string
 	// LeadsQuorum is set for the raft leader, to which partition leaders send their ISR changes.
 	LeadsQuorum bool
 
@@ -32,9 +32,9 @@ type Liveness struct {
 type Disk uint8
 
 const (
-	DiskWorks  Disk = iota
-	DiskStalls      // within the last few minutes it was full, or a flush failed or took seconds
-	DiskFails       // its flushes are currently failing or taking seconds
+	DiskHealthy  Disk = iota
+	DiskStalling      // within the last few minutes it was full, or a flush failed or took seconds
+	DiskFailing       // its flushes are currently failing or taking seconds
 )
 
 // Policy holds the delays and limits that Decide works with.
@@ -105,12 +105,12 @@ func (d *decider) propose(c metadata.Change) bool {
 // fences proposes fencing dead gateways, and the old incarnations of gateways that have restarted but not
 // registered.
 func (d *decider) fences() {
-	for _, m := range byID(d.img, func(m *metadata.Member) bool { return !m.Fenced }) {
+	for _, m := range membersByID(d.img, func(m *metadata.Member) bool { return !m.Fenced }) {
 		l, known := d.live[m.Name]
 		dead := known && !l.Alive && l.For >= d.policy.FenceAfter
 		restarted := known && l.Alive && l.Unregistered > 0
-		over := restarted && l.Unregistered >= d.policy.RegisterWithin
-		if dead || over {
+		expired := restarted && l.Unregistered >= d.policy.RegisterWithin
+		if dead || expired {
 			d.propose(metadata.Change{Fence: &metadata.Fence{Node: m.ID, Incarnation: m.Incarnation}})
 		}
 	}
@@ -120,7 +120,7 @@ func (d *decider) fences() {
 // penalty. Apply elects a new leader automatically when one is available. If none was at the time, one may be
 // now, for example because a follower has caught up.
 func (d *decider) leaders() {
-	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if n := d.betterLeader(id, p); n != metadata.NoNode {
 			d.elect(id, p, n)
 			return
@@ -131,7 +131,7 @@ func (d *decider) leaders() {
 			return
 		}
 		relievesEvacuated := d.img.Members[p.Leader].Evacuated && !d.img.Members[n].Evacuated
-		if p.Leader == metadata.NoNode || relievesEvacuated && !d.isCutOff(id, p, n) {
+		if p.Leader == metadata.NoNode || relievesEvacuated && !d.isIsolated(id, p, n) {
 			d.elect(id, p, n)
 		}
 	})
@@ -152,7 +152,7 @@ func (d *decider) isUp(m *metadata.Member) bool { return !m.Fenced && d.live[m.N
 
 func (d *decider) hasFailingDisk(m metadata.Member) bool {
 	l := d.live[m.Name]
-	return l.Alive && l.Disk == DiskFails
+	return l.Alive && l.Disk == DiskFailing
 }
 
 // steady reports whether a gateway has been alive long enough to get leaderships and replicas back.
@@ -160,12 +160,14 @@ func (d *decider) steady(m *metadata.Member) bool {
 	return d.usable(m) && !d.hasFailingDisk(*m) && d.live[m.Name].For >= d.policy.RebalanceAfter
 }
 
-// isGone reports whether a gateway has been dead for ReplaceAfter, so that its replicas should be reassigned.
-func (d *decider) isGone(n metadata.NodeID) bool { return d.isDeadFor(n, d.policy.ReplaceAfter) }
+// needsReplacement reports whether a gateway has been dead for ReplaceAfter, so that its replicas should be reassigned.
+func (d *decider) needsReplacement(n metadata.NodeID) bool {
+	return d.isDeadFor(n, d.policy.ReplaceAfter)
+}
 
-func (d *decider) isDeadFor(n metadata.NodeID, least time.Duration) bool {
+func (d *decider) isDeadFor(n metadata.NodeID, duration time.Duration) bool {
 	m := d.img.Members[n]
 	l, known := d.live[m.Name]
 	isDead := known && !l.Alive
-	return m.Fenced && isDead && l.For >= least
+	return m.Fenced && isDead && l.For >= duration
 }

@@ -38,8 +38,8 @@ func TestDecideFences(t *testing.T) {
 
 // A gateway with a new disk can't register until its old incarnation is fenced. Decide fences it even though
 // the gateway is alive.
-func TestDecideFencesForNewCard(t *testing.T) {
-	s := newSiteOfThree(t)
+func TestDecideFencesForNewDisk(t *testing.T) {
+	s := newThreeNodeSite(t)
 	r := s.registration("a")
 	r.StoreID = "card-new"
 	s.refused(metadata.Change{Register: r}, metadata.ErrNotAllowed)
@@ -91,7 +91,7 @@ func TestDecideChangesNumberOfReplicas(t *testing.T) {
 		c.Replicas, c.MinInsync = n, 1
 		s.do(metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: true}})
 		s.decide(time.Hour)
-		each(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+		forEachPartition(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 			if len(p.Replicas) != n || len(p.ISR) != n {
 				t.Errorf("%s: %+v, want %d replicas", id, p, n)
 			}
@@ -112,7 +112,7 @@ func TestDecideReplacesDeadGateway(t *testing.T) {
 	}
 	s.decide(DefaultPolicy().ReplaceAfter, 1)
 	lost, added := 0, 0
-	each(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		old := before.Partition(id)
 		if old.IsReplica(1) {
 			lost++
@@ -129,7 +129,7 @@ func TestDecideReplacesDeadGateway(t *testing.T) {
 
 // With three gateways and three replicas, a dead gateway keeps its replicas.
 func TestDecideKeepsReplicasWithoutSpareGateway(t *testing.T) {
-	s := newSiteOfThree(t)
+	s := newThreeNodeSite(t)
 	s.decide(time.Hour, 3)
 	if p := s.img.Partition(s0); len(p.Replicas) != 3 || MinInsync(s.img.Streams["s"].Config, p.Settled()) != 2 {
 		t.Fatalf("got %+v, want 3 replicas and min_insync 2", p)
@@ -146,7 +146,7 @@ func TestDecideLimitsMoves(t *testing.T) {
 		}
 	}
 	moving := 0
-	each(s.img, func(_ metadata.PartitionID, p *metadata.PartitionState) { moving += len(p.Adding) })
+	forEachPartition(s.img, func(_ metadata.PartitionID, p *metadata.PartitionState) { moving += len(p.Adding) })
 	if moving != DefaultPolicy().MovesMax {
 		t.Fatalf("%d replicas are being added, want %d", moving, DefaultPolicy().MovesMax)
 	}
@@ -174,7 +174,7 @@ func TestDecideBalancesNewGateway(t *testing.T) {
 	before := deepClone(s.img)
 	s.decide(time.Hour)
 	moved := 0
-	each(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		added := without(p.Replicas, before.Partition(id).Replicas...)
 		moved += len(added)
 		if len(added) > 1 || len(added) == 1 && added[0] != 4 {
@@ -192,7 +192,7 @@ func TestDecideUsesNewZone(t *testing.T) {
 	s.stream("s", 6, 2, 1)
 	s.start("d@roof")
 	s.decide(time.Hour)
-	each(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if !p.IsReplica(4) || len(p.ISR) != 2 {
 			t.Errorf("%s has all replicas in one zone: %+v", id, p)
 		}
@@ -201,7 +201,7 @@ func TestDecideUsesNewZone(t *testing.T) {
 
 // A gateway with a slow disk loses its leaderships, unless all gateways have slow disks. It gets them back
 // once its disk is fast again.
-func TestDecideMovesLeadersFromSlowCard(t *testing.T) {
+func TestDecideMovesLeadersFromSlowDisk(t *testing.T) {
 	s := newSite(t, "a", "b", "c")
 	s.stream("s", 6, 3, 2)
 	for _, step := range []struct {
@@ -211,7 +211,7 @@ func TestDecideMovesLeadersFromSlowCard(t *testing.T) {
 		s.slow = step.slow
 		s.decide(time.Hour)
 		leads := 0
-		each(s.img, func(_ metadata.PartitionID, p *metadata.PartitionState) {
+		forEachPartition(s.img, func(_ metadata.PartitionID, p *metadata.PartitionState) {
 			if p.Leader == 1 {
 				leads++
 			}
@@ -228,7 +228,7 @@ func TestDecideMovesLeadersFromFailingDisk(t *testing.T) {
 	s.stream("s", 1, 3, 2)
 	s.slow = []metadata.NodeID{1, 2, 3}
 	leader, live := s.img.Partition(s0).Leader, s.alive(time.Hour)
-	live[leader-1].Disk = DiskFails
+	live[leader-1].Disk = DiskFailing
 	for _, c := range Decide(time.UnixMilli(0), s.img, live, DefaultPolicy()) {
 		s.do(c)
 	}
@@ -249,7 +249,7 @@ func TestDecideMovesSourceFromFailingDisk(t *testing.T) {
 	for _, step := range []struct {
 		a, b Disk
 		want metadata.NodeID
-	}{{DiskStalls, DiskWorks, 1}, {DiskFails, DiskFails, 1}, {DiskFails, DiskStalls, 2}, {DiskWorks, DiskStalls, 2}} {
+	}{{DiskStalling, DiskHealthy, 1}, {DiskFailing, DiskFailing, 1}, {DiskFailing, DiskStalling, 2}, {DiskHealthy, DiskStalling, 2}} {
 		live := s.alive(0)
 		live[0].Disk, live[1].Disk = step.a, step.b
 		for _, c := range Decide(time.UnixMilli(0), s.img, live, DefaultPolicy()) {
@@ -308,7 +308,7 @@ func TestDecideWithSixteenGateways(t *testing.T) {
 	s := newSite(t, names...)
 	s.stream("s", 64, 3, 2)
 	kept := 0
-	each(s.img, func(_ metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(s.img, func(_ metadata.PartitionID, p *metadata.PartitionState) {
 		if p.IsReplica(5) {
 			kept++
 		}
@@ -316,7 +316,7 @@ func TestDecideWithSixteenGateways(t *testing.T) {
 	before := deepClone(s.img)
 	s.decide(time.Hour, 5)
 	moved := func() (n int) {
-		each(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+		forEachPartition(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 			n += len(without(p.Replicas, before.Partition(id).Replicas...))
 		})
 		return n

@@ -81,7 +81,7 @@ func (d *draft) put(id metadata.PartitionID, next metadata.PartitionState, newLe
 	next.PartitionEpoch = old.PartitionEpoch + step
 	if next.Unclean > old.Unclean {
 		next.UncleanEpoch = next.LeaderEpoch
-		d.noteUncleanElection(id, old)
+		d.recordUncleanElection(id, old)
 	}
 	d.stream(id.Stream).Partitions[id.Partition] = next
 	d.resetDrainer(id, &next)
@@ -100,9 +100,9 @@ func (d *draft) stream(name string) *metadata.StreamState {
 	return s
 }
 
-// each calls f for every partition, ordered by stream name and partition number. The order must be the same
+// forEachPartition calls f for every partition, ordered by stream name and partition number. The order must be the same
 // on every gateway.
-func each(img *metadata.Image, f func(id metadata.PartitionID, p *metadata.PartitionState)) {
+func forEachPartition(img *metadata.Image, f func(id metadata.PartitionID, p *metadata.PartitionState)) {
 	for _, name := range slices.Sorted(maps.Keys(img.Streams)) {
 		for i := range img.Streams[name].Partitions {
 			f(metadata.PartitionID{Stream: name, Partition: int32(i)}, &img.Streams[name].Partitions[i])
@@ -110,8 +110,8 @@ func each(img *metadata.Image, f func(id metadata.PartitionID, p *metadata.Parti
 	}
 }
 
-// byID returns the members for which keep returns true, sorted by ID.
-func byID(img *metadata.Image, keep func(m *metadata.Member) bool) []metadata.Member {
+// membersByID returns the members for which keep returns true, sorted by ID.
+func membersByID(img *metadata.Image, keep func(m *metadata.Member) bool) []metadata.Member {
 	var out []metadata.Member
 	for _, m := range img.Members {
 		if keep(&m) {
@@ -150,8 +150,8 @@ func without(list []metadata.NodeID, out ...metadata.NodeID) []metadata.NodeID {
 	return kept
 }
 
-// within returns a new slice with the elements of list that are in set.
-func within(list, set []metadata.NodeID) []metadata.NodeID {
+// intersect returns a new slice with the elements of list that are in set.
+func intersect(list, set []metadata.NodeID) []metadata.NodeID {
 	var kept []metadata.NodeID
 	for _, n := range list {
 		if slices.Contains(set, n) {

@@ -23,7 +23,7 @@ func (s *site) wantDrainer(t *testing.T, want metadata.NodeID, epoch int32) {
 // An assigned drainer drains until it becomes the leader, leaves the ISR, or restarts. After that, its
 // cursors are rejected.
 func TestAssignDrain(t *testing.T) {
-	s := newSiteOfThree(t)
+	s := newThreeNodeSite(t)
 	put := func(cursor string) metadata.Change {
 		_, leaderEpoch, epoch := s.img.Drainer(s0)
 		return metadata.Change{PutDrain: &metadata.PutDrain{Partition: s0, LeaderEpoch: leaderEpoch, Epoch: epoch, Cursor: []byte(cursor)}}
@@ -69,7 +69,7 @@ func TestAssignDrain(t *testing.T) {
 
 // A cursor that arrives after a newer one is rejected. A repeated one is accepted.
 func TestPutDrainOutOfOrder(t *testing.T) {
-	s := newSiteOfThree(t)
+	s := newThreeNodeSite(t)
 	put := func(seq int64, cursor string) metadata.Change {
 		_, leaderEpoch, epoch := s.img.Drainer(s0)
 		return metadata.Change{PutDrain: &metadata.PutDrain{Partition: s0, LeaderEpoch: leaderEpoch, Epoch: epoch, Seq: seq, Cursor: []byte(cursor)}}
@@ -88,7 +88,7 @@ func TestPutDrainOutOfOrder(t *testing.T) {
 
 // If some cursors in a change are rejected, the others are still applied.
 func TestPutDrains(t *testing.T) {
-	s := newSiteOfThree(t)
+	s := newThreeNodeSite(t)
 	s.stream("u", 4, 3, 2)
 	many := func(n int) metadata.Change {
 		c := &metadata.PutDrains{}
@@ -118,7 +118,7 @@ func TestPutDrains(t *testing.T) {
 
 // If there are more than ClocksMax clocks, the one that was added first is deleted.
 func TestPutClock(t *testing.T) {
-	s := newSiteOfThree(t)
+	s := newThreeNodeSite(t)
 	put := func(boot string, at int64) metadata.Change {
 		return metadata.Change{PutClock: &metadata.PutClock{Boot: boot, Node: 1, BootAt: at}}
 	}

@@ -24,49 +24,49 @@ const (
 // upstream for the last records sent.
 func (d *decider) drainers() {
 	load := map[metadata.NodeID]int{}
-	each(d.img, func(id metadata.PartitionID, _ *metadata.PartitionState) {
+	forEachPartition(d.img, func(id metadata.PartitionID, _ *metadata.PartitionState) {
 		n, _, _ := d.img.Drainer(id)
 		load[n]++
 	})
-	left := d.policy.DrainersMax
-	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
-		if left <= 0 || p.Leader == metadata.NoNode || !d.img.Streams[id.Stream].Config.Drains() {
+	remaining := d.policy.DrainersMax
+	forEachPartition(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+		if remaining <= 0 || p.Leader == metadata.NoNode || !d.img.Streams[id.Stream].Config.Drains() {
 			return
 		}
-		now, _, epoch := d.img.Drainer(id)
-		next := d.drainer(p, now, load)
-		if next == now || !d.propose(metadata.Change{AssignDrain: &metadata.AssignDrain{Partition: id, Node: next, Epoch: epoch}}) {
+		current, _, epoch := d.img.Drainer(id)
+		next := d.drainer(p, current, load)
+		if next == current || !d.propose(metadata.Change{AssignDrain: &metadata.AssignDrain{Partition: id, Node: next, Epoch: epoch}}) {
 			return
 		}
-		load[now]--
+		load[current]--
 		load[next]++
-		left--
+		remaining--
 	})
 }
 
 // drainer returns the gateway that should drain a partition. The current drainer is kept if no other gateway
 // has a working uplink.
-func (d *decider) drainer(p *metadata.PartitionState, now metadata.NodeID, load map[metadata.NodeID]int) metadata.NodeID {
-	leader := d.liveOf(p.Leader)
-	away := now != p.Leader
-	if away && d.connected(p.Leader) && leader.UplinkFor >= d.policy.DrainBackAfter {
+func (d *decider) drainer(p *metadata.PartitionState, current metadata.NodeID, load map[metadata.NodeID]int) metadata.NodeID {
+	leader := d.liveness(p.Leader)
+	delegated := current != p.Leader
+	if delegated && d.connected(p.Leader) && leader.UplinkFor >= d.policy.DrainBackAfter {
 		return p.Leader
 	}
-	if !d.cutOff(now, away) {
-		return now
+	if !d.shouldReplaceDrainer(current, delegated) {
+		return current
 	}
 	if d.connected(p.Leader) {
 		return p.Leader
 	}
-	best := now
+	best := current
 	for _, n := range slices.Sorted(slices.Values(p.ISR)) {
-		eligible := n != now && mayLead(d.img, p, n) && d.connected(n)
-		if eligible && (best == now || load[n] < load[best]) {
+		eligible := n != current && mayLead(d.img, p, n) && d.connected(n)
+		if eligible && (best == current || load[n] < load[best]) {
 			best = n
 		}
 	}
-	if best == now {
-		return d.standby(p, now)
+	if best == current {
+		return d.standby(p, current)
 	}
 	return best
 }
@@ -74,10 +74,10 @@ func (d *decider) drainer(p *metadata.PartitionState, now metadata.NodeID, load 
 // standby returns the gateway that has waited longest to try its uplink, or else the current drainer. Nothing
 // is known about a standby uplink, and the upstream itself may be down, so each gateway gets at most one turn
 // per DrainBackAfter.
-func (d *decider) standby(p *metadata.PartitionState, now metadata.NodeID) metadata.NodeID {
-	best, longest := now, d.policy.DrainBackAfter
+func (d *decider) standby(p *metadata.PartitionState, current metadata.NodeID) metadata.NodeID {
+	best, longest := current, d.policy.DrainBackAfter
 	for _, n := range slices.Sorted(slices.Values(p.ISR)) {
-		l := d.liveOf(n)
+		l := d.liveness(n)
 		isEligible := l.Alive && mayLead(d.img, p, n) && !d.img.Members[n].Evacuated
 		if isEligible && l.Uplink == UplinkStandby && l.UplinkFor > longest {
 			best, longest = n, l.UplinkFor
@@ -86,22 +86,22 @@ func (d *decider) standby(p *metadata.PartitionState, now metadata.NodeID) metad
 	return best
 }
 
-func (d *decider) liveOf(n metadata.NodeID) Liveness { return d.live[d.img.Members[n].Name] }
+func (d *decider) liveness(n metadata.NodeID) Liveness { return d.live[d.img.Members[n].Name] }
 
 // connected reports whether a gateway may become a drainer: its uplink has worked for DrainAfter and it is
 // not evacuated. After an upstream outage, all gateways reconnect within that time, so partitions do not move
 // to whichever reconnects first.
 func (d *decider) connected(n metadata.NodeID) bool {
-	l := d.liveOf(n)
+	l := d.liveness(n)
 	uplinkWorks := l.Uplink == UplinkUp && l.UplinkFor >= d.policy.DrainAfter
 	return l.Alive && !d.img.Members[n].Evacuated && uplinkWorks
 }
 
-// cutOff reports whether a drainer must be replaced because its uplink has been down for DrainAfter. An
+// shouldReplaceDrainer reports whether a drainer must be replaced because its uplink has been down for DrainAfter. An
 // evacuated gateway is also replaced if it is draining on behalf of another leader.
-func (d *decider) cutOff(n metadata.NodeID, away bool) bool {
-	l := d.liveOf(n)
+func (d *decider) shouldReplaceDrainer(n metadata.NodeID, delegated bool) bool {
+	l := d.liveness(n)
 	uplinkFailed := l.Uplink == UplinkDown && l.UplinkFor >= d.policy.DrainAfter
-	evacuatedDelegate := away && d.img.Members[n].Evacuated
+	evacuatedDelegate := delegated && d.img.Members[n].Evacuated
 	return l.Alive && (uplinkFailed || evacuatedDelegate)
 }

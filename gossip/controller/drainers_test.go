@@ -58,7 +58,7 @@ func settleDrains(t *testing.T, s *site, l uplinks) (made int) {
 // drains returns the number of partitions that each gateway drains.
 func drains(s *site) map[metadata.NodeID]int {
 	by := map[metadata.NodeID]int{}
-	each(s.img, func(id metadata.PartitionID, _ *metadata.PartitionState) {
+	forEachPartition(s.img, func(id metadata.PartitionID, _ *metadata.PartitionState) {
 		n, _, _ := s.img.Drainer(id)
 		by[n]++
 	})
@@ -209,7 +209,7 @@ func checkSettled(t *testing.T, seed uint64, s *site, l uplinks) {
 	if n := countPartitions(s.img); made > n {
 		t.Errorf("seed %d: %d moves, want at most %d", seed, made, n)
 	}
-	each(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		n, _, _ := s.img.Drainer(id)
 		if l[p.Leader].Uplink == UplinkUp && n != p.Leader {
 			t.Errorf("seed %d: %s is drained by %d, although its leader %d has an uplink", seed, id, n, p.Leader)
@@ -224,7 +224,7 @@ func checkSettled(t *testing.T, seed uint64, s *site, l uplinks) {
 
 // If a bridge's uplink fails, the standby gateways try theirs in turn, each at most once per DrainBackAfter.
 func TestStandbyUplinksTakeTurns(t *testing.T) {
-	s := newSiteOfThree(t)
+	s := newThreeNodeSite(t)
 	policy, l := DefaultPolicy(), uplinks{}
 	step := func(want metadata.NodeID) {
 		t.Helper()

@@ -41,7 +41,7 @@ func (d *draft) electClean(e *metadata.Elect, p *metadata.PartitionState) metada
 	}
 	switch {
 	case n == metadata.NoNode:
-		return refuse(metadata.ErrIneligibleReplica, "%s: no in-sync replica is alive (%s)", e.Partition, d.waitingFor(p))
+		return refuse(metadata.ErrIneligibleReplica, "%s: no in-sync replica is alive (%s)", e.Partition, d.noLeaderReason(p))
 	case !mayLead(d.img, p, n):
 		return refuse(metadata.ErrIneligibleReplica, "%s: %s is fenced or not in sync", e.Partition, d.img.NameOf(n))
 	}
@@ -102,8 +102,8 @@ func (d *draft) uncleanLeader(p *metadata.PartitionState) metadata.NodeID {
 	return metadata.NoNode
 }
 
-// waitingFor explains why a partition has no leader.
-func (d *draft) waitingFor(p *metadata.PartitionState) string {
+// noLeaderReason explains why a partition has no leader.
+func (d *draft) noLeaderReason(p *metadata.PartitionState) string {
 	if complete := slices.Concat(p.ISR, p.ELR); len(complete) > 0 {
 		return "waiting for " + strings.Join(d.img.NamesOf(complete), " or ")
 	}

@@ -28,13 +28,13 @@ func nextELR(c metadata.StreamConfig, old, next *metadata.PartitionState) []meta
 	if !hasFrozenWatermark(c, next) {
 		return nil
 	}
-	return without(within(next.Replicas, slices.Concat(old.ISR, old.ELR)), next.ISR...)
+	return without(intersect(next.Replicas, slices.Concat(old.ISR, old.ELR)), next.ISR...)
 }
 
 // disqualify removes replicas that may lack acknowledged records from the ELR. Call it after put, which adds
 // every replica that leaves the ISR.
 func (d *draft) disqualify(id metadata.PartitionID, nodes ...metadata.NodeID) {
-	if elr := d.img.Partition(id).ELR; len(within(elr, nodes)) > 0 {
+	if elr := d.img.Partition(id).ELR; len(intersect(elr, nodes)) > 0 {
 		d.stream(id.Stream).Partitions[id.Partition].ELR = without(elr, nodes...)
 	}
 }
@@ -59,7 +59,7 @@ func ElectEligible(img *metadata.Image, id metadata.PartitionID) (c metadata.Cha
 // last in-sync replica is worth waiting for: it has the records even if an eligible replica's disk did not
 // honor its last fsync.
 func (d *decider) isReturning(n metadata.NodeID) bool {
-	l := d.liveOf(n)
+	l := d.liveness(n)
 	return l.Alive && l.For < d.policy.RegisterWithin
 }
 
@@ -71,7 +71,7 @@ func (d *decider) readmit(id metadata.PartitionID, p *metadata.PartitionState) {
 		return
 	}
 	for _, n := range p.ELR {
-		if m := d.img.Members[n]; !d.usable(&m) || d.handicap(id, p, n) >= d.handicap(id, p, p.Leader) {
+		if m := d.img.Members[n]; !d.usable(&m) || d.penalty(id, p, n) >= d.penalty(id, p, p.Leader) {
 			continue
 		}
 		a := &metadata.AlterPartition{Partition: id, Leader: p.Leader, LeaderEpoch: p.LeaderEpoch, PartitionEpoch: p.PartitionEpoch,

@@ -27,7 +27,7 @@ func (s *site) alterStream(name string, change func(*metadata.StreamConfig)) {
 // wantAvailable checks that every partition has a leader and min_insync replicas in sync.
 func (s *site) wantAvailable(history string) {
 	s.t.Helper()
-	each(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if need := MinInsync(s.img.Streams[id.Stream].Config, p.Settled()); p.Leader == metadata.NoNode || len(p.ISR) < need || p.Unclean > 0 {
 			s.t.Fatalf("%s: %s is %+v, want a leader and %d replicas in sync", history, id, p, need)
 		}
@@ -88,7 +88,7 @@ func TestEligibilityEnds(t *testing.T) {
 		}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newSiteOfThree(t)
+			s := newThreeNodeSite(t)
 			s.fence(3)
 			s.wantELR(s0)
 			s.fence(2)
@@ -105,7 +105,7 @@ func TestEligibilityEnds(t *testing.T) {
 }
 
 func TestIncompleteFollowerIsNotEligible(t *testing.T) {
-	s := newSiteOfThree(t)
+	s := newThreeNodeSite(t)
 	shrink := s.alter(s0, 1)
 	shrink.AlterPartition.Incomplete = []metadata.NodeID{2}
 	s.do(shrink)
@@ -116,7 +116,7 @@ func TestIncompleteFollowerIsNotEligible(t *testing.T) {
 
 // The eligible replica reports a loss between Decide and Apply.
 func TestEligibleReplicaRegistersAgain(t *testing.T) {
-	s := newSiteOfThree(t)
+	s := newThreeNodeSite(t)
 	for _, n := range []metadata.NodeID{3, 2, 1} {
 		s.fence(n)
 	}
@@ -129,7 +129,7 @@ func TestEligibleReplicaRegistersAgain(t *testing.T) {
 }
 
 func TestEligibleReplicaWaitsForReturningLeader(t *testing.T) {
-	s := newSiteOfThree(t)
+	s := newThreeNodeSite(t)
 	for _, n := range []metadata.NodeID{3, 2, 1} {
 		s.fence(n)
 	}
@@ -143,7 +143,7 @@ func TestEligibleReplicaWaitsForReturningLeader(t *testing.T) {
 
 // The only in-sync replica is alive, but its disk has failed, so no follower can catch up.
 func TestEligibleReplicaReplacesStalledLeader(t *testing.T) {
-	s := newSiteOfThree(t)
+	s := newThreeNodeSite(t)
 	s.fence(3)
 	s.fence(2)
 	s.start("b")
@@ -164,7 +164,7 @@ func TestRescue(t *testing.T) {
 	s.fence(4)
 	s.fence(5)
 	short := 0
-	each(s.img, func(_ metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(s.img, func(_ metadata.PartitionID, p *metadata.PartitionState) {
 		if len(p.ISR) == 1 {
 			short++
 		}
@@ -185,7 +185,7 @@ func TestRescueFromFailingDisk(t *testing.T) {
 	p := &s.img.Streams["s"].Partitions[0]
 	p.Replicas, p.ISR, p.Leader = []metadata.NodeID{1, 2}, []metadata.NodeID{1}, 1
 	live := s.alive(time.Second)
-	live[1].Disk = DiskFails
+	live[1].Disk = DiskFailing
 	due := Decide(time.UnixMilli(0), s.img, live, DefaultPolicy())
 	if len(due) != 1 || due[0].Reassign == nil || !slices.Equal(due[0].Reassign.Replicas, []metadata.NodeID{1, 3}) {
 		t.Errorf("got %+v, want one reassignment to gateways 1 and 3", due)
@@ -212,7 +212,7 @@ func TestStreamCreatedWhileGatewaysAreDown(t *testing.T) {
 
 // With the default configuration, any two of five gateways may stay down after a shutdown, even the last two
 // that were in sync.
-func TestTwoOfFiveStayOff(t *testing.T) {
+func TestTwoOfFiveStayDown(t *testing.T) {
 	s := newSite(t, "a", "b", "c", "d", "e")
 	s.stream("s", 10, 0, 0)
 	s.decide(time.Second)
@@ -230,7 +230,7 @@ func TestTwoOfFiveStayOff(t *testing.T) {
 func TestApplyDoesNotDependOnELR(t *testing.T) {
 	withoutELR := func(img *metadata.Image) *metadata.Image {
 		img = deepClone(img)
-		each(img, func(_ metadata.PartitionID, p *metadata.PartitionState) { p.ELR = nil })
+		forEachPartition(img, func(_ metadata.PartitionID, p *metadata.PartitionState) { p.ELR = nil })
 		return img
 	}
 	eligible := 0

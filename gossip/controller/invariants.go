@@ -31,12 +31,12 @@ func ValidateImage(img *metadata.Image) error {
 		return err
 	}
 	for name, s := range img.Streams {
-		if err := validStream(s.Config); err != nil || name != s.Config.Name || len(s.Partitions) != int(s.Config.Partitions) {
+		if err := validateStream(s.Config); err != nil || name != s.Config.Name || len(s.Partitions) != int(s.Config.Partitions) {
 			return fmt.Errorf("stream %q is %q with %d partitions: %w", name, s.Config.Name, len(s.Partitions), err)
 		}
 	}
 	var err error
-	each(img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if e := checkPartition(img, id, p); e != nil && err == nil {
 			err = fmt.Errorf("%s %+v: %w", id, *p, e)
 		}
@@ -132,7 +132,7 @@ func checkPartition(img *metadata.Image, id metadata.PartitionID, p *metadata.Pa
 		return fmt.Errorf("the leader is fenced or not in sync")
 	case p.Leader == metadata.NoNode && candidate != metadata.NoNode:
 		return fmt.Errorf("there is no leader, although %d may lead", candidate)
-	case len(without(p.Adding, p.Replicas...)) > 0 || len(without(p.Removing, p.Replicas...)) > 0 || len(within(p.Adding, p.Removing)) > 0:
+	case len(without(p.Adding, p.Replicas...)) > 0 || len(without(p.Removing, p.Replicas...)) > 0 || len(intersect(p.Adding, p.Removing)) > 0:
 		return fmt.Errorf("the added and removed replicas overlap, or are not replicas")
 	case len(finalReplicas(p)) == 0 || len(finalReplicas(p)) > replicasMax(id.Stream) || p.Settled() < 1:
 		return fmt.Errorf("too few or too many replicas after the reassignment")
@@ -185,24 +185,24 @@ func checkDrainer(before, after *metadata.Image, id metadata.PartitionID) error 
 }
 
 func checkEpochs(b, a *metadata.PartitionState, isNewEra bool) error {
-	leaderRise, partitionRise := a.LeaderEpoch-b.LeaderEpoch, a.PartitionEpoch-b.PartitionEpoch
+	leaderDelta, partitionDelta := a.LeaderEpoch-b.LeaderEpoch, a.PartitionEpoch-b.PartitionEpoch
 	step := int32(1)
 	if isNewEra {
-		step = min(max(partitionRise, metadata.EpochGap), metadata.EpochGap+metadata.EpochSpread-1)
+		step = min(max(partitionDelta, metadata.EpochGap), metadata.EpochGap+metadata.EpochSpread-1)
 	}
 	validDelta := func(delta int32) bool { return delta == 0 || delta == step }
-	changed := !equalState(b, a) || leaderRise != 0
+	changed := !equalState(b, a) || leaderDelta != 0
 	hadLeader := b.Leader != metadata.NoNode
-	newSoleLeader := leaderRise != 0 && len(a.ISR) == 1
+	newSoleLeader := leaderDelta != 0 && len(a.ISR) == 1
 	replacedISR := len(a.ISR) > 0 && len(b.Removing) == 0 && !slices.ContainsFunc(a.ISR, b.InISR)
 	switch {
-	case !validDelta(leaderRise) || !validDelta(partitionRise):
+	case !validDelta(leaderDelta) || !validDelta(partitionDelta):
 		return fmt.Errorf("an epoch decreased, or increased by more than one step")
-	case changed != (partitionRise == step):
+	case changed != (partitionDelta == step):
 		return fmt.Errorf("the partition epoch must increase with every change, and only then")
 	case len(without(a.ELR, slices.Concat(b.ISR, b.ELR)...)) > 0:
 		return fmt.Errorf("a replica that was not in sync became eligible")
-	case a.Leader != b.Leader && leaderRise == 0:
+	case a.Leader != b.Leader && leaderDelta == 0:
 		return fmt.Errorf("a new leader in the same epoch")
 	case a.Unclean < b.Unclean || a.Unclean > b.Unclean && !newSoleLeader:
 		return fmt.Errorf("an unclean election must begin a leader epoch with one replica in sync")

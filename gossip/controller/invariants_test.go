@@ -58,7 +58,7 @@ func TestValidateImage(t *testing.T) {
 		"removing a node that is not a replica": func(_ *metadata.Image, p *state) { p.Removing = []metadata.NodeID{9} },
 	} {
 		t.Run(name, func(t *testing.T) {
-			img := deepClone(newSiteOfThree(t).img)
+			img := deepClone(newThreeNodeSite(t).img)
 			p := &img.Streams["s"].Partitions[0]
 			*p = p.Clone()
 			if err := ValidateImage(img); err != nil {
@@ -105,7 +105,7 @@ func TestValidateStep(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newSiteOfThree(t)
+			s := newThreeNodeSite(t)
 			s.do(metadata.Change{Form: &metadata.Form{Site: "this"}})
 			s.start("a")
 			s.start("d")

@@ -10,7 +10,7 @@ import (
 
 // Gateway a leads the partition and c leads the quorum. Leadership moves away from a gateway that others
 // can't connect to, if that helps, and then stays put.
-func TestDecideMovesLeaderThatIsCutOff(t *testing.T) {
+func TestDecideMovesIsolatedLeader(t *testing.T) {
 	type links = map[string][]string // the gateways that each one can't connect to
 	a, both := []string{"a"}, []string{"b", "c"}
 	for name, test := range map[string]struct {
@@ -39,7 +39,7 @@ func TestDecideMovesLeaderThatIsCutOff(t *testing.T) {
 			s.slow = test.slow
 			live := s.alive(time.Hour)
 			for i := range live {
-				live[i].Unreached, live[i].LeadsQuorum = test.unreached[live[i].Name], live[i].Name == "c"
+				live[i].Unreachable, live[i].LeadsQuorum = test.unreached[live[i].Name], live[i].Name == "c"
 			}
 			elections := 0
 			for range 5 {

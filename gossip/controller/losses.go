@@ -11,7 +11,7 @@ import (
 // reach a leader. No other gateway knows about such records.
 func MayPark(img *metadata.Image) bool {
 	for name, s := range img.Streams {
-		if metadata.IsReserved(name) || metadata.IsOfDownlink(name) || !s.Config.Drains() {
+		if metadata.IsReserved(name) || metadata.IsDownlink(name) || !s.Config.Drains() {
 			continue
 		}
 		needsOneCopy := func(p metadata.PartitionState) bool { return MinInsync(s.Config, p.Settled()) == 1 }
@@ -22,9 +22,9 @@ func MayPark(img *metadata.Image) bool {
 	return false
 }
 
-// noteDiskGone records a possible loss when the site continues without the logs that m registered.
-func (d *draft) noteDiskGone(m *metadata.Member) {
-	if !m.Fenced || d.img.IsSetAside(m.Logs()) { // the disk still works, and its gateway drains it
+// recordDiskLoss records a possible loss when the site continues without the logs that m registered.
+func (d *draft) recordDiskLoss(m *metadata.Member) {
+	if !m.Fenced || d.img.IsOrphaned(m.Logs()) { // the disk still works, and its gateway drains it
 		return
 	}
 	loss := metadata.Loss{Cause: metadata.LossReplaced, Gateway: m.Name}
@@ -50,8 +50,8 @@ func (d *draft) putUnreplicated(x *metadata.PutUnreplicated) metadata.Result {
 	return metadata.Result{}
 }
 
-// noteUncleanElection records a possible loss. p is the state of the partition before its unclean election.
-func (d *draft) noteUncleanElection(id metadata.PartitionID, p *metadata.PartitionState) {
+// recordUncleanElection records a possible loss. p is the state of the partition before its unclean election.
+func (d *draft) recordUncleanElection(id metadata.PartitionID, p *metadata.PartitionState) {
 	loss := metadata.Loss{Cause: metadata.LossUncleanElection, Stream: metadata.Origin(id.Stream), Records: d.old.Drains[id].Backlog}
 	if last := slices.Concat(p.ISR, p.LastISR); len(last) > 0 {
 		loss.Gateway = d.old.NameOf(last[0])
@@ -96,11 +96,11 @@ func (d *draft) addLoss(l metadata.Loss) {
 
 // putLoss stores a loss that a gateway discovered on its disk or by comparing its raft log.
 func (d *draft) putLoss(l *metadata.Loss) metadata.Result {
-	if err := cmp.Or(checkText("gateway", l.Gateway, NameMax, true), checkText("store ID", l.Store, NameMax, true)); err != nil {
+	if err := cmp.Or(checkText("gateway", l.Gateway, MaxNameBytes, true), checkText("store ID", l.Store, MaxNameBytes, true)); err != nil {
 		return refuse(metadata.ErrInvalid, "%s", err)
 	}
-	isOfDisk := l.Cause == metadata.LossDamaged || l.Cause == metadata.LossDropped
-	isReportable := isOfDisk || l.Cause == metadata.LossRolledBack
+	onDisk := l.Cause == metadata.LossDamaged || l.Cause == metadata.LossDropped
+	isReportable := onDisk || l.Cause == metadata.LossRolledBack
 	if !isReportable || l.Stream != "" || l.Records < 0 {
 		return refuse(metadata.ErrInvalid, "a gateway can't report this loss")
 	}

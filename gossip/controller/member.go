@@ -21,7 +21,7 @@ func (d *draft) fence(f *metadata.Fence) metadata.Result {
 	}
 	m.Fenced, m.FencedAt, m.HasHandedOver = true, d.at, f.HasHandedOver
 	d.members()[m.ID] = m
-	each(d.old, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(d.old, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		next := *p
 		if p.InISR(m.ID) && len(p.ISR) > 1 {
 			next.ISR = without(p.ISR, m.ID)
@@ -43,7 +43,7 @@ func (d *draft) evacuate(n *metadata.Evacuate) metadata.Result {
 	}
 	m.Evacuated = n.On
 	d.members()[m.ID] = m
-	each(d.old, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(d.old, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if n.On && p.Leader == m.ID {
 			next := *p
 			next.Leader = nextLeader(d.img, p)
@@ -67,7 +67,7 @@ func (d *draft) removeMember(r *metadata.RemoveMember) metadata.Result {
 		return refuse(metadata.ErrNotAllowed, "%s is needed: without it, too few replicas of %s are in sync; wait until others have caught up, "+
 			"or discard its records (cistern partitions elect --unclean)", m.Name, listSome(needed))
 	}
-	d.noteDiskGone(&m)
+	d.recordDiskLoss(&m)
 	delete(d.members(), m.ID)
 	for name, n := range d.old.Sources {
 		if n == m.ID {
@@ -75,7 +75,7 @@ func (d *draft) removeMember(r *metadata.RemoveMember) metadata.Result {
 		}
 	}
 	pl := newPlacement(d.img, replicaCandidates(d.img), 0)
-	each(d.old, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(d.old, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if p.IsReplica(m.ID) {
 			d.put(id, replaced(pl, id, *p, m.ID), false)
 		}
@@ -86,7 +86,7 @@ func (d *draft) removeMember(r *metadata.RemoveMember) metadata.Result {
 // neededBy returns the partitions that, without m, would have no in-sync replica or fewer than MinInsync.
 func neededBy(img *metadata.Image, m *metadata.Member) []metadata.PartitionID {
 	var out []metadata.PartitionID
-	each(img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		others := len(without(p.ISR, m.ID))
 		short := others < min(len(p.ISR), MinInsync(img.Streams[id.Stream].Config, p.Settled()))
 		neededInISR := p.InISR(m.ID) && (others == 0 || short)
@@ -99,18 +99,18 @@ func neededBy(img *metadata.Image, m *metadata.Member) []metadata.PartitionID {
 
 // replaced returns p with another gateway in place of gone. If there is no other gateway, p ends up with one
 // replica fewer.
-func replaced(pl *placement, id metadata.PartitionID, p metadata.PartitionState, gone metadata.NodeID) metadata.PartitionState {
+func replaced(pl *placement, id metadata.PartitionID, p metadata.PartitionState, removed metadata.NodeID) metadata.PartitionState {
 	swap := func(list []metadata.NodeID, by ...metadata.NodeID) []metadata.NodeID {
-		if i := slices.Index(list, gone); i >= 0 {
+		if i := slices.Index(list, removed); i >= 0 {
 			return slices.Replace(slices.Clone(list), i, i+1, by...)
 		}
 		return list
 	}
 	var by []metadata.NodeID
-	if !slices.Contains(p.Removing, gone) {
-		by = pl.pick(id, without(p.Replicas, gone), 1)
+	if !slices.Contains(p.Removing, removed) {
+		by = pl.pick(id, without(p.Replicas, removed), 1)
 	}
-	p.ISR, p.Removing = without(p.ISR, gone), without(p.Removing, gone)
+	p.ISR, p.Removing = without(p.ISR, removed), without(p.Removing, removed)
 	// A new replica that is already in sync no longer counts as being added.
 	p.Adding = without(swap(p.Adding, by...), p.ISR...)
 	p.Replicas = swap(p.Replicas, by...)

@@ -43,8 +43,8 @@ func TestRegisterIncarnations(t *testing.T) {
 
 // A gateway with a new disk can register once its old incarnation is fenced. It leaves every ISR, since its
 // disk is empty.
-func TestRegisterWithNewCard(t *testing.T) {
-	s := newSiteOfThree(t)
+func TestRegisterWithNewDisk(t *testing.T) {
+	s := newThreeNodeSite(t)
 	r := s.registration("a")
 	r.StoreID = "card-new"
 	s.refused(metadata.Change{Register: r}, metadata.ErrNotAllowed)
@@ -58,7 +58,7 @@ func TestRegisterWithNewCard(t *testing.T) {
 // An Unclean registration is retried because its response was lost. It removes the gateway from ISRs only
 // once.
 func TestRepeatedUncleanRegistration(t *testing.T) {
-	s := newSiteOfThree(t)
+	s := newThreeNodeSite(t)
 	r := s.registration("a")
 	r.Unclean = true
 	s.do(metadata.Change{Register: r})
@@ -73,7 +73,7 @@ func TestRepeatedUncleanRegistration(t *testing.T) {
 	s.want(s0, "1/2 [1 2 3] [1]")
 
 	// The same process registers again with Unclean, because its disk has since lost records.
-	s = newSiteOfThree(t)
+	s = newThreeNodeSite(t)
 	r = s.registration("a")
 	s.do(metadata.Change{Register: r})
 	again := *r
@@ -84,7 +84,7 @@ func TestRepeatedUncleanRegistration(t *testing.T) {
 }
 
 // The last in-sync replica registers with Unclean, and later with a new disk.
-func TestUncleanThenNewCard(t *testing.T) {
+func TestUncleanThenNewDisk(t *testing.T) {
 	s := newSite(t, "a")
 	s.stream("s", 1, 1, 1)
 	r := s.registration("a")
@@ -102,7 +102,7 @@ func TestUncleanThenNewCard(t *testing.T) {
 }
 
 func TestEvacuate(t *testing.T) {
-	s := newSiteOfThree(t)
+	s := newThreeNodeSite(t)
 	evacuate := func(n metadata.NodeID, on bool) {
 		t.Helper()
 		s.do(metadata.Change{Evacuate: &metadata.Evacuate{Node: n, On: on}})
@@ -126,8 +126,8 @@ func TestEvacuate(t *testing.T) {
 
 // The leader has restarted, and an evacuated gateway has records that it lacks. The leader therefore asks for
 // that gateway to be elected, and leads again once it has those records.
-func TestEvacuatedLeadsForMoment(t *testing.T) {
-	s := newSiteOfThree(t)
+func TestEvacuatedGatewayLeadsBriefly(t *testing.T) {
+	s := newThreeNodeSite(t)
 	for _, n := range []metadata.NodeID{2, 3} {
 		s.do(metadata.Change{Evacuate: &metadata.Evacuate{Node: n, On: true}})
 	}
@@ -146,7 +146,7 @@ func TestRemoveMember(t *testing.T) {
 	s.do(metadata.Change{AssignSource: &metadata.AssignSource{Source: "mosquitto", Node: 2}})
 	s.fence(2)
 	s.do(metadata.Change{RemoveMember: &metadata.RemoveMember{Node: 2}})
-	each(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if len(p.Replicas) != 3 || p.IsReplica(2) || MinInsync(s.img.Streams["s"].Config, p.Settled()) != 2 {
 			t.Errorf("%s: got %+v, want 3 replicas without gateway 2, and min_insync 2", id, p)
 		}
@@ -157,7 +157,7 @@ func TestRemoveMember(t *testing.T) {
 	s.catchUp()
 	s.fence(3)
 	s.do(metadata.Change{RemoveMember: &metadata.RemoveMember{Node: 3}}) // no gateway is left to take a replacement replica
-	each(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if len(p.Replicas) != 2 || len(p.ISR) != 2 {
 			t.Errorf("%s: got %+v, want 2 in-sync replicas", id, p)
 		}

@@ -22,19 +22,19 @@ func (d *draft) alterPartition(a *metadata.AlterPartition) metadata.Result {
 	if p == nil {
 		return unknownPartition(a.Partition)
 	}
-	r := d.mayAlter(a, p)
+	r := d.checkAlter(a, p)
 	if r.Error == "" && (len(a.ISR) != len(p.ISR) || len(without(a.ISR, p.ISR...)) > 0) {
 		next := *p
-		next.ISR = within(p.Replicas, a.ISR)
+		next.ISR = intersect(p.Replicas, a.ISR)
 		d.put(a.Partition, next, false)
 		d.disqualify(a.Partition, a.Incomplete...)
 	}
 	return d.withPartition(a.Partition, r)
 }
 
-// mayAlter checks that the proposer is the leader, that it knows the current state
+// checkAlter checks that the proposer is the leader, that it knows the current state
 // (KIP-497), and that no member of the new ISR has restarted (KIP-903).
-func (d *draft) mayAlter(a *metadata.AlterPartition, p *metadata.PartitionState) metadata.Result {
+func (d *draft) checkAlter(a *metadata.AlterPartition, p *metadata.PartitionState) metadata.Result {
 	switch {
 	case a.Leader == metadata.NoNode || a.Leader != p.Leader || a.LeaderEpoch != p.LeaderEpoch:
 		return refuse(metadata.ErrFencedLeaderEpoch, "%s is led by %s in epoch %d, not by %s in %d",
@@ -67,7 +67,7 @@ func (d *draft) reassign(r *metadata.Reassign) metadata.Result {
 	if p == nil {
 		return unknownPartition(r.Partition)
 	}
-	if res := d.mayReassign(r, p); res.Error != "" {
+	if res := d.checkReassign(r, p); res.Error != "" {
 		return d.withPartition(r.Partition, res)
 	}
 	next := *p
@@ -86,7 +86,7 @@ func (d *draft) reassign(r *metadata.Reassign) metadata.Result {
 	return d.withPartition(r.Partition, metadata.Result{})
 }
 
-func (d *draft) mayReassign(r *metadata.Reassign, p *metadata.PartitionState) metadata.Result {
+func (d *draft) checkReassign(r *metadata.Reassign, p *metadata.PartitionState) metadata.Result {
 	switch {
 	case r.PartitionEpoch != AnyEpoch && r.PartitionEpoch != p.PartitionEpoch:
 		return refuse(metadata.ErrInvalidUpdateVersion, "%s is in partition epoch %d, not %d", r.Partition, p.PartitionEpoch, r.PartitionEpoch)

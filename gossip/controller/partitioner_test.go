@@ -9,8 +9,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// partitionsOf returns, for each gateway, the partitions of stream s that its records go to.
-func partitionsOf(img *metadata.Image) map[metadata.NodeID][]int32 {
+// partitionsByGateway returns, for each gateway, the partitions of stream s that its records go to.
+func partitionsByGateway(img *metadata.Image) map[metadata.NodeID][]int32 {
 	all := map[metadata.NodeID][]int32{}
 	for n := range img.Members {
 		all[n] = img.Streams["s"].PartitionsAt(n)
@@ -28,7 +28,7 @@ func TestPartitionsAtAfterElections(t *testing.T) {
 		c.Partitions, c.Partitioner = int32(1+rng.IntN(9)), metadata.PartitionByGateway
 		s.do(metadata.Change{PutStream: &metadata.PutStream{Config: c}})
 
-		first, taken := partitionsOf(s.img), map[int32]int{}
+		first, taken := partitionsByGateway(s.img), map[int32]int{}
 		for _, partitions := range first {
 			for _, p := range partitions {
 				taken[p]++
@@ -55,7 +55,7 @@ func TestPartitionsAtAfterElections(t *testing.T) {
 			if s.img.Partition(id).LeaderEpoch != was {
 				elections++
 			}
-			if now := partitionsOf(s.img); !reflect.DeepEqual(now, first) {
+			if now := partitionsByGateway(s.img); !reflect.DeepEqual(now, first) {
 				t.Fatalf("seed %d: partitions of gateways are %v, want %v as before", seed, now, first)
 			}
 		}

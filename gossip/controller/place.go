@@ -34,14 +34,14 @@ func newPlacement(img *metadata.Image, candidates []metadata.Member, added int) 
 	for n, m := range img.Members {
 		pl.zone[n] = m.Zone
 	}
-	each(img, func(_ metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(img, func(_ metadata.PartitionID, p *metadata.PartitionState) {
 		t := finalReplicas(p)
 		for _, n := range t {
 			pl.replicas[n]++
 		}
 		pl.leads[t[0]]++
 	})
-	total, weights := pl.shares()
+	total, weights := pl.totals()
 	for i := range candidates {
 		share := (total + uint64(added)) * weight(&candidates[i])
 		pl.limit[candidates[i].ID] = int((share + weights - 1) / weights)
@@ -49,8 +49,8 @@ func newPlacement(img *metadata.Image, candidates []metadata.Member, added int) 
 	return pl
 }
 
-// shares returns the candidates' total replica count and total weight.
-func (pl *placement) shares() (total, weights uint64) {
+// totals returns the candidates' total replica count and total weight.
+func (pl *placement) totals() (total, weights uint64) {
 	for i := range pl.members {
 		total += uint64(pl.replicas[pl.members[i].ID])
 		weights += weight(&pl.members[i])
@@ -74,7 +74,7 @@ func (pl *placement) pick(id metadata.PartitionID, keep []metadata.NodeID, n int
 	for i := range pl.members {
 		if m := &pl.members[i]; !slices.Contains(keep, m.ID) {
 			limit, bounded := pl.limit[m.ID]
-			free = append(free, candidate{scoreOf(id, m), m.Zone, bounded && pl.replicas[m.ID] >= limit})
+			free = append(free, candidate{scoreFor(id, m), m.Zone, bounded && pl.replicas[m.ID] >= limit})
 		}
 	}
 	var out []metadata.NodeID
@@ -129,11 +129,11 @@ func (pl *placement) chooseLeader(replicas []metadata.NodeID) []metadata.NodeID 
 // replicaCandidates returns the members that may be assigned replicas, which are those that are not fenced.
 // It includes evacuated members only if there are no others.
 func replicaCandidates(img *metadata.Image) []metadata.Member {
-	stay := byID(img, func(m *metadata.Member) bool { return !m.Fenced && !m.Evacuated })
+	stay := membersByID(img, func(m *metadata.Member) bool { return !m.Fenced && !m.Evacuated })
 	if len(stay) > 0 {
 		return stay
 	}
-	return byID(img, func(m *metadata.Member) bool { return !m.Fenced })
+	return membersByID(img, func(m *metadata.Member) bool { return !m.Fenced })
 }
 
 // zones returns the number of distinct zones that a set of gateways spans.

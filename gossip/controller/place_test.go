@@ -32,7 +32,7 @@ func TestDistance(t *testing.T) {
 	if distance(math.MaxUint64) == 0 {
 		t.Error("the smallest distance is 0, so weights would have no effect on it")
 	}
-	if d := scoreOf(part("mqtt", 7), &metadata.Member{Name: "gw-1"}); d.distance != 2861089900 {
+	if d := scoreFor(part("mqtt", 7), &metadata.Member{Name: "gw-1"}); d.distance != 2861089900 {
 		t.Errorf("distance %d, want 2861089900: all versions must place replicas identically", d.distance)
 	}
 }
@@ -112,7 +112,7 @@ func TestBalance(t *testing.T) {
 // gateways' preferred-leader counts differ by at most leads+1.
 func (s *site) wantBalance(share float64, slack float64, leads int) {
 	s.t.Helper()
-	pl := newPlacement(s.img, byID(s.img, func(*metadata.Member) bool { return true }), 0)
+	pl := newPlacement(s.img, membersByID(s.img, func(*metadata.Member) bool { return true }), 0)
 	least, most := math.MaxInt, 0
 	for _, m := range pl.members {
 		if n := float64(pl.replicas[m.ID]); math.Abs(n-share) > share*slack+1 {

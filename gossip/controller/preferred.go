@@ -8,34 +8,34 @@ import "cistern/gossip/metadata"
 // No records are copied, but devices see a brief delay. Only a few leaderships are therefore moved at a time,
 // and only to gateways that have been alive for a while.
 func (d *decider) preferred() {
-	left := d.policy.LeadersMax
+	remaining := d.policy.LeadersMax
 	leads := newPlacement(d.img, nil, 0).leads
-	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
-		if left <= 0 || p.Leader == metadata.NoNode || len(p.Adding)+len(p.Removing) > 0 {
+	forEachPartition(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+		if remaining <= 0 || p.Leader == metadata.NoNode || len(p.Adding)+len(p.Removing) > 0 {
 			return
 		}
 		first := p.Replicas[0]
-		if n := d.fewest(id, p, leads); n != first && (leads[first]-leads[n] >= 2 || d.isGone(first)) {
+		if n := d.leastLoadedLeader(id, p, leads); n != first && (leads[first]-leads[n] >= 2 || d.needsReplacement(first)) {
 			if d.reassign(id, p, append([]metadata.NodeID{n}, without(p.Replicas, n)...)) {
-				leads[first], leads[n], left = leads[first]-1, leads[n]+1, left-1
+				leads[first], leads[n], remaining = leads[first]-1, leads[n]+1, remaining-1
 			}
 			return
 		}
 		if p.Leader != first && d.mayTakeOver(id, p, first) && d.elect(id, p, first) {
-			left--
+			remaining--
 		}
 	})
 }
 
-// fewest returns the replica, among those that may take over, that is the preferred leader of the fewest
+// leastLoadedLeader returns the replica, among those that may take over, that is the preferred leader of the fewest
 // partitions. It returns the current preferred leader if no other is better.
-func (d *decider) fewest(id metadata.PartitionID, p *metadata.PartitionState, leads map[metadata.NodeID]int) metadata.NodeID {
+func (d *decider) leastLoadedLeader(id metadata.PartitionID, p *metadata.PartitionState, leads map[metadata.NodeID]int) metadata.NodeID {
 	best := p.Replicas[0]
 	for _, n := range p.Replicas[1:] {
 		if !d.mayTakeOver(id, p, n) {
 			continue
 		}
-		preferredIsDead := best == p.Replicas[0] && d.isGone(best)
+		preferredIsDead := best == p.Replicas[0] && d.needsReplacement(best)
 		if leads[n] < leads[best] || preferredIsDead {
 			best = n
 		}
@@ -46,5 +46,5 @@ func (d *decider) fewest(id metadata.PartitionID, p *metadata.PartitionState, le
 // mayTakeOver reports whether n may lead a partition and has been alive long enough to be given it.
 func (d *decider) mayTakeOver(id metadata.PartitionID, p *metadata.PartitionState, n metadata.NodeID) bool {
 	m := d.img.Members[n]
-	return mayLead(d.img, p, n) && d.steady(&m) && d.handicap(id, p, n) == 0
+	return mayLead(d.img, p, n) && d.steady(&m) && d.penalty(id, p, n) == 0
 }

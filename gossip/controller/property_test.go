@@ -51,7 +51,7 @@ func (r *randomChanges) change() metadata.Change {
 		register := r.registration(fmt.Sprint("gw-", r.IntN(6)))
 		register.Unclean = r.IntN(6) == 0
 		if r.IntN(6) == 0 {
-			register.SetAside = []metadata.Logs{{Store: register.StoreID, Incarnation: register.StoreIncarnation}}
+			register.Orphans = []metadata.Logs{{Store: register.StoreID, Incarnation: register.StoreIncarnation}}
 			register.StoreID += fmt.Sprint(r.IntN(3))
 		}
 		return metadata.Change{Register: register}
@@ -149,7 +149,7 @@ func (r *randomChanges) recover() {
 	}
 	r.catchUp()
 	r.decide(time.Hour)
-	each(r.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(r.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if len(p.ISR) == 0 {
 			return // needs an operator to request an unclean election
 		}

@@ -12,23 +12,23 @@ import (
 
 // Limits on the fields of a Register change.
 const (
-	NameMax    = 128 // length in bytes of a name, address, zone, version or store ID
-	WeightMax  = 1000
-	SourcesMax = 64 // external brokers per gateway, and per site
+	MaxNameBytes = 128 // length in bytes of a name, address, zone, version or store ID
+	WeightMax    = 1000
+	SourcesMax   = 64 // external brokers per gateway, and per site
 )
 
 // register adds or updates a gateway. Whether it stays in its ISRs depends on the state of its logs; see
 // "Incarnations" in DESIGN.md.
 func (d *draft) register(r *metadata.Register) metadata.Result {
-	if err := validRegister(r); err != nil {
+	if err := validateRegister(r); err != nil {
 		return refuse(metadata.ErrInvalid, "%s", err)
 	}
 	old, known := d.img.Member(r.Name)
-	if res := d.mayRegister(r, &old, known); res.Error != "" {
+	if res := d.checkRegister(r, &old, known); res.Error != "" {
 		return res
 	}
-	otherCard := known && old.StoreID != r.StoreID
-	restarted := otherCard || old.StoreIncarnation != r.StoreIncarnation
+	diskReplaced := known && old.StoreID != r.StoreID
+	restarted := diskReplaced || old.StoreIncarnation != r.StoreIncarnation
 	newLoss := r.Unclean && !old.Unclean
 	newIncarnation := !known || restarted || newLoss
 
@@ -47,22 +47,22 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 		m.Unclean = r.Unclean
 		d.releaseDrains(m.ID)
 	}
-	if !known || otherCard {
+	if !known || diskReplaced {
 		m.HasLost = false
 	}
 	m.HasLost, m.Unreplicated = m.HasLost || r.Unclean, max(0, r.Unreplicated)
-	m.SetAside = slices.Clone(r.SetAside[max(0, len(r.SetAside)-metadata.AsideMax):])
+	m.Orphans = slices.Clone(r.Orphans[max(0, len(r.Orphans)-metadata.MaxOrphans):])
 	d.members()[m.ID] = m
-	if otherCard {
-		d.noteDiskGone(&old)
+	if diskReplaced {
+		d.recordDiskLoss(&old)
 	}
 
-	hasLostRecords := otherCard || newIncarnation && r.Unclean
-	each(d.old, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	hasLostRecords := diskReplaced || newIncarnation && r.Unclean
+	forEachPartition(d.old, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		next, newLeaderEpoch := *p, false
 		switch {
 		case hasLostRecords:
-			next = leaveISR(next, &old, otherCard)
+			next = leaveISR(next, &old, diskReplaced)
 		case newIncarnation && p.Leader == m.ID:
 			// The restart may have lost unsynced records that a follower still has.
 			next.Leader, newLeaderEpoch = nextLeader(d.img, p), true
@@ -75,9 +75,9 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 	return metadata.Result{Node: m.ID, Incarnation: m.Incarnation}
 }
 
-// mayRegister rejects a registration that would replace another live gateway or bring back an older state of
+// checkRegister rejects a registration that would replace another live gateway or bring back an older state of
 // the logs.
-func (d *draft) mayRegister(r *metadata.Register, old *metadata.Member, known bool) metadata.Result {
+func (d *draft) checkRegister(r *metadata.Register, old *metadata.Member, known bool) metadata.Result {
 	switch {
 	case !known && len(d.img.Members) >= metadata.MembersMax:
 		return refuse(metadata.ErrNotAllowed, "the site has %d gateways and at most %d are allowed; remove one that is permanently offline (cistern site remove)",
@@ -104,17 +104,17 @@ func nextLeader(img *metadata.Image, p *metadata.PartitionState) metadata.NodeID
 
 // leaveISR removes m, which has lost acknowledged records, from the ISR, even if it was the last member. m is
 // the gateway's previous registration.
-func leaveISR(p metadata.PartitionState, m *metadata.Member, otherCard bool) metadata.PartitionState {
+func leaveISR(p metadata.PartitionState, m *metadata.Member, diskReplaced bool) metadata.PartitionState {
 	switch {
 	case p.InISR(m.ID):
 		if p.ISR = without(p.ISR, m.ID); len(p.ISR) == 0 {
-			p.LastISR, p.LastLost = []metadata.NodeID{m.ID}, otherCard
-			if otherCard {
+			p.LastISR, p.LastLost = []metadata.NodeID{m.ID}, diskReplaced
+			if diskReplaced {
 				p.LastLogs = m.Logs()
 			}
 		}
 	case slices.Contains(p.LastISR, m.ID):
-		p.LastLost = p.LastLost || otherCard
+		p.LastLost = p.LastLost || diskReplaced
 	}
 	return p
 }
@@ -125,12 +125,12 @@ func (d *draft) nextID() metadata.NodeID {
 	return id
 }
 
-func validRegister(r *metadata.Register) error {
+func validateRegister(r *metadata.Register) error {
 	for _, t := range []struct {
 		field, s string
 		required bool
 	}{{"name", r.Name, true}, {"address", r.Address, true}, {"zone", r.Zone, false}, {"version", r.Version, false}, {"store ID", r.StoreID, true}, {"kafka address", r.Kafka, false}} {
-		if err := checkText(t.field, t.s, NameMax, t.required); err != nil {
+		if err := checkText(t.field, t.s, MaxNameBytes, t.required); err != nil {
 			return err
 		}
 	}
@@ -140,13 +140,13 @@ func validRegister(r *metadata.Register) error {
 	if len(r.Sources) > SourcesMax {
 		return fmt.Errorf("%d sources; at most %d are allowed", len(r.Sources), SourcesMax)
 	}
-	for _, l := range r.SetAside {
-		if err := checkText("store ID", l.Store, NameMax, true); err != nil {
+	for _, l := range r.Orphans {
+		if err := checkText("store ID", l.Store, MaxNameBytes, true); err != nil {
 			return err
 		}
 	}
 	for _, s := range r.Sources {
-		if err := checkText("source", s, NameMax, true); err != nil {
+		if err := checkText("source", s, MaxNameBytes, true); err != nil {
 			return err
 		}
 	}

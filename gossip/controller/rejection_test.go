@@ -53,7 +53,7 @@ func TestRefusals(t *testing.T) {
 		"register: no name":           {register(func(r *metadata.Register) { r.Name = "" }), metadata.ErrInvalid},
 		"register: control character": {register(func(r *metadata.Register) { r.Name = "a\nb" }), metadata.ErrInvalid},
 		"register: not UTF-8":         {register(func(r *metadata.Register) { r.Zone = "\xff" }), metadata.ErrInvalid},
-		"register: address too long":  {register(func(r *metadata.Register) { r.Address = strings.Repeat("x", NameMax+1) }), metadata.ErrInvalid},
+		"register: address too long":  {register(func(r *metadata.Register) { r.Address = strings.Repeat("x", MaxNameBytes+1) }), metadata.ErrInvalid},
 		"register: no store":          {register(func(r *metadata.Register) { r.StoreID = "" }), metadata.ErrInvalid},
 		"register: negative weight":   {register(func(r *metadata.Register) { r.Weight = -1 }), metadata.ErrInvalid},
 		"register: weight too large":  {register(func(r *metadata.Register) { r.Weight = WeightMax + 1 }), metadata.ErrInvalid},
@@ -127,7 +127,7 @@ func TestReassignToFencedGateway(t *testing.T) {
 	s.refused(metadata.Change{Reassign: &metadata.Reassign{Partition: s0, PartitionEpoch: AnyEpoch, Replicas: []metadata.NodeID{other}}}, metadata.ErrIneligibleReplica)
 }
 
-func TestLimitsOfASite(t *testing.T) {
+func TestSiteLimits(t *testing.T) {
 	s := &site{t: t, img: metadata.NewImage(), starts: map[string]uint64{}}
 	s.refused(metadata.Change{PutStream: &metadata.PutStream{Config: metadata.DefaultStreamConfig("s")}}, metadata.ErrNotAllowed)
 	for i := range metadata.MembersMax {

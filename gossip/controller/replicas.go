@@ -10,15 +10,15 @@ import (
 // gateways. If none is needed, it rebalances. New replicas cost flash wear and bandwidth, so only a few catch
 // up at a time.
 func (d *decider) replicas() {
-	budget := d.policy.MovesMax - d.filling()
-	candidates := byID(d.img, d.usable)
+	budget := d.policy.MovesMax - d.catchingUp()
+	candidates := membersByID(d.img, d.usable)
 	streams := newPlacement(d.img, candidates, d.missing(candidates))
 	tables := streams
-	if up := byID(d.img, d.isUp); len(up) > len(candidates) {
+	if up := membersByID(d.img, d.isUp); len(up) > len(candidates) {
 		tables = newPlacement(d.img, up, 0) // devices still connect to evacuated gateways, which need the user table
 	}
 	repaired := 0
-	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if p.Leader == metadata.NoNode {
 			return // new replicas would have nobody to fetch from
 		}
@@ -26,9 +26,9 @@ func (d *decider) replicas() {
 		if metadata.IsTable(id.Stream) {
 			pl = tables
 		}
-		now := finalReplicas(p)
-		next := d.wantedReplicas(pl, id, p, now, budget-repaired)
-		if !slices.Equal(next, now) && d.reassign(id, p, next) {
+		current := finalReplicas(p)
+		next := d.wantedReplicas(pl, id, p, current, budget-repaired)
+		if !slices.Equal(next, current) && d.reassign(id, p, next) {
 			repaired += len(without(next, p.Replicas...))
 		}
 	})
@@ -43,16 +43,16 @@ func (d *decider) replicas() {
 func (d *decider) rescue() (proposed bool) {
 	var short []metadata.PartitionID
 	budget := d.policy.MovesMax
-	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if p.Leader != metadata.NoNode && len(p.ISR) < MinInsync(d.img.Streams[id.Stream].Config, p.Settled()) {
-			short, budget = append(short, id), budget-d.fillingOf(p)
+			short, budget = append(short, id), budget-d.catchingUpIn(p)
 		}
 	})
 	if len(short) == 0 {
 		return false
 	}
 	among := func(is func(*metadata.Member) bool) *placement {
-		return newPlacement(d.img, slices.DeleteFunc(byID(d.img, is), d.hasFailingDisk), 0)
+		return newPlacement(d.img, slices.DeleteFunc(membersByID(d.img, is), d.hasFailingDisk), 0)
 	}
 	usable, up := among(d.usable), among(d.isUp)
 	for _, id := range short {
@@ -76,15 +76,15 @@ func (d *decider) rescue() (proposed bool) {
 	return proposed
 }
 
-// filling returns the number of new replicas that are catching up.
-func (d *decider) filling() (n int) {
-	each(d.img, func(_ metadata.PartitionID, p *metadata.PartitionState) { n += d.fillingOf(p) })
+// catchingUp returns the number of new replicas that are catching up.
+func (d *decider) catchingUp() (n int) {
+	forEachPartition(d.img, func(_ metadata.PartitionID, p *metadata.PartitionState) { n += d.catchingUpIn(p) })
 	return n
 }
 
-// fillingOf returns the number of new replicas of p that are catching up. It excludes those that can't make
+// catchingUpIn returns the number of new replicas of p that are catching up. It excludes those that can't make
 // progress because their gateway is fenced or the partition has no leader.
-func (d *decider) fillingOf(p *metadata.PartitionState) (n int) {
+func (d *decider) catchingUpIn(p *metadata.PartitionState) (n int) {
 	for _, a := range without(p.Adding, p.ISR...) {
 		if !d.img.Members[a].Fenced && p.Leader != metadata.NoNode {
 			n++
@@ -96,11 +96,11 @@ func (d *decider) fillingOf(p *metadata.PartitionState) (n int) {
 // wantedReplicas returns the replicas that a partition should have. It replaces gateways that have been dead
 // for ReplaceAfter, and adds or removes replicas to reach the configured number. At most budget of the
 // returned replicas are new.
-func (d *decider) wantedReplicas(pl *placement, id metadata.PartitionID, p *metadata.PartitionState, now []metadata.NodeID, budget int) []metadata.NodeID {
+func (d *decider) wantedReplicas(pl *placement, id metadata.PartitionID, p *metadata.PartitionState, current []metadata.NodeID, budget int) []metadata.NodeID {
 	c := d.img.Streams[id.Stream].Config
-	next := slices.Clone(now)
+	next := slices.Clone(current)
 	for i, n := range next {
-		if budget > 0 && d.isGone(n) {
+		if budget > 0 && d.needsReplacement(n) {
 			if by := pl.pick(id, next, 1); len(by) > 0 {
 				next[i] = by[0]
 				budget--
@@ -119,23 +119,23 @@ func (d *decider) wantedReplicas(pl *placement, id metadata.PartitionID, p *meta
 // wantedCount returns the number of replicas that a partition should have. have lists the current replicas,
 // and candidates the gateways that could take a new one.
 func (d *decider) wantedCount(c metadata.StreamConfig, have []metadata.NodeID, candidates []metadata.Member) int {
-	there := len(have)
+	available := len(have)
 	for i := range candidates {
 		if !slices.Contains(have, candidates[i].ID) {
-			there++
+			available++
 		}
 	}
-	return max(1, min(Replicas(c, len(d.img.Members)), there))
+	return max(1, min(Replicas(c, len(d.img.Members)), available))
 }
 
 // missing returns the number of replicas that still have to be placed, which affects each gateway's fair
 // share.
 func (d *decider) missing(candidates []metadata.Member) (n int) {
-	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		have := finalReplicas(p)
 		n += max(0, d.wantedCount(d.img.Streams[id.Stream].Config, have, candidates)-len(have))
 		for _, r := range have {
-			if d.isGone(r) {
+			if d.needsReplacement(r) {
 				n++
 			}
 		}
@@ -145,9 +145,9 @@ func (d *decider) missing(candidates []metadata.Member) (n int) {
 
 // leastNeeded returns the replica to remove: one that is not in sync, or else the last one that is not the
 // leader.
-func leastNeeded(p *metadata.PartitionState, of []metadata.NodeID) metadata.NodeID {
-	out := of[len(of)-1]
-	for _, n := range of {
+func leastNeeded(p *metadata.PartitionState, replicas []metadata.NodeID) metadata.NodeID {
+	out := replicas[len(replicas)-1]
+	for _, n := range replicas {
 		outIsNeeded := p.InISR(out) || out == p.Leader
 		if n != p.Leader && (outIsNeeded || !p.InISR(n)) {
 			out = n

@@ -37,28 +37,28 @@ func (d *draft) resume(r *metadata.Resume) metadata.Result {
 // resumes proposes a leader for each leaderless partition that can get one without losing acknowledged
 // records.
 func (d *decider) resumes() {
-	each(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if c, ok := ElectEligible(d.img, id); ok {
 			if !slices.ContainsFunc(p.ISR, d.isReturning) {
 				d.propose(c)
 			}
 			return
 		}
-		if n := d.resumer(p); n != metadata.NoNode {
+		if n := d.resumeCandidate(p); n != metadata.NoNode {
 			d.propose(metadata.Change{Resume: &metadata.Resume{Partition: id, PartitionEpoch: p.PartitionEpoch, Node: n}})
 		}
 	})
 }
 
-// resumer returns the last in-sync replica of a leaderless partition if its gateway temporarily ran with a
+// resumeCandidate returns the last in-sync replica of a leaderless partition if its gateway temporarily ran with a
 // different disk and now has its complete logs back. Otherwise it returns NoNode. Logs that were orphaned,
 // for example by swapping disks, never lead again, so an operator has to elect another replica.
-func (d *decider) resumer(p *metadata.PartitionState) metadata.NodeID {
+func (d *decider) resumeCandidate(p *metadata.PartitionState) metadata.NodeID {
 	if p.Leader != metadata.NoNode || len(p.ISR) > 0 {
 		return metadata.NoNode
 	}
 	last := d.img.Members[p.LastISR[0]]
-	if last.Fenced || last.HasLost || !last.Logs().HaveSeen(p.LastLogs) {
+	if last.Fenced || last.HasLost || !last.Logs().IsSuccessorOf(p.LastLogs) {
 		return metadata.NoNode
 	}
 	return last.ID

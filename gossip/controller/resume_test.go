@@ -14,104 +14,104 @@ import (
 // records is a set of record numbers in s/0.
 type records map[int]bool
 
-// card is a gateway's disk, holding a log of s/0. At startup, a gateway orphans the log unless it is the
+// disk is a gateway's disk, holding a log of s/0. At startup, a gateway orphans the log unless it is the
 // log's owner.
-type card struct {
-	id           string
-	logID        int
-	starts       uint64
-	owner        string // the gateway that wrote the log, or "" if the log must be orphaned
-	log          records
-	asideLogs    []metadata.Logs // logs that were orphaned
-	asideRecords records         // the records in those logs
+type disk struct {
+	id              string
+	logID           int
+	starts          uint64
+	owner           string // the gateway that wrote the log, or "" if the log must be orphaned
+	log             records
+	orphanedLogs    []metadata.Logs // logs that were orphaned
+	orphanedRecords records         // the records in those logs
 }
 
-func (c *card) store() string { return fmt.Sprintf("%s-%d", c.id, c.logID) }
+func (c *disk) store() string { return fmt.Sprintf("%s-%d", c.id, c.logID) }
 
 // has reports whether the disk holds these logs, either in use or orphaned.
-func (c *card) has(l metadata.Logs) bool {
-	return c.store() == l.Store || slices.ContainsFunc(c.asideLogs, func(o metadata.Logs) bool { return o.Store == l.Store })
+func (c *disk) has(l metadata.Logs) bool {
+	return c.store() == l.Store || slices.ContainsFunc(c.orphanedLogs, func(o metadata.Logs) bool { return o.Store == l.Store })
 }
 
 // copied returns a copy of the disk.
-func (c *card) copied() *card {
+func (c *disk) copied() *disk {
 	o := *c
-	o.log, o.asideRecords, o.asideLogs = maps.Clone(c.log), maps.Clone(c.asideRecords), slices.Clone(c.asideLogs)
+	o.log, o.orphanedRecords, o.orphanedLogs = maps.Clone(c.log), maps.Clone(c.orphanedRecords), slices.Clone(c.orphanedLogs)
 	return &o
 }
 
-// cardSite is a site whose operators swap, copy, replace and restore disks.
-type cardSite struct {
+// diskSite is a site whose operators swap, copy, replace and restore disks.
+type diskSite struct {
 	*site
 	*rand.Rand
 	names     []string
-	cards     map[string]*card // installed disks, by gateway name
-	spare     []*card          // not in any gateway
+	disks     map[string]*disk // installed disks, by gateway name
+	spare     []*disk          // not in any gateway
 	on        map[string]bool  // running gateways
-	confirmed int
+	acked     int
 	orphaned  records // records that were in orphaned logs when an operator elected a leader
 	resumed   int
 	elected   int // number of elections by an operator
-	cardCount int // number of disks created so far
+	diskCount int // number of disks created so far
 }
 
-func newCardSite(t *testing.T, seed uint64) *cardSite {
-	s := &cardSite{site: newSite(t), Rand: rand.New(rand.NewPCG(seed, 0)), names: []string{"a", "b", "c", "d"}, cards: map[string]*card{}, on: map[string]bool{}, orphaned: records{}}
+func newDiskSite(t *testing.T, seed uint64) *diskSite {
+	s := &diskSite{site: newSite(t), Rand: rand.New(rand.NewPCG(seed, 0)), names: []string{"a", "b", "c", "d"}, disks: map[string]*disk{}, on: map[string]bool{}, orphaned: records{}}
 	for _, n := range s.names {
-		s.cards[n] = s.newCard()
+		s.disks[n] = s.newDisk()
 		s.start(n)
 	}
 	s.stream("s", 1, 3, 2)
-	s.confirm()
+	s.ack()
 	return s
 }
 
-func (s *cardSite) newCard() *card {
-	s.cardCount++
-	return &card{id: fmt.Sprint("card", s.cardCount), log: records{}, asideRecords: records{}}
+func (s *diskSite) newDisk() *disk {
+	s.diskCount++
+	return &disk{id: fmt.Sprint("card", s.diskCount), log: records{}, orphanedRecords: records{}}
 }
 
-func (s *cardSite) start(name string) {
-	c := s.cards[name]
+func (s *diskSite) start(name string) {
+	c := s.disks[name]
 	c.starts++
 	if c.owner != name {
-		maps.Copy(c.asideRecords, c.log)
-		c.asideLogs = append(c.asideLogs, metadata.Logs{Store: c.store(), Incarnation: c.starts * metadata.StartStep})
+		maps.Copy(c.orphanedRecords, c.log)
+		c.orphanedLogs = append(c.orphanedLogs, metadata.Logs{Store: c.store(), Incarnation: c.starts * metadata.StartStep})
 		c.log, c.owner = records{}, name
 		c.logID = 1 + s.IntN(1e9)
 	}
-	s.do(metadata.Change{Register: &metadata.Register{Name: name, Address: name, StoreID: c.store(), SetAside: c.asideLogs,
+	s.do(metadata.Change{Register: &metadata.Register{Name: name, Address: name, StoreID: c.store(), Orphans: c.orphanedLogs,
 		StoreIncarnation: c.starts*metadata.StartStep + s.Uint64N(metadata.StartStep)}})
 	s.on[name] = true
 }
 
-func (s *cardSite) stop(name string) {
+func (s *diskSite) stop(name string) {
 	m, _ := s.img.Member(name)
 	s.fence(m.ID)
 	s.on[name] = false
 }
 
-// confirm acknowledges a record by adding it to all in-sync replicas, if there are enough of them.
-func (s *cardSite) confirm() {
+// ack acknowledges a record by adding it to all in-sync replicas, if there are enough of them.
+func (s *diskSite) ack() {
 	p := s.img.Partition(s0)
 	if p.Leader == metadata.NoNode || len(p.ISR) < 2 {
 		return
 	}
-	s.confirmed++
+	s.acked++
 	for _, n := range p.ISR {
-		s.cards[s.img.NameOf(n)].log[s.confirmed] = true
+		s.disks[s.img.NameOf(n)].log[s.acked] = true
 	}
 }
 
 // follow copies the leader's log to each follower. A follower with diverging records orphans its log first.
-func (s *cardSite) follow() {
+func (s *diskSite) follow() {
 	for _, name := range s.names {
 		p := s.img.Partition(s0)
 		m, _ := s.img.Member(name)
 		if !s.on[name] || p.Leader == metadata.NoNode || p.InISR(m.ID) || !p.IsReplica(m.ID) {
 			continue
 		}
-		from, c := s.cards[s.img.NameOf(p.Leader)], s.cards[name]
+		from, c := s.disks[s.img.NameOf(p.Leader)], s.disks[name]
 		for r := range c.log {
 			if !from.log[r] {
 				c.owner = ""
@@ -127,7 +127,7 @@ func (s *cardSite) follow() {
 }
 
 // settle applies Decide's changes until none is due. since is how long the gateways have been up or down.
-func (s *cardSite) settle(since time.Duration) {
+func (s *diskSite) settle(since time.Duration) {
 	var off []metadata.NodeID
 	for _, n := range members(s.img) {
 		if !s.on[s.img.NameOf(n)] {
@@ -150,11 +150,11 @@ func (s *cardSite) settle(since time.Duration) {
 	s.t.Fatal("changes are still due")
 }
 
-// followAdvice elects a leader if the status would recommend it, which it does when the complete logs are
+// followHint elects a leader if the status would recommend it, which it does when the complete logs are
 // orphaned.
-func (s *cardSite) followAdvice() {
+func (s *diskSite) followHint() {
 	p := s.img.Partition(s0)
-	if p.Leader != metadata.NoNode || !s.img.IsSetAside(s.img.CompleteLogs(p)) {
+	if p.Leader != metadata.NoNode || !s.img.IsOrphaned(s.img.CompleteLogs(p)) {
 		return
 	}
 	i := slices.IndexFunc(p.Replicas, func(n metadata.NodeID) bool { return !s.img.Members[n].Fenced })
@@ -163,18 +163,18 @@ func (s *cardSite) followAdvice() {
 	}
 	s.do(metadata.Change{Elect: &metadata.Elect{Partition: s0, Node: p.Replicas[i], PartitionEpoch: p.PartitionEpoch, Unclean: true}})
 	s.elected++
-	for _, c := range s.cards {
-		maps.Copy(s.orphaned, c.asideRecords)
+	for _, c := range s.disks {
+		maps.Copy(s.orphaned, c.orphanedRecords)
 	}
 	s.checkRecords(p.Replicas[i])
 }
 
 // checkRecords checks that every acknowledged record is in the leader's log, or was orphaned before an
 // operator's election.
-func (s *cardSite) checkRecords(leader metadata.NodeID) {
-	all := maps.Clone(s.cards[s.img.NameOf(leader)].log)
+func (s *diskSite) checkRecords(leader metadata.NodeID) {
+	all := maps.Clone(s.disks[s.img.NameOf(leader)].log)
 	maps.Copy(all, s.orphaned)
-	for r := 1; r <= s.confirmed; r++ {
+	for r := 1; r <= s.acked; r++ {
 		if !all[r] {
 			s.t.Fatalf("the partition resumed without record %d", r)
 		}
@@ -183,29 +183,29 @@ func (s *cardSite) checkRecords(leader metadata.NodeID) {
 
 // change swaps, replaces, restores or copies a disk, or makes a gateway leave its site. It only affects
 // gateways that are down.
-func (s *cardSite) change() {
+func (s *diskSite) change() {
 	a, b := s.names[s.IntN(4)], s.names[s.IntN(4)]
 	if s.on[a] || s.on[b] {
 		return
 	}
 	switch s.IntN(12) {
 	case 0:
-		s.cards[a], s.cards[b] = s.cards[b], s.cards[a]
+		s.disks[a], s.disks[b] = s.disks[b], s.disks[a]
 	case 1: // a new disk
-		s.spare = append(s.spare, s.cards[a])
-		s.cards[a] = s.newCard()
+		s.spare = append(s.spare, s.disks[a])
+		s.disks[a] = s.newDisk()
 	case 2: // a previously used disk
 		if len(s.spare) > 0 {
 			i := s.IntN(len(s.spare))
-			s.cards[a], s.spare[i] = s.spare[i], s.cards[a]
+			s.disks[a], s.spare[i] = s.spare[i], s.disks[a]
 		}
 	case 3: // a copy of another disk
 		if a != b {
-			s.spare = append(s.spare, s.cards[a])
-			s.cards[a] = s.cards[b].copied()
+			s.spare = append(s.spare, s.disks[a])
+			s.disks[a] = s.disks[b].copied()
 		}
 	default: // the gateway leaves its site and returns
-		s.cards[a].owner = ""
+		s.disks[a].owner = ""
 	}
 }
 
@@ -215,7 +215,7 @@ func (s *cardSite) change() {
 func TestResume(t *testing.T) {
 	resumed, elected, leaderless := 0, 0, 0
 	for seed := range uint64(200) {
-		s := newCardSite(t, seed)
+		s := newDiskSite(t, seed)
 		for range 60 {
 			switch name := s.names[s.IntN(4)]; {
 			case s.IntN(3) == 0:
@@ -227,9 +227,9 @@ func TestResume(t *testing.T) {
 			}
 			if s.IntN(2) == 0 {
 				s.settle(time.Second)
-				s.followAdvice()
+				s.followHint()
 			}
-			s.confirm()
+			s.ack()
 		}
 		for _, name := range s.names {
 			if !s.on[name] {
@@ -237,11 +237,11 @@ func TestResume(t *testing.T) {
 			}
 		}
 		s.settle(time.Hour)
-		s.followAdvice()
+		s.followHint()
 		resumed, elected = resumed+s.resumed, elected+s.elected
 		if p := s.img.Partition(s0); p.Leader == metadata.NoNode {
 			leaderless++
-			if !slices.ContainsFunc(s.spare, func(c *card) bool { return c.has(s.img.CompleteLogs(p)) }) {
+			if !slices.ContainsFunc(s.spare, func(c *disk) bool { return c.has(s.img.CompleteLogs(p)) }) {
 				t.Fatalf("seed %d: %+v has no leader, and no spare disk has its logs", seed, p)
 			}
 		}
@@ -253,36 +253,36 @@ func TestResume(t *testing.T) {
 
 // The last in-sync gateway gets a new disk, and the partition waits for the old one. An earlier copy of the
 // old disk is not enough, nor is the old disk in a different gateway.
-func TestResumeAfterNewCard(t *testing.T) {
+func TestResumeAfterNewDisk(t *testing.T) {
 	for name, c := range map[string]struct {
-		do    func(s *cardSite, last, copied *card)
+		do    func(s *diskSite, last, copied *disk)
 		leads bool
 		off   string // a gateway that is not started again
 	}{
-		"the old disk is lost":                                   {do: func(*cardSite, *card, *card) {}},
-		"the old disk is in a again":                             {do: func(s *cardSite, last, _ *card) { s.cards["a"] = last }, leads: true},
-		"the old disk is in b":                                   {do: func(s *cardSite, last, _ *card) { s.cards["b"] = last }},
-		"the old disk is in b, a is down":                        {do: func(s *cardSite, last, _ *card) { s.cards["b"] = last }, off: "a"},
-		"an earlier copy is in a":                                {do: func(s *cardSite, _, copied *card) { s.cards["a"] = copied }},
-		"an earlier copy is in b":                                {do: func(s *cardSite, _, copied *card) { s.cards["b"] = copied }},
-		"the old disk is in a again, b has orphaned its log":     {do: func(s *cardSite, last, _ *card) { s.cards["a"], s.cards["b"].owner = last, "" }, leads: true},
-		"the old disk is lost, b and c have orphaned their logs": {do: func(s *cardSite, last, _ *card) { s.cards["b"].owner, s.cards["c"].owner = "", "" }},
+		"the old disk is lost":                                   {do: func(*diskSite, *disk, *disk) {}},
+		"the old disk is in a again":                             {do: func(s *diskSite, last, _ *disk) { s.disks["a"] = last }, leads: true},
+		"the old disk is in b":                                   {do: func(s *diskSite, last, _ *disk) { s.disks["b"] = last }},
+		"the old disk is in b, a is down":                        {do: func(s *diskSite, last, _ *disk) { s.disks["b"] = last }, off: "a"},
+		"an earlier copy is in a":                                {do: func(s *diskSite, _, copied *disk) { s.disks["a"] = copied }},
+		"an earlier copy is in b":                                {do: func(s *diskSite, _, copied *disk) { s.disks["b"] = copied }},
+		"the old disk is in a again, b has orphaned its log":     {do: func(s *diskSite, last, _ *disk) { s.disks["a"], s.disks["b"].owner = last, "" }, leads: true},
+		"the old disk is lost, b and c have orphaned their logs": {do: func(s *diskSite, last, _ *disk) { s.disks["b"].owner, s.disks["c"].owner = "", "" }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newCardSite(t, 1)
+			s := newDiskSite(t, 1)
 			s.alterStream("s", func(c *metadata.StreamConfig) { c.MinInsync = 1 }) // so that no replica is eligible
 			s.stop("d")
 			s.settle(time.Hour) // a, b and c have the replicas
 			s.stop("a")
-			copied := s.cards["a"].copied()
+			copied := s.disks["a"].copied()
 			s.start("a")
 			s.settle(time.Second)
-			s.confirm()
+			s.ack()
 			for _, n := range []string{"b", "c", "a"} {
 				s.stop(n)
 			}
-			last := s.cards["a"]
-			s.cards["a"] = s.newCard()
+			last := s.disks["a"]
+			s.disks["a"] = s.newDisk()
 			s.start("a")
 			s.stop("a")
 			c.do(s, last, copied)
@@ -303,7 +303,7 @@ func TestResumeAfterNewCard(t *testing.T) {
 // The last in-sync gateway is renamed, so it registers as a new gateway with its logs orphaned. The partition
 // waits for an operator to elect a leader.
 func TestElectionAfterRename(t *testing.T) {
-	s := newCardSite(t, 1)
+	s := newDiskSite(t, 1)
 	s.alterStream("s", func(c *metadata.StreamConfig) { c.MinInsync = 1 }) // so that no replica is eligible
 	s.stop("d")
 	s.settle(time.Hour) // a, b and c have the replicas
@@ -313,7 +313,7 @@ func TestElectionAfterRename(t *testing.T) {
 	if p := s.img.Partition(s0); s.img.NameOf(p.ISR[0]) != "a" {
 		t.Fatalf("got %+v, want a as the last in-sync replica", p)
 	}
-	s.cards["e"], s.cards["a"] = s.cards["a"], s.newCard()
+	s.disks["e"], s.disks["a"] = s.disks["a"], s.newDisk()
 	s.names = append(s.names, "e")
 	for _, n := range []string{"b", "c", "e"} {
 		s.start(n)
@@ -322,7 +322,7 @@ func TestElectionAfterRename(t *testing.T) {
 	if p := s.img.Partition(s0); p.Leader != metadata.NoNode {
 		t.Fatalf("got %+v, want no leader", p)
 	}
-	s.followAdvice()
+	s.followHint()
 	if p := s.img.Partition(s0); p.Leader == metadata.NoNode {
 		t.Errorf("after the election: got %+v, want a leader", p)
 	}

@@ -10,9 +10,9 @@ import (
 
 var s0 = part("s", 0)
 
-// newSiteOfThree returns a three-node site of gateways a, b and c, with node IDs 1, 2 and 3. All have a
+// newThreeNodeSite returns a three-node site of gateways a, b and c, with node IDs 1, 2 and 3. All have a
 // replica of s/0, and 1 leads it.
-func newSiteOfThree(t *testing.T) *site {
+func newThreeNodeSite(t *testing.T) *site {
 	s := newSite(t, "a", "b", "c")
 	s.stream("s", 1, 3, 2)
 	s.setReplicas(s0, 1, 2, 3)
@@ -27,7 +27,7 @@ func (s *site) epoch() int32 { return s.img.Partition(s0).LeaderEpoch }
 // The last in-sync replica is lost. The partition has no leader until an operator requests an unclean
 // election, which is counted.
 func TestLastReplicaLost(t *testing.T) {
-	s := newSiteOfThree(t)
+	s := newThreeNodeSite(t)
 	s.fence(1)
 	s.fence(2)
 	e := s.epoch()
@@ -54,7 +54,7 @@ func TestLastReplicaLost(t *testing.T) {
 
 // The last in-sync replica returns with all records, and leads again (KIP-966).
 func TestLastReplicaReturns(t *testing.T) {
-	s := newSiteOfThree(t)
+	s := newThreeNodeSite(t)
 	s.fence(2)
 	s.fence(3)
 	s.fence(1)
@@ -74,7 +74,7 @@ func TestLastReplicaReturnsWithoutRecords(t *testing.T) {
 		"new disk": func(r *metadata.Register) { r.StoreID = "card-new" },
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newSiteOfThree(t)
+			s := newThreeNodeSite(t)
 			s.fence(2)
 			s.fence(3)
 			s.fence(1)
@@ -105,7 +105,7 @@ func TestLastReplicaReturnsWithoutRecords(t *testing.T) {
 // The leader a asks to add b to the ISR. Before the request arrives, b gets a new disk and registers again.
 // The request must be rejected (KIP-903).
 func TestAlterPartitionOfEarlierIncarnation(t *testing.T) {
-	s := newSiteOfThree(t)
+	s := newThreeNodeSite(t)
 	s.fence(2)
 	s.registerAgain("b")
 	old := s.alter(s0, 1, 2, 3)
@@ -124,7 +124,7 @@ func TestAlterPartitionOfEarlierIncarnation(t *testing.T) {
 
 // The leader restarts before it is fenced. It may have lost unsynced records that b has, so b leads (KIP-380).
 func TestLeaderRestartsUnfenced(t *testing.T) {
-	s := newSiteOfThree(t)
+	s := newThreeNodeSite(t)
 	e := s.epoch()
 	if r := s.start("a"); r.Incarnation != 2 || r.Node != 1 {
 		t.Fatalf("got %+v, want node 1 in incarnation 2", r)
@@ -155,7 +155,7 @@ func TestLeaderRestartsUnfenced(t *testing.T) {
 
 // Changes for an earlier incarnation are rejected.
 func TestChangesOfEarlierIncarnation(t *testing.T) {
-	s := newSiteOfThree(t)
+	s := newThreeNodeSite(t)
 	first := s.registration("a")
 	first.StoreIncarnation = 1
 	fence := metadata.Change{Fence: &metadata.Fence{Node: 1, Incarnation: s.img.Incarnation(1)}}
@@ -179,7 +179,7 @@ func TestFlappingGateway(t *testing.T) {
 	s := newSite(t, "a", "b", "c")
 	s.stream("s", 12, 3, 2)
 	leaders := func() (out []metadata.NodeID) {
-		each(s.img, func(_ metadata.PartitionID, p *metadata.PartitionState) { out = append(out, p.Leader) })
+		forEachPartition(s.img, func(_ metadata.PartitionID, p *metadata.PartitionState) { out = append(out, p.Leader) })
 		return out
 	}
 	s.fence(1)
@@ -220,7 +220,7 @@ func TestQuickChanges(t *testing.T) {
 	s.catchUp()
 	s.do(metadata.Change{RemoveMember: &metadata.RemoveMember{Node: 4}})
 	s.catchUp()
-	each(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if p.Unclean != 0 || p.Leader == metadata.NoNode || len(p.ISR) != 3 || p.IsReplica(4) {
 			t.Errorf("%s: got %+v, want 3 in-sync replicas without gateway 4", id, p)
 		}
@@ -232,7 +232,7 @@ func TestQuickChanges(t *testing.T) {
 
 // A gateway is fenced twice and then registers again. The new leader keeps leading.
 func TestLeaderAfterRepeatedFence(t *testing.T) {
-	s := newSiteOfThree(t)
+	s := newThreeNodeSite(t)
 	s.fence(1)
 	if p := s.img.Partition(s0); p.Leader != 2 || p.InISR(1) {
 		t.Fatalf("got %+v, want leader 2, and 1 not in sync", p)

@@ -23,7 +23,7 @@ type score struct {
 	id       metadata.NodeID
 }
 
-func scoreOf(id metadata.PartitionID, m *metadata.Member) score {
+func scoreFor(id metadata.PartitionID, m *metadata.Member) score {
 	h := fnv.New64a()
 	h.Write([]byte(id.Stream))
 	h.Write([]byte{0})

@@ -135,7 +135,7 @@ func (s *site) setReplicas(id metadata.PartitionID, replicas ...metadata.NodeID)
 // catchUp adds all replicas to their ISRs, except those on fenced gateways.
 func (s *site) catchUp() {
 	s.t.Helper()
-	each(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		isr := slices.DeleteFunc(slices.Clone(p.Replicas), func(n metadata.NodeID) bool { return s.img.Members[n].Fenced })
 		if p.Leader != metadata.NoNode && len(without(isr, p.ISR...)) > 0 {
 			s.do(s.alter(id, isr...))
@@ -162,7 +162,7 @@ func (s *site) alive(since time.Duration, dead ...metadata.NodeID) []Liveness {
 	for _, n := range members(s.img) {
 		l := Liveness{Name: s.img.Members[n].Name, Alive: !slices.Contains(dead, n), For: since}
 		if slices.Contains(s.slow, n) {
-			l.Disk = DiskStalls
+			l.Disk = DiskStalling
 		}
 		out = append(out, l)
 	}

@@ -25,14 +25,14 @@ func (d *decider) sources() {
 }
 
 func (d *decider) source(name string) {
-	now, assigned := d.img.Sources[name]
-	reader, known := d.img.Members[now]
+	current, assigned := d.img.Sources[name]
+	reader, known := d.img.Members[current]
 	reads := known && slices.Contains(reader.Sources, name)
 	isAvailable := reads && !reader.Fenced && !reader.Evacuated
 	if isAvailable && !d.hasFailingDisk(reader) {
 		return
 	}
-	candidates := byID(d.img, func(m *metadata.Member) bool { return d.usable(m) && slices.Contains(m.Sources, name) })
+	candidates := membersByID(d.img, func(m *metadata.Member) bool { return d.usable(m) && slices.Contains(m.Sources, name) })
 	if working := slices.DeleteFunc(slices.Clone(candidates), d.hasFailingDisk); len(working) > 0 || isAvailable {
 		candidates = working // a failing disk beats having no reader, but is no better than another failing disk
 	}

@@ -9,10 +9,10 @@ import (
 
 // assignSource sets the gateway that reads from an external broker. NoNode removes the assignment.
 func (d *draft) assignSource(a *metadata.AssignSource) metadata.Result {
-	if err := checkText("source", a.Source, NameMax, true); err != nil {
+	if err := checkText("source", a.Source, MaxNameBytes, true); err != nil {
 		return refuse(metadata.ErrInvalid, "%s", err)
 	}
-	now, assigned := d.img.Sources[a.Source]
+	current, assigned := d.img.Sources[a.Source]
 	if a.Node == metadata.NoNode {
 		if assigned {
 			delete(d.sources(), a.Source)
@@ -30,7 +30,7 @@ func (d *draft) assignSource(a *metadata.AssignSource) metadata.Result {
 	case !assigned && len(d.img.Sources) >= SourcesMax:
 		return refuse(metadata.ErrNotAllowed, "the site already reads %d sources, which is the maximum", SourcesMax)
 	}
-	if !assigned || now != a.Node {
+	if !assigned || current != a.Node {
 		d.sources()[a.Source] = a.Node
 	}
 	return metadata.Result{}
@@ -39,7 +39,7 @@ func (d *draft) assignSource(a *metadata.AssignSource) metadata.Result {
 // putClock stores the time of a boot. If there are too many entries it deletes the oldest, because the
 // records from that boot have probably been drained.
 func (d *draft) putClock(c *metadata.PutClock) metadata.Result {
-	if err := checkText("boot ID", c.Boot, NameMax, true); err != nil {
+	if err := checkText("boot ID", c.Boot, MaxNameBytes, true); err != nil {
 		return refuse(metadata.ErrInvalid, "%s", err)
 	}
 	if _, ok := d.img.Members[c.Node]; !ok {

@@ -51,7 +51,7 @@ func MinInsync(c metadata.StreamConfig, replicas int) int {
 // the number of replicas changes, Decide proposes the reassignments.
 func (d *draft) putStream(p *metadata.PutStream) metadata.Result {
 	c := p.Config
-	if err := validStream(c); err != nil {
+	if err := validateStream(c); err != nil {
 		return refuse(metadata.ErrInvalid, "%s", err)
 	}
 	if metadata.IsAdopted(c.Name) {
@@ -99,7 +99,7 @@ func (d *draft) putStream(p *metadata.PutStream) metadata.Result {
 		if p.UseFenced && n < initialReplicas(c) {
 			// Without this, a gateway that is briefly down would lower min_insync. The partition is empty, so
 			// the fenced replicas lack no records and are eligible.
-			fenced := newPlacement(d.img, byID(d.img, func(m *metadata.Member) bool { return m.Fenced }), 0)
+			fenced := newPlacement(d.img, membersByID(d.img, func(m *metadata.Member) bool { return m.Fenced }), 0)
 			state.Replicas = slices.Concat(r, fenced.pick(id, r, initialReplicas(c)-n))
 			state.ELR = nextELR(c, &metadata.PartitionState{ISR: state.Replicas}, &state)
 		}
@@ -109,13 +109,13 @@ func (d *draft) putStream(p *metadata.PutStream) metadata.Result {
 	return metadata.Result{}
 }
 
-func validStream(c metadata.StreamConfig) error {
+func validateStream(c metadata.StreamConfig) error {
 	if err := c.Validate(); err != nil {
 		return err
 	}
-	isOfSite := strings.HasPrefix(c.Name, metadata.TablePrefix) || metadata.IsAdopted(c.Name) || c.Name == metadata.AuditStream
+	siteWide := strings.HasPrefix(c.Name, metadata.TablePrefix) || metadata.IsAdopted(c.Name) || c.Name == metadata.AuditStream
 	switch {
-	case metadata.IsReserved(c.Name) && !isOfSite:
+	case metadata.IsReserved(c.Name) && !siteWide:
 		return fmt.Errorf("stream %q: names that begin with %s are reserved for internal streams", c.Name, metadata.ReservedPrefix)
 	case c.Acks < metadata.AcksAll || c.Acks > metadata.AcksLeader:
 		return fmt.Errorf("stream %q: acks is %d; must be -1 (all), 0 or 1", c.Name, c.Acks)
@@ -147,7 +147,7 @@ func countPartitions(img *metadata.Image) (n int) {
 // deleteStream deletes a stream and its drain cursors.
 func (d *draft) deleteStream(x *metadata.DeleteStream) metadata.Result {
 	if d.img.Streams[x.Name] == nil {
-		return refuse(metadata.ErrUnknownPartition, "there is no stream %.*q", metadata.StreamNameMax, x.Name)
+		return refuse(metadata.ErrUnknownPartition, "there is no stream %.*q", metadata.MaxStreamNameBytes, x.Name)
 	}
 	delete(d.streams(), x.Name)
 	for id, drain := range d.old.Drains {

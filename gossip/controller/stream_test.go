@@ -35,7 +35,7 @@ func TestPutStream(t *testing.T) {
 		t.Fatal("a repeated PutStream created another stream")
 	}
 	leads := map[metadata.NodeID]int{}
-	each(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+	forEachPartition(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		leads[p.Leader]++
 		if len(p.Replicas) != 3 || !slices.Equal(p.Replicas, p.ISR) || p.Leader != p.Replicas[0] {
 			t.Errorf("%s: got %+v, want 3 in-sync replicas, led by the first", id, p)
@@ -63,7 +63,7 @@ func TestPutStream(t *testing.T) {
 }
 
 func TestCursorOfFormerLeader(t *testing.T) {
-	s := newSiteOfThree(t)
+	s := newThreeNodeSite(t)
 	put := func(epoch int32, cursor string) metadata.Change {
 		return metadata.Change{PutDrain: &metadata.PutDrain{Partition: s0, LeaderEpoch: epoch, Cursor: []byte(cursor)}}
 	}
@@ -119,7 +119,7 @@ func TestReassign(t *testing.T) {
 }
 
 func TestReassignWaitsForMinInsync(t *testing.T) {
-	s := newSiteOfThree(t) // min_insync 2
+	s := newThreeNodeSite(t) // min_insync 2
 	s.start("d")
 	s.do(s.alter(s0, 1, 3))
 	s.do(metadata.Change{Reassign: &metadata.Reassign{Partition: s0, PartitionEpoch: AnyEpoch, Replicas: []metadata.NodeID{1, 2}}})

@@ -84,15 +84,15 @@ type Register struct {
 	// Restored means that the disk was restored from an older image. The gateway leaves every ELR. It may
 	// stay in an ISR, where its log is compared with those of the other members.
 	Restored bool `msgpack:",omitempty"`
-	// SetAside lists complete previous logs that the gateway has orphaned and keeps on its disk next to its
+	// Orphans lists complete previous logs that the gateway has orphaned and keeps on its disk next to its
 	// current ones, each with the incarnation in which it was orphaned. The gateway drains them itself. Only
-	// the last AsideMax are stored.
-	SetAside     []Logs `msgpack:"SetAside,omitempty"`
+	// the last MaxOrphans are stored.
+	Orphans      []Logs `msgpack:"SetAside,omitempty"`
 	Unreplicated int64  `msgpack:",omitempty"` // see Member
 }
 
-// AsideMax limits Register.SetAside.
-const AsideMax = 8
+// MaxOrphans limits Register.Orphans.
+const MaxOrphans = 8
 
 // Fence removes a dead gateway from every ISR and leadership. It is rejected if the gateway has since
 // restarted and so has a different Incarnation.
@@ -282,15 +282,15 @@ func (r *Result) Err() error {
 func Refusal(err error, detail string) Result { return Result{Error: err.Error(), Detail: detail} }
 
 type refusal struct {
-	cause  error
+	reason error
 	detail string
 }
 
 func (r *refusal) Error() string {
 	if r.detail == "" {
-		return r.cause.Error()
+		return r.reason.Error()
 	}
-	return r.cause.Error() + ": " + r.detail
+	return r.reason.Error() + ": " + r.detail
 }
 
-func (r *refusal) Unwrap() error { return r.cause }
+func (r *refusal) Unwrap() error { return r.reason }

@@ -42,8 +42,8 @@ type Member struct {
 	// loss.
 	Unclean bool
 	// HasLost reports whether the current StoreID was ever registered as Unclean.
-	HasLost  bool   `msgpack:",omitempty"`
-	SetAside []Logs `msgpack:"SetAside,omitempty"` // see Register
+	HasLost bool   `msgpack:",omitempty"`
+	Orphans []Logs `msgpack:"SetAside,omitempty"` // see Register
 	// Unreplicated is the number of undrained records on this gateway that belong to no partition of the
 	// site: those in its dead-letter queue and in orphaned logs that have not been adopted. They would be
 	// lost with its disk. It may be an overestimate.
@@ -65,9 +65,9 @@ type Logs struct {
 // StartStep is the minimum amount by which StoreIncarnation increases on each start.
 const StartStep = 1 << 16
 
-// HaveSeen reports whether l identifies the same logs as o, at a later start. It is false for a clone of o's
+// IsSuccessorOf reports whether l identifies the same logs as o, at a later start. It is false for a clone of o's
 // disk: the clone's first start corresponds to the original's next one, so both have the same incarnation.
-func (l Logs) HaveSeen(o Logs) bool {
+func (l Logs) IsSuccessorOf(o Logs) bool {
 	return l.Store == o.Store && l.Incarnation/StartStep > o.Incarnation/StartStep
 }
 
@@ -318,11 +318,11 @@ func (img *Image) CompleteLogs(p *PartitionState) Logs {
 	return p.LastLogs
 }
 
-// IsSetAside reports whether any gateway has orphaned these logs, in which case that gateway drains their
+// IsOrphaned reports whether any gateway has orphaned these logs, in which case that gateway drains their
 // records.
-func (img *Image) IsSetAside(logs Logs) bool {
+func (img *Image) IsOrphaned(logs Logs) bool {
 	for _, x := range img.Members {
-		if slices.ContainsFunc(x.SetAside, func(l Logs) bool { return l.HaveSeen(logs) }) {
+		if slices.ContainsFunc(x.Orphans, func(l Logs) bool { return l.IsSuccessorOf(logs) }) {
 			return true
 		}
 	}

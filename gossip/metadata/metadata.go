@@ -16,19 +16,19 @@ import (
 
 // Limits that apply to every site.
 const (
-	StreamNameMax = 200  // in bytes; Kafka allows 249 for a topic name
-	PartitionsMax = 1024 // per stream
-	StreamsMax    = 1024 // per site
-	DefaultLane   = "normal"
-	DefaultStream = "mqtt"
-	BatchBytesMax = 1_000_000 // one batch on disk; by default Kafka rejects more than 1,048,588
+	MaxStreamNameBytes = 200  // in bytes; Kafka allows 249 for a topic name
+	PartitionsMax      = 1024 // per stream
+	StreamsMax         = 1024 // per site
+	DefaultLane        = "normal"
+	DefaultStream      = "mqtt"
+	BatchBytesMax      = 1_000_000 // one batch on disk; by default Kafka rejects more than 1,048,588
 	// ClientBatchBytesMax is the maximum size of a batch from a Kafka client. It is franz-go's default, which
 	// Kafka accepts.
 	ClientBatchBytesMax = 1_000_012
 	// LargeBatchBytesMax is the maximum size of any batch. A batch larger than ClientBatchBytesMax holds a
 	// single record, such as an image, and is created only while its stream is not drained.
 	LargeBatchBytesMax = 3 << 20
-	CommitBytesDefault = 256 << 10
+	DefaultCommitBytes = 256 << 10
 	CommitBytesMax     = 1 << 20
 )
 
@@ -136,7 +136,7 @@ type StreamConfig struct {
 	// starts early once it reaches CommitBytes.
 	CommitWindow     time.Duration `toml:"commit_window"`
 	CommitLatencyMax time.Duration `msgpack:"CommitLatencyMax" toml:"commit_latency_max"`
-	CommitBytes      int           // CommitBytesDefault, unless set by a gateway running version 0.9.0
+	CommitBytes      int           // DefaultCommitBytes, unless set by a gateway running version 0.9.0
 
 	// SiteOnly means that the records are never sent upstream (drain = false). Retention then does not wait
 	// for the drain.
@@ -214,7 +214,7 @@ func DefaultStreamConfig(name string) StreamConfig {
 		Codec:            CodecGzip,
 		CommitWindow:     WindowAuto,
 		CommitLatencyMax: 50 * time.Millisecond,
-		CommitBytes:      CommitBytesDefault,
+		CommitBytes:      DefaultCommitBytes,
 		RetentionTime:    7 * 24 * time.Hour,
 	}
 }
@@ -258,9 +258,9 @@ func (c StreamConfig) Validate() error {
 // ValidateStreamName returns an error unless name is a legal Kafka topic name within the length limit. It
 // accepts reserved names, so also check IsReserved for names that come from users.
 func ValidateStreamName(name string) error {
-	limit := StreamNameMax
+	limit := MaxStreamNameBytes
 	if IsReserved(name) {
-		limit += reservedRoom
+		limit += reservedExtraBytes
 	}
 	onlyDots := name == "." || name == ".."
 	if name == "" || onlyDots || len(name) > limit {

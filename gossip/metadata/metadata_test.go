@@ -65,7 +65,7 @@ func TestValidate(t *testing.T) {
 		"no name":             {func(c *StreamConfig) { c.Name = "" }, "needs 1 to"},
 		"name with a slash":   {func(c *StreamConfig) { c.Name = "a/b" }, "'/' is not allowed"},
 		"name of dots":        {func(c *StreamConfig) { c.Name = ".." }, "taken"},
-		"long name":           {func(c *StreamConfig) { c.Name = strings.Repeat("x", StreamNameMax+1) }, "needs 1 to"},
+		"long name":           {func(c *StreamConfig) { c.Name = strings.Repeat("x", MaxStreamNameBytes+1) }, "needs 1 to"},
 		"no partitions":       {func(c *StreamConfig) { c.Partitions = 0 }, "partitions is 0"},
 		"too many partitions": {func(c *StreamConfig) { c.Partitions = PartitionsMax + 1 }, "must be 1 to 1024"},
 		"unknown lane":        {func(c *StreamConfig) { c.Lane = "fast" }, "alarm, normal, bulk"},
@@ -87,7 +87,7 @@ func TestValidate(t *testing.T) {
 
 // A reserved name has space to embed the longest ordinary stream name.
 func TestReservedNames(t *testing.T) {
-	long := strings.Repeat("x", StreamNameMax)
+	long := strings.Repeat("x", MaxStreamNameBytes)
 	for name, want := range map[string]bool{
 		ReservedPrefix + "parked." + long: true, "cistern": false, "cisterns": false, "my.cistern.x": false, ReservedPrefix: true,
 	} {

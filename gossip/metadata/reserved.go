@@ -16,13 +16,13 @@ const ReservedPrefix = "cistern."
 const (
 	// ParkedPrefix marks a stream of batches that are waiting for a partition's leader.
 	ParkedPrefix = ReservedPrefix + "parked."
-	// ForeignPrefix marks an orphaned stream, whose logs no longer belong to the stream that they were
+	// OrphanPrefix marks an orphaned stream, whose logs no longer belong to the stream that they were
 	// written for, because the gateway joined or left a site or because the site continued without them. See
 	// OrphanName and AdoptedName.
-	ForeignPrefix = ReservedPrefix + "foreign."
+	OrphanPrefix = ReservedPrefix + "foreign."
 	// RetryPrefix marks the name under which the drain resends records that the upstream rejected. It is
 	// followed by hex digits and a dot. No store contains such a stream.
-	RetryPrefix = ForeignPrefix + "retry-"
+	RetryPrefix = OrphanPrefix + "retry-"
 	// TablePrefix marks the stream behind a table; see segstore/table. It has a replica on every gateway of
 	// the site and never leaves the site.
 	TablePrefix = ReservedPrefix + "table."
@@ -42,15 +42,15 @@ const (
 	// stream that may be declared in the configuration.
 	AuditStream = ReservedPrefix + "audit"
 
-	foreignDigits = 8
-	// reservedRoom is the number of bytes by which a reserved name may exceed StreamNameMax.
-	reservedRoom = len(ForeignPrefix) + 2*(foreignDigits+1) + len(ParkedPrefix)
+	orphanDigits = 8
+	// reservedExtraBytes is the number of bytes by which a reserved name may exceed MaxStreamNameBytes.
+	reservedExtraBytes = len(OrphanPrefix) + 2*(orphanDigits+1) + len(ParkedPrefix)
 )
 
 // The downlink streams, with one partition each. They are ordinary streams of the site, but only gateways
 // write to them.
 const (
-	OrdersStream   = "cistern-orders"   // commands from the upstream to devices; never drained
+	CommandsStream = "cistern-orders"   // commands from the upstream to devices; never drained
 	ReceiptsStream = "cistern-receipts" // delivery receipts for the senders of those commands
 )
 
@@ -62,39 +62,39 @@ func AuditStreamConfig() StreamConfig {
 	return c
 }
 
-// IsOfDownlink reports whether name is OrdersStream or ReceiptsStream.
-func IsOfDownlink(name string) bool { return name == OrdersStream || name == ReceiptsStream }
+// IsDownlink reports whether name is CommandsStream or ReceiptsStream.
+func IsDownlink(name string) bool { return name == CommandsStream || name == ReceiptsStream }
 
 // IsReserved reports whether name belongs to an internal stream.
 func IsReserved(name string) bool { return strings.HasPrefix(name, ReservedPrefix) }
 
-// IsOfGateway reports whether a stream belongs to a single gateway rather than to the site.
-func IsOfGateway(name string) bool {
-	isOwnOrphan := IsForeign(name) && !IsAdopted(name)
+// IsGatewayLocal reports whether a stream belongs to a single gateway rather than to the site.
+func IsGatewayLocal(name string) bool {
+	isOwnOrphan := IsOrphan(name) && !IsAdopted(name)
 	return isOwnOrphan || name == RefusedStream || name == StatusStream
 }
 
-// IsForeign reports whether name belongs to an orphaned stream.
-func IsForeign(name string) bool { return strings.HasPrefix(name, ForeignPrefix) }
+// IsOrphan reports whether name belongs to an orphaned stream.
+func IsOrphan(name string) bool { return strings.HasPrefix(name, OrphanPrefix) }
 
-// OrphanName returns the name of a gateway-local orphaned stream: ForeignPrefix, number as eight hex digits,
+// OrphanName returns the name of a gateway-local orphaned stream: OrphanPrefix, number as eight hex digits,
 // a dot, and the stream's previous name. A gateway gives later orphans higher numbers, so the names sort by
 // age.
 func OrphanName(number uint32, previous string) string {
-	return fmt.Sprintf("%s%08x.%s", ForeignPrefix, number, previous)
+	return fmt.Sprintf("%s%08x.%s", OrphanPrefix, number, previous)
 }
 
 // AdoptedName returns the name under which a site replicates an orphaned stream; see Adopt. It is like
 // OrphanName, but the number is followed by a dash and id as eight hex digits. id must be random, because
 // other gateways use the same numbers.
 func AdoptedName(number, id uint32, previous string) string {
-	return fmt.Sprintf("%s%08x-%08x.%s", ForeignPrefix, number, id, previous)
+	return fmt.Sprintf("%s%08x-%08x.%s", OrphanPrefix, number, id, previous)
 }
 
 // ParseOrphanName returns the number and previous name from a result of OrphanName or AdoptedName. ok is
 // false for any other name.
 func ParseOrphanName(name string) (number uint32, previous string, ok bool) {
-	rest, isOrphan := strings.CutPrefix(name, ForeignPrefix)
+	rest, isOrphan := strings.CutPrefix(name, OrphanPrefix)
 	ids, previous, _ := strings.Cut(rest, ".")
 	digits, _, _ := strings.Cut(ids, "-")
 	n, err := strconv.ParseUint(digits, 16, 32)
@@ -103,8 +103,8 @@ func ParseOrphanName(name string) (number uint32, previous string, ok bool) {
 
 // IsAdopted reports whether name is a result of AdoptedName.
 func IsAdopted(name string) bool {
-	rest, isOrphan := strings.CutPrefix(name, ForeignPrefix)
-	return isOrphan && strings.IndexAny(rest, "-.") == foreignDigits && rest[foreignDigits] == '-'
+	rest, isOrphan := strings.CutPrefix(name, OrphanPrefix)
+	return isOrphan && strings.IndexAny(rest, "-.") == orphanDigits && rest[orphanDigits] == '-'
 }
 
 // IsRetry reports whether name refers to records that the upstream rejected and that are being resent.
@@ -113,7 +113,7 @@ func IsRetry(name string) bool { return strings.HasPrefix(name, RetryPrefix) }
 // Origin returns the original name of a parked or orphaned stream, under which its records are sent upstream.
 // It returns any other name unchanged.
 func Origin(name string) string {
-	if rest, ok := strings.CutPrefix(name, ForeignPrefix); ok {
+	if rest, ok := strings.CutPrefix(name, OrphanPrefix); ok {
 		_, name, _ = strings.Cut(rest, ".")
 	}
 	return strings.TrimPrefix(name, ParkedPrefix)

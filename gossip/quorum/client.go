@@ -37,18 +37,18 @@ func newClient(p Port, book *addressBook) *client {
 
 // propose forwards a change to the raft leader.
 func (c *client) propose(ctx context.Context, leader string, change []byte) (metadata.Result, error) {
-	a, err := c.call(ctx, leader, request{Kind: kindPropose, Change: change})
+	resp, err := c.call(ctx, leader, request{Kind: kindPropose, Change: change})
 	switch {
 	case errors.Is(err, errNoConnection):
 		return metadata.Result{}, fmt.Errorf("%w: %w", errNotLeader, err)
 	case err != nil:
 		return metadata.Result{}, fmt.Errorf("%w: raft leader %s: %w", ErrUnknownOutcome, leader, err)
-	case a.Status == statusOK && a.Result != nil:
-		return *a.Result, nil
-	case a.Status == statusNotLeader || a.Status == statusUnknownKind:
-		return metadata.Result{}, fmt.Errorf("%w: %s: %s", errNotLeader, leader, a.Detail)
+	case resp.Status == statusOK && resp.Result != nil:
+		return *resp.Result, nil
+	case resp.Status == statusNotLeader || resp.Status == statusUnknownKind:
+		return metadata.Result{}, fmt.Errorf("%w: %s: %s", errNotLeader, leader, resp.Detail)
 	}
-	return metadata.Result{}, fmt.Errorf("%w: raft leader %s: %s", ErrUnknownOutcome, leader, a.Detail)
+	return metadata.Result{}, fmt.Errorf("%w: raft leader %s: %s", ErrUnknownOutcome, leader, resp.Detail)
 }
 
 // call sends a request to the named gateway and waits for the response.
@@ -61,7 +61,7 @@ func (c *client) call(ctx context.Context, name string, r request) (answer, erro
 		r.WaitMS = max(1, time.Until(deadline).Milliseconds())
 	}
 	return rpc.Await(ctx, func(done func(answer, error)) error {
-		call := rpc.Call[answer]{Name: "a request", Timeout: answerTimeout, WriteBy: time.Now().Add(requestTimeout), Done: done}
+		call := rpc.Call[answer]{Name: "a request", Timeout: answerTimeout, WriteDeadline: time.Now().Add(requestTimeout), Done: done}
 		err := p.Start(call, func(buf []byte, id uint32) ([]byte, error) {
 			r.ID = uint64(id)
 			return appendFrame(buf, &r)
@@ -88,7 +88,7 @@ func (c *client) connect(ctx context.Context, name string) (peerConn, error) {
 	if peer == nil {
 		return peerConn{}, ErrStopped
 	}
-	if old, ok := peer.TakeIf(func(p peerConn) bool { return p.addr != addr || p.IsIdle(connIdle) }); ok {
+	if old, ok := peer.TakeIf(func(p peerConn) bool { return p.addr != addr || p.IsIdle(clientIdleTimeout) }); ok {
 		old.Close()
 	}
 	return peer.Get(ctx, func(ctx context.Context) (peerConn, error) {
@@ -101,9 +101,9 @@ func (c *client) connect(ctx context.Context, name string) (peerConn, error) {
 }
 
 // readAnswer is the rpc.ReadFunc of ProtocolQuorum.
-func readAnswer(in *bufio.Reader, _ func() (rpc.Call[answer], bool)) (id uint32, a answer, err error) {
-	err = readFrame(in, &a)
-	return uint32(a.ID), a, err
+func readAnswer(in *bufio.Reader, _ func() (rpc.Call[answer], bool)) (id uint32, resp answer, err error) {
+	err = readFrame(in, &resp)
+	return uint32(resp.ID), resp, err
 }
 
 func (c *client) close() {

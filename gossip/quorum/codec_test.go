@@ -15,7 +15,9 @@ import (
 	"cistern/gossip/metadata"
 )
 
-func testMachine() *machine { return newMachine(nil, &retry.Watchers{}, slog.New(slog.DiscardHandler)) }
+func testMachine() *stateMachine {
+	return newStateMachine(nil, &retry.Watchers{}, slog.New(slog.DiscardHandler))
+}
 
 func testImage() *metadata.Image {
 	img := metadata.NewImage()
@@ -157,7 +159,7 @@ func FuzzFrames(f *testing.F) {
 // The transport rejects messages that would make raft panic.
 func TestInvalidMessages(t *testing.T) {
 	g := &raftTransport{filter: noFilter{}}
-	good := raft.EncodeConfiguration(configurationOf([]Server{{"a", "a:1", true}}))
+	good := raft.EncodeConfiguration(toRaftConfiguration([]Server{{"a", "a:1", true}}))
 	for _, c := range []struct {
 		name    string
 		command any

@@ -18,36 +18,36 @@ const (
 
 // Limits that apply to each gateway's Quorum.
 const (
-	ChangeBytesMax   = 256 << 10 // encoded size of one change
-	frameBytesMax    = ChangeBytesMax + 4<<10
-	snapshotBytesMax = 64 << 20 // encoded size of all of a site's metadata
-	proposalsMax     = 128      // concurrent proposals on this gateway, both local and forwarded
-	connRequestsMax  = 32       // concurrent requests per inbound ProtocolQuorum connection
-	snapshotsRetain  = 2
-	trailingLogs     = 256 // entries retained behind a snapshot, so that a follower can catch up from the log after a short outage
-	snapshotEvery    = 512 // entries between snapshots
-	logCache         = 256 // entries cached in memory for followers that are nearly up to date
+	ChangeBytesMax    = 256 << 10 // encoded size of one change
+	frameBytesMax     = ChangeBytesMax + 4<<10
+	snapshotBytesMax  = 64 << 20 // encoded size of all of a site's metadata
+	proposalsMax      = 128      // concurrent proposals on this gateway, both local and forwarded
+	connRequestsMax   = 32       // concurrent requests per inbound ProtocolQuorum connection
+	retainedSnapshots = 2
+	trailingLogs      = 256 // entries retained behind a snapshot, so that a follower can catch up from the log after a short outage
+	snapshotThreshold = 512 // entries between snapshots
+	logCacheSize      = 256 // entries cached in memory for followers that are nearly up to date
 
-	forwardTimeoutMax = 30 * time.Second // how long the leader works on a forwarded change
-	answerTimeout     = 40 * time.Second // must exceed forwardTimeoutMax; the client closes the connection when it expires
-	requestTimeout    = 2 * time.Second  // for an invitation or a status request
-	dialTimeout       = 3 * time.Second  // two round trips
-	connIdle          = 30 * time.Second // idle time after which the client redials
-	connIdleServer    = 2 * connIdle     // longer than the client's, so that no request is sent on a connection that is being closed
+	forwardTimeoutMax = 30 * time.Second      // how long the leader works on a forwarded change
+	answerTimeout     = 40 * time.Second      // must exceed forwardTimeoutMax; the client closes the connection when it expires
+	requestTimeout    = 2 * time.Second       // for an invitation or a status request
+	dialTimeout       = 3 * time.Second       // two round trips
+	clientIdleTimeout = 30 * time.Second      // idle time after which the client redials
+	serverIdleTimeout = 2 * clientIdleTimeout // longer than the client's, so that no request is sent on a connection that is being closed
 )
 
 // Deadlines for the steps of a shutdown, measured from the moment Run's context is canceled. A step is
 // abandoned at its deadline. The last deadline must expire before the agent stops waiting for Run.
 const (
-	stopHandOver = 3 * time.Second // transferring raft leadership
-	stopSettle   = 5 * time.Second // waiting for pending changes
-	stopEnd      = 7 * time.Second // shutting down raft, which sometimes never completes a future
+	transferDeadline = 3 * time.Second // transferring raft leadership
+	pendingDeadline  = 5 * time.Second // waiting for pending changes
+	shutdownDeadline = 7 * time.Second // shutting down raft, which sometimes never completes a future
 )
 
-// ErrNotEnded is returned by Run if raft did not shut down in time. No changes are lost, because all of them
+// ErrShutdownTimeout is returned by Run if raft did not shut down in time. No changes are lost, because all of them
 // are on disk. However, raft.db stays locked until the process exits, so Config.Dir cannot be reopened before
 // then.
-var ErrNotEnded = errors.New("raft did not shut down and its file is still locked")
+var ErrShutdownTimeout = errors.New("raft did not shut down and its file is still locked")
 
 // Errors returned for proposals that produced no result.
 var (

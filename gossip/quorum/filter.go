@@ -45,8 +45,8 @@ func (t *raftTransport) checkDiverged(err error) error {
 	return err
 }
 
-// ballotOf returns the ballot in a vote or pre-vote request. It returns false for any other request.
-func ballotOf(rpc *raft.RPC) (ballot, bool) {
+// ballotFromRPC returns the ballot in a vote or pre-vote request. It returns false for any other request.
+func ballotFromRPC(rpc *raft.RPC) (ballot, bool) {
 	switch r := rpc.Command.(type) {
 	case *raft.RequestVoteRequest:
 		return ballot{string(r.ID), r.Term, entryID{r.LastLogIndex, r.LastLogTerm}, false}, true
@@ -60,9 +60,9 @@ func ballotOf(rpc *raft.RPC) (ballot, bool) {
 // the gateway's disk was replaced or restored from an older image, its log may be missing entries that it
 // acknowledged. Its vote could then elect a leader that never had those entries.
 func (t *raftTransport) refusesVote(rpc *raft.RPC, b ballot) bool {
-	yes, term := t.filter.mayVote(b)
+	ok, term := t.filter.mayVote(b)
 	switch {
-	case yes:
+	case ok:
 		return false
 	case b.pre:
 		rpc.Respond(&raft.RequestPreVoteResponse{RPCHeader: rpcHeader, Term: term}, nil)

@@ -29,25 +29,25 @@ func newSiteID() string {
 func founders(members []gossip.Member) []Server {
 	var list []gossip.Member
 	for _, m := range members {
-		if m.Meta.Formed != "" {
+		if m.Meta.SiteID != "" {
 			return nil
 		}
-		if present(m) && m.Meta.Expect > 0 && m.Meta.Address != "" {
+		if present(m) && m.Meta.BootstrapExpect > 0 && m.Meta.Address != "" {
 			list = append(list, m)
 		}
 	}
 	slices.SortFunc(list, func(a, b gossip.Member) int {
-		return cmp.Or(cmp.Compare(a.Meta.Expect, b.Meta.Expect), strings.Compare(a.Name, b.Name))
+		return cmp.Or(cmp.Compare(a.Meta.BootstrapExpect, b.Meta.BootstrapExpect), strings.Compare(a.Name, b.Name))
 	})
 	for i := range list {
-		if n := list[i].Meta.Expect; n <= i+1 {
-			return foundersOf(list[:i+1])
+		if n := list[i].Meta.BootstrapExpect; n <= i+1 {
+			return foundingServers(list[:i+1])
 		}
 	}
 	return nil
 }
 
-func foundersOf(members []gossip.Member) (list []Server) {
+func foundingServers(members []gossip.Member) (list []Server) {
 	slices.SortFunc(members, func(a, b gossip.Member) int { return strings.Compare(a.Name, b.Name) })
 	for i, m := range members {
 		list = append(list, Server{Name: m.Name, Address: m.Meta.Address, Voter: i < votersFor(len(members))})
@@ -61,7 +61,7 @@ func (k *Keeper) form(ctx context.Context, members []gossip.Member) {
 	q := k.Quorum
 	servers := founders(members)
 	if len(servers) == 0 || servers[0].Name != q.c.Name || len(servers) > metadata.MembersMax {
-		k.noteForming(absentSite(members))
+		k.setFormingReason(offlineSiteReason(members))
 		return
 	}
 	p := promise{Inviter: q.c.Name}
@@ -70,25 +70,25 @@ func (k *Keeper) form(ctx context.Context, members []gossip.Member) {
 	}
 	for _, s := range servers {
 		if err := k.invite(ctx, s.Name, p); err != nil {
-			k.noteForming(fmt.Sprintf("%s cannot join: %v", s.Name, err))
+			k.setFormingReason(fmt.Sprintf("%s cannot join: %v", s.Name, err))
 			return
 		}
 		p.Agreed = append(p.Agreed, s.Name)
 	}
-	k.noteForming("")
+	k.setFormingReason("")
 	k.Logger.Info("forming a site", "gateways", p.Members)
-	if err := q.await(ctx, func() raft.Future { return q.raft.BootstrapCluster(configurationOf(servers)) }); err != nil {
+	if err := q.await(ctx, func() raft.Future { return q.raft.BootstrapCluster(toRaftConfiguration(servers)) }); err != nil {
 		k.Logger.Error("failed to form a site", "error", err)
 	}
 }
 
-// absentSite explains why no site is being formed if the only gateways that belong to one are offline, and
+// offlineSiteReason explains why no site is being formed if the only gateways that belong to one are offline, and
 // returns "" otherwise. Gossip remembers an offline gateway until this process exits, and only an operator
 // knows whether it will come back.
-func absentSite(members []gossip.Member) string {
+func offlineSiteReason(members []gossip.Member) string {
 	var names []string
 	for _, m := range members {
-		if m.Meta.Formed == "" {
+		if m.Meta.SiteID == "" {
 			continue
 		}
 		if present(m) {
@@ -104,9 +104,9 @@ func absentSite(members []gossip.Member) string {
 		strings.Join(names, ", "))
 }
 
-// noteForming records why a site cannot be formed, and logs the reason when it changes.
-func (k *Keeper) noteForming(reason string) {
-	if last := k.Quorum.forming.Swap(&reason); reason != "" && text(last) != reason {
+// setFormingReason records why a site cannot be formed, and logs the reason when it changes.
+func (k *Keeper) setFormingReason(reason string) {
+	if last := k.Quorum.forming.Swap(&reason); reason != "" && stringOrEmpty(last) != reason {
 		k.Logger.Info("cannot form a site yet", "reason", reason)
 	}
 }
@@ -117,9 +117,9 @@ func (k *Keeper) invite(ctx context.Context, name string, p promise) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	a, err := k.Quorum.client.call(ctx, name, request{Kind: kindInvite, Invite: &p})
-	if err == nil && a.Status != statusOK {
-		err = errors.New(a.Detail)
+	resp, err := k.Quorum.client.call(ctx, name, request{Kind: kindInvite, Invite: &p})
+	if err == nil && resp.Status != statusOK {
+		err = errors.New(resp.Detail)
 	}
 	return err
 }

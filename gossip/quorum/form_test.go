@@ -19,11 +19,11 @@ func TestFormAfterPowerCut(t *testing.T) {
 	for _, names := range [][]string{{"a"}, {"a", "b"}} {
 		t.Run(fmt.Sprint(names), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				for i, cards := range formAndCopy(t, names) {
+				for i, dirs := range formAndCopy(t, names) {
 					t.Logf("power failure before write %d", i)
 					s := newSite(t, len(names))
 					for _, name := range names {
-						s.boot(name, name+":9000", cards[name])
+						s.boot(name, name+":9000", dirs[name])
 					}
 					s.formed(names...)
 					s.stopAll()
@@ -37,9 +37,9 @@ func TestFormAfterPowerCut(t *testing.T) {
 // then either have a site or name b in its status.
 func TestFounderLeaves(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		for i, cards := range formAndCopy(t, []string{"a", "b"}) {
+		for i, dirs := range formAndCopy(t, []string{"a", "b"}) {
 			s := newSite(t, 1)
-			q := s.boot("a", "a:9000", cards["a"]).q
+			q := s.boot("a", "a:9000", dirs["a"]).q
 			s.await(fmt.Sprintf("a site or a reason, after write %d", i), func() bool {
 				status := q.Status()
 				return status.Site != "" || strings.Contains(status.Forming, "with a, b")
@@ -51,11 +51,11 @@ func TestFounderLeaves(t *testing.T) {
 
 // A gateway that belongs to a site is offline, perhaps for Recover. The others do not form a second site, and
 // their status names the missing gateway.
-func TestSiteIsAway(t *testing.T) {
+func TestSiteIsOffline(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newSite(t, 1)
 		s.start("a")
-		s.await("a site in gossip", func() bool { return s.list()[0].Meta.Formed != "" })
+		s.await("a site in gossip", func() bool { return s.list()[0].Meta.SiteID != "" })
 		s.nodes["a"].crash()
 		s.set("a", func(m *gossip.Member) { m.State = gossip.Dead })
 		s.start("b")
@@ -80,18 +80,18 @@ func formAndCopy(t *testing.T, names []string) (cuts []map[string]string) {
 			return
 		}
 		stores[name] = from
-		cards := map[string]string{}
+		dirs := map[string]string{}
 		for _, name := range names {
-			cards[name] = t.TempDir()
+			dirs[name] = t.TempDir()
 			if stores[name] == nil {
 				continue // nothing was written yet
 			}
-			copyTo := filepath.Join(cards[name], FileName)
+			copyTo := filepath.Join(dirs[name], FileName)
 			if err := stores[name].db.View(func(tx *bolt.Tx) error { return tx.CopyFile(copyTo, 0o600) }); err != nil {
 				t.Error(err)
 			}
 		}
-		cuts = append(cuts, cards)
+		cuts = append(cuts, dirs)
 	}
 	s.start(names...)
 	s.formed(names...)

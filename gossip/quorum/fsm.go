@@ -15,9 +15,9 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// machine implements raft.FSM. It applies changes to the image and publishes each new image. It is
+// stateMachine implements raft.FSM. It applies changes to the image and publishes each new image. It is
 // deterministic, and no log entry can make it panic. Raft calls it from a single goroutine.
-type machine struct {
+type stateMachine struct {
 	image   atomic.Pointer[metadata.Image]
 	behind  atomic.Pointer[string] // why this gateway cannot apply any more changes, or nil if it can
 	site    atomic.Pointer[string] // the site ID, which is persisted so that it is known before the log is applied
@@ -27,8 +27,8 @@ type machine struct {
 	store   *store          // where the site ID is persisted; may be nil
 }
 
-func newMachine(s *store, w *retry.Watchers, log *slog.Logger) *machine {
-	m := &machine{store: s, watch: w, log: log}
+func newStateMachine(s *store, w *retry.Watchers, log *slog.Logger) *stateMachine {
+	m := &stateMachine{store: s, watch: w, log: log}
 	m.image.Store(metadata.NewImage())
 	return m
 }
@@ -37,7 +37,7 @@ func newMachine(s *store, w *retry.Watchers, log *slog.Logger) *machine {
 //
 // When it reaches a change that only a newer version understands, the image stops advancing, so it is stale
 // but still correct. The log is retained from that point until this gateway is upgraded.
-func (m *machine) Apply(l *raft.Log) any {
+func (m *stateMachine) Apply(l *raft.Log) any {
 	if why := m.behind.Load(); why != nil {
 		return metadata.Refusal(metadata.ErrNotAllowed, *why)
 	}
@@ -76,7 +76,7 @@ var keySite = []byte("cistern-site")
 // publish makes img the current image. It also stores the site ID under a separate key, because a gateway has
 // to announce its site right after it starts but does not apply its log until a raft leader has sent it the
 // commit index.
-func (m *machine) publish(img *metadata.Image) {
+func (m *stateMachine) publish(img *metadata.Image) {
 	m.image.Store(img)
 	if site := m.site.Load(); img.Site != "" && (site == nil || *site != img.Site) {
 		m.site.Store(&img.Site)
@@ -102,7 +102,7 @@ func applyGuarded(img *metadata.Image, index uint64, c metadata.Change) (next *m
 }
 
 // Snapshot implements raft.FSM. Images are immutable, so there is nothing to copy.
-func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
+func (m *stateMachine) Snapshot() (raft.FSMSnapshot, error) {
 	if why := m.behind.Load(); why != nil {
 		return nil, fmt.Errorf("no snapshot: %s", *why)
 	}
@@ -110,7 +110,7 @@ func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
 }
 
 // Restore implements raft.FSM.
-func (m *machine) Restore(r io.ReadCloser) error {
+func (m *stateMachine) Restore(r io.ReadCloser) error {
 	defer r.Close()
 	b, err := io.ReadAll(io.LimitReader(r, snapshotBytesMax+1))
 	if err != nil {

@@ -28,13 +28,13 @@ func TestAwaitWithoutResult(t *testing.T) {
 	pending := make(pendingFuture)
 	defer close(pending)
 	call := func() raft.Future { return pending }
-	q := &Quorum{ended: make(chan struct{})}
+	q := &Quorum{done: make(chan struct{})}
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	if err := q.await(ctx, call); !errors.Is(err, context.Canceled) {
 		t.Errorf("after canceling the context: got %v, want Canceled", err)
 	}
-	close(q.ended)
+	close(q.done)
 	if err := q.await(context.Background(), call); !errors.Is(err, raft.ErrRaftShutdown) {
 		t.Errorf("after raft shut down: got %v, want ErrRaftShutdown", err)
 	}
@@ -88,9 +88,9 @@ func (b *blockingLog) Enabled(context.Context, slog.Level) bool { return true }
 // noFilter accepts all messages.
 type noFilter struct{}
 
-func (noFilter) mayVote(ballot) (bool, uint64)  { return true, 0 }
-func (noFilter) hasPassed(uint64) bool          { return false }
-func (noFilter) mayStand(uint64) (bool, uint64) { return true, 0 }
+func (noFilter) mayVote(ballot) (bool, uint64)     { return true, 0 }
+func (noFilter) hasPassed(uint64) bool             { return false }
+func (noFilter) mayCampaign(uint64) (bool, uint64) { return true, 0 }
 func (noFilter) compareEntries(r *raft.AppendEntriesRequest) error {
 	for _, l := range r.Entries {
 		_ = l.Index // Quorum also reads the entries; this lets the race detector check that access
@@ -150,7 +150,7 @@ func TestReplacedLeaderStops(t *testing.T) {
 		net := newNetwork()
 		open := func(name string, log *slog.Logger) (*Config, *raftTransport) {
 			c := &Config{Name: name, Address: name + ":9000", Port: net.listen(t, name, name+":9000"), Profile: Wired(), Logger: log}
-			book := &addressBook{self: name, at: map[string]string{"a": "a:9000", "b": "b:9000"}}
+			book := &addressBook{self: name, addrs: map[string]string{"a": "a:9000", "b": "b:9000"}}
 			tr := newTransport(c, newStreamLayer(c), book, noFilter{})
 			t.Cleanup(func() { tr.Close() })
 			return c, tr
@@ -163,7 +163,7 @@ func TestReplacedLeaderStops(t *testing.T) {
 		logs, snaps := raft.NewInmemStore(), raft.NewInmemSnapshotStore()
 		config := raftConfig(ca)
 		config.PreVoteDisabled = true
-		both := configurationOf([]Server{{Name: "a", Address: "a:9000", Voter: true}, {Name: "b", Address: "b:9000", Voter: true}})
+		both := toRaftConfiguration([]Server{{Name: "a", Address: "a:9000", Voter: true}, {Name: "b", Address: "b:9000", Voter: true}})
 		if err := raft.BootstrapCluster(config, logs, logs, snaps, ta, both); err != nil {
 			t.Fatal(err)
 		}

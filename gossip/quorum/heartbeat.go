@@ -11,16 +11,16 @@ import (
 
 // The raft leader sends each follower 5 to 10 heartbeats per Profile.Heartbeat, which accounted for three
 // quarters of all packets on an idle site. Between gateways that both set Config.RareHeartbeats, a heartbeat
-// is therefore sent only if the follower has not responded to any other message within heartbeatEvery. In
+// is therefore sent only if the follower has not responded to any other message within rareHeartbeatInterval. In
 // between, each side simulates the suppressed messages for its own raft.
 //
-// As a result, raft takes up to silenceMax longer to notice an unresponsive leader. Gossip notices first; see
+// As a result, raft takes up to maxLeaderSilence longer to notice an unresponsive leader. Gossip notices first; see
 // Keeper.replaceLeader.
 const (
-	heartbeatEvery = 2 * time.Second
-	// silenceMax is how long after the leader's last message a follower's raft still considers the leader
+	rareHeartbeatInterval = 2 * time.Second
+	// maxLeaderSilence is how long after the leader's last message a follower's raft still considers the leader
 	// alive. It allows for one late message.
-	silenceMax = 5 * heartbeatEvery / 2
+	maxLeaderSilence = 5 * rareHeartbeatInterval / 2
 	// stepMax is the longest that the simulated response to a suppressed heartbeat is delayed. Without the
 	// delay, raft would wake the process 25 times a second only to send nothing.
 	stepMax = 250 * time.Millisecond
@@ -34,11 +34,11 @@ type heartbeats struct {
 	handler    func(raft.RPC) // raft's fast path for heartbeats
 	leaderSeen chan struct{}  // signaled when leader is updated; capacity 1
 
-	mu       sync.Mutex
-	agreed   map[raft.ServerID]time.Duration // round-trip times of the live followers that accept rare heartbeats
-	answered map[raft.ServerID]contact       // each follower's last response
-	leader   contact                         // the leader's last message
-	last     raft.AppendEntriesRequest       // the leader's last request, reduced to a heartbeat
+	mu           sync.Mutex
+	rarePeers    map[raft.ServerID]time.Duration // round-trip times of the live followers that accept rare heartbeats
+	lastResponse map[raft.ServerID]contact       // each follower's last response
+	leader       contact                         // the leader's last message
+	last         raft.AppendEntriesRequest       // the leader's last request, reduced to a heartbeat
 }
 
 // contact is the time and term of a gateway's last message.
@@ -50,53 +50,53 @@ type contact struct {
 func newHeartbeats(c *Config) heartbeats {
 	step := min(stepMax, c.Profile.Heartbeat/2, c.Profile.Lease/2)
 	return heartbeats{rare: c.RareHeartbeats, step: step, leaderSeen: make(chan struct{}, 1),
-		agreed: map[raft.ServerID]time.Duration{}, answered: map[raft.ServerID]contact{}}
+		rarePeers: map[raft.ServerID]time.Duration{}, lastResponse: map[raft.ServerID]contact{}}
 }
 
 func isHeartbeat(r *raft.AppendEntriesRequest) bool {
 	return r.PrevLogEntry == 0 && r.LeaderCommitIndex == 0 && len(r.Entries) == 0
 }
 
-// agree records whether heartbeats to a follower may be suppressed from now on.
-func (h *heartbeats) agree(name string, yes bool, roundTrip time.Duration) {
+// setRare records whether heartbeats to a follower may be suppressed from now on.
+func (h *heartbeats) setRare(name string, rare bool, roundTrip time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	delete(h.agreed, raft.ServerID(name))
-	if yes && h.rare {
-		h.agreed[raft.ServerID(name)] = roundTrip
+	delete(h.rarePeers, raft.ServerID(name))
+	if rare && h.rare {
+		h.rarePeers[raft.ServerID(name)] = roundTrip
 	}
 }
 
-// mayRest reports whether a heartbeat can be skipped because the follower recently responded to another
+// canSkip reports whether a heartbeat can be skipped because the follower recently responded to another
 // message. Raft sends such a message every 1 to 2 s, so a follower with a long round trip never gets a real
 // heartbeat. If it did, the leader's lease would expire while it waited for the response.
-func (h *heartbeats) mayRest(to raft.ServerID, term uint64) bool {
+func (h *heartbeats) canSkip(to raft.ServerID, term uint64) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	last := h.answered[to]
-	roundTrip, agreed := h.agreed[to]
-	return agreed && last.term == term && time.Since(last.at) < heartbeatEvery+3*roundTrip
+	last := h.lastResponse[to]
+	roundTrip, agreed := h.rarePeers[to]
+	return agreed && last.term == term && time.Since(last.at) < rareHeartbeatInterval+3*roundTrip
 }
 
-// noteAnswer records a response from a follower.
-func (h *heartbeats) noteAnswer(of raft.ServerID, term uint64) {
+// recordResponse records a response from a follower.
+func (h *heartbeats) recordResponse(from raft.ServerID, term uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.answered[of] = contact{time.Now(), term}
+	h.lastResponse[from] = contact{time.Now(), term}
 }
 
 // resume stops suppressing heartbeats to a gateway until it responds again. Gateways with a long round trip
-// are exempt; see mayRest.
+// are exempt; see canSkip.
 func (h *heartbeats) resume(to raft.ServerID) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.agreed[to] < h.step {
-		delete(h.answered, to)
+	if h.rarePeers[to] < h.step {
+		delete(h.lastResponse, to)
 	}
 }
 
-// noteLeader records a message from the raft leader.
-func (h *heartbeats) noteLeader(r *raft.AppendEntriesRequest) {
+// recordLeader records a message from the raft leader.
+func (h *heartbeats) recordLeader(r *raft.AppendEntriesRequest) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if !h.rare || r.Term < h.leader.term {
@@ -107,9 +107,9 @@ func (h *heartbeats) noteLeader(r *raft.AppendEntriesRequest) {
 	retry.Wake(h.leaderSeen)
 }
 
-// noteClosed records that a gateway closed a connection. If that gateway is the raft leader, its process has
+// recordClose records that a gateway closed a connection. If that gateway is the raft leader, its process has
 // probably exited, so it is no longer considered alive.
-func (h *heartbeats) noteClosed(name string) {
+func (h *heartbeats) recordClose(name string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if string(h.last.ID) == name {
@@ -117,34 +117,34 @@ func (h *heartbeats) noteClosed(name string) {
 	}
 }
 
-// lastOfLeader returns a heartbeat from the raft leader and reports whether the leader is still considered
+// leaderHeartbeat returns a heartbeat from the raft leader and reports whether the leader is still considered
 // alive.
-func (h *heartbeats) lastOfLeader() (raft.AppendEntriesRequest, bool) {
+func (h *heartbeats) leaderHeartbeat() (raft.AppendEntriesRequest, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.last, time.Since(h.leader.at) < silenceMax
+	return h.last, time.Since(h.leader.at) < maxLeaderSilence
 }
 
 // AppendEntries implements raft.Transport. It simulates a successful response to a heartbeat that can be
 // skipped.
-func (t *raftTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, r *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
+func (t *raftTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, r *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if t.filter.hasPassed(r.Term) {
-		return errFormerTerm
+		return errStaleTerm
 	}
-	if isHeartbeat(r) && t.heartbeats.mayRest(id, r.Term) {
+	if isHeartbeat(r) && t.heartbeats.canSkip(id, r.Term) {
 		select {
 		case <-time.After(retry.UntilNext(t.heartbeats.step)):
 		case <-t.done:
 		}
-		*a = raft.AppendEntriesResponse{RPCHeader: rpcHeader, Term: r.Term, Success: true}
+		*resp = raft.AppendEntriesResponse{RPCHeader: rpcHeader, Term: r.Term, Success: true}
 		return nil
 	}
-	err := t.NetworkTransport.AppendEntries(id, to, r, a)
+	err := t.NetworkTransport.AppendEntries(id, to, r, resp)
 	if err != nil {
 		t.heartbeats.resume(id)
 		return err
 	}
-	t.heartbeats.noteAnswer(id, r.Term)
+	t.heartbeats.recordResponse(id, r.Term)
 	return nil
 }
 
@@ -153,13 +153,13 @@ func (t *raftTransport) SetHeartbeatHandler(handle func(raft.RPC)) {
 	t.heartbeats.handler = handle
 	t.NetworkTransport.SetHeartbeatHandler(func(rpc raft.RPC) {
 		handle(rpc)
-		t.heartbeats.noteLeader(rpc.Command.(*raft.AppendEntriesRequest))
+		t.heartbeats.recordLeader(rpc.Command.(*raft.AppendEntriesRequest))
 	})
 }
 
-// repeatHeartbeats replays the leader's last heartbeat to the local raft for as long as the leader is
+// replayHeartbeats replays the leader's last heartbeat to the local raft for as long as the leader is
 // considered alive. The only effect is to refresh raft's time of last contact.
-func (t *raftTransport) repeatHeartbeats() {
+func (t *raftTransport) replayHeartbeats() {
 	h := &t.heartbeats
 	next := time.NewTimer(h.step)
 	defer next.Stop()
@@ -168,7 +168,7 @@ func (t *raftTransport) repeatHeartbeats() {
 		case <-h.leaderSeen:
 			next.Reset(retry.UntilNext(h.step))
 		case <-next.C:
-			last, alive := h.lastOfLeader()
+			last, alive := h.leaderHeartbeat()
 			if !alive {
 				continue
 			}

@@ -62,14 +62,14 @@ func TestMixedHeartbeats(t *testing.T) {
 
 // The raft leader stops responding because its process hangs or its cable is unplugged. Another gateway takes
 // over as soon as gossip declares the leader dead. Without gossip, raft takes longer to detect the failure.
-func TestSilentLeaderIsReplaced(t *testing.T) {
+func TestUnresponsiveLeaderIsReplaced(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		gossip time.Duration // until gossip declares the leader dead; 0 if it never does
 		most   time.Duration // upper bound on the time until another gateway takes over
 	}{
 		{"gossip", 950 * time.Millisecond, time.Second},
-		{"raft only", 0, silenceMax + 4*Wired().Heartbeat},
+		{"raft only", 0, maxLeaderSilence + 4*Wired().Heartbeat},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {

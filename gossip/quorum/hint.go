@@ -44,7 +44,7 @@ func (q *Quorum) Hint() *metadata.Image {
 // Close closes the file of a Quorum that was never run. Otherwise it does nothing, because Run closes the
 // file. Errors come from the file system.
 func (q *Quorum) Close() error {
-	if retry.IsReady(q.stopped) || retry.IsReady(q.started) {
+	if retry.IsReady(q.stopping) || retry.IsReady(q.started) {
 		return nil
 	}
 	return q.store.close()

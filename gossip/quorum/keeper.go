@@ -26,9 +26,9 @@ const (
 	// unseenGrace is how long after startup a member may be missing from gossip before it is considered dead.
 	// Gossip takes a while to discover all members.
 	unseenGrace = 10 * time.Second
-	// roundsMax limits how many times per tick a change may immediately trigger the next one. Without it, two
+	// maxStepsPerTick limits how many times per tick a change may immediately trigger the next one. Without it, two
 	// rules that undo each other would wear out the flash.
-	roundsMax = 16
+	maxStepsPerTick = 16
 )
 
 // Keeper forms the site. On the raft leader it also reconciles the raft configuration and the image with the
@@ -41,16 +41,16 @@ type Keeper struct {
 	Policy  controller.Policy
 	Logger  *slog.Logger
 
-	// Used by keepImage only.
-	leading       time.Time            // when this gateway became raft leader, or zero if it is not the leader
-	unregistered  map[string]time.Time // when each member was first seen alive in an unregistered incarnation
-	unreached     map[string]time.Time // when each member was last reported unreachable by some gateway
-	uplinks       uplinks
-	shownConflict string // the most recently logged conflict
+	// Used by reconcileImage only.
+	leaderSince    time.Time            // when this gateway became raft leader, or zero if it is not the leader
+	unregistered   map[string]time.Time // when each member was first seen alive in an unregistered incarnation
+	unreached      map[string]time.Time // when each member was last reported unreachable by some gateway
+	uplinks        uplinks
+	loggedConflict string // the most recently logged conflict
 
-	// Used by keepServers only.
-	serving        time.Time // like leading
-	removedChecked time.Time // when checkRemoved last sent requests
+	// Used by reconcileServers only.
+	serversLeaderSince time.Time // like leading
+	removedChecked     time.Time // when checkRemoved last sent requests
 }
 
 // Run runs the keeper until ctx is canceled. It always returns nil.
@@ -63,55 +63,55 @@ func (k *Keeper) Run(ctx context.Context) error {
 	case <-ctx.Done():
 		return nil
 	}
-	// keepServers runs in its own goroutine because it waits for gateways that may not respond, and that must
+	// reconcileServers runs in its own goroutine because it waits for gateways that may not respond, and that must
 	// not delay a failover.
 	var wg sync.WaitGroup
-	wg.Go(func() { k.each(ctx, k.keepServers) })
-	k.each(ctx, k.keepImage)
+	wg.Go(func() { k.loop(ctx, k.reconcileServers) })
+	k.loop(ctx, k.reconcileImage)
 	wg.Wait()
 	return nil
 }
 
-// each calls step on every event and every tick. The changes that step makes are events themselves, so once
-// step has done work roundsMax times, those events are ignored until the next tick.
-func (k *Keeper) each(ctx context.Context, step func(context.Context) (idle bool)) {
-	agreed, end := k.Quorum.Watch()
-	defer end()
-	var seen <-chan struct{}
+// loop calls step on every event and every tick. The changes that step makes are events themselves, so once
+// step has done work maxStepsPerTick times, those events are ignored until the next tick.
+func (k *Keeper) loop(ctx context.Context, step func(context.Context) (idle bool)) {
+	quorumChanged, stop := k.Quorum.Watch()
+	defer stop()
+	var membersChanged <-chan struct{}
 	if k.Changed != nil {
-		ch, end := k.Changed()
-		defer end()
-		seen = ch
+		ch, stop := k.Changed()
+		defer stop()
+		membersChanged = ch
 	}
 	tick := retry.NewTicker(keeperTick)
 	defer tick.Stop()
-	rounds := 0
+	steps := 0
 	for ctx.Err() == nil {
-		events := agreed
+		events := quorumChanged
 		if !step(ctx) {
-			rounds++
+			steps++
 		}
-		if rounds >= roundsMax {
+		if steps >= maxStepsPerTick {
 			events = nil
 		}
 		select {
 		case <-events:
-		case <-seen:
+		case <-membersChanged:
 		case <-tick.C:
-			rounds = 0
+			steps = 0
 		case <-ctx.Done():
 		}
 	}
 }
 
-// keepImage proposes any changes that are due if this gateway is the raft leader. It returns true if there
+// reconcileImage proposes any changes that are due if this gateway is the raft leader. It returns true if there
 // were none.
-func (k *Keeper) keepImage(ctx context.Context) (idle bool) {
+func (k *Keeper) reconcileImage(ctx context.Context) (idle bool) {
 	members := k.Members()
 	for _, m := range members {
 		k.Quorum.SetAddress(m.Name, m.Meta.Address)
-		k.Quorum.trans.heartbeats.agree(m.Name, m.State == gossip.Alive && m.Meta.RareHeartbeats, m.RoundTrip)
-		if len(failingAt(m.Name, members)) > 0 {
+		k.Quorum.trans.heartbeats.setRare(m.Name, m.State == gossip.Alive && m.Meta.RareHeartbeats, m.RoundTrip)
+		if len(unableToReach(m.Name, members)) > 0 {
 			k.unreached[m.Name] = time.Now()
 		}
 	}
@@ -119,7 +119,7 @@ func (k *Keeper) keepImage(ctx context.Context) (idle bool) {
 	k.uplinks.update(time.Now(), members)
 	k.adaptTimeouts(members)
 	k.replaceLeader(members)
-	if !k.lead(ctx) {
+	if !k.readyToLead(ctx) {
 		return true
 	}
 	img := k.Quorum.Image()
@@ -133,29 +133,29 @@ func (k *Keeper) keepImage(ctx context.Context) (idle bool) {
 	return k.proposeAll(ctx, controller.Decide(time.Now(), img, k.liveness(k.Quorum.c.Name, img, members), k.Policy))
 }
 
-// lead reports whether this gateway is the raft leader and its image includes all committed changes. Changes
+// readyToLead reports whether this gateway is the raft leader and its image includes all committed changes. Changes
 // computed from a stale image would just be rejected.
-func (k *Keeper) lead(ctx context.Context) bool {
+func (k *Keeper) readyToLead(ctx context.Context) bool {
 	q := k.Quorum
 	if _, self := q.Leader(); !self {
-		k.leading = time.Time{}
+		k.leaderSince = time.Time{}
 		return false
 	}
-	if q.machine.behind.Load() != nil {
-		q.handOver()
+	if q.fsm.behind.Load() != nil {
+		q.transferLeadership()
 		return false
 	}
 	if q.leadsTooEarly() {
 		_ = q.leadInNextEra(ctx) // fails only during shutdown
 		return false
 	}
-	if k.leading.IsZero() {
+	if k.leaderSince.IsZero() {
 		if q.await(ctx, func() raft.Future { return q.raft.Barrier(proposeTimeout) }) != nil {
 			return false
 		}
-		k.leading = time.Now()
-		if q.raft.CurrentTerm()/eraTerms > erasMax {
-			k.Logger.Warn("this site has been restarted so many times that restoring a disk from an image can lose records; to fix this, run `cistern site remove` without a name on all gateways", "starts", erasMax)
+		k.leaderSince = time.Now()
+		if q.raft.CurrentTerm()/termsPerGeneration > maxGeneration {
+			k.Logger.Warn("this site has been restarted so many times that restoring a disk from an image can lose records; to fix this, run `cistern site remove` without a name on all gateways", "starts", maxGeneration)
 		}
 	}
 	return ctx.Err() == nil
@@ -179,7 +179,7 @@ func (k *Keeper) proposeAll(ctx context.Context, changes []metadata.Change) (idl
 		}
 		if err != nil {
 			if !errors.Is(err, errNotLeader) && ctx.Err() == nil {
-				k.Logger.Warn("failed to apply a change to the site metadata", "change", kindOf(c), "error", err)
+				k.Logger.Warn("failed to apply a change to the site metadata", "change", changeKind(c), "error", err)
 			}
 			return false
 		}
@@ -199,18 +199,18 @@ func (k *Keeper) liveness(raftLeader string, img *metadata.Image, members []goss
 		m := img.Members[id]
 		g, ok := seen[m.Name]
 		if !ok { // never seen by this process
-			if d := now.Sub(k.leading); d > unseenGrace {
+			if d := now.Sub(k.leaderSince); d > unseenGrace {
 				list = append(list, controller.Liveness{Name: m.Name, For: d})
 			}
 			continue
 		}
-		l := controller.Liveness{Name: m.Name, Alive: present(g), For: now.Sub(g.Since), Unreached: g.Meta.Unreached.List()}
-		l.Disk, l.LeadsQuorum = diskOf(g), m.Name == raftLeader
+		l := controller.Liveness{Name: m.Name, Alive: present(g), For: now.Sub(g.Since), Unreachable: g.Meta.Unreachable.List()}
+		l.Disk, l.LeadsQuorum = diskState(g), m.Name == raftLeader
 		if last, ok := k.unreached[m.Name]; ok && l.Alive { // leadership must not follow a flapping link
 			l.For = min(l.For, now.Sub(last))
 		}
 		l.Unregistered = k.unregisteredFor(now, &m, g)
-		l.Uplink, l.UplinkFor = k.uplinks.of(now, m.Name)
+		l.Uplink, l.UplinkFor = k.uplinks.get(now, m.Name)
 		list = append(list, l)
 	}
 	return list
@@ -235,11 +235,11 @@ func present(m gossip.Member) bool { return m.State.Present() && !m.Meta.Leaving
 // watchConflict raises a conflict when gossip shows two sites. They are never merged, because each has its
 // own records and metadata.
 func (k *Keeper) watchConflict(members []gossip.Member) {
-	why := conflictOf(k.Quorum.Site(), members)
-	if why == k.shownConflict {
+	why := describeConflict(k.Quorum.Site(), members)
+	if why == k.loggedConflict {
 		return
 	}
-	k.shownConflict = why
+	k.loggedConflict = why
 	if why == "" {
 		k.Quorum.conflict.Store(nil)
 		k.Logger.Info("the site conflict is resolved")
@@ -249,30 +249,30 @@ func (k *Keeper) watchConflict(members []gossip.Member) {
 	k.Logger.Error("two sites have the same site key; no gateway can join until one of the sites is removed", "conflict", why)
 }
 
-// conflictOf describes the sites that gossip shows. It returns "" if there is only one.
-func conflictOf(site string, members []gossip.Member) string {
-	of := map[string][]string{}
+// describeConflict describes the sites that gossip shows. It returns "" if there is only one.
+func describeConflict(site string, members []gossip.Member) string {
+	bySite := map[string][]string{}
 	for _, m := range members {
-		if m.Meta.Formed != "" && present(m) {
-			of[m.Meta.Formed] = append(of[m.Meta.Formed], m.Name)
+		if m.Meta.SiteID != "" && present(m) {
+			bySite[m.Meta.SiteID] = append(bySite[m.Meta.SiteID], m.Name)
 		}
 	}
-	if site != "" && len(of[site]) == 0 {
-		of[site] = []string{"this gateway"}
+	if site != "" && len(bySite[site]) == 0 {
+		bySite[site] = []string{"this gateway"}
 	}
-	if len(of) < 2 {
+	if len(bySite) < 2 {
 		return ""
 	}
 	var text string
-	for _, id := range slices.Sorted(maps.Keys(of)) {
-		slices.Sort(of[id])
-		text += fmt.Sprintf("; site %s: %v", id, of[id])
+	for _, id := range slices.Sorted(maps.Keys(bySite)) {
+		slices.Sort(bySite[id])
+		text += fmt.Sprintf("; site %s: %v", id, bySite[id])
 	}
 	return text[2:]
 }
 
-// kindOf returns a name for a change that the keeper proposes, for use in log messages.
-func kindOf(c metadata.Change) string {
+// changeKind returns a name for a change that the keeper proposes, for use in log messages.
+func changeKind(c metadata.Change) string {
 	switch {
 	case c.Form != nil:
 		return "form"

@@ -49,7 +49,7 @@ func TestRemovedGateway(t *testing.T) {
 		s := newFormedSite(t, "a", "b", "c")
 		s.await("all registrations in gossip", func() bool {
 			for _, m := range s.list() {
-				if m.Meta.Incarnation == 0 || m.Meta.Formed == "" {
+				if m.Meta.Incarnation == 0 || m.Meta.SiteID == "" {
 					return false
 				}
 			}
@@ -105,7 +105,7 @@ func TestTwoSites(t *testing.T) {
 		two.start("b")
 		one.formed("a")
 		two.formed("b")
-		two.await("the site ID in gossip", func() bool { return two.list()[0].Meta.Formed != "" })
+		two.await("the site ID in gossip", func() bool { return two.list()[0].Meta.SiteID != "" })
 		for _, m := range two.list() {
 			one.set(m.Name, func(x *gossip.Member) { *x = m })
 		}
@@ -114,7 +114,7 @@ func TestTwoSites(t *testing.T) {
 		if n := len(one.nodes["a"].q.Servers()); n != 1 {
 			t.Errorf("got %d servers, want 1", n)
 		}
-		one.set("b", func(m *gossip.Member) { m.Meta.Formed = "" })
+		one.set("b", func(m *gossip.Member) { m.Meta.SiteID = "" })
 		one.await("the conflict to clear", func() bool { return one.nodes["a"].q.Status().Conflict == "" })
 	})
 }

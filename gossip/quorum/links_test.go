@@ -18,7 +18,7 @@ func TestLeaderThatIsCutOffIsReplaced(t *testing.T) {
 		first, term := s.leader(), s.term()
 		others := slices.DeleteFunc([]string{"a", "b", "c"}, func(name string) bool { return name == first })
 		report := func(name string) {
-			s.set(name, func(m *gossip.Member) { m.Meta.Unreached = gossip.Names(first) })
+			s.set(name, func(m *gossip.Member) { m.Meta.Unreachable = gossip.Names(first) })
 			time.Sleep(5 * keeperTick)
 		}
 		report(others[0])
@@ -71,11 +71,11 @@ func TestReportedGatewayIsNotSteady(t *testing.T) {
 }
 
 // Leadership does not move back to a gateway whose journal has failed.
-func TestLatchedGatewayHasFailingDisk(t *testing.T) {
+func TestFailedJournalCountsAsFailingDisk(t *testing.T) {
 	img := metadata.NewImage()
 	img.Members[1] = metadata.Member{ID: 1, Name: "a"}
-	live := new(Keeper).liveness("a", img, []gossip.Member{{Name: "a", Meta: gossip.Meta{FlashLatched: true}}})
-	if live[0].Disk != controller.DiskFails {
+	live := new(Keeper).liveness("a", img, []gossip.Member{{Name: "a", Meta: gossip.Meta{DiskFailed: true}}})
+	if live[0].Disk != controller.DiskFailing {
 		t.Errorf("got %+v, want DiskFails", live[0])
 	}
 }

@@ -94,7 +94,7 @@ func (n *notifier) notify(to Server) {
 		switch {
 		case err != nil:
 			next = n.latest() // do not retry; raft's own messages also carry the commit index
-		case !response.Success && refusals < notifyAgainMax && n.pause(notifyAgain<<refusals):
+		case !response.Success && refusals < maxNotifyRetries && n.sleep(notifyBackoff<<refusals):
 			refusals++
 			continue
 		}
@@ -102,19 +102,19 @@ func (n *notifier) notify(to Server) {
 	}
 }
 
-// A rejected message is resent up to notifyAgainMax times. The backoff starts at notifyAgain and doubles each
+// A rejected message is resent up to maxNotifyRetries times. The backoff starts at notifyBackoff and doubles each
 // time.
 const (
-	notifyAgain    = 2 * time.Millisecond
-	notifyAgainMax = 8
+	notifyBackoff    = 2 * time.Millisecond
+	maxNotifyRetries = 8
 )
 
-// pause sleeps for d. It returns false if this gateway shuts down in the meantime.
-func (n *notifier) pause(d time.Duration) bool {
+// sleep sleeps for d. It returns false if this gateway shuts down in the meantime.
+func (n *notifier) sleep(d time.Duration) bool {
 	select {
 	case <-time.After(d):
 		return true
-	case <-n.q.stopped:
+	case <-n.q.stopping:
 		return false
 	}
 }

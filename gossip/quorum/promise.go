@@ -22,16 +22,16 @@ type promise struct {
 	Agreed []string `msgpack:"agreed,omitempty"`
 }
 
-// promiseKeeper holds the promise that this gateway has made.
-type promiseKeeper struct {
-	mu    sync.Mutex
-	store *store
-	given *promise
+// promiseStore holds the promise that this gateway has made.
+type promiseStore struct {
+	mu      sync.Mutex
+	store   *store
+	current *promise
 }
 
 var keyPromise = []byte("cistern-promise")
 
-func (k *promiseKeeper) load(s *store) error {
+func (k *promiseStore) load(s *store) error {
 	k.store = s
 	b, err := s.Get(keyPromise)
 	if err != nil || b == nil {
@@ -41,15 +41,15 @@ func (k *promiseKeeper) load(s *store) error {
 	if err := msgpack.Unmarshal(b, p); err != nil {
 		return fmt.Errorf("promise: %w: %w", err, errDamaged)
 	}
-	k.given = p
+	k.current = p
 	return nil
 }
 
-// give persists p. It fails if an earlier promise to a different inviter is still valid.
-func (k *promiseKeeper) give(p *promise) error {
+// save persists p. It fails if an earlier promise to a different inviter is still valid.
+func (k *promiseStore) save(p *promise) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if g := k.given; g != nil {
+	if g := k.current; g != nil {
 		if g.Inviter != p.Inviter && !slices.Contains(p.Agreed, g.Inviter) {
 			return errPromised(g.Members)
 		}
@@ -65,7 +65,7 @@ func (k *promiseKeeper) give(p *promise) error {
 	if err := k.store.Set(keyPromise, b); err != nil {
 		return err
 	}
-	k.given = given
+	k.current = given
 	return nil
 }
 
@@ -75,10 +75,10 @@ func errPromised(members []string) error {
 }
 
 // includes reports whether this gateway has promised to form a site with the named gateway.
-func (k *promiseKeeper) includes(name string) bool {
+func (k *promiseStore) includes(name string) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return k.given != nil && slices.Contains(k.given.Members, name)
+	return k.current != nil && slices.Contains(k.current.Members, name)
 }
 
 // accept handles an invitation. It returns an error if this gateway declines.
@@ -91,5 +91,5 @@ func (q *Quorum) accept(p *promise) error {
 	case q.Bootstrapped():
 		return errors.New("this gateway already belongs to a site")
 	}
-	return q.promise.give(p)
+	return q.promise.save(p)
 }

@@ -31,15 +31,15 @@ func (q *Quorum) Propose(ctx context.Context, c metadata.Change) (metadata.Resul
 	}
 	select {
 	case <-q.started:
-	case <-q.stopped:
+	case <-q.stopping:
 		return metadata.Result{}, ErrStopped
 	case <-ctx.Done():
 		return metadata.Result{}, noLeader(ctx)
 	}
-	changed, end := q.Watch()
-	defer end()
+	changed, stop := q.Watch()
+	defer stop()
 	for {
-		r, err := q.offer(ctx, b)
+		r, err := q.tryPropose(ctx, b)
 		if !errors.Is(err, errNotLeader) {
 			return r, err
 		}
@@ -47,7 +47,7 @@ func (q *Quorum) Propose(ctx context.Context, c metadata.Change) (metadata.Resul
 		select {
 		case <-changed:
 		case <-time.After(q.c.Profile.Heartbeat / 4):
-		case <-q.stopped:
+		case <-q.stopping:
 			return metadata.Result{}, ErrStopped
 		case <-ctx.Done():
 			return metadata.Result{}, noLeader(ctx)
@@ -57,21 +57,21 @@ func (q *Quorum) Propose(ctx context.Context, c metadata.Change) (metadata.Resul
 
 func noLeader(ctx context.Context) error { return fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err()) }
 
-// offer makes a single attempt to propose a change. errNotLeader means that the change was not applied.
-func (q *Quorum) offer(ctx context.Context, change []byte) (metadata.Result, error) {
+// tryPropose makes a single attempt to propose a change. errNotLeader means that the change was not applied.
+func (q *Quorum) tryPropose(ctx context.Context, change []byte) (metadata.Result, error) {
 	leader, self := q.Leader()
 	switch {
 	case self:
-		return q.applyHere(ctx, change)
+		return q.applyLocal(ctx, change)
 	case leader == "" || leader == q.c.Name:
 		return metadata.Result{}, errNotLeader
 	}
 	return q.client.propose(ctx, leader, change)
 }
 
-// applyHere applies a proposed change if this gateway is the raft leader and has begun its cluster
+// applyLocal applies a proposed change if this gateway is the raft leader and has begun its cluster
 // generation.
-func (q *Quorum) applyHere(ctx context.Context, change []byte) (metadata.Result, error) {
+func (q *Quorum) applyLocal(ctx context.Context, change []byte) (metadata.Result, error) {
 	if q.awaitsEra() {
 		return metadata.Result{}, errNotLeader
 	}
@@ -81,12 +81,12 @@ func (q *Quorum) applyHere(ctx context.Context, change []byte) (metadata.Result,
 // apply appends a change to the raft log and waits for the result, if this gateway is the raft leader.
 func (q *Quorum) apply(ctx context.Context, change []byte) (metadata.Result, error) {
 	var none metadata.Result
-	if q.machine.behind.Load() != nil {
+	if q.fsm.behind.Load() != nil {
 		return none, errNotLeader // this gateway cannot apply the change, so it would have no result to return
 	}
 	select {
 	case q.proposals <- struct{}{}:
-	case <-q.stopped:
+	case <-q.stopping:
 		return none, ErrStopped
 	case <-ctx.Done():
 		return none, noLeader(ctx)
@@ -101,15 +101,15 @@ func (q *Quorum) apply(ctx context.Context, change []byte) (metadata.Result, err
 	}()
 	select {
 	case err := <-done:
-		return resultOf(f, err)
-	case <-q.ended:
+		return applyResult(f, err)
+	case <-q.done:
 		return none, fmt.Errorf("%w: %w", ErrUnknownOutcome, ErrStopped)
 	case <-ctx.Done():
 		return none, fmt.Errorf("%w: %w", ErrUnknownOutcome, ctx.Err())
 	}
 }
 
-func resultOf(f raft.ApplyFuture, err error) (metadata.Result, error) {
+func applyResult(f raft.ApplyFuture, err error) (metadata.Result, error) {
 	switch {
 	case err == nil:
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress), errors.Is(err, raft.ErrEnqueueTimeout):

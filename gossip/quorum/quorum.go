@@ -20,15 +20,15 @@ import (
 type Quorum struct {
 	c        Config
 	store    *store
-	machine  *machine
+	fsm      *stateMachine
 	watch    retry.Watchers
 	book     *addressBook
-	promise  promiseKeeper
+	promise  promiseStore
 	restored restoreGuard
 
 	started  chan struct{} // closed once raft is set and running
-	stopped  chan struct{} // closed when Run starts shutting down
-	ended    chan struct{} // closed when Run returns; raft responds to no requests after that
+	stopping chan struct{} // closed when Run starts shutting down
+	done     chan struct{} // closed when Run returns; raft responds to no requests after that
 	raft     *raft.Raft    // access through running
 	trans    *raftTransport
 	client   *client
@@ -56,22 +56,22 @@ func Open(c Config) (*Quorum, error) {
 	if err != nil {
 		return nil, err
 	}
-	q := &Quorum{c: c, store: s, book: &addressBook{self: c.Name, at: map[string]string{}},
+	q := &Quorum{c: c, store: s, book: &addressBook{self: c.Name, addrs: map[string]string{}},
 		restored: restoreGuard{diverged: make(chan struct{})},
-		started:  make(chan struct{}), stopped: make(chan struct{}), ended: make(chan struct{}), proposals: make(chan struct{}, proposalsMax)}
+		started:  make(chan struct{}), stopping: make(chan struct{}), done: make(chan struct{}), proposals: make(chan struct{}, proposalsMax)}
 	q.book.servers = q.Servers
-	q.machine = newMachine(s, &q.watch, c.Logger)
-	if err := errors.Join(q.machine.load(snapshots{s}), q.promise.load(s)); err != nil {
+	q.fsm = newStateMachine(s, &q.watch, c.Logger)
+	if err := errors.Join(q.fsm.load(snapshots{s}), q.promise.load(s)); err != nil {
 		return nil, errors.Join(fmt.Errorf("open %s: %w", c.Dir, err), s.close())
 	}
 	q.client, q.notifier = newClient(c.Port, q.book), newNotifier(q)
-	q.machine.applied = q.notifier.committed
+	q.fsm.applied = q.notifier.committed
 	return q, nil
 }
 
 // load restores the newest snapshot, so that Open fails if the snapshot is unreadable and an image is
 // available before raft starts.
-func (m *machine) load(s snapshots) error {
+func (m *stateMachine) load(s snapshots) error {
 	b, err := s.Get(keySite)
 	if err != nil {
 		return err
@@ -94,18 +94,18 @@ func (m *machine) load(s snapshots) error {
 // leadership before it stops. When Run returns, the file is closed and all goroutines have exited, except for
 // any that are waiting on a future that raft never completes.
 //
-// Run returns [ErrNotEnded] if raft does not shut down in time, in which case raft is still running and the
+// Run returns [ErrShutdownTimeout] if raft does not shut down in time, in which case raft is still running and the
 // file is still open. It stops without being canceled and returns [ErrDiverged] if the site's log contradicts
 // this gateway's.
 func (q *Quorum) Run(ctx context.Context) error {
 	err := q.start()
 	if err != nil {
-		close(q.stopped)
+		close(q.stopping)
 		return errors.Join(err, q.store.close())
 	}
-	defer close(q.ended)
+	defer close(q.done)
 	serving, stopServing := context.WithCancel(context.Background())
-	q.tasks.spawn(func() { q.follow(serving) })
+	q.tasks.spawn(func() { q.watchLeader(serving) })
 	q.tasks.spawn(func() { q.serve(serving) })
 	q.tasks.spawn(func() { q.notifier.run(serving) })
 	close(q.started)
@@ -114,27 +114,27 @@ func (q *Quorum) Run(ctx context.Context) error {
 	case <-ctx.Done():
 	case <-q.restored.diverged:
 	}
-	close(q.stopped)
-	began := time.Now()
-	q.handOver()
-	q.settle(began.Add(stopSettle))
+	close(q.stopping)
+	start := time.Now()
+	q.transferLeadership()
+	q.waitForProposals(start.Add(pendingDeadline))
 	stopServing()
-	ended := make(chan error, 1)
-	go func() { ended <- q.end() }()
+	done := make(chan error, 1)
+	go func() { done <- q.shutdown() }()
 	select {
-	case err := <-ended:
+	case err := <-done:
 		return err
-	case <-time.After(time.Until(began.Add(stopEnd))):
-		q.c.Logger.Warn("raft did not stop in time; its goroutines remain until the process exits", "stacks", goroutines())
+	case <-time.After(time.Until(start.Add(shutdownDeadline))):
+		q.c.Logger.Warn("raft did not stop in time; its goroutines remain until the process exits", "stacks", goroutineStacks())
 		if q.hasDiverged() {
-			return errors.Join(ErrDiverged, ErrNotEnded)
+			return errors.Join(ErrDiverged, ErrShutdownTimeout)
 		}
-		return ErrNotEnded
+		return ErrShutdownTimeout
 	}
 }
 
-// end shuts raft down, waits for all goroutines and closes the store.
-func (q *Quorum) end() error {
+// shutdown shuts raft down, waits for all goroutines and closes the store.
+func (q *Quorum) shutdown() error {
 	stopping := q.raft.Shutdown()
 	err := q.trans.Close() // before waiting, so that raft sends nothing more
 	q.store.stopRetries()
@@ -148,11 +148,11 @@ func (q *Quorum) end() error {
 	return errors.Join(err, q.store.close())
 }
 
-// stacksMax is the maximum length in bytes of the stack dump that goroutines returns.
-const stacksMax = 32 << 10
+// maxStackDumpBytes is the maximum length in bytes of the stack dump that goroutines returns.
+const maxStackDumpBytes = 32 << 10
 
-// goroutines returns the stack traces of raft's goroutines and this package's, for logging.
-func goroutines() string {
+// goroutineStacks returns the stack traces of raft's goroutines and this package's, for logging.
+func goroutineStacks() string {
 	b := make([]byte, 1<<20)
 	var ours []string
 	for stack := range strings.SplitSeq(string(b[:runtime.Stack(b, true)]), "\n\n") {
@@ -161,19 +161,19 @@ func goroutines() string {
 		}
 	}
 	text := strings.Join(ours, "\n\n")
-	return text[:min(len(text), stacksMax)]
+	return text[:min(len(text), maxStackDumpBytes)]
 }
 
 func (q *Quorum) start() error {
 	q.trans = newTransport(&q.c, newStreamLayer(&q.c), q.book, q)
-	cache, err := raft.NewLogCache(logCache, q.store)
+	cache, err := raft.NewLogCache(logCacheSize, q.store)
 	if err == nil {
-		err = q.restored.begin(q.store)
+		err = q.restored.load(q.store)
 	}
 	if err != nil {
 		return err
 	}
-	r, err := raft.NewRaft(raftConfig(&q.c), q.machine, cache, q.store, snapshots{q.store}, q.trans)
+	r, err := raft.NewRaft(raftConfig(&q.c), q.fsm, cache, q.store, snapshots{q.store}, q.trans)
 	if err != nil {
 		return fmt.Errorf("start raft: %w", errors.Join(err, q.trans.Close()))
 	}
@@ -187,15 +187,15 @@ func raftConfig(c *Config) *raft.Config {
 	r.LocalID = raft.ServerID(c.Name)
 	r.HeartbeatTimeout, r.ElectionTimeout = c.Profile.Heartbeat, c.Profile.Election
 	r.LeaderLeaseTimeout, r.CommitTimeout = c.Profile.Lease, c.Profile.Commit
-	r.TrailingLogs, r.SnapshotThreshold, r.SnapshotInterval = trailingLogs, snapshotEvery, 30*time.Second
+	r.TrailingLogs, r.SnapshotThreshold, r.SnapshotInterval = trailingLogs, snapshotThreshold, 30*time.Second
 	r.ShutdownOnRemove = false // a removed gateway may be added again
 	r.NoLegacyTelemetry = true
 	r.Logger = newRaftLog(c.Logger)
 	return r
 }
 
-// follow wakes the watchers when the raft leader changes.
-func (q *Quorum) follow(ctx context.Context) {
+// watchLeader wakes the watchers when the raft leader changes.
+func (q *Quorum) watchLeader(ctx context.Context) {
 	events := make(chan raft.Observation, 16)
 	o := raft.NewObserver(events, false, func(o *raft.Observation) bool {
 		switch o.Data.(type) {
@@ -216,17 +216,17 @@ func (q *Quorum) follow(ctx context.Context) {
 	}
 }
 
-// handOver transfers raft leadership to another voter if this gateway is the leader.
-func (q *Quorum) handOver() {
-	if q.raft.State() == raft.Leader && len(votersOf(q.Servers())) > 1 {
+// transferLeadership transfers raft leadership to another voter if this gateway is the leader.
+func (q *Quorum) transferLeadership() {
+	if q.raft.State() == raft.Leader && len(voterNames(q.Servers())) > 1 {
 		q.awaitSuccessor(q.raft.LeadershipTransfer())
 	}
 }
 
-func (q *Quorum) awaitSuccessor(moved raft.Future) {
-	ctx, cancel := context.WithTimeout(context.Background(), stopHandOver)
+func (q *Quorum) awaitSuccessor(transfer raft.Future) {
+	ctx, cancel := context.WithTimeout(context.Background(), transferDeadline)
 	defer cancel()
-	if err := q.await(ctx, func() raft.Future { return moved }); err != nil {
+	if err := q.await(ctx, func() raft.Future { return transfer }); err != nil {
 		q.c.Logger.Warn("failed to transfer raft leadership", "error", err)
 	}
 }
@@ -245,19 +245,19 @@ func (q *Quorum) await(ctx context.Context, start func() raft.Future) error {
 		return err
 	case <-ctx.Done():
 		return ctx.Err()
-	case <-q.ended:
+	case <-q.done:
 		return raft.ErrRaftShutdown
 	}
 }
 
-// settle waits for this gateway's pending changes and blocks new ones. Shutting down raft could drop their
+// waitForProposals waits for this gateway's pending changes and blocks new ones. Shutting down raft could drop their
 // results (see await), which would leave their outcome unknown.
-func (q *Quorum) settle(limit time.Time) {
-	late := time.After(time.Until(limit))
+func (q *Quorum) waitForProposals(deadline time.Time) {
+	timeout := time.After(time.Until(deadline))
 	for range cap(q.proposals) {
 		select {
 		case q.proposals <- struct{}{}: // never released, so no new change can start
-		case <-late:
+		case <-timeout:
 			return
 		}
 	}
@@ -272,11 +272,11 @@ func (q *Quorum) running() (*raft.Raft, bool) {
 }
 
 // Image returns the site's metadata as of the last change applied on this gateway.
-func (q *Quorum) Image() *metadata.Image { return q.machine.image.Load() }
+func (q *Quorum) Image() *metadata.Image { return q.fsm.image.Load() }
 
 // Site returns the random ID of this gateway's site, or "" if it does not belong to one yet. Unlike
-// Image().Site, it is available as soon as Open returns. It is announced in gossip.Meta.Formed.
-func (q *Quorum) Site() string { return text(q.machine.site.Load()) }
+// Image().Site, it is available as soon as Open returns. It is announced in gossip.Meta.Meta.Formed.
+func (q *Quorum) Site() string { return stringOrEmpty(q.fsm.site.Load()) }
 
 // FlushTime returns how long a flush of raft.db has typically taken over the last few minutes.
 func (q *Quorum) FlushTime() time.Duration { return q.store.flushes.Typical() }
@@ -332,14 +332,14 @@ func (q *Quorum) Servers() []Server {
 	if f.Error() != nil {
 		return nil
 	}
-	return serversOf(f.Configuration())
+	return fromRaftConfiguration(f.Configuration())
 }
 
 // SetAddress sets the current address of a gateway. Raft immediately uses it instead of the address in its
 // configuration.
 func (q *Quorum) SetAddress(name, address string) { q.book.set(name, address) }
 
-func votersOf(servers []Server) (names []string) {
+func voterNames(servers []Server) (names []string) {
 	for _, s := range servers {
 		if s.Voter {
 			names = append(names, s.Name)

@@ -33,7 +33,7 @@ func formSite(t *testing.T, n int) {
 	s := newSite(t, n)
 	s.start(names(n)...)
 	s.formed(names(n)...)
-	voters := len(votersOf(s.nodes["g1"].q.Servers()))
+	voters := len(voterNames(s.nodes["g1"].q.Servers()))
 	if want := min(n, 5); voters != want {
 		t.Errorf("%d gateways have %d voters, want %d", n, voters, want)
 	}
@@ -95,7 +95,7 @@ func TestRestartOfAll(t *testing.T) {
 }
 
 // Followers apply a change immediately rather than on the next heartbeat.
-func TestFollowersApplyAtOnce(t *testing.T) {
+func TestFollowersApplyImmediately(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a", "b", "c")
 		for i := range 20 {
@@ -151,7 +151,7 @@ func TestNewGatewayGetsSnapshot(t *testing.T) {
 		s.start("b")
 		s.formed("a", "b")
 		s.await("the whole image at b", func() bool { return len(s.nodes["b"].q.Image().Streams) == 30 })
-		s.await("b to become a voter", func() bool { return len(votersOf(q.Servers())) == 2 })
+		s.await("b to become a voter", func() bool { return len(voterNames(q.Servers())) == 2 })
 		old := s.nodes["b"]
 		old.stop()
 		s.boot("b", old.addr, old.dir)
@@ -226,7 +226,7 @@ func TestStopWaitsForChanges(t *testing.T) {
 	})
 }
 
-// If a task never exits, shutdown gives up after stopEnd. Committed changes are on disk, and the process is
+// If a task never exits, shutdown gives up after shutdownDeadline. Committed changes are on disk, and the process is
 // about to exit anyway.
 func TestStopTimeout(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
@@ -235,8 +235,8 @@ func TestStopTimeout(t *testing.T) {
 		pending, began := make(chan struct{}), time.Now()
 		n.q.tasks.spawn(func() { <-pending })
 		n.stop()
-		if took := time.Since(began); !errors.Is(n.err, ErrNotEnded) || took != stopEnd {
-			t.Errorf("Run returned %v after %s, want ErrNotEnded after %s", n.err, took, stopEnd)
+		if took := time.Since(began); !errors.Is(n.err, ErrShutdownTimeout) || took != shutdownDeadline {
+			t.Errorf("Run returned %v after %s, want ErrNotEnded after %s", n.err, took, shutdownDeadline)
 		}
 		close(pending)
 	})

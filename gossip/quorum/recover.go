@@ -54,7 +54,7 @@ func Inspect(dir string) (Report, error) {
 
 // inspect replays the whole log, as raft.RecoverCluster does.
 func inspect(s *store) (Report, error) {
-	m := newMachine(nil, &retry.Watchers{}, slog.New(slog.DiscardHandler))
+	m := newStateMachine(nil, &retry.Watchers{}, slog.New(slog.DiscardHandler))
 	if err := m.load(snapshots{s}); err != nil {
 		return Report{}, err
 	}
@@ -63,15 +63,15 @@ func inspect(s *store) (Report, error) {
 		return Report{}, err
 	}
 	var r Report
-	var given promiseKeeper
-	if err := given.load(s); err != nil {
+	var promises promiseStore
+	if err := promises.load(s); err != nil {
 		return Report{}, err
 	}
-	if given.given != nil {
-		r.Promised = given.given.Members
+	if promises.current != nil {
+		r.Promised = promises.current.Members
 	}
 	if len(list) > 0 {
-		r.LogIndex, r.Term, r.Servers = list[0].Index, list[0].Term, serversOf(list[0].Configuration)
+		r.LogIndex, r.Term, r.Servers = list[0].Index, list[0].Term, fromRaftConfiguration(list[0].Configuration)
 	}
 	last, err := s.LastIndex()
 	if err != nil {
@@ -87,7 +87,7 @@ func inspect(s *store) (Report, error) {
 		case raft.LogCommand:
 			m.Apply(&l)
 		case raft.LogConfiguration:
-			r.Servers = serversOf(raft.DecodeConfiguration(l.Data))
+			r.Servers = fromRaftConfiguration(raft.DecodeConfiguration(l.Data))
 		}
 	}
 	if why := m.behind.Load(); why != nil {
@@ -141,10 +141,10 @@ func Recover(dir string, self Server) (Report, error) {
 	}
 	self.Voter = true
 	before.NewSite = newSiteID()
-	m := &recovering{machine: newMachine(nil, &retry.Watchers{}, slog.New(slog.DiscardHandler)), site: before.NewSite, name: self.Name}
+	m := &recoveryMachine{stateMachine: newStateMachine(nil, &retry.Watchers{}, slog.New(slog.DiscardHandler)), site: before.NewSite, name: self.Name}
 	c := raftConfig(&Config{Name: self.Name, Profile: Wired(), Logger: slog.New(slog.DiscardHandler)})
-	_, nowhere := raft.NewInmemTransport(raft.ServerAddress(self.Address))
-	err = raft.RecoverCluster(c, m, s, s, snapshots{s}, nowhere, configurationOf([]Server{self}))
+	_, inmem := raft.NewInmemTransport(raft.ServerAddress(self.Address))
+	err = raft.RecoverCluster(c, m, s, s, snapshots{s}, inmem, toRaftConfiguration([]Server{self}))
 	if err == nil {
 		err = s.Set(keySite, []byte(before.NewSite))
 	}
@@ -154,19 +154,19 @@ func Recover(dir string, self Server) (Report, error) {
 	return before, errors.Join(err, s.close())
 }
 
-// recovering is a state machine whose snapshots carry a new site ID and higher epochs.
-type recovering struct {
-	*machine
+// recoveryMachine is a state machine whose snapshots carry a new site ID and higher epochs.
+type recoveryMachine struct {
+	*stateMachine
 	site string
 	name string // the surviving gateway
 }
 
 // Snapshot implements raft.FSM.
-func (r *recovering) Snapshot() (raft.FSMSnapshot, error) {
-	if _, err := r.machine.Snapshot(); err != nil {
+func (r *recoveryMachine) Snapshot() (raft.FSMSnapshot, error) {
+	if _, err := r.stateMachine.Snapshot(); err != nil {
 		return nil, err
 	}
-	img := r.machine.image.Load().Clone()
+	img := r.stateMachine.image.Load().Clone()
 	img.Site = r.site
 	if len(img.Members) > 2 { // the others were a majority and may have acknowledged records that this metadata does not reflect
 		img.Losses = append(slices.Clip(img.Losses), metadata.Loss{Cause: metadata.LossRecovered, Gateway: r.name})

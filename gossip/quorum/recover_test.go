@@ -20,7 +20,7 @@ func TestRecover(t *testing.T) {
 		s.crashAll()
 
 		r, err := Inspect(old["a"].dir)
-		if err != nil || r.Site != id || len(r.Members) != 3 || len(votersOf(r.Servers)) != 3 || r.Image.Streams["kept"] == nil {
+		if err != nil || r.Site != id || len(r.Members) != 3 || len(voterNames(r.Servers)) != 3 || r.Image.Streams["kept"] == nil {
 			t.Fatalf("got %+v, %v, want site %s with 3 voters and the stream \"kept\"", r, err, id)
 		}
 		p := r.Image.Streams["kept"].Partitions[0]
@@ -58,7 +58,7 @@ func TestRecover(t *testing.T) {
 		}
 		s.boot("b", old["b"].addr, old["b"].dir)
 		s.await("b to join", func() bool { return s.hasStream("b", "after") })
-		s.await("b to become a voter", func() bool { return len(votersOf(s.nodes["a"].q.Servers())) == 2 })
+		s.await("b to become a voter", func() bool { return len(voterNames(s.nodes["a"].q.Servers())) == 2 })
 	})
 }
 

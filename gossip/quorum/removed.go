@@ -25,8 +25,8 @@ func (q *Quorum) Removed() bool { return q.removal.Load() != nil }
 // RemovedCleanly reports whether this gateway was removed and the site has all acknowledged records without
 // it.
 func (q *Quorum) RemovedCleanly() bool {
-	a := q.removal.Load()
-	return a != nil && a.Complete
+	resp := q.removal.Load()
+	return resp != nil && resp.Complete
 }
 
 // checkRemoved asks the other gateways of the site whether this gateway was removed. It does so only while no
@@ -47,17 +47,17 @@ func (k *Keeper) checkRemoved(ctx context.Context, members []gossip.Member, lead
 	known := q.lastCommitted()
 	var wg sync.WaitGroup
 	for _, m := range members {
-		if m.Name == q.c.Name || !present(m) || m.Meta.Formed != site {
+		if m.Name == q.c.Name || !present(m) || m.Meta.SiteID != site {
 			continue
 		}
 		wg.Go(func() {
-			a, err := q.client.call(ctx, m.Name, request{Kind: kindStatus, Index: known.index, Term: known.term})
+			resp, err := q.client.call(ctx, m.Name, request{Kind: kindStatus, Index: known.index, Term: known.term})
 			switch {
-			case err != nil || a.Status != statusOK || a.Site != site:
-			case a.Diverged: // the site was restored to a point before this gateway joined
+			case err != nil || resp.Status != statusOK || resp.Site != site:
+			case resp.Diverged: // the site was restored to a point before this gateway joined
 				q.diverge(fmt.Errorf("%w: its leader knows neither this gateway nor entry %d of term %d", ErrDiverged, known.index, known.term))
-			case a.Removed:
-				q.removal.Store(&a)
+			case resp.Removed:
+				q.removal.Store(&resp)
 				q.watch.Wake()
 			}
 		})
@@ -69,11 +69,11 @@ func (k *Keeper) checkRemoved(ctx context.Context, members []gossip.Member, lead
 // because a follower's image may be stale. A gateway that is in the raft configuration may just not have
 // registered yet, so it is not considered removed.
 func (q *Quorum) hasRemoved(name string) bool {
-	if _, self := q.Leader(); !self || q.machine.behind.Load() != nil {
+	if _, self := q.Leader(); !self || q.fsm.behind.Load() != nil {
 		return false
 	}
 	img := q.Image()
-	if _, is := img.Member(name); is || img.Site == "" {
+	if _, member := img.Member(name); member || img.Site == "" {
 		return false
 	}
 	return !slices.ContainsFunc(q.Servers(), func(s Server) bool { return s.Name == name })

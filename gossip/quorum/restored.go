@@ -21,24 +21,24 @@ import (
 // from the raft leader, just like a gateway with a new disk.
 var ErrDiverged = errors.New("the changes that the site committed differ from those that this gateway applied")
 
-// eraTerms is the number of raft terms in a cluster generation. A site is assumed to hold fewer than half
+// termsPerGeneration is the number of raft terms in a cluster generation. A site is assumed to hold fewer than half
 // that many elections between the time a disk image is taken and the time it is restored.
-const eraTerms = 1 << 16
+const termsPerGeneration = 1 << 16
 
-// erasMax is the last cluster generation that raises the partitions' epochs, which are 31 bits wide. It
+// maxGeneration is the last cluster generation that raises the partitions' epochs, which are 31 bits wide. It
 // leaves at least 99 million epochs for ordinary elections.
-const erasMax = 25_000
+const maxGeneration = 25_000
 
 const (
-	longestFirst = 10 * time.Second       // for this long after startup, vote only for a candidate with the longest reachable log
-	queryTimeout = 300 * time.Millisecond // for responses from other gateways
+	longestLogWindow = 10 * time.Second       // for this long after startup, vote only for a candidate with the longest reachable log
+	queryTimeout     = 300 * time.Millisecond // for responses from other gateways
 )
 
 // restoreGuard tracks whether this gateway's log, term and vote are known to be current. After a restart they
 // may be stale, because restoring a disk from an image leaves no trace. A restored gateway may have voted in
 // terms that it does not remember and acknowledged entries that it no longer has.
 type restoreGuard struct {
-	began time.Time
+	startedAt time.Time
 	// firstTerm is the first term in which this gateway has definitely not voted. Zero means that any term is
 	// safe, because the log is empty or was found to match a raft leader's.
 	firstTerm atomic.Uint64
@@ -47,21 +47,21 @@ type restoreGuard struct {
 	// same terms, raft would mistake different entries for the same one.
 	spread uint64
 
-	longest  atomic.Pointer[ballot] // the last candidate found to have the longest reachable log
-	standing atomic.Bool            // whether a goroutine started by mayStand is running
+	longest     atomic.Pointer[ballot] // the last candidate found to have the longest reachable log
+	campaigning atomic.Bool            // whether a goroutine started by mayCampaign is running
 
 	once     sync.Once
 	diverged chan struct{} // closed on the first ErrDiverged
 }
 
-// begin loads the state from the store. It is called before raft starts.
-func (r *restoreGuard) begin(s *store) error {
-	r.began, r.spread = time.Now(), rand.Uint64N(eraTerms/2)
+// load loads the state from the store. It is called before raft starts.
+func (r *restoreGuard) load(s *store) error {
+	r.startedAt, r.spread = time.Now(), rand.Uint64N(termsPerGeneration/2)
 	last, err := s.LastIndex()
-	kept, listErr := snapshots{s}.List()
+	stored, listErr := snapshots{s}.List()
 	term, termErr := s.GetUint64(keyTerm)
-	if last > 0 || len(kept) > 0 {
-		r.firstTerm.Store((term/eraTerms + 1) * eraTerms)
+	if last > 0 || len(stored) > 0 {
+		r.firstTerm.Store((term/termsPerGeneration + 1) * termsPerGeneration)
 	}
 	return errors.Join(err, listErr, termErr)
 }
@@ -76,7 +76,7 @@ type ballot struct {
 
 // mayVote implements rpcFilter. While its log is empty, this gateway votes only for gateways with which it
 // has promised to form a site.
-func (q *Quorum) mayVote(b ballot) (yes bool, term uint64) {
+func (q *Quorum) mayVote(b ballot) (ok bool, term uint64) {
 	first := q.restored.firstTerm.Load()
 	switch {
 	case q.raft.LastIndex() == 0:
@@ -86,20 +86,20 @@ func (q *Quorum) mayVote(b ballot) (yes bool, term uint64) {
 	case !b.pre && b.term < first:
 		return false, first + q.restored.spread
 	}
-	return time.Since(q.restored.began) > longestFirst || q.hasLongest(b), 0
+	return time.Since(q.restored.startedAt) > longestLogWindow || q.hasLongestLog(b), 0
 }
 
-// hasLongest reports whether no reachable voter has a longer log than the candidate. This ensures that if all
+// hasLongestLog reports whether no reachable voter has a longer log than the candidate. This ensures that if all
 // gateways of a site were restored, the one with the newest disk image becomes the leader. An unresponsive
 // voter delays the vote by queryTimeout, once per candidate.
-func (q *Quorum) hasLongest(b ballot) bool {
+func (q *Quorum) hasLongestLog(b ballot) bool {
 	known := q.restored.longest.Load()
 	checked := known != nil && known.candidate == b.candidate && known.last == b.last
 	if checked && !b.pre {
 		return true
 	}
-	others := slices.DeleteFunc(votersOf(q.Servers()), func(name string) bool { return name == q.c.Name || name == b.candidate })
-	if slices.ContainsFunc(q.queryAll(others), func(a answer) bool { return b.last.isBefore(entryID{a.Last, a.LastTerm}) }) {
+	others := slices.DeleteFunc(voterNames(q.Servers()), func(name string) bool { return name == q.c.Name || name == b.candidate })
+	if slices.ContainsFunc(q.queryAll(others), func(resp answer) bool { return b.last.isBefore(entryID{resp.Last, resp.LastTerm}) }) {
 		return false
 	}
 	q.restored.longest.Store(&b)
@@ -124,67 +124,67 @@ func (q *Quorum) queryAll(names []string) (answers []answer) {
 	all := make([]answer, len(names))
 	for i, name := range names {
 		wg.Go(func() {
-			a, err := q.client.call(ctx, name, request{Kind: kindStatus})
-			if err == nil && a.Status == statusOK && a.Site == q.Site() {
-				all[i] = a
+			resp, err := q.client.call(ctx, name, request{Kind: kindStatus})
+			if err == nil && resp.Status == statusOK && resp.Site == q.Site() {
+				all[i] = resp
 			}
 		})
 	}
 	wg.Wait()
-	return slices.DeleteFunc(all, func(a answer) bool { return a.Last == 0 })
+	return slices.DeleteFunc(all, func(resp answer) bool { return resp.Last == 0 })
 }
 
 // compareEntries returns ErrDiverged if a raft leader's entries contradict those that this gateway has
 // applied.
-func (q *Quorum) compareEntries(a *raft.AppendEntriesRequest) error {
-	if a.Term < q.raft.CurrentTerm() {
-		return q.compareFormer(a.Term, a.LeaderCommitIndex)
+func (q *Quorum) compareEntries(req *raft.AppendEntriesRequest) error {
+	if req.Term < q.raft.CurrentTerm() {
+		return q.compareStaleLeader(req.Term, req.LeaderCommitIndex)
 	}
-	if leader := string(a.ID); q.hasBegunOtherSite(leader) {
+	if leader := string(req.ID); q.startedOtherSite(leader) {
 		return fmt.Errorf("%w: this gateway started forming a site that does not include the leader %s", ErrDiverged, leader)
 	}
-	if a.PrevLogEntry == 0 {
+	if req.PrevLogEntry == 0 {
 		return nil // a heartbeat, or the very first entry
 	}
 	applied := q.raft.AppliedIndex()
-	known, err := q.agrees(entryID{a.PrevLogEntry, a.PrevLogTerm}, applied)
-	for _, l := range a.Entries {
+	known, err := q.hasEntry(entryID{req.PrevLogEntry, req.PrevLogTerm}, applied)
+	for _, l := range req.Entries {
 		if err == nil && l.Index <= applied {
-			_, err = q.agrees(entryID{l.Index, l.Term}, applied)
+			_, err = q.hasEntry(entryID{l.Index, l.Term}, applied)
 		}
 	}
-	upToDate := len(a.Entries) == 0 && a.PrevLogEntry >= a.LeaderCommitIndex
+	upToDate := len(req.Entries) == 0 && req.PrevLogEntry >= req.LeaderCommitIndex
 	if err == nil && known && upToDate {
 		q.restored.firstTerm.Store(0)
 	}
 	return err
 }
 
-// hasBegunOtherSite reports whether the log that this gateway started with belongs to a site that was never
+// startedOtherSite reports whether the log that this gateway started with belongs to a site that was never
 // formed and did not include the leader. The first entry of every site has term 1, so raft would keep that
 // entry, and with it the wrong set of voters.
-func (q *Quorum) hasBegunOtherSite(leader string) bool {
+func (q *Quorum) startedOtherSite(leader string) bool {
 	if q.restored.firstTerm.Load() == 0 || q.Site() != "" {
 		return false
 	}
 	return !slices.ContainsFunc(q.Servers(), func(s Server) bool { return s.Name == leader })
 }
 
-// compareFormer checks a request from the leader of an earlier term, which raft will reject. Entries of later
+// compareStaleLeader checks a request from the leader of an earlier term, which raft will reject. Entries of later
 // terms should always come after the ones that this leader committed. If they do not, restored gateways have
 // carried on without this one, and it must not depose their leader.
-func (q *Quorum) compareFormer(term, committed uint64) error {
+func (q *Quorum) compareStaleLeader(term, committed uint64) error {
 	index := min(committed, q.raft.LastIndex())
-	here, err := q.store.termOf(index)
-	if err == nil && here > term {
-		return fmt.Errorf("%w: its leader of term %d has committed %d entries, but entry %d here is of term %d", ErrDiverged, term, committed, index, here)
+	localTerm, err := q.store.termOf(index)
+	if err == nil && localTerm > term {
+		return fmt.Errorf("%w: its leader of term %d has committed %d entries, but entry %d here is of term %d", ErrDiverged, term, committed, index, localTerm)
 	}
 	return err
 }
 
-// agrees reports whether this gateway has the same entry as a raft leader. It returns ErrDiverged if it
+// hasEntry reports whether this gateway has the same entry as a raft leader. It returns ErrDiverged if it
 // applied a different entry at that index.
-func (q *Quorum) agrees(theirs entryID, applied uint64) (bool, error) {
+func (q *Quorum) hasEntry(theirs entryID, applied uint64) (bool, error) {
 	term, err := q.store.termOf(theirs.index)
 	switch {
 	case err != nil:
@@ -201,7 +201,7 @@ func (q *Quorum) agrees(theirs entryID, applied uint64) (bool, error) {
 // move backward.
 func (q *Quorum) compareSnapshot(r *raft.InstallSnapshotRequest) error {
 	if r.Term < q.raft.CurrentTerm() {
-		return q.compareFormer(r.Term, r.LastLogIndex)
+		return q.compareStaleLeader(r.Term, r.LastLogIndex)
 	}
 	if last := q.raft.LastIndex(); r.LastLogIndex < last {
 		return fmt.Errorf("%w: its snapshot ends at %d, but this gateway's log ends at %d", ErrDiverged, r.LastLogIndex, last)
@@ -209,13 +209,13 @@ func (q *Quorum) compareSnapshot(r *raft.InstallSnapshotRequest) error {
 	return nil
 }
 
-// mayStand implements rpcFilter. If the term is too low, this gateway starts another election as soon as raft
+// mayCampaign implements rpcFilter. If the term is too low, this gateway starts another election as soon as raft
 // has advanced to the first allowed term.
-func (q *Quorum) mayStand(term uint64) (yes bool, next uint64) {
+func (q *Quorum) mayCampaign(term uint64) (ok bool, next uint64) {
 	first := q.restored.firstTerm.Load()
-	if term < first && q.restored.standing.CompareAndSwap(false, true) {
+	if term < first && q.restored.campaigning.CompareAndSwap(false, true) {
 		q.tasks.spawn(func() {
-			defer q.restored.standing.Store(false)
+			defer q.restored.campaigning.Store(false)
 			ctx, cancel := context.WithTimeout(context.Background(), q.c.Profile.Heartbeat)
 			defer cancel()
 			for q.raft.CurrentTerm() < first {
@@ -251,7 +251,7 @@ func (q *Quorum) hasPassed(term uint64) bool {
 func (q *Quorum) hasDiverged() bool { return retry.IsReady(q.restored.diverged) }
 
 // leadsTooEarly reports whether this gateway is the leader in a term in which it may have been the leader
-// before. This happens to a sole voter, which requests no votes, so mayStand is never consulted.
+// before. This happens to a sole voter, which requests no votes, so mayCampaign is never consulted.
 func (q *Quorum) leadsTooEarly() bool {
 	return q.raft.CurrentTerm() < q.restored.firstTerm.Load()
 }
@@ -262,7 +262,7 @@ func (q *Quorum) leadInNextEra(ctx context.Context) error {
 	// Raft has no API for setting its term, but it adopts a later term from a vote request.
 	vote := &raft.RequestVoteRequest{RPCHeader: self, Term: q.restored.firstTerm.Load() + q.restored.spread,
 		LastLogTerm: math.MaxUint64, LeadershipTransfer: true}
-	if err := q.trans.callOwn(ctx, vote); err != nil {
+	if err := q.trans.callLocal(ctx, vote); err != nil {
 		return err
 	}
 	return q.trans.startElection(ctx)
@@ -271,7 +271,7 @@ func (q *Quorum) leadInNextEra(ctx context.Context) error {
 // dueEra returns the cluster generation of the current raft term if the image has an older one, and 0
 // otherwise.
 func (q *Quorum) dueEra() uint64 {
-	if era := q.raft.CurrentTerm() / eraTerms; era > q.Image().Era && era <= erasMax {
+	if era := q.raft.CurrentTerm() / termsPerGeneration; era > q.Image().Era && era <= maxGeneration {
 		return era
 	}
 	return 0

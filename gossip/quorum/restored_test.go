@@ -82,7 +82,7 @@ func TestAllRestoredFromBackups(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		changes int // between the copies
-	}{{"few changes ago", 3}, {"behind a snapshot", 2 * snapshotEvery}} {
+	}{{"few changes ago", 3}, {"behind a snapshot", 2 * snapshotThreshold}} {
 		t.Run(c.name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) { allRestored(t, c.changes) })
 		})
@@ -94,7 +94,7 @@ func allRestored(t *testing.T, changes int) {
 	s.propose("a", putStream("old"))
 	copies := map[string]string{"a": s.copyFolder("a"), "b": s.copyFolder("b")}
 	first := s.leader()
-	s.nodes[first].q.handOver() // the next term
+	s.nodes[first].q.transferLeadership() // the next term
 	s.await("another leader", func() bool { l := s.leader(); return l != first })
 	for i := range changes {
 		s.propose("c", metadata.Change{PutClock: &metadata.PutClock{Boot: fmt.Sprint(i), Node: 1, BootAt: int64(i) + 1}})
@@ -112,8 +112,8 @@ func allRestored(t *testing.T, changes int) {
 		t.Errorf("leader epoch %d, want a gap above the previous %d", now, epoch)
 	}
 	n := s.boot("c", "c:9000", copies["c"])
-	s.await("c to follow or stop", func() bool { return n.ended() || s.hasStream("c", "other") })
-	if n.ended() {
+	s.await("c to follow or stop", func() bool { return n.exited() || s.hasStream("c", "other") })
+	if n.exited() {
 		if !errors.Is(n.err, ErrDiverged) {
 			t.Fatalf("c stopped with %v, want %v", n.err, ErrDiverged)
 		}
@@ -170,19 +170,19 @@ func TestFirstEntryOfAnotherSite(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		others := configurationOf([]Server{{"c", "c:9000", true}, {"z", "z:9000", true}})
+		others := toRaftConfiguration([]Server{{"c", "c:9000", true}, {"z", "z:9000", true}})
 		config := raftConfig(&Config{Name: "c", Profile: Wired(), Logger: slog.New(slog.DiscardHandler)})
 		if err := errors.Join(raft.BootstrapCluster(config, store, store, snapshots{store}, nil, others), store.close()); err != nil {
 			t.Fatal(err)
 		}
 		n := s.boot("c", "c:9000", dir)
-		s.await("c to follow or stop", func() bool { return n.ended() || n.q.Site() != "" })
-		if n.ended() {
+		s.await("c to follow or stop", func() bool { return n.exited() || n.q.Site() != "" })
+		if n.exited() {
 			n.crash()
 			n = s.boot("c", "c:9000", dir)
 		}
 		s.await("c to follow", func() bool { return n.q.Site() != "" })
-		if got := votersOf(n.q.Servers()); !slices.Equal(got, []string{"a", "b", "c"}) {
+		if got := voterNames(n.q.Servers()); !slices.Equal(got, []string{"a", "b", "c"}) {
 			t.Errorf("c has voters %v", got)
 		}
 	})
@@ -225,7 +225,7 @@ func TestLateRequestsOfFormerLeader(t *testing.T) {
 				return a.trans.AppendEntries("b", to, &raft.AppendEntriesRequest{RPCHeader: rpcHeader, Term: former, LeaderCommitIndex: last}, new(raft.AppendEntriesResponse))
 			},
 			"snapshot": func() error {
-				r := &raft.InstallSnapshotRequest{RPCHeader: rpcHeader, Term: former, LastLogIndex: last, Configuration: raft.EncodeConfiguration(configurationOf(a.Servers()))}
+				r := &raft.InstallSnapshotRequest{RPCHeader: rpcHeader, Term: former, LastLogIndex: last, Configuration: raft.EncodeConfiguration(toRaftConfiguration(a.Servers()))}
 				return a.trans.InstallSnapshot("b", to, r, new(raft.InstallSnapshotResponse), strings.NewReader(""))
 			},
 		} {
@@ -239,7 +239,7 @@ func TestLateRequestsOfFormerLeader(t *testing.T) {
 // The newest copy was taken after the site restarted. The older copies start first and begin the same cluster
 // generation again. Their changes must not get the same terms and indexes as those in the newest copy, or
 // raft would treat them as identical.
-func TestRestoredSiteRepeatsAnEra(t *testing.T) {
+func TestRestoredSiteRepeatsAGeneration(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a", "b", "c")
 		s.propose("a", putStream("old"))
@@ -257,8 +257,8 @@ func TestRestoredSiteRepeatsAnEra(t *testing.T) {
 		newest := s.copyFolder("c")
 		restart(older, "other", "more", "last")
 		n := s.boot("c", "c:9000", newest)
-		s.await("c to follow or stop", func() bool { return n.ended() || s.hasStream("c", "last") })
-		if n.ended() { // with ErrDiverged
+		s.await("c to follow or stop", func() bool { return n.exited() || s.hasStream("c", "last") })
+		if n.exited() { // with ErrDiverged
 			n.crash()
 			s.boot("c", "c:9000", n.dir)
 		}
@@ -269,7 +269,7 @@ func TestRestoredSiteRepeatsAnEra(t *testing.T) {
 
 // A site is restored twice from the same copies. Upstream producer IDs are derived from terms, epochs and
 // salts, so no run may reuse those of another run, not even for the first change that is proposed to it.
-func TestEachStartBeginsAnEra(t *testing.T) {
+func TestEachStartBeginsAGeneration(t *testing.T) {
 	for _, names := range [][]string{{"a"}, {"a", "b", "c"}} {
 		t.Run(fmt.Sprint(len(names), " voters"), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -301,14 +301,14 @@ func TestEachStartBeginsAnEra(t *testing.T) {
 func TestLastEra(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a")
-		for _, term := range []uint64{erasMax*eraTerms - 10, erasMax * eraTerms} {
+		for _, term := range []uint64{maxGeneration*termsPerGeneration - 10, maxGeneration * termsPerGeneration} {
 			n := s.nodes["a"]
 			n.crash()
 			setTerm(t, n.dir, term)
 			n = s.boot("a", "a:9000", n.dir)
 			s.propose("a", putStream(fmt.Sprint("s", term)))
-			if era := n.q.Image().Era; era != erasMax {
-				t.Errorf("generation %d after term %d, want %d", era, term, erasMax)
+			if era := n.q.Image().Era; era != maxGeneration {
+				t.Errorf("generation %d after term %d, want %d", era, term, maxGeneration)
 			}
 		}
 	})
@@ -333,8 +333,8 @@ func TestRestoredFromBeforeAJoin(t *testing.T) {
 					b = s.boot("b", "b:9000", b.dir)
 				}
 				s.boot("a", "a:9000", older)
-				s.await("b to stop or be reported as removed", func() bool { return b.ended() || b.q.Removed() })
-				if !b.ended() || !errors.Is(b.err, ErrDiverged) {
+				s.await("b to stop or be reported as removed", func() bool { return b.exited() || b.q.Removed() })
+				if !b.exited() || !errors.Is(b.err, ErrDiverged) {
 					t.Fatalf("b was not told that its log has diverged")
 				}
 				// A later term makes the leader step down. Its reelection must not depend on the vote of a

@@ -14,28 +14,28 @@ import (
 func seal(key, value []byte) []byte {
 	b := make([]byte, 4, 4+len(value))
 	b = append(b, value...)
-	binary.BigEndian.PutUint32(b, sum(key, value))
+	binary.BigEndian.PutUint32(b, checksum(key, value))
 	return b
 }
 
 // unseal verifies the checksum and returns the value. The result aliases b, which is memory owned by bbolt.
 func unseal(key, b []byte) ([]byte, error) {
-	if len(b) < 4 || binary.BigEndian.Uint32(b) != sum(key, b[4:]) {
+	if len(b) < 4 || binary.BigEndian.Uint32(b) != checksum(key, b[4:]) {
 		return nil, fmt.Errorf("key %x: checksum: %w", key, errDamaged)
 	}
 	return b[4:], nil
 }
 
-func sum(key, value []byte) uint32 {
+func checksum(key, value []byte) uint32 {
 	return crc32.Update(crc32.Checksum(key, castagnoli), castagnoli, value)
 }
 
-// entryHeader is the size of an encoded entry's header: the type, the term, the leader's append time (Unix
+// entryHeaderSize is the size of an encoded entry's header: the type, the term, the leader's append time (Unix
 // ns) and the length of the extensions. The extensions and the data follow it.
-const entryHeader = 1 + 8 + 8 + 4
+const entryHeaderSize = 1 + 8 + 8 + 4
 
 func encodeEntry(l *raft.Log) []byte {
-	b := make([]byte, 0, entryHeader+len(l.Extensions)+len(l.Data))
+	b := make([]byte, 0, entryHeaderSize+len(l.Extensions)+len(l.Data))
 	b = append(b, byte(l.Type))
 	b = binary.BigEndian.AppendUint64(b, l.Term)
 	b = binary.BigEndian.AppendUint64(b, uint64(l.AppendedAt.UnixNano()))
@@ -49,10 +49,10 @@ func decodeEntry(index uint64, v []byte, l *raft.Log) error {
 	if err != nil {
 		return fmt.Errorf("log entry %d: %w", index, err)
 	}
-	if len(b) < entryHeader || int64(binary.BigEndian.Uint32(b[17:])) > int64(len(b)-entryHeader) {
+	if len(b) < entryHeaderSize || int64(binary.BigEndian.Uint32(b[17:])) > int64(len(b)-entryHeaderSize) {
 		return fmt.Errorf("log entry %d: %d bytes: %w", index, len(b), errDamaged)
 	}
-	rest := append([]byte(nil), b[entryHeader:]...)
+	rest := append([]byte(nil), b[entryHeaderSize:]...)
 	extensions := int(binary.BigEndian.Uint32(b[17:]))
 	*l = raft.Log{Index: index, Type: raft.LogType(b[0]), Term: binary.BigEndian.Uint64(b[1:]),
 		AppendedAt: time.Unix(0, int64(binary.BigEndian.Uint64(b[9:]))), Data: rest[extensions:]}

@@ -40,15 +40,15 @@ func (q *Quorum) serveConn(ctx context.Context, conn net.Conn) {
 	for {
 		slots <- struct{}{}
 		var r request
-		conn.SetReadDeadline(time.Now().Add(connIdleServer))
+		conn.SetReadDeadline(time.Now().Add(serverIdleTimeout))
 		if err := readFrame(in, &r); err != nil {
 			return // closed, idle for too long, or an invalid frame
 		}
 		wg.Go(func() {
 			defer func() { <-slots }()
-			a := q.answer(ctx, peer, &r)
-			a.ID = r.ID
-			frame, err := appendFrame(nil, &a)
+			resp := q.handle(ctx, peer, &r)
+			resp.ID = r.ID
+			frame, err := appendFrame(nil, &resp)
 			write.Lock()
 			defer write.Unlock()
 			conn.SetWriteDeadline(time.Now().Add(requestTimeout))
@@ -62,12 +62,12 @@ func (q *Quorum) serveConn(ctx context.Context, conn net.Conn) {
 	}
 }
 
-func (q *Quorum) answer(ctx context.Context, peer string, r *request) answer {
+func (q *Quorum) handle(ctx context.Context, peer string, r *request) answer {
 	switch r.Kind {
 	case kindPropose:
-		ctx, cancel := context.WithTimeout(ctx, r.wait())
+		ctx, cancel := context.WithTimeout(ctx, r.timeout())
 		defer cancel()
-		return q.answerProposal(ctx, r.Change)
+		return q.handleProposal(ctx, r.Change)
 	case kindInvite:
 		if err := q.accept(r.Invite); err != nil {
 			return answer{Status: statusRefused, Detail: err.Error()}
@@ -76,21 +76,21 @@ func (q *Quorum) answer(ctx context.Context, peer string, r *request) answer {
 	case kindStatus:
 		last := q.raft.LastIndex()
 		term, _ := q.store.termOf(last) // 0 if unreadable
-		a := answer{Applied: q.raft.AppliedIndex(), Last: last, LastTerm: term, Site: q.Site(), Removed: q.hasRemoved(peer)}
-		a.Complete = a.Removed && q.Image().IsComplete()
-		a.Diverged = a.Removed && q.lacks(entryID{r.Index, r.Term})
-		return a
+		resp := answer{Applied: q.raft.AppliedIndex(), Last: last, LastTerm: term, Site: q.Site(), Removed: q.hasRemoved(peer)}
+		resp.Complete = resp.Removed && q.Image().IsComplete()
+		resp.Diverged = resp.Removed && q.lacks(entryID{r.Index, r.Term})
+		return resp
 	}
 	return answer{Status: statusUnknownKind, Detail: "unknown kind of request"}
 }
 
-// answerProposal applies a forwarded change if this gateway is the raft leader. It never forwards the change
+// handleProposal applies a forwarded change if this gateway is the raft leader. It never forwards the change
 // again.
-func (q *Quorum) answerProposal(ctx context.Context, change []byte) answer {
+func (q *Quorum) handleProposal(ctx context.Context, change []byte) answer {
 	if _, err := decodeChange(change); err != nil {
 		return answer{Status: statusNotLeader, Detail: err.Error()}
 	}
-	result, err := q.applyHere(ctx, change)
+	result, err := q.applyLocal(ctx, change)
 	switch {
 	case err == nil:
 		return answer{Result: &result}

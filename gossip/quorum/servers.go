@@ -11,12 +11,12 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// caughtUp is the number of entries by which a gateway may lag and still be promoted to voter.
-const caughtUp = 64
+// maxVoterLag is the number of entries by which a gateway may lag and still be promoted to voter.
+const maxVoterLag = 64
 
-// keepServers forms a site if this gateway has none. On the raft leader it makes the next change to the raft
+// reconcileServers forms a site if this gateway has none. On the raft leader it makes the next change to the raft
 // configuration. It returns true if it changed nothing.
-func (k *Keeper) keepServers(ctx context.Context) (idle bool) {
+func (k *Keeper) reconcileServers(ctx context.Context) (idle bool) {
 	q, members := k.Quorum, k.Members()
 	leader, self := q.Leader()
 	if !q.Bootstrapped() {
@@ -28,27 +28,27 @@ func (k *Keeper) keepServers(ctx context.Context) (idle bool) {
 	img := q.Image()
 	k.checkRemoved(ctx, members, leader)
 	if !self || img.Site == "" || q.awaitsEra() {
-		k.serving = time.Time{}
+		k.serversLeaderSince = time.Time{}
 		return true
 	}
-	if k.serving.IsZero() {
-		k.serving = time.Now()
+	if k.serversLeaderSince.IsZero() {
+		k.serversLeaderSince = time.Now()
 	}
 	v := view{self: q.c.Name, servers: q.Servers(), members: members, img: img, now: time.Now(),
-		leading: time.Since(k.serving), replaceAfter: k.Policy.ReplaceAfter, conflict: q.conflict.Load() != nil}
+		leaderFor: time.Since(k.serversLeaderSince), replaceAfter: k.Policy.ReplaceAfter, conflict: q.conflict.Load() != nil}
 	if v.removed(v.self) {
-		q.handOver() // the next leader removes this gateway
+		q.transferLeadership() // the next leader removes this gateway
 		return true
 	}
 	for _, s := range v.steps() {
-		if (s.do == add || s.do == promote) && !k.isReady(ctx, s, img) {
+		if (s.action == add || s.action == promote) && !k.isReady(ctx, s, img) {
 			continue
 		}
 		if err := q.change(ctx, s); err != nil {
-			k.Logger.Warn("failed to change the raft configuration", "step", s.do, "gateway", s.server.Name, "error", err)
+			k.Logger.Warn("failed to change the raft configuration", "step", s.action, "gateway", s.server.Name, "error", err)
 			return true
 		}
-		k.Logger.Info("changed the raft configuration", "step", s.do, "gateway", s.server.Name, "address", s.server.Address)
+		k.Logger.Info("changed the raft configuration", "step", s.action, "gateway", s.server.Name, "address", s.server.Address)
 		return false
 	}
 	return true
@@ -64,22 +64,22 @@ func (k *Keeper) keepServers(ctx context.Context) (idle bool) {
 func (k *Keeper) isReady(ctx context.Context, s step, img *metadata.Image) bool {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	a, err := k.Quorum.client.call(ctx, s.server.Name, request{Kind: kindStatus})
-	if err != nil || a.Status != statusOK {
+	resp, err := k.Quorum.client.call(ctx, s.server.Name, request{Kind: kindStatus})
+	if err != nil || resp.Status != statusOK {
 		return false
 	}
-	if s.do == add {
+	if s.action == add {
 		_, isMember := img.Member(s.server.Name)
-		switch a.Site {
+		switch resp.Site {
 		case img.Site:
-			return isMember || a.Last == 0
+			return isMember || resp.Last == 0
 		case "":
-			return a.Last == 0
+			return resp.Last == 0
 		}
 		return false
 	}
 	r := k.Quorum.raft
-	return a.Site == img.Site && a.LastTerm == r.CurrentTerm() && a.Applied+caughtUp >= r.LastIndex()
+	return resp.Site == img.Site && resp.LastTerm == r.CurrentTerm() && resp.Applied+maxVoterLag >= r.LastIndex()
 }
 
 // change performs one step and waits for it to be committed.
@@ -89,7 +89,7 @@ func (q *Quorum) change(ctx context.Context, s step) error {
 
 func (q *Quorum) startChange(s step) raft.Future {
 	id, addr := raft.ServerID(s.server.Name), raft.ServerAddress(joinPeer(s.server.Name, s.server.Address))
-	switch s.do {
+	switch s.action {
 	case add, move:
 		if s.server.Voter {
 			return q.raft.AddVoter(id, addr, 0, proposeTimeout)
@@ -116,7 +116,7 @@ const (
 )
 
 type step struct {
-	do     action
+	action action
 	server Server
 }
 
@@ -127,12 +127,12 @@ type view struct {
 	members      []gossip.Member
 	img          *metadata.Image
 	now          time.Time
-	leading      time.Duration // how long self has been raft leader
+	leaderFor    time.Duration // how long self has been raft leader
 	replaceAfter time.Duration // see controller.Policy
 	conflict     bool          // gossip shows two sites
 }
 
-// steps returns the possible next changes, most important first. keepServers makes one at a time.
+// steps returns the possible next changes, most important first. reconcileServers makes one at a time.
 func (v *view) steps() []step {
 	return slices.Concat(v.removals(), v.moves(), v.additions(), v.voterChanges())
 }
@@ -157,7 +157,7 @@ func (v *view) removals() (list []step) {
 			continue
 		}
 		_, seen := v.member(s.Name)
-		neverSeen := !seen && v.leading > unseenGrace
+		neverSeen := !seen && v.leaderFor > unseenGrace
 		overdue := v.deadFor(s.Name) > v.replaceAfter
 		if v.removed(s.Name) || neverSeen || overdue {
 			list = append(list, step{remove, s})
@@ -168,10 +168,10 @@ func (v *view) removals() (list []step) {
 
 // removed reports whether a gateway used to be a member of this site and no longer is.
 func (v *view) removed(name string) bool {
-	_, is := v.img.Member(name)
+	_, member := v.img.Member(name)
 	m, seen := v.member(name)
-	wasRegistered := seen && m.Meta.Formed == v.img.Site && m.Meta.Incarnation > 0
-	return wasRegistered && !is
+	wasRegistered := seen && m.Meta.SiteID == v.img.Site && m.Meta.Incarnation > 0
+	return wasRegistered && !member
 }
 
 // moves returns the servers that have a new address.
@@ -199,7 +199,7 @@ func (v *view) additions() (list []step) {
 		if v.isServer(m.Name) || !present(m) || m.Meta.Address == "" {
 			continue
 		}
-		if m.Meta.Formed == "" || m.Meta.Formed == v.img.Site {
+		if m.Meta.SiteID == "" || m.Meta.SiteID == v.img.Site {
 			list = append(list, step{add, Server{Name: m.Name, Address: m.Meta.Address}})
 		}
 	}
@@ -224,7 +224,7 @@ func (v *view) voterChanges() (list []step) {
 	want := votersFor(len(v.servers))
 	switch {
 	case len(voters) > want:
-		return []step{{demote, v.leastWanted(voters, dead)}}
+		return []step{{demote, v.voterToDemote(voters, dead)}}
 	case len(voters) < want && len(spare) > 0:
 		for _, s := range spare {
 			list = append(list, step{promote, s})
@@ -246,9 +246,9 @@ func (v *view) isGone(name string) bool {
 	return name != v.self && (isOverdue || mayBeRemoved)
 }
 
-// leastWanted returns the voter to demote: a dead one if there is any, or else the last one other than this
+// voterToDemote returns the voter to demote: a dead one if there is any, or else the last one other than this
 // gateway.
-func (v *view) leastWanted(voters, dead []Server) Server {
+func (v *view) voterToDemote(voters, dead []Server) Server {
 	if len(dead) > 0 {
 		return dead[0]
 	}

@@ -25,7 +25,7 @@ import (
 //	@  has a new address
 //	1  not registered
 func parseView(text string) *view {
-	v := &view{img: metadata.NewImage(), now: time.Now(), leading: time.Hour, replaceAfter: 15 * time.Minute}
+	v := &view{img: metadata.NewImage(), now: time.Now(), leaderFor: time.Hour, replaceAfter: 15 * time.Minute}
 	v.img.Site = "site"
 	for i, word := range strings.Fields(text) {
 		name, marks := word[:1], word[1:]
@@ -33,7 +33,7 @@ func parseView(text string) *view {
 		if i == 0 {
 			v.self = name
 		}
-		m := gossip.Member{Name: name, Since: v.now.Add(-time.Hour), Meta: gossip.Meta{Address: name, Formed: "site", Incarnation: 1}}
+		m := gossip.Member{Name: name, Since: v.now.Add(-time.Hour), Meta: gossip.Meta{Address: name, SiteID: "site", Incarnation: 1}}
 		if has("-") {
 			m.State = gossip.Dead
 		}
@@ -44,7 +44,7 @@ func parseView(text string) *view {
 			m.State = gossip.Suspect
 		}
 		if has("0") {
-			m.Meta.Formed = ""
+			m.Meta.SiteID = ""
 		}
 		if has("1") || has("0") {
 			m.Meta.Incarnation = 0
@@ -106,7 +106,7 @@ func TestServerSteps(t *testing.T) {
 	} {
 		var got []string
 		for _, s := range parseView(c.site).steps() {
-			got = append(got, fmt.Sprint(s.do, " ", s.server.Name))
+			got = append(got, fmt.Sprint(s.action, " ", s.server.Name))
 		}
 		if strings.Join(got, ", ") != c.want {
 			t.Errorf("%s (%s): %q, want %q", c.name, c.site, got, c.want)
@@ -120,18 +120,18 @@ func TestNoStepsDuringConflict(t *testing.T) {
 	if s := v.steps(); len(s) > 0 {
 		t.Errorf("got steps %v, want none", s)
 	}
-	v.members = append(v.members, gossip.Member{Name: "z", Meta: gossip.Meta{Formed: "other"}})
-	if c := conflictOf("site", v.members); !strings.Contains(c, "other: [z]") || !strings.Contains(c, "site: [a]") {
+	v.members = append(v.members, gossip.Member{Name: "z", Meta: gossip.Meta{SiteID: "other"}})
+	if c := describeConflict("site", v.members); !strings.Contains(c, "other: [z]") || !strings.Contains(c, "site: [a]") {
 		t.Errorf("got %q, want the gateways of both sites", c)
 	}
-	if c := conflictOf("other", v.members[2:]); c != "" {
+	if c := describeConflict("other", v.members[2:]); c != "" {
 		t.Errorf("got %q, want no conflict", c)
 	}
 }
 
 func TestFounders(t *testing.T) {
 	member := func(name string, expect int, formed string, s gossip.State) gossip.Member {
-		return gossip.Member{Name: name, State: s, Meta: gossip.Meta{Address: name, Expect: expect, Formed: formed}}
+		return gossip.Member{Name: name, State: s, Meta: gossip.Meta{Address: name, BootstrapExpect: expect, SiteID: formed}}
 	}
 	a, b, c, d := member("a", 3, "", gossip.Alive), member("b", 3, "", gossip.Suspect), member("c", 3, "", gossip.Alive), member("d", 3, "", gossip.Alive)
 	for _, x := range []struct {
@@ -171,8 +171,8 @@ func TestVotersFor(t *testing.T) {
 func TestPromises(t *testing.T) {
 	dir := t.TempDir()
 	s := openTestStore(t, dir)
-	keeper := func() *promiseKeeper {
-		k := new(promiseKeeper)
+	keeper := func() *promiseStore {
+		k := new(promiseStore)
 		if err := k.load(s); err != nil {
 			t.Fatal(err)
 		}
@@ -183,7 +183,7 @@ func TestPromises(t *testing.T) {
 		t.Error("an empty store has a promise")
 	}
 	give := func(by, with string, agreed ...string) error {
-		return k.give(&promise{Inviter: by, Members: strings.Split(with, ""), Agreed: agreed})
+		return k.save(&promise{Inviter: by, Members: strings.Split(with, ""), Agreed: agreed})
 	}
 	for i, step := range []struct {
 		by, with string
@@ -204,15 +204,15 @@ func TestPromises(t *testing.T) {
 		k = keeper() // promises are persistent
 	}
 	if !k.includes("a") || !k.includes("b") || k.includes("c") {
-		t.Errorf("got %+v, want a promise to a and b", k.given)
+		t.Errorf("got %+v, want a promise to a and b", k.current)
 	}
-	if !slices.Equal(k.given.Members, []string{"a", "b", "d"}) {
-		t.Errorf("got %+v, want the members a, b, d", k.given)
+	if !slices.Equal(k.current.Members, []string{"a", "b", "d"}) {
+		t.Errorf("got %+v, want the members a, b, d", k.current)
 	}
 	if err := s.close(); err != nil {
 		t.Fatal(err)
 	}
-	if r, err := Inspect(dir); err != nil || r.LogIndex != 0 || !slices.Equal(r.Promised, k.given.Members) {
+	if r, err := Inspect(dir); err != nil || r.LogIndex != 0 || !slices.Equal(r.Promised, k.current.Members) {
 		t.Errorf("Inspect: got %+v, %v; want only the promise", r, err)
 	}
 }

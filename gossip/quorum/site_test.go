@@ -57,7 +57,7 @@ type node struct {
 	port       *fakePort
 	q          *Quorum
 	cancel     func()
-	over       chan struct{} // closed when Run has returned
+	returned   chan struct{} // closed when Run has returned
 	done       chan struct{} // closed when all goroutines have exited
 	err        error         // Run's result; valid once Run has returned
 	flush      atomic.Int64  // duration of a flush, in ns
@@ -78,8 +78,8 @@ func newFormedSite(t testing.TB, names ...string) *site {
 }
 
 // others returns the names of all gateways except the given one.
-func (s *site) others(than string) []string {
-	return slices.DeleteFunc(slices.Collect(maps.Keys(s.nodes)), func(name string) bool { return name == than })
+func (s *site) others(except string) []string {
+	return slices.DeleteFunc(slices.Collect(maps.Keys(s.nodes)), func(name string) bool { return name == except })
 }
 
 func (s *site) stopAll() {
@@ -145,25 +145,25 @@ func (n *node) run(c Config) {
 		s.t.Fatal(err)
 	}
 	n.q = q
-	q.store.pause = func() {
+	q.store.beforeFlush = func() {
 		if s.flushing != nil {
 			s.flushing(name, q.store)
 		}
 		time.Sleep(time.Duration(n.flush.Load()))
 	}
-	if applied := q.machine.applied; s.applying != nil {
-		q.machine.applied = func(l *raft.Log) { s.applying(); applied(l) }
+	if applied := q.fsm.applied; s.applying != nil {
+		q.fsm.applied = func(l *raft.Log) { s.applying(); applied(l) }
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	n.cancel, n.done, n.over = cancel, make(chan struct{}), make(chan struct{})
+	n.cancel, n.done, n.returned = cancel, make(chan struct{}), make(chan struct{})
 	s.set(name, func(m *gossip.Member) {
-		m.State, m.Meta = gossip.Alive, gossip.Meta{Address: n.addr, Expect: s.expect, Formed: q.Site(), RareHeartbeats: c.RareHeartbeats}
+		m.State, m.Meta = gossip.Alive, gossip.Meta{Address: n.addr, BootstrapExpect: s.expect, SiteID: q.Site(), RareHeartbeats: c.RareHeartbeats}
 	})
 	k := &Keeper{Quorum: q, Members: s.list, Changed: s.events.Watch}
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		n.err = q.Run(ctx)
-		close(n.over)
+		close(n.returned)
 	})
 	wg.Go(func() { k.Run(ctx) })
 	wg.Go(func() { n.register(ctx) })
@@ -181,7 +181,7 @@ func (n *node) announce(ctx context.Context, q *Quorum) {
 	for site, stalls := "", false; ctx.Err() == nil; _ = retry.Sleep(ctx, retry.UntilNext(250*time.Millisecond)) {
 		if q.Site() != site || q.FlushStalls() != stalls {
 			site, stalls = q.Site(), q.FlushStalls()
-			n.site.set(n.name, func(m *gossip.Member) { m.Meta.Formed, m.Meta.FlushStalls = site, stalls })
+			n.site.set(n.name, func(m *gossip.Member) { m.Meta.SiteID, m.Meta.FlushStalls = site, stalls })
 		}
 	}
 }
@@ -203,10 +203,10 @@ func (n *node) register(ctx context.Context) {
 	}
 }
 
-// ended reports whether Run has returned.
-func (n *node) ended() bool {
+// exited reports whether Run has returned.
+func (n *node) exited() bool {
 	select {
-	case <-n.over:
+	case <-n.returned:
 		return true
 	default:
 		return false

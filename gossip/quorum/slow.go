@@ -8,23 +8,23 @@ import (
 	"cistern/gossip/controller"
 )
 
-// diskOf returns the state of a gateway's disk. When a disk hangs, FlushStalls is set before FlushSeconds
+// diskState returns the state of a gateway's disk. When a disk hangs, FlushStalls is set before FlushSeconds
 // rises.
-func diskOf(m gossip.Member) controller.Disk {
+func diskState(m gossip.Member) controller.Disk {
 	switch {
-	case m.Meta.FlushSeconds > 0, m.Meta.FlashLatched, m.Meta.RaftFails:
-		return controller.DiskFails
+	case m.Meta.FlushSeconds > 0, m.Meta.DiskFailed, m.Meta.RaftFailing:
+		return controller.DiskFailing
 	case m.Meta.FlushStalls:
-		return controller.DiskStalls
+		return controller.DiskStalling
 	}
-	return controller.DiskWorks
+	return controller.DiskHealthy
 }
 
 // adaptTimeouts extends the election timeout to leave time for a connection and a vote when most voters have
 // a long round trip. Short round trips have no effect.
 func (k *Keeper) adaptTimeouts(members []gossip.Member) {
 	q := k.Quorum
-	voters := votersOf(q.Servers())
+	voters := voterNames(q.Servers())
 	var trips []time.Duration
 	for _, m := range members {
 		if present(m) && slices.Contains(voters, m.Name) {
@@ -44,10 +44,10 @@ func (k *Keeper) adaptTimeouts(members []gossip.Member) {
 	}
 }
 
-// failingAt returns the live gateways that cannot connect to the named gateway's site port.
-func failingAt(name string, members []gossip.Member) (names []string) {
+// unableToReach returns the live gateways that cannot connect to the named gateway's site port.
+func unableToReach(name string, members []gossip.Member) (names []string) {
 	for _, m := range members {
-		if present(m) && slices.Contains(m.Meta.Unreached.List(), name) {
+		if present(m) && slices.Contains(m.Meta.Unreachable.List(), name) {
 			names = append(names, m.Name)
 		}
 	}
@@ -72,7 +72,7 @@ func (k *Keeper) replaceLeader(members []gossip.Member) {
 	if self || at < 0 {
 		return
 	}
-	if shouldReplace(k.Quorum.c.Name, members[at], members, votersOf(k.Quorum.Servers())) {
+	if shouldReplace(k.Quorum.c.Name, members[at], members, voterNames(k.Quorum.Servers())) {
 		k.Quorum.Suspect(leader)
 	}
 }
@@ -82,11 +82,11 @@ func shouldReplace(self string, leader gossip.Member, members []gossip.Member, v
 	isMajority := func(names []string) bool {
 		return 2*len(slices.DeleteFunc(names, func(name string) bool { return !slices.Contains(voters, name) })) > len(voters)
 	}
-	isCutOff := func(m gossip.Member) bool { return isMajority(failingAt(m.Name, members)) }
+	isCutOff := func(m gossip.Member) bool { return isMajority(unableToReach(m.Name, members)) }
 	isSlow := leader.State != gossip.Dead && !isCutOff(leader)
 	var able []string
 	for _, m := range members {
-		isBetter := !isSlow || diskOf(m) < diskOf(leader)
+		isBetter := !isSlow || diskState(m) < diskState(leader)
 		if present(m) && !isCutOff(m) && isBetter {
 			able = append(able, m.Name)
 		}

@@ -10,7 +10,7 @@ import (
 
 // The raft leader's disk suddenly takes seconds per flush. Another gateway takes over within 2 s, provided
 // that a majority has healthy disks.
-func TestLeaderWithSlowCardIsReplaced(t *testing.T) {
+func TestLeaderWithSlowDiskIsReplaced(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a", "b", "c")
 		first, other := s.leader(), "a"
@@ -54,12 +54,12 @@ func TestLeaderIsReplacedByBetterDisks(t *testing.T) {
 		{stalled, good, good, true},
 		{stalled, good, stalled, false},
 		{hangs, stalled, stalled, true},
-		{gossip.Meta{RaftFails: true}, stalled, stalled, true},
+		{gossip.Meta{RaftFailing: true}, stalled, stalled, true},
 		{hangs, good, hangs, false},
 	} {
 		members := []gossip.Member{{Name: "a", Meta: c.leader}, {Name: "b", Meta: c.self}, {Name: "c", Meta: c.third}}
 		if got := shouldReplace("b", members[0], members, []string{"a", "b", "c"}); got != c.want {
-			t.Errorf("disks %d, %d and %d: got %t, want %t", diskOf(members[0]), diskOf(members[1]), diskOf(members[2]), got, c.want)
+			t.Errorf("disks %d, %d and %d: got %t, want %t", diskState(members[0]), diskState(members[1]), diskState(members[2]), got, c.want)
 		}
 	}
 }

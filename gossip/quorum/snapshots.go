@@ -28,7 +28,7 @@ type snapshotRecord struct {
 
 // Create implements raft.SnapshotStore.
 func (s snapshots) Create(version raft.SnapshotVersion, index, term uint64, c raft.Configuration, configAt uint64, _ raft.Transport) (raft.SnapshotSink, error) {
-	return &sink{store: s.store, record: snapshotRecord{Servers: serversOf(c), ConfigAt: configAt, Index: index, Term: term, FormatRaft: int(version)}}, nil
+	return &sink{store: s.store, record: snapshotRecord{Servers: fromRaftConfiguration(c), ConfigAt: configAt, Index: index, Term: term, FormatRaft: int(version)}}, nil
 }
 
 // List implements raft.SnapshotStore. It returns the newest snapshot first.
@@ -70,7 +70,7 @@ func (s snapshots) Open(id string) (meta *raft.SnapshotMeta, r io.ReadCloser, er
 
 func (r *snapshotRecord) meta(key []byte) *raft.SnapshotMeta {
 	return &raft.SnapshotMeta{ID: fmt.Sprintf("%x", key), Version: raft.SnapshotVersion(r.FormatRaft), Index: r.Index, Term: r.Term,
-		Configuration: configurationOf(r.Servers), ConfigurationIndex: r.ConfigAt, Size: int64(len(r.Data))}
+		Configuration: toRaftConfiguration(r.Servers), ConfigurationIndex: r.ConfigAt, Size: int64(len(r.Data))}
 }
 
 func decodeSnapshotRecord(key, v []byte) (*snapshotRecord, error) {
@@ -126,7 +126,7 @@ func (s *sink) Cancel() error {
 	return nil
 }
 
-// Close writes the snapshot and deletes all but the newest snapshotsRetain.
+// Close writes the snapshot and deletes all but the newest retainedSnapshots.
 func (s *sink) Close() error {
 	if s.done {
 		return nil
@@ -144,7 +144,7 @@ func (s *sink) Close() error {
 		var old [][]byte
 		c, kept := bucket.Cursor(), 0
 		for k, _ := c.Last(); k != nil; k, _ = c.Prev() {
-			if kept++; kept > snapshotsRetain {
+			if kept++; kept > retainedSnapshots {
 				old = append(old, bytes.Clone(k))
 			}
 		}
@@ -152,7 +152,7 @@ func (s *sink) Close() error {
 	})
 }
 
-func serversOf(c raft.Configuration) (list []Server) {
+func fromRaftConfiguration(c raft.Configuration) (list []Server) {
 	for _, s := range c.Servers {
 		_, addr := splitPeer(string(s.Address))
 		list = append(list, Server{Name: string(s.ID), Address: addr, Voter: s.Suffrage == raft.Voter})
@@ -160,7 +160,7 @@ func serversOf(c raft.Configuration) (list []Server) {
 	return list
 }
 
-func configurationOf(servers []Server) (c raft.Configuration) {
+func toRaftConfiguration(servers []Server) (c raft.Configuration) {
 	for _, s := range servers {
 		suffrage := raft.Nonvoter
 		if s.Voter {

@@ -25,7 +25,7 @@ type Status struct {
 // Status returns the current state.
 func (q *Quorum) Status() Status {
 	s := Status{Voters: []string{}, Self: "nonvoter", Site: q.Site(),
-		Behind: text(q.machine.behind.Load()), Conflict: text(q.conflict.Load()), Forming: text(q.forming.Load()), Failure: text(q.store.failure.Load())}
+		Behind: stringOrEmpty(q.fsm.behind.Load()), Conflict: stringOrEmpty(q.conflict.Load()), Forming: stringOrEmpty(q.forming.Load()), Failure: stringOrEmpty(q.store.failure.Load())}
 	r, ok := q.running()
 	if !ok {
 		return s
@@ -33,7 +33,7 @@ func (q *Quorum) Status() Status {
 	s.Leader, _ = q.Leader()
 	s.HasQuorum = s.Leader != "" // a leader steps down unless a majority responds within its lease
 	s.Term = r.CurrentTerm()
-	s.Voters = append(s.Voters, votersOf(q.Servers())...)
+	s.Voters = append(s.Voters, voterNames(q.Servers())...)
 	if slices.Contains(s.Voters, q.c.Name) {
 		s.Self = "voter"
 	}
@@ -46,7 +46,7 @@ func (q *Quorum) Status() Status {
 	return s
 }
 
-func text(s *string) string {
+func stringOrEmpty(s *string) string {
 	if s == nil {
 		return ""
 	}

@@ -36,16 +36,16 @@ var errDamaged = boltfile.ErrDamaged
 // must be synced quickly, but may have to wait behind another write, the largest of which is a metadata
 // snapshot. bbolt does not checksum data, so every value carries its own checksum.
 type store struct {
-	db      *boltfile.File
-	flushes flushtime.Meter
-	pause   func()                 // test hook called before each flush to simulate a slow disk; may be nil
-	failure atomic.Pointer[string] // the error from the last write, or nil
-	closing chan struct{}
-	once    sync.Once
+	db          *boltfile.File
+	flushes     flushtime.Meter
+	beforeFlush func()                 // test hook called before each flush to simulate a slow disk; may be nil
+	failure     atomic.Pointer[string] // the error from the last write, or nil
+	closing     chan struct{}
+	once        sync.Once
 }
 
-// termRetry is the delay between attempts to write the term.
-const termRetry = time.Second
+// termRetryDelay is the delay between attempts to write the term.
+const termRetryDelay = time.Second
 
 // openStore opens or creates the file in dir and verifies all of it up front, because raft panics if it later
 // finds an entry missing.
@@ -69,8 +69,8 @@ func openStore(dir string) (*store, error) {
 
 func (s *store) update(fn func(tx *bolt.Tx) error) error {
 	err := s.flushes.Measure(func() error {
-		if s.pause != nil {
-			s.pause()
+		if s.beforeFlush != nil {
+			s.beforeFlush()
 		}
 		return s.db.Update(fn)
 	})
@@ -224,7 +224,7 @@ func (s *store) SetUint64(key []byte, v uint64) error {
 			return err
 		}
 		select {
-		case <-time.After(termRetry):
+		case <-time.After(termRetryDelay):
 		case <-s.closing:
 			return nil // raft is shutting down and its transport is closed
 		}
@@ -260,16 +260,16 @@ func (s *store) GetUint64(key []byte) (uint64, error) {
 
 // isNew reports whether this gateway has never had a log entry and has never voted, in which case it may use
 // any term.
-func (s *store) isNew() (yes bool, err error) {
+func (s *store) isNew() (fresh bool, err error) {
 	err = s.db.View(func(tx *bolt.Tx) error {
 		entry, _ := tx.Bucket(bucketLog).Cursor().First()
 		snapshot, _ := tx.Bucket(bucketSnapshots).Cursor().First()
 		stable := tx.Bucket(bucketStable)
 		emptyLog := entry == nil && snapshot == nil
-		yes = emptyLog && stable.Get(keyVote) == nil && stable.Get(keySite) == nil
+		fresh = emptyLog && stable.Get(keyVote) == nil && stable.Get(keySite) == nil
 		return nil
 	})
-	return yes, err
+	return fresh, err
 }
 
 func logKey(index uint64) []byte { return binary.BigEndian.AppendUint64(nil, index) }

@@ -77,7 +77,7 @@ func TestStoreLogs(t *testing.T) {
 
 func writeSnapshot(t *testing.T, s *store, index uint64, data string) string {
 	t.Helper()
-	sink, err := (snapshots{s}).Create(1, index, 1, configurationOf([]Server{{"a", "a:1", true}, {"b", "b:1", false}}), 1, nil)
+	sink, err := (snapshots{s}).Create(1, index, 1, toRaftConfiguration([]Server{{"a", "a:1", true}, {"b", "b:1", false}}), 1, nil)
 	if err == nil {
 		_, err = sink.Write([]byte(data))
 	}
@@ -217,7 +217,7 @@ func TestStoreAfterPowerCutDuringCreation(t *testing.T) {
 }
 
 // SetUint64 blocks if the term cannot be written, because an error would make raft crash the process.
-func TestTermWithoutFlash(t *testing.T) {
+func TestTermWriteRetriesOnFailedDisk(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := openTestStore(t, t.TempDir())
 		s.db.Close() // writes fail from now on
@@ -226,7 +226,7 @@ func TestTermWithoutFlash(t *testing.T) {
 		}
 		done := make(chan error, 1)
 		go func() { done <- s.SetUint64(keyTerm, 7) }()
-		time.Sleep(10 * termRetry)
+		time.Sleep(10 * termRetryDelay)
 		if len(done) > 0 {
 			t.Fatalf("SetUint64 returned %v, want it to retry", <-done)
 		}

@@ -148,8 +148,8 @@ type addressBook struct {
 	self    string
 	servers func() []Server // the raft configuration, as a fallback for gateways that gossip has not reported
 
-	mu sync.Mutex
-	at map[string]string
+	mu    sync.Mutex
+	addrs map[string]string
 }
 
 // ServerAddr implements raft.ServerAddressProvider.
@@ -163,7 +163,7 @@ func (b *addressBook) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 
 func (b *addressBook) lookup(name string) (string, bool) {
 	b.mu.Lock()
-	addr, ok := b.at[name]
+	addr, ok := b.addrs[name]
 	b.mu.Unlock()
 	if ok {
 		return addr, true
@@ -180,6 +180,6 @@ func (b *addressBook) set(name, addr string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if name != b.self && addr != "" {
-		b.at[name] = addr
+		b.addrs[name] = addr
 	}
 }

@@ -36,7 +36,7 @@ func (q *Quorum) replaceLeader(r *raft.Raft, name string) {
 	}
 	select {
 	case <-time.After(time.Duration(rank) * q.c.Profile.Rank):
-	case <-q.stopped:
+	case <-q.stopping:
 		return
 	}
 	if !q.isNext(r, name) {
@@ -69,9 +69,9 @@ var keyLastVoteTerm = []byte("LastVoteTerm")
 
 // rank returns this gateway's position among the voters, not counting the given one, or -1 if this gateway is
 // not a voter.
-func (q *Quorum) rank(gone string) int {
-	voters := votersOf(q.Servers())
+func (q *Quorum) rank(suspect string) int {
+	voters := voterNames(q.Servers())
 	slices.Sort(voters)
-	voters = slices.DeleteFunc(voters, func(v string) bool { return v == gone })
+	voters = slices.DeleteFunc(voters, func(v string) bool { return v == suspect })
 	return slices.Index(voters, q.c.Name)
 }

@@ -82,7 +82,7 @@ func TestLeaderWithoutSuspect(t *testing.T) {
 }
 
 // Suspecting a leader that is alive causes exactly one election.
-func TestSuspectAliveLeader(t *testing.T) {
+func TestSuspectLiveLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, names(3)...)
 		old := s.leader()

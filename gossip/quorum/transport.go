@@ -28,9 +28,9 @@ type rpcFilter interface {
 	// mayVote reports whether raft may decide on a vote request. If not, term is the first term in which the
 	// candidate may ask again, or 0.
 	mayVote(ballot) (yes bool, term uint64)
-	// mayStand reports whether this gateway may be a candidate in the given term. first is the first term in
+	// mayCampaign reports whether this gateway may be a candidate in the given term. first is the first term in
 	// which it may.
-	mayStand(term uint64) (yes bool, first uint64)
+	mayCampaign(term uint64) (yes bool, first uint64)
 	compareEntries(*raft.AppendEntriesRequest) error
 	compareSnapshot(*raft.InstallSnapshotRequest) error
 	diverge(why error)
@@ -47,7 +47,7 @@ const rpcsInFlight = 1
 
 func newTransport(c *Config, s *streamLayer, book *addressBook, filter rpcFilter) *raftTransport {
 	t := &raftTransport{filter: filter, in: make(chan raft.RPC), done: make(chan struct{}), heartbeats: newHeartbeats(c)}
-	s.closed = t.heartbeats.noteClosed
+	s.closed = t.heartbeats.recordClose
 	t.NetworkTransport = raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		ServerAddressProvider: book, Logger: newRaftLog(c.Logger), Stream: s, MaxPool: 3, MaxRPCsInFlight: rpcsInFlight, Timeout: c.Profile.RPC})
 	return t
@@ -55,12 +55,12 @@ func newTransport(c *Config, s *streamLayer, book *addressBook, filter rpcFilter
 
 // start starts the goroutines that relay requests and replay heartbeats.
 func (t *raftTransport) start() {
-	t.wg.Go(t.repeatHeartbeats)
+	t.wg.Go(t.replayHeartbeats)
 	t.wg.Go(func() {
 		for {
 			select {
 			case rpc := <-t.NetworkTransport.Consumer():
-				t.pass(rpc)
+				t.relay(rpc)
 			case <-t.done:
 				return
 			}
@@ -68,13 +68,13 @@ func (t *raftTransport) start() {
 	})
 }
 
-// pass relays a request to raft unless the rpcFilter rejects it.
-func (t *raftTransport) pass(rpc raft.RPC) {
-	if b, ok := ballotOf(&rpc); ok { // handled in a goroutine because mayVote may query other gateways
+// relay relays a request to raft unless the rpcFilter rejects it.
+func (t *raftTransport) relay(rpc raft.RPC) {
+	if b, ok := ballotFromRPC(&rpc); ok { // handled in a goroutine because mayVote may query other gateways
 		t.heartbeats.resume(raft.ServerID(b.candidate)) // the candidate has not heard from its leader, which may be this gateway
 		t.wg.Go(func() {
 			if !t.refusesVote(&rpc, b) {
-				t.hand(rpc)
+				t.deliver(rpc)
 			}
 		})
 		return
@@ -83,12 +83,12 @@ func (t *raftTransport) pass(rpc raft.RPC) {
 		return
 	}
 	if r, ok := rpc.Command.(*raft.AppendEntriesRequest); ok {
-		t.heartbeats.noteLeader(r)
+		t.heartbeats.recordLeader(r)
 	}
-	t.hand(rpc)
+	t.deliver(rpc)
 }
 
-func (t *raftTransport) hand(rpc raft.RPC) {
+func (t *raftTransport) deliver(rpc raft.RPC) {
 	select {
 	case t.in <- rpc:
 	case <-t.done:
@@ -98,39 +98,39 @@ func (t *raftTransport) hand(rpc raft.RPC) {
 // RequestVote implements raft.Transport. It keeps this gateway from being a candidate in a term in which it
 // may already have voted. In that case it responds locally with the first safe term, and raft continues from
 // there.
-func (t *raftTransport) RequestVote(id raft.ServerID, to raft.ServerAddress, r *raft.RequestVoteRequest, a *raft.RequestVoteResponse) error {
-	if yes, term := t.filter.mayStand(r.Term); !yes {
-		*a = raft.RequestVoteResponse{RPCHeader: rpcHeader, Term: term}
+func (t *raftTransport) RequestVote(id raft.ServerID, to raft.ServerAddress, r *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+	if ok, term := t.filter.mayCampaign(r.Term); !ok {
+		*resp = raft.RequestVoteResponse{RPCHeader: rpcHeader, Term: term}
 		return nil
 	}
-	err := t.NetworkTransport.RequestVote(id, to, r, a)
-	if err == nil && a.Granted {
-		t.heartbeats.noteAnswer(id, r.Term) // a distant follower's first response would otherwise arrive after the lease has expired
+	err := t.NetworkTransport.RequestVote(id, to, r, resp)
+	if err == nil && resp.Granted {
+		t.heartbeats.recordResponse(id, r.Term) // a distant follower's first response would otherwise arrive after the lease has expired
 	}
 	return err
 }
 
-// errFormerTerm aborts a request that raft issued for an earlier term in which this gateway was the leader.
+// errStaleTerm aborts a request that raft issued for an earlier term in which this gateway was the leader.
 // Such a request carries the current commit index, so the receiver would mistake it for a diverged log; see
-// compareFormer.
-var errFormerTerm = errors.New("this gateway is in a later term")
+// compareStaleLeader.
+var errStaleTerm = errors.New("this gateway is in a later term")
 
 // InstallSnapshot implements raft.Transport.
-func (t *raftTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, r *raft.InstallSnapshotRequest, a *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t *raftTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, r *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	if t.filter.hasPassed(r.Term) {
-		return errFormerTerm
+		return errStaleTerm
 	}
-	return t.NetworkTransport.InstallSnapshot(id, to, r, a, data)
+	return t.NetworkTransport.InstallSnapshot(id, to, r, resp, data)
 }
 
 // startElection makes the local raft start an election immediately, as if it were the target of a leadership
 // transfer (Raft thesis, section 3.10). The other voters then vote even though they know of a leader.
 func (t *raftTransport) startElection(ctx context.Context) error {
-	return t.callOwn(ctx, &raft.TimeoutNowRequest{RPCHeader: rpcHeader})
+	return t.callLocal(ctx, &raft.TimeoutNowRequest{RPCHeader: rpcHeader})
 }
 
-// callOwn sends a request to the local raft and waits for the response.
-func (t *raftTransport) callOwn(ctx context.Context, request any) error {
+// callLocal sends a request to the local raft and waits for the response.
+func (t *raftTransport) callLocal(ctx context.Context, request any) error {
 	answered := make(chan raft.RPCResponse, 1)
 	select {
 	case t.in <- raft.RPC{Command: request, RespChan: answered}:

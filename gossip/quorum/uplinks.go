@@ -47,8 +47,8 @@ func (u uplinks) update(now time.Time, members []gossip.Member) {
 	maps.DeleteFunc(u, func(name string, _ uplink) bool { return !here[name] })
 }
 
-// of returns the state of a gateway's uplink and how long it has been in that state.
-func (u uplinks) of(now time.Time, name string) (controller.Uplink, time.Duration) {
+// get returns the state of a gateway's uplink and how long it has been in that state.
+func (u uplinks) get(now time.Time, name string) (controller.Uplink, time.Duration) {
 	one, ok := u[name]
 	if !ok {
 		return controller.UplinkUnknown, 0

@@ -33,7 +33,7 @@ func TestUplinks(t *testing.T) {
 	} {
 		now = now.Add(time.Second)
 		u.update(now, step.members)
-		if state, age := u.of(now, "a"); state != step.want || age != step.age*time.Second {
+		if state, age := u.get(now, "a"); state != step.want || age != step.age*time.Second {
 			t.Errorf("%s: %v for %s, want %v for %d s", step.name, state, age, step.want, step.age)
 		}
 	}

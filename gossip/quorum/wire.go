@@ -60,8 +60,8 @@ type answer struct {
 	Diverged bool   `msgpack:"other,omitempty"` // only with Removed: the site never had the entry named in the request
 }
 
-// wait returns the timeout for responding to r, which is at most forwardTimeoutMax.
-func (r *request) wait() time.Duration {
+// timeout returns the timeout for responding to r, which is at most forwardTimeoutMax.
+func (r *request) timeout() time.Duration {
 	if ms := r.WaitMS; ms > 0 && ms < forwardTimeoutMax.Milliseconds() {
 		return time.Duration(ms) * time.Millisecond
 	}

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// SilenceMax is how long TCP waits for an unresponsive peer before it closes the connection. It applies both
+// DeadPeerTimeout is how long TCP waits for an unresponsive peer before it closes the connection. It applies both
 // to unacknowledged data and to idle connections.
-const SilenceMax = 8 * time.Second
+const DeadPeerTimeout = 8 * time.Second
 
 // keepAlive sends the first probe after 5 s of idleness and then one per second.
 var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: time.Second, Count: 3}
@@ -21,14 +21,14 @@ type conn struct {
 	host netip.Addr
 
 	closing sync.Once
-	forget  func() // removes the connection from Port.conns
+	untrack func() // removes the connection from Port.conns
 	mu      sync.Mutex
 	release func() // decrements the listener's count; nil until the listener has the connection
 	closed  bool
 }
 
 func newConn(raw *net.TCPConn) *conn {
-	limitSilence(raw)
+	setUserTimeout(raw)
 	addr, _ := raw.RemoteAddr().(*net.TCPAddr)
 	return &conn{TCPConn: raw, host: addr.AddrPort().Addr().Unmap()}
 }
@@ -37,7 +37,7 @@ func newConn(raw *net.TCPConn) *conn {
 func (c *conn) Close() error {
 	err := c.TCPConn.Close()
 	c.closing.Do(func() {
-		c.forget()
+		c.untrack()
 		c.mu.Lock()
 		c.closed = true
 		release := c.release

@@ -14,10 +14,10 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// Dial connects to another gateway's site port, waiting at most HandshakeTime. The address may belong to a
+// Dial connects to another gateway's site port, waiting at most HandshakeTimeout. The address may belong to a
 // different gateway than the caller expects; [DialGateway] checks for that.
 //
-// The error wraps syscall.ECONNREFUSED if no process is listening there, [sitekey.ErrKeysDiffer] if the peer
+// The error wraps syscall.ECONNREFUSED if no process is listening there, [sitekey.ErrKeyMismatch] if the peer
 // has a different site key, [ErrUnknownProtocol] if it does not serve the protocol, and [net.ErrClosed] if p
 // is closed. Other errors come from the network or from ctx.
 func (p *Port) Dial(ctx context.Context, addr, protocol string) (net.Conn, error) {
@@ -27,9 +27,9 @@ func (p *Port) Dial(ctx context.Context, addr, protocol string) (net.Conn, error
 	if closed {
 		return nil, fmt.Errorf("site port: %s at %s: %w", protocol, addr, net.ErrClosed)
 	}
-	c, err := p.dialer.dial(ctx, addr, protocol, p.links.noteDial(addr))
-	if isAnswer(err) {
-		p.links.noteAnswer(addr)
+	c, err := p.dialer.dial(ctx, addr, protocol, p.links.recordDial(addr))
+	if peerResponded(err) {
+		p.links.recordResponse(addr)
 	}
 	return c, err
 }
@@ -45,36 +45,36 @@ func DialGateway(ctx context.Context, dial func(ctx context.Context, addr, proto
 	if err != nil {
 		return nil, err
 	}
-	if is := PeerName(c); is != "" && name != "" && is != name {
+	if got := PeerName(c); got != "" && name != "" && got != name {
 		c.Close()
-		return nil, fmt.Errorf("%w: %s", ErrOtherGateway, is)
+		return nil, fmt.Errorf("%w: %s", ErrOtherGateway, got)
 	}
 	return c, nil
 }
 
 // Dialer connects to site ports. An operator's workstation uses one without a Port.
 type Dialer struct {
-	keys  []credentials // newest first
-	limit time.Duration // handshake timeout; HandshakeTime except in tests
+	keys    []credentials // newest first
+	timeout time.Duration // handshake timeout; HandshakeTimeout except in tests
 }
 
 // NewDialer returns a dialer whose certificate has the given name, which should not be the name of a gateway.
 // The dialer tries key first and then the older keys. NewDialer fails if [sitekey.CheckName] rejects the
 // name.
 func NewDialer(key sitekey.Key, name string, older ...sitekey.Key) (*Dialer, error) {
-	_, own, err := ed25519.GenerateKey(rand.Reader)
+	_, private, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
 		return nil, fmt.Errorf("site port: %w", err)
 	}
-	return NewDialerOf(own, name, append([]sitekey.Key{key}, older...))
+	return NewDialerWithKey(private, name, append([]sitekey.Key{key}, older...))
 }
 
-// NewDialerOf is like [NewDialer], but on every connection the dialer also proves possession of the given
+// NewDialerWithKey is like [NewDialer], but on every connection the dialer also proves possession of the given
 // private key; see [sitekey.PeerKey]. The site keys must be ordered newest first.
-func NewDialerOf(own ed25519.PrivateKey, name string, keys []sitekey.Key) (*Dialer, error) {
-	d := &Dialer{limit: HandshakeTime}
+func NewDialerWithKey(private ed25519.PrivateKey, name string, keys []sitekey.Key) (*Dialer, error) {
+	d := &Dialer{timeout: HandshakeTimeout}
 	for _, k := range keys {
-		config, err := k.TLSOf(name, own)
+		config, err := k.TLSWithKey(name, private)
 		if err != nil {
 			return nil, fmt.Errorf("site port: %w", err)
 		}
@@ -90,7 +90,7 @@ func (d *Dialer) Dial(ctx context.Context, addr, protocol string) (net.Conn, err
 
 // dial connects with a TCP maximum segment size of segment bytes.
 func (d *Dialer) dial(ctx context.Context, addr, protocol string, segment int) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, d.limit)
+	ctx, cancel := context.WithTimeout(ctx, d.timeout)
 	defer cancel()
 	var err error
 	for _, c := range d.keys {
@@ -98,7 +98,7 @@ func (d *Dialer) dial(ctx context.Context, addr, protocol string, segment int) (
 		if t, err = c.dial(ctx, addr, protocol, segment); err == nil {
 			return t, nil
 		}
-		if !errors.Is(err, sitekey.ErrKeysDiffer) {
+		if !errors.Is(err, sitekey.ErrKeyMismatch) {
 			break
 		}
 	}
@@ -110,7 +110,7 @@ func (c *credentials) dial(ctx context.Context, addr, protocol string, segment i
 	if err != nil {
 		return nil, err
 	}
-	limitSilence(raw.(*net.TCPConn))
+	setUserTimeout(raw.(*net.TCPConn))
 	config := c.tls.Clone()
 	config.NextProtos = []string{protocol, c.keyProtocol}
 	t := tls.Client(raw, config)

@@ -23,7 +23,7 @@ func (p *Port) GuestListener(key sitekey.Key) (net.Listener, error) {
 	return p.listener(guestProtocol(key), config), nil
 }
 
-// DialGuest connects to the GuestListener for key. It returns [ErrUnknownProtocol] or [sitekey.ErrKeysDiffer]
+// DialGuest connects to the GuestListener for key. It returns [ErrUnknownProtocol] or [sitekey.ErrKeyMismatch]
 // if there is no such listener. Other errors come from the network or from ctx.
 func DialGuest(ctx context.Context, addr string, key sitekey.Key) (net.Conn, error) {
 	d, err := NewDialer(key, "guest")

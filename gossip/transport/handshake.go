@@ -23,7 +23,7 @@ func (p *Port) admit(raw *net.TCPConn) *conn {
 		return nil
 	}
 	p.conns[c] = struct{}{}
-	c.forget = func() {
+	c.untrack = func() {
 		p.mu.Lock()
 		delete(p.conns, c)
 		p.mu.Unlock()
@@ -55,7 +55,7 @@ func (p *Port) authenticate(ctx context.Context, c *conn) (*tls.Conn, error) {
 	t := tls.Server(c, &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		return p.configFor(hello.SupportedProtos), nil
 	}})
-	if err := c.SetDeadline(time.Now().Add(p.dialer.limit)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(p.dialer.timeout)); err != nil {
 		return nil, err
 	}
 	if err := t.HandshakeContext(ctx); err != nil {
@@ -98,8 +98,8 @@ func (p *Port) countRefused(ctx context.Context, c *conn, err error) {
 	switch {
 	case ctx.Err() != nil, errors.Is(err, net.ErrClosed): // the port is closing, or c was evicted and already counted
 	case errors.Is(err, io.EOF): // a port scan or a health check
-	case errors.Is(err, sitekey.ErrKeysDiffer):
-		p.stats.otherKey.Add(1)
+	case errors.Is(err, sitekey.ErrKeyMismatch):
+		p.stats.keyMismatch.Add(1)
 		p.logLimited(slog.LevelInfo, "rejected a connection to the site port: site key mismatch", "address", c.host, "error", err)
 	case errors.Is(err, errFull):
 		p.stats.full.Add(1)

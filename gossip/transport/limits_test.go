@@ -139,7 +139,7 @@ func TestHandshakeTimeout(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b.dialer.limit = 10 * time.Millisecond
+	b.dialer.timeout = 10 * time.Millisecond
 	run(t, b)
 	b.Listener("one")
 	c := dialTCP(t, b)

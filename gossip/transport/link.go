@@ -45,19 +45,19 @@ var errHandshake = errors.New("connected, but no response to the TLS handshake")
 // Link is the state of the network path from this gateway to another gateway's site port. The zero value is a
 // working link.
 type Link struct {
-	IsBroken   bool // no connection can be established
-	LosesLarge bool // small packets get through but large ones are dropped; unless the link is broken, Dial avoids large ones
+	IsBroken          bool // no connection can be established
+	DropsLargePackets bool // small packets get through but large ones are dropped; unless the link is broken, Dial avoids large ones
 }
 
 // links holds the results of dials and probes, by address.
 type links struct {
 	mu      sync.Mutex
 	dialing map[string]time.Time // start time of the first dial since the last one that got a response
-	small   map[string]bool      // Link.LosesLarge
+	small   map[string]bool      // Link.DropsLargePackets
 }
 
-// noteDial records the start of a dial and returns the segment size to use.
-func (l *links) noteDial(addr string) (segment int) {
+// recordDial records the start of a dial and returns the segment size to use.
+func (l *links) recordDial(addr string) (segment int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.dialing[addr].IsZero() {
@@ -69,7 +69,7 @@ func (l *links) noteDial(addr string) (segment int) {
 	return segmentBytes
 }
 
-func (l *links) noteAnswer(addr string) {
+func (l *links) recordResponse(addr string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.dialing, addr)
@@ -80,8 +80,8 @@ func (l *links) noteAnswer(addr string) {
 func (p *Port) NeedsProbe(addr string) bool {
 	p.links.mu.Lock()
 	defer p.links.mu.Unlock()
-	began, ok := p.links.dialing[addr]
-	return ok && time.Since(began) >= time.Second || p.links.small[addr]
+	start, ok := p.links.dialing[addr]
+	return ok && time.Since(start) >= time.Second || p.links.small[addr]
 }
 
 // Probe tests the link to another site port by connecting with the given protocol. If large packets are
@@ -98,20 +98,20 @@ func (p *Port) Probe(ctx context.Context, addr, protocol string, timeout time.Du
 		return err
 	}
 	err := try(segmentBytes)
-	losesLarge := errors.Is(err, errHandshake)
+	dropsLarge := errors.Is(err, errHandshake)
 	p.links.mu.Lock()
-	p.links.small[addr] = losesLarge
+	p.links.small[addr] = dropsLarge
 	p.links.mu.Unlock()
-	if losesLarge {
+	if dropsLarge {
 		err = try(SmallSegmentBytes)
 	}
-	if isAnswer(err) {
-		p.links.noteAnswer(addr)
+	if peerResponded(err) {
+		p.links.recordResponse(addr)
 	}
-	return Link{IsBroken: !isAnswer(err), LosesLarge: losesLarge}
+	return Link{IsBroken: !peerResponded(err), DropsLargePackets: dropsLarge}
 }
 
-// isAnswer reports whether the result of a dial shows that a site port responded.
-func isAnswer(err error) bool {
-	return err == nil || errors.Is(err, ErrUnknownProtocol) || errors.Is(err, sitekey.ErrKeysDiffer)
+// peerResponded reports whether the result of a dial shows that a site port responded.
+func peerResponded(err error) bool {
+	return err == nil || errors.Is(err, ErrUnknownProtocol) || errors.Is(err, sitekey.ErrKeyMismatch)
 }

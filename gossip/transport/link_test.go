@@ -11,7 +11,7 @@ import (
 	"cistern/gossip/base/porttest"
 )
 
-func TestProbeNamesTheFault(t *testing.T) {
+func TestProbeIdentifiesFault(t *testing.T) {
 	a, b := startPair(t)
 	b.Listener("p")
 	for _, protocol := range []string{"p", "not served yet"} {
@@ -31,9 +31,9 @@ func TestProbeNamesTheFault(t *testing.T) {
 	defer silent.Close()
 	addr := silent.Addr().String()
 	await.True(t, func() bool {
-		return a.Probe(t.Context(), addr, "p", 50*time.Millisecond) == Link{IsBroken: true, LosesLarge: true}
+		return a.Probe(t.Context(), addr, "p", 50*time.Millisecond) == Link{IsBroken: true, DropsLargePackets: true}
 	}, "a broken link that loses large packets")
-	if got := a.links.noteDial(addr); got != SmallSegmentBytes || !a.NeedsProbe(addr) {
+	if got := a.links.recordDial(addr); got != SmallSegmentBytes || !a.NeedsProbe(addr) {
 		t.Errorf("dials use segments of %d bytes, NeedsProbe is %v; want %d, true", got, a.NeedsProbe(addr), SmallSegmentBytes)
 	}
 }

@@ -21,9 +21,9 @@ type listener struct {
 	queue    chan *tls.Conn // holds at most PendingMax; only offer sends, with mu held
 	done     chan struct{}  // closed when the listener is closed
 
-	mu    sync.Mutex
-	ended bool
-	open  int // connections that are queued, or accepted and not yet closed
+	mu     sync.Mutex
+	closed bool
+	open   int // connections that are queued, or accepted and not yet closed
 }
 
 // Listener returns the listener for a protocol. Repeated calls return the same listener until it is closed.
@@ -38,7 +38,7 @@ func (p *Port) listener(protocol string, guests *tls.Config) net.Listener {
 	}
 	l := &listener{port: p, protocol: protocol, guests: guests, queue: make(chan *tls.Conn, PendingMax), done: make(chan struct{})}
 	if p.closed {
-		l.end()
+		l.shutdown()
 		return l
 	}
 	p.listeners[protocol] = l
@@ -73,16 +73,16 @@ func (l *listener) Close() error {
 		delete(l.port.listeners, l.protocol)
 	}
 	l.port.mu.Unlock()
-	l.end()
+	l.shutdown()
 	return nil
 }
 
-func (l *listener) end() {
+func (l *listener) shutdown() {
 	l.mu.Lock()
-	ended := l.ended
-	l.ended = true
+	closed := l.closed
+	l.closed = true
 	l.mu.Unlock()
-	if ended {
+	if closed {
 		return
 	}
 	close(l.done)
@@ -100,7 +100,7 @@ func (l *listener) end() {
 func (l *listener) offer(t *tls.Conn, c *conn) error {
 	l.mu.Lock()
 	switch {
-	case l.ended:
+	case l.closed:
 		defer l.mu.Unlock()
 		return ErrUnknownProtocol
 	case l.open == ConnectionsMax:
@@ -113,11 +113,11 @@ func (l *listener) offer(t *tls.Conn, c *conn) error {
 	l.open++
 	l.queue <- t // cannot block, because only offer sends and it has checked the length
 	l.mu.Unlock()
-	c.onClose(l.released) // after Unlock, because it may call the function immediately
+	c.onClose(l.release) // after Unlock, because it may call the function immediately
 	return nil
 }
 
-func (l *listener) released() {
+func (l *listener) release() {
 	l.mu.Lock()
 	l.open--
 	l.mu.Unlock()

@@ -9,8 +9,8 @@ import (
 // pendingConns holds the connections that are not yet authenticated, oldest first. There are at most
 // HandshakesMax.
 type pendingConns struct {
-	mu      sync.Mutex
-	waiting []*conn
+	mu    sync.Mutex
+	conns []*conn
 }
 
 // add adds c. If that exceeds the limit, it removes and returns the oldest connection from the address that
@@ -18,19 +18,19 @@ type pendingConns struct {
 func (p *pendingConns) add(c *conn) (evicted *conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.waiting = append(p.waiting, c)
-	if len(p.waiting) <= HandshakesMax {
+	p.conns = append(p.conns, c)
+	if len(p.conns) <= HandshakesMax {
 		return nil
 	}
 	count := map[netip.Addr]int{}
 	most := 0
-	for _, w := range p.waiting {
+	for _, w := range p.conns {
 		count[w.host]++
 		most = max(most, count[w.host])
 	}
-	i := slices.IndexFunc(p.waiting, func(w *conn) bool { return count[w.host] == most })
-	evicted = p.waiting[i]
-	p.waiting = slices.Delete(p.waiting, i, i+1)
+	i := slices.IndexFunc(p.conns, func(w *conn) bool { return count[w.host] == most })
+	evicted = p.conns[i]
+	p.conns = slices.Delete(p.conns, i, i+1)
 	return evicted
 }
 
@@ -38,5 +38,5 @@ func (p *pendingConns) add(c *conn) (evicted *conn) {
 func (p *pendingConns) remove(c *conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.waiting = slices.DeleteFunc(p.waiting, func(w *conn) bool { return w == c })
+	p.conns = slices.DeleteFunc(p.conns, func(w *conn) bool { return w == c })
 }

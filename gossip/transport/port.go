@@ -18,11 +18,11 @@
 // have its key yet.
 //
 // Anyone can connect, so all work before authentication is bounded: at most HandshakesMax handshakes run at a
-// time, each for at most HandshakeTime. Beyond that, the port aborts the oldest handshake from the address
+// time, each for at most HandshakeTimeout. Beyond that, the port aborts the oldest handshake from the address
 // that has the most. A gateway authenticates within milliseconds, so it can connect even during a flood from
 // other addresses.
 //
-// TCP closes a connection, even an idle one, once the peer's host has not responded for SilenceMax.
+// TCP closes a connection, even an idle one, once the peer's host has not responded for DeadPeerTimeout.
 // [Port.Probe] diagnoses a link that does not work.
 package transport
 
@@ -41,10 +41,10 @@ import (
 
 // Limits of a site port.
 const (
-	HandshakesMax  = 32              // concurrent handshakes
-	HandshakeTime  = 5 * time.Second // timeout for a handshake and for Dial
-	ConnectionsMax = 256             // open connections per protocol
-	PendingMax     = 64              // connections waiting for Accept, per protocol
+	HandshakesMax    = 32              // concurrent handshakes
+	HandshakeTimeout = 5 * time.Second // timeout for a handshake and for Dial
+	ConnectionsMax   = 256             // open connections per protocol
+	PendingMax       = 64              // connections waiting for Accept, per protocol
 )
 
 // ErrUnknownProtocol means that the other gateway has no listener for the protocol. It may be starting,
@@ -122,7 +122,7 @@ func (p *Port) Close() {
 	p.mu.Unlock()
 
 	for _, l := range listeners {
-		l.end()
+		l.shutdown()
 	}
 	for c := range conns {
 		c.Close()

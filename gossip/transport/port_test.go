@@ -50,7 +50,7 @@ func start(t testing.TB, k sitekey.Key, name string, older ...sitekey.Key) (p *P
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.Logger, p.dialer.limit = slog.New(slog.DiscardHandler), await.Limit
+	p.Logger, p.dialer.timeout = slog.New(slog.DiscardHandler), await.Limit
 	return p, run(t, p)
 }
 
@@ -195,10 +195,10 @@ func TestOtherSiteKey(t *testing.T) {
 	b, _ := start(t, newKey(t), "b")
 	b.Listener("one")
 	_, err := dial(t, a, b.Addr(), "one")
-	if !errors.Is(err, sitekey.ErrKeysDiffer) || !strings.Contains(err.Error(), "the site keys differ") {
+	if !errors.Is(err, sitekey.ErrKeyMismatch) || !strings.Contains(err.Error(), "the site keys differ") {
 		t.Errorf("Dial: %v, want ErrKeysDiffer", err)
 	}
-	await.True(t, func() bool { return b.Stats().OtherKey == 1 }, "the listening side to count it")
+	await.True(t, func() bool { return b.Stats().KeyMismatch == 1 }, "the listening side to count it")
 }
 
 // Gateways can connect if they have a key in common.
@@ -215,7 +215,7 @@ func TestSeveralKeys(t *testing.T) {
 		for k, b := range ports {
 			common := slices.ContainsFunc(sets[i], func(key sitekey.Key) bool { return slices.Contains(sets[k], key) })
 			c, err := dial(t, a, b.Addr(), "one")
-			if common != (err == nil) || !common && !errors.Is(err, sitekey.ErrKeysDiffer) {
+			if common != (err == nil) || !common && !errors.Is(err, sitekey.ErrKeyMismatch) {
 				t.Errorf("gateway %d dials %d: got %v, want a connection: %v", i, k, err, common)
 				continue
 			}

@@ -8,10 +8,10 @@ import (
 
 // stats counts the connections rejected since Listen.
 type stats struct {
-	evicted  atomic.Int64 // displaced by a newer handshake
-	otherKey atomic.Int64 // site key mismatch
-	full     atomic.Int64 // over ConnectionsMax or PendingMax
-	invalid  atomic.Int64 // any other error
+	evicted     atomic.Int64 // displaced by a newer handshake
+	keyMismatch atomic.Int64 // site key mismatch
+	full        atomic.Int64 // over ConnectionsMax or PendingMax
+	invalid     atomic.Int64 // any other error
 }
 
 func (p *Port) log() *slog.Logger { return cmp.Or(p.Logger, slog.Default()) }

@@ -5,10 +5,10 @@ type Stats struct {
 	Connections int // accepted and open, including handshakes
 	Handshakes  int // in progress
 
-	Evicted  int64 // displaced by a newer handshake
-	OtherKey int64 // rejected: site key mismatch
-	Full     int64 // rejected: over ConnectionsMax or PendingMax
-	Invalid  int64 // rejected: no TLS, no certificate, no protocol, or too slow
+	Evicted     int64 // displaced by a newer handshake
+	KeyMismatch int64 // rejected: site key mismatch
+	Full        int64 // rejected: over ConnectionsMax or PendingMax
+	Invalid     int64 // rejected: no TLS, no certificate, no protocol, or too slow
 }
 
 // Stats returns the current counts.
@@ -17,12 +17,12 @@ func (p *Port) Stats() Stats {
 	open := len(p.conns)
 	p.mu.Unlock()
 	return Stats{Connections: open, Handshakes: p.pending.len(), Evicted: p.stats.evicted.Load(),
-		OtherKey: p.stats.otherKey.Load(), Full: p.stats.full.Load(), Invalid: p.stats.invalid.Load()}
+		KeyMismatch: p.stats.keyMismatch.Load(), Full: p.stats.full.Load(), Invalid: p.stats.invalid.Load()}
 }
 
 // len returns the number of handshakes in progress.
 func (p *pendingConns) len() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.waiting)
+	return len(p.conns)
 }

@@ -4,5 +4,5 @@ package transport
 
 import "net"
 
-// limitSilence does nothing. Other systems rely on keep-alives only.
-func limitSilence(*net.TCPConn) {}
+// setUserTimeout does nothing. Other systems rely on keep-alives only.
+func setUserTimeout(*net.TCPConn) {}

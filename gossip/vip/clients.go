@@ -104,11 +104,11 @@ func (t *clientTable) pageAfter(version uint64) *page {
 		}
 	}
 	slices.SortFunc(changed, func(a, b uint16) int { return cmp.Compare(t.buckets[a].version, t.buckets[b].version) })
-	p, room := &page{After: version, Until: version}, maxPageBytes
+	p, space := &page{After: version, Until: version}, maxPageBytes
 	for _, index := range changed {
 		b := t.buckets[index]
 		connections := b.connections[:min(len(b.connections), maxPageBytes-bucketOverhead)] // the limit is a multiple of both encoded sizes
-		if room -= len(connections) + bucketOverhead; room < 0 {
+		if space -= len(connections) + bucketOverhead; space < 0 {
 			break
 		}
 		p.Buckets, p.Until = append(p.Buckets, bucket{index, slices.Clone(connections)}), b.version
@@ -166,8 +166,8 @@ func (l *lease) followClients(m message) {
 
 // fetchClients requests the next page from the owner. Each page triggers the next request, so pages never
 // crowd out the lease's own packets. If a packet is lost, the next renewal resumes the transfer.
-func (l *lease) fetchClients(holder string) {
+func (l *lease) fetchClients(owner string) {
 	if c := &l.copied; c.version < c.wanted {
-		l.send(holder, message{Kind: fetch, From: l.name, Process: c.process, Version: c.version})
+		l.send(owner, message{Kind: fetch, From: l.name, Process: c.process, Version: c.version})
 	}
 }

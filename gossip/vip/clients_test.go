@@ -34,22 +34,22 @@ func checkConnections(t *testing.T, got, want []Connection) {
 }
 
 // Clients come and go while packets are dropped, duplicated and reordered and the other gateways restart.
-func TestNextHolderResetsOpenConnections(t *testing.T) {
+func TestNextOwnerResetsOpenConnections(t *testing.T) {
 	for seed := range uint64(2) {
 		c := newCluster(t, seed, 3, 3)
-		holder := c.awaitHolder(nil, firstHolder)
+		owner := c.awaitOwner(nil, firstOwnerTimeout)
 		c.loss, c.delay = 0.05, func() time.Duration { return c.upTo(20 * time.Millisecond) }
 		var open []Connection
 		for i := range 3000 {
 			open = append(open, connectionNumber("10.0.0.0", i))
-			holder.lease.clients.set(open[len(open)-1], true)
+			owner.lease.clients.set(open[len(open)-1], true)
 			if i%3 == 0 {
 				at := c.random.IntN(len(open))
-				holder.lease.clients.set(open[at], false)
+				owner.lease.clients.set(open[at], false)
 				open = slices.Delete(open, at, at+1)
 			}
 			if i%1000 == 999 {
-				c.others(holder)[i/1000%2].start()
+				c.others(owner)[i/1000%2].start()
 			}
 			c.run(c.upTo(4 * time.Millisecond))
 		}
@@ -59,33 +59,33 @@ func TestNextHolderResetsOpenConnections(t *testing.T) {
 		if c.run(10 * time.Second); c.sent > 104 {
 			t.Errorf("seed %d: %d messages in 10 s without a change, want only those of the lease", seed, c.sent)
 		}
-		holder.lease = nil
-		checkConnections(t, c.awaitHolder(holder, 2*time.Second).resets, open)
+		owner.lease = nil
+		checkConnections(t, c.awaitOwner(owner, 2*time.Second).resets, open)
 	}
 }
 
-func TestReleaseBringsTheLastConnections(t *testing.T) {
+func TestReleaseSyncsLatestConnections(t *testing.T) {
 	c := newCluster(t, 1, 3, 3)
-	holder := c.awaitHolder(nil, firstHolder)
+	owner := c.awaitOwner(nil, firstOwnerTimeout)
 	c.run(time.Second)
 	last := connectionNumber("10.0.0.0", 1)
-	holder.lease.clients.set(last, true)
-	holder.checkErr = errKernel
-	checkConnections(t, c.awaitHolder(holder, time.Second).resets, []Connection{last})
+	owner.lease.clients.set(last, true)
+	owner.checkErr = errKernel
+	checkConnections(t, c.awaitOwner(owner, time.Second).resets, []Connection{last})
 }
 
-func TestHolderThatReturnsKeepsItsConnections(t *testing.T) {
+func TestReturningOwnerKeepsItsConnections(t *testing.T) {
 	c := newCluster(t, 1, 3, 3)
-	holder := c.awaitHolder(nil, firstHolder)
-	holder.lease.clients.set(connectionNumber("10.0.0.0", 1), true)
+	owner := c.awaitOwner(nil, firstOwnerTimeout)
+	owner.lease.clients.set(connectionNumber("10.0.0.0", 1), true)
 	c.run(time.Second)
-	for _, n := range c.others(holder) {
+	for _, n := range c.others(owner) {
 		n.checkErr = errKernel
 	}
-	c.cutOff(holder)
+	c.cutOff(owner)
 	c.run(5 * time.Second)
 	clear(c.cuts)
-	checkConnections(t, c.awaitHolder(nil, firstHolder).resets, nil)
+	checkConnections(t, c.awaitOwner(nil, firstOwnerTimeout).resets, nil)
 }
 
 func TestPagesFitInAPacket(t *testing.T) {

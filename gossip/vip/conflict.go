@@ -6,14 +6,14 @@ import (
 )
 
 const (
-	searchInterval = 5 * time.Second        // between probes for a second host that has the address
-	answerTime     = 700 * time.Millisecond // how long to collect responses to a probe; the kernel retransmits after a second without one
-	// conflictAfter is the minimum time between two sightings for them to count as a conflict. A previous
+	conflictProbeInterval = 5 * time.Second        // between probes for a second host that has the address
+	probeResponseWindow   = 700 * time.Millisecond // how long to collect responses to a probe; the kernel retransmits after a second without one
+	// minConflictDuration is the minimum time between two sightings for them to count as a conflict. A previous
 	// owner's kernel is never that late.
-	conflictAfter = 4 * time.Second
-	// conflictMemory is how long a sighting remains valid. It spans three more probes because broadcasts get
+	minConflictDuration = 4 * time.Second
+	// sightingTTL is how long a sighting remains valid. It spans three more probes because broadcasts get
 	// lost on WiFi.
-	conflictMemory = 3*searchInterval + 2*time.Second
+	sightingTTL = 3*conflictProbeInterval + 2*time.Second
 )
 
 // conflict is the state of the search for a second host that has the address.
@@ -26,52 +26,52 @@ type conflict struct {
 	first, last time.Time
 }
 
-// confirmed returns the hardware address of the other host, or "" if there is no conflict.
-func (c *conflict) confirmed(now time.Time) string {
-	if now.Sub(c.last) > conflictMemory || c.last.Sub(c.first) < conflictAfter {
+// otherHost returns the hardware address of the other host, or "" if there is no conflict.
+func (c *conflict) otherHost(now time.Time) string {
+	if now.Sub(c.last) > sightingTTL || c.last.Sub(c.first) < minConflictDuration {
 		return ""
 	}
 	return c.hardware
 }
 
-// search is called for each renewal that this gateway sends or accepts. It sends a probe or reads the
+// detectConflict is called for each renewal that this gateway sends or accepts. It sends a probe or reads the
 // responses, whichever is due.
-func (l *lease) search(holder string, process uint64, now time.Time) {
+func (l *lease) detectConflict(owner string, process uint64, now time.Time) {
 	if l.holds() != l.network.hearsWhileHolding() {
 		return
 	}
 	switch c := &l.conflict; {
-	case c.isListening && now.Sub(c.probedAt) >= answerTime:
+	case c.isListening && now.Sub(c.probedAt) >= probeResponseWindow:
 		c.isListening = false
 		// A gateway that does not have the address also hears the owner. For that gateway a single response
 		// proves nothing, whatever its hardware address, because a WiFi repeater or a router with proxy ARP
 		// rewrites it.
 		answers := l.network.answers()
 		if len(answers) > 1 || l.holds() && len(answers) > 0 {
-			l.deliver(holder, message{Kind: sighting, From: l.name, Process: process, Answers: answers})
+			l.deliver(owner, message{Kind: sighting, From: l.name, Process: process, Answers: answers})
 		}
-	case now.Sub(c.probedAt) >= searchInterval:
+	case now.Sub(c.probedAt) >= conflictProbeInterval:
 		// A gateway that fails here cannot hold the address either, and reports the error at that point.
 		c.probedAt, c.isListening = now, l.network.check() == nil && l.network.listen() == nil
 	}
 }
 
-// endSearch discards the sightings and responses that were meant for the previous owner.
-func (l *lease) endSearch() {
+// resetConflict discards the sightings and responses that were meant for the previous owner.
+func (l *lease) resetConflict() {
 	if l.conflict.isListening {
 		l.network.answers()
 	}
 	l.conflict = conflict{}
 }
 
-// noteSighting is called on the owner with the hardware addresses that responded to a probe.
-func (l *lease) noteSighting(answers []string, now time.Time) {
+// recordSighting is called on the owner with the hardware addresses that responded to a probe.
+func (l *lease) recordSighting(answers []string, now time.Time) {
 	others := slices.DeleteFunc(slices.Clone(answers), l.network.isOwn)
 	if len(others) == 0 {
 		return
 	}
 	c := &l.conflict
-	if now.Sub(c.last) > conflictMemory {
+	if now.Sub(c.last) > sightingTTL {
 		c.first = now
 	}
 	c.hardware, c.last = slices.Min(others), now

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestConflictIsReportedByAllAndEnds(t *testing.T) {
+func TestConflictIsReportedByAllAndClears(t *testing.T) {
 	for name, isIPv6 := range map[string]bool{"IPv4": false, "IPv6": true} {
 		t.Run(name, func(t *testing.T) {
 			for seed := range uint64(3) {
@@ -19,16 +19,16 @@ func TestConflictIsReportedByAllAndEnds(t *testing.T) {
 						}
 					}
 				}
-				c.awaitHolder(nil, firstHolder)
+				c.awaitOwner(nil, firstOwnerTimeout)
 				c.run(c.upTo(time.Minute))
-				c.hasForeign, c.hasHadForeign = true, true
+				c.hasOtherHost, c.hadOtherHost = true, true
 				c.run(13 * time.Second)
 				for range 60 {
-					check(foreignHardware)
+					check(otherHostHardware)
 					c.run(time.Second)
 				}
-				c.hasForeign = false
-				c.run(conflictMemory + 2*time.Second)
+				c.hasOtherHost = false
+				c.run(sightingTTL + 2*time.Second)
 				check("")
 				if c.moves != 1 {
 					t.Errorf("seed %d: the address was acquired %d times, want once", seed, c.moves)
@@ -39,16 +39,16 @@ func TestConflictIsReportedByAllAndEnds(t *testing.T) {
 }
 
 // A previous owner may keep the address briefly. The cluster fails the test if a conflict is reported.
-func TestBriefSecondHolderIsNoConflict(t *testing.T) {
+func TestBriefSecondOwnerIsNotAConflict(t *testing.T) {
 	for seed := range uint64(8) {
 		c := newCluster(t, seed, 3, 3)
 		c.isIPv6 = seed%2 == 1
-		c.awaitHolder(nil, firstHolder)
+		c.awaitOwner(nil, firstOwnerTimeout)
 		for range 10 {
-			c.hasForeign = true
+			c.hasOtherHost = true
 			c.run(2500 * time.Millisecond)
-			c.hasForeign = false
-			c.run(conflictMemory + c.upTo(time.Minute))
+			c.hasOtherHost = false
+			c.run(sightingTTL + c.upTo(time.Minute))
 		}
 	}
 }

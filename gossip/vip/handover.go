@@ -24,22 +24,22 @@ const (
 	handoverAfter = 3 * time.Second
 	offerLifetime = 3 * renewInterval // long enough for an offer to survive the loss of two packets
 	headStart     = time.Second       // the successor's lead over all others, and their lead over an Unfit gateway
-	// handoverPause is the backoff between handovers when no other gateway took the address after the
+	// handoverBackoff is the backoff between handovers when no other gateway took the address after the
 	// previous one. Each attempt leaves devices without the address for headStart.
-	handoverPause = time.Minute
+	handoverBackoff = time.Minute
 )
 
 // handover is the state used to move the address to a fitter gateway.
 type handover struct {
 	// Used on the owner.
-	fitness  Fitness // as of the last renewal
-	fault    string  // the reason for fitness
-	offers   map[string]offerSeries
-	notUntil time.Time // see handoverPause
+	fitness   Fitness // as of the last renewal
+	fault     string  // the reason for fitness
+	offers    map[string]offerSeries
+	notBefore time.Time // see handoverBackoff
 
 	// Used on the other gateways.
-	askAfter  time.Time // when another gateway's head start expires
-	hasWaited bool      // this gateway is Unfit and has already given the others their head start
+	requestAfter time.Time // when another gateway's head start expires
+	hasWaited    bool      // this gateway is Unfit and has already given the others their head start
 }
 
 // offerSeries is an unbroken series of offers from one gateway.
@@ -55,8 +55,8 @@ func (l *lease) offerIfFitter(renewal message, now time.Time) {
 	if renewal.Fitness == Fit {
 		return
 	}
-	isResting := now.Before(l.sendAt) // backing off after a failed attempt
-	if isResting || l.checkAble() != nil {
+	backingOff := now.Before(l.sendAt) // backing off after a failed attempt
+	if backingOff || l.checkEligible() != nil {
 		return
 	}
 	if own, _ := l.site.Fitness(); own < renewal.Fitness {
@@ -67,7 +67,7 @@ func (l *lease) offerIfFitter(renewal message, now time.Time) {
 	}
 }
 
-func (h *handover) noteOffer(m message, now time.Time) {
+func (h *handover) recordOffer(m message, now time.Time) {
 	series := h.offers[m.From]
 	if now.Sub(series.last) > offerLifetime {
 		series.first = now
@@ -82,7 +82,7 @@ func (h *handover) noteOffer(m message, now time.Time) {
 // successor returns the fittest of the gateways that have been fitter than the owner for handoverAfter, or ""
 // if there is none.
 func (h *handover) successor(now time.Time) (name string) {
-	if now.Before(h.notUntil) {
+	if now.Before(h.notBefore) {
 		return ""
 	}
 	best := h.fitness
@@ -106,8 +106,8 @@ func (l *lease) handOverIfDue(now time.Time) bool {
 	if successor == "" {
 		return false
 	}
-	h.offers, h.notUntil = nil, now.Add(handoverPause)
-	l.giveUpTo(successor, fmt.Sprintf("%s, so %s takes over", h.fault, successor), headStart)
+	h.offers, h.notBefore = nil, now.Add(handoverBackoff)
+	l.relinquishTo(successor, fmt.Sprintf("%s, so %s takes over", h.fault, successor), headStart)
 	return true
 }
 
@@ -117,6 +117,6 @@ func (l *lease) waitsForFitter(now time.Time) bool {
 	if own, _ := l.site.Fitness(); own < Unfit || l.handover.hasWaited {
 		return false
 	}
-	l.handover.hasWaited, l.handover.askAfter = true, now.Add(headStart)
+	l.handover.hasWaited, l.handover.requestAfter = true, now.Add(headStart)
 	return true
 }

@@ -27,9 +27,9 @@ type kernel struct {
 	held      int // index of the interface that has the address, or 0
 	renewals  int // number of renewals since the address was added
 
-	log       *slog.Logger
-	watch     *neighborWatch     // non-nil while listening for responses to a probe
-	endResets context.CancelFunc // nil before the first reset
+	log          *slog.Logger
+	watch        *neighborWatch     // non-nil while listening for responses to a probe
+	cancelResets context.CancelFunc // nil before the first reset
 }
 
 // CheckInterface returns an error, with a suggested fix, if no interface on this host can hold the address.
@@ -47,11 +47,11 @@ func findInterface(prefix netip.Prefix) (found *net.Interface, err error) {
 	}
 	err = fmt.Errorf("no interface has an address in %s: assign one, or correct virtual_ip in [site]", prefix.Masked())
 	for _, a := range addresses {
-		isFloating := a.prefix.Addr() == prefix.Addr()
-		if isFloating && (a.flags&unix.IFA_F_PERMANENT != 0 || a.prefix.Bits() < prefix.Addr().BitLen()-1) { // not added by this package
+		virtual := a.prefix.Addr() == prefix.Addr()
+		if virtual && (a.flags&unix.IFA_F_PERMANENT != 0 || a.prefix.Bits() < prefix.Addr().BitLen()-1) { // not added by this package
 			return nil, fmt.Errorf("this host already has %s: choose an unused address, and stop keepalived", a.prefix)
 		}
-		if isFloating || found != nil || !prefix.Contains(a.prefix.Addr()) {
+		if virtual || found != nil || !prefix.Contains(a.prefix.Addr()) {
 			continue
 		}
 		switch i, _ := net.InterfaceByIndex(a.index); {
@@ -82,7 +82,7 @@ func (k *kernel) check() error {
 	if err := changeNeighbour(unix.RTM_DELNEIGH, 0, k.prefix.Addr()); errors.Is(err, unix.EPERM) {
 		return errors.New("the process lacks the capability CAP_NET_ADMIN: see docs/devices.md")
 	}
-	if path := ipv6Settings + i.Name; k.prefix.Addr().Is6() && isReadOnly(path) {
+	if path := ipv6SysctlDir + i.Name; k.prefix.Addr().Is6() && isReadOnly(path) {
 		return fmt.Errorf("%s is read-only, so the address can't be announced: see docs/devices.md", path)
 	}
 	return nil
@@ -93,19 +93,19 @@ func isReadOnly(path string) bool {
 	return unix.Statfs(path, &fs) == nil && fs.Flags&unix.ST_RDONLY != 0
 }
 
-const ipv6Settings = "/proc/sys/net/ipv6/conf/"
+const ipv6SysctlDir = "/proc/sys/net/ipv6/conf/"
 
-// advertiseTime is the timeout for the kernel to make a new IPv6 address usable, which usually takes a
+// advertiseTimeout is the timeout for the kernel to make a new IPv6 address usable, which usually takes a
 // millisecond.
-const advertiseTime = 200 * time.Millisecond
+const advertiseTimeout = 200 * time.Millisecond
 
 // addAdvertised adds an IPv6 address in a way that makes the kernel send an unsolicited neighbor
 // advertisement, which it does when a tentative address becomes usable. Duplicate address detection would
 // take up to 2 s, and an address with IFA_F_NODAD is never tentative, so the interface's sysctls are changed
 // briefly instead.
 func (k *kernel) addAdvertised() error {
-	for setting, value := range map[string]string{"ndisc_notify": "1", "accept_dad": "0"} {
-		path := ipv6Settings + k.foundName + "/" + setting
+	for sysctl, value := range map[string]string{"ndisc_notify": "1", "accept_dad": "0"} {
+		path := ipv6SysctlDir + k.foundName + "/" + sysctl
 		former, err := os.ReadFile(path)
 		if err == nil {
 			err = os.WriteFile(path, []byte(value), 0)
@@ -115,15 +115,15 @@ func (k *kernel) addAdvertised() error {
 		}
 		defer func() { _ = os.WriteFile(path, former, 0) }() // unlikely to fail, because it was just written
 	}
-	if err := changeAddress(unix.RTM_NEWADDR, k.held, k.alone(), unix.RT_SCOPE_UNIVERSE, 0); err != nil {
+	if err := changeAddress(unix.RTM_NEWADDR, k.held, k.hostPrefix(), unix.RT_SCOPE_UNIVERSE, 0); err != nil {
 		return err
 	}
-	for end := time.Now().Add(advertiseTime); time.Now().Before(end); time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(advertiseTimeout); time.Now().Before(end); time.Sleep(time.Millisecond) {
 		all, err := listAddresses(k.prefix.Addr())
 		if err != nil {
 			return err
 		}
-		if slices.ContainsFunc(all, func(a ownAddress) bool { return a.prefix == k.alone() && a.flags&unix.IFA_F_TENTATIVE == 0 }) {
+		if slices.ContainsFunc(all, func(a localAddress) bool { return a.prefix == k.hostPrefix() && a.flags&unix.IFA_F_TENTATIVE == 0 }) {
 			return k.renew() // waits for a lock that the kernel holds until it has read ndisc_notify
 		}
 	}
@@ -143,7 +143,7 @@ func (k *kernel) forgetNeighbour() {
 	_ = changeNeighbour(unix.RTM_DELNEIGH, k.found, k.prefix.Addr()) // the entry may not exist
 }
 
-func (k *kernel) owner() (string, error) {
+func (k *kernel) responder() (string, error) {
 	hardware, err := findNeighbour(k.found, k.prefix.Addr())
 	if err != nil {
 		return "", fmt.Errorf("can't list the neighbors of this host: %w", err)
@@ -173,7 +173,7 @@ func (k *kernel) answers() []string {
 	if k.watch == nil {
 		return nil
 	}
-	heard := k.watch.end()
+	heard := k.watch.stop()
 	k.watch = nil
 	k.forgetNeighbour() // otherwise the kernel retransmits the probe
 	return heard
@@ -184,15 +184,15 @@ func (k *kernel) isOwn(hardware string) bool {
 	return slices.ContainsFunc(all, func(i net.Interface) bool { return i.HardwareAddr.String() == hardware })
 }
 
-// alone returns the address as a single-address prefix, so that it is neither the primary nor a secondary of
+// hostPrefix returns the address as a single-address prefix, so that it is neither the primary nor a secondary of
 // any other address.
-func (k *kernel) alone() netip.Prefix {
+func (k *kernel) hostPrefix() netip.Prefix {
 	return netip.PrefixFrom(k.prefix.Addr(), k.prefix.Addr().BitLen())
 }
 
 // renew adds the address or refreshes its lifetime.
 func (k *kernel) renew() error {
-	return changeAddress(unix.RTM_NEWADDR, k.held, k.alone(), unix.RT_SCOPE_UNIVERSE, unix.IFA_F_NODAD)
+	return changeAddress(unix.RTM_NEWADDR, k.held, k.hostPrefix(), unix.RT_SCOPE_UNIVERSE, unix.IFA_F_NODAD)
 }
 
 func (k *kernel) hold() error {
@@ -237,10 +237,10 @@ func (k *kernel) drop() error {
 	if k.held == 0 {
 		return nil
 	}
-	if k.endResets != nil {
-		k.endResets()
+	if k.cancelResets != nil {
+		k.cancelResets()
 	}
-	err := changeAddress(unix.RTM_DELADDR, k.held, k.alone(), unix.RT_SCOPE_UNIVERSE, 0)
+	err := changeAddress(unix.RTM_DELADDR, k.held, k.hostPrefix(), unix.RT_SCOPE_UNIVERSE, 0)
 	k.held = 0
 	if err != nil && !errors.Is(err, unix.EADDRNOTAVAIL) && !errors.Is(err, unix.ENODEV) { // the address has expired or its interface is gone
 		return fmt.Errorf("can't remove %s from its interface: %w", k.prefix.Addr(), err)

@@ -12,17 +12,17 @@ import (
 
 // Protocol timing, which must be the same on all gateways. See the package documentation.
 const (
-	renewInterval  = 400 * time.Millisecond
-	resendInterval = 50 * time.Millisecond   // for resending a request that a voter has not granted
-	roundTime      = 250 * time.Millisecond  // from sending a request until the kernel has the address; later grants are ignored
-	lifetime       = time.Second             // the address's lifetime in the kernel, which counts whole seconds
-	lifetimeMax    = 1350 * time.Millisecond // the kernel rounds up by 250 ms, and its timer adds up to 80 ms
-	promiseTime    = roundTime + lifetimeMax + 50*time.Millisecond
+	renewInterval   = 400 * time.Millisecond
+	resendInterval  = 50 * time.Millisecond   // for resending a request that a voter has not granted
+	roundTimeout    = 250 * time.Millisecond  // from sending a request until the kernel has the address; later grants are ignored
+	lifetime        = time.Second             // the address's lifetime in the kernel, which counts whole seconds
+	lifetimeMax     = 1350 * time.Millisecond // the kernel rounds up by 250 ms, and its timer adds up to 80 ms
+	promiseDuration = roundTimeout + lifetimeMax + 50*time.Millisecond
 
-	probeTime = 100 * time.Millisecond // how long to wait for a response from a host that has the address
-	rankDelay = 50 * time.Millisecond  // between successive gateways that request an unassigned address
-	inUseTime = 3 * time.Second        // how long a gateway probes an address that is in use before it lets others try
-	restTime  = 5 * time.Second        // backoff after that, or after a kernel error; longer than promiseTime
+	probeTimeout   = 100 * time.Millisecond // how long to wait for a response from a host that has the address
+	rankDelay      = 50 * time.Millisecond  // between successive gateways that request an unassigned address
+	inUseTimeout   = 3 * time.Second        // how long a gateway probes an address that is in use before it lets others try
+	failureBackoff = 5 * time.Second        // backoff after that, or after a kernel error; longer than promiseDuration
 )
 
 type kind uint8
@@ -45,7 +45,7 @@ type message struct {
 	Round   uint64 `msgpack:"r"`
 
 	// Only in a request.
-	Voters  uint64 `msgpack:"v,omitempty"` // hash of the site and its voters; see hashOf
+	Voters  uint64 `msgpack:"v,omitempty"` // hash of the site and its voters; see hashVoters
 	Address string `msgpack:"a,omitempty"` // the address that the sender holds, if any
 
 	Fitness     Fitness  `msgpack:"h,omitempty"` // in a renewal or an offer: the sender's fitness
@@ -64,7 +64,7 @@ type network interface {
 	// probe asks the network whether any host has the address. owner returns the hardware address of a host
 	// that responded.
 	probe() error
-	owner() (string, error)
+	responder() (string, error)
 	// hold adds and announces the address, or renews it. The kernel removes it again after between lifetime
 	// and lifetimeMax.
 	hold() error
@@ -101,17 +101,17 @@ type lease struct {
 	votersHash uint64
 	quietUntil time.Time // until this time, only the current owner gets a promise
 
-	promise     message // the last request that this gateway accepted
-	promiseEnd  time.Time
-	lastHeldAt  time.Time // when this gateway last knew of an owner
-	round       uint64
-	released    uint64    // the last round whose promises do not need to be released
-	roundBegan  time.Time // zero between rounds
-	granted     []string  // voters that granted this round
-	sendAt      time.Time // time of the next request
-	heldUntil   time.Time // zero unless this gateway holds the address
-	probedSince time.Time // zero unless this gateway has the promises and is waiting for its probe
-	failure     string    // why this gateway's last attempt failed; cleared once any gateway holds the address
+	promise       message // the last request that this gateway accepted
+	promiseExpiry time.Time
+	lastHeldAt    time.Time // when this gateway last knew of an owner
+	round         uint64
+	released      uint64    // the last round whose promises do not need to be released
+	roundStart    time.Time // zero between rounds
+	granted       []string  // voters that granted this round
+	sendAt        time.Time // time of the next request
+	heldUntil     time.Time // zero unless this gateway holds the address
+	probedSince   time.Time // zero unless this gateway has the promises and is waiting for its probe
+	failure       string    // why this gateway's last attempt failed; cleared once any gateway holds the address
 
 	handover handover
 	conflict conflict
@@ -119,8 +119,8 @@ type lease struct {
 	copied   clientCopy  // the clients of the most recent other owner
 }
 
-// hashOf returns a hash that identifies a site and its voters.
-func hashOf(site string, sortedVoters []string) uint64 {
+// hashVoters returns a hash that identifies a site and its voters.
+func hashVoters(site string, sortedVoters []string) uint64 {
 	h := fnv.New64a()
 	h.Write([]byte(site + " " + strings.Join(sortedVoters, " ")))
 	return h.Sum64()
@@ -131,9 +131,9 @@ func hashOf(site string, sortedVoters []string) uint64 {
 func (l *lease) readVoters(now time.Time) {
 	site, voters := l.site.Voters()
 	slices.Sort(voters)
-	if hash := hashOf(site, voters); hash != l.votersHash {
-		l.voters, l.votersHash, l.quietUntil = voters, hash, now.Add(promiseTime)
-		l.roundBegan = time.Time{} // abandon the round, whose grants came from the previous voters
+	if hash := hashVoters(site, voters); hash != l.votersHash {
+		l.voters, l.votersHash, l.quietUntil = voters, hash, now.Add(promiseDuration)
+		l.roundStart = time.Time{} // abandon the round, whose grants came from the previous voters
 	}
 }
 
@@ -143,12 +143,12 @@ func (l *lease) receive(m message) {
 	l.readVoters(now)
 	switch m.Kind {
 	case request:
-		l.consider(m, now)
+		l.handleRequest(m, now)
 	case release:
-		if m.Process == l.promise.Process && m.Round >= l.promise.Round && now.Before(l.promiseEnd) {
-			l.promiseEnd = now
+		if m.Process == l.promise.Process && m.Round >= l.promise.Round && now.Before(l.promiseExpiry) {
+			l.promiseExpiry = now
 			if m.Successor != "" && m.Successor != l.name {
-				l.handover.askAfter = now.Add(headStart)
+				l.handover.requestAfter = now.Add(headStart)
 			}
 			if m.Process == l.copied.process { // an evacuated gateway's clients may have come back since its last renewal
 				l.followClients(m)
@@ -169,23 +169,23 @@ func (l *lease) receive(m message) {
 		}
 	case offer:
 		if m.Process == l.process && l.holds() {
-			l.handover.noteOffer(m, now)
+			l.handover.recordOffer(m, now)
 		}
 	case sighting:
 		if m.Process == l.process && l.holds() {
-			l.noteSighting(m.Answers, now)
+			l.recordSighting(m.Answers, now)
 		}
 	}
 }
 
-// consider grants a request unless another gateway may still hold this one's promise. Nonvoters record the
+// handleRequest grants a request unless another gateway may still hold this one's promise. Nonvoters record the
 // promise too, so that they know who the owner is.
-func (l *lease) consider(m message, now time.Time) {
+func (l *lease) handleRequest(m message, now time.Time) {
 	isSame, isRenewal := m.Process == l.promise.Process, m.Address != ""
 	switch {
 	case m.Voters != l.votersHash:
 		return // the sender has a different set of voters
-	case !isSame && now.Before(l.promiseEnd):
+	case !isSame && now.Before(l.promiseExpiry):
 		return // the address is promised to another process
 	case !isRenewal && now.Before(l.quietUntil):
 		return // only renewals are granted after startup or a change of voters
@@ -193,9 +193,9 @@ func (l *lease) consider(m message, now time.Time) {
 		return // a late request from an earlier round
 	}
 	if !isSame {
-		l.endSearch()
+		l.resetConflict()
 	}
-	l.promise, l.promiseEnd = m, now.Add(promiseTime)
+	l.promise, l.promiseExpiry = m, now.Add(promiseDuration)
 	if isRenewal {
 		l.lastHeldAt, l.failure = now, ""
 	}
@@ -203,10 +203,10 @@ func (l *lease) consider(m message, now time.Time) {
 		l.deliver(m.From, message{Kind: grant, From: l.name, Process: m.Process, Round: m.Round})
 	}
 	if isRenewal && m.Process != l.process && m.Address == l.address {
-		l.handover.notUntil, l.handover.hasWaited = time.Time{}, false
+		l.handover.notBefore, l.handover.hasWaited = time.Time{}, false
 		l.offerIfFitter(m, now)
 		l.followClients(m)
-		l.search(m.From, m.Process, now)
+		l.detectConflict(m.From, m.Process, now)
 	}
 }
 
@@ -227,19 +227,19 @@ func (l *lease) step() time.Time {
 	now := l.now()
 	l.readVoters(now)
 	if l.holds() && !now.Before(l.heldUntil) {
-		l.giveUp("no majority of the voters responded in time", 0)
+		l.relinquish("no majority of the voters responded in time", 0)
 	}
-	if !l.roundBegan.IsZero() && now.Sub(l.roundBegan) >= roundTime {
-		l.roundBegan = time.Time{}
+	if !l.roundStart.IsZero() && now.Sub(l.roundStart) >= roundTimeout {
+		l.roundStart = time.Time{}
 		if !l.holds() { // the backoff is random because two gateways may have split the vote
-			l.giveUp("no majority of the voters granted the lease", resendInterval+time.Duration(l.random.Int64N(int64(renewInterval))))
+			l.relinquish("no majority of the voters granted the lease", resendInterval+time.Duration(l.random.Int64N(int64(renewInterval))))
 		}
 	}
-	if !l.isWon() && !now.Before(l.nextRequest()) {
-		l.ask(now)
+	if !l.hasMajority() && !now.Before(l.nextRequest()) {
+		l.sendRequest(now)
 	}
-	if l.isWon() {
-		l.useRound()
+	if l.hasMajority() {
+		l.completeRound()
 	}
 	next := l.nextRequest()
 	if l.holds() && l.heldUntil.Before(next) {
@@ -250,12 +250,12 @@ func (l *lease) step() time.Time {
 
 func (l *lease) holds() bool { return !l.heldUntil.IsZero() }
 
-func (l *lease) isWon() bool { return !l.roundBegan.IsZero() && 2*len(l.granted) > len(l.voters) }
+func (l *lease) hasMajority() bool { return !l.roundStart.IsZero() && 2*len(l.granted) > len(l.voters) }
 
 // nextRequest returns the time of the next request. Gateways request an unassigned address in the order of
 // the voters' names.
 func (l *lease) nextRequest() time.Time {
-	if l.holds() || !l.roundBegan.IsZero() || !l.probedSince.IsZero() {
+	if l.holds() || !l.roundStart.IsZero() || !l.probedSince.IsZero() {
 		return l.sendAt
 	}
 	rank := 0
@@ -265,15 +265,15 @@ func (l *lease) nextRequest() time.Time {
 		}
 	}
 	delay := time.Duration(rank) * rankDelay
-	return slices.MaxFunc([]time.Time{l.sendAt, l.promiseEnd.Add(delay), l.quietUntil.Add(delay), l.handover.askAfter.Add(delay)}, time.Time.Compare)
+	return slices.MaxFunc([]time.Time{l.sendAt, l.promiseExpiry.Add(delay), l.quietUntil.Add(delay), l.handover.requestAfter.Add(delay)}, time.Time.Compare)
 }
 
-// ask starts a round or resends the current round's request.
-func (l *lease) ask(now time.Time) {
+// sendRequest starts a round or resends the current round's request.
+func (l *lease) sendRequest(now time.Time) {
 	to := l.voters
-	if l.roundBegan.IsZero() {
-		if err := l.checkAble(); err != nil {
-			l.giveUp(err.Error(), renewInterval)
+	if l.roundStart.IsZero() {
+		if err := l.checkEligible(); err != nil {
+			l.relinquish(err.Error(), renewInterval)
 			return
 		}
 		if l.holds() && l.handOverIfDue(now) {
@@ -283,12 +283,12 @@ func (l *lease) ask(now time.Time) {
 			return
 		}
 		l.round++
-		l.roundBegan, l.granted, to = now, nil, l.everybody()
+		l.roundStart, l.granted, to = now, nil, l.allGateways()
 	}
 	m := message{Kind: request, From: l.name, Process: l.process, Round: l.round, Voters: l.votersHash}
 	if l.holds() {
 		m.Address, m.Fitness = l.address, l.handover.fitness
-		m.Conflict, m.Version = l.conflict.confirmed(now), l.clients.currentVersion()
+		m.Conflict, m.Version = l.conflict.otherHost(now), l.clients.currentVersion()
 	}
 	l.sendAt = now.Add(resendInterval)
 	for _, name := range to {
@@ -298,44 +298,44 @@ func (l *lease) ask(now time.Time) {
 	}
 }
 
-func (l *lease) checkAble() error {
+func (l *lease) checkEligible() error {
 	if err := l.site.CheckServing(); err != nil {
 		return err
 	}
 	return l.network.check()
 }
 
-func (l *lease) everybody() []string {
+func (l *lease) allGateways() []string {
 	all := slices.Concat(l.voters, l.site.Alive(), []string{l.name})
 	slices.Sort(all)
 	return slices.Compact(all)
 }
 
-// useRound is called once a majority has promised. It adds or renews the address, unless a probe must be sent
+// completeRound is called once a majority has promised. It adds or renews the address, unless a probe must be sent
 // first.
-func (l *lease) useRound() {
-	began := l.roundBegan
-	l.roundBegan = time.Time{}
+func (l *lease) completeRound() {
+	start := l.roundStart
+	l.roundStart = time.Time{}
 	if !l.holds() && !l.isFree() {
 		return
 	}
 	now := l.now()
-	if now.Sub(began) >= roundTime {
+	if now.Sub(start) >= roundTimeout {
 		return // step sends a new request
 	}
 	isNew := !l.holds()
-	l.heldUntil, l.sendAt, l.probedSince = now.Add(lifetime), began.Add(renewInterval), time.Time{}
+	l.heldUntil, l.sendAt, l.probedSince = now.Add(lifetime), start.Add(renewInterval), time.Time{}
 	switch err := l.network.hold(); {
 	case err != nil:
-		l.giveUp(err.Error(), restTime)
-	case l.now().Sub(began) >= roundTime: // the kernel might keep the address beyond the promises
-		l.giveUp("this gateway is too slow", 0)
+		l.relinquish(err.Error(), failureBackoff)
+	case l.now().Sub(start) >= roundTimeout: // the kernel might keep the address beyond the promises
+		l.relinquish("this gateway is too slow", 0)
 	case isNew:
 		l.log.Info("this gateway acquired the virtual IP", "address", l.address)
 		l.sendAt = now // the next request announces the new owner
 		l.resetPreviousClients()
 	default:
-		l.search(l.name, l.process, now)
+		l.detectConflict(l.name, l.process, now)
 	}
 }
 
@@ -351,11 +351,11 @@ func (l *lease) resetPreviousClients() {
 
 // isFree reports whether the last probe got no response. Otherwise it sends another probe or gives up.
 func (l *lease) isFree() bool {
-	now, owner, err := l.now(), "", error(nil)
+	now, responder, err := l.now(), "", error(nil)
 	if l.probedSince.IsZero() {
-		l.endSearch() // otherwise it would delete the response to this probe
+		l.resetConflict() // otherwise it would delete the response to this probe
 		l.probedSince = now
-	} else if owner, err = l.network.owner(); owner == "" && err == nil {
+	} else if responder, err = l.network.responder(); responder == "" && err == nil {
 		return true
 	}
 	if err == nil {
@@ -363,29 +363,29 @@ func (l *lease) isFree() bool {
 	}
 	switch {
 	case err != nil:
-		l.giveUp(err.Error(), restTime)
-	case now.Sub(l.probedSince) > inUseTime:
-		l.giveUp("another host has it ("+owner+")", restTime)
+		l.relinquish(err.Error(), failureBackoff)
+	case now.Sub(l.probedSince) > inUseTimeout:
+		l.relinquish("another host has it ("+responder+")", failureBackoff)
 	default:
-		l.sendAt = l.now().Add(probeTime)
+		l.sendAt = l.now().Add(probeTimeout)
 	}
 	return false
 }
 
-// giveUp removes the address and then releases the promises. This gateway requests the address again after
+// relinquish removes the address and then releases the promises. This gateway requests the address again after
 // the given backoff.
-func (l *lease) giveUp(reason string, pause time.Duration) { l.giveUpTo("", reason, pause) }
+func (l *lease) relinquish(reason string, backoff time.Duration) { l.relinquishTo("", reason, backoff) }
 
-// giveUpTo is like giveUp but gives successor a head start, unless successor is "".
-func (l *lease) giveUpTo(successor, reason string, pause time.Duration) {
+// relinquishTo is like relinquish but gives successor a head start, unless successor is "".
+func (l *lease) relinquishTo(successor, reason string, backoff time.Duration) {
 	held := l.holds()
-	l.heldUntil, l.roundBegan, l.probedSince, l.failure = time.Time{}, time.Time{}, time.Time{}, reason
-	l.sendAt = l.now().Add(pause)
+	l.heldUntil, l.roundStart, l.probedSince, l.failure = time.Time{}, time.Time{}, time.Time{}, reason
+	l.sendAt = l.now().Add(backoff)
 	if held {
-		l.endSearch()
+		l.resetConflict()
 		defer l.log.Info("this gateway released the virtual IP", "address", l.address, "reason", reason) // deferred because logging may block
 		if err := l.network.drop(); err != nil {
-			l.failure, l.sendAt, l.released = err.Error(), l.now().Add(restTime), l.round // keep the promises, which outlast the address
+			l.failure, l.sendAt, l.released = err.Error(), l.now().Add(failureBackoff), l.round // keep the promises, which outlast the address
 		}
 	}
 	if l.released < l.round {
@@ -394,7 +394,7 @@ func (l *lease) giveUpTo(successor, reason string, pause time.Duration) {
 		if held {
 			m.Version = l.clients.currentVersion()
 		}
-		for _, name := range l.everybody() {
+		for _, name := range l.allGateways() {
 			l.deliver(name, m)
 		}
 	}

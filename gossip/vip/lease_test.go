@@ -7,12 +7,12 @@ import (
 	"time"
 )
 
-// firstHolder is the time within which a newly started site must have an owner.
-const firstHolder = 3 * time.Second
+// firstOwnerTimeout is the time within which a newly started site must have an owner.
+const firstOwnerTimeout = 3 * time.Second
 
 // At most one gateway has the address despite network partitions, pauses, crashes, late and duplicated
 // messages, voter changes, handovers, and clock rates that differ by 3%. Probes get no responses.
-func TestNeverTwoHolders(t *testing.T) {
+func TestNeverTwoOwners(t *testing.T) {
 	moves := 0
 	for seed := range uint64(400) {
 		gateways := 2 + int(seed%6)
@@ -23,19 +23,19 @@ func TestNeverTwoHolders(t *testing.T) {
 		c.isIPv6 = seed/12%2 == 1
 		c.loss = []float64{0, 0.05, 0.3}[c.random.IntN(3)]
 		c.delay = func() time.Duration {
-			return c.upTo([]time.Duration{time.Millisecond, 20 * time.Millisecond, roundTime, 3 * time.Second}[c.random.IntN(4)])
+			return c.upTo([]time.Duration{time.Millisecond, 20 * time.Millisecond, roundTimeout, 3 * time.Second}[c.random.IntN(4)])
 		}
 		for range 100 {
 			c.addFault()
 			c.run(c.upTo([]time.Duration{resendInterval, 2 * time.Second}[c.random.IntN(2)]))
 		}
-		c.endFaults()
+		c.clearFaults()
 		for _, n := range c.nodes {
 			n.fitness = Fit
 		}
 		c.loss, c.delay = 0, func() time.Duration { return time.Millisecond }
-		c.run(2 * restTime)
-		c.awaitHolder(nil, 0)
+		c.run(2 * failureBackoff)
+		c.awaitOwner(nil, 0)
 		moves += c.moves
 	}
 	if moves < 2000 {
@@ -58,10 +58,10 @@ func TestMovesInTime(t *testing.T) {
 			for seed := range uint64(60) {
 				gateways := 3 + int(seed%5)
 				c := newCluster(t, seed, gateways, min(gateways-1|1, 5))
-				holder := c.awaitHolder(nil, firstHolder)
+				owner := c.awaitOwner(nil, firstOwnerTimeout)
 				c.run(c.upTo(time.Second))
-				test.fault(holder)
-				c.awaitHolder(holder, test.limit)
+				test.fault(owner)
+				c.awaitOwner(owner, test.limit)
 			}
 		})
 	}
@@ -71,19 +71,19 @@ func TestMovesInTime(t *testing.T) {
 func TestProbeWaitsForLateKernel(t *testing.T) {
 	for seed := range uint64(30) {
 		c := newCluster(t, seed, 3, 3)
-		c.keepMax, c.isProbed = 2500*time.Millisecond, true
-		holder := c.awaitHolder(nil, firstHolder)
-		holder.pausedUntil = time.Hour
-		c.awaitHolder(holder, c.keepMax+2*probeTime)
+		c.maxKernelLifetime, c.isProbed = 2500*time.Millisecond, true
+		owner := c.awaitOwner(nil, firstOwnerTimeout)
+		owner.pausedUntil = time.Hour
+		c.awaitOwner(owner, c.maxKernelLifetime+2*probeTimeout)
 	}
 }
 
 // The owner keeps the address without interruption while packets are lost, other gateways restart, and one is
 // cut off from it.
-func TestHolderStays(t *testing.T) {
+func TestOwnerIsStable(t *testing.T) {
 	c := newCluster(t, 1, 3, 3)
-	holder := c.awaitHolder(nil, firstHolder)
-	others := slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n == holder })
+	owner := c.awaitOwner(nil, firstOwnerTimeout)
+	others := slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n == owner })
 	c.run(time.Second)
 	c.sent = 0
 	if c.run(10 * time.Second); c.sent != 100 {
@@ -95,8 +95,8 @@ func TestHolderStays(t *testing.T) {
 		others[1].start()
 		c.run(3 * time.Second)
 	}
-	c.cuts[[2]*node{holder, others[0]}] = true
-	if c.run(time.Minute); c.moves != 1 || c.holder() != holder {
+	c.cuts[[2]*node{owner, others[0]}] = true
+	if c.run(time.Minute); c.moves != 1 || c.currentOwner() != owner {
 		t.Errorf("the address was acquired %d times, want once", c.moves)
 	}
 }
@@ -104,38 +104,40 @@ func TestHolderStays(t *testing.T) {
 func TestNoAddressWithoutMajority(t *testing.T) {
 	for _, gateways := range []int{2, 3} {
 		c := newCluster(t, 1, gateways, gateways)
-		holder := c.awaitHolder(nil, firstHolder)
+		owner := c.awaitOwner(nil, firstOwnerTimeout)
 		c.run(time.Second)
 		for _, n := range c.nodes {
 			c.cutOff(n)
 		}
 		c.run(lifetime)
-		gone := c.holder() == nil
-		if c.run(time.Minute); !gone || c.moves != 1 || !strings.Contains(holder.lease.failure, "no majority") {
-			t.Errorf("%d gateways: gone after its lifetime: %t; acquired %d times; reason %q", gateways, gone, c.moves, holder.lease.failure)
+		gone := c.currentOwner() == nil
+		if c.run(time.Minute); !gone || c.moves != 1 || !strings.Contains(owner.lease.failure, "no majority") {
+			t.Errorf("%d gateways: gone after its lifetime: %t; acquired %d times; reason %q", gateways, gone, c.moves, owner.lease.failure)
 		}
 	}
 }
 
-func TestSiteOfOneHoldsIt(t *testing.T) { newCluster(t, 1, 1, 1).awaitHolder(nil, firstHolder) }
+func TestSingleNodeSiteHoldsAddress(t *testing.T) {
+	newCluster(t, 1, 1, 1).awaitOwner(nil, firstOwnerTimeout)
+}
 
 // Only the last gateway can hold the address, and it is a nonvoter.
-func TestUnableGatewaysBlockNobody(t *testing.T) {
+func TestIneligibleGatewaysDoNotBlockOthers(t *testing.T) {
 	c := newCluster(t, 1, 4, 3)
 	c.nodes[0].holdErr, c.nodes[1].checkErr, c.nodes[2].onlyVotes = errKernel, errKernel, true
 	c.nodes[2].start()
-	if got := c.awaitHolder(nil, firstHolder); got != c.nodes[3] {
+	if got := c.awaitOwner(nil, firstOwnerTimeout); got != c.nodes[3] {
 		t.Errorf("%s holds the address, want gateway-4", got.name)
 	}
 }
 
-func TestForeignMachineKeepsIt(t *testing.T) {
+func TestAddressInUseIsNotTaken(t *testing.T) {
 	c := newCluster(t, 1, 3, 3)
-	c.hasForeign = true
+	c.hasOtherHost = true
 	c.run(time.Minute)
 	if got := c.nodes[0].lease.failure; c.moves > 0 || got != "another host has it (02:00:00:00:00:01)" {
 		t.Errorf("acquired %d times, reason %q; want 0 times and the other host's hardware address", c.moves, got)
 	}
-	c.hasForeign = false
-	c.awaitHolder(nil, restTime)
+	c.hasOtherHost = false
+	c.awaitOwner(nil, failureBackoff)
 }

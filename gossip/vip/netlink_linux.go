@@ -13,7 +13,7 @@ import (
 
 var native = binary.NativeEndian
 
-func familyOf(a netip.Addr) uint8 {
+func addressFamily(a netip.Addr) uint8 {
 	if a.Is4() {
 		return unix.AF_INET
 	}
@@ -24,7 +24,7 @@ func familyOf(a netip.Addr) uint8 {
 // address has a limited lifetime and no route. It is deprecated from the start, so that IPv6 does not pick it
 // as a source address.
 func changeAddress(operation uint16, index int, p netip.Prefix, scope uint8, flags uint32) error {
-	b, _ := binary.Append(nil, native, unix.IfAddrmsg{Family: familyOf(p.Addr()), Prefixlen: uint8(p.Bits()), Scope: scope, Index: uint32(index)})
+	b, _ := binary.Append(nil, native, unix.IfAddrmsg{Family: addressFamily(p.Addr()), Prefixlen: uint8(p.Bits()), Scope: scope, Index: uint32(index)})
 	b = appendAttribute(b, unix.IFA_LOCAL, p.Addr().AsSlice())
 	b = appendAttribute(b, unix.IFA_ADDRESS, p.Addr().AsSlice()) // makes a removal compare the prefix length too
 	if operation == unix.RTM_NEWADDR {
@@ -36,7 +36,7 @@ func changeAddress(operation uint16, index int, p netip.Prefix, scope uint8, fla
 
 // changeNeighbour makes the kernel resolve (RTM_NEWNEIGH) or forget (RTM_DELNEIGH) a neighbor.
 func changeNeighbour(operation uint16, index int, a netip.Addr) error {
-	b, _ := binary.Append(nil, native, unix.NdMsg{Family: familyOf(a), Ifindex: int32(index), Flags: unix.NTF_USE})
+	b, _ := binary.Append(nil, native, unix.NdMsg{Family: addressFamily(a), Ifindex: int32(index), Flags: unix.NTF_USE})
 	return call(operation, appendAttribute(b, unix.NDA_DST, a.AsSlice()))
 }
 
@@ -101,28 +101,28 @@ func parse[Header any](b []byte, family uint8, visit func(Header, map[uint16][]b
 	return err
 }
 
-// ownAddress is an address assigned to this host.
-type ownAddress struct {
+// localAddress is an address assigned to this host.
+type localAddress struct {
 	prefix netip.Prefix
 	index  int   // interface index
 	flags  uint8 // such as IFA_F_PERMANENT
 }
 
 // listAddresses returns this host's addresses that are in the same family as like.
-func listAddresses(like netip.Addr) (all []ownAddress, err error) {
-	err = list(unix.RTM_GETADDR, familyOf(like), func(h unix.IfAddrmsg, attributes map[uint16][]byte) {
+func listAddresses(like netip.Addr) (all []localAddress, err error) {
+	err = list(unix.RTM_GETADDR, addressFamily(like), func(h unix.IfAddrmsg, attributes map[uint16][]byte) {
 		a, ok := netip.AddrFromSlice(attributes[unix.IFA_LOCAL])
 		if !ok { // IPv6 has IFA_LOCAL only on a point-to-point link
 			a, _ = netip.AddrFromSlice(attributes[unix.IFA_ADDRESS])
 		}
-		all = append(all, ownAddress{netip.PrefixFrom(a, int(h.Prefixlen)), int(h.Index), h.Flags})
+		all = append(all, localAddress{netip.PrefixFrom(a, int(h.Prefixlen)), int(h.Index), h.Flags})
 	})
 	return all, err
 }
 
 // findNeighbour returns the hardware address of a neighbor, or nil if it has not responded.
 func findNeighbour(index int, a netip.Addr) (hardware net.HardwareAddr, err error) {
-	err = list(unix.RTM_GETNEIGH, familyOf(a), func(h unix.NdMsg, attributes map[uint16][]byte) {
+	err = list(unix.RTM_GETNEIGH, addressFamily(a), func(h unix.NdMsg, attributes map[uint16][]byte) {
 		if isNeighbor(h, attributes, index, a) {
 			hardware = attributes[unix.NDA_LLADDR]
 		}
@@ -162,8 +162,8 @@ func watchNeighbor(index int, a netip.Addr) (*neighborWatch, error) {
 	return &neighborWatch{fd, index, a}, nil
 }
 
-// end stops the watch and returns the distinct hardware addresses that it saw.
-func (w *neighborWatch) end() (all []string) {
+// stop stops the watch and returns the distinct hardware addresses that it saw.
+func (w *neighborWatch) stop() (all []string) {
 	defer unix.Close(w.fd)
 	b := make([]byte, 4<<10)
 	for range maxNotifications {
@@ -174,7 +174,7 @@ func (w *neighborWatch) end() (all []string) {
 		if err != nil {
 			break
 		}
-		_ = parse(b[:n], familyOf(w.address), func(h unix.NdMsg, attributes map[uint16][]byte) { // the kernel's messages are well-formed
+		_ = parse(b[:n], addressFamily(w.address), func(h unix.NdMsg, attributes map[uint16][]byte) { // the kernel's messages are well-formed
 			hardware := net.HardwareAddr(attributes[unix.NDA_LLADDR]).String()
 			isNew := hardware != "" && !slices.Contains(all, hardware)
 			if isNew && isNeighbor(h, attributes, w.index, w.address) {

@@ -12,31 +12,31 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// resetPauses are the delays before each attempt to reset all connections. There are several attempts because
+// resetDelays are the delays before each attempt to reset all connections. There are several attempts because
 // a packet may be lost or a device may have missed the first announcements. Linux responds to at most one
 // attempt every 0.5 s.
-var resetPauses = []time.Duration{0, time.Second, 2 * time.Second, 5 * time.Second}
+var resetDelays = []time.Duration{0, time.Second, 2 * time.Second, 5 * time.Second}
 
 // Resets are paced at 2,000 per second, because each one triggers a new connection.
 const (
 	resetBurst      = 20
-	resetBurstPause = 10 * time.Millisecond
+	resetBurstDelay = 10 * time.Millisecond
 )
 
 func (k *kernel) reset(connections []Connection) {
 	ctx, cancel := context.WithCancel(context.Background())
-	k.endResets = cancel
+	k.cancelResets = cancel
 	address, index := k.prefix.Addr(), k.held
 	go func() {
 		defer cancel()
 		var failure error
-		for _, pause := range resetPauses {
+		for _, delay := range resetDelays {
 			for i, c := range connections {
 				if i%resetBurst == 0 {
-					if retry.Sleep(ctx, pause) != nil {
+					if retry.Sleep(ctx, delay) != nil {
 						return
 					}
-					pause = resetBurstPause
+					delay = resetBurstDelay
 				}
 				if err := tickle(address, index, c); err != nil && failure == nil {
 					failure = err
@@ -54,7 +54,7 @@ func (k *kernel) reset(connections []Connection) {
 // It cannot harm a connection to this gateway, because the kernel does not connect a socket whose addresses
 // and ports are already in use.
 func tickle(address netip.Addr, index int, c Connection) error {
-	fd, err := unix.Socket(int(familyOf(address)), unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	fd, err := unix.Socket(int(addressFamily(address)), unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return fmt.Errorf("socket: %w", err)
 	}

@@ -20,16 +20,16 @@ type cluster struct {
 	nodes  []*node
 	events []event // sorted by time
 
-	delay         func() time.Duration // latency of a message
-	loss          float64              // fraction of messages that are dropped; the same fraction is duplicated
-	cuts          map[[2]*node]bool    // from, to
-	keepMax       time.Duration        // the longest that a kernel keeps the address
-	isProbed      bool                 // probes get responses; otherwise only the promises prevent two owners
-	hasForeign    bool                 // an unrelated host has the address
-	hasHadForeign bool                 // one had it at some point, so a conflict may be reported
-	isIPv6        bool                 // only gateways without the address can detect a second host
-	sent          int                  // number of messages sent
-	moves         int                  // number of times that a kernel acquired the address
+	delay             func() time.Duration // latency of a message
+	loss              float64              // fraction of messages that are dropped; the same fraction is duplicated
+	cuts              map[[2]*node]bool    // from, to
+	maxKernelLifetime time.Duration        // the longest that a kernel keeps the address
+	isProbed          bool                 // probes get responses; otherwise only the promises prevent two owners
+	hasOtherHost      bool                 // an unrelated host has the address
+	hadOtherHost      bool                 // one had it at some point, so a conflict may be reported
+	isIPv6            bool                 // only gateways without the address can detect a second host
+	sent              int                  // number of messages sent
+	moves             int                  // number of times that a kernel acquired the address
 }
 
 type event struct {
@@ -59,7 +59,7 @@ type node struct {
 
 // newCluster returns a site of running gateways, the first of which are the voters.
 func newCluster(t *testing.T, seed uint64, gateways, voters int) *cluster {
-	c := &cluster{t: t, seed: seed, random: rand.New(rand.NewPCG(seed, 1)), cuts: map[[2]*node]bool{}, keepMax: lifetimeMax,
+	c := &cluster{t: t, seed: seed, random: rand.New(rand.NewPCG(seed, 1)), cuts: map[[2]*node]bool{}, maxKernelLifetime: lifetimeMax,
 		delay: func() time.Duration { return time.Millisecond }}
 	for i := range gateways {
 		c.nodes = append(c.nodes, &node{cluster: c, name: fmt.Sprint("gateway-", i+1), rate: 1})
@@ -95,8 +95,8 @@ func (c *cluster) run(d time.Duration) {
 	c.now = end
 }
 
-// holder returns the gateway whose kernel has the address, or nil.
-func (c *cluster) holder() *node {
+// currentOwner returns the gateway whose kernel has the address, or nil.
+func (c *cluster) currentOwner() *node {
 	for _, n := range c.nodes {
 		if n.hasUntil > c.now {
 			return n
@@ -105,12 +105,12 @@ func (c *cluster) holder() *node {
 	return nil
 }
 
-// awaitHolder runs the simulation until a gateway other than the given one has the address, for at most
+// awaitOwner runs the simulation until a gateway other than the given one has the address, for at most
 // limit.
-func (c *cluster) awaitHolder(former *node, limit time.Duration) *node {
+func (c *cluster) awaitOwner(former *node, limit time.Duration) *node {
 	c.t.Helper()
 	for end := c.now + limit; c.now <= end; c.run(time.Millisecond) {
-		if n := c.holder(); n != nil && n != former {
+		if n := c.currentOwner(); n != nil && n != former {
 			return n
 		}
 	}
@@ -142,7 +142,7 @@ func (n *node) start() {
 
 func (n *node) stop() {
 	if n.lease != nil && n.now >= n.pausedUntil {
-		n.lease.giveUp("it is shutting down", 0)
+		n.lease.relinquish("it is shutting down", 0)
 	}
 	n.lease = nil
 }
@@ -175,7 +175,7 @@ func (n *node) step() {
 func (n *node) send(name string, m message) {
 	to := n.nodes[slices.Index(n.Alive(), name)]
 	n.sent++
-	if m.Conflict != "" && !n.hasHadForeign {
+	if m.Conflict != "" && !n.hadOtherHost {
 		n.t.Fatalf("seed %d: at %s, %s reports a conflict with %s, but there is no other host", n.seed, n.now, n.name, m.Conflict)
 	}
 	for !n.cuts[[2]*node{n, to}] && n.random.Float64() >= n.loss {
@@ -199,7 +199,7 @@ func (n *node) isOwn(hardware string) bool { return hardware == n.name }
 func (n *node) answers() []string          { return n.heard }
 func (n *node) reset(all []Connection)     { n.resets = append(n.resets, all...) }
 
-const foreignHardware = "02:00:00:00:00:01"
+const otherHostHardware = "02:00:00:00:00:01"
 
 // listen detects all other hosts that have the address. A gateway's hardware address is its name.
 func (n *node) listen() error {
@@ -209,8 +209,8 @@ func (n *node) listen() error {
 			n.heard = append(n.heard, other.name)
 		}
 	}
-	if n.hasForeign && n.random.Float64() >= n.loss {
-		n.heard = append(n.heard, foreignHardware)
+	if n.hasOtherHost && n.random.Float64() >= n.loss {
+		n.heard = append(n.heard, otherHostHardware)
 	}
 	return nil
 }
@@ -222,15 +222,15 @@ func (n *node) Alive() (names []string) {
 	return names
 }
 
-func (n *node) owner() (string, error) {
-	if h := n.holder(); n.hasForeign || n.isProbed && h != nil && h != n {
-		return foreignHardware, nil
+func (n *node) responder() (string, error) {
+	if h := n.currentOwner(); n.hasOtherHost || n.isProbed && h != nil && h != n {
+		return otherHostHardware, nil
 	}
 	return "", nil
 }
 
 func (n *node) hold() error {
-	switch h := n.holder(); {
+	switch h := n.currentOwner(); {
 	case n.holdErr != nil:
 		return n.holdErr
 	case h == nil:
@@ -238,7 +238,7 @@ func (n *node) hold() error {
 	case h != n:
 		n.t.Fatalf("seed %d: at %s, %s takes the address that %s has until %s", n.seed, n.now, n.name, h.name, h.hasUntil)
 	}
-	keep := []time.Duration{lifetime, n.keepMax, lifetime + n.upTo(n.keepMax-lifetime)}[n.random.IntN(3)]
+	keep := []time.Duration{lifetime, n.maxKernelLifetime, lifetime + n.upTo(n.maxKernelLifetime-lifetime)}[n.random.IntN(3)]
 	n.hasUntil = n.now + time.Duration(float64(keep)/n.rate)
 	return nil
 }
@@ -255,7 +255,7 @@ var errKernel = errors.New("rejected by the kernel")
 // addFault injects a random fault or clears some. Half of the faults affect the owner.
 func (c *cluster) addFault() {
 	n, other := c.nodes[c.random.IntN(len(c.nodes))], c.nodes[c.random.IntN(len(c.nodes))]
-	if h := c.holder(); h != nil && c.random.IntN(2) == 0 {
+	if h := c.currentOwner(); h != nil && c.random.IntN(2) == 0 {
 		n = h
 	}
 	switch c.random.IntN(14) {
@@ -281,11 +281,11 @@ func (c *cluster) addFault() {
 	case 9, 10:
 		n.fitness = Fitness(c.random.IntN(int(Unfit) + 1))
 	default:
-		c.endFaults()
+		c.clearFaults()
 	}
 }
 
-func (c *cluster) endFaults() {
+func (c *cluster) clearFaults() {
 	clear(c.cuts)
 	for _, n := range c.nodes {
 		n.checkErr, n.holdErr, n.dropErr = nil, nil, nil

@@ -43,31 +43,31 @@ type Config struct {
 	Logger    *slog.Logger
 }
 
-// Address runs one gateway's side of the virtual IP protocol. Every gateway runs one, even if it has no
+// Manager runs one gateway's side of the virtual IP protocol. Every gateway runs one, even if it has no
 // Config.Prefix.
-type Address struct {
+type Manager struct {
 	config Config
 	lease  lease // used only by Run, except for its clientTable
 
-	mu         sync.Mutex
-	status     Status
-	holderEnd  time.Time // when the current owner's lease expires
-	lastHeldAt time.Time // zero before Run
+	mu          sync.Mutex
+	status      Status
+	ownerExpiry time.Time // when the current owner's lease expires
+	lastHeldAt  time.Time // zero before Run
 }
 
 // Status is one gateway's view of the virtual IP, as shown by `cistern status --json`.
 type Status struct {
-	Address       string  `json:"address"`                  // the owner's virtual IP, or this gateway's if there is no owner; without a prefix length
-	Holder        string  `json:"holder"`                   // "" if this gateway knows of no owner
-	VacantSeconds float64 `json:"vacant_seconds,omitempty"` // time since this gateway last knew of an owner, or since it started
-	Failure       string  `json:"failure,omitempty"`        // why this gateway has not acquired the unassigned address
-	Conflict      string  `json:"conflict,omitempty"`       // hardware address of a second host that responds for the address
-	Unusable      string  `json:"unusable,omitempty"`       // why this gateway would be unable to hold the address, with a hint; set by the agent
+	Address           string  `json:"address"`                  // the owner's virtual IP, or this gateway's if there is no owner; without a prefix length
+	Owner             string  `json:"holder"`                   // "" if this gateway knows of no owner
+	UnassignedSeconds float64 `json:"vacant_seconds,omitempty"` // time since this gateway last knew of an owner, or since it started
+	Failure           string  `json:"failure,omitempty"`        // why this gateway has not acquired the unassigned address
+	Conflict          string  `json:"conflict,omitempty"`       // hardware address of a second host that responds for the address
+	Unusable          string  `json:"unusable,omitempty"`       // why this gateway would be unable to hold the address, with a hint; set by the agent
 }
 
 // New returns a new [Manager]. Nothing is sent or changed until Run is called.
-func New(c Config) *Address {
-	a := &Address{config: c}
+func New(c Config) *Manager {
+	a := &Manager{config: c}
 	a.lease = lease{name: c.Name, process: rand.Uint64(), site: c.Site, now: time.Now, log: c.Logger, random: rand.New(rand.NewPCG(rand.Uint64(), 0))}
 	a.lease.send = func(to string, m message) {
 		b, _ := msgpack.Marshal(&m) // cannot fail: it contains only numbers and strings
@@ -81,7 +81,7 @@ func New(c Config) *Address {
 
 // Run votes, and holds the address whenever this gateway has the lease. When ctx is canceled, it removes the
 // address, releases the lease so that another gateway can take over immediately, and returns nil.
-func (a *Address) Run(ctx context.Context) error {
+func (a *Manager) Run(ctx context.Context) error {
 	l := &a.lease
 	l.lastHeldAt = time.Now()
 	timer := time.NewTimer(0)
@@ -89,8 +89,8 @@ func (a *Address) Run(ctx context.Context) error {
 	for {
 		select {
 		case <-ctx.Done():
-			l.giveUp("it is shutting down", 0)
-			l.endSearch()
+			l.relinquish("it is shutting down", 0)
+			l.resetConflict()
 			a.publish()
 			return nil
 		case b := <-a.config.Transport.Messages():
@@ -109,32 +109,32 @@ func (a *Address) Run(ctx context.Context) error {
 
 // Track records that a client connection to the virtual IP was opened or closed. If the address moves, the
 // next owner resets the connections that were open. Track never blocks on the network.
-func (a *Address) Track(c Connection, isOpen bool) { a.lease.clients.set(c, isOpen) }
+func (a *Manager) Track(c Connection, isOpen bool) { a.lease.clients.set(c, isOpen) }
 
 // publish copies the lease's state for Status to read.
-func (a *Address) publish() {
+func (a *Manager) publish() {
 	l := &a.lease
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.status, a.holderEnd, a.lastHeldAt = Status{Failure: l.failure}, l.promiseEnd, l.lastHeldAt
+	a.status, a.ownerExpiry, a.lastHeldAt = Status{Failure: l.failure}, l.promiseExpiry, l.lastHeldAt
 	if l.promise.Address != "" {
-		a.status.Address, a.status.Holder, a.status.Conflict = l.promise.Address, l.promise.From, l.promise.Conflict
+		a.status.Address, a.status.Owner, a.status.Conflict = l.promise.Address, l.promise.From, l.promise.Conflict
 	}
 }
 
 // Status returns the current state, or nil if this gateway has no Config.Prefix and knows of no owner.
-func (a *Address) Status() *Status {
+func (a *Manager) Status() *Status {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.status.Holder != "" && time.Now().Before(a.holderEnd) {
-		return &Status{Address: a.status.Address, Holder: a.status.Holder, Conflict: a.status.Conflict}
+	if a.status.Owner != "" && time.Now().Before(a.ownerExpiry) {
+		return &Status{Address: a.status.Address, Owner: a.status.Owner, Conflict: a.status.Conflict}
 	}
 	if !a.config.Prefix.IsValid() {
 		return nil
 	}
 	s := &Status{Address: a.config.Prefix.Addr().String(), Failure: a.status.Failure}
 	if !a.lastHeldAt.IsZero() {
-		s.VacantSeconds = time.Since(a.lastHeldAt).Seconds()
+		s.UnassignedSeconds = time.Since(a.lastHeldAt).Seconds()
 	}
 	return s
 }

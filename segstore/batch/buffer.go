@@ -8,8 +8,8 @@ import (
 // IdleBytesMax is the size of the largest buffer that a Builder retains after Reset.
 const IdleBytesMax = 8 << 10
 
-// ownBytesMin is the size of a Builder's first buffer, which is enough for one sensor record.
-const ownBytesMin = 256
+// initialBufferBytes is the size of a Builder's first buffer, which is enough for one sensor record.
+const initialBufferBytes = 256
 
 // Larger buffers have power-of-two sizes, with one pool per size. A builder that outgrows a buffer returns it
 // to its pool. The largest size fits any batch, even after the drain has added headers to its records.
@@ -22,8 +22,8 @@ var bufferPools [pooledBitsMax - pooledBitsMin + 1]sync.Pool
 
 type pooledBuffer struct{ b []byte }
 
-// takeBuffer returns an empty buffer with a capacity of at least size bytes.
-func takeBuffer(size int) *pooledBuffer {
+// getBuffer returns an empty buffer with a capacity of at least size bytes.
+func getBuffer(size int) *pooledBuffer {
 	class := max(bits.Len(uint(size-1)), pooledBitsMin) - pooledBitsMin
 	if p, ok := bufferPools[class].Get().(*pooledBuffer); ok {
 		return p
@@ -42,10 +42,10 @@ func (b *Builder) reserve(size int) {
 	switch {
 	case need <= cap(b.records):
 	case need <= IdleBytesMax:
-		b.own = make([]byte, 0, min(IdleBytesMax, max(need, 2*cap(b.own), ownBytesMin)))
+		b.own = make([]byte, 0, min(IdleBytesMax, max(need, 2*cap(b.own), initialBufferBytes)))
 		b.records = append(b.own, b.records...)
 	default:
-		next := takeBuffer(need)
+		next := getBuffer(need)
 		records := append(next.b, b.records...)
 		b.release()
 		b.pooled, b.records = next, records

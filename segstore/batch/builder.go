@@ -42,9 +42,9 @@ func (b *Builder) Size() int { return HeaderLen + len(b.records) }
 // MarkClockUnset sets the Header.ClockUnset bit until the next Reset.
 func (b *Builder) MarkClockUnset() { b.clockUnset = true }
 
-// SizeAlone returns the uncompressed size of a batch that contains only r. It may overestimate by a few
+// SingleRecordSize returns the uncompressed size of a batch that contains only r. It may overestimate by a few
 // bytes.
-func SizeAlone(r *Record) int { return HeaderLen + overheadMax + payloadLen(r) }
+func SingleRecordSize(r *Record) int { return HeaderLen + overheadMax + payloadLen(r) }
 
 // Append adds r to the batch, ignoring r.Offset. If r does not fit, Append adds nothing and returns full =
 // true, and the caller should finish this batch and append r to the next one. Only a single-record batch can

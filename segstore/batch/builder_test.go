@@ -40,10 +40,10 @@ func TestAppendToKeepsTheBuffer(t *testing.T) {
 		for i := range records {
 			b.Append(&records[i])
 		}
-		alone, _ := b.AppendTo(nil, NoProducer)
+		unbuffered, _ := b.AppendTo(nil, NoProducer)
 		appended, err := b.AppendTo([]byte("before"), NoProducer)
-		if err != nil || !bytes.HasPrefix(appended, []byte("before")) || !bytes.Equal(appended[6:], alone) {
-			t.Errorf("%s: appending to a buffer gives %d bytes, want %d as without a buffer (%v)", codec, len(appended)-6, len(alone), err)
+		if err != nil || !bytes.HasPrefix(appended, []byte("before")) || !bytes.Equal(appended[6:], unbuffered) {
+			t.Errorf("%s: appending to a buffer gives %d bytes, want %d as without a buffer (%v)", codec, len(appended)-6, len(unbuffered), err)
 		}
 	}
 }
@@ -114,7 +114,7 @@ func TestBatchSizeLimit(t *testing.T) {
 
 // A record's size limit does not depend on the records before it.
 func TestLargestRecord(t *testing.T) {
-	longest := metadata.LargeBatchBytesMax - SizeAlone(&Record{Value: make([]byte, 2_000_000)}) + 2_000_000
+	longest := metadata.LargeBatchBytesMax - SingleRecordSize(&Record{Value: make([]byte, 2_000_000)}) + 2_000_000
 	for _, before := range []int{0, 1} {
 		b := NewBuilder(metadata.CodecNone)
 		for range before {

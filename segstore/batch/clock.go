@@ -30,14 +30,14 @@ func (h *Header) ClockID() (id ClockID, ok bool) {
 }
 
 const (
-	clockUnsetWord = "unset "
-	bootNameMax    = 64 // maximum length of a boot name in bytes
+	clockUnsetPrefix = "unset "
+	bootNameMax      = 64 // maximum length of a boot name in bytes
 )
 
 // AppendClockMark appends a HeaderClock value to dst. boot identifies the host's current boot and must not
 // contain spaces. monotonic is the time since boot in milliseconds.
 func AppendClockMark(dst []byte, boot string, monotonic int64) []byte {
-	dst = append(dst, clockUnsetWord...)
+	dst = append(dst, clockUnsetPrefix...)
 	dst = append(dst, boot...)
 	dst = append(dst, ' ')
 	return strconv.AppendInt(dst, monotonic, 10)
@@ -45,7 +45,7 @@ func AppendClockMark(dst []byte, boot string, monotonic int64) []byte {
 
 // ParseClockMark is the inverse of AppendClockMark. The returned boot aliases value.
 func ParseClockMark(value []byte) (boot []byte, monotonic int64, ok bool) {
-	rest, ok := bytes.CutPrefix(value, []byte(clockUnsetWord))
+	rest, ok := bytes.CutPrefix(value, []byte(clockUnsetPrefix))
 	if !ok {
 		return nil, 0, false
 	}
@@ -54,7 +54,7 @@ func ParseClockMark(value []byte) (boot []byte, monotonic int64, ok bool) {
 		return nil, 0, false
 	}
 	// Avoid strconv, which would copy the number for every record until the clock is set.
-	monotonic, ok = decimal(number)
+	monotonic, ok = parseDecimal(number)
 	return boot, monotonic, ok
 }
 
@@ -62,7 +62,7 @@ func ParseClockMark(value []byte) (boot []byte, monotonic int64, ok bool) {
 // overflow.
 const monotonicMax = 1 << 50
 
-func decimal(digits []byte) (v int64, ok bool) {
+func parseDecimal(digits []byte) (v int64, ok bool) {
 	if len(digits) == 0 {
 		return 0, false
 	}

@@ -54,7 +54,7 @@ func compress(codec metadata.Codec, level int, dst, src []byte) (_ []byte, short
 		dst = e.EncodeAll(src, dst)
 		zstdEncoders.Put(e)
 	case metadata.CodecGzip:
-		if len(src) < gzipBytesMin {
+		if len(src) < minGzipBytes {
 			return dst, false, nil
 		}
 		dst, err = appendGzip(dst, src, level)

@@ -70,13 +70,13 @@ func tooLarge(sizeMax int) error {
 // When the output size is unknown, the first buffer is decompressGrowth times the size of the input. It grows
 // by the same factor, up to sizeMax.
 const (
-	decompressGrowth = 4
-	decompressMin    = 512
+	decompressGrowth    = 4
+	minDecompressBuffer = 512
 )
 
 // firstBuffer returns buf truncated to length 0, or a new buffer if buf is too small.
 func firstBuffer(buf, src []byte, sizeMax int) []byte {
-	if size := min(sizeMax, max(decompressMin, growth(len(src), sizeMax))); cap(buf) < size {
+	if size := min(sizeMax, max(minDecompressBuffer, growth(len(src), sizeMax))); cap(buf) < size {
 		return make([]byte, 0, size)
 	}
 	return buf[:0]

@@ -12,7 +12,7 @@ import (
 func seeds(f *testing.F, add func([]byte)) {
 	for _, form := range forms {
 		section := build(f, metadata.CodecNone, NoProducer, readings(12))[HeaderLen:]
-		add(batchOf(form.codec, 12, form.compress(section)))
+		add(makeBatch(form.codec, 12, form.compress(section)))
 	}
 	whole := build(f, metadata.CodecZstd, Producer{ID: 1, Epoch: 2, Sequence: 3}, randomRecords(newRand(1)))
 	add(whole)
@@ -22,7 +22,7 @@ func seeds(f *testing.F, add func([]byte)) {
 	add(nil)
 }
 
-func batchOf(codec metadata.Codec, count int32, records []byte) []byte {
+func makeBatch(codec metadata.Codec, count int32, records []byte) []byte {
 	return withHeader(codec, count, count-1, records)
 }
 
@@ -96,7 +96,7 @@ func FuzzRecords(f *testing.F) {
 	})
 	f.Fuzz(func(t *testing.T, codec uint8, count int32, records []byte) {
 		const sizeMax = 1 << 20
-		b := batchOf(metadata.Codec(codec%5), count, records)
+		b := makeBatch(metadata.Codec(codec%5), count, records)
 		decoded, err := tryDecode(b, sizeMax)
 		if err != nil || len(decoded) == 0 {
 			return
@@ -129,7 +129,7 @@ func FuzzRawReader(f *testing.F) {
 	})
 	f.Fuzz(func(t *testing.T, codec uint8, count int32, records []byte, extended bool) {
 		const sizeMax = 1 << 20
-		b := batchOf(metadata.Codec(codec%5), count, records)
+		b := makeBatch(metadata.Codec(codec%5), count, records)
 		want, wantErr := tryDecode(b, sizeMax)
 		var extra []RecordHeader
 		if extended {

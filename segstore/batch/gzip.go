@@ -15,10 +15,10 @@ import (
 // LevelMax is the gzip level with the best compression. Level 1 is the fastest.
 const LevelMax = gzip.BestCompression
 
-// gzipBytesMin is the smallest input that is worth compressing. A single sensor reading is below it, because
+// minGzipBytes is the smallest input that is worth compressing. A single sensor reading is below it, because
 // gzip would save little and decompressing would account for two thirds of the CPU time that the drain spends
 // on it.
-const gzipBytesMin = 384
+const minGzipBytes = 384
 
 // gzipStepBytes is the amount of input that is compressed between yields to other goroutines.
 const gzipStepBytes = 32 << 10

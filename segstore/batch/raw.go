@@ -55,11 +55,11 @@ func (r Raw) WithValue(buf, value []byte) (Raw, []byte) {
 // that it returns can be decoded. The zero value is ready to use, and the buffer is reused from one batch to
 // the next.
 type RawReader struct {
-	header  Header
-	section []byte // buffer for decompressed records
-	in      []byte // the unread part of the records section
-	left    int32  // number of records remaining
-	last    int64  // offset delta of the previous record, or -1 before the first
+	header    Header
+	section   []byte // buffer for decompressed records
+	in        []byte // the unread part of the records section
+	remaining int32  // number of records remaining
+	last      int64  // offset delta of the previous record, or -1 before the first
 }
 
 // Reset starts reading b, which must be exactly one whole batch. sizeMax limits the size of the decompressed
@@ -69,7 +69,7 @@ type RawReader struct {
 // if the records exceed sizeMax, and [ErrMalformed] if there are trailing bytes or the records cannot be
 // decompressed.
 func (r *RawReader) Reset(b []byte, sizeMax int) error {
-	r.in, r.left, r.last = nil, 0, -1
+	r.in, r.remaining, r.last = nil, 0, -1
 	if err := r.header.parseWhole(b); err != nil {
 		return err
 	}
@@ -83,7 +83,7 @@ func (r *RawReader) Reset(b []byte, sizeMax int) error {
 	if err != nil {
 		return fmt.Errorf("base offset %d: %w", r.header.BaseOffset, err)
 	}
-	r.in, r.left = section, r.header.Count
+	r.in, r.remaining = section, r.header.Count
 	return nil
 }
 
@@ -94,7 +94,7 @@ func (r *RawReader) Contains(text string) bool { return bytes.Contains(r.in, []b
 // Next reads the next record into raw. It returns [io.EOF] after the last record, and [ErrMalformed] if a
 // record is invalid or bytes follow the last one.
 func (r *RawReader) Next(raw *Raw) error {
-	if r.left == 0 {
+	if r.remaining == 0 {
 		if len(r.in) > 0 {
 			return fmt.Errorf("base offset %d: %w: %d bytes follow the last record", r.header.BaseOffset, ErrMalformed, len(r.in))
 		}
@@ -112,9 +112,9 @@ func (r *RawReader) Next(raw *Raw) error {
 		in.fail("its offset is out of order")
 	}
 	if in.failed != "" {
-		return fmt.Errorf("record %d of %d at base offset %d: %w", r.header.Count-r.left+1, r.header.Count, r.header.BaseOffset, in.err())
+		return fmt.Errorf("record %d of %d at base offset %d: %w", r.header.Count-r.remaining+1, r.header.Count, r.header.BaseOffset, in.err())
 	}
-	r.left--
+	r.remaining--
 	r.last = offsetDelta
 	raw.Offset = r.header.BaseOffset + offsetDelta
 	raw.Timestamp = r.header.BaseTimestamp + timestampDelta
@@ -148,9 +148,9 @@ func (r *Raw) parse(in *input) {
 	}
 }
 
-// Forget releases the current batch. It also releases the buffer if it is larger than keep bytes.
-func (r *RawReader) Forget(keep int) {
-	r.in, r.left = nil, 0
+// Release releases the current batch. It also releases the buffer if it is larger than keep bytes.
+func (r *RawReader) Release(keep int) {
+	r.in, r.remaining = nil, 0
 	if cap(r.section) > keep {
 		r.section = nil
 	}

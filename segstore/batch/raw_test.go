@@ -60,7 +60,7 @@ func TestMoveRecords(t *testing.T) {
 }
 
 // With 64 or more headers, the header count takes two bytes.
-func TestAddHeaderNumber64(t *testing.T) {
+func TestAdd64thHeader(t *testing.T) {
 	r := Record{Value: []byte("v"), Headers: make([]RecordHeader, 63)}
 	extra := RecordHeader{Key: "k"}
 	moved, err := move(build(t, metadata.CodecZstd, NoProducer, []Record{r}), 1<<20, extra)

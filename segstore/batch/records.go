@@ -59,11 +59,11 @@ func RecordsIn(buf *[]byte, b []byte, sizeMax int) iter.Seq2[Record, error] {
 }
 
 type decoder struct {
-	header Header
-	in     []byte         // the unread part of the records section
-	last   int64          // offset delta of the previous record, or -1 before the first
-	before []RecordHeader // headers of the previous record
-	spare  []RecordHeader // preallocated for the next records
+	header      Header
+	in          []byte         // the unread part of the records section
+	last        int64          // offset delta of the previous record, or -1 before the first
+	prevHeaders []RecordHeader // headers of the previous record
+	spare       []RecordHeader // preallocated for the next records
 }
 
 func newDecoder(buf *[]byte, b []byte, sizeMax int) (*decoder, error) {
@@ -118,8 +118,8 @@ func (d *decoder) next() (Record, error) {
 }
 
 const (
-	headerLenMin = 2  // size of an empty header, which is just the key and value lengths
-	sparesMax    = 64 // maximum number of headers to preallocate
+	headerLenMin    = 2  // size of an empty header, which is just the key and value lengths
+	maxSpareHeaders = 64 // maximum number of headers to preallocate
 )
 
 // headers decodes a record's headers. It allocates headers for several records at a time, and reuses the key
@@ -134,20 +134,20 @@ func (d *decoder) headers(in *input) []RecordHeader {
 		return nil
 	}
 	if n > len(d.spare) {
-		d.spare = make([]RecordHeader, max(n, min(sparesMax, int(d.header.Count))))
+		d.spare = make([]RecordHeader, max(n, min(maxSpareHeaders, int(d.header.Count))))
 	}
 	headers := d.spare[:n:n]
 	d.spare = d.spare[n:]
 	for i := range headers {
 		key := in.bytes(in.varint32())
-		if i < len(d.before) && d.before[i].Key == string(key) {
-			headers[i].Key = d.before[i].Key
+		if i < len(d.prevHeaders) && d.prevHeaders[i].Key == string(key) {
+			headers[i].Key = d.prevHeaders[i].Key
 		} else {
 			headers[i].Key = string(key)
 		}
 		headers[i].Value = in.nullable()
 	}
-	d.before = headers
+	d.prevHeaders = headers
 	return headers
 }
 

@@ -28,7 +28,7 @@ func (f *Forwarder) Deliver(batches []*replica.Append) {
 			a.Acks = a.Acks.Stronger(c.Acks)
 		}
 		h, err := batch.ParseHeader(a.Batch)
-		if err != nil || h.Producer.ID >= 0 || f.cfg.IsAlone {
+		if err != nil || h.Producer.ID >= 0 || f.cfg.Standalone {
 			numbered = append(numbered, a)
 			continue
 		}
@@ -42,21 +42,21 @@ func (f *Forwarder) Deliver(batches []*replica.Append) {
 	if len(numbered) > 0 {
 		f.cfg.Leader.Deliver(numbered)
 	}
-	f.outbox.flush()
+	f.sendQueue.flush()
 }
 
 // submitForClient queues a Kafka client's batch that has no producer ID.
 func (r *route) submitForClient(a *replica.Append, records int) {
-	answered := false // guarded by r.mu
-	answer := func(offset int64, err error) {
-		if !answered {
-			answered, a.BaseOffset, a.Err = true, offset, err
+	responded := false // guarded by r.mu
+	respond := func(offset int64, err error) {
+		if !responded {
+			responded, a.BaseOffset, a.Err = true, offset, err
 			a.Done(a)
 		}
 	}
 	b := &ingest.Batch{Partition: a.Partition, Acks: a.Acks, Records: records, Data: a.Batch}
-	b.Done = func(b *ingest.Batch) { answer(b.BaseOffset, leaderError(b.Err)) }
-	r.submit(b, func(err error) { answer(-1, err) })
+	b.Done = func(b *ingest.Batch) { respond(b.BaseOffset, leaderError(b.Err)) }
+	r.submit(b, func(err error) { respond(-1, err) })
 }
 
 // releaseClients returns an error to Kafka clients for their queued batches if the partition is stuck. The
@@ -64,11 +64,11 @@ func (r *route) submitForClient(a *replica.Append, records int) {
 // response, all later responses on its connection are held up, and its request holds memory that is shared by
 // all clients. r.mu must be held.
 func (r *route) releaseClients(now time.Time) {
-	lacksReplicas := errors.Is(r.q.cause, replica.ErrNotEnoughReplicas)
-	if !lacksReplicas && !errors.Is(r.q.cause, replica.ErrNoLeader) {
+	lacksReplicas := errors.Is(r.q.lastErr, replica.ErrNotEnoughReplicas)
+	if !lacksReplicas && !errors.Is(r.q.lastErr, replica.ErrNoLeader) {
 		return
 	}
-	for _, it := range r.q.waiting() {
+	for _, it := range r.q.pending() {
 		isStuck := lacksReplicas || now.Sub(it.since) >= RefuseAfter // longer than an election takes
 		if it.release != nil && isStuck {
 			it.release(r.stuckError(lacksReplicas))
@@ -90,7 +90,7 @@ func (r *route) stuckError(lacksReplicas bool) error {
 func (r *route) lacksReplicas() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return !r.q.Idle() && errors.Is(r.q.cause, replica.ErrNotEnoughReplicas)
+	return !r.q.Idle() && errors.Is(r.q.lastErr, replica.ErrNotEnoughReplicas)
 }
 
 // CheckAvailable returns an error if a batch could not be parked and would have to wait in memory until other
@@ -108,11 +108,11 @@ func (f *Forwarder) CheckAvailable(id metadata.PartitionID, acks metadata.Acks) 
 		return leaderError(err)
 	}
 	switch {
-	case f.ConfirmsParked(id, acks):
+	case f.CanAckParked(id, acks):
 		return nil
 	case p.Leader == metadata.NoNode:
 		return replica.ErrNoLeader
-	case len(p.ISR) < f.cfg.MinInsync(id), !f.cfg.IsAlone && f.route(id).lacksReplicas():
+	case len(p.ISR) < f.cfg.MinInsync(id), !f.cfg.Standalone && f.route(id).lacksReplicas():
 		return replica.ErrNotEnoughReplicas
 	}
 	return nil

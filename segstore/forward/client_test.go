@@ -148,7 +148,7 @@ func TestAcksAreNeverWeakened(t *testing.T) {
 
 // A client with acks=all writes to a stream with acks = 1 whose batches are being parked. One gateway's copy
 // is not enough to acknowledge its batch.
-func TestParkingDoesNotConfirmAcksAll(t *testing.T) {
+func TestParkingDoesNotAckAcksAll(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		g := newGateway(t, 2, "s")
 		synctest.Wait()

@@ -40,7 +40,7 @@ type Config struct {
 	// is 1, parked records are acknowledged.
 	MinInsync func(metadata.PartitionID) int
 	// ParkAfter is how long a batch waits in memory for a response before it is parked, and thus how long
-	// devices wait for an acknowledgment when a leader fails. 0 means ParkAfterDefault. See also
+	// devices wait for an acknowledgment when a leader fails. 0 means DefaultParkAfter. See also
 	// Forwarder.SetRoundTrip.
 	ParkAfter time.Duration
 	// InheritedElsewhere returns the result of Forwarder.Inherited on each of the other live gateways. It may
@@ -50,10 +50,10 @@ type Config struct {
 	// followers, is full. Its records are then rejected immediately, since they would otherwise wait in
 	// memory for the rest of the outage. It may be nil.
 	IsFull func(metadata.PartitionID) bool
-	// IsAlone is set on a standalone gateway. The leader is then this process, so responses are never lost
+	// Standalone is set on a standalone gateway. The leader is then this process, so responses are never lost
 	// and the leader never changes. Batches are not numbered, queued or parked, and MinInsync is unused.
-	IsAlone bool
-	Logger  *slog.Logger
+	Standalone bool
+	Logger     *slog.Logger
 }
 
 // Forwarder implements [ingest.Journal] by connecting one [Queue] per partition to the leader, the store and
@@ -65,12 +65,12 @@ type Config struct {
 //
 // The lock order is Forwarder.mu or route.mu first, then the locks of sendQueue, readers and jobs.
 type Forwarder struct {
-	cfg     Config
-	log     *slog.Logger
-	outbox  outbox
-	readers readers
-	jobs    jobs
-	others  handoverProgress
+	cfg       Config
+	log       *slog.Logger
+	sendQueue sendQueue
+	readers   readers
+	jobs      jobs
+	others    handoverProgress
 
 	mu      sync.RWMutex
 	routes  map[metadata.PartitionID]*route
@@ -85,7 +85,7 @@ var _ ingest.Journal = (*Forwarder)(nil)
 func New(cfg Config) *Forwarder {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	f := &Forwarder{cfg: cfg, log: cfg.Logger, routes: map[metadata.PartitionID]*route{}}
-	f.outbox.deliver = cfg.Leader.Deliver
+	f.sendQueue.deliver = cfg.Leader.Deliver
 	f.jobs.init()
 	f.findParked()
 	return f
@@ -98,7 +98,7 @@ func (f *Forwarder) SetRoundTrip(d time.Duration) { f.roundTrip.Store(int64(d)) 
 // parkAfter returns how long a batch waits for a response before it is parked.
 func (f *Forwarder) parkAfter() time.Duration {
 	distant := min(parkRoundTrips*time.Duration(f.roundTrip.Load()), parkAfterMax)
-	return max(cmp.Or(f.cfg.ParkAfter, ParkAfterDefault), distant)
+	return max(cmp.Or(f.cfg.ParkAfter, DefaultParkAfter), distant)
 }
 
 // Run sends batches until ctx is canceled, then fails the remaining ones with [ingest.ErrUnavailable]. Parked
@@ -143,7 +143,7 @@ func (f *Forwarder) changed() {
 	for _, r := range f.all() {
 		r.setMetadata(image.Partition(r.id))
 	}
-	f.outbox.flush()
+	f.sendQueue.flush()
 }
 
 func (f *Forwarder) route(id metadata.PartitionID) *route {
@@ -171,7 +171,7 @@ func (f *Forwarder) Stream(name string) (metadata.StreamConfig, bool) {
 }
 
 // IsLocal implements ingest.Journal.
-func (f *Forwarder) IsLocal() bool { return f.cfg.IsAlone }
+func (f *Forwarder) IsLocal() bool { return f.cfg.Standalone }
 
 // LeaderID implements ingest.Journal.
 func (f *Forwarder) LeaderID(p metadata.PartitionID) int32 {
@@ -187,7 +187,7 @@ func (f *Forwarder) CheckWritable(p metadata.PartitionID) error {
 	if f.stopped.Load() {
 		return ingest.ErrUnavailable
 	}
-	if f.cfg.IsAlone {
+	if f.cfg.Standalone {
 		return ingest.CheckLog(f.cfg.Store.Log(p))
 	}
 	if f.cfg.IsFull != nil && f.cfg.IsFull(p) {
@@ -198,14 +198,14 @@ func (f *Forwarder) CheckWritable(p metadata.PartitionID) error {
 
 // Submit implements ingest.Journal.
 func (f *Forwarder) Submit(batches []*ingest.Batch) {
-	if f.cfg.IsAlone {
+	if f.cfg.Standalone {
 		f.submitOnce(batches)
 		return
 	}
 	for _, b := range batches {
 		f.route(b.Partition).submit(b, nil)
 	}
-	f.outbox.flush()
+	f.sendQueue.flush()
 }
 
 // submitOnce sends batches to the leader without retries: its first response is final.
@@ -226,9 +226,9 @@ func finish(b *ingest.Batch, offset int64, err error) {
 	b.Done(b)
 }
 
-// ConfirmsParked reports whether records for p with the given acks may be acknowledged when they are only on
+// CanAckParked reports whether records for p with the given acks may be acknowledged when they are only on
 // this gateway's disk.
-func (f *Forwarder) ConfirmsParked(p metadata.PartitionID, acks metadata.Acks) bool {
+func (f *Forwarder) CanAckParked(p metadata.PartitionID, acks metadata.Acks) bool {
 	_, known := f.Stream(p.Stream)
 	return known && (acks != metadata.AcksAll || f.cfg.MinInsync(p) <= 1)
 }

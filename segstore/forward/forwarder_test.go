@@ -77,7 +77,7 @@ func parkWhileLeaderFails(t *testing.T, err error) {
 	g.await("responses while the leader fails", c.reached(40))
 	g.publish(p0, 41, 60, c)
 	g.await("responses while parking", c.reached(60))
-	if st := g.f.Status(); len(st.Partitions) != 1 || st.Partitions[0].Parked != 40 || st.Counts.Confirmed != 40 {
+	if st := g.f.Status(); len(st.Partitions) != 1 || st.Partitions[0].Parked != 40 || st.Counts.Acked != 40 {
 		t.Errorf("40 records are parked; got status %+v", st)
 	}
 	g.setLeaderError(nil)

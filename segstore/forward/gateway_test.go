@@ -110,7 +110,7 @@ func (g *testGateway) Deliver(batches []*replica.Append) {
 			continue
 		}
 		if err == nil {
-			a.Err = g.leader(a.Partition).take(a.Batch)
+			a.Err = g.leader(a.Partition).accept(a.Batch)
 		}
 		ready = append(ready, a)
 	}

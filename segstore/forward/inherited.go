@@ -23,8 +23,8 @@ type Inherited struct {
 // errOlderFirst pauses the handover of a parked log.
 var errOlderFirst = errors.New("another gateway is handing over its older parked records first")
 
-// inheritedPatience is how long parked records wait for another gateway that is making no progress.
-const inheritedPatience = time.Minute
+// inheritedTimeout is how long parked records wait for another gateway that is making no progress.
+const inheritedTimeout = time.Minute
 
 // lastTimestamp returns the timestamp of a log's last batch, or 0 if it can't be read.
 func lastTimestamp(log *segstore.Log) int64 {
@@ -57,18 +57,18 @@ type handoverProgress struct {
 	since   time.Time
 }
 
-// isMoving reports whether the number of records has changed within inheritedPatience.
+// isMoving reports whether the number of records has changed within inheritedTimeout.
 func (p *handoverProgress) isMoving(records int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if records != p.records {
 		p.records, p.since = records, time.Now()
 	}
-	return time.Since(p.since) < inheritedPatience
+	return time.Since(p.since) < inheritedTimeout
 }
 
-// mustYield reports whether a parked record has to wait for older ones on another gateway.
-func (f *Forwarder) mustYield(isInherited bool) bool {
+// mustWaitForOlder reports whether a parked record has to wait for older ones on another gateway.
+func (f *Forwarder) mustWaitForOlder(isInherited bool) bool {
 	if f.cfg.InheritedElsewhere == nil {
 		return false
 	}

@@ -47,13 +47,13 @@ func TestOlderParkedRecordsGoFirst(t *testing.T) {
 				g.setElsewhere(Inherited{Records: 100, LastAt: test.otherAt})
 				g.setLeaderError(nil)
 				for left := int64(99); left > 90; left-- {
-					time.Sleep(inheritedPatience / 2)
+					time.Sleep(inheritedTimeout / 2)
 					g.setElsewhere(Inherited{Records: left, LastAt: test.otherAt})
 				}
 				if waits := len(g.f.Status().Partitions) > 0; waits != test.waits {
 					t.Errorf("records wait while the other gateway makes progress: %v, want %v", waits, test.waits)
 				}
-				time.Sleep(inheritedPatience)
+				time.Sleep(inheritedTimeout)
 				g.wantRecords(p0, 10)
 				g.awaitHandedOver()
 				if got := g.f.Inherited(); got != (Inherited{}) {

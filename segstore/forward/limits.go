@@ -4,7 +4,7 @@ import "time"
 
 // Timeouts and limits.
 const (
-	ParkAfterDefault = 250 * time.Millisecond
+	DefaultParkAfter = 250 * time.Millisecond
 	parkAfterMax     = 2 * time.Second       // regardless of the round-trip time
 	parkRoundTrips   = 3                     // a response takes two: to the leader, and from there to its followers
 	RefuseAfter      = 5 * time.Second       // how long a batch waits in memory if it can't be parked

@@ -22,8 +22,8 @@ type fakeLeader struct {
 	producers map[int64]int32 // next sequence number, by producer ID
 }
 
-// take appends the records of a batch and returns the leader's response.
-func (l *fakeLeader) take(b []byte) error {
+// accept appends the records of a batch and returns the leader's response.
+func (l *fakeLeader) accept(b []byte) error {
 	h, err := batch.Verify(b)
 	if err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrCorrupt, err)
@@ -68,14 +68,14 @@ type model struct {
 	remap   Remap    // durable
 	ids     int64    // number of producer IDs issued
 
-	submitted      int64             // number of records submitted; they are numbered from 1
-	items          map[*Item][]int64 // incomplete batches and their record numbers
-	answered       map[int64]error   // result by record number
-	confirmsParked bool
-	hasFailures    bool // inject random failures
-	renewals       int64
-	counts         Counts        // from earlier processes
-	percent        [outcomes]int // probability of each outcome
+	submitted    int64             // number of records submitted; they are numbered from 1
+	items        map[*Item][]int64 // incomplete batches and their record numbers
+	results      map[int64]error   // result by record number
+	canAckParked bool
+	hasFailures  bool // inject random failures
+	renewals     int64
+	counts       Counts        // from earlier processes
+	percent      [outcomes]int // probability of each outcome
 }
 
 // answer is the response to an attempt.
@@ -87,7 +87,7 @@ type answer struct {
 func newModel(t *testing.T, seed uint64) *model {
 	m := &model{t: t, rng: rand.New(rand.NewPCG(seed, 7)), now: time.Unix(1e6, 0), reading: -1,
 		leader: fakeLeader{producers: map[int64]int32{}}, requests: map[int][]*Attempt{}, items: map[*Item][]int64{},
-		answered: map[int64]error{}, confirmsParked: seed%2 == 0, hasFailures: true}
+		results: map[int64]error{}, canAckParked: seed%2 == 0, hasFailures: true}
 	for i := range m.percent {
 		m.percent[i] = []int{0, 2, 5, 15}[m.rng.IntN(4)]
 	}
@@ -99,7 +99,7 @@ func (m *model) newID() int64 { m.ids++; return 1<<62 | m.ids }
 
 // open starts a process from the durable state.
 func (m *model) open() {
-	m.q = NewQueue(metadata.PartitionID{Stream: "s"}, func() time.Duration { return ParkAfterDefault }, m.newID, func(metadata.Acks) bool { return m.confirmsParked }, m.durable, m.end, m.remap, m.now)
+	m.q = NewQueue(metadata.PartitionID{Stream: "s"}, func() time.Duration { return DefaultParkAfter }, m.newID, func(metadata.Acks) bool { return m.canAckParked }, m.durable, m.end, m.remap, m.now)
 	m.apply(m.q.Tick(m.now))
 }
 
@@ -126,12 +126,12 @@ func (m *model) submit() {
 
 // apply checks effects and carries them out.
 func (m *model) apply(e *Effects) {
-	for _, it := range e.Answer {
+	for _, it := range e.Completed {
 		for _, n := range m.items[it] {
-			if _, twice := m.answered[n]; twice {
+			if _, twice := m.results[n]; twice {
 				m.t.Fatalf("record %d was completed twice", n)
 			}
-			m.answered[n] = it.Err
+			m.results[n] = it.Err
 			if it.Err == nil && !slices.Contains(m.leader.log, n) && !(it.Offset < 0 && m.isParked(n)) {
 				m.t.Fatalf("record %d is acknowledged, but neither at the leader nor parked", n)
 			}
@@ -146,7 +146,7 @@ func (m *model) apply(e *Effects) {
 		m.t.Fatalf("%d batches in flight, want at most %d", len(m.requests[m.leaderNo]), InFlightMax)
 	}
 	if len(e.Park) > 0 {
-		if !m.confirmsParked {
+		if !m.canAckParked {
 			m.t.Fatal("batches are parked although parking does not acknowledge them")
 		}
 		if m.parking != nil {
@@ -227,15 +227,15 @@ func (m *model) deliver() {
 	a := m.requests[n][0]
 	m.requests[n] = m.requests[n][1:]
 	if a.Done != nil { // a delayed request, for which the queue has already seen an error
-		_ = m.leader.take(a.Batch)
+		_ = m.leader.accept(a.Batch)
 		return
 	}
 	switch outcome := m.randomOutcome(); {
 	case outcome == answerLost:
-		_ = m.leader.take(a.Batch)
+		_ = m.leader.accept(a.Batch)
 		m.answers = append(m.answers, answer{a, replica.ErrUnreachable})
 	case outcome == leaderResigned:
-		_ = m.leader.take(a.Batch)
+		_ = m.leader.accept(a.Batch)
 		m.answers = append(m.answers, answer{a, replica.ErrNotLeader})
 	case outcome == fewReplicas:
 		m.answers = append(m.answers, answer{a, replica.ErrNotEnoughReplicas})
@@ -249,7 +249,7 @@ func (m *model) deliver() {
 		late.Batch, late.Done = a.Batch, func(*replica.Append) {}
 		m.requests[-1] = append(m.requests[-1], late)
 	default:
-		m.answers = append(m.answers, answer{a, m.leader.take(a.Batch)})
+		m.answers = append(m.answers, answer{a, m.leader.accept(a.Batch)})
 	}
 }
 
@@ -261,15 +261,15 @@ func (m *model) has(b []byte) bool {
 	return false
 }
 
-// answer passes a randomly chosen response to the queue.
-func (m *model) answer() {
+// respond passes a randomly chosen response to the queue.
+func (m *model) respond() {
 	if len(m.answers) == 0 {
 		return
 	}
 	i := m.rng.IntN(len(m.answers))
 	x := m.answers[i]
 	m.answers = slices.Delete(m.answers, i, i+1)
-	m.apply(m.q.Answered(m.now, x.a, int64(len(m.leader.log)), x.err))
+	m.apply(m.q.Responded(m.now, x.a, int64(len(m.leader.log)), x.err))
 }
 
 // park carries out Effects.Park, randomly simulating a full disk.
@@ -371,7 +371,7 @@ func (m *model) restart() {
 	m.renewals = 0
 	for _, numbers := range m.items {
 		for _, n := range numbers {
-			m.answered[n] = errRestart
+			m.results[n] = errRestart
 		}
 	}
 	clear(m.items)
@@ -393,7 +393,7 @@ func (m *model) finish() {
 	m.hasFailures = false
 	for range 100_000 {
 		m.deliver()
-		m.answer()
+		m.respond()
 		m.park()
 		m.read()
 		m.save()
@@ -415,7 +415,7 @@ func (m *model) check() {
 		}
 	}
 	for n := int64(1); n <= m.submitted; n++ {
-		err, answered := m.answered[n]
+		err, answered := m.results[n]
 		if !answered {
 			m.t.Fatalf("no response for record %d", n)
 		}

@@ -15,22 +15,22 @@ var errLeaderTimeout = errors.New("its leader did not respond in time")
 // batches are parked and the leader is unresponsive, new ones are parked immediately. If parking would not
 // allow any of them to be acknowledged, they stay in memory.
 func (q *Queue) park(now time.Time) {
-	waiting := q.oldest()
-	if len(*waiting) == 0 || len(q.parking) > 0 || now.Before(q.parkAgain) {
+	pending := q.oldest()
+	if len(*pending) == 0 || len(q.parking) > 0 || now.Before(q.parkAgain) {
 		return
 	}
-	atOnce := q.pos < q.end && q.cause != nil
-	if !atOnce && now.Before((*waiting)[0].since.Add(q.parkAfter())) {
+	immediately := q.pos < q.end && q.lastErr != nil
+	if !immediately && now.Before((*pending)[0].since.Add(q.parkAfter())) {
 		return
 	}
-	if !slices.ContainsFunc(q.waiting(), func(it *Item) bool { return q.confirmsParked(it.Acks) }) {
+	if !slices.ContainsFunc(q.pending(), func(it *Item) bool { return q.canAckParked(it.Acks) }) {
 		q.parkErr, q.parkAgain = nil, now.Add(parkRetry)
 		return
 	}
 	if q.pos == q.end {
 		q.parking, q.window = q.window, nil
-		if q.cause == nil {
-			q.cause = errLeaderTimeout
+		if q.lastErr == nil {
+			q.lastErr = errLeaderTimeout
 		}
 		if !q.paused {
 			q.paused, q.retryAt = true, now
@@ -43,7 +43,7 @@ func (q *Queue) park(now time.Time) {
 	}
 	q.fresh = nil
 	for _, it := range q.parking {
-		it.needsReplicas = !q.confirmsParked(it.Acks)
+		it.needsReplicas = !q.canAckParked(it.Acks)
 	}
 	q.effects.Park = q.parking
 }
@@ -68,9 +68,9 @@ func (q *Queue) Parked(now time.Time, results []Parked) *Effects {
 			}
 			q.end = r.Base + int64(it.Records)
 			q.counts.Parked++
-			q.answerParked(it)
+			q.completeParked(it)
 		case errors.Is(r.Err, segstore.ErrTooLarge):
-			q.answer(it, -1, r.Err)
+			q.complete(it, -1, r.Err)
 		default:
 			failed = append(failed, it)
 			q.parkErr, q.parkAgain = r.Err, now.Add(parkRetry)
@@ -80,16 +80,16 @@ func (q *Queue) Parked(now time.Time, results []Parked) *Effects {
 	return q.step(now)
 }
 
-// answerParked completes a batch that has been written to the parked log. A Kafka client may have asked for
+// completeParked completes a batch that has been written to the parked log. A Kafka client may have asked for
 // more replicas than the stream guarantees. Its batch occupies a place in the sequence, so it is stored, but
 // it is not acknowledged.
-func (q *Queue) answerParked(it *Item) {
+func (q *Queue) completeParked(it *Item) {
 	if it.needsReplicas {
-		q.answer(it, -1, replica.ErrNotEnoughReplicas)
+		q.complete(it, -1, replica.ErrNotEnoughReplicas)
 		return
 	}
-	q.counts.Confirmed += int64(it.Records)
-	q.answer(it, -1, nil)
+	q.counts.Acked += int64(it.Records)
+	q.complete(it, -1, nil)
 }
 
 // refuse fails the batches that cannot be parked and have waited for RefuseAfter. The leader may have them,
@@ -98,12 +98,12 @@ func (q *Queue) refuse(now time.Time) {
 	if q.parkErr == nil || len(q.parking) > 0 {
 		return
 	}
-	for waiting := q.oldest(); len(*waiting) > 0; waiting = q.oldest() {
-		it := (*waiting)[0]
+	for pending := q.oldest(); len(*pending) > 0; pending = q.oldest() {
+		it := (*pending)[0]
 		if now.Before(it.since.Add(RefuseAfter)) {
 			return
 		}
-		q.answer(it, -1, q.parkErr)
-		*waiting = pop(*waiting)
+		q.complete(it, -1, q.parkErr)
+		*pending = pop(*pending)
 	}
 }

@@ -92,7 +92,7 @@ func (r *route) readBack(buf []byte) []byte {
 	r.mu.Lock()
 	from, log := r.readFrom, r.log
 	r.mu.Unlock()
-	if r.f.mustYield(from < r.inheritedEnd) {
+	if r.f.mustWaitForOlder(from < r.inheritedEnd) {
 		r.step(func(q *Queue, now time.Time) *Effects { return q.ReadBack(now, nil, errOlderFirst) })
 		return buf
 	}

@@ -18,7 +18,7 @@ type Queue struct {
 	numberer  numberer
 	effects   Effects // effects of the last event
 
-	confirmsParked func(metadata.Acks) bool // reports whether parking is enough to acknowledge a batch with these acks
+	canAckParked func(metadata.Acks) bool // reports whether parking is enough to acknowledge a batch with these acks
 
 	// Batches in memory, oldest first.
 	window  []*Item // sent or next to be sent; read back from disk if any batches are parked
@@ -34,7 +34,7 @@ type Queue struct {
 	failedAt time.Time     // when the last pause ended
 	retryAt  time.Time     // end of the backoff
 	backoff  retry.Backoff // reset after a success
-	cause    error         // the leader's last error, or nil after a success; while set, batches are sent one at a time
+	lastErr  error         // the leader's last error, or nil after a success; while set, batches are sent one at a time
 
 	mustRenew  bool           // the leader does not know the producer ID, so the batches need a new one
 	freeNumber batch.Producer // number of a permanently rejected batch, for the next batch to reuse; its ID is 0 if there is none
@@ -55,7 +55,7 @@ type Queue struct {
 // partitions.
 type Counts struct {
 	Parked     int64 `json:"batches_parked"`
-	Confirmed  int64 `json:"records_confirmed"`   // acknowledged because they were parked
+	Acked      int64 `json:"records_confirmed"`   // acknowledged because they were parked
 	HandedOver int64 `json:"batches_handed_over"` // sent from the parked log to the leader
 	Resent     int64 `json:"batches_resent"`
 	Renewed    int64 `json:"producers_renewed"` // new producer IDs issued because a leader forgot the old one
@@ -66,20 +66,20 @@ type Counts struct {
 // Effects lists actions that the caller must carry out immediately, in field order. The slices are valid
 // until the next method call on the queue.
 type Effects struct {
-	Answer []*Item    // report the results to their senders
-	Send   []*Attempt // send to the leader, in order; then call Answered
-	Park   []*Item    // append to the parked log, in order; then call Parked
-	Save   bool       // make Position and Remap durable; then call Saved
-	Read   int64      // read the parked log from this offset (-1 for no read); then call ReadBack or Lost
-	Moved  bool       // Position has changed
-	Wake   time.Time  // call Tick at this time; zero if not needed
+	Completed []*Item    // report the results to their senders
+	Send      []*Attempt // send to the leader, in order; then call Answered
+	Park      []*Item    // append to the parked log, in order; then call Parked
+	Save      bool       // make Position and Remap durable; then call Saved
+	Read      int64      // read the parked log from this offset (-1 for no read); then call ReadBack or Lost
+	Moved     bool       // Position has changed
+	Wake      time.Time  // call Tick at this time; zero if not needed
 }
 
 // NewQueue returns a queue whose parked batches at offsets pos to end-1 have yet to be handed over. newID
-// must return a new, unique producer ID. confirmsParked reports whether a batch with the given acks may be
+// must return a new, unique producer ID. canAckParked reports whether a batch with the given acks may be
 // acknowledged once it is parked.
-func NewQueue(p metadata.PartitionID, parkAfter func() time.Duration, newID func() int64, confirmsParked func(metadata.Acks) bool, pos, end int64, remap Remap, now time.Time) *Queue {
-	return &Queue{partition: p, parkAfter: parkAfter, numberer: numberer{newID: newID}, confirmsParked: confirmsParked,
+func NewQueue(p metadata.PartitionID, parkAfter func() time.Duration, newID func() int64, canAckParked func(metadata.Acks) bool, pos, end int64, remap Remap, now time.Time) *Queue {
+	return &Queue{partition: p, parkAfter: parkAfter, numberer: numberer{newID: newID}, canAckParked: canAckParked,
 		pos: pos, end: end, remap: remap, since: now, backoff: retry.Backoff{Min: BackoffMin, Max: BackoffMax}}
 }
 
@@ -105,7 +105,7 @@ func (q *Queue) Idle() bool {
 // CheckWritable returns an error if new batches would be rejected because the leader is unresponsive and
 // parking is failing. The error is the one last passed to [Queue.Parked].
 func (q *Queue) CheckWritable(now time.Time) error {
-	if q.parkErr != nil && now.Before(q.parkAgain) && q.cause != nil {
+	if q.parkErr != nil && now.Before(q.parkAgain) && q.lastErr != nil {
 		return q.parkErr
 	}
 	return nil
@@ -141,8 +141,8 @@ func (q *Queue) Changed(now time.Time, hasNewLeader bool) *Effects {
 	return q.step(now)
 }
 
-// waiting returns the submitted batches that have not completed, oldest first.
-func (q *Queue) waiting() []*Item {
+// pending returns the submitted batches that have not completed, oldest first.
+func (q *Queue) pending() []*Item {
 	if q.pos < q.end { // the window holds parked batches
 		return slices.Concat(q.parking, q.fresh)
 	}
@@ -154,9 +154,9 @@ func (q *Queue) isDirect() bool { return q.pos == q.end && len(q.parking) == 0 }
 
 func (q *Queue) clearEffects() {
 	e := &q.effects
-	clear(e.Answer)
+	clear(e.Completed)
 	clear(e.Send)
-	*e = Effects{Answer: e.Answer[:0], Send: e.Send[:0], Read: -1}
+	*e = Effects{Completed: e.Completed[:0], Send: e.Send[:0], Read: -1}
 }
 
 // step sends, parks, reads and rejects as many batches as it currently can, and returns the effects.
@@ -191,7 +191,7 @@ func (q *Queue) fillWindow(now time.Time) {
 // The batch keeps its first sequence number, so a leader that already has the whole batch treats the
 // remainder as a duplicate. Any other leader sees a gap before the next batch, which then gets a new producer
 // ID.
-func (q *Queue) withdraw(now time.Time, it *Item) (isAnswered bool) {
+func (q *Queue) withdraw(now time.Time, it *Item) (completed bool) {
 	if it.Withdraw == nil {
 		return false
 	}
@@ -200,7 +200,7 @@ func (q *Queue) withdraw(now time.Time, it *Item) (isAnswered bool) {
 		return false
 	}
 	if records == 0 {
-		q.answer(it, -1, nil)
+		q.complete(it, -1, nil)
 		return true
 	}
 	it.Data, it.Records = rest, records
@@ -217,7 +217,7 @@ func (q *Queue) assignNumber(it *Item) bool {
 		return true
 	}
 	if err := q.numberer.assign(it); err != nil {
-		q.answer(it, -1, err)
+		q.complete(it, -1, err)
 		return false
 	}
 	return true
@@ -228,7 +228,7 @@ func (q *Queue) assignNumber(it *Item) bool {
 // it, so each attempt uses the strongest acks setting among them.
 func (q *Queue) send() {
 	limit := InFlightMax
-	if q.cause != nil {
+	if q.lastErr != nil {
 		limit = 1
 	}
 	acks := metadata.AcksNone
@@ -249,12 +249,12 @@ func (q *Queue) send() {
 	}
 }
 
-func (q *Queue) answer(it *Item, offset int64, err error) {
+func (q *Queue) complete(it *Item, offset int64, err error) {
 	it.Offset, it.Err, it.Data = offset, err, nil
 	if err != nil {
 		q.counts.Refused++
 	}
-	q.effects.Answer = append(q.effects.Answer, it)
+	q.effects.Completed = append(q.effects.Completed, it)
 }
 
 // nextTick returns the time of the next Tick, or zero if none is needed.
@@ -264,8 +264,8 @@ func (q *Queue) nextTick() (at time.Time) {
 			at = t
 		}
 	}
-	if waiting := q.oldest(); len(*waiting) > 0 && len(q.parking) == 0 {
-		since := (*waiting)[0].since
+	if pending := q.oldest(); len(*pending) > 0 && len(q.parking) == 0 {
+		since := (*pending)[0].since
 		due := since.Add(q.parkAfter())
 		if due.Before(q.parkAgain) {
 			due = q.parkAgain

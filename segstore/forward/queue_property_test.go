@@ -8,7 +8,7 @@ import (
 
 // Under random leader, network and disk failures, the leader gets each record at most once and in order, and
 // it gets every acknowledged record.
-func TestOnceAndInOrder(t *testing.T) {
+func TestExactlyOnceInOrder(t *testing.T) {
 	var all Counts
 	for seed := range uint64(150) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -27,7 +27,7 @@ func TestOnceAndInOrder(t *testing.T) {
 			all = add(all, add(m.counts, m.q.Counts()))
 		})
 	}
-	if all.Parked == 0 || all.HandedOver == 0 || all.Resent == 0 || all.Renewed == 0 || all.Confirmed == 0 || all.Refused == 0 {
+	if all.Parked == 0 || all.HandedOver == 0 || all.Resent == 0 || all.Renewed == 0 || all.Acked == 0 || all.Refused == 0 {
 		t.Errorf("a count is 0, so the test has not covered everything: %+v", all)
 	}
 	t.Logf("%+v", all)
@@ -41,7 +41,7 @@ func (m *model) events() []func() {
 	return []func(){
 		m.submit,
 		m.deliver,
-		m.answer,
+		m.respond,
 		m.park,
 		m.read,
 		m.save,
@@ -52,7 +52,7 @@ func (m *model) events() []func() {
 		m.elect,
 		func() { m.apply(m.q.Changed(m.now, false)) },
 		m.forget,
-		func() { m.confirmsParked = !m.confirmsParked },
+		func() { m.canAckParked = !m.canAckParked },
 		func() {
 			if m.rng.IntN(4) == 0 {
 				m.restart()

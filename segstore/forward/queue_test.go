@@ -13,7 +13,7 @@ import (
 // newReliableModel returns a model without random failures.
 func newReliableModel(t *testing.T) *model {
 	m := newModel(t, 1)
-	m.hasFailures, m.confirmsParked = false, true
+	m.hasFailures, m.canAckParked = false, true
 	return m
 }
 
@@ -27,9 +27,9 @@ func (m *model) reply(a *Attempt, err error) {
 		m.requests[n] = slices.DeleteFunc(list, func(x *Attempt) bool { return x == a })
 	}
 	if err == nil {
-		err = m.leader.take(a.Batch)
+		err = m.leader.accept(a.Batch)
 	}
-	m.apply(m.q.Answered(m.now, a, -1, err))
+	m.apply(m.q.Responded(m.now, a, -1, err))
 }
 
 // sleep advances the clock.
@@ -83,7 +83,7 @@ func TestRefusedBatchInDoubt(t *testing.T) {
 	m.submit()
 	m.submit()
 	m.reply(m.inFlight()[0], replica.ErrFull)
-	_ = m.leader.take(old.Batch) // the previous leader accepts it, but the response is lost
+	_ = m.leader.accept(old.Batch) // the previous leader accepts it, but the response is lost
 	m.reply(old, replica.ErrUnreachable)
 	m.sleep(BackoffMin)
 	next := slices.Clone(m.inFlight())
@@ -106,10 +106,10 @@ func TestRefusedByNewLeader(t *testing.T) {
 	m.elect()
 	again := slices.Clone(m.inFlight())
 	m.reply(again[0], replica.ErrFull)
-	m.sleep(ParkAfterDefault)
+	m.sleep(DefaultParkAfter)
 	m.parking = nil
 	m.apply(m.q.Parked(m.now, []Parked{{Err: segstore.ErrFull}}))
-	_ = m.leader.take(former[0].Batch)
+	_ = m.leader.accept(former[0].Batch)
 	m.reply(former[0], replica.ErrUnreachable)
 	m.reply(former[1], nil)
 	m.reply(again[1], replica.ErrNoLeader)
@@ -120,11 +120,11 @@ func TestRefusedByNewLeader(t *testing.T) {
 
 // The leader accepts a batch while it is being parked, and parking fails. The leader's disk then fills up,
 // and it rejects the next attempt. Since it has the batch, the next one must not reuse its sequence number.
-func TestRefusedAfterTaken(t *testing.T) {
+func TestRejectedAfterAccepted(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
 	first := m.inFlight()[0]
-	m.sleep(ParkAfterDefault)
+	m.sleep(DefaultParkAfter)
 	m.reply(first, nil)
 	m.parking = nil
 	m.apply(m.q.Parked(m.now, []Parked{{Err: segstore.ErrFull}}))
@@ -158,9 +158,9 @@ func TestForgottenProducer(t *testing.T) {
 func TestParkAfter(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
-	m.sleep(ParkAfterDefault / 2)
+	m.sleep(DefaultParkAfter / 2)
 	m.submit()
-	m.sleep(ParkAfterDefault/2 - 1)
+	m.sleep(DefaultParkAfter/2 - 1)
 	if m.parking != nil {
 		t.Fatal("parked before ParkAfter")
 	}
@@ -169,8 +169,8 @@ func TestParkAfter(t *testing.T) {
 		t.Fatalf("%d batches are parked, want 2", len(m.parking))
 	}
 	m.park()
-	if int64(len(m.answered)) != m.submitted {
-		t.Errorf("%d records acknowledged, want %d", len(m.answered), m.submitted)
+	if int64(len(m.results)) != m.submitted {
+		t.Errorf("%d records acknowledged, want %d", len(m.results), m.submitted)
 	}
 	m.submit()
 	if len(m.parking) != 1 {
@@ -185,7 +185,7 @@ func TestParkAfter(t *testing.T) {
 func TestWaitInMemory(t *testing.T) {
 	for _, changed := range []bool{false, true} {
 		m := newReliableModel(t)
-		m.confirmsParked = false
+		m.canAckParked = false
 		m.submit()
 		first := m.inFlight()[0]
 		for range 100 {
@@ -193,18 +193,18 @@ func TestWaitInMemory(t *testing.T) {
 			m.elect()
 			m.sleep(time.Minute)
 		}
-		if m.parking != nil || len(m.answered) > 0 || m.q.CheckWritable(m.now) != nil {
-			t.Fatalf("%d batches to park, %d responses, CheckWritable: %v; want none", len(m.parking), len(m.answered), m.q.CheckWritable(m.now))
+		if m.parking != nil || len(m.results) > 0 || m.q.CheckWritable(m.now) != nil {
+			t.Fatalf("%d batches to park, %d responses, CheckWritable: %v; want none", len(m.parking), len(m.results), m.q.CheckWritable(m.now))
 		}
 		if m.q.window[0] != first.Item || m.q.window[0].producer != producerOf(first) {
 			t.Errorf("the first batch is now %+v, want %+v as before", m.q.window[0].producer, producerOf(first))
 		}
 		if changed {
-			m.confirmsParked = true
+			m.canAckParked = true
 			m.sleep(parkRetry)
 			m.park()
-			if int64(len(m.answered)) != m.submitted {
-				t.Errorf("%d records acknowledged, want %d", len(m.answered), m.submitted)
+			if int64(len(m.results)) != m.submitted {
+				t.Errorf("%d records acknowledged, want %d", len(m.results), m.submitted)
 			}
 		}
 		m.finish()
@@ -215,7 +215,7 @@ func TestWaitInMemory(t *testing.T) {
 func TestBackoff(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
-	for want := BackoffMin; want < ParkAfterDefault/2; want *= 2 {
+	for want := BackoffMin; want < DefaultParkAfter/2; want *= 2 {
 		m.reply(m.inFlight()[0], replica.ErrNoLeader)
 		m.sleep(want - 1)
 		if len(m.inFlight()) != 0 {
@@ -241,7 +241,7 @@ func TestRefusedWhileParking(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
 	a := m.inFlight()[0]
-	m.sleep(ParkAfterDefault)
+	m.sleep(DefaultParkAfter)
 	m.reply(a, replica.ErrFull)
 	m.park()
 	m.finish()
@@ -279,14 +279,14 @@ func TestLostParkedBatch(t *testing.T) {
 }
 
 // While the disk is full, batches wait in memory. They are rejected after RefuseAfter.
-func TestFlashIsFull(t *testing.T) {
+func TestDiskIsFull(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
-	m.sleep(ParkAfterDefault)
+	m.sleep(DefaultParkAfter)
 	m.parking = nil
 	m.apply(m.q.Parked(m.now, []Parked{{Err: segstore.ErrFull}}))
-	if m.q.CheckWritable(m.now) == nil || len(m.answered) != 0 {
-		t.Fatalf("CheckWritable: %v, responses %v; want an error, no responses", m.q.CheckWritable(m.now), m.answered)
+	if m.q.CheckWritable(m.now) == nil || len(m.results) != 0 {
+		t.Fatalf("CheckWritable: %v, responses %v; want an error, no responses", m.q.CheckWritable(m.now), m.results)
 	}
 	for at := m.now; m.now.Sub(at) < RefuseAfter; m.sleep(parkRetry) {
 		if m.parking != nil {
@@ -294,8 +294,8 @@ func TestFlashIsFull(t *testing.T) {
 			m.apply(m.q.Parked(m.now, []Parked{{Err: segstore.ErrFull}}))
 		}
 	}
-	if m.answered[1] != segstore.ErrFull {
-		t.Errorf("responses after %s: %v, want ErrFull for record 1", RefuseAfter, m.answered)
+	if m.results[1] != segstore.ErrFull {
+		t.Errorf("responses after %s: %v, want ErrFull for record 1", RefuseAfter, m.results)
 	}
 	m.submit()
 	m.finish()
@@ -304,7 +304,7 @@ func TestFlashIsFull(t *testing.T) {
 
 // The new leader does not know the producer ID, and the previous one has not responded yet. The batch cannot
 // be renumbered until it does, and in the meantime must not be resent without a backoff.
-func TestGapWhileFormerLeaderIsSilent(t *testing.T) {
+func TestGapWhilePreviousLeaderIsUnresponsive(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
 	m.finish()

@@ -11,8 +11,8 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Answered handles the leader's response to an attempt.
-func (q *Queue) Answered(now time.Time, a *Attempt, offset int64, err error) *Effects {
+// Responded handles the leader's response to an attempt.
+func (q *Queue) Responded(now time.Time, a *Attempt, offset int64, err error) *Effects {
 	q.clearEffects()
 	a.Item.attempts--
 	i := slices.Index(q.inFlight, a)
@@ -25,18 +25,18 @@ func (q *Queue) Answered(now time.Time, a *Attempt, offset int64, err error) *Ef
 	case err == nil:
 		if i >= 0 {
 			q.backoff.Reset()
-			q.cause, q.parkErr = nil, nil
+			q.lastErr, q.parkErr = nil, nil
 		}
-		q.handleTaken(a, offset)
+		q.handleAccepted(a, offset)
 	case i >= 0:
 		q.handleError(now, a, err)
 	}
 	return q.step(now)
 }
 
-// handleTaken handles a batch that the leader has accepted. Since the leader accepts batches in order, it
+// handleAccepted handles a batch that the leader has accepted. Since the leader accepts batches in order, it
 // also has all earlier ones.
-func (q *Queue) handleTaken(a *Attempt, offset int64) {
+func (q *Queue) handleAccepted(a *Attempt, offset int64) {
 	it := a.Item
 	q.freeNumber = batch.Producer{}
 	i := slices.Index(q.window, it)
@@ -59,9 +59,9 @@ func (q *Queue) handleTaken(a *Attempt, offset int64) {
 			q.counts.HandedOver++
 			q.pos, q.effects.Moved = first.next, true
 		case first == it:
-			q.answer(it, offset, nil)
+			q.complete(it, offset, nil)
 		default:
-			q.answer(first, -1, nil)
+			q.complete(first, -1, nil)
 		}
 	}
 }
@@ -72,7 +72,7 @@ func (q *Queue) handleError(now time.Time, a *Attempt, err error) {
 	if !q.paused {
 		q.paused, q.retryAt = true, now
 	}
-	q.inDoubt = q.inDoubt || !isNotTaken(err)
+	q.inDoubt = q.inDoubt || !isNotAccepted(err)
 	fromMemory := it.next == 0
 	headOfWindow := len(q.window) > 0 && q.window[0] == it
 	followOnGap := isGap(err) && !a.first && q.stale == 0
@@ -80,7 +80,7 @@ func (q *Queue) handleError(now time.Time, a *Attempt, err error) {
 	case isRefusal(err) && fromMemory && headOfWindow:
 		// Fail the batch with the error. This does not apply to parked batches, which are resent instead.
 		q.window = pop(q.window)
-		q.answer(it, -1, err)
+		q.complete(it, -1, err)
 		if q.freeNumber.ID == 0 {
 			q.freeNumber = it.producer
 		}
@@ -94,8 +94,8 @@ func (q *Queue) handleError(now time.Time, a *Attempt, err error) {
 		// persist while a previous leader has yet to respond.
 		q.backOff(now)
 	}
-	if q.cause == nil || !isGap(err) {
-		q.cause = err
+	if q.lastErr == nil || !isGap(err) {
+		q.lastErr = err
 	}
 }
 
@@ -105,9 +105,9 @@ func isRefusal(err error) bool {
 		errors.Is(err, replica.ErrFull) || errors.Is(err, replica.ErrUnknownPartition)
 }
 
-// isNotTaken reports whether the leader definitely does not have the batch. After any other error it might,
+// isNotAccepted reports whether the leader definitely does not have the batch. After any other error it might,
 // for example if it replicated the batch and then resigned.
-func isNotTaken(err error) bool {
+func isNotAccepted(err error) bool {
 	return isGap(err) || isRefusal(err) || errors.Is(err, replica.ErrNoLeader)
 }
 
@@ -190,7 +190,7 @@ func (q *Queue) Saved(now time.Time, err error) *Effects {
 	q.clearEffects()
 	q.saving = false
 	if err != nil {
-		q.cause = err
+		q.lastErr = err
 		q.backOff(now)
 	} else {
 		q.mustRenew = false

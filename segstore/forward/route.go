@@ -55,7 +55,7 @@ func (f *Forwarder) addRoute(id metadata.PartitionID) *route {
 		r.inheritedEnd, r.inheritedAt = end, lastTimestamp(r.log)
 		f.log.Warn("forward: found batches parked by an earlier process", "partition", id, "records", end-pos)
 	}
-	r.q = NewQueue(id, f.parkAfter, newProducerID, func(acks metadata.Acks) bool { return f.ConfirmsParked(id, acks) }, pos, end, remap, time.Now())
+	r.q = NewQueue(id, f.parkAfter, newProducerID, func(acks metadata.Acks) bool { return f.CanAckParked(id, acks) }, pos, end, remap, time.Now())
 	r.timer = time.AfterFunc(time.Hour, r.wake)
 	r.timer.Stop()
 	f.routes[id] = r
@@ -69,7 +69,7 @@ func (r *route) step(event func(*Queue, time.Time) *Effects) {
 		r.apply(event(r.q, time.Now()))
 	}
 	r.mu.Unlock()
-	r.f.outbox.flush()
+	r.f.sendQueue.flush()
 }
 
 // submit queues a batch. release may be nil; see Item.
@@ -79,7 +79,7 @@ func (r *route) submit(b *ingest.Batch, release func(error)) {
 	it := &Item{Data: b.Data, Records: int32(b.Records), Acks: b.Acks, Owner: b, Withdraw: b.Withdraw, Offset: -1, release: release}
 	if r.closed || r.f.stopped.Load() {
 		it.Err = ingest.ErrUnavailable
-		r.answer(it)
+		r.complete(it)
 		return
 	}
 	r.apply(r.q.Submit(time.Now(), it))
@@ -111,12 +111,12 @@ func (r *route) setMetadata(s *metadata.PartitionState) {
 
 // apply carries out effects. r.mu must be held, which keeps completions and attempts in order.
 func (r *route) apply(e *Effects) {
-	for _, it := range e.Answer {
-		r.answer(it)
+	for _, it := range e.Completed {
+		r.complete(it)
 	}
 	for _, a := range e.Send {
-		a.Done = func(*replica.Append) { r.handleAnswer(a) }
-		r.f.outbox.add(&a.Append)
+		a.Done = func(*replica.Append) { r.handleResponse(a) }
+		r.f.sendQueue.add(&a.Append)
 	}
 	if items := e.Park; len(items) > 0 {
 		r.f.jobs.add(func() { r.park(items) })
@@ -162,20 +162,20 @@ func (r *route) wake() {
 		r.apply(r.q.Tick(now))
 	}
 	r.mu.Unlock()
-	r.f.outbox.flush()
+	r.f.sendQueue.flush()
 }
 
-// handleAnswer passes the leader's response for an attempt to the queue.
-func (r *route) handleAnswer(a *Attempt) {
+// handleResponse passes the leader's response for an attempt to the queue.
+func (r *route) handleResponse(a *Attempt) {
 	r.step(func(q *Queue, now time.Time) *Effects {
-		effects := q.Answered(now, a, a.BaseOffset, a.Err)
+		effects := q.Responded(now, a, a.BaseOffset, a.Err)
 		r.releaseClients(now)
 		return effects
 	})
 }
 
-// answer completes the ingest batch that owns an item.
-func (r *route) answer(it *Item) {
+// complete completes the ingest batch that owns an item.
+func (r *route) complete(it *Item) {
 	b := it.Owner.(*ingest.Batch)
 	if it.InFlight() {
 		b.Data = nil // an attempt may still be reading the bytes
@@ -197,7 +197,7 @@ func (r *route) logChanges() {
 	if hasParked := pos < end; hasParked != r.hadParked {
 		r.hadParked = hasParked
 		if hasParked {
-			log.Warn("forward: parking records because the leader did not respond in time", "partition", r.id, "cause", r.q.cause)
+			log.Warn("forward: parking records because the leader did not respond in time", "partition", r.id, "cause", r.q.lastErr)
 		} else {
 			log.Info("forward: the leader has all parked records", "partition", r.id, "batches", c.HandedOver)
 		}
@@ -211,9 +211,9 @@ func (r *route) close() {
 	defer r.mu.Unlock()
 	r.closed, r.wakeAt = true, time.Time{}
 	r.timer.Stop()
-	for _, it := range r.q.waiting() {
+	for _, it := range r.q.pending() {
 		it.Offset, it.Err = -1, ingest.ErrUnavailable
 		it.Owner.(*ingest.Batch).Data = nil // the store may still be reading the bytes
-		r.answer(it)
+		r.complete(it)
 	}
 }

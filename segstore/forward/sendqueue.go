@@ -6,35 +6,35 @@ import (
 	"cistern/segstore/replica"
 )
 
-// outbox sends attempts to the leader in the order in which they were added. Only one goroutine sends at a
+// sendQueue sends attempts to the leader in the order in which they were added. Only one goroutine sends at a
 // time, and it also sends any attempts that others add in the meantime.
-type outbox struct {
+type sendQueue struct {
 	deliver func([]*replica.Append)
 
 	mu      sync.Mutex
-	waiting []*replica.Append
+	pending []*replica.Append
 	spare   []*replica.Append // empty buffer to swap with pending
 	busy    bool              // a goroutine is sending
 }
 
-func (o *outbox) add(a *replica.Append) {
+func (o *sendQueue) add(a *replica.Append) {
 	o.mu.Lock()
-	o.waiting = append(o.waiting, a)
+	o.pending = append(o.pending, a)
 	o.mu.Unlock()
 }
 
 // flush sends all pending attempts. The caller must not hold a route's mutex, because responses may be
 // delivered synchronously and need it.
-func (o *outbox) flush() {
+func (o *sendQueue) flush() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.busy {
 		return
 	}
 	o.busy = true
-	for len(o.waiting) > 0 {
-		batches := o.waiting
-		o.waiting = o.spare[:0]
+	for len(o.pending) > 0 {
+		batches := o.pending
+		o.pending = o.spare[:0]
 		o.mu.Unlock()
 		o.deliver(batches)
 		clear(batches)

@@ -43,7 +43,7 @@ const sitePartitions = 6 // each gateway leads two
 
 // siteGateway is one gateway of a testSite.
 type siteGateway struct {
-	card     *vfstest.SlowCard
+	card     *vfstest.SlowDisk
 	store    *segstore.Store
 	replicas *replica.Manager
 	f        *Forwarder
@@ -120,7 +120,7 @@ func newSite(t testing.TB, delay time.Duration) *testSite {
 	ctx, stop := context.WithCancel(t.Context())
 	s := &testSite{t: t, delay: delay, used: sitePartitions, pause: 1, image: metadata.NewImage(), stop: stop, rng: rand.New(rand.NewPCG(siteSeed, 0))}
 	for i := range 3 {
-		g := &siteGateway{card: vfstest.NewSlowCard(vfs.OS)}
+		g := &siteGateway{card: vfstest.NewSlowDisk(vfs.OS)}
 		var err error
 		if g.store, err = segstore.Open(segstore.Config{Dir: t.TempDir(), FS: g.card, MaxBytes: 64 << 20}); err != nil {
 			t.Fatal(err)

@@ -26,14 +26,14 @@ func SkipReplicated(store *segstore.Store) error {
 		if err != nil {
 			return err
 		}
-		if err := passReplicated(store.State(), id, log, isReplicated); err != nil {
+		if err := skipReplicatedInLog(store.State(), id, log, isReplicated); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func passReplicated(state *segstore.State, id metadata.PartitionID, log *segstore.Log, isReplicated func(*batch.Header) bool) error {
+func skipReplicatedInLog(state *segstore.State, id metadata.PartitionID, log *segstore.Log, isReplicated func(*batch.Header) bool) error {
 	from, remap := loadPosition(state, log)
 	pos, batches := from, []byte(nil)
 	for pos < log.EndOffset() {

@@ -10,7 +10,7 @@ import (
 
 // A process parks four batches and hands over 0 to 4 of them to a replica in the same store, without storing
 // its position. SkipReplicated must advance the position past the batches that the replica has.
-func TestPassReplicated(t *testing.T) {
+func TestSkipReplicated(t *testing.T) {
 	for replicated := range 5 {
 		store, err := segstore.Open(segstore.Config{Dir: t.TempDir(), MaxBytes: 1 << 20, SegmentBytes: 64 << 10})
 		if err != nil {

@@ -13,7 +13,7 @@ import (
 
 // One gateway's disk starts taking 3 s per flush, while the other gateways lead all partitions. Whichever
 // gateway they use, devices wait only until the slow gateway drops out of the ISR.
-func TestSlowCardOfOneGateway(t *testing.T) {
+func TestOneGatewayWithSlowDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const slow = 3
 		s := newSite(t, 300*time.Microsecond)

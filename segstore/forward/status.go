@@ -46,7 +46,7 @@ func (q *Queue) status(now time.Time) PartitionStatus {
 	if p.Parked > 0 {
 		p.Since = q.since
 	}
-	for _, it := range q.waiting() {
+	for _, it := range q.pending() {
 		if now.Sub(it.since) < heldAfter {
 			break
 		}
@@ -55,8 +55,8 @@ func (q *Queue) status(now time.Time) PartitionStatus {
 		}
 		p.Held += int64(it.Records)
 	}
-	if q.cause != nil {
-		p.Cause = q.cause.Error()
+	if q.lastErr != nil {
+		p.Cause = q.lastErr.Error()
 	}
 	return p
 }
@@ -64,7 +64,7 @@ func (q *Queue) status(now time.Time) PartitionStatus {
 // Add adds d to c.
 func (c *Counts) Add(d Counts) {
 	c.Parked += d.Parked
-	c.Confirmed += d.Confirmed
+	c.Acked += d.Acked
 	c.HandedOver += d.HandedOver
 	c.Resent += d.Resent
 	c.Renewed += d.Renewed

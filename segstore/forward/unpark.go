@@ -27,7 +27,7 @@ func (q *Queue) ReadBack(now time.Time, batches []byte, err error) *Effects {
 		err = q.addReadBack(batches)
 	}
 	if err != nil {
-		q.window, q.paused, q.cause = nil, true, err
+		q.window, q.paused, q.lastErr = nil, true, err
 		q.backOff(now)
 	}
 	return q.step(now)

@@ -53,7 +53,7 @@ func withdrawAfterOutage(t *testing.T, arrived int, outage time.Duration) {
 	}
 	g.mu.Lock()
 	for _, a := range g.pending[:arrived] {
-		_ = g.leader(p0).take(a.Batch) // the response is lost
+		_ = g.leader(p0).accept(a.Batch) // the response is lost
 	}
 	g.mu.Unlock()
 	want := g.recordsOf(p0)

@@ -17,14 +17,14 @@ import (
 
 // Limits on the records buffered in memory.
 const (
-	PendingBytesDefault = 8 << 20 // per lane, uncompressed; Append blocks at this limit
+	DefaultPendingBytes = 8 << 20 // per lane, uncompressed; Append blocks at this limit
 	outstandingMax      = 2       // unfinished commits per lane
 
 	// These apply when leaders can be on other gateways.
-	collectorsMax = 8               // per lane
-	pendingShare  = 4               // each collector may hold PendingBytesMax divided by this
-	ownShare      = 16              // a partition using less than 1/ownShare of a collector's memory is not held back by stuck ones
-	roomWaitMax   = 5 * time.Second // how long Append waits for buffer space, since a leader may be unreachable for days
+	collectorsMax         = 8               // per lane
+	pendingDivisor        = 4               // each collector may hold PendingBytesMax divided by this
+	smallPartitionDivisor = 16              // a partition using less than 1/smallPartitionDivisor of a collector's memory is not held back by stuck ones
+	spaceTimeout          = 5 * time.Second // how long Append waits for buffer space, since a leader may be unreachable for days
 )
 
 // Config configures an Accumulator.
@@ -35,7 +35,7 @@ type Config struct {
 	Store   *segstore.Store
 
 	// PendingBytesMax limits, per lane, the size of the records that are waiting for a commit or its result.
-	// Append blocks at this limit. 0 means PendingBytesDefault.
+	// Append blocks at this limit. 0 means DefaultPendingBytes.
 	PendingBytesMax int
 
 	// Budget sets the commit window of streams with commit_window = "auto". If it is nil, their window is 0.
@@ -68,21 +68,21 @@ type partition struct {
 	collector *collector
 
 	config metadata.StreamConfig
-	open   *waitingBatch // the batch that the next record goes into; nil if there is none
+	open   *pendingBatch // the batch that the next record goes into; nil if there is none
 	held   int           // this partition's contribution to collector.held
 	late   int           // number of in-flight batches that no group is waiting for anymore
 }
 
 // New returns an Accumulator that runs until Close is called.
 func New(cfg Config) *Accumulator {
-	cfg.PendingBytesMax = cmp.Or(cfg.PendingBytesMax, PendingBytesDefault)
+	cfg.PendingBytesMax = cmp.Or(cfg.PendingBytesMax, DefaultPendingBytes)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Journal == nil {
 		cfg.Journal = direct{cfg.Store}
 	}
 	pendingMax := cfg.PendingBytesMax
 	if !cfg.Journal.IsLocal() {
-		pendingMax /= pendingShare // the limits of a lane's collectors add up to more, but they are rarely all full at the same time
+		pendingMax /= pendingDivisor // the limits of a lane's collectors add up to more, but they are rarely all full at the same time
 	}
 	return &Accumulator{
 		pendingMax: pendingMax,
@@ -105,7 +105,7 @@ func (a *Accumulator) Append(ctx context.Context, id metadata.PartitionID, r *ba
 	if err != nil {
 		return err
 	}
-	if size := batch.SizeAlone(r); size > metadata.BatchBytesMax {
+	if size := batch.SingleRecordSize(r); size > metadata.BatchBytesMax {
 		if err := a.checkLarge(ctx, id, size); err != nil {
 			return err
 		}
@@ -121,7 +121,7 @@ type Imported struct{ context.Context }
 // checkLarge returns ErrTooLarge, with a hint, unless the partition accepts a record larger than
 // metadata.BatchBytesMax.
 func (a *Accumulator) checkLarge(ctx context.Context, id metadata.PartitionID, size int) error {
-	c, err := a.lookUp(id)
+	c, err := a.streamConfig(id)
 	_, isImported := ctx.(Imported)
 	switch {
 	case err != nil:
@@ -154,7 +154,7 @@ func (a *Accumulator) partition(id metadata.PartitionID) (*partition, error) {
 }
 
 func (a *Accumulator) addPartition(id metadata.PartitionID) (*partition, error) {
-	config, err := a.lookUp(id)
+	config, err := a.streamConfig(id)
 	if err != nil {
 		return nil, err
 	}
@@ -173,7 +173,7 @@ func (a *Accumulator) addPartition(id metadata.PartitionID) (*partition, error) 
 		a.collectors[name] = u
 		a.wg.Add(2)
 		go u.seal()
-		go u.answer()
+		go u.complete()
 	}
 	p := &partition{id: id, collector: u, config: config}
 	a.partitions[id] = p
@@ -187,8 +187,8 @@ func (a *Accumulator) collectorName(p metadata.PartitionID, lane string) string 
 	return fmt.Sprintf("%s/%d", lane, uint(a.cfg.Journal.LeaderID(p))%collectorsMax)
 }
 
-// lookUp returns the configuration of a partition's stream.
-func (a *Accumulator) lookUp(id metadata.PartitionID) (metadata.StreamConfig, error) {
+// streamConfig returns the configuration of a partition's stream.
+func (a *Accumulator) streamConfig(id metadata.PartitionID) (metadata.StreamConfig, error) {
 	c, known := a.cfg.Journal.Stream(id.Stream)
 	if !known || id.Partition < 0 || id.Partition >= c.Partitions {
 		return c, fmt.Errorf("%s: %w", id, ErrUnknownPartition)
@@ -200,7 +200,7 @@ func (a *Accumulator) lookUp(id metadata.PartitionID) (metadata.StreamConfig, er
 // if the partition is not currently accepting records.
 func (a *Accumulator) refreshConfig(p *partition) (err error) {
 	lane := p.config.Lane
-	if p.config, err = a.lookUp(p.id); err != nil {
+	if p.config, err = a.streamConfig(p.id); err != nil {
 		return err
 	}
 	p.config.Lane = lane // a collector's lane never changes
@@ -223,8 +223,8 @@ func (a *Accumulator) Close() {
 	a.wg.Wait()
 }
 
-// cause translates a store error into one of this package's errors.
-func cause(err error) error {
+// storeError translates a store error into one of this package's errors.
+func storeError(err error) error {
 	switch {
 	case err == nil:
 		return nil

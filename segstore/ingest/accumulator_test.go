@@ -53,7 +53,7 @@ func (d *device) Complete(seq uint64, offset int64, err error) bool {
 
 func (d *device) Flush() { d.flushes++ }
 
-func TestRecordsAreAnsweredInOrder(t *testing.T) {
+func TestRecordsCompleteInOrder(t *testing.T) {
 	const devices, records = 32, 50
 	s := openStore(t, stream("a", 4, 0))
 	acc := New(Config{Store: s})
@@ -183,7 +183,7 @@ func TestCommitBytes(t *testing.T) {
 	})
 }
 
-func TestCloseCommitsWaitingRecords(t *testing.T) {
+func TestCloseCommitsBufferedRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := openStore(t, uncompressed(stream("a", 1, time.Minute)))
 		acc := New(Config{Store: s})

@@ -55,7 +55,7 @@ func (l *logger) upload(n int) (waited time.Duration) {
 
 // Acknowledgments are not delayed without a budget or while there is allowance left. After that, they wait
 // until the allowance has been replenished.
-func TestConfirmationsWaitOnlyWithoutAllowance(t *testing.T) {
+func TestAcksWaitOnlyWithoutAllowance(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const daily, latencyMax = 25, 50 * time.Millisecond
 		if waited := startLogger(t, t.TempDir(), 0, latencyMax).upload(10); waited != 0 {

@@ -27,7 +27,7 @@ type collector struct {
 	// bytes and records are totals over queued, and held is at least bytes. A partition's open batch is in
 	// either queued or deferred. Once collect has taken a batch, it belongs to its group until release.
 	mu          sync.Mutex
-	waiting     []*waitingBatch      // open and full batches, ordered by their first record
+	queued      []*pendingBatch      // open and full batches, ordered by their first record
 	deadline    time.Time            // when the first of their commit windows ends
 	bytes       int                  // total size of queued
 	commitBytes int                  // smallest CommitBytes among the queued batches
@@ -37,10 +37,10 @@ type collector struct {
 	overdraft   overdraft            // the part of held that was added beyond the limit
 	outstanding int                  // number of unfinished groups
 	delay       segstore.CommitDelay // counts records
-	room        chan struct{}        // closed when buffer space may be available again
+	spaceFreed  chan struct{}        // closed when buffer space may be available again
 	blocked     int                  // number of append calls waiting for space
 	stopped     bool
-	freeBatches []*waitingBatch
+	freeBatches []*pendingBatch
 	freeGroups  []*group
 	clocks      clocks
 
@@ -52,9 +52,9 @@ type collector struct {
 	journalState
 }
 
-// waitingBatch is a batch that is collecting records or waiting for its commit, along with the waiters for
+// pendingBatch is a batch that is collecting records or waiting for its commit, along with the waiters for
 // those records.
-type waitingBatch struct {
+type pendingBatch struct {
 	partition     *partition
 	builder       *batch.Builder
 	codec         metadata.Codec // the stream's codec
@@ -75,23 +75,23 @@ type waiter struct {
 
 // group holds the batches of one commit.
 type group struct {
-	batches   []*waitingBatch
+	batches   []*pendingBatch
 	records   int
 	submitted time.Time
-	sent      []*sent
+	sent      []*sentBatch
 	pending   int // number of batches the group is still waiting for
 }
 
 const (
-	freeBatchesMax  = 64       // batches kept for reuse
-	batchDataKeep   = 64 << 10 // larger buffers of finished batches are not reused
-	waitersKeep     = 4096     // larger lists of waiters are not reused
-	groupBatchesMax = 1024     // batches per group
+	freeBatchesMax      = 64       // batches kept for reuse
+	maxReusedBatchBytes = 64 << 10 // larger buffers of finished batches are not reused
+	maxReusedWaiters    = 4096     // larger lists of waiters are not reused
+	groupBatchesMax     = 1024     // batches per group
 )
 
 func newCollector(a *Accumulator) *collector {
-	u := &collector{acc: a, clocks: newClocks(), overdraft: overdraft{}, room: make(chan struct{}), wake: make(chan struct{}, 1), sealed: make(chan struct{})}
-	u.unanswered, u.signal = map[*sent]struct{}{}, make(chan struct{}, 1)
+	u := &collector{acc: a, clocks: newClocks(), overdraft: overdraft{}, spaceFreed: make(chan struct{}), wake: make(chan struct{}, 1), sealed: make(chan struct{})}
+	u.inFlight, u.signal = map[*sentBatch]struct{}{}, make(chan struct{}, 1)
 	return u
 }
 
@@ -103,7 +103,7 @@ func (c *collector) append(ctx context.Context, p *partition, r *batch.Record, c
 		drawn = c.overdraft.drawFor(ctx, r)
 	}
 	if drawn == nil {
-		if err := c.awaitRoom(ctx, p); err != nil {
+		if err := c.awaitSpace(ctx, p); err != nil {
 			return err
 		}
 	}
@@ -124,7 +124,7 @@ func (c *collector) append(ctx context.Context, p *partition, r *batch.Record, c
 	}
 	if err != nil {
 		c.undo(p)
-		return fmt.Errorf("%s: %w", p.id, cause(err))
+		return fmt.Errorf("%s: %w", p.id, storeError(err))
 	}
 	b := p.open
 	b.waiters = append(b.waiters, waiter{completion, seq})
@@ -149,21 +149,21 @@ func (c *collector) append(ctx context.Context, p *partition, r *batch.Record, c
 	return nil
 }
 
-// awaitRoom waits until there is buffer space for another record for p. c.mu must be held, and is released
+// awaitSpace waits until there is buffer space for another record for p. c.mu must be held, and is released
 // while waiting.
-func (c *collector) awaitRoom(ctx context.Context, p *partition) error {
-	var tooLong <-chan time.Time
+func (c *collector) awaitSpace(ctx context.Context, p *partition) error {
+	var timeout <-chan time.Time
 	for c.held >= c.limit(p) && !c.stopped {
-		if tooLong == nil && !c.acc.cfg.Journal.IsLocal() {
-			tooLong = time.After(roomWaitMax)
+		if timeout == nil && !c.acc.cfg.Journal.IsLocal() {
+			timeout = time.After(spaceTimeout)
 		}
-		room := c.room
+		spaceFreed := c.spaceFreed
 		c.blocked++
 		c.mu.Unlock()
 		var err error
 		select {
-		case <-room:
-		case <-tooLong:
+		case <-spaceFreed:
+		case <-timeout:
 			err = fmt.Errorf("%s: too many records are waiting for their leader: %w", p.id, ErrUnavailable)
 		case <-ctx.Done():
 			err = ctx.Err()
@@ -188,8 +188,8 @@ func (c *collector) limit(p *partition) int {
 	switch {
 	case p.late > 0:
 		return c.acc.pendingMax / 2
-	case p.held < c.acc.pendingMax/ownShare && c.late > 0:
-		return c.acc.pendingMax * pendingShare
+	case p.held < c.acc.pendingMax/smallPartitionDivisor && c.late > 0:
+		return c.acc.pendingMax * pendingDivisor
 	}
 	return c.acc.pendingMax
 }
@@ -211,11 +211,11 @@ func (c *collector) begin(p *partition, clock clockMark) error {
 	if err := c.acc.refreshConfig(p); err != nil {
 		return err
 	}
-	var b *waitingBatch
+	var b *pendingBatch
 	if n := len(c.freeBatches); n > 0 {
 		b, c.freeBatches = c.freeBatches[n-1], c.freeBatches[:n-1]
 	} else {
-		b = &waitingBatch{builder: new(batch.Builder)}
+		b = &pendingBatch{builder: new(batch.Builder)}
 	}
 	b.codec = p.config.Codec
 	b.partition, b.acks, b.clock, b.producer = p, p.config.Acks, clock, c.clocks.batchProducer(clock)
@@ -235,17 +235,17 @@ func (c *collector) begin(p *partition, clock clockMark) error {
 }
 
 // enqueue queues a batch for the next group. c.mu must be held.
-func (c *collector) enqueue(b *waitingBatch, window time.Duration) {
+func (c *collector) enqueue(b *pendingBatch, window time.Duration) {
 	b.hasWindow = window > 0
 	deadline := time.Now().Add(window)
-	if len(c.waiting) == 0 || deadline.Before(c.deadline) {
+	if len(c.queued) == 0 || deadline.Before(c.deadline) {
 		c.deadline = deadline
 		retry.Wake(c.wake)
 	}
-	if bytes := b.partition.config.CommitBytes; len(c.waiting) == 0 || bytes < c.commitBytes {
+	if bytes := b.partition.config.CommitBytes; len(c.queued) == 0 || bytes < c.commitBytes {
 		c.commitBytes = bytes
 	}
-	c.waiting = append(c.waiting, b)
+	c.queued = append(c.queued, b)
 	c.bytes += b.bytes
 	c.records += len(b.waiters)
 }
@@ -255,7 +255,7 @@ func (c *collector) enqueue(b *waitingBatch, window time.Duration) {
 func (c *collector) undo(p *partition) {
 	if p.open.builder.Count() == 0 {
 		c.resume(p.open)
-		c.waiting = c.waiting[:len(c.waiting)-1]
+		c.queued = c.queued[:len(c.queued)-1]
 		c.release(p.open)
 		p.open = nil
 	}
@@ -270,12 +270,12 @@ func (c *collector) window(p *partition) time.Duration {
 }
 
 // release saves a batch's memory for reuse. c.mu must be held.
-func (c *collector) release(b *waitingBatch) {
+func (c *collector) release(b *pendingBatch) {
 	b.builder.Reset()
 	clear(b.waiters)
 	c.overdraft.add(-1, b.draws...)
 	b.waiters, b.draws, b.bytes = b.waiters[:0], nil, 0
-	if cap(b.waiters) > waitersKeep {
+	if cap(b.waiters) > maxReusedWaiters {
 		b.waiters = nil
 	}
 	if len(c.freeBatches) < freeBatchesMax {
@@ -287,6 +287,6 @@ func (c *collector) stop() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stopped = true
-	c.notifyRoom()
+	c.notifySpace()
 	retry.Wake(c.wake)
 }

@@ -47,7 +47,7 @@ func (c *collector) due() (g *group, wait time.Duration, stop bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	idle := c.resumeDue()
-	if len(c.waiting) == 0 {
+	if len(c.queued) == 0 {
 		return nil, idle, c.stopped && c.outstanding == 0
 	}
 	enough := c.bytes >= c.commitBytes
@@ -71,9 +71,9 @@ func (c *collector) collect() *group {
 	} else {
 		g = &group{}
 	}
-	n := min(len(c.waiting), groupBatchesMax)
-	g.batches = append(g.batches[:0], c.waiting[:n]...)
-	c.waiting = append(c.waiting[:0], c.waiting[n:]...)
+	n := min(len(c.queued), groupBatchesMax)
+	g.batches = append(g.batches[:0], c.queued[:n]...)
+	c.queued = append(c.queued[:0], c.queued[n:]...)
 	g.records = 0
 	for _, b := range g.batches {
 		c.bytes -= b.bytes
@@ -87,10 +87,10 @@ func (c *collector) collect() *group {
 	return g
 }
 
-// notifyRoom wakes the appends that are waiting for buffer space. c.mu must be held.
-func (c *collector) notifyRoom() {
+// notifySpace wakes the appends that are waiting for buffer space. c.mu must be held.
+func (c *collector) notifySpace() {
 	if c.blocked > 0 {
-		close(c.room)
-		c.room = make(chan struct{})
+		close(c.spaceFreed)
+		c.spaceFreed = make(chan struct{})
 	}
 }

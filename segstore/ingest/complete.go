@@ -9,17 +9,17 @@ import (
 	"time"
 )
 
-// answer is the completer goroutine. It passes the journal's responses to the waiters, in order. It exits
+// complete is the completer goroutine. It passes the journal's responses to the waiters, in order. It exits
 // once the sealer has exited and all batches have completed, or closeWait after the sealer at the latest.
-func (c *collector) answer() {
+func (c *collector) complete() {
 	defer c.acc.wg.Done()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	var closing <-chan time.Time
 	sealed := c.sealed
 	for {
-		wait, unanswered := c.handleEvents()
-		if sealed == nil && unanswered == 0 {
+		wait, inFlight := c.handleEvents()
+		if sealed == nil && inFlight == 0 {
 			break
 		}
 		select {
@@ -28,7 +28,7 @@ func (c *collector) answer() {
 		case <-sealed:
 			sealed, closing = nil, time.After(closeWait)
 		case <-closing:
-			c.failUnanswered()
+			c.failInFlight()
 		}
 	}
 	c.eventsMu.Lock()
@@ -38,14 +38,14 @@ func (c *collector) answer() {
 
 // handleEvents handles the journal's events and stops waiting for late groups. It returns the time until the
 // next check and the number of batches still in flight.
-func (c *collector) handleEvents() (wait time.Duration, unanswered int) {
+func (c *collector) handleEvents() (wait time.Duration, inFlight int) {
 	c.eventsMu.Lock()
 	all := c.events
 	c.events, c.spare = c.spare[:0], nil
 	c.eventsMu.Unlock()
 	for _, e := range all {
 		if e.done {
-			c.answered(e.s)
+			c.completeBatch(e.s)
 		} else {
 			c.completeAll(e.s, -1, nil)
 		}
@@ -64,14 +64,14 @@ func (c *collector) handleEvents() (wait time.Duration, unanswered int) {
 	c.spare = all
 	c.eventsMu.Unlock()
 	if len(all) > 0 {
-		c.notifyRoom()
+		c.notifySpace()
 	}
-	return c.endLateGroups(time.Now()), len(c.unanswered)
+	return c.endLateGroups(time.Now()), len(c.inFlight)
 }
 
-// answered passes the journal's response to a batch's waiters.
-func (c *collector) answered(s *sent) {
-	err := journalCause(s.Err)
+// completeBatch passes the journal's response to a batch's waiters.
+func (c *collector) completeBatch(s *sentBatch) {
+	err := journalError(s.Err)
 	if err != nil && len(s.waiters) > 0 && !errors.Is(err, ErrFull) {
 		c.acc.cfg.Logger.Error("records not stored", "partition", s.Partition, "records", len(s.waiters), "error", err)
 	}
@@ -81,7 +81,7 @@ func (c *collector) answered(s *sent) {
 	c.completeAll(s, s.BaseOffset, err)
 }
 
-func (c *collector) completeAll(s *sent, base int64, err error) {
+func (c *collector) completeAll(s *sentBatch, base int64, err error) {
 	offset := int64(-1)
 	for i, w := range s.waiters {
 		if base >= 0 {
@@ -104,9 +104,9 @@ func (c *collector) flush() {
 }
 
 // releaseBatch releases the memory of a completed batch. c.mu must be held.
-func (c *collector) releaseBatch(s *sent) {
-	if _, ok := c.unanswered[s]; !ok {
-		return // already completed by failUnanswered
+func (c *collector) releaseBatch(s *sentBatch) {
+	if _, ok := c.inFlight[s]; !ok {
+		return // already completed by failInFlight
 	}
 	c.hold(s.partition, -s.bytes)
 	c.overdraft.add(-1, s.draws...)
@@ -118,7 +118,7 @@ func (c *collector) releaseBatch(s *sent) {
 			c.resume(s.partition.open)
 		}
 	}
-	delete(c.unanswered, s)
+	delete(c.inFlight, s)
 	c.recycle(s)
 }
 
@@ -147,7 +147,7 @@ func (c *collector) endLateGroups(now time.Time) time.Duration {
 				c.addLate(s.partition, 1)
 			}
 		}
-		c.notifyRoom() // see limit
+		c.notifySpace() // see limit
 		g.pending = 1
 		c.batchDone(g)
 	}
@@ -155,11 +155,11 @@ func (c *collector) endLateGroups(now time.Time) time.Duration {
 }
 
 // recycle saves a completed batch's memory for reuse. c.mu must be held.
-func (c *collector) recycle(s *sent) {
-	if cap(s.Data) > batchDataKeep {
+func (c *collector) recycle(s *sentBatch) {
+	if cap(s.Data) > maxReusedBatchBytes {
 		s.Data = nil
 	}
-	if cap(s.waiters) > waitersKeep {
+	if cap(s.waiters) > maxReusedWaiters {
 		s.waiters = nil
 	}
 	s.partition, s.group, s.withdrawable = nil, nil, nil
@@ -169,16 +169,16 @@ func (c *collector) recycle(s *sent) {
 	}
 }
 
-// failUnanswered fails the remaining batches because the gateway is stopping. Any later responses are
+// failInFlight fails the remaining batches because the gateway is stopping. Any later responses are
 // ignored.
-func (c *collector) failUnanswered() {
+func (c *collector) failInFlight() {
 	c.mu.Lock()
-	all := slices.SortedFunc(maps.Keys(c.unanswered), func(a, b *sent) int { return cmp.Compare(a.number, b.number) })
+	all := slices.SortedFunc(maps.Keys(c.inFlight), func(a, b *sentBatch) int { return cmp.Compare(a.number, b.number) })
 	for _, s := range all {
 		c.hold(s.partition, -s.bytes)
 		c.overdraft.add(-1, s.draws...)
 	}
-	clear(c.unanswered)
+	clear(c.inFlight)
 	c.mu.Unlock()
 	for _, s := range all {
 		c.completeAll(s, -1, fmt.Errorf("%s: not acknowledged before the gateway stopped: %w", s.partition.id, ErrUnavailable))
@@ -186,8 +186,8 @@ func (c *collector) failUnanswered() {
 	c.flush()
 }
 
-// journalCause wraps a journal error in ErrUnavailable, unless it is already one of this package's errors.
-func journalCause(err error) error {
+// journalError wraps a journal error in ErrUnavailable, unless it is already one of this package's errors.
+func journalError(err error) error {
 	for _, known := range []error{nil, ErrFull, ErrTooLarge, ErrUnavailable, ErrUnknownPartition} {
 		if errors.Is(err, known) {
 			return err

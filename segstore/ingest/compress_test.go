@@ -39,8 +39,8 @@ func TestBatchesAreCompressedToSavePages(t *testing.T) {
 }
 
 func TestGzipLevel(t *testing.T) {
-	waiting := func(bytes int, hasWindow bool) *waitingBatch {
-		b := &waitingBatch{builder: new(batch.Builder), hasWindow: hasWindow}
+	waiting := func(bytes int, hasWindow bool) *pendingBatch {
+		b := &pendingBatch{builder: new(batch.Builder), hasWindow: hasWindow}
 		if _, err := b.builder.Append(&batch.Record{Value: make([]byte, bytes)}); err != nil {
 			t.Fatal(err)
 		}
@@ -48,12 +48,12 @@ func TestGzipLevel(t *testing.T) {
 	}
 	for _, test := range []struct {
 		name    string
-		batches []*waitingBatch
+		batches []*pendingBatch
 		want    int
 	}{
-		{"a commit window", []*waitingBatch{waiting(10<<10, true)}, thoroughLevel},
-		{"one batch is urgent", []*waitingBatch{waiting(10<<10, true), waiting(100, false)}, 0},
-		{"a large commit", []*waitingBatch{waiting(40<<10, true), waiting(40<<10, true)}, 0},
+		{"a commit window", []*pendingBatch{waiting(10<<10, true)}, thoroughLevel},
+		{"one batch is urgent", []*pendingBatch{waiting(10<<10, true), waiting(100, false)}, 0},
+		{"a large commit", []*pendingBatch{waiting(40<<10, true), waiting(40<<10, true)}, 0},
 	} {
 		if got := gzipLevel(&group{batches: test.batches}); got != test.want {
 			t.Errorf("%s: got level %d, want %d", test.name, got, test.want)

@@ -25,7 +25,7 @@ func (d direct) Submit(batches []*Batch) {
 	batches = slices.Clone(batches) // the caller reuses the slice
 	g.Done = func(g *segstore.Group) {
 		for i, b := range batches {
-			b.BaseOffset, b.Err = g.Entries[i].BaseOffset, cause(g.Entries[i].Err)
+			b.BaseOffset, b.Err = g.Entries[i].BaseOffset, storeError(g.Entries[i].Err)
 			b.Done(b)
 		}
 	}
@@ -41,7 +41,7 @@ func CheckLog(log *segstore.Log) error {
 		return ErrUnknownPartition
 	case log.Condition() == segstore.Full:
 		return ErrFull
-	case log.Condition() == segstore.Latched:
+	case log.Condition() == segstore.Failed:
 		return ErrUnavailable
 	}
 	return nil

@@ -17,17 +17,17 @@ import (
 
 // fakeJournal is a Journal whose batches are completed by the test.
 type fakeJournal struct {
-	isLocal       bool
-	mu            sync.Mutex
-	streams       map[string]metadata.StreamConfig
-	err           error          // returned by CheckWritable
-	batches       []*Batch       // awaiting a response
-	answersAtOnce map[int32]bool // partitions whose batches complete immediately
-	next          int64          // offset of the next batch that completes immediately
+	isLocal             bool
+	mu                  sync.Mutex
+	streams             map[string]metadata.StreamConfig
+	err                 error          // returned by CheckWritable
+	batches             []*Batch       // awaiting a response
+	respondsImmediately map[int32]bool // partitions whose batches complete immediately
+	next                int64          // offset of the next batch that completes immediately
 }
 
 func newFakeJournal(streams ...metadata.StreamConfig) *fakeJournal {
-	j := &fakeJournal{streams: map[string]metadata.StreamConfig{}, answersAtOnce: map[int32]bool{}}
+	j := &fakeJournal{streams: map[string]metadata.StreamConfig{}, respondsImmediately: map[int32]bool{}}
 	for _, c := range streams {
 		j.streams[c.Name] = uncompressed(c)
 	}
@@ -53,7 +53,7 @@ func (j *fakeJournal) Submit(batches []*Batch) {
 	var now []*Batch
 	j.mu.Lock()
 	for _, b := range batches {
-		if j.answersAtOnce[b.Partition.Partition] {
+		if j.respondsImmediately[b.Partition.Partition] {
 			b.BaseOffset = j.next
 			j.next += int64(b.Records)
 			now = append(now, b)
@@ -128,7 +128,7 @@ func (a *Accumulator) collector(lane string) *collector {
 	return a.collectors[lane+"/0"]
 }
 
-func TestJournalAnswersEachBatch(t *testing.T) {
+func TestJournalCompletesEachBatch(t *testing.T) {
 	j := newFakeJournal(stream("a", 2, 10*time.Millisecond))
 	inBubble(t, Config{}, j, func(t *testing.T, acc *Accumulator) {
 		c := &answers{}
@@ -156,16 +156,16 @@ func TestJournalAnswersEachBatch(t *testing.T) {
 		if c.count() != 20 || c.offsets[10] != -1 || c.offsets[19] != -1 {
 			t.Errorf("offsets %v, want -1 for all", c.offsets[10:])
 		}
-		if u := acc.collector("normal"); u.held != 0 || u.outstanding != 0 || len(u.unanswered) != 0 {
-			t.Errorf("after all responses: %d bytes, %d groups, %d batches; want 0", u.held, u.outstanding, len(u.unanswered))
+		if u := acc.collector("normal"); u.held != 0 || u.outstanding != 0 || len(u.inFlight) != 0 {
+			t.Errorf("after all responses: %d bytes, %d groups, %d batches; want 0", u.held, u.outstanding, len(u.inFlight))
 		}
 	})
 }
 
 // A partition that gets no responses delays the others in its lane only once, by groupWaitMax.
-func TestUnansweredPartitionDelaysOthersOnce(t *testing.T) {
+func TestUnresponsivePartitionDelaysOthersOnce(t *testing.T) {
 	j := newFakeJournal(stream("a", 2, 0))
-	j.answersAtOnce[1] = true
+	j.respondsImmediately[1] = true
 	inBubble(t, Config{}, j, func(t *testing.T, acc *Accumulator) {
 		c, silent := &answers{}, &answers{}
 		begin := time.Now()
@@ -230,11 +230,11 @@ func TestLatePartitionGetsFewBatches(t *testing.T) {
 }
 
 // While a leader is unreachable, its records wait in memory. Once the memory is full, Append fails after
-// roomWaitMax.
+// spaceTimeout.
 func TestAppendFailsIfMemoryStaysFull(t *testing.T) {
 	j := newFakeJournal(stream("a", 2, 0))
-	j.answersAtOnce[1] = true
-	inBubble(t, Config{PendingBytesMax: pendingShare * 64 << 10}, j, func(t *testing.T, acc *Accumulator) {
+	j.respondsImmediately[1] = true
+	inBubble(t, Config{PendingBytesMax: pendingDivisor * 64 << 10}, j, func(t *testing.T, acc *Accumulator) {
 		c, began, n := &answers{}, time.Now(), uint64(1)
 		put(t, acc, 0, 0, c)
 		time.Sleep(2 * groupWaitMax) // the batch is late now
@@ -245,8 +245,8 @@ func TestAppendFailsIfMemoryStaysFull(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if took := time.Since(began); took != roomWaitMax {
-			t.Errorf("rejected after %s, want %s", took, roomWaitMax)
+		if took := time.Since(began); took != spaceTimeout {
+			t.Errorf("rejected after %s, want %s", took, spaceTimeout)
 		}
 		put(t, acc, 1, 0, nil) // the other partition still accepts records
 		for _, b := range j.take() {
@@ -269,8 +269,8 @@ func TestAppendFailsIfMemoryStaysFull(t *testing.T) {
 // is detected.
 func TestBurstToStuckPartition(t *testing.T) {
 	j := newFakeJournal(stream("a", 2, 0))
-	j.answersAtOnce[1] = true
-	inBubble(t, Config{PendingBytesMax: pendingShare * 64 << 10}, j, func(t *testing.T, acc *Accumulator) {
+	j.respondsImmediately[1] = true
+	inBubble(t, Config{PendingBytesMax: pendingDivisor * 64 << 10}, j, func(t *testing.T, acc *Accumulator) {
 		if err := acc.Append(t.Context(), metadata.PartitionID{Stream: "a"}, &batch.Record{Value: make([]byte, 100<<10)}, nil, 0); err != nil {
 			t.Fatal(err)
 		}
@@ -289,8 +289,8 @@ func TestBurstToStuckPartition(t *testing.T) {
 func TestMemoryOfLatePartition(t *testing.T) {
 	cfg := stream("a", 2, 0)
 	j := newFakeJournal(cfg)
-	j.answersAtOnce[1] = true
-	inBubble(t, Config{PendingBytesMax: pendingShare * 64 << 10}, j, func(t *testing.T, acc *Accumulator) {
+	j.respondsImmediately[1] = true
+	inBubble(t, Config{PendingBytesMax: pendingDivisor * 64 << 10}, j, func(t *testing.T, acc *Accumulator) {
 		p := metadata.PartitionID{Stream: "a"}
 		put(t, acc, 0, 0, nil)
 		time.Sleep(2 * groupWaitMax) // the batch is late now
@@ -338,7 +338,7 @@ func TestAcksNone(t *testing.T) {
 
 // Imported records, and all records sent to a local journal, wait for their commit even with acks = 0.
 // Otherwise an import would skip records that were rejected because the disk was full.
-func TestAcksNoneThatWait(t *testing.T) {
+func TestAcksNoneWaitsForCommit(t *testing.T) {
 	cfg := stream("a", 1, 0)
 	cfg.Acks = metadata.AcksNone
 	for isLocal, ctx := range map[bool]context.Context{true: context.Background(), false: Imported{context.Background()}} {
@@ -363,10 +363,10 @@ func TestAcksNoneThatWait(t *testing.T) {
 }
 
 // Changes to a stream's configuration, and errors from CheckWritable, take effect with the next batch.
-func TestSettingsOfEachBatch(t *testing.T) {
+func TestConfigIsRefreshedPerBatch(t *testing.T) {
 	cfg := stream("a", 1, 0)
 	j := newFakeJournal(cfg)
-	j.answersAtOnce[0], j.answersAtOnce[1] = true, true
+	j.respondsImmediately[0], j.respondsImmediately[1] = true, true
 	inBubble(t, Config{}, j, func(t *testing.T, acc *Accumulator) {
 		c := &answers{}
 		put(t, acc, 0, 0, c)
@@ -423,13 +423,13 @@ func TestCloseWithoutAnswers(t *testing.T) {
 
 // One user's clients keep the memory at its limit. Records from 50 other devices do not have to wait, and
 // need little extra memory.
-func TestGreedySenderWaitsAlone(t *testing.T) {
+func TestOnlyGreedySenderWaits(t *testing.T) {
 	j := newFakeJournal(stream("a", 1, 0))
 	inBubble(t, Config{}, j, func(t *testing.T, acc *Accumulator) {
 		noWait, cancel := context.WithCancel(t.Context())
 		cancel()
 		offer := func(user, client string) error {
-			sender := &Sender{noWait, quota.Holder{User: user}, client}
+			sender := &Sender{noWait, quota.Principal{User: user}, client}
 			return acc.Append(sender, metadata.PartitionID{Stream: "a"}, &batch.Record{Value: make([]byte, 1000)}, nil, 0)
 		}
 		for range 2 { // the responses clear the overdraft

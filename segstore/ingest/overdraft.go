@@ -12,15 +12,15 @@ import (
 // so that only the greedy client waits or loses QoS 0 messages.
 type Sender struct {
 	context.Context
-	Holder quota.Holder
-	Client string
+	Principal quota.Principal
+	Client    string
 }
 
 // How many bytes of records may exceed a collector's limit.
 const (
-	clientOverdraft = 32 << 10
-	holderOverdraft = 256 << 10
-	overdraftMax    = 512 << 10
+	clientOverdraft    = 32 << 10
+	principalOverdraft = 256 << 10
+	overdraftMax       = 512 << 10
 
 	recordOverhead = 64 // in addition to a record's key, value and headers
 )
@@ -30,9 +30,9 @@ type overdraft map[account]int
 
 // account identifies a client, a principal with all its clients, or all principals together.
 type account struct {
-	limit  int
-	holder quota.Holder
-	client string
+	limit     int
+	principal quota.Principal
+	client    string
 }
 
 // draw is the charge for one record that was accepted beyond the limit.
@@ -47,7 +47,7 @@ func (o overdraft) drawFor(ctx context.Context, r *batch.Record) *draw {
 	if !ok {
 		return nil
 	}
-	d := draw{[...]account{{clientOverdraft, s.Holder, s.Client}, {limit: holderOverdraft, holder: s.Holder}, {limit: overdraftMax}},
+	d := draw{[...]account{{clientOverdraft, s.Principal, s.Client}, {limit: principalOverdraft, principal: s.Principal}, {limit: overdraftMax}},
 		recordOverhead + len(r.Key) + len(r.Value)}
 	for _, h := range r.Headers {
 		d.bytes += len(h.Key) + len(h.Value)

@@ -34,12 +34,12 @@ const (
 type journalState struct {
 	// Guarded by the collector's mu.
 	groups     []*group        // unfinished groups that may become late, oldest first
-	deferred   []*waitingBatch // oldest first; not included in the collector's queued, bytes and records
-	unanswered map[*sent]struct{}
-	freeSent   []*sent // for reuse
-	lastNumber uint64  // number of the last batch submitted
+	deferred   []*pendingBatch // oldest first; not included in the collector's queued, bytes and records
+	inFlight   map[*sentBatch]struct{}
+	freeSent   []*sentBatch // for reuse
+	lastNumber uint64       // number of the last batch submitted
 
-	building []*sent // batches of the group being submitted; only used by the sealer
+	building []*sentBatch // batches of the group being submitted; only used by the sealer
 	batches  []*Batch
 
 	eventsMu sync.Mutex
@@ -52,13 +52,13 @@ type journalState struct {
 // event is the journal's response to a batch. With acks = 0, it is preceded by another event when the batch
 // is submitted, and that one completes the waiters.
 type event struct {
-	s    *sent
+	s    *sentBatch
 	done bool // true for the journal's response
 }
 
-// sent is a batch that has been submitted to the journal, along with the waiters for its records. waiters is
+// sentBatch is a batch that has been submitted to the journal, along with the waiters for its records. waiters is
 // only used by the completer. The fields after it are guarded by the collector's mu.
-type sent struct {
+type sentBatch struct {
 	Batch
 	number  uint64 // increases in order of submission
 	waiters []waiter
@@ -113,23 +113,23 @@ func (c *collector) takeBatches(g *group) {
 		s.Partition, s.Acks, s.Records = b.partition.id, b.acks, len(b.waiters)
 		s.waiters, b.waiters = b.waiters, s.waiters
 		s.draws, b.draws = b.draws, nil
-		s.noteWithdrawable(s.waiters)
+		s.findWithdrawable(s.waiters)
 		c.hold(s.partition, batchOverhead)
 		c.lastNumber++
 		s.number = c.lastNumber
-		c.unanswered[s] = struct{}{}
+		c.inFlight[s] = struct{}{}
 		c.building = append(c.building, s)
 	}
 }
 
 // newSent returns an unused sentBatch. c.mu must be held.
-func (c *collector) newSent() *sent {
+func (c *collector) newSent() *sentBatch {
 	if n := len(c.freeSent); n > 0 {
 		s := c.freeSent[n-1]
 		c.freeSent = c.freeSent[:n-1]
 		return s
 	}
-	s := &sent{}
+	s := &sentBatch{}
 	s.Done = func(*Batch) { c.report(event{s, true}) }
 	return s
 }
@@ -168,13 +168,13 @@ func (c *collector) endGroup(g *group) {
 	if len(c.freeGroups) < outstandingMax {
 		c.freeGroups = append(c.freeGroups, g)
 	}
-	if len(c.waiting) > 0 || c.stopped { // otherwise the next record wakes the sealer
+	if len(c.queued) > 0 || c.stopped { // otherwise the next record wakes the sealer
 		retry.Wake(c.wake)
 	}
 }
 
 // resume queues b if it is deferred. b may be nil. c.mu must be held.
-func (c *collector) resume(b *waitingBatch) {
+func (c *collector) resume(b *pendingBatch) {
 	if b == nil || b.deferredUntil.IsZero() {
 		return
 	}

@@ -25,8 +25,8 @@ type withdrawable struct {
 	isWithdrawn bool
 }
 
-// noteWithdrawable identifies the records that can be withdrawn.
-func (b *Batch) noteWithdrawable(waiters []waiter) {
+// findWithdrawable identifies the records that can be withdrawn.
+func (b *Batch) findWithdrawable(waiters []waiter) {
 	b.withdrawable, b.withdrawn = nil, 0
 	for i := range waiters {
 		if w, ok := waiters[i].c.(Withdrawer); ok {
@@ -86,7 +86,7 @@ func without(data []byte, isMarked []bool) ([]byte, error) {
 }
 
 // failWithdrawn fails the withdrawn records of a completed batch.
-func (c *collector) failWithdrawn(s *sent) {
+func (c *collector) failWithdrawn(s *sentBatch) {
 	for i, isWithdrawn := range s.withdrawnRecords()[:len(s.waiters)] {
 		if w := &s.waiters[i]; isWithdrawn {
 			if w.c.Complete(w.seq, -1, errWithdrawn) {

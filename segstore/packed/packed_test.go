@@ -115,7 +115,7 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
-func TestWriterRejectsGapsAndParts(t *testing.T) {
+func TestWriterRejectsGapsAndPartialBatches(t *testing.T) {
 	batches := readings(t, 3)
 	for name, next := range map[string][]byte{"a gap": batches[2], "a duplicate": batches[0], "a partial batch": batches[1][:70], "two batches": slices.Concat(batches[1:]...)} {
 		w := NewWriter(&memFile{}, &codec, testIdentity, testLimits)
@@ -140,9 +140,9 @@ func TestLimits(t *testing.T) {
 		_, _ = rng.Read(value) // never fails
 		err = w.Add(makeBatch(t, i, value), 10*i)
 	}
-	h, failure := w.Finish()
-	if !errors.Is(err, ErrFileFull) || failure != nil || len(file) > 20_000 || len(file) < 18_000 {
-		t.Fatalf("errors %v and %v, %d bytes; want ErrFileFull at nearly 20,000 bytes", err, failure, len(file))
+	h, firstErr := w.Finish()
+	if !errors.Is(err, ErrFileFull) || firstErr != nil || len(file) > 20_000 || len(file) < 18_000 {
+		t.Fatalf("errors %v and %v, %d bytes; want ErrFileFull at nearly 20,000 bytes", err, firstErr, len(file))
 	}
 	if want := (h.Next + 2) / 3; int64(h.Blocks) != want {
 		t.Errorf("%d batches in %d blocks, want %d", h.Next, h.Blocks, want)
@@ -177,7 +177,7 @@ func TestEveryDamagedByte(t *testing.T) {
 	}
 }
 
-func TestFileCutShort(t *testing.T) {
+func TestTruncatedFile(t *testing.T) {
 	file, h := write(t, testLimits, readings(t, 50))
 	index, err := h.ReadIndex(bytes.NewReader(file))
 	await.NoError(t, err)

@@ -20,11 +20,11 @@ func ReadHeader(r io.ReaderAt, size int64) (Header, error) {
 	if size < HeaderLen {
 		return Header{}, fmt.Errorf("it is only %d bytes long: %w", size, ErrDamaged)
 	}
-	var failure error
+	var firstErr error
 	b := make([]byte, HeaderLen)
 	for _, pos := range []int64{0, size - HeaderLen} {
 		if err := readAt(r, b, pos); err != nil {
-			failure = err
+			firstErr = err
 			continue
 		}
 		if pos == 0 && bytes.HasPrefix(b, []byte(version1Magic)) {
@@ -36,11 +36,11 @@ func ReadHeader(r io.ReaderAt, size int64) (Header, error) {
 		if err == nil && (pos == 0 || h.Size() == size) {
 			return h, nil
 		}
-		if failure == nil {
-			failure = err
+		if firstErr == nil {
+			firstErr = err
 		}
 	}
-	return Header{}, failure
+	return Header{}, firstErr
 }
 
 // readAt is like r.ReadAt but reports a file that is too short as damaged.
@@ -85,10 +85,10 @@ func (h *Header) ReadIndex(r io.ReaderAt) ([]Block, error) {
 // FindBlocks scans the whole file for intact blocks without using the index. If r fails for some pages, it
 // returns the first such error along with the blocks that it found. Damaged blocks are skipped without an
 // error.
-func (h *Header) FindBlocks(r io.ReaderAt) (found []Block, failure error) {
-	note := func(err error) {
-		if failure == nil && !errors.Is(err, ErrDamaged) {
-			failure = err
+func (h *Header) FindBlocks(r io.ReaderAt) (found []Block, firstErr error) {
+	recordErr := func(err error) {
+		if firstErr == nil && !errors.Is(err, ErrDamaged) {
+			firstErr = err
 		}
 	}
 	previous := h.beforeFirst()
@@ -100,7 +100,7 @@ func (h *Header) FindBlocks(r io.ReaderAt) (found []Block, failure error) {
 			break
 		}
 		if err != nil && !errors.Is(err, io.EOF) {
-			note(err)
+			recordErr(err)
 		}
 		i := bytes.Index(page[:n], []byte(blockMagic))
 		if i < 0 || i+blockHeaderLen > n {
@@ -115,13 +115,13 @@ func (h *Header) FindBlocks(r io.ReaderAt) (found []Block, failure error) {
 			continue
 		}
 		if _, err := h.readCompressed(r, b); err != nil {
-			note(err)
+			recordErr(err)
 			pos++
 			continue
 		}
 		found, previous, pos = append(found, b), b, b.end()
 	}
-	return found, failure
+	return found, firstErr
 }
 
 // ReadBlock returns the batches in a block that was obtained from ReadIndex or FindBlocks. The batches are
@@ -133,11 +133,11 @@ func (h *Header) ReadBlock(r io.ReaderAt, c *Codec, b Block) ([]byte, error) {
 	}
 	next := b.First
 	for rest := raw; len(rest) > 0; {
-		var one batch.Header
-		if one, _, rest, err = batch.Cut(rest); err != nil || one.BaseOffset != next {
+		var header batch.Header
+		if header, _, rest, err = batch.Cut(rest); err != nil || header.BaseOffset != next {
 			return nil, fmt.Errorf("block has no batch at offset %d: %w", next, ErrDamaged)
 		}
-		next = one.NextOffset()
+		next = header.NextOffset()
 	}
 	if next != b.Next {
 		return nil, fmt.Errorf("block ends before offset %d instead of %d: %w", next, b.Next, ErrDamaged)

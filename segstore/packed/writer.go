@@ -46,23 +46,23 @@ func NewWriter(w io.WriterAt, c *Codec, id Identity, limits Limits) *Writer {
 // If Add returns [ErrFileFull], nothing was added and the caller should complete the file with Finish. After
 // any other error the file is unusable. Those errors wrap one of package batch's errors if the batch is
 // invalid, report a gap between offsets, or come from the underlying writer.
-func (w *Writer) Add(one []byte, age int64) error {
-	h, err := batch.ParseHeader(one)
+func (w *Writer) Add(encoded []byte, age int64) error {
+	h, err := batch.ParseHeader(encoded)
 	isFirst := w.header.RawBytes == 0
 	switch {
 	case err != nil:
 		return err
-	case h.Size() != len(one) || len(one) > maxBlockBytes:
-		return fmt.Errorf("batch at offset %d: %d bytes are not exactly one batch: %w", h.BaseOffset, len(one), batch.ErrMalformed)
+	case h.Size() != len(encoded) || len(encoded) > maxBlockBytes:
+		return fmt.Errorf("batch at offset %d: %d bytes are not exactly one batch: %w", h.BaseOffset, len(encoded), batch.ErrMalformed)
 	case !isFirst && h.BaseOffset != w.header.Next:
 		return fmt.Errorf("the batch starts at offset %d, want %d", h.BaseOffset, w.header.Next)
 	}
-	if len(w.raw)+len(one) > w.limits.BlockBytes || age-w.firstAge > w.limits.BlockAge {
+	if len(w.raw)+len(encoded) > w.limits.BlockBytes || age-w.firstAge > w.limits.BlockAge {
 		if err := w.flush(); err != nil {
 			return err
 		}
 	}
-	if !isFirst && !w.hasRoom(len(one)) {
+	if !isFirst && !w.hasSpace(len(encoded)) {
 		return ErrFileFull
 	}
 	if isFirst {
@@ -71,15 +71,15 @@ func (w *Writer) Add(one []byte, age int64) error {
 	if len(w.raw) == 0 {
 		w.block, w.firstAge = Block{First: h.BaseOffset, Age: age}, age
 	}
-	w.raw = append(w.raw, one...)
-	w.block.Next, w.block.Age, w.block.Times = h.NextOffset(), max(w.block.Age, age), w.block.Times.Add(TimesOf(&h))
+	w.raw = append(w.raw, encoded...)
+	w.block.Next, w.block.Age, w.block.Times = h.NextOffset(), max(w.block.Age, age), w.block.Times.Add(BatchTimes(&h))
 	w.header.Next, w.header.LastEpoch = h.NextOffset(), h.LeaderEpoch
-	w.header.RawBytes += int64(len(one))
+	w.header.RawBytes += int64(len(encoded))
 	return nil
 }
 
-// TimesOf returns the Times of a batch.
-func TimesOf(h *batch.Header) segment.Times {
+// BatchTimes returns the Times of a batch.
+func BatchTimes(h *batch.Header) segment.Times {
 	t := segment.LatestTime(h.MaxTimestamp)
 	if h.ClockUnset() { // readers correct the timestamp later
 		t |= segment.TimesUnknown
@@ -87,9 +87,9 @@ func TimesOf(h *batch.Header) segment.Times {
 	return t
 }
 
-// hasRoom reports whether n more bytes can be added to the open block without exceeding the file's limits,
+// hasSpace reports whether n more bytes can be added to the open block without exceeding the file's limits,
 // even if they are incompressible.
-func (w *Writer) hasRoom(n int) bool {
+func (w *Writer) hasSpace(n int) bool {
 	open := blockHeaderLen + indexEntryLen + maxCompressedLen(int64(len(w.raw)+n))
 	return w.header.Size()+open <= w.limits.FileBytes && w.header.Blocks < maxBlocks
 }

@@ -12,9 +12,9 @@ import (
 // offsetLog is a [replica.Log] that only tracks its end. All its records are synced, and belong to leader epoch 0.
 type offsetLog struct{ end int64 }
 
-func (l *offsetLog) StartOffset() int64  { return 0 }
-func (l *offsetLog) EndOffset() int64    { return l.end }
-func (l *offsetLog) PlacedOffset() int64 { return l.end }
+func (l *offsetLog) StartOffset() int64    { return 0 }
+func (l *offsetLog) EndOffset() int64      { return l.end }
+func (l *offsetLog) UnsyncedOffset() int64 { return l.end }
 
 func (l *offsetLog) LastEpoch() int32 {
 	if l.end == 0 {

@@ -157,15 +157,15 @@ func (l *local) fetch(r *FetchRequest, fp *FetchPartition, sizeMax int) (answer 
 // returns either synced or unsynced batches. A follower that lags needs both, or it would never
 // catch up under load.
 func (l *local) read(offset int64, sizeMax int) ([]byte, error) {
-	records, err := l.log.ReadPlaced(offset, nil, sizeMax)
+	records, err := l.log.ReadUnsynced(offset, nil, sizeMax)
 	if err != nil || len(records) == 0 || len(records) >= sizeMax {
 		return records, err
 	}
 	next := batch.EndOffset(records)
-	if next == 0 || next >= l.log.PlacedOffset() { // 0: the follower reports the malformed batch
+	if next == 0 || next >= l.log.UnsyncedOffset() { // 0: the follower reports the malformed batch
 		return records, nil
 	}
-	if more, err := l.log.ReadPlaced(next, records, sizeMax-len(records)); err == nil {
+	if more, err := l.log.ReadUnsynced(next, records, sizeMax-len(records)); err == nil {
 		return more, nil
 	}
 	return records, nil

@@ -328,7 +328,7 @@ func (l *local) fetched(requested FetchPartition, answer *FetchedPartition) (pen
 		return c, []segstore.Entry{{Log: l.log, Truncate: true, Offset: step.Offset, Admit: l.admitCut(&c.step)}}, nil
 	case step.Restart:
 		l.m.log.Warn("log restarted: the leader no longer has the next records", "partition", l.id, "at", step.Offset, "end", l.log.EndOffset())
-		return c, []segstore.Entry{{Log: l.log, Restart: true, Offset: step.Offset, Admit: l.admitCut(&c.step)}}, nil
+		return c, []segstore.Entry{{Log: l.log, Reset: true, Offset: step.Offset, Admit: l.admitCut(&c.step)}}, nil
 	}
 	entries, err := l.fetchedEntries(step)
 	return c, entries, err
@@ -374,7 +374,7 @@ func (l *local) fetchWritten(c pendingFetch, entries []segstore.Entry) (failure 
 	l.mu.Lock()
 	var e Effects
 	switch {
-	case errors.Is(failure, segstore.ErrLatched):
+	case errors.Is(failure, segstore.ErrFailed):
 		e = l.p.Failed(l.m.now())
 	case failure != nil:
 		e = l.p.NotAppended(l.m.now())

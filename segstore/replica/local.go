@@ -152,11 +152,11 @@ func (l *local) appended(a *Append, e *segstore.Entry) {
 	case e.Err == nil:
 		h, _ := batch.ParseHeader(e.Batch)
 		l.wait(a, e.BaseOffset, e.BaseOffset+int64(h.LastOffsetDelta)+1)
-	case isRepeated && dup.End > l.log.PlacedOffset(): // its first copy was in the same commit, which has failed
+	case isRepeated && dup.End > l.log.UnsyncedOffset(): // its first copy was in the same commit, which has failed
 		a.fail(ErrJournal)
 	case isRepeated:
 		l.wait(a, dup.Base, dup.End)
-	case errors.Is(e.Err, segstore.ErrLatched), errors.Is(e.Err, segstore.ErrEpochSpent):
+	case errors.Is(e.Err, segstore.ErrFailed), errors.Is(e.Err, segstore.ErrEpochSpent):
 		l.failed()
 		a.fail(refusal(e.Err))
 	default:

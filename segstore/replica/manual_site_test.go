@@ -127,7 +127,7 @@ func (site *manualSite) tryAppend(n metadata.NodeID, acks metadata.Acks, p batch
 	g.appended++
 	b := oneRecord(int64(n)<<32|int64(g.appended), p)
 	h, _ := batch.ParseHeader(b)
-	epoch, err := g.Admit(&h, g.log.PlacedOffset(), acks)
+	epoch, err := g.Admit(&h, g.log.UnsyncedOffset(), acks)
 	if err == nil {
 		g.log.place(b, epoch)
 	}
@@ -209,7 +209,7 @@ func (site *manualSite) place(n metadata.NodeID, s *FollowerStep) {
 			site.t.Fatal(err)
 		}
 		h, _ := batch.ParseHeader(one)
-		epoch, err := g.AdmitFetched(&h, g.log.PlacedOffset(), s.LeaderEpoch)
+		epoch, err := g.AdmitFetched(&h, g.log.UnsyncedOffset(), s.LeaderEpoch)
 		if err != nil {
 			return
 		}

@@ -21,7 +21,7 @@ func newMemLog() *memLog { return &memLog{stale: -1} }
 func (l *memLog) StartOffset() int64 { return l.start }
 func (l *memLog) EndOffset() int64   { return max(l.synced, l.stale) }
 
-func (l *memLog) PlacedOffset() int64 {
+func (l *memLog) UnsyncedOffset() int64 {
 	if n := len(l.batches); n > 0 {
 		return l.batches[n-1].NextOffset()
 	}
@@ -46,7 +46,7 @@ func (l *memLog) EndOffsetForEpoch(epoch int32) (int32, int64) {
 
 func (l *memLog) place(b []byte, epoch int32) {
 	b = slices.Clone(b)
-	batch.Stamp(b, l.PlacedOffset(), epoch)
+	batch.Stamp(b, l.UnsyncedOffset(), epoch)
 	h, err := batch.ParseHeader(b)
 	if err != nil {
 		panic(err)
@@ -54,11 +54,11 @@ func (l *memLog) place(b []byte, epoch int32) {
 	l.batches, l.bytes = append(l.batches, h), append(l.bytes, b)
 }
 
-func (l *memLog) sync() { l.synced = l.PlacedOffset() }
+func (l *memLog) sync() { l.synced = l.UnsyncedOffset() }
 
 // cut removes batches that end behind to, synced or not.
 func (l *memLog) cut(to int64) {
-	for len(l.batches) > 0 && l.PlacedOffset() > to {
+	for len(l.batches) > 0 && l.UnsyncedOffset() > to {
 		l.batches, l.bytes = l.batches[:len(l.batches)-1], l.bytes[:len(l.bytes)-1]
 	}
 	l.synced = min(l.synced, to)

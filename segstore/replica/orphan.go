@@ -84,10 +84,10 @@ func (m *Manager) checkStream(name string, id uint64) error {
 // removed. One with records, or with losses that the operator has yet to see, is set aside, under the name that FreeName returns.
 func FreeName(store *segstore.Store, stream string) (aside string, err error) {
 	if store.HasNewLosses(stream) {
-		return store.SetAside(stream)
+		return store.OrphanStream(stream)
 	}
 	if err = store.Remove(stream); errors.Is(err, segstore.ErrNotEmpty) {
-		return store.SetAside(stream)
+		return store.OrphanStream(stream)
 	}
 	return "", err
 }
@@ -104,7 +104,7 @@ func TruncateUnconfirmed(store *segstore.Store) error {
 			return err
 		}
 		to := max(c.HighWatermark, log.StartOffset())
-		isReplica := !metadata.IsOfGateway(id.Stream) && !metadata.IsAdopted(id.Stream) && !strings.HasPrefix(id.Stream, metadata.ParkedPrefix)
+		isReplica := !metadata.IsGatewayLocal(id.Stream) && !metadata.IsAdopted(id.Stream) && !strings.HasPrefix(id.Stream, metadata.ParkedPrefix)
 		if !isReplica || stream.Acks != metadata.AcksAll || to >= log.EndOffset() {
 			continue
 		}
@@ -233,7 +233,7 @@ func (m *Manager) RemoveDeleted(stream string) (bool, error) {
 		createdAt := m.cfg.Store.State().Get(streamKey(id)) // a stream's ID is the index of the change that created it
 		wasReplicated = wasReplicated || len(createdAt) == 8 && binary.BigEndian.Uint64(createdAt) < image.Index
 		if log := m.cfg.Store.Log(id); log.StartOffset() < log.EndOffset() {
-			restarts = append(restarts, segstore.Entry{Log: log, Restart: true, Offset: log.EndOffset()})
+			restarts = append(restarts, segstore.Entry{Log: log, Reset: true, Offset: log.EndOffset()})
 		}
 	}
 	if !metadata.IsAdopted(stream) || !wasReplicated || image.Streams[stream] != nil {

@@ -128,7 +128,7 @@ func TestRecreatedStream(t *testing.T) {
 			var kept []byte
 			var confirmed int64
 			for _, l := range g.store.Logs() {
-				if p := l.Partition(); metadata.IsForeign(p.Stream) && metadata.Origin(p.Stream) == "s" && p.Partition == 0 {
+				if p := l.Partition(); metadata.IsOrphan(p.Stream) && metadata.Origin(p.Stream) == "s" && p.Partition == 0 {
 					kept = readLog(t, l)
 					f, err := loadCheckpoint(g.store.State(), p)
 					if confirmed = f.HighWatermark; err != nil {
@@ -239,7 +239,7 @@ func TestCardsFromOlderImages(t *testing.T) {
 func (g *fakeGateway) readOrphan(id metadata.PartitionID) []byte {
 	for _, l := range g.store.Logs() {
 		p := l.Partition()
-		if metadata.IsForeign(p.Stream) && metadata.Origin(p.Stream) == id.Stream && p.Partition == id.Partition {
+		if metadata.IsOrphan(p.Stream) && metadata.Origin(p.Stream) == id.Stream && p.Partition == id.Partition {
 			return readLog(g.site.t, l)
 		}
 	}

@@ -82,7 +82,7 @@ func (l *local) restoreProducers(ctx context.Context) {
 		if ctx.Err() != nil {
 			return 0
 		}
-		return l.log.PlacedOffset()
+		return l.log.UnsyncedOffset()
 	}, func(h *batch.Header) { all.Observe(h, h.BaseOffset) })
 	if err != nil {
 		l.m.log.Error("the log can't be read to find the batches of its producers: some producers continue with new ids, and a late retry may be appended twice", incident.Duplicates.Attr(), "partition", l.id, "error", err)
@@ -139,7 +139,7 @@ func (l *local) eachBatch(at int64, end func() int64, fn func(*batch.Header)) er
 	var buf []byte
 	for at < end() {
 		var err error
-		if buf, err = l.log.ReadPlaced(at, buf[:0], replayBytes); err != nil {
+		if buf, err = l.log.ReadUnsynced(at, buf[:0], replayBytes); err != nil {
 			if c := (*segstore.CorruptError)(nil); errors.As(err, &c) {
 				at = c.LastOffset + 1 // the next reader of these records logs the loss
 				continue

@@ -142,9 +142,9 @@ type followState struct {
 // Log is the part of a log that a Partition reads. *segstore.Log implements it.
 type Log interface {
 	StartOffset() int64
-	EndOffset() int64    // synced: all below survives a power cut
-	PlacedOffset() int64 // the end with batches that are not synced yet
-	LastEpoch() int32    // of the last placed batch; -1: no batch
+	EndOffset() int64      // synced: all below survives a power cut
+	UnsyncedOffset() int64 // the end with batches that are not synced yet
+	LastEpoch() int32      // of the last placed batch; -1: no batch
 	// EndOffsetForEpoch returns the largest epoch in the log that is not above the given one, and
 	// the offset after its last record; -1, -1 if there is none. Placed batches count.
 	EndOffsetForEpoch(epoch int32) (int32, int64)
@@ -192,7 +192,7 @@ func NewPartition(id metadata.PartitionID, log Log, hw int64, o Options) *Partit
 func (p *Partition) syncedEnd() int64 {
 	switch {
 	case p.without(WithoutSyncedEnd):
-		return p.log.PlacedOffset()
+		return p.log.UnsyncedOffset()
 	case p.truncating && !p.without(WithoutTruncationCheck):
 		return min(p.truncateTo, p.log.EndOffset())
 	}
@@ -296,7 +296,7 @@ func (p *Partition) lead(now time.Duration) {
 		p.markBroken("it should lead in epoch %d, but the log has records of epoch %d", p.epoch, last)
 	}
 	p.unsure = p.unsure && p.epoch > 0 // nothing was confirmed before the first epoch
-	p.leadState = leadState{epochStart: p.log.PlacedOffset(), prevEpoch: p.log.LastEpoch(), followers: map[metadata.NodeID]*follower{}}
+	p.leadState = leadState{epochStart: p.log.UnsyncedOffset(), prevEpoch: p.log.LastEpoch(), followers: map[metadata.NodeID]*follower{}}
 	p.admittedBefore = p.producers.End()
 	p.updateFollowers(now)
 }
@@ -332,7 +332,7 @@ func (p *Partition) follow() { p.followState = followState{} }
 // a truncation that the log does not show yet.
 func (p *Partition) hasEarlierEpochs() bool {
 	if p.role == RoleLeader {
-		return !p.mustWait() && !p.truncating && p.log.PlacedOffset() >= min(p.admittedBefore, p.producers.End())
+		return !p.mustWait() && !p.truncating && p.log.UnsyncedOffset() >= min(p.admittedBefore, p.producers.End())
 	}
 	if p.role != RoleFollower {
 		return false
@@ -341,7 +341,7 @@ func (p *Partition) hasEarlierEpochs() bool {
 		return true
 	}
 	endsInThisEpoch := p.log.LastEpoch() == p.epoch
-	return endsInThisEpoch && p.log.EndOffset() == p.log.PlacedOffset()
+	return endsInThisEpoch && p.log.EndOffset() == p.log.UnsyncedOffset()
 }
 
 // HasReplica reports whether the site has a replica on this gateway.
@@ -369,7 +369,7 @@ func (p *Partition) Synced(now time.Duration) Effects { return p.act(now, Effect
 func (p *Partition) Failed(now time.Duration) Effects {
 	p.truncating = false
 	p.undoFailedTruncation()
-	p.producers.Rollback(p.log.PlacedOffset())
+	p.producers.Rollback(p.log.UnsyncedOffset())
 	if p.opt.IsAlone {
 		return p.act(now, Effects{})
 	}
@@ -400,7 +400,7 @@ func (p *Partition) isQuiet(now time.Duration) bool {
 		return p.state.Leader != p.opt.Self
 	}
 	for n, f := range p.followers {
-		isBehind, mayJoin := f.end < p.log.PlacedOffset(), now-f.lastFetch <= p.opt.ReplicaLagMax
+		isBehind, mayJoin := f.end < p.log.UnsyncedOffset(), now-f.lastFetch <= p.opt.ReplicaLagMax
 		inSync := p.state.InISR(n)
 		if mayLeave := inSync && isBehind; mayLeave {
 			return false
@@ -517,7 +517,7 @@ func (p *Partition) Fetch(now time.Duration, node metadata.NodeID, incarnation u
 	f.sentHW = r.HighWatermark // an answer may have been lost
 	fx = p.act(now, fx)
 	a.HighWatermark = p.hw
-	return a, r.Offset < p.log.PlacedOffset(), fx
+	return a, r.Offset < p.log.UnsyncedOffset(), fx
 }
 
 // refuse returns an error if a request can't be answered in this role and epoch.
@@ -541,7 +541,7 @@ func (p *Partition) refuse(node metadata.NodeID, incarnation uint64, r *FetchPar
 // compare checks whether the follower's log is the beginning of this one. ErrOffsetOutOfRange makes
 // the follower restart at this log's start.
 func (p *Partition) compare(r *FetchPartition) (*Divergence, error) {
-	start, end := p.log.StartOffset(), p.log.PlacedOffset()
+	start, end := p.log.StartOffset(), p.log.UnsyncedOffset()
 	if r.Offset < start {
 		return nil, ErrOffsetOutOfRange
 	}
@@ -564,7 +564,7 @@ func (p *Partition) compare(r *FetchPartition) (*Divergence, error) {
 // noteFetch notes that a follower has all records below end on flash, and when it was last known to
 // be caught up.
 func (p *Partition) noteFetch(now time.Duration, f *follower, end int64) {
-	placed := p.log.PlacedOffset()
+	placed := p.log.UnsyncedOffset()
 	switch {
 	case end >= placed:
 		f.caughtUp = now
@@ -582,7 +582,7 @@ func (p *Partition) noteFetch(now time.Duration, f *follower, end int64) {
 // noteCaughtUp notes that followers with nothing to fetch do not lag.
 func (p *Partition) noteCaughtUp(now time.Duration) {
 	for _, f := range p.followers {
-		if f.end >= p.log.PlacedOffset() {
+		if f.end >= p.log.UnsyncedOffset() {
 			f.caughtUp = now
 		}
 	}
@@ -776,7 +776,7 @@ func (p *Partition) late(now time.Duration, f *follower) bool {
 	if p.unsure && p.hasNoFetches() && !p.without(WithoutSuccession) {
 		lagMax *= unsureLagFactor
 	}
-	return f.end < p.log.PlacedOffset() && now-f.caughtUp > lagMax
+	return f.end < p.log.UnsyncedOffset() && now-f.caughtUp > lagMax
 }
 
 // mayJoin reports whether a follower may join the ISR. Its end must have reached the high watermark
@@ -876,9 +876,9 @@ func (p *Partition) clearAlter() { p.alter = alter{} }
 func (p *Partition) NextFetch() (leader metadata.NodeID, r FetchPartition, ok bool) {
 	end := p.log.EndOffset()
 	if p.without(WithoutSyncedEnd) {
-		end = p.log.PlacedOffset()
+		end = p.log.UnsyncedOffset()
 	}
-	if p.role != RoleFollower || p.truncating || end != p.log.PlacedOffset() {
+	if p.role != RoleFollower || p.truncating || end != p.log.UnsyncedOffset() {
 		return metadata.NoNode, r, false
 	}
 	r = FetchPartition{Partition: p.id, LeaderEpoch: p.epoch, Offset: end, LastEpoch: p.log.LastEpoch(), HighWatermark: p.hw}
@@ -944,7 +944,7 @@ func (p *Partition) isCurrent(request FetchPartition) bool {
 	if request.LeaderEpoch != p.epoch && !p.without(WithoutEpochCheck) {
 		return false
 	}
-	sameEnd := request.Offset == p.log.PlacedOffset() && request.LastEpoch == p.log.LastEpoch()
+	sameEnd := request.Offset == p.log.UnsyncedOffset() && request.LastEpoch == p.log.LastEpoch()
 	return sameEnd && !p.truncating || p.without(WithoutPositionCheck)
 }
 
@@ -960,7 +960,7 @@ func (p *Partition) append(s *FollowerStep, a *FetchedPartition) {
 		s.Err = fmt.Errorf("%s: records at %d: %w", p.id, s.request.Offset, err)
 	case h.BaseOffset == s.request.Offset:
 		s.Records = a.Records
-	case p.log.StartOffset() == p.log.PlacedOffset():
+	case p.log.StartOffset() == p.log.UnsyncedOffset():
 		p.restart(s, a.LogStart)
 	default:
 		s.Err = fmt.Errorf("%s: requested offset %d, the answer begins at %d: %w", p.id, s.request.Offset, h.BaseOffset, ErrOffsetOutOfRange)
@@ -1040,7 +1040,7 @@ func (p *Partition) checkCut(to int64) error {
 	switch {
 	case p.without(WithoutAssertions):
 		p.hw = min(p.hw, max(to, p.log.StartOffset()))
-	case p.log.StartOffset() == p.log.PlacedOffset(): // it has no records
+	case p.log.StartOffset() == p.log.UnsyncedOffset(): // it has no records
 	case to < p.hw:
 		return fmt.Errorf("%w: all below %d was acknowledged, and the leader of epoch %d agrees up to %d only", ErrDiverged, p.hw, p.epoch, to)
 	case PredatesUncleanElection(p.log, &p.state):
@@ -1052,7 +1052,7 @@ func (p *Partition) checkCut(to int64) error {
 // PredatesUncleanElection reports whether a log has records, and none from the partition's last unclean election on. It may
 // then have acknowledged records that the site has continued without.
 func PredatesUncleanElection(log Log, state *metadata.PartitionState) bool {
-	return log.StartOffset() < log.PlacedOffset() && log.LastEpoch() < state.UncleanEpoch
+	return log.StartOffset() < log.UnsyncedOffset() && log.LastEpoch() < state.UncleanEpoch
 }
 
 // AdmitTruncation is called right before the journal places a Truncate or Restart. It refuses the truncation if
@@ -1259,7 +1259,7 @@ type untruncated struct {
 // rollbackForTruncation is rollback for batches that are on flash. They stay there if the truncation can't be written.
 func (p *Partition) rollbackForTruncation(to int64) {
 	p.undoFailedTruncation()
-	end := p.log.PlacedOffset()
+	end := p.log.UnsyncedOffset()
 	before := &untruncated{p.producers.upTo(end), end, p.log.LastEpoch()}
 	p.rollback(to)
 	p.untruncated = before
@@ -1268,7 +1268,7 @@ func (p *Partition) rollbackForTruncation(to int64) {
 // undoFailedTruncation restores the table of producers if the log still ends as it did before its last truncation. Otherwise a
 // retry of one of its last batches would be appended again.
 func (p *Partition) undoFailedTruncation() {
-	if u := p.untruncated; u != nil && u.end == p.log.PlacedOffset() && u.epoch == p.log.LastEpoch() {
+	if u := p.untruncated; u != nil && u.end == p.log.UnsyncedOffset() && u.epoch == p.log.LastEpoch() {
 		p.producers, p.untruncated = u.producers, nil
 	}
 }

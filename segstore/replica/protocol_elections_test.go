@@ -27,7 +27,7 @@ func TestRestartKeepsConfirmedRecord(t *testing.T) {
 		site.notify(A, B)
 		site.fetch(A, B)
 		site.elect(B, []metadata.NodeID{B, C}, B, C)
-		if end := site.gateways[B].log.PlacedOffset(); end != 2 {
+		if end := site.gateways[B].log.UnsyncedOffset(); end != 2 {
 			return fmt.Sprintf("the log of the new leader B ends at %d, want 2: both records were confirmed", end)
 		}
 		return ""
@@ -134,7 +134,7 @@ func TestLateAnswerOfFormerLeader(t *testing.T) {
 			return fmt.Sprintf("high watermark of C: %d, want 2: B and C have both records", hw)
 		}
 		site.handleAnswer(B, r, late)
-		if end := site.gateways[B].log.PlacedOffset(); end != 2 {
+		if end := site.gateways[B].log.UnsyncedOffset(); end != 2 {
 			return fmt.Sprintf("B truncated its log to %d, want 2: both records were confirmed", end)
 		}
 		return ""

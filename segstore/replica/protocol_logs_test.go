@@ -80,7 +80,7 @@ func TestLateTruncationIsRefused(t *testing.T) {
 		site.handleAnswer(B, r, a) // the same truncation, carried out
 		site.follow(A, B)
 		site.carryOut(B, &late)
-		if end := site.gateways[B].log.PlacedOffset(); end != 3 {
+		if end := site.gateways[B].log.UnsyncedOffset(); end != 3 {
 			return fmt.Sprintf("the log of B ends at %d, want 3: B has acknowledged 3 records", end)
 		}
 		return ""
@@ -103,7 +103,7 @@ func TestFollowerBehindRetentionRestarts(t *testing.T) {
 			return fmt.Sprintf("log start %d is above the high watermark %d", start, hw)
 		}
 		site.follow(A, B)
-		if end := g.log.PlacedOffset(); end != 4 {
+		if end := g.log.UnsyncedOffset(); end != 4 {
 			return fmt.Sprintf("the log of B ends at %d, want 4", end)
 		}
 		return ""
@@ -132,7 +132,7 @@ func TestRepeatedAnswersAndRequests(t *testing.T) {
 		site.handleAnswer(B, r, a)
 		site.follow(A, B)
 		site.handleAnswer(B, r, a) // the truncation again
-		if end := site.gateways[B].log.PlacedOffset(); end != 3 {
+		if end := site.gateways[B].log.UnsyncedOffset(); end != 3 {
 			return fmt.Sprintf("the log of B ends at %d, want 3: B has acknowledged 3 records", end)
 		}
 		site.write(A, 1)
@@ -165,7 +165,7 @@ func TestProducersAfterFailover(t *testing.T) {
 			site.follow(A, B, C)
 			site.elect(B, []metadata.NodeID{B, C}, B, C)
 			send(site, B, 0) // a retry
-			if end := site.gateways[B].log.PlacedOffset(); end != 1 {
+			if end := site.gateways[B].log.UnsyncedOffset(); end != 1 {
 				return fmt.Sprintf("the log has the record %d times, want once", end)
 			}
 			return ""

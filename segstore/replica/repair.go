@@ -97,7 +97,7 @@ func (m *Manager) Recall(r *RecallRequest) *RecallAnswer {
 	if end := l.log.EndOffset(); r.Offset >= end {
 		return &RecallAnswer{Err: ErrOffsetOutOfRange, End: metadata.LogEnd{Epoch: epochBefore(l.log, end), Offset: end}}
 	}
-	raw, err := l.log.ReadPlaced(r.Offset, nil, max(0, min(r.MaxBytes, FetchBytesMax)))
+	raw, err := l.log.ReadUnsynced(r.Offset, nil, max(0, min(r.MaxBytes, FetchBytesMax)))
 	if err == nil {
 		return &RecallAnswer{Records: raw}
 	}

@@ -90,7 +90,7 @@ func TestLostRecordsAreRepaired(t *testing.T) {
 			}
 			g.start()
 			log := g.store.Log(testPartition)
-			if got, err := log.ReadPlaced(0, nil, 1<<20); err != nil || !bytes.HasPrefix(want, got) || len(got) == 0 {
+			if got, err := log.ReadUnsynced(0, nil, 1<<20); err != nil || !bytes.HasPrefix(want, got) || len(got) == 0 {
 				t.Errorf("after a restart: %d bytes of %d, error %v", len(got), len(want), err)
 			}
 		}))

@@ -37,7 +37,7 @@ func (p *Partition) Status() Status {
 	if p.role == RoleLeader {
 		s.MaybeAcked = max(0, p.epochStart-p.hw)
 	}
-	end := p.log.PlacedOffset()
+	end := p.log.UnsyncedOffset()
 	for n, f := range p.followers {
 		s.Followers = append(s.Followers, FollowerStatus{Node: n, Lag: end - max(f.end, 0), CaughtUp: f.caughtUp, Incarnation: f.incarnation})
 	}

@@ -41,7 +41,7 @@ const (
 	FrameTruncate FrameType = 2 // i64: new end offset of the partition's log; u64: its generation (since format 2)
 	FrameState    FrameType = 3 // a state entry: u64 version, u16 key length, key, value
 	FrameSnapshot FrameType = 4 // state entries and log end offsets; the first frame of every segment
-	FrameRestart  FrameType = 5 // i64: offset at which the emptied log continues; u64: number of resets; u64: its generation (since format 2)
+	FrameReset    FrameType = 5 // i64: offset at which the emptied log continues; u64: number of resets; u64: its generation (since format 2)
 	FrameDrop     FrameType = 6 // a range of removed state entries: u64 version, u16 length of the first key, first key, exclusive end key
 )
 
@@ -77,16 +77,16 @@ type Identity struct {
 	seed uint32 // checksum seed
 }
 
-// IdentityOf returns the identity of the segment with the given ID in the given store.
-func IdentityOf(store StoreID, id uint64) Identity {
+// NewIdentity returns the identity of the segment with the given ID in the given store.
+func NewIdentity(store StoreID, id uint64) Identity {
 	var b [len(store) + 8]byte
 	copy(b[:], store[:])
 	binary.BigEndian.PutUint64(b[len(store):], id)
-	return Identity{id, crcOf(b[:])}
+	return Identity{id, checksum(b[:])}
 }
 
 // Identity returns the identity of the segment that the header belongs to.
-func (h Header) Identity() Identity { return IdentityOf(h.Store, h.ID) }
+func (h Header) Identity() Identity { return NewIdentity(h.Store, h.ID) }
 
 func (i Identity) crc(parts ...[]byte) uint32 {
 	crc := i.seed
@@ -98,11 +98,11 @@ func (i Identity) crc(parts ...[]byte) uint32 {
 
 // Encoder builds one commit at a time, reusing its buffer.
 type Encoder struct {
-	buf    []byte
-	start  int   // position of the commit in buf, after the segment header page if there is one
-	pos    int64 // position of buf in the segment
-	use    Identity
-	frames uint32
+	buf      []byte
+	start    int   // position of the commit in buf, after the segment header page if there is one
+	pos      int64 // position of buf in the segment
+	identity Identity
+	frames   uint32
 }
 
 // Reset starts a commit that will be written at position pos of segment h.ID. If pos is 0, the buffer starts
@@ -113,7 +113,7 @@ func (e *Encoder) Reset(h Header, pos int64) {
 		e.buf = h.AppendTo(e.buf)
 	}
 	e.start = len(e.buf)
-	e.pos, e.use, e.frames = pos, h.Identity(), 0
+	e.pos, e.identity, e.frames = pos, h.Identity(), 0
 	var zero [CommitHeaderLen]byte
 	e.buf = append(e.buf, zero[:]...)
 }
@@ -147,17 +147,17 @@ func (e *Encoder) Finish(seq uint64, ageMillis, wallMillis int64) []byte {
 	body := e.buf[e.start+CommitHeaderLen:]
 	for len(body) > 0 {
 		n := FrameHeaderLen + int(binary.BigEndian.Uint32(body[8:]))
-		binary.BigEndian.PutUint32(body[12:], e.use.crc(body[:12], body[FrameHeaderLen:n]))
+		binary.BigEndian.PutUint32(body[12:], e.identity.crc(body[:12], body[FrameHeaderLen:n]))
 		body = body[n:]
 	}
 	CommitHeader{
 		Length:     uint32(len(e.buf) - e.start),
-		SegmentID:  e.use.id,
+		SegmentID:  e.identity.id,
 		Seq:        seq,
 		AgeMillis:  ageMillis,
 		WallMillis: wallMillis,
 		Frames:     e.frames,
-	}.put(e.buf[e.start:], e.use)
+	}.put(e.buf[e.start:], e.identity)
 	pad := int(PageAlign(int64(len(e.buf)))) - len(e.buf)
 	e.buf = append(e.buf, zeroPage[:pad]...)
 	return e.buf

@@ -81,8 +81,8 @@ func (f Footer) AppendTo(dst []byte) []byte {
 	size := len(refs) + len(summary) + TrailerLen
 	dst = append(dst, make([]byte, int(PageAlign(int64(size)))-size)...)
 	dst = append(append(dst, refs...), summary...)
-	f.refsLen, f.refsCRC = uint32(len(refs)), crcOf(refs)
-	f.summaryLen, f.summaryCRC = uint32(len(summary)), crcOf(summary)
+	f.refsLen, f.refsCRC = uint32(len(refs)), checksum(refs)
+	f.summaryLen, f.summaryCRC = uint32(len(summary)), checksum(summary)
 	return f.Trailer.appendTo(dst)
 }
 
@@ -106,7 +106,7 @@ func (t Trailer) appendTo(dst []byte) []byte {
 		dst = binary.BigEndian.AppendUint64(dst, v)
 	}
 	dst = append(dst, t.Lane, 0, 0, 0)
-	return binary.BigEndian.AppendUint32(dst, crcOf(dst[start:]))
+	return binary.BigEndian.AppendUint32(dst, checksum(dst[start:]))
 }
 
 // ParseTrailer parses the trailer from the last bytes of a file. It returns [ErrNotWritten] if the segment is
@@ -119,7 +119,7 @@ func ParseTrailer(tail []byte) (Trailer, error) {
 	if binary.BigEndian.Uint32(b) != trailerMagic {
 		return Trailer{}, fmt.Errorf("segment trailer: %w", ErrNotWritten)
 	}
-	if crcOf(b[:TrailerLen-4]) != binary.BigEndian.Uint32(b[TrailerLen-4:]) {
+	if checksum(b[:TrailerLen-4]) != binary.BigEndian.Uint32(b[TrailerLen-4:]) {
 		return Trailer{}, fmt.Errorf("segment trailer: %w", ErrChecksum)
 	}
 	return Trailer{
@@ -163,7 +163,7 @@ func ParseFooter(tail []byte) (Footer, error) {
 		return f, fmt.Errorf("segment footer: read %d of %d bytes", len(tail), f.Size())
 	}
 	refs := tail[int64(len(tail))-f.Size():][:f.refsLen]
-	if crcOf(refs) != f.refsCRC {
+	if checksum(refs) != f.refsCRC {
 		return f, fmt.Errorf("segment footer references: %w", ErrChecksum)
 	}
 	for _, s := range order {
@@ -200,7 +200,7 @@ func parseSummary(tail []byte) (Footer, []partitionRefs, error) {
 		return f, nil, fmt.Errorf("segment footer: read %d of the summary's %d bytes", len(tail), t.SummarySize())
 	}
 	b := tail[int64(len(tail))-t.SummarySize():][:t.summaryLen]
-	if crcOf(b) != t.summaryCRC {
+	if checksum(b) != t.summaryCRC {
 		return f, nil, fmt.Errorf("segment footer summary: %w", ErrChecksum)
 	}
 	d := uvarints{b: b}

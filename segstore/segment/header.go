@@ -44,7 +44,7 @@ func (h Header) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, h.SizeBytes)
 	dst = append(dst, h.Lane, 0, 0, 0)
 	dst = binary.BigEndian.AppendUint32(dst, 0)
-	dst = binary.BigEndian.AppendUint32(dst, crcOf(dst[start:]))
+	dst = binary.BigEndian.AppendUint32(dst, checksum(dst[start:]))
 	return append(dst, make([]byte, PageSize-(len(dst)-start))...)
 }
 
@@ -54,7 +54,7 @@ func ParseHeader(page []byte) (Header, error) {
 	if len(page) < headerLen || string(page[:8]) != headerMagic {
 		return Header{}, fmt.Errorf("segment header: %w", ErrNotWritten)
 	}
-	if crcOf(page[:headerLen-4]) != binary.BigEndian.Uint32(page[headerLen-4:]) {
+	if checksum(page[:headerLen-4]) != binary.BigEndian.Uint32(page[headerLen-4:]) {
 		return Header{}, fmt.Errorf("segment header: %w", ErrChecksum)
 	}
 	h := Header{
@@ -67,4 +67,4 @@ func ParseHeader(page []byte) (Header, error) {
 	return h, nil
 }
 
-func crcOf(b []byte) uint32 { return crc32.Checksum(b, castagnoli) }
+func checksum(b []byte) uint32 { return crc32.Checksum(b, castagnoli) }

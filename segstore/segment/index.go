@@ -61,9 +61,9 @@ func (ix Index) Truncate(p uint32, offset int64) {
 	e.Base, e.Next = min(e.Base, offset), min(e.Next, offset)
 }
 
-// Restart removes all batches of p, including those in older segments. The log continues at offset, which may
+// Reset removes all batches of p, including those in older segments. The log continues at offset, which may
 // be lower or higher than before.
-func (ix Index) Restart(p uint32, offset int64) {
+func (ix Index) Reset(p uint32, offset int64) {
 	ix[p] = &PartitionIndex{Base: offset, Next: offset, TruncatedTo: 0}
 }
 

@@ -45,7 +45,7 @@ func (d *Damage) Unwrap() error { return d.Cause }
 //
 // Scan returns only errors from r and from fn. Corruption is reported through damaged.
 func Scan(r io.ReaderAt, h Header, seqEnd uint64, fn func(Commit) error, damaged func(*Damage)) (end int64, err error) {
-	s := scanner{r: r, use: h.Identity(), limit: int64(h.SizeBytes)}
+	s := scanner{r: r, identity: h.Identity(), limit: int64(h.SizeBytes)}
 	pos, seq := int64(PageSize), h.FirstSeq
 	for seqEnd == 0 || seq < seqEnd {
 		c, err := s.read(pos, seq)
@@ -83,18 +83,18 @@ type ioError struct{ error }
 func (e ioError) Unwrap() error { return e.error }
 
 type scanner struct {
-	r     io.ReaderAt
-	use   Identity
-	limit int64
-	buf   []byte
+	r        io.ReaderAt
+	identity Identity
+	limit    int64
+	buf      []byte
 	// ahead holds the bytes that have been read ahead, starting at position aheadPos, so that a scan does not
 	// need a read for every commit.
 	ahead    []byte
 	aheadPos int64
 }
 
-// scanAhead is the size of each read during a scan, in bytes.
-const scanAhead = 256 << 10
+// readAheadBytes is the size of each read during a scan, in bytes.
+const readAheadBytes = 256 << 10
 
 // bytes returns the n bytes at pos, which are valid until the next call. It does not reread bytes that are
 // already buffered.
@@ -110,16 +110,16 @@ func (s *scanner) bytes(pos, n int64) ([]byte, error) {
 	if n <= int64(len(rest)) {
 		return rest[:n], nil
 	}
-	want := min(max(n, scanAhead), s.limit-pos)
+	want := min(max(n, readAheadBytes), s.limit-pos)
 	if int64(cap(s.buf)) < want {
 		s.buf = make([]byte, want)
 	}
-	kept := int64(copy(s.buf[:want], rest))
+	buffered := int64(copy(s.buf[:want], rest))
 	s.ahead = nil
-	got, err := s.r.ReadAt(s.buf[kept:want], pos+kept)
-	have := kept + int64(got)
+	got, err := s.r.ReadAt(s.buf[buffered:want], pos+buffered)
+	have := buffered + int64(got)
 	if err != nil && !(errors.Is(err, io.EOF) && have >= n) {
-		return nil, ioError{fmt.Errorf("read %d bytes at %d: %w", want-kept, pos+kept, err)}
+		return nil, ioError{fmt.Errorf("read %d bytes at %d: %w", want-buffered, pos+buffered, err)}
 	}
 	s.ahead, s.aheadPos = s.buf[:have], pos
 	return s.ahead[:n], nil
@@ -132,7 +132,7 @@ func (s *scanner) read(pos int64, seq uint64) (Commit, error) {
 	if err != nil {
 		return Commit{}, err
 	}
-	h, err := ParseCommitHeader(b, s.use)
+	h, err := ParseCommitHeader(b, s.identity)
 	if err != nil {
 		return Commit{}, err
 	}
@@ -144,7 +144,7 @@ func (s *scanner) read(pos int64, seq uint64) (Commit, error) {
 	}
 	c := Commit{CommitHeader: h, Pos: pos}
 	for at := int64(CommitHeaderLen); at < int64(len(b)); {
-		f, rest, frameErr := ParseFrame(b[at:], s.use, pos+at)
+		f, rest, frameErr := ParseFrame(b[at:], s.identity, pos+at)
 		if frameErr != nil {
 			if err == nil {
 				err = frameErr
@@ -169,7 +169,7 @@ func (s *scanner) findAfter(pos int64, seq uint64) (at int64, next uint64, err e
 		if err != nil {
 			return 0, 0, err
 		}
-		if h, err := ParseCommitHeader(b, s.use); err == nil && h.Seq > seq {
+		if h, err := ParseCommitHeader(b, s.identity); err == nil && h.Seq > seq {
 			return pos, h.Seq, nil
 		}
 	}

@@ -303,7 +303,7 @@ func FuzzFooter(f *testing.F) {
 		parseRefs(&PartitionIndex{}, b, uint64(len(b))/3)
 		if len(b) > TrailerLen {
 			tr := Trailer{summaryLen: uint32(len(b) - TrailerLen), Used: 1 << 30}
-			tr.summaryCRC = crcOf(b[:len(b)-TrailerLen])
+			tr.summaryCRC = checksum(b[:len(b)-TrailerLen])
 			ParseFooter(tr.appendTo(b[: len(b)-TrailerLen : len(b)-TrailerLen]))
 		}
 	})
@@ -335,7 +335,7 @@ func (r *countingReader) ReadAt(b []byte, off int64) (int, error) {
 
 // Scan reads each byte only once, because SD cards are slow.
 func TestScanReadsEveryByteOnce(t *testing.T) {
-	const size = 8 * scanAhead
+	const size = 8 * readAheadBytes
 	h := Header{ID: 1, FirstSeq: 1, SizeBytes: size}
 	image := make([]byte, size)
 	var sizes []int

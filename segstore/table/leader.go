@@ -73,7 +73,7 @@ func (t *Table) Write(ctx context.Context, epoch int32, delay time.Duration, cha
 			return fmt.Errorf("table %s is in leader epoch %d, not %d: %w", t.c.Name, now, epoch, replica.ErrFencedLeaderEpoch)
 		}
 		return nil
-	}, func(base int64, err error) { done <- answer{offset: base, err: err} })
+	}, func(base int64, err error) { done <- result{offset: base, err: err} })
 	last := int64(-1)
 	for range batches {
 		select {

@@ -14,7 +14,7 @@ import (
 // acknowledged.
 type unread struct {
 	mu     sync.Mutex
-	of     logPart
+	part   logPart
 	values map[string][][]byte // by key, in log order
 }
 
@@ -56,16 +56,16 @@ func (t *Table) Newest(key string) []byte {
 func (u *unread) get(part logPart, key string) [][]byte {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if part != u.of {
-		u.of, u.values = part, map[string][][]byte{}
+	if part != u.part {
+		u.part, u.values = part, map[string][][]byte{}
 		_ = u.read() // Run deals with unreadable records
 	}
 	return u.values[key]
 }
 
 func (u *unread) read() error {
-	for next := u.of.from; next < u.of.to; {
-		one, err := u.of.log.ReadPlaced(next, nil, 1)
+	for next := u.part.from; next < u.part.to; {
+		one, err := u.part.log.ReadUnsynced(next, nil, 1)
 		if err != nil {
 			return err
 		}

@@ -30,9 +30,9 @@ func (t *Table) role() replica.Role {
 	return role
 }
 
-// reportNeeded releases the records that the table no longer needs. It returns false if that cannot be
+// releaseUnneeded releases the records that the table no longer needs. It returns false if that cannot be
 // determined because some of the records read are not acknowledged.
-func (t *Table) reportNeeded() bool {
+func (t *Table) releaseUnneeded() bool {
 	v := t.values
 	if t.role() == replica.RoleIdle || v.next > v.log.HighWatermark() {
 		return false
@@ -55,7 +55,7 @@ func (t *Table) compact(ctx context.Context, isDue bool) {
 		wanted = v.next
 	}
 	hasWork := isDue || wanted != 0 || v.oldest < v.requested
-	if !hasWork || !t.reportNeeded() {
+	if !hasWork || !t.releaseUnneeded() {
 		return
 	}
 	switch {
@@ -69,7 +69,7 @@ func (t *Table) compact(ctx context.Context, isDue bool) {
 // isRequestPending reports whether this gateway's last rewrite request has yet to appear in the log and is too
 // recent to retry.
 func (t *Table) isRequestPending(v *values) bool {
-	return v.requested < t.lastRequest && time.Since(t.lastRequestAt) < requestAgain
+	return v.requested < t.lastRequest && time.Since(t.lastRequestAt) < requestRetryInterval
 }
 
 // rewriteInterval returns how many bytes are appended between rewrites, given the size of the live values. A
@@ -81,8 +81,8 @@ func (t *Table) rewriteInterval(live int) int64 {
 }
 
 const (
-	requestAgain   = time.Minute // retry a request that has not appeared in the log by then
-	requestTimeout = time.Second // for appending a request
+	requestRetryInterval = time.Minute // retry a request that has not appeared in the log by then
+	requestTimeout       = time.Second // for appending a request
 )
 
 // request appends a request to rewrite all values below an offset.

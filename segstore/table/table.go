@@ -63,9 +63,9 @@ type Config struct {
 
 	ValueBytesMax int // 0 means the package constant ValueBytesMax
 
-	// Make creates the table's stream before the first value is stored, and does nothing if the stream
+	// CreateStream creates the table's stream before the first value is stored, and does nothing if the stream
 	// already exists. It may be nil if the stream is created elsewhere.
-	Make func(ctx context.Context, c metadata.StreamConfig) error
+	CreateStream func(ctx context.Context, c metadata.StreamConfig) error
 
 	// Choose decides whether a new value replaces the old value of its key. For a new key, old is empty. For
 	// a deletion, new is empty, and Replace deletes the key. The result must be the same on all gateways. An
@@ -115,7 +115,7 @@ func New(c Config) *Table {
 	t := &Table{c: c, id: metadata.PartitionID{Stream: metadata.TablePrefix + c.Name}, values: &values{}, changed: make(chan struct{}),
 		watchers: map[*watcher]struct{}{}, creating: make(chan struct{}, 1), created: make(chan struct{}, 1), storeBytes: c.Store.Stats().MaxBytes}
 	if t.follow() {
-		t.reportNeeded()
+		t.releaseUnneeded()
 	}
 	return t
 }
@@ -199,7 +199,7 @@ func (t *Table) makeReady(ctx context.Context) error {
 	if err := t.Create(ctx); err != nil {
 		return err
 	}
-	return t.awaitRoom(ctx)
+	return t.awaitRewrite(ctx)
 }
 
 // Create creates the table's stream unless this gateway already has a replica. Concurrent calls are
@@ -207,7 +207,7 @@ func (t *Table) makeReady(ctx context.Context) error {
 func (t *Table) Create(ctx context.Context) error {
 	// On a standalone gateway, the log exists before Config.CreateStream returns, but does not accept records
 	// yet.
-	if t.c.Make == nil || t.c.Store.Log(t.id) != nil && len(t.creating) == 0 {
+	if t.c.CreateStream == nil || t.c.Store.Log(t.id) != nil && len(t.creating) == 0 {
 		return nil
 	}
 	select {
@@ -219,7 +219,7 @@ func (t *Table) Create(ctx context.Context) error {
 	if t.c.Store.Log(t.id) != nil {
 		return nil
 	}
-	if err := t.c.Make(ctx, Stream(t.c.Name)); err != nil {
+	if err := t.c.CreateStream(ctx, Stream(t.c.Name)); err != nil {
 		return fmt.Errorf("table %s can't be created: %w", t.c.Name, err)
 	}
 	retry.Wake(t.created)
@@ -296,8 +296,8 @@ func (t *Table) awaitVisible(ctx context.Context, offset int64) {
 	_ = t.await(ctx, func(v *values) bool { return v.next > offset })
 }
 
-// awaitRoom waits until the leader has rewritten all requested values.
-func (t *Table) awaitRoom(ctx context.Context) error {
+// awaitRewrite waits until the leader has rewritten all requested values.
+func (t *Table) awaitRewrite(ctx context.Context) error {
 	if err := t.await(ctx, func(v *values) bool { return v.oldest >= v.requested }); err != nil {
 		return fmt.Errorf("the table is being compacted: %w", err)
 	}
@@ -322,9 +322,9 @@ func (t *Table) await(ctx context.Context, ok func(*values) bool) error {
 }
 
 // completion receives the results of appended records.
-type completion chan answer
+type completion chan result
 
-type answer struct {
+type result struct {
 	seq    uint64
 	offset int64 // -1 if unknown
 	err    error
@@ -332,7 +332,7 @@ type answer struct {
 
 // Complete implements ingest.Completion.
 func (c completion) Complete(seq uint64, offset int64, err error) bool {
-	c <- answer{seq, offset, err}
+	c <- result{seq, offset, err}
 	return false
 }
 

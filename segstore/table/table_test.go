@@ -74,7 +74,7 @@ func (g *gateway) start() {
 	}
 	g.records = ingest.New(ingest.Config{Store: g.store})
 	g.table = New(Config{Name: "test", Store: g.store, Records: g.records, BytesMax: 32 << 10,
-		Make: func(context.Context, metadata.StreamConfig) error { return g.store.PutStream(stream) }})
+		CreateStream: func(context.Context, metadata.StreamConfig) error { return g.store.PutStream(stream) }})
 	g.mirror = &mirror{values: map[string]string{}}
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 3)
@@ -312,12 +312,12 @@ func TestReplaceAll(t *testing.T) {
 
 // On a standalone gateway, Config.CreateStream stores the stream before it has a leader. Other calls must
 // wait for it to return.
-func TestCreateWaitsForMake(t *testing.T) {
+func TestCreateWaitsForCreateStream(t *testing.T) {
 	store, err := segstore.Open(segstore.Config{Dir: t.TempDir()})
 	await.NoError(t, err)
 	defer store.Close()
 	var table *Table
-	table = New(Config{Name: "test", Store: store, Make: func(ctx context.Context, c metadata.StreamConfig) error {
+	table = New(Config{Name: "test", Store: store, CreateStream: func(ctx context.Context, c metadata.StreamConfig) error {
 		await.NoError(t, store.PutStream(c))
 		ended, cancel := context.WithCancel(ctx)
 		cancel()

@@ -18,12 +18,12 @@ type DryRun struct {
 	FS
 	WasLocked bool // set by Lock if another process holds the lock
 
-	mu   sync.Mutex
-	made map[string]*sizeOnly
+	mu      sync.Mutex
+	created map[string]*sizeOnlyFile
 }
 
 // NewDryRun returns a DryRun that reads from fsys.
-func NewDryRun(fsys FS) *DryRun { return &DryRun{FS: fsys, made: map[string]*sizeOnly{}} }
+func NewDryRun(fsys FS) *DryRun { return &DryRun{FS: fsys, created: map[string]*sizeOnlyFile{}} }
 
 func (*DryRun) Remove(string) error  { return nil }
 func (*DryRun) SyncDir(string) error { return nil }
@@ -32,14 +32,14 @@ func (*DryRun) SyncDir(string) error { return nil }
 func (d *DryRun) Create(name string) (File, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.made[name] = &sizeOnly{}
-	return d.made[name], nil
+	d.created[name] = &sizeOnlyFile{}
+	return d.created[name], nil
 }
 
 func (d *DryRun) Rename(from, to string) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.made[to] = d.made[from]
+	d.created[to] = d.created[from]
 	return nil
 }
 
@@ -65,51 +65,51 @@ func (d *DryRun) List(dir string) ([]string, error) {
 
 func (d *DryRun) Open(name string) (File, error) {
 	d.mu.Lock()
-	made := d.made[name]
+	created := d.created[name]
 	d.mu.Unlock()
-	if made != nil {
-		return made, nil
+	if created != nil {
+		return created, nil
 	}
 	f, err := d.FS.Open(name)
 	if err != nil {
 		return nil, err
 	}
-	return unchanged{f}, nil
+	return discardWrites{f}, nil
 }
 
 // Lock records in WasLocked whether another process holds the lock, and does not keep the lock itself. It
 // never returns [ErrLocked]; other errors come from the file system.
 func (d *DryRun) Lock(name string) (io.Closer, error) {
-	none := io.NopCloser(nil)
+	nop := io.NopCloser(nil)
 	if _, err := os.Stat(name); errors.Is(err, fs.ErrNotExist) {
-		return none, nil
+		return nop, nil
 	}
 	l, err := d.FS.Lock(name)
 	if d.WasLocked = errors.Is(err, ErrLocked); d.WasLocked {
-		return none, nil
+		return nop, nil
 	}
 	if err != nil {
 		return nil, err
 	}
-	return none, l.Close()
+	return nop, l.Close()
 }
 
-// unchanged is a file that discards writes.
-type unchanged struct{ File }
+// discardWrites is a file that discards writes.
+type discardWrites struct{ File }
 
-func (unchanged) WriteAt(b []byte, _ int64) (int, error) { return len(b), nil }
-func (unchanged) Sync() error                            { return nil }
+func (discardWrites) WriteAt(b []byte, _ int64) (int, error) { return len(b), nil }
+func (discardWrites) Sync() error                            { return nil }
 
-// sizeOnly is a newly created file that stores only its size.
-type sizeOnly struct {
-	unchanged
+// sizeOnlyFile is a newly created file that stores only its size.
+type sizeOnlyFile struct {
+	discardWrites
 	size atomic.Int64
 }
 
-func (s *sizeOnly) WriteAt(b []byte, at int64) (int, error) {
+func (s *sizeOnlyFile) WriteAt(b []byte, at int64) (int, error) {
 	s.size.Store(max(s.size.Load(), at+int64(len(b))))
 	return len(b), nil
 }
 
-func (s *sizeOnly) Size() (int64, error) { return s.size.Load(), nil }
-func (*sizeOnly) Close() error           { return nil }
+func (s *sizeOnlyFile) Size() (int64, error) { return s.size.Load(), nil }
+func (*sizeOnlyFile) Close() error           { return nil }

@@ -42,8 +42,8 @@ func InMemory(dir string) string {
 	return ""
 }
 
-// deviceOf returns the device that a directory is on as "major:minor", or "" on error.
-func deviceOf(dir string) string {
+// deviceNumber returns the device that a directory is on as "major:minor", or "" on error.
+func deviceNumber(dir string) string {
 	var st unix.Stat_t
 	if unix.Stat(dir, &st) != nil {
 		return ""
@@ -53,14 +53,14 @@ func deviceOf(dir string) string {
 
 // isRAMDisk reports whether a directory is on a zram or brd block device.
 func isRAMDisk(dir string) bool {
-	link, _ := os.Readlink("/sys/dev/block/" + deviceOf(dir))
+	link, _ := os.Readlink("/sys/dev/block/" + deviceNumber(dir))
 	return strings.HasPrefix(strings.TrimPrefix(filepath.Base(link), "z"), "ram")
 }
 
 // upperLayer returns the directory that dir's overlay writes to, or "" if it is unknown.
 func upperLayer(dir string) string {
 	mounts, _ := os.ReadFile("/proc/self/mountinfo")
-	if m := regexp.MustCompile(`(?m)^\d+ \d+ ` + deviceOf(dir) + ` .*,upperdir=([^,\n]+)`).FindSubmatch(mounts); m != nil {
+	if m := regexp.MustCompile(`(?m)^\d+ \d+ ` + deviceNumber(dir) + ` .*,upperdir=([^,\n]+)`).FindSubmatch(mounts); m != nil {
 		return string(m[1])
 	}
 	return ""

@@ -116,7 +116,7 @@ func (g *Guard) checkUser(r *http.Request, c *admission.NetConn) error {
 	if err := g.users.Authenticate(ctx, c.From, user, []byte(password)); err != nil {
 		return err
 	}
-	if !c.Slot.LogIn(user, false) {
+	if !c.Slot.Authenticate(user, false) {
 		c.Close()
 	}
 	return nil

@@ -112,7 +112,7 @@ func (d Decoder) batchFrame(p metadata.PartitionID, b []byte) *Frame {
 func (d Decoder) convertFrame(names map[uint32]metadata.PartitionID, f segment.Frame) Frame {
 	out := Frame{Type: f.Type.String(), Position: f.Pos, Bytes: len(f.Payload)}
 	switch f.Type {
-	case segment.FrameBatch, segment.FrameTruncate, segment.FrameRestart:
+	case segment.FrameBatch, segment.FrameTruncate, segment.FrameReset:
 		name, known := names[f.Partition]
 		out.Partition = name.String()
 		if !known {

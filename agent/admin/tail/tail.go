@@ -111,7 +111,7 @@ func (s *Source) RecentTopics(ctx context.Context) map[string]string {
 	logs, _ := s.tailedLogs(&api.TailQuery{Follow: true}) // with Follow there is no error
 	topics := map[string]string{}
 	for id, log := range logs {
-		if metadata.IsReserved(id.Stream) || metadata.IsOfDownlink(id.Stream) {
+		if metadata.IsReserved(id.Stream) || metadata.IsDownlink(id.Stream) {
 			continue
 		}
 		end := log.HighWatermark()
@@ -143,7 +143,7 @@ func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) er
 			l.Next = log.StartOffset()
 		}
 		c, _ := s.Store.Stream(id.Stream)
-		if own, ok := log.(*segstore.Log); ok && metadata.IsForeign(id.Stream) && q.Beginning && c.Drains() { // earlier records are at the centre, and may be in the site's log
+		if own, ok := log.(*segstore.Log); ok && metadata.IsOrphan(id.Stream) && q.Beginning && c.Drains() { // earlier records are at the centre, and may be in the site's log
 			l.Next = own.Released()
 		}
 		t.logs = append(t.logs, l)
@@ -201,9 +201,9 @@ func isTailed(name string, q *api.TailQuery) bool {
 	case metadata.IsTable(name):
 		return false
 	case q.Stream != "":
-		return name == q.Stream || metadata.IsForeign(name) && metadata.Origin(name) == q.Stream
+		return name == q.Stream || metadata.IsOrphan(name) && metadata.Origin(name) == q.Stream
 	}
-	return !metadata.IsReserved(name) || metadata.IsForeign(name) && metadata.Origin(name) != metadata.AuditStream
+	return !metadata.IsReserved(name) || metadata.IsOrphan(name) && metadata.Origin(name) != metadata.AuditStream
 }
 
 // forwardSignals sends a signal to the second channel for each from the first, until ctx ends.

@@ -45,7 +45,7 @@ func siteDocuments(alive ...string) map[string]*api.Document {
 			{Name: metadata.TablePrefix + "users", Partitions: []api.Partition{partition(name, "a", "a", "b", "c")}},
 		}
 		if name == "b" { // records from its former site
-			d.Streams = append(d.Streams, api.Stream{Name: metadata.ForeignPrefix + "01234567.alarms", Origin: "alarms",
+			d.Streams = append(d.Streams, api.Stream{Name: metadata.OrphanPrefix + "01234567.alarms", Origin: "alarms",
 				Partitions: []api.Partition{partition("b", "b", "b")}})
 		}
 		all[name] = d

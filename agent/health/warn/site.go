@@ -55,8 +55,8 @@ const vacantAfter = 5 * time.Second
 // warnOfAddress sets and clears the warnings about the site's address. a is nil if the site has none.
 func warnOfAddress(h *Health, a *api.VirtualIP) {
 	a = cmp.Or(a, &api.VirtualIP{})
-	h.Update(api.AddressVacant, a.VacantSeconds >= vacantAfter.Seconds(), "%s: %s", a.Address, cmp.Or(a.Failure, "another gateway tries to take it"))
-	h.Update(api.AddressConflict, a.Conflict != "", "%s answers for %s, which %s holds", a.Conflict, a.Address, a.Holder)
+	h.Update(api.AddressVacant, a.UnassignedSeconds >= vacantAfter.Seconds(), "%s: %s", a.Address, cmp.Or(a.Failure, "another gateway tries to take it"))
+	h.Update(api.AddressConflict, a.Conflict != "", "%s answers for %s, which %s holds", a.Conflict, a.Address, a.Owner)
 	h.Update(api.AddressUnusable, a.Unusable != "", "%s", a.Unusable)
 }
 
@@ -85,7 +85,7 @@ func warnOfParked(h *Health, d *api.Document) {
 // can drain them.
 func strandedTexts(d *api.Document) (all []string) {
 	for _, s := range d.Streams {
-		if metadata.IsOfGateway(s.Name) && s.Origin != "" && d.Uplink.State == status.UplinkNone {
+		if metadata.IsGatewayLocal(s.Name) && s.Origin != "" && d.Uplink.State == status.UplinkNone {
 			all = append(all, fmt.Sprintf("%s of %s, kept as %s", human.Plural(s.Backlog.Records, "record"), s.Origin, s.Name))
 		}
 	}

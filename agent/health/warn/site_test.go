@@ -262,7 +262,7 @@ func TestLinkWarnings(t *testing.T) {
 
 func TestAddressConflictNamesTheMachine(t *testing.T) {
 	var h Health
-	a := &api.VirtualIP{Address: "10.0.0.10", Holder: "a", Conflict: "02:00:00:00:00:01"}
+	a := &api.VirtualIP{Address: "10.0.0.10", Owner: "a", Conflict: "02:00:00:00:00:01"}
 	warnOfAddress(&h, a)
 	const want = "02:00:00:00:00:01 answers for 10.0.0.10, which a holds"
 	if got := h.Active(); len(got) != 1 || got[0].Code != api.AddressConflict || got[0].Detail != want {

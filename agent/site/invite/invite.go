@@ -111,7 +111,7 @@ var (
 // Fetch gets the offer of an invitation. own is the address from which this machine has reached the host.
 func Fetch(ctx context.Context, code Code) (offer *Offer, own string, err error) {
 	c, err := transport.DialGuest(ctx, code.Address, code.key())
-	if errors.Is(err, transport.ErrUnknownProtocol) || errors.Is(err, sitekey.ErrKeysDiffer) {
+	if errors.Is(err, transport.ErrUnknownProtocol) || errors.Is(err, sitekey.ErrKeyMismatch) {
 		return nil, "", fmt.Errorf("%s: %w", code.Address, ErrEnded)
 	}
 	if op, ok := errors.AsType[*net.OpError](err); ok {

@@ -21,7 +21,7 @@ func connect(t *testing.T, name string, own ed25519.PrivateKey) tls.ConnectionSt
 	await.NoError(t, err)
 	gateway, err := site.TLS("gateway-1")
 	await.NoError(t, err)
-	client, err := site.TLSOf(name, own)
+	client, err := site.TLSWithKey(name, own)
 	await.NoError(t, err)
 	left, right := net.Pipe()
 	defer left.Close()

@@ -17,5 +17,5 @@ func NewDialer(k *Key, siteKeys []sitekey.Key) (*transport.Dialer, error) {
 	if k == nil {
 		return transport.NewDialer(siteKeys[0], guestName, siteKeys[1:]...)
 	}
-	return transport.NewDialerOf(k.private, operatorName, siteKeys)
+	return transport.NewDialerWithKey(k.private, operatorName, siteKeys)
 }

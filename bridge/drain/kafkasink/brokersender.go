@@ -18,9 +18,9 @@ type brokerSender struct {
 	node   int32
 	conn   *kafka.Conn
 	window *window
-	// lastAnswered is closed once the most recent request, and therefore every earlier one, has received its
+	// lastDone is closed once the most recent request, and therefore every earlier one, has received its
 	// response. It is only used by run.
-	lastAnswered chan struct{}
+	lastDone chan struct{}
 
 	mu    sync.Mutex
 	queue []*producerBatch // in the order they were passed to send
@@ -53,39 +53,39 @@ func (s *brokerSender) send(p *producerBatch) {
 var errHalted = errors.New("not sent because an earlier batch failed")
 
 // halt stops sending the batches of the given sender.
-func (s *brokerSender) halt(of *sender) {
+func (s *brokerSender) halt(owner *sender) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	of.halted = true
+	owner.halted = true
 }
 
 // errWithdrawn is the result of batches that were removed by withdraw.
 var errWithdrawn = errors.New("withdrawn before it was sent")
 
 // withdraw removes a sender's batches from the queue and returns how many of its batches are still in flight.
-func (s *brokerSender) withdraw(of *sender) (unanswered int) {
+func (s *brokerSender) withdraw(owner *sender) (inFlight int) {
 	s.mu.Lock()
 	var withdrawn []*producerBatch
-	kept := s.queue[:0]
+	remaining := s.queue[:0]
 	for _, p := range s.queue {
-		if p.sender == of {
+		if p.sender == owner {
 			withdrawn = append(withdrawn, p)
 		} else {
-			kept = append(kept, p)
+			remaining = append(remaining, p)
 		}
 	}
-	clear(s.queue[len(kept):])
-	s.queue = kept
-	unanswered = of.unanswered
+	clear(s.queue[len(remaining):])
+	s.queue = remaining
+	inFlight = owner.inFlight
 	s.mu.Unlock()
 	for _, p := range withdrawn {
 		p.done(-1, errWithdrawn)
 	}
-	return unanswered
+	return inFlight
 }
 
-// end fails all queued and future batches with err.
-func (s *brokerSender) end(err error) {
+// shutdown fails all queued and future batches with err.
+func (s *brokerSender) shutdown(err error) {
 	err = fmt.Errorf("connection to broker %d: %w", s.node, err)
 	s.mu.Lock()
 	s.err = err
@@ -133,7 +133,7 @@ func (s *brokerSender) nextBatches(ctx context.Context) ([]*producerBatch, error
 		if err := retry.Sleep(ctx, s.conn.Throttled()); err != nil {
 			return nil, err
 		}
-		if batches, _ := s.take(); len(batches) > 0 {
+		if batches, _ := s.dequeue(); len(batches) > 0 {
 			return batches, nil
 		}
 		select {
@@ -144,46 +144,46 @@ func (s *brokerSender) nextBatches(ctx context.Context) ([]*producerBatch, error
 	}
 }
 
-// take removes the batches for the next request from the queue and returns them with their total size. It
+// dequeue removes the batches for the next request from the queue and returns them with their total size. It
 // picks the oldest batch of each upstream partition, as many as fit in the request and the window. A batch
 // never overtakes an earlier batch of the same partition.
-func (s *brokerSender) take() (batches []*producerBatch, size int) {
+func (s *brokerSender) dequeue() (batches []*producerBatch, size int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	room, starved := s.window.room()
-	limit := min(room, s.window.requestBytes(), s.sink.cfg.RequestBytes)
+	available, starved := s.window.available()
+	limit := min(available, s.window.requestBytes(), s.sink.cfg.RequestBytes)
 	type topicPartition struct {
 		topic     string
 		partition int32
 	}
 	seen := map[topicPartition]bool{}
-	kept := s.queue[:0]
+	remaining := s.queue[:0]
 	full := false
 	for _, p := range s.queue {
 		to, bytes := topicPartition{p.batch.Topic, p.batch.Partition}, len(p.batch.Bytes)
 		if p.sender.isHalted() { // withdraw is about to remove it
-			kept = append(kept, p)
+			remaining = append(remaining, p)
 			continue
 		}
 		fits := size+bytes <= limit
 		if len(batches) == 0 {
-			fits = starved || bytes <= room
+			fits = starved || bytes <= available
 			// Smaller batches may overtake a backlog, but only while the backlog's sender has other batches
 			// in flight, so that it does not starve.
-			full = full || !fits && p.sender.unanswered == 0
+			full = full || !fits && p.sender.inFlight == 0
 		}
 		if full || seen[to] || !fits {
-			kept = append(kept, p)
+			remaining = append(remaining, p)
 		} else {
 			batches = append(batches, p)
 			size += bytes
-			p.held = p.sender.isSerial() && p.sender.unanswered > 0
-			p.sender.unanswered++
+			p.held = p.sender.isSerial() && p.sender.inFlight > 0
+			p.sender.inFlight++
 		}
 		seen[to] = true
 	}
-	clear(s.queue[len(kept):])
-	s.queue = kept
+	clear(s.queue[len(remaining):])
+	s.queue = remaining
 	return batches, size
 }
 
@@ -199,22 +199,22 @@ func (s *brokerSender) produce(batches []*producerBatch) error {
 			options.WriteBy = by
 		}
 	}
-	previous, answered := s.lastAnswered, make(chan struct{})
-	s.lastAnswered = answered
+	previous, responded := s.lastDone, make(chan struct{})
+	s.lastDone = responded
 	if slices.ContainsFunc(batches, func(p *producerBatch) bool { return p.held }) {
 		options.BeforeLastByte = func() error { return s.awaitTurn(batches, previous) }
 	}
 	request, extra := s.window.sent(size)
 	options.ExtraTime = extra
 	done := func(results []kafka.Produced, err error) {
-		s.setAnswered(batches, results)
-		close(answered)
+		s.markCompleted(batches, results)
+		close(responded)
 		if err != nil {
 			s.window.lost(request)
 			s.fail(batches, err)
 			return
 		}
-		s.window.answered(request)
+		s.window.completed(request)
 		retry.Wake(s.wake) // the window has space again
 		s.sink.uplink.Answered()
 		for i, p := range batches {
@@ -247,14 +247,14 @@ func (s *brokerSender) awaitTurn(batches []*producerBatch, previous <-chan struc
 	return nil
 }
 
-// setAnswered records that batches are no longer in flight. results is nil if they got no response. A serial
+// markCompleted records that batches are no longer in flight. results is nil if they got no response. A serial
 // sender whose batch was not stored is halted under the same lock, so that it never appears idle and ready
 // for its next batch.
-func (s *brokerSender) setAnswered(batches []*producerBatch, results []kafka.Produced) {
+func (s *brokerSender) markCompleted(batches []*producerBatch, results []kafka.Produced) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for i, p := range batches {
-		p.sender.unanswered--
+		p.sender.inFlight--
 		isStored := results != nil && (results[i].Err == nil || p.isDuplicate(results[i]))
 		if p.sender.isSerial() && !isStored {
 			p.sender.halted = true

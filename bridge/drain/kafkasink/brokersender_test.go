@@ -14,7 +14,7 @@ import (
 
 // A request contains the oldest batch of each partition, as many as fit. No batch overtakes an earlier one of
 // the same partition.
-func TestTakeBatchesForRequest(t *testing.T) {
+func TestDequeueBatchesForRequest(t *testing.T) {
 	s := &brokerSender{window: newWindow(1000, time.Second), sink: &Sink{cfg: Config{RequestBytes: 100}}}
 	add := func(name string, partition int32, size int) {
 		s.queue = append(s.queue, &producerBatch{sender: &sender{}, batch: kafka.Batch{Topic: name, Partition: partition, Bytes: make([]byte, size)}})
@@ -32,7 +32,7 @@ func TestTakeBatchesForRequest(t *testing.T) {
 		{"c/0:500"},
 		nil,
 	} {
-		batches, size := s.take()
+		batches, size := s.dequeue()
 		var got []string
 		sum := 0
 		for _, p := range batches {
@@ -52,7 +52,7 @@ func TestRequestLeavesHalfOfWindow(t *testing.T) {
 		s.queue = append(s.queue, &producerBatch{sender: &sender{}, batch: kafka.Batch{Partition: partition, Bytes: make([]byte, 100)}})
 	}
 	for i, want := range []int{500, 500, 0} {
-		_, size := s.take()
+		_, size := s.dequeue()
 		if size != want {
 			t.Fatalf("request %d: got %d bytes, want %d", i, size, want)
 		}
@@ -89,7 +89,7 @@ func TestFailedBatchHaltsSender(t *testing.T) {
 	s.halt(halted)
 	s.send(&producerBatch{sender: halted, done: done, batch: kafka.Batch{Topic: "a"}})
 	s.send(&producerBatch{sender: other, done: done, batch: kafka.Batch{Topic: "a"}})
-	if batches, _ := s.take(); len(batches) != 1 || batches[0].sender != other {
+	if batches, _ := s.dequeue(); len(batches) != 1 || batches[0].sender != other {
 		t.Errorf("dequeue: got %d batches, want one of the other sender", len(batches))
 	}
 	failed.fail(kerr.NotEnoughReplicas)

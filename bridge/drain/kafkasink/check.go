@@ -128,9 +128,9 @@ func failedStep(err error) string {
 
 // connectFix returns the hint that the status would show for a failed connection, or "" if there is none.
 func (c *checker) connectFix(err error) string {
-	fix, hasAdvice := strings.CutSuffix(c.sink.connectError(err).Error(), " ("+err.Error()+")")
+	fix, hasHint := strings.CutSuffix(c.sink.connectError(err).Error(), " ("+err.Error()+")")
 	switch {
-	case hasAdvice:
+	case hasHint:
 		return fix
 	case errors.Is(err, kafka.ErrAuth):
 		return "correct [uplink.kafka.sasl]"
@@ -224,8 +224,8 @@ func (c *checker) requestFailed(subject string, err error, topic string) preflig
 	f := preflight.Finding{Result: preflight.Failed, Subject: subject, Text: human.OneLine(err.Error()),
 		Fix: "check the link and the brokers' logs, and run the check again"}
 	info := requestInfo{topic: topic, mode: c.choice.mode}
-	if a, ok := info.advice(err); ok {
-		f.Text, f.Fix = c.sink.fillIn(a.fault, info), c.sink.fillIn(a.cure, info)
+	if a, ok := info.hint(err); ok {
+		f.Text, f.Fix = c.sink.expandHint(a.problem, info), c.sink.expandHint(a.fix, info)
 	}
 	return f
 }
@@ -233,7 +233,7 @@ func (c *checker) requestFailed(subject string, err error, topic string) preflig
 // allowCommand returns the command that grants operations on a resource. The resource is given as
 // kafka-acls.sh flags.
 func (c *checker) allowCommand(resource string, operations ...string) string {
-	command := c.sink.fillIn(allow, requestInfo{}) + "--operation " + strings.Join(operations, " --operation ") + " " + resource + "`"
+	command := c.sink.expandHint(allowCmd, requestInfo{}) + "--operation " + strings.Join(operations, " --operation ") + " " + resource + "`"
 	return c.sink.cfg.Client.PermissionFix(command)
 }
 

@@ -128,7 +128,7 @@ func (t *topicCheck) run(ctx context.Context) {
 		t.checkCreate(ctx)
 		t.checkPermissions(ctx, &details)
 		if ops := details.Operations; t.hasRecords && ops.IsKnown() && !ops.Allows(kmsg.ACLOperationDescribeConfigs) {
-			t.warnOfUnreadableSettings()
+			t.warnUnreadableConfig()
 		}
 	case details.Err != nil:
 		t.fail(details.Err)
@@ -204,9 +204,9 @@ func (t *topicCheck) tryRead(ctx context.Context, leader int32) error {
 
 // checkCreate checks whether the gateway could create the missing topic, and with what config.
 func (t *topicCheck) checkCreate(ctx context.Context) {
-	byHand := t.command + "`"
+	manualCmd := t.command + "`"
 	if !t.checker.sink.cfg.CreateTopics {
-		t.block("does not exist, and create_topics = false in [uplink.kafka]", byHand)
+		t.block("does not exist, and create_topics = false in [uplink.kafka]", manualCmd)
 		return
 	}
 	dryRun := t.topic
@@ -220,10 +220,10 @@ func (t *topicCheck) checkCreate(ctx context.Context) {
 	case errors.Is(err, kafka.ErrTooOld):
 		t.add(preflight.Unknown, "does not exist yet, and the brokers have no CreateTopics request; they may create it automatically", "")
 	case errors.Is(err, kerr.TopicAuthorizationFailed), errors.Is(err, kerr.ClusterAuthorizationFailed):
-		t.block("does not exist, and Create is not allowed", byHand+" or "+t.allowCommand("Create"))
+		t.block("does not exist, and Create is not allowed", manualCmd+" or "+t.allowCommand("Create"))
 	case kafka.Code(err) != "":
-		fault, command, _ := strings.Cut(t.checker.sink.createError(t.topic.Name, t.command, err).Error(), ": `kafka-topics")
-		t.block(fault, "`kafka-topics"+command)
+		problem, command, _ := strings.Cut(t.checker.sink.createError(t.topic.Name, t.command, err).Error(), ": `kafka-topics")
+		t.block(problem, "`kafka-topics"+command)
 	default:
 		t.add(preflight.Unknown, "does not exist yet; whether the gateway can create it: "+human.OneLine(err.Error()), "")
 	}
@@ -276,7 +276,7 @@ func (t *topicCheck) checkExisting(ctx context.Context, details *kafka.TopicDeta
 		t.checkRetention(config)
 		t.checkFuture(config)
 	case isDenied || err == nil:
-		t.warnOfUnreadableSettings()
+		t.warnUnreadableConfig()
 	default:
 		t.add(preflight.Unknown, "its size limit and retention: "+human.OneLine(err.Error()), "")
 		t.retimed = append(t.retimed, assumedTooOld)
@@ -295,12 +295,12 @@ func (t *topicCheck) checkInSync(details *kafka.TopicDetails, required int) {
 }
 
 func (t *topicCheck) alterCommand(setting string) string {
-	return t.checker.sink.fillIn(setTopic, requestInfo{topic: t.topic.Name}) + setting + "`"
+	return t.checker.sink.expandHint(alterTopicCmd, requestInfo{topic: t.topic.Name}) + setting + "`"
 }
 
-var assumedTooOld = olderThan(retentionAssumed) + " (unless this gateway has created their topic)"
+var assumedTooOld = olderThan(assumedRetention) + " (unless this gateway has created their topic)"
 
-func (t *topicCheck) warnOfUnreadableSettings() {
+func (t *topicCheck) warnUnreadableConfig() {
 	t.add(preflight.Warning, "does not allow DescribeConfigs, so its size limit and retention are unknown", t.allowCommand("DescribeConfigs"))
 	t.retimed = append(t.retimed, assumedTooOld)
 }
@@ -330,17 +330,17 @@ func (t *topicCheck) checkRetention(config kafka.TopicConfig) {
 		t.add(preflight.OK, "has no age limit, so old records keep their timestamps", "")
 		return
 	}
-	fault, fix := ExplainTimes(t.topic.Name, times, t.checker.sink.cfg.Client.Brokers[0])
-	fault = fmt.Sprintf("%s (%s)", strings.TrimPrefix(fault, fmt.Sprintf("topic %q ", t.topic.Name)), times.Setting)
+	problem, fix := ExplainTimes(t.topic.Name, times, t.checker.sink.cfg.Client.Brokers[0])
+	problem = fmt.Sprintf("%s (%s)", strings.TrimPrefix(problem, fmt.Sprintf("topic %q ", t.topic.Name)), times.Setting)
 	switch {
 	case times.Replaced:
-		t.add(preflight.Warning, fault, fix)
+		t.add(preflight.Warning, problem, fix)
 		t.retimed = append(t.retimed, "all records")
 		return
 	case EndangersTimestamps(times):
-		t.add(preflight.Warning, fault+", so the gateway gives older ones new timestamps", fix)
+		t.add(preflight.Warning, problem+", so the gateway gives older ones new timestamps", fix)
 	default:
-		t.add(preflight.OK, fault, "")
+		t.add(preflight.OK, problem, "")
 	}
 	t.retimed = append(t.retimed, olderThan(times.AgeMax))
 }

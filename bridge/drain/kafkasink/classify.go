@@ -14,7 +14,7 @@ import (
 func classify(err error) error { return classifyBy(err, denied) }
 
 // classifyProduce is like classify, for the result of a batch in a Produce request.
-func classifyProduce(err error) error { return classifyBy(err, produced, denied) }
+func classifyProduce(err error) error { return classifyBy(err, produceKinds, denied) }
 
 // classifyBy takes the kind from the first table that contains the error's code.
 func classifyBy(err error, tables ...map[int16]drain.ErrorKind) error {
@@ -30,7 +30,7 @@ func classifyBy(err error, tables ...map[int16]drain.ErrorKind) error {
 	}
 	for _, kinds := range tables {
 		if kind, ok := kinds[ke.Code]; ok {
-			return &drain.Error{Kind: kind, Reason: ke.Message, Own: own[ke.Code], Err: err}
+			return &drain.Error{Kind: kind, Reason: ke.Message, Own: recordSpecific[ke.Code], Err: err}
 		}
 	}
 	return &drain.Error{Kind: drain.Retry, Reason: ke.Message, Err: err}
@@ -39,8 +39,8 @@ func classifyBy(err error, tables ...map[int16]drain.ErrorKind) error {
 // isFinal reports whether err is an error code that Kafka does not consider retriable.
 func isFinal(err error) bool { return kafka.Code(err) != "" && !kerr.IsRetriable(err) }
 
-// produced maps the error codes for a batch in a Produce request to their kinds.
-var produced = map[int16]drain.ErrorKind{
+// produceKinds maps the error codes for a batch in a Produce request to their kinds.
+var produceKinds = map[int16]drain.ErrorKind{
 	kerr.OutOfOrderSequenceNumber.Code: drain.Misplaced,
 	kerr.DuplicateSequenceNumber.Code:  drain.Misplaced, // see producerBatch.isDuplicate
 	kerr.InvalidProducerEpoch.Code:     drain.Misplaced,
@@ -57,15 +57,15 @@ var produced = map[int16]drain.ErrorKind{
 	kerr.CorruptMessage.Code: drain.Corrupt,
 
 	// These two, like InvalidRequest and UnsupportedVersion, only reach the drain if switching codecs does
-	// not help; see mayRefuseCodec.
+	// not help; see mayBeCodecError.
 	kerr.UnsupportedCompressionType.Code:  drain.Denied,
 	kerr.UnsupportedForMessageFormat.Code: drain.Denied,
 	kerr.InvalidRequiredAcks.Code:         drain.Denied,
 }
 
-// own contains the codes that reject a record because of its own size. INVALID_RECORD is not one of them,
+// recordSpecific contains the codes that reject a record because of its own size. INVALID_RECORD is not one of them,
 // because a topic that validates a schema may return it for every record.
-var own = map[int16]bool{
+var recordSpecific = map[int16]bool{
 	kerr.MessageTooLarge.Code:    true,
 	kerr.RecordListTooLarge.Code: true,
 }

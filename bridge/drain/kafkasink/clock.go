@@ -15,71 +15,71 @@ const (
 	// clockAgeMax is how long an observation of the upstream's time remains valid. It expires because the
 	// upstream's clock may be corrected as well.
 	clockAgeMax = time.Hour
-	// aheadAssumed is the message.timestamp.after.max.ms assumed for topics whose config can't be read. It is
+	// assumedMaxAhead is the message.timestamp.after.max.ms assumed for topics whose config can't be read. It is
 	// the default in Kafka 4.
-	aheadAssumed = time.Hour
-	// hoursGuessedMax is the largest number of hours by which the sink will guess that its clock is ahead,
+	assumedMaxAhead = time.Hour
+	// maxGuessedHours is the largest number of hours by which the sink will guess that its clock is ahead,
 	// which is enough to cover a wrong time zone. A guess that was years too early would be accepted, and
 	// retention would then delete the records immediately.
-	hoursGuessedMax = 24
-	// currentWithin is how close a timestamp must be to the current time to count as current.
-	currentWithin = 2 * time.Second
+	maxGuessedHours = 24
+	// currentTolerance is how close a timestamp must be to the current time to count as current.
+	currentTolerance = 2 * time.Second
 )
 
 // centreClock is the best available estimate of the upstream's time. It advances with the monotonic clock, so
 // it stays correct when the gateway's clock is set. It learns from timestamp rejections and from the arrival
 // times of posts.
 type centreClock struct {
-	own func() time.Time // the gateway's clock
+	local func() time.Time // the gateway's clock
 
 	mu        sync.Mutex
 	time      int64     // upstream time at learnedAt, in Unix milliseconds
 	learnedAt time.Time // zero if never
 	guess     int       // the guessed offset in hours, or 0 if the upstream reported time
-	isTested  bool      // the upstream reported time, or has stored a batch since the guess
+	verified  bool      // the upstream reported time, or has stored a batch since the guess
 	arrival   int64     // upstream time at which the last post arrived, in Unix milliseconds
 	arrivalAt time.Time // when the response to that post was received; zero if never
 }
 
-// ahead returns how far the gateway's clock is ahead of the upstream's, or 0 if unknown. isTested is false
+// ahead returns how far the gateway's clock is ahead of the upstream's, or 0 if unknown. verified is false
 // for a guess that the upstream has not accepted yet.
-func (c *centreClock) ahead() (by time.Duration, isTested bool) {
+func (c *centreClock) ahead() (by time.Duration, verified bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	age := time.Since(c.learnedAt)
 	if age > clockAgeMax {
 		return 0, false
 	}
-	return c.own().Sub(time.UnixMilli(c.time).Add(age)), c.isTested
+	return c.local().Sub(time.UnixMilli(c.time).Add(age)), c.verified
 }
 
 // now returns the upstream's time, or the gateway's if it is unknown.
 func (c *centreClock) now() time.Time {
 	by, _ := c.ahead()
-	return c.own().Add(-by)
+	return c.local().Add(-by)
 }
 
 // isCurrent reports whether all timestamps in a batch match the upstream's current time.
 func (c *centreClock) isCurrent(h *batch.Header) bool {
 	now := c.now()
-	return now.Sub(time.UnixMilli(h.BaseTimestamp)).Abs() < currentWithin && now.Sub(time.UnixMilli(h.MaxTimestamp)).Abs() < currentWithin
+	return now.Sub(time.UnixMilli(h.BaseTimestamp)).Abs() < currentTolerance && now.Sub(time.UnixMilli(h.MaxTimestamp)).Abs() < currentTolerance
 }
 
 // set sets the upstream's time, in Unix milliseconds.
 func (c *centreClock) set(ms int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.time, c.learnedAt, c.guess, c.isTested = ms, time.Now(), 0, true
+	c.time, c.learnedAt, c.guess, c.verified = ms, time.Now(), 0, true
 }
 
-// noteArrival updates the clock from the arrival time of a post. Small differences are ignored, because the
+// observeArrival updates the clock from the arrival time of a post. Small differences are ignored, because the
 // response may have taken several seconds.
-func (c *centreClock) noteArrival(ms int64) {
+func (c *centreClock) observeArrival(ms int64) {
 	c.mu.Lock()
 	c.arrival, c.arrivalAt = ms, time.Now()
 	c.mu.Unlock()
 	by, _ := c.ahead()
-	if by.Abs() >= time.Minute || c.own().Sub(time.UnixMilli(ms)).Abs() >= time.Minute {
+	if by.Abs() >= time.Minute || c.local().Sub(time.UnixMilli(ms)).Abs() >= time.Minute {
 		c.set(ms)
 	}
 }
@@ -93,18 +93,18 @@ func (s *Sink) CentreTime() (now time.Time, ok bool) {
 	return time.UnixMilli(c.arrival).Add(time.Since(c.arrivalAt)), !c.arrivalAt.IsZero()
 }
 
-// noteStored records that the upstream has stored a batch.
-func (c *centreClock) noteStored() {
+// markVerified records that the upstream has stored a batch.
+func (c *centreClock) markVerified() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.isTested = true
+	c.verified = true
 }
 
 // guessEarlier moves the estimate back by an hour, after the upstream has rejected it without reporting its
-// own time. The argument is what ahead returned when the batch was sent. After hoursGuessedMax guesses, it
+// own time. The argument is what ahead returned when the batch was sent. After maxGuessedHours guesses, it
 // starts over.
 func (c *centreClock) guessEarlier(former time.Duration) {
-	if by, _ := c.ahead(); (by - former).Abs() >= currentWithin {
+	if by, _ := c.ahead(); (by - former).Abs() >= currentTolerance {
 		return // another rejection has already changed it
 	}
 	c.mu.Lock()
@@ -112,8 +112,8 @@ func (c *centreClock) guessEarlier(former time.Duration) {
 	if time.Since(c.learnedAt) > clockAgeMax {
 		c.guess = 0
 	}
-	c.guess = (c.guess + 1) % (hoursGuessedMax + 1)
-	c.time, c.learnedAt, c.isTested = c.own().Add(-time.Duration(c.guess)*time.Hour).UnixMilli(), time.Now(), false
+	c.guess = (c.guess + 1) % (maxGuessedHours + 1)
+	c.time, c.learnedAt, c.verified = c.local().Add(-time.Duration(c.guess)*time.Hour).UnixMilli(), time.Now(), false
 }
 
 // brokerTime derives a broker's time, in Unix milliseconds, from the range of timestamps that it accepts. The
@@ -130,7 +130,7 @@ func brokerTime(accepted kafka.TimeRange, aheadMax time.Duration) int64 {
 	case aheadMax > 0:
 		return to - aheadMax.Milliseconds()
 	}
-	return to - min(aheadAssumed.Milliseconds(), (to-from)/2)
+	return to - min(assumedMaxAhead.Milliseconds(), (to-from)/2)
 }
 
 // reportedLimits derives a broker's limits from the range of timestamps that it accepts. aheadMax is as for
@@ -146,8 +146,8 @@ func reportedLimits(accepted kafka.TimeRange, aheadMax time.Duration) *drain.Tim
 	return &drain.TimeLimits{Age: limit(now - accepted.From), Ahead: limit(accepted.To - now)} // subtracting undoes any overflow
 }
 
-// noteTimes records in p how the timestamps in its header h relate to the upstream's time.
-func (s *Sink) noteTimes(p *producerBatch, h *batch.Header) {
+// recordTimes records in p how the timestamps in its header h relate to the upstream's time.
+func (s *Sink) recordTimes(p *producerBatch, h *batch.Header) {
 	p.latest, p.isCurrent = h.MaxTimestamp, s.clock.isCurrent(h)
 	p.clockAhead, _ = s.clock.ahead()
 }
@@ -156,7 +156,7 @@ func (s *Sink) noteTimes(p *producerBatch, h *batch.Header) {
 // broker did not report a range. It returns the name of the topic config that explains the rejection, and the
 // reported limits, if any.
 func (s *Sink) learnTime(p *producerBatch, accepted kafka.TimeRange) (setting string, limits *drain.TimeLimits) {
-	config := s.topics.refuseTimes(p.sender.to.Topic)
+	config := s.topics.markTimesRejected(p.sender.to.Topic)
 	isReported := accepted != kafka.TimeRange{}
 	if isReported {
 		s.clock.set(brokerTime(accepted, config.AheadMax))

@@ -59,21 +59,21 @@ func TestWrongClock(t *testing.T) {
 		ahead         time.Duration
 		before, after int64
 		isTerse       bool // the broker does not report its time
-		hidesSettings bool
+		hidesConfig   bool
 		records       int // per batch; defaults to 10
 	}{
 		"two hours":               {ahead: 2 * time.Hour, before: math.MaxInt64, after: hourMs},
 		"years":                   {ahead: years, before: math.MaxInt64, after: hourMs},
 		"years, two limits":       {ahead: years, before: hourMs, after: hourMs},
 		"behind":                  {ahead: -3 * time.Hour, before: hourMs, after: math.MaxInt64},
-		"config is hidden":        {ahead: 2 * time.Hour, before: math.MaxInt64, after: hourMs, hidesSettings: true},
+		"config is hidden":        {ahead: 2 * time.Hour, before: math.MaxInt64, after: hourMs, hidesConfig: true},
 		"multi-megabyte response": {ahead: 2 * time.Hour, before: math.MaxInt64, after: hourMs, records: 9000},
 		"time is not reported":    {ahead: 10 * time.Hour, before: hourMs, after: 60_000, isTerse: true},
 	} {
 		run(t, name, func(t *testing.T) {
 			c, log := fakeTopic(t, 0, kfake.MaxVersions(kversion.Stable()))
 			refusals := c.limitTimes(tt.before, tt.after, tt.isTerse)
-			if tt.hidesSettings {
+			if tt.hidesConfig {
 				c.fail(kerr.TopicAuthorizationFailed, kmsg.DescribeConfigs)
 			}
 			var ahead atomic.Int64
@@ -97,7 +97,7 @@ func TestWrongClock(t *testing.T) {
 			g.Stop()
 			c.expectAll(log)
 			c.expectTimes(log)
-			g.expectQuarantined()
+			g.expectDeadLetters()
 			if n := refusals.Load(); n > 20 || n > 2 && !tt.isTerse {
 				t.Errorf("got %d rejections, want a few", n)
 			}

@@ -78,7 +78,7 @@ func TestCrashDuringRefusals(t *testing.T) {
 			log := c.newLog(0)
 			log.Codec, log.Bytes = metadata.CodecNone, 50
 			defer c.failProduce(kerr.InvalidRecord, -1, hasRecord(t, log.Fill(t, 1, 20), 7)).Remove()
-			c.drain(c.crash(crash, setup{}, log)(crash.At%2 == 0), log).expectQuarantined(log.ID.String() + "@7-7 INVALID_RECORD")
+			c.drain(c.crash(crash, setup{}, log)(crash.At%2 == 0), log).expectDeadLetters(log.ID.String() + "@7-7 INVALID_RECORD")
 			c.expectAll(log, 7)
 		})
 	})
@@ -126,7 +126,7 @@ func TestCutAtEveryStep(t *testing.T) {
 
 // Two gateways start from copies of a disk whose log is partly drained. The records on both disks arrive
 // exactly once, as do the records that each gateway appends later.
-func TestCopiedCard(t *testing.T) {
+func TestCopiedDisk(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c := newCentre(t)
 		first := c.newLog(3)

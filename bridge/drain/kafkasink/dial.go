@@ -80,7 +80,7 @@ func (s *Sink) runBrokerSender(ctx context.Context, key connKey, d *dial) {
 	if errors.Is(err, kafka.ErrTimeout) {
 		d.broker.window.timedOut()
 	}
-	d.broker.end(err)
+	d.broker.shutdown(err)
 }
 
 // window returns the window for a connection. It is reused by the next connection with the same key.

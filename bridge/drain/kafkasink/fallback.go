@@ -17,8 +17,8 @@ import (
 // own.
 func (s *Sink) Fallbacks() *drain.Fallbacks { return &s.fallbacks }
 
-// noteFeatures sets or clears the fallbacks implied by the brokers' metadata and API versions.
-func (s *Sink) noteFeatures(ctx context.Context, cluster *kafka.Cluster) {
+// updateFallbacks sets or clears the fallbacks implied by the brokers' metadata and API versions.
+func (s *Sink) updateFallbacks(ctx context.Context, cluster *kafka.Cluster) {
 	update := func(name string, isMissing bool, detail string) {
 		if isMissing {
 			s.fallbacks.Set(name, "", detail)

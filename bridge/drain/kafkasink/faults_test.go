@@ -158,7 +158,7 @@ func TestForgottenProducerGetsNewID(t *testing.T) {
 }
 
 // After 12 hours without a record, the gateway looks up its upstream position before sending the next one.
-func TestLookupAfterLongPause(t *testing.T) {
+func TestLookupAfterLongIdle(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 3)
 		var ahead atomic.Int64

@@ -13,40 +13,40 @@ import (
 	"cistern/bridge/kafka"
 )
 
-// advice explains an error to an operator: what is wrong and how to fix it. Placeholders in braces are
-// expanded by fillIn. Commands for the operator to copy are in backquotes.
-type advice struct{ fault, cure string }
+// errorHint explains an error to an operator: what is wrong and how to fix it. Placeholders in braces are
+// expanded by expandHint. Commands for the operator to copy are in backquotes.
+type errorHint struct{ problem, fix string }
 
 const (
-	onServer = ".sh --bootstrap-server {server} "
-	allow    = "`kafka-acls" + onServer + "--add --allow-principal {principal} "
-	prefixed = " --resource-pattern-type prefixed`"
-	setTopic = "`kafka-configs" + onServer + "--alter --entity-type topics --entity-name {topic} --add-config "
-	describe = "`kafka-topics" + onServer + "--describe --topic {topic}`"
-	fewISR   = `fewer replicas of topic "{topic}" are in sync than its min.insync.replicas`
+	serverFlag    = ".sh --bootstrap-server {server} "
+	allowCmd      = "`kafka-acls" + serverFlag + "--add --allow-principal {principal} "
+	prefixedFlag  = " --resource-pattern-type prefixed`"
+	alterTopicCmd = "`kafka-configs" + serverFlag + "--alter --entity-type topics --entity-name {topic} --add-config "
+	describeCmd   = "`kafka-topics" + serverFlag + "--describe --topic {topic}`"
+	tooFewISR     = `fewer replicas of topic "{topic}" are in sync than its min.insync.replicas`
 )
 
-// adviceByCode maps Kafka error codes to hints.
-var adviceByCode = map[int16]advice{
+// hintsByCode maps Kafka error codes to hints.
+var hintsByCode = map[int16]errorHint{
 	kerr.TopicAuthorizationFailed.Code: {`no permission to write to upstream topic "{topic}" for {user}`,
-		allow + "--operation Write --operation Read --topic {topic}`"},
+		allowCmd + "--operation Write --operation Read --topic {topic}`"},
 	kerr.ClusterAuthorizationFailed.Code: {"no permission to get a producer id, which prevents duplicates upstream, for {user}",
-		`set mode = "at_least_once" in [uplink.kafka], or allow it: ` + allow + "--operation IdempotentWrite --cluster`"},
+		`set mode = "at_least_once" in [uplink.kafka], or allow it: ` + allowCmd + "--operation IdempotentWrite --cluster`"},
 	kerr.GroupAuthorizationFailed.Code: {"no permission to use a group, which stores a lease upstream, for {user}",
-		allow + "--operation Read --group " + groupPrefix + prefixed},
+		allowCmd + "--operation Read --group " + groupPrefix + prefixedFlag},
 	kerr.UnsupportedCompressionType.Code: {`the upstream rejects the records for topic "{topic}" with every codec, and also without compression`,
-		"read the log of the topic's leader: " + describe},
-	kerr.MessageTooLarge.Code:    {`topic "{topic}" does not accept a batch this large`, setTopic + "max.message.bytes=4194304`"},
-	kerr.RecordListTooLarge.Code: {`a batch is larger than a segment of topic "{topic}"`, setTopic + "segment.bytes=1073741824`"},
+		"read the log of the topic's leader: " + describeCmd},
+	kerr.MessageTooLarge.Code:    {`topic "{topic}" does not accept a batch this large`, alterTopicCmd + "max.message.bytes=4194304`"},
+	kerr.RecordListTooLarge.Code: {`a batch is larger than a segment of topic "{topic}"`, alterTopicCmd + "segment.bytes=1073741824`"},
 	kerr.InvalidTimestamp.Code: {`topic "{topic}" does not accept records this old, or this far in the future`,
-		"check this gateway's clock, or raise the limit: " + setTopic + "{time setting}=9223372036854775807`"},
-	kerr.InvalidRecord.Code:                {`a record is invalid under the config of topic "{topic}"`, "check the config: " + describe},
-	kerr.NotEnoughReplicas.Code:            {fewISR, "start the brokers that are missing from the ISR: " + describe},
-	kerr.NotEnoughReplicasAfterAppend.Code: {fewISR, "start the brokers that are missing from the ISR: " + describe},
-	kerr.LeaderNotAvailable.Code:           {`a partition of topic "{topic}" has no leader`, "start the brokers that are missing from the ISR: " + describe},
-	kerr.RequestTimedOut.Code:              {`the replicas of topic "{topic}" don't respond to their leader in time`, "check for slow or missing brokers: " + describe},
-	kerr.KafkaStorageError.Code:            {`a broker can't write topic "{topic}" to its disk`, "check whether that disk is full, and read the log of the topic's leader: " + describe},
-	kerr.ThrottlingQuotaExceeded.Code:      {"the upstream quota for {user} is used up", "`kafka-configs" + onServer + "--describe --entity-type users`"},
+		"check this gateway's clock, or raise the limit: " + alterTopicCmd + "{time setting}=9223372036854775807`"},
+	kerr.InvalidRecord.Code:                {`a record is invalid under the config of topic "{topic}"`, "check the config: " + describeCmd},
+	kerr.NotEnoughReplicas.Code:            {tooFewISR, "start the brokers that are missing from the ISR: " + describeCmd},
+	kerr.NotEnoughReplicasAfterAppend.Code: {tooFewISR, "start the brokers that are missing from the ISR: " + describeCmd},
+	kerr.LeaderNotAvailable.Code:           {`a partition of topic "{topic}" has no leader`, "start the brokers that are missing from the ISR: " + describeCmd},
+	kerr.RequestTimedOut.Code:              {`the replicas of topic "{topic}" don't respond to their leader in time`, "check for slow or missing brokers: " + describeCmd},
+	kerr.KafkaStorageError.Code:            {`a broker can't write topic "{topic}" to its disk`, "check whether that disk is full, and read the log of the topic's leader: " + describeCmd},
+	kerr.ThrottlingQuotaExceeded.Code:      {"the upstream quota for {user} is used up", "`kafka-configs" + serverFlag + "--describe --entity-type users`"},
 	kerr.InvalidTopicException.Code:        {`the upstream does not accept the topic name "{topic}"`, "set topic in [uplink.kafka], or rename the stream"},
 }
 
@@ -57,51 +57,51 @@ type requestInfo struct {
 	timeSetting string // the topic limit that caused INVALID_TIMESTAMP, or "" if unknown
 }
 
-// advisedError wraps an error with a message written for operators.
-type advisedError struct {
+// hintedError wraps an error with a message written for operators.
+type hintedError struct {
 	text  string
 	cause error
 }
 
-func (e *advisedError) Error() string { return e.text }
-func (e *advisedError) Unwrap() error { return e.cause }
+func (e *hintedError) Error() string { return e.text }
+func (e *hintedError) Unwrap() error { return e.cause }
 
-// advise wraps err with its hint, if it has one.
-func (s *Sink) advise(err error, info requestInfo) error {
-	if _, done := errors.AsType[*advisedError](err); done || err == nil {
+// withHint wraps err with its hint, if it has one.
+func (s *Sink) withHint(err error, info requestInfo) error {
+	if _, done := errors.AsType[*hintedError](err); done || err == nil {
 		return err
 	}
-	a, ok := info.advice(err)
+	a, ok := info.hint(err)
 	if !ok {
 		return err
 	}
-	fault, cure := s.fillIn(a.fault, info), s.fillIn(a.cure, info)
-	if strings.Contains(a.cure, allow) {
-		cure = s.cfg.Client.PermissionFix(cure)
+	problem, fix := s.expandHint(a.problem, info), s.expandHint(a.fix, info)
+	if strings.Contains(a.fix, allowCmd) {
+		fix = s.cfg.Client.PermissionFix(fix)
 	}
-	text := fmt.Sprintf("%s: %s (%v)", fault, cure, err)
+	text := fmt.Sprintf("%s: %s (%v)", problem, fix, err)
 	if code := kafka.Code(err); code != "" && !errors.Is(err, kerr.InvalidRecord) { // for INVALID_RECORD, the reason is only in the broker's message
-		text = fmt.Sprintf("%s (%s): %s", fault, code, cure)
+		text = fmt.Sprintf("%s (%s): %s", problem, code, fix)
 	}
-	return &advisedError{text, err}
+	return &hintedError{text, err}
 }
 
-func (info requestInfo) advice(err error) (advice, bool) {
+func (info requestInfo) hint(err error) (errorHint, bool) {
 	is := func(e error) bool { return errors.Is(err, e) }
 	switch {
 	case is(kafka.ErrTooOld), is(kerr.UnsupportedVersion), is(kerr.InvalidRequest), is(kerr.UnsupportedForMessageFormat):
 		return info.unsupported(), true
 	case is(kafka.ErrNoBroker):
-		return advice{}, false // the uplink is down
+		return errorHint{}, false // the uplink is down
 	}
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
-		return advice{"an upstream broker can't be reached at its advertised address", "start that broker, or correct its advertised.listeners"}, true
+		return errorHint{"an upstream broker can't be reached at its advertised address", "start that broker, or correct its advertised.listeners"}, true
 	}
 	if ke, ok := errors.AsType[*kerr.Error](err); ok {
-		a, ok := adviceByCode[ke.Code]
+		a, ok := hintsByCode[ke.Code]
 		return a, ok
 	}
-	return advice{}, false
+	return errorHint{}, false
 }
 
 // connectError adds a hint to err, a failure to connect to the cluster, if it suggests that this gateway is
@@ -134,16 +134,16 @@ func (s *Sink) connectError(err error) error {
 }
 
 // unsupported returns the hint for brokers that reject a request type without giving a reason. By this point
-// they have also rejected uncompressed batches; see mayRefuseCodec.
-func (info requestInfo) unsupported() advice {
+// they have also rejected uncompressed batches; see mayBeCodecError.
+func (info requestInfo) unsupported() errorHint {
 	if info.mode == ModeAtLeastOnce {
-		return advice{"the upstream brokers reject this gateway's requests", "read their log, or use Kafka 2.8 or later"}
+		return errorHint{"the upstream brokers reject this gateway's requests", "read their log, or use Kafka 2.8 or later"}
 	}
-	return advice{"the upstream brokers don't seem to accept producer ids", `set mode = "at_least_once" in [uplink.kafka]`}
+	return errorHint{"the upstream brokers don't seem to accept producer ids", `set mode = "at_least_once" in [uplink.kafka]`}
 }
 
-// fillIn expands the placeholders in the text of a hint.
-func (s *Sink) fillIn(text string, info requestInfo) string {
+// expandHint expands the placeholders in the text of a hint.
+func (s *Sink) expandHint(text string, info requestInfo) string {
 	user, principal := s.cfg.Client.Principal()
 	return strings.NewReplacer("{server}", s.cfg.Client.Brokers[0], "{topic}", info.topic, "{user}", user, "{principal}", principal,
 		"{time setting}", cmp.Or(info.timeSetting, "message.timestamp.after.max.ms")).Replace(text)

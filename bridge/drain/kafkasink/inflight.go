@@ -14,8 +14,8 @@ const throttleShownFor = 10 * time.Second
 
 const quotaBottleneck = "Kafka throttles this gateway: raise its quota, producer_byte_rate or request_percentage, with kafka-configs.sh"
 
-// describeWaiting fills in u.Awaited and u.Bottleneck from the state of the Produce connections.
-func (s *Sink) describeWaiting(u *status.Uplink) {
+// describeInFlight fills in u.Awaited and u.Bottleneck from the state of the Produce connections.
+func (s *Sink) describeInFlight(u *status.Uplink) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, d := range s.dials {
@@ -40,8 +40,8 @@ func (s *Sink) describeWaiting(u *status.Uplink) {
 	}
 }
 
-// speedKeptFor is how long a measurement stays valid while requests are too small to produce a new one.
-const speedKeptFor = time.Minute
+// speedTTL is how long a measurement stays valid while requests are too small to produce a new one.
+const speedTTL = time.Minute
 
 // speed is a transfer rate that the link has achieved. It errs on the low side, because response times
 // include queueing.
@@ -50,12 +50,12 @@ type speed struct {
 	at             time.Time
 }
 
-// note updates the rate from a request's response time. Small requests say nothing about the link's rate.
-func (s *speed) note(bytes int, took time.Duration) {
+// observe updates the rate from a request's response time. Small requests say nothing about the link's rate.
+func (s *speed) observe(bytes int, took time.Duration) {
 	switch {
 	case bytes >= WindowBytesMin:
 		*s = speed{float64(bytes) / max(took, time.Millisecond).Seconds(), time.Now()}
-	case time.Since(s.at) >= speedKeptFor:
+	case time.Since(s.at) >= speedTTL:
 		*s = speed{}
 	}
 }

@@ -63,11 +63,11 @@ func TestTransferTimeFollowsTheLink(t *testing.T) {
 			{large / 2, time.Second, 2 * time.Second},
 			{large / 2, 10 * time.Second, 20 * time.Second},
 			{1000, time.Second, 20 * time.Second},
-			{1000, speedKeptFor, 100 * time.Second},
+			{1000, speedTTL, 100 * time.Second},
 		} {
 			r, _ := w.sent(step.bytes)
 			time.Sleep(step.took)
-			w.answered(r)
+			w.completed(r)
 			if got := w.transferTime(large); got != step.want {
 				t.Errorf("after %d bytes in %s: got %s, want %s", step.bytes, step.took, got, step.want)
 			}

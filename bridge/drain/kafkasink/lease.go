@@ -67,19 +67,19 @@ func (p centrePartition) oldAge(ctx context.Context) time.Duration {
 // errOtherProducer aborts an attempt whose lease belongs to a producer ID that the flow no longer uses.
 var errOtherProducer = errors.New("the producer id changed while the lease was being acquired")
 
-// takeLease prepares a sender for old records by acquiring the flow's lease and then looking up the position.
+// acquireLease prepares a sender for old records by acquiring the flow's lease and then looking up the position.
 // Without a lease, two gateways could both send a record, and the upstream would not recognize the duplicate.
-func (p centrePartition) takeLease(ctx context.Context, newSender *sender, c *drain.Cursor, opening drain.Opening, up drain.Upstream) error {
+func (p centrePartition) acquireLease(ctx context.Context, newSender *sender, c *drain.Cursor, opening drain.Opening, up drain.Upstream) error {
 	r := p.register(c.Producer)
-	taken, found, err := p.sink.old.leases.Take(ctx, r.group, r, p.sink.background, func() {
+	acquired, found, err := p.sink.old.leases.Acquire(ctx, r.group, r, p.sink.background, func() {
 		if opening.Waiter != nil {
 			opening.Waiter.Wait("another gateway drains these records")
 		}
 	})
-	if err != nil && !p.sink.canGoWithoutLease(err) {
+	if err != nil && !p.sink.canSendWithoutLease(err) {
 		return err
 	}
-	if taken == nil { // canGoWithoutLease allowed it
+	if acquired == nil { // canSendWithoutLease allowed it
 		return nil
 	}
 	if found != nil && *found != lease.None {
@@ -89,15 +89,15 @@ func (p centrePartition) takeLease(ctx context.Context, newSender *sender, c *dr
 		}
 	}
 	if found != nil && err == nil {
-		err = taken.Save(ctx, c.Mark())
+		err = acquired.Save(ctx, c.Mark())
 	}
 	if err != nil {
-		taken.Leave()
+		acquired.Leave()
 		return err
 	}
 	p.sink.fallbacks.Clear(drain.NoLeases, "")
-	newSender.lease = taken
-	taken.Watch(newSender.halt)
+	newSender.lease = acquired
+	acquired.Watch(newSender.halt)
 	return nil
 }
 
@@ -113,10 +113,10 @@ func (s *Sink) background(run func(context.Context)) error {
 	return nil
 }
 
-// canGoWithoutLease reports whether old records may be sent without a lease after err prevented the gateway
+// canSendWithoutLease reports whether old records may be sent without a lease after err prevented the gateway
 // from acquiring one. That is the case if the cluster has no consumer groups or rejects this group, or if the
 // coordinator has been unavailable for coordinatorTimeout.
-func (s *Sink) canGoWithoutLease(err error) bool {
+func (s *Sink) canSendWithoutLease(err error) bool {
 	o := &s.old
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -131,24 +131,24 @@ func (s *Sink) canGoWithoutLease(err error) bool {
 	if !isRejected && !staysUnavailable {
 		return false
 	}
-	reason := fmt.Sprintf("records of long outages arrive twice if two gateways drain them: %v", s.adviseLease(err))
+	reason := fmt.Sprintf("records of long outages arrive twice if two gateways drain them: %v", s.withLeaseHint(err))
 	if s.fallbacks.Set(drain.NoLeases, "", reason) {
 		s.cfg.Logger.Warn("old records are sent without a lease", "reason", reason)
 	}
 	return true
 }
 
-// adviseLease is the variant of Sink.advise for lease requests. The usual hint for an unsupported request is
+// withLeaseHint is the variant of Sink.withHint for lease requests. The usual hint for an unsupported request is
 // about producer IDs and would be misleading here.
-func (s *Sink) adviseLease(err error) error {
+func (s *Sink) withLeaseHint(err error) error {
 	if errors.Is(err, kerr.GroupAuthorizationFailed) || errors.Is(err, kerr.TopicAuthorizationFailed) {
-		return s.advise(err, requestInfo{})
+		return s.withHint(err, requestInfo{})
 	}
 	return err
 }
 
-// errLeaseNotKept is returned for a cluster that accepts offset commits but does not return their metadata.
-var errLeaseNotKept = &drain.Error{Kind: drain.Denied, Err: errors.New("the cluster does not keep the metadata of committed offsets")}
+// errLeaseNotStored is returned for a cluster that accepts offset commits but does not return their metadata.
+var errLeaseNotStored = &drain.Error{Kind: drain.Denied, Err: errors.New("the cluster does not keep the metadata of committed offsets")}
 
 // groupRegister stores a lease entry as the committed offset of a consumer group without members. It
 // implements lease.Register.
@@ -181,16 +181,16 @@ func (r *groupRegister) Read(ctx context.Context) (lease.Entry, error) {
 		return lease.None, err
 	}
 	r.at = at
-	entry := entryOf(at)
+	entry := decodeEntry(at)
 	r.hasEntry = r.hasEntry || entry != lease.None
 	if r.hasWritten && !r.hasEntry { // otherwise the lease would be claimed over and over
-		return lease.None, errLeaseNotKept
+		return lease.None, errLeaseNotStored
 	}
 	return entry, nil
 }
 
-// entryOf decodes the lease entry stored in a committed offset.
-func entryOf(at kafka.GroupOffset) lease.Entry {
+// decodeEntry decodes the lease entry stored in a committed offset.
+func decodeEntry(at kafka.GroupOffset) lease.Entry {
 	var n leaseMetadata
 	if at.Offset < 0 || json.Unmarshal([]byte(at.Metadata), &n) != nil {
 		return lease.None
@@ -232,14 +232,14 @@ func (p centrePartition) committed(ctx context.Context, group string) (at kafka.
 
 // retryBusy retries try for up to busyTimeout while the coordinator is busy or has just moved.
 func retryBusy(ctx context.Context, try func() error) error {
-	end := time.Now().Add(busyTimeout)
-	pause := retry.Backoff{Min: busyBackoffMin, Max: busyBackoffMax}
+	deadline := time.Now().Add(busyTimeout)
+	backoff := retry.Backoff{Min: busyBackoffMin, Max: busyBackoffMax}
 	for {
 		err := try()
-		if err == nil || !isBusy(err) || time.Now().After(end) {
+		if err == nil || !isBusy(err) || time.Now().After(deadline) {
 			return err
 		}
-		if pause.Sleep(ctx) != nil {
+		if backoff.Sleep(ctx) != nil {
 			return err
 		}
 	}
@@ -256,9 +256,9 @@ func (s *sender) reportToLease(p *producerBatch, h *batch.Header) {
 		switch {
 		case !p.sent: // the lease counts only sent batches
 		case err == nil:
-			s.lease.Answered(lease.Mark{Position: next, CentreOffset: centreOffset, Anchored: true})
+			s.lease.Acked(lease.Mark{Position: next, CentreOffset: centreOffset, Anchored: true})
 		case kafka.Code(err) == "":
-			s.lease.Unanswered()
+			s.lease.ResponseLost()
 		default:
 			s.lease.Refused()
 		}

@@ -216,7 +216,7 @@ func TestLiveReadingsArriveWithinTwoRoundTrips(t *testing.T) {
 }
 
 // A stream with a backlog keeps the link's queue so short that another stream's records arrive within a few seconds.
-func TestBacklogDelaysOtherStreamLittle(t *testing.T) {
+func TestBacklogBarelyDelaysOtherStream(t *testing.T) {
 	t.Parallel()
 	for linkName, limit := range map[string]time.Duration{"LTE": 4 * time.Second, "satellite": 7 * time.Second} {
 		run(t, linkName, func(t *testing.T) {
@@ -240,7 +240,7 @@ func TestBacklogDelaysOtherStreamLittle(t *testing.T) {
 
 // Without sequence numbers, or once it has forgotten the producer, a broker would store a batch that follows
 // a rejected one. That batch is already on the wire, but its request must never be completed.
-func TestBatchBehindRejectedOneIsNotStored(t *testing.T) {
+func TestBatchAfterRejectedOneIsNotStored(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"old records", "at_least_once"} {
 		run(t, name, func(t *testing.T) {

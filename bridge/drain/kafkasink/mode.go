@@ -101,7 +101,7 @@ func rejectsProducerIDs(err error) bool {
 // batch with a producer ID. If that is rejected too, it switches back to sequence mode. The result reports
 // whether the batch should be resent immediately.
 func (s *Sink) tryOtherMode(used Mode, cause error) bool {
-	if s.cfg.Mode != ModeAuto || s.hasNumbered.Load() {
+	if s.cfg.Mode != ModeAuto || s.acceptsProducerIDs.Load() {
 		return false
 	}
 	before := s.uplink.chosen.Load()

@@ -31,14 +31,14 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 	at := topic.Partitions[to.Partition]
 	if at.Err != nil || at.Leader < 0 {
 		s.topics.setStale(name)
-		return nil, classify(s.advise(kerr.LeaderNotAvailable, requestInfo{topic: name}))
+		return nil, classify(s.withHint(kerr.LeaderNotAvailable, requestInfo{topic: name}))
 	}
 	mode := s.uplink.chosen.Load().mode
 	target := centrePartition{sink: s, leader: at.Leader, to: to}
 	newSender, err := target.open(ctx, c, opening, mode)
 	if err != nil {
 		s.topics.setStale(name) // the partition may have a new leader
-		return nil, classify(s.advise(err, requestInfo{topic: name, mode: mode}))
+		return nil, classify(s.withHint(err, requestInfo{topic: name, mode: mode}))
 	}
 	return newSender, nil
 }
@@ -69,7 +69,7 @@ func (p centrePartition) open(ctx context.Context, c *drain.Cursor, opening drai
 		newSender.remembers, newSender.old = up.Remembers, opening.Old
 	}
 	if newSender.old {
-		err = p.takeLease(ctx, newSender, c, opening, up)
+		err = p.acquireLease(ctx, newSender, c, opening, up)
 	}
 	return newSender, err
 }

@@ -34,14 +34,14 @@ func hasRecord(t *testing.T, log *sinktest.Log, offset int64) func(b []byte) boo
 
 // The dead-letter queue holds a rejected record as it was stored, even though it was sent with a different
 // timestamp.
-func TestPoisonRecordIsQuarantined(t *testing.T) {
+func TestPoisonRecordIsDeadLettered(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 4)
 		appendAt(t, log, 10, time.UnixMilli(1))
 		c.failProduce(kerr.InvalidRecord, -1, hasRecord(t, log, 45))
 		g := c.drain(setup{}, log.Fill(t, 8, 10))
 		c.expectAll(log, 45)
-		g.expectQuarantined("t/0@45-45 INVALID_RECORD")
+		g.expectDeadLetters("t/0@45-45 INVALID_RECORD")
 		for r, err := range batch.Records(g.Quarantine.Get("t/0@45-45 INVALID_RECORD").Batch, batch.DecodedBytesMax) {
 			if err != nil || r.Offset != 45 || r.Timestamp != 1 || !bytes.Equal(r.Value, log.Value(45)) {
 				t.Errorf("record in the dead-letter queue: got %+v, %v; want the record at offset 45 unchanged", r, err)
@@ -67,21 +67,21 @@ func TestTopicRefusesAllRecords(t *testing.T) {
 	})
 }
 
-func TestRecordAboveTopicLimitIsQuarantined(t *testing.T) {
+func TestRecordAboveTopicLimitIsDeadLettered(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 3, kfake.BrokerConfigs(map[string]string{"message.max.bytes": "20000"}))
 		appendLarge(t, log, 30_000)
-		c.drain(setup{}, log.Fill(t, 3, 10)).expectQuarantined("t/0@30-30 MESSAGE_TOO_LARGE")
+		c.drain(setup{}, log.Fill(t, 3, 10)).expectDeadLetters("t/0@30-30 MESSAGE_TOO_LARGE")
 		c.expectAll(log, 30)
 	})
 }
 
-func TestBitFlipOnFlash(t *testing.T) {
+func TestBitFlipOnDisk(t *testing.T) {
 	for _, at := range []int{18, 22, 30, 44, batch.HeaderLen + 5} { // CRC, attributes, time, producer, records
 		run(t, fmt.Sprintf("byte %d", at), func(t *testing.T) {
 			c, log := fakeTopic(t, 10)
 			log.Damage(40, at)
-			c.drain(setup{}, log).expectQuarantined("t/0@40-49 DAMAGED_ON_FLASH")
+			c.drain(setup{}, log).expectDeadLetters("t/0@40-49 DAMAGED_ON_FLASH")
 			c.expect("t", 0, slices.Delete(log.Values(), 40, 50))
 		})
 	}
@@ -93,7 +93,7 @@ func TestBitFlipOnUplink(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 10)
 		c.failProduce(kerr.CorruptMessage, 4, nil)
-		c.drain(setup{}, log).expectQuarantined()
+		c.drain(setup{}, log).expectDeadLetters()
 		c.expectAll(log)
 	})
 }

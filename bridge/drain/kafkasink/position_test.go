@@ -209,7 +209,7 @@ func TestScanEndsOnSlowLink(t *testing.T) {
 
 // A lost response does not stop a gateway that lacks the READ permission. It resends its merged batch with
 // the same boundaries, even though the backlog has grown by then.
-func TestLostResponseWithoutReadRight(t *testing.T) {
+func TestLostResponseWithoutReadPermission(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 3)
 		fault := c.fail(kerr.TopicAuthorizationFailed, kmsg.Fetch, kmsg.DescribeProducers)

@@ -35,7 +35,7 @@ func (s *Sink) Post(ctx context.Context, topic, key string, value []byte) error 
 	if err != nil {
 		s.posts.Delete(topic) // a partition may have a new leader
 	}
-	return classifyProduce(s.advise(err, requestInfo{topic: topic, mode: ModeAtLeastOnce}))
+	return classifyProduce(s.withHint(err, requestInfo{topic: topic, mode: ModeAtLeastOnce}))
 }
 
 // postTarget is a topic that Post writes to.
@@ -55,7 +55,7 @@ func (s *Sink) post(ctx context.Context, name, key string, value []byte) error {
 		to = postTarget{topic, metadata.CodecGzip}
 	}
 	err := s.producePost(ctx, to, key, value)
-	if to.codec != metadata.CodecNone && mayRefuseCodec(err) {
+	if to.codec != metadata.CodecNone && mayBeCodecError(err) {
 		to.codec = metadata.CodecNone
 		err = s.producePost(ctx, to, key, value)
 	}
@@ -79,7 +79,7 @@ func (s *Sink) producePost(ctx context.Context, to postTarget, key string, value
 	r := s.client.Produce(ctx, to.Partitions[partition].Leader, kafka.Batch{Topic: to.Name, Partition: partition, Bytes: b})
 	switch {
 	case r.LogAppendTime > 0:
-		s.clock.noteArrival(r.LogAppendTime)
+		s.clock.observeArrival(r.LogAppendTime)
 	case r.Accepted != kafka.TimeRange{}:
 		s.clock.set(brokerTime(r.Accepted, 0))
 	}
@@ -117,8 +117,8 @@ func (s *Sink) openPosts(ctx context.Context, name string) (kafka.Topic, error) 
 	if err := s.createError(name, command, err); err != nil {
 		return topic, err
 	}
-	for end := time.Now().Add(createdTimeout); ; {
-		if topic, err = s.postTopic(ctx, name); err == nil || time.Now().After(end) || retry.Sleep(ctx, RefreshIntervalMin) != nil {
+	for deadline := time.Now().Add(createdTimeout); ; {
+		if topic, err = s.postTopic(ctx, name); err == nil || time.Now().After(deadline) || retry.Sleep(ctx, RefreshIntervalMin) != nil {
 			return topic, err
 		}
 	}

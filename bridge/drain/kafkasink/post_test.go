@@ -56,7 +56,7 @@ func TestPost(t *testing.T) {
 }
 
 // An upstream that rejects posts still receives all records. The error suggests a command as the fix.
-func TestPostRefused(t *testing.T) {
+func TestPostRejected(t *testing.T) {
 	const topic = "cistern.status"
 	refuseProduce := func(e *kerr.Error) func(*testCentre) {
 		return func(c *testCentre) {

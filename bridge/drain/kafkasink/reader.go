@@ -29,9 +29,9 @@ func optional(err error) error {
 	return err
 }
 
-// hint handles the error of a request that is only an optimization. It is like optional, but any
+// bestEffort handles the error of a request that is only an optimization. It is like optional, but any
 // non-retriable error code also counts as unavailable.
-func hint(err error) error {
+func bestEffort(err error) error {
 	if isFinal(err) {
 		return fmt.Errorf("%w: %w", drain.ErrUnavailable, err)
 	}
@@ -40,15 +40,15 @@ func hint(err error) error {
 
 func (p centrePartition) Producers(ctx context.Context) ([]drain.ProducerState, error) {
 	states, err := p.sink.client.Producers(ctx, p.leader, p.to.Topic, p.to.Partition)
-	p.noteRead(err)
+	p.recordReadAccess(err)
 	if len(states) > 0 {
-		p.sink.hasNumbered.Store(true)
+		p.sink.acceptsProducerIDs.Store(true)
 	}
 	all := make([]drain.ProducerState, len(states))
 	for i, s := range states {
 		all[i] = drain.ProducerState{ID: s.ID, Epoch: int16(s.Epoch), LastSequence: s.LastSequence, LastTimestamp: s.LastTimestamp}
 	}
-	return all, hint(err)
+	return all, bestEffort(err)
 }
 
 func (p centrePartition) Offset(ctx context.Context, which drain.Bound) (int64, error) {
@@ -57,7 +57,7 @@ func (p centrePartition) Offset(ctx context.Context, which drain.Bound) (int64, 
 	switch which {
 	case drain.LogEnd:
 		offset, err = p.sink.client.LogEnd(ctx, p.leader, p.to.Topic, p.to.Partition)
-		return offset, hint(err)
+		return offset, bestEffort(err)
 	case drain.LogStart:
 		offset, err = p.sink.client.Offset(ctx, p.leader, p.to.Topic, p.to.Partition, kafka.Earliest)
 	case drain.HighWatermark:
@@ -71,20 +71,20 @@ func (p centrePartition) OffsetForTime(ctx context.Context, timestamp int64) (in
 		return 0, drain.ErrUnavailable
 	}
 	offset, err := p.sink.client.OffsetForTime(ctx, p.leader, p.to.Topic, p.to.Partition, timestamp)
-	return offset, hint(err)
+	return offset, bestEffort(err)
 }
 
 func (p centrePartition) Headers(ctx context.Context, offset int64, maxBytes int) (headers []batch.Header, bytes int, err error) {
 	batches, err := p.fetch(ctx, offset, maxBytes)
 	for rest := batches; len(rest) > 0; {
-		h, _, behind, err := batch.Cut(rest)
+		h, _, tail, err := batch.Cut(rest)
 		if errors.Is(err, batch.ErrTruncated) {
 			break
 		}
 		if err != nil { // for example an older message format
 			return nil, len(batches), fmt.Errorf("%w: reading %s at offset %d: %w", drain.ErrUnavailable, p.to, offset, err)
 		}
-		if rest = behind; h.NextOffset() > offset {
+		if rest = tail; h.NextOffset() > offset {
 			headers = append(headers, h)
 		}
 	}
@@ -106,7 +106,7 @@ func (p centrePartition) Record(ctx context.Context, offset int64) (batch.Record
 
 func (p centrePartition) fetch(ctx context.Context, offset int64, maxBytes int) ([]byte, error) {
 	f, err := p.sink.client.Fetch(ctx, p.leader, p.to.Topic, p.to.Partition, offset, int32(maxBytes))
-	p.noteRead(err)
+	p.recordReadAccess(err)
 	return f.Batches, optional(err)
 }
 
@@ -120,7 +120,7 @@ func (p centrePartition) Lease(ctx context.Context, producer int64) (lease.Entry
 	}
 	switch {
 	case err == nil:
-		return entryOf(at), nil
+		return decodeEntry(at), nil
 	case kafka.Code(err) != "" || errors.Is(err, kafka.ErrTooOld):
 		return lease.None, nil
 	}
@@ -131,15 +131,15 @@ func (p centrePartition) NewProducer(ctx context.Context) (id int64, epoch int16
 	return p.sink.client.InitProducerID(ctx)
 }
 
-// noteRead records for the status whether the gateway is allowed to read the topic. err is the result of a
+// recordReadAccess records for the status whether the gateway is allowed to read the topic. err is the result of a
 // request that needs READ.
-func (p centrePartition) noteRead(err error) {
+func (p centrePartition) recordReadAccess(err error) {
 	switch {
 	case err == nil:
 		p.sink.fallbacks.Clear(drain.NoLookups, p.to.Topic)
 	case errors.Is(err, kerr.TopicAuthorizationFailed):
-		detail := p.sink.fillIn(`without READ on topic "{topic}", the last records before a crash may arrive twice, and a restore may go unnoticed: `+
-			allow+"--operation Read --topic {topic}`", requestInfo{topic: p.to.Topic})
+		detail := p.sink.expandHint(`without READ on topic "{topic}", the last records before a crash may arrive twice, and a restore may go unnoticed: `+
+			allowCmd+"--operation Read --topic {topic}`", requestInfo{topic: p.to.Topic})
 		if p.sink.fallbacks.Set(drain.NoLookups, p.to.Topic, detail) {
 			p.sink.cfg.Logger.Warn("can't look up which records the upstream has", "reason", detail)
 		}

@@ -31,13 +31,13 @@ import (
 
 // row is a table row of ANSWERS.md: an error code and its effect.
 type row struct {
-	line    string
-	codes   []string   // empty for any code
-	to      []kmsg.Key // the request types, empty for any
-	special string     // the case in which Kafka returns the code, empty if there is no special one
-	goOn    bool       // later records are still delivered
-	status  string     // the text of the status column
-	quotes  []string   // the quoted texts in status
+	line      string
+	codes     []string   // empty for any code
+	to        []kmsg.Key // the request types, empty for any
+	special   string     // the case in which Kafka returns the code, empty if there is no special one
+	continues bool       // later records are still delivered
+	status    string     // the text of the status column
+	quotes    []string   // the quoted texts in status
 }
 
 var (
@@ -60,7 +60,7 @@ func readRows(t *testing.T) (rows []row) {
 		if len(cells) != 5 || !strings.HasPrefix(cells[4], "`TestAnswers`") {
 			continue
 		}
-		r := row{line: line, goOn: cells[2] == "go on", status: cells[3]}
+		r := row{line: line, continues: cells[2] == "go on", status: cells[3]}
 		answer, special, _ := strings.Cut(cells[0], ", for ")
 		r.special = special
 		for _, code := range codePattern.FindAllStringSubmatch(answer, -1) {
@@ -169,7 +169,7 @@ func (r *row) test(t *testing.T, key kmsg.Key, e *kerr.Error) {
 	c, s, log := r.prepare(t, key, e)
 	fault := c.fake.Fault(r.faults(t, key, e, log)...)
 	g := c.gateway(s, log)
-	if r.goOn {
+	if r.continues {
 		g.AwaitDrained(nil, log)
 	} else {
 		r.checkStopped(t, g, e, fault)
@@ -182,20 +182,20 @@ func (r *row) test(t *testing.T, key kmsg.Key, e *kerr.Error) {
 	g.Drainer.RetryNow()
 	g.finish(log)
 	c.expectTimes(log)
-	if !r.quarantines() {
+	if !r.deadLetters() {
 		c.expectAll(log)
-		g.expectQuarantined()
+		g.expectDeadLetters()
 		return
 	}
 	c.expectAll(log, refusedAt)
 	name := fmt.Sprintf("t/0@%d-%d %s", refusedAt, refusedAt, e.Message)
-	g.expectQuarantined(name)
+	g.expectDeadLetters(name)
 	if detail := g.Quarantine.Get(name).Detail; !slices.ContainsFunc(r.quotes, func(s string) bool { return strings.Contains(detail, s) }) {
 		t.Errorf("reason in the dead-letter queue: got %s\nwant one of %q", detail, r.quotes)
 	}
 }
 
-func (r *row) quarantines() bool { return strings.Contains(r.line, "quarantined") }
+func (r *row) deadLetters() bool { return strings.Contains(r.line, "quarantined") }
 
 // prepare returns an upstream and the setup of a gateway that has crashed, because such a gateway uses most
 // request types.
@@ -234,7 +234,7 @@ func (r *row) faults(t *testing.T, key kmsg.Key, e *kerr.Error, log *sinktest.Lo
 	if key == kmsg.InitProducerID {
 		all = append(all, kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.UnknownProducerID})
 	}
-	if key != kmsg.Produce || r.special == "" && !r.quarantines() {
+	if key != kmsg.Produce || r.special == "" && !r.deadLetters() {
 		return all
 	}
 	all[0].When = func(req kmsg.Request) bool {
@@ -245,7 +245,7 @@ func (r *row) faults(t *testing.T, key kmsg.Key, e *kerr.Error, log *sinktest.Lo
 			return true
 		case arrived:
 			return hasRecord(t, log, 0)(b)
-		case r.quarantines():
+		case r.deadLetters():
 			return hasRecord(t, log, refusedAt)(b)
 		case strings.Contains(r.special, "old"):
 			return time.Since(time.UnixMilli(h.BaseTimestamp)) > time.Minute
@@ -258,7 +258,7 @@ func (r *row) faults(t *testing.T, key kmsg.Key, e *kerr.Error, log *sinktest.Lo
 // checkStopped checks that the partition stops, with the status that the row describes.
 func (r *row) checkStopped(t *testing.T, g *gateway, e *kerr.Error, fault *kfake.FaultHandle) {
 	t.Helper()
-	atOnce, later := strings.Contains(r.status, "at once"), strings.Contains(r.status, "after 30 s")
+	immediate, later := strings.Contains(r.status, "at once"), strings.Contains(r.status, "after 30 s")
 	var last status.PartitionStatus
 	want := slices.Clone(r.quotes)
 	if strings.Contains(r.status, "the code") {
@@ -266,7 +266,7 @@ func (r *row) checkStopped(t *testing.T, g *gateway, e *kerr.Error, fault *kfake
 	}
 	if !await.Until(func() bool {
 		last = g.Drainer.Status().Partitions[0]
-		return fault.Hits() > 0 && (atOnce && last.State == status.StateStopped || later && last.State == status.StateRetrying) &&
+		return fault.Hits() > 0 && (immediate && last.State == status.StateStopped || later && last.State == status.StateRetrying) &&
 			!slices.ContainsFunc(want, func(text string) bool { return !strings.Contains(last.Reason, text) })
 	}) {
 		t.Errorf("status: got %s: %s\nwant: %s", last.State, last.Reason, r.status)
@@ -335,7 +335,7 @@ func TestNoAnswer(t *testing.T) {
 				}
 				c.expectAll(log)
 				c.expectTimes(log)
-				g.expectQuarantined()
+				g.expectDeadLetters()
 			})
 		}
 	}
@@ -374,7 +374,7 @@ func TestRandomFaults(t *testing.T) {
 			g.finish(log)
 			c.expectAll(log, refusedAt)
 			c.expectTimes(log)
-			g.expectQuarantined("t/0@45-45 INVALID_RECORD")
+			g.expectDeadLetters("t/0@45-45 INVALID_RECORD")
 		})
 	}
 }
@@ -387,7 +387,7 @@ func (c *testCentre) addRandomFault(random *rand.Rand) (remove func()) {
 	if kind > 1 {
 		all := codes()
 		e := all[random.IntN(len(all))]
-		for key == kmsg.Produce && (produced[e.Code] == drain.Refused || e == kerr.DuplicateSequenceNumber) {
+		for key == kmsg.Produce && (produceKinds[e.Code] == drain.Refused || e == kerr.DuplicateSequenceNumber) {
 			e = all[random.IntN(len(all))]
 		}
 		return c.fail(e, key).Remove

@@ -26,8 +26,8 @@ func (s *Sink) Run(ctx context.Context) error {
 			err = s.chooseMode(ctx, cluster)
 		}
 		if err == nil {
-			s.readSettings(ctx, cluster)
-			s.noteFeatures(ctx, cluster)
+			s.readConfigs(ctx, cluster)
+			s.updateFallbacks(ctx, cluster)
 		}
 		if ctx.Err() != nil {
 			return nil
@@ -41,7 +41,7 @@ func (s *Sink) Run(ctx context.Context) error {
 			if isNew {
 				s.uplink.Become(status.UplinkConnecting, nil) // makes the drains look up their positions once it is up again
 			}
-			s.uplink.setUp(cluster)
+			s.uplink.markUp(cluster)
 			if isNew {
 				s.closeConns()
 			}
@@ -93,7 +93,7 @@ func (s *Sink) chooseMode(ctx context.Context, cluster *kafka.Cluster) error {
 		return nil
 	}
 	s.cfg.Logger.Info("uplink mode chosen", "mode", c.mode.String(), "reason", c.reason, "cluster", cluster.ID)
-	s.hasNumbered.Store(false)
+	s.acceptsProducerIDs.Store(false)
 	s.uplink.chosen.Store(&c)
 	return nil
 }
@@ -121,11 +121,11 @@ func (s *Sink) waitForRefresh(ctx context.Context, wait time.Duration, up bool) 
 		case <-s.uplink.Wake():
 			return true
 		case <-timer.C:
-			silent := s.cfg.Now().Sub(s.uplink.Status().LastAnswer)
-			if !up || silent >= ProbeInterval || time.Since(refreshed) >= MetadataMaxAge {
+			idle := s.cfg.Now().Sub(s.uplink.Status().LastAnswer)
+			if !up || idle >= ProbeInterval || time.Since(refreshed) >= MetadataMaxAge {
 				return true
 			}
-			timer.Reset(ProbeInterval - silent)
+			timer.Reset(ProbeInterval - idle)
 		}
 	}
 }

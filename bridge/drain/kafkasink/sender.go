@@ -24,12 +24,12 @@ type sender struct {
 	id     int64 // producer ID, or -1 in at_least_once mode
 	epoch  int16
 
-	halted     bool // no more batches are sent; guarded by brokerSender.mu
-	unanswered int  // batches in flight; guarded by brokerSender.mu
+	halted   bool // no more batches are sent; guarded by brokerSender.mu
+	inFlight int  // batches in flight; guarded by brokerSender.mu
 
 	// These fields are only used by the goroutine that reads responses.
-	ackedEnd    int64 // the upstream offset just past the last acknowledged batch
-	hasGoneBack bool  // a batch was stored below ackedEnd
+	ackedEnd        int64 // the upstream offset just past the last acknowledged batch
+	offsetRegressed bool  // a batch was stored below ackedEnd
 
 	remembers time.Duration // Traits.Remembers
 	old       bool          // the sender is for records older than Traits.Remembers
@@ -81,7 +81,7 @@ func (s *sender) Send(b []byte, h *batch.Header, sequence int32, done func(int64
 		count:  h.Count,
 		done:   done,
 	}
-	s.sink.noteTimes(p, h)
+	s.sink.recordTimes(p, h)
 	if s.lease != nil {
 		s.reportToLease(p, h)
 	}
@@ -116,21 +116,21 @@ func (s *sender) isSerial() bool { return s.mode == ModeAtLeastOnce || s.old }
 // they don't tie up a slow uplink, since another gateway is going to resend their records. Other partitions
 // on the connection then have to resend their batches too.
 func (s *sender) Close() {
-	unanswered := s.broker.withdraw(s)
+	inFlight := s.broker.withdraw(s)
 	if s.lease != nil {
 		s.lease.Leave()
 	}
-	if unanswered > 0 {
+	if inFlight > 0 {
 		s.broker.conn.Close()
 	}
 }
 
-// noteOffsets triggers a metadata refresh, once, if a batch was stored at a lower offset than the previous
+// observeOffsets triggers a metadata refresh, once, if a batch was stored at a lower offset than the previous
 // one. A recreated topic accepts batches without an error, and would otherwise go unnoticed for up to
 // MetadataMaxAge.
-func (s *sender) noteOffsets(base, end int64) {
-	if base < s.ackedEnd && !s.hasGoneBack {
-		s.hasGoneBack = true
+func (s *sender) observeOffsets(base, end int64) {
+	if base < s.ackedEnd && !s.offsetRegressed {
+		s.offsetRegressed = true
 		s.sink.uplink.RetryNow()
 	}
 	s.ackedEnd = end
@@ -143,14 +143,14 @@ func (p *producerBatch) finish(r kafka.Produced) {
 		// In the response to a duplicate, Kafka returns the batch's own timestamp as the log append time.
 		isEcho := r.LogAppendTime == p.latest && !p.isCurrent
 		p.sender.sink.topics.setStored(p.sender.to.Topic, r.LogAppendTime > 0 && !isEcho)
-		p.sender.sink.clock.noteStored()
+		p.sender.sink.clock.markVerified()
 		if p.sender.mode == ModeSequence {
-			p.sender.sink.hasNumbered.Store(true)
+			p.sender.sink.acceptsProducerIDs.Store(true)
 		}
 		centreOffset := int64(-1)
 		if r.BaseOffset >= 0 {
 			centreOffset = r.BaseOffset + int64(p.count)
-			p.sender.noteOffsets(r.BaseOffset, centreOffset)
+			p.sender.observeOffsets(r.BaseOffset, centreOffset)
 		}
 		p.done(centreOffset, nil)
 	case p.isDuplicate(r):
@@ -169,8 +169,8 @@ func (p *producerBatch) isDuplicate(r kafka.Produced) bool {
 // refusalError returns the error for a rejected batch, and updates the topic's state accordingly.
 func (p *producerBatch) refusalError(r kafka.Produced) error {
 	sink, topic := p.sender.sink, p.sender.to.Topic
-	if mayRefuseCodec(r.Err) {
-		if h, err := batch.ParseHeader(p.batch.Bytes); err == nil && sink.topics.refuseCodec(topic, h.Codec()) {
+	if mayBeCodecError(r.Err) {
+		if h, err := batch.ParseHeader(p.batch.Bytes); err == nil && sink.topics.markCodecRejected(topic, h.Codec()) {
 			return &drain.Error{Kind: drain.Recode, Reason: kafka.Code(r.Err), Err: r.Err}
 		}
 	}
@@ -182,13 +182,13 @@ func (p *producerBatch) refusalError(r kafka.Produced) error {
 	if errors.Is(r.Err, kerr.InvalidTimestamp) {
 		info.timeSetting, timeLimits = sink.learnTime(p, r.Accepted)
 	}
-	err := classifyProduce(sink.advise(r.Err, info))
+	err := classifyProduce(sink.withHint(r.Err, info))
 	switch e, _ := errors.AsType[*drain.Error](err); drain.KindOf(err) {
 	case drain.Retry:
 		sink.topics.setStale(topic)
 	case drain.Refused:
 		e.Records, e.TimeLimits = p.invalidRange(r.Invalid), timeLimits
-		sink.topics.rereadSettings(topic)
+		sink.topics.invalidateConfig(topic)
 		sink.uplink.RetryNow()
 	}
 	return err
@@ -213,7 +213,7 @@ func (p *producerBatch) invalidRange(indexes []int32) (r drain.Range) {
 }
 
 // fail reports a failure to the drain. If the broker knows the producer, it will reject the batches that
-// follow this one. A serial sender does not send them at all; see brokerSender.setAnswered.
+// follow this one. A serial sender does not send them at all; see brokerSender.markCompleted.
 func (p *producerBatch) fail(err error) {
 	p.done(-1, err)
 	if p.sender.isSerial() {

@@ -69,8 +69,8 @@ type Sink struct {
 	old    oldRecords // lease state for old records
 	clock  centreClock
 
-	fallbacks   drain.Fallbacks
-	hasNumbered atomic.Bool // the cluster has stored a batch with a producer ID
+	fallbacks          drain.Fallbacks
+	acceptsProducerIDs atomic.Bool // the cluster has stored a batch with a producer ID
 
 	// posts maps each topic name that Post has used to its postTarget. These topics are tracked separately,
 	// because problems with them must not stop the record senders.
@@ -99,7 +99,7 @@ func New(cfg Config) (*Sink, error) {
 	s := &Sink{cfg: cfg, client: kafka.New(cfg.Client), dials: map[connKey]*dial{}, windows: map[connKey]*window{}}
 	s.uplink.Init(cfg.Now, cfg.Logger, status.Uplink{Brokers: cfg.Client.Brokers})
 	s.topics.init()
-	s.clock.own = cfg.Now
+	s.clock.local = cfg.Now
 	return s, nil
 }
 
@@ -144,7 +144,7 @@ func isFixed(template string) bool { return !strings.Contains(template, "{stream
 func (s *Sink) topicOf(p metadata.PartitionID, c *drain.Cursor) (string, error) {
 	stream := metadata.Origin(p.Stream)
 	hasTopic := !isFixed(s.cfg.Topic) || stream == s.cfg.OnlyStream || hasOwnTopic(stream)
-	keepsTopic := metadata.IsForeign(p.Stream) || !hasTopic
+	keepsTopic := metadata.IsOrphan(p.Stream) || !hasTopic
 	switch {
 	case keepsTopic && c.Target.Topic != "":
 		return c.Target.Topic, nil
@@ -159,8 +159,8 @@ func (s *Sink) topicOf(p metadata.PartitionID, c *drain.Cursor) (string, error) 
 func (s *Sink) Uplink() status.Uplink {
 	u := s.uplink.Status()
 	u.Created = s.topics.created()
-	s.describeWaiting(&u)
-	if by, isTested := s.clock.ahead(); isTested {
+	s.describeInFlight(&u)
+	if by, verified := s.clock.ahead(); verified {
 		u.ClockAheadSeconds = int64(by.Round(time.Second) / time.Second)
 	}
 	u.Fallbacks = append(s.topics.uncompressed(), s.fallbacks.List()...)
@@ -174,6 +174,6 @@ func (s *Sink) RetryNow() { s.uplink.RetryNow() }
 // on return.
 func (s *Sink) Client() *kafka.Client { return s.client }
 
-// NoteAnswer records that a broker has responded to a request made by another package. That response makes a
+// RecordResponse records that a broker has responded to a request made by another package. That response makes a
 // probe unnecessary.
-func (s *Sink) NoteAnswer() { s.uplink.Answered() }
+func (s *Sink) RecordResponse() { s.uplink.Answered() }

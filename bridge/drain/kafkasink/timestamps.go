@@ -37,8 +37,8 @@ var recordSettings = []kafka.Setting{
 	{Name: maxDifference, Value: noLimit},
 }
 
-// keepingSetting returns the entry of recordSettings that stops the named setting from affecting old records.
-func keepingSetting(name string) (s kafka.Setting, ok bool) {
+// preservingSetting returns the entry of recordSettings that stops the named setting from affecting old records.
+func preservingSetting(name string) (s kafka.Setting, ok bool) {
 	i := slices.IndexFunc(recordSettings, func(s kafka.Setting) bool { return s.Name == name })
 	if i < 0 {
 		return s, false
@@ -50,7 +50,7 @@ func keepingSetting(name string) (s kafka.Setting, ok bool) {
 // off by default, because each of them makes the command fail on some Kafka versions.
 func recordFlags() (flags string) {
 	for _, name := range []string{retention, timestampType} {
-		s, _ := keepingSetting(name)
+		s, _ := preservingSetting(name)
 		flags += " --config " + s.String()
 	}
 	return flags
@@ -69,22 +69,22 @@ func EndangersTimestamps(t status.Times) bool {
 // ExplainTimes describes how a topic treats old records and how to make it preserve their timestamps. t must
 // contain a limit. server is the bootstrap address to use in Kafka's scripts. fix is empty if no fix is
 // known.
-func ExplainTimes(topic string, t status.Times, server string) (fault, fix string) {
+func ExplainTimes(topic string, t status.Times, server string) (problem, fix string) {
 	switch {
 	case t.Setting == "":
 		return fmt.Sprintf("the config of topic %q can't be read, so it is assumed to delete records that are older than %s", topic, human.Age(t.AgeMax)),
 			"allow this gateway DescribeConfigs on the topic"
 	case t.Replaced:
-		fault = fmt.Sprintf("topic %q replaces the timestamp of each record with its arrival time", topic)
+		problem = fmt.Sprintf("topic %q replaces the timestamp of each record with its arrival time", topic)
 	case t.Setting == retention:
-		fault = fmt.Sprintf("topic %q deletes records that are older than %s", topic, human.Age(t.AgeMax))
+		problem = fmt.Sprintf("topic %q deletes records that are older than %s", topic, human.Age(t.AgeMax))
 	default:
-		fault = fmt.Sprintf("topic %q rejects records older than %s", topic, human.Age(t.AgeMax))
+		problem = fmt.Sprintf("topic %q rejects records older than %s", topic, human.Age(t.AgeMax))
 	}
-	if s, ok := keepingSetting(t.Setting); ok && server != "" {
+	if s, ok := preservingSetting(t.Setting); ok && server != "" {
 		fix = fmt.Sprintf("`kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config %s`", server, topic, s)
 	}
-	return fault, fix
+	return problem, fix
 }
 
 // timesOf returns how a topic with the given config treats timestamps.
@@ -102,7 +102,7 @@ type topicIdentity struct {
 	ID      [16]byte `msgpack:"t"`
 }
 
-// savedAge is a topic's age limit, which is saved in Config.State if it is longer than retentionAssumed. It
+// savedAge is a topic's age limit, which is saved in Config.State if it is longer than assumedRetention. It
 // lets a gateway preserve timestamps when it can't read the topic config, either because it created the topic
 // but lacks the permission to read the config, or because the request happens to fail while there is a
 // backlog.
@@ -114,8 +114,8 @@ type savedAge struct {
 
 func savedAgeKey(topic string) string { return "upstream-topic/" + topic }
 
-// firstLimits returns the limits to use for a topic until its config has been read.
-func (s *Sink) firstLimits(name string, id topicIdentity) topicLimits {
+// initialLimits returns the limits to use for a topic until its config has been read.
+func (s *Sink) initialLimits(name string, id topicIdentity) topicLimits {
 	limits := assumedLimits
 	limits.topic = id
 	if s.cfg.State == nil {
@@ -134,7 +134,7 @@ func (s *Sink) saveAge(name string, id topicIdentity, c kafka.TopicConfig) {
 		return
 	}
 	var value []byte
-	if c.AgeMax == 0 || c.AgeMax > retentionAssumed {
+	if c.AgeMax == 0 || c.AgeMax > assumedRetention {
 		value, _ = msgpack.Marshal(savedAge{id, c.AgeMax, c.AgeSetting}) // can't fail: it contains only strings and numbers
 	}
 	if slices.Equal(value, s.cfg.State.Get(savedAgeKey(name))) {
@@ -155,9 +155,9 @@ func createdConfig(applied []kafka.Setting) (c kafka.TopicConfig, ok bool) {
 	return kafka.ParseTopicConfig(values), values[retention] != ""
 }
 
-// noteCreated derives a new topic's age limit from the settings it was created with, unless the brokers have
+// applyCreatedConfig derives a new topic's age limit from the settings it was created with, unless the brokers have
 // already reported its config.
-func (s *Sink) noteCreated(state *topicState, name string, id topicIdentity, applied []kafka.Setting) {
+func (s *Sink) applyCreatedConfig(state *topicState, name string, id topicIdentity, applied []kafka.Setting) {
 	config, hasRetention := createdConfig(applied)
 	s.topics.mu.Lock()
 	limits := &state.limits

@@ -36,7 +36,7 @@ func (c *testCentre) rejectSettings(rejected ...string) {
 // An old record keeps its timestamp if the topic is known to retain it. Otherwise it gets a new timestamp,
 // and that is reported.
 func TestTimestampsAfterOutage(t *testing.T) {
-	denySettings := func(c *testCentre) { c.fail(kerr.TopicAuthorizationFailed, kmsg.DescribeConfigs) }
+	denyConfig := func(c *testCentre) { c.fail(kerr.TopicAuthorizationFailed, kmsg.DescribeConfigs) }
 	recreate := func(c *testCentre) { c.remove("t"); c.create("t", 1) }
 	for name, test := range map[string]struct {
 		age     time.Duration
@@ -46,18 +46,18 @@ func TestTimestampsAfterOutage(t *testing.T) {
 	}{
 		"own topic":                              {age: 14 * day, isKept: true},
 		"own topic, years":                       {age: 800 * day, isKept: true},
-		"own topic without DescribeConfigs":      {age: 14 * day, before: denySettings, isKept: true},
-		"the same after a crash":                 {age: 14 * day, before: denySettings, between: func(*testCentre) {}, isKept: true},
-		"config is unreadable after a crash":     {age: 14 * day, between: denySettings, isKept: true},
-		"own topic, replaced by another":         {age: 14 * day, before: denySettings, between: recreate},
+		"own topic without DescribeConfigs":      {age: 14 * day, before: denyConfig, isKept: true},
+		"the same after a crash":                 {age: 14 * day, before: denyConfig, between: func(*testCentre) {}, isKept: true},
+		"config is unreadable after a crash":     {age: 14 * day, between: denyConfig, isKept: true},
+		"own topic, replaced by another":         {age: 14 * day, before: denyConfig, between: recreate},
 		"own topic, retention lowered":           {age: 14 * day, between: func(c *testCentre) { c.alter("t", retention, "86400000") }},
 		"cluster lacks a setting":                {age: 14 * day, before: func(c *testCentre) { c.rejectSettings(maxDifference) }, isKept: true},
 		"cluster limits retention":               {age: 60 * day, before: func(c *testCentre) { c.rejectSettings("retention.ms=-1", "retention.ms=3153") }, isKept: true},
 		"cluster limits retention, too old":      {age: 400 * day, before: func(c *testCentre) { c.rejectSettings("retention.ms=-1") }},
-		"cluster rejects any retention":          {age: 14 * day, before: func(c *testCentre) { c.rejectSettings(retention); denySettings(c) }},
+		"cluster rejects any retention":          {age: 14 * day, before: func(c *testCentre) { c.rejectSettings(retention); denyConfig(c) }},
 		"existing topic":                         {age: 14 * day, before: func(c *testCentre) { c.create("t", 1) }},
 		"existing topic, short outage":           {age: 3 * day, before: func(c *testCentre) { c.create("t", 1) }, isKept: true},
-		"existing topic without DescribeConfigs": {age: 14 * day, before: func(c *testCentre) { c.create("t", 1); denySettings(c) }},
+		"existing topic without DescribeConfigs": {age: 14 * day, before: func(c *testCentre) { c.create("t", 1); denyConfig(c) }},
 	} {
 		run(t, name, func(t *testing.T) {
 			c, log, own := fakeCentre(t), sinktest.NewLog("t", 0), sinktest.NewState()
@@ -177,7 +177,7 @@ func TestRaisedLimitKeepsTimestamps(t *testing.T) {
 		g := c.gateway(setup{}, log)
 		g.AwaitDrained(nil, log)
 		c.alter("t", after, noLimit)
-		time.Sleep(2 * settingsAgeMax)
+		time.Sleep(2 * maxConfigAge)
 		appendAged(t, log, -day)
 		g.AwaitDrained(nil, log)
 		if got := g.Drainer.Status().Partitions[0].Retimed; got != 1 || fault.Hits() != 1 {

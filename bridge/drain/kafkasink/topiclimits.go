@@ -13,21 +13,21 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// The sink reads a topic's config when the topic is first used, after settingsAgeMax, and after a rejection
+// The sink reads a topic's config when the topic is first used, after maxConfigAge, and after a rejection
 // that may have been caused by a config change.
 const (
-	settingsAgeMax = MetadataMaxAge
-	// settingsAgeMin rate-limits the requests when there are many rejections.
-	settingsAgeMin = 10 * time.Second
-	// settingsTimeout is the timeout for a config request.
-	settingsTimeout = 5 * time.Second
-	// settingsPause is the backoff after a failed config request.
-	settingsPause = time.Hour
-	// codecPause is how long a rejected codec is avoided.
-	codecPause = time.Hour
-	// retentionAssumed is the retention.ms assumed for topics whose config can't be read. It is Kafka's
+	maxConfigAge = MetadataMaxAge
+	// minConfigAge rate-limits the requests when there are many rejections.
+	minConfigAge = 10 * time.Second
+	// configTimeout is the timeout for a config request.
+	configTimeout = 5 * time.Second
+	// configBackoff is the backoff after a failed config request.
+	configBackoff = time.Hour
+	// codecBackoff is how long a rejected codec is avoided.
+	codecBackoff = time.Hour
+	// assumedRetention is the retention.ms assumed for topics whose config can't be read. It is Kafka's
 	// default.
-	retentionAssumed = 7 * 24 * time.Hour
+	assumedRetention = 7 * 24 * time.Hour
 )
 
 // topicLimits holds the known limits of a topic. It is guarded by topics.mu.
@@ -45,7 +45,7 @@ type topicLimits struct {
 
 // assumedLimits apply until a broker has reported a topic's config or stored a batch. They assume that the
 // topic replaces timestamps, so the first batch carries each record's original timestamp in a header.
-var assumedLimits = topicLimits{config: kafka.TopicConfig{LogAppendTime: true, AgeMax: retentionAssumed}}
+var assumedLimits = topicLimits{config: kafka.TopicConfig{LogAppendTime: true, AgeMax: assumedRetention}}
 
 // traits returns the limits for batches sent to a topic. version is the Produce API version.
 func (t *topics) traits(name string, version int16) (traits drain.Traits) {
@@ -90,9 +90,9 @@ func (t *topics) setStored(name string, replaced bool) {
 	}
 }
 
-// refuseTimes records that a topic has rejected timestamps, which means that it does not replace them. It
+// markTimesRejected records that a topic has rejected timestamps, which means that it does not replace them. It
 // returns the topic's config.
-func (t *topics) refuseTimes(name string) kafka.TopicConfig {
+func (t *topics) markTimesRejected(name string) kafka.TopicConfig {
 	state := t.state(name)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -100,12 +100,12 @@ func (t *topics) refuseTimes(name string) kafka.TopicConfig {
 	return state.limits.config
 }
 
-// refuseCodec records that a topic has rejected a codec, and reports whether there is another codec to try.
-func (t *topics) refuseCodec(name string, refused metadata.Codec) bool {
+// markCodecRejected records that a topic has rejected a codec, and reports whether there is another codec to try.
+func (t *topics) markCodecRejected(name string, refused metadata.Codec) bool {
 	state := t.state(name)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	limits, until := &state.limits, time.Now().Add(codecPause)
+	limits, until := &state.limits, time.Now().Add(codecBackoff)
 	switch refused {
 	case metadata.CodecNone:
 		limits.gzipUntil, limits.plainUntil = time.Time{}, time.Time{}
@@ -118,27 +118,27 @@ func (t *topics) refuseCodec(name string, refused metadata.Codec) bool {
 	return true
 }
 
-// mayRefuseCodec reports whether err may have been caused by an unsupported codec. Azure Event Hubs, for
+// mayBeCodecError reports whether err may have been caused by an unsupported codec. Azure Event Hubs, for
 // example, responds with UNSUPPORTED_FOR_MESSAGE_FORMAT.
-func mayRefuseCodec(err error) bool {
+func mayBeCodecError(err error) bool {
 	return errors.Is(err, kerr.UnsupportedCompressionType) || errors.Is(err, kerr.UnsupportedForMessageFormat) ||
 		errors.Is(err, kerr.UnsupportedVersion) || errors.Is(err, kerr.InvalidRequest)
 }
 
-// rereadSettings makes the next metadata refresh also read the topic's config, at most once every
-// settingsAgeMin.
-func (t *topics) rereadSettings(name string) {
+// invalidateConfig makes the next metadata refresh also read the topic's config, at most once every
+// minConfigAge.
+func (t *topics) invalidateConfig(name string) {
 	state := t.state(name)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if soon := state.limits.read.Add(settingsAgeMin); soon.Before(state.limits.due) {
+	if soon := state.limits.read.Add(minConfigAge); soon.Before(state.limits.due) {
 		state.limits.due = soon
 	}
 }
 
-// settingsDue returns the topics whose config is due to be read. It resets the limits of any topic that has
+// configsDue returns the topics whose config is due to be read. It resets the limits of any topic that has
 // been replaced by another with the same name.
-func (s *Sink) settingsDue(cluster *kafka.Cluster) (names []string) {
+func (s *Sink) configsDue(cluster *kafka.Cluster) (names []string) {
 	s.topics.mu.Lock()
 	defer s.topics.mu.Unlock()
 	for name, topic := range cluster.Topics {
@@ -147,7 +147,7 @@ func (s *Sink) settingsDue(cluster *kafka.Cluster) (names []string) {
 			continue
 		}
 		if id := (topicIdentity{cluster.ID, topic.ID}); state.limits.read.IsZero() || id != state.limits.topic {
-			state.limits = s.firstLimits(name, id)
+			state.limits = s.initialLimits(name, id)
 		}
 		if !time.Now().Before(state.limits.due) {
 			names = append(names, name)
@@ -156,19 +156,19 @@ func (s *Sink) settingsDue(cluster *kafka.Cluster) (names []string) {
 	return names
 }
 
-// readSettings reads the topic configs that are due. If the brokers don't report them, the last known values
+// readConfigs reads the topic configs that are due. If the brokers don't report them, the last known values
 // remain in use.
-func (s *Sink) readSettings(ctx context.Context, cluster *kafka.Cluster) {
-	names := s.settingsDue(cluster)
+func (s *Sink) readConfigs(ctx context.Context, cluster *kafka.Cluster) {
+	names := s.configsDue(cluster)
 	if len(names) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, settingsTimeout)
+	ctx, cancel := context.WithTimeout(ctx, configTimeout)
 	defer cancel()
 	configs, err := s.client.TopicConfigs(ctx, names...)
-	pause := settingsAgeMax
+	delay := maxConfigAge
 	if err != nil {
-		pause = settingsPause
+		delay = configBackoff
 		s.cfg.Logger.Info("can't read the config of upstream topics", "topics", names, "error", err)
 	}
 	for name, config := range configs {
@@ -179,7 +179,7 @@ func (s *Sink) readSettings(ctx context.Context, cluster *kafka.Cluster) {
 	now := time.Now()
 	for _, name := range names {
 		limits := &s.topics.states[name].limits
-		limits.read, limits.due = now, now.Add(pause)
+		limits.read, limits.due = now, now.Add(delay)
 		if config, ok := configs[name]; ok {
 			limits.config, limits.isReported = config, true
 		}

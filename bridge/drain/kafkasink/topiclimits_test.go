@@ -14,7 +14,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-func TestTraitsFromTopicSettings(t *testing.T) {
+func TestTraitsFromTopicConfig(t *testing.T) {
 	const zstd = 7
 	for _, c := range []struct {
 		name     string
@@ -29,7 +29,7 @@ func TestTraitsFromTopicSettings(t *testing.T) {
 			drain.Traits{BytesMax: 20000}},
 		{"LogAppendTime", map[string]string{"message.timestamp.type": "LogAppendTime"}, false, zstd,
 			drain.Traits{BytesMax: 1048588, Times: status.Times{Replaced: true, Setting: "message.timestamp.type"}}},
-		{"unreadable", nil, true, zstd, drain.Traits{Times: status.Times{AgeMax: retentionAssumed}}},
+		{"unreadable", nil, true, zstd, drain.Traits{Times: status.Times{AgeMax: assumedRetention}}},
 		{"no zstd", map[string]string{"cleanup.policy": "compact"}, false, zstd - 1,
 			drain.Traits{BytesMax: 1048588, Codecs: []metadata.Codec{metadata.CodecGzip, metadata.CodecLZ4, metadata.CodecSnappy, metadata.CodecNone}}},
 	} {
@@ -66,7 +66,7 @@ func TestProduceShowsReplacedTimes(t *testing.T) {
 	}
 }
 
-func TestChangedTopicSettingsAreRead(t *testing.T) {
+func TestChangedTopicConfigIsRead(t *testing.T) {
 	for _, refused := range []bool{false, true} {
 		run(t, map[bool]string{false: "after settingsAgeMax", true: "after a rejection"}[refused], func(t *testing.T) {
 			c, log := fakeTopic(t, 3)
@@ -74,10 +74,10 @@ func TestChangedTopicSettingsAreRead(t *testing.T) {
 			g.AwaitDrained(nil, log)
 			c.alter("t", "max.message.bytes", "20000")
 			if refused {
-				time.Sleep(settingsAgeMin)
+				time.Sleep(minConfigAge)
 				appendLarge(t, log, 30_000)
 			} else {
-				time.Sleep(settingsAgeMax)
+				time.Sleep(maxConfigAge)
 			}
 			since := time.Now()
 			await.True(t, func() bool { return g.sink.topics.traits("t", 9).BytesMax == 20000 }, "the new size limit")

@@ -112,7 +112,7 @@ func (s *Sink) topic(ctx context.Context, name, stream string, isStale bool) (*k
 		topic = cluster.Topics[name]
 	}
 	if topic.Err != nil {
-		return nil, topic, classify(s.advise(topic.Err, requestInfo{topic: name}))
+		return nil, topic, classify(s.withHint(topic.Err, requestInfo{topic: name}))
 	}
 	if len(topic.Partitions) == 0 {
 		return nil, topic, fmt.Errorf("topic %q has no partitions yet", name)
@@ -123,9 +123,9 @@ func (s *Sink) topic(ctx context.Context, name, stream string, isStale bool) (*k
 // awaitTopic refreshes the metadata until it shows leaders for a new topic, or until createdTimeout has
 // passed.
 func (s *Sink) awaitTopic(ctx context.Context, name string) (*kafka.Cluster, error) {
-	for end := time.Now().Add(createdTimeout); ; {
+	for deadline := time.Now().Add(createdTimeout); ; {
 		cluster, err := s.uplink.Refresh(ctx)
-		if err != nil || cluster.Topics[name].Led() || time.Now().After(end) {
+		if err != nil || cluster.Topics[name].Led() || time.Now().After(deadline) {
 			return cluster, err
 		}
 	}
@@ -153,7 +153,7 @@ func (s *Sink) create(ctx context.Context, state *topicState, name, stream strin
 	}
 	cluster, err := s.awaitTopic(ctx, name)
 	if err == nil {
-		s.noteCreated(state, name, topicIdentity{cluster.ID, cluster.Topics[name].ID}, applied)
+		s.applyCreatedConfig(state, name, topicIdentity{cluster.ID, cluster.Topics[name].ID}, applied)
 	}
 	return cluster, err
 }
@@ -165,7 +165,7 @@ func (s *Sink) newTopic(name, stream string) (topic kafka.NewTopic, command stri
 	if s.cfg.Partitions != nil {
 		topic.MinPartitions = s.cfg.Partitions(stream)
 	}
-	command = s.fillIn("`kafka-topics"+onServer+"--create --topic {topic}", requestInfo{topic: name})
+	command = s.expandHint("`kafka-topics"+serverFlag+"--create --topic {topic}", requestInfo{topic: name})
 	if topic.MinPartitions > 1 {
 		command += fmt.Sprintf(" --partitions %d", topic.MinPartitions)
 	}
@@ -182,7 +182,7 @@ func (s *Sink) createError(name, command string, err error) error {
 	case errors.Is(err, kafka.ErrTooOld):
 		code = "the brokers have no CreateTopics request"
 	case code == "": // no response
-		return s.advise(err, requestInfo{topic: name})
+		return s.withHint(err, requestInfo{topic: name})
 	case errors.Is(err, kerr.InvalidReplicationFactor): // the cluster has fewer brokers than its default replication factor
 		command += " --replication-factor 1"
 	}
@@ -194,7 +194,7 @@ func (s *Sink) createError(name, command string, err error) error {
 		reason += ", " + r.Message
 	}
 	text := fmt.Sprintf("topic %q does not exist upstream, and this gateway can't create it (%s): %s`", name, reason, command)
-	return &drain.Error{Kind: kind, Reason: kafka.Code(err), Err: &advisedError{text, err}}
+	return &drain.Error{Kind: kind, Reason: kafka.Code(err), Err: &hintedError{text, err}}
 }
 
 // notAllowedError returns the error for a missing topic that the config does not allow the sink to create.

@@ -15,8 +15,8 @@ type uplink struct {
 	chosen atomic.Pointer[choice] // set before the uplink first comes up
 }
 
-// setUp stores new metadata and marks the uplink as up.
-func (u *uplink) setUp(c *kafka.Cluster) {
+// markUp stores new metadata and marks the uplink as up.
+func (u *uplink) markUp(c *kafka.Cluster) {
 	chosen := u.chosen.Load()
 	u.Up(c, func(status *status.Uplink) {
 		status.ClusterID = c.ID

@@ -421,7 +421,7 @@ func (c *testCentre) gateway(s setup, logs ...*sinktest.Log) *gateway {
 	if c.dropsIDs {
 		wrapped = withoutIDs{sink}
 	}
-	return &gateway{sinktest.Start(c.t, wrapped, sinktest.Setup{State: s.state, Quarantine: s.quarantine, Config: s.drain, Alone: s.alone,
+	return &gateway{sinktest.Start(c.t, wrapped, sinktest.Setup{State: s.state, Quarantine: s.quarantine, Config: s.drain, Standalone: s.alone,
 		PreferredBytes: cmp.Or(s.batchBytes, smallBatches)}, logs...), c.t, sink}
 }
 
@@ -468,8 +468,8 @@ func (g *gateway) expectNoReport() {
 	}
 }
 
-// expectQuarantined checks the names of all batches in the dead-letter queue.
-func (g *gateway) expectQuarantined(want ...string) {
+// expectDeadLetters checks the names of all batches in the dead-letter queue.
+func (g *gateway) expectDeadLetters(want ...string) {
 	g.t.Helper()
 	if got := g.Quarantine.Names(); !slices.Equal(got, want) {
 		g.t.Errorf("the dead-letter queue holds %v, want %v", got, want)

@@ -14,9 +14,9 @@ const (
 	// windowBytesInitial saturates 5 Mbit/s at a round-trip time of 100 ms, and takes 4 s to send at 256
 	// kbit/s.
 	windowBytesInitial = 128 << 10
-	// windowBytesUnproven is how much of its window a new connection may use. It takes 14 s to send at 9.6
+	// windowBytesNewConn is how much of its window a new connection may use. It takes 14 s to send at 9.6
 	// kbit/s.
-	windowBytesUnproven = 16 << 10
+	windowBytesNewConn = 16 << 10
 	// windowBytesSmall is the size below which a window only shrinks to avoid the request timeout. The delay
 	// may be caused by other traffic on the uplink, and the drain must not give up its entire share.
 	windowBytesSmall = 64 << 10
@@ -41,15 +41,15 @@ type window struct {
 	min, max int
 	timeout  time.Duration // the request timeout
 
-	mu         sync.Mutex
-	size       int
-	requests   int           // requests in flight
-	sending    int           // bytes in flight
-	fastest    time.Duration // the shortest response time on the current connection, or 0 before the first response
-	provenRate float64       // lower bound on the current connection's throughput, in bytes per second
-	resized    time.Time     // last size change; responses to earlier requests don't change the size again
-	shrunk     time.Time     // when slow responses last made it smaller
-	speed      speed
+	mu            sync.Mutex
+	size          int
+	requests      int           // requests in flight
+	bytesInFlight int           // bytes in flight
+	fastest       time.Duration // the shortest response time on the current connection, or 0 before the first response
+	measuredRate  float64       // lower bound on the current connection's throughput, in bytes per second
+	resized       time.Time     // last size change; responses to earlier requests don't change the size again
+	shrunk        time.Time     // when slow responses last made it smaller
+	speed         speed
 }
 
 // sentRequest is a request that counts against a window.
@@ -68,13 +68,13 @@ func newWindow(requestBytes int, timeout time.Duration) *window {
 	}
 }
 
-// room returns the number of bytes that may be sent now. If starved is true, one batch of any size may be
+// available returns the number of bytes that may be sent now. If starved is true, one batch of any size may be
 // sent, because with fewer than two requests in flight the uplink would sit idle while waiting for a
 // response.
-func (w *window) room() (bytes int, starved bool) {
+func (w *window) available() (bytes int, starved bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	room := w.usable() - w.sending
+	room := w.usable() - w.bytesInFlight
 	return room, w.requests < 2 && room > 0
 }
 
@@ -98,8 +98,8 @@ func (w *window) preferredBytes() int {
 // timeout. As a result, the first batch on a connection is small, and its response time is little more than
 // the round-trip time.
 func (w *window) usable() int {
-	proven := max(windowBytesUnproven, w.provenRate*w.timeout.Seconds()/2)
-	return int(min(proven, float64(w.size)))
+	measured := max(windowBytesNewConn, w.measuredRate*w.timeout.Seconds()/2)
+	return int(min(measured, float64(w.size)))
 }
 
 // sent records that a request is being sent. extra is the time to add to the request timeout if the request
@@ -107,25 +107,25 @@ func (w *window) usable() int {
 func (w *window) sent(bytes int) (r sentRequest, extra time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	r = sentRequest{bytes: bytes, at: time.Now(), ahead: w.sending}
-	w.requests, w.sending = w.requests+1, w.sending+bytes
+	r = sentRequest{bytes: bytes, at: time.Now(), ahead: w.bytesInFlight}
+	w.requests, w.bytesInFlight = w.requests+1, w.bytesInFlight+bytes
 	if bytes <= w.size {
 		return r, 0
 	}
 	return r, time.Duration(float64(w.timeout) * float64(bytes-w.size) / float64(w.size))
 }
 
-// answered records the response to a request.
-func (w *window) answered(r sentRequest) {
+// completed records the response to a request.
+func (w *window) completed(r sentRequest) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.requests, w.sending = w.requests-1, w.sending-r.bytes
+	w.requests, w.bytesInFlight = w.requests-1, w.bytesInFlight-r.bytes
 	took := max(time.Since(r.at), 1)
 	if w.fastest == 0 || took < w.fastest {
 		w.fastest = took
 	}
-	w.speed.note(r.bytes, took)
-	w.provenRate = max(w.provenRate, float64(r.ahead+r.bytes)/took.Seconds())
+	w.speed.observe(r.bytes, took)
+	w.measuredRate = max(w.measuredRate, float64(r.ahead+r.bytes)/took.Seconds())
 	switch {
 	case r.at.Before(w.resized):
 	case w.isTooLarge(r, took):
@@ -136,8 +136,8 @@ func (w *window) answered(r sentRequest) {
 	}
 }
 
-// delayGoal returns the target response time for a full window.
-func (w *window) delayGoal() time.Duration {
+// targetDelay returns the target response time for a full window.
+func (w *window) targetDelay() time.Duration {
 	return min(w.safeDelay(), max(delayMin, delayRoundTrips*w.fastest))
 }
 
@@ -149,7 +149,7 @@ func (w *window) isTooLarge(r sentRequest, took time.Duration) bool {
 	if r.ahead == 0 || w.size <= windowBytesSmall { // the request did not queue behind others, or the window is already small
 		return took > 2*w.safeDelay()
 	}
-	return took > 2*w.delayGoal()
+	return took > 2*w.targetDelay()
 }
 
 // mayGrow reports whether the window is being used, and responses would still be fast if it were full.
@@ -162,7 +162,7 @@ func (w *window) mayGrow(r sentRequest, took time.Duration) bool {
 	if w.size < windowBytesSmall {
 		return whenFull < w.safeDelay()
 	}
-	return whenFull < w.delayGoal()
+	return whenFull < w.targetDelay()
 }
 
 // lost records that a request will get no response because its connection has closed. The next connection may
@@ -170,8 +170,8 @@ func (w *window) mayGrow(r sentRequest, took time.Duration) bool {
 func (w *window) lost(r sentRequest) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.requests, w.sending = w.requests-1, w.sending-r.bytes
-	w.fastest, w.provenRate = 0, 0
+	w.requests, w.bytesInFlight = w.requests-1, w.bytesInFlight-r.bytes
+	w.fastest, w.measuredRate = 0, 0
 }
 
 // timedOut records that a connection was closed by the request timeout.

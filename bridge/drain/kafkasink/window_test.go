@@ -14,11 +14,11 @@ func TestWindowSize(t *testing.T) {
 		request := func(bytes int, took time.Duration) {
 			r, _ := w.sent(bytes)
 			time.Sleep(took)
-			w.answered(r)
+			w.completed(r)
 		}
 		check := func(after string, want int) {
 			t.Helper()
-			if _, starved := w.room(); w.size != want || !starved {
+			if _, starved := w.available(); w.size != want || !starved {
 				t.Errorf("after %s: got size %d, starved %t; want %d, true", after, w.size, starved, want)
 			}
 		}
@@ -34,8 +34,8 @@ func TestWindowSize(t *testing.T) {
 		first, _ := w.sent(1 << 20)
 		second, _ := w.sent(1 << 20)
 		time.Sleep(11 * time.Second)
-		w.answered(first)
-		w.answered(second)
+		w.completed(first)
+		w.completed(second)
 		check("slow responses to two requests sent together", 1<<20)
 		request(1<<20, time.Second)
 		check("a fast response soon after slow ones", 1<<20)
@@ -78,9 +78,9 @@ func TestWindowKeepsQueueShort(t *testing.T) {
 			first, _ := w.sent(1)
 			queued, _ := w.sent(size - 1)
 			time.Sleep(100 * time.Millisecond)
-			w.answered(first)
+			w.completed(first)
 			time.Sleep(step.queuedFor - 100*time.Millisecond)
-			w.answered(queued)
+			w.completed(queued)
 			if got := w.size; got != step.want {
 				t.Errorf("a window of %d bytes after a response time of %v: got %d, want %d", size, step.queuedFor, got, step.want)
 			}
@@ -95,21 +95,21 @@ func TestWindowOfNewConnection(t *testing.T) {
 		w := newWindow(1<<20, 30*time.Second)
 		check := func(after string, want int) {
 			t.Helper()
-			if room, _ := w.room(); room != want {
-				t.Errorf("after %s: got %d available bytes, want %d", after, room, want)
+			if available, _ := w.available(); available != want {
+				t.Errorf("after %s: got %d available bytes, want %d", after, available, want)
 			}
 		}
-		check("no response", windowBytesUnproven)
+		check("no response", windowBytesNewConn)
 		r, _ := w.sent(2000)
 		time.Sleep(time.Second)
-		w.answered(r)
+		w.completed(r)
 		check("2,000 bytes in a second", 30_000)
 		r, _ = w.sent(30_000)
 		time.Sleep(time.Second)
-		w.answered(r)
+		w.completed(r)
 		check("30,000 bytes in a second", windowBytesInitial)
 		r, _ = w.sent(1)
 		w.lost(r)
-		check("the end of the connection", windowBytesUnproven)
+		check("the end of the connection", windowBytesNewConn)
 	})
 }

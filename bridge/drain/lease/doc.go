@@ -5,14 +5,14 @@
 // algorithm:
 //
 //	gateway A:  read "free" ─ write "A" ─ SettleTime ─ read "A" ─ renew ─ send ─ renew ─ send ─ write "free"
-//	gateway B:  read "A" ─ read "A" ─ ... until the entry is free, or has not changed for TakeTime
+//	gateway B:  read "A" ─ read "A" ─ ... until the entry is free, or has not changed for TakeoverTime
 //
 // The durations are chosen as follows:
 //
 //   - The holder renews the entry every RenewInterval. It may send until HoldTime after the start of its last
 //     successful renewal.
 //   - A request arrives within ArriveTime. So an entry that has not changed for HoldTime plus ArriveTime has
-//     no holder, and the previous holder has no request in flight. TakeTime is longer than that, to give a
+//     no holder, and the previous holder has no request in flight. TakeoverTime is longer than that, to give a
 //     gateway that has just written its name time to renew.
 //   - Every gateway that reads "free" writes its own name, and the last write wins. If a gateway's read and
 //     write together took at most WriteTime, it reads the entry again after SettleTime, by which time the

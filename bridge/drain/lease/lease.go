@@ -12,13 +12,13 @@ const (
 	RenewInterval = 2 * time.Second
 	HoldTime      = 20 * time.Second
 	ArriveTime    = 10 * time.Second
-	TakeTime      = 40 * time.Second
+	TakeoverTime  = 40 * time.Second
 	WriteTime     = 2 * time.Second
 	SettleTime    = 3 * time.Second
 	// KeepTime is how long an unused lease is kept, so that a flow can reopen its sender without waiting.
 	KeepTime = 2 * time.Second
-	// releaseTime is the timeout for the final write, which frees the entry.
-	releaseTime = time.Second
+	// releaseTimeout is the timeout for the final write, which frees the entry.
+	releaseTimeout = time.Second
 )
 
 // Entry is the state of a flow that is stored upstream.
@@ -91,8 +91,8 @@ func (l *Lease) Sent() {
 	l.inFlight++
 }
 
-// Answered must be called when a request has succeeded. m is the new position of the flow.
-func (l *Lease) Answered(m Mark) {
+// Acked must be called when a request has succeeded. m is the new position of the flow.
+func (l *Lease) Acked(m Mark) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.inFlight--
@@ -109,8 +109,8 @@ func (l *Lease) Refused() {
 	l.inFlight--
 }
 
-// Unanswered must be called when the response to a request was lost.
-func (l *Lease) Unanswered() {
+// ResponseLost must be called when the response to a request was lost.
+func (l *Lease) ResponseLost() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.inFlight--
@@ -154,9 +154,9 @@ func (l *Lease) renew(ctx context.Context) error {
 	began := time.Now()
 	l.mu.Lock()
 	l.entry.Count++
-	e, end := l.entry, l.until()
+	e, deadline := l.entry, l.until()
 	l.mu.Unlock()
-	ctx, cancel := context.WithDeadlineCause(ctx, end, errLost)
+	ctx, cancel := context.WithDeadlineCause(ctx, deadline, errLost)
 	defer cancel()
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -173,8 +173,8 @@ func (l *Lease) renew(ctx context.Context) error {
 	return nil
 }
 
-// keep renews the lease until it is lost or no longer used, or until ctx is canceled.
-func (l *Lease) keep(ctx context.Context) {
+// keepAlive renews the lease until it is lost or no longer used, or until ctx is canceled.
+func (l *Lease) keepAlive(ctx context.Context) {
 	ticker := time.NewTicker(checkInterval)
 	defer ticker.Stop()
 	for {
@@ -182,12 +182,12 @@ func (l *Lease) keep(ctx context.Context) {
 		case <-ticker.C:
 		case <-ctx.Done():
 		}
-		if l.end(ctx.Err() != nil) {
+		if l.endIfUnused(ctx.Err() != nil) {
 			l.release(context.WithoutCancel(ctx))
 			return
 		}
 		if ctx.Err() != nil {
-			return // requests are in flight, so the next gateway has to wait for TakeTime
+			return // requests are in flight, so the next gateway has to wait for TakeoverTime
 		}
 		l.mu.Lock()
 		due := time.Since(l.since) >= RenewInterval
@@ -202,9 +202,9 @@ func (l *Lease) keep(ctx context.Context) {
 	}
 }
 
-// end ends the lease if no sender has used it for KeepTime and no request can still arrive, and reports
+// endIfUnused ends the lease if no sender has used it for KeepTime and no request can still arrive, and reports
 // whether it did. If now is set, it does not wait for KeepTime.
-func (l *Lease) end(now bool) bool {
+func (l *Lease) endIfUnused(now bool) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	idle := !l.used && l.inFlight == 0 && time.Now().After(l.lateUntil)
@@ -223,9 +223,9 @@ func (l *Lease) release(ctx context.Context) {
 	e := l.entry
 	l.mu.Unlock()
 	e.Holder, e.Count = "", e.Count+1
-	ctx, cancel := context.WithTimeout(ctx, releaseTime)
+	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
 	defer cancel()
-	_ = l.register.Write(ctx, e) // if it fails, the next gateway waits for TakeTime
+	_ = l.register.Write(ctx, e) // if it fails, the next gateway waits for TakeoverTime
 }
 
 // lose ends the lease and notifies the sender that is using it.

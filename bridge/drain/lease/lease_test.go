@@ -94,7 +94,7 @@ func (c *connection) Read(ctx context.Context) (e Entry, err error) {
 func (c *connection) Write(ctx context.Context, e Entry) error {
 	longest := 2 * time.Minute
 	if e.Holder == "" { // its connection is closed immediately if there is no response
-		longest = TakeTime / 2
+		longest = TakeoverTime / 2
 	}
 	return c.exchange(ctx, longest, func() { c.c.entry = e })
 }
@@ -109,7 +109,7 @@ func (c *fakeCentre) gateway(ctx context.Context, counts *counts) {
 		start := func(run func(context.Context)) error { background.Go(func() { run(process) }); return nil }
 		var leases Leases
 		for process.Err() == nil && !c.chance(6) {
-			l, _, err := leases.Take(process, "flow", w, start, func() {})
+			l, _, err := leases.Acquire(process, "flow", w, start, func() {})
 			if err != nil {
 				time.Sleep(c.upTo(time.Second))
 				continue
@@ -118,7 +118,7 @@ func (c *fakeCentre) gateway(ctx context.Context, counts *counts) {
 			c.leases++
 			number := c.leases
 			c.mu.Unlock()
-			counts.taken++
+			counts.acquired++
 			c.send(l, number, counts)
 			l.Leave()
 			time.Sleep(c.upTo(6 * time.Second))
@@ -135,7 +135,7 @@ func (c *fakeCentre) gateway(ctx context.Context, counts *counts) {
 }
 
 // counts holds the number of leases and requests of a gateway.
-type counts struct{ taken, sent int }
+type counts struct{ acquired, sent int }
 
 // send sends some requests while the lease is valid.
 func (c *fakeCentre) send(l *Lease, number int, counts *counts) {
@@ -156,11 +156,11 @@ func (c *fakeCentre) send(l *Lease, number int, counts *counts) {
 			close(arrived)
 		})
 		if c.chance(20) {
-			l.Unanswered()
+			l.ResponseLost()
 			continue
 		}
 		<-arrived
-		l.Answered(Mark{Position: 1})
+		l.Acked(Mark{Position: 1})
 	}
 }
 
@@ -179,7 +179,7 @@ func run(t *testing.T, seed uint64) (violations []string, all counts) {
 		time.Sleep(5 * time.Minute) // all requests arrive
 		violations = c.violations
 		for _, n := range each {
-			all.taken, all.sent = all.taken+n.taken, all.sent+n.sent
+			all.acquired, all.sent = all.acquired+n.acquired, all.sent+n.sent
 		}
 	})
 	return violations, all
@@ -199,10 +199,10 @@ func TestOneAtATime(t *testing.T) {
 		if len(violations) > 0 {
 			t.Fatalf("seed %d: %s, and %d more", seed, violations[0], len(violations)-1)
 		}
-		all.taken, all.sent = all.taken+n.taken, all.sent+n.sent
+		all.acquired, all.sent = all.acquired+n.acquired, all.sent+n.sent
 	}
-	t.Logf("%d leases, %d requests", all.taken, all.sent)
-	if all.taken < 50*seeds || all.sent < 500*seeds {
-		t.Errorf("%d leases and %d requests with %d seeds, want at least %d and %d", all.taken, all.sent, seeds, 50*seeds, 500*seeds)
+	t.Logf("%d leases, %d requests", all.acquired, all.sent)
+	if all.acquired < 50*seeds || all.sent < 500*seeds {
+		t.Errorf("%d leases and %d requests with %d seeds, want at least %d and %d", all.acquired, all.sent, seeds, 50*seeds, 500*seeds)
 	}
 }

@@ -22,13 +22,13 @@ type Leases struct {
 // Start runs a function in the background, with a context that is canceled when the gateway's uplink stops.
 type Start func(run func(context.Context)) error
 
-// Take blocks until this gateway holds the lease of a flow and has no earlier request in flight. It calls
+// Acquire blocks until this gateway holds the lease of a flow and has no earlier request in flight. It calls
 // wait repeatedly while another gateway holds the lease. found is the previous holder's entry, or nil if this
 // gateway still held the lease.
 //
 // Errors come from r, from start, or from ctx. It also fails if the new lease expires before its first
 // renewal completes.
-func (l *Leases) Take(ctx context.Context, flow string, r Register, start Start, wait func()) (lease *Lease, found *Entry, err error) {
+func (l *Leases) Acquire(ctx context.Context, flow string, r Register, start Start, wait func()) (lease *Lease, found *Entry, err error) {
 	for {
 		l.mu.Lock()
 		lease = l.held[flow]
@@ -58,7 +58,7 @@ func (l *Leases) add(flow string, lease *Lease, start Start) error {
 		l.held = map[string]*Lease{}
 	}
 	err := start(func(ctx context.Context) {
-		lease.keep(ctx)
+		lease.keepAlive(ctx)
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		delete(l.held, flow)
@@ -92,7 +92,7 @@ func acquire(ctx context.Context, r Register, wait func()) (*Lease, *Entry, erro
 		if since.IsZero() || e != seen {
 			seen, since = e, time.Now()
 		}
-		if e.Holder == "" || began.Sub(since) >= TakeTime {
+		if e.Holder == "" || began.Sub(since) >= TakeoverTime {
 			l, err := claim(ctx, r, e, began)
 			if l != nil || err != nil {
 				return l, &e, err
@@ -126,7 +126,7 @@ func claim(ctx context.Context, r Register, e Entry, began time.Time) (*Lease, e
 		return nil, err
 	}
 	l := &Lease{register: r, writing: make(chan struct{}, 1), entry: e, since: time.Now(), lateUntil: lateUntil}
-	if latest := wrote.Add(TakeTime - HoldTime); l.since.After(latest) { // others may take over the entry TakeTime after the write
+	if latest := wrote.Add(TakeoverTime - HoldTime); l.since.After(latest) { // others may take over the entry TakeoverTime after the write
 		l.since = latest
 	}
 	return l, l.renew(ctx)

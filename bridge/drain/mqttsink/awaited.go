@@ -14,7 +14,7 @@ func (s *Sink) awaited() (a status.Awaited) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, f := range c.flights {
+	for _, f := range c.inflight {
 		a.Since, a.Transfer = c.progress, max(a.Transfer, drain.TransferTime(int(f.credit.bytes), 0))
 	}
 	return a

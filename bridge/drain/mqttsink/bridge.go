@@ -42,15 +42,15 @@ func (s *Sink) role() Role {
 // whileRole returns a context that is canceled with errRoleChanged when the gateway no longer has the given
 // role.
 func (s *Sink) whileRole(ctx context.Context, role Role) (context.Context, context.CancelCauseFunc) {
-	ctx, end := context.WithCancelCause(ctx)
+	ctx, cancel := context.WithCancelCause(ctx)
 	if s.cfg.Role != nil {
 		go func() {
 			for s.role() == role && retry.Sleep(ctx, retry.UntilNext(roleInterval)) == nil {
 			}
-			end(errRoleChanged)
+			cancel(errRoleChanged)
 		}()
 	}
-	return ctx, end
+	return ctx, cancel
 }
 
 // errNotBridged is the error for a record that maps to no topic on the broker. The drain moves the record to
@@ -88,7 +88,7 @@ func (c *conn) bridgedMessage(m *record.Message, topic string, qos byte, now tim
 
 // bridged returns the PUBLISH packet for a record in a bridge, and sets f.topic. It returns nil, nil if the
 // message has expired.
-func (p *publisher) bridged(r *queuedRecord, f *flight, now time.Time) (*packet.Publish, error) {
+func (p *publisher) bridged(r *queuedRecord, f *inflightMsg, now time.Time) (*packet.Publish, error) {
 	local := record.TopicOf(&r.Record)
 	topic, qos, ok := p.conn.sink.remoteTopic(local)
 	if f.topic = topic; !ok {
@@ -105,7 +105,7 @@ func (p *publisher) bridged(r *queuedRecord, f *flight, now time.Time) (*packet.
 	}
 	for _, h := range r.Headers {
 		if h.Key == record.HeaderReplayed || h.Key == record.HeaderImported { // otherwise a gateway on the other side would execute old commands
-			m.Properties.AddUser(h.Key, string(h.Value))
+			m.Properties.AddUserProperty(h.Key, string(h.Value))
 		}
 	}
 	return p.conn.bridgedMessage(m, topic, qos, now), nil
@@ -124,10 +124,10 @@ func (c *conn) restoreRetained() {
 	if s.isRestoring = !s.isRestoring; !s.isRestoring {
 		return
 	}
-	flights := make(chan *flight, c.messages)
+	flights := make(chan *inflightMsg, c.maxInflight)
 	var rejected error
-	var answers sync.WaitGroup
-	answers.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		for f := range flights {
 			if refused, ok := errors.AsType[*refusal](c.await(f)); ok {
 				rejected = fmt.Errorf("topic %.200q: %w", f.topic, refused)
@@ -143,17 +143,17 @@ func (c *conn) restoreRetained() {
 		if !ok || int64(size) > c.sizeMax {
 			continue // its record has gone to the dead-letter queue
 		}
-		taken, err := c.window.acquire(c.ctx, size, false)
+		reserved, err := c.window.acquire(c.ctx, size, false)
 		if err != nil {
 			break
 		}
-		f := &flight{topic: topic, credit: taken, answer: make(chan error, 1)}
+		f := &inflightMsg{topic: topic, credit: reserved, result: make(chan error, 1)}
 		c.publish(p, f)
 		flights <- f
 	}
 	c.flush()
 	close(flights)
-	answers.Wait()
+	wg.Wait()
 	s.isRestoring = c.ctx.Err() != nil
 	if rejected != nil {
 		s.cfg.Logger.Warn("the broker rejected retained messages that the bridge resent after connecting", "last", rejected)

@@ -67,8 +67,8 @@ func TestBridgeSendsOnlyItsTopics(t *testing.T) {
 	if want := "map[unit:bar]map[]map[]map[cistern.replayed:r]"; properties != want {
 		t.Errorf("user properties: got %s, want %s", properties, want)
 	}
-	if quarantined := g.Quarantine.Names(); len(quarantined) != 5 || s.Uplink().Expired != 1 {
-		t.Errorf("got %q in the dead-letter queue and %d expired, want the last five records and 1", quarantined, s.Uplink().Expired)
+	if deadLetters := g.Quarantine.Names(); len(deadLetters) != 5 || s.Uplink().Expired != 1 {
+		t.Errorf("got %q in the dead-letter queue and %d expired, want the last five records and 1", deadLetters, s.Uplink().Expired)
 	}
 }
 

@@ -73,8 +73,8 @@ func connack(v packet.Version, r packet.Reason, limits map[packet.Property]uint3
 	return reply{packet: p.AppendTo(nil, v), end: r.Failed(), aliasMax: limits[packet.TopicAliasMaximum]}
 }
 
-// welcome accepts a connection.
-func welcome(_ int, p *packet.Connect) reply { return connack(p.Version, packet.Success, nil) }
+// acceptConnect accepts a connection.
+func acceptConnect(_ int, p *packet.Connect) reply { return connack(p.Version, packet.Success, nil) }
 
 func newBroker(t testing.TB) *broker { return newBrokerTLS(t, nil) }
 
@@ -86,7 +86,7 @@ func newBrokerTLS(t testing.TB, secure *tls.Config) *broker {
 	if secure != nil {
 		l = tls.NewListener(l, secure)
 	}
-	b := &broker{t: t, listener: l, connack: welcome}
+	b := &broker{t: t, listener: l, connack: acceptConnect}
 	var group sync.WaitGroup
 	group.Go(func() {
 		for {
@@ -185,7 +185,7 @@ func (b *broker) handleMessage(p *packet.Publish) reply {
 
 func (b *broker) add(p *packet.Publish) {
 	m := message{topic: string(p.Topic), value: string(p.Payload), user: map[string]string{}}
-	for name, value := range p.Properties.Users() {
+	for name, value := range p.Properties.UserProperties() {
 		m.user[string(name)] = string(value)
 	}
 	m.properties = p.Properties

@@ -16,9 +16,9 @@ import (
 )
 
 const (
-	// checkClient is appended to the client ID for a check. Using the sink's own ID would disconnect a
+	// checkClientSuffix is appended to the client ID for a check. Using the sink's own ID would disconnect a
 	// running gateway.
-	checkClient = "-check"
+	checkClientSuffix = "-check"
 	// slowRate is the throughput, in records per second, below which a check warns about the broker's Receive
 	// Maximum.
 	slowRate = 1000
@@ -26,16 +26,16 @@ const (
 
 // Needs describes how a gateway uses the broker, beyond publishing.
 type Needs struct {
-	ViaProxy   bool // Config.Dial uses a proxy
-	LiveFirst  bool // the drain uses drain.OrderLiveFirst
-	IsRandomID bool // Config.ClientID is only a stand-in for the gateway's default ID, so it can't be allowlisted on the broker
+	ViaProxy  bool // Config.Dial uses a proxy
+	LiveFirst bool // the drain uses drain.OrderLiveFirst
+	RandomID  bool // Config.ClientID is only a stand-in for the gateway's default ID, so it can't be allowlisted on the broker
 }
 
 // Check connects to the broker with a clean session and a separate client ID, so Run does not have to be
 // running. It publishes nothing. If ctx is canceled, it returns promptly with the findings so far.
 func (s *Sink) Check(ctx context.Context, needs Needs) preflight.Report {
 	trace := &preflight.Trace{Section: "uplink.mqtt", ViaProxy: needs.ViaProxy}
-	own := s.withClientID(s.cfg.ClientID + checkClient)
+	own := s.withClientID(s.cfg.ClientID + checkClientSuffix)
 	own.cfg.Dial, own.cfg.TLS = trace.Dial(s.cfg.Dial), trace.TLS(s.cfg.TLS)
 	c, err := own.dial(ctx, Role{})
 	var roundTrip time.Duration
@@ -81,14 +81,14 @@ func (s *Sink) Check(ctx context.Context, needs Needs) preflight.Report {
 // is true if the TLS handshake succeeded.
 func (s *Sink) explainConnect(err error, needs Needs, hasTLS bool) (step, fix string) {
 	ids := fmt.Sprintf("If the broker allows only certain client ids, add %q: the check has its own, so that it does not disconnect the gateway", s.cfg.ClientID)
-	if needs.IsRandomID {
-		ids = fmt.Sprintf("If the broker allows only certain client ids, set client_id in [uplink.mqtt], and allow it with and without the suffix %q", checkClient)
+	if needs.RandomID {
+		ids = fmt.Sprintf("If the broker allows only certain client ids, set client_id in [uplink.mqtt], and allow it with and without the suffix %q", checkClientSuffix)
 	}
 	refused, ok := errors.AsType[*refusal](err)
 	switch {
 	case ok && refused.Reason == packet.BadUserNameOrPassword:
-		return preflight.Authentication, answers[refused.Reason].connectCure
-	case ok && answers[refused.Reason].meaning != temporary:
+		return preflight.Authentication, reasonCodes[refused.Reason].connectFix
+	case ok && reasonCodes[refused.Reason].class != temporary:
 		return preflight.Authentication, "check the credentials in [uplink.mqtt]. " + ids
 	case retry.HungUp(err) && hasTLS: // as AWS IoT does if its policy denies the connection
 		return preflight.Authentication, "check the client certificate, the credentials in [uplink.mqtt], and that the broker's policy allows them to connect. " + ids
@@ -119,20 +119,20 @@ func (c *conn) exchange(request []byte, want packet.Type) ([]byte, error) {
 // checkLimits checks the limits that the broker announced in CONNACK.
 func (c *conn) checkLimits(roundTrip time.Duration) []preflight.Finding {
 	if c.version == packet.V311 {
-		return []preflight.Finding{{Result: preflight.Warning, Subject: "protocol", Text: whyV311 + " or announce its limits", Fix: "use a broker with MQTT 5"}}
+		return []preflight.Finding{{Result: preflight.Warning, Subject: "protocol", Text: reasonV311 + " or announce its limits", Fix: "use a broker with MQTT 5"}}
 	}
 	protocol := preflight.Finding{Subject: "protocol", Text: fmt.Sprintf("MQTT 5, QoS %d", c.qos)}
-	window := preflight.Finding{Subject: "limits", Text: human.Plural(c.messages, "message") + " in flight"}
-	if rate := float64(c.messages) / roundTrip.Seconds(); rate < slowRate {
+	window := preflight.Finding{Subject: "limits", Text: human.Plural(c.maxInflight, "message") + " in flight"}
+	if rate := float64(c.maxInflight) / roundTrip.Seconds(); rate < slowRate {
 		window.Result, window.Fix = preflight.Warning, "raise window in [uplink.mqtt]"
 		window.Text += fmt.Sprintf(", which is at most %.0f records/s at this round trip", rate)
-		if c.messages == c.receives {
+		if c.maxInflight == c.receiveMax {
 			window.Fix = "raise the broker's Receive Maximum, which is max_inflight_messages in mosquitto.conf"
 		}
 	}
 	findings := []preflight.Finding{protocol, window}
 	if c.sizeMax < metadata.BatchBytesMax {
-		findings = append(findings, preflight.Finding{Result: preflight.Warning, Subject: "limits", Fix: answers[packet.PacketTooLarge].cure,
+		findings = append(findings, preflight.Finding{Result: preflight.Warning, Subject: "limits", Fix: reasonCodes[packet.PacketTooLarge].fix,
 			Text: fmt.Sprintf("packets of up to %s bytes; a larger record goes to the dead-letter queue", human.Count(c.sizeMax))})
 	}
 	return findings

@@ -57,7 +57,7 @@ func TestCheck(t *testing.T) {
 			cfg := b.config()
 			b.mu.Lock()
 			b.connack = func(_ int, p *packet.Connect) reply {
-				if id := string(p.ClientID); id == cfg.ClientID || id == cfg.ClientID+postsClient {
+				if id := string(p.ClientID); id == cfg.ClientID || id == cfg.ClientID+postsClientSuffix {
 					t.Errorf("the check uses the gateway's own client id %q", id)
 				}
 				if test.isOld && p.Version == packet.V5 {
@@ -100,7 +100,7 @@ func distantBroker() Config {
 	}}
 }
 
-func TestCheckOfDistantBroker(t *testing.T) {
+func TestCheckDistantBroker(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		expectCheck(t, distantBroker(), Needs{}, `ok round trip: 600 ms`, `warning limits: 20 messages in flight.* 33 records/s.* fix: .*max_inflight_messages`)
 		blackHole := distantBroker()
@@ -114,7 +114,7 @@ func TestCheckNamesLiveFirst(t *testing.T) {
 }
 
 // AWS IoT completes the TLS handshake, and then closes a connection that its policy denies.
-func TestCheckOfHangupAfterTLS(t *testing.T) {
+func TestCheckHangupAfterTLS(t *testing.T) {
 	ca := certstest.New(t, "authority")
 	certFile, keyFile := ca.Issue("broker")
 	l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{Certificates: []tls.Certificate{certstest.Load(t, certFile, keyFile)}})
@@ -128,5 +128,5 @@ func TestCheckOfHangupAfterTLS(t *testing.T) {
 	}()
 	cfg := Config{URL: "mqtts://" + l.Addr().String(), ClientID: "g", QoS: 1, Window: 1, TLS: func() *tls.Config { return &tls.Config{RootCAs: ca.Pool} }}
 	expectCheck(t, cfg, Needs{}, `ok TLS`, `FAILED authentication: EOF: TLS works.* fix: .*policy.*add "g-check"`)
-	expectCheck(t, cfg, Needs{IsRandomID: true}, `FAILED authentication: .* fix: .*set client_id`)
+	expectCheck(t, cfg, Needs{RandomID: true}, `FAILED authentication: .* fix: .*set client_id`)
 }

@@ -18,7 +18,7 @@ import (
 const (
 	// outBytes is the size of the write buffer.
 	outBytes = 16 << 10
-	// checkInterval is how often checkSilence is called. busyCheckInterval applies instead while messages are
+	// checkInterval is how often checkLiveness is called. busyCheckInterval applies instead while messages are
 	// in flight.
 	checkInterval     = 5 * time.Second
 	busyCheckInterval = 500 * time.Millisecond
@@ -30,8 +30,8 @@ const (
 )
 
 var (
-	errUnanswered = errors.New("the broker did not acknowledge a message in time: its log may have the reason, such as a full disk or queue")
-	errDropped    = fmt.Errorf("%w, or a rate limit", errUnanswered)
+	errNoAck   = errors.New("the broker did not acknowledge a message in time: its log may have the reason, such as a full disk or queue")
+	errDropped = fmt.Errorf("%w, or a rate limit", errNoAck)
 )
 
 // conn is one connection to the broker. All flows share it.
@@ -64,20 +64,20 @@ type conn struct {
 
 	// mu guards the fields below. A message is tracked from before it is written until its final response.
 	// Messages are written in the order of their numbers, because publish also holds writing.
-	mu             sync.Mutex
-	flights        map[uint16]*flight // by packet identifier
-	bytes          int                // total size of the messages in flight
-	lastID         uint16             // most recently used packet identifier
-	sent           int64              // number of messages sent
-	latestAnswered int64              // highest number of any message that has a response
-	progress       time.Time          // when the last response arrived, or when a message was sent with none in flight
-	received       time.Time          // when the last packet from the broker arrived
-	pinged         bool               // a PINGREQ has been sent since then
-	receivedBytes  int64              // mqtt.BytesReceived after the last packet, or at the last check
-	refused        bool               // the last response was a rejection, after which some brokers close the connection
-	acked          int64              // number of messages that the broker has accepted
-	pings          pings
-	aliases        aliases
+	mu               sync.Mutex
+	inflight         map[uint16]*inflightMsg // by packet identifier
+	bytes            int                     // total size of the messages in flight
+	lastID           uint16                  // most recently used packet identifier
+	sent             int64                   // number of messages sent
+	highestResponded int64                   // highest number of any message that has a response
+	progress         time.Time               // when the last response arrived, or when a message was sent with none in flight
+	received         time.Time               // when the last packet from the broker arrived
+	pinged           bool                    // a PINGREQ has been sent since then
+	receivedBytes    int64                   // mqtt.BytesReceived after the last packet, or at the last check
+	refused          bool                    // the last response was a rejection, after which some brokers close the connection
+	acked            int64                   // number of messages that the broker has accepted
+	pings            pings
+	aliases          aliases
 }
 
 // pings tracks how far the broker has read. A PINGRESP proves that it has received every message sent before
@@ -89,8 +89,8 @@ type pings struct {
 	readAt time.Time // when that became known
 }
 
-// flight is a record that has been sent or is about to be.
-type flight struct {
+// inflightMsg is a record that has been sent or is about to be.
+type inflightMsg struct {
 	offset                         int64
 	topic                          string
 	mode                           sendMode
@@ -99,7 +99,7 @@ type flight struct {
 	isRetained, triesWithoutRetain bool       // see retainSupport
 	number                         int64      // position of the message on its connection, starting at 1
 	at                             time.Time  // when it was sent
-	answer                         chan error // receives nil once the broker has accepted the record
+	result                         chan error // receives nil once the broker has accepted the record
 
 	// Guarded by conn.mu.
 	defines  *alias // the topic alias that the message defines, or nil
@@ -107,33 +107,33 @@ type flight struct {
 }
 
 // describe wraps err with the record's offset and topic.
-func (f *flight) describe(err error) error {
+func (f *inflightMsg) describe(err error) error {
 	return fmt.Errorf("the record at offset %d for topic %.200q: %w", f.offset, f.topic, err)
 }
 
 func newConn(s *Sink, c *client.Conn) *conn {
 	return &conn{sink: s, mqtt: c, net: c.Net, in: c.In, out: bufio.NewWriterSize(c.Net, outBytes), negotiated: negotiated{version: c.Protocol.Version()},
-		flights: map[uint16]*flight{}, received: time.Now(), opened: time.Now(), sending: make(chan struct{}, 1)}
+		inflight: map[uint16]*inflightMsg{}, received: time.Now(), opened: time.Now(), sending: make(chan struct{}, 1)}
 }
 
 // publish sends a message, possibly replacing its topic with an alias. The message may stay buffered until
 // the next flush.
-func (c *conn) publish(p *packet.Publish, f *flight) {
+func (c *conn) publish(p *packet.Publish, f *inflightMsg) {
 	if c.receiver != nil {
 		c.receiver.Publishing(p)
 	}
 	c.writing.Lock()
 	defer c.writing.Unlock()
 	c.mu.Lock()
-	for c.lastID = c.lastID%client.MaxPublishID + 1; c.flights[c.lastID] != nil; c.lastID = c.lastID%client.MaxPublishID + 1 { // the window is smaller than the number of identifiers
+	for c.lastID = c.lastID%client.MaxPublishID + 1; c.inflight[c.lastID] != nil; c.lastID = c.lastID%client.MaxPublishID + 1 { // the window is smaller than the number of identifiers
 	}
-	if len(c.flights) == 0 {
+	if len(c.inflight) == 0 {
 		c.progress = time.Now()
 		retry.Wake(c.sending)
 	}
 	c.sent++
 	f.number, f.at, f.qos, f.isRetained = c.sent, time.Now(), p.QoS, p.Retain
-	c.flights[c.lastID] = f
+	c.inflight[c.lastID] = f
 	c.bytes += f.credit.bytes
 	p.PacketID = c.lastID
 	f.defines = c.aliases.apply(p, c.sizeMax)
@@ -229,7 +229,7 @@ func (c *conn) handle(h packet.Header, body []byte) error {
 		if err := a.Decode(c.version, body); err != nil {
 			return fmt.Errorf("%w: %w", client.ErrProtocol, err)
 		}
-		return c.handleAnswer(h.Type, &a)
+		return c.handleAck(h.Type, &a)
 	case packet.TypePingresp:
 		c.handlePingresp()
 		return nil
@@ -248,11 +248,11 @@ func (c *conn) handlePingresp() {
 	c.pings.open = max(0, c.pings.open-1)
 }
 
-// handleAnswer handles the broker's response to a message.
-func (c *conn) handleAnswer(t packet.Type, a *packet.Ack) error {
+// handleAck handles the broker's response to a message.
+func (c *conn) handleAck(t packet.Type, a *packet.Ack) error {
 	now := time.Now()
 	c.mu.Lock()
-	f := c.flights[a.PacketID]
+	f := c.inflight[a.PacketID]
 	if f == nil || (t == packet.TypePuback) != (f.qos == 1) {
 		c.mu.Unlock()
 		return fmt.Errorf("%w: unexpected %s", client.ErrProtocol, t)
@@ -260,14 +260,14 @@ func (c *conn) handleAnswer(t packet.Type, a *packet.Ack) error {
 	if a.Reason == packet.NoMatchingSubscribers && !f.isRetained {
 		c.sink.unsubscribed.add(f.topic)
 	}
-	c.latestAnswered, c.progress = max(c.latestAnswered, f.number), now
+	c.highestResponded, c.progress = max(c.highestResponded, f.number), now
 	if t == packet.TypePubrec && !a.Reason.Failed() { // QoS 2: PUBREL and PUBCOMP follow
 		f.released = true
 		c.mu.Unlock()
 		c.release(a.PacketID)
 		return nil
 	}
-	delete(c.flights, a.PacketID)
+	delete(c.inflight, a.PacketID)
 	c.bytes -= f.credit.bytes
 	accepted := !a.Reason.Failed()
 	c.refused = !accepted
@@ -281,11 +281,11 @@ func (c *conn) handleAnswer(t packet.Type, a *packet.Ack) error {
 
 	if accepted {
 		if f.isRetained || f.triesWithoutRetain {
-			c.sink.noteRetain(f.isRetained)
+			c.sink.recordRetainSupport(f.isRetained)
 		}
 		c.window.acknowledge(f.credit, now.Sub(f.at), now)
 		c.sink.throttle.acknowledge(now)
-		f.answer <- nil
+		f.result <- nil
 		return nil
 	}
 	refused := newRefusal(t, a.Reason, &a.Properties)
@@ -293,9 +293,9 @@ func (c *conn) handleAnswer(t packet.Type, a *packet.Ack) error {
 		c.sink.throttle.rejected(now)
 	}
 	if a.Reason == packet.RetainNotSupported && f.isRetained {
-		c.sink.noteRetain(false)
+		c.sink.recordRetainSupport(false)
 	}
-	f.answer <- refused
+	f.result <- refused
 	return nil
 }
 
@@ -313,7 +313,7 @@ func (c *conn) watch() error {
 	for {
 		c.mu.Lock()
 		interval, sending := checkInterval, c.sending
-		if len(c.flights) > 0 {
+		if len(c.inflight) > 0 {
 			interval, sending = busyCheckInterval, nil
 		}
 		c.mu.Unlock()
@@ -324,8 +324,8 @@ func (c *conn) watch() error {
 			continue
 		case <-time.After(retry.UntilNext(min(interval, c.sink.timing.answer/2))):
 		}
-		c.noteIncomplete()
-		ping, err := c.checkSilence(time.Now(), c.window.slowestRTT())
+		c.trackPartialRead()
+		ping, err := c.checkLiveness(time.Now(), c.window.slowestRTT())
 		if err != nil {
 			return err
 		}
@@ -338,9 +338,9 @@ func (c *conn) watch() error {
 	}
 }
 
-// noteIncomplete counts the bytes of a partially received message for the receiver as progress. On a slow
+// trackPartialRead counts the bytes of a partially received message for the receiver as progress. On a slow
 // link, responses may be stuck behind a large message for minutes.
-func (c *conn) noteIncomplete() {
+func (c *conn) trackPartialRead() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if n := c.mqtt.BytesReceived(); c.receiver != nil && n > c.receivedBytes {
@@ -348,9 +348,9 @@ func (c *conn) noteIncomplete() {
 	}
 }
 
-// checkSilence reports whether a PINGREQ should be sent. It returns an error if the broker is unresponsive or
+// checkLiveness reports whether a PINGREQ should be sent. It returns an error if the broker is unresponsive or
 // has dropped a message. rtt is the longest time that any acknowledgment has taken.
-func (c *conn) checkSilence(now time.Time, rtt time.Duration) (ping bool, err error) {
+func (c *conn) checkLiveness(now time.Time, rtt time.Duration) (ping bool, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	drop := c.sink.timing.drop
@@ -358,7 +358,7 @@ func (c *conn) checkSilence(now time.Time, rtt time.Duration) (ping bool, err er
 		drop /= 3
 	}
 	largest := 0
-	for _, f := range c.flights {
+	for _, f := range c.inflight {
 		largest = max(largest, f.credit.bytes)
 		if c.isDropped(f, now.Add(-drop-2*rtt)) {
 			return false, errDropped
@@ -367,16 +367,16 @@ func (c *conn) checkSilence(now time.Time, rtt time.Duration) (ping bool, err er
 	// On a slow uplink, the next response can't come until the next message has been transferred.
 	timeout := c.sink.timing.answer + sendTime(min(c.bytes, largest+queuedBytes))
 	stalled, silence := now.Sub(c.progress), now.Sub(c.received)
-	if len(c.flights) > 0 && stalled >= timeout {
-		return false, errUnanswered
+	if len(c.inflight) > 0 && stalled >= timeout {
+		return false, errNoAck
 	}
 	if silence >= c.ping+timeout {
-		return false, client.ErrSilent
+		return false, client.ErrPingTimeout
 	}
 
 	keepAliveDue := silence >= c.ping && !c.pinged
 	// The PINGRESP will show whether the messages are still in transit or the broker has already read them.
-	isStalled := len(c.flights) > 0 && stalled >= stallTime+rtt
+	isStalled := len(c.inflight) > 0 && stalled >= stallTime+rtt
 	sentSincePing := c.pings.last < c.sent
 	checkDue := isStalled && sentSincePing && c.pings.open == 0
 	if !keepAliveDue && !checkDue {
@@ -390,11 +390,11 @@ func (c *conn) checkSilence(now time.Time, rtt time.Duration) (ping bool, err er
 
 // isDropped reports whether the broker read message f before the deadline and has not responded to it. A
 // broker that has not acknowledged anything yet may just be slow. The caller must hold c.mu.
-func (c *conn) isDropped(f *flight, deadline time.Time) bool {
+func (c *conn) isDropped(f *inflightMsg, deadline time.Time) bool {
 	switch {
 	case c.acked == 0 || f.released:
 		return false
-	case f.number < c.latestAnswered:
+	case f.number < c.highestResponded:
 		return !f.at.After(deadline)
 	case f.number <= c.pings.read: // a broker that is only delaying messages still acknowledges one occasionally
 		return !c.pings.readAt.After(deadline) && !c.progress.After(deadline)
@@ -402,33 +402,33 @@ func (c *conn) isDropped(f *flight, deadline time.Time) bool {
 	return false
 }
 
-// explainEnd tells the throttle what err, the error that is closing the connection, suggests about a rate
+// informThrottle tells the throttle what err, the error that is closing the connection, suggests about a rate
 // limit. It returns err.
-func (c *conn) explainEnd(err error) error {
+func (c *conn) informThrottle(err error) error {
 	if c.ctx.Err() != nil {
 		return err // the connection was already closed
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	suspected, anyRetained := false, false
-	for _, f := range c.flights {
+	for _, f := range c.inflight {
 		suspected = suspected || f.mode == delayed
 		anyRetained = anyRetained || f.isRetained
 	}
 	refused, hasReason := errors.AsType[*refusal](err)
 	closedWithoutReason := retry.HungUp(err) && !c.refused
-	reasonIsUnclear := hasReason && answers[refused.Reason].meaning == unclear
-	unexplained := closedWithoutReason || reasonIsUnclear
+	reasonIsAmbiguous := hasReason && reasonCodes[refused.Reason].class == ambiguous
+	unexplained := closedWithoutReason || reasonIsAmbiguous
 	switch t, now := &c.sink.throttle, time.Now(); {
 	case hasReason && refused.isThrottling():
 		t.rejected(now)
 	case hasReason && refused.Reason == packet.RetainNotSupported && anyRetained:
-		c.sink.noteRetain(false)
+		c.sink.recordRetainSupport(false)
 	case suspected:
 		t.blameRecord()
 	case errors.Is(err, errDropped):
 		t.dropped(now)
-	case unexplained && len(c.flights) > 0:
+	case unexplained && len(c.inflight) > 0:
 		t.closed(now, now.Sub(c.opened), c.acked)
 	}
 	return err
@@ -436,14 +436,14 @@ func (c *conn) explainEnd(err error) error {
 
 // await waits for the response to a message. It returns nil, the broker's rejection, or the reason why the
 // connection closed.
-func (c *conn) await(f *flight) error {
+func (c *conn) await(f *inflightMsg) error {
 	select {
-	case err := <-f.answer:
+	case err := <-f.result:
 		return err
 	case <-c.ctx.Done():
 	}
 	select {
-	case err := <-f.answer: // it arrived just before the connection closed
+	case err := <-f.result: // it arrived just before the connection closed
 		return err
 	default:
 		return context.Cause(c.ctx)
@@ -451,17 +451,17 @@ func (c *conn) await(f *flight) error {
 }
 
 // isOvertaken reports whether the broker has responded to a message that was sent after f.
-func (c *conn) isOvertaken(f *flight) bool {
+func (c *conn) isOvertaken(f *inflightMsg) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return f.number < c.latestAnswered && !f.released
+	return f.number < c.highestResponded && !f.released
 }
 
-// isAlone reports whether exactly one message was in flight when the connection closed.
-func (c *conn) isAlone() bool {
+// hasSingleInflight reports whether exactly one message was in flight when the connection closed.
+func (c *conn) hasSingleInflight() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return len(c.flights) == 1
+	return len(c.inflight) == 1
 }
 
 // hasRefused reports whether the broker's last response before the connection closed was a rejection.
@@ -494,10 +494,10 @@ func (c *conn) close(reason error) {
 	c.write(nil)
 }
 
-// slowBytes is the bandwidth, in bytes per second, below which a connection may time out even though the
+// minBandwidth is the bandwidth, in bytes per second, below which a connection may time out even though the
 // broker is still reading.
-const slowBytes = 2 << 10
+const minBandwidth = 2 << 10
 
 // sendTime returns how much the given bytes in flight add to the response timeout. A write returns as soon as
 // the kernel has the bytes, which on a slow uplink is long before they arrive.
-func sendTime(bytes int) time.Duration { return time.Duration(bytes/slowBytes) * time.Second }
+func sendTime(bytes int) time.Duration { return time.Duration(bytes/minBandwidth) * time.Second }

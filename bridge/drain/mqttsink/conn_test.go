@@ -44,7 +44,7 @@ func TestWindow(t *testing.T) {
 }
 
 // Large messages are limited by WindowBytesMax, not by their number.
-func TestWindowOfBytes(t *testing.T) {
+func TestWindowByteLimit(t *testing.T) {
 	b := newBroker(t)
 	l := sinktest.NewLog("s", 0)
 	l.Bytes, l.Codec = 900_000, metadata.CodecZstd
@@ -126,14 +126,14 @@ func TestUplinkState(t *testing.T) {
 // A quiet broker is sent a PINGREQ. The connection fails if the broker does not respond to the PINGREQ, does
 // not respond to any message, or responds to later messages but not to an earlier one. On a slow uplink,
 // large messages get a longer timeout.
-func TestSilence(t *testing.T) {
+func TestUnresponsiveBroker(t *testing.T) {
 	now := time.Now()
 	ago := func(d time.Duration) time.Time { return now.Add(-d) }
-	message := func(number int64, age time.Duration) map[uint16]*flight {
-		return map[uint16]*flight{1: {number: number, at: ago(age)}}
+	message := func(number int64, age time.Duration) map[uint16]*inflightMsg {
+		return map[uint16]*inflightMsg{1: {number: number, at: ago(age)}}
 	}
-	large := func(bytes int) map[uint16]*flight {
-		return map[uint16]*flight{1: {number: 1, at: ago(2 * AnswerTimeout), credit: credit{bytes: bytes}}}
+	large := func(bytes int) map[uint16]*inflightMsg {
+		return map[uint16]*inflightMsg{1: {number: 1, at: ago(2 * ResponseTimeout), credit: credit{bytes: bytes}}}
 	}
 	read := func(age time.Duration) pings { return pings{last: 2, read: 2, readAt: ago(age)} }
 	for name, c := range map[string]struct {
@@ -144,23 +144,23 @@ func TestSilence(t *testing.T) {
 		"just responded":                       {&conn{received: now}, false, nil},
 		"idle":                                 {&conn{received: ago(PingInterval)}, true, nil},
 		"PINGREQ in flight":                    {&conn{received: ago(PingInterval + time.Second), pinged: true}, false, nil},
-		"no response to PINGREQ":               {&conn{received: ago(PingInterval + AnswerTimeout), pinged: true}, false, client.ErrSilent},
-		"message in flight":                    {&conn{received: now, progress: ago(AnswerTimeout - 1), flights: message(1, AnswerTimeout-1)}, false, nil},
-		"no response to any message":           {&conn{received: now, progress: ago(AnswerTimeout), flights: message(1, AnswerTimeout)}, false, errUnanswered},
-		"only a later message acked":           {&conn{received: now, progress: now, acked: 1, latestAnswered: 2, flights: message(1, DropTimeout)}, false, errDropped},
-		"a later message just acked":           {&conn{received: now, progress: now, acked: 1, latestAnswered: 2, flights: message(1, DropTimeout-1)}, false, nil},
-		"responses have stalled":               {&conn{received: now, progress: ago(stallTime), sent: 1, flights: message(1, stallTime)}, true, nil},
-		"read, but not acked":                  {&conn{received: now, progress: ago(DropTimeout), acked: 1, pings: read(DropTimeout), flights: message(2, DropTimeout)}, false, errDropped},
-		"read, and acked slowly":               {&conn{received: now, progress: now, acked: 1, pings: read(DropTimeout), flights: message(2, DropTimeout)}, false, nil},
-		"read, first response is slow":         {&conn{received: now, progress: ago(DropTimeout), pings: read(DropTimeout), flights: message(2, DropTimeout)}, false, nil},
-		"many small messages in flight":        {&conn{received: now, progress: ago(3 * AnswerTimeout), flights: large(300), bytes: 1 << 20}, false, errUnanswered},
-		"earlier messages acked":               {&conn{received: now, progress: now, flights: message(1, AnswerTimeout)}, false, nil},
-		"slow uplink":                          {&conn{received: ago(PingInterval), progress: ago(2 * AnswerTimeout), flights: large(256 << 10), bytes: 256 << 10}, true, nil},
-		"no response in time on a slow uplink": {&conn{received: now, progress: ago(5 * AnswerTimeout), flights: large(200 << 10), bytes: 200 << 10}, false, errUnanswered},
+		"no response to PINGREQ":               {&conn{received: ago(PingInterval + ResponseTimeout), pinged: true}, false, client.ErrPingTimeout},
+		"message in flight":                    {&conn{received: now, progress: ago(ResponseTimeout - 1), inflight: message(1, ResponseTimeout-1)}, false, nil},
+		"no response to any message":           {&conn{received: now, progress: ago(ResponseTimeout), inflight: message(1, ResponseTimeout)}, false, errNoAck},
+		"only a later message acked":           {&conn{received: now, progress: now, acked: 1, highestResponded: 2, inflight: message(1, DropTimeout)}, false, errDropped},
+		"a later message just acked":           {&conn{received: now, progress: now, acked: 1, highestResponded: 2, inflight: message(1, DropTimeout-1)}, false, nil},
+		"responses have stalled":               {&conn{received: now, progress: ago(stallTime), sent: 1, inflight: message(1, stallTime)}, true, nil},
+		"read, but not acked":                  {&conn{received: now, progress: ago(DropTimeout), acked: 1, pings: read(DropTimeout), inflight: message(2, DropTimeout)}, false, errDropped},
+		"read, and acked slowly":               {&conn{received: now, progress: now, acked: 1, pings: read(DropTimeout), inflight: message(2, DropTimeout)}, false, nil},
+		"read, first response is slow":         {&conn{received: now, progress: ago(DropTimeout), pings: read(DropTimeout), inflight: message(2, DropTimeout)}, false, nil},
+		"many small messages in flight":        {&conn{received: now, progress: ago(3 * ResponseTimeout), inflight: large(300), bytes: 1 << 20}, false, errNoAck},
+		"earlier messages acked":               {&conn{received: now, progress: now, inflight: message(1, ResponseTimeout)}, false, nil},
+		"slow uplink":                          {&conn{received: ago(PingInterval), progress: ago(2 * ResponseTimeout), inflight: large(256 << 10), bytes: 256 << 10}, true, nil},
+		"no response in time on a slow uplink": {&conn{received: now, progress: ago(5 * ResponseTimeout), inflight: large(200 << 10), bytes: 200 << 10}, false, errNoAck},
 	} {
 		c.conn.sink, c.conn.ping = sink(t, Config{URL: "mqtt://h"}), PingInterval
-		c.conn.sink.timing.answer, c.conn.sink.timing.drop = AnswerTimeout, DropTimeout
-		if ping, err := c.conn.checkSilence(now, 0); ping != c.ping || err != c.want {
+		c.conn.sink.timing.answer, c.conn.sink.timing.drop = ResponseTimeout, DropTimeout
+		if ping, err := c.conn.checkLiveness(now, 0); ping != c.ping || err != c.want {
 			t.Errorf("%s: got PINGREQ %v, %v; want %v, %v", name, ping, err, c.ping, c.want)
 		}
 	}

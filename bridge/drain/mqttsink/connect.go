@@ -13,18 +13,18 @@ import (
 
 // negotiated holds the connection parameters that result from CONNECT and CONNACK.
 type negotiated struct {
-	version  packet.Version
-	qos      byte          // QoS for records; in a bridge, the maximum
-	sizeMax  int64         // maximum size of a PUBLISH packet
-	messages int           // maximum number of messages in flight
-	receives int           // the broker's Receive Maximum
-	retains  bool          // the broker supports retained messages
-	ping     time.Duration // how long the broker may be quiet before a PINGREQ is sent
+	version         packet.Version
+	qos             byte          // QoS for records; in a bridge, the maximum
+	sizeMax         int64         // maximum size of a PUBLISH packet
+	maxInflight     int           // maximum number of messages in flight
+	receiveMax      int           // the broker's Receive Maximum
+	retainAvailable bool          // the broker supports retained messages
+	ping            time.Duration // how long the broker may be quiet before a PINGREQ is sent
 }
 
 // dial connects in the given role, using the best protocol that the broker accepts.
 func (s *Sink) dial(ctx context.Context, role Role) (*conn, error) {
-	broker, err := s.settings()
+	broker, err := s.clientConfig()
 	if err != nil {
 		return nil, err
 	}
@@ -58,7 +58,7 @@ func (s *Sink) dial(ctx context.Context, role Role) (*conn, error) {
 		// would reuse that ID for another record, which the broker would discard as a duplicate.
 		c.qos = 1
 	}
-	c.window = newWindow(c.messages, &s.throttle, c.flush)
+	c.window = newWindow(c.maxInflight, &s.throttle, c.flush)
 	return c, nil
 }
 
@@ -70,10 +70,10 @@ func (c *conn) negotiate(p *packet.Properties) error {
 		c.qos = 2 // each rule has its own
 	}
 	c.qos = min(c.qos, byte(p.Number(packet.MaximumQoS, 2)))
-	c.receives = int(p.Number(packet.ReceiveMaximum, math.MaxUint16))
-	c.messages = min(cfg.Window, c.receives, client.MaxPublishID)
+	c.receiveMax = int(p.Number(packet.ReceiveMaximum, math.MaxUint16))
+	c.maxInflight = min(cfg.Window, c.receiveMax, client.MaxPublishID)
 	c.aliases.max = min(maxAliases, int(p.Number(packet.TopicAliasMaximum, 0)))
-	c.retains = p.Number(packet.RetainAvailable, 1) == 1
+	c.retainAvailable = p.Number(packet.RetainAvailable, 1) == 1
 	c.sizeMax = int64(p.Number(packet.MaximumPacketSize, packet.RemainingLengthMax))
 	c.ping = client.PingInterval(p, c.sink.timing.ping)
 	if c.qos == 0 {

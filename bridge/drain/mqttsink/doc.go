@@ -52,7 +52,7 @@
 //
 // # Rejected records
 //
-// [answers] lists the meaning of each reason code. A record that the broker will never accept goes to the
+// [reasonCodes] lists the meaning of each reason code. A record that the broker will never accept goes to the
 // dead-letter queue; see [queue.Refused]. After a temporary rejection, the record is resent.
 //
 // Some failures do not reveal whether the record is to blame: reason codes 0x80 and 0x83, a closed

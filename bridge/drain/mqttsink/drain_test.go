@@ -164,13 +164,13 @@ func TestMosquittoAcceptsTopics(t *testing.T) {
 // arrive exactly once and in order. With max_queued_messages 0, Mosquitto 2.0.11 closes the connection after
 // each rejection, so the records in flight are duplicated.
 func TestMosquittoRefuses(t *testing.T) {
-	accessList := filepath.Join(t.TempDir(), "acl")
-	if err := os.WriteFile(accessList, []byte("topic read #\ntopic write plant/a\ntopic write plant/b\n"), 0o600); err != nil {
+	aclFile := filepath.Join(t.TempDir(), "acl")
+	if err := os.WriteFile(aclFile, []byte("topic read #\ntopic write plant/a\ntopic write plant/b\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	for _, queue := range []int{10_000, 0} {
 		t.Run(fmt.Sprint("max_queued_messages ", queue), func(t *testing.T) {
-			m := startMosquitto(t, fmt.Sprintf("max_queued_messages %d\nmax_inflight_messages 3\nmessage_size_limit 5000\nmax_packet_size 20000\nacl_file %s", queue, accessList))
+			m := startMosquitto(t, fmt.Sprintf("max_queued_messages %d\nmax_inflight_messages 3\nmessage_size_limit 5000\nmax_packet_size 20000\nacl_file %s", queue, aclFile))
 			l := subscribe(t, m)
 			a, b := sinktest.NewLog("a", 0).Fill(t, 3, 10), sinktest.NewLog("b", 0).Fill(t, 20, 10)
 			a.AppendRecords(t, 10, func(r *batch.Record) {

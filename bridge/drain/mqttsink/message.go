@@ -19,7 +19,7 @@ const suffixBase64 = "-base64"
 
 // message returns the PUBLISH packet for a record, without the retain flag, and sets f.topic. It returns nil
 // if the record should not be sent, along with a rejection if that counts as a failure.
-func (p *publisher) message(r *queuedRecord, f *flight, now time.Time) (*packet.Publish, error) {
+func (p *publisher) message(r *queuedRecord, f *inflightMsg, now time.Time) (*packet.Publish, error) {
 	s := p.conn.sink
 	switch {
 	case record.IsFrom(&r.Record, s.cfg.URL):
@@ -71,8 +71,8 @@ func (p *publisher) isImplied(h *batch.RecordHeader, topic string) bool {
 // addHeader adds a record header to p. A header that was an MQTT property of the device's message becomes
 // that property again, and any other header becomes a user property. The last argument is the age of the
 // record.
-func addHeader(p *packet.Publish, h *batch.RecordHeader, waited time.Duration) {
-	switch id := record.PropertyOf(h.Key); id {
+func addHeader(p *packet.Publish, h *batch.RecordHeader, age time.Duration) {
+	switch id := record.PropertyFor(h.Key); id {
 	case packet.CorrelationData:
 		p.Properties.SetField(id, h.Value)
 		return
@@ -90,8 +90,8 @@ func addHeader(p *packet.Publish, h *batch.RecordHeader, waited time.Duration) {
 		// An expired record is sent without an interval, because the broker would otherwise delete it. The
 		// user property keeps the original interval.
 		seconds, err := strconv.ParseUint(string(h.Value), 10, 32)
-		if left := int64(seconds) - int64(max(0, waited)/time.Second); err == nil && left > 0 {
-			p.Properties.SetNumber(id, uint32(left))
+		if remaining := int64(seconds) - int64(max(0, age)/time.Second); err == nil && remaining > 0 {
+			p.Properties.SetNumber(id, uint32(remaining))
 		}
 	}
 	addUser(p, h.Key, h.Value)
@@ -99,8 +99,8 @@ func addHeader(p *packet.Publish, h *batch.RecordHeader, waited time.Duration) {
 
 func addUser(p *packet.Publish, name string, value []byte) {
 	if text := string(value); isText(text) {
-		p.Properties.AddUser(name, text)
+		p.Properties.AddUserProperty(name, text)
 	} else {
-		p.Properties.AddUser(name+suffixBase64, base64.RawStdEncoding.EncodeToString(value))
+		p.Properties.AddUserProperty(name+suffixBase64, base64.RawStdEncoding.EncodeToString(value))
 	}
 }

@@ -31,7 +31,7 @@ func (b *batchingCentre) Publish(q *queue) error {
 		if r != nil {
 			b.pending = append(b.pending, r.Offset)
 		}
-		if r != nil && !r.Alone && (b.rng == nil || b.rng.IntN(8) > 0) {
+		if r != nil && !r.Isolate && (b.rng == nil || b.rng.IntN(8) > 0) {
 			continue
 		}
 		if refused, err := b.answer(q); refused || err != nil {
@@ -114,7 +114,7 @@ func (f *fakeDrain) send(offsets ...int64) (next int64, err error) {
 
 // The upstream rejects some records and accepts later ones that were already in flight. The drain resends
 // each rejected record on its own. All others arrive exactly once and in order, even when connections close.
-func TestPiecesOfBatches(t *testing.T) {
+func TestPartialBatches(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		centre := &batchingCentre{rng: rng, refused: map[int64]bool{}, cutsLeft: rng.IntN(5)}
@@ -164,7 +164,7 @@ func TestPiecesOfBatches(t *testing.T) {
 
 // The upstream rejects a record but accepts it when it is resent. The later records are then resent too, so
 // that the latest value of a topic arrives last.
-func TestRefusedRecordIsTakenLater(t *testing.T) {
+func TestRejectedRecordIsAcceptedLater(t *testing.T) {
 	for _, reopened := range []bool{false, true} {
 		centre := &batchingCentre{refused: map[int64]bool{3: true, 5: true}}
 		s := newFakeDrain(t, centre)

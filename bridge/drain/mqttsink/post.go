@@ -14,8 +14,8 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// postsClient is appended to the client ID of the connection for posts.
-const postsClient = "-status"
+// postsClientSuffix is appended to the client ID of the connection for posts.
+const postsClientSuffix = "-status"
 
 // errNoPosts is returned by Post while Run is not running.
 var errNoPosts = errors.New("the uplink is not running")
@@ -33,7 +33,9 @@ type posts struct {
 	reading sync.WaitGroup  // the connections' goroutines
 }
 
-func newPosts(s *Sink) *posts { return &posts{sink: s.withClientID(s.cfg.ClientID + postsClient)} }
+func newPosts(s *Sink) *posts {
+	return &posts{sink: s.withClientID(s.cfg.ClientID + postsClientSuffix)}
+}
 
 func (p *posts) start(ctx context.Context) {
 	p.mu.Lock()
@@ -67,10 +69,10 @@ func (s *Sink) Post(ctx context.Context, stream, key string, value []byte) error
 	if err != nil {
 		return err
 	}
-	report := &packet.Publish{QoS: min(c.qos, s.cfg.QoS), Retain: c.retains, Topic: []byte(topic), Payload: value}
+	report := &packet.Publish{QoS: min(c.qos, s.cfg.QoS), Retain: c.retainAvailable, Topic: []byte(topic), Payload: value}
 	s.cfg.Origin.Mark(report) // omitted with MQTT 3.1.1
 	if c == p.shared {
-		err = p.publishAmongRecords(ctx, c, report)
+		err = p.publishShared(ctx, c, report)
 	} else {
 		defer context.AfterFunc(ctx, func() { c.net.Close() })() // interrupts await
 		err = c.publishAndAwait(report, credit{})
@@ -79,7 +81,7 @@ func (s *Sink) Post(ctx context.Context, stream, key string, value []byte) error
 		return cmp.Or(ctx.Err(), err)
 	}
 	refused, isRefusal := errors.AsType[*refusal](err)
-	isTemporary := isRefusal && answers[refused.Reason].meaning == temporary
+	isTemporary := isRefusal && reasonCodes[refused.Reason].class == temporary
 	if isTemporary || c == p.shared && !isRefusal { // a record may have caused the shared connection to close
 		return err
 	}
@@ -88,24 +90,24 @@ func (s *Sink) Post(ctx context.Context, stream, key string, value []byte) error
 }
 
 // publishAndAwait sends one message and returns the broker's response to it.
-func (c *conn) publishAndAwait(message *packet.Publish, taken credit) error {
-	f := &flight{topic: string(message.Topic), credit: taken, answer: make(chan error, 1)}
+func (c *conn) publishAndAwait(message *packet.Publish, reserved credit) error {
+	f := &inflightMsg{topic: string(message.Topic), credit: reserved, result: make(chan error, 1)}
 	c.publish(message, f)
 	c.flush()
 	return c.await(f)
 }
 
-// publishAmongRecords sends a post over the record connection. The post is the only message in flight, so
+// publishShared sends a post over the record connection. The post is the only message in flight, so
 // that no record is blamed if the broker closes the connection. Canceling ctx leaves the connection open.
-func (p *posts) publishAmongRecords(ctx context.Context, c *conn, report *packet.Publish) error {
-	taken, err := c.window.acquire(ctx, int(report.Size(c.version)), true)
+func (p *posts) publishShared(ctx context.Context, c *conn, report *packet.Publish) error {
+	reserved, err := c.window.acquire(ctx, int(report.Size(c.version)), true)
 	if err != nil {
 		return err
 	}
 	result := make(chan error, 1)
 	p.reading.Go(func() {
-		defer c.window.release(taken)
-		result <- c.publishAndAwait(report, taken)
+		defer c.window.release(reserved)
+		result <- c.publishAndAwait(report, reserved)
 	})
 	select {
 	case err := <-result:
@@ -137,7 +139,7 @@ func (s *Sink) postConn(ctx context.Context) (*conn, error) {
 		p.shared = records
 		s.fallbacks.Set(drain.OneConnection, "", "the broker rejects a second connection, so reports use the one for records")
 		return records, nil
-	case isRefusal && answers[refused.Reason].meaning != temporary, retry.HungUp(err):
+	case isRefusal && reasonCodes[refused.Reason].class != temporary, retry.HungUp(err):
 		err = &drain.Error{Kind: drain.Denied, Err: fmt.Errorf("allow a second connection, with the client id %q: %w", p.sink.cfg.ClientID, err)}
 	}
 	return c, err

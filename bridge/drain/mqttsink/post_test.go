@@ -26,7 +26,7 @@ func TestPost(t *testing.T) {
 	var clients, got []string
 	b.connack = func(n int, p *packet.Connect) reply {
 		clients = append(clients, string(p.ClientID))
-		return welcome(n, p)
+		return acceptConnect(n, p)
 	}
 	b.reply = func(p *packet.Publish) reply {
 		mu.Lock()
@@ -96,7 +96,7 @@ func TestPostWithoutSecondConnection(t *testing.T) {
 				if n > 1 {
 					return connack(p.Version, reason, nil)
 				}
-				return welcome(n, p)
+				return acceptConnect(n, p)
 			}
 			s := sink(t, b.config())
 			runSink(t, s)
@@ -134,7 +134,7 @@ func TestPostsYieldTheSession(t *testing.T) {
 		if c := forPosts.Load(); c != nil && c.ctx.Err() == nil {
 			return connack(p.Version, packet.QuotaExceeded, nil)
 		}
-		return welcome(n, p)
+		return acceptConnect(n, p)
 	}
 	runSink(t, s)
 	await.NoError(t, s.Post(await.Context(t), "cistern.status", "plant/a", []byte("1")))

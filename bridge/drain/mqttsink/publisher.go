@@ -42,10 +42,10 @@ func (p *publisher) Publish(q *queue) error {
 	defer stop()
 	defer context.AfterFunc(q.open, stop)()
 	p.held = -1
-	flights := make(chan *flight, p.conn.messages)
+	flights := make(chan *inflightMsg, p.conn.maxInflight)
 	var failed error
-	var answers sync.WaitGroup
-	answers.Go(func() { failed = p.handleAnswers(q, flights, stop) })
+	var wg sync.WaitGroup
+	wg.Go(func() { failed = p.handleResponses(q, flights, stop) })
 	for r := range q.Records(ctx) {
 		if r == nil {
 			p.conn.flush()
@@ -68,24 +68,24 @@ func (p *publisher) Publish(q *queue) error {
 	}
 	p.conn.flush()
 	close(flights)
-	answers.Wait()
+	wg.Wait()
 	return cmp.Or(failed, context.Cause(p.conn.ctx))
 }
 
 // send publishes a record, unless it is omitted, is too large for the broker, or is held back until a later
 // record has been sent. It only returns an error if ctx is canceled.
-func (p *publisher) send(ctx context.Context, r *queuedRecord) (f *flight, err error) {
+func (p *publisher) send(ctx context.Context, r *queuedRecord) (f *inflightMsg, err error) {
 	c, s := p.conn, p.conn.sink
-	f = &flight{offset: r.Offset, answer: make(chan error, 1)}
+	f = &inflightMsg{offset: r.Offset, result: make(chan error, 1)}
 	publish, unsendable := p.message(r, f, time.Now())
 	if publish == nil {
 		f.mode = omitted
-		f.answer <- unsendable
+		f.result <- unsendable
 		return f, nil
 	}
 	var cause error
 	if p.held >= 0 {
-		f.mode, cause = s.suspects.modeBehind(p.log, p.held, r.Offset)
+		f.mode, cause = s.suspects.modeAfterHeld(p.log, p.held, r.Offset)
 	} else {
 		f.mode, cause = s.suspects.mode(p.log, r.Offset)
 	}
@@ -94,7 +94,7 @@ func (p *publisher) send(ctx context.Context, r *queuedRecord) (f *flight, err e
 		if p.held < 0 {
 			p.held = r.Offset
 		}
-		f.answer <- cause
+		f.result <- cause
 		return f, nil
 	case delayed:
 		c.flush()
@@ -104,11 +104,11 @@ func (p *publisher) send(ctx context.Context, r *queuedRecord) (f *flight, err e
 	}
 	size := publish.Size(c.version)
 	if int64(size) > c.sizeMax {
-		f.answer <- &refusal{Rejection: client.Rejection{Packet: packet.TypePuback, Reason: packet.PacketTooLarge,
+		f.result <- &refusal{Rejection: client.Rejection{Packet: packet.TypePuback, Reason: packet.PacketTooLarge,
 			Text: fmt.Sprintf("%d bytes, its limit is %d", size, c.sizeMax)}}
 		return f, nil
 	}
-	if f.credit, err = c.window.acquire(ctx, size, r.Alone || f.mode != together); err != nil {
+	if f.credit, err = c.window.acquire(ctx, size, r.Isolate || f.mode != pipelined); err != nil {
 		return nil, err
 	}
 	if f.mode == delayed { // once all flows have paused, another failure can't be due to a rate limit
@@ -122,12 +122,12 @@ func (p *publisher) send(ctx context.Context, r *queuedRecord) (f *flight, err e
 	return f, nil
 }
 
-// handleAnswers waits for the responses in record order, and reports to q which records have arrived or were
+// handleResponses waits for the responses in record order, and reports to q which records have arrived or were
 // rejected. It calls stop after a failure. It returns once every record has a response or the connection has
 // closed. The error refers to the first record that neither arrived nor was rejected.
-func (p *publisher) handleAnswers(q *queue, flights <-chan *flight, stop func()) error {
+func (p *publisher) handleResponses(q *queue, flights <-chan *inflightMsg, stop func()) error {
 	suspects := &p.conn.sink.suspects
-	var first, last *flight // the first and the last record that failed
+	var first, last *inflightMsg // the first and the last record that failed
 	var failure error
 	failedTopics := map[string]bool{}
 	for f := range flights {
@@ -137,7 +137,7 @@ func (p *publisher) handleAnswers(q *queue, flights <-chan *flight, stop func())
 		}
 		p.conn.window.release(f.credit) // must come after stop, or the next record could be sent
 		refused, _ := err.(*refusal)
-		if refused != nil && refused.isPermanent() && p.conn.sink.retain.mayBeReason(f) {
+		if refused != nil && refused.isPermanent() && p.conn.sink.retain.mayBeCause(f) {
 			refused, err = nil, fmt.Errorf("%s; trying again without the retain flag", f.describe(err)) // not wrapped, so that it counts as temporary
 		}
 		switch {
@@ -171,7 +171,7 @@ func (p *publisher) handleAnswers(q *queue, flights <-chan *flight, stop func())
 
 // countResend updates the counters for a record that will be resent because it or an earlier record failed.
 // result is the record's own result. failedTopics accumulates the topics of the failed records.
-func (p *publisher) countResend(f *flight, result error, failedTopics map[string]bool) {
+func (p *publisher) countResend(f *inflightMsg, result error, failedTopics map[string]bool) {
 	refused, _ := result.(*refusal)
 	published, rejected := f.number > 0, refused != nil && refused.Packet != packet.TypeDisconnect
 	if published && !rejected {
@@ -187,11 +187,11 @@ func (p *publisher) countResend(f *flight, result error, failedTopics map[string
 // classify returns the error for a failure that closed the connection, or that does not reveal whether the
 // broker will ever accept record f, and updates the suspects. last is the offset of the last record that
 // failed.
-func (p *publisher) classify(f *flight, last int64, failure error) error {
+func (p *publisher) classify(f *inflightMsg, last int64, failure error) error {
 	suspects := &p.conn.sink.suspects
 	reason, kind, exact := p.interpret(f, failure)
 	// A rate limit can hit any record. Sending a later one first as a probe would reorder them needlessly.
-	mayBeThrottled := kind == unclear && f.mode == together && p.conn.sink.throttle.isPacing()
+	mayBeThrottled := kind == ambiguous && f.mode == pipelined && p.conn.sink.throttle.isPacing()
 	if exact {
 		if retry.HungUp(failure) && p.conn.version == packet.V311 && strings.Contains(f.topic, " ") {
 			failure = fmt.Errorf(`a nats-server needs space = "%%20" in [uplink.mqtt]; %w`, failure)
@@ -212,16 +212,16 @@ func (p *publisher) classify(f *flight, last int64, failure error) error {
 
 // interpret returns the name and meaning of a failure. exact is true if the failure is known to be about f
 // rather than another record.
-func (p *publisher) interpret(f *flight, failure error) (reason string, kind meaning, exact bool) {
+func (p *publisher) interpret(f *inflightMsg, failure error) (reason string, kind failureClass, exact bool) {
 	c := p.conn
 	if e, ok := errors.AsType[*refusal](failure); ok {
-		return e.name(), answers[e.Reason].meaning, e.Packet != packet.TypeDisconnect || c.isAlone()
+		return e.name(), reasonCodes[e.Reason].class, e.Packet != packet.TypeDisconnect || c.hasSingleInflight()
 	}
 	if (retry.HungUp(failure) || errors.Is(failure, client.ErrProtocol)) && !c.hasRefused() {
-		return "CONNECTION_CLOSED", unclear, c.isAlone()
+		return "CONNECTION_CLOSED", ambiguous, c.hasSingleInflight()
 	}
-	if errors.Is(failure, errUnanswered) {
-		return "NOT_ACKNOWLEDGED", unclear, c.isAlone() || c.isOvertaken(f)
+	if errors.Is(failure, errNoAck) {
+		return "NOT_ACKNOWLEDGED", ambiguous, c.hasSingleInflight() || c.isOvertaken(f)
 	}
 	return "", temporary, false
 }

@@ -21,9 +21,9 @@ const windowBatches = 64
 type queuedRecord struct {
 	batch.Record
 	Epoch int32
-	// Alone is set if the upstream has probably rejected the record before. Later records should wait for its
+	// Isolate is set if the upstream has probably rejected the record before. Later records should wait for its
 	// response, or they may arrive twice.
-	Alone bool
+	Isolate bool
 }
 
 // queue is the drain.Sender for one flow over one connection. Its goroutine unpacks batches for a publisher,
@@ -47,19 +47,19 @@ type queue struct {
 
 	recordsErr error // why Records stopped; only used by the run goroutine
 
-	mu      sync.Mutex
-	batches []*queuedBatch // batches without a result yet, oldest first
-	taken   int            // number of batches that Records has yielded
-	next    int32          // the sequence number that Send expects, or -1 for any
-	arrived int64          // the upstream has all records below this offset
-	alone   int64          // offset of the record to send on its own, or -1
+	mu            sync.Mutex
+	batches       []*queuedBatch // batches without a result yet, oldest first
+	yielded       int            // number of batches that Records has yielded
+	next          int32          // the sequence number that Send expects, or -1 for any
+	arrived       int64          // the upstream has all records below this offset
+	isolateOffset int64          // offset of the record to send on its own, or -1
 
-	refusal *drain.Error // the first rejection since Publish was called
-	behind  place        // position just after the last rejected record; zero if there is none
+	refusal       *drain.Error // the first rejection since Publish was called
+	afterRejected recordPos    // position just after the last rejected record; zero if there is none
 }
 
-// place identifies a record of a partition, independently of the batch that contains it.
-type place struct {
+// recordPos identifies a record of a partition, independently of the batch that contains it.
+type recordPos struct {
 	partition metadata.PartitionID
 	epoch     int32
 	offset    int64
@@ -98,10 +98,10 @@ func (q *queue) Send(b []byte, h *batch.Header, sequence int32, done func(int64,
 		return
 	}
 	if q.next < 0 {
-		q.recall(h)
+		q.restoreProgress(h)
 	}
 	if h.NextOffset() <= q.arrived { // the next batch may be the first one of another queue
-		q.sink.places.remember(place{q.partition, h.LeaderEpoch, h.NextOffset()}, q.arrived)
+		q.sink.progress.remember(recordPos{q.partition, h.LeaderEpoch, h.NextOffset()}, q.arrived)
 	}
 	q.next = (sequence + h.Count) & math.MaxInt32 // sequence numbers wrap around to 0
 	q.batches = append(q.batches, &queuedBatch{bytes: b, header: *h, sequence: sequence, done: done})
@@ -112,7 +112,7 @@ func (q *queue) Send(b []byte, h *batch.Header, sequence int32, done func(int64,
 // startQueue returns a new queue whose goroutine calls publish whenever there are batches; see
 // publisher.Publish.
 func (s *Sink) startQueue(p metadata.PartitionID, publish func(*queue) error) *queue {
-	q := &queue{sink: s, partition: p, more: make(chan struct{}, 1), next: -1, arrived: -1, alone: -1}
+	q := &queue{sink: s, partition: p, more: make(chan struct{}, 1), next: -1, arrived: -1, isolateOffset: -1}
 	q.open, q.close = context.WithCancel(context.Background())
 	s.queues.Go(func() { q.run(publish) })
 	return q
@@ -138,8 +138,8 @@ func (q *queue) run(publish func(*queue) error) {
 func (q *queue) Records(ctx context.Context) iter.Seq[*queuedRecord] {
 	return func(yield func(*queuedRecord) bool) {
 		for ctx.Err() == nil && q.open.Err() == nil {
-			if p, from, alone := q.take(); p != nil {
-				if !q.unpack(p, from, alone, yield) {
+			if p, from, isolate := q.nextBatch(); p != nil {
+				if !q.unpack(p, from, isolate, yield) {
 					return
 				}
 				continue
@@ -156,20 +156,20 @@ func (q *queue) Records(ctx context.Context) iter.Seq[*queuedRecord] {
 	}
 }
 
-// take returns the next batch, the first offset that the upstream does not have, and the offset of the record
+// nextBatch returns the next batch, the first offset that the upstream does not have, and the offset of the record
 // to send on its own.
-func (q *queue) take() (p *queuedBatch, from, alone int64) {
+func (q *queue) nextBatch() (p *queuedBatch, from, isolate int64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.taken == len(q.batches) {
+	if q.yielded == len(q.batches) {
 		return nil, 0, -1
 	}
-	q.taken++
-	return q.batches[q.taken-1], q.arrived, q.alone
+	q.yielded++
+	return q.batches[q.yielded-1], q.arrived, q.isolateOffset
 }
 
 // unpack yields the records of a batch, starting at offset from. It returns false if Records must stop.
-func (q *queue) unpack(p *queuedBatch, from, alone int64, yield func(*queuedRecord) bool) bool {
+func (q *queue) unpack(p *queuedBatch, from, isolate int64, yield func(*queuedRecord) bool) bool {
 	if _, err := batch.Verify(p.bytes); err != nil {
 		q.recordsErr = &drain.Error{Kind: drain.Corrupt, Reason: "CHECKSUM", Err: err}
 		return false
@@ -183,7 +183,7 @@ func (q *queue) unpack(p *queuedBatch, from, alone int64, yield func(*queuedReco
 		if r.Offset < from {
 			continue
 		}
-		next.Record, next.Alone = r, r.Offset == alone
+		next.Record, next.Isolate = r, r.Offset == isolate
 		if !yield(&next) {
 			return false
 		}
@@ -196,12 +196,12 @@ func (q *queue) Arrived(next int64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.refusal != nil {
-		q.sink.places.remember(q.behind, next)
+		q.sink.progress.remember(q.afterRejected, next)
 		return
 	}
-	if q.behind != (place{}) { // the upstream has accepted a record that it previously rejected
-		q.sink.places.remember(q.behind, 0)
-		q.behind = place{}
+	if q.afterRejected != (recordPos{}) { // the upstream has accepted a record that it previously rejected
+		q.sink.progress.remember(q.afterRejected, 0)
+		q.afterRejected = recordPos{}
 	}
 	q.arrived = next
 	q.reportDone()
@@ -220,24 +220,24 @@ func (q *queue) Refused(offset int64, err *drain.Error) {
 		err.Kind, err.Records = drain.Refused, drain.Range{From: offset, To: offset + 1}
 		q.refusal = err
 	} else {
-		q.sink.places.remember(q.behind, offset)
+		q.sink.progress.remember(q.afterRejected, offset)
 	}
-	q.behind = q.placeOf(offset + 1)
+	q.afterRejected = q.positionOf(offset + 1)
 }
 
-// recall restores the remembered progress, if any, for the queue's first batch. The caller must hold q.mu.
-func (q *queue) recall(first *batch.Header) {
-	at := place{q.partition, first.LeaderEpoch, first.BaseOffset}
-	if next, known := q.sink.places.recall(at); known {
-		q.arrived, q.alone = next, next
+// restoreProgress restores the remembered progress, if any, for the queue's first batch. The caller must hold q.mu.
+func (q *queue) restoreProgress(first *batch.Header) {
+	at := recordPos{q.partition, first.LeaderEpoch, first.BaseOffset}
+	if next, known := q.sink.progress.lookup(at); known {
+		q.arrived, q.isolateOffset = next, next
 		at.offset = next + 1
-		q.behind = at
+		q.afterRejected = at
 	}
 }
 
-// placeOf returns the position of the record at offset. The caller must hold q.mu.
-func (q *queue) placeOf(offset int64) place {
-	at := place{partition: q.partition, offset: offset}
+// positionOf returns the position of the record at offset. The caller must hold q.mu.
+func (q *queue) positionOf(offset int64) recordPos {
+	at := recordPos{partition: q.partition, offset: offset}
 	for _, p := range q.batches {
 		if at.epoch = p.header.LeaderEpoch; offset < p.header.NextOffset() {
 			break
@@ -253,77 +253,77 @@ func (q *queue) reportDone() {
 		p := q.batches[0]
 		q.batches[0] = nil
 		q.batches = q.batches[1:]
-		q.taken = max(0, q.taken-1)
+		q.yielded = max(0, q.yielded-1)
 		p.done(-1, nil)
 	}
 }
 
 // fail fails the oldest batch with err, or with the pending rejection if there is one, and withdraws the
-// batches after it. Records of the failed batch that have already arrived are not resent; see failPartly.
+// batches after it. Records of the failed batch that have already arrived are not resent; see failPartial.
 func (q *queue) fail(err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.refusal != nil {
-		q.alone, q.behind = q.refusal.Records.From, q.placeOf(q.refusal.Records.To)
+		q.isolateOffset, q.afterRejected = q.refusal.Records.From, q.positionOf(q.refusal.Records.To)
 		err, q.refusal = q.refusal, nil
 	}
 	for i, p := range q.batches {
 		if i == 0 {
 			q.next = p.sequence
 			if q.arrived > p.header.BaseOffset {
-				err = q.failPartly(p, err)
+				err = q.failPartial(p, err)
 			}
 		} else {
 			err = errWithdrawn
 		}
 		p.done(-1, err)
 	}
-	q.batches, q.taken = nil, 0
+	q.batches, q.yielded = nil, 0
 }
 
-// failPartly returns the error for a batch whose first records have arrived. After a temporary failure the
+// failPartial returns the error for a batch whose first records have arrived. After a temporary failure the
 // drain advances its cursor past them, so that they are not resent even after a restart. For other failures,
 // only the sink remembers them. The caller must hold q.mu.
-func (q *queue) failPartly(p *queuedBatch, err error) error {
+func (q *queue) failPartial(p *queuedBatch, err error) error {
 	if drain.KindOf(err) != drain.Retry {
-		q.sink.places.remember(q.placeOf(p.header.BaseOffset), q.arrived)
+		q.sink.progress.remember(q.positionOf(p.header.BaseOffset), q.arrived)
 		return err
 	}
-	if q.alone == q.arrived { // the next queue starts at this record, and must also send it on its own
-		q.sink.places.remember(q.placeOf(q.arrived), q.arrived)
+	if q.isolateOffset == q.arrived { // the next queue starts at this record, and must also send it on its own
+		q.sink.progress.remember(q.positionOf(q.arrived), q.arrived)
 	}
 	return &drain.PartialError{Next: q.arrived, Err: err}
 }
 
-// places remembers for later queues which records the broker has received, since the broker can't be asked.
-type places struct {
+// progressCache remembers for later queues which records the broker has received, since the broker can't be asked.
+type progressCache struct {
 	mu      sync.Mutex
-	arrived map[place]int64
+	arrived map[recordPos]int64
 }
 
-// rememberedMax is the maximum number of remembered positions. Each failure and each rejected record may add
+// maxRemembered is the maximum number of remembered positions. Each failure and each rejected record may add
 // one.
-const rememberedMax = 4096
+const maxRemembered = 4096
 
 // remember records that the upstream has the records from position at up to offset next. Once there are
-// rememberedMax entries, it drops them all, and their records may be resent.
-func (p *places) remember(at place, next int64) {
+// maxRemembered entries, it drops them all, and their records may be resent.
+func (p *progressCache) remember(at recordPos, next int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if next < at.offset {
 		delete(p.arrived, at)
 		return
 	}
-	if _, known := p.arrived[at]; !known && len(p.arrived) >= rememberedMax {
+	if _, known := p.arrived[at]; !known && len(p.arrived) >= maxRemembered {
 		clear(p.arrived)
 	}
 	if p.arrived == nil {
-		p.arrived = map[place]int64{}
+		p.arrived = map[recordPos]int64{}
 	}
 	p.arrived[at] = next
 }
 
-func (p *places) recall(at place) (next int64, known bool) {
+func (p *progressCache) lookup(at recordPos) (next int64, known bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	next, known = p.arrived[at]

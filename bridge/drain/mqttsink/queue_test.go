@@ -96,8 +96,8 @@ func TestEachRecordOnce(t *testing.T) {
 	if !slices.Equal(c.got, want) {
 		t.Errorf("the upstream got %v, want %v", c.got, want)
 	}
-	if quarantined := g.Quarantine.Names(); !slices.Equal(quarantined, []string{"s/0@150-159 DAMAGED_ON_FLASH", "s/0@42-42 TOO_LARGE"}) {
-		t.Errorf("dead-lettered: %v, want records 150-159 and 42", quarantined)
+	if deadLetters := g.Quarantine.Names(); !slices.Equal(deadLetters, []string{"s/0@150-159 DAMAGED_ON_FLASH", "s/0@42-42 TOO_LARGE"}) {
+		t.Errorf("dead-lettered: %v, want records 150-159 and 42", deadLetters)
 	}
 }
 
@@ -150,13 +150,13 @@ func TestNoBatchOvertakesFailedOne(t *testing.T) {
 	}
 }
 
-func TestRememberedPlacesMax(t *testing.T) {
-	s := &places{}
-	for i := range rememberedMax + 10 {
-		at := place{offset: int64(i)}
+func TestMaxRememberedPositions(t *testing.T) {
+	s := &progressCache{}
+	for i := range maxRemembered + 10 {
+		at := recordPos{offset: int64(i)}
 		s.remember(at, at.offset+1)
-		if next, _ := s.recall(at); len(s.arrived) > rememberedMax || next != at.offset+1 {
-			t.Fatalf("after %d positions: %d are stored, want at most %d; the last one: got offset %d, want %d", i+1, len(s.arrived), rememberedMax, next, at.offset+1)
+		if next, _ := s.lookup(at); len(s.arrived) > maxRemembered || next != at.offset+1 {
+			t.Fatalf("after %d positions: %d are stored, want at most %d; the last one: got offset %d, want %d", i+1, len(s.arrived), maxRemembered, next, at.offset+1)
 		}
 	}
 }
@@ -164,10 +164,10 @@ func TestRememberedPlacesMax(t *testing.T) {
 // The drain splits the records before a rejected one into smaller batches, and opens a new sender in between.
 // Those records have already arrived and are not resent, because they would then follow later records on
 // their topic.
-func TestArrivedRecordsAreCutAgain(t *testing.T) {
+func TestArrivedRecordsAreSplitAgain(t *testing.T) {
 	log := sinktest.NewLog("s", 0).Fill(t, 3, 5)
 	c := &fakeCentre{}
-	c.places.remember(place{log.ID, sinktest.Epoch, 0}, 12)
+	c.progress.remember(recordPos{log.ID, sinktest.Epoch, 0}, 12)
 	for offset := int64(0); offset < 15; offset += 5 {
 		q, result := c.startQueue(log.ID, c.publish), make(chan error, 1)
 		b, _ := log.Read(offset, nil, 0) // one batch

@@ -36,7 +36,7 @@ func newRefusingBroker(t *testing.T, answer func(times int, p *packet.Publish) r
 
 // outcome is the result of drainTenRecords.
 type outcome struct {
-	quarantined []string
+	deadLetters []string
 	errors      string // all errors that the status has shown
 }
 
@@ -59,9 +59,9 @@ func drainTenRecords(t *testing.T, b *broker) (o outcome) {
 		return g.Cursor(log) == log.HighWatermark()
 	})
 	g.Stop()
-	o.quarantined = g.Quarantine.Names()
+	o.deadLetters = g.Quarantine.Names()
 	want := log.Values()
-	if len(o.quarantined) > 0 {
+	if len(o.deadLetters) > 0 {
 		want = log.Values(refusedOffset)
 	}
 	if got := withoutRepeats(b.values()); !slices.Equal(got, want) {
@@ -81,7 +81,7 @@ func withoutRepeats(values []string) (all []string) {
 }
 
 // codes lists the expected meaning of the failure reason codes. All other codes are ambiguous.
-var codes = map[packet.Reason]meaning{
+var codes = map[packet.Reason]failureClass{
 	0x87: permanent, 0x90: permanent, 0x95: permanent, 0x99: permanent,
 	0x88: temporary, 0x89: temporary, 0x8A: temporary, 0x8B: temporary, 0x8D: temporary, 0x8E: temporary, 0x91: temporary, 0x92: temporary, 0x93: temporary, 0x96: temporary, 0x97: temporary,
 	0x98: temporary, 0x9B: temporary, 0x9C: temporary, 0x9D: temporary, 0x9F: temporary, 0xA0: temporary,
@@ -100,11 +100,11 @@ func TestReasonCodes(t *testing.T) {
 				name := (newRefusal(packet.TypePuback, code, new(packet.Properties))).name()
 				always := newRefusingBroker(t, func(_ int, p *packet.Publish) reply { return answer(p) })
 				if codes[code] != temporary {
-					if o := drainTenRecords(t, always); !slices.Equal(o.quarantined, []string{"s/0@5-5 " + name}) {
+					if o := drainTenRecords(t, always); !slices.Equal(o.deadLetters, []string{"s/0@5-5 " + name}) {
 						t.Errorf("rejected each time: got %+v, want the record in the dead-letter queue", o)
 					}
 				}
-				times := map[meaning]int{unclear: PoisonFailures - 2, temporary: 2 * PoisonFailures}[codes[code]]
+				times := map[failureClass]int{ambiguous: PoisonFailures - 2, temporary: 2 * PoisonFailures}[codes[code]]
 				if times == 0 {
 					return
 				}
@@ -114,7 +114,7 @@ func TestReasonCodes(t *testing.T) {
 					}
 					return puback(p, packet.Success)
 				})
-				if o := drainTenRecords(t, sometimes); len(o.quarantined) > 0 || !strings.Contains(o.errors, code.String()) {
+				if o := drainTenRecords(t, sometimes); len(o.deadLetters) > 0 || !strings.Contains(o.errors, code.String()) {
 					t.Errorf("rejected %d times: got %+v, want no dead letters, and an error with %q", times, o, code)
 				}
 			})
@@ -133,7 +133,7 @@ func TestQoS2(t *testing.T) {
 		}
 		return pubrec(p, packet.Success)
 	}
-	if o := drainTenRecords(t, b); !slices.Equal(o.quarantined, []string{"s/0@5-5 NOT_AUTHORIZED"}) {
+	if o := drainTenRecords(t, b); !slices.Equal(o.deadLetters, []string{"s/0@5-5 NOT_AUTHORIZED"}) {
 		t.Errorf("got %+v, want the rejected record in the dead-letter queue", o)
 	}
 }
@@ -173,7 +173,7 @@ func TestConnectionClosed(t *testing.T) {
 				}
 				return connack(p.Version, packet.Success, nil)
 			}
-			if o := drainTenRecords(t, b); !slices.Equal(o.quarantined, []string{"s/0@5-5 CONNECTION_CLOSED"}) || !strings.Contains(o.errors, "the broker ended the connection") {
+			if o := drainTenRecords(t, b); !slices.Equal(o.deadLetters, []string{"s/0@5-5 CONNECTION_CLOSED"}) || !strings.Contains(o.errors, "the broker ended the connection") {
 				t.Errorf("got %+v, want the rejected record in the dead-letter queue", o)
 			}
 		})
@@ -196,7 +196,7 @@ func TestConnectionRefused(t *testing.T) {
 				}
 				return connack(p.Version, packet.Success, nil)
 			}
-			if o := drainTenRecords(t, b); len(o.quarantined) > 0 || !strings.Contains(o.errors, "refuses the connection: "+code.String()) || b.version != packet.V5 {
+			if o := drainTenRecords(t, b); len(o.deadLetters) > 0 || !strings.Contains(o.errors, "refuses the connection: "+code.String()) || b.version != packet.V5 {
 				t.Errorf("got %+v in MQTT %s, want no dead letters, the reason %q, and MQTT 5", o, b.version, code)
 			}
 		})
@@ -252,18 +252,18 @@ func TestConnackProperties(t *testing.T) {
 		change func(*negotiated)
 	}{
 		{packet.MaximumQoS, 1, func(a *negotiated) { a.qos = 1 }},
-		{packet.ReceiveMaximum, 7, func(a *negotiated) { a.messages, a.receives = 7, 7 }},
-		{packet.ReceiveMaximum, 60_000, func(a *negotiated) { a.receives = 60_000 }},
+		{packet.ReceiveMaximum, 7, func(a *negotiated) { a.maxInflight, a.receiveMax = 7, 7 }},
+		{packet.ReceiveMaximum, 60_000, func(a *negotiated) { a.receiveMax = 60_000 }},
 		{packet.MaximumPacketSize, math.MaxUint32, func(a *negotiated) { a.sizeMax = math.MaxUint32 }},
 		{packet.ServerKeepAlive, 20, func(a *negotiated) { a.ping = 10 * time.Second }},
 		{packet.ServerKeepAlive, 0, func(*negotiated) {}},
-		{packet.RetainAvailable, 0, func(a *negotiated) { a.retains = false }},
+		{packet.RetainAvailable, 0, func(a *negotiated) { a.retainAvailable = false }},
 		{packet.SessionExpiryInterval, 0, func(*negotiated) {}},
 	} {
 		s := sink(t, Config{URL: "mqtt://h", QoS: 2, Window: 64})
 		s.timing.ping = PingInterval
 		a := conn{sink: s}
-		want := negotiated{qos: 2, messages: 64, receives: math.MaxUint16, sizeMax: packet.RemainingLengthMax, retains: true, ping: PingInterval}
+		want := negotiated{qos: 2, maxInflight: 64, receiveMax: math.MaxUint16, sizeMax: packet.RemainingLengthMax, retainAvailable: true, ping: PingInterval}
 		c.change(&want)
 		var p packet.Properties
 		p.SetNumber(c.id, c.value)
@@ -316,15 +316,15 @@ func TestDeniedTopic(t *testing.T) {
 	g := start(t, b.config(), log)
 	drainQuickly(g, log)
 	var denied []int64
-	var quarantined []string
+	var deadLetters []string
 	for o := int64(2); o < 300; o += 3 {
-		denied, quarantined = append(denied, o), append(quarantined, fmt.Sprintf("s/0@%d-%d NOT_AUTHORIZED", o, o))
+		denied, deadLetters = append(denied, o), append(deadLetters, fmt.Sprintf("s/0@%d-%d NOT_AUTHORIZED", o, o))
 	}
-	slices.Sort(quarantined)
+	slices.Sort(deadLetters)
 	if got, want := b.values(), log.Values(denied...); !slices.Equal(got, want) {
 		t.Errorf("the broker has %d records, want %d, exactly once and in order", len(got), len(want))
 	}
-	if q := g.Quarantine.Names(); !slices.Equal(q, quarantined) {
-		t.Errorf("dead-lettered: got %v, want %v", q, quarantined)
+	if q := g.Quarantine.Names(); !slices.Equal(q, deadLetters) {
+		t.Errorf("dead-lettered: got %v, want %v", q, deadLetters)
 	}
 }

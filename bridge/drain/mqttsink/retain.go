@@ -20,7 +20,7 @@ const maxDenied = 1024
 // off for retainRetry, and the status shows drain.NoRetain.
 type retainSupport struct {
 	mu       sync.Mutex
-	isProven bool      // the broker has accepted a retained message
+	accepted bool      // the broker has accepted a retained message
 	offUntil time.Time // zero while the flag is on
 
 	// denied contains the topics on which the broker has permanently denied a retained message. The value is
@@ -33,33 +33,33 @@ func (c *conn) mayRetain(now time.Time) bool {
 	r := &c.sink.retain
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return c.sink.cfg.Retain && c.retains && !now.Before(r.offUntil)
+	return c.sink.cfg.Retain && c.retainAvailable && !now.Before(r.offUntil)
 }
 
-// noteRetain records that the broker has accepted the retain flag, or has shown that it does not.
-func (s *Sink) noteRetain(isAccepted bool) {
+// recordRetainSupport records that the broker has accepted the retain flag, or has shown that it does not.
+func (s *Sink) recordRetainSupport(isAccepted bool) {
 	r := &s.retain
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
 	case !isAccepted:
-		r.isProven, r.offUntil, r.denied = false, time.Now().Add(retainRetry), nil
+		r.accepted, r.offUntil, r.denied = false, time.Now().Add(retainRetry), nil
 		s.fallbacks.Set(drain.NoRetain, "", "the broker rejects retained messages, so they are sent without the retain flag; allow them, or set retain = false in [uplink.mqtt]")
-	case !r.isProven:
-		r.isProven, r.offUntil = true, time.Time{}
+	case !r.accepted:
+		r.accepted, r.offUntil = true, time.Time{}
 		s.fallbacks.Clear(drain.NoRetain, "")
 	}
 }
 
-// mayBeReason reports whether the retain flag may be why the broker permanently denied a message. If so, the
+// mayBeCause reports whether the retain flag may be why the broker permanently denied a message. If so, the
 // record is retried.
-func (r *retainSupport) mayBeReason(f *flight) bool {
+func (r *retainSupport) mayBeCause(f *inflightMsg) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if f.triesWithoutRetain && r.denied != nil {
 		r.denied[f.topic] = true
 	}
-	if !f.isRetained || r.isProven || r.denied[f.topic] {
+	if !f.isRetained || r.accepted || r.denied[f.topic] {
 		return false
 	}
 	if r.denied == nil || len(r.denied) >= maxDenied {
@@ -71,17 +71,17 @@ func (r *retainSupport) mayBeReason(f *flight) bool {
 
 // shouldTryWithout reports whether a retained record should be sent without the flag, to find out whether
 // that helps.
-func (r *retainSupport) shouldTryWithout(f *flight) bool {
+func (r *retainSupport) shouldTryWithout(f *inflightMsg) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	wasTried, isDenied := r.denied[f.topic]
 	hasFailed := f.mode == delayed || isDenied && !wasTried
-	return hasFailed && !r.isProven
+	return hasFailed && !r.accepted
 }
 
 // shouldRetain reports whether a record's message gets the retain flag, and sets f.triesWithoutRetain. It is
 // called just before the message is written.
-func (p *publisher) shouldRetain(r *queuedRecord, f *flight) bool {
+func (p *publisher) shouldRetain(r *queuedRecord, f *inflightMsg) bool {
 	s := p.conn.sink
 	if !record.IsRetained(&r.Record) || record.IsCopy(&r.Record) || !p.conn.mayRetain(time.Now()) {
 		return false

@@ -33,9 +33,9 @@ const (
 	KeepAlive = 10 * time.Minute
 	// PingInterval is how long the sink goes without a packet from the broker before it sends a PINGREQ.
 	PingInterval = time.Minute
-	// AnswerTimeout is how long the sink waits for a response before it closes the connection. It waits
-	// longer on a slow uplink; see conn.checkSilence.
-	AnswerTimeout = 30 * time.Second
+	// ResponseTimeout is how long the sink waits for a response before it closes the connection. It waits
+	// longer on a slow uplink; see conn.checkLiveness.
+	ResponseTimeout = 30 * time.Second
 	// DropTimeout is how long, beyond two round trips, a message that the broker is known to have read may go
 	// without a response before it counts as dropped. The connection is then closed, because MQTT 5 does not
 	// allow resending on the same connection (section 4.4).
@@ -109,7 +109,7 @@ type Sink struct {
 	unsubscribed unsubscribed
 	posts        *posts
 	fallbacks    drain.Fallbacks
-	places       places
+	progress     progressCache
 	queues       sync.WaitGroup                                               // the queues' goroutines
 	timing       struct{ connect, answer, drop, ping, suspect time.Duration } // overridden in tests
 }
@@ -118,12 +118,12 @@ type Sink struct {
 func New(cfg Config) (*Sink, error) {
 	s := &Sink{Backoff: retry.Backoff{Min: drain.BackoffMin, Max: drain.BackoffMax}, cfg: cfg, suspects: suspects{minTime: PoisonTime}}
 	s.toRemote, s.toLocal = cfg.Topics.ToRemote(), cfg.Topics.ToLocal()
-	s.timing.connect, s.timing.answer, s.timing.ping, s.timing.suspect = ConnectTimeout, AnswerTimeout, PingInterval, suspectPause
+	s.timing.connect, s.timing.answer, s.timing.ping, s.timing.suspect = ConnectTimeout, ResponseTimeout, PingInterval, suspectDelay
 	s.cfg.KeepAlive = cmp.Or(cfg.KeepAlive, KeepAlive)
 	s.timing.ping = min(s.timing.ping, s.cfg.KeepAlive)
 	s.timing.drop, s.throttle.pause, s.throttle.minLimit = DropTimeout, throttlePause, minLimit
 	var err error
-	if s.broker, err = s.settings(); err != nil {
+	if s.broker, err = s.clientConfig(); err != nil {
 		return nil, err
 	}
 	s.uplink.Init(time.Now, cfg.Logger, status.Uplink{Brokers: []string{cfg.URL}, Mode: "at_least_once"})
@@ -131,8 +131,8 @@ func New(cfg Config) (*Sink, error) {
 	return s, nil
 }
 
-// settings returns the client config for a new connection, with the current password and certificates.
-func (s *Sink) settings() (client.Config, error) {
+// clientConfig returns the client config for a new connection, with the current password and certificates.
+func (s *Sink) clientConfig() (client.Config, error) {
 	c := client.Config{ClientID: s.cfg.ClientID, User: s.cfg.User, Dial: s.cfg.Dial, Timeout: s.timing.connect, ALPN: s.cfg.ALPN, Fallbacks: s.cfg.FallbackURLs}
 	if s.cfg.Password != nil {
 		c.Password = s.cfg.Password()
@@ -146,9 +146,9 @@ func (s *Sink) settings() (client.Config, error) {
 
 // The explanations that the status gives for at_least_once mode, by MQTT version.
 const (
-	whyV5     = "MQTT allows repeated messages; they have the same cistern.id"
-	whyBridge = "MQTT allows repeated messages, and a bridge does not mark them"
-	whyV311   = "the broker supports only MQTT 3.1.1, which does not mark repeated messages"
+	reasonV5     = "MQTT allows repeated messages; they have the same cistern.id"
+	reasonBridge = "MQTT allows repeated messages, and a bridge does not mark them"
+	reasonV311   = "the broker supports only MQTT 3.1.1, which does not mark repeated messages"
 )
 
 // Run maintains a connection until ctx is canceled, and then returns nil. The backoff is reset after a
@@ -158,14 +158,14 @@ func (s *Sink) Run(ctx context.Context) error {
 	defer s.posts.stop()
 	for ctx.Err() == nil {
 		role := s.role()
-		inRole, end := s.whileRole(ctx, role)
+		inRole, cancel := s.whileRole(ctx, role)
 		if role.Standby {
 			s.uplink.Become(status.UplinkStandby, nil)
 			<-inRole.Done()
 		} else {
 			s.stayConnected(inRole, role)
 		}
-		end(nil)
+		cancel(nil)
 	}
 	s.queues.Wait()
 	s.uplink.Become(status.UplinkOff, nil)
@@ -202,29 +202,29 @@ func (s *Sink) RetryNow() { s.uplink.RetryNow() }
 
 // connect opens a connection, blocks until it closes, and returns the reason.
 func (s *Sink) connect(ctx context.Context, role Role) error {
-	ctx, end := context.WithCancelCause(ctx)
-	defer end(nil)
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
 	c, err := s.dial(ctx, role)
 	if err != nil {
 		return fmt.Errorf("connecting to %s: %w", s.broker.Address, err)
 	}
 	c.ctx = ctx
 	if role.Subscriber != nil {
-		c.receiver = role.Subscriber.Attach(client.Shared{Conn: c.mqtt, Send: c.send, Fail: end})
+		c.receiver = role.Subscriber.Attach(client.Shared{Conn: c.mqtt, Send: c.send, Fail: cancel})
 	}
 	s.latest.Store(c)
 	defer s.latest.Store(nil)
 	var running sync.WaitGroup
-	running.Go(func() { end(c.explainEnd(c.read())) })
+	running.Go(func() { cancel(c.informThrottle(c.read())) })
 	running.Go(func() {
 		if c.receiver != nil {
 			c.receiver.CatchUp()
 		}
 		if c.restoreRetained(); ctx.Err() == nil {
-			s.setUp(c)
+			s.markUp(c)
 		}
 	})
-	end(c.explainEnd(c.watch()))
+	cancel(c.informThrottle(c.watch()))
 	err = context.Cause(ctx)
 	c.close(err)
 	running.Wait()
@@ -235,14 +235,14 @@ func (s *Sink) connect(ctx context.Context, role Role) error {
 	return err
 }
 
-// setUp makes a connection available to the flows.
-func (s *Sink) setUp(c *conn) {
+// markUp makes a connection available to the flows.
+func (s *Sink) markUp(c *conn) {
 	s.uplink.Up(c, func(u *status.Uplink) {
-		u.ClusterID, u.ModeWhy = s.broker.Address, whyV5
+		u.ClusterID, u.ModeWhy = s.broker.Address, reasonV5
 		if c.version == packet.V311 {
-			u.ModeWhy = whyV311
+			u.ModeWhy = reasonV311
 		} else if s.cfg.isBridge() {
-			u.ModeWhy = whyBridge
+			u.ModeWhy = reasonBridge
 		}
 	}, "broker", s.broker.Address, "client_id", c.clientID, "mqtt", c.version)
 }
@@ -270,13 +270,13 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 }
 
 // IsV311 reports whether the broker supports only MQTT 3.1.1.
-func (s *Sink) IsV311() bool { return s.uplink.Status().ModeWhy == whyV311 }
+func (s *Sink) IsV311() bool { return s.uplink.Status().ModeWhy == reasonV311 }
 
 // Uplink returns the state of the connection. Drops is set if the broker may drop records.
 func (s *Sink) Uplink() status.Uplink {
 	u := s.uplink.Status()
 	u.Awaited, u.Fallbacks = s.awaited(), s.fallbacks.List()
-	if u.ModeWhy == whyV311 {
+	if u.ModeWhy == reasonV311 {
 		u.Drops = "it supports only MQTT 3.1.1, in which a broker also acknowledges records that it denies: these are lost, and the gateway can't detect it"
 	} else {
 		u.Drops = s.unsubscribed.String()
@@ -295,8 +295,8 @@ func (s *Sink) bottleneck(now time.Time) string {
 	if c == nil || !c.window.isBottleneck(now) {
 		return ""
 	}
-	messages := human.Plural(c.messages, "message")
-	if c.messages < c.receives {
+	messages := human.Plural(c.maxInflight, "message")
+	if c.maxInflight < c.receiveMax {
 		return fmt.Sprintf("the gateway keeps only %s in flight; raise window in [uplink.mqtt]", messages)
 	}
 	return fmt.Sprintf("the broker allows only %s in flight (Receive Maximum); raise that limit, which is max_inflight_messages in mosquitto.conf", messages)

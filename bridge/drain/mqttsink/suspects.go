@@ -12,15 +12,15 @@ import (
 
 const (
 	// A record counts as rejected after PoisonFailures failures over at least PoisonTime, provided that the
-	// broker accepted another record between each two of them. After TroubleTime it counts as rejected
+	// broker accepted another record between each two of them. After PoisonTimeout it counts as rejected
 	// regardless, since the other records may be failing for the same reason.
 	PoisonFailures = 6
 	PoisonTime     = 30 * time.Second
-	TroubleTime    = 4 * time.Hour
-	// suspectPause is the delay before a suspect is resent, which lets other flows send their records first.
-	suspectPause = 2 * time.Second
-	// suspectTime is how long a suspect is remembered after its last failure.
-	suspectTime = time.Hour
+	PoisonTimeout  = 4 * time.Hour
+	// suspectDelay is the delay before a suspect is resent, which lets other flows send their records first.
+	suspectDelay = 2 * time.Second
+	// suspectTTL is how long a suspect is remembered after its last failure.
+	suspectTTL = time.Hour
 	// suspectsMax is the maximum number of suspects.
 	suspectsMax = 256
 )
@@ -39,15 +39,15 @@ type suspects struct {
 type suspect struct {
 	partition   metadata.PartitionID
 	first, last int64
-	alone       bool      // each record must be sent on its own
+	isolate     bool      // each record must be sent on its own
 	latest      time.Time // when a connection last closed
 
-	offset      int64     // the record that failed when sent on its own; valid if failures > 0
-	failures    int       // failures of this record, counting only those after the broker had accepted another record
-	since       time.Time // time of the first failure
-	cause       error     // the most recent failure
-	othersTaken bool      // the broker has accepted another record since the last failure
-	proven      bool      // this record is known to be the cause
+	offset         int64     // the record that failed when sent on its own; valid if failures > 0
+	failures       int       // failures of this record, counting only those after the broker had accepted another record
+	since          time.Time // time of the first failure
+	cause          error     // the most recent failure
+	othersAccepted bool      // the broker has accepted another record since the last failure
+	proven         bool      // this record is known to be the cause
 
 	held         bool  // this record is held back while a later one is sent as a probe
 	probed       int64 // offset of the last probe
@@ -58,12 +58,12 @@ type suspect struct {
 type sendMode uint8
 
 const (
-	together sendMode = iota // with other records in flight
-	alone                    // with no other record in flight
-	delayed                  // on its own, after suspectPause
-	held                     // held back until after a probe
-	probe                    // on its own, ahead of the held record, to see whether the broker accepts any record
-	omitted                  // not sent; see publisher.message
+	pipelined sendMode = iota // with other records in flight
+	isolated                  // with no other record in flight
+	delayed                   // on its own, after suspectDelay
+	held                      // held back until after a probe
+	probe                     // on its own, ahead of the held record, to see whether the broker accepts any record
+	omitted                   // not sent; see publisher.message
 )
 
 // find returns the suspect that contains a record, or nil. The caller must hold s.mu.
@@ -86,11 +86,11 @@ func (s *suspects) mode(p metadata.PartitionID, offset int64) (m sendMode, cause
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch u := s.find(p, offset); {
-	case u == nil || !u.alone:
-		return together, nil
+	case u == nil || !u.isolate:
+		return pipelined, nil
 	case u.failures == 0 || u.offset != offset:
-		return alone, nil
-	case u.othersTaken || u.held:
+		return isolated, nil
+	case u.othersAccepted || u.held:
 		u.held = false
 		return delayed, nil
 	default:
@@ -102,9 +102,9 @@ func (s *suspects) mode(p metadata.PartitionID, offset int64) (m sendMode, cause
 	}
 }
 
-// modeBehind returns how to send the record at offset while the record at first is held back. The record is
+// modeAfterHeld returns how to send the record at offset while the record at first is held back. The record is
 // sent as a probe unless it has already served as one.
-func (s *suspects) modeBehind(p metadata.PartitionID, first, offset int64) (m sendMode, cause error) {
+func (s *suspects) modeAfterHeld(p metadata.PartitionID, first, offset int64) (m sendMode, cause error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch u := s.find(p, first); {
@@ -124,10 +124,10 @@ func (s *suspects) arrived(p metadata.PartitionID, offset int64, inOrder bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, u := range s.all {
-		u.othersTaken = true
+		u.othersAccepted = true
 		if inOrder && u.contains(p, offset) {
 			u.first, u.failures = offset+1, 0
-			if !u.alone { // the flow is not stuck; if a later record is the cause, it will get stuck there
+			if !u.isolate { // the flow is not stuck; if a later record is the cause, it will get stuck there
 				u.first = u.last + 1
 			}
 		}
@@ -138,24 +138,24 @@ func (s *suspects) arrived(p metadata.PartitionID, offset int64, inOrder bool) {
 // add adds the records that were in flight when a connection closed. If certain is set, or one of them was
 // already a suspect, each is sent on its own from then on. That is slow, so it applies to at most minWindow
 // records at a time.
-func (s *suspects) add(p metadata.PartitionID, first, last int64, sure bool) {
+func (s *suspects) add(p metadata.PartitionID, first, last int64, certain bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.addLocked(p, first, min(last, first+minWindow-1), sure)
+	s.addLocked(p, first, min(last, first+minWindow-1), certain)
 }
 
 // addLocked implements add and returns the suspect. The caller must hold s.mu.
-func (s *suspects) addLocked(p metadata.PartitionID, first, last int64, sure bool) *suspect {
+func (s *suspects) addLocked(p metadata.PartitionID, first, last int64, certain bool) *suspect {
 	u := s.find(p, first)
 	if u == nil {
-		s.all = slices.DeleteFunc(s.all, func(v *suspect) bool { return time.Since(v.latest) > suspectTime })
+		s.all = slices.DeleteFunc(s.all, func(v *suspect) bool { return time.Since(v.latest) > suspectTTL })
 		if len(s.all) == suspectsMax {
 			s.all = s.all[1:]
 		}
-		u = &suspect{partition: p, first: first, alone: sure}
+		u = &suspect{partition: p, first: first, isolate: certain}
 		s.all = append(s.all, u)
 	} else {
-		u.alone = true
+		u.isolate = true
 	}
 	u.last, u.latest = max(u.last, last), time.Now()
 	return u
@@ -169,15 +169,15 @@ func (s *suspects) addFailure(p metadata.PartitionID, offset int64, reason strin
 	defer s.mu.Unlock()
 	u := s.addLocked(p, offset, offset, true)
 	if u.failures == 0 || u.offset != offset {
-		*u = suspect{partition: p, first: u.first, last: u.last, alone: true, latest: u.latest, offset: offset, since: time.Now(), othersTaken: true}
+		*u = suspect{partition: p, first: u.first, last: u.last, isolate: true, latest: u.latest, offset: offset, since: time.Now(), othersAccepted: true}
 	}
-	if u.othersTaken {
+	if u.othersAccepted {
 		u.failures++
 	}
-	u.cause, u.othersTaken = cause, false
+	u.cause, u.othersAccepted = cause, false
 	over := time.Since(u.since)
 	failedRepeatedly := u.failures >= PoisonFailures && over >= s.minTime
-	if failedRepeatedly || over >= TroubleTime {
+	if failedRepeatedly || over >= PoisonTimeout {
 		u.proven = true
 	}
 	if !u.proven {

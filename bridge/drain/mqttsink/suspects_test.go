@@ -16,7 +16,7 @@ var (
 )
 
 // A record that fails on its own counts as rejected after PoisonFailures and PoisonTime, if the broker
-// accepts other records in between. If the broker accepts none, it only counts as rejected after TroubleTime.
+// accepts other records in between. If the broker accepts none, it only counts as rejected after PoisonTimeout.
 func TestRefusedAfterFailures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := suspects{minTime: PoisonTime}
@@ -51,8 +51,8 @@ func TestRefusedAfterFailures(t *testing.T) {
 			s.arrived(partition, 100, true)
 		}
 		s.arrived(otherPartition, 1, true)
-		if after := refusedAfter(200, func() {}); after < TroubleTime {
-			t.Errorf("the broker accepted no record: rejected after %s, want at least %s", after, TroubleTime)
+		if after := refusedAfter(200, func() {}); after < PoisonTimeout {
+			t.Errorf("the broker accepted no record: rejected after %s, want at least %s", after, PoisonTimeout)
 		}
 		if after := refusedAfter(201, func() { s.arrived(partition, 202, false) }); after < PoisonTime || after > 2*PoisonTime+20*time.Second {
 			t.Errorf("the broker accepted other records: rejected after %s, want about %s", after, PoisonTime)
@@ -65,8 +65,8 @@ func TestRefusedAfterFailures(t *testing.T) {
 func TestSuspects(t *testing.T) {
 	var s suspects
 	s.add(partition, 10, 20, false)
-	if got, _ := s.mode(partition, 10); got != together {
-		t.Errorf("after one connection closed: got mode %d, want %d", got, together)
+	if got, _ := s.mode(partition, 10); got != pipelined {
+		t.Errorf("after one connection closed: got mode %d, want %d", got, pipelined)
 	}
 	s.add(partition, 13, 25, false)
 	s.add(otherPartition, 0, 9, true)
@@ -74,7 +74,7 @@ func TestSuspects(t *testing.T) {
 		partition metadata.PartitionID
 		offset    int64
 		want      sendMode
-	}{{partition, 9, together}, {partition, 13, alone}, {partition, 25, alone}, {partition, 26, together}, {otherPartition, 9, alone}, {otherPartition, 13, together}} {
+	}{{partition, 9, pipelined}, {partition, 13, isolated}, {partition, 25, isolated}, {partition, 26, pipelined}, {otherPartition, 9, isolated}, {otherPartition, 13, pipelined}} {
 		if got, _ := s.mode(c.partition, c.offset); got != c.want {
 			t.Errorf("%v, offset %d: got mode %d, want %d", c.partition, c.offset, got, c.want)
 		}
@@ -102,7 +102,7 @@ func TestProbe(t *testing.T) {
 		got, _ := s.mode(partition, 5)
 		for i := range offsets {
 			if i > 0 {
-				got, _ = s.modeBehind(partition, 5, 5+i)
+				got, _ = s.modeAfterHeld(partition, 5, 5+i)
 			}
 			if got != want[i] {
 				t.Errorf("offset %d: got mode %d, want %d", 5+i, got, want[i])
@@ -124,5 +124,5 @@ func TestProbe(t *testing.T) {
 	expect(2, held, probe)
 	expect(1, delayed)
 	s.arrived(partition, 5, true)
-	expect(1, together)
+	expect(1, pipelined)
 }

@@ -32,8 +32,8 @@ const (
 	minProbe = 20 * time.Second
 	maxProbe = 30 * time.Minute
 
-	// soon is how quickly a broker throttles a sender that is well above its limit.
-	soon = 15 * time.Second
+	// throttleHorizon is how quickly a broker throttles a sender that is well above its limit.
+	throttleHorizon = 15 * time.Second
 	// minEvidence is how many messages a connection must have delivered before its closing suggests a rate
 	// limit.
 	minEvidence = 3
@@ -115,7 +115,7 @@ func (t *throttle) beginBurst(now time.Time, rtt time.Duration) (delay time.Dura
 	if !t.fullAt.Before(t.filledAt) {
 		t.busy += min(elapsed, recentSpan)
 	}
-	if now.Sub(t.fullAt) > soon && float64(t.recent.within(time.Second, now)) < t.limit {
+	if now.Sub(t.fullAt) > throttleHorizon && float64(t.recent.within(time.Second, now)) < t.limit {
 		t.busy = 0 // so that the next backlog does not start in the middle of a probe
 	}
 	if t.busy >= t.hold+t.probe {
@@ -136,16 +136,16 @@ func (t *throttle) beginBurst(now time.Time, rtt time.Duration) (delay time.Dura
 }
 
 // extendBurst reports whether a message may follow the ones in flight, and if so takes its token. open is
-// true if none of them has received a response yet, and hasRoom is true if the message fits in the window.
-func (t *throttle) extendBurst(now time.Time, open, hasRoom bool) bool {
+// true if none of them has received a response yet, and hasSpace is true if the message fits in the window.
+func (t *throttle) extendBurst(now time.Time, open, hasSpace bool) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch {
 	case t.limit == 0:
-		return hasRoom
+		return hasSpace
 	case !open:
 		return false
-	case !hasRoom || t.tokens < 1:
+	case !hasSpace || t.tokens < 1:
 		t.fullAt = now
 		return false
 	}
@@ -214,16 +214,16 @@ func (t *throttle) closed(now time.Time, age time.Duration, acked int64) {
 		t.closedAt = time.Time{}
 		return
 	}
-	if age > soon {
+	if age > throttleHorizon {
 		return
 	}
-	again := now.Sub(t.closedAt) < 2*soon
-	inVain := t.limit > 0 && again && acked <= t.closedAfter
+	repeated := now.Sub(t.closedAt) < 2*throttleHorizon
+	ineffective := t.limit > 0 && repeated && acked <= t.closedAfter
 	t.closedAt, t.closedAfter = now, acked
 	switch {
-	case inVain && !t.explicit:
+	case ineffective && !t.explicit:
 		t.limit, t.closedAt = 0, time.Time{}
-	case t.limit > 0 || again:
+	case t.limit > 0 || repeated:
 		t.slowDown(now)
 	}
 }
@@ -260,7 +260,7 @@ func (t *throttle) slowDown(now time.Time) {
 	case !t.isProbing():
 		t.limit = t.rate()
 		// The broker accepted as much as it could, including the allowance that built up during the pause.
-		if sending := t.lastAck.Sub(t.firstAck); sending < soon {
+		if sending := t.lastAck.Sub(t.firstAck); sending < throttleHorizon {
 			t.limit = min(t.limit, float64(t.acked)/(sending+throttlePause).Seconds())
 		}
 	case peak >= 2*t.limit:
@@ -290,12 +290,12 @@ func (t *throttle) bottleneck(now time.Time) (text string, paced bool) {
 	if t.limit == 0 {
 		return "", false
 	}
-	if now.Sub(t.fullAt) > soon || t.rate() > 2*t.limit {
+	if now.Sub(t.fullAt) > throttleHorizon || t.rate() > 2*t.limit {
 		return "", true
 	}
-	does := "throttles"
+	behavior := "throttles"
 	if !t.explicit {
-		does = "drops messages or connections under load, and seems to throttle"
+		behavior = "drops messages or connections under load, and seems to throttle"
 	}
-	return fmt.Sprintf("the broker %s this gateway to about %s messages/s; raise its rate limit or quota", does, human.Rate(t.limit)), true
+	return fmt.Sprintf("the broker %s this gateway to about %s messages/s; raise its rate limit or quota", behavior, human.Rate(t.limit)), true
 }

@@ -208,7 +208,7 @@ func TestDelayingBroker(t *testing.T) {
 
 // Neither a link that keeps breaking nor a record that makes the broker hang up is mistaken for a rate limit
 // for long.
-func TestFailuresThatAreNoThrottling(t *testing.T) {
+func TestFailuresThatAreNotThrottling(t *testing.T) {
 	t.Run("bad link", func(t *testing.T) {
 		for _, interval := range []time.Duration{10 * time.Second, 20 * time.Second} {
 			synctest.Test(t, func(t *testing.T) {

@@ -117,13 +117,13 @@ func TestUnreliableBroker(t *testing.T) {
 }
 
 func drainToUnreliableBroker(t *testing.T, seed uint64) {
-	b := &unreliableBroker{broker: &broker{t: t, connack: welcome}, random: rand.New(rand.NewPCG(seed, 0)), reliableFrom: time.Now().Add(time.Hour),
+	b := &unreliableBroker{broker: &broker{t: t, connack: acceptConnect}, random: rand.New(rand.NewPCG(seed, 0)), reliableFrom: time.Now().Add(time.Hour),
 		failed: map[string][]int{}}
 	b.connack = func(n int, p *packet.Connect) reply {
 		if b.behaviour() == "rejects connections" {
 			return connack(p.Version, packet.ServerUnavailable, nil)
 		}
-		return welcome(n, p)
+		return acceptConnect(n, p)
 	}
 	b.reply = b.answer
 	logs := []*sinktest.Log{sinktest.NewLog("s", 0), sinktest.NewLog("s", 1)}
@@ -164,14 +164,14 @@ func drainToUnreliableBroker(t *testing.T, seed uint64) {
 func (b *unreliableBroker) compare(t *testing.T, g *sinktest.Gateway, logs []*sinktest.Log, times map[string]string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	var quarantined []string
+	var deadLetters []string
 	for _, l := range logs {
 		var want, got []string
 		for o := range l.HighWatermark() {
 			if strings.HasPrefix(string(l.Key(o)), "plant") {
 				want = append(want, string(l.Value(o)))
 			} else {
-				quarantined = append(quarantined, fmt.Sprintf("%s@%d-%d", l.ID, o, o))
+				deadLetters = append(deadLetters, fmt.Sprintf("%s@%d-%d", l.ID, o, o))
 			}
 		}
 		for _, m := range b.accepted {
@@ -192,12 +192,12 @@ func (b *unreliableBroker) compare(t *testing.T, g *sinktest.Gateway, logs []*si
 		}
 		t.Logf("%s: %d records, %d repeated", l.ID, len(want), len(got)-len(want))
 	}
-	slices.Sort(quarantined)
+	slices.Sort(deadLetters)
 	names := g.Quarantine.Names()
 	for i, name := range names {
 		names[i], _, _ = strings.Cut(name, " ") // the reason
 	}
-	if !slices.Equal(names, quarantined) {
-		t.Errorf("dead-lettered: got %v, want %v", names, quarantined)
+	if !slices.Equal(names, deadLetters) {
+		t.Errorf("dead-lettered: got %v, want %v", names, deadLetters)
 	}
 }

@@ -51,7 +51,7 @@ func newWindow(size int, t *throttle, flush func()) *window {
 
 // acquire blocks until a message may be sent. If exclusive is set, it waits until no message is in flight, and no
 // other message may follow until release. It only returns an error if ctx is canceled.
-func (w *window) acquire(ctx context.Context, bytes int, alone bool) (credit, error) {
+func (w *window) acquire(ctx context.Context, bytes int, exclusive bool) (credit, error) {
 	select {
 	case w.turn <- struct{}{}:
 	default:
@@ -65,7 +65,7 @@ func (w *window) acquire(ctx context.Context, bytes int, alone bool) (credit, er
 	defer func() { <-w.turn }()
 
 	c := credit{messages: 1, bytes: bytes}
-	if alone {
+	if exclusive {
 		c.messages = w.size
 	}
 	for {
@@ -102,7 +102,7 @@ func (w *window) admit(c *credit, now time.Time) (ok bool, delay time.Duration) 
 			return false, delay
 		}
 		w.burstOpen = true
-	} else if !w.throttle.extendBurst(now, w.burstOpen, w.hasRoom(*c, now)) {
+	} else if !w.throttle.extendBurst(now, w.burstOpen, w.hasSpace(*c, now)) {
 		return false, 0
 	}
 	c.atSize = now.Sub(w.fullAt) <= w.rtt.latest/2
@@ -111,10 +111,10 @@ func (w *window) admit(c *credit, now time.Time) (ok bool, delay time.Duration) 
 	return true, 0
 }
 
-// hasRoom reports whether c fits alongside the messages in flight. The caller must hold w.mu.
-func (w *window) hasRoom(c credit, now time.Time) bool {
-	lately := min(max(time.Second, 2*w.rtt.fastest), recentSpan)
-	limit := min(w.size, max(minWindow, w.acked.within(lately, now)))
+// hasSpace reports whether c fits alongside the messages in flight. The caller must hold w.mu.
+func (w *window) hasSpace(c credit, now time.Time) bool {
+	span := min(max(time.Second, 2*w.rtt.fastest), recentSpan)
+	limit := min(w.size, max(minWindow, w.acked.within(span, now)))
 	return w.inFlight.messages+c.messages <= limit && w.inFlight.bytes+c.bytes <= WindowBytesMax
 }
 

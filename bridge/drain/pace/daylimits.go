@@ -3,22 +3,22 @@ package pace
 import "time"
 
 const (
-	// SaveInterval is the delay between a change to the [Memory] and its save. Changes made in the meantime
+	// SaveInterval is the delay between a change to the [State] and its save. Changes made in the meantime
 	// are saved together.
 	SaveInterval = 10 * time.Second
 	// firstYear is the earliest year in which the clock counts as set. The agent uses the same value.
 	firstYear = 2024
-	// durableShare makes a save durable once 1/durableShare of the daily budget has been used since the last
+	// durableDivisor makes a save durable once 1/durableDivisor of the daily budget has been used since the last
 	// durable save. A power cut can lose that much of the count.
-	durableShare = 32
+	durableDivisor = 32
 	// upSaveInterval is how far the saved UpAt may lag. A ramp-up does not need more precision.
 	upSaveInterval = time.Minute
 	// unsetSaveInterval is how far the saved ClockUnset may lag.
 	unsetSaveInterval = time.Hour
 )
 
-// Memory is the part of a Limiter's state that must survive a restart.
-type Memory struct {
+// State is the part of a Limiter's state that must survive a restart.
+type State struct {
 	Day  string    // local date, such as "2026-11-22"; empty if unknown
 	Used int64     // bytes counted on Day
 	UpAt time.Time // wall-clock time at which the uplink was last seen up
@@ -27,10 +27,10 @@ type Memory struct {
 	ClockUnset time.Duration
 }
 
-// hours enforces the schedule and the daily budget.
-type hours struct {
-	memory       Memory
-	saved        Memory
+// dayLimits enforces the schedule and the daily budget.
+type dayLimits struct {
+	state        State
+	saved        State
 	durableUsed  int64         // bytes used as of the day's last durable save
 	durableUnset time.Duration // ClockUnset as of the last durable save
 	saving       *time.Timer   // nil if no save is pending
@@ -40,62 +40,64 @@ type hours struct {
 	unsetBytes  int64         // bytes used since unsetSince
 	unsetBefore time.Duration // ClockUnset as of unsetSince
 
-	inside    bool      // the schedule is open
-	changesAt time.Time // wall-clock time at which the schedule next opens or closes
-	wall      time.Time // wall-clock time of the last update
+	inSchedule bool      // the schedule is open
+	changesAt  time.Time // wall-clock time at which the schedule next opens or closes
+	wall       time.Time // wall-clock time of the last update
 }
 
-func (h *hours) load(c *Config) {
+func (h *dayLimits) load(c *Config) {
 	if c.Load != nil {
-		h.memory = c.Load()
+		h.state = c.Load()
 	}
-	h.saved, h.durableUsed, h.durableUnset = h.memory, h.memory.Used, h.memory.ClockUnset
-	h.inside = true
+	h.saved, h.durableUsed, h.durableUnset = h.state, h.state.Used, h.state.ClockUnset
+	h.inSchedule = true
 }
 
 // update applies the current wall-clock time. While the clock is unset, the schedule is always open and a day
 // is 24 hours of uptime.
-func (h *hours) update(c *Config, wall, now time.Time) {
+func (h *dayLimits) update(c *Config, wall, now time.Time) {
 	h.wall = wall
 	h.clockSet = wall.Year() >= firstYear
 	if !h.clockSet {
-		h.inside, h.changesAt = true, time.Time{}
+		h.inSchedule, h.changesAt = true, time.Time{}
 		if h.unsetSince.IsZero() {
-			h.unsetSince, h.unsetBefore = now, h.memory.ClockUnset
+			h.unsetSince, h.unsetBefore = now, h.state.ClockUnset
 		}
-		h.memory.ClockUnset = h.unsetBefore + now.Sub(h.unsetSince)
-		if h.memory.ClockUnset >= 24*time.Hour {
-			h.unsetSince, h.unsetBefore, h.memory.ClockUnset = now, 0, 0
-			h.unsetBytes, h.memory.Used, h.durableUsed = 0, 0, 0
+		h.state.ClockUnset = h.unsetBefore + now.Sub(h.unsetSince)
+		if h.state.ClockUnset >= 24*time.Hour {
+			h.unsetSince, h.unsetBefore, h.state.ClockUnset = now, 0, 0
+			h.unsetBytes, h.state.Used, h.durableUsed = 0, 0, 0
 		}
 		return
 	}
-	h.inside, h.changesAt = schedule(c.Schedule).at(wall)
-	switch day := wall.Format(time.DateOnly); h.memory.Day {
+	h.inSchedule, h.changesAt = schedule(c.Schedule).at(wall)
+	switch day := wall.Format(time.DateOnly); h.state.Day {
 	case day:
 	case "":
-		h.memory.Day = day
+		h.state.Day = day
 	default:
 		// Bytes sent just before the clock was set most likely belong to the new day.
-		h.memory.Day, h.memory.Used, h.durableUsed = day, h.unsetBytes, 0
+		h.state.Day, h.state.Used, h.durableUsed = day, h.unsetBytes, 0
 	}
-	h.unsetSince, h.unsetBytes, h.memory.ClockUnset = time.Time{}, 0, 0
+	h.unsetSince, h.unsetBytes, h.state.ClockUnset = time.Time{}, 0, 0
 }
 
 // open reports whether the schedule and the daily budget allow sending.
-func (h *hours) open(c *Config) bool { return h.inside && !h.spent(c) }
+func (h *dayLimits) open(c *Config) bool { return h.inSchedule && !h.budgetExhausted(c) }
 
-// spent reports whether the daily budget is exhausted.
-func (h *hours) spent(c *Config) bool { return c.DailyBytes > 0 && h.memory.Used >= c.DailyBytes }
+// budgetExhausted reports whether the daily budget is exhausted.
+func (h *dayLimits) budgetExhausted(c *Config) bool {
+	return c.DailyBytes > 0 && h.state.Used >= c.DailyBytes
+}
 
 // reopensAt returns the wall-clock time at which the schedule and the daily budget will allow sending again,
 // or the zero time if that is unknown.
-func (h *hours) reopensAt(c *Config) time.Time {
+func (h *dayLimits) reopensAt(c *Config) time.Time {
 	var at time.Time
-	if !h.inside {
+	if !h.inSchedule {
 		at = h.changesAt
 	}
-	if !h.clockSet || !h.spent(c) {
+	if !h.clockSet || !h.budgetExhausted(c) {
 		return at
 	}
 	midnight := onDay(h.wall, 1, 0)
@@ -106,16 +108,16 @@ func (h *hours) reopensAt(c *Config) time.Time {
 }
 
 // markUp records that the uplink is up.
-func (h *hours) markUp(wall time.Time) {
+func (h *dayLimits) markUp(wall time.Time) {
 	if h.clockSet {
-		h.memory.UpAt = wall
+		h.state.UpAt = wall
 	}
 }
 
 // count adds n bytes to today's total. n is negative for bytes that were counted but not sent.
 func (l *Limiter) count(n int64) {
-	h := &l.hours
-	h.memory.Used = max(0, h.memory.Used+n)
+	h := &l.day
+	h.state.Used = max(0, h.state.Used+n)
 	if !h.clockSet {
 		h.unsetBytes = max(0, h.unsetBytes+n)
 	}
@@ -124,20 +126,20 @@ func (l *Limiter) count(n int64) {
 
 // saveLater schedules a save if the state has changed enough.
 func (l *Limiter) saveLater() {
-	h := &l.hours
+	h := &l.day
 	if l.cfg.Save == nil || h.saving != nil || l.closed {
 		return
 	}
-	counted := l.cfg.DailyBytes > 0 && (h.memory.Used != h.saved.Used || h.memory.Day != h.saved.Day)
-	if counted || h.unsetSaveDue(&l.cfg) || h.memory.UpAt.Sub(h.saved.UpAt).Abs() >= upSaveInterval {
+	counted := l.cfg.DailyBytes > 0 && (h.state.Used != h.saved.Used || h.state.Day != h.saved.Day)
+	if counted || h.unsetSaveDue(&l.cfg) || h.state.UpAt.Sub(h.saved.UpAt).Abs() >= upSaveInterval {
 		h.saving = time.AfterFunc(SaveInterval, func() { l.save(false) })
 	}
 }
 
 // unsetSaveDue reports whether the uptime with an unset clock has changed by unsetSaveInterval since the last
 // durable save.
-func (h *hours) unsetSaveDue(c *Config) bool {
-	return c.DailyBytes > 0 && (h.memory.ClockUnset-h.durableUnset).Abs() >= unsetSaveInterval
+func (h *dayLimits) unsetSaveDue(c *Config) bool {
+	return c.DailyBytes > 0 && (h.state.ClockUnset-h.durableUnset).Abs() >= unsetSaveInterval
 }
 
 // save calls Config.Save if the state has changed.
@@ -149,13 +151,13 @@ func (l *Limiter) save(closing bool) {
 		l.mu.Unlock()
 		return
 	}
-	h := &l.hours
+	h := &l.day
 	if h.saving != nil {
 		h.saving.Stop()
 		h.saving = nil
 	}
-	m := h.memory
-	durable := l.cfg.DailyBytes > 0 && (m.Used-h.durableUsed)*durableShare >= l.cfg.DailyBytes || h.unsetSaveDue(&l.cfg)
+	m := h.state
+	durable := l.cfg.DailyBytes > 0 && (m.Used-h.durableUsed)*durableDivisor >= l.cfg.DailyBytes || h.unsetSaveDue(&l.cfg)
 	if l.cfg.Save == nil || m == h.saved {
 		l.mu.Unlock()
 		return

@@ -92,21 +92,21 @@ func wallAt(shows time.Time) func() time.Time {
 var noon = time.Date(2026, 11, 22, 12, 0, 0, 0, time.Local)
 
 // Nothing is granted outside the schedule. A queued batch is sent when the next window opens.
-func TestHours(t *testing.T) {
+func TestScheduleEnforced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		wall := wallAt(noon)
-		g := New(Config{Schedule: windows(t, "22:00-01:00"), Now: wall})
-		s := g.Status()
-		if s.Open || s.Why != ClosedHours || !s.Until.Equal(noon.Add(10*time.Hour)) || s.ClockUnset {
+		lim := New(Config{Schedule: windows(t, "22:00-01:00"), Now: wall})
+		s := lim.Status()
+		if s.Open || s.Why != ClosedSchedule || !s.Until.Equal(noon.Add(10*time.Hour)) || s.ClockUnset {
 			t.Errorf("unexpected status %+v", s)
 		}
-		p := g.Ask(Class{}, 1)
+		p := lim.Reserve(Class{}, 1)
 		<-p.Granted()
 		if late := wall().Sub(noon.Add(10 * time.Hour)); late < 0 || late > time.Second {
 			t.Errorf("granted %s after the window opened", late)
 		}
 		time.Sleep(4 * time.Hour)
-		if s := g.Status(); s.Open || !s.Until.Equal(noon.Add(34*time.Hour)) {
+		if s := lim.Status(); s.Open || !s.Until.Equal(noon.Add(34*time.Hour)) {
 			t.Errorf("unexpected status %+v", s)
 		}
 	})
@@ -114,19 +114,19 @@ func TestHours(t *testing.T) {
 
 // While the clock is unset, the schedule is always open. When the clock is set, forward or back, the schedule
 // applies immediately.
-func TestHoursWithoutClock(t *testing.T) {
+func TestScheduleWithoutClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var wall wallClock
 		wall.set(time.Unix(0, 0))
-		g := New(Config{Schedule: windows(t, "02:00-03:00"), Now: wall.now})
-		if s := g.Status(); !s.Open || !s.ClockUnset {
+		lim := New(Config{Schedule: windows(t, "02:00-03:00"), Now: wall.now})
+		if s := lim.Status(); !s.Open || !s.ClockUnset {
 			t.Errorf("unexpected status %+v", s)
 		}
-		<-g.Ask(Class{}, 1).Granted()
+		<-lim.Reserve(Class{}, 1).Granted()
 		wall.set(noon)
 		time.Sleep(pollInterval)
-		p := g.Ask(Class{}, 1)
-		if s := g.Status(); s.Open || s.ClockUnset {
+		p := lim.Reserve(Class{}, 1)
+		if s := lim.Status(); s.Open || s.ClockUnset {
 			t.Errorf("unexpected status %+v", s)
 		}
 		wall.set(noon.Add(-10 * time.Hour)) // the clock is corrected
@@ -136,11 +136,11 @@ func TestHoursWithoutClock(t *testing.T) {
 			t.Errorf("the limiter opened after %s, want at most %s", d, recheckInterval)
 		}
 		wall.set(noon)
-		if g.Status().Open {
+		if lim.Status().Open {
 			t.Error("the limiter is open at noon, want closed")
 		}
 		wall.set(time.Unix(0, 0)) // the clock is unset again
-		if s := g.Status(); !s.Open || !s.ClockUnset {
+		if s := lim.Status(); !s.Open || !s.ClockUnset {
 			t.Errorf("unexpected status %+v", s)
 		}
 	})
@@ -149,22 +149,22 @@ func TestHoursWithoutClock(t *testing.T) {
 // memory stores a limiter's state across restarts.
 type memory struct {
 	mu sync.Mutex
-	Memory
+	State
 	saves, durable int
 }
 
-func (m *memory) get() (now Memory, saves, durable int) {
+func (m *memory) get() (now State, saves, durable int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.Memory, m.saves, m.durable
+	return m.State, m.saves, m.durable
 }
 
 func (m *memory) config(c Config) Config {
-	c.Load = func() Memory { return m.Memory }
-	c.Save = func(now Memory, durable bool) {
+	c.Load = func() State { return m.State }
+	c.Save = func(now State, durable bool) {
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		m.Memory = now
+		m.State = now
 		m.saves++
 		if durable {
 			m.durable++
@@ -177,35 +177,35 @@ func (m *memory) config(c Config) Config {
 func TestDailyBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		wall, kept := wallAt(noon), memory{}
-		g := New(kept.config(Config{DailyBytes: 100_000, Now: wall}))
+		lim := New(kept.config(Config{DailyBytes: 100_000, Now: wall}))
 		for range 99 {
-			p := g.Ask(Class{}, 1000)
+			p := lim.Reserve(Class{}, 1000)
 			<-p.Granted()
 			p.Done()
 			time.Sleep(time.Second)
 		}
-		<-g.Ask(Class{}, 50_000).Granted() // exceeds the budget
-		g.Ask(Class{}, 1)                  // stays queued until this process exits
+		<-lim.Reserve(Class{}, 50_000).Granted() // exceeds the budget
+		lim.Reserve(Class{}, 1)                  // stays queued until this process exits
 		midnight := time.Date(2026, 11, 23, 0, 0, 0, 0, time.Local)
-		if s := g.Status(); s.Open || s.Why != ClosedBudget || s.BytesToday != 149_000 || !s.Until.Equal(midnight) {
+		if s := lim.Status(); s.Open || s.Why != ClosedBudget || s.BytesToday != 149_000 || !s.Until.Equal(midnight) {
 			t.Errorf("unexpected status %+v", s)
 		}
 		time.Sleep(SaveInterval + time.Second)
 		if m, saves, durable := kept.get(); m.Used != 149_000 || m.Day != "2026-11-22" || saves > 12 || durable == 0 {
 			t.Errorf("got %+v after %d saves, %d of them durable; want 149000 bytes and at most 12 saves", m, saves, durable)
 		}
-		g.Close()
+		lim.Close()
 
-		g = New(kept.config(Config{DailyBytes: 100_000, Now: wall}))
-		p := g.Ask(Class{}, 7)
+		lim = New(kept.config(Config{DailyBytes: 100_000, Now: wall}))
+		p := lim.Reserve(Class{}, 7)
 		<-p.Granted()
 		if late := wall().Sub(midnight); late < 0 || late > time.Second {
 			t.Errorf("granted %s after midnight", late)
 		}
-		if s := g.Status(); s.BytesToday != 7 {
+		if s := lim.Status(); s.BytesToday != 7 {
 			t.Errorf("unexpected status %+v", s)
 		}
-		g.Close()
+		lim.Close()
 		if m, _, _ := kept.get(); m.Used != 7 || m.Day != "2026-11-23" {
 			t.Errorf("got %+v, want 7 bytes on the next day", m)
 		}
@@ -213,11 +213,11 @@ func TestDailyBudget(t *testing.T) {
 }
 
 // A new daily budget starts at midnight, but can't be used until the schedule opens.
-func TestBudgetAndHours(t *testing.T) {
+func TestBudgetAndSchedule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := New(Config{DailyBytes: 1000, Schedule: windows(t, "11:00-13:00"), Now: wallAt(noon)})
-		<-g.Ask(Class{}, 1000).Granted()
-		if s := g.Status(); s.Why != ClosedBudget || !s.Until.Equal(noon.Add(23*time.Hour)) {
+		lim := New(Config{DailyBytes: 1000, Schedule: windows(t, "11:00-13:00"), Now: wallAt(noon)})
+		<-lim.Reserve(Class{}, 1000).Granted()
+		if s := lim.Status(); s.Why != ClosedBudget || !s.Until.Equal(noon.Add(23*time.Hour)) {
 			t.Errorf("unexpected status %+v", s)
 		}
 	})
@@ -226,21 +226,21 @@ func TestBudgetAndHours(t *testing.T) {
 // With an unset clock, the count continues across a restart, and a day is 24 hours.
 func TestBudgetWithoutClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		kept := memory{Memory: Memory{Day: "2026-11-21", Used: 300}}
+		kept := memory{State: State{Day: "2026-11-21", Used: 300}}
 		var wall wallClock
 		wall.set(time.Unix(0, 0))
-		g := New(kept.config(Config{DailyBytes: 1000, Now: wall.now}))
-		<-g.Ask(Class{}, 400).Granted()
-		if s := g.Status(); s.BytesToday != 700 || !s.Open {
+		lim := New(kept.config(Config{DailyBytes: 1000, Now: wall.now}))
+		<-lim.Reserve(Class{}, 400).Granted()
+		if s := lim.Status(); s.BytesToday != 700 || !s.Open {
 			t.Errorf("unexpected status %+v", s)
 		}
 		wall.set(noon) // noon of the next day, which the 400 bytes belong to
-		if s := g.Status(); s.BytesToday != 400 {
+		if s := lim.Status(); s.BytesToday != 400 {
 			t.Errorf("unexpected status %+v", s)
 		}
 		wall.set(time.Unix(0, 0))
-		<-g.Ask(Class{}, 600).Granted()
-		p := g.Ask(Class{}, 1)
+		<-lim.Reserve(Class{}, 600).Granted()
+		p := lim.Reserve(Class{}, 1)
 		start := time.Now()
 		<-p.Granted()
 		if d := time.Since(start); d < 23*time.Hour || d > 25*time.Hour {
@@ -262,22 +262,22 @@ func TestRamp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		wall := wallAt(noon)
 		u := uplink{wall(), true}
-		g := New(Config{RampUp: true, BytesPerSecond: 2 << 20, Uplink: u.state, Now: wall,
+		lim := New(Config{RampUp: true, BytesPerSecond: 2 << 20, Uplink: u.state, Now: wall,
 			Rand: func(most time.Duration) time.Duration { return most / 2 }})
-		if s := g.Status(); s.Ramping {
+		if s := lim.Status(); s.Ramping {
 			t.Errorf("at the start: got %+v, want no ramp-up", s)
 		}
 		u.up = false
 		time.Sleep(10 * time.Minute)
 		u = uplink{wall(), true}
-		if g.Poll(); g.Status().Ramping {
+		if lim.Poll(); lim.Status().Ramping {
 			t.Error("got a ramp-up after an outage of ten minutes")
 		}
 		u.up = false
 		time.Sleep(2 * time.Hour)
 		u = uplink{wall(), true}
-		p := g.Ask(Class{}, 1)
-		if s := g.Status(); s.Open || s.Why != ClosedRamp || !s.Until.Equal(wall().Add(RampDelayMax/2)) {
+		p := lim.Reserve(Class{}, 1)
+		if s := lim.Status(); s.Open || s.Why != ClosedRamp || !s.Until.Equal(wall().Add(RampDelayMax/2)) {
 			t.Errorf("unexpected status %+v", s)
 		}
 		start := time.Now()
@@ -287,10 +287,10 @@ func TestRamp(t *testing.T) {
 		}
 		for _, rate := range []float64{256 << 10, 512 << 10, 1 << 20, 2 << 20, 2 << 20} {
 			s := &sender{size: 5000}
-			run(g, RampStep, s)
+			run(lim, RampStep, s)
 			wantNear(t, "in 10 s", float64(s.sent), rate*RampStep.Seconds(), 0.05)
 		}
-		if s := g.Status(); s.Ramping || s.BytesPerSecond != 2<<20 {
+		if s := lim.Status(); s.Ramping || s.BytesPerSecond != 2<<20 {
 			t.Errorf("at the end: got %+v, want no ramp-up, and the cap", s)
 		}
 	})
@@ -299,16 +299,16 @@ func TestRamp(t *testing.T) {
 // The ramp-up also ends if there is no cap. Afterwards there is no limit.
 func TestRampEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := New(Config{RampUp: true})
-		g.Up(24 * time.Hour)
-		<-g.Ask(Class{}, 100<<20).Granted() // 400 s at the initial rate
+		lim := New(Config{RampUp: true})
+		lim.Up(24 * time.Hour)
+		<-lim.Reserve(Class{}, 100<<20).Granted() // 400 s at the initial rate
 		start := time.Now()
-		<-g.Ask(Class{}, 1).Granted()
+		<-lim.Reserve(Class{}, 1).Granted()
 		if d := time.Since(start); d < 30*time.Second || d > 2*time.Minute {
 			t.Errorf("granted after %s, want 30s to 2m", d)
 		}
 		time.Sleep(2 * time.Minute)
-		if s := g.Status(); s.Ramping || s.BytesPerSecond != 0 {
+		if s := lim.Status(); s.Ramping || s.BytesPerSecond != 0 {
 			t.Errorf("unexpected status %+v", s)
 		}
 	})
@@ -328,21 +328,21 @@ func TestRampAfterRestart(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				wall, kept := wallAt(test.now), memory{Memory: Memory{UpAt: test.upAt}}
+				wall, kept := wallAt(test.now), memory{State: State{UpAt: test.upAt}}
 				u := uplink{wall(), false}
-				g := New(kept.config(Config{RampUp: true, Uplink: u.state, Now: wall}))
+				lim := New(kept.config(Config{RampUp: true, Uplink: u.state, Now: wall}))
 				time.Sleep(time.Minute)
 				u = uplink{wall(), true}
-				if g.Poll(); g.Status().Ramping != test.want {
-					t.Errorf("got %+v, want a ramp-up: %v", g.Status(), test.want)
+				if lim.Poll(); lim.Status().Ramping != test.want {
+					t.Errorf("got %+v, want a ramp-up: %v", lim.Status(), test.want)
 				}
 				time.Sleep(2 * time.Minute)
-				g.Poll()
+				lim.Poll()
 				time.Sleep(SaveInterval + time.Second)
 				if m, _, _ := kept.get(); test.now.Year() >= firstYear && wall().Sub(m.UpAt) > 30*time.Second {
 					t.Errorf("saved UpAt: got %s, want about %s", m.UpAt, wall())
 				}
-				g.Close()
+				lim.Close()
 			})
 		})
 	}
@@ -350,21 +350,21 @@ func TestRampAfterRestart(t *testing.T) {
 
 // A gateway with an unset clock runs nine hours a day. Its budget resets after 24 hours of uptime.
 func TestBudgetWithoutClockAndDailyRestart(t *testing.T) {
-	c := Config{DailyBytes: 1000, Save: func(Memory, bool) {}}
+	c := Config{DailyBytes: 1000, Save: func(State, bool) {}}
 	unset := time.Date(1970, 1, 1, 0, 1, 0, 0, time.UTC)
-	memory := Memory{Used: 1000}
+	memory := State{Used: 1000}
 	for day := range 4 {
-		g := &Limiter{cfg: c}
-		g.cfg.Load = func() Memory { return memory }
-		h := &g.hours
-		h.load(&g.cfg)
+		lim := &Limiter{cfg: c}
+		lim.cfg.Load = func() State { return memory }
+		h := &lim.day
+		h.load(&lim.cfg)
 		began := time.Now()
 		for hour := range 9 {
 			h.update(&c, unset.Add(time.Duration(hour)*time.Hour), began.Add(time.Duration(hour)*time.Hour))
 			if open, want := h.open(&c), day*8+hour >= 24; open != want {
 				t.Errorf("day %d, hour %d: open is %t", day, hour, open)
 			}
-			g.save(true)
+			lim.save(true)
 			memory = h.saved
 		}
 	}

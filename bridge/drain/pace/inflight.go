@@ -41,7 +41,7 @@ type sendState struct {
 	at          time.Time
 	delivered   int64     // inflight.delivered
 	deliveredAt time.Time // inflight.deliveredAt
-	alone       bool      // no other backlog batch was in flight
+	isolated    bool      // no other backlog batch was in flight
 }
 
 // maxFilter tracks the largest sample of the current and previous periods.
@@ -77,14 +77,14 @@ func (f *maxFilter) get() float64 {
 }
 
 // addInflight starts counting a granted batch as in flight.
-func (l *Limiter) addInflight(p *Pass, now time.Time) {
+func (l *Limiter) addInflight(p *Reservation, now time.Time) {
 	f := &l.inflight
 	if f.bytes == 0 {
 		f.deliveredAt = now // the preceding idle time must not lower the rate
 	}
 	f.bytes += int64(p.bytes)
-	p.class.unanswered += int64(p.bytes)
-	p.atSend = sendState{at: now, delivered: f.delivered, deliveredAt: f.deliveredAt, alone: f.backfill == 0}
+	p.class.inFlight += int64(p.bytes)
+	p.atSend = sendState{at: now, delivered: f.delivered, deliveredAt: f.deliveredAt, isolated: f.backfill == 0}
 	if p.class.Backfill {
 		f.backfill += int64(p.bytes)
 	}
@@ -92,14 +92,14 @@ func (l *Limiter) addInflight(p *Pass, now time.Time) {
 
 // removeInflight stops counting a batch as in flight. If the batch got a response, it serves as a sample of
 // the link's speed.
-func (l *Limiter) removeInflight(p *Pass, now time.Time, answered bool) {
+func (l *Limiter) removeInflight(p *Reservation, now time.Time, responded bool) {
 	f := &l.inflight
 	f.bytes -= int64(p.bytes)
-	p.class.unanswered -= int64(p.bytes)
+	p.class.inFlight -= int64(p.bytes)
 	if p.class.Backfill {
 		f.backfill -= int64(p.bytes)
 	}
-	if !answered {
+	if !responded {
 		return
 	}
 	f.delivered += int64(p.bytes)
@@ -113,7 +113,7 @@ func (l *Limiter) removeInflight(p *Pass, now time.Time, answered bool) {
 	if elapsed := now.Sub(p.atSend.deliveredAt); elapsed > 0 {
 		f.rate.add(float64(f.delivered-p.atSend.delivered)/elapsed.Seconds(), now, ratePeriod)
 	}
-	if p.atSend.alone {
+	if p.atSend.isolated {
 		f.probeRTT = false
 	}
 }

@@ -15,7 +15,7 @@ type link struct {
 }
 
 type delivery struct {
-	pass     *Pass
+	pass     *Reservation
 	answered func()
 }
 
@@ -32,7 +32,7 @@ func newLink(rate float64, trip time.Duration) *link {
 
 // drain sends one batch per interval for the duration d, with up to window batches in flight. It returns the
 // bytes sent and the longest time from reservation to response.
-func (l *link) drain(g *Limiter, c Class, size, window int, interval, d time.Duration) (sent int64, longest time.Duration) {
+func (l *link) drain(lim *Limiter, c Class, size, window int, interval, d time.Duration) (sent int64, longest time.Duration) {
 	slots := make(chan time.Duration, window)
 	for range window {
 		slots <- 0
@@ -40,7 +40,7 @@ func (l *link) drain(g *Limiter, c Class, size, window int, interval, d time.Dur
 	for until := time.Now().Add(d); time.Now().Before(until); time.Sleep(interval) {
 		longest = max(longest, <-slots)
 		asked := time.Now()
-		p := g.Ask(c, size)
+		p := lim.Reserve(c, size)
 		<-p.Granted()
 		sent += int64(size)
 		l.queue <- delivery{p, func() { slots <- time.Since(asked) }}
@@ -54,15 +54,15 @@ func (l *link) drain(g *Limiter, c Class, size, window int, interval, d time.Dur
 // drainBacklog drains the backlog of several partitions over a link, along with one live batch per second. It
 // returns the backlog bytes sent, and the longest time from reservation to response for a live batch.
 func drainBacklog(liveFirst bool, rate float64, trip time.Duration, partitions, size int, d time.Duration) (old int64, longest time.Duration) {
-	g, l := New(Config{LiveFirst: liveFirst}), newLink(rate, trip)
+	lim, l := New(Config{LiveFirst: liveFirst}), newLink(rate, trip)
 	done := make(chan int64)
 	for range partitions {
 		go func() {
-			sent, _ := l.drain(g, Class{"normal", true}, size, 5, 0, d)
+			sent, _ := l.drain(lim, Class{"normal", true}, size, 5, 0, d)
 			done <- sent
 		}()
 	}
-	_, longest = l.drain(g, Class{"normal", false}, 200, 5, time.Second, d)
+	_, longest = l.drain(lim, Class{"normal", false}, 200, 5, time.Second, d)
 	for range partitions {
 		old += <-done
 	}
@@ -92,15 +92,15 @@ func TestSlowLink(t *testing.T) {
 // On a slow link, large backlog batches are sent one at a time.
 func TestSlowLinkLargeBatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g, l := New(Config{LiveFirst: true}), newLink(8000, 300*time.Millisecond)
+		lim, l := New(Config{LiveFirst: true}), newLink(8000, 300*time.Millisecond)
 		done := make(chan bool)
 		for range 5 {
-			go func() { l.drain(g, Class{"normal", true}, 1_000_000, 5, 0, 30*time.Minute); done <- true }()
+			go func() { l.drain(lim, Class{"normal", true}, 1_000_000, 5, 0, 30*time.Minute); done <- true }()
 		}
 		most := int64(0)
 		for range 1800 {
 			time.Sleep(time.Second)
-			most = max(most, g.Status().Unanswered)
+			most = max(most, lim.Status().Unanswered)
 		}
 		for range 5 {
 			<-done
@@ -130,17 +130,17 @@ func TestLongRoundTrip(t *testing.T) {
 // A lost batch does not count toward the measured speed of the link.
 func TestLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := New(Config{LiveFirst: true})
-		p := g.Ask(Class{"normal", true}, 1<<20)
+		lim := New(Config{LiveFirst: true})
+		p := lim.Reserve(Class{"normal", true}, 1<<20)
 		time.Sleep(time.Microsecond)
 		p.Lost()
 		p.Done()
-		if s := g.Status(); s.BackfillMax != 0 || s.Unanswered != 0 {
+		if s := lim.Status(); s.BackfillMax != 0 || s.Unanswered != 0 {
 			t.Errorf("unexpected status %+v", s)
 		}
-		g.Ask(Class{"normal", true}, 1<<20)
+		lim.Reserve(Class{"normal", true}, 1<<20)
 		select {
-		case <-g.Ask(Class{"normal", true}, 1<<20).Granted():
+		case <-lim.Reserve(Class{"normal", true}, 1<<20).Granted():
 			t.Error("two batches were granted before the speed of the link was known")
 		default:
 		}
@@ -151,12 +151,12 @@ func TestLost(t *testing.T) {
 func TestBacklogsShareTheLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const rate, d = 50_000, 10 * time.Minute
-		g, l := New(Config{LiveFirst: true, Weights: map[string]int{"alarm": 3}}), newLink(rate, 100*time.Millisecond)
+		lim, l := New(Config{LiveFirst: true, Weights: map[string]int{"alarm": 3}}), newLink(rate, 100*time.Millisecond)
 		sent := map[string]chan int64{"alarm": make(chan int64), "bulk": make(chan int64)}
 		for lane, c := range sent {
 			for range 4 {
 				go func() {
-					n, _ := l.drain(g, Class{lane, true}, 2000, 5, 0, d)
+					n, _ := l.drain(lim, Class{lane, true}, 2000, 5, 0, d)
 					c <- n
 				}()
 			}
@@ -176,15 +176,15 @@ func TestBacklogsShareTheLink(t *testing.T) {
 // Idle periods don't lower the measured rate of the link.
 func TestIdleLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := New(Config{LiveFirst: true})
+		lim := New(Config{LiveFirst: true})
 		for range 4 * periodSamples {
-			p := g.Ask(Class{"normal", true}, 100_000)
+			p := lim.Reserve(Class{"normal", true}, 100_000)
 			<-p.Granted()
 			time.Sleep(time.Second)
 			p.Done()
 			time.Sleep(10 * time.Minute)
 		}
-		if most := g.Status().BackfillMax; most < 140_000 || most > 160_000 {
+		if most := lim.Status().BackfillMax; most < 140_000 || most > 160_000 {
 			t.Errorf("got a limit of %d bytes, want about 150000 for a link with 100 kB/s and 1 s", most)
 		}
 	})

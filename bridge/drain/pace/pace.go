@@ -45,7 +45,7 @@ const (
 	PreferredBytesMin = 8 << 10
 	// ClassesMax limits the number of classes. Any further class is treated as the first one.
 	ClassesMax = 16
-	// pollInterval is the minimum time between two polls of the wall clock and the uplink by [Limiter.Ask].
+	// pollInterval is the minimum time between two polls of the wall clock and the uplink by [Limiter.Reserve].
 	pollInterval = time.Second
 	// recheckInterval is the longest that a closed limiter sleeps, since the wall clock may be set in the
 	// meantime.
@@ -78,8 +78,8 @@ type Config struct {
 	// Load returns the most recently saved state, which may be from an earlier process. If it is nil, no
 	// state is restored. Save is called from its own goroutine, at most once per SaveInterval, and by Close.
 	// If durable is true, the state must be on disk when Save returns.
-	Load func() Memory
-	Save func(m Memory, durable bool)
+	Load func() State
+	Save func(m State, durable bool)
 	// Uplink reports whether the uplink is up, and since when. It is called about once a second and must not
 	// block. If it is nil, the caller has to call [Limiter.Up] instead.
 	Uplink func() (since time.Time, up bool)
@@ -101,7 +101,7 @@ type Limiter struct {
 
 	mu         sync.Mutex
 	classes    map[Class]*class
-	order      []*class // in order of first use
+	classList  []*class // in order of first use
 	unused     float64  // bytes of the cap that no class used, up to BurstTime's worth
 	virtual    float64  // virtual time; see class.start
 	refilledAt time.Time
@@ -109,26 +109,26 @@ type Limiter struct {
 	timer      *time.Timer
 	closed     bool
 	inflight   inflight
-	hours      hours
+	day        dayLimits
 	ramp       ramp
 	wire       wire
 }
 
 // New returns a Limiter.
 func New(c Config) *Limiter {
-	g := &Limiter{cfg: c, classes: map[Class]*class{}}
-	if g.cfg.Now == nil {
-		g.cfg.Now = time.Now
+	l := &Limiter{cfg: c, classes: map[Class]*class{}}
+	if l.cfg.Now == nil {
+		l.cfg.Now = time.Now
 	}
 	now := time.Now()
-	g.refilledAt = now
-	g.hours.load(&g.cfg)
-	g.ramp.load(g.hours.memory.UpAt)
+	l.refilledAt = now
+	l.day.load(&l.cfg)
+	l.ramp.load(l.day.state.UpAt)
 	if c.Wire != nil {
-		g.wire.written, g.wire.read = c.Wire()
+		l.wire.written, l.wire.read = c.Wire()
 	}
-	g.poll(now, true)
-	return g
+	l.poll(now, true)
+	return l
 }
 
 // Close saves the state. Afterwards the limiter neither grants nor saves.
@@ -160,7 +160,7 @@ func (l *Limiter) PreferredBytes(d time.Duration) int {
 		n = min(n, int64(float64(rate)*d.Seconds()))
 	}
 	if l.cfg.DailyBytes > 0 {
-		n = min(n, l.cfg.DailyBytes-l.hours.memory.Used)
+		n = min(n, l.cfg.DailyBytes-l.day.state.Used)
 	}
 	if n == math.MaxInt32 {
 		return 0
@@ -183,7 +183,7 @@ func (l *Limiter) serve(now time.Time) {
 
 // isOpen reports whether the schedule, the daily budget and the ramp-up allow sending.
 func (l *Limiter) isOpen(now time.Time) bool {
-	return !l.closed && l.hours.open(&l.cfg) && !l.ramp.delays(now)
+	return !l.closed && l.day.open(&l.cfg) && !l.ramp.inDelay(now)
 }
 
 // poll reads the wall clock, the link's byte counts and the uplink state. Unless force is set, it does so at
@@ -194,20 +194,20 @@ func (l *Limiter) poll(now time.Time, force bool) {
 	}
 	l.polledAt = now
 	wall := l.cfg.Now()
-	l.hours.update(&l.cfg, wall, now)
+	l.day.update(&l.cfg, wall, now)
 	l.refill(now)
 	l.chargeWire()
 	if l.cfg.Uplink != nil {
 		if since, up := l.cfg.Uplink(); up {
-			outage := l.ramp.markUp(since, wall, l.hours.clockSet)
+			outage := l.ramp.markUp(since, wall, l.day.clockSet)
 			l.rampAfter(outage, now)
-			l.hours.markUp(wall)
+			l.day.markUp(wall)
 		}
 	}
 	l.saveLater()
 }
 
-// Poll polls the wall clock and the uplink, as [Limiter.Ask] does. Call it about every 5 s, so that the
+// Poll polls the wall clock and the uplink, as [Limiter.Reserve] does. Call it about every 5 s, so that the
 // limiter notices changes while no partition is sending.
 func (l *Limiter) Poll() {
 	if l == nil {
@@ -223,7 +223,7 @@ func (l *Limiter) Poll() {
 // untilOpen returns how long the limiter will stay closed, or 0 if that is unknown.
 func (l *Limiter) untilOpen(now time.Time) time.Duration {
 	d := max(0, l.ramp.startAt.Sub(now))
-	if at := l.hours.reopensAt(&l.cfg); !at.IsZero() {
+	if at := l.day.reopensAt(&l.cfg); !at.IsZero() {
 		d = max(d, at.Sub(l.cfg.Now()), timerMin)
 	}
 	return d
@@ -231,7 +231,7 @@ func (l *Limiter) untilOpen(now time.Time) time.Duration {
 
 // setTimer sets the timer for the next time at which a queued batch may be sent.
 func (l *Limiter) setTimer(now time.Time) {
-	if l.closed || !l.anyWaiting() {
+	if l.closed || !l.anyQueued() {
 		return
 	}
 	var d time.Duration

@@ -16,10 +16,10 @@ type sender struct {
 }
 
 // sendUntil sends as fast as the limiter allows.
-func (s *sender) sendUntil(g *Limiter, until time.Time) {
+func (s *sender) sendUntil(lim *Limiter, until time.Time) {
 	for time.Now().Before(until) {
 		asked := time.Now()
-		p := g.Ask(s.class, s.size)
+		p := lim.Reserve(s.class, s.size)
 		select {
 		case <-p.Granted():
 			s.wait = max(s.wait, time.Since(asked))
@@ -31,10 +31,10 @@ func (s *sender) sendUntil(g *Limiter, until time.Time) {
 	}
 }
 
-func run(g *Limiter, d time.Duration, senders ...*sender) {
+func run(lim *Limiter, d time.Duration, senders ...*sender) {
 	done, until := make(chan struct{}), time.Now().Add(d)
 	for _, s := range senders {
-		go func() { s.sendUntil(g, until); done <- struct{}{} }()
+		go func() { s.sendUntil(lim, until); done <- struct{}{} }()
 	}
 	for range senders {
 		<-done
@@ -56,13 +56,13 @@ func TestCap(t *testing.T) {
 	}{{20_000, 100}, {20_000, 15_000}, {20_000, 200_000}, {1 << 20, 777}, {100 << 20, 10_000}, {5 << 30, 1 << 20}} {
 		t.Run(fmt.Sprintf("%d by %d", test.rate, test.size), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				g := New(Config{BytesPerSecond: test.rate})
+				lim := New(Config{BytesPerSecond: test.rate})
 				d := time.Second
 				if test.rate < 1<<20 {
 					d = 100*time.Second + 10*time.Duration(test.size)*time.Second/1000
 				}
 				s := &sender{size: test.size}
-				run(g, d, s)
+				run(lim, d, s)
 				allowed := float64(test.rate)*d.Seconds() + float64(test.size)
 				if got := float64(s.sent); got > allowed*1.04 {
 					t.Errorf("got %.0f bytes, want at most %.0f", got, allowed)
@@ -93,14 +93,14 @@ func TestShares(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				const rate, d = 100_000, 10 * time.Minute
-				g := New(Config{BytesPerSecond: rate, Weights: weights})
-				run(g, d, senders...)
+				lim := New(Config{BytesPerSecond: rate, Weights: weights})
+				run(lim, d, senders...)
 				sum := 0.0
 				for _, s := range senders {
-					sum += g.class(s.class).weight
+					sum += lim.class(s.class).weight
 				}
 				for _, s := range senders {
-					want := rate * d.Seconds() * g.class(s.class).weight / sum
+					want := rate * d.Seconds() * lim.class(s.class).weight / sum
 					wantNear(t, fmt.Sprint(s.class), float64(s.sent), want, 0.05)
 				}
 			})
@@ -113,10 +113,10 @@ func TestNoStarvation(t *testing.T) {
 	for _, w := range []int{1, 7, 100} {
 		synctest.Test(t, func(t *testing.T) {
 			const rate, d = 50_000, 90 * time.Minute
-			g := New(Config{BytesPerSecond: rate, Weights: map[string]int{"alarm": w}})
+			lim := New(Config{BytesPerSecond: rate, Weights: map[string]int{"alarm": w}})
 			big := &sender{class: Class{"alarm", false}, size: 10_000}
 			small := &sender{class: Class{"bulk", true}, size: 10_000}
-			run(g, d, big, small)
+			run(lim, d, big, small)
 			share := BackfillShare / (BackfillShare + float64(w))
 			wantNear(t, fmt.Sprintf("weight %d", w), float64(small.sent), share*rate*d.Seconds(), 0.05)
 		})
@@ -126,16 +126,16 @@ func TestNoStarvation(t *testing.T) {
 // Live records don't wait for a backlog batch that takes 50 s at the cap.
 func TestLiveIsNotBehindBackfill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := New(Config{BytesPerSecond: 20_000, LiveFirst: true})
+		lim := New(Config{BytesPerSecond: 20_000, LiveFirst: true})
 		start := time.Now()
 		old := &sender{class: Class{"normal", true}, size: 1_000_000}
 		live := &sender{class: Class{"normal", false}, size: 2000}
 		done := make(chan bool)
-		go func() { old.sendUntil(g, start.Add(time.Hour)); close(done) }()
+		go func() { old.sendUntil(lim, start.Add(time.Hour)); close(done) }()
 		for range 3000 {
 			time.Sleep(time.Second)
 			asked := time.Now()
-			p := g.Ask(live.class, live.size)
+			p := lim.Reserve(live.class, live.size)
 			<-p.Granted()
 			live.wait = max(live.wait, time.Since(asked))
 			p.Done()
@@ -151,15 +151,15 @@ func TestLiveIsNotBehindBackfill(t *testing.T) {
 // A pending reservation can be canceled. Canceling a granted one refunds its bytes.
 func TestCancel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := New(Config{BytesPerSecond: 1000, DailyBytes: 1 << 40})
+		lim := New(Config{BytesPerSecond: 1000, DailyBytes: 1 << 40})
 		c := Class{Lane: "normal"}
-		first := g.Ask(c, 10_000)
+		first := lim.Reserve(c, 10_000)
 		<-first.Granted()
-		second, third := g.Ask(c, 500), g.Ask(c, 500)
+		second, third := lim.Reserve(c, 500), lim.Reserve(c, 500)
 		second.Cancel()
 		second.Cancel()
 		second.Done()
-		if s := g.Status(); s.Classes[0].Waiting != 500 || s.Unanswered != 10_000 || s.BytesToday != 10_000 {
+		if s := lim.Status(); s.Classes[0].Waiting != 500 || s.Unanswered != 10_000 || s.BytesToday != 10_000 {
 			t.Errorf("unexpected status %+v", s)
 		}
 		start := time.Now()
@@ -170,7 +170,7 @@ func TestCancel(t *testing.T) {
 		}
 		third.Done()
 		third.Cancel()
-		if s := g.Status(); s.Classes[0].Waiting != 0 || s.Unanswered != 0 || s.BytesToday != 500 || s.Classes[0].Sent != 500 {
+		if s := lim.Status(); s.Classes[0].Waiting != 0 || s.Unanswered != 0 || s.BytesToday != 500 || s.Classes[0].Sent != 500 {
 			t.Errorf("unexpected status %+v", s)
 		}
 	})
@@ -181,10 +181,10 @@ func TestCancel(t *testing.T) {
 func TestSharesOfAFastLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const rate, d = 100_000_000, 2 * time.Second
-		g := New(Config{BytesPerSecond: rate, Weights: map[string]int{"alarm": 3}})
+		lim := New(Config{BytesPerSecond: rate, Weights: map[string]int{"alarm": 3}})
 		alarm := &sender{class: Class{"alarm", false}, size: 10_000}
 		bulk := &sender{class: Class{"bulk", false}, size: 10_000}
-		run(g, d, alarm, bulk)
+		run(lim, d, alarm, bulk)
 		wantNear(t, "alarm", float64(alarm.sent), rate*d.Seconds()*0.75, 0.05)
 		wantNear(t, "bulk", float64(bulk.sent), rate*d.Seconds()*0.25, 0.05)
 	})
@@ -193,11 +193,11 @@ func TestSharesOfAFastLink(t *testing.T) {
 // Up to BurstTime's worth of unused capacity can be used later.
 func TestBurst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := New(Config{BytesPerSecond: 100_000})
+		lim := New(Config{BytesPerSecond: 100_000})
 		time.Sleep(time.Minute)
 		start := time.Now()
 		for range 10 { // 100 ms of the cap
-			<-g.Ask(Class{}, 1000).Granted()
+			<-lim.Reserve(Class{}, 1000).Granted()
 		}
 		if d := time.Since(start); d > 10*time.Millisecond {
 			t.Errorf("a burst took %s, want at most 10ms", d)
@@ -208,10 +208,10 @@ func TestBurst(t *testing.T) {
 // After an hour without traffic a class gets no more than the usual burst.
 func TestBurstIsLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := New(Config{BytesPerSecond: 10_000})
+		lim := New(Config{BytesPerSecond: 10_000})
 		time.Sleep(time.Hour)
 		s := &sender{size: 100}
-		run(g, time.Second, s)
+		run(lim, time.Second, s)
 		if most := int64(10_000 + 2*0.1*10_000 + 100); s.sent > most {
 			t.Errorf("got %d bytes in a second, want at most %d", s.sent, most)
 		}
@@ -219,33 +219,33 @@ func TestBurstIsLimited(t *testing.T) {
 }
 
 func TestNilLimiter(t *testing.T) {
-	var g *Limiter
-	p := g.Ask(Class{}, 1<<30)
+	var lim *Limiter
+	p := lim.Reserve(Class{}, 1<<30)
 	<-p.Granted()
 	p.Done()
 	p.Lost()
 	p.Cancel()
-	g.Poll()
-	g.Up(time.Hour)
-	g.Close()
-	if !g.Status().Open {
+	lim.Poll()
+	lim.Up(time.Hour)
+	lim.Close()
+	if !lim.Status().Open {
 		t.Error("a nil limiter is closed, want open")
 	}
 }
 
 // Classes beyond ClassesMax are treated as the first one.
 func TestClassesMax(t *testing.T) {
-	g := New(Config{})
+	lim := New(Config{})
 	for i := range 2 * ClassesMax {
-		g.Ask(Class{Lane: fmt.Sprint(i)}, 1).Done()
+		lim.Reserve(Class{Lane: fmt.Sprint(i)}, 1).Done()
 	}
-	if n := len(g.Status().Classes); n != ClassesMax {
+	if n := len(lim.Status().Classes); n != ClassesMax {
 		t.Errorf("%d classes, want %d", n, ClassesMax)
 	}
 }
 
-func BenchmarkAsk(b *testing.B) {
-	for name, g := range map[string]*Limiter{
+func BenchmarkReserve(b *testing.B) {
+	for name, lim := range map[string]*Limiter{
 		"nil": nil, "no limit": New(Config{}), "ramp up": New(Config{RampUp: true, Uplink: func() (time.Time, bool) { return time.Time{}, true }}),
 		"live first": New(Config{LiveFirst: true}), "cap": New(Config{BytesPerSecond: 1 << 50}),
 	} {
@@ -253,7 +253,7 @@ func BenchmarkAsk(b *testing.B) {
 			b.ReportAllocs()
 			c := Class{Lane: "normal"}
 			for b.Loop() {
-				p := g.Ask(c, 10_000)
+				p := lim.Reserve(c, 10_000)
 				<-p.Granted()
 				p.Done()
 			}

@@ -22,24 +22,24 @@ const (
 
 // ramp is a cap that rises after an outage.
 type ramp struct {
-	rate        int64     // bytes per second, or 0 if no ramp-up is in progress
-	next        time.Time // when the rate doubles
-	startAt     time.Time // end of the random delay
-	upAt        time.Time // wall-clock time at which the uplink was last seen up; zero if never
-	fromEarlier bool      // upAt was saved by an earlier process
+	rate     int64     // bytes per second, or 0 if no ramp-up is in progress
+	next     time.Time // when the rate doubles
+	startAt  time.Time // end of the random delay
+	upAt     time.Time // wall-clock time at which the uplink was last seen up; zero if never
+	restored bool      // upAt was saved by an earlier process
 }
 
-func (r *ramp) load(upAt time.Time) { r.upAt, r.fromEarlier = upAt, !upAt.IsZero() }
+func (r *ramp) load(upAt time.Time) { r.upAt, r.restored = upAt, !upAt.IsZero() }
 
 // markUp records that the uplink is up and returns the length of the preceding outage. After a restart with
 // an unset clock the length is unknown, and the outage is assumed to have been long.
 func (r *ramp) markUp(since, wall time.Time, clockSet bool) time.Duration {
-	upAt, fromEarlier := r.upAt, r.fromEarlier
-	r.upAt, r.fromEarlier = wall, false
+	upAt, restored := r.upAt, r.restored
+	r.upAt, r.restored = wall, false
 	switch {
 	case upAt.IsZero():
 		return 0 // a new gateway
-	case fromEarlier && !clockSet:
+	case restored && !clockSet:
 		return RampAfter
 	}
 	return max(0, since.Sub(upAt))
@@ -73,8 +73,8 @@ func (l *Limiter) rampAfter(outage time.Duration, now time.Time) {
 	r.rate, r.next = RampStart, r.startAt.Add(RampStep)
 }
 
-// delays reports whether the random delay is still running.
-func (r *ramp) delays(now time.Time) bool { return now.Before(r.startAt) }
+// inDelay reports whether the random delay is still running.
+func (r *ramp) inDelay(now time.Time) bool { return now.Before(r.startAt) }
 
 // advance doubles the rate for each RampStep that has passed. The ramp-up ends at limit.
 func (r *ramp) advance(now time.Time, limit int64) {

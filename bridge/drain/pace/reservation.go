@@ -2,20 +2,20 @@ package pace
 
 import "time"
 
-// Pass is a request for uplink bandwidth.
-type Pass struct {
+// Reservation is a request for uplink bandwidth.
+type Reservation struct {
 	granted chan struct{}
 	limiter *Limiter // nil if it was made on a nil Limiter
 	class   *class
 	bytes   int
-	state   passState // guarded by limiter.mu
-	atSend  sendState // set when the bytes are granted
+	state   reservationState // guarded by limiter.mu
+	atSend  sendState        // set when the bytes are granted
 }
 
-type passState uint8
+type reservationState uint8
 
 const (
-	waiting passState = iota
+	pending reservationState = iota
 	granted
 	ended // by Done, Lost or Cancel
 )
@@ -27,18 +27,18 @@ var closedChan = func() chan struct{} {
 	return c
 }()
 
-// nilLimiterPass is the reservation that a nil Limiter returns.
-var nilLimiterPass = &Pass{granted: closedChan}
+// nilReservation is the reservation that a nil Limiter returns.
+var nilReservation = &Reservation{granted: closedChan}
 
-// Ask requests n bytes. The caller must eventually call Done, Lost or Cancel on the result.
-func (l *Limiter) Ask(c Class, n int) *Pass {
+// Reserve requests n bytes. The caller must eventually call Done, Lost or Cancel on the result.
+func (l *Limiter) Reserve(c Class, n int) *Reservation {
 	if l == nil {
-		return nilLimiterPass
+		return nilReservation
 	}
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	p := &Pass{limiter: l, class: l.class(c), bytes: n}
+	p := &Reservation{limiter: l, class: l.class(c), bytes: n}
 	l.poll(now, false)
 	p.class.push(p)
 	l.serve(now)
@@ -51,42 +51,42 @@ func (l *Limiter) Ask(c Class, n int) *Pass {
 }
 
 // Granted returns a channel that is closed when the bytes may be sent.
-func (p *Pass) Granted() <-chan struct{} { return p.granted }
+func (p *Reservation) Granted() <-chan struct{} { return p.granted }
 
 // Done reports that the upstream has responded.
-func (p *Pass) Done() { p.end(true, false) }
+func (p *Reservation) Done() { p.end(true, false) }
 
 // Lost reports that the bytes were sent but no response will arrive.
-func (p *Pass) Lost() { p.end(false, false) }
+func (p *Reservation) Lost() { p.end(false, false) }
 
 // Cancel withdraws the request, or gives back bytes that were granted but not sent. Only the first call to
 // Done, Lost or Cancel has any effect.
-func (p *Pass) Cancel() { p.end(false, true) }
+func (p *Reservation) Cancel() { p.end(false, true) }
 
-func (p *Pass) end(answered, unsent bool) {
-	g := p.limiter
-	if g == nil {
+func (p *Reservation) end(responded, unsent bool) {
+	l := p.limiter
+	if l == nil {
 		return
 	}
 	now := time.Now()
-	g.mu.Lock()
-	defer g.mu.Unlock()
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	switch p.state {
-	case waiting:
+	case pending:
 		p.class.remove(p)
 	case granted:
-		g.removeInflight(p, now, answered)
+		l.removeInflight(p, now, responded)
 		if unsent {
-			g.refund(p)
+			l.refund(p)
 		}
-		g.refill(now)
-		g.chargeWire()
+		l.refill(now)
+		l.chargeWire()
 	}
 	p.state = ended
-	g.serve(now)
+	l.serve(now)
 }
 
-func (l *Limiter) grant(p *Pass, now time.Time) {
+func (l *Limiter) grant(p *Reservation, now time.Time) {
 	l.charge(p.class, p.bytes)
 	l.addInflight(p, now)
 	l.count(int64(p.bytes))
@@ -100,7 +100,7 @@ func (l *Limiter) grant(p *Pass, now time.Time) {
 }
 
 // refund reverses the charge for bytes that were not sent.
-func (l *Limiter) refund(p *Pass) {
+func (l *Limiter) refund(p *Reservation) {
 	p.class.deficit -= float64(p.bytes)
 	p.class.sent -= int64(p.bytes)
 	l.wire.excess += int64(p.bytes)

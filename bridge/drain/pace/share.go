@@ -8,14 +8,14 @@ import (
 // class is the state of a Class.
 type class struct {
 	Class
-	weight     float64
-	deficit    float64 // how far the token bucket is below zero, in bytes; negative if it holds tokens
-	start      float64 // virtual time at which the next batch starts
-	queue      []*Pass // pending reservations, oldest first
-	waiting    int64   // total bytes in queue
-	sent       int64   // bytes granted
-	recent     float64 // bytes granted, halved on each call to chargeRecent
-	unanswered int64   // bytes granted and awaiting a response
+	weight      float64
+	deficit     float64        // how far the token bucket is below zero, in bytes; negative if it holds tokens
+	start       float64        // virtual time at which the next batch starts
+	queue       []*Reservation // pending reservations, oldest first
+	queuedBytes int64          // total bytes in queue
+	sent        int64          // bytes granted
+	recent      float64        // bytes granted, halved on each call to chargeRecent
+	inFlight    int64          // bytes granted and awaiting a response
 }
 
 func (l *Limiter) class(c Class) *class {
@@ -24,38 +24,38 @@ func (l *Limiter) class(c Class) *class {
 		return k
 	}
 	if len(l.classes) >= ClassesMax {
-		return l.order[0]
+		return l.classList[0]
 	}
 	k := &class{Class: c, weight: float64(max(1, l.cfg.Weights[c.Lane])), start: l.virtual}
 	if c.Backfill {
 		k.weight *= BackfillShare
 	}
 	l.classes[c] = k
-	l.order = append(l.order, k)
+	l.classList = append(l.classList, k)
 	return k
 }
 
-func (c *class) push(p *Pass) {
+func (c *class) push(p *Reservation) {
 	c.queue = append(c.queue, p)
-	c.waiting += int64(p.bytes)
+	c.queuedBytes += int64(p.bytes)
 }
 
-func (c *class) pop() *Pass {
+func (c *class) pop() *Reservation {
 	p := c.queue[0]
 	c.queue = slices.Delete(c.queue, 0, 1) // c.queue[1:] would make the next push allocate
-	c.waiting -= int64(p.bytes)
+	c.queuedBytes -= int64(p.bytes)
 	return p
 }
 
-func (c *class) remove(p *Pass) {
+func (c *class) remove(p *Reservation) {
 	if i := slices.Index(c.queue, p); i >= 0 {
 		c.queue = slices.Delete(c.queue, i, i+1)
-		c.waiting -= int64(p.bytes)
+		c.queuedBytes -= int64(p.bytes)
 	}
 }
 
-func (l *Limiter) anyWaiting() bool {
-	return slices.ContainsFunc(l.order, func(c *class) bool { return len(c.queue) > 0 })
+func (l *Limiter) anyQueued() bool {
+	return slices.ContainsFunc(l.classList, func(c *class) bool { return len(c.queue) > 0 })
 }
 
 // next returns the class that may send next, or nil. If several are eligible, it picks the one with the
@@ -63,7 +63,7 @@ func (l *Limiter) anyWaiting() bool {
 // there are no deficits, and this ordering is all that divides the link.
 func (l *Limiter) next() *class {
 	var best *class
-	for _, c := range l.order {
+	for _, c := range l.classList {
 		if len(c.queue) == 0 {
 			continue
 		}
@@ -99,7 +99,7 @@ func (l *Limiter) refill(now time.Time) {
 	rate := float64(l.rate()) // before the ramp's next step
 	l.ramp.advance(now, l.cfg.BytesPerSecond)
 	if l.rate() == 0 {
-		for _, c := range l.order {
+		for _, c := range l.classList {
 			c.deficit = 0
 		}
 		l.unused = 0
@@ -115,8 +115,8 @@ func (l *Limiter) refill(now time.Time) {
 			break
 		}
 		bytes := min(budget, least*sum)
-		for _, c := range l.order {
-			if c.room(burst) > 0 {
+		for _, c := range l.classList {
+			if c.freeSpace(burst) > 0 {
 				c.deficit -= bytes * c.weight / sum
 			}
 		}
@@ -125,26 +125,26 @@ func (l *Limiter) refill(now time.Time) {
 	l.unused = min(l.unused+budget, burst)
 }
 
-// room returns how many more bytes the bucket can hold. While the class has batches queued, its bucket may
+// freeSpace returns how many more bytes the bucket can hold. While the class has batches queued, its bucket may
 // hold up to burst bytes, so that it keeps its share even if the timer fires late.
-func (c *class) room(burst float64) float64 {
-	room := c.deficit
+func (c *class) freeSpace(burst float64) float64 {
+	space := c.deficit
 	if len(c.queue) > 0 {
-		room += burst
+		space += burst
 	}
-	if room < deficitMin {
+	if space < deficitMin {
 		return 0
 	}
-	return room
+	return space
 }
 
 // demand returns the total weight of the classes whose buckets are not full, and the smallest free capacity
 // per unit of weight among them.
 func (l *Limiter) demand(burst float64) (sum, least float64) {
-	for _, c := range l.order {
-		if room := c.room(burst); room > 0 {
-			if sum == 0 || room/c.weight < least {
-				least = room / c.weight
+	for _, c := range l.classList {
+		if space := c.freeSpace(burst); space > 0 {
+			if sum == 0 || space/c.weight < least {
+				least = space / c.weight
 			}
 			sum += c.weight
 		}

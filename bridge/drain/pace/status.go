@@ -8,9 +8,9 @@ import (
 
 // Values of Status.Why.
 const (
-	ClosedHours  = "outside the hours of the schedule"
-	ClosedBudget = "the daily budget is used up"
-	ClosedRamp   = "the random delay before the ramp-up"
+	ClosedSchedule = "outside the hours of the schedule"
+	ClosedBudget   = "the daily budget is used up"
+	ClosedRamp     = "the random delay before the ramp-up"
 )
 
 // Status returns the state of the limiter. A nil Limiter is open.
@@ -24,8 +24,8 @@ func (l *Limiter) Status() status.Pacing {
 	l.poll(now, true)
 	l.serve(now)
 	s := status.Pacing{
-		Open: l.isOpen(now), ClockUnset: !l.hours.clockSet,
-		BytesToday: l.hours.memory.Used, DailyBytes: l.cfg.DailyBytes,
+		Open: l.isOpen(now), ClockUnset: !l.day.clockSet,
+		BytesToday: l.day.state.Used, DailyBytes: l.cfg.DailyBytes,
 		BytesPerSecond: l.rate(), Ramping: l.ramp.rate > 0,
 		Unanswered: l.inflight.bytes,
 	}
@@ -33,27 +33,27 @@ func (l *Limiter) Status() status.Pacing {
 		s.Schedule = append(s.Schedule, w.String())
 	}
 	if !s.Open {
-		s.Why, s.Until = l.why(now)
+		s.Why, s.Until = l.closedReason(now)
 	}
 	if l.cfg.LiveFirst {
 		s.BackfillMax = l.inflight.limit()
 	}
-	for _, c := range l.order {
+	for _, c := range l.classList {
 		s.Classes = append(s.Classes, status.PacingClass{
-			Lane: c.Lane, Backfill: c.Backfill, Weight: c.weight, Waiting: c.waiting, Unanswered: c.unanswered, Sent: c.sent,
+			Lane: c.Lane, Backfill: c.Backfill, Weight: c.weight, Waiting: c.queuedBytes, Unanswered: c.inFlight, Sent: c.sent,
 		})
 	}
 	return s
 }
 
-// why returns the reason the limiter is closed and when it will open, or the zero time if that is unknown.
-func (l *Limiter) why(now time.Time) (string, time.Time) {
-	switch h := &l.hours; {
-	case !h.inside:
-		return ClosedHours, h.reopensAt(&l.cfg)
-	case h.spent(&l.cfg):
+// closedReason returns the reason the limiter is closed and when it will open, or the zero time if that is unknown.
+func (l *Limiter) closedReason(now time.Time) (string, time.Time) {
+	switch h := &l.day; {
+	case !h.inSchedule:
+		return ClosedSchedule, h.reopensAt(&l.cfg)
+	case h.budgetExhausted(&l.cfg):
 		return ClosedBudget, h.reopensAt(&l.cfg)
-	case l.ramp.delays(now):
+	case l.ramp.inDelay(now):
 		return ClosedRamp, l.cfg.Now().Add(l.ramp.startAt.Sub(now))
 	}
 	return "", time.Time{} // after Close

@@ -32,13 +32,13 @@ func (l *Limiter) chargeWire() {
 // chargeRecent divides a charge of n bytes among the classes, in proportion to their recent bytes.
 func (l *Limiter) chargeRecent(n float64) {
 	sum := 0.0
-	for _, c := range l.order {
+	for _, c := range l.classList {
 		sum += c.recent
 	}
 	if sum == 0 || l.rate() == 0 {
 		return
 	}
-	for _, c := range l.order {
+	for _, c := range l.classList {
 		c.deficit += n * c.recent / sum
 		c.recent /= 2
 	}

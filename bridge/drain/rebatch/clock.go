@@ -57,7 +57,7 @@ func (s *Shaper) correct(b []byte, h *batch.Header) {
 		return
 	}
 	var buf [batch.HeaderLen]byte
-	if header, err := moveTimes(h, shift).AppendHeader(buf[:0], b); err == nil {
+	if header, err := shiftTimestamps(h, shift).AppendHeader(buf[:0], b); err == nil {
 		copy(b, header)
 	}
 }

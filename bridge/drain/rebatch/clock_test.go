@@ -26,7 +26,7 @@ func TestTimesAreCorrected(t *testing.T) {
 	}
 	for name, o := range map[string]Options{"not merged": {}, "merged": merging} {
 		t.Run(name, func(t *testing.T) {
-			all := pieces(t, New(config()), run, o)
+			all := outBatches(t, New(config()), run, o)
 			mustEqual(t, decodeAll(t, all), want)
 			for _, p := range all {
 				if p.Header.ClockUnset() || p.Header.MaxTimestamp < bootAt {
@@ -67,7 +67,7 @@ func TestUncorrectedTimes(t *testing.T) {
 			})
 			run := stored(t, metadata.CodecLZ4, 0, 1, true, tc.records)
 			for range 2 {
-				all := pieces(t, s, run, Options{})
+				all := outBatches(t, s, run, Options{})
 				if h := all[0].Header; all[0].Copied || h.ClockUnset() != (tc.want != "") {
 					t.Errorf("got copied %v and header %+v, want no copy, and times corrected %v", all[0].Copied, h, tc.want == "")
 				}
@@ -89,7 +89,7 @@ func TestOneBatchOfEachClockIsRead(t *testing.T) {
 	s := New(config())
 	expect := func(name string, one []byte, latest int64) {
 		t.Helper()
-		if got := pieces(t, s, one, Options{})[0].Header.MaxTimestamp; got != latest {
+		if got := outBatches(t, s, one, Options{})[0].Header.MaxTimestamp; got != latest {
 			t.Errorf("%s: got latest time %d, want %d", name, got, latest)
 		}
 	}
@@ -137,7 +137,7 @@ func TestKnownAndUnknownBootsAreNotMerged(t *testing.T) {
 		run = append(run, stored(t, metadata.CodecZstd, int64(5*i), 1, true, unsetClock(readings(5*i, 5), name, 0))...)
 	}
 	var counts []int32
-	for _, p := range pieces(t, New(config()), run, merging) {
+	for _, p := range outBatches(t, New(config()), run, merging) {
 		counts = append(counts, p.Header.Count)
 	}
 	if len(counts) != 3 || counts[0] != 10 || counts[1] != 15 || counts[2] != 5 {
@@ -152,7 +152,7 @@ func TestClockOfDamagedBatch(t *testing.T) {
 		for i := batch.HeaderLen; i < len(one); i++ {
 			damaged := bytes.Clone(one)
 			damaged[i] ^= 4
-			p := pieces(t, New(config()), damaged, Options{})[0]
+			p := outBatches(t, New(config()), damaged, Options{})[0]
 			if _, err := batch.Verify(p.Bytes); err == nil {
 				t.Fatalf("%s: byte %d is damaged, but the outgoing batch is valid", codec, i)
 			}
@@ -169,7 +169,7 @@ func TestPartOfBatchKeepsClock(t *testing.T) {
 	if !part.Header.ClockUnset() {
 		t.Errorf("got header %+v, want ClockUnset", part.Header)
 	}
-	for i, r := range decodeAll(t, pieces(t, New(config()), part.Bytes, Options{})) {
+	for i, r := range decodeAll(t, outBatches(t, New(config()), part.Bytes, Options{})) {
 		if r.Timestamp != records[4+i].Timestamp {
 			t.Errorf("record %d: got time %d, want %d", r.Offset, r.Timestamp, records[4+i].Timestamp)
 		}
@@ -177,7 +177,7 @@ func TestPartOfBatchKeepsClock(t *testing.T) {
 }
 
 // A record stamped by a manually set clock keeps its original time in the header when it is restamped.
-func TestOwnTimeOfUntrustedClock(t *testing.T) {
+func TestOriginalTimeOfUntrustedClock(t *testing.T) {
 	for at, want := range map[int64]bool{5000: false, plausibleFrom: true} {
 		builder := batch.NewBuilder(metadata.CodecNone)
 		builder.MarkClockUnset()

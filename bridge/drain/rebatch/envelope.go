@@ -36,8 +36,8 @@ func (e *envelopes) wrap(r *batch.Raw, hasTime bool) (wrapped batch.Raw) {
 	if value == nil {
 		return *r
 	}
-	if own, ok := r.Header(record.HeaderTopic); ok {
-		topic = own
+	if header, ok := r.Header(record.HeaderTopic); ok {
+		topic = header
 	}
 	site, _ := r.Header(record.HeaderSite)
 	v := envelope{Topic: string(topic), Time: time.UnixMilli(r.Timestamp).UTC().Format(timeLayout), Site: string(site)}

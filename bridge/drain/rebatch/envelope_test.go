@@ -36,8 +36,8 @@ func TestEnvelope(t *testing.T) {
 	want = append(want, tombstone, bare)
 	run := stored(t, metadata.CodecNone, 0, 1, false, records)
 	for _, m := range []Merge{{}, merging.Merge} {
-		mustEqual(t, decodeAll(t, pieces(t, nil, run, Options{Merge: m, Envelope: true})), want)
-		mustEqual(t, decodeAll(t, pieces(t, nil, run, Options{Merge: m, Envelope: true, BytesMax: 150})), want)
+		mustEqual(t, decodeAll(t, outBatches(t, nil, run, Options{Merge: m, Envelope: true})), want)
+		mustEqual(t, decodeAll(t, outBatches(t, nil, run, Options{Merge: m, Envelope: true, BytesMax: 150})), want)
 	}
 }
 
@@ -49,7 +49,7 @@ func TestTimeInEnvelope(t *testing.T) {
 		true:  `{"topic":"k","time":"1970-01-01T00:00:05.000Z","clock":"unset","value":1}`,
 	} {
 		run := stored(t, metadata.CodecNone, 0, 1, isUnset, records)
-		got := decodeAll(t, pieces(t, nil, run, Options{Envelope: true, Times: only(1790000000000)}))[0]
+		got := decodeAll(t, outBatches(t, nil, run, Options{Envelope: true, Times: only(1790000000000)}))[0]
 		if string(got.Value) != want || got.Timestamp != 1790000000000 {
 			t.Errorf("got %s at %d, want %s at the current time", got.Value, got.Timestamp, want)
 		}
@@ -63,12 +63,12 @@ func TestLargeEnvelope(t *testing.T) {
 	picture := make([]byte, metadata.BatchBytesMax-100)
 	rand.NewChaCha8([32]byte{}).Read(picture)
 	run := stored(t, metadata.CodecGzip, 0, 1, false, []batch.Record{{Value: picture}})
-	all := pieces(t, nil, run, Options{Envelope: true})
+	all := outBatches(t, nil, run, Options{Envelope: true})
 	var got envelope
 	if err := json.Unmarshal(decodeAll(t, all)[0].Value, &got); err != nil || !bytes.Equal(got.Base64, picture) {
 		t.Errorf("got %d other bytes, %v", len(got.Base64), err)
 	}
-	if slices.ContainsFunc(all, func(p Piece) bool { return len(p.Bytes) > topicBytesMax }) {
+	if slices.ContainsFunc(all, func(p OutBatch) bool { return len(p.Bytes) > topicBytesMax }) {
 		t.Errorf("the outgoing batch has %d bytes, want at most %d", len(all[0].Bytes), topicBytesMax)
 	}
 }

@@ -41,7 +41,7 @@ func FuzzNext(f *testing.F) {
 				run = rest
 				continue
 			}
-			checkPiece(t, run, &p, &o)
+			checkOutBatch(t, run, &p, &o)
 			checkRecords(t, run[:p.Used], &p)
 			run = run[p.Used:]
 		}
@@ -49,9 +49,9 @@ func FuzzNext(f *testing.F) {
 }
 
 // checkRecords compares the records of an outgoing batch with those of the stored batches.
-func checkRecords(t *testing.T, run []byte, p *Piece) {
+func checkRecords(t *testing.T, run []byte, p *OutBatch) {
 	if !p.Copied {
-		return // a slice of the run, which checkPiece has already compared
+		return // a slice of the run, which checkOutBatch has already compared
 	}
 	var want []batch.Record
 	for len(run) > 0 {

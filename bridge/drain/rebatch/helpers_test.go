@@ -110,8 +110,8 @@ func runOf(t testing.TB, n, size int) (run []byte, records []batch.Record) {
 	return run, records
 }
 
-// pieces builds all outgoing batches for run, as the drain does, and checks each with checkPiece.
-func pieces(t testing.TB, s *Shaper, run []byte, o Options) (all []Piece) {
+// outBatches builds all outgoing batches for run, as the drain does, and checks each with checkOutBatch.
+func outBatches(t testing.TB, s *Shaper, run []byte, o Options) (all []OutBatch) {
 	t.Helper()
 	run = bytes.Clone(run)
 	for len(run) > 0 {
@@ -123,7 +123,7 @@ func pieces(t testing.TB, s *Shaper, run []byte, o Options) (all []Piece) {
 	return all
 }
 
-func next(t testing.TB, s *Shaper, run []byte, o Options) Piece {
+func next(t testing.TB, s *Shaper, run []byte, o Options) OutBatch {
 	t.Helper()
 	before := bytes.Clone(run)
 	p, err := s.Next(run, nil, o)
@@ -133,13 +133,13 @@ func next(t testing.TB, s *Shaper, run []byte, o Options) Piece {
 	if !bytes.Equal(run, before) {
 		t.Fatal("the run was changed")
 	}
-	checkPiece(t, run, &p, &o)
+	checkOutBatch(t, run, &p, &o)
 	return p
 }
 
-// checkPiece checks everything about an outgoing batch except its record values against the options and the
+// checkOutBatch checks everything about an outgoing batch except its record values against the options and the
 // run.
-func checkPiece(t testing.TB, run []byte, p *Piece, o *Options) {
+func checkOutBatch(t testing.TB, run []byte, p *OutBatch, o *Options) {
 	t.Helper()
 	h, err := batch.ParseHeader(p.Bytes)
 	if err != nil || h != p.Header || h.Size() != len(p.Bytes) {
@@ -149,7 +149,7 @@ func checkPiece(t testing.TB, run []byte, p *Piece, o *Options) {
 		t.Fatalf("an outgoing batch of %d bytes up to offset %d: got Used %d of %d, want %d; copied: %v", len(p.Bytes), h.NextOffset(), p.Used, len(run), used, p.Copied)
 	}
 	if p.Copied && h.Count > 1 && len(p.Bytes) > max(builtBytesMax, p.Used) || h.Count > 1 && o.BytesMax > 0 && len(p.Bytes) > o.BytesMax ||
-		o.RecordsMax > 0 && h.Count > o.RecordsMax || !o.reads(h.Codec()) || !o.Times.keeps(h.MaxTimestamp) {
+		o.RecordsMax > 0 && h.Count > o.RecordsMax || !o.supportsCodec(h.Codec()) || !o.Times.keeps(h.MaxTimestamp) {
 		t.Fatalf("an outgoing batch of %d bytes with header %+v does not match the options %+v", len(p.Bytes), h, o)
 	}
 	first, _ := batch.ParseHeader(run)
@@ -177,7 +177,7 @@ func decode(t testing.TB, one []byte) (records []batch.Record) {
 	return records
 }
 
-func decodeAll(t testing.TB, all []Piece) (records []batch.Record) {
+func decodeAll(t testing.TB, all []OutBatch) (records []batch.Record) {
 	t.Helper()
 	for _, p := range all {
 		records = append(records, decode(t, p.Bytes)...)

@@ -29,7 +29,7 @@ func TestKafkaAcceptsMergedBatches(t *testing.T) {
 	defer client.Close()
 	ctx := await.Context(t)
 	run, want := runOf(t, 120, 7)
-	all := pieces(t, New(config()), run, Options{Merge: Merge{Bytes: 20_000}})
+	all := outBatches(t, New(config()), run, Options{Merge: Merge{Bytes: 20_000}})
 	if len(all) < 5 {
 		t.Fatalf("%d outgoing batches, want at least 5", len(all))
 	}

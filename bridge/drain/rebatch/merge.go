@@ -63,7 +63,7 @@ func (o *Options) Span(run []byte) Span {
 			records -= int32(min(max(o.From-h.BaseOffset, 0), int64(h.Count)))
 		} else {
 			fits := size <= o.Merge.maxBytes()-s.Bytes && records <= maxRecords-s.Records
-			if large || !fits || !continues(&last, &h) {
+			if large || !fits || !canFollow(&last, &h) {
 				return s.closed()
 			}
 		}
@@ -84,9 +84,9 @@ func (s Span) closed() Span {
 	return s
 }
 
-// continues reports whether batch next may be merged with the batch before it. An outgoing batch has a single
+// canFollow reports whether batch next may be merged with the batch before it. An outgoing batch has a single
 // leader epoch. Records with correct and incorrect timestamps are kept separate, because the upstream may
 // reject the incorrect ones.
-func continues(before, next *batch.Header) bool {
+func canFollow(before, next *batch.Header) bool {
 	return next.BaseOffset == before.NextOffset() && next.LeaderEpoch == before.LeaderEpoch && next.ClockUnset() == before.ClockUnset()
 }

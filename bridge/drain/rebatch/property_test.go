@@ -78,7 +78,7 @@ func newStoredLog(t testing.TB, rng *rand.Rand) *storedLog {
 
 // randomOptions returns random options.
 func randomOptions(rng *rand.Rand) Options {
-	o := Options{Flow: "site/stream/0", Identified: rng.IntN(4) == 0, OwnTime: rng.IntN(4) == 0}
+	o := Options{Flow: "site/stream/0", Identified: rng.IntN(4) == 0, OriginalTime: rng.IntN(4) == 0}
 	if rng.IntN(3) == 0 {
 		o.RecordsMax = 1 + rng.Int32N(20)
 	}
@@ -132,7 +132,7 @@ func randomBytes(rng *rand.Rand) []byte {
 
 // With random options, the outgoing batches contain each undamaged record exactly once and in order. For a
 // damaged batch, either Next returns an error or the outgoing batch has a wrong checksum.
-func TestPiecesHaveEachRecordOnce(t *testing.T) {
+func TestOutBatchesHaveEachRecordOnce(t *testing.T) {
 	c := config()
 	c.Now = func() time.Time { return time.UnixMilli(now + 1e12) }
 	s := New(c)
@@ -181,7 +181,7 @@ func (l *storedLog) drain(t *testing.T, s *Shaper, options func() Options) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		checkPiece(t, run, &p, &o)
+		checkOutBatch(t, run, &p, &o)
 		if _, err := batch.Verify(p.Bytes); err != nil {
 			damaged = append(damaged, p.Header.BaseOffset) // the upstream will detect it
 		} else {
@@ -199,7 +199,7 @@ func (l *storedLog) drain(t *testing.T, s *Shaper, options func() Options) {
 }
 
 // checkRecords compares the records of an outgoing batch with the stored ones.
-func (l *storedLog) checkRecords(t *testing.T, p *Piece, o *Options) {
+func (l *storedLog) checkRecords(t *testing.T, p *OutBatch, o *Options) {
 	t.Helper()
 	got := decode(t, p.Bytes)
 	var retimed int32
@@ -212,7 +212,7 @@ func (l *storedLog) checkRecords(t *testing.T, p *Piece, o *Options) {
 			extra = append(extra, batch.RecordHeader{Key: record.HeaderID, Value: fmt.Appendf(nil, "%s/%d/%d", o.Flow, r.epoch, w.Offset)})
 		}
 		isRetimed := o.Times.Now != 0 && (w.Timestamp < o.Times.Oldest || w.Timestamp > o.Times.Newest)
-		if (o.OwnTime || isRetimed) && r.hasTime {
+		if (o.OriginalTime || isRetimed) && r.hasTime {
 			extra = append(extra, batch.RecordHeader{Key: record.HeaderTime, Value: fmt.Append(nil, w.Timestamp)})
 		}
 		const extraMax = 100
@@ -227,8 +227,8 @@ func (l *storedLog) checkRecords(t *testing.T, p *Piece, o *Options) {
 		want = append(want, w)
 	}
 	mustEqual(t, got, want)
-	if p.Stamps.Retimed != retimed {
-		t.Fatalf("%d records are counted as restamped, want %d", p.Stamps.Retimed, retimed)
+	if p.TimeStats.Retimed != retimed {
+		t.Fatalf("%d records are counted as restamped, want %d", p.TimeStats.Retimed, retimed)
 	}
 }
 

@@ -18,11 +18,11 @@ const plausibleFrom = 1_704_067_200_000
 
 // Limits for building batches.
 const (
-	WorkersMax      = 2                     // maximum number of batches being built concurrently
-	sectionBytesMax = batch.BuilderBytesMax // size limit of a stored batch after decompression
-	builtBytesMax   = metadata.BatchBytesMax
-	outBytesKept    = 1 << 20 // largest buffer that an idle worker retains
-	reserveShare    = 8       // 1/reserveShare of Options.BytesMax is kept in reserve, since some records compress less well
+	WorkersMax       = 2                     // maximum number of batches being built concurrently
+	sectionBytesMax  = batch.BuilderBytesMax // size limit of a stored batch after decompression
+	builtBytesMax    = metadata.BatchBytesMax
+	maxRetainedBytes = 1 << 20 // largest buffer that an idle worker retains
+	reserveDivisor   = 8       // 1/reserveDivisor of Options.BytesMax is kept in reserve, since some records compress less well
 )
 
 var (
@@ -39,7 +39,7 @@ type worker struct {
 	hasTime bool   // the records' timestamps are correct
 	out     []byte // the finished batch
 
-	ownTimes []int64 // the stored timestamp of each record that was added to builder
+	originalTimes []int64 // the stored timestamp of each record that was added to builder
 
 	extra    [2]batch.RecordHeader
 	id, time []byte // their values
@@ -51,70 +51,70 @@ type worker struct {
 // workers is a pool of at most WorkersMax workers, so that memory use does not depend on the number of
 // partitions. Idle workers are garbage collected.
 type workers struct {
-	lent chan struct{}
+	sem  chan struct{}
 	pool sync.Pool
 }
 
 func (ws *workers) init() {
-	ws.lent = make(chan struct{}, WorkersMax)
+	ws.sem = make(chan struct{}, WorkersMax)
 	ws.pool.New = func() any { return &worker{} }
 }
 
 func (ws *workers) get() *worker {
-	ws.lent <- struct{}{}
+	ws.sem <- struct{}{}
 	return ws.pool.Get().(*worker)
 }
 
 func (ws *workers) put(w *worker) {
 	w.builder.Reset()
-	w.reader.Forget(outBytesKept)
+	w.reader.Release(maxRetainedBytes)
 	w.raw = batch.Raw{}
-	if cap(w.out) > outBytesKept {
+	if cap(w.out) > maxRetainedBytes {
 		w.out = nil
 	}
-	if w.ownTimes = w.ownTimes[:0]; cap(w.ownTimes) > 2*RecordsMax {
-		w.ownTimes = nil
+	if w.originalTimes = w.originalTimes[:0]; cap(w.originalTimes) > 2*RecordsMax {
+		w.originalTimes = nil
 	}
-	if cap(w.envelopes.record) > outBytesKept {
+	if cap(w.envelopes.record) > maxRetainedBytes {
 		w.envelopes = envelopes{}
 	}
 	ws.pool.Put(w)
-	<-ws.lent
+	<-ws.sem
 }
 
 // rebuild builds a batch from up to n stored batches at the start of run, starting with the record at o.From.
 // first is the header of the first stored batch, and needed is true if that batch must change. rebuild
 // returns errVerbatim if the batch needs no change, can't be merged with the next one, and would not get
 // smaller.
-func (s *Shaper) rebuild(run, scratch []byte, n int, first *batch.Header, needed bool, o *Options) (Piece, error) {
+func (s *Shaper) rebuild(run, scratch []byte, n int, first *batch.Header, needed bool, o *Options) (OutBatch, error) {
 	w := s.workers.get()
 	defer s.workers.put(w)
 	from := max(first.BaseOffset, o.From)
 	codec, level := o.compression(first, n)
 	w.sizeMax = sizeMax(run[:first.Size()], codec, o.bytesMax())
 	err := w.gather(run, n, o)
-	isOptional := !needed && w.builder.Count() <= int(first.Count) && w.stamps(&o.Times).Retimed == 0
+	isOptional := !needed && w.builder.Count() <= int(first.Count) && w.timeStats(&o.Times).Retimed == 0
 	switch {
 	case err != nil && (needed || errors.Is(err, batch.ErrChecksum)):
-		return Piece{}, &DamageError{FirstOffset: from, LastOffset: first.LastOffset(), Err: err}
+		return OutBatch{}, &DamageError{FirstOffset: from, LastOffset: first.LastOffset(), Err: err}
 	case err != nil, isOptional && !o.needsCompression(first):
-		return Piece{}, errVerbatim
+		return OutBatch{}, errVerbatim
 	}
 	if first.ClockUnset() {
 		w.builder.MarkClockUnset()
 	}
 	if err := w.finish(codec, level, o); err != nil {
-		return Piece{}, err
+		return OutBatch{}, err
 	}
 	if isOptional && len(w.out) >= first.Size() {
-		return Piece{}, errVerbatim
+		return OutBatch{}, errVerbatim
 	}
 	batch.Stamp(w.out, from, first.LeaderEpoch)
 	h, err := batch.ParseHeader(w.out)
 	if err != nil {
-		return Piece{}, err
+		return OutBatch{}, err
 	}
-	return copied(scratch, w.out, moveTimes(&h, 0), usedBytes(run, h.NextOffset()), w.stamps(&o.Times))
+	return copyWithHeader(scratch, w.out, shiftTimestamps(&h, 0), usedBytes(run, h.NextOffset()), w.timeStats(&o.Times))
 }
 
 // usedBytes returns the total size of the contiguous batches at the start of run that end before offset next.
@@ -143,7 +143,7 @@ func (o *Options) compression(h *batch.Header, n int) (codec metadata.Codec, lev
 	switch {
 	case n > 1:
 		return o.bestCodec(), mergeLevel
-	case o.Uncompressed, o.Envelope, !o.reads(codec):
+	case o.Uncompressed, o.Envelope, !o.supportsCodec(codec):
 		return o.bestCodec(), 0
 	}
 	return codec, 0
@@ -160,7 +160,7 @@ func sizeMax(b []byte, codec metadata.Codec, limit int) int {
 	case err != nil || h.Codec() == metadata.CodecNone:
 		return batch.BuilderBytesMax // the compression ratio is not known
 	}
-	limit -= limit / reserveShare
+	limit -= limit / reserveDivisor
 	expected := int64(limit) * int64(batch.SectionSize(b)) / int64(len(b)-batch.HeaderLen+1)
 	return int(min(max(expected, int64(limit)), batch.BuilderBytesMax))
 }
@@ -222,7 +222,7 @@ func (w *worker) add(b []byte, h *batch.Header, o *Options) (whole bool, err err
 			}
 			return false, nil
 		}
-		w.ownTimes = append(w.ownTimes, w.raw.Timestamp)
+		w.originalTimes = append(w.originalTimes, w.raw.Timestamp)
 	}
 }
 
@@ -269,8 +269,8 @@ func (w *worker) headers(o *Options) []batch.RecordHeader {
 }
 
 // addsTime reports whether a record with this timestamp gets message.HeaderTime.
-func (o *Options) addsTime(own int64) bool {
-	return o.OwnTime || !o.Times.keeps(own) && !o.omitsHeaders
+func (o *Options) addsTime(ts int64) bool {
+	return o.OriginalTime || !o.Times.keeps(ts) && !o.omitsHeaders
 }
 
 // finish compresses the batch. If the result is too large, it drops the second half of the records and tries
@@ -288,7 +288,7 @@ func (w *worker) finish(codec metadata.Codec, level int, o *Options) (err error)
 			w.builder.Truncate(n / 2)
 		case codec != o.bestCodec() || level != batch.LevelMax:
 			codec, level = o.bestCodec(), batch.LevelMax
-		case o.Identified || o.addsTime(w.ownTimes[0]):
+		case o.Identified || o.addsTime(w.originalTimes[0]):
 			return errHeaders
 		default:
 			return nil

@@ -69,8 +69,8 @@ func New(c Config) *Shaper {
 	return s
 }
 
-// plain stands in for a nil Shaper when a batch has to be built.
-var plain = New(Config{})
+// defaultShaper stands in for a nil Shaper when a batch has to be built.
+var defaultShaper = New(Config{})
 
 // Options describes the requirements of an upstream.
 type Options struct {
@@ -85,7 +85,7 @@ type Options struct {
 	// From is the first offset of the outgoing batch, if the first batch of the run starts before it.
 	From int64
 	// RecordsMax and BytesMax limit the outgoing batch as it is sent, and 0 means no limit. A single record
-	// may exceed BytesMax. If it only does so because of the headers added for Identified, OwnTime and Times,
+	// may exceed BytesMax. If it only does so because of the headers added for Identified, OriginalTime and Times,
 	// those are omitted.
 	RecordsMax int32
 	BytesMax   int
@@ -97,8 +97,8 @@ type Options struct {
 	StreamCodec metadata.Codec
 	// Uncompressed leaves new batches uncompressed, for a sink that is going to unpack them anyway.
 	Uncompressed bool
-	// OwnTime adds the header message.HeaderTime to every record.
-	OwnTime bool
+	// OriginalTime adds the header message.HeaderTime to every record.
+	OriginalTime bool
 	// Envelope wraps each value in a JSON object with its topic, time and site; see envelope.
 	Envelope bool
 	// Times determines which records keep their timestamps.
@@ -109,8 +109,8 @@ type Options struct {
 
 // mustRebuild reports whether the records of a stored batch have to change, apart from their timestamps.
 func (o *Options) mustRebuild(h *batch.Header) bool {
-	changesRecords := o.Identified || o.OwnTime || o.Envelope
-	if changesRecords || !o.reads(h.Codec()) {
+	changesRecords := o.Identified || o.OriginalTime || o.Envelope
+	if changesRecords || !o.supportsCodec(h.Codec()) {
 		return true
 	}
 	startsInside := o.From > h.BaseOffset
@@ -133,7 +133,7 @@ func (o *Options) bytesMax() int {
 	return builtBytesMax
 }
 
-func (o *Options) reads(c metadata.Codec) bool {
+func (o *Options) supportsCodec(c metadata.Codec) bool {
 	return len(o.Codecs) == 0 || c == metadata.CodecNone || slices.Contains(o.Codecs, c)
 }
 
@@ -147,13 +147,13 @@ func (o *Options) bestCodec() metadata.Codec {
 	return o.Codecs[0]
 }
 
-// Piece is an outgoing batch.
-type Piece struct {
-	Bytes  []byte       // a slice of the run, or a new batch
-	Header batch.Header // the header of Bytes; BaseOffset is the first record's offset in the log
-	Used   int          // total size of the run's batches that end at or before the end of this one
-	Copied bool         // Bytes is in scratch, or in a larger buffer if it did not fit
-	Stamps Stamps
+// OutBatch is an outgoing batch.
+type OutBatch struct {
+	Bytes     []byte       // a slice of the run, or a new batch
+	Header    batch.Header // the header of Bytes; BaseOffset is the first record's offset in the log
+	Used      int          // total size of the run's batches that end at or before the end of this one
+	Copied    bool         // Bytes is in scratch, or in a larger buffer if it did not fit
+	TimeStats TimeStats
 }
 
 // DamageError reports a damaged batch, whose checksum is wrong or whose records can't be decoded. The batches
@@ -173,52 +173,52 @@ func (e *DamageError) Unwrap() error { return e.Err }
 // Next returns a [*DamageError] if the first batch fails that check or can't be decoded; a later damaged
 // batch just ends the outgoing one. It returns the error of [batch.Cut], such as [batch.ErrTruncated], if run
 // does not start with a valid header, and an error if o.From is past the first batch.
-func (s *Shaper) Next(run, scratch []byte, o Options) (Piece, error) {
+func (s *Shaper) Next(run, scratch []byte, o Options) (OutBatch, error) {
 	h, b, _, err := batch.Cut(run)
 	if err != nil {
-		return Piece{}, err
+		return OutBatch{}, err
 	}
 	if o.From > h.LastOffset() {
-		return Piece{}, fmt.Errorf("offset %d is past the batch of offsets %d to %d", o.From, h.BaseOffset, h.LastOffset())
+		return OutBatch{}, fmt.Errorf("offset %d is past the batch of offsets %d to %d", o.From, h.BaseOffset, h.LastOffset())
 	}
-	s = cmp.Or(s, plain)
-	stamps := s.storedStamps(b, &h, &o.Times)
-	isRetimed := stamps.Retimed > 0 || !o.Times.keeps(h.MaxTimestamp)
+	s = cmp.Or(s, defaultShaper)
+	stats := s.storedTimeStats(b, &h, &o.Times)
+	isRetimed := stats.Retimed > 0 || !o.Times.keeps(h.MaxTimestamp)
 	atSizeLimit := o.omitsHeaders && h.Count == 1
 	if atSizeLimit && isRetimed && !o.mustRebuild(&h) {
 		// If it were recompressed, the record might no longer fit.
-		return copied(scratch, b, moveTimes(&h, o.Times.Now-h.MaxTimestamp), len(b), stamps)
+		return copyWithHeader(scratch, b, shiftTimestamps(&h, o.Times.Now-h.MaxTimestamp), len(b), stats)
 	}
 	needed := isRetimed || o.mustRebuild(&h)
 	if n := o.Span(run).Batches; n > 1 || needed || o.needsCompression(&h) {
 		p, err := s.rebuild(run, scratch, n, &h, needed, &o)
 		if err == errHeaders {
-			o.Identified, o.OwnTime, o.omitsHeaders, o.RecordsMax = false, false, true, 1
+			o.Identified, o.OriginalTime, o.omitsHeaders, o.RecordsMax = false, false, true, 1
 			return s.Next(run, scratch, o)
 		}
 		if err != errVerbatim {
 			return p, err
 		}
 	}
-	return Piece{Bytes: b, Header: h, Used: len(b), Stamps: stamps}, nil
+	return OutBatch{Bytes: b, Header: h, Used: len(b), TimeStats: stats}, nil
 }
 
-// copied returns a copy of batch b with a rewritten header. If no record is restamped, timestamps that have
+// copyWithHeader returns a copy of batch b with a rewritten header. If no record is restamped, timestamps that have
 // not been corrected yet can still be corrected later.
-func copied(scratch, b []byte, change batch.Rewrite, used int, stamps Stamps) (Piece, error) {
-	change.KeepClockUnset = stamps.Retimed == 0
+func copyWithHeader(scratch, b []byte, change batch.Rewrite, used int, stats TimeStats) (OutBatch, error) {
+	change.KeepClockUnset = stats.Retimed == 0
 	out, err := change.Apply(scratch[:0], b)
 	if err != nil {
-		return Piece{}, err
+		return OutBatch{}, err
 	}
-	p := Piece{Bytes: out, Used: used, Copied: true, Stamps: stamps}
+	p := OutBatch{Bytes: out, Used: used, Copied: true, TimeStats: stats}
 	p.Header, err = batch.ParseHeader(out)
 	return p, err
 }
 
-// moveTimes returns the header rewrite that shifts all timestamps of the batch with header h. The records
+// shiftTimestamps returns the header rewrite that shifts all timestamps of the batch with header h. The records
 // don't change, because their timestamps are relative to the header's base timestamp.
-func moveTimes(h *batch.Header, shift int64) batch.Rewrite {
+func shiftTimestamps(h *batch.Header, shift int64) batch.Rewrite {
 	base, latest := h.BaseTimestamp+shift, h.MaxTimestamp+shift
 	return batch.Rewrite{
 		BaseOffset: h.BaseOffset, LeaderEpoch: h.LeaderEpoch, Producer: h.Producer,

@@ -17,7 +17,7 @@ import (
 func TestNilShaper(t *testing.T) {
 	run, records := runOf(t, 3, 4)
 	var s *Shaper
-	all := pieces(t, s, run, Options{})
+	all := outBatches(t, s, run, Options{})
 	if len(all) != 3 || all[0].Copied {
 		t.Fatalf("got %d outgoing batches, want 3 that are not copied", len(all))
 	}
@@ -29,7 +29,7 @@ func TestNilShaper(t *testing.T) {
 
 func TestSmallBatchesAreMerged(t *testing.T) {
 	run, records := runOf(t, 40, 5)
-	all := pieces(t, New(config()), run, merging)
+	all := outBatches(t, New(config()), run, merging)
 	if len(all) != 1 || !all[0].Copied || all[0].Header.Codec() != metadata.CodecGzip {
 		t.Fatalf("got %d outgoing batches, the first with header %+v; want one with gzip", len(all), all[0].Header)
 	}
@@ -41,13 +41,13 @@ func TestSmallBatchesAreMerged(t *testing.T) {
 }
 
 // Every outgoing batch except the last is at least half the allowed size.
-func TestSizeOfPieces(t *testing.T) {
+func TestOutBatchSize(t *testing.T) {
 	records := readings(0, 3000)
 	for _, codec := range []metadata.Codec{metadata.CodecNone, metadata.CodecSnappy, metadata.CodecLZ4, metadata.CodecZstd} {
 		run := stored(t, codec, 0, 1, false, records)
 		for _, to := range []metadata.Codec{codec, metadata.CodecNone, metadata.CodecGzip} {
 			bytesMax := 30_000
-			all := pieces(t, New(config()), run, Options{BytesMax: bytesMax, Codecs: []metadata.Codec{to}})
+			all := outBatches(t, New(config()), run, Options{BytesMax: bytesMax, Codecs: []metadata.Codec{to}})
 			for i, p := range all {
 				if len(p.Bytes) < bytesMax/2 && i < len(all)-1 {
 					t.Errorf("%s to %s: outgoing batch %d of %d has %d bytes, want at least half of %d", codec, to, i, len(all), len(p.Bytes), bytesMax)
@@ -94,7 +94,7 @@ func TestEndOfMergedBatch(t *testing.T) {
 				run = append(run, stored(t, metadata.CodecSnappy, p.base, p.epoch, p.unset, put)...)
 				want = append(want, records...)
 			}
-			all := pieces(t, New(config()), run, Options{Merge: Merge{Bytes: 64 << 10}})
+			all := outBatches(t, New(config()), run, Options{Merge: Merge{Bytes: 64 << 10}})
 			var counts []int32
 			for _, p := range all {
 				counts = append(counts, p.Header.Count)
@@ -112,7 +112,7 @@ func TestLimitsOfMergedBatch(t *testing.T) {
 	run, records := runOf(t, 120, 20)
 	for _, bytesMax := range []int{4 << 10, 10_000, 100_000, 1 << 30} {
 		limit := min(bytesMax, MergedBytesMax)
-		all := pieces(t, New(config()), run, Options{Merge: Merge{Bytes: bytesMax}})
+		all := outBatches(t, New(config()), run, Options{Merge: Merge{Bytes: bytesMax}})
 		for i, p := range all {
 			size := batch.HeaderLen + batch.SectionSize(p.Bytes)
 			if size > limit && p.Copied {
@@ -190,12 +190,12 @@ func TestIdentified(t *testing.T) {
 	}{"nil": {nil, Merge{}, 3}, "not merged": {New(config()), Merge{}, 3}, "merged": {New(config()), merging.Merge, 1}} {
 		t.Run(name, func(t *testing.T) {
 			o.Merge = tc.merge
-			all := pieces(t, tc.s, run, o)
+			all := outBatches(t, tc.s, run, o)
 			if len(all) != tc.want {
 				t.Errorf("got %d outgoing batches, want %d", len(all), tc.want)
 			}
 			mustEqual(t, decodeAll(t, all), records)
-			again := pieces(t, tc.s, run, o)
+			again := outBatches(t, tc.s, run, o)
 			for i := range all {
 				if !bytes.Equal(all[i].Bytes, again[i].Bytes) {
 					t.Errorf("outgoing batch %d differs when it is built again", i)
@@ -233,7 +233,7 @@ func TestIdentifiedLarge(t *testing.T) {
 	}
 	for size, want := range map[int]int{10: 8, 500: 2, 990_000: 1, 999_900: 1} {
 		run, records := full(size)
-		all := pieces(t, New(config()), run, o)
+		all := outBatches(t, New(config()), run, o)
 		if len(all) > want {
 			t.Errorf("records of %d bytes: got %d outgoing batches, want at most %d", size, len(all), want)
 		}

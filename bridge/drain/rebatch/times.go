@@ -26,22 +26,22 @@ type Times struct {
 }
 
 // Sent returns the timestamp with which a record is sent.
-func (t *Times) Sent(own int64) int64 {
-	if t.keeps(own) {
-		return own
+func (t *Times) Sent(ts int64) int64 {
+	if t.keeps(ts) {
+		return ts
 	}
 	return t.Now
 }
 
-func (t *Times) keeps(own int64) bool { return t.Now == 0 || t.Oldest <= own && own <= t.Newest }
+func (t *Times) keeps(ts int64) bool { return t.Now == 0 || t.Oldest <= ts && ts <= t.Newest }
 
-func (t *Times) isDelayed(own int64) bool {
+func (t *Times) isDelayed(ts int64) bool {
 	limit := DelayedAfter.Milliseconds()
-	return t.Now != 0 && (own < t.Now-limit || own > t.Now+limit)
+	return t.Now != 0 && (ts < t.Now-limit || ts > t.Now+limit)
 }
 
-// Stamps summarizes the timestamps in an outgoing batch.
-type Stamps struct {
+// TimeStats summarizes the timestamps in an outgoing batch.
+type TimeStats struct {
 	Retimed  int32 // number of records whose timestamp was replaced with Times.Now
 	Delayed  int32 // number of records whose original timestamp is more than DelayedAfter from Times.Now
 	Earliest int64 // the lowest timestamp that was kept, in Unix milliseconds, or math.MaxInt64 if there is none
@@ -50,55 +50,55 @@ type Stamps struct {
 	IsExact bool
 }
 
-func noStamps() Stamps { return Stamps{Earliest: math.MaxInt64, IsExact: true} }
+func emptyTimeStats() TimeStats { return TimeStats{Earliest: math.MaxInt64, IsExact: true} }
 
 // add counts records that share one timestamp.
-func (s *Stamps) add(t *Times, own int64, records int32) {
-	if t.keeps(own) {
-		s.Earliest = min(s.Earliest, own)
+func (s *TimeStats) add(t *Times, ts int64, records int32) {
+	if t.keeps(ts) {
+		s.Earliest = min(s.Earliest, ts)
 	} else {
 		s.Retimed += records
 	}
-	if t.isDelayed(own) {
+	if t.isDelayed(ts) {
 		s.Delayed += records
 	}
 }
 
-// storedStamps summarizes the timestamps of the stored batch b, whose header is h. It only decodes b if
+// storedTimeStats summarizes the timestamps of the stored batch b, whose header is h. It only decodes b if
 // Times.Inspect is set.
-func (s *Shaper) storedStamps(b []byte, h *batch.Header, t *Times) Stamps {
+func (s *Shaper) storedTimeStats(b []byte, h *batch.Header, t *Times) TimeStats {
 	if t.Inspect && h.Count > 1 {
-		if stamps, ok := s.inspect(b, t); ok {
-			return stamps
+		if stats, ok := s.inspect(b, t); ok {
+			return stats
 		}
 	}
-	stamps := noStamps()
-	stamps.add(t, h.BaseTimestamp, h.Count)
-	stamps.IsExact = h.Count == 1
-	return stamps
+	stats := emptyTimeStats()
+	stats.add(t, h.BaseTimestamp, h.Count)
+	stats.IsExact = h.Count == 1
+	return stats
 }
 
 // inspect summarizes the timestamps of all records in b. ok is false if b can't be decoded.
-func (s *Shaper) inspect(b []byte, t *Times) (stamps Stamps, ok bool) {
+func (s *Shaper) inspect(b []byte, t *Times) (stats TimeStats, ok bool) {
 	w := s.workers.get()
 	defer s.workers.put(w)
 	if w.reader.Reset(b, sectionBytesMax) != nil {
-		return stamps, false
+		return stats, false
 	}
-	stamps = noStamps()
+	stats = emptyTimeStats()
 	for {
 		if err := w.reader.Next(&w.raw); err != nil {
-			return stamps, err == io.EOF
+			return stats, err == io.EOF
 		}
-		stamps.add(t, w.raw.Timestamp, 1)
+		stats.add(t, w.raw.Timestamp, 1)
 	}
 }
 
-// stamps summarizes the timestamps of the records in w's builder.
-func (w *worker) stamps(t *Times) Stamps {
-	stamps := noStamps()
-	for _, own := range w.ownTimes[:w.builder.Count()] {
-		stamps.add(t, own, 1)
+// timeStats summarizes the timestamps of the records in w's builder.
+func (w *worker) timeStats(t *Times) TimeStats {
+	stats := emptyTimeStats()
+	for _, ts := range w.originalTimes[:w.builder.Count()] {
+		stats.add(t, ts, 1)
 	}
-	return stamps
+	return stats
 }

@@ -18,14 +18,14 @@ func TestOnlyBatchesWithRetimedRecordsAreRebuilt(t *testing.T) {
 	for name, test := range map[string]struct {
 		own     []int64
 		inspect bool
-		want    Stamps
+		want    TimeStats
 	}{
-		"at the limits":            {own: []int64{now, now - 1000, now + 1000}, want: Stamps{Earliest: now}},
-		"at the limits, inspected": {own: []int64{now, now - 1000, now + 1000}, inspect: true, want: Stamps{Earliest: now - 1000, IsExact: true}},
-		"old first":                {own: []int64{old, now - 5, old}, want: Stamps{Retimed: 2, Earliest: now - 5, IsExact: true}},
-		"future between":           {own: []int64{now, future, now - 5}, want: Stamps{Retimed: 1, Earliest: now - 5, IsExact: true}},
-		"old between":              {own: []int64{now, old, now}, want: Stamps{Earliest: now}},
-		"old between, inspected":   {own: []int64{now, old, now}, inspect: true, want: Stamps{Retimed: 1, Earliest: now, IsExact: true}},
+		"at the limits":            {own: []int64{now, now - 1000, now + 1000}, want: TimeStats{Earliest: now}},
+		"at the limits, inspected": {own: []int64{now, now - 1000, now + 1000}, inspect: true, want: TimeStats{Earliest: now - 1000, IsExact: true}},
+		"old first":                {own: []int64{old, now - 5, old}, want: TimeStats{Retimed: 2, Earliest: now - 5, IsExact: true}},
+		"future between":           {own: []int64{now, future, now - 5}, want: TimeStats{Retimed: 1, Earliest: now - 5, IsExact: true}},
+		"old between":              {own: []int64{now, old, now}, want: TimeStats{Earliest: now}},
+		"old between, inspected":   {own: []int64{now, old, now}, inspect: true, want: TimeStats{Retimed: 1, Earliest: now, IsExact: true}},
 	} {
 		records := readings(0, len(test.own))
 		for i := range records {
@@ -33,8 +33,8 @@ func TestOnlyBatchesWithRetimedRecordsAreRebuilt(t *testing.T) {
 		}
 		times := Times{Now: now, Oldest: now - 1000, Newest: now + 1000, Inspect: test.inspect}
 		p := next(t, nil, stored(t, metadata.CodecZstd, 0, 1, false, records), Options{Times: times})
-		if p.Stamps != test.want || p.Copied != (test.want.Retimed > 0) {
-			t.Errorf("%s: got %+v, copied: %t; want %+v", name, p.Stamps, p.Copied, test.want)
+		if p.TimeStats != test.want || p.Copied != (test.want.Retimed > 0) {
+			t.Errorf("%s: got %+v, copied: %t; want %+v", name, p.TimeStats, p.Copied, test.want)
 		}
 	}
 }
@@ -45,7 +45,7 @@ func TestRetimedRecordAtSizeLimit(t *testing.T) {
 	rand.NewChaCha8([32]byte{}).Read(value)
 	one := stored(t, metadata.CodecNone, 0, 1, false, []batch.Record{{Timestamp: now - 1, Value: value}})
 	p := next(t, nil, one, Options{Times: only(now), BytesMax: len(one)})
-	if p.Header.MaxTimestamp != now || p.Stamps.Retimed != 1 || !bytes.Equal(p.Bytes[batch.HeaderLen:], one[batch.HeaderLen:]) {
-		t.Errorf("got header %+v and %+v, want the same record at %d", p.Header, p.Stamps, int64(now))
+	if p.Header.MaxTimestamp != now || p.TimeStats.Retimed != 1 || !bytes.Equal(p.Bytes[batch.HeaderLen:], one[batch.HeaderLen:]) {
+		t.Errorf("got header %+v and %+v, want the same record at %d", p.Header, p.TimeStats, int64(now))
 	}
 }

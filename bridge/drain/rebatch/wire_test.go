@@ -16,7 +16,7 @@ import (
 
 // bytesSent returns the total size of the requests and responses if the batches are sent one by one,
 // excluding TCP and TLS headers.
-func bytesSent(t testing.TB, all []Piece) (bytes int) {
+func bytesSent(t testing.TB, all []OutBatch) (bytes int) {
 	t.Helper()
 	const version = 10
 	for _, p := range all {
@@ -53,7 +53,7 @@ func TestWireBytes(t *testing.T) {
 		for _, r := range records {
 			payload += len(r.Key) + len(r.Value)
 		}
-		verbatim, merged := bytesSent(t, pieces(t, nil, run, Options{})), bytesSent(t, pieces(t, nil, run, merging))
+		verbatim, merged := bytesSent(t, outBatches(t, nil, run, Options{})), bytesSent(t, outBatches(t, nil, run, merging))
 		table += fmt.Sprintf("\n%-18d %10.3f %7.3f", size, float64(verbatim)/float64(payload), float64(merged)/float64(payload))
 		if gain := float64(verbatim) / float64(merged); size <= 10 && gain < 1.5 || gain < 0.95 {
 			t.Errorf("%d records in a batch: %d bytes merged, want fewer than the %d bytes of the stored batches", size, merged, verbatim)
@@ -82,7 +82,7 @@ func TestCostOfDefaults(t *testing.T) {
 					}
 					run = append(run, stored(t, codec, int64(first), 3, false, records)...)
 				}
-				return float64(bytesSent(t, pieces(t, nil, run, o))) / total
+				return float64(bytesSent(t, outBatches(t, nil, run, o))) / total
 			}
 			usual := sent(metadata.CodecGzip, true, Options{})
 			noHeader := sent(metadata.CodecGzip, false, Options{})/usual - 1
@@ -115,7 +115,7 @@ func BenchmarkClock(b *testing.B) {
 	records := readings(0, 250)
 	unset := stored(b, metadata.CodecZstd, 0, 1, true, unsetClock(records, boot, 5000))
 	id := batch.ClockID{Producer: 4711, Number: 1}
-	for _, way := range []struct {
+	for _, variant := range []struct {
 		name string
 		one  []byte
 	}{
@@ -124,11 +124,11 @@ func BenchmarkClock(b *testing.B) {
 		{"never-set", withClockID(b, stored(b, metadata.CodecZstd, 0, 1, true, unsetClock(records, "other", 5000)), id)},
 		{"set-later-former-version", unset},
 	} {
-		b.Run("clock="+way.name, func(b *testing.B) {
-			s, run := New(config()), bytes.Clone(way.one)
+		b.Run("clock="+variant.name, func(b *testing.B) {
+			s, run := New(config()), bytes.Clone(variant.one)
 			b.ReportAllocs()
 			for b.Loop() {
-				copy(run, way.one[:batch.HeaderLen]) // its timestamps may have been corrected
+				copy(run, variant.one[:batch.HeaderLen]) // its timestamps may have been corrected
 				s.Correct(run)
 				if _, err := s.Next(run, nil, Options{}); err != nil {
 					b.Fatal(err)
@@ -201,7 +201,7 @@ func TestUncompressedBatchesThatAreSentUnchanged(t *testing.T) {
 func TestDamagedSmallBatchIsNotCompressed(t *testing.T) {
 	one := stored(t, metadata.CodecNone, 0, 3, false, readings(0, 10))
 	one[len(one)-30] ^= 1
-	_, err := plain.Next(one, nil, Options{StreamCodec: metadata.CodecGzip})
+	_, err := defaultShaper.Next(one, nil, Options{StreamCodec: metadata.CodecGzip})
 	if _, ok := errors.AsType[*DamageError](err); !ok {
 		t.Errorf("got error %v, want a DamageError: a new checksum would hide the damage", err)
 	}

@@ -73,7 +73,7 @@ type Replay struct {
 	cursors    cursors
 	rejections rejections
 	moved      chan struct{} // signaled when a cursor has moved
-	unproven   atomic.Bool
+	inDoubt    atomic.Bool
 
 	mu       sync.Mutex
 	searched status.Progress // the results of the search
@@ -92,7 +92,7 @@ func New(c Config) *Replay {
 		LaneOf:     func(string) string { return pace.ReplayLane },
 		CodecOf:    func(stream string) metadata.Codec { return codecs[stream] },
 		OnCursor:   func(metadata.PartitionID, int64) { retry.Wake(r.moved) },
-		OnUnproven: func(status.Unproven) { r.unproven.Store(true) },
+		OnUnproven: func(status.Unproven) { r.inDoubt.Store(true) },
 		// The drainer's log messages would read like data loss in the live drain, at offsets that no log has.
 		// Progress reports the same information.
 		Logger: slog.New(slog.DiscardHandler),
@@ -167,7 +167,7 @@ func (r *Replay) followPauses(ctx context.Context, views []*view, paused map[met
 func (r *Replay) search(ctx context.Context) (views []*view, err error) {
 	shared := r.newReader(ctx)
 	var done status.Progress
-	show := func(current status.Progress) {
+	publish := func(current status.Progress) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.searched = status.Progress{}
@@ -186,7 +186,7 @@ func (r *Replay) search(ctx context.Context) (views []*view, err error) {
 			if p.Searching = true; err != nil {
 				p.Waiting = fmt.Sprintf("%s can't be read: %v", s.Partition(), err)
 			}
-			if show(p); err != nil && retry.Sleep(ctx, pollInterval) != nil {
+			if publish(p); err != nil && retry.Sleep(ctx, pollInterval) != nil {
 				return nil, ctx.Err()
 			}
 		}
@@ -194,13 +194,13 @@ func (r *Replay) search(ctx context.Context) (views []*view, err error) {
 			views = append(views, s.view)
 		}
 	}
-	show(status.Progress{})
+	publish(status.Progress{})
 	return views, nil
 }
 
 func (s *search) progress() status.Progress {
 	p := status.Progress{Records: s.total, Backlog: s.backlog, Undated: s.undated, Unreadable: s.unreadable}
-	if metadata.IsForeign(s.Partition().Stream) {
+	if metadata.IsOrphan(s.Partition().Stream) {
 		p.Orphaned = s.total
 	}
 	if s.unreadable > 0 {
@@ -251,7 +251,7 @@ func (r *Replay) Progress() (p status.Progress) {
 func (r *Replay) progressOf(s *status.PartitionStatus, uplink *status.Uplink) status.Progress {
 	p := status.Progress{
 		Sent: max(0, s.Cursor-s.Quarantined-s.Missed), Rejected: s.Quarantined, Missing: s.Missed, Retimed: s.Retimed,
-		PossibleDuplicates: r.unproven.Load() || s.Resent > 0 && r.sink.atLeastOnce.Load(),
+		PossibleDuplicates: r.inDoubt.Load() || s.Resent > 0 && r.sink.atLeastOnce.Load(),
 	}
 	if s.Lag > 0 {
 		p.Waiting = waitReason(s, uplink)

@@ -289,7 +289,7 @@ func (v *view) Read(index int64, buf []byte, maxBytes int) ([]byte, error) {
 		if !ok {
 			return buf, err
 		}
-		if at, err = v.markBehind(gap, end); err != nil {
+		if at, err = v.markAfter(gap, end); err != nil {
 			return buf, err
 		}
 		if at.index > index {
@@ -299,9 +299,9 @@ func (v *view) Read(index int64, buf []byte, maxBytes int) ([]byte, error) {
 	}
 }
 
-// markBehind returns the mark just past a gap in the span that ends at end. The number of selected records in
+// markAfter returns the mark just past a gap in the span that ends at end. The number of selected records in
 // the gap is unknown, so it counts the ones after it.
-func (v *view) markBehind(gap *gapError, end mark) (mark, error) {
+func (v *view) markAfter(gap *gapError, end mark) (mark, error) {
 	for {
 		m := mark{end.index, gap.next}
 		err := v.walk(m.offset, end.offset, func(r *batch.Raw, _ *batch.Header) bool {
@@ -354,7 +354,7 @@ func (w *writer) extend(r *batch.Raw, h *batch.Header) bool {
 func (w *writer) begin(r *batch.Raw, h *batch.Header) bool {
 	w.flush()
 	w.remember(mark{w.next, r.Offset})
-	room := w.limit - len(w.out)
+	space := w.limit - len(w.out)
 	switch {
 	case w.err != nil:
 		return false
@@ -363,7 +363,7 @@ func (w *writer) begin(r *batch.Raw, h *batch.Header) bool {
 			w.err = fmt.Errorf("the record at offset %d is too large for a batch", r.Offset)
 			return false
 		}
-	case room < batch.SmallBytes, !w.builder.AppendRaw(r, w.marker, room):
+	case space < batch.SmallBytes, !w.builder.AppendRaw(r, w.marker, space):
 		return false
 	}
 	if w.unset = h.ClockUnset(); w.unset {

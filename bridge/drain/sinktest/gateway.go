@@ -23,7 +23,7 @@ type Setup struct {
 	State      *State
 	Quarantine *Quarantine
 	Config     drain.Config // Start sets Sink, State and Quarantine
-	Alone      bool         // see drain.Tenure
+	Standalone bool         // see drain.Tenure
 	// PreferredBytes caps the value in the sink's traits, so that even a small log yields several merged
 	// batches.
 	PreferredBytes int
@@ -94,7 +94,7 @@ func Start(t testing.TB, sink drain.Sink, s Setup, logs ...*Log) *Gateway {
 	}
 	g.Drainer = drain.New(c)
 	for _, l := range logs {
-		if err := g.Drainer.Add(l, drain.Tenure{Epoch: Epoch, Alone: s.Alone}); err != nil {
+		if err := g.Drainer.Add(l, drain.Tenure{Epoch: Epoch, Alone: s.Standalone}); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -125,17 +125,17 @@ func (l *Log) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 	if offset > l.end {
 		return buf, segstore.ErrOffsetOutOfRange
 	}
-	taken := 0
+	size := 0
 	first := sort.Search(len(l.batches), func(i int) bool {
 		h, _ := batch.ParseHeader(l.batches[i])
 		return h.NextOffset() > offset
 	})
 	for _, b := range l.batches[first:] {
-		if taken > 0 && taken+len(b) > sizeMax {
+		if size > 0 && size+len(b) > sizeMax {
 			break
 		}
 		buf = append(buf, b...)
-		taken += len(b)
+		size += len(b)
 	}
 	return buf, nil
 }

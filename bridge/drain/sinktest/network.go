@@ -156,47 +156,47 @@ func newBuffered(nc net.Conn, delay time.Duration, link *Link) net.Conn {
 }
 
 // Close closes the connection once the bytes written so far have arrived.
-func (bu *buffered) Close() error {
-	bu.once.Do(func() {
-		close(bu.done)
-		bu.out <- chunk{at: time.Now().Add(bu.delay), err: net.ErrClosed}
+func (c *buffered) Close() error {
+	c.once.Do(func() {
+		close(c.done)
+		c.out <- chunk{at: time.Now().Add(c.delay), err: net.ErrClosed}
 	})
 	return nil
 }
 
-func (bu *buffered) SetDeadline(t time.Time) error    { return bu.SetReadDeadline(t) }
-func (bu *buffered) SetWriteDeadline(time.Time) error { return nil }
+func (c *buffered) SetDeadline(t time.Time) error    { return c.SetReadDeadline(t) }
+func (c *buffered) SetWriteDeadline(time.Time) error { return nil }
 
-func (bu *buffered) Write(b []byte) (int, error) {
+func (c *buffered) Write(b []byte) (int, error) {
 	select {
-	case <-bu.done:
+	case <-c.done:
 		return 0, net.ErrClosed
 	default:
-		bu.out <- chunk{b: bytes.Clone(b), at: bu.link.transmit(len(b)).Add(bu.delay)}
+		c.out <- chunk{b: bytes.Clone(b), at: c.link.transmit(len(b)).Add(c.delay)}
 		return len(b), nil
 	}
 }
 
-func (bu *buffered) send() {
-	defer bu.Conn.Close()
-	for p := range bu.out {
+func (c *buffered) send() {
+	defer c.Conn.Close()
+	for p := range c.out {
 		time.Sleep(time.Until(p.at))
 		if p.err != nil {
 			return
 		}
-		if _, err := bu.Conn.Write(p.b); err != nil {
+		if _, err := c.Conn.Write(p.b); err != nil {
 			return
 		}
 	}
 }
 
-func (bu *buffered) receive() {
+func (c *buffered) receive() {
 	buf := make([]byte, 32<<10)
 	for {
-		n, err := bu.Conn.Read(buf)
+		n, err := c.Conn.Read(buf)
 		select {
-		case bu.in <- chunk{bytes.Clone(buf[:n]), time.Now().Add(bu.delay), err}:
-		case <-bu.done:
+		case c.in <- chunk{bytes.Clone(buf[:n]), time.Now().Add(c.delay), err}:
+		case <-c.done:
 			return
 		}
 		if err != nil {
@@ -205,20 +205,20 @@ func (bu *buffered) receive() {
 	}
 }
 
-func (bu *buffered) Read(b []byte) (int, error) {
-	for len(bu.rest) == 0 {
+func (c *buffered) Read(b []byte) (int, error) {
+	for len(c.rest) == 0 {
 		select {
-		case p := <-bu.in:
+		case p := <-c.in:
 			time.Sleep(time.Until(p.at))
 			if p.err != nil && len(p.b) == 0 {
 				return 0, p.err
 			}
-			bu.rest = p.b
-		case <-bu.done:
+			c.rest = p.b
+		case <-c.done:
 			return 0, net.ErrClosed
 		}
 	}
-	n := copy(b, bu.rest)
-	bu.rest = bu.rest[n:]
+	n := copy(b, c.rest)
+	c.rest = c.rest[n:]
 	return n, nil
 }

@@ -125,11 +125,11 @@ func (s *Server) authenticateOrIntroduce(ctx context.Context, c *client, req *km
 }
 
 // countPeer counts a connection of another gateway for the holder of its client. It returns false if that has to give way.
-func (s *Server) countPeer(ctx context.Context, c *client, h quota.Holder) bool {
+func (s *Server) countPeer(ctx context.Context, c *client, h quota.Principal) bool {
 	address, _ := netip.ParseAddr(h.Address)
 	slot := s.peers.Add(address, c.End)
 	context.AfterFunc(ctx, slot.Remove)
-	return slot.LogIn(h.User, false)
+	return slot.Authenticate(h.User, false)
 }
 
 // otherCoordinator returns the gateway that coordinates the groups, unless it is this one or unknown.
@@ -199,7 +199,7 @@ func (f *forwarder) connect(ctx context.Context, to metadata.Member, from group.
 
 // dial connects to the server of another gateway.
 func (s *Server) dial(ctx context.Context, to metadata.Member, cfg kafka.Config) (*kafka.Conn, error) {
-	nc, err := transport.DialGateway(ctx, s.cfg.Dial, to.Name, to.Address, Protocol) // within port.HandshakeTime
+	nc, err := transport.DialGateway(ctx, s.cfg.Dial, to.Name, to.Address, Protocol) // within port.HandshakeTimeout
 	if err != nil {
 		return nil, err
 	}

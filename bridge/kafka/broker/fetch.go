@@ -20,7 +20,7 @@ import (
 // Limits of Fetch requests.
 const (
 	fetchPartitionsMax = 4096
-	fetchRequestMax    = fetchPartitionsMax*(metadata.StreamNameMax+64) + 1<<10 // bytes
+	fetchRequestMax    = fetchPartitionsMax*(metadata.MaxStreamNameBytes+64) + 1<<10 // bytes
 	fetchWaitMax       = 30 * time.Second
 	endWait            = time.Second // for other gateways' answers about the end of a log
 )
@@ -42,7 +42,7 @@ func (s *Server) fetch(ctx context.Context, c *client, req *kmsg.FetchRequest, r
 }
 
 // answerFetch returns the response to a request. It calls written when the response has left, or the connection has ended.
-func (s *Server) answerFetch(ctx context.Context, c *client, h quota.Holder, req *kmsg.FetchRequest, written func()) *fetchResponse {
+func (s *Server) answerFetch(ctx context.Context, c *client, h quota.Principal, req *kmsg.FetchRequest, written func()) *fetchResponse {
 	resp := &fetchResponse{FetchResponse: kmsg.NewFetchResponse(), isCommitted: req.IsolationLevel == 1, release: written}
 	partitions, code := c.fetchSession.update(req)
 	if code != 0 {
@@ -88,17 +88,17 @@ func (s *Server) answerFetch(ctx context.Context, c *client, h quota.Holder, req
 type fetch struct {
 	server             *Server
 	client             *client
-	holder             quota.Holder
+	holder             quota.Principal
 	all                []*fetched
 	bytesMin, bytesMax int
 	version            int16 // of the request
 
-	records []byte     // of all partitions; nil before the first read
-	memory  *quota.Use // of records
-	left    int        // room in records
-	bytes   int        // of records
-	isFull  bool       // some partition has records that don't fit
-	failed  bool       // some partition has an error
+	records []byte       // of all partitions; nil before the first read
+	memory  *quota.Lease // of records
+	left    int          // room in records
+	bytes   int          // of records
+	isFull  bool         // some partition has records that don't fit
+	failed  bool         // some partition has an error
 }
 
 // fetched is the response for one partition.

@@ -110,7 +110,7 @@ var errNotInSync = errors.New("no in-sync replica is here")
 
 // searchTime returns the offset and time of the first record with this time or a later one. If all records are older, it
 // returns -1, -1.
-func (s *Server) searchTime(ctx context.Context, h quota.Holder, log Log, time int64) (offset, found int64, err error) {
+func (s *Server) searchTime(ctx context.Context, h quota.Principal, log Log, time int64) (offset, found int64, err error) {
 	slot, err := s.searches.Acquire(ctx, h, 1, nil)
 	if err != nil {
 		return -1, -1, err

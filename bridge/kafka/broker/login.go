@@ -190,7 +190,7 @@ func (s *Server) logIn(c *client, user string, certified bool) {
 	}
 	c.login.who.Store(who)
 	s.count.connects.Inc()
-	if !c.login.slot.LogIn(s.holderOf(c).User, false) {
+	if !c.login.slot.Authenticate(s.holderOf(c).User, false) {
 		c.End()
 	}
 	if s.cfg.Problems != nil {
@@ -387,8 +387,8 @@ func (s *Server) reportShortage(shortage quota.Shortage) {
 }
 
 // holderOf returns the holder of a client.
-func (s *Server) holderOf(c *client) quota.Holder {
-	return quota.HolderOf(s.provenUser(c), c.address())
+func (s *Server) holderOf(c *client) quota.Principal {
+	return quota.PrincipalFor(s.provenUser(c), c.address())
 }
 
 // provenUser returns the user of a client, or "". Without users, a name proves nothing unless it is in a certificate.

@@ -261,8 +261,8 @@ func TestRightsBehindEarlierRoute(t *testing.T) {
 
 // An order may have any topic, whatever the routes are.
 func TestRightsToOrders(t *testing.T) {
-	routes := []record.Route{{Filter: "secret/#", Stream: "secret"}, {Filter: "#", Stream: metadata.OrdersStream}}
-	if mayReceiveRouted(allButSecret{}, routes, metadata.OrdersStream) {
+	routes := []record.Route{{Filter: "secret/#", Stream: "secret"}, {Filter: "#", Stream: metadata.CommandsStream}}
+	if mayReceiveRouted(allButSecret{}, routes, metadata.CommandsStream) {
 		t.Error("a user without the right to secret/# may read the orders")
 	}
 }

@@ -36,7 +36,7 @@ func newRecordMemory(report func(quota.Shortage)) *recordMemory {
 
 // take returns an empty buffer for up to size bytes. It waits while responses with very large batches use all memory, and
 // returns nil if ctx ends. end ends the client's connection. The caller resizes the use after each read.
-func (m *recordMemory) take(ctx context.Context, h quota.Holder, size int, end func()) ([]byte, *quota.Use) {
+func (m *recordMemory) take(ctx context.Context, h quota.Principal, size int, end func()) ([]byte, *quota.Lease) {
 	part := max(responseBytesMin, min(responseBytesMax, (recordsBytesMax/2-int(m.pool.Used()))/4))
 	class := 0
 	for class+1 < responseClasses && classBytes(class) < size && classBytes(class+1) <= part {
@@ -59,7 +59,7 @@ func (m *recordMemory) take(ctx context.Context, h quota.Holder, size int, end f
 func classBytes(class int) int { return responseBytesMin << class }
 
 // give returns a buffer.
-func (m *recordMemory) give(b []byte, use *quota.Use) {
+func (m *recordMemory) give(b []byte, use *quota.Lease) {
 	if class := bits.Len(uint(cap(b)/responseBytesMin)) - 1; class < responseClasses && cap(b) == classBytes(class) {
 		m.idle[class].Put(&b)
 	}

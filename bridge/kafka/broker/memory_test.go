@@ -12,9 +12,9 @@ import (
 // Clients that don't read their responses get smaller and smaller shares. They never block the others.
 func TestRecordMemoryIsShared(t *testing.T) {
 	m := newRecordMemory(nil)
-	taken := map[*quota.Use][]byte{}
+	taken := map[*quota.Lease][]byte{}
 	for range connsMax {
-		b, use := m.take(context.Background(), quota.Holder{}, responseBytesMax, nil)
+		b, use := m.take(context.Background(), quota.Principal{}, responseBytesMax, nil)
 		if len(b) != 0 || cap(b) < responseBytesMin || len(taken) == 0 && cap(b) != responseBytesMax {
 			t.Fatalf("client %d got %d bytes", len(taken), cap(b))
 		}
@@ -35,15 +35,15 @@ func TestRecordMemoryIsShared(t *testing.T) {
 func TestRecordMemoryIsLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newRecordMemory(nil)
-		large, use := m.take(t.Context(), quota.Holder{}, 1, nil)
+		large, use := m.take(t.Context(), quota.Principal{}, 1, nil)
 		use.Resize(recordsBytesMax)
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
-		if b, _ := m.take(ctx, quota.Holder{}, 1, nil); b != nil {
+		if b, _ := m.take(ctx, quota.Principal{}, 1, nil); b != nil {
 			t.Error("a client whose connection has ended got memory")
 		}
 		got := make(chan []byte, 1)
-		go func() { b, _ := m.take(t.Context(), quota.Holder{}, 1, nil); got <- b }()
+		go func() { b, _ := m.take(t.Context(), quota.Principal{}, 1, nil); got <- b }()
 		if synctest.Wait(); len(got) > 0 {
 			t.Error("a response got memory beyond the limit")
 		}
@@ -59,17 +59,17 @@ func TestRecordMemoryEndsSlowClients(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newRecordMemory(nil)
 		var slow []int
-		var uses [2]*quota.Use
+		var uses [2]*quota.Lease
 		for i := range uses {
 			time.Sleep(time.Millisecond)
-			_, uses[i] = m.take(t.Context(), quota.Holder{}, 1, func() {
+			_, uses[i] = m.take(t.Context(), quota.Principal{}, 1, func() {
 				slow = append(slow, i)
 				go uses[i].Release()
 			})
 			uses[i].Resize(recordsBytesMax / 2)
 		}
 		start := time.Now()
-		if b, _ := m.take(t.Context(), quota.Holder{}, 1, nil); b == nil || len(slow) != 1 || slow[0] != 0 {
+		if b, _ := m.take(t.Context(), quota.Principal{}, 1, nil); b == nil || len(slow) != 1 || slow[0] != 0 {
 			t.Errorf("got %d bytes after the connections %v have ended, want some after that of the first", cap(b), slow)
 		}
 		if d := time.Since(start); d != readTime {

@@ -99,7 +99,7 @@ func checkTarget(req *kmsg.ProduceRequest, image *metadata.Image, id metadata.Pa
 		return refuse(kerr.InvalidRequiredAcks, "acks is %d, want -1, 0 or 1", req.Acks)
 	case req.TransactionID != nil:
 		return refuse(kerr.TransactionalIDAuthorizationFailed, "transactions are not supported")
-	case metadata.IsReserved(id.Stream), metadata.IsOfDownlink(id.Stream):
+	case metadata.IsReserved(id.Stream), metadata.IsDownlink(id.Stream):
 		return refuse(kerr.InvalidTopicException, "only gateways write to %q", id.Stream)
 	case image.Partition(id) == nil:
 		return refuse(kerr.UnknownTopicOrPartition, "there is no partition %s", id)

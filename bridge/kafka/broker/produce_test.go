@@ -232,7 +232,7 @@ func TestProduceResponses(t *testing.T) {
 		{"unknown stream", nil, 9, -1, func(r *kmsg.ProduceRequest) { r.Topics[0].Topic = "x" }, 5, kerr.UnknownTopicOrPartition},
 		{"unknown partition", nil, 9, -1, func(r *kmsg.ProduceRequest) { r.Topics[0].Partitions[0].Partition = 2 }, 5, kerr.UnknownTopicOrPartition},
 		{"table", nil, 9, -1, func(r *kmsg.ProduceRequest) { r.Topics[0].Topic = metadata.TablePrefix + "users" }, 5, kerr.InvalidTopicException},
-		{"orders", nil, 9, -1, func(r *kmsg.ProduceRequest) { r.Topics[0].Topic = metadata.OrdersStream }, 5, kerr.InvalidTopicException},
+		{"orders", nil, 9, -1, func(r *kmsg.ProduceRequest) { r.Topics[0].Topic = metadata.CommandsStream }, 5, kerr.InvalidTopicException},
 		{"receipts", nil, 9, -1, func(r *kmsg.ProduceRequest) { r.Topics[0].Topic = metadata.ReceiptsStream }, 5, kerr.InvalidTopicException},
 		{"full", replica.ErrFull, 9, -1, nil, metadata.AcksAll, kerr.KafkaStorageError},
 		{"too few replicas", replica.ErrNotEnoughReplicas, 9, -1, nil, metadata.AcksAll, kerr.NotEnoughReplicas},

@@ -71,7 +71,7 @@ func (s *Server) mayRead(c *client, stream string) bool {
 
 // mayReceiveRouted reports whether rights include each topic that the routes send to a stream.
 func mayReceiveRouted(rights auth.Rights, routes []record.Route, stream string) bool {
-	if metadata.IsOfDownlink(stream) { // their records may be about any topic
+	if metadata.IsDownlink(stream) { // their records may be about any topic
 		return rights.MayReceiveAll("#")
 	}
 	var earlier []string // filters of topics that go to other streams

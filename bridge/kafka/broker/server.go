@@ -54,8 +54,8 @@ type Config struct {
 	// Shaper corrects the times of records that were stored before the clock was set. nil: they stay as they are.
 	Shaper *rebatch.Shaper
 
-	Leader Leader       // takes the batches of clients
-	Flash  *quota.Flash // nil if each client may fill the flash
+	Leader Leader      // takes the batches of clients
+	Flash  *quota.Disk // nil if each client may fill the flash
 	// Producers returns the producers of a partition, if this gateway has a replica.
 	Producers func(metadata.PartitionID) (all []replica.ActiveProducer, ok bool)
 

@@ -151,7 +151,7 @@ func checkRoom(image *metadata.Image, partitions int32) error {
 // newStream returns the configuration of a stream for a new topic.
 func newStream(t *kmsg.CreateTopicsRequestTopic, image *metadata.Image) (metadata.StreamConfig, error) {
 	c := metadata.DefaultStreamConfig(t.Topic)
-	if err := metadata.ValidateStreamName(t.Topic); err != nil || metadata.IsReserved(t.Topic) || metadata.IsOfDownlink(t.Topic) {
+	if err := metadata.ValidateStreamName(t.Topic); err != nil || metadata.IsReserved(t.Topic) || metadata.IsDownlink(t.Topic) {
 		return c, errors.Join(kerr.InvalidTopicException, err)
 	}
 	if len(t.ReplicaAssignment) > 0 {

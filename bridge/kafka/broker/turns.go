@@ -28,13 +28,13 @@ func newTurns(isIdle func() bool) turns {
 func newSlots(n int) *quota.Pool { return quota.NewPool("", int64(n), 0, nil) }
 
 // takeSlot waits for a slot of a pool whose uses are short.
-func takeSlot(slots *quota.Pool, h quota.Holder) *quota.Use {
+func takeSlot(slots *quota.Pool, h quota.Principal) *quota.Lease {
 	use, _ := slots.Acquire(context.Background(), h, 1, nil) // can't fail
 	return use
 }
 
 // take waits for a turn. It ends after turnTime at the latest, so a client that does not read delays nobody.
-func (t turns) take(h quota.Holder) (end func()) {
+func (t turns) take(h quota.Principal) (end func()) {
 	slots := int64(2)
 	if t.isIdle != nil && t.isIdle() {
 		slots = 1

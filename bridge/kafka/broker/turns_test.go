@@ -12,9 +12,9 @@ import (
 func TestTurnEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		all := turns{newSlots(1), func() bool { return true }}
-		endFirst := all.take(quota.Holder{})
+		endFirst := all.take(quota.Principal{})
 		start := time.Now()
-		end := all.take(quota.Holder{})
+		end := all.take(quota.Principal{})
 		if d := time.Since(start); d != turnTime {
 			t.Errorf("the second turn began after %v, want %v", d, turnTime)
 		}
@@ -33,7 +33,7 @@ func TestTurnsLeaveProcessorsToDevices(t *testing.T) {
 	for isIdle, want := range map[bool]int{false: 2, true: 4} {
 		synctest.Test(t, func(t *testing.T) {
 			all, start, got := turns{newSlots(4), func() bool { return isIdle }}, time.Now(), 0
-			for all.take(quota.Holder{}); time.Since(start) == 0; all.take(quota.Holder{}) {
+			for all.take(quota.Principal{}); time.Since(start) == 0; all.take(quota.Principal{}) {
 				got++
 			}
 			if got != want {

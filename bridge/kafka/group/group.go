@@ -383,9 +383,9 @@ func (c *Coordinator) admit(l *quota.Limit, name string, o owner, more int, size
 	if more <= 0 || int64(used+more) <= l.Max {
 		return true
 	}
-	return l.Admit(quota.Claim{Holder: o.Holder, Name: nameOf(name), Size: int64(more), Rank: math.MaxInt64}, func(yield func(quota.Claim) bool) {
+	return l.Admit(quota.Claim{Principal: o.Holder, Name: nameOf(name), Size: int64(more), Rank: math.MaxInt64}, func(yield func(quota.Claim) bool) {
 		for _, g := range c.groups {
-			if !yield(quota.Claim{Holder: g.owner.Holder, Name: nameOf(g.name), Size: int64(size(g)), Rank: g.number, End: func() { c.dissolve(g) }}) {
+			if !yield(quota.Claim{Principal: g.owner.Holder, Name: nameOf(g.name), Size: int64(size(g)), Rank: g.number, Evict: func() { c.dissolve(g) }}) {
 				return
 			}
 		}

@@ -65,9 +65,9 @@ type limits struct {
 
 func newLimits(report func(quota.Shortage)) limits {
 	return limits{
-		groups: quota.Limit{Thing: "consumer groups with members", Max: GroupsMax, Report: report},
-		memory: quota.Limit{Thing: "memory for members of consumer groups", Max: MemoryMax, Report: report},
-		queue:  quota.Limit{Thing: "waiting commits of offsets", Max: queueBytesMax, Report: report},
-		table:  quota.Limit{Thing: "offsets of consumer groups", Spare: 16 << 10, Report: report},
+		groups: quota.Limit{Resource: "consumer groups with members", Max: GroupsMax, Report: report},
+		memory: quota.Limit{Resource: "memory for members of consumer groups", Max: MemoryMax, Report: report},
+		queue:  quota.Limit{Resource: "waiting commits of offsets", Max: queueBytesMax, Report: report},
+		table:  quota.Limit{Resource: "offsets of consumer groups", Spare: 16 << 10, Report: report},
 	}
 }

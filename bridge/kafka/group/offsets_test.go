@@ -192,7 +192,7 @@ func TestCommitsShareFlushes(t *testing.T) {
 			t.Fatal(err)
 		}
 		records := ingest.New(ingest.Config{Store: store})
-		offsets := table.New(table.Config{Name: "offsets", Store: store, Records: records, Make: func(_ context.Context, c metadata.StreamConfig) error {
+		offsets := table.New(table.Config{Name: "offsets", Store: store, Records: records, CreateStream: func(_ context.Context, c metadata.StreamConfig) error {
 			c.Codec = metadata.CodecNone
 			return store.PutStream(c)
 		}})

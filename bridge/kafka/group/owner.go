@@ -16,7 +16,7 @@ import (
 type Client struct {
 	ID     string
 	Host   string // its address, for DescribeGroups
-	Holder quota.Holder
+	Holder quota.Principal
 
 	// Rights to the groups of other users. They never include joining one.
 	MaySeeAll, MayChangeAll bool
@@ -24,7 +24,7 @@ type Client struct {
 
 // owner is the client that made a group. The zero value is no owner.
 type owner struct {
-	Holder quota.Holder // without a user, every client may use the group
+	Holder quota.Principal // without a user, every client may use the group
 	// IsListed says that Config.Users had the user. Otherwise the user has a certificate, or a password at another gateway,
 	// and its absence from Config.Users does not mean that it was removed.
 	IsListed bool

@@ -29,7 +29,7 @@ func (u *testUsers) Account(user string) auth.Account {
 // as returns a consumer of a user, whose session does not end during a test.
 func as(t *testing.T, c *Coordinator, user, group string) *consumer {
 	m := newConsumer(t, c, group)
-	m.from.Holder, m.session, m.generation = quota.Holder{User: user}, SessionTimeoutMax, -1
+	m.from.Holder, m.session, m.generation = quota.Principal{User: user}, SessionTimeoutMax, -1
 	return m
 }
 
@@ -80,7 +80,7 @@ func (c *consumer) listed() int {
 // wantNoAccess sends each request for the owner's group as another user, who knows the owner's member id.
 func wantNoAccess(t *testing.T, owner *consumer, when string) {
 	t.Helper()
-	for _, h := range []quota.Holder{{User: "eve"}, {Address: "10.0.0.1"}} {
+	for _, h := range []quota.Principal{{User: "eve"}, {Address: "10.0.0.1"}} {
 		eve := *owner
 		eve.from.Holder = h
 		_, fetchCode := eve.fetch()
@@ -174,7 +174,7 @@ func TestOwnerChanges(t *testing.T) {
 			return m.store(1)
 		},
 		"no user": func(_ *testSite, m *consumer) int16 {
-			m.from.Holder = quota.Holder{Address: "10.0.0.2"}
+			m.from.Holder = quota.Principal{Address: "10.0.0.2"}
 			return m.store(1)
 		},
 		"set by an operator": func(_ *testSite, m *consumer) int16 {

@@ -14,7 +14,7 @@ import (
 // groupRows is the part of the table that one group has.
 type groupRows struct {
 	name     string
-	holder   quota.Holder
+	holder   quota.Principal
 	keys     []table.Change // that delete the rows
 	size     int64
 	age      uint64 // the highest of its offsets
@@ -23,14 +23,14 @@ type groupRows struct {
 
 // makeRoom deletes groups of the holder with the most, so that the full table has room for the changes of writer. The groups
 // that committed longest ago go first. Active groups go last, and only for another holder. It returns false if nothing was deleted.
-func (c *Coordinator) makeRoom(ctx context.Context, epoch int32, writer quota.Holder, changes []table.Change) bool {
+func (c *Coordinator) makeRoom(ctx context.Context, epoch int32, writer quota.Principal, changes []table.Change) bool {
 	all, need := c.allRows(changes), c.growth(changes)
 	most := writer
 	var claims []quota.Claim
 	for _, g := range all {
-		claims = append(claims, quota.Claim{Holder: g.holder, Size: g.size, End: func() { most = g.holder }})
+		claims = append(claims, quota.Claim{Principal: g.holder, Size: g.size, Evict: func() { most = g.holder }})
 	}
-	new(quota.Limit).Admit(quota.Claim{Holder: writer, Size: need, Rank: 1}, slices.Values(claims)) // only finds the holder
+	new(quota.Limit).Admit(quota.Claim{Principal: writer, Size: need, Rank: 1}, slices.Values(claims)) // only finds the holder
 
 	var deletions []table.Change
 	claims = claims[:0]
@@ -42,12 +42,12 @@ func (c *Coordinator) makeRoom(ctx context.Context, epoch int32, writer quota.Ho
 		if g.isActive {
 			rank += math.MinInt64 / 2
 		}
-		claims = append(claims, quota.Claim{Holder: most, Name: nameOf(g.name), Size: g.size, Rank: rank, End: func() {
+		claims = append(claims, quota.Claim{Principal: most, Name: nameOf(g.name), Size: g.size, Rank: rank, Evict: func() {
 			c.limiter.Warn("the table of offsets is full: a group of the holder with the most is deleted", incident.StateLost.Attr(), "group", nameOf(g.name), "holder", most)
 			deletions = append(deletions, g.keys...)
 		}})
 	}
-	c.limits.table.Admit(quota.Claim{Holder: most, Size: need, Rank: math.MinInt64}, slices.Values(claims))
+	c.limits.table.Admit(quota.Claim{Principal: most, Size: need, Rank: math.MinInt64}, slices.Values(claims))
 	return len(deletions) > 0 && c.table.Write(ctx, epoch, 0, deletions) == nil
 }
 

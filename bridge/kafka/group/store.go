@@ -24,8 +24,8 @@ import (
 
 // write is a change of the table that waits for the writer. Without changes, it waits for its holder's writes before it.
 type write struct {
-	holder  quota.Holder // the owner of the group, so the writes of a group keep their order
-	size    int          // in memory, bytes
+	holder  quota.Principal // the owner of the group, so the writes of a group keep their order
+	size    int             // in memory, bytes
 	changes []table.Change
 	done    func(code int16) // called with mu held
 	err     error            // set by the writer
@@ -50,9 +50,9 @@ func (c *Coordinator) enqueueWrite(w *write) {
 	if used > queueBytesMax {
 		var claims []quota.Claim
 		for i, x := range c.writes {
-			claims = append(claims, quota.Claim{Holder: x.holder, Size: int64(x.size), Rank: int64(i), End: func() { refused = append(refused, x) }})
+			claims = append(claims, quota.Claim{Principal: x.holder, Size: int64(x.size), Rank: int64(i), Evict: func() { refused = append(refused, x) }})
 		}
-		if !c.limits.queue.Admit(quota.Claim{Holder: w.holder, Size: int64(w.size), Rank: math.MaxInt64}, slices.Values(claims)) {
+		if !c.limits.queue.Admit(quota.Claim{Principal: w.holder, Size: int64(w.size), Rank: math.MaxInt64}, slices.Values(claims)) {
 			refused = append(refused, w)
 		}
 	}
@@ -81,7 +81,7 @@ func (c *Coordinator) writeAll(ctx context.Context) {
 // takeWrites removes the next writes from the queue: the oldest one, and up to writeBytesMax more. Holders take turns by their
 // bytes, so a long queue of one holder does not delay the others.
 func (c *Coordinator) takeWrites() []*write {
-	before, sums := make(map[*write]int, len(c.writes)), map[quota.Holder]int{}
+	before, sums := make(map[*write]int, len(c.writes)), map[quota.Principal]int{}
 	for _, w := range c.writes {
 		before[w] = sums[w.holder]
 		sums[w.holder] += w.size
@@ -141,7 +141,7 @@ func (c *Coordinator) store(ctx context.Context, epoch int32, age uint64, writes
 		c.mu.Unlock()
 		err = c.table.Write(ctx, epoch, WriteDelay, changes)
 	}
-	byHolder := map[quota.Holder][]*write{}
+	byHolder := map[quota.Principal][]*write{}
 	for _, w := range writes {
 		w.err = err
 		byHolder[w.holder] = append(byHolder[w.holder], w)
@@ -157,7 +157,7 @@ func (c *Coordinator) store(ctx context.Context, epoch int32, age uint64, writes
 	}
 }
 
-func (c *Coordinator) storeInFullTable(ctx context.Context, epoch int32, holder quota.Holder, changes []table.Change) error {
+func (c *Coordinator) storeInFullTable(ctx context.Context, epoch int32, holder quota.Principal, changes []table.Change) error {
 	for len(changes) > 0 {
 		err := c.table.Write(ctx, epoch, 0, changes)
 		if !errors.Is(err, table.ErrFull) || !c.makeRoom(ctx, epoch, holder, changes) {

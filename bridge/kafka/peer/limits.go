@@ -43,7 +43,7 @@ const (
 
 	// Limits of a Server. A frame has names besides the records.
 	produceFrameMax = metadata.LargeBatchBytesMax + 512<<10
-	fetchFrameMax   = PartitionsMax*(metadata.StreamNameMax+64) + 1<<10
+	fetchFrameMax   = PartitionsMax*(metadata.MaxStreamNameBytes+64) + 1<<10
 	connsMax        = metadata.MembersMax * (1 + FetchesMax + ReadsMax)
 	pendingMax      = 2 * RequestsInFlight
 	pendingBytesMax = 2 * (bytesInFlight + metadata.LargeBatchBytesMax)

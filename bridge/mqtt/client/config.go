@@ -32,7 +32,7 @@ type Config struct {
 	Timeout time.Duration // applies to the TCP and TLS handshakes together, and separately to the wait for CONNACK
 	Dial    Dialer
 
-	isNamedByURL bool // TLS.ServerName was derived from the URL by SetURL
+	serverNameFromURL bool // TLS.ServerName was derived from the URL by SetURL
 }
 
 // SetURL sets Address from a URL of the form mqtt://host[:1883], or mqtts://host[:8883] with TLS. If TLS has
@@ -46,7 +46,7 @@ func (c *Config) SetURL(text string) error {
 	port := "1883"
 	if c.TLS != nil {
 		port = "8883"
-		c.TLS, c.isNamedByURL = c.TLS.Clone(), c.TLS.ServerName == ""
+		c.TLS, c.serverNameFromURL = c.TLS.Clone(), c.TLS.ServerName == ""
 		c.TLS.ServerName = cmp.Or(c.TLS.ServerName, u.Hostname())
 	}
 	c.Address = net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), port))
@@ -62,7 +62,7 @@ func (c *Config) Open(ctx context.Context) (net.Conn, error) {
 	}
 	for _, text := range c.Fallbacks {
 		other := *c
-		if c.isNamedByURL {
+		if c.serverNameFromURL {
 			other.TLS = c.TLS.Clone()
 			other.TLS.ServerName = ""
 		}
@@ -90,7 +90,7 @@ func (c *Config) open(ctx context.Context) (net.Conn, error) {
 		config.NextProtos = nil
 		nc, err = c.openTLS(ctx, config)
 	}
-	if wrong, ok := errors.AsType[x509.HostnameError](err); ok && config.RootCAs != nil && hasOnlyCommonName(wrong.Certificate, config.ServerName) {
+	if hostErr, ok := errors.AsType[x509.HostnameError](err); ok && config.RootCAs != nil && hasOnlyCommonName(hostErr.Certificate, config.ServerName) {
 		certs.CheckNameWith(config, func(leaf *x509.Certificate) bool { return hasOnlyCommonName(leaf, config.ServerName) })
 		return c.openTLS(ctx, config)
 	}

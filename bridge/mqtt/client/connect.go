@@ -53,8 +53,8 @@ var (
 	ErrUnsupported = errors.New("the broker does not support this version of MQTT")
 	// ErrProtocol means that the broker sent an invalid or unexpected packet.
 	ErrProtocol = errors.New("the broker violated the MQTT protocol")
-	// ErrSilent means that the broker did not send PINGRESP in time.
-	ErrSilent = errors.New("the broker did not respond to PINGREQ in time")
+	// ErrPingTimeout means that the broker did not send PINGRESP in time.
+	ErrPingTimeout = errors.New("the broker did not respond to PINGREQ in time")
 )
 
 // Rejection is the error for a DISCONNECT from the broker, or for any other packet with a failure reason

@@ -46,7 +46,7 @@ func TestNegotiate(t *testing.T) {
 }
 
 // The broker's certificate must be signed by a trusted CA, regardless of how its name is verified.
-func TestCertificateOfBroker(t *testing.T) {
+func TestBrokerCertificate(t *testing.T) {
 	ca, other := certstest.New(t, "ca"), certstest.New(t, "other")
 	issue := func(by *certstest.Authority, commonName string, names ...string) tls.Certificate {
 		cert, key := by.Issue(commonName, func(c *x509.Certificate) { c.DNSNames, c.IPAddresses = names, nil })
@@ -54,17 +54,17 @@ func TestCertificateOfBroker(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		certificate       tls.Certificate
-		skipsName, isGood bool
+		skipsName, wantOK bool
 		isFallback        bool // the host is a fallback address
 	}{
-		"usual":                              {certificate: issue(ca, "x", "broker"), isGood: true},
-		"only a common name":                 {certificate: issue(ca, "broker"), isGood: true},
+		"usual":                              {certificate: issue(ca, "x", "broker"), wantOK: true},
+		"only a common name":                 {certificate: issue(ca, "broker"), wantOK: true},
 		"another common name":                {certificate: issue(ca, "x")},
 		"common name with alternative names": {certificate: issue(ca, "broker", "x")},
 		"common name from another CA":        {certificate: issue(other, "broker")},
-		"name not checked":                   {certificate: issue(ca, "x", "x"), skipsName: true, isGood: true},
+		"name not checked":                   {certificate: issue(ca, "x", "x"), skipsName: true, wantOK: true},
 		"name not checked, another CA":       {certificate: issue(other, "broker", "broker"), skipsName: true},
-		"fallback":                           {certificate: issue(ca, "x", "broker"), isFallback: true, isGood: true},
+		"fallback":                           {certificate: issue(ca, "x", "broker"), isFallback: true, wantOK: true},
 		"fallback with the primary's name":   {certificate: issue(ca, "x", "down"), isFallback: true},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -94,8 +94,8 @@ func TestCertificateOfBroker(t *testing.T) {
 			if err == nil {
 				conn.Close()
 			}
-			if (err == nil) != c.isGood {
-				t.Errorf("got error %v, want success: %t", err, c.isGood)
+			if (err == nil) != c.wantOK {
+				t.Errorf("got error %v, want success: %t", err, c.wantOK)
 			}
 		})
 	}

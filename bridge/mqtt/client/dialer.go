@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	writeBytes   = 16 << 10         // maximum size of one chunk
+	chunkSize    = 16 << 10         // maximum size of one chunk
 	writeTimeout = 30 * time.Second // how long a write may make no progress
 )
 
@@ -47,7 +47,7 @@ func (c *chunkedConn) Write(p []byte) (n int, err error) {
 	defer c.writing.Unlock()
 	for n < len(p) && err == nil {
 		var written int
-		written, err = progress.Write(c.Conn, p[n:min(len(p), n+writeBytes)], writeTimeout)
+		written, err = progress.Write(c.Conn, p[n:min(len(p), n+chunkSize)], writeTimeout)
 		n += written
 	}
 	return n, err

@@ -21,15 +21,15 @@ func TestSlowConnection(t *testing.T) {
 		}
 		defer nc.Close()
 		nc.SetDeadline(time.Now().Add(time.Second))
-		const pieces = 5
+		const chunks = 5
 		go func() {
-			for range pieces * writeBytes / 1024 {
+			for range chunks * chunkSize / 1024 {
 				time.Sleep(time.Second)
 				far.Read(make([]byte, 1024))
 			}
 		}()
-		if n, err := nc.Write(make([]byte, pieces*writeBytes)); n != pieces*writeBytes || err != nil {
-			t.Errorf("a slow connection: wrote %d bytes, %v; want %d", n, err, pieces*writeBytes)
+		if n, err := nc.Write(make([]byte, chunks*chunkSize)); n != chunks*chunkSize || err != nil {
+			t.Errorf("a slow connection: wrote %d bytes, %v; want %d", n, err, chunks*chunkSize)
 		}
 		began := time.Now()
 		if _, err := nc.Write([]byte("x")); err == nil || time.Since(began) != writeTimeout {

@@ -16,25 +16,25 @@ import (
 // goroutine may read, but Send and Close are safe for concurrent use.
 type Link struct {
 	*packet.Reader
-	Version packet.Version
-	QoS     byte // the highest QoS that the broker supports
-	Resumes bool // the broker had a session for the client id
+	Version        packet.Version
+	QoS            byte // the highest QoS that the broker supports
+	SessionPresent bool // the broker had a session for the client id
 
 	net      net.Conn
 	clientID string
 }
 
-// Link converts c into a Link that sends PINGREQ every interval. Next returns [ErrSilent] if nothing arrives
+// Link converts c into a Link that sends PINGREQ every interval. Next returns [ErrPingTimeout] if nothing arrives
 // within timeout of a PINGREQ. c.In must not be used afterward.
 func (c *Conn) Link(interval, timeout time.Duration) *Link {
 	interval = PingInterval(&c.Properties, interval)
 	in := &pingingReader{net: c.Net, interval: interval, timeout: timeout, due: time.Now().Add(interval)}
 	return &Link{Reader: packet.NewReader(io.MultiReader(c.In.Rest(), in), MaxResponseSize, nil), Version: c.Protocol.Version(),
-		QoS: byte(c.Properties.Number(packet.MaximumQoS, 2)), Resumes: c.SessionPresent, net: c.Net, clientID: c.clientID}
+		QoS: byte(c.Properties.Number(packet.MaximumQoS, 2)), SessionPresent: c.SessionPresent, net: c.Net, clientID: c.clientID}
 }
 
 // Next reads the next packet like [ReadPacket]. It also returns a [*Rejection] if the broker sends
-// DISCONNECT, and [ErrSilent] if the broker stops responding.
+// DISCONNECT, and [ErrPingTimeout] if the broker stops responding.
 func (l *Link) Next() (packet.Header, []byte, error) {
 	h, body, err := ReadPacket(l.Reader)
 	if err == nil && h.Type == packet.TypeDisconnect {
@@ -53,7 +53,7 @@ func ReadPacket(in *packet.Reader) (packet.Header, []byte, error) {
 	case !isInvalid:
 		return h, body, err
 	case invalid.Reason == packet.PacketTooLarge && h.Type == packet.TypePublish:
-		in.Cut()
+		in.Truncate()
 		return in.Next()
 	}
 	return h, nil, fmt.Errorf("%w: %w", ErrProtocol, err)
@@ -100,7 +100,7 @@ func (r *pingingReader) Read(b []byte) (int, error) {
 	r.net.SetReadDeadline(time.Now().Add(r.timeout))
 	n, err := r.net.Read(b)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		err = ErrSilent
+		err = ErrPingTimeout
 	}
 	return n, err
 }

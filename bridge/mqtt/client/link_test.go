@@ -29,7 +29,7 @@ func TestLinkPings(t *testing.T) {
 		began := time.Now()
 		b, err := io.ReadAll(&pingingReader{net: ours, interval: interval, timeout: timeout, due: began.Add(interval)})
 		ours.Close()
-		if took, sent := time.Since(began), len(<-pings)/2; len(b) != 10 || !errors.Is(err, ErrSilent) || took != 4*interval+timeout || sent != 4 {
+		if took, sent := time.Since(began), len(<-pings)/2; len(b) != 10 || !errors.Is(err, ErrPingTimeout) || took != 4*interval+timeout || sent != 4 {
 			t.Errorf("got %d bytes, and %v after %v and %d PINGREQs", len(b), err, took, sent)
 		}
 	})

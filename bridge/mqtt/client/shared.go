@@ -4,7 +4,7 @@ import "cistern/bridge/mqtt/packet"
 
 // MaxPublishID is the highest packet identifier that the owner of a shared connection may use. The two above
 // it are reserved for SUBSCRIBE and UNSUBSCRIBE.
-const MaxPublishID = packet.IDsMax - 2
+const MaxPublishID = packet.MaxPacketIDs - 2
 
 // Subscriber receives messages on connections that another component of the gateway owns and publishes on.
 type Subscriber interface {

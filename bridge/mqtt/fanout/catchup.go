@@ -18,9 +18,9 @@ var defaultTailLimits = tailLimits{readBytes: 64 << 10, catchUps: 8, turnReads: 
 
 const (
 	// Reconnecting sessions that are far behind wait for each other so that they can read the log together.
-	// The wait ends when no session has arrived for gatherQuiet, or after gatherMax at the latest.
-	gatherQuiet = 200 * time.Millisecond
-	gatherMax   = 3 * time.Second
+	// The wait ends when no session has arrived for gatherQuiet, or after maxGatherDelay at the latest.
+	gatherQuiet    = 200 * time.Millisecond
+	maxGatherDelay = 3 * time.Second
 )
 
 // attach adds a reader that has no tail to the live tail, or queues it for a catch-up tail if it is behind.
@@ -30,7 +30,7 @@ func (f *Fanout) attach(pr *partitionReader) {
 	if r.isSuspended() {
 		return // resume attaches it later
 	}
-	if pr.users == 0 {
+	if pr.refs == 0 {
 		return // the reader has left the partition
 	}
 	if pr.isWaiting || pr.tail.Load() != nil {
@@ -59,7 +59,7 @@ func (f *Fanout) gather(p *partition) {
 		}
 		return
 	}
-	p.gatherEnd = now.Add(gatherMax - gatherQuiet)
+	p.gatherEnd = now.Add(maxGatherDelay - gatherQuiet)
 	p.gathering = time.AfterFunc(gatherQuiet, func() {
 		f.mu.Lock()
 		defer f.mu.Unlock()
@@ -71,7 +71,7 @@ func (f *Fanout) gather(p *partition) {
 // enqueue queues a partition for a catch-up tail if it has a waiting reader that is not being delayed. f.mu
 // must be held.
 func (f *Fanout) enqueue(p *partition) {
-	if p.isQueued || p.pause != nil || p.oldest() == nil {
+	if p.isQueued || p.backoff != nil || p.oldest() == nil {
 		return
 	}
 	p.isQueued = true
@@ -97,7 +97,7 @@ func (p *partition) oldest() *partitionReader {
 func (f *Fanout) catchUp() {
 	for t := f.nextCatchUp(); t != nil; t = f.nextCatchUp() {
 		var err error
-		for t.continues(err) {
+		for t.keepReading(err) {
 			err = t.readNext()
 		}
 	}
@@ -112,7 +112,7 @@ func (f *Fanout) nextCatchUp() *tail {
 		f.queue = slices.Delete(f.queue, 0, 1)
 		p.isQueued = false
 		first := p.oldest()
-		if first == nil || p.pause != nil {
+		if first == nil || p.backoff != nil {
 			continue
 		}
 		next := first.next // lowered below to include readers that are only slightly further behind
@@ -123,7 +123,7 @@ func (f *Fanout) nextCatchUp() *tail {
 		}
 		t := &tail{f: f, p: p}
 		t.next.Store(next)
-		t.takeWaiting()
+		t.addWaitingReaders()
 		f.enqueue(p)
 		return t
 	}
@@ -131,9 +131,9 @@ func (f *Fanout) nextCatchUp() *tail {
 	return nil
 }
 
-// takeWaiting adds the waiting readers near the catch-up tail's position to its members. Fanout.mu must be
+// addWaitingReaders adds the waiting readers near the catch-up tail's position to its members. Fanout.mu must be
 // held.
-func (t *tail) takeWaiting() {
+func (t *tail) addWaitingReaders() {
 	next := t.next.Load()
 	t.p.behind = slices.DeleteFunc(t.p.behind, func(pr *partitionReader) bool {
 		if pr.next < next || pr.next > next+t.f.limits.joinRecords {
@@ -165,23 +165,23 @@ func (t *tail) skipToMembers() bool {
 	return true
 }
 
-// continues reports whether a catch-up tail should keep reading. err is the result of its last read. If the
+// keepReading reports whether a catch-up tail should keep reading. err is the result of its last read. If the
 // tail stops, its members either join the live tail or queue for another catch-up tail.
-func (t *tail) continues(err error) bool {
+func (t *tail) keepReading(err error) bool {
 	f := t.f
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	t.members = slices.DeleteFunc(t.members, func(pr *partitionReader) bool { return pr.tail.Load() != t })
 	isLive := t.next.Load() >= t.p.live.next.Load()
-	isOver := t.reads >= f.limits.turnReads && len(f.queue) > 0
+	turnOver := t.reads >= f.limits.turnReads && len(f.queue) > 0
 	hasWork := len(t.members) > 0 && !isLive
-	if hasWork && !isOver && err == nil {
-		t.takeWaiting()
+	if hasWork && !turnOver && err == nil {
+		t.addWaitingReaders()
 		t.reads++
 		return true
 	}
-	if err != nil && t.p.pause == nil && !t.p.isClosed() {
-		f.pause(t.p)
+	if err != nil && t.p.backoff == nil && !t.p.isClosed() {
+		f.backOff(t.p)
 	}
 	for _, pr := range t.members {
 		pr.next = pr.position()
@@ -191,12 +191,12 @@ func (t *tail) continues(err error) bool {
 	return false
 }
 
-// pause delays the next catch-up tail of an unavailable partition. f.mu must be held.
-func (f *Fanout) pause(p *partition) {
-	p.pause = time.AfterFunc(pauseMax, func() {
+// backOff delays the next catch-up tail of an unavailable partition. f.mu must be held.
+func (f *Fanout) backOff(p *partition) {
+	p.backoff = time.AfterFunc(maxBackoff, func() {
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		p.pause = nil
+		p.backoff = nil
 		f.enqueue(p)
 	})
 }

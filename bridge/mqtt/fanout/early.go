@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// earlyMax and earlyBytesMax limit the number and total size of early messages per partition.
-	earlyMax, earlyBytesMax = 4096, 1 << 20
+	// maxEarlyMessages and earlyBytesMax limit the number and total size of early messages per partition.
+	maxEarlyMessages, earlyBytesMax = 4096, 1 << 20
 	// probeInterval is longer than it takes to commit most records.
 	probeInterval = 10 * time.Second
 	// settleTime is an upper bound on the time between PublishEarly and the append of the record.
@@ -54,7 +54,7 @@ type earlyMessages struct {
 type entry struct {
 	kind    entryKind
 	at      time.Time // when it was added
-	sum     uint64    // see sumOf
+	sum     uint64    // see checksum
 	message *record.Message
 	isHeld  bool // see PublishEarly
 }
@@ -83,8 +83,8 @@ type earlyState struct {
 
 // earlyDelivery is a message that a reader received early.
 type earlyDelivery struct {
-	sum   uint64
-	again bool // the message must be delivered again from the log
+	sum       uint64
+	redeliver bool // the message must be delivered again from the log
 }
 
 // newcomer is a member of the live tail that does not receive messages early yet.
@@ -95,9 +95,9 @@ type newcomer struct {
 
 var sumSeed = maphash.MakeSeed()
 
-// sumOf returns a checksum that is used to match a record to its early message. Subscribers treat records
+// checksum returns a checksum that is used to match a record to its early message. Subscribers treat records
 // with the same checksum as identical.
-func sumOf(value []byte, topic string, timestamp int64) uint64 {
+func checksum(value []byte, topic string, timestamp int64) uint64 {
 	return maphash.Bytes(sumSeed, value) + 3*maphash.String(sumSeed, topic) + 5*uint64(timestamp)
 }
 
@@ -113,17 +113,17 @@ func (f *Fanout) PublishEarly(id metadata.PartitionID, topic string, r *batch.Re
 	if p == nil {
 		return
 	}
-	var room [8]*subscription
-	if len(f.tree.match(room[:0], topic)) > 0 && !record.IsCopy(r) {
+	var buf [8]*subscription
+	if len(f.tree.match(buf[:0], topic)) > 0 && !record.IsCopy(r) {
 		// The message is given no partition, because early delivery does not affect positions.
-		p.early.add(record.FromRecord(metadata.PartitionID{}, r, topic), sumOf(r.Value, topic, r.Timestamp), isHeld)
+		p.early.add(record.FromRecord(metadata.PartitionID{}, r, topic), checksum(r.Value, topic, r.Timestamp), isHeld)
 	}
 }
 
 func (e *earlyMessages) add(m *record.Message, sum uint64, isHeld bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if len(e.entries) >= earlyMax || e.bytes >= earlyBytesMax || !e.memory.Reserve(m.Size) {
+	if len(e.entries) >= maxEarlyMessages || e.bytes >= earlyBytesMax || !e.memory.Reserve(m.Size) {
 		e.addGap(entryFull)
 		if time.Since(e.probe.at) >= probeInterval {
 			e.probe.at, e.probe.sum = time.Now(), sum
@@ -200,9 +200,9 @@ func (e *earlyMessages) offered(n uint64) *record.Message {
 	return nil
 }
 
-// noteRecord is called when the live tail reads a record. It reports whether the message was
+// markRead is called when the live tail reads a record. It reports whether the message was
 // offered early.
-func (e *earlyMessages) noteRecord(sum uint64) (wasOffered bool) {
+func (e *earlyMessages) markRead(sum uint64) (wasOffered bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	i := slices.IndexFunc(e.entries, func(x entry) bool { return x.message != nil && x.sum == sum })
@@ -221,9 +221,9 @@ func (e *earlyMessages) noteRecord(sum uint64) (wasOffered bool) {
 	return wasOffered
 }
 
-// noteUnstored is like noteRecord, for a message that will never have a record. It draws no conclusions about
+// markUnstored is like markRead, for a message that will never have a record. It draws no conclusions about
 // older entries, since the message may have overtaken the records of other clients.
-func (e *earlyMessages) noteUnstored(sum uint64) (wasOffered bool) {
+func (e *earlyMessages) markUnstored(sum uint64) (wasOffered bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	i := slices.IndexFunc(e.entries, func(x entry) bool { return x.message != nil && x.sum == sum })
@@ -312,9 +312,9 @@ func (t *tail) isNewcomer(n newcomer) bool {
 	return n.tail.Load() == t && !n.isEarly && n.partitionReader.after == n.after
 }
 
-// endEarly stops early delivery, so that the reader receives messages only from the log. below is the number
+// stopEarly stops early delivery, so that the reader receives messages only from the log. below is the number
 // of the first message that was not offered to it.
-func (pr *partitionReader) endEarly(below uint64) {
+func (pr *partitionReader) stopEarly(below uint64) {
 	if pr.isEarly {
 		pr.isEarly, pr.isNew = false, false
 		pr.delivered = pr.partition.early.deliveredTo(pr.reader, below)
@@ -328,9 +328,9 @@ func (pr *partitionReader) skips(sum uint64) bool {
 	if i < 0 {
 		return false
 	}
-	again := pr.delivered[i].again
+	redeliver := pr.delivered[i].redeliver
 	pr.delivered = slices.Delete(pr.delivered, i, i+1)
-	return !again
+	return !redeliver
 }
 
 func (pr *partitionReader) findDelivered(sum uint64) int {
@@ -367,9 +367,9 @@ func (t *tail) offer(m *record.Message, n uint64, to func(*partitionReader) bool
 	}
 	for _, o := range t.offers {
 		if o.reader.s.Deliver(m, o.delivery) {
-			t.noteFlush(o.reader.s)
+			t.markForFlush(o.reader.s)
 		} else { // the reader will receive the message from the log
-			o.endEarly(n)
+			o.stopEarly(n)
 			t.addNewcomer(o.partitionReader)
 		}
 	}

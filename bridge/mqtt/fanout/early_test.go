@@ -39,7 +39,7 @@ func TestEarlyAfterOutage(t *testing.T) {
 			return x
 		}
 		for _, size := range []int{10, 10_000} {
-			for n := range 2 * earlyMax {
+			for n := range 2 * maxEarlyMessages {
 				publish(fmt.Append(make([]byte, size), n))
 			}
 			synctest.Wait()

@@ -58,7 +58,7 @@ type Retained interface {
 type Subscriber interface {
 	// Deliver offers a message. It returns false if the subscriber cannot accept it now. The subscriber must
 	// then call Reader.Resume once it has capacity, after which the same message is offered again.
-	Deliver(m *record.Message, delivery Delivery) (taken bool)
+	Deliver(m *record.Message, delivery Delivery) (accepted bool)
 	// Flush is called after a run of Deliver calls, so that the messages can be sent in one write.
 	Flush()
 }
@@ -67,15 +67,15 @@ type Subscriber interface {
 // and are never evicted.
 type Client interface {
 	Subscriber
-	Holder() quota.Holder
+	Principal() quota.Principal
 	// SessionKey identifies the session. The client ID is not enough, since different users may use the same
 	// one.
 	SessionKey() string
 	// Memory returns the budget for the client's subscriptions.
 	Memory() packet.Budget
-	// GiveWay disconnects the client because its principal is the largest consumer of the named resource. It
+	// Evict disconnects the client because its principal is the largest consumer of the named resource. It
 	// must not block.
-	GiveWay(thing string)
+	Evict(resource string)
 }
 
 // Delivery holds the options with which a message is delivered to one subscriber. Overlapping subscriptions
@@ -136,7 +136,7 @@ type Fanout struct {
 	mu         sync.RWMutex
 	tree       tree
 	partitions map[metadata.PartitionID]*partition
-	seeker     seeker
+	poller     poller
 	shares     map[string]*Share // by filter
 	shareLimit quota.Limit       // limits shared subscriptions
 	catchUps   int               // number of running catch-up tails
@@ -150,7 +150,7 @@ type Fanout struct {
 
 	sharesDue chan struct{}   // signaled when runShares needs to update the shared subscriptions
 	stop      <-chan struct{} // see Start
-	isStarted bool            // endFormerService has succeeded; used only by runShares
+	isStarted bool            // releasePreviousProcess has succeeded; used only by runShares
 }
 
 // New returns a Fanout without readers.
@@ -160,8 +160,8 @@ func New(c Config) *Fanout {
 		c.Seconds = func() int64 { return time.Now().Unix() }
 	}
 	return &Fanout{c: c, limits: defaultTailLimits, partitions: map[metadata.PartitionID]*partition{}, limiter: retry.NewLogLimiter(c.Logger), resumed: map[*Reader]struct{}{},
-		shares: map[string]*Share{}, finds: make(chan struct{}, findsMax), sharesDue: make(chan struct{}, 1),
-		shareLimit: quota.Limit{Thing: "shared subscriptions (about 1,000 per gateway)", Max: sharesBytesMax, Report: c.Report}}
+		shares: map[string]*Share{}, finds: make(chan struct{}, maxConcurrentFinds), sharesDue: make(chan struct{}, 1),
+		shareLimit: quota.Limit{Resource: "shared subscriptions (about 1,000 per gateway)", Max: sharesBytesMax, Report: c.Report}}
 }
 
 // Wait blocks until all goroutines have exited, which they do shortly after the last Reader leaves.
@@ -206,8 +206,8 @@ func (f *Fanout) Publish(m *record.Message) {
 	}
 }
 
-// findsMax limits concurrent reads by Fanout.Find, since each holds a batch in memory.
-const findsMax = 4
+// maxConcurrentFinds limits concurrent reads by Fanout.Find, since each holds a batch in memory.
+const maxConcurrentFinds = 4
 
 // Find returns the message at the given offset, or nil if the record has been deleted or permanently lost.
 // Errors come from opening or reading the log, and a later call may succeed.

@@ -23,9 +23,9 @@ func (f *Fanout) Positions() map[metadata.PartitionID]int64 {
 func (r *Reader) IsLive() bool {
 	r.f.mu.RLock()
 	defer r.f.mu.RUnlock()
-	hasAbsent := slices.ContainsFunc(r.subscriptions, func(s *subscription) bool { return len(s.absent) > 0 })
+	hasUnavailable := slices.ContainsFunc(r.subscriptions, func(s *subscription) bool { return len(s.unavailable) > 0 })
 	isBehind := slices.ContainsFunc(r.partitions, func(pr *partitionReader) bool { return pr.tail.Load() != pr.partition.live })
-	return !r.isSuspended() && !hasAbsent && !isBehind
+	return !r.isSuspended() && !hasUnavailable && !isBehind
 }
 
 // isSuspended reports whether delivery from the log is suspended, because the reader is on hold or is still

@@ -41,19 +41,19 @@ type published struct {
 	topic             string
 	qos               byte
 	retain            bool
-	isForeign         bool // published on another gateway
+	remote            bool // published on another gateway
 	isGone            bool // deleted, lost, or never stored
 }
 
 type model struct {
-	t        *testing.T
-	rng      *rand.Rand
-	f        *Fanout
-	logs     []*testLog
-	all      []*published
-	waiting  [modelPartitions][]*published // not committed yet
-	sessions []*modelSession
-	memory   *budget
+	t           *testing.T
+	rng         *rand.Rand
+	f           *Fanout
+	logs        []*testLog
+	all         []*published
+	uncommitted [modelPartitions][]*published // not committed yet
+	sessions    []*modelSession
+	memory      *budget
 }
 
 // modelSession is a client with a queue of random size. It may be offline.
@@ -61,20 +61,20 @@ type modelSession struct {
 	m      *model
 	reader *Reader // nil while the client is offline
 
-	saved map[metadata.PartitionID]int64 // positions when the client disconnected
-	subs  []packet.Subscription          // its subscriptions at that time
-	back  [modelPartitions]int64         // high watermarks when the client last connected
+	saved       map[metadata.PartitionID]int64 // positions when the client disconnected
+	subs        []packet.Subscription          // its subscriptions at that time
+	connectedAt [modelPartitions]int64         // high watermarks when the client last connected
 
-	mu           sync.Mutex
-	wanted       map[string]*modelFilter
-	room         int                    // number of messages that it can accept
-	hasRefused   bool                   // it has rejected a message
-	got          map[int]int            // delivery count by message number, excluding retained deliveries
-	gotSinceBack map[int]int            // the same, since the client reconnected
-	subscribed   int                    // subscriptions made since the client reconnected
-	last         map[string]int         // number of the last message + 1, by topic, QoS and origin
-	flagged      []*published           // deliveries with the retain flag
-	offsets      [modelPartitions]int64 // offsets of the last QoS 1 deliveries
+	mu                sync.Mutex
+	wanted            map[string]*modelFilter
+	capacity          int                    // number of messages that it can accept
+	hasRefused        bool                   // it has rejected a message
+	got               map[int]int            // delivery count by message number, excluding retained deliveries
+	gotSinceReconnect map[int]int            // the same, since the client reconnected
+	subscribed        int                    // subscriptions made since the client reconnected
+	last              map[string]int         // number of the last message + 1, by topic, QoS and origin
+	flagged           []*published           // deliveries with the retain flag
+	offsets           [modelPartitions]int64 // offsets of the last QoS 1 deliveries
 }
 
 // modelFilter is a subscription. In each partition, it starts somewhere between the offsets earliest and
@@ -100,11 +100,11 @@ func (s *modelSession) Flush() {}
 func (s *modelSession) Deliver(msg *record.Message, delivery Delivery) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.room == 0 {
+	if s.capacity == 0 {
 		s.hasRefused = true
 		return false
 	}
-	s.room--
+	s.capacity--
 	n, _ := strconv.Atoi(string(msg.Payload))
 	p := s.m.all[n]
 	if delivery.Retained {
@@ -116,14 +116,14 @@ func (s *modelSession) Deliver(msg *record.Message, delivery Delivery) bool {
 		s.flagged = append(s.flagged, p)
 		return true
 	}
-	if p.qos == 0 && p.retain && s.gotSinceBack[n] > 0 && s.gotSinceBack[n] <= s.subscribed { // a new subscription may receive it again
-		s.gotSinceBack[n]++
+	if p.qos == 0 && p.retain && s.gotSinceReconnect[n] > 0 && s.gotSinceReconnect[n] <= s.subscribed { // a new subscription may receive it again
+		s.gotSinceReconnect[n]++
 		return true
 	}
 	s.got[n]++
-	s.gotSinceBack[n]++
-	if s.gotSinceBack[n] > 1 || p.qos > 0 && s.got[n] > 1 {
-		s.m.t.Errorf("%+v was delivered %d times, %d since the client reconnected", *p, s.got[n], s.gotSinceBack[n])
+	s.gotSinceReconnect[n]++
+	if s.gotSinceReconnect[n] > 1 || p.qos > 0 && s.got[n] > 1 {
+		s.m.t.Errorf("%+v was delivered %d times, %d since the client reconnected", *p, s.got[n], s.gotSinceReconnect[n])
 	}
 	if p.retain {
 		s.flagged = append(s.flagged, p)
@@ -136,7 +136,7 @@ func (s *modelSession) Deliver(msg *record.Message, delivery Delivery) bool {
 }
 
 func (s *modelSession) checkOrder(p *published) {
-	if order := fmt.Sprint(p.topic, p.qos, p.isForeign); s.last[order] >= p.number+1 {
+	if order := fmt.Sprint(p.topic, p.qos, p.remote); s.last[order] >= p.number+1 {
 		s.m.t.Errorf("%+v came after message %d", *p, s.last[order]-1)
 	} else {
 		s.last[order] = p.number + 1
@@ -162,7 +162,7 @@ func (s *modelSession) isDue(p *published, from func(*modelFilter) int64) bool {
 
 func (m *model) publish() {
 	p := &published{number: len(m.all), offset: -1, topic: modelTopics[m.rng.IntN(len(modelTopics))],
-		qos: byte(m.rng.IntN(2)), retain: m.rng.IntN(4) == 0, isForeign: m.rng.IntN(4) == 0}
+		qos: byte(m.rng.IntN(2)), retain: m.rng.IntN(4) == 0, remote: m.rng.IntN(4) == 0}
 	p.isGone = p.qos == 0 && m.rng.IntN(10) == 0
 	p.partition = int(p.topic[len(p.topic)-1]) % modelPartitions
 	for _, s := range m.sessions {
@@ -172,7 +172,7 @@ func (m *model) publish() {
 	for _, s := range m.sessions {
 		s.mu.Unlock()
 	}
-	if p.qos == 0 && !p.isForeign {
+	if p.qos == 0 && !p.remote {
 		m.memory.setFull(m.rng.IntN(20) == 0)
 		m.f.PublishEarly(partitionOf(p.partition), p.topic, p.record(), p.number%7 == 0)
 		m.memory.setFull(false)
@@ -180,7 +180,7 @@ func (m *model) publish() {
 	if p.isGone {
 		return
 	}
-	m.waiting[p.partition] = append(m.waiting[p.partition], p)
+	m.uncommitted[p.partition] = append(m.uncommitted[p.partition], p)
 }
 
 func (p *published) record() *batch.Record {
@@ -200,7 +200,7 @@ func (m *model) commit(partition int) {
 	for _, s := range m.sessions {
 		s.mu.Lock()
 	}
-	for i, p := range m.waiting[partition] {
+	for i, p := range m.uncommitted[partition] {
 		p.offset = next + int64(i)
 		records = append(records, p.record())
 	}
@@ -210,7 +210,7 @@ func (m *model) commit(partition int) {
 	if len(records) > 0 {
 		m.logs[partition].commit(records...)
 	}
-	m.waiting[partition] = nil
+	m.uncommitted[partition] = nil
 }
 
 // lose deletes the oldest records, or damages a batch.
@@ -262,7 +262,7 @@ func (s *modelSession) subscribe() {
 // forgetMissed adjusts a QoS 0 subscription, which does not receive the messages published while the client
 // was offline.
 func (s *modelSession) forgetMissed(f *modelFilter) {
-	for i, end := range s.back {
+	for i, end := range s.connectedAt {
 		if f.options.QoS() == 0 && !s.m.f.c.QueueQoS0 {
 			f.latest[i] = max(f.latest[i], end)
 		}
@@ -278,9 +278,9 @@ func (s *modelSession) unsubscribe() {
 		}
 		s.mu.Lock()
 		delete(s.wanted, filter)
-		for n := range s.gotSinceBack { // another subscription may receive it again after the commit
+		for n := range s.gotSinceReconnect { // another subscription may receive it again after the commit
 			if p := s.m.all[n]; p.qos == 0 && p.offset < 0 {
-				delete(s.gotSinceBack, n)
+				delete(s.gotSinceReconnect, n)
 				clear(s.last)
 			}
 		}
@@ -292,11 +292,11 @@ func (s *modelSession) unsubscribe() {
 	}
 }
 
-// makeRoom lets the client accept n messages.
-func (s *modelSession) makeRoom(n int) {
+// setCapacity lets the client accept n messages.
+func (s *modelSession) setCapacity(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.room = n
+	s.capacity = n
 	if s.hasRefused && s.reader != nil {
 		s.hasRefused = false
 		s.reader.Resume()
@@ -305,7 +305,7 @@ func (s *modelSession) makeRoom(n int) {
 
 func (s *modelSession) leave() {
 	s.mu.Lock()
-	s.room = 0
+	s.capacity = 0
 	s.mu.Unlock()
 	s.subs, s.saved = s.reader.Subscriptions(), s.reader.Positions()
 	s.reader.Leave()
@@ -321,7 +321,7 @@ func (s *modelSession) leave() {
 
 func (s *modelSession) join() {
 	s.mu.Lock()
-	s.gotSinceBack, s.subscribed, s.last, s.flagged, s.hasRefused = map[int]int{}, 0, map[string]int{}, nil, false
+	s.gotSinceReconnect, s.subscribed, s.last, s.flagged, s.hasRefused = map[int]int{}, 0, map[string]int{}, nil, false
 	s.mu.Unlock()
 	s.reader = s.m.f.Join(s, "", s.saved)
 	for _, sub := range s.subs {
@@ -330,8 +330,8 @@ func (s *modelSession) join() {
 		}
 	}
 	s.reader.Restored()
-	s.makeRoom(s.m.rng.IntN(8))
-	s.back = s.m.ends()
+	s.setCapacity(s.m.rng.IntN(8))
+	s.connectedAt = s.m.ends()
 	for _, f := range s.wanted {
 		s.forgetMissed(f)
 	}
@@ -356,7 +356,7 @@ func (m *model) step() {
 	case s.reader == nil:
 		s.join()
 	case n < 85:
-		s.makeRoom(m.rng.IntN(8))
+		s.setCapacity(m.rng.IntN(8))
 	case n < 92:
 		s.subscribe()
 	case n < 95:
@@ -376,13 +376,13 @@ func (m *model) finish() {
 		if s.reader == nil {
 			s.join()
 		}
-		s.makeRoom(1 << 30)
+		s.setCapacity(1 << 30)
 	}
 	time.Sleep(time.Minute)
 	synctest.Wait()
 	for i, s := range m.sessions {
 		for _, p := range m.all {
-			if p.qos == 0 && p.offset < s.back[p.partition] && !m.f.c.QueueQoS0 { // not queued while the client was offline
+			if p.qos == 0 && p.offset < s.connectedAt[p.partition] && !m.f.c.QueueQoS0 { // not queued while the client was offline
 				continue
 			}
 			if !p.isGone && s.got[p.number] == 0 && s.isDue(p, func(f *modelFilter) int64 { return f.latest[p.partition] }) {

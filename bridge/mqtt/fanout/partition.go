@@ -22,7 +22,7 @@ type partition struct {
 	isQueued  bool               // in Fanout.queue
 	gathering *time.Timer        // see gather; nil unless a catch-up tail is being delayed
 	gatherEnd time.Time          // deadline for extending that delay
-	pause     *time.Timer        // backoff before the next attempt to read the log; nil if it is readable
+	backoff   *time.Timer        // backoff before the next attempt to read the log; nil if it is readable
 
 	waiters []offsetWaiter
 }
@@ -58,7 +58,7 @@ func (f *Fanout) close(p *partition) {
 	delete(f.partitions, p.id)
 	close(p.done)
 	p.early.clear()
-	for _, t := range []*time.Timer{p.gathering, p.pause} {
+	for _, t := range []*time.Timer{p.gathering, p.backoff} {
 		if t != nil {
 			t.Stop()
 		}
@@ -80,8 +80,8 @@ func (p *partition) whenReached(sub *subscription, offset int64) <-chan struct{}
 	return done
 }
 
-// endWaits wakes the waiters whose offsets the live tail has reached.
-func (t *tail) endWaits() {
+// wakeWaiters wakes the waiters whose offsets the live tail has reached.
+func (t *tail) wakeWaiters() {
 	t.f.mu.RLock()
 	n := len(t.p.waiters)
 	t.f.mu.RUnlock()

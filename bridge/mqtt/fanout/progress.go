@@ -28,7 +28,7 @@ func (r *Reader) Progress(id metadata.PartitionID) (p Progress, ok bool) {
 		}
 	}
 	for _, sub := range r.subscriptions {
-		for _, a := range sub.absent {
+		for _, a := range sub.unavailable {
 			if a.id == id && a.from >= 0 {
 				return Progress{Next: a.from}, true
 			}

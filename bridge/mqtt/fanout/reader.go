@@ -19,7 +19,7 @@ type Reader struct {
 	client     string        // client ID, for the No Local option
 	sessionKey string        // identifies the session as a member of shared subscriptions
 	memory     packet.Budget // budget for the subscriptions
-	holder     quota.Holder
+	principal  quota.Principal
 	shapes     shapes
 
 	refreshed map[metadata.PartitionID]bool // partitions already refreshed for the current request; see refresh
@@ -33,18 +33,18 @@ type Reader struct {
 	retained      []retainedTopics // retained messages, which are delivered before anything else
 	hasLongList   bool             // see countTopics
 	holds         int              // number of unreleased calls to hold; nothing is delivered unless it is 0
-	until         int64            // when the session expires after Leave, by Config.Seconds; 0 if it ends with Leave
+	expiresAt     int64            // when the session expires after Leave, by Config.Seconds; 0 if it ends with Leave
 }
 
 // subscription is a subscription of one session.
 type subscription struct {
 	packet.Subscription
-	reader *Reader
-	next   *subscription // next subscription with the same filter in the tree
-	scopes []scope
-	absent []absentPartition
-	share  *Share // nil unless the subscription is shared, in which case it has no scopes
-	member string // its member name in share; see Reader.memberName
+	reader      *Reader
+	next        *subscription // next subscription with the same filter in the tree
+	scopes      []scope
+	unavailable []unavailablePartition
+	share       *Share // nil unless the subscription is shared, in which case it has no scopes
+	member      string // its member name in share; see Reader.memberName
 
 	wantsRetained bool // redeliver the retained messages of unavailable partitions once they can be read
 }
@@ -67,7 +67,7 @@ type scope struct {
 type partitionReader struct {
 	reader    *Reader
 	partition *partition
-	users     int // number of subscriptions that read the partition; 0 after the reader has left it
+	refs      int // number of subscriptions that read the partition; 0 after the reader has left it
 
 	// tail is the tail that offers records to the reader. It is nil while the reader is full, on hold, or
 	// waiting for a catch-up tail. The tail itself sets it to nil while holding only the read lock on
@@ -75,10 +75,10 @@ type partitionReader struct {
 	tail atomic.Pointer[tail]
 	next int64 // the next offset that the reader needs; the tail may be ahead, since it skips records that don't match
 
-	isWaiting   bool  // in partition.behind
-	isReturning bool  // the client has reconnected and has not caught up yet
-	backAt      int64 // offset at which QoS 0 deliveries start if the client was offline; otherwise 0
-	offer       int32 // index in tail.offers
+	isWaiting     bool  // in partition.behind
+	isReturning   bool  // the client has reconnected and has not caught up yet
+	reconnectedAt int64 // offset at which QoS 0 deliveries start if the client was offline; otherwise 0
+	offer         int32 // index in tail.offers
 	earlyState
 }
 
@@ -88,7 +88,7 @@ const (
 	subscriptionBytes = 512 // per subscription, including a partitionReader
 )
 
-func bytesOf(filter string) int {
+func subscriptionSize(filter string) int {
 	return subscriptionBytes + len(filter) + (1+strings.Count(filter, "/"))*levelBytes
 }
 
@@ -97,7 +97,7 @@ func bytesOf(filter string) int {
 func (f *Fanout) Join(s Subscriber, client string, saved map[metadata.PartitionID]int64) *Reader {
 	r := &Reader{f: f, s: s, client: client, sessionKey: client, saved: saved, memory: f.c.Memory}
 	if c, ok := s.(Client); ok {
-		r.memory, r.holder, r.sessionKey = c.Memory(), c.Holder(), c.SessionKey()
+		r.memory, r.principal, r.sessionKey = c.Memory(), c.Principal(), c.SessionKey()
 	}
 	if saved != nil {
 		r.holds = 1
@@ -108,7 +108,7 @@ func (f *Fanout) Join(s Subscriber, client string, saved map[metadata.PartitionI
 // Restore adds a subscription of a resumed session. Delivery starts at the saved positions. It returns
 // [packet.ErrNoMemory] if the memory budget or the limit on shared subscriptions is exhausted.
 func (r *Reader) Restore(s packet.Subscription, partitions []metadata.PartitionID) error {
-	if FilterOfShared(s.Filter) != "" {
+	if SharedFilter(s.Filter) != "" {
 		return r.joinShare(s, partitions)
 	}
 	sub, err := r.prepare(s, partitions)
@@ -127,9 +127,9 @@ func (r *Reader) Restored() {
 	r.restoredAt(func(p *partition) int64 { return p.log.HighWatermark() })
 }
 
-// restoredAt implements Restored. backAt returns the offset that a partition had reached when the session
+// restoredAt implements Restored. reconnectedAt returns the offset that a partition had reached when the session
 // reconnected.
-func (r *Reader) restoredAt(backAt func(*partition) int64) {
+func (r *Reader) restoredAt(reconnectedAt func(*partition) int64) {
 	r.EndRequest()
 	r.f.mu.Lock()
 	defer r.f.mu.Unlock()
@@ -143,27 +143,27 @@ func (r *Reader) restoredAt(backAt func(*partition) int64) {
 		}
 	}
 	if !r.f.c.QueueQoS0 {
-		r.skipMissedQoS0(backAt)
+		r.skipMissedQoS0(reconnectedAt)
 	}
 	r.release()
 }
 
 // skipMissedQoS0 excludes the QoS 0 deliveries that the session missed while it was offline. Fanout.mu must
 // be held.
-func (r *Reader) skipMissedQoS0(backAt func(*partition) int64) {
+func (r *Reader) skipMissedQoS0(reconnectedAt func(*partition) int64) {
 	for _, sub := range r.subscriptions {
-		for i := range sub.absent {
-			a := &sub.absent[i]
-			a.backAt = sinceNow()
+		for i := range sub.unavailable {
+			a := &sub.unavailable[i]
+			a.reconnectedAt = sinceNow()
 			if sub.Options.QoS() == 0 {
-				a.from = a.backAt
+				a.from = a.reconnectedAt
 			}
 		}
 	}
 	for _, pr := range r.partitions {
-		pr.backAt = backAt(pr.partition)
+		pr.reconnectedAt = reconnectedAt(pr.partition)
 		if !pr.isReturning { // all subscriptions have QoS 0
-			pr.next = max(pr.next, pr.backAt)
+			pr.next = max(pr.next, pr.reconnectedAt)
 		}
 	}
 }
@@ -176,10 +176,10 @@ func (r *Reader) skipMissedQoS0(backAt func(*partition) int64) {
 // It returns [ErrShapes] if the client has too many different wildcard patterns, and [packet.ErrNoMemory] if
 // the memory budget or the limit on shared subscriptions is exhausted.
 func (r *Reader) Subscribe(s packet.Subscription, partitions []metadata.PartitionID) error {
-	if !r.shapes.hasRoom(s.Filter) {
+	if !r.shapes.allows(s.Filter) {
 		return ErrShapes
 	}
-	if FilterOfShared(s.Filter) != "" {
+	if SharedFilter(s.Filter) != "" {
 		return r.joinShare(s, partitions)
 	}
 	wantsRetained := false
@@ -206,7 +206,7 @@ func (r *Reader) Subscribe(s packet.Subscription, partitions []metadata.Partitio
 	r.hold()
 	sub.wantsRetained = true
 	r.insert(sub)
-	c := sub.chooseRetained(nil)
+	c := sub.selectRetained(nil)
 	r.f.mu.Unlock()
 	sub.deliverRetained(c)
 	return nil
@@ -218,7 +218,7 @@ func (r *Reader) prepare(s packet.Subscription, partitions []metadata.PartitionI
 	partitions, logs := r.f.findLogs(r.withSaved(partitions))
 	r.refresh(partitions, logs)
 	from := r.firstOffsets(s.Filter, partitions, logs)
-	if !r.memory.Reserve(bytesOf(s.Filter)) {
+	if !r.memory.Reserve(subscriptionSize(s.Filter)) {
 		return nil, packet.ErrNoMemory
 	}
 	sub := &subscription{Subscription: s, reader: r}
@@ -231,7 +231,7 @@ func (r *Reader) prepare(s packet.Subscription, partitions []metadata.PartitionI
 		if logs[i] != nil {
 			sub.join(id, logs[i], from[i])
 		} else {
-			sub.absent = append(sub.absent, absentPartition{id: id, from: from[i]})
+			sub.unavailable = append(sub.unavailable, unavailablePartition{id: id, from: from[i]})
 		}
 	}
 	return sub, nil
@@ -284,7 +284,7 @@ func (r *Reader) insert(sub *subscription) {
 	for i := range sub.scopes {
 		r.begin(&sub.scopes[i], old, r.saved == nil)
 	}
-	r.f.seek(sub)
+	r.f.startPolling(sub)
 	r.f.tree.insert(sub)
 	r.subscriptions = append(r.subscriptions, sub)
 	r.shapes.add(sub.Filter, 1)
@@ -306,7 +306,7 @@ func (r *Reader) begin(s *scope, old *subscription, isNew bool) {
 	case s.from < s.next:
 		s.rewind()
 	}
-	if s.users == 1 { // no other subscription needs the earlier records
+	if s.refs == 1 { // no other subscription needs the earlier records
 		s.next = max(s.next, s.from)
 	}
 	r.f.attach(s.partitionReader)
@@ -353,16 +353,16 @@ func (r *Reader) remove(sub *subscription) {
 	} else {
 		r.f.tree.remove(sub)
 	}
-	r.memory.Release(bytesOf(sub.Filter))
+	r.memory.Release(subscriptionSize(sub.Filter))
 	r.shapes.add(sub.Filter, -1)
 	r.subscriptions = slices.DeleteFunc(r.subscriptions, func(s *subscription) bool { return s == sub })
 	r.retained = slices.DeleteFunc(r.retained, func(m retainedTopics) bool { return m.sub == sub })
 	r.countTopics()
-	r.f.stopSeeking(sub)
+	r.f.stopPolling(sub)
 	for _, s := range sub.scopes {
 		s.partition.removeWaiter(sub)
-		s.users--
-		if s.users == 0 {
+		s.refs--
+		if s.refs == 0 {
 			r.leave(s.partitionReader)
 		}
 	}
@@ -421,7 +421,7 @@ func (r *Reader) positions() map[metadata.PartitionID]int64 {
 	all := make(map[metadata.PartitionID]int64, max(len(r.partitions), len(r.saved)))
 	maps.Copy(all, r.saved)
 	for _, sub := range r.subscriptions {
-		for _, a := range sub.absent {
+		for _, a := range sub.unavailable {
 			if from, isKnown := all[a.id]; !isKnown || a.from > from {
 				all[a.id] = a.from
 			}
@@ -448,9 +448,9 @@ func (pr *partitionReader) position() int64 {
 func (r *Reader) SetExpiry(seconds uint32) {
 	r.f.mu.Lock()
 	defer r.f.mu.Unlock()
-	r.until = 0
+	r.expiresAt = 0
 	if seconds > 0 {
-		r.until = r.f.c.Seconds() + int64(seconds)
+		r.expiresAt = r.f.c.Seconds() + int64(seconds)
 	}
 }
 
@@ -494,7 +494,7 @@ func (pr *partitionReader) detach() {
 	}
 	if t := pr.tail.Load(); t != nil {
 		pr.next = pr.position()
-		pr.endEarly(t.p.early.end())
+		pr.stopEarly(t.p.early.end())
 		pr.tail.Store(nil)
 	}
 }

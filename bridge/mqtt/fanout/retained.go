@@ -27,10 +27,10 @@ const (
 // subscription per session holds a list at a time, since a client may have many subscriptions that match
 // every topic.
 type retainedTopics struct {
-	sub    *subscription
-	choice *choice
-	topics []string // the next topics; nil before lookUp
-	after  string   // the next lookUp starts after this topic; "" if there are no more
+	sub       *subscription
+	selection *selection
+	topics    []string // the next topics; nil before lookUp
+	after     string   // the next lookUp starts after this topic; "" if there are no more
 }
 
 // awaitIndex waits until all retained messages committed before the subscription have been indexed.
@@ -52,15 +52,15 @@ func (s *subscription) awaitIndex() {
 	}
 }
 
-// choice selects the retained messages that a new subscription receives from the index. It receives newer
+// selection selects the retained messages that a new subscription receives from the index. It receives newer
 // ones from the log.
-type choice struct {
+type selection struct {
 	below   map[metadata.PartitionID]int64 // include messages below these offsets
 	others  bool                           // include all messages from other partitions
 	renewed map[string]bool                // exclude messages on these topics
 }
 
-func (c *choice) has(m *record.Message) bool {
+func (c *selection) has(m *record.Message) bool {
 	included := c.others
 	if next, ok := c.below[m.Partition]; ok {
 		included = m.Offset < next
@@ -68,11 +68,11 @@ func (c *choice) has(m *record.Message) bool {
 	return included && !c.renewed[m.Topic]
 }
 
-// chooseRetained selects the retained messages of the partition only, or of all partitions if only is nil. It
+// selectRetained selects the retained messages of the partition only, or of all partitions if only is nil. It
 // omits partitions that are not fully indexed yet; deliverLate is called for those later. The caller must
 // have called Reader.hold and must hold Fanout.mu.
-func (s *subscription) chooseRetained(only *partition) *choice {
-	c := &choice{below: map[metadata.PartitionID]int64{}, others: only == nil, renewed: map[string]bool{}}
+func (s *subscription) selectRetained(only *partition) *selection {
+	c := &selection{below: map[metadata.PartitionID]int64{}, others: only == nil, renewed: map[string]bool{}}
 	for _, at := range s.scopes {
 		p, next := at.partition, max(at.next, at.from)
 		switch {
@@ -90,13 +90,13 @@ func (s *subscription) chooseRetained(only *partition) *choice {
 }
 
 // deliverRetained queues the selected messages for delivery and releases the reader.
-func (s *subscription) deliverRetained(c *choice) {
+func (s *subscription) deliverRetained(c *selection) {
 	r := s.reader
 	r.f.mu.Lock()
 	defer r.f.mu.Unlock()
 	defer r.release()
 	if r.find(s.Filter) == s {
-		r.retained = append(r.retained, retainedTopics{sub: s, choice: c})
+		r.retained = append(r.retained, retainedTopics{sub: s, selection: c})
 	}
 }
 
@@ -109,7 +109,7 @@ func (s *subscription) deliverLate(p *partition) {
 		return
 	}
 	r.hold()
-	c := s.chooseRetained(p)
+	c := s.selectRetained(p)
 	r.f.mu.Unlock()
 	s.deliverRetained(c)
 }
@@ -127,7 +127,7 @@ func (pr *partitionReader) repeatRetained(filter string, renewed map[string]bool
 			continue
 		}
 		if at := pr.findDelivered(x.sum); at >= 0 {
-			pr.delivered[at].again = true
+			pr.delivered[at].redeliver = true
 			renewed[x.message.Topic] = true
 		}
 	}
@@ -180,9 +180,9 @@ func (f *Fanout) nextResumed() *Reader {
 
 // deliverRetained delivers retained messages until the subscriber rejects one.
 func (r *Reader) deliverRetained() {
-	taken := false
+	accepted := false
 	for x, ok := r.nextRetained(); ok; x, ok = r.nextRetained() {
-		if m := r.f.c.Retained.Get(x.topics[0]); m != nil && x.choice.has(m) {
+		if m := r.f.c.Retained.Get(x.topics[0]); m != nil && x.selection.has(m) {
 			delivery := Delivery{QoS: min(m.QoS, x.sub.Options.QoS()), Retain: true, Retained: true, IsExact: x.sub.Filter == m.Topic}
 			if x.sub.ID != 0 {
 				delivery.IDs = []uint32{x.sub.ID}
@@ -190,12 +190,12 @@ func (r *Reader) deliverRetained() {
 			if !r.s.Deliver(m, delivery) {
 				break
 			}
-			taken = true
+			accepted = true
 		}
 		x.topics = x.topics[1:]
 		r.keepRetained(x)
 	}
-	if taken {
+	if accepted {
 		r.s.Flush()
 	}
 }
@@ -228,23 +228,23 @@ func (r *Reader) nextRetained() (x retainedTopics, ok bool) {
 // round-robin.
 type searches struct {
 	mu      sync.Mutex
-	waiting map[quota.Holder][]retainedTopics // nil while the goroutine is not running
-	turns   []quota.Holder                    // principals with pending searches; the first one is being served
+	pending map[quota.Principal][]retainedTopics // nil while the goroutine is not running
+	turns   []quota.Principal                    // principals with pending searches; the first one is being served
 }
 
 // queueSearch queues a search for the next topics of x. The reader is resumed when the search completes.
 func (f *Fanout) queueSearch(x retainedTopics) {
-	s, holder := &f.searches, x.sub.reader.holder
+	s, principal := &f.searches, x.sub.reader.principal
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.waiting == nil {
-		s.waiting = map[quota.Holder][]retainedTopics{}
+	if s.pending == nil {
+		s.pending = map[quota.Principal][]retainedTopics{}
 		f.running.Go(s.run)
 	}
-	if len(s.waiting[holder]) == 0 {
-		s.turns = append(s.turns, holder)
+	if len(s.pending[principal]) == 0 {
+		s.turns = append(s.turns, principal)
 	}
-	s.waiting[holder] = append(s.waiting[holder], x)
+	s.pending[principal] = append(s.pending[principal], x)
 }
 
 func (s *searches) run() {
@@ -263,17 +263,17 @@ func (s *searches) next(isDone bool) (x retainedTopics, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if isDone {
-		holder := s.turns[0]
-		s.turns, s.waiting[holder] = s.turns[1:], s.waiting[holder][1:]
-		if len(s.waiting[holder]) > 0 {
-			s.turns = append(s.turns, holder)
+		principal := s.turns[0]
+		s.turns, s.pending[principal] = s.turns[1:], s.pending[principal][1:]
+		if len(s.pending[principal]) > 0 {
+			s.turns = append(s.turns, principal)
 		}
 	}
 	if len(s.turns) == 0 {
-		s.waiting, s.turns = nil, nil
+		s.pending, s.turns = nil, nil
 		return x, false
 	}
-	return s.waiting[s.turns[0]][0], true
+	return s.pending[s.turns[0]][0], true
 }
 
 // lookUp fetches the next page of topics.
@@ -293,7 +293,7 @@ func (r *retainedTopics) lookUp() {
 func (r *Reader) keepRetained(x retainedTopics) {
 	r.f.mu.Lock()
 	defer r.f.mu.Unlock()
-	if len(r.retained) == 0 || r.retained[0].choice != x.choice {
+	if len(r.retained) == 0 || r.retained[0].selection != x.selection {
 		return
 	}
 	r.retained[0] = x

@@ -48,7 +48,7 @@ func (s *shapes) index(shape string) int {
 	return slices.IndexFunc(s.counts, func(c shapeCount) bool { return c.shape == shape })
 }
 
-func (s *shapes) hasRoom(filter string) bool {
+func (s *shapes) allows(filter string) bool {
 	shape := shapeOf(filter)
 	return shape == "" || s.levels+len(shape) <= shapeLevelsMax || s.index(shape) >= 0
 }

@@ -28,13 +28,13 @@ type Share struct {
 	// Guarded by positionsMu. The only lock that may be acquired under it is Fanout.resumeMu.
 	positionsMu sync.Mutex
 	positions   map[metadata.PartitionID]*sharePosition
-	away        map[string]int64 // session expiry of each offline member, by Config.Seconds; keyed by subscription.member
+	offline     map[string]int64 // session expiry of each offline member, by Config.Seconds; keyed by subscription.member
 
 	hasUnrestrictedElsewhere bool // see shareacl.go
 
 	// Written only inside change, with Fanout.mu held.
-	creator     creator
-	hasGivenWay bool // evicted: its members are disconnecting and its positions are discarded
+	creator creator
+	evicted bool // evicted: its members are disconnecting and its positions are discarded
 
 	// The most recently saved entry. Only runShares uses these fields.
 	saved       []byte // encoded; nil if none was saved
@@ -48,25 +48,25 @@ func (s *Share) Name() string { return s.name }
 
 // sharePosition is a shared subscription's position in one partition.
 type sharePosition struct {
-	reader    *Reader             // nil if this gateway does not serve the partition
-	next      int64               // offset of the next record to deliver, if reader is nil
-	backAt    int64               // like absentPartition.backAt; where the last period without any members ended
-	handovers uint64              // see partEntry
-	endedAt   time.Time           // when reading stopped; zero after release
-	open      map[int64]openState // unacknowledged records, by offset
+	reader        *Reader                 // nil if this gateway does not serve the partition
+	next          int64                   // offset of the next record to deliver, if reader is nil
+	reconnectedAt int64                   // like unavailablePartition.reconnectedAt; where the last period without any members ended
+	handovers     uint64                  // see partEntry
+	stoppedAt     time.Time               // when reading stopped; zero after release
+	unacked       map[int64]deliveryState // unacknowledged records, by offset
 }
 
-// unacknowledgedMax limits the size of sharePosition.open. New records wait while it is reached. Otherwise
+// maxUnacked limits the size of sharePosition.unacked. New records wait while it is reached. Otherwise
 // members that fail repeatedly would accumulate unacknowledged records without bound.
-const unacknowledgedMax = 1 << 16
+const maxUnacked = 1 << 16
 
-// openState is the delivery state of one record.
-type openState byte
+// deliveryState is the delivery state of one record.
+type deliveryState byte
 
 const (
-	openNone     openState = iota // acknowledged, or not delivered yet
-	openSent                      // delivered to a member that has not acknowledged it yet
-	openReturned                  // must be redelivered to another member
+	stateNone     deliveryState = iota // acknowledged, or not delivered yet
+	stateSent                          // delivered to a member that has not acknowledged it yet
+	stateReturned                      // must be redelivered to another member
 )
 
 // sizeChecker is a Subscriber for whose client some messages may be too large.
@@ -75,13 +75,13 @@ type sizeChecker interface {
 }
 
 // Deliver implements Subscriber. It offers a message to each member in turn until one accepts it.
-func (s *Share) Deliver(m *record.Message, _ Delivery) (taken bool) {
+func (s *Share) Deliver(m *record.Message, _ Delivery) (accepted bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.isFull(m) {
 		return false
 	}
-	before := s.setState(m, openSent)
+	before := s.setState(m, stateSent)
 	fits := false
 	for i := range s.members {
 		sub := s.members[(s.turn+i)%len(s.members)]
@@ -122,12 +122,12 @@ func (s *Share) Flush() {
 }
 
 // Done must be called when a member has acknowledged a message, or when its session will redeliver it.
-func (s *Share) Done(m *record.Message) { s.setState(m, openNone) }
+func (s *Share) Done(m *record.Message) { s.setState(m, stateNone) }
 
 // Return must be called when a member leaves without acknowledging a message, which is then delivered to
 // another member. Like Done, it may be called with the subscriber's lock held.
 func (s *Share) Return(m *record.Message) {
-	s.setState(m, openReturned)
+	s.setState(m, stateReturned)
 	s.f.signalShares()
 }
 
@@ -136,26 +136,26 @@ func (s *Share) isFull(m *record.Message) bool {
 	s.positionsMu.Lock()
 	defer s.positionsMu.Unlock()
 	p := s.positions[m.Partition]
-	return p != nil && len(p.open) >= unacknowledgedMax && p.open[m.Offset] == openNone
+	return p != nil && len(p.unacked) >= maxUnacked && p.unacked[m.Offset] == stateNone
 }
 
 // setState sets the state of a record and returns its previous state.
-func (s *Share) setState(m *record.Message, state openState) (before openState) {
+func (s *Share) setState(m *record.Message, state deliveryState) (before deliveryState) {
 	s.positionsMu.Lock()
 	defer s.positionsMu.Unlock()
 	p := s.positions[m.Partition]
 	if p == nil { // a QoS 0 message that is not committed yet
-		return openNone
+		return stateNone
 	}
-	before = p.open[m.Offset]
+	before = p.unacked[m.Offset]
 	switch {
-	case state == openNone:
-		delete(p.open, m.Offset)
-		if !p.endedAt.IsZero() || len(p.open) == unacknowledgedMax/2 { // new records may be waiting for capacity
+	case state == stateNone:
+		delete(p.unacked, m.Offset)
+		if !p.stoppedAt.IsZero() || len(p.unacked) == maxUnacked/2 { // new records may be waiting for capacity
 			s.f.wakeShares()
 		}
-	case state == openSent || before != openNone: // otherwise another gateway serves the partition now
-		p.open[m.Offset] = state
+	case state == stateSent || before != stateNone: // otherwise another gateway serves the partition now
+		p.unacked[m.Offset] = state
 	}
 	return before
 }
@@ -165,9 +165,9 @@ func (s *Share) resume() {
 	s.positionsMu.Lock()
 	returned := map[metadata.PartitionID][]int64{}
 	for id, p := range s.positions {
-		for offset, state := range p.open {
-			if state == openReturned && p.reader != nil {
-				p.open[offset] = openSent
+		for offset, state := range p.unacked {
+			if state == stateReturned && p.reader != nil {
+				p.unacked[offset] = stateSent
 				returned[id] = append(returned[id], offset)
 			}
 		}
@@ -178,18 +178,18 @@ func (s *Share) resume() {
 	s.positionsMu.Unlock()
 	for id, offsets := range returned {
 		slices.Sort(offsets)
-		for len(offsets) > 0 && s.deliverAgain(id, offsets[0]) {
+		for len(offsets) > 0 && s.redeliver(id, offsets[0]) {
 			offsets = offsets[1:]
 		}
 		for _, offset := range offsets { // no member has capacity, or the log is unavailable
-			s.setState(&record.Message{Partition: id, Offset: offset}, openReturned)
+			s.setState(&record.Message{Partition: id, Offset: offset}, stateReturned)
 		}
 	}
 	s.Flush()
 }
 
-// deliverAgain offers a returned record to the members. It returns false if the record must be retried later.
-func (s *Share) deliverAgain(id metadata.PartitionID, offset int64) bool {
+// redeliver offers a returned record to the members. It returns false if the record must be retried later.
+func (s *Share) redeliver(id metadata.PartitionID, offset int64) bool {
 	m, err := s.f.Find(id, offset)
 	if err != nil {
 		return false
@@ -202,9 +202,9 @@ func (s *Share) deliverAgain(id metadata.PartitionID, offset int64) bool {
 	return true
 }
 
-// FilterOfShared returns the FILTER part of a shared subscription $share/GROUP/FILTER, or "" if name is not a
+// SharedFilter returns the FILTER part of a shared subscription $share/GROUP/FILTER, or "" if name is not a
 // valid shared subscription.
-func FilterOfShared(name string) (filter string) {
+func SharedFilter(name string) (filter string) {
 	rest, isShared := strings.CutPrefix(name, packet.SharedPrefix)
 	group, filter, _ := strings.Cut(rest, "/")
 	validGroup := group != "" && !strings.ContainsAny(group, "+#")
@@ -225,25 +225,25 @@ func (r *Reader) joinShare(sub packet.Subscription, partitions []metadata.Partit
 			ends[id] = logs[i].HighWatermark()
 		}
 	}
-	if !r.memory.Reserve(bytesOf(sub.Filter)) {
+	if !r.memory.Reserve(subscriptionSize(sub.Filter)) {
 		return packet.ErrNoMemory
 	}
 	r.f.mu.Lock()
 	defer r.f.mu.Unlock()
-	by := creator{r.holder, r.client, r.f.c.Seconds()}
+	by := creator{r.principal, r.client, r.f.c.Seconds()}
 	if !r.f.admitShare(sub.Filter, by) {
-		r.memory.Release(bytesOf(sub.Filter))
+		r.memory.Release(subscriptionSize(sub.Filter))
 		return packet.ErrNoMemory
 	}
-	s := r.f.shareOf(sub.Filter, by)
+	s := r.f.getOrCreateShare(sub.Filter, by)
 	isFirst := s.isEmpty()
 	s.positionsMu.Lock()
 	for id, next := range ends {
 		if s.positions[id] == nil {
-			s.positions[id] = &sharePosition{next: next, open: map[int64]openState{}}
+			s.positions[id] = &sharePosition{next: next, unacked: map[int64]deliveryState{}}
 		}
 		if isFirst {
-			s.positions[id].backAt = next
+			s.positions[id].reconnectedAt = next
 		}
 	}
 	s.positionsMu.Unlock()
@@ -253,9 +253,9 @@ func (r *Reader) joinShare(sub packet.Subscription, partitions []metadata.Partit
 	r.shapes.add(sub.Filter, 1)
 	s.change(func() {
 		s.members = append(s.members, member)
-		s.deleteAway(member.member)
-		if s.hasGivenWay {
-			s.creator, s.hasGivenWay = by, false
+		s.clearOffline(member.member)
+		if s.evicted {
+			s.creator, s.evicted = by, false
 		}
 	})
 	if old != nil {
@@ -265,11 +265,11 @@ func (r *Reader) joinShare(sub packet.Subscription, partitions []metadata.Partit
 	return nil
 }
 
-// shareOf returns the named shared subscription, creating it if necessary. f.mu must be held.
-func (f *Fanout) shareOf(name string, by creator) *Share {
+// getOrCreateShare returns the named shared subscription, creating it if necessary. f.mu must be held.
+func (f *Fanout) getOrCreateShare(name string, by creator) *Share {
 	if f.shares[name] == nil {
-		f.shares[name] = &Share{f: f, name: name, filter: FilterOfShared(name), creator: by, flushes: map[Subscriber]struct{}{},
-			positions: map[metadata.PartitionID]*sharePosition{}, away: map[string]int64{}}
+		f.shares[name] = &Share{f: f, name: name, filter: SharedFilter(name), creator: by, flushes: map[Subscriber]struct{}{},
+			positions: map[metadata.PartitionID]*sharePosition{}, offline: map[string]int64{}}
 	}
 	return f.shares[name]
 }
@@ -279,8 +279,8 @@ func (s *Share) leave(sub *subscription) {
 	s.change(func() {
 		s.members = slices.DeleteFunc(s.members, func(m *subscription) bool { return m == sub })
 		delete(s.flushes, sub.reader.s)
-		if until := sub.reader.until; until != 0 && !s.hasGivenWay {
-			s.away[sub.member] = until
+		if until := sub.reader.expiresAt; until != 0 && !s.evicted {
+			s.offline[sub.member] = until
 		}
 	})
 	s.f.signalShares()

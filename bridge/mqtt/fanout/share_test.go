@@ -105,7 +105,7 @@ type worker struct {
 	reader *Reader
 
 	mu         sync.Mutex
-	room       int  // how many unacknowledged messages it can hold
+	capacity   int  // how many unacknowledged messages it can hold
 	hasRefused bool // it has rejected a message
 	unacked    []delivered
 }
@@ -120,7 +120,7 @@ func (w *worker) Flush() {}
 func (w *worker) Deliver(m *record.Message, delivery Delivery) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if len(w.unacked) >= w.room {
+	if len(w.unacked) >= w.capacity {
 		w.hasRefused = true
 		return false
 	}
@@ -148,7 +148,7 @@ func (w *worker) acknowledge(n int) {
 // leave disconnects the worker. Its session expires after the given number of seconds.
 func (w *worker) leave(expiry uint32) {
 	w.mu.Lock()
-	w.room = 0
+	w.capacity = 0
 	for _, d := range w.unacked {
 		d.share.Return(d.m)
 	}
@@ -220,7 +220,7 @@ func (m *shareModel) crash(i int) {
 
 func (m *shareModel) join(g *testGateway) {
 	m.clients++
-	w := &worker{g: g, id: fmt.Sprint("client-", m.clients), room: 1 + m.rng.IntN(5)}
+	w := &worker{g: g, id: fmt.Sprint("client-", m.clients), capacity: 1 + m.rng.IntN(5)}
 	w.reader = g.f.Join(w, w.id, nil)
 	if err := w.reader.Subscribe(packet.Subscription{Filter: "$share/group/a/+", Options: 1}, modelPartitionIDs); err != nil {
 		m.t.Error(err)
@@ -240,7 +240,7 @@ func (m *shareModel) step() {
 		m.sent++
 		m.logs[m.rng.IntN(len(m.logs))].commit(&batch.Record{Key: []byte("a/x"), Value: []byte(strconv.Itoa(m.sent))})
 	case n < 50:
-		if !m.mayCrash { // records are redelivered if members take longer than handoverMax during a handover
+		if !m.mayCrash { // records are redelivered if members take longer than handoverTimeout during a handover
 			m.acknowledgeAll()
 		}
 		time.Sleep(time.Duration(m.rng.IntN(3000)) * time.Millisecond)
@@ -346,8 +346,8 @@ func TestEntryWithManyMembers(t *testing.T) {
 		synctest.Wait()
 		for _, value := range m.table.values {
 			e := &shareEntry{}
-			if err := msgpack.Unmarshal(value, e); err != nil || len(e.Clients) == 0 || len(e.Away) == 0 || len(value) > 20<<10 {
-				t.Errorf("an entry of %d bytes with %d clients connected and %d offline, want some of both in 20 KiB: %v", len(value), len(e.Clients), len(e.Away), err)
+			if err := msgpack.Unmarshal(value, e); err != nil || len(e.Clients) == 0 || len(e.Offline) == 0 || len(value) > 20<<10 {
+				t.Errorf("an entry of %d bytes with %d clients connected and %d offline, want some of both in 20 KiB: %v", len(value), len(e.Clients), len(e.Offline), err)
 			}
 		}
 		for _, r := range all[500:] {
@@ -367,14 +367,14 @@ func TestReturnedMessagesAreReadOnce(t *testing.T) {
 		m.join(g)
 		m.join(g)
 		first, second := g.workers[0], g.workers[1]
-		first.room, second.room = 1000, 0
+		first.capacity, second.capacity = 1000, 0
 		time.Sleep(time.Second)
 		const messages = 300
 		for n := range messages {
 			m.logs[0].commit(&batch.Record{Key: []byte("a/x"), Value: []byte(strconv.Itoa(n))})
 		}
 		synctest.Wait()
-		second.room = 1
+		second.capacity = 1
 		before := m.logs[0].reads
 		first.leave(0)
 		for range messages {
@@ -390,7 +390,7 @@ func TestReturnedMessagesAreReadOnce(t *testing.T) {
 	})
 }
 
-// A member that acknowledges nothing receives unacknowledgedMax records, and receives the rest only after
+// A member that acknowledges nothing receives maxUnacked records, and receives the rest only after
 // acknowledging those.
 func TestUnacknowledgedIsLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -398,9 +398,9 @@ func TestUnacknowledgedIsLimited(t *testing.T) {
 		g := m.start(0)
 		m.join(g)
 		w := g.workers[0]
-		w.room = 1 << 30
+		w.capacity = 1 << 30
 		time.Sleep(time.Second)
-		const messages = unacknowledgedMax + 1000
+		const messages = maxUnacked + 1000
 		for n := range messages / 100 {
 			var records []*batch.Record
 			for i := range 100 {
@@ -409,12 +409,12 @@ func TestUnacknowledgedIsLimited(t *testing.T) {
 			m.logs[0].commit(records...)
 		}
 		time.Sleep(time.Minute)
-		if n := len(w.unacked); n != unacknowledgedMax {
-			t.Errorf("the member has %d messages, want %d", n, unacknowledgedMax)
+		if n := len(w.unacked); n != maxUnacked {
+			t.Errorf("the member has %d messages, want %d", n, maxUnacked)
 		}
-		w.acknowledge(unacknowledgedMax)
+		w.acknowledge(maxUnacked)
 		time.Sleep(time.Second)
-		w.acknowledge(unacknowledgedMax)
+		w.acknowledge(maxUnacked)
 		if want := messages / 100 * 100; len(m.acked) != want {
 			t.Errorf("%d messages were acknowledged, want %d", len(m.acked), want)
 		}
@@ -444,7 +444,7 @@ func (s *slowSite) Put(ctx context.Context, key string, value []byte) error {
 func joinSlowSite(t *testing.T) (*fakeSite, *slowSite, *Fanout, *Reader) {
 	site, f := newFakeSite(1)
 	site.commit("old")
-	site.setAbsent(0, true)
+	site.setUnavailable(0, true)
 	s := &slowSite{testSite: &testSite{newTestTable("g"), "g"}}
 	f.c.Site = s
 	r := f.Join(&inbox{}, "c", nil)
@@ -458,7 +458,7 @@ func TestFailedAttemptsWriteNothing(t *testing.T) {
 		site, s, f, r := joinSlowSite(t)
 		time.Sleep(time.Second)
 		site.logs[0].change(func() { site.logs[0].isDown = true })
-		site.setAbsent(0, false)
+		site.setUnavailable(0, false)
 		s.puts.Store(0)
 		time.Sleep(time.Minute)
 		if n := s.puts.Load(); n > 1 {
@@ -471,12 +471,12 @@ func TestFailedAttemptsWriteNothing(t *testing.T) {
 
 // The last member leaves while the table cannot be written. The gateway must record later that it no longer
 // serves the partitions, or no other gateway would ever serve them.
-func TestServiceEndsAfterFailedWrite(t *testing.T) {
+func TestStopsServingAfterFailedWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, s, f, r := joinSlowSite(t)
 		stop := make(chan struct{})
 		f.Start(stop)
-		site.setAbsent(0, false)
+		site.setUnavailable(0, false)
 		time.Sleep(time.Minute)
 		if f.Partitions() != 1 || len(maps.Collect(s.Range(""))) != 1 {
 			t.Fatal("the partition is not served")
@@ -500,10 +500,10 @@ type member struct {
 	user string
 }
 
-func (m *member) Holder() quota.Holder  { return quota.Holder{User: m.user} }
-func (m *member) Memory() packet.Budget { return uncounted{} }
-func (m *member) SessionKey() string    { return m.user }
-func (m *member) GiveWay(string)        {}
+func (m *member) Principal() quota.Principal { return quota.Principal{User: m.user} }
+func (m *member) Memory() packet.Budget      { return unlimitedBudget{} }
+func (m *member) SessionKey() string         { return m.user }
+func (m *member) Evict(string)               {}
 
 // The shared subscriptions of offline clients still count against the quota after a restart, and are evicted
 // in favor of another user's.

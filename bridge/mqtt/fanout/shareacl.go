@@ -38,18 +38,18 @@ func (r *Reader) memberName(filter string) string {
 	return r.sessionKey
 }
 
-// deleteAway removes a reconnected member from the offline set. It tries both forms of the name, since the
+// clearOffline removes a reconnected member from the offline set. It tries both forms of the name, since the
 // member's permissions may have changed. positionsMu must be held.
-func (s *Share) deleteAway(member string) {
+func (s *Share) clearOffline(member string) {
 	key := strings.TrimPrefix(member, restrictedMark)
-	delete(s.away, key)
-	delete(s.away, restrictedMark+key)
+	delete(s.offline, key)
+	delete(s.offline, restrictedMark+key)
 }
 
 // hasUnrestricted reports whether the entry has an unrestricted member that is connected or has an unexpired
 // session.
 func (e *shareEntry) hasUnrestricted(now int64) bool {
-	for member, until := range e.Away {
+	for member, until := range e.Offline {
 		if isUnrestricted(member) && until >= now {
 			return true
 		}
@@ -57,8 +57,8 @@ func (e *shareEntry) hasUnrestricted(now int64) bool {
 	return slices.ContainsFunc(e.Clients, isUnrestricted)
 }
 
-// noteUnrestricted sets hasUnrestrictedElsewhere from the entries of the other gateways.
-func (s *Share) noteUnrestricted(others map[string]*shareEntry) {
+// updateUnrestricted sets hasUnrestrictedElsewhere from the entries of the other gateways.
+func (s *Share) updateUnrestricted(others map[string]*shareEntry) {
 	found, now := false, s.f.c.Seconds()
 	for _, e := range others {
 		found = found || e.hasUnrestricted(now)
@@ -76,6 +76,6 @@ func (s *Share) waitsForUnrestricted() bool {
 	}
 	s.positionsMu.Lock()
 	defer s.positionsMu.Unlock()
-	here := shareEntry{Away: s.away}
+	here := shareEntry{Offline: s.offline}
 	return s.hasUnrestrictedElsewhere || here.hasUnrestricted(0) // Share.entry prunes the expired sessions
 }

@@ -19,30 +19,30 @@ const (
 	SiteBytesMax = 16 * sharesBytesMax
 )
 
-// uncounted is an unlimited budget for the readers of a shared subscription, whose members have already
+// unlimitedBudget is an unlimited budget for the readers of a shared subscription, whose members have already
 // reserved memory for the filter.
-type uncounted struct{}
+type unlimitedBudget struct{}
 
-func (uncounted) Reserve(int) bool { return true }
-func (uncounted) Release(int)      {}
+func (unlimitedBudget) Reserve(int) bool { return true }
+func (unlimitedBudget) Release(int)      {}
 
 // creator is the first member of a shared subscription on a gateway. The subscription is charged to its
 // principal.
 type creator struct {
-	Holder quota.Holder `msgpack:"h,omitempty"`
-	Client string       `msgpack:"c,omitempty"`
-	At     int64        `msgpack:"t,omitempty"` // by Config.Seconds
+	Principal quota.Principal `msgpack:"h,omitempty"`
+	Client    string          `msgpack:"c,omitempty"`
+	At        int64           `msgpack:"t,omitempty"` // by Config.Seconds
 }
 
 func (c creator) claim(size int) quota.Claim {
-	return quota.Claim{Holder: c.Holder, Name: c.Client, Size: int64(size), Rank: c.At}
+	return quota.Claim{Principal: c.Principal, Name: c.Client, Size: int64(size), Rank: c.At}
 }
 
 // admitShare reports whether the quota allows another member to join a shared subscription. f.mu must be
 // held.
 func (f *Fanout) admitShare(name string, by creator) bool {
 	size := len(by.Client)
-	if s := f.shares[name]; s == nil || s.hasGivenWay {
+	if s := f.shares[name]; s == nil || s.evicted {
 		size += shareBytes + len(name)
 	}
 	return f.shareLimit.Admit(by.claim(size), f.shareClaims)
@@ -54,11 +54,11 @@ func (f *Fanout) shareClaims(yield func(quota.Claim) bool) {
 	entries := f.ownEntries()
 	claim := func(name string, by creator) quota.Claim {
 		c := by.claim(shareBytes + len(name) + len(entries[name]))
-		c.End = func() { f.shareOf(name, by).giveWay() }
+		c.Evict = func() { f.getOrCreateShare(name, by).evict() }
 		return c
 	}
 	for name, s := range f.shares {
-		if !s.hasGivenWay && !yield(claim(name, s.creator)) {
+		if !s.evicted && !yield(claim(name, s.creator)) {
 			return
 		}
 	}
@@ -85,14 +85,14 @@ func (f *Fanout) ownEntries() map[string][]byte {
 	return entries
 }
 
-// giveWay disconnects the members. The subscription is removed once they have left. Fanout.mu must be held.
-func (s *Share) giveWay() {
-	s.change(func() { s.hasGivenWay = true })
+// evict disconnects the members. The subscription is removed once they have left. Fanout.mu must be held.
+func (s *Share) evict() {
+	s.change(func() { s.evicted = true })
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, m := range s.members {
 		if c, ok := m.reader.s.(Client); ok {
-			c.GiveWay("shared subscriptions")
+			c.Evict("shared subscriptions")
 		}
 	}
 	s.f.signalShares()

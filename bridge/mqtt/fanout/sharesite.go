@@ -35,12 +35,12 @@ const (
 	// saveInterval is how often the positions of shared subscriptions are saved. After a crash, another
 	// gateway redelivers records from the last saved position.
 	saveInterval = 5 * time.Second
-	// handoverMax is how long to wait for acknowledgments before handing a partition over to another gateway.
-	handoverMax = 5 * time.Second
-	// spreadTime is an upper bound on the time for an entry to propagate to all gateways.
-	spreadTime = 200 * time.Millisecond
-	// openMax limits the unacknowledged records in an entry, since Site accepts values only up to 64 KiB.
-	openMax = 4096
+	// handoverTimeout is how long to wait for acknowledgments before handing a partition over to another gateway.
+	handoverTimeout = 5 * time.Second
+	// propagationDelay is an upper bound on the time for an entry to propagate to all gateways.
+	propagationDelay = 200 * time.Millisecond
+	// maxUnackedPerEntry limits the unacknowledged records in an entry, since Site accepts values only up to 64 KiB.
+	maxUnackedPerEntry = 4096
 	// clientBytesMax limits the size of each of an entry's client lists, connected and offline.
 	clientBytesMax = 8 << 10
 )
@@ -48,11 +48,11 @@ const (
 // shareEntry is an entry in Site. It holds one gateway's members of a shared subscription, and its positions.
 type shareEntry struct {
 	Clients []string         `msgpack:"c,omitempty"` // connected members; see firstClients
-	Away    map[string]int64 `msgpack:"a,omitempty"` // offline members and their session expiry, by Config.Seconds
+	Offline map[string]int64 `msgpack:"a,omitempty"` // offline members and their session expiry, by Config.Seconds
 	Parts   []partEntry      `msgpack:"p,omitempty"`
 	Creator creator          `msgpack:"b,omitempty"`
 
-	isGivenUp bool // delete the entry once it is unused, even if other gateways have members
+	evicted bool // delete the entry once it is unused, even if other gateways have members
 }
 
 // partEntry holds the position of a shared subscription in one partition.
@@ -61,7 +61,7 @@ type partEntry struct {
 	Partition int32   `msgpack:"p"`
 	Handovers uint64  `msgpack:"t,omitempty"` // incremented by each gateway that takes over; 0 if nothing has been read yet
 	Next      int64   `msgpack:"n"`           // the first undelivered record
-	Open      []int64 `msgpack:"o,omitempty"` // unacknowledged records below Next
+	Unacked   []int64 `msgpack:"o,omitempty"` // unacknowledged records below Next
 	Serves    bool    `msgpack:"r,omitempty"` // the gateway serves the partition
 }
 
@@ -112,7 +112,7 @@ func (f *Fanout) runShares() {
 		case <-stop: // the members are about to leave
 			stop = nil
 		}
-		if !f.endFormerService() && stop != nil {
+		if !f.releasePreviousProcess() && stop != nil {
 			continue
 		}
 		hasMembers, isSaved := f.updateShares()
@@ -120,9 +120,9 @@ func (f *Fanout) runShares() {
 	}
 }
 
-// updatesMax is the number of shared subscriptions that are updated concurrently. Their entries are committed
+// maxConcurrentUpdates is the number of shared subscriptions that are updated concurrently. Their entries are committed
 // together, so a new subscription does not have to wait for a separate commit for each of the others.
-const updatesMax = 256
+const maxConcurrentUpdates = 256
 
 // updateShares updates all shared subscriptions. It reports whether any of them has local members, and
 // whether all entries were saved.
@@ -132,7 +132,7 @@ func (f *Fanout) updateShares() (hasMembers, isSaved bool) {
 	f.mu.RUnlock()
 	var anyMembers, anyUnsaved atomic.Bool
 	var updates errgroup.Group
-	updates.SetLimit(updatesMax)
+	updates.SetLimit(maxConcurrentUpdates)
 	for _, s := range shares {
 		updates.Go(func() error {
 			hasMembers, isSaved := s.update()
@@ -156,9 +156,9 @@ func (f *Fanout) Start(stop <-chan struct{}) {
 	}
 }
 
-// endFormerService clears the connected members and served partitions that this gateway's previous process
+// releasePreviousProcess clears the connected members and served partitions that this gateway's previous process
 // left in its entries. It returns false if it must be retried.
-func (f *Fanout) endFormerService() bool {
+func (f *Fanout) releasePreviousProcess() bool {
 	if f.c.Site == nil || f.isStarted {
 		return true
 	}
@@ -168,7 +168,7 @@ func (f *Fanout) endFormerService() bool {
 		if msgpack.Unmarshal(value, e) != nil || len(e.Clients) == 0 && !e.serves() {
 			continue
 		}
-		e.endService()
+		e.stopServing()
 		if !old.put(self, e.encode()) {
 			return false
 		}
@@ -181,8 +181,8 @@ func (e *shareEntry) serves() bool {
 	return slices.ContainsFunc(e.Parts, func(p partEntry) bool { return p.Serves })
 }
 
-// endService updates the entry to show no connected members and no served partitions.
-func (e *shareEntry) endService() {
+// stopServing updates the entry to show no connected members and no served partitions.
+func (e *shareEntry) stopServing() {
 	e.Clients = nil
 	for i := range e.Parts {
 		e.Parts[i].Serves = false
@@ -212,24 +212,24 @@ func (f *Fanout) endSharing() bool {
 func (s *Share) update() (hasMembers, isSaved bool) {
 	clients := s.clients()
 	others := s.others()
-	s.noteUnrestricted(others)
+	s.updateUnrestricted(others)
 	s.positionsMu.Lock()
 	positions := maps.Clone(s.positions)
 	s.positionsMu.Unlock()
 	for id, p := range positions {
 		if isServed(id, others) { // members were connected elsewhere, so the subscription was not offline before the first local one joined
 			s.positionsMu.Lock()
-			p.backAt = 0
+			p.reconnectedAt = 0
 			s.positionsMu.Unlock()
 		}
 		mustServe := len(clients) > 0 && s.isAnnounced() && s.mustServe(id, clients, others)
 		if p.reader != nil && !mustServe {
 			s.stop(id, p)
 		}
-		if p.reader == nil && !p.endedAt.IsZero() {
+		if p.reader == nil && !p.stoppedAt.IsZero() {
 			s.release(p, s.isEmpty()) // not len(clients), because a client that has joined since may hold messages
 		}
-		if p.reader == nil && mustServe && p.endedAt.IsZero() {
+		if p.reader == nil && mustServe && p.stoppedAt.IsZero() {
 			s.serve(id, p, others)
 		}
 	}
@@ -275,7 +275,7 @@ func (s *Share) others() map[string]*shareEntry {
 			continue
 		}
 		if gateway == self || !slices.Contains(alive, gateway) {
-			e.endService()
+			e.stopServing()
 		}
 		if gateway == self { // save will replace the entry
 			s.restore(e)
@@ -290,7 +290,7 @@ func (s *Share) others() map[string]*shareEntry {
 func (s *Share) restore(e *shareEntry) {
 	s.positionsMu.Lock()
 	defer s.positionsMu.Unlock()
-	maps.Copy(s.away, e.Away)
+	maps.Copy(s.offline, e.Offline)
 	for id, p := range s.positions {
 		p.continueFrom(e.find(id))
 	}
@@ -305,7 +305,7 @@ func (s *Share) isAnnounced() bool {
 	if _, alive := s.f.c.Site.Gateways(); len(alive) < 2 {
 		return true
 	}
-	return s.savedEntry != nil && len(s.savedEntry.Clients) > 0 && time.Since(s.announcedAt) >= spreadTime
+	return s.savedEntry != nil && len(s.savedEntry.Clients) > 0 && time.Since(s.announcedAt) >= propagationDelay
 }
 
 // mustServe reports whether this gateway should serve a partition. It uses rendezvous hashing, so all
@@ -357,13 +357,13 @@ func (s *Share) serve(id metadata.PartitionID, p *sharePosition, others map[stri
 		return
 	}
 	s.positionsMu.Lock()
-	backAt := p.backAt
+	reconnectedAt := p.reconnectedAt
 	s.positionsMu.Unlock()
-	if backAt, err = firstOffset(log, backAt); err != nil {
+	if reconnectedAt, err = firstOffset(log, reconnectedAt); err != nil {
 		return
 	}
 	r := s.f.Join(s, "", map[metadata.PartitionID]int64{id: next})
-	r.memory = uncounted{}
+	r.memory = unlimitedBudget{}
 	if err := r.Restore(packet.Subscription{Filter: s.filter, Options: 2}, []metadata.PartitionID{id}); err != nil {
 		s.f.c.Logger.Warn("mqtt: a shared subscription cannot read a partition", "subscription", s.name, "partition", id.String(), "error", err)
 		return
@@ -372,7 +372,7 @@ func (s *Share) serve(id metadata.PartitionID, p *sharePosition, others map[stri
 	p.reader = r
 	p.handovers++ // only on success, since every handover is written to the table
 	s.positionsMu.Unlock()
-	r.restoredAt(func(*partition) int64 { return backAt })
+	r.restoredAt(func(*partition) int64 { return reconnectedAt })
 }
 
 // stop stops reading a partition.
@@ -380,7 +380,7 @@ func (s *Share) stop(id metadata.PartitionID, p *sharePosition) {
 	next := p.reader.end()[id]
 	s.positionsMu.Lock()
 	defer s.positionsMu.Unlock()
-	p.reader, p.next, p.endedAt = nil, next, time.Now()
+	p.reader, p.next, p.stoppedAt = nil, next, time.Now()
 }
 
 // takeOver adopts the position of the gateway that last served a partition, and returns the next offset.
@@ -403,41 +403,41 @@ func (p *sharePosition) continueFrom(x *partEntry) {
 		return
 	}
 	p.handovers, p.next = x.Handovers, x.Next
-	clear(p.open)
-	for _, offset := range x.Open {
-		p.open[offset] = openReturned
+	clear(p.unacked)
+	for _, offset := range x.Unacked {
+		p.unacked[offset] = stateReturned
 	}
 }
 
-// release lets another gateway serve a partition once all messages are acknowledged, or after handoverMax.
+// release lets another gateway serve a partition once all messages are acknowledged, or after handoverTimeout.
 // The other gateway redelivers any unacknowledged messages.
 func (s *Share) release(p *sharePosition, isEmpty bool) {
 	s.positionsMu.Lock()
 	defer s.positionsMu.Unlock()
-	for _, state := range p.open {
-		if state == openSent && !isEmpty && time.Since(p.endedAt) < handoverMax {
+	for _, state := range p.unacked {
+		if state == stateSent && !isEmpty && time.Since(p.stoppedAt) < handoverTimeout {
 			return
 		}
 	}
-	for offset := range p.open {
-		p.open[offset] = openReturned
+	for offset := range p.unacked {
+		p.unacked[offset] = stateReturned
 	}
-	p.endedAt = time.Time{}
+	p.stoppedAt = time.Time{}
 }
 
 // entry builds this gateway's current entry.
 func (s *Share) entry(positions map[metadata.PartitionID]*sharePosition, others map[string]*shareEntry) *shareEntry {
 	e := &shareEntry{}
 	for id, p := range positions {
-		x := partEntry{Stream: id.Stream, Partition: id.Partition, Next: p.next, Handovers: p.handovers, Serves: p.reader != nil || !p.endedAt.IsZero()}
+		x := partEntry{Stream: id.Stream, Partition: id.Partition, Next: p.next, Handovers: p.handovers, Serves: p.reader != nil || !p.stoppedAt.IsZero()}
 		if p.reader != nil {
 			x.Next = p.reader.Positions()[id]
 		}
 		s.positionsMu.Lock()
-		x.Open = slices.Sorted(maps.Keys(p.open))
+		x.Unacked = slices.Sorted(maps.Keys(p.unacked))
 		s.positionsMu.Unlock()
-		if len(x.Open) > openMax/len(positions) { // too many to list, so redeliver everything from the first one on
-			x.Next, x.Open = x.Open[0], nil
+		if len(x.Unacked) > maxUnackedPerEntry/len(positions) { // too many to list, so redeliver everything from the first one on
+			x.Next, x.Unacked = x.Unacked[0], nil
 		}
 		e.Parts = append(e.Parts, x)
 	}
@@ -449,28 +449,28 @@ func (s *Share) entry(positions map[metadata.PartitionID]*sharePosition, others 
 		e.Clients = firstClients(s.clientsLocked())
 		for _, other := range others {
 			for _, client := range other.Clients {
-				s.deleteAway(client)
+				s.clearOffline(client)
 			}
 		}
-		maps.DeleteFunc(s.away, func(_ string, until int64) bool { return until < now })
-		if s.hasGivenWay {
-			clear(s.away)
-			e.isGivenUp = true
+		maps.DeleteFunc(s.offline, func(_ string, until int64) bool { return until < now })
+		if s.evicted {
+			clear(s.offline)
+			e.evicted = true
 		}
-		e.Creator, e.Away = s.creator, map[string]int64{}
-		for _, client := range firstClients(slices.SortedFunc(maps.Keys(s.away), s.compareAway)) {
-			e.Away[client] = s.away[client]
+		e.Creator, e.Offline = s.creator, map[string]int64{}
+		for _, client := range firstClients(slices.SortedFunc(maps.Keys(s.offline), s.compareOffline)) {
+			e.Offline[client] = s.offline[client]
 		}
 	})
 	return e
 }
 
-// compareAway orders offline clients: unrestricted ones first, then by latest session expiry.
-func (s *Share) compareAway(a, b string) int {
+// compareOffline orders offline clients: unrestricted ones first, then by latest session expiry.
+func (s *Share) compareOffline(a, b string) int {
 	if isUnrestricted(a) != isUnrestricted(b) {
 		return cmp.Compare(a, b)
 	}
-	return cmp.Or(cmp.Compare(s.away[b], s.away[a]), cmp.Compare(a, b))
+	return cmp.Or(cmp.Compare(s.offline[b], s.offline[a]), cmp.Compare(a, b))
 }
 
 // firstClients returns as many clients as fit in an entry. The list need not be complete, since one client is
@@ -487,7 +487,9 @@ func firstClients(all []string) []string {
 }
 
 // isUnused reports whether the entry has no members, connected or offline, and serves no partition.
-func (e *shareEntry) isUnused() bool { return len(e.Clients) == 0 && len(e.Away) == 0 && !e.serves() }
+func (e *shareEntry) isUnused() bool {
+	return len(e.Clients) == 0 && len(e.Offline) == 0 && !e.serves()
+}
 
 // save writes the entry to the table if it has changed, and returns false if the write fails. It removes a
 // subscription that no longer belongs to any session.
@@ -495,16 +497,16 @@ func (s *Share) save(e *shareEntry, others map[string]*shareEntry) (isSaved bool
 	if s.f.c.Site != nil {
 		value := e.encode()
 		self, _ := s.f.c.Site.Gateways()
-		isOver := e.isUnused()
+		unusedEverywhere := e.isUnused()
 		for _, other := range others {
-			isOver = isOver && other.isUnused()
+			unusedEverywhere = unusedEverywhere && other.isUnused()
 		}
-		if isOver {
+		if unusedEverywhere {
 			for gateway := range others {
 				s.put(gateway, nil)
 			}
 		}
-		if isOver || e.isGivenUp && e.isUnused() {
+		if unusedEverywhere || e.evicted && e.isUnused() {
 			value = nil
 		}
 		if s.isDue(e, value) {
@@ -513,7 +515,7 @@ func (s *Share) save(e *shareEntry, others map[string]*shareEntry) (isSaved bool
 			}
 			if len(e.Clients) > 0 && (s.savedEntry == nil || len(s.savedEntry.Clients) == 0) {
 				s.announcedAt = time.Now()
-				time.AfterFunc(spreadTime, s.f.wakeShares)
+				time.AfterFunc(propagationDelay, s.f.wakeShares)
 			}
 			s.saved, s.savedAt, s.savedEntry = append([]byte{}, value...), time.Now(), e
 		}
@@ -522,7 +524,7 @@ func (s *Share) save(e *shareEntry, others map[string]*shareEntry) (isSaved bool
 		s.f.mu.Lock()
 		defer s.f.mu.Unlock()
 		s.change(func() {
-			if len(s.members)+len(s.away) == 0 {
+			if len(s.members)+len(s.offline) == 0 {
 				delete(s.f.shares, s.name)
 			}
 		})
@@ -543,7 +545,7 @@ func (s *Share) isDue(e *shareEntry, value []byte) bool {
 		return true
 	}
 	old := s.savedEntry
-	membersChanged := !slices.Equal(e.Clients, old.Clients) || !maps.Equal(e.Away, old.Away)
+	membersChanged := !slices.Equal(e.Clients, old.Clients) || !maps.Equal(e.Offline, old.Offline)
 	sameAssignment := func(a, b partEntry) bool { return a.Serves == b.Serves && a.Handovers == b.Handovers }
 	return membersChanged || !slices.EqualFunc(e.Parts, old.Parts, sameAssignment)
 }

@@ -18,8 +18,8 @@ import (
 
 // Bounds of the backoff between attempts to read a log after an error.
 const (
-	pauseMin = 100 * time.Millisecond
-	pauseMax = 5 * time.Second
+	minBackoff = 100 * time.Millisecond
+	maxBackoff = 5 * time.Second
 )
 
 // tail reads one partition sequentially and offers the records to its members.
@@ -55,7 +55,7 @@ func (t *tail) runLive() {
 	moved, unwatch := t.p.log.Watch()
 	defer unwatch()
 	defer t.dropUnstored()
-	pause := retry.Backoff{Min: pauseMin, Max: pauseMax}
+	backoff := retry.Backoff{Min: minBackoff, Max: maxBackoff}
 	for !t.p.isClosed() {
 		t.offerEarly()
 		unstoredDue := t.offerUnstored()
@@ -69,12 +69,12 @@ func (t *tail) runLive() {
 			continue
 		}
 		if err := t.readNext(); err == nil {
-			pause.Reset()
-			t.endWaits()
+			backoff.Reset()
+			t.wakeWaiters()
 			continue
 		}
 		select {
-		case <-time.After(pause.Next()):
+		case <-time.After(backoff.Next()):
 		case <-t.p.done:
 		}
 	}
@@ -98,7 +98,7 @@ func (t *tail) readNext() error {
 		err = errNoRecords
 		fallthrough
 	case err != nil:
-		t.f.warnWaiting(t.p.id, fmt.Errorf("offset %d: %w", next, err))
+		t.f.warnUnavailable(t.p.id, fmt.Errorf("offset %d: %w", next, err))
 		return err
 	}
 	return nil
@@ -185,10 +185,10 @@ func (t *tail) offerRecord(r *batch.Record) {
 	for _, sub := range t.matched {
 		t.addMatch(sub, m)
 	}
-	isUnconfirmed := record.IsUnconfirmed(r)
-	if isUnconfirmed {
-		sum := sumOf(r.Value, topic, r.Timestamp)
-		t.dropDelivered(sum, t == t.p.live && t.p.early.noteRecord(sum))
+	qos0 := record.IsQoS0(r)
+	if qos0 {
+		sum := checksum(r.Value, topic, r.Timestamp)
+		t.dropDelivered(sum, t == t.p.live && t.p.early.markRead(sum))
 		if t.f.superseded.has(sum) {
 			t.clearOffers()
 		}
@@ -197,7 +197,7 @@ func (t *tail) offerRecord(r *batch.Record) {
 		t.deliver(&t.offers[i], m)
 	}
 	t.clearOffers()
-	if isUnconfirmed && t == t.p.live {
+	if qos0 && t == t.p.live {
 		t.startEarly()
 	}
 }
@@ -208,7 +208,7 @@ func (t *tail) addMatch(sub *subscription, m *record.Message) {
 	if s == nil || s.tail.Load() != t || m.Offset < max(s.next, s.from) {
 		return
 	}
-	if m.Offset < s.backAt && min(m.QoS, sub.Options.QoS()) == 0 { // see Config.QueueQoS0
+	if m.Offset < s.reconnectedAt && min(m.QoS, sub.Options.QoS()) == 0 { // see Config.QueueQoS0
 		return
 	}
 	t.addOffer(s.partitionReader, sub, m)
@@ -234,13 +234,13 @@ func (t *tail) deliver(o *offer, m *record.Message) {
 	}
 	if !o.reader.s.Deliver(m, o.delivery) {
 		o.next = m.Offset
-		o.endEarly(t.p.early.end())
+		o.stopEarly(t.p.early.end())
 		o.tail.Store(nil)
 		t.wasRefused = true
 		return
 	}
 	o.next = m.Offset + 1
-	t.noteFlush(o.reader.s)
+	t.markForFlush(o.reader.s)
 }
 
 // clearOffers removes the references to the current record.
@@ -250,7 +250,7 @@ func (t *tail) clearOffers() {
 	t.offers = t.offers[:0]
 }
 
-func (t *tail) noteFlush(s Subscriber) {
+func (t *tail) markForFlush(s Subscriber) {
 	if t.flushes == nil {
 		t.flushes = map[Subscriber]struct{}{}
 	}

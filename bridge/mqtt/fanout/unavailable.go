@@ -13,26 +13,26 @@ import (
 )
 
 const (
-	seekInterval = time.Second // between attempts to open unavailable partitions
+	pollInterval = time.Second // between attempts to open unavailable partitions
 )
 
-// absentPartition is a partition that a subscription may match but that cannot currently be read. The
+// unavailablePartition is a partition that a subscription may match but that cannot currently be read. The
 // subscription receives its records as soon as it becomes readable.
-type absentPartition struct {
+type unavailablePartition struct {
 	id metadata.PartitionID
 	// from is the subscription's first offset. If the offset is not known yet, from is the negated Unix time
 	// of the first record. Of two subscriptions, the one with the larger value starts earlier. An offset also
 	// counts as earlier than any time, since only sessions that were offline have offsets here.
 	from int64
-	// backAt is the value for partitionReader.backAt. It is either 0 or a time, encoded as in from.
-	backAt int64
+	// reconnectedAt is the value for partitionReader.reconnectedAt. It is either 0 or a time, encoded as in from.
+	reconnectedAt int64
 }
 
-// sinceNow returns the absentPartition.from value that selects records published from now on.
+// sinceNow returns the unavailablePartition.from value that selects records published from now on.
 func sinceNow() int64 { return min(-1, -time.Now().Unix()) }
 
-// seeker polls unavailable partitions until they can be read. It is guarded by Fanout.mu.
-type seeker struct {
+// poller polls unavailable partitions until they can be read. It is guarded by Fanout.mu.
+type poller struct {
 	subscriptions map[*subscription]struct{} // subscriptions with unavailable partitions
 	timer         *time.Timer                // nil if no partition is unavailable
 }
@@ -58,19 +58,19 @@ func (f *Fanout) findLogs(ids []metadata.PartitionID) (exist []metadata.Partitio
 		}
 		if errs[i] != nil {
 			all[i] = nil
-			f.warnWaiting(id, errs[i])
+			f.warnUnavailable(id, errs[i])
 		}
 		exist, logs = append(exist, id), append(logs, all[i])
 	}
 	return exist, logs
 }
 
-// warnWaiting logs that a partition is unavailable. The log is rate-limited per partition.
-func (f *Fanout) warnWaiting(id metadata.PartitionID, err error) {
+// warnUnavailable logs that a partition is unavailable. The log is rate-limited per partition.
+func (f *Fanout) warnUnavailable(id metadata.PartitionID, err error) {
 	f.limiter.Log(id.String(), slog.LevelWarn, "mqtt: subscribers are waiting for an unavailable partition", "partition", id.String(), "error", err)
 }
 
-// firstOffsets returns where a new subscription starts in each partition, encoded as in absentPartition.from.
+// firstOffsets returns where a new subscription starts in each partition, encoded as in unavailablePartition.from.
 // If the reader already has a subscription with the same filter that is waiting for the partition, both start
 // at the same place. A session that was offline receives all records of any partitions that were added in the
 // meantime.
@@ -78,7 +78,7 @@ func (r *Reader) firstOffsets(filter string, ids []metadata.PartitionID, logs []
 	r.f.mu.RLock()
 	saved, old := r.saved, map[metadata.PartitionID]int64{}
 	if sub := r.find(filter); sub != nil {
-		for _, a := range sub.absent {
+		for _, a := range sub.unavailable {
 			old[a.id] = a.from
 		}
 	}
@@ -111,7 +111,7 @@ func (r *Reader) firstOffsets(filter string, ids []metadata.PartitionID, logs []
 	return all
 }
 
-// firstOffset resolves an absentPartition.from value to an offset.
+// firstOffset resolves an unavailablePartition.from value to an offset.
 func firstOffset(log Log, from int64) (int64, error) {
 	if from >= 0 {
 		return from, nil
@@ -157,7 +157,7 @@ func (r *Reader) withSaved(partitions []metadata.PartitionID) []metadata.Partiti
 // join adds a partition to the subscription. Fanout.mu must be held.
 func (s *subscription) join(id metadata.PartitionID, log Log, from int64) *scope {
 	pr := s.reader.partitionReader(id, log, from)
-	pr.users++
+	pr.refs++
 	s.scopes = append(s.scopes, scope{pr, from})
 	return &s.scopes[len(s.scopes)-1]
 }
@@ -165,7 +165,7 @@ func (s *subscription) join(id metadata.PartitionID, log Log, from int64) *scope
 // waitsFor reports whether the subscription is waiting for a partition to become available. s may be nil.
 // Fanout.mu must be held.
 func (s *subscription) waitsFor(id metadata.PartitionID) bool {
-	return s != nil && slices.ContainsFunc(s.absent, func(a absentPartition) bool { return a.id == id })
+	return s != nil && slices.ContainsFunc(s.unavailable, func(a unavailablePartition) bool { return a.id == id })
 }
 
 // rewind moves the reader back to the first offset of a subscription that had to wait for the partition. The
@@ -179,25 +179,25 @@ func (s *scope) rewind() {
 	s.next = s.from
 }
 
-// seek starts polling a subscription's unavailable partitions. f.mu must be held.
-func (f *Fanout) seek(sub *subscription) {
-	if len(sub.absent) == 0 {
+// startPolling starts polling a subscription's unavailable partitions. f.mu must be held.
+func (f *Fanout) startPolling(sub *subscription) {
+	if len(sub.unavailable) == 0 {
 		return
 	}
-	if f.seeker.subscriptions == nil {
-		f.seeker.subscriptions = map[*subscription]struct{}{}
+	if f.poller.subscriptions == nil {
+		f.poller.subscriptions = map[*subscription]struct{}{}
 	}
-	f.seeker.subscriptions[sub] = struct{}{}
-	if f.seeker.timer == nil {
-		f.seeker.timer = time.AfterFunc(seekInterval, f.findAbsent)
+	f.poller.subscriptions[sub] = struct{}{}
+	if f.poller.timer == nil {
+		f.poller.timer = time.AfterFunc(pollInterval, f.pollUnavailable)
 	}
 }
 
-// stopSeeking stops polling a subscription's unavailable partitions. f.mu must be held.
-func (f *Fanout) stopSeeking(sub *subscription) {
-	delete(f.seeker.subscriptions, sub)
-	if f.seeker.timer != nil && len(f.seeker.subscriptions) == 0 && f.seeker.timer.Stop() { // if Stop fails, findAbsent is already running
-		f.seeker.timer = nil
+// stopPolling stops polling a subscription's unavailable partitions. f.mu must be held.
+func (f *Fanout) stopPolling(sub *subscription) {
+	delete(f.poller.subscriptions, sub)
+	if f.poller.timer != nil && len(f.poller.subscriptions) == 0 && f.poller.timer.Stop() { // if Stop fails, pollUnavailable is already running
+		f.poller.timer = nil
 	}
 }
 
@@ -210,13 +210,13 @@ func (s *subscription) renewRetained(p *partition) {
 	}
 }
 
-// findAbsent retries the unavailable partitions, and adds those that can now be read to their subscriptions.
-func (f *Fanout) findAbsent() {
+// pollUnavailable retries the unavailable partitions, and adds those that can now be read to their subscriptions.
+func (f *Fanout) pollUnavailable() {
 	logs := map[metadata.PartitionID]Log{}
-	starts := map[absentPartition]absentPartition{} // the partitions that are readable again, with times resolved to offsets
+	starts := map[unavailablePartition]unavailablePartition{} // the partitions that are readable again, with times resolved to offsets
 	f.mu.RLock()
-	for sub := range f.seeker.subscriptions {
-		for _, a := range sub.absent {
+	for sub := range f.poller.subscriptions {
+		for _, a := range sub.unavailable {
 			starts[a] = a
 		}
 	}
@@ -232,32 +232,32 @@ func (f *Fanout) findAbsent() {
 			logs[a.id] = log
 		}
 		from, fromErr := firstOffset(log, a.from)
-		backAt, backErr := firstOffset(log, a.backAt)
-		if fromErr != nil || backErr != nil {
+		reconnectedAt, reconnectErr := firstOffset(log, a.reconnectedAt)
+		if fromErr != nil || reconnectErr != nil {
 			delete(starts, a)
 			continue
 		}
-		starts[a] = absentPartition{a.id, from, backAt}
+		starts[a] = unavailablePartition{a.id, from, reconnectedAt}
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for sub := range f.seeker.subscriptions {
-		sub.absent = slices.DeleteFunc(sub.absent, func(a absentPartition) bool {
+	for sub := range f.poller.subscriptions {
+		sub.unavailable = slices.DeleteFunc(sub.unavailable, func(a unavailablePartition) bool {
 			start, isFound := starts[a]
 			if isFound {
 				s := sub.join(a.id, logs[a.id], start.from)
-				s.backAt = max(s.backAt, start.backAt)
+				s.reconnectedAt = max(s.reconnectedAt, start.reconnectedAt)
 				sub.reader.begin(s, nil, false)
 				sub.renewRetained(s.partition)
 			}
 			return isFound
 		})
-		if len(sub.absent) == 0 {
-			delete(f.seeker.subscriptions, sub)
+		if len(sub.unavailable) == 0 {
+			delete(f.poller.subscriptions, sub)
 		}
 	}
-	f.seeker.timer = nil
-	for sub := range f.seeker.subscriptions {
-		f.seek(sub)
+	f.poller.timer = nil
+	for sub := range f.poller.subscriptions {
+		f.startPolling(sub)
 	}
 }

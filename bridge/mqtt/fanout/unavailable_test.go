@@ -53,9 +53,9 @@ func (i *inbox) wantPayloads(t *testing.T, event string, payloads ...string) {
 
 // fakeSite holds the logs of all partitions. Individual partitions can be made unavailable.
 type fakeSite struct {
-	mu     sync.Mutex
-	logs   []*testLog   // by partition
-	absent map[int]bool // partitions that no gateway can read
+	mu          sync.Mutex
+	logs        []*testLog   // by partition
+	unavailable map[int]bool // partitions that no gateway can read
 }
 
 func (site *fakeSite) find(id metadata.PartitionID) (Log, error) {
@@ -64,17 +64,17 @@ func (site *fakeSite) find(id metadata.PartitionID) (Log, error) {
 	switch n := int(id.Partition); {
 	case id.Stream != "s" || n >= len(site.logs):
 		return nil, segstore.ErrUnknownStream
-	case site.absent[n]:
+	case site.unavailable[n]:
 		return nil, errDown
 	default:
 		return site.logs[n], nil
 	}
 }
 
-func (site *fakeSite) setAbsent(n int, absent bool) {
+func (site *fakeSite) setUnavailable(n int, unavailable bool) {
 	site.mu.Lock()
 	defer site.mu.Unlock()
-	site.absent[n] = absent
+	site.unavailable[n] = unavailable
 }
 
 func (site *fakeSite) partitions() (ids []metadata.PartitionID) {
@@ -92,7 +92,7 @@ func (site *fakeSite) commit(payload string) {
 }
 
 func newFakeSite(partitions int) (*fakeSite, *Fanout) {
-	site := &fakeSite{absent: map[int]bool{}}
+	site := &fakeSite{unavailable: map[int]bool{}}
 	for range partitions {
 		site.logs = append(site.logs, newTestLog())
 	}
@@ -121,7 +121,7 @@ func restore(t *testing.T, f *Fanout, b *inbox, saved map[metadata.PartitionID]i
 
 // A client subscribes while a partition is unavailable. Once the partition is back, the client receives all
 // of its messages since the subscription, even if the client was offline in between.
-func TestAbsentPartitions(t *testing.T) {
+func TestUnavailablePartitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, f := newFakeSite(2)
 		all := packet.Subscription{Filter: "#", Options: 1}
@@ -129,7 +129,7 @@ func TestAbsentPartitions(t *testing.T) {
 			site.commit(fmt.Sprint("old", n))
 			time.Sleep(time.Second)
 		}
-		site.setAbsent(1, true)
+		site.setUnavailable(1, true)
 		b := &inbox{}
 		r := f.Join(b, "c", nil)
 		mustSubscribe(t, r, all, site.partitions())
@@ -142,7 +142,7 @@ func TestAbsentPartitions(t *testing.T) {
 		r.Leave()
 
 		r = restore(t, f, b, saved, site.partitions(), all)
-		site.setAbsent(1, false)
+		site.setUnavailable(1, false)
 		b.wantPayloads(t, "partition 1 is available", "first1")
 		site.commit("second")
 		b.wantPayloads(t, "all are available", "second0", "second1")
@@ -150,11 +150,11 @@ func TestAbsentPartitions(t *testing.T) {
 		r.Leave()
 
 		site.commit("missed")
-		site.setAbsent(1, true)
+		site.setUnavailable(1, true)
 		r = restore(t, f, b, saved, site.partitions(), all)
 		b.wantPayloads(t, "partition 1 is unavailable again", "missed0")
 		site.commit("third")
-		site.setAbsent(1, false)
+		site.setUnavailable(1, false)
 		b.wantPayloads(t, "partition 1 is available again", "missed1", "third0", "third1")
 		r.Leave()
 		f.Wait()
@@ -163,7 +163,7 @@ func TestAbsentPartitions(t *testing.T) {
 
 // The routes change while a session is offline. It receives its messages both from partitions that were added
 // and from those that no route uses anymore.
-func TestPartitionsChangeWhileAway(t *testing.T) {
+func TestPartitionsChangeWhileOffline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, f := newFakeSite(1)
 		all := packet.Subscription{Filter: "a/b", Options: 1}
@@ -187,11 +187,11 @@ func TestPartitionsChangeWhileAway(t *testing.T) {
 
 // While a partition is unavailable, a client subscribes to the same filter several times, as most clients do
 // when they reconnect. It receives all messages since the first subscription.
-func TestSubscribeAgainWhileAbsent(t *testing.T) {
+func TestResubscribeWhileUnavailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for n := range 8 { // the order in which subscriptions find their partition is random
 			site, f := newFakeSite(1)
-			site.setAbsent(0, true)
+			site.setUnavailable(0, true)
 			b := &inbox{}
 			r := f.Join(b, "c", nil)
 			subscribe := func(filter string) {
@@ -209,7 +209,7 @@ func TestSubscribeAgainWhileAbsent(t *testing.T) {
 				r.Leave()
 				r = restore(t, f, b, saved, site.partitions(), all...)
 			}
-			site.setAbsent(0, false)
+			site.setUnavailable(0, false)
 			if n%4 < 2 { // before polling finds the partition
 				subscribe("new")
 				subscribe("a/b")
@@ -223,20 +223,20 @@ func TestSubscribeAgainWhileAbsent(t *testing.T) {
 
 // A QoS 0 subscriber does not receive messages that were published while it was offline, even from a
 // partition that only becomes available later.
-func TestAbsentWhileAwayQoS0(t *testing.T) {
+func TestUnavailableWhileOfflineQoS0(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, f := newFakeSite(1)
 		b := &inbox{}
 		r := f.Join(b, "c", map[metadata.PartitionID]int64{{Stream: "s"}: 0})
 		site.commit("missed")
 		time.Sleep(2 * time.Second)
-		site.setAbsent(0, true)
+		site.setUnavailable(0, true)
 		if err := r.Restore(packet.Subscription{Filter: "#"}, site.partitions()); err != nil {
 			t.Fatal(err)
 		}
 		r.Restored()
 		site.commit("new")
-		site.setAbsent(0, false)
+		site.setUnavailable(0, false)
 		b.wantPayloads(t, "the partition is available", "new0")
 		r.Leave()
 		f.Wait()
@@ -244,7 +244,7 @@ func TestAbsentWhileAwayQoS0(t *testing.T) {
 }
 
 // Clients connect and disconnect while partitions are unavailable, but only one poll runs at a time.
-func TestOneSearchForAbsentPartitions(t *testing.T) {
+func TestOnePollForUnavailablePartitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var calls atomic.Int64
 		f := New(Config{Memory: &budget{}, Logger: slog.New(slog.DiscardHandler), Logs: func(metadata.PartitionID) (Log, error) {
@@ -273,12 +273,12 @@ func TestOneSearchForAbsentPartitions(t *testing.T) {
 }
 
 // An unavailable partition is logged once a minute, not once per subscriber.
-func TestAbsentPartitionIsLoggedEachMinute(t *testing.T) {
+func TestUnavailablePartitionIsLoggedEachMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, f := newFakeSite(2)
 		var log bytes.Buffer
 		f.limiter = retry.NewLogLimiter(slog.New(slog.NewTextHandler(&log, nil)))
-		site.setAbsent(0, true)
+		site.setUnavailable(0, true)
 		var all []*Reader
 		for range 10 {
 			r := f.Join(&inbox{}, "c", nil)
@@ -321,18 +321,18 @@ func TestQoS0IsNotQueued(t *testing.T) {
 		{0, true, []string{"missed0", "missed1", "new0", "new1"}},
 		{1, true, []string{"missed0", "missed1", "new0", "new1"}},
 	} {
-		for _, isAbsent := range []bool{false, true} {
+		for _, startsUnavailable := range []bool{false, true} {
 			synctest.Test(t, func(t *testing.T) {
 				site, f := newFakeSite(1)
 				f.c.QueueQoS0 = tc.queue
 				site.missQoS0And1("missed")
 				time.Sleep(2 * time.Second)
-				site.setAbsent(0, isAbsent)
+				site.setUnavailable(0, startsUnavailable)
 				b := &inbox{}
 				r := restore(t, f, b, map[metadata.PartitionID]int64{{Stream: "s"}: 0}, site.partitions(), packet.Subscription{Filter: "#", Options: tc.qos})
 				site.missQoS0And1("new")
-				site.setAbsent(0, false)
-				b.wantPayloads(t, fmt.Sprintf("QoS %d, QueueQoS0 %v, partition unreadable at first %v", tc.qos, tc.queue, isAbsent), tc.want...)
+				site.setUnavailable(0, false)
+				b.wantPayloads(t, fmt.Sprintf("QoS %d, QueueQoS0 %v, partition unreadable at first %v", tc.qos, tc.queue, startsUnavailable), tc.want...)
 				r.Leave()
 				f.Wait()
 			})

@@ -39,13 +39,13 @@ type unstoredEntry struct {
 // the message. Config.Missed counts the miss if they are connected.
 func (f *Fanout) PublishUnstored(u record.Unstored) {
 	if m := u.Message; u.MayBeStored {
-		f.superseded.add(sumOf(m.Payload, m.Topic, m.Time.UnixMilli()))
+		f.superseded.add(checksum(m.Payload, m.Topic, m.Time.UnixMilli()))
 	}
 	f.mu.RLock()
 	defer f.mu.RUnlock()
-	var room [8]*subscription
+	var buf [8]*subscription
 	p := f.partitions[u.Partition]
-	if p == nil || len(f.tree.match(room[:0], u.Message.Topic)) == 0 {
+	if p == nil || len(f.tree.match(buf[:0], u.Message.Topic)) == 0 {
 		return
 	}
 	q := &p.unstored
@@ -106,7 +106,7 @@ func (t *tail) offerUnstored() <-chan time.Time {
 func (t *tail) offerOneUnstored(m *record.Message) {
 	t.f.mu.RLock()
 	defer t.f.mu.RUnlock()
-	sum := sumOf(m.Payload, m.Topic, m.Time.UnixMilli())
+	sum := checksum(m.Payload, m.Topic, m.Time.UnixMilli())
 	t.matched = t.f.tree.match(t.matched[:0], m.Topic)
 	isMissed := false
 	for _, sub := range t.matched {
@@ -118,12 +118,12 @@ func (t *tail) offerOneUnstored(m *record.Message) {
 			isMissed = true
 		}
 	}
-	t.dropDelivered(sum, t.p.early.noteUnstored(sum))
+	t.dropDelivered(sum, t.p.early.markUnstored(sum))
 	for _, o := range t.offers {
 		switch {
 		case o.partitionReader == nil:
 		case o.reader.s.Deliver(m, o.delivery):
-			t.noteFlush(o.reader.s)
+			t.markForFlush(o.reader.s)
 		default:
 			isMissed = true
 		}

@@ -46,7 +46,7 @@ func FuzzReader(f *testing.F) {
 			if h != h2 || !bytes.Equal(body, body2) || (err == nil) != (err2 == nil) {
 				t.Fatalf("single read: %v % x %v; read in chunks: %v % x %v", h, body, err, h2, body2, err2)
 			}
-			if len(chunked.buf) > max(bufferMin, 2*len(b), bufferMax) {
+			if len(chunked.buf) > max(minBufferSize, 2*len(b), maxBufferSize) {
 				t.Fatalf("a buffer of %d bytes for %d received bytes", len(chunked.buf), len(b))
 			}
 			if err != nil {

@@ -6,7 +6,7 @@ import "fmt"
 const (
 	RemainingLengthMax = 268_435_455 // the largest four-byte varint
 	StringBytesMax     = 65_535      // a string or binary field has a 16-bit length
-	IDsMax             = 65_535      // packet IDs that one side may have in use at a time
+	MaxPacketIDs       = 65_535      // packet IDs that one side may have in use at a time
 	UserPropertiesMax  = 128         // user properties per packet; our own limit
 )
 
@@ -72,8 +72,8 @@ type Header struct {
 	Flags  byte
 	Length int // remaining length: bytes after the fixed header
 
-	// Cut is set if the packet was too large and the body holds only its first part; see [Reader.Cut].
-	Cut bool
+	// Truncated is set if the packet was too large and the body holds only its first part; see [Reader.Truncate].
+	Truncated bool
 }
 
 // PUBLISH flags in the fixed header.

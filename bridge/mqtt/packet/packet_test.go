@@ -160,7 +160,7 @@ func samples() map[string]struct {
 	connect.ClientID = []byte("pump-7")
 	connect.Properties.SetNumber(ReceiveMaximum, 20)
 	connect.Properties.SetNumber(SessionExpiryInterval, 3600)
-	connect.Properties.AddUser("k", "v")
+	connect.Properties.AddUserProperty("k", "v")
 	connect.HasUserName, connect.UserName = true, []byte("u")
 	connect.HasPassword, connect.Password = true, []byte{0, 255}
 	connect.HasWill = true
@@ -172,8 +172,8 @@ func samples() map[string]struct {
 	publish.Properties.SetNumber(MessageExpiryInterval, 1<<31)
 	publish.Properties.SetField(ContentType, []byte("application/json"))
 	publish.Properties.SetField(CorrelationData, []byte{1, 2, 0})
-	publish.Properties.AddUser("a", "1")
-	publish.Properties.AddUser("a", "2")
+	publish.Properties.AddUserProperty("a", "1")
+	publish.Properties.AddUserProperty("a", "2")
 
 	subscribe := Subscribe{PacketID: 9}
 	subscribe.Add("plant/#", 1)
@@ -227,7 +227,7 @@ func TestRoundTrip(t *testing.T) {
 
 // A truncated packet is not decoded. If its length is corrected it may be valid, and decoding it must not
 // panic.
-func TestCutShort(t *testing.T) {
+func TestIncompletePacket(t *testing.T) {
 	for name, s := range samples() {
 		for n := 1; n < len(s.b); n++ {
 			if _, err := decode(s.v, s.b[:n]); err == nil {
@@ -251,7 +251,7 @@ func TestProperties(t *testing.T) {
 		t.Fatal(err)
 	}
 	var users []string
-	for k, v := range p.Properties.Users() {
+	for k, v := range p.Properties.UserProperties() {
 		users = append(users, string(k)+"="+string(v))
 	}
 	if got := strings.Join(users, " "); got != "a=1 a=2" {
@@ -271,7 +271,7 @@ func TestProperties(t *testing.T) {
 func TestTooManyUserProperties(t *testing.T) {
 	p := Publish{Topic: []byte("a")}
 	for range UserPropertiesMax + 1 {
-		p.Properties.AddUser("k", "v")
+		p.Properties.AddUserProperty("k", "v")
 	}
 	_, err := decode(V5, p.AppendTo(nil, V5))
 	var refused *Error
@@ -293,33 +293,33 @@ func TestAnnouncedLength(t *testing.T) {
 	if _, _, err := r.Next(); err != io.ErrUnexpectedEOF {
 		t.Errorf("got %v, want %v", err, io.ErrUnexpectedEOF)
 	}
-	if len(r.buf) > bufferMin {
+	if len(r.buf) > minBufferSize {
 		t.Errorf("a buffer of %d bytes for 5 received bytes", len(r.buf))
 	}
 }
 
 // budget is a Budget with a limit.
-type budget struct{ left int }
+type budget struct{ remaining int }
 
 func (b *budget) Reserve(n int) bool {
-	if n > b.left {
+	if n > b.remaining {
 		return false
 	}
-	b.left -= n
+	b.remaining -= n
 	return true
 }
-func (b *budget) Release(n int) { b.left += n }
+func (b *budget) Release(n int) { b.remaining += n }
 
 func TestReaderBudget(t *testing.T) {
-	b := &budget{left: 64 << 10}
+	b := &budget{remaining: 64 << 10}
 	large := (&Publish{Topic: []byte("a"), Payload: make([]byte, 128<<10)}).AppendTo(nil, V311)
 	r := NewReader(bytes.NewReader(large), 1<<20, b)
 	if _, _, err := r.Next(); err != ErrNoMemory {
 		t.Errorf("got %v, want %v", err, ErrNoMemory)
 	}
 	r.Close()
-	if b.left != 64<<10 {
-		t.Errorf("%d bytes are free after Close, want all %d", b.left, 64<<10)
+	if b.remaining != 64<<10 {
+		t.Errorf("%d bytes are free after Close, want all %d", b.remaining, 64<<10)
 	}
 }
 
@@ -381,7 +381,7 @@ func TestPublishDecodesWithoutAllocating(t *testing.T) {
 		if err != nil || p.Decode(V5, h.Flags, body) != nil {
 			t.Fatal(err)
 		}
-		for range p.Properties.Users() {
+		for range p.Properties.UserProperties() {
 			seen++
 		}
 	})

@@ -79,14 +79,14 @@ type Properties struct {
 	numbers           [17]uint32
 	fields            [9][]byte
 	raw               []byte   // encoded properties, from which UserProperties reads
-	users             int      // number of user properties in raw
-	cutBytes          int      // see CutUsers
+	userCount         int      // number of user properties in raw
+	cutBytes          int      // see CutUserProperties
 	moreSubscriptions []uint32 // subscription identifiers after the first
 }
 
 // Reset removes all properties.
 func (p *Properties) Reset() {
-	p.set, p.raw, p.users, p.cutBytes, p.moreSubscriptions = 0, nil, 0, 0, nil
+	p.set, p.raw, p.userCount, p.cutBytes, p.moreSubscriptions = 0, nil, 0, 0, nil
 }
 
 // Empty reports whether there are no properties.
@@ -111,17 +111,17 @@ func (p *Properties) Field(id Property) []byte {
 	return p.fields[kinds[id].slot]
 }
 
-// Users iterates over the user properties in order. Names may repeat.
-func (p *Properties) Users() iter.Seq2[[]byte, []byte] {
+// UserProperties iterates over the user properties in order. Names may repeat.
+func (p *Properties) UserProperties() iter.Seq2[[]byte, []byte] {
 	return func(yield func(name, value []byte) bool) {
 		c := fieldReader{b: p.raw}
-		for left := p.users; left > 0 && c.err == nil; {
+		for remaining := p.userCount; remaining > 0 && c.err == nil; {
 			id := Property(c.varint())
 			if id != UserProperty {
 				c.skip(id)
 				continue
 			}
-			left--
+			remaining--
 			if name, value := c.binary(), c.binary(); c.err != nil || !yield(name, value) {
 				return
 			}
@@ -129,8 +129,8 @@ func (p *Properties) Users() iter.Seq2[[]byte, []byte] {
 	}
 }
 
-// UserCount returns the number of user properties.
-func (p *Properties) UserCount() int { return p.users }
+// UserPropertyCount returns the number of user properties.
+func (p *Properties) UserPropertyCount() int { return p.userCount }
 
 // SetNumber sets a numeric property.
 func (p *Properties) SetNumber(id Property, v uint32) {
@@ -147,12 +147,12 @@ func (p *Properties) SetField(id Property, v []byte) {
 // Remove removes a property. It does not support user properties.
 func (p *Properties) Remove(id Property) { p.set &^= 1 << id }
 
-// AddUser adds a user property to an outgoing packet.
-func (p *Properties) AddUser(name, value string) {
+// AddUserProperty adds a user property to an outgoing packet.
+func (p *Properties) AddUserProperty(name, value string) {
 	p.raw = append(p.raw, byte(UserProperty))
 	p.raw = appendField(appendField(p.raw, name), value)
 	p.set |= 1 << UserProperty
-	p.users++
+	p.userCount++
 }
 
 // AddSubscriptions adds subscription identifiers. A PUBLISH carries one for each matching subscription.

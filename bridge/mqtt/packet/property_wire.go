@@ -73,7 +73,7 @@ func (f *fieldReader) property(p *Properties, allowed uint64) {
 	case kindPair:
 		f.text()
 		f.text()
-		p.users++
+		p.userCount++
 	}
 	if f.err == nil {
 		f.checkValue(p, property)
@@ -101,7 +101,7 @@ func (f *fieldReader) checkValue(p *Properties, id Property) {
 			f.fail(protocol("the response topic is empty or has wildcards"))
 		}
 	case UserProperty:
-		if p.users > UserPropertiesMax {
+		if p.userCount > UserPropertiesMax {
 			f.fail(&Error{ImplementationSpecificError, "more user properties than this server accepts"})
 		}
 	default:
@@ -134,7 +134,7 @@ func (p *Properties) size() int {
 	for _, id := range p.moreSubscriptions {
 		n += 1 + varintSize(id)
 	}
-	for name, value := range p.Users() {
+	for name, value := range p.UserProperties() {
 		n += 5 + len(name) + len(value)
 	}
 	return n + p.cutBytes
@@ -160,21 +160,21 @@ func (p *Properties) appendTo(dst []byte) []byte {
 	for _, id := range p.moreSubscriptions {
 		dst = appendVarint(append(dst, byte(SubscriptionIdentifier)), id)
 	}
-	return p.appendUsers(dst)
+	return p.appendUserProperties(dst)
 }
 
-func (p *Properties) appendUsers(dst []byte) []byte {
-	for name, value := range p.Users() {
+func (p *Properties) appendUserProperties(dst []byte) []byte {
+	for name, value := range p.UserProperties() {
 		dst = appendField(appendField(append(dst, byte(UserProperty)), name), value)
 	}
 	return dst
 }
 
-// CutUsers removes the user properties and returns them in encoded form. All sizes and lengths still include
+// CutUserProperties removes the user properties and returns them in encoded form. All sizes and lengths still include
 // them, so with MQTT 5 the caller must write them after [Publish.AppendHead].
-func (p *Properties) CutUsers() []byte {
-	users := p.appendUsers(make([]byte, 0, len(p.raw)))
-	p.raw, p.users, p.cutBytes = nil, 0, len(users)
+func (p *Properties) CutUserProperties() []byte {
+	users := p.appendUserProperties(make([]byte, 0, len(p.raw)))
+	p.raw, p.userCount, p.cutBytes = nil, 0, len(users)
 	return users
 }
 

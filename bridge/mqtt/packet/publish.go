@@ -37,9 +37,9 @@ func (p *Publish) Decode(v Version, flags byte, body []byte) error {
 	return p.checkTopic(v)
 }
 
-// DecodePartly decodes the topic, topic alias, packet ID and payload of an invalid or truncated PUBLISH. The
+// DecodePartial decodes the topic, topic alias, packet ID and payload of an invalid or truncated PUBLISH. The
 // topic may be invalid. It returns false if the topic or packet ID cannot be read.
-func (p *Publish) DecodePartly(v Version, body []byte) bool {
+func (p *Publish) DecodePartial(v Version, body []byte) bool {
 	p.Properties.Reset()
 	c := fieldReader{b: body}
 	p.Topic = c.binary()
@@ -77,8 +77,8 @@ func (p *Publish) decodeAliasAndPayload(c fieldReader) {
 	}
 }
 
-// TopicOf returns the topic of a PUBLISH that cannot be decoded, or as much of it as was received.
-func TopicOf(body []byte) []byte {
+// PeekTopic returns the topic of a PUBLISH that cannot be decoded, or as much of it as was received.
+func PeekTopic(body []byte) []byte {
 	if len(body) < 2 {
 		return nil
 	}

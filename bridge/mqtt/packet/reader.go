@@ -12,13 +12,13 @@ import (
 // Sizes of a Reader's buffer. It starts small, since most of a gateway's connections are idle, and grows as
 // data keeps arriving.
 const (
-	bufferMin = 512
-	bufferMax = 16 << 10 // exceeded only to hold a larger packet
+	minBufferSize = 512
+	maxBufferSize = 16 << 10 // exceeded only to hold a larger packet
 )
 
-// smallBuffers is a pool of buffers of bufferMin bytes. A client that sends infrequently takes one for each
+// smallBuffers is a pool of buffers of minBufferSize bytes. A client that sends infrequently takes one for each
 // packet.
-var smallBuffers = sync.Pool{New: func() any { return new([bufferMin]byte) }}
+var smallBuffers = sync.Pool{New: func() any { return new([minBufferSize]byte) }}
 
 // ErrNoMemory is returned by Next when a packet needs a larger buffer than the Reader's Budget allows.
 var ErrNoMemory = &Error{QuotaExceeded, "no memory left for packets of this size, try again later"}
@@ -44,7 +44,7 @@ type Reader struct {
 	sizeMax    int
 	buf        []byte
 	start, end int
-	isCutting  bool // see Truncate
+	truncating bool // see Truncate
 	discarded  int  // bytes of the current packet discarded so far
 }
 
@@ -72,7 +72,7 @@ func (r *Reader) Ready() bool {
 		return false
 	}
 	size := n + h.Length
-	tooLarge := size > r.sizeMax && !r.isCutting
+	tooLarge := size > r.sizeMax && !r.truncating
 	return tooLarge || r.Buffered() >= size
 }
 
@@ -89,8 +89,8 @@ func (r *Reader) Next() (Header, []byte, error) {
 		}
 		size := n + h.Length
 		if n > 0 && size > r.sizeMax {
-			if r.isCutting {
-				return r.cut(h, n)
+			if r.truncating {
+				return r.readTruncated(h, n)
 			}
 			return h, r.buf[r.start+n : r.end], &Error{PacketTooLarge, fmt.Sprintf("a packet of %d bytes exceeds the limit of %d", size, r.sizeMax)}
 		}
@@ -105,17 +105,17 @@ func (r *Reader) Next() (Header, []byte, error) {
 	}
 }
 
-// CutBytes is how much of a packet Truncate keeps. A longer topic is still kept in full.
-const CutBytes = 8 << 10
+// TruncatedSize is how much of a packet Truncate keeps. A longer topic is still kept in full.
+const TruncatedSize = 8 << 10
 
-// Cut makes Next return the packet that it just rejected as too large, with a truncated body. The remainder
+// Truncate makes Next return the packet that it just rejected as too large, with a truncated body. The remainder
 // is discarded as it arrives, so it uses no memory.
-func (r *Reader) Cut() { r.isCutting = true }
+func (r *Reader) Truncate() { r.truncating = true }
 
-// cut consumes a packet and keeps only its first part. n is the size of its fixed header.
-func (r *Reader) cut(h Header, n int) (Header, []byte, error) {
+// readTruncated consumes a packet and keeps only its first part. n is the size of its fixed header.
+func (r *Reader) readTruncated(h Header, n int) (Header, []byte, error) {
 	for {
-		first := CutBytes
+		first := TruncatedSize
 		if r.Buffered() >= n+2 {
 			first = max(first, 4+int(binary.BigEndian.Uint16(r.buf[r.start+n:]))) // topic and packet id
 		}
@@ -127,11 +127,11 @@ func (r *Reader) cut(h Header, n int) (Header, []byte, error) {
 		}
 		if r.end >= keep && r.discarded == h.Length-first {
 			body := r.buf[r.start+n : keep : keep]
-			r.start, r.discarded, r.isCutting = keep, 0, false
-			h.Cut = true
+			r.start, r.discarded, r.truncating = keep, 0, false
+			h.Truncated = true
 			return h, body, nil
 		}
-		if err := r.fill(n + first + bufferMin); err != nil {
+		if err := r.fill(n + first + minBufferSize); err != nil {
 			return h, nil, err
 		}
 	}
@@ -153,7 +153,7 @@ func (r *Reader) fill(size int) error {
 	}
 	n, err := r.src.Read(r.buf[r.end:])
 	r.end += n
-	if r.end == len(r.buf) && n > 0 && len(r.buf) < bufferMax {
+	if r.end == len(r.buf) && n > 0 && len(r.buf) < maxBufferSize {
 		r.growEarly()
 	}
 	if n > 0 {
@@ -171,9 +171,9 @@ func (r *Reader) fill(size int) error {
 // grow doubles the buffer when it is full, so that memory use grows with the bytes received rather than with
 // the announced length.
 func (r *Reader) grow(size int) error {
-	next := max(bufferMin, 2*len(r.buf))
-	if next > bufferMax {
-		next = min(next, max(size, bufferMax))
+	next := max(minBufferSize, 2*len(r.buf))
+	if next > maxBufferSize {
+		next = min(next, max(size, maxBufferSize))
 	}
 	if !r.await(next - len(r.buf)) {
 		return ErrNoMemory
@@ -202,8 +202,8 @@ func (r *Reader) growEarly() {
 
 func (r *Reader) resize(next int) {
 	var buf []byte
-	if next == bufferMin {
-		buf = smallBuffers.Get().(*[bufferMin]byte)[:]
+	if next == minBufferSize {
+		buf = smallBuffers.Get().(*[minBufferSize]byte)[:]
 	} else {
 		buf = make([]byte, next)
 	}
@@ -217,8 +217,8 @@ func (r *Reader) Shrink() {
 	if r.start != r.end {
 		return
 	}
-	if len(r.buf) == bufferMin {
-		smallBuffers.Put((*[bufferMin]byte)(r.buf))
+	if len(r.buf) == minBufferSize {
+		smallBuffers.Put((*[minBufferSize]byte)(r.buf))
 	}
 	r.Close()
 }

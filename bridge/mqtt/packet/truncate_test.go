@@ -11,7 +11,7 @@ import (
 
 // An oversized packet is consumed without being buffered in full. Next returns its first part, and then the
 // following packet intact.
-func TestCut(t *testing.T) {
+func TestTruncate(t *testing.T) {
 	const sizeMax = 64 << 10
 	for seed := range uint64(40) {
 		rng := rand.New(rand.NewPCG(seed, 5))
@@ -30,10 +30,10 @@ func TestCut(t *testing.T) {
 		}
 		r := NewReader(src, sizeMax, nil)
 
-		h, body := readCut(t, r)
+		h, body := readOrTruncate(t, r)
 		var p Publish
-		if err := p.Decode(V311, h.Flags, body); err != nil || !h.Cut {
-			t.Fatalf("seed %d: %v, cut %v, want true", seed, err, h.Cut)
+		if err := p.Decode(V311, h.Flags, body); err != nil || !h.Truncated {
+			t.Fatalf("seed %d: %v, cut %v, want true", seed, err, h.Truncated)
 		}
 		if p.PacketID != 7 || !bytes.Equal(p.Topic, large.Topic) || !bytes.HasPrefix(large.Payload, p.Payload) {
 			t.Errorf("seed %d: got packet id %d, a topic of %d bytes and %d bytes of payload, want 7, %d bytes, and the start of the payload",
@@ -42,15 +42,15 @@ func TestCut(t *testing.T) {
 		if len(r.buf) > 2*sizeMax {
 			t.Errorf("seed %d: a buffer of %d bytes, want at most %d", seed, len(r.buf), 2*sizeMax)
 		}
-		h, body = readCut(t, r)
-		if err := p.Decode(V311, h.Flags, body); err != nil || h.Cut || string(p.Payload) != "next" {
+		h, body = readOrTruncate(t, r)
+		if err := p.Decode(V311, h.Flags, body); err != nil || h.Truncated || string(p.Payload) != "next" {
 			t.Errorf("seed %d: the next packet: %v, %+v", seed, err, p)
 		}
 	}
 }
 
-// readCut returns the next packet, truncated if it is too large.
-func readCut(t *testing.T, r *Reader) (Header, []byte) {
+// readOrTruncate returns the next packet, truncated if it is too large.
+func readOrTruncate(t *testing.T, r *Reader) (Header, []byte) {
 	t.Helper()
 	for {
 		h, body, err := r.Next()
@@ -59,14 +59,14 @@ func readCut(t *testing.T, r *Reader) (Header, []byte) {
 		case err == nil:
 			return h, body
 		case errors.As(err, &wrong) && wrong.Reason == PacketTooLarge:
-			r.Cut()
+			r.Truncate()
 		case !errors.Is(err, iotest.ErrTimeout):
 			t.Fatal(err)
 		}
 	}
 }
 
-func TestDecodePartly(t *testing.T) {
+func TestDecodePartial(t *testing.T) {
 	for _, tc := range []struct {
 		name    string
 		v       Version
@@ -89,7 +89,7 @@ func TestDecodePartly(t *testing.T) {
 		{"ends in the topic", V311, 1, "\x00\x09#", false, "", "", 0},
 	} {
 		p := Publish{QoS: tc.qos}
-		if ok := p.DecodePartly(tc.v, []byte(tc.body)); ok != tc.ok || string(p.Topic) != tc.topic || string(p.Payload) != tc.payload {
+		if ok := p.DecodePartial(tc.v, []byte(tc.body)); ok != tc.ok || string(p.Topic) != tc.topic || string(p.Payload) != tc.payload {
 			t.Errorf("%s: got %v, topic %q, payload %q, want %v, %q, %q", tc.name, ok, p.Topic, p.Payload, tc.ok, tc.topic, tc.payload)
 		}
 		if alias := p.Properties.Number(TopicAlias, 0); alias != tc.alias {

@@ -40,13 +40,13 @@ type guard struct {
 
 	hasPinged atomic.Bool // paho has sent PINGREQ; see readPacket
 
-	readable context.Context // canceled when a read fails
-	ended    context.CancelFunc
+	readCtx    context.Context // canceled when a read fails
+	cancelRead context.CancelFunc
 }
 
 func newGuard(nc net.Conn, c *Client) *guard {
 	g := &guard{Conn: nc, client: c, in: bufio.NewReaderSize(nc, guardBufferBytes)}
-	g.readable, g.ended = context.WithCancel(context.Background())
+	g.readCtx, g.cancelRead = context.WithCancel(context.Background())
 	return g
 }
 
@@ -65,10 +65,10 @@ func (g *guard) Write(p []byte) (int, error) {
 
 // Close closes the connection. Paho calls it after an error, after DISCONNECT, or if PINGRESP is missing.
 func (g *guard) Close() error {
-	g.client.lost(client.ErrSilent)
+	g.client.lost(client.ErrPingTimeout)
 	if g.client.clean.Load() {
 		select {
-		case <-g.readable.Done(): // the broker has closed the connection
+		case <-g.readCtx.Done(): // the broker has closed the connection
 		case <-time.After(g.client.config.CloseTimeout):
 		}
 	}
@@ -80,7 +80,7 @@ func (g *guard) Read(p []byte) (int, error) {
 	if len(g.unread) == 0 {
 		if err := g.readPacket(); err != nil {
 			g.client.lost(err)
-			g.ended()
+			g.cancelRead()
 			return 0, err
 		}
 	}

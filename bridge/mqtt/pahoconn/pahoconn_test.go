@@ -13,7 +13,7 @@ import (
 	"cistern/bridge/mqtt/client"
 )
 
-func TestDialEndsWithItsContext(t *testing.T) {
+func TestDialIsCanceledWithContext(t *testing.T) {
 	t.Run("during the dial", func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		mustFail(t, ctx, func(dialing context.Context, _, _ string) (net.Conn, error) {

@@ -33,8 +33,8 @@ const (
 	maxQueueBytes = 4 << 20         // queued frames per peer; the last frame may exceed the limit
 	maxQueueAge   = 5 * time.Second // a command that arrives later than this does more harm than a lost one
 	idleTimeout   = time.Minute     // idle connections are closed after this long
-	redialPause   = time.Second
-	slowestLink   = 64 << 10 // bytes per second; used to compute the write timeout
+	redialDelay   = time.Second
+	minLinkSpeed  = 64 << 10 // bytes per second; used to compute the write timeout
 )
 
 // Config configures a Relay. All fields are required.
@@ -172,7 +172,7 @@ func (r *Relay) send(ctx context.Context, q *queue) {
 			l.close()
 			r.cfg.Dropped.Add(len(frames))
 			r.limiter.Warn("mqtt: subscribers on another gateway are missing messages while the disk is full", "gateway", to.Name, "error", err)
-			_ = retry.Sleep(ctx, redialPause)
+			_ = retry.Sleep(ctx, redialDelay)
 		}
 	}
 }
@@ -239,7 +239,7 @@ func (r *Relay) write(ctx context.Context, l *link, to metadata.Member, frames [
 		})
 	}
 	all := bytes.Join(frames, nil)
-	if err := l.conn.SetWriteDeadline(time.Now().Add(maxQueueAge + time.Duration(len(all))*time.Second/slowestLink)); err != nil {
+	if err := l.conn.SetWriteDeadline(time.Now().Add(maxQueueAge + time.Duration(len(all))*time.Second/minLinkSpeed)); err != nil {
 		return err
 	}
 	_, err := l.conn.Write(all)

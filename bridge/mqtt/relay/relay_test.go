@@ -62,7 +62,7 @@ func numbered(n int, size int) []record.Unstored {
 }
 
 // Messages arrive in order even though another gateway is unresponsive, and that gateway's queue is bounded.
-func TestSilentGatewayDelaysNoOther(t *testing.T) {
+func TestUnresponsiveGatewayDoesNotDelayOthers(t *testing.T) {
 	key, err := sitekey.Generate()
 	await.NoError(t, err)
 	a, b := metadata.Member{ID: 1, Name: "a", Address: porttest.Reserve(t)}, metadata.Member{ID: 2, Name: "b", Address: porttest.Reserve(t)}
@@ -86,7 +86,7 @@ func TestSilentGatewayDelaysNoOther(t *testing.T) {
 
 func TestFrame(t *testing.T) {
 	m := &record.Message{Topic: "a/b", Client: "c", Payload: []byte("x"), Retain: true, Time: time.UnixMilli(1798459200123), ClockUnset: true}
-	m.Properties.AddUser("unit", "bar")
+	m.Properties.AddUserProperty("unit", "bar")
 	m.Properties.SetField(packet.ContentType, []byte("text/plain"))
 	want := record.Unstored{Message: m, Partition: metadata.PartitionID{Stream: "s", Partition: 3}, Before: 1 << 40, MayBeStored: true}
 	frame := encodeFrame(want)

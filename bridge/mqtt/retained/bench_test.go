@@ -28,11 +28,11 @@ func BenchmarkCollect(b *testing.B) {
 			}
 			records := ingest.New(ingest.Config{Store: store})
 			p := metadata.PartitionID{Stream: "mqtt"}
-			done := make(confirmed, 1000)
+			done := make(appendResult, 1000)
 			var m record.Mapper
 			for n := range 100_000 {
 				publish := packet.Publish{QoS: 1, Retain: retain, Payload: fmt.Appendf(nil, `{"temperature":%d.%d,"humidity":%d,"battery":97,"linkquality":%d}`, n%40, n%10, n%100, n%255)}
-				r := m.Make(&publish, &record.Form{Key: fmt.Appendf(nil, "plant/line%d/sensor%d", n%7, n%2000)}, time.Now())
+				r := m.ToRecord(&publish, &record.Options{Key: fmt.Appendf(nil, "plant/line%d/sensor%d", n%7, n%2000)}, time.Now())
 				if err := records.Append(b.Context(), p, r, done, 0); err != nil {
 					b.Fatal(err)
 				}

@@ -18,7 +18,7 @@ import (
 // then writes the end of that gap to the table, ahead of its position. Gateways that hold rescued messages
 // from the gap see this and write them, instead of assuming that the table covers them.
 
-const fillPause = time.Minute // delay after fillGap fails
+const fillRetryDelay = time.Minute // delay after fillGap fails
 
 // gapKey returns the table key that stores the end of a partition's most recent gap.
 func gapKey(p metadata.PartitionID) string { return positionKey(p) + "/gap" }
@@ -65,10 +65,10 @@ func (i *Index) fillGaps(ctx context.Context) {
 		}
 		switch err := i.fillGap(ctx, r, position); {
 		case err == nil:
-			i.rescued.noteChecked(p, end)
-			i.tidyRescued()
+			i.rescued.markGapChecked(p, end)
+			i.cleanUpRescued()
 		case ctx.Err() == nil:
-			i.fillRetryAt = time.Now().Add(fillPause)
+			i.fillRetryAt = time.Now().Add(fillRetryDelay)
 			i.c.Logger.Warn("mqtt: retained messages that a leader skipped can't be restored yet", incident.TaskFailed.Attr(),
 				"partition", p.String(), "error", err)
 		}
@@ -78,25 +78,25 @@ func (i *Index) fillGaps(ctx context.Context) {
 // fillGap writes the range's messages below position that are missing from the table, unless a later record
 // has replaced or deleted them.
 func (i *Index) fillGap(ctx context.Context, r rescuedRange, position int64) error {
-	p, lacking := r.log.Partition(), map[string]value{}
-	i.rescued.addTo(lacking, p, r.from, position)
-	maps.DeleteFunc(lacking, func(topic string, v value) bool { return !i.needs(topic, v) })
-	for next := r.to; next < r.log.HighWatermark() && len(lacking) > 0; {
+	p, missing := r.log.Partition(), map[string]value{}
+	i.rescued.addTo(missing, p, r.from, position)
+	maps.DeleteFunc(missing, func(topic string, v value) bool { return !i.needsWrite(topic, v) })
+	for next := r.to; next < r.log.HighWatermark() && len(missing) > 0; {
 		later, after, err := i.collect(p, r.log, next, r.log.HighWatermark())
 		if err != nil {
 			return err
 		}
-		maps.DeleteFunc(lacking, func(topic string, v value) bool { return later[topic] != nil && later[topic].isNewer(v) })
+		maps.DeleteFunc(missing, func(topic string, v value) bool { return later[topic] != nil && later[topic].isNewer(v) })
 		next = after
 	}
 	// Unless all later records are available, a deleted message could reappear. The leader has already
 	// reported the loss.
-	if hasLaterRecords := !r.hasGap && r.log.StartOffset() <= r.to; !hasLaterRecords || len(lacking) == 0 {
+	if hasLaterRecords := !r.hasGap && r.log.StartOffset() <= r.to; !hasLaterRecords || len(missing) == 0 {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, putTimeout)
 	defer cancel()
-	return i.putMessages(ctx, lacking, positionChange(p, r.from)) // makes the leader reread the newer records; see Ordering in doc.go
+	return i.putMessages(ctx, missing, positionChange(p, r.from)) // makes the leader reread the newer records; see Ordering in doc.go
 }
 
 func (r *rescued) allRanges() []rescuedRange {
@@ -105,7 +105,7 @@ func (r *rescued) allRanges() []rescuedRange {
 	return slices.Collect(maps.Values(r.ranges))
 }
 
-func (r *rescued) noteChecked(p metadata.PartitionID, gapEnd int64) {
+func (r *rescued) markGapChecked(p metadata.PartitionID, gapEnd int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if one, ok := r.ranges[p]; ok {

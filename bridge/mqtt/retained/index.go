@@ -80,8 +80,8 @@ type Index struct {
 	refused *metrics.Counter // messages that were not retained because the table is full
 	missed  *metrics.Counter // messages that a new subscriber missed; the same counter as fanout.Config.Missed
 
-	kept    chan struct{} // signaled when an unstored message is added
-	rescued rescued
+	unstoredAdded chan struct{} // signaled when an unstored message is added
+	rescued       rescued
 
 	mu     sync.Mutex
 	recent map[string]value // by topic: messages and deletions that the table may not have yet
@@ -96,8 +96,8 @@ type Index struct {
 	caughtUp  map[metadata.PartitionID]int64 // the next offset for CatchUp to read in each partition
 
 	// Only Run uses these.
-	led  map[metadata.PartitionID]*progress // progress in the partitions that this gateway leads
-	ends map[expiring]time.Time             // when these messages expire
+	led      map[metadata.PartitionID]*progress // progress in the partitions that this gateway leads
+	expiries map[expiring]time.Time             // when these messages expire
 
 	fillRetryAt time.Time // see fillGaps
 }
@@ -107,10 +107,10 @@ func New(c Config) *Index {
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	c.Metrics = cmp.Or(c.Metrics, metrics.NewSet())
 	i := &Index{c: c, limiter: retry.NewLogLimiter(c.Logger),
-		kept: make(chan struct{}, 1), recent: map[string]value{}, caughtUp: map[metadata.PartitionID]int64{}, led: map[metadata.PartitionID]*progress{},
+		unstoredAdded: make(chan struct{}, 1), recent: map[string]value{}, caughtUp: map[metadata.PartitionID]int64{}, led: map[metadata.PartitionID]*progress{},
 		rescued: rescued{added: make(chan struct{}, 1), values: map[string]value{}, unsaved: map[string]value{},
 			ranges: map[metadata.PartitionID]rescuedRange{}, files: rescueFiles{dir: c.RescueDir}},
-		limit:   quota.Limit{Thing: "new retained messages (" + human.Bytes(recentBytesMax) + ")", Spare: recentBytesMax / 32, Report: c.Report},
+		limit:   quota.Limit{Resource: "new retained messages (" + human.Bytes(recentBytesMax) + ")", Spare: recentBytesMax / 32, Report: c.Report},
 		refused: metric.Counter(c.Metrics, "cistern_mqtt_retained_refused_total", "Messages that were not retained because there are too many."),
 		missed:  fanout.MissedCounter(c.Metrics)}
 	if c.RescueDir != "" {
@@ -171,7 +171,7 @@ func (i *Index) positions() (all []byte) {
 func (i *Index) Observe(m *record.Message) {
 	kind := kindOf(m)
 	if len(m.Payload) > recentInlineMax {
-		kind = inLog
+		kind = kindInLog
 	}
 	v := encode(m, kind)
 	i.mu.Lock()
@@ -180,8 +180,8 @@ func (i *Index) Observe(m *record.Message) {
 	if !v.isNewer(old) {
 		return
 	}
-	if kind == whole && i.bytes+i.growth(m.Topic, v) > recentBytesMax { // no space for the payload
-		v = encode(m, inLog)
+	if kind == kindInline && i.bytes+i.growth(m.Topic, v) > recentBytesMax { // no space for the payload
+		v = encode(m, kindInLog)
 	}
 	i.putRecent(m, v)
 }
@@ -201,7 +201,7 @@ func (i *Index) putRecent(m *record.Message, v value) {
 	size := i.growth(m.Topic, v)
 	if _, isKnown := i.recent[m.Topic]; !isKnown {
 		if i.bytes+size > recentBytesMax && !i.admitRecent(m, size) {
-			i.refuse(m.Topic, noRoom)
+			i.refuse(m.Topic, reasonNoSpace)
 			return
 		}
 		at, _ := slices.BinarySearch(i.topics, m.Topic)
@@ -217,25 +217,25 @@ const entryBytes = 100
 // refuse counts and reports a message that cannot be retained. i.mu must be held.
 func (i *Index) refuse(topic, why string) {
 	i.refused.Inc()
-	i.noteProblem(topic, "was not retained: "+why)
+	i.reportProblem(topic, "was not retained: "+why)
 }
 
-// noteProblem records a message that did not fit, for Problem to report, and logs at most one per minute.
+// reportProblem records a message that did not fit, for Problem to report, and logs at most one per minute.
 // i.mu must be held.
-func (i *Index) noteProblem(topic, text string) {
+func (i *Index) reportProblem(topic, text string) {
 	i.problem, i.problemAt = fmt.Sprintf("the message on topic %.200q %s", topic, text), time.Now()
 	i.limiter.Log("no space", slog.LevelWarn, "mqtt: "+i.problem, "rejected", i.refused.Get())
 }
 
-// problemShown is how long Problem keeps reporting a message. It is long because devices may publish retained
+// problemTTL is how long Problem keeps reporting a message. It is long because devices may publish retained
 // messages infrequently.
-const problemShown = 24 * time.Hour
+const problemTTL = 24 * time.Hour
 
 // Problem describes the last message that did not fit, or returns "" if there is none.
 func (i *Index) Problem() string {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if i.problem == "" || time.Since(i.problemAt) >= problemShown {
+	if i.problem == "" || time.Since(i.problemAt) >= problemTTL {
 		return ""
 	}
 	return fmt.Sprintf("%s (not retained since startup: %d)", i.problem, i.refused.Get())
@@ -243,7 +243,7 @@ func (i *Index) Problem() string {
 
 // prune removes from memory the messages that the table now covers.
 func (i *Index) prune() {
-	i.tidyRescued()
+	i.cleanUpRescued()
 	i.removeRecentIf(func(_ string, v value) bool { return i.isCovered(v) })
 }
 
@@ -293,9 +293,9 @@ func (i *Index) Get(topic string) *record.Message { return i.load(topic, i.lates
 // load returns the message for a value, with the same behavior as Get.
 func (i *Index) load(topic string, v value) (m *record.Message) {
 	switch p, _ := v.header(); p.kind {
-	case whole:
+	case kindInline:
 		m = v.message(topic)
-	case inLog:
+	case kindInLog:
 		log, err := i.c.Logs(p.partition)
 		if err == nil {
 			m, err = fanout.Find(log, p.partition, p.offset)
@@ -312,7 +312,7 @@ func (i *Index) load(topic string, v value) (m *record.Message) {
 
 // Match implements fanout.Retained.
 func (i *Index) Match(filter string) (topics []string) {
-	prefix, isTopic := fixedPart(filter)
+	prefix, isTopic := literalPrefix(filter)
 	if isTopic {
 		if i.latest(filter) != nil {
 			topics = append(topics, filter)
@@ -347,9 +347,9 @@ func (i *Index) matchRecent(prefix, filter string) (topics []string) {
 	return topics
 }
 
-// fixedPart returns the prefix shared by all topics that match filter. isTopic is true if filter has no
+// literalPrefix returns the prefix shared by all topics that match filter. isTopic is true if filter has no
 // wildcards.
-func fixedPart(filter string) (prefix string, isTopic bool) {
+func literalPrefix(filter string) (prefix string, isTopic bool) {
 	i := strings.IndexAny(filter, "+#")
 	if i < 0 {
 		return filter, true
@@ -364,7 +364,7 @@ func fixedPart(filter string) (prefix string, isTopic bool) {
 func (i *Index) Count() (n int) {
 	isRetained := func(v value) bool {
 		p, _ := v.header()
-		return p.kind == whole || p.kind == inLog
+		return p.kind == kindInline || p.kind == kindInLog
 	}
 	for topic, v := range i.c.Table.Range("") {
 		if !isPosition(topic) && isRetained(v) {

@@ -30,8 +30,8 @@ func (i *Index) CatchUp(p metadata.PartitionID) error {
 			m := v.message(topic)
 			if m == nil { // a deletion
 				h, _ := v.header()
-				_, holder, _ := v.sender()
-				m = &record.Message{Topic: topic, Holder: holder, Retain: true, Partition: p, Offset: h.offset, Time: time.UnixMilli(h.time), Command: v.command()}
+				_, principal, _ := v.sender()
+				m = &record.Message{Topic: topic, Principal: principal, Retain: true, Partition: p, Offset: h.offset, Time: time.UnixMilli(h.time), Command: v.command()}
 			}
 			i.Observe(m)
 		}

@@ -10,7 +10,7 @@ import (
 	"cistern/segstore/table"
 )
 
-const noRoom = "there is no space for it, and its user or address is the largest consumer"
+const reasonNoSpace = "there is no space for it, and its user or address is the largest consumer"
 
 // Eviction classes for a principal's messages. The highest class is evicted first and, within a class, the
 // newest message.
@@ -23,16 +23,16 @@ const (
 // claim returns the quota claim for a topic's message.
 func (v value) claim(topic string, size int, class int64, end func()) quota.Claim {
 	p, _ := v.header()
-	_, holder, _ := v.sender()
+	_, principal, _ := v.sender()
 	if len(v) > smallBytesMax {
 		class = rankLarge
 	}
-	return quota.Claim{Holder: holder, Name: topic, Size: int64(size), Rank: class + p.time, End: end}
+	return quota.Claim{Principal: principal, Name: topic, Size: int64(size), Rank: class + p.time, Evict: end}
 }
 
-// makeRoom returns the changes that free enough space in the table for the new messages in found. New
+// freeSpace returns the changes that free enough space in the table for the new messages in found. New
 // messages that are themselves evicted are removed from found.
-func (i *Index) makeRoom(found map[string]value) (changes []table.Change) {
+func (i *Index) freeSpace(found map[string]value) (changes []table.Change) {
 	all := func(yield func(string, value) bool) {
 		for topic, v := range i.c.Table.Range("") {
 			if !isPosition(topic) && found[topic] == nil && !yield(topic, v) {
@@ -57,21 +57,21 @@ func (i *Index) makeRoom(found map[string]value) (changes []table.Change) {
 		}
 		claims = append(claims, v.claim(topic, table.SizeOf(topic, v), class, func() {
 			delete(found, topic)
-			if c := i.giveWay(topic, v, noRoom); isStored || c.Value != nil {
+			if c := i.evict(topic, v, reasonNoSpace); isStored || c.Value != nil {
 				changes = append(changes, c)
 			}
 		}))
 	}
-	limit := quota.Limit{Thing: "retained messages (" + human.Bytes(TableBytesMax) + ")", Max: messagesBytesMax, Report: i.c.Report}
+	limit := quota.Limit{Resource: "retained messages (" + human.Bytes(TableBytesMax) + ")", Max: messagesBytesMax, Report: i.c.Report}
 	limit.Trim(slices.Values(claims))
 	return changes
 }
 
-// giveWay returns the table change that evicts a message. A large message remains available for as long as
+// evict returns the table change that evicts a message. A large message remains available for as long as
 // its record does. A small one is no longer retained.
-func (i *Index) giveWay(topic string, v value, why string) table.Change {
+func (i *Index) evict(topic string, v value, why string) table.Change {
 	if len(v) > smallBytesMax {
-		i.noteInLog(topic)
+		i.reportInLog(topic)
 		return table.Change{Key: topic, Value: v.withoutMessage()}
 	}
 	i.mu.Lock()
@@ -90,7 +90,7 @@ func (i *Index) admitRecent(m *record.Message, size int) bool {
 			}
 		}
 	}
-	if !i.limit.Admit(quota.Claim{Holder: m.Holder, Name: m.Topic, Size: int64(size), Rank: rankNew}, claims) {
+	if !i.limit.Admit(quota.Claim{Principal: m.Principal, Name: m.Topic, Size: int64(size), Rank: rankNew}, claims) {
 		return false
 	}
 	i.topics = slices.DeleteFunc(i.topics, func(topic string) bool { return i.recent[topic] == nil })

@@ -12,19 +12,19 @@ import (
 	"cistern/segstore/table"
 )
 
-// carriedMax is the highest offset of a migrated message. Its record is not in any of the site's logs, so
+// maxMigratedOffset is the highest offset of a migrated message. Its record is not in any of the site's logs, so
 // every record is newer.
-const carriedMax = -2 // reset and Seed use -1
+const maxMigratedOffset = -2 // reset and Seed use -1
 
-func (v value) isCarried() bool {
+func (v value) isMigrated() bool {
 	p, _ := v.header()
-	return p.kind != 0 && p.offset <= carriedMax
+	return p.kind != 0 && p.offset <= maxMigratedOffset
 }
 
 // Choose implements table.Config.Choose. It ensures that a migrated message never replaces another value.
 func Choose(key string, old, new []byte) table.Choice {
 	replacesMessage := len(old) > 0 && !isPosition(key)
-	if replacesMessage && value(new).isCarried() && !bytes.Equal(old, new) {
+	if replacesMessage && value(new).isMigrated() && !bytes.Equal(old, new) {
 		return table.Keep
 	}
 	return table.Replace
@@ -40,7 +40,7 @@ func (i *Index) Export() (map[string][]byte, error) {
 			all[topic] = v
 		}
 	}
-	i.tidyRescued()
+	i.cleanUpRescued()
 	for _, log := range i.c.Store.Logs() {
 		i.rescued.addTo(all, log.Partition(), 0, log.StartOffset())
 		for next := i.From(log.Partition()); !metadata.IsReserved(log.Partition().Stream) && next < log.HighWatermark(); {
@@ -53,16 +53,16 @@ func (i *Index) Export() (map[string][]byte, error) {
 			next = after
 		}
 	}
-	carried := map[string][]byte{}
+	migrated := map[string][]byte{}
 	for topic, v := range all {
 		if m := i.load(topic, v); m != nil {
 			// The cache of large messages is keyed by offset, so each message needs a distinct one.
 			sum := sha256.Sum256(append([]byte(topic), v...))
-			m.Offset = carriedMax - int64(binary.BigEndian.Uint64(sum[:])>>2)
-			carried[topic] = encode(m, whole)
+			m.Offset = maxMigratedOffset - int64(binary.BigEndian.Uint64(sum[:])>>2)
+			migrated[topic] = encode(m, kindInline)
 		}
 	}
-	return carried, nil
+	return migrated, nil
 }
 
 // Import adds the messages from Export to the table, skipping topics that already have one. Messages that do
@@ -75,11 +75,11 @@ func (i *Index) Import(ctx context.Context, messages map[string][]byte) error {
 	writes := [][]table.Change{nil} // writes[0] batches all small messages
 	for _, topic := range slices.Sorted(maps.Keys(messages)) {
 		c := table.Change{Key: topic, Value: messages[topic]}
-		if _, isStored := i.c.Table.Get(topic); isStored || topic == "" || !value(c.Value).isCarried() {
+		if _, isStored := i.c.Table.Get(topic); isStored || topic == "" || !value(c.Value).isMigrated() {
 			continue
 		}
 		if size+table.SizeOf(topic, c.Value) > messagesBytesMax {
-			i.refuseCarried(topic)
+			i.rejectMigrated(topic)
 			continue
 		}
 		size += table.SizeOf(topic, c.Value)
@@ -92,8 +92,8 @@ func (i *Index) Import(ctx context.Context, messages map[string][]byte) error {
 	for _, changes := range slices.DeleteFunc(writes, func(w []table.Change) bool { return w == nil }) {
 		i.c.Table.PutAll(ctx, changes) // not putAll, which would delete a topic's value if there is no space
 		for _, c := range changes {
-			if hasNoRoom(c.Err) {
-				i.refuseCarried(c.Key)
+			if isNoSpace(c.Err) {
+				i.rejectMigrated(c.Key)
 			} else if c.Err != nil {
 				return c.Err
 			}
@@ -102,7 +102,7 @@ func (i *Index) Import(ctx context.Context, messages map[string][]byte) error {
 	return nil
 }
 
-func (i *Index) refuseCarried(topic string) {
+func (i *Index) rejectMigrated(topic string) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.refuse(topic, "it was published before this gateway joined the site, and there is no space for it")

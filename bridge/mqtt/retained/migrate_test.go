@@ -12,8 +12,8 @@ import (
 // A gateway's messages migrate to its new site, both those in its table and those that are only in its logs.
 // They never replace the site's messages, and any message of the site replaces them, even one with an earlier
 // timestamp in another partition.
-func TestCarry(t *testing.T) {
-	var carried map[string][]byte
+func TestMigrate(t *testing.T) {
+	var migrated map[string][]byte
 	large := strings.Repeat("x", 2*smallBytesMax)
 	inSite(t, func(t *testing.T, s *site) {
 		g := s.start("a")
@@ -25,7 +25,7 @@ func TestCarry(t *testing.T) {
 		s.publish(0, "deleted", "")
 		s.publish(1, "log", large)
 		var err error
-		if carried, err = g.Export(); err != nil {
+		if migrated, err = g.Export(); err != nil {
 			t.Fatal(err)
 		}
 	})
@@ -36,7 +36,7 @@ func TestCarry(t *testing.T) {
 		s.publish(1, "in table", "site")
 		time.Sleep(2 * updateInterval)
 		s.publish(1, "in log", "site")
-		if err := g.Import(t.Context(), carried); err != nil {
+		if err := g.Import(t.Context(), migrated); err != nil {
 			t.Fatal(err)
 		}
 		s.publish(2, "later", "site")
@@ -51,7 +51,7 @@ func TestCarry(t *testing.T) {
 		// The table of a gateway that has just joined is behind, so Import may write a topic that the site
 		// already has.
 		newer, _ := g.table.Get("later")
-		own := carried["later"]
+		own := migrated["later"]
 		if Choose("later", newer, own) != table.Keep || Choose("later", own, newer) != table.Replace || Choose("later", own, own) != table.Replace {
 			t.Error("Choose lets a migrated message replace a newer one, or keeps it forever")
 		}

@@ -51,14 +51,14 @@ func (i *Index) Rescue(log *segstore.Log, start int64) {
 	if metadata.IsReserved(p.Stream) {
 		return
 	}
-	first := max(i.coveredForSure(log), log.StartOffset())
+	first := max(i.safelyCoveredOffset(log), log.StartOffset())
 	if first >= start {
 		return
 	}
 	i.rescued.saving.Lock()
 	defer i.rescued.saving.Unlock()
 	i.pruneRescued()
-	r := i.rescued.rangeOf(log)
+	r := i.rescued.rangeFor(log)
 	switch {
 	case r.to == 0:
 		r.from, r.to = first, first
@@ -83,18 +83,18 @@ func (i *Index) Rescue(log *segstore.Log, start int64) {
 	i.saveRescued()
 }
 
-// coveredForSure returns the offset below which a log needs no rescue. Just after startup, the table's last
+// safelyCoveredOffset returns the offset below which a log needs no rescue. Just after startup, the table's last
 // update may not be committed. That update concerns only the newest records, so there is no need to read the
 // days' worth of records that may have expired in the meantime.
-func (i *Index) coveredForSure(log *segstore.Log) int64 {
+func (i *Index) safelyCoveredOffset(log *segstore.Log) int64 {
 	if i.c.Table.IsCommitted() {
 		return i.From(log.Partition())
 	}
 	return min(i.From(log.Partition()), log.TailOffset(TableBytesMax))
 }
 
-// tidyRescued removes the messages that the table covers from memory and from the files.
-func (i *Index) tidyRescued() {
+// cleanUpRescued removes the messages that the table covers from memory and from the files.
+func (i *Index) cleanUpRescued() {
 	i.rescued.saving.Lock()
 	defer i.rescued.saving.Unlock()
 	i.pruneRescued()
@@ -258,8 +258,8 @@ func (r *rescued) addTo(found map[string]value, p metadata.PartitionID, from, to
 	}
 }
 
-// rangeOf returns the last rescued range of a log, which is empty if there is none.
-func (r *rescued) rangeOf(log *segstore.Log) rescuedRange {
+// rangeFor returns the last rescued range of a log, which is empty if there is none.
+func (r *rescued) rangeFor(log *segstore.Log) rescuedRange {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if last := r.ranges[log.Partition()]; last.log == log {

@@ -110,7 +110,7 @@ func TestBurstDisplacesRecords(t *testing.T) {
 					if stored, _ := restarted.table.Get("valve"); !strings.HasSuffix(string(stored), "closed") {
 						t.Errorf("the table has %q, want the last value", stored)
 					}
-					if files := s.filesOf("b"); len(files) > 0 {
+					if files := s.rescuePaths("b"); len(files) > 0 {
 						t.Errorf("the table has all messages, but there are still files: %v", files)
 					}
 					if lines := s.incidents(); len(lines) > 0 {
@@ -147,8 +147,8 @@ func TestManyRescuedMessages(t *testing.T) {
 	})
 }
 
-// filesOf returns the paths of the files that hold a gateway's rescued messages.
-func (s *site) filesOf(name string) []string {
+// rescuePaths returns the paths of the files that hold a gateway's rescued messages.
+func (s *site) rescuePaths(name string) []string {
 	files, _ := filepath.Glob(filepath.Join(s.dir, name, "*"))
 	return files
 }
@@ -164,7 +164,7 @@ func (s *site) rescueValve(g *gateway) {
 
 // A message is written to the files before retention deletes its record, so a power failure at that moment
 // loses nothing.
-func TestPowerCutDuringRescue(t *testing.T) {
+func TestPowerFailureDuringRescue(t *testing.T) {
 	inSmallSite(t, func(t *testing.T, s *site) {
 		g := s.start("a")
 		defer g.stop()
@@ -197,7 +197,7 @@ func TestRescueFilesStaySmall(t *testing.T) {
 			s.publish(0, topic, want[topic])
 			s.displaceAll()
 			size := int64(0)
-			for _, path := range s.filesOf("a") {
+			for _, path := range s.rescuePaths("a") {
 				if info, err := os.Stat(path); err == nil {
 					size += info.Size()
 				}
@@ -246,9 +246,9 @@ func TestPreviousLeaderFillsGap(t *testing.T) {
 				if lines := strings.Join(s.incidents(), "\n"); !strings.Contains(lines, "can't be restored yet") {
 					t.Errorf("the failed write is not reported:\n%s", lines)
 				}
-				time.Sleep(2 * fillPause)
+				time.Sleep(2 * fillRetryDelay)
 				b.expect(t, map[string]string{"valve": "closed", "repeated": "open", "replaced": "new"})
-				if files := s.filesOf("a"); len(files) > 0 {
+				if files := s.rescuePaths("a"); len(files) > 0 {
 					t.Errorf("the table has all messages, but there are still files: %v", files)
 				}
 			})
@@ -262,8 +262,8 @@ func TestRescuedMessagesAreExported(t *testing.T) {
 		g := s.start("a")
 		s.rescueValve(g)
 		g.stop()
-		carried, err := New(g.c).Export()
-		if got := carried["valve"]; err != nil || !strings.HasSuffix(string(got), "closed") {
+		migrated, err := New(g.c).Export()
+		if got := migrated["valve"]; err != nil || !strings.HasSuffix(string(got), "closed") {
 			t.Errorf("got %q, %v; want the last value", got, err)
 		}
 	})
@@ -278,7 +278,7 @@ func TestRescuedMessagesOfOrphanedLog(t *testing.T) {
 		s.displaceAll()
 		g.stop()
 		c, _ := s.store.Stream("mqtt")
-		if _, err := s.store.SetAside("mqtt"); err != nil {
+		if _, err := s.store.OrphanStream("mqtt"); err != nil {
 			t.Fatal(err)
 		}
 		if err := s.store.PutStream(c); err != nil {
@@ -309,8 +309,8 @@ func TestLostRescueIsReported(t *testing.T) {
 		"corrupt byte": {
 			before: func(*site) error { return nil },
 			after: func(s *site) error {
-				b, err := os.ReadFile(s.filesOf("a")[0])
-				return errors.Join(err, os.WriteFile(s.filesOf("a")[0], bytes.Replace(b, []byte("closed"), []byte("closet"), 1), 0o600))
+				b, err := os.ReadFile(s.rescuePaths("a")[0])
+				return errors.Join(err, os.WriteFile(s.rescuePaths("a")[0], bytes.Replace(b, []byte("closed"), []byte("closet"), 1), 0o600))
 			},
 			want: "their copies can't be read",
 		},

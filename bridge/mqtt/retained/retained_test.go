@@ -245,7 +245,7 @@ func TestMatchDuringUpdate(t *testing.T) {
 	f := &fakeTable{s: &site{values: map[string][]byte{}}}
 	x, m := New(Config{Table: f}), &record.Message{Topic: "a/1", Payload: []byte("on")}
 	x.Observe(m)
-	f.afterRange = func(string) { f.PutAll(t.Context(), []table.Change{{Key: m.Topic, Value: encode(m, whole)}}) }
+	f.afterRange = func(string) { f.PutAll(t.Context(), []table.Change{{Key: m.Topic, Value: encode(m, kindInline)}}) }
 	for range 2 { // the second time, it is in both parts of the index
 		if got := x.Match("a/+"); len(got) != 1 {
 			t.Errorf("got topics %q, want a/1", got)
@@ -289,7 +289,7 @@ func TestTooManyLargeMessages(t *testing.T) {
 		if got := g.retained("camera/+"); len(got) != fit || g.refused.Get() != 1 || !strings.Contains(g.Problem(), last) {
 			t.Errorf("got %d messages, %d rejected, problem %q; want %d, 1, %s", len(got), g.refused.Get(), g.Problem(), fit, last)
 		}
-		time.Sleep(problemShown)
+		time.Sleep(problemTTL)
 		if p := g.Problem(); p != "" {
 			t.Errorf("a day later the problem is %q, want none", p)
 		}
@@ -387,7 +387,7 @@ func TestGreedyPublisher(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inGateway(t, func(t *testing.T, s *site, g *gateway) {
 				publish := func(user, topic string, from, to, size int) {
-					s.holder.User = user
+					s.principal.User = user
 					for n := from; n < to; n++ {
 						s.publish(int32(n%partitions), fmt.Sprintf(topic, n), strings.Repeat("x", size))
 					}
@@ -471,14 +471,14 @@ func TestExpiryWithoutClock(t *testing.T) {
 
 // A value preserves every part of its message, and decoding a corrupt value does not panic.
 func TestValue(t *testing.T) {
-	m := &record.Message{Topic: "a/b", Client: "dev", Holder: quota.Holder{User: "press"}, Payload: []byte("x"), QoS: 2, Time: time.UnixMilli(1e12), Offset: 1 << 40,
+	m := &record.Message{Topic: "a/b", Client: "dev", Principal: quota.Principal{User: "press"}, Payload: []byte("x"), QoS: 2, Time: time.UnixMilli(1e12), Offset: 1 << 40,
 		Partition: metadata.PartitionID{Stream: "mqtt", Partition: 7}}
 	m.Properties.SetField(packet.ContentType, []byte("text"))
-	m.Properties.AddUser("k", "v")
-	v := encode(m, whole)
+	m.Properties.AddUserProperty("k", "v")
+	v := encode(m, kindInline)
 	got := v.message("a/b")
-	if got == nil || got.Client != "dev" || got.Holder != m.Holder || string(got.Payload) != "x" || got.QoS != 2 || !got.Retain || !got.Time.Equal(m.Time) || got.Offset != m.Offset ||
-		got.Partition != m.Partition || string(got.Properties.Field(packet.ContentType)) != "text" || got.Properties.UserCount() != 1 {
+	if got == nil || got.Client != "dev" || got.Principal != m.Principal || string(got.Payload) != "x" || got.QoS != 2 || !got.Retain || !got.Time.Equal(m.Time) || got.Offset != m.Offset ||
+		got.Partition != m.Partition || string(got.Properties.Field(packet.ContentType)) != "text" || got.Properties.UserPropertyCount() != 1 {
 		t.Errorf("got %+v, want %+v", got, m)
 	}
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -551,7 +551,7 @@ func TestNewLeaderWithOlderTable(t *testing.T) {
 
 // A new leader writes all messages in its log immediately, including those that are committed just after its
 // election.
-func TestNewLeaderUpdatesAtOnce(t *testing.T) {
+func TestNewLeaderUpdatesImmediately(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		s.publish(0, "lamp", "on")
 		s.publish(0, "valve", "closed")

@@ -52,7 +52,7 @@ func (i *Index) Seed(ctx context.Context, messages []*record.Message, replaces b
 func CheckSeed(messages []*record.Message) error {
 	size := int64(0)
 	for _, m := range messages {
-		size += int64(table.SizeOf(m.Topic, encode(m, whole)))
+		size += int64(table.SizeOf(m.Topic, encode(m, kindInline)))
 	}
 	if size > messagesBytesMax {
 		return fmt.Errorf("they total %s, but a gateway keeps at most %s", human.Bytes(size), human.Bytes(messagesBytesMax))

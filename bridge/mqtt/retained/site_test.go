@@ -30,16 +30,16 @@ import (
 // site has a single journal and a single table that all of its gateways share, as if replication were
 // instantaneous.
 type site struct {
-	t        *testing.T
-	disk     *vfstest.PowerCut
-	store    *segstore.Store
-	records  *ingest.Accumulator
-	leader   atomic.Pointer[string] // leader of all partitions
-	holder   quota.Holder           // principal of the messages published next
-	isUnset  bool                   // the clock is not set and reads 1970
-	isDown   atomic.Bool            // no partition can be read
-	failures int                    // number of initial writes that fail on a newly started gateway
-	dir      string                 // parent of each gateway's RescueDir; "" for none
+	t         *testing.T
+	disk      *vfstest.PowerCut
+	store     *segstore.Store
+	records   *ingest.Accumulator
+	leader    atomic.Pointer[string] // leader of all partitions
+	principal quota.Principal        // principal of the messages published next
+	isUnset   bool                   // the clock is not set and reads 1970
+	isDown    atomic.Bool            // no partition can be read
+	failures  int                    // number of initial writes that fail on a newly started gateway
+	dir       string                 // parent of each gateway's RescueDir; "" for none
 
 	mu       sync.Mutex
 	values   map[string][]byte // the table
@@ -117,13 +117,13 @@ func (s *site) publish(p int32, topic, payload string, change ...func(*packet.Pu
 		f(&publish)
 	}
 	var m record.Mapper
-	done := make(confirmed, 1)
-	form, now := record.Form{Key: []byte(topic), Holder: s.holder}, time.Now()
+	done := make(appendResult, 1)
+	form, now := record.Options{Key: []byte(topic), Principal: s.principal}, time.Now()
 	if s.isUnset {
 		now = time.Unix(100, 0)
 		form.ClockMark = func(dst []byte, _ time.Time) []byte { return batch.AppendClockMark(dst, "boot", 100_000) }
 	}
-	r := m.Make(&publish, &form, now)
+	r := m.ToRecord(&publish, &form, now)
 	if err := s.records.Append(s.t.Context(), metadata.PartitionID{Stream: "mqtt", Partition: p}, r, done, 0); err != nil {
 		s.t.Fatal(err)
 	}
@@ -132,15 +132,15 @@ func (s *site) publish(p int32, topic, payload string, change ...func(*packet.Pu
 	}
 }
 
-// confirmed receives the result of an Append.
-type confirmed chan error
+// appendResult receives the result of an Append.
+type appendResult chan error
 
-func (c confirmed) Complete(_ uint64, _ int64, err error) bool {
+func (c appendResult) Complete(_ uint64, _ int64, err error) bool {
 	c <- err
 	return false
 }
 
-func (c confirmed) Flush() {}
+func (c appendResult) Flush() {}
 
 // gateway is one member of the site.
 type gateway struct {
@@ -215,9 +215,9 @@ func (r *recorder) Flush() {}
 
 // fakeTable is one gateway's view of the site's table. It can be disconnected.
 type fakeTable struct {
-	s      *site
-	isCut  bool           // the gateway is disconnected
-	parked []table.Change // its changes since then
+	s            *site
+	disconnected bool           // the gateway is disconnected
+	parked       []table.Change // its changes since then
 
 	view          map[string][]byte // if not nil, Get reads from this instead of the table until the next write
 	isUncommitted bool
@@ -284,7 +284,7 @@ func (f *fakeTable) PutAll(_ context.Context, changes []table.Change) {
 		}
 		return
 	}
-	if f.isCut {
+	if f.disconnected {
 		f.parked = append(f.parked, changes...)
 		return
 	}
@@ -309,7 +309,7 @@ func (f *fakeTable) PutAll(_ context.Context, changes []table.Change) {
 func (f *fakeTable) cut() {
 	f.s.mu.Lock()
 	defer f.s.mu.Unlock()
-	f.isCut = true
+	f.disconnected = true
 }
 
 // heal reconnects the gateway. keep is called with the number of changes made since cut, and returns how many
@@ -317,7 +317,7 @@ func (f *fakeTable) cut() {
 func (f *fakeTable) heal(keep func(all int) int) {
 	f.s.mu.Lock()
 	late := f.parked[:keep(len(f.parked))]
-	f.isCut, f.parked = false, nil
+	f.disconnected, f.parked = false, nil
 	f.s.mu.Unlock()
 	f.PutAll(context.Background(), late)
 }

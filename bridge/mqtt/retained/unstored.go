@@ -10,17 +10,17 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// unstoredPause is the minimum time between writes of unstored messages. It limits devices that retain every
+// unstoredWriteInterval is the minimum time between writes of unstored messages. It limits devices that retain every
 // reading to five commits per second.
-const unstoredPause = 200 * time.Millisecond
+const unstoredWriteInterval = 200 * time.Millisecond
 
-// Keep retains a message that has no record because the disk is full. New subscribers on this gateway receive
+// RetainUnstored retains a message that has no record because the disk is full. New subscribers on this gateway receive
 // it immediately. Run writes it to the table, which has reserved space, so that it reaches the other gateways
 // and survives a restart.
-func (i *Index) Keep(u record.Unstored) {
+func (i *Index) RetainUnstored(u record.Unstored) {
 	v := encode(u.Message, kindOf(u.Message))
 	h, rest := v.header()
-	h.flags, h.partition, h.offset = h.flags|unstored, u.Partition, u.Before-1
+	h.flags, h.partition, h.offset = h.flags|flagUnstored, u.Partition, u.Before-1
 	v = append(h.append(nil), rest...)
 
 	i.mu.Lock()
@@ -30,23 +30,23 @@ func (i *Index) Keep(u record.Unstored) {
 		return
 	}
 	if len(old) > 0 && i.bytes+len(v)-len(old) > recentBytesMax {
-		i.refuse(u.Message.Topic, noRoom)
+		i.refuse(u.Message.Topic, reasonNoSpace)
 		return
 	}
 	i.putRecent(u.Message, v)
-	retry.Wake(i.kept)
+	retry.Wake(i.unstoredAdded)
 }
 
 // writeUnstored moves unstored messages from the recent set to the table until ctx is canceled.
 func (i *Index) writeUnstored(ctx context.Context) {
-	pause := retry.Backoff{Min: time.Second, Max: pauseMin}
-	for retry.Await(ctx, i.kept) == nil {
-		wait := unstoredPause
+	backoff := retry.Backoff{Min: time.Second, Max: minBackoff}
+	for retry.Await(ctx, i.unstoredAdded) == nil {
+		wait := unstoredWriteInterval
 		if err := i.putUnstored(ctx); err == nil {
-			pause.Reset()
+			backoff.Reset()
 		} else {
-			wait = pause.Next()
-			retry.Wake(i.kept)
+			wait = backoff.Next()
+			retry.Wake(i.unstoredAdded)
 		}
 		_ = retry.Sleep(ctx, wait)
 	}
@@ -63,7 +63,7 @@ func (i *Index) putUnstored(ctx context.Context) error {
 	i.mu.Unlock()
 	maps.DeleteFunc(all, func(_ string, v value) bool { return !v.isUnstored() })
 	found := maps.Clone(all)
-	maps.DeleteFunc(found, func(topic string, v value) bool { return !i.needs(topic, v) })
+	maps.DeleteFunc(found, func(topic string, v value) bool { return !i.needsWrite(topic, v) })
 	if len(found) > 0 {
 		ctx, cancel := context.WithTimeout(ctx, putTimeout)
 		defer cancel()

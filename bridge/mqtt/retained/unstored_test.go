@@ -22,7 +22,7 @@ func TestUnstoredMessages(t *testing.T) {
 		p, clock := metadata.PartitionID{Stream: "mqtt"}, time.Now()
 		keep := func(topic, payload string) {
 			clock = clock.Add(-time.Hour)
-			b.Keep(record.Unstored{Message: &record.Message{Topic: topic, Payload: []byte(payload), Retain: true, Time: clock},
+			b.RetainUnstored(record.Unstored{Message: &record.Message{Topic: topic, Payload: []byte(payload), Retain: true, Time: clock},
 				Partition: p, Before: s.store.Log(p).HighWatermark()})
 		}
 		want := func(event string, want map[string]string) {

@@ -29,13 +29,13 @@ const (
 	updateInterval = 10 * time.Minute
 	checkInterval  = time.Second // how often to check whether an update is due
 
-	retentionShare = 4 // for streams with short retention, the interval is at most the retention divided by this
+	retentionDivisor = 4 // for streams with short retention, the interval is at most the retention divided by this
 
 	readBytes        = 256 << 10 // per read of the log
 	collectBytes     = 1 << 20   // size of the retained messages that are written together
 	putTimeout       = 30 * time.Second
 	lastWriteTimeout = 2 * time.Second  // for messages that are still only in memory at shutdown
-	pauseMin         = 10 * time.Second // initial backoff after an error
+	minBackoff       = 10 * time.Second // initial backoff after an error
 	sweepInterval    = time.Hour        // how often expired messages are deleted
 	pruneInterval    = time.Minute      // how often prune runs if no position changes
 )
@@ -59,7 +59,7 @@ type progress struct {
 	inherited int64
 
 	// Retry state after an error.
-	pause   retry.Backoff
+	backoff retry.Backoff
 	retryAt time.Time // time of the next attempt
 	logged  string    // the last error that was logged
 }
@@ -94,7 +94,7 @@ func (i *Index) Run(ctx context.Context) error {
 		}
 	}
 	i.putRescued(ctx)
-	i.tidyRescued()
+	i.cleanUpRescued()
 	return nil
 }
 
@@ -126,7 +126,7 @@ func (i *Index) updateIfDue(ctx context.Context, log *segstore.Log) {
 	}
 	g := i.led[p]
 	if g == nil {
-		g = &progress{saved: -1, inherited: log.EndOffset(), pause: retry.Backoff{Min: pauseMin, Max: updateInterval}}
+		g = &progress{saved: -1, inherited: log.EndOffset(), backoff: retry.Backoff{Min: minBackoff, Max: updateInterval}}
 		i.led[p] = g
 	}
 	if !i.isDue(log, g) || ctx.Err() != nil {
@@ -135,10 +135,10 @@ func (i *Index) updateIfDue(ctx context.Context, log *segstore.Log) {
 	err := i.update(ctx, log, g)
 	if err == nil || ctx.Err() != nil {
 		g.logged = ""
-		g.pause.Reset()
+		g.backoff.Reset()
 		return
 	}
-	g.retryAt = time.Now().Add(g.pause.Next())
+	g.retryAt = time.Now().Add(g.backoff.Next())
 	if text := err.Error(); text != g.logged {
 		g.logged = text
 		i.c.Logger.Warn("mqtt: cannot update the table of retained messages, so new subscribers have to read more of the log", "partition", p.String(), "error", err)
@@ -151,7 +151,7 @@ func (i *Index) isDue(log *segstore.Log, g *progress) bool {
 		return false
 	}
 	position, isKnown := i.position(log.Partition())
-	rescued := i.rescued.rangeOf(log)
+	rescued := i.rescued.rangeFor(log)
 	if !isKnown && rescued.to > 0 { // the log now starts after messages that never reached the table
 		position = rescued.from
 	}
@@ -175,7 +175,7 @@ func (i *Index) isDue(log *segstore.Log, g *progress) bool {
 	}
 	interval := updateInterval
 	if c, ok := i.c.Store.Stream(log.Partition().Stream); ok && c.RetentionTime > 0 {
-		interval = min(interval, c.RetentionTime/retentionShare)
+		interval = min(interval, c.RetentionTime/retentionDivisor)
 	}
 	return now.Sub(g.since) >= interval || written-g.written >= updateBytes
 }
@@ -184,7 +184,7 @@ func (i *Index) isDue(log *segstore.Log, g *progress) bool {
 // each topic to the table.
 func (i *Index) update(ctx context.Context, log *segstore.Log, g *progress) error {
 	if g.next > log.EndOffset() {
-		if err := i.restart(ctx, log, g); err != nil {
+		if err := i.reset(ctx, log, g); err != nil {
 			return err
 		}
 	}
@@ -215,7 +215,7 @@ func (i *Index) collect(p metadata.PartitionID, log fanout.Log, from, end int64)
 	c := collector{last: map[string]value{}}
 	var buf []byte
 	var records batch.RawReader
-	defer records.Forget(0)
+	defer records.Release(0)
 	for next = from; next < min(end, log.HighWatermark()) && c.bytes < collectBytes; {
 		if buf, err = log.Read(next, buf[:0], readBytes); err != nil {
 			if next, err = i.skip(p, log, next, err); err != nil {
@@ -298,7 +298,7 @@ func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 	defer cancel()
 	omitted := map[string]value{}
 	for topic, v := range found {
-		if !i.needs(topic, v) {
+		if !i.needsWrite(topic, v) {
 			omitted[topic] = v
 			delete(found, topic)
 		}
@@ -325,7 +325,7 @@ func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 		}
 		// The local table may have been missing the previous leader's last update. It now includes every
 		// update that preceded this one.
-		maps.DeleteFunc(omitted, func(topic string, v value) bool { return !i.needs(topic, v) })
+		maps.DeleteFunc(omitted, func(topic string, v value) bool { return !i.needsWrite(topic, v) })
 		if len(omitted) > 0 {
 			return i.put(ctx, p, g, omitted, next)
 		}
@@ -339,13 +339,13 @@ func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 // they were read, if given. A write that arrives late therefore moves the position back, and the new leader
 // rereads all later records; see Ordering in doc.go.
 func (i *Index) putMessages(ctx context.Context, found map[string]value, position ...table.Change) error {
-	freeing, small := i.makeRoom(found), []table.Change{}
+	freeing, small := i.freeSpace(found), []table.Change{}
 	writes := [][]table.Change{freeing}
 	for topic, v := range found {
 		if len(v) > smallBytesMax { // two of them may not fit in one segment
 			writes = append(writes, []table.Change{{Key: topic, Value: v}})
 		} else {
-			small = append(small, i.changeOf(topic, v))
+			small = append(small, i.changeFor(topic, v))
 		}
 	}
 	for _, changes := range append(writes, small) {
@@ -359,15 +359,15 @@ func (i *Index) putMessages(ctx context.Context, found map[string]value, positio
 	return nil
 }
 
-// noteInLog reports a message for which the table holds only the location.
-func (i *Index) noteInLog(topic string) {
+// reportInLog reports a message for which the table holds only the location.
+func (i *Index) reportInLog(topic string) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	i.noteProblem(topic, "is kept only for its stream's retention period: "+noRoom)
+	i.reportProblem(topic, "is kept only for its stream's retention period: "+reasonNoSpace)
 }
 
-// hasNoRoom reports whether the table rejected a value because of its size.
-func hasNoRoom(err error) bool {
+// isNoSpace reports whether the table rejected a value because of its size.
+func isNoSpace(err error) bool {
 	return errors.Is(err, table.ErrFull) || errors.Is(err, table.ErrTooLarge) || errors.Is(err, ingest.ErrTooLarge)
 }
 
@@ -375,13 +375,13 @@ func positionChange(p metadata.PartitionID, offset int64) table.Change {
 	return table.Change{Key: positionKey(p), Value: binary.BigEndian.AppendUint64(nil, uint64(offset))}
 }
 
-// needs reports whether v must be written to the table.
-func (i *Index) needs(topic string, v value) bool {
+// needsWrite reports whether v must be written to the table.
+func (i *Index) needsWrite(topic string, v value) bool {
 	old, isStored := i.c.Table.Get(topic)
 	p, _ := v.header()
 	switch {
 	case !isStored:
-		return p.kind != deleted || i.isSpread(topic, p)
+		return p.kind != kindDeleted || i.isSpread(topic, p)
 	case !v.isNewer(old):
 		return false
 	}
@@ -392,16 +392,16 @@ func (i *Index) needs(topic string, v value) bool {
 // compare their messages against the table, so it must always hold the newest one, even if that is a deletion
 // or a repeat.
 func (i *Index) isSpread(topic string, h valueHeader) bool {
-	if h.flags&unstored != 0 { // it bypassed the log, whose leader may not have written the older messages yet
+	if h.flags&flagUnstored != 0 { // it bypassed the log, whose leader may not have written the older messages yet
 		return true
 	}
 	c, _ := i.c.Store.Stream(h.partition.Stream)
 	return c.Partitioner == metadata.PartitionByGateway || i.c.IsSplit != nil && i.c.IsSplit(topic)
 }
 
-// changeOf returns the table change that stores v.
-func (i *Index) changeOf(topic string, v value) table.Change {
-	if p, _ := v.header(); p.kind == deleted && !i.isSpread(topic, p) {
+// changeFor returns the table change that stores v.
+func (i *Index) changeFor(topic string, v value) table.Change {
+	if p, _ := v.header(); p.kind == kindDeleted && !i.isSpread(topic, p) {
 		v = nil
 	}
 	return table.Change{Key: topic, Value: v}
@@ -414,8 +414,8 @@ func (i *Index) putAll(ctx context.Context, changes []table.Change) error {
 	for _, c := range changes {
 		switch {
 		case c.Err == nil:
-		case !isPosition(c.Key) && len(c.Value) > 0 && hasNoRoom(c.Err):
-			refused = append(refused, i.giveWay(c.Key, c.Value, c.Err.Error()))
+		case !isPosition(c.Key) && len(c.Value) > 0 && isNoSpace(c.Err):
+			refused = append(refused, i.evict(c.Key, c.Value, c.Err.Error()))
 		default:
 			return c.Err
 		}
@@ -426,10 +426,10 @@ func (i *Index) putAll(ctx context.Context, changes []table.Change) error {
 	return i.putAll(ctx, refused) // overwrite the older messages on these topics
 }
 
-// restart handles a log that ends before the position in the table, either because its stream was removed and
+// reset handles a log that ends before the position in the table, either because its stream was removed and
 // re-created or because the disk lost records. The messages stay in the table, but their offset is set to -1
 // so that every record in the log is newer.
-func (i *Index) restart(ctx context.Context, log *segstore.Log, g *progress) error {
+func (i *Index) reset(ctx context.Context, log *segstore.Log, g *progress) error {
 	start := log.StartOffset()
 	changes := []table.Change{positionChange(log.Partition(), start), {Key: gapKey(log.Partition())}}
 	for topic, v := range i.c.Table.Range("") {
@@ -454,11 +454,11 @@ func (i *Index) sweep(ctx context.Context) {
 	var changes []table.Change
 	ends := map[expiring]time.Time{}
 	for topic, v := range i.c.Table.Range("") {
-		if !isPosition(topic) && i.isOver(topic, v, ends) {
+		if !isPosition(topic) && i.canDelete(topic, v, ends) {
 			changes = append(changes, table.Change{Key: topic})
 		}
 	}
-	i.ends = ends
+	i.expiries = ends
 	if changes == nil {
 		return
 	}
@@ -476,8 +476,8 @@ type expiring struct {
 	offset int64
 }
 
-// isOver reports whether a message in the table can be deleted.
-func (i *Index) isOver(topic string, v value, ends map[expiring]time.Time) bool {
+// canDelete reports whether a message in the table can be deleted.
+func (i *Index) canDelete(topic string, v value, ends map[expiring]time.Time) bool {
 	p, _ := v.header()
 	log := i.c.Store.Log(p.partition)
 	if log == nil || !i.leads(p.partition) {
@@ -485,19 +485,19 @@ func (i *Index) isOver(topic string, v value, ends map[expiring]time.Time) bool 
 	}
 	now := time.Now()
 	switch {
-	case p.kind == deleted && v.isUnstored() && i.From(p.partition) <= p.offset:
+	case p.kind == kindDeleted && v.isUnstored() && i.From(p.partition) <= p.offset:
 		return false // an older message may still be read from the log
-	case p.kind == deleted:
+	case p.kind == kindDeleted:
 		return now.Sub(time.UnixMilli(p.time)).Abs() > sweepInterval
-	case p.kind == inLog && p.offset < log.StartOffset():
+	case p.kind == kindInLog && p.offset < log.StartOffset():
 		i.mu.Lock()
 		defer i.mu.Unlock()
 		i.refuse(topic, "there was no space for it, and retention has deleted its record")
 		return true
-	case p.kind == inLog:
-		i.noteInLog(topic)
+	case p.kind == kindInLog:
+		i.reportInLog(topic)
 		return false
-	case p.kind != whole || p.flags&expires == 0:
+	case p.kind != kindInline || p.flags&flagExpires == 0:
 		return false
 	}
 	m := v.message(topic)
@@ -505,7 +505,7 @@ func (i *Index) isOver(topic string, v value, ends map[expiring]time.Time) bool 
 		return m != nil && m.Expired(now)
 	}
 	key := expiring{topic, p.offset}
-	end, isKnown := i.ends[key]
+	end, isKnown := i.expiries[key]
 	if !isKnown {
 		end = m.Expires
 	}

@@ -24,14 +24,14 @@ type value []byte
 
 // Value kinds and flags. Unknown kinds, written by later versions, are ignored.
 const (
-	whole   = 1 // the value contains the message
-	inLog   = 2 // only the record's location, because there was no space for the message
-	deleted = 3 // the topic no longer has a retained message
+	kindInline  = 1 // the value contains the message
+	kindInLog   = 2 // only the record's location, because there was no space for the message
+	kindDeleted = 3 // the topic no longer has a retained message
 
-	kindMask   = 0x0f
-	unstored   = 0x20 // the message has no record and directly follows the one at its offset
-	expires    = 0x40 // the message has an expiry interval
-	clockUnset = 0x80 // see record.Message
+	kindMask       = 0x0f
+	flagUnstored   = 0x20 // the message has no record and directly follows the one at its offset
+	flagExpires    = 0x40 // the message has an expiry interval
+	flagClockUnset = 0x80 // see record.Message
 )
 
 // valueHeader is the first part of a value.
@@ -47,26 +47,26 @@ type valueHeader struct {
 func encode(m *record.Message, kind byte) value {
 	p := valueHeader{kind: kind, partition: m.Partition, offset: m.Offset, time: m.Time.UnixMilli()}
 	if m.ClockUnset {
-		p.flags |= clockUnset
+		p.flags |= flagClockUnset
 	}
 	if !m.Expires.IsZero() {
-		p.flags |= expires
+		p.flags |= flagExpires
 	}
 	v := p.append(make([]byte, 0, 64+len(m.Client))) // no capacity for the payload, which only inline values have
-	sender := m.Client + "\x00" + m.Holder.Address + "\x00" + m.Holder.User
+	sender := m.Client + "\x00" + m.Principal.Address + "\x00" + m.Principal.User
 	if m.Command != nil {
 		sender += "\x00" + m.Command.After.String() + "\x00" + m.Command.Device
 	}
 	v = appendText(v, sender)
-	if kind != whole {
+	if kind != kindInline {
 		return v
 	}
-	publish := packet.Publish{Topic: hiddenTopic, QoS: m.QoS, PacketID: 1, Payload: m.Payload, Properties: m.Properties}
+	publish := packet.Publish{Topic: placeholderTopic, QoS: m.QoS, PacketID: 1, Payload: m.Payload, Properties: m.Properties}
 	return publish.AppendTo(v, packet.V5)
 }
 
-// hiddenTopic is a placeholder for the topic, which is already stored as the key.
-var hiddenTopic = []byte("t")
+// placeholderTopic is a placeholder for the topic, which is already stored as the key.
+var placeholderTopic = []byte("t")
 
 func (h *valueHeader) append(v []byte) value {
 	v = append(v, h.kind|h.flags)
@@ -96,7 +96,7 @@ func (v value) header() (p valueHeader, rest []byte) {
 }
 
 // sender returns the client ID and principal of the message's publisher, and the bytes that follow them.
-func (v value) sender() (client string, h quota.Holder, rest []byte) {
+func (v value) sender() (client string, h quota.Principal, rest []byte) {
 	_, rest = v.header()
 	r := reader{rest}
 	client, h.Address, _ = strings.Cut(string(r.text()), "\x00")
@@ -108,7 +108,7 @@ func (v value) sender() (client string, h quota.Holder, rest []byte) {
 // command returns the fields of a command from the upstream, or nil for any other message.
 func (v value) command() *record.Command {
 	h, rest := v.header()
-	if h.partition.Stream != metadata.OrdersStream {
+	if h.partition.Stream != metadata.CommandsStream {
 		return nil
 	}
 	r := reader{rest}
@@ -123,19 +123,19 @@ func (v value) command() *record.Command {
 // not a command or its barrier is inconclusive.
 func (v value) follows(other valueHeader) (follows, ok bool) {
 	c := v.command()
-	if c == nil || v.isCarried() {
+	if c == nil || v.isMigrated() {
 		return false, false
 	}
 	barrier, ok := c.After.In(other.partition)
-	isBesideBarrier := other.flags&unstored != 0 && other.offset == barrier-1
-	return other.offset < barrier, ok && !isBesideBarrier
+	atBarrier := other.flags&flagUnstored != 0 && other.offset == barrier-1
+	return other.offset < barrier, ok && !atBarrier
 }
 
 // withoutMessage returns a value that holds only the location of v's record.
 func (v value) withoutMessage() value {
 	p, _ := v.header()
 	_, h, _ := v.sender()
-	return encode(&record.Message{Partition: p.partition, Offset: p.offset, Time: time.UnixMilli(p.time), Holder: h, Command: v.command()}, inLog)
+	return encode(&record.Message{Partition: p.partition, Offset: p.offset, Time: time.UnixMilli(p.time), Principal: h, Command: v.command()}, kindInLog)
 }
 
 // reader reads the fields of a value. After an error, b is nil and all reads return zero values.
@@ -163,13 +163,13 @@ func (r *reader) text() (s []byte) {
 
 // isNewer reports whether v supersedes old.
 func (v value) isNewer(old value) bool {
-	if len(old) == 0 || old.isCarried() {
+	if len(old) == 0 || old.isMigrated() {
 		return true
 	}
 	a, _ := v.header()
 	b, _ := old.header()
 	if a.partition == b.partition {
-		return a.offset > b.offset || a.offset == b.offset && a.flags&unstored != 0
+		return a.offset > b.offset || a.offset == b.offset && a.flags&flagUnstored != 0
 	}
 	if follows, ok := v.follows(b); ok {
 		return follows
@@ -180,22 +180,22 @@ func (v value) isNewer(old value) bool {
 	return a.time >= b.time
 }
 
-func (v value) isUnstored() bool { return len(v) > 0 && v[0]&unstored != 0 }
+func (v value) isUnstored() bool { return len(v) > 0 && v[0]&flagUnstored != 0 }
 
 // repeats reports whether v and old are indistinguishable to subscribers.
 func (v value) repeats(old value) bool {
 	a, messageA := v.header()
 	b, messageB := old.header()
-	bothInline := a.kind == whole && b.kind == whole
-	eitherExpires := (a.flags|b.flags)&expires != 0
+	bothInline := a.kind == kindInline && b.kind == kindInline
+	eitherExpires := (a.flags|b.flags)&flagExpires != 0
 	return bothInline && !eitherExpires && bytes.Equal(messageA, messageB)
 }
 
 // message decodes the message in v. It returns nil if v is malformed or does not contain the message.
 func (v value) message(topic string) *record.Message {
 	p, _ := v.header()
-	client, holder, rest := v.sender()
-	if p.kind != whole || len(rest) == 0 {
+	client, principal, rest := v.sender()
+	if p.kind != kindInline || len(rest) == 0 {
 		return nil
 	}
 	_, n := binary.Uvarint(rest[1:]) // the remaining length of the PUBLISH
@@ -203,8 +203,8 @@ func (v value) message(topic string) *record.Message {
 	if n <= 0 || publish.Decode(packet.V5, rest[0]&0x0f, slices.Clone(rest[1+n:])) != nil {
 		return nil
 	}
-	m := &record.Message{Topic: topic, Client: client, Holder: holder, Payload: publish.Payload, QoS: publish.QoS, Retain: true,
-		Time: time.UnixMilli(p.time), ClockUnset: p.flags&clockUnset != 0, Properties: publish.Properties, Command: v.command(),
+	m := &record.Message{Topic: topic, Client: client, Principal: principal, Payload: publish.Payload, QoS: publish.QoS, Retain: true,
+		Time: time.UnixMilli(p.time), ClockUnset: p.flags&flagClockUnset != 0, Properties: publish.Properties, Command: v.command(),
 		Partition: p.partition, Offset: p.offset, Size: record.Overhead + len(topic) + len(v)}
 	if v.isUnstored() {
 		m.Partition, m.Offset = metadata.PartitionID{}, 0
@@ -216,7 +216,7 @@ func (v value) message(topic string) *record.Message {
 // kindOf returns the kind of value for m. A message without a payload is a deletion.
 func kindOf(m *record.Message) byte {
 	if len(m.Payload) == 0 {
-		return deleted
+		return kindDeleted
 	}
-	return whole
+	return kindInline
 }

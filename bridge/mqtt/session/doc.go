@@ -26,7 +26,7 @@
 //	   │  closes its connection    │                           │
 //	   ├─────── handover ─────────▶│──────────────────────────▶│  CONNACK
 //
-// If A has died or does not respond within answerWait, B resumes the most recently written session. B reads
+// If A has died or does not respond within handoverTimeout, B resumes the most recently written session. B reads
 // it from its own disk, since it may not know yet that the write has been acknowledged.
 //
 // Entries are versioned. [Choose] makes every gateway ignore an entry that reaches the log after a newer one,
@@ -39,7 +39,7 @@
 // process therefore writes the sessions of the non-idle clients individually, and then writes the positions
 // of its live tails once on behalf of all idle clients.
 //
-// The table's leader publishes the wills of clients that do not reconnect within [ReturnTime]. A will stays
+// The table's leader publishes the wills of clients that do not reconnect within [ReconnectGrace]. A will stays
 // in its entry until its record is on disk, so another crash may cause it to be published twice, but it is
 // never lost.
 //

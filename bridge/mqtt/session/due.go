@@ -12,45 +12,45 @@ import (
 )
 
 // Count implements Counter. An expired session is counted only by the gateway that removes it.
-func (d *Durable) Count() (away, expired int) {
+func (d *Durable) Count() (offline, expired int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return len(d.due), d.expired
 }
 
-// Away implements Lister.
-func (d *Durable) Away() iter.Seq[Away] {
-	return func(yield func(Away) bool) {
+// OfflineClients implements Lister.
+func (d *Durable) OfflineClients() iter.Seq[OfflineClient] {
+	return func(yield func(OfflineClient) bool) {
 		d.mu.Lock()
 		ids := slices.Collect(maps.Keys(d.due))
 		d.mu.Unlock()
 		for _, id := range ids {
-			if a, ok := d.awayClient(id); ok && !yield(a) {
+			if a, ok := d.offlineClient(id); ok && !yield(a) {
 				return
 			}
 		}
 	}
 }
 
-// awayClient describes an offline client. ok is false if the client is connected or has no session.
-func (d *Durable) awayClient(id string) (a Away, ok bool) {
+// offlineClient describes an offline client. ok is false if the client is connected or has no session.
+func (d *Durable) offlineClient(id string) (a OfflineClient, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	e, cl := d.find(id), d.clients[id]
 	connectedHere := cl != nil && cl.conn != nil
-	if connectedHere || d.isElsewhere(e) {
+	if connectedHere || d.isConnectedElsewhere(e) {
 		return a, false
 	}
-	if e == nil || d.sessionOf(e) == nil {
+	if e == nil || d.validSession(e) == nil {
 		return a, false
 	}
-	a = Away{Client: ClientID(id), User: e.User, For: -1}
+	a = OfflineClient{Client: ClientID(id), User: e.User, OfflineFor: -1}
 	ended := e.EndedAt
 	if p := d.processes[e.Process]; e.Connected && p != nil { // its gateway has died
 		ended = p.diedAt
 	}
 	if ended > 0 {
-		a.For = time.Duration(d.clock.now()-min(ended, d.clock.now())) * time.Millisecond
+		a.OfflineFor = time.Duration(d.clock.now()-min(ended, d.clock.now())) * time.Millisecond
 	}
 	return a, true
 }
@@ -89,7 +89,7 @@ func (d *Durable) storedSession(key string) (s Stored, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	e := d.find(key)
-	state := decodeState(d.sessionOf(e))
+	state := decodeState(d.validSession(e))
 	if state == nil {
 		return s, false
 	}
@@ -97,24 +97,24 @@ func (d *Durable) storedSession(key string) (s Stored, ok bool) {
 }
 
 const (
-	leaderWait = 5 * time.Second // delay before rechecking whether another gateway has handled a client that is due
-	willPause  = 5 * time.Second // delay between attempts to store a will
+	recheckDelay   = 5 * time.Second // delay before rechecking whether another gateway has handled a client that is due
+	willRetryDelay = 5 * time.Second // delay between attempts to store a will
 )
 
-// plan schedules the publication of a client's will or the expiry of its session. The client must not be
+// schedule schedules the publication of a client's will or the expiry of its session. The client must not be
 // connected to this gateway. d.mu must be held.
-func (d *Durable) plan(id string, e *entry) {
+func (d *Durable) schedule(id string, e *entry) {
 	switch {
 	case !e.Connected:
-		d.planAt(id, d.dueAt(e))
+		d.scheduleAt(id, d.dueAt(e))
 	case e.Process == d.process || d.isDead(e.Process):
-		d.planAt(id, d.clock.now()+ms(ReturnTime))
+		d.scheduleAt(id, d.clock.now()+ms(ReconnectGrace))
 	default:
 		delete(d.due, id)
 	}
 }
 
-func (d *Durable) planAt(id string, at uint64) {
+func (d *Durable) scheduleAt(id string, at uint64) {
 	d.due[id] = at
 	d.nextDue = min(d.nextDue, at)
 }
@@ -133,7 +133,7 @@ func (d *Durable) handleDue(id string) {
 	switch {
 	case e.Process == d.process, isDead && d.c.Table.Leads():
 	case isDead || !e.Connected:
-		d.planAt(id, d.clock.now()+ms(leaderWait))
+		d.scheduleAt(id, d.clock.now()+ms(recheckDelay))
 		fallthrough
 	default:
 		d.mu.Unlock()
@@ -143,17 +143,17 @@ func (d *Durable) handleDue(id string) {
 	if e.Connected || isDead {
 		d.adopt(&cl.entry)
 	}
-	d.handleAway(cl)
+	d.handleOffline(cl)
 }
 
 // adopt takes over a client's entry after its gateway has died. If the client was connected, it is assumed to
-// have disconnected ReturnTime ago. d.mu must be held.
+// have disconnected ReconnectGrace ago. d.mu must be held.
 func (d *Durable) adopt(e *entry) {
 	if e.Connected {
 		e.Adopted = e.opened
 		e.EndedAt = d.clock.now()
-		e.EndedAt -= min(e.EndedAt, ms(ReturnTime))
-		e.WillDelay = max(e.WillDelay, ms(ReturnTime))
+		e.EndedAt -= min(e.EndedAt, ms(ReconnectGrace))
+		e.WillDelay = max(e.WillDelay, ms(ReconnectGrace))
 		e.State = d.lastWritten(e)
 		if e.Expiry == 0 {
 			e.State = nil
@@ -163,9 +163,9 @@ func (d *Durable) adopt(e *entry) {
 	e.Process, e.Connected, e.Idle, e.Clean = d.process, false, false, false
 }
 
-// handleAway removes an offline client's session if it has expired, publishes its will if that is due, and
+// handleOffline removes an offline client's session if it has expired, publishes its will if that is due, and
 // writes the entry. d.mu must be held on entry, and is unlocked on return.
-func (d *Durable) handleAway(cl *client) {
+func (d *Durable) handleOffline(cl *client) {
 	e, now := &cl.entry, d.clock.now()
 	if now >= d.expiresAt(e) {
 		if e.State != nil {
@@ -175,7 +175,7 @@ func (d *Durable) handleAway(cl *client) {
 	}
 	if e.Will == nil || now < e.EndedAt+e.WillDelay {
 		d.change(cl)
-		d.plan(cl.id, e)
+		d.schedule(cl.id, e)
 		d.mu.Unlock()
 		return
 	}
@@ -197,7 +197,7 @@ func (d *Durable) published(cl *client, old *entry, err error) {
 	if d.clients[cl.id] != cl || cl.conn != nil || cl.entry.version != old.version { // the client has reconnected
 		d.mu.Unlock()
 		if err != nil {
-			d.publishOld(context.Background(), cl.id, old)
+			d.publishOldWill(context.Background(), cl.id, old)
 		}
 		return
 	}
@@ -207,17 +207,17 @@ func (d *Durable) published(cl *client, old *entry, err error) {
 		cl.entry.Will = nil
 	}
 	d.change(cl)
-	d.plan(cl.id, &cl.entry)
+	d.schedule(cl.id, &cl.entry)
 	if err != nil {
-		d.planAt(cl.id, d.clock.now()+ms(willPause))
+		d.scheduleAt(cl.id, d.clock.now()+ms(willRetryDelay))
 	}
 }
 
-// publishOld publishes the will of a previous connection even though the client has reconnected. It returns
-// once the will is stored, or after flashWait. It keeps retrying in the background until this process stops
+// publishOldWill publishes the will of a previous connection even though the client has reconnected. It returns
+// once the will is stored, or after diskTimeout. It keeps retrying in the background until this process stops
 // or the client has a newer will of this kind. A retained will is tried only once, since it could overwrite a
 // retained message that the client publishes now.
-func (d *Durable) publishOld(ctx context.Context, id string, e *entry) {
+func (d *Durable) publishOldWill(ctx context.Context, id string, e *entry) {
 	will := decodeWill(e.Will)
 	if will == nil {
 		return
@@ -236,21 +236,21 @@ func (d *Durable) publishOld(ctx context.Context, id string, e *entry) {
 				go d.dropOldWill(id, will) // in a goroutine because it locks d.mu
 				return
 			}
-			time.AfterFunc(willPause, func() {
-				if d.isOldWill(id, will) {
+			time.AfterFunc(willRetryDelay, func() {
+				if d.shouldRetryWill(id, will) {
 					try()
 				}
 			})
 		})
 	}
 	try()
-	ctx, cancel := context.WithTimeout(ctx, flashWait)
+	ctx, cancel := context.WithTimeout(ctx, diskTimeout)
 	defer cancel()
 	_ = retry.Await(ctx, stored)
 }
 
-// isOldWill reports whether publishOld should keep retrying a will. If not, the will is counted as lost.
-func (d *Durable) isOldWill(id string, w *Will) bool {
+// shouldRetryWill reports whether publishOldWill should keep retrying a will. If not, the will is counted as lost.
+func (d *Durable) shouldRetryWill(id string, w *Will) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.oldWills[id] == w {

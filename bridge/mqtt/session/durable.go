@@ -48,32 +48,32 @@ const TableBytes = 4 << 20
 
 const (
 	tickInterval = time.Second
-	readyWait    = 5 * time.Second // how long to wait at startup for the table to catch up
+	readyTimeout = 5 * time.Second // how long to wait at startup for the table to catch up
 )
 
 // Durable is a Store backed by a table that is replicated to all gateways of the site.
 type Durable struct {
 	c        Config
 	process  uint32        // random ID of this process
-	ready    chan struct{} // closed when the table has caught up, or after readyWait
+	ready    chan struct{} // closed when the table has caught up, or after readyTimeout
 	work     chan struct{} // signaled when there is something to write
 	parkWork chan struct{} // signaled when Config.Parked may need updating
 
-	mu        sync.Mutex
-	clock     clock
-	clients   map[string]*client  // by session key
-	processes map[uint32]*process // by Durable.process
-	dirty     []*client           // clients whose entries need to be written, oldest change first
-	failed    []*client           // clients whose entries could not be written; retried on the next tick
-	stalledAt time.Time           // when writes started to fail or stall; zero while they succeed
-	failure   error               // the first error since stalledAt, or nil
-	due       map[string]uint64   // when each offline client's will is due or its session expires, by session key
-	nextDue   uint64              // no later than the earliest time in due
-	oldWills  map[string]*Will    // wills that publishOld has not stored yet, by session key; at most unwrittenMax
-	lostWills int
-	expired   int // number of sessions that have expired
-	refused   refused
-	limit     quota.Limit // limits Config.Table
+	mu            sync.Mutex
+	clock         clock
+	clients       map[string]*client  // by session key
+	processes     map[uint32]*process // by Durable.process
+	dirty         []*client           // clients whose entries need to be written, oldest change first
+	failed        []*client           // clients whose entries could not be written; retried on the next tick
+	stalledAt     time.Time           // when writes started to fail or stall; zero while they succeed
+	failure       error               // the first error since stalledAt, or nil
+	due           map[string]uint64   // when each offline client's will is due or its session expires, by session key
+	nextDue       uint64              // no later than the earliest time in due
+	oldWills      map[string]*Will    // wills that publishOldWill has not stored yet, by session key; at most unwrittenMax
+	lostWills     int
+	expired       int // number of sessions that have expired
+	lastRejection rejection
+	limit         quota.Limit // limits Config.Table
 
 	keys keyIndex // indexes Config.Table and clients; modified with mu held
 
@@ -105,14 +105,14 @@ type client struct {
 	saving sync.Mutex // held by Save while it fetches and sets the state; acquired before Durable.mu
 
 	successor  *entry      // a newer entry from another gateway, which supersedes the local connection; usually nil
-	answer     chan *entry // receives the session handed over by the previous gateway; nil if none is expected
-	isTaken    bool        // a new connection to this gateway has taken over from the last one
-	wasAway    bool        // the client was connected to another gateway, which may still write its old entry
+	handover   chan *entry // receives the session handed over by the previous gateway; nil if none is expected
+	takenOver  bool        // a new connection to this gateway has taken over from the last one
+	wasRemote  bool        // the client was connected to another gateway, which may still write its old entry
 	publishing version     // version of the entry whose will is being published
 }
 
-// kept returns the sequence number of the last change that is on disk.
-func (cl *client) kept() int { return max(cl.written, cl.parked) }
+// saved returns the sequence number of the last change that is on disk.
+func (cl *client) saved() int { return max(cl.written, cl.parked) }
 
 // isPublishing reports whether the client's will is being published.
 func (cl *client) isPublishing() bool { return cl.publishing == cl.entry.version }
@@ -159,7 +159,7 @@ func (d *Durable) Run(ctx context.Context) error {
 	running.Go(func() { d.write(ctx) })
 	running.Go(func() { d.savePositions(ctx) })
 	if d.c.IDOwners != nil {
-		others.Go(func() { d.keepOwners(ctx) })
+		others.Go(func() { d.maintainOwners(ctx) })
 		others.Go(func() { d.followOwners(ctx) })
 	}
 	tick := retry.NewTicker(tickInterval)
@@ -201,7 +201,7 @@ func (d *Durable) tick() {
 	}
 	for _, cl := range d.clients {
 		flushed := cl.written == cl.changes
-		if !cl.isActive() && flushed && now >= cl.entry.EndedAt+ms(keepAnswer) {
+		if !cl.isActive() && flushed && now >= cl.entry.EndedAt+ms(clientLinger) {
 			d.release(cl)
 		}
 	}
@@ -214,35 +214,35 @@ func (d *Durable) tick() {
 // release removes a disconnected client from memory once its entry is in the table. d.mu must be held.
 func (d *Durable) release(cl *client) {
 	e, isKnown := d.stored(cl.id)
-	_, isPlanned := d.due[cl.id]
-	if !isKnown && isPlanned && cl.entry.Will != nil {
+	_, scheduled := d.due[cl.id]
+	if !isKnown && scheduled && cl.entry.Will != nil {
 		return // the client's will is not published yet and did not fit in the table
 	}
 	d.dropClient(cl.id)
-	if isKnown && !isPlanned {
-		d.plan(cl.id, e) // if the client's new gateway has died, findDead did not schedule it
+	if isKnown && !scheduled {
+		d.schedule(cl.id, e) // if the client's new gateway has died, findDead did not schedule it
 	}
 }
 
 // handleChange handles a change to the table.
 func (d *Durable) handleChange(key string) {
-	if strings.HasPrefix(key, processKeys) {
+	if strings.HasPrefix(key, processKeyPrefix) {
 		d.loadProcess(key)
-	} else if conn := d.compare(key); conn != nil {
+	} else if conn := d.reconcile(key); conn != nil {
 		conn.TakenOver()
 	}
 }
 
-// compare reconciles a client's entry in the table with this gateway's. If the local connection must be
+// reconcile reconciles a client's entry in the table with this gateway's. If the local connection must be
 // closed, it returns that connection.
-func (d *Durable) compare(id string) (ends *Client) {
+func (d *Durable) reconcile(id string) (toClose *Client) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.indexKey(id)
 	e, ok := d.stored(id)
 	cl := d.clients[id]
 	if cl != nil && cl.conn != nil {
-		return d.compareConnected(cl, e)
+		return d.reconcileConnected(cl, e)
 	}
 	switch {
 	case !ok:
@@ -257,15 +257,15 @@ func (d *Durable) compare(id string) (ends *Client) {
 		return nil
 	}
 	d.dropClient(id)
-	d.plan(id, e)
+	d.schedule(id, e)
 	return nil
 }
 
-// compareConnected implements reconcile for a client that is connected to this gateway. e is nil if the table
+// reconcileConnected implements reconcile for a client that is connected to this gateway. e is nil if the table
 // has no entry. d.mu must be held.
-func (d *Durable) compareConnected(cl *client, e *entry) (ends *Client) {
+func (d *Durable) reconcileConnected(cl *client, e *entry) (toClose *Client) {
 	if e == nil { // the other gateways have declared this one dead and removed the session
-		isOld := d.clock.now() >= cl.entry.opened+ms(ReturnTime) // otherwise the local table is not up to date
+		isOld := d.clock.now() >= cl.entry.opened+ms(ReconnectGrace) // otherwise the local table is not up to date
 		if cl.written == 0 || cl.written < cl.changes || !isOld {
 			return nil
 		}
@@ -276,9 +276,9 @@ func (d *Durable) compareConnected(cl *client, e *entry) (ends *Client) {
 	d.clock.observe(max(e.opened, e.EndedAt))
 	switch {
 	case e.Process == d.process: // written by this gateway, or a handover to it
-		if cl.answer != nil && e.step == stepAnswer {
-			cl.answer <- e
-			cl.answer = nil
+		if cl.handover != nil && e.step == stepHandover {
+			cl.handover <- e
+			cl.handover = nil
 		}
 		return nil
 	case cl.isAdoptedBy(e) && cl.entry.Will == nil: // the client can stay connected
@@ -305,12 +305,12 @@ func (d *Durable) stored(id string) (*entry, bool) {
 // find returns a client's newest entry, or nil if it has none. d.mu must be held.
 func (d *Durable) find(id string) *entry {
 	e, _ := d.stored(id)
-	return d.orOwn(id, e)
+	return d.preferLocal(id, e)
 }
 
-// orOwn returns e, a client's entry in the table, unless this gateway has a newer one. Both e and the result
+// preferLocal returns e, a client's entry in the table, unless this gateway has a newer one. Both e and the result
 // may be nil. d.mu must be held.
-func (d *Durable) orOwn(id string, e *entry) *entry {
+func (d *Durable) preferLocal(id string, e *entry) *entry {
 	if cl := d.clients[id]; cl != nil && (e == nil || !cl.entry.isReplacedBy(e)) {
 		own := cl.entry
 		if own.isEmpty() {

@@ -17,7 +17,7 @@ type entry struct {
 	Connected bool   `msgpack:"c,omitempty"` // the client is still connected to it
 	Idle      bool   `msgpack:"i,omitempty"` // process.Positions override those in State where they are higher
 	Clean     bool   `msgpack:"n,omitempty"` // the session started with this connection
-	TookOver  bool   `msgpack:"t,omitempty"` // the connection took over from another one; see TakeoverPause
+	TookOver  bool   `msgpack:"t,omitempty"` // the connection took over from another one; see TakeoverDelay
 	Resumed   bool   `msgpack:"r,omitempty"` // the session has had more than one connection
 	Adopted   uint64 `msgpack:"a,omitempty"` // version.opened of the last connection, if its gateway was declared dead
 
@@ -36,9 +36,9 @@ type version struct{ opened, step uint64 }
 
 // Steps of a connection.
 const (
-	stepClaim  = iota // the new gateway is waiting for the previous one to hand over the session
-	stepAnswer        // the previous gateway has handed over the session
-	stepOwn           // all other changes
+	stepClaim    = iota // the new gateway is waiting for the previous one to hand over the session
+	stepHandover        // the previous gateway has handed over the session
+	stepOwn             // all other changes
 )
 
 func (v version) isOlder(than version) bool {

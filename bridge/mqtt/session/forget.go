@@ -22,7 +22,7 @@ func (d *Durable) Forget(ctx context.Context, id string) error {
 	delete(d.newOwners, id)
 	d.ownersMu.Unlock()
 	isKnown := hasOwner
-	for _, key := range d.keys.of(id) {
+	for _, key := range d.keys.lookup(id) {
 		d.mu.Lock()
 		cl, number, err := d.endSession(key)
 		d.mu.Unlock()
@@ -55,8 +55,8 @@ func (d *Durable) endSession(id string) (cl *client, number int, err error) {
 	}
 	now := d.clock.now()
 	cl = d.setEntry(id, &entry{version: version{opened: max(now, old.opened+1)}, Process: d.process, Owner: old.Owner,
-		EndedAt: now, Expiry: uint32(keepEnded / time.Second)})
+		EndedAt: now, Expiry: uint32(tombstoneTTL / time.Second)})
 	d.change(cl)
-	d.plan(id, &cl.entry)
+	d.schedule(id, &cl.entry)
 	return cl, cl.changes, nil
 }

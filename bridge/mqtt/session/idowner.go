@@ -32,15 +32,15 @@ func (o *idOwner) mayReplace(stored idOwner) bool {
 const IDOwnersBytes = 2 << 20
 
 const (
-	regularAfter = time.Hour
-	renewAfter   = 7 * 24 * time.Hour  // how often a regular owner's value is rewritten
-	regularKept  = 30 * 24 * time.Hour // time from the last write until a regular owner is deleted
-	casualKept   = 2 * 24 * time.Hour  // the same for other owners
+	regularAfter    = time.Hour
+	renewAfter      = 7 * 24 * time.Hour  // how often a regular owner's value is rewritten
+	regularOwnerTTL = 30 * 24 * time.Hour // time from the last write until a regular owner is deleted
+	casualOwnerTTL  = 2 * 24 * time.Hour  // the same for other owners
 
 	// Bounds of the delay between writes. It grows while new client IDs keep arriving, since each write costs
 	// a commit.
-	minOwnersPause = 50 * time.Millisecond
-	maxOwnersPause = 2 * time.Second
+	minOwnersDelay = 50 * time.Millisecond
+	maxOwnersDelay = 2 * time.Second
 )
 
 func decodeIDOwner(b []byte) (o idOwner, ok bool) {
@@ -72,8 +72,8 @@ func (d *Durable) SessionOwners(id string) (all []Owner) {
 	if d.c.Table == nil {
 		return nil
 	}
-	for _, key := range d.keys.of(id) {
-		if e, ok := d.stored(key); ok && e.State != nil && e.Holder().User != "" {
+	for _, key := range d.keys.lookup(id) {
+		if e, ok := d.stored(key); ok && e.State != nil && e.Principal().User != "" {
 			all = append(all, e.Owner)
 		}
 	}
@@ -121,17 +121,17 @@ func (d *Durable) ClaimID(id string, o Owner, replaces string) {
 	retry.Wake(d.ownerWork)
 }
 
-// keepOwners writes new owners and deletes expired ones until ctx is canceled.
-func (d *Durable) keepOwners(ctx context.Context) {
-	pause := retry.Backoff{Min: minOwnersPause, Max: maxOwnersPause}
+// maintainOwners writes new owners and deletes expired ones until ctx is canceled.
+func (d *Durable) maintainOwners(ctx context.Context) {
+	backoff := retry.Backoff{Min: minOwnersDelay, Max: maxOwnersDelay}
 	expiry := time.NewTicker(time.Hour)
 	defer expiry.Stop()
 	for ctx.Err() == nil {
 		if d.writeOwners(ctx) {
-			_ = pause.Sleep(ctx)
+			_ = backoff.Sleep(ctx)
 			continue
 		}
-		pause.Reset()
+		backoff.Reset()
 		select {
 		case <-ctx.Done():
 		case <-d.ownerWork:
@@ -170,7 +170,7 @@ func (d *Durable) writeOwners(ctx context.Context) bool {
 	d.ownersMu.Lock()
 	defer d.ownersMu.Unlock()
 	for i, c := range changes {
-		if (c.Err == nil || HasNoRoom(c.Err)) && d.newOwners[c.Key] == written[i] {
+		if (c.Err == nil || IsNoSpace(c.Err)) && d.newOwners[c.Key] == written[i] {
 			delete(d.newOwners, c.Key)
 		}
 	}
@@ -233,10 +233,10 @@ func (d *Durable) expireOwners(ctx context.Context) {
 // hasExpired reports whether a user has lost a client ID by not using it. A user keeps the ID for as long as
 // it has a session.
 func (d *Durable) hasExpired(id string, o idOwner, now uint64) bool {
-	kept := casualKept
+	ttl := casualOwnerTTL
 	if o.IsRegular {
-		kept = regularKept
+		ttl = regularOwnerTTL
 	}
 	hasUser := func(session Owner) bool { return session.User == o.User }
-	return now >= o.At+ms(kept) && !slices.ContainsFunc(d.SessionOwners(id), hasUser)
+	return now >= o.At+ms(ttl) && !slices.ContainsFunc(d.SessionOwners(id), hasUser)
 }

@@ -59,8 +59,8 @@ func (x *keyIndex) set(key string, exists bool) {
 	}
 }
 
-// of returns the keys that a client ID may have, starting with the plain ID.
-func (x *keyIndex) of(id string) []string {
+// lookup returns the keys that a client ID may have, starting with the plain ID.
+func (x *keyIndex) lookup(id string) []string {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return append([]string{id}, x.byID[id]...)
@@ -73,7 +73,7 @@ func (d *Durable) Keys(ctx context.Context, id string) (uses []KeyUse, err error
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for _, key := range d.keys.of(id) {
+	for _, key := range d.keys.lookup(id) {
 		if e := d.find(key); d.isInUse(e) {
 			uses = append(uses, KeyUse{Key: key, Owner: e.Owner, IsConnected: d.isConnected(e)})
 		}
@@ -86,7 +86,7 @@ func (d *Durable) isInUse(e *entry) bool {
 	if e == nil {
 		return false
 	}
-	return e.Connected || e.Will != nil || d.sessionOf(e) != nil
+	return e.Connected || e.Will != nil || d.validSession(e) != nil
 }
 
 // isConnected reports whether an entry's client is connected to a live gateway. d.mu must be held.

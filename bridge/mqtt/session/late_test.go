@@ -17,14 +17,14 @@ import (
 func TestFormerGatewayKeepsNewerSession(t *testing.T) {
 	for _, tc := range []struct{ hasWill, hasEnded, saves bool }{{true, true, false}, {true, false, false}, {false, false, false}, {false, false, true}} {
 		inSite(t, func(t *testing.T, s *site) {
-			former, old, next := s.stores[0], s.device("valve", 3600), s.device("valve", 3600) // one client with two connections
+			previous, old, next := s.stores[0], s.device("valve", 3600), s.device("valve", 3600) // one client with two connections
 			if tc.hasWill {
 				old.withWill("gone", 0)
 			}
-			old.connect(former)
+			old.connect(previous)
 			old.subscribe("valve/set")
 			time.Sleep(time.Second)
-			former.cut()
+			previous.cut()
 			if tc.hasEnded {
 				old.setReceived(1)
 				old.leave(End{}) // cannot be written yet
@@ -37,10 +37,10 @@ func TestFormerGatewayKeepsNewerSession(t *testing.T) {
 				next.leave(End{})
 			}
 			time.Sleep(time.Second)
-			former.heal()
+			previous.heal()
 			if tc.saves {
-				errOld, errNext := former.Save(t.Context(), old.Key, old.session), s.stores[1].Save(t.Context(), next.Key, next.session)
-				if !errors.Is(errOld, errElsewhere) || errNext != nil {
+				errOld, errNext := previous.Save(t.Context(), old.Key, old.session), s.stores[1].Save(t.Context(), next.Key, next.session)
+				if !errors.Is(errOld, errNotConnected) || errNext != nil {
 					t.Errorf("Save returned %v and %v, want errElsewhere on the previous gateway only", errOld, errNext)
 				}
 			}
@@ -52,7 +52,7 @@ func TestFormerGatewayKeepsNewerSession(t *testing.T) {
 				t.Errorf("%+v: the old connection was not closed", tc)
 			}
 			time.Sleep(time.Second)
-			wantSession(t, next.connect(former), 7)
+			wantSession(t, next.connect(previous), 7)
 		})
 	}
 }
@@ -67,7 +67,7 @@ func TestClientsOfReturningGateway(t *testing.T) {
 		quiet.subscribe("valve/set")
 		time.Sleep(time.Second)
 		s.stores[0].cut()
-		time.Sleep(2 * ReturnTime)
+		time.Sleep(2 * ReconnectGrace)
 		s.wantWills("gone")
 		s.stores[0].heal()
 		time.Sleep(time.Minute)
@@ -139,7 +139,7 @@ func TestFullTable(t *testing.T) {
 		if p := st.Problem(); p != "" {
 			t.Errorf("after an hour, the problem is still %q", p)
 		}
-		st.stopGateway() // the other clients stay in the table for ReturnTime
+		st.stopGateway() // the other clients stay in the table for ReconnectGrace
 		st.start()
 		wantSession(t, first.connect(st), 1)
 		first.setReceived(2)

@@ -11,13 +11,13 @@ import (
 // Fractions of the table above which the principal that uses the most is throttled or evicted. The remainder
 // is headroom for process entries, and for other principals' entries until space has been freed.
 const (
-	newPart    = 0.9  // for new entries
-	growthPart = 0.95 // for entries that grow
-	sparePart  = 32   // an eviction pass frees up to 1/sparePart of the table in addition
+	newEntryFraction = 0.9  // for new entries
+	growthFraction   = 0.95 // for entries that grow
+	spareDivisor     = 32   // an eviction pass frees up to 1/spareDivisor of the table in addition
 )
 
 var (
-	errShare = fmt.Errorf("%w, and its user or address has the most sessions", table.ErrFull)
+	errQuota = fmt.Errorf("%w, and its user or address has the most sessions", table.ErrFull)
 )
 
 // Eviction classes for a principal's sessions. The highest class is evicted first and, within a class, the
@@ -28,20 +28,20 @@ const (
 	rankAbandoned // its client has never reconnected, like clients that pick a new ID on every start
 )
 
-func newLimit(thing string, bytesMax int, report func(quota.Shortage)) quota.Limit {
-	return quota.Limit{Thing: fmt.Sprintf("%s (%s)", thing, human.Bytes(int64(bytesMax))), Spare: int64(bytesMax / sparePart), Report: report}
+func newLimit(resource string, bytesMax int, report func(quota.Shortage)) quota.Limit {
+	return quota.Limit{Resource: fmt.Sprintf("%s (%s)", resource, human.Bytes(int64(bytesMax))), Spare: int64(bytesMax / spareDivisor), Report: report}
 }
 
 // admit returns an error if a client's entry may not change from old to value. It may evict other sessions to
 // make space. used is the size of the table, including the changes that are about to be written. d.mu must be
 // held.
 func (d *Durable) admit(cl *client, old, value []byte, used *int) error {
-	growth, part := table.SizeOf(cl.id, value)-table.SizeOf(cl.id, old), newPart
+	growth, fraction := table.SizeOf(cl.id, value)-table.SizeOf(cl.id, old), newEntryFraction
 	if growth <= 0 {
 		return nil
 	}
 	if old != nil {
-		part = growthPart
+		fraction = growthFraction
 	}
 	claims := func(yield func(quota.Claim) bool) {
 		for id, value := range d.c.Table.Range("") {
@@ -50,9 +50,9 @@ func (d *Durable) admit(cl *client, old, value []byte, used *int) error {
 			}
 		}
 	}
-	wanted := quota.Claim{Holder: cl.entry.Holder(), Name: ClientID(cl.id), Size: int64(growth), Rank: rankWanted}
-	if _, bytesMax := d.c.Table.Usage(); float64(*used+growth) > part*float64(bytesMax) && !d.limit.Admit(wanted, claims) {
-		return errShare
+	wanted := quota.Claim{Principal: cl.entry.Principal(), Name: ClientID(cl.id), Size: int64(growth), Rank: rankWanted}
+	if _, bytesMax := d.c.Table.Usage(); float64(*used+growth) > fraction*float64(bytesMax) && !d.limit.Admit(wanted, claims) {
+		return errQuota
 	}
 	*used += growth
 	return nil
@@ -62,7 +62,7 @@ func (d *Durable) admit(cl *client, old, value []byte, used *int) error {
 // to be removed. The claim's End function decreases used. d.mu must be held.
 func (d *Durable) claim(id string, value []byte, used *int) (quota.Claim, bool) {
 	stored, _ := decodeEntry(value)
-	e := d.orOwn(id, stored)
+	e := d.preferLocal(id, stored)
 	if stored == nil || e == nil || !e.hasSessionOrWill() {
 		return quota.Claim{}, false
 	}
@@ -70,19 +70,19 @@ func (d *Durable) claim(id string, value []byte, used *int) (quota.Claim, bool) 
 	if !e.Connected && !e.Resumed {
 		rank += rankAbandoned
 	}
-	return quota.Claim{Holder: e.Holder(), Name: ClientID(id), Size: int64(size), Rank: rank, End: func() {
+	return quota.Claim{Principal: e.Principal(), Name: ClientID(id), Size: int64(size), Rank: rank, Evict: func() {
 		*used -= size
-		d.giveWay(id, e.Connected)
+		d.evict(id, e.Connected)
 	}}, true
 }
 
-// giveWay evicts a client by ending its session and closing its connection. d.mu must be held.
-func (d *Durable) giveWay(id string, isConnected bool) {
-	d.refused.note(id, errShare)
+// evict evicts a client by ending its session and closing its connection. d.mu must be held.
+func (d *Durable) evict(id string, isConnected bool) {
+	d.lastRejection.record(id, errQuota)
 	if cl := d.clients[id]; cl != nil && cl.conn != nil {
 		cl.entry.State, cl.entry.Expiry = nil, 0
 		d.change(cl)
-		go cl.conn.GiveWay() // in a goroutine because it locks the connection
+		go cl.conn.Evict() // in a goroutine because it locks the connection
 		return
 	}
 	if cl, _, _ := d.endSession(id); cl != nil && !isConnected {
@@ -96,15 +96,15 @@ func (d *Durable) giveWay(id string, isConnected bool) {
 func (d *Durable) trimOwners() (changes []table.Change) {
 	used, bytesMax := d.c.IDOwners.Usage()
 	limit := newLimit("client ids", bytesMax, d.c.Report)
-	limit.Max = int64(newPart * float64(bytesMax))
+	limit.Max = int64(newEntryFraction * float64(bytesMax))
 	if int64(used) <= limit.Max {
 		return nil
 	}
 	limit.Trim(func(yield func(quota.Claim) bool) {
 		for id, value := range d.c.IDOwners.Range("") {
 			p, _ := decodeIDOwner(value)
-			c := quota.Claim{Holder: p.Holder(), Name: id, Size: int64(table.SizeOf(id, value)), Rank: int64(p.At),
-				End: func() { changes = append(changes, table.Change{Key: id}) }}
+			c := quota.Claim{Principal: p.Principal(), Name: id, Size: int64(table.SizeOf(id, value)), Rank: int64(p.At),
+				Evict: func() { changes = append(changes, table.Change{Key: id}) }}
 			if !p.IsRegular {
 				c.Rank += rankAbandoned
 			}

@@ -44,7 +44,7 @@ func manyIDs(n int) (ids []uint16) {
 
 // The last change to a client's session does not fit in the table. After a crash, the client still receives
 // all records.
-func TestPositionsWithoutRoom(t *testing.T) {
+func TestPositionsWithFullTable(t *testing.T) {
 	for name, leaves := range map[string]bool{"connected": false, "left": true} {
 		t.Run(name, func(t *testing.T) {
 			inGateway(t, 16<<10, func(t *testing.T, s *site) {
@@ -94,13 +94,13 @@ func TestStopWritesRefusedSessions(t *testing.T) {
 }
 
 // When a gateway stops, its current write is canceled and retried later. That does not count as a failure.
-func TestStopIsNoFailure(t *testing.T) {
+func TestStopIsNotAFailure(t *testing.T) {
 	s := New(Config{})
-	s.noteFailure(fmt.Errorf("not acknowledged yet: %w", context.Canceled))
+	s.trackFailure(fmt.Errorf("not acknowledged yet: %w", context.Canceled))
 	if !s.stalledAt.IsZero() {
 		t.Errorf("a canceled write counts as a failure: %v", s.failure)
 	}
-	s.noteFailure(context.DeadlineExceeded)
+	s.trackFailure(context.DeadlineExceeded)
 	if s.stalledAt.IsZero() {
 		t.Error("a timeout does not count as a failure")
 	}
@@ -124,7 +124,7 @@ func TestNewGatewayDies(t *testing.T) {
 		time.Sleep(time.Second)
 		d.connect(others[0])
 		others[0].crash()
-		time.Sleep(2 * ReturnTime)
+		time.Sleep(2 * ReconnectGrace)
 		s.wantWills("gone")
 	})
 }

@@ -18,22 +18,22 @@ type Memory struct {
 
 // memorySession is a session in memory.
 type memorySession struct {
-	client Client
-	isAway bool // the connection has closed
-	ended  bool // the session has ended, but the will delay has not elapsed
-	taken  bool // see End.TakenOver
-	state  *State
-	expiry *time.Timer // expires the session; nil while the client is connected, or with Forever
-	will   *time.Timer // publishes the will; nil while the client is connected, or if there is no will
+	client    Client
+	offline   bool // the connection has closed
+	ended     bool // the session has ended, but the will delay has not elapsed
+	takenOver bool // see End.TakenOver
+	state     *State
+	expiry    *time.Timer // expires the session; nil while the client is connected, or with Forever
+	will      *time.Timer // publishes the will; nil while the client is connected, or if there is no will
 }
 
 // Keys implements Store.
 func (m *Memory) Keys(_ context.Context, id string) (uses []KeyUse, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, key := range m.keys.of(id) {
+	for _, key := range m.keys.lookup(id) {
 		if r := m.all[key]; r != nil {
-			uses = append(uses, KeyUse{Key: key, Owner: r.client.Owner, IsConnected: !r.isAway})
+			uses = append(uses, KeyUse{Key: key, Owner: r.client.Owner, IsConnected: !r.offline})
 		}
 	}
 	return uses, nil
@@ -48,7 +48,7 @@ func (m *Memory) Open(_ context.Context, c *Client) (*State, error) {
 	}
 	old := m.all[c.Key]
 	if old != nil {
-		if err := c.checkOwner(old.client.Owner, !old.isAway); err != nil {
+		if err := c.checkOwner(old.client.Owner, !old.offline); err != nil {
 			return nil, err
 		}
 	}
@@ -67,7 +67,7 @@ func (m *Memory) Open(_ context.Context, c *Client) (*State, error) {
 	// A will that is waiting out its delay is discarded, unless c has taken over the last connection and is
 	// ending its session; see End.
 	willWasPending := old.will != nil && old.will.Stop()
-	if willWasPending && old.taken && c.CleanStart {
+	if willWasPending && old.takenOver && c.CleanStart {
 		m.publish(&old.client)
 	}
 	if c.CleanStart || old.ended {
@@ -98,13 +98,13 @@ func (m *Memory) Close(id string, e End) {
 	if r == nil {
 		return
 	}
-	r.isAway = true
-	r.state, r.ended, r.taken = e.State, e.State == nil || e.Expiry == 0, e.TakenOver
+	r.offline = true
+	r.state, r.ended, r.takenOver = e.State, e.State == nil || e.Expiry == 0, e.TakenOver
 	expiry := time.Duration(e.Expiry) * time.Second
 	if w := r.client.Will; w != nil && e.Will {
 		delay := min(time.Duration(w.Delay)*time.Second, expiry)
 		if e.Stopped || e.TakenOver && !r.ended {
-			delay = max(delay, ReturnTime)
+			delay = max(delay, ReconnectGrace)
 		}
 		if delay == 0 {
 			m.publish(&r.client)

@@ -38,14 +38,14 @@ type modelDevice struct {
 
 type model struct {
 	*site
-	t        *testing.T
-	rng      *rand.Rand
-	devices  []*modelDevice
-	broken   *store   // the failed gateway; nil if all are healthy
-	isCut    bool     // it is running but disconnected
-	wills    int      // number of the last will
-	wanted   []string // wills that must be published
-	unwanted []string // wills that must not be published
+	t            *testing.T
+	rng          *rand.Rand
+	devices      []*modelDevice
+	broken       *store   // the failed gateway; nil if all are healthy
+	disconnected bool     // it is running but disconnected
+	wills        int      // number of the last will
+	wanted       []string // wills that must be published
+	unwanted     []string // wills that must not be published
 }
 
 func runModel(t *testing.T, rng *rand.Rand) {
@@ -80,7 +80,7 @@ func (m *model) step() {
 	st := m.stores[m.rng.IntN(3)]
 	switch kind := m.rng.IntN(20); {
 	case kind == 0 && m.broken == nil:
-		m.breakDown(st)
+		m.injectFault(st)
 	case kind == 1 && m.broken != nil:
 		m.repair()
 	case kind < 8:
@@ -138,14 +138,14 @@ func (m *model) connect(d *modelDevice, st *store) {
 		change = 0
 	}
 	if wasAt != nil {
-		away := time.Duration(0)
+		offline := time.Duration(0)
 		if !d.lost.IsZero() {
-			away = time.Since(d.lost)
+			offline = time.Since(d.lost)
 		}
 		switch {
-		case d.CleanStart && d.lost.IsZero(), away > ReturnTime+10*time.Second:
+		case d.CleanStart && d.lost.IsZero(), offline > ReconnectGrace+10*time.Second:
 			m.wanted = append(m.wanted, will)
-		case away < ReturnTime-5*time.Second:
+		case offline < ReconnectGrace-5*time.Second:
 			m.unwanted = append(m.unwanted, will)
 		}
 	}
@@ -153,11 +153,11 @@ func (m *model) connect(d *modelDevice, st *store) {
 	d.at, d.exists, d.lost, d.count, d.saved = st, true, time.Time{}, change, change
 }
 
-// breakDown stops a gateway, cuts its power, or disconnects it from the others.
-func (m *model) breakDown(st *store) {
+// injectFault stops a gateway, cuts its power, or disconnects it from the others.
+func (m *model) injectFault(st *store) {
 	const stops, crashes, isCut = 0, 1, 2
 	kind := m.rng.IntN(3)
-	m.broken, m.isCut = st, kind == isCut
+	m.broken, m.disconnected = st, kind == isCut
 	m.t.Logf("%s: %s %s", time.Now().Format("05.000"), st.gateway.Name, [...]string{"stops", "crashes", "is disconnected"}[kind])
 	for _, d := range m.devices {
 		if d.at != st || !d.lost.IsZero() {
@@ -186,7 +186,7 @@ func (m *model) repair() {
 		return
 	}
 	m.t.Logf("%s: %s is back", time.Now().Format("05.000"), m.broken.gateway.Name)
-	if m.isCut {
+	if m.disconnected {
 		m.Heal(m.broken.gateway)
 	} else {
 		m.broken.start()

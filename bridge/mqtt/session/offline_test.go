@@ -6,7 +6,7 @@ import (
 )
 
 // Every gateway lists the offline clients that have a session, including those of a gateway that has died.
-func TestAway(t *testing.T) {
+func TestOfflineClients(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		for id, at := range map[string]*store{"connected": s.stores[1], "away": s.stores[0], "cut": s.stores[2]} {
 			d := s.device(id, 3600)
@@ -25,8 +25,8 @@ func TestAway(t *testing.T) {
 			time.Sleep(wait)
 			for i, st := range s.stores[:2] {
 				got := map[string]time.Duration{}
-				for a := range st.Away() {
-					got[a.Client] = a.For
+				for a := range st.OfflineClients() {
+					got[a.Client] = a.OfflineFor
 				}
 				if len(got) != 2 || got["away"] < time.Minute || got["cut"] < wait/2 || got["cut"] > got["away"] {
 					t.Errorf("gateway %d, %s after gateway 3 died: got %v, want \"away\" offline for over a minute, and \"cut\" since the crash", i+1, wait, got)

@@ -11,11 +11,11 @@ import (
 )
 
 const (
-	flashWait    = 3 * time.Second       // how long to wait for a new session to reach the disk
-	answerWait   = time.Second           // how long to wait for the previous gateway to hand over the session
-	catchUpPause = 50 * time.Millisecond // how often to check whether the local table has caught up
-	keepAnswer   = 10 * time.Second      // how long a gateway keeps a session in memory after its client disconnects
-	keepEnded    = 10 * time.Minute      // how long an ended session's entry is kept if another gateway may still write a stale one
+	diskTimeout     = 3 * time.Second       // how long to wait for a new session to reach the disk
+	handoverTimeout = time.Second           // how long to wait for the previous gateway to hand over the session
+	catchUpInterval = 50 * time.Millisecond // how often to check whether the local table has caught up
+	clientLinger    = 10 * time.Second      // how long a gateway keeps a session in memory after its client disconnects
+	tombstoneTTL    = 10 * time.Minute      // how long an ended session's entry is kept if another gateway may still write a stale one
 )
 
 // Open implements Store.
@@ -30,18 +30,18 @@ func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 	d.mu.Lock()
 	old := d.find(c.Key)
 	if newest != nil && (old == nil || old.isOlder(newest.version)) {
-		old = d.orOwn(c.Key, newest)
+		old = d.preferLocal(c.Key, newest)
 	}
-	state := d.sessionOf(old)
+	state := d.validSession(old)
 	if d.isInUse(old) {
 		if err := c.checkOwner(old.Owner, d.isConnected(old)); err != nil {
 			d.mu.Unlock()
 			return nil, err
 		}
 	}
-	if d.publishesWill(c, old, state) {
+	if d.mustPublishWill(c, old, state) {
 		d.mu.Unlock()
-		d.publishOld(ctx, c.Key, old)
+		d.publishOldWill(ctx, c.Key, old)
 		d.mu.Lock()
 	}
 	if c.CleanStart {
@@ -56,13 +56,13 @@ func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 	}
 	isUnsaved := d.hasUnsavedSubscriptions(c.Key)
 	cl := d.connect(c, old, state)
-	if d.isElsewhere(old) {
+	if d.isConnectedElsewhere(old) {
 		cl.entry.step = stepClaim
-		answer := make(chan *entry, 1)
-		cl.answer = answer
+		handover := make(chan *entry, 1)
+		cl.handover = handover
 		d.put(cl)
 		d.mu.Unlock()
-		d.awaitAnswer(ctx, cl, answer)
+		d.awaitHandover(ctx, cl, handover)
 		d.mu.Lock()
 	} else {
 		d.change(cl)
@@ -84,17 +84,17 @@ func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 }
 
 // awaitTakeover waits while a connection to another gateway is entitled to keep the client ID; see
-// TakeoverPause.
+// TakeoverDelay.
 func (d *Durable) awaitTakeover(ctx context.Context, c *Client) error {
-	for range TakeoverPause / catchUpPause {
+	for range TakeoverDelay / catchUpInterval {
 		d.mu.Lock()
 		e := d.find(c.Key)
-		isKept := d.isElsewhere(e) && e.TookOver && d.clock.now() < e.opened+ms(TakeoverPause)
+		reserved := d.isConnectedElsewhere(e) && e.TookOver && d.clock.now() < e.opened+ms(TakeoverDelay)
 		d.mu.Unlock()
-		if !isKept {
+		if !reserved {
 			break
 		}
-		if err := retry.Sleep(ctx, catchUpPause); err != nil {
+		if err := retry.Sleep(ctx, catchUpInterval); err != nil {
 			return err
 		}
 	}
@@ -107,7 +107,7 @@ func (d *Durable) newest(ctx context.Context, c *Client) *entry {
 	if c.CleanStart {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, flashWait)
+	ctx, cancel := context.WithTimeout(ctx, diskTimeout)
 	defer cancel()
 	d.c.Table.AwaitInSync(ctx)
 	e, _ := decodeEntry(d.c.Table.Newest(c.Key))
@@ -118,7 +118,7 @@ func (d *Durable) newest(ctx context.Context, c *Client) *entry {
 // memory. d.mu must be held.
 func (d *Durable) hasUnsavedSubscriptions(id string) bool {
 	cl := d.clients[id]
-	if cl == nil || cl.kept() == cl.changes {
+	if cl == nil || cl.saved() == cl.changes {
 		return false
 	}
 	saved, ok := d.stored(id)
@@ -136,15 +136,15 @@ func subscriptionsOf(e *entry) []packet.Subscription {
 	return nil
 }
 
-// isElsewhere reports whether a client is connected to another live gateway. d.mu must be held.
-func (d *Durable) isElsewhere(e *entry) bool {
+// isConnectedElsewhere reports whether a client is connected to another live gateway. d.mu must be held.
+func (d *Durable) isConnectedElsewhere(e *entry) bool {
 	return e != nil && e.Process != d.process && d.isConnected(e)
 }
 
-// publishesWill reports whether a client's previous will must be published even though the client is
+// mustPublishWill reports whether a client's previous will must be published even though the client is
 // connecting. That is the case if the will is already due, or if the new connection ends both the old
 // connection and its session. d.mu must be held.
-func (d *Durable) publishesWill(c *Client, old *entry, state []byte) bool {
+func (d *Durable) mustPublishWill(c *Client, old *entry, state []byte) bool {
 	if old == nil || old.Will == nil {
 		return false
 	}
@@ -152,16 +152,16 @@ func (d *Durable) publishesWill(c *Client, old *entry, state []byte) bool {
 	if cl != nil && cl.isPublishing() {
 		return false
 	}
-	isTaken := d.isElsewhere(old) || cl != nil && cl.isTaken
+	takenOver := d.isConnectedElsewhere(old) || cl != nil && cl.takenOver
 	endsSession := c.CleanStart || state == nil
-	if isTaken && endsSession {
+	if takenOver && endsSession {
 		return true
 	}
 	return !old.Connected && d.clock.now() >= old.EndedAt+old.WillDelay
 }
 
-// sessionOf returns an entry's session, or nil if it has none or the session has expired. d.mu must be held.
-func (d *Durable) sessionOf(e *entry) []byte {
+// validSession returns an entry's session, or nil if it has none or the session has expired. d.mu must be held.
+func (d *Durable) validSession(e *entry) []byte {
 	switch {
 	case e == nil || e.State == nil:
 		return nil
@@ -177,7 +177,7 @@ func (d *Durable) sessionOf(e *entry) []byte {
 // state is its session, or nil for a new one. d.mu must be held.
 func (d *Durable) connect(c *Client, old *entry, state []byte) *client {
 	e := entry{Process: d.process, Connected: true, Expiry: c.Expiry, Owner: c.Owner, Will: encodeWill(c.Will), State: state}
-	c.TookOver = c.TookOver || d.isElsewhere(old)
+	c.TookOver = c.TookOver || d.isConnectedElsewhere(old)
 	e.TookOver = c.TookOver
 	e.opened, e.Resumed = max(1, d.clock.now()), state != nil
 	if old != nil {
@@ -196,24 +196,24 @@ func (d *Durable) connect(c *Client, old *entry, state []byte) *client {
 		}
 	}
 	cl := d.setEntry(c.Key, &e)
-	cl.conn, cl.successor, cl.isTaken = c, nil, false
-	cl.wasAway = cl.wasAway || old != nil && old.Process != d.process
+	cl.conn, cl.successor, cl.takenOver = c, nil, false
+	cl.wasRemote = cl.wasRemote || old != nil && old.Process != d.process
 	delete(d.due, c.Key)
 	return cl
 }
 
-// awaitAnswer waits for the previous gateway to hand over the session. After answerWait, the client resumes
+// awaitHandover waits for the previous gateway to hand over the session. After handoverTimeout, the client resumes
 // the most recently written session instead.
-func (d *Durable) awaitAnswer(ctx context.Context, cl *client, answer chan *entry) {
+func (d *Durable) awaitHandover(ctx context.Context, cl *client, handover chan *entry) {
 	var e *entry
 	select {
-	case e = <-answer:
-	case <-time.After(answerWait):
+	case e = <-handover:
+	case <-time.After(handoverTimeout):
 	case <-ctx.Done():
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	cl.answer = nil
+	cl.handover = nil
 	if e == nil {
 		d.change(cl) // bump the version so that a late handover is ignored
 		return
@@ -221,14 +221,14 @@ func (d *Durable) awaitAnswer(ctx context.Context, cl *client, answer chan *entr
 	cl.entry = *e
 }
 
-// awaitNew waits up to flashWait for a new session to reach the disk. If the table is stalled and the session
+// awaitNew waits up to diskTimeout for a new session to reach the disk. If the table is stalled and the session
 // cannot be parked, the timeout is measured from the start of the stall. If the table has no space, the
 // session lasts only as long as the connection.
 func (d *Durable) awaitNew(ctx context.Context, cl *client, number int) {
-	timeout, mayPark := flashWait, d.c.Parked != nil && d.c.MayPark()
+	timeout, mayPark := diskTimeout, d.c.Parked != nil && d.c.MayPark()
 	d.mu.Lock()
 	if !d.stalledAt.IsZero() && !mayPark {
-		timeout = max(0, flashWait-time.Since(d.stalledAt))
+		timeout = max(0, diskTimeout-time.Since(d.stalledAt))
 	}
 	d.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -236,14 +236,14 @@ func (d *Durable) awaitNew(ctx context.Context, cl *client, number int) {
 	err := d.await(ctx, cl, number)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if err == nil || !HasNoRoom(err) && len(d.dirty)+len(d.failed) < unwrittenMax {
+	if err == nil || !IsNoSpace(err) && len(d.dirty)+len(d.failed) < unwrittenMax {
 		return
 	}
 	cl.conn.Expiry = 0
 	cl.entry.Expiry, cl.entry.State = 0, nil
 }
 
-var errElsewhere = errors.New("the client is no longer connected to this gateway")
+var errNotConnected = errors.New("the client is no longer connected to this gateway")
 
 // Save implements Store.
 func (d *Durable) Save(ctx context.Context, id string, state func() *State) error {
@@ -251,7 +251,7 @@ func (d *Durable) Save(ctx context.Context, id string, state func() *State) erro
 	cl := d.clients[id]
 	d.mu.Unlock()
 	if cl == nil {
-		return errElsewhere
+		return errNotConnected
 	}
 	number, saved, err := d.setState(ctx, cl, state)
 	if number == 0 {
@@ -275,7 +275,7 @@ func (d *Durable) setState(ctx context.Context, cl *client, state func() *State)
 	case ctx.Err() != nil: // the client may have a new connection
 		return 0, v, ctx.Err()
 	case cl.conn == nil || cl.successor != nil || encoded == nil:
-		return 0, v, errElsewhere
+		return 0, v, errNotConnected
 	case cl.entry.State == nil: // the session ends with the connection
 		return 0, v, nil
 	}
@@ -291,16 +291,16 @@ func (d *Durable) checkNotMoved(ctx context.Context, cl *client, saved version) 
 		d.mu.Lock()
 		e, ok := d.stored(cl.id)
 		remoteEntry := ok && e.Connected && e.Process != d.process
-		isElsewhere := cl.successor != nil || remoteEntry && cl.entry.isReplacedBy(e)
+		isConnectedElsewhere := cl.successor != nil || remoteEntry && cl.entry.isReplacedBy(e)
 		isCurrent := ok && !e.isOlder(saved) || cl.parked > cl.written
 		d.mu.Unlock()
-		if isElsewhere {
-			return errElsewhere
+		if isConnectedElsewhere {
+			return errNotConnected
 		}
 		if isCurrent {
 			return nil
 		}
-		if err := retry.Sleep(ctx, catchUpPause); err != nil {
+		if err := retry.Sleep(ctx, catchUpInterval); err != nil {
 			return err
 		}
 	}
@@ -314,7 +314,7 @@ func (d *Durable) Close(id string, end End) {
 		d.mu.Unlock()
 		return
 	}
-	cl.conn, cl.isTaken = nil, end.TakenOver
+	cl.conn, cl.takenOver = nil, end.TakenOver
 	if cl.entry.Expiry == 0 { // the session may have been evicted
 		end.Expiry = 0
 	}
@@ -329,7 +329,7 @@ func (d *Durable) Close(id string, end End) {
 	}
 	if cl.successor != nil && !cl.isAdoptedBy(cl.successor) { // the table has a newer session
 		d.dropClient(id)
-		d.plan(id, cl.successor)
+		d.schedule(id, cl.successor)
 		d.mu.Unlock()
 		return
 	}
@@ -343,21 +343,21 @@ func (d *Durable) Close(id string, end End) {
 	}
 	e.WillDelay = min(e.WillDelay, uint64(end.Expiry)*1000)
 	if end.Stopped || end.TakenOver && state != nil {
-		e.WillDelay = max(e.WillDelay, ms(ReturnTime))
+		e.WillDelay = max(e.WillDelay, ms(ReconnectGrace))
 	}
 	if state == nil {
 		e.Expiry = 0
-		if cl.wasAway {
-			e.Expiry = uint32(keepEnded / time.Second)
+		if cl.wasRemote {
+			e.Expiry = uint32(tombstoneTTL / time.Second)
 		}
 	}
-	d.handleAway(cl) // unlocks d.mu
+	d.handleOffline(cl) // unlocks d.mu
 }
 
 // handOver sends a client's session to the gateway that it is now connected to. d.mu must be held.
 func (d *Durable) handOver(cl *client, to *entry, state []byte) {
 	e := *to
-	e.step = stepAnswer
+	e.step = stepHandover
 	if !e.Clean && state != nil {
 		e.State = state
 	}

@@ -46,14 +46,14 @@ func TestOtherUserIsRefused(t *testing.T) {
 
 // Two devices with the same client ID connect to different gateways. Each keeps the ID for a second. A device
 // that merely moves does not have to wait.
-func TestSharedClientIDIsSlowedDown(t *testing.T) {
+func TestSharedClientIDIsThrottled(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		connect := func(d *device, at int, waits bool) {
 			t.Helper()
 			time.Sleep(100 * time.Millisecond)
 			began := time.Now()
 			d.connect(s.stores[at])
-			if got := time.Since(began); got >= TakeoverPause/2 != waits {
+			if got := time.Since(began); got >= TakeoverDelay/2 != waits {
 				t.Errorf("gateway %d: connected after %s, want a delay: %v", at+1, got, waits)
 			}
 		}
@@ -68,7 +68,7 @@ func TestSharedClientIDIsSlowedDown(t *testing.T) {
 }
 
 // Config.Expiry expires MQTT 3 sessions, even across a restart. MQTT 5 sessions have their own expiry.
-func TestExpiryOfMQTT3(t *testing.T) {
+func TestMQTT3Expiry(t *testing.T) {
 	inGateway(t, 0, func(t *testing.T, s *site) {
 		st := s.stores[0]
 		old, own := s.device("old", Forever), s.device("own", Forever-1)
@@ -81,8 +81,8 @@ func TestExpiryOfMQTT3(t *testing.T) {
 		st.start()
 		for _, want := range []int{2, 1} {
 			time.Sleep(50 * time.Second)
-			if away, expired := st.Count(); away != want || expired != 2-want {
-				t.Errorf("got %d sessions and %d expired ones, want %d and %d", away, expired, want, 2-want)
+			if offline, expired := st.Count(); offline != want || expired != 2-want {
+				t.Errorf("got %d sessions and %d expired ones, want %d and %d", offline, expired, want, 2-want)
 			}
 		}
 		if old.connect(st) != nil || own.connect(st) == nil {
@@ -95,11 +95,11 @@ func TestExpiryOfMQTT3(t *testing.T) {
 // is discarded.
 func TestForget(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
-		for _, isAway := range []bool{true, false} {
+		for _, offline := range []bool{true, false} {
 			d := s.device("valve", 3600).withWill("gone", 30)
 			d.connect(s.stores[0])
 			d.subscribe("a")
-			if isAway {
+			if offline {
 				d.leave(End{Will: true})
 			}
 			time.Sleep(time.Second)
@@ -111,7 +111,7 @@ func TestForget(t *testing.T) {
 				t.Errorf("the second time: got %v, want ErrUnknownClient", err)
 			}
 			if !d.conn.hasEnded() || d.connect(s.stores[0]) != nil {
-				t.Errorf("offline %v: the connection or the session has not ended", isAway)
+				t.Errorf("offline %v: the connection or the session has not ended", offline)
 			}
 			d.leave(End{})
 		}
@@ -127,7 +127,7 @@ func runOwners(t *testing.T, gateways int) (*tabletest.Site, []*Durable) {
 	var stores []*Durable
 	for _, g := range s.Gateways {
 		d := New(Config{IDOwners: g.Table})
-		running.Go(func() { d.keepOwners(ctx) })
+		running.Go(func() { d.maintainOwners(ctx) })
 		running.Go(func() { d.followOwners(ctx) })
 		stores = append(stores, d)
 	}
@@ -155,11 +155,11 @@ func TestIDOwners(t *testing.T) {
 			{0, "eve", "bob", "adam", 1},
 			{time.Minute, "adam", "", "adam", 1},
 			{regularAfter, "adam", "", "adam", 2},
-			{casualKept, "adam", "", "adam", 2},
+			{casualOwnerTTL, "adam", "", "adam", 2},
 			{renewAfter, "adam", "", "adam", 3},
-			{regularKept - time.Hour, "eve", "", "adam", 3},
+			{regularOwnerTTL - time.Hour, "eve", "", "adam", 3},
 			{0, "eve", "adam", "eve", 4},
-			{casualKept, "", "", "", 5},
+			{casualOwnerTTL, "", "", "", 5},
 		} {
 			a.observe(a.observe(0) + ms(step.after))
 			b.observe(a.observe(0))
@@ -250,8 +250,8 @@ func TestOneClientIDAtTwoGateways(t *testing.T) {
 		if uses, _ := st.Keys(t.Context(), "valve"); !slices.Equal(uses, want) {
 			t.Errorf("got keys %+v, want %+v", uses, want)
 		}
-		if away := slices.Collect(st.Away()); len(away) != 1 || away[0].Client != "valve" {
-			t.Errorf("got %+v, want one offline client with the plain ID", away)
+		if offline := slices.Collect(st.OfflineClients()); len(offline) != 1 || offline[0].Client != "valve" {
+			t.Errorf("got %+v, want one offline client with the plain ID", offline)
 		}
 		if o, _ := st.IDOwner("valve"); o.User != "adam" {
 			t.Errorf("without a registered owner: got %q, want a user with a session", o.User)
@@ -263,9 +263,9 @@ func TestOneClientIDAtTwoGateways(t *testing.T) {
 		if err := st.Forget(t.Context(), "valve"); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(keepEnded + time.Minute)
+		time.Sleep(tombstoneTTL + time.Minute)
 		for i, st := range s.stores {
-			if keys := st.keys.of("valve"); len(keys) > 1 {
+			if keys := st.keys.lookup("valve"); len(keys) > 1 {
 				t.Errorf("after Forget, gateway %d still has the keys %q", i+1, keys)
 			}
 		}

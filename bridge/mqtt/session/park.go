@@ -11,29 +11,29 @@ import (
 // stallTime is how long a table write may take before it is considered stalled.
 const stallTime = 500 * time.Millisecond
 
-// noteStall records that the table is not accepting writes. d.mu must be held.
-func (d *Durable) noteStall() {
+// markStalled records that the table is not accepting writes. d.mu must be held.
+func (d *Durable) markStalled() {
 	if d.stalledAt.IsZero() {
 		d.stalledAt = time.Now()
 	}
 	retry.Wake(d.parkWork)
 }
 
-// watchWrite calls noteStall after stallTime, unless the returned function is called first.
+// watchWrite calls markStalled after stallTime, unless the returned function is called first.
 func (d *Durable) watchWrite() (end func()) {
-	isOver := false
+	done := false
 	timer := time.AfterFunc(stallTime, func() {
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		if !isOver {
-			d.noteStall()
+		if !done {
+			d.markStalled()
 		}
 	})
 	return func() {
 		timer.Stop()
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		isOver = true
+		done = true
 	}
 }
 
@@ -64,7 +64,7 @@ func (d *Durable) takeUnparked(mayPark bool) (clients []*client, numbers []int, 
 	defer d.mu.Unlock()
 	if mayPark && !d.stalledAt.IsZero() {
 		for id, cl := range d.clients {
-			if cl.kept() < cl.changes && cl.err == nil && d.hasSession(cl) {
+			if cl.saved() < cl.changes && cl.err == nil && d.hasSession(cl) {
 				clients, numbers = append(clients, cl), append(numbers, cl.changes)
 				changes = append(changes, table.Change{Key: id, Value: cl.entry.encode()})
 			}
@@ -110,6 +110,6 @@ func (d *Durable) loadParked() {
 		cl := d.setEntry(id, e)
 		d.put(cl)
 		cl.parked = cl.changes
-		d.plan(id, e)
+		d.schedule(id, e)
 	}
 }

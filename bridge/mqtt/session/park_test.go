@@ -87,7 +87,7 @@ func TestUnsavedSessionIsNamed(t *testing.T) {
 		d.connect(st)
 		s.Cut(st.gateway)
 		d.state.Subscriptions = append(d.state.Subscriptions, subscription("valve/set"))
-		ctx, cancel := context.WithTimeout(t.Context(), 2*failureMin)
+		ctx, cancel := context.WithTimeout(t.Context(), 2*minFailureDuration)
 		defer cancel()
 		if err := st.Save(ctx, d.Key, d.session); err == nil || !strings.Contains(st.Problem(), "valve") {
 			t.Errorf("got error %v and problem %q, want an error and the client ID", err, st.Problem())

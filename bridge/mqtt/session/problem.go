@@ -11,27 +11,27 @@ import (
 	"cistern/segstore/table"
 )
 
-// refused records the last session that did not fit in the table.
-type refused struct {
+// rejection records the last session that did not fit in the table.
+type rejection struct {
 	client string
 	err    error
 	at     time.Time
 }
 
 const (
-	refusedShown = 10 * time.Minute // how long Problem reports a rejected session
-	failureMin   = 5 * time.Second  // Problem ignores shorter failures, such as a leader election
+	rejectionTTL       = 10 * time.Minute // how long Problem reports a rejected session
+	minFailureDuration = 5 * time.Second  // Problem ignores shorter failures, such as a leader election
 )
 
-// HasNoRoom reports whether an error from Save means that the session does not fit, in which case waiting
+// IsNoSpace reports whether an error from Save means that the session does not fit, in which case waiting
 // will not help.
-func HasNoRoom(err error) bool {
+func IsNoSpace(err error) bool {
 	return errors.Is(err, table.ErrFull) || errors.Is(err, table.ErrTooLarge)
 }
 
-func (r *refused) note(key string, err error) {
-	if HasNoRoom(err) {
-		*r = refused{ClientID(key), err, time.Now()}
+func (r *rejection) record(key string, err error) {
+	if IsNoSpace(err) {
+		*r = rejection{ClientID(key), err, time.Now()}
 	}
 }
 
@@ -41,15 +41,15 @@ var errStalled = errors.New("too few gateways of the site have acknowledged it")
 func (d *Durable) Problem() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if r := &d.refused; r.err != nil && time.Since(r.at) < refusedShown {
+	if r := &d.lastRejection; r.err != nil && time.Since(r.at) < rejectionTTL {
 		return fmt.Sprintf("client %q: %s", r.client, r.err)
 	}
-	if d.stalledAt.IsZero() || time.Since(d.stalledAt) < failureMin {
+	if d.stalledAt.IsZero() || time.Since(d.stalledAt) < minFailureDuration {
 		return ""
 	}
 	var unsaved []string
 	for id, cl := range d.clients {
-		if cl.kept() < cl.changes && cl.entry.State != nil {
+		if cl.saved() < cl.changes && cl.entry.State != nil {
 			unsaved = append(unsaved, ClientID(id))
 		}
 	}

@@ -29,16 +29,16 @@ type process struct {
 	diedAt uint64 // when findDead noticed it, by the site clock
 }
 
-// processKeys is the key prefix of process entries, and is part of the on-disk format. Client IDs cannot
+// processKeyPrefix is the key prefix of process entries, and is part of the on-disk format. Client IDs cannot
 // contain a zero byte.
-const processKeys = "\x00life/"
+const processKeyPrefix = "\x00life/"
 
-func processKey(id uint32) string { return fmt.Sprintf("%s%08x", processKeys, id) }
+func processKey(id uint32) string { return fmt.Sprintf("%s%08x", processKeyPrefix, id) }
 
 const (
-	clockInterval = 10 * time.Minute // the site clock may lose this much time when all gateways restart
-	clockLag      = time.Second      // an entry whose time lags by more than this is from a newly started gateway that needs the site time
-	processKept   = time.Hour        // how long the entry of a dead process is kept
+	clockInterval  = 10 * time.Minute // the site clock may lose this much time when all gateways restart
+	clockLag       = time.Second      // an entry whose time lags by more than this is from a newly started gateway that needs the site time
+	deadProcessTTL = time.Hour        // how long the entry of a dead process is kept
 )
 
 // announce schedules a background write of this process's entry. d.mu must be held.
@@ -83,14 +83,14 @@ func (d *Durable) mustAnnounce() bool {
 
 // loadProcesses reads the entries of all processes from the table.
 func (d *Durable) loadProcesses() {
-	for key := range d.c.Table.Range(processKeys) {
+	for key := range d.c.Table.Range(processKeyPrefix) {
 		d.loadProcess(key)
 	}
 }
 
 // loadProcess rereads a process's entry from the table after a change.
 func (d *Durable) loadProcess(key string) {
-	number, err := strconv.ParseUint(strings.TrimPrefix(key, processKeys), 16, 32)
+	number, err := strconv.ParseUint(strings.TrimPrefix(key, processKeyPrefix), 16, 32)
 	if err != nil {
 		return
 	}
@@ -137,7 +137,7 @@ func (d *Durable) isDead(id uint32) bool {
 	return false
 }
 
-// findDead finds the processes that have died since the last tick. Their clients have ReturnTime to
+// findDead finds the processes that have died since the last tick. Their clients have ReconnectGrace to
 // reconnect.
 func (d *Durable) findDead() {
 	died, old := map[uint32]bool{}, map[uint32]bool{}
@@ -149,8 +149,8 @@ func (d *Durable) findDead() {
 			died[id], p.diedAt = true, now
 		}
 		p.isDead = isDead
-		if isDead && now >= p.diedAt+ms(processKept) {
-			old[id], p.diedAt = true, now // if removing the entry fails, retry after processKept
+		if isDead && now >= p.diedAt+ms(deadProcessTTL) {
+			old[id], p.diedAt = true, now // if removing the entry fails, retry after deadProcessTTL
 		}
 	}
 	d.mu.Unlock()
@@ -166,7 +166,7 @@ func (d *Durable) findDead() {
 		if died[e.Process] {
 			d.mu.Lock()
 			if d.clients[id] == nil {
-				d.plan(id, e)
+				d.schedule(id, e)
 			}
 			d.mu.Unlock()
 		}

@@ -15,14 +15,14 @@ import (
 // Forever is the Expiry of an MQTT 3 session, which lasts until the client ends it or Config.Expiry elapses.
 const Forever uint32 = math.MaxUint32
 
-// TakeoverPause is how long a connection keeps a client ID that it took over from another open connection.
+// TakeoverDelay is how long a connection keeps a client ID that it took over from another open connection.
 // Without it, two devices with the same ID would displace each other hundreds of times a second, with a disk
 // write each time.
-const TakeoverPause = time.Second
+const TakeoverDelay = time.Second
 
-// ReturnTime is how long a client has to reconnect after its gateway stops or dies, before its will is
+// ReconnectGrace is how long a client has to reconnect after its gateway stops or dies, before its will is
 // published.
-const ReturnTime = 20 * time.Second
+const ReconnectGrace = 20 * time.Second
 
 // State is the part of a client's session that is kept while the client is offline.
 type State struct {
@@ -101,12 +101,12 @@ type Owner struct {
 // NoACL is the value of Owner.ACL for a client of a listener that has no ACL.
 const NoACL = "-"
 
-// Holder returns the principal whose quota the owner's sessions count against.
-func (o Owner) Holder() quota.Holder {
+// Principal returns the principal whose quota the owner's sessions count against.
+func (o Owner) Principal() quota.Principal {
 	if o.Address != "" {
-		return quota.Holder{Address: o.Address}
+		return quota.Principal{Address: o.Address}
 	}
-	return quota.Holder{User: o.User}
+	return quota.Principal{User: o.User}
 }
 
 // Client holds the parts of a CONNECT that concern the session.
@@ -138,9 +138,9 @@ type Client struct {
 	// TakenOver is called when the client has connected to another gateway. It must close the local
 	// connection. Close then hands the session over to the other gateway.
 	TakenOver func()
-	// GiveWay is called when the session has been evicted because its principal uses the most space. It must
+	// Evict is called when the session has been evicted because its principal uses the most space. It must
 	// close the connection.
-	GiveWay func()
+	Evict func()
 	// IsIdle reports whether the client has acknowledged all records up to the live position of each
 	// partition, and has no QoS 2 packet ID in use.
 	IsIdle func() bool
@@ -204,7 +204,7 @@ type Store interface {
 	// state never replaces a newer one.
 	//
 	// It fails if ctx is canceled, if the client is no longer connected to this gateway, or if the session
-	// does not fit, which [HasNoRoom] detects.
+	// does not fit, which [IsNoSpace] detects.
 	Save(ctx context.Context, key string, state func() *State) error
 
 	// Close is called after a connection has closed. It does not wait for the disk. The next Open returns the
@@ -235,13 +235,13 @@ type Registry interface {
 
 // Lister is a Store that can list the offline clients that have a session.
 type Lister interface {
-	Away() iter.Seq[Away]
+	OfflineClients() iter.Seq[OfflineClient]
 }
 
-// Away is a client that has a session but is not connected to any gateway.
-type Away struct {
+// OfflineClient is a client that has a session but is not connected to any gateway.
+type OfflineClient struct {
 	Client, User string
-	For          time.Duration // time since the last connection closed; negative if unknown
+	OfflineFor   time.Duration // time since the last connection closed; negative if unknown
 }
 
 // Stored is a persistent session, as returned by [Durable.Stored].
@@ -253,5 +253,5 @@ type Stored struct {
 
 // Counter is a Store that counts offline sessions and expired sessions.
 type Counter interface {
-	Count() (away, expired int)
+	Count() (offline, expired int)
 }

@@ -72,7 +72,7 @@ func (st *store) start() {
 	}
 	own := st.gateway.Store
 	records := ingest.New(ingest.Config{Store: own})
-	parked := table.New(table.Config{Name: "parked", Store: own, Records: records, Make: func(_ context.Context, c metadata.StreamConfig) error {
+	parked := table.New(table.Config{Name: "parked", Store: own, Records: records, CreateStream: func(_ context.Context, c metadata.StreamConfig) error {
 		c.Codec = metadata.CodecNone // encoders are pooled and cannot be used in another bubble
 		return own.PutStream(c)
 	}})
@@ -187,7 +187,7 @@ func (d *device) connect(st *store) *State {
 	conn := &connection{device: d, at: st}
 	c := d.Client
 	c.TakenOver = func() { go conn.end(End{Will: true}) }
-	c.GiveWay = c.TakenOver
+	c.Evict = c.TakenOver
 	c.IsIdle = func() bool { d.mu.Lock(); defer d.mu.Unlock(); return !d.isBusy }
 	c.State = conn.session
 	found, err := st.Open(context.Background(), &c)
@@ -328,8 +328,8 @@ func TestSessionMoves(t *testing.T) {
 		began := time.Now()
 		found := d.connect(s.stores[2])
 		wantSession(t, found, 1, 2)
-		if took := time.Since(began); took > answerWait/2 || found.Interrupted {
-			t.Errorf("got the session after %s, Interrupted: %v, want it from the previous gateway within %s", took, found.Interrupted, answerWait/2)
+		if took := time.Since(began); took > handoverTimeout/2 || found.Interrupted {
+			t.Errorf("got the session after %s, Interrupted: %v, want it from the previous gateway within %s", took, found.Interrupted, handoverTimeout/2)
 		}
 
 		d.setReceived()

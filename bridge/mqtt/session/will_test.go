@@ -82,12 +82,12 @@ func TestWillOfDeadGateway(t *testing.T) {
 				}
 				time.Sleep(time.Second)
 				end(s.stores[0], gone, back, clean)
-				time.Sleep(ReturnTime / 2)
+				time.Sleep(ReconnectGrace / 2)
 				if back.connect(s.stores[1]) == nil {
 					t.Error("the session was lost")
 				}
 				s.wantWills()
-				time.Sleep(2 * ReturnTime)
+				time.Sleep(2 * ReconnectGrace)
 				s.wantWills("gone")
 				s.stores[0].start()
 				time.Sleep(10 * time.Minute)
@@ -99,7 +99,7 @@ func TestWillOfDeadGateway(t *testing.T) {
 
 // A standalone gateway restarts after a crash. It still has its clients' sessions, and publishes the wills of
 // those that do not reconnect.
-func TestGatewayAlone(t *testing.T) {
+func TestStandaloneGateway(t *testing.T) {
 	inGateway(t, 0, func(t *testing.T, s *site) {
 		st := s.stores[0]
 		gone, back := s.device("gone", 60).withWill("gone", 0), s.device("back", 60).withWill("back", 0)
@@ -109,7 +109,7 @@ func TestGatewayAlone(t *testing.T) {
 		st.crash()
 		st.start()
 		wantSession(t, back.connect(st))
-		time.Sleep(2 * ReturnTime)
+		time.Sleep(2 * ReconnectGrace)
 		s.wantWills("gone")
 		time.Sleep(time.Minute)
 		if gone.connect(st) != nil {

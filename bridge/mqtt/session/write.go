@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	writesMax    = 1000 // entries per write
-	writeTimeout = 10 * time.Second
-	retryPause   = time.Second // delay after a failed write
+	maxEntriesPerWrite = 1000 // entries per write
+	writeTimeout       = 10 * time.Second
+	retryDelay         = time.Second // delay after a failed write
 
 	// unwrittenMax is the number of entries that may be pending while the table cannot be written. Beyond it,
 	// new sessions last only as long as their connections.
@@ -51,7 +51,7 @@ func (d *Durable) queue(cl *client) {
 // write writes changed entries until ctx is canceled. Entries that change during one write are batched into
 // the next.
 func (d *Durable) write(ctx context.Context) {
-	limit := time.AfterFunc(readyWait, d.setReady)
+	limit := time.AfterFunc(readyTimeout, d.setReady)
 	defer limit.Stop()
 	if d.c.Table.Exists() {
 		d.mu.Lock()
@@ -69,13 +69,13 @@ func (d *Durable) write(ctx context.Context) {
 
 // flush writes the remaining changes.
 func (d *Durable) flush() {
-	ctx, cancel := context.WithTimeout(context.Background(), flushWait)
+	ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
 	defer cancel()
 	for ctx.Err() == nil && d.writeNext(ctx) {
 	}
 }
 
-const flushWait = 3 * time.Second
+const flushTimeout = 3 * time.Second
 
 // writeNext writes a batch of entries, and returns false if there is nothing to write. The process's entry is
 // written first, since other gateways need it to interpret the clients' entries.
@@ -85,10 +85,10 @@ func (d *Durable) writeNext(ctx context.Context) bool {
 		err := d.announceNow(ctx)
 		end()
 		d.mu.Lock()
-		d.noteFailure(err)
+		d.trackFailure(err)
 		d.mu.Unlock()
 		if err != nil {
-			_ = retry.Sleep(ctx, retryPause)
+			_ = retry.Sleep(ctx, retryDelay)
 			return true
 		}
 		d.loadProcesses()
@@ -103,7 +103,7 @@ func (d *Durable) writeNext(ctx context.Context) bool {
 	d.c.Table.PutAll(timed, changes)
 	end()
 	cancel()
-	d.noteWritten(clients, numbers, changes)
+	d.handleWritten(clients, numbers, changes)
 	return true
 }
 
@@ -122,7 +122,7 @@ func (d *Durable) takeDirty() (clients []*client, numbers []int, changes []table
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	used, _ := d.c.Table.Usage()
-	for len(d.dirty) > 0 && len(clients) < writesMax {
+	for len(d.dirty) > 0 && len(clients) < maxEntriesPerWrite {
 		cl := d.dirty[0]
 		d.dirty[0] = nil
 		d.dirty = d.dirty[1:]
@@ -138,9 +138,9 @@ func (d *Durable) takeDirty() (clients []*client, numbers []int, changes []table
 			clients, numbers = append(clients, cl), append(numbers, cl.changes)
 			changes = append(changes, table.Change{Key: cl.id, Value: value})
 		case isKnown:
-			d.noteResult(cl, cl.changes, err)
+			d.handleResult(cl, cl.changes, err)
 		default:
-			d.leaveOut(cl, err)
+			d.skipWrite(cl, err)
 		}
 	}
 	if len(d.dirty) == 0 {
@@ -149,52 +149,52 @@ func (d *Durable) takeDirty() (clients []*client, numbers []int, changes []table
 	return clients, numbers, changes
 }
 
-// leaveOut completes a change without writing it, for a client that does not fit in the table. d.mu must be
+// skipWrite completes a change without writing it, for a client that does not fit in the table. d.mu must be
 // held.
-func (d *Durable) leaveOut(cl *client, err error) {
-	d.refused.note(cl.id, err)
+func (d *Durable) skipWrite(cl *client, err error) {
+	d.lastRejection.record(cl.id, err)
 	if cl.conn == nil {
 		err = nil // no caller is waiting for it
 	}
 	cl.finish(cl.changes, err)
 }
 
-// noteWritten handles the results of a write.
-func (d *Durable) noteWritten(clients []*client, numbers []int, changes []table.Change) {
+// handleWritten handles the results of a write.
+func (d *Durable) handleWritten(clients []*client, numbers []int, changes []table.Change) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	var failure error
 	for i, cl := range clients {
 		err := changes[i].Err
-		if err != nil && !HasNoRoom(err) {
+		if err != nil && !IsNoSpace(err) {
 			failure = err
 		}
-		d.noteResult(cl, numbers[i], err)
+		d.handleResult(cl, numbers[i], err)
 	}
-	d.noteFailure(failure)
+	d.trackFailure(failure)
 }
 
-// noteResult handles the result of writing one change. d.mu must be held.
-func (d *Durable) noteResult(cl *client, number int, err error) {
+// handleResult handles the result of writing one change. d.mu must be held.
+func (d *Durable) handleResult(cl *client, number int, err error) {
 	if cl.changes == number {
-		d.refused.note(cl.id, err)
+		d.lastRejection.record(cl.id, err)
 	}
-	if err != nil && !(HasNoRoom(err) && cl.conn != nil) {
+	if err != nil && !(IsNoSpace(err) && cl.conn != nil) {
 		d.failed = append(d.failed, cl)
 		return
 	}
 	cl.finish(number, err)
 }
 
-// noteFailure tracks how long the table has been unwritable. err is nil after a successful write.
+// trackFailure tracks how long the table has been unwritable. err is nil after a successful write.
 // Out-of-space errors do not count. d.mu must be held.
-func (d *Durable) noteFailure(err error) {
+func (d *Durable) trackFailure(err error) {
 	switch {
 	case errors.Is(err, context.Canceled): // the gateway is shutting down, and Run retries before it returns
 	case err == nil:
 		d.stalledAt, d.failure = time.Time{}, nil
 	case d.failure == nil:
-		d.noteStall()
+		d.markStalled()
 		d.failure = err
 		d.c.Logger.Warn("mqtt: sessions can't be saved now: a device that connects to another gateway may not find its session", "error", err)
 	}
@@ -206,15 +206,15 @@ func (d *Durable) retry() {
 	defer d.mu.Unlock()
 	size := 0
 	for _, cl := range d.failed {
-		isAway := cl.conn == nil && !cl.entry.Connected
-		if isAway {
+		offline := cl.conn == nil && !cl.entry.Connected
+		if offline {
 			size += len(cl.entry.State)
 		}
-		if isAway && size > unwrittenBytesMax {
+		if offline && size > unwrittenBytesMax {
 			size -= len(cl.entry.State)
-			d.refused.note(cl.id, fmt.Errorf("%w: too many sessions are waiting for space", table.ErrFull))
+			d.lastRejection.record(cl.id, fmt.Errorf("%w: too many sessions are waiting for space", table.ErrFull))
 			cl.entry.Expiry, cl.entry.WillDelay = 0, 0 // its will is due now
-			d.planAt(cl.id, 0)
+			d.scheduleAt(cl.id, 0)
 		}
 		if cl.written < cl.changes {
 			d.queue(cl)
@@ -246,7 +246,7 @@ func (cl *client) notify() {
 func (d *Durable) await(ctx context.Context, cl *client, number int) error {
 	for {
 		d.mu.Lock()
-		written, err := cl.kept() >= number, cl.err
+		written, err := cl.saved() >= number, cl.err
 		if cl.outcome == nil {
 			cl.outcome = make(chan struct{})
 		}

@@ -102,10 +102,10 @@ func TestMosquittoKeepsMessagesWhileGatewayIsFull(t *testing.T) {
 	await.True(t, isConnected(s), "connection")
 	p := m.publisher()
 	publish(t, p, "plant/temp", 1, 200, false)
-	a.set(func(a *fakeAppender) { a.refuse = ingest.ErrFull })
+	a.set(func(a *fakeAppender) { a.appendErr = ingest.ErrFull })
 	publish(t, p, "plant/temp", 201, 600, false)
 	await.True(t, hasError(s, errWindowFull.Error()), "the connection to close")
-	a.set(func(a *fakeAppender) { a.refuse = nil })
+	a.set(func(a *fakeAppender) { a.appendErr = nil })
 	await.True(t, func() bool { return len(withoutDuplicates(a.stored())) == 600 }, "all 600 messages")
 	if got := withoutDuplicates(a.stored()); !slices.Equal(got, numbers(1, 600)) {
 		t.Error("the records are not in order")

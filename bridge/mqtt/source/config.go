@@ -8,7 +8,7 @@ import (
 
 // Limits of a source.
 const (
-	WindowMax      = 65535   // messages in the window; the number of MQTT packet IDs
+	MaxWindow      = 65535   // messages in the window; the number of MQTT packet IDs
 	WindowBytesMax = 4 << 20 // total size of the topics, properties and payloads in the window
 	TopicsMax      = 256     // rules in Config.Topics
 )
@@ -31,10 +31,10 @@ type Config struct {
 	TLS              certs.Client    `toml:"tls"`
 }
 
-// settings returns the configuration for a new connection, with the current password and certificates.
-func (s *Source) settings() (client.Config, error) {
+// clientConfig returns the configuration for a new connection, with the current password and certificates.
+func (s *Source) clientConfig() (client.Config, error) {
 	c := &s.config
-	p := client.Config{ClientID: c.ClientID, User: c.User, Password: s.login.Password(), TLS: s.login.TLS(), ALPN: c.ALPN, Dial: s.dialNet,
+	p := client.Config{ClientID: c.ClientID, User: c.User, Password: s.creds.Password(), TLS: s.creds.TLS(), ALPN: c.ALPN, Dial: s.dialNet,
 		Timeout: s.timing.connect, Fallbacks: c.FallbackURLs}
 	err := p.SetURL(c.URL)
 	return p, err

@@ -79,33 +79,33 @@ type opened struct {
 
 // open connects with the best protocol that the broker accepts.
 func (c *connection) open() error {
-	settings, err := c.settings()
+	clientCfg, err := c.clientConfig()
 	if err != nil {
 		return err
 	}
 	var sessions []bool // Session Present of each accepted attempt; only the first counts, because a probe leaves a session behind
 	o, err := client.Negotiate(c.config.Protocol.Candidates(true), func(p client.Protocol) (o opened, err error) {
-		var isPresent bool
+		var sessionPresent bool
 		if p == client.V5 {
-			o, isPresent, err = c.dialNative(&settings)
+			o, sessionPresent, err = c.dialNative(&clientCfg)
 		} else {
-			o, isPresent, err = c.dialPaho(&settings, p)
+			o, sessionPresent, err = c.dialPaho(&clientCfg, p)
 		}
 		if err == nil {
-			sessions = append(sessions, isPresent)
+			sessions = append(sessions, sessionPresent)
 		}
 		return o, err
 	}, func(o opened) { o.disconnect() })
 	if err != nil {
-		return fmt.Errorf("connect: %w%s", err, advice(err))
+		return fmt.Errorf("connect: %w%s", err, hintFor(err))
 	}
 	o.start()
 	c.setConnected(sessions[0])
 	return nil
 }
 
-// advice returns a hint naming the options to check if err is a rejection by the broker, or "" otherwise.
-func advice(err error) string {
+// hintFor returns a hint naming the options to check if err is a rejection by the broker, or "" otherwise.
+func hintFor(err error) string {
 	r, ok := errors.AsType[*client.Rejection](err)
 	if !ok {
 		return ""

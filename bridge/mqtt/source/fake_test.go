@@ -186,12 +186,12 @@ func (c *brokerConn) awaitClose() {
 
 // fakeAppender is an Appender that keeps records in memory.
 type fakeAppender struct {
-	mu      sync.Mutex
-	records []string // values, in the order of Append
-	pending []completion
-	manual  bool  // commit only when the test calls commit
-	refuse  error // if not nil, Append returns this error
-	calls   int   // number of calls to Append
+	mu        sync.Mutex
+	records   []string // values, in the order of Append
+	pending   []completion
+	manual    bool  // commit only when the test calls commit
+	appendErr error // if not nil, Append returns this error
+	calls     int   // number of calls to Append
 }
 
 type completion struct {
@@ -203,8 +203,8 @@ func (a *fakeAppender) Append(_ context.Context, _ metadata.PartitionID, r *batc
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.calls++
-	if a.refuse != nil {
-		return a.refuse
+	if a.appendErr != nil {
+		return a.appendErr
 	}
 	if len(r.Value) > 900_000 {
 		return fmt.Errorf("record of %d bytes: %w", len(r.Value), ingest.ErrTooLarge)
@@ -284,7 +284,7 @@ func rules(qos int, filters ...string) (all topicmap.Rules) {
 func start(t *testing.T, config Config, a Appender, prepare ...func(*Source)) (*Source, *fakeBroker, func()) {
 	t.Helper()
 	config.Protocol = client.V311
-	s, err := New(config, openLogin(config), fakeRouter{}, a, slog.New(slog.DiscardHandler))
+	s, err := New(config, openCredentials(config), fakeRouter{}, a, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}

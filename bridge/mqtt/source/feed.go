@@ -52,7 +52,7 @@ func (c *connection) handle(m *inbound, invalid error) {
 	// When the disk is full, only the uplink can free space, so a QoS 0 message must not block the reading of
 	// the uplink's acknowledgments.
 	timeout := c.timing.windowFull
-	mayDrop := c.isShared && m.QoS == 0 && c.state.isWaiting()
+	mayDrop := c.isShared && m.QoS == 0 && c.state.isBlocked()
 	if mayDrop {
 		timeout = 0
 	}
@@ -119,11 +119,11 @@ func (c *connection) store(m *inbound, rec *batch.Record, seq uint64) error {
 		rec.Headers = slices.Insert(rec.Headers, 0, batch.RecordHeader{Key: record.HeaderSource, Value: []byte(c.uplink.URL)})
 	}
 	if m.Retain && c.isShared {
-		c.snapshots.noteReceived(remote)
+		c.snapshots.markReceived(remote)
 	}
 	err = c.append(partition, rec, m.QoS, seq)
 	if err == nil && m.Retain {
-		track(&c.snapshots.stored, hashOf(m.Topic), hashOf(m.Payload))
+		track(&c.snapshots.stored, hashBytes(m.Topic), hashBytes(m.Payload))
 	}
 	return err
 }
@@ -141,13 +141,13 @@ func (c *connection) dropQoS0(err error) {
 // append appends a record, retrying while the gateway rejects it. It returns an error if the record can never
 // be stored, if a QoS 0 record is rejected, or if the connection has closed.
 func (c *connection) append(p metadata.PartitionID, r *batch.Record, qos byte, seq uint64) error {
-	pause := retry.Backoff{Min: c.timing.retryMin, Max: c.timing.retryMax}
+	backoff := retry.Backoff{Min: c.timing.retryMin, Max: c.timing.retryMax}
 	for isRetry := false; ; isRetry = true {
 		err := c.appender.Append(c.ctx, p, r, c.window, seq)
 		switch {
 		case err == nil:
 			if isRetry {
-				c.state.setWaiting("")
+				c.state.setBlocked("")
 			}
 			return nil
 		case errors.Is(err, ingest.ErrTooLarge) || c.ctx.Err() != nil:
@@ -162,8 +162,8 @@ func (c *connection) append(p metadata.PartitionID, r *batch.Record, qos byte, s
 		if !isRetry {
 			c.log.Warn("the gateway can't store messages now; the broker keeps them", "partition", p, "error", err)
 		}
-		c.state.setWaiting(err.Error())
-		if err := pause.Sleep(c.ctx); err != nil {
+		c.state.setBlocked(err.Error())
+		if err := backoff.Sleep(c.ctx); err != nil {
 			return err
 		}
 	}

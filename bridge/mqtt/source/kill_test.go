@@ -49,7 +49,7 @@ func child(url, path string) error {
 	config := testConfig
 	config.URL, config.Window = url, killWindow
 	a := &groupCommit{file: f}
-	s, err := New(config, openLogin(config), fakeRouter{}, a, slog.New(slog.NewTextHandler(os.Stderr, nil)))
+	s, err := New(config, openCredentials(config), fakeRouter{}, a, slog.New(slog.NewTextHandler(os.Stderr, nil)))
 	if err != nil {
 		return err
 	}

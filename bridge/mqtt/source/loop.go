@@ -84,12 +84,12 @@ func splitURL(text string) (host, port string, isTLS bool) {
 	return u.Hostname(), cmp.Or(u.Port(), "1883"), false
 }
 
-// lookUpTimeout bounds a DNS lookup, since a local broker must still be read while the uplink is down.
-const lookUpTimeout = 3 * time.Second
+// lookupTimeout bounds a DNS lookup, since a local broker must still be read while the uplink is down.
+const lookupTimeout = 3 * time.Second
 
 // resolve returns the addresses of a host, or nil.
 func resolve(ctx context.Context, host string) []netip.Addr {
-	ctx, cancel := context.WithTimeout(ctx, lookUpTimeout)
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	all, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 	for i := range all {
@@ -118,7 +118,7 @@ func (c *connection) wouldReturn(local, remote string) bool {
 // loopWarning returns a warning if the site's own records may come back unrecognized, or "" otherwise. The
 // arguments describe the source's connection.
 func (s *Source) loopWarning(protocol client.Protocol, isFromCentre bool) string {
-	isShared := s.login == nil // handled by No Local or echoes
+	isShared := s.creds == nil // handled by No Local or echoes
 	hasMarks := protocol == "" || protocol == client.V5
 	if isShared || hasMarks || s.uplink == nil {
 		return ""
@@ -164,15 +164,15 @@ const versionTopic = "$SYS/broker/version"
 // hasNotice reports whether a bridge's notice exists on the source's broker. It uses a separate connection,
 // since some brokers disconnect a client that subscribes to a forbidden topic.
 func (s *Source) hasNotice(ctx context.Context, topic string) (has, isKnown bool) {
-	settings, err := s.settings()
+	clientCfg, err := s.clientConfig()
 	if err != nil {
 		return false, false
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.timing.probe)
 	defer cancel()
 	var hasNotice, hasVersion atomic.Bool
-	settings.ClientID += "-" + rand.Text()[:6]
-	config := pahoconn.Config{Config: settings, CloseTimeout: s.timing.disconnect, Lost: func(error) { cancel() }}
+	clientCfg.ClientID += "-" + rand.Text()[:6]
+	config := pahoconn.Config{Config: clientCfg, CloseTimeout: s.timing.disconnect, Lost: func(error) { cancel() }}
 	conn, err := pahoconn.Dial(ctx, config, func(o *mqtt.ClientOptions) {
 		o.SetDefaultPublishHandler(func(_ mqtt.Client, m mqtt.Message) {
 			hasNotice.CompareAndSwap(false, m.Topic() == topic)

@@ -14,7 +14,7 @@ import (
 
 // The broker sends these bytes instead of SUBACK. The source must close the connection with an error and
 // reconnect.
-func TestMalformedPacketEndsConnection(t *testing.T) {
+func TestMalformedPacketClosesConnection(t *testing.T) {
 	packet := func(b ...byte) func(*brokerConn, uint16) { return func(p *brokerConn, _ uint16) { p.write(b...) } }
 	for _, c := range []struct {
 		name string
@@ -93,7 +93,7 @@ func TestFirstPacketMustBeConnack(t *testing.T) {
 				p.write(first...)
 				p.awaitClose()
 				synctest.Wait()
-				if st := s.Status(); !strings.Contains(st.LastError, "connect: ") || strings.Contains(st.LastError, client.ErrSilent.Error()) || !st.ConnectedSince.IsZero() {
+				if st := s.Status(); !strings.Contains(st.LastError, "connect: ") || strings.Contains(st.LastError, client.ErrPingTimeout.Error()) || !st.ConnectedSince.IsZero() {
 					t.Errorf("status: got %+v, want no connection and a connect error", st)
 				}
 				b.serve(true)

@@ -70,19 +70,19 @@ func waitForToken(t testing.TB, token mqtt.Token) {
 	}
 }
 
-// openLogin reads the credential files named in config, which must be valid.
-func openLogin(config Config) *certs.Login {
-	login, err := config.TLS.Open(config.PasswordFile)
+// openCredentials reads the credential files named in config, which must be valid.
+func openCredentials(config Config) *certs.Login {
+	creds, err := config.TLS.Open(config.PasswordFile)
 	if err != nil {
 		panic(err)
 	}
-	return login
+	return creds
 }
 
 // newTestSource returns a source with slowTiming.
 func newTestSource(t *testing.T, config Config, a Appender) *Source {
 	t.Helper()
-	s, err := New(config, openLogin(config), fakeRouter{}, a, slog.New(slog.DiscardHandler))
+	s, err := New(config, openCredentials(config), fakeRouter{}, a, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,7 +16,7 @@ import (
 )
 
 // lastSubscribeID is the packet ID of the last SUBSCRIBE sent by each call to subscribe.
-const lastSubscribeID = packet.IDsMax
+const lastSubscribeID = packet.MaxPacketIDs
 
 // unsubscribeID is the packet ID of every UNSUBSCRIBE. Only one is in flight at a time, and never together
 // with a SUBSCRIBE.
@@ -46,8 +46,8 @@ func (c *connection) useNative(conn *client.Conn, send func([]byte) error, end f
 }
 
 // dialNative connects with MQTT 5.
-func (c *connection) dialNative(settings *client.Config) (o opened, isPresent bool, err error) {
-	conn, err := settings.Connect(c.ctx, client.V5, c.Session())
+func (c *connection) dialNative(clientCfg *client.Config) (o opened, sessionPresent bool, err error) {
+	conn, err := clientCfg.Connect(c.ctx, client.V5, c.Session())
 	if err != nil {
 		return o, false, err
 	}
@@ -109,14 +109,14 @@ func (n *native) receivePublish(h packet.Header, body []byte) error {
 	m := &inbound{size: len(body)}
 	body = bytes.Clone(body)
 	invalid := m.Decode(n.version, h.Flags&^packet.FlagDup, body) // some brokers set DUP with QoS 0
-	if h.Cut {
+	if h.Truncated {
 		invalid = errTooLarge
 	}
 	// A message that can be identified must be acknowledged, or the broker would redeliver it on every
 	// connection.
-	isIdentified := invalid == nil || m.QoS <= 2 && m.DecodePartly(n.version, body)
+	isIdentified := invalid == nil || m.QoS <= 2 && m.DecodePartial(n.version, body)
 	if !isIdentified || !packet.ValidTopic(m.Topic) || !utf8.Valid(m.Topic) {
-		return fmt.Errorf("%w: a malformed PUBLISH for the topic %.100q", client.ErrProtocol, packet.TopicOf(body))
+		return fmt.Errorf("%w: a malformed PUBLISH for the topic %.100q", client.ErrProtocol, packet.PeekTopic(body))
 	}
 	m.Dup = h.Flags&packet.FlagDup != 0 && m.QoS > 0
 	n.handle(m, invalid)

@@ -26,7 +26,7 @@ type brokerV5 struct {
 // startV5 runs a source in a synctest bubble and accepts its first connection. The broker grants every
 // subscription.
 func startV5(t *testing.T, config Config, a Appender) (*Source, *brokerV5) {
-	s, err := New(config, openLogin(config), fakeRouter{}, a, slog.New(slog.DiscardHandler))
+	s, err := New(config, openCredentials(config), fakeRouter{}, a, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -101,7 +101,7 @@ func TestAckAfterCommitWithMQTT5(t *testing.T) {
 		tooLarge := packet.Publish{QoS: 1, PacketID: 2, Topic: []byte("plant/a"), Payload: large(2 * maxPacketSize)}
 		tooMany := packet.Publish{QoS: 1, PacketID: 3, Topic: []byte("plant/a")}
 		for range packet.UserPropertiesMax + 1 {
-			tooMany.Properties.AddUser("a", "b")
+			tooMany.Properties.AddUserProperty("a", "b")
 		}
 		b.conn.Write(tooMany.AppendTo(tooLarge.AppendTo(nil, packet.V5), packet.V5))
 		b.publish(4, "plant/a")
@@ -162,7 +162,7 @@ func TestOverlappingSubscriptions(t *testing.T) {
 // While the disk is full, QoS 0 messages do not block the uplink from reading its acknowledgments.
 func TestSharedConnectionIsNotBlockedByQoS0(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := NewShared(t.Context(), testConfig, nil, fakeRouter{}, &fakeAppender{refuse: ingest.ErrFull}, slog.New(slog.DiscardHandler))
+		s := NewShared(t.Context(), testConfig, nil, fakeRouter{}, &fakeAppender{appendErr: ingest.ErrFull}, slog.New(slog.DiscardHandler))
 		conn := &client.Conn{Protocol: client.V5, In: packet.NewReader(nil, 0, nil)}
 		r := s.Attach(client.Shared{Conn: conn, Send: func([]byte) error { return nil }, Fail: func(err error) { t.Errorf("the connection was closed: %v", err) }})
 		defer r.Detach(context.Canceled)
@@ -186,7 +186,7 @@ func TestSharedConnectionIsNotBlockedByQoS0(t *testing.T) {
 
 func TestQoS0ReachesSubscribersWhileTheDiskIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := NewShared(t.Context(), testConfig, nil, fakeRouter{}, &fakeAppender{refuse: ingest.ErrFull}, slog.New(slog.DiscardHandler))
+		s := NewShared(t.Context(), testConfig, nil, fakeRouter{}, &fakeAppender{appendErr: ingest.ErrFull}, slog.New(slog.DiscardHandler))
 		got := ""
 		s.SetUnstored(func(_ metadata.PartitionID, r *batch.Record) { got += string(r.Value) })
 		conn := &client.Conn{Protocol: client.V5, In: packet.NewReader(nil, 0, nil)}

@@ -20,9 +20,9 @@ type paho struct {
 
 // dialPaho connects with MQTT 3.1.1. Paho starts reading immediately, so its handler blocks until the
 // connection is known not to be a probe.
-func (c *connection) dialPaho(settings *client.Config, protocol client.Protocol) (o opened, isPresent bool, err error) {
+func (c *connection) dialPaho(clientCfg *client.Config, protocol client.Protocol) (o opened, sessionPresent bool, err error) {
 	attempt, end := context.WithCancelCause(c.ctx)
-	config := pahoconn.Config{Config: *settings, Bridge: protocol == client.V311Bridge, CloseTimeout: c.timing.disconnect, Lost: end}
+	config := pahoconn.Config{Config: *clientCfg, Bridge: protocol == client.V311Bridge, CloseTimeout: c.timing.disconnect, Lost: end}
 	config.Subscribed = c.snapshots.expect
 	conn, err := pahoconn.Dial(c.ctx, config, func(o *mqtt.ClientOptions) {
 		o.SetCleanSession(c.config.CleanSession).SetAutoAckDisabled(true).SetOrderMatters(true)

@@ -47,7 +47,7 @@ func TestCleanStop(t *testing.T) {
 	})
 	t.Run("with a full window and a full gateway", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			a := &fakeAppender{refuse: ingest.ErrFull}
+			a := &fakeAppender{appendErr: ingest.ErrFull}
 			_, b, stop := start(t, testConfig, a)
 			p := b.serve(true)
 			go p.publish(1, 30)
@@ -136,20 +136,20 @@ func TestLostSessionIsCounted(t *testing.T) {
 func TestReconnectBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, b, _ := start(t, testConfig, &fakeAppender{})
-		var pauses []time.Duration
+		var delays []time.Duration
 		for range 12 {
 			began := time.Now()
 			p := <-b.conns
-			pauses = append(pauses, time.Since(began))
+			delays = append(delays, time.Since(began))
 			p.conn.Close()
 		}
-		if pauses[0] != 0 {
-			t.Errorf("first attempt after %s", pauses[0])
+		if delays[0] != 0 {
+			t.Errorf("first attempt after %s", delays[0])
 		}
-		for i, pause := range pauses[1:] {
+		for i, delay := range delays[1:] {
 			ceiling := min(defaultTiming.backoffMin<<i, defaultTiming.backoffMax)
-			if pause < ceiling/2 || pause > ceiling+time.Millisecond {
-				t.Errorf("delay %d is %s, want %s to %s", i, pause, ceiling/2, ceiling)
+			if delay < ceiling/2 || delay > ceiling+time.Millisecond {
+				t.Errorf("delay %d is %s, want %s to %s", i, delay, ceiling/2, ceiling)
 			}
 		}
 	})

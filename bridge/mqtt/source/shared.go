@@ -81,7 +81,7 @@ func (a *attachment) Publishing(p *packet.Publish) {
 		return
 	}
 	if p.Retain {
-		a.snapshots.notePublished(p.Topic)
+		a.snapshots.markPublished(p.Topic)
 	}
 	if a.protocol == client.V311 {
 		a.echoes.expect(p, time.Now())
@@ -139,7 +139,7 @@ type echo struct {
 	sent time.Time
 }
 
-func echoHash(p *packet.Publish) uint64 { return 31*hashOf(p.Topic) + hashOf(p.Payload) }
+func echoHash(p *packet.Publish) uint64 { return 31*hashBytes(p.Topic) + hashBytes(p.Payload) }
 
 func (e *echoes) expect(p *packet.Publish, now time.Time) {
 	e.mu.Lock()

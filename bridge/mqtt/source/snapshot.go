@@ -58,7 +58,7 @@ type snapshots struct {
 
 var hashSeed = maphash.MakeSeed()
 
-func hashOf(b []byte) uint64 { return maphash.Bytes(hashSeed, b) }
+func hashBytes(b []byte) uint64 { return maphash.Bytes(hashSeed, b) }
 
 // track sets a map entry, unless the key is new and the map already has maxTrackedTopics entries.
 func track[V any](m *map[uint64]V, key uint64, value V) {
@@ -84,7 +84,7 @@ func (s *snapshots) classify(m *inbound, hasIDs bool) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now, topic := time.Now(), hashOf(m.Topic)
+	now, topic := time.Now(), hashBytes(m.Topic)
 	isExpected := now.Before(s.until) && len(s.seen) < maxTrackedTopics
 	if hasIDs {
 		isExpected = slices.ContainsFunc(m.Properties.Subscriptions(), func(id uint32) bool { return id&idSnapshot != 0 })
@@ -95,29 +95,29 @@ func (s *snapshots) classify(m *inbound, hasIDs bool) {
 	}
 }
 
-func (s *snapshots) notePublished(remote []byte) {
+func (s *snapshots) markPublished(remote []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	track(&s.published, hashOf(remote), struct{}{})
+	track(&s.published, hashBytes(remote), struct{}{})
 }
 
 func (s *snapshots) isPublished(remote []byte) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	_, ok := s.published[hashOf(remote)]
+	_, ok := s.published[hashBytes(remote)]
 	return ok
 }
 
-func (s *snapshots) noteReceived(remote []byte) {
+func (s *snapshots) markReceived(remote []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	track(&s.received, hashOf(remote), struct{}{})
+	track(&s.received, hashBytes(remote), struct{}{})
 }
 
 func (s *snapshots) isReceived(remote []byte) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	_, ok := s.received[hashOf(remote)]
+	_, ok := s.received[hashBytes(remote)]
 	return ok || len(s.received) == maxTrackedTopics
 }
 
@@ -125,8 +125,8 @@ func (s *snapshots) isReceived(remote []byte) bool {
 // same value, or a newer one that the uplink sends to the same topic. isFirst means that the site has no
 // value. remote is the topic on the broker, and m.Topic is the local one.
 func (c *connection) compare(m *inbound, remote []byte) (isObsolete, isFirst bool) {
-	if last, ok := c.snapshots.stored[hashOf(m.Topic)]; ok {
-		return last == hashOf(m.Payload), false
+	if last, ok := c.snapshots.stored[hashBytes(m.Topic)]; ok {
+		return last == hashBytes(m.Payload), false
 	}
 	current, isInBacklog := c.retained(string(m.Topic))
 	if current != nil && bytes.Equal(current.Payload, m.Payload) {

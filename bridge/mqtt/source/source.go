@@ -38,7 +38,7 @@ type Source struct {
 	staleFilters []string // see NewShared
 
 	config   Config
-	login    *certs.Login
+	creds    *certs.Login
 	router   Router
 	appender Appender
 	log      *slog.Logger
@@ -102,10 +102,10 @@ var defaultTiming = timing{
 
 // New returns a source, which must be started with Run. creds holds the credentials from the files named in
 // config. New fails only if config.URL cannot be parsed.
-func New(config Config, login *certs.Login, router Router, appender Appender, log *slog.Logger) (*Source, error) {
+func New(config Config, creds *certs.Login, router Router, appender Appender, log *slog.Logger) (*Source, error) {
 	s := newSource(config, router, appender, log)
-	s.login = login
-	if _, err := s.settings(); err != nil {
+	s.creds = creds
+	if _, err := s.clientConfig(); err != nil {
 		return nil, fmt.Errorf("mqtt source %s: %w", config.URL, err)
 	}
 	return s, nil
@@ -118,7 +118,7 @@ func newSource(config Config, router Router, appender Appender, log *slog.Logger
 		timing:   defaultTiming,
 		dialNet:  new(net.Dialer).DialContext,
 		retained: func(string) (*record.Message, bool) { return nil, false },
-		toLocal:  config.Topics.ToLocal(), toRemote: config.Topics.ToRemote(), subscriptions: subscriptionsOf(config.Topics),
+		toLocal:  config.Topics.ToLocal(), toRemote: config.Topics.ToRemote(), subscriptions: subscriptionsFor(config.Topics),
 	}
 	s.rejected = retry.NewLogLimiter(s.log)
 	s.state.status = status.SourceStatus{URL: config.URL}
@@ -129,7 +129,7 @@ func newSource(config Config, router Router, appender Appender, log *slog.Logger
 // which it reports through Status.
 func (s *Source) Run(ctx context.Context) error {
 	s.running = ctx
-	pause := retry.Backoff{Min: s.timing.backoffMin, Max: s.timing.backoffMax}
+	backoff := retry.Backoff{Min: s.timing.backoffMin, Max: s.timing.backoffMax}
 	for {
 		began := time.Now()
 		err := s.runConnection(ctx)
@@ -137,9 +137,9 @@ func (s *Source) Run(ctx context.Context) error {
 			return nil
 		}
 		if time.Since(began) >= s.timing.backoffMax {
-			pause.Reset()
+			backoff.Reset()
 		}
-		wait := pause.Next()
+		wait := backoff.Next()
 		s.state.setError(err)
 		s.log.Warn("connection to external broker lost, retrying", "error", err, "in", wait.Round(time.Millisecond))
 		if retry.Sleep(ctx, wait) != nil {

@@ -98,7 +98,7 @@ func TestWindowLimitsBytes(t *testing.T) {
 	})
 }
 
-func TestFullWindowEndsConnection(t *testing.T) {
+func TestFullWindowClosesConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := &fakeAppender{manual: true}
 		s, b, _ := start(t, testConfig, a)
@@ -120,7 +120,7 @@ func TestFullWindowEndsConnection(t *testing.T) {
 	})
 }
 
-func TestMissingPingrespEndsConnection(t *testing.T) {
+func TestMissingPingrespClosesConnection(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		sent int // uncommitted messages; the window holds 10
@@ -136,7 +136,7 @@ func TestMissingPingrespEndsConnection(t *testing.T) {
 				if took := time.Since(began); took < defaultTiming.keepAlive || took > 2*defaultTiming.keepAlive {
 					t.Errorf("the connection closed after %s, want one to two keep alive intervals", took)
 				}
-				expectError(t, s, client.ErrSilent.Error())
+				expectError(t, s, client.ErrPingTimeout.Error())
 			})
 		})
 	}
@@ -184,7 +184,7 @@ func TestRefusedAppendIsRetried(t *testing.T) {
 	for _, refused := range []error{ingest.ErrFull, ingest.ErrUnavailable} {
 		t.Run(refused.Error(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				a := &fakeAppender{refuse: fmt.Errorf("append to mqtt/0: %w", refused)}
+				a := &fakeAppender{appendErr: fmt.Errorf("append to mqtt/0: %w", refused)}
 				s, b, _ := start(t, testConfig, a)
 				p := b.serve(true)
 				p.publish(1, 8) // fewer than the window holds, so the connection stays open
@@ -197,7 +197,7 @@ func TestRefusedAppendIsRetried(t *testing.T) {
 				if a.calls < 3600 || a.calls > 20_000 {
 					t.Errorf("got %d attempts in three hours, want 3600 to 20000", a.calls)
 				}
-				a.set(func(a *fakeAppender) { a.refuse = nil })
+				a.set(func(a *fakeAppender) { a.appendErr = nil })
 				time.Sleep(3 * time.Second)
 				p.expectAcks(ids(1, 8)...)
 				a.expectStored(t, numbers(1, 8))
@@ -209,7 +209,7 @@ func TestRefusedAppendIsRetried(t *testing.T) {
 	}
 }
 
-func TestFailedCommitEndsConnection(t *testing.T) {
+func TestFailedCommitClosesConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := &fakeAppender{manual: true}
 		s, b, _ := start(t, testConfig, a)
@@ -249,12 +249,12 @@ func TestInvalidMessagesAreAcknowledged(t *testing.T) {
 
 func TestRefusedQoS0MessagesAreDropped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a := &fakeAppender{refuse: ingest.ErrFull}
+		a := &fakeAppender{appendErr: ingest.ErrFull}
 		s, b, _ := start(t, testConfig, a)
 		p := b.serve(true)
 		p.publish(1, 50, qos(0))
 		synctest.Wait()
-		a.set(func(a *fakeAppender) { a.refuse = nil })
+		a.set(func(a *fakeAppender) { a.appendErr = nil })
 		p.publish(51, 60, qos(0))
 		synctest.Wait()
 		if st := s.Status(); st.DroppedQoS0 != 50 || st.Committed != 10 || st.InWindow != 0 {

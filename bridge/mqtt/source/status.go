@@ -59,12 +59,12 @@ func (s *state) setError(err error) {
 	s.set(func(status *status.SourceStatus) { status.LastError = err.Error() })
 }
 
-// setWaiting records why the gateway cannot store messages at the moment, or "" if it can.
-func (s *state) setWaiting(reason string) {
+// setBlocked records why the gateway cannot store messages at the moment, or "" if it can.
+func (s *state) setBlocked(reason string) {
 	s.set(func(status *status.SourceStatus) { status.Waiting = reason })
 }
 
-func (s *state) isWaiting() bool {
+func (s *state) isBlocked() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.status.Waiting != ""

@@ -56,9 +56,9 @@ type request struct {
 	id            uint32         // 0 for none
 }
 
-// subscriptionsOf returns the subscriptions for the inbound rules. They are sorted by descending QoS, since
+// subscriptionsFor returns the subscriptions for the inbound rules. They are sorted by descending QoS, since
 // the broker may drop the copy for a lower QoS.
-func subscriptionsOf(rules topicmap.Rules) (all []*subscription) {
+func subscriptionsFor(rules topicmap.Rules) (all []*subscription) {
 	rules = rules.Inbound()
 	slices.SortStableFunc(rules, func(a, b topicmap.Rule) int { return cmp.Compare(b.QoS, a.QoS) })
 	// The session may hold messages for subscriptions from an earlier config. The checksum keeps their

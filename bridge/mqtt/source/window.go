@@ -20,7 +20,7 @@ type window struct {
 	mu          sync.Mutex
 	entries     []entry // message n is in entries[n % len(entries)]
 	acked       uint64
-	taken       uint64
+	fed         uint64
 	received    uint64
 	bytes       int64
 	isFinishing bool // set by finish
@@ -113,9 +113,9 @@ func (w *window) next(ctx context.Context) (uint64, *inbound, error) {
 func (w *window) take() (uint64, *inbound, bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for w.taken < w.received {
-		seq := w.taken
-		w.taken++
+	for w.fed < w.received {
+		seq := w.fed
+		w.fed++
 		if e := w.at(seq); !e.canAck {
 			return seq, e.message, true
 		}
@@ -173,10 +173,10 @@ func (w *window) ready(ctx context.Context, buf []*inbound) ([]*inbound, error) 
 func (w *window) collect(buf []*inbound) (messages []*inbound, done bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for seq := w.acked; seq < w.taken && w.at(seq).canAck; seq++ {
+	for seq := w.acked; seq < w.fed && w.at(seq).canAck; seq++ {
 		buf = append(buf, w.at(seq).message)
 	}
-	return buf, w.isFinishing && w.acked == w.taken
+	return buf, w.isFinishing && w.acked == w.fed
 }
 
 // release removes the n oldest messages.

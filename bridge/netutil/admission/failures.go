@@ -44,7 +44,7 @@ func (f *Failures) Add(a netip.Addr, now time.Time) {
 	b := f.from[a]
 	if b == nil {
 		if len(f.from) >= failuresMax {
-			f.forget(now)
+			f.prune(now)
 		}
 		b = rate.NewLimiter(f.perSecond, f.burst)
 		f.from[a] = b
@@ -52,8 +52,8 @@ func (f *Failures) Add(a netip.Addr, now time.Time) {
 	b.AllowN(now, 1) // if there is no token, the address is already being rejected and does not go into debt
 }
 
-// forget removes the buckets that are full. If that does not free any space, it removes all of them.
-func (f *Failures) forget(now time.Time) {
+// prune removes the buckets that are full. If that does not free any space, it removes all of them.
+func (f *Failures) prune(now time.Time) {
 	for a, b := range f.from {
 		if b.TokensAt(now) >= float64(f.burst) {
 			delete(f.from, a)

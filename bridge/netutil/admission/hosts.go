@@ -33,9 +33,9 @@ func (h Hosts) Allows(host string) bool {
 	}
 	names := append([]string{"localhost", h.Address}, h.Names...)
 	if !IsLoopback(h.Address) {
-		own, _ := os.Hostname() // "" on error
-		short, _, _ := strings.Cut(own, ".")
-		names = append(names, own, short, short+".local")
+		hostname, _ := os.Hostname() // "" on error
+		short, _, _ := strings.Cut(hostname, ".")
+		names = append(names, hostname, short, short+".local")
 	}
 	return name != "" && slices.ContainsFunc(names, func(n string) bool { return hostName(n) == name })
 }

@@ -16,7 +16,7 @@ type Table struct {
 	mu      sync.Mutex
 	pending pool  // unauthenticated connections
 	clients pool  // authenticated connections
-	number  int64 // incremented on every event that changes a rank
+	seq     int64 // incremented on every event that changes a rank
 }
 
 type pool struct {
@@ -29,9 +29,9 @@ type pool struct {
 // [mqtt]". report may be nil.
 func NewTable(pendingMax, clientsMax int, name, setting string, report func(quota.Shortage)) *Table {
 	return &Table{
-		pending: pool{quota.Limit{Thing: fmt.Sprintf("%s that do not authenticate (at most %d)", name, pendingMax),
+		pending: pool{quota.Limit{Resource: fmt.Sprintf("%s that do not authenticate (at most %d)", name, pendingMax),
 			Max: int64(pendingMax), Spare: int64(pendingMax), Report: report}, map[*Conn]struct{}{}},
-		clients: pool{quota.Limit{Thing: fmt.Sprintf("%s (%s)", name, setting), Max: int64(clientsMax), Report: report}, map[*Conn]struct{}{}},
+		clients: pool{quota.Limit{Resource: fmt.Sprintf("%s (%s)", name, setting), Max: int64(clientsMax), Report: report}, map[*Conn]struct{}{}},
 	}
 }
 
@@ -42,16 +42,16 @@ type Conn struct {
 	from  netip.Addr
 	user  string
 	rank  int64
-	end   func()
+	evict func()
 }
 
 // Add adds an unauthenticated connection. The callback closes the connection and must not block. If there are
 // too many unauthenticated connections, the oldest ones from the address with the most are evicted.
-func (t *Table) Add(from netip.Addr, end func()) *Conn {
+func (t *Table) Add(from netip.Addr, evict func()) *Conn {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.number++
-	c := &Conn{table: t, from: from, rank: -t.number, end: end}
+	t.seq++
+	c := &Conn{table: t, from: from, rank: -t.seq, evict: evict}
 	c.moveTo(&t.pending)
 	if int64(len(t.pending.conns)) > t.pending.Max {
 		t.pending.Trim(t.pending.claims())
@@ -59,9 +59,9 @@ func (t *Table) Add(from netip.Addr, end func()) *Conn {
 	return c
 }
 
-// EndPending evicts the oldest unauthenticated connections from the address with the most, even though the
+// EvictPending evicts the oldest unauthenticated connections from the address with the most, even though the
 // limit has not been reached. A server calls it when it runs out of file descriptors.
-func (t *Table) EndPending() {
+func (t *Table) EvictPending() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	lower := t.pending.Limit
@@ -69,26 +69,26 @@ func (t *Table) EndPending() {
 	lower.Trim(t.pending.claims())
 }
 
-// BeginLogin must be called when the client has sent its credentials. After a power cut all devices connect
+// BeginAuth must be called when the client has sent its credentials. After a power cut all devices connect
 // at once and authentication can be slow, so connections that have sent nothing are evicted before this one.
-func (c *Conn) BeginLogin() {
+func (c *Conn) BeginAuth() {
 	c.table.mu.Lock()
 	defer c.table.mu.Unlock()
 	c.rank -= 1 << 62
 }
 
-// LogIn marks c as authenticated and counts it against its user, or against its address if user is "". It
+// Authenticate marks c as authenticated and counts it against its user, or against its address if user is "". It
 // returns false if c is already closed, or must be closed because its principal has the most connections.
 // isReplacement is true if another connection is about to be closed in favor of c.
-func (c *Conn) LogIn(user string, isReplacement bool) bool {
+func (c *Conn) Authenticate(user string, isReplacement bool) bool {
 	t := c.table
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if c.pool != &t.pending {
 		return c.pool != nil
 	}
-	t.number++
-	c.user, c.rank = user, t.number
+	t.seq++
+	c.user, c.rank = user, t.seq
 	isFull := !isReplacement && int64(len(t.clients.conns)) >= t.clients.Max
 	if isFull && !t.clients.Admit(c.claim(), t.clients.claims()) {
 		c.user = ""
@@ -125,9 +125,9 @@ func (c *Conn) moveTo(p *pool) {
 // claim returns the quota claim for c. Among a user's connections, those from the address with the most are
 // evicted first.
 func (c *Conn) claim() quota.Claim {
-	claim := quota.Claim{Holder: quota.HolderOf(c.user, c.from), Size: 1, Rank: c.rank, End: func() {
+	claim := quota.Claim{Principal: quota.PrincipalFor(c.user, c.from), Size: 1, Rank: c.rank, Evict: func() {
 		c.moveTo(nil)
-		c.end()
+		c.evict()
 	}}
 	if c.user != "" {
 		claim.Name = c.from.String()

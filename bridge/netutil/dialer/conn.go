@@ -29,8 +29,8 @@ func newConn(d *Dialer, nc net.Conn) *conn {
 	return &conn{Conn: nc, dialer: d, opened: time.Now(), isIPv6: ok && remote.IP.To4() == nil}
 }
 
-// reachUpstream records that all further bytes are exchanged with the upstream rather than a proxy.
-func (c *conn) reachUpstream() {
+// markUpstream records that all further bytes are exchanged with the upstream rather than a proxy.
+func (c *conn) markUpstream() {
 	c.dialer.mu.Lock()
 	defer c.dialer.mu.Unlock()
 	c.isUpstream = true
@@ -43,12 +43,12 @@ func (c *conn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	isFromPeer := !errors.Is(err, os.ErrDeadlineExceeded) && !errors.Is(err, net.ErrClosed) // bytes, FIN or RST
 	if isFromPeer {
-		c.noteRead(n)
+		c.recordRead(n)
 	}
 	return n, err
 }
 
-func (c *conn) noteRead(n int) {
+func (c *conn) recordRead(n int) {
 	d, now := c.dialer, time.Now()
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -65,7 +65,7 @@ func (c *conn) noteRead(n int) {
 // Write counts the bytes before sending them. The response may arrive before Write returns, and a rate
 // limiter charges twice for bytes that are counted after their response.
 func (c *conn) Write(b []byte) (int, error) {
-	c.noteWrite(len(b))
+	c.recordWrite(len(b))
 	n, err := c.Conn.Write(b)
 	if n < len(b) {
 		c.dialer.mu.Lock()
@@ -75,9 +75,9 @@ func (c *conn) Write(b []byte) (int, error) {
 	return n, err
 }
 
-func (c *conn) noteWrite(n int) {
+func (c *conn) recordWrite(n int) {
 	d, now, pending := c.dialer, time.Now(), progress.Of(c.Conn).Pending
-	d.noteAsked(now)
+	d.recordRequest(now)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	c.usage.addWrite(n)
@@ -95,7 +95,7 @@ func (c *conn) Close() error {
 	if _, isOpen := d.open[c]; isOpen {
 		delete(d.open, c)
 		last := progress.Of(c.Conn)
-		d.noteEnd(c.opened, last)
+		d.recordClose(c.opened, last)
 		d.closed.add(c.usage.final(last, c.isIPv6))
 	}
 	d.mu.Unlock()

@@ -27,21 +27,21 @@ const (
 	// packets do get through.
 	retransmitsMin = 3
 	ackedMax       = 16 << 10
-	// stallsWithin is how close together two stalls must be to indicate that large packets are being dropped.
-	stallsWithin = 10 * time.Minute
-	// smallFor is how long packets stay small.
-	smallFor = 24 * time.Hour
+	// stallWindow is how close together two stalls must be to indicate that large packets are being dropped.
+	stallWindow = 10 * time.Minute
+	// smallPacketPeriod is how long packets stay small.
+	smallPacketPeriod = 24 * time.Hour
 )
 
 // Dialer opens connections. The zero value connects directly. It is safe for concurrent use.
 type Dialer struct {
 	Proxy *Proxy // nil for none
-	// OmitsProbes disables TCP keep-alive probes, for protocols that have their own. The probes cost 25 kB
+	// DisableKeepAlive disables TCP keep-alive probes, for protocols that have their own. The probes cost 25 kB
 	// per hour per connection.
-	OmitsProbes bool
+	DisableKeepAlive bool
 
 	mu         sync.Mutex
-	stalledAt  time.Time // when the first stalled connection within stallsWithin was closed
+	stalledAt  time.Time // when the first stalled connection within stallWindow was closed
 	smallUntil time.Time
 	open       map[*conn]struct{}
 	closed     traffic   // traffic of closed connections and failed attempts
@@ -55,21 +55,21 @@ type Dialer struct {
 // Without a proxy, errors are those of [net.Dialer.DialContext]. With a proxy, they don't wrap their cause,
 // so that they can't be mistaken for errors from the upstream.
 func (d *Dialer) Dial(ctx context.Context, network, address string) (net.Conn, error) {
-	d.noteAsked(time.Now())
+	d.recordRequest(time.Now())
 	nc, err := d.connect(ctx, network, address)
 	if err != nil {
-		if !isOver(ctx) { // a rejection counts as a response
-			d.noteHeard(time.Now())
+		if !isDone(ctx) { // a rejection counts as a response
+			d.recordResponse(time.Now())
 		}
 		return nil, err
 	}
-	nc.(*conn).reachUpstream()
+	nc.(*conn).markUpstream()
 	return nc, nil
 }
 
-// isOver reports whether ctx is canceled or past its deadline. Package net may notice the deadline before ctx
+// isDone reports whether ctx is canceled or past its deadline. Package net may notice the deadline before ctx
 // does.
-func isOver(ctx context.Context) bool {
+func isDone(ctx context.Context) bool {
 	deadline, ok := ctx.Deadline()
 	return ctx.Err() != nil || ok && !time.Now().Before(deadline)
 }
@@ -84,7 +84,7 @@ func (d *Dialer) connect(ctx context.Context, network, address string) (net.Conn
 
 func (d *Dialer) dialTCP(ctx context.Context, network, address string) (net.Conn, error) {
 	limitSegments := transport.LimitSegments
-	if d.LosesLarge() {
+	if d.DropsLargePackets() {
 		limitSegments = transport.SmallSegments
 	}
 	var tried attempts
@@ -92,7 +92,7 @@ func (d *Dialer) dialTCP(ctx context.Context, network, address string) (net.Conn
 		tried.begin(network, address, socket)
 		return limitSegments(network, address, socket)
 	}}
-	if d.OmitsProbes {
+	if d.DisableKeepAlive {
 		dialer.KeepAlive = -1
 	}
 	nc, err := dialer.DialContext(ctx, network, address)
@@ -111,25 +111,25 @@ func (d *Dialer) dialTCP(ctx context.Context, network, address string) (net.Conn
 	return c, nil
 }
 
-// LosesLarge reports whether the link drops large packets, in which case new connections use small ones.
-func (d *Dialer) LosesLarge() bool {
+// DropsLargePackets reports whether the link drops large packets, in which case new connections use small ones.
+func (d *Dialer) DropsLargePackets() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return time.Now().Before(d.smallUntil)
 }
 
-// noteEnd examines the final state of a connection. An outage also stalls connections, so a stall only counts
+// recordClose examines the final state of a connection. An outage also stalls connections, so a stall only counts
 // if its connection was opened after another stall, which proves that small packets got through in between.
 // The caller must hold d.mu.
-func (d *Dialer) noteEnd(opened time.Time, s progress.State) {
+func (d *Dialer) recordClose(opened time.Time, s progress.State) {
 	if s.Retransmits < retransmitsMin || s.Pending <= transport.SmallSegmentBytes || s.Acked > ackedMax {
 		return
 	}
 	now := time.Now()
 	switch {
-	case now.Sub(d.stalledAt) >= stallsWithin:
+	case now.Sub(d.stalledAt) >= stallWindow:
 		d.stalledAt = now
 	case opened.After(d.stalledAt):
-		d.smallUntil = now.Add(smallFor)
+		d.smallUntil = now.Add(smallPacketPeriod)
 	}
 }

@@ -20,9 +20,9 @@ import (
 func TestSmallPacketsAfterTwoStalls(t *testing.T) {
 	stalled := progress.State{Retransmits: 5, Pending: 5000, Acked: 300}
 	for name, tt := range map[string]struct {
-		second   progress.State
-		pause    time.Duration // between the connections; negative if both were open at the same time
-		isChange bool
+		second    progress.State
+		pause     time.Duration // between the connections; negative if both were open at the same time
+		wantSmall bool
 	}{
 		"large packets are dropped":  {stalled, time.Second, true},
 		"one outage":                 {stalled, -1, false},
@@ -35,18 +35,18 @@ func TestSmallPacketsAfterTwoStalls(t *testing.T) {
 			var d Dialer
 			opened := time.Now()
 			time.Sleep(30 * time.Second)
-			d.noteEnd(opened, stalled)
+			d.recordClose(opened, stalled)
 			if tt.pause > 0 {
 				time.Sleep(tt.pause)
 				opened = time.Now()
 			}
-			d.noteEnd(opened, tt.second)
-			if got := d.LosesLarge(); got != tt.isChange {
-				t.Errorf("%s: got small packets %t, want %t", name, got, tt.isChange)
+			d.recordClose(opened, tt.second)
+			if got := d.DropsLargePackets(); got != tt.wantSmall {
+				t.Errorf("%s: got small packets %t, want %t", name, got, tt.wantSmall)
 			}
-			time.Sleep(smallFor)
-			if d.LosesLarge() {
-				t.Errorf("%s: packets are still small after %s", name, smallFor)
+			time.Sleep(smallPacketPeriod)
+			if d.DropsLargePackets() {
+				t.Errorf("%s: packets are still small after %s", name, smallPacketPeriod)
 			}
 		})
 	}
@@ -143,9 +143,9 @@ func TestStallsOfTwoConnections(t *testing.T) {
 		stalled, begun := progress.State{Retransmits: 5, Pending: 5000}, time.Now()
 		for _, opened := range []time.Duration{0, 10 * time.Second, 31 * time.Second} {
 			time.Sleep(30 * time.Second)
-			d.noteEnd(begun.Add(opened), stalled)
+			d.recordClose(begun.Add(opened), stalled)
 		}
-		if !d.LosesLarge() {
+		if !d.DropsLargePackets() {
 			t.Error("packets are still large")
 		}
 	})

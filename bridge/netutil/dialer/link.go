@@ -78,7 +78,7 @@ func isSaturated(s progress.State) bool {
 	return s.Unsent > 0 || s.Queueing >= queueingMin
 }
 
-func (d *Dialer) noteAsked(now time.Time) {
+func (d *Dialer) recordRequest(now time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.askedAt.IsZero() {
@@ -86,7 +86,7 @@ func (d *Dialer) noteAsked(now time.Time) {
 	}
 }
 
-func (d *Dialer) noteHeard(now time.Time) {
+func (d *Dialer) recordResponse(now time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.heardAt, d.askedAt = now, time.Time{}

@@ -30,7 +30,7 @@ func TestProxyIsNotTheUpstream(t *testing.T) {
 
 // Closing a connection locally is not a response. Otherwise every reconnect on a dead link would look like a
 // sign of life.
-func TestOwnCloseIsNoResponse(t *testing.T) {
+func TestLocalCloseIsNotAResponse(t *testing.T) {
 	var d Dialer
 	c, err := d.Dial(t.Context(), "tcp", listen(t, func(c net.Conn) { io.Copy(io.Discard, c) }))
 	await.NoError(t, err)

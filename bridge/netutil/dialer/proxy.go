@@ -82,12 +82,12 @@ func (p *Proxy) connectHTTP(nc net.Conn, address string) error {
 	if err != nil {
 		return err
 	}
-	answer, err := http.ReadResponse(bufio.NewReader(bytes.NewReader(header)), request)
+	resp, err := http.ReadResponse(bufio.NewReader(bytes.NewReader(header)), request)
 	if err != nil {
 		return err
 	}
-	if answer.StatusCode/100 != 2 {
-		return fmt.Errorf("it responded with %.100q", answer.Status)
+	if resp.StatusCode/100 != 2 {
+		return fmt.Errorf("it responded with %.100q", resp.Status)
 	}
 	return nil
 }
@@ -109,11 +109,11 @@ func readHeader(r io.Reader) (header []byte, err error) {
 }
 
 func (p *Proxy) connectSOCKS(nc net.Conn, address string) error {
-	var login *proxy.Auth
+	var auth *proxy.Auth
 	if p.user != "" {
-		login = &proxy.Auth{User: p.user, Password: p.password()}
+		auth = &proxy.Auth{User: p.user, Password: p.password()}
 	}
-	socks, err := proxy.SOCKS5("tcp", p.address, login, openConn{nc})
+	socks, err := proxy.SOCKS5("tcp", p.address, auth, openConn{nc})
 	if err == nil {
 		_, err = socks.Dial("tcp", address)
 	}

@@ -73,17 +73,17 @@ type usage struct {
 
 func (u *usage) addWrite(n int) {
 	u.payload.sent += int64(n)
-	u.data.sent += packetsOf(n)
+	u.data.sent += packetCount(n)
 	u.isStale = true
 }
 
 func (u *usage) addRead(n int) {
 	u.payload.received += int64(n)
-	u.data.received += packetsOf(n)
+	u.data.received += packetCount(n)
 	u.isStale = true
 }
 
-func packetsOf(payload int) int64 { return int64((payload + typicalPayload - 1) / typicalPayload) }
+func packetCount(payload int) int64 { return int64((payload + typicalPayload - 1) / typicalPayload) }
 
 // count updates u from the kernel's counters, if there are any.
 func (u *usage) count(s progress.State) {
@@ -139,7 +139,7 @@ type attempts struct {
 	mu      sync.Mutex
 	running map[string]attempt // by network: tcp4 or tcp6
 	failed  traffic
-	isOver  bool
+	done    bool
 }
 
 type attempt struct {
@@ -151,7 +151,7 @@ type attempt struct {
 func (a *attempts) begin(network, address string, socket syscall.RawConn) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.isOver { // the other network has won the race
+	if a.done { // the other network has won the race
 		return
 	}
 	if previous, ok := a.running[network]; ok {
@@ -167,7 +167,7 @@ func (a *attempts) begin(network, address string, socket syscall.RawConn) {
 func (a *attempts) end(nc net.Conn) traffic {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.isOver = true
+	a.done = true
 	for network, last := range a.running {
 		bytes := last.end(network)
 		if nc == nil || nc.RemoteAddr().String() != last.address {

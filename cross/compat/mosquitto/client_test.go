@@ -40,7 +40,7 @@ type message struct {
 
 func (m message) encodeProperties(p *packet.Properties) {
 	if m.properties != "" {
-		p.AddUser("unit", m.properties)
+		p.AddUserProperty("unit", m.properties)
 		p.SetField(packet.ContentType, []byte(m.properties))
 		p.SetField(packet.CorrelationData, []byte(m.properties))
 	}
@@ -200,7 +200,7 @@ func (c *client) receive(h packet.Header, body []byte) error {
 		return err
 	}
 	m := message{topic: string(p.Topic), payload: string(p.Payload), qos: p.QoS, retain: p.Retain}
-	for name, value := range p.Properties.Users() {
+	for name, value := range p.Properties.UserProperties() {
 		m.properties += fmt.Sprintf("%s=%s ", name, value)
 	}
 	m.properties += string(p.Properties.Field(packet.ContentType)) + string(p.Properties.Field(packet.CorrelationData))

@@ -130,7 +130,7 @@ func (o *oracle) lateness(r, newer record) guarantees.Exception {
 // wasLeftBehind reports whether the device's gateway left its site between two records, without a copy of the older one.
 func (o *oracle) wasLeftBehind(r, newer record) bool {
 	hasLeft := slices.ContainsFunc(o.departures[r.Topic], func(at int64) bool { return r.Seq < at && at <= newer.Seq })
-	hasOrphan := slices.ContainsFunc(o.inventory[r], func(at location) bool { return at.disk == r.Topic && metadata.IsForeign(at.log.Stream) })
+	hasOrphan := slices.ContainsFunc(o.inventory[r], func(at location) bool { return at.disk == r.Topic && metadata.IsOrphan(at.log.Stream) })
 	return hasLeft && !hasOrphan
 }
 
@@ -140,7 +140,7 @@ func (o *oracle) isReported(r record, why status.Doubt) bool {
 		for _, at := range o.inventory[r] {
 			isSameLog := at.log.Partition == u.Partition && isParked(at.log.Stream) == isParked(u.Stream)
 			isInRange := u.First <= at.offset && at.offset <= u.Last
-			isOfKind := u.Doubt == why && (why != drain.DoubtOrphaned || metadata.IsForeign(at.log.Stream))
+			isOfKind := u.Doubt == why && (why != drain.DoubtOrphaned || metadata.IsOrphan(at.log.Stream))
 			if isSameLog && isInRange && isOfKind {
 				return true
 			}
@@ -169,7 +169,7 @@ func (o *oracle) hasTwoIdentities(r record) bool {
 // predatesCentre reports whether a location is in an orphaned log that began before the upstream cluster was replaced. Its cursor
 // may then be of the previous cluster.
 func (o *oracle) predatesCentre(at location) bool {
-	if !metadata.IsForeign(at.log.Stream) {
+	if !metadata.IsOrphan(at.log.Stream) {
 		return false
 	}
 	for r, locations := range o.inventory {
@@ -201,7 +201,7 @@ func (o *oracle) isNamed(stream string) bool {
 func (o *oracle) shareLog(a, b record) bool {
 	isWith := func(x, y record) bool {
 		return !slices.ContainsFunc(o.inventory[x], func(at location) bool {
-			isDrainedApart := metadata.IsForeign(at.log.Stream) || isParked(at.log.Stream)
+			isDrainedApart := metadata.IsOrphan(at.log.Stream) || isParked(at.log.Stream)
 			return isDrainedApart && !slices.ContainsFunc(o.inventory[y], at.isInLogOf)
 		})
 	}
@@ -250,7 +250,7 @@ func (o *oracle) explain(faults []rig.Fault, upstream []fakekafka.Record) string
 // The oracle accepts a fault only for the records that an exception has affected. In each case gateway b has left its site with an
 // orphaned log of the records 1 to 4. The site has stored 4 again, and then 5. Gateway b has warned of 3 and 4.
 func TestOracle(t *testing.T) {
-	const orphan = metadata.ForeignPrefix + "00000002." + stream
+	const orphan = metadata.OrphanPrefix + "00000002." + stream
 	type upstream = []int64 // sequence numbers; negative ones are in another partition
 	lost := func(seq int64) rig.Fault { return rig.Fault{Kind: rig.Lost, Topic: "t", Seq: seq} }
 	twice := func(seq int64) rig.Fault { return rig.Fault{Kind: rig.Duplicated, Topic: "t", Seq: seq} }

@@ -53,7 +53,7 @@ func (o *oracle) checkSummary(disk string, d *api.Document, lost []record) error
 				continue
 			}
 			last := locations[len(locations)-1]
-			if last.disk == e.disk && !metadata.IsOfGateway(last.log.Stream) {
+			if last.disk == e.disk && !metadata.IsGatewayLocal(last.log.Stream) {
 				return fmt.Errorf("%s says %q, but %s %d was lost with disk %s of its site (%s, offset %d)",
 					d.Gateway.Name, text, r.Topic, r.Seq, e.disk, last.log, last.offset)
 			}

@@ -57,7 +57,7 @@ func awaitAvailable(t *testing.T, s *Site, f *Fleet, survivors []*Gateway) time.
 	must(t, survivors[0].AwaitStatus(await.Context(t), func(d *api.Document) bool {
 		for stream, p := range d.Partitions() {
 			isWritable := len(p.ISR) >= p.MinInsync && isSurvivor(p.Leader) && allOf(p.ISR, isSurvivor)
-			if !isWritable && !metadata.IsOfGateway(stream.Name) {
+			if !isWritable && !metadata.IsGatewayLocal(stream.Name) {
 				return false
 			}
 		}

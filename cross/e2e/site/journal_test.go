@@ -127,7 +127,7 @@ func (j *Journal) addRepacked(dir string) error {
 
 func (j *Journal) addFrame(names map[uint32]metadata.PartitionID, f segment.Frame) error {
 	switch f.Type {
-	case segment.FrameBatch, segment.FrameTruncate, segment.FrameRestart:
+	case segment.FrameBatch, segment.FrameTruncate, segment.FrameReset:
 	default:
 		return nil
 	}
@@ -155,7 +155,7 @@ func (j *Journal) addFrame(names map[uint32]metadata.PartitionID, f segment.Fram
 		l = &Log{Start: end, Next: end}
 		j.Logs[id] = l
 	}
-	j.Truncated += l.truncate(end, f.Type == segment.FrameRestart)
+	j.Truncated += l.truncate(end, f.Type == segment.FrameReset)
 	return nil
 }
 

@@ -95,7 +95,7 @@ func (c *traffic) add(m *sent) (payload []byte) {
 
 // commandStreams returns the streams of the downlink and of the MQTT server. They are replicated like the run's own stream.
 func (s *site) commandStreams() (all []metadata.StreamConfig) {
-	for _, name := range []string{metadata.OrdersStream, metadata.ReceiptsStream, controlStream} {
+	for _, name := range []string{metadata.CommandsStream, metadata.ReceiptsStream, controlStream} {
 		c := metadata.DefaultStreamConfig(name)
 		c.Replicas, c.MinInsync, c.SiteOnly = s.stream.Replicas, s.stream.MinInsync, name != metadata.ReceiptsStream
 		all = append(all, c)
@@ -114,13 +114,15 @@ func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) err
 		return table.New(c)
 	}
 	ledger, sessions := openTable(table.Config{Name: downlink.TableName, BytesMax: downlink.TableBytes}), openTable(table.Config{Name: sessionsTable, Choose: session.Choose})
-	router, err := mqtt.NewRouter([]record.Route{{Filter: "#", Stream: controlStream, Acks: metadata.AcksAll, IsLocal: true}, {Filter: "#", Stream: metadata.OrdersStream}},
-		func(stream string) int32 { return map[string]int32{controlStream: 2, metadata.OrdersStream: 1}[stream] }, "site", nil)
+	router, err := mqtt.NewRouter([]record.Route{{Filter: "#", Stream: controlStream, Acks: metadata.AcksAll, IsLocal: true}, {Filter: "#", Stream: metadata.CommandsStream}},
+		func(stream string) int32 {
+			return map[string]int32{controlStream: 2, metadata.CommandsStream: 1}[stream]
+		}, "site", nil)
 	p.must(err)
 	c := downlink.Config{
 		Site: "site", Allows: func(topic string) bool { return strings.HasSuffix(topic, "/set") },
 		Source: &kafkasource.Source{Client: sink.Client(), Login: p.centreLogin(), Topic: commandsTopic, Group: "site", SiteID: func() string { return "site" }, Fallbacks: sink.Fallbacks(),
-			Wait: 5 * time.Second, Answered: sink.NoteAnswer, Logger: p.log},
+			Wait: 5 * time.Second, Answered: sink.RecordResponse, Logger: p.log},
 		MayRead: func() bool {
 			_, drains := p.drain.Cursor(metadata.PartitionID{Stream: metadata.ReceiptsStream})
 			return drains && sink.Uplink().State != status.UplinkDown // unlike an agent, also without a quorum: then two gateways read

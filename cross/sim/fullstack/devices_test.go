@@ -204,7 +204,7 @@ func (p *process) lacksCommands() bool {
 		return false
 	}
 	image := p.s.image()
-	leader := image.Partition(metadata.PartitionID{Stream: metadata.OrdersStream}).Leader
+	leader := image.Partition(metadata.PartitionID{Stream: metadata.CommandsStream}).Leader
 	return leader == metadata.NoNode || !p.hasQuorum() || p.reach(p.s.gatewayOf(image.Members[leader])) == nil
 }
 
@@ -235,7 +235,7 @@ func (s *site) notePacket(d *subscriber, h packet.Header, body []byte, conn conn
 		return 0
 	}
 	x := sighting{n: indexOf(p.Payload), at: time.Now(), connection: conn, isDup: p.Dup, isAcked: acks}
-	for name, value := range p.Properties.Users() {
+	for name, value := range p.Properties.UserProperties() {
 		if string(name) == record.HeaderCommand {
 			x.id = string(value)
 		}

@@ -179,7 +179,7 @@ func (p *process) markParked() {
 // markOrphans marks the records of this gateway's orphaned logs.
 func (p *process) markOrphans() {
 	for _, log := range p.store.Logs() {
-		if id := log.Partition(); metadata.IsForeign(id.Stream) && !p.markedOrphans[id] {
+		if id := log.Partition(); metadata.IsOrphan(id.Stream) && !p.markedOrphans[id] {
 			p.s.count("orphaned logs")
 			p.markedOrphans[id] = p.markRecords(id, 0, log.EndOffset(), func(r *published) { r.isOrphaned = true })
 		}
@@ -194,8 +194,8 @@ func (p *process) markRecords(id metadata.PartitionID, from, to int64, mark func
 	}
 	p.s.ledger.mu.Lock()
 	defer p.s.ledger.mu.Unlock()
-	for at := max(from, log.StartOffset()); at < min(to, log.PlacedOffset()); {
-		raw, err := log.ReadPlaced(at, nil, 1)
+	for at := max(from, log.StartOffset()); at < min(to, log.UnsyncedOffset()); {
+		raw, err := log.ReadUnsynced(at, nil, 1)
 		if _, isUnreadable := err.(*segstore.UnreadableError); isUnreadable {
 			return p.ctx.Err() != nil
 		}

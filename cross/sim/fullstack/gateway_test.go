@@ -145,7 +145,7 @@ func (p *process) openStore() {
 	if err != nil {
 		panic(fmt.Sprintf("%s, gateway %s: %v", p.s.stream.Name, p.g.name, err))
 	}
-	p.lost = slices.DeleteFunc(replica.Unclean(p.store), func(id metadata.PartitionID) bool { return metadata.IsOfGateway(id.Stream) })
+	p.lost = slices.DeleteFunc(replica.Unclean(p.store), func(id metadata.PartitionID) bool { return metadata.IsGatewayLocal(id.Stream) })
 	if _, lies := p.s.intervals[lyingCard]; len(p.lost) > 0 && !lies && !p.s.hasCounted(bitRot) {
 		p.s.t.Errorf("gateway %s has lost confirmed records of %v, although its card has kept all synced writes", p.g.name, p.lost)
 	}
@@ -154,7 +154,7 @@ func (p *process) openStore() {
 func (p *process) openReplicas() {
 	p.replicas = replica.NewManager(replica.Config{Store: p.store, Peers: p, Controller: p, MinInsync: controller.MinInsync, IsAlone: p.s.isStandalone, Logger: p.log})
 	p.forward = forward.New(forward.Config{Store: p.store, Leader: p.replicas, Image: p.latestImage, Changed: p.replicas.Watch, MinInsync: p.minInsync,
-		IsAlone: p.s.isStandalone, Logger: p.log})
+		Standalone: p.s.isStandalone, Logger: p.log})
 	if p.s.isStandalone {
 		p.openStandalone()
 	}
@@ -264,7 +264,7 @@ func (p *process) follow(ctx context.Context) error {
 		before = image
 		m, r := image.Members[node], p.registration()
 		isDue := r.StoreIncarnation != storeIncarnation || m.Incarnation > incarnation || m.Incarnation == incarnation && m.Fenced
-		isAble := !p.store.Stats().Latched && !p.isStopping.Load()
+		isAble := !p.store.Stats().Failed && !p.isStopping.Load()
 		if isDue && isAble && image.Index > 0 {
 			if result, err := p.register(ctx, r); err == nil {
 				node, incarnation, storeIncarnation = result.Node, result.Incarnation, r.StoreIncarnation
@@ -281,7 +281,7 @@ func (p *process) follow(ctx context.Context) error {
 }
 
 func (p *process) registration() metadata.Register {
-	return metadata.Register{Name: p.g.name, Address: p.g.name, Weight: 1, StoreID: p.storeID, StoreIncarnation: p.start*metadata.StartStep + uint64(p.store.Stats().Latches)}
+	return metadata.Register{Name: p.g.name, Address: p.g.name, Weight: 1, StoreID: p.storeID, StoreIncarnation: p.start*metadata.StartStep + uint64(p.store.Stats().Failures)}
 }
 
 func (p *process) isRegisteredAs(m metadata.Member) bool {

@@ -84,7 +84,7 @@ func (s *site) isBacklogReplicated() bool {
 // hasUnknownOrphan reports whether a running gateway has an orphaned stream that the site has not adopted.
 func (s *site) hasUnknownOrphan(g *gateway) bool {
 	return slices.ContainsFunc(g.running().store.Streams(), func(c metadata.StreamConfig) bool {
-		return metadata.IsForeign(c.Name) && s.image().Streams[c.Name] == nil
+		return metadata.IsOrphan(c.Name) && s.image().Streams[c.Name] == nil
 	})
 }
 

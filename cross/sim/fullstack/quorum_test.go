@@ -83,9 +83,9 @@ func (g *gateway) liveness(before controller.Liveness) controller.Liveness {
 	now := controller.Liveness{Name: g.name, Alive: p != nil && p.hasQuorum(), Uplink: controller.UplinkDown}
 	switch {
 	case now.Alive && p.store.WritesFail():
-		now.Disk = controller.DiskFails
+		now.Disk = controller.DiskFailing
 	case now.Alive && p.replicas.IsUnfitToLead(stallsFor):
-		now.Disk = controller.DiskStalls
+		now.Disk = controller.DiskStalling
 	}
 	if now.Alive && p.drain.Status().Uplink.State == status.UplinkUp {
 		now.Uplink = controller.UplinkUp

@@ -14,7 +14,7 @@ func (p *process) openStandalone() {
 		p.must(p.store.PutStream(c))
 	}
 	image := standalone.New(standalone.Config{Site: s.stream.Name, Name: p.g.name,
-		Streams: slices.DeleteFunc(p.store.Streams(), func(c metadata.StreamConfig) bool { return metadata.IsOfGateway(c.Name) }),
+		Streams: slices.DeleteFunc(p.store.Streams(), func(c metadata.StreamConfig) bool { return metadata.IsGatewayLocal(c.Name) }),
 		Epoch:   func(id metadata.PartitionID) int32 { return p.store.Log(id).Epoch() },
 	}).Image()
 	p.image, p.lastStop = image, image

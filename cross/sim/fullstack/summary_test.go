@@ -108,7 +108,7 @@ func (p *process) storedRecords() (all map[int]bool, ok bool) {
 			continue
 		}
 		for at := log.StartOffset(); at < log.EndOffset(); {
-			raw, err := log.ReadPlaced(at, nil, 1<<20)
+			raw, err := log.ReadUnsynced(at, nil, 1<<20)
 			if err != nil {
 				return nil, false
 			}

@@ -33,20 +33,20 @@ func WriteBytes(path string, content []byte) error {
 	})
 }
 
-// writing serializes writes, since two callers may write the same file.
-var writing sync.Mutex
+// writeMu serializes writes, since two callers may write the same file.
+var writeMu sync.Mutex
 
-func write(path string, fill func(*os.File) error, name func(from, to string) error) error {
-	writing.Lock()
-	defer writing.Unlock()
+func write(path string, fill func(*os.File) error, publish func(from, to string) error) error {
+	writeMu.Lock()
+	defer writeMu.Unlock()
 	// The temporary name is fixed, so that power losses leave at most one file behind. Remove it first,
 	// because it could be a link to another file.
 	dir := filepath.Dir(path)
-	temporary := filepath.Join(dir, "."+filepath.Base(path)+".new")
-	if err := os.Remove(temporary); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	tmp := filepath.Join(dir, "."+filepath.Base(path)+".new")
+	if err := os.Remove(tmp); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	f, err := os.OpenFile(temporary, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+	f, err := os.OpenFile(tmp, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
@@ -58,7 +58,7 @@ func write(path string, fill func(*os.File) error, name func(from, to string) er
 	if err = errors.Join(err, f.Close()); err != nil {
 		return err
 	}
-	if err := name(f.Name(), path); err != nil {
+	if err := publish(f.Name(), path); err != nil {
 		return err
 	}
 	return syncDir(dir)

@@ -13,16 +13,16 @@ import (
 // on a busy host, and it is the only real-time limit that tests use.
 const Limit = 2 * time.Minute
 
-// pollMax is the maximum delay between two polls of a condition.
-const pollMax = 20 * time.Millisecond
+// maxPollInterval is the maximum delay between two polls of a condition.
+const maxPollInterval = 20 * time.Millisecond
 
 // Until polls condition until it returns true. It returns false if that takes longer than Limit.
 func Until(condition func() bool) bool {
-	for end, pause := time.Now().Add(Limit), time.Millisecond; !condition(); pause = min(2*pause, pollMax) {
+	for end, delay := time.Now().Add(Limit), time.Millisecond; !condition(); delay = min(2*delay, maxPollInterval) {
 		if time.Now().After(end) {
 			return false
 		}
-		time.Sleep(pause)
+		time.Sleep(delay)
 	}
 	return true
 }

@@ -22,8 +22,8 @@ func (f *fakeTest) Fatalf(string, ...any) {
 
 var errEnded = errors.New("ended")
 
-// endsTest reports whether wait fails its test.
-func endsTest(wait func(testing.TB)) bool {
+// failsTest reports whether wait fails its test.
+func failsTest(wait func(testing.TB)) bool {
 	r := &fakeTest{}
 	func() {
 		defer func() {
@@ -36,13 +36,13 @@ func endsTest(wait func(testing.TB)) bool {
 	return r.ended
 }
 
-func TestWaitsEndAtTheLimit(t *testing.T) {
+func TestWaitsFailAtTheLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		never := func(t testing.TB) { True(t, func() bool { return false }, "nothing") }
 		silent := func(t testing.TB) { Value(t, make(chan int), "nothing") }
 		for _, wait := range []func(testing.TB){never, silent} {
 			start := time.Now()
-			if !endsTest(wait) || time.Since(start) < Limit || time.Since(start) > Limit+pollMax {
+			if !failsTest(wait) || time.Since(start) < Limit || time.Since(start) > Limit+maxPollInterval {
 				t.Errorf("the wait timed out after %s, want %s", time.Since(start), Limit)
 			}
 		}
@@ -57,8 +57,8 @@ func TestWaitsReturnAtTheEvent(t *testing.T) {
 			t.Errorf("got %q after %s, want \"value\" after 1s", got, time.Since(start))
 		}
 		True(t, func() bool { return time.Since(start) > 2*time.Second }, "two seconds")
-		if late := time.Since(start) - 2*time.Second; late > pollMax {
-			t.Errorf("the event was noticed %s late, want at most %s", late, pollMax)
+		if late := time.Since(start) - 2*time.Second; late > maxPollInterval {
+			t.Errorf("the event was noticed %s late, want at most %s", late, maxPollInterval)
 		}
 	})
 }

@@ -29,8 +29,8 @@ const pageBytes = 4096
 // bytesMin is the size of an empty file: two meta pages.
 const bytesMin = 2 * pageBytes
 
-// lockWait is how long Open waits for another process to close the file.
-const lockWait = 2 * time.Second
+// lockTimeout is how long Open waits for another process to close the file.
+const lockTimeout = 2 * time.Second
 
 // Open opens the file at path, creating it with the given buckets if necessary. It reads every key in order
 // to detect missing pages. bbolt does not checksum values, so the caller must add its own checksums.
@@ -65,7 +65,7 @@ func Open(path string, buckets ...string) (*File, error) {
 // File is an open bbolt file. Its methods are safe for concurrent use.
 type File struct {
 	db      *bolt.DB
-	writing sync.Mutex  // held during Update and Close, because bbolt may never release its own lock
+	writeMu sync.Mutex  // held during Update and Close, because bbolt may never release its own lock
 	broken  atomic.Bool // Update found corruption, and bbolt may hold its locks forever
 }
 
@@ -85,8 +85,8 @@ func (f *File) View(fn func(*bolt.Tx) error) error {
 // corrupt. All later calls to View and Update then fail with the same error, because bbolt may still hold its
 // locks.
 func (f *File) Update(fn func(*bolt.Tx) error) error {
-	f.writing.Lock()
-	defer f.writing.Unlock()
+	f.writeMu.Lock()
+	defer f.writeMu.Unlock()
 	if f.broken.Load() {
 		return errBroken
 	}
@@ -100,8 +100,8 @@ func (f *File) Update(fn func(*bolt.Tx) error) error {
 // Close closes the file. If an Update has found corruption, Close returns nil and the file stays open until
 // the process exits. Otherwise it returns [ErrDamaged] if bbolt panics, or an error from the file system.
 func (f *File) Close() error {
-	f.writing.Lock()
-	defer f.writing.Unlock()
+	f.writeMu.Lock()
+	defer f.writeMu.Unlock()
 	if f.broken.Load() {
 		return nil
 	}
@@ -128,7 +128,7 @@ func open(path string) (db *bolt.DB, err error) {
 // options returns the options for a small file on flash storage. The freelist is stored in the file.
 // Otherwise bbolt would rebuild it on a separate goroutine, where a corrupt page would kill the process.
 func options() *bolt.Options {
-	return &bolt.Options{Timeout: lockWait, FreelistType: bolt.FreelistMapType, PageSize: pageBytes, InitialMmapSize: 1 << 20}
+	return &bolt.Options{Timeout: lockTimeout, FreelistType: bolt.FreelistMapType, PageSize: pageBytes, InitialMmapSize: 1 << 20}
 }
 
 // create writes the file atomically, because a power loss while bbolt initializes a file would leave it

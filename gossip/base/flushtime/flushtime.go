@@ -32,10 +32,10 @@ type Meter struct {
 
 // Measure runs flush and returns its error. An error counts as a stall.
 func (m *Meter) Measure(flush func() error) error {
-	began := time.Now()
+	start := time.Now()
 	m.mu.Lock()
 	if m.running == 0 {
-		m.last = began
+		m.last = start
 	}
 	m.running++
 	m.mu.Unlock()
@@ -45,7 +45,7 @@ func (m *Meter) Measure(flush func() error) error {
 	m.running--
 	m.last = time.Now()
 	copy(m.took[1:], m.took[:])
-	m.took[0] = m.last.Sub(began)
+	m.took[0] = m.last.Sub(start)
 	if m.failed = err != nil; m.failed {
 		m.stalled = m.last
 	}
@@ -80,8 +80,8 @@ func (m *Meter) Pending() time.Duration {
 	return time.Since(m.last)
 }
 
-// Fails reports whether the most recent flush failed, and did so within the last two minutes.
-func (m *Meter) Fails() bool {
+// Failing reports whether the most recent flush failed, and did so within the last two minutes.
+func (m *Meter) Failing() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.failed && time.Since(m.stalled) < stallMemory

@@ -78,9 +78,9 @@ func TestStalls(t *testing.T) {
 		want("long after", false)
 		m.Measure(func() error { return errors.New("I/O error") })
 		want("after a failed flush", true)
-		hasFailed := m.Fails()
-		if flush(0); !hasFailed || m.Fails() {
-			t.Errorf("Fails() is %t after a failed flush and %t after a good one", hasFailed, m.Fails())
+		hasFailed := m.Failing()
+		if flush(0); !hasFailed || m.Failing() {
+			t.Errorf("Fails() is %t after a failed flush and %t after a good one", hasFailed, m.Failing())
 		}
 	})
 }

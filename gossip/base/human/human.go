@@ -91,8 +91,8 @@ func Seconds(s float64) string {
 	return Age(time.Duration(min(s, 1e9) * float64(time.Second)))
 }
 
-// longestRough is the longest time that Roughly and About show as a number: 10 years, in seconds.
-const longestRough = 10 * 365 * 24 * 3600
+// maxRoughSeconds is the longest time that Roughly and About show as a number: 10 years, in seconds.
+const maxRoughSeconds = 10 * 365 * 24 * 3600
 
 // Roughly formats an estimate, given in seconds, rounded to a single unit: 1 minute, 5 hours, 14 months, 10+
 // years.
@@ -100,7 +100,7 @@ func Roughly(seconds int64) string {
 	const hour, day, year = 3600, 24 * 3600, 365 * 24 * 3600
 	in := func(unit int64, name string) string { return Plural(max(1, (seconds+unit/2)/unit), name) }
 	switch {
-	case seconds > longestRough:
+	case seconds > maxRoughSeconds:
 		return "10+ years"
 	case seconds >= 3*year:
 		return in(year, "year")
@@ -116,7 +116,7 @@ func Roughly(seconds int64) string {
 
 // About is like Roughly but reads well in a sentence: about 14 months, more than 10 years.
 func About(seconds int64) string {
-	if seconds > longestRough {
+	if seconds > maxRoughSeconds {
 		return "more than 10 years"
 	}
 	return "about " + Roughly(seconds)

@@ -47,9 +47,9 @@ func Number(t testing.TB) int {
 // returns an error if no port is free.
 func Claim() (port int, release func(), err error) {
 	if runtime.GOOS != "linux" { // no abstract Unix sockets; see claim
-		return free(0)
+		return checkFree(0)
 	}
-	below := kernelsFirst()
+	below := firstEphemeralPort()
 	if below < lowest+countMin {
 		below = highest
 	}
@@ -72,7 +72,7 @@ func claim(port int) (int, func(), error) {
 	}
 	// A child process forked at this moment would inherit the port until it calls exec.
 	syscall.ForkLock.RLock()
-	_, _, err = free(port)
+	_, _, err = checkFree(port)
 	syscall.ForkLock.RUnlock()
 	if err != nil {
 		name.Close()
@@ -81,8 +81,8 @@ func claim(port int) (int, func(), error) {
 	return port, func() { name.Close() }, nil
 }
 
-// free checks that a port is free by binding and closing it. For port 0, the kernel chooses one.
-func free(port int) (int, func(), error) {
+// checkFree checks that a port is free by binding and closing it. For port 0, the kernel chooses one.
+func checkFree(port int) (int, func(), error) {
 	tcp, err := net.Listen("tcp", fmt.Sprint(":", port))
 	if err != nil {
 		return 0, nil, err
@@ -95,8 +95,8 @@ func free(port int) (int, func(), error) {
 	return port, func() {}, errors.Join(err, tcp.Close())
 }
 
-// kernelsFirst returns the first port of the kernel's ephemeral range.
-func kernelsFirst() (first int) {
+// firstEphemeralPort returns the first port of the kernel's ephemeral range.
+func firstEphemeralPort() (first int) {
 	b, err := os.ReadFile("/proc/sys/net/ipv4/ip_local_port_range")
 	if err == nil {
 		_, err = fmt.Sscan(string(b), &first)

@@ -27,7 +27,7 @@ func TestReserve(t *testing.T) {
 	}
 }
 
-func TestClaimedPortIsNotGivenAgain(t *testing.T) {
+func TestPortIsNotClaimedTwice(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("claiming a port requires Linux")
 	}
@@ -55,7 +55,7 @@ func TestClaimedPortIsNotGivenAgain(t *testing.T) {
 	}
 }
 
-func TestBoundPortIsNotGiven(t *testing.T) {
+func TestBoundPortIsNotClaimed(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("claiming a port requires Linux")
 	}

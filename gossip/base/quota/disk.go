@@ -14,8 +14,8 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Flash shares the disk space for the backlog among clients. An acknowledged record can't be evicted, so
-// [Flash] starts rejecting records before the disk is full:
+// Disk shares the disk space for the backlog among clients. An acknowledged record can't be evicted, so
+// [Disk] starts rejecting records before the disk is full:
 //
 //   - With less than 1/2 of the space free, it tracks how much each principal and each client uses.
 //   - With less than 1/8 free, it rejects any client that has used more than is still free.
@@ -24,8 +24,8 @@ import (
 //   - With less than 1/16 free, it does the same for each principal.
 //
 // A greedy client therefore leaves space for the others, including those of its own principal. The next
-// greedy client, or the same one after a restart, gets half of what is left. A nil [Flash] rejects nothing.
-type Flash struct {
+// greedy client, or the same one after a restart, gets half of what is left. A nil [Disk] rejects nothing.
+type Disk struct {
 	max    int64
 	report func(Shortage)
 
@@ -35,7 +35,7 @@ type Flash struct {
 	unmeasured atomic.Int64 // bytes accepted since the last measurement began
 
 	mu         sync.Mutex
-	room       int64 // free bytes at the last measurement, capped at half of max
+	available  int64 // free bytes at the last measurement, capped at half of max
 	measuredAt time.Time
 	refusedAt  time.Time
 	accounts   map[accountKey]*account
@@ -44,15 +44,15 @@ type Flash struct {
 // accountKey identifies a client, a group of clients whose IDs start with the same word, or a whole
 // principal.
 type accountKey struct {
-	holder Holder
-	name   string
-	part   int64 // the account may be rejected when less than 1/part of the space is free
+	principal Principal
+	name      string
+	divisor   int64 // the account may be rejected when less than 1/part of the space is free
 }
 
-// keysOf returns the accounts that a client is charged to, starting with its own.
-func keysOf(h Holder, client string) [3]accountKey {
+// keysFor returns the accounts that a client is charged to, starting with its own.
+func keysFor(h Principal, client string) [3]accountKey {
 	word := client[:len(client)-len(strings.TrimLeftFunc(client, unicode.IsLetter))]
-	return [...]accountKey{{h, client, clientPart}, {h, word, wordPart}, {h, "", holderPart}}
+	return [...]accountKey{{h, client, clientDivisor}, {h, word, wordDivisor}, {h, "", principalDivisor}}
 }
 
 // account holds the bytes charged to an accountKey.
@@ -63,16 +63,16 @@ type account struct {
 }
 
 const (
-	countedPart = 2
-	lowPart     = 4
-	clientPart  = 8
-	wordPart    = 11
-	holderPart  = 16
+	countedDivisor   = 2
+	lowDivisor       = 4
+	clientDivisor    = 8
+	wordDivisor      = 11
+	principalDivisor = 16
 
 	measureInterval = time.Second // while usage is being tracked
-	measuredPart    = 256         // also measure after 1/measuredPart of max has been accepted
+	measuredDivisor = 256         // also measure after 1/measuredDivisor of max has been accepted
 	accountsMax     = 1 << 14
-	fullFor         = time.Minute // see IsFull
+	fullPeriod      = time.Minute // see IsFull
 
 	// Padding and compression make records use more or less space than their size, so each measurement
 	// divides the newly used space among the pending bytes. Other gateways use space too, so one byte is
@@ -83,25 +83,25 @@ const (
 	halfLife = time.Second
 )
 
-// NewFlash returns a [Flash] that shares max bytes. report must not block.
-func NewFlash(max int64, report func(Shortage)) *Flash {
-	return &Flash{max: max, report: report, due: make(chan struct{}, 1), room: max / countedPart, accounts: map[accountKey]*account{}}
+// NewDisk returns a [Disk] that shares max bytes. report must not block.
+func NewDisk(max int64, report func(Shortage)) *Disk {
+	return &Disk{max: max, report: report, due: make(chan struct{}, 1), available: max / countedDivisor, accounts: map[accountKey]*account{}}
 }
 
 // Reserve returns the number of free bytes below which records may be rejected.
-func (f *Flash) Reserve() int64 {
+func (f *Disk) Reserve() int64 {
 	if f == nil {
 		return 0
 	}
-	return f.max / clientPart
+	return f.max / clientDivisor
 }
 
 // Take charges a record or batch to a client. It returns false if the write must be rejected for now.
-func (f *Flash) Take(h Holder, client string, size int) bool {
+func (f *Disk) Take(h Principal, client string, size int) bool {
 	if f == nil {
 		return true
 	}
-	if f.unmeasured.Add(int64(size)) > f.max/measuredPart {
+	if f.unmeasured.Add(int64(size)) > f.max/measuredDivisor {
 		f.Measure()
 	}
 	if !f.isCounting.Load() {
@@ -112,7 +112,7 @@ func (f *Flash) Take(h Holder, client string, size int) bool {
 	if time.Since(f.measuredAt) >= measureInterval {
 		f.Measure()
 	}
-	keys := keysOf(h, client)
+	keys := keysFor(h, client)
 	if f.reject(keys) {
 		return false
 	}
@@ -126,47 +126,47 @@ func (f *Flash) Take(h Holder, client string, size int) bool {
 		a.pending += float64(size)
 		if !isBurst {
 			a.recent += float64(size)
-			isBurst = a.recent >= float64(f.max/holderPart/2)
+			isBurst = a.recent >= float64(f.max/principalDivisor/2)
 		}
 	}
 	return true
 }
 
 // IsLow reports whether less than a quarter of the space is free. It never blocks.
-func (f *Flash) IsLow() bool { return f != nil && f.isLow.Load() }
+func (f *Disk) IsLow() bool { return f != nil && f.isLow.Load() }
 
 // Rejects reports whether Take would return false for a client. If so, it reports the shortage as Take does,
 // because a client that is waiting for space sends nothing.
-func (f *Flash) Rejects(h Holder, client string) bool {
+func (f *Disk) Rejects(h Principal, client string) bool {
 	if f == nil || !f.isCounting.Load() {
 		return false
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.reject(keysOf(h, client))
+	return f.reject(keysFor(h, client))
 }
 
 // reject reports whether any of a client's accounts is over quota, and reports the shortage if so. f.mu must
 // be held.
-func (f *Flash) reject(keys [3]accountKey) bool {
-	k, isRefused := f.refuses(keys)
+func (f *Disk) reject(keys [3]accountKey) bool {
+	k, isRefused := f.overQuota(keys)
 	if isRefused {
 		f.refusedAt = time.Now()
-		f.report(Shortage{"records on a nearly full disk", k.holder, k.name})
+		f.report(Shortage{"records on a nearly full disk", k.principal, k.name})
 	}
 	return isRefused
 }
 
-// refuses reports whether any of a client's accounts is over quota, and returns the broadest such account.
+// overQuota reports whether any of a client's accounts is over quota, and returns the broadest such account.
 // f.mu must be held.
-func (f *Flash) refuses(keys [3]accountKey) (k accountKey, isRefused bool) {
+func (f *Disk) overQuota(keys [3]accountKey) (k accountKey, isRefused bool) {
 	for _, k := range slices.Backward(keys[:]) {
 		a := f.accounts[k]
 		if a == nil {
 			continue
 		}
-		free := float64(f.room) - min(a.recent, float64(f.max/4)) // the cap is for records that compress very well
-		if free < float64(f.max/k.part) && a.stored+a.pending > free {
+		free := float64(f.available) - min(a.recent, float64(f.max/4)) // the cap is for records that compress very well
+		if free < float64(f.max/k.divisor) && a.stored+a.pending > free {
 			return k, true
 		}
 	}
@@ -175,58 +175,58 @@ func (f *Flash) refuses(keys [3]accountKey) (k accountKey, isRefused bool) {
 
 // IsFull reports whether records are being rejected and there is no known client whose records would be
 // accepted.
-func (f *Flash) IsFull() bool {
+func (f *Disk) IsFull() bool {
 	if f == nil {
 		return false
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for k := range f.accounts {
-		if _, isRefused := f.refuses(keysOf(k.holder, k.name)); k.part == clientPart && !isRefused {
+		if _, isRefused := f.overQuota(keysFor(k.principal, k.name)); k.divisor == clientDivisor && !isRefused {
 			return false
 		}
 	}
-	return f.room < f.max/clientPart && time.Since(f.refusedAt) < fullFor
+	return f.available < f.max/clientDivisor && time.Since(f.refusedAt) < fullPeriod
 }
 
 // Measure asks Run to measure the free space. Take calls it as needed, but the owner must also call it every
 // few seconds, because free space changes for other reasons too.
-func (f *Flash) Measure() { retry.Wake(f.due) }
+func (f *Disk) Measure() { retry.Wake(f.due) }
 
 // Run measures the free space on demand until ctx is canceled, and then returns nil. The callback returns the
 // number of free bytes, or any larger number if that exceeds atMost. It may be slow.
-func (f *Flash) Run(ctx context.Context, room func(ctx context.Context, atMost int64) int64) error {
+func (f *Disk) Run(ctx context.Context, freeSpace func(ctx context.Context, atMost int64) int64) error {
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-f.due:
 			f.unmeasured.Store(0)
-			f.update(min(room(ctx, f.max/countedPart), f.max/countedPart))
+			f.update(min(freeSpace(ctx, f.max/countedDivisor), f.max/countedDivisor))
 		}
 	}
 }
 
 // update charges the accounts for the space used since the last measurement, or credits them for the space
 // freed.
-func (f *Flash) update(room int64) {
+func (f *Disk) update(available int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	counted, before, since := f.max/countedPart, f.room, time.Since(f.measuredAt)
-	f.room, f.measuredAt = room, time.Now()
-	if room == counted {
+	counted, before, since := f.max/countedDivisor, f.available, time.Since(f.measuredAt)
+	f.available, f.measuredAt = available, time.Now()
+	if available == counted {
 		clear(f.accounts)
 	}
-	f.isCounting.Store(room < counted)
-	f.isLow.Store(room < f.max/lowPart)
+	f.isCounting.Store(available < counted)
+	f.isLow.Store(available < f.max/lowDivisor)
 	pending := 1.0
 	for k, a := range f.accounts {
-		if k.part == holderPart {
+		if k.divisor == principalDivisor {
 			pending += a.pending
 		}
 	}
-	used := min(float64(max(0, before-room))/pending, paddingMax)         // space used per pending byte
-	kept := min(1, float64(counted-room)/float64(max(1, counted-before))) // fraction of the stored bytes that remains
+	used := min(float64(max(0, before-available))/pending, paddingMax)         // space used per pending byte
+	kept := min(1, float64(counted-available)/float64(max(1, counted-before))) // fraction of the stored bytes that remains
 	decay := math.Exp2(-since.Seconds() / halfLife.Seconds())
 	for _, a := range f.accounts {
 		a.stored = a.stored*kept + a.pending*used
@@ -234,7 +234,7 @@ func (f *Flash) update(room int64) {
 		a.recent *= decay
 	}
 	if len(f.accounts) > accountsMax {
-		small := 6 * (float64(counted-room) + pending) / accountsMax // at most half of accountsMax accounts can be larger
+		small := 6 * (float64(counted-available) + pending) / accountsMax // at most half of accountsMax accounts can be larger
 		maps.DeleteFunc(f.accounts, func(_ accountKey, a *account) bool { return a.stored+a.pending < small })
 	}
 }

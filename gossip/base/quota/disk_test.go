@@ -8,37 +8,37 @@ import (
 	"time"
 )
 
-const cardBytes = 64 << 20
+const diskBytes = 64 << 20
 
-// card simulates the disk behind a [Flash]. Records reach it after commitTime.
-type card struct {
-	*Flash
+// fakeDisk simulates the disk behind a [Disk]. Records reach it after commitTime.
+type fakeDisk struct {
+	*Disk
 	used chan int64 // always holds one value
 	last Shortage
 }
 
 const commitTime = 50 * time.Millisecond
 
-func onCard(t *testing.T, f func(*testing.T, *card)) {
+func withDisk(t *testing.T, f func(*testing.T, *fakeDisk)) {
 	synctest.Test(t, func(t *testing.T) {
-		c := &card{used: make(chan int64, 1)}
+		c := &fakeDisk{used: make(chan int64, 1)}
 		c.used <- 0
-		c.Flash = NewFlash(cardBytes, func(s Shortage) { c.last = s })
+		c.Disk = NewDisk(diskBytes, func(s Shortage) { c.last = s })
 		go c.Run(t.Context(), func(context.Context, int64) int64 { return c.add(0) })
 		f(t, c)
 	})
 }
 
 // add adjusts the used bytes and returns the free bytes.
-func (c *card) add(bytes int64) int64 {
-	used := min(cardBytes, max(0, <-c.used+bytes))
+func (c *fakeDisk) add(bytes int64) int64 {
+	used := min(diskBytes, max(0, <-c.used+bytes))
 	c.used <- used
-	return cardBytes - used
+	return diskBytes - used
 }
 
 // write offers a record that occupies stored bytes on disk.
-func (c *card) write(user, client string, size int, stored int64) bool {
-	ok := c.Take(Holder{User: user}, client, size)
+func (c *fakeDisk) write(user, client string, size int, stored int64) bool {
+	ok := c.Take(Principal{User: user}, client, size)
 	if ok {
 		time.AfterFunc(commitTime, func() { c.add(stored) })
 	}
@@ -46,7 +46,7 @@ func (c *card) write(user, client string, size int, stored int64) bool {
 }
 
 // One client writes as fast as it can for a minute. None of the 50 devices writing alongside it is rejected.
-func TestGreedyClientLeavesFlash(t *testing.T) {
+func TestGreedyClientLeavesSpace(t *testing.T) {
 	sameID, newID := func(int) string { return "greedy" }, func(n int) string { return fmt.Sprint("greedy-", n) }
 	for name, test := range map[string]struct {
 		user   string
@@ -63,7 +63,7 @@ func TestGreedyClientLeavesFlash(t *testing.T) {
 		"compressed":                {"mallory", sameID, 890_000, 200_000, 5 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
-			onCard(t, func(t *testing.T, c *card) {
+			withDisk(t, func(t *testing.T, c *fakeDisk) {
 				for n := range int(time.Minute / test.pause) {
 					c.write(test.user, test.client(n), test.size, test.stored)
 					if n%20 == 0 && !c.write("alice", fmt.Sprint("device-", n/20%50), 1000, 100) {
@@ -72,8 +72,8 @@ func TestGreedyClientLeavesFlash(t *testing.T) {
 					time.Sleep(test.pause)
 					synctest.Wait()
 				}
-				if free := c.add(0); free < cardBytes/50 || free > cardBytes/7 || c.last.Holder.User != test.user || c.IsFull() {
-					t.Errorf("%d %% free, reported %+v, full: %v; want 2 to 14 %%, %s, false", 100*free/cardBytes, c.last, c.IsFull(), test.user)
+				if free := c.add(0); free < diskBytes/50 || free > diskBytes/7 || c.last.Principal.User != test.user || c.IsFull() {
+					t.Errorf("%d %% free, reported %+v, full: %v; want 2 to 14 %%, %s, false", 100*free/diskBytes, c.last, c.IsFull(), test.user)
 				}
 			})
 		})
@@ -81,14 +81,14 @@ func TestGreedyClientLeavesFlash(t *testing.T) {
 }
 
 // The devices of the only user fill nearly the whole disk. They can write again once records are drained.
-func TestOneHolderFillsFlash(t *testing.T) {
-	onCard(t, func(t *testing.T, c *card) {
+func TestOnePrincipalFillsDisk(t *testing.T) {
+	withDisk(t, func(t *testing.T, c *fakeDisk) {
 		for n := range 10_000 {
 			c.write("all", fmt.Sprint("device-", n%50), 10_000, 10_000)
 			time.Sleep(time.Second)
 			synctest.Wait()
 		}
-		if free := c.add(0); free > cardBytes/wordPart || !c.IsFull() {
+		if free := c.add(0); free > diskBytes/wordDivisor || !c.IsFull() {
 			t.Errorf("%d bytes are free, full: %v; want an eleventh, true", free, c.IsFull())
 		}
 		c.add(-4 << 20)
@@ -101,9 +101,9 @@ func TestOneHolderFillsFlash(t *testing.T) {
 }
 
 // A client of another gateway fills the disk. That is not charged to this gateway's devices.
-func TestFlashFilledByAnotherGateway(t *testing.T) {
-	onCard(t, func(t *testing.T, c *card) {
-		for c.add(500_000) > cardBytes/20 {
+func TestDiskFilledByAnotherGateway(t *testing.T) {
+	withDisk(t, func(t *testing.T, c *fakeDisk) {
+		for c.add(500_000) > diskBytes/20 {
 			if !c.write("alice", "device", 1000, 1000) {
 				t.Fatalf("the device was rejected, with %d free bytes", c.add(0))
 			}
@@ -114,8 +114,8 @@ func TestFlashFilledByAnotherGateway(t *testing.T) {
 }
 
 func TestAccountsAreLimited(t *testing.T) {
-	onCard(t, func(t *testing.T, c *card) {
-		c.add(cardBytes * 6 / 10)
+	withDisk(t, func(t *testing.T, c *fakeDisk) {
+		c.add(diskBytes * 6 / 10)
 		for n := range 3 * accountsMax {
 			c.write(fmt.Sprint("user-", n), "c", 100, 100)
 			time.Sleep(time.Millisecond)

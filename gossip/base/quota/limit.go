@@ -1,9 +1,9 @@
 // Package quota decides which client is throttled or evicted when a shared resource reaches its limit:
 // connections, memory, table entries or disk space. [Limit] is the main type. [Pool] is for resources that
-// clients wait for, and [Flash] is for records, which can't be evicted. docs/limits.md lists the limits that
+// clients wait for, and [Disk] is for records, which can't be evicted. docs/limits.md lists the limits that
 // users can run into.
 //
-// Each use of a resource is a [Claim] by a [Holder]. Below the limit there is no per-principal accounting. At
+// Each use of a resource is a [Claim] by a [Principal]. Below the limit there is no per-principal accounting. At
 // the limit, the principal that uses the most pays: either its new claim is rejected or some of its claims
 // are evicted. Other principals are unaffected.
 //
@@ -22,20 +22,20 @@ import (
 	"time"
 )
 
-// Holder is the identity that a client's usage is charged to: its user, or its address if it has no user. The
+// Principal is the identity that a client's usage is charged to: its user, or its address if it has no user. The
 // zero value stands for all unknown clients.
-type Holder struct {
+type Principal struct {
 	User    string `msgpack:"u,omitempty"`
 	Address string `msgpack:"a,omitempty"`
 }
 
-// HolderOf returns the principal for a client. user must be "" unless it was authenticated by a password or a
+// PrincipalFor returns the principal for a client. user must be "" unless it was authenticated by a password or a
 // certificate. Otherwise a client could pose as any number of principals.
-func HolderOf(user string, from netip.Addr) Holder {
+func PrincipalFor(user string, from netip.Addr) Principal {
 	if user != "" || !from.IsValid() {
-		return Holder{User: user}
+		return Principal{User: user}
 	}
-	return Holder{Address: Network(from).String()}
+	return Principal{Address: Network(from).String()}
 }
 
 // Network returns the address under which a client is counted. For IPv6 that is the /64 network, since an ISP
@@ -52,35 +52,35 @@ func Network(a netip.Addr) netip.Addr {
 
 // Claim is one use of a shared resource.
 type Claim struct {
-	Holder Holder
-	Name   string // a topic, client ID or other key; may be ""
-	Size   int64  // in the unit of Limit.Max
-	Rank   int64  // within a principal, the highest rank is evicted first; usually the claim's start time
-	End    func() // evicts the claim; not needed for the new claim
+	Principal Principal
+	Name      string // a topic, client ID or other key; may be ""
+	Size      int64  // in the unit of Limit.Max
+	Rank      int64  // within a principal, the highest rank is evicted first; usually the claim's start time
+	Evict     func() // evicts the claim; not needed for the new claim
 }
 
 // Shortage reports that a principal was throttled or evicted.
 type Shortage struct {
-	Thing  string // as in Limit
-	Holder Holder
-	Prefix string // prefix of the affected names; "" for the whole principal
+	Resource  string // as in Limit
+	Principal Principal
+	Prefix    string // prefix of the affected names; "" for the whole principal
 }
 
 // String describes the shortage, without naming the principal.
 func (s Shortage) String() string {
 	if s.Prefix == "" {
-		return "it has the most " + s.Thing
+		return "it has the most " + s.Resource
 	}
-	return fmt.Sprintf("it has the most %s, mainly for names that begin with %.64q", s.Thing, s.Prefix)
+	return fmt.Sprintf("it has the most %s, mainly for names that begin with %.64q", s.Resource, s.Prefix)
 }
 
 // Limit enforces the limit on a shared resource. It keeps no list of claims, because its owner has one anyway
 // and passes it in when the limit is reached. It is guarded by the owner's lock.
 type Limit struct {
-	Thing string // plural, including the limit, such as "connections (max_connections = 100 in [mqtt])"
-	Max   int64  // limit on the total size of all claims; 0 if the owner calls Admit only when a claim must be evicted or rejected
-	Spare int64  // extra amount to free, so that a flood causes few searches; capped at 1/16 of the principal's usage
-	Waits bool   // a rejected claim waits and retries, so its rejection is not reported as a shortage
+	Resource string // plural, including the limit, such as "connections (max_connections = 100 in [mqtt])"
+	Max      int64  // limit on the total size of all claims; 0 if the owner calls Admit only when a claim must be evicted or rejected
+	Spare    int64  // extra amount to free, so that a flood causes few searches; capped at 1/16 of the principal's usage
+	Waits    bool   // a rejected claim waits and retries, so its rejection is not reported as a shortage
 
 	Report func(Shortage) // may be nil; must not block
 
@@ -88,26 +88,26 @@ type Limit struct {
 	refusedUntil time.Time
 }
 
-// searchPause is how long a rejected group keeps being rejected without a new search, as a multiple of the
+// searchBackoff is how long a rejected group keeps being rejected without a new search, as a multiple of the
 // time that the search took. It limits the cost of a flood to a tenth of a CPU.
-const searchPause = 10
+const searchBackoff = 10
 
 // Admit reports whether the new claim fits alongside the held ones. To free space it may evict held claims,
 // which must be absent from the next call. Admit takes time proportional to the number of claims, so the
 // owner should call it only when its own count has reached the limit.
 func (l *Limit) Admit(wanted Claim, held iter.Seq[Claim]) bool {
-	began := time.Now()
-	if began.Before(l.refusedUntil) && l.refused.has(&wanted) {
+	start := time.Now()
+	if start.Before(l.refusedUntil) && l.refused.has(&wanted) {
 		return l.refuse()
 	}
-	wanted.End = nil
+	wanted.Evict = nil
 	all := slices.AppendSeq([]Claim{wanted}, held)
-	excess := sizeOf(all) - l.Max
+	excess := totalSize(all) - l.Max
 	if excess <= 0 {
 		return true
 	}
 	if g, ok := l.free(all, min(excess, wanted.Size)); !ok {
-		l.refused, l.refusedUntil = g, time.Now().Add(searchPause*time.Since(began))
+		l.refused, l.refusedUntil = g, time.Now().Add(searchBackoff*time.Since(start))
 		return l.refuse()
 	}
 	return true
@@ -117,7 +117,7 @@ func (l *Limit) Admit(wanted Claim, held iter.Seq[Claim]) bool {
 // some claims of one principal and returns true.
 func (l *Limit) Trim(held iter.Seq[Claim]) bool {
 	all := slices.Collect(held)
-	excess := sizeOf(all) - l.Max
+	excess := totalSize(all) - l.Max
 	if excess > 0 {
 		l.free(all, excess)
 	}
@@ -127,12 +127,12 @@ func (l *Limit) Trim(held iter.Seq[Claim]) bool {
 // free evicts claims of the principal that uses the most. If the new claim must be rejected instead, it
 // evicts nothing and returns false.
 func (l *Limit) free(all []Claim, need int64) (g group, ok bool) {
-	all = ofLargestHolder(all)
+	all = largestPrincipalClaims(all)
 	g = largestGroup(all)
-	victims, ok := choose(all, g, need, min(l.Spare, sizeOf(all)/16))
+	victims, ok := choose(all, g, need, min(l.Spare, totalSize(all)/16))
 	if ok {
 		for _, c := range victims {
-			c.End()
+			c.Evict()
 		}
 		l.report(g)
 	}
@@ -148,7 +148,7 @@ func (l *Limit) refuse() bool {
 
 func (l *Limit) report(g group) {
 	if l.Report != nil {
-		l.Report(Shortage{l.Thing, g.holder, g.prefix})
+		l.Report(Shortage{l.Resource, g.principal, g.prefix})
 	}
 }
 
@@ -165,7 +165,7 @@ func choose(claims []Claim, g group, need, spare int64) (victims []Claim, ok boo
 	var freed int64
 	for i, c := range claims {
 		enough := freed >= need+spare || freed >= need && !g.has(&c)
-		if enough || c.End == nil {
+		if enough || c.Evict == nil {
 			return claims[:i], freed >= need
 		}
 		freed += c.Size
@@ -173,34 +173,34 @@ func choose(claims []Claim, g group, need, spare int64) (victims []Claim, ok boo
 	return claims, true
 }
 
-// ofLargestHolder returns the claims of the principal that uses the most. A tie goes to the principal of the
+// largestPrincipalClaims returns the claims of the principal that uses the most. A tie goes to the principal of the
 // new claim, which is first in all, and otherwise to the one with the highest rank.
-func ofLargestHolder(all []Claim) []Claim {
-	sizes := map[Holder]int64{}
+func largestPrincipalClaims(all []Claim) []Claim {
+	sizes := map[Principal]int64{}
 	for i := range all {
-		sizes[all[i].Holder] += all[i].Size
+		sizes[all[i].Principal] += all[i].Size
 	}
 	most := slices.MaxFunc(all, func(a, b Claim) int {
-		return cmp.Or(cmp.Compare(sizes[a.Holder], sizes[b.Holder]), cmp.Compare(a.Rank, b.Rank))
-	}).Holder
-	if first := &all[0]; first.End == nil && sizes[first.Holder] == sizes[most] {
-		most = first.Holder
+		return cmp.Or(cmp.Compare(sizes[a.Principal], sizes[b.Principal]), cmp.Compare(a.Rank, b.Rank))
+	}).Principal
+	if first := &all[0]; first.Evict == nil && sizes[first.Principal] == sizes[most] {
+		most = first.Principal
 	}
-	return slices.DeleteFunc(all, func(c Claim) bool { return c.Holder != most })
+	return slices.DeleteFunc(all, func(c Claim) bool { return c.Principal != most })
 }
 
 // group selects the claims of a principal whose names start with prefix, or equal it.
 type group struct {
-	holder  Holder
-	prefix  string
-	isWhole bool // prefix is a complete name
+	principal Principal
+	prefix    string
+	exact     bool // prefix is a complete name
 }
 
 func (g *group) has(c *Claim) bool {
-	if c.Holder != g.holder {
+	if c.Principal != g.principal {
 		return false
 	}
-	if g.isWhole {
+	if g.exact {
 		return c.Name == g.prefix
 	}
 	return strings.HasPrefix(c.Name, g.prefix)
@@ -209,7 +209,7 @@ func (g *group) has(c *Claim) bool {
 // largestGroup returns the group with the longest prefix that covers more than half of one principal's usage.
 // A prefix never ends in a digit, so "plc-17" and "plc-203" are always in the same group.
 func largestGroup(claims []Claim) group {
-	half, rest := sizeOf(claims)/2, slices.Clone(claims)
+	half, rest := totalSize(claims)/2, slices.Clone(claims)
 	for n := 0; ; n++ {
 		var sizes [1 + 256]int64 // indexed by the result of next
 		next := func(c *Claim) int {
@@ -222,7 +222,7 @@ func largestGroup(claims []Claim) group {
 			sizes[next(&rest[i])] += rest[i].Size
 		}
 		most := slices.IndexFunc(sizes[:], func(size int64) bool { return size > half })
-		g := group{holder: rest[0].Holder, prefix: rest[0].Name[:n], isWhole: most == 0}
+		g := group{principal: rest[0].Principal, prefix: rest[0].Name[:n], exact: most == 0}
 		if most < 0 {
 			g.prefix = strings.TrimRight(g.prefix, "0123456789")
 		}
@@ -233,7 +233,7 @@ func largestGroup(claims []Claim) group {
 	}
 }
 
-func sizeOf(claims []Claim) (sum int64) {
+func totalSize(claims []Claim) (sum int64) {
 	for i := range claims {
 		sum += claims[i].Size
 	}

@@ -22,14 +22,14 @@ type store struct {
 
 func newStore(max, spare int64) *store {
 	s := &store{claims: map[int64]Claim{}}
-	s.Limit = Limit{Thing: "things", Max: max, Spare: spare, Report: func(x Shortage) { s.last = x }}
+	s.Limit = Limit{Resource: "things", Max: max, Spare: spare, Report: func(x Shortage) { s.last = x }}
 	return s
 }
 
 func (s *store) add(user, name string, size int64) bool {
 	s.rank++
-	c := Claim{Holder: Holder{User: user}, Name: name, Size: size, Rank: s.rank}
-	c.End = func() { delete(s.claims, c.Rank) }
+	c := Claim{Principal: Principal{User: user}, Name: name, Size: size, Rank: s.rank}
+	c.Evict = func() { delete(s.claims, c.Rank) }
 	ok := s.Admit(c, maps.Values(s.claims))
 	if ok {
 		s.claims[c.Rank] = c
@@ -39,7 +39,7 @@ func (s *store) add(user, name string, size int64) bool {
 
 func (s *store) size(user string) (sum int64) {
 	for _, c := range s.claims {
-		if c.Holder.User == user {
+		if c.Principal.User == user {
 			sum += c.Size
 		}
 	}
@@ -52,7 +52,7 @@ func (s *store) has(name string) bool {
 
 // Whatever the principals do, the limit holds, and only the one that uses the most is rejected or loses a
 // claim.
-func TestOnlyTheLargestHolderGivesWay(t *testing.T) {
+func TestOnlyTheLargestPrincipalIsLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		users := []string{"a", "b", "c", "d"}
 		for seed := range uint64(50) {
@@ -67,7 +67,7 @@ func TestOnlyTheLargestHolderGivesWay(t *testing.T) {
 				most, total := slices.Max(slices.Collect(maps.Values(before))), int64(0)
 				for _, u := range users {
 					total += s.size(u)
-					if s.size(u) < before[u] && (before[u] != most || s.last.Holder.User != u) {
+					if s.size(u) < before[u] && (before[u] != most || s.last.Principal.User != u) {
 						t.Fatalf("seed %d: %s was rejected or evicted with usage %v, reported %+v", seed, u, before, s.last)
 					}
 				}
@@ -81,7 +81,7 @@ func TestOnlyTheLargestHolderGivesWay(t *testing.T) {
 
 // One application and 50 devices share a user. The application's names have a common prefix, so it is the one
 // that is limited.
-func TestLargestGroupOfAHolder(t *testing.T) {
+func TestLargestGroupOfAPrincipal(t *testing.T) {
 	for prefix, name := range map[string]func(int) string{
 		"line/7/": func(i int) string { return fmt.Sprint("line/7/", 1700000000+i) },
 		"mqtt_":   func(i int) string { return fmt.Sprintf("mqtt_%08x", uint32(i)*2654435761) },
@@ -100,7 +100,7 @@ func TestLargestGroupOfAHolder(t *testing.T) {
 					t.Fatalf("%s: %s was evicted", prefix, device)
 				}
 			}
-			if want := (Shortage{"things", Holder{User: "all"}, prefix}); s.last != want || !s.has(name(0)) {
+			if want := (Shortage{"things", Principal{User: "all"}, prefix}); s.last != want || !s.has(name(0)) {
 				t.Errorf("reported %+v, want %+v; the oldest claim is kept: %v", s.last, want, s.has(name(0)))
 			}
 		})
@@ -111,7 +111,7 @@ func TestLargestGroupOfAHolder(t *testing.T) {
 func TestRefusalIsRepeatedWithoutASearch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, searches := Limit{Max: 2}, 0
-		greedy := Claim{Holder: Holder{User: "greedy"}, Size: 1, End: func() {}}
+		greedy := Claim{Principal: Principal{User: "greedy"}, Size: 1, Evict: func() {}}
 		held := func(yield func(Claim) bool) {
 			searches++
 			time.Sleep(time.Millisecond) // simulate the duration of a search
@@ -122,14 +122,14 @@ func TestRefusalIsRepeatedWithoutASearch(t *testing.T) {
 				t.Fatal("the largest principal was admitted")
 			}
 		}
-		if ok := l.Admit(Claim{Holder: Holder{User: "other"}, Size: 1}, held); !ok || searches != 2 {
+		if ok := l.Admit(Claim{Principal: Principal{User: "other"}, Size: 1}, held); !ok || searches != 2 {
 			t.Errorf("another principal was admitted: %v, after %d searches; want true, 2", ok, searches)
 		}
 	})
 }
 
-func TestHolderOf(t *testing.T) {
-	at := func(user, address string) Holder { return HolderOf(user, netip.MustParseAddr(address)) }
+func TestPrincipalFor(t *testing.T) {
+	at := func(user, address string) Principal { return PrincipalFor(user, netip.MustParseAddr(address)) }
 	if at("", "2001:db8::1") != at("", "2001:db8::2") || at("", "::ffff:10.0.0.1") != at("", "10.0.0.1") || at("a", "10.0.0.1") != at("a", "10.0.0.2") {
 		t.Error("one network or one user counts as two principals")
 	}

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// patience is how long a lease may keep another principal waiting.
-const patience = 250 * time.Millisecond
+// evictAfter is how long a lease may keep another principal waiting.
+const evictAfter = 250 * time.Millisecond
 
 // Pool is a shared resource that clients wait for and return quickly, such as request memory or CPU slots.
 // The principal that holds the least is served next, and ties take turns, so a principal with a long queue
@@ -19,30 +19,30 @@ type Pool struct {
 	limit Limit
 	stall time.Duration
 
-	mu      sync.Mutex
-	used    int64
-	grants  int64 // number of grants so far
-	held    map[*Use]struct{}
-	holders map[Holder]*poolAccount // principals with held or waiting leases
-	waiting map[*poolAccount]struct{}
+	mu         sync.Mutex
+	used       int64
+	grants     int64 // number of grants so far
+	held       map[*Lease]struct{}
+	principals map[Principal]*poolAccount // principals with held or waiting leases
+	waiting    map[*poolAccount]struct{}
 }
 
 // poolAccount tracks one principal's usage of a Pool.
 type poolAccount struct {
-	uses      int // held and waiting
+	leases    int // held and waiting
 	size      int64
 	lastGrant int64
-	waiting   []*Use
+	waiting   []*Lease
 }
 
-// Use is a lease on part of a Pool. It is guarded by the pool's mutex.
-type Use struct {
-	pool    *Pool
-	holder  Holder
-	size    int64
-	end     func()        // nil if it can't be evicted
-	granted chan struct{} // nil if it never had to wait
-	isEnded bool          // it was evicted, and Release will follow
+// Lease is a lease on part of a Pool. It is guarded by the pool's mutex.
+type Lease struct {
+	pool      *Pool
+	principal Principal
+	size      int64
+	evict     func()        // nil if it can't be evicted
+	granted   chan struct{} // nil if it never had to wait
+	evicted   bool          // it was evicted, and Release will follow
 
 	since, progress time.Time
 }
@@ -50,24 +50,24 @@ type Use struct {
 // NewPool returns a pool of size units. The name of the resource and the report function are as in [Limit]. A
 // lease that makes no progress for stall may be evicted even in favor of its own principal. If stall is 0,
 // waiting never evicts a lease.
-func NewPool(thing string, size int64, stall time.Duration, report func(Shortage)) *Pool {
-	return &Pool{limit: Limit{Thing: thing, Max: size, Waits: true, Report: report}, stall: stall,
-		held: map[*Use]struct{}{}, holders: map[Holder]*poolAccount{}, waiting: map[*poolAccount]struct{}{}}
+func NewPool(resource string, size int64, stall time.Duration, report func(Shortage)) *Pool {
+	return &Pool{limit: Limit{Resource: resource, Max: size, Waits: true, Report: report}, stall: stall,
+		held: map[*Lease]struct{}{}, principals: map[Principal]*poolAccount{}, waiting: map[*poolAccount]struct{}{}}
 }
 
 // Acquire waits until size units are available and returns a lease on them. An empty pool accepts any size.
 // The callback is called to evict the lease: it must cause Release to be called, must not block, and may be
 // nil. The only error is ctx.Err().
-func (p *Pool) Acquire(ctx context.Context, h Holder, size int64, end func()) (*Use, error) {
-	u := &Use{pool: p, holder: h, size: size, end: end}
+func (p *Pool) Acquire(ctx context.Context, h Principal, size int64, evict func()) (*Lease, error) {
+	u := &Lease{pool: p, principal: h, size: size, evict: evict}
 	if p.add(u) {
 		return u, nil
 	}
 	for {
 		var again <-chan time.Time
 		if p.stall > 0 {
-			p.makeRoom(u)
-			again = time.After(patience)
+			p.evictFor(u)
+			again = time.After(evictAfter)
 		}
 		select {
 		case <-u.granted:
@@ -88,15 +88,15 @@ func (p *Pool) Used() int64 {
 }
 
 // add grants a lease and returns true, or else appends it to its principal's queue.
-func (p *Pool) add(u *Use) bool {
+func (p *Pool) add(u *Lease) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	a := p.holders[u.holder]
+	a := p.principals[u.principal]
 	if a == nil {
 		a = &poolAccount{}
-		p.holders[u.holder] = a
+		p.principals[u.principal] = a
 	}
-	a.uses++
+	a.leases++
 	if len(p.waiting) == 0 && p.fits(u) {
 		p.grant(a, u)
 		return true
@@ -107,9 +107,9 @@ func (p *Pool) add(u *Use) bool {
 	return false
 }
 
-func (p *Pool) fits(u *Use) bool { return p.used == 0 || p.used+u.size <= p.limit.Max }
+func (p *Pool) fits(u *Lease) bool { return p.used == 0 || p.used+u.size <= p.limit.Max }
 
-func (p *Pool) grant(a *poolAccount, u *Use) {
+func (p *Pool) grant(a *poolAccount, u *Lease) {
 	p.grants++
 	p.used, p.held[u] = p.used+u.size, struct{}{}
 	a.size, a.lastGrant = a.size+u.size, p.grants
@@ -151,41 +151,41 @@ func (p *Pool) dequeue(a *poolAccount, i int) {
 	}
 }
 
-// makeRoom evicts leases of the principal that holds the most, oldest first. It does nothing unless wanted is
+// evictFor evicts leases of the principal that holds the most, oldest first. It does nothing unless wanted is
 // at the head of its principal's queue.
-func (p *Pool) makeRoom(wanted *Use) {
+func (p *Pool) evictFor(wanted *Lease) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if queue := p.holders[wanted.holder].waiting; len(queue) == 0 || queue[0] != wanted {
+	if queue := p.principals[wanted.principal].waiting; len(queue) == 0 || queue[0] != wanted {
 		return
 	}
 	p.limit.Spare = max(0, p.used-p.limit.Max) // leases may have grown beyond the limit
-	for hasEnded := true; hasEnded; {
-		hasEnded = false
-		mayEnd := func(u *Use) bool {
+	for evicted := true; evicted; {
+		evicted = false
+		canEvict := func(u *Lease) bool {
 			// A principal keeps its only lease as long as that makes progress. Otherwise a large, slow
 			// request might never finish.
-			isOneOfMany := u.holder != wanted.holder && p.holders[u.holder].size > u.size
-			return time.Since(u.progress) >= p.stall || isOneOfMany && time.Since(u.since) >= patience
+			isOneOfMany := u.principal != wanted.principal && p.principals[u.principal].size > u.size
+			return time.Since(u.progress) >= p.stall || isOneOfMany && time.Since(u.since) >= evictAfter
 		}
-		p.limit.Admit(Claim{Holder: wanted.holder, Size: max(1, wanted.size)}, p.claims(mayEnd, &hasEnded))
+		p.limit.Admit(Claim{Principal: wanted.principal, Size: max(1, wanted.size)}, p.claims(canEvict, &evicted))
 	}
 }
 
 // claims returns the leases that are held and not yet evicted. Those that may be evicted rank above a new
-// claim, and evicting one sets *hasEnded.
-func (p *Pool) claims(mayEnd func(*Use) bool, hasEnded *bool) iter.Seq[Claim] {
+// claim, and evicting one sets *evicted.
+func (p *Pool) claims(canEvict func(*Lease) bool, evicted *bool) iter.Seq[Claim] {
 	var claims []Claim
 	for u := range p.held {
-		c := Claim{Holder: u.holder, Size: u.size, Rank: -1}
-		if u.end != nil && mayEnd(u) {
+		c := Claim{Principal: u.principal, Size: u.size, Rank: -1}
+		if u.evict != nil && canEvict(u) {
 			c.Rank = 1 + int64(time.Since(u.since))
-			c.End = func() {
-				u.isEnded, *hasEnded = true, true
-				u.end()
+			c.Evict = func() {
+				u.evicted, *evicted = true, true
+				u.evict()
 			}
 		}
-		if !u.isEnded && u.size > 0 {
+		if !u.evicted && u.size > 0 {
 			claims = append(claims, c)
 		}
 	}
@@ -198,55 +198,55 @@ func (p *Pool) Trim() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.used > 2*p.limit.Max {
-		p.limit.Trim(p.claims(func(*Use) bool { return true }, new(bool)))
+		p.limit.Trim(p.claims(func(*Lease) bool { return true }, new(bool)))
 	}
 }
 
 // Touch records that the lease is making progress.
-func (u *Use) Touch() {
+func (u *Lease) Touch() {
 	u.pool.mu.Lock()
 	defer u.pool.mu.Unlock()
 	u.progress = time.Now()
 }
 
 // Keep exempts the lease from eviction.
-func (u *Use) Keep() {
+func (u *Lease) Keep() {
 	u.pool.mu.Lock()
 	defer u.pool.mu.Unlock()
-	u.end = nil
+	u.evict = nil
 }
 
 // Resize changes the size of a held lease. It does not wait, so the pool may exceed its size.
-func (u *Use) Resize(size int64) {
+func (u *Lease) Resize(size int64) {
 	p := u.pool
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if _, ok := p.held[u]; ok {
 		p.used += size - u.size
-		p.holders[u.holder].size += size - u.size
+		p.principals[u.principal].size += size - u.size
 		u.size = size
 		p.grantWaiting()
 	}
 }
 
 // Release returns the lease to the pool. It must be called exactly once, and does nothing if u is nil.
-func (u *Use) Release() {
+func (u *Lease) Release() {
 	if u == nil {
 		return
 	}
 	p := u.pool
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	a := p.holders[u.holder]
+	a := p.principals[u.principal]
 	if _, ok := p.held[u]; ok {
 		delete(p.held, u)
 		p.used, a.size = p.used-u.size, a.size-u.size
 	} else {
 		p.dequeue(a, slices.Index(a.waiting, u))
 	}
-	a.uses--
-	if a.uses == 0 {
-		delete(p.holders, u.holder)
+	a.leases--
+	if a.leases == 0 {
+		delete(p.principals, u.principal)
 	}
 	p.grantWaiting()
 }

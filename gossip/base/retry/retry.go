@@ -90,13 +90,13 @@ func (b *Backoff) Reset() { b.last = 0 }
 // and backs off, since the usual cause is a temporary lack of file descriptors. It returns accept's error
 // only if that is [net.ErrClosed] or ctx is done.
 func Accept[Conn any](ctx context.Context, accept func() (Conn, error), failed func(error)) (Conn, error) {
-	pause := Backoff{Min: 5 * time.Millisecond, Max: time.Second}
+	backoff := Backoff{Min: 5 * time.Millisecond, Max: time.Second}
 	for {
 		conn, err := accept()
 		if err == nil || errors.Is(err, net.ErrClosed) || ctx.Err() != nil {
 			return conn, err
 		}
 		failed(err)
-		_ = pause.Sleep(ctx) // if ctx is done, the next failure is returned
+		_ = backoff.Sleep(ctx) // if ctx is done, the next failure is returned
 	}
 }

@@ -39,7 +39,7 @@ func (w *Watchers) Watch() (<-chan struct{}, func()) {
 }
 
 // Notify is like Watch but uses an existing channel, which must have a buffer for one value.
-func (w *Watchers) Notify(ch chan struct{}) (end func()) {
+func (w *Watchers) Notify(ch chan struct{}) (stop func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.set == nil {

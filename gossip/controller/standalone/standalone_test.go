@@ -80,7 +80,7 @@ func TestRefusedStreamIsNotStored(t *testing.T) {
 	}
 }
 
-func TestUnstoredStreamIsNotKnown(t *testing.T) {
+func TestUnstoredStreamIsNotVisible(t *testing.T) {
 	for _, name := range []string{"orders", metadata.TablePrefix + "sessions"} {
 		g := newGateway(1)
 		g.failure = errors.New("the disk is full")
@@ -91,7 +91,7 @@ func TestUnstoredStreamIsNotKnown(t *testing.T) {
 }
 
 // The local config may have more partitions than the controller allows. The gateway still needs its tables.
-func TestTableBeyondLimitOfSites(t *testing.T) {
+func TestTableBeyondSiteLimits(t *testing.T) {
 	g, name := newGateway(controller.PartitionsMax), metadata.TablePrefix+"sessions"
 	if err := g.put(t, stream(name, 1)); err != nil || !slices.Equal(g.calls, []string{"store", "apply"}) {
 		t.Fatalf("got %v, calls %q; want store, apply", err, g.calls)

@@ -26,9 +26,9 @@ var (
 	ErrTimeout = errors.New("no response in time")
 )
 
-// writeBufferKept is the largest write buffer that a connection retains between requests. It is big enough
+// maxRetainedWriteBuffer is the largest write buffer that a connection retains between requests. It is big enough
 // for a full Produce request.
-const writeBufferKept = 1<<20 + 64<<10
+const maxRetainedWriteBuffer = 1<<20 + 64<<10
 
 // Conn is a connection with any number of requests in flight. A is the type of the responses. Conn is safe
 // for concurrent use.
@@ -43,10 +43,10 @@ type Conn[A any] struct {
 	buf     []byte
 	lastID  uint32
 
-	mu      sync.Mutex
-	pending []Call[A] // oldest first
-	used    time.Time // time of the last request
-	err     error     // why the connection was closed, or nil while it is open
+	mu       sync.Mutex
+	pending  []Call[A] // oldest first
+	lastUsed time.Time // time of the last request
+	err      error     // why the connection was closed, or nil while it is open
 }
 
 // Call is a request that is waiting for its response.
@@ -58,8 +58,8 @@ type Call[A any] struct {
 	Answer   A
 	BytesMax int
 
-	Timeout time.Duration // applies to the write and, while this is the oldest call, to the response; the connection is closed when it expires
-	WriteBy time.Time     // optional earlier deadline for the write
+	Timeout       time.Duration // applies to the write and, while this is the oldest call, to the response; the connection is closed when it expires
+	WriteDeadline time.Time     // optional earlier deadline for the write
 
 	// BeforeLastByte, if set, is called once all but the last byte of the request has been written. This lets
 	// the request travel while the sender is still deciding whether it may take effect. The function may
@@ -82,7 +82,7 @@ type ReadFunc[A any] func(in *bufio.Reader, oldest func() (Call[A], bool)) (id u
 
 // NewConn wraps nc and starts its reader goroutine. Errors are prefixed with name.
 func NewConn[A any](nc net.Conn, name string, read ReadFunc[A]) *Conn[A] {
-	c := &Conn[A]{nc: nc, name: name, closed: make(chan struct{}), used: time.Now()}
+	c := &Conn[A]{nc: nc, name: name, closed: make(chan struct{}), lastUsed: time.Now()}
 	go c.run(read)
 	return c
 }
@@ -102,7 +102,7 @@ func (c *Conn[A]) Err() error {
 func (c *Conn[A]) IsIdle(d time.Duration) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return len(c.pending) == 0 && time.Since(c.used) > d
+	return len(c.pending) == 0 && time.Since(c.lastUsed) > d
 }
 
 // Oldest returns the start time and request size of the oldest pending call. ok is false if no call is
@@ -145,17 +145,17 @@ func (c *Conn[A]) Start(call Call[A], encode func(buf []byte, id uint32) ([]byte
 		return err
 	}
 	deadline := now.Add(call.Timeout)
-	if !call.WriteBy.IsZero() && call.WriteBy.Before(deadline) {
-		deadline = call.WriteBy
+	if !call.WriteDeadline.IsZero() && call.WriteDeadline.Before(deadline) {
+		deadline = call.WriteDeadline
 	}
 	if err = c.nc.SetWriteDeadline(deadline); err == nil {
 		err = c.write(c.buf, call.BeforeLastByte)
 	}
-	if cap(c.buf) > writeBufferKept {
+	if cap(c.buf) > maxRetainedWriteBuffer {
 		c.buf = nil
 	}
 	if err != nil { // the reader then fails all pending calls, including this one
-		c.fail(fmt.Errorf("sending %s: %w", call.Name, nameTimeout(err)))
+		c.fail(fmt.Errorf("sending %s: %w", call.Name, mapTimeout(err)))
 	}
 	return nil
 }
@@ -181,7 +181,7 @@ func (c *Conn[A]) push(call Call[A], now time.Time) error {
 	if c.err != nil {
 		return c.err
 	}
-	c.used, call.deadline = now, now.Add(call.Timeout)
+	c.lastUsed, call.deadline = now, now.Add(call.Timeout)
 	c.pending = append(c.pending, call)
 	if len(c.pending) == 1 {
 		c.nc.SetReadDeadline(call.deadline) // fails only if the connection is closed, in which case the reader exits anyway
@@ -192,20 +192,20 @@ func (c *Conn[A]) push(call Call[A], now time.Time) error {
 // Await calls start, which must start a call with done as its Done function, and waits for the response. It
 // returns the error from start or from the call. If ctx is done first, it returns ctx.Err() and the response
 // is dropped when it arrives.
-func Await[A any](ctx context.Context, start func(done func(A, error)) error) (none A, err error) {
+func Await[A any](ctx context.Context, start func(done func(A, error)) error) (zero A, err error) {
 	type result struct {
 		answer A
 		err    error
 	}
 	results := make(chan result, 1)
 	if err := start(func(answer A, err error) { results <- result{answer, err} }); err != nil {
-		return none, err
+		return zero, err
 	}
 	select {
 	case r := <-results:
 		return r.answer, r.err
 	case <-ctx.Done():
-		return none, ctx.Err()
+		return zero, ctx.Err()
 	}
 }
 
@@ -228,7 +228,7 @@ func (c *Conn[A]) readAll(read ReadFunc[A]) error {
 	for {
 		id, answer, err := read(in, oldest)
 		if err != nil {
-			return nameTimeout(err)
+			return mapTimeout(err)
 		}
 		done := c.remove(id)
 		if done == nil {
@@ -265,7 +265,7 @@ func (c *Conn[A]) remove(id uint32) func(A, error) {
 	return done
 }
 
-func nameTimeout(err error) error {
+func mapTimeout(err error) error {
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		return ErrTimeout
 	}

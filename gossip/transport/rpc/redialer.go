@@ -24,7 +24,7 @@ type Redialer[C Closer] struct {
 
 type attempt[C Closer] struct {
 	cancel context.CancelFunc
-	ended  chan struct{} // closed when conn or err is set
+	done   chan struct{} // closed when conn or err is set
 	conn   C
 	err    error
 }
@@ -34,24 +34,24 @@ type attempt[C Closer] struct {
 // connection even on a slow link. It must therefore have its own timeout.
 //
 // Get returns [ErrClosed] after Close, ctx.Err() if ctx is done first, and otherwise any error from dial.
-func (r *Redialer[C]) Get(ctx context.Context, dial func(context.Context) (C, error)) (none C, err error) {
+func (r *Redialer[C]) Get(ctx context.Context, dial func(context.Context) (C, error)) (zero C, err error) {
 	if err := ctx.Err(); err != nil {
-		return none, err
+		return zero, err
 	}
 	r.mu.Lock()
 	if r.closed {
 		r.mu.Unlock()
-		return none, ErrClosed
+		return zero, ErrClosed
 	}
-	if r.last == nil || retry.IsReady(r.last.ended) && r.last.conn.Err() != nil {
+	if r.last == nil || retry.IsReady(r.last.done) && r.last.conn.Err() != nil {
 		dialing, cancel := context.WithCancel(context.Background())
-		r.last = &attempt[C]{cancel: cancel, ended: make(chan struct{})}
+		r.last = &attempt[C]{cancel: cancel, done: make(chan struct{})}
 		go r.run(dialing, r.last, dial)
 	}
 	a := r.last
 	r.mu.Unlock()
-	if err := retry.Await(ctx, a.ended); err != nil {
-		return none, err
+	if err := retry.Await(ctx, a.done); err != nil {
+		return zero, err
 	}
 	return a.conn, a.err
 }
@@ -65,7 +65,7 @@ func (r *Redialer[C]) run(ctx context.Context, a *attempt[C], dial func(context.
 	if r.failed {
 		r.last = nil
 	}
-	close(a.ended)
+	close(a.done)
 }
 
 // TakeIf removes and returns the connection if there is one and it is stale according to the given function.
@@ -73,7 +73,7 @@ func (r *Redialer[C]) run(ctx context.Context, a *attempt[C], dial func(context.
 func (r *Redialer[C]) TakeIf(isStale func(C) bool) (conn C, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.last == nil || !retry.IsReady(r.last.ended) || !isStale(r.last.conn) {
+	if r.last == nil || !retry.IsReady(r.last.done) || !isStale(r.last.conn) {
 		return conn, false
 	}
 	conn, r.last = r.last.conn, nil
@@ -97,7 +97,7 @@ func (r *Redialer[C]) Close() {
 		return
 	}
 	a.cancel()
-	<-a.ended
+	<-a.done
 	if a.err == nil {
 		a.conn.Close()
 		<-a.conn.Done()

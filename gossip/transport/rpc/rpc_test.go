@@ -56,7 +56,7 @@ func TestAnswersInAnyOrder(t *testing.T) {
 }
 
 // Abandoned calls do not pile up when a gateway never responds.
-func TestAbandonedCallEndsConn(t *testing.T) {
+func TestAbandonedCallClosesConn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := dialPipe(t)
 		ctx, cancel := context.WithCancel(t.Context())

@@ -70,7 +70,7 @@ func Add(path string) (added Key, err error) {
 
 // Drop removes all but the newest key from a key file. It returns the newest key and the number of keys
 // removed, or zero values if the file has only one key. Errors come from [LoadAll] or the file system.
-func Drop(path string) (kept Key, dropped int, err error) {
+func Drop(path string) (newest Key, dropped int, err error) {
 	keys, err := LoadAll(path)
 	if err != nil || len(keys) == 1 {
 		return Key{}, 0, err

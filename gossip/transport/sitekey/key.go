@@ -37,8 +37,8 @@ import (
 // reveal it.
 type Key [32]byte
 
-// ErrKeysDiffer means that the other gateway has a different site key.
-var ErrKeysDiffer = errors.New("the site keys differ")
+// ErrKeyMismatch means that the other gateway has a different site key.
+var ErrKeyMismatch = errors.New("the site keys differ")
 
 var format = keyfile.Format{Name: "site key", Prefix: "cistern-site-key-1:", Bytes: len(Key{})}
 
@@ -60,8 +60,8 @@ func (k Key) Salt() []byte { return k.derive("salt", 32) }
 // Fingerprint returns a short hash that identifies the key without revealing it.
 func (k Key) Fingerprint() string { return hex.EncodeToString(k.derive("fingerprint", 8)) }
 
-// MarkLen is the length of a Fingerprint prefix that is enough to distinguish the few keys of one site.
-const MarkLen = 8
+// ShortFingerprintLen is the length of a Fingerprint prefix that is enough to distinguish the few keys of one site.
+const ShortFingerprintLen = 8
 
 // Equal compares two keys in constant time.
 func (k Key) Equal(o Key) bool { return subtle.ConstantTimeCompare(k[:], o[:]) == 1 }

@@ -107,7 +107,7 @@ func TestAddAndDrop(t *testing.T) {
 	want(last)
 }
 
-func TestParseRefusesDamage(t *testing.T) {
+func TestParseRejectsCorruptKeys(t *testing.T) {
 	line := generate(t).encode()
 	if _, err := Parse(" " + strings.TrimSpace(line) + "\r\n"); err != nil {
 		t.Errorf("with surrounding white space: %v", err)
@@ -156,12 +156,12 @@ func TestDerivedSecrets(t *testing.T) {
 
 func TestAuthorityIsDeterministic(t *testing.T) {
 	k := generate(t)
-	a, _, err := k.authority()
+	a, _, err := k.deriveCA()
 	if err != nil {
 		t.Fatal(err)
 	}
-	b, _, _ := k.authority()
-	other, _, _ := generate(t).authority()
+	b, _, _ := k.deriveCA()
+	other, _, _ := generate(t).deriveCA()
 	if !bytes.Equal(a.Raw, b.Raw) {
 		t.Error("the same key produced two different CAs")
 	}
@@ -232,18 +232,18 @@ func TestMutualTLS(t *testing.T) {
 	}
 }
 
-func TestKeysDiffer(t *testing.T) {
+func TestKeyMismatch(t *testing.T) {
 	a, b := generate(t), generate(t)
 	_, _, cErr, sErr := handshake(t, config(t, a, "a"), config(t, b, "b"))
-	if !errors.Is(Explain(cErr), ErrKeysDiffer) || !errors.Is(Explain(sErr), ErrKeysDiffer) {
-		t.Errorf("client: got %v, server: got %v, want %v", Explain(cErr), Explain(sErr), ErrKeysDiffer)
+	if !errors.Is(Explain(cErr), ErrKeyMismatch) || !errors.Is(Explain(sErr), ErrKeyMismatch) {
+		t.Errorf("client: got %v, server: got %v, want %v", Explain(cErr), Explain(sErr), ErrKeyMismatch)
 	}
 
 	t.Run("client without verification", func(t *testing.T) {
 		c := config(t, a, "a")
 		c.InsecureSkipVerify = true
-		if _, _, _, sErr := handshake(t, c, config(t, b, "b")); !errors.Is(Explain(sErr), ErrKeysDiffer) {
-			t.Errorf("server: got %v, want %v", sErr, ErrKeysDiffer)
+		if _, _, _, sErr := handshake(t, c, config(t, b, "b")); !errors.Is(Explain(sErr), ErrKeyMismatch) {
+			t.Errorf("server: got %v, want %v", sErr, ErrKeyMismatch)
 		}
 	})
 	t.Run("client without certificate", func(t *testing.T) {
@@ -256,8 +256,8 @@ func TestKeysDiffer(t *testing.T) {
 	t.Run("TLS 1.2", func(t *testing.T) {
 		c := config(t, b, "a")
 		c.MinVersion, c.MaxVersion = tls.VersionTLS12, tls.VersionTLS12
-		if _, _, _, sErr := handshake(t, c, config(t, b, "b")); sErr == nil || errors.Is(Explain(sErr), ErrKeysDiffer) {
-			t.Errorf("server: got %v, want an error that is not %v", sErr, ErrKeysDiffer)
+		if _, _, _, sErr := handshake(t, c, config(t, b, "b")); sErr == nil || errors.Is(Explain(sErr), ErrKeyMismatch) {
+			t.Errorf("server: got %v, want an error that is not %v", sErr, ErrKeyMismatch)
 		}
 	})
 }

@@ -45,25 +45,25 @@ func CheckName(name string) error {
 // TLS returns the client and server configuration for the gateway with the given name. It requires TLS 1.3
 // with certificates from this site on both sides. TLS fails if [CheckName] rejects the name.
 func (k Key) TLS(name string) (*tls.Config, error) {
-	_, own, err := ed25519.GenerateKey(rand.Reader)
+	_, private, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
 		return nil, err
 	}
-	return k.TLSOf(name, own)
+	return k.TLSWithKey(name, private)
 }
 
-// TLSOf is like [Key.TLS] but issues the certificate for the given private key. Every handshake is signed
+// TLSWithKey is like [Key.TLS] but issues the certificate for the given private key. Every handshake is signed
 // with that key, which proves on each connection that this side holds it. The peer obtains the public key
 // from [PeerKey].
-func (k Key) TLSOf(name string, own ed25519.PrivateKey) (*tls.Config, error) {
+func (k Key) TLSWithKey(name string, private ed25519.PrivateKey) (*tls.Config, error) {
 	if err := CheckName(name); err != nil {
 		return nil, err
 	}
-	ca, caKey, err := k.authority()
+	ca, caKey, err := k.deriveCA()
 	if err != nil {
 		return nil, fmt.Errorf("site key: certificate authority: %w", err)
 	}
-	cert, err := issue(name, own, ca, caKey)
+	cert, err := issue(name, private, ca, caKey)
 	if err != nil {
 		return nil, fmt.Errorf("site key: certificate for %s: %w", name, err)
 	}
@@ -82,9 +82,9 @@ func (k Key) TLSOf(name string, own ed25519.PrivateKey) (*tls.Config, error) {
 	}, nil
 }
 
-// authority returns the site's CA. Ed25519 signatures are deterministic, so all gateways derive the same
+// deriveCA returns the site's CA. Ed25519 signatures are deterministic, so all gateways derive the same
 // bytes.
-func (k Key) authority() (*x509.Certificate, ed25519.PrivateKey, error) {
+func (k Key) deriveCA() (*x509.Certificate, ed25519.PrivateKey, error) {
 	private := ed25519.NewKeyFromSeed(k.derive("certificate authority", ed25519.SeedSize))
 	template := &x509.Certificate{
 		SerialNumber:          big.NewInt(1),
@@ -105,7 +105,7 @@ func (k Key) authority() (*x509.Certificate, ed25519.PrivateKey, error) {
 }
 
 // issue returns a new certificate for the given private key.
-func issue(name string, own ed25519.PrivateKey, ca *x509.Certificate, caKey ed25519.PrivateKey) (*tls.Certificate, error) {
+func issue(name string, private ed25519.PrivateKey, ca *x509.Certificate, caKey ed25519.PrivateKey) (*tls.Certificate, error) {
 	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 120))
 	if err != nil {
 		return nil, err
@@ -119,12 +119,12 @@ func issue(name string, own ed25519.PrivateKey, ca *x509.Certificate, caKey ed25
 		KeyUsage:     x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}
-	der, err := x509.CreateCertificate(rand.Reader, template, ca, own.Public(), caKey)
+	der, err := x509.CreateCertificate(rand.Reader, template, ca, private.Public(), caKey)
 	if err != nil {
 		return nil, err
 	}
 	leaf, err := x509.ParseCertificate(der)
-	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: own, Leaf: leaf}, err
+	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: private, Leaf: leaf}, err
 }
 
 // PeerName returns the gateway name in the peer's certificate, or "" if there is no certificate.
@@ -145,11 +145,11 @@ func PeerKey(s tls.ConnectionState) ed25519.PublicKey {
 	return key
 }
 
-// Explain returns [ErrKeysDiffer] if err is a handshake failure caused by different site keys. Otherwise it
+// Explain returns [ErrKeyMismatch] if err is a handshake failure caused by different site keys. Otherwise it
 // returns err.
 func Explain(err error) error {
 	if _, isUnknown := errors.AsType[x509.UnknownAuthorityError](err); isUnknown || refusedByPeer(err) {
-		return ErrKeysDiffer
+		return ErrKeyMismatch
 	}
 	return err
 }

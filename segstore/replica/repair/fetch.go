@@ -51,7 +51,7 @@ func (r *Repairer) fetchPiece(ctx context.Context, id metadata.PartitionID, at, 
 		switch {
 		case err == nil:
 			return got
-		case errors.Is(err, segstore.ErrForeignBatch):
+		case errors.Is(err, segstore.ErrBatchMismatch):
 			none.unproven = append(none.unproven, n)
 		default:
 			none.await = append(none.await, n)
@@ -66,11 +66,11 @@ func (r *Repairer) fetchPiece(ctx context.Context, id metadata.PartitionID, at, 
 func (r *Repairer) patch(log *segstore.Log, sent []byte, at, last int64) (piece, error) {
 	raw, next := wanted(sent, at, last)
 	if len(raw) == 0 {
-		return piece{}, fmt.Errorf("it sent other records for offset %d: %w", at, segstore.ErrForeignBatch)
+		return piece{}, fmt.Errorf("it sent other records for offset %d: %w", at, segstore.ErrBatchMismatch)
 	}
 	kept, err := log.Patch(raw)
 	switch {
-	case errors.Is(err, segstore.ErrForeignBatch):
+	case errors.Is(err, segstore.ErrBatchMismatch):
 		return piece{}, err
 	case err != nil:
 		state, inMemory := "they were fetched", log.IsInMemory(at)

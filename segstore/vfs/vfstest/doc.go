@@ -1,3 +1,3 @@
 // Package vfstest provides file systems for tests and benchmarks. [PowerCut] loses or tears unsynced writes,
-// [Faulty] injects errors, and [SlowCard] is as slow as an SD card.
+// [Faulty] injects errors, and [SlowDisk] is as slow as an SD card.
 package vfstest

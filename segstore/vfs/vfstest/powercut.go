@@ -153,7 +153,7 @@ func (p *PowerCut) Same(o *PowerCut) bool {
 		return a == b || *a == *b
 	}
 	return maps.EqualFunc(p.durable, o.durable, func(a, b *inode) bool {
-		return a.folder == b.folder && a.device.size == b.device.size && slices.EqualFunc(a.device.pages, b.device.pages, samePage)
+		return a.isDir == b.isDir && a.device.size == b.device.size && slices.EqualFunc(a.device.pages, b.device.pages, samePage)
 	})
 }
 

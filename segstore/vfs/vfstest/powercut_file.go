@@ -56,7 +56,7 @@ func (c *content) trim() {
 
 // inode is a file or a directory.
 type inode struct {
-	folder bool
+	isDir bool
 
 	cache  content   // the content as processes see it
 	device content   // the content on the device
@@ -123,7 +123,7 @@ func (ino *inode) crash(rng *rand.Rand, tear Tear) *inode {
 	}
 	after.trim()
 	device := content{size: after.size, pages: slices.Clone(after.pages)}
-	return &inode{folder: ino.folder, cache: after, device: device}
+	return &inode{isDir: ino.isDir, cache: after, device: device}
 }
 
 // damage selects which unsynced versions of one file reach the device. It first makes a decision per write,

@@ -45,7 +45,7 @@ func (p *PowerCut) crashNames(rng *rand.Rand, outcome Outcome) map[string]*inode
 	}
 	// If a directory is lost, its files are lost too.
 	for _, name := range sortedNames(names) {
-		if !isFolder(names, filepath.Dir(name)) {
+		if !isDir(names, filepath.Dir(name)) {
 			delete(names, name)
 		}
 	}
@@ -54,12 +54,12 @@ func (p *PowerCut) crashNames(rng *rand.Rand, outcome Outcome) map[string]*inode
 
 func sortedNames(names map[string]*inode) []string { return slices.Sorted(maps.Keys(names)) }
 
-func isFolder(names map[string]*inode, dir string) bool {
+func isDir(names map[string]*inode, dir string) bool {
 	if dir == "." || dir == "/" {
 		return true
 	}
 	n := names[dir]
-	return n != nil && n.folder
+	return n != nil && n.isDir
 }
 
 // change applies c to the names that processes see. It becomes durable with the next SyncDir.
@@ -76,7 +76,7 @@ func (p *PowerCut) Create(name string) (vfs.File, error) {
 	switch {
 	case p.names[path] != nil:
 		return nil, pathError("create", name, fs.ErrExist)
-	case !isFolder(p.names, filepath.Dir(path)):
+	case !isDir(p.names, filepath.Dir(path)):
 		return nil, pathError("create", name, fs.ErrNotExist)
 	}
 	happens, err := p.mutate("create", name)
@@ -116,7 +116,7 @@ func (p *PowerCut) file(op, name string) (*inode, error) {
 	switch {
 	case node == nil:
 		return nil, pathError(op, name, fs.ErrNotExist)
-	case node.folder:
+	case node.isDir:
 		return nil, pathError(op, name, syscall.EISDIR)
 	}
 	return node, nil
@@ -131,10 +131,10 @@ func (p *PowerCut) Rename(from, to string) error {
 		return err
 	}
 	path := filepath.Clean(to)
-	if n := p.names[path]; n != nil && n.folder {
+	if n := p.names[path]; n != nil && n.isDir {
 		return pathError("rename", to, syscall.EISDIR)
 	}
-	if !isFolder(p.names, filepath.Dir(path)) {
+	if !isDir(p.names, filepath.Dir(path)) {
 		return pathError("rename", to, fs.ErrNotExist)
 	}
 	happens, err := p.mutate("rename", from+" to "+to)
@@ -153,7 +153,7 @@ func (p *PowerCut) Remove(name string) error {
 	if node == nil {
 		return pathError("remove", name, fs.ErrNotExist)
 	}
-	if node.folder && len(p.children(path)) > 0 {
+	if node.isDir && len(p.children(path)) > 0 {
 		return pathError("remove", name, syscall.ENOTEMPTY)
 	}
 	happens, err := p.mutate("remove", name)
@@ -171,7 +171,7 @@ func (p *PowerCut) MkdirAll(dir string) error {
 }
 
 func (p *PowerCut) mkdirAll(dir string) error {
-	if err := p.powered("mkdir", dir); err != nil || isFolder(p.names, dir) {
+	if err := p.powered("mkdir", dir); err != nil || isDir(p.names, dir) {
 		return err
 	}
 	if p.names[dir] != nil {
@@ -182,7 +182,7 @@ func (p *PowerCut) mkdirAll(dir string) error {
 	}
 	happens, err := p.mutate("mkdir", dir)
 	if happens {
-		p.change(nameChange{to: dir, node: &inode{folder: true}})
+		p.change(nameChange{to: dir, node: &inode{isDir: true}})
 	}
 	return err
 }
@@ -195,7 +195,7 @@ func (p *PowerCut) List(dir string) ([]string, error) {
 		return nil, err
 	}
 	path := filepath.Clean(dir)
-	if !isFolder(p.names, path) {
+	if !isDir(p.names, path) {
 		return nil, pathError("list", dir, fs.ErrNotExist)
 	}
 	return p.children(path), nil
@@ -215,7 +215,7 @@ func (p *PowerCut) SyncDir(dir string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	path := filepath.Clean(dir)
-	if !isFolder(p.names, path) {
+	if !isDir(p.names, path) {
 		return pathError("syncdir", dir, fs.ErrNotExist)
 	}
 	if happens, err := p.mutate("syncdir", dir); !happens || err != nil {
@@ -256,7 +256,7 @@ func (p *PowerCut) Lock(name string) (io.Closer, error) {
 	if p.locks[path] {
 		return nil, fmt.Errorf("lock %s: %w", name, vfs.ErrLocked)
 	}
-	if !isFolder(p.names, filepath.Dir(path)) {
+	if !isDir(p.names, filepath.Dir(path)) {
 		return nil, pathError("lock", name, fs.ErrNotExist)
 	}
 	if p.names[path] == nil {

@@ -227,7 +227,7 @@ func TestChainsOfRenames(t *testing.T) {
 	wantOutcomes(t, outcomes(t, p, "y/c", Tear{512, Mixed}), "content")
 }
 
-func TestFoldersNeedTheirParentSynced(t *testing.T) {
+func TestDirectoriesNeedTheirParentSynced(t *testing.T) {
 	p := NewPowerCut()
 	wantErr(t, "mkdir", p.MkdirAll("data/segments"), nil)
 	writeFile(t, p, "data/segments/f", "content")
@@ -373,10 +373,10 @@ func TestPowerCutFindsFaultyJournals(t *testing.T) {
 			for n := range whole.Ops() + 1 {
 				p := NewPowerCut()
 				p.CutAfter(n)
-				confirmed := test.journal.run(p)
+				acked := test.journal.run(p)
 				for seed := range uint64(10) {
 					for _, tear := range tears {
-						if test.journal.count(t, p.Crash(seed, tear)) < confirmed {
+						if test.journal.count(t, p.Crash(seed, tear)) < acked {
 							lost++
 						}
 					}
@@ -400,7 +400,7 @@ const journalRecords = 6
 func (j journal) record(i int) []byte { return bytes.Repeat([]byte{byte('0' + i)}, 700) }
 
 // run writes records until the power is cut and returns the number that were acknowledged.
-func (j journal) run(p *PowerCut) (confirmed int) {
+func (j journal) run(p *PowerCut) (acked int) {
 	f, err := p.Create("journal")
 	if err != nil || j.syncName && p.SyncDir(".") != nil {
 		return 0
@@ -412,9 +412,9 @@ func (j journal) run(p *PowerCut) (confirmed int) {
 		if j.syncFile && f.Sync() != nil {
 			break
 		}
-		confirmed++
+		acked++
 	}
-	return confirmed
+	return acked
 }
 
 // count returns the number of complete records.

@@ -7,11 +7,11 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// SlowCard delays the writes and flushes of the underlying file system to simulate an SD card. An operation
+// SlowDisk delays the writes and flushes of the underlying file system to simulate an SD card. An operation
 // starts only when all earlier ones have finished. Reads are delayed only if SlowReads is set.
 //
 // Set the delays before first use. They include the time that the underlying file system takes.
-type SlowCard struct {
+type SlowDisk struct {
 	vfs.FS
 	PerWrite time.Duration // for every write, in addition to PerPage
 	PerPage  time.Duration // for every 4 KiB page that a write touches
@@ -19,13 +19,13 @@ type SlowCard struct {
 
 	SlowReads bool // reads take as long as writes, as if nothing were cached
 
-	mu   sync.Mutex
-	free time.Time // when all operations so far will have finished
+	mu        sync.Mutex
+	busyUntil time.Time // when all operations so far will have finished
 }
 
-// NewSlowCard wraps under with the delays of a typical SD card.
-func NewSlowCard(under vfs.FS) *SlowCard {
-	return &SlowCard{
+// NewSlowDisk wraps under with the delays of a typical SD card.
+func NewSlowDisk(under vfs.FS) *SlowDisk {
+	return &SlowDisk{
 		FS:       under,
 		PerWrite: 200 * time.Microsecond,
 		PerPage:  100 * time.Microsecond,
@@ -34,64 +34,64 @@ func NewSlowCard(under vfs.FS) *SlowCard {
 }
 
 // SetFlush changes PerFlush while the file system is in use.
-func (c *SlowCard) SetFlush(cost time.Duration) {
+func (c *SlowDisk) SetFlush(cost time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.PerFlush = cost
 }
 
 // flush schedules a flush and returns the time at which it will finish.
-func (c *SlowCard) flush() (done time.Time) {
+func (c *SlowDisk) flush() (done time.Time) {
 	c.mu.Lock()
 	cost := c.PerFlush
 	c.mu.Unlock()
-	return c.work(cost)
+	return c.schedule(cost)
 }
 
-// work schedules an operation that takes cost and returns the time at which it will finish.
-func (c *SlowCard) work(cost time.Duration) (done time.Time) {
+// schedule schedules an operation that takes cost and returns the time at which it will finish.
+func (c *SlowDisk) schedule(cost time.Duration) (done time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if now := time.Now(); c.free.Before(now) {
-		c.free = now
+	if now := time.Now(); c.busyUntil.Before(now) {
+		c.busyUntil = now
 	}
-	c.free = c.free.Add(cost)
-	return c.free
+	c.busyUntil = c.busyUntil.Add(cost)
+	return c.busyUntil
 }
 
 // Create implements vfs.FS.
-func (c *SlowCard) Create(name string) (vfs.File, error) { return c.wrap(c.FS.Create(name)) }
+func (c *SlowDisk) Create(name string) (vfs.File, error) { return c.wrap(c.FS.Create(name)) }
 
 // Open implements vfs.FS.
-func (c *SlowCard) Open(name string) (vfs.File, error) { return c.wrap(c.FS.Open(name)) }
+func (c *SlowDisk) Open(name string) (vfs.File, error) { return c.wrap(c.FS.Open(name)) }
 
 // OpenRead implements vfs.FS.
-func (c *SlowCard) OpenRead(name string) (vfs.File, error) { return c.wrap(c.FS.OpenRead(name)) }
+func (c *SlowDisk) OpenRead(name string) (vfs.File, error) { return c.wrap(c.FS.OpenRead(name)) }
 
-func (c *SlowCard) wrap(f vfs.File, err error) (vfs.File, error) {
+func (c *SlowDisk) wrap(f vfs.File, err error) (vfs.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &slowFile{File: f, card: c}, nil
+	return &slowFile{File: f, disk: c}, nil
 }
 
 // SyncDir implements vfs.FS.
-func (c *SlowCard) SyncDir(dir string) error {
+func (c *SlowDisk) SyncDir(dir string) error {
 	done := c.flush()
 	err := c.FS.SyncDir(dir)
 	time.Sleep(time.Until(done))
 	return err
 }
 
-// slowFile is an open file of a SlowCard.
+// slowFile is an open file of a SlowDisk.
 type slowFile struct {
 	vfs.File
-	card *SlowCard
+	disk *SlowDisk
 }
 
 // WriteAt implements vfs.File.
 func (f *slowFile) WriteAt(b []byte, off int64) (int, error) {
-	done := f.card.work(f.card.PerWrite + time.Duration(pagesTouched(off, len(b)))*f.card.PerPage)
+	done := f.disk.schedule(f.disk.PerWrite + time.Duration(pagesTouched(off, len(b)))*f.disk.PerPage)
 	n, err := f.File.WriteAt(b, off)
 	time.Sleep(time.Until(done))
 	return n, err
@@ -99,8 +99,8 @@ func (f *slowFile) WriteAt(b []byte, off int64) (int, error) {
 
 // ReadAt implements vfs.File.
 func (f *slowFile) ReadAt(b []byte, off int64) (int, error) {
-	if f.card.SlowReads {
-		done := f.card.work(f.card.PerWrite + time.Duration(pagesTouched(off, len(b)))*f.card.PerPage)
+	if f.disk.SlowReads {
+		done := f.disk.schedule(f.disk.PerWrite + time.Duration(pagesTouched(off, len(b)))*f.disk.PerPage)
 		defer func() { time.Sleep(time.Until(done)) }()
 	}
 	return f.File.ReadAt(b, off)
@@ -108,7 +108,7 @@ func (f *slowFile) ReadAt(b []byte, off int64) (int, error) {
 
 // ReadMemory implements vfs.MemoryReader.
 func (f *slowFile) ReadMemory(b []byte, off int64) (ok bool, err error) {
-	if f.card.SlowReads {
+	if f.disk.SlowReads {
 		return false, nil
 	}
 	return vfs.ReadMemory(f.File, b, off)
@@ -116,7 +116,7 @@ func (f *slowFile) ReadMemory(b []byte, off int64) (ok bool, err error) {
 
 // Sync implements vfs.File.
 func (f *slowFile) Sync() error {
-	done := f.card.flush()
+	done := f.disk.flush()
 	err := f.File.Sync()
 	time.Sleep(time.Until(done))
 	return err

@@ -9,10 +9,10 @@ import (
 	"cistern/segstore/vfs"
 )
 
-func TestSlowCardDelays(t *testing.T) {
+func TestSlowDiskDelays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		card := NewSlowCard(NewPowerCut())
-		f, err := card.Create("f")
+		disk := NewSlowDisk(NewPowerCut())
+		f, err := disk.Create("f")
 		wantErr(t, "create", err, nil)
 		for _, test := range []struct {
 			name string
@@ -24,7 +24,7 @@ func TestSlowCardDelays(t *testing.T) {
 			{"two bytes in two pages", write(f, vfs.PageSize-1, 2), 400 * time.Microsecond},
 			{"64 KiB", write(f, 0, 64<<10), 1800 * time.Microsecond},
 			{"sync", f.Sync, 4 * time.Millisecond},
-			{"sync directory", func() error { return card.SyncDir(".") }, 4 * time.Millisecond},
+			{"sync directory", func() error { return disk.SyncDir(".") }, 4 * time.Millisecond},
 			{"read", func() error { _, err := f.ReadAt(make([]byte, 10), 0); return err }, 0},
 		} {
 			start := time.Now()
@@ -37,13 +37,13 @@ func TestSlowCardDelays(t *testing.T) {
 }
 
 // Ten concurrent writes take as long as ten sequential ones.
-func TestSlowCardSerialisesWrites(t *testing.T) {
+func TestSlowDiskSerializesWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		card := NewSlowCard(NewPowerCut())
+		disk := NewSlowDisk(NewPowerCut())
 		start := time.Now()
 		var all sync.WaitGroup
 		for i := range 10 {
-			f, err := card.Create(string(rune('a' + i)))
+			f, err := disk.Create(string(rune('a' + i)))
 			wantErr(t, "create", err, nil)
 			all.Go(func() {
 				wantErr(t, "write", write(f, 0, 1)(), nil)

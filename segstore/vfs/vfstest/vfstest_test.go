@@ -22,7 +22,7 @@ func TestFileSystemsBehaveLikeOS(t *testing.T) {
 		},
 		"Faulty without rules": func(t *testing.T) (vfs.FS, string) { return NewFaulty(NewPowerCut()), "." },
 		"SlowDisk without delays": func(t *testing.T) (vfs.FS, string) {
-			return &SlowCard{FS: NewPowerCut()}, "."
+			return &SlowDisk{FS: NewPowerCut()}, "."
 		},
 	}
 	for name, make := range systems {
