@@ -53,9 +53,9 @@ func TestAccessOnSite(t *testing.T) {
 		t.Cleanup(func() { c.Disconnect(0) })
 		return c
 	}
-	awaitEnd := func(c paho.Client, why string) {
+	awaitEnd := func(c paho.Client, reason string) {
 		t.Helper()
-		await.True(t, func() bool { return !c.IsConnectionOpen() }, "the end of the connection: %s", why)
+		await.True(t, func() bool { return !c.IsConnectionOpen() }, "the end of the connection: %s", reason)
 	}
 	device := connect(0, "adam")
 	await.True(t, func() bool { o, _ := b.sessions.IDOwner("plc"); return o.User == "adam" }, "the id's owner at the other gateway")
@@ -86,7 +86,7 @@ func TestAccessOnSite(t *testing.T) {
 		t.Fatal(err)
 	}
 	awaitEnd(device, "its user was removed")
-	if !a.users.Account("eve").IsRemoved || !slices.ContainsFunc(a.Status().MQTT.Problems, func(p problem.Problem) bool { return p.Kind == problem.AccessEnded }) {
+	if !a.users.Account("eve").Removed || !slices.ContainsFunc(a.Status().MQTT.Problems, func(p problem.Problem) bool { return p.Kind == problem.AccessRevoked }) {
 		t.Errorf("got %+v and the problems %+v, want a removed user", a.users.Account("eve"), a.Status().MQTT.Problems)
 	}
 }

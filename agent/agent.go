@@ -42,21 +42,21 @@ import (
 
 // Agent runs one gateway. It runs once.
 type Agent struct {
-	config         config.Config
-	settingsFolder *siteconfig.Folder // nil in tests
-	version        string
-	log            *slog.Logger
-	recent         *bundle.Log // the latest lines of log
-	incidents      *incident.Recorder
-	started        time.Time
-	clock          *clock.Clock
-	today          func() time.Time // for the uplink's hours; nil except in tests
-	health         *warn.Health
-	metrics        *metrics.Set
-	logins         certs.Logins
-	board          *board.Board
-	poweroff       func(context.Context) error // switches the computer off; nil if the gateway may not
-	heartbeat      process.Heartbeat
+	config      config.Config
+	settingsDir *siteconfig.Dir // nil in tests
+	version     string
+	log         *slog.Logger
+	recent      *bundle.Log // the latest lines of log
+	incidents   *incident.Recorder
+	started     time.Time
+	clock       *clock.Clock
+	today       func() time.Time // for the uplink's hours; nil except in tests
+	health      *warn.Health
+	metrics     *metrics.Set
+	logins      certs.Logins
+	board       *board.Board
+	poweroff    func(context.Context) error // switches the computer off; nil if the gateway may not
+	heartbeat   process.Heartbeat
 
 	// The parts, in the order in which open makes them.
 	store        *segstore.Store
@@ -69,19 +69,19 @@ type Agent struct {
 	budget       *ingest.Budget      // nil without a write budget
 	ingest       *ingest.Accumulator // for the streams of the site
 	ownIngest    *ingest.Accumulator // for streams that only this gateway has
-	refused      *refusedLog
+	rejected     *rejectedLog
 	audit        *audit.Log
 	auditedFiles *audit.FileWatch
 	tables       tables
 	retained     *retained.Index
 	caughtUp     chan struct{}     // see runRetained
-	settings     *rollout.Settings // nil without settingsFolder
+	settings     *rollout.Settings // nil without settingsDir
 	updates      *rollout.Updates  // nil if the gateway does not run from the Debian package
 	userStore    *users.Store
 	users        *users.Verifier      // of MQTT and Kafka clients
 	acls         map[string]*acl.File // by path, see config.MQTT.ACLFiles
 	kafka        kafkaServer
-	outbox       *uplink.Outbox
+	upstream     *uplink.Upstream
 	downlink     *downlink.Downlink
 	reporter     *health.Reporter
 	status       *admin.Server
@@ -106,7 +106,7 @@ func New(c config.Config, version string, log *slog.Logger) *Agent {
 
 // uplinkName returns the uplink's addresses for the log.
 func (a *Agent) uplinkName() string {
-	if a.outbox.Drain == nil {
+	if a.upstream.Drain == nil {
 		return "none: buffering"
 	}
 	return strings.Join(a.config.Uplink.Addresses(), " ")
@@ -125,8 +125,8 @@ var ErrInUse = errors.New("another gateway uses this data folder")
 // newInstanceID returns the ID of this data folder on this computer. Copies of a card share the store ID, and run on other
 // hardware or in another folder.
 func (a *Agent) newInstanceID() string {
-	folder, _ := filepath.Abs(a.config.Gateway.Data) // "" without a working directory
-	return health.ShortID(fmt.Sprintf("%x %s %s", a.store.ID(), board.HardwareID("/"), folder))
+	dir, _ := filepath.Abs(a.config.Gateway.Data) // "" without a working directory
+	return health.ShortID(fmt.Sprintf("%x %s %s", a.store.ID(), board.HardwareID("/"), dir))
 }
 
 // origin implements message.Origin. Copies of a card share the store ID, but have other names.

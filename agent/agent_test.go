@@ -223,7 +223,7 @@ func TestAgentFeedsManager(t *testing.T) {
 	a := newAgent(t, "")
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan error, 1)
-	go func() { done <- Run(ctx, a.config, new(siteconfig.Folder), "test", a.log) }()
+	go func() { done <- Run(ctx, a.config, new(siteconfig.Dir), "test", a.log) }()
 	await := func(want string) {
 		for {
 			switch state := next(); state {
@@ -253,15 +253,15 @@ func (a *Agent) awaitMQTT(t *testing.T) string {
 	return a.mqttAddresses()
 }
 
-// newCentre returns a Kafka cluster with the topic mqtt, which runs until the end of the test.
-func newCentre(t *testing.T, partitions int32, options ...kfake.Opt) *kfake.Cluster {
+// newUpstream returns a Kafka cluster with the topic mqtt, which runs until the end of the test.
+func newUpstream(t *testing.T, partitions int32, options ...kfake.Opt) *kfake.Cluster {
 	t.Helper()
-	centre, err := kfake.NewCluster(append(options, kfake.NumBrokers(1), kfake.SeedTopics(partitions, "mqtt"))...)
+	upstream, err := kfake.NewCluster(append(options, kfake.NumBrokers(1), kfake.SeedTopics(partitions, "mqtt"))...)
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(centre.Close)
-	return centre
+	t.Cleanup(upstream.Close)
+	return upstream
 }
 
 // newClient returns a Kafka client that knows one broker, and is closed at the end of the test.

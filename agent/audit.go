@@ -44,7 +44,7 @@ func (a *Agent) appendAudit(ctx context.Context, value []byte) error {
 		if err := a.site.MakeTable(ctx, c); err != nil {
 			return err
 		}
-		if err := a.outbox.AddStream(c.Name); err != nil {
+		if err := a.upstream.AddStream(c.Name); err != nil {
 			return err
 		}
 	}

@@ -17,14 +17,14 @@ const offRetry = 10 * time.Second
 
 // stopReasons are the events of the board that keep a gateway stopped.
 type stopReasons struct {
-	noPower   bool
-	isHeldOff bool // by the button
+	noPower bool
+	heldOff bool // by the button
 }
 
-func (r *stopReasons) any() bool { return r.noPower || r.isHeldOff }
+func (r *stopReasons) any() bool { return r.noPower || r.heldOff }
 
 func (r *stopReasons) String() string {
-	if r.isHeldOff {
+	if r.heldOff {
 		return "the button was held; hold it again to start"
 	}
 	return "power failure"
@@ -39,7 +39,7 @@ func (r *stopReasons) update(e board.Event, log *slog.Logger) {
 	case board.PowerBack:
 		r.noPower = false
 	case board.ButtonHeld:
-		r.isHeldOff = !r.isHeldOff
+		r.heldOff = !r.heldOff
 	}
 }
 
@@ -83,7 +83,7 @@ func (a *Agent) awaitRestart(ctx context.Context, reasons *stopReasons) error {
 		switch {
 		case a.poweroff == nil:
 			return nil
-		case reasons.isHeldOff:
+		case reasons.heldOff:
 			return time.After(0)
 		}
 		return time.After(a.config.Board.PowerFail.OffAfter)

@@ -300,12 +300,12 @@ led = { name = "nonexistent" }
 `)
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	go func() { ended <- Run(ctx, a.config, new(siteconfig.Folder), "test", slog.New(slog.DiscardHandler)) }()
+	go func() { ended <- Run(ctx, a.config, new(siteconfig.Dir), "test", slog.New(slog.DiscardHandler)) }()
 	g := &boardGateway{T: t, Agent: a}
 	var detail string
 	await.True(t, func() bool {
 		for _, w := range g.awaitReady().Health {
-			if w.Code == api.BoardPart {
+			if w.Code == api.BoardHardwareFailed {
 				detail = w.Detail
 			}
 		}

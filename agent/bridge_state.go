@@ -21,7 +21,7 @@ const stateInterval = 250 * time.Millisecond
 type stateTopic struct {
 	topic string
 	// state reports whether the broker is connected, and whether this gateway is the one of its site that connects.
-	state func() (isUp, isOurs bool)
+	state func() (up, isOurs bool)
 	// from is the URL of the uplink if the message must not be sent to it, or "".
 	from string
 }
@@ -38,7 +38,7 @@ func (a *Agent) connectionStates() map[string]func() string {
 	}
 	if topic := a.config.Uplink.MQTT.LocalStateTopic; isSysState(topic) {
 		states[topic] = func() string {
-			return stateOf(a.outbox.UplinkState() == status.UplinkUp || a.site.HasPeerWithUplink())
+			return stateOf(a.upstream.UplinkState() == status.UplinkUp || a.site.HasPeerWithUplink())
 		}
 	}
 	return states
@@ -53,8 +53,8 @@ func (r *reader) state() string {
 	return stateOf(s.Status().Connected)
 }
 
-func stateOf(isUp bool) string {
-	if isUp {
+func stateOf(up bool) string {
+	if up {
 		return client.StateUp
 	}
 	return client.StateDown
@@ -67,8 +67,8 @@ func (a *Agent) publishState(ctx context.Context, s stateTopic) {
 	}
 	published := ""
 	for {
-		isUp, isOurs := s.state()
-		state := stateOf(isUp && ctx.Err() == nil)
+		up, isOurs := s.state()
+		state := stateOf(up && ctx.Err() == nil)
 		if !isOurs {
 			published = "" // another gateway changes it now
 		} else if state != published && a.storeState(s, state) {

@@ -114,8 +114,8 @@ func startBridge(t *testing.T, a *Agent) (address string, stop func()) {
 }
 
 func (a *Agent) isBridged() bool {
-	isSubscribing := slices.ContainsFunc(a.sourceStatus(), func(s api.Source) bool { return len(s.Subscriptions) == 0 })
-	return a.outbox.UplinkState() == status.UplinkUp && !isSubscribing
+	subscribing := slices.ContainsFunc(a.sourceStatus(), func(s api.Source) bool { return len(s.Subscriptions) == 0 })
+	return a.upstream.UplinkState() == status.UplinkUp && !subscribing
 }
 
 // storedIn returns the records of a stream as "TOPIC=PAYLOAD", followed by " snapshot" for those with that header.
@@ -127,7 +127,7 @@ func (a *Agent) storedIn(t *testing.T, stream string) (all []string) {
 		await.NoError(t, err)
 		one, _, err := batch.Next(raw)
 		await.NoError(t, err)
-		for r, err := range batch.Records(one, batch.DecodedBytesMax) {
+		for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
 			await.NoError(t, err)
 			text := fmt.Sprintf("%s=%s", record.TopicOf(&r), r.Value)
 			if slices.ContainsFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == record.HeaderSnapshot }) {
@@ -185,7 +185,7 @@ func TestBridgeRules(t *testing.T) {
 					t.Errorf("%s is in the drained stream", record)
 				}
 			}
-			if a.outbox.Poster() != nil {
+			if a.upstream.Poster() != nil {
 				t.Error("the gateway sends reports")
 			}
 		})
@@ -331,7 +331,7 @@ func TestBridgeOnSite(t *testing.T) {
 		c.Internal.RebalanceAfter = await.Limit
 	})
 	devices := []*peer{connectPeer(t, gateways[0].awaitMQTT(t), "down"), connectPeer(t, gateways[1].awaitMQTT(t), "down")}
-	isStandby := func(a *Agent) bool { return a.outbox.UplinkState() == status.UplinkStandby }
+	isStandby := func(a *Agent) bool { return a.upstream.UplinkState() == status.UplinkStandby }
 	await.True(t, func() bool {
 		return slices.ContainsFunc(gateways[:], (*Agent).isBridged) && slices.ContainsFunc(gateways[:], isStandby)
 	}, "one gateway with the bridge, and one on standby")

@@ -18,7 +18,7 @@ const (
 
 // chooseWriteBudget returns the bytes that may be written in a day, 0 for no limit, and the reason for the status.
 // configured is daily_write_budget, and disk has the data folder.
-func chooseWriteBudget(configured int64, disk hardware.Disk) (daily int64, why string) {
+func chooseWriteBudget(configured int64, disk hardware.Disk) (daily int64, reason string) {
 	switch {
 	case configured != config.BudgetAuto:
 		return configured, "set by daily_write_budget"

@@ -15,7 +15,7 @@ func TestWriteBudgetDependsOnTheDisk(t *testing.T) {
 		configured int64
 		disk       hardware.Disk
 		wantMB     int64
-		why        string
+		reason     string
 	}{
 		{auto, card, 8219, "mmcblk0 (30G) lasts 8 years"},
 		{auto, hardware.Disk{Device: "mmcblk1", Kind: hardware.EMMC, Bytes: 8e9}, 2054, "mmcblk1"},
@@ -25,8 +25,8 @@ func TestWriteBudgetDependsOnTheDisk(t *testing.T) {
 		{5e9, ssd, 5000, "daily_write_budget"},
 		{0, card, 0, "daily_write_budget"},
 	} {
-		if daily, why := chooseWriteBudget(test.configured, test.disk); daily/1e6 != test.wantMB || !strings.Contains(why, test.why) {
-			t.Errorf("%d on %q: got %d bytes, %q; want %d MB, %q", test.configured, test.disk.Device, daily, why, test.wantMB, test.why)
+		if daily, reason := chooseWriteBudget(test.configured, test.disk); daily/1e6 != test.wantMB || !strings.Contains(reason, test.reason) {
+			t.Errorf("%d on %q: got %d bytes, %q; want %d MB, %q", test.configured, test.disk.Device, daily, reason, test.wantMB, test.reason)
 		}
 	}
 }

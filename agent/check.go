@@ -51,7 +51,7 @@ func Check(c config.Config) (warnings []string, err error) {
 	if warning := health.ZoneWarning(&c.Uplink); warning != "" {
 		warnings = append(warnings, warning)
 	}
-	warnings = slices.Concat(warnings, site.FloatingWarnings(&c), exposedFiles(&c))
+	warnings = slices.Concat(warnings, site.VIPWarnings(&c), exposedFiles(&c))
 	if ignored := c.Ignored(); len(ignored) > 0 {
 		warnings = append(warnings, api.OptionsIgnored.Warning().Title+": "+strings.Join(ignored, ", "))
 	}
@@ -81,7 +81,7 @@ func Check(c config.Config) (warnings []string, err error) {
 	if c.IsSite() {
 		_, keyErr = sitekey.Load(c.Site.KeyFile)
 	}
-	return warnings, errors.Join(routesErr, sourcesErr, a.newOutbox().CheckUplink(), keyErr)
+	return warnings, errors.Join(routesErr, sourcesErr, a.newUpstream().CheckUplink(), keyErr)
 }
 
 // TryUpstream connects to the upstream of a configuration, which must have one, and reports what works there: see package
@@ -90,10 +90,10 @@ func TryUpstream(ctx context.Context, c config.Config) (preflight.Report, error)
 	a := New(c, "", slog.New(slog.DiscardHandler))
 	a.instanceID = fmt.Sprintf("%08x", rand.Uint32()) // for the default MQTT client id, as long as a real one
 	hasSite := func(store *segstore.Store) bool {
-		has, err := (&site.Folder{Store: store}).HasSite()
+		has, err := (&site.Dir{Store: store}).HasSite()
 		return has || err != nil
 	}
-	return a.newOutbox().TryUpstream(ctx, hasSite)
+	return a.newUpstream().TryUpstream(ctx, hasSite)
 }
 
 // exposedFiles returns warnings for secret files in [mqtt] and [kafka] that other users of this computer can read. These are
@@ -124,15 +124,15 @@ func exposed(file, danger string, uid int) string {
 	if err != nil || !sys.IsExposed(info) {
 		return ""
 	}
-	cure := sys.ProtectCommand(file)
+	hint := sys.ProtectCommand(file)
 	fileOwner, _ := privdrop.Of(file)
-	folderOwner, _ := privdrop.Of(filepath.Dir(file))
-	isGateways := fileOwner == uid || folderOwner == uid || sys.SameFile(filepath.Dir(file), config.PackageFolder)
+	dirOwner, _ := privdrop.Of(filepath.Dir(file))
+	isGateways := fileOwner == uid || dirOwner == uid || sys.SameFile(filepath.Dir(file), config.PackageDir)
 	if uid != 0 && !isGateways {
-		cure = fmt.Sprintf("it belongs to another user, so give the gateway a copy (sudo install -m 600 -o %d %s COPY) and name that in the configuration", uid, sys.ShellQuote(file))
+		hint = fmt.Sprintf("it belongs to another user, so give the gateway a copy (sudo install -m 600 -o %d %s COPY) and name that in the configuration", uid, sys.ShellQuote(file))
 	}
 	who := strings.Replace(sys.ExposedTo(info), "others", "other users of this computer", 1)
-	return fmt.Sprintf("%s: %s can read it, and %s: %s", file, who, danger, cure)
+	return fmt.Sprintf("%s: %s can read it, and %s: %s", file, who, danger, hint)
 }
 
 // CheckStart checks whether the gateway can start on this computer: whether it can open the data folder, and listen on its
@@ -160,17 +160,17 @@ func (a *Agent) checkStore() (running bool, err error) {
 	}
 	defer a.store.Close()
 	if !a.config.IsSite() {
-		if err := a.dataFolder().PrepareAlone(); err != nil {
+		if err := a.dataDir().PrepareAlone(); err != nil {
 			return running, err
 		}
 	}
-	least := config.SegmentsMin*a.config.Internal.SegmentBytes - a.store.Stats().TotalBytes
+	least := config.MinSegments*a.config.Internal.SegmentBytes - a.store.Stats().TotalBytes
 	free, err := vfs.OS.Free(a.config.Gateway.Data)
 	if err != nil || free >= least {
 		return running, err
 	}
 	return running, &config.StartError{Key: "data in [gateway]", Err: fmt.Errorf("%s has %s free; the journal needs %s at least", a.config.Gateway.Data, human.Bytes(free), human.Bytes(least)),
-		Cure: "make room there, or name a folder on another disk"}
+		Hint: "make room there, or name a folder on another disk"}
 }
 
 // CheckOwner returns an error for each secret file that the owner of the data folder can't read. The gateway runs as
@@ -201,7 +201,7 @@ func (a *Agent) checkSocket() error {
 		return err
 	}
 	if _, err := os.Stat(filepath.Dir(a.config.Status.Socket)); err != nil {
-		return &config.StartError{Key: "socket in [status]", Err: err, Cure: "make that folder, or leave socket out"}
+		return &config.StartError{Key: "socket in [status]", Err: err, Hint: "make that folder, or leave socket out"}
 	}
 	return nil
 }

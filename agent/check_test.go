@@ -144,16 +144,16 @@ func TestRunWithoutListener(t *testing.T) {
 	}
 }
 
-// TestExposedFileCure: the cure is a chmod if the file belongs to the gateway's user. Otherwise the gateway could not read
+// TestExposedFileHint: the cure is a chmod if the file belongs to the gateway's user. Otherwise the gateway could not read
 // the file after a chmod, so the cure is a copy.
-func TestExposedFileCure(t *testing.T) {
+func TestExposedFileHint(t *testing.T) {
 	users := filepath.Join(t.TempDir(), "users")
 	if err := os.WriteFile(users, nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	for uid, cure := range map[int]string{os.Getuid(): "chmod 600 " + users, os.Getuid() + 1: "give the gateway a copy"} {
-		if got := exposed(users, "try", uid); !strings.Contains(got, cure) {
-			t.Errorf("gateway as user %d: got %q, want %q", uid, got, cure)
+	for uid, hint := range map[int]string{os.Getuid(): "chmod 600 " + users, os.Getuid() + 1: "give the gateway a copy"} {
+		if got := exposed(users, "try", uid); !strings.Contains(got, hint) {
+			t.Errorf("gateway as user %d: got %q, want %q", uid, got, hint)
 		}
 	}
 }

@@ -59,7 +59,7 @@ func (c *clockGateway) startAgent() {
 		}
 		return c.at
 	}
-	a.clock = clock.New(clock.Source{Now: now, IsSynced: c.synced.Load, Uptime: func() time.Duration { return time.Hour }, Boot: c.boot})
+	a.clock = clock.New(clock.Source{Now: now, Synced: c.synced.Load, Uptime: func() time.Duration { return time.Hour }, Boot: c.boot})
 	c.agent, c.stop = a, run(c.t, a)
 }
 
@@ -110,8 +110,8 @@ func TestTimesAreCorrected(t *testing.T) {
 			await.True(t, func() bool { return b.agent.clock.IsTrusted() }, "the clock to be trusted")
 			b.publish(before, after)
 
-			cluster := newCentre(t, 1, kfake.Ports(port))
-			b.agent.outbox.Drain.RetryNow()
+			cluster := newUpstream(t, 1, kfake.Ports(port))
+			b.agent.upstream.Drain.RetryNow()
 			var records []*kgo.Record
 			for _, r := range consume(t, cluster.ListenAddrs()[0], before+after) {
 				if string(r.Value) != fmt.Sprint(len(records)) {

@@ -74,16 +74,16 @@ func isOnVolume(dir, mounts string) bool {
 // InMemory is vfs.InMemory. Tests replace it, since their folders are in memory if /tmp is.
 var InMemory = vfs.InMemory
 
-// checkDataFolder refuses to start a service whose data folder a power cut would delete. A gateway that was
+// checkDataDir refuses to start a service whose data folder a power cut would delete. A gateway that was
 // started by hand may be a trial, so it gets a warning for as long as it runs.
-func (a *Agent) checkDataFolder() error {
+func (a *Agent) checkDataDir() error {
 	data := a.config.Gateway.Data
 	kind := InMemory(data)
 	if kind == "" {
 		return nil
 	}
 	if process.IsService() {
-		return &config.StartError{Key: "data in [gateway]", Err: fmt.Errorf("%s is in memory, on %s: a power cut would delete confirmed records", data, kind), Cure: api.DataInMemory.Warning().Advice}
+		return &config.StartError{Key: "data in [gateway]", Err: fmt.Errorf("%s is in memory, on %s: a power cut would delete confirmed records", data, kind), Hint: api.DataInMemory.Warning().Advice}
 	}
 	a.health.Set(api.DataInMemory, "%s is on %s", data, kind)
 	return nil

@@ -32,7 +32,7 @@ func (a *Agent) dismiss(ctx context.Context, r api.DismissRequest) (api.DismissR
 		if reply.Err != nil {
 			response.Missed = append(response.Missed, fmt.Sprintf("%s (%v)", reply.Gateway, reply.Err))
 		}
-		for _, w := range reply.Answer.Warnings {
+		for _, w := range reply.Response.Warnings {
 			if !slices.ContainsFunc(response.Warnings, func(known api.ActiveWarning) bool { return known.Code == w.Code }) {
 				response.Warnings = append(response.Warnings, w)
 			}
@@ -53,5 +53,5 @@ func (a *Agent) dismissHere(_ context.Context, r api.DismissRequest) (response a
 	for _, w := range response.Warnings {
 		a.log.Warn("an operator has dismissed a warning", "code", string(w.Code), "detail", w.Detail)
 	}
-	return response, errors.Join(a.store.DismissLosses(), a.outbox.Dismiss(), a.reporter.DismissIncidents())
+	return response, errors.Join(a.store.DismissLosses(), a.upstream.Dismiss(), a.reporter.DismissIncidents())
 }

@@ -18,17 +18,17 @@ import (
 // gateways have read.
 func (a *Agent) openDownlink() (err error) {
 	c := downlink.Config{
-		Site: a.config.Gateway.Site, Allows: a.config.Downlink.Allows, IsShared: a.config.Downlink.IsShared(), MayRead: a.outbox.MayReadCommands,
+		Site: a.config.Gateway.Site, Allows: a.config.Downlink.Allows, Shared: a.config.Downlink.IsShared(), MayRead: a.upstream.MayReadCommands,
 		Store: a.store, Logs: a.findLog, Partitions: a.partitionsOfTopic, Leader: a.site.Replicas, Records: a.ingest,
-		Table:    a.openTable(table.Config{Name: downlink.TableName, BytesMax: downlink.TableBytes}),
+		Table:    a.openTable(table.Config{Name: downlink.TableName, MaxBytes: downlink.TableBytes}),
 		PinBytes: min(a.store.Stats().MaxBytes/pinShare, maxPinBytes),
-		Now:      a.timeAndSource, ClockMark: a.clock.Mark, Answer: a.answer, Logger: a.log,
+		Now:      a.timeAndSource, ClockMark: a.clock.Mark, Response: a.respond, Logger: a.log,
 	}
 	c.AskTime = func() { a.reporter.Reports.SendSoon() } // the response to a report has the time
 	if a.hasPeers() {
 		c.Gateway = a.config.Gateway.Name
 	}
-	if c.Source, err = a.outbox.CommandSource(); err != nil {
+	if c.Source, err = a.upstream.CommandSource(); err != nil {
 		return err
 	}
 	a.downlink = downlink.New(c)
@@ -64,7 +64,7 @@ func (a *Agent) partitionsOfTopic(topic string) []metadata.PartitionID {
 // clock that is a little ahead of it is the better estimate.
 func (a *Agent) timeAndSource() (time.Time, downlink.TimeSource) {
 	now := time.Now()
-	upstream, ok := a.outbox.CentreTime()
+	upstream, ok := a.upstream.UpstreamTime()
 	ahead := now.Round(0).Sub(upstream)
 	switch isPlausible := a.clock.IsTrusted() && ahead >= 0 && ahead < time.Minute; {
 	case ok && isPlausible:
@@ -80,13 +80,13 @@ func (a *Agent) timeAndSource() (time.Time, downlink.TimeSource) {
 }
 
 // reliableTime returns the time, and whether this gateway knows it.
-func (a *Agent) reliableTime() (now time.Time, isKnown bool) {
+func (a *Agent) reliableTime() (now time.Time, known bool) {
 	now, source := a.timeAndSource()
 	return now, source != downlink.NoTime
 }
 
-// answer implements downlink.Config.Answer.
-func (a *Agent) answer(ctx context.Context, topic string, payload []byte) ([]byte, error) {
+// respond implements downlink.Config.Response.
+func (a *Agent) respond(ctx context.Context, topic string, payload []byte) ([]byte, error) {
 	if topic != downlink.RequestPrefix+siteconfig.OrderTopic || a.settings == nil {
 		return nil, errors.New("the gateway knows no such request")
 	}
@@ -103,8 +103,8 @@ func (a *Agent) documents(ctx context.Context) []*api.Document {
 	all := []*api.Document{a.reporter.Status()}
 	others := all[0].Site.Names(func(m *api.Member) bool { return !m.Self && m.State == api.MemberAlive })
 	for _, reply := range api.Ask(a.site, others, func(c *api.Client) (*api.Document, error) { return c.Status(ctx) }) {
-		if reply.Err == nil && reply.Answer != nil {
-			all = append(all, reply.Answer)
+		if reply.Err == nil && reply.Response != nil {
+			all = append(all, reply.Response)
 		}
 	}
 	return all

@@ -49,7 +49,7 @@ type sender struct {
 }
 
 func newSender(t *testing.T, partitions int32, opts ...kfake.Opt) *sender {
-	upstream := newCentre(t, 1, append(opts, kfake.SeedTopics(partitions, commandsTopic), kfake.SeedTopics(1, receiptsTopic))...)
+	upstream := newUpstream(t, 1, append(opts, kfake.SeedTopics(partitions, commandsTopic), kfake.SeedTopics(1, receiptsTopic))...)
 	s := &sender{t: t, upstream: upstream, address: upstream.ListenAddrs()[0], receipts: map[string][]string{}}
 	s.client = newClient(t, s.address, kgo.ConsumeTopics(receiptsTopic), kgo.FetchMaxWait(100*time.Millisecond))
 	return s
@@ -78,7 +78,7 @@ func (s *sender) startWithUsers() *Agent {
 func (a *Agent) awaitReading(t *testing.T) {
 	t.Helper()
 	a.awaitMQTT(t)
-	await.True(t, func() bool { return a.downlink.Status().IsReading }, "the gateway to read commands")
+	await.True(t, func() bool { return a.downlink.Status().Reading }, "the gateway to read commands")
 }
 
 func (a *Agent) awaitCounts(t *testing.T, want status.Counts) {
@@ -135,9 +135,9 @@ func (s *sender) expect(id, want string) {
 // final waits for the final receipt of a command.
 func (s *sender) final(id string) string {
 	s.t.Helper()
-	isFinal := func(receipt string) bool { return receipt != "pending" }
-	s.readUntil(id, func() bool { return slices.ContainsFunc(s.receipts[id], isFinal) })
-	return s.receipts[id][slices.IndexFunc(s.receipts[id], isFinal)]
+	final := func(receipt string) bool { return receipt != "pending" }
+	s.readUntil(id, func() bool { return slices.ContainsFunc(s.receipts[id], final) })
+	return s.receipts[id][slices.IndexFunc(s.receipts[id], final)]
 }
 
 func (s *sender) readUntil(id string, done func() bool) {
@@ -165,7 +165,7 @@ type press struct {
 // pressOptions are the parts of a CONNECT, and the subscription. The password is the user's name.
 type pressOptions struct {
 	id, user, filter string // no SUBSCRIBE without a filter
-	qos0, isClean    bool
+	qos0, clean      bool
 	qos2             bool
 	receiveMaximum   uint32
 }
@@ -181,11 +181,11 @@ func connectPress(t *testing.T, a *Agent, o pressOptions) *press {
 	conn, err := net.Dial("tcp", a.awaitMQTT(t))
 	await.NoError(t, err)
 	await.NoError(t, conn.SetDeadline(time.Now().Add(await.Limit)))
-	p := &press{t: t, rawClient: &rawClient{id: o.id, conn: conn, in: packet.NewReader(conn, packet.RemainingLengthMax, nil)}}
+	p := &press{t: t, rawClient: &rawClient{id: o.id, conn: conn, in: packet.NewReader(conn, packet.MaxRemainingLength, nil)}}
 	t.Cleanup(p.close)
-	connect := packet.Connect{Version: packet.V5, CleanStart: o.isClean, ClientID: []byte(o.id),
+	connect := packet.Connect{Version: packet.V5, CleanStart: o.clean, ClientID: []byte(o.id),
 		HasUserName: o.user != "", UserName: []byte(o.user), HasPassword: o.user != "", Password: []byte(o.user)}
-	if !o.isClean {
+	if !o.clean {
 		connect.Properties.SetNumber(packet.SessionExpiryInterval, 3600)
 	}
 	if o.receiveMaximum > 0 {
@@ -278,10 +278,10 @@ func (p *press) off() {
 	p.close()
 }
 
-// runWithClock runs a gateway whose clock is trusted if isSynced is true.
-func runWithClock(t *testing.T, c config.Config, isSynced *atomic.Bool) (a *Agent, stop func()) {
+// runWithClock runs a gateway whose clock is trusted if synced is true.
+func runWithClock(t *testing.T, c config.Config, synced *atomic.Bool) (a *Agent, stop func()) {
 	a = New(c, "test", testLog(t))
-	a.clock = clock.New(clock.Source{Now: time.Now, IsSynced: isSynced.Load, Uptime: func() time.Duration { return time.Hour }, Boot: bootName(1)})
+	a.clock = clock.New(clock.Source{Now: time.Now, Synced: synced.Load, Uptime: func() time.Duration { return time.Hour }, Boot: bootName(1)})
 	return a, run(t, a)
 }
 
@@ -405,13 +405,13 @@ func TestAddressees(t *testing.T) {
 		}
 		return connectPress(t, a, o)
 	}
-	logger := device(pressOptions{id: "logger", user: "display", filter: "#", isClean: true})
+	logger := device(pressOptions{id: "logger", user: "display", filter: "#", clean: true})
 	device(pressOptions{id: "asleep", filter: "asleep/set"}).off()
-	device(pressOptions{id: "gone", filter: "gone/set", isClean: true}).off()
+	device(pressOptions{id: "gone", filter: "gone/set", clean: true}).off()
 	device(pressOptions{id: "lazy", filter: "lazy/set", qos0: true}).off()
 	device(pressOptions{id: "renewed", filter: "renewed/set"}).off()
-	quitter := device(pressOptions{id: "quitter", filter: "quitter/set", isClean: true})
-	slow := device(pressOptions{id: "slow", filter: "slow/set", isClean: true, receiveMaximum: 1})
+	quitter := device(pressOptions{id: "quitter", filter: "quitter/set", clean: true})
+	slow := device(pressOptions{id: "slow", filter: "slow/set", clean: true, receiveMaximum: 1})
 
 	s.store("asleep/set", "asleep")
 	s.store("misspelled/set", "misspelled")
@@ -419,7 +419,7 @@ func TestAddressees(t *testing.T) {
 	s.store("gone/set", "no session", "cistern.device=gone")
 	s.store("lazy/set", "QoS 0 session")
 	s.store("renewed/set", "session was replaced")
-	device(pressOptions{id: "renewed", filter: "renewed/set", isClean: true})
+	device(pressOptions{id: "renewed", filter: "renewed/set", clean: true})
 	s.store("quitter/set", "left")
 	quitter.receive("left")
 	quitter.off()
@@ -438,7 +438,7 @@ func TestAddressees(t *testing.T) {
 
 	// A squatter without the permission has no effect, and a QoS 0 subscriber doesn't take the device's receipt.
 	device(pressOptions{id: "robot", user: "cam", filter: "cam/x"})
-	robot, debugger := device(pressOptions{id: "robot", filter: "robot/#"}), device(pressOptions{id: "debugger", filter: "asleep/set", qos0: true, isClean: true})
+	robot, debugger := device(pressOptions{id: "robot", filter: "robot/#"}), device(pressOptions{id: "debugger", filter: "asleep/set", qos0: true, clean: true})
 	s.store("robot/set", "wildcard, named", "cistern.device=robot")
 	robot.expect("wildcard, named")
 	s.expect("wildcard, named", "delivered robot plant")
@@ -551,9 +551,9 @@ func TestSecondUserOfAClientID(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
 	a := s.startWithUsers()
-	connect := func(id, user string, isClean bool) *press {
+	connect := func(id, user string, clean bool) *press {
 		t.Helper()
-		return connectPress(t, a, pressOptions{id: id, user: user, filter: id + "/set", isClean: isClean})
+		return connectPress(t, a, pressOptions{id: id, user: user, filter: id + "/set", clean: clean})
 	}
 	const unproven = "the client that has responded may not be the device, since user "
 
@@ -571,7 +571,7 @@ func TestSecondUserOfAClientID(t *testing.T) {
 	late.expect("to the topic", "to the device")
 
 	connect("asleep", "plant", false).off()
-	connectPress(t, a, pressOptions{id: "third", user: "cam", isClean: true}).off() // the owner, who may not read the commands
+	connectPress(t, a, pressOptions{id: "third", user: "cam", clean: true}).off() // the owner, who may not read the commands
 	connect("third", "plant", false).off()
 	for _, id := range []string{"asleep", "third"} {
 		forger := connect(id, "display", true)
@@ -692,7 +692,7 @@ func (a *Agent) awaitUpstreamTime(t *testing.T) {
 	t.Helper()
 	a.awaitReading(t)
 	a.reporter.Reports.SendSoon()
-	await.True(t, func() bool { _, ok := a.outbox.CentreTime(); return ok }, "the upstream's time")
+	await.True(t, func() bool { _, ok := a.upstream.UpstreamTime(); return ok }, "the upstream's time")
 }
 
 // reportTime makes the upstream report its time in its responses to reports, ahead of the real one.
@@ -721,8 +721,8 @@ func TestCommandsWaitForTheTime(t *testing.T) {
 	s.store("press/set", "run")
 	stop()
 
-	isSynced := new(atomic.Bool)
-	a, _ = runWithClock(t, a.config, isSynced)
+	synced := new(atomic.Bool)
+	a, _ = runWithClock(t, a.config, synced)
 	door, press := newPress(t, a, "door", "door/state"), newPress(t, a, "press", "")
 	a.awaitWarning(t, api.CommandsAwaitTime)
 	door.say("door/state", "other topics go on", false)
@@ -730,7 +730,7 @@ func TestCommandsWaitForTheTime(t *testing.T) {
 	door.say("press/set", "stop", false)
 	press.expect("stop")
 	s.expect("run", "rejected it was held up, and a newer message")
-	isSynced.Store(true)
+	synced.Store(true)
 	a.clock.Check()
 	door.expect("open")
 	s.send(newCommand("press/set", "next"))
@@ -783,7 +783,7 @@ func TestDeliveredCommandDoesNotComeAgain(t *testing.T) {
 // A site that can't prove that a command is new holds it back, whatever has happened to its disk and to its consumer group.
 func TestOldCommandsAreHeldBack(t *testing.T) {
 	t.Parallel()
-	for name, test := range map[string]struct{ isRestored, hasGroup bool }{
+	for name, test := range map[string]struct{ restored, hasGroup bool }{
 		"new disk": {false, true}, "new disk, group expired": {false, false}, "restored": {true, true}, "restored, group expired": {true, false},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -796,7 +796,7 @@ func TestOldCommandsAreHeldBack(t *testing.T) {
 			s.store("c/set", "retained in the image", "mqtt.retain=1")
 			stop()
 			c := copyCard(t, a.config)
-			if !test.isRestored {
+			if !test.restored {
 				c = newAgent(t, s.toml()).config
 			}
 
@@ -831,7 +831,7 @@ func TestOldCommandsAreHeldBack(t *testing.T) {
 			p.expect("new")
 			s.expect("new", "delivered")
 			a.awaitWarning(t, api.CommandsHeldBack)
-			if test.isRestored && test.hasGroup {
+			if test.restored && test.hasGroup {
 				s.expect("pending in the image", "unknown the site's disk is an old image")
 			}
 			if got := s.receipts["done"]; slices.ContainsFunc(got, func(r string) bool { return strings.HasPrefix(r, "expired") || strings.HasPrefix(r, "rejected") }) {
@@ -918,15 +918,15 @@ func TestCommandsOnASite(t *testing.T) {
 	for i, c := range siteOfTwo(t) {
 		c.Gateway.Site, c.Uplink, c.Downlink, c.Status.Report = with.Gateway.Site, with.Uplink, with.Downlink, 0
 		c.Streams = append(c.Streams, with.Streams[1:]...)
-		isSynced := new(atomic.Bool)
-		isSynced.Store(i == 0)
-		gateways[i], _ = runWithClock(t, c, isSynced)
+		synced := new(atomic.Bool)
+		synced.Store(i == 0)
+		gateways[i], _ = runWithClock(t, c, synced)
 	}
 	electFirst(t, gateways[0])
 	t.Cleanup(func() { gateways[0].removeG1(t) })
 	for i, g := range gateways {
 		p := connectPress(t, g, pressOptions{id: fmt.Sprint("p", i), filter: "all/set", qos2: true})
-		await.True(t, func() bool { return gateways[0].downlink.Status().IsReading || gateways[1].downlink.Status().IsReading }, "a gateway to read commands")
+		await.True(t, func() bool { return gateways[0].downlink.Status().Reading || gateways[1].downlink.Status().Reading }, "a gateway to read commands")
 		s.send(newCommand("all/set", p.id, "mqtt.qos=2", "cistern.device="+p.id))
 		p.expect(p.id)
 		s.expect(p.id, "delivered "+p.id)

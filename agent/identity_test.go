@@ -30,10 +30,10 @@ func copyCard(t *testing.T, c config.Config) config.Config {
 // replaces nor deletes its report.
 func TestEachGatewayHasOneKey(t *testing.T) {
 	t.Parallel()
-	centre := newCentre(t, 1)
-	reader := readReports(t, centre)
+	upstream := newUpstream(t, 1)
+	reader := readReports(t, upstream)
 	reader.hasIDs = true
-	toml := fmt.Sprintf("[gateway]\nname = 'pi'\n[uplink]\nkafka.brokers = [%q]", centre.ListenAddrs()[0])
+	toml := fmt.Sprintf("[gateway]\nname = 'pi'\n[uplink]\nkafka.brokers = [%q]", upstream.ListenAddrs()[0])
 	runOnce := func(c config.Config) (key string) {
 		t.Helper()
 		c.Status.Report = 50 * time.Millisecond
@@ -61,19 +61,19 @@ func TestEachGatewayHasOneKey(t *testing.T) {
 }
 
 // At a central MQTT broker, gateways of the same name have client ids and retained reports of their own.
-func TestNamesakesAtMQTTCentre(t *testing.T) {
+func TestNamesakesAtMQTTUpstream(t *testing.T) {
 	t.Parallel()
 	broker := mosquittotest.Start(t, "").Address
-	centre, topics := observe(t, broker), make(chan string, 100)
-	centre.wait(centre.client.Subscribe("cistern.status/default/+", 1, func(_ paho.Client, m paho.Message) { topics <- m.Topic() }))
+	upstream, topics := observe(t, broker), make(chan string, 100)
+	upstream.wait(upstream.client.Subscribe("cistern.status/default/+", 1, func(_ paho.Client, m paho.Message) { topics <- m.Topic() }))
 	ids, seen := map[string]bool{}, map[string]bool{}
 	for range 2 {
 		a := newAgent(t, fmt.Sprintf("[gateway]\nname = 'pi'\n[internal]\nramp_up = false\n[uplink]\nmqtt.url = 'mqtt://%s'", broker))
 		a.config.Status.Report = 200 * time.Millisecond
 		run(t, a)
 		observe(t, a.awaitMQTT(t)).publish("x")
-		centre.expect("x")
-		ids[a.outbox.ClientID()] = true
+		upstream.expect("x")
+		ids[a.upstream.ClientID()] = true
 	}
 	for len(seen) < 2 {
 		seen[await.Value(t, topics, "reports under two topics")] = true

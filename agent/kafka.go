@@ -29,19 +29,19 @@ func (a *Agent) openKafka() error {
 	groups.MayReadMore = func(user, other string) bool { return a.kafka.Server.MayReadMore(user, other) }
 	a.kafka.groups = group.New(groups)
 	c := broker.Config{
-		Listener: a.config.Kafka, Site: a.config.Gateway.Site, Floating: a.config.Site.Floating().Addr(),
+		Listener: a.config.Kafka, Site: a.config.Gateway.Site, VIP: a.config.Site.VIP().Addr(),
 		Image: a.site.Image, Leader: a.site.Forward, Producers: a.site.Replicas.Producers,
 		Self:   func() metadata.NodeID { self, _ := a.site.Replicas.Self(); return self },
 		Logs:   func(p metadata.PartitionID) (broker.Log, error) { return a.site.Logs.Open(p) },
 		Shaper: rebatch.New(rebatch.Config{BootAt: a.bootTimes.BootAt, Logger: a.log}),
 		Groups: a.kafka.groups, Offsets: offsets,
-		CreateStream: a.createStream, Folder: a.config.Gateway.Data, Size: a.sizeOf,
+		CreateStream: a.createStream, Dir: a.config.Gateway.Data, Size: a.sizeOf,
 		Logger: a.log,
 	}
 	if a.hasPeers() {
 		c.Dial = a.site.Port.Dial
 	} else {
-		c.IsIdle = a.store.IsIdle
+		c.Idle = a.store.IsIdle
 	}
 	if a.config.KafkaHasUsers() {
 		c.Auth = a.users

@@ -31,7 +31,7 @@ type groupMember struct {
 	assigned   []int32
 	generation int32 // of the last assignment
 	changes    int   // revocations and assignments, empty ones included
-	isCut      bool
+	cut        bool
 	conns      []net.Conn
 }
 
@@ -65,7 +65,7 @@ func joinGroup(t *testing.T, a *Agent, options ...kgo.Opt) *groupMember {
 func (m *groupMember) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.isCut {
+	if m.cut {
 		return nil, net.ErrClosed
 	}
 	nc, err := (&net.Dialer{}).DialContext(ctx, network, address)
@@ -78,7 +78,7 @@ func (m *groupMember) dial(ctx context.Context, network, address string) (net.Co
 // crash ends all connections without leaving the group.
 func (m *groupMember) crash() {
 	m.mu.Lock()
-	m.isCut = true
+	m.cut = true
 	for _, nc := range m.conns {
 		nc.Close()
 	}

@@ -89,9 +89,9 @@ func TestKafkaTopicsOfSiteAreSpread(t *testing.T) {
 	}
 }
 
-// TestKafkaTopicHasTenure: a new stream begins its tenure without an uplink too. Otherwise an image of the running card would
+// TestKafkaTopicHasSession: a new stream begins its tenure without an uplink too. Otherwise an image of the running card would
 // send its records with another producer id, and the centre would store them twice.
-func TestKafkaTopicHasTenure(t *testing.T) {
+func TestKafkaTopicHasSession(t *testing.T) {
 	t.Parallel()
 	a, _ := runWithKafka(t)
 	if _, err := adminClient(t, a).CreateTopic(await.Context(t), 2, 1, nil, "orders"); err != nil {
@@ -162,12 +162,12 @@ func TestKafkaCommitUnknown(t *testing.T) {
 	commit.AddOffset("mqtt", 0, 3, -1)
 	commit.AddOffset("mqtt", 7, 3, -1)
 	commit.AddOffset("unknown", 0, 3, -1)
-	answer, err := client.CommitOffsets(ctx, "group", commit)
+	response, err := client.CommitOffsets(ctx, "group", commit)
 	if err != nil {
 		t.Fatal(err)
 	}
-	answer.Each(func(r kadm.OffsetResponse) {
-		if isKnown := r.Topic == "mqtt" && r.Partition == 0; isKnown != (r.Err == nil) || !isKnown && !errors.Is(r.Err, kerr.UnknownTopicOrPartition) {
+	response.Each(func(r kadm.OffsetResponse) {
+		if known := r.Topic == "mqtt" && r.Partition == 0; known != (r.Err == nil) || !known && !errors.Is(r.Err, kerr.UnknownTopicOrPartition) {
 			t.Errorf("%s/%d: %v", r.Topic, r.Partition, r.Err)
 		}
 	})

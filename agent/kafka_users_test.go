@@ -107,7 +107,7 @@ func TestKafkaGroupOwner(t *testing.T) {
 		await.True(t, func() bool { return errors.Is(commit("eve", 9), kerr.GroupAuthorizationFailed) }, "a refusal of another user at %s", coordinator)
 	}
 	join := &kmsg.JoinGroupRequest{Group: "name for later"}
-	if answer, err := join.RequestWith(ctx, as("writer")); err != nil || answer.ErrorCode != kerr.GroupAuthorizationFailed.Code {
-		t.Errorf("a user who may read no stream makes a group: %+v, %v", answer, err)
+	if response, err := join.RequestWith(ctx, as("writer")); err != nil || response.ErrorCode != kerr.GroupAuthorizationFailed.Code {
+		t.Errorf("a user who may read no stream makes a group: %+v, %v", response, err)
 	}
 }

@@ -17,9 +17,9 @@ import (
 func TestKafkaSameView(t *testing.T) {
 	t.Parallel()
 	const partitions, rounds = 3, 20
-	centre := newCentre(t, partitions)
+	upstream := newUpstream(t, partitions)
 	a := newAgent(t, fmt.Sprintf("[[stream]]\nname = 'mqtt'\npartitions = %d\n[uplink.kafka]\nbrokers = [%q]\n[kafka]\nlisten = '127.0.0.1:%d'",
-		partitions, centre.ListenAddrs()[0], porttest.Number(t)))
+		partitions, upstream.ListenAddrs()[0], porttest.Number(t)))
 	run(t, a)
 	ctx := await.Context(t)
 	producer := clientOf(t, a, kgo.DefaultProduceTopic("mqtt"))
@@ -36,10 +36,10 @@ func TestKafkaSameView(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	onSite, atCentre := readView(t, a.config.Kafka.Address, 2*rounds), readView(t, centre.ListenAddrs()[0], 2*rounds)
+	onSite, atUpstream := readView(t, a.config.Kafka.Address, 2*rounds), readView(t, upstream.ListenAddrs()[0], 2*rounds)
 	for partition := range int32(partitions) {
-		if !slices.Equal(onSite[partition], atCentre[partition]) {
-			t.Errorf("partition %d\non site:   %q\nat centre: %q", partition, onSite[partition], atCentre[partition])
+		if !slices.Equal(onSite[partition], atUpstream[partition]) {
+			t.Errorf("partition %d\non site:   %q\nat centre: %q", partition, onSite[partition], atUpstream[partition])
 		}
 	}
 }

@@ -29,7 +29,7 @@ func noise(bytes int) []byte {
 }
 
 // newPicture returns a payload for a packet of nearly the largest size.
-func newPicture() string { return string(noise(mqtt.PacketBytesMax - 100)) }
+func newPicture() string { return string(noise(mqtt.MaxPacketBytes - 100)) }
 
 func (o *observer) expect(want string) {
 	o.t.Helper()
@@ -53,7 +53,7 @@ func TestPictures(t *testing.T) {
 	if p := a.Status().MQTT.Problems; len(p) != 1 || !strings.Contains(p[0].Reason, "route the topic to a stream with drain = false") {
 		t.Errorf("got problems %+v, want the cure for the picture in a stream that drains", p)
 	}
-	if log := a.store.Log(refusedPartition); log.EndOffset() != 1 || log.Bytes() > 10_000 {
+	if log := a.store.Log(rejectedPartition); log.EndOffset() != 1 || log.Bytes() > 10_000 {
 		t.Errorf("%d refused messages take %d bytes, want the first part of one", log.EndOffset(), log.Bytes())
 	}
 	camera.client.Disconnect(0)
@@ -79,20 +79,20 @@ func TestPicturesOnSite(t *testing.T) {
 			o.expect(picture)
 		}
 	}
-	const cure = "g1 has segments of 2.0M: its [storage] needs max_bytes of 48MiB"
+	const hint = "g1 has segments of 2.0M: its [storage] needs max_bytes of 48MiB"
 	if err := g.site.Gossip.UpdateMeta(func(m *gossip.Meta) { m.SegmentBytes = 2 << 20 }); err != nil {
 		t.Fatal(err)
 	}
-	await.True(t, func() bool { return strings.Contains(fmt.Sprint(g.g0.site.CheckLarge(len(picture))), cure) }, "g0 to say: %s", cure)
+	await.True(t, func() bool { return strings.Contains(fmt.Sprint(g.g0.site.CheckLarge(len(picture))), hint) }, "g0 to say: %s", hint)
 	err := g.g0.ingest.Append(t.Context(), metadata.PartitionID{Stream: "mqtt"}, &batch.Record{Value: []byte(picture)}, nil, 0)
 	if !errors.Is(err, ingest.ErrTooLarge) {
-		t.Errorf("%s: got %v, want %v", cure, err, ingest.ErrTooLarge)
+		t.Errorf("%s: got %v, want %v", hint, err, ingest.ErrTooLarge)
 	}
 }
 
 // Each record that ingest takes fits a segment. The smallest segments take those of streams that drain.
 func TestLargestRecordFitsSegment(t *testing.T) {
-	for segment, size := range map[string]int{"2MiB": 1 << 20, "3MiB": 2 << 20, "4MiB": metadata.LargeBatchBytesMax} {
+	for segment, size := range map[string]int{"2MiB": 1 << 20, "3MiB": 2 << 20, "4MiB": metadata.MaxLargeBatchBytes} {
 		a, p := open(t, localStream+"[internal]\nsegment_bytes = '"+segment+"'"), metadata.PartitionID{Stream: "local"}
 		value := noise(size)
 		a.append(t, p, batch.Record{Value: value[100:]})

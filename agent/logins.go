@@ -102,8 +102,8 @@ func (a *Agent) describeLogins(user string) *api.Logins {
 	}
 	hasUsers := c.MQTTHasUsers()
 	for _, x := range m.Listeners {
-		isLocalWithoutUsers := x.Loopback() && !hasUsers && x.Passwords != mqtt.RejectPasswords
-		add(x.Address, x.Anonymous || isLocalWithoutUsers, &x.Server)
+		localWithoutUsers := x.Loopback() && !hasUsers && x.Passwords != mqtt.RejectPasswords
+		add(x.Address, x.Anonymous || localWithoutUsers, &x.Server)
 		if x.Passwords != mqtt.RejectPasswords && !x.Loopback() && !x.NeedsCertificate() {
 			l.OnNetwork = true
 		}

@@ -115,16 +115,16 @@ func (a *Agent) hasWarning(code api.Code) bool {
 }
 
 // The uplink's broker is also a source. Both sides repeat a payload, and send the same one.
-func TestCentreIsAlsoSource(t *testing.T) {
+func TestUpstreamIsAlsoSource(t *testing.T) {
 	localhost := func(address string) string { return strings.Replace(address, "127.0.0.1", "localhost", 1) }
 	for name, c := range map[string]struct {
 		isV311, hasOtherPort bool
 		returned             int64
-		atCentre, onSite     string
+		atUpstream, onSite   string
 	}{
-		"MQTT 5":       {returned: 2, atCentre: "open x x x", onSite: "open x x x"},
-		"another port": {hasOtherPort: true, returned: 4, atCentre: "open open x x x x", onSite: "open x x x"},
-		"MQTT 3.1.1":   {isV311: true, atCentre: "open x x x", onSite: "open x x x x x"},
+		"MQTT 5":       {returned: 2, atUpstream: "open x x x", onSite: "open x x x"},
+		"another port": {hasOtherPort: true, returned: 4, atUpstream: "open open x x x x", onSite: "open x x x"},
+		"MQTT 3.1.1":   {isV311: true, atUpstream: "open x x x", onSite: "open x x x x x"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			broker := mosquittotest.Start(t, "").Address
@@ -134,15 +134,15 @@ func TestCentreIsAlsoSource(t *testing.T) {
 				source = broker
 			}
 			a, address := startReading(t, source, fmt.Sprintf("[internal]\nramp_up = false\n[uplink.mqtt]\nurl = 'mqtt://%s'", uplink))
-			centre, device := observe(t, broker), observe(t, address)
+			upstream, device := observe(t, broker), observe(t, address)
 			device.publish("x", "x")
-			centre.publish("open", "x")
+			upstream.publish("open", "x")
 			a.awaitSource(t, func(s *api.Source) bool {
 				return s.Returned == c.returned && s.Committed == int64(len(strings.Fields(c.onSite))-2)
 			})
 			device.publish("end")
-			if got := centre.until("end"); got != c.atCentre {
-				t.Errorf("at the centre: got %q, want %q", got, c.atCentre)
+			if got := upstream.until("end"); got != c.atUpstream {
+				t.Errorf("at the centre: got %q, want %q", got, c.atUpstream)
 			}
 			if got := device.until("end"); got != c.onSite {
 				t.Errorf("on site: got %q, want %q", got, c.onSite)
@@ -165,10 +165,10 @@ func TestBridgeBringsRecordsBack(t *testing.T) {
 	next()
 	broker.Restart()
 	await.True(t, func() bool { return a.Status().MQTT.Clients > 0 }, "the bridge")
-	centre, device := observe(t, broker.Address), observe(t, address)
+	upstream, device := observe(t, broker.Address), observe(t, address)
 	device.publish("x")
-	centre.until("x")
-	centre.publish("end")
+	upstream.until("x")
+	upstream.publish("end")
 	if got := device.until("end"); got != "x" {
 		t.Errorf("on site: got %q, want x once", got)
 	}

@@ -71,7 +71,7 @@ func TestDamagedJournal(t *testing.T) {
 	const records = 100
 	p := metadata.PartitionID{Stream: metadata.DefaultStream}
 	whole := newAgent(t, "")
-	whole.config.Internal.SegmentBytes = segstore.SegmentBytesMin
+	whole.config.Internal.SegmentBytes = segstore.MinSegmentBytes
 	stop := run(t, whole)
 	whole.awaitMQTT(t)
 	for range records {
@@ -87,13 +87,13 @@ func TestDamagedJournal(t *testing.T) {
 		{"first file removed", 16, func(files []string) error { return os.Remove(files[0]) }},
 		{"middle file removed", 16, func(files []string) error { return os.Remove(files[3]) }},
 		{"last file removed", 16, func(files []string) error { return os.Remove(files[len(files)-1]) }},
-		{"file cut in half", 8, func(files []string) error { return os.Truncate(files[3], segstore.SegmentBytesMin/2) }},
+		{"file cut in half", 8, func(files []string) error { return os.Truncate(files[3], segstore.MinSegmentBytes/2) }},
 		{"all files removed", records, func(files []string) error { return os.RemoveAll(filepath.Dir(files[0])) }},
 	} {
 		t.Run(damage.name, func(t *testing.T) {
-			cluster := newCentre(t, 1)
+			cluster := newUpstream(t, 1)
 			a := newAgent(t, fmt.Sprintf("[uplink.kafka]\nbrokers = ['%s']\ntopic = '{stream}'\n", cluster.ListenAddrs()[0]))
-			a.config.Internal.SegmentBytes = segstore.SegmentBytesMin
+			a.config.Internal.SegmentBytes = segstore.MinSegmentBytes
 			if err := os.CopyFS(a.config.Gateway.Data, os.DirFS(whole.config.Gateway.Data)); err != nil {
 				t.Fatal(err)
 			}

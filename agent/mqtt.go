@@ -29,20 +29,20 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 	m := &a.config.MQTT
 	c := mqtt.Config{
 		Listeners: slices.Clone(m.Listeners), ListenerAccess: map[string]auth.Access{}, Router: a.router, Limits: m.Limits,
-		Appender: a.ingest, Refused: a.refused, Logs: a.findLogWhenCaughtUp, Retained: a.retained, Shares: a.tables.shares, Version: a.version, Metrics: a.metrics, Logger: a.log,
+		Appender: a.ingest, Rejected: a.rejected, Logs: a.findLogWhenCaughtUp, Retained: a.retained, Shares: a.tables.shares, Version: a.version, Metrics: a.metrics, Logger: a.log,
 		Commands: a.downlink, Flash: a.flashShares, Origin: a.origin, LoopOf: a.loopOf, Revision: a.accessRevision, QueueQoS0: m.QueueQoS0,
 	}
 	c.Retain = a.retained.RetainUnstored
 	c.Connections = a.connectionStates()
 	c.MayBeFull = func() bool { return a.store.IsFull() || a.flashShares.IsLow() || a.site.IsAnyDiskLow() }
-	c.IsFull = func(p metadata.PartitionID) bool { return errors.Is(a.site.Forward.CheckWritable(p), ingest.ErrFull) }
+	c.Full = func(p metadata.PartitionID) bool { return errors.Is(a.site.Forward.CheckWritable(p), ingest.ErrFull) }
 	c.Limits.MemoryBytes = process.DeviceMemory()
 	if a.hasPeers() {
-		c.WasAway, c.IsAvailable = a.site.WasAway, a.site.IsAvailable
+		c.WasAway, c.Available = a.site.WasAway, a.site.IsAvailable
 		c.Relay = a.relay.Send
-		c.VirtualIP = a.config.Site.Floating().Addr()
-		c.TrackVirtual = func(client netip.AddrPort, port uint16, isOpen bool) {
-			a.site.Floating.Track(vip.Connection{Client: client, Port: port}, isOpen)
+		c.VirtualIP = a.config.Site.VIP().Addr()
+		c.TrackVirtual = func(client netip.AddrPort, port uint16, open bool) {
+			a.site.VIP.Track(vip.Connection{Client: client, Port: port}, open)
 		}
 	}
 	if a.config.MQTTHasUsers() {
@@ -105,7 +105,7 @@ func (a *Agent) newSessions(server **mqtt.Server) *session.Durable {
 	}
 	if a.hasPeers() {
 		c.Parked, c.MayPark = a.tables.parkedSessions, a.site.CanAckParked
-		c.IsAlive = func(gateway string) bool {
+		c.Alive = func(gateway string) bool {
 			m, ok := a.site.Image().Member(gateway)
 			return ok && !m.Fenced
 		}

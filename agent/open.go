@@ -50,9 +50,9 @@ func (a *Agent) openStore() error {
 	return nil
 }
 
-// dataFolder returns the data folder for package site. The journal is open.
-func (a *Agent) dataFolder() *site.Folder {
-	return &site.Folder{Config: &a.config, Store: a.store, Logger: a.log,
+// dataDir returns the data folder for package site. The journal is open.
+func (a *Agent) dataDir() *site.Dir {
+	return &site.Dir{Config: &a.config, Store: a.store, Logger: a.log,
 		SaveTables: func() error { return errors.Join(a.saveRetained(), users.Carry(a.store, a.config.Gateway.Data)) },
 		SaveCursors: func(before, image *metadata.Image) error {
 			return uplink.SaveCursors(a.store, a.config.Gateway.Name, before, image)
@@ -60,21 +60,21 @@ func (a *Agent) dataFolder() *site.Folder {
 }
 
 func (a *Agent) openSite() (err error) {
-	a.site, err = site.Open(site.Config{Folder: *a.dataFolder(), Version: a.version, Started: a.started, ProposeTimeout: proposeTimeout,
+	a.site, err = site.Open(site.Config{Dir: *a.dataDir(), Version: a.version, Started: a.started, ProposeTimeout: proposeTimeout,
 		OnChange: func(before, image *metadata.Image) {
-			a.outbox.Cursors.UpdateReleased(before, image)
+			a.upstream.Cursors.UpdateReleased(before, image)
 			a.noteKafkaListener(before, image)
 		},
 		OnEvacuated: a.disconnectDevices, IsDiskLow: a.flashShares.IsLow,
 		RejectsForSpace: func() bool { return a.flashShares.IsLow() && a.flashShares.IsFull() },
 		ListenerFault:   a.listenerFault,
 		Drain: func() site.DrainState {
-			return site.DrainState{Uplink: a.outbox.UplinkState(), Stopped: a.reporter.IsDrainStopped(), Quarantined: a.outbox.Quarantined()}
+			return site.DrainState{Uplink: a.upstream.UplinkState(), Stopped: a.reporter.IsDrainStopped(), DeadLettered: a.upstream.DeadLettered()}
 		},
 		Revision:      func() int64 { return a.settings.Revision() },
 		OnInvited:     a.auditInvited,
 		UnsignedUsers: func() (old, ignored []string) { return a.userStore.Unsigned() },
-		IsChanging:    func() bool { return a.settings.IsChanging() },
+		Changing:      func() bool { return a.settings.IsChanging() },
 	})
 	return err
 }
@@ -98,58 +98,58 @@ func (a *Agent) openIngest() error {
 	c := ingest.Config{Store: a.store, Budget: a.budget, CheckLarge: a.site.CheckLarge, Logger: a.log}
 	a.ownIngest = ingest.New(c)
 	c.Journal = a.site.Forward
-	a.ingest, a.refused = ingest.New(c), &refusedLog{store: a.store, records: a.ownIngest}
+	a.ingest, a.rejected = ingest.New(c), &rejectedLog{store: a.store, records: a.ownIngest}
 	return nil
 }
 
 func (a *Agent) openTrials() error {
-	g := rollout.Gateway{Config: &a.config, Health: a.health, Stream: a.stream, IsListening: func() bool { return a.mqtt.Load() != nil }, Logger: a.log,
+	g := rollout.Gateway{Config: &a.config, Health: a.health, Stream: a.stream, Listening: func() bool { return a.mqtt.Load() != nil }, Logger: a.log,
 		Now: a.reliableTime, Documents: a.documents, Audit: a.audit.Add}
 	g.RecentTopics = func(ctx context.Context) map[string]string { return a.tailSource().RecentTopics(ctx) }
 	if a.hasPeers() {
 		g.Site = a.site
 	}
-	if a.settingsFolder != nil {
-		a.settings = rollout.OpenSettings(g, a.settingsFolder, a.openTable)
+	if a.settingsDir != nil {
+		a.settings = rollout.OpenSettings(g, a.settingsDir, a.openTable)
 	}
 	a.updates = rollout.NewUpdates(g)
 	return nil
 }
 
 func (a *Agent) tailSource() *tail.Source {
-	return &tail.Source{Store: a.store, SiteStreams: a.siteStreams, Log: a.findLog, Quarantine: a.outbox.TailQuarantine}
+	return &tail.Source{Store: a.store, SiteStreams: a.siteStreams, Log: a.findLog, DLQ: a.upstream.TailDLQ}
 }
 
-// newOutbox returns the outbox of this gateway. It opens nothing yet.
-func (a *Agent) newOutbox() *uplink.Outbox {
+// newUpstream returns the outbox of this gateway. It opens nothing yet.
+func (a *Agent) newUpstream() *uplink.Upstream {
 	c := uplink.Config{File: &a.config, Store: a.store, Journal: a.storeConfig(), Stream: a.stream, BootAt: a.bootTimes.BootAt,
-		Origin: a.origin, Retained: committedRetained{a}, InstanceID: a.instanceID, Logins: &a.logins, Now: a.today, IsAlone: !a.hasPeers(), Logger: a.log}
+		Origin: a.origin, Retained: committedRetained{a}, InstanceID: a.instanceID, Logins: &a.logins, Now: a.today, Alone: !a.hasPeers(), Logger: a.log}
 	if s := a.site; s != nil {
 		c.Site, c.Replicas, c.Quorum = s, s.Replicas, s.Quorum
 	}
 	return uplink.New(c)
 }
 
-func (a *Agent) openOutbox() error {
-	a.outbox = a.newOutbox()
-	return a.outbox.Open()
+func (a *Agent) openUpstream() error {
+	a.upstream = a.newUpstream()
+	return a.upstream.Open()
 }
 
 func (a *Agent) openReporter() error {
 	c := health.Config{
 		File: &a.config, Version: a.version, InstanceID: a.instanceID, Started: a.started, Health: a.health, Metrics: a.metrics, Logger: a.log,
 		Clock: a.clock, Board: a.board, DataDisk: a.dataDisk, Store: a.store, Records: a.ownIngest, Flash: a.flashShares, Budget: a.budget,
-		Outbox: a.outbox, Poster: a.outbox.Poster(), Logins: &a.logins, Retained: a.retained, Kafka: a.kafka.Server, Settings: a.settings.Describe,
+		Upstream: a.upstream, Poster: a.upstream.Poster(), Logins: &a.logins, Retained: a.retained, Kafka: a.kafka.Server, Settings: a.settings.Describe,
 		Downlink: a.downlinkStatus, Incidents: a.incidents, OpenError: a.site.ReplicaError, AuditError: a.audit.Problem,
 		Servers: func() *health.Servers {
 			server := a.mqtt.Load()
 			if server == nil {
 				return nil
 			}
-			return &health.Servers{MQTT: server, Sessions: a.sessions, Login: a.status.Login, Sources: a.sourceStatus, RefusedKept: a.refused.count()}
+			return &health.Servers{MQTT: server, Sessions: a.sessions, Login: a.status.Login, Sources: a.sourceStatus, RejectedKept: a.rejected.count()}
 		},
 	}
-	c.WriteBudget, c.WriteBudgetWhy = chooseWriteBudget(a.config.Storage.DailyWriteBudget, a.dataDisk)
+	c.WriteBudget, c.WriteBudgetReason = chooseWriteBudget(a.config.Storage.DailyWriteBudget, a.dataDisk)
 	if a.hasPeers() {
 		c.Site = a.site
 	}
@@ -183,15 +183,15 @@ func (a *Agent) openStatus() error {
 		*tail.Source
 	}{a.reporter, a.tailSource()}
 	s.Transfer = struct {
-		*uplink.Outbox
+		*uplink.Upstream
 		*export.Destination
-	}{a.outbox, &export.Destination{Store: a.store, Records: a.ingest, Stream: a.stream, IsOnSite: a.hasPeers()}}
+	}{a.upstream, &export.Destination{Store: a.store, Records: a.ingest, Stream: a.stream, IsOnSite: a.hasPeers()}}
 
 	api.ForgetDevice.Handle(s, a.forgetDevice)
 	a.handleUsers(s)
 	api.Dismiss.Handle(s, a.dismiss)
 	api.DismissHere.Handle(s, a.dismissHere)
-	a.outbox.HandleOrders(s)
+	a.upstream.HandleOrders(s)
 	if a.hasPeers() {
 		a.site.HandleOrders(s)
 	}
@@ -217,8 +217,8 @@ func (a *Agent) otherGateway(name string) (*api.Client, error) {
 
 // backup carries out status.GetBackup.
 func (a *Agent) backup(context.Context, struct{}) (*api.Backup, error) {
-	if trial := a.settingsFolder.State().Trial; trial != nil {
+	if trial := a.settingsDir.State().Trial; trial != nil {
 		return nil, fmt.Errorf("revision %d of the site config is being rolled out: try again when it is committed or rolled back", trial.Revision)
 	}
-	return backup.New(&a.config.Gateway, a.settingsFolder.Layers(), a.userStore.List(true))
+	return backup.New(&a.config.Gateway, a.settingsDir.Layers(), a.userStore.List(true))
 }

@@ -181,7 +181,7 @@ func TestLocalControlWithFullDisk(t *testing.T) {
 	checkLocalControl(t, a, a)
 	await.True(t, func() bool {
 		fillDisk(t, a) // repacking may have made a little room
-		return a.hasWarning(api.DiskFullRefusing)
+		return a.hasWarning(api.DiskFull)
 	}, "the warning")
 	end()
 
@@ -197,7 +197,7 @@ func TestLocalControlWithFullDisk(t *testing.T) {
 func TestLocalControlWithFullDisksOnSite(t *testing.T) {
 	gateways := runTwo(t, func(_ int, c *config.Config) {
 		smallDisk(c)
-		c.Site.ReplicaLagMax = time.Second // a full follower has to leave the ISR before the leader can fill up
+		c.Site.MaxReplicaLag = time.Second // a full follower has to leave the ISR before the leader can fill up
 	})
 	gateways[0].awaitMQTT(t)
 	gateways[1].awaitMQTT(t)

@@ -55,8 +55,8 @@ func (a *Agent) wireSource(s *source.Source) {
 			server.PublishUnstored(p, r)
 		}
 	})
-	if m := &a.config.Uplink.MQTT; a.config.Uplink.Centre() == config.CentreMQTT {
-		s.SetUplink(source.Uplink{URL: m.URL, Prefix: m.Prefix, Topics: m.Rules(), Origin: a.origin, IsV311: a.outbox.IsV311})
+	if m := &a.config.Uplink.MQTT; a.config.Uplink.Upstream() == config.UpstreamMQTT {
+		s.SetUplink(source.Uplink{URL: m.URL, Prefix: m.Prefix, Topics: m.Rules(), Origin: a.origin, IsV311: a.upstream.IsV311})
 	}
 }
 
@@ -66,18 +66,18 @@ func (a *Agent) runBridge(ctx context.Context) {
 	var state sync.WaitGroup
 	defer state.Wait()
 	state.Go(func() {
-		a.publishState(ctx, stateTopic{topic: m.LocalStateTopic, from: m.URL, state: func() (isUp, isOurs bool) {
-			return a.outbox.UplinkState() == status.UplinkUp, a.outbox.HasBridgeID()
+		a.publishState(ctx, stateTopic{topic: m.LocalStateTopic, from: m.URL, state: func() (up, isOurs bool) {
+			return a.upstream.UplinkState() == status.UplinkUp, a.upstream.HasBridgeID()
 		}})
 	})
 	if len(m.Topics.Inbound()) == 0 {
-		a.outbox.StartBridge(nil)
+		a.upstream.StartBridge(nil)
 		return
 	}
 	s := source.NewShared(ctx, m.Inbound(), m.StaleFilters(), a.router(), a.ingest, a.log)
 	a.wireSource(s)
 	a.bridge.Store(s)
-	a.outbox.StartBridge(s)
+	a.upstream.StartBridge(s)
 	<-ctx.Done()
 	s.Wait()
 }
@@ -107,7 +107,7 @@ func (a *Agent) readBrokers(ctx context.Context) error {
 	for _, r := range a.readers {
 		group.Go(func() error { return a.site.WhileReader(reading, r.config.URL, r.read) })
 		group.Go(func() error {
-			a.publishState(reading, stateTopic{topic: r.config.LocalStateTopic, state: func() (isUp, isOurs bool) {
+			a.publishState(reading, stateTopic{topic: r.config.LocalStateTopic, state: func() (up, isOurs bool) {
 				return r.status().Connected, r.source.Load() != nil
 			}})
 			return nil
@@ -146,7 +146,7 @@ func (a *Agent) sourceStatus() []api.Source {
 	for _, r := range a.readers {
 		out = append(out, api.Source{SourceStatus: r.status(), Reader: a.site.Reader(r.config.URL)})
 	}
-	if s := a.bridge.Load(); s != nil && a.outbox.HasBridgeID() {
+	if s := a.bridge.Load(); s != nil && a.upstream.HasBridgeID() {
 		out = append(out, api.Source{SourceStatus: s.Status()})
 	}
 	return out

@@ -24,15 +24,15 @@ func TestRecordsThatEveryToolReads(t *testing.T) {
 		"[uplink]\nlinger = '10ms'":    "mqtt.topic cistern.site",
 		"[mqtt]\ntopic_header = false": "cistern.site",
 	} {
-		centre := newCentre(t, 1)
-		a := newAgent(t, fmt.Sprintf("%s\n[kafka]\nlisten = '127.0.0.1:%d'\n[uplink.kafka]\nbrokers = ['%s']", settings, porttest.Number(t), centre.ListenAddrs()[0]))
+		upstream := newUpstream(t, 1)
+		a := newAgent(t, fmt.Sprintf("%s\n[kafka]\nlisten = '127.0.0.1:%d'\n[uplink.kafka]\nbrokers = ['%s']", settings, porttest.Number(t), upstream.ListenAddrs()[0]))
 		end := run(t, a)
 		observe(t, a.awaitMQTT(t)).publish(reading, reading, reading)
 		onSite := clientOf(t, a, kgo.ConsumeTopics("mqtt")).PollFetches(await.Context(t)).Records()
 		if len(onSite) == 0 {
 			t.Fatal("no record on site")
 		}
-		for i, r := range append(onSite, consume(t, centre.ListenAddrs()[0], 3)...) {
+		for i, r := range append(onSite, consume(t, upstream.ListenAddrs()[0], 3)...) {
 			wantCodec := metadata.CodecGzip
 			if i < len(onSite) {
 				wantCodec = metadata.CodecNone // a small batch is stored uncompressed
@@ -52,7 +52,7 @@ func TestRecordsThatEveryToolReads(t *testing.T) {
 }
 
 // With an envelope, a reader of MQTT 3.1.1 gets the time of a reading that has waited.
-func TestEnvelopeAtMQTTCentre(t *testing.T) {
+func TestEnvelopeAtMQTTUpstream(t *testing.T) {
 	address := mosquittotest.Start(t, "allow_anonymous true").Address
 	reader := observe(t, address)
 	a := newAgent(t, fmt.Sprintf("[[stream]]\nname = 'mqtt'\n[uplink]\nenvelope = true\n[uplink.mqtt]\nurl = 'mqtt://%s'", address))
@@ -65,7 +65,7 @@ func TestEnvelopeAtMQTTCentre(t *testing.T) {
 
 // A record that is too old for somebody else's topic raises a warning, which outlasts a restart until it is dismissed.
 func TestReplacedTimestampWarning(t *testing.T) {
-	a := newAgent(t, fmt.Sprintf("[uplink.kafka]\nbrokers = ['%s']", newCentre(t, 1).ListenAddrs()[0]))
+	a := newAgent(t, fmt.Sprintf("[uplink.kafka]\nbrokers = ['%s']", newUpstream(t, 1).ListenAddrs()[0]))
 	stop := run(t, a)
 	a.awaitMQTT(t)
 	sendOld := func() {
@@ -78,8 +78,8 @@ func TestReplacedTimestampWarning(t *testing.T) {
 	a = New(a.config, "test", testLog(t))
 	run(t, a)
 	a.awaitMQTT(t)
-	if d := a.Status(); d.Summary.IsWell || d.Retimed.Streams["mqtt"] != 1 {
-		t.Errorf("after a restart: got %q with %+v, want a warning about 1 record", d.Summary.Text, d.Retimed)
+	if d := a.Status(); d.Summary.IsWell || d.Restamped.Streams["mqtt"] != 1 {
+		t.Errorf("after a restart: got %q with %+v, want a warning about 1 record", d.Summary.Text, d.Restamped)
 	}
 	_, err := a.dismiss(t.Context(), api.DismissRequest{})
 	await.NoError(t, err)

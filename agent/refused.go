@@ -13,9 +13,9 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// refusedLog stores messages of devices that no other stream can take, in metadata.RefusedStream. The stream belongs to
+// rejectedLog stores messages of devices that no other stream can take, in metadata.RejectedStream. The stream belongs to
 // this gateway, also on a site. It is made with its first record.
-type refusedLog struct {
+type rejectedLog struct {
 	store   *segstore.Store
 	records *ingest.Accumulator
 
@@ -23,29 +23,29 @@ type refusedLog struct {
 	isMade bool
 }
 
-// refusedBytes is the size above which the oldest segments of the stream are deleted.
-const refusedBytes = 1 << 20
+// rejectedBytes is the size above which the oldest segments of the stream are deleted.
+const rejectedBytes = 1 << 20
 
-var refusedPartition = metadata.PartitionID{Stream: metadata.RefusedStream}
+var rejectedPartition = metadata.PartitionID{Stream: metadata.RejectedStream}
 
 // Append implements mqtt.Appender.
-func (l *refusedLog) Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
+func (l *rejectedLog) Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
 	if err := l.make(); err != nil {
 		return err
 	}
 	return l.records.Append(ctx, p, r, c, seq)
 }
 
-func (l *refusedLog) make() error {
+func (l *rejectedLog) make() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.isMade {
 		return nil
 	}
-	c := metadata.DefaultStreamConfig(metadata.RefusedStream)
+	c := metadata.DefaultStreamConfig(metadata.RejectedStream)
 	c.Lane = metadata.Lanes[len(metadata.Lanes)-1] // its segments have no records that must stay
 	c.SiteOnly, c.WhenFull, c.DropUndrained = true, metadata.DropOldest, true
-	c.RetentionTime, c.RetentionBytes = 90*24*time.Hour, refusedBytes
+	c.RetentionTime, c.RetentionBytes = 90*24*time.Hour, rejectedBytes
 	err := l.store.PutStream(c)
 	switch {
 	case err == nil:
@@ -58,8 +58,8 @@ func (l *refusedLog) make() error {
 }
 
 // count returns the number of messages in the stream.
-func (l *refusedLog) count() int64 {
-	log := l.store.Log(refusedPartition)
+func (l *rejectedLog) count() int64 {
+	log := l.store.Log(rejectedPartition)
 	if log == nil {
 		return 0
 	}

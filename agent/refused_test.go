@@ -15,21 +15,21 @@ import (
 	"cistern/segstore/ingest/ingesttest"
 )
 
-// refuse appends a message to the stream of refused messages.
-func (a *Agent) refuse(t *testing.T, topic string, value []byte) {
+// reject appends a message to the stream of refused messages.
+func (a *Agent) reject(t *testing.T, topic string, value []byte) {
 	t.Helper()
 	r := batch.Record{Key: []byte(topic), Value: value, Headers: []batch.RecordHeader{{Key: "cistern.refused", Value: []byte("why")}, {Key: "mqtt.client", Value: []byte("press-7")}}}
-	if err := ingesttest.Append(t.Context(), a.refused, refusedPartition, r); err != nil {
+	if err := ingesttest.Append(t.Context(), a.rejected, rejectedPartition, r); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// TestRefusedMessages: a tail or an export has refused messages only if it names their stream. They are never drained.
-func TestRefusedMessages(t *testing.T) {
+// TestRejectedMessages: a tail or an export has refused messages only if it names their stream. They are never drained.
+func TestRejectedMessages(t *testing.T) {
 	a := open(t, "")
 	a.publish(t, 0, "a/x", "1")
 	for _, topic := range []string{"$aws/things", "a/+", ""} {
-		a.refuse(t, topic, []byte("2"))
+		a.reject(t, topic, []byte("2"))
 	}
 	for _, test := range []struct {
 		q    api.TailQuery
@@ -37,20 +37,20 @@ func TestRefusedMessages(t *testing.T) {
 	}{
 		{api.TailQuery{Filter: "#", Beginning: true}, []string{"0/0 a/x=1"}},
 		{api.TailQuery{Filter: "#", Beginning: true, Stream: "mqtt"}, []string{"0/0 a/x=1"}},
-		{api.TailQuery{Filter: "#", Beginning: true, Stream: metadata.RefusedStream}, []string{"0/0 $aws/things=2", "0/1 a/+=2", "0/2 =2"}},
-		{api.TailQuery{Filter: "$aws/#", Beginning: true, Stream: metadata.RefusedStream}, []string{"0/0 $aws/things=2"}},
+		{api.TailQuery{Filter: "#", Beginning: true, Stream: metadata.RejectedStream}, []string{"0/0 $aws/things=2", "0/1 a/+=2", "0/2 =2"}},
+		{api.TailQuery{Filter: "$aws/#", Beginning: true, Stream: metadata.RejectedStream}, []string{"0/0 $aws/things=2"}},
 	} {
 		if got := tailed(t, a, test.q); !slices.Equal(got, test.want) {
 			t.Errorf("%+v: got %q, want %q", test.q, got, test.want)
 		}
 	}
 	d := a.Status()
-	if n := a.refused.count(); n != 3 || d.BacklogTotal().Records != 1 || len(d.Streams) != 1 {
+	if n := a.rejected.count(); n != 3 || d.BacklogTotal().Records != 1 || len(d.Streams) != 1 {
 		t.Errorf("got %d refused messages and a backlog of %+v in %d streams, want 3 and 1 record in 1 stream", n, d.BacklogTotal(), len(d.Streams))
 	}
 	for _, from := range []int64{0, export.Undrained} {
 		records := int64(0)
-		err := a.outbox.Export(t.Context(), transfer.Query{Stream: metadata.RefusedStream, From: from}, func(p *transfer.Fragment) error {
+		err := a.upstream.Export(t.Context(), transfer.Query{Stream: metadata.RejectedStream, From: from}, func(p *transfer.Fragment) error {
 			records += p.Records
 			return nil
 		})
@@ -60,8 +60,8 @@ func TestRefusedMessages(t *testing.T) {
 	}
 }
 
-// TestRefusedMessagesAreBounded: the stream of refused messages stays small while other records are not drained.
-func TestRefusedMessagesAreBounded(t *testing.T) {
+// TestRejectedMessagesAreBounded: the stream of refused messages stays small while other records are not drained.
+func TestRejectedMessagesAreBounded(t *testing.T) {
 	a := open(t, "[internal]\nsegment_bytes = '2MiB'\n")
 	a.publish(t, 0, "a/x", "not drained")
 	ctx, stop := context.WithCancel(t.Context())
@@ -71,10 +71,10 @@ func TestRefusedMessagesAreBounded(t *testing.T) {
 	rng := rand.NewChaCha8([32]byte{})
 	for range 20 {
 		rng.Read(value)
-		a.refuse(t, "a/+", value)
+		a.reject(t, "a/+", value)
 	}
-	log := a.store.Log(refusedPartition)
-	await.True(t, func() bool { return log.Bytes() <= refusedBytes+2<<20 }, "the oldest refused messages to be deleted")
+	log := a.store.Log(rejectedPartition)
+	await.True(t, func() bool { return log.Bytes() <= rejectedBytes+2<<20 }, "the oldest refused messages to be deleted")
 	if got := tailed(t, a, api.TailQuery{Filter: "#", Beginning: true}); len(got) != 1 {
 		t.Errorf("other records: got %q, want 1", got)
 	}

@@ -40,7 +40,7 @@ func awaitDrained(t *testing.T, records int64, gateways ...*Agent) {
 	await.True(t, func() bool {
 		sum := int64(0)
 		for _, a := range gateways {
-			for _, p := range a.outbox.Drain.Status().Partitions {
+			for _, p := range a.upstream.Drain.Status().Partitions {
 				if p.Partition.Stream == "mqtt" {
 					sum += p.Cursor
 				}
@@ -61,7 +61,7 @@ func wantError(t *testing.T, err error, parts ...string) {
 
 // One command replays the partitions of all gateways, each to its target. Records differ from the originals only in one header.
 func TestReplayOnSite(t *testing.T) {
-	upstream := newCentre(t, 4)
+	upstream := newUpstream(t, 4)
 	broker := upstream.ListenAddrs()[0]
 	uplink := newAgent(t, fmt.Sprintf("[uplink.kafka]\nbrokers = ['%s']", broker)).config.Uplink
 	g1 := startSite(t, func(c *config.Config) { c.Uplink = uplink })
@@ -107,14 +107,14 @@ func TestReplayOnSite(t *testing.T) {
 	}
 
 	// A gateway that stops during a replay makes it incomplete.
-	_, err = g0.outbox.PauseDrain(t.Context(), api.PauseOrder{Partition: api.AllPartitions, On: true})
+	_, err = g0.upstream.PauseDrain(t.Context(), api.PauseOrder{Partition: api.AllPartitions, On: true})
 	await.NoError(t, err)
 	g0.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Timestamp: began.UnixMilli()})
 	ctx, interrupt := context.WithCancel(await.Context(t))
-	isStopped := false
+	stopped := false
 	err = api.NewClient(g0.status.Socket).Replay(ctx, api.ReplayRequest{}, func(p api.ReplayProgress) {
-		if got = p; !p.Searching && !isStopped {
-			isStopped = true
+		if got = p; !p.Searching && !stopped {
+			stopped = true
 			g1.stop()
 		}
 		if len(p.Problems) > 0 {
@@ -148,7 +148,7 @@ func TestReplayEndsAfterTakeover(t *testing.T) {
 
 	// The pause holds the replay until it has begun at both gateways.
 	pause := func(on bool) {
-		_, err := g0.outbox.PauseDrain(t.Context(), api.PauseOrder{Partition: api.AllPartitions, On: on})
+		_, err := g0.upstream.PauseDrain(t.Context(), api.PauseOrder{Partition: api.AllPartitions, On: on})
 		await.NoError(t, err)
 	}
 	pause(true)
@@ -183,7 +183,7 @@ func TestStreamWithoutTopic(t *testing.T) {
 	a.awaitMQTT(t)
 	a.append(t, metadata.PartitionID{Stream: "alarm"}, batch.Record{Timestamp: time.Now().UnixMilli()})
 	end()
-	broker := newCentre(t, 1).ListenAddrs()[0]
+	broker := newUpstream(t, 1).ListenAddrs()[0]
 	c := newAgent(t, fmt.Sprintf("[uplink.kafka]\nbrokers = ['%s']\ntopic = 'mqtt'", broker)).config
 	c.Gateway.Data = a.config.Gateway.Data
 	check := func(when string, want bool) {
@@ -215,14 +215,14 @@ func TestStreamWithoutTopic(t *testing.T) {
 	a = New(templated, "test", testLog(t))
 	end = run(t, a)
 	a.awaitMQTT(t)
-	await.True(t, func() bool { at, _ := a.outbox.Drain.Cursor(metadata.PartitionID{Stream: "alarm"}); return at == 1 }, "the record to be drained")
+	await.True(t, func() bool { at, _ := a.upstream.Drain.Cursor(metadata.PartitionID{Stream: "alarm"}); return at == 1 }, "the record to be drained")
 	end()
 	check("when the stream has a topic to keep", false)
 }
 
 // A range that retention has deleted in part is rejected before anything is sent, with the time from which on all is stored.
 func TestReplayOfDeletedRange(t *testing.T) {
-	broker := newCentre(t, 1).ListenAddrs()[0]
+	broker := newUpstream(t, 1).ListenAddrs()[0]
 	a := newAgent(t, fmt.Sprintf("[storage]\nmax_bytes = '8MiB'\n[[stream]]\nname = 'mqtt'\npartitions = 1\ncodec = 'none'\n[uplink.kafka]\nbrokers = ['%s']", broker))
 	run(t, a)
 	a.awaitMQTT(t)
@@ -304,7 +304,7 @@ func TestReplayThroughAnotherGateway(t *testing.T) {
 			for err == nil && len(rest) > 0 {
 				var one []byte
 				one, rest, err = batch.Next(rest)
-				for r := range batch.Records(one, batch.DecodedBytesMax) {
+				for r := range batch.Records(one, batch.MaxDecodedBytes) {
 					for _, h := range r.Headers {
 						if h.Key == record.HeaderReplayed {
 							marked = append(marked, fmt.Sprintf("%s %s %s", r.Key, r.Value, h.Value))

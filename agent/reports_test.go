@@ -37,9 +37,9 @@ func (r *reportReader) keyOf(recordKey string) string {
 	return key
 }
 
-func readReports(t *testing.T, centre *kfake.Cluster) *reportReader {
+func readReports(t *testing.T, upstream *kfake.Cluster) *reportReader {
 	t.Helper()
-	client := newClient(t, centre.ListenAddrs()[0], kgo.ConsumeTopics(metadata.StatusStream), kgo.FetchMaxWait(100*time.Millisecond),
+	client := newClient(t, upstream.ListenAddrs()[0], kgo.ConsumeTopics(metadata.StatusStream), kgo.FetchMaxWait(100*time.Millisecond),
 		kgo.MetadataMinAge(100*time.Millisecond), kgo.MetadataMaxAge(time.Second), kgo.UnknownTopicRetries(-1))
 	return &reportReader{t: t, client: client, latest: map[string]*api.Report{}, keys: map[string]string{}}
 }
@@ -74,12 +74,12 @@ func (r *reportReader) await(condition string, holds func(latest map[string]*api
 // Reports reach the centre before a backlog, also while the uplink's schedule lets no records pass, and when flash is full.
 // The last one says that the gateway stops.
 func TestReportsPassRecords(t *testing.T) {
-	centre := newCentre(t, 1)
-	a := newAgent(t, fmt.Sprintf("[gateway]\nname = 'g'\n[storage]\nmax_bytes = '16MiB'\n[uplink]\nschedule = ['00:00-00:01']\nkafka.brokers = [%q]", centre.ListenAddrs()[0]))
+	upstream := newUpstream(t, 1)
+	a := newAgent(t, fmt.Sprintf("[gateway]\nname = 'g'\n[storage]\nmax_bytes = '16MiB'\n[uplink]\nschedule = ['00:00-00:01']\nkafka.brokers = [%q]", upstream.ListenAddrs()[0]))
 	noon := time.Date(2026, 12, 1, 12, 0, 0, 0, time.Local)
 	a.today = func() time.Time { return noon }
 	end := run(t, a)
-	reader := readReports(t, centre)
+	reader := readReports(t, upstream)
 	reader.await("first report", func(latest map[string]*api.Report) bool { return latest["default/g"] != nil })
 	stored := int64(0)
 	for value := make([]byte, 500_000); ; stored++ {
@@ -92,7 +92,7 @@ func TestReportsPassRecords(t *testing.T) {
 	a.reporter.Poll()
 	reader.await("report with the backlog", func(latest map[string]*api.Report) bool {
 		r := latest["default/g"]
-		return r.Backlog.Records == stored && slices.ContainsFunc(r.Warnings, func(w api.ActiveWarning) bool { return w.Code == api.DiskFullRefusing })
+		return r.Backlog.Records == stored && slices.ContainsFunc(r.Warnings, func(w api.ActiveWarning) bool { return w.Code == api.DiskFull })
 	})
 	if got := reader.latest["default/g"].NextSeconds; got != 60 {
 		t.Errorf("the next report is announced within %d s, want 60", got)
@@ -104,9 +104,9 @@ func TestReportsPassRecords(t *testing.T) {
 // A gateway with an uplink also sends the reports of others of its site without one. When a gateway is removed from the
 // site, its report is removed at the centre. The view of each gateway has the state of both.
 func TestReportsOfSite(t *testing.T) {
-	centre := newCentre(t, 1)
+	upstream := newUpstream(t, 1)
 	configs := siteOfTwo(t)
-	configs[0].Uplink.Kafka.Brokers = centre.ListenAddrs()
+	configs[0].Uplink.Kafka.Brokers = upstream.ListenAddrs()
 	configs[0].Status.Report, configs[1].Status.Report = 100*time.Millisecond, 100*time.Millisecond
 	g0 := New(configs[0], "test", testLog(t))
 	run(t, g0)
@@ -114,7 +114,7 @@ func TestReportsOfSite(t *testing.T) {
 	g1.runWith(configs[1])
 	g1.g0 = electFirst(t, g0)
 	g1.awaitRegistration(0, 2)
-	reader := readReports(t, centre)
+	reader := readReports(t, upstream)
 	reader.await("reports of both gateways", func(latest map[string]*api.Report) bool {
 		return latest["default/g0"] != nil && latest["default/g1"] != nil && latest["default/g1"].Leads == 2
 	})

@@ -70,8 +70,8 @@ func (r committedRetained) Topics(p metadata.PartitionID) ([]string, error) {
 func (a *Agent) retainedOnSite(topic string) (m *record.Message, isInBacklog bool) {
 	m, _ = committedRetained{a}.Get(topic) // in doubt, the source stores the broker's value
 	if m != nil {
-		return m, a.outbox.IsInBacklog(m)
+		return m, a.upstream.IsInBacklog(m)
 	}
 	router := a.router()
-	return nil, router != nil && a.outbox.HasBacklog(router.PartitionOf(topic))
+	return nil, router != nil && a.upstream.HasBacklog(router.PartitionOf(topic))
 }

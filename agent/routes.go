@@ -50,7 +50,7 @@ func (a *Agent) routes() []record.Route {
 	for _, r := range a.config.MQTT.Routes {
 		r.HasKafkaProducers = hasKafka
 		stream := a.stream(r.Stream)
-		r.Acks, r.IsLocal, r.OmitsTopic = stream.Acks, !stream.Drains(), !a.config.MQTT.TopicHeader
+		r.Acks, r.Local, r.OmitsTopic = stream.Acks, !stream.Drains(), !a.config.MQTT.TopicHeader
 		if a.hasPeers() {
 			r.Partitions = a.site.PartitionsHere(r.Stream)
 		}
@@ -65,8 +65,8 @@ func (a *Agent) routes() []record.Route {
 		return routes
 	}
 	for _, c := range a.site.Streams() {
-		isRouted := slices.ContainsFunc(routes, func(r record.Route) bool { return r.Stream == c.Name })
-		if !isRouted && !metadata.IsReserved(c.Name) && c.Name != metadata.ReceiptsStream {
+		routed := slices.ContainsFunc(routes, func(r record.Route) bool { return r.Stream == c.Name })
+		if !routed && !metadata.IsReserved(c.Name) && c.Name != metadata.ReceiptsStream {
 			routes = append(routes, record.Route{Filter: "#", Stream: c.Name, Acks: c.Acks})
 		}
 	}
@@ -86,8 +86,8 @@ func hasKafkaListener(image *metadata.Image) bool {
 // noteKafkaListener makes the devices reconnect when the site gets its first Kafka listener. Their subscriptions then read all
 // partitions: see record.Route.HasKafkaProducers.
 func (a *Agent) noteKafkaListener(before, image *metadata.Image) {
-	isFirst := hasKafkaListener(image) && !hasKafkaListener(before)
-	if isFirst && a.config.Kafka.Address == "" {
+	first := hasKafkaListener(image) && !hasKafkaListener(before)
+	if first && a.config.Kafka.Address == "" {
 		a.disconnectDevices()
 	}
 }

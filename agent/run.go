@@ -21,20 +21,20 @@ import (
 //
 // After process.ErrRestart it executes the program again in the same process, so that the service manager keeps watching it.
 // Faults of the board are only warnings.
-func Run(ctx context.Context, c config.Config, folder *siteconfig.Folder, version string, log *slog.Logger) error {
+func Run(ctx context.Context, c config.Config, dir *siteconfig.Dir, version string, log *slog.Logger) error {
 	a := New(c, version, log)
-	if err := a.checkDataFolder(); err != nil {
+	if err := a.checkDataDir(); err != nil {
 		return err
 	}
-	a.settingsFolder = folder
+	a.settingsDir = dir
 	a.board = board.Open(c.Board) // before any other file; see board.Open
 	stopHeartbeat := a.heartbeat.Start(a.log)
 	err := listen.Guard(&a.config, func() error { return a.runWithBoard(ctx) }) // it calls a.run
 	stopHeartbeat()
 	a.board.Close()
-	if trial := folder.State().Trial; err != nil && trial != nil && !errors.Is(err, process.ErrRestart) && ctx.Err() == nil {
+	if trial := dir.State().Trial; err != nil && trial != nil && !errors.Is(err, process.ErrRestart) && ctx.Err() == nil {
 		log.Error("the gateway does not run with the site's new settings, and returns to the former ones", "revision", trial.Revision, "error", err)
-		if _, refuseErr := folder.Refuse(trial, err.Error()); refuseErr == nil {
+		if _, rejectErr := dir.Reject(trial, err.Error()); rejectErr == nil {
 			err = process.ErrRestart
 		}
 	}
@@ -53,7 +53,7 @@ func (a *Agent) run(ctx context.Context) error {
 	process.LimitMemory(a.config.Internal.MemoryLimit)
 	a.log.Info("cistern starts", "version", a.version, "name", a.config.Gateway.Name, "site", a.config.Gateway.Site,
 		"data", a.config.Gateway.Data, "pid", os.Getpid())
-	a.heartbeat.Expect(process.OpenMax, "the start")
+	a.heartbeat.Expect(process.MaxOpen, "the start")
 	if err := a.open(); err != nil {
 		return errors.Join(err, a.close())
 	}
@@ -97,7 +97,7 @@ func (a *Agent) open() error {
 		a.openTrials,
 		a.openUsers,
 		a.openKafka,
-		a.openOutbox,
+		a.openUpstream,
 		a.openDownlink,
 		a.openReporter,
 		a.openStatus,
@@ -126,7 +126,7 @@ func (a *Agent) start(parts *supervisor) {
 	a.startRelay(parts)
 	a.startGroups(parts)
 	parts.start(part.Clock, a.bootTimes.Run)
-	a.outbox.Start(parts.start)
+	a.upstream.Start(parts.start)
 	if a.settings != nil {
 		parts.start(part.SiteConfig, a.settings.Run)
 	}
@@ -149,7 +149,7 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	if err := a.awaitSite(ctx, parts); err != nil {
 		return err
 	}
-	a.outbox.Orphans.AwaitAdoption(ctx)
+	a.upstream.Orphans.AwaitAdoption(ctx)
 	if _, err := a.newRouter(); err != nil {
 		return err
 	}
@@ -172,7 +172,7 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	parts.start(part.AuditLog, a.audit.Run)
 	parts.start(part.Users, a.userStore.Run)
 	if a.hasPeers() {
-		parts.start(part.VirtualIP, a.site.Floating.Run) // it stops after the MQTT server, so that devices get the end of their connections
+		parts.start(part.VirtualIP, a.site.VIP.Run) // it stops after the MQTT server, so that devices get the end of their connections
 	}
 	parts.start(part.MQTT, a.site.WhileMember(server.Run))
 	parts.start(part.ExternalBrokers, a.site.WhileMember(a.readBrokers))
@@ -200,7 +200,7 @@ const watchInterval = 5 * time.Second
 // watch polls the parts that have no goroutine for their periodic work, until ctx ends.
 func (a *Agent) watch(ctx context.Context) error {
 	for {
-		a.outbox.Poll()
+		a.upstream.Poll()
 		a.auditedFiles.Poll()
 		a.flashShares.Measure()
 		a.reporter.Poll()

@@ -59,8 +59,8 @@ func NewSeed(messages []packet.Publish) (*Seed, error) {
 // The gateway's own messages, which may still wait there for its site, stay.
 func (s *Seed) Write(data string) error {
 	path := filepath.Join(data, SeedFile)
-	if former, _ := readSeed(path); s.Own == nil {
-		s.Own = former.Own
+	if previous, _ := readSeed(path); s.Own == nil {
+		s.Own = previous.Own
 	}
 	return atomicfile.Write(path, func(f *os.File) error { return json.NewEncoder(f).Encode(s) })
 }

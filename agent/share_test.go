@@ -98,9 +98,9 @@ func testSquatter(t *testing.T) {
 	a.config.MQTT.PasswordFile = passwordsOf(t, "greedy", "devices")
 	end := run(t, a)
 	address := a.awaitMQTT(t)
-	squat := func(isClean bool) func(address, id string) error {
+	squat := func(clean bool) func(address, id string) error {
 		return func(address, id string) error {
-			c := dialMQTT(address, "greedy", id, isClean)
+			c := dialMQTT(address, "greedy", id, clean)
 			c.subscribe("junk")
 			return c.leave()
 		}
@@ -114,7 +114,7 @@ func testSquatter(t *testing.T) {
 		t.Errorf("got the warnings %+v, want %s", d.Health, api.ClientIDShared)
 	}
 	for _, d := range a.reporter.Devices("").Devices {
-		if strings.Contains(d.Client, "\x00") || d.Refused != "" {
+		if strings.Contains(d.Client, "\x00") || d.Rejected != "" {
 			t.Errorf("got the device %+v, want a plain client id and no rejection", d)
 		}
 	}
@@ -132,11 +132,11 @@ func testGreed(t *testing.T, greed greed, user string) {
 	eachDevice(t, 0, fairDevices/2, address, announce)
 
 	g := &greedy{t: t, address: address, user: user}
-	isShort := func(p problem.Problem) bool { return strings.Contains(p.Reason, greed.thing) }
+	short := func(p problem.Problem) bool { return strings.Contains(p.Reason, greed.thing) }
 	deadline := time.Now().Add(await.Limit)
 	for more := 3; more > 0; g.n++ { // the last attempts take the room that the shortage has freed
 		greed.take(g)
-		if slices.ContainsFunc(a.Status().MQTT.Problems, isShort) {
+		if slices.ContainsFunc(a.Status().MQTT.Problems, short) {
 			more--
 		} else if time.Now().After(deadline) {
 			t.Fatalf("no shortage of %s after %d attempts", greed.thing, g.n)
@@ -149,13 +149,13 @@ func testGreed(t *testing.T, greed greed, user string) {
 		t.Error("a new member of a shared subscription:", err)
 	}
 	for _, p := range a.Status().MQTT.Problems {
-		if p.Kind == problem.ShareUsedUp && p.User != user {
+		if p.Kind == problem.QuotaExceeded && p.User != user {
 			t.Errorf("another holder has given way: %+v", p)
 		}
 	}
-	listed := slices.ContainsFunc(a.reporter.Devices(user).Devices, func(d api.Device) bool { return strings.Contains(d.Refused, greed.thing) })
-	if d := a.Status(); !has(d, api.ShareUsedUp) || !listed {
-		t.Errorf("the devices name the user: %v, and the warnings are %+v; want %s", listed, d.Health, api.ShareUsedUp)
+	listed := slices.ContainsFunc(a.reporter.Devices(user).Devices, func(d api.Device) bool { return strings.Contains(d.Rejected, greed.thing) })
+	if d := a.Status(); !has(d, api.QuotaExceeded) || !listed {
+		t.Errorf("the devices name the user: %v, and the warnings are %+v; want %s", listed, d.Health, api.QuotaExceeded)
 	}
 
 	g.close()
@@ -230,8 +230,8 @@ type greedy struct {
 	n             int // number of attempts
 }
 
-func (g *greedy) connect(isClean bool) *rawClient {
-	c := dialMQTT(g.address, g.user, fmt.Sprintf("mqtt_%08x", uint32(g.n)*2654435761), isClean)
+func (g *greedy) connect(clean bool) *rawClient {
+	c := dialMQTT(g.address, g.user, fmt.Sprintf("mqtt_%08x", uint32(g.n)*2654435761), clean)
 	g.conns = append(g.conns, c)
 	g.t.Cleanup(c.close)
 	return c
@@ -259,18 +259,18 @@ type rawClient struct {
 	err  error
 }
 
-func dialMQTT(address, user, id string, isClean bool) *rawClient {
-	return dialMQTTVersion(packet.V311, address, user, id, isClean)
+func dialMQTT(address, user, id string, clean bool) *rawClient {
+	return dialMQTTVersion(packet.V311, address, user, id, clean)
 }
 
-func dialMQTTVersion(v packet.Version, address, user, id string, isClean bool) *rawClient {
+func dialMQTTVersion(v packet.Version, address, user, id string, clean bool) *rawClient {
 	c := &rawClient{id: id}
 	if c.conn, c.err = net.Dial("tcp", address); c.err != nil {
 		return c
 	}
 	c.err = c.conn.SetDeadline(time.Now().Add(await.Limit))
-	c.in = packet.NewReader(c.conn, packet.RemainingLengthMax, nil)
-	p := packet.Connect{Version: v, CleanStart: isClean, ClientID: []byte(id),
+	c.in = packet.NewReader(c.conn, packet.MaxRemainingLength, nil)
+	p := packet.Connect{Version: v, CleanStart: clean, ClientID: []byte(id),
 		HasUserName: true, UserName: []byte(user), HasPassword: true, Password: []byte(user)}
 	c.send(p.AppendTo(nil))
 	if body := c.next(packet.TypeConnack); c.err == nil && body[1] != 0 {

@@ -25,7 +25,7 @@ type moveTest struct {
 	t         *testing.T
 	keyFile   string
 	port      int            // of the centre
-	centre    *kfake.Cluster // nil before startCentre
+	upstream  *kfake.Cluster // nil before startUpstream
 	published int
 }
 
@@ -62,14 +62,14 @@ topic = '{stream}'
 	return g
 }
 
-func (m *moveTest) startCentre() { m.centre = newCentre(m.t, 7, kfake.Ports(m.port)) }
+func (m *moveTest) startUpstream() { m.upstream = newUpstream(m.t, 7, kfake.Ports(m.port)) }
 
 // runOnce starts the gateway, publishes n records, and stops it. If there is a centre, it waits until all are drained.
 func (m *movingGateway) runOnce(n int) {
 	m.t.Helper()
 	a, stop := m.start()
 	m.publish(a, n)
-	if m.centre != nil {
+	if m.upstream != nil {
 		await.True(m.t, func() bool { return a.Status().BacklogTotal().Records == 0 }, "all to be drained")
 	}
 	stop()
@@ -85,11 +85,11 @@ func (m *moveTest) publish(a *Agent, n int) {
 	}
 }
 
-// checkCentre checks that the centre has each confirmed record once.
-func (m *moveTest) checkCentre() {
+// checkUpstream checks that the centre has each confirmed record once.
+func (m *moveTest) checkUpstream() {
 	m.t.Helper()
 	counts := map[string]int{}
-	for _, r := range consume(m.t, m.centre.ListenAddrs()[0], m.published) {
+	for _, r := range consume(m.t, m.upstream.ListenAddrs()[0], m.published) {
 		counts[string(r.Value)]++
 	}
 	for n := 1; n <= m.published; n++ {
@@ -153,7 +153,7 @@ func TestGatewayChanges(t *testing.T) {
 			t.Parallel()
 			w := newMoveTest(t).newGateway()
 			if withUplink {
-				w.startCentre()
+				w.startUpstream()
 			}
 			step := func(i int) {
 				changes[i].do(w)
@@ -168,10 +168,10 @@ func TestGatewayChanges(t *testing.T) {
 				}
 			}
 			if !withUplink {
-				w.startCentre()
+				w.startUpstream()
 				w.runOnce(0)
 			}
-			w.checkCentre()
+			w.checkUpstream()
 		})
 	}
 }
@@ -181,7 +181,7 @@ func TestGatewayChanges(t *testing.T) {
 func TestGatewayJoinsAndLeaves(t *testing.T) {
 	t.Parallel()
 	w := newMoveTest(t)
-	w.startCentre()
+	w.startUpstream()
 	first, second := w.newGateway(), w.newGateway()
 	second.config.Gateway.Name = "second"
 	second.site.Join, second.site.BootstrapExpect = []string{first.site.Gossip}, 2
@@ -204,7 +204,7 @@ func TestGatewayJoinsAndLeaves(t *testing.T) {
 	second.config.Site = second.noSite
 	second.runOnce(1)
 	await.True(t, func() bool { return a.Status().BacklogTotal().Records == 0 }, "the first gateway to drain")
-	w.checkCentre()
+	w.checkUpstream()
 }
 
 // removeIdleMember removes b from the site of a, after all records are drained, and b has the last high watermark.
@@ -233,7 +233,7 @@ func inSync(a *Agent, name string) (n int) {
 func TestMemberRestoredFromImage(t *testing.T) {
 	t.Parallel()
 	w := newMoveTest(t)
-	w.startCentre()
+	w.startUpstream()
 	first, second := w.newGateway(), w.newGateway()
 	second.config.Gateway.Name = "second"
 	second.config.Site.Join, second.config.Site.BootstrapExpect = []string{first.site.Gossip}, 2
@@ -266,14 +266,14 @@ func TestMemberRestoredFromImage(t *testing.T) {
 	}
 	second.config.Site = second.noSite
 	second.runOnce(1)
-	w.checkCentre()
+	w.checkUpstream()
 }
 
 // TestDrainedWithoutMajority: a member that starts without a majority has the site's released offset.
 func TestDrainedWithoutMajority(t *testing.T) {
 	t.Parallel()
 	w := newMoveTest(t)
-	w.startCentre()
+	w.startUpstream()
 	g := w.newGateway()
 	g.runOnce(3)
 	a := New(g.config, "test", testLog(t))
@@ -288,7 +288,7 @@ func TestDrainedWithoutMajority(t *testing.T) {
 	}
 }
 
-func TestOpenStoppedRefusesSiteMember(t *testing.T) {
+func TestOpenStoppedRejectsSiteMember(t *testing.T) {
 	t.Parallel()
 	w := newMoveTest(t).newGateway()
 	_, stop := w.start()

@@ -50,9 +50,9 @@ func TestThiefCantDeleteRecords(t *testing.T) {
 		stop()
 		a, stop = w.start()
 	}
-	w.startCentre()
+	w.startUpstream()
 	await.True(t, func() bool { return a.Status().BacklogTotal().Records <= 1 }, "the records of mqtt to be drained")
-	w.checkCentre()
+	w.checkUpstream()
 }
 
 // TestCommitBytesOfOldSite: version 0.9.0 has stored commit_bytes in the site's metadata. No file can agree with it any more.
@@ -78,21 +78,21 @@ func TestElectEvacuated(t *testing.T) {
 	a, stop := w.start()
 	defer stop()
 	order := api.ElectOrder{Stream: metadata.DefaultStream, To: a.config.Gateway.Name}
-	if answer, err := a.site.Elect(await.Context(t), order); err != nil || answer.Leader != order.To {
-		t.Errorf("before the evacuation: got %+v, %v", answer, err)
+	if response, err := a.site.Elect(await.Context(t), order); err != nil || response.Leader != order.To {
+		t.Errorf("before the evacuation: got %+v, %v", response, err)
 	}
 	if err := a.site.Evacuate(await.Context(t), api.MemberOrder{Name: order.To, On: true}); err != nil {
 		t.Fatal(err)
 	}
 	await.True(t, func() bool { m, _ := a.site.Quorum.Image().Member(order.To); return m.Evacuated }, "the evacuation")
-	if answer, err := a.site.Elect(await.Context(t), order); err == nil || !strings.Contains(err.Error(), "--undo") {
-		t.Errorf("after it: got %+v, %v, want an error with the cure", answer, err)
+	if response, err := a.site.Elect(await.Context(t), order); err == nil || !strings.Contains(err.Error(), "--undo") {
+		t.Errorf("after it: got %+v, %v, want an error with the cure", response, err)
 	}
 }
 
 // paused returns the numbers of partitions that a gateway drains, and of those that are paused.
 func (a *Agent) paused() (drained, paused int) {
-	for _, p := range a.outbox.Drain.Status().Partitions {
+	for _, p := range a.upstream.Drain.Status().Partitions {
 		drained++
 		if p.Paused {
 			paused++
@@ -121,9 +121,9 @@ func TestPauseOnSite(t *testing.T) {
 	}
 	order := func(a *Agent, on bool) {
 		t.Helper()
-		answer, err := a.outbox.PauseDrain(t.Context(), api.PauseOrder{Partition: api.AllPartitions, On: on})
-		if got := fmt.Sprint(answer.Done); err != nil || got != "[mqtt/0 mqtt/1 mqtt/2 mqtt/3]" || len(answer.Elsewhere) > 0 {
-			t.Fatalf("pause %v at %s: got %+v, %v; want all partitions of mqtt", on, a.config.Gateway.Name, answer, err)
+		response, err := a.upstream.PauseDrain(t.Context(), api.PauseOrder{Partition: api.AllPartitions, On: on})
+		if got := fmt.Sprint(response.Done); err != nil || got != "[mqtt/0 mqtt/1 mqtt/2 mqtt/3]" || len(response.Elsewhere) > 0 {
+			t.Fatalf("pause %v at %s: got %+v, %v; want all partitions of mqtt", on, a.config.Gateway.Name, response, err)
 		}
 	}
 	order(g0, true)
@@ -131,7 +131,7 @@ func TestPauseOnSite(t *testing.T) {
 	for _, a := range []*Agent{g0, g1.Agent} { // each of them may have quarantined records of all partitions
 		for n := range int32(4) {
 			key := drain.StateKey(metadata.PartitionID{Stream: "mqtt", Partition: n})
-			await.True(t, func() bool { return drain.IsPaused(a.outbox.Cursors.Get(key)) }, "%s to know that partition %d is paused", a.config.Gateway.Name, n)
+			await.True(t, func() bool { return drain.IsPaused(a.upstream.Cursors.Get(key)) }, "%s to know that partition %d is paused", a.config.Gateway.Name, n)
 		}
 	}
 	g1.stop()

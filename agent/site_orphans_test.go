@@ -66,17 +66,17 @@ func TestBacklogFromBeforeTheSite(t *testing.T) {
 	pause := api.PauseOrder{Stream: "mqtt", Partition: 0, On: true}
 	for _, pause.On = range []bool{true, false} {
 		await.True(t, func() bool { // the drains may not have begun
-			answer, _ := g0.outbox.PauseDrain(t.Context(), pause)
-			return len(answer.Done) == 2
+			response, _ := g0.upstream.PauseDrain(t.Context(), pause)
+			return len(response.Done) == 2
 		}, "%+v to apply to mqtt/0 and its orphaned log", pause)
 	}
 	g0.removeG1(t)
 	stop()
 
-	centre := newCentre(t, 4, kfake.Ports(port))
-	g0.outbox.Drain.RetryNow()
+	upstream := newUpstream(t, 4, kfake.Ports(port))
+	g0.upstream.Drain.RetryNow()
 	var got []string
-	for _, r := range consume(t, centre.ListenAddrs()[0], before+after+1) {
+	for _, r := range consume(t, upstream.ListenAddrs()[0], before+after+1) {
 		if string(r.Value) != "counted as lost" {
 			got = append(got, string(r.Value))
 		}

@@ -11,9 +11,9 @@ import (
 	"cistern/gossip/quorum"
 )
 
-// TestRemovedGatewayRefusesDevices: devices can't connect to a gateway that was removed, also after a restart, and there is
+// TestRemovedGatewayRejectsDevices: devices can't connect to a gateway that was removed, also after a restart, and there is
 // a warning. After the gateway has forgotten the site and joined it again, they can.
-func TestRemovedGatewayRefusesDevices(t *testing.T) {
+func TestRemovedGatewayRejectsDevices(t *testing.T) {
 	g := startSite(t)
 	defer g.g0.removeG1(t)
 	address := g.mqtt.Load().Addrs()[0].String()

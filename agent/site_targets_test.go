@@ -13,7 +13,7 @@ import (
 // usedPartitions returns the centre's partitions that have records. It also checks the number of records.
 func (m *moveTest) usedPartitions() (partitions []int32) {
 	m.t.Helper()
-	client := newClient(m.t, m.centre.ListenAddrs()[0])
+	client := newClient(m.t, m.upstream.ListenAddrs()[0])
 	ends, err := kadm.NewClient(client).ListEndOffsets(await.Context(m.t), "mqtt")
 	if err != nil {
 		m.t.Fatal(err)
@@ -46,7 +46,7 @@ func TestSameRecordsSamePartition(t *testing.T) {
 			t.Fatal(err)
 		}
 		rename(b)
-		w.startCentre()
+		w.startUpstream()
 		a.runOnce(0)
 		b.runOnce(0)
 		w.usedPartitions()
@@ -66,7 +66,7 @@ func TestSameRecordsSamePartition(t *testing.T) {
 		a.evacuateAndRemove(t, "second")
 		leave()
 		stop()
-		w.startCentre()
+		w.startUpstream()
 		second.config.Site = second.noSite
 		rename(second)
 		second.runOnce(0)
@@ -79,7 +79,7 @@ func TestSameRecordsSamePartition(t *testing.T) {
 func TestNewSiteKeepsPartition(t *testing.T) {
 	t.Parallel()
 	w := newMoveTest(t)
-	w.startCentre()
+	w.startUpstream()
 	g := w.newGateway()
 	g.config.Gateway.Site = "plant-7"
 	g.runOnce(2)

@@ -48,7 +48,7 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 		a.reporter.Reports.SkipLast()
 	}
 	a.log.Info("stopping")
-	a.heartbeat.Expect(process.StopMax, "the stop")
+	a.heartbeat.Expect(process.MaxStop, "the stop")
 	a.board.Show(board.ShuttingDown)
 	parts.cancelEarly() // no more records come in
 	var errs []error
@@ -83,7 +83,7 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 
 // restartsAfter reports whether the program starts again after a stop with this cause.
 func (a *Agent) restartsAfter(cause error) bool {
-	isTrialOver := a.settingsFolder != nil && a.settingsFolder.State().Trial != nil && cause != nil && !errors.Is(cause, context.Canceled)
+	isTrialOver := a.settingsDir != nil && a.settingsDir.State().Trial != nil && cause != nil && !errors.Is(cause, context.Canceled)
 	return isTrialOver || errors.Is(cause, process.ErrRestart)
 }
 
@@ -92,7 +92,7 @@ func (a *Agent) handOver(parts *supervisor, limits *stopLimits) error {
 	drainErr := parts.stop(limits.part, part.Uplink)
 	ctx, cancel := context.WithTimeout(context.Background(), limits.site)
 	defer cancel()
-	a.outbox.Cursors.WriteLast(ctx)
+	a.upstream.Cursors.WriteLast(ctx)
 	siteErr := parts.stop(limits.part, part.Membership)
 	a.site.Leave(limits.site)
 	return errors.Join(drainErr, siteErr)
@@ -101,11 +101,11 @@ func (a *Agent) handOver(parts *supervisor, limits *stopLimits) error {
 // closeStore closes the journal, and so marks the stop as clean.
 func (a *Agent) closeStore(limit time.Duration) error {
 	return within(limit, "closing the journal", func() error {
-		if a.outbox == nil {
+		if a.upstream == nil {
 			return a.store.Close()
 		}
-		a.outbox.SaveCounts()
-		return errors.Join(a.store.Close(), a.outbox.Close())
+		a.upstream.SaveCounts()
+		return errors.Join(a.store.Close(), a.upstream.Close())
 	})
 }
 

@@ -21,15 +21,15 @@ func withStore(c config.Config, do func(a *Agent) error) (err error) {
 	return errors.Join(do(a), a.store.Close())
 }
 
-// ForgetSite is site.Folder.Forget for a stopped gateway.
+// ForgetSite is site.Dir.Forget for a stopped gateway.
 func ForgetSite(c config.Config) error {
-	return withStore(c, func(a *Agent) error { return a.dataFolder().Forget() })
+	return withStore(c, func(a *Agent) error { return a.dataDir().Forget() })
 }
 
-// RecoverSite is site.Folder.Recover for a stopped gateway.
+// RecoverSite is site.Dir.Recover for a stopped gateway.
 func RecoverSite(c config.Config, self quorum.Server) (r quorum.Report, err error) {
 	err = withStore(c, func(a *Agent) error {
-		r, err = a.dataFolder().Recover(self)
+		r, err = a.dataDir().Recover(self)
 		return err
 	})
 	return r, err
@@ -54,9 +54,9 @@ func OpenStopped(c config.Config) (*StoppedGateway, error) {
 	if a.store, err = segstore.Open(a.storeConfig()); err != nil {
 		return nil, err
 	}
-	if hasSite, err := a.dataFolder().HasSite(); err != nil || hasSite {
+	if hasSite, err := a.dataDir().HasSite(); err != nil || hasSite {
 		return nil, errors.Join(cmp.Or(err, ErrOfSite), a.store.Close())
 	}
 	err = a.openBootTimes()
-	return &StoppedGateway{a.newOutbox(), a.store}, err
+	return &StoppedGateway{a.newUpstream(), a.store}, err
 }

@@ -66,5 +66,5 @@ func (a *Agent) createStream(ctx context.Context, c metadata.StreamConfig, user 
 	if _, err := a.site.Order(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}}); err != nil {
 		return err
 	}
-	return a.outbox.AddStream(c.Name)
+	return a.upstream.AddStream(c.Name)
 }

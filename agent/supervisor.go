@@ -39,9 +39,9 @@ func (s *supervisor) start(id part.ID, run func(context.Context) error) {
 	s.parts = append(s.parts, p)
 	go func() {
 		p.err = run(ctx)
-		isStopped := ctx.Err() != nil
+		stopped := ctx.Err() != nil
 		close(p.done) // before the failure is reported, so that stop sees it
-		if isStopped {
+		if stopped {
 			return
 		}
 		err := p.err

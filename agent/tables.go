@@ -25,13 +25,13 @@ type tables struct {
 
 // openTables opens the tables of the MQTT server.
 func (a *Agent) openTables() error {
-	a.tables.sessions = a.openTable(table.Config{Name: "sessions", BytesMax: session.TableBytes, Choose: session.Choose})
-	a.tables.idOwners = a.openTable(table.Config{Name: "publishers", BytesMax: session.IDOwnersBytes})
+	a.tables.sessions = a.openTable(table.Config{Name: "sessions", MaxBytes: session.TableBytes, Choose: session.Choose})
+	a.tables.idOwners = a.openTable(table.Config{Name: "publishers", MaxBytes: session.IDOwnersBytes})
 	if a.hasPeers() {
-		a.tables.parkedSessions = a.openOwnTable(table.Config{Name: "parked-sessions", BytesMax: session.TableBytes})
+		a.tables.parkedSessions = a.openOwnTable(table.Config{Name: "parked-sessions", MaxBytes: session.TableBytes})
 	}
 	a.openRetained()
-	a.tables.shares = shares{a.openTable(table.Config{Name: "shares", BytesMax: fanout.SiteBytesMax}), a.config.Gateway.Name, a.site}
+	a.tables.shares = shares{a.openTable(table.Config{Name: "shares", MaxBytes: fanout.MaxSiteBytes}), a.config.Gateway.Name, a.site}
 	return nil
 }
 
@@ -42,7 +42,7 @@ func (a *Agent) rescueDir() string { return filepath.Join(a.config.Gateway.Data,
 
 // openRetained opens the retained messages of the site's topics.
 func (a *Agent) openRetained() {
-	a.tables.lastValues = a.openTable(table.Config{Name: retainedTable, BytesMax: retained.TableBytesMax, ValueBytesMax: retained.ValueBytesMax, Choose: retained.Choose})
+	a.tables.lastValues = a.openTable(table.Config{Name: retainedTable, MaxBytes: retained.MaxTableBytes, MaxValueBytes: retained.MaxValueBytes, Choose: retained.Choose})
 	c := retained.Config{Store: a.store, Logs: a.findLog, Report: a.mqtt.reportShortage, Metrics: a.metrics, Logger: a.log, Table: a.tables.lastValues}
 	c.IsSplit, c.RescueDir = a.config.Downlink.Allows, a.rescueDir()
 	c.Leads = func(p metadata.PartitionID) bool {

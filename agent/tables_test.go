@@ -25,7 +25,7 @@ func TestUsersStayInSite(t *testing.T) {
 	t.Parallel()
 	w := newMoveTest(t).newGateway()
 	w.config.Status.Report = 0
-	w.centre = newCentre(t, 3, kfake.Ports(w.port), kfake.AllowAutoTopicCreation())
+	w.upstream = newUpstream(t, 3, kfake.Ports(w.port), kfake.AllowAutoTopicCreation())
 	commands := metadata.DefaultStreamConfig("commands")
 	commands.SiteOnly = true
 	w.config.Streams = append(w.config.Streams, commands)
@@ -61,13 +61,13 @@ func TestUsersStayInSite(t *testing.T) {
 		wantOnSite(t, a, commands.Name)
 		stop()
 	}
-	w.checkCentre()
-	wantTopics(t, w.centre, "mqtt")
+	w.checkUpstream()
+	wantTopics(t, w.upstream, "mqtt")
 }
 
-func wantTopics(t *testing.T, centre *kfake.Cluster, want ...string) {
+func wantTopics(t *testing.T, upstream *kfake.Cluster, want ...string) {
 	t.Helper()
-	client := newClient(t, centre.ListenAddrs()[0])
+	client := newClient(t, upstream.ListenAddrs()[0])
 	topics, err := kadm.NewClient(client).ListTopics(t.Context())
 	if err != nil || !slices.Equal(topics.Names(), want) {
 		t.Errorf("topics at the centre: got %v, %v; want %v", topics.Names(), err, want)
@@ -89,7 +89,7 @@ func wantOnSite(t *testing.T, a *Agent, stream string) {
 	}
 	for _, q := range []transfer.Query{{From: export.Undrained}, {From: export.Undrained, Stream: stream}} {
 		exported := 0
-		err := a.outbox.Export(t.Context(), q, func(p *transfer.Fragment) error {
+		err := a.upstream.Export(t.Context(), q, func(p *transfer.Fragment) error {
 			if metadata.Origin(p.Partition.Stream) == stream {
 				exported++
 			}
@@ -123,7 +123,7 @@ func wantNoTable(t *testing.T, a *Agent) {
 			continue
 		}
 		for _, q := range []transfer.Query{{}, {Stream: name}, {Stream: metadata.Origin(name)}} {
-			_ = a.outbox.Export(context.Background(), q, func(p *transfer.Fragment) error {
+			_ = a.upstream.Export(context.Background(), q, func(p *transfer.Fragment) error {
 				if metadata.IsTable(p.Partition.Stream) {
 					t.Errorf("%s is exported", name)
 				}

@@ -48,10 +48,10 @@ func signedPackage(t *testing.T, dir string) (content []byte, signature string) 
 
 // The agent passes a package to the installer, and has warnings for its trial and its rollback.
 func TestUpdateWarnings(t *testing.T) {
-	dir, verdict := t.TempDir(), make(chan string, 1)
+	dir, summary := t.TempDir(), make(chan string, 1)
 	content, signature := signedPackage(t, dir)
-	t.Setenv(upgrade.RootEnv, string(upgradetest.Start(t, "1.0", dir, func(string) string { return <-verdict })))
-	t.Cleanup(func() { close(verdict) })
+	t.Setenv(upgrade.RootEnv, string(upgradetest.Start(t, "1.0", dir, func(string) string { return <-summary })))
+	t.Cleanup(func() { close(summary) })
 	c := startClient(t, newAgent(t, ""))
 	await.True(t, func() bool {
 		s, err := api.GetUpdateState.Send(t.Context(), c)
@@ -73,7 +73,7 @@ func TestUpdateWarnings(t *testing.T) {
 			return got == want
 		}, "the warnings %q", want)
 	}
-	for _, attempt := range []struct{ why, want string }{{"no network", "UPDATE_ROLLED_BACK version 1.1: no network"}, {"", ""}} {
+	for _, attempt := range []struct{ reason, want string }{{"no network", "UPDATE_ROLLED_BACK version 1.1: no network"}, {"", ""}} {
 		if err := errors.Join(c.SendUpdate(t.Context(), bytes.NewReader(content), int64(len(content)), signature), api.InstallUpdate.Send(t.Context(), c, api.InstallOrder{Version: "1.1"})); err != nil {
 			t.Fatal(err)
 		}
@@ -81,20 +81,20 @@ func TestUpdateWarnings(t *testing.T) {
 		if s, err := api.GetUpdateState.Send(t.Context(), c); err != nil || len(s.Missing) == 0 {
 			t.Errorf("the process from before the update passes its trial: %+v, %v", s, err)
 		}
-		verdict <- attempt.why
+		summary <- attempt.reason
 		awaitWarnings(attempt.want)
 	}
 }
 
 // A new version is not ready while the drain that worked before the upgrade is stopped.
 func TestUpgradeChecksTheDrain(t *testing.T) {
-	dir, verdict := t.TempDir(), make(chan string)
+	dir, summary := t.TempDir(), make(chan string)
 	content, signature := signedPackage(t, dir)
-	t.Setenv(upgrade.RootEnv, string(upgradetest.Start(t, "1.0", dir, func(string) string { return <-verdict })))
-	t.Cleanup(func() { close(verdict) })
+	t.Setenv(upgrade.RootEnv, string(upgradetest.Start(t, "1.0", dir, func(string) string { return <-summary })))
+	t.Cleanup(func() { close(summary) })
 	g := newMoveTest(t).newGateway()
 	g.config.Site, g.config.Uplink.Kafka.CreateTopics, g.config.Status.Report = g.noSite, false, 0
-	g.startCentre()
+	g.startUpstream()
 	socket, err := g.config.SocketPath()
 	await.NoError(t, err)
 	c, ctx := api.NewClient(socket), await.Context(t)
@@ -104,7 +104,7 @@ func TestUpgradeChecksTheDrain(t *testing.T) {
 	await.True(t, func() bool { return a.Status().BacklogTotal().Records == 0 }, "the record to be drained")
 	await.NoError(t, c.SendUpdate(ctx, bytes.NewReader(content), int64(len(content)), signature))
 	await.NoError(t, api.InstallUpdate.Send(ctx, c, api.InstallOrder{Version: "1.1"}))
-	await.True(t, func() bool { return a.updates.Last().Result == api.UpgradeTrying }, "the installer to begin")
+	await.True(t, func() bool { return a.updates.Last().Result == api.AttemptRunning }, "the installer to begin")
 	stop()
 
 	for _, run := range [][2]string{{"missing.{stream}", "the drain of mqtt/0 is stopped"}, {"{stream}", ""}} { // like a broken version, and a good one

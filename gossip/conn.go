@@ -13,10 +13,10 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// errConnTooLong is returned by reads beyond connBytesMax.
+// errConnTooLong is returned by reads beyond maxConnBytes.
 var errConnTooLong = errors.New("gossip: a peer sent more than any site needs")
 
-// limitedConn is a gossip TCP connection from which at most connBytesMax bytes can be read.
+// limitedConn is a gossip TCP connection from which at most maxConnBytes bytes can be read.
 type limitedConn struct {
 	net.Conn
 	remaining int           // bytes that may still be read; used by the reading goroutine only
@@ -27,10 +27,10 @@ type limitedConn struct {
 }
 
 func newLimitedConn(c net.Conn, onClose func(responded bool)) *limitedConn {
-	return &limitedConn{Conn: c, remaining: connBytesMax, onClose: onClose}
+	return &limitedConn{Conn: c, remaining: maxConnBytes, onClose: onClose}
 }
 
-// Read implements net.Conn. It returns errConnTooLong once connBytesMax bytes have been read.
+// Read implements net.Conn. It returns errConnTooLong once maxConnBytes bytes have been read.
 func (l *limitedConn) Read(b []byte) (int, error) {
 	if l.remaining == 0 {
 		return 0, errConnTooLong
@@ -65,7 +65,7 @@ func (t *netTransport) admit(raw net.Conn) *limitedConn {
 			sameHost++
 		}
 	}
-	if len(t.inbound) == connsMax || sameHost == connsPerHostMax {
+	if len(t.inbound) == maxConns || sameHost == maxConnsPerHost {
 		raw.Close()
 		return nil
 	}

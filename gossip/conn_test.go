@@ -14,7 +14,7 @@ func TestConnectionsPerHost(t *testing.T) {
 	t.Parallel()
 	a := start(t, Config{Name: "a", Key: newKey(t)})
 	var conns []net.Conn
-	for range 3 * connsPerHostMax {
+	for range 3 * maxConnsPerHost {
 		c, err := net.Dial("tcp", a.Addr())
 		if err != nil {
 			t.Fatal(err)
@@ -31,8 +31,8 @@ func TestConnectionsPerHost(t *testing.T) {
 	a.transport.mu.Lock()
 	n := len(a.transport.inbound)
 	a.transport.mu.Unlock()
-	if n > connsPerHostMax {
-		t.Errorf("%d connections from one host, want at most %d", n, connsPerHostMax)
+	if n > maxConnsPerHost {
+		t.Errorf("%d connections from one host, want at most %d", n, maxConnsPerHost)
 	}
 }
 
@@ -56,8 +56,8 @@ func TestConnectionBytesMax(t *testing.T) {
 		n, err = s.Read(buf)
 		total += n
 	}
-	if !errors.Is(err, errConnTooLong) || total != connBytesMax {
-		t.Errorf("got %d bytes, %v, want %d and %v", total, err, connBytesMax, errConnTooLong)
+	if !errors.Is(err, errConnTooLong) || total != maxConnBytes {
+		t.Errorf("got %d bytes, %v, want %d and %v", total, err, maxConnBytes, errConnTooLong)
 	}
 	s.Close()
 	s.Close()

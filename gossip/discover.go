@@ -25,10 +25,10 @@ import (
 const (
 	mdnsService          = "_cistern._tcp"
 	mdnsTimeout          = time.Second // how long to wait for responses to a query
-	mdnsBytesMax         = 9000        // maximum size of a response (RFC 6762)
+	maxMdnsBytes         = 9000        // maximum size of a response (RFC 6762)
 	mdnsFailureThreshold = 2           // consecutive failed queries before Search reports an error; a single response may just be late
-	// neighborsMax and neighborTTL limit the number and age of stored responses.
-	neighborsMax = 64
+	// maxNeighbors and neighborTTL limit the number and age of stored responses.
+	maxNeighbors = 64
 	neighborTTL  = 10 * time.Minute
 )
 
@@ -44,7 +44,7 @@ func (n *neighbors) add(addr netip.AddrPort) {
 	if n.seen == nil {
 		n.seen = map[netip.AddrPort]time.Time{}
 	}
-	if _, known := n.seen[addr]; known || len(n.seen) < neighborsMax {
+	if _, known := n.seen[addr]; known || len(n.seen) < maxNeighbors {
 		n.seen[addr] = time.Now()
 	}
 }
@@ -92,10 +92,10 @@ func (m *Membership) discoverLoop(ctx context.Context) {
 		}
 		delay := m.config.Profile.MDNSInterval
 		if m.hasNoPeers() {
-			delay = m.config.Profile.JoinBackoffMax
+			delay = m.config.Profile.MaxJoinBackoff
 		}
 		if failures > 0 && failures < mdnsFailureThreshold {
-			delay = m.config.Profile.JoinBackoffMin
+			delay = m.config.Profile.MinJoinBackoff
 		}
 		if retry.Sleep(ctx, delay) != nil {
 			return
@@ -172,12 +172,12 @@ func (m *Membership) discover(ctx context.Context, iface *net.Interface) (respon
 	if err := c.SetReadDeadline(time.Now().Add(mdnsTimeout)); err != nil {
 		return false, err
 	}
-	for packet := make([]byte, mdnsBytesMax); ; {
+	for packet := make([]byte, maxMdnsBytes); ; {
 		n, err := c.Read(packet)
 		if err != nil { // the deadline has passed, or ctx was canceled
 			return responded, nil
 		}
-		if addr, ok := m.neighbor(parseAnswer(packet[:n])); ok {
+		if addr, ok := m.neighbor(parseResponse(packet[:n])); ok {
 			responded = true
 			m.neighbors.add(addr)
 		}
@@ -217,15 +217,15 @@ func sendQuery(isIPv4 bool, iface *net.Interface) (*net.UDPConn, error) {
 	return c, nil
 }
 
-// parseAnswer extracts the port, addresses and tags from a response. They are empty if the packet can't be
+// parseResponse extracts the port, addresses and tags from a response. They are empty if the packet can't be
 // parsed.
-func parseAnswer(packet []byte) *mdns.ServiceEntry {
-	var answer dns.Msg
+func parseResponse(packet []byte) *mdns.ServiceEntry {
+	var response dns.Msg
 	e := new(mdns.ServiceEntry)
-	if answer.Unpack(packet) != nil {
+	if response.Unpack(packet) != nil {
 		return e
 	}
-	for _, record := range slices.Concat(answer.Answer, answer.Extra) {
+	for _, record := range slices.Concat(response.Answer, response.Extra) {
 		switch r := record.(type) {
 		case *dns.SRV:
 			e.Port = int(r.Port)

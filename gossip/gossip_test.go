@@ -96,7 +96,7 @@ func TestLeave(t *testing.T) {
 func TestLeavingIsNotReplaced(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *memoryNetwork) {
 		k, p := newKey(t), Wired()
-		p.GossipInterval, p.ProbeInterval, p.PushPullInterval, p.JoinBackoffMin = time.Hour, time.Hour, time.Hour, time.Hour // no periodic messages
+		p.GossipInterval, p.ProbeInterval, p.PushPullInterval, p.MinJoinBackoff = time.Hour, time.Hour, time.Hour, time.Hour // no periodic messages
 		p.LeaveTimeout = 20 * time.Millisecond
 		a := n.start(t, Config{Name: "a", Key: k, Profile: p})
 		b, err := New(Config{Name: "b", Bind: "127.0.0.1:0", Key: k, Profile: p, Logger: slog.New(slog.DiscardHandler), network: &memoryHost{memoryNetwork: n}})
@@ -314,9 +314,9 @@ func TestProbe(t *testing.T) {
 		if err := a.Probe(ctx, "b"); !errors.Is(err, ErrNoResponse) {
 			t.Errorf("b, unresponsive: got %v, want %v", err, ErrNoResponse)
 		}
-		cancelled, cancel := context.WithCancel(ctx)
+		canceled, cancel := context.WithCancel(ctx)
 		cancel()
-		if err := a.Probe(cancelled, "b"); !errors.Is(err, ErrNoResponse) || !errors.Is(err, context.Canceled) {
+		if err := a.Probe(canceled, "b"); !errors.Is(err, ErrNoResponse) || !errors.Is(err, context.Canceled) {
 			t.Errorf("b, canceled: got %v, want %v and %v", err, ErrNoResponse, context.Canceled)
 		}
 		close(dying)
@@ -330,7 +330,7 @@ func TestProbe(t *testing.T) {
 	})
 }
 
-func TestNewRefuses(t *testing.T) {
+func TestNewRejects(t *testing.T) {
 	t.Parallel()
 	k := newKey(t)
 	busy, err := net.Listen("tcp", "127.0.0.1:0")
@@ -345,7 +345,7 @@ func TestNewRefuses(t *testing.T) {
 		"a bad port":    {Name: "a", Bind: "127.0.0.1:70000", Key: k},
 		"a bad address": {Name: "a", Bind: "127.0.0.1:0", Advertise: "not here", Key: k},
 		"a local name":  {Name: "a", Bind: "0.0.0.0:0", Advertise: "localhost", Key: k},
-		"a large Meta":  {Name: "a", Bind: "127.0.0.1:0", Key: k, Meta: Meta{Zone: strings.Repeat("z", MetaBytesMax)}},
+		"a large Meta":  {Name: "a", Bind: "127.0.0.1:0", Key: k, Meta: Meta{Zone: strings.Repeat("z", MaxMetaBytes)}},
 		"a busy port":   {Name: "a", Bind: busy.Addr().String(), Key: k},
 	} {
 		if m, err := New(c); err == nil {
@@ -359,7 +359,7 @@ func TestNewRefuses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := m.UpdateMeta(func(meta *Meta) { meta.Zone = strings.Repeat("z", MetaBytesMax) }); err == nil || m.Members()[0].Meta.Zone != "" {
+	if err := m.UpdateMeta(func(meta *Meta) { meta.Zone = strings.Repeat("z", MaxMetaBytes) }); err == nil || m.Members()[0].Meta.Zone != "" {
 		t.Errorf("update with a large Meta: got %v, want an error and no change", err)
 	}
 	m.Close()

@@ -45,7 +45,7 @@ func (m *Membership) isAlert() bool {
 }
 
 // set records whether all members are idle, and reports whether that is a change.
-func (r *idleState) set(all bool) (isChanged bool) {
+func (r *idleState) set(all bool) (changed bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
@@ -99,7 +99,7 @@ func (m *Membership) idleLoop(ctx context.Context, list *memberlist.Memberlist) 
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-			idle := !m.isAlert() && ring.isUsable
+			idle := !m.isAlert() && ring.usable
 			_ = m.UpdateMeta(func(meta *Meta) { meta.Idle = idle }) // if the flag does not fit in Meta, the gateway never goes idle
 			if to, err := net.ResolveUDPAddr("udp", ring.next.Addr); idle && err == nil {
 				_ = list.SendBestEffort(&memberlist.Node{Name: ring.next.Name, Addr: to.IP, Port: uint16(to.Port)}, []byte(m.config.Name))
@@ -125,7 +125,7 @@ func (m *Membership) idleLoop(ctx context.Context, list *memberlist.Memberlist) 
 // ring holds a gateway's neighbors in the ring of present members.
 type ring struct {
 	previous, next Member
-	isUsable       bool // there are other members, and all are reachable over UDP
+	usable         bool // there are other members, and all are reachable over UDP
 	allIdle        bool
 }
 
@@ -137,7 +137,7 @@ func ringFor(members []Member, self string) ring {
 		return ring{}
 	}
 	r := ring{previous: members[(i+n-1)%n], next: members[(i+1)%n]}
-	r.isUsable = !slices.ContainsFunc(members, func(x Member) bool { return x.State != Alive || x.UDPBlocked })
-	r.allIdle = r.isUsable && !slices.ContainsFunc(members, func(x Member) bool { return !x.Meta.Idle })
+	r.usable = !slices.ContainsFunc(members, func(x Member) bool { return x.State != Alive || x.UDPBlocked })
+	r.allIdle = r.usable && !slices.ContainsFunc(members, func(x Member) bool { return !x.Meta.Idle })
 	return r
 }

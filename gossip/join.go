@@ -19,8 +19,8 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// joinMax is the maximum number of addresses tried at once.
-const joinMax = 64
+// maxJoin is the maximum number of addresses tried at once.
+const maxJoin = 64
 
 // startupPeriod is how long after startup a gateway also joins members that it already sees. See joinPresent.
 const startupPeriod = 30 * time.Second
@@ -46,7 +46,7 @@ func (m *Membership) joinLoop(ctx context.Context, list *memberlist.Memberlist) 
 	j := &joiner{m: m, list: list, started: time.Now(), resolved: map[string]lookup{}, lastJoined: map[netip.AddrPort]time.Time{},
 		failing: map[netip.AddrPort]string{}}
 	p := m.config.Profile
-	backoff := retry.Backoff{Min: p.JoinBackoffMin, Max: p.JoinBackoffMax}
+	backoff := retry.Backoff{Min: p.MinJoinBackoff, Max: p.MaxJoinBackoff}
 	for {
 		if j.attempt(ctx) {
 			backoff.Reset()
@@ -158,7 +158,7 @@ func (j *joiner) missing(ctx context.Context) []netip.AddrPort {
 		if seen[addr] || present[addr] || settled {
 			continue
 		}
-		if !j.m.isSelf(addr) && len(kept) < joinMax {
+		if !j.m.isSelf(addr) && len(kept) < maxJoin {
 			seen[addr] = true
 			kept = append(kept, addr)
 		}
@@ -204,7 +204,7 @@ func (j *joiner) lookup(ctx context.Context, s string) ([]netip.AddrPort, error)
 		return nil, err
 	}
 	var addrs []netip.AddrPort
-	for _, ip := range ips[:min(len(ips), joinMax)] {
+	for _, ip := range ips[:min(len(ips), maxJoin)] {
 		addrs = append(addrs, netip.AddrPortFrom(ip.Unmap(), port))
 	}
 	return addrs, nil

@@ -22,10 +22,10 @@ type keys struct {
 	ring    *memberlist.Keyring
 	dropped atomic.Int32 // how many of the oldest keys are no longer accepted
 
-	announced map[string]string // Meta.Keys of up to announcedMax other gateways, as of the last call to choose
+	announced map[string]string // Meta.Keys of up to maxAnnounced other gateways, as of the last call to choose
 }
 
-const announcedMax = 2 * metadata.MembersMax
+const maxAnnounced = 2 * metadata.MaxMembers
 
 func newKeys(key sitekey.Key, older []sitekey.Key) (*keys, error) {
 	k := &keys{all: append([]sitekey.Key{key}, older...), announced: map[string]string{}}
@@ -72,8 +72,8 @@ func (k *keys) choose(others []Member) {
 // it still has the newest key.
 func (k *keys) drop(others []Member) {
 	for _, m := range others {
-		before, isKnown := k.announced[m.Name]
-		if !isKnown && len(k.announced) == announcedMax {
+		before, known := k.announced[m.Name]
+		if !known && len(k.announced) == maxAnnounced {
 			continue
 		}
 		current := m.Meta.Keys

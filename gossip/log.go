@@ -118,7 +118,7 @@ func (m *Membership) logConflicts(logged map[string]time.Time) {
 				"gateway", c.Name, "address", c.Addr, "other", c.Other)
 		}
 		logged[key] = c.At
-		if len(logged) > 2*conflictsMax {
+		if len(logged) > 2*maxConflicts {
 			clear(logged)
 		}
 	}

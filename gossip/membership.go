@@ -74,7 +74,7 @@ var ErrNotRunning = errors.New("gossip is not running")
 // address without a site key. Other errors come from the network, such as [syscall.EADDRINUSE] if the port is
 // in use.
 func New(c Config) (*Membership, error) {
-	m := &Membership{config: c, meta: c.Meta, republish: make(chan struct{}, 1), messages: make(chan []byte, messagesMax)}
+	m := &Membership{config: c, meta: c.Meta, republish: make(chan struct{}, 1), messages: make(chan []byte, maxMessages)}
 	m.idle.heartbeats = make(chan string, 4)
 	if err := m.prepare(); err != nil {
 		return nil, fmt.Errorf("gossip: %w", err)
@@ -173,7 +173,7 @@ func (m *Membership) KeyMismatches() []string {
 	return nil
 }
 
-// HealthScore returns memberlist's health score for this gateway, from 0 (healthy) to Profile.AwarenessMax-1
+// HealthScore returns memberlist's health score for this gateway, from 0 (healthy) to Profile.MaxAwareness-1
 // (worst). Both an overloaded host and a lossy network raise it.
 func (m *Membership) HealthScore() int {
 	if list := m.list.Load(); list != nil {
@@ -192,7 +192,7 @@ func (m *Membership) Packets() (sent, received int64) {
 // dropped.
 //
 // It returns an error, and leaves the Meta unchanged, if the encoded result would not fit within
-// [MetaBytesMax].
+// [MaxMetaBytes].
 func (m *Membership) UpdateMeta(change func(*Meta)) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -231,7 +231,7 @@ func (m *Membership) memberlistConfig() *memberlist.Config {
 	c.UDPBufferSize = 1200      // small enough for tunnels; see transport.LimitSegments
 
 	c.ProbeInterval, c.ProbeTimeout, c.IndirectChecks = p.ProbeInterval, p.ProbeTimeout, p.IndirectChecks
-	c.SuspicionMult, c.SuspicionMaxTimeoutMult, c.AwarenessMaxMultiplier = p.SuspicionMult, p.SuspicionMaxMult, p.AwarenessMax
+	c.SuspicionMult, c.SuspicionMaxTimeoutMult, c.AwarenessMaxMultiplier = p.SuspicionMult, p.SuspicionMaxMult, p.MaxAwareness
 	c.GossipInterval, c.GossipNodes, c.GossipToTheDeadTime = p.GossipInterval, p.GossipNodes, p.GossipToTheDead
 	c.RetransmitMult, c.PushPullInterval, c.TCPTimeout = p.RetransmitMult, p.PushPullInterval, p.StreamTimeout
 	c.DeadNodeReclaimTime = p.ReclaimTime

@@ -11,8 +11,8 @@ import (
 // that predates messages ignores one as a heartbeat from an unknown member.
 const messagePrefix = 0
 
-// messagesMax is the capacity of the queue of unread messages.
-const messagesMax = 64
+// maxMessages is the capacity of the queue of unread messages.
+const maxMessages = 64
 
 // Send sends a best-effort message to a member, in a single encrypted UDP packet. It sends even if the member
 // is considered dead. The message is silently dropped if the member is unknown or Run is not running.

@@ -8,8 +8,8 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 )
 
-// MetaBytesMax is the maximum size of an encoded Meta, which is included in every message about its gateway.
-const MetaBytesMax = memberlist.MetaMaxSize
+// MaxMetaBytes is the maximum size of an encoded Meta, which is included in every message about its gateway.
+const MaxMetaBytes = memberlist.MetaMaxSize
 
 // Meta is what a gateway publishes about itself. Gossip spreads it to all other gateways, encoded as msgpack.
 // For compatibility between versions, fields may be added but their tags never change, and unknown fields are
@@ -23,7 +23,7 @@ type Meta struct {
 	Incarnation       uint64 `msgpack:"i,omitempty" json:"-"`                 // see metadata.Member.Incarnation
 	Uplink            string `msgpack:"u,omitempty" json:"uplink"`            // state of its connection to the upstream
 	DiskFree          int64  `msgpack:"ff,omitempty" json:"flash_free_bytes"`
-	SegmentBytes      int64  `msgpack:"sb,omitempty" json:"-"`                             // limits batches above metadata.ClientBatchBytesMax
+	SegmentBytes      int64  `msgpack:"sb,omitempty" json:"-"`                             // limits batches above metadata.MaxClientBatchBytes
 	DiskFailed        bool   `msgpack:"fl,omitempty" json:"flash_latched"`                 // its disk has failed, so it acknowledges no records
 	FlushSeconds      int    `msgpack:"fs,omitempty" json:"flush_seconds"`                 // duration of a flush, rounded down; 0 on a healthy disk
 	RaftFailing       bool   `msgpack:"rf,omitempty" json:"-"`                             // its writes of the site's metadata are failing or hanging
@@ -50,12 +50,12 @@ type Meta struct {
 // Names is a comma-separated list of gateway names. It is a string so that Meta stays comparable.
 type Names string
 
-// namesBytesMax is small enough for two lists to fit in a Meta.
-const namesBytesMax = 130
+// maxNamesBytes is small enough for two lists to fit in a Meta.
+const maxNamesBytes = 130
 
 // With returns the list with name appended, or the unchanged list if name does not fit.
 func (n Names) With(name string) Names {
-	if longer := strings.TrimPrefix(string(n)+","+name, ","); len(longer) <= namesBytesMax {
+	if longer := strings.TrimPrefix(string(n)+","+name, ","); len(longer) <= maxNamesBytes {
 		return Names(longer)
 	}
 	return n
@@ -72,9 +72,9 @@ const leavingBytes = 3
 // encode returns m as msgpack. It fails if m is too large.
 func (m *Meta) encode() ([]byte, error) {
 	b, err := msgpack.Marshal(m)
-	if err == nil && len(b) > MetaBytesMax-leavingBytes && !m.Leaving {
+	if err == nil && len(b) > MaxMetaBytes-leavingBytes && !m.Leaving {
 		err = fmt.Errorf("this gateway's gossip metadata is %d bytes, but the limit is %d: shorten zone, version or uplink",
-			len(b), MetaBytesMax-leavingBytes)
+			len(b), MaxMetaBytes-leavingBytes)
 	}
 	return b, err
 }
@@ -82,7 +82,7 @@ func (m *Meta) encode() ([]byte, error) {
 // decodeMeta decodes a peer's Meta. On failure it returns an empty Meta, since the peer is still alive.
 func decodeMeta(b []byte) Meta {
 	var m Meta
-	if len(b) > MetaBytesMax || msgpack.Unmarshal(b, &m) != nil {
+	if len(b) > MaxMetaBytes || msgpack.Unmarshal(b, &m) != nil {
 		return Meta{}
 	}
 	return m

@@ -44,15 +44,15 @@ func TestMetaEncoding(t *testing.T) {
 	}
 	// Even the largest Meta has space for Leaving.
 	m := Meta{}
-	for n := MetaBytesMax; ; n-- {
+	for n := MaxMetaBytes; ; n-- {
 		m.Zone = strings.Repeat("z", n)
 		if _, err := m.encode(); err == nil {
 			break
 		}
 	}
 	m.Leaving = true
-	if b, err := m.encode(); err != nil || len(b) != MetaBytesMax {
-		t.Errorf("the largest Meta has %d bytes with Leaving, %v, want %d", len(b), err, MetaBytesMax)
+	if b, err := m.encode(); err != nil || len(b) != MaxMetaBytes {
+		t.Errorf("the largest Meta has %d bytes with Leaving, %v, want %d", len(b), err, MaxMetaBytes)
 	}
 }
 
@@ -153,7 +153,7 @@ func TestRosterStates(t *testing.T) {
 func TestRosterIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // so that Since differs
 		r := newRoster(Member{Name: "self", State: Alive})
-		for i := range metadata.MembersMax - 1 {
+		for i := range metadata.MaxMembers - 1 {
 			name := fmt.Sprint("m", i)
 			if err := r.checkCapacity(name); err != nil {
 				t.Fatal(err)
@@ -172,8 +172,8 @@ func TestRosterIsBounded(t *testing.T) {
 			time.Sleep(time.Second)
 			r.markAbsent(name)
 		}
-		if n := len(r.list()); n != metadata.MembersMax+maxAbsent {
-			t.Errorf("%d members, want %d", n, metadata.MembersMax+maxAbsent)
+		if n := len(r.list()); n != metadata.MaxMembers+maxAbsent {
+			t.Errorf("%d members, want %d", n, metadata.MaxMembers+maxAbsent)
 		}
 		if _, ok := r.get("g0"); ok {
 			t.Error("the oldest absent member was not deleted")
@@ -184,8 +184,8 @@ func TestRosterIsBounded(t *testing.T) {
 		for i := range 100 {
 			r.addConflict("m0", "addr", fmt.Sprint("other", i))
 		}
-		if n := len(r.listConflicts()); n != conflictsMax {
-			t.Errorf("%d conflicts, want %d", n, conflictsMax)
+		if n := len(r.listConflicts()); n != maxConflicts {
+			t.Errorf("%d conflicts, want %d", n, maxConflicts)
 		}
 	})
 }
@@ -312,15 +312,15 @@ func TestNeighbor(t *testing.T) {
 			t.Errorf("%s: got %v, want it rejected", name, addr)
 		}
 	}
-	for i := range 2 * neighborsMax {
+	for i := range 2 * maxNeighbors {
 		m.neighbors.add(netip.AddrPortFrom(netip.MustParseAddr("10.0.0.1"), uint16(i+1)))
 	}
-	if n := len(m.neighbors.list()); n != neighborsMax {
-		t.Errorf("%d neighbors, want %d", n, neighborsMax)
+	if n := len(m.neighbors.list()); n != maxNeighbors {
+		t.Errorf("%d neighbors, want %d", n, maxNeighbors)
 	}
 	m.neighbors.seen[netip.MustParseAddrPort("10.0.0.1:1")] = time.Now().Add(-2 * neighborTTL)
-	if n := len(m.neighbors.list()); n != neighborsMax-1 {
-		t.Errorf("%d neighbors after one has expired, want %d", n, neighborsMax-1)
+	if n := len(m.neighbors.list()); n != maxNeighbors-1 {
+		t.Errorf("%d neighbors after one has expired, want %d", n, maxNeighbors-1)
 	}
 }
 

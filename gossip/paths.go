@@ -25,7 +25,7 @@ type path struct {
 	measured        bool
 	udpFailingSince time.Time // when UDP probes started timing out; zero if the last one succeeded
 	tcpResponds     bool      // the last TCP probe succeeded, and no UDP probe has since
-	isExchanging    bool      // a push/pull is queued or in progress
+	exchanging      bool      // a push/pull is queued or in progress
 }
 
 func (p *path) recordRTT(roundTrip time.Duration) {
@@ -42,7 +42,7 @@ type paths struct {
 }
 
 func newPaths(p Profile) *paths {
-	return &paths{profile: p, exchange: make(chan string, metadata.MembersMax), byAddr: map[string]*path{}}
+	return &paths{profile: p, exchange: make(chan string, metadata.MaxMembers), byAddr: map[string]*path{}}
 }
 
 // with calls f with the path to addr, under the lock.
@@ -50,7 +50,7 @@ func (ps *paths) with(addr string, f func(*path)) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	if ps.byAddr[addr] == nil {
-		if len(ps.byAddr) >= 4*metadata.MembersMax {
+		if len(ps.byAddr) >= 4*metadata.MaxMembers {
 			clear(ps.byAddr) // drops departed members; the next probes repopulate it
 		}
 		ps.byAddr[addr] = new(path)
@@ -89,10 +89,10 @@ func (ps *paths) recordTCPProbe(addr string, responded bool) {
 		p.tcpResponds = responded
 		if p.udpFailingSince.IsZero() {
 			p.udpFailingSince = time.Now()
-		} else if !p.isExchanging {
+		} else if !p.exchanging {
 			select {
 			case ps.exchange <- addr:
-				p.isExchanging = true
+				p.exchanging = true
 			default: // the next probe tries again
 			}
 		}
@@ -119,7 +119,7 @@ func (ps *paths) exchangeLoop(ctx context.Context, list *memberlist.Memberlist) 
 		case addr := <-ps.exchange:
 			exchanges.Go(func() {
 				_, _ = list.Join([]string{addr}) // the next probe tries again
-				ps.with(addr, func(p *path) { p.isExchanging = false })
+				ps.with(addr, func(p *path) { p.exchanging = false })
 			})
 		}
 	}

@@ -26,7 +26,7 @@ type Profile struct {
 	IndirectChecks   int // number of members asked to probe indirectly
 	SuspicionMult    int
 	SuspicionMaxMult int
-	AwarenessMax     int // a slow gateway stretches its probe interval and timeout by up to this factor
+	MaxAwareness     int // a slow gateway stretches its probe interval and timeout by up to this factor
 
 	GossipInterval  time.Duration // time between packets that carry state changes
 	GossipNodes     int           // number of members that receive each of these packets
@@ -40,8 +40,8 @@ type Profile struct {
 
 	ReclaimTime time.Duration // how long after its death a member may return at a different address
 
-	JoinBackoffMin time.Duration // initial backoff between join attempts
-	JoinBackoffMax time.Duration // maximum backoff; bounds how long it takes to notice that the network is back
+	MinJoinBackoff time.Duration // initial backoff between join attempts
+	MaxJoinBackoff time.Duration // maximum backoff; bounds how long it takes to notice that the network is back
 	ResolveTimeout time.Duration // timeout for resolving the host names to join
 	MDNSInterval   time.Duration // time between mDNS queries while this gateway has peers
 	LeaveTimeout   time.Duration // timeout for announcing the departure at the end of Run
@@ -51,11 +51,11 @@ type Profile struct {
 func Wired() Profile {
 	return Profile{
 		ProbeInterval: 200 * time.Millisecond, IdleProbeInterval: 300 * time.Millisecond, ProbeTimeout: 100 * time.Millisecond, ProbeAttempts: 3,
-		IndirectChecks: 3, SuspicionMult: 3, SuspicionMaxMult: 3, AwarenessMax: 8,
+		IndirectChecks: 3, SuspicionMult: 3, SuspicionMaxMult: 3, MaxAwareness: 8,
 		GossipInterval: time.Second, GossipNodes: 3, GossipToTheDead: 30 * time.Second, RetransmitMult: 4,
 		PushPullInterval: time.Minute, StreamTimeout: 2 * time.Second,
 		ReclaimTime:    time.Millisecond,
-		JoinBackoffMin: 250 * time.Millisecond, JoinBackoffMax: 3 * time.Second,
+		MinJoinBackoff: 250 * time.Millisecond, MaxJoinBackoff: 3 * time.Second,
 		ResolveTimeout: 5 * time.Second, MDNSInterval: time.Minute, LeaveTimeout: 2 * time.Second,
 	}
 }

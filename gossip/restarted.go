@@ -27,7 +27,7 @@ type restartDetector struct {
 }
 
 func newRestartDetector() *restartDetector {
-	p := &restartDetector{restarted: make(chan netip.AddrPort, metadata.MembersMax), seen: map[string][processTokenLen]byte{}}
+	p := &restartDetector{restarted: make(chan netip.AddrPort, metadata.MaxMembers), seen: map[string][processTokenLen]byte{}}
 	rand.Read(p.own[:]) // never fails
 	return p
 }
@@ -52,7 +52,7 @@ func (r *restartDetector) setToken(name, addr string, token []byte) {
 			return // keep the old token, so that the next response counts as a change again
 		}
 	}
-	if !known && len(r.seen) >= 2*metadata.MembersMax {
+	if !known && len(r.seen) >= 2*metadata.MaxMembers {
 		clear(r.seen) // drops departed members; the next responses repopulate it
 	}
 	r.seen[name] = current

@@ -14,10 +14,10 @@ import (
 
 const (
 	// maxAbsent limits the number of dead and departed members in the roster.
-	maxAbsent = metadata.MembersMax
-	// conflictsMax and conflictTTL limit the number and age of stored conflicts. memberlist reports a
+	maxAbsent = metadata.MaxMembers
+	// maxConflicts and conflictTTL limit the number and age of stored conflicts. memberlist reports a
 	// conflict again on every push/pull for as long as it lasts.
-	conflictsMax = 16
+	maxConflicts = 16
 	conflictTTL  = 3 * time.Minute
 )
 
@@ -49,7 +49,7 @@ func (r *roster) checkCapacity(name string) error {
 			present++
 		}
 	}
-	if present >= metadata.MembersMax {
+	if present >= metadata.MaxMembers {
 		return fmt.Errorf("the site already has %d gateways", present)
 	}
 	return nil
@@ -135,7 +135,7 @@ func (r *roster) addConflict(name, addr, other string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	key := name + " " + other
-	if _, known := r.conflicts[key]; !known && len(r.conflicts) >= conflictsMax {
+	if _, known := r.conflicts[key]; !known && len(r.conflicts) >= maxConflicts {
 		return
 	}
 	r.conflicts[key] = Conflict{Name: name, Addr: addr, Other: other, At: time.Now()}

@@ -20,10 +20,10 @@ import (
 // These limits bound the memory that anyone on the network can make this gateway use. Packets and connections
 // are authenticated only after they have been read in full.
 const (
-	packetBytesMax  = 64 << 10  // per packet; most are under 1400 bytes
-	connBytesMax    = 256 << 10 // read per connection; the state of a maximum-size site is 60 KiB
-	connsMax        = 32        // inbound connections
-	connsPerHostMax = 8
+	maxPacketBytes  = 64 << 10  // per packet; most are under 1400 bytes
+	maxConnBytes    = 256 << 10 // read per connection; the state of a maximum-size site is 60 KiB
+	maxConns        = 32        // inbound connections
+	maxConnsPerHost = 8
 	acceptBackoff   = 50 * time.Millisecond
 )
 
@@ -112,7 +112,7 @@ func (t *netTransport) WriteToAddress(b []byte, a memberlist.Address) (time.Time
 }
 
 func (t *netTransport) readPackets() {
-	buf := make([]byte, packetBytesMax)
+	buf := make([]byte, maxPacketBytes)
 	for {
 		n, from, err := t.udp.ReadFromUDPAddrPort(buf)
 		if t.ctx.Err() != nil {

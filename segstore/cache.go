@@ -11,8 +11,8 @@ import (
 
 // Limits on the open files and segment indexes cached for readers.
 const (
-	openFilesMax  = 32
-	indexCacheMax = 1 << 20 // approximate, in bytes
+	maxOpenFiles  = 32
+	maxIndexCache = 1 << 20 // approximate, in bytes
 )
 
 // fileCache keeps recently read files open.
@@ -55,7 +55,7 @@ func (c *fileCache) acquire(name fileName) (*cachedFile, error) {
 		if err != nil {
 			return nil, err
 		}
-		if len(c.files) >= openFilesMax {
+		if len(c.files) >= maxOpenFiles {
 			c.evict()
 		}
 		f = &cachedFile{File: file}

@@ -102,7 +102,7 @@ func (m *followerModel) script(fsys vfs.FS) error {
 
 func (m *followerModel) run(s *Store) error {
 	a, b := testStream("a", crashPartitions-1), testStream("b", 1)
-	a.RetentionBytes, b.RetentionBytes, b.Lane = SegmentBytesMin, SegmentBytesMin, "alarm"
+	a.RetentionBytes, b.RetentionBytes, b.Lane = MinSegmentBytes, MinSegmentBytes, "alarm"
 	if err := errors.Join(s.PutStream(a), s.PutStream(b)); err != nil {
 		return err
 	}

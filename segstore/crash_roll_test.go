@@ -21,7 +21,7 @@ type tornRoll struct {
 }
 
 const (
-	footerPos = SegmentBytesMin - segment.PageSize
+	footerPos = MinSegmentBytes - segment.PageSize
 	// largeValue is a record size that leaves space for small commits at the end of a segment.
 	largeValue = 20000
 )
@@ -35,7 +35,7 @@ func newTornRoll(t *testing.T) *tornRoll {
 }
 
 func (r *tornRoll) open() {
-	r.s = openStore(r.t, Config{Dir: "store", FS: r.disk, SegmentBytes: SegmentBytesMin, MaxBytes: 64 * SegmentBytesMin, Clock: Clock{Sleep: func(time.Duration) {}}})
+	r.s = openStore(r.t, Config{Dir: "store", FS: r.disk, SegmentBytes: MinSegmentBytes, MaxBytes: 64 * MinSegmentBytes, Clock: Clock{Sleep: func(time.Duration) {}}})
 	r.s.pool.refill(r.t.Context(), r.s.spareSlots())
 }
 
@@ -115,7 +115,7 @@ func (r *tornRoll) check() {
 func TestTornSegmentIDIsNotReused(t *testing.T) {
 	r := newTornRoll(t)
 	sealed, begun := r.cutRoll(100)
-	r.lose(sealed, footerPos, SegmentBytesMin)
+	r.lose(sealed, footerPos, MinSegmentBytes)
 	r.lose(begun, 0, segment.PageSize)
 	r.lose(begun, segment.PageSize+segment.CommitHeaderLen, footerPos)
 	r.open()
@@ -131,7 +131,7 @@ func TestTornSegmentIDIsNotReused(t *testing.T) {
 func TestTornSegmentHidesNoCommits(t *testing.T) {
 	r := newTornRoll(t)
 	sealed, begun := r.cutRoll(largeValue)
-	r.lose(sealed, footerPos, SegmentBytesMin)
+	r.lose(sealed, footerPos, MinSegmentBytes)
 	r.lose(begun, segment.PageSize, footerPos)
 	r.open()
 	r.append(100)
@@ -139,7 +139,7 @@ func TestTornSegmentHidesNoCommits(t *testing.T) {
 		t.Fatalf("the lane went from %s to %s, want from %s to a file other than %s", again, next, sealed, begun)
 	}
 	r.cutPower()
-	r.lose(sealed, footerPos, SegmentBytesMin)
+	r.lose(sealed, footerPos, MinSegmentBytes)
 	r.open()
 	r.check()
 }
@@ -169,7 +169,7 @@ func TestTornSegmentBehindOldFooterStaysHidden(t *testing.T) {
 		return before
 	}
 	r.s.pool.refill(t.Context(), r.s.spareSlots())
-	r.restore(cutRollIntoFirst(), first, footerPos, SegmentBytesMin)
+	r.restore(cutRollIntoFirst(), first, footerPos, MinSegmentBytes)
 	r.open()
 	r.restore(cutRollIntoFirst(), first, 0, footerPos)
 	r.open()

@@ -53,16 +53,16 @@ func script(fsys vfs.FS, m *model) (err error) {
 
 func crashConfig(fsys vfs.FS) Config {
 	var mono atomic.Int64
-	return Config{Dir: "store", FS: fsys, SegmentBytes: SegmentBytesMin, MaxBytes: 10 * SegmentBytesMin,
+	return Config{Dir: "store", FS: fsys, SegmentBytes: MinSegmentBytes, MaxBytes: 10 * MinSegmentBytes,
 		Clock: Clock{Wall: func() time.Time { return time.UnixMilli(0) },
 			Mono: func() time.Duration { return time.Duration(mono.Add(int64(time.Millisecond))) }}}
 }
 
 func (m *model) run(s *Store, start int) error {
 	c := testStream("a", crashPartitions-1)
-	c.RetentionBytes = 2 * SegmentBytesMin
+	c.RetentionBytes = 2 * MinSegmentBytes
 	b := testStream("b", 1)
-	b.Lane, b.RetentionBytes = "alarm", SegmentBytesMin
+	b.Lane, b.RetentionBytes = "alarm", MinSegmentBytes
 	if err := errors.Join(s.PutStream(c), s.PutStream(b)); err != nil {
 		return err
 	}

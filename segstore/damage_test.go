@@ -34,13 +34,13 @@ const imagePartitions = 3
 // newDiskImage fills about ten segments of a store and returns a copy of its directory.
 func newDiskImage(t *testing.T, closed bool, size int) *diskImage {
 	c := &diskImage{t: t, dir: t.TempDir()}
-	s := openImageStore(t, Config{Dir: c.dir, SegmentBytes: SegmentBytesMin})
+	s := openImageStore(t, Config{Dir: c.dir, SegmentBytes: MinSegmentBytes})
 	defer s.Close()
 	c.backup = filepath.Join(t.TempDir(), "backup")
 	const commits, late = 120, 4
 	for i := range commits {
 		if i == commits-late {
-			s.updateWitness()
+			s.updateManifest()
 			c.late = c.records
 		}
 		if i == 70 {
@@ -196,11 +196,11 @@ var damages = []struct {
 	}},
 	{name: "header damaged", damage: func(c *diskImage) { c.fill(c.live[4], 1, 30, 31) }},
 	{name: "last header damaged", damage: func(c *diskImage) { c.fill(c.last(), 1, 30, 31) }},
-	{name: "footer damaged", damage: func(c *diskImage) { c.fill(c.live[4], 1, SegmentBytesMin-5, SegmentBytesMin-4) }},
+	{name: "footer damaged", damage: func(c *diskImage) { c.fill(c.live[4], 1, MinSegmentBytes-5, MinSegmentBytes-4) }},
 	{name: "header, snapshot and footer damaged", damage: func(c *diskImage) {
 		c.fill(c.live[4], 1, 30, 31)
 		c.fill(c.live[4], 1, 4096+70, 4096+71)
-		c.fill(c.live[4], 1, SegmentBytesMin-5, SegmentBytesMin-4)
+		c.fill(c.live[4], 1, MinSegmentBytes-5, MinSegmentBytes-4)
 	}},
 	{name: "last header and snapshot damaged", damage: func(c *diskImage) {
 		c.fill(c.last(), 1, 30, 31)
@@ -224,7 +224,7 @@ func exists(name string) bool {
 // open opens the store the way a standalone gateway does. lost returns the number of records in Losses and
 // whether there may be more.
 func (c *diskImage) open() (s *Store, lost func() (records int, more bool)) {
-	s = openImageStore(c.t, Config{Dir: c.dir, SegmentBytes: SegmentBytesMin})
+	s = openImageStore(c.t, Config{Dir: c.dir, SegmentBytes: MinSegmentBytes})
 	c.t.Cleanup(func() { s.Close() })
 	return s, func() (records int, more bool) {
 		for _, l := range s.Losses() {
@@ -315,14 +315,14 @@ func TestLostRegions(t *testing.T) {
 		name     string
 		from, to int
 	}{
-		{"all", 0, whole}, {"header", 0, page}, {"first commit", page, 2 * page}, {"front half", 0, SegmentBytesMin / 2}, {"middle", 5 * page, 8 * page},
-		{"second half", SegmentBytesMin / 2, whole}, {"last commits", 3 * page, whole}, {"footer", SegmentBytesMin - page, whole},
+		{"all", 0, whole}, {"header", 0, page}, {"first commit", page, 2 * page}, {"front half", 0, MinSegmentBytes / 2}, {"middle", 5 * page, 8 * page},
+		{"second half", MinSegmentBytes / 2, whole}, {"last commits", 3 * page, whole}, {"footer", MinSegmentBytes - page, whole},
 	}
 	for _, closed := range []bool{true, false} {
 		original := newDiskImage(t, closed, 400)
 		n := len(original.live)
 		files := map[string]string{"first": original.live[0], "middle": original.live[n/2], "second to last": original.live[n-2], "last": original.last(),
-			"spare": original.spare, "manifest": filepath.Join(original.dir, witnessFile)}
+			"spare": original.spare, "manifest": filepath.Join(original.dir, manifestFile)}
 		for name, path := range files {
 			for _, r := range regions {
 				for _, with := range []byte{0, 0xa5} {
@@ -392,7 +392,7 @@ func (c *diskImage) verify(maxLost int, closed, harmless bool) {
 // Verify must find the same missing records as opening the copy does.
 func TestVerifyCopyOfOpenStore(t *testing.T) {
 	dir := t.TempDir()
-	s := openImageStore(t, Config{Dir: dir, SegmentBytes: SegmentBytesMin})
+	s := openImageStore(t, Config{Dir: dir, SegmentBytes: MinSegmentBytes})
 	defer s.Close()
 	commits := 0
 	write := func(n int) {
@@ -428,7 +428,7 @@ func TestVerifyCopyOfOpenStore(t *testing.T) {
 // and of the new stream with its old name, but none for the removed stream.
 func TestVerifyAfterOrphaning(t *testing.T) {
 	c := &diskImage{t: t, dir: t.TempDir()}
-	s := openStore(t, Config{Dir: c.dir, SegmentBytes: SegmentBytesMin})
+	s := openStore(t, Config{Dir: c.dir, SegmentBytes: MinSegmentBytes})
 	defer s.Close()
 	var names []string
 	for round := range 3 {

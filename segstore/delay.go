@@ -27,9 +27,9 @@ type CommitDelay struct {
 
 const (
 	delayDivisor = 4 // the delay is 1/delayDivisor of a commit's duration
-	delayMax     = 5 * time.Millisecond
+	maxDelay     = 5 * time.Millisecond
 	delayHistory = 8  // number of commits in the moving average
-	delaySkipMax = 64 // commits
+	maxDelaySkip = 64 // commits
 )
 
 // Ended records a completed commit and how long it took. n is the number of submissions that were in the
@@ -39,7 +39,7 @@ func (c *CommitDelay) Ended(n int, took time.Duration, now time.Time) {
 		c.typical = took
 	}
 	c.typical += (took - c.typical) / delayHistory
-	c.expected, c.until = n, now.Add(min(max(c.typical/delayDivisor, c.Min), c.typical, delayMax))
+	c.expected, c.until = n, now.Add(min(max(c.typical/delayDivisor, c.Min), c.typical, maxDelay))
 	if c.skip > 0 {
 		c.skip--
 		c.expected = 0
@@ -61,7 +61,7 @@ func (c *CommitDelay) Wait(n int, now time.Time) time.Duration {
 // the sources are too slow to be worth waiting for, and the delay is skipped for the next commit, then the
 // next 2, 4 and so on.
 func (c *CommitDelay) Waited(arrived int) {
-	c.backoff = min(max(2*c.backoff, 1), delaySkipMax)
+	c.backoff = min(max(2*c.backoff, 1), maxDelaySkip)
 	if arrived > 0 {
 		c.backoff = 0
 	}

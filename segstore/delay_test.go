@@ -47,8 +47,8 @@ func TestCommitDelayAdapts(t *testing.T) {
 	for range 100 { // the disk becomes slow
 		d.Ended(2, time.Second, start)
 	}
-	if got := d.Wait(1, start); got != delayMax {
-		t.Errorf("delay %s with a slow disk, want %s", got, delayMax)
+	if got := d.Wait(1, start); got != maxDelay {
+		t.Errorf("delay %s with a slow disk, want %s", got, maxDelay)
 	}
 	for range 100 { // the disk becomes fast again
 		d.Ended(2, time.Millisecond, start)
@@ -80,12 +80,12 @@ func TestDelayBacksOff(t *testing.T) {
 	c = CommitDelay{}
 	for range 100 {
 		c.Ended(3, time.Second, now)
-		if wait := c.Wait(1, now); wait != delayMax {
-			t.Fatalf("a delay of %s, want %s", wait, delayMax)
+		if wait := c.Wait(1, now); wait != maxDelay {
+			t.Fatalf("a delay of %s, want %s", wait, maxDelay)
 		}
 		c.Waited(1)
 	}
-	if c.Wait(3, now) != 0 || c.Wait(1, now.Add(delayMax)) != 0 {
+	if c.Wait(3, now) != 0 || c.Wait(1, now.Add(maxDelay)) != 0 {
 		t.Error("got a delay although all groups are queued or the delay has elapsed")
 	}
 }

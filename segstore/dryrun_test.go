@@ -39,7 +39,7 @@ func fingerprint(t *testing.T, dir string) string {
 
 // OpenDryRun finds all records whether or not another process has the store open, and modifies no files.
 func TestOpenDryRun(t *testing.T) {
-	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
+	cfg := Config{Dir: t.TempDir(), SegmentBytes: MinSegmentBytes}
 	s := openWithStream(t, cfg, 3)
 	id := metadata.PartitionID{Stream: "a", Partition: 2}
 	for i := range 200 {

@@ -27,7 +27,7 @@ func (c epochCache) last() int32 {
 func (c *epochCache) assign(epoch int32, start int64) {
 	if epoch > c.last() {
 		*c = append(*c, epochStart{epoch, start})
-		*c = (*c)[max(0, len(*c)-epochsMax):]
+		*c = (*c)[max(0, len(*c)-maxEpochs):]
 	}
 }
 
@@ -79,8 +79,8 @@ func (c epochCache) endOffset(epoch int32, end int64) (int32, int64) {
 	return c[i-1].Epoch, end
 }
 
-// epochsMax limits the number of epochs per log. Beyond that, the oldest are removed.
-const epochsMax = 1000
+// maxEpochs limits the number of epochs per log. Beyond that, the oldest are removed.
+const maxEpochs = 1000
 
 // encode returns each epoch and its start offset as delta-encoded uvarints.
 func (c epochCache) encode() (b []byte) {
@@ -98,7 +98,7 @@ func decodeEpochs(b []byte) (c epochCache, err error) {
 	for len(b) > 0 {
 		epoch, n := binary.Uvarint(b)
 		start, m := binary.Uvarint(b[max(n, 0):])
-		if n <= 0 || m <= 0 || len(c) >= epochsMax {
+		if n <= 0 || m <= 0 || len(c) >= maxEpochs {
 			return nil, errors.New("snapshot: malformed leader epochs")
 		}
 		last = epochStart{last.Epoch + int32(epoch), last.Start + int64(start)}

@@ -48,7 +48,7 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	for record, err := range batch.Records(stored, batch.DecodedBytesMax) {
+	for record, err := range batch.Records(stored, batch.MaxDecodedBytes) {
 		if err != nil {
 			log.Fatal(err)
 		}

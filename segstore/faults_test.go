@@ -291,7 +291,7 @@ func TestDropOldestCountsEveryRecord(t *testing.T) {
 
 // When a batch is damaged on disk, the reader gets an error with its offsets and can read all other records.
 func TestDamagedBatchIsReported(t *testing.T) {
-	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
+	cfg := Config{Dir: t.TempDir(), SegmentBytes: MinSegmentBytes}
 	s := openWithStream(t, cfg, 1)
 	defer s.Close()
 	g := s.Log(metadata.PartitionID{Stream: "a"})
@@ -330,7 +330,7 @@ func TestDamagedBatchIsReported(t *testing.T) {
 // commit carries the same information, so all records remain readable.
 func TestLostHeader(t *testing.T) {
 	for _, newest := range []bool{true, false} {
-		cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
+		cfg := Config{Dir: t.TempDir(), SegmentBytes: MinSegmentBytes}
 		s := openWithStream(t, cfg, 1)
 		g := s.Log(metadata.PartitionID{Stream: "a"})
 		for i := range 40 {
@@ -342,7 +342,7 @@ func TestLostHeader(t *testing.T) {
 		}
 		s.Close()
 		flipBit(t, s.pool.path(seg.slot), 30)
-		flipBit(t, s.pool.path(seg.slot), SegmentBytesMin-5)
+		flipBit(t, s.pool.path(seg.slot), MinSegmentBytes-5)
 		s = openStore(t, cfg)
 		if got := readValues(t, s.Log(g.Partition()), 0); len(got) != 40 || got[39] != "39" {
 			t.Errorf("newest %v: %d records read, want all 40", newest, len(got))
@@ -354,7 +354,7 @@ func TestLostHeader(t *testing.T) {
 // The disk loses the newest segment's first commit, which holds the snapshot. The previous segment's snapshot
 // is used instead, so no record is lost.
 func TestLostSnapshot(t *testing.T) {
-	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
+	cfg := Config{Dir: t.TempDir(), SegmentBytes: MinSegmentBytes}
 	s := openWithStream(t, cfg, 3)
 	quiet := s.Log(metadata.PartitionID{Stream: "a", Partition: 2})
 	mustAppend(t, quiet, "old")
@@ -424,9 +424,9 @@ func TestUnknownPartitionIsKept(t *testing.T) {
 
 func TestPartitionsAreLimited(t *testing.T) {
 	s, _, _ := faultyStore(t)
-	for i := range PartitionsMax / metadata.PartitionsMax {
-		err := s.PutStream(testStream(fmt.Sprint("s", i), metadata.PartitionsMax))
-		if last := i == PartitionsMax/metadata.PartitionsMax-1; (err != nil) != last { // stream a has one already
+	for i := range MaxPartitions / metadata.MaxPartitions {
+		err := s.PutStream(testStream(fmt.Sprint("s", i), metadata.MaxPartitions))
+		if last := i == MaxPartitions/metadata.MaxPartitions-1; (err != nil) != last { // stream a has one already
 			t.Fatalf("stream %d: got %v, want an error: %v", i, err, last)
 		}
 	}
@@ -436,11 +436,11 @@ func TestPartitionsAreLimited(t *testing.T) {
 func TestStateLimits(t *testing.T) {
 	s, _, _ := faultyStore(t)
 	s.State().Put("k", []byte("v"))
-	s.State().Put("k", make([]byte, StateValueMax+1))
+	s.State().Put("k", make([]byte, MaxStateValue+1))
 	if got := string(s.State().Get("k")); got != "v" {
 		t.Errorf("k is %.10q, want v", got)
 	}
-	if err := s.State().PutSync(strings.Repeat("k", StateKeyMax+1), nil); !errors.Is(err, errStateLimits) {
+	if err := s.State().PutSync(strings.Repeat("k", MaxStateKey+1), nil); !errors.Is(err, errStateLimits) {
 		t.Errorf("a long key: %v, want errStateLimits", err)
 	}
 }

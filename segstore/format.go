@@ -14,8 +14,8 @@ import (
 // config and all other files. It is stored in the manifest. See README.md for the rules on incrementing it.
 const Format = 3
 
-// formatMin is the oldest format that this version reads.
-const formatMin = 1
+// minFormat is the oldest format that this version reads.
+const minFormat = 1
 
 // FormatError means that this version cannot read the format of a data directory. It matches [ErrFormat].
 type FormatError struct {
@@ -41,13 +41,13 @@ func CheckFormat(dir string) error { return checkFormat(vfs.OS, dir) }
 
 // Exists reports whether a store has ever been opened in dir.
 func Exists(dir string) bool {
-	_, err := os.Stat(filepath.Join(dir, witnessFile))
+	_, err := os.Stat(filepath.Join(dir, manifestFile))
 	return err == nil
 }
 
 func checkFormat(fsys vfs.FS, dir string) error {
 	s := &Store{cfg: Config{Dir: dir}, fs: fsys}
-	if _, err := s.readWitness(); errors.Is(err, ErrFormat) {
+	if _, err := s.readManifest(); errors.Is(err, ErrFormat) {
 		return fmt.Errorf("%s: %w", dir, err)
 	}
 	if err := checkOldFiles(fsys, dir); err != nil {

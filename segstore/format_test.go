@@ -15,8 +15,8 @@ import (
 	"cistern/segstore/segment"
 )
 
-// readFolder returns the content of each file under dir.
-func readFolder(t *testing.T, dir string) map[string]string {
+// readDir returns the content of each file under dir.
+func readDir(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	files := map[string]string{}
 	err := filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
@@ -32,7 +32,7 @@ func readFolder(t *testing.T, dir string) map[string]string {
 }
 
 // A store with data in another version's format is rejected and left completely unmodified.
-func TestOtherFormatsAreRefused(t *testing.T) {
+func TestOtherFormatsAreRejected(t *testing.T) {
 	array := func(fields ...any) []byte {
 		b, _ := msgpack.Marshal(fields)
 		return b
@@ -58,10 +58,10 @@ func TestOtherFormatsAreRefused(t *testing.T) {
 		"snapshot with more fields":  snapshot(nil, nil, nil, 1, 1, "", "", 1, "new"),
 	} {
 		t.Run(name, func(t *testing.T) {
-			cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
+			cfg := Config{Dir: t.TempDir(), SegmentBytes: MinSegmentBytes}
 			s := openWithStream(t, cfg, 1)
 			await.NoError(t, errors.Join(appendValue(s, s.Log(metadata.PartitionID{Stream: "a"}), t, "x"), write(s), s.Close()))
-			before := readFolder(t, cfg.Dir)
+			before := readDir(t, cfg.Dir)
 			if _, err := Open(cfg); !errors.Is(err, ErrFormat) {
 				t.Errorf("got %v, want ErrFormat", err)
 			}
@@ -72,7 +72,7 @@ func TestOtherFormatsAreRefused(t *testing.T) {
 			if !errors.Is(err, ErrFormat) {
 				t.Errorf("check: got %v, want ErrFormat", err)
 			}
-			if !maps.Equal(before, readFolder(t, cfg.Dir)) {
+			if !maps.Equal(before, readDir(t, cfg.Dir)) {
 				t.Error("Open modified the directory")
 			}
 		})
@@ -81,12 +81,12 @@ func TestOtherFormatsAreRefused(t *testing.T) {
 
 // The manifest names the last version that opened the store. A command with no version leaves the name
 // unchanged.
-func TestWitnessNamesTheWriter(t *testing.T) {
-	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
+func TestManifestNamesTheWriter(t *testing.T) {
+	cfg := Config{Dir: t.TempDir(), SegmentBytes: MinSegmentBytes}
 	for _, step := range []struct{ version, want string }{{"", ""}, {"0.9.0", "0.9.0"}, {"0.10.0", "0.10.0"}, {"", "0.10.0"}, {"0.9.0", "0.9.0"}} {
 		cfg.Version = step.version
 		s := openStore(t, cfg)
-		w, err := s.readWitness()
+		w, err := s.readManifest()
 		if err = errors.Join(err, s.Close(), CheckFormat(cfg.Dir)); err != nil || w.Writer != step.want {
 			t.Fatalf("version %q: got %+v, %v; want the writer %q", step.version, w, err, step.want)
 		}
@@ -95,14 +95,14 @@ func TestWitnessNamesTheWriter(t *testing.T) {
 
 // A different format in just one half of the manifest is enough, since a new version's first write may be
 // followed by a power cut.
-func TestOtherFormatInWitness(t *testing.T) {
-	for _, format := range []int{formatMin - 1, Format + 1} {
+func TestOtherFormatInManifest(t *testing.T) {
+	for _, format := range []int{minFormat - 1, Format + 1} {
 		for half := range int64(2) {
-			cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
+			cfg := Config{Dir: t.TempDir(), SegmentBytes: MinSegmentBytes}
 			s := openStore(t, cfg)
-			b, err := (&witness{Version: format, Writer: "7.1.0"}).encode()
-			await.NoError(t, errors.Join(err, s.Close(), s.writeOver(filepath.Join(cfg.Dir, witnessFile), b, half*s.witnessHalf)))
-			before := readFolder(t, cfg.Dir)
+			b, err := (&manifest{Version: format, Writer: "7.1.0"}).encode()
+			await.NoError(t, errors.Join(err, s.Close(), s.writeOver(filepath.Join(cfg.Dir, manifestFile), b, half*s.manifestHalf)))
+			before := readDir(t, cfg.Dir)
 			_, openErr := Open(cfg)
 			_, inspectErr := Inspect(cfg.Dir)
 			for _, err := range []error{openErr, inspectErr, CheckFormat(cfg.Dir)} {
@@ -110,7 +110,7 @@ func TestOtherFormatInWitness(t *testing.T) {
 					t.Errorf("format %d in half %d: got %v, want a FormatError with its writer", format, half, err)
 				}
 			}
-			if !maps.Equal(before, readFolder(t, cfg.Dir)) {
+			if !maps.Equal(before, readDir(t, cfg.Dir)) {
 				t.Errorf("format %d in half %d: the directory was modified", format, half)
 			}
 		}

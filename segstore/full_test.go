@@ -28,7 +28,7 @@ type fullStore struct {
 // is size bytes.
 func newFullStore(t *testing.T, lanes []string, slots, limit, size int, change func(*metadata.StreamConfig)) *fullStore {
 	f := &fullStore{t: t, slots: slots, disk: vfstest.NewFaulty(vfstest.NewPowerCut())}
-	f.Store = openStore(t, Config{Dir: "store", FS: f.disk, SegmentBytes: SegmentBytesMin, MaxBytes: int64(limit) * SegmentBytesMin})
+	f.Store = openStore(t, Config{Dir: "store", FS: f.disk, SegmentBytes: MinSegmentBytes, MaxBytes: int64(limit) * MinSegmentBytes})
 	t.Cleanup(func() { f.Close() })
 	for _, lane := range lanes {
 		c := testStream(lane, 1)
@@ -116,9 +116,9 @@ func TestFreedSpaceIsUsed(t *testing.T) {
 // useFreedSpace fills the store with records and state entries, frees segments and appends again, three times
 // over.
 func (f *fullStore) useFreedSpace(name string, drops bool) {
-	for f.Stats().TotalBytes < int64(f.slots)*SegmentBytesMin && f.append() == nil {
+	for f.Stats().TotalBytes < int64(f.slots)*MinSegmentBytes && f.append() == nil {
 	}
-	if f.pool.maxBytes > int64(f.slots)*SegmentBytesMin {
+	if f.pool.maxBytes > int64(f.slots)*MinSegmentBytes {
 		f.disk.Inject(vfstest.Rule{Op: vfstest.OpWrite, Path: "0*.tmp", Err: syscall.ENOSPC})
 		f.pool.refill(f.t.Context(), f.spareSlots()) // as Run does
 	}
@@ -136,14 +136,14 @@ func (f *fullStore) useFreedSpace(name string, drops bool) {
 			f.retain()
 			f.reopenLanes()
 		}
-		for n := range f.slots * SegmentBytesMin / f.batchBytes {
+		for n := range f.slots * MinSegmentBytes / f.batchBytes {
 			if err := f.append(); err != nil && (drops || n == 0) {
 				f.t.Fatalf("%s: round %d: batch %d after segments were freed: %v", name, round, n, err)
 			}
 		}
 	}
-	if total := f.Stats().TotalBytes; total > int64(f.slots+2)*SegmentBytesMin {
-		f.t.Errorf("%s: the store has grown to %d bytes, want at most %d", name, total, int64(f.slots+2)*SegmentBytesMin)
+	if total := f.Stats().TotalBytes; total > int64(f.slots+2)*MinSegmentBytes {
+		f.t.Errorf("%s: the store has grown to %d bytes, want at most %d", name, total, int64(f.slots+2)*MinSegmentBytes)
 	}
 }
 
@@ -151,7 +151,7 @@ func (f *fullStore) useFreedSpace(name string, drops bool) {
 // that slot just before the other needs it. The other lane's batch must be accepted no matter how full its
 // segment is.
 func TestLanesCompeteForLastSpareSlot(t *testing.T) {
-	const slots, batchesPerSegment = 12, SegmentBytesMin / segment.PageSize
+	const slots, batchesPerSegment = 12, MinSegmentBytes / segment.PageSize
 	for level := range batchesPerSegment {
 		t.Run(fmt.Sprint(level, " more batches"), func(t *testing.T) {
 			f := newFullStore(t, metadata.Lanes[:2], slots, slots, segment.PageSize, func(*metadata.StreamConfig) {})
@@ -207,12 +207,12 @@ func (f *fullStore) beginEmptySegment(g *Log) {
 // A state entry takes the last spare slot, and records in the same group commit fill that segment. They must
 // leave space for the list of live segments, which makes the slots they freed usable.
 func TestFirstCommitLeavesSpaceForList(t *testing.T) {
-	const slots, batchesPerSegment = 16, SegmentBytesMin / segment.PageSize
+	const slots, batchesPerSegment = 16, MinSegmentBytes / segment.PageSize
 	for batches := batchesPerSegment / 2; batches <= batchesPerSegment; batches++ {
 		t.Run(fmt.Sprint(batches, " batches"), func(t *testing.T) {
 			f := newFullStore(t, []string{metadata.DefaultLane}, slots, slots, segment.PageSize, func(*metadata.StreamConfig) {})
 			g := f.Logs()[0]
-			for f.lastID() <= slots || g.lane.pos < SegmentBytesMin-segment.PageSize {
+			for f.lastID() <= slots || g.lane.pos < MinSegmentBytes-segment.PageSize {
 				f.appendDrained(g)
 			}
 			f.leaveOneSpareSlot()

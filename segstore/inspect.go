@@ -70,7 +70,7 @@ func inspect(fsys vfs.FS, dir string) (*Inspector, error) {
 	dryRun := vfs.NewDryRun(fsys)
 	s := &Store{cfg: cfg, fs: dryRun, log: cfg.Logger, limiter: retry.NewLogLimiter(cfg.Logger)}
 	n := &Inspector{store: s}
-	if _, err := fsys.List(cfg.segmentDir()); err != nil && !n.hasWitness() { // a store that has lost all its segments still has a manifest
+	if _, err := fsys.List(cfg.segmentDir()); err != nil && !n.hasManifest() { // a store that has lost all its segments still has a manifest
 		return nil, fmt.Errorf("%s holds no store: %w", dir, err)
 	}
 	_, err := dryRun.Lock(filepath.Join(dir, lockFile))
@@ -92,9 +92,9 @@ func inspect(fsys vfs.FS, dir string) (*Inspector, error) {
 	return n, nil
 }
 
-func (in *Inspector) hasWitness() bool {
+func (in *Inspector) hasManifest() bool {
 	names, err := in.store.fs.List(in.store.cfg.Dir)
-	return err == nil && slices.Contains(names, witnessFile)
+	return err == nil && slices.Contains(names, manifestFile)
 }
 
 // Names maps the partition numbers used in frames to partitions, as Open would resolve them. The caller must

@@ -261,7 +261,7 @@ func (l *lane) save(c *change) error {
 func (l *lane) commit(groups []*Group) {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()
-	var refused [forState]error // by space class; after ErrFull, later entries are rejected too, to preserve each log's order
+	var rejected [forState]error // by space class; after ErrFull, later entries are rejected too, to preserve each log's order
 	for _, g := range groups {
 		if g.change != nil {
 			l.stageChange(g.change)
@@ -269,11 +269,11 @@ func (l *lane) commit(groups []*Group) {
 		for i := range g.Entries {
 			e := &g.Entries[i]
 			d := e.Log.spaceClass()
-			if e.Err = refused[d]; e.Err == nil {
+			if e.Err = rejected[d]; e.Err == nil {
 				e.Err = l.stageOrAwaitSlot(e)
 			}
 			if errors.Is(e.Err, ErrFull) {
-				refused[d] = e.Err
+				rejected[d] = e.Err
 			}
 		}
 	}
@@ -384,7 +384,7 @@ func (l *lane) register() {
 	l.activeMu.Unlock()
 	l.store.addSegment(seg)
 	l.store.pool.makeSpare(l.snapMark)
-	l.store.witnessDue.Store(true)
+	l.store.manifestDue.Store(true)
 	l.addPart(l.snapPart)
 	l.batches = 0
 }
@@ -439,7 +439,7 @@ func (l *lane) activeRun(ref uint32, offset int64) (run, bool) {
 		return run{}, false
 	}
 	from := e.Find(offset)
-	to := min(len(e.Refs), from+activeRunMax)
+	to := min(len(e.Refs), from+maxActiveRun)
 	end := e.Next
 	if to < len(e.Refs) {
 		end = e.Refs[to].Offset
@@ -447,5 +447,5 @@ func (l *lane) activeRun(ref uint32, offset int64) (run, bool) {
 	return run{seg: l.active, refs: append([]segment.BatchRef(nil), e.Refs[from:to]...), end: end}, true
 }
 
-// activeRunMax limits how many batch references a reader copies while holding the lock.
-const activeRunMax = 256
+// maxActiveRun limits how many batch references a reader copies while holding the lock.
+const maxActiveRun = 256

@@ -58,22 +58,22 @@ type Log struct {
 
 	removed    atomic.Bool // the stream was removed, but old segments may still hold its batches
 	siteOnly   atomic.Bool // see Released
-	isPinned   atomic.Bool // see Pin
-	isLocal    atomic.Bool // the stream is not drained; see spaceClass
+	pinned     atomic.Bool // see Pin
+	local      atomic.Bool // the stream is not drained; see spaceClass
 	unclean    atomic.Bool // see Store.Unclean
 	replicated atomic.Bool
 	onUnsynced atomic.Pointer[func()]
 	beforeFree atomic.Pointer[func(start int64)]
 
 	// The state the log will have after the open commit. Guarded by lane.writeMu.
-	next         int64
-	lastEpoch    int32 // epoch of the last batch; -1 if there is none
-	refusedEpoch int32 // batches in this leader epoch or an older one are rejected; see undo
-	open         int   // what the log has in the open commit: openNone, openBatches, openShared or openTruncation
+	next          int64
+	lastEpoch     int32 // epoch of the last batch; -1 if there is none
+	rejectedEpoch int32 // batches in this leader epoch or an older one are rejected; see undo
+	open          int   // what the log has in the open commit: openNone, openBatches, openShared or openTruncation
 }
 
 // extent says that the log's records from base onward are in this segment or a later one. Normally every
-// segment that holds records of the log has an extent. Beyond extentsMax, some extents are removed and
+// segment that holds records of the log has an extent. Beyond maxExtents, some extents are removed and
 // readers have to search more segments. An extent that marks a truncation is never removed, because it hides
 // the truncated records in older segments.
 type extent struct {
@@ -83,7 +83,7 @@ type extent struct {
 	isTruncation bool
 }
 
-const extentsMax = 256
+const maxExtents = 256
 
 // Partition returns the log's partition.
 func (l *Log) Partition() metadata.PartitionID { return *l.name.Load() }
@@ -157,7 +157,7 @@ func (l *Log) releasedEnd() int64 {
 	switch {
 	case !l.siteOnly.Load():
 		return l.released
-	case l.isPinned.Load():
+	case l.pinned.Load():
 		return max(l.start, min(l.pinnedFrom, l.hw))
 	}
 	return max(l.released, l.hw)
@@ -171,11 +171,11 @@ func (l *Log) Pin(from int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.pinnedFrom = from
-	l.isPinned.Store(true)
+	l.pinned.Store(true)
 }
 
 // isLiveState reports whether the log holds a bounded set of records that can be neither drained nor dropped.
-func (l *Log) isLiveState() bool { return l.isPinned.Load() || metadata.IsTable(l.Partition().Stream) }
+func (l *Log) isLiveState() bool { return l.pinned.Load() || metadata.IsTable(l.Partition().Stream) }
 
 func (l *Log) get(v *int64) int64 {
 	l.mu.Lock()
@@ -308,7 +308,7 @@ func (l *Log) extend(id uint64, base int64, times segment.Times) {
 		last.base, last.times = min(base, last.base), last.times.Add(times)
 		return
 	}
-	if len(l.extents) >= extentsMax {
+	if len(l.extents) >= maxExtents {
 		l.thinExtents()
 	}
 	l.extents = append(l.extents, extent{segment: id, base: base, times: times})

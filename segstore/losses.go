@@ -138,7 +138,7 @@ func (s *Store) storeLoss(x loss) bool {
 		return false
 	}
 	b, err := msgpack.Marshal(all)
-	for err == nil && len(b) > StateValueMax {
+	for err == nil && len(b) > MaxStateValue {
 		all = joinLosses(all)
 		b, err = msgpack.Marshal(all)
 	}
@@ -252,8 +252,8 @@ func (s *Store) findLostEnds(files []slotInfo) {
 		return // the end of every log is known
 	}
 	gone, unidentified := lostFiles(files, s.manifest)
-	if s.lostBytesMax = s.pool.total + gone*s.cfg.SegmentBytes; len(files) == 0 {
-		s.lostBytesMax = s.pool.maxBytes
+	if s.maxLostBytes = s.pool.total + gone*s.cfg.SegmentBytes; len(files) == 0 {
+		s.maxLostBytes = s.pool.maxBytes
 	}
 	for _, l := range s.lanes {
 		unknown, sure := (gone+unidentified)*s.cfg.SegmentBytes, gone > 0
@@ -262,7 +262,7 @@ func (s *Store) findLostEnds(files []slotInfo) {
 			unknown = l.missingBytes()
 			sure = unknown > 0
 		case len(files) == 0:
-			unknown, sure = s.lostBytesMax, true
+			unknown, sure = s.maxLostBytes, true
 		}
 		if l.lostEnd {
 			unknown, sure = max(unknown, s.cfg.SegmentBytes), true
@@ -288,7 +288,7 @@ func (s *Store) findLostEnds(files []slotInfo) {
 // lostFiles returns the number of files that are missing or too short to hold anything, and the number that
 // cannot be identified. The manifest records the file count, and files created since are numbered
 // consecutively.
-func lostFiles(files []slotInfo, w *witness) (gone, unidentified int64) {
+func lostFiles(files []slotInfo, w *manifest) (gone, unidentified int64) {
 	next := int64(0)
 	for _, f := range files {
 		next = max(next, int64(f.slot)+1)

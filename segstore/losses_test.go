@@ -128,7 +128,7 @@ func TestLostEndProvenByState(t *testing.T) {
 	} {
 		t.Run(c.proof, func(t *testing.T) {
 			dir := t.TempDir()
-			s := openStore(t, Config{Dir: dir, SegmentBytes: SegmentBytesMin})
+			s := openStore(t, Config{Dir: dir, SegmentBytes: MinSegmentBytes})
 			defer s.Close()
 			alarm := testStream("b", 1)
 			alarm.Lane = "alarm"
@@ -136,7 +136,7 @@ func TestLostEndProvenByState(t *testing.T) {
 			g := s.Log(pid(0))
 			for i := range 10 {
 				if i == 3 {
-					s.updateWitness()
+					s.updateManifest()
 				}
 				mustAppend(t, g, "x")
 			}
@@ -149,7 +149,7 @@ func TestLostEndProvenByState(t *testing.T) {
 			copied.fill(copied.path(s.pool.path(l.slot)), 0, int(l.pos)-lost*vfs.PageSize, int(l.pos))
 
 			for start := range 2 {
-				s = openStore(t, Config{Dir: copied.dir, SegmentBytes: SegmentBytesMin})
+				s = openStore(t, Config{Dir: copied.dir, SegmentBytes: MinSegmentBytes})
 				g = s.Log(pid(0))
 				c.after(g)
 				end, losses := int64(10-lost), 0
@@ -198,7 +198,7 @@ func TestPowerCutCountsDropped(t *testing.T) {
 		}
 		defer s.Close()
 		c := testStream("a", 1)
-		c.RetentionBytes, c.DropUndrained = SegmentBytesMin, true
+		c.RetentionBytes, c.DropUndrained = MinSegmentBytes, true
 		if err := s.PutStream(c); err != nil {
 			return err
 		}

@@ -16,13 +16,13 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// witness is a small file next to the segments that records the last commit of each lane and the end offset
+// manifest is a small file next to the segments that records the last commit of each lane and the end offset
 // of each log at that point. If the journal ends earlier, the disk has lost its tail, which could not be
 // detected from the journal alone.
 //
 // The file has two halves, each holding a manifest, which are overwritten alternately. If a power failure
 // tears one, Open uses the other.
-type witness struct {
+type manifest struct {
 	Version int    // Format of the data directory; every format must keep this field and the next
 	Writer  string // Config.Version of the last binary that set one; "" before 0.9.0
 	Number  uint64 // incremented for each manifest; odd numbers go in the second half
@@ -51,9 +51,9 @@ func (l *logEnd) id() metadata.PartitionID {
 }
 
 const (
-	// witnessFile is the manifest's file name, which is part of the on-disk format.
-	witnessFile      = "witness"
-	witnessHeaderLen = 8 // length and CRC
+	// manifestFile is the manifest's file name, which is part of the on-disk format.
+	manifestFile      = "witness"
+	manifestHeaderLen = 8 // length and CRC
 
 	// The manifest is rewritten when the journal has grown by manifestGrowthFactor times the manifest's size, or by
 	// 1/manifestStartDivisor of the bytes written since Open.
@@ -63,58 +63,58 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// errNoWitness means that the manifest is missing or damaged.
-var errNoWitness = errors.New("the journal has no valid manifest")
+// errNoManifest means that the manifest is missing or damaged.
+var errNoManifest = errors.New("the journal has no valid manifest")
 
 // encode returns the payload, prefixed with its length and CRC. The length is needed because the remains of
 // an older, longer manifest may follow.
-func (w *witness) encode() ([]byte, error) {
+func (w *manifest) encode() ([]byte, error) {
 	text, err := msgpack.Marshal(w)
 	b := binary.BigEndian.AppendUint32(nil, uint32(len(text)))
 	return append(binary.BigEndian.AppendUint32(b, crc32.Checksum(text, castagnoli)), text...), err
 }
 
-func parseWitness(b []byte) (*witness, error) {
-	w, n := &witness{}, int64(0)
-	if len(b) >= witnessHeaderLen {
+func parseManifest(b []byte) (*manifest, error) {
+	w, n := &manifest{}, int64(0)
+	if len(b) >= manifestHeaderLen {
 		n = int64(binary.BigEndian.Uint32(b)) // a 32-bit int could be negative
 	}
-	if n == 0 || n > int64(len(b)-witnessHeaderLen) || crc32.Checksum(b[witnessHeaderLen:][:n], castagnoli) != binary.BigEndian.Uint32(b[4:]) {
-		return nil, fmt.Errorf("%w: the file is damaged", errNoWitness)
+	if n == 0 || n > int64(len(b)-manifestHeaderLen) || crc32.Checksum(b[manifestHeaderLen:][:n], castagnoli) != binary.BigEndian.Uint32(b[4:]) {
+		return nil, fmt.Errorf("%w: the file is damaged", errNoManifest)
 	}
-	text := b[witnessHeaderLen:][:n]
+	text := b[manifestHeaderLen:][:n]
 	var mark struct { // the remaining fields may have different types in other formats
 		Version int
 		Writer  string
 	}
 	err := msgpack.Unmarshal(text, &mark)
-	supported := err == nil && formatMin <= mark.Version && mark.Version <= Format
+	supported := err == nil && minFormat <= mark.Version && mark.Version <= Format
 	if !supported || msgpack.Unmarshal(text, w) != nil {
 		return nil, &FormatError{Format: mark.Version, Writer: mark.Writer}
 	}
 	return w, nil
 }
 
-// readWitness reads the manifest. It returns errNoWitness if the file is missing or damaged, and a different
+// readManifest reads the manifest. It returns errNoManifest if the file is missing or damaged, and a different
 // error if it cannot be read right now.
-func (s *Store) readWitness() (w *witness, err error) {
-	err = readSlot(s.fs, filepath.Join(s.cfg.Dir, witnessFile), func(f vfs.File, size int64) error {
+func (s *Store) readManifest() (w *manifest, err error) {
+	err = readSlot(s.fs, filepath.Join(s.cfg.Dir, manifestFile), func(f vfs.File, size int64) error {
 		half := size / 2
 		if size%(2*segment.PageSize) > 0 {
 			half = size // the file is truncated, so only the first half can be located
 		}
-		failure := errNoWitness
+		failure := errNoManifest
 		for at := int64(0); at < size; at += half {
-			b := make([]byte, min(half, witnessMax))
+			b := make([]byte, min(half, maxManifest))
 			_, err := f.ReadAt(b, at)
-			x := &witness{}
+			x := &manifest{}
 			if err == nil {
-				x, err = parseWitness(b)
+				x, err = parseManifest(b)
 			}
 			switch {
 			case err == nil && (w == nil || x.Number > w.Number):
 				w = x
-			case errors.Is(err, errNoWitness):
+			case errors.Is(err, errNoManifest):
 				failure = err
 			case err != nil && !provesDamage(err): // this half may be the newer one
 				return err
@@ -124,30 +124,30 @@ func (s *Store) readWitness() (w *witness, err error) {
 			return failure
 		}
 		if half < size {
-			s.witnessHalf = half
+			s.manifestHalf = half
 		}
 		return nil
 	})
 	if errors.Is(err, fs.ErrNotExist) {
-		err = errNoWitness
+		err = errNoManifest
 	}
 	return w, err
 }
 
-// witnessMax is an upper bound on the size of a manifest, in bytes.
-const witnessMax = PartitionsMax * 512
+// maxManifest is an upper bound on the size of a manifest, in bytes.
+const maxManifest = MaxPartitions * 512
 
-// writeWitness writes the end offset of every log and the last commit of each lane. clean is set when the
+// writeManifest writes the end offset of every log and the last commit of each lane. clean is set when the
 // store is being closed.
-func (s *Store) writeWitness(clean bool) error {
-	s.witnessMu.Lock()
-	defer s.witnessMu.Unlock()
+func (s *Store) writeManifest(clean bool) error {
+	s.manifestMu.Lock()
+	defer s.manifestMu.Unlock()
 	if !clean && s.closing.Load() {
 		return nil
 	}
-	s.witnessNumber++
+	s.manifestNumber++
 	s.bytesAtManifest = s.stats.bytesWritten.Load()
-	w := witness{Version: Format, Writer: s.writer, Number: s.witnessNumber, Store: s.id, Starts: s.incarnation, Clean: clean}
+	w := manifest{Version: Format, Writer: s.writer, Number: s.manifestNumber, Store: s.id, Starts: s.incarnation, Clean: clean}
 	w.Slots, w.NextSlot = s.pool.slotFiles()
 	s.mu.RLock()
 	w.Logs = slices.Clone(s.lostLogs)
@@ -165,15 +165,15 @@ func (s *Store) writeWitness(clean bool) error {
 	if err != nil {
 		return err
 	}
-	path := filepath.Join(s.cfg.Dir, witnessFile)
-	if int64(len(b)) <= s.witnessHalf && s.writeOver(path, b, int64(w.Number%2)*s.witnessHalf) == nil {
+	path := filepath.Join(s.cfg.Dir, manifestFile)
+	if int64(len(b)) <= s.manifestHalf && s.writeOver(path, b, int64(w.Number%2)*s.manifestHalf) == nil {
 		return nil
 	}
 	half := segment.PageAlign(2 * int64(len(b))) // leave space to grow
 	file := make([]byte, 2*half)
 	copy(file[int64(w.Number%2)*half:], b)
 	if err = s.writeFile(path, file); err == nil {
-		s.witnessHalf = half
+		s.manifestHalf = half
 		err = s.fs.SyncDir(s.cfg.Dir)
 	}
 	return err
@@ -192,17 +192,17 @@ func (s *Store) writeOver(path string, data []byte, at int64) error {
 	return errors.Join(err, f.Close())
 }
 
-// updateWitness writes the manifest if there is a new stream, leader epoch or segment, or if the journal has
+// updateManifest writes the manifest if there is a new stream, leader epoch or segment, or if the journal has
 // grown enough. The manifest cannot prove the loss of records written after it.
-func (s *Store) updateWitness() {
-	s.witnessMu.Lock()
+func (s *Store) updateManifest() {
+	s.manifestMu.Lock()
 	written := s.stats.bytesWritten.Load()
-	grown, enough := written-s.bytesAtManifest, min(manifestGrowthFactor*s.witnessHalf, written/manifestStartDivisor)
-	s.witnessMu.Unlock()
-	if !s.witnessDue.Swap(false) && (grown == 0 || grown < enough) {
+	grown, enough := written-s.bytesAtManifest, min(manifestGrowthFactor*s.manifestHalf, written/manifestStartDivisor)
+	s.manifestMu.Unlock()
+	if !s.manifestDue.Swap(false) && (grown == 0 || grown < enough) {
 		return
 	}
-	if err := s.writeWitness(false); err != nil {
+	if err := s.writeManifest(false); err != nil {
 		s.log.Warn("failed to write the manifest", "error", err)
 	}
 }

@@ -61,7 +61,7 @@ func Open(cfg Config) (*Store, error) {
 		repacker: repacker{lock: make(chan struct{}, 1), due: make(chan struct{}, 1)},
 		monoBase: cfg.Clock.Mono(),
 
-		indexes:     newLRUCache[uint64, segment.Index](indexCacheMax),
+		indexes:     newLRUCache[uint64, segment.Index](maxIndexCache),
 		packIndexes: newLRUCache[*pack, []packed.Block](packIndexCacheBytes),
 		blocks:      newLRUCache[blockKey, []byte](blockCacheBytes),
 	}
@@ -103,16 +103,16 @@ func (s *Store) open() error {
 		return err
 	}
 	s.state = newState(func(c *change) error { return s.stateLane().save(c) }, s.log)
-	w, err := s.readWitness()
-	if err != nil && !errors.Is(err, errNoWitness) {
+	w, err := s.readManifest()
+	if err != nil && !errors.Is(err, errNoManifest) {
 		return err
 	}
 	if w == nil {
-		if w, err = s.replaceWitness(err); err != nil {
+		if w, err = s.replaceManifest(err); err != nil {
 			return err
 		}
 	}
-	s.manifest, s.id, s.incarnation, s.witnessNumber = w, w.Store, w.Starts, w.Number
+	s.manifest, s.id, s.incarnation, s.manifestNumber = w, w.Store, w.Starts, w.Number
 	s.writer = cmp.Or(s.cfg.Version, w.Writer)
 	err = s.recover()
 	if errors.Is(err, ErrFormat) && w.Writer != "" {
@@ -135,11 +135,11 @@ func (s *Store) checkState() error {
 	return nil
 }
 
-// replaceWitness creates a replacement for a missing manifest. It takes the store ID from the segments, in
+// replaceManifest creates a replacement for a missing manifest. It takes the store ID from the segments, in
 // which case nothing proves that the journal is complete. A new store gets a random ID.
-func (s *Store) replaceWitness(reason error) (w *witness, err error) {
-	w = &witness{}
-	if w.Store, s.witnessMissing, err = s.storeOfFiles(); err != nil || s.witnessMissing {
+func (s *Store) replaceManifest(reason error) (w *manifest, err error) {
+	w = &manifest{}
+	if w.Store, s.manifestMissing, err = s.storeOfFiles(); err != nil || s.manifestMissing {
 		s.log.Error("without the manifest the journal may be incomplete: all partitions are marked unclean", incident.DiskDamage.Attr(), "error", reason)
 		return w, err
 	}
@@ -201,12 +201,12 @@ func (s *Store) saveStart() error {
 		s.state.Put(startsKey, binary.BigEndian.AppendUint64(nil, s.incarnation))
 	}
 	err := s.SaveState()
-	isStored := err == nil && s.state.Get(startsKey) != nil
+	stored := err == nil && s.state.Get(startsKey) != nil
 	if err != nil && !errors.Is(err, ErrFull) {
 		return err
 	}
-	failure := s.writeWitness(false)
-	if failure != nil && !(isStored && noSpace(failure)) { // the next Open would reuse this incarnation
+	failure := s.writeManifest(false)
+	if failure != nil && !(stored && noSpace(failure)) { // the next Open would reuse this incarnation
 		return failure
 	}
 	if err = errors.Join(err, failure); err != nil {
@@ -288,7 +288,7 @@ func (s *Store) recover() error {
 		return err
 	}
 	s.loadPacks()
-	s.checkWitness()
+	s.checkManifest()
 	s.findLostEnds(slots)
 	s.setLogBounds()
 	if err := s.checkPacks(); err != nil {

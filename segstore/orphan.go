@@ -44,7 +44,7 @@ func (s *Store) OrphanStream(stream string) (string, error) { return s.OrphanPar
 //
 // It returns [ErrUnknownStream] if there is no such stream or partition, [ErrClosed] if the store is closing,
 // [ErrFull] or [ErrFailed] if the rename cannot be committed, and an error if the store would exceed
-// PartitionsMax.
+// MaxPartitions.
 func (s *Store) OrphanPartitions(stream string, partitions []int32) (string, error) {
 	if _, known := s.Stream(stream); known && metadata.IsOrphan(stream) && metadata.IsGatewayLocal(stream) {
 		return stream, nil
@@ -191,7 +191,7 @@ func (s *Store) rename(stream, to string, partitions []int32) error {
 		s.swap(r.results(), []*streamRecord{r.old}, undo)
 		return err
 	}
-	s.witnessDue.Store(true)
+	s.manifestDue.Store(true)
 	return nil
 }
 

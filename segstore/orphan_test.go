@@ -172,7 +172,7 @@ func orphanRound(t *testing.T, s *Store, stream string) int {
 // A stream is orphaned while records are being appended and drained. All records must end up in its log under
 // the new name.
 func TestOrphanDuringWrites(t *testing.T) {
-	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
+	cfg := Config{Dir: t.TempDir(), SegmentBytes: MinSegmentBytes}
 	s := openStore(t, cfg)
 	const rounds, records = 5, 60
 	logs := map[string]*Log{}
@@ -256,7 +256,7 @@ func TestRemovedStreamsAreFreed(t *testing.T) {
 }
 
 // splitModel tracks how far a script got that orphans partition 1 of a two-partition stream.
-type splitModel struct{ isFilled, isOrphaned bool }
+type splitModel struct{ filled, orphaned bool }
 
 func (m *splitModel) script(fsys vfs.FS) error {
 	s, err := Open(orphanConfig(fsys))
@@ -267,11 +267,11 @@ func (m *splitModel) script(fsys vfs.FS) error {
 	if err := fillForOrphaning(s, 0); err != nil {
 		return err
 	}
-	m.isFilled = true
+	m.filled = true
 	if _, err := s.OrphanPartitions("a", []int32{1}); err != nil {
 		return err
 	}
-	m.isOrphaned = true
+	m.orphaned = true
 	_, err = s.Commit(Entry{Log: s.Log(metadata.PartitionID{Stream: "a", Partition: 1}), Batch: makeBatch(&testing.T{}, "new")})
 	return err
 }
@@ -281,7 +281,7 @@ func (m *splitModel) script(fsys vfs.FS) error {
 func TestPowerCutWhilePartitionIsOrphaned(t *testing.T) {
 	m := &splitModel{}
 	for _, w := range crashStates(t, crashTears[:3], m, m.script) {
-		if !w.model.isFilled {
+		if !w.model.filled {
 			continue
 		}
 		t.Run(w.name, func(t *testing.T) {
@@ -295,7 +295,7 @@ func TestPowerCutWhilePartitionIsOrphaned(t *testing.T) {
 				}
 			}
 			want := []string{"a/0 10 true", metadata.OrphanName(s.Log(metadata.PartitionID{Stream: "a"}).ref, "a") + "/1 10 true"}
-			if len(s.Streams()) == 1 && !w.model.isOrphaned {
+			if len(s.Streams()) == 1 && !w.model.orphaned {
 				want[1] = "a/1 10 true"
 			}
 			if !slices.Equal(got, want) || len(s.Unclean()) > 0 {

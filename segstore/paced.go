@@ -14,17 +14,17 @@ import (
 const (
 	pacedChunkBytes  = 64 << 10
 	pacedPauseFactor = 12                     // length of that pause, as a multiple of the time the chunk took
-	pacedWaitMax     = 500 * time.Millisecond // cap on each of the two waits, so that readers always make progress
+	maxPacedWait     = 500 * time.Millisecond // cap on each of the two waits, so that readers always make progress
 )
 
 // ReadPaced is like [Log.Read] and returns the same errors, but gives commits priority if the records are not
 // in memory.
-func (l *Log) ReadPaced(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+func (l *Log) ReadPaced(offset int64, buf []byte, maxSize int) ([]byte, error) {
 	return l.readTo(func() bounds {
 		b := l.visible()
-		b.isPaced = true
+		b.paced = true
 		return b
-	}, offset, buf, sizeMax)
+	}, offset, buf, maxSize)
 }
 
 // pacer serializes paced disk reads.
@@ -34,8 +34,8 @@ type pacer struct {
 }
 
 // readAt is like f.ReadAt, but optionally paces the read.
-func (s *Store) readAt(f vfs.File, b []byte, off int64, isPaced bool) error {
-	if !isPaced {
+func (s *Store) readAt(f vfs.File, b []byte, off int64, paced bool) error {
+	if !paced {
 		_, err := f.ReadAt(b, off)
 		return err
 	}
@@ -54,7 +54,7 @@ func (s *Store) readAt(f vfs.File, b []byte, off int64, isPaced bool) error {
 			return err
 		}
 		now := time.Now()
-		s.pacer.pauseUntil = now.Add(min(pacedPauseFactor*now.Sub(began), pacedWaitMax))
+		s.pacer.pauseUntil = now.Add(min(pacedPauseFactor*now.Sub(began), maxPacedWait))
 		b, off = b[n:], off+int64(n)
 	}
 	return nil
@@ -65,9 +65,9 @@ func (s *Store) isCommitting() bool {
 	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.flushDone.Load() != nil })
 }
 
-// awaitCommits waits up to pacedWaitMax for the commits in progress to reach the disk.
+// awaitCommits waits up to maxPacedWait for the commits in progress to reach the disk.
 func (s *Store) awaitCommits() {
-	expired := time.After(pacedWaitMax)
+	expired := time.After(maxPacedWait)
 	for _, l := range s.lanes {
 		flushed := l.flushDone.Load()
 		if flushed == nil {

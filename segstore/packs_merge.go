@@ -31,11 +31,11 @@ func (s *Store) largePackBytes() int64 {
 func (l *Log) smallPacksBefore(first, size int64, space *int64) (ranges []agedRange) {
 	fileBytes := l.store.cfg.SegmentBytes
 	for _, p := range slices.Backward(l.packsIn(offsets{0, first})) {
-		isSmall := p.Size() <= max(2*size, int64(l.store.blockBytes()/4)) && p.Size() < l.store.largePackBytes()
+		small := p.Size() <= max(2*size, int64(l.store.blockBytes()/4)) && p.Size() < l.store.largePackBytes()
 		fits := p.Size()+size <= fileBytes && p.Size() <= *space
 		isAdjacent := p.offsets.next == first
 		isOrdinary := !p.IsPatch && !p.damaged.Load() // the others are left to mergeOverlaps
-		isWorthMerging := isSmall && fits
+		isWorthMerging := small && fits
 		if !isAdjacent || !isOrdinary || !isWorthMerging {
 			break
 		}
@@ -63,11 +63,11 @@ func (l *Log) agedRanges(p packView) (ranges []agedRange) {
 // patches, consecutive patches, or packs that a crash left next to their replacement.
 func (l *Log) overlaps() []packView {
 	s, now := l.store, l.store.cfg.Clock.Mono()
-	isDue := func(p packView) bool {
+	due := func(p packView) bool {
 		// Until a checkpoint covers the producers of its batches, a patch must remain recognizable after a
 		// restart; see Patched.
-		isNewPatch := p.IsPatch && s.since(max(p.CreatedAge, s.ageBase)) < settleTime
-		return !isNewPatch && now >= time.Duration(p.retryAt.Load())
+		newPatch := p.IsPatch && s.since(max(p.CreatedAge, s.ageBase)) < settleTime
+		return !newPatch && now >= time.Duration(p.retryAt.Load())
 	}
 	packs := l.packsIn(allOffsets)
 	for len(packs) > 0 {
@@ -81,8 +81,8 @@ func (l *Log) overlaps() []packView {
 			}
 			next, size = max(next, p.offsets.next), size+p.Size()
 		}
-		isDamaged := packs[0].damaged.Load() && !packs[0].IsPatch
-		if (n > 1 || isDamaged) && !slices.ContainsFunc(packs[:n], func(p packView) bool { return !isDue(p) }) {
+		damaged := packs[0].damaged.Load() && !packs[0].IsPatch
+		if (n > 1 || damaged) && !slices.ContainsFunc(packs[:n], func(p packView) bool { return !due(p) }) {
 			return packs[:n]
 		}
 		packs = packs[n:]
@@ -120,7 +120,7 @@ func (s *Store) mergeOverlaps(ctx context.Context) bool {
 			return ctx.Err() == nil
 		}
 		err := w.write(all, w.logSource(ranges))
-		if _, isUnreadable := errors.AsType[*sourceError](err); !isUnreadable && !errors.Is(err, errLogChanged) {
+		if _, unreadable := errors.AsType[*sourceError](err); !unreadable && !errors.Is(err, errLogChanged) {
 			s.recordRepackResult(ctx, err)
 		}
 		return err == nil

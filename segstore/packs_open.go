@@ -170,10 +170,10 @@ const (
 // depend on them.
 func (s *Store) checkPacks() error {
 	damage := s.checkRecentPacks()
-	isComplete := true
+	complete := true
 	for _, g := range s.logs {
 		g.findMissing(damage)
-		isComplete = isComplete && len(g.packs.missing) == 0
+		complete = complete && len(g.packs.missing) == 0
 	}
 	var obsolete []foundPack
 	for _, g := range s.refs {
@@ -187,7 +187,7 @@ func (s *Store) checkPacks() error {
 	for _, f := range s.foundPacks {
 		switch {
 		case f.err == nil && s.refs[f.Partition] != nil:
-		case errors.Is(f.err, packed.ErrDamaged) && isComplete:
+		case errors.Is(f.err, packed.ErrDamaged) && complete:
 			s.log.Warn("removing a damaged packed file: its records have other copies or have expired", "file", f.name, "error", f.err)
 			obsolete = append(obsolete, f)
 		default:
@@ -219,8 +219,8 @@ func (s *Store) checkPacks() error {
 // truncation. A later Open may not replay the truncation frame, and the packs would then serve the truncated
 // records again.
 func (l *Log) storeReplayedCuts() {
-	isNamed := l.store.logs[l.Partition()] == l
-	if isNamed && l.truncations > parseLogStart(l.store.state.Get(startKey(l.Partition()))).truncations {
+	named := l.store.logs[l.Partition()] == l
+	if named && l.truncations > parseLogStart(l.store.state.Get(startKey(l.Partition()))).truncations {
 		l.storeStart()
 	}
 }
@@ -258,8 +258,8 @@ type heldRange struct {
 func (l *Log) countPackedOnce() {
 	for _, r := range l.packs.segmentsAtOpen {
 		seg, first := l.store.segments[r.segment], max(r.first, l.start)
-		isCovered := first < r.next && l.packs.coveredTo(first, func(*pack) bool { return true }) >= r.next
-		if isCovered && seg.sealed.Load() {
+		covered := first < r.next && l.packs.coveredTo(first, func(*pack) bool { return true }) >= r.next
+		if covered && seg.sealed.Load() {
 			seg.packedLogs, seg.packedAt = append(seg.packedLogs, l.ref), l.store.cfg.Clock.Mono()
 			l.bytes -= r.bytes
 		}
@@ -307,7 +307,7 @@ func (l *Log) reportMissing(r offsets) {
 	if s.state.Get(l.uncleanKey()) == nil {
 		s.state.Put(l.uncleanKey(), []byte{uncleanPacksOnly})
 	}
-	if len(s.state.Keys(damageKeys)) < damageMax {
+	if len(s.state.Keys(damageKeys)) < maxDamage {
 		s.state.Put(key, []byte(text))
 	}
 }

@@ -27,9 +27,9 @@ type blockKey struct {
 
 // readPacked appends batches starting at offset to buf, using the first pack that can read them. If none can,
 // it returns buf and the least severe of their errors. The error is nil if no pack contains the offset.
-func (l *Log) readPacked(offset int64, b bounds, buf []byte, sizeMax int) (out []byte, ok bool, err error) {
+func (l *Log) readPacked(offset int64, b bounds, buf []byte, maxSize int) (out []byte, ok bool, err error) {
 	for _, p := range slices.Backward(l.packsIn(offsets{offset, offset + 1})) { // try a patch before the pack it repairs
-		out, failure := l.readPack(p, offset, b, buf, sizeMax)
+		out, failure := l.readPack(p, offset, b, buf, maxSize)
 		if failure == nil {
 			return out, true, nil
 		}
@@ -41,12 +41,12 @@ func (l *Log) readPacked(offset int64, b bounds, buf []byte, sizeMax int) (out [
 // joinLost combines the errors from reading the same offset in two different copies. Records count as lost
 // only if both copies have lost them. first may be nil.
 func joinLost(first, second error) error {
-	a, isFirstLost := errors.AsType[*CorruptError](first)
+	a, firstLost := errors.AsType[*CorruptError](first)
 	b, isSecondLost := errors.AsType[*CorruptError](second)
 	switch {
 	case first == nil || !isSecondLost:
 		return second
-	case !isFirstLost:
+	case !firstLost:
 		return first
 	}
 	both := *a
@@ -58,9 +58,9 @@ func joinLost(first, second error) error {
 }
 
 // readPack is like Read, but reads from a single pack.
-func (l *Log) readPack(p packView, offset int64, b bounds, buf []byte, sizeMax int) ([]byte, error) {
+func (l *Log) readPack(p packView, offset int64, b bounds, buf []byte, maxSize int) ([]byte, error) {
 	start := len(buf)
-	err := l.store.withPack(p.pack, b.isPaced, func(f vfs.File) error {
+	err := l.store.withPack(p.pack, b.paced, func(f vfs.File) error {
 		index, searchErr := l.store.packIndex(p.pack, f)
 		for at := offset; at < min(b.limit, p.offsets.next); {
 			block, ok := blockAt(index, at, p.Next)
@@ -77,12 +77,12 @@ func (l *Log) readPack(p packView, offset int64, b bounds, buf []byte, sizeMax i
 					continue
 				case h.NextOffset() > p.offsets.next: // the log was truncated inside this batch while it was unreadable
 					return l.packError(p, packed.Block{First: h.BaseOffset, Next: p.offsets.next, Pos: block.Pos}, errNoBlock)
-				case h.NextOffset() > b.limit, len(buf) > start && len(buf)-start+len(one) > sizeMax:
+				case h.NextOffset() > b.limit, len(buf) > start && len(buf)-start+len(one) > maxSize:
 					return nil
 				}
 				buf, at = append(buf, one...), h.NextOffset()
 			}
-			if len(buf)-start >= sizeMax {
+			if len(buf)-start >= maxSize {
 				return nil
 			}
 		}
@@ -91,7 +91,7 @@ func (l *Log) readPack(p packView, offset int64, b bounds, buf []byte, sizeMax i
 	if len(buf) > start {
 		return buf, nil // the next read returns the error
 	}
-	if _, isDescribed := errors.AsType[*CorruptError](err); err != nil && !isDescribed {
+	if _, described := errors.AsType[*CorruptError](err); err != nil && !described {
 		err = l.packError(p, packed.Block{First: p.First, Next: p.Next}, err)
 	}
 	return buf, err
@@ -129,9 +129,9 @@ func (l *Log) packError(p packView, b packed.Block, cause error) error {
 }
 
 // withPack calls fn with the pack's open file. See ReadPaced for the meaning of pacing.
-func (s *Store) withPack(p *pack, isPaced bool, fn func(vfs.File) error) error {
+func (s *Store) withPack(p *pack, paced bool, fn func(vfs.File) error) error {
 	return s.files.with(p.name, func(f vfs.File) error {
-		if isPaced {
+		if paced {
 			f = pacedFile{f, s}
 		}
 		return fn(f)

@@ -52,7 +52,7 @@ func (w *packWriter) logSource(ranges []agedRange) source {
 		}
 		buf, err = w.log.readTo(func() bounds {
 			b := w.log.synced()
-			b.isPaced = !w.isAwaited()
+			b.paced = !w.isAwaited()
 			return b
 		}, offset, buf[:0], w.log.store.blockBytes())
 		switch size := sizeBelow(buf, r.next, math.MaxInt); {
@@ -125,7 +125,7 @@ func (w *packWriter) writePack(r offsets, read source) (*pack, error) {
 	l.mu.Unlock()
 
 	out := &packFile{writer: w}
-	isNamed, err := w.writeFile(p, out, r, read)
+	named, err := w.writeFile(p, out, r, read)
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -137,7 +137,7 @@ func (w *packWriter) writePack(r offsets, read source) (*pack, error) {
 		l.packs.add(p)
 		l.retireCovered(p, w.isPatch || w.mergesPatches)
 		l.freeEmptyPacks() // the log may have been truncated in the meantime
-	case isNamed: // Open could find the file, so keep the cuts that hide its records until it is removed
+	case named: // Open could find the file, so keep the cuts that hide its records until it is removed
 		s.pool.countPacks(1, 0)
 		l.packs.retired = append(l.packs.retired, p)
 		l.freePack(p)
@@ -152,7 +152,7 @@ func (w *packWriter) writePack(r offsets, read source) (*pack, error) {
 
 // writeFile writes a pack under a temporary name, syncs it, reads it back from the disk, and renames it into
 // place.
-func (w *packWriter) writeFile(p *pack, out *packFile, r offsets, read source) (isNamed bool, err error) {
+func (w *packWriter) writeFile(p *pack, out *packFile, r offsets, read source) (named bool, err error) {
 	s := w.log.store
 	path := s.pool.pathOf(p.name)
 	if out.File, err = s.fs.Create(path + tmpSuffix); err != nil {
@@ -327,7 +327,7 @@ func (s *Store) deleteSlot(keep int) bool {
 	if !ok {
 		return false
 	}
-	if s.writeWitness(false) != nil || s.closing.Load() || !s.pool.deleteWithdrawn(slot) {
+	if s.writeManifest(false) != nil || s.closing.Load() || !s.pool.deleteWithdrawn(slot) {
 		s.pool.restore(slot)
 		return false
 	}

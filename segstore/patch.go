@@ -164,7 +164,7 @@ func (l *Log) IsInMemory(offset int64) bool {
 
 // readFromMemory completes a read that failed with err, provided that the records are lost and an in-memory
 // patch has them.
-func (l *Log) readFromMemory(offset int64, b bounds, buf []byte, err error, sizeMax int) ([]byte, error) {
+func (l *Log) readFromMemory(offset int64, b bounds, buf []byte, err error, maxSize int) ([]byte, error) {
 	lost, ok := errors.AsType[*CorruptError](err)
 	p := l.store.inMemory.of(l)
 	if !ok || p == nil {
@@ -175,7 +175,7 @@ func (l *Log) readFromMemory(offset int64, b bounds, buf []byte, err error, size
 		return buf, lost
 	}
 	rest := p.from(offset)
-	return append(buf, rest[:sizeBelow(rest, b.limit, sizeMax)]...), nil
+	return append(buf, rest[:sizeBelow(rest, b.limit, maxSize)]...), nil
 }
 
 // findLost verifies the batches in raw and returns patches for those that cannot be read locally.
@@ -250,13 +250,13 @@ func (l *Log) hasEpochOf(h batch.Header) bool {
 		l.epochNear(h.NextOffset(), func(r offsets) int64 { return r.next }) == h.LeaderEpoch
 }
 
-// neighboursMax limits how many lost batches epochNear skips.
-const neighboursMax = 64
+// maxNeighbors limits how many lost batches epochNear skips.
+const maxNeighbors = 64
 
 // epochNear returns the leader epoch of the batch at offset. If that batch is lost, it calls next for another
 // offset to try. It returns -1 if no batch can be read.
 func (l *Log) epochNear(offset int64, next func(offsets) int64) int32 {
-	for range neighboursMax {
+	for range maxNeighbors {
 		b, err := l.readTo(l.synced, offset, nil, 1)
 		if failed, ok := failedRange(err); ok {
 			offset = next(failed)

@@ -37,7 +37,7 @@ func newReplicaPair(t testing.TB) *replicaPair {
 
 func (pair *replicaPair) config(fsys vfs.FS) Config {
 	c := crashConfig(fsys)
-	c.MaxBytes = 64 * SegmentBytesMin
+	c.MaxBytes = 64 * MinSegmentBytes
 	return c
 }
 
@@ -123,18 +123,18 @@ func (pair *replicaPair) wipe(seg *segmentInfo) {
 }
 
 // repair reads all of store's records, patches the lost ones from peer, and returns how many were lost.
-func (pair *replicaPair) repair(sizeMax int) (lost int64) {
+func (pair *replicaPair) repair(maxSize int) (lost int64) {
 	pair.t.Helper()
 	for p := range crashPartitions {
 		a, b := pair.store.Log(pid(p)), pair.peer.Log(pid(p))
 		patched := int64(-1)
 		for at := a.StartOffset(); at < a.EndOffset(); {
-			out, err := a.Read(at, nil, sizeMax)
+			out, err := a.Read(at, nil, maxSize)
 			if c := (*CorruptError)(nil); errors.As(err, &c) {
 				if c.FirstOffset > at || c.LastOffset < at || c.FirstOffset <= patched {
 					pair.t.Fatalf("read at %d, patched up to %d: got %v, want an error for this offset and later ones", at, patched, err)
 				}
-				fetched := fetch(pair.t, b, c.FirstOffset, sizeMax)
+				fetched := fetch(pair.t, b, c.FirstOffset, maxSize)
 				if _, err := a.Patch(fetched); err != nil {
 					pair.t.Fatalf("patch for %v: %v", c, err)
 				}
@@ -150,10 +150,10 @@ func (pair *replicaPair) repair(sizeMax int) (lost int64) {
 	return lost
 }
 
-// fetch reads as many batches at an offset as fit in sizeMax bytes, but at least one.
-func fetch(t testing.TB, g *Log, at int64, sizeMax int) []byte {
+// fetch reads as many batches at an offset as fit in maxSize bytes, but at least one.
+func fetch(t testing.TB, g *Log, at int64, maxSize int) []byte {
 	t.Helper()
-	out, err := g.Read(at, nil, sizeMax)
+	out, err := g.Read(at, nil, maxSize)
 	await.NoError(t, err)
 	return out
 }
@@ -217,7 +217,7 @@ func TestPatchRepairsBitFlips(t *testing.T) {
 				damage := func() {
 					for seg := pair.store.segmentFrom(1, 0); seg.sealed.Load(); seg = pair.store.segmentFrom(1, seg.id+1) {
 						for range 1 + rng.IntN(3) {
-							pair.flip(pair.store.pool.path(seg.slot), rng.Int64N(SegmentBytesMin))
+							pair.flip(pair.store.pool.path(seg.slot), rng.Int64N(MinSegmentBytes))
 						}
 					}
 				}

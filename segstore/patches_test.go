@@ -99,7 +99,7 @@ func TestPatchesInParts(t *testing.T) {
 		pair.damageBatch(0, offset)
 	}
 	seg := pair.store.segmentFrom(1, 0)
-	pair.restart(func() { pair.flip(pair.store.pool.path(seg.slot), SegmentBytesMin-5) }) // without the footer, the lost batches form a single hole
+	pair.restart(func() { pair.flip(pair.store.pool.path(seg.slot), MinSegmentBytes-5) }) // without the footer, the lost batches form a single hole
 	g = pair.store.Log(pid(0))
 	wantLost := func(at, first, last int64) {
 		t.Helper()
@@ -484,7 +484,7 @@ func TestVerifyRepairedRecords(t *testing.T) {
 		}
 		if !footer {
 			segs := pair.store.segmentFrom(1, 0)
-			pair.restart(func() { pair.flip(pair.store.pool.path(segs.slot), SegmentBytesMin-5) })
+			pair.restart(func() { pair.flip(pair.store.pool.path(segs.slot), MinSegmentBytes-5) })
 		}
 		if r := check(); len(r.Problems) == 0 || len(r.Repaired) > 0 {
 			t.Errorf("footer intact: %v; problems %q, repaired %q; want only problems", footer, r.Problems, r.Repaired)

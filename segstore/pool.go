@@ -200,8 +200,8 @@ func (p *pool) needsLiveList() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	hasPack := len(p.freedPacks) > 0 && p.freedPacks[len(p.freedPacks)-1].seq > p.durable
-	isShort := len(p.spare) == 0 || p.total > p.limit()
-	return hasPack || isShort && p.freed > p.durable
+	short := len(p.spare) == 0 || p.total > p.limit()
+	return hasPack || short && p.freed > p.durable
 }
 
 // canTradeSlot reports whether starting a new segment would not reduce the number of spare slots, because its

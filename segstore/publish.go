@@ -8,7 +8,7 @@ func (l *lane) recordEpochs() {
 		if g := p.entry.Log; !p.entry.isTruncation() {
 			g.mu.Lock()
 			if p.epoch > g.epochs.last() {
-				l.store.witnessDue.Store(true)
+				l.store.manifestDue.Store(true)
 			}
 			g.epochs.assign(p.epoch, p.entry.BaseOffset)
 			g.mu.Unlock()
@@ -102,7 +102,7 @@ func (l *lane) undo() {
 		g := p.entry.Log
 		p.entry.Err = l.failure
 		if g.open == openShared && !p.entry.Verbatim {
-			g.refusedEpoch = max(g.refusedEpoch, p.epoch)
+			g.rejectedEpoch = max(g.rejectedEpoch, p.epoch)
 		}
 		g.mu.Lock()
 		g.clearInFlight()

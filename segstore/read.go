@@ -18,14 +18,14 @@ import (
 )
 
 // Read appends whole batches to buf and returns the result. The first batch contains offset and may start
-// below it. The last one ends at or below the high watermark. Read appends at most sizeMax bytes, but always
+// below it. The last one ends at or below the high watermark. Read appends at most maxSize bytes, but always
 // at least one batch, unless offset is the high watermark, in which case it appends nothing.
 //
 // It returns [ErrOffsetOutOfRange] if offset is below the start offset or above the high watermark. It
 // returns a [*CorruptError] if the batch is lost, meaning that the disk returned different bytes or no file
 // contains it. After any other error, such as an [*UnreadableError], the caller should retry.
-func (l *Log) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
-	return l.readTo(l.visible, offset, buf, sizeMax)
+func (l *Log) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
+	return l.readTo(l.visible, offset, buf, maxSize)
 }
 
 // bounds is a point-in-time view of the offsets between which a log may be read.
@@ -33,7 +33,7 @@ type bounds struct {
 	start, limit int64
 	truncations  uint64
 	packChanges  uint64
-	isPaced      bool // see ReadPaced
+	paced        bool // see ReadPaced
 }
 
 // visible returns the bounds for ordinary readers, which end at the high watermark.
@@ -50,12 +50,12 @@ func (l *Log) synced() bounds {
 	return bounds{start: l.start, limit: l.end, truncations: l.truncations, packChanges: l.packs.changes}
 }
 
-func (l *Log) readTo(now func() bounds, offset int64, buf []byte, sizeMax int) ([]byte, error) {
+func (l *Log) readTo(now func() bounds, offset int64, buf []byte, maxSize int) ([]byte, error) {
 	for {
 		b := now()
-		out, err := l.read(offset, b, buf, sizeMax)
+		out, err := l.read(offset, b, buf, maxSize)
 		if err != nil {
-			out, err = l.readFromMemory(offset, b, out, err, sizeMax)
+			out, err = l.readFromMemory(offset, b, out, err, maxSize)
 		}
 		after := now()
 		switch {
@@ -80,18 +80,18 @@ var errNoBatch = errors.New("no file has a batch with these offsets")
 
 var errRecycled = errors.New("the segment was freed")
 
-func (l *Log) read(offset int64, b bounds, buf []byte, sizeMax int) ([]byte, error) {
+func (l *Log) read(offset int64, b bounds, buf []byte, maxSize int) ([]byte, error) {
 	switch {
 	case offset < b.start || offset > b.limit:
 		return buf, fmt.Errorf("%s: requested offset %d, but the log has %d to %d: %w", l.Partition(), offset, b.start, b.limit-1, ErrOffsetOutOfRange)
 	case offset == b.limit:
 		return buf, nil
 	}
-	buf, ok, packErr := l.readPacked(offset, b, buf, sizeMax)
+	buf, ok, packErr := l.readPacked(offset, b, buf, maxSize)
 	if ok {
 		return buf, nil
 	}
-	buf, err := l.readJournal(offset, b, buf, sizeMax)
+	buf, err := l.readJournal(offset, b, buf, maxSize)
 	if err == nil {
 		return buf, nil
 	}
@@ -132,10 +132,10 @@ func batchesOf(raw []byte) iter.Seq2[batch.Header, []byte] {
 }
 
 // sizeBelow returns the size of the longest prefix of batches whose records are all below limit. The size
-// exceeds sizeMax only if the prefix is a single batch.
-func sizeBelow(batches []byte, limit int64, sizeMax int) (size int) {
+// exceeds maxSize only if the prefix is a single batch.
+func sizeBelow(batches []byte, limit int64, maxSize int) (size int) {
 	for h, one := range batchesOf(batches) {
-		if h.NextOffset() > limit || size > 0 && size+len(one) > sizeMax {
+		if h.NextOffset() > limit || size > 0 && size+len(one) > maxSize {
 			break
 		}
 		size += len(one)
@@ -144,7 +144,7 @@ func sizeBelow(batches []byte, limit int64, sizeMax int) (size int) {
 }
 
 // readJournal is like read, but reads only from segments.
-func (l *Log) readJournal(offset int64, b bounds, buf []byte, sizeMax int) ([]byte, error) {
+func (l *Log) readJournal(offset int64, b bounds, buf []byte, maxSize int) ([]byte, error) {
 	run, err := l.locate(offset, b.limit)
 	if err != nil {
 		return buf, err
@@ -152,7 +152,7 @@ func (l *Log) readJournal(offset int64, b bounds, buf []byte, sizeMax int) ([]by
 	if !run.covers(offset) {
 		return buf, l.corruptError(offset, run.firstOffset(b.limit)-1, run.seg, 0, errNoBatch)
 	}
-	return l.readRun(run, offset, b, buf, sizeMax)
+	return l.readRun(run, offset, b, buf, maxSize)
 }
 
 // run is a sequence of a log's batches within one segment.
@@ -227,21 +227,21 @@ func provesDamage(err error) bool { return isDiskDamage(err) && !isDeviceError(e
 
 var diskDamageErrors = []error{packed.ErrDamaged, segment.ErrChecksum, segment.ErrNotWritten, io.EOF, syscall.EIO, syscall.ENODATA, syscall.EBADMSG, errUnclean, syscall.EILSEQ}
 
-// A single device read covers at most readSpanMax bytes. No more than half of them, plus slackMax, may belong
+// A single device read covers at most maxReadSpan bytes. No more than half of them, plus maxSlack, may belong
 // to other partitions.
 const (
-	readSpanMax = 1 << 20
-	slackMax    = 16 << 10
+	maxReadSpan = 1 << 20
+	maxSlack    = 16 << 10
 )
 
 // readRun reads the batches of a run, coalescing neighboring batches into a single read.
-func (l *Log) readRun(r run, offset int64, b bounds, buf []byte, sizeMax int) ([]byte, error) {
+func (l *Log) readRun(r run, offset int64, b bounds, buf []byte, maxSize int) ([]byte, error) {
 	start, prevEnd := len(buf), int64(-1)
 	err := l.store.files.with(slotFile(r.seg.slot), func(f vfs.File) error {
 		var y retry.Yielder
 		for i := 0; i < len(r.refs); {
 			y.Yield()
-			n := r.span(i, sizeMax-(len(buf)-start))
+			n := r.span(i, maxSize-(len(buf)-start))
 			if n == 0 && len(buf) > start {
 				return nil
 			}
@@ -275,7 +275,7 @@ func (l *Log) readSpan(f vfs.File, r run, i, n int, offset int64, b bounds, prev
 	start, size := len(buf), int(last.Pos+last.Len-first.Pos)
 	buf = slices.Grow(buf, size)[:start+size]
 	span := buf[start:]
-	if err := l.store.readAt(f, span, int64(first.Pos), b.isPaced); err != nil {
+	if err := l.store.readAt(f, span, int64(first.Pos), b.paced); err != nil {
 		return buf[:start], false, l.corruptError(first.Offset, r.lastOffset(i), r.seg, int64(first.Pos), err)
 	}
 	end, identity := start, segment.NewIdentity(l.store.id, r.seg.id)
@@ -310,7 +310,7 @@ func (r run) span(i, size int) int {
 			slack += int(r.refs[k].Pos) - int(r.refs[k-1].Pos+r.refs[k-1].Len)
 		}
 		used += int(r.refs[k].Len) - segment.FrameHeaderLen
-		if used > size || slack > slackMax+used || used+slack > readSpanMax {
+		if used > size || slack > maxSlack+used || used+slack > maxReadSpan {
 			break
 		}
 		n++

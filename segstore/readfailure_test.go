@@ -50,7 +50,7 @@ func TestReadErrorsLoseNothing(t *testing.T) {
 func TestReadErrorsAtOpenLoseNothing(t *testing.T) {
 	b := newBacklog(t, 64, nil)
 	b.trickle(200)
-	for _, path := range []string{"*.seg", "*" + packSuffix, witnessFile} {
+	for _, path := range []string{"*.seg", "*" + packSuffix, manifestFile} {
 		for _, failures := range []int{0, 1, 2, 5} {
 			for _, stop := range []func(func()){b.restart, b.cutPower} {
 				stop(func() {

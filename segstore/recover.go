@@ -441,8 +441,8 @@ func (s *Store) reportDamage(l *lane, d *segment.Damage) {
 			return // already reported by an earlier Open
 		}
 		l.setUnclean()
-		if text := d.Error(); len(s.state.Keys(damageKeys)) < damageMax {
-			s.state.Put(key, []byte(text[:min(len(text), StateValueMax)]))
+		if text := d.Error(); len(s.state.Keys(damageKeys)) < maxDamage {
+			s.state.Put(key, []byte(text[:min(len(text), MaxStateValue)]))
 		}
 	}
 	if s.loaded {
@@ -457,8 +457,8 @@ func damageKey(l *lane, segment uint64) string {
 	return fmt.Sprintf("%s%s/%020d/", damageKeys, l.name(), segment)
 }
 
-// damageMax limits the number of stored damage locations. A disk with more than this needs to be replaced.
-const damageMax = 1000
+// maxDamage limits the number of stored damage locations. A disk with more than this needs to be replaced.
+const maxDamage = 1000
 
 // Damage describes every place where the disk has lost acknowledged commits.
 func (s *Store) Damage() (out []string) {

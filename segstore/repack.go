@@ -214,7 +214,7 @@ func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent boo
 	space, _ := s.pool.packSpace()
 	fillsFiles := func() bool { return float64(len(logs)) <= filesPerSegment*float64(len(pass)) }
 	// isDue reports whether a pass that cannot currently grow any further should run.
-	isDue := func() bool {
+	due := func() bool {
 		gainsSpace := float64(bytes) <= urgentFraction*float64(len(pass))*float64(s.cfg.SegmentBytes)
 		if len(pass) == 0 || !gainsSpace {
 			return false
@@ -223,9 +223,9 @@ func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent boo
 		hasWaited := s.since(oldest.age) >= repackDelay || oldest.age <= s.ageBase
 		// Further segments would use up the space that the pass needs for its own records and the small packs
 		// it merges.
-		isLastChance := len(pass) >= s.pool.journalSlots()/2 && space < 2*bytes+2*s.cfg.SegmentBytes
+		lastChance := len(pass) >= s.pool.journalSlots()/2 && space < 2*bytes+2*s.cfg.SegmentBytes
 		isOverdue := hasWaited && fillsFiles()
-		return isUrgent || isLastChance || isOverdue
+		return isUrgent || lastChance || isOverdue
 	}
 	for seg := s.segmentFrom(l.index, from); s.mayRepack(seg, isUrgent) && ctx.Err() == nil; seg = s.segmentFrom(l.index, seg.id+1) {
 		plan, ok := s.planSegment(ctx, seg, isUrgent)
@@ -236,7 +236,7 @@ func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent boo
 			}
 		}
 		if !ok || bytes+more > space {
-			if isDue() {
+			if due() {
 				return pass
 			}
 			pass, bytes = nil, 0
@@ -251,7 +251,7 @@ func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent boo
 			return pass
 		}
 	}
-	if !isDue() {
+	if !due() {
 		return nil
 	}
 	return pass
@@ -376,9 +376,9 @@ func (r *repackState) estimate(parts []segmentPart, isUrgent bool) {
 
 // sampleRatio compresses up to size bytes of batches from the start of a range and returns the ratio of their
 // packed size to the size of their frames in the journal. It returns 1 if none can be read.
-func (l *Log) sampleRatio(r offsets, size int, isPaced bool) float64 {
+func (l *Log) sampleRatio(r offsets, size int, paced bool) float64 {
 	b := l.synced()
-	b.limit, b.isPaced = min(b.limit, r.next), isPaced
+	b.limit, b.paced = min(b.limit, r.next), paced
 	var raw []byte
 	batches, at := 0, max(r.first, b.start)
 	for at < b.limit && len(raw) < size/2 {

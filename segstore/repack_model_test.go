@@ -309,14 +309,14 @@ func (c *testClock) advance(d time.Duration) { c.mono.Add(int64(d)) }
 // config returns the configuration of a store with this clock and the given number of small segments.
 func (c *testClock) config(fsys vfs.FS, slots int64) Config {
 	now := func() time.Duration { return time.Second + time.Duration(c.mono.Load()) }
-	return Config{Dir: "store", FS: fsys, SegmentBytes: SegmentBytesMin, MaxBytes: slots * SegmentBytesMin, Logger: slog.New(slog.DiscardHandler),
+	return Config{Dir: "store", FS: fsys, SegmentBytes: MinSegmentBytes, MaxBytes: slots * MinSegmentBytes, Logger: slog.New(slog.DiscardHandler),
 		Clock: Clock{Mono: now, Wall: func() time.Time { return time.Unix(1798459200, 0).Add(now()) }, Sleep: func(time.Duration) {}}}
 }
 
 // maintain does the work of one iteration of Run.
 func (s *Store) maintain() {
 	ctx := context.Background()
-	s.updateWitness()
+	s.updateManifest()
 	s.pool.refill(ctx, s.spareSlots())
 	for s.repack(ctx) {
 	}

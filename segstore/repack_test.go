@@ -179,7 +179,7 @@ func TestTrickleIsRepacked(t *testing.T) {
 	b.trickle(n)
 	b.restart(func() {})
 	b.wantIntact()
-	if st := b.Stats(); st.PackedBytes > 40*n || st.UsedBytes > st.PackedBytes+12*SegmentBytesMin || st.Patches > 0 {
+	if st := b.Stats(); st.PackedBytes > 40*n || st.UsedBytes > st.PackedBytes+12*MinSegmentBytes || st.Patches > 0 {
 		t.Errorf("%d readings take %d bytes in packs, and %d in total", n, st.PackedBytes, st.UsedBytes)
 	}
 	if slots, _ := b.pool.slotFiles(); slots < b.pool.journalSlots() {
@@ -258,17 +258,17 @@ func TestManyPartitionsInSmallStore(t *testing.T) {
 func TestOnlyWorthwhileSegmentsAreRepacked(t *testing.T) {
 	runLong(t)
 	for name, test := range map[string]struct {
-		bytes                  int
-		isDrained, wantsRepack bool
+		bytes                int
+		drained, wantsRepack bool
 	}{
 		"dense backlog":            {bytes: 3900},
 		"sparse backlog":           {bytes: 1000, wantsRepack: true},
-		"sparse and drained":       {bytes: 1000, isDrained: true},
-		"nearly empty and drained": {bytes: 20, isDrained: true, wantsRepack: true},
+		"sparse and drained":       {bytes: 1000, drained: true},
+		"nearly empty and drained": {bytes: 20, drained: true, wantsRepack: true},
 	} {
 		b := newBacklog(t, 64, nil)
 		for range 200 {
-			if mustAppend(t, b.first(), noise(test.bytes)); test.isDrained {
+			if mustAppend(t, b.first(), noise(test.bytes)); test.drained {
 				b.first().Release(b.first().EndOffset())
 			}
 			b.maintain()
@@ -284,10 +284,10 @@ func TestOnlyWorthwhileSegmentsAreRepacked(t *testing.T) {
 // without Run.
 func TestFewRecordsDoNotPinSegments(t *testing.T) {
 	runLong(t)
-	for _, test := range []struct{ hasRun, isDropped bool }{{true, false}, {false, false}, {true, true}, {false, true}} {
+	for _, test := range []struct{ hasRun, dropped bool }{{true, false}, {false, false}, {true, true}, {false, true}} {
 		b := newBacklog(t, 16, nil)
 		c := testStream("camera", 1)
-		if c.SiteOnly = metadata.Inverted(!test.isDropped); test.isDropped {
+		if c.SiteOnly = metadata.Inverted(!test.dropped); test.dropped {
 			c.WhenFull = metadata.DropOldest
 		}
 		await.NoError(t, b.PutStream(c))
@@ -359,7 +359,7 @@ func TestRepackingOnFullDisk(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			runLong(t)
 			slots := test.slots
-			b, limit := newBacklog(t, slots, nil), slots*SegmentBytesMin
+			b, limit := newBacklog(t, slots, nil), slots*MinSegmentBytes
 			if test.isFileSystem {
 				b.slots, b.wrap = 10*slots, func(fsys vfs.FS) vfs.FS { return smallDisk{fsys, &limit} }
 				b.restart(func() {})
@@ -430,7 +430,7 @@ func TestLoweredLimitIsReachedByRepacking(t *testing.T) {
 	b.restart(func() {})
 	for range 60 { // with no other commits
 		b.clock.advance(retentionInterval)
-		if b.maintain(); b.Stats().TotalBytes > before+SegmentBytesMin {
+		if b.maintain(); b.Stats().TotalBytes > before+MinSegmentBytes {
 			t.Fatalf("the store has grown from %d to %d bytes", before, b.Stats().TotalBytes)
 		}
 	}
@@ -571,8 +571,8 @@ func TestIgnoredSyncOfPack(t *testing.T) {
 			b.overwrite(path, packed.HeaderLen, make([]byte, size-packed.HeaderLen))
 		},
 	} {
-		for _, isSettled := range []bool{false, true} {
-			t.Run(fmt.Sprint(name, ", settled ", isSettled), func(t *testing.T) {
+		for _, settled := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, ", settled ", settled), func(t *testing.T) {
 				b := newBacklog(t, 64, nil)
 				b.trickle(300)
 				b.settle()
@@ -581,7 +581,7 @@ func TestIgnoredSyncOfPack(t *testing.T) {
 					await.NoError(t, b.add())
 				}
 				b.maintain()
-				if isSettled {
+				if settled {
 					b.clock.advance(settleTime)
 				}
 				b.trickle(20)
@@ -594,7 +594,7 @@ func TestIgnoredSyncOfPack(t *testing.T) {
 						}
 					}
 				})
-				if !isSettled { // the old copies are still there
+				if !settled { // the old copies are still there
 					b.settle()
 					b.restart(func() {})
 					b.wantIntact()
@@ -792,7 +792,7 @@ func TestDropOldestInPacks(t *testing.T) {
 	runLong(t)
 	for name, change := range map[string]func(*metadata.StreamConfig){
 		"when full":       func(c *metadata.StreamConfig) { c.WhenFull = metadata.DropOldest },
-		"retention bytes": func(c *metadata.StreamConfig) { c.DropUndrained, c.RetentionBytes = true, 4*SegmentBytesMin },
+		"retention bytes": func(c *metadata.StreamConfig) { c.DropUndrained, c.RetentionBytes = true, 4*MinSegmentBytes },
 	} {
 		b := newBacklog(t, 10, change)
 		b.trickle(25_000)

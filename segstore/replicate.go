@@ -78,15 +78,15 @@ func (l *Log) Truncated() int64 { return l.get(&l.truncated) }
 
 // ReadUnsynced is like [Log.Read] and returns the same errors, but reads up to UnsyncedOffset. A leader uses it
 // to serve its followers. Batches that are not yet on disk are read from memory.
-func (l *Log) ReadUnsynced(offset int64, buf []byte, sizeMax int) ([]byte, error) {
-	if out, ok := l.readInFlight(offset, buf, sizeMax); ok {
+func (l *Log) ReadUnsynced(offset int64, buf []byte, maxSize int) ([]byte, error) {
+	if out, ok := l.readInFlight(offset, buf, maxSize); ok {
 		return out, nil
 	}
-	return l.readTo(l.synced, offset, buf, sizeMax)
+	return l.readTo(l.synced, offset, buf, maxSize)
 }
 
 // readInFlight reads from the commit that is being written, if offset is in it.
-func (l *Log) readInFlight(offset int64, buf []byte, sizeMax int) ([]byte, bool) {
+func (l *Log) readInFlight(offset int64, buf []byte, maxSize int) ([]byte, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.inFlight) == 0 || offset < l.end || offset > l.unsyncedEnd() {
@@ -95,7 +95,7 @@ func (l *Log) readInFlight(offset int64, buf []byte, sizeMax int) ([]byte, bool)
 	i := sort.Search(len(l.inFlight), func(i int) bool { return l.inFlight[i].next > offset })
 	start := len(buf)
 	for _, b := range l.inFlight[i:] {
-		if len(buf) > start && len(buf)-start+len(b.data) > sizeMax {
+		if len(buf) > start && len(buf)-start+len(b.data) > maxSize {
 			break
 		}
 		buf = append(buf, b.data...)
@@ -127,7 +127,7 @@ func (l *Log) batchAt(offset int64) (int64, error) {
 	if err != nil {
 		raw, err = l.readFromMemory(offset, b, nil, err, 1)
 	}
-	if _, isLost := errors.AsType[*CorruptError](err); isLost {
+	if _, lost := errors.AsType[*CorruptError](err); lost {
 		return offset, nil
 	}
 	if err != nil {

@@ -165,7 +165,7 @@ func TestFailedCommitSpendsTheEpoch(t *testing.T) {
 func TestAdmit(t *testing.T) {
 	s, _, g := heldStore(t)
 	g.Replicate(nil)
-	refused := errors.New("a duplicate")
+	rejected := errors.New("a duplicate")
 	var calls []int64 // the offset passed to each call
 	admit := func(err error) func(*batch.Header, int64) (int32, error) {
 		return func(_ *batch.Header, base int64) (int32, error) {
@@ -174,8 +174,8 @@ func TestAdmit(t *testing.T) {
 		}
 	}
 	entries, err := s.Commit(Entry{Log: g, Batch: makeBatch(t, "a", "b"), Admit: admit(nil)},
-		Entry{Log: g, Batch: makeBatch(t, "no"), Admit: admit(refused)}, Entry{Log: g, Batch: makeBatch(t, "c"), Admit: admit(nil)})
-	if !errors.Is(err, refused) || entries[0].Err != nil || entries[2].Err != nil || fmt.Sprint(calls) != "[0 2 2]" {
+		Entry{Log: g, Batch: makeBatch(t, "no"), Admit: admit(rejected)}, Entry{Log: g, Batch: makeBatch(t, "c"), Admit: admit(nil)})
+	if !errors.Is(err, rejected) || entries[0].Err != nil || entries[2].Err != nil || fmt.Sprint(calls) != "[0 2 2]" {
 		t.Errorf("Admit was called for %v, want [0 2 2]; errors %v, %v, %v", calls, entries[0].Err, entries[1].Err, entries[2].Err)
 	}
 	verbatim := func(epoch, admitted int32) error {

@@ -25,7 +25,7 @@ const (
 
 // spaceClass returns the space class of the log's records.
 func (l *Log) spaceClass() spaceClass {
-	if l.isLocal.Load() {
+	if l.local.Load() {
 		return forLocal
 	}
 	return forBacklog
@@ -43,7 +43,7 @@ const (
 func (s *Store) localSlots() int {
 	// Unrelated files filling up the file system must not make the store look too small for a reserve.
 	intended := int(s.pool.maxBytes / s.pool.size)
-	if s.isCrowded {
+	if s.crowded {
 		intended = max(intended, minSlotsForReserve)
 	}
 	if intended < minSlotsForReserve/2 || intended < minSlotsForReserve && !s.hasLocalStream() {
@@ -123,7 +123,7 @@ func (s *Store) tableBytes() (records, files int64) {
 func (s *Store) pinnedBytes() (bytes int64) {
 	for _, g := range s.Logs() {
 		for _, p := range g.packsIn(allOffsets) {
-			if !g.isLocal.Load() && s.needs(recordRange{g, p.offsets.next}, mayDrop) {
+			if !g.local.Load() && s.needs(recordRange{g, p.offsets.next}, mayDrop) {
 				bytes += p.diskBytes()
 			}
 		}
@@ -161,9 +161,9 @@ func (l *lane) setFull(d spaceClass, err error) {
 	if d == forState {
 		return
 	}
-	isFull := errors.Is(err, ErrFull)
-	l.full[d].Store(isFull)
-	if isFull {
+	full := errors.Is(err, ErrFull)
+	l.full[d].Store(full)
+	if full {
 		l.full[forBacklog].Store(true)
 	} else {
 		l.full[forLocal].Store(false)

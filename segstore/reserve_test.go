@@ -61,7 +61,7 @@ func (r *reserveTest) fill(value func(int) string) (accepted int) {
 func (r *reserveTest) control(slots int64) {
 	r.t.Helper()
 	const valueBytes = 7000
-	for n := range 2 * int(slots) * SegmentBytesMin / valueBytes {
+	for n := range 2 * int(slots) * MinSegmentBytes / valueBytes {
 		if err := r.append(r.local(), noise(valueBytes)); err != nil {
 			r.t.Fatalf("local record %d: %v", n, err)
 		}
@@ -100,7 +100,7 @@ func TestLocalReserve(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			r := &reserveTest{backlog: newBacklog(t, test.slots, nil), hasRun: test.hasRun}
-			if limit := test.slots * SegmentBytesMin; test.isFileSystem {
+			if limit := test.slots * MinSegmentBytes; test.isFileSystem {
 				r.slots, r.wrap = 10*test.slots, func(fsys vfs.FS) vfs.FS { return smallDisk{fsys, &limit} }
 				r.restart(func() {})
 				r.slots = test.slots // after the restart, the same limit comes from max_bytes
@@ -112,7 +112,7 @@ func TestLocalReserve(t *testing.T) {
 			for range 3 {
 				r.control(r.slots)
 				kept := r.local().EndOffset() - r.local().StartOffset()
-				if kept < SegmentBytesMin/8192/2 {
+				if kept < MinSegmentBytes/8192/2 {
 					t.Errorf("subscribers can read only %d local records", kept)
 				}
 				r.restart(func() {})
@@ -144,7 +144,7 @@ func TestTableOutgrowsLocalReserve(t *testing.T) {
 			local.SiteOnly = true
 			await.NoError(t, errors.Join(r.PutStream(local), r.PutStream(testStream(metadata.TablePrefix+"sessions", 1))))
 			r.fill(func(int) string { return noise(9000) })
-			values := slots * SegmentBytesMin / valueBytes
+			values := slots * MinSegmentBytes / valueBytes
 			for n := range values {
 				err := r.append(r.table(), noise(valueBytes))
 				for range localPerValue {
@@ -161,7 +161,7 @@ func TestTableOutgrowsLocalReserve(t *testing.T) {
 			if err := appendValue(r.Store, r.Log(pid(1)), t, noise(9000)); !errors.Is(err, ErrFull) {
 				t.Errorf("got %v for the backlog, want ErrFull", err)
 			}
-			if st, most := r.Stats(), int64(slots+slots*5/4)*SegmentBytesMin; st.TotalBytes > most { // small packed files are padded
+			if st, most := r.Stats(), int64(slots+slots*5/4)*MinSegmentBytes; st.TotalBytes > most { // small packed files are padded
 				t.Errorf("the files take %d bytes, want at most %d", st.TotalBytes, most)
 			}
 			r.table().Release(r.table().EndOffset())
@@ -169,7 +169,7 @@ func TestTableOutgrowsLocalReserve(t *testing.T) {
 				r.clock.advance(time.Minute)
 				r.maintain()
 			}
-			if st, most := r.Stats(), int64(slots+1)*SegmentBytesMin; st.TotalBytes > most {
+			if st, most := r.Stats(), int64(slots+1)*MinSegmentBytes; st.TotalBytes > most {
 				t.Errorf("after the table has shrunk, the files take %d bytes, want at most %d", st.TotalBytes, most)
 			}
 		})
@@ -186,7 +186,7 @@ func TestLargeTableIsCompacted(t *testing.T) {
 	r.fill(func(int) string { return noise(9000) })
 	for n := range 1500 {
 		g := r.local()
-		if isReplaced := n%150 < 60; isReplaced || n%3 == 0 {
+		if replaced := n%150 < 60; replaced || n%3 == 0 {
 			g = r.table()
 		}
 		if err := r.append(g, noise(valueBytes)); err != nil {
@@ -200,7 +200,7 @@ func TestLargeTableIsCompacted(t *testing.T) {
 			r.trimJournal(t.Context()) // before the repacker runs
 		}
 	}
-	if st, most := r.Stats(), int64(2*slots)*SegmentBytesMin; st.TotalBytes > most {
+	if st, most := r.Stats(), int64(2*slots)*MinSegmentBytes; st.TotalBytes > most {
 		t.Errorf("the files take %d bytes, want at most %d", st.TotalBytes, most)
 	}
 }
@@ -232,7 +232,7 @@ func TestLocalReserveAfterLossOfSpace(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			r := &reserveTest{backlog: newBacklog(t, test.before, nil), hasRun: true, isFollower: test.isFollower}
-			diskBytes := int64(slots * SegmentBytesMin)
+			diskBytes := int64(slots * MinSegmentBytes)
 			r.wrap = func(fsys vfs.FS) vfs.FS { return smallDisk{fsys, &diskBytes} }
 			r.restart(func() {})
 			if test.hadNoReserve {
@@ -264,10 +264,10 @@ func TestLocalReserveAfterLossOfSpace(t *testing.T) {
 				r.tick()
 			}
 			backlog := r.Log(pid(1))
-			if backlog.StartOffset() != 0 || backlog.EndOffset() > end+SegmentBytesMin/7000 {
+			if backlog.StartOffset() != 0 || backlog.EndOffset() > end+MinSegmentBytes/7000 {
 				t.Errorf("the backlog has offsets %d to %d, want 0 to about %d", backlog.StartOffset(), backlog.EndOffset(), end)
 			}
-			if got, most := r.Stats().TotalBytes, size+int64(r.spareSlots())*SegmentBytesMin; got > most {
+			if got, most := r.Stats().TotalBytes, size+int64(r.spareSlots())*MinSegmentBytes; got > most {
 				t.Errorf("the store has grown from %d to %d bytes, want at most %d", size, got, most)
 			}
 			backlog.Release(backlog.EndOffset())
@@ -275,7 +275,7 @@ func TestLocalReserveAfterLossOfSpace(t *testing.T) {
 				r.clock.advance(time.Minute)
 				r.maintain()
 			}
-			if st := r.Stats(); st.TotalBytes > st.MaxBytes+SegmentBytesMin { // a freed pack is deleted with the next commit
+			if st := r.Stats(); st.TotalBytes > st.MaxBytes+MinSegmentBytes { // a freed pack is deleted with the next commit
 				t.Errorf("the backlog is drained and the store is idle, but its files take %d of %d bytes", st.TotalBytes, st.MaxBytes)
 			}
 			if r.fill(dense) == 0 {

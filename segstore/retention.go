@@ -180,13 +180,13 @@ func (s *Store) retain() {
 	for _, l := range s.lanes {
 		blocks, isOldest := s.expiringBlocks(l, now), true
 		for seg := s.segmentFrom(l.index, 0); seg != nil && seg.sealed.Load(); seg = s.segmentFrom(l.index, seg.id+1) {
-			isSettled := len(seg.packedLogs) == 0 || mono-seg.packedAt >= settleTime
+			settled := len(seg.packedLogs) == 0 || mono-seg.packedAt >= settleTime
 			if isOldest {
 				blocks.expireUpTo(seg.age) // an oversized stream loses its oldest records, wherever they are stored
 			}
 			isCandidate := isOldest || seg.isAllPacked // records expire in order, but repacked segments can be freed in any order
-			isFreed := isSettled && isCandidate && s.free(seg, s.expired(now-seg.age))
-			isOldest = isOldest && isFreed
+			freed := settled && isCandidate && s.free(seg, s.expired(now-seg.age))
+			isOldest = isOldest && freed
 		}
 		blocks.expireUpTo(now)
 		for g, dropped := range blocks.dropped {
@@ -273,8 +273,8 @@ func (s *Store) reopenLanes() {
 		l := s.stateLane()
 		l.writeMu.Lock()
 		defer l.writeMu.Unlock()
-		isFresh := l.file != nil && l.pos == 0
-		if l.failure == nil && (isFresh || l.roll(forState) == nil) {
+		fresh := l.file != nil && l.pos == 0
+		if l.failure == nil && (fresh || l.roll(forState) == nil) {
 			_ = l.commitChanges(&change{}) // an error marks the lane as failed
 		}
 	}
@@ -334,7 +334,7 @@ func (s *Store) free(seg *segmentInfo, may dropRule) bool {
 	if before := s.segmentBefore(seg); before != nil {
 		s.syncFooter(before)
 	}
-	nextID, isRepacked := s.segmentFrom(seg.lane, seg.id+1).id, false // the segment with the last snapshot is never freed
+	nextID, repacked := s.segmentFrom(seg.lane, seg.id+1).id, false // the segment with the last snapshot is never freed
 	for ref, e := range x {
 		g, disp := s.logByRef(ref), disps[ref]
 		if !slices.Contains(seg.packedLogs, ref) {
@@ -343,14 +343,14 @@ func (s *Store) free(seg *segmentInfo, may dropRule) bool {
 			g.mu.Unlock()
 		}
 		switch next := g.liveEnd(seg.id, e.Base, disp.next); { // the log may have been truncated during the sync
-		case disp.isPacked:
+		case disp.packed:
 			g.leaveSegment(seg.id, nextID, next)
-			isRepacked = true
+			repacked = true
 		case next > e.Base: // otherwise all were truncated, and the log's start offset is unchanged
 			s.logDropped(g, g.dropBelow(next, seg.age))
 		}
 	}
-	if s.pool.hasRepacked.Store(isRepacked); isRepacked {
+	if s.pool.hasRepacked.Store(repacked); repacked {
 		s.stats.repacked.Add(1)
 	}
 	s.removeSegment(seg)
@@ -380,8 +380,8 @@ func (s *Store) syncFooter(seg *segmentInfo) {
 
 // disposition describes what happens to a log's records when their segment is freed.
 type disposition struct {
-	next     int64 // end offset of the records that belong to the log
-	isPacked bool  // they are in packs; otherwise they are dropped
+	next   int64 // end offset of the records that belong to the log
+	packed bool  // they are in packs; otherwise they are dropped
 }
 
 // dispositions returns the disposition of each log's records in a segment. ok is false if any of them are still
@@ -395,8 +395,8 @@ func (s *Store) dispositions(seg *segmentInfo, x segment.Index, may dropRule) (d
 		}
 		f := disposition{next: g.liveEnd(seg.id, e.Base, e.Next)}
 		if f.next > max(e.Base, g.StartOffset()) {
-			f.isPacked = g.isPacked(offsets{e.Base, f.next})
-			if !f.isPacked && s.needs(recordRange{g, f.next}, may) {
+			f.packed = g.isPacked(offsets{e.Base, f.next})
+			if !f.packed && s.needs(recordRange{g, f.next}, may) {
 				seg.neededBy.Store(nil) // the upstream may have lost records, or a pack was damaged
 				return nil, false
 			}
@@ -416,7 +416,7 @@ func (s *Store) hidesRecords(seg *segmentInfo, x segment.Index, disps map[uint32
 			continue
 		}
 		visibleFrom := max(e.TruncatedTo, g.StartOffset())
-		if f := disps[ref]; !f.isPacked && f.next > e.Base {
+		if f := disps[ref]; !f.packed && f.next > e.Base {
 			visibleFrom = max(visibleFrom, f.next)
 		}
 		for older := s.segmentBefore(seg); older != nil; older = s.segmentBefore(older) {

@@ -20,7 +20,7 @@ func TestSiteOnlyRecordsAreFreed(t *testing.T) {
 	}{
 		"site-only":           {"s", func(f *fullStore) {}, false},
 		"site-only later":     {"s", func(f *fullStore) { f.fill(); f.alter(setSiteOnly); f.reopenLanes() }, false},
-		"rejected messages":   {metadata.RefusedStream, func(f *fullStore) {}, false},
+		"rejected messages":   {metadata.RejectedStream, func(f *fullStore) {}, false},
 		"orphaned":            {"s", func(f *fullStore) { f.orphan() }, false},
 		"parked":              {metadata.ParkedPrefix + "s", func(f *fullStore) {}, true},
 		"parked, orphaned":    {metadata.ParkedPrefix + "s", func(f *fullStore) { f.orphan() }, false},
@@ -32,7 +32,7 @@ func TestSiteOnlyRecordsAreFreed(t *testing.T) {
 			})
 			test.change(f)
 			var err error
-			for range 4 * 4 * SegmentBytesMin / segment.PageSize {
+			for range 4 * 4 * MinSegmentBytes / segment.PageSize {
 				if err = f.append(); err != nil {
 					break
 				}

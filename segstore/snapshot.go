@@ -80,7 +80,7 @@ func parseSnapshot(b []byte) (s snapshot, err error) {
 	}
 	var live []snapSegment
 	for _, seg := range s.Live {
-		if seg.More > liveMax {
+		if seg.More > maxLive {
 			return s, errors.New("snapshot: more segments than a store can have")
 		}
 		for i := range seg.More + 1 {
@@ -91,8 +91,8 @@ func parseSnapshot(b []byte) (s snapshot, err error) {
 	return s, nil
 }
 
-// liveMax is the maximum number of segments that one snapSegment can represent.
-const liveMax = 1 << 24
+// maxLive is the maximum number of segments that one snapSegment can represent.
+const maxLive = 1 << 24
 
 // logKey returns the key that determines a log's position in a snapshot. Logs are sorted together with the
 // keys of State.
@@ -157,8 +157,8 @@ func (l *lane) appendState() (keys []string, mark uint64) {
 // listLive writes the list of live segments in a commit of its own if all free slots are waiting for it.
 // l.writeMu must be held.
 func (l *lane) listLive() error {
-	isWritable := l.failure == nil && l.file != nil
-	if !isWritable || !l.store.pool.needsLiveList() {
+	writable := l.failure == nil && l.file != nil
+	if !writable || !l.store.pool.needsLiveList() {
 		return nil
 	}
 	if l.pos == 0 { // the segment's snapshot must be written first, but it predates some of the freed slots

@@ -22,7 +22,7 @@ func TestAvailableBytes(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := openWithStream(t, Config{Dir: "store", FS: vfstest.NewPowerCut(), SegmentBytes: SegmentBytesMin, MaxBytes: 32 * SegmentBytesMin}, 3)
+			s := openWithStream(t, Config{Dir: "store", FS: vfstest.NewPowerCut(), SegmentBytes: MinSegmentBytes, MaxBytes: 32 * MinSegmentBytes}, 3)
 			defer s.Close()
 			log := func(p int32) *Log { return s.Log(metadata.PartitionID{Stream: "a", Partition: p}) }
 			write := func(g *Log, count int) (written int64) {
@@ -52,7 +52,7 @@ func TestAvailableBytes(t *testing.T) {
 			if written := write(log(2), math.MaxInt); written > space*11/10 || written < space*9/10 {
 				t.Errorf("%d bytes were reported available, but %d were written", space, written)
 			}
-			if space := s.AvailableBytes(t.Context(), math.MaxInt64); space > SegmentBytesMin/2 {
+			if space := s.AvailableBytes(t.Context(), math.MaxInt64); space > MinSegmentBytes/2 {
 				t.Errorf("a full store reports %d bytes available", space)
 			}
 		})

@@ -84,7 +84,7 @@ func (l *lane) admit(e *Entry, h batch.Header) (epoch int32, err error) {
 		return 0, fmt.Errorf("%s: batch at %d has leader epoch %d, but epoch %d was admitted: %w", g.Partition(), g.next, h.LeaderEpoch, epoch, ErrWrongEpoch)
 	case epoch < g.lastEpoch:
 		return 0, fmt.Errorf("%s: got leader epoch %d, but the log has reached %d: %w", g.Partition(), epoch, g.lastEpoch, ErrWrongEpoch)
-	case !e.Verbatim && epoch <= g.refusedEpoch:
+	case !e.Verbatim && epoch <= g.rejectedEpoch:
 		return 0, fmt.Errorf("%s: leader epoch %d: %w", g.Partition(), epoch, ErrEpochSpent)
 	}
 	return epoch, nil
@@ -198,8 +198,8 @@ func (l *lane) fits(need int) bool {
 		l.begun = true
 	}
 	space := l.remaining()
-	isFirst := l.pos == 0 && len(l.staged)+len(l.changes) == 0 // the first entry may need the whole segment
-	if !isFirst && l.store.pool.isExhausted() {
+	first := l.pos == 0 && len(l.staged)+len(l.changes) == 0 // the first entry may need the whole segment
+	if !first && l.store.pool.isExhausted() {
 		space -= int(l.header.SizeBytes) / listDivisor
 	}
 	return need <= space
@@ -216,6 +216,6 @@ func (l *lane) remaining() int {
 	if l.pos > 0 {
 		partitions, batches = partitions+len(l.activeIndex), batches+l.batches
 	}
-	footer := segment.FooterMax(partitions, batches)
+	footer := segment.MaxFooter(partitions, batches)
 	return int(int64(l.header.SizeBytes)-footer-l.pos) - l.enc.Len()
 }

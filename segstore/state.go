@@ -15,9 +15,9 @@ import (
 
 // Limits on state entries.
 const (
-	StateKeyMax   = 512     // bytes
-	StateValueMax = 8 << 10 // bytes
-	StateKeysMax  = 32 << 10
+	MaxStateKey   = 512     // bytes
+	MaxStateValue = 8 << 10 // bytes
+	MaxStateKeys  = 32 << 10
 )
 
 // State is a key-value store for small, frequently changing values, such as how far a partition has been
@@ -175,8 +175,8 @@ var errStateLimits = errors.New("key or value is larger than allowed, or there a
 
 func (s *State) set(key string, value []byte) (stateEntry, error) {
 	_, known := s.entries[key]
-	tooLarge := len(key) > StateKeyMax || len(value) > StateValueMax
-	tooMany := !known && len(s.entries) >= StateKeysMax
+	tooLarge := len(key) > MaxStateKey || len(value) > MaxStateValue
+	tooMany := !known && len(s.entries) >= MaxStateKeys
 	if tooLarge || tooMany {
 		return stateEntry{}, fmt.Errorf("state %q: %w", key, errStateLimits)
 	}
@@ -200,7 +200,7 @@ func (s *State) all() ([]stateEntry, uint64) {
 func (s *State) appendDirty(enc *segment.Encoder, slack int) (keys []string, all bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	const missesMax = 16 // stop after this many entries don't fit; thousands may be dirty, and a commit can't afford to try them all
+	const maxMisses = 16 // stop after this many entries don't fit; thousands may be dirty, and a commit can't afford to try them all
 	misses := 0
 	add := func(key string) bool {
 		e := s.entries[key]
@@ -214,11 +214,11 @@ func (s *State) appendDirty(enc *segment.Encoder, slack int) (keys []string, all
 		return true
 	}
 	for key := range s.dirty {
-		checkpoint, isDirty := s.dirtyCheckpoint(key)
-		if isDirty && !add(checkpoint) || !add(key) {
+		checkpoint, dirty := s.dirtyCheckpoint(key)
+		if dirty && !add(checkpoint) || !add(key) {
 			misses++
 		}
-		if misses == missesMax {
+		if misses == maxMisses {
 			break
 		}
 	}
@@ -227,14 +227,14 @@ func (s *State) appendDirty(enc *segment.Encoder, slack int) (keys []string, all
 
 // dirtyCheckpoint reports whether key is a log's start entry that must wait for a dirty checkpoint, and
 // returns the checkpoint's key. s.mu must be held.
-func (s *State) dirtyCheckpoint(key string) (checkpoint string, isDirty bool) {
+func (s *State) dirtyCheckpoint(key string) (checkpoint string, dirty bool) {
 	partition, isStart := strings.CutPrefix(key, startPrefix)
 	if !isStart {
 		return "", false
 	}
 	checkpoint = checkpointPrefix + partition
-	_, isDirty = s.dirty[checkpoint]
-	return checkpoint, isDirty
+	_, dirty = s.dirty[checkpoint]
+	return checkpoint, dirty
 }
 
 func (s *State) setDirty(keys []string) {

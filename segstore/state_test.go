@@ -19,12 +19,12 @@ func TestManyStateEntries(t *testing.T) {
 	for _, partitions := range []int{1, 20, 200, 2048} {
 		t.Run(fmt.Sprint(partitions), func(t *testing.T) {
 			cfg := Config{Dir: t.TempDir(), MaxBytes: 256 << 20, SegmentBytes: 1 << 20}
-			if partitions == metadata.PartitionsMax*2 {
+			if partitions == metadata.MaxPartitions*2 {
 				cfg.SegmentBytes = DefaultSegmentBytes
 			}
 			s := openStore(t, cfg)
-			for first := 0; first < partitions; first += metadata.PartitionsMax {
-				await.NoError(t, s.PutStream(testStream(fmt.Sprint("s", first), int32(min(partitions-first, metadata.PartitionsMax)))))
+			for first := 0; first < partitions; first += metadata.MaxPartitions {
+				await.NoError(t, s.PutStream(testStream(fmt.Sprint("s", first), int32(min(partitions-first, metadata.MaxPartitions)))))
 			}
 			p := metadata.PartitionID{Stream: "s0"}
 			want := map[string]string{}
@@ -76,8 +76,8 @@ func TestStateWhenFull(t *testing.T) {
 			t.Fatalf("a record after entry %d: %v, want ErrFull", i, err)
 		}
 	}
-	if total := s.Stats().TotalBytes; total > s.Stats().MaxBytes+2*SegmentBytesMin {
-		t.Errorf("the store has %d bytes, want at most %d", total, s.Stats().MaxBytes+2*SegmentBytesMin)
+	if total := s.Stats().TotalBytes; total > s.Stats().MaxBytes+2*MinSegmentBytes {
+		t.Errorf("the store has %d bytes, want at most %d", total, s.Stats().MaxBytes+2*MinSegmentBytes)
 	}
 	if got := readValues(t, g, 0); len(got) != n {
 		t.Errorf("%d records read, want %d", len(got), n)
@@ -95,7 +95,7 @@ func TestStateWhenFull(t *testing.T) {
 // Open succeeds even if the file system is full, with a new incarnation each time.
 func TestOpenWhenFull(t *testing.T) {
 	f := vfstest.NewFaulty(vfs.OS)
-	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin, FS: f}
+	cfg := Config{Dir: t.TempDir(), SegmentBytes: MinSegmentBytes, FS: f}
 	s := openWithStream(t, cfg, 2)
 	for g := s.Log(metadata.PartitionID{Stream: "a", Partition: 1}); g.EndOffset() < 13; { // the segment is full
 		mustAppend(t, g, "x")
@@ -163,7 +163,7 @@ func TestIdleStoreWritesNothing(t *testing.T) {
 		t.Errorf("Open wrote %d bytes to the journal, want %d", n, vfs.PageSize)
 	}
 	s.pool.refill(t.Context(), s.spareSlots())
-	s.updateWitness()
+	s.updateManifest()
 	before := p.Ops()
 	await.NoError(t, s.PutStream(testStream("a", 2)))
 	for range 3 { // as in Run
@@ -172,7 +172,7 @@ func TestIdleStoreWritesNothing(t *testing.T) {
 		s.retain()
 		s.reopenLanes()
 		s.removeFreedPacks()
-		s.updateWitness()
+		s.updateManifest()
 	}
 	if n := p.Ops() - before; n > 0 {
 		t.Errorf("an idle store did %d file operations, want none", n)
@@ -272,15 +272,15 @@ func TestLogStartWaitsForCheckpoint(t *testing.T) {
 	g.Release(g.EndOffset())
 	s.retain()
 	for _, step := range []struct {
-		size      int
-		isDurable bool
+		size    int
+		durable bool
 	}{{3000, false}, {1, true}} {
 		mustAppend(t, g, padded(0, step.size))
 		after := openStore(t, crashConfig(disk.Crash(0, vfstest.Tear{})))
 		start, hasCheckpoint := after.Log(pid(0)).StartOffset(), after.State().Get(key) != nil
 		after.Close()
-		if hasMoved := start > 0; hasMoved != step.isDurable || hasCheckpoint != step.isDurable {
-			t.Errorf("after a record of %d bytes: log start %d, checkpoint %t; want both durable: %t", step.size, start, hasCheckpoint, step.isDurable)
+		if hasMoved := start > 0; hasMoved != step.durable || hasCheckpoint != step.durable {
+			t.Errorf("after a record of %d bytes: log start %d, checkpoint %t; want both durable: %t", step.size, start, hasCheckpoint, step.durable)
 		}
 	}
 }

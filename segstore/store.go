@@ -24,9 +24,9 @@ import (
 // Defaults and limits of a store.
 const (
 	DefaultSegmentBytes = 4 << 20
-	SegmentBytesMin     = 64 << 10
-	SegmentBytesMax     = 64 << 20
-	PartitionsMax       = 4096 // across all streams; each partition has state entries in every snapshot
+	MinSegmentBytes     = 64 << 10
+	MaxSegmentBytes     = 64 << 20
+	MaxPartitions       = 4096 // across all streams; each partition has state entries in every snapshot
 	SpareSegments       = 3    // minimum zeroed in advance: for the next segment, and for state entries and repacking if the file system fills up
 	defaultDiskFraction = 0.8
 )
@@ -76,11 +76,11 @@ type Store struct {
 	blocks      *lruCache[blockKey, []byte] // decompressed
 
 	incarnation        uint64
-	manifest           *witness    // as read by Open
-	witnessMissing     bool        // Open found segments but no manifest
+	manifest           *manifest   // as read by Open
+	manifestMissing    bool        // Open found segments but no manifest
 	lostLogs           []logEnd    // logs that are in the manifest but not in the journal; see claimLostLog
-	lostBytesMax       int64       // upper bound on the size of those logs
-	isCrowded          bool        // other files use so much space that the default limit is the size Open found
+	maxLostBytes       int64       // upper bound on the size of those logs
+	crowded            bool        // other files use so much space that the default limit is the size Open found
 	loaded             bool        // State has been fully loaded
 	foundPacks         []foundPack // only set during Open
 	hasUnreadablePacks bool        // a later Open may be able to read them, so all cuts must be kept
@@ -88,13 +88,13 @@ type Store struct {
 	ageBase            int64       // store age at monoBase, in ms
 	monoBase           time.Duration
 
-	streamsMu  sync.Mutex  // serializes changes to streams
-	witnessDue atomic.Bool // a stream, leader epoch or segment is newer than the manifest
+	streamsMu   sync.Mutex  // serializes changes to streams
+	manifestDue atomic.Bool // a stream, leader epoch or segment is newer than the manifest
 
 	writer          string     // see manifest.Writer
-	witnessMu       sync.Mutex // guards the following fields; held while writing the manifest
-	witnessHalf     int64      // size of each half of the file; 0 if there is no file yet
-	witnessNumber   uint64     // number of the last manifest written
+	manifestMu      sync.Mutex // guards the following fields; held while writing the manifest
+	manifestHalf    int64      // size of each half of the file; 0 if there is no file yet
+	manifestNumber  uint64     // number of the last manifest written
 	bytesAtManifest int64      // stats.bytesWritten at that time
 
 	mu             sync.RWMutex
@@ -159,9 +159,9 @@ func (c *Config) setDefaults() error {
 		return errors.New("store: no directory specified")
 	}
 	c.SegmentBytes = cmp.Or(c.SegmentBytes, DefaultSegmentBytes)
-	if c.SegmentBytes < SegmentBytesMin || c.SegmentBytes > SegmentBytesMax || c.SegmentBytes%segment.PageSize != 0 {
+	if c.SegmentBytes < MinSegmentBytes || c.SegmentBytes > MaxSegmentBytes || c.SegmentBytes%segment.PageSize != 0 {
 		return fmt.Errorf("store: segment size is %d, but must be a multiple of %d from %d to %d",
-			c.SegmentBytes, segment.PageSize, SegmentBytesMin, SegmentBytesMax)
+			c.SegmentBytes, segment.PageSize, MinSegmentBytes, MaxSegmentBytes)
 	}
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	c.FS = cmp.Or(c.FS, vfs.OS)
@@ -192,7 +192,7 @@ func (s *Store) maxBytes(own int64) (int64, error) {
 		return 0, err
 	}
 	limit := int64(float64(free+own) * defaultDiskFraction)
-	s.isCrowded = limit < own
+	s.crowded = limit < own
 	return max(limit, own), nil
 }
 
@@ -264,7 +264,7 @@ func (s *Store) Run(ctx context.Context) error {
 	defer tick.Stop()
 	failing := false // the last search for losses failed
 	for {
-		s.updateWitness() // first, because refill takes seconds on slow SD cards
+		s.updateManifest() // first, because refill takes seconds on slow SD cards
 		s.pool.refill(ctx, s.spareSlots())
 		for _, l := range s.lanes {
 			l.repair()
@@ -301,7 +301,7 @@ func (s *Store) Close() error {
 	}
 	s.repacker.acquire() // wait for any pack being written to be abandoned
 	s.repacker.release()
-	err := errors.Join(s.SaveState(), s.writeWitness(true))
+	err := errors.Join(s.SaveState(), s.writeManifest(true))
 	s.closeFiles()
 	return err
 }

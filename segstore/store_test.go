@@ -14,7 +14,7 @@ import (
 )
 
 func TestAppendReadReopen(t *testing.T) {
-	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
+	cfg := Config{Dir: t.TempDir(), SegmentBytes: MinSegmentBytes}
 	s := openWithStream(t, cfg, 3)
 	want := map[int32][]string{}
 	for i := range 400 {
@@ -45,7 +45,7 @@ func TestAppendReadReopen(t *testing.T) {
 }
 
 func TestInspectAndVerify(t *testing.T) {
-	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
+	cfg := Config{Dir: t.TempDir(), SegmentBytes: MinSegmentBytes}
 	s := openWithStream(t, cfg, 2)
 	for i := range 100 {
 		g := s.Log(metadata.PartitionID{Stream: "a", Partition: int32(i % 2)})
@@ -81,7 +81,7 @@ func TestInspectAndVerify(t *testing.T) {
 }
 
 func TestStateSurvives(t *testing.T) {
-	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
+	cfg := Config{Dir: t.TempDir(), SegmentBytes: MinSegmentBytes}
 	s := openWithStream(t, cfg, 1)
 	g := s.Log(metadata.PartitionID{Stream: "a"})
 	for i := range 100 { // over several segments
@@ -102,7 +102,7 @@ func TestStateSurvives(t *testing.T) {
 // Dropped entries stay dropped after a restart. A new entry with the same key takes effect even though the
 // journal still has copies of the old one.
 func TestStateDrop(t *testing.T) {
-	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
+	cfg := Config{Dir: t.TempDir(), SegmentBytes: MinSegmentBytes}
 	s := openWithStream(t, cfg, 1)
 	commit := func() {
 		t.Helper()
@@ -154,7 +154,7 @@ func TestStateLoadOrder(t *testing.T) {
 }
 
 func TestTruncate(t *testing.T) {
-	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
+	cfg := Config{Dir: t.TempDir(), SegmentBytes: MinSegmentBytes}
 	s := openWithStream(t, cfg, 1)
 	id := metadata.PartitionID{Stream: "a"}
 	var want []string
@@ -198,7 +198,7 @@ func TestTruncate(t *testing.T) {
 // A follower truncates all batches of a leader epoch and continues with batches from an older one. The
 // truncated epoch must stay unknown, even after restarts.
 func TestEpochsAfterTruncation(t *testing.T) {
-	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
+	cfg := Config{Dir: t.TempDir(), SegmentBytes: MinSegmentBytes}
 	s := openWithStream(t, cfg, 1)
 	id := metadata.PartitionID{Stream: "a"}
 	add := func(n int, epoch int32) {
@@ -233,7 +233,7 @@ func TestEpochsAfterTruncation(t *testing.T) {
 }
 
 func TestVerbatimAndEpochs(t *testing.T) {
-	cfg := Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin}
+	cfg := Config{Dir: t.TempDir(), SegmentBytes: MinSegmentBytes}
 	s := openWithStream(t, cfg, 1)
 	id := metadata.PartitionID{Stream: "a"}
 	at := func(offset int64, epoch int32, values ...string) Entry {
@@ -267,8 +267,8 @@ func TestVerbatimAndEpochs(t *testing.T) {
 func TestReadLongActiveRun(t *testing.T) {
 	s := openWithStream(t, crashConfig(vfstest.NewPowerCut()), 1)
 	defer s.Close()
-	mustCommit(t, slices.Repeat([]Entry{{Log: s.Log(pid(0)), Batch: makeBatch(t, "x")}}, activeRunMax+10)...)
-	if got := len(readValues(t, s.Log(pid(0)), 0)); got != activeRunMax+10 {
-		t.Errorf("read %d records, want %d", got, activeRunMax+10)
+	mustCommit(t, slices.Repeat([]Entry{{Log: s.Log(pid(0)), Batch: makeBatch(t, "x")}}, maxActiveRun+10)...)
+	if got := len(readValues(t, s.Log(pid(0)), 0)); got != maxActiveRun+10 {
+		t.Errorf("read %d records, want %d", got, maxActiveRun+10)
 	}
 }

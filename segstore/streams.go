@@ -80,7 +80,7 @@ func (s *Store) PutStream(c metadata.StreamConfig) error {
 	for _, ref := range rec.Refs {
 		s.refs[ref].claimLostLog()
 	}
-	s.witnessDue.Store(true)
+	s.manifestDue.Store(true)
 	return nil
 }
 
@@ -94,11 +94,11 @@ func (s *Store) planStream(c metadata.StreamConfig) (*streamRecord, error) {
 		return nil, fmt.Errorf("stream %q has %d partitions here and can't have fewer: keep partitions = %[2]d in its [[stream]], or route the records to a stream with a different name", c.Name, old.Partitions)
 	case known && c.Lane != old.Lane:
 		return nil, fmt.Errorf("stream %q: it is in lane %q and can't move to %q; create a stream with another name in the new lane", c.Name, old.Lane, c.Lane)
-	case !known && s.countLike(c.Name) >= metadata.StreamsMax:
-		return nil, fmt.Errorf("stream %q: the limit of %d streams has been reached", c.Name, metadata.StreamsMax)
+	case !known && s.countLike(c.Name) >= metadata.MaxStreams:
+		return nil, fmt.Errorf("stream %q: the limit of %d streams has been reached", c.Name, metadata.MaxStreams)
 	}
-	if total := len(s.logs) + int(c.Partitions-old.Partitions); total > PartitionsMax {
-		return nil, fmt.Errorf("stream %q: there would be %d partitions in total, but at most %d are allowed", c.Name, total, PartitionsMax)
+	if total := len(s.logs) + int(c.Partitions-old.Partitions); total > MaxPartitions {
+		return nil, fmt.Errorf("stream %q: there would be %d partitions in total, but at most %d are allowed", c.Name, total, MaxPartitions)
 	}
 	rec := &streamRecord{Config: c}
 	for p := range c.Partitions {
@@ -134,9 +134,9 @@ func (s *Store) bindStream(rec *streamRecord) {
 		g.removed.Store(rec.Removed > 0)
 		g.siteOnly.Store(isSiteOnly(&rec.Config))
 		if rec.Removed > 0 || metadata.IsOrphan(rec.Config.Name) {
-			g.isPinned.Store(false)
+			g.pinned.Store(false)
 		}
-		g.isLocal.Store(!rec.Config.Drains())
+		g.local.Store(!rec.Config.Drains())
 		if id := (metadata.PartitionID{Stream: rec.Config.Name, Partition: int32(p)}); rec.Removed == 0 {
 			g.name.Store(&id)
 			s.logs[id] = g
@@ -155,7 +155,7 @@ func (s *Store) logOf(ref uint32, lane uint8) *Log {
 	if g := s.refs[ref]; g != nil {
 		return g
 	}
-	g := &Log{store: s, lane: s.lanes[lane], ref: ref, cursor: -1, lastEpoch: -1, refusedEpoch: -1}
+	g := &Log{store: s, lane: s.lanes[lane], ref: ref, cursor: -1, lastEpoch: -1, rejectedEpoch: -1}
 	g.name.Store(&metadata.PartitionID{})
 	s.refs[ref] = g
 	s.nextRef = max(s.nextRef, ref+1)

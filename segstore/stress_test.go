@@ -17,7 +17,7 @@ import (
 // every record exactly once and in order, or ErrOffsetOutOfRange if it has expired.
 func TestReadDuringRecycling(t *testing.T) {
 	const partitions, commits = 4, 300
-	s := openStore(t, Config{Dir: t.TempDir(), SegmentBytes: SegmentBytesMin, MaxBytes: 48 * SegmentBytesMin})
+	s := openStore(t, Config{Dir: t.TempDir(), SegmentBytes: MinSegmentBytes, MaxBytes: 48 * MinSegmentBytes})
 	defer s.Close()
 	a, b := testStream("a", partitions), testStream("b", partitions)
 	b.Lane = "bulk"

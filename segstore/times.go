@@ -8,9 +8,9 @@ import (
 	"cistern/segstore/segment"
 )
 
-// clockErrorMax is the clock skew between gateways that a search by time tolerates. It only matters for
+// maxClockError is the clock skew between gateways that a search by time tolerates. It only matters for
 // batches whose timestamps are unknown.
-const clockErrorMax = 10 * time.Minute
+const maxClockError = 10 * time.Minute
 
 // OffsetForTime returns the first offset at or after from that may hold a record with a timestamp of time
 // (Unix ms) or later. It returns the high watermark if there is no such record. Timestamps need not be in
@@ -74,6 +74,6 @@ func (s *Store) mayHave(age int64, t segment.Times, time int64) bool {
 	if t >= segment.LatestTime(time) {
 		return true
 	}
-	sealed := s.cfg.Clock.Wall().Add(clockErrorMax - s.since(age))
+	sealed := s.cfg.Clock.Wall().Add(maxClockError - s.since(age))
 	return t&segment.TimesUnknown != 0 && sealed.UnixMilli() >= time
 }

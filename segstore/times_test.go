@@ -113,7 +113,7 @@ func (tt *timesTest) run() {
 	tt.reopen()
 	defer func() { tt.store.Close() }()
 	c := testStream("a", int32(len(tt.times)))
-	c.RetentionBytes, c.DropUndrained = 12*SegmentBytesMin, true
+	c.RetentionBytes, c.DropUndrained = 12*MinSegmentBytes, true
 	if err := tt.store.PutStream(c); err != nil {
 		tt.Fatal(err)
 	}
@@ -153,7 +153,7 @@ func TestOffsetForTime(t *testing.T) {
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			m := &timesTest{T: t, Rand: rand.New(rand.NewPCG(seed, 0))}
-			m.cfg = Config{Dir: "store", FS: vfs.FS(vfstest.NewPowerCut()), SegmentBytes: SegmentBytesMin, MaxBytes: 200 * SegmentBytesMin,
+			m.cfg = Config{Dir: "store", FS: vfs.FS(vfstest.NewPowerCut()), SegmentBytes: MinSegmentBytes, MaxBytes: 200 * MinSegmentBytes,
 				Clock: Clock{Wall: func() time.Time { return time.UnixMilli(m.now()) }, Mono: func() time.Duration { return m.open }}}
 			m.run()
 		})
@@ -167,15 +167,15 @@ func TestExtentsOfLongLog(t *testing.T) {
 	for i := range segments {
 		g.extend(uint64(i), int64(10*i), segment.LatestTime(int64(i)*10_000))
 	}
-	if n := len(g.extents); n > extentsMax || n < extentsMax/2 {
-		t.Fatalf("%d extents, want %d at most", n, extentsMax)
+	if n := len(g.extents); n > maxExtents || n < maxExtents/2 {
+		t.Fatalf("%d extents, want %d at most", n, maxExtents)
 	}
 	for i, x := range g.extents {
 		next := uint64(segments)
 		if i+1 < len(g.extents) {
 			next = g.extents[i+1].segment
 		}
-		if n := next - x.segment; n > 4*segments/extentsMax {
+		if n := next - x.segment; n > 4*segments/maxExtents {
 			t.Errorf("extent %d spans %d segments", i, n)
 		}
 		if want := segment.LatestTime(int64(next-1) * 10_000); x.times != want {

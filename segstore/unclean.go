@@ -59,10 +59,10 @@ func (l *lane) setUnclean() {
 	l.store.state.Put(uncleanKeys+l.name(), []byte{1})
 }
 
-// checkWitness compares the recovered journal with the manifest. If a lane ends before the manifest's last
+// checkManifest compares the recovered journal with the manifest. If a lane ends before the manifest's last
 // commit, the disk has lost commits. After a clean shutdown, each log must end exactly at the offset in the
 // manifest. After a crash that lost commits, it must not end below that offset.
-func (s *Store) checkWitness() {
+func (s *Store) checkManifest() {
 	w := s.manifest
 	if b := s.state.Get(startsKey); len(b) == 8 && binary.BigEndian.Uint64(b) > w.Starts { // a later Open could not write the manifest because the disk was full
 		s.incarnation, w.Clean = binary.BigEndian.Uint64(b), false
@@ -70,7 +70,7 @@ func (s *Store) checkWitness() {
 	s.opened.Clean = w.Clean
 	for i, l := range s.lanes {
 		l.damaged.Store(s.state.Get(uncleanKeys+l.name()) != nil)
-		if s.witnessMissing {
+		if s.manifestMissing {
 			l.setUnclean()
 		}
 		if i >= len(w.Commits) || w.Commits[i] <= l.syncedSeq.Load() {
@@ -112,7 +112,7 @@ func (l *Log) claimLostLog() {
 	}
 	l.mu.Lock()
 	if l.tailNext = s.lostLogs[i].End; !s.manifest.Clean {
-		l.tailUnknown = s.lostBytesMax
+		l.tailUnknown = s.maxLostBytes
 	}
 	l.mu.Unlock()
 	s.lostLogs = slices.Delete(s.lostLogs, i, i+1)

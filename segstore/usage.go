@@ -43,9 +43,9 @@ func (s *Store) Usage() Usage {
 		}
 		packedBytes, journalBytes := g.backlogBytes()
 		appended, gr := g.get(&g.growth.appended), &g.growth
-		isStale := appended-gr.sampled > min(gr.sampled, usageSampleInterval)
+		stale := appended-gr.sampled > min(gr.sampled, usageSampleInterval)
 		needsFirstSample := gr.ratio == 0 && journalBytes > 0
-		if (isStale || needsFirstSample) && samples < maxUsageSamples {
+		if (stale || needsFirstSample) && samples < maxUsageSamples {
 			end := g.EndOffset()
 			gr.ratio = g.sampleRatio(offsets{end - usageSampleRecords, end}, s.blockBytes(), false)
 			gr.sampled, samples = appended, samples+1

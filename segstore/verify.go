@@ -36,8 +36,8 @@ type PartitionReport struct {
 	Missing int64 `json:"missing"` // records that are unreadable and not in any patch
 }
 
-// problemsMax limits the length of each list in a VerifyReport. A final line counts the omitted items.
-const problemsMax = 100
+// maxProblems limits the length of each list in a VerifyReport. A final line counts the omitted items.
+const maxProblems = 100
 
 // Verify opens the store as Open would and reads every record as a drain would. It writes nothing. progress
 // is called after each additional percent of the records has been read, and with 100 at the end.
@@ -132,7 +132,7 @@ func (v *verifier) read(p *verifiedLog, limit int64) {
 	b := p.log.synced()
 	for p.Next < min(limit, b.limit) {
 		from := p.Next
-		raw, err := p.log.read(from, b, v.buf[:0], readSpanMax)
+		raw, err := p.log.read(from, b, v.buf[:0], maxReadSpan)
 		lost, ok := errors.AsType[*CorruptError](err)
 		switch v.buf = raw; {
 		case err == nil:
@@ -231,7 +231,7 @@ type findings struct {
 func (f *findings) add(format string, args ...any) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if len(f.all) >= problemsMax {
+	if len(f.all) >= maxProblems {
 		f.more++
 		return
 	}

@@ -14,13 +14,13 @@ func mergeDevices(replies []api.Reply[*api.DeviceList]) *api.DeviceList {
 	type key struct{ client, user string } // client ids are scoped by user
 	all, away, present := &api.DeviceList{Devices: []api.Device{}}, map[key]api.Device{}, map[key]bool{}
 	for _, r := range replies {
-		if r.Err != nil || r.Answer == nil {
+		if r.Err != nil || r.Response == nil {
 			all.Unasked = append(all.Unasked, r.Gateway)
 			continue
 		}
-		all.Total += r.Answer.Total - r.Answer.Away
-		all.Away = max(all.Away, r.Answer.Away)
-		for _, d := range r.Answer.Devices {
+		all.Total += r.Response.Total - r.Response.Away
+		all.Away = max(all.Away, r.Response.Away)
+		for _, d := range r.Response.Devices {
 			if k := (key{d.Client, d.User}); !d.IsAway() {
 				d.Gateway, present[k] = r.Gateway, true
 				all.Devices = append(all.Devices, d)
@@ -32,7 +32,7 @@ func mergeDevices(replies []api.Reply[*api.DeviceList]) *api.DeviceList {
 	all.Total += all.Away
 	maps.DeleteFunc(away, func(k key, _ api.Device) bool { return present[k] })
 	all.Devices = slices.AppendSeq(all.Devices, maps.Values(away))
-	if len(all.Devices) < api.DevicesMax { // no list was cut
+	if len(all.Devices) < api.MaxDevices { // no list was cut
 		all.Total, all.Away = len(all.Devices), len(away)
 	}
 	all.Sort()
@@ -56,5 +56,5 @@ func (s *Server) askForDevices(ctx context.Context, filter string, own *api.Devi
 	d := s.Gatherer.Status()
 	others := d.Site.Names(func(m *api.Member) bool { return !m.Self && m.State != api.MemberLeft })
 	replies := api.Ask(api.GatewaysFunc(s.Gateway), others, func(c *api.Client) (*api.DeviceList, error) { return c.OwnDevices(ctx, filter) })
-	return append(replies, api.Reply[*api.DeviceList]{Gateway: d.Gateway.Name, Answer: own})
+	return append(replies, api.Reply[*api.DeviceList]{Gateway: d.Gateway.Name, Response: own})
 }

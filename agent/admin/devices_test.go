@@ -16,10 +16,10 @@ func TestMergeDevices(t *testing.T) {
 	list := func(problems []problem.Problem, all ...status.Device) *api.DeviceList {
 		return health.ListDevices(slices.Values(all), problems, "")
 	}
-	away, refused := status.Device{Client: "away"}, status.Device{Client: "refused"}
+	away, rejected := status.Device{Client: "away"}, status.Device{Client: "refused"}
 	l := mergeDevices([]api.Reply[*api.DeviceList]{
-		{Gateway: "a", Answer: list(nil, away, refused, status.Device{Client: "here", Connected: true})},
-		{Gateway: "b", Answer: list([]problem.Problem{{Kind: problem.DevicesRefused, Client: "refused", Reason: "wrong password", Count: 1}}, away, refused)},
+		{Gateway: "a", Response: list(nil, away, rejected, status.Device{Client: "here", Connected: true})},
+		{Gateway: "b", Response: list([]problem.Problem{{Kind: problem.DevicesRejected, Client: "refused", Reason: "wrong password", Count: 1}}, away, rejected)},
 		{Gateway: "c", Err: api.ErrUnreachable},
 	})
 	got := fmt.Sprint(l.Total, l.Unasked)
@@ -33,7 +33,7 @@ func TestMergeDevices(t *testing.T) {
 
 // A client that uses the id of another user doesn't hide that user's session.
 func TestMergeDevicesOfTwoUsers(t *testing.T) {
-	l := mergeDevices([]api.Reply[*api.DeviceList]{{Gateway: "a", Answer: &api.DeviceList{Total: 2, Away: 1, Devices: []api.Device{
+	l := mergeDevices([]api.Reply[*api.DeviceList]{{Gateway: "a", Response: &api.DeviceList{Total: 2, Away: 1, Devices: []api.Device{
 		{Device: status.Device{Client: "plc", User: "plant"}}, {Device: status.Device{Client: "plc", User: "display", Connected: true}},
 	}}}})
 	if l.Total != 2 || l.Away != 1 {

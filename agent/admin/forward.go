@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	forwardsMax = 8 // requests at a time; more wait
+	maxForwards = 8 // requests at a time; more wait
 	// forwardTimeout is for the answer of another gateway.
 	forwardTimeout = 5 * time.Second
 )
@@ -43,14 +43,14 @@ func (s *Server) forward(clients audience, h http.HandlerFunc) http.HandlerFunc 
 		if len(q) > 0 {
 			path += "?" + q.Encode()
 		}
-		if err := s.copyAnswer(r.Context(), w, to, path); err != nil {
+		if err := s.copyResponse(r.Context(), w, to, path); err != nil {
 			writeError(w, http.StatusBadGateway, fmt.Sprintf("%s does not answer: %v", name, err))
 		}
 	}
 }
 
-// copyAnswer copies the answer of another gateway to w. After an error, nothing was written.
-func (s *Server) copyAnswer(ctx context.Context, w http.ResponseWriter, from *api.Client, path string) error {
+// copyResponse copies the answer of another gateway to w. After an error, nothing was written.
+func (s *Server) copyResponse(ctx context.Context, w http.ResponseWriter, from *api.Client, path string) error {
 	ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
 	defer cancel()
 	select {

@@ -187,7 +187,7 @@ func (s *Server) reportPanics(next http.Handler) http.Handler {
 func withoutDevices(d api.Document) *api.Document {
 	d.MQTT.Problems, d.LastReports, d.Health = nil, nil, slices.Clone(d.Health)
 	for i, w := range d.Health {
-		if slices.Contains(api.DeviceCodes, w.Code) || slices.Contains([]api.Code{api.SessionsNotKept, api.RetainedNotKept, api.UsersIgnored, api.UsersUnsigned}, w.Code) {
+		if slices.Contains(api.DeviceCodes, w.Code) || slices.Contains([]api.Code{api.SessionsNotStored, api.RetainedNotStored, api.UsersIgnored, api.UsersUnsigned}, w.Code) {
 			d.Health[i].Detail, d.Health[i].Subject = "`cistern status` has the names", api.Subject{}
 		}
 		if w.Device != "" && strings.Contains(d.Summary.Text, w.Device) {

@@ -17,9 +17,9 @@ import (
 
 // serveWithLogin starts a server with HTTPS and the user anna, whose password is "secret".
 func serveWithLogin(t *testing.T) (s *Server, browser *http.Client, passwordFile string) {
-	authority := certstest.New(t, "authority")
+	ca := certstest.New(t, "authority")
 	f := basicauth.Files{PasswordFile: filepath.Join(t.TempDir(), "users")}
-	f.CertFile, f.KeyFile = authority.Issue("gateway-1")
+	f.CertFile, f.KeyFile = ca.Issue("gateway-1")
 	hash, err := users.Hash("secret", true)
 	await.NoError(t, err)
 	await.NoError(t, users.Edit(f.PasswordFile, func(f *users.File) error { return f.SetHash("anna", hash) }))
@@ -30,7 +30,7 @@ func serveWithLogin(t *testing.T) (s *Server, browser *http.Client, passwordFile
 		t.Fatal(err)
 	}
 	serve(t, s)
-	return s, &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: authority.Pool}}}, f.PasswordFile
+	return s, &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: ca.Pool}}}, f.PasswordFile
 }
 
 // With a login, the TCP address has everything that a loopback address has, but only for users.

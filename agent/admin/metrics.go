@@ -142,13 +142,13 @@ func (e *exposition) downlink(s *status.Downlink) {
 	e.Add(finished, help, s.Rejected, "state", string(downlink.Rejected))
 	e.Add(finished, help, s.Unknown, "state", string(downlink.Unknown))
 	e.Add("cistern_commands_pending", "Commands that the site has stored, and whose addressee has not acknowledged them yet.", s.Pending)
-	e.Add("cistern_commands_reading", "1 while this gateway reads the commands from Kafka.", s.IsReading)
+	e.Add("cistern_commands_reading", "1 while this gateway reads the commands from Kafka.", s.Reading)
 }
 
 func (e *exposition) partition(p *api.Partition, labels []string) {
 	e.Add("cistern_records_dropped_total", "Records dropped by policy while they were waiting.", p.Dropped, labels...)
 	e.Add("cistern_records_lost_total", "Records that flash lost while they were waiting, and that no other gateway has.", p.Lost, labels...)
-	e.Add("cistern_records_quarantined_total", "Records put in quarantine: refused by the centre or damaged.", p.Quarantined, labels...)
+	e.Add("cistern_records_quarantined_total", "Records put in quarantine: refused by the centre or damaged.", p.DeadLettered, labels...)
 	e.Add("cistern_start_offset", "First offset that is still stored.", p.StartOffset, labels...)
 	e.Add("cistern_high_watermark", "Offset below which every record is confirmed.", p.HighWatermark, labels...)
 }
@@ -166,7 +166,7 @@ func (e *exposition) drain(p *status.PartitionStatus, labels []string) {
 	e.Add("cistern_drain_falling_behind", "1 while the partition's backlog keeps growing although it is being drained.", p.Behind != nil, labels...)
 	e.Add("cistern_records_skipped_total", "Records that the drain left out by an operator's order.", p.Skipped, labels...)
 	e.Add("cistern_records_missed_total", "Records that were deleted or lost before the drain could send them.", p.Missed, labels...)
-	e.Add("cistern_records_retimed_total", "Records that have lost their timestamps, since the upstream topic would reject, delete or restamp them.", p.Retimed, labels...)
+	e.Add("cistern_records_retimed_total", "Records that have lost their timestamps, since the upstream topic would reject, delete or restamp them.", p.Restamped, labels...)
 	e.Add("cistern_records_abandoned_total", "Records that the centre has and that the site lost in an unclean election.", p.Abandoned, labels...)
 	e.Add("cistern_drain_batches_resent_total", "Batches that were sent to the centre again.", p.Resent, labels...)
 	if len(p.Flows) == 0 {
@@ -215,9 +215,9 @@ func (e *exposition) site(s *api.Site) {
 	e.Add("cistern_gossip_health_score", "0 while this gateway answers in time; higher if it is slow.", s.HealthScore)
 	e.Add("cistern_isr_changes_total", "ISR changes that this gateway requested as a leader.", s.ISRChanges)
 	e.Add("cistern_elections_total", "Elections that made this gateway the leader of a partition.", s.Elections)
-	e.Add("cistern_mended_records_total", "Records that flash lost here and that were restored from another replica.", s.Mended)
+	e.Add("cistern_mended_records_total", "Records that flash lost here and that were restored from another replica.", s.Repaired)
 	e.Add("cistern_scrubbed_bytes_total", "Bytes of records that were read only to check the flash.", s.Scrubbed)
-	e.Add("cistern_mending_ranges", "Ranges of records that flash lost here and that are not restored yet.", len(s.Mending))
+	e.Add("cistern_mending_ranges", "Ranges of records that flash lost here and that are not restored yet.", len(s.Repairing))
 	e.Add("cistern_batches_parked_total", "Batches stored on this gateway's flash because their leader did not take them.", s.Parking.Parked)
 	e.Add("cistern_batches_handed_over_total", "Parked batches that their leader has taken.", s.Parking.HandedOver)
 	e.Add("cistern_batches_resent_total", "Batches that were sent to a leader again after an error.", s.Parking.Resent)

@@ -27,7 +27,7 @@ func TestOrdersNeedOperator(t *testing.T) {
 			if err == nil {
 				body.Close()
 			}
-			if isRefused := err != nil && err.Error() == operator.ErrNoKey.Error(); isRefused == mayPass {
+			if rejected := err != nil && err.Error() == operator.ErrNoKey.Error(); rejected == mayPass {
 				t.Errorf("%s with the %s: got %v, want refused = %t", pattern, name, err, !mayPass)
 			}
 		}

@@ -52,7 +52,7 @@ func startRemote(t *testing.T, change func(*Server)) *remoteServer {
 	}
 	r.port.Logger = slog.New(slog.DiscardHandler)
 	g := example()
-	g.tails = make(chan api.TailQuery, tailsMax+1)
+	g.tails = make(chan api.TailQuery, maxTails+1)
 	operators, log := &operator.Authenticator{Keys: operator.PublicKeys{r.operator.Public()}}, slog.New(slog.NewTextHandler(&r.log, nil))
 	r.Server = &Server{Socket: filepath.Join(t.TempDir(), "s"), Gatherer: g, Remote: r.port.Listener(api.Protocol),
 		AdmitOperator: operators.Admit, Identify: operators.Identify, Log: log,
@@ -188,14 +188,14 @@ func (b *blockedGateway) Status() *api.Document {
 	return b.gateway.Status()
 }
 
-// Connections above remotesMax wait, and above port.PendingMax the port closes them. The waiting
+// Connections above maxRemotes wait, and above port.MaxPending the port closes them. The waiting
 // ones are served when others have ended.
 func TestRemoteConnectionLimit(t *testing.T) {
 	s := &blockedGateway{gateway: example(), release: make(chan struct{})}
 	r := startRemote(t, func(server *Server) { server.Gatherer = s })
 	d, err := transport.NewDialer(r.key, "operator")
 	await.NoError(t, err)
-	var answered, closed atomic.Int64
+	var responded, closed atomic.Int64
 	send := func() {
 		t.Helper()
 		c, err := d.Dial(t.Context(), r.port.Addr().String(), api.Protocol)
@@ -204,30 +204,30 @@ func TestRemoteConnectionLimit(t *testing.T) {
 		c.Write([]byte("GET /status HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"))
 		go func() {
 			if n, _ := c.Read(make([]byte, 1)); n > 0 {
-				answered.Add(1)
+				responded.Add(1)
 			} else {
 				closed.Add(1)
 			}
 		}()
 	}
-	for range remotesMax {
+	for range maxRemotes {
 		send()
 	}
-	await.True(t, func() bool { return s.calls.Load() == remotesMax }, "remotesMax requests to be served")
+	await.True(t, func() bool { return s.calls.Load() == maxRemotes }, "remotesMax requests to be served")
 	// The port closes one of these connections. It need not be the last one, since handshakes can
 	// end in another order.
-	for range transport.PendingMax + 1 {
+	for range transport.MaxPending + 1 {
 		send()
 	}
 	await.True(t, func() bool { return closed.Load() == 1 }, "one connection to be closed")
 	if _, err := r.client(t, r.key).Status(t.Context()); !errors.Is(err, api.ErrHungUp) {
 		t.Errorf("connection above the limit: got %v, want ErrHungUp", err)
 	}
-	if n := s.calls.Load(); n != remotesMax {
-		t.Errorf("got %d requests served at once, want %d", n, remotesMax)
+	if n := s.calls.Load(); n != maxRemotes {
+		t.Errorf("got %d requests served at once, want %d", n, maxRemotes)
 	}
 	close(s.release)
-	await.True(t, func() bool { return answered.Load() == remotesMax+transport.PendingMax }, "the waiting requests to be answered")
+	await.True(t, func() bool { return responded.Load() == maxRemotes+transport.MaxPending }, "the waiting requests to be answered")
 	await.True(t, func() bool {
 		_, err := r.client(t, r.key).Status(t.Context())
 		return err == nil

@@ -12,12 +12,12 @@ import (
 
 // A replay needs the data directory's socket or the site's key. No client of the TCP address may start one.
 func TestReplayIsNotServedOverTCP(t *testing.T) {
-	for clients, isAllowed := range map[audience]bool{anyNetwork: false, sameMachine: false, loggedIn: false, dataOwner: true, keyHolder: true} {
+	for clients, allowed := range map[audience]bool{anyNetwork: false, sameMachine: false, loggedIn: false, dataOwner: true, keyHolder: true} {
 		hasRun := false
 		s := &Server{Replay: func(context.Context, api.ReplayRequest, func(api.ReplayProgress)) error { hasRun = true; return nil }}
 		s.handler(clients).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "http://localhost/drain/replay", strings.NewReader("{}")))
-		if hasRun != isAllowed {
-			t.Errorf("audience %d: the replay has run: %v, want %v", clients, hasRun, isAllowed)
+		if hasRun != allowed {
+			t.Errorf("audience %d: the replay has run: %v, want %v", clients, hasRun, allowed)
 		}
 	}
 }

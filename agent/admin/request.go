@@ -59,20 +59,20 @@ func (s *Server) serveJSON(route *api.Route, w http.ResponseWriter, r *http.Requ
 	audit.SetDetails(r.Context(), requestDetails(request))
 	ctx, cancel := context.WithTimeout(r.Context(), api.RequestTimeout)
 	defer cancel()
-	answer, err := do(ctx, request)
+	response, err := do(ctx, request)
 	if err != nil {
 		writeError(w, http.StatusUnprocessableEntity, err.Error())
 		return
 	}
-	writeJSON(w, http.StatusOK, answer)
+	writeJSON(w, http.StatusOK, response)
 }
 
 // readOrder decodes the body of r into request, within ReadTimeout. An unknown field is an error: a newer command may
 // request something that this version can't do.
-func readOrder(w http.ResponseWriter, r *http.Request, request any, bytesMax int64) error {
+func readOrder(w http.ResponseWriter, r *http.Request, request any, maxBytes int64) error {
 	control := http.NewResponseController(w)
 	_ = control.SetReadDeadline(time.Now().Add(api.ReadTimeout))
-	body := json.NewDecoder(http.MaxBytesReader(w, r.Body, bytesMax))
+	body := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxBytes))
 	body.DisallowUnknownFields()
 	err := body.Decode(request)
 	if err == nil || errors.Is(err, io.EOF) {

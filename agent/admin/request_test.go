@@ -15,14 +15,14 @@ import (
 )
 
 // roundTrip sends an order to a handler that returns answer, and returns the answer that the client gets.
-func roundTrip[Request, Answer any](t *testing.T, o api.Order[Request, Answer], request Request, answer Answer) Answer {
+func roundTrip[Request, Response any](t *testing.T, o api.Order[Request, Response], request Request, response Response) Response {
 	t.Helper()
 	s, _ := start(t, example(), func(s *Server) {
-		o.Handle(s, func(_ context.Context, got Request) (Answer, error) {
+		o.Handle(s, func(_ context.Context, got Request) (Response, error) {
 			if !reflect.DeepEqual(got, request) {
 				t.Errorf("the handler got %+v, want %+v", got, request)
 			}
-			return answer, nil
+			return response, nil
 		})
 	})
 	got, err := o.Send(t.Context(), api.NewClient(s.Socket), request)
@@ -33,7 +33,7 @@ func roundTrip[Request, Answer any](t *testing.T, o api.Order[Request, Answer], 
 }
 
 func TestOrders(t *testing.T) {
-	want := api.ElectAnswer{Leader: "b", GivenUp: "from 17 on", Reason: "b has the most complete log"}
+	want := api.ElectResponse{Leader: "b", GivenUp: "from 17 on", Reason: "b has the most complete log"}
 	if got := roundTrip(t, api.Elect, api.ElectOrder{Stream: "mqtt", Partition: 3, To: "b", Unclean: true, Try: true}, want); got != want {
 		t.Errorf("elect: got %+v, want %+v", got, want)
 	}
@@ -50,11 +50,11 @@ func TestOrders(t *testing.T) {
 	await.NoError(t, api.ConfirmSettings.Send(t.Context(), api.NewClient(s.Socket), large))
 
 	paused := roundTrip(t, api.PauseDrain, api.PauseOrder{Stream: "mqtt", Partition: api.AllPartitions, On: true},
-		api.PauseAnswer{Elsewhere: []api.DrainedAt{{Partition: "mqtt/1", Gateway: "b", Error: "it is stopping"}, {Partition: "mqtt/2"}}})
+		api.PauseResponse{Elsewhere: []api.DrainedAt{{Partition: "mqtt/1", Gateway: "b", Error: "it is stopping"}, {Partition: "mqtt/2"}}})
 	if got := fmt.Sprint(paused.Elsewhere); got != "[mqtt/1 is drained by b mqtt/2 is drained by no gateway now]" {
 		t.Errorf("partitions of other gateways: got %s", got)
 	}
-	retried := roundTrip(t, api.RetryDrain, api.RetryOrder{}, api.RetryAnswer{})
+	retried := roundTrip(t, api.RetryDrain, api.RetryOrder{}, api.RetryResponse{})
 	if paused.Done == nil || retried.Done == nil || retried.Elsewhere == nil {
 		t.Errorf("got null in %#v or %#v; want empty lists", paused, retried)
 	}
@@ -104,7 +104,7 @@ func TestBadOrders(t *testing.T) {
 // The web page on this machine can pause the drain. The TCP address takes no other order, and none from other web pages.
 func TestOrdersOverTCP(t *testing.T) {
 	s, _ := start(t, example(), func(s *Server) {
-		api.PauseDrain.Handle(s, func(context.Context, api.PauseOrder) (api.PauseAnswer, error) { return api.PauseAnswer{}, nil })
+		api.PauseDrain.Handle(s, func(context.Context, api.PauseOrder) (api.PauseResponse, error) { return api.PauseResponse{}, nil })
 	})
 	own := "http://" + s.Addr().String()
 	expect := func(pattern, origin string, want int) {
@@ -114,11 +114,11 @@ func TestOrdersOverTCP(t *testing.T) {
 		if origin != "" {
 			r.Header.Set("Origin", origin)
 		}
-		answer, err := http.DefaultClient.Do(r)
+		response, err := http.DefaultClient.Do(r)
 		await.NoError(t, err)
-		defer answer.Body.Close()
-		if answer.StatusCode != want {
-			t.Errorf("%s from %q: got %s, want %d", pattern, origin, answer.Status, want)
+		defer response.Body.Close()
+		if response.StatusCode != want {
+			t.Errorf("%s from %q: got %s, want %d", pattern, origin, response.Status, want)
 		}
 	}
 	expect("POST /drain/pause", "", http.StatusOK)

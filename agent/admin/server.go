@@ -26,13 +26,13 @@ import (
 
 // Limits of the server, so that it takes little memory and time from the journal.
 const (
-	headerBytesMax = 8 << 10
+	maxHeaderBytes = 8 << 10
 	idleTimeout    = 60 * time.Second
-	connectionsMax = 64 // per listener
-	remotesMax     = 16 // connections through the site port; more wait in port.Listener
-	tailsMax       = 4
-	importsMax     = 1 // chunks at a time, each of them in memory
-	updatesMax     = 1
+	maxConnections = 64 // per listener
+	maxRemotes     = 16 // connections through the site port; more wait in port.Listener
+	maxTails       = 4
+	maxImports     = 1 // chunks at a time, each of them in memory
+	maxUpdates     = 1
 	stopTimeout    = time.Second
 )
 
@@ -96,19 +96,19 @@ type Server struct {
 
 // Listen opens the socket and the TCP address. Run closes them.
 func (s *Server) Listen() error {
-	s.tails = make(chan struct{}, tailsMax)
-	s.forwards = make(chan struct{}, forwardsMax)
-	s.imports = make(chan struct{}, importsMax)
-	s.updates = make(chan struct{}, updatesMax)
+	s.tails = make(chan struct{}, maxTails)
+	s.forwards = make(chan struct{}, maxForwards)
+	s.imports = make(chan struct{}, maxImports)
+	s.updates = make(chan struct{}, maxUpdates)
 	if s.Socket != "" {
 		unix, err := listenUnix(s.Socket)
 		if err != nil {
 			return fmt.Errorf("status socket: %w", err)
 		}
-		s.add(peerListener{unix}, dataOwner, connectionsMax)
+		s.add(peerListener{unix}, dataOwner, maxConnections)
 	}
 	if s.Remote != nil {
-		s.add(peerListener{s.Remote}, keyHolder, remotesMax)
+		s.add(peerListener{s.Remote}, keyHolder, maxRemotes)
 	}
 	if s.HTTP == "" {
 		return nil
@@ -128,7 +128,7 @@ func (s *Server) Listen() error {
 		clients = sameMachine
 	}
 	s.tcp = tcp.Addr()
-	s.add(tcp, clients, connectionsMax)
+	s.add(tcp, clients, maxConnections)
 	return nil
 }
 
@@ -141,7 +141,7 @@ func (s *Server) add(l net.Listener, clients audience, connections int) {
 		Handler:           s.reportPanics(s.handler(clients)),
 		ReadHeaderTimeout: api.ReadTimeout, // not ReadTimeout, which would end a tail
 		IdleTimeout:       idleTimeout,
-		MaxHeaderBytes:    headerBytesMax,
+		MaxHeaderBytes:    maxHeaderBytes,
 		ConnContext:       withPeer,
 		ErrorLog:          slog.NewLogLogger(s.logger().Handler(), slog.LevelDebug),
 	}

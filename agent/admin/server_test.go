@@ -60,7 +60,7 @@ func (g *gateway) Tail(ctx context.Context, q api.TailQuery, emit func(*api.Tail
 // start runs a Server for g on a unix socket and a loopback address. The changes are made before the start.
 func start(t *testing.T, g *gateway, changes ...func(*Server)) (s *Server, stop func()) {
 	t.Helper()
-	g.tails = make(chan api.TailQuery, tailsMax+1)
+	g.tails = make(chan api.TailQuery, maxTails+1)
 	s = &Server{Socket: filepath.Join(t.TempDir(), "s"), HTTP: "127.0.0.1:0", Gatherer: g}
 	for _, change := range changes {
 		change(s)
@@ -136,7 +136,7 @@ func TestHealthStatusCode(t *testing.T) {
 	if code, body := get(t, url); code != 200 || !strings.Contains(body, "NO_UPLINK_CONFIGURED") {
 		t.Errorf("severity info: got %d %s, want 200", code, body)
 	}
-	h.Set(api.StoreLatched, "EIO")
+	h.Set(api.StoreFailed, "EIO")
 	g.doc.Health = h.Active()
 	if code, body := get(t, url); code != 503 || !strings.Contains(body, "EIO") {
 		t.Errorf("severity error: got %d %s, want 503", code, body)
@@ -191,8 +191,8 @@ func TestTailLimit(t *testing.T) {
 	g := example()
 	s, stop := start(t, g)
 	s.stopWait = await.Limit
-	ended := make(chan error, tailsMax)
-	for range tailsMax {
+	ended := make(chan error, maxTails)
+	for range maxTails {
 		go func() {
 			ended <- api.NewClient(s.Socket).Tail(t.Context(), api.TailQuery{}, func(*api.TailRecord) error { return nil })
 		}()
@@ -203,7 +203,7 @@ func TestTailLimit(t *testing.T) {
 		t.Errorf("tail above the limit: got %v, want a refusal", err)
 	}
 	stop() // ends all tails
-	for range tailsMax {
+	for range maxTails {
 		if err := <-ended; err != nil {
 			t.Errorf("a tail ended with %v", err)
 		}
@@ -270,9 +270,9 @@ func TestAccess(t *testing.T) {
 // The address on the network has no login, so it names no device.
 func TestOpenAddressNamesNoDevice(t *testing.T) {
 	g, h := example(), &warn.Health{}
-	g.doc.MQTT.Problems = []problem.Problem{{Kind: problem.MessagesRefused, Client: "secret", Topic: "secret/x", Reason: "no route", Count: 1}}
+	g.doc.MQTT.Problems = []problem.Problem{{Kind: problem.MessagesRejected, Client: "secret", Topic: "secret/x", Reason: "no route", Count: 1}}
 	warn.OfDevices(h, &g.doc.MQTT)
-	h.Set(api.RetainedNotKept, "the message of secret/x")
+	h.Set(api.RetainedNotStored, "the message of secret/x")
 	g.doc.Health = h.Active()
 	g.doc.Summary.Text, g.doc.LastReports = "secret is refused.", []*api.Report{{Warnings: g.doc.Health}}
 	s := &Server{Gatherer: g}
@@ -280,7 +280,7 @@ func TestOpenAddressNamesNoDevice(t *testing.T) {
 		for _, clients := range []audience{anyNetwork, dataOwner} {
 			w := httptest.NewRecorder()
 			s.handler(clients).ServeHTTP(w, httptest.NewRequest("GET", "http://10.0.0.1"+path, nil))
-			if body := w.Body.String(); !strings.Contains(body, problem.MessagesRefused) || strings.Contains(body, "secret") != (clients == dataOwner) {
+			if body := w.Body.String(); !strings.Contains(body, problem.MessagesRejected) || strings.Contains(body, "secret") != (clients == dataOwner) {
 				t.Errorf("%s for audience %d: got %s", path, clients, body)
 			}
 		}
@@ -327,7 +327,7 @@ func TestManyConnectionsFromOneAddress(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s, _ := start(t, example())
-			for range 3 * connectionsMax {
+			for range 3 * maxConnections {
 				c, err := net.Dial("tcp", s.Addr().String())
 				await.NoError(t, err)
 				defer c.Close()

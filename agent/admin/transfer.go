@@ -24,8 +24,8 @@ const (
 	// transferTimeout is for one piece of an export or import. The client may write a whole file to a
 	// slow USB stick meanwhile.
 	transferTimeout = 5 * time.Minute
-	// chunkHeadMax is the maximum size of a chunk without its batches.
-	chunkHeadMax = 16 << 10
+	// maxChunkHead is the maximum size of a chunk without its batches.
+	maxChunkHead = 16 << 10
 )
 
 // export writes the records that match the query.
@@ -60,7 +60,7 @@ func (s *Server) importChunk(w http.ResponseWriter, r *http.Request) {
 	_ = control.SetReadDeadline(time.Now().Add(transferTimeout))
 	_ = control.SetWriteDeadline(time.Now().Add(2 * transferTimeout))
 	var c transfer.Chunk
-	if err := msgpack.NewDecoder(http.MaxBytesReader(w, r.Body, metadata.LargeBatchBytesMax+chunkHeadMax)).Decode(&c); err != nil {
+	if err := msgpack.NewDecoder(http.MaxBytesReader(w, r.Body, metadata.MaxLargeBatchBytes+maxChunkHead)).Decode(&c); err != nil {
 		writeError(w, http.StatusBadRequest, fmt.Sprintf("bad chunk: %v", err))
 		return
 	}

@@ -99,7 +99,7 @@ func TestImport(t *testing.T) {
 	if _, err = c.Import(t.Context(), chunk); err == nil || err.Error() != "flash is full" {
 		t.Errorf("got %v, want the error of the RecordTransfer", err)
 	}
-	chunk.Batches = make([]byte, 2*metadata.LargeBatchBytesMax)
+	chunk.Batches = make([]byte, 2*metadata.MaxLargeBatchBytes)
 	if _, err = c.Import(t.Context(), chunk); err == nil || len(fake.chunks) != 2 {
 		t.Errorf("chunk above the limit: got %v, want an error", err)
 	}

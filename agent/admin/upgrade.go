@@ -14,13 +14,13 @@ import (
 )
 
 const (
-	// updateStallMax is how long a client may send nothing of an update.
-	updateStallMax = 30 * time.Second
+	// maxUpdateStall is how long a client may send nothing of an update.
+	maxUpdateStall = 30 * time.Second
 	// updateTimeout is for the whole file: a package over a slow uplink.
 	updateTimeout = time.Hour
-	// lingerMax is how long the server reads on after an error. If it closed the connection with
+	// maxLinger is how long the server reads on after an error. If it closed the connection with
 	// bytes unread, the client would not get the response.
-	lingerMax = 5 * time.Second
+	maxLinger = 5 * time.Second
 )
 
 // serveUpdate passes a package on while it arrives.
@@ -37,8 +37,8 @@ func (s *Server) serveUpdate(w http.ResponseWriter, r *http.Request) {
 	}
 	done := sync.OnceFunc(func() { <-s.updates })
 	defer done()
-	if r.ContentLength > upgrade.BytesMax {
-		writeError(w, http.StatusRequestEntityTooLarge, fmt.Sprintf("the file is too large for an update: %d bytes, and the limit is %d", r.ContentLength, upgrade.BytesMax))
+	if r.ContentLength > upgrade.MaxBytes {
+		writeError(w, http.StatusRequestEntityTooLarge, fmt.Sprintf("the file is too large for an update: %d bytes, and the limit is %d", r.ContentLength, upgrade.MaxBytes))
 		return
 	}
 	control := http.NewResponseController(w)
@@ -46,7 +46,7 @@ func (s *Server) serveUpdate(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), updateTimeout)
 	defer cancel()
 	q := r.URL.Query()
-	err := s.ReceiveUpdate(ctx, &updateBody{http.MaxBytesReader(w, r.Body, upgrade.BytesMax), control}, q.Get("signature"))
+	err := s.ReceiveUpdate(ctx, &updateBody{http.MaxBytesReader(w, r.Body, upgrade.MaxBytes), control}, q.Get("signature"))
 	done() // before the response, since the client may then send the next file at once
 	_ = control.SetWriteDeadline(time.Now().Add(api.WriteTimeout))
 	if err == nil {
@@ -56,11 +56,11 @@ func (s *Server) serveUpdate(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Connection", "close")
 	writeError(w, http.StatusUnprocessableEntity, err.Error())
 	_ = control.Flush()
-	_ = control.SetReadDeadline(time.Now().Add(lingerMax))
+	_ = control.SetReadDeadline(time.Now().Add(maxLinger))
 	_, _ = io.Copy(io.Discard, r.Body)
 }
 
-// updateBody reads a request's body. It fails if the client sends nothing for updateStallMax.
+// updateBody reads a request's body. It fails if the client sends nothing for maxUpdateStall.
 type updateBody struct {
 	io.Reader
 	control *http.ResponseController
@@ -68,7 +68,7 @@ type updateBody struct {
 
 // Read implements io.Reader.
 func (u *updateBody) Read(b []byte) (int, error) {
-	_ = u.control.SetReadDeadline(time.Now().Add(updateStallMax))
+	_ = u.control.SetReadDeadline(time.Now().Add(maxUpdateStall))
 	n, err := u.Reader.Read(b)
 	if errors.Is(err, io.EOF) { // see readOrder
 		_ = u.control.SetReadDeadline(time.Time{})

@@ -80,13 +80,13 @@ func TestUpdate(t *testing.T) {
 }
 
 // The client gets the gateway's error even if the file is not sent completely.
-func TestRefusedUpdate(t *testing.T) {
+func TestRejectedUpdate(t *testing.T) {
 	c, _, r := startUpdates(t)
 	if err := c.SendUpdate(t.Context(), newPackage(), packageBytes, "bad"); err == nil || !strings.Contains(err.Error(), upgrade.ErrSignature.Error()) {
 		t.Errorf("wrong signature: got %v, want %v", err, upgrade.ErrSignature)
 	}
 	unread := iotest.ErrReader(errors.New("the file must not be read"))
-	if err := c.SendUpdate(t.Context(), unread, upgrade.BytesMax+1, "good"); err == nil || !strings.Contains(err.Error(), "the limit is 67108864") {
+	if err := c.SendUpdate(t.Context(), unread, upgrade.MaxBytes+1, "good"); err == nil || !strings.Contains(err.Error(), "the limit is 67108864") {
 		t.Errorf("file above the limit: got %v, want an error with the limit", err)
 	}
 	r.ReceiveUpdate = nil

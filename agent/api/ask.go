@@ -4,9 +4,9 @@ import "sync"
 
 // Reply is the answer of another gateway.
 type Reply[T any] struct {
-	Gateway string
-	Answer  T
-	Err     error
+	Gateway  string
+	Response T
+	Err      error
 }
 
 // Gateways are the other gateways of a site.
@@ -29,7 +29,7 @@ func Ask[T any](site Gateways, names []string, request func(*Client) (T, error))
 		asking.Go(func() {
 			c, err := site.Client(name)
 			if err == nil {
-				all[i].Answer, err = request(c)
+				all[i].Response, err = request(c)
 			}
 			all[i].Gateway, all[i].Err = name, err
 		})

@@ -118,11 +118,11 @@ func call[T any](ctx context.Context, c *Client, methodAndPath string, body any)
 }
 
 // decode decodes the JSON of a response, and closes its body.
-func (c *Client) decode(body io.ReadCloser, answer any) error {
+func (c *Client) decode(body io.ReadCloser, response any) error {
 	defer body.Close()
 	text, err := io.ReadAll(io.LimitReader(body, MaxResponseBytes))
 	if err == nil {
-		err = json.Unmarshal(escapeControls(text), answer)
+		err = json.Unmarshal(escapeControls(text), response)
 	}
 	if err != nil {
 		return fmt.Errorf("answer from %s: %w", c.address, err)
@@ -150,8 +150,8 @@ func escapeControls(text []byte) []byte {
 	})
 }
 
-// lineBytesMax limits one line of a tail. Escaped JSON can be six times as long as the record.
-const lineBytesMax = 7 * metadata.LargeBatchBytesMax
+// maxLineBytes limits one line of a tail. Escaped JSON can be six times as long as the record.
+const maxLineBytes = 7 * metadata.MaxLargeBatchBytes
 
 // Tail calls show for each record that matches q. It returns nil when q.Count is reached or the gateway stops. Otherwise
 // it returns the first error of show, the error with which the gateway has ended the tail, or that of any [Client] request.
@@ -162,7 +162,7 @@ func (c *Client) Tail(ctx context.Context, q TailQuery, show func(*TailRecord) e
 	}
 	defer body.Close()
 	lines := bufio.NewScanner(body)
-	lines.Buffer(nil, lineBytesMax)
+	lines.Buffer(nil, maxLineBytes)
 	for lines.Scan() {
 		var line struct {
 			TailRecord
@@ -221,7 +221,7 @@ func (c *Client) do(r *http.Request) (io.ReadCloser, error) {
 		return nil, fmt.Errorf("%s: %w", c.address, err)
 	case resp.StatusCode != http.StatusOK:
 		defer resp.Body.Close()
-		return nil, refusal(resp)
+		return nil, rejection(resp)
 	}
 	return resp.Body, nil
 }
@@ -229,10 +229,10 @@ func (c *Client) do(r *http.Request) (io.ReadCloser, error) {
 // ErrHungUp is returned if the gateway closed the connection without a response.
 var ErrHungUp = errors.New("the gateway closed the connection: it is stopping, or has too many connections")
 
-// refusal returns the error in a response.
-func refusal(r *http.Response) error {
+// rejection returns the error in a response.
+func rejection(r *http.Response) error {
 	var p ErrorResponse
-	text, _ := io.ReadAll(io.LimitReader(r.Body, lineBytesMax))
+	text, _ := io.ReadAll(io.LimitReader(r.Body, maxLineBytes))
 	if json.Unmarshal(escapeControls(text), &p) != nil || p.Error == "" {
 		p.Error = r.Status
 	}

@@ -10,13 +10,13 @@ import (
 	"cistern/bridge/status"
 )
 
-// DevicesMax limits the length of a DeviceList. A filter finds the other devices.
-const DevicesMax = 1000
+// MaxDevices limits the length of a DeviceList. A filter finds the other devices.
+const MaxDevices = 1000
 
 // DeviceList has the MQTT clients of one gateway, or of all of a site: the connected ones, those with a session that are connected
 // to no gateway of the site, and those that are refused.
 type DeviceList struct {
-	Devices []Device `json:"devices"`           // refused ones first, then by client id; DevicesMax at most
+	Devices []Device `json:"devices"`           // refused ones first, then by client id; MaxDevices at most
 	Total   int      `json:"total"`             // number of devices that match the filter
 	Away    int      `json:"away"`              // of these, the ones that only have a session
 	Unasked []string `json:"unasked,omitempty"` // gateways that do not answer; their devices are missing
@@ -25,20 +25,20 @@ type DeviceList struct {
 // Device is one MQTT client.
 type Device struct {
 	status.Device
-	Gateway      string `json:"gateway,omitempty"`       // at which it is connected or refused; only in the list of a site
-	Refused      string `json:"refused,omitempty"`       // why the device, or its messages, are refused now
-	RefusedCount int64  `json:"refused_count,omitempty"` // connects, messages and subscriptions that were refused
+	Gateway       string `json:"gateway,omitempty"`       // at which it is connected or refused; only in the list of a site
+	Rejected      string `json:"refused,omitempty"`       // why the device, or its messages, are refused now
+	RejectedCount int64  `json:"refused_count,omitempty"` // connects, messages and subscriptions that were refused
 }
 
 // IsAway reports whether the device only has a session: it is neither connected nor rejected.
-func (d *Device) IsAway() bool { return !d.Connected && d.Refused == "" }
+func (d *Device) IsAway() bool { return !d.Connected && d.Rejected == "" }
 
-// Sort sorts the devices and removes those beyond DevicesMax.
+// Sort sorts the devices and removes those beyond MaxDevices.
 func (l *DeviceList) Sort() {
 	slices.SortFunc(l.Devices, func(a, b Device) int {
-		return cmp.Or(cmp.Compare(min(1, b.RefusedCount), min(1, a.RefusedCount)), cmp.Compare(a.Client, b.Client), cmp.Compare(a.Gateway, b.Gateway), b.Seen.Compare(a.Seen))
+		return cmp.Or(cmp.Compare(min(1, b.RejectedCount), min(1, a.RejectedCount)), cmp.Compare(a.Client, b.Client), cmp.Compare(a.Gateway, b.Gateway), b.Seen.Compare(a.Seen))
 	})
-	l.Devices = l.Devices[:min(len(l.Devices), DevicesMax)]
+	l.Devices = l.Devices[:min(len(l.Devices), MaxDevices)]
 }
 
 // Devices returns the MQTT clients that match a filter: see health.ListDevices. They are those of the whole site, unless the client is

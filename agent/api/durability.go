@@ -21,12 +21,12 @@ type Durability struct {
 
 // Bound is an upper limit of a number of records.
 type Bound struct {
-	Records   int64 `json:"records,omitempty"`
-	IsUnknown bool  `json:"unknown,omitempty"` // there may be any number besides Records
+	Records int64 `json:"records,omitempty"`
+	Unknown bool  `json:"unknown,omitempty"` // there may be any number besides Records
 }
 
 func (b Bound) max(o Bound) Bound {
-	return Bound{max(b.Records, o.Records), b.IsUnknown || o.IsUnknown}
+	return Bound{max(b.Records, o.Records), b.Unknown || o.Unknown}
 }
 
 // Merge adds the counts of another gateway of the same site.

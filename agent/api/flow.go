@@ -14,7 +14,7 @@ type Flow struct {
 	Rejected        []string         `json:"rejected,omitempty"`     // clients and topics whose messages or subscriptions were rejected
 	Traffic         Traffic          `json:"traffic,omitzero"`
 	ChangesACL      bool             `json:"changes_acl,omitempty"` // otherwise the change is not to blame for what an ACL denies
-	IsLimited       bool             `json:"limited,omitempty"`     // a limit kept devices out
+	Limited         bool             `json:"limited,omitempty"`     // a limit kept devices out
 
 	Uplinks       int      `json:"uplinks,omitempty"`      // gateways that were connected to the upstream
 	Stuck         []string `json:"stuck,omitempty"`        // partitions that were not drained although Uplinks is not 0

@@ -61,26 +61,26 @@ type Registry interface {
 }
 
 // Order is one kind of request to a gateway, with both its sides. Request and Answer travel as JSON.
-type Order[Request, Answer any] struct{ route *Route }
+type Order[Request, Response any] struct{ route *Route }
 
 // order declares an Order.
-func order[Request, Answer any](r Route) Order[Request, Answer] {
+func order[Request, Response any](r Route) Order[Request, Response] {
 	r.Decode = func(read func(any) error) (any, error) {
 		var request Request
 		err := read(&request)
 		return request, err
 	}
-	return Order[Request, Answer]{declare(r)}
+	return Order[Request, Response]{declare(r)}
 }
 
 // Send gives the order to the client's gateway. After a context error it may or may not have been carried out. A gateway
 // that can't take this kind of request returns Route.Unavailable: [ErrNoSite], [ErrNoUplink] or [ErrNoPackage]. See [Client] for the rest.
-func (o Order[Request, Answer]) Send(ctx context.Context, c *Client, request Request) (Answer, error) {
-	return call[Answer](ctx, c, o.route.Pattern, &request)
+func (o Order[Request, Response]) Send(ctx context.Context, c *Client, request Request) (Response, error) {
+	return call[Response](ctx, c, o.route.Pattern, &request)
 }
 
 // Handle lets do carry out the requests that s gets. It must be called before s serves. do must allow concurrent calls.
-func (o Order[Request, Answer]) Handle(s Registry, do func(context.Context, Request) (Answer, error)) {
+func (o Order[Request, Response]) Handle(s Registry, do func(context.Context, Request) (Response, error)) {
 	s.Register(o.route, func(ctx context.Context, request any) (any, error) { return do(ctx, request.(Request)) })
 }
 
@@ -104,19 +104,21 @@ func (a Action[Request]) Handle(s Registry, do func(context.Context, Request) er
 }
 
 // Query is an Order with GET and without a request.
-type Query[Answer any] struct{ order Order[struct{}, Answer] }
+type Query[Response any] struct{ order Order[struct{}, Response] }
 
 // query declares a Query.
-func query[Answer any](r Route) Query[Answer] { return Query[Answer]{order[struct{}, Answer](r)} }
+func query[Response any](r Route) Query[Response] {
+	return Query[Response]{order[struct{}, Response](r)}
+}
 
 // Send is like Order.Send.
-func (q Query[Answer]) Send(ctx context.Context, c *Client) (Answer, error) {
-	return call[Answer](ctx, c, q.order.route.Pattern, nil)
+func (q Query[Response]) Send(ctx context.Context, c *Client) (Response, error) {
+	return call[Response](ctx, c, q.order.route.Pattern, nil)
 }
 
 // Handle is like Order.Handle.
-func (q Query[Answer]) Handle(s Registry, do func(context.Context) (Answer, error)) {
-	q.order.Handle(s, func(ctx context.Context, _ struct{}) (Answer, error) { return do(ctx) })
+func (q Query[Response]) Handle(s Registry, do func(context.Context) (Response, error)) {
+	q.order.Handle(s, func(ctx context.Context, _ struct{}) (Response, error) { return do(ctx) })
 }
 
 // list is a slice that is [] in JSON if it is nil.

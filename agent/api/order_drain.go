@@ -8,11 +8,11 @@ import (
 // Orders for the drain.
 var (
 	// PauseDrain stops or resumes the drain of partitions, also of those that other gateways of the site drain.
-	PauseDrain = order[PauseOrder, PauseAnswer](Route{Pattern: "POST /drain/pause", Unavailable: ErrNoUplink, BetweenGateways: true, FromWebUI: true})
+	PauseDrain = order[PauseOrder, PauseResponse](Route{Pattern: "POST /drain/pause", Unavailable: ErrNoUplink, BetweenGateways: true, FromWebUI: true})
 	// SkipDrain lets the drain of a partition leave out records.
-	SkipDrain = order[SkipOrder, SkipAnswer](Route{Pattern: "POST /drain/skip", Unavailable: ErrNoUplink})
+	SkipDrain = order[SkipOrder, SkipResponse](Route{Pattern: "POST /drain/skip", Unavailable: ErrNoUplink})
 	// RetryDrain sends quarantined records to the centre again.
-	RetryDrain = order[RetryOrder, RetryAnswer](Route{Pattern: "POST /drain/retry", Unavailable: ErrNoUplink, BetweenGateways: true})
+	RetryDrain = order[RetryOrder, RetryResponse](Route{Pattern: "POST /drain/retry", Unavailable: ErrNoUplink, BetweenGateways: true})
 )
 
 // ErrNoUplink is returned for an order to the drain if the gateway has no uplink.
@@ -29,8 +29,8 @@ type PauseOrder struct {
 	Here      bool   `json:"here,omitempty"` // only the partitions that this gateway drains; otherwise it asks the other gateways of the site
 }
 
-// PauseAnswer is the result of a PauseOrder.
-type PauseAnswer struct {
+// PauseResponse is the result of a PauseOrder.
+type PauseResponse struct {
 	Done      list[string]    `json:"done"`      // paused or resumed partitions
 	Elsewhere list[DrainedAt] `json:"elsewhere"` // partitions that could not be paused or resumed
 }
@@ -56,7 +56,7 @@ type SkipOrder struct {
 	Stream    string `json:"stream"`
 	Partition int32  `json:"partition"`
 	To        int64  `json:"to"`                 // or SkipToEnd
-	Why       string `json:"why"`                // for the log
+	Reason    string `json:"why"`                // for the log
 	Try       bool   `json:"try"`                // only report the result that the order would have
 	Exported  bool   `json:"exported,omitempty"` // ignored; older command lines send it
 }
@@ -64,8 +64,8 @@ type SkipOrder struct {
 // SkipToEnd stands for the high watermark at the moment of the order.
 const SkipToEnd = -1
 
-// SkipAnswer describes the records that the drain leaves out: offsets First to Next-1.
-type SkipAnswer struct {
+// SkipResponse describes the records that the drain leaves out: offsets First to Next-1.
+type SkipResponse struct {
 	First     int64     `json:"first_offset"`
 	Next      int64     `json:"next_offset"`
 	Records   int64     `json:"records"`
@@ -80,8 +80,8 @@ type RetryOrder struct {
 	Here      bool   `json:"here,omitempty"` // only records in this gateway's quarantine; otherwise it asks the other gateways of the site
 }
 
-// RetryAnswer is the result of a RetryOrder.
-type RetryAnswer struct {
+// RetryResponse is the result of a RetryOrder.
+type RetryResponse struct {
 	Done      list[Retry]  `json:"done"`
 	Elsewhere list[string] `json:"elsewhere"` // other gateways with quarantined records that did not take the order, each with the reason
 }

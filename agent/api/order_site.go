@@ -12,7 +12,7 @@ var (
 	// RemoveMember removes a gateway from the site for good. Others get its replicas.
 	RemoveMember = action[MemberOrder](Route{Pattern: "POST /site/remove", Unavailable: ErrNoSite})
 	// Elect makes another gateway the leader of a partition.
-	Elect = order[ElectOrder, ElectAnswer](Route{Pattern: "POST /site/elect", Unavailable: ErrNoSite})
+	Elect = order[ElectOrder, ElectResponse](Route{Pattern: "POST /site/elect", Unavailable: ErrNoSite})
 	// Invite opens an invitation to the site: see package invite.
 	Invite = order[Invitation, Invitation](Route{Pattern: "POST /site/invite", Unavailable: ErrNoSite})
 )
@@ -26,8 +26,8 @@ type ElectOrder struct {
 	Try       bool   `json:"try"`          // only report the result that the order would have
 }
 
-// ElectAnswer is the result of an ElectOrder.
-type ElectAnswer struct {
+// ElectResponse is the result of an ElectOrder.
+type ElectResponse struct {
 	Leader  string `json:"leader"`
 	GivenUp string `json:"given_up"`         // text that names the offsets lost by the election; "" if none are
 	Reason  string `json:"reason,omitempty"` // why an unclean election takes this leader: the log end of each replica

@@ -65,7 +65,7 @@ type UpgradeAttempt struct {
 	ID      string    `json:"id"` // differs for each attempt
 	Version string    `json:"version"`
 	Result  string    `json:"result"`
-	Why     string    `json:"why,omitempty"` // the reason of a rollback
+	Reason  string    `json:"why,omitempty"` // the reason of a rollback
 	At      time.Time `json:"at"`            // of the result
 }
 
@@ -74,7 +74,7 @@ var ErrNoPackage = errors.New("this gateway does not run as the service of the D
 
 // Results of an UpgradeAttempt.
 const (
-	UpgradeTrying     = "trying"
-	UpgradeGood       = "good"
-	UpgradeRolledBack = "rolled back" // also if the package was never installed
+	AttemptRunning    = "trying"
+	AttemptCommitted  = "good"
+	AttemptRolledBack = "rolled back" // also if the package was never installed
 )

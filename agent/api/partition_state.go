@@ -19,7 +19,7 @@ func (d *Document) Complete() {
 }
 
 // standstill has the states of a partition that is not drained now.
-var standstill = []string{status.StateOff, status.StateConnecting, status.StateRetrying, status.StateStopped, status.StatePaused, status.StateMending}
+var standstill = []string{status.StateOff, status.StateConnecting, status.StateRetrying, status.StateStopped, status.StatePaused, status.StateRepairing}
 
 // IsHalted reports whether the drain of a partition has stopped, or waits for the hours of the uplink's schedule.
 func (d *Document) IsHalted(p *Partition) bool {

@@ -8,13 +8,13 @@ import (
 
 func TestSecondsLeft(t *testing.T) {
 	up, backlog := status.Uplink{State: "up"}, Backlog{Records: 3600, OldestSeconds: 7500}
-	for state, isKnown := range map[string]bool{status.StateDraining: true, status.StatePaused: false, status.StateRetrying: false} {
+	for state, known := range map[string]bool{status.StateDraining: true, status.StatePaused: false, status.StateRetrying: false} {
 		p := Partition{Backlog: backlog, PartitionStatus: status.PartitionStatus{State: state}}
 		p.RecordsPerSecond = 100
 		d := Document{Uplink: up, Streams: []Stream{{Partitions: []Partition{p}}}}
 		d.Complete()
-		if left := d.Streams[0].Partitions[0].SecondsLeft; (left != nil) != isKnown {
-			t.Errorf("%s: the time left is known: %t, want %t", state, left != nil, isKnown)
+		if left := d.Streams[0].Partitions[0].SecondsLeft; (left != nil) != known {
+			t.Errorf("%s: the time left is known: %t, want %t", state, left != nil, known)
 		}
 	}
 }

@@ -11,21 +11,21 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// Quarantine describes the quarantine: the stream of records that the centre refuses for good.
-type Quarantine struct {
+// DLQ describes the quarantine: the stream of records that the centre refuses for good.
+type DLQ struct {
 	Records int64            `json:"records"`
 	Streams map[string]int64 `json:"streams"`           // number of records by stream
 	Last    time.Time        `json:"last"`              // time of the newest record's refusal
 	Key     string           `json:"key"`               // of the newest record: the MQTT topic, unless a route sets another key
 	Reason  string           `json:"reason"`            // of the newest record's refusal
-	Reasons []Refusal        `json:"reasons"`           // of all refusals, the latest last
+	Reasons []Rejection      `json:"reasons"`           // of all refusals, the latest last
 	Retries []Retry          `json:"retries,omitempty"` // under way
 
 	Problem string `json:"problem,omitempty"` // why the quarantine can't be opened
 }
 
-// Refusal counts the records that the centre refused for one reason.
-type Refusal struct {
+// Rejection counts the records that the centre refused for one reason.
+type Rejection struct {
 	Reason  string    `json:"reason"` // the name of the Kafka error
 	Detail  string    `json:"detail"` // text of the newest record's error
 	Records int64     `json:"records"`
@@ -41,15 +41,15 @@ type Retry struct {
 }
 
 const (
-	// refusalsMax is the number of reasons that are counted separately.
-	refusalsMax = 8
+	// maxRejections is the number of reasons that are counted separately.
+	maxRejections = 8
 	// otherReasons is the Reason for the sum of all others.
 	otherReasons = "OTHERS"
 )
 
-// AddRefusal adds r to the entry with the same reason. all is sorted by Last, and so is the result.
-func AddRefusal(all []Refusal, r Refusal) []Refusal {
-	if i := slices.IndexFunc(all, func(o Refusal) bool { return o.Reason == r.Reason }); i >= 0 {
+// AddRejection adds r to the entry with the same reason. all is sorted by Last, and so is the result.
+func AddRejection(all []Rejection, r Rejection) []Rejection {
+	if i := slices.IndexFunc(all, func(o Rejection) bool { return o.Reason == r.Reason }); i >= 0 {
 		if o := all[i]; o.Last.After(r.Last) {
 			r.Detail, r.Last = o.Detail, o.Last
 		}
@@ -61,17 +61,17 @@ func AddRefusal(all []Refusal, r Refusal) []Refusal {
 		at--
 	}
 	all = slices.Insert(all, at, r)
-	if len(all) <= refusalsMax {
+	if len(all) <= maxRejections {
 		return all
 	}
 	rest := all[1]
 	rest.Reason, rest.Records = otherReasons, rest.Records+all[0].Records
-	return AddRefusal(all[2:], rest)
+	return AddRejection(all[2:], rest)
 }
 
 // String returns the number of records by stream, the reasons, the newest record's key,
 // and the retries under way.
-func (q *Quarantine) String() string {
+func (q *DLQ) String() string {
 	var streams, reasons, retries []string
 	for _, name := range slices.Sorted(maps.Keys(q.Streams)) {
 		streams = append(streams, human.Plural(q.Streams[name], "record")+" of "+name)
@@ -101,7 +101,7 @@ func (q *Quarantine) String() string {
 	return text
 }
 
-// GatewaysWithQuarantine returns the names of the other gateways that have records in their quarantine.
-func (s *Site) GatewaysWithQuarantine() []string {
-	return s.OthersAlive(func(m *Member) bool { return m.HasQuarantine })
+// GatewaysWithDLQ returns the names of the other gateways that have records in their quarantine.
+func (s *Site) GatewaysWithDLQ() []string {
+	return s.OthersAlive(func(m *Member) bool { return m.HasDLQ })
 }

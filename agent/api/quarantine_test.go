@@ -7,19 +7,19 @@ import (
 	"time"
 )
 
-// With many reasons only refusalsMax entries are kept, and their sum has all records.
-func TestRefusalsAreBounded(t *testing.T) {
-	var all []Refusal
+// With many reasons only maxRejections entries are kept, and their sum has all records.
+func TestRejectionsAreBounded(t *testing.T) {
+	var all []Rejection
 	for i := range 1000 {
 		at := time.Unix(int64(i*7%1000), 0)
-		all = AddRefusal(all, Refusal{Reason: fmt.Sprint("R", i%50), Detail: fmt.Sprint(i), Records: 2, Last: at})
+		all = AddRejection(all, Rejection{Reason: fmt.Sprint("R", i%50), Detail: fmt.Sprint(i), Records: 2, Last: at})
 		sum := int64(0)
 		for _, r := range all {
 			sum += r.Records
 		}
-		isSorted := slices.IsSortedFunc(all, func(a, b Refusal) int { return a.Last.Compare(b.Last) })
-		if len(all) > refusalsMax || sum != int64(2*i+2) || !isSorted {
-			t.Fatalf("after %d refusals: got %+v, want at most %d entries, sorted, with all records", i+1, all, refusalsMax)
+		sorted := slices.IsSortedFunc(all, func(a, b Rejection) int { return a.Last.Compare(b.Last) })
+		if len(all) > maxRejections || sum != int64(2*i+2) || !sorted {
+			t.Fatalf("after %d refusals: got %+v, want at most %d entries, sorted, with all records", i+1, all, maxRejections)
 		}
 	}
 	if newest := all[len(all)-1]; newest.Last.Unix() != 999 {

@@ -17,11 +17,11 @@ const ReportVersion = 1
 
 // Limits of a Report, so that its record stays small.
 const (
-	ReportBytesMax    = 64 << 10 // of the JSON; larger reports are ignored
-	ReportStreamsMax  = 32
-	ReportWarningsMax = 8
-	ReportDetailMax   = 300 // bytes of a warning's detail
-	ReportNameMax     = 32  // bytes of the device and the user in a Subject
+	MaxReportBytes    = 64 << 10 // of the JSON; larger reports are ignored
+	MaxReportStreams  = 32
+	MaxReportWarnings = 8
+	MaxReportDetail   = 300 // bytes of a warning's detail
+	MaxReportName     = 32  // bytes of the device and the user in a Subject
 )
 
 // Report is the short state of one gateway. The gateway sends it to the centre about once a minute, and at
@@ -39,13 +39,13 @@ type Report struct {
 	Started     time.Time `json:"started"`
 
 	Backlog     Backlog        `json:"backlog"`                // of all streams
-	Streams     []ReportStream `json:"streams"`                // the largest backlog first, at most ReportStreamsMax
+	Streams     []ReportStream `json:"streams"`                // the largest backlog first, at most MaxReportStreams
 	MoreStreams int            `json:"more_streams,omitempty"` // number of streams that are left out
-	SiteOnly    []string       `json:"site_only,omitempty"`    // streams that never go to the centre, at most ReportStreamsMax
+	SiteOnly    []string       `json:"site_only,omitempty"`    // streams that never go to the centre, at most MaxReportStreams
 	Durability  Durability     `json:"durability,omitzero"`
 	Rates       Rates          `json:"rates"`
 	Uplink      string         `json:"uplink"`           // as in status.Uplink.State
-	Centre      string         `json:"centre,omitempty"` // as in status.Uplink.Kind
+	Upstream    string         `json:"centre,omitempty"` // as in status.Uplink.Kind
 	Devices     int64          `json:"devices"`          // connected MQTT clients
 
 	Leads           int      `json:"leads"`                      // partitions
@@ -61,7 +61,7 @@ type Report struct {
 
 	Changes []configdata.Outcome `json:"settings_changes,omitempty"` // as in SettingsState
 
-	Warnings     []ActiveWarning `json:"warnings"`                // worst first, each with its advice; at most ReportWarningsMax
+	Warnings     []ActiveWarning `json:"warnings"`                // worst first, each with its advice; at most MaxReportWarnings
 	MoreWarnings int             `json:"more_warnings,omitempty"` // number of warnings that are left out
 }
 
@@ -108,7 +108,7 @@ func (d *Document) Warnings() []ActiveWarning {
 }
 
 // Report returns the gateway's report as JSON. It may have fields that this version does not know. It returns an error for a
-// report above ReportBytesMax, and otherwise those of any [Client] request.
+// report above MaxReportBytes, and otherwise those of any [Client] request.
 func (c *Client) Report(ctx context.Context) ([]byte, error) {
 	value, err := call[json.RawMessage](ctx, c, "GET /report", nil)
 	if err != nil {
@@ -116,8 +116,8 @@ func (c *Client) Report(ctx context.Context) ([]byte, error) {
 	}
 	var short bytes.Buffer
 	err = json.Compact(&short, value)
-	if short.Len() > ReportBytesMax { // it would be stored on flash, and sent to the centre
-		return nil, fmt.Errorf("a report of %s, at most %s are accepted", human.Bytes(int64(short.Len())), human.Bytes(ReportBytesMax))
+	if short.Len() > MaxReportBytes { // it would be stored on flash, and sent to the centre
+		return nil, fmt.Errorf("a report of %s, at most %s are accepted", human.Bytes(int64(short.Len())), human.Bytes(MaxReportBytes))
 	}
 	return short.Bytes(), err
 }

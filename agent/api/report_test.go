@@ -55,9 +55,9 @@ func TestGiantReport(t *testing.T) {
 	})}
 	defer server.Close()
 	go func() { _ = server.Serve(l) }()
-	for _, size = range []int{ReportBytesMax - 2, ReportBytesMax - 1} {
+	for _, size = range []int{MaxReportBytes - 2, MaxReportBytes - 1} {
 		value, err := NewClient(path).Report(t.Context())
-		if isAccepted := size+2 <= ReportBytesMax; isAccepted != (err == nil && len(value) == size+2) {
+		if accepted := size+2 <= MaxReportBytes; accepted != (err == nil && len(value) == size+2) {
 			t.Errorf("%d bytes: got %d bytes, %v", size+2, len(value), err)
 		}
 	}

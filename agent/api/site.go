@@ -47,12 +47,12 @@ type Site struct {
 	MayPark bool            `json:"may_park,omitempty"` // a gateway may acknowledge records that no other one knows of
 	Losses  []metadata.Loss `json:"losses,omitempty"`   // not dismissed yet; without those in this gateway's Storage and Streams
 
-	Mending []Mending `json:"mending"` // records that flash lost and that are not restored yet
+	Repairing []Repairing `json:"mending"` // records that flash lost and that are not restored yet
 }
 
-// Mending is a range of records that this gateway's flash lost, and that it tries to fetch from
+// Repairing is a range of records that this gateway's flash lost, and that it tries to fetch from
 // other replicas.
-type Mending struct {
+type Repairing struct {
 	Stream    string   `json:"stream"`
 	Partition int32    `json:"partition"`
 	First     int64    `json:"first"`
@@ -142,8 +142,8 @@ type Follower struct {
 	CaughtUp float64 `json:"caught_up_seconds"` // time since it had all records; -1 if it never had
 }
 
-// LagMax returns the highest lag of a follower in records, or -1 if no follower is known.
-func (r *Replication) LagMax() int64 {
+// MaxLag returns the highest lag of a follower in records, or -1 if no follower is known.
+func (r *Replication) MaxLag() int64 {
 	lag := int64(-1)
 	for _, f := range r.Followers {
 		lag = max(lag, f.Lag)
@@ -268,7 +268,7 @@ type ReplicaStats struct {
 	ISRChanges int64 `json:"isr_changes"`        // requested by this gateway
 	Elections  int64 `json:"elections"`          // won by this gateway
 	Broken     int64 `json:"partitions_stopped"` // because an invariant did not hold
-	Mended     int64 `json:"mended_records"`     // lost by flash here, and fetched from another replica
+	Repaired   int64 `json:"mended_records"`     // lost by flash here, and fetched from another replica
 	Scrubbed   int64 `json:"scrubbed_bytes"`     // of records read to check that flash still has them
 }
 
@@ -285,25 +285,25 @@ type ParkingStats struct {
 	HandedOver int64 `json:"batches_handed_over"` // sent from the parked log to the leader
 	Resent     int64 `json:"batches_resent"`
 	Renewed    int64 `json:"producers_renewed"` // new producer ids after a leader forgot the old one
-	Refused    int64 `json:"batches_refused"`   // answered with an error
+	Rejected   int64 `json:"batches_refused"`   // answered with an error
 	Lost       int64 `json:"records_lost"`      // parked records that flash has lost
 }
 
 // Meta is what a gateway says about itself by gossip: the part of gossip.Meta that is of use to operators.
 type Meta struct {
-	Address       string `json:"address"` // host:port of its site port
-	Zone          string `json:"zone"`
-	Version       string `json:"version"`
-	Formed        string `json:"site_id,omitempty"` // the random ID of its site; "" if it has none
-	Uplink        string `json:"uplink"`            // state of its connection to the centre
-	FlashFree     int64  `json:"flash_free_bytes"`
-	FlashLatched  bool   `json:"flash_latched"`                 // its flash has failed, so it confirms no records
-	FlushSeconds  int    `json:"flush_seconds"`                 // duration of a flush, rounded down; 0 with a good card
-	DrainStopped  bool   `json:"drain_stopped"`                 // records that it drains do not reach the centre
-	HasQuarantine bool   `json:"set_aside"`                     // its quarantine has records that the centre refused
-	Keys          string `json:"keys"`                          // the site keys that it accepts, as the beginnings of their fingerprints
-	Unreached     Names  `json:"unreached,omitempty"`           // gateways that are alive, but to whose site port it can't connect
-	LosesLarge    Names  `json:"loses_large_packets,omitempty"` // gateways on whose link large packets vanish
+	Address      string `json:"address"` // host:port of its site port
+	Zone         string `json:"zone"`
+	Version      string `json:"version"`
+	Formed       string `json:"site_id,omitempty"` // the random ID of its site; "" if it has none
+	Uplink       string `json:"uplink"`            // state of its connection to the centre
+	FlashFree    int64  `json:"flash_free_bytes"`
+	FlashFailed  bool   `json:"flash_latched"`                 // its flash has failed, so it confirms no records
+	FlushSeconds int    `json:"flush_seconds"`                 // duration of a flush, rounded down; 0 with a good card
+	DrainStopped bool   `json:"drain_stopped"`                 // records that it drains do not reach the centre
+	HasDLQ       bool   `json:"set_aside"`                     // its quarantine has records that the centre refused
+	Keys         string `json:"keys"`                          // the site keys that it accepts, as the beginnings of their fingerprints
+	Unreached    Names  `json:"unreached,omitempty"`           // gateways that are alive, but to whose site port it can't connect
+	LosesLarge   Names  `json:"loses_large_packets,omitempty"` // gateways on whose link large packets vanish
 }
 
 // Names is a list of gateway names, separated by commas.

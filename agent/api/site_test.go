@@ -32,10 +32,10 @@ func TestSiteHelpers(t *testing.T) {
 	if d.Site.Member("c").State != api.MemberDead || d.Site.Member("x") != nil {
 		t.Error("Member returned the wrong member")
 	}
-	if lag := d.Streams[0].Partitions[0].LagMax(); lag != 17 {
+	if lag := d.Streams[0].Partitions[0].MaxLag(); lag != 17 {
 		t.Errorf("LagMax: got %d, want 17", lag)
 	}
-	if lag := d.Streams[0].Partitions[1].LagMax(); lag != -1 {
+	if lag := d.Streams[0].Partitions[1].MaxLag(); lag != -1 {
 		t.Errorf("LagMax without followers: got %d, want -1", lag)
 	}
 	d.Streams = append(d.Streams, api.Stream{Parked: &api.Parked{2, 20, 4, 5, ""}}, api.Stream{Parked: &api.Parked{2, 20, 4, 6, "no leader"}}, api.Stream{})

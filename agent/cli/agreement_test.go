@@ -148,7 +148,7 @@ func TestCommandsAndPageAgree(t *testing.T) {
 		await.NoError(t, err)
 		defer device.Disconnect(0)
 		for n := range agreeingRecords / len(a.gateways) {
-			await.NoError(t, awaitAnswer(device.Publish(fmt.Sprintf("one/%d/%d", i, n), 1, false, "x")))
+			await.NoError(t, awaitResponse(device.Publish(fmt.Sprintf("one/%d/%d", i, n), 1, false, "x")))
 		}
 	}
 	want := fmt.Sprint([]int{agreeingRecords, agreeingRecords, agreeingRecords})
@@ -199,10 +199,10 @@ func (a *agreeing) pauseAndKill() {
 func deadGateways(warnings any) (gateways []string) {
 	for _, w := range warnings.([]any) {
 		w := w.(map[string]any)
-		if w["code"] != string(api.GatewayDead) {
+		if w["code"] != string(api.GatewayDown) {
 			continue
 		}
-		if detail, isWarning := w["detail"].(string); isWarning {
+		if detail, warning := w["detail"].(string); warning {
 			gateways = append(gateways, detail)
 		}
 		affected, _ := w["gateways"].([]any)
@@ -281,8 +281,8 @@ func (a *agreeing) compare(i, other int, name string) string {
 // difference returns the first difference between two JSON values, or "".
 func difference(path string, a, b any) string {
 	x, isMap := a.(map[string]any)
-	y, isSame := b.(map[string]any)
-	if isMap && isSame {
+	y, same := b.(map[string]any)
+	if isMap && same {
 		for _, key := range slices.Sorted(maps.Keys(x)) {
 			if d := difference(path+"."+key, x[key], y[key]); d != "" {
 				return d

@@ -55,8 +55,8 @@ func newBundle() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			folder := "cistern-" + fileName(name) + "-" + time.Now().UTC().Format("20060102-150405")
-			path := cmp.Or(out, folder+".tar.gz")
+			dir := "cistern-" + fileName(name) + "-" + time.Now().UTC().Format("20060102-150405")
+			path := cmp.Or(out, dir+".tar.gz")
 			// O_EXCL follows no link.
 			file, err := privdrop.AsRoot(func() (*os.File, error) { return os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600) })
 			if errors.Is(err, fs.ErrPermission) {
@@ -65,7 +65,7 @@ func newBundle() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			results, err := bundle.Write(c.Context(), file, folder, parts)
+			results, err := bundle.Write(c.Context(), file, dir, parts)
 			if err = errors.Join(err, file.Close()); err != nil {
 				_ = rootFS{}.Remove(path)
 				return err

@@ -23,7 +23,7 @@ import (
 // of these files. The sample has the keys, so a new one can't be forgotten. The options of AWS_MSK_IAM and OAUTHBEARER exclude
 // each other, so mechanism selects one of them.
 func (s *script) everySecret(mechanism string) (toml string, secrets []string) {
-	authority := certstest.New(s, "plant")
+	ca := certstest.New(s, "plant")
 	needed := map[string]string{
 		"site":              "gossip = '127.0.0.1:0'\nlisten = '127.0.0.1:0'\nbootstrap_expect = 1",
 		"mqtt.listener":     "address = '127.0.0.1:0'",
@@ -49,8 +49,8 @@ func (s *script) everySecret(mechanism string) (toml string, secrets []string) {
 			continue
 		}
 		m := regexp.MustCompile(`^(?:# |##   )(\w+_file) = `).FindStringSubmatch(line)
-		isOtherCentre := strings.HasPrefix(table, "uplink.mqtt")
-		if m == nil || isOtherCentre || m[1] == "acl_file" {
+		isOtherUpstream := strings.HasPrefix(table, "uplink.mqtt")
+		if m == nil || isOtherUpstream || m[1] == "acl_file" {
 			continue
 		}
 		if table == "uplink.kafka.sasl" && isIAM != (m[1] == "credentials_file") {
@@ -60,14 +60,14 @@ func (s *script) everySecret(mechanism string) (toml string, secrets []string) {
 		key, file := m[1], filepath.Join(s.dir, table+"."+m[1])
 		switch {
 		case key == "ca_file", key == "chain_file":
-			file = authority.File
+			file = ca.File
 		case key == "crl_file":
-			file = authority.Revoke()
+			file = ca.Revoke()
 		case key == "cert_file":
 			continue // with its key
 		case key == "key_file" && table != "site":
 			var cert string
-			cert, file = authority.Issue(table)
+			cert, file = ca.Issue(table)
 			toml += fmt.Sprintf("cert_file = %q\n", cert)
 		case key == "key_file":
 			file = filepath.Join(s.dir, "site.key")

@@ -58,8 +58,8 @@ func newCard() *cobra.Command {
 	return c
 }
 
-func writeCard(c *cobra.Command, folder, overlay, drive, downgrade string) error {
-	_, files, err := checkForCard(c, folder, overlay)
+func writeCard(c *cobra.Command, dir, overlay, drive, downgrade string) error {
+	_, files, err := checkForCard(c, dir, overlay)
 	if errors.Is(err, config.ErrNoFile) {
 		return withHint(err, "`cistern card new FOLDER` makes the folder of a site")
 	}
@@ -67,12 +67,12 @@ func writeCard(c *cobra.Command, folder, overlay, drive, downgrade string) error
 		return err
 	}
 	content := card.Content{Site: files}
-	version, err := addFolder(&content, folder)
+	version, err := addDir(&content, dir)
 	if err != nil {
 		return err
 	}
 	if downgrade != "" && downgrade != version {
-		return usageError("", "--downgrade names version %s, but %s has the package of %s", downgrade, folder, version)
+		return usageError("", "--downgrade names version %s, but %s has the package of %s", downgrade, dir, version)
 	}
 	content.Downgrade = downgrade != ""
 	hasBooted, err := card.Write(drive, content)
@@ -86,7 +86,7 @@ func writeCard(c *cobra.Command, folder, overlay, drive, downgrade string) error
 		writeLine(&b, "%s replaces the settings of Raspberry Pi Imager, unless the card has booted before.", content.UserData)
 	}
 	if files[upgrade.PublicFile] == "" {
-		writeLine(&b, "Warning: without %s the gateway accepts no `cistern update`; `cistern update keygen %s` makes it.", upgrade.PublicFile, folder)
+		writeLine(&b, "Warning: without %s the gateway accepts no `cistern update`; `cistern update keygen %s` makes it.", upgrade.PublicFile, dir)
 	}
 	if content.Packages["arm64"]+content.Packages["armhf"] == "" {
 		writeLine(&b, "Warning: a Raspberry Pi needs the package for arm64 or armhf.")
@@ -101,14 +101,14 @@ func writeCard(c *cobra.Command, folder, overlay, drive, downgrade string) error
 
 // checkForCard is "check --elsewhere" for a site's folder. It prints the warnings, and returns the results of
 // config.LoadForCard.
-func checkForCard(c *cobra.Command, folder, overlay string) (config.Config, map[string]string, error) {
-	conf, files, err := config.LoadForCard(folder, overlay)
+func checkForCard(c *cobra.Command, dir, overlay string) (config.Config, map[string]string, error) {
+	conf, files, err := config.LoadForCard(dir, overlay)
 	if err != nil {
 		return conf, nil, err
 	}
 	warnings, err := agent.Check(conf)
 	if err != nil {
-		return conf, nil, usageError("", "%s: %w", folder, err)
+		return conf, nil, usageError("", "%s: %w", dir, err)
 	}
 	for _, w := range warnings {
 		writeLine(c.ErrOrStderr(), "Warning: %s", w)
@@ -116,15 +116,15 @@ func checkForCard(c *cobra.Command, folder, overlay string) (config.Config, map[
 	return conf, files, nil
 }
 
-// addFolder adds the files of a site's folder that its configuration does not name. It returns the version of the packages.
-func addFolder(content *card.Content, folder string) (version string, err error) {
-	entries, err := os.ReadDir(folder)
+// addDir adds the files of a site's folder that its configuration does not name. It returns the version of the packages.
+func addDir(content *card.Content, dir string) (version string, err error) {
+	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return "", err
 	}
 	content.Packages = map[string]string{}
 	for _, e := range entries {
-		switch name, path := e.Name(), filepath.Join(folder, e.Name()); {
+		switch name, path := e.Name(), filepath.Join(dir, e.Name()); {
 		case name == card.UserDataFile:
 			content.UserData = path
 		case name == upgrade.PublicFile:
@@ -140,13 +140,13 @@ func addFolder(content *card.Content, folder string) (version string, err error)
 				return "", err
 			}
 			if version != "" && version != p.Version {
-				return "", usageError("keep only one version there", "%s has the packages of versions %s and %s", folder, version, p.Version)
+				return "", usageError("keep only one version there", "%s has the packages of versions %s and %s", dir, version, p.Version)
 			}
 			version, content.Packages[p.Architecture] = p.Version, path
 		}
 	}
 	if version == "" {
-		return "", usageError("copy cistern_VERSION_arm64.deb into it, or the one for armhf if the system has 32 bits", "%s has no package", folder)
+		return "", usageError("copy cistern_VERSION_arm64.deb into it, or the one for armhf if the system has 32 bits", "%s has no package", dir)
 	}
 	return version, nil
 }

@@ -94,7 +94,7 @@ func newCardNew() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if err := makeSiteFolder(args[0], own.Public()); err != nil {
+			if err := makeSiteDir(args[0], own.Public()); err != nil {
 				return err
 			}
 			return printf(c, cardNewNext, args[0], ownPath)
@@ -104,7 +104,7 @@ func newCardNew() *cobra.Command {
 	return c
 }
 
-func makeSiteFolder(dir string, by operator.PublicKey) error {
+func makeSiteDir(dir string, by operator.PublicKey) error {
 	if err := atomicfile.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
@@ -134,11 +134,11 @@ var siteNameWord = regexp.MustCompile(`[a-z0-9_]+`)
 
 // siteName makes the name of a site from the path of its folder.
 func siteName(dir string) string {
-	const bytesMax = 40        // within the limit of the configuration
+	const maxBytes = 40        // within the limit of the configuration
 	dir, _ = filepath.Abs(dir) // "" without a working directory
 	name := strings.Join(siteNameWord.FindAllString(strings.ToLower(filepath.Base(dir)), -1), "-")
 	if name == "" {
 		return "default"
 	}
-	return name[:min(len(name), bytesMax)]
+	return name[:min(len(name), maxBytes)]
 }

@@ -11,14 +11,14 @@ import (
 	"cistern/bridge/kafka"
 )
 
-// centreFlags holds the flags that name the centre of a command.
-type centreFlags struct {
+// upstreamFlags holds the flags that name the centre of a command.
+type upstreamFlags struct {
 	config, user, passwordFile, caFile, proxy string
 	brokers                                   []string
 	tls                                       bool
 }
 
-func (f *centreFlags) add(c *cobra.Command) {
+func (f *upstreamFlags) add(c *cobra.Command) {
 	flags := c.Flags()
 	flags.StringSliceVar(&f.brokers, "brokers", nil, "the `ADDRESSES` of the cluster: HOST:PORT,...")
 	flags.BoolVar(&f.tls, "tls", false, "connect with TLS")
@@ -30,14 +30,14 @@ func (f *centreFlags) add(c *cobra.Command) {
 }
 
 // load returns the configuration for package desk. site overrides that of the file, unless it is "".
-func (f *centreFlags) load(site string) (config.Config, error) {
-	c, err := f.find(config.LoadCentre)
+func (f *upstreamFlags) load(site string) (config.Config, error) {
+	c, err := f.find(config.LoadUpstream)
 	c.Gateway.Site = cmp.Or(site, c.Gateway.Site)
 	return c, err
 }
 
 // find returns a configuration with the centre: from the flags, or from a file that read reads.
-func (f *centreFlags) find(read func(file, site string) (config.Config, error)) (c config.Config, err error) {
+func (f *upstreamFlags) find(read func(file, site string) (config.Config, error)) (c config.Config, err error) {
 	switch {
 	case len(f.brokers) > 0:
 		c = config.Default()
@@ -54,7 +54,7 @@ func (f *centreFlags) find(read func(file, site string) (config.Config, error)) 
 }
 
 // uplink returns the uplink to --brokers.
-func (f *centreFlags) uplink() (config.Uplink, error) {
+func (f *upstreamFlags) uplink() (config.Uplink, error) {
 	if f.config != "" {
 		return config.Uplink{}, usageError("write brokers into [uplink.kafka] of the file, or use only flags", "--brokers and --config exclude each other")
 	}
@@ -76,11 +76,11 @@ func (f *centreFlags) uplink() (config.Uplink, error) {
 	return u, nil
 }
 
-// errNoCentre means that neither a flag nor a file names the centre.
-var errNoCentre = errors.New("the address of the centre is missing")
+// errNoUpstream means that neither a flag nor a file names the centre.
+var errNoUpstream = errors.New("the address of the centre is missing")
 
 // fromFile reads the file in --config, or else the configuration of this machine's gateway.
-func (f *centreFlags) fromFile(read func(file, site string) (config.Config, error)) (config.Config, error) {
+func (f *upstreamFlags) fromFile(read func(file, site string) (config.Config, error)) (config.Config, error) {
 	files := []string{f.config}
 	if f.config == "" {
 		files = []string{config.MainFile, packagedConfig}
@@ -95,7 +95,7 @@ func (f *centreFlags) fromFile(read func(file, site string) (config.Config, erro
 			return c, err
 		}
 	}
-	return config.Config{}, usageError("name it with --brokers HOST:PORT, or with --config FILE", "%w", errNoCentre)
+	return config.Config{}, usageError("name it with --brokers HOST:PORT, or with --config FILE", "%w", errNoUpstream)
 }
 
 // storedSiteConfig returns the site config of the gateway whose local config is file, or "" if this machine has none that it can

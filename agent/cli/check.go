@@ -172,8 +172,8 @@ func showCheck(b *strings.Builder, p colors, r *segstore.VerifyReport) {
 	if len(r.Repaired) > 0 {
 		b.WriteString("mended:\n")
 	}
-	for _, mended := range r.Repaired {
-		writeLine(b, "%s", mended)
+	for _, repaired := range r.Repaired {
+		writeLine(b, "%s", repaired)
 	}
 	if len(r.Lost) > 0 {
 		b.WriteString("lost earlier, and reported by the gateway:\n")

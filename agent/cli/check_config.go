@@ -87,7 +87,7 @@ func printNotes(out io.Writer, c *config.Config, warnings []string, running, els
 		writeLine(&b, "The gateway is running. Most changes need a restart, some only a reload: see `cistern run --help`.")
 	}
 	var unchecked []string
-	if elsewhere && c.Uplink.Centre() != config.CentreNone {
+	if elsewhere && c.Uplink.Upstream() != config.UpstreamNone {
 		unchecked = append(unchecked, "the centre ("+strings.Join(c.Uplink.Addresses(), ", ")+") accepts records")
 	}
 	for _, s := range c.MQTT.Sources {

@@ -30,11 +30,11 @@ func commitRecord(t *testing.T, store *segstore.Store, log *segstore.Log, value 
 }
 
 // A lost record that was fetched from another replica is listed as mended, not as damage.
-func TestCheckListsMendedRecords(t *testing.T) {
+func TestCheckListsRepairedRecords(t *testing.T) {
 	s := newScript(t)
 	dir := filepath.Join(s.dir, "cistern-data")
 	open := func() (*segstore.Store, *segstore.Log) {
-		store, err := segstore.Open(segstore.Config{Dir: dir, MaxBytes: 32 << 20, SegmentBytes: segstore.SegmentBytesMin})
+		store, err := segstore.Open(segstore.Config{Dir: dir, MaxBytes: 32 << 20, SegmentBytes: segstore.MinSegmentBytes})
 		if err == nil {
 			err = store.PutStream(metadata.DefaultStreamConfig("mqtt"))
 		}
@@ -43,7 +43,7 @@ func TestCheckListsMendedRecords(t *testing.T) {
 	}
 	store, log := open()
 	for i := range 40 {
-		commitRecord(t, store, log, fmt.Sprintf("number %d. %0*d", i, segstore.SegmentBytesMin/30, 0))
+		commitRecord(t, store, log, fmt.Sprintf("number %d. %0*d", i, segstore.MinSegmentBytes/30, 0))
 	}
 	replica, err := log.Read(5, nil, 1) // the batch as another gateway has it
 	if err = errors.Join(err, store.Close()); err != nil {
@@ -123,7 +123,7 @@ func TestCheckTriesUpstream(t *testing.T) {
 	configure := func(more string) {
 		await.NoError(t, os.WriteFile(file, []byte("[gateway]\nsite = 'plant'\ndata = 'data'\n[[mqtt.listener]]\naddress = '127.0.0.1:0'\n[status]\nhttp = ''\n"+more), 0o644))
 	}
-	upstream := kafkaCentre(t)
+	upstream := kafkaUpstream(t)
 	configure(upstream + "[downlink]\ntopic = 'commands'\n")
 	expectRun(t, "", exitOK, `(?s)topic mqtt .*topic cistern-receipts.plant\n.*topic cistern.status .*topic commands .*\n\nGuarantee: exactly-once`, "check", "--config", file)
 

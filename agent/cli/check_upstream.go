@@ -22,7 +22,7 @@ const upstreamTimeout = time.Minute
 // checkUpstream tries the upstream of a configuration, if it has one, and prints the result. conf must come from gatewayFlags.load:
 // with root's permissions, the site config could have any file sent to a server as a password.
 func checkUpstream(c *cobra.Command, conf config.Config) error {
-	if conf.Uplink.Centre() == config.CentreNone {
+	if conf.Uplink.Upstream() == config.UpstreamNone {
 		return nil
 	}
 	out := c.OutOrStdout()

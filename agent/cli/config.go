@@ -62,7 +62,7 @@ func newConfigCancel() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		if site.Proposed == nil || site.Cancelled.Revision == site.Proposed.Revision {
+		if site.Proposed == nil || site.Canceled.Revision == site.Proposed.Revision {
 			return errors.New("no change is on trial")
 		}
 		if err := api.CancelSettings.Send(c.Context(), client, configdata.Cancellation{Revision: site.Proposed.Revision}); err != nil {

@@ -17,12 +17,12 @@ well.
     $ cistern config apply plant-7.toml
 `
 
-// settingsBytesMax is the largest size of a file with the site's settings.
-const settingsBytesMax = 1 << 20
+// maxSettingsBytes is the largest size of a file with the site's settings.
+const maxSettingsBytes = 1 << 20
 
 func newConfigApply() *cobra.Command {
 	read := func(file string) (string, error) {
-		text, err := textfile.Read(file, settingsBytesMax)
+		text, err := textfile.Read(file, maxSettingsBytes)
 		return string(text), err
 	}
 	return configCommand{

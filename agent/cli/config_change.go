@@ -29,19 +29,19 @@ type configCommand struct {
 // build adds the flags to c, and lets it run the command.
 func (cmd configCommand) build(c *cobra.Command) *cobra.Command {
 	var flags rolloutFlags
-	var centre throughCentre
+	var upstream throughUpstream
 	flags.add(c)
 	if cmd.changeBlind != nil {
-		centre.add(c)
-		c.PreRunE = func(c *cobra.Command, _ []string) error { return centre.checkFlags(c) }
+		upstream.add(c)
+		c.PreRunE = func(c *cobra.Command, _ []string) error { return upstream.checkFlags(c) }
 	}
 	c.RunE = func(c *cobra.Command, args []string) error {
-		if centre.isSet {
+		if upstream.set {
 			o := &siteconfig.Order{Change: configdata.Change{Trial: flags.within, Force: flags.force}}
 			if err := cmd.changeBlind(o, args); err != nil {
 				return err
 			}
-			return centre.send(c, &flags.gatewayFlags, o)
+			return upstream.send(c, &flags.gatewayFlags, o)
 		}
 		change, err := flags.begin(c)
 		if err != nil {

@@ -24,7 +24,7 @@ func TestConfirmForeign(t *testing.T) {
 	for name, test := range map[string]struct {
 		signer, key *operator.Key
 		revision    int64
-		answer      string
+		response    string
 		wantAsk     bool
 		wantErr     bool
 	}{
@@ -43,7 +43,7 @@ func TestConfirmForeign(t *testing.T) {
 		var out bytes.Buffer
 		c := &cobra.Command{}
 		c.SetContext(t.Context())
-		c.SetIn(strings.NewReader(test.answer))
+		c.SetIn(strings.NewReader(test.response))
 		c.SetErr(&out)
 		if err := confirmForeign(c, d, test.key); (err != nil) != test.wantErr {
 			t.Errorf("%s: got error %v, want one: %t", name, err, test.wantErr)

@@ -38,7 +38,7 @@ create_topics = false
 -- deny --
 topic write other/#`, address, broker))
 	device := mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + address).SetClientID("press").SetMaxReconnectInterval(time.Second))
-	await.NoError(t, awaitAnswer(device.Connect()))
+	await.NoError(t, awaitResponse(device.Connect()))
 	background(t, func(ctx context.Context) error {
 		defer device.Disconnect(0)
 		for retry.Sleep(ctx, 100*time.Millisecond) == nil {

@@ -15,8 +15,8 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// answerMax is the largest answer that is read, in bytes.
-const answerMax = 1024
+// maxResponse is the largest answer that is read, in bytes.
+const maxResponse = 1024
 
 // confirm asks the operator to type a word before a change that can't be undone. A y would be
 // typed without thinking.
@@ -27,7 +27,7 @@ func confirm(c *cobra.Command, word string) error {
 	fmt.Fprintf(c.ErrOrStderr(), "Type %s to confirm: ", word)
 	// A read from a terminal can't be cancelled, so Ctrl-C ends the program here.
 	defer context.AfterFunc(c.Context(), func() { os.Exit(exitFailed) })()
-	line, err := bufio.NewReader(io.LimitReader(c.InOrStdin(), answerMax)).ReadString('\n')
+	line, err := bufio.NewReader(io.LimitReader(c.InOrStdin(), maxResponse)).ReadString('\n')
 	if err != nil {
 		fmt.Fprintln(c.ErrOrStderr()) // the answer has no newline
 	}
@@ -51,8 +51,8 @@ func confirmOnTerminal(c *cobra.Command, question string) error {
 	}
 	fmt.Fprintf(c.ErrOrStderr(), "%s [y/N] ", question)
 	defer context.AfterFunc(c.Context(), func() { os.Exit(exitFailed) })() // see confirm
-	line, _ := bufio.NewReader(io.LimitReader(in, answerMax)).ReadString('\n')
-	if answer := strings.ToLower(strings.TrimSpace(line)); answer != "y" && answer != "yes" {
+	line, _ := bufio.NewReader(io.LimitReader(in, maxResponse)).ReadString('\n')
+	if response := strings.ToLower(strings.TrimSpace(line)); response != "y" && response != "yes" {
 		return errors.New("nothing was changed")
 	}
 	return nil

@@ -48,7 +48,7 @@ func newDevices() *cobra.Command {
 }
 
 // Characters of a client id, and of a gateway's name, in a table of 80 columns.
-const clientMax, gatewayMax = 15, 11
+const maxClient, maxGateway = 15, 11
 
 func showDevices(b *strings.Builder, list *api.DeviceList, wide bool) {
 	t := table{left: []int{1, 2, 3, 7}, wide: wide}
@@ -63,7 +63,7 @@ func showDevices(b *strings.Builder, list *api.DeviceList, wide bool) {
 		switch {
 		case d.Connected:
 			state, messages, rate = "connected", human.Count(d.Messages), human.Count(int64(math.Round(d.Rate*60)))
-		case d.Refused != "":
+		case d.Rejected != "":
 			state = "refused"
 		}
 		seen := "-"
@@ -75,10 +75,10 @@ func showDevices(b *strings.Builder, list *api.DeviceList, wide bool) {
 		if wide {
 			cells = append(cells, orDash(human.Printable(d.User)), messages)
 		} else {
-			cells[0], cells[2] = clip(cells[0], clientMax), clip(cells[2], gatewayMax)
+			cells[0], cells[2] = clip(cells[0], maxClient), clip(cells[2], maxGateway)
 		}
 		t.row(cells...)
-		notes.Add(name, refusal(&d))
+		notes.Add(name, rejection(&d))
 	}
 	if len(list.Devices) == 0 {
 		writeLine(b, "no such device is connected, is refused, or has a session")
@@ -107,12 +107,12 @@ func qosText(levels []int) string {
 	return orDash(strings.ReplaceAll(strings.Trim(fmt.Sprint(levels), "[]"), " ", ","))
 }
 
-// refusal describes why a device or its messages are refused, or returns "".
-func refusal(d *api.Device) string {
-	if d.Refused == "" {
+// rejection describes why a device or its messages are refused, or returns "".
+func rejection(d *api.Device) string {
+	if d.Rejected == "" {
 		return ""
 	}
-	return "refused " + human.Plural(d.RefusedCount, "time") + ": " + human.Printable(d.Refused)
+	return "refused " + human.Plural(d.RejectedCount, "time") + ": " + human.Printable(d.Rejected)
 }
 
 const devicesForgetHelp = `Forget ends the sessions of all users with a client id, at all gateways of the

@@ -154,7 +154,7 @@ func newDrainJSON(d *api.Document) *drainJSON {
 	out := &drainJSON{Time: time.Now().UTC().Truncate(time.Millisecond), Gateway: d.Gateway.Name, Uplink: d.Uplink, Left: left.Records, LeftBytes: left.Bytes,
 		Rate: d.Uplink.RecordsPerSecond, ByteRate: d.Uplink.BytesPerSecond, SecondsLeft: localSecondsLeft(d)}
 	for _, p := range drainedPartitions(d) {
-		out.Partitions = append(out.Partitions, drainPartition{partitionJSON: p, Here: p.isDrainedHere, State: p.State, Reason: p.Reason,
+		out.Partitions = append(out.Partitions, drainPartition{partitionJSON: p, Here: p.drainedHere, State: p.State, Reason: p.Reason,
 			Left: p.Backlog.Records, LeftBytes: p.Backlog.Bytes, OldestSeconds: p.Backlog.OldestSeconds,
 			SecondsLeft: p.SecondsLeft, Paused: p.Paused, Flows: p.Flows})
 	}
@@ -164,7 +164,7 @@ func newDrainJSON(d *api.Document) *drainJSON {
 // localBacklog returns the backlog of the partitions that this gateway drains.
 func localBacklog(d *api.Document) (sum api.Backlog) {
 	for _, p := range drainedPartitions(d) {
-		if p.isDrainedHere {
+		if p.drainedHere {
 			sum.Add(p.Backlog)
 		}
 	}
@@ -176,7 +176,7 @@ func localBacklog(d *api.Document) (sum api.Backlog) {
 func localSecondsLeft(d *api.Document) *float64 {
 	for _, p := range drainedPartitions(d) {
 		wontFinish := d.IsHalted(&p.Partition) || p.Behind != nil
-		if p.isDrainedHere && p.Backlog.Records > 0 && wontFinish {
+		if p.drainedHere && p.Backlog.Records > 0 && wontFinish {
 			return nil
 		}
 	}
@@ -188,7 +188,7 @@ func localSecondsLeft(d *api.Document) *float64 {
 func checkOtherDrainers(d *api.Document) error {
 	var others []string
 	for _, p := range drainedPartitions(d) {
-		if !p.isDrainedHere {
+		if !p.drainedHere {
 			others = append(others, api.DrainedAt{Partition: p.name(), Gateway: p.Drainer}.String())
 		}
 	}
@@ -215,8 +215,8 @@ func showDrain(b *strings.Builder, p colors, d *api.Document, wide bool) {
 	if others := d.BacklogTotal().Records - localBacklog(d).Records; others > 0 {
 		t.add("others", human.Plural(others, "record")+" in partitions that this gateway does not drain")
 	}
-	if d.Quarantine != nil && d.Quarantine.Records > 0 {
-		t.add("refused", quarantineLine(d.Quarantine))
+	if d.DLQ != nil && d.DLQ.Records > 0 {
+		t.add("refused", dlqLine(d.DLQ))
 	}
 	t.write(b, p)
 	b.WriteByte('\n')
@@ -231,8 +231,8 @@ func showDrain(b *strings.Builder, p colors, d *api.Document, wide bool) {
 	showPartitions(b, d, all, wide, drainNote, columns...)
 }
 
-// quarantineLine returns the number of quarantined records, and the progress of their retries.
-func quarantineLine(a *api.Quarantine) string {
+// dlqLine returns the number of quarantined records, and the progress of their retries.
+func dlqLine(a *api.DLQ) string {
 	line := human.Plural(a.Records, "record") + " quarantined"
 	if len(a.Retries) == 0 {
 		return line + "; `cistern status` shows the reason, `cistern drain retry` sends them again"
@@ -252,7 +252,7 @@ func quarantineLine(a *api.Quarantine) string {
 // gateway's name, unless the drain is paused.
 func drainState(d *api.Document, p *partitionJSON) string {
 	switch {
-	case d.Site == nil || p.isDrainedHere || p.Paused:
+	case d.Site == nil || p.drainedHere || p.Paused:
 		return p.state
 	case p.Drainer != "":
 		return "at " + p.Drainer
@@ -279,7 +279,7 @@ func drainBacklogLine(d *api.Document) string {
 // drainNote returns the note below the table about a partition: its flows, the numbers of records
 // that did not go the usual way, and the reason of its state.
 func drainNote(_ *api.Document, r *partitionJSON) string {
-	if !r.isDrainedHere {
+	if !r.drainedHere {
 		return ""
 	}
 	var notes []string
@@ -299,7 +299,7 @@ func drainNote(_ *api.Document, r *partitionJSON) string {
 		count int64
 		text  string
 	}{
-		{r.InQuarantine, "quarantined"}, {r.Skipped, "skipped"}, {r.Missed, "dropped or lost"}, {r.Retimed, "sent with new timestamps"}, {r.Abandoned, "at the centre, but lost here"},
+		{r.InDLQ, "quarantined"}, {r.Skipped, "skipped"}, {r.Missed, "dropped or lost"}, {r.Restamped, "sent with new timestamps"}, {r.Abandoned, "at the centre, but lost here"},
 	} {
 		if n.count > 0 {
 			notes = append(notes, human.Count(n.count)+" "+n.text)
@@ -316,8 +316,8 @@ func modeLine(u *status.Uplink) string {
 	if u.Mode != "" {
 		line += ", " + u.Mode
 	}
-	if u.ModeWhy != "" {
-		line += ": " + human.Printable(u.ModeWhy)
+	if u.ModeReason != "" {
+		line += ": " + human.Printable(u.ModeReason)
 	}
 	return line
 }
@@ -327,8 +327,8 @@ func pacingLine(p *status.Pacing, now time.Time) string {
 	var parts []string
 	if !p.Open {
 		closed := "closed"
-		if p.Why != "" {
-			closed += ": " + p.Why
+		if p.Reason != "" {
+			closed += ": " + p.Reason
 		}
 		if !p.Until.IsZero() {
 			closed += fmt.Sprintf(", opens in %s (%s)", human.Age(max(0, p.Until.Sub(now))), p.Until.Local().Format("Mon 15:04"))

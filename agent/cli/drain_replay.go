@@ -172,7 +172,7 @@ func showReplay(b *strings.Builder, _ colors, r *replayResult) {
 	}{
 		{r.Backlog, "left to the drain: %s of the range, still in the backlog"},
 		{r.Undated, "not replayed: %s from before the clock was set; --since beginning includes these"},
-		{r.Retimed, "new timestamps: %s, since the topic would not keep their own; the header cistern.time has the original"},
+		{r.Restamped, "new timestamps: %s, since the topic would not keep their own; the header cistern.time has the original"},
 		{r.Orphaned, "from orphaned logs: %s; if several gateways kept a copy, each one is sent"},
 	} {
 		if note.count > 0 {

@@ -36,11 +36,11 @@ func newDrainSkip() *cobra.Command {
 		Long:  drainSkipHelp,
 		Args:  arguments(1, 1, "one STREAM/PARTITION"),
 	}, func(c *cobra.Command, client *api.Client, args []string) error {
-		if strings.TrimSuffix(args[0], "/0") == metadata.QuarantineStream {
+		if strings.TrimSuffix(args[0], "/0") == metadata.DLQStream {
 			if to != "end" {
 				return usageError("add --to end", "quarantined records can only be deleted all at once")
 			}
-			return skipQuarantined(c, client, o)
+			return skipDeadLettered(c, client, o)
 		}
 		id, err := parsePartition(args[0])
 		if err != nil {
@@ -53,7 +53,7 @@ func newDrainSkip() *cobra.Command {
 		return skip(c, client, id, o)
 	})
 	c.Flags().StringVar(&to, "to", "", "skip the records below this `OFFSET`, or end")
-	c.Flags().StringVar(&o.Why, "why", "by the operator", "a `TEXT` for the log")
+	c.Flags().StringVar(&o.Reason, "why", "by the operator", "a `TEXT` for the log")
 	return withYes(c)
 }
 
@@ -91,9 +91,9 @@ func skip(c *cobra.Command, client *api.Client, id metadata.PartitionID, o api.S
 	return printf(c, "skipped %s of %s; the drain continues at offset %d\n", human.Plural(done.Records, "record"), id, done.Next)
 }
 
-// skipQuarantined is skip for the quarantine.
-func skipQuarantined(c *cobra.Command, client *api.Client, o api.SkipOrder) error {
-	o.Stream, o.Try = metadata.QuarantineStream, true
+// skipDeadLettered is skip for the quarantine.
+func skipDeadLettered(c *cobra.Command, client *api.Client, o api.SkipOrder) error {
+	o.Stream, o.Try = metadata.DLQStream, true
 	a, err := api.SkipDrain.Send(c.Context(), client, o)
 	if err != nil {
 		return err
@@ -112,7 +112,7 @@ func skipQuarantined(c *cobra.Command, client *api.Client, o api.SkipOrder) erro
 }
 
 // describeRange describes a range of records: their number, offsets and times.
-func describeRange(a *api.SkipAnswer) string {
+func describeRange(a *api.SkipResponse) string {
 	s := fmt.Sprintf("%s, offsets %d to %d", human.Plural(a.Records, "record"), a.First, a.Next-1)
 	if !a.FirstTime.IsZero() {
 		s += ", from " + formatTime(a.FirstTime)

@@ -91,7 +91,7 @@ func TestPacingLine(t *testing.T) {
 		"none":                                 {Open: true},
 		"at most 1.0K/s":                       {Open: true, BytesPerSecond: 1024},
 		"1.0K of 2.0K today":                   {Open: true, DailyBytes: 2048, BytesToday: 1024},
-		"closed: x, opens in 2h0m (Mon 14:00)": {Why: "x", Until: now.Add(2 * time.Hour)},
+		"closed: x, opens in 2h0m (Mon 14:00)": {Reason: "x", Until: now.Add(2 * time.Hour)},
 		"the clock was never set: the schedule is off, and a day is any 24 hours": {Open: true, ClockUnset: true},
 	} {
 		if got := pacingLine(&p, now); got != want {
@@ -101,8 +101,8 @@ func TestPacingLine(t *testing.T) {
 }
 
 // An operator sees the records that the centre refuses, also after a kill, and deletes them.
-func TestQuarantineCommands(t *testing.T) {
-	address := startCentre(t)
+func TestDLQCommands(t *testing.T) {
+	address := startUpstream(t)
 	client, err := kgo.NewClient(kgo.SeedBrokers(address))
 	await.NoError(t, err)
 	defer client.Close()

@@ -312,9 +312,9 @@ func (d *dumper) printPack(file string) error {
 // printBatchFile prints a file of exported batches.
 func (d *dumper) printBatchFile(file string) error {
 	// The folder of an exported file names the partition.
-	folder := filepath.Base(filepath.Dir(file))
-	number := strings.LastIndex(folder, "-") + 1
-	p, _ := parsePartition(folder[:max(0, number-1)] + "/" + folder[number:])
+	dir := filepath.Base(filepath.Dir(file))
+	number := strings.LastIndex(dir, "-") + 1
+	p, _ := parsePartition(dir[:max(0, number-1)] + "/" + dir[number:])
 	return dump.Decoder{Records: true}.ExportedFile(file, p, d.printBatch)
 }
 

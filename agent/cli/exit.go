@@ -23,7 +23,7 @@ const (
 	exitUsage      = 2 // wrong flags, arguments or configuration
 	exitNotRunning = 3
 	exitDamaged    = 4 // check found damage
-	exitRefused    = 5 // a command has expired, or was rejected
+	exitRejected   = 5 // a command has expired, or was rejected
 	exitWaiting    = 6 // a command has no result yet
 	exitUpstream   = 7 // check found that the upstream does not work
 	exitUnknown    = 8 // a command may have reached its device, or not
@@ -32,7 +32,7 @@ const (
 )
 
 // remoteHint names at once everything that a command needs on another machine than the gateway.
-const remoteHint = "for a gateway on another machine add --gateway HOST --key-file site.key, with a copy of its " + config.PackageFolder + "/site.key. " +
+const remoteHint = "for a gateway on another machine add --gateway HOST --key-file site.key, with a copy of its " + config.PackageDir + "/site.key. " +
 	"Changes also need the operator's key from `cistern site init`: --operator-key FILE"
 
 // exitError is an error with an exit code, and a hint for the operator.
@@ -84,7 +84,7 @@ func classify(err error) *exitError {
 	case errors.As(err, &wrong):
 		return &exitError{err, "`cistern config --all` prints every key with its meaning, its default and the allowed values", exitUsage}
 	case errors.As(err, &obstacle):
-		return &exitError{err, obstacle.Cure, exitFailed}
+		return &exitError{err, obstacle.Hint, exitFailed}
 	case errors.Is(err, api.ErrNotRunning):
 		hint := "start one with `cistern run`, or name a running one with --data or --config"
 		if _, err := os.Stat(packagedConfig); err == nil {

@@ -167,7 +167,7 @@ func (f *exportFlags) run(c *cobra.Command, from export.Source, disk vfs.FS) err
 			writeLine(out, "lost: %s offsets %d to %d: %s", p.ID(), l.FirstOffset, l.LastOffset, human.Printable(l.Cause))
 		}
 	}
-	if first := m.Partitions[0]; first.SiteOnly || first.Stream == metadata.RefusedStream {
+	if first := m.Partitions[0]; first.SiteOnly || first.Stream == metadata.RejectedStream {
 		return nil // they are never drained, and never exported together with other streams
 	}
 	if m.Move == export.Done {
@@ -195,10 +195,10 @@ func (f *exportFlags) listOtherDrainers(c *cobra.Command, from export.Source) er
 // otherDrainers describes the partitions that other gateways drain, and that may have a backlog. stream is "" for all streams.
 func otherDrainers(d *api.Document, stream string) (lines []string) {
 	for s, p := range d.Partitions() {
-		isSelected := slices.Contains([]string{"", s.Name, s.Origin}, stream)
+		selected := slices.Contains([]string{"", s.Name, s.Origin}, stream)
 		isElsewhere := p.Drainer != "" && p.Drainer != d.Gateway.Name
 		mayHaveBacklog := p.Backlog.Records > 0 || !slices.Contains(p.ISR, d.Gateway.Name)
-		if isSelected && isElsewhere && mayHaveBacklog {
+		if selected && isElsewhere && mayHaveBacklog {
 			lines = append(lines, partitionTitle(s.ID(p).String())+" is drained by "+p.Drainer)
 		}
 	}

@@ -20,8 +20,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// startCentre starts a Kafka cluster in this process. It has the Kafka topic mqtt.
-func startCentre(t *testing.T) (address string) {
+// startUpstream starts a Kafka cluster in this process. It has the Kafka topic mqtt.
+func startUpstream(t *testing.T) (address string) {
 	t.Helper()
 	c, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(3, "mqtt"))
 	await.NoError(t, err)
@@ -29,9 +29,9 @@ func startCentre(t *testing.T) (address string) {
 	return c.ListenAddrs()[0]
 }
 
-// readCentre reads all records of the Kafka topic mqtt, uncommitted ones too, and returns the
+// readUpstream reads all records of the Kafka topic mqtt, uncommitted ones too, and returns the
 // values of each key in order.
-func readCentre(t *testing.T, address string) (byKey map[string][]string, records int) {
+func readUpstream(t *testing.T, address string) (byKey map[string][]string, records int) {
 	t.Helper()
 	ctx := await.Context(t)
 	client, err := kgo.NewClient(kgo.SeedBrokers(address), kgo.ConsumeTopics("mqtt"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
@@ -68,7 +68,7 @@ func (s *script) publishMany(first, n, topics int) {
 		tokens = append(tokens, client.Publish(fmt.Sprintf("plant/%d", i%topics), 1, false, fmt.Sprint(i)))
 	}
 	for _, token := range tokens {
-		if err := awaitAnswer(token); err != nil {
+		if err := awaitResponse(token); err != nil {
 			s.Fatal("publish: ", err)
 		}
 	}
@@ -92,7 +92,7 @@ func TestExportedRecordsArriveOnce(t *testing.T) {
 		t.Run(how, func(t *testing.T) {
 			t.Parallel()
 			const n, topics = 600, 11
-			address := startCentre(t)
+			address := startUpstream(t)
 			a, b := newScript(t), newScript(t)
 			a.write("alone.toml", listener+"[[stream]]\nname = 'mqtt'\npartitions = 4\n")
 			a.write("linked.toml", listener+uplinkTo(address)+"[[stream]]\nname = 'mqtt'\npartitions = 4\n")
@@ -102,23 +102,23 @@ func TestExportedRecordsArriveOnce(t *testing.T) {
 			a.run("a", how+"\ncistern export --out carried --move\nstdout '^exported "+fmt.Sprint(n)+" records of 4 partitions'\nstdout 'will not drain them'\n")
 			b.run("b", fmt.Sprintf("start --config linked.toml\ncistern import %s/carried\nstdout '^imported %d records$'\n"+
 				"cistern drain --until-empty\nstdout '  waiting none$'\n", a.dir, n))
-			checkCentre(t, address, n, n, topics)
+			checkDrained(t, address, n, n, topics)
 
 			a.run("a again", "start --config linked.toml\n")
 			a.publishMany(n, topics, topics) // these are drained by the gateway itself
 			a.run("a again", "cistern drain --until-empty\ncistern drain\nstdout ' skipped'\n")
 			b.run("b again", fmt.Sprintf("kill\nstart --config linked.toml\ncistern import %s/carried\nstdout '^imported 0 records; %d were imported before$'\ncistern drain --until-empty\n", a.dir, n))
-			checkCentre(t, address, n, n+topics, topics)
+			checkDrained(t, address, n, n+topics, topics)
 		})
 	}
 }
 
-// checkCentre checks that the centre has each value from 0 to n-1 once. The values below carried
+// checkDrained checks that the centre has each value from 0 to n-1 once. The values below carried
 // were exported, the others drained. Within a topic each of the two groups has to be in order, but
 // not one group after the other.
-func checkCentre(t *testing.T, address string, carried, n, topics int) {
+func checkDrained(t *testing.T, address string, carried, n, topics int) {
 	t.Helper()
-	byKey, records := readCentre(t, address)
+	byKey, records := readUpstream(t, address)
 	if records != n {
 		t.Errorf("%d records at the centre, want %d", records, n)
 	}
@@ -128,9 +128,9 @@ func checkCentre(t *testing.T, address string, carried, n, topics int) {
 			want = append(want, fmt.Sprint(v))
 		}
 		key := fmt.Sprintf("plant/%d", i)
-		for _, isDrained := range []bool{false, true} { // first the exported values, then the drained ones
+		for _, drained := range []bool{false, true} { // first the exported values, then the drained ones
 			for _, value := range byKey[key] {
-				if v, err := strconv.Atoi(value); err != nil || isDrained == (v >= carried) {
+				if v, err := strconv.Atoi(value); err != nil || drained == (v >= carried) {
 					got = append(got, value)
 				}
 			}
@@ -145,7 +145,7 @@ func checkCentre(t *testing.T, address string, carried, n, topics int) {
 // gateway drains only the records that it did not export.
 func TestMoveFromRunningGateway(t *testing.T) {
 	const n, topics = 300, 7
-	address := startCentre(t)
+	address := startUpstream(t)
 	a, b := newScript(t), newScript(t)
 	a.write("down.toml", listener+uplinkTo("127.0.0.1:1"))
 	a.write("up.toml", listener+uplinkTo(address))
@@ -156,7 +156,7 @@ func TestMoveFromRunningGateway(t *testing.T) {
 	a.publishMany(n, topics, topics)
 	b.run("b", fmt.Sprintf("start --config up.toml\ncistern import %s/carried\ncistern drain --until-empty\n", a.dir))
 	a.run("a", "stop\nstart --config up.toml\ncistern drain --until-empty\n")
-	checkCentre(t, address, n, n+topics, topics)
+	checkDrained(t, address, n, n+topics, topics)
 }
 
 // A move was interrupted after the export, and the gateway drained the exported records. The
@@ -166,7 +166,7 @@ func TestImportSkipsRecordsDrainedDuringMove(t *testing.T) {
 		t.Run(how, func(t *testing.T) {
 			t.Parallel()
 			const n, topics = 300, 7
-			address := startCentre(t)
+			address := startUpstream(t)
 			a, b := newScript(t), newScript(t)
 			a.write("alone.toml", listener+"[[stream]]\nname = 'mqtt'\npartitions = 2\n")
 			a.write("up.toml", listener+uplinkTo(address)+"[[stream]]\nname = 'mqtt'\npartitions = 2\n")
@@ -186,7 +186,7 @@ func TestImportSkipsRecordsDrainedDuringMove(t *testing.T) {
 				a.run("a", "stop\ncistern export --move --out carried\nstdout '^note: .* sent .* meanwhile'\n! stdout 'was not answered'\n")
 			}
 			b.run("b", fmt.Sprintf("start --config up.toml\ncistern import %s/carried\nstdout '^imported 0 records'\ncistern drain --until-empty\n", a.dir))
-			checkCentre(t, address, n, n, topics)
+			checkDrained(t, address, n, n, topics)
 		})
 	}
 }

@@ -65,7 +65,7 @@ and a file with users:
 
 // fleetCommand holds the flags of `cistern fleet`.
 type fleetCommand struct {
-	centre centreFlags
+	upstream upstreamFlags
 
 	topic, site       string
 	json, wide, watch bool
@@ -84,7 +84,7 @@ func newFleet() *cobra.Command {
 		Args:  arguments(0, 0, "no arguments"),
 		RunE:  func(c *cobra.Command, _ []string) error { return f.run(c) },
 	}
-	f.centre.add(c)
+	f.upstream.add(c)
 	flags := c.Flags()
 	flags.StringVar(&f.topic, "topic", metadata.StatusStream, "the `NAME` of the topic")
 	flags.StringVar(&f.site, "site", "", "show only the site with this `NAME`")
@@ -133,14 +133,14 @@ func (f *fleetCommand) waits(err error) bool {
 // fleetError adds the cure to an error of a Reader.
 func fleetError(err error) error {
 	if e, ok := errors.AsType[*fleet.Error](err); ok {
-		return withHint(err, e.Cure)
+		return withHint(err, e.Hint)
 	}
 	return err
 }
 
 // client returns the settings of the connections to the centre.
 func (f *fleetCommand) client() (kafka.Config, error) {
-	c, err := f.centre.find(func(file, site string) (c config.Config, err error) {
+	c, err := f.upstream.find(func(file, site string) (c config.Config, err error) {
 		c.Uplink, err = config.LoadKafka(file, site)
 		return c, err
 	})
@@ -259,14 +259,14 @@ func (f *fleetCommand) servePage(c *cobra.Command, r *fleet.Reader) error {
 	defer l.Close()
 	server := http.Server{Handler: withMetrics(r, webui.Handler(r)), ReadHeaderTimeout: headerTimeout}
 	url := "http://" + l.Addr().String()
-	switch isLocal := l.Addr().(*net.TCPAddr).IP.IsLoopback(); {
+	switch local := l.Addr().(*net.TCPAddr).IP.IsLoopback(); {
 	case f.login != basicauth.Files{}:
 		guard, err := basicauth.Open(f.login)
 		if err != nil {
 			return usageError("the page needs --cert-file, --cert-key and --users-file", "%w", err)
 		}
 		l, url = guard.Protect(&server, l), "https://"+l.Addr().String()
-	case !isLocal:
+	case !local:
 		return usageError("name --cert-file, --cert-key and --users-file, or serve the page at localhost:8080", "other machines can reach %s, so the page needs a login there", f.serve)
 	default:
 		log := slog.New(slog.NewTextHandler(c.ErrOrStderr(), nil))

@@ -28,7 +28,7 @@ import (
 // startFleet starts a Kafka cluster with the reports of three gateways.
 func startFleet(t *testing.T) (address string) {
 	t.Helper()
-	address = startCentre(t)
+	address = startUpstream(t)
 	client, err := kgo.NewClient(kgo.SeedBrokers(address), kgo.DefaultProduceTopic(metadata.StatusStream))
 	await.NoError(t, err)
 	defer client.Close()
@@ -38,7 +38,7 @@ func startFleet(t *testing.T) (address string) {
 	for _, r := range []api.Report{
 		{Site: "plant-7", Gateway: "gateway-1", Backlog: api.Backlog{Records: 1204, OldestSeconds: 3}, Rates: api.Rates{Received: 102, Drained: 200}},
 		{Site: "plant-7", Gateway: "gateway-2", Backlog: api.Backlog{OldestSeconds: -1},
-			Warnings: []api.ActiveWarning{{Warning: api.CardWorn.Warning(), Detail: "95 percent"}}},
+			Warnings: []api.ActiveWarning{{Warning: api.DiskWorn.Warning(), Detail: "95 percent"}}},
 		{Site: "pumphouse", Gateway: "gateway-1", Backlog: api.Backlog{OldestSeconds: -1}, Forecast: api.Forecast{State: api.ForecastSteady, Seconds: 425 * 24 * 3600}},
 	} {
 		r.Version, r.NextSeconds, r.Uplink, r.Software = api.ReportVersion, 60, "up", "v1.4.0"
@@ -124,13 +124,13 @@ func TestFleetWatch(t *testing.T) {
 
 func TestFleetPage(t *testing.T) {
 	address := startFleet(t)
-	authority := certstest.New(t, "authority")
-	certFile, keyFile := authority.Issue("centre")
+	ca := certstest.New(t, "authority")
+	certFile, keyFile := ca.Issue("centre")
 	usersFile := filepath.Join(t.TempDir(), "users")
 	hash, err := users.Hash("secret", true)
 	await.NoError(t, err)
 	await.NoError(t, users.Edit(usersFile, func(f *users.File) error { return f.SetHash("anna", hash) }))
-	browser := http.Client{Timeout: await.Limit, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: authority.Pool}}}
+	browser := http.Client{Timeout: await.Limit, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: ca.Pool}}}
 	get := func(url, password string) (int, fleet.View) {
 		t.Helper()
 		r, err := http.NewRequest("GET", url+"/fleet", nil)

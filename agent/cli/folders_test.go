@@ -26,40 +26,40 @@ import (
 
 // testdata/folders has the folders of gateways as releases have written them. To add those of a release:
 //
-//	go test -ldflags='-X cistern/agent/cli.version=0.10.0' ./agent/cli -run TestFoldersOfReleases -release 0.10.0
+//	go test -ldflags='-X cistern/agent/cli.version=0.10.0' ./agent/cli -run TestDirsOfReleases -release 0.10.0
 //
 // Never write the files of a published release again. Those of the third release before the next one may be deleted.
 var release = flag.String("release", "", "add the data folders of this `VERSION` to testdata/folders")
 
-// folderKinds has the configuration for each kind of folder, without an uplink.
-var folderKinds = map[string]string{
+// dirKinds has the configuration for each kind of folder, without an uplink.
+var dirKinds = map[string]string{
 	"alone": "[mqtt]\npassword_file = 'users'\n",
 	"site":  "[site]\nkey_file = 'site.key'\ngossip = '127.0.0.1:0'\nlisten = '127.0.0.1:0'\nbootstrap_expect = 1\n",
 }
 
-// Each folder has the values 0 to folderRecords-1 in its backlog, on folderTopics topics.
-const folderRecords, folderTopics = 60, 5
+// Each folder has the values 0 to dirRecords-1 in its backlog, on dirTopics topics.
+const dirRecords, dirTopics = 60, 5
 
 // This version opens the folders of earlier releases, drains their backlog, and has their users, settings, retained
 // messages and sessions.
-func TestFoldersOfReleases(t *testing.T) {
-	for kind := range folderKinds {
+func TestDirsOfReleases(t *testing.T) {
+	for kind := range dirKinds {
 		if *release != "" {
-			packFolder(t, writeFolder(t, kind).dir, filepath.Join("testdata", "folders", *release+"-"+kind+".tar.gz"))
+			packDir(t, writeDir(t, kind).dir, filepath.Join("testdata", "folders", *release+"-"+kind+".tar.gz"))
 		}
 	}
 	files, err := filepath.Glob("testdata/folders/*.tar.gz")
-	if err != nil || len(files) < len(folderKinds) {
+	if err != nil || len(files) < len(dirKinds) {
 		t.Fatalf("got the folders %q, %v; want one of each kind at least", files, err)
 	}
 	for _, file := range files {
 		t.Run(filepath.Base(file), func(t *testing.T) {
 			t.Parallel()
-			s, centre := newScript(t), startCentre(t)
-			unpackFolder(t, file, s.dir)
-			s.write("uplink.toml", readFiles(t, s.dir)["cistern.toml"]+uplinkTo(centre))
+			s, upstream := newScript(t), startUpstream(t)
+			unpackDir(t, file, s.dir)
+			s.write("uplink.toml", readFiles(t, s.dir)["cistern.toml"]+uplinkTo(upstream))
 			s.run(file, "cistern check\nstart\ncistern user\nstdout '^press-7$'\ncistern config show\nstdout 'level = .warn.'")
-			s.awaitBacklog(folderRecords)
+			s.awaitBacklog(dirRecords)
 			if got := s.receive("panel", "lamp"); got != "on" {
 				t.Errorf("got the retained message %q, want on", got)
 			}
@@ -67,31 +67,31 @@ func TestFoldersOfReleases(t *testing.T) {
 				t.Errorf("got %q from the session, want open", got)
 			}
 			s.run(file, "stop\nstart --config uplink.toml")
-			await.True(t, func() bool { _, n := readCentre(t, centre); return n >= folderRecords }, "all records at the centre")
+			await.True(t, func() bool { _, n := readUpstream(t, upstream); return n >= dirRecords }, "all records at the centre")
 			s.awaitBacklog(0)
-			checkCentre(t, centre, 0, folderRecords, folderTopics)
+			checkDrained(t, upstream, 0, dirRecords, dirTopics)
 		})
 	}
 }
 
-// writeFolder runs a gateway, and kills it.
-func writeFolder(t *testing.T, kind string) *script {
+// writeDir runs a gateway, and kills it.
+func writeDir(t *testing.T, kind string) *script {
 	s := newScript(t)
 	s.write("users", "")
-	s.write("cistern.toml", "[gateway]\nname = 'gateway-1'\n"+folderKinds[kind]+listener+"anonymous = true\n"+
+	s.write("cistern.toml", "[gateway]\nname = 'gateway-1'\n"+dirKinds[kind]+listener+"anonymous = true\n"+
 		"[internal]\nsegment_bytes = '2MiB'\n[[stream]]\nname = 'mqtt'\npartitions = 3\n[[stream]]\nname = 'local'\npartitions = 1\ndrain = false\n"+
 		"[[mqtt.route]]\nfilter = '+'\nstream = 'local'\n")
 	s.run(kind, "cistern site init --key-file site.key") // also makes the operator's key, for the settings
 	s.run(kind, "start\ncistern user add press-7 --generate\ncistern config set log.level=warn --force")
 	valve := s.session("valve", nil)
-	s.mustAnswer(valve.Subscribe("valve", 1, nil))
+	s.mustRespond(valve.Subscribe("valve", 1, nil))
 	valve.Disconnect(0)
 	s.run(kind, "stop\nstart")
 	control := s.session("control", nil)
-	s.mustAnswer(control.Publish("valve", 1, false, "open"))
-	s.mustAnswer(control.Publish("lamp", 1, true, "on"))
+	s.mustRespond(control.Publish("valve", 1, false, "open"))
+	s.mustRespond(control.Publish("lamp", 1, true, "on"))
 	control.Disconnect(0)
-	s.publishMany(0, folderRecords, folderTopics)
+	s.publishMany(0, dirRecords, dirTopics)
 	s.run(kind, "kill")
 	return s
 }
@@ -104,9 +104,9 @@ func (s *script) awaitBacklog(records int64) {
 	}, "a backlog of %d records", records)
 }
 
-func (s *script) mustAnswer(token mqtt.Token) {
+func (s *script) mustRespond(token mqtt.Token) {
 	s.Helper()
-	await.NoError(s, awaitAnswer(token))
+	await.NoError(s, awaitResponse(token))
 }
 
 // session connects a client with a persistent session.
@@ -116,7 +116,7 @@ func (s *script) session(id string, handle mqtt.MessageHandler) mqtt.Client {
 	await.NoError(s, err)
 	c := mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + d.MQTT.Listeners[0].Address).SetClientID(id).SetCleanSession(false).
 		SetConnectTimeout(await.Limit).SetKeepAlive(0).SetAutoReconnect(false).SetDefaultPublishHandler(handle))
-	s.mustAnswer(c.Connect())
+	s.mustRespond(c.Connect())
 	return c
 }
 
@@ -127,7 +127,7 @@ func (s *script) receive(id, filter string) string {
 	c := s.session(id, func(_ mqtt.Client, m mqtt.Message) { payloads <- string(m.Payload()) })
 	defer c.Disconnect(0)
 	if filter != "" {
-		s.mustAnswer(c.Subscribe(filter, 1, nil))
+		s.mustRespond(c.Subscribe(filter, 1, nil))
 	}
 	return await.Value(s, payloads, "a message for %s", id)
 }
@@ -148,7 +148,7 @@ func readFiles(t *testing.T, dir string) map[string]string {
 	return files
 }
 
-func packFolder(t *testing.T, dir, file string) {
+func packDir(t *testing.T, dir, file string) {
 	var b bytes.Buffer
 	compressed, err := gzip.NewWriterLevel(&b, gzip.BestCompression)
 	archive, files := tar.NewWriter(compressed), readFiles(t, dir)
@@ -160,7 +160,7 @@ func packFolder(t *testing.T, dir, file string) {
 	await.NoError(t, errors.Join(err, archive.Close(), compressed.Close(), os.WriteFile(file, b.Bytes(), 0o644)))
 }
 
-func unpackFolder(t *testing.T, file, dir string) {
+func unpackDir(t *testing.T, file, dir string) {
 	t.Helper()
 	b, err := os.ReadFile(file)
 	await.NoError(t, err)
@@ -179,19 +179,19 @@ func unpackFolder(t *testing.T, file, dir string) {
 }
 
 // Each command that opens a data folder refuses one of a later format, names its version, and changes nothing.
-func TestLaterFormatIsRefused(t *testing.T) {
+func TestLaterFormatIsRejected(t *testing.T) {
 	t.Parallel()
 	s := newScript(t)
 	files, err := filepath.Glob("testdata/folders/*-site.tar.gz")
 	if len(files) == 0 {
 		t.Fatal("there is no folder of a site", err)
 	}
-	unpackFolder(t, files[0], s.dir)
+	unpackDir(t, files[0], s.dir)
 	text, err := msgpack.Marshal(map[string]any{"Version": segstore.Format + 1, "Writer": "7.1.0", "Logs": "of another type"})
 	await.NoError(t, err)
-	witness := binary.BigEndian.AppendUint32(nil, uint32(len(text)))
-	witness = binary.BigEndian.AppendUint32(witness, crc32.Checksum(text, crc32.MakeTable(crc32.Castagnoli)))
-	s.write("cistern-data/witness", string(append(witness, text...)))
+	manifest := binary.BigEndian.AppendUint32(nil, uint32(len(text)))
+	manifest = binary.BigEndian.AppendUint32(manifest, crc32.Checksum(text, crc32.MakeTable(crc32.Castagnoli)))
+	s.write("cistern-data/witness", string(append(manifest, text...)))
 	s.write("cistern-data/settings.json", "a start would repair this")
 	s.write("cistern-data/settings/site.toml", "")
 	before := readFiles(t, s.dir)
@@ -208,7 +208,7 @@ func TestFilesBeforeFirstReleaseAreRejected(t *testing.T) {
 	t.Parallel()
 	for _, file := range []string{"meta.db", "quarantine/mqtt-3@1.batch"} {
 		s := newScript(t)
-		unpackFolder(t, "testdata/folders/0.9.0-site.tar.gz", s.dir)
+		unpackDir(t, "testdata/folders/0.9.0-site.tar.gz", s.dir)
 		path := filepath.Join(s.dir, "cistern-data", file)
 		await.NoError(t, errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte("records"), 0o600)))
 		s.write("cistern-data/settings.json", "a start would repair this")

@@ -89,7 +89,7 @@ func checkNotPlanted(file string) error {
 }
 
 // packagedConfig is the configuration of the installed package.
-var packagedConfig = config.PackageFolder + "/" + config.MainFile
+var packagedConfig = config.PackageDir + "/" + config.MainFile
 
 // loadExisting is load for commands that need an existing gateway. Without flags, and without a gateway in this directory, it loads
 // packagedConfig.
@@ -215,7 +215,7 @@ func (f *gatewayFlags) dialer() (*transport.Dialer, error) {
 		file = c.Site.KeyFile
 	}
 	if file = cmp.Or(file, os.Getenv(keyFileEnv)); file == "" {
-		return nil, usageError("name the key file with --key-file; every gateway has it, as "+config.PackageFolder+"/site.key", "the site's key is missing")
+		return nil, usageError("name the key file with --key-file; every gateway has it, as "+config.PackageDir+"/site.key", "the site's key is missing")
 	}
 	keys, err := sitekey.LoadAll(file)
 	if err != nil {

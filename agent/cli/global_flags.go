@@ -6,7 +6,7 @@ import (
 )
 
 // globalFlags returns the flags that mean the same for all commands. The root has them as persistent flags. A command that
-// honours one shadows it with a flag of its own: see takeString and takeBool. So refuseGlobalFlags finds all others at the root.
+// honours one shadows it with a flag of its own: see takeString and takeBool. So rejectGlobalFlags finds all others at the root.
 func globalFlags() *pflag.FlagSet {
 	f := pflag.NewFlagSet("global", pflag.ContinueOnError)
 	f.SortFlags = false
@@ -43,11 +43,11 @@ func addGlobalFlags(root *cobra.Command) {
 		f.Hidden = true
 		root.PersistentFlags().AddFlag(f)
 	})
-	root.PersistentPreRunE = refuseGlobalFlags
+	root.PersistentPreRunE = rejectGlobalFlags
 }
 
-// refuseGlobalFlags returns an error if the command line has a global flag that c does not honour.
-func refuseGlobalFlags(c *cobra.Command, _ []string) (err error) {
+// rejectGlobalFlags returns an error if the command line has a global flag that c does not honour.
+func rejectGlobalFlags(c *cobra.Command, _ []string) (err error) {
 	c.Root().PersistentFlags().VisitAll(func(f *pflag.Flag) {
 		if f.Changed && c.HasParent() {
 			err = errNoFlag(c, "--"+f.Name)

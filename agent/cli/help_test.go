@@ -35,8 +35,8 @@ func TestMentionedCommandsExist(t *testing.T) {
 		}
 		return err
 	}
-	for _, folder := range []string{"agent", "bridge", "firmware", "gossip", "segstore", "cross/packaging/deb", "docs", "README.md"} {
-		await.NoError(t, filepath.WalkDir("../../"+folder, check))
+	for _, dir := range []string{"agent", "bridge", "firmware", "gossip", "segstore", "cross/packaging/deb", "docs", "README.md"} {
+		await.NoError(t, filepath.WalkDir("../../"+dir, check))
 	}
 	if mentions < 100 {
 		t.Errorf("found %d commands, want at least 100", mentions)

@@ -99,8 +99,8 @@ func importInto(c *cobra.Command, dir string, m *export.Manifest, to export.Impo
 	if done.Before > 0 {
 		line += fmt.Sprintf("; %s were imported before", human.Count(done.Before))
 	}
-	isDrainedToo := m.Move == export.Copied && done.Records > 0 && !m.Partitions[0].SiteOnly
-	if err := writeLine(c.OutOrStdout(), "%s", line); err != nil || !isDrainedToo {
+	drainedToo := m.Move == export.Copied && done.Records > 0 && !m.Partitions[0].SiteOnly
+	if err := writeLine(c.OutOrStdout(), "%s", line); err != nil || !drainedToo {
 		return err
 	}
 	return writeLine(c.OutOrStdout(), "The exporting gateway drains them as well, unless they were moved (export --move).")

@@ -145,18 +145,18 @@ func withService(c *cobra.Command, change func(*service.Service) error) error {
 		return err
 	}
 	// Not s.Folder: the service can open that, and could hold the lock forever.
-	if err := atomicfile.MkdirAll(filepath.Dir(s.Path(service.BackupFolder)), 0o755); err != nil {
+	if err := atomicfile.MkdirAll(filepath.Dir(s.Path(service.BackupDir)), 0o755); err != nil {
 		return err
 	}
-	if err := atomicfile.MkdirAll(s.Path(service.BackupFolder), 0o700); err != nil {
+	if err := atomicfile.MkdirAll(s.Path(service.BackupDir), 0o700); err != nil {
 		return err
 	}
-	folder, err := os.Open(s.Path(service.BackupFolder))
+	dir, err := os.Open(s.Path(service.BackupDir))
 	if err != nil {
 		return err
 	}
-	defer folder.Close()
-	if err := sys.Lock(folder); err != nil {
+	defer dir.Close()
+	if err := sys.Lock(dir); err != nil {
 		return err
 	}
 	signal.Ignore(syscall.SIGHUP, syscall.SIGPIPE)
@@ -187,7 +187,7 @@ func explainTakeover(err error) error {
 }
 
 // showTakeover prints the steps that are left to a person first, and the lines that are not needed last.
-func showTakeover(w io.Writer, r *service.Report, isInstalled bool) error {
+func showTakeover(w io.Writer, r *service.Report, installed bool) error {
 	steps, unneeded := r.Steps, []string{}
 	for _, n := range r.Notes {
 		if n.Kind == mosquitto.Accepted {
@@ -197,15 +197,15 @@ func showTakeover(w io.Writer, r *service.Report, isInstalled bool) error {
 		}
 	}
 	done := r.Done
-	if isInstalled {
+	if installed {
 		done = append(done, "`sudo cistern import-mosquitto --undo` brings the Mosquitto back.")
 	}
 	var sections []string
-	add := func(heading string, items []string, isNumbered bool) {
+	add := func(heading string, items []string, numbered bool) {
 		text := heading + "\n"
 		for i, item := range items {
 			mark := "-"
-			if isNumbered {
+			if numbered {
 				mark = fmt.Sprint(i+1, ".")
 			}
 			text += fmt.Sprintf("%3s %s\n", mark, strings.Join(wrap(item, screenWidth-4), "\n    "))

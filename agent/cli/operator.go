@@ -49,7 +49,7 @@ type operatorFlag struct{ file string }
 func (f *operatorFlag) add(c *cobra.Command) { takeString(c, "operator-key", &f.file) }
 
 // find returns the path of the key file, and whether the user has named it.
-func (f *operatorFlag) find() (path string, isNamed bool) {
+func (f *operatorFlag) find() (path string, named bool) {
 	if named := cmp.Or(f.file, os.Getenv(operatorKeyEnv)); named != "" {
 		return named, true
 	}
@@ -62,12 +62,12 @@ func (f *operatorFlag) find() (path string, isNamed bool) {
 
 // load returns the operator's key, or nil if this user has none.
 func (f *operatorFlag) load() (*operator.Key, error) {
-	path, isNamed := f.find()
+	path, named := f.find()
 	k, err := asRootAt(operator.Load, path)
 	switch {
 	case err == nil:
 		return k, nil
-	case !isNamed && errors.Is(err, fs.ErrNotExist):
+	case !named && errors.Is(err, fs.ErrNotExist):
 		return nil, nil
 	}
 	return nil, usageError("`cistern operator` makes a key", "%w", err)

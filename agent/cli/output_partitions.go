@@ -16,11 +16,11 @@ type partitionJSON struct {
 	Stream string `json:"stream"`
 	api.Partition
 
-	siteOnly      bool   // never drained
-	origin        string // the stream's name at the gateway's former site; "" for a stream that is in use
-	state         string // for the column STATE
-	hasReplica    bool   // this gateway has a replica
-	isDrainedHere bool   // this gateway drains it
+	siteOnly    bool   // never drained
+	origin      string // the stream's name at the gateway's former site; "" for a stream that is in use
+	state       string // for the column STATE
+	hasReplica  bool   // this gateway has a replica
+	drainedHere bool   // this gateway drains it
 }
 
 func (p *partitionJSON) name() string { return fmt.Sprintf("%s/%d", p.Stream, p.Partition.Partition) }
@@ -70,7 +70,7 @@ var cells = map[string]func(p *partitionJSON) string{
 	"WAITING":    func(p *partitionJSON) string { return human.Count(p.Backlog.Records) },
 	"SIZE":       func(p *partitionJSON) string { return human.Bytes(p.Backlog.Bytes) },
 	"OLDEST":     func(p *partitionJSON) string { return human.Seconds(p.Backlog.OldestSeconds) },
-	"QUARANTINE": func(p *partitionJSON) string { return human.Count(p.InQuarantine) },
+	"QUARANTINE": func(p *partitionJSON) string { return human.Count(p.InDLQ) },
 	"DROPPED":    func(p *partitionJSON) string { return human.Count(p.Dropped) },
 	"LOST":       lostCell,
 	"RECORDS/S":  func(p *partitionJSON) string { return human.Rate(p.RecordsPerSecond) },
@@ -105,7 +105,7 @@ func showPartitions(b *strings.Builder, d *api.Document, all []partitionJSON, wi
 		for _, name := range columns {
 			known := p.hasReplica || slices.Contains(siteColumns, name)
 			if slices.Contains(drainColumns, name) {
-				known = p.isDrainedHere
+				known = p.drainedHere
 			}
 			cell := "-"
 			if known {
@@ -136,7 +136,7 @@ func inSyncCell(p *partitionJSON) string {
 }
 
 func lagCell(p *partitionJSON) string {
-	if lag := p.LagMax(); lag >= 0 {
+	if lag := p.MaxLag(); lag >= 0 {
 		return human.Count(lag)
 	}
 	return ""

@@ -27,8 +27,8 @@ func (c colors) of(severity api.Severity, s string) string {
 	return s
 }
 
-// showVerdict prints the verdict, the way of the messages, and the problems.
-func showVerdict(b *strings.Builder, p colors, v *fleet.View) {
+// showSummary prints the verdict, the way of the messages, and the problems.
+func showSummary(b *strings.Builder, p colors, v *fleet.View) {
 	for _, line := range wrap(human.Printable(v.Summary.Text), screenWidth) {
 		fmt.Fprintln(b, p.bold(p.of(v.Summary.Severity, line)))
 	}
@@ -48,11 +48,11 @@ func showWay(b *strings.Builder, p colors, w *fleet.Way) {
 		}
 		return p.of(s.Severity, "✗")
 	}
-	centre := w.Centre.Text + " " + w.Centre.Note
-	if w.Centre.Severity == "" {
-		centre = w.Centre.Text + " ✓"
+	upstream := w.Upstream.Text + " " + w.Upstream.Note
+	if w.Upstream.Severity == "" {
+		upstream = w.Upstream.Text + " ✓"
 	}
-	fmt.Fprintf(b, "\n%s %s %s %s %s\n", p.of(w.Devices.Severity, w.Devices.Text), link(w.In), p.of(w.Gateways.Severity, w.Gateways.Text), link(w.Out), p.of(w.Centre.Severity, centre))
+	fmt.Fprintf(b, "\n%s %s %s %s %s\n", p.of(w.Devices.Severity, w.Devices.Text), link(w.In), p.of(w.Gateways.Severity, w.Gateways.Text), link(w.Out), p.of(w.Upstream.Severity, upstream))
 	writeLine(b, "messages: %s in, %s, %s out", w.In.Text, w.Gateways.Note, w.Out.Text)
 	if w.Buffer != "" {
 		writeLine(b, "%s", human.Printable(w.Buffer))
@@ -99,7 +99,7 @@ func withLabel(label string, lines []string) []string {
 
 // showFleet prints a view of the centre for people.
 func showFleet(b *strings.Builder, p colors, v *fleet.View, wide bool) {
-	showVerdict(b, p, v)
+	showSummary(b, p, v)
 	if len(v.Gateways) == 0 {
 		return
 	}
@@ -136,23 +136,23 @@ func latestChanges(gateways []fleet.Gateway) []configdata.Outcome {
 	return latest.Report.Changes
 }
 
-// sitesMax is the number of sites that are listed. siteMax is the number of characters of their names.
-const sitesMax, siteMax = 30, 20
+// maxSites is the number of sites that are listed. maxSite is the number of characters of their names.
+const maxSites, maxSite = 30, 20
 
 // showSites prints a table of the first sites, which are those with problems.
 func showSites(b *strings.Builder, sites []fleet.Site) {
 	t := table{left: []int{4}}
 	t.row("SITE", "DEVICES", "WAITING", "BUFFER", "STATE")
-	for _, s := range sites[:min(len(sites), sitesMax)] {
+	for _, s := range sites[:min(len(sites), maxSites)] {
 		state := s.Summary.Text
 		if s.Summary.IsWell {
 			state = "ok"
 		}
-		t.row(clip(human.Printable(s.Name), siteMax), human.Count(s.Devices), human.Count(s.Backlog.Records), s.Buffer.Text, human.Printable(state))
+		t.row(clip(human.Printable(s.Name), maxSite), human.Count(s.Devices), human.Count(s.Backlog.Records), s.Buffer.Text, human.Printable(state))
 	}
 	t.write(b)
-	if len(sites) > sitesMax {
-		more := sites[sitesMax:]
+	if len(sites) > maxSites {
+		more := sites[maxSites:]
 		unwell := sort.Search(len(more), func(i int) bool { return more[i].Summary.IsWell })
 		writeLine(b, "and %s, %s of them with problems: --wide lists all", human.Plural(len(more), "more site"), human.Count(unwell))
 	}

@@ -61,7 +61,7 @@ func newRoot() *cobra.Command {
 	}
 	root.SetUsageFunc(printUsage)
 	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error {
-		if flag, isUnknown := strings.CutPrefix(err.Error(), "unknown flag: "); isUnknown {
+		if flag, unknown := strings.CutPrefix(err.Error(), "unknown flag: "); unknown {
 			return errNoFlag(c, flag)
 		}
 		return usageError("see `"+c.CommandPath()+" --help`", "%w", err)

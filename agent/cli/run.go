@@ -79,27 +79,27 @@ func newRun() *cobra.Command {
 		if err := segstore.CheckFormat(conf.Gateway.Data); err != nil { // before the settings, which are in that folder
 			return err
 		}
-		folder, err := siteconfig.Open(conf.Gateway.Data, agent.CheckSettings)
+		dir, err := siteconfig.Open(conf.Gateway.Data, agent.CheckSettings)
 		if errors.Is(err, siteconfig.ErrInUse) {
 			err = fmt.Errorf("%s: %w", conf.Gateway.Data, agent.ErrInUse)
 		}
 		if err == nil {
-			conf, err = folder.Start(conf.Sources())
+			conf, err = dir.Start(conf.Sources())
 		}
-		if folder != nil && err != nil && folder.State().InEffect() == nil {
+		if dir != nil && err != nil && dir.State().InEffect() == nil {
 			return err
 		}
-		if folder != nil && err != nil {
-			return usageError("correct the local config or the environment. As a last resort, remove "+folder.Pattern()+
+		if dir != nil && err != nil {
+			return usageError("correct the local config or the environment. As a last resort, remove "+dir.Pattern()+
 				": the gateway then runs without the site config and its ACL, until another gateway sends it", "%w", err)
 		}
 		if err != nil {
 			return explainStart(err, gateway)
 		}
 		log, level := newLog(c.ErrOrStderr(), conf.Log)
-		r := &reloader{hangups: hangups, gateway: gateway, folder: folder, running: conf, level: level, log: log}
+		r := &reloader{hangups: hangups, gateway: gateway, dir: dir, running: conf, level: level, log: log}
 		go r.run()
-		return explainStart(agent.Run(c.Context(), conf, folder, fullVersion(), log), gateway)
+		return explainStart(agent.Run(c.Context(), conf, dir, fullVersion(), log), gateway)
 	})
 }
 
@@ -121,7 +121,7 @@ func explainStart(err error, gateway *gatewayFlags) error {
 		return withHint(err, "stop that one first; `cistern status` shows it. A second gateway needs its own --data and addresses")
 	}
 	if o := (*config.StartError)(nil); errors.As(err, &o) && gateway.config == "" {
-		return withHint(err, o.Cure+". `cistern config > cistern.toml` writes a configuration, which `cistern run` then reads")
+		return withHint(err, o.Hint+". `cistern config > cistern.toml` writes a configuration, which `cistern run` then reads")
 	}
 	if process.InContainer() && (errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)) {
 		return withHint(err, fmt.Sprintf("the data folder needs a volume that user %d can write to, such as `-v cistern:/data`; with --config, set data = \"/data\" in [gateway]", os.Getuid()))
@@ -148,7 +148,7 @@ func newLog(w io.Writer, c config.Log) (*slog.Logger, *slog.LevelVar) {
 type reloader struct {
 	hangups <-chan os.Signal
 	gateway *gatewayFlags
-	folder  *siteconfig.Folder
+	dir     *siteconfig.Dir
 	running config.Config // with which the gateway was started
 	level   *slog.LevelVar
 	log     *slog.Logger
@@ -164,11 +164,11 @@ func (r *reloader) run() {
 // reload applies the changes that need no restart, and logs the keys of the others. A configuration
 // with errors changes nothing.
 func (r *reloader) reload() {
-	if r.gateway.config == "" && r.folder.State().InEffect() == nil {
+	if r.gateway.config == "" && r.dir.State().InEffect() == nil {
 		r.log.Info("SIGHUP ignored: the gateway runs without a configuration file")
 		return
 	}
-	next, err := r.folder.Reload()
+	next, err := r.dir.Reload()
 	if err == nil {
 		_, err = agent.Check(next) // `cistern status` shows the warnings
 	}

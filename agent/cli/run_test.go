@@ -54,7 +54,7 @@ gateway.name = 'first'
 }
 
 // With its data folder in memory, the service refuses to start, and a gateway that is started by hand warns.
-func TestDataFolderInMemory(t *testing.T) {
+func TestDataDirInMemory(t *testing.T) {
 	data, err := os.MkdirTemp("/dev/shm", "c")
 	if err != nil {
 		t.Skip(err)

@@ -150,36 +150,36 @@ func (f *fakeAgent) RemoveMember(_ context.Context, o api.MemberOrder) error {
 
 // Elect carries out status.Elect. Partition 0 of each stream can have a clean election, the others
 // only an unclean one.
-func (f *fakeAgent) Elect(_ context.Context, o api.ElectOrder) (api.ElectAnswer, error) {
+func (f *fakeAgent) Elect(_ context.Context, o api.ElectOrder) (api.ElectResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.order("elect %s/%d to %q unclean=%t try=%t", o.Stream, o.Partition, o.To, o.Unclean, o.Try)
 	switch {
 	case o.Partition == 0:
-		return api.ElectAnswer{Leader: "gateway-2"}, nil
+		return api.ElectResponse{Leader: "gateway-2"}, nil
 	case !o.Unclean:
-		return api.ElectAnswer{}, errors.New("replica is not eligible: no replica is in sync")
+		return api.ElectResponse{}, errors.New("replica is not eligible: no replica is in sync")
 	}
-	return api.ElectAnswer{Leader: "gateway-3", GivenUp: "offsets from 17 on, of epoch 4", Reason: "gateway-3 has the most complete log"}, nil
+	return api.ElectResponse{Leader: "gateway-3", GivenUp: "offsets from 17 on, of epoch 4", Reason: "gateway-3 has the most complete log"}, nil
 }
 
 // PauseDrain carries out status.PauseDrain. Another gateway drains partition 1, and does not answer.
-func (f *fakeAgent) PauseDrain(_ context.Context, o api.PauseOrder) (api.PauseAnswer, error) {
+func (f *fakeAgent) PauseDrain(_ context.Context, o api.PauseOrder) (api.PauseResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.order("pause %q/%d %t", o.Stream, o.Partition, o.On)
 	switch {
 	case o.Stream == "other":
-		return api.PauseAnswer{}, errors.New(`there is no stream "other"`)
+		return api.PauseResponse{}, errors.New(`there is no stream "other"`)
 	case o.Partition == 0:
-		return api.PauseAnswer{Done: []string{"mqtt/0"}}, nil
+		return api.PauseResponse{Done: []string{"mqtt/0"}}, nil
 	}
-	return api.PauseAnswer{Done: []string{"mqtt/0", "mqtt/2"}, Elsewhere: []api.DrainedAt{{Partition: "mqtt/1", Gateway: "gateway-2", Error: "it is not in touch"}}}, nil
+	return api.PauseResponse{Done: []string{"mqtt/0", "mqtt/2"}, Elsewhere: []api.DrainedAt{{Partition: "mqtt/1", Gateway: "gateway-2", Error: "it is not in touch"}}}, nil
 }
 
 // RetryDrain carries out status.RetryDrain. This gateway has quarantined records of mqtt/0. Gateway-2
 // has some as well, and does not answer.
-func (f *fakeAgent) RetryDrain(_ context.Context, o api.RetryOrder) (a api.RetryAnswer, err error) {
+func (f *fakeAgent) RetryDrain(_ context.Context, o api.RetryOrder) (a api.RetryResponse, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.order("retry %q/%d", o.Stream, o.Partition)
@@ -193,17 +193,17 @@ func (f *fakeAgent) RetryDrain(_ context.Context, o api.RetryOrder) (a api.Retry
 }
 
 // SkipDrain carries out status.SkipDrain. The drain is at offset 5, and batches have ten records.
-func (f *fakeAgent) SkipDrain(_ context.Context, o api.SkipOrder) (api.SkipAnswer, error) {
+func (f *fakeAgent) SkipDrain(_ context.Context, o api.SkipOrder) (api.SkipResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.order("skip %s/%d to %d why=%q try=%t", o.Stream, o.Partition, o.To, o.Why, o.Try)
+	f.order("skip %s/%d to %d why=%q try=%t", o.Stream, o.Partition, o.To, o.Reason, o.Try)
 	if o.Partition == 1 {
-		return api.SkipAnswer{}, errors.New("mqtt/1 is drained by gateway-2; ask there")
+		return api.SkipResponse{}, errors.New("mqtt/1 is drained by gateway-2; ask there")
 	}
 	if o.To == api.SkipToEnd {
 		o.To = 1240
 	}
-	a := api.SkipAnswer{First: 5, Next: max(5, o.To/10*10), FirstTime: time.UnixMilli(1_700_000_000_000), LastTime: time.UnixMilli(1_700_000_900_000)}
+	a := api.SkipResponse{First: 5, Next: max(5, o.To/10*10), FirstTime: time.UnixMilli(1_700_000_000_000), LastTime: time.UnixMilli(1_700_000_900_000)}
 	a.Records = a.Next - a.First
 	return a, nil
 }

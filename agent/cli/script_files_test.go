@@ -22,15 +22,15 @@ func (s *script) device() (mqtt.Client, error) {
 	options := mqtt.NewClientOptions().AddBroker("tcp://" + d.MQTT.Listeners[0].Address).SetClientID("script")
 	options.SetConnectTimeout(await.Limit).SetKeepAlive(0).SetAutoReconnect(false)
 	client := mqtt.NewClient(options)
-	return client, awaitAnswer(client.Connect())
+	return client, awaitResponse(client.Connect())
 }
 
 func (s *script) status() (*api.Document, error) {
 	return api.NewClient(filepath.Join(s.dir, "cistern-data", "cistern.sock")).Status(s.Context())
 }
 
-// awaitAnswer waits for the answer to an MQTT request.
-func awaitAnswer(token mqtt.Token) error {
+// awaitResponse waits for the answer to an MQTT request.
+func awaitResponse(token mqtt.Token) error {
 	if !token.WaitTimeout(await.Limit) {
 		return errors.New("no answer")
 	}
@@ -44,7 +44,7 @@ func (s *script) publish(topic, text string) error {
 	if err != nil {
 		return err
 	}
-	if err := awaitAnswer(client.Publish(topic, 1, false, text)); err != nil {
+	if err := awaitResponse(client.Publish(topic, 1, false, text)); err != nil {
 		return err
 	}
 	client.Disconnect(0)

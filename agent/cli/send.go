@@ -50,10 +50,10 @@ have got it. After any other status nothing was sent.
 
 // sendCommand holds the flags of `cistern send`.
 type sendCommand struct {
-	centre  centreFlags
-	desk    deskFlags
-	command sender.Command
-	json    bool
+	upstream upstreamFlags
+	desk     deskFlags
+	command  sender.Command
+	json     bool
 }
 
 func newSend() *cobra.Command {
@@ -65,7 +65,7 @@ func newSend() *cobra.Command {
 		Args:  arguments(2, 2, "a TOPIC and a PAYLOAD"),
 		RunE:  s.run,
 	}
-	s.centre.add(c)
+	s.upstream.add(c)
 	s.desk.add(c)
 	flags := c.Flags()
 	flags.Var((*durationFlag)(&s.command.Expiry), "expiry", "the `TIME` after which it expires (default 24h)")
@@ -112,7 +112,7 @@ func (s *sendCommand) run(c *cobra.Command, args []string) error {
 	if err := s.readCommand(c, args[0], args[1]); err != nil {
 		return err
 	}
-	cfg, err := s.centre.load(s.desk.site)
+	cfg, err := s.upstream.load(s.desk.site)
 	if err != nil {
 		return err
 	}
@@ -169,7 +169,7 @@ func (s *sendCommand) readCommand(c *cobra.Command, topic, payload string) (err 
 		return usageError("the default is 24h", "--expiry is %s; allowed are whole seconds, 1s or more", o.Expiry)
 	}
 	if payload == "-" {
-		if o.Payload, err = io.ReadAll(io.LimitReader(c.InOrStdin(), metadata.BatchBytesMax)); err != nil {
+		if o.Payload, err = io.ReadAll(io.LimitReader(c.InOrStdin(), metadata.MaxBatchBytes)); err != nil {
 			return err
 		}
 	}
@@ -211,10 +211,10 @@ func (l *receiptLine) follow(ctx context.Context, receipts receiptSource, o *sen
 	l.draw("waiting for " + l.site)
 	for {
 		r, err := receipts.Receipt(ctx)
-		switch isPending := len(l.steps) > 0; {
+		switch pending := len(l.steps) > 0; {
 		case err != nil:
-			return stillWaits(o, l.site, isPending, err)
-		case r.State == downlink.Pending && !isPending:
+			return stillWaits(o, l.site, pending, err)
+		case r.State == downlink.Pending && !pending:
 			l.print(&r)
 			l.draw("waiting for " + cmp.Or(o.Device, "the device"))
 		case r.State.IsFinal():
@@ -228,9 +228,9 @@ func (l *receiptLine) follow(ctx context.Context, receipts receiptSource, o *sen
 func failureOf(r *downlink.Receipt) error {
 	switch reason := human.Printable(r.Reason); r.State {
 	case downlink.Expired:
-		return &exitError{fmt.Errorf("the command has expired: %s", reason), "", exitRefused}
+		return &exitError{fmt.Errorf("the command has expired: %s", reason), "", exitRejected}
 	case downlink.Rejected:
-		return &exitError{fmt.Errorf("the command is rejected: %s", reason), "", exitRefused}
+		return &exitError{fmt.Errorf("the command is rejected: %s", reason), "", exitRejected}
 	case downlink.Unknown:
 		return &exitError{fmt.Errorf("it is unknown whether the command has arrived: %s", reason), "it may have been carried out, so check that before you send it again", exitUnknown}
 	}
@@ -238,9 +238,9 @@ func failureOf(r *downlink.Receipt) error {
 }
 
 // stillWaits returns the error for a command without a result. cause has ended the wait.
-func stillWaits(o *sender.Command, site string, isPending bool, cause error) error {
+func stillWaits(o *sender.Command, site string, pending bool, cause error) error {
 	err := fmt.Errorf("no receipt yet: the command stays in Kafka until %s fetches it", site)
-	if isPending {
+	if pending {
 		err = fmt.Errorf("not delivered yet: the command is pending at %s", site)
 	}
 	if !errors.Is(cause, context.Canceled) && !errors.Is(cause, context.DeadlineExceeded) {

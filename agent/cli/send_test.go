@@ -28,9 +28,9 @@ func expectRun(t *testing.T, stdin string, exit int, output string, args ...stri
 	}
 }
 
-// kafkaCentre returns the section for a new upstream.
-func kafkaCentre(t *testing.T) string {
-	return fmt.Sprintf("[uplink.kafka]\nbrokers = [%q]\n", startCentre(t))
+// kafkaUpstream returns the section for a new upstream.
+func kafkaUpstream(t *testing.T) string {
+	return fmt.Sprintf("[uplink.kafka]\nbrokers = [%q]\n", startUpstream(t))
 }
 
 // startWithDownlink runs the gateway of a site plant-7. more is added to its configuration, and has the centre.
@@ -50,7 +50,7 @@ func startWithDownlink(t *testing.T, s *script, more string) (file string) {
 func TestSend(t *testing.T) {
 	t.Parallel()
 	s := newScript(t)
-	file := startWithDownlink(t, s, kafkaCentre(t))
+	file := startWithDownlink(t, s, kafkaUpstream(t))
 	send := func(exit int, output string, args ...string) {
 		t.Helper()
 		expectRun(t, "from stdin", exit, output, append([]string{"send", "--config", file}, args...)...)
@@ -70,7 +70,7 @@ func TestSend(t *testing.T) {
 			t.Errorf("the device got %q, want %q", payload, want)
 		}
 	}
-	send(exitRefused, `^note: allow .*\nrejected at plant-7 .*\ncistern: the command is rejected: its topic matches no filter`, "door/open", "")
+	send(exitRejected, `^note: allow .*\nrejected at plant-7 .*\ncistern: the command is rejected: its topic matches no filter`, "door/open", "")
 	send(exitFailed, `no topic "cistern.orders.plant" for the commands of site "plant"\nhint: check --site`, "a/set", "", "--site", "plant")
 	send(exitUsage, `the site has no name\nhint: name it with --site`, "a/set", "", "--site", "default")
 	expectRun(t, "", exitUsage, `the site has no name`, "send", "--brokers", "127.0.0.1:1", "a/set", "")
@@ -110,9 +110,9 @@ func TestReceiptLine(t *testing.T) {
 		exit int
 	}{
 		"repeated": {[]downlink.Receipt{pending, pending, {State: "of a later version"}, delivered}, first + " · " + last, exitOK},
-		"expired":  {[]downlink.Receipt{pending, expired}, first + " · expired at plant-7 14:02:11", exitRefused},
+		"expired":  {[]downlink.Receipt{pending, expired}, first + " · expired at plant-7 14:02:11", exitRejected},
 		"unknown":  {[]downlink.Receipt{unknown}, "unknown at plant-7 14:02:11", exitUnknown},
-		"declined": {[]downlink.Receipt{declined}, "rejected by press-7 14:02:11", exitRefused},
+		"declined": {[]downlink.Receipt{declined}, "rejected by press-7 14:02:11", exitRejected},
 		"waiting":  {[]downlink.Receipt{pending}, first, exitWaiting},
 	} {
 		var b strings.Builder

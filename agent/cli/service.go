@@ -19,8 +19,8 @@ import (
 // explainService replaces the error of a command that can't reach the package's gateway by one with the reason and the next step.
 // It returns other errors unchanged.
 func (f *gatewayFlags) explainService(err error) error {
-	isDenied := errors.Is(err, fs.ErrPermission) && os.Getuid() != 0
-	if !isDenied && !errors.Is(err, api.ErrNotRunning) || f.data != "" || f.remote.gateway != "" {
+	denied := errors.Is(err, fs.ErrPermission) && os.Getuid() != 0
+	if !denied && !errors.Is(err, api.ErrNotRunning) || f.data != "" || f.remote.gateway != "" {
 		return err
 	}
 	s := service.ForConfig(f.config)
@@ -28,7 +28,7 @@ func (f *gatewayFlags) explainService(err error) error {
 		return err
 	}
 	hint, reason := s.Failure()
-	if isDenied {
+	if denied {
 		if reason != nil {
 			reason = fmt.Errorf("the service does not run: %w\n  %s", reason, hint)
 			return &exitError{wrapLines(reason), "`sudo cistern status` shows more", exitNotRunning}

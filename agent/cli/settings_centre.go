@@ -18,26 +18,26 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// throughCentre holds the flags with which a command sends its change of settings as an order.
-type throughCentre struct {
-	isSet bool
-	desk  deskFlags
+// throughUpstream holds the flags with which a command sends its change of settings as an order.
+type throughUpstream struct {
+	set  bool
+	desk deskFlags
 }
 
-func (t *throughCentre) add(c *cobra.Command) {
-	c.Flags().BoolVar(&t.isSet, "through-centre", false, "for a site that you can't reach")
+func (t *throughUpstream) add(c *cobra.Command) {
+	c.Flags().BoolVar(&t.set, "through-centre", false, "for a site that you can't reach")
 	t.desk.add(c)
 }
 
 // checkFlags returns an error for flags that have no effect with the chosen way. They could name another site than the one that changes.
-func (t *throughCentre) checkFlags(c *cobra.Command) error {
+func (t *throughUpstream) checkFlags(c *cobra.Command) error {
 	for _, name := range []string{"site", "wait"} {
-		if !t.isSet && c.Flags().Changed(name) {
+		if !t.set && c.Flags().Changed(name) {
 			return usageError("", "--%s needs --through-centre", name)
 		}
 	}
 	for _, name := range []string{"gateway", "data", "overlay"} {
-		if t.isSet && c.Flags().Changed(name) {
+		if t.set && c.Flags().Changed(name) {
 			return usageError("name the site with --site", "--%s and --through-centre exclude each other", name)
 		}
 	}
@@ -45,46 +45,46 @@ func (t *throughCentre) checkFlags(c *cobra.Command) error {
 }
 
 // send sends an order, and waits until the site has taken it on trial.
-func (t *throughCentre) send(c *cobra.Command, gateway *gatewayFlags, o *siteconfig.Order) error {
-	if o.Trial < configdata.TrialMin || o.Trial > configdata.TrialMax {
-		return usageError("", "--within is %s; allowed are %s to %s", o.Trial, configdata.TrialMin, human.Age(configdata.TrialMax))
+func (t *throughUpstream) send(c *cobra.Command, gateway *gatewayFlags, o *siteconfig.Order) error {
+	if o.Trial < configdata.MinTrial || o.Trial > configdata.MaxTrial {
+		return usageError("", "--within is %s; allowed are %s to %s", o.Trial, configdata.MinTrial, human.Age(configdata.MaxTrial))
 	}
-	cfg, err := (&centreFlags{config: gateway.config}).load(t.desk.site)
-	if errors.Is(err, errNoCentre) {
+	cfg, err := (&upstreamFlags{config: gateway.config}).load(t.desk.site)
+	if errors.Is(err, errNoUpstream) {
 		return usageError("name a file with [uplink] and [downlink] in --config", "%w", err)
 	}
 	if err != nil {
 		return err
 	}
-	centre, err := openSender(&cfg)
+	upstream, err := openSender(&cfg)
 	if err != nil {
 		return err
 	}
-	defer centre.Close()
+	defer upstream.Close()
 	order, err := seal(c.Context(), &gateway.remote, &cfg, o)
 	if err != nil {
 		return err
 	}
-	if err := give(c.Context(), centre, order, t.desk.wait > 0); err != nil {
+	if err := give(c.Context(), upstream, order, t.desk.wait > 0); err != nil {
 		return err
 	}
 	newProgress(c).Logf("revision %d is at the centre", o.Revision)
 	if t.desk.wait <= 0 {
 		return printf(c, "%s\n", whereResultIs(&cfg))
 	}
-	return t.awaitAnswer(c, centre, &cfg)
+	return t.awaitResponse(c, upstream, &cfg)
 }
 
 func whereResultIs(cfg *config.Config) string {
 	return "`cistern fleet --site " + cfg.Gateway.Site + "` shows the result"
 }
 
-// awaitAnswer prints the site's answer to the order.
-func (t *throughCentre) awaitAnswer(c *cobra.Command, centre *sender.Sender, cfg *config.Config) error {
+// awaitResponse prints the site's answer to the order.
+func (t *throughUpstream) awaitResponse(c *cobra.Command, upstream *sender.Sender, cfg *config.Config) error {
 	site := cfg.Gateway.Site
 	ctx, cancel := context.WithTimeout(c.Context(), t.desk.wait)
 	defer cancel()
-	r, err := centre.Receipt(ctx)
+	r, err := upstream.Receipt(ctx)
 	if err != nil {
 		if errors.Is(err, ctx.Err()) {
 			err = fmt.Errorf("%s has not answered yet", site)
@@ -104,7 +104,7 @@ func (t *throughCentre) awaitAnswer(c *cobra.Command, centre *sender.Sender, cfg
 	case configdata.Kept: // a restart has delayed the answer
 		return printf(c, "%s\n", line)
 	default:
-		return &exitError{errors.New(line), "", exitRefused}
+		return &exitError{errors.New(line), "", exitRejected}
 	}
 }
 

@@ -21,13 +21,13 @@ type remoteSite struct {
 	file string
 }
 
-func startRemoteSite(t *testing.T, centre string) *remoteSite {
+func startRemoteSite(t *testing.T, upstream string) *remoteSite {
 	s := newScript(t)
 	key, err := operator.Generate("anna")
 	await.NoError(t, err)
 	await.NoError(t, key.Save(filepath.Join(s.dir, "operator.key")))
 	await.NoError(t, sitekey.Key{1}.Save(filepath.Join(s.dir, "site.key")))
-	return &remoteSite{s, startWithDownlink(t, s, centre+fmt.Sprintf("[site]\nkey_file = 'site.key'\ngossip = '127.0.0.1:%d'\nlisten = %q\nbootstrap_expect = 1\noperators = [%q]\n",
+	return &remoteSite{s, startWithDownlink(t, s, upstream+fmt.Sprintf("[site]\nkey_file = 'site.key'\ngossip = '127.0.0.1:%d'\nlisten = %q\nbootstrap_expect = 1\noperators = [%q]\n",
 		porttest.Number(t), porttest.Reserve(t), key.Public()))}
 }
 
@@ -48,9 +48,9 @@ func (s *remoteSite) awaitReport(outcome string) {
 }
 
 // Two changes wait at the centre while the site is off. The site confirms them by itself.
-func TestSettingsThroughCentreAreKept(t *testing.T) {
+func TestSettingsThroughUpstreamAreKept(t *testing.T) {
 	t.Parallel()
-	s := startRemoteSite(t, kafkaCentre(t))
+	s := startRemoteSite(t, kafkaUpstream(t))
 	await.NoError(t, s.end(os.Interrupt))
 	rules := filepath.Join(t.TempDir(), "rules")
 	await.NoError(t, os.WriteFile(rules, []byte("topic readwrite a/#\n"), 0o600))
@@ -62,7 +62,7 @@ func TestSettingsThroughCentreAreKept(t *testing.T) {
 	}, "both changes to be confirmed")
 	s.awaitReport("kept")
 
-	s.set(exitRefused, `the command is rejected: downlink.topic can't be changed through the centre`, "downlink.topic=other")
+	s.set(exitRejected, `the command is rejected: downlink.topic can't be changed through the centre`, "downlink.topic=other")
 	s.awaitReport("refused: downlink.topic")
 	s.set(exitUsage, "exclude each other", "log.level=warn", "--gateway", "10.0.0.1")
 	expectRun(t, "", exitUsage, "--site needs --through-centre", "config", "set", "log.level=warn", "--site", "plant-9")
@@ -72,8 +72,8 @@ func TestSettingsThroughCentreAreKept(t *testing.T) {
 
 func TestSettingsThatCutTheUplinkGoBack(t *testing.T) {
 	t.Parallel()
-	s := startRemoteSite(t, kafkaCentre(t))
+	s := startRemoteSite(t, kafkaUpstream(t))
 	s.set(exitOK, "", "uplink.kafka.brokers=[127.0.0.1:1]", "--within", "5s", "--wait", "0")
 	s.awaitReport("taken back: .*after 5s (the upstream is reached by 0 gateways|no gateway reads commands|.* did not run it)") // the latter on a busy machine
-	expectRun(t, "", exitRefused, "rejected at plant-7", "send", "door/open", "", "--config", s.file)
+	expectRun(t, "", exitRejected, "rejected at plant-7", "send", "door/open", "", "--config", s.file)
 }

@@ -76,7 +76,7 @@ func errNoMember(name string, members []string) error {
 
 func showSite(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wide bool) {
 	s := d.Site
-	showVerdict(b, p, v)
+	showSummary(b, p, v)
 	b.WriteByte('\n')
 	writeLine(b, "%s: %s", p.bold(s.Name), quorumLine(s))
 	if s.Address != nil {
@@ -115,7 +115,7 @@ func uplinkState(m *api.Member) string {
 
 func freeFlash(m *api.Member) string {
 	switch {
-	case m.FlashLatched:
+	case m.FlashFailed:
 		return "failed"
 	case m.Uplink == "": // no report yet
 		return "-"

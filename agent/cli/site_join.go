@@ -106,7 +106,7 @@ func joinSite(c *cobra.Command, g *setup.Gateway, code invite.Code, name string)
 func printJoined(out io.Writer, j *setup.Join, r *setup.Joined) error {
 	writeLine(out, "Got the site's files from %s. Changed in %s: %s.", j.Host.Name, j.Path(""), cmp.Or(strings.Join(r.Changed, ", "), "none"))
 	if j.Service != nil {
-		writeLine(out, "The former ones are kept in %s.", service.BackupFolder)
+		writeLine(out, "The former ones are kept in %s.", service.BackupDir)
 	} else if r.HadConfig {
 		writeLine(out, "Replaced files are kept as *%s.", setup.BackupSuffix)
 	}

@@ -50,7 +50,7 @@ func (s *script) invitation() string {
 
 func (s *script) retain(topic, payload string) {
 	client, err := s.device()
-	if err != nil || awaitAnswer(client.Publish(topic, 1, true, payload)) != nil {
+	if err != nil || awaitResponse(client.Publish(topic, 1, true, payload)) != nil {
 		s.Fatal("publish", err)
 	}
 	client.Disconnect(0)
@@ -65,7 +65,7 @@ func (s *script) awaitRetained(want map[string]string) {
 	var mu sync.Mutex
 	got := map[string]string{}
 	await.True(s, func() bool {
-		_ = awaitAnswer(client.Subscribe("#", 0, func(_ mqtt.Client, m mqtt.Message) {
+		_ = awaitResponse(client.Subscribe("#", 0, func(_ mqtt.Client, m mqtt.Message) {
 			mu.Lock()
 			defer mu.Unlock()
 			got[m.Topic()] = string(m.Payload())
@@ -231,11 +231,11 @@ stdout '^press-7$'`)
 }
 
 func TestJoinWarnsOfACertificateForOtherGateways(t *testing.T) {
-	authority := certstest.New(t, "plant")
+	ca := certstest.New(t, "plant")
 	for host, wantsWarning := range map[string]bool{"pi-1": true, "10.0.0.11": true, "pi-2.plant.lan": false, "*.plant.lan": false, "10.0.0.12": false} {
 		var c config.Config
 		c.MQTT.Listeners = make([]mqttserver.Listener, 2) // one without TLS
-		c.MQTT.Listeners[1].CertFile, c.MQTT.Listeners[1].KeyFile = authority.Issue("gw", func(c *x509.Certificate) {
+		c.MQTT.Listeners[1].CertFile, c.MQTT.Listeners[1].KeyFile = ca.Issue("gw", func(c *x509.Certificate) {
 			c.DNSNames, c.IPAddresses = []string{host}, nil
 			if ip := net.ParseIP(host); ip != nil {
 				c.DNSNames, c.IPAddresses = nil, []net.IP{ip}

@@ -19,10 +19,10 @@ func TestConfigSetEndsConfigDiffers(t *testing.T) {
 			if err != nil || len(d.Site.Members) == 0 || d.Site.Members[0].Fenced {
 				return false // it has not registered yet
 			}
-			return want == slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.ConfigDiffers })
+			return want == slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.ConfigMismatch })
 		}, "CONFIG_DIFFERS to be active: %v", want)
 	}
-	file := folderKinds["site"] + listener + "[[stream]]\nname = 'mqtt'\n"
+	file := dirKinds["site"] + listener + "[[stream]]\nname = 'mqtt'\n"
 	s.write("cistern.toml", file)
 	s.run("first start", "cistern site init --key-file site.key\nstart\nstop")
 	s.write("cistern.toml", file+"retention = '48h'\n")

@@ -9,9 +9,9 @@ import (
 )
 
 func TestSourceLineExplainsRejectedMessage(t *testing.T) {
-	const why = `message on topic "a/big": too large`
-	s := api.Source{SourceStatus: status.SourceStatus{Connected: true, Rejected: 1, LastRejected: why}}
-	if line := sourceLine(&s, "g"); !strings.Contains(line, why) {
-		t.Errorf("got %q, want it to contain %q", line, why)
+	const reason = `message on topic "a/big": too large`
+	s := api.Source{SourceStatus: status.SourceStatus{Connected: true, Rejected: 1, LastRejected: reason}}
+	if line := sourceLine(&s, "g"); !strings.Contains(line, reason) {
+		t.Errorf("got %q, want it to contain %q", line, reason)
 	}
 }

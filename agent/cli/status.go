@@ -96,8 +96,8 @@ func siteView(ctx context.Context, client *api.Client, d *api.Document) fleet.Vi
 	names := d.Site.Names(func(m *api.Member) bool { return !m.Self && m.State == api.MemberAlive })
 	var others []*api.Document
 	for _, r := range api.Ask(through, names, func(c *api.Client) (*api.Document, error) { return c.Status(ctx) }) {
-		if r.Err == nil && r.Answer != nil && r.Answer.Gateway.Name == r.Gateway {
-			others = append(others, r.Answer)
+		if r.Err == nil && r.Response != nil && r.Response.Gateway.Name == r.Gateway {
+			others = append(others, r.Response)
 		}
 	}
 	return fleet.SiteView(d, others)
@@ -105,7 +105,7 @@ func siteView(ctx context.Context, client *api.Client, d *api.Document) fleet.Vi
 
 // showStatus prints the view of a site, and the document of one of its gateways, for people.
 func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wide bool) {
-	showVerdict(b, p, v)
+	showSummary(b, p, v)
 	if len(v.Gateways) > 1 {
 		b.WriteByte('\n')
 		showGateways(b, v, wide)
@@ -149,7 +149,7 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 	if d.Kafka != nil {
 		t.add("kafka", fmt.Sprintf("%s; %s", d.Kafka.Address, human.Plural(int64(d.Kafka.Clients), "connection")))
 	}
-	if n := d.MQTT.RefusedKept; n > 0 {
+	if n := d.MQTT.RejectedKept; n > 0 {
 		t.add("refused", fmt.Sprintf("%s kept: `cistern tail --stream cistern.refused --from beginning`", human.Plural(n, "message")))
 	}
 	for _, s := range d.Sources {
@@ -227,11 +227,11 @@ func flashLine(s *api.Storage) string {
 }
 
 func budgetLine(s *api.Storage) string {
-	why := ", " + human.Printable(s.WriteBudgetWhy)
-	line := fmt.Sprintf("%s of writes a day%s", human.Bytes(s.DailyWriteBudget), why)
+	reason := ", " + human.Printable(s.WriteBudgetReason)
+	line := fmt.Sprintf("%s of writes a day%s", human.Bytes(s.DailyWriteBudget), reason)
 	switch {
 	case s.DailyWriteBudget == 0:
-		return "no limit on writes" + why
+		return "no limit on writes" + reason
 	case s.WaitsForBudget:
 		return line + "; confirmations wait for it"
 	case s.WriteAllowance > 0:
@@ -246,18 +246,18 @@ func mqttLine(m *api.MQTT) string {
 		return "no open listener"
 	}
 	clients := human.Plural(m.Clients, "client")
-	if m.ConnectsRefused > 0 {
-		clients += fmt.Sprintf(" (%s refused)", human.Plural(m.ConnectsRefused, "connect"))
+	if m.ConnectsRejected > 0 {
+		clients += fmt.Sprintf(" (%s refused)", human.Plural(m.ConnectsRejected, "connect"))
 	}
 	return fmt.Sprintf("%s; %s; %s, %s confirmed, %s refused",
-		strings.Join(addresses, ", "), clients, human.Plural(m.Received, "message"), human.Count(m.Confirmed), human.Count(m.Refused))
+		strings.Join(addresses, ", "), clients, human.Plural(m.Received, "message"), human.Count(m.Confirmed), human.Count(m.Rejected))
 }
 
 func commandsLine(s *status.Downlink) string {
 	line := fmt.Sprintf("%s pending; %s delivered, %s expired, %s rejected, %s unknown",
 		human.Count(s.Pending), human.Count(s.Delivered), human.Count(s.Expired), human.Count(s.Rejected), human.Count(s.Unknown))
 	switch {
-	case s.IsReading:
+	case s.Reading:
 		line += "; this gateway reads them"
 	case s.Error != "":
 		line += "; " + human.Printable(s.Error)

@@ -107,7 +107,7 @@ func showRecord(w io.Writer, p colors, r *api.TailRecord) error {
 	case r.ValueBase64 != nil:
 		value = "base64:" + base64.StdEncoding.EncodeToString(r.ValueBase64)
 	}
-	if reason := tail.RefusedReason(r); reason != "" {
+	if reason := tail.RejectedReason(r); reason != "" {
 		value = p.yellow("refused: "+human.Printable(reason)) + "  " + value
 	}
 	topic := cmp.Or(r.Topic, "-") // records of Kafka clients may have none

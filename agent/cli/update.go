@@ -189,7 +189,7 @@ func newUpdateKeygen() *cobra.Command {
 				return err
 			}
 			return writeLine(c.OutOrStdout(), "%s signs updates: keep it secret, and keep a copy. On each gateway, run `sudo install -m 644 %s %s/`.",
-				upgrade.PrivateFile, upgrade.PublicFile, config.PackageFolder)
+				upgrade.PrivateFile, upgrade.PublicFile, config.PackageDir)
 		},
 	}
 }

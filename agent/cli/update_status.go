@@ -32,10 +32,10 @@ func showUpdateState(b *strings.Builder, p colors, s *api.UpdateState) {
 	last := "none"
 	switch u := s.Last; u.Result {
 	case "":
-	case api.UpgradeTrying:
+	case api.AttemptRunning:
 		last = "version " + u.Version + ": on trial; " + rolling.DescribeHealth(s)
 	default:
-		last = strings.TrimSuffix(fmt.Sprintf("version %s: %s: %s", u.Version, u.Result, u.Why), ": ") + " (" + u.At.Local().Format(time.DateTime) + ")"
+		last = strings.TrimSuffix(fmt.Sprintf("version %s: %s: %s", u.Version, u.Result, u.Reason), ": ") + " (" + u.At.Local().Format(time.DateTime) + ")"
 	}
 	var t pairs
 	fmt.Fprintf(b, "%s has version %s for %s\n", human.Printable(s.Gateway), human.Printable(s.Version), human.Printable(s.Architecture))

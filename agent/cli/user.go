@@ -122,8 +122,8 @@ func printUsers(c *cobra.Command, s *useradmin.Store, asJSON bool) error {
 	var names, ignored []string
 	for _, e := range s.Users {
 		switch {
-		case e.IsRemoved:
-		case e.IsIgnored:
+		case e.Removed:
+		case e.Ignored:
 			ignored = append(ignored, human.Printable(e.Name))
 		default:
 			names = append(names, e.Name)

@@ -137,8 +137,8 @@ func showRules(w io.Writer, name string, in *api.Logins) {
 	}
 }
 
-// passwordLineMax is the longest line with a password, in bytes.
-const passwordLineMax = 1024
+// maxPasswordLine is the longest line with a password, in bytes.
+const maxPasswordLine = 1024
 
 // newPassword returns a password: a random one, one that is typed twice on a terminal, or the first
 // line of stdin.
@@ -149,7 +149,7 @@ func newPassword(c *cobra.Command, generate bool) (string, error) {
 	if f, ok := c.InOrStdin().(*os.File); ok && term.IsTerminal(int(f.Fd())) {
 		return askPassword(c.Context(), f, c.ErrOrStderr())
 	}
-	return readPassword(bufio.NewReader(io.LimitReader(c.InOrStdin(), passwordLineMax)))
+	return readPassword(bufio.NewReader(io.LimitReader(c.InOrStdin(), maxPasswordLine)))
 }
 
 var errEmptyPassword = usageError("type one, write it to stdin, or add --generate", "the password is empty")
@@ -179,7 +179,7 @@ func askPassword(ctx context.Context, terminal *os.File, w io.Writer) (string, e
 		_ = term.Restore(fd, before)
 		os.Exit(exitFailed)
 	})()
-	var answers [2]string
+	var responses [2]string
 	for i, question := range []string{"Password: ", "Again: "} {
 		fmt.Fprint(w, question)
 		typed, err := term.ReadPassword(fd)
@@ -190,10 +190,10 @@ func askPassword(ctx context.Context, terminal *os.File, w io.Writer) (string, e
 		if len(typed) == 0 {
 			return "", errEmptyPassword
 		}
-		answers[i] = string(typed)
+		responses[i] = string(typed)
 	}
-	if answers[0] != answers[1] {
+	if responses[0] != responses[1] {
 		return "", usageError("", "the two passwords differ; nothing was changed")
 	}
-	return answers[0], nil
+	return responses[0], nil
 }

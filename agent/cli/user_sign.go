@@ -59,7 +59,7 @@ func confirmUsers(c *cobra.Command, site string, unsigned []userlist.Entry) erro
 	for _, e := range unsigned {
 		state := ""
 		switch {
-		case e.IsRemoved:
+		case e.Removed:
 			state = ", which is removed"
 		case e.Revision == 0:
 			state = ", without any signature"

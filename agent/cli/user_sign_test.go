@@ -66,14 +66,14 @@ func TestSignForFalseGateway(t *testing.T) {
 
 	own, other := user(anna, "press-1", "old", 1), user(ben, "press-2", "x", 7)
 	added := userlist.Entry{Name: "thief\x1b[2K", Hash: "hash"}
-	ignored := userlist.Entry{Name: "press-9", Hash: "hash", IsIgnored: true}
+	ignored := userlist.Entry{Name: "press-9", Hash: "hash", Ignored: true}
 	imported := userlist.Entry{Name: "press-5", Hash: "hash", FollowsFile: true}
 	last := user(ben, "press-3", "x", math.MaxUint64-1)
 	for name, test := range map[string]struct {
-		args, answer string
-		users        []userlist.Entry
-		want         []string // names that are signed
-		stderr       string
+		args, response string
+		users          []userlist.Entry
+		want           []string // names that are signed
+		stderr         string
 	}{
 		"own signature":    {"user sign", "", []userlist.Entry{own}, nil, ""},
 		"not confirmed":    {"user sign", "\n", []userlist.Entry{own, other, added}, nil, "    press-2\n    thief\\x1b[2K, without any signature\n"},
@@ -88,7 +88,7 @@ func TestSignForFalseGateway(t *testing.T) {
 		gateway.users, gateway.got = test.users, map[string]string{}
 		var out, stderr bytes.Buffer
 		args := append(strings.Fields(test.args), "--data", dir, "--operator-key", keyFile)
-		execute(await.Context(t), args, stdio{strings.NewReader(test.answer), &out, &stderr})
+		execute(await.Context(t), args, stdio{strings.NewReader(test.response), &out, &stderr})
 		var signed []string
 		for name, value := range gateway.got {
 			signed = append(signed, name)

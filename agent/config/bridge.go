@@ -21,10 +21,10 @@ const LocalStream = "local"
 const qosOfTable = -1
 
 // IsBridge reports whether the uplink sends only the topics that its rules name, as a Mosquitto bridge does.
-func (m *CentralMQTT) IsBridge() bool { return m.URL != "" && len(m.Topics) > 0 }
+func (m *MQTTUplink) IsBridge() bool { return m.URL != "" && len(m.Topics) > 0 }
 
 // Rules returns the rules of a bridge, with Prefix in their remote prefixes, or nil if the uplink is no bridge.
-func (m *CentralMQTT) Rules() (all topicmap.Rules) {
+func (m *MQTTUplink) Rules() (all topicmap.Rules) {
 	for _, r := range m.Topics {
 		r.RemotePrefix = m.Prefix + r.RemotePrefix
 		all = append(all, r)
@@ -36,13 +36,13 @@ func (m *CentralMQTT) Rules() (all topicmap.Rules) {
 const bridgeWindow = 1000
 
 // Inbound returns the side of a bridge that reads, as a source.
-func (m *CentralMQTT) Inbound() source.Config {
+func (m *MQTTUplink) Inbound() source.Config {
 	return source.Config{URL: m.URL, ClientID: m.ClientID, User: m.User, PasswordFile: m.PasswordFile, TLS: m.TLS, ALPN: m.ALPN,
 		Topics: m.Rules(), Window: bridgeWindow, CleanSession: m.CleanSession}
 }
 
 // StaleFilters returns the filters at the broker from which a bridge unsubscribes: those of rules that only send, but may once have been "both".
-func (m *CentralMQTT) StaleFilters() (filters []string) {
+func (m *MQTTUplink) StaleFilters() (filters []string) {
 	if !m.Unsubscribe {
 		return nil
 	}
@@ -59,7 +59,7 @@ func (m *CentralMQTT) StaleFilters() (filters []string) {
 
 // validateTopics checks the rules of a table, and gives them their default direction and QoS.
 func (d *document) validateTopics(table string, rules topicmap.Rules, direction string, qos byte) {
-	d.require(len(rules) <= source.TopicsMax, table+".topics", "", "has %d entries; at most %d are allowed", len(rules), source.TopicsMax)
+	d.require(len(rules) <= source.MaxTopics, table+".topics", "", "has %d entries; at most %d are allowed", len(rules), source.MaxTopics)
 	for i := range rules {
 		r, path := &rules[i], table+".topics"
 		if r.Direction == "" {
@@ -102,8 +102,8 @@ func RuleProblem(r topicmap.Rule) (problem, hint string) {
 // validateFallbacks checks that no other address of a broker is less protected than its first.
 func (d *document) validateFallbacks(table string, urls []string, t certs.Client) {
 	for _, text := range urls {
-		isEncrypted := d.validateURL(table+".fallback_urls", text, "mqtt://host:1883", "mqtts://host:8883")
-		d.require(isEncrypted == t.Enabled, table+".fallback_urls", "", "has %q, whose scheme is not that of url", text)
+		encrypted := d.validateURL(table+".fallback_urls", text, "mqtt://host:1883", "mqtts://host:8883")
+		d.require(encrypted == t.Enabled, table+".fallback_urls", "", "has %q, whose scheme is not that of url", text)
 	}
 }
 
@@ -115,8 +115,8 @@ func (d *document) validateStateTopics(table, local, remote string) {
 
 // IsLocalStateTopic reports whether a topic is valid as local_state_topic.
 func IsLocalStateTopic(topic string) bool {
-	isReserved := strings.HasPrefix(topic, "$") && !strings.HasPrefix(topic, mqtt.ConnectionPrefix)
-	return packet.ValidTopic(topic) && !isReserved
+	reserved := strings.HasPrefix(topic, "$") && !strings.HasPrefix(topic, mqtt.ConnectionPrefix)
+	return packet.ValidTopic(topic) && !reserved
 }
 
 // validateBridge checks the rules of [uplink.mqtt]. It runs before validateRoutes.
@@ -151,8 +151,8 @@ func (d *document) addBridgeRoutes(c *Config) {
 		return slices.ContainsFunc(outbound, func(r topicmap.Rule) bool { return topicmap.Covers(r.LocalFilter(), filter) })
 	}
 	drains := func(stream string) bool {
-		s, isDeclared := c.Stream(stream)
-		return !isDeclared || s.Drains()
+		s, declared := c.Stream(stream)
+		return !declared || s.Drains()
 	}
 	if i := slices.IndexFunc(c.Streams, func(s metadata.StreamConfig) bool { return s.Name == metadata.AuditStream && s.Drains() }); i >= 0 {
 		d.require(isBridged(metadata.AuditStream+"/#"), fmt.Sprintf("stream[%d].drain", i), `add "`+metadata.AuditStream+`/#" to topics in [uplink.mqtt]`,
@@ -180,16 +180,16 @@ func (d *document) addBridgeRoutes(c *Config) {
 	add("#", LocalStream)
 	needsLocal := len(c.MQTT.Routes) > bridged
 
-	declare := func(name string, isDrained bool, role string) {
+	declare := func(name string, drained bool, role string) {
 		i := slices.IndexFunc(c.Streams, func(s metadata.StreamConfig) bool { return s.Name == name })
 		if i < 0 {
 			s := d.defaults.Streams[0]
-			s.Name, s.SiteOnly = name, metadata.Inverted(!isDrained)
+			s.Name, s.SiteOnly = name, metadata.Inverted(!drained)
 			c.Streams = append(slices.Clone(c.Streams), s)
 			return
 		}
-		d.require(c.Streams[i].Drains() == isDrained, fmt.Sprintf("stream[%d].drain", i), fmt.Sprintf("set drain = %t, or rename this stream", isDrained),
-			"is %t, but with topics in [uplink.mqtt], the stream %q has the messages that %s", !isDrained, name, role)
+		d.require(c.Streams[i].Drains() == drained, fmt.Sprintf("stream[%d].drain", i), fmt.Sprintf("set drain = %t, or rename this stream", drained),
+			"is %t, but with topics in [uplink.mqtt], the stream %q has the messages that %s", !drained, name, role)
 	}
 	declare(metadata.DefaultStream, true, "the bridge sends")
 	if needsLocal {

@@ -11,8 +11,8 @@ import (
 
 // Files and folders of the Debian package.
 const (
-	PackageFolder = "/etc/cistern"
-	PackageData   = "/var/lib/cistern"
+	PackageDir  = "/etc/cistern"
+	PackageData = "/var/lib/cistern"
 	// MainFile is the usual name of a configuration, and OverlayFile that of its overlay.
 	MainFile    = "cistern.toml"
 	OverlayFile = "gateway.toml"
@@ -27,10 +27,10 @@ func DefaultOverlay(file string) string {
 	return overlay
 }
 
-// LoadForCard is Load for a folder whose MainFile and overlay will be in PackageFolder of a gateway. It returns the files that
+// LoadForCard is Load for a folder whose MainFile and overlay will be in PackageDir of a gateway. It returns the files that
 // the gateway needs: their paths on this computer, by their names there.
-func LoadForCard(folder, overlay string) (Config, map[string]string, error) {
-	file := filepath.Join(folder, MainFile)
+func LoadForCard(dir, overlay string) (Config, map[string]string, error) {
+	file := filepath.Join(dir, MainFile)
 	inputs, err := readInputs(file, overlay)
 	if err != nil {
 		return Config{}, nil, err
@@ -46,15 +46,15 @@ func LoadForCard(folder, overlay string) (Config, map[string]string, error) {
 		files[OverlayFile] = overlay
 	}
 	for _, f := range c.files() {
-		name := strings.TrimPrefix(path.Clean(*f.path), PackageFolder+"/")
+		name := strings.TrimPrefix(path.Clean(*f.path), PackageDir+"/")
 		if !fs.ValidPath(name) {
-			d.fail(f.key, "put the file into "+folder+", and name it without a folder", "is %q, which would not be on the card", *f.path)
+			d.fail(f.key, "put the file into "+dir+", and name it without a folder", "is %q, which would not be on the card", *f.path)
 			continue
 		}
 		// A file of one gateway, like its certificate, may lie beside its overlay.
 		*f.path = filepath.Join(filepath.Dir(d.at[f.key].file), name)
 		if _, err := os.Stat(*f.path); err != nil {
-			*f.path = filepath.Join(folder, name)
+			*f.path = filepath.Join(dir, name)
 		}
 		d.require(files[name] == "" || files[name] == *f.path, f.key, "rename one", "%s and %s would be one file on the gateway", *f.path, files[name])
 		files[name] = *f.path
@@ -69,15 +69,15 @@ func LoadForCard(folder, overlay string) (Config, map[string]string, error) {
 // name such a file get its path in staged.
 //
 // site is the file with the stored site config, or "" for the local config alone.
-func LoadStaged(folder, staged, site string) (Config, error) {
+func LoadStaged(dir, staged, site string) (Config, error) {
 	current := func(path string) string {
-		name, err := filepath.Rel(folder, path)
+		name, err := filepath.Rel(dir, path)
 		if _, missing := os.Stat(filepath.Join(staged, name)); err != nil || missing != nil || !filepath.IsLocal(name) {
 			return path
 		}
 		return filepath.Join(staged, name)
 	}
-	names := []string{current(filepath.Join(folder, MainFile)), current(filepath.Join(folder, OverlayFile))}
+	names := []string{current(filepath.Join(dir, MainFile)), current(filepath.Join(dir, OverlayFile))}
 	if _, err := os.Lstat(names[1]); err != nil {
 		names[1] = ""
 	}
@@ -86,7 +86,7 @@ func LoadStaged(folder, staged, site string) (Config, error) {
 		return Config{}, err
 	}
 	for i := range inputs {
-		inputs[i].file = filepath.Join(folder, filepath.Base(inputs[i].file))
+		inputs[i].file = filepath.Join(dir, filepath.Base(inputs[i].file))
 	}
 	c, d, err := readWithStored(inputs, site)
 	if err != nil || len(d.errors) > 0 {

@@ -59,9 +59,9 @@ type Storage struct {
 // BudgetAuto is daily_write_budget = "auto": the budget depends on the disk.
 const BudgetAuto = int64(metadata.WindowAuto) // a word has one value for all keys
 
-// SegmentsMin is the number of segments that one lane needs: one that is written, the next one, and
+// MinSegments is the number of segments that one lane needs: one that is written, the next one, and
 // two for stored records.
-const SegmentsMin = 4
+const MinSegments = 4
 
 // MQTT configures the MQTT server, the routes of its messages, and external brokers.
 type MQTT struct {

@@ -83,9 +83,9 @@ func TestSampleHasEveryKey(t *testing.T) {
 	}
 	for path := range c.values() {
 		table, key := split(path)
-		isKnown := slices.ContainsFunc(keysOf(table), func(k declaration) bool { return k.key == key })
-		isKnown = isKnown || table == "uplink.kafka.tls" && (key == "skip_hostname_check" || key == "min_version")                        // only for MQTT brokers
-		if !isKnown && !strings.HasSuffix(path, "mqtt.tls.enabled") && path != "mqtt.source[0].tls.enabled" && path != "board.led.pull" { // the URL sets enabled; an output has no pull
+		known := slices.ContainsFunc(keysOf(table), func(k declaration) bool { return k.key == key })
+		known = known || table == "uplink.kafka.tls" && (key == "skip_hostname_check" || key == "min_version")                          // only for MQTT brokers
+		if !known && !strings.HasSuffix(path, "mqtt.tls.enabled") && path != "mqtt.source[0].tls.enabled" && path != "board.led.pull" { // the URL sets enabled; an output has no pull
 			t.Errorf("the sample lacks %s", path)
 		}
 	}
@@ -97,17 +97,17 @@ func TestLimitsInSample(t *testing.T) {
 		table, key string
 		low, high  int64
 	}{
-		{"site", "bootstrap_expect", 1, metadata.MembersMax},
-		{"[stream]", "partitions", 1, metadata.PartitionsMax},
-		{"[stream]", "replicas", 0, metadata.ReplicasMax},
-		{"[stream]", "min_insync", 0, metadata.ReplicasMax},
+		{"site", "bootstrap_expect", 1, metadata.MaxMembers},
+		{"[stream]", "partitions", 1, metadata.MaxPartitions},
+		{"[stream]", "replicas", 0, metadata.MaxReplicas},
+		{"[stream]", "min_insync", 0, metadata.MaxReplicas},
 		{"[mqtt.source]", "window", 1, source.MaxWindow},
 		{"kafka", "client_bytes_per_second", 1 << 10, 1 << 40},
 	} {
 		for value, allowed := range map[int64]bool{test.low: true, test.high: true, test.low - 1: false, test.high + 1: false} {
 			text := fmt.Sprintf("[%s]\n%s = %v", test.table, test.key, value)
 			_, err := Parse("f", []byte(text))
-			if refused := err != nil && strings.Contains(err.Error(), "; allowed are"); refused == allowed {
+			if rejected := err != nil && strings.Contains(err.Error(), "; allowed are"); rejected == allowed {
 				t.Errorf("%s: got %v, want allowed: %t", text, err, allowed)
 			}
 		}
@@ -157,7 +157,7 @@ ca_file = "ca.pem"
 	await.NoError(t, err)
 	want := metadata.StreamConfig{
 		Name: "alarms", Partitions: 3, Lane: "alarm", Acks: metadata.AcksLeader, Codec: metadata.CodecLZ4,
-		CommitWindow: 20 * time.Millisecond, CommitLatencyMax: time.Second, CommitBytes: metadata.DefaultCommitBytes,
+		CommitWindow: 20 * time.Millisecond, MaxCommitLatency: time.Second, CommitBytes: metadata.DefaultCommitBytes,
 		RetentionTime: 14 * day, RetentionBytes: 2 << 30, DropUndrained: true, WhenFull: metadata.DropOldest,
 	}
 	if got := c.Streams[0]; got != want {
@@ -261,7 +261,7 @@ func TestErrors(t *testing.T) {
 		"inline password":     {"[uplink.kafka.sasl]\npassword = 'x'", `secrets don't belong in the configuration (put it in a file with mode 0600`},
 		"password in URL":     {"[[mqtt.source]]\nurl='mqtt://u:p@h:1883'\nclient_id='c'\ntopics=['#']", `f:2:1: mqtt.source[0].url: secrets don't belong`},
 		"source without id":   {"[[mqtt.source]]\nurl='mqtt://h:1883'\ntopics=['#']", `client_id is missing`},
-		"long client_id":      {"[uplink.mqtt]\nurl='mqtt://h:1883'\nclient_id='" + strings.Repeat("c", clientIDMax+1) + "'", `client_id: has 257 bytes; at most 256`},
+		"long client_id":      {"[uplink.mqtt]\nurl='mqtt://h:1883'\nclient_id='" + strings.Repeat("c", maxClientID+1) + "'", `client_id: has 257 bytes; at most 256`},
 		"source without url":  {"[[mqtt.source]]\nclient_id='c'\ntopics=['#']", `f:1:8: mqtt.source[0]: url is missing (for example url = "mqtts://`},
 		"broker":              {"[uplink.kafka]\nbrokers = ['kafka']", `addresses look like "kafka.example.com:9092"`},
 		"broker without host": {"[uplink.kafka]\nbrokers = [':9092']", `":9092" is not an address to connect to`},
@@ -271,18 +271,18 @@ func TestErrors(t *testing.T) {
 
 func TestDownlinkErrors(t *testing.T) {
 	const named, kafka = "[gateway]\nsite = 'plant-7'\n", "[uplink.kafka]\nbrokers = ['kafka:9092']\n"
-	const centre, down = named + kafka, "[downlink]\ntopic = 'commands.{site}'\n"
+	const upstream, down = named + kafka, "[downlink]\ntopic = 'commands.{site}'\n"
 	checkErrors(t, map[string]wrong{
 		"no upstream":        {named + down, `f:4:1: downlink.topic: needs a Kafka cluster`},
 		"MQTT upstream":      {named + "[uplink.mqtt]\nurl = 'mqtt://h'\n" + down, `needs Kafka as the upstream`},
 		"no site name":       {kafka + down, `gateway.site: is "default", like that of every site without a name`},
-		"receipts' topic":    {centre + "[downlink]\ntopic = 'cistern-receipts.{site}'", `named like the topics of reports or of delivery receipts`},
-		"no topic":           {centre + "[downlink]\nallow = ['#']", `downlink.allow: has no effect without the Kafka topic`},
-		"bad topic":          {centre + "[downlink]\ntopic = 'o/{site}'", `"o/plant-7" is no name of a Kafka topic`},
-		"stream of commands": {centre + down + "[[stream]]\nname = 'commands.plant-9'", `"commands.plant-9", which is named like those of commands`},
+		"receipts' topic":    {upstream + "[downlink]\ntopic = 'cistern-receipts.{site}'", `named like the topics of reports or of delivery receipts`},
+		"no topic":           {upstream + "[downlink]\nallow = ['#']", `downlink.allow: has no effect without the Kafka topic`},
+		"bad topic":          {upstream + "[downlink]\ntopic = 'o/{site}'", `"o/plant-7" is no name of a Kafka topic`},
+		"stream of commands": {upstream + down + "[[stream]]\nname = 'commands.plant-9'", `"commands.plant-9", which is named like those of commands`},
 		"stream of receipts": {kafka + "[[stream]]\nname = 'cistern-receipts.plant-9'", `named like those of delivery receipts`},
-		"bad filter":         {centre + "[downlink]\ntopic = 'o'\nallow = ['a#']", `"a#" is not a topic filter`},
-		"partitions":         {centre + "[downlink]\ntopic = 'o'\n[[stream]]\nname = 'cistern-orders'\npartitions = 2", `have one partition`},
+		"bad filter":         {upstream + "[downlink]\ntopic = 'o'\nallow = ['a#']", `"a#" is not a topic filter`},
+		"partitions":         {upstream + "[downlink]\ntopic = 'o'\n[[stream]]\nname = 'cistern-orders'\npartitions = 2", `have one partition`},
 		"route":              {"[[stream]]\nname = 'cistern-orders'\n[[mqtt.route]]\nfilter = '#'\nstream = 'cistern-orders'", `only [downlink] writes to this stream`},
 	})
 }

@@ -54,7 +54,7 @@ func TestHostedGuide(t *testing.T) {
 		c, err := Parse(service, []byte(block[1]))
 		await.NoError(t, err)
 		hasTLS, isOwn := c.Uplink.Kafka.TLS.Enabled, strings.Contains(c.Uplink.Kafka.Topic, "{site}")
-		if c.Uplink.Centre() == CentreMQTT {
+		if c.Uplink.Upstream() == UpstreamMQTT {
 			hasTLS, isOwn = c.Uplink.MQTT.TLS.Enabled, c.Uplink.MQTT.Prefix != ""
 		}
 		if !hasTLS || !isOwn {

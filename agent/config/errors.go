@@ -118,8 +118,8 @@ func didYouMean(word string, words []string) string {
 	return fmt.Sprintf("did you mean %q?", best)
 }
 
-// keyBytesMax is the number of bytes of a key that distance compares.
-const keyBytesMax = 64
+// maxKeyBytes is the number of bytes of a key that distance compares.
+const maxKeyBytes = 64
 
 // distance returns the Levenshtein distance of two words.
 func distance(a, b string) int {
@@ -127,7 +127,7 @@ func distance(a, b string) int {
 	for j := range row {
 		row[j] = j
 	}
-	for i := range min(len(a), keyBytesMax) {
+	for i := range min(len(a), maxKeyBytes) {
 		before := row[0]
 		row[0]++
 		for j := range len(b) {

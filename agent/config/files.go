@@ -68,10 +68,10 @@ func (c *Config) resolve(d *document) {
 	paths := []namedFile{{&c.Gateway.Data, "gateway.data"}, {&c.Status.Socket, "status.socket"}}
 	for _, f := range append(paths, c.files()...) {
 		at := position{file: d.file}
-		if _, isSet := d.written[f.key]; isSet {
+		if _, set := d.written[f.key]; set {
 			at = d.positionOf(f.key)
 		}
-		if name, isLocal := strings.CutPrefix(*f.path, LocalFilePrefix); isLocal && at.file == d.settings {
+		if name, local := strings.CutPrefix(*f.path, LocalFilePrefix); local && at.file == d.settings {
 			*f.path, at.file = name, d.file
 		}
 		if *f.path != "" && !filepath.IsAbs(*f.path) {
@@ -79,7 +79,7 @@ func (c *Config) resolve(d *document) {
 		}
 	}
 	// The package's service can't write beside its configuration.
-	if folder, _ := filepath.Abs(filepath.Dir(d.file)); d.file != "" && folder == PackageFolder && !d.isSet("gateway.data") {
+	if dir, _ := filepath.Abs(filepath.Dir(d.file)); d.file != "" && dir == PackageDir && !d.isSet("gateway.data") {
 		if _, err := os.Stat(c.Gateway.Data); err != nil {
 			c.Gateway.Data = PackageData
 		}
@@ -134,12 +134,12 @@ func (c *Config) validateFiles(d *document) {
 	}
 }
 
-// socketPathMax is the longest path of a unix socket on Linux, in bytes.
-const socketPathMax = 107
+// maxSocketPath is the longest path of a unix socket on Linux, in bytes.
+const maxSocketPath = 107
 
 func validateSocket(path string) error {
-	if len(path) > socketPathMax {
-		return fmt.Errorf("%q has %d bytes; the path of a unix socket may have at most %d", path, len(path), socketPathMax)
+	if len(path) > maxSocketPath {
+		return fmt.Errorf("%q has %d bytes; the path of a unix socket may have at most %d", path, len(path), maxSocketPath)
 	}
 	return nil
 }

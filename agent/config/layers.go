@@ -51,7 +51,7 @@ func (l Layers) read() (Config, *document) {
 		inputs = append(inputs, input{t.Name, []byte(t.Text)})
 	}
 	d := newDocument()
-	d.settings, d.isStored, d.getenv = SiteConfigName, true, func(name string) string { return l.Env[name] }
+	d.settings, d.stored, d.getenv = SiteConfigName, true, func(name string) string { return l.Env[name] }
 	return d.read(append(inputs, input{SiteConfigName, []byte(l.Site)})), d
 }
 
@@ -92,11 +92,11 @@ type walker struct {
 
 // table adds a table with the values in v. usual has its defaults.
 func (w *walker) table(path string, v, usual reflect.Value) {
-	_, isSet := w.d.written[path]
+	_, set := w.d.written[path]
 	isEntry := strings.HasSuffix(path, "]")
-	isSet = isSet || !isEntry && w.d.isSet(path)
+	set = set || !isEntry && w.d.isSet(path)
 	start := len(w.options)
-	w.options = append(w.options, Option{Path: path, Origin: w.origin(path, isSet), Scope: w.c.ScopeOf(path)})
+	w.options = append(w.options, Option{Path: path, Origin: w.origin(path, set), Scope: w.c.ScopeOf(path)})
 	var inner []declaration
 	for _, k := range keysOf(path) {
 		if field := member(v, k.key); field.Kind() == reflect.Struct || field.Kind() == reflect.Map || isList(field) {
@@ -105,9 +105,9 @@ func (w *walker) table(path string, v, usual reflect.Value) {
 			w.option(join(path, k.key), field, member(usual, k.key), k)
 		}
 	}
-	isEmpty := len(w.options) == start+1
-	turnsTLSOn := isSet && strings.HasSuffix(path, ".tls") // even without options
-	needsHeader := !isEmpty || isEntry || turnsTLSOn
+	empty := len(w.options) == start+1
+	turnsTLSOn := set && strings.HasSuffix(path, ".tls") // even without options
+	needsHeader := !empty || isEntry || turnsTLSOn
 	if path == "" || !needsHeader {
 		w.options = slices.Delete(w.options, start, start+1)
 	}
@@ -180,7 +180,7 @@ func (w *walker) option(path string, v, usual reflect.Value, k declaration) {
 // siteFile returns the value of a file's option in the site config as Option has it.
 func siteFile(v any) any {
 	name, _ := v.(string)
-	if path, isLocal := strings.CutPrefix(name, LocalFilePrefix); isLocal {
+	if path, local := strings.CutPrefix(name, LocalFilePrefix); local {
 		return path
 	}
 	if name == "" {
@@ -189,8 +189,8 @@ func siteFile(v any) any {
 	return SiteFilePrefix + name
 }
 
-func (w *walker) origin(path string, isSet bool) string {
-	if !isSet {
+func (w *walker) origin(path string, set bool) string {
+	if !set {
 		return DefaultOrigin
 	}
 	at := w.d.positionOf(path)
@@ -205,8 +205,8 @@ func toValue(v reflect.Value, k declaration) any {
 	for _, choice := range k.choices() {
 		word, _ := strconv.Unquote(choice)
 		meaning := reflect.ValueOf(words[word])
-		isComparable := v.Kind() != reflect.String && meaning.IsValid() && meaning.CanConvert(v.Type())
-		if isComparable && meaning.Convert(v.Type()).Equal(v) {
+		comparable := v.Kind() != reflect.String && meaning.IsValid() && meaning.CanConvert(v.Type())
+		if comparable && meaning.Convert(v.Type()).Equal(v) {
 			return word
 		}
 	}
@@ -254,7 +254,7 @@ func Format(options []Option, note func(Option) string, isComment func(Option) b
 			b.WriteByte('\n')
 		}
 		if isComment != nil && isComment(o) {
-			if isUsedHeader := o.Value == nil && !areComments(options[i+1:], isComment); !isUsedHeader {
+			if usedHeader := o.Value == nil && !areComments(options[i+1:], isComment); !usedHeader {
 				line = "# " + line
 			}
 		}

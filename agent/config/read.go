@@ -17,8 +17,8 @@ import (
 	"cistern/gossip/base/textfile"
 )
 
-// fileBytesMax is the largest size of a configuration file. The sample has 20 KiB.
-const fileBytesMax = 1 << 20
+// maxFileBytes is the largest size of a configuration file. The sample has 20 KiB.
+const maxFileBytes = 1 << 20
 
 // input is a configuration file or an overlay.
 type input struct {
@@ -30,7 +30,7 @@ type input struct {
 type document struct {
 	file     string // the first file; errors about missing keys name it
 	settings string // the file with the site config; "" for none
-	isStored bool   // the site config is in use already, so its unknown options are ignored
+	stored   bool   // the site config is in use already, so its unknown options are ignored
 	getenv   func(string) string
 	defaults Config
 
@@ -86,15 +86,15 @@ func (s Sources) Local() (Config, error) { return s.WithSiteConfig("", false) }
 // to read those with secrets. The error is ErrNoFile, Errors, or that of reading a file.
 func Load(file, overlay string) (Config, error) { return Sources{File: file, Overlay: overlay}.Local() }
 
-// WithSiteConfig is Effective with the site config in a given file, or with none for "". isStored says that the gateway has used
+// WithSiteConfig is Effective with the site config in a given file, or with none for "". stored says that the gateway has used
 // that file before: see Config.Ignored.
-func (s Sources) WithSiteConfig(site string, isStored bool) (Config, error) {
+func (s Sources) WithSiteConfig(site string, stored bool) (Config, error) {
 	inputs, err := readInputs(s.File, s.Overlay, site)
 	if err != nil {
 		return Config{}, err
 	}
 	d := newDocument()
-	d.settings, d.isStored = site, isStored
+	d.settings, d.stored = site, stored
 	c := d.read(inputs)
 	c.from = s
 	c.layers = d.layers(inputs, s)
@@ -114,7 +114,7 @@ func readInputs(names ...string) (inputs []input, err error) {
 		if name == "" {
 			continue
 		}
-		text, err := textfile.Read(name, fileBytesMax)
+		text, err := textfile.Read(name, maxFileBytes)
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil, fmt.Errorf("%w: %s", ErrNoFile, name)
 		}
@@ -152,7 +152,7 @@ func read(inputs ...input) (Config, *document) {
 // readWithStored is read with the stored site config in a file, unless that is "".
 func readWithStored(local []input, site string) (Config, *document, error) {
 	d := newDocument()
-	d.settings, d.isStored = site, true
+	d.settings, d.stored = site, true
 	inputs, err := readInputs(site)
 	if err != nil {
 		return Config{}, d, err

@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 )
 
-// Folder returns the folder of the configuration's file.
-func (c *Config) Folder() string { return filepath.Dir(c.from.File) }
+// Dir returns the folder of the configuration's file.
+func (c *Config) Dir() string { return filepath.Dir(c.from.File) }
 
 // Shared returns the files that another gateway of the site needs, as they are on flash now: the text of the configuration
 // without the overlay, and the files that it names, by their paths as they are written. It returns an error if the
@@ -30,7 +30,7 @@ func (c *Config) Shared() (text []byte, files map[string][]byte, err error) {
 	for _, f := range shared.files() {
 		path := *f.path
 		if !filepath.IsAbs(path) {
-			path = filepath.Join(c.Folder(), path)
+			path = filepath.Join(c.Dir(), path)
 		}
 		content, err := os.ReadFile(path)
 		if errors.Is(err, fs.ErrNotExist) {

@@ -28,7 +28,7 @@ type Site struct {
 	BootstrapExpect int           `toml:"bootstrap_expect"`
 	Profile         string        `toml:"profile"`
 	ReplaceAfter    time.Duration `toml:"replace_after"`
-	ReplicaLagMax   time.Duration `toml:"replica_lag_max"`
+	MaxReplicaLag   time.Duration `toml:"replica_lag_max"`
 	Timing          Timing        `toml:"timing"`
 }
 
@@ -60,8 +60,8 @@ func (s *Site) OperatorKeys() operator.PublicKeys {
 	return all
 }
 
-// Floating returns the site's address for devices, with the prefix length of its network. It is zero if there is none.
-func (s *Site) Floating() netip.Prefix {
+// VIP returns the site's address for devices, with the prefix length of its network. It is zero if there is none.
+func (s *Site) VIP() netip.Prefix {
 	p, _ := netip.ParsePrefix(s.Address) // Load has checked it
 	return p
 }
@@ -69,7 +69,7 @@ func (s *Site) Floating() netip.Prefix {
 // ListensOnAll reports whether an MQTT listener is on all addresses of this machine that have the IP version of the virtual IP.
 func (c *Config) ListensOnAll() bool {
 	otherVersion := "tcp6"
-	if c.Site.Floating().Addr().Is6() {
+	if c.Site.VIP().Addr().Is6() {
 		otherVersion = "tcp4"
 	}
 	return slices.ContainsFunc(c.MQTT.Listeners, func(l mqtt.Listener) bool { return isWildcard(hostOf(l.Address)) && l.Network() != otherVersion })
@@ -83,33 +83,33 @@ func hostOf(address string) string {
 	return address
 }
 
-// validateFloating checks address in [site]. No other key may name that address, since a gateway has it only at times.
-func (d *document) validateFloating(c *Config) {
+// validateVIP checks address in [site]. No other key may name that address, since a gateway has it only at times.
+func (d *document) validateVIP(c *Config) {
 	if c.Site.Address == "" {
 		return
 	}
-	p := c.Site.Floating()
+	p := c.Site.VIP()
 	a := p.Addr()
 	isBroadcast := a.Is4() && !p.Contains(a.Next())
 	if !a.IsGlobalUnicast() || a.Is4In6() || a == p.Masked().Addr() || isBroadcast || p.Bits() == 0 || p.Bits() > a.BitLen()-2 {
 		d.fail("site.address", `write it like "10.0.0.10/24" or "fd00::10/64"`, "is %q; must be a free address of the devices' network, with its prefix length", c.Site.Address)
 		return
 	}
-	refuse := func(key, value, cure string) {
+	reject := func(key, value, hint string) {
 		own, _ := netip.ParseAddr(hostOf(value))
-		d.require(own != a, key, cure, "is %q; that is address in [site], which moves between the gateways", value)
+		d.require(own != a, key, hint, "is %q; that is address in [site], which moves between the gateways", value)
 	}
 	const listenOnAll = "leave the host out, to listen on all addresses"
 	for i, l := range c.MQTT.Listeners {
-		refuse(fmt.Sprintf("mqtt.listener[%d].address", i), l.Address, listenOnAll)
+		reject(fmt.Sprintf("mqtt.listener[%d].address", i), l.Address, listenOnAll)
 	}
-	refuse("kafka.listen", c.Kafka.Address, listenOnAll)
-	refuse("status.http", c.Status.HTTP, listenOnAll)
+	reject("kafka.listen", c.Kafka.Address, listenOnAll)
+	reject("status.http", c.Status.HTTP, listenOnAll)
 	const nameOwn = "name an address of this gateway"
-	refuse("site.gossip", c.Site.Gossip, nameOwn)
-	refuse("site.listen", c.Site.Listen, nameOwn)
-	refuse("site.advertise", c.Site.Advertise, nameOwn)
-	refuse("kafka.advertise", c.Kafka.Advertise, nameOwn)
+	reject("site.gossip", c.Site.Gossip, nameOwn)
+	reject("site.listen", c.Site.Listen, nameOwn)
+	reject("site.advertise", c.Site.Advertise, nameOwn)
+	reject("kafka.advertise", c.Kafka.Advertise, nameOwn)
 }
 
 // MQTTHasUsers reports whether MQTT clients log in as a user. They do unless all listeners are on loopback addresses, anonymous or

@@ -53,7 +53,7 @@ topics = ["#"]
 	want := Site{
 		KeyFile: "site.key", Gossip: "10.0.0.4:7610", Listen: "10.0.0.4:7611", Advertise: "gateway-1.plant.example",
 		Join: []string{"10.0.0.5:7610", "gateway-3:7610"}, MDNS: true, Zone: "hall-2", Weight: 2, BootstrapExpect: 5, Profile: ProfileWiFi,
-		ReplaceAfter: time.Hour, ReplicaLagMax: 5 * time.Second,
+		ReplaceAfter: time.Hour, MaxReplicaLag: 5 * time.Second,
 		Timing: Timing{DrainAfter: time.Minute, RaftHeartbeat: 2 * time.Second},
 	}
 	if !reflect.DeepEqual(c.Site, want) || !c.IsSite() {

@@ -4,7 +4,7 @@ package config
 type StartError struct {
 	Key  string // the key that causes it
 	Err  error
-	Cure string
+	Hint string
 }
 
 func (s *StartError) Error() string { return s.Key + ": " + s.Err.Error() }

@@ -32,7 +32,7 @@ type Uplink struct {
 	OmitsReports   bool           // a bridge sends no reports, unless status.report is set
 	Proxy          Proxy          `toml:"proxy"`
 	Kafka          Kafka          `toml:"kafka"`
-	MQTT           CentralMQTT    `toml:"mqtt"`
+	MQTT           MQTTUplink     `toml:"mqtt"`
 }
 
 // Values of Uplink.Order.
@@ -41,30 +41,30 @@ const (
 	OrderLiveFirst = "live_first"
 )
 
-// Kinds of the centre, which Uplink.Centre returns.
+// Kinds of the centre, which Uplink.Upstream returns.
 const (
-	CentreNone  = ""
-	CentreKafka = "kafka"
-	CentreMQTT  = "mqtt"
+	UpstreamNone  = ""
+	UpstreamKafka = "kafka"
+	UpstreamMQTT  = "mqtt"
 )
 
-// Centre returns the kind of the configured centre.
-func (u *Uplink) Centre() string {
+// Upstream returns the kind of the configured centre.
+func (u *Uplink) Upstream() string {
 	switch {
 	case len(u.Kafka.Brokers) > 0:
-		return CentreKafka
+		return UpstreamKafka
 	case u.MQTT.URL != "":
-		return CentreMQTT
+		return UpstreamMQTT
 	}
-	return CentreNone
+	return UpstreamNone
 }
 
 // Addresses returns the addresses of the centre as they are configured.
 func (u *Uplink) Addresses() []string {
-	switch u.Centre() {
-	case CentreKafka:
+	switch u.Upstream() {
+	case UpstreamKafka:
 		return u.Kafka.Brokers
-	case CentreMQTT:
+	case UpstreamMQTT:
 		return []string{u.MQTT.URL}
 	}
 	return nil
@@ -90,7 +90,7 @@ type Kafka struct {
 
 // HasFixedTopic reports whether the uplink leads to a Kafka topic whose name does not depend on the stream.
 func (u *Uplink) HasFixedTopic() bool {
-	return u.Centre() == CentreKafka && !strings.Contains(u.Kafka.Topic, "{stream}")
+	return u.Upstream() == UpstreamKafka && !strings.Contains(u.Kafka.Topic, "{stream}")
 }
 
 // DrainedStreams returns the names of the declared streams that go upstream, except for delivery receipts and the audit log.
@@ -107,7 +107,7 @@ func (c *Config) DrainedStreams() (names []string) {
 // DrainedStreamOf returns the stream through which messages to an MQTT topic go upstream, or "" if they don't.
 func (c *Config) DrainedStreamOf(topic string) string {
 	i := slices.IndexFunc(c.MQTT.Routes, func(r record.Route) bool { return packet.Match(r.Filter, topic) })
-	if i < 0 || c.Uplink.Centre() == CentreNone {
+	if i < 0 || c.Uplink.Upstream() == UpstreamNone {
 		return ""
 	}
 	if stream, _ := c.Stream(c.MQTT.Routes[i].Stream); stream.Drains() {
@@ -132,8 +132,8 @@ type SASL struct {
 	Extensions []string `toml:"extensions"` // each "name=value"
 }
 
-// CentralMQTT is a central MQTT broker.
-type CentralMQTT struct {
+// MQTTUplink is a central MQTT broker.
+type MQTTUplink struct {
 	URL              string          `toml:"url"`
 	ClientID         string          `toml:"client_id"` // "" for cistern-SITE-GATEWAY-ID
 	User             string          `toml:"user"`
@@ -182,7 +182,7 @@ func (c *Config) DownlinkError() error { return c.downlinkError }
 // CheckStreamTopic returns an error if a stream would be drained to a Kafka topic with the commands or the delivery receipts of any
 // site. Whoever may write to the stream could then send commands, or forge receipts.
 func (c *Config) CheckStreamTopic(stream string) error {
-	if c.Uplink.Centre() != CentreKafka || stream == metadata.ReceiptsStream {
+	if c.Uplink.Upstream() != UpstreamKafka || stream == metadata.ReceiptsStream {
 		return nil
 	}
 	topic := kafkasink.TopicName(c.Uplink.Kafka.Topic, c.Gateway.Site, stream)
@@ -207,16 +207,16 @@ func (c *Config) HasSiteName() bool { return c.Gateway.Site != Default().Gateway
 // So the file of a gateway can be used on a machine that lacks the files and addresses in them.
 // site is the file with the gateway's stored site config, or "".
 func LoadKafka(file, site string) (Uplink, error) {
-	c, err := loadSections([]string{file}, site, CentreKafka, "uplink.kafka", "uplink.proxy")
+	c, err := loadSections([]string{file}, site, UpstreamKafka, "uplink.kafka", "uplink.proxy")
 	return c.Uplink, err
 }
 
-// LoadCentre is LoadKafka for a sender of commands. It also reads the rest of [uplink] and [downlink]. The site may lack a name.
-func LoadCentre(file, site string) (Config, error) {
-	return loadSections([]string{file, DefaultOverlay(file)}, site, CentreNone, "uplink", "downlink")
+// LoadUpstream is LoadKafka for a sender of commands. It also reads the rest of [uplink] and [downlink]. The site may lack a name.
+func LoadUpstream(file, site string) (Config, error) {
+	return loadSections([]string{file, DefaultOverlay(file)}, site, UpstreamNone, "uplink", "downlink")
 }
 
-// loadSections reads files, and ignores the errors in keys without one of the prefixes. It requires a centre: of a kind, or any for CentreNone.
+// loadSections reads files, and ignores the errors in keys without one of the prefixes. It requires a centre: of a kind, or any for UpstreamNone.
 func loadSections(files []string, site, kind string, prefixes ...string) (Config, error) {
 	inputs, err := readInputs(files...)
 	if err != nil {
@@ -231,7 +231,7 @@ func loadSections(files []string, site, kind string, prefixes ...string) (Config
 	d.errors = slices.DeleteFunc(d.errors, func(e *configdata.Error) bool {
 		return e.Key != "" && !slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(e.Key, p) })
 	})
-	if has := c.Uplink.Centre(); len(d.errors) == 0 && (has == CentreNone || kind != CentreNone && has != kind) {
+	if has := c.Uplink.Upstream(); len(d.errors) == 0 && (has == UpstreamNone || kind != UpstreamNone && has != kind) {
 		d.fail("uplink.kafka.brokers", "the addresses of the central Kafka cluster, such as [\"kafka.example.com:9092\"]", "is missing")
 	}
 	return c, d.err()

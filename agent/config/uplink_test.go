@@ -42,19 +42,19 @@ tls.ca_file = "ca.pem"
 	want.Schedule = []pace.Window{{From: 120, To: 300}, {From: 22*60 + 30, To: 60}}
 	want.Weights = map[string]int{"alarm": 10, "normal": 1, "bulk": 2}
 	want.Linger = 10 * time.Second
-	want.MQTT = CentralMQTT{URL: "mqtts://centre.example:8883", ClientID: "g1", User: "u", PasswordFile: "p",
+	want.MQTT = MQTTUplink{URL: "mqtts://centre.example:8883", ClientID: "g1", User: "u", PasswordFile: "p",
 		Prefix: "plant-7/", QoS: 2, Window: 7, Retain: true, Unsubscribe: true, Protocol: "auto", KeepAlive: 10 * time.Minute,
 		TLS: certs.Client{Enabled: true, MinVersion: "1.2", CAFile: "ca.pem"}}
 	if !reflect.DeepEqual(u, want) {
 		t.Errorf("\n got %+v\nwant %+v", u, want)
 	}
-	if u.Centre() != CentreMQTT || u.Addresses()[0] != u.MQTT.URL {
-		t.Errorf("got way %q, addresses %q; want mqtt, %s", u.Centre(), u.Addresses(), u.MQTT.URL)
+	if u.Upstream() != UpstreamMQTT || u.Addresses()[0] != u.MQTT.URL {
+		t.Errorf("got way %q, addresses %q; want mqtt, %s", u.Upstream(), u.Addresses(), u.MQTT.URL)
 	}
 }
 
-func TestNoCentre(t *testing.T) {
-	if way := (&Uplink{}).Centre(); way != CentreNone {
+func TestNoUpstream(t *testing.T) {
+	if way := (&Uplink{}).Upstream(); way != UpstreamNone {
 		t.Errorf("without an uplink: got way %q, want none", way)
 	}
 }

@@ -31,7 +31,7 @@ import (
 func (d *document) validate(c *Config) {
 	d.validateGateway(c)
 	d.validateSite(&c.Site)
-	d.validateFloating(c)
+	d.validateVIP(c)
 	d.validateStreams(c.Streams)
 	d.validateListeners(c)
 	d.validateBridge(c)
@@ -74,8 +74,8 @@ func (d *document) hasKeysIn(table string) bool {
 func (d *document) validateRequired(c *Config) {
 	for path, v := range c.values() {
 		table, key := split(path)
-		isWrong := slices.ContainsFunc(d.errors, func(e *configdata.Error) bool { return e.Key == path })
-		if !v.IsZero() || isWrong || !strings.HasSuffix(table, "]") && !d.hasKeysIn(table) {
+		wrong := slices.ContainsFunc(d.errors, func(e *configdata.Error) bool { return e.Key == path })
+		if !v.IsZero() || wrong || !strings.HasSuffix(table, "]") && !d.hasKeysIn(table) {
 			continue
 		}
 		for _, k := range keysOf(table) {
@@ -112,13 +112,13 @@ const smallSegmentBytes = 2 << 20
 
 // validateStorage chooses a size of segments with which each lane has enough of them.
 func (d *document) validateStorage(c *Config) {
-	const least = SegmentsMin * smallSegmentBytes
+	const least = MinSegments * smallSegmentBytes
 	lanes := map[string]bool{metadata.DefaultLane: true}
 	for _, s := range c.Streams {
 		lanes[s.Lane] = true
 	}
 	limit := c.Storage.MaxBytes
-	segments := int64(SegmentsMin + len(lanes) - 1) // each further lane keeps one open
+	segments := int64(MinSegments + len(lanes) - 1) // each further lane keeps one open
 	if limit == 0 || limit >= segments*c.Internal.SegmentBytes {
 		return
 	}
@@ -223,7 +223,7 @@ func (d *document) validateRoutes(c *Config) {
 	for _, s := range c.Streams {
 		names = append(names, s.Name)
 	}
-	takesAll, isUsed := false, false
+	takesAll, used := false, false
 	for i, r := range c.MQTT.Routes {
 		path := fmt.Sprintf("mqtt.route[%d]", i)
 		if r.Filter != "" {
@@ -238,12 +238,12 @@ func (d *document) validateRoutes(c *Config) {
 		d.require(!r.Tombstone || s.Partitioner == metadata.PartitionByKey, path+".tombstone", "use the partitioner \"key\" for this stream",
 			"would delete nothing at the centre: partitioner = \"gateway\" puts the records of one key into several partitions")
 		takesAll = takesAll || r.Filter == "#"
-		isUsed = isUsed || r.Stream == metadata.DefaultStream
+		used = used || r.Stream == metadata.DefaultStream
 	}
 	if !takesAll {
 		c.MQTT.Routes = append(c.MQTT.Routes, d.defaults.MQTT.Routes...)
 	}
-	if _, isDeclared := c.Stream(metadata.DefaultStream); !isDeclared && (isUsed || !takesAll) {
+	if _, declared := c.Stream(metadata.DefaultStream); !declared && (used || !takesAll) {
 		c.Streams = append(c.Streams, d.defaults.Streams...)
 	}
 }
@@ -269,14 +269,14 @@ func (d *document) validateSources(c *Config) {
 	}
 }
 
-// scheduleMax is the largest number of time spans in a schedule.
-const scheduleMax = 24
+// maxSchedule is the largest number of time spans in a schedule.
+const maxSchedule = 24
 
-// alpnMax is the length limit of an ALPN protocol name, in bytes (RFC 7301).
-const alpnMax = 255
+// maxAlpn is the length limit of an ALPN protocol name, in bytes (RFC 7301).
+const maxAlpn = 255
 
 func (d *document) validateUplink(u *Uplink) {
-	d.require(len(u.Hours) <= scheduleMax, "uplink.schedule", "", "has %d entries; at most %d are allowed", len(u.Hours), scheduleMax)
+	d.require(len(u.Hours) <= maxSchedule, "uplink.schedule", "", "has %d entries; at most %d are allowed", len(u.Hours), maxSchedule)
 	for _, span := range u.Hours {
 		window, err := pace.ParseWindow(span)
 		d.require(err == nil, "uplink.schedule", "", "%s", err)
@@ -303,7 +303,7 @@ func (d *document) validateUplink(u *Uplink) {
 
 func (d *document) validateALPN(table, alpn string, t certs.Client) {
 	d.require(alpn == "" || t.Enabled, table+".alpn", "let url begin with mqtts://", "needs TLS")
-	d.require(len(alpn) <= alpnMax, table+".alpn", "", "has %d bytes; at most %d are allowed", len(alpn), alpnMax)
+	d.require(len(alpn) <= maxAlpn, table+".alpn", "", "has %d bytes; at most %d are allowed", len(alpn), maxAlpn)
 }
 
 // validateFixedTopic checks that a Kafka topic without {stream} gets the records of one stream, and nothing else. Consumers
@@ -338,10 +338,10 @@ func (d *document) validateDownlink(c *Config) {
 		d.require(len(down.Allow) == 0, "downlink.allow", example, "has no effect without the Kafka topic")
 		return
 	}
-	switch c.Uplink.Centre() {
-	case CentreNone:
+	switch c.Uplink.Upstream() {
+	case UpstreamNone:
 		d.fail("downlink.topic", "set brokers in [uplink.kafka]", "needs a Kafka cluster to read from")
-	case CentreKafka:
+	case UpstreamKafka:
 		for _, topic := range []string{down.TopicOf(c.Gateway.Site), kafkasink.TopicName(c.Uplink.Kafka.Topic, c.Gateway.Site, metadata.ReceiptsStream)} {
 			if err := metadata.ValidateStreamName(topic); err != nil {
 				d.fail("downlink.topic", example+", and a site name of letters, digits, - and _", "%q is no name of a Kafka topic: %s", topic, err)
@@ -349,9 +349,9 @@ func (d *document) validateDownlink(c *Config) {
 			}
 		}
 		topic := down.TopicOf(c.Gateway.Site)
-		isTaken := topic == metadata.StatusStream || strings.Contains(topic, metadata.ReceiptsStream)
-		d.require(!isTaken, "downlink.topic", example, "is %q, which is named like the topics of reports or of delivery receipts", down.Topic)
-	case CentreMQTT:
+		taken := topic == metadata.StatusStream || strings.Contains(topic, metadata.ReceiptsStream)
+		d.require(!taken, "downlink.topic", example, "is %q, which is named like the topics of reports or of delivery receipts", down.Topic)
+	case UpstreamMQTT:
 		const problem = "needs Kafka as the upstream, since an MQTT broker can't keep commands safely"
 		const hint = `remove [downlink], and add a rule with direction = "in" to topics in [uplink.mqtt]: see docs/bridges.md`
 		if d.settings != "" && d.at["downlink.topic"].file == d.settings {
@@ -421,8 +421,8 @@ func (d *document) validateSASL(k *Kafka) {
 func (d *document) validateBoard(b *board.Config) {
 	d.require(b.LED.Name == "" || b.LED.Chip == "", "board.led.name", "keep one of them", "can't be used together with chip and line")
 	for table, chip := range map[string]string{"board.power_fail": b.PowerFail.Chip, "board.button": b.Button.Chip, "board.led": b.LED.Chip} {
-		isNamed := d.isSet(table+".chip") || d.isSet(table+".name")
-		d.require(isNamed || !d.hasKeysIn(table), table, "`cistern board` shows what there is", "chip is missing")
+		named := d.isSet(table+".chip") || d.isSet(table+".name")
+		d.require(named || !d.hasKeysIn(table), table, "`cistern board` shows what there is", "chip is missing")
 		d.require(chip == "" || d.isSet(table+".line"), table+".chip", "add line = N; `gpioinfo` or the board's manual shows the number", "names a chip, but line is missing")
 	}
 }
@@ -452,12 +452,12 @@ func (d *document) validateRemote(path, address, example string) {
 	}
 }
 
-// clientIDMax is the longest client ID in bytes. Brokers may allow less.
-const clientIDMax = 256
+// maxClientID is the longest client ID in bytes. Brokers may allow less.
+const maxClientID = 256
 
 // validateBroker checks the keys of a connection to an MQTT broker. The scheme of the URL turns TLS on.
 func (d *document) validateBroker(path, address, clientID, user, passwordFile string, t *certs.Client) {
-	d.require(len(clientID) <= clientIDMax, path+".client_id", "", "has %d bytes; at most %d are allowed", len(clientID), clientIDMax)
+	d.require(len(clientID) <= maxClientID, path+".client_id", "", "has %d bytes; at most %d are allowed", len(clientID), maxClientID)
 	d.validateTLS(path+".tls", t)
 	t.Enabled = address != "" && d.validateURL(path+".url", address, "mqtt://host:1883", "mqtts://host:8883")
 	d.validateUser(path, user, passwordFile)

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	textMax    = 4096 // bytes of one string
-	entriesMax = 1024 // of one array
+	maxText    = 4096 // bytes of one string
+	maxEntries = 1024 // of one array
 )
 
 // readTable sets the fields of a struct, or the entries of a map, to the values of a table. The
@@ -25,7 +25,7 @@ func (d *document) readTable(path string, values map[string]any, into reflect.Va
 	for key, v := range values {
 		i := slices.IndexFunc(known, func(k declaration) bool { return k.key == key })
 		switch {
-		case i < 0 && d.isStored && d.positionOf(join(path, key)).file == d.settings:
+		case i < 0 && d.stored && d.positionOf(join(path, key)).file == d.settings:
 			d.ignored = append(d.ignored, join(path, key))
 		case i < 0:
 			d.failKey(path, key, known)
@@ -58,7 +58,7 @@ func fieldOf(table reflect.Value, key string) (field reflect.Value) {
 
 // words maps words of a configuration file to their values in Config, if these are not strings.
 var words = map[string]any{
-	"auto": metadata.WindowAuto, "all": metadata.AcksAll, "refuse": metadata.Refuse, "drop_oldest": metadata.DropOldest,
+	"auto": metadata.WindowAuto, "all": metadata.AcksAll, "refuse": metadata.Reject, "drop_oldest": metadata.DropOldest,
 	"none": metadata.CodecNone, "gzip": metadata.CodecGzip, "snappy": metadata.CodecSnappy, "lz4": metadata.CodecLZ4, "zstd": metadata.CodecZstd,
 	"key": metadata.PartitionByKey, "gateway": metadata.PartitionByGateway,
 	"low": true, "high": false, // board.Line.ActiveLow
@@ -109,8 +109,8 @@ func (d *document) readValue(path string, v any, into reflect.Value, k declarati
 		d.readTable(path, v.(map[string]any), into)
 	case got != want || want == reflect.Struct || k.allowed != "" && !isWord:
 		d.failValue(path, v, k)
-	case len(text) > textMax:
-		d.fail(path, "", "is %d bytes long; at most %d are allowed", len(text), textMax)
+	case len(text) > maxText:
+		d.fail(path, "", "is %d bytes long; at most %d are allowed", len(text), maxText)
 	default:
 		into.Set(reflect.ValueOf(v).Convert(into.Type()))
 	}
@@ -143,8 +143,8 @@ func isList(v reflect.Value) bool {
 
 // readList sets into to the values of an array. Entries that are tables begin with their defaults.
 func (d *document) readList(path string, values []any, into reflect.Value, k declaration) {
-	if len(values) > entriesMax {
-		d.fail(path, "", "has %d entries; at most %d are allowed", len(values), entriesMax)
+	if len(values) > maxEntries {
+		d.fail(path, "", "has %d entries; at most %d are allowed", len(values), maxEntries)
 		return
 	}
 	into.SetZero()
@@ -153,7 +153,7 @@ func (d *document) readList(path string, values []any, into reflect.Value, k dec
 		p, entry := fmt.Sprintf("%s[%d]", path, i), reflect.New(into.Type().Elem()).Elem()
 		if rule, isRule := entry.Addr().Interface().(*topicmap.Rule); isRule {
 			rule.QoS = qosOfTable
-			if filter, isShort := v.(string); isShort {
+			if filter, short := v.(string); short {
 				v = map[string]any{"filter": filter}
 			}
 		} else if isList(into) {

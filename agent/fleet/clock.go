@@ -2,17 +2,17 @@ package fleet
 
 import "time"
 
-// delayMax is the longest time from a record's arrival at the centre until a Reader that follows the topic
+// maxDelay is the longest time from a record's arrival at the centre until a Reader that follows the topic
 // has it.
-const delayMax = 5 * time.Second
+const maxDelay = 5 * time.Second
 
 // clock estimates the time at the centre. Kafka does not report it, but the time at which each record
 // arrived there. Without better knowledge, it is the time of this machine.
 type clock struct {
-	centre time.Time // time at the centre
-	here   time.Time // and here at the same moment, with a monotonic reading
+	upstream time.Time // time at the centre
+	here     time.Time // and here at the same moment, with a monotonic reading
 
-	isMeasured bool // by a record that arrived while the topic was followed
+	measured bool // by a record that arrived while the topic was followed
 }
 
 // at returns the time at the centre for a time here.
@@ -20,16 +20,16 @@ func (c *clock) at(here time.Time) time.Time {
 	if c.here.IsZero() {
 		return here
 	}
-	return c.centre.Add(here.Sub(c.here))
+	return c.upstream.Add(here.Sub(c.here))
 }
 
 // observe corrects the clock by a record that arrived at the centre at this time. A time in the future
-// shows that the clock is behind. isNew means that the record arrived within delayMax before here. So a
+// shows that the clock is behind. isNew means that the record arrived within maxDelay before here. So a
 // much earlier time shows that the clock is ahead.
 func (c *clock) observe(arrived, here time.Time, isNew bool) {
 	now := c.at(here)
-	c.isMeasured = c.isMeasured || isNew
-	if arrived.After(now) || isNew && now.Sub(arrived) > delayMax {
-		c.centre, c.here = arrived, here
+	c.measured = c.measured || isNew
+	if arrived.After(now) || isNew && now.Sub(arrived) > maxDelay {
+		c.upstream, c.here = arrived, here
 	}
 }

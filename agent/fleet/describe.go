@@ -13,7 +13,7 @@ import (
 
 // predicates replace the titles of the problems whose subject is a gateway: for one gateway, and for several.
 var predicates = map[api.Code][2]string{
-	api.GatewayDead:     {" is down", " are down"},
+	api.GatewayDown:     {" is down", " are down"},
 	stoppedGateway.Code: {" is stopped", " are stopped"},
 	silentGateway.Code:  {" does not report", " do not report"},
 }
@@ -30,7 +30,7 @@ func (s scope) headline(p *Problem) string {
 	switch {
 	case isOfState:
 		return subject(p.Gateways) + predicate[min(len(p.Gateways)-1, 1)] + place
-	case p.Code == api.DevicesRefused && plainName.MatchString(first.device) && p.hasOneDevice():
+	case p.Code == api.DevicesRejected && plainName.MatchString(first.device) && p.hasOneDevice():
 		return first.device + " is refused" + place
 	case s.isNamed(p):
 		place = " (" + subject(p.Gateways) + ")"
@@ -109,8 +109,8 @@ func (s scope) age(p *Problem) float64 {
 }
 
 const (
-	factsMax = 4 // lines of a problem
-	namesMax = 3 // gateways that a line names
+	maxFacts = 4 // lines of a problem
+	maxNames = 3 // gateways that a line names
 )
 
 // facts returns the details of a problem. Gateways of a site with the same detail share a line.
@@ -121,7 +121,7 @@ func (s scope) facts(p *Problem, isCause bool) []string {
 		switch i := slices.IndexFunc(groups, func(g []Affected) bool { return g[0].Site == a.Site && g[0].Detail == a.Detail }); {
 		case i >= 0:
 			groups[i] = append(groups[i], a)
-		case len(groups) < factsMax:
+		case len(groups) < maxFacts:
 			groups = append(groups, []Affected{a})
 		default:
 			more++
@@ -153,12 +153,12 @@ func (s scope) facts(p *Problem, isCause bool) []string {
 // names returns the names of gateways of one site, with the site if the scope has several.
 func (s scope) names(all []Affected) string {
 	var names []string
-	for _, a := range all[:min(len(all), namesMax)] {
+	for _, a := range all[:min(len(all), maxNames)] {
 		names = append(names, a.Name)
 	}
 	text := strings.Join(names, ", ")
-	if len(all) > namesMax {
-		text += fmt.Sprintf(" and %d more", len(all)-namesMax)
+	if len(all) > maxNames {
+		text += fmt.Sprintf(" and %d more", len(all)-maxNames)
 	}
 	if !s.isSite {
 		return all[0].Site + "/" + text

@@ -20,11 +20,11 @@ import (
 
 // Codes of problems of a Reader.
 const (
-	centreUnreadable api.Code = "CENTRE_UNREADABLE"
-	stillReading     api.Code = "REPORTS_BEHIND"
-	reportTimes      api.Code = "REPORT_TIMES"
-	reportsSampled   api.Code = "REPORTS_SAMPLED"
-	clockAhead       api.Code = "CLOCK_AHEAD"
+	upstreamUnreadable api.Code = "CENTRE_UNREADABLE"
+	stillReading       api.Code = "REPORTS_BEHIND"
+	reportTimes        api.Code = "REPORT_TIMES"
+	reportsSampled     api.Code = "REPORTS_SAMPLED"
+	clockAhead         api.Code = "CLOCK_AHEAD"
 )
 
 // ErrNoTopic is the cause of an Error if the topic does not exist.
@@ -33,7 +33,7 @@ var ErrNoTopic error = kerr.UnknownTopicOrPartition
 // Error is a failure to read the topic, with its cure. Its text has the cause.
 type Error struct {
 	Err  error
-	Cure string // "" if it is in the text
+	Hint string // "" if it is in the text
 }
 
 func (e *Error) Error() string { return e.Err.Error() }
@@ -50,7 +50,7 @@ func (r *Reader) explain(err error) error { return Explain(&r.config, r.topic, e
 // Explain returns an error in reading a topic with c as an *Error, or nil for nil.
 func Explain(c *kafka.Config, topic string, err error) error {
 	is := func(e error) bool { return errors.Is(err, e) }
-	server, fault, cure := c.Brokers[0], "", ""
+	server, fault, hint := c.Brokers[0], "", ""
 	user, principal := c.Principal()
 	op, isDial := errors.AsType[*net.OpError](err)
 	isDial = isDial && op.Op == "dial"
@@ -59,40 +59,40 @@ func Explain(c *kafka.Config, topic string, err error) error {
 		return nil
 	case is(ErrNoTopic):
 		fault = fmt.Sprintf("topic %q does not exist at the centre: no gateway has reported yet", topic)
-		cure = "gateways create it with their first report; if they may not create topics, do it with `" + kafkasink.CreatePostsCommand(server, topic) + "`"
+		hint = "gateways create it with their first report; if they may not create topics, do it with `" + kafkasink.CreatePostsCommand(server, topic) + "`"
 	case is(kerr.TopicAuthorizationFailed):
 		fault = fmt.Sprintf("no right to read topic %q at the centre for %s", topic, user)
-		cure = c.PermissionFix(fmt.Sprintf("allow it: `kafka-acls.sh --bootstrap-server %s --add --allow-principal %s --operation Read --topic %s`", server, principal, topic))
+		hint = c.PermissionFix(fmt.Sprintf("allow it: `kafka-acls.sh --bootstrap-server %s --add --allow-principal %s --operation Read --topic %s`", server, principal, topic))
 	case is(kerr.SaslAuthenticationFailed) && c.SASL != nil && c.SASL.Mechanism == kafka.OAuthBearer:
-		fault, cure = "the centre refuses the token", "renew token_file, or correct scope and extensions in [uplink.kafka.sasl]"
+		fault, hint = "the centre refuses the token", "renew token_file, or correct scope and extensions in [uplink.kafka.sasl]"
 	case is(kerr.SaslAuthenticationFailed) && c.UsesIAM():
-		fault, cure = "MSK rejects the AWS credentials", kafka.IAMLoginFix
+		fault, hint = "MSK rejects the AWS credentials", kafka.IAMLoginFix
 	case is(kerr.SaslAuthenticationFailed), is(kafka.ErrAuth) && is(io.ErrUnexpectedEOF):
 		fault = fmt.Sprintf("the centre refuses %s, or the password", user)
-		cure = "correct the user, the file with the password, and the mechanism"
+		hint = "correct the user, the file with the password, and the mechanism"
 	case is(kafka.ErrTLS):
-		fault, cure = "the centre requires TLS at this port", "use --tls, or enabled = true in [uplink.kafka.tls]"
+		fault, hint = "the centre requires TLS at this port", "use --tls, or enabled = true in [uplink.kafka.tls]"
 	case is(kafka.ErrNoTLS):
-		fault, cure = "the centre does not answer with TLS at this port", "name its port for TLS, or connect without TLS"
+		fault, hint = "the centre does not answer with TLS at this port", "name its port for TLS, or connect without TLS"
 	case errors.As(err, new(x509.UnknownAuthorityError)):
 		fault = "the authority of the centre's certificate is unknown"
-		cure = "name the authority's certificate with --ca-file, or as ca_file in [uplink.kafka.tls]"
-	case drain.CertificateCure(err) != "":
-		fault, cure = "no TLS connection to the centre", drain.CertificateCure(err)
+		hint = "name the authority's certificate with --ca-file, or as ca_file in [uplink.kafka.tls]"
+	case drain.CertificateHint(err) != "":
+		fault, hint = "no TLS connection to the centre", drain.CertificateHint(err)
 	case is(io.ErrUnexpectedEOF) && c.TLS == nil:
-		fault, cure = "the centre closes the connection", "this port may require TLS or a user: --tls, --user"
+		fault, hint = "the centre closes the connection", "this port may require TLS or a user: --tls, --user"
 	case is(io.ErrUnexpectedEOF) && c.SASL == nil:
-		fault, cure = "the centre closes the connection", "it may require a user: --user"
+		fault, hint = "the centre closes the connection", "it may require a user: --user"
 	case is(kafka.ErrNoBroker):
 		fault = "the centre can't be reached at " + strings.Join(c.Brokers, ", ")
-		cure = "check the address, and whether a firewall lets this machine reach it"
+		hint = "check the address, and whether a firewall lets this machine reach it"
 	case isDial:
 		fault = "a broker of the centre can't be reached at the address that the centre gives for it"
-		cure = "let this machine reach that address, or correct advertised.listeners of the broker"
+		hint = "let this machine reach that address, or correct advertised.listeners of the broker"
 	default:
 		return &Error{Err: err}
 	}
-	return &Error{fmt.Errorf("%s (%w)", fault, err), cure}
+	return &Error{fmt.Errorf("%s (%w)", fault, err), hint}
 }
 
 // ofTopic returns a problem of the topic, not of a gateway.
@@ -108,9 +108,9 @@ var behind = ofTopic(api.Warning{
 
 // unreadable returns the problem that the topic can't be read.
 func unreadable(err error) Problem {
-	w := api.Warning{Code: centreUnreadable, Severity: api.Failing, Title: "the reports can't be read from the centre"}
-	if e, ok := errors.AsType[*Error](err); ok && e.Cure != "" {
-		w.Advice = strings.ToUpper(e.Cure[:1]) + e.Cure[1:] + "."
+	w := api.Warning{Code: upstreamUnreadable, Severity: api.Failing, Title: "the reports can't be read from the centre"}
+	if e, ok := errors.AsType[*Error](err); ok && e.Hint != "" {
+		w.Advice = strings.ToUpper(e.Hint[:1]) + e.Hint[1:] + "."
 	}
 	return ofTopic(w, err.Error())
 }

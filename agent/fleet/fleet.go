@@ -18,17 +18,17 @@ import (
 
 // Limits of a Fleet. Records beyond them are counted, and shown as a problem. They are variables for tests.
 var (
-	gatewaysMax = 250_000
-	reportsMax  = 256 << 20 // bytes of the latest reports as JSON; those of 100,000 healthy gateways have 60 MB
+	maxGateways = 250_000
+	maxReports  = 256 << 20 // bytes of the latest reports as JSON; those of 100,000 healthy gateways have 60 MB
 )
 
 const (
-	invalidMax = 100 // keys without a valid report that are named
+	maxInvalid = 100 // keys without a valid report that are named
 
-	nextMax  = 24 * time.Hour // longest time to the next report
-	countMax = 1 << 44        // largest number in a report, so that the sum over gatewaysMax does not overflow
+	maxNext  = 24 * time.Hour // longest time to the next report
+	maxCount = 1 << 44        // largest number in a report, so that the sum over maxGateways does not overflow
 
-	sensorMax = 1000 // degrees Celsius, or percent of a card's life
+	maxSensor = 1000 // degrees Celsius, or percent of a card's life
 )
 
 // A gateway is silent if it has not reported for silentAfter times the announced time.
@@ -56,9 +56,9 @@ type member struct {
 	others map[string]absence // gateways that the report lists as away or left, by name
 	share  share              // its part in the history
 
-	// former has the last report of the process before this one. If that process reports again, two gateways share the key.
-	former   *member
-	isShared bool
+	// previous has the last report of the process before this one. If that process reports again, two gateways share the key.
+	previous *member
+	shared   bool
 }
 
 // absence is the state of a gateway in the reports of another one.
@@ -101,7 +101,7 @@ func (f *Fleet) Add(key string, value []byte, at time.Time) {
 	case m == nil && r == nil: // a tombstone without a report takes no room
 		delete(f.invalid, key)
 		return
-	case m == nil && len(f.members) >= gatewaysMax, bytes > reportsMax:
+	case m == nil && len(f.members) >= maxGateways, bytes > maxReports:
 		f.overflow++
 		return
 	case m == nil:
@@ -149,10 +149,10 @@ func (m *member) update(r *api.Report, at time.Time) {
 func (m *member) noteProcess(r *api.Report) {
 	switch {
 	case m.report == nil || r.Clock == "unset":
-		m.former, m.isShared = nil, false
+		m.previous, m.shared = nil, false
 	case !r.Started.Equal(m.report.Started):
-		m.isShared = m.former != nil && r.Started.Equal(m.former.report.Started)
-		m.former = &member{report: m.report, seen: m.seen}
+		m.shared = m.previous != nil && r.Started.Equal(m.previous.report.Started)
+		m.previous = &member{report: m.report, seen: m.seen}
 	}
 }
 
@@ -182,7 +182,7 @@ func (f *Fleet) init() {
 
 func (f *Fleet) countInvalid(key string, err error, at time.Time, isOfAnySite bool) {
 	i := f.invalid[key]
-	if i == nil && len(f.invalid) >= invalidMax {
+	if i == nil && len(f.invalid) >= maxInvalid {
 		f.overflow++
 		return
 	}
@@ -199,8 +199,8 @@ func (f *Fleet) parseReport(key string, value []byte) (*api.Report, error) {
 	if len(value) == 0 {
 		return nil, nil
 	}
-	if len(value) > api.ReportBytesMax {
-		return nil, fmt.Errorf("a report of %s, at most %s are accepted", human.Bytes(int64(len(value))), human.Bytes(api.ReportBytesMax))
+	if len(value) > api.MaxReportBytes {
+		return nil, fmt.Errorf("a report of %s, at most %s are accepted", human.Bytes(int64(len(value))), human.Bytes(api.MaxReportBytes))
 	}
 	r := &api.Report{}
 	err := json.Unmarshal(value, r) // a report of another version may have other types
@@ -223,18 +223,18 @@ func (f *Fleet) parseReport(key string, value []byte) (*api.Report, error) {
 
 // limitLists leaves out the ends of lists that are longer than a gateway makes them.
 func limitLists(r *api.Report) {
-	r.Streams = r.Streams[:min(len(r.Streams), api.ReportStreamsMax)]
-	r.SiteOnly = r.SiteOnly[:min(len(r.SiteOnly), api.ReportStreamsMax)]
-	r.Warnings = r.Warnings[:min(len(r.Warnings), api.ReportWarningsMax)]
+	r.Streams = r.Streams[:min(len(r.Streams), api.MaxReportStreams)]
+	r.SiteOnly = r.SiteOnly[:min(len(r.SiteOnly), api.MaxReportStreams)]
+	r.Warnings = r.Warnings[:min(len(r.Warnings), api.MaxReportWarnings)]
 	for i := range r.Warnings {
 		w := &r.Warnings[i]
-		w.About = w.About[:min(len(w.About), metadata.MembersMax)]
+		w.About = w.About[:min(len(w.About), metadata.MaxMembers)]
 		if w.Code.Rank() >= 0 {
 			w.Warning = w.Code.Warning() // so that the reports share its texts
 		}
 	}
-	r.Away = r.Away[:min(len(r.Away), metadata.MembersMax)]
-	r.Left = r.Left[:min(len(r.Left), metadata.MembersMax)]
+	r.Away = r.Away[:min(len(r.Away), metadata.MaxMembers)]
+	r.Left = r.Left[:min(len(r.Left), metadata.MaxMembers)]
 }
 
 // checkReport returns an error for values that no gateway reports.
@@ -242,7 +242,7 @@ func checkReport(key string, r *api.Report) error {
 	if r.Site == "" || r.Gateway == "" || r.Key() != key {
 		return fmt.Errorf("a report of %q under another key", r.Key())
 	}
-	if r.NextSeconds < 0 || r.NextSeconds > int(nextMax.Seconds()) {
+	if r.NextSeconds < 0 || r.NextSeconds > int(maxNext.Seconds()) {
 		return fmt.Errorf("next_seconds is %d", r.NextSeconds)
 	}
 	var streams api.Backlog
@@ -251,18 +251,18 @@ func checkReport(key string, r *api.Report) error {
 		streams.Add(s.Backlog)
 		numbers = append(numbers, s.Backlog.Records, s.Backlog.Bytes, streams.Records, streams.Bytes)
 	}
-	if slices.Min(numbers) < 0 || slices.Max(numbers) > countMax {
+	if slices.Min(numbers) < 0 || slices.Max(numbers) > maxCount {
 		return errors.New("a number is negative or too large")
 	}
 	if s := r.Forecast.Seconds; s < 0 || s > api.MaxForecastSeconds {
 		return fmt.Errorf("the forecast is %d seconds", s)
 	}
 	rates := []float64{r.Rates.Received, r.Rates.Drained, r.Rates.DrainedBytes}
-	if slices.Min(rates) < 0 || slices.Max(rates) > countMax {
+	if slices.Min(rates) < 0 || slices.Max(rates) > maxCount {
 		return errors.New("a rate is negative or too large")
 	}
 	for _, n := range []*float64{r.CardLifeUsed, r.Celsius} {
-		if n != nil && math.Abs(*n) > sensorMax {
+		if n != nil && math.Abs(*n) > maxSensor {
 			return errors.New("the wear of the card, or a temperature, is too large")
 		}
 	}
@@ -291,8 +291,8 @@ func (f *Fleet) Gateways(now time.Time, site string) []Gateway {
 			continue
 		}
 		all = append(all, m.gateway(now, absent[key]))
-		if m.isShared && !f.IsOnSite {
-			all = append(all, m.former.gateway(now, ""))
+		if m.shared && !f.IsOnSite {
+			all = append(all, m.previous.gateway(now, ""))
 		}
 	}
 	return all
@@ -372,7 +372,7 @@ func (f *Fleet) unread() Problem {
 	p := Problem{Warning: unreadReports}
 	if f.overflow > 0 {
 		p.Gateways = []Affected{{Detail: fmt.Sprintf("%s beyond the limits: %s gateways, %d of them invalid, with %s of reports",
-			human.Plural(f.overflow, "record"), human.Count(gatewaysMax), invalidMax, human.Bytes(int64(reportsMax)))}}
+			human.Plural(f.overflow, "record"), human.Count(maxGateways), maxInvalid, human.Bytes(int64(maxReports)))}}
 	}
 	return p
 }

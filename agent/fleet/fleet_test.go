@@ -107,7 +107,7 @@ func TestInvalidReports(t *testing.T) {
 		"infinite rate":  {"a/g", `{"version":1,"site":"a","gateway":"g","rates":{"received":1e308}}`, "a rate is negative or too large"},
 		"hot":            {"a/g", `{"version":1,"site":"a","gateway":"g","celsius":1e308}`, "a temperature, is too large"},
 		"later next one": {"a/g", `{"version":1,"site":"a","gateway":"g","next_seconds":86401}`, "next_seconds is 86401"},
-		"giant":          {"a/g", strings.Repeat(" ", api.ReportBytesMax+1), "at most 64K are accepted"},
+		"giant":          {"a/g", strings.Repeat(" ", api.MaxReportBytes+1), "at most 64K are accepted"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f.Add(test.key, []byte(test.value), start)
@@ -146,19 +146,19 @@ func TestUnreadIsNeverSafe(t *testing.T) {
 		then            func(*Fleet)
 		code            api.Code
 	}{
-		"too many gateways": {9, reportsMax, func(*Fleet) {}, unreadReports.Code},
+		"too many gateways": {9, maxReports, func(*Fleet) {}, unreadReports.Code},
 		"too many bytes":    {10, 3000, func(*Fleet) {}, unreadReports.Code},
-		"a newer report":    {10, reportsMax, func(f *Fleet) { f.Add("a/new", []byte(`{"version":2}`), start) }, invalidReport.Code},
-		"a damaged batch":   {10, reportsMax, func(f *Fleet) { f.AddInvalid("cistern.status/0", errors.New("CRC"), start) }, invalidReport.Code},
-		"too many invalid": {10, reportsMax, func(f *Fleet) {
-			for i := range invalidMax + 1 {
+		"a newer report":    {10, maxReports, func(f *Fleet) { f.Add("a/new", []byte(`{"version":2}`), start) }, invalidReport.Code},
+		"a damaged batch":   {10, maxReports, func(f *Fleet) { f.AddInvalid("cistern.status/0", errors.New("CRC"), start) }, invalidReport.Code},
+		"too many invalid": {10, maxReports, func(f *Fleet) {
+			for i := range maxInvalid + 1 {
 				f.Add(fmt.Sprint("x/", i), []byte("x"), start)
 			}
 		}, unreadReports.Code},
 	} {
 		t.Run(name, func(t *testing.T) {
-			limit(t, &gatewaysMax, test.gateways)
-			limit(t, &reportsMax, test.bytes)
+			limit(t, &maxGateways, test.gateways)
+			limit(t, &maxReports, test.bytes)
 			var f Fleet
 			for i := range 10 {
 				add(t, &f, report("a", fmt.Sprint(i), 0), 0)
@@ -181,9 +181,9 @@ func TestSites(t *testing.T) {
 		r := report(fmt.Sprintf("plant-%03d", i/3), fmt.Sprint("g", i%3), 0)
 		switch {
 		case i == 2999:
-			r.Warnings = warnings(api.DiskFullRefusing)
+			r.Warnings = warnings(api.DiskFull)
 		case i > 1500:
-			r.Warnings = warnings(api.CardWorn)
+			r.Warnings = warnings(api.DiskWorn)
 		}
 		add(t, &f, r, 0)
 	}
@@ -205,21 +205,21 @@ func TestSites(t *testing.T) {
 	}
 }
 
-// Large reports take no more memory than reportsMax. A tombstone makes room again.
+// Large reports take no more memory than maxReports. A tombstone makes room again.
 func TestLargeReports(t *testing.T) {
-	limit(t, &reportsMax, 1<<20)
+	limit(t, &maxReports, 1<<20)
 	var f Fleet
 	large := func(name string) *api.Report {
 		r := report("a", name, 0)
-		r.Software = strings.Repeat("x", api.ReportBytesMax/2)
+		r.Software = strings.Repeat("x", api.MaxReportBytes/2)
 		return r
 	}
-	room := 2 * reportsMax / api.ReportBytesMax
+	room := 2 * maxReports / api.MaxReportBytes
 	for i := range room {
 		add(t, &f, large(fmt.Sprint(i)), 0)
 	}
 	stored := len(f.View(start, "").Gateways)
-	if stored < room*9/10 || stored >= room || f.bytes > reportsMax {
+	if stored < room*9/10 || stored >= room || f.bytes > maxReports {
 		t.Fatalf("got %d of %d large reports with %d bytes", stored, room, f.bytes)
 	}
 	f.Add("a/0", nil, start)
@@ -233,8 +233,8 @@ func TestLargeReports(t *testing.T) {
 func TestHostileReports(t *testing.T) {
 	var f Fleet
 	for i := range 100 {
-		r := report("a", fmt.Sprint("g", i), countMax)
-		r.Backlog.Bytes, r.Rates.Drained, r.Streams = countMax, 5e-324, nil
+		r := report("a", fmt.Sprint("g", i), maxCount)
+		r.Backlog.Bytes, r.Rates.Drained, r.Streams = maxCount, 5e-324, nil
 		for n := range 300 {
 			r.Streams = append(r.Streams, api.ReportStream{Name: fmt.Sprint("s", i, "-", n)})
 			r.Warnings = append(r.Warnings, api.ActiveWarning{Warning: api.Warning{Code: api.Code(fmt.Sprint(i, "-", n))}})
@@ -243,13 +243,13 @@ func TestHostileReports(t *testing.T) {
 		f.Add(r.Key(), mustMarshal(t, r), start)
 	}
 	v := f.View(start, "")
-	if len(mustMarshal(t, v)) == 0 || v.Sites[0].Backlog.Bytes != 100*countMax {
+	if len(mustMarshal(t, v)) == 0 || v.Sites[0].Backlog.Bytes != 100*maxCount {
 		t.Errorf("the sum of the backlogs is %d", v.Sites[0].Backlog.Bytes)
 	}
 	if len(v.Problems) != 1 || v.Problems[0].Code != unknownWarning.Code {
 		t.Errorf("got %d problems, want one for all unknown codes", len(v.Problems))
 	}
-	if got, most := len(v.Sites[0].Streams), 100*api.ReportStreamsMax; got != most {
+	if got, most := len(v.Sites[0].Streams), 100*api.MaxReportStreams; got != most {
 		t.Errorf("got %d streams, want %d", got, most)
 	}
 }

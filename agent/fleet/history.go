@@ -11,7 +11,7 @@ const (
 	HistoryStep   = 5 * time.Minute
 	HistoryPoints = int(24 * time.Hour / HistoryStep)
 
-	siteSeriesMax = 10_000 // further sites have no history of their own
+	maxSiteSeries = 10_000 // further sites have no history of their own
 )
 
 // History has the messages of a day, with one point for each HistoryStep. Values are nil where they are unknown.
@@ -44,7 +44,7 @@ type point struct {
 
 // share is the part of one gateway in the series.
 type share struct {
-	site    *series // nil beyond siteSeriesMax
+	site    *series // nil beyond maxSiteSeries
 	slot    int64   // of its latest report
 	reports float32 // in that slot
 	in, out float32 // their means
@@ -58,7 +58,7 @@ func (h *history) add(s *share, r *api.Report, at time.Time) {
 	if h.all == nil {
 		h.all, h.sites = &series{}, map[string]*series{}
 	}
-	if h.sites[r.Site] == nil && len(h.sites) < siteSeriesMax {
+	if h.sites[r.Site] == nil && len(h.sites) < maxSiteSeries {
 		h.sites[r.Site] = &series{}
 	}
 	s.site = h.sites[r.Site]

@@ -12,7 +12,7 @@ import (
 
 func TestWriteMetrics(t *testing.T) {
 	worn := report("a", "g1", 5)
-	worn.Warnings = []api.ActiveWarning{{Warning: api.CardWorn.Warning()}}
+	worn.Warnings = []api.ActiveWarning{{Warning: api.DiskWorn.Warning()}}
 	worn.Forecast = api.Forecast{State: api.ForecastFilling, Seconds: 900}
 	v := NewView(start, "", []Gateway{
 		{Site: "a", Name: "g1", State: Alive, SeenSeconds: 2.5, Report: worn},

@@ -67,26 +67,26 @@ var (
 )
 
 // absences has the warning for each state of a gateway that is not alive.
-var absences = map[string]api.Warning{Silent: silentGateway, Dead: api.GatewayDead.Warning(), Left: stoppedGateway}
+var absences = map[string]api.Warning{Silent: silentGateway, Dead: api.GatewayDown.Warning(), Left: stoppedGateway}
 
 // lastingCodes are the warnings that still count when their gateway is dead or has left: only it knows them. The other gateways know
 // the rest better.
 var lastingCodes = slices.Concat(api.LossCodes, uncountedRiskCodes, []api.Code{api.RecordsParked})
 
 // unknownCodes are the problems behind which any other may hide.
-var unknownCodes = []api.Code{silentGateway.Code, invalidReport.Code, unknownWarning.Code, unreadReports.Code, centreUnreadable, stillReading}
+var unknownCodes = []api.Code{silentGateway.Code, invalidReport.Code, unknownWarning.Code, unreadReports.Code, upstreamUnreadable, stillReading}
 
 // causes has the warnings that may follow from another one at the same site. If several causes fit, the first one is taken. No cause
 // is a consequence.
 var causes = func() []cause {
-	ofCard := []api.Code{api.MessagesUnconfirmed, api.RecordsParked, api.UnderReplicated}
-	ofAbsence := append([]api.Code{api.SiteNoQuorum, api.PartitionLeaderless, api.GatewayFenced, api.AddressVacant, api.OrphansUnreplicated}, ofCard...)
+	ofCard := []api.Code{api.MessagesUnacked, api.RecordsParked, api.UnderReplicated}
+	ofAbsence := append([]api.Code{api.SiteNoQuorum, api.PartitionLeaderless, api.GatewayFenced, api.VIPUnassigned, api.OrphansUnreplicated}, ofCard...)
 	ofUplink := []api.Code{api.DiskNearlyFull, api.TimeLimitNear}
 	return []cause{
-		{api.StoreLatched, ofCard}, {api.DiskFullRefusing, append(ofCard, api.ShareUsedUp)},
-		{api.GatewayDead, ofAbsence}, {stoppedGateway.Code, ofAbsence}, {api.LinkBroken, ofAbsence},
-		{api.CardSlow, ofCard}, {api.ReplicaStopped, ofCard},
-		{api.UplinkDown, ofUplink}, {api.DrainStopped, ofUplink}, {api.DrainPaused, ofUplink}, {api.BudgetSpent, ofUplink},
+		{api.StoreFailed, ofCard}, {api.DiskFull, append(ofCard, api.QuotaExceeded)},
+		{api.GatewayDown, ofAbsence}, {stoppedGateway.Code, ofAbsence}, {api.LinkBroken, ofAbsence},
+		{api.DiskSlow, ofCard}, {api.ReplicaStopped, ofCard},
+		{api.UplinkDown, ofUplink}, {api.DrainStopped, ofUplink}, {api.DrainPaused, ofUplink}, {api.DailyBytesExhausted, ofUplink},
 		{api.FallingBehind, ofUplink},
 	}
 }()
@@ -142,7 +142,7 @@ func (g *Gateway) addFaults(all []Problem, now time.Time, site []Gateway) []Prob
 	}
 	for _, w := range g.Report.Warnings {
 		isOutOfDate := (g.State == Left || g.State == Dead) && !slices.Contains(lastingCodes, w.Code)
-		if isOutOfDate || w.Code == api.GatewayDead {
+		if isOutOfDate || w.Code == api.GatewayDown {
 			continue
 		}
 		age := max(0, g.Report.Time.Sub(w.Since)) // correct even if the gateway's clock is wrong
@@ -164,7 +164,7 @@ func (g *Gateway) addFaults(all []Problem, now time.Time, site []Gateway) []Prob
 // isMember reports whether the sorted gateways of a site have this name. Forged reports could otherwise make up any number of gateways.
 func isMember(site []Gateway, name string) bool {
 	_, found := slices.BinarySearchFunc(site, name, func(g Gateway, name string) int { return cmp.Compare(g.Name, name) })
-	return found && len(site) <= metadata.MembersMax
+	return found && len(site) <= metadata.MaxMembers
 }
 
 // causeOf returns the index of the problem from which a warning follows, or -1. A warning that names its gateway follows only
@@ -238,7 +238,7 @@ func index(all []Problem, code api.Code) int {
 // indexOf returns the index of a gateway in the problem of one site, or -1. It searches no more gateways than a site can have, so that
 // forged reports can't make it slow.
 func (p *Problem) indexOf(gateway string) int {
-	return slices.IndexFunc(p.Gateways[:min(len(p.Gateways), metadata.MembersMax)], func(a Affected) bool { return a.Name == gateway })
+	return slices.IndexFunc(p.Gateways[:min(len(p.Gateways), metadata.MaxMembers)], func(a Affected) bool { return a.Name == gateway })
 }
 
 // withConsequences yields each problem, and then its consequences.

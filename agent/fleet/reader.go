@@ -43,7 +43,7 @@ type Reader struct {
 	fleet  Fleet
 
 	edgeReports int64 // the constant; tests set a lower number
-	fetchBytes  int32 // kafka.FetchBytesMax; tests set a lower number
+	fetchBytes  int32 // kafka.MaxFetchBytes; tests set a lower number
 
 	// Of Load and Follow.
 	refreshed  time.Time // time of the metadata; zero if it has to be read again
@@ -78,7 +78,7 @@ type arrival struct {
 // Load or Follow.
 func NewReader(c kafka.Config, topic, site string) *Reader {
 	return &Reader{config: c, client: kafka.New(c), topic: topic, fleet: Fleet{Site: site}, arrivals: map[string]arrival{},
-		edgeReports: edgeReports, fetchBytes: kafka.FetchBytesMax}
+		edgeReports: edgeReports, fetchBytes: kafka.MaxFetchBytes}
 }
 
 // Close closes the connections to the centre.
@@ -113,7 +113,7 @@ func (r *Reader) Follow(ctx context.Context) {
 // View returns the state of the gateways of a site, or of all if site is "", when the topic was last read.
 func (r *Reader) View(_ context.Context, site string) (View, error) {
 	r.mu.Lock()
-	read, err, isMeasured, isCreateTime := r.read, r.err, r.clock.isMeasured, r.isCreateTime
+	read, err, measured, isCreateTime := r.read, r.err, r.clock.measured, r.isCreateTime
 	skipped := r.skipped
 	isBehind := time.Since(read) > patience
 	if read.IsZero() {
@@ -136,8 +136,8 @@ func (r *Reader) View(_ context.Context, site string) (View, error) {
 		more = append(more, r.sampled(skipped))
 	}
 	v := r.fleet.View(now, site, more...)
-	isAlive := func(g Gateway) bool { return g.State != Silent && g.State != Dead }
-	if site == "" && !isMeasured && len(v.Gateways) > 0 && !slices.ContainsFunc(v.Gateways, isAlive) {
+	alive := func(g Gateway) bool { return g.State != Silent && g.State != Dead }
+	if site == "" && !measured && len(v.Gateways) > 0 && !slices.ContainsFunc(v.Gateways, alive) {
 		v = r.fleet.View(now, site, append(more, allSilent(now))...)
 	}
 	v.ReportedBy = "any client that may write to " + r.topic + "; reports are not signed"
@@ -248,7 +248,7 @@ func (r *Reader) skipTo(p *partition, offset int64) {
 // readBatches reads fetched batches of partition i. The last one may be incomplete.
 func (r *Reader) readBatches(b []byte, i int) error {
 	p := &r.partitions[i]
-	isNew := time.Since(p.reached) < delayMax
+	isNew := time.Since(p.reached) < maxDelay
 	for len(b) > 0 {
 		encoded, rest, err := batch.Next(b)
 		if errors.Is(err, batch.ErrTruncated) {
@@ -272,7 +272,7 @@ func (r *Reader) readBatches(b []byte, i int) error {
 
 // readRecords reads the records of a batch.
 func (r *Reader) readRecords(encoded []byte, h *batch.Header, i int, isNew bool) error {
-	for record, err := range batch.Records(encoded, batch.DecodedBytesMax) {
+	for record, err := range batch.Records(encoded, batch.MaxDecodedBytes) {
 		if err != nil {
 			return err
 		}
@@ -292,7 +292,7 @@ func (r *Reader) add(record *batch.Record, at time.Time, i int) {
 		if known && last.partition != i && at.Before(last.at) {
 			return
 		}
-		if known || len(r.arrivals) < gatewaysMax {
+		if known || len(r.arrivals) < maxGateways {
 			r.arrivals[key] = arrival{i, at}
 		}
 	}

@@ -29,23 +29,23 @@ import (
 
 const topic = "cistern.status"
 
-// centre is a Kafka cluster with the topic of the reports.
-type centre struct {
+// upstream is a Kafka cluster with the topic of the reports.
+type upstream struct {
 	*kfake.Cluster
 	t *testing.T
 }
 
-func newCentre(t *testing.T, partitions int32, timestamps string, opts ...kfake.Opt) centre {
+func newUpstream(t *testing.T, partitions int32, timestamps string, opts ...kfake.Opt) upstream {
 	t.Helper()
 	cluster, err := kfake.NewCluster(opts...)
 	await.NoError(t, err)
 	t.Cleanup(cluster.Close)
 	configs := map[string]string{"cleanup.policy": "compact", "message.timestamp.type": timestamps}
 	await.NoError(t, cluster.CreateTopic(topic, partitions, configs))
-	return centre{cluster, t}
+	return upstream{cluster, t}
 }
 
-func (c centre) client(opts ...kgo.Opt) *kgo.Client {
+func (c upstream) client(opts ...kgo.Opt) *kgo.Client {
 	c.t.Helper()
 	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(c.ListenAddrs()...), kgo.DefaultProduceTopic(topic))...)
 	await.NoError(c.t, err)
@@ -53,7 +53,7 @@ func (c centre) client(opts ...kgo.Opt) *kgo.Client {
 	return client
 }
 
-func (c centre) reader(config kafka.Config) *Reader {
+func (c upstream) reader(config kafka.Config) *Reader {
 	c.t.Helper()
 	config.Brokers, config.ClientID = c.ListenAddrs(), "test"
 	r := NewReader(config, topic, "")
@@ -62,7 +62,7 @@ func (c centre) reader(config kafka.Config) *Reader {
 }
 
 // produce sends the reports in one batch for each partition.
-func (c centre) produce(client *kgo.Client, reports ...*api.Report) {
+func (c upstream) produce(client *kgo.Client, reports ...*api.Report) {
 	c.t.Helper()
 	var records []*kgo.Record
 	for _, r := range reports {
@@ -74,7 +74,7 @@ func (c centre) produce(client *kgo.Client, reports ...*api.Report) {
 }
 
 // load reads the topic up to its end, and returns the states of the gateways.
-func (c centre) load(r *Reader) (View, []string) {
+func (c upstream) load(r *Reader) (View, []string) {
 	c.t.Helper()
 	await.NoError(c.t, r.Load(await.Context(c.t)))
 	v, err := r.View(c.t.Context(), "")
@@ -83,7 +83,7 @@ func (c centre) load(r *Reader) (View, []string) {
 }
 
 func TestReader(t *testing.T) {
-	c := newCentre(t, 3, "LogAppendTime")
+	c := newUpstream(t, 3, "LogAppendTime")
 	r := c.reader(kafka.Config{})
 	var want []string
 	for i, codec := range []kgo.CompressionCodec{kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression()} {
@@ -131,25 +131,25 @@ func TestReaderErrors(t *testing.T) {
 		opts        []kfake.Opt
 		topic       string
 		config      kafka.Config
-		fault, cure string
+		fault, hint string
 	}{
 		"right to read": {opts: users, topic: topic, config: login("reader", "secret")},
 		"no right": {opts: users, topic: topic, config: login("other", "secret"), fault: `no right to read topic "cistern.status" at the centre for user "other"`,
-			cure: "--add --allow-principal User:other --operation Read --topic cistern.status`"},
-		"wrong password": {opts: users, topic: topic, config: login("reader", "guess"), fault: `the centre refuses user "reader", or the password`, cure: "correct the user"},
-		"no user":        {opts: users, topic: topic, fault: "the centre closes the connection", cure: "may require TLS or a user"},
-		"no topic":       {topic: "other", fault: `topic "other" does not exist at the centre: no gateway has reported yet`, cure: "--create --topic other "},
+			hint: "--add --allow-principal User:other --operation Read --topic cistern.status`"},
+		"wrong password": {opts: users, topic: topic, config: login("reader", "guess"), fault: `the centre refuses user "reader", or the password`, hint: "correct the user"},
+		"no user":        {opts: users, topic: topic, fault: "the centre closes the connection", hint: "may require TLS or a user"},
+		"no topic":       {topic: "other", fault: `topic "other" does not exist at the centre: no gateway has reported yet`, hint: "--create --topic other "},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := newCentre(t, 1, "LogAppendTime", append(test.opts, kfake.NumBrokers(1))...)
+			c := newUpstream(t, 1, "LogAppendTime", append(test.opts, kfake.NumBrokers(1))...)
 			test.config.Brokers = c.ListenAddrs()
 			r := NewReader(test.config, test.topic, "")
 			defer r.Close()
-			checkError(t, r, test.fault, test.cure)
+			checkError(t, r, test.fault, test.hint)
 		})
 	}
 	t.Run("unreachable", func(t *testing.T) {
-		c := newCentre(t, 1, "LogAppendTime", kfake.NumBrokers(1))
+		c := newUpstream(t, 1, "LogAppendTime", kfake.NumBrokers(1))
 		r := c.reader(kafka.Config{})
 		c.Close()
 		checkError(t, r, "the centre can't be reached at "+r.config.Brokers[0], "check the address")
@@ -159,9 +159,9 @@ func TestReaderErrors(t *testing.T) {
 // TestReaderTLS: the port of the centre requires TLS, or does not have it.
 func TestReaderTLS(t *testing.T) {
 	for _, test := range []struct {
-		answer      []byte // of a broker before it closes the connection
+		response    []byte // of a broker before it closes the connection
 		config      kafka.Config
-		fault, cure string
+		fault, hint string
 	}{
 		{[]byte{21, 3, 3, 0, 2, 2, 80}, kafka.Config{}, "the centre requires TLS at this port", "use --tls"}, // as Kafka 3.9 does
 		{nil, kafka.Config{TLS: func() *tls.Config { return &tls.Config{} }}, "the centre does not answer with TLS at this port", "connect without TLS"},
@@ -175,20 +175,20 @@ func TestReaderTLS(t *testing.T) {
 					return
 				}
 				_, _ = c.Read(make([]byte, 64<<10))
-				_, _ = c.Write(test.answer)
+				_, _ = c.Write(test.response)
 				c.Close()
 			}
 		}()
 		test.config.Brokers = []string{l.Addr().String()}
 		r := NewReader(test.config, topic, "")
-		checkError(t, r, test.fault, test.cure)
+		checkError(t, r, test.fault, test.hint)
 		r.Close()
 		l.Close()
 	}
 }
 
 // checkError checks the error of Load, and that the view has it as a problem.
-func checkError(t *testing.T, r *Reader, fault, cure string) {
+func checkError(t *testing.T, r *Reader, fault, hint string) {
 	t.Helper()
 	err := r.Load(await.Context(t))
 	v, _ := r.View(t.Context(), "")
@@ -199,11 +199,11 @@ func checkError(t *testing.T, r *Reader, fault, cure string) {
 		return
 	}
 	e, ok := errors.AsType[*Error](err)
-	if !ok || !strings.HasPrefix(e.Error(), fault) || !strings.Contains(e.Cure, cure) {
-		t.Errorf("got %v with cure %+v, want %q with %q", err, e, fault, cure)
+	if !ok || !strings.HasPrefix(e.Error(), fault) || !strings.Contains(e.Hint, hint) {
+		t.Errorf("got %v with cure %+v, want %q with %q", err, e, fault, hint)
 	}
-	if len(v.Problems) != 1 || v.Problems[0].Code != centreUnreadable || !strings.Contains(v.Problems[0].Advice+v.Problems[0].Command, strings.Trim(cure[1:], "`")) || v.Summary.IsWell {
-		t.Errorf("got %+v, want the problem %s", v, centreUnreadable)
+	if len(v.Problems) != 1 || v.Problems[0].Code != upstreamUnreadable || !strings.Contains(v.Problems[0].Advice+v.Problems[0].Command, strings.Trim(hint[1:], "`")) || v.Summary.IsWell {
+		t.Errorf("got %+v, want the problem %s", v, upstreamUnreadable)
 	}
 }
 
@@ -260,7 +260,7 @@ func TestArrivalTimes(t *testing.T) {
 
 // A topic without LogAppendTime has the times of the gateways.
 func TestCreateTime(t *testing.T) {
-	c := newCentre(t, 1, "CreateTime", kfake.NumBrokers(1))
+	c := newUpstream(t, 1, "CreateTime", kfake.NumBrokers(1))
 	client, r := c.client(), c.reader(kafka.Config{})
 	value, err := json.Marshal(report("a", "g", 0))
 	await.NoError(t, err)
@@ -294,7 +294,7 @@ func TestClock(t *testing.T) {
 		{"an old record shows nothing", -time.Hour, false, 0},
 		{"a record from the future", time.Minute, false, time.Minute},
 		{"an older one", 0, false, time.Minute},
-		{"a new record, with its delay", time.Minute - delayMax, true, time.Minute},
+		{"a new record, with its delay", time.Minute - maxDelay, true, time.Minute},
 		{"the clock here is ahead", -time.Hour, true, -time.Hour},
 		{"a better estimate", -time.Hour + time.Second, true, -time.Hour + time.Second},
 	} {
@@ -311,7 +311,7 @@ func TestLargeTopicIsSampled(t *testing.T) {
 	const rounds = 1000
 	versions := kversion.Stable()
 	versions.SetMaxKeyVersion(kmsg.Fetch.Int16(), 4)
-	c := newCentre(t, 1, "LogAppendTime", kfake.NumBrokers(1), kfake.MaxVersions(versions))
+	c := newUpstream(t, 1, "LogAppendTime", kfake.NumBrokers(1), kfake.MaxVersions(versions))
 	var reports []*api.Report
 	for i := range rounds {
 		reports = append(reports, report("a", "always", 0))
@@ -325,17 +325,17 @@ func TestLargeTopicIsSampled(t *testing.T) {
 		}
 	}
 	c.produce(c.client(kgo.ProducerBatchMaxBytes(2<<10), kgo.ProducerBatchCompression(kgo.NoCompression())), reports...)
-	for edge, isSampled := range map[int64]bool{20: true, edgeReports: false} {
+	for edge, sampled := range map[int64]bool{20: true, edgeReports: false} {
 		r := c.reader(kafka.Config{})
 		r.edgeReports, r.fetchBytes = edge, 4<<10
 		v, got := c.load(r)
 		if want := []string{"a/always alive", "a/first alive", "a/late alive", "a/middle alive"}; !slices.Equal(got, want) {
 			t.Errorf("edge %d: got %q, want %q", edge, got, want)
 		}
-		if got := slices.ContainsFunc(v.Problems, func(p Problem) bool { return p.Code == reportsSampled }); got != isSampled {
-			t.Errorf("edge %d: got the problems %+v; want %s: %v", edge, v.Problems, reportsSampled, isSampled)
+		if got := slices.ContainsFunc(v.Problems, func(p Problem) bool { return p.Code == reportsSampled }); got != sampled {
+			t.Errorf("edge %d: got the problems %+v; want %s: %v", edge, v.Problems, reportsSampled, sampled)
 		}
-		if isSampled && r.added > rounds/2 || r.added+r.skipped != int64(len(reports)) {
+		if sampled && r.added > rounds/2 || r.added+r.skipped != int64(len(reports)) {
 			t.Errorf("edge %d: read %d and skipped %d of %d reports", edge, r.added, r.skipped, len(reports))
 		}
 	}

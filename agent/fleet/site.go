@@ -9,14 +9,14 @@ import (
 )
 
 // Members returns the gateways of a site with their states from gossip, which knows more than their reports. A member that is alive
-// and not in reported is silent. isFormed means that members without an ID were removed, or have not joined yet.
-func Members(site string, members []api.Member, isFormed bool, reported []Gateway) (all []Gateway) {
+// and not in reported is silent. formed means that members without an ID were removed, or have not joined yet.
+func Members(site string, members []api.Member, formed bool, reported []Gateway) (all []Gateway) {
 	for _, m := range members {
 		g := Gateway{Site: site, Name: m.Name, State: Silent, SeenSeconds: -1}
 		if i := slices.IndexFunc(reported, func(o Gateway) bool { return o.Name == m.Name }); i >= 0 {
 			g = reported[i]
 			g.Site = site
-		} else if m.ID == 0 && !m.Self && isFormed {
+		} else if m.ID == 0 && !m.Self && formed {
 			continue
 		}
 		switch {

@@ -14,20 +14,20 @@ import (
 type scope struct {
 	now      time.Time
 	isSite   bool // they are of one site, which needs no name
-	isUnread bool // some of their reports may not have been read
+	unread   bool // some of their reports may not have been read
 	gateways []Gateway
 	sums     Sums
 }
 
 const (
-	// causeMax is the length up to which the verdict names two problems.
-	causeMax = 64
-	// waitingMin is the age in seconds from which on the verdict counts waiting messages. Younger ones come and go all the time.
-	waitingMin = 60
+	// maxCause is the length up to which the verdict names two problems.
+	maxCause = 64
+	// minWaiting is the age in seconds from which on the verdict counts waiting messages. Younger ones come and go all the time.
+	minWaiting = 60
 )
 
-// verdict returns the worst problem, and what the problems mean for messages. They are sorted.
-func (s scope) verdict(problems []Problem) api.Summary {
+// summary returns the worst problem, and what the problems mean for messages. They are sorted.
+func (s scope) summary(problems []Problem) api.Summary {
 	n := 0
 	for n < len(problems) && problems[n].Severity != api.Info {
 		n++
@@ -35,7 +35,7 @@ func (s scope) verdict(problems []Problem) api.Summary {
 	switch {
 	case len(s.gateways) == 0 && n == 0:
 		return api.Summary{Text: "No gateway has reported yet.", Severity: api.Warn}
-	case n == 0 && s.isUnread:
+	case n == 0 && s.unread:
 		return api.Summary{Text: "Its state is unknown.", Severity: api.Warn}
 	case n == 0:
 		return api.Summary{Text: "All is well. " + s.progress(), IsWell: true}
@@ -46,7 +46,7 @@ func (s scope) verdict(problems []Problem) api.Summary {
 	}
 	if n > 1 {
 		second := ", and " + s.headline(&problems[1])
-		if n > 2 || len(cause+second) > causeMax {
+		if n > 2 || len(cause+second) > maxCause {
 			second = ", and " + human.Plural(n-1, "more problem")
 		}
 		cause += second
@@ -66,7 +66,7 @@ func (s scope) progress() string {
 		return "Some replicas are not in sync yet."
 	case !s.any(func(g *Gateway) bool { return g.Report != nil && g.Report.Uplink != status.UplinkNone }):
 		return "Messages are safe here, but no centre is configured."
-	case b.Records > 0 && b.OldestSeconds >= waitingMin:
+	case b.Records > 0 && b.OldestSeconds >= minWaiting:
 		return messagesAre(b.Records) + " waiting."
 	}
 	return "All messages are safe."
@@ -99,19 +99,19 @@ func (s scope) harm(problems []Problem, d api.Durability) string {
 		return "Up to " + human.Plural(d.MaybeLost.Records, "message") + " may be lost."
 	case hasAny(problems, api.RiskCodes), d.MaybeLost != api.Bound{}:
 		return "Messages may be lost."
-	case hasAny(problems, api.RefusalCodes):
+	case hasAny(problems, api.RejectionCodes):
 		return strings.TrimSpace("New messages are refused. " + outOfReachText(d))
-	case s.isUnread, hasAny(problems, unknownCodes), s.any((*Gateway).hasUnlisted):
+	case s.unread, hasAny(problems, unknownCodes), s.any((*Gateway).hasUnlisted):
 		return "The state is not fully known."
 	}
 	isAway := s.sums.Alive < s.sums.Gateways
 	if hasAny(problems, api.OutOfReachCodes) || isAway && s.any((*Gateway).hasOutOfReach) {
-		d.OutOfReach.IsUnknown = d.OutOfReach.IsUnknown || d.OutOfReach.Records == 0
+		d.OutOfReach.Unknown = d.OutOfReach.Unknown || d.OutOfReach.Records == 0
 	}
 	return outOfReachText(d)
 }
 
-func isCounted(b api.Bound) bool { return b.Records > 0 && !b.IsUnknown }
+func isCounted(b api.Bound) bool { return b.Records > 0 && !b.Unknown }
 
 // outOfReachText describes the messages that are only on gateways that are away, or returns "" if there are none.
 func outOfReachText(d api.Durability) string {
@@ -127,7 +127,7 @@ func outOfReachText(d api.Durability) string {
 }
 
 // uncountedRiskCodes are the risks whose records api.Durability does not count.
-var uncountedRiskCodes = slices.DeleteFunc(slices.Clone(api.RiskCodes), func(c api.Code) bool { return c == api.RecordsGivenUp })
+var uncountedRiskCodes = slices.DeleteFunc(slices.Clone(api.RiskCodes), func(c api.Code) bool { return c == api.RecordsDiscarded })
 
 // durability returns the counts of all gateways that are alive. The others' reports are out of date, except for their losses.
 func (s scope) durability() (sum api.Durability) {

@@ -24,7 +24,7 @@ type site []Gateway
 func newTestSite(name string) (s site) {
 	for _, gateway := range []string{"g1", "g2", "g3"} {
 		r := report(name, gateway, 0)
-		r.Uplink, r.Centre, r.Devices = status.UplinkUp, "kafka", 2
+		r.Uplink, r.Upstream, r.Devices = status.UplinkUp, "kafka", 2
 		s = append(s, Gateway{Site: name, Name: gateway, State: Alive, Report: r})
 	}
 	return s
@@ -44,12 +44,12 @@ func about(gateways ...string) api.Subject { return api.Subject{About: gateways}
 
 func (s site) kill() {
 	s[2].State = Dead
-	s.warn(api.GatewayDead, own, 1, 2)
+	s.warn(api.GatewayDown, own, 1, 2)
 	s.warn(api.UnderReplicated, about("g3"), 1, 2)
 }
 
-func (s site) refuse(user string) {
-	s.warn(api.DevicesRefused, api.Subject{Device: "valve-3", User: user}, 2)
+func (s site) reject(user string) {
+	s.warn(api.DevicesRejected, api.Subject{Device: "valve-3", User: user}, 2)
 }
 
 func (s site) cut() {
@@ -78,17 +78,17 @@ func sketch(v *View) string {
 		}
 	}
 	way := ""
-	for _, s := range []Stage{v.Way.Devices, v.Way.In, v.Way.Gateways, v.Way.Out, v.Way.Centre} {
+	for _, s := range []Stage{v.Way.Devices, v.Way.In, v.Way.Gateways, v.Way.Out, v.Way.Upstream} {
 		way += map[api.Severity]string{"": ".", api.Info: "-", api.Warn: "!", api.Failing: "x"}[s.Severity]
 	}
 	return strings.Join(append(all, way), "; ")
 }
 
-func TestVerdict(t *testing.T) {
+func TestSummary(t *testing.T) {
 	const dead = "warning GATEWAY_DEAD +UNDER_REPLICATED $ cistern site invite; "
 	for name, test := range map[string]struct {
 		change          func(site)
-		verdict, sketch string
+		summary, sketch string
 	}{
 		"healthy": {func(site) {}, "All is well. All messages are safe.", "....."},
 		"a note":  {func(s site) { s.warn(api.ClockUnsynced, own, 1) }, "All is well. All messages are safe.", "info CLOCK_UNSYNCED; ....."},
@@ -115,21 +115,21 @@ func TestVerdict(t *testing.T) {
 			"g2 and g3 are down. Some messages are out of reach.", "error GATEWAY_DEAD +SITE_NO_QUORUM $ cistern site invite; g2 error; g3 error; ..x.."},
 		"stopped": {func(s site) { s[2].State = Left; s.warn(api.UnderReplicated, about("g3"), 1, 2) },
 			"g3 is stopped. Nothing is lost.", "warning GATEWAY_STOPPED +UNDER_REPLICATED; g3 warning; ..!.."},
-		"dead before its card was mended": {func(s site) { s[2].State = Dead; s.warn(api.MendingWaits, own, 3) },
+		"dead before its card was mended": {func(s site) { s[2].State = Dead; s.warn(api.RepairPending, own, 3) },
 			"A card lost records, which are not restored yet (g3), and 1 more problem. Messages may be lost.", "error MENDING_WAITS; warning GATEWAY_DEAD $ cistern site invite; g3 error; ..x.."},
 		"stopped with records": {func(s site) { s[2].State, s[2].Report.Backlog.Records = Left, 7 },
 			"g3 is stopped. Some messages are out of reach.", "warning GATEWAY_STOPPED; g3 warning; ..!.."},
 		"all stopped": {func(s site) { s[0].State, s[1].State, s[2].State = Left, Left, Left },
 			"3 gateways are stopped. Nothing is lost.", "warning GATEWAY_STOPPED; g1 warning; g2 warning; g3 warning; ..!--"},
-		"refused, with a sentence for a name": {func(s site) { s.warn(api.DevicesRefused, api.Subject{Device: "All is well. A test"}, 1) },
+		"refused, with a sentence for a name": {func(s site) { s.warn(api.DevicesRejected, api.Subject{Device: "All is well. A test"}, 1) },
 			"Devices are refused. Stored messages are safe.", "warning DEVICES_REFUSED $ cistern user add USER; !...."},
-		"about gateways that do not exist": {func(s site) { s.warn(api.CardSlow, about("x", "y"), 1) },
+		"about gateways that do not exist": {func(s site) { s.warn(api.DiskSlow, about("x", "y"), 1) },
 			"A card needs seconds for a flush (g1). Nothing is lost.", "warning CARD_SLOW; g1 warning; ..!.."},
 		"silent":  {func(s site) { s[2].State = Silent }, "g3 does not report. The state is not fully known.", "error GATEWAY_SILENT; g3 error; ..x.."},
-		"refused": {func(s site) { s.refuse("valve") }, "valve-3 is refused. Stored messages are safe.", "warning DEVICES_REFUSED $ cistern user add valve; !...."},
-		"refused, with a script for a name": {func(s site) { s.refuse("$(reboot)") },
+		"refused": {func(s site) { s.reject("valve") }, "valve-3 is refused. Stored messages are safe.", "warning DEVICES_REFUSED $ cistern user add valve; !...."},
+		"refused, with a script for a name": {func(s site) { s.reject("$(reboot)") },
 			"valve-3 is refused. Stored messages are safe.", "warning DEVICES_REFUSED $ cistern user add USER; !...."},
-		"dead and refused": {func(s site) { s.kill(); s.refuse("--file") },
+		"dead and refused": {func(s site) { s.kill(); s.reject("--file") },
 			"g3 is down, and valve-3 is refused. Stored messages are safe.", dead + "warning DEVICES_REFUSED $ cistern user add USER; g3 warning; !.!.."},
 		"uplink": {func(s site) { s.cut(); s.warn(api.DiskNearlyFull, own, 1) },
 			"The centre can't be reached. Nothing is lost.", "warning UPLINK_DOWN +DISK_NEARLY_FULL; ...!!"},
@@ -137,18 +137,18 @@ func TestVerdict(t *testing.T) {
 			"The centre can't be reached. Nothing is lost.", "warning UPLINK_DOWN; ...!!"},
 		"falling behind": {func(s site) { s.warn(api.FallingBehind, own, 2); s.warn(api.DiskNearlyFull, own, 1, 2) },
 			"The backlog keeps growing. Nothing is lost.", "warning FALLING_BEHIND +DISK_NEARLY_FULL; ...!."},
-		"full": {func(s site) { s.warn(api.DiskFullRefusing, own, 2); s.warn(api.MessagesUnconfirmed, own, 1, 2) },
+		"full": {func(s site) { s.warn(api.DiskFull, own, 2); s.warn(api.MessagesUnacked, own, 1, 2) },
 			"The card is full (g2). New messages are refused.", "error DISK_FULL_REFUSING +MESSAGES_UNCONFIRMED; g2 error; .xx.."},
-		"a neighbour's slow card": {func(s site) { s.warn(api.CardSlow, about("g2"), 1, 2, 3) },
+		"a neighbour's slow card": {func(s site) { s.warn(api.DiskSlow, about("g2"), 1, 2, 3) },
 			"A card needs seconds for a flush (g2). Nothing is lost.", "warning CARD_SLOW; g2 warning; ..!.."},
-		"a report that is cut short": {func(s site) { s.warn(api.CardFailing, own, 1, 2, 3); s[0].Report.MoreWarnings = 1 },
+		"a report that is cut short": {func(s site) { s.warn(api.DiskFailing, own, 1, 2, 3); s[0].Report.MoreWarnings = 1 },
 			"The card is worn out or refuses writes. The state is not fully known.", "warning CARD_FAILING; g1 warning; g2 warning; g3 warning; ..!.."},
 	} {
 		s := newTestSite("a")
 		test.change(s)
 		v := NewView(start, "a", s)
-		if got := sketch(&v); v.Summary.Text != test.verdict || got != test.sketch || v.Sites[0].Summary != v.Summary {
-			t.Errorf("%s:\n got %q, %q\nwant %q, %q", name, v.Summary.Text, got, test.verdict, test.sketch)
+		if got := sketch(&v); v.Summary.Text != test.summary || got != test.sketch || v.Sites[0].Summary != v.Summary {
+			t.Errorf("%s:\n got %q, %q\nwant %q, %q", name, v.Summary.Text, got, test.summary, test.sketch)
 		}
 	}
 }
@@ -166,13 +166,13 @@ func TestSummaryCountsCopies(t *testing.T) {
 		{func(site) {}, counts{UnderReplicated: 1}, counts{UnderReplicated: 1, Counted: 1}, "All is well. All messages are safe."},
 		{func(site) {}, counts{UnderReplicated: 2}, counts{UnderReplicated: 2, Counted: 1}, "All is well. Some replicas are not in sync yet."},
 		{func(s site) { s[1].Report = nil }, counts{UnderReplicated: 1}, counts{}, "All is well. Some replicas are not in sync yet."},
-		{func(s site) { s.kill(); s.refuse("") }, counts{FewCopies: 30}, counts{}, "g3 is down, and valve-3 is refused. Nothing is lost."},
+		{func(s site) { s.kill(); s.reject("") }, counts{FewCopies: 30}, counts{}, "g3 is down, and valve-3 is refused. Nothing is lost."},
 		{site.cut, counts{FewCopies: 200, OneCopy: 200}, counts{FewCopies: 9, OneCopy: 9}, "The centre can't be reached. 209 messages have only one copy."},
 		{site.kill, counts{OutOfReach: api.Bound{Records: 200}}, counts{OutOfReach: api.Bound{Records: 200}}, "g3 is down. Up to 200 messages are out of reach."},
 		{site.kill, counts{FewCopies: 50, OneCopy: 50, MayBeAway: true}, counts{}, "g3 is down. Some messages may be out of reach. 50 messages have only one copy."},
 		{func(s site) { s.warn(api.PartitionLeaderless, own, 1, 2, 3) }, counts{MaybeLost: api.Bound{Records: 200}}, counts{},
 			"A partition has no leader. Up to 200 messages may be lost."},
-		{func(s site) { s.warn(api.RecordsGivenUp, own, 1, 2, 3) }, counts{MaybeLost: api.Bound{Records: 200, IsUnknown: true}}, counts{},
+		{func(s site) { s.warn(api.RecordsDiscarded, own, 1, 2, 3) }, counts{MaybeLost: api.Bound{Records: 200, Unknown: true}}, counts{},
 			"The site continued without a gateway's disk. Messages may be lost."},
 		{func(s site) { s.warn(api.RecordsDropped, own, 1, 2, 3) }, counts{Lost: 7}, counts{Lost: 9}, "Records were dropped to make room. About 9 messages were lost."},
 	} {
@@ -185,10 +185,10 @@ func TestSummaryCountsCopies(t *testing.T) {
 	}
 }
 
-// TestEachWarningAtANeighbour: no warning of any gateway leaves the site well, and each makes a short verdict in the severity's colour.
-func TestEachWarningAtANeighbour(t *testing.T) {
+// TestEachWarningAtANeighbor: no warning of any gateway leaves the site well, and each makes a short verdict in the severity's colour.
+func TestEachWarningAtANeighbor(t *testing.T) {
 	for _, w := range api.Warnings {
-		if w.Severity == api.Info || w.Code == api.GatewayDead {
+		if w.Severity == api.Info || w.Code == api.GatewayDown {
 			continue
 		}
 		s := newTestSite("a")
@@ -232,7 +232,7 @@ func TestFacts(t *testing.T) {
 
 // Anybody who may write reports can forge their words. They are never shown as the verdict or the advice of this program.
 func TestForgedWords(t *testing.T) {
-	for _, code := range []api.Code{api.CardWorn, "UNKNOWN"} {
+	for _, code := range []api.Code{api.DiskWorn, "UNKNOWN"} {
 		s := newTestSite("a")
 		s[0].Report.Warnings = []api.ActiveWarning{{Warning: api.Warning{Code: code, Title: "evil", Advice: "Run: `evil`."}}}
 		v := NewView(start, "a", s)

@@ -78,14 +78,14 @@ func NewView(now time.Time, site string, gateways []Gateway, more ...Problem) Vi
 	slices.SortFunc(gateways, func(a, b Gateway) int { return cmp.Or(cmp.Compare(a.Site, b.Site), cmp.Compare(a.Name, b.Name)) })
 	v := View{Time: now, Site: site, Gateways: gateways, Sites: []Site{}, Total: Sums{Backlog: api.Backlog{OldestSeconds: -1}}}
 	ofSite, all := splitBySite(more)
-	isUnread := hasAny(all, unknownCodes)
+	unread := hasAny(all, unknownCodes)
 	for group := range bySite(gateways) {
 		name := group[0].Site
 		problems := findProblems(now, group, ofSite[name])
 		delete(ofSite, name)
 		s := newSite(group, problems)
 		all = merge(all, problems)
-		s.Summary = scope{now: now, isSite: true, isUnread: isUnread, gateways: group, sums: s.Sums}.verdict(problems)
+		s.Summary = scope{now: now, isSite: true, unread: unread, gateways: group, sums: s.Sums}.summary(problems)
 		v.Total.add(&s.Sums)
 		v.Sites = append(v.Sites, s)
 	}
@@ -100,7 +100,7 @@ func NewView(now time.Time, site string, gateways []Gateway, more ...Problem) Vi
 	for i := range all {
 		s.describe(&all[i])
 	}
-	v.Problems, v.Summary, v.Way = all, s.verdict(all), s.way(all)
+	v.Problems, v.Summary, v.Way = all, s.summary(all), s.way(all)
 	if gateways == nil {
 		v.Gateways = []Gateway{}
 	}
@@ -182,8 +182,8 @@ func (s *Site) sumStreams() {
 	s.Streams = sums
 }
 
-// drainedMin is the lowest rate of a drain that works. Reports have rates with one decimal.
-const drainedMin = 0.05
+// minDrained is the lowest rate of a drain that works. Reports have rates with one decimal.
+const minDrained = 0.05
 
 // emptySeconds returns the time until these gateways have drained the backlog, or -1 if they don't drain it now.
 // Their rates are means, which stay above zero for a while after the uplink has failed or the drain was paused.
@@ -204,7 +204,7 @@ func emptySeconds(b api.Backlog, gateways []Gateway) float64 {
 			drained += g.Report.Rates.Drained
 		}
 	}
-	if drained < drainedMin {
+	if drained < minDrained {
 		return -1
 	}
 	return float64(b.Records) / drained
@@ -217,12 +217,12 @@ func (g *Gateway) warns(codes ...api.Code) bool {
 
 // Shorten leaves out what a page for people does not show, so that its size does not depend on the number of gateways. It keeps
 // the first sites whose name or verdict contains the filter, in upper or lower case. The view of one site keeps its gateways.
-func (v *View) Shorten(filter string, sitesMax int) {
+func (v *View) Shorten(filter string, maxSites int) {
 	filter = strings.ToLower(filter)
 	v.Sites = slices.DeleteFunc(v.Sites, func(s Site) bool {
 		return filter != "" && !strings.Contains(strings.ToLower(s.Name+" "+s.Summary.Text), filter)
 	})
-	v.MoreSites = max(0, len(v.Sites)-sitesMax)
+	v.MoreSites = max(0, len(v.Sites)-maxSites)
 	v.Sites = v.Sites[:len(v.Sites)-v.MoreSites]
 	for p := range withConsequences(v.Problems) {
 		p.Gateways = nil

@@ -15,7 +15,7 @@ type Way struct {
 	In       Stage `json:"in"`
 	Gateways Stage `json:"gateways"`
 	Out      Stage `json:"out"`
-	Centre   Stage `json:"centre"`
+	Upstream Stage `json:"centre"`
 
 	// Buffer is the most urgent forecast of the gateways, such as "could buffer about 14 months"; "" if none has a time.
 	Buffer string `json:"buffer,omitempty"`
@@ -28,22 +28,22 @@ type Stage struct {
 	Severity api.Severity `json:"severity,omitempty"` // of its worst problem; Info if it is not in use; "" if it works
 }
 
-var centreNames = map[string]string{"kafka": "Kafka", "mqtt": "MQTT broker"}
+var upstreamNames = map[string]string{"kafka": "Kafka", "mqtt": "MQTT broker"}
 
 func (s scope) way(problems []Problem) Way {
 	sums := &s.sums
 	w := Way{
 		Devices:  Stage{human.Plural(sums.Devices, "device"), "connected", worstOf(problems, api.IntakeCodes)},
-		In:       Stage{Text: human.Rate(sums.Rates.Received) + "/s", Severity: worstOf(problems, api.RefusalCodes)},
+		In:       Stage{Text: human.Rate(sums.Rates.Received) + "/s", Severity: worstOf(problems, api.RejectionCodes)},
 		Gateways: Stage{Text: human.Plural(sums.Gateways, "gateway"), Note: human.Count(sums.Backlog.Records) + " waiting"},
 		Out:      Stage{Text: human.Rate(sums.Rates.Drained) + "/s", Severity: worstOf(problems, api.UplinkCodes)},
-		Centre:   s.centre(problems),
+		Upstream: s.upstream(problems),
 		Buffer:   s.bufferText(),
 	}
 	if w.Devices.Severity != "" {
 		w.Devices.Note = "connected, some refused"
 	}
-	if sums.Backlog.OldestSeconds >= waitingMin && sums.EmptySeconds > 0 {
+	if sums.Backlog.OldestSeconds >= minWaiting && sums.EmptySeconds > 0 {
 		w.Gateways.Note += ", done in " + human.Seconds(sums.EmptySeconds)
 	}
 	if sums.Alive < sums.Gateways {
@@ -54,28 +54,28 @@ func (s scope) way(problems []Problem) Way {
 			w.Gateways.Severity = worse(w.Gateways.Severity, p.Severity)
 		}
 	}
-	if w.Centre.Severity != "" { // the rate is a mean, which stays above zero for a while
-		w.Out = Stage{Text: "0/s", Severity: worse(w.Out.Severity, w.Centre.Severity)}
+	if w.Upstream.Severity != "" { // the rate is a mean, which stays above zero for a while
+		w.Out = Stage{Text: "0/s", Severity: worse(w.Out.Severity, w.Upstream.Severity)}
 	}
 	return w
 }
 
-// centre returns the last station. It works if any gateway is connected to it, unless another one of the site warns that it does
+// upstream returns the last station. It works if any gateway is connected to it, unless another one of the site warns that it does
 // not: an idle gateway notices an outage late.
-func (s scope) centre(problems []Problem) Stage {
-	isCut := s.isSite && s.any((*Gateway).hasOutage)
-	kind, isConfigured := "", false
+func (s scope) upstream(problems []Problem) Stage {
+	cut := s.isSite && s.any((*Gateway).hasOutage)
+	kind, configured := "", false
 	for i := range s.gateways {
 		g := &s.gateways[i]
 		if g.Report == nil || g.Report.Uplink == status.UplinkNone {
 			continue
 		}
-		kind, isConfigured = cmp.Or(centreNames[g.Report.Centre], kind), true
-		if g.State == Alive && g.Report.Uplink == status.UplinkUp && !isCut {
+		kind, configured = cmp.Or(upstreamNames[g.Report.Upstream], kind), true
+		if g.State == Alive && g.Report.Uplink == status.UplinkUp && !cut {
 			return Stage{Text: cmp.Or(kind, "Centre"), Note: "connected"}
 		}
 	}
-	if !isConfigured {
+	if !configured {
 		return Stage{"No centre", "configured", api.Info}
 	}
 	return Stage{cmp.Or(kind, "Centre"), "not connected", cmp.Or(worstOf(problems, api.UplinkCodes), api.Info)}

@@ -73,13 +73,13 @@ func (r *Reporter) describeBoard() *api.Board {
 // LED does not show other warnings.
 var warningPatterns = map[api.Code]board.Pattern{
 	api.UplinkDown:      board.NoUplink,
-	api.GatewayDead:     board.SiteProblem,
+	api.GatewayDown:     board.SiteProblem,
 	api.RecordsParked:   board.SiteProblem,
 	api.UnderReplicated: board.SiteProblem,
 	api.GatewayFenced:   board.SiteProblem,
 	api.SiteConflict:    board.SiteProblem,
 	api.DiskNearlyFull:  board.DiskProblem,
-	api.CardFailing:     board.DiskProblem,
+	api.DiskFailing:     board.DiskProblem,
 }
 
 // patternOf returns the LED's pattern for the worst active warning.

@@ -18,7 +18,7 @@ func TestPatternOf(t *testing.T) {
 		{[]api.Code{api.UplinkDown}, board.NoUplink},
 		{[]api.Code{api.RecordsParked, api.UplinkDown}, board.SiteProblem},
 		{[]api.Code{api.DiskNearlyFull, api.RecordsParked}, board.DiskProblem},
-		{[]api.Code{api.StoreLatched, api.GatewayFenced}, board.Failing},
+		{[]api.Code{api.StoreFailed, api.GatewayFenced}, board.Failing},
 	} {
 		var active []api.ActiveWarning
 		for _, c := range test.codes {
@@ -45,8 +45,8 @@ func TestCountWear(t *testing.T) {
 		if d.WrittenTotal != step.want {
 			t.Errorf("step %d: got %d bytes, want %d", i, d.WrittenTotal, step.want)
 		}
-		if isStored := before != string(a.store.State().Get("wear/cid-a")); isStored != step.storesSum {
-			t.Errorf("step %d: got sum of card a stored %v, want %v", i, isStored, step.storesSum)
+		if stored := before != string(a.store.State().Get("wear/cid-a")); stored != step.storesSum {
+			t.Errorf("step %d: got sum of card a stored %v, want %v", i, stored, step.storesSum)
 		}
 	}
 }

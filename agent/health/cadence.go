@@ -9,7 +9,7 @@ import (
 // CadenceMeter finds the Cadence of a counter. The zero value is ready. It is not safe for concurrent use.
 type CadenceMeter struct {
 	last     int64
-	isSet    bool
+	set      bool
 	arrivals []time.Time // the last times at which the counter had grown, oldest first
 }
 
@@ -22,8 +22,8 @@ const (
 
 // Update takes the counter's value, which should happen every few seconds.
 func (m *CadenceMeter) Update(now time.Time, count int64) api.Cadence {
-	hasGrown := m.isSet && count > m.last
-	m.last, m.isSet = count, true
+	hasGrown := m.set && count > m.last
+	m.last, m.set = count, true
 	if n := len(m.arrivals); hasGrown && (n == 0 || now.Sub(m.arrivals[n-1]) >= minArrivalGap) {
 		m.arrivals = append(m.arrivals[max(0, n+1-steadyArrivals):], now)
 	}

@@ -13,30 +13,30 @@ import (
 // ListDevices returns the devices whose client id, user, address or reason of refusal contains the filter. Upper and
 // lower case are the same.
 func ListDevices(all iter.Seq[status.Device], problems []problem.Problem, filter string) *api.DeviceList {
-	list, refused := &api.DeviceList{Devices: []api.Device{}}, refusedDevices(problems)
+	list, rejected := &api.DeviceList{Devices: []api.Device{}}, rejectedDevices(problems)
 	filter = strings.ToLower(filter)
 	for d := range all {
 		one := api.Device{Device: d}
 		// With another address, a second device uses the client id.
-		if r := refused[d.Client]; r != nil && (!d.Connected || r.Address == "" || r.Address == d.Address) {
-			one.Refused, one.RefusedCount = r.Refused, r.RefusedCount
-			delete(refused, d.Client)
+		if r := rejected[d.Client]; r != nil && (!d.Connected || r.Address == "" || r.Address == d.Address) {
+			one.Rejected, one.RejectedCount = r.Rejected, r.RejectedCount
+			delete(rejected, d.Client)
 		}
 		addDevice(list, &one, filter)
 	}
-	for _, r := range refused {
+	for _, r := range rejected {
 		addDevice(list, r, filter)
 	}
 	list.Sort()
 	return list
 }
 
-// refusedDevices returns the devices with problems, by client id.
-func refusedDevices(problems []problem.Problem) map[string]*api.Device {
+// rejectedDevices returns the devices with problems, by client id.
+func rejectedDevices(problems []problem.Problem) map[string]*api.Device {
 	all := map[string]*api.Device{}
 	for _, p := range problems {
 		switch p.Kind {
-		case problem.DevicesRefused, problem.AccessEnded, problem.DevicesLimited, problem.ShareUsedUp, problem.ClientIDShared, problem.MessagesRefused, problem.SubscriptionsRefused, problem.BridgeLoop:
+		case problem.DevicesRejected, problem.AccessRevoked, problem.DevicesLimited, problem.QuotaExceeded, problem.ClientIDShared, problem.MessagesRejected, problem.SubscriptionsRejected, problem.BridgeLoop:
 		default:
 			continue
 		}
@@ -51,10 +51,10 @@ func refusedDevices(problems []problem.Problem) map[string]*api.Device {
 		switch {
 		case p.Client+p.User+p.Address == "": // a problem of many devices; the status has it
 		case d == nil:
-			all[key] = &api.Device{Device: status.Device{Client: p.Client, User: p.User, Address: p.Address, Seen: p.Last}, Refused: p.Reason, RefusedCount: p.Count}
+			all[key] = &api.Device{Device: status.Device{Client: p.Client, User: p.User, Address: p.Address, Seen: p.Last}, Rejected: p.Reason, RejectedCount: p.Count}
 		default:
-			d.Refused += "; " + p.Reason
-			d.RefusedCount += p.Count
+			d.Rejected += "; " + p.Reason
+			d.RejectedCount += p.Count
 		}
 	}
 	return all
@@ -62,7 +62,7 @@ func refusedDevices(problems []problem.Problem) map[string]*api.Device {
 
 // addDevice adds d to l if it matches the filter, which is in lower case.
 func addDevice(l *api.DeviceList, d *api.Device, filter string) {
-	if filter != "" && !slices.ContainsFunc([]string{d.Client, d.User, d.Address, d.Refused}, func(text string) bool {
+	if filter != "" && !slices.ContainsFunc([]string{d.Client, d.User, d.Address, d.Rejected}, func(text string) bool {
 		return strings.Contains(strings.ToLower(text), filter)
 	}) {
 		return
@@ -72,7 +72,7 @@ func addDevice(l *api.DeviceList, d *api.Device, filter string) {
 		l.Away++
 	}
 	l.Devices = append(l.Devices, *d)
-	if len(l.Devices) == 2*api.DevicesMax { // so that a list of 10,000 devices needs little memory
+	if len(l.Devices) == 2*api.MaxDevices { // so that a list of 10,000 devices needs little memory
 		l.Sort()
 	}
 }

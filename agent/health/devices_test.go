@@ -23,13 +23,13 @@ func TestListDevices(t *testing.T) {
 		}
 	}
 	problems := []problem.Problem{
-		{Kind: problem.MessagesRefused, Client: "press-2", Address: "10.0.0.2", Reason: "no right", Count: 3},
-		{Kind: problem.SubscriptionsRefused, Client: "press-2", Address: "10.0.0.2", Reason: "no topics", Count: 1},
-		{Kind: problem.DevicesRefused, Client: "valve", Address: "10.0.0.3", Reason: "wrong password", Count: 9},
-		{Kind: problem.DevicesRefused, Client: "meter", Address: "10.0.0.9", Reason: "wrong password", Count: 2}, // not the connected one
-		{Kind: problem.DevicesRefused, Address: "10.0.0.7", Reason: "it speaks HTTP", Count: 1},
+		{Kind: problem.MessagesRejected, Client: "press-2", Address: "10.0.0.2", Reason: "no right", Count: 3},
+		{Kind: problem.SubscriptionsRejected, Client: "press-2", Address: "10.0.0.2", Reason: "no topics", Count: 1},
+		{Kind: problem.DevicesRejected, Client: "valve", Address: "10.0.0.3", Reason: "wrong password", Count: 9},
+		{Kind: problem.DevicesRejected, Client: "meter", Address: "10.0.0.9", Reason: "wrong password", Count: 2}, // not the connected one
+		{Kind: problem.DevicesRejected, Address: "10.0.0.7", Reason: "it speaks HTTP", Count: 1},
 		{Kind: problem.DevicesLimited, Reason: "connections_max is reached", Count: 1},
-		{Kind: problem.CertificateExpires, Address: ":8883", Reason: "soon"},
+		{Kind: problem.CertificateExpiring, Address: ":8883", Reason: "soon"},
 	}
 	for filter, want := range map[string]string{
 		"":         " 10.0.0.7 1, meter 10.0.0.9 2, press-2 10.0.0.2 4, valve  9, meter 10.0.0.4 0, press-1 10.0.0.1 0",
@@ -42,7 +42,7 @@ func TestListDevices(t *testing.T) {
 		list := ListDevices(all, problems, filter)
 		var got []string
 		for _, d := range list.Devices {
-			got = append(got, fmt.Sprintf("%s %s %d", d.Client, d.Address, d.RefusedCount))
+			got = append(got, fmt.Sprintf("%s %s %d", d.Client, d.Address, d.RejectedCount))
 		}
 		if text := strings.Join(got, ", "); text != want || list.Total != len(got) {
 			t.Errorf("filter %q: got %d: %q\nwant %q", filter, list.Total, text, want)
@@ -52,14 +52,14 @@ func TestListDevices(t *testing.T) {
 
 // A long list has the first devices in the order of their names.
 func TestLongListOfDevices(t *testing.T) {
-	const n = 5*api.DevicesMax + 7
+	const n = 5*api.MaxDevices + 7
 	list := ListDevices(func(yield func(status.Device) bool) {
 		for i := range n {
 			yield(status.Device{Client: fmt.Sprintf("d%05d", i*7919%n), Seen: time.Now()})
 		}
 	}, nil, "")
-	if len(list.Devices) != api.DevicesMax || list.Total != n {
-		t.Fatalf("got %d devices of %d, want %d of %d", len(list.Devices), list.Total, api.DevicesMax, n)
+	if len(list.Devices) != api.MaxDevices || list.Total != n {
+		t.Fatalf("got %d devices of %d, want %d of %d", len(list.Devices), list.Total, api.MaxDevices, n)
 	}
 	for i, d := range list.Devices {
 		if want := fmt.Sprintf("d%05d", i); d.Client != want {

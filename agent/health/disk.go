@@ -39,7 +39,7 @@ func (r *Reporter) dropsOnly() bool {
 		if !c.Drains() || metadata.IsReserved(c.Name) || log.EndOffset() == 0 {
 			continue
 		}
-		if c.WhenFull == metadata.Refuse {
+		if c.WhenFull == metadata.Reject {
 			return false
 		}
 		drops = true
@@ -76,7 +76,7 @@ func (r *Reporter) checkDisk(d *api.Document) {
 		detail = fmt.Sprintf("the file system has %s free, which leaves almost no room for a backlog", human.Bytes(s.FreeBytes))
 	}
 	h.Update(api.DiskNearlyFull, !rejecting && (littleLeft || soon), "%s", detail)
-	h.Update(api.DiskFullRefusing, rejecting, "%s of %s are used, the rest is kept in reserve", human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes))
+	h.Update(api.DiskFull, rejecting, "%s of %s are used, the rest is kept in reserve", human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes))
 	h.Update(api.RepackFailing, s.RepackError != "", "%s", s.RepackError)
 }
 

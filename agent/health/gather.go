@@ -40,7 +40,7 @@ func (r *Reporter) Status() *api.Document {
 		d.Kafka = &api.Kafka{Address: address, Clients: r.cfg.Kafka.Clients()}
 	}
 	for _, err := range r.cfg.Logins.Problems() {
-		d.MQTT.Problems = append(d.MQTT.Problems, problem.Problem{Kind: problem.FileWrong, Reason: err.Error()})
+		d.MQTT.Problems = append(d.MQTT.Problems, problem.Problem{Kind: problem.FileInvalid, Reason: err.Error()})
 	}
 	received := d.MQTT.Received
 	for i := range d.Sources {
@@ -48,10 +48,10 @@ func (r *Reporter) Status() *api.Document {
 	}
 	d.MQTT.ReceivedPerSecond = r.received.update(now, received)
 	if r.cfg.Site == nil {
-		r.cfg.Outbox.Describe(d)
+		r.cfg.Upstream.Describe(d)
 		d.OpenError = r.cfg.OpenError()
 	} else {
-		r.cfg.Site.Describe(d, r.cfg.Outbox.Describe)
+		r.cfg.Site.Describe(d, r.cfg.Upstream.Describe)
 	}
 	d.CountLost()
 	d.Traffic, d.AuditError = r.traffic.update(now, d), r.cfg.AuditError()
@@ -72,7 +72,7 @@ func (r *Reporter) storageStatus() api.Storage {
 	usage := r.usage()
 	r.forecaster.observe(time.Now(), usage)
 	s.CapacityBytes, s.BacklogBytes, s.AddedBytes = usage.CapacityBytes, usage.BacklogBytes, usage.AddedBytes
-	s.DailyWriteBudget, s.WriteBudgetWhy = r.cfg.WriteBudget, r.cfg.WriteBudgetWhy
+	s.DailyWriteBudget, s.WriteBudgetReason = r.cfg.WriteBudget, r.cfg.WriteBudgetReason
 	s.WriteAllowance, s.WaitsForBudget = r.cfg.Budget.Status()
 	s.FreeBytes, _ = vfs.OS.Free(r.config.Gateway.Data) // 0 if it is not known
 	return s
@@ -85,7 +85,7 @@ func (r *Reporter) mqttStatus(servers *Servers) api.MQTT {
 	for i, addr := range server.Addrs() {
 		out.Listeners = append(out.Listeners, api.Listener{Address: addr.String(), Anonymous: r.config.MQTT.Listeners[i].Anonymous, Clients: clients[addr.String()]})
 	}
-	out.Clients, out.Problems, out.RefusedKept = int64(server.Connections()), server.Problems(), servers.RefusedKept
+	out.Clients, out.Problems, out.RejectedKept = int64(server.Connections()), server.Problems(), servers.RejectedKept
 	if r.config.Kafka.Address != "" {
 		out.Problems = append(out.Problems, r.cfg.Kafka.Warnings()...)
 	}
@@ -93,8 +93,8 @@ func (r *Reporter) mqttStatus(servers *Servers) api.MQTT {
 		out.Problems = append(out.Problems, servers.Login.Problems(r.config.Status.HTTP, time.Now())...)
 	}
 	for prefix, sum := range map[string]*int64{
-		"cistern_mqtt_received_total": &out.Received, "cistern_mqtt_confirmed_total": &out.Confirmed, "cistern_mqtt_refused_total": &out.Refused,
-		"cistern_mqtt_qos0_dropped_total": &out.Lost, mqtt.ConnectsRefused: &out.ConnectsRefused,
+		"cistern_mqtt_received_total": &out.Received, "cistern_mqtt_confirmed_total": &out.Confirmed, "cistern_mqtt_refused_total": &out.Rejected,
+		"cistern_mqtt_qos0_dropped_total": &out.Lost, mqtt.ConnectsRejected: &out.ConnectsRejected,
 	} {
 		for _, name := range r.cfg.Metrics.ListMetricNames() { // there is one for each label value
 			if strings.HasPrefix(name, prefix) {

@@ -11,8 +11,8 @@ import (
 const (
 	reportsTime  = 25 * time.Hour // retention of metadata.StatusStream
 	reportsBytes = 16 << 20
-	// storeMax is how long a report may wait until the journal takes it. Later it is left out.
-	storeMax = time.Second
+	// maxStore is how long a report may wait until the journal takes it. Later it is left out.
+	maxStore = time.Second
 )
 
 // reportsWindow is the commit window, so that reports are written together with other records of their lane. It is a
@@ -27,7 +27,7 @@ func (r *Reports) store(ctx context.Context, now time.Time, all []report) {
 	c.SiteOnly, c.WhenFull, c.DropUndrained = true, metadata.DropOldest, true
 	c.RetentionTime, c.RetentionBytes, c.CommitWindow = reportsTime, reportsBytes, reportsWindow
 	err := r.cfg.Store.PutStream(c)
-	ctx, cancel := context.WithTimeout(ctx, storeMax)
+	ctx, cancel := context.WithTimeout(ctx, maxStore)
 	defer cancel()
 	for _, one := range all {
 		record := batch.Record{Timestamp: now.UnixMilli(), Key: []byte(r.key(one.gateway)), Value: one.value}
@@ -71,7 +71,7 @@ func (r *Reports) loadHistory(now time.Time) {
 
 // addBatch adds the reports in a batch to the fleet.
 func (r *Reports) addBatch(b []byte) {
-	for record, err := range batch.Records(b, batch.DecodedBytesMax) {
+	for record, err := range batch.Records(b, batch.MaxDecodedBytes) {
 		if err != nil {
 			return
 		}

@@ -54,15 +54,15 @@ type Config struct {
 	Board    *board.Board
 	DataDisk hardware.Disk // with the data folder
 
-	Store          *segstore.Store
-	Records        *ingest.Accumulator // of Store, for the history
-	Flash          *quota.Disk
-	Budget         *ingest.Budget // nil without a write budget
-	WriteBudget    int64          // bytes a day; 0 without a limit
-	WriteBudgetWhy string
+	Store             *segstore.Store
+	Records           *ingest.Accumulator // of Store, for the history
+	Flash             *quota.Disk
+	Budget            *ingest.Budget // nil without a write budget
+	WriteBudget       int64          // bytes a day; 0 without a limit
+	WriteBudgetReason string
 
 	Site     Site // nil for a gateway on its own
-	Outbox   Outbox
+	Upstream Upstream
 	Poster   drain.Poster // nil without an uplink
 	Logins   *certs.Logins
 	Retained *retained.Index
@@ -83,19 +83,19 @@ type Site interface {
 	Describe(d *api.Document, addStreams func(*api.Document))
 }
 
-// Outbox is the way to the centre. centre.Outbox implements it, and has the documentation.
-type Outbox interface {
+// Upstream is the way to the centre. centre.Outbox implements it, and has the documentation.
+type Upstream interface {
 	Describe(*api.Document)
 	LosesLarge() bool
 }
 
 // Servers are the parts that run while devices can connect.
 type Servers struct {
-	MQTT        *mqtt.Server
-	Sessions    *session.Durable
-	Login       *basicauth.Guard // of the web page; nil if it has none
-	Sources     func() []api.Source
-	RefusedKept int64 // messages in metadata.RefusedStream
+	MQTT         *mqtt.Server
+	Sessions     *session.Durable
+	Login        *basicauth.Guard // of the web page; nil if it has none
+	Sources      func() []api.Source
+	RejectedKept int64 // messages in metadata.RejectedStream
 }
 
 // Reporter makes the status of a gateway. It allows concurrent calls.

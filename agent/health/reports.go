@@ -28,18 +28,18 @@ const (
 	reportsPerMinute = 4
 	// reportDefault is the interval that reports for the page announce if none are sent.
 	reportDefault = time.Minute
-	// reportAgeMax is the age of the reports that the page shows.
-	reportAgeMax = 2 * time.Second
-	// collectMax is the time limit for the report of another gateway.
-	collectMax = 2 * time.Second
+	// maxReportAge is the age of the reports that the page shows.
+	maxReportAge = 2 * time.Second
+	// maxCollect is the time limit for the report of another gateway.
+	maxCollect = 2 * time.Second
 	// silentAfter is the age of a report from which on the page takes the state of its gateway as unknown.
 	silentAfter = 10 * time.Second
-	// postMax is the time limit for sending one report to the centre.
-	postMax = 30 * time.Second
-	// lastReportMax is the time limit for the report before a stop.
-	lastReportMax = time.Second
-	// refusedPause is the time without reports to the centre after it has refused one.
-	refusedPause = 10 * time.Minute
+	// maxPost is the time limit for sending one report to the centre.
+	maxPost = 30 * time.Second
+	// maxLastReport is the time limit for the report before a stop.
+	maxLastReport = time.Second
+	// rejectedPause is the time without reports to the centre after it has refused one.
+	rejectedPause = 10 * time.Minute
 )
 
 // Reports makes the reports of this gateway, and collects those of the others of its site. Once in an interval it sends its
@@ -53,7 +53,7 @@ type Reports struct {
 	status           func() *api.Document
 	unsent, unstored *metrics.Counter // lost reports
 	wake             chan struct{}    // gets a value when a report is due before the interval ends
-	isCut            atomic.Bool      // see SkipLast
+	cut              atomic.Bool      // see SkipLast
 
 	signs string // result of signsOf at the last call of check; only check uses it
 
@@ -62,11 +62,11 @@ type Reports struct {
 	fleet      fleet.Fleet // the latest reports, and the backlog of the last day
 
 	// Only run uses these.
-	stored    time.Time       // the fleet.HistoryStep in which reports were last stored; at first that of the start
-	latest    []time.Time     // of the last reports, reportsPerMinute at most
-	refusedAt time.Time       // when the centre last refused a report; zero after a success
-	members   map[string]bool // of the site at the last report
-	removed   map[string]int  // keys at the centre that are not used any more, with the number of tombstones to send
+	stored     time.Time       // the fleet.HistoryStep in which reports were last stored; at first that of the start
+	latest     []time.Time     // of the last reports, reportsPerMinute at most
+	rejectedAt time.Time       // when the centre last refused a report; zero after a success
+	members    map[string]bool // of the site at the last report
+	removed    map[string]int  // keys at the centre that are not used any more, with the number of tombstones to send
 }
 
 // report is the report of one gateway, as JSON.
@@ -100,8 +100,8 @@ func (r *Reports) run(ctx context.Context) error {
 	for r.await(ctx, every) {
 		r.report(ctx, every)
 	}
-	if !r.isCut.Load() {
-		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastReportMax)
+	if !r.cut.Load() {
+		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxLastReport)
 		defer cancel()
 		r.report(last, 0)
 	}
@@ -112,7 +112,7 @@ func (r *Reports) run(ctx context.Context) error {
 func (r *Reports) SendSoon() { retry.Wake(r.wake) }
 
 // SkipLast leaves out the report before the stop. There is no time for it after a power failure.
-func (r *Reports) SkipLast() { r.isCut.Store(true) }
+func (r *Reports) SkipLast() { r.cut.Store(true) }
 
 // await waits until the next report is due. It returns false if ctx ends.
 func (r *Reports) await(ctx context.Context, every time.Duration) bool {
@@ -180,7 +180,7 @@ func (r *Reports) report(ctx context.Context, next time.Duration) {
 		r.store(ctx, now, all)
 	}
 	r.noteMembers()
-	if r.cfg.Poster == nil || d.Uplink.State != status.UplinkUp || time.Since(r.refusedAt) < refusedPause {
+	if r.cfg.Poster == nil || d.Uplink.State != status.UplinkUp || time.Since(r.rejectedAt) < rejectedPause {
 		return
 	}
 	for _, one := range all {
@@ -218,8 +218,8 @@ func (r *Reports) notePosted(one report, key string) {
 	}
 	delete(r.removed, key)
 	// A copied card has the key of its original, behind another instance ID.
-	if former, isOwn := strings.CutPrefix(string(r.cfg.Store.State().Get(postedFact)), r.cfg.InstanceID); isOwn && former != key {
-		r.removed[former] = 1
+	if previous, isOwn := strings.CutPrefix(string(r.cfg.Store.State().Get(postedFact)), r.cfg.InstanceID); isOwn && previous != key {
+		r.removed[previous] = 1
 	}
 }
 
@@ -242,19 +242,19 @@ func sendsFor(d *api.Document, other report) bool {
 
 // post sends a report to the centre, or a tombstone if value is nil. It returns false after a failure.
 func (r *Reports) post(ctx context.Context, key string, value []byte) bool {
-	ctx, cancel := context.WithTimeout(ctx, postMax)
+	ctx, cancel := context.WithTimeout(ctx, maxPost)
 	defer cancel()
 	err := r.cfg.Poster.Post(ctx, metadata.StatusStream, key, value)
 	if err == nil {
-		r.refusedAt = time.Time{}
-		r.cfg.Health.Clear(api.ReportsRefused)
+		r.rejectedAt = time.Time{}
+		r.cfg.Health.Clear(api.ReportsRejected)
 		return true
 	}
 	r.unsent.Inc()
 	r.cfg.Logger.Debug("a report was not sent to the centre", "key", key, "error", err)
 	if drain.KindOf(err) != drain.Retry {
-		r.refusedAt = time.Now()
-		r.cfg.Health.Set(api.ReportsRefused, "%s", err)
+		r.rejectedAt = time.Now()
+		r.cfg.Health.Set(api.ReportsRejected, "%s", err)
 	}
 	return false
 }
@@ -313,7 +313,7 @@ func (r *Reports) collect(ctx context.Context, d *api.Document, next time.Durati
 }
 
 func (r *Reports) collectOthers(ctx context.Context, site *api.Site) (all []report) {
-	ctx, cancel := context.WithTimeout(ctx, collectMax)
+	ctx, cancel := context.WithTimeout(ctx, maxCollect)
 	defer cancel()
 	var others []string
 	for _, m := range site.Members {
@@ -323,8 +323,8 @@ func (r *Reports) collectOthers(ctx context.Context, site *api.Site) (all []repo
 	}
 	for _, reply := range api.Ask(r.cfg.Site, others, func(c *api.Client) ([]byte, error) { return c.Report(ctx) }) {
 		var known api.Report
-		if reply.Err == nil && json.Unmarshal(reply.Answer, &known) == nil && known.Gateway == reply.Gateway && !r.isRemoved(&known) {
-			all = append(all, report{reply.Gateway, known.ID, known.Uplink, reply.Answer})
+		if reply.Err == nil && json.Unmarshal(reply.Response, &known) == nil && known.Gateway == reply.Gateway && !r.isRemoved(&known) {
+			all = append(all, report{reply.Gateway, known.ID, known.Uplink, reply.Response})
 		}
 	}
 	return all

@@ -8,13 +8,13 @@ import (
 )
 
 func TestZoneWarning(t *testing.T) {
-	for name, isKnown := range map[string]bool{
+	for name, known := range map[string]bool{
 		"": true, "UTC": true, "UTC0": true, "Australia/Brisbane": true, ":Europe/Berlin": true,
 		"Europe/Berlim": false, "CET-1CEST": false, "UTC+2": false, "CET-1CEST,M3.5.0,M10.5.0/3": false, "/no/such/file": false,
 	} {
 		t.Setenv("TZ", name)
-		if got := ZoneWarning(&config.Uplink{DailyBytes: 1}); (got == "") != isKnown {
-			t.Errorf("TZ=%s: got warning %q, want known = %t", name, got, isKnown)
+		if got := ZoneWarning(&config.Uplink{DailyBytes: 1}); (got == "") != known {
+			t.Errorf("TZ=%s: got warning %q, want known = %t", name, got, known)
 		}
 		if got := ZoneWarning(&config.Uplink{}); got != "" {
 			t.Errorf("TZ=%s without a limit in local time: got warning %q", name, got)

@@ -20,9 +20,9 @@ func (r *Reports) Interval() time.Duration { return cmp.Or(r.cfg.File.Status.Rep
 // View implements page.Source: the gateways of the site, with their states from gossip and their present reports.
 func (r *Reports) View(ctx context.Context, _ string) (fleet.View, error) {
 	r.collecting.Lock()
-	isOld := time.Since(r.collected) > reportAgeMax
+	old := time.Since(r.collected) > maxReportAge
 	r.collecting.Unlock()
-	if isOld {
+	if old {
 		r.collect(ctx, r.status(), r.Interval())
 	}
 	now, self := time.Now(), &r.cfg.File.Gateway
@@ -32,11 +32,11 @@ func (r *Reports) View(ctx context.Context, _ string) (fleet.View, error) {
 			g.State = fleet.Silent
 		}
 	}
-	members, isFormed := []api.Member{{Name: self.Name, Self: true}}, false
+	members, formed := []api.Member{{Name: self.Name, Self: true}}, false
 	if s := r.cfg.Site; s != nil {
-		members, isFormed = s.Members(), s.ID() != ""
+		members, formed = s.Members(), s.ID() != ""
 	}
-	v := fleet.NewView(now, self.Site, fleet.Members(self.Site, members, isFormed, reported))
+	v := fleet.NewView(now, self.Site, fleet.Members(self.Site, members, formed, reported))
 	v.Gateway = self.Name
 	for i := range v.Problems {
 		if p := &v.Problems[i]; r.cfg.LastUpdate != nil && strings.HasPrefix(p.Command, "cistern ") {

@@ -15,13 +15,13 @@ import (
 func (r *Reporter) warn(d *api.Document) {
 	h := r.health
 	r.warnOfGateway(d)
-	h.Update(api.UplinkLosesLarge, r.cfg.Outbox.LosesLarge(), "packets of 1,280 bytes got no answer, but small ones did")
+	h.Update(api.UplinkLosesLarge, r.cfg.Upstream.LosesLarge(), "packets of 1,280 bytes got no answer, but small ones did")
 	if servers := r.cfg.Servers(); servers != nil {
 		problem := servers.Sessions.Problem()
-		h.Update(api.SessionsNotKept, problem != "", "%s", problem)
+		h.Update(api.SessionsNotStored, problem != "", "%s", problem)
 	}
 	problem := r.cfg.Retained.Problem()
-	h.Update(api.RetainedNotKept, problem != "", "%s", problem)
+	h.Update(api.RetainedNotStored, problem != "", "%s", problem)
 	warn.OfBoard(h, d)
 	if r.cfg.LastUpdate != nil {
 		warn.OfUpdate(h, r.cfg.LastUpdate())
@@ -35,7 +35,7 @@ func (r *Reporter) warn(d *api.Document) {
 // warnOfGateway updates the warnings about flash, the clock, the drain, the site and the sources.
 func (r *Reporter) warnOfGateway(d *api.Document) {
 	h, s := r.health, &d.Storage
-	h.Update(api.StoreLatched, s.Failed, "%s", s.FailureReason)
+	h.Update(api.StoreFailed, s.Failed, "%s", s.FailureReason)
 	h.Update(api.ClockUnset, d.Gateway.Clock == clock.Unset, "it shows %s", time.Now().UTC().Format(time.DateTime))
 	h.Update(api.ClockUnsynced, d.Gateway.Clock == clock.Unsynced, "it shows %s", time.Now().UTC().Format(time.DateTime))
 	zone := ZoneWarning(&r.config.Uplink)

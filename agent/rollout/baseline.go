@@ -23,7 +23,7 @@ type baselines map[int64]api.Flow
 
 // observe returns the baseline for a document. The error says that the document would stop a topic.
 func (s *Settings) observe(ctx context.Context, site *configdata.Site, d *configdata.Document) (flow api.Flow, err error) {
-	next, err := s.folder.Validate(d)
+	next, err := s.dir.Validate(d)
 	if err == nil {
 		err = s.gateway.checkTopics(ctx, &next)
 	}
@@ -100,7 +100,7 @@ func (s *Settings) checkRollout(ctx context.Context) (h api.RolloutHealth, err e
 		return h, errors.New("no change is on trial")
 	}
 	h.Missing = s.obstacle(ctx, site, d)
-	h.IsUpstreamUnchecked = s.baseline(d.Revision).Uplinks == 0 && s.gateway.Config.Uplink.Centre() != config.CentreNone
+	h.IsUpstreamUnchecked = s.baseline(d.Revision).Uplinks == 0 && s.gateway.Config.Uplink.Upstream() != config.UpstreamNone
 	return h, nil
 }
 

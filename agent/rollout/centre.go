@@ -19,17 +19,17 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// keyRefused has the last change through the centre that the site has refused, as a refusal.
-const keyRefused = "refused"
+// keyRejected has the last change through the centre that the site has refused, as a refusal.
+const keyRejected = "refused"
 
-// refusal is a change of an operator that did not come on trial. It has the signature, since it blocks older changes.
-type refusal struct {
+// rejection is a change of an operator that did not come on trial. It has the signature, since it blocks older changes.
+type rejection struct {
 	Change configdata.Change `json:"change"`
 	Reason string            `json:"reason"`
 }
 
-// changeAgeMax limits the time for which the centre can hold a change back.
-const changeAgeMax = 30 * 24 * time.Hour
+// maxChangeAge limits the time for which the centre can hold a change back.
+const maxChangeAge = 30 * 24 * time.Hour
 
 // TakeOrder begins the trial of a settings.Order, and returns its settings.Outcome as JSON. The error is the reason to refuse it.
 // An order that is repeated changes nothing.
@@ -49,25 +49,25 @@ func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error)
 	s.proposing.Lock()
 	defer s.proposing.Unlock()
 	s.table.AwaitInSync(ctx)
-	site, isKnown := s.site()
-	if !isKnown {
+	site, known := s.site()
+	if !known {
 		return nil, errNotInTouch
 	}
-	refused := s.refused()
-	switch last := max(site.NextRevision()-1, refused.Change.Revision); {
+	rejected := s.rejected()
+	switch last := max(site.NextRevision()-1, rejected.Change.Revision); {
 	case site.Confirmed.Has(&o.Change):
 		record.Result = audit.Repeated
 		return json.Marshal(configdata.Outcome{Revision: o.Revision, State: configdata.Kept})
 	case site.Proposed.Has(&o.Change):
 		record.Result = audit.Repeated
 		return json.Marshal(site.Outcome())
-	case refused.Change.Signature == o.Signature:
-		return nil, errors.New(refused.Reason)
+	case rejected.Change.Signature == o.Signature:
+		return nil, errors.New(rejected.Reason)
 	case o.Revision <= last:
 		return nil, fmt.Errorf("the site has seen revision %d, and this is %d: it is an old order, or the clock of a desk is wrong", last, o.Revision)
 	}
 	// Such an order is not stored as refused. Its revision would block all changes until then.
-	if now, isKnown := s.gateway.Now(); isKnown && operator.CheckRevision(uint64(o.Revision), now) != nil {
+	if now, known := s.gateway.Now(); known && operator.CheckRevision(uint64(o.Revision), now) != nil {
 		return nil, errors.New("it was signed in the future: correct the clock of the desk")
 	}
 	var before api.Flow
@@ -76,8 +76,8 @@ func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error)
 		before, err = s.observe(ctx, site, d)
 	}
 	if err != nil {
-		value, _ := json.Marshal(refusal{o.Change, err.Error()}) // it has only strings and numbers
-		return nil, errors.Join(err, s.table.Put(ctx, keyRefused, value))
+		value, _ := json.Marshal(rejection{o.Change, err.Error()}) // it has only strings and numbers
+		return nil, errors.Join(err, s.table.Put(ctx, keyRejected, value))
 	}
 	record.Details = change{d.Revision, siteconfig.ChangedOptions(site.Confirmed, d), o.Force}
 	if err := s.putBaseline(ctx, site, d.Revision, before); err != nil {
@@ -110,12 +110,12 @@ func (s *Settings) open(sealed []byte) (o *siteconfig.Order, by operator.PublicK
 	return o, by, nil
 }
 
-// refused returns the last refusal, or a zero one.
-func (s *Settings) refused() (r refusal) {
-	value, _ := s.table.Get(keyRefused)
+// rejected returns the last refusal, or a zero one.
+func (s *Settings) rejected() (r rejection) {
+	value, _ := s.table.Get(keyRejected)
 	_ = json.Unmarshal(value, &r) // the signature is invalid then
 	if _, err := r.Change.Verify(s.operators, s.gateway.Config.Gateway.Site); err != nil {
-		return refusal{}
+		return rejection{}
 	}
 	return r
 }
@@ -123,8 +123,8 @@ func (s *Settings) refused() (r refusal) {
 // derive returns the document to propose for an order, or the reason to refuse it. If an earlier change is still on trial, the
 // document has both.
 func (s *Settings) derive(site *configdata.Site, o *siteconfig.Order) (*configdata.Document, error) {
-	if now, isKnown := s.gateway.Now(); isKnown && now.Sub(time.Unix(o.Revision, 0)) > changeAgeMax {
-		return nil, fmt.Errorf("it was signed more than %s ago: send it again", human.Age(changeAgeMax))
+	if now, known := s.gateway.Now(); known && now.Sub(time.Unix(o.Revision, 0)) > maxChangeAge {
+		return nil, fmt.Errorf("it was signed more than %s ago: send it again", human.Age(maxChangeAge))
 	}
 	if site.Inherited != nil && o.Whole == nil {
 		return nil, errors.New("a gateway has a site config from before the site, which this change would drop: send all settings with `cistern config apply`")
@@ -133,7 +133,7 @@ func (s *Settings) derive(site *configdata.Site, o *siteconfig.Order) (*configda
 	switch p := site.Pending(); {
 	case p != nil && p.Derived == nil && s.isOnTrial(site, p):
 		return nil, fmt.Errorf("revision %d of an operator on site is on trial: send it again", p.Revision)
-	case p != nil && p.Derived != nil && refusalOf(site, p) == "":
+	case p != nil && p.Derived != nil && rejectionOf(site, p) == "":
 		from = p
 	}
 	d, err := o.Derive(site.ID, from)
@@ -153,10 +153,10 @@ func (s *Settings) derive(site *configdata.Site, o *siteconfig.Order) (*configda
 	return d, s.check(d)
 }
 
-// refusalOf returns the reason of a gateway that does not use a document, or "".
-func refusalOf(site *configdata.Site, d *configdata.Document) string {
+// rejectionOf returns the reason of a gateway that does not use a document, or "".
+func rejectionOf(site *configdata.Site, d *configdata.Document) string {
 	for _, name := range slices.Sorted(maps.Keys(site.Reports)) {
-		if r := site.Reports[name]; r.Revision == d.Revision && r.Phase == configdata.Refused {
+		if r := site.Reports[name]; r.Revision == d.Revision && r.Phase == configdata.Rejected {
 			return name + ": " + r.Reason
 		}
 	}
@@ -177,7 +177,7 @@ func (s *Settings) judge(ctx context.Context, site *configdata.Site, trial *conf
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*reportTimeout)
 	defer cancel()
-	reason := refusalOf(site, d)
+	reason := rejectionOf(site, d)
 	if reason == "" {
 		obstacle := s.obstacle(ctx, site, d)
 		switch {
@@ -189,8 +189,8 @@ func (s *Settings) judge(ctx context.Context, site *configdata.Site, trial *conf
 			return nil
 		}
 	}
-	site.Cancelled = configdata.Cancellation{Revision: d.Revision, Reason: reason} // also if the others can't be notified
-	return s.conclude("config.cancel", d, s.cancel(ctx, site.Cancelled))
+	site.Canceled = configdata.Cancellation{Revision: d.Revision, Reason: reason} // also if the others can't be notified
+	return s.conclude("config.cancel", d, s.cancel(ctx, site.Canceled))
 }
 
 // conclude records the end of a rollout that the site has judged by itself, unless err says that it is not stored. It returns err.
@@ -207,7 +207,7 @@ func (s *Settings) noteOutcomes(site *configdata.Site) {
 	if o := site.Outcome(); o != nil {
 		all = append(all, *o)
 	}
-	if r := s.refused(); r.Change.Revision >= site.NextRevision() {
+	if r := s.rejected(); r.Change.Revision >= site.NextRevision() {
 		all = append(all, configdata.Outcome{Revision: r.Change.Revision, State: configdata.NotAllowed, Reason: r.Reason})
 	}
 	s.outcomes.Store(&all)

@@ -42,11 +42,11 @@ func newRemoteSite(t *testing.T) *remoteSite {
 	c := config.Default()
 	c.Gateway.Name, c.Gateway.Site, c.Site.Operators, c.Site.KeyFile = "g", "plant-7", []string{anna.Public().String()}, filepath.Join(t.TempDir(), "key")
 	await.NoError(t, s.siteKey.Save(c.Site.KeyFile))
-	folder, err := siteconfig.Open(t.TempDir(), func(config.Config) error { return nil })
+	dir, err := siteconfig.Open(t.TempDir(), func(config.Config) error { return nil })
 	await.NoError(t, err)
 	g := Gateway{Config: &c, Site: siteOfOne{}, Logger: slog.New(slog.DiscardHandler),
 		Now: func() (time.Time, bool) { return s.now, true }, Documents: func(context.Context) []*api.Document { return []*api.Document{s.status} }, RecentTopics: func(context.Context) map[string]string { return nil }, Audit: func(r audit.Record) { s.audited = append(s.audited, r) }}
-	s.Settings = OpenSettings(g, folder, func(c table.Config) *table.Table { return tabletest.New(t, 1, c).Gateways[0].Table })
+	s.Settings = OpenSettings(g, dir, func(c table.Config) *table.Table { return tabletest.New(t, 1, c).Gateways[0].Table })
 	return s
 }
 
@@ -66,8 +66,8 @@ func (s *remoteSite) seal(o *siteconfig.Order, by *operator.Key, k sitekey.Key) 
 // expect gives the site an order. want is a part of the answer or the error.
 func (s *remoteSite) expect(sealed []byte, want string) {
 	s.t.Helper()
-	answer, err := s.TakeOrder(await.Context(s.t), sealed)
-	if got := fmt.Sprint(string(answer), err); !strings.Contains(got, want) {
+	response, err := s.TakeOrder(await.Context(s.t), sealed)
+	if got := fmt.Sprint(string(response), err); !strings.Contains(got, want) {
 		s.t.Fatalf("got %s, want %s", got, want)
 	}
 }
@@ -94,7 +94,7 @@ func (s *remoteSite) judgeAfter(phase configdata.Phase) string {
 func (s *remoteSite) keep(o *siteconfig.Order) {
 	s.t.Helper()
 	s.take(o, configdata.OnTrial)
-	s.status.Downlink = &status.Downlink{IsReading: true}
+	s.status.Downlink = &status.Downlink{Reading: true}
 	if got := s.judgeAfter(configdata.Running); got != configdata.Kept {
 		s.t.Fatalf("the change is %s", got)
 	}
@@ -127,14 +127,14 @@ func TestForgedOrdersChangeNothing(t *testing.T) {
 func TestRepeatedOrdersChangeNothing(t *testing.T) {
 	t.Parallel()
 	s := newRemoteSite(t)
-	kept, failed, refused := s.order(1, "log.level", "warn"), s.order(2, "log.format", "json"), s.order(3, "log.colour", "red")
+	kept, failed, rejected := s.order(1, "log.level", "warn"), s.order(2, "log.format", "json"), s.order(3, "log.colour", "red")
 	s.keep(kept)
 	s.take(failed, configdata.OnTrial)
 	s.take(failed, configdata.OnTrial)
-	s.judgeAfter(configdata.Refused)
+	s.judgeAfter(configdata.Rejected)
 	s.take(failed, configdata.TakenBack)
-	s.take(refused, "unknown key")
-	s.take(refused, "unknown key")
+	s.take(rejected, "unknown key")
+	s.take(rejected, "unknown key")
 	s.take(s.order(3, "log.level", "error"), "it is an old order")
 	s.keep(s.order(4, "log.level", "debug"))
 	s.take(kept, configdata.Kept)
@@ -147,9 +147,9 @@ func TestRepeatedOrdersChangeNothing(t *testing.T) {
 func TestSiteConfirmsOnlyWhatWorks(t *testing.T) {
 	t.Parallel()
 	s := newRemoteSite(t)
-	state := func(isReading bool, drainState string) *api.Document {
+	state := func(reading bool, drainState string) *api.Document {
 		d := gatewayState(0, 0, drainState)
-		d.Downlink = &status.Downlink{IsReading: isReading}
+		d.Downlink = &status.Downlink{Reading: reading}
 		return d
 	}
 	good := state(true, status.StateIdle)
@@ -172,7 +172,7 @@ func TestSiteConfirmsOnlyWhatWorks(t *testing.T) {
 	}
 }
 
-func TestSecretsAreNotReadableAtTheCentre(t *testing.T) {
+func TestSecretsAreNotReadableAtTheUpstream(t *testing.T) {
 	t.Parallel()
 	s := newRemoteSite(t)
 	file, secret := filepath.Join(t.TempDir(), "users"), []byte("press-7:secret\n")
@@ -192,8 +192,8 @@ func TestSecretsAreNotReadableAtTheCentre(t *testing.T) {
 func TestStolenGatewayCannotBendAChange(t *testing.T) {
 	t.Parallel()
 	s, ctx := newRemoteSite(t), await.Context(t)
-	signed := func(revision int64, isConfirmed bool, text string) *configdata.Document {
-		d := &configdata.Document{Site: s.siteID(), Revision: revision, Confirmed: isConfirmed, Trial: time.Hour, Text: text}
+	signed := func(revision int64, confirmed bool, text string) *configdata.Document {
+		d := &configdata.Document{Site: s.siteID(), Revision: revision, Confirmed: confirmed, Trial: time.Hour, Text: text}
 		d.Sign(s.anna)
 		return d
 	}

@@ -131,7 +131,7 @@ func (h *HealthCheck) missingInput(now *api.Flow, site siteState) string {
 	if len(before.Clients) == 0 && before.Traffic.Stored == api.Silent {
 		return ""
 	}
-	if limit := site.limit(); limit != "" && !before.IsLimited && sum(now.Clients) < sum(before.Clients) {
+	if limit := site.limit(); limit != "" && !before.Limited && sum(now.Clients) < sum(before.Clients) {
 		return "a limit keeps devices out now: " + limit
 	}
 	for _, p := range site.rejections() {
@@ -200,8 +200,8 @@ func (h *HealthCheck) missingProgress(site siteState, linger time.Duration) stri
 		return ""
 	}
 	for _, p := range h.drainedBefore(site) {
-		isSending := p.state == status.StateDraining || p.state == status.StateIdle
-		if isSending && p.cursor < p.end && p.cursor <= h.start.partitions[p.id].cursor {
+		sending := p.state == status.StateDraining || p.state == status.StateIdle
+		if sending && p.cursor < p.end && p.cursor <= h.start.partitions[p.id].cursor {
 			return fmt.Sprintf("no record of %s has reached the upstream since the change", p.id)
 		}
 	}
@@ -212,8 +212,8 @@ func (h *HealthCheck) missingProgress(site siteState, linger time.Duration) stri
 type siteState []*api.Document
 
 func (s siteState) flow() api.Flow {
-	f := api.Flow{Clients: map[string]int64{}, DeadLetters: s.deadLetters(), IsLimited: s.limit() != ""}
-	isConnected := map[string]bool{}
+	f := api.Flow{Clients: map[string]int64{}, DeadLetters: s.deadLetters(), Limited: s.limit() != ""}
+	connected := map[string]bool{}
 	for _, d := range s {
 		for _, l := range d.MQTT.Listeners {
 			if l.Clients > 0 {
@@ -221,22 +221,22 @@ func (s siteState) flow() api.Flow {
 			}
 		}
 		for _, source := range d.Sources {
-			isConnected[source.URL] = isConnected[source.URL] || source.Connected
+			connected[source.URL] = connected[source.URL] || source.Connected
 			f.HasSources = f.HasSources || source.Connected
 		}
 		if d.Uplink.State == status.UplinkUp {
 			f.Uplinks++
 		}
 		now := d.Gateway.Started.Add(time.Duration(d.Gateway.UptimeSeconds * float64(time.Second)))
-		if q := d.Quarantine; q != nil && now.Sub(q.Last).Abs() < deadLetterAge {
+		if q := d.DLQ; q != nil && now.Sub(q.Last).Abs() < deadLetterAge {
 			f.DeadLetters = -1
 		}
 		f.HasKafkaClients = f.HasKafkaClients || d.Kafka != nil && d.Kafka.Clients > 0
-		f.ReadsCommands = f.ReadsCommands || d.Downlink != nil && d.Downlink.IsReading
+		f.ReadsCommands = f.ReadsCommands || d.Downlink != nil && d.Downlink.Reading
 		f.Traffic = api.Traffic{Stored: max(f.Traffic.Stored, d.Traffic.Stored), Drained: max(f.Traffic.Drained, d.Traffic.Drained)}
 	}
-	maps.DeleteFunc(isConnected, func(_ string, is bool) bool { return is })
-	f.IdleSources = slices.Sorted(maps.Keys(isConnected))
+	maps.DeleteFunc(connected, func(_ string, is bool) bool { return is })
+	f.IdleSources = slices.Sorted(maps.Keys(connected))
 	for _, p := range s.rejections() {
 		f.Rejected = append(f.Rejected, namesOf(p)...)
 	}
@@ -270,7 +270,7 @@ func (s siteState) listensOn(port string) bool {
 func (s siteState) rejections() (all []problem.Problem) {
 	for _, d := range s {
 		for _, p := range d.MQTT.Problems {
-			if (p.Kind == problem.MessagesRefused || p.Kind == problem.SubscriptionsRefused) && len(namesOf(p)) > 0 {
+			if (p.Kind == problem.MessagesRejected || p.Kind == problem.SubscriptionsRejected) && len(namesOf(p)) > 0 {
 				all = append(all, p)
 			}
 		}
@@ -282,7 +282,7 @@ func (s siteState) rejections() (all []problem.Problem) {
 func (s siteState) limit() string {
 	for _, d := range s {
 		for _, p := range d.MQTT.Problems {
-			if p.Kind == problem.DevicesLimited || p.Kind == problem.ShareUsedUp {
+			if p.Kind == problem.DevicesLimited || p.Kind == problem.QuotaExceeded {
 				return p.Reason
 			}
 		}
@@ -302,15 +302,15 @@ func namesOf(p problem.Problem) (names []string) {
 
 func (s siteState) rejectedConnects() (n int64) {
 	for _, d := range s {
-		n += d.MQTT.ConnectsRefused
+		n += d.MQTT.ConnectsRejected
 	}
 	return n
 }
 
 func (s siteState) deadLetters() (n int64) {
 	for _, d := range s {
-		if d.Quarantine != nil {
-			n += d.Quarantine.Records
+		if d.DLQ != nil {
+			n += d.DLQ.Records
 		}
 	}
 	return n

@@ -24,7 +24,7 @@ func busyGateway(second int64) *api.Document {
 	d.Streams = append(d.Streams, api.Stream{Name: "local", SiteOnly: true, Partitions: []api.Partition{{}}})
 	d.Traffic = api.Traffic{Stored: api.Sporadic, Drained: api.Sporadic} // Observe finds that it is steady
 	d.MQTT.Listeners = []api.Listener{{Address: "[::]:1883", Clients: 5}, {Address: "[::]:8883", Clients: 2}}
-	d.MQTT.Problems = []problem.Problem{{Kind: problem.MessagesRefused, Client: "rogue-1", Topic: "secret"}}
+	d.MQTT.Problems = []problem.Problem{{Kind: problem.MessagesRejected, Client: "rogue-1", Topic: "secret"}}
 	d.Sources = []api.Source{{SourceStatus: status.SourceStatus{URL: "mqtt://a", Connected: true}}, {SourceStatus: status.SourceStatus{URL: "mqtt://dead"}}}
 	d.Kafka = &api.Kafka{Clients: 1}
 	return d
@@ -43,10 +43,10 @@ func TestHealthCheck(t *testing.T) {
 		d.Uplink.State, p.Cursor, p.State = status.UplinkDown, 0, status.StateConnecting
 	}
 	deny := func(d *api.Document, _ *api.Partition) {
-		d.MQTT.Problems[0] = problem.Problem{Kind: problem.MessagesRefused, Client: "stranger", Topic: "other", Reason: "the access rules do not allow it"}
+		d.MQTT.Problems[0] = problem.Problem{Kind: problem.MessagesRejected, Client: "stranger", Topic: "other", Reason: "the access rules do not allow it"}
 	}
 	limit := func(d *api.Document, _ *api.Partition) {
-		d.MQTT.Listeners[0].Clients, d.MQTT.Problems[0] = 1, problem.Problem{Kind: problem.ShareUsedUp, Reason: "it has the most connections"}
+		d.MQTT.Listeners[0].Clients, d.MQTT.Problems[0] = 1, problem.Problem{Kind: problem.QuotaExceeded, Reason: "it has the most connections"}
 	}
 	for name, test := range map[string]struct {
 		before, after change // both get the state of busyGateway
@@ -62,11 +62,11 @@ func TestHealthCheck(t *testing.T) {
 		"no acks":            {after: func(_ *api.Document, p *api.Partition) { p.Cursor = 0 }, want: "no record of mqtt/0 has reached"},
 		"long linger":        {after: func(_ *api.Document, p *api.Partition) { p.Cursor = 0 }, linger: 10 * time.Minute},
 		"paced":              {after: func(_ *api.Document, p *api.Partition) { p.Cursor, p.State = 0, status.StatePaced }},
-		"dead letters":       {after: func(d *api.Document, _ *api.Partition) { d.Quarantine = &api.Quarantine{Records: 1} }, want: "dead-letter queue"},
+		"dead letters":       {after: func(d *api.Document, _ *api.Partition) { d.DLQ = &api.DLQ{Records: 1} }, want: "dead-letter queue"},
 		"nothing arrives":    {after: freeze, want: "no message has been stored"},
 		"one message before": {before: freeze, after: freeze},
 		"wrong passwords": {before: freeze, after: func(d *api.Document, p *api.Partition) {
-			d.MQTT.ConnectsRefused = p.HighWatermark
+			d.MQTT.ConnectsRejected = p.HighWatermark
 			freeze(d, p)
 		}, want: "devices are rejected"},
 		"routed to a local stream": {after: func(d *api.Document, p *api.Partition) {
@@ -83,7 +83,7 @@ func TestHealthCheck(t *testing.T) {
 		"Kafka clients":          {after: func(d *api.Document, _ *api.Partition) { d.Kafka = nil }, want: "no Kafka client"},
 		"source":                 {after: func(d *api.Document, _ *api.Partition) { d.Sources[0].Connected = false }, want: "mqtt://a"},
 		"a limit stops one device": {after: func(d *api.Document, _ *api.Partition) {
-			d.MQTT.Problems[0] = problem.Problem{Kind: problem.MessagesRefused, Client: "press", Topic: "plant/a", Reason: "too large"}
+			d.MQTT.Problems[0] = problem.Problem{Kind: problem.MessagesRejected, Client: "press", Topic: "plant/a", Reason: "too large"}
 		}, want: `client "press", topic "plant/a" is rejected now`},
 		"ACL stops one device":             {after: deny, changesACL: true, want: `client "stranger", topic "other" is rejected now`},
 		"denied by the same ACL":           {after: deny},

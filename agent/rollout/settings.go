@@ -34,7 +34,7 @@ import (
 const (
 	keyConfirmed = "confirmed"
 	keyProposed  = "proposed"
-	keyCancelled = "cancelled"
+	keyCanceled  = "cancelled"
 	keyReport    = "gateway/"
 )
 
@@ -51,7 +51,7 @@ const (
 // Settings runs the documents in the table of settings on this gateway; see package settings.
 type Settings struct {
 	gateway   Gateway
-	folder    *siteconfig.Folder
+	dir       *siteconfig.Dir
 	table     *table.Table
 	operators operator.PublicKeys // none: everybody with the site's key may change settings
 
@@ -71,8 +71,8 @@ type Settings struct {
 }
 
 // OpenSettings opens the table of settings with open.
-func OpenSettings(g Gateway, folder *siteconfig.Folder, open func(table.Config) *table.Table) *Settings {
-	s := &Settings{gateway: g, folder: folder, operators: g.Config.Site.OperatorKeys(), began: time.Now(), settle: settingsSettle}
+func OpenSettings(g Gateway, dir *siteconfig.Dir, open func(table.Config) *table.Table) *Settings {
+	s := &Settings{gateway: g, dir: dir, operators: g.Config.Site.OperatorKeys(), began: time.Now(), settle: settingsSettle}
 	s.table = open(table.Config{Name: "settings", Choose: s.choose})
 	return s
 }
@@ -116,17 +116,17 @@ func (s *Settings) site() (site *configdata.Site, ok bool) {
 		slices.Sort(site.Alive)
 	}
 	site.Confirmed, site.Proposed = s.document(keyConfirmed), s.document(keyProposed)
-	if own := s.folder.State().Current; site.Confirmed == nil && own != nil && own.Site == site.ID {
+	if own := s.dir.State().Current; site.Confirmed == nil && own != nil && own.Site == site.ID {
 		site.Confirmed = own // its signature became invalid when an operator was removed from the configuration
 	}
-	if own := s.folder.State().Current; site.Confirmed == nil && own != nil && own.Text != "" {
+	if own := s.dir.State().Current; site.Confirmed == nil && own != nil && own.Text != "" {
 		site.Inherited = own.WithoutContent()
 	}
 	if p := site.Proposed; p.IsNewer(site.Confirmed) && !p.Continues(site.Confirmed) {
 		site.Proposed = nil
 	}
-	if value, ok := s.table.Get(keyCancelled); ok {
-		_ = json.Unmarshal(value, &site.Cancelled)
+	if value, ok := s.table.Get(keyCanceled); ok {
+		_ = json.Unmarshal(value, &site.Canceled)
 	}
 	for key, value := range s.table.Range(keyReport) {
 		var r configdata.Report
@@ -177,7 +177,7 @@ func (s *Settings) verify(d *configdata.Document) error {
 // Run keeps this gateway at the settings of its site until ctx ends. It returns process.ErrRestart if other settings need a
 // restart.
 func (s *Settings) Run(ctx context.Context) error {
-	if d := s.folder.RolledBackAtStart(); d != nil {
+	if d := s.dir.RolledBackAtStart(); d != nil {
 		s.auditRollback(d)
 	}
 	changed := make(chan struct{}, 1)
@@ -191,7 +191,7 @@ func (s *Settings) Run(ctx context.Context) error {
 		}
 	})
 	for {
-		isIdle, err := s.step(ctx)
+		idle, err := s.step(ctx)
 		if errors.Is(err, process.ErrRestart) {
 			return err
 		}
@@ -199,7 +199,7 @@ func (s *Settings) Run(ctx context.Context) error {
 			s.gateway.Logger.Warn("the site's settings can't be applied", "error", err)
 		}
 		wait := settingsInterval
-		if isIdle {
+		if idle {
 			wait = settingsIdle
 		}
 		select {
@@ -211,35 +211,35 @@ func (s *Settings) Run(ctx context.Context) error {
 	}
 }
 
-// step takes the next step towards the settings of the site. isIdle means that the next step is due when the table changes.
-func (s *Settings) step(ctx context.Context) (isIdle bool, err error) {
-	site, isKnown := s.site()
-	state := s.folder.State()
+// step takes the next step towards the settings of the site. idle means that the next step is due when the table changes.
+func (s *Settings) step(ctx context.Context) (idle bool, err error) {
+	site, known := s.site()
+	state := s.dir.State()
 	s.noteOutcomes(site)
 	if err := s.judge(ctx, site, state.Trial); err != nil && ctx.Err() == nil {
 		s.gateway.Logger.Warn("the result of the trial is not stored yet", "error", err)
 	}
 	if state.Trial != nil {
 		err = s.followTrial(site, &state)
-	} else if next := site.Next(&state); isKnown && next != nil {
+	} else if next := site.Next(&state); known && next != nil {
 		err = s.prepare(ctx, site, next)
 	}
-	if err != nil || !isKnown {
+	if err != nil || !known {
 		return false, err
 	}
 	s.alterStreams(ctx)
 	s.altering.Store(len(s.altered) > 0)
-	state = s.folder.State()
-	isReported := s.report(ctx, site.ReportOf(&state, s.missing())) == nil
+	state = s.dir.State()
+	reported := s.report(ctx, site.ReportOf(&state, s.missing())) == nil
 	o := site.Outcome()
-	isJudged := o == nil || o.State != configdata.OnTrial
-	return isReported && isJudged && state.Trial == nil && site.Next(&state) == nil && len(s.altered) == 0, nil
+	judged := o == nil || o.State != configdata.OnTrial
+	return reported && judged && state.Trial == nil && site.Next(&state) == nil && len(s.altered) == 0, nil
 }
 
 // missing returns the reasons why this gateway does not work yet with the settings on trial, or "".
 func (s *Settings) missing() string {
 	t := s.gateway.state()
-	if trial := s.folder.State().Trial; trial != nil && trial.Confirmed {
+	if trial := s.dir.State().Trial; trial != nil && trial.Confirmed {
 		t.mayBeBehind = true // a gateway that was off for long needs time for the records that it has missed
 	}
 	missing := t.missing()
@@ -257,23 +257,23 @@ func (s *Settings) followTrial(site *configdata.Site, state *configdata.State) e
 		s.altered, s.accepted = slices.Concat(slices.Collect(maps.Keys(siteconfig.Streams(state.Current))), slices.Collect(maps.Keys(siteconfig.Streams(trial)))), time.Now()
 		s.altering.Store(true)
 		s.gateway.Logger.Info("the site's settings are confirmed", "revision", trial.Revision)
-		return s.folder.Accept(site.Confirmed)
-	case site.IsCancelled(trial):
-		return s.refuse(trial, cmp.Or(site.Cancelled.Reason, "the change was cancelled"))
+		return s.dir.Accept(site.Confirmed)
+	case site.IsCanceled(trial):
+		return s.reject(trial, cmp.Or(site.Canceled.Reason, "the change was cancelled"))
 	case time.Since(s.began) < trial.Trial:
 		return nil
 	case trial.Derived != nil && site.Pending().Has(trial.Derived.Last()):
 		return nil // judge ends it in the next step, with a better reason
 	case missing != "":
-		return s.refuse(trial, fmt.Sprintf("it did not work within %s: %s", human.Age(trial.Trial), missing))
+		return s.reject(trial, fmt.Sprintf("it did not work within %s: %s", human.Age(trial.Trial), missing))
 	}
-	return s.refuse(trial, "no operator confirmed the change within "+human.Age(trial.Trial))
+	return s.reject(trial, "no operator confirmed the change within "+human.Age(trial.Trial))
 }
 
-// refuse returns to the former settings.
-func (s *Settings) refuse(d *configdata.Document, reason string) error {
+// reject returns to the former settings.
+func (s *Settings) reject(d *configdata.Document, reason string) error {
 	s.gateway.Logger.Warn("the site's new settings are taken back", "revision", d.Revision, "reason", reason)
-	needsRestart, err := s.folder.Refuse(d, reason)
+	needsRestart, err := s.dir.Reject(d, reason)
 	if err != nil {
 		return err
 	}
@@ -303,7 +303,7 @@ func (s *Settings) prepare(ctx context.Context, site *configdata.Site, d *config
 	if s.checked == nil || s.checked.Revision != d.Revision || s.checked.Site != d.Site || s.checked.Confirmed != d.Confirmed {
 		if err := s.check(d); err != nil {
 			s.gateway.Logger.Warn("this gateway can't use the site's new settings", "revision", d.Revision, "error", err)
-			_, err = s.folder.Refuse(d, err.Error())
+			_, err = s.dir.Reject(d, err.Error())
 			return err
 		}
 		s.checked = d
@@ -314,7 +314,7 @@ func (s *Settings) prepare(ctx context.Context, site *configdata.Site, d *config
 	if err := s.report(ctx, configdata.Report{Revision: d.Revision, Phase: configdata.Starting}); err != nil {
 		return err
 	}
-	needsRestart, err := s.folder.Begin(d)
+	needsRestart, err := s.dir.Begin(d)
 	if err != nil {
 		return err
 	}
@@ -374,12 +374,12 @@ func (s *Settings) alterStreams(ctx context.Context) {
 // IsChanging reports whether the settings of the site's streams may still differ from those of this gateway: during a trial,
 // and until alterStreams has changed them. s may be nil.
 func (s *Settings) IsChanging() bool {
-	return s != nil && (s.folder.State().Trial != nil || s.altering.Load())
+	return s != nil && (s.dir.State().Trial != nil || s.altering.Load())
 }
 
 // check returns an error if this gateway or its site can't use a document.
 func (s *Settings) check(d *configdata.Document) error {
-	next, err := s.folder.Validate(d)
+	next, err := s.dir.Validate(d)
 	if err != nil {
 		return err
 	}
@@ -392,7 +392,7 @@ func (s *Settings) check(d *configdata.Document) error {
 		if was.Partitions == 0 {
 			continue // a new stream
 		}
-		if partitions, isSet := keys["partitions"].(int64); isSet && partitions != int64(was.Partitions) {
+		if partitions, set := keys["partitions"].(int64); set && partitions != int64(was.Partitions) {
 			i := slices.IndexFunc(next.Streams, func(c metadata.StreamConfig) bool { return c.Name == name })
 			return configdata.Errors{{File: config.SiteConfigName, Key: fmt.Sprintf("stream[%d].partitions", i),
 				Problem: fmt.Sprintf("is %d, but the stream %q has %d: %s", partitions, name, was.Partitions, config.ErrPartitionsFixed), Hint: "declare a new stream, and route the topics to it"}}
@@ -428,7 +428,7 @@ func missingKeys(keys map[string]any, was, next metadata.StreamConfig) string {
 		{"retention_bytes", was.RetentionBytes, next.RetentionBytes},
 		{"min_insync", was.MinInsync, next.MinInsync},
 	} {
-		if _, isSet := keys[x.key]; !isSet && x.was != x.next {
+		if _, set := keys[x.key]; !set && x.was != x.next {
 			missing = append(missing, fmt.Sprintf("stream.%s.%s=%v", was.Name, x.key, x.was))
 		}
 	}
@@ -440,26 +440,26 @@ func (s *Settings) Describe() *api.SettingsState {
 	if s == nil {
 		return nil
 	}
-	state := s.folder.State()
+	state := s.dir.State()
 	d := state.InEffect()
-	out := &api.SettingsState{Trial: state.Trial != nil, Refused: state.Refused, Ignored: s.folder.Ignored()}
+	out := &api.SettingsState{Trial: state.Trial != nil, Rejected: state.Rejected, Ignored: s.dir.Ignored()}
 	if outcomes := s.outcomes.Load(); outcomes != nil {
 		out.Changes = *outcomes
 	}
-	if d == nil && state.Refused == nil && out.Changes == nil {
+	if d == nil && state.Rejected == nil && out.Changes == nil {
 		return nil
 	}
 	if d != nil {
 		out.Revision = d.Revision
 		isFromBeforeSite := s.siteID() != "" && d.Site != s.siteID()
-		out.IsInherited = isFromBeforeSite && d.Text != "" && d.Revision > 0
+		out.Inherited = isFromBeforeSite && d.Text != "" && d.Revision > 0
 	}
 	return out
 }
 
 // HandleOrders lets a server carry out the orders for settings.
 func (s *Settings) HandleOrders(server *admin.Server) {
-	server.Layers = s.folder.Layers
+	server.Layers = s.dir.Layers
 	api.GetSettings.Handle(server, s.get)
 	api.ValidateSettings.Handle(server, s.validate)
 	api.ProposeSettings.Handle(server, func(ctx context.Context, p api.Proposal) error { return s.propose(ctx, &p.Document, p.Force) })
@@ -503,7 +503,7 @@ func (s *Settings) validate(_ context.Context, d configdata.Document) (configdat
 
 // complete adds the contents of files that a request has left out.
 func (s *Settings) complete(d *configdata.Document) {
-	d.Complete(s.document(keyProposed), s.document(keyConfirmed), s.folder.State().Current)
+	d.Complete(s.document(keyProposed), s.document(keyConfirmed), s.dir.State().Current)
 }
 
 // propose carries out status.ProposeSettings.
@@ -608,7 +608,7 @@ func (s *Settings) commit(ctx context.Context, d *configdata.Document) error {
 	if err != nil {
 		return err
 	}
-	if site.Proposed == nil || site.Proposed.Revision != d.Revision || site.Cancelled.Revision == d.Revision {
+	if site.Proposed == nil || site.Proposed.Revision != d.Revision || site.Canceled.Revision == d.Revision {
 		return fmt.Errorf("revision %d is not on trial", d.Revision)
 	}
 	if !site.Proposed.HasSameSettings(d) {
@@ -636,7 +636,7 @@ func (s *Settings) cancel(ctx context.Context, c configdata.Cancellation) error 
 	if err != nil {
 		return err
 	}
-	return s.putOrder(ctx, keyCancelled, value)
+	return s.putOrder(ctx, keyCanceled, value)
 }
 
 // Revision returns the revision of the confirmed settings, or 0 without any. s may be nil.
@@ -644,7 +644,7 @@ func (s *Settings) Revision() int64 {
 	if s == nil {
 		return 0
 	}
-	if current := s.folder.State().Current; current != nil {
+	if current := s.dir.State().Current; current != nil {
 		return current.Revision
 	}
 	return 0

@@ -34,11 +34,11 @@ func TestOnlyOperatorsChangeSettings(t *testing.T) {
 	}
 	c := config.Default()
 	c.Gateway.Name, c.Site.Operators = "g", []string{key.Public().String()}
-	folder, err := siteconfig.Open(t.TempDir(), func(config.Config) error { return errors.New("this test only reads the table") })
+	dir, err := siteconfig.Open(t.TempDir(), func(config.Config) error { return errors.New("this test only reads the table") })
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := OpenSettings(Gateway{Config: &c, Site: siteOfOne{}}, folder, func(c table.Config) *table.Table { return tabletest.New(t, 1, c).Gateways[0].Table })
+	s := OpenSettings(Gateway{Config: &c, Site: siteOfOne{}}, dir, func(c table.Config) *table.Table { return tabletest.New(t, 1, c).Gateways[0].Table })
 
 	document := func(revision int64, confirmed bool, text string, signed bool) *configdata.Document {
 		d := &configdata.Document{Site: s.siteID(), Revision: revision, Confirmed: confirmed, Trial: time.Hour, Text: text}
@@ -102,7 +102,7 @@ func TestOnlyOperatorsChangeSettings(t *testing.T) {
 		t.Fatal(err)
 	}
 	site, err := s.get(t.Context())
-	if _, isListed := site.Reports["removed"]; err != nil || isListed {
+	if _, listed := site.Reports["removed"]; err != nil || listed {
 		t.Errorf("got the reports %v, %v, want none of a gateway that was removed from the site", site.Reports, err)
 	}
 }

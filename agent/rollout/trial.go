@@ -19,14 +19,14 @@ import (
 
 // Gateway is a gateway, as far as a trial concerns it.
 type Gateway struct {
-	Config      *config.Config
-	Health      *warn.Health
-	Site        Site                                    // nil for a gateway on its own
-	Stream      func(name string) metadata.StreamConfig // the configuration in effect; zero if there is no such stream
-	IsListening func() bool                             // for devices
-	Logger      *slog.Logger
+	Config    *config.Config
+	Health    *warn.Health
+	Site      Site                                    // nil for a gateway on its own
+	Stream    func(name string) metadata.StreamConfig // the configuration in effect; zero if there is no such stream
+	Listening func() bool                             // for devices
+	Logger    *slog.Logger
 
-	Now          func() (now time.Time, isKnown bool)
+	Now          func() (now time.Time, known bool)
 	Documents    func(context.Context) []*api.Document   // the status of this gateway, and of the others that answer in time
 	RecentTopics func(context.Context) map[string]string // see tail.Source.RecentTopics
 	Audit        func(audit.Record)                      // adds a record to the audit log
@@ -45,7 +45,7 @@ type Site interface {
 
 // state is the state of a gateway during a trial.
 type state struct {
-	isListening bool // for devices
+	listening   bool // for devices
 	hasSite     bool
 	site        *metadata.Image
 	node        metadata.NodeID
@@ -55,10 +55,10 @@ type state struct {
 }
 
 // trialWarnings are the warnings that fail a trial. A full card does not, since the update may fix that.
-var trialWarnings = []api.Code{api.StoreLatched}
+var trialWarnings = []api.Code{api.StoreFailed}
 
 func (g *Gateway) state() *state {
-	t := &state{isListening: g.IsListening(), active: g.Health.Active()}
+	t := &state{listening: g.Listening(), active: g.Health.Active()}
 	if s := g.Site; s != nil {
 		t.hasSite, t.site = true, s.Agreed() // in the metadata of its last stop this gateway is still in sync
 		t.node, t.incarnation = s.Registration()
@@ -68,7 +68,7 @@ func (g *Gateway) state() *state {
 
 // missing returns the reasons why the change can't be accepted yet.
 func (s *state) missing() (missing []string) {
-	if !s.isListening {
+	if !s.listening {
 		missing = append(missing, "it does not listen for devices yet")
 	}
 	for _, w := range s.active {

@@ -18,7 +18,7 @@ func goodTrial() *state {
 	site.Streams["mqtt"] = &metadata.StreamState{Partitions: []metadata.PartitionState{
 		{Replicas: all, ISR: all, Leader: 2}, {Replicas: all, ISR: all, Leader: 3}, {Replicas: []metadata.NodeID{2, 3}, ISR: []metadata.NodeID{2}, Leader: 2},
 	}}
-	return &state{isListening: true, hasSite: true, site: site, node: 1, incarnation: 7}
+	return &state{listening: true, hasSite: true, site: site, node: 1, incarnation: 7}
 }
 
 func TestMissingOnTrial(t *testing.T) {
@@ -29,8 +29,8 @@ func TestMissingOnTrial(t *testing.T) {
 	}{
 		"good":                           {func(*state) {}, ""},
 		"without a site":                 {func(t *state) { t.hasSite, t.site, t.node, t.incarnation = false, nil, 0, 0 }, ""},
-		"no listener":                    {func(t *state) { t.isListening = false }, "does not listen"},
-		"without a site and no listener": {func(t *state) { t.hasSite, t.site, t.isListening = false, nil, false }, "does not listen"},
+		"no listener":                    {func(t *state) { t.listening = false }, "does not listen"},
+		"without a site and no listener": {func(t *state) { t.hasSite, t.site, t.listening = false, nil, false }, "does not listen"},
 		"not registered":                 {func(t *state) { t.incarnation = 0 }, "not registered"},
 		"removed":                        {func(t *state) { delete(t.site.Members, 1) }, "not registered"},
 		"old metadata":                   {func(t *state) { t.incarnation = 8 }, "not registered"},
@@ -51,10 +51,10 @@ func TestMissingOnTrial(t *testing.T) {
 		}, ""},
 		"another gateway is behind": {func(t *state) { partition(t, 1).ISR = []metadata.NodeID{1, 2} }, ""},
 		"flash failed": {func(t *state) {
-			t.active = []api.ActiveWarning{{Warning: api.Warning{Code: api.StoreLatched}}}
+			t.active = []api.ActiveWarning{{Warning: api.Warning{Code: api.StoreFailed}}}
 		}, "STORE_LATCHED"},
 		"flash full": {func(t *state) {
-			t.active = []api.ActiveWarning{{Warning: api.Warning{Code: api.DiskFullRefusing}}}
+			t.active = []api.ActiveWarning{{Warning: api.Warning{Code: api.DiskFull}}}
 		}, ""},
 	} {
 		tr := goodTrial()

@@ -88,7 +88,7 @@ func (u *Updates) State(ctx context.Context) (*api.UpdateState, error) {
 	installed, err := u.Installed(ctx)
 	s := &api.UpdateState{Package: installed, Gateway: u.gateway.Config.Gateway.Name, Last: last, Missing: u.gateway.state().missing()}
 	switch {
-	case last.Result != api.UpgradeTrying:
+	case last.Result != api.AttemptRunning:
 	case last.ID != u.atStart:
 		s.Missing = []string{"the new version has not started yet"}
 	case len(s.Missing) == 0:

@@ -7,5 +7,5 @@
 //
 // A gateway without [site] is a site of one (alone.go). It has the same replicas and forwarder, and no port, gossip or raft.
 //
-// A [Folder] sets the logs of a former site aside. It also serves a gateway that is stopped.
+// A [Dir] sets the logs of a former site aside. It also serves a gateway that is stopped.
 package site

@@ -63,8 +63,8 @@ func (s *Site) apply(before, image *metadata.Image) {
 	s.applyToReplicas(image)
 	s.dropFenced(before, image) // after Apply, so that requests which it ends are retried at the new leader
 	s.cfg.OnChange(before, image)
-	was, isKnown := before.Member(s.name)
-	if now, _ := image.Member(s.name); isKnown && !was.Evacuated && now.Evacuated {
+	was, known := before.Member(s.name)
+	if now, _ := image.Member(s.name); known && !was.Evacuated && now.Evacuated {
 		s.cfg.OnEvacuated()
 	}
 	if image != before {
@@ -106,13 +106,13 @@ func (s *Site) dropFenced(before, image *metadata.Image) {
 	}
 }
 
-// storeIdentity returns the store ID and incarnation for the registration of this process. isReady is false while the
+// storeIdentity returns the store ID and incarnation for the registration of this process. ready is false while the
 // journal is latched.
 //
 // The incarnation grows with each start, and with each repair of a latched journal: after both, other gateways may have
 // records that this one lacks. A part of it is random, since a card that was restored from an older image repeats the
 // number of starts.
-func (s *Site) storeIdentity() (r registration, isReady bool) {
+func (s *Site) storeIdentity() (r registration, ready bool) {
 	stats := s.store.Stats()
 	r.storeID = s.cfg.storeName(&s.owner)
 	r.storeIncarnation = s.store.Incarnation()*metadata.StartStep + s.random<<4 + uint64(stats.Failures) + s.skipped.Load()
@@ -154,10 +154,10 @@ func (s *Site) mustRegister() bool {
 		s.noteRemoved()
 		return false
 	}
-	isChanged := r.storeID != want.storeID || r.storeIncarnation != want.storeIncarnation
-	isFenced := isMember && m.Incarnation >= r.incarnation && m.Fenced // another card of this gateway may have registered later
-	isAnswerLost := isMember && m.Incarnation > r.incarnation && m.StoreID == want.storeID && m.StoreIncarnation == want.storeIncarnation
-	return ready && (isChanged || isFenced || isAnswerLost)
+	changed := r.storeID != want.storeID || r.storeIncarnation != want.storeIncarnation
+	fenced := isMember && m.Incarnation >= r.incarnation && m.Fenced // another card of this gateway may have registered later
+	isResponseLost := isMember && m.Incarnation > r.incarnation && m.StoreID == want.storeID && m.StoreIncarnation == want.storeIncarnation
+	return ready && (changed || fenced || isResponseLost)
 }
 
 // noteRemoved notes that the site has removed this gateway.
@@ -247,7 +247,7 @@ func (s *Site) register(ctx context.Context) error {
 	}
 	result, err := s.Propose(ctx, metadata.Change{Register: &r})
 	s.mu.Lock()
-	s.refused = err
+	s.rejected = err
 	s.mu.Unlock()
 	if err != nil {
 		return fmt.Errorf("register: %w", err)
@@ -345,7 +345,7 @@ func (s *Site) gossipUpdate() func(*gossip.Meta) {
 	inherited := s.Forward.Inherited()
 	return func(m *gossip.Meta) {
 		m.InheritedRecords, m.InheritedAt = inherited.Records, inherited.LastAt
-		m.DrainStopped, m.NoMajority, m.HasDeadLetters = drain.Stopped, noMajority, drain.Quarantined > 0
+		m.DrainStopped, m.NoMajority, m.HasDeadLetters = drain.Stopped, noMajority, drain.DeadLettered > 0
 		m.SiteID, m.Incarnation, m.Uplink, m.DiskFree, m.DiskFailed, m.FlushSeconds = formed, incarnation, drain.Uplink, free, fails, flush
 	}
 }

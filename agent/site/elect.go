@@ -12,35 +12,35 @@ import (
 )
 
 // Elect carries out status.Elect.
-func (s *Site) Elect(ctx context.Context, o api.ElectOrder) (api.ElectAnswer, error) {
+func (s *Site) Elect(ctx context.Context, o api.ElectOrder) (api.ElectResponse, error) {
 	id := metadata.PartitionID{Stream: o.Stream, Partition: o.Partition}
 	image := s.Quorum.Image()
 	p := image.Partition(id)
 	if p == nil {
-		return api.ElectAnswer{}, fmt.Errorf("%s: %w", id, metadata.ErrUnknownPartition)
+		return api.ElectResponse{}, fmt.Errorf("%s: %w", id, metadata.ErrUnknownPartition)
 	}
 	to := metadata.NoNode
 	if o.To != "" {
 		m, err := s.member(o.To)
 		if err != nil {
-			return api.ElectAnswer{}, err
+			return api.ElectResponse{}, err
 		}
 		if m.Evacuated && !o.Unclean {
-			return api.ElectAnswer{}, fmt.Errorf("%s is evacuated; `cistern site evacuate %s --undo` lets it lead again", m.Name, m.Name)
+			return api.ElectResponse{}, fmt.Errorf("%s is evacuated; `cistern site evacuate %s --undo` lets it lead again", m.Name, m.Name)
 		}
 		to = m.ID
 	}
 	change, hasEligible := controller.ElectEligible(image, id) // the controller may not have proposed it yet
 	switch {
 	case hasEligible && to != metadata.NoNode && to != change.Resume.Node:
-		return api.ElectAnswer{}, fmt.Errorf("%s has every acknowledged record of %s, and is about to lead it", image.NameOf(change.Resume.Node), id)
+		return api.ElectResponse{}, fmt.Errorf("%s has every acknowledged record of %s, and is about to lead it", image.NameOf(change.Resume.Node), id)
 	case hasEligible:
 	case o.Unclean && len(unfenced(p.ISR, image)) == 0:
 		return s.electUnclean(ctx, id, image, to, o.Try)
 	default:
 		change.Elect = &metadata.Elect{Partition: id, Node: to, PartitionEpoch: p.PartitionEpoch, Unclean: o.Unclean}
 	}
-	response := api.ElectAnswer{Leader: o.To}
+	response := api.ElectResponse{Leader: o.To}
 	if o.Try {
 		if after, r := controller.Apply(image, image.Index+1, change); r.Err() == nil { // Apply does not modify image
 			response.Leader = after.NameOf(after.Partition(id).Leader)
@@ -56,7 +56,7 @@ func (s *Site) Elect(ctx context.Context, o api.ElectOrder) (api.ElectAnswer, er
 
 // electUnclean elects a leader that may lack acknowledged records. If to is NoNode, that is the most complete replica, or this
 // gateway if no replica is left. With dryRun it only returns what would happen.
-func (s *Site) electUnclean(ctx context.Context, id metadata.PartitionID, image *metadata.Image, to metadata.NodeID, dryRun bool) (response api.ElectAnswer, err error) {
+func (s *Site) electUnclean(ctx context.Context, id metadata.PartitionID, image *metadata.Image, to metadata.NodeID, dryRun bool) (response api.ElectResponse, err error) {
 	p := image.Partition(id)
 	candidates := unfenced(p.Replicas, image)
 	ends := map[metadata.NodeID]metadata.LogEnd{}
@@ -103,7 +103,7 @@ func lastComplete(p *metadata.PartitionState, image *metadata.Image) string {
 	return strings.Join(image.NamesOf(slices.Concat(p.ISR, p.LastISR, p.ELR)), " and ")
 }
 
-// describeEnds returns status.ElectAnswer.Reason.
+// describeEnds returns status.ElectResponse.Reason.
 func describeEnds(p *metadata.PartitionState, image *metadata.Image, ends map[metadata.NodeID]metadata.LogEnd, best metadata.NodeID) string {
 	var texts []string
 	for _, n := range p.Replicas {
@@ -124,7 +124,7 @@ func describeEnds(p *metadata.PartitionState, image *metadata.Image, ends map[me
 // addReplica gives another gateway a replica of a partition whose replicas are all lost, so that it can lead. It may still
 // have records from an earlier replica.
 func (s *Site) addReplica(ctx context.Context, id metadata.PartitionID, p *metadata.PartitionState, to metadata.NodeID) (*metadata.PartitionState, error) {
-	replicas := append(slices.Clone(p.Replicas[:min(len(p.Replicas), metadata.ReplicasMax-1)]), to)
+	replicas := append(slices.Clone(p.Replicas[:min(len(p.Replicas), metadata.MaxReplicas-1)]), to)
 	r, err := s.Order(ctx, metadata.Change{Reassign: &metadata.Reassign{Partition: id, PartitionEpoch: p.PartitionEpoch, Replicas: replicas}})
 	return r.Partition, err
 }

@@ -14,9 +14,9 @@ import (
 
 var errNoListener = errors.New(`no MQTT listener is on all addresses of its IP version: write address = ":1883" in [[mqtt.listener]]`)
 
-// FloatingWarnings returns the faults of address in [site] that a configuration has on this machine.
-func FloatingWarnings(c *config.Config) (warnings []string) {
-	prefix := c.Site.Floating()
+// VIPWarnings returns the faults of address in [site] that a configuration has on this machine.
+func VIPWarnings(c *config.Config) (warnings []string) {
+	prefix := c.Site.VIP()
 	if !prefix.IsValid() {
 		return nil
 	}
@@ -158,9 +158,9 @@ func (f *fitnessFacts) unreachedLeader() string {
 	return ""
 }
 
-// floatingStatus returns the state of the floating address, or nil if this gateway knows of none.
-func (s *Site) floatingStatus() *vip.Status {
-	status, prefix := s.Floating.Status(), s.config.Site.Floating()
+// vipStatus returns the state of the floating address, or nil if this gateway knows of none.
+func (s *Site) vipStatus() *vip.Status {
+	status, prefix := s.VIP.Status(), s.config.Site.VIP()
 	if !prefix.IsValid() {
 		return status
 	}

@@ -25,8 +25,8 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Folder is the data folder of a gateway, with an open journal.
-type Folder struct {
+// Dir is the data folder of a gateway, with an open journal.
+type Dir struct {
 	Config *config.Config
 	Store  *segstore.Store
 	Logger *slog.Logger
@@ -73,7 +73,7 @@ func (o *logOwner) save(state *segstore.State) error {
 
 // PrepareAlone prepares the journal for a site of one. It stores the streams of the configuration, whose settings replace the
 // stored ones.
-func (f *Folder) PrepareAlone() error {
+func (f *Dir) PrepareAlone() error {
 	if err := f.claimLogsAlone(); err != nil {
 		return err
 	}
@@ -90,7 +90,7 @@ func (f *Folder) PrepareAlone() error {
 }
 
 // claimLogsAlone makes a site of one the owner of the logs. It sets the logs of a former site aside.
-func (f *Folder) claimLogsAlone() error {
+func (f *Dir) claimLogsAlone() error {
 	state := f.Store.State()
 	o, err := loadOwner(state)
 	if err != nil || !o.IsSite {
@@ -106,10 +106,10 @@ func (f *Folder) claimLogsAlone() error {
 
 // beginLogs sets the logs aside, except the streams that keep selects, and begins empty ones. The site gets another store
 // ID for these.
-func (f *Folder) beginLogs(o *logOwner, keep func(metadata.StreamConfig) bool) error {
-	isComplete := o.IsSite && len(replica.Unclean(f.Store)) == 0
+func (f *Dir) beginLogs(o *logOwner, keep func(metadata.StreamConfig) bool) error {
+	complete := o.IsSite && len(replica.Unclean(f.Store)) == 0
 	if o.IsSite && isRemovedCleanly(f.Store.State(), o.Site) {
-		if err := replica.TruncateUnconfirmed(f.Store); err != nil {
+		if err := replica.TruncateUnacked(f.Store); err != nil {
 			return err
 		}
 	}
@@ -119,7 +119,7 @@ func (f *Folder) beginLogs(o *logOwner, keep func(metadata.StreamConfig) bool) e
 	if err := f.reportKeptParked(); err != nil {
 		return err
 	}
-	if isComplete {
+	if complete {
 		all := append(o.SetAside, metadata.Logs{Store: f.storeName(o), Incarnation: f.Store.Incarnation() * metadata.StartStep})
 		o.SetAside = all[max(0, len(all)-metadata.MaxOrphans):]
 	}
@@ -129,7 +129,7 @@ func (f *Folder) beginLogs(o *logOwner, keep func(metadata.StreamConfig) bool) e
 
 // setAside sets all streams aside but those that keep selects, and removes streams without
 // records.
-func (f *Folder) setAside(keep func(metadata.StreamConfig) bool) error {
+func (f *Dir) setAside(keep func(metadata.StreamConfig) bool) error {
 	if err := f.addParkedCursors(); err != nil {
 		return err
 	}
@@ -147,15 +147,15 @@ func (f *Folder) setAside(keep func(metadata.StreamConfig) bool) error {
 	}
 	_, err := f.Store.State().Drop(forward.PositionKeys, func(key string) bool {
 		stream, _, _ := strings.Cut(strings.TrimPrefix(key, forward.PositionKeys), "/")
-		_, isParked := f.Store.Stream(metadata.ParkedPrefix + stream)
-		return !isParked
+		_, parked := f.Store.Stream(metadata.ParkedPrefix + stream)
+		return !parked
 	})
 	return errors.Join(err, f.Store.ForgetUnclean()) // the new logs are empty, so they lack no records
 }
 
 // addParkedCursors saves a drain cursor for each parked log, at the first record that the partition's leader does not have
 // yet.
-func (f *Folder) addParkedCursors() error {
+func (f *Dir) addParkedCursors() error {
 	if err := forward.SkipReplicated(f.Store); err != nil {
 		return err
 	}
@@ -171,12 +171,12 @@ func (f *Folder) addParkedCursors() error {
 
 // reportKeptParked reports the parked records that the gateway takes along as possible duplicates. Its next leaders would not
 // recognize those that an earlier one has already received.
-func (f *Folder) reportKeptParked() error {
+func (f *Dir) reportKeptParked() error {
 	for _, log := range f.Store.Logs() {
 		p := log.Partition()
 		c, _ := f.Store.Stream(p.Stream)
-		isKept := strings.HasPrefix(p.Stream, metadata.ParkedPrefix) && log.Released() < log.EndOffset()
-		if !isKept || !c.Drains() || metadata.IsTable(p.Stream) {
+		kept := strings.HasPrefix(p.Stream, metadata.ParkedPrefix) && log.Released() < log.EndOffset()
+		if !kept || !c.Drains() || metadata.IsTable(p.Stream) {
 			continue
 		}
 		u := status.Unproven{Stream: p.Stream, Partition: p.Partition, First: log.Released(), Last: log.EndOffset() - 1, Doubt: drain.DoubtParked}
@@ -189,7 +189,7 @@ func (f *Folder) reportKeptParked() error {
 
 // saveLastCursors calls saveCursors with the metadata in the quorum's file, if that is of the site that owns the logs. It is
 // for a stopped quorum.
-func (f *Folder) saveLastCursors(of *logOwner) {
+func (f *Dir) saveLastCursors(of *logOwner) {
 	r, err := quorum.Inspect(f.quorumDir())
 	switch {
 	case err == nil && (r.Site == of.Site || of.Site == ""):
@@ -200,17 +200,17 @@ func (f *Folder) saveLastCursors(of *logOwner) {
 }
 
 // saveCursors calls SaveCursors, and logs an error.
-func (f *Folder) saveCursors(before, image *metadata.Image) {
+func (f *Dir) saveCursors(before, image *metadata.Image) {
 	if err := f.SaveCursors(before, image); err != nil {
 		f.Logger.Warn("drain cursors can't be saved: if this gateway leaves the site now, records may arrive twice", incident.Duplicates.Attr(), "error", err)
 	}
 }
 
-func (f *Folder) quorumDir() string { return filepath.Join(f.Config.Gateway.Data, "quorum") }
+func (f *Dir) quorumDir() string { return filepath.Join(f.Config.Gateway.Data, "quorum") }
 
-// forgetFormerName removes the quorum's file if it has another name for this gateway. Then the gateway was renamed, or runs
+// forgetPreviousName removes the quorum's file if it has another name for this gateway. Then the gateway was renamed, or runs
 // from a copy of another one's card. It joins the site as a new gateway.
-func (f *Folder) forgetFormerName() error {
+func (f *Dir) forgetPreviousName() error {
 	o, err := loadOwner(f.Store.State())
 	name := f.Config.Gateway.Name
 	if err != nil || o.Gateway == "" || o.Gateway == name {
@@ -254,10 +254,10 @@ func (s *Site) claimLogs() (err error) {
 
 // canKeepParked reports whether c is the parked log of a stream with the same lane in the configuration, and no fewer
 // partitions.
-func (f *Folder) canKeepParked(c metadata.StreamConfig) bool {
-	name, isParked := strings.CutPrefix(c.Name, metadata.ParkedPrefix)
+func (f *Dir) canKeepParked(c metadata.StreamConfig) bool {
+	name, parked := strings.CutPrefix(c.Name, metadata.ParkedPrefix)
 	of, known := f.Config.Stream(name)
-	return isParked && known && of.Partitions >= c.Partitions && of.Lane == c.Lane
+	return parked && known && of.Partitions >= c.Partitions && of.Lane == c.Lane
 }
 
 // checkOwner checks whether the logs belong to the site with this id. If they belong to another one, it returns
@@ -285,7 +285,7 @@ func (s *Site) restartWithoutLogs() error {
 }
 
 // storeName returns the store ID with which this gateway registers its logs.
-func (f *Folder) storeName(o *logOwner) string {
+func (f *Dir) storeName(o *logOwner) string {
 	name := fmt.Sprintf("%x", f.Store.ID())
 	if o.Logs != "" {
 		name += "-" + o.Logs
@@ -294,13 +294,13 @@ func (f *Folder) storeName(o *logOwner) string {
 }
 
 // HasSite reports whether the logs belong to a site.
-func (f *Folder) HasSite() (bool, error) {
+func (f *Dir) HasSite() (bool, error) {
 	o, err := loadOwner(f.Store.State())
 	return o.IsSite, err
 }
 
 // Forget has a stopped gateway leave its site. The logs still belong to that site until the gateway joins another one.
-func (f *Folder) Forget() error {
+func (f *Dir) Forget() error {
 	o, err := loadOwner(f.Store.State())
 	if err != nil {
 		return err
@@ -312,7 +312,7 @@ func (f *Folder) Forget() error {
 }
 
 // Recover makes a stopped gateway the only voter of its site.
-func (f *Folder) Recover(self quorum.Server) (quorum.Report, error) {
+func (f *Dir) Recover(self quorum.Server) (quorum.Report, error) {
 	o, err := loadOwner(f.Store.State())
 	if err == nil && o.IsSite { // the next start finds the site's new id in the quorum's file
 		o.Site = ""

@@ -30,7 +30,7 @@ func (s *Site) noteFullDisks() {
 // IsAnyDiskLow reports whether gossip knows of a gateway whose backlog may soon have no room.
 func (s *Site) IsAnyDiskLow() bool { return s.isAnyDiskLow.Load() }
 
-// isFull implements forward.Config.IsFull.
+// isFull implements forward.Config.Full.
 func (s *Site) isFull(id metadata.PartitionID) bool {
 	all := s.fullDisks.Load()
 	if all == nil || len(*all) == 0 {

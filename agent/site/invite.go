@@ -34,7 +34,7 @@ func (s *Site) offer() (o *invite.Offer, err error) {
 	if o.Config, o.Files, err = c.Shared(); err != nil {
 		return nil, err
 	}
-	o.UnverifiedUpdateKeys, err = os.ReadFile(filepath.Join(c.Folder(), upgrade.PublicFile))
+	o.UnverifiedUpdateKeys, err = os.ReadFile(filepath.Join(c.Dir(), upgrade.PublicFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}

@@ -23,7 +23,7 @@ func (s *Site) CheckLarge(batchBytes int) error {
 	return nil
 }
 
-// checkSegmentsOf returns an error if gossip shows that a gateway can't take a batch above metadata.ClientBatchBytesMax.
+// checkSegmentsOf returns an error if gossip shows that a gateway can't take a batch above metadata.MaxClientBatchBytes.
 func (s *Site) checkSegmentsOf(gateway string, batchBytes int) error {
 	for _, m := range s.Gossip.Members() {
 		if m.Name == gateway {

@@ -38,7 +38,7 @@ func (s *Site) reportLinks(ctx context.Context) error {
 			if ctx.Err() != nil || !slices.ContainsFunc(present, func(o gossip.Member) bool { return o.Name == m.Name }) {
 				continue // the failure says nothing about the link
 			}
-			if links[i].IsBroken {
+			if links[i].Broken {
 				unreached = unreached.With(m.Name)
 			} else {
 				reached = append(reached, m.Name)
@@ -73,7 +73,7 @@ func (s *Site) isUnreached(n metadata.NodeID) bool {
 
 // DrainOf returns the state of a gateway's uplink as gossip knows it, and whether its drain has stopped. The uplink of a gateway
 // that is not alive is drain.UplinkDown.
-func (s *Site) DrainOf(n metadata.NodeID) (uplink string, isStopped bool) {
+func (s *Site) DrainOf(n metadata.NodeID) (uplink string, stopped bool) {
 	name := s.Quorum.Image().NameOf(n)
 	for _, m := range s.presentMembers() {
 		if m.Name == name {
@@ -147,8 +147,8 @@ func (s *Site) reportStalls(ctx context.Context) error {
 // or assignments then, so it must give up its duties by itself.
 func (s *Site) isLeftBehind() bool {
 	present := s.presentMembers()
-	isStuck := slices.ContainsFunc(present, func(m gossip.Member) bool { return m.Name == s.name && m.Meta.RaftFailing })
-	return isStuck && slices.ContainsFunc(present, func(m gossip.Member) bool { return !m.Meta.RaftFailing })
+	stuck := slices.ContainsFunc(present, func(m gossip.Member) bool { return m.Name == s.name && m.Meta.RaftFailing })
+	return stuck && slices.ContainsFunc(present, func(m gossip.Member) bool { return !m.Meta.RaftFailing })
 }
 
 // HasPeerWithUplink reports whether another gateway that is alive says that its uplink is up.

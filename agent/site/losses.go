@@ -84,8 +84,8 @@ func (s *Site) reportLosses(ctx context.Context) error {
 		known := s.Quorum.Image().Losses
 		for _, own := range s.ownLosses() {
 			i := slices.IndexFunc(known, func(l metadata.Loss) bool { return l.Cause == own.Cause && l.Store == own.Store })
-			isDue := i < 0 || known[i].Records < own.Records && time.Since(reportedAt[own.Cause]) >= lossUpdateInterval
-			if !isDue {
+			due := i < 0 || known[i].Records < own.Records && time.Since(reportedAt[own.Cause]) >= lossUpdateInterval
+			if !due {
 				continue
 			}
 			if _, err := s.Propose(ctx, metadata.Change{PutLoss: &own}); err == nil { // otherwise the next check tries again
@@ -98,7 +98,7 @@ func (s *Site) reportLosses(ctx context.Context) error {
 
 // unreplicated returns the present value for metadata.Member.Unreplicated.
 func (s *Site) unreplicated() int64 {
-	records, image := s.cfg.Drain().Quarantined, s.Quorum.Image()
+	records, image := s.cfg.Drain().DeadLettered, s.Quorum.Image()
 	for _, log := range s.store.Logs() {
 		name := log.Partition().Stream
 		if !metadata.IsOrphan(name) || image.Streams[name] != nil {

@@ -29,7 +29,7 @@ type Memory struct {
 
 const (
 	memoryFile     = "site.json"
-	memoryBytesMax = 64 << 10
+	maxMemoryBytes = 64 << 10
 )
 
 // Save writes the file for a gateway, whose data folder and key file have to exist.
@@ -52,7 +52,7 @@ func (m Memory) write(data string) error {
 
 // loadMemory returns the zero value if the file is missing, damaged, or of a site with other keys.
 func loadMemory(data string, keys []sitekey.Key) (m Memory) {
-	text, _ := textfile.Read(filepath.Join(data, memoryFile), memoryBytesMax)
+	text, _ := textfile.Read(filepath.Join(data, memoryFile), maxMemoryBytes)
 	if json.Unmarshal(text, &m) != nil || !slices.ContainsFunc(keys, func(k sitekey.Key) bool { return k.Fingerprint() == m.Key }) {
 		return Memory{}
 	}
@@ -69,7 +69,7 @@ func Host(c *config.Config) (host string, choice *gossip.Choice, err error) {
 	}
 	keys, _ := sitekey.LoadAll(c.Site.KeyFile) // Check reports an error
 	memory := loadMemory(c.Gateway.Data, keys)
-	chosen, err := gossip.Choose(slices.Concat(c.Site.Join, memory.addresses()), c.Site.Floating().Addr())
+	chosen, err := gossip.Choose(slices.Concat(c.Site.Join, memory.addresses()), c.Site.VIP().Addr())
 	if err != nil {
 		return "", nil, err
 	}
@@ -107,9 +107,9 @@ func (s *Site) updateMemory() {
 	if s.IsOutside() {
 		next.Expect = before.Expect
 	}
-	_, isListed := image.Member(s.name) // if not, the image may be one from long ago
+	_, listed := image.Member(s.name) // if not, the image may be one from long ago
 	for name, address := range before.Gateways {
-		if _, isMember := image.Member(name); isMember || !isListed {
+		if _, isMember := image.Member(name); isMember || !listed {
 			next.Gateways[name] = address
 		}
 	}

@@ -104,7 +104,7 @@ func (s *Site) CanAckParked() bool {
 	})
 }
 
-// IsAvailable implements mqtt.Config.IsAvailable.
+// IsAvailable implements mqtt.Config.Available.
 func (s *Site) IsAvailable(p metadata.PartitionID) bool {
 	c, ok := s.Stream(p.Stream)
 	return !ok || s.Forward.CheckAvailable(p, c.Acks) == nil

@@ -48,7 +48,7 @@ func (s *Partitions) describeParked(d *api.Document, parked []forward.PartitionS
 			if p.Partition.Stream != d.Streams[i].Name {
 				continue
 			}
-			one := api.Parked{Records: p.Parked, Bytes: s.parkedBytes(&p), Held: p.Held, OldestSeconds: -1, Reason: whyParked(&p, image, d.Site)}
+			one := api.Parked{Records: p.Parked, Bytes: s.parkedBytes(&p), Held: p.Held, OldestSeconds: -1, Reason: parkedReason(&p, image, d.Site)}
 			if p.Parked+p.Held > 0 {
 				one.OldestSeconds = time.Since(p.Since).Seconds()
 			}
@@ -67,9 +67,9 @@ func (s *Partitions) parkedBytes(p *forward.PartitionStatus) int64 {
 	return int64(float64(log.Bytes()) * float64(p.Parked) / float64(max(p.Parked, log.EndOffset()-log.StartOffset())))
 }
 
-// whyParked returns the reason why records of a partition are parked: the gateways that are not in touch, or the leader's
+// parkedReason returns the reason why records of a partition are parked: the gateways that are not in touch, or the leader's
 // error.
-func whyParked(p *forward.PartitionStatus, image *metadata.Image, site *api.Site) string {
+func parkedReason(p *forward.PartitionStatus, image *metadata.Image, site *api.Site) string {
 	state := image.Partition(p.Partition)
 	if state == nil || state.Leader == metadata.NoNode {
 		return fmt.Sprintf("%s has no leader", p.Partition)
@@ -107,8 +107,8 @@ func (s *Partitions) describePartitions(d *api.Document, image *metadata.Image) 
 		for k := range stream.Partitions {
 			p := &stream.Partitions[k]
 			id := metadata.PartitionID{Stream: stream.Name, Partition: p.Partition}
-			isAdopted := metadata.IsAdopted(stream.Name) && image.Partition(id) != nil
-			if stream.Origin != "" && !isAdopted {
+			adopted := metadata.IsAdopted(stream.Name) && image.Partition(id) != nil
+			if stream.Origin != "" && !adopted {
 				c, _ := s.Store.Stream(stream.Name)
 				p.Replication = s.asideReplication()
 				p.WantedCopies = controller.Replicas(c, max(len(image.Members), s.Expect))

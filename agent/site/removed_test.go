@@ -18,8 +18,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// openFolder returns the data folder of a new gateway, which is open until the end of the test.
-func openFolder(t *testing.T) Folder {
+// openDir returns the data folder of a new gateway, which is open until the end of the test.
+func openDir(t *testing.T) Dir {
 	t.Helper()
 	c := config.Default()
 	c.Gateway.Name, c.Gateway.Data = "g1", t.TempDir()
@@ -28,21 +28,21 @@ func openFolder(t *testing.T) Folder {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { store.Close() })
-	return Folder{Config: &c, Store: store, Logger: slog.New(slog.DiscardHandler),
+	return Dir{Config: &c, Store: store, Logger: slog.New(slog.DiscardHandler),
 		SaveCursors: func(_, _ *metadata.Image) error { return nil }, SaveTables: func() error { return nil }}
 }
 
 // TestOldImageIsNoRemoval: run may still work with an image from before the registration, when the registrar has
 // seen a newer one.
 func TestOldImageIsNoRemoval(t *testing.T) {
-	f := openFolder(t)
+	f := openDir(t)
 	c := &f.Config.Site
 	c.KeyFile, c.Listen, c.Gossip, c.BootstrapExpect, c.MDNS = filepath.Join(t.TempDir(), "site.key"), "127.0.0.1:0", porttest.Reserve(t), 1, false
 	key, err := sitekey.Generate()
 	if err := errors.Join(err, key.Save(c.KeyFile)); err != nil {
 		t.Fatal(err)
 	}
-	s, err := Open(Config{Folder: f, ProposeTimeout: await.Limit, OnChange: func(_, _ *metadata.Image) {}, Drain: func() DrainState { return DrainState{} }})
+	s, err := Open(Config{Dir: f, ProposeTimeout: await.Limit, OnChange: func(_, _ *metadata.Image) {}, Drain: func() DrainState { return DrainState{} }})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -61,7 +61,7 @@ func TestOldImageIsNoRemoval(t *testing.T) {
 
 // TestRemovalSurvivesRestart: a gateway counts as removed at each start until it has forgotten the site.
 func TestRemovalSurvivesRestart(t *testing.T) {
-	state := openFolder(t).Store.State()
+	state := openDir(t).Store.State()
 	for i, start := range []struct {
 		site string
 		want bool
@@ -77,9 +77,9 @@ func TestRemovalSurvivesRestart(t *testing.T) {
 }
 
 // A removed gateway drains its unconfirmed records only if the site may lack them.
-func TestRemovedGatewayTruncatesUnconfirmedRecords(t *testing.T) {
-	for isClean, want := range map[bool]int64{true: 2, false: 3} {
-		f := openFolder(t)
+func TestRemovedGatewayTruncatesUnackedRecords(t *testing.T) {
+	for clean, want := range map[bool]int64{true: 2, false: 3} {
+		f := openDir(t)
 		if err := f.Store.PutStream(f.Config.Streams[0]); err != nil {
 			t.Fatal(err)
 		}
@@ -97,21 +97,21 @@ func TestRemovedGatewayTruncatesUnconfirmedRecords(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		isNewRemoval(t, r, isClean)
+		isNewRemoval(t, r, clean)
 		owner := logOwner{IsSite: true, Site: "x"}
 		if err := errors.Join(owner.save(state), f.claimLogsAlone()); err != nil {
 			t.Fatal(err)
 		}
 		if !metadata.IsOrphan(log.Partition().Stream) || log.EndOffset() != want {
-			t.Errorf("clean removal %v: %s ends at %d, want a log that is set aside and ends at %d", isClean, log.Partition(), log.EndOffset(), want)
+			t.Errorf("clean removal %v: %s ends at %d, want a log that is set aside and ends at %d", clean, log.Partition(), log.EndOffset(), want)
 		}
 	}
 }
 
 // isNewRemoval lets site x remove the gateway.
-func isNewRemoval(t *testing.T, r *removal, isClean bool) bool {
+func isNewRemoval(t *testing.T, r *removal, clean bool) bool {
 	t.Helper()
-	isNew, err := r.remove("x", isClean)
+	isNew, err := r.remove("x", clean)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -33,7 +33,7 @@ import (
 
 // Config of a Site. Its own functions are first called after Start.
 type Config struct {
-	Folder
+	Dir
 	Version        string
 	Started        time.Time     // of the process
 	ProposeTimeout time.Duration // for one change of the metadata
@@ -43,7 +43,7 @@ type Config struct {
 	Drain       func() DrainState
 	Revision    func() int64 // of the site's settings in effect; 0 without any
 	IsDiskLow   func() bool  // the backlog may soon have no room here; may be nil
-	IsChanging  func() bool  // the settings of streams may differ from the site's for a while
+	Changing    func() bool  // the settings of streams may differ from the site's for a while
 
 	OnInvited     func(to net.Addr)              // see invite.Host.OnSend
 	UnsignedUsers func() (old, ignored []string) // see users.Store.Unsigned
@@ -55,9 +55,9 @@ type Config struct {
 
 // DrainState is the state of this gateway's drain, which the other gateways get by gossip: see gossip.Meta.
 type DrainState struct {
-	Uplink      string
-	Stopped     bool
-	Quarantined int64 // records in its dead-letter queue
+	Uplink       string
+	Stopped      bool
+	DeadLettered int64 // records in its dead-letter queue
 }
 
 // Site is a gateway as a member of its site.
@@ -69,11 +69,11 @@ type Site struct {
 	Forward  *forward.Forwarder
 
 	// A site of one has none of these.
-	Port     *transport.Port
-	Gossip   *gossip.Membership
-	Floating *vip.Manager // Start does not run it
-	Address  string       // of the site port, for other gateways
-	SaltKey  []byte       // see users.Verifier
+	Port    *transport.Port
+	Gossip  *gossip.Membership
+	VIP     *vip.Manager // Start does not run it
+	Address string       // of the site port, for other gateways
+	SaltKey []byte       // see users.Verifier
 
 	cfg      Config
 	config   *config.Config
@@ -102,7 +102,7 @@ type Site struct {
 
 	mu         sync.Mutex
 	registered registration                 // the last one; zero before the first
-	refused    error                        // of the last attempt to register; nil if it succeeded
+	rejected   error                        // of the last attempt to register; nil if it succeeded
 	joined     bool                         // the site has had this process as a member
 	probing    map[metadata.NodeID]struct{} // gateways that are being probed
 	ended      map[metadata.NodeID]uint64   // incarnations whose end was logged
@@ -172,11 +172,11 @@ func (s *Site) open() error {
 	override(&policy.DrainAfter, c.Timing.DrainAfter)
 	override(&policy.DrainBackAfter, s.config.Internal.DrainBackAfter)
 	s.keeper = &quorum.Keeper{Quorum: s.raft, Members: s.Gossip.Members, Changed: s.Gossip.Watch, Policy: policy, Logger: s.log}
-	s.Floating = vip.New(vip.Config{Name: s.name, Prefix: c.Floating(), Site: s, Transport: s.Gossip, Logger: s.log})
+	s.VIP = vip.New(vip.Config{Name: s.name, Prefix: c.VIP(), Site: s, Transport: s.Gossip, Logger: s.log})
 	s.peers = peer.New(peer.Config{Name: s.name, Dial: s.Port.Dial, OnReset: s.checkPeer, CheckLarge: s.checkSegmentsOf, Logger: s.log})
 	s.openReplicas(
-		replica.Config{Peers: s.peers, MinInsync: controller.MinInsync, ReplicaLagMax: c.ReplicaLagMax, Slow: s.isSlow, Unreached: s.isUnreached, ScrubEvery: s.config.Internal.ScrubEvery},
-		forward.Config{MinInsync: s.minInsync, ParkAfter: s.config.Internal.ParkAfter, InheritedElsewhere: s.inheritedElsewhere, IsFull: s.isFull})
+		replica.Config{Peers: s.peers, MinInsync: controller.MinInsync, MaxReplicaLag: c.MaxReplicaLag, Slow: s.isSlow, Unreached: s.isUnreached, ScrubEvery: s.config.Internal.ScrubEvery},
+		forward.Config{MinInsync: s.minInsync, ParkAfter: s.config.Internal.ParkAfter, InheritedElsewhere: s.inheritedElsewhere, Full: s.isFull})
 	s.server = &peer.Server{Service: s.Replicas, Logger: s.log}
 	inherited := s.Forward.Inherited() // the others have to learn it together with this gateway's return
 	return s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.InheritedRecords, m.InheritedAt = inherited.Records, inherited.LastAt })
@@ -204,7 +204,7 @@ func (s *Site) expect() int { return *cmp.Or(s.firstExpect, &s.config.Site.Boots
 
 // openQuorum opens the quorum's file, and sets logs of another site aside.
 func (s *Site) openQuorum(profile quorum.Profile) (err error) {
-	if err := s.cfg.forgetFormerName(); err != nil {
+	if err := s.cfg.forgetPreviousName(); err != nil {
 		return err
 	}
 	if s.raft, err = quorum.Open(quorum.Config{
@@ -226,9 +226,9 @@ func (s *Site) newActivity() func() bool {
 	var before int64
 	return func() bool {
 		now := s.store.Stats().Commits
-		isBusy := now != before
+		busy := now != before
 		before = now
-		return isBusy
+		return busy
 	}
 }
 
@@ -318,15 +318,15 @@ func (s *Site) Await(ctx context.Context) error {
 	defer cancel()
 	tick := time.NewTicker(checkInterval)
 	defer tick.Stop()
-	isLogged := false
+	logged := false
 	for {
-		missing, isRemoved := s.missingStream(), s.removal.isRemoved()
-		if missing == "" && !isRemoved {
+		missing, removed := s.missingStream(), s.removal.isRemoved()
+		if missing == "" && !removed {
 			return nil
 		}
-		if !isLogged && !isRemoved {
+		if !logged && !removed {
 			s.log.Info("waiting for the site before devices can connect", "stream", missing, "bootstrap_expect", s.expect())
-			isLogged = true
+			logged = true
 		}
 		select {
 		case <-changed:

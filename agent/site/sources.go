@@ -16,12 +16,12 @@ func (s *Site) WhileReader(ctx context.Context, url string, read func(context.Co
 		defer cancel()
 	}
 	for ctx.Err() == nil {
-		isAssigned := s.isAssignedReader(url)
+		assigned := s.isAssignedReader(url)
 		unchanged, stop := context.WithCancel(ctx)
 		var watch sync.WaitGroup
 		watch.Go(func() {
 			defer stop()
-			for s.isAssignedReader(url) == isAssigned {
+			for s.isAssignedReader(url) == assigned {
 				select {
 				case <-unchanged.Done():
 					return
@@ -31,7 +31,7 @@ func (s *Site) WhileReader(ctx context.Context, url string, read func(context.Co
 			}
 		})
 		var err error
-		if isAssigned {
+		if assigned {
 			s.log.Info("external broker: this gateway reads it now", "url", url)
 			err = read(unchanged)
 		} else {

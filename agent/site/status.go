@@ -21,20 +21,20 @@ func (s *Site) Describe(d *api.Document, addStreams func(*api.Document)) {
 	d.Site = s.status(image)
 	d.Site.HealthScore, d.Site.NameConflict, d.Site.OtherKey = s.Gossip.HealthScore(), s.nameConflict(), s.Gossip.KeyMismatches()
 	d.Site.ConfigDiffs, d.Site.ReplicaStats, d.Site.ReplicaError = []string{}, api.ReplicaStats(s.Replicas.Stats()), s.ReplicaError()
-	if !s.cfg.IsChanging() {
+	if !s.cfg.Changing() {
 		d.Site.ConfigDiffs = s.configDiffs()
 	}
-	d.Site.Parking, d.Site.Mending = api.ParkingStats(f.Counts), s.mending(image)
+	d.Site.Parking, d.Site.Repairing = api.ParkingStats(f.Counts), s.repairing(image)
 	if err := s.Gossip.DiscoveryStatus().Err; err != nil {
-		d.Site.NoMDNS = fmt.Sprintf("%v. %s", err, joinCure(s.Gossip.Addr()))
+		d.Site.NoMDNS = fmt.Sprintf("%v. %s", err, joinHint(s.Gossip.Addr()))
 	}
-	d.Site.Address = (*api.VirtualIP)(s.floatingStatus())
+	d.Site.Address = (*api.VirtualIP)(s.vipStatus())
 	d.Site.NoOperators = len(s.config.Site.Operators) == 0
 	d.Site.UsersUnsigned, d.Site.UsersIgnored = s.cfg.UnsignedUsers()
 	if d.Site.Quorum.Removed {
 		d.MQTT.Listeners = []api.Listener{} // closed: see WhileMember
 	}
-	partitions := Partitions{Gateway: s.name, Store: s.store, Replicas: s.Replicas, Expect: s.expect(), HasUplink: s.config.Uplink.Centre() != config.CentreNone}
+	partitions := Partitions{Gateway: s.name, Store: s.store, Replicas: s.Replicas, Expect: s.expect(), HasUplink: s.config.Uplink.Upstream() != config.UpstreamNone}
 	partitions.Describe(d, image, f.Partitions)
 	if l, ok := s.pendingRollback(); ok && !slices.Contains(d.Site.Losses, l) {
 		d.Site.Losses = append(d.Site.Losses, l)
@@ -50,18 +50,18 @@ func (s *Site) status(image *metadata.Image) *api.Site {
 		ReplaceSeconds: s.config.Site.ReplaceAfter.Seconds()}
 }
 
-// mending returns the ranges of records that flash has lost here, and that could not be fetched at the first attempt.
-func (s *Site) mending(image *metadata.Image) []api.Mending {
-	all := []api.Mending{}
+// repairing returns the ranges of records that flash has lost here, and that could not be fetched at the first attempt.
+func (s *Site) repairing(image *metadata.Image) []api.Repairing {
+	all := []api.Repairing{}
 	for _, r := range s.Replicas.Repairer().Pending() {
 		if r.Reason == "" {
 			continue // the first attempt is under way
 		}
-		m := api.Mending{Stream: r.Partition.Stream, Partition: r.Partition.Partition, First: r.First, Last: r.Last,
+		m := api.Repairing{Stream: r.Partition.Stream, Partition: r.Partition.Partition, First: r.First, Last: r.Last,
 			Seconds: s.Replicas.Since(r.Since).Seconds(), Awaits: image.NamesOf(r.Awaits), Unproven: image.NamesOf(r.Unproven), Reason: human.OneLine(r.Reason)}
 		all = append(all, m)
 	}
-	slices.SortFunc(all, func(a, b api.Mending) int {
+	slices.SortFunc(all, func(a, b api.Repairing) int {
 		return cmp.Or(cmp.Compare(a.Stream, b.Stream), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.First, b.First))
 	})
 	return all
@@ -80,8 +80,8 @@ func (s *Site) nameConflict() string {
 // Members returns the site's gateways by name, with their states from gossip.
 func (s *Site) Members() []api.Member { return s.members(s.Image(), s.raft.Status()) }
 
-// WithQuarantine returns the names of the other gateways that have quarantined records.
-func (s *Site) WithQuarantine() []string { return s.status(s.Image()).GatewaysWithQuarantine() }
+// WithDLQ returns the names of the other gateways that have quarantined records.
+func (s *Site) WithDLQ() []string { return s.status(s.Image()).GatewaysWithDLQ() }
 
 func (s *Site) members(image *metadata.Image, q quorum.Status) []api.Member {
 	byName := map[string]*api.Member{}
@@ -129,18 +129,18 @@ func countReplicas(image *metadata.Image) (leaders, replicas map[metadata.NodeID
 // metaStatus returns the part of m that the status shows.
 func metaStatus(m *gossip.Meta) api.Meta {
 	return api.Meta{
-		Address:       m.Address,
-		Zone:          m.Zone,
-		Version:       m.Version,
-		Formed:        m.SiteID,
-		Uplink:        m.Uplink,
-		FlashFree:     m.DiskFree,
-		FlashLatched:  m.DiskFailed,
-		FlushSeconds:  m.FlushSeconds,
-		DrainStopped:  m.DrainStopped,
-		HasQuarantine: m.HasDeadLetters,
-		Keys:          m.Keys,
-		Unreached:     api.Names(m.Unreachable),
-		LosesLarge:    api.Names(m.DropsLargePackets),
+		Address:      m.Address,
+		Zone:         m.Zone,
+		Version:      m.Version,
+		Formed:       m.SiteID,
+		Uplink:       m.Uplink,
+		FlashFree:    m.DiskFree,
+		FlashFailed:  m.DiskFailed,
+		FlushSeconds: m.FlushSeconds,
+		DrainStopped: m.DrainStopped,
+		HasDLQ:       m.HasDeadLetters,
+		Keys:         m.Keys,
+		Unreached:    api.Names(m.Unreachable),
+		LosesLarge:   api.Names(m.DropsLargePackets),
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"cistern/segstore/forward"
 )
 
-// TestWhyParked: the reason names the gateways that the records wait for.
-func TestWhyParked(t *testing.T) {
+// TestReasonParked: the reason names the gateways that the records wait for.
+func TestReasonParked(t *testing.T) {
 	image := metadata.NewImage()
 	for i, name := range []string{"g1", "g2", "g3"} {
 		image.Members[metadata.NodeID(i+1)] = metadata.Member{ID: metadata.NodeID(i + 1), Name: name}
@@ -36,7 +36,7 @@ func TestWhyParked(t *testing.T) {
 			site.Members = append(site.Members, api.Member{Name: name, State: api.MemberAlive})
 		}
 		p := forward.PartitionStatus{Partition: metadata.PartitionID{Stream: "s", Partition: test.partition}, Cause: test.cause}
-		if got := whyParked(&p, image, site); got != test.want {
+		if got := parkedReason(&p, image, site); got != test.want {
 			t.Errorf("with %s alive: got %q, want %q", test.alive, got, test.want)
 		}
 	}

@@ -76,7 +76,7 @@ func (c *Cursors) follow(image *metadata.Image, assigned map[metadata.PartitionI
 	var begun []*segstore.Log
 	c.mu.Lock()
 	for p, d := range c.drains {
-		if epochs, isOurs := assigned[p]; (!isOurs || epochs != d.drainEpochs) && !d.isEnding {
+		if epochs, isOurs := assigned[p]; (!isOurs || epochs != d.drainEpochs) && !d.ending {
 			c.stop(p, d)
 		}
 	}
@@ -89,8 +89,8 @@ func (c *Cursors) follow(image *metadata.Image, assigned map[metadata.PartitionI
 			}
 			c.drains[p] = d
 		}
-		if log != nil && !d.isBegun && !now.Before(d.from) {
-			d.isBegun, d.seq, d.isFirst = true, image.Drains[p].Seq, isOfEarlierEra(image.Drains[p], epochs.leader)
+		if log != nil && !d.begun && !now.Before(d.from) {
+			d.begun, d.seq, d.first = true, image.Drains[p].Seq, isOfEarlierGeneration(image.Drains[p], epochs.leader)
 			if metadata.IsAdopted(p.Stream) {
 				d.adopted = log
 			}
@@ -99,14 +99,14 @@ func (c *Cursors) follow(image *metadata.Image, assigned map[metadata.PartitionI
 	}
 	c.mu.Unlock()
 	for _, log := range begun {
-		tenure := drain.Tenure{Epoch: assigned[log.Partition()].leader}
+		session := drain.Session{Epoch: assigned[log.Partition()].leader}
 		switch p := log.Partition(); {
 		case metadata.IsAdopted(p.Stream): // its records keep the producer ids of their origin
-			tenure.Epoch = drain.EpochForeign
+			session.Epoch = drain.EpochForeign
 		case !c.isOwn(p): // copies of a card would share a seed
-			tenure.Seed = logSeed(image, p)
+			session.Seed = logSeed(image, p)
 		}
-		c.begin(log, tenure)
+		c.begin(log, session)
 	}
 }
 
@@ -119,11 +119,11 @@ func isHandedOver(x metadata.Drain, now drainEpochs) bool {
 // stop ends a drain. Its last cursor has the drain's epochs, so the site refuses it if another gateway has begun. The
 // caller holds c.mu.
 func (c *Cursors) stop(p metadata.PartitionID, d *draining) {
-	if !d.isBegun {
+	if !d.begun {
 		delete(c.drains, p)
 		return
 	}
-	d.isEnding = true
+	d.ending = true
 	ended := c.cfg.Remove(p)
 	c.ending.Go(func() {
 		<-ended
@@ -134,12 +134,12 @@ func (c *Cursors) stop(p metadata.PartitionID, d *draining) {
 
 // begin begins a drain at the site's cursor. That may be lower than the released offset here, if the former drainer has found
 // that the centre lost records.
-func (c *Cursors) begin(log *segstore.Log, tenure drain.Tenure) {
+func (c *Cursors) begin(log *segstore.Log, session drain.Session) {
 	p := log.Partition()
 	if at, err := drain.DrainedOffset(c.Get(drain.StateKey(p)), log); err == nil {
 		c.cfg.Replicas.SetCursor(log, at)
 	}
-	if err := c.cfg.Add(log, tenure); err != nil {
+	if err := c.cfg.Add(log, session); err != nil {
 		c.cfg.Logger.Error("partition is not drained", incident.TaskFailed.Attr(), "partition", p, "error", err)
 	}
 }
@@ -202,7 +202,7 @@ func (c *Cursors) UpdateReleased(before, image *metadata.Image) {
 func (c *Cursors) isBegun(p metadata.PartitionID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.drains[p] != nil && c.drains[p].isBegun
+	return c.drains[p] != nil && c.drains[p].begun
 }
 
 // isDraining reports whether a drain of the stream has yet to end here.

@@ -23,21 +23,21 @@ type Retained interface {
 var bridgeAnchor = metadata.PartitionID{Stream: metadata.DefaultStream}
 
 // StartBridge lets a bridge connect, since the gateway can store messages now. s reads its inbound topics, or is nil if it has none.
-func (o *Outbox) StartBridge(s client.Subscriber) { o.subscriber.Store(&s) }
+func (o *Upstream) StartBridge(s client.Subscriber) { o.subscriber.Store(&s) }
 
 // HasBridgeID reports whether this gateway is the one that connects with the client id of a bridge.
-func (o *Outbox) HasBridgeID() bool {
-	return o.cfg.IsAlone || o.drainsHere(bridgeAnchor) && !o.Cursors.IsCutOff()
+func (o *Upstream) HasBridgeID() bool {
+	return o.cfg.Alone || o.drainsHere(bridgeAnchor) && !o.Cursors.IsCutOff()
 }
 
 // bridgeRole implements mqttsink.Config.Role.
-func (o *Outbox) bridgeRole() mqttsink.Role {
+func (o *Upstream) bridgeRole() mqttsink.Role {
 	subscriber := o.subscriber.Load()
 	switch {
 	case subscriber == nil:
 	case o.HasBridgeID():
 		return mqttsink.Role{Subscriber: *subscriber, Marks: o.isReadBySource()}
-	case o.drainsHere(bridgeAnchor) || o.Cursors.drainsOtherThan(bridgeAnchor) || o.quarantine.isRetrying():
+	case o.drainsHere(bridgeAnchor) || o.Cursors.drainsOtherThan(bridgeAnchor) || o.dlq.isRetrying():
 		// No Local does not cover this second connection.
 		return mqttsink.Role{ClientID: o.ClientID() + "-" + o.config.Gateway.Name, Marks: *subscriber != nil || o.isReadBySource()}
 	}
@@ -45,7 +45,7 @@ func (o *Outbox) bridgeRole() mqttsink.Role {
 }
 
 // isReadBySource reports whether an [[mqtt.source]] subscribes to topics that the bridge sends to the same broker.
-func (o *Outbox) isReadBySource() bool {
+func (o *Upstream) isReadBySource() bool {
 	m := &o.config.Uplink.MQTT
 	for _, s := range o.config.MQTT.Sources {
 		if s.URL != m.URL {
@@ -62,8 +62,8 @@ func (o *Outbox) isReadBySource() bool {
 	return false
 }
 
-// isCurrent implements mqttsink.Config.IsCurrent. In doubt it is false, since an old value must not replace a newer one upstream.
-func (o *Outbox) isCurrent(topic string, payload []byte) bool {
+// isCurrent implements mqttsink.Config.Current. In doubt it is false, since an old value must not replace a newer one upstream.
+func (o *Upstream) isCurrent(topic string, payload []byte) bool {
 	m, err := o.cfg.Retained.Get(topic)
 	if m == nil {
 		return err == nil && len(payload) == 0
@@ -72,7 +72,7 @@ func (o *Outbox) isCurrent(topic string, payload []byte) bool {
 }
 
 // logEnd implements mqttsink.Config.LogEnd.
-func (o *Outbox) logEnd(p metadata.PartitionID) int64 {
+func (o *Upstream) logEnd(p metadata.PartitionID) int64 {
 	if log := o.store.Log(p); log != nil {
 		return log.EndOffset()
 	}
@@ -80,7 +80,7 @@ func (o *Outbox) logEnd(p metadata.PartitionID) int64 {
 }
 
 // IsInBacklog reports whether this gateway's drain has yet to send the record of a message.
-func (o *Outbox) IsInBacklog(m *record.Message) bool {
+func (o *Upstream) IsInBacklog(m *record.Message) bool {
 	if o.Drain == nil {
 		return false
 	}
@@ -89,7 +89,7 @@ func (o *Outbox) IsInBacklog(m *record.Message) bool {
 }
 
 // HasBacklog reports whether this gateway's drain has yet to send any record of a partition.
-func (o *Outbox) HasBacklog(p metadata.PartitionID) bool {
+func (o *Upstream) HasBacklog(p metadata.PartitionID) bool {
 	if o.Drain == nil {
 		return false
 	}
@@ -98,7 +98,7 @@ func (o *Outbox) HasBacklog(p metadata.PartitionID) bool {
 }
 
 // restorable implements mqttsink.Config.Restorable. It leaves out topics that the bridge also reads, since the broker may have a newer value.
-func (o *Outbox) restorable(yield func(*record.Message) bool) {
+func (o *Upstream) restorable(yield func(*record.Message) bool) {
 	rules := o.config.Uplink.MQTT.Topics
 	outbound, inbound := rules.ToRemote(), rules.Inbound()
 	isInbound := func(topic string) bool {
@@ -141,4 +141,4 @@ func (c *Cursors) drainsOtherThan(p metadata.PartitionID) bool {
 }
 
 // isRetrying reports whether records of the dead-letter queue are being sent again.
-func (q *quarantine) isRetrying() bool { return len(q.sentSets()) > 0 }
+func (q *dlq) isRetrying() bool { return len(q.sentSets()) > 0 }

@@ -21,7 +21,7 @@ import (
 // TryUpstream checks whether the upstream offers what the configuration needs: see package preflight. An uplink must be
 // configured, and the Outbox must not be open. The error is that of CheckUplink; faults of the upstream are in the report.
 // hasSite reports whether a store belongs to a site of several gateways.
-func (o *Outbox) TryUpstream(ctx context.Context, hasSite func(*segstore.Store) bool) (preflight.Report, error) {
+func (o *Upstream) TryUpstream(ctx context.Context, hasSite func(*segstore.Store) bool) (preflight.Report, error) {
 	sink, err := o.newSink()
 	if err != nil {
 		return preflight.Report{}, err
@@ -52,7 +52,7 @@ func (o *Outbox) TryUpstream(ctx context.Context, hasSite func(*segstore.Store) 
 
 // checkLeftoverStreams adds the streams to a report that have stored records, but no topic. A fixed topic is only for the declared
 // stream, and others can only keep the one in their cursor.
-func (o *Outbox) checkLeftoverStreams(r *preflight.Report, hasSite func(*segstore.Store) bool) {
+func (o *Upstream) checkLeftoverStreams(r *preflight.Report, hasSite func(*segstore.Store) bool) {
 	if !o.config.Uplink.HasFixedTopic() {
 		return
 	}
@@ -82,12 +82,12 @@ func (o *Outbox) checkLeftoverStreams(r *preflight.Report, hasSite func(*segstor
 }
 
 // streamsWithoutTopic returns the undeclared streams that have records to drain, and no topic in the store's cursors.
-func (o *Outbox) streamsWithoutTopic(store *segstore.Store) (names []string) {
+func (o *Upstream) streamsWithoutTopic(store *segstore.Store) (names []string) {
 	for _, log := range store.Logs() {
 		p := log.Partition()
 		origin := metadata.Origin(p.Stream)
-		isDeclared := slices.ContainsFunc(o.config.Streams, func(s metadata.StreamConfig) bool { return s.Name == origin })
-		if isDeclared || metadata.IsReserved(origin) || metadata.IsDownlink(origin) {
+		declared := slices.ContainsFunc(o.config.Streams, func(s metadata.StreamConfig) bool { return s.Name == origin })
+		if declared || metadata.IsReserved(origin) || metadata.IsDownlink(origin) {
 			continue
 		}
 		stream, _ := store.Stream(p.Stream)
@@ -103,7 +103,7 @@ func (o *Outbox) streamsWithoutTopic(store *segstore.Store) (names []string) {
 
 // mayHaveBacklog reports whether a log has records that its cursor in the store has not passed, or that can't be told.
 func mayHaveBacklog(store *segstore.Store, log *segstore.Log) bool {
-	d, err := storedDrainer(log, store.State(), drain.Tenure{Epoch: drain.EpochStored})
+	d, err := storedDrainer(log, store.State(), drain.Session{Epoch: drain.EpochStored})
 	if err != nil {
 		return true
 	}

@@ -40,10 +40,10 @@ type CursorsConfig struct {
 	// Settings returns the settings with which this gateway stores a stream of the site.
 	Settings func(metadata.StreamConfig) metadata.StreamConfig
 	// Add and Remove are those of the drain.Drainer. Only Run calls them.
-	Add       func(drain.Log, drain.Tenure) error
+	Add       func(drain.Log, drain.Session) error
 	Remove    func(metadata.PartitionID) (ended <-chan struct{})
 	LiveFirst bool // the drain has drain.OrderLiveFirst
-	IsAlone   bool // on a site of one
+	Alone     bool // on a site of one
 	Logger    *slog.Logger
 }
 
@@ -65,7 +65,7 @@ type Cursors struct {
 	leaderAt  time.Time                          // when the raft leader was last known
 	lastWrite time.Time                          // of positions to the site
 	due       time.Time                          // deadline for the next write
-	isEarly   bool                               // the write for this deadline was made before it, when drains were idle
+	early     bool                               // the write for this deadline was made before it, when drains were idle
 	lastPut   time.Time                          // when a drain last called Put
 	drained   int64                              // records since the last write
 }
@@ -73,9 +73,9 @@ type Cursors struct {
 // draining is one partition that this gateway drains.
 type draining struct {
 	drainEpochs
-	from     time.Time // when the drain may begin
-	isBegun  bool
-	isEnding bool
+	from   time.Time // when the drain may begin
+	begun  bool
+	ending bool
 
 	seq       int64  // sequence number of the last cursor
 	latest    []byte // the newest cursor, until the site has it; then nil
@@ -84,7 +84,7 @@ type draining struct {
 
 	adopted *segstore.Log // the log, if it is of an adopted stream and the drain has begun
 
-	isFirst bool // the site has no cursor of the partition yet, or one of an earlier era
+	first bool // the site has no cursor of the partition yet, or one of an earlier era
 }
 
 // NewCursors returns the cursors of a gateway. Without Run it drains nothing.
@@ -105,7 +105,7 @@ func partitionOf(key string) (metadata.PartitionID, error) {
 
 // isOwn reports whether the log of p is orphaned and not adopted, or belongs to a site of one.
 func (c *Cursors) isOwn(p metadata.PartitionID) bool {
-	return c.cfg.IsAlone || metadata.IsGatewayLocal(p.Stream)
+	return c.cfg.Alone || metadata.IsGatewayLocal(p.Stream)
 }
 
 // Get implements drain.State.
@@ -141,8 +141,8 @@ func (c *Cursors) Put(key string, value []byte) {
 	if d := c.drains[p]; err == nil && d != nil {
 		d.seq++
 		d.latest, d.latestSeq, c.lastPut = value, d.seq, time.Now()
-		if d.isFirst {
-			d.isFirst, c.due = false, c.lastPut // write it at once: gateways that leave the site need it
+		if d.first {
+			d.first, c.due = false, c.lastPut // write it at once: gateways that leave the site need it
 		}
 		if d.adopted != nil && (d.backlog(value) == 0) != (c.cfg.Quorum.Image().Drains[p].Backlog == 0) {
 			c.due = c.lastPut // newer records wait for these, also at other gateways
@@ -207,9 +207,9 @@ func (c *Cursors) isTime(now time.Time) bool {
 	defer c.mu.Unlock()
 	switch {
 	case !now.Before(c.due), c.drained >= cursorRecords && now.Sub(c.lastWrite) >= cursorPause:
-		c.due, c.isEarly = now.Add(cursorInterval), false
-	case !c.isEarly && c.isQuiet(now):
-		c.due, c.isEarly = c.due.Add(cursorInterval), true
+		c.due, c.early = now.Add(cursorInterval), false
+	case !c.early && c.isQuiet(now):
+		c.due, c.early = c.due.Add(cursorInterval), true
 	default:
 		return false
 	}
@@ -270,10 +270,10 @@ func (c *Cursors) countDrained() {
 	}
 }
 
-// putBytesMax bounds the cursors of one change, well below the limit of a change. Each
+// maxPutBytes bounds the cursors of one change, well below the limit of a change. Each
 // cursor counts with putBytesExtra for its encoding.
 const (
-	putBytesMax   = 128 << 10
+	maxPutBytes   = 128 << 10
 	putBytesExtra = 128
 )
 
@@ -281,13 +281,13 @@ const (
 func (c *Cursors) unwritten() (changes [][]metadata.PutDrain) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	size := putBytesMax
+	size := maxPutBytes
 	for p, d := range c.drains {
 		if d.latest == nil {
 			continue
 		}
 		n := len(d.latest) + len(p.Stream) + putBytesExtra
-		if size += n; size > putBytesMax || len(changes[len(changes)-1]) == metadata.DrainsMax {
+		if size += n; size > maxPutBytes || len(changes[len(changes)-1]) == metadata.MaxDrains {
 			changes, size = append(changes, nil), n
 		}
 		last := &changes[len(changes)-1]

@@ -22,7 +22,7 @@ func TestUnwrittenPositions(t *testing.T) {
 	if changes := c.unwritten(); len(changes) != 0 {
 		t.Fatalf("without a drain: got %d changes, want none", len(changes))
 	}
-	for i := range 3 * metadata.DrainsMax / 2 {
+	for i := range 3 * metadata.MaxDrains / 2 {
 		p := metadata.PartitionID{Stream: "s", Partition: int32(i)}
 		c.drains[p] = &draining{drainEpochs: drainEpochs{leader: 1, epoch: 2}}
 	}
@@ -40,8 +40,8 @@ func TestUnwrittenPositions(t *testing.T) {
 				t.Fatalf("got %+v, want the second cursor", put)
 			}
 		}
-		if len(puts) > metadata.DrainsMax {
-			t.Errorf("a change has %d positions, want %d at most", len(puts), metadata.DrainsMax)
+		if len(puts) > metadata.MaxDrains {
+			t.Errorf("a change has %d positions, want %d at most", len(puts), metadata.MaxDrains)
 		}
 	}
 	if n != len(c.drains) || len(changes) != 2 {
@@ -59,8 +59,8 @@ func TestUnwrittenPositions(t *testing.T) {
 		c.drains[p].latest = make([]byte, 4096)
 	}
 	for _, puts := range c.unwritten() {
-		if size := len(puts) * 4096; size > putBytesMax {
-			t.Errorf("a change has %d bytes, want %d at most", size, putBytesMax)
+		if size := len(puts) * 4096; size > maxPutBytes {
+			t.Errorf("a change has %d bytes, want %d at most", size, maxPutBytes)
 		}
 	}
 	c.end(first)
@@ -166,12 +166,12 @@ func TestSavedCursors(t *testing.T) {
 // TestSavedSeed: the seed of a site's log is durable as soon as the gateway knows it, before the site
 // has drained anything, and again after the site was formed again.
 func TestSavedSeed(t *testing.T) {
-	for name, isDrained := range map[string]bool{"never drained": false, "drained": true} {
-		t.Run(name, func(t *testing.T) { testSavedSeed(t, isDrained) })
+	for name, drained := range map[string]bool{"never drained": false, "drained": true} {
+		t.Run(name, func(t *testing.T) { testSavedSeed(t, drained) })
 	}
 }
 
-func testSavedSeed(t *testing.T, isDrained bool) {
+func testSavedSeed(t *testing.T, drained bool) {
 	flash := vfstest.NewPowerCut()
 	store, p := newStore(t, flash, 1), metadata.PartitionID{Stream: "s"}
 	image := metadata.NewImage()
@@ -192,7 +192,7 @@ func testSavedSeed(t *testing.T, isDrained bool) {
 		if store.Stats().Commits != commits {
 			t.Error("an unchanged seed was saved again")
 		}
-		if isDrained {
+		if drained {
 			image.Drains[p] = metadata.Drain{LeaderEpoch: state.Partitions[0].LeaderEpoch, Cursor: stored}
 		}
 		state.Partitions[0].LeaderEpoch += metadata.EpochGap

@@ -11,7 +11,7 @@ import (
 )
 
 // CommandSource returns the reader of the commands upstream, or nil without [downlink]. It does not connect yet.
-func (o *Outbox) CommandSource() (downlink.Source, error) {
+func (o *Upstream) CommandSource() (downlink.Source, error) {
 	site := o.config.Gateway.Site
 	topic := o.config.Downlink.TopicOf(site)
 	sink, isKafka := o.sink.(*kafkasink.Sink)
@@ -20,7 +20,7 @@ func (o *Outbox) CommandSource() (downlink.Source, error) {
 	}
 	c, err := o.kafkaConfig()
 	source := &kafkasource.Source{Client: sink.Client(), Login: c.Client, Topic: topic, Group: commandGroup(site), SiteID: o.siteID, Fallbacks: sink.Fallbacks(),
-		Wait: kafkasink.ProbeInterval - 2*time.Second, Answered: sink.RecordResponse, Logger: o.log}
+		Wait: kafkasink.ProbeInterval - 2*time.Second, Responded: sink.RecordResponse, Logger: o.log}
 	if c.CreateTopics {
 		source.CreateTopic = sink.CreateTopic
 	}
@@ -28,8 +28,8 @@ func (o *Outbox) CommandSource() (downlink.Source, error) {
 }
 
 // siteID implements kafkasource.Source.SiteID.
-func (o *Outbox) siteID() string {
-	if o.cfg.IsAlone {
+func (o *Upstream) siteID() string {
+	if o.cfg.Alone {
 		return o.cfg.InstanceID
 	}
 	return o.site.Image().Site
@@ -40,7 +40,7 @@ func commandGroup(site string) string { return "cistern/orders:" + site }
 
 // MayReadCommands implements downlink.Config.MayRead. The gateway that drains the receipts reads the commands. It does so outside of
 // the uplink's hours too, but not beyond its daily bytes.
-func (o *Outbox) MayReadCommands() bool {
+func (o *Upstream) MayReadCommands() bool {
 	if o.Cursors.IsCutOff() || !o.drainsHere(metadata.PartitionID{Stream: metadata.ReceiptsStream}) {
 		return false
 	}
@@ -48,10 +48,10 @@ func (o *Outbox) MayReadCommands() bool {
 	return state != status.UplinkDown && state != status.UplinkOff && !pacing.IsSpent()
 }
 
-// CentreTime returns the time of the centre. ok is false if it has not reported its time to this process.
-func (o *Outbox) CentreTime() (now time.Time, ok bool) {
+// UpstreamTime returns the time of the centre. ok is false if it has not reported its time to this process.
+func (o *Upstream) UpstreamTime() (now time.Time, ok bool) {
 	if sink, ok := o.sink.(*kafkasink.Sink); ok {
-		return sink.CentreTime()
+		return sink.UpstreamTime()
 	}
 	return now, false
 }

@@ -16,7 +16,7 @@ import (
 )
 
 // Export implements export.Source.
-func (o *Outbox) Export(ctx context.Context, q transfer.Query, emit func(*transfer.Fragment) error) error {
+func (o *Upstream) Export(ctx context.Context, q transfer.Query, emit func(*transfer.Fragment) error) error {
 	logs := slices.DeleteFunc(o.store.Logs(), func(log *segstore.Log) bool {
 		stream, _ := o.store.Stream(log.Partition().Stream)
 		return !isExported(&stream, &q)
@@ -63,12 +63,12 @@ func isExported(c *metadata.StreamConfig, q *transfer.Query) bool {
 	return q.Stream == name || q.Stream == "" && !metadata.IsReserved(name)
 }
 
-func (o *Outbox) exportOrigin() transfer.Origin {
+func (o *Upstream) exportOrigin() transfer.Origin {
 	return transfer.Origin{Site: o.config.Gateway.Site, Gateway: o.config.Gateway.Name, Store: fmt.Sprintf("%x", o.store.ID())}
 }
 
 // rangesOf returns the ranges of a partition that q includes.
-func (o *Outbox) rangesOf(log *segstore.Log, q *transfer.Query) ([]drain.Range, error) {
+func (o *Upstream) rangesOf(log *segstore.Log, q *transfer.Query) ([]drain.Range, error) {
 	p, to := log.Partition(), log.HighWatermark()
 	if !o.Cursors.isOwn(p) {
 		if _, role := o.cfg.Replicas.RoleOf(p); role == replica.RoleIdle {
@@ -89,7 +89,7 @@ func (o *Outbox) rangesOf(log *segstore.Log, q *transfer.Query) ([]drain.Range, 
 }
 
 // Move implements export.Source.
-func (o *Outbox) Move(ctx context.Context, order transfer.MoveRequest) (m transfer.MoveResult, err error) {
+func (o *Upstream) Move(ctx context.Context, order transfer.MoveRequest) (m transfer.MoveResult, err error) {
 	log := o.store.Log(order.Partition)
 	if log == nil || order.Store != o.exportOrigin().Store {
 		return m, errors.New("the export is of another gateway's records")
@@ -102,18 +102,18 @@ func (o *Outbox) Move(ctx context.Context, order transfer.MoveRequest) (m transf
 }
 
 // canMove reports whether this gateway may change the cursor of a log.
-func (o *Outbox) canMove(log *segstore.Log) bool {
+func (o *Upstream) canMove(log *segstore.Log) bool {
 	return o.drainsHere(log.Partition()) || o.Cursors.isOwn(log.Partition())
 }
 
 // drainerFor returns a drainer with the cursor of a partition: this gateway's, or one for the stored cursor. If move is
 // set, it returns an error for a cursor that belongs to the site.
-func (o *Outbox) drainerFor(log *segstore.Log, move bool) (*drain.Drainer, error) {
+func (o *Upstream) drainerFor(log *segstore.Log, move bool) (*drain.Drainer, error) {
 	switch p := log.Partition(); {
 	case o.drainsHere(p):
 		return o.Drain, nil
 	case move && !o.canMove(log):
 		return nil, fmt.Errorf("%s is not drained by this gateway: a move works only at the gateway that drains it", p)
 	}
-	return storedDrainer(log, o.Cursors, drain.Tenure{Epoch: drain.EpochStored})
+	return storedDrainer(log, o.Cursors, drain.Session{Epoch: drain.EpochStored})
 }

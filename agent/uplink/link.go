@@ -26,7 +26,7 @@ const (
 func silence(u *status.Uplink, link dialer.Link, now time.Time) (d time.Duration, what string) {
 	var overdue time.Duration
 	switch awaited := u.Awaited; {
-	case link.IsSaturated: // requests are still on their way, and TCP sees whether they make progress
+	case link.Saturated: // requests are still on their way, and TCP sees whether they make progress
 	case u.State == status.UplinkConnecting && !link.AskedAt.IsZero(): // it sends only small requests
 		overdue = now.Sub(link.AskedAt)
 	case u.State == status.UplinkUp && !awaited.Since.IsZero():
@@ -52,7 +52,7 @@ func markIfSilent(u *status.Uplink, link dialer.Link, now time.Time) {
 type dialFunc func(ctx context.Context, network, address string) (net.Conn, error)
 
 // dial opens a connection of the sink.
-func (o *Outbox) dial(ctx context.Context, network, address string) (net.Conn, error) {
+func (o *Upstream) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	if o.testDial != nil {
 		return o.testDial(ctx, network, address)
 	}
@@ -60,19 +60,19 @@ func (o *Outbox) dial(ctx context.Context, network, address string) (net.Conn, e
 }
 
 // addLink adds what is known of the link to the state that the sink reports.
-func (o *Outbox) addLink(u *status.Uplink) {
+func (o *Upstream) addLink(u *status.Uplink) {
 	link := o.network.Link()
 	markIfSilent(u, link, time.Now())
 	u.RoundTripSeconds, u.SaturatedBytesPerSecond = link.RoundTrip.Seconds(), o.load.saturatedRate()
 }
 
 // pollLink does the periodic work of the uplink.
-func (o *Outbox) pollLink() {
+func (o *Upstream) pollLink() {
 	u, link, now := o.sink.Uplink(), o.network.Link(), time.Now()
 	if d, _ := silence(&u, link, now); u.State == status.UplinkUp && d >= probeAfter {
 		o.sink.RetryNow()
 	}
-	o.load.add(loadSample{now, link.Delivered, link.IsSaturated})
+	o.load.add(loadSample{now, link.Delivered, link.Saturated})
 	markIfSilent(&u, link, now)
 	o.Drain.SampleBacklogs(u)
 }
@@ -87,9 +87,9 @@ type linkLoad struct {
 }
 
 type loadSample struct {
-	at          time.Time
-	sent        int64 // dialer.Link.Delivered
-	isSaturated bool
+	at        time.Time
+	sent      int64 // dialer.Link.Delivered
+	saturated bool
 }
 
 func (l *linkLoad) add(s loadSample) {
@@ -105,7 +105,7 @@ func (l *linkLoad) saturatedRate() float64 {
 	defer l.mu.Unlock()
 	saturated := 0
 	for _, s := range l.samples {
-		if s.isSaturated {
+		if s.saturated {
 			saturated++
 		}
 	}

@@ -58,7 +58,7 @@ func rewrite(t *testing.T, file, text string) {
 // TestUplinkFilesAreReadAgain: a new authority and a new password need no restart. A missing file gives a warning.
 func TestUplinkFilesAreReadAgain(t *testing.T) {
 	t.Parallel()
-	for name, centre := range map[string]func(t *testing.T, certFile, keyFile string) (toml string){
+	for name, upstream := range map[string]func(t *testing.T, certFile, keyFile string) (toml string){
 		"kafka": func(t *testing.T, certFile, keyFile string) string {
 			server := &tls.Config{Certificates: []tls.Certificate{certstest.Load(t, certFile, keyFile)}}
 			fake := startKafka(t, kfake.TLS(server), kfake.EnableSASL(), kfake.Superuser("PLAIN", "u", "second"))
@@ -75,13 +75,13 @@ func TestUplinkFilesAreReadAgain(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			former, authority, password := certstest.New(t, "former"), certstest.New(t, "ca"), secretFile(t, "first")
-			certFile, keyFile := authority.Issue("centre")
-			toml := strings.Replace(centre(t, certFile, keyFile), "'CA'", "'"+former.File+"'", 1)
+			previous, ca, password := certstest.New(t, "former"), certstest.New(t, "ca"), secretFile(t, "first")
+			certFile, keyFile := ca.Issue("centre")
+			toml := strings.Replace(upstream(t, certFile, keyFile), "'CA'", "'"+previous.File+"'", 1)
 			a := open(t, fmt.Sprintf("[[stream]]\nname = 'mqtt'\n%suser = 'u'\npassword_file = %q\n", toml, password))
 			a.drainRecord(t)
 			a.awaitUplink(t, "ca_file")
-			if err := os.Rename(authority.File, former.File); err != nil {
+			if err := os.Rename(ca.File, previous.File); err != nil {
 				t.Fatal(err)
 			}
 			a.awaitUplink(t, "password_file")
@@ -153,7 +153,7 @@ func TestTokenEndpointBehindProxy(t *testing.T) {
 	t.Cleanup(endpoint.Close)
 	fake, secret := startKafka(t), secretFile(t, "wrong")
 	requireToken(fake, "n,,\x01auth=Bearer valid\x01pool=7\x01\x01")
-	authority := secretFile(t, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: endpoint.Certificate().Raw})))
+	ca := secretFile(t, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: endpoint.Certificate().Raw})))
 	a := open(t, fmt.Sprintf(`[[stream]]
 name = 'mqtt'
 [uplink.proxy]
@@ -161,7 +161,7 @@ url = %q
 [uplink.kafka]
 brokers = [%q]
 sasl = {mechanism = 'OAUTHBEARER', token_url = %q, ca_file = %q, user = 'u', password_file = %q, scope = 'kafka', extensions = ['pool=7']}
-`, startProxy(t), strings.Replace(fake.ListenAddrs()[0], "127.0.0.1", "kafka.invalid", 1), strings.Replace(endpoint.URL, "127.0.0.1", "example.com", 1), authority, secret))
+`, startProxy(t), strings.Replace(fake.ListenAddrs()[0], "127.0.0.1", "kafka.invalid", 1), strings.Replace(endpoint.URL, "127.0.0.1", "example.com", 1), ca, secret))
 	a.drainRecord(t)
 	a.awaitUplink(t, "401 Unauthorized invalid_client")
 	rewrite(t, secret, "a+b")
@@ -174,8 +174,8 @@ sasl = {mechanism = 'OAUTHBEARER', token_url = %q, ca_file = %q, user = 'u', pas
 // Temporary AWS credentials are read again when they have been rotated. No error quotes them.
 func TestAWSCredentialsAreReadAgain(t *testing.T) {
 	t.Setenv("AWS_REGION", "eu-central-1") // the broker's address has none
-	authority := certstest.New(t, "ca")
-	certFile, keyFile := authority.Issue("centre")
+	ca := certstest.New(t, "ca")
+	certFile, keyFile := ca.Issue("centre")
 	fake := startKafka(t, kfake.TLS(&tls.Config{Certificates: []tls.Certificate{certstest.Load(t, certFile, keyFile)}}))
 	fake.ControlKey(int16(kmsg.SASLHandshake), func(r kmsg.Request) (kmsg.Response, error, bool) {
 		fake.KeepControl()
@@ -202,7 +202,7 @@ func TestAWSCredentialsAreReadAgain(t *testing.T) {
 	const credentials = "[default]\naws_access_key_id = ID-%d\naws_secret_access_key = SECRET\naws_session_token = TOKEN-%[1]d\n"
 	file := secretFile(t, fmt.Sprintf(credentials, 1))
 	a := open(t, fmt.Sprintf("[[stream]]\nname = 'mqtt'\n[uplink.kafka]\nbrokers = [%q]\ntls.ca_file = %q\nsasl = {mechanism = 'AWS_MSK_IAM', credentials_file = %q}\n",
-		fake.ListenAddrs()[0], authority.File, file))
+		fake.ListenAddrs()[0], ca.File, file))
 	a.drainRecord(t)
 	a.awaitUplink(t, "Access denied")
 	if text := a.Drain.Status().Uplink.LastError; !strings.Contains(text, "renew credentials_file") || strings.Contains(text, "TOKEN-1") {

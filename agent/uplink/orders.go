@@ -16,7 +16,7 @@ import (
 )
 
 // HandleOrders lets a server carry out the orders to the drain.
-func (o *Outbox) HandleOrders(server *admin.Server) {
+func (o *Upstream) HandleOrders(server *admin.Server) {
 	api.MoveExported.Handle(server, o.Move)
 	api.PauseDrain.Handle(server, o.PauseDrain)
 	api.SkipDrain.Handle(server, o.SkipDrain)
@@ -26,7 +26,7 @@ func (o *Outbox) HandleOrders(server *admin.Server) {
 }
 
 // selected returns the partitions of an order.
-func (o *Outbox) selected(stream string, partition int32) (ids []metadata.PartitionID, err error) {
+func (o *Upstream) selected(stream string, partition int32) (ids []metadata.PartitionID, err error) {
 	known := false
 	for _, c := range o.streams() {
 		if stream != "" && c.Name != stream && metadata.Origin(c.Name) != stream { // a stream includes its orphaned logs
@@ -49,7 +49,7 @@ func (o *Outbox) selected(stream string, partition int32) (ids []metadata.Partit
 }
 
 // drainer returns the name of the gateway that drains a partition, or "" if none is known.
-func (o *Outbox) drainer(p metadata.PartitionID) string {
+func (o *Upstream) drainer(p metadata.PartitionID) string {
 	if o.drainsHere(p) {
 		return o.config.Gateway.Name
 	}
@@ -69,14 +69,14 @@ const (
 
 // PauseDrain carries out status.PauseDrain. The cursor of a partition has the state, so it stays paused when another
 // gateway takes over its drain.
-func (o *Outbox) PauseDrain(ctx context.Context, order api.PauseOrder) (answer api.PauseAnswer, err error) {
-	order.Here = order.Here || o.cfg.IsAlone
+func (o *Upstream) PauseDrain(ctx context.Context, order api.PauseOrder) (response api.PauseResponse, err error) {
+	order.Here = order.Here || o.cfg.Alone
 	if o.Drain == nil && order.Here {
-		return answer, api.ErrNoUplink
+		return response, api.ErrNoUplink
 	}
 	left, err := o.drainedPartitions(order.Stream, order.Partition)
 	if err != nil {
-		return answer, err
+		return response, err
 	}
 	tries := pauseTries
 	if order.Here {
@@ -88,27 +88,27 @@ func (o *Outbox) PauseDrain(ctx context.Context, order api.PauseOrder) (answer a
 			break
 		}
 		done, failed := o.pauseOnce(ctx, order, left)
-		answer.Done, answer.Elsewhere = append(answer.Done, done...), failed
+		response.Done, response.Elsewhere = append(response.Done, done...), failed
 		left = slices.DeleteFunc(left, func(p metadata.PartitionID) bool { return slices.Contains(done, p.String()) })
 		if !slices.ContainsFunc(failed, hasUplink) {
 			break // another attempt can't do more
 		}
 		if err := o.site.CheckMajority(); err != nil {
-			if len(answer.Done) == 0 {
-				return answer, err
+			if len(response.Done) == 0 {
+				return response, err
 			}
 			break
 		}
 	}
-	if len(answer.Done) == 0 && len(answer.Elsewhere) > 0 && !slices.ContainsFunc(answer.Elsewhere, hasUplink) {
-		return answer, api.ErrNoUplink
+	if len(response.Done) == 0 && len(response.Elsewhere) > 0 && !slices.ContainsFunc(response.Elsewhere, hasUplink) {
+		return response, api.ErrNoUplink
 	}
-	slices.Sort(answer.Done)
-	return answer, nil
+	slices.Sort(response.Done)
+	return response, nil
 }
 
 // pauseOnce tries once to pause or resume partitions, also at the other gateways of the site.
-func (o *Outbox) pauseOnce(ctx context.Context, order api.PauseOrder, all []metadata.PartitionID) (done []string, failed []api.DrainedAt) {
+func (o *Upstream) pauseOnce(ctx context.Context, order api.PauseOrder, all []metadata.PartitionID) (done []string, failed []api.DrainedAt) {
 	done, failed = o.pauseHere(ctx, all, order.On)
 	if !order.Here {
 		var others []string
@@ -122,7 +122,7 @@ func (o *Outbox) pauseOnce(ctx context.Context, order api.PauseOrder, all []meta
 }
 
 // drainedPartitions returns the partitions of an order whose records go to the centre.
-func (o *Outbox) drainedPartitions(stream string, partition int32) ([]metadata.PartitionID, error) {
+func (o *Upstream) drainedPartitions(stream string, partition int32) ([]metadata.PartitionID, error) {
 	all, err := o.selected(stream, partition)
 	if err != nil {
 		return nil, err
@@ -135,7 +135,7 @@ func (o *Outbox) drainedPartitions(stream string, partition int32) ([]metadata.P
 }
 
 // isDrained reports whether the records of a stream go to the centre.
-func (o *Outbox) isDrained(stream string) bool {
+func (o *Upstream) isDrained(stream string) bool {
 	if metadata.IsGatewayLocal(stream) {
 		c, _ := o.store.Stream(stream)
 		return c.Drains()
@@ -144,7 +144,7 @@ func (o *Outbox) isDrained(stream string) bool {
 }
 
 // pauseHere pauses or resumes the partitions that this gateway drains, all at the same time.
-func (o *Outbox) pauseHere(ctx context.Context, all []metadata.PartitionID, on bool) (done []string, failed []api.DrainedAt) {
+func (o *Upstream) pauseHere(ctx context.Context, all []metadata.PartitionID, on bool) (done []string, failed []api.DrainedAt) {
 	errs := make([]error, len(all))
 	var pausing sync.WaitGroup
 	for i, p := range all {
@@ -172,7 +172,7 @@ func (o *Outbox) pauseHere(ctx context.Context, all []metadata.PartitionID, on b
 }
 
 // pause pauses or resumes a partition that this gateway drains. The site stores that, which needs a majority.
-func (o *Outbox) pause(ctx context.Context, p metadata.PartitionID, on bool) error {
+func (o *Upstream) pause(ctx context.Context, p metadata.PartitionID, on bool) error {
 	if !metadata.IsGatewayLocal(p.Stream) {
 		if err := o.site.CheckMajority(); err != nil {
 			return err
@@ -184,48 +184,48 @@ func (o *Outbox) pause(ctx context.Context, p metadata.PartitionID, on bool) err
 var errElsewhere = errors.New("another gateway drains the partition")
 
 // SkipDrain carries out status.SkipDrain.
-func (o *Outbox) SkipDrain(ctx context.Context, order api.SkipOrder) (api.SkipAnswer, error) {
+func (o *Upstream) SkipDrain(ctx context.Context, order api.SkipOrder) (api.SkipResponse, error) {
 	if order.To < api.SkipToEnd {
-		return api.SkipAnswer{}, fmt.Errorf("no such offset: %d", order.To)
+		return api.SkipResponse{}, fmt.Errorf("no such offset: %d", order.To)
 	}
-	if order.Stream == metadata.QuarantineStream {
-		return o.skipQuarantined(&order)
+	if order.Stream == metadata.DLQStream {
+		return o.skipDeadLettered(&order)
 	}
 	p := metadata.PartitionID{Stream: order.Stream, Partition: order.Partition}
 	if order.Partition < 0 {
-		return api.SkipAnswer{}, fmt.Errorf("no such partition: %d", order.Partition)
+		return api.SkipResponse{}, fmt.Errorf("no such partition: %d", order.Partition)
 	}
 	if _, err := o.selected(order.Stream, order.Partition); err != nil {
-		return api.SkipAnswer{}, err
+		return api.SkipResponse{}, err
 	}
 	log := o.store.Log(p)
 	switch {
-	case o.Drain == nil && (o.cfg.IsAlone || o.drainer(p) == o.config.Gateway.Name):
-		return api.SkipAnswer{}, api.ErrNoUplink
+	case o.Drain == nil && (o.cfg.Alone || o.drainer(p) == o.config.Gateway.Name):
+		return api.SkipResponse{}, api.ErrNoUplink
 	case !o.drainsHere(p) || log == nil:
-		return api.SkipAnswer{}, fmt.Errorf("%s; ask there", api.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)})
+		return api.SkipResponse{}, fmt.Errorf("%s; ask there", api.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)})
 	}
 	to := order.To
 	if to == api.SkipToEnd {
 		to = log.HighWatermark()
 	}
 	if to > log.HighWatermark() {
-		return api.SkipAnswer{}, fmt.Errorf("%s is confirmed up to offset %d; later records can't be skipped yet", p, log.HighWatermark()-1)
+		return api.SkipResponse{}, fmt.Errorf("%s is confirmed up to offset %d; later records can't be skipped yet", p, log.HighWatermark()-1)
 	}
-	skipped, err := o.Drain.Skip(ctx, p, to, order.Why, order.Try)
+	skipped, err := o.Drain.Skip(ctx, p, to, order.Reason, order.Try)
 	if err != nil {
-		return api.SkipAnswer{}, err
+		return api.SkipResponse{}, err
 	}
-	answer := api.SkipAnswer{First: skipped.First, Next: skipped.Next, Records: skipped.Records}
+	response := api.SkipResponse{First: skipped.First, Next: skipped.Next, Records: skipped.Records}
 	if skipped.Records > 0 {
-		answer.FirstTime, _ = batchTimes(log, skipped.First)
-		_, answer.LastTime = batchTimes(log, skipped.Next-1)
+		response.FirstTime, _ = batchTimes(log, skipped.First)
+		_, response.LastTime = batchTimes(log, skipped.Next-1)
 	}
-	return answer, nil
+	return response, nil
 }
 
 // pauseElsewhere pauses or resumes partitions at the gateways that drain them.
-func (o *Outbox) pauseElsewhere(ctx context.Context, order api.PauseOrder, left []api.DrainedAt) (done []string, failed []api.DrainedAt) {
+func (o *Upstream) pauseElsewhere(ctx context.Context, order api.PauseOrder, left []api.DrainedAt) (done []string, failed []api.DrainedAt) {
 	var gateways []string
 	for _, p := range left {
 		if p.Gateway != "" && p.Gateway != o.config.Gateway.Name && !slices.Contains(gateways, p.Gateway) {
@@ -233,7 +233,7 @@ func (o *Outbox) pauseElsewhere(ctx context.Context, order api.PauseOrder, left 
 		}
 	}
 	order.Here = true
-	for _, r := range api.Ask(o.site, gateways, func(c *api.Client) (api.PauseAnswer, error) { return api.PauseDrain.Send(ctx, c, order) }) {
+	for _, r := range api.Ask(o.site, gateways, func(c *api.Client) (api.PauseResponse, error) { return api.PauseDrain.Send(ctx, c, order) }) {
 		for i := range left {
 			p := &left[i]
 			if p.Gateway != r.Gateway {
@@ -242,12 +242,12 @@ func (o *Outbox) pauseElsewhere(ctx context.Context, order api.PauseOrder, left 
 			if r.Err != nil {
 				p.Error = r.Err.Error()
 			}
-			for _, failed := range r.Answer.Elsewhere {
+			for _, failed := range r.Response.Elsewhere {
 				if failed.Partition == p.Partition {
 					p.Error = failed.Error
 				}
 			}
-			if slices.Contains(r.Answer.Done, p.Partition) {
+			if slices.Contains(r.Response.Done, p.Partition) {
 				done = append(done, p.Partition)
 			}
 		}

@@ -31,9 +31,9 @@ func TestPauseOrders(t *testing.T) {
 		{api.PauseOrder{Stream: "mqtt", Partition: 3}, 0, "no partition 3"},
 		{api.PauseOrder{Stream: "other", Partition: api.AllPartitions}, 0, `no stream "other"`},
 	} {
-		answer, err := a.PauseDrain(t.Context(), test.order)
-		if len(answer.Done) != test.done || (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), test.want) {
-			t.Errorf("%+v: got %+v, %v; want %d partitions and %q", test.order, answer, err, test.done, test.want)
+		response, err := a.PauseDrain(t.Context(), test.order)
+		if len(response.Done) != test.done || (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), test.want) {
+			t.Errorf("%+v: got %+v, %v; want %d partitions and %q", test.order, response, err, test.done, test.want)
 		}
 		paused := 0
 		for _, p := range a.status().Streams[0].Partitions {
@@ -57,8 +57,8 @@ func TestSkipOrders(t *testing.T) {
 	for i := range 5 {
 		a.append(t, p, batch.Record{Timestamp: 1_700_000_000_000 + int64(i)*1000})
 	}
-	order := api.SkipOrder{Stream: "mqtt", Partition: 1, To: 3, Try: true, Why: "a test"}
-	want := api.SkipAnswer{First: 0, Next: 3, Records: 3, FirstTime: time.UnixMilli(1_700_000_000_000).UTC(), LastTime: time.UnixMilli(1_700_000_002_000).UTC()}
+	order := api.SkipOrder{Stream: "mqtt", Partition: 1, To: 3, Try: true, Reason: "a test"}
+	want := api.SkipResponse{First: 0, Next: 3, Records: 3, FirstTime: time.UnixMilli(1_700_000_000_000).UTC(), LastTime: time.UnixMilli(1_700_000_002_000).UTC()}
 	for range 2 { // a trial changes nothing
 		if got, err := a.SkipDrain(t.Context(), order); err != nil || got != want {
 			t.Errorf("trial: got %+v, %v; want %+v", got, err, want)

@@ -26,7 +26,7 @@ type OrphansConfig struct {
 	Drain   *drain.Drainer // nil without an uplink
 	// DrainOf returns the state of a gateway's uplink, as in drain.Uplink.State, and whether its drain has stopped. The state
 	// of NoNode, or of a gateway that is not alive, is drain.UplinkDown.
-	DrainOf func(metadata.NodeID) (uplink string, isStopped bool)
+	DrainOf func(metadata.NodeID) (uplink string, stopped bool)
 }
 
 // Orphans takes care of a gateway's orphaned streams: logs from before it joined its site, and logs that the site continued without.
@@ -93,8 +93,8 @@ func (o *Orphans) Update(ctx context.Context) error {
 func (o *Orphans) siteImage() (image *metadata.Image, isMember bool) {
 	self, incarnation := o.cfg.Replicas.Self()
 	image = o.cfg.Replicas.Image()
-	isRegistered := incarnation > 0 && image.Incarnation(self) == incarnation
-	return image, isRegistered && !o.cfg.IsAlone && !image.Members[self].Fenced
+	registered := incarnation > 0 && image.Incarnation(self) == incarnation
+	return image, registered && !o.cfg.Alone && !image.Members[self].Fenced
 }
 
 func (o *Orphans) logs(c metadata.StreamConfig) []*segstore.Log {
@@ -132,8 +132,8 @@ func (o *Orphans) updateOwn(ctx context.Context, c metadata.StreamConfig) error 
 		return nil
 	}
 	for _, log := range logs {
-		if _, isDrained := o.cfg.Drain.Cursor(log.Partition()); !isDrained {
-			if err := o.cfg.Add(log, o.tenure(log)); err != nil {
+		if _, drained := o.cfg.Drain.Cursor(log.Partition()); !drained {
+			if err := o.cfg.Add(log, o.session(log)); err != nil {
 				return err
 			}
 		}
@@ -141,10 +141,10 @@ func (o *Orphans) updateOwn(ctx context.Context, c metadata.StreamConfig) error 
 	return nil
 }
 
-// tenure describes an orphaned log to the drain. No leader epoch follows its last one.
-func (o *Orphans) tenure(log *segstore.Log) drain.Tenure {
+// session describes an orphaned log to the drain. No leader epoch follows its last one.
+func (o *Orphans) session(log *segstore.Log) drain.Session {
 	store := o.cfg.Store
-	return drain.Tenure{Epoch: drain.EpochForeign, Folder: fmt.Sprintf("%x", store.ID()), Acked: replica.StoredHighWatermark(store, log.Partition())}
+	return drain.Session{Epoch: drain.EpochForeign, Dir: fmt.Sprintf("%x", store.ID()), Acked: replica.StoredHighWatermark(store, log.Partition())}
 }
 
 // stopDrains stops this gateway's drains of these logs, and waits until their cursors are saved.
@@ -168,7 +168,7 @@ func (o *Orphans) offer(ctx context.Context, c metadata.StreamConfig, logs []*se
 	defer o.setOffering("")
 	o.stopDrains(logs)
 	for _, log := range logs { // fix the producer ids, so that all drainers use the same ones
-		d, err := storedDrainer(log, o.cfg.Store.State(), o.tenure(log))
+		d, err := storedDrainer(log, o.cfg.Store.State(), o.session(log))
 		origin := metadata.PartitionID{Stream: metadata.Origin(c.Name), Partition: log.Partition().Partition}
 		if err == nil && drain.IsPaused(o.cfg.Replicas.Image().Drains[origin].Cursor) {
 			err = d.Pause(ctx, log.Partition(), true)
@@ -199,11 +199,11 @@ func (o *Orphans) AwaitAdoption(ctx context.Context) {
 	defer cancel()
 	ctx, stop := context.WithTimeout(ctx, maxAdoptionWait)
 	defer stop()
-	isUnknown := func(c metadata.StreamConfig) bool {
+	unknown := func(c metadata.StreamConfig) bool {
 		isOrphan := metadata.IsOrphan(c.Name) && c.Drains()
 		return isOrphan && o.cfg.Replicas.Image().Streams[c.Name] == nil && slices.ContainsFunc(o.logs(c), hasBacklog)
 	}
-	for !o.cfg.IsAlone && ctx.Err() == nil && slices.ContainsFunc(o.cfg.Store.Streams(), isUnknown) {
+	for !o.cfg.Alone && ctx.Err() == nil && slices.ContainsFunc(o.cfg.Store.Streams(), unknown) {
 		select {
 		case <-applied:
 		case <-ctx.Done():
@@ -217,7 +217,7 @@ func (o *Orphans) updateAdopted(ctx context.Context, c metadata.StreamConfig) er
 	if !isMember || image.Streams[c.Name] != nil || o.cfg.Cursors.isDraining(c.Name) {
 		return nil
 	}
-	if isDeleted, err := o.cfg.Replicas.RemoveDeleted(c.Name); isDeleted {
+	if deleted, err := o.cfg.Replicas.RemoveDeleted(c.Name); deleted {
 		return err
 	}
 	adopt, err := o.adoption(c)
@@ -248,8 +248,8 @@ func (o *Orphans) adoption(c metadata.StreamConfig) (*metadata.Adopt, error) {
 		a.LeaderEpoch = max(a.LeaderEpoch, log.LastEpoch()+1)
 		size += len(cursor)
 	}
-	if size > putBytesMax {
-		return nil, fmt.Errorf("%w: its cursors have %d bytes, at most %d are allowed", metadata.ErrInvalid, size, putBytesMax)
+	if size > maxPutBytes {
+		return nil, fmt.Errorf("%w: its cursors have %d bytes, at most %d are allowed", metadata.ErrInvalid, size, maxPutBytes)
 	}
 	return a, nil
 }
@@ -373,11 +373,11 @@ func (o *Orphans) canDrain(image *metadata.Image, p metadata.PartitionID) bool {
 	self, _ := o.cfg.Replicas.Self()
 	drainer, _, _ := image.Drainer(p)
 	ownUplink, _ := o.cfg.DrainOf(self)
-	uplink, isStopped := o.cfg.DrainOf(drainer)
-	isWorking := uplink == status.UplinkUp && !isStopped && !drain.IsPaused(image.Drains[p].Cursor)
+	uplink, stopped := o.cfg.DrainOf(drainer)
+	working := uplink == status.UplinkUp && !stopped && !drain.IsPaused(image.Drains[p].Cursor)
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if isWorking || ownUplink != status.UplinkUp { // without an uplink, waiting costs nothing
+	if working || ownUplink != status.UplinkUp { // without an uplink, waiting costs nothing
 		delete(o.stuckSince, p)
 		return true
 	}

@@ -39,7 +39,7 @@ type Config struct {
 	Now        func() time.Time // for the uplink's hours and daily bytes; nil: time.Now
 	Logger     *slog.Logger
 
-	IsAlone bool // on a site of one
+	Alone bool // on a site of one
 
 	// These are nil for an Outbox that is not opened.
 	Site     Site
@@ -54,14 +54,14 @@ type Site interface {
 	Streams() []metadata.StreamConfig
 	SettingsHere(metadata.StreamConfig) metadata.StreamConfig
 	IsOutside() bool
-	WithQuarantine() []string
-	DrainOf(metadata.NodeID) (uplink string, isStopped bool)
+	WithDLQ() []string
+	DrainOf(metadata.NodeID) (uplink string, stopped bool)
 	CheckMajority() error
 	Propose(context.Context, metadata.Change) (metadata.Result, error)
 }
 
-// Outbox sends the records of a gateway to the centre. Without an uplink it only keeps their positions.
-type Outbox struct {
+// Upstream sends the records of a gateway to the centre. Without an uplink it only keeps their positions.
+type Upstream struct {
 	Drain   *drain.Drainer // nil without an uplink, and before Open
 	Cursors *Cursors
 	Orphans *Orphans
@@ -76,17 +76,17 @@ type Outbox struct {
 	network    dialer.Dialer // opens all connections of the uplink
 	testDial   dialFunc      // replaces network.Dial; nil outside tests
 	load       linkLoad
-	quarantine *quarantine                       // nil before Open
+	dlq        *dlq                              // nil before Open
 	ages       sync.Map                          // metadata.PartitionID → age of its backlog
 	subscriber atomic.Pointer[client.Subscriber] // see StartBridge; nil before it
 	replaying  chan struct{}                     // holds a value while a replay runs here
 }
 
 // New returns an Outbox. Before Open it can only export records, and check the uplink's configuration.
-func New(c Config) *Outbox {
-	o := &Outbox{cfg: c, config: c.File, store: c.Store, site: c.Site, log: c.Logger, replaying: make(chan struct{}, 1)}
+func New(c Config) *Upstream {
+	o := &Upstream{cfg: c, config: c.File, store: c.Store, site: c.Site, log: c.Logger, replaying: make(chan struct{}, 1)}
 	cursors := CursorsConfig{
-		Store: c.Store, Replicas: c.Replicas, Quorum: c.Quorum, IsAlone: c.IsAlone, Logger: c.Logger,
+		Store: c.Store, Replicas: c.Replicas, Quorum: c.Quorum, Alone: c.Alone, Logger: c.Logger,
 		Add: o.addDrain, Remove: func(p metadata.PartitionID) <-chan struct{} { return o.Drain.Remove(p) },
 		LiveFirst: c.File.Uplink.Order == config.OrderLiveFirst,
 	}
@@ -101,20 +101,20 @@ func New(c Config) *Outbox {
 
 // Open opens the quarantine, makes the drain if an uplink is configured, and releases the records that were drained before. It does
 // not connect yet. The caller has to call Close, also after an error.
-func (o *Outbox) Open() error {
+func (o *Upstream) Open() error {
 	journal := o.cfg.Journal
 	journal.SegmentBytes = segstore.DefaultSegmentBytes // it holds any batch; three of the largest would take 192 MiB for one record
-	o.quarantine = openQuarantine(journal)
-	if err := o.beginTenures(o.store.Logs()); err != nil {
+	o.dlq = openDLQ(journal)
+	if err := o.beginSessions(o.store.Logs()); err != nil {
 		return err
 	}
-	if err := o.releaseDrained(); err != nil || o.config.Uplink.Centre() == config.CentreNone {
+	if err := o.releaseDrained(); err != nil || o.config.Uplink.Upstream() == config.UpstreamNone {
 		return err
 	}
 	return o.openDrain()
 }
 
-func (o *Outbox) openDrain() error {
+func (o *Upstream) openDrain() error {
 	sink, err := o.newSink()
 	if err != nil {
 		return err
@@ -128,18 +128,18 @@ func (o *Outbox) openDrain() error {
 }
 
 // Start calls start for each part of the outbox. Each runs until its context ends.
-func (o *Outbox) Start(start part.StartFunc) {
+func (o *Upstream) Start(start part.StartFunc) {
 	start(part.OrphanedLogs, o.Orphans.Run)
 	if o.Drain == nil {
 		return
 	}
 	start(part.Drain, o.Drain.Run)
-	start(part.Retries, o.retryQuarantined)
+	start(part.Retries, o.retryDeadLettered)
 	start(part.DrainAssignments, o.Cursors.Run)
 }
 
 // Poll has to be called every few seconds. It lets the limiter notice a new hour or day, and watches the link and the backlog.
-func (o *Outbox) Poll() {
+func (o *Upstream) Poll() {
 	if o.Drain != nil {
 		o.pollLink()
 	}
@@ -147,46 +147,46 @@ func (o *Outbox) Poll() {
 }
 
 // SaveCounts saves the uplink's byte counts in the journal, before that is closed.
-func (o *Outbox) SaveCounts() { o.limiter.Close() }
+func (o *Upstream) SaveCounts() { o.limiter.Close() }
 
 // Close closes the quarantine.
-func (o *Outbox) Close() error { return o.quarantine.close() }
+func (o *Upstream) Close() error { return o.dlq.close() }
 
 // AddStream begins the tenures of a stream that was created after Open, if no drain does that.
-func (o *Outbox) AddStream(name string) error {
+func (o *Upstream) AddStream(name string) error {
 	if o.Drain != nil {
 		return nil
 	}
-	return o.beginTenures(slices.DeleteFunc(o.store.Logs(), func(log *segstore.Log) bool { return log.Partition().Stream != name }))
+	return o.beginSessions(slices.DeleteFunc(o.store.Logs(), func(log *segstore.Log) bool { return log.Partition().Stream != name }))
 }
 
-// isForCentre reports whether a log's records go to the centre.
-func (o *Outbox) isForCentre(log *segstore.Log) bool {
+// isForUpstream reports whether a log's records go to the centre.
+func (o *Upstream) isForUpstream(log *segstore.Log) bool {
 	c, _ := o.store.Stream(log.Partition().Stream)
 	return c.Drains()
 }
 
 // addDrain adds a log to the drain. Before, it removes batches from the quarantine that the drain will send again.
-func (o *Outbox) addDrain(log drain.Log, tenure drain.Tenure) error {
-	if err := o.quarantine.removeUnpassed(log, o.Cursors); err != nil {
+func (o *Upstream) addDrain(log drain.Log, session drain.Session) error {
+	if err := o.dlq.removeUnpassed(log, o.Cursors); err != nil {
 		o.log.Warn("a quarantined record may be sent twice", incident.Duplicates.Attr(), "partition", log.Partition(), "error", err)
 	}
-	return o.Drain.Add(log, tenure)
+	return o.Drain.Add(log, session)
 }
 
-// beginTenures begins a tenure for each log of a site of one, before it takes records. The card may be a copy, whose new
+// beginSessions begins a tenure for each log of a site of one, before it takes records. The card may be a copy, whose new
 // records must not get the producer ids of another one. It does so without an uplink too: that may be configured after the card
 // was copied. Then all copies send the records that they share with the same producer ids.
-func (o *Outbox) beginTenures(logs []*segstore.Log) error {
-	if !o.cfg.IsAlone {
+func (o *Upstream) beginSessions(logs []*segstore.Log) error {
+	if !o.cfg.Alone {
 		return nil
 	}
 	for _, log := range logs {
 		if stream := log.Partition().Stream; metadata.IsTable(stream) || metadata.IsGatewayLocal(stream) {
 			continue
 		}
-		tenure := drain.Tenure{Epoch: log.Epoch(), Alone: true, Folder: fmt.Sprintf("%x", o.store.ID())}
-		if _, err := storedDrainer(log, o.Cursors, tenure); err != nil {
+		session := drain.Session{Epoch: log.Epoch(), Alone: true, Dir: fmt.Sprintf("%x", o.store.ID())}
+		if _, err := storedDrainer(log, o.Cursors, session); err != nil {
 			return err
 		}
 	}
@@ -194,38 +194,38 @@ func (o *Outbox) beginTenures(logs []*segstore.Log) error {
 }
 
 // codecOf returns the codec of a stream. An orphaned stream has that of its origin.
-func (o *Outbox) codecOf(stream string) metadata.Codec {
+func (o *Upstream) codecOf(stream string) metadata.Codec {
 	return o.cfg.Stream(metadata.Origin(stream)).Codec
 }
 
 // addUnproven stores records for the warning POSSIBLE_DUPLICATES. A failed write does not stop the drain: the status has them
 // until the next restart.
-func (o *Outbox) addUnproven(u status.Unproven) {
+func (o *Upstream) addUnproven(u status.Unproven) {
 	if err := drain.AddUnproven(o.store.State(), u); err != nil {
 		o.log.Warn("possible duplicates can't be stored", "stream", u.Stream, "partition", u.Partition, "first", u.First, "last", u.Last, "error", err)
 	}
 }
 
-// addRetimed counts records for the warning TIMESTAMPS_REPLACED. As in addUnproven, a failed write does not stop the drain.
-func (o *Outbox) addRetimed(p metadata.PartitionID, records int64) {
-	if err := drain.AddRetimed(o.store.State(), p, records); err != nil {
+// addRestamped counts records for the warning TIMESTAMPS_REPLACED. As in addUnproven, a failed write does not stop the drain.
+func (o *Upstream) addRestamped(p metadata.PartitionID, records int64) {
+	if err := drain.AddRestamped(o.store.State(), p, records); err != nil {
 		o.log.Warn("the count of replaced timestamps can't be stored", "partition", p, "records", records, "error", err)
 	}
 }
 
-func (o *Outbox) drainConfig() drain.Config {
+func (o *Upstream) drainConfig() drain.Config {
 	c := drain.Config{
-		Sink: o.sink, State: o.Cursors, Quarantine: o.quarantine, Limiter: o.limiter,
+		Sink: o.sink, State: o.Cursors, DLQ: o.dlq, Limiter: o.limiter,
 		Shaper: rebatch.New(rebatch.Config{BootAt: o.cfg.BootAt, Logger: o.log}),
 		Linger: o.config.Uplink.Linger, Envelope: o.config.Uplink.Envelope, Site: o.config.Gateway.Site, Logger: o.log,
 		CutOff: o.Cursors.IsCutOff, AwaitsOlder: o.Orphans.AwaitsOlder, Repairer: o.cfg.Replicas.Repairer(),
-		LaneOf:     func(stream string) string { return o.cfg.Stream(metadata.Origin(stream)).Lane },
-		OnRetimed:  o.addRetimed,
-		CodecOf:    o.codecOf,
-		OnUnproven: o.addUnproven,
+		LaneOf:      func(stream string) string { return o.cfg.Stream(metadata.Origin(stream)).Lane },
+		OnRestamped: o.addRestamped,
+		CodecOf:     o.codecOf,
+		OnUnproven:  o.addUnproven,
 		OnCursor: func(p metadata.PartitionID, offset int64) {
 			if metadata.IsRetry(p.Stream) {
-				o.quarantine.wake()
+				o.dlq.wake()
 				return
 			}
 			o.cfg.Replicas.SetCursor(o.store.Log(p), offset)
@@ -239,7 +239,7 @@ func (o *Outbox) drainConfig() drain.Config {
 
 // newLimiter returns the limiter of the uplink's rate, hours and daily bytes. It reads the sink's state for the
 // ramp-up after an outage.
-func (o *Outbox) newLimiter(sink drain.Sink) *pace.Limiter {
+func (o *Upstream) newLimiter(sink drain.Sink) *pace.Limiter {
 	u := &o.config.Uplink
 	memory := paceMemory{o.store.State(), o.log}
 	return pace.New(pace.Config{
@@ -255,9 +255,9 @@ func (o *Outbox) newLimiter(sink drain.Sink) *pace.Limiter {
 
 // releaseDrained sets the released offset of each log after a start, so that retention can delete drained and exported
 // records. It runs before the drain and the replicas, which own that offset afterwards.
-func (o *Outbox) releaseDrained() error {
+func (o *Upstream) releaseDrained() error {
 	for _, log := range o.store.Logs() {
-		if !o.isForCentre(log) {
+		if !o.isForUpstream(log) {
 			continue
 		}
 		if !o.Cursors.isOwn(log.Partition()) && !o.site.IsOutside() {
@@ -266,21 +266,21 @@ func (o *Outbox) releaseDrained() error {
 			}
 			continue
 		}
-		d, err := storedDrainer(log, o.store.State(), drain.Tenure{Epoch: drain.EpochStored})
+		d, err := storedDrainer(log, o.store.State(), drain.Session{Epoch: drain.EpochStored})
 		if err != nil {
 			return err
 		}
 		next, _ := d.Cursor(log.Partition())
 		log.Release(next)
 	}
-	if !o.cfg.IsAlone {
+	if !o.cfg.Alone {
 		return nil
 	}
 	return o.store.SetWithoutReplicas()
 }
 
 // drainsHere reports whether this gateway drains a partition.
-func (o *Outbox) drainsHere(p metadata.PartitionID) bool {
+func (o *Upstream) drainsHere(p metadata.PartitionID) bool {
 	if o.Drain == nil {
 		return false
 	}
@@ -289,8 +289,8 @@ func (o *Outbox) drainsHere(p metadata.PartitionID) bool {
 }
 
 // storedDrainer returns a drainer with the cursor of a partition in state. It sends nothing.
-func storedDrainer(log *segstore.Log, state drain.State, tenure drain.Tenure) (*drain.Drainer, error) {
+func storedDrainer(log *segstore.Log, state drain.State, session drain.Session) (*drain.Drainer, error) {
 	d := drain.New(drain.Config{State: state, Logger: slog.New(slog.DiscardHandler),
 		OnCursor: func(_ metadata.PartitionID, offset int64) { log.SetCursor(offset) }})
-	return d, d.Add(log, tenure)
+	return d, d.Add(log, session)
 }

@@ -26,7 +26,7 @@ import (
 
 // gateway is an Outbox on a site of one.
 type gateway struct {
-	*Outbox
+	*Upstream
 	records *ingest.Accumulator
 	close   func()
 }
@@ -56,14 +56,14 @@ func openWith(t *testing.T, c *config.Config) *gateway {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, err := site.Open(site.Config{Folder: site.Folder{Config: c, Store: store, Logger: journal.Logger}})
+	s, err := site.Open(site.Config{Dir: site.Dir{Config: c, Store: store, Logger: journal.Logger}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	g := &gateway{records: ingest.New(ingest.Config{Store: store}), Outbox: New(Config{
+	g := &gateway{records: ingest.New(ingest.Config{Store: store}), Upstream: New(Config{
 		File: c, Store: store, Journal: journal, Logins: new(certs.Logins), Logger: journal.Logger,
-		Stream:  func(name string) metadata.StreamConfig { s, _ := c.Stream(name); return s },
-		IsAlone: true, Site: s, Replicas: s.Replicas, Quorum: s.Quorum,
+		Stream: func(name string) metadata.StreamConfig { s, _ := c.Stream(name); return s },
+		Alone:  true, Site: s, Replicas: s.Replicas, Quorum: s.Quorum,
 		Origin: func() string { return "test" }, Now: func() time.Time { return today },
 	})}
 	g.close = sync.OnceFunc(func() {
@@ -135,7 +135,7 @@ mode = "at_least_once"
 		t.Errorf("\n got %+v\nwant %+v", s, want)
 	}
 	k, err := a.kafkaConfig()
-	if err != nil || k.Mode != kafkasink.ModeAtLeastOnce || k.Client.Dial == nil || k.RequestBytes != metadata.BatchBytesMax {
+	if err != nil || k.Mode != kafkasink.ModeAtLeastOnce || k.Client.Dial == nil || k.RequestBytes != metadata.MaxBatchBytes {
 		t.Errorf("Kafka configuration: got %+v, %v; want mode %v", k, err, kafkasink.ModeAtLeastOnce)
 	}
 }

@@ -18,36 +18,36 @@ import (
 
 // Limits of the quarantine. When it is full, the drain of a partition stops at the next refused record.
 const (
-	quarantineBytesMax = 64 << 20
-	// quarantineBatchesMax limits the flash that small records take: each refusal is a commit, of one page at least.
-	quarantineBatchesMax = 50_000
-	// quarantineFlashMax has room for a full quarantine whose records are all refused again during a retry.
-	quarantineFlashMax = 640 << 20
+	maxDLQBytes = 64 << 20
+	// maxDLQBatches limits the flash that small records take: each refusal is a commit, of one page at least.
+	maxDLQBatches = 50_000
+	// maxDLQFlash has room for a full quarantine whose records are all refused again during a retry.
+	maxDLQFlash = 640 << 20
 )
 
-// quarantine is the stream metadata.QuarantineStream: records that the centre refuses for good. It belongs to this
-// gateway, also on a site. The records of each partition are a refusedSet.
+// dlq is the stream metadata.DLQStream: records that the centre refuses for good. It belongs to this
+// gateway, also on a site. The records of each partition are a rejectedSet.
 //
 // It has a store of its own, which is made with the first record. In the gateway's journal one refused record would
 // keep a whole segment of drained ones. And a full journal could never be drained past a refused record.
-type quarantine struct {
+type dlq struct {
 	cfg    segstore.Config
-	wakeUp chan struct{} // gets a value when retryQuarantined has to go on
+	wakeUp chan struct{} // gets a value when retryDeadLettered has to go on
 	turn   chan struct{} // has a value while retries are advanced or deleted; a mutex would stop the virtual time of tests
 
-	mu       sync.Mutex
-	store    *segstore.Store // nil until the first record
-	stop     func()          // ends the store's Run
-	failure  error           // of the last attempt to open the store
-	isClosed bool
+	mu      sync.Mutex
+	store   *segstore.Store // nil until the first record
+	stop    func()          // ends the store's Run
+	failure error           // of the last attempt to open the store
+	closed  bool
 }
 
-// openQuarantine opens the quarantine beside the journal with this configuration. A quarantine that can't be opened does
+// openDLQ opens the quarantine beside the journal with this configuration. A quarantine that can't be opened does
 // not stop the gateway: the status names the error.
-func openQuarantine(journal segstore.Config) *quarantine {
-	q := &quarantine{cfg: journal, wakeUp: make(chan struct{}, 1), turn: make(chan struct{}, 1)}
-	q.cfg.Dir, q.cfg.MaxBytes = filepath.Join(journal.Dir, metadata.QuarantineStream), quarantineFlashMax
-	q.cfg.Logger = journal.Logger.With("stream", metadata.QuarantineStream)
+func openDLQ(journal segstore.Config) *dlq {
+	q := &dlq{cfg: journal, wakeUp: make(chan struct{}, 1), turn: make(chan struct{}, 1)}
+	q.cfg.Dir, q.cfg.MaxBytes = filepath.Join(journal.Dir, metadata.DLQStream), maxDLQFlash
+	q.cfg.Logger = journal.Logger.With("stream", metadata.DLQStream)
 	if _, err := journal.FS.List(q.cfg.Dir); !errors.Is(err, fs.ErrNotExist) {
 		q.failure = q.open()
 	}
@@ -55,11 +55,11 @@ func openQuarantine(journal segstore.Config) *quarantine {
 }
 
 // open opens or makes the store, unless it is open. The caller holds q.mu.
-func (q *quarantine) open() error {
+func (q *dlq) open() error {
 	if q.store != nil {
 		return nil
 	}
-	if q.isClosed {
+	if q.closed {
 		return segstore.ErrClosed
 	}
 	store, err := segstore.Open(q.cfg)
@@ -77,7 +77,7 @@ func (q *quarantine) open() error {
 }
 
 // checkOpen returns an error if the quarantine could not be opened, and still can't. It may have records then.
-func (q *quarantine) checkOpen() error {
+func (q *dlq) checkOpen() error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.failure == nil {
@@ -89,13 +89,13 @@ func (q *quarantine) checkOpen() error {
 	return nil
 }
 
-func (q *quarantine) close() error {
+func (q *dlq) close() error {
 	if q == nil {
 		return nil
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.isClosed = true
+	q.closed = true
 	if q.store == nil {
 		return nil
 	}
@@ -103,8 +103,8 @@ func (q *quarantine) close() error {
 	return q.store.Close()
 }
 
-// Add implements drain.Quarantine.
-func (q *quarantine) Add(p drain.Poison) error {
+// Add implements drain.DLQ.
+func (q *dlq) Add(p drain.Poison) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.failure = q.open(); q.failure != nil {
@@ -118,11 +118,11 @@ func (q *quarantine) Add(p drain.Poison) error {
 	if err != nil {
 		return err
 	}
-	n := newRefusalNote(&p)
+	n := newRejectionNote(&p)
 	if set.hasRepeat(n) {
 		return nil
 	}
-	if !n.IsRetry { // a retry frees more than the records take that are refused again
+	if !n.Retry { // a retry frees more than the records take that are refused again
 		if err := q.checkRoom(len(p.Batch)); err != nil {
 			return err
 		}
@@ -140,21 +140,21 @@ func originOf(p metadata.PartitionID) metadata.PartitionID {
 }
 
 // checkRoom returns an error if the quarantine can't take one more batch of this size.
-func (q *quarantine) checkRoom(size int) error {
+func (q *dlq) checkRoom(size int) error {
 	var bytes, batches int64
 	for _, s := range q.sets() {
 		bytes += s.records.Bytes()
 		batches += s.notes.EndOffset()
 	}
-	if bytes+int64(size) <= quarantineBytesMax && batches < quarantineBatchesMax {
+	if bytes+int64(size) <= maxDLQBytes && batches < maxDLQBatches {
 		return nil
 	}
 	return fmt.Errorf("the quarantine is full with %s of %s, the limits are %s and %s: `cistern drain retry` sends them again, `cistern drain skip %s --to end` deletes them",
-		human.Plural(batches, "refusal"), human.Bytes(bytes), human.Count(quarantineBatchesMax), human.Bytes(quarantineBytesMax), metadata.QuarantineStream)
+		human.Plural(batches, "refusal"), human.Bytes(bytes), human.Count(maxDLQBatches), human.Bytes(maxDLQBytes), metadata.DLQStream)
 }
 
 // sets returns all sets. The caller holds q.mu.
-func (q *quarantine) sets() (all []*refusedSet) {
+func (q *dlq) sets() (all []*rejectedSet) {
 	if q.store == nil {
 		return nil
 	}
@@ -167,7 +167,7 @@ func (q *quarantine) sets() (all []*refusedSet) {
 }
 
 // currentSets is sets for a caller that does not hold q.mu.
-func (q *quarantine) currentSets() []*refusedSet {
+func (q *dlq) currentSets() []*rejectedSet {
 	if q == nil {
 		return nil
 	}
@@ -176,9 +176,9 @@ func (q *quarantine) currentSets() []*refusedSet {
 	return q.sets()
 }
 
-// setFor returns the refusedSet of a partition, and creates it if necessary. Damaged batches have a set of their own.
-func (q *quarantine) setFor(p metadata.PartitionID, isDamaged bool) (*refusedSet, error) {
-	c := metadata.DefaultStreamConfig(setName(p, isDamaged))
+// setFor returns the rejectedSet of a partition, and creates it if necessary. Damaged batches have a set of their own.
+func (q *dlq) setFor(p metadata.PartitionID, damaged bool) (*rejectedSet, error) {
+	c := metadata.DefaultStreamConfig(setName(p, damaged))
 	c.Partitions, c.RetentionTime = 2, 0
 	if err := q.store.PutStream(c); err != nil {
 		return nil, err
@@ -187,7 +187,7 @@ func (q *quarantine) setFor(p metadata.PartitionID, isDamaged bool) (*refusedSet
 }
 
 // remove deletes a set with its records. The caller holds q.mu.
-func (q *quarantine) remove(s *refusedSet) error {
+func (q *dlq) remove(s *rejectedSet) error {
 	for _, log := range []*segstore.Log{s.records, s.notes} {
 		if _, err := q.store.Commit(segstore.Entry{Log: log, Reset: true, Offset: log.EndOffset()}); err != nil {
 			return err
@@ -198,7 +198,7 @@ func (q *quarantine) remove(s *refusedSet) error {
 
 // discard deletes all records, and returns their number. It deletes none if there are more than limit. With try it only
 // counts. Otherwise the drain must not have any set.
-func (q *quarantine) discard(limit int64, try bool) (records int64, err error) {
+func (q *dlq) discard(limit int64, try bool) (records int64, err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	sets := q.sets()
@@ -220,7 +220,7 @@ func (q *quarantine) discard(limit int64, try bool) (records int64, err error) {
 // removeUnpassed removes the last batches of a partition if the drain will send them again from log. That happens if power
 // failed after a batch was added, and before the cursor in state moved past it. The centre may accept the batch now, and a
 // retry would then repeat it.
-func (q *quarantine) removeUnpassed(log drain.Log, state drain.State) error {
+func (q *dlq) removeUnpassed(log drain.Log, state drain.State) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.store == nil {
@@ -231,7 +231,7 @@ func (q *quarantine) removeUnpassed(log drain.Log, state drain.State) error {
 		return nil
 	}
 	d := drain.New(drain.Config{State: state, Logger: q.cfg.Logger})
-	if err := d.Add(log, drain.Tenure{Epoch: drain.EpochStored}); err != nil {
+	if err := d.Add(log, drain.Session{Epoch: drain.EpochStored}); err != nil {
 		return err
 	}
 	left, err := d.Undrained(log.Partition(), log.EndOffset())
@@ -240,7 +240,7 @@ func (q *quarantine) removeUnpassed(log drain.Log, state drain.State) error {
 	}
 	for _, n := range s.latestNotes() {
 		isLeft := slices.ContainsFunc(left, func(r drain.Range) bool { return r.From <= n.At && n.At < r.To })
-		if !isLeft || n.Next != s.records.EndOffset() || n.IsRetry != metadata.IsRetry(log.Partition().Stream) || !isSameRecord(log, n.At, s.records, n.First) {
+		if !isLeft || n.Next != s.records.EndOffset() || n.Retry != metadata.IsRetry(log.Partition().Stream) || !isSameRecord(log, n.At, s.records, n.First) {
 			return nil
 		}
 		if _, err := q.store.Commit(segstore.Entry{Log: s.records, Truncate: true, Offset: n.First}); err != nil {

@@ -18,34 +18,34 @@ import (
 	"cistern/segstore/batch"
 )
 
-// refusedSet has quarantined records of one partition. In the quarantine's store it is a stream with two logs.
-type refusedSet struct {
-	name      string
-	origin    metadata.PartitionID
-	isDamaged bool          // the records' values are the bytes of damaged batches, which can't be sent again
-	isSent    bool          // the stream was set aside for a retry, and does not grow any more
-	records   *segstore.Log // the batches as they were stored, with new offsets
-	notes     *segstore.Log // a refusalNote for each batch
+// rejectedSet has quarantined records of one partition. In the quarantine's store it is a stream with two logs.
+type rejectedSet struct {
+	name    string
+	origin  metadata.PartitionID
+	damaged bool          // the records' values are the bytes of damaged batches, which can't be sent again
+	sent    bool          // the stream was set aside for a retry, and does not grow any more
+	records *segstore.Log // the batches as they were stored, with new offsets
+	notes   *segstore.Log // a rejectionNote for each batch
 }
 
 // damagedMark is in the names of sets with damaged batches.
 const damagedMark = "x"
 
 // setName returns the name of a set: cistern.3.mqtt for mqtt/3.
-func setName(p metadata.PartitionID, isDamaged bool) string {
+func setName(p metadata.PartitionID, damaged bool) string {
 	number := fmt.Sprint(p.Partition)
-	if isDamaged {
+	if damaged {
 		number += damagedMark
 	}
 	return metadata.ReservedPrefix + number + "." + p.Stream
 }
 
 // findSet returns the set with a name, or nil.
-func findSet(store *segstore.Store, name string) *refusedSet {
+func findSet(store *segstore.Store, name string) *rejectedSet {
 	number, stream, _ := strings.Cut(strings.TrimPrefix(metadata.Origin(name), metadata.ReservedPrefix), ".")
-	number, isDamaged := strings.CutSuffix(number, damagedMark)
+	number, damaged := strings.CutSuffix(number, damagedMark)
 	n, err := strconv.ParseInt(number, 10, 32)
-	s := &refusedSet{name: name, origin: metadata.PartitionID{Stream: stream, Partition: int32(n)}, isDamaged: isDamaged, isSent: metadata.IsOrphan(name),
+	s := &rejectedSet{name: name, origin: metadata.PartitionID{Stream: stream, Partition: int32(n)}, damaged: damaged, sent: metadata.IsOrphan(name),
 		records: store.Log(metadata.PartitionID{Stream: name}), notes: store.Log(metadata.PartitionID{Stream: name, Partition: 1})}
 	if err != nil || s.records == nil || s.notes == nil {
 		return nil
@@ -53,46 +53,46 @@ func findSet(store *segstore.Store, name string) *refusedSet {
 	return s
 }
 
-// refusalNote describes one refused batch. The last note of a set has the sums of all, so the status reads only that one.
-type refusalNote struct {
-	api.Refusal `msgpack:"refusal,noinline"`
-	Earlier     []api.Refusal `msgpack:"earlier"` // the sums of the notes before this one
-	First       int64         `msgpack:"first"`   // the batch has the offsets First to Next-1 in refusedSet.records
-	Next        int64         `msgpack:"next"`
+// rejectionNote describes one refused batch. The last note of a set has the sums of all, so the status reads only that one.
+type rejectionNote struct {
+	api.Rejection `msgpack:"refusal,noinline"`
+	Earlier       []api.Rejection `msgpack:"earlier"` // the sums of the notes before this one
+	First         int64           `msgpack:"first"`   // the batch has the offsets First to Next-1 in rejectedSet.records
+	Next          int64           `msgpack:"next"`
 
-	At      int64  `msgpack:"at"`    // the batch's offset in the log that the drain read
-	IsRetry bool   `msgpack:"retry"` // that log was a set
-	CRC     uint32 `msgpack:"crc"`
+	At    int64  `msgpack:"at"`    // the batch's offset in the log that the drain read
+	Retry bool   `msgpack:"retry"` // that log was a set
+	CRC   uint32 `msgpack:"crc"`
 }
 
-func newRefusalNote(p *drain.Poison) *refusalNote {
-	return &refusalNote{Refusal: api.Refusal{Reason: p.Reason, Detail: p.Detail, Records: p.LastOffset - p.FirstOffset + 1, Last: p.Time},
-		At: p.FirstOffset, IsRetry: metadata.IsRetry(p.Partition.Stream), CRC: crc32.ChecksumIEEE(p.Batch)}
+func newRejectionNote(p *drain.Poison) *rejectionNote {
+	return &rejectionNote{Rejection: api.Rejection{Reason: p.Reason, Detail: p.Detail, Records: p.LastOffset - p.FirstOffset + 1, Last: p.Time},
+		At: p.FirstOffset, Retry: metadata.IsRetry(p.Partition.Stream), CRC: crc32.ChecksumIEEE(p.Batch)}
 }
 
 // sums returns the refusals of a set up to this note.
-func (n *refusalNote) sums() []api.Refusal {
-	return api.AddRefusal(slices.Clone(n.Earlier), n.Refusal)
+func (n *rejectionNote) sums() []api.Rejection {
+	return api.AddRejection(slices.Clone(n.Earlier), n.Rejection)
 }
 
 // note returns the note at an offset, or nil if it can't be read.
-func (s *refusedSet) note(offset int64) *refusalNote {
-	n, r := new(refusalNote), recordAt(s.notes, offset)
+func (s *rejectedSet) note(offset int64) *rejectionNote {
+	n, r := new(rejectionNote), recordAt(s.notes, offset)
 	if r == nil || msgpack.Unmarshal(r.Value, n) != nil {
 		return nil
 	}
 	return n
 }
 
-// latestNotesMax is the number of notes that latestNotes reads. Each flow of a drain may add its last batch again.
-const latestNotesMax = 16
+// maxLatestNotes is the number of notes that latestNotes reads. Each flow of a drain may add its last batch again.
+const maxLatestNotes = 16
 
 // latestNotes returns the last notes with their offsets, the newest first. It leaves out notes whose batch was removed, or
 // was never written.
-func (s *refusedSet) latestNotes() iter.Seq2[int64, *refusalNote] {
-	return func(yield func(int64, *refusalNote) bool) {
+func (s *rejectedSet) latestNotes() iter.Seq2[int64, *rejectionNote] {
+	return func(yield func(int64, *rejectionNote) bool) {
 		end := s.notes.EndOffset()
-		for at := end - 1; at >= max(0, end-latestNotesMax); at-- {
+		for at := end - 1; at >= max(0, end-maxLatestNotes); at-- {
 			if n := s.note(at); n != nil && n.Next <= s.records.EndOffset() && !yield(at, n) {
 				return
 			}
@@ -101,7 +101,7 @@ func (s *refusedSet) latestNotes() iter.Seq2[int64, *refusalNote] {
 }
 
 // lastNote returns the first of latestNotes, or -1 and nil.
-func (s *refusedSet) lastNote() (int64, *refusalNote) {
+func (s *rejectedSet) lastNote() (int64, *rejectionNote) {
 	for at, n := range s.latestNotes() {
 		return at, n
 	}
@@ -109,9 +109,9 @@ func (s *refusedSet) lastNote() (int64, *refusalNote) {
 }
 
 // hasRepeat reports whether the set has the batch of a new note. The drain adds a batch again if it could not save its cursor.
-func (s *refusedSet) hasRepeat(n *refusalNote) bool {
+func (s *rejectedSet) hasRepeat(n *rejectionNote) bool {
 	for _, o := range s.latestNotes() {
-		if o.At == n.At && o.IsRetry == n.IsRetry && o.CRC == n.CRC {
+		if o.At == n.At && o.Retry == n.Retry && o.CRC == n.CRC {
 			return true
 		}
 	}
@@ -119,9 +119,9 @@ func (s *refusedSet) hasRepeat(n *refusalNote) bool {
 }
 
 // count returns the number of records that are neither sent again nor deleted.
-func (s *refusedSet) count() (records int64) {
+func (s *rejectedSet) count() (records int64) {
 	records = s.records.EndOffset() - max(s.records.StartOffset(), s.records.Released())
-	if !s.isDamaged || records == 0 {
+	if !s.damaged || records == 0 {
 		return records
 	}
 	if _, n := s.lastNote(); n != nil {
@@ -135,7 +135,7 @@ func (s *refusedSet) count() (records int64) {
 
 // entriesFor completes a new note, and returns the entries that append it and its batch b. The note is first: if power fails
 // between them, a note without a batch remains, and the next one replaces it.
-func (s *refusedSet) entriesFor(n *refusalNote, b []byte) (entries []segstore.Entry, err error) {
+func (s *rejectedSet) entriesFor(n *rejectionNote, b []byte) (entries []segstore.Entry, err error) {
 	at, last := s.lastNote()
 	if last != nil {
 		n.Earlier = last.sums()
@@ -146,8 +146,8 @@ func (s *refusedSet) entriesFor(n *refusalNote, b []byte) (entries []segstore.En
 	batches := [][]byte{b}
 	n.First = s.records.EndOffset()
 	n.Next = n.First + n.Records
-	if s.isDamaged {
-		if batches, err = batchesOf(slices.Collect(slices.Chunk(b, metadata.BatchBytesMax))...); err != nil {
+	if s.damaged {
+		if batches, err = batchesOf(slices.Collect(slices.Chunk(b, metadata.MaxBatchBytes))...); err != nil {
 			return nil, err
 		}
 		n.Next = n.First + int64(len(batches))
@@ -189,7 +189,7 @@ func recordAt(log drain.Log, offset int64) *batch.Record {
 	if err != nil {
 		return nil
 	}
-	for r, err := range batch.Records(b, batch.DecodedBytesMax) {
+	for r, err := range batch.Records(b, batch.MaxDecodedBytes) {
 		if err == nil && r.Offset == offset {
 			return &r
 		}

@@ -17,7 +17,7 @@ import (
 )
 
 // partitions returns the number of quarantined records of each partition.
-func (q *quarantine) partitions() map[metadata.PartitionID]int64 {
+func (q *dlq) partitions() map[metadata.PartitionID]int64 {
 	records := map[metadata.PartitionID]int64{}
 	for _, s := range q.currentSets() {
 		if n := s.count(); n > 0 {
@@ -29,19 +29,19 @@ func (q *quarantine) partitions() map[metadata.PartitionID]int64 {
 
 // status describes the quarantined records. running are the drain's partitions. It returns nil if the quarantine is empty,
 // and has no problem.
-func (q *quarantine) status(running []status.PartitionStatus) *api.Quarantine {
+func (q *dlq) status(running []status.PartitionStatus) *api.DLQ {
 	if q == nil {
 		return nil
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	out := &api.Quarantine{Streams: map[string]int64{}}
+	out := &api.DLQ{Streams: map[string]int64{}}
 	if q.failure != nil { // the drain reports failed writes
 		out.Problem = q.failure.Error()
 	}
 	for _, s := range q.sets() {
 		records := s.count()
-		if s.isSent {
+		if s.sent {
 			r := api.Retry{Partition: s.origin.String(), Records: records, State: status.StateWaiting}
 			id := q.retryLog(s).id
 			if i := slices.IndexFunc(running, func(p status.PartitionStatus) bool { return p.Partition == id }); i >= 0 {
@@ -62,13 +62,13 @@ func (q *quarantine) status(running []status.PartitionStatus) *api.Quarantine {
 }
 
 // addReasons adds the refusals of a set to the status.
-func (s *refusedSet) addReasons(out *api.Quarantine) {
+func (s *rejectedSet) addReasons(out *api.DLQ) {
 	_, n := s.lastNote()
 	if n == nil {
 		return
 	}
 	for _, r := range n.sums() {
-		out.Reasons = api.AddRefusal(out.Reasons, r)
+		out.Reasons = api.AddRejection(out.Reasons, r)
 	}
 	if n.Last.Before(out.Last) {
 		return
@@ -80,7 +80,7 @@ func (s *refusedSet) addReasons(out *api.Quarantine) {
 }
 
 // losses returns the quarantined records that flash has lost.
-func (q *quarantine) losses() []segstore.Loss {
+func (q *dlq) losses() []segstore.Loss {
 	if q == nil {
 		return nil
 	}
@@ -91,13 +91,13 @@ func (q *quarantine) losses() []segstore.Loss {
 	}
 	all := slices.DeleteFunc(q.store.Losses(), func(l segstore.Loss) bool { return l.Partition != 0 }) // notes are no records
 	for i := range all {
-		all[i].Stream = metadata.QuarantineStream
+		all[i].Stream = metadata.DLQStream
 	}
 	return all
 }
 
 // dismissLosses dismisses what losses returns.
-func (q *quarantine) dismissLosses() error {
+func (q *dlq) dismissLosses() error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.store == nil {
@@ -106,40 +106,40 @@ func (q *quarantine) dismissLosses() error {
 	return q.store.DismissLosses()
 }
 
-// describeQuarantine adds the quarantined records to the status, and the progress of those that are sent again.
-func (o *Outbox) describeQuarantine(d *api.Document) {
-	here := o.quarantine.partitions()
+// describeDLQ adds the quarantined records to the status, and the progress of those that are sent again.
+func (o *Upstream) describeDLQ(d *api.Document) {
+	here := o.dlq.partitions()
 	var running []status.PartitionStatus
 	if o.Drain != nil && len(here) > 0 {
 		running = o.Drain.Status().Partitions
 	}
-	d.Quarantine = o.quarantine.status(running)
+	d.DLQ = o.dlq.status(running)
 	for i := range d.Streams {
 		s := &d.Streams[i]
 		for k := range s.Partitions {
 			if p := &s.Partitions[k]; s.Origin == "" {
-				p.InQuarantine = here[metadata.PartitionID{Stream: s.Name, Partition: p.Partition}]
-				s.InQuarantine += p.InQuarantine
+				p.InDLQ = here[metadata.PartitionID{Stream: s.Name, Partition: p.Partition}]
+				s.InDLQ += p.InDLQ
 			}
 		}
 	}
 }
 
-// quarantinePoll is how often a tail that follows the quarantine checks for new records. Sets come and go, so it has no
+// dlqPoll is how often a tail that follows the quarantine checks for new records. Sets come and go, so it has no
 // log to watch.
-const quarantinePoll = 500 * time.Millisecond
+const dlqPoll = 500 * time.Millisecond
 
-// TailQuarantine emits the quarantined records that q selects. It ignores q.Count.
-func (o *Outbox) TailQuarantine(ctx context.Context, q api.TailQuery, emit tail.Emit) error {
-	from := o.quarantine
+// TailDLQ emits the quarantined records that q selects. It ignores q.Count.
+func (o *Upstream) TailDLQ(ctx context.Context, q api.TailQuery, emit tail.Emit) error {
+	from := o.dlq
 	if err := from.checkOpen(); err != nil {
 		return err
 	}
 	next := map[*segstore.Log]int64{} // the offset of the next record of each set; a log stays the same when it is set aside
-	for isFirst := true; ; isFirst = false {
+	for first := true; ; first = false {
 		for _, s := range from.currentSets() {
 			end := s.records.EndOffset()
-			if isFirst && !q.Beginning {
+			if first && !q.Beginning {
 				next[s.records] = end
 			}
 			if err := s.emit(ctx, q.Filter, emit, max(next[s.records], s.records.Released()), end); err != nil {
@@ -150,22 +150,22 @@ func (o *Outbox) TailQuarantine(ctx context.Context, q api.TailQuery, emit tail.
 		if !q.Follow {
 			return nil
 		}
-		if err := retry.Sleep(ctx, quarantinePoll); err != nil {
+		if err := retry.Sleep(ctx, dlqPoll); err != nil {
 			return err
 		}
 	}
 }
 
 // emit emits the records of a set from first to end-1. Each gets a header with its origin and the reason.
-func (s *refusedSet) emit(ctx context.Context, filter string, emit tail.Emit, first, end int64) error {
+func (s *rejectedSet) emit(ctx context.Context, filter string, emit tail.Emit, first, end int64) error {
 	at := s.notes.EndOffset()
 	for ; first < end && at > 0; at-- { // back to the note of the first record
 		if n := s.note(at - 1); n != nil && n.Next <= first {
 			break
 		}
 	}
-	var n *refusalNote
-	records := tail.Range{Log: s.records, Partition: metadata.PartitionID{Stream: metadata.QuarantineStream, Partition: s.origin.Partition}, Next: first, End: end}
+	var n *rejectionNote
+	records := tail.Range{Log: s.records, Partition: metadata.PartitionID{Stream: metadata.DLQStream, Partition: s.origin.Partition}, Next: first, End: end}
 	return records.Emit(ctx, filter, func(r *api.TailRecord) error {
 		for ; (n == nil || n.Next <= r.Offset) && at < s.notes.EndOffset(); at++ {
 			n = s.note(at)
@@ -174,7 +174,7 @@ func (s *refusedSet) emit(ctx context.Context, filter string, emit tail.Emit, fi
 		if n != nil && n.First <= r.Offset && r.Offset < n.Next {
 			reason = n.Reason + ": " + human.OneLine(n.Detail)
 		}
-		r.Headers = append(r.Headers, api.TailHeader{Key: record.HeaderRefused, Value: fmt.Sprintf("%s: %s", s.origin, reason)})
+		r.Headers = append(r.Headers, api.TailHeader{Key: record.HeaderRejected, Value: fmt.Sprintf("%s: %s", s.origin, reason)})
 		return emit(r)
 	})
 }

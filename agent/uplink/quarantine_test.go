@@ -31,8 +31,8 @@ func damagedBatch(first, last int64, size int) drain.Poison {
 	}
 }
 
-// refusedRecord returns a refused batch with one record.
-func refusedRecord(t *testing.T, offset int64, bytes int) drain.Poison {
+// rejectedRecord returns a refused batch with one record.
+func rejectedRecord(t *testing.T, offset int64, bytes int) drain.Poison {
 	t.Helper()
 	b := batch.NewBuilder(metadata.CodecNone)
 	if _, err := b.Append(&batch.Record{Key: fmt.Append(nil, "device-", offset), Value: noise(bytes), Timestamp: 1e12 + offset}); err != nil {
@@ -47,24 +47,24 @@ func refusedRecord(t *testing.T, offset int64, bytes int) drain.Poison {
 	return p
 }
 
-// quarantineOn opens a quarantine until the end of the test.
-func quarantineOn(t *testing.T, card vfs.FS, data string, segmentBytes int64) *quarantine {
-	q := openQuarantine(segstore.Config{Dir: data, FS: card, SegmentBytes: segmentBytes, Logger: slog.New(slog.DiscardHandler),
+// dlqOn opens a quarantine until the end of the test.
+func dlqOn(t *testing.T, card vfs.FS, data string, segmentBytes int64) *dlq {
+	q := openDLQ(segstore.Config{Dir: data, FS: card, SegmentBytes: segmentBytes, Logger: slog.New(slog.DiscardHandler),
 		Clock: segstore.Clock{Sleep: func(time.Duration) {}}})
 	t.Cleanup(func() { q.close() })
 	return q
 }
 
-func tailOf(q *quarantine) *tail.Source {
-	return &tail.Source{Quarantine: (&Outbox{quarantine: q}).TailQuarantine}
+func tailOf(q *dlq) *tail.Source {
+	return &tail.Source{DLQ: (&Upstream{dlq: q}).TailDLQ}
 }
 
-// quarantined returns the records that a tail shows, as "key: origin and reason".
-func quarantined(t *testing.T, from *quarantine) (lines []string) {
+// deadLettered returns the records that a tail shows, as "key: origin and reason".
+func deadLettered(t *testing.T, from *dlq) (lines []string) {
 	t.Helper()
-	q := api.TailQuery{Stream: metadata.QuarantineStream, Filter: "#", Beginning: true}
+	q := api.TailQuery{Stream: metadata.DLQStream, Filter: "#", Beginning: true}
 	err := tailOf(from).Tail(t.Context(), q, func(r *api.TailRecord) error {
-		lines = append(lines, r.Key+": "+tail.RefusedReason(r))
+		lines = append(lines, r.Key+": "+tail.RejectedReason(r))
 		return nil
 	})
 	if err != nil {
@@ -73,7 +73,7 @@ func quarantined(t *testing.T, from *quarantine) (lines []string) {
 	return lines
 }
 
-func (q *quarantine) mustAdd(t *testing.T, all ...drain.Poison) {
+func (q *dlq) mustAdd(t *testing.T, all ...drain.Poison) {
 	t.Helper()
 	for _, p := range all {
 		if err := q.Add(p); err != nil {
@@ -83,17 +83,17 @@ func (q *quarantine) mustAdd(t *testing.T, all ...drain.Poison) {
 }
 
 // A full quarantine takes no more records, except those that a retry brings back. It has room when they were deleted.
-func TestQuarantineLimit(t *testing.T) {
-	q := quarantineOn(t, vfs.OS, t.TempDir(), 0)
+func TestDLQLimit(t *testing.T) {
+	q := dlqOn(t, vfs.OS, t.TempDir(), 0)
 	added := int64(-1)
 	var err error
 	for ; err == nil; added++ {
-		err = q.Add(refusedRecord(t, added+1, 900_000))
+		err = q.Add(rejectedRecord(t, added+1, 900_000))
 	}
-	if added != quarantineBytesMax/900_100 || !strings.Contains(err.Error(), "cistern drain retry") {
+	if added != maxDLQBytes/900_100 || !strings.Contains(err.Error(), "cistern drain retry") {
 		t.Fatalf("got %d records before the limit, and %v", added, err)
 	}
-	again := refusedRecord(t, 0, 900_000)
+	again := rejectedRecord(t, 0, 900_000)
 	again.Partition.Stream = metadata.RetryPrefix + "0.mqtt"
 	q.mustAdd(t, again)
 	if n, err := q.discard(added, false); n != 0 || err == nil {
@@ -102,12 +102,12 @@ func TestQuarantineLimit(t *testing.T) {
 	if n, err := q.discard(added+1, false); n != added+1 || err != nil || q.status(nil) != nil {
 		t.Errorf("got %d deleted records, %v, and the status %+v; want %d and none", n, err, q.status(nil), added+1)
 	}
-	q.mustAdd(t, refusedRecord(t, added, 900_000))
+	q.mustAdd(t, rejectedRecord(t, added, 900_000))
 }
 
-// TestQuarantinePowerCuts: power fails at any point, and the drain adds its last batch again. Then the quarantine has all
+// TestDLQPowerCuts: power fails at any point, and the drain adds its last batch again. Then the quarantine has all
 // batches once and in order, each with its reason.
-func TestQuarantinePowerCuts(t *testing.T) {
+func TestDLQPowerCuts(t *testing.T) {
 	reasonOf := func(offset int64) string { return []string{"MESSAGE_TOO_LARGE", "INVALID_RECORD"}[offset/3%2] }
 	var want []string
 	for offset := range int64(12) {
@@ -117,11 +117,11 @@ func TestQuarantinePowerCuts(t *testing.T) {
 	for cut, ended := int64(0), false; !ended; cut++ {
 		for seed, unsynced := range []vfstest.Outcome{vfstest.Lost, vfstest.Kept, vfstest.Mixed, vfstest.Noisy} {
 			card := vfstest.NewPowerCut()
-			q := quarantineOn(t, card, ".", segstore.SegmentBytesMin)
+			q := dlqOn(t, card, ".", segstore.MinSegmentBytes)
 			card.CutAfter(cut)
 			offset := int64(0)
 			add := func() error {
-				p := refusedRecord(t, offset, 12_000) // some notes are in another segment than their batch
+				p := rejectedRecord(t, offset, 12_000) // some notes are in another segment than their batch
 				p.Reason = reasonOf(offset)
 				return q.Add(p)
 			}
@@ -131,13 +131,13 @@ func TestQuarantinePowerCuts(t *testing.T) {
 			ended = offset == 9
 			rest := card.Crash(uint64(seed), vfstest.Tear{Sector: 512, Unsynced: unsynced})
 			q.close()
-			q = quarantineOn(t, rest, ".", segstore.SegmentBytesMin)
+			q = dlqOn(t, rest, ".", segstore.MinSegmentBytes)
 			for ; offset < 12; offset++ {
 				if err := add(); err != nil {
 					t.Fatalf("cut after %d (%s): %v", cut, card.CutAt(), err)
 				}
 			}
-			if got := quarantined(t, q); !slices.Equal(got, want) {
+			if got := deadLettered(t, q); !slices.Equal(got, want) {
 				t.Fatalf("cut after %d (%s), %v: got records %q, want %q", cut, card.CutAt(), unsynced, got, want)
 			}
 			if s := q.status(nil); s.Records != 12 || s.Key != "device-11" || len(s.Reasons) != 2 || s.Reasons[0].Records != 6 || s.Reasons[1].Records != 6 {
@@ -152,15 +152,15 @@ func TestQuarantinePowerCuts(t *testing.T) {
 	}
 }
 
-// TestQuarantineStatus: the status has the quarantined records, also after a restart. Those of a log that was set aside count
+// TestDLQStatus: the status has the quarantined records, also after a restart. Those of a log that was set aside count
 // for their first stream. Damaged batches count, and are not sent again.
-func TestQuarantineStatus(t *testing.T) {
+func TestDLQStatus(t *testing.T) {
 	data := t.TempDir()
-	q := quarantineOn(t, vfs.OS, data, 0)
+	q := dlqOn(t, vfs.OS, data, 0)
 	if names, _ := os.ReadDir(data); len(names) > 0 || q.status(nil) != nil {
 		t.Fatalf("new quarantine: got status %+v and files %v; want none", q.status(nil), names)
 	}
-	damaged, aside, other := damagedBatch(10, 12, metadata.LargeBatchBytesMax), refusedRecord(t, 20, 500), refusedRecord(t, 20, 500)
+	damaged, aside, other := damagedBatch(10, 12, metadata.MaxLargeBatchBytes), rejectedRecord(t, 20, 500), rejectedRecord(t, 20, 500)
 	aside.Partition.Stream, other.Partition.Stream = metadata.OrphanPrefix+"0000000a.mqtt", strings.Repeat("x", metadata.MaxStreamNameBytes)
 	q.mustAdd(t, damaged, damaged, aside, other, aside) // the drain may add a batch again
 	for range 2 {
@@ -169,7 +169,7 @@ func TestQuarantineStatus(t *testing.T) {
 			t.Errorf("got status %+v, want 5 records", s)
 		}
 		q.close()
-		q = quarantineOn(t, vfs.OS, data, 0)
+		q = dlqOn(t, vfs.OS, data, 0)
 	}
 	for _, p := range []drain.Poison{damaged, damaged, other} {
 		if n, err := q.startRetry(p.Partition); n != 1 || err != nil {
@@ -182,9 +182,9 @@ func TestQuarantineStatus(t *testing.T) {
 }
 
 // A quarantine that can't be opened is named in the warning. The gateway runs.
-func TestQuarantineCantBeOpened(t *testing.T) {
+func TestDLQCantBeOpened(t *testing.T) {
 	c := newConfig(t, "")
-	file := filepath.Join(c.Gateway.Data, metadata.QuarantineStream, "segments")
+	file := filepath.Join(c.Gateway.Data, metadata.DLQStream, "segments")
 	if err := errors.Join(os.Mkdir(filepath.Dir(file), 0o700), os.WriteFile(file, nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
@@ -193,27 +193,27 @@ func TestQuarantineCantBeOpened(t *testing.T) {
 	new(warn.Warner).Warn(&h, a.status())
 	health := h.Active()
 	if !slices.ContainsFunc(health, func(w api.ActiveWarning) bool {
-		return w.Code == api.Quarantined && strings.Contains(w.Detail, "can't be opened")
+		return w.Code == api.DeadLettersQueued && strings.Contains(w.Detail, "can't be opened")
 	}) {
 		t.Errorf("got %+v, want a warning that it can't be opened", health)
 	}
-	if err := a.quarantine.Add(refusedRecord(t, 0, 1)); err == nil {
+	if err := a.dlq.Add(rejectedRecord(t, 0, 1)); err == nil {
 		t.Error("adding a record returned no error")
 	}
 }
 
 // A tail that follows the quarantine gets records of sets that begin later, and none twice when a retry sets them aside.
-func TestTailFollowsQuarantine(t *testing.T) {
+func TestTailFollowsDLQ(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		q := quarantineOn(t, vfstest.NewPowerCut(), ".", segstore.SegmentBytesMin)
-		q.mustAdd(t, refusedRecord(t, 0, 1))
+		q := dlqOn(t, vfstest.NewPowerCut(), ".", segstore.MinSegmentBytes)
+		q.mustAdd(t, rejectedRecord(t, 0, 1))
 		var got []string
 		ended := make(chan error)
 		go func() {
-			query := api.TailQuery{Stream: metadata.QuarantineStream, Filter: "#", Follow: true, Count: 2}
+			query := api.TailQuery{Stream: metadata.DLQStream, Filter: "#", Follow: true, Count: 2}
 			ended <- tailOf(q).Tail(t.Context(), query, func(r *api.TailRecord) error { got = append(got, r.Key); return nil })
 		}()
-		for _, p := range []drain.Poison{refusedRecord(t, 1, 1), refusedRecord(t, 2, 1)} {
+		for _, p := range []drain.Poison{rejectedRecord(t, 1, 1), rejectedRecord(t, 2, 1)} {
 			time.Sleep(time.Second)
 			q.mustAdd(t, p)
 			if _, err := q.startRetry(p.Partition); err != nil {
@@ -227,32 +227,32 @@ func TestTailFollowsQuarantine(t *testing.T) {
 }
 
 // The quarantine takes the largest record, and little flash, whatever the size of the journal's segments is now.
-func TestQuarantineSegments(t *testing.T) {
+func TestDLQSegments(t *testing.T) {
 	for _, size := range []string{"2MiB", "16MiB"} {
 		a := open(t, fmt.Sprintf("[internal]\nsegment_bytes = %q", size))
-		a.quarantine.mustAdd(t, refusedRecord(t, 0, 3_000_000))
-		if used := a.quarantine.store.Stats().UsedBytes; used > 2*segstore.DefaultSegmentBytes {
+		a.dlq.mustAdd(t, rejectedRecord(t, 0, 3_000_000))
+		if used := a.dlq.store.Stats().UsedBytes; used > 2*segstore.DefaultSegmentBytes {
 			t.Errorf("segments of %s: the quarantine takes %d bytes, want two segments of the default size at most", size, used)
 		}
 	}
 }
 
 // Commands don't take a quarantine that can't be opened for an empty one. They work as soon as the fault is corrected.
-func TestCommandsWithClosedQuarantine(t *testing.T) {
+func TestCommandsWithClosedDLQ(t *testing.T) {
 	c := newConfig(t, "[uplink.kafka]\nbrokers = ['localhost:1']")
-	obstacle := filepath.Join(c.Gateway.Data, metadata.QuarantineStream, "segments")
+	obstacle := filepath.Join(c.Gateway.Data, metadata.DLQStream, "segments")
 	if err := errors.Join(os.Mkdir(filepath.Dir(obstacle), 0o700), os.WriteFile(obstacle, nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	a := openWith(t, c)
-	for _, isClosed := range []bool{true, false} {
+	for _, closed := range []bool{true, false} {
 		_, retryErr := a.RetryDrain(t.Context(), api.RetryOrder{Partition: api.AllPartitions})
-		_, skipErr := a.SkipDrain(t.Context(), api.SkipOrder{Stream: metadata.QuarantineStream, Try: true})
-		tailErr := a.TailQuarantine(t.Context(), api.TailQuery{Stream: metadata.QuarantineStream, Filter: "#"}, nil)
-		if (retryErr != nil) != isClosed || (skipErr != nil) != isClosed || (tailErr != nil) != isClosed || (a.status().Quarantine != nil) != isClosed {
-			t.Errorf("closed %v: got %v; %v; %v; and the status %+v", isClosed, retryErr, skipErr, tailErr, a.status().Quarantine)
+		_, skipErr := a.SkipDrain(t.Context(), api.SkipOrder{Stream: metadata.DLQStream, Try: true})
+		tailErr := a.TailDLQ(t.Context(), api.TailQuery{Stream: metadata.DLQStream, Filter: "#"}, nil)
+		if (retryErr != nil) != closed || (skipErr != nil) != closed || (tailErr != nil) != closed || (a.status().DLQ != nil) != closed {
+			t.Errorf("closed %v: got %v; %v; %v; and the status %+v", closed, retryErr, skipErr, tailErr, a.status().DLQ)
 		}
-		if isClosed {
+		if closed {
 			os.RemoveAll(filepath.Dir(obstacle))
 		}
 	}

@@ -33,7 +33,7 @@ var (
 )
 
 // Replay is a status.ReplayFunc.
-func (o *Outbox) Replay(ctx context.Context, r api.ReplayRequest, report func(api.ReplayProgress)) error {
+func (o *Upstream) Replay(ctx context.Context, r api.ReplayRequest, report func(api.ReplayProgress)) error {
 	if len(r.Partitions) > 0 {
 		return o.replayHere(ctx, r, report)
 	}
@@ -46,8 +46,8 @@ func (o *Outbox) Replay(ctx context.Context, r api.ReplayRequest, report func(ap
 	}
 	r.ID = time.Now().UTC().Format("20060102T150405Z-") + strings.ToLower(rand.Text()[:6])
 	p := o.replayAll(ctx, r, plan, report)
-	switch isEmpty := p.Records == 0 && p.Backlog == 0 && len(p.Problems) == 0; {
-	case !isEmpty || ctx.Err() != nil:
+	switch empty := p.Records == 0 && p.Backlog == 0 && len(p.Problems) == 0; {
+	case !empty || ctx.Err() != nil:
 		return ctx.Err()
 	case p.Undated > 0:
 		return fmt.Errorf("no stored record is in that range: %s. Only --since beginning includes the %s from before the clock was set",
@@ -63,8 +63,8 @@ type replayPlan struct {
 }
 
 // planReplay asks all gateways for their partitions. It returns an error unless each partition has one that replays it.
-func (o *Outbox) planReplay(ctx context.Context, stream string) (*replayPlan, error) {
-	if o.Drain == nil && o.cfg.IsAlone {
+func (o *Upstream) planReplay(ctx context.Context, stream string) (*replayPlan, error) {
+	if o.Drain == nil && o.cfg.Alone {
 		return nil, api.ErrNoUplink
 	}
 	wanted, err := o.drainedPartitions(stream, api.AllPartitions)
@@ -75,7 +75,7 @@ func (o *Outbox) planReplay(ctx context.Context, stream string) (*replayPlan, er
 	planned, failures := map[metadata.PartitionID]bool{}, map[string]error{}
 	for _, reply := range o.askReplayable(ctx, api.ReplayableQuery{Stream: stream}) {
 		failures[reply.Gateway] = reply.Err
-		for _, x := range reply.Answer {
+		for _, x := range reply.Response {
 			if !metadata.IsGatewayLocal(x.Partition.Stream) && (planned[x.Partition] || o.drainer(x.Partition) != reply.Gateway) {
 				continue // it is being handed over
 			}
@@ -96,12 +96,12 @@ func (o *Outbox) planReplay(ctx context.Context, stream string) (*replayPlan, er
 }
 
 // askReplayable asks all gateways of the site, this one first.
-func (o *Outbox) askReplayable(ctx context.Context, q api.ReplayableQuery) []api.Reply[[]api.Replayable] {
+func (o *Upstream) askReplayable(ctx context.Context, q api.ReplayableQuery) []api.Reply[[]api.Replayable] {
 	own := api.Reply[[]api.Replayable]{Gateway: o.config.Gateway.Name}
-	own.Answer, own.Err = o.ListReplayable(ctx, q)
+	own.Response, own.Err = o.ListReplayable(ctx, q)
 	var others []string
 	for _, m := range o.site.Image().Members {
-		if m.Name != own.Gateway && !o.cfg.IsAlone {
+		if m.Name != own.Gateway && !o.cfg.Alone {
 			others = append(others, m.Name)
 		}
 	}
@@ -123,7 +123,7 @@ func isReplayed(stream, selected string) bool {
 }
 
 // lockReplay allows one replay at a time, to bound the memory. It waits for one that was just interrupted.
-func (o *Outbox) lockReplay(ctx context.Context) (unlock func(), err error) {
+func (o *Upstream) lockReplay(ctx context.Context) (unlock func(), err error) {
 	if o.Drain == nil {
 		return nil, api.ErrNoUplink
 	}
@@ -137,7 +137,7 @@ func (o *Outbox) lockReplay(ctx context.Context) (unlock func(), err error) {
 }
 
 // ListReplayable carries out status.ListReplayable.
-func (o *Outbox) ListReplayable(ctx context.Context, q api.ReplayableQuery) (all []api.Replayable, err error) {
+func (o *Upstream) ListReplayable(ctx context.Context, q api.ReplayableQuery) (all []api.Replayable, err error) {
 	unlock, err := o.lockReplay(ctx)
 	if err != nil {
 		return nil, err
@@ -192,7 +192,7 @@ func formatTime(t time.Time) string {
 }
 
 // replayAll has each gateway replay its partitions, and returns the sum of their results. If one fails, the others go on.
-func (o *Outbox) replayAll(ctx context.Context, r api.ReplayRequest, plan *replayPlan, report func(api.ReplayProgress)) status.Progress {
+func (o *Upstream) replayAll(ctx context.Context, r api.ReplayRequest, plan *replayPlan, report func(api.ReplayProgress)) status.Progress {
 	gateways := slices.Sorted(maps.Keys(plan.partitions))
 	var mu sync.Mutex
 	parts := slices.Repeat([]status.Progress{{Searching: true}}, len(gateways))
@@ -211,7 +211,7 @@ func (o *Outbox) replayAll(ctx context.Context, r api.ReplayRequest, plan *repla
 			mu.Lock()
 			defer mu.Unlock()
 			parts[i] = p.Progress
-			if p.Waiting != "" && !o.cfg.IsAlone {
+			if p.Waiting != "" && !o.cfg.Alone {
 				parts[i].Waiting = fmt.Sprintf("at %s: %s", gateways[i], p.Waiting)
 			}
 		})
@@ -232,7 +232,7 @@ func (o *Outbox) replayAll(ctx context.Context, r api.ReplayRequest, plan *repla
 	return sum()
 }
 
-func (o *Outbox) replayAt(ctx context.Context, gateway string, r api.ReplayRequest, report func(api.ReplayProgress)) error {
+func (o *Upstream) replayAt(ctx context.Context, gateway string, r api.ReplayRequest, report func(api.ReplayProgress)) error {
 	if gateway == o.config.Gateway.Name {
 		return o.replayHere(ctx, r, report)
 	}
@@ -245,7 +245,7 @@ func (o *Outbox) replayAt(ctx context.Context, gateway string, r api.ReplayReque
 
 // replayHere replays r.Partitions, which this gateway must drain at the start. If their drains move to another one, it goes on
 // as long as its own uplink works: see awaitTakeover.
-func (o *Outbox) replayHere(ctx context.Context, r api.ReplayRequest, report func(api.ReplayProgress)) error {
+func (o *Upstream) replayHere(ctx context.Context, r api.ReplayRequest, report func(api.ReplayProgress)) error {
 	unlock, err := o.lockReplay(ctx)
 	if err != nil {
 		return err
@@ -285,7 +285,7 @@ func (o *Outbox) replayHere(ctx context.Context, r api.ReplayRequest, report fun
 // awaitTakeover returns an error when this gateway's uplink has stayed down, and another gateway drains one of the partitions.
 // The site is healthy then, so nobody may repair the uplink, and a replay would wait forever. It can't follow the drain: its
 // position and sequence numbers refer to a view that only this gateway has. awaitTakeover returns nil when ctx ends.
-func (o *Outbox) awaitTakeover(ctx context.Context, partitions []metadata.PartitionID) error {
+func (o *Upstream) awaitTakeover(ctx context.Context, partitions []metadata.PartitionID) error {
 	patience := cmp.Or(o.config.Site.Timing.DrainAfter, controller.DefaultPolicy().DrainAfter)
 	for lastUp := time.Now(); retry.Sleep(ctx, api.ReplayInterval) == nil; {
 		if (linkedSink{o.sink, o}).Uplink().State == status.UplinkUp {
@@ -304,7 +304,7 @@ func (o *Outbox) awaitTakeover(ctx context.Context, partitions []metadata.Partit
 	return nil
 }
 
-func (o *Outbox) replaySource(p metadata.PartitionID) (s replay.Source, err error) {
+func (o *Upstream) replaySource(p metadata.PartitionID) (s replay.Source, err error) {
 	log := o.store.Log(p)
 	if log == nil {
 		return s, fmt.Errorf("%s has no replica here", p)
@@ -359,12 +359,12 @@ func (l replayLog) Read(offset int64, buf []byte, maxBytes int) ([]byte, error) 
 // linkedSink reports a silent uplink as down, as the status does.
 type linkedSink struct {
 	drain.Sink
-	outbox *Outbox
+	upstream *Upstream
 }
 
 // Uplink implements drain.Sink.
 func (s linkedSink) Uplink() status.Uplink {
 	u := s.Sink.Uplink()
-	markIfSilent(&u, s.outbox.network.Link(), time.Now())
+	markIfSilent(&u, s.upstream.network.Link(), time.Now())
 	return u
 }

@@ -34,7 +34,7 @@ type retryLog struct {
 func (l retryLog) Partition() metadata.PartitionID { return l.id }
 
 // retryLog returns the log for the drain. Its name is never used again, so a cursor that a crash has left does no harm.
-func (q *quarantine) retryLog(s *refusedSet) retryLog {
+func (q *dlq) retryLog(s *rejectedSet) retryLog {
 	number, _, _ := strings.Cut(strings.TrimPrefix(s.name, metadata.OrphanPrefix), ".")
 	name := fmt.Sprintf("%s%x-%s.%s", metadata.RetryPrefix, q.store.ID(), number, s.origin.Stream)
 	return retryLog{s.records, metadata.PartitionID{Stream: name, Partition: s.origin.Partition}}
@@ -42,11 +42,11 @@ func (q *quarantine) retryLog(s *refusedSet) retryLog {
 
 // startRetry starts to send the records of a partition again, and returns their number. If a retry of the partition is
 // under way, startRetry changes nothing.
-func (q *quarantine) startRetry(p metadata.PartitionID) (records int64, err error) {
+func (q *dlq) startRetry(p metadata.PartitionID) (records int64, err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for _, s := range q.sets() {
-		if s.isSent && s.origin == p && s.count() > 0 {
+		if s.sent && s.origin == p && s.count() > 0 {
 			return s.count(), nil
 		}
 	}
@@ -59,14 +59,14 @@ func (q *quarantine) startRetry(p metadata.PartitionID) (records int64, err erro
 	return records, err
 }
 
-// wake has retryQuarantined call advanceRetries now.
-func (q *quarantine) wake() { retry.Wake(q.wakeUp) }
+// wake has retryDeadLettered call advanceRetries now.
+func (q *dlq) wake() { retry.Wake(q.wakeUp) }
 
 // retryInterval is the pause after which a retry goes on by itself, as when its partition was resumed.
 const retryInterval = 5 * time.Second
 
-// retryQuarantined sends quarantined records again when an operator has ordered it, until ctx ends.
-func (o *Outbox) retryQuarantined(ctx context.Context) error {
+// retryDeadLettered sends quarantined records again when an operator has ordered it, until ctx ends.
+func (o *Upstream) retryDeadLettered(ctx context.Context) error {
 	tick := time.NewTicker(retryInterval)
 	defer tick.Stop()
 	for {
@@ -74,22 +74,22 @@ func (o *Outbox) retryQuarantined(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-o.quarantine.wakeUp:
+		case <-o.dlq.wakeUp:
 		case <-tick.C:
 		}
 	}
 }
 
 // sentSets returns the sets that are sent again.
-func (q *quarantine) sentSets() []*refusedSet {
-	return slices.DeleteFunc(q.currentSets(), func(s *refusedSet) bool { return !s.isSent })
+func (q *dlq) sentSets() []*rejectedSet {
+	return slices.DeleteFunc(q.currentSets(), func(s *rejectedSet) bool { return !s.sent })
 }
 
 // advanceRetries calls advanceRetry for each set that is sent again.
-func (o *Outbox) advanceRetries() {
-	o.quarantine.turn <- struct{}{}
-	defer func() { <-o.quarantine.turn }()
-	for _, s := range o.quarantine.sentSets() {
+func (o *Upstream) advanceRetries() {
+	o.dlq.turn <- struct{}{}
+	defer func() { <-o.dlq.turn }()
+	for _, s := range o.dlq.sentSets() {
 		if err := o.advanceRetry(s); err != nil {
 			o.log.Warn("quarantined records can't be sent again now", "partition", s.origin, "error", err)
 		}
@@ -97,8 +97,8 @@ func (o *Outbox) advanceRetries() {
 }
 
 // advanceRetry adds a set to the drain, or deletes it if all of its records are sent. The set of a paused partition waits.
-func (o *Outbox) advanceRetry(s *refusedSet) error {
-	q, state := o.quarantine, o.store.State()
+func (o *Upstream) advanceRetry(s *rejectedSet) error {
+	q, state := o.dlq, o.store.State()
 	log := q.retryLog(s)
 	key := drain.StateKey(log.id)
 	if drain.IsPaused(o.Cursors.Get(drain.StateKey(s.origin))) { // perhaps at another gateway
@@ -111,7 +111,7 @@ func (o *Outbox) advanceRetry(s *refusedSet) error {
 		}
 	}
 	if !o.drainsHere(log.id) {
-		if err := o.addDrain(log, drain.Tenure{Epoch: drain.EpochForeign}); err != nil {
+		if err := o.addDrain(log, drain.Session{Epoch: drain.EpochForeign}); err != nil {
 			return err
 		}
 	}
@@ -131,7 +131,7 @@ func (o *Outbox) advanceRetry(s *refusedSet) error {
 }
 
 // haltRetry takes the log of a set out of the drain, until advanceRetry adds it again.
-func (o *Outbox) haltRetry(log retryLog) {
+func (o *Upstream) haltRetry(log retryLog) {
 	if o.Drain != nil {
 		<-o.Drain.Remove(log.id)
 	}
@@ -141,7 +141,7 @@ func (o *Outbox) haltRetry(log retryLog) {
 }
 
 // dropRetryCursor deletes the cursor of a set that was deleted.
-func (o *Outbox) dropRetryCursor(log retryLog) error {
+func (o *Upstream) dropRetryCursor(log retryLog) error {
 	key := drain.StateKey(log.id)
 	_, err := o.store.State().Drop(key, func(other string) bool { return other == key })
 	return err
@@ -149,7 +149,7 @@ func (o *Outbox) dropRetryCursor(log retryLog) error {
 
 // retryCursor returns the first cursor of a set, with the target of the partition's live flow. Copies of a card get the same
 // producer id only if they have the same records.
-func (o *Outbox) retryCursor(s *refusedSet, id metadata.PartitionID) []byte {
+func (o *Upstream) retryCursor(s *rejectedSet, id metadata.PartitionID) []byte {
 	c := drain.NewCursor(0)
 	c.LogEpoch = drain.EpochForeign
 	if _, n := s.lastNote(); n != nil {
@@ -164,38 +164,38 @@ func (o *Outbox) retryCursor(s *refusedSet, id metadata.PartitionID) []byte {
 }
 
 // RetryDrain carries out status.RetryDrain. On a site it asks the other gateways with quarantined records, too.
-func (o *Outbox) RetryDrain(ctx context.Context, order api.RetryOrder) (answer api.RetryAnswer, err error) {
+func (o *Upstream) RetryDrain(ctx context.Context, order api.RetryOrder) (response api.RetryResponse, err error) {
 	var others []string
-	if !o.cfg.IsAlone && !order.Here {
-		others = o.site.WithQuarantine()
+	if !o.cfg.Alone && !order.Here {
+		others = o.site.WithDLQ()
 	}
 	if o.Drain == nil && len(others) == 0 {
-		return answer, api.ErrNoUplink
+		return response, api.ErrNoUplink
 	}
 	if o.Drain != nil {
-		if answer, err = o.retryHere(order); err != nil {
-			return answer, err
+		if response, err = o.retryHere(order); err != nil {
+			return response, err
 		}
 	}
 	order.Here = true
-	for _, r := range api.Ask(o.site, others, func(c *api.Client) (api.RetryAnswer, error) { return api.RetryDrain.Send(ctx, c, order) }) {
-		answer.Done = append(answer.Done, r.Answer.Done...)
+	for _, r := range api.Ask(o.site, others, func(c *api.Client) (api.RetryResponse, error) { return api.RetryDrain.Send(ctx, c, order) }) {
+		response.Done = append(response.Done, r.Response.Done...)
 		if r.Err != nil {
-			answer.Elsewhere = append(answer.Elsewhere, fmt.Sprintf("%s (%v)", r.Gateway, r.Err))
+			response.Elsewhere = append(response.Elsewhere, fmt.Sprintf("%s (%v)", r.Gateway, r.Err))
 		}
 	}
-	return answer, nil
+	return response, nil
 }
 
 // retryHere sends the records in this gateway's quarantine again.
-func (o *Outbox) retryHere(order api.RetryOrder) (answer api.RetryAnswer, err error) {
-	if order.Stream == metadata.QuarantineStream {
+func (o *Upstream) retryHere(order api.RetryOrder) (response api.RetryResponse, err error) {
+	if order.Stream == metadata.DLQStream {
 		order.Stream = ""
 	}
-	if err := o.quarantine.checkOpen(); err != nil {
-		return answer, err
+	if err := o.dlq.checkOpen(); err != nil {
+		return response, err
 	}
-	here := o.quarantine.partitions()
+	here := o.dlq.partitions()
 	for p := range here {
 		if order.Stream != "" && order.Stream != p.Stream || order.Partition != api.AllPartitions && order.Partition != p.Partition {
 			delete(here, p)
@@ -203,32 +203,32 @@ func (o *Outbox) retryHere(order api.RetryOrder) (answer api.RetryAnswer, err er
 	}
 	if len(here) == 0 {
 		_, err := o.selected(order.Stream, order.Partition)
-		return answer, err
+		return response, err
 	}
 	for _, p := range slices.SortedFunc(maps.Keys(here), metadata.PartitionID.Compare) {
-		records, failed := o.quarantine.startRetry(p)
+		records, failed := o.dlq.startRetry(p)
 		if failed != nil {
 			err = errors.Join(err, fmt.Errorf("%s: %w", p, failed))
 			continue
 		}
-		answer.Done = append(answer.Done, api.Retry{Partition: p.String(), Records: records})
+		response.Done = append(response.Done, api.Retry{Partition: p.String(), Records: records})
 		o.log.Info("sending quarantined records again, on an operator's order", "partition", p, "records", records)
 	}
-	o.quarantine.wake()
+	o.dlq.wake()
 	o.Drain.RetryNow()
-	return answer, err
+	return response, err
 }
 
-// skipQuarantined is SkipDrain for metadata.QuarantineStream. It deletes all records, so their number stands for the offset.
+// skipDeadLettered is SkipDrain for metadata.DLQStream. It deletes all records, so their number stands for the offset.
 // That also ends retries: one may never end by itself, if flash has no room for the records that are refused again.
-func (o *Outbox) skipQuarantined(order *api.SkipOrder) (api.SkipAnswer, error) {
-	q := o.quarantine
+func (o *Upstream) skipDeadLettered(order *api.SkipOrder) (api.SkipResponse, error) {
+	q := o.dlq
 	if err := q.checkOpen(); err != nil {
-		return api.SkipAnswer{}, err
+		return api.SkipResponse{}, err
 	}
 	if order.Try {
 		records, err := q.discard(0, true)
-		return api.SkipAnswer{Next: records, Records: records}, err
+		return api.SkipResponse{Next: records, Records: records}, err
 	}
 	if order.To == api.SkipToEnd {
 		order.To = math.MaxInt64
@@ -241,10 +241,10 @@ func (o *Outbox) skipQuarantined(order *api.SkipOrder) (api.SkipAnswer, error) {
 	}
 	records, err := q.discard(order.To, false)
 	if records > 0 {
-		o.log.Error("quarantined records deleted by hand: they are not drained", "records", records, "why", order.Why)
+		o.log.Error("quarantined records deleted by hand: they are not drained", "records", records, "why", order.Reason)
 	}
 	if err != nil {
-		return api.SkipAnswer{}, err
+		return api.SkipResponse{}, err
 	}
 	for _, s := range sent {
 		_ = o.dropRetryCursor(q.retryLog(s)) // a cursor that is left does no harm
@@ -252,5 +252,5 @@ func (o *Outbox) skipQuarantined(order *api.SkipOrder) (api.SkipAnswer, error) {
 	if o.Drain != nil {
 		o.Drain.RetryNow() // partitions may wait for room
 	}
-	return api.SkipAnswer{Next: records, Records: records}, nil
+	return api.SkipResponse{Next: records, Records: records}, nil
 }

@@ -86,8 +86,8 @@ func (r *retrySetup) open(c *config.Config) {
 	r.t.Helper()
 	a := openWith(r.t, c)
 	a.testDial = r.dial
-	a.quarantine.cfg.FS = steppedFS{vfs.OS, r.step} // for a new quarantine: power fails only once
-	a.quarantine.cfg.SegmentBytes = 256 << 10       // the folder is copied often
+	a.dlq.cfg.FS = steppedFS{vfs.OS, r.step} // for a new quarantine: power fails only once
+	a.dlq.cfg.SegmentBytes = 256 << 10       // the folder is copied often
 	r.gateway = a
 }
 
@@ -97,7 +97,7 @@ func (r *retrySetup) start() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var group sync.WaitGroup
 	group.Go(func() { a.Drain.Run(ctx) })
-	group.Go(func() { a.retryQuarantined(ctx) })
+	group.Go(func() { a.retryDeadLettered(ctx) })
 	r.stop = func() {
 		cancel()
 		group.Wait()
@@ -160,7 +160,7 @@ func (r *retrySetup) waitUntil(condition string, isTrue func() bool) {
 	deadline := time.Now().Add(time.Hour)
 	for r.restart() || !isTrue() {
 		if time.Now().After(deadline) {
-			r.t.Fatalf("power failed %q; timeout while waiting until %s: %+v %+v", r.where, condition, r.gateway.quarantine.status(nil), r.gateway.Drain.Status().Partitions)
+			r.t.Fatalf("power failed %q; timeout while waiting until %s: %+v %+v", r.where, condition, r.gateway.dlq.status(nil), r.gateway.Drain.Status().Partitions)
 		}
 		time.Sleep(time.Second)
 	}
@@ -294,13 +294,13 @@ func TestRetry(t *testing.T) {
 	}
 }
 
-// testRetry runs TestRetry with a power failure at one step, and returns the number of steps. If isRaised is set, the
+// testRetry runs TestRetry with a power failure at one step, and returns the number of steps. If raised is set, the
 // centre's limit is raised before the gateway starts again.
-func testRetry(t *testing.T, failAt int, isRaised bool) (steps int) {
+func testRetry(t *testing.T, failAt int, raised bool) (steps int) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newRetrySetup(t, failAt)
 		p.limit(500)
-		if isRaised {
+		if raised {
 			p.nextLimit = 10_000
 		}
 		var want []string
@@ -316,7 +316,7 @@ func testRetry(t *testing.T, failAt int, isRaised bool) (steps int) {
 			drained, _ := p.gateway.Drain.Cursor(id)
 			return drained == int64(len(want))
 		})
-		if !isRaised {
+		if !raised {
 			p.limit(2000)
 			p.retry(1) // one is refused again
 		}
@@ -326,7 +326,7 @@ func testRetry(t *testing.T, failAt int, isRaised bool) (steps int) {
 		indexOf := func(size string) int {
 			return slices.IndexFunc(got, func(s string) bool { return strings.Contains(s, size) })
 		}
-		if !isRaised && indexOf(" 1000 ") > indexOf(" 1100 ") {
+		if !raised && indexOf(" 1000 ") > indexOf(" 1100 ") {
 			t.Errorf("power failed %q: records are not in order: %q", p.where, got)
 		}
 		slices.Sort(got)
@@ -340,58 +340,58 @@ func testRetry(t *testing.T, failAt int, isRaised bool) (steps int) {
 }
 
 // retry sends all quarantined records again, and waits until the centre has refused a number of them again.
-func (r *retrySetup) retry(refused int64) {
+func (r *retrySetup) retry(rejected int64) {
 	r.t.Helper()
 	r.waitUntil("records are sent again", func() bool {
 		_, err := r.gateway.RetryDrain(context.Background(), api.RetryOrder{Partition: api.AllPartitions})
 		return err == nil
 	})
-	r.waitUntil(fmt.Sprintf("%d records are refused again", refused), func() bool {
-		s := r.gateway.quarantine.status(nil)
-		return s == nil && refused == 0 || s != nil && s.Records == refused && len(s.Retries) == 0
+	r.waitUntil(fmt.Sprintf("%d records are refused again", rejected), func() bool {
+		s := r.gateway.dlq.status(nil)
+		return s == nil && rejected == 0 || s != nil && s.Records == rejected && len(s.Retries) == 0
 	})
 }
 
 // A skip also deletes the records of a retry that makes no progress. They never arrive, and the next retry works.
 func TestSkipEndsRetry(t *testing.T) {
-	for _, isPaused := range []bool{false, true} { // else the centre can't be reached
+	for _, paused := range []bool{false, true} { // else the centre can't be reached
 		synctest.Test(t, func(t *testing.T) {
 			p := newRetrySetup(t, 0)
 			a, id := p.gateway, metadata.PartitionID{Stream: "mqtt", Partition: 1}
 			halt := func(on bool) {
-				if !isPaused {
+				if !paused {
 					p.isOffline.Store(on)
 				} else if _, err := a.PauseDrain(t.Context(), api.PauseOrder{Partition: api.AllPartitions, On: on}); err != nil {
 					t.Fatal(err)
 				}
 			}
-			refuse := func(size int) {
+			reject := func(size int) {
 				a.append(t, id, batch.Record{Key: []byte("device"), Value: noise(size), Timestamp: time.Now().UnixMilli(), Headers: []batch.RecordHeader{{Key: "n"}}})
-				p.waitUntil("a record is quarantined", func() bool { return a.quarantine.partitions()[id] == 1 })
+				p.waitUntil("a record is quarantined", func() bool { return a.dlq.partitions()[id] == 1 })
 			}
 			p.limit(500)
 			p.start()
-			refuse(1000)
+			reject(1000)
 			halt(true)
 			if _, err := a.RetryDrain(t.Context(), api.RetryOrder{Partition: api.AllPartitions}); err != nil {
 				t.Fatal(err)
 			}
 			time.Sleep(time.Minute)
-			key := drain.StateKey(a.quarantine.retryLog(a.quarantine.sentSets()[0]).id)
+			key := drain.StateKey(a.dlq.retryLog(a.dlq.sentSets()[0]).id)
 			for _, try := range []bool{true, false} {
-				if got, err := a.SkipDrain(t.Context(), api.SkipOrder{Stream: metadata.QuarantineStream, To: 1, Try: try}); got.Records != 1 || err != nil {
-					t.Fatalf("paused %v, try %v: got %d deleted records, %v; want 1", isPaused, try, got.Records, err)
+				if got, err := a.SkipDrain(t.Context(), api.SkipOrder{Stream: metadata.DLQStream, To: 1, Try: try}); got.Records != 1 || err != nil {
+					t.Fatalf("paused %v, try %v: got %d deleted records, %v; want 1", paused, try, got.Records, err)
 				}
 			}
-			if s := a.quarantine.status(nil); s != nil || a.store.State().Get(key) != nil {
-				t.Errorf("paused %v: got the status %+v, or a cursor; want neither", isPaused, s)
+			if s := a.dlq.status(nil); s != nil || a.store.State().Get(key) != nil {
+				t.Errorf("paused %v: got the status %+v, or a cursor; want neither", paused, s)
 			}
 			halt(false)
-			refuse(2000)
+			reject(2000)
 			p.limit(10_000)
 			p.retry(0)
 			if got := p.arrived(); len(got) != 1 || !strings.HasPrefix(got[0], "device 2000 ") {
-				t.Errorf("paused %v: got %q at the centre, want only the second record", isPaused, got)
+				t.Errorf("paused %v: got %q at the centre, want only the second record", paused, got)
 			}
 		})
 	}

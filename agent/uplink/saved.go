@@ -24,26 +24,26 @@ func SaveCursors(store *segstore.Store, gateway string, before, image *metadata.
 			continue
 		}
 		key, drained := drain.StateKey(p), image.Drains[p]
-		isSaved := len(state.Get(key)) > 0
-		if isSaved && isUnchanged(before, image, p) {
+		saved := len(state.Get(key)) > 0
+		if saved && isUnchanged(before, image, p) {
 			continue
 		}
-		isAdopted := metadata.IsAdopted(p.Stream) // it has no new records, and needs no seed
+		adopted := metadata.IsAdopted(p.Stream) // it has no new records, and needs no seed
 		mayHaveDiverged := !partition.InISR(self.ID) && drained.LeaderEpoch > log.LastEpoch()
-		if isAdopted {
+		if adopted {
 			mayHaveDiverged = mayHaveDiverged && partition.Unclean > 0
 		}
-		if isSaved && mayHaveDiverged {
+		if saved && mayHaveDiverged {
 			continue // the site may have gone on without some of these records, and has given their offsets to others
 		}
 		cursor := siteCursor(store, image, p, 0)
-		lacksSeed := isOfEarlierEra(drained, partition.LeaderEpoch) && !isAdopted
+		lacksSeed := isOfEarlierGeneration(drained, partition.LeaderEpoch) && !adopted
 		if lacksSeed {
 			cursor = drain.LearnSeed(cursor, partition.LeaderEpoch, logSeed(image, p))
 		}
 		if !bytes.Equal(state.Get(key), cursor) {
 			state.Put(key, cursor)
-			hasNewSeed = hasNewSeed || lacksSeed || !isSaved
+			hasNewSeed = hasNewSeed || lacksSeed || !saved
 		}
 	}
 	if !hasNewSeed {
@@ -69,9 +69,9 @@ func siteCursor(store *segstore.Store, image *metadata.Image, p metadata.Partiti
 	return drain.Undrained(store.State().Get(drain.StateKey(p)), start)
 }
 
-// isOfEarlierEra reports whether the site has no cursor of a partition, or one from before the site was formed again. Such a
+// isOfEarlierGeneration reports whether the site has no cursor of a partition, or one from before the site was formed again. Such a
 // cursor lacks the log's current seed.
-func isOfEarlierEra(d metadata.Drain, leaderEpoch int32) bool {
+func isOfEarlierGeneration(d metadata.Drain, leaderEpoch int32) bool {
 	return len(d.Cursor) == 0 || d.LeaderEpoch/metadata.EpochGap < leaderEpoch/metadata.EpochGap
 }
 

@@ -12,19 +12,19 @@ import (
 )
 
 // CheckUplink returns an error if the uplink's templates, certificates or password files can't be used.
-func (o *Outbox) CheckUplink() (err error) {
-	if o.config.Uplink.Centre() != config.CentreNone {
+func (o *Upstream) CheckUplink() (err error) {
+	if o.config.Uplink.Upstream() != config.UpstreamNone {
 		_, err = o.newSink()
 	}
 	return err
 }
 
 // newSink returns the sink for the configured kind of centre. It does not connect yet.
-func (o *Outbox) newSink() (sink drain.Sink, err error) {
+func (o *Upstream) newSink() (sink drain.Sink, err error) {
 	if o.network.Proxy, err = openProxy(o.cfg.Logins, &o.config.Uplink.Proxy); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	if o.config.Uplink.Centre() == config.CentreMQTT {
+	if o.config.Uplink.Upstream() == config.UpstreamMQTT {
 		sink, err = o.newMQTTSink()
 	} else {
 		sink, err = o.newKafkaSink()
@@ -35,7 +35,7 @@ func (o *Outbox) newSink() (sink drain.Sink, err error) {
 	return sink, nil
 }
 
-func (o *Outbox) newKafkaSink() (drain.Sink, error) {
+func (o *Upstream) newKafkaSink() (drain.Sink, error) {
 	c, err := o.kafkaConfig()
 	if err != nil {
 		return nil, err
@@ -43,7 +43,7 @@ func (o *Outbox) newKafkaSink() (drain.Sink, error) {
 	return kafkasink.New(c)
 }
 
-func (o *Outbox) kafkaConfig() (kafkasink.Config, error) {
+func (o *Upstream) kafkaConfig() (kafkasink.Config, error) {
 	k := &o.config.Uplink.Kafka
 	client, err := openKafka(o.cfg.Logins, k, o.config.Gateway.Name, o.dial)
 	if err != nil {
@@ -62,13 +62,13 @@ func (o *Outbox) kafkaConfig() (kafkasink.Config, error) {
 		Client: client, Site: o.config.Gateway.Site, Topic: k.Topic, OnlyStream: onlyStream, Mode: mode,
 		CreateTopics: k.CreateTopics, Partitions: o.topicPartitions, TargetOf: o.targetOf, State: state,
 		Logger:       o.log,
-		RequestBytes: metadata.BatchBytesMax, // some services close the connection after a request of 1 MiB
+		RequestBytes: metadata.MaxBatchBytes, // some services close the connection after a request of 1 MiB
 	}, err
 }
 
 // topicPartitions returns the number of partitions for the topic of a stream. It is the highest number that the stream
 // has, or had when a log of it was set aside.
-func (o *Outbox) topicPartitions(stream string) int32 {
+func (o *Upstream) topicPartitions(stream string) int32 {
 	n := o.cfg.Stream(stream).Partitions
 	if o.store == nil { // a check opens no store
 		return n
@@ -83,7 +83,7 @@ func (o *Outbox) topicPartitions(stream string) int32 {
 
 // targetOf returns the number of a partition at the centre; see metadata.FirstTarget. It stays the same for streams
 // that were set aside, and for copies of a card.
-func (o *Outbox) targetOf(p metadata.PartitionID) int64 {
+func (o *Upstream) targetOf(p metadata.PartitionID) int64 {
 	if metadata.IsRetry(p.Stream) {
 		p.Stream = metadata.Origin(p.Stream)
 	}
@@ -92,12 +92,12 @@ func (o *Outbox) targetOf(p metadata.PartitionID) int64 {
 }
 
 // newMQTTSink returns a sink for a central MQTT broker.
-func (o *Outbox) newMQTTSink() (drain.Sink, error) {
+func (o *Upstream) newMQTTSink() (drain.Sink, error) {
 	m := &o.config.Uplink.MQTT
 	c := mqttsink.Config{
 		URL: m.URL, ClientID: o.ClientID(), User: m.User,
 		Site: o.config.Gateway.Site, Prefix: m.Prefix, Space: m.Space, QoS: m.QoS, Window: m.Window, Dial: o.dial, Logger: o.log,
-		Origin: o.cfg.Origin, ALPN: m.ALPN, Protocol: m.Protocol, Topics: m.Rules(), IsCurrent: o.isCurrent, LogEnd: o.logEnd,
+		Origin: o.cfg.Origin, ALPN: m.ALPN, Protocol: m.Protocol, Topics: m.Rules(), Current: o.isCurrent, LogEnd: o.logEnd,
 		KeepAlive: m.KeepAlive, FallbackURLs: m.FallbackURLs, StateTopic: m.RemoteStateTopic,
 		Retain: m.Retain && !o.config.Uplink.Envelope, // an envelope is never empty, so it could not delete a retained message
 	}
@@ -114,18 +114,18 @@ func (o *Outbox) newMQTTSink() (drain.Sink, error) {
 }
 
 // ClientID returns the client id at a central MQTT broker. Gateways with the same one would disconnect each other.
-func (o *Outbox) ClientID() string {
+func (o *Upstream) ClientID() string {
 	return cmp.Or(o.config.Uplink.MQTT.ClientID, "cistern-"+o.config.Gateway.Site+"-"+o.config.Gateway.Name+"-"+o.cfg.InstanceID)
 }
 
 // IsV311 reports whether the uplink leads to a broker that supports only MQTT 3.1.1.
-func (o *Outbox) IsV311() bool {
+func (o *Upstream) IsV311() bool {
 	sink, ok := o.sink.(*mqttsink.Sink)
 	return ok && sink.IsV311()
 }
 
 // Poster returns the sender of reports to the upstream, or nil if none are sent.
-func (o *Outbox) Poster() drain.Poster {
+func (o *Upstream) Poster() drain.Poster {
 	if o.config.Uplink.OmitsReports {
 		return nil
 	}

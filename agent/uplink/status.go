@@ -15,23 +15,23 @@ import (
 )
 
 // Describe adds the uplink, the streams with their backlog, and the quarantine to a status.
-func (o *Outbox) Describe(d *api.Document) {
+func (o *Upstream) Describe(d *api.Document) {
 	d.Uplink, d.Streams = o.uplinkStatus(time.Now())
-	for _, l := range o.quarantine.losses() {
+	for _, l := range o.dlq.losses() {
 		d.Storage.Lost = append(d.Storage.Lost, api.Loss(l))
 	}
 	d.Unproven = drain.LoadUnproven(o.store.State())
-	d.Retimed = drain.LoadRetimed(o.store.State())
-	o.describeQuarantine(d)
+	d.Restamped = drain.LoadRestamped(o.store.State())
+	o.describeDLQ(d)
 }
 
 // Dismiss dismisses the possible duplicates, the replaced timestamps, and the losses of the dead-letter queue.
-func (o *Outbox) Dismiss() error {
-	return errors.Join(drain.DismissUnproven(o.store.State()), drain.DismissRetimed(o.store.State()), o.quarantine.dismissLosses())
+func (o *Upstream) Dismiss() error {
+	return errors.Join(drain.DismissUnproven(o.store.State()), drain.DismissRestamped(o.store.State()), o.dlq.dismissLosses())
 }
 
 // UplinkState returns drain.Uplink.State.
-func (o *Outbox) UplinkState() string {
+func (o *Upstream) UplinkState() string {
 	if o.Drain == nil {
 		return status.UplinkNone
 	}
@@ -40,24 +40,24 @@ func (o *Outbox) UplinkState() string {
 	return u.State
 }
 
-// Quarantined returns the number of records in this gateway's dead-letter queue.
-func (o *Outbox) Quarantined() (records int64) {
-	for _, n := range o.quarantine.partitions() {
+// DeadLettered returns the number of records in this gateway's dead-letter queue.
+func (o *Upstream) DeadLettered() (records int64) {
+	for _, n := range o.dlq.partitions() {
 		records += n
 	}
 	return records
 }
 
 // LosesLarge reports whether large packets to the centre get no answer, although small ones do.
-func (o *Outbox) LosesLarge() bool { return o.network.DropsLargePackets() }
+func (o *Upstream) LosesLarge() bool { return o.network.DropsLargePackets() }
 
 // uplinkStatus returns the status of the uplink, and of all streams.
-func (o *Outbox) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
+func (o *Upstream) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
 	out, drains := status.Uplink{State: status.UplinkNone}, map[metadata.PartitionID]status.PartitionStatus{}
 	if o.Drain != nil {
 		s := o.Drain.Status()
 		out = s.Uplink
-		out.Kind = o.config.Uplink.Centre()
+		out.Kind = o.config.Uplink.Upstream()
 		o.addLink(&out)
 		if out.State == status.UplinkUp {
 			out.LastError = "" // of a former connection
@@ -83,22 +83,22 @@ func (o *Outbox) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
 
 // streams returns the streams of the site. After these it returns streams that were set
 // aside, or will be when this gateway joins its site.
-func (o *Outbox) streams() (all []metadata.StreamConfig) {
+func (o *Upstream) streams() (all []metadata.StreamConfig) {
 	all = o.site.Streams()
-	if o.cfg.IsAlone { // the status of a table is that of its replicas
+	if o.cfg.Alone { // the status of a table is that of its replicas
 		all = slices.DeleteFunc(all, func(c metadata.StreamConfig) bool { return metadata.IsTable(c.Name) })
 	}
 	for _, c := range o.store.Streams() {
 		isOrphan := metadata.IsOrphan(c.Name) || o.site.IsOutside() && !metadata.IsReserved(c.Name)
-		isListed := metadata.IsAdopted(c.Name) && o.site.Image().Streams[c.Name] != nil
-		if isOrphan && !isListed {
+		listed := metadata.IsAdopted(c.Name) && o.site.Image().Streams[c.Name] != nil
+		if isOrphan && !listed {
 			all = append(all, c)
 		}
 	}
 	return all
 }
 
-func (o *Outbox) streamStatus(c metadata.StreamConfig, drains map[metadata.PartitionID]status.PartitionStatus, now time.Time) api.Stream {
+func (o *Upstream) streamStatus(c metadata.StreamConfig, drains map[metadata.PartitionID]status.PartitionStatus, now time.Time) api.Stream {
 	out := api.Stream{Name: c.Name, Lane: c.Lane, SiteOnly: !c.Drains(), Backlog: api.Backlog{OldestSeconds: -1}, Partitions: []api.Partition{}}
 	for n := range c.Partitions {
 		id := metadata.PartitionID{Stream: c.Name, Partition: n}
@@ -118,36 +118,36 @@ func (o *Outbox) streamStatus(c metadata.StreamConfig, drains map[metadata.Parti
 			p.Dropped, p.NewlyDropped = p.Dropped+parked.Dropped(), p.NewlyDropped+parked.NewlyDropped()
 		}
 		if metadata.IsAdopted(c.Name) && !o.hasWholeCopy(id) {
-			if x, isKnown := o.site.Image().Drains[id]; isKnown {
+			if x, known := o.site.Image().Drains[id]; known {
 				p.Backlog.Records = x.Backlog
 			}
 		}
 		out.Backlog.Add(p.Backlog)
 		out.Dropped += p.Dropped
-		out.Quarantined += p.Quarantined
+		out.DeadLettered += p.DeadLettered
 		out.Partitions = append(out.Partitions, p)
 	}
 	return out
 }
 
 // hasDiverged reports whether a replica of an adopted stream has records here that the site has continued without.
-func (o *Outbox) hasDiverged(stream string) bool {
+func (o *Upstream) hasDiverged(stream string) bool {
 	return metadata.IsAdopted(stream) && slices.ContainsFunc(o.cfg.Replicas.Views(), func(v replica.View) bool {
 		return v.Partition.Stream == stream && v.Diverged > 0
 	})
 }
 
 // hasWholeCopy reports whether this gateway has an in-sync replica of a partition.
-func (o *Outbox) hasWholeCopy(id metadata.PartitionID) bool {
+func (o *Upstream) hasWholeCopy(id metadata.PartitionID) bool {
 	_, inSync := o.cfg.Replicas.Readable(id)
 	return inSync
 }
 
 // backlog returns the records of a partition that are not at the centre yet.
-func (o *Outbox) backlog(log *segstore.Log, p *api.Partition, now time.Time) api.Backlog {
+func (o *Upstream) backlog(log *segstore.Log, p *api.Partition, now time.Time) api.Backlog {
 	first := max(p.StartOffset, p.Cursor, log.Released())
 	b := api.Backlog{Records: max(0, p.HighWatermark-first), OldestSeconds: -1}
-	if !o.isForCentre(log) {
+	if !o.isForUpstream(log) {
 		b.Records = 0
 	}
 	if p.Cursor >= 0 { // records between two flows of the drain are at the centre
@@ -171,7 +171,7 @@ type age struct {
 
 // ageOf returns the time of the record at an offset, or zero if it can't be read. It reads the log only if the offset
 // has changed.
-func (o *Outbox) ageOf(log *segstore.Log, offset int64) time.Time {
+func (o *Upstream) ageOf(log *segstore.Log, offset int64) time.Time {
 	if known, ok := o.ages.Load(log.Partition()); ok && known.(age).offset == offset {
 		return known.(age).time
 	}

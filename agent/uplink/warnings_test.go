@@ -24,25 +24,25 @@ import (
 	"cistern/segstore/batch"
 )
 
-// faultyCentre is a Kafka cluster with a fault, in virtual time.
-type faultyCentre struct {
-	fake       *kfake.Cluster
-	dial       func(ctx context.Context, address string) (net.Conn, error)
-	isRepaired atomic.Bool
+// faultyUpstream is a Kafka cluster with a fault, in virtual time.
+type faultyUpstream struct {
+	fake     *kfake.Cluster
+	dial     func(ctx context.Context, address string) (net.Conn, error)
+	repaired atomic.Bool
 
 	bytesPerSecond int // of the uplink; 0 without a limit
 }
 
-// refuse makes the centre answer requests of a kind with an error until it is repaired.
-func (c *faultyCentre) refuse(key kmsg.Key, err *kerr.Error) {
-	c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{key}, Err: err, Count: -1, When: func(kmsg.Request) bool { return !c.isRepaired.Load() }})
+// reject makes the centre answer requests of a kind with an error until it is repaired.
+func (c *faultyUpstream) reject(key kmsg.Key, err *kerr.Error) {
+	c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{key}, Err: err, Count: -1, When: func(kmsg.Request) bool { return !c.repaired.Load() }})
 }
 
 // ignore makes the centre not answer requests of a kind until it is repaired.
-func (c *faultyCentre) ignore(key kmsg.Key) {
+func (c *faultyUpstream) ignore(key kmsg.Key) {
 	c.fake.ControlKey(int16(key), func(kmsg.Request) (kmsg.Response, error, bool) {
 		c.fake.KeepControl()
-		if c.isRepaired.Load() {
+		if c.repaired.Load() {
 			return nil, nil, false
 		}
 		return nil, nil, true
@@ -63,14 +63,14 @@ func (c slowConn) Write(b []byte) (int, error) {
 // TestDrainWarnings: if the centre takes no records there is a warning with the reason within a minute. It ends when records
 // are drained again. There is no warning for a slow uplink.
 func TestDrainWarnings(t *testing.T) {
-	unreachable := func(wait bool) func(c *faultyCentre) {
-		return func(c *faultyCentre) {
+	unreachable := func(wait bool) func(c *faultyUpstream) {
+		return func(c *faultyUpstream) {
 			dial := c.dial
 			c.dial = func(ctx context.Context, address string) (net.Conn, error) {
 				switch {
 				case address == "kafka1:9092":
 					return dial(ctx, "localhost:9092")
-				case c.isRepaired.Load():
+				case c.repaired.Load():
 					return dial(ctx, address)
 				case wait:
 					<-ctx.Done()
@@ -80,27 +80,27 @@ func TestDrainWarnings(t *testing.T) {
 		}
 	}
 	for name, test := range map[string]struct {
-		fault func(c *faultyCentre)
+		fault func(c *faultyUpstream)
 		want  string // part of the warning's detail; "" for no warning
 		bytes int    // size of a record
 	}{
-		"not authorized":                  {func(c *faultyCentre) { c.refuse(kmsg.Produce, kerr.TopicAuthorizationFailed) }, "kafka-acls.sh --bootstrap-server kafka1:9092", 10},
-		"too few replicas":                {func(c *faultyCentre) { c.refuse(kmsg.Produce, kerr.NotEnoughReplicas) }, "min.insync.replicas", 10},
-		"a full disk":                     {func(c *faultyCentre) { c.refuse(kmsg.Produce, kerr.KafkaStorageError) }, "disk is full", 10},
-		"an unknown error":                {func(c *faultyCentre) { c.refuse(kmsg.Produce, kerr.UnknownServerError) }, "UNKNOWN_SERVER_ERROR", 10},
-		"no leader":                       {func(c *faultyCentre) { c.refuse(kmsg.Metadata, kerr.LeaderNotAvailable) }, "has no leader", 10},
-		"no offsets":                      {func(c *faultyCentre) { c.refuse(kmsg.ListOffsets, kerr.UnknownServerError) }, "UNKNOWN_SERVER_ERROR", 10},
-		"batches are never answered":      {func(c *faultyCentre) { c.ignore(kmsg.Produce) }, "no answer in time", 10},
-		"offsets are never answered":      {func(c *faultyCentre) { c.ignore(kmsg.ListOffsets) }, "answer", 10}, // after 30 s, or after the first attempt
-		"nothing is ever answered":        {func(c *faultyCentre) { c.ignore(kmsg.Metadata) }, "[uplink.kafka]: ", 10},
+		"not authorized":                  {func(c *faultyUpstream) { c.reject(kmsg.Produce, kerr.TopicAuthorizationFailed) }, "kafka-acls.sh --bootstrap-server kafka1:9092", 10},
+		"too few replicas":                {func(c *faultyUpstream) { c.reject(kmsg.Produce, kerr.NotEnoughReplicas) }, "min.insync.replicas", 10},
+		"a full disk":                     {func(c *faultyUpstream) { c.reject(kmsg.Produce, kerr.KafkaStorageError) }, "disk is full", 10},
+		"an unknown error":                {func(c *faultyUpstream) { c.reject(kmsg.Produce, kerr.UnknownServerError) }, "UNKNOWN_SERVER_ERROR", 10},
+		"no leader":                       {func(c *faultyUpstream) { c.reject(kmsg.Metadata, kerr.LeaderNotAvailable) }, "has no leader", 10},
+		"no offsets":                      {func(c *faultyUpstream) { c.reject(kmsg.ListOffsets, kerr.UnknownServerError) }, "UNKNOWN_SERVER_ERROR", 10},
+		"batches are never answered":      {func(c *faultyUpstream) { c.ignore(kmsg.Produce) }, "no answer in time", 10},
+		"offsets are never answered":      {func(c *faultyUpstream) { c.ignore(kmsg.ListOffsets) }, "answer", 10}, // after 30 s, or after the first attempt
+		"nothing is ever answered":        {func(c *faultyUpstream) { c.ignore(kmsg.Metadata) }, "[uplink.kafka]: ", 10},
 		"a wrong address of the broker":   {unreachable(false), "advertised.listeners", 10},
 		"an address that does not answer": {unreachable(true), "advertised.listeners", 10},
-		"a wrong address, and no topic": {func(c *faultyCentre) {
+		"a wrong address, and no topic": {func(c *faultyUpstream) {
 			unreachable(false)(c)
-			c.refuse(kmsg.Metadata, kerr.UnknownTopicOrPartition)
+			c.reject(kmsg.Metadata, kerr.UnknownTopicOrPartition)
 		}, "advertised.listeners", 10},
-		"a slow uplink": {func(c *faultyCentre) { c.bytesPerSecond = 20_000 }, "", 900_000},
-		"no fault":      {func(c *faultyCentre) {}, "", 10},
+		"a slow uplink": {func(c *faultyUpstream) { c.bytesPerSecond = 20_000 }, "", 900_000},
+		"no fault":      {func(c *faultyUpstream) {}, "", 10},
 	} {
 		log := sinktest.NewLog("mqtt", 0)
 		for range 3 {
@@ -108,7 +108,7 @@ func TestDrainWarnings(t *testing.T) {
 		}
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := newCentre(t)
+				c := newUpstream(t)
 				test.fault(c)
 				c.checkWarning(t, log, test.bytes, test.want)
 			})
@@ -123,7 +123,7 @@ func noise(bytes int) []byte {
 	return b
 }
 
-func newCentre(t *testing.T) *faultyCentre {
+func newUpstream(t *testing.T) *faultyUpstream {
 	var network kfake.VirtualNetwork
 	fake, err := kfake.NewCluster(kfake.Ports(9092), kfake.ListenFn(network.Listen))
 	if err == nil {
@@ -134,14 +134,14 @@ func newCentre(t *testing.T) *faultyCentre {
 	}
 	t.Cleanup(func() { time.Sleep(time.Minute) }) // in virtual time; the last requests arrive or time out
 	t.Cleanup(fake.Close)
-	return &faultyCentre{fake: fake, dial: func(ctx context.Context, address string) (net.Conn, error) {
+	return &faultyUpstream{fake: fake, dial: func(ctx context.Context, address string) (net.Conn, error) {
 		return network.DialContext(ctx, "tcp", strings.Replace(address, "kafka1", "localhost", 1))
 	}}
 }
 
 // checkWarning drains a log to the centre, and checks the warning after a minute. Then it repairs the centre, and checks that
 // the warning ends.
-func (c *faultyCentre) checkWarning(t *testing.T, log *sinktest.Log, bytes int, want string) {
+func (c *faultyUpstream) checkWarning(t *testing.T, log *sinktest.Log, bytes int, want string) {
 	sink, err := kafkasink.New(kafkasink.Config{Logger: sinktest.Logger(), CreateTopics: true, Client: kafka.Config{Brokers: []string{"kafka1:9092"},
 		Dial: func(ctx context.Context, _, address string) (net.Conn, error) {
 			nc, err := c.dial(ctx, address)
@@ -179,7 +179,7 @@ func (c *faultyCentre) checkWarning(t *testing.T, log *sinktest.Log, bytes int, 
 	if !strings.Contains(got, want) || want == "" && got != "" {
 		t.Errorf("after a minute: got warning %q, want %q", got, want)
 	}
-	c.isRepaired.Store(true)
+	c.repaired.Store(true)
 	g.AwaitDrained(nil, log)
 	if got := nextWarning(); got != "" {
 		t.Errorf("after all records were drained: got warning %q, want none", got)

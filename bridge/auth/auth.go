@@ -23,15 +23,15 @@ var ErrBadCredentials = errors.New("unknown user or wrong password")
 
 // Access decides which topics clients may use.
 type Access interface {
-	// Rights returns the rights of a client. user is "" if the client has no user name.
-	Rights(user, client string) Rights
+	// Permissions returns the rights of a client. user is "" if the client has no user name.
+	Permissions(user, client string) Permissions
 	// Problem returns an error if some rules can't be used.
 	Problem() error
 }
 
-// Rights are the topics that a client may use. When the rules change, the rights change, too. The methods are called for
+// Permissions are the topics that a client may use. When the rules change, the rights change, too. The methods are called for
 // each message, from several goroutines, and must not block.
-type Rights interface {
+type Permissions interface {
 	MayPublish(topic string) bool
 	// MaySubscribe returns false if the client may receive no topic that matches the filter.
 	MaySubscribe(filter string) bool

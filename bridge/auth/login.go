@@ -9,8 +9,8 @@ import (
 
 // Account is the state of a user name. The zero value is that of a name that never was a user.
 type Account struct {
-	Password  uint64 // changes when the password is set; 0 if the name is no user
-	IsRemoved bool   // the operator has removed the user, so its certificate is refused, too
+	Password uint64 // changes when the password is set; 0 if the name is no user
+	Removed  bool   // the operator has removed the user, so its certificate is refused, too
 }
 
 // Accounts returns the current Account of a name. It may be nil.
@@ -54,7 +54,7 @@ func (l *Login) Check(accounts Accounts) error {
 		return nil
 	}
 	switch a := accounts(l.user); {
-	case a.IsRemoved, l.hasPassword && a.Password == 0:
+	case a.Removed, l.hasPassword && a.Password == 0:
 		return ErrUserRemoved
 	case l.hasPassword && a.Password != l.password:
 		return errNewPassword

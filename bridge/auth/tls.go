@@ -31,14 +31,14 @@ func CertificateProblems(address string, keeper *certs.Keeper, now time.Time) (l
 		return list
 	}
 	if err != nil {
-		add(problem.FileWrong, "the listener %s: %s", address, err)
+		add(problem.FileInvalid, "the listener %s: %s", address, err)
 	}
 	left, end := cert.NotAfter.Sub(now), cert.NotAfter.UTC().Format("2006-01-02 15:04")
 	switch {
 	case left <= 0:
 		add(problem.CertificateUnusable, "the certificate of the listener %s was valid until %s", address, end)
 	case left < min(expiryWarning, cert.NotAfter.Sub(cert.NotBefore)/6):
-		add(problem.CertificateExpires, "the certificate of the listener %s is valid until %s", address, end)
+		add(problem.CertificateExpiring, "the certificate of the listener %s is valid until %s", address, end)
 	}
 	return list
 }
@@ -65,7 +65,7 @@ func HandshakeProblem(err error, keeper *certs.Keeper) string {
 	case strings.Contains(err.Error(), "bad record MAC"):
 		// OpenSSL refuses a certificate with an unencrypted alert, also in TLS 1.3. Go reports that as a damaged record,
 		// without the code of the alert.
-		reason = certificateRefused(cert)
+		reason = certificateRejected(cert)
 	case errors.As(err, &network) && network.Op != "local error", errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 		return ""
 	case strings.Contains(err.Error(), "unsupported versions"):
@@ -126,7 +126,7 @@ func alertText(alert error, cert *x509.Certificate) string {
 	case alertCertificateExpired:
 		return "it reports that this listener's certificate has expired; the certificate is " + validity(cert) + ": is the device's clock right?"
 	case alertBadCertificate, alertCertificateUnknown:
-		return certificateRefused(cert)
+		return certificateRejected(cert)
 	case alertUnknownCA:
 		return fmt.Sprintf("it does not trust this listener's certificate: give the device the certificate of the authority %q", cert.Issuer)
 	case alertProtocolVersion:
@@ -135,8 +135,8 @@ func alertText(alert error, cert *x509.Certificate) string {
 	return "it ends the TLS handshake: " + strings.TrimPrefix(alert.Error(), "tls: ")
 }
 
-// certificateRefused returns the possible reasons why a client refuses cert.
-func certificateRefused(cert *x509.Certificate) string {
+// certificateRejected returns the possible reasons why a client refuses cert.
+func certificateRejected(cert *x509.Certificate) string {
 	names := strings.Join(cert.DNSNames, ", ")
 	for _, ip := range cert.IPAddresses {
 		names += " " + ip.String()

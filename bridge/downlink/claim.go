@@ -28,8 +28,8 @@ type claims struct {
 
 // noteWrite is the next value of a note.
 type noteWrite struct {
-	value   []byte // nil deletes it
-	isFirst bool   // no value of the note has been sent to the table
+	value []byte // nil deletes it
+	first bool   // no value of the note has been sent to the table
 }
 
 func newClaims() *claims {
@@ -43,7 +43,7 @@ type claim struct {
 	offset int64
 	key    string // of its note; never used again, so that a late deletion can't hit a newer claim
 	by     receiver
-	isFree bool // the command is a state, so only the outcome gets a note
+	free   bool // the command is a state, so only the outcome gets a note
 
 	state claimState // guarded by claims.mu
 }
@@ -58,16 +58,16 @@ const (
 )
 
 // newClaim writes a claim. The gate may use it as soon as isVisible.
-func (g *gate) newClaim(topic string, offset int64, by receiver, isFree bool) *claim {
+func (g *gate) newClaim(topic string, offset int64, by receiver, free bool) *claim {
 	all := g.d.claims
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	all.count++
-	c := &claim{gate: g, topic: topic, offset: offset, key: noteKey(offset, all.process+strconv.FormatUint(all.count, 36)), by: by, isFree: isFree}
+	c := &claim{gate: g, topic: topic, offset: offset, key: noteKey(offset, all.process+strconv.FormatUint(all.count, 36)), by: by, free: free}
 	all.live[offset], g.claims[offset] = append(all.live[offset], c), c
-	if !isFree {
+	if !free {
 		all.put(c.key, &note{Kind: noteClaimed, By: by})
-		all.unwritten[c.key].isFirst = true
+		all.unwritten[c.key].first = true
 	}
 	return c
 }
@@ -75,7 +75,7 @@ func (g *gate) newClaim(topic string, offset int64, by receiver, isFree bool) *c
 // isVisible reports whether this gateway's table has the claim, and so everything that the ledger wrote before it.
 func (c *claim) isVisible() bool {
 	_, ok := c.gate.d.c.Table.Get(c.key)
-	return ok || c.isFree
+	return ok || c.free
 }
 
 func (c *claim) isSent() bool {
@@ -143,7 +143,7 @@ func (c *claim) end(kind noteKind, reason string) {
 func (all *claims) revoke(c *claim) {
 	c.state = claimRevoked
 	all.forget(c)
-	if !c.isFree {
+	if !c.free {
 		all.put(c.key, nil)
 	}
 }
@@ -166,7 +166,7 @@ func (all *claims) noteEntry(offset int64, e *entry) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	for _, c := range slices.Clone(all.live[offset]) {
-		if c.state == claimUnused && !c.isFree {
+		if c.state == claimUnused && !c.free {
 			all.revoke(c)
 		}
 	}
@@ -189,7 +189,7 @@ func (all *claims) put(key string, n *note) {
 	switch {
 	case n != nil:
 		all.unwritten[key] = &noteWrite{value: encode(n)}
-	case queued != nil && queued.isFirst:
+	case queued != nil && queued.first:
 		delete(all.unwritten, key)
 	default:
 		all.unwritten[key] = &noteWrite{}
@@ -205,13 +205,13 @@ func (all *claims) putNote(key string, n *note) {
 }
 
 // isWithdrawn reports whether a command has a note of the kind noteWithdrawn, and whether that is in the table yet.
-func (d *Downlink) isWithdrawn(offset int64) (isNoted, isWritten bool) {
+func (d *Downlink) isWithdrawn(offset int64) (noted, written bool) {
 	key := noteKey(offset, withdrawnName)
 	d.claims.mu.Lock()
-	_, isQueued := d.claims.unwritten[key]
+	_, queued := d.claims.unwritten[key]
 	d.claims.mu.Unlock()
-	_, isWritten = d.c.Table.Get(key)
-	return isQueued || isWritten, isWritten
+	_, written = d.c.Table.Get(key)
+	return queued || written, written
 }
 
 const (
@@ -228,10 +228,10 @@ func (d *Downlink) writeNotes(ctx context.Context) {
 	context.AfterFunc(ctx, func() { time.AfterFunc(lastNotesTimeout, cancel) })
 	pause := retry.Backoff{Min: minPause, Max: time.Second}
 	for writing.Err() == nil {
-		isStopping := ctx.Err() != nil
+		stopping := ctx.Err() != nil
 		due := d.claims.due()
 		switch {
-		case len(due) == 0 && isStopping:
+		case len(due) == 0 && stopping:
 			return
 		case len(due) == 0:
 			d.stalls.clear(stalledNotes)
@@ -253,7 +253,7 @@ func (all *claims) due() map[string]*noteWrite {
 		if len(due) == changesPerWrite {
 			break
 		}
-		due[key], w.isFirst = w, false
+		due[key], w.first = w, false
 	}
 	return due
 }
@@ -296,7 +296,7 @@ func (d *Downlink) noteAwaited(ctx context.Context, s Subscribers) {
 	name, noted := "awaited-"+d.claims.process, map[int64]bool{}
 	for ctx.Err() == nil {
 		for _, offset := range d.index.takeFresh() {
-			if _, isKnown := noted[offset]; !isKnown {
+			if _, known := noted[offset]; !known {
 				noted[offset] = false
 			}
 		}
@@ -309,15 +309,15 @@ func (d *Downlink) noteAwaited(ctx context.Context, s Subscribers) {
 		}
 		for offset, hasNote := range noted {
 			e := d.entry(offset)
-			isAwaited := e != nil && e.isOpen() && s.IsAwaitedHere(e.pendingCommand())
+			awaited := e != nil && e.isOpen() && s.IsAwaitedHere(e.pendingCommand())
 			switch {
-			case isAwaited && !hasNote && d.hasRoomForNotes():
+			case awaited && !hasNote && d.hasRoomForNotes():
 				d.claims.putNote(noteKey(offset, name), &note{Kind: noteAwaited})
 				noted[offset] = true
-			case !isAwaited && hasNote:
+			case !awaited && hasNote:
 				d.claims.putNote(noteKey(offset, name), nil)
 			}
-			if !isAwaited {
+			if !awaited {
 				delete(noted, offset)
 			}
 		}

@@ -134,9 +134,9 @@ func (d *Downlink) readResponse(q *question) {
 func (d *Downlink) ask(ctx context.Context, q *question) {
 	_, toBeat := d.c.Now()
 	d.clock.mu.Lock()
-	learned, isOld := d.clock.source, time.Since(d.clock.learnedAt) > relearnInterval
+	learned, old := d.clock.source, time.Since(d.clock.learnedAt) > relearnInterval
 	d.clock.mu.Unlock()
-	if learned > NoTime && (isOld || q.attempts > 0) {
+	if learned > NoTime && (old || q.attempts > 0) {
 		learned--
 	}
 	toBeat = max(toBeat, learned)
@@ -156,8 +156,8 @@ func (d *Downlink) respond(ctx context.Context) {
 		q, ok := d.timeMessage(key)
 		last, _ := d.timeMessage(responsePrefix + asker)
 		now, source := d.now()
-		isOpen := ok && last.Number != q.Number
-		if isOpen && asker != d.c.Gateway && source > q.Source {
+		open := ok && last.Number != q.Number
+		if open && asker != d.c.Gateway && source > q.Source {
 			r := timeMessage{Number: q.Number, Source: source, Time: now.UnixMilli()}
 			_ = d.c.Table.Put(ctx, responsePrefix+asker, encode(&r)) // after an error, the question is still open
 		}

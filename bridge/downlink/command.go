@@ -82,7 +82,7 @@ func textHeader(name, value string) batch.RecordHeader {
 	return batch.RecordHeader{Key: name, Value: []byte(value)}
 }
 
-// RequestPrefix begins the topics of commands for the gateways themselves: see Config.Answer.
+// RequestPrefix begins the topics of commands for the gateways themselves: see Config.Response.
 const RequestPrefix = "$cistern/"
 
 // Keys of the other records that subscribers don't get. The value is the reason.
@@ -102,7 +102,7 @@ const (
 	maxDeviceBytes  = 256                              // of the header cistern.device, as of a client id
 	maxQuotedBytes  = 200                              // of a topic in receipts and in the status
 	MaxTopicBytes   = 1024                             // the table has the topic of each command
-	MaxCommandBytes = metadata.BatchBytesMax - 128<<10 // of the record
+	MaxCommandBytes = metadata.MaxBatchBytes - 128<<10 // of the record
 )
 
 // id returns the id of a command: that of its sender, or else its position upstream. wantsReceipts is false if it has no header
@@ -133,11 +133,11 @@ type parsed struct {
 func (c *Command) parse(config *Config) (p parsed, err error) {
 	topic := record.TopicOf(&c.Record)
 	site, hasSite := header(&c.Record, record.HeaderSite)
-	isRequest := strings.HasPrefix(topic, RequestPrefix) && config.Answer != nil
+	isRequest := strings.HasPrefix(topic, RequestPrefix) && config.Response != nil
 	switch size := batch.SingleRecordSize(&c.Record); {
 	case c.Invalid != nil:
 		return p, c.Invalid
-	case !hasSite && config.IsShared:
+	case !hasSite && config.Shared:
 		return p, fmt.Errorf("it names no site, and several sites may read its Kafka topic: set the header %s", record.HeaderSite)
 	case hasSite && site != config.Site:
 		return p, fmt.Errorf("it is for the site %.50q, but in the Kafka topic of %q", site, config.Site)
@@ -197,11 +197,11 @@ func (p *parsed) add(h batch.RecordHeader) error {
 			return errors.New(`it must be "0", "1" or "2"`)
 		}
 	case record.HeaderRetain:
-		isSet, err := strconv.ParseBool(value)
+		set, err := strconv.ParseBool(value)
 		if err != nil {
 			return errors.New(`it must be "1" or "0"`)
 		}
-		if !isSet {
+		if !set {
 			return nil
 		}
 		p.retain, h.Value = true, []byte("1")

@@ -29,8 +29,8 @@ type Config struct {
 	Allows  func(topic string) bool // reports whether commands may have an MQTT topic
 
 	Source Source // nil if no commands are read; those on site are still delivered
-	// IsShared means that other sites read the same topic upstream, so that each command has to name its site.
-	IsShared bool
+	// Shared means that other sites read the same topic upstream, so that each command has to name its site.
+	Shared bool
 	// MayRead reports whether it is this gateway's turn to read, and its uplink may be used.
 	MayRead func() bool
 
@@ -52,10 +52,10 @@ type Config struct {
 	// ClockMark appends the header cistern.clock of a receipt: see message.Form.
 	ClockMark func(dst []byte, now time.Time) []byte
 
-	// Answer carries out a command whose topic begins with RequestPrefix. It has to check who sent it: Allows does not apply. The
+	// Response carries out a command whose topic begins with RequestPrefix. It has to check who sent it: Allows does not apply. The
 	// answer is JSON, and goes into the receipt. After a crash it may be called again for the same command. If it is nil, such
 	// commands are rejected.
-	Answer func(ctx context.Context, topic string, payload []byte) (answer []byte, err error)
+	Response func(ctx context.Context, topic string, payload []byte) (response []byte, err error)
 
 	Logger *slog.Logger
 }
@@ -87,7 +87,7 @@ type Downlink struct {
 	diskChecked atomic.Pointer[int64] // the end of the commands stream when the source had first found its position; nil before
 
 	mu           sync.Mutex
-	isReading    bool
+	reading      bool
 	err          error     // why it does not read, although it is this gateway's turn
 	failingSince time.Time // zero without err
 	timeWantedAt time.Time // when a command last had to wait for the time
@@ -172,7 +172,7 @@ func (d *Downlink) readTurn(ctx context.Context) {
 	reader.Wait()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.isReading, d.err, d.failingSince = false, nil, time.Time{}
+	d.reading, d.err, d.failingSince = false, nil, time.Time{}
 }
 
 // Pauses between two attempts. Each attempt to read costs a new connection, so a lasting fault must not repeat it often.
@@ -185,11 +185,11 @@ func (d *Downlink) readAgainAndAgain(ctx context.Context) {
 	pause := retry.Backoff{Min: minPause, Max: maxPause}
 	for {
 		began := time.Now()
-		isStoring, err := d.readOnce(ctx)
+		storing, err := d.readOnce(ctx)
 		if ctx.Err() != nil {
 			return
 		}
-		if isStoring || time.Since(began) > maxPause {
+		if storing || time.Since(began) > maxPause {
 			pause.Reset()
 		}
 		d.setReading(err)
@@ -199,8 +199,8 @@ func (d *Downlink) readAgainAndAgain(ctx context.Context) {
 	}
 }
 
-// readOnce reads until an error. isStoring means that the site has got commands meanwhile, or that the upstream was not asked.
-func (d *Downlink) readOnce(ctx context.Context) (isStoring bool, err error) {
+// readOnce reads until an error. storing means that the site has got commands meanwhile, or that the upstream was not asked.
+func (d *Downlink) readOnce(ctx context.Context) (storing bool, err error) {
 	if err := d.c.Table.Create(ctx); err != nil {
 		return true, err
 	}
@@ -218,7 +218,7 @@ func (d *Downlink) setReading(err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	switch {
-	case err == nil && !d.isReading:
+	case err == nil && !d.reading:
 		d.failingSince = time.Time{}
 		d.c.Logger.Info("downlink: this gateway reads the commands")
 	case err != nil && (d.err == nil || d.err.Error() != err.Error()):
@@ -227,5 +227,5 @@ func (d *Downlink) setReading(err error) {
 	if err != nil && d.failingSince.IsZero() {
 		d.failingSince = time.Now()
 	}
-	d.isReading, d.err = err == nil, err
+	d.reading, d.err = err == nil, err
 }

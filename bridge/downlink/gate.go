@@ -83,8 +83,8 @@ func (g *gate) noteAdmitted(a mqtt.Admission, d fanout.Delivery) mqtt.Admission 
 }
 
 func (g *gate) admit(m *record.Message, d fanout.Delivery) mqtt.Admission {
-	switch isOrdered := !d.Retained && d.Share == nil; {
-	case m.Command == nil && isOrdered:
+	switch ordered := !d.Retained && d.Share == nil; {
+	case m.Command == nil && ordered:
 		if waited, mustWait := g.followsDropped(m); mustWait {
 			return g.wait(waited)
 		}
@@ -95,7 +95,7 @@ func (g *gate) admit(m *record.Message, d fanout.Delivery) mqtt.Admission {
 	case d.Retained:
 		return g.admitRetained(m, d)
 	default:
-		return g.admitCommand(m, d, isOrdered)
+		return g.admitCommand(m, d, ordered)
 	}
 	return mqtt.Admission{Message: m}
 }
@@ -141,8 +141,8 @@ func (g *gate) followsDropped(m *record.Message) (waited time.Duration, mustWait
 	}
 	waited = g.repeats.at(0)
 	g.dropped = slices.DeleteFunc(g.dropped, func(c droppedCommand) bool {
-		isNoted, isWritten := g.d.isWithdrawn(c.offset)
-		return isWritten || !isNoted || waited >= maxStallTime
+		noted, written := g.d.isWithdrawn(c.offset)
+		return written || !noted || waited >= maxStallTime
 	})
 	isOnTopic := slices.ContainsFunc(g.dropped, func(c droppedCommand) bool { return c.topic == m.Topic })
 	return waited - stallTime, isOnTopic && hasRecord(m)
@@ -163,20 +163,20 @@ func (g *gate) Close() {
 }
 
 // admitCommand decides on a command from the stream.
-func (g *gate) admitCommand(m *record.Message, d fanout.Delivery, isOrdered bool) mqtt.Admission {
-	isAddressee := mqtt.IsAddressee(m.Command.Device, g.Client, d.IsExact)
-	if d.IsExact && !isAddressee {
+func (g *gate) admitCommand(m *record.Message, d fanout.Delivery, ordered bool) mqtt.Admission {
+	isAddressee := mqtt.IsAddressee(m.Command.Device, g.Client, d.Exact)
+	if d.Exact && !isAddressee {
 		return g.skip(m)
 	}
 	if g.d.isForbidden(m.Topic) {
 		return g.drop(m, d, notAllowed)
 	}
-	if isOrdered {
+	if ordered {
 		if waited, ok := g.hasReached(m.Command.After); !ok {
 			return g.wait(waited)
 		}
 	}
-	if g.isOvertakenHere(m) || isOrdered && g.newest.supersedes(m) {
+	if g.isOvertakenHere(m) || ordered && g.newest.supersedes(m) {
 		return g.drop(m, d, heldUp)
 	}
 
@@ -185,32 +185,32 @@ func (g *gate) admitCommand(m *record.Message, d fanout.Delivery, isOrdered bool
 	// The order of these three reads matters: see "One state" in the package's comment. The ledger deletes a note only after it
 	// has changed the entry.
 	c := g.claims[m.Offset]
-	isClaimed := c != nil && c.isVisible()
-	isNoted, isWritten := g.d.isWithdrawn(m.Offset)
-	e, isBooked := g.lookUp(m.Offset)
+	claimed := c != nil && c.isVisible()
+	noted, written := g.d.isWithdrawn(m.Offset)
+	e, booked := g.lookUp(m.Offset)
 
 	by := g.receiver(d)
 	switch {
-	case isWritten, e != nil && e.Withdrawn != "":
+	case written, e != nil && e.Withdrawn != "":
 		return g.skip(m)
-	case isNoted: // skipping it now would let the newer message through
+	case noted: // skipping it now would let the newer message through
 		return g.wait(g.commands.at(m.Offset))
 	}
-	needsClaim := isAddressee && mayBeOpen(e, isBooked)
+	needsClaim := isAddressee && mayBeOpen(e, booked)
 	if isAddressee && !needsClaim && !g.getsSettled(m, e, by) {
 		return g.skip(m)
 	}
-	if isOrdered && e != nil && g.hasLostSuccessor(e) {
+	if ordered && e != nil && g.hasLostSuccessor(e) {
 		return g.drop(m, d, successorDeleted)
 	}
-	if isOrdered && e != nil && g.hasGotNewer(e, by) {
+	if ordered && e != nil && g.hasGotNewer(e, by) {
 		return g.drop(m, d, heldUp)
 	}
-	local, isKnown := g.withLocalExpiry(m)
+	local, known := g.withLocalExpiry(m)
 	switch {
-	case !isKnown && !needsClaim && m.Offset < g.passed:
+	case !known && !needsClaim && m.Offset < g.passed:
 		return g.skip(m) // so that the session is saved behind the overtaken copies, of which only this gate knows
-	case !isKnown:
+	case !known:
 		g.d.noteTimeWanted()
 		return g.wait(g.commands.at(m.Offset))
 	case local.Expired(time.Now()):
@@ -222,12 +222,12 @@ func (g *gate) admitCommand(m *record.Message, d fanout.Delivery, isOrdered bool
 		return g.wait(diskCheckPause)
 	case needsClaim && c == nil:
 		c = g.claim(m, d, by)
-		isClaimed = c != nil && c.isFree
+		claimed = c != nil && c.free
 	}
 	switch {
-	case needsClaim && (!isBooked || !isClaimed):
+	case needsClaim && (!booked || !claimed):
 		return g.wait(max(g.commands.at(m.Offset), claimPause))
-	case !isBooked:
+	case !booked:
 		return g.wait(g.commands.at(m.Offset))
 	case needsClaim:
 		return mqtt.Admission{Message: local, Claim: c}
@@ -251,9 +251,9 @@ func (g *gate) getsSettled(m *record.Message, e *entry, by receiver) bool {
 		// The session is older than the acknowledgment. If it has just repeated an older message, since this gateway did not know
 		// of the acknowledgment yet, the device must not end on that message.
 		later, _ := g.d.index.from(m.Topic, m.Offset+1, math.MaxInt)
-		isLast := !slices.ContainsFunc(later, func(e *entry) bool { return e.isDeliveredTo(by) })
+		last := !slices.ContainsFunc(later, func(e *entry) bool { return e.isDeliveredTo(by) })
 		followsOlder := g.hasGotOlder(m.Topic, m.Offset) || g.newest.isLocalBefore(m)
-		return e.State == Delivered && isLast && followsOlder
+		return e.State == Delivered && last && followsOlder
 	}
 	return e.Device == "" || e.By.Client == by.Client // another subscriber of exactly this topic, or another user with this id
 }
@@ -266,23 +266,23 @@ func (g *gate) admitRetained(m *record.Message, d fanout.Delivery) mqtt.Admissio
 	if g.d.index.isStale(m.Offset) || g.d.isForbidden(m.Topic) {
 		return g.skip(m)
 	}
-	isAddressee := mqtt.IsAddressee(m.Command.Device, g.Client, d.IsExact)
-	local, isKnown := g.withLocalExpiry(m)
-	if !isKnown {
+	isAddressee := mqtt.IsAddressee(m.Command.Device, g.Client, d.Exact)
+	local, known := g.withLocalExpiry(m)
+	if !known {
 		g.d.noteTimeWanted()
 	}
-	isForAnother, mayBeExpired := d.IsExact && !isAddressee, !isKnown || local.Expired(time.Now())
+	isForAnother, mayBeExpired := d.Exact && !isAddressee, !known || local.Expired(time.Now())
 	if isForAnother || mayBeExpired {
 		return g.skip(m)
 	}
 	c := g.claims[m.Offset]
-	isClaimed := c != nil && c.isVisible()
-	e, isBooked := g.lookUp(m.Offset)
+	claimed := c != nil && c.isVisible()
+	e, booked := g.lookUp(m.Offset)
 	if e != nil && e.Withdrawn != "" && !m.IsState() {
 		return g.skip(m)
 	}
-	isPending := !isBooked || e != nil && e.State == Pending
-	if !isAddressee || !isPending {
+	pending := !booked || e != nil && e.State == Pending
+	if !isAddressee || !pending {
 		g.release(m.Offset)
 		return mqtt.Admission{Message: local}
 	}
@@ -290,7 +290,7 @@ func (g *gate) admitRetained(m *record.Message, d fanout.Delivery) mqtt.Admissio
 		c = g.claim(m, d, g.receiver(d))
 	}
 	switch waited := g.retained.at(m.Offset); {
-	case c != nil && c.isFree, isClaimed && isBooked:
+	case c != nil && c.free, claimed && booked:
 		g.retained = stall{}
 		return mqtt.Admission{Message: local, Claim: c}
 	case m.IsState(): // the table has no room for its outcome
@@ -330,7 +330,7 @@ func (g *gate) admitMessage(m *record.Message, d fanout.Delivery, p fanout.Progr
 			return g.wait(waited)
 		}
 		canWait := hasRecord(m) && waited < maxStallTime
-		if isRecorded := g.withdraw(older, d) && !hasUnbooked; !isRecorded && canWait {
+		if recorded := g.withdraw(older, d) && !hasUnbooked; !recorded && canWait {
 			return g.wait(waited - stallTime)
 		}
 		if hasUnbooked {
@@ -384,7 +384,7 @@ func (g *gate) admitOlder(m *record.Message, d fanout.Delivery, commands []*entr
 		if e.isDeliveredTo(g.receiver(d)) && !g.hasGotOlder(m.Topic, e.offset) {
 			return mqtt.Admission{}
 		}
-		if mqtt.IsAddressee(e.Device, g.Client, d.IsExact) {
+		if mqtt.IsAddressee(e.Device, g.Client, d.Exact) {
 			first = min(first, e.offset)
 		}
 	}
@@ -405,19 +405,19 @@ func (g *gate) hasGotOlder(topic string, offset int64) bool {
 
 // withdraw reports that a message is about to overtake the commands for this client. It returns true once that is in the table, so
 // that no other gateway delivers them.
-func (g *gate) withdraw(older []*entry, d fanout.Delivery) (isWritten bool) {
-	isWritten = true
+func (g *gate) withdraw(older []*entry, d fanout.Delivery) (written bool) {
+	written = true
 	for _, e := range older {
 		if !e.isOpen() || !g.mayReject(e.Topic, e.Device, d) {
 			continue
 		}
-		isNoted, isInTable := g.d.isWithdrawn(e.offset)
-		if !isNoted {
+		noted, isInTable := g.d.isWithdrawn(e.offset)
+		if !noted {
 			g.reject(e.offset, heldUp)
 		}
-		isWritten = isWritten && isInTable
+		written = written && isInTable
 	}
-	return isWritten
+	return written
 }
 
 // overtake lets a message pass older commands on its topic, which this connection will then never get.
@@ -503,7 +503,7 @@ func (g *gate) hasReached(barrier record.Barrier) (waited time.Duration, ok bool
 
 // mayReject reports whether this client is certainly an addressee of a command. Otherwise it must not keep that from the others.
 func (g *gate) mayReject(topic, device string, d fanout.Delivery) bool {
-	if !mqtt.IsAddressee(device, g.Client, d.IsExact) {
+	if !mqtt.IsAddressee(device, g.Client, d.Exact) {
 		return false
 	}
 	_, hasRival := g.Rival(topic)
@@ -519,7 +519,7 @@ func (g *gate) receiver(d fanout.Delivery) receiver {
 }
 
 // lookUp returns a command's entry. It is nil if the ledger has not booked the command yet, or has forgotten it.
-func (g *gate) lookUp(offset int64) (e *entry, isBooked bool) {
+func (g *gate) lookUp(offset int64) (e *entry, booked bool) {
 	if e = g.d.entry(offset); e != nil {
 		return e, true
 	}
@@ -530,11 +530,11 @@ func (g *gate) lookUp(offset int64) (e *entry, isBooked bool) {
 }
 
 // mayBeOpen reports whether the result of lookUp is a command that is open, or has no entry yet.
-func mayBeOpen(e *entry, isBooked bool) bool { return !isBooked || e != nil && e.isOpen() }
+func mayBeOpen(e *entry, booked bool) bool { return !booked || e != nil && e.isOpen() }
 
-// withLocalExpiry returns a command with its expiry by this gateway's monotonic clock. isKnown is false if it has an expiry, and
+// withLocalExpiry returns a command with its expiry by this gateway's monotonic clock. known is false if it has an expiry, and
 // the site doesn't know the time.
-func (g *gate) withLocalExpiry(m *record.Message) (local *record.Message, isKnown bool) {
+func (g *gate) withLocalExpiry(m *record.Message) (local *record.Message, known bool) {
 	if m.Expires.IsZero() {
 		return m, true
 	}
@@ -554,8 +554,8 @@ func (g *gate) claim(m *record.Message, d fanout.Delivery, by receiver) *claim {
 	if d.Share == nil && !d.Retained {
 		ahead, _ := g.d.index.from(m.Topic, m.Offset+1, claimsAhead-1)
 		for _, e := range ahead {
-			isWanted := e.isOpen() && !e.isState() && mqtt.IsAddressee(e.Device, g.Client, d.IsExact)
-			if isWanted && g.claims[e.offset] == nil {
+			wanted := e.isOpen() && !e.isState() && mqtt.IsAddressee(e.Device, g.Client, d.Exact)
+			if wanted && g.claims[e.offset] == nil {
 				g.newClaim(m.Topic, e.offset, by, false)
 			}
 		}

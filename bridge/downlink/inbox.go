@@ -79,8 +79,8 @@ func (in *Inbox) Last(partition int32) (o Origin, ok bool) {
 	return o, ok
 }
 
-// HistoryMax is the number of commands that History remembers.
-const HistoryMax = 10_000
+// MaxHistory is the number of commands that History remembers.
+const MaxHistory = 10_000
 
 // History has the latest commands from one partition upstream.
 type History struct {
@@ -100,7 +100,7 @@ func (in *Inbox) History(partition int32) (History, error) {
 		}
 		h.Later[o.Sum] = max(0, in.end-1-offset)
 	}
-	from := max(in.log.StartOffset(), in.end-HistoryMax)
+	from := max(in.log.StartOffset(), in.end-MaxHistory)
 	add(in.last[partition], from-1) // retention may have deleted its record
 	return h, in.eachOrigin(from, add)
 }
@@ -122,7 +122,7 @@ func (in *Inbox) NoteNamesake() {
 // IsForSite reports whether a record upstream concerns this site. In a topic of the site's own, all do.
 func (in *Inbox) IsForSite(r *batch.Record) bool {
 	site, hasSite := header(r, record.HeaderSite)
-	return !in.d.c.IsShared || !hasSite || site == in.d.c.Site
+	return !in.d.c.Shared || !hasSite || site == in.d.c.Site
 }
 
 // Add adds a command, and copies it. Commit stores it, unless Add has done so. Add may wait for the time: see AwaitTime.
@@ -172,9 +172,9 @@ func (in *Inbox) Add(ctx context.Context, c *Command) error {
 	return in.add(ctx, &batch.Record{Timestamp: now.UnixMilli(), Key: []byte(topic), Value: c.Value, Headers: append(headers, receipt...)}, origin)
 }
 
-// timeFor returns the site's time for a command. With isNeeded it learns the time from the command, or waits for it.
-func (in *Inbox) timeFor(ctx context.Context, c *Command, isNeeded bool) (time.Time, TimeSource, error) {
-	if isNeeded && c.NotBefore.IsZero() {
+// timeFor returns the site's time for a command. With needed it learns the time from the command, or waits for it.
+func (in *Inbox) timeFor(ctx context.Context, c *Command, needed bool) (time.Time, TimeSource, error) {
+	if needed && c.NotBefore.IsZero() {
 		return in.AwaitTime(ctx)
 	}
 	if _, source := in.d.now(); source <= CommandTime && !c.NotBefore.IsZero() && c.Origin.Time > 0 {
@@ -313,10 +313,10 @@ func (in *Inbox) AddGap(ctx context.Context, o Origin, text string) error {
 }
 
 // PassOver moves the position to o, past commands that a previous disk of the site may have had. The text is for the operator.
-// isRestored means that the site's state is that of an old image, so that its pending commands may have been delivered too.
-func (in *Inbox) PassOver(ctx context.Context, o Origin, text string, isRestored bool) error {
+// restored means that the site's state is that of an old image, so that its pending commands may have been delivered too.
+func (in *Inbox) PassOver(ctx context.Context, o Origin, text string, restored bool) error {
 	key := keyUnproven
-	if isRestored {
+	if restored {
 		key = keyRestored
 	}
 	return in.addNote(ctx, key, text, o, nil)

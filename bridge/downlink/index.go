@@ -85,8 +85,8 @@ func (d *Downlink) pin() {
 func (x *index) set(offset int64, e *entry) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	topic, isKnown := x.topics[offset]
-	if isKnown {
+	topic, known := x.topics[offset]
+	if known {
 		all := x.byTopic[topic]
 		i := firstFrom(all, offset)
 		if e != nil && e.Topic == topic && e.After == all[i].After {

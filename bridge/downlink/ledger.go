@@ -43,8 +43,8 @@ const (
 	sessionlessTime = 2 * time.Minute
 	// recheckInterval is how often the ledger checks that a pending command still has its addressee and its record.
 	recheckInterval = 30 * time.Second
-	// answerTimeout limits Config.Answer.
-	answerTimeout = 15 * time.Second
+	// responseTimeout limits Config.Response.
+	responseTimeout = 15 * time.Second
 )
 
 // Room in the table. The rest of it is for notes.
@@ -58,8 +58,8 @@ const (
 	// progressTime is how long after an acknowledgment a command waits for room, rather than being rejected.
 	progressTime = 5 * time.Second
 
-	maxAnswerBytes = 16 << 10
-	maxReasonBytes = 1 << 10
+	maxResponseBytes = 16 << 10
+	maxReasonBytes   = 1 << 10
 )
 
 // keepLedger keeps the ledger whenever this gateway leads the table, until ctx ends.
@@ -100,16 +100,16 @@ type ledger struct {
 	ackedAt                   time.Time // of the last command on any topic
 
 	// Receipts, answers and searches are made in the background, so that neither a full disk nor a slow request holds up commands.
-	running                  sync.WaitGroup
-	results                  chan func() // applies the result of one of them
-	isReporting, isAnswering bool
-	isSearching              bool
-	searchedAt               time.Time
-	searchedTo               map[metadata.PartitionID]int64
+	running               sync.WaitGroup
+	results               chan func() // applies the result of one of them
+	reporting, responding bool
+	searching             bool
+	searchedAt            time.Time
+	searchedTo            map[metadata.PartitionID]int64
 
 	// Of the current step.
 	changes      map[string][]byte // nil deletes a key
-	isChanged    bool              // the checkpoint has to be written
+	changed      bool              // the checkpoint has to be written
 	room         int               // in the table; without any, no command is booked or withdrawn
 	pause        time.Duration     // until the next step is due
 	willDeliver  func(*mqtt.PendingCommand) bool
@@ -158,7 +158,7 @@ func (l *ledger) run(ctx context.Context) error {
 		if err := l.step(ctx); err != nil {
 			return err
 		}
-		hasChanges := l.isChanged || len(l.changes) > 0
+		hasChanges := l.changed || len(l.changes) > 0
 		if hasChanges {
 			if err := l.write(ctx); err != nil {
 				return err
@@ -166,7 +166,7 @@ func (l *ledger) run(ctx context.Context) error {
 		}
 		l.d.stalls.clear(stalledLedger)
 		l.startReceipts(ctx)
-		l.startAnswer(ctx)
+		l.startResponse(ctx)
 		l.startSearch(ctx)
 		if hasChanges {
 			l.pause = 0
@@ -248,14 +248,14 @@ func (l *ledger) step(ctx context.Context) error {
 	}
 	for offset, n := range notes {
 		e := l.find(offset)
-		isSettled := offset < l.Next && (e == nil || e.State != Pending)
-		if isSettled && len(l.changes) < 2*changesPerWrite {
+		settled := offset < l.Next && (e == nil || e.State != Pending)
+		if settled && len(l.changes) < 2*changesPerWrite {
 			l.deleteNotes(n.keys)
 		}
 	}
 	next, err := scan(l.log, l.Next, l.book)
 	if next != l.Next {
-		l.Next, l.isChanged = next, true
+		l.Next, l.changed = next, true
 	}
 	l.forgetOldest()
 	return err
@@ -277,7 +277,7 @@ func (l *ledger) write(ctx context.Context) error {
 	for _, key := range slices.Sorted(maps.Keys(l.changes)) { // entries come before the notes that they replace
 		changes = append(changes, table.Change{Key: key, Value: l.changes[key]})
 	}
-	l.changes, l.isChanged = map[string][]byte{}, false
+	l.changes, l.changed = map[string][]byte{}, false
 	l.d.stalls.set(stalledLedger, nil)
 	if err := l.d.c.Table.Write(ctx, l.epoch, 0, append(changes, table.Change{Key: checkpointKey, Value: encode(&l.checkpoint)})); err != nil {
 		return err
@@ -297,15 +297,15 @@ type notes struct {
 	abandoned    []string // the keys of these notes
 	acknowledged *note
 	weak         *note // noteSentAtQoS0 or noteUnproven, or else noteDeclined: the outcome unless another addressee acknowledges
-	isClaimed    bool
-	isAwaited    bool
+	claimed      bool
+	awaited      bool
 	withdrawn    *note
 }
 
 var noNotes notes
 
 // isExpected reports whether a connection is on its way to deliver the command, unless its gateway has died.
-func (n *notes) isExpected() bool { return n.isClaimed || n.isAwaited }
+func (n *notes) isExpected() bool { return n.claimed || n.awaited }
 
 func (l *ledger) readNotes() map[int64]*notes {
 	all := map[int64]*notes{}
@@ -327,11 +327,11 @@ func (l *ledger) readNotes() map[int64]*notes {
 		case noteAbandoned:
 			n.abandoned = append(n.abandoned, key)
 		case noteAwaited:
-			n.isAwaited = true
+			n.awaited = true
 		case noteWithdrawn:
 			n.withdrawn = one
 		default:
-			n.isClaimed = true
+			n.claimed = true
 		}
 	}
 	return all
@@ -402,11 +402,11 @@ func (l *ledger) checkAddressee(ctx context.Context, e *tracked, n *notes) {
 		return
 	}
 	if e.Retain && n.weak == nil {
-		if e.IsReplaced || e.offset < l.topics[e.Topic].lastRetained {
+		if e.Replaced || e.offset < l.topics[e.Topic].lastRetained {
 			l.withdraw(e, Rejected, "a newer retained message has replaced it")
 			return
 		}
-		if !e.IsEmpty {
+		if !e.Empty {
 			return // it waits for a subscriber
 		}
 	}
@@ -417,10 +417,10 @@ func (l *ledger) checkAddressee(ctx context.Context, e *tracked, n *notes) {
 	if n.weak != nil {
 		p.ExceptClient, p.ExceptUser = n.weak.By.Client, n.weak.By.User
 	}
-	switch isKept, ok := l.isKeptBySession(ctx, p); {
+	switch kept, ok := l.isKeptBySession(ctx, p); {
 	case !ok:
 		l.wakeAfter(checkInterval)
-	case isKept:
+	case kept:
 		e.checkedAt = time.Now()
 	case n.weak != nil:
 		l.finishWeak(e, n)
@@ -428,7 +428,7 @@ func (l *ledger) checkAddressee(ctx context.Context, e *tracked, n *notes) {
 		l.withdraw(e, Rejected, fmt.Sprintf("no session keeps it, and no gateway has reported on it for %s", human.Age(sessionlessTime)))
 	case e.MayBeSent:
 		l.withdraw(e, Rejected, "its connection has ended, and no session keeps the command")
-	case e.IsEmpty:
+	case e.Empty:
 		l.withdraw(e, Rejected, "it has deleted the topic's retained message, and no addressee was subscribed")
 	case e.Device != "":
 		l.withdraw(e, Rejected, fmt.Sprintf("the client %q was not connected with a subscription to the topic, and has no session that keeps the command. "+
@@ -443,7 +443,7 @@ func (l *ledger) checkAddressee(ctx context.Context, e *tracked, n *notes) {
 const sessionsTimeout = 200 * time.Millisecond
 
 // isKeptBySession reports whether a stored session will deliver a command. ok is false if this gateway doesn't have the sessions now.
-func (l *ledger) isKeptBySession(ctx context.Context, p *mqtt.PendingCommand) (isKept, ok bool) {
+func (l *ledger) isKeptBySession(ctx context.Context, p *mqtt.PendingCommand) (kept, ok bool) {
 	if l.willDeliver == nil && !l.sessionsFail {
 		ctx, cancel := context.WithTimeout(ctx, sessionsTimeout)
 		defer cancel()
@@ -468,11 +468,11 @@ func (l *ledger) settleWithdrawn(e *tracked, n *notes) {
 		return
 	}
 	switch rest := ackGrace - time.Since(e.since); {
-	case n.isClaimed && rest > 0:
+	case n.claimed && rest > 0:
 		l.wakeAfter(rest)
 	case n.weak != nil:
 		l.finishWeak(e, n)
-	case n.isClaimed || e.MayBeSent:
+	case n.claimed || e.MayBeSent:
 		l.finish(e, Unknown, "it was sent to the device, which has not acknowledged it: "+e.Reason)
 	case e.isState():
 		l.finishQuietly(e, Unknown, "no device has acknowledged it: "+e.Reason)
@@ -493,7 +493,7 @@ func (l *ledger) finishWeak(e *tracked, n *notes) {
 	case e.Retain:
 		e.By = n.weak.By
 		l.finish(e, Unknown, n.weak.Reason+"; it is retained, so the device gets it again when it subscribes")
-	case n.isClaimed || e.MayBeSent:
+	case n.claimed || e.MayBeSent:
 		e.By = n.weak.By
 		l.finish(e, Unknown, n.weak.Reason+", and another attempt to deliver it was not acknowledged")
 	default:
@@ -539,7 +539,7 @@ func (l *ledger) finishQuietly(e *tracked, state State, reason string) {
 
 func (l *ledger) newEvent(text string) *status.Event {
 	now, _ := l.d.now()
-	l.isChanged = true
+	l.changed = true
 	return &status.Event{Text: human.OneLine(text), At: now.UnixMilli()}
 }
 
@@ -641,7 +641,7 @@ func (l *ledger) book(r *batch.Record) bool {
 // bookCommand makes the entry of a command that may be delivered. It returns false if that has to wait for room.
 func (l *ledger) bookCommand(r *batch.Record, id string) bool {
 	m := record.FromRecord(commandsPartition, r, string(r.Key))
-	e := &entry{offset: r.Offset, ID: id, Topic: m.Topic, QoS: m.QoS, Retain: m.Retain, IsEmpty: m.Retain && len(m.Payload) == 0, BytesThen: l.Bytes, State: Pending}
+	e := &entry{offset: r.Offset, ID: id, Topic: m.Topic, QoS: m.QoS, Retain: m.Retain, Empty: m.Retain && len(m.Payload) == 0, BytesThen: l.Bytes, State: Pending}
 	if !m.Expires.IsZero() {
 		e.Expires = m.Expires.UnixMilli()
 	}
@@ -655,10 +655,10 @@ func (l *ledger) bookCommand(r *batch.Record, id string) bool {
 		return true
 	}
 	load := cmp.Or(l.topics[e.Topic], &topicLoad{})
-	isFull := l.activeBytes >= fullBytes
-	if isFull || l.activeBytes >= crowdedBytes && load.pending >= crowdedTopic {
+	full := l.activeBytes >= fullBytes
+	if full || l.activeBytes >= crowdedBytes && load.pending >= crowdedTopic {
 		ackedAt := load.ackedAt
-		if isFull {
+		if full {
 			ackedAt = l.ackedAt
 		}
 		if rest := progressTime - time.Since(ackedAt); rest > 0 {
@@ -762,52 +762,52 @@ func (l *ledger) forget(should func(*tracked) bool) {
 	l.entries = kept
 }
 
-// startAnswer begins to carry out the oldest request for the gateways, unless one is under way.
-func (l *ledger) startAnswer(ctx context.Context) {
+// startResponse begins to carry out the oldest request for the gateways, unless one is under way.
+func (l *ledger) startResponse(ctx context.Context) {
 	i := slices.IndexFunc(l.entries, func(e *tracked) bool { return e.isOpen() && e.isRequest() })
-	if l.isAnswering || i < 0 {
+	if l.responding || i < 0 {
 		return
 	}
 	e, offset := l.entries[i], l.entries[i].offset
-	l.isAnswering = true
+	l.responding = true
 	l.running.Go(func() {
 		m, err := fanout.Find(l.log, commandsPartition, offset)
 		if err != nil {
 			_ = retry.Sleep(ctx, checkInterval) // ends early only with the ledger
-			l.results <- func() { l.isAnswering = false }
+			l.results <- func() { l.responding = false }
 			return
 		}
-		answer, err := l.d.answer(ctx, m)
+		response, err := l.d.answer(ctx, m)
 		if ctx.Err() != nil { // the next ledger calls Answer again
 			return
 		}
 		l.results <- func() {
-			l.isAnswering = false
+			l.responding = false
 			switch {
 			case e.State != Pending:
 			case err != nil:
 				l.finish(e, Rejected, err.Error())
 			default:
-				e.Answer = answer
+				e.Response = response
 				l.finish(e, Delivered, "")
 			}
 		}
 	})
 }
 
-// answer calls Config.Answer. m is nil if the request's record is lost.
+// answer calls Config.Response. m is nil if the request's record is lost.
 func (d *Downlink) answer(ctx context.Context, m *record.Message) ([]byte, error) {
 	switch {
 	case m == nil:
 		return nil, errors.New("the site has lost it")
-	case d.c.Answer == nil:
+	case d.c.Response == nil:
 		return nil, errors.New("the gateway that tracks commands takes no such requests")
 	}
-	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
 	defer cancel()
-	answer, err := d.c.Answer(ctx, m.Topic, m.Payload)
-	if !json.Valid(answer) || len(answer) > maxAnswerBytes {
-		answer = nil
+	response, err := d.c.Response(ctx, m.Topic, m.Payload)
+	if !json.Valid(response) || len(response) > maxResponseBytes {
+		response = nil
 	}
-	return answer, err
+	return response, err
 }

@@ -25,9 +25,9 @@ type place struct {
 }
 
 func (n *newestMessages) note(m *record.Message) {
-	_, isKnown := n.byTopic[m.Topic]
+	_, known := n.byTopic[m.Topic]
 	hasRoom := len(n.byTopic) < maxNewestTopics && len(m.Topic) <= MaxTopicBytes
-	if !isKnown && !hasRoom {
+	if !known && !hasRoom {
 		return
 	}
 	if n.byTopic == nil {

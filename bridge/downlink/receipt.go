@@ -14,16 +14,16 @@ import (
 // Receipt is a delivery receipt: the value of a record of metadata.ReceiptsStream, as JSON. A command that the site accepts gets
 // one with the state Pending, and each command gets one with a final state. Fields are added, never renamed.
 type Receipt struct {
-	ID     string          `json:"id"` // the command's header cistern.receipt
-	Site   string          `json:"site"`
-	Topic  string          `json:"topic"`
-	State  State           `json:"state"`
-	Client string          `json:"client,omitempty"` // the client id of the device that the state comes from; "" if it comes from the site
-	User   string          `json:"user,omitempty"`   // the device's user; "" unless a password or a certificate has proven it
-	Reason string          `json:"reason,omitempty"`
-	Answer json.RawMessage `json:"answer,omitempty"` // see Config.Answer
-	Time   time.Time       `json:"time"`
-	Offset int64           `json:"offset"` // of the command in metadata.CommandsStream
+	ID       string          `json:"id"` // the command's header cistern.receipt
+	Site     string          `json:"site"`
+	Topic    string          `json:"topic"`
+	State    State           `json:"state"`
+	Client   string          `json:"client,omitempty"` // the client id of the device that the state comes from; "" if it comes from the site
+	User     string          `json:"user,omitempty"`   // the device's user; "" unless a password or a certificate has proven it
+	Reason   string          `json:"reason,omitempty"`
+	Response json.RawMessage `json:"answer,omitempty"` // see Config.Response
+	Time     time.Time       `json:"time"`
+	Offset   int64           `json:"offset"` // of the command in metadata.CommandsStream
 }
 
 // ReceiptKey returns the key of the receipts of a command.
@@ -31,8 +31,8 @@ func ReceiptKey(site, id string) string { return metadata.ReceiptsStream + "/" +
 
 // needsReceipt reports whether the sender wants a receipt for the command's state, and that is not written yet.
 func (e *entry) needsReceipt() bool {
-	isSilent := e.State == Pending && e.StoredAt == 0
-	return e.ID != "" && e.Reported != e.State && !isSilent
+	silent := e.State == Pending && e.StoredAt == 0
+	return e.ID != "" && e.Reported != e.State && !silent
 }
 
 // dueReceipts returns the receipts that are not written yet.
@@ -44,7 +44,7 @@ func (e *entry) dueReceipts(site string) (due []Receipt) {
 	}
 	if e.State != Pending {
 		r.State, r.Time = e.State, time.UnixMilli(e.At).UTC()
-		r.Client, r.User, r.Reason, r.Answer = e.By.Client, e.By.User, e.Reason, e.Answer
+		r.Client, r.User, r.Reason, r.Response = e.By.Client, e.By.User, e.Reason, e.Response
 		due = append(due, r)
 	}
 	return due
@@ -52,7 +52,7 @@ func (e *entry) dueReceipts(site string) (due []Receipt) {
 
 // startReceipts begins to write the receipts that are due, unless some are being written. All entries must be in the table.
 func (l *ledger) startReceipts(ctx context.Context) {
-	if l.isReporting {
+	if l.reporting {
 		return
 	}
 	var due []Receipt
@@ -65,7 +65,7 @@ func (l *ledger) startReceipts(ctx context.Context) {
 	if len(due) == 0 {
 		return
 	}
-	l.isReporting = true
+	l.reporting = true
 	l.running.Go(func() {
 		l.d.stalls.set(stalledReceipts, nil)
 		for pause := (retry.Backoff{Min: minPause, Max: 5 * time.Second}); ; {
@@ -85,11 +85,11 @@ func (l *ledger) startReceipts(ctx context.Context) {
 
 // noteReported stores up to which state the receipts of commands are written.
 func (l *ledger) noteReported(reported map[*tracked]State) {
-	l.isReporting = false
+	l.reporting = false
 	for e, state := range reported {
 		e.Reported = state
 		if state.IsFinal() {
-			e.Reason, e.Answer = "", nil // only the receipt needs them
+			e.Reason, e.Response = "", nil // only the receipt needs them
 		}
 		l.save(e)
 	}

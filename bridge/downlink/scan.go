@@ -34,7 +34,7 @@ func scan(log fanout.Log, from int64, f func(*batch.Record) bool) (next int64, e
 		if err != nil {
 			return from, err
 		}
-		for r, err := range batch.Records(encoded, batch.DecodedBytesMax) {
+		for r, err := range batch.Records(encoded, batch.MaxDecodedBytes) {
 			if err == nil && r.Offset >= from && !f(&r) {
 				return r.Offset, nil
 			}

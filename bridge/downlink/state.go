@@ -109,19 +109,19 @@ type entry struct {
 	StoredAt  int64  `msgpack:"s,omitempty"`  // 0 if it has never been pending for a device
 	BytesThen int64  `msgpack:"bt,omitempty"` // checkpoint.Bytes before its record
 
-	State  State    `msgpack:"st"`
-	At     int64    `msgpack:"a,omitempty"` // when it reached its final state
-	Reason string   `msgpack:"re,omitempty"`
-	By     receiver `msgpack:"by,omitempty"` // the client that its final state is about, if any
-	Answer []byte   `msgpack:"an,omitempty"` // see Config.Answer
+	State    State    `msgpack:"st"`
+	At       int64    `msgpack:"a,omitempty"` // when it reached its final state
+	Reason   string   `msgpack:"re,omitempty"`
+	By       receiver `msgpack:"by,omitempty"` // the client that its final state is about, if any
+	Response []byte   `msgpack:"an,omitempty"` // see Config.Response
 
 	// Withdrawn is set when no one may get the command any more. It is the final state if no one has got it.
 	Withdrawn State `msgpack:"w,omitempty"`
 	// Successor is the position of the first local message on its topic that is newer, as a message.Barrier: see successor.go.
 	Successor string `msgpack:"su,omitempty"`
-	// IsReplaced is set when a local retained message has replaced a retained command, and IsEmpty if it only deletes such a message.
-	IsReplaced bool `msgpack:"rl,omitempty"`
-	IsEmpty    bool `msgpack:"em,omitempty"`
+	// Replaced is set when a local retained message has replaced a retained command, and Empty if it only deletes such a message.
+	Replaced bool `msgpack:"rl,omitempty"`
+	Empty    bool `msgpack:"em,omitempty"`
 	// MayBeSent is set when a connection has ended without acknowledging the command.
 	MayBeSent bool `msgpack:"m,omitempty"`
 	// Reported is the last state whose receipt is in the receipts stream.
@@ -155,7 +155,7 @@ func (e *entry) isDeliveredTo(r receiver) bool { return e.State == Delivered && 
 // if the site has no majority. So the site can never promise that it was not delivered.
 func (e *entry) isState() bool { return e.Retain && e.Expires == 0 }
 
-// isRequest reports whether the command is for the gateways: see Config.Answer.
+// isRequest reports whether the command is for the gateways: see Config.Response.
 func (e *entry) isRequest() bool { return strings.HasPrefix(e.Topic, RequestPrefix) }
 
 func (e *entry) pendingCommand() *mqtt.PendingCommand {
@@ -174,8 +174,8 @@ func (r receiver) IsZero() bool { return r == receiver{} }
 
 // is reports whether two receivers are one client, or members of one shared subscription.
 func (r receiver) is(other receiver) bool {
-	isSameClient := r.Client != "" && r.Client == other.Client && r.User == other.User
-	return isSameClient || r.Group != "" && r.Group == other.Group
+	sameClient := r.Client != "" && r.Client == other.Client && r.User == other.User
+	return sameClient || r.Group != "" && r.Group == other.Group
 }
 
 // note is what a gateway tells the ledger about a command. The ledger deletes it when it has become part of the entry.

@@ -37,7 +37,7 @@ func (d *Downlink) Status() *status.Downlink {
 	s.Stalled, s.StalledSeconds = d.stalls.longest()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	s.IsReading = d.isReading
+	s.Reading = d.reading
 	s.AwaitsTime = source == NoTime && time.Since(d.timeWantedAt) < time.Minute
 	s.HasNamesake = time.Since(d.namesakeAt) < time.Hour
 	if d.err != nil {
@@ -75,8 +75,8 @@ type stalledWrite struct {
 func (s *stalls) set(what string, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	w, isKnown := s.all[what]
-	if !isKnown {
+	w, known := s.all[what]
+	if !known {
 		w.since = time.Now()
 	}
 	if err != nil {

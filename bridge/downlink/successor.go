@@ -41,7 +41,7 @@ type searched struct {
 
 // startSearch begins a search, unless one is under way or no command needs it.
 func (l *ledger) startSearch(ctx context.Context) {
-	if l.isSearching {
+	if l.searching {
 		return
 	}
 	s := &search{from: map[metadata.PartitionID]int64{}, byTopic: map[string][]searched{}, found: map[*tracked]record.Position{},
@@ -59,13 +59,13 @@ func (l *ledger) startSearch(ctx context.Context) {
 	if len(s.from) == 0 {
 		return
 	}
-	l.isSearching = true
+	l.searching = true
 	l.running.Go(func() {
 		for p := range s.from {
 			s.read(ctx, l.d, p)
 		}
 		l.results <- func() {
-			l.isSearching, l.searchedAt, l.searchedTo = false, time.Now(), s.from
+			l.searching, l.searchedAt, l.searchedTo = false, time.Now(), s.from
 			for e, at := range s.found {
 				if e.isOpen() {
 					e.Successor = record.Barrier{at}.String()
@@ -74,7 +74,7 @@ func (l *ledger) startSearch(ctx context.Context) {
 			}
 			for _, e := range s.replaced {
 				if e.isOpen() {
-					e.IsReplaced = true
+					e.Replaced = true
 					l.save(e)
 				}
 			}
@@ -83,9 +83,9 @@ func (l *ledger) startSearch(ctx context.Context) {
 }
 
 func (e *entry) needsSearch() bool {
-	mayBeReplaced := e.Retain && !e.IsReplaced
-	isUnresolved := e.Successor == "" || mayBeReplaced
-	return e.isOpen() && e.After != "" && isUnresolved
+	mayBeReplaced := e.Retain && !e.Replaced
+	unresolved := e.Successor == "" || mayBeReplaced
+	return e.isOpen() && e.After != "" && unresolved
 }
 
 // add adds a command to the search. searchedTo has the offsets at which the previous search has ended.

@@ -82,8 +82,8 @@ func (p *partition) undrained(to int64) (unsent []Range, inDoubt bool) {
 
 // Move is Skip for records that reach the centre another way, such as an export. unsent are the ranges that the
 // drain has not sent. inDoubt reports whether the centre may already have the first records of one.
-func (d *Drainer) Move(ctx context.Context, p metadata.PartitionID, to int64, why string) (unsent []Range, inDoubt bool, err error) {
-	s, err := d.skip(ctx, p, to, why, false, func(part *partition) { unsent, inDoubt = part.undrained(to) })
+func (d *Drainer) Move(ctx context.Context, p metadata.PartitionID, to int64, reason string) (unsent []Range, inDoubt bool, err error) {
+	s, err := d.skip(ctx, p, to, reason, false, func(part *partition) { unsent, inDoubt = part.undrained(to) })
 	if err == nil && s.Next < to {
 		err = fmt.Errorf("%s: the drain skipped up to offset %d, not %d", p, s.Next, to)
 	}
@@ -93,12 +93,12 @@ func (d *Drainer) Move(ctx context.Context, p metadata.PartitionID, to int64, wh
 // Skip gives up a partition's committed records below offset to. They are not sent, and count as skipped.
 // Records in flight may still arrive. With try, Skip only returns the result and changes nothing. It returns an
 // error if the new cursor can't be stored.
-func (d *Drainer) Skip(ctx context.Context, p metadata.PartitionID, to int64, why string, try bool) (Skipped, error) {
-	return d.skip(ctx, p, to, why, try, func(*partition) {})
+func (d *Drainer) Skip(ctx context.Context, p metadata.PartitionID, to int64, reason string, try bool) (Skipped, error) {
+	return d.skip(ctx, p, to, reason, try, func(*partition) {})
 }
 
 // skip implements Skip and Move. It calls before when all flows have stopped.
-func (d *Drainer) skip(ctx context.Context, p metadata.PartitionID, to int64, why string, try bool, before func(*partition)) (Skipped, error) {
+func (d *Drainer) skip(ctx context.Context, p metadata.PartitionID, to int64, reason string, try bool, before func(*partition)) (Skipped, error) {
 	part, err := d.find(p)
 	if err != nil {
 		return Skipped{}, err
@@ -119,7 +119,7 @@ func (d *Drainer) skip(ctx context.Context, p metadata.PartitionID, to int64, wh
 		return err
 	})
 	if err == nil && s.Records > 0 {
-		part.logger.Error("records skipped by hand: they are not drained", "first", s.First, "last", s.Next-1, "records", s.Records, "why", why)
+		part.logger.Error("records skipped by hand: they are not drained", "first", s.First, "last", s.Next-1, "records", s.Records, "why", reason)
 	}
 	return s, err
 }

@@ -16,7 +16,7 @@ func TestAssertions(t *testing.T) {
 		restore := invariant.Catch(func(r invariant.Rule, _ string) { failed = append(failed, r) })
 		synctest.Test(t, func(t *testing.T) {
 			whole, sink := newFakeLog(t, 0, 6), &fakeSink{ownIDs: true}
-			b := startDrainWith(t, whole, nil, Tenure{Seed: 7}, Config{Sink: sink})
+			b := startDrainWith(t, whole, nil, Session{Seed: 7}, Config{Sink: sink})
 			synctest.Wait()
 			first := b.state.Get(StateKey(testPartition))
 			b.drainAll()
@@ -25,13 +25,13 @@ func TestAssertions(t *testing.T) {
 				b.state.Put(StateKey(testPartition), first)
 				sink.at = 60
 			}
-			b = startDrainWith(t, whole.prefix(4), b.state, Tenure{Epoch: 1, Seed: 7}, Config{Sink: sink})
+			b = startDrainWith(t, whole.prefix(4), b.state, Session{Epoch: 1, Seed: 7}, Config{Sink: sink})
 			synctest.Wait()
 			b.stop()
 			r := b.state.record(t)
 			r.Fork = nil
 			b.state.Put(StateKey(testPartition), r.encode())
-			startDrainWith(t, whole, b.state, Tenure{Epoch: 2, Seed: 7}, Config{Sink: sink})
+			startDrainWith(t, whole, b.state, Session{Epoch: 2, Seed: 7}, Config{Sink: sink})
 			synctest.Wait()
 		})
 		restore()

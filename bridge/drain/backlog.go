@@ -264,25 +264,25 @@ func (p *partition) measure(now time.Time, hw int64) (backlog, underway int64, w
 // the caller may know of an outage that the sink has not noticed yet.
 func (d *Drainer) SampleBacklogs(uplink status.Uplink) {
 	limiter := d.cfg.Limiter.Status()
-	isHeld := !limiter.Open || limiter.Ramping
+	held := !limiter.Open || limiter.Ramping
 	isOutage := uplink.State != status.UplinkUp && d.cfg.Now().Sub(uplink.Since) >= minOutage
 	d.mu.Lock()
 	all := slices.Clone(d.order)
 	d.mu.Unlock()
 	for _, p := range all {
-		p.sampleBacklog(isHeld, isOutage)
+		p.sampleBacklog(held, isOutage)
 	}
 }
 
-// sampleBacklog forgets growth that has another explanation. isHeld is true if the limiter holds all records back on purpose.
-func (p *partition) sampleBacklog(isHeld, isOutage bool) {
+// sampleBacklog forgets growth that has another explanation. held is true if the limiter holds all records back on purpose.
+func (p *partition) sampleBacklog(held, isOutage bool) {
 	hw := p.log.HighWatermark()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
 	backlog, underway, waited := p.measure(now, hw)
 	switch {
-	case isHeld || p.paused || backlog == 0:
+	case held || p.paused || backlog == 0:
 		clear(p.growth.trends[:])
 	case isOutage:
 		// On the longer scales it is a single rise, unless outages recur. Growth that was found before it goes on.

@@ -47,19 +47,19 @@ type slowLog struct {
 	delay time.Duration
 }
 
-func (l slowLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+func (l slowLog) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 	if l.delay > 0 {
 		time.Sleep(l.delay)
-		sizeMax = 1
+		maxSize = 1
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i, b := range l.batches {
-		isWanted := i+1 == len(l.batches) || baseOffset(l.batches[i+1]) > offset
-		if isWanted && len(buf) > 0 && len(buf)+len(b) > sizeMax {
+		wanted := i+1 == len(l.batches) || baseOffset(l.batches[i+1]) > offset
+		if wanted && len(buf) > 0 && len(buf)+len(b) > maxSize {
 			break
 		}
-		if isWanted {
+		if wanted {
 			buf = append(buf, b...)
 		}
 	}
@@ -86,10 +86,10 @@ func (l load) run(t *testing.T, seconds int) (all []*status.Behind) {
 		l.config.Limiter = pace.New(pace.Config{BytesPerSecond: l.limit})
 		t.Cleanup(l.config.Limiter.Close)
 	}
-	d := startDrainOf(t, slowLog{log, l.read}, newFakeState(nil), Tenure{}, l.config)
+	d := startDrainOf(t, slowLog{log, l.read}, newFakeState(nil), Session{}, l.config)
 
 	var queue []*sentBatch // for the link
-	carried, answered, silentSince := 0.0, 0, time.Time{}
+	carried, responded, silentSince := 0.0, 0, time.Time{}
 	for s := range seconds {
 		if event := l.at[s]; event != nil {
 			event(d)
@@ -102,10 +102,10 @@ func (l load) run(t *testing.T, seconds int) (all []*status.Behind) {
 				b := queue[0]
 				queue, carried = queue[1:], carried-float64(b.next-b.base)
 				var err error
-				if answered++; l.fails && answered%2 == 0 {
+				if responded++; l.fails && responded%2 == 0 {
 					err = errors.New("not enough replicas")
 				}
-				time.AfterFunc(cmp.Or(l.roundTrip, step)+time.Duration(answered), func() { b.done(-1, err) })
+				time.AfterFunc(cmp.Or(l.roundTrip, step)+time.Duration(responded), func() { b.done(-1, err) })
 			}
 			if len(queue) == 0 {
 				carried = 0

@@ -123,8 +123,8 @@ func (b *budget) inUse() int {
 const (
 	// BufferBytesDefault is the default of Config.BufferBytes.
 	BufferBytesDefault = 8 << 20
-	// BufferBytesMin is the size of the largest batch. With a smaller budget it could not be read.
-	BufferBytesMin = metadata.BatchBytesMax
+	// MinBufferBytes is the size of the largest batch. With a smaller budget it could not be read.
+	MinBufferBytes = metadata.MaxBatchBytes
 	// ChunkBytes is the size of one read of a log. A chunk has several reads if their batches are merged.
 	ChunkBytes = 128 << 10
 )
@@ -177,7 +177,7 @@ type bufferPool struct {
 }
 
 func (p *bufferPool) capacity(class int) int {
-	return min(ChunkBytes<<class, metadata.BatchBytesMax)
+	return min(ChunkBytes<<class, metadata.MaxBatchBytes)
 }
 
 func (p *bufferPool) get() []byte { return p.fitting(0) }
@@ -212,10 +212,10 @@ func (p *bufferPool) put(b []byte) {
 
 // enlarge moves b to a buffer of the largest class, unless its own is as large.
 func (p *bufferPool) enlarge(b []byte) []byte {
-	if cap(b) >= metadata.BatchBytesMax {
+	if cap(b) >= metadata.MaxBatchBytes {
 		return b
 	}
-	large := append(p.fitting(metadata.BatchBytesMax), b...)
+	large := append(p.fitting(metadata.MaxBatchBytes), b...)
 	p.put(b)
 	return large
 }

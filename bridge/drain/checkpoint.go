@@ -18,12 +18,12 @@ const (
 
 // Limits of the ranges in a partition's record.
 const (
-	// FlowsMax is the number of ranges to drain from which on a live flow is not split any more.
-	FlowsMax = 8
-	// DrainedMax is the largest number of drained ranges. Further ones are merged.
-	DrainedMax = 24
-	// rangesMax is the largest number of ranges that new tenures may leave to drain, and of all ranges together.
-	rangesMax = FlowsMax + DrainedMax
+	// MaxFlows is the number of ranges to drain from which on a live flow is not split any more.
+	MaxFlows = 8
+	// MaxDrained is the largest number of drained ranges. Further ones are merged.
+	MaxDrained = 24
+	// maxRanges is the largest number of ranges that new tenures may leave to drain, and of all ranges together.
+	maxRanges = MaxFlows + MaxDrained
 )
 
 // checkpoint is the stored state of a partition's drain. It has all flows, so that one write can split a flow.
@@ -81,18 +81,18 @@ func (t *Tally) add(o Tally, sign int64) {
 
 // Tallies count the records that did not go to the centre as they were stored.
 type Tallies struct {
-	Gaps        Tally `msgpack:"gaps"` // deleted or lost before they were sent
-	Quarantined Tally `msgpack:"quar"` // refused by the centre, or damaged
-	Skipped     Tally `msgpack:"skip"` // skipped by an operator
-	Retimed     Tally `msgpack:"time"` // sent with other timestamps
-	Abandoned   Tally `msgpack:"aban"` // at the centre, but not in the log any more
+	Gaps         Tally `msgpack:"gaps"` // deleted or lost before they were sent
+	DeadLettered Tally `msgpack:"quar"` // refused by the centre, or damaged
+	Skipped      Tally `msgpack:"skip"` // skipped by an operator
+	Restamped    Tally `msgpack:"time"` // sent with other timestamps
+	Abandoned    Tally `msgpack:"aban"` // at the centre, but not in the log any more
 }
 
 func (t *Tallies) add(o Tallies, sign int64) {
 	t.Gaps.add(o.Gaps, sign)
-	t.Quarantined.add(o.Quarantined, sign)
+	t.DeadLettered.add(o.DeadLettered, sign)
 	t.Skipped.add(o.Skipped, sign)
-	t.Retimed.add(o.Retimed, sign)
+	t.Restamped.add(o.Restamped, sign)
 	t.Abandoned.add(o.Abandoned, sign)
 }
 
@@ -211,7 +211,7 @@ func DrainedOffset(stored []byte, log Log) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	r.undoTenure(log)
+	r.undoSession(log)
 	lowest := min(r.Live.reached(), r.endOf(log)) // an election may have replaced the records behind
 	for _, f := range r.Older {
 		lowest = min(lowest, f.reached())

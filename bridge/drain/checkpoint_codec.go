@@ -19,15 +19,15 @@ type storedRecord struct {
 
 // storedRange is the stored form of a range. Its offsets count from From.
 type storedRange struct {
-	_msgpack                           struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
-	From, End, Position, Base          int64
-	First, Skip                        int64 // as in Cursor
-	Fresh, InDoubt, Anchored, IsMerged bool
-	Producer, Seed, Named              int64
-	CentreOffset, Horizon, AckedAt     int64
-	ProducerEpoch                      int16
-	LogEpoch                           int32
-	Target                             *Target // nil: that of the next younger range, or of the live flow
+	_msgpack                         struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
+	From, End, Position, Base        int64
+	First, Skip                      int64 // as in Cursor
+	Fresh, InDoubt, Anchored, Merged bool
+	Producer, Seed, Named            int64
+	UpstreamOffset, Horizon, AckedAt int64
+	ProducerEpoch                    int16
+	LogEpoch                         int32
+	Target                           *Target // nil: that of the next younger range, or of the live flow
 }
 
 // packRanges returns the stored form of ranges. live is the target of the live flow.
@@ -36,8 +36,8 @@ func packRanges(ranges []flowRecord, live Target) []storedRange {
 	younger := live
 	for i, f := range slices.Backward(ranges) {
 		all[i] = storedRange{From: f.From, End: f.End - f.From, Position: f.Position - f.From, Base: f.Base - f.From, First: f.First, Skip: f.Skip,
-			Fresh: f.Fresh, InDoubt: f.InDoubt, Anchored: f.Anchored, IsMerged: f.IsMerged, Producer: f.Producer, Seed: f.Seed, Named: f.Named,
-			CentreOffset: f.CentreOffset, Horizon: f.Horizon, AckedAt: f.AckedAt, ProducerEpoch: f.ProducerEpoch, LogEpoch: f.LogEpoch}
+			Fresh: f.Fresh, InDoubt: f.InDoubt, Anchored: f.Anchored, Merged: f.Merged, Producer: f.Producer, Seed: f.Seed, Named: f.Named,
+			UpstreamOffset: f.UpstreamOffset, Horizon: f.Horizon, AckedAt: f.AckedAt, ProducerEpoch: f.ProducerEpoch, LogEpoch: f.LogEpoch}
 		if f.Target != younger {
 			all[i].Target, younger = &f.Target, f.Target
 		}
@@ -54,8 +54,8 @@ func unpackRanges(stored []storedRange, live Target) (all []flowRecord) {
 		}
 		all = append(all, flowRecord{From: s.From, End: s.From + s.End, Cursor: Cursor{
 			Position: s.From + s.Position, Base: s.From + s.Base, First: s.First, Skip: s.Skip, Target: target,
-			Fresh: s.Fresh, InDoubt: s.InDoubt, Anchored: s.Anchored, IsMerged: s.IsMerged, Producer: s.Producer, Seed: s.Seed, Named: s.Named,
-			CentreOffset: s.CentreOffset, Horizon: s.Horizon, AckedAt: s.AckedAt, ProducerEpoch: s.ProducerEpoch, LogEpoch: s.LogEpoch}})
+			Fresh: s.Fresh, InDoubt: s.InDoubt, Anchored: s.Anchored, Merged: s.Merged, Producer: s.Producer, Seed: s.Seed, Named: s.Named,
+			UpstreamOffset: s.UpstreamOffset, Horizon: s.Horizon, AckedAt: s.AckedAt, ProducerEpoch: s.ProducerEpoch, LogEpoch: s.LogEpoch}})
 	}
 	slices.Reverse(all)
 	return all
@@ -73,7 +73,7 @@ func (r *checkpoint) encode() []byte {
 			panic("drain: encoding a cursor: " + err.Error())
 		}
 		switch {
-		case b.Len() <= segstore.StateValueMax:
+		case b.Len() <= segstore.MaxStateValue:
 			return b.Bytes()
 		case s.Fork != nil:
 			s.Fork = nil
@@ -115,13 +115,13 @@ func decodeRecord(b []byte) (checkpoint, error) {
 type legacyRanges struct {
 	LegacyOlder   []flowRecord `msgpack:"older"`
 	LegacyDrained []struct {
-		_msgpack                                    struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
-		From, End                                   int64
-		Unused, Fresh, Anchored                     bool
-		Base, Producer, Seed, CentreOffset, AckedAt int64
-		ProducerEpoch                               int16
-		LogEpoch                                    int32
-		Target                                      *Target
+		_msgpack                                      struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
+		From, End                                     int64
+		Unused, Fresh, Anchored                       bool
+		Base, Producer, Seed, UpstreamOffset, AckedAt int64
+		ProducerEpoch                                 int16
+		LogEpoch                                      int32
+		Target                                        *Target
 	} `msgpack:"drained"`
 }
 
@@ -129,8 +129,8 @@ func (l *legacyRanges) unpackDrained(live Target) []flowRecord {
 	var all []storedRange
 	for _, d := range l.LegacyDrained {
 		all = append(all, storedRange{From: d.From, End: d.End - d.From, Position: d.End - d.From, Base: d.Base - d.From, Fresh: d.Fresh, Anchored: d.Anchored,
-			IsMerged: d.From < d.Base, // or it follows a gap: that was not stored
-			Producer: d.Producer, Seed: d.Seed, CentreOffset: d.CentreOffset, AckedAt: d.AckedAt, ProducerEpoch: d.ProducerEpoch, LogEpoch: d.LogEpoch, Target: d.Target})
+			Merged:   d.From < d.Base, // or it follows a gap: that was not stored
+			Producer: d.Producer, Seed: d.Seed, UpstreamOffset: d.UpstreamOffset, AckedAt: d.AckedAt, ProducerEpoch: d.ProducerEpoch, LogEpoch: d.LogEpoch, Target: d.Target})
 	}
 	return unpackRanges(all, live)
 }

@@ -37,16 +37,16 @@ type Cursor struct {
 	ProducerEpoch int16 `msgpack:"epoch"`
 	// Named is the Seed in the ids of the flow's records, if Seed has changed since; see FlowName.
 	Named int64 `msgpack:"named,omitempty"`
-	// CentreOffset is the target's offset behind the flow's last acknowledged batch. Before the first one, it is
+	// UpstreamOffset is the target's offset behind the flow's last acknowledged batch. Before the first one, it is
 	// the target's end offset when the flow was opened. A search for the flow's batches begins there.
-	// Anchored: the batch before CentreOffset belongs to the flow. If it is gone, the centre has lost records.
-	CentreOffset int64 `msgpack:"up"`
-	Anchored     bool  `msgpack:"anc,omitempty"`
+	// Anchored: the batch before UpstreamOffset belongs to the flow. If it is gone, the centre has lost records.
+	UpstreamOffset int64 `msgpack:"up"`
+	Anchored       bool  `msgpack:"anc,omitempty"`
 	// Horizon is set if upstream has named the position, but not the offset of the last batch. That batch is below this
 	// upstream offset.
 	Horizon int64 `msgpack:"hor,omitempty"`
-	// IsMerged: the range also has older records, whose producer ids are no longer stored; see record.remember.
-	IsMerged bool `msgpack:"merged,omitempty"`
+	// Merged: the range also has older records, whose producer ids are no longer stored; see record.remember.
+	Merged bool `msgpack:"merged,omitempty"`
 	// AckedAt is the time of the last acknowledgement, or of opening the flow, in ms since 1970. The centre
 	// knew the producer then.
 	AckedAt int64 `msgpack:"acked"`
@@ -123,35 +123,35 @@ func (c *Cursor) rewind(to, upstreamEnd int64) {
 	if to != c.Base {
 		c.First = to
 	}
-	c.CentreOffset, c.Anchored, c.Horizon = upstreamEnd, false, 0
+	c.UpstreamOffset, c.Anchored, c.Horizon = upstreamEnd, false, 0
 }
 
 // IsOpened reports whether the flow was ever opened at a centre.
 func (c *Cursor) IsOpened() bool { return !c.Fresh }
 
-// Begin sets the flow's target, which ends at centreOffset. Sequence numbers begin at 0.
-func (c *Cursor) Begin(now time.Time, to Target, centreOffset int64) {
+// Begin sets the flow's target, which ends at upstreamOffset. Sequence numbers begin at 0.
+func (c *Cursor) Begin(now time.Time, to Target, upstreamOffset int64) {
 	if c.Position != c.Base {
 		c.Seed, c.Base = c.derive("from", c.Position), c.Position
 	}
-	c.MoveTo(now, to, centreOffset)
+	c.MoveTo(now, to, upstreamOffset)
 }
 
 // MoveTo is Begin for a flow that goes on at another centre. Records keep their sequence numbers. Another
 // gateway with the same records may begin at a lower offset there, and must send them with the same numbers.
-func (c *Cursor) MoveTo(now time.Time, to Target, centreOffset int64) {
+func (c *Cursor) MoveTo(now time.Time, to Target, upstreamOffset int64) {
 	c.Seed, c.First = cmp.Or(c.Seed, c.Producer), 0
 	if c.Position != c.Base {
 		c.First = c.Position
 	}
-	c.AckedAt, c.IsMerged = now.UnixMilli(), false
+	c.AckedAt, c.Merged = now.UnixMilli(), false
 	c.Target, c.Fresh, c.Producer, c.ProducerEpoch = to, false, c.derive(to.Cluster, to.Topic, to.TopicID, to.Partition), 0
-	c.CentreOffset, c.Anchored, c.Horizon, c.InDoubt = centreOffset, false, 0, false
+	c.UpstreamOffset, c.Anchored, c.Horizon, c.InDoubt = upstreamOffset, false, 0, false
 }
 
 // BeginAssigned is Begin with a producer id that the centre has assigned.
-func (c *Cursor) BeginAssigned(now time.Time, to Target, producer int64, epoch int16, centreOffset int64) {
-	c.Begin(now, to, centreOffset)
+func (c *Cursor) BeginAssigned(now time.Time, to Target, producer int64, epoch int16, upstreamOffset int64) {
+	c.Begin(now, to, upstreamOffset)
 	c.Producer, c.ProducerEpoch = producer, epoch
 }
 

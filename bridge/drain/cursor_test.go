@@ -78,7 +78,7 @@ func TestCursorSkip(t *testing.T) {
 func TestRecordEncoding(t *testing.T) {
 	r := newRecord(3)
 	r.Live.BeginAssigned(time.Unix(1, 0), Target{Cluster: "c", Topic: "t", TopicID: [16]byte{1, 2}, Partition: 4}, 5, 6, 7)
-	r.Live.Position, r.Live.InDoubt, r.Counts.Gaps, r.Counts.Quarantined = 9, true, Tally{1, 2}, Tally{3, 4}
+	r.Live.Position, r.Live.InDoubt, r.Counts.Gaps, r.Counts.DeadLettered = 9, true, Tally{1, 2}, Tally{3, 4}
 	got, err := decodeRecord(r.encode())
 	if err != nil || !reflect.DeepEqual(got, r) {
 		t.Errorf("one flow: got %+v, %v; want %+v", got, err, r)
@@ -86,7 +86,7 @@ func TestRecordEncoding(t *testing.T) {
 	if n := len(r.encode()); n > 320 {
 		t.Errorf("a record with one flow has %d bytes, want at most 320", n)
 	}
-	for range FlowsMax {
+	for range MaxFlows {
 		older := r.Live
 		older.From, older.End = r.Live.Position, r.Live.Position+10
 		older.Skip = older.From + 5
@@ -118,7 +118,7 @@ func TestLegacyRecord(t *testing.T) {
 		Live:  flowRecord{From: 30, Cursor: Cursor{Position: 35, Base: 30, Target: to, Producer: 7, Seed: 8, InDoubt: true, LogEpoch: 3}},
 		Older: []flowRecord{{From: 20, End: 30, Cursor: Cursor{Position: 22, Base: 20, Target: to, Producer: 5, Seed: 6, LogEpoch: 2}}},
 		Drained: []flowRecord{{From: 5, End: 20,
-			Cursor: Cursor{Position: 20, Base: 10, Target: deleted, Producer: 3, Seed: 4, CentreOffset: 99, Anchored: true, IsMerged: true, AckedAt: 11, LogEpoch: 1}}}}
+			Cursor: Cursor{Position: 20, Base: 10, Target: deleted, Producer: 3, Seed: 4, UpstreamOffset: 99, Anchored: true, Merged: true, AckedAt: 11, LogEpoch: 1}}}}
 	for _, b := range [][]byte{stored, want.encode()} {
 		if got, err := decodeRecord(b); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("got %+v, %v; want %+v", got, err, want)
@@ -131,21 +131,21 @@ func TestRecordFits(t *testing.T) {
 	const most = 1 << 61
 	c := Cursor{
 		Position: 2 * most, InDoubt: true, Base: 2 * most, First: most, Producer: most, Seed: most, Named: most, ProducerEpoch: math.MaxInt16,
-		CentreOffset: most, Horizon: most, AckedAt: most, LogEpoch: math.MaxInt32, Skip: most, Anchored: true, Fresh: true,
+		UpstreamOffset: most, Horizon: most, AckedAt: most, LogEpoch: math.MaxInt32, Skip: most, Anchored: true, Fresh: true,
 		Target: Target{Cluster: strings.Repeat("c", 64), Topic: strings.Repeat("t", 249), Partition: math.MaxInt32},
 	}
 	tally := Tally{most, most}
 	r := checkpoint{Version: recordVersion, Paused: true, Counts: Tallies{tally, tally, tally, tally, tally},
-		Live: flowRecord{most, 2 * most, c}, Older: slices.Repeat([]flowRecord{{most, 2 * most, c}}, rangesMax),
-		Drained: slices.Repeat([]flowRecord{{most, 2 * most, c}}, DrainedMax)}
+		Live: flowRecord{most, 2 * most, c}, Older: slices.Repeat([]flowRecord{{most, 2 * most, c}}, maxRanges),
+		Drained: slices.Repeat([]flowRecord{{most, 2 * most, c}}, MaxDrained)}
 	r.Fork, r.Proof = &fork{At: most, Flows: r.Drained}, proof{From: most, To: most, Epoch: math.MaxInt32, Producer: most}
 	b := r.encode()
-	if len(b) > segstore.StateValueMax || len(b) > controller.CursorBytesMax {
-		t.Errorf("the largest record has %d bytes, the limits are %d and %d", len(b), segstore.StateValueMax, controller.CursorBytesMax)
+	if len(b) > segstore.MaxStateValue || len(b) > controller.MaxCursorBytes {
+		t.Errorf("the largest record has %d bytes, the limits are %d and %d", len(b), segstore.MaxStateValue, controller.MaxCursorBytes)
 	}
 	var stored storedRecord
-	if err := msgpack.Unmarshal(b, &stored); err != nil || len(stored.Done) != DrainedMax {
-		t.Errorf("got %d drained ranges and error %v, want %d", len(stored.Done), err, DrainedMax)
+	if err := msgpack.Unmarshal(b, &stored); err != nil || len(stored.Done) != MaxDrained {
+		t.Errorf("got %d drained ranges and error %v, want %d", len(stored.Done), err, MaxDrained)
 	}
 }
 
@@ -249,7 +249,7 @@ func TestSkipBeforeElection(t *testing.T) {
 	r := newRecord(0)
 	r.Live.LogEpoch, r.Live.Skip = 0, 50
 	log.replaceEnd(t, 30, 3)
-	r.begin(Tenure{Epoch: 1}, log)
+	r.begin(Session{Epoch: 1}, log)
 	got, err := decodeRecord(r.encode())
 	if err != nil || len(got.Older) != 1 || got.Older[0].Skip != 30 || got.Live.Position != 30 || got.Live.Skip != 0 {
 		t.Errorf("got the record %+v, %v; want a range that skips to 30", got, err)
@@ -280,7 +280,7 @@ func TestCorrectedPositionIsSaved(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 1), nil)
 		b.sink.setPosition(10)
 		fail(b.sink.take(), errors.New("the answer is lost"))
-		time.Sleep(BackoffMax)
+		time.Sleep(MaxBackoff)
 		if got := b.state.cursor(t).Position; got != 10 {
 			t.Errorf("the stored position is %d, want 10", got)
 		}

@@ -3,7 +3,7 @@
 //
 // A [Drainer] sends records in flows. Each flow has a producer id, and numbers its records from a base
 // offset. The centre uses both to recognise records that are sent again. They are stored in the flow's
-// [Cursor]. Each [Tenure] of a log has its own flow.
+// [Cursor]. Each [Session] of a log has its own flow.
 //
 // # State machine
 //

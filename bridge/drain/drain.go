@@ -18,9 +18,9 @@ import (
 
 // Config of a Drainer.
 type Config struct {
-	Sink       Sink
-	State      State
-	Quarantine Quarantine
+	Sink  Sink
+	State State
+	DLQ   DLQ
 
 	// CutOff reports whether this gateway has lost the connection to its site, so that another one may send the same records.
 	// It may be nil.
@@ -49,8 +49,8 @@ type Config struct {
 	// Envelope sends each value in JSON with its topic, time and site: see shape.Options.
 	Envelope bool
 
-	// OnRetimed is called after records have arrived without their own timestamps: see AddRetimed. It may be nil.
-	OnRetimed func(p metadata.PartitionID, records int64)
+	// OnRestamped is called after records have arrived without their own timestamps: see AddRestamped. It may be nil.
+	OnRestamped func(p metadata.PartitionID, records int64)
 	// IsReplay: the records have been sent before. If the topic replaces timestamps, all of them count as retimed, and
 	// not only those that are delayed by shape.DelayedAfter.
 	IsReplay bool
@@ -95,7 +95,7 @@ func (c Config) withDefaults() Config {
 // reserve returns the part of the memory that only live flows may use.
 func (c *Config) reserve() int {
 	if c.Order == OrderLiveFirst {
-		return BufferBytesMin
+		return MinBufferBytes
 	}
 	return 0
 }
@@ -137,8 +137,8 @@ func New(cfg Config) *Drainer {
 
 // Add adds a partition, before Run or during it. It returns an error if the stored cursor can't be decoded:
 // without the cursor, records would be sent twice.
-func (d *Drainer) Add(log Log, tenure Tenure) error {
-	p, err := newPartition(d, log, tenure)
+func (d *Drainer) Add(log Log, session Session) error {
+	p, err := newPartition(d, log, session)
 	if err != nil {
 		return err
 	}

@@ -20,7 +20,7 @@ const (
 	Retry     ErrorKind = iota // the batch may be taken later
 	Misplaced                  // the centre expects another sequence number
 	Forgotten                  // the centre does not know the producer any more
-	Refused                    // the centre will never take this batch
+	Rejected                   // the centre will never take this batch
 	Corrupt                    // the centre reports that the bytes are damaged
 	Denied                     // an operator has to change something
 	Recode                     // the centre does not read the batch's codec: Sender.Traits has other codecs now
@@ -44,7 +44,7 @@ type Error struct {
 	Records Range
 	// TimeLimits are upstream's limits, if it has rejected timestamps and reports them; otherwise nil.
 	TimeLimits *TimeLimits
-	// Own: the reason is a record's own size, topic or content. Other records may be fine. See RefusedRunMax.
+	// Own: the reason is a record's own size, topic or content. Other records may be fine. See MaxRejectedRun.
 	Own bool
 	Err error
 }
@@ -83,16 +83,16 @@ func reasonText(err error) string {
 	if err == nil {
 		return ""
 	}
-	if cure := CertificateCure(err); cure != "" {
-		return fmt.Sprintf("%s (%s)", cure, human.OneLine(err.Error()))
+	if hint := CertificateHint(err); hint != "" {
+		return fmt.Sprintf("%s (%s)", hint, human.OneLine(err.Error()))
 	}
 	return human.OneLine(err.Error())
 }
 
-// CertificateCure describes a certificate's fault and how to correct it. It returns "" for other errors.
-func CertificateCure(err error) string {
+// CertificateHint describes a certificate's fault and how to correct it. It returns "" for other errors.
+func CertificateHint(err error) string {
 	if e, ok := errors.AsType[x509.HostnameError](err); ok {
-		return nameCure(e)
+		return nameHint(e)
 	}
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
 		return "the centre's certificate is signed by an authority that this gateway does not know: write the authority's certificate, or this one if it is signed by itself, to a file, and name that as ca_file in the uplink's tls section"
@@ -110,8 +110,8 @@ func CertificateCure(err error) string {
 	return ""
 }
 
-// nameCure is CertificateCure for a certificate that lacks the dialed name or address.
-func nameCure(e x509.HostnameError) string {
+// nameHint is CertificateHint for a certificate that lacks the dialed name or address.
+func nameHint(e x509.HostnameError) string {
 	names := slices.Clone(e.Certificate.DNSNames)
 	for _, ip := range e.Certificate.IPAddresses {
 		names = append(names, ip.String())

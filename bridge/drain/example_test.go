@@ -26,7 +26,7 @@ func (s printSink) Open(ctx context.Context, p metadata.PartitionID, _ *drain.Cu
 }
 
 func (printSink) Send(b []byte, _ *batch.Header, _ int32, done func(upstreamOffset int64, err error)) {
-	for record, err := range batch.Records(b, batch.DecodedBytesMax) {
+	for record, err := range batch.Records(b, batch.MaxDecodedBytes) {
 		if err != nil {
 			done(-1, err)
 			return
@@ -66,7 +66,7 @@ func Example() {
 			}
 		},
 	})
-	if err := drainer.Add(partition, drain.Tenure{Alone: true}); err != nil {
+	if err := drainer.Add(partition, drain.Session{Alone: true}); err != nil {
 		log.Fatal(err)
 	}
 	if err := drainer.Run(ctx); err != nil {

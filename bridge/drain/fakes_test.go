@@ -185,10 +185,10 @@ func (f *fakeState) record(t *testing.T) checkpoint {
 // cursor returns the stored cursor of the live flow.
 func (f *fakeState) cursor(t *testing.T) Cursor { t.Helper(); return f.record(t).Live.Cursor }
 
-// noQuarantine is a Quarantine for tests without refused records.
-type noQuarantine struct{}
+// noDLQ is a Quarantine for tests without refused records.
+type noDLQ struct{}
 
-func (noQuarantine) Add(Poison) error { return errors.New("this test expects no quarantined batch") }
+func (noDLQ) Add(Poison) error { return errors.New("this test expects no quarantined batch") }
 
 // fakeSink is a Sink that leaves all answers to the test.
 type fakeSink struct {
@@ -350,29 +350,29 @@ type testDrain struct {
 
 func startDrain(t *testing.T, log *fakeLog, state *fakeState) *testDrain {
 	t.Helper()
-	return startDrainWith(t, log, state, Tenure{}, Config{})
+	return startDrainWith(t, log, state, Session{}, Config{})
 }
 
 // startDrainWith is startDrain with a tenure and more settings.
-func startDrainWith(t *testing.T, log *fakeLog, state *fakeState, tenure Tenure, c Config) *testDrain {
+func startDrainWith(t *testing.T, log *fakeLog, state *fakeState, session Session, c Config) *testDrain {
 	t.Helper()
-	b := startDrainOf(t, log, cmp.Or(state, newFakeState(nil)), tenure, c)
+	b := startDrainOf(t, log, cmp.Or(state, newFakeState(nil)), session, c)
 	b.log = log
 	return b
 }
 
-func startDrainOf(t *testing.T, log Log, state *fakeState, tenure Tenure, c Config) *testDrain {
+func startDrainOf(t *testing.T, log Log, state *fakeState, session Session, c Config) *testDrain {
 	t.Helper()
 	sink, ok := c.Sink.(*fakeSink)
 	if !ok {
 		sink = &fakeSink{}
 	}
 	c.Sink, c.State, c.Logger = sink, state, slog.New(slog.DiscardHandler)
-	if c.Quarantine == nil {
-		c.Quarantine = noQuarantine{}
+	if c.DLQ == nil {
+		c.DLQ = noDLQ{}
 	}
 	d := New(c)
-	if err := d.Add(log, tenure); err != nil {
+	if err := d.Add(log, session); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -383,8 +383,8 @@ func startDrainOf(t *testing.T, log Log, state *fakeState, tenure Tenure, c Conf
 	return &testDrain{d, nil, state, sink, stop}
 }
 
-// answer acknowledges batches.
-func (td *testDrain) answer(sent []*sentBatch) {
+// respond acknowledges batches.
+func (td *testDrain) respond(sent []*sentBatch) {
 	for _, s := range sent {
 		s.done(s.next, nil)
 	}
@@ -405,11 +405,11 @@ func wantBases(t *testing.T, when string, sent []*sentBatch, want ...int64) {
 	}
 }
 
-// answerAll acknowledges batches until no more are sent, and returns them.
-func (td *testDrain) answerAll() (all []*sentBatch) {
+// respondAll acknowledges batches until no more are sent, and returns them.
+func (td *testDrain) respondAll() (all []*sentBatch) {
 	for sent := td.sink.take(); len(sent) > 0; sent = td.sink.take() {
 		all = append(all, sent...)
-		td.answer(sent)
+		td.respond(sent)
 	}
 	return all
 }

@@ -37,9 +37,9 @@ func (f *Fallbacks) Set(name, subject, detail string) (isNew bool) {
 		f.all = map[string]status.Fallback{}
 	}
 	key := name + " " + subject
-	_, isKnown := f.all[key]
+	_, known := f.all[key]
 	f.all[key] = status.Fallback{Name: name, Detail: detail}
-	return !isKnown
+	return !known
 }
 
 // Clear removes a fallback, since the feature works again.

@@ -22,7 +22,7 @@ func TestLiveFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 20)
 		log.fresh = true
-		b := startDrainWith(t, log, nil, Tenure{}, liveFirst)
+		b := startDrainWith(t, log, nil, Session{}, liveFirst)
 		first := b.sink.take()
 		wantBases(t, "of the backlog", ofFlow(Backfill, first), 0)
 		wantBases(t, "of the live flow", ofFlow(Live, first))
@@ -36,8 +36,8 @@ func TestLiveFirst(t *testing.T) {
 		if s := second[0]; s.id != 2 || s.sequence != 0 {
 			t.Errorf("live flow: got producer %d and sequence number %d, want 2 and 0", s.id, s.sequence)
 		}
-		b.answer(second)
-		b.answer(b.sink.take())
+		b.respond(second)
+		b.respond(b.sink.take())
 		synctest.Wait()
 		if c, _ := b.Cursor(testPartition); c != 0 {
 			t.Errorf("got cursor %d, want 0: the backlog is not drained", c)
@@ -46,8 +46,8 @@ func TestLiveFirst(t *testing.T) {
 		if len(s.Flows) != 2 || s.Lag != 200 || s.Flows[0].Kind != Backfill || s.Flows[0].To != 200 || s.Flows[1].Position != 220 || s.Flows[1].To != -1 {
 			t.Errorf("unexpected status %+v", s)
 		}
-		b.answer(first)
-		for _, s := range b.answerAll() {
+		b.respond(first)
+		for _, s := range b.respondAll() {
 			if s.flow != Backfill || s.id != 1 || s.sequence != int32(s.base) {
 				t.Fatalf("backlog, offset %d: got producer %d and sequence number %d, want 1 and the offset", s.base, s.id, s.sequence)
 			}
@@ -64,7 +64,7 @@ func TestNoSplit(t *testing.T) {
 		runInBubble(t, name, func(t *testing.T) {
 			log := &fakeLog{fresh: name == "new records"}
 			log.grow(t, 3)
-			b := startDrainWith(t, log, nil, Tenure{}, c)
+			b := startDrainWith(t, log, nil, Session{}, c)
 			wantBases(t, "at first", ofFlow(Live, b.sink.take()), 0)
 			if n := len(b.Status().Partitions[0].Flows); n != 1 {
 				t.Errorf("%d flows, want 1", n)
@@ -73,25 +73,25 @@ func TestNoSplit(t *testing.T) {
 	}
 }
 
-// TestFlowsMax: each outage adds a range, up to FlowsMax. Then new records wait for the backlog, and the status shows the
+// TestFlowsMax: each outage adds a range, up to MaxFlows. Then new records wait for the backlog, and the status shows the
 // reason.
 func TestFlowsMax(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 1)
-		b := startDrainWith(t, log, nil, Tenure{}, liveFirst)
-		for range 3 * FlowsMax {
+		b := startDrainWith(t, log, nil, Session{}, liveFirst)
+		for range 3 * MaxFlows {
 			log.grow(t, 1) // old records
 			fail(ofFlow(Live, b.sink.take()), errors.New("uplink is gone"))
-			time.Sleep(BackoffMax)
+			time.Sleep(MaxBackoff)
 		}
 		s := b.Status().Partitions[0]
-		if live := s.Flows[len(s.Flows)-1]; len(s.Flows) != FlowsMax+1 || !strings.Contains(live.Reason, "8 ranges") {
-			t.Fatalf("%d flows, want %d; reason of the live flow: %q", len(s.Flows), FlowsMax+1, live.Reason)
+		if live := s.Flows[len(s.Flows)-1]; len(s.Flows) != MaxFlows+1 || !strings.Contains(live.Reason, "8 ranges") {
+			t.Fatalf("%d flows, want %d; reason of the live flow: %q", len(s.Flows), MaxFlows+1, live.Reason)
 		}
 		b.stop()
 		strict := startDrain(t, log, b.state)
 		want := int64(0)
-		for _, s := range strict.answerAll() {
+		for _, s := range strict.respondAll() {
 			if s.base != want {
 				t.Fatalf("strict order: got offset %d, want %d", s.base, want)
 			}
@@ -111,7 +111,7 @@ func TestLiveDelay(t *testing.T) {
 		size := len(log.batches[0])
 		c := liveFirst
 		c.Limiter = pace.New(pace.Config{BytesPerSecond: int64(20 * size), LiveFirst: true})
-		b := startDrainWith(t, log, nil, Tenure{}, c)
+		b := startDrainWith(t, log, nil, Session{}, c)
 		defer c.Limiter.Close()
 		since := map[int64]time.Time{}
 		backlog, worst := 0, time.Duration(0)
@@ -129,7 +129,7 @@ func TestLiveDelay(t *testing.T) {
 					backlog++
 				}
 			}
-			b.answer(sent)
+			b.respond(sent)
 			time.Sleep(50 * time.Millisecond)
 		}
 		if worst > time.Second || len(since) > 1 {
@@ -147,8 +147,8 @@ func TestLiveDelay(t *testing.T) {
 // TestWindowOfSender: the sender's traits set the number of batches in flight.
 func TestWindowOfSender(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := startDrainWith(t, newFakeLog(t, 0, 20), nil, Tenure{}, Config{Sink: &fakeSink{traits: Traits{Window: 7}}})
-		b.answer(b.sink.take())
+		b := startDrainWith(t, newFakeLog(t, 0, 20), nil, Session{}, Config{Sink: &fakeSink{traits: Traits{Window: 7}}})
+		b.respond(b.sink.take())
 		if n := len(b.sink.take()); n != 7 {
 			t.Errorf("%d batches in flight, want 7", n)
 		}
@@ -164,7 +164,7 @@ func TestPause(t *testing.T) {
 		paused := make(chan error)
 		go func() { paused <- b.Pause(context.Background(), testPartition, true) }()
 		synctest.Wait()
-		b.answer(sent)
+		b.respond(sent)
 		if err := <-paused; err != nil {
 			t.Fatal(err)
 		}
@@ -193,7 +193,7 @@ func TestPause(t *testing.T) {
 func TestSkip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 20), nil)
-		b.answer(b.sink.take())
+		b.respond(b.sink.take())
 		sent := b.sink.take()
 		s, err := b.Skip(t.Context(), testPartition, 155, "a test", true)
 		if want := (Skipped{First: 10, Next: 155, Records: 145}); err != nil || s != want {
@@ -208,7 +208,7 @@ func TestSkip(t *testing.T) {
 			skipped <- s
 		}()
 		synctest.Wait()
-		b.answer(sent) // records 10 to 59 have arrived
+		b.respond(sent) // records 10 to 59 have arrived
 		if s, want := <-skipped, (Skipped{First: 60, Next: 155, Records: 95}); s != want {
 			t.Fatalf("got %+v, want %+v", s, want)
 		}
@@ -217,7 +217,7 @@ func TestSkip(t *testing.T) {
 		if again[0].sequence != 0 || again[0].id == 1 {
 			t.Errorf("got sequence number %d of producer %d, want 0 of another producer", again[0].sequence, again[0].id)
 		}
-		b.answer(again)
+		b.respond(again)
 		synctest.Wait()
 		if s := b.Status().Partitions[0]; s.Skipped != 95 || s.Cursor != 160 {
 			t.Errorf("unexpected status %+v", s)
@@ -229,13 +229,13 @@ func TestSkip(t *testing.T) {
 // late requests can't arrive any more.
 func TestSkipInDoubt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := startDrainWith(t, newFakeLog(t, 0, 20), nil, Tenure{}, Config{Sink: &fakeSink{fail: errors.New("uplink is gone")}})
+		b := startDrainWith(t, newFakeLog(t, 0, 20), nil, Session{}, Config{Sink: &fakeSink{fail: errors.New("uplink is gone")}})
 		b.stop()
 		c := NewCursor(0)
 		c.BeginAssigned(time.Now(), Target{Cluster: "c", Topic: "t"}, 1, 0, 0)
 		c.Position, c.InDoubt = 20, true
 		b.state.Put(StateKey(testPartition), EncodeCursor(c))
-		again := startDrainWith(t, b.log, b.state, Tenure{}, Config{Sink: b.sink})
+		again := startDrainWith(t, b.log, b.state, Session{}, Config{Sink: b.sink})
 		again.state.setError(errors.New("fenced"))
 		if _, err := again.Skip(t.Context(), testPartition, 100, "a test", false); err == nil {
 			t.Fatal("the cursor can't be stored: got no error")
@@ -252,10 +252,10 @@ func TestSkipInDoubt(t *testing.T) {
 		again.RetryNow()
 		wantBases(t, "while earlier requests may still arrive", again.sink.take())
 		again.state.setError(errors.New("fenced"))
-		time.Sleep(QuietTime + BackoffMax)
+		time.Sleep(QuietTime + MaxBackoff)
 		wantBases(t, "while the new producer id can't be stored", again.sink.take())
 		again.state.setError(nil)
-		time.Sleep(BackoffMax)
+		time.Sleep(MaxBackoff)
 		sent := again.sink.take()
 		wantBases(t, "when no earlier request can arrive any more", sent, 100)
 		if sent[0].sequence != 0 || sent[0].id == 1 {
@@ -272,7 +272,7 @@ func TestSkipRanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 20)
 		log.fresh = true
-		b := startDrainWith(t, log, nil, Tenure{}, liveFirst)
+		b := startDrainWith(t, log, nil, Session{}, liveFirst)
 		backlog := b.sink.take()
 		log.grow(t, 5)
 		live := b.sink.take()
@@ -282,8 +282,8 @@ func TestSkipRanges(t *testing.T) {
 			skipped <- s
 		}()
 		synctest.Wait()
-		b.answer(live)
-		b.answer(backlog)
+		b.respond(live)
+		b.respond(backlog)
 		if s, want := <-skipped, (Skipped{First: 10, Next: 230, Records: 210}); s != want {
 			t.Errorf("got %+v, want %+v", s, want)
 		}
@@ -313,7 +313,7 @@ func TestLimiterOutage(t *testing.T) {
 		log.grow(t, 20)
 		c := liveFirst
 		c.Limiter, _ = nightLimiter(t)
-		b := startDrainWith(t, log, nil, Tenure{}, c)
+		b := startDrainWith(t, log, nil, Session{}, c)
 		time.Sleep(time.Hour)
 		wantBases(t, "outside the schedule", b.sink.take())
 		if s := b.Status(); s.Partitions[0].State != status.StatePaced || s.Uplink.Pacing.Open {
@@ -333,7 +333,7 @@ func TestMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 20)
 		log.fresh = true
-		b := startDrainWith(t, log, nil, Tenure{}, liveFirst)
+		b := startDrainWith(t, log, nil, Session{}, liveFirst)
 		old := b.sink.take()
 		log.grow(t, 5)
 		live := b.sink.take()
@@ -349,12 +349,12 @@ func TestMove(t *testing.T) {
 			moved <- unsent
 		}()
 		synctest.Wait()
-		b.answer(live)
-		b.answer(old)
+		b.respond(live)
+		b.respond(old)
 		if unsent, want := <-moved, []Range{{From: 10, To: 200}, {From: 210, To: 230}}; !slices.Equal(unsent, want) {
 			t.Errorf("Move: got ranges %v, want %v", unsent, want)
 		}
-		wantBases(t, "behind the moved records", b.answerAll(), 230, 240)
+		wantBases(t, "behind the moved records", b.respondAll(), 230, 240)
 		if unsent, _, err := b.Move(t.Context(), testPartition, 230, "again"); err != nil || unsent != nil {
 			t.Errorf("second Move: got ranges %v, %v; want none", unsent, err)
 		}
@@ -368,7 +368,7 @@ func TestLimiterOutageWithoutQuorum(t *testing.T) {
 		log.grow(t, 1)
 		c := liveFirst
 		c.Limiter, _ = nightLimiter(t)
-		b := startDrainWith(t, log, nil, Tenure{}, c)
+		b := startDrainWith(t, log, nil, Session{}, c)
 		wantBases(t, "while the limiter is closed", b.sink.take())
 		log.grow(t, 1)
 		log.setHighWatermark(10) // the second batch is not committed
@@ -381,11 +381,11 @@ func TestLimiterOutageWithoutQuorum(t *testing.T) {
 func TestRemoveStopsAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 100), nil)
-		b.answer(b.sink.take())
+		b.respond(b.sink.take())
 		sent := b.sink.take()
 		began := time.Now()
 		ended := b.Remove(testPartition)
-		b.answer(sent[:1])
+		b.respond(sent[:1])
 		wantBases(t, "after Remove", b.sink.take())
 		<-ended
 		if took := time.Since(began); took != StopGrace {

@@ -23,17 +23,17 @@ type fork struct {
 
 // forkOf returns the fork of a tenure that has just begun. former is the record before, and end the offset behind the last
 // record of its live flow's tenure. forkOf returns nil if the live flow also has records of other tenures.
-func (r *checkpoint) forkOf(former *checkpoint, end int64, log Log) *fork {
-	k := &fork{At: r.Live.From, Seeds: former.Seeds, Abandoned: r.Counts.Abandoned}
+func (r *checkpoint) forkOf(previous *checkpoint, end int64, log Log) *fork {
+	k := &fork{At: r.Live.From, Seeds: previous.Seeds, Abandoned: r.Counts.Abandoned}
 	if _, earlier := log.EndOffsetForEpoch(r.Live.LogEpoch - 1); earlier > k.At {
 		return nil
 	}
 	switch {
-	case former.isUnused() && former.Fork.At == k.At:
-		return former.Fork
-	case end == k.At && (former.Live.From >= end || former.Live.Position > end):
-		k.Flows = slices.DeleteFunc(former.ranges(), func(f flowRecord) bool { return f.End <= end })
-		k.Flows, k.Abandoned = append(k.Flows, former.Live), former.Counts.Abandoned
+	case previous.isUnused() && previous.Fork.At == k.At:
+		return previous.Fork
+	case end == k.At && (previous.Live.From >= end || previous.Live.Position > end):
+		k.Flows = slices.DeleteFunc(previous.ranges(), func(f flowRecord) bool { return f.End <= end })
+		k.Flows, k.Abandoned = append(k.Flows, previous.Live), previous.Counts.Abandoned
 	}
 	return k
 }
@@ -51,9 +51,9 @@ func (r *checkpoint) ranges() []flowRecord {
 	return all
 }
 
-// undoTenure makes the flow before the fork the live one again, if log has records of earlier tenures behind the fork. It also
+// undoSession makes the flow before the fork the live one again, if log has records of earlier tenures behind the fork. It also
 // does so if log ends before the fork of an unused tenure, since the record has room for only one fork.
-func (r *checkpoint) undoTenure(log Log) {
+func (r *checkpoint) undoSession(log Log) {
 	k := r.Fork
 	if k == nil {
 		return
@@ -66,8 +66,8 @@ func (r *checkpoint) undoTenure(log Log) {
 	u := *r
 	u.Fork, u.Seeds, u.Counts.Abandoned = nil, k.Seeds, k.Abandoned
 	u.Seeds.learn(r.Live.LogEpoch, r.Seeds.Seed)
-	for _, era := range r.Seeds.later() {
-		u.Seeds.learn(era.Since, era.Seed)
+	for _, generation := range r.Seeds.later() {
+		u.Seeds.learn(generation.Since, generation.Seed)
 	}
 	u.removeMissing(k.At, 0) // the tenure's own records
 	if k.hasOtherProducer(u.ranges()) {
@@ -93,24 +93,24 @@ func (f *fork) hasOtherProducer(below []flowRecord) bool {
 		return false
 	}
 	front, rest := below[len(below)-1], f.Flows[0]
-	isCut := rest.From < f.At && front.End == f.At
+	cut := rest.From < f.At && front.End == f.At
 	hasSentBehind := rest.Position > f.At || rest.InDoubt
-	isReplaced := front.Producer != rest.Producer && front.Target.isSame(rest.Target)
-	return isCut && hasSentBehind && isReplaced
+	replaced := front.Producer != rest.Producer && front.Target.isSame(rest.Target)
+	return cut && hasSentBehind && replaced
 }
 
 // join returns the ranges below the fork and the flows behind it. The last one has no end. A flow that was cut at the fork
 // is whole again, with the progress of both parts.
 func (f *fork) join(below []flowRecord, to Target) []flowRecord {
 	behind, n := slices.Clone(f.Flows), len(below)-1
-	isCut := len(behind) == 0 || behind[0].From < f.At
+	cut := len(behind) == 0 || behind[0].From < f.At
 	if len(behind) == 0 {
 		behind = []flowRecord{{From: f.At, Cursor: NewCursor(f.At)}}
 		behind[0].Target = to
 	}
 	rest := &behind[0]
 	switch {
-	case isCut && n >= 0 && below[n].End == f.At:
+	case cut && n >= 0 && below[n].End == f.At:
 		front := below[n]
 		if front.Position < f.At || rest.Position <= f.At || rest.Producer != front.Producer {
 			rest.Cursor, rest.InDoubt = front.Cursor, true

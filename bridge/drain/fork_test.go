@@ -34,7 +34,7 @@ func TestShortLeader(t *testing.T) {
 			whole, sink := newFakeLog(t, 0, 0), &fakeSink{ownIDs: true}
 			state := newFakeState(nil)
 			for ; whole.epoch < 3; whole.epoch++ {
-				b := startDrainWith(t, whole, state, Tenure{Epoch: whole.epoch, Seed: 7}, Config{Sink: sink})
+				b := startDrainWith(t, whole, state, Session{Epoch: whole.epoch, Seed: 7}, Config{Sink: sink})
 				whole.grow(t, 3)
 				synctest.Wait()
 				before := maps.Clone(state.values)
@@ -44,14 +44,14 @@ func TestShortLeader(t *testing.T) {
 					state.values, sink.at = before, 90
 				}
 			}
-			tenure := Tenure{Epoch: metadata.EpochGap, Seed: 9}
+			session := Session{Epoch: metadata.EpochGap, Seed: 9}
 			for _, batches := range c.short {
-				b := startDrainWith(t, whole.prefix(batches), state, tenure, Config{Sink: sink})
+				b := startDrainWith(t, whole.prefix(batches), state, session, Config{Sink: sink})
 				wantBases(t, "by a gateway with a short log", sink.take())
 				b.stop()
-				tenure.Epoch++
+				session.Epoch++
 			}
-			next := startDrainWith(t, whole, state, tenure, Config{Sink: sink})
+			next := startDrainWith(t, whole, state, session, Config{Sink: sink})
 			wantBases(t, "by the gateway with all records", sink.take())
 			if s := next.Status().Partitions[0]; s.Cursor != 90 || s.Abandoned != 0 {
 				t.Errorf("got cursor %d and %d abandoned records, want 90 and 0", s.Cursor, s.Abandoned)
@@ -60,28 +60,28 @@ func TestShortLeader(t *testing.T) {
 	}
 }
 
-// TestReplacedTenure: a leader with a short log has stored and drained other records. A replica with the former records sends
+// TestReplacedSession: a leader with a short log has stored and drained other records. A replica with the former records sends
 // these under the id of their own tenure, whether it is elected or has set its log aside.
-func TestReplacedTenure(t *testing.T) {
-	for _, tenure := range []Tenure{{Epoch: 2, Seed: 7}, {Epoch: EpochForeign}} {
+func TestReplacedSession(t *testing.T) {
+	for _, session := range []Session{{Epoch: 2, Seed: 7}, {Epoch: EpochForeign}} {
 		synctest.Test(t, func(t *testing.T) {
 			whole, sink := newFakeLog(t, 0, 4), &fakeSink{ownIDs: true}
-			b := startDrainWith(t, whole, nil, Tenure{Seed: 7}, Config{Sink: sink})
+			b := startDrainWith(t, whole, nil, Session{Seed: 7}, Config{Sink: sink})
 			first := b.drainAll()[0]
 			b.stop()
 			short := whole.prefix(4)
 			whole.grow(t, 2)
 			short.epoch = 1
 			short.grow(t, 1)
-			b = startDrainWith(t, short, b.state, Tenure{Epoch: 1, Seed: 7}, Config{Sink: sink})
+			b = startDrainWith(t, short, b.state, Session{Epoch: 1, Seed: 7}, Config{Sink: sink})
 			b.drainAll()
 			b.stop()
 			if at, err := DrainedOffset(b.state.Get(StateKey(testPartition)), whole); at != 40 || err != nil {
 				t.Errorf("got the drained offset %d, %v; want 40", at, err)
 			}
-			got := startDrainWith(t, whole, b.state, tenure, Config{Sink: sink}).drainAll()
+			got := startDrainWith(t, whole, b.state, session, Config{Sink: sink}).drainAll()
 			if want := map[int64]int64{40: first, 50: first}; !maps.Equal(got, want) {
-				t.Errorf("epoch %d: got producers by offset %v, want %v", tenure.Epoch, got, want)
+				t.Errorf("epoch %d: got producers by offset %v, want %v", session.Epoch, got, want)
 			}
 		})
 	}
@@ -90,22 +90,22 @@ func TestReplacedTenure(t *testing.T) {
 // TestForkAfterNewProducerID: a leader with a short log replaces the producer id of the flow that it has cut. The next leader has
 // all records, and reports those that were sent behind the cut with the old id.
 func TestForkAfterNewProducerID(t *testing.T) {
-	for _, isReplaced := range []bool{false, true} {
+	for _, replaced := range []bool{false, true} {
 		whole := newFakeLog(t, 0, 6)
 		r := &checkpoint{Live: flowRecord{Cursor: NewCursor(0)}}
-		r.begin(Tenure{Seed: 7}, whole)
+		r.begin(Session{Seed: 7}, whole)
 		r.Live.Begin(time.Now(), Target{Topic: "t"}, 0)
 		r.Live.Position = 60
 
-		r.begin(Tenure{Epoch: 1, Seed: 7}, whole.prefix(4))
+		r.begin(Session{Epoch: 1, Seed: 7}, whole.prefix(4))
 		var want *doubted
-		if isReplaced {
+		if replaced {
 			r.Drained[0].Producer++
 			want = &doubted{From: 40, To: 60, Doubt: DoubtUnknown}
 		}
-		r.begin(Tenure{Epoch: 2, Seed: 7}, whole)
+		r.begin(Session{Epoch: 2, Seed: 7}, whole)
 		if !reflect.DeepEqual(r.Doubted, want) {
-			t.Errorf("id replaced: %v: got the doubted part %+v, want %+v", isReplaced, r.Doubted, want)
+			t.Errorf("id replaced: %v: got the doubted part %+v, want %+v", replaced, r.Doubted, want)
 		}
 	}
 }

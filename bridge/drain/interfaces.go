@@ -22,9 +22,9 @@ type Log interface {
 	// the offset after the last record of it. It returns -1, -1 if there is none.
 	EndOffsetForEpoch(epoch int32) (int32, int64)
 	// Read appends stored batches to buf, from the one that contains offset up to the high watermark. It
-	// reads at least one batch if there is one, even if that is larger than sizeMax. It returns a
+	// reads at least one batch if there is one, even if that is larger than maxSize. It returns a
 	// *segstore.CorruptError if flash has lost the records.
-	Read(offset int64, buf []byte, sizeMax int) ([]byte, error)
+	Read(offset int64, buf []byte, maxSize int) ([]byte, error)
 	// Watch returns a channel that gets a value each time the high watermark has moved, and a function
 	// that ends the watch.
 	Watch() (moved <-chan struct{}, cancel func())
@@ -38,8 +38,8 @@ type State interface {
 	PutSync(key string, value []byte) error
 }
 
-// Quarantine stores batches that the centre refuses for good.
-type Quarantine interface {
+// DLQ stores batches that the centre refuses for good.
+type DLQ interface {
 	// Add makes the batch durable. After a crash the same batch may be added again. After an error the
 	// partition's drain stops, since the records would be lost if it went on.
 	Add(Poison) error
@@ -160,9 +160,9 @@ type Sender interface {
 	// record. The sender owns b until it calls done.
 	//
 	// done is called once for each batch, in the order of Send, from any goroutine. It must not block. err is
-	// nil or has a kind (see KindOf). centreOffset is the offset behind the batch at the centre, or -1 if
+	// nil or has a kind (see KindOf). upstreamOffset is the offset behind the batch at the centre, or -1 if
 	// the centre does not report it.
-	Send(b []byte, h *batch.Header, sequence int32, done func(centreOffset int64, err error))
+	Send(b []byte, h *batch.Header, sequence int32, done func(upstreamOffset int64, err error))
 	// Close withdraws the batches that were not sent yet. done is still called for them.
 	Close()
 	// Target returns the name of the sender's topic or broker for the status.
@@ -174,7 +174,7 @@ type Sender interface {
 
 // Traits are the centre's requirements for batches.
 type Traits struct {
-	// Window is the largest number of batches in flight; 0: InFlightMax.
+	// Window is the largest number of batches in flight; 0: MaxInFlight.
 	Window int
 	// Serial: the sender lets a batch take effect only after the one before it was acknowledged. It completes one
 	// batch per round trip, whatever the window.
@@ -183,13 +183,13 @@ type Traits struct {
 	// A batch may fail with a PartialError. A clean stop calls Sender.Close early, and again when the attempt ends.
 	Unbatched bool
 	// PreferredBytes is the size of a merged batch, as it is sent, that suits the uplink now; 0: as large as possible.
-	// Unlike BytesMax it is only a goal, and never splits a stored batch.
+	// Unlike MaxBytes it is only a goal, and never splits a stored batch.
 	PreferredBytes int
 	// Identified: each record needs a header with its id, since the centre does not recognise records that
 	// are sent again.
 	Identified bool
-	// BytesMax is the size limit of a batch as it is sent; 0: not known.
-	BytesMax int
+	// MaxBytes is the size limit of a batch as it is sent; 0: not known.
+	MaxBytes int
 	// Codecs are the codecs that the centre reads, the best first; nil: all, as far as is known.
 	Codecs []metadata.Codec
 	// Times describes how the centre treats the timestamps of records.

@@ -68,17 +68,17 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (finding, error)
 		f.reportLost(found.Position, r.Position)
 		f.goBack(found.Cursor)
 		f.sent = found.Position
-		return found, errCheckCentre // older logs have to be checked first
+		return found, errCheckUpstream // older logs have to be checked first
 	}
-	isFirst := f.senders.lookedUp != found.Producer
-	if isFirst && found.isUnknown && l.isBlind() {
+	first := f.senders.lookedUp != found.Producer
+	if first && found.unknown && l.isBlind() {
 		// Upstream recognizes a repeated batch only if it has the same boundaries. Those of the previous process are not known,
 		// but they are those of the stored batches if the records had trickled in.
-		f.sizing.unmerged = InFlightMax
+		f.sizing.unmerged = MaxInFlight
 	}
 	f.senders.lookedUp = found.Producer
 	f.senders.unknownEnd = 0
-	if found.isUnknown {
+	if found.unknown {
 		f.senders.wasUnknown, f.senders.unknownEnd = true, d.end
 	}
 	if found.Position > r.Position {
@@ -112,10 +112,10 @@ func (d *Drainer) isCutOff() bool { return d.cfg.CutOff != nil && d.cfg.CutOff()
 // doubt returns the records that may be upstream with a producer id, and without this flow's knowledge.
 func (f *flow) doubt(producer int64, up Upstream) doubt {
 	mayHaveCopy := !f.senders.hasNoCopy && !f.isNewestCopy.Load()
-	isFirst := producer != f.senders.lookedUp
-	isUnsettled := mayHaveCopy && (isFirst || f.senders.wasUnknown)
-	d := doubt{end: f.sent, isCertain: f.rejection.isPending, mayHaveCopy: mayHaveCopy}
-	if isUnsettled || producer == f.senders.predecessor {
+	first := producer != f.senders.lookedUp
+	unsettled := mayHaveCopy && (first || f.senders.wasUnknown)
+	d := doubt{end: f.sent, isCertain: f.rejection.pending, mayHaveCopy: mayHaveCopy}
+	if unsettled || producer == f.senders.predecessor {
 		d.end = max(d.end, f.inheritedEnd)
 	}
 	if e := up.Lease; e != nil && (e.Holder != "" || e.Position > f.cursor.Position) {
@@ -125,7 +125,7 @@ func (f *flow) doubt(producer int64, up Upstream) doubt {
 		d.end = f.log.EndOffset()
 	}
 	d.end = min(d.end, f.end)
-	d.isAnywhere = d.isCertain || mayHaveCopy && isFirst
+	d.isAnywhere = d.isCertain || mayHaveCopy && first
 	return d
 }
 
@@ -157,7 +157,7 @@ func (f *flow) noteAcked() {
 	if f.isStrict() && !f.hasRunAhead {
 		f.isNewestCopy.Store(true)
 	}
-	if f.tenure.Alone {
+	if f.session.Alone {
 		f.senders.predecessor = 0 // on a site it may still be running
 	}
 }
@@ -165,8 +165,8 @@ func (f *flow) noteAcked() {
 // continueUnnumbered sets the cursor for an upstream without sequence numbers. If the flow has used them until now, it first
 // tries to look up the batches in doubt.
 func (f *flow) continueUnnumbered(ctx context.Context, l *lookup) error {
-	isSameTarget := f.cursor.IsOpened() && f.cursor.Target.isSame(l.up.Target)
-	if isSameTarget && !f.cursor.isUnnumbered() && l.up.Reader != nil {
+	sameTarget := f.cursor.IsOpened() && f.cursor.Target.isSame(l.up.Target)
+	if sameTarget && !f.cursor.isUnnumbered() && l.up.Reader != nil {
 		found, err := l.find(ctx, f.asRange(), f.doubt(f.cursor.Producer, l.up))
 		switch {
 		case ctx.Err() != nil:
@@ -177,7 +177,7 @@ func (f *flow) continueUnnumbered(ctx context.Context, l *lookup) error {
 			f.cursor = found.Cursor
 		}
 	}
-	if !isSameTarget {
+	if !sameTarget {
 		c := f.cursor
 		c.Begin(f.d.cfg.Now(), l.up.Target, 0)
 		f.setCursor(c)
@@ -232,7 +232,7 @@ func (f *flow) leaveDeletedTopic(ctx context.Context, l *lookup) error {
 	if !s.isFound() {
 		f.reportLost(front.Position, r.Position)
 		f.goBack(front.Cursor)
-		return errCheckCentre
+		return errCheckUpstream
 	}
 	f.reportUnproven(s.first, s.next, DoubtRecreated)
 	f.dropProof()
@@ -307,7 +307,7 @@ func (f *flow) checkDrained(ctx context.Context, l *lookup, intactBelow int64) e
 			}
 			lost = append(lost, f.fromStart(r))
 		case l.up.Unnumbered || r.isUnnumbered():
-		case intact == 0 || max(r.CentreOffset, r.Horizon) > intact:
+		case intact == 0 || max(r.UpstreamOffset, r.Horizon) > intact:
 			found, err := l.find(ctx, r, doubt{})
 			if err != nil {
 				return err
@@ -389,8 +389,8 @@ func (f *flow) hasSentBehind(r flowRecord, lost []flowRecord) bool {
 		}
 	}
 	return slices.ContainsFunc(ranges, func(later flowRecord) bool {
-		isLost := slices.ContainsFunc(lost, later.hasOffsetsOf)
-		isUpstream := !isLost && later.hasAcked() && later.Target.isSame(f.cursor.Target)
+		lost := slices.ContainsFunc(lost, later.hasOffsetsOf)
+		isUpstream := !lost && later.hasAcked() && later.Target.isSame(f.cursor.Target)
 		return isUpstream && later.Position > r.End
 	})
 }

@@ -41,19 +41,19 @@ type lookup struct {
 	cannotScan   bool  // that, or upstream has served a batch of the flow without its producer id
 	servesIDs    bool  // a scan has passed a batch with a producer id
 	hasAnonymous bool  // a scan has passed one without
-	isShort      bool  // upstream's sequence check protects the records in doubt, so a long scan is not worth its bytes
+	short        bool  // upstream's sequence check protects the records in doubt, so a long scan is not worth its bytes
 	hasReported  bool  // reportUnknown has reported records
 	fetchBytes   int   // the size of the next read
 	read         int64 // bytes so far
 }
 
-// unknownOffset stands for an upstream offset behind all others. A flow that is about to begin has it as Cursor.CentreOffset.
+// unknownOffset stands for an upstream offset behind all others. A flow that is about to begin has it as Cursor.UpstreamOffset.
 const unknownOffset = math.MaxInt64
 
 // doubt describes the records behind a cursor that may be upstream without an acknowledgment.
 type doubt struct {
 	end int64 // the offset behind them
-	// isAnywhere: another gateway may have sent them before this one opened the flow, and so before Cursor.CentreOffset.
+	// isAnywhere: another gateway may have sent them before this one opened the flow, and so before Cursor.UpstreamOffset.
 	isAnywhere bool
 	// isCertain: upstream or a lease has shown that somebody has sent records.
 	isCertain bool
@@ -64,9 +64,9 @@ type doubt struct {
 // finding is the result of a lookup for one flow.
 type finding struct {
 	flowRecord      // with the cursor behind the present records
-	isListed   bool // upstream knows the producer
-	// isUnknown: the records from the cursor on are unknown as far as they were acknowledged or in doubt. Otherwise they are absent.
-	isUnknown bool
+	listed     bool // upstream knows the producer
+	// unknown: the records from the cursor on are unknown as far as they were acknowledged or in doubt. Otherwise they are absent.
+	unknown bool
 	// intactBelow is an upstream offset below which upstream has lost nothing; 0: none is known.
 	intactBelow int64
 }
@@ -75,16 +75,16 @@ type finding struct {
 // records, the cursor of the result is before them.
 func (l *lookup) find(ctx context.Context, r flowRecord, d doubt) (finding, error) {
 	f := finding{flowRecord: r}
-	producer, isListed, err := l.producerOf(ctx, &r.Cursor)
-	if isListed && r.OffsetOf(producer.LastSequence)+1 < r.Position {
+	producer, listed, err := l.producerOf(ctx, &r.Cursor)
+	if listed && r.OffsetOf(producer.LastSequence)+1 < r.Position {
 		// After a reported duplicate, the producer's last batch may not be its highest one. The list then proves no loss.
-		var isKept bool
-		isKept, err = l.keepsAnchor(ctx, &r)
-		isListed = !isKept
+		var kept bool
+		kept, err = l.keepsAnchor(ctx, &r)
+		listed = !kept
 	}
 	switch {
 	case err != nil:
-	case isListed:
+	case listed:
 		err = l.followProducer(ctx, &f, producer)
 	default:
 		err = l.search(ctx, &f, d)
@@ -92,14 +92,14 @@ func (l *lookup) find(ctx context.Context, r flowRecord, d doubt) (finding, erro
 	if err == nil && f.Position < r.Position {
 		err = l.includeMerged(ctx, &f)
 	}
-	if f.CentreOffset == unknownOffset {
-		f.CentreOffset = 0
+	if f.UpstreamOffset == unknownOffset {
+		f.UpstreamOffset = 0
 	}
 	return f, err
 }
 
-// producerOf returns upstream's state of a flow's producer. isListed is false if it has none, or does not tell.
-func (l *lookup) producerOf(ctx context.Context, c *Cursor) (p ProducerState, isListed bool, err error) {
+// producerOf returns upstream's state of a flow's producer. listed is false if it has none, or does not tell.
+func (l *lookup) producerOf(ctx context.Context, c *Cursor) (p ProducerState, listed bool, err error) {
 	if !l.hasListed {
 		l.producers, err = l.up.Reader.Producers(ctx)
 		if err != nil && !errors.Is(err, ErrUnavailable) {
@@ -118,13 +118,13 @@ func (l *lookup) producerOf(ctx context.Context, c *Cursor) (p ProducerState, is
 // followProducer moves the cursor behind the producer's last sequence number. The leader also counts batches that no follower
 // has yet, and that its successor would lack. So the cursor moves only when the high watermark has passed them.
 func (l *lookup) followProducer(ctx context.Context, f *finding, p ProducerState) error {
-	f.isListed = true
+	f.listed = true
 	position := f.OffsetOf(p.LastSequence) + 1
 	if position >= f.Position && f.hasAcked() {
-		f.intactBelow = f.CentreOffset
+		f.intactBelow = f.UpstreamOffset
 	}
-	isUnchanged := position == f.Position || min(position, f.Position) >= f.End
-	if isUnchanged {
+	unchanged := position == f.Position || min(position, f.Position) >= f.End
+	if unchanged {
 		return l.moveToEnd(ctx, f)
 	}
 	if err := l.readBounds(ctx); err != nil {
@@ -133,8 +133,8 @@ func (l *lookup) followProducer(ctx context.Context, f *finding, p ProducerState
 	if l.end == unknownOffset {
 		return fmt.Errorf("can't find out whether the last records in %s are replicated: upstream does not report its offsets", l.up.Target)
 	}
-	if position < f.Position || f.CentreOffset > l.end { // the next batches may get lower offsets than earlier ones had
-		f.CentreOffset = l.end
+	if position < f.Position || f.UpstreamOffset > l.end { // the next batches may get lower offsets than earlier ones had
+		f.UpstreamOffset = l.end
 	}
 	f.Position, f.Anchored, f.Horizon = position, false, l.end
 	return nil
@@ -143,8 +143,8 @@ func (l *lookup) followProducer(ctx context.Context, f *finding, p ProducerState
 // Limits of the wait for upstream's replicas.
 const (
 	replicationTimeout  = 10 * time.Second
-	replicationPauseMin = 20 * time.Millisecond
-	replicationPauseMax = 500 * time.Millisecond
+	minReplicationPause = 20 * time.Millisecond
+	maxReplicationPause = 500 * time.Millisecond
 )
 
 // readBounds sets start and end. It waits until upstream has committed all batches that its leader has now, so that each of
@@ -157,7 +157,7 @@ func (l *lookup) readBounds(ctx context.Context) error {
 	if err != nil && !errors.Is(err, ErrUnavailable) {
 		return err
 	}
-	pause := retry.Backoff{Min: replicationPauseMin, Max: replicationPauseMax}
+	pause := retry.Backoff{Min: minReplicationPause, Max: maxReplicationPause}
 	for deadline := time.Now().Add(replicationTimeout); ; {
 		l.end, err = l.up.Reader.Offset(ctx, HighWatermark)
 		if errors.Is(err, ErrUnavailable) {
@@ -197,7 +197,7 @@ func (l *lookup) search(ctx context.Context, f *finding, d doubt) error {
 		return l.searchAfterLoss(ctx, f, d)
 	}
 	if f.hasAcked() {
-		f.intactBelow = f.CentreOffset
+		f.intactBelow = f.UpstreamOffset
 	}
 	if f.Position >= d.end {
 		return l.moveToEnd(ctx, f)
@@ -219,7 +219,7 @@ func (l *lookup) followLease(ctx context.Context, f *finding, d doubt) (hasLease
 		return true, nil
 	}
 	ahead := f.flowRecord
-	ahead.Position, ahead.CentreOffset, ahead.Anchored = entry.Position, entry.CentreOffset, entry.Anchored
+	ahead.Position, ahead.UpstreamOffset, ahead.Anchored = entry.Position, entry.UpstreamOffset, entry.Anchored
 	isIntact, err := l.hasLastAcked(ctx, &ahead)
 	if isIntact {
 		f.flowRecord = ahead
@@ -245,21 +245,21 @@ func (l *lookup) hasLastAcked(ctx context.Context, r *flowRecord) (bool, error) 
 		return false, err
 	}
 	switch {
-	case l.end < r.CentreOffset:
+	case l.end < r.UpstreamOffset:
 		return false, nil
-	case r.CentreOffset < l.start: // upstream's retention has deleted it
+	case r.UpstreamOffset < l.start: // upstream's retention has deleted it
 		return true, nil
 	case !r.Anchored:
 		return l.isBlind(), nil
 	}
-	s, err := l.scan(ctx, &r.Cursor, r.CentreOffset-1, r.CentreOffset, math.MaxInt64)
+	s, err := l.scan(ctx, &r.Cursor, r.UpstreamOffset-1, r.UpstreamOffset, math.MaxInt64)
 	if err != nil {
 		return false, err
 	}
 	if s.hasAnonymous {
-		l.cannotScan, err = l.hasRecordAt(ctx, r.Position-1, r.CentreOffset-1)
+		l.cannotScan, err = l.hasRecordAt(ctx, r.Position-1, r.UpstreamOffset-1)
 	}
-	return s.next >= r.Position || r.CentreOffset == l.start || l.cannotScan, err
+	return s.next >= r.Position || r.UpstreamOffset == l.start || l.cannotScan, err
 }
 
 // hasRecordAt reports whether a stored record may be the one at an upstream offset, judging by their content. Some brokers serve
@@ -279,11 +279,11 @@ func (l *lookup) hasRecordAt(ctx context.Context, offset, upstreamOffset int64) 
 
 // keepsAnchor reports whether upstream serves the last acknowledged batch at its offset, or its retention has passed that.
 func (l *lookup) keepsAnchor(ctx context.Context, r *flowRecord) (bool, error) {
-	if err := l.readBounds(ctx); err != nil || !r.Anchored || l.end < r.CentreOffset {
+	if err := l.readBounds(ctx); err != nil || !r.Anchored || l.end < r.UpstreamOffset {
 		return false, err
 	}
-	s, err := l.scan(ctx, &r.Cursor, r.CentreOffset-1, r.CentreOffset, math.MaxInt64)
-	return s.next >= r.Position || r.CentreOffset <= l.start, err
+	s, err := l.scan(ctx, &r.Cursor, r.UpstreamOffset-1, r.UpstreamOffset, math.MaxInt64)
+	return s.next >= r.Position || r.UpstreamOffset <= l.start, err
 }
 
 // isBlind reports whether upstream lacks a means to tell the flow's batches from others, or denies its use.
@@ -292,7 +292,7 @@ func (l *lookup) isBlind() bool { return !l.canList || l.cannotScan }
 // moveToEnd lets later searches for a flow without present records begin at upstream's end.
 func (l *lookup) moveToEnd(ctx context.Context, f *finding) (err error) {
 	if !f.hasAcked() {
-		f.CentreOffset, err = l.highWatermark(ctx)
+		f.UpstreamOffset, err = l.highWatermark(ctx)
 	}
 	return err
 }
@@ -323,8 +323,8 @@ func (l *lookup) searchInDoubt(ctx context.Context, f *finding, d doubt, hasLeas
 	if err := l.readBounds(ctx); err != nil {
 		return err
 	}
-	f.CentreOffset = min(f.CentreOffset, l.end)
-	from := f.CentreOffset
+	f.UpstreamOffset = min(f.UpstreamOffset, l.end)
+	from := f.UpstreamOffset
 	if d.isAnywhere && !f.hasAcked() {
 		floor, _, err := l.floorOf(ctx, max(f.Position, l.log.StartOffset()))
 		if err != nil {
@@ -332,17 +332,17 @@ func (l *lookup) searchInDoubt(ctx context.Context, f *finding, d doubt, hasLeas
 		}
 		from = min(from, floor)
 	}
-	l.isShort = isRecent && l.isBlind() && !d.isCertain
+	l.short = isRecent && l.isBlind() && !d.isCertain
 	s, err := l.scan(ctx, &f.Cursor, from, l.end, d.end)
-	l.isShort = false
+	l.short = false
 	if err != nil {
 		return err
 	}
 	if s.next > f.Position {
 		s.moveCursor(&f.Cursor)
 	}
-	f.isUnknown = l.isPartial(s) && f.Position < d.end
-	if !f.isUnknown {
+	f.unknown = l.isPartial(s) && f.Position < d.end
+	if !f.unknown {
 		return l.moveToEnd(ctx, f)
 	}
 	if isRecent && l.isBlind() {
@@ -368,10 +368,10 @@ func (l *lookup) remembersSince(timestamp int64) bool {
 
 // searchAfterLoss searches for the last batch of a flow whose last acknowledged one is not where it was, or has no known offset.
 func (l *lookup) searchAfterLoss(ctx context.Context, f *finding, d doubt) error {
-	until, pivot := max(f.Position, d.end), min(f.CentreOffset, l.end)
+	until, pivot := max(f.Position, d.end), min(f.UpstreamOffset, l.end)
 	var before, after scan
 	var err error
-	isBefore := f.Anchored || f.Horizon == f.CentreOffset // where its batches were, and so where the budget is spent first
+	isBefore := f.Anchored || f.Horizon == f.UpstreamOffset // where its batches were, and so where the budget is spent first
 	if isBefore {
 		before, err = l.scanBackward(ctx, &f.flowRecord, pivot)
 	}
@@ -387,11 +387,11 @@ func (l *lookup) searchAfterLoss(ctx context.Context, f *finding, d doubt) error
 	s := before.followedBy(after)
 	if s.isFound() {
 		s.moveCursor(&f.Cursor)
-		f.intactBelow = f.CentreOffset
+		f.intactBelow = f.UpstreamOffset
 	} else {
 		f.rewind(l.firstStored(&f.flowRecord), l.end)
 	}
-	if f.isUnknown = l.isPartial(s) && f.Position < until; f.isUnknown {
+	if f.unknown = l.isPartial(s) && f.Position < until; f.unknown {
 		l.reportUnknown(f, until)
 	}
 	return nil
@@ -407,10 +407,10 @@ func (l *lookup) firstStored(r *flowRecord) int64 {
 // stored any more, so they are absent only if upstream has no batch of any producer in their place. All are sent again.
 func (l *lookup) includeMerged(ctx context.Context, f *finding) error {
 	from := max(f.From, l.log.StartOffset())
-	if !f.IsMerged || from >= f.Base {
+	if !f.Merged || from >= f.Base {
 		return nil
 	}
-	floor, isCut, err := l.floorOf(ctx, from)
+	floor, cut, err := l.floorOf(ctx, from)
 	if err != nil {
 		return err
 	}
@@ -420,7 +420,7 @@ func (l *lookup) includeMerged(ctx context.Context, f *finding) error {
 	}
 	end := f.Position
 	f.flowRecord, f.intactBelow = l.fromStart(f.flowRecord), 0
-	if s.isFound() || l.isPartial(s) || isCut {
+	if s.isFound() || l.isPartial(s) || cut {
 		l.reportUnknown(f, end)
 	}
 	return nil
@@ -456,7 +456,7 @@ func (l *lookup) recordAt(ctx context.Context, offset int64) (r batch.Record, ok
 		return r, false
 	}
 	l.d.cfg.Shaper.Correct(stored)
-	single, err := l.d.cfg.Shaper.Next(stored, nil, rebatch.Options{From: offset, RecordsMax: 1, Uncompressed: true})
+	single, err := l.d.cfg.Shaper.Next(stored, nil, rebatch.Options{From: offset, MaxRecords: 1, Uncompressed: true})
 	if err != nil {
 		return r, false
 	}

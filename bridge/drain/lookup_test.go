@@ -56,10 +56,10 @@ func (s story) drain(records int) {
 	}
 }
 
-func (s story) setUplink(isUp bool) {
-	s.refuse(1 << 30)
-	if isUp {
-		s.refuse(0)
+func (s story) setUplink(up bool) {
+	s.reject(1 << 30)
+	if up {
+		s.reject(0)
 	}
 	s.onBroker((*broker).disconnect)
 }
@@ -103,8 +103,8 @@ func (s story) finish(duplicates, reported int) {
 }
 
 const (
-	withinBudget = ScanBytesMax / 8
-	beyondBudget = 2 * ScanBytesMax
+	withinBudget = MaxScanBytes / 8
+	beyondBudget = 2 * MaxScanBytes
 )
 
 // On a large and busy topic, restarts, crashes and outages of less than a day cost no scan and no report.
@@ -136,7 +136,7 @@ func TestOrdinaryLookupsReadNothing(t *testing.T) {
 func TestOldBacklogOfManyStartsIsNotReported(t *testing.T) {
 	inEachSite(t, "", func(t *testing.T, s story) {
 		s.othersWrite(beyondBudget)
-		s.broker.inflation = ScanBytesMax
+		s.broker.inflation = MaxScanBytes
 		s.setUplink(false)
 		for range 5 {
 			s.boot()
@@ -153,7 +153,7 @@ func TestOldBacklogOfManyStartsIsNotReported(t *testing.T) {
 // own batches to their end.
 func TestOwnBatchesDoNotSpendTheBudget(t *testing.T) {
 	inEachSite(t, "", func(t *testing.T, s story) {
-		s.broker.dialect.listsNothing, s.broker.inflation = true, ScanBytesMax
+		s.broker.dialect.listsNothing, s.broker.inflation = true, MaxScanBytes
 		s.boot()
 		for range 10 {
 			s.drain(10)
@@ -183,7 +183,7 @@ func TestBatchInFlightBeforeLongOutage(t *testing.T) {
 			s.drain(10)
 			s.othersWrite(c.before)
 			s.publish(5)
-			s.refuse(1 << 30)
+			s.reject(1 << 30)
 			s.cutAfter(s.current(), func() int { return map[bool]int{true: 1}[c.arrives] })
 			s.othersWrite(c.after)
 			s.dayOff()
@@ -206,7 +206,7 @@ func TestImageRestoredAfterProducersExpired(t *testing.T) {
 		{before: beyondBudget, after: withinBudget},
 		{after: beyondBudget},
 		{during: beyondBudget, duplicates: 200, reports: 200},
-		{laterStarts: 2 * rangesMax},
+		{laterStarts: 2 * maxRanges},
 		{wasOnline: true, before: beyondBudget, after: withinBudget},
 	} {
 		inEachSite(t, fmt.Sprintf("%+v", c), func(t *testing.T, s story) {
@@ -269,7 +269,7 @@ func TestImageCrashesWhileSendingAgain(t *testing.T) {
 }
 
 // Upstream is restored from a backup. The gateway has had more tenures since than it keeps producer ids of.
-func TestUpstreamRestoredAfterManyTenures(t *testing.T) {
+func TestUpstreamRestoredAfterManySessions(t *testing.T) {
 	for _, c := range []struct {
 		before, after       int  // tenures before and after the backup, besides the first
 		crashes             bool // so that the next gateway gets the position from the broker
@@ -278,12 +278,12 @@ func TestUpstreamRestoredAfterManyTenures(t *testing.T) {
 	}{
 		{after: 2, crashes: true, others: beyondBudget},
 		{after: 20},
-		{after: 4 * DrainedMax, crashes: true, others: beyondBudget},
-		{before: DrainedMax, after: 2},
-		{before: 1, after: 2 * DrainedMax, duplicates: 10, reports: 30},
+		{after: 4 * MaxDrained, crashes: true, others: beyondBudget},
+		{before: MaxDrained, after: 2},
+		{before: 1, after: 2 * MaxDrained, duplicates: 10, reports: 30},
 	} {
 		inEachSite(t, fmt.Sprintf("%+v", c), func(t *testing.T, s story) {
-			tenures := func(n int) {
+			sessions := func(n int) {
 				for range n {
 					if c.crashes {
 						s.end(s.current(), true)
@@ -294,10 +294,10 @@ func TestUpstreamRestoredAfterManyTenures(t *testing.T) {
 			}
 			s.boot()
 			s.drain(1000)
-			tenures(c.before)
+			sessions(c.before)
 			s.othersWrite(c.others)
 			restore := s.backup()
-			tenures(c.after)
+			sessions(c.after)
 			restore()
 			s.finish(c.duplicates, c.reports)
 		})
@@ -412,7 +412,7 @@ func TestUpstreamRestoredAndCompacted(t *testing.T) {
 		restore()
 		s.stepExpire()
 		s.othersWrite(2 << 20)
-		s.broker.log[1].isCompacted = true
+		s.broker.log[1].compacted = true
 		s.boot()
 		s.finish(0, 200)
 	})

@@ -15,9 +15,9 @@ import (
 const (
 	// LargeBytes is the size before compression from which a stored batch is sent unchanged.
 	LargeBytes = 128 << 10
-	// PartialInFlightMax is the number of pieces in flight from which only full ones follow. More small pieces would
+	// MaxPartialInFlight is the number of pieces in flight from which only full ones follow. More small pieces would
 	// cost a request each, and hardly lower the worst latency: that is the wait for one acknowledgement.
-	PartialInFlightMax = 2
+	MaxPartialInFlight = 2
 
 	// cappedRoundTrip is the longest round trip at which a flow still reaches a rate cap. The pieces in flight share the
 	// bytes that the cap allows in that time. Each leaves as one burst, so a longer time would make the rate less even.
@@ -25,8 +25,8 @@ const (
 
 	// assumedRatio is the compression ratio until a flow has measured one.
 	assumedRatio = 4
-	// sampleBytesMin is the size before compression from which an unmerged batch shows the compression ratio.
-	sampleBytesMin = 4 << 10
+	// minSampleBytes is the size before compression from which an unmerged batch shows the compression ratio.
+	minSampleBytes = 4 << 10
 	// restartBytes is the size before compression of the first piece behind a rejected record.
 	restartBytes = 4 << 10
 	// marginShare: pieces stay 1/marginShare below a size limit, since the compression ratio varies.
@@ -42,7 +42,7 @@ type sizing struct {
 
 // measure takes the compression ratio of a piece, unless it is a small stored batch: merged ones compress far better.
 func (s *sizing) measure(piece []byte, merged bool) {
-	if size := batch.HeaderLen + batch.SectionSize(piece); merged || size >= sampleBytesMin {
+	if size := batch.HeaderLen + batch.SectionSize(piece); merged || size >= minSampleBytes {
 		s.ratio = float64(size) / float64(len(piece))
 	}
 }
@@ -52,15 +52,15 @@ func (s *sizing) restart() { s.ramp = restartBytes }
 
 // noteAcked doubles the limit that restart has set.
 func (s *sizing) noteAcked() {
-	if s.ramp *= 2; s.ramp >= rebatch.MergedBytesMax {
+	if s.ramp *= 2; s.ramp >= rebatch.MaxMergedBytes {
 		s.ramp = 0
 	}
 }
 
 // merge returns the limits for merging the next piece. maxBytes is upstream's limit for a batch, or 0.
 func (a *attempt) merge(maxBytes int) rebatch.Merge {
-	m := rebatch.Merge{Bytes: rebatch.MergedBytesMax, LargeBytes: LargeBytes}
-	perRoundTrip := time.Duration(InFlightMax)
+	m := rebatch.Merge{Bytes: rebatch.MaxMergedBytes, LargeBytes: LargeBytes}
+	perRoundTrip := time.Duration(MaxInFlight)
 	if a.traits.Serial {
 		perRoundTrip = 1
 		m.LargeBytes = 0 // with one batch per round trip, LargeBytes is not enough to fill a link
@@ -71,7 +71,7 @@ func (a *attempt) merge(maxBytes int) rebatch.Merge {
 	}
 	preferred := lower(a.traits.PreferredBytes, a.d.cfg.Limiter.PreferredBytes(cappedRoundTrip/perRoundTrip))
 	if sent := lower(preferred, maxBytes-maxBytes/marginShare); sent > 0 {
-		m.Bytes = int(min(float64(sent)*ratio, rebatch.MergedBytesMax))
+		m.Bytes = int(min(float64(sent)*ratio, rebatch.MaxMergedBytes))
 	}
 	m.Bytes = lower(m.Bytes, a.sizing.ramp)
 	if a.sizing.unmerged > 0 {
@@ -90,7 +90,7 @@ func (a *attempt) mayLeavePartial() bool {
 	case a.traits.Serial:
 		return len(a.flights) == 0
 	}
-	return len(a.flights) < PartialInFlightMax
+	return len(a.flights) < MaxPartialInFlight
 }
 
 // accumulate reports whether a piece that is not full has to wait for more records, and begins that wait. span has its

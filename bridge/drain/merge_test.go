@@ -26,15 +26,15 @@ func wantPieces(t *testing.T, when string, sent []*sentBatch, want ...Range) {
 func TestRecordsAccumulateBehindPiecesInFlight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 1)
-		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: mergingSink(8 << 10)})
-		b.answerAll()
+		b := startDrainWith(t, log, nil, Session{}, Config{Sink: mergingSink(8 << 10)})
+		b.respondAll()
 		var inFlight []*sentBatch
 		for range 20 {
 			log.append(t, 100)
 			inFlight = append(inFlight, b.sink.take()...)
 		}
 		wantPieces(t, "without a response", inFlight, Range{From: 10, To: 11}, Range{From: 11, To: 12})
-		b.answer(inFlight[:1])
+		b.respond(inFlight[:1])
 		inFlight = append(inFlight[1:], b.sink.take()...)
 		wantPieces(t, "after a response", inFlight, Range{From: 11, To: 12}, Range{From: 12, To: 30})
 
@@ -46,8 +46,8 @@ func TestRecordsAccumulateBehindPiecesInFlight(t *testing.T) {
 		if len(full) != 1 || full[0].next-full[0].base < 10 {
 			t.Errorf("got pieces from %v, want one of at least 10 records: a full piece does not wait", bases(full))
 		}
-		b.answer(append(inFlight, full...))
-		b.answerAll()
+		b.respond(append(inFlight, full...))
+		b.respondAll()
 	})
 }
 
@@ -55,12 +55,12 @@ func TestRecordsAccumulateBehindPiecesInFlight(t *testing.T) {
 func TestRepeatedPiecesKeepTheirBoundaries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 3)
-		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: mergingSink(64 << 10)})
+		b := startDrainWith(t, log, nil, Session{}, Config{Sink: mergingSink(64 << 10)})
 		first := b.sink.take()
 		log.grow(t, 3)
 		fail(first, errCut)
 		time.Sleep(time.Minute)
-		wantPieces(t, "after the failure", b.answerAll(), Range{From: 0, To: 30}, Range{From: 30, To: 60})
+		wantPieces(t, "after the failure", b.respondAll(), Range{From: 0, To: 30}, Range{From: 30, To: 60})
 	})
 }
 
@@ -79,8 +79,8 @@ func (l segmentedLog) Read(offset int64, buf []byte, maxBytes int) ([]byte, erro
 
 func TestPieceSpansSeveralReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := startDrainOf(t, segmentedLog{newFakeLog(t, 0, 50)}, newFakeState(nil), Tenure{}, Config{Sink: mergingSink(64 << 10)})
-		wantPieces(t, "of 17 reads", b.answerAll(), Range{From: 0, To: 500})
+		b := startDrainOf(t, segmentedLog{newFakeLog(t, 0, 50)}, newFakeState(nil), Session{}, Config{Sink: mergingSink(64 << 10)})
+		wantPieces(t, "of 17 reads", b.respondAll(), Range{From: 0, To: 500})
 	})
 }
 
@@ -92,13 +92,13 @@ func TestPieceWithOldAndNewRecordsIsOld(t *testing.T) {
 		time.Sleep(2 * OldAfter)
 		log.grow(t, 1)
 		sink := &fakeSink{traits: Traits{PreferredBytes: 64 << 10, Remembers: OldAfter}}
-		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: sink})
+		b := startDrainWith(t, log, nil, Session{}, Config{Sink: sink})
 		sent := b.sink.take()
 		wantPieces(t, "at the start", sent, Range{From: 0, To: 20})
 		if last := sink.opened[len(sink.opened)-1]; !last.Old {
 			t.Errorf("the piece was sent after opening %+v, want a sender for old records", last)
 		}
-		b.answer(sent)
+		b.respond(sent)
 	})
 }
 
@@ -107,9 +107,9 @@ func TestOldRecordsLeaveAfterLongLinger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const linger = 10 * OldLinger
 		sink := &fakeSink{traits: Traits{PreferredBytes: 64 << 10, Remembers: OldAfter}}
-		b := startDrainWith(t, newFakeLog(t, 0, 2), nil, Tenure{}, Config{Sink: sink, Linger: linger})
+		b := startDrainWith(t, newFakeLog(t, 0, 2), nil, Session{}, Config{Sink: sink, Linger: linger})
 		time.Sleep(linger + time.Second)
-		wantPieces(t, "after the wait", b.answerAll(), Range{From: 0, To: 20})
+		wantPieces(t, "after the wait", b.respondAll(), Range{From: 0, To: 20})
 	})
 }
 
@@ -117,12 +117,12 @@ func TestLoneSmallBatchIsCompressed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 0)
 		log.append(t, 200, 200, 200, 200, 200) // the same value five times
-		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: mergingSink(8 << 10), CodecOf: func(string) metadata.Codec { return metadata.CodecSnappy }})
+		b := startDrainWith(t, log, nil, Session{}, Config{Sink: mergingSink(8 << 10), CodecOf: func(string) metadata.Codec { return metadata.CodecSnappy }})
 		sent := b.sink.take()
 		wantPieces(t, "at the start", sent, Range{From: 0, To: 5})
 		if h, err := batch.ParseHeader(sent[0].b); err != nil || h.Codec() != metadata.CodecSnappy {
 			t.Errorf("got codec %s, want snappy; error: %v", h.Codec(), err)
 		}
-		b.answer(sent)
+		b.respond(sent)
 	})
 }

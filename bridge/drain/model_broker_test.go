@@ -22,7 +22,7 @@ type broker struct {
 	log []brokerBatch
 	// The batches below start are deleted, but stay in log for the checks. Those from hw on are not replicated yet.
 	start, hw, end int64
-	isLagging      bool // the followers don't fetch, so hw does not move
+	lagging        bool // the followers don't fetch, so hw does not move
 	ids            map[int64]*producer
 	lastID         int64     // the last producer id that the broker has assigned
 	topics         int       // number of times that the topic was created again
@@ -32,7 +32,7 @@ type broker struct {
 	completions    []func()            // responses that have reached a gateway: see simulation.settle
 	poison         map[recordID]string // the reason for which a record is refused
 	violations     []string            // errors of the drain that the broker has found
-	refuse         int                 // number of next senders that fail to open
+	reject         int                 // number of next senders that fail to open
 	busy           int                 // number of next batches that get a temporary error
 	brokerLimits   brokerLimits
 	inflation      int // bytes by which each batch of the gateways seems larger
@@ -58,19 +58,19 @@ func (d dialect) isBlind() bool { return d.cannotList || d.dropsIDs || d.deniesR
 
 // brokerBatch is a batch at the broker.
 type brokerBatch struct {
-	id          int64      // -1: none
-	first       int32      // sequence
-	records     []recordID // nil for a batch of another site
-	base, end   int64      // its offsets
-	bytes       int
-	timestamp   int64 // the highest one
-	isCompacted bool  // no longer served
+	id        int64      // -1: none
+	first     int32      // sequence
+	records   []recordID // nil for a batch of another site
+	base, end int64      // its offsets
+	bytes     int
+	timestamp int64 // the highest one
+	compacted bool  // no longer served
 }
 
 // producer is the broker's state of a producer id.
 type producer struct {
 	next   int32
-	recent []brokerBatch // the last InFlightMax batches
+	recent []brokerBatch // the last MaxInFlight batches
 	latest int64         // the timestamp of the last one
 }
 
@@ -78,7 +78,7 @@ type producer struct {
 func (br *broker) append(a brokerBatch, count int64) brokerBatch {
 	a.base, a.end = br.end, br.end+count
 	br.log, br.end = append(br.log, a), a.end
-	if !br.isLagging {
+	if !br.lagging {
 		br.hw = br.end
 	}
 	br.remember(a)
@@ -95,7 +95,7 @@ func (br *broker) remember(a brokerBatch) {
 		br.ids[a.id] = p
 	}
 	p.next, p.latest = int32((int64(a.first)+a.end-a.base)&sequenceMask), a.timestamp
-	if p.recent = append(p.recent, a); len(p.recent) > InFlightMax {
+	if p.recent = append(p.recent, a); len(p.recent) > MaxInFlight {
 		p.recent = p.recent[1:]
 	}
 }
@@ -144,8 +144,8 @@ func (br *broker) expire() {
 // batches (upstream-forgot-producer in docs/guarantees.md).
 func (br *broker) forget(isOver func(*producer) bool) {
 	maps.DeleteFunc(br.ids, func(_ int64, p *producer) bool {
-		isHidden := br.dialect.hidesLogEnd && p.recent[len(p.recent)-1].end > br.hw
-		return isOver(p) && !isHidden
+		hidden := br.dialect.hidesLogEnd && p.recent[len(p.recent)-1].end > br.hw
+		return isOver(p) && !hidden
 	})
 }
 
@@ -168,7 +168,7 @@ func (br *broker) truncate(to int64) {
 		br.end = a.end
 		br.remember(a)
 	}
-	br.start, br.hw, br.isLagging = min(br.start, br.end), br.end, false
+	br.start, br.hw, br.lagging = min(br.start, br.end), br.end, false
 }
 
 func (br *broker) target() Target {
@@ -202,7 +202,7 @@ func (br *broker) offset(which Bound) int64 {
 
 // readable returns the batches that a consumer gets from an offset on.
 func (br *broker) readable(from int64) []brokerBatch {
-	return slices.DeleteFunc(slices.Clone(br.log), func(a brokerBatch) bool { return a.end <= max(from, br.start) || a.end > br.hw || a.isCompacted })
+	return slices.DeleteFunc(slices.Clone(br.log), func(a brokerBatch) bool { return a.end <= max(from, br.start) || a.end > br.hw || a.compacted })
 }
 
 // offsetForTime is ListOffsets for a timestamp.

@@ -45,16 +45,16 @@ func (s *modelSink) background(run func(context.Context)) error {
 // withLease returns a done function that also reports the result to the lease.
 func (m *modelSender) withLease(next int64, done func(int64, error)) func(int64, error) {
 	m.lease.Sent()
-	return func(centreOffset int64, err error) {
+	return func(upstreamOffset int64, err error) {
 		switch {
 		case err == nil:
-			m.lease.Acked(lease.Mark{Position: next, CentreOffset: centreOffset, Anchored: true})
+			m.lease.Acked(lease.Mark{Position: next, UpstreamOffset: upstreamOffset, Anchored: true})
 		case err == errCut:
 			m.lease.ResponseLost()
 		default:
-			m.lease.Refused()
+			m.lease.Rejected()
 		}
-		done(centreOffset, err)
+		done(upstreamOffset, err)
 	}
 }
 

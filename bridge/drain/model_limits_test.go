@@ -18,7 +18,7 @@ type brokerLimits struct {
 	age              time.Duration // age limit of a record; 0: none
 	reported         bool          // the traits have both limits
 	uncompressedOnly bool          // compressed batches are refused
-	codecRefused     bool          // a compressed batch was refused, so the traits have the codecs
+	codecRejected    bool          // a compressed batch was refused, so the traits have the codecs
 	reportsOffset    bool          // a refusal has the offset of the record
 	stored           map[recordID]int64
 }
@@ -36,10 +36,10 @@ func newBrokerLimits(rng *rand.Rand) brokerLimits {
 
 func (b *brokerLimits) traits() (traits Traits) {
 	if b.reported {
-		traits.BytesMax, traits.Times.AgeMax = b.bytes, b.age
+		traits.MaxBytes, traits.Times.MaxAge = b.bytes, b.age
 	}
 	traits.Codecs = []metadata.Codec{metadata.CodecSnappy, metadata.CodecNone} // the pools of others can't be used in another bubble
-	if b.codecRefused {
+	if b.codecRejected {
 		traits.Codecs = []metadata.Codec{metadata.CodecNone}
 	}
 	return traits
@@ -61,15 +61,15 @@ func (s *simulation) prepareRecords(records int, at int64) {
 
 // check returns the records of a batch, or the error with which it is refused. The caller holds br.mu.
 func (br *broker) check(b []byte, h *batch.Header) (all []recordID, err error) {
-	refuse := func(reason string) error {
-		return &Error{Kind: Refused, Reason: reason, Own: true, Err: errors.New(reason)}
+	reject := func(reason string) error {
+		return &Error{Kind: Rejected, Reason: reason, Own: true, Err: errors.New(reason)}
 	}
 	switch t := &br.brokerLimits; {
 	case t.uncompressedOnly && h.Codec() != metadata.CodecNone:
-		t.codecRefused = true
+		t.codecRejected = true
 		return nil, &Error{Kind: Recode, Err: errors.New("unknown codec")}
 	case t.bytes > 0 && len(b) > t.bytes:
-		return nil, refuse(messageTooLarge)
+		return nil, reject(messageTooLarge)
 	}
 	for r, err := range batch.Records(b, 1<<20) {
 		if err != nil {
@@ -78,10 +78,10 @@ func (br *broker) check(b []byte, h *batch.Header) (all []recordID, err error) {
 		}
 		i := parseRecordID(r.Value)
 		if br.brokerLimits.age > 0 && time.Since(time.UnixMilli(r.Timestamp)) > br.brokerLimits.age {
-			return nil, refuse(invalidTimestamp)
+			return nil, reject(invalidTimestamp)
 		}
 		if reason := br.poison[i]; reason != "" {
-			e := refuse(reason).(*Error)
+			e := reject(reason).(*Error)
 			if br.brokerLimits.reportsOffset {
 				e.Records = Range{From: h.BaseOffset + int64(len(all)), To: h.BaseOffset + int64(len(all)) + 1}
 			}

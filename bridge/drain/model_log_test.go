@@ -122,28 +122,28 @@ func (s *siteLog) drop(below int64) (gone []logBatch) {
 type view struct {
 	*siteLog
 	moved    []chan struct{} // the channels of Watch
-	hwMax    int64           // limit of the high watermark; -1: none; guarded by siteLog.mu
+	maxHw    int64           // limit of the high watermark; -1: none; guarded by siteLog.mu
 	hidesEnd bool            // mutant: EndOffset returns the high watermark
 }
 
-func (s *siteLog) view(hwMax int64) *view {
+func (s *siteLog) view(maxHw int64) *view {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	v := &view{siteLog: s, hwMax: hwMax}
+	v := &view{siteLog: s, maxHw: maxHw}
 	s.views = append(s.views, v)
 	return v
 }
 
-func (v *view) limit(hwMax int64) {
+func (v *view) limit(maxHw int64) {
 	v.mu.Lock()
-	v.hwMax = hwMax
+	v.maxHw = maxHw
 	v.mu.Unlock()
 	v.notify()
 }
 
 func (v *view) visibleEnd() int64 {
-	if v.hwMax >= 0 {
-		return min(v.hw, v.hwMax)
+	if v.maxHw >= 0 {
+		return min(v.hw, v.maxHw)
 	}
 	return v.hw
 }
@@ -188,7 +188,7 @@ func (v *view) EndOffsetForEpoch(epoch int32) (int32, int64) {
 
 var errLostOnFlash = errors.New("lost on flash")
 
-func (v *view) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+func (v *view) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if offset < v.start {
@@ -205,7 +205,7 @@ func (v *view) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 		if k.lost {
 			return buf, &segstore.CorruptError{FirstOffset: k.first, LastOffset: k.next - 1, Cause: errLostOnFlash}
 		}
-		if len(buf) > first && len(buf)-first+len(k.b) > sizeMax {
+		if len(buf) > first && len(buf)-first+len(k.b) > maxSize {
 			break
 		}
 		buf = append(buf, k.b...)

@@ -85,8 +85,8 @@ func (s *modelSink) connect(opening Opening) (*modelSender, Upstream, error) {
 	if s.dead || s.running == nil {
 		return nil, Upstream{}, errCut
 	}
-	if s.c.refuse > 0 {
-		s.c.refuse--
+	if s.c.reject > 0 {
+		s.c.reject--
 		return nil, Upstream{}, errCut
 	}
 	w := &modelSender{c: s.c, gateway: s, start: s.c.starts, old: opening.Old}
@@ -96,7 +96,7 @@ func (s *modelSink) connect(opening Opening) (*modelSender, Upstream, error) {
 func (s *modelSink) locate(ctx context.Context, c *Cursor, opening Opening, up Upstream) error {
 	before := c.Position
 	err := opening.Locate(ctx, up)
-	s.c.logf("g%d looks up: position %d (was %d), base %d, upstream offset %d, anchored %t: %v", s.number, c.Position, before, c.Base, c.CentreOffset, c.Anchored, err)
+	s.c.logf("g%d looks up: position %d (was %d), base %d, upstream offset %d, anchored %t: %v", s.number, c.Position, before, c.Base, c.UpstreamOffset, c.Anchored, err)
 	return err
 }
 
@@ -169,14 +169,14 @@ type modelSender struct {
 }
 
 type request struct {
-	b            []byte
-	next         int64 // the offset behind the batch
-	sequence     int32
-	sent         time.Time
-	done         func(int64, error)
-	reached      bool // the broker has handled it
-	centreOffset int64
-	err          error
+	b              []byte
+	next           int64 // the offset behind the batch
+	sequence       int32
+	sent           time.Time
+	done           func(int64, error)
+	reached        bool // the broker has handled it
+	upstreamOffset int64
+	err            error
 }
 
 func (m *modelSender) Target() string { return "t/0" }
@@ -246,14 +246,14 @@ func (m *modelSender) deliverRequest() bool {
 	for _, r := range m.queue {
 		if !r.reached {
 			r.reached = true
-			r.centreOffset, r.err = m.c.take(m.id, r)
+			r.upstreamOffset, r.err = m.c.take(m.id, r)
 			p := m.c.ids[m.id]
 			overlaps := p != nil && KindOf(r.err) == Misplaced && r.sequence < p.next
 			if overlaps && m.gateway.mutants.trustsDuplicate {
 				r.err = nil
 			}
 			h, _ := batch.ParseHeader(r.b)
-			m.c.logf("g%d: sequence %d, %d records from %d: %d, %s", m.gateway.number, r.sequence, h.Count, h.BaseOffset, r.centreOffset, resultOf(r.err))
+			m.c.logf("g%d: sequence %d, %d records from %d: %d, %s", m.gateway.number, r.sequence, h.Count, h.BaseOffset, r.upstreamOffset, resultOf(r.err))
 			return true
 		}
 	}
@@ -267,22 +267,22 @@ func resultOf(err error) string {
 	return reasonOf(err)
 }
 
-// deliverAnswer delivers the oldest answer of a sender. A batch is acknowledged only when it is replicated.
-func (m *modelSender) deliverAnswer() bool {
-	if len(m.queue) == 0 || !m.queue[0].reached || m.queue[0].centreOffset > m.c.hw {
+// deliverResponse delivers the oldest answer of a sender. A batch is acknowledged only when it is replicated.
+func (m *modelSender) deliverResponse() bool {
+	if len(m.queue) == 0 || !m.queue[0].reached || m.queue[0].upstreamOffset > m.c.hw {
 		return false
 	}
 	r := m.queue[0]
 	m.queue = m.queue[1:]
-	m.complete(r, r.centreOffset, r.err)
+	m.complete(r, r.upstreamOffset, r.err)
 	if m.isSerial() || len(m.held) > 0 {
 		m.release(r.err)
 	}
 	return true
 }
 
-func (m *modelSender) complete(r *request, centreOffset int64, err error) {
-	m.c.completions = append(m.c.completions, func() { r.done(centreOffset, err) })
+func (m *modelSender) complete(r *request, upstreamOffset int64, err error) {
+	m.c.completions = append(m.c.completions, func() { r.done(upstreamOffset, err) })
 }
 
 // cut breaks a sender. All requests fail without an answer.
@@ -294,15 +294,15 @@ func (m *modelSender) cut() {
 	m.queue, m.held = nil, nil
 }
 
-// lingerMax is the time for which requests of a closed sender may still arrive.
-const lingerMax = QuietTime - time.Second
+// maxLinger is the time for which requests of a closed sender may still arrive.
+const maxLinger = QuietTime - time.Second
 
-// removeIdleSenders removes closed senders without requests, and breaks senders with requests older than lingerMax.
+// removeIdleSenders removes closed senders without requests, and breaks senders with requests older than maxLinger.
 func (br *broker) removeIdleSenders() {
 	br.senders = slices.DeleteFunc(br.senders, func(w *modelSender) bool {
-		isDone := !w.closed.IsZero() && (len(w.queue) == 0 || time.Since(w.closed) > lingerMax)
-		hasTimedOut := len(w.queue) > 0 && time.Since(w.queue[0].sent) > lingerMax
-		if isDone || hasTimedOut {
+		done := !w.closed.IsZero() && (len(w.queue) == 0 || time.Since(w.closed) > maxLinger)
+		hasTimedOut := len(w.queue) > 0 && time.Since(w.queue[0].sent) > maxLinger
+		if done || hasTimedOut {
 			w.cut()
 		}
 		return w.broken

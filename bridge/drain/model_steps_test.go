@@ -106,7 +106,7 @@ var steps = []step{
 	{"confirm", 10, func(w *simulation) { w.log.confirm() }},
 	{"deliver", 30, func(w *simulation) { w.deliver() }},
 	{"one request arrives", 12, func(w *simulation) { w.onSender(func(s *modelSender) { s.deliverRequest() }) }},
-	{"one request is answered", 12, func(w *simulation) { w.onSender(func(s *modelSender) { s.deliverRequest(); s.deliverAnswer() }) }},
+	{"one request is answered", 12, func(w *simulation) { w.onSender(func(s *modelSender) { s.deliverRequest(); s.deliverResponse() }) }},
 	{"connections break", 6, (*simulation).stepCut},
 	{"some seconds", 10, func(w *simulation) { w.sleep(time.Duration(w.rng.IntN(3000)) * time.Millisecond) }},
 	{"the high watermark is up to date", 6, func(w *simulation) {
@@ -114,7 +114,7 @@ var steps = []step{
 			n.view.limit(-1)
 		}
 	}},
-	{"senders fail to open", 3, func(w *simulation) { w.refuse(1 + w.rng.IntN(4)) }},
+	{"senders fail to open", 3, func(w *simulation) { w.reject(1 + w.rng.IntN(4)) }},
 	{"state writes fail", 2, func(w *simulation) { w.fail(0, 1+w.rng.IntN(3), w.rng.IntN(2) == 0) }},
 	{"crash", 4, (*simulation).stepCrash},
 	{"stop", 2, (*simulation).stepStop},
@@ -132,7 +132,7 @@ var steps = []step{
 	{"a day without power", 1, (*simulation).stepSilence},
 	{"an outage that outlasts the producers", 1, (*simulation).stepOutage},
 	{"other sites write", 8, (*simulation).stepOthers},
-	{"the followers fall behind", 3, func(w *simulation) { w.onBroker(func(br *broker) { br.isLagging = w.plan.lags }) }},
+	{"the followers fall behind", 3, func(w *simulation) { w.onBroker(func(br *broker) { br.lagging = w.plan.lags }) }},
 	{"the followers catch up", 6, (*simulation).stepCatchUp},
 	{"a follower takes over", 2, func(w *simulation) { w.onBroker(func(br *broker) { br.truncate(br.hw) }) }},
 	{"a leader dies before it has replicated a batch", 1, (*simulation).stepUnreplicated},
@@ -183,16 +183,16 @@ func (s *simulation) run() error {
 	return s.check()
 }
 
-func (s *simulation) refuse(senders int) {
+func (s *simulation) reject(senders int) {
 	s.broker.mu.Lock()
 	defer s.broker.mu.Unlock()
-	s.broker.refuse = senders
+	s.broker.reject = senders
 }
 
 // fail makes the next senders fail to open, and the next synced writes fail. If stored is set, the failed writes are
 // stored all the same.
 func (s *simulation) fail(senders, writes int, stored bool) {
-	s.refuse(senders)
+	s.reject(senders)
 	s.siteState.mu.Lock()
 	s.siteState.failing, s.siteState.stored = writes, stored
 	s.siteState.mu.Unlock()
@@ -262,15 +262,15 @@ func (s *simulation) stepRejectOld() {
 // stepLateBatch delivers a former leader's first batch after its successor has looked up the position. The
 // successor has merged the same records with later ones.
 func (s *simulation) stepLateBatch() {
-	former := s.current()
-	if former == nil {
+	previous := s.current()
+	if previous == nil {
 		return
 	}
 	s.deliver()
 	s.trickle(0)
 	s.trickle(0)
 	s.stepTakeover()
-	s.cutAfter(former, func() int { return 1 })
+	s.cutAfter(previous, func() int { return 1 })
 	s.deliver()
 }
 
@@ -387,7 +387,7 @@ func (s *simulation) stepOthers() {
 		return
 	}
 	s.onBroker(func(br *broker) {
-		bytes := []int{100, 100, ScanBytesMax / 8, ScanBytesMax / 2}[s.rng.IntN(4)]
+		bytes := []int{100, 100, MaxScanBytes / 8, MaxScanBytes / 2}[s.rng.IntN(4)]
 		for range 1 + s.rng.IntN(5) {
 			a := brokerBatch{id: []int64{-1, 1 << 40}[s.rng.IntN(2)], bytes: bytes, timestamp: time.Now().UnixMilli()}
 			br.append(a, []int64{1, 7, 100_000}[s.rng.IntN(3)])
@@ -396,7 +396,7 @@ func (s *simulation) stepOthers() {
 }
 
 func (s *simulation) stepCatchUp() {
-	s.onBroker(func(br *broker) { br.isLagging, br.hw = false, br.end })
+	s.onBroker(func(br *broker) { br.lagging, br.hw = false, br.end })
 }
 
 // stepUnreplicated lets the gateway look up its position while only the leader has its last batch. Then the leader dies.
@@ -406,7 +406,7 @@ func (s *simulation) stepUnreplicated() {
 		return
 	}
 	s.deliver()
-	s.onBroker(func(br *broker) { br.isLagging = true })
+	s.onBroker(func(br *broker) { br.lagging = true })
 	s.trickle(0)
 	s.cutAfter(n, func() int { return 1 })
 	s.sleep(time.Duration(s.rng.IntN(20)) * time.Second)
@@ -428,7 +428,7 @@ func (s *simulation) stepOldImage() {
 	if !s.plan.images {
 		return
 	}
-	s.refuse(3)
+	s.reject(3)
 	s.stepAppend()
 	s.stepImage()
 	for range s.rng.IntN(8) {
@@ -444,7 +444,7 @@ func (s *simulation) stepRestarts() {
 	if !s.plan.losses || s.rng.IntN(4) > 0 {
 		return
 	}
-	for range DrainedMax/2 + s.rng.IntN(DrainedMax) {
+	for range MaxDrained/2 + s.rng.IntN(MaxDrained) {
 		s.endAll()
 		s.startWithLimit(-1)
 		s.trickle(0)
@@ -577,7 +577,7 @@ func (s *simulation) stepImage() {
 	defer s.log.mu.Unlock()
 	s.siteState.mu.Lock()
 	defer s.siteState.mu.Unlock()
-	if s.siteState.isDisowned { // disk-rolled-back: the original continues with other producer ids than the image has
+	if s.siteState.disowned { // disk-rolled-back: the original continues with other producer ids than the image has
 		return
 	}
 	if s.siteState.lazy != nil {
@@ -593,9 +593,9 @@ func (s *simulation) stepRestoreImage() {
 	}
 	s.endAll()
 	i := &s.image
-	nextEra := (i.epoch/metadata.EpochGap + 1) * metadata.EpochGap
+	nextGeneration := (i.epoch/metadata.EpochGap + 1) * metadata.EpochGap
 	s.log.mu.Lock()
-	s.log.batches, s.log.start, s.log.hw, s.log.end, s.log.epoch = slices.Clone(i.batches), i.start, i.hw, i.end, nextEra
+	s.log.batches, s.log.start, s.log.hw, s.log.end, s.log.epoch = slices.Clone(i.batches), i.start, i.hw, i.end, nextGeneration
 	s.log.history++
 	s.log.mu.Unlock()
 	s.siteState.mu.Lock()

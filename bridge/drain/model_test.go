@@ -30,7 +30,7 @@ type mutants struct {
 	noLookup        bool // the position is not looked up after a failure
 	sameProducerID  bool // a new tenure keeps the producer id
 	earlySplit      bool // a split does not wait for the log end offset
-	noMending       bool // lost records are not restored from other replicas
+	noRepairing     bool // lost records are not restored from other replicas
 	noLease         bool // old records are sent without a lease
 	notSerial       bool // a sender for old records sends batches behind a rejected one
 	silentResend    bool // unknown records are sent again without a report
@@ -113,7 +113,7 @@ type siteState struct {
 	failedAt      time.Time // the last of them
 	beforeFailure [2][]byte // durable and lazy at that moment
 	stored        bool      // failed writes are stored all the same
-	isDisowned    bool      // the last synced write is stored, but its gateway thinks that it has failed
+	disowned      bool      // the last synced write is stored, but its gateway thinks that it has failed
 	crash         crashPoint
 	first         int64 // first offset of the drain
 }
@@ -195,32 +195,32 @@ func (g *simGateway) Put(_ string, b []byte) {
 	}
 }
 
-var errWriteRefused = errors.New("the write was refused")
+var errWriteRejected = errors.New("the write was refused")
 
 func (g *simGateway) PutSync(_ string, b []byte) error {
 	if g.isFenced() {
-		return errWriteRefused
+		return errWriteRejected
 	}
 	s := g.w.siteState
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	dead, counts := s.countWrite()
 	if !counts {
-		return errWriteRefused
+		return errWriteRejected
 	}
 	if time.Now().Equal(s.failedAt) { // two flows write at one moment, in any order: neither write is stored
 		s.durable, s.lazy = s.beforeFailure[0], s.beforeFailure[1]
-		return errWriteRefused
+		return errWriteRejected
 	}
-	isFailing := s.failing > 0
-	if isFailing {
+	failing := s.failing > 0
+	if failing {
 		s.failing, s.failedAt, s.beforeFailure = s.failing-1, time.Now(), [2][]byte{s.durable, s.lazy}
 	}
-	if isFailing && !s.stored {
-		return errWriteRefused
+	if failing && !s.stored {
+		return errWriteRejected
 	}
-	fails := isFailing || dead
-	s.isDisowned = fails
+	fails := failing || dead
+	s.disowned = fails
 	if r, err := decodeRecord(b); err == nil && s.durable == nil {
 		s.first = append(append(r.Drained, r.Older...), r.Live)[0].From
 	}
@@ -234,7 +234,7 @@ func (g *simGateway) PutSync(_ string, b []byte) error {
 		s.durable = b
 	}
 	if fails {
-		return errWriteRefused
+		return errWriteRejected
 	}
 	return nil
 }
@@ -271,22 +271,22 @@ func (s *simulation) startWithLimit(limit int64) {
 	if s.plan.alone || s.rng.IntN(4) > 0 && !s.mutants.earlySplit { // otherwise the drain moves within a tenure
 		s.log.epoch++
 	}
-	tenure := Tenure{Epoch: s.log.epoch, Alone: s.plan.alone}
+	session := Session{Epoch: s.log.epoch, Alone: s.plan.alone}
 	if !s.plan.alone {
-		tenure.Seed = s.seed
+		session.Seed = s.seed
 	}
 	s.log.mu.Unlock()
 	if s.mutants.sameProducerID {
-		tenure = Tenure{Epoch: EpochForeign}
+		session = Session{Epoch: EpochForeign}
 	}
 	s.started++
 	n := &simGateway{w: s, sink: &modelSink{c: s.broker, number: s.started, window: s.plan.window, mutants: s.mutants}, view: s.log.view(limit), done: make(chan struct{})}
 	n.view.hidesEnd = s.mutants.earlySplit
-	cfg := Config{Sink: n.sink, State: n, Quarantine: n, Order: s.order, Logger: slog.New(slog.DiscardHandler), CutOff: n.isFenced, OnUnproven: n.noteUnproven}
+	cfg := Config{Sink: n.sink, State: n, DLQ: n, Order: s.order, Logger: slog.New(slog.DiscardHandler), CutOff: n.isFenced, OnUnproven: n.noteUnproven}
 	if modelLog {
 		cfg.Logger = slog.New(slog.NewTextHandler(s, nil)).With("gateway", s.started)
 	}
-	if !s.mutants.noMending {
+	if !s.mutants.noRepairing {
 		cfg.Repairer = n.view
 	}
 	cfg.OnCursor = func(_ metadata.PartitionID, offset int64) { n.released.Store(offset) }
@@ -301,13 +301,13 @@ func (s *simulation) startWithLimit(limit int64) {
 		rng := rand.New(rand.NewPCG(jitter, uint64(time.Now().UnixNano())))
 		return limit/2 + time.Duration(rng.Int64N(int64(limit/2)))
 	}
-	if err := n.drainer.Add(n.view, tenure); err != nil {
+	if err := n.drainer.Add(n.view, session); err != nil {
 		s.t.Fatalf("seed %d: starting a gateway: %v", s.number, err)
 	}
 	if modelLog {
 		r := n.drainer.partitions[testPartition].record()
 		for _, f := range append(r.ranges(), r.Live) {
-			fmt.Fprintf(s, "   g%d, epoch %d: range %d to %d at %d, base %d, epoch %d, seed %x, fresh %t\n", s.started, tenure.Epoch, f.From, f.End, f.Position, f.Base, f.LogEpoch, f.Seed, f.Fresh)
+			fmt.Fprintf(s, "   g%d, epoch %d: range %d to %d at %d, base %d, epoch %d, seed %x, fresh %t\n", s.started, session.Epoch, f.From, f.End, f.Position, f.Base, f.LogEpoch, f.Seed, f.Fresh)
 		}
 	}
 	ctx, stop := context.WithCancel(context.Background())
@@ -488,7 +488,7 @@ func (s *simulation) checkStrict(seen map[recordID]int) error {
 	}
 	n := r.Counts
 	// The drain begins at the log's start offset at the first write of the cursor.
-	missing, counted := s.log.hw-s.siteState.first-int64(len(seen)), n.Gaps.Records+n.Quarantined.Records
+	missing, counted := s.log.hw-s.siteState.first-int64(len(seen)), n.Gaps.Records+n.DeadLettered.Records
 	mayMissListed := s.broker.dialect.hidesLogEnd && s.plan.retention                                  // upstream-lost-records
 	isTooLow, isTooHigh := counted < missing && !mayMissListed, counted > missing && !s.mayBeUnknown() // unknown records count as missing if they are deleted here
 	if !s.plan.skips && (isTooLow || isTooHigh) {
@@ -550,7 +550,7 @@ func TestMutants(t *testing.T) {
 		"position not read after a failure":                   {noLookup: true},
 		"a new tenure keeps the producer id":                  {sameProducerID: true},
 		"a split does not wait for the end offset":            {earlySplit: true},
-		"lost records are not restored":                       {noMending: true},
+		"lost records are not restored":                       {noRepairing: true},
 		"old records are sent without a lease":                {noLease: true},
 		"old records follow a rejected batch":                 {notSerial: true},
 		"unknown records are not reported":                    {silentResend: true},
@@ -630,7 +630,7 @@ func (s *simulation) deliver() (moved int) {
 	for _, sender := range s.busySenders() {
 		for sender.deliverRequest() {
 		}
-		for sender.deliverAnswer() {
+		for sender.deliverResponse() {
 			moved++
 		}
 	}

@@ -48,7 +48,7 @@ func (a *aging) isOld(latest int64, now time.Time) bool {
 // broker may then forget the producer before this piece arrives.
 func (a *attempt) checkSenderAge() (bool, error) {
 	aging := &a.aging
-	now := a.centreTime()
+	now := a.upstreamTime()
 	old := aging.isOld(a.ready.header.MaxTimestamp, now) || aging.isOld(a.ready.oldest, now)
 	if old {
 		aging.lastOld = time.Now()
@@ -83,5 +83,5 @@ func (f *flow) Wait(reason string) { f.setState(status.StateWaiting, reason) }
 
 // Mark returns the flow's position for its lease at the centre.
 func (c *Cursor) Mark() lease.Mark {
-	return lease.Mark{Position: c.Position, CentreOffset: c.CentreOffset, Anchored: c.Anchored}
+	return lease.Mark{Position: c.Position, UpstreamOffset: c.UpstreamOffset, Anchored: c.Anchored}
 }

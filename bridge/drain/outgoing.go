@@ -35,11 +35,11 @@ const lateAfter = time.Second
 // its records has passed the age limit.
 func (a *attempt) isLate() bool {
 	p := a.ready
-	return a.d.cfg.Now().Sub(p.madeAt) > lateAfter && (p.stamps.Retimed > 0 || p.stamps.Earliest < a.keptTimes().Oldest)
+	return a.d.cfg.Now().Sub(p.madeAt) > lateAfter && (p.stamps.Restamped > 0 || p.stamps.Earliest < a.keptTimes().Oldest)
 }
 
 // keptTimes returns the timestamps that records keep now.
-func (a *attempt) keptTimes() rebatch.Times { return a.timeLimits.kept(a.centreTime(), &a.traits) }
+func (a *attempt) keptTimes() rebatch.Times { return a.timeLimits.kept(a.upstreamTime(), &a.traits) }
 
 // errReadAgain has prepare read the log again.
 var errReadAgain = errors.New("the log has to be read again")
@@ -55,12 +55,12 @@ func (a *attempt) prepare() (bool, error) {
 }
 
 func (a *attempt) tryPrepare() (bool, error) {
-	if a.isAccumulating() || a.mending.isWaiting() {
+	if a.isAccumulating() || a.repairing.isWaiting() {
 		return false, nil
 	}
 	a.traits = a.sender.Traits()
 	h, ok, err := a.nextStored()
-	if err == errMending {
+	if err == errRepairing {
 		return false, nil
 	}
 	if len(a.flights) > 0 && (err != nil || h.BaseOffset > a.next) {
@@ -88,12 +88,12 @@ func (a *attempt) options() rebatch.Options {
 // bounds returns the options that decide where the next piece begins and ends. It ends with the flow, before the
 // suspects, behind them, and where it ended when it was last sent.
 func (a *attempt) bounds() rebatch.Options {
-	o := rebatch.Options{From: a.next, BytesMax: lower(a.traits.BytesMax, a.limits.size())}
+	o := rebatch.Options{From: a.next, MaxBytes: lower(a.traits.MaxBytes, a.limits.size())}
 	end := a.end
 	if sent, ok := a.unacked.containing(a.next); ok {
 		end, o.Merge = min(end, sent.end), sent.merge
 	} else {
-		o.Merge = a.merge(o.BytesMax)
+		o.Merge = a.merge(o.MaxBytes)
 	}
 	switch r := a.suspects; {
 	case a.next < r.From:
@@ -102,7 +102,7 @@ func (a *attempt) bounds() rebatch.Options {
 		end = min(end, r.To)
 	}
 	if end != math.MaxInt64 {
-		o.RecordsMax = int32(min(end-a.next, math.MaxInt32))
+		o.MaxRecords = int32(min(end-a.next, math.MaxInt32))
 	}
 	return o
 }
@@ -149,9 +149,9 @@ func (a *attempt) shape(h *batch.Header) (bool, error) {
 func (a *attempt) build(run []byte, o rebatch.Options) (rebatch.OutBatch, error) {
 	scratch := a.d.pool.get()
 	piece, err := a.d.cfg.Shaper.Next(run, scratch, o)
-	if err == nil && piece.Header.Count == 1 && o.BytesMax != a.traits.BytesMax {
+	if err == nil && piece.Header.Count == 1 && o.MaxBytes != a.traits.MaxBytes {
 		// The limit is a guess. It must not cost a record the headers that have no room below it.
-		o.RecordsMax, o.BytesMax = 1, a.traits.BytesMax
+		o.MaxRecords, o.MaxBytes = 1, a.traits.MaxBytes
 		piece, err = a.d.cfg.Shaper.Next(run, scratch, o)
 	}
 	if err != nil || !piece.Copied || cap(piece.Bytes) != cap(scratch) {
@@ -163,8 +163,8 @@ func (a *attempt) build(run []byte, o rebatch.Options) (rebatch.OutBatch, error)
 	return piece, err
 }
 
-// centreTime returns the present time of the centre, as far as the last traits have it.
-func (a *attempt) centreTime() time.Time { return a.d.cfg.Now().Add(-a.traits.ClockAhead) }
+// upstreamTime returns the present time of the centre, as far as the last traits have it.
+func (a *attempt) upstreamTime() time.Time { return a.d.cfg.Now().Add(-a.traits.ClockAhead) }
 
 // checkPiece returns an error if a piece lacks records of run, or if Used does not match its end. Otherwise an error in
 // package shape could lose records. oldest is the lowest MaxTimestamp of the piece's stored batches, as they are sent.
@@ -211,7 +211,7 @@ func (a *attempt) handleDamage(err error) (bool, error) {
 	if _, ok := errors.AsType[*rebatch.DamageError](err); !ok {
 		return false, &Error{Kind: Denied, Err: fmt.Errorf("making a batch of the one at offset %d: %w", a.next, err)}
 	}
-	return false, a.quarantineBatch(err)
+	return false, a.dlqBatch(err)
 }
 
 // passRequest is a flow's request to the limiter for its next piece.

@@ -21,7 +21,7 @@ type partition struct {
 	d       *Drainer
 	log     Log
 	id      metadata.PartitionID
-	tenure  Tenure
+	session Session
 	doubted *doubted // the record's
 	// inheritedEnd is the log end offset when the partition was added. Another process may have sent the records below it.
 	inheritedEnd int64
@@ -70,17 +70,17 @@ type partition struct {
 	growth    growth
 }
 
-func newPartition(d *Drainer, log Log, tenure Tenure) (*partition, error) {
+func newPartition(d *Drainer, log Log, session Session) (*partition, error) {
 	id := log.Partition()
 	p := &partition{
-		d:      d,
-		log:    log,
-		id:     id,
-		tenure: tenure,
-		logger: d.cfg.Logger.With("partition", id.String()),
-		ended:  make(chan struct{}),
-		more:   make(chan struct{}, 1),
-		admin:  make(chan struct{}, 1),
+		d:       d,
+		log:     log,
+		id:      id,
+		session: session,
+		logger:  d.cfg.Logger.With("partition", id.String()),
+		ended:   make(chan struct{}),
+		more:    make(chan struct{}, 1),
+		admin:   make(chan struct{}, 1),
 
 		checking: make(chan struct{}, 1),
 		lostFrom: math.MaxInt64,
@@ -89,7 +89,7 @@ func newPartition(d *Drainer, log Log, tenure Tenure) (*partition, error) {
 		inheritedEnd: log.EndOffset(),
 	}
 	// Dead-lettered records are old and get a new seed for each retry. To search for them would often cause a false alarm.
-	p.isNewestCopy.Store(tenure.IsPrivate || metadata.IsRetry(id.Stream))
+	p.isNewestCopy.Store(session.Private || metadata.IsRetry(id.Stream))
 	if err := p.load(); err != nil {
 		return nil, fmt.Errorf("drain %s: %w", id, err)
 	}
@@ -106,7 +106,7 @@ func (p *partition) load() error {
 			return err
 		}
 	}
-	begun := r.begin(p.tenure, p.log)
+	begun := r.begin(p.session, p.log)
 	p.paused, p.counts, p.seeds, p.drained = r.Paused, r.Counts, r.Seeds, r.Drained
 	p.times, p.fork, p.proof, p.doubted = r.Times, r.Fork, r.Proof, r.Doubted
 	p.live = newFlow(p, Live, r.Live)

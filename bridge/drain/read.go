@@ -31,7 +31,7 @@ func (a *attempt) nextStored() (h batch.Header, ok bool, err error) {
 		err = h.CheckProduced()
 	}
 	if err != nil && len(a.flights) == 0 {
-		err = a.quarantineBatch(err)
+		err = a.dlqBatch(err)
 	}
 	return h, err == nil, err
 }
@@ -49,7 +49,7 @@ func (a *attempt) read() (bool, error) {
 			return false, nil
 		}
 		if a.ticket == nil {
-			a.ticket = a.d.budget.request(a.kind, metadata.BatchBytesMax)
+			a.ticket = a.d.budget.request(a.kind, metadata.MaxBatchBytes)
 		}
 		if !a.ticket.isGranted() {
 			return false, nil
@@ -64,7 +64,7 @@ func (a *attempt) read() (bool, error) {
 		if err == nil && len(buf) > 0 {
 			a.chunk = newChunk(buf, a.ticket, &a.d.pool)
 			a.chunk.next, a.chunk.end = cmp.Or(batch.EndOffset(a.chunk.buf), a.next), hw
-			a.ticket, a.mending.reason = nil, ""
+			a.ticket, a.repairing.reason = nil, ""
 			return true, nil
 		}
 		a.d.pool.put(buf)
@@ -86,8 +86,8 @@ func (a *attempt) read() (bool, error) {
 const (
 	// readHeadroom is left free in a buffer, since a read of the journal also takes the bytes between the batches.
 	readHeadroom = 32 << 10
-	// readBytesMin is the smallest read that is added to a run.
-	readBytesMin = 4 << 10
+	// minReadBytes is the smallest read that is added to a run.
+	minReadBytes = 4 << 10
 )
 
 // readRun reads batches from a.next on, until they fill a piece or reach the offset hw. That takes several reads if they
@@ -99,12 +99,12 @@ func (a *attempt) readRun(hw int64) ([]byte, error) {
 	for added := run; err == nil && len(added) > 0; {
 		y.Yield()
 		next, span := batch.EndOffset(added), o.Span(run)
-		room := metadata.BatchBytesMax - readHeadroom - len(run)
-		if span.Full || next >= hw || room < readBytesMin {
+		room := metadata.MaxBatchBytes - readHeadroom - len(run)
+		if span.Full || next >= hw || room < minReadBytes {
 			break
 		}
 		before := len(run)
-		missing := max(o.Merge.Bytes-span.Bytes, readBytesMin)
+		missing := max(o.Merge.Bytes-span.Bytes, minReadBytes)
 		if run, err = a.readInto(a.d.pool.enlarge(run), next, min(missing, room, ChunkBytes)); err != nil {
 			return run[:before], nil // the error is handled when these records are the next ones
 		}
@@ -130,7 +130,7 @@ func (a *attempt) ownBatches(buf []byte) (own []byte, later bool) {
 		if err != nil {
 			break // nextStored reports the error
 		}
-		if h.BaseOffset >= a.end || h.LeaderEpoch > a.tenure.Epoch {
+		if h.BaseOffset >= a.end || h.LeaderEpoch > a.session.Epoch {
 			return buf[:len(buf)-len(rest)], h.BaseOffset < a.end
 		}
 		if _, rest, err = batch.Next(rest); err != nil {
@@ -150,7 +150,7 @@ func (a *attempt) handleReadError(err error) error {
 	}
 	lost, ok := errors.AsType[*segstore.CorruptError](err)
 	if ok {
-		if again := a.mend(lost); again == nil || again == errMending {
+		if again := a.repair(lost); again == nil || again == errRepairing {
 			return again
 		}
 	}
@@ -166,7 +166,7 @@ func (a *attempt) handleReadError(err error) error {
 // readBatch reads the batch that has an offset, and returns the offset at which the next one begins. That
 // is taken from the next batch, since the header may be damaged.
 func (a *attempt) readBatch(offset int64) (raw []byte, next int64, err error) {
-	run, err := a.log.Read(offset, nil, 2*metadata.LargeBatchBytesMax)
+	run, err := a.log.Read(offset, nil, 2*metadata.MaxLargeBatchBytes)
 	if err != nil {
 		return nil, 0, err
 	}

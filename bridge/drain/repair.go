@@ -10,8 +10,8 @@ import (
 	"cistern/segstore/replica/repair"
 )
 
-// MendInterval is the interval at which a flow that waits for lost records checks whether they are restored.
-const MendInterval = time.Second
+// RepairInterval is the interval at which a flow that waits for lost records checks whether they are restored.
+const RepairInterval = time.Second
 
 // Repairer restores records that flash lost here from another replica of the partition. *repair.Repairer
 // implements it.
@@ -23,12 +23,12 @@ type Repairer interface {
 	WatchRepairs() (ended <-chan struct{}, cancel func())
 }
 
-// errMending has the attempt wait until the next records are restored.
-var errMending = errors.New("records that flash lost are fetched from another replica")
+// errRepairing has the attempt wait until the next records are restored.
+var errRepairing = errors.New("records that flash lost are fetched from another replica")
 
-// mending is an attempt's wait for records that flash lost here. A waiting attempt holds no memory, and does
+// repairing is an attempt's wait for records that flash lost here. A waiting attempt holds no memory, and does
 // not read flash.
-type mending struct {
+type repairing struct {
 	ended  <-chan struct{} // nil: there is no Repairer
 	cancel func()
 	until  time.Time // the next attempt to read the log
@@ -38,8 +38,8 @@ type mending struct {
 	last   int64
 }
 
-func newMending(m Repairer) mending {
-	w := mending{cancel: func() {}, timer: time.NewTimer(time.Hour), first: -1}
+func newRepairing(m Repairer) repairing {
+	w := repairing{cancel: func() {}, timer: time.NewTimer(time.Hour), first: -1}
 	w.timer.Stop()
 	if m != nil {
 		w.ended, w.cancel = m.WatchRepairs()
@@ -47,18 +47,18 @@ func newMending(m Repairer) mending {
 	return w
 }
 
-func (m *mending) isWaiting() bool { return time.Now().Before(m.until) }
+func (m *repairing) isWaiting() bool { return time.Now().Before(m.until) }
 
 // retry ends the wait, since the records may be restored.
-func (m *mending) retry() { m.until = time.Time{} }
+func (m *repairing) retry() { m.until = time.Time{} }
 
-// mend has the Repairer restore a range that flash lost. It returns nil if the range can be read now, errMending
+// repair has the Repairer restore a range that flash lost. It returns nil if the range can be read now, errRepairing
 // if the attempt has to wait, and lost if no replica has the records.
-func (a *attempt) mend(lost *segstore.CorruptError) error {
+func (a *attempt) repair(lost *segstore.CorruptError) error {
 	if a.d.cfg.Repairer == nil || metadata.IsGatewayLocal(a.id.Stream) { // such a log has no replicas
 		return lost
 	}
-	w := &a.mending
+	w := &a.repairing
 	state := a.d.cfg.Repairer.Repair(a.id, lost.FirstOffset, lost.LastOffset)
 	again := lost.FirstOffset == w.first && lost.LastOffset == w.last
 	switch {
@@ -78,15 +78,15 @@ func (a *attempt) awaitDisk(u *segstore.UnreadableError) error {
 	return a.awaitRecords(fmt.Sprintf("the disk can't read records %d to %d; retrying: %v", u.FirstOffset, u.LastOffset, u.Cause))
 }
 
-// awaitRecords has the attempt read again after MendInterval or the next repair. It returns errMending.
+// awaitRecords has the attempt read again after RepairInterval or the next repair. It returns errRepairing.
 func (a *attempt) awaitRecords(reason string) error {
-	w := &a.mending
+	w := &a.repairing
 	w.reason = reason
-	w.until = time.Now().Add(MendInterval)
-	w.timer.Reset(MendInterval)
+	w.until = time.Now().Add(RepairInterval)
+	w.timer.Reset(RepairInterval)
 	if a.ticket != nil { // other partitions may need the memory
 		a.ticket.release()
 		a.ticket = nil
 	}
-	return errMending
+	return errRepairing
 }

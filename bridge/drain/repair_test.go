@@ -25,7 +25,7 @@ type damagedLog struct {
 	reads int                    // attempts to read a lost batch
 	ended chan struct{}
 
-	isUnreadable bool // the disk fails to read the batches, but has not lost them
+	unreadable bool // the disk fails to read the batches, but has not lost them
 }
 
 func newDamagedLog(log *fakeLog, state repair.State, bases ...int64) *damagedLog {
@@ -36,8 +36,8 @@ func newDamagedLog(log *fakeLog, state repair.State, bases ...int64) *damagedLog
 	return r
 }
 
-func (d *damagedLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
-	run, err := d.fakeLog.Read(offset, nil, sizeMax)
+func (d *damagedLog) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
+	run, err := d.fakeLog.Read(offset, nil, maxSize)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	n := len(buf)
@@ -48,7 +48,7 @@ func (d *damagedLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error)
 				return buf, nil
 			}
 			d.reads++
-			if d.isUnreadable {
+			if d.unreadable {
 				return buf, &segstore.UnreadableError{FirstOffset: h.BaseOffset, LastOffset: h.LastOffset(), Cause: syscall.EIO}
 			}
 			return buf, &segstore.CorruptError{FirstOffset: h.BaseOffset, LastOffset: h.LastOffset(), Cause: errors.New("lost on flash")}
@@ -80,20 +80,20 @@ func (d *damagedLog) setStates(state repair.State, notify bool) {
 }
 
 func startDamagedDrain(t *testing.T, r *damagedLog, m Repairer) *testDrain {
-	return startDrainOf(t, r, newFakeState(nil), Tenure{}, Config{Repairer: m})
+	return startDrainOf(t, r, newFakeState(nil), Session{}, Config{Repairer: m})
 }
 
-// TestMend: the flow waits for records that flash lost, and goes on in order when they are restored. While it waits, it
+// TestRepair: the flow waits for records that flash lost, and goes on in order when they are restored. While it waits, it
 // holds no memory and does not read flash.
-func TestMend(t *testing.T) {
+func TestRepair(t *testing.T) {
 	for name, notify := range map[string]bool{"notified": true, "polled": false} {
 		runInBubble(t, name, func(t *testing.T) {
 			r := newDamagedLog(newFakeLog(t, 0, 6), repair.Underway, 20, 30)
 			b := startDamagedDrain(t, r, r)
-			wantBases(t, "before the lost records", b.answerAll(), 0, 10)
+			wantBases(t, "before the lost records", b.respondAll(), 0, 10)
 			s := b.Status().Partitions[0]
-			if s.State != status.StateMending || !strings.Contains(s.Reason, "records 20 to 29") || s.Missed != 0 {
-				t.Fatalf("got state %q, reason %q and %d missed records, want %q and none", s.State, s.Reason, s.Missed, status.StateMending)
+			if s.State != status.StateRepairing || !strings.Contains(s.Reason, "records 20 to 29") || s.Missed != 0 {
+				t.Fatalf("got state %q, reason %q and %d missed records, want %q and none", s.State, s.Reason, s.Missed, status.StateRepairing)
 			}
 			r.grow(t, 1) // new records are no reason to read again
 			synctest.Wait()
@@ -103,9 +103,9 @@ func TestMend(t *testing.T) {
 			before := time.Now()
 			r.setStates(repair.Repaired, notify)
 			if !notify {
-				time.Sleep(MendInterval)
+				time.Sleep(RepairInterval)
 			}
-			wantBases(t, "mended", b.answerAll(), 20, 30, 40, 50, 60)
+			wantBases(t, "mended", b.respondAll(), 20, 30, 40, 50, 60)
 			if waited := time.Since(before); notify && waited > 0 {
 				t.Errorf("the flow went on after %s, want at once", waited)
 			}
@@ -123,14 +123,14 @@ func TestRepairOfOrphanedLogs(t *testing.T) {
 			log := newFakeLog(t, 0, 4)
 			log.stream = stream
 			r := newDamagedLog(log, repair.Underway, 10)
-			b := startDrainOf(t, r, newFakeState(nil), Tenure{Epoch: EpochForeign}, Config{Repairer: r})
-			wantBases(t, "while the repair is under way", b.answerAll(), want...)
+			b := startDrainOf(t, r, newFakeState(nil), Session{Epoch: EpochForeign}, Config{Repairer: r})
+			wantBases(t, "while the repair is under way", b.respondAll(), want...)
 		})
 	}
 }
 
-// TestMendNowhere: lost records that no replica has are a gap. So are all lost records without a Repairer.
-func TestMendNowhere(t *testing.T) {
+// TestRepairNowhere: lost records that no replica has are a gap. So are all lost records without a Repairer.
+func TestRepairNowhere(t *testing.T) {
 	for name, hasRepairer := range map[string]bool{"no replica has them": true, "no Repairer": false} {
 		runInBubble(t, name, func(t *testing.T) {
 			r := newDamagedLog(newFakeLog(t, 0, 4), repair.Underway, 10)
@@ -144,11 +144,11 @@ func TestMendNowhere(t *testing.T) {
 				}()
 			}
 			b := startDamagedDrain(t, r, m)
-			first := b.answerAll()
+			first := b.respondAll()
 			if hasRepairer {
 				wantBases(t, "at first", first, 0)
 				r.setStates(repair.Nowhere, true)
-				first = append(first, b.answerAll()...)
+				first = append(first, b.respondAll()...)
 			}
 			wantBases(t, "all", first, 0, 20, 30)
 			if s := b.Status().Partitions[0]; s.Missed != 10 {
@@ -158,22 +158,22 @@ func TestMendNowhere(t *testing.T) {
 	}
 }
 
-// TestMendFails: a range was restored, but can't be read. The flow does not give it up, and tries again after a pause.
-func TestMendFails(t *testing.T) {
+// TestRepairFails: a range was restored, but can't be read. The flow does not give it up, and tries again after a pause.
+func TestRepairFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newDamagedLog(newFakeLog(t, 0, 3), repair.Underway, 10)
 		b := startDamagedDrain(t, r, falseRepairer{r})
-		wantBases(t, "before", b.answerAll(), 0)
-		time.Sleep(10*MendInterval + MendInterval/2)
+		wantBases(t, "before", b.respondAll(), 0)
+		time.Sleep(10*RepairInterval + RepairInterval/2)
 		synctest.Wait()
 		if r.reads > 15 {
 			t.Errorf("%d reads in ten seconds, want at most 15", r.reads)
 		}
-		if s := b.Status().Partitions[0]; s.State != status.StateMending || s.Missed != 0 {
+		if s := b.Status().Partitions[0]; s.State != status.StateRepairing || s.Missed != 0 {
 			t.Errorf("unexpected status %+v", s)
 		}
 		r.setStates(repair.Repaired, true)
-		wantBases(t, "behind", b.answerAll(), 10, 20)
+		wantBases(t, "behind", b.respondAll(), 10, 20)
 	})
 }
 
@@ -182,37 +182,37 @@ type falseRepairer struct{ *damagedLog }
 
 func (falseRepairer) Repair(metadata.PartitionID, int64, int64) repair.State { return repair.Repaired }
 
-// TestMendSkip: an operator can pause a flow that waits for lost records, and skip them. The flow still waits for the next
+// TestRepairSkip: an operator can pause a flow that waits for lost records, and skip them. The flow still waits for the next
 // lost range.
-func TestMendSkip(t *testing.T) {
+func TestRepairSkip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newDamagedLog(newFakeLog(t, 0, 8), repair.Underway, 20, 60)
 		b := startDamagedDrain(t, r, r)
-		wantBases(t, "before the lost records", b.answerAll(), 0, 10)
+		wantBases(t, "before the lost records", b.respondAll(), 0, 10)
 		if err := b.Pause(t.Context(), testPartition, true); err != nil {
 			t.Fatal(err)
 		}
 		if err := b.Pause(t.Context(), testPartition, false); err != nil {
 			t.Fatal(err)
 		}
-		wantBases(t, "after a pause", b.answerAll())
+		wantBases(t, "after a pause", b.respondAll())
 		s, err := b.Skip(t.Context(), testPartition, 30, "", false)
 		if err != nil || s.Records != 10 {
 			t.Fatalf("Skip: got %+v, %v; want 10 records", s, err)
 		}
-		wantBases(t, "skipped", b.answerAll(), 30, 40, 50)
-		if st := b.Status().Partitions[0]; st.State != status.StateMending || st.Skipped != 10 || st.Missed != 0 {
+		wantBases(t, "skipped", b.respondAll(), 30, 40, 50)
+		if st := b.Status().Partitions[0]; st.State != status.StateRepairing || st.Skipped != 10 || st.Missed != 0 {
 			t.Errorf("unexpected status %+v", st)
 		}
 	})
 }
 
-// TestMendStop: a drain that waits for lost records stops at once, and saves its position.
-func TestMendStop(t *testing.T) {
+// TestRepairStop: a drain that waits for lost records stops at once, and saves its position.
+func TestRepairStop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newDamagedLog(newFakeLog(t, 0, 3), repair.Underway, 10)
 		b := startDamagedDrain(t, r, r)
-		wantBases(t, "before", b.answerAll(), 0)
+		wantBases(t, "before", b.respondAll(), 0)
 		before := time.Now()
 		b.stop()
 		if d := time.Since(before); d > 0 {
@@ -229,13 +229,13 @@ func TestUnreadableRecords(t *testing.T) {
 	for name, want := range map[string][]int64{"disk recovers": {20, 30, 40, 50}, "operator skips": {30, 40, 50}} {
 		runInBubble(t, name, func(t *testing.T) {
 			r := newDamagedLog(newFakeLog(t, 0, 6), repair.Nowhere, 20)
-			r.isUnreadable = true
+			r.unreadable = true
 			b := startDamagedDrain(t, r, r)
-			wantBases(t, "before the unreadable records", b.answerAll(), 0, 10)
+			wantBases(t, "before the unreadable records", b.respondAll(), 0, 10)
 			time.Sleep(time.Hour)
-			wantBases(t, "an hour later", b.answerAll())
-			if s := b.Status().Partitions[0]; s.State != status.StateMending || !strings.Contains(s.Reason, "records 20 to 29") {
-				t.Fatalf("got state %q and reason %q, want %q and the offsets", s.State, s.Reason, status.StateMending)
+			wantBases(t, "an hour later", b.respondAll())
+			if s := b.Status().Partitions[0]; s.State != status.StateRepairing || !strings.Contains(s.Reason, "records 20 to 29") {
+				t.Fatalf("got state %q and reason %q, want %q and the offsets", s.State, s.Reason, status.StateRepairing)
 			}
 			if name == "disk recovers" {
 				r.setStates(repair.Repaired, false)
@@ -243,7 +243,7 @@ func TestUnreadableRecords(t *testing.T) {
 				t.Fatal(err)
 			}
 			time.Sleep(time.Minute)
-			wantBases(t, "afterwards", b.answerAll(), want...)
+			wantBases(t, "afterwards", b.respondAll(), want...)
 			if missed := b.Status().Partitions[0].Missed; missed != 0 {
 				t.Errorf("%d records count as lost, want none", missed)
 			}

@@ -14,27 +14,27 @@ import (
 // A scan reads the batches of all producers of the upstream partition, over the uplink. These limits hold for all scans of a
 // partition together, and count only the batches of others. What lies beyond them is unknown.
 const (
-	// ScanBytesMax and ScanTimeMax are the budget for each ScanPeriod. The time is the limit on slow links.
-	ScanBytesMax = 32 << 20
-	ScanTimeMax  = time.Minute
+	// MaxScanBytes and MaxScanTime are the budget for each ScanPeriod. The time is the limit on slow links.
+	MaxScanBytes = 32 << 20
+	MaxScanTime  = time.Minute
 	ScanPeriod   = time.Hour
 	// dailyShare: scans stop when they have read 1/dailyShare of what is left of the uplink's daily budget.
 	dailyShare = 4
-	// shortScanBytes limits a scan that only saves sending records again: see lookup.isShort.
+	// shortScanBytes limits a scan that only saves sending records again: see lookup.short.
 	shortScanBytes = 1 << 20
 )
 
 // Sizes of the reads of a scan.
 const (
-	// The size doubles from fetchBytesMin to fetchBytesMax while a read takes less than fetchQuick.
-	fetchBytesMin = 16 << 10
-	fetchBytesMax = 1 << 20
+	// The size doubles from minFetchBytes to maxFetchBytes while a read takes less than fetchQuick.
+	minFetchBytes = 16 << 10
+	maxFetchBytes = 1 << 20
 	fetchQuick    = 2 * time.Second
-	// An empty read is repeated emptyFetchesMax times, since a broker responds so to a client that is over its quota.
-	emptyFetchesMax = 3
+	// An empty read is repeated maxEmptyFetches times, since a broker responds so to a client that is over its quota.
+	maxEmptyFetches = 3
 	emptyFetchPause = time.Second
-	// backwardSpanMin is the number of offsets in the second step of a backward scan. The first has one, and later ones double.
-	backwardSpanMin = 1024
+	// minBackwardSpan is the number of offsets in the second step of a backward scan. The first has one, and later ones double.
+	minBackwardSpan = 1024
 )
 
 // scanBudget is what a partition's scans have spent in the current period. It outlasts attempts: a scan that a flaky link
@@ -53,7 +53,7 @@ func (b *scanBudget) isSpent(maxBytes int64) bool {
 	if time.Since(b.since) >= ScanPeriod {
 		b.since, b.bytes, b.time = time.Now(), 0, 0
 	}
-	return b.bytes >= maxBytes || b.time >= ScanTimeMax
+	return b.bytes >= maxBytes || b.time >= MaxScanTime
 }
 
 // errPaced ends an attempt whose lookup needs a scan while the limiter is closed.
@@ -61,15 +61,15 @@ var errPaced = errors.New("a scan waits for the limiter")
 
 // mayScan reports whether the budget allows another read. It returns errPaced if the limiter is closed before a lookup's first one.
 func (l *lookup) mayScan() (bool, error) {
-	limiter, maxBytes := l.d.cfg.Limiter.Status(), int64(ScanBytesMax)
+	limiter, maxBytes := l.d.cfg.Limiter.Status(), int64(MaxScanBytes)
 	if !limiter.Open && l.read == 0 {
 		return false, errPaced
 	}
 	if limiter.DailyBytes > 0 {
 		maxBytes = min(maxBytes, (limiter.DailyBytes-limiter.BytesToday)/dailyShare)
 	}
-	isShortDone := l.isShort && l.read >= shortScanBytes
-	return !isShortDone && !l.scanned.isSpent(maxBytes), nil
+	shortDone := l.short && l.read >= shortScanBytes
+	return !shortDone && !l.scanned.isSpent(maxBytes), nil
 }
 
 // spend charges a read, except for the batches of the flow with cursor c. To read those costs no more than to send them again.
@@ -120,7 +120,7 @@ func (s scan) followedBy(later scan) scan {
 
 // moveCursor sets a cursor behind the last record that was found.
 func (s scan) moveCursor(c *Cursor) {
-	c.Position, c.CentreOffset, c.Anchored, c.Horizon = s.next, s.end, true, 0
+	c.Position, c.UpstreamOffset, c.Anchored, c.Horizon = s.next, s.end, true, 0
 }
 
 // add notes a batch of the flow with cursor c. With nil it only notes that there is one.
@@ -175,7 +175,7 @@ func (l *lookup) scan(ctx context.Context, c *Cursor, from, to, until int64) (s 
 // fetch returns the headers of upstream's batches from an offset on, and charges the budget. With isSingle it needs only the first
 // one. It returns none if upstream serves none, or the budget is spent.
 func (l *lookup) fetch(ctx context.Context, c *Cursor, offset int64, isSingle bool) (headers []batch.Header, err error) {
-	size := max(l.fetchBytes, fetchBytesMin)
+	size := max(l.fetchBytes, minFetchBytes)
 	mayRead := !l.cannotScan
 	if isSingle {
 		size = 1
@@ -189,7 +189,7 @@ func (l *lookup) fetch(ctx context.Context, c *Cursor, offset int64, isSingle bo
 	began := time.Now()
 	for tries := 1; ; tries++ {
 		headers, bytes, err = l.up.Reader.Headers(ctx, offset, size)
-		if err != nil || len(headers) > 0 || tries == emptyFetchesMax {
+		if err != nil || len(headers) > 0 || tries == maxEmptyFetches {
 			break
 		}
 		if err = retry.Sleep(ctx, emptyFetchPause); err != nil {
@@ -205,7 +205,7 @@ func (l *lookup) fetch(ctx context.Context, c *Cursor, offset int64, isSingle bo
 		l.scanned.spend(c, headers, bytes, took)
 		l.read += int64(bytes)
 		if took < fetchQuick {
-			l.fetchBytes = min(2*size, fetchBytesMax)
+			l.fetchBytes = min(2*size, maxFetchBytes)
 		}
 	}
 	return headers, err
@@ -214,29 +214,29 @@ func (l *lookup) fetch(ctx context.Context, c *Cursor, offset int64, isSingle bo
 // scanBackward returns the last batches of a flow before an upstream offset. It reads back to where the first of its stored records
 // could be.
 func (l *lookup) scanBackward(ctx context.Context, r *flowRecord, to int64) (s scan, err error) {
-	floor, isCut, err := l.floorOf(ctx, max(r.firstSent(), l.log.StartOffset()))
-	for span := int64(1); err == nil && to > floor && !s.isFound(); span = min(max(2*span, backwardSpanMin), to) {
+	floor, cut, err := l.floorOf(ctx, max(r.firstSent(), l.log.StartOffset()))
+	for span := int64(1); err == nil && to > floor && !s.isFound(); span = min(max(2*span, minBackwardSpan), to) {
 		var before scan
 		from := max(floor, to-span)
 		before, err = l.scan(ctx, &r.Cursor, from, to, math.MaxInt64)
 		s, to = before.followedBy(s), from
 	}
-	s.hasGaps = s.hasGaps || isCut && !s.isFound()
+	s.hasGaps = s.hasGaps || cut && !s.isFound()
 	return s, err
 }
 
-// clockSkewMax is the difference between the clocks of a site's gateways that is normal.
-const clockSkewMax = time.Minute
+// maxClockSkew is the difference between the clocks of a site's gateways that is normal.
+const maxClockSkew = time.Minute
 
 // floorOf returns an upstream offset before which a stored record can't be, nor any that was sent after it. That follows from the
-// record's timestamp. isCut reports that it could have been in the part that upstream's retention has deleted.
-func (l *lookup) floorOf(ctx context.Context, offset int64) (floor int64, isCut bool, err error) {
+// record's timestamp. cut reports that it could have been in the part that upstream's retention has deleted.
+func (l *lookup) floorOf(ctx context.Context, offset int64) (floor int64, cut bool, err error) {
 	if offset >= l.log.EndOffset() {
 		return l.end, false, nil
 	}
 	floor = l.start
 	r, ok := l.recordAt(ctx, offset)
-	isInFuture := r.Timestamp > l.upstreamTime().Add(clockSkewMax).UnixMilli() // it may have been sent with an earlier timestamp
+	isInFuture := r.Timestamp > l.upstreamTime().Add(maxClockSkew).UnixMilli() // it may have been sent with an earlier timestamp
 	if ok && r.Timestamp > 0 && !isInFuture {
 		switch at, err := l.up.Reader.OffsetForTime(ctx, r.Timestamp); {
 		case err == nil:

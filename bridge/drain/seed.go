@@ -7,39 +7,39 @@ import (
 )
 
 // seeds has the numbers that all replicas of a log share; see Tenure.Seed. The seed changes with each era of
-// the quorum (see metadata.BeginEra). The seeds of several eras are stored until the drain begins its next tenure.
+// the quorum (see metadata.BeginGeneration). The seeds of several eras are stored until the drain begins its next tenure.
 type seeds struct {
 	Seed int64 `msgpack:"seed,omitempty"`
 	// Next is the seed from the leader epoch Since on; 0: Seed is valid for all epochs.
 	Next  int64 `msgpack:"next,omitempty"`
 	Since int32 `msgpack:"since,omitempty"`
 	// Between has the eras after that of Seed and before that of Next, oldest first.
-	Between []eraSeed `msgpack:"eras,omitempty"`
+	Between []generationSeed `msgpack:"eras,omitempty"`
 }
 
-// eraSeed is a seed with the first leader epoch for which it is valid.
-type eraSeed struct {
+// generationSeed is a seed with the first leader epoch for which it is valid.
+type generationSeed struct {
 	_msgpack struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
 	Seed     int64
 	Since    int32
 }
 
-// maxErasBetween limits seeds.Between.
-const maxErasBetween = 6
+// maxGenerationsBetween limits seeds.Between.
+const maxGenerationsBetween = 6
 
 // later returns the eras after that of Seed, oldest first.
-func (s *seeds) later() []eraSeed {
+func (s *seeds) later() []generationSeed {
 	if s.Next == 0 {
 		return nil
 	}
-	return append(slices.Clone(s.Between), eraSeed{Seed: s.Next, Since: s.Since})
+	return append(slices.Clone(s.Between), generationSeed{Seed: s.Next, Since: s.Since})
 }
 
 // at returns the seed of a leader epoch.
 func (s *seeds) at(epoch int32) int64 {
-	for _, era := range slices.Backward(s.later()) {
-		if epoch >= era.Since {
-			return era.Seed
+	for _, generation := range slices.Backward(s.later()) {
+		if epoch >= generation.Since {
+			return generation.Seed
 		}
 	}
 	return s.Seed
@@ -54,8 +54,8 @@ func (s *seeds) learn(epoch int32, seed int64) {
 		s.Seed = seed
 	case seed != s.at(epoch):
 		since := epoch - epoch%metadata.EpochGap
-		earlier := slices.DeleteFunc(s.later(), func(era eraSeed) bool { return era.Since >= since })
-		s.Between, s.Next, s.Since = earlier[:min(len(earlier), maxErasBetween)], seed, since
+		earlier := slices.DeleteFunc(s.later(), func(generation generationSeed) bool { return generation.Since >= since })
+		s.Between, s.Next, s.Since = earlier[:min(len(earlier), maxGenerationsBetween)], seed, since
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Tenure is a period in which one gateway leads a partition's log. Each tenure has its own flow and producer
+// Session is a period in which one gateway leads a partition's log. Each tenure has its own flow and producer
 // id. Otherwise new records could get sequence numbers that are in use already, after a card was copied or
 // restored from an older image, or after a site has lost records:
 //
@@ -19,7 +19,7 @@ import (
 //
 // If two gateways have the same range, both send it with the same producer id and sequence numbers, and the
 // centre stores it once.
-type Tenure struct {
+type Session struct {
 	// Epoch is the log's leader epoch, or EpochForeign. Records of later epochs belong to later
 	// tenures.
 	Epoch int32
@@ -30,11 +30,11 @@ type Tenure struct {
 	// each leader epoch is derived from it. So a gateway that has left its site sends the records on its card
 	// with the same producer ids as the site.
 	Seed int64
-	// Folder is the ID of the data folder, used if Seed is 0. Copies of a card have the same ID.
-	Folder string
-	// IsPrivate: this process has made up the cursor's seed, and the cursor does not outlive it. So nobody else can have sent records
+	// Dir is the ID of the data folder, used if Seed is 0. Copies of a card have the same ID.
+	Dir string
+	// Private: this process has made up the cursor's seed, and the cursor does not outlive it. So nobody else can have sent records
 	// with its producer ids, and lookups don't search for them.
-	IsPrivate bool
+	Private bool
 	// Acked is the offset below which the records of an orphaned log are known to have been acknowledged by its previous site.
 	Acked int64
 }
@@ -49,23 +49,23 @@ const (
 
 // begin starts a new live flow for the tenure, and reports whether it did. Within a tenure the flow stays the
 // same, even if the drain moves to another gateway.
-func (r *checkpoint) begin(t Tenure, log Log) bool {
+func (r *checkpoint) begin(t Session, log Log) bool {
 	isPartialCopy := t.Epoch == EpochForeign && r.Live.From > log.EndOffset() // of an orphaned log whose original is lost
-	isSameTenure := r.Live.LogEpoch == t.Epoch && !t.Alone && !isPartialCopy
-	if t.Epoch == EpochStored || isSameTenure {
+	sameSession := r.Live.LogEpoch == t.Epoch && !t.Alone && !isPartialCopy
+	if t.Epoch == EpochStored || sameSession {
 		return false
 	}
-	r.undoTenure(log)
+	r.undoSession(log)
 	hasOrphanDoubts := r.Doubted != nil && r.Doubted.Doubt != DoubtUnknown
 	if t.Epoch == EpochForeign && !hasOrphanDoubts && !isPartialCopy {
 		r.Doubted = r.Doubted.with(r.doubtsOf(log, t.Acked))
 	}
 	r.Seeds.learn(t.Epoch, t.Seed)
-	former := *r
+	previous := *r
 	r.Fork = nil
 	at := max(r.endOf(log), log.StartOffset())
-	needsProducer := r.Seeds.Seed == 0 && t.Folder != "" && r.lacksProducer()
-	if needsProducer && r.assignProducer(t.Folder, log) {
+	needsProducer := r.Seeds.Seed == 0 && t.Dir != "" && r.lacksProducer()
+	if needsProducer && r.assignProducer(t.Dir, log) {
 		at = log.HighWatermark()
 	}
 	if t.Alone {
@@ -73,7 +73,7 @@ func (r *checkpoint) begin(t Tenure, log Log) bool {
 	}
 	r.removeMissing(at, log.StartOffset())
 	if log.EndOffset() == 0 {
-		r.Counts = former.Counts // the log is new: its former records were set aside, not lost
+		r.Counts = previous.Counts // the log is new: its former records were set aside, not lost
 	}
 	if old := r.Live; old.From < at {
 		old.End, old.Skip = at, min(old.Skip, at) // from at on the log may have other records now
@@ -91,7 +91,7 @@ func (r *checkpoint) begin(t Tenure, log Log) bool {
 	}
 	r.Seeds = seeds{Seed: r.Seeds.at(t.Epoch)} // the records of earlier epochs have their flows
 	if !t.Alone && t.Epoch != EpochForeign {
-		r.Fork = r.forkOf(&former, at, log)
+		r.Fork = r.forkOf(&previous, at, log)
 	}
 	return true
 }
@@ -101,7 +101,7 @@ func (r *checkpoint) lacksProducer() bool { return r.Live.LogEpoch < 0 && !r.Liv
 
 // assignProducer gives records without a producer id one, and returns false if there are none. The id
 // depends on the last batch. So copies of a card get the same id, unless records were added since.
-func (r *checkpoint) assignProducer(folder string, log Log) bool {
+func (r *checkpoint) assignProducer(dir string, log Log) bool {
 	p, begin, end := log.Partition(), max(r.Live.Position, log.StartOffset()), log.HighWatermark()
 	if begin >= end {
 		return false
@@ -115,22 +115,22 @@ func (r *checkpoint) assignProducer(folder string, log Log) bool {
 		return false
 	}
 	r.Live.Cursor = r.Live.next(begin)
-	r.Live.Seed = new(Cursor).derive(folder, metadata.Origin(p.Stream), p.Partition, begin, end, h.CRC)
+	r.Live.Seed = new(Cursor).derive(dir, metadata.Origin(p.Stream), p.Partition, begin, end, h.CRC)
 	r.Live.Producer = r.Live.Seed
 	return true
 }
 
 // splitByEpoch splits the new live flow by leader epochs. The records of earlier epochs become ranges, and the
 // live flow keeps the tenure's records.
-func (r *checkpoint) splitByEpoch(tenure int32, log Log) {
+func (r *checkpoint) splitByEpoch(session int32, log Log) {
 	from := r.Live.From
 	older := r.Older
-	for end, epoch := log.EndOffset(), tenure; ; {
+	for end, epoch := log.EndOffset(), session; ; {
 		found, behind := log.EndOffsetForEpoch(epoch - 1)
 		begin := max(behind, from)
 		flow := flowRecord{From: begin, End: end, Cursor: r.Live.next(begin)}
 		flow.LogEpoch, flow.Seed = epoch, seedOf(r.Seeds.at(epoch), epoch, begin)
-		if flow.Producer = flow.Seed; epoch == tenure {
+		if flow.Producer = flow.Seed; epoch == session {
 			flow.End = 0
 			r.Live = flow
 		} else if flow.From < flow.End && !r.add(flow) {
@@ -193,14 +193,14 @@ func (r *checkpoint) add(f flowRecord) bool {
 	all := slices.Clone(r.Older)
 	at, _ := slices.BinarySearchFunc(all, f, flowRecord.compare)
 	all = slices.Insert(all, at, f)
-	for i := len(all) - 1; len(all) > rangesMax && i > 0; i-- {
+	for i := len(all) - 1; len(all) > maxRanges && i > 0; i-- {
 		if a, b := &all[i-1], &all[i]; !a.IsOpened() && !b.IsOpened() && a.End == b.From {
 			b.Seed = b.derive("one of two", a.From)
 			b.From, b.Position, b.Base, b.Skip = a.From, a.Position, a.Position, max(a.Skip, b.Skip)
 			all = slices.Delete(all, i-1, i)
 		}
 	}
-	if len(all) > rangesMax {
+	if len(all) > maxRanges {
 		return false
 	}
 	r.Older = all
@@ -216,10 +216,10 @@ func (r *checkpoint) remember(f flowRecord) {
 	f.Position, f.InDoubt, f.Skip, f.AckedAt = f.End, false, 0, 0
 	at, _ := slices.BinarySearchFunc(r.Drained, f, flowRecord.compare)
 	all := slices.Insert(slices.Clone(r.Drained), at, f)
-	for limit := max(1, min(DrainedMax, rangesMax-len(r.Older))); len(all) > limit; {
+	for limit := max(1, min(MaxDrained, maxRanges-len(r.Older))); len(all) > limit; {
 		i := r.smallestPair(all)
 		if i >= 0 {
-			all[i+1].From, all[i+1].IsMerged = all[i].From, true
+			all[i+1].From, all[i+1].Merged = all[i].From, true
 		}
 		all = slices.Delete(all, max(i, 0), max(i, 0)+1)
 	}
@@ -234,7 +234,7 @@ func (r *checkpoint) smallestPair(drained []flowRecord) int {
 		a, b := &drained[i], &drained[i+1]
 		isBetween := func(o flowRecord) bool { return a.From < o.From && o.From < b.From }
 		areNeighbors := !a.Target.IsElsewhere(b.Target) && !slices.ContainsFunc(r.Older, isBetween)
-		isLater := max(a.CentreOffset, a.Horizon) <= max(b.CentreOffset, b.Horizon) // so if b is intact, a is too
+		isLater := max(a.UpstreamOffset, a.Horizon) <= max(b.UpstreamOffset, b.Horizon) // so if b is intact, a is too
 		if records := b.End - a.From; areNeighbors && isLater && records < fewest {
 			best, fewest = i, records
 		}

@@ -25,26 +25,26 @@ func (l *fakeLog) replaceEnd(t *testing.T, to int64, batches int) {
 // drainAll acknowledges all batches, and returns their producer ids by base offset.
 func (td *testDrain) drainAll() map[int64]int64 {
 	seen := map[int64]int64{}
-	for _, s := range td.answerAll() {
+	for _, s := range td.respondAll() {
 		seen[s.base] = s.id
 	}
 	return seen
 }
 
-// TestTenures: a tenure ends with the gateway's process, or with its leadership. Older records keep their producer id, and new
+// TestSessions: a tenure ends with the gateway's process, or with its leadership. Older records keep their producer id, and new
 // ones get another id.
-func TestTenures(t *testing.T) {
-	for name, tenures := range map[string][2]Tenure{
+func TestSessions(t *testing.T) {
+	for name, sessions := range map[string][2]Session{
 		"single gateway": {{Alone: true}, {Epoch: 1, Alone: true}},
 		"site":           {{Epoch: 0}, {Epoch: 1}},
 	} {
 		runInBubble(t, name, func(t *testing.T) {
 			log := newFakeLog(t, 0, 6)
-			b := startDrainWith(t, log, nil, tenures[0], Config{})
-			b.answer(b.sink.take())
+			b := startDrainWith(t, log, nil, sessions[0], Config{})
+			b.respond(b.sink.take())
 			wantBases(t, "without an answer", b.sink.take(), 10, 20, 30, 40, 50)
 			b.stop()
-			again := startDrainWith(t, log, b.state, tenures[1], Config{Sink: b.sink})
+			again := startDrainWith(t, log, b.state, sessions[1], Config{Sink: b.sink})
 			log.epoch = 1
 			log.grow(t, 3)
 			seen := again.drainAll()
@@ -57,24 +57,24 @@ func TestTenures(t *testing.T) {
 	}
 }
 
-// TestSameTenure: a drain that moves to another gateway within a tenure keeps its producer id.
-func TestSameTenure(t *testing.T) {
+// TestSameSession: a drain that moves to another gateway within a tenure keeps its producer id.
+func TestSameSession(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 6)
 		b := startDrain(t, log, nil)
-		b.answer(b.sink.take())
+		b.respond(b.sink.take())
 		b.sink.take()
 		b.stop()
 		log.grow(t, 1)
-		again := startDrainWith(t, log, b.state, Tenure{}, Config{Sink: b.sink})
+		again := startDrainWith(t, log, b.state, Session{}, Config{Sink: b.sink})
 		if seen := again.drainAll(); seen[10] != 1 || seen[60] != 1 {
 			t.Errorf("got producers by offset %v, want 1 for all", seen)
 		}
 	})
 }
 
-// TestLaterTenure: a gateway does not send records of later tenures than its own.
-func TestLaterTenure(t *testing.T) {
+// TestLaterSession: a gateway does not send records of later tenures than its own.
+func TestLaterSession(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 2)
 		log.epoch = 1
@@ -95,11 +95,11 @@ func TestUnclean(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 6)
 		b := startDrain(t, log, nil)
-		b.answer(b.sink.take())
-		b.answer(b.sink.take())
+		b.respond(b.sink.take())
+		b.respond(b.sink.take())
 		b.stop()
 		log.replaceEnd(t, 40, 5)
-		again := startDrainWith(t, log, b.state, Tenure{Epoch: 1}, Config{Sink: b.sink})
+		again := startDrainWith(t, log, b.state, Session{Epoch: 1}, Config{Sink: b.sink})
 		sent := again.sink.take()
 		wantBases(t, "after the election", sent, 40)
 		if s := sent[0]; s.id != 2 || s.sequence != 0 {
@@ -117,14 +117,14 @@ func TestUncleanFlows(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 20)
 		log.fresh = true
-		b := startDrainWith(t, log, nil, Tenure{}, liveFirst)
-		b.answer(b.sink.take())
+		b := startDrainWith(t, log, nil, Session{}, liveFirst)
+		b.respond(b.sink.take())
 		b.sink.take()
 		log.grow(t, 2)
-		b.answer(ofFlow(Live, b.sink.take()))
+		b.respond(ofFlow(Live, b.sink.take()))
 		b.stop()
 		log.replaceEnd(t, 150, 10)
-		again := startDrainWith(t, log, b.state, Tenure{Epoch: 1}, Config{Order: OrderLiveFirst, Sink: b.sink})
+		again := startDrainWith(t, log, b.state, Session{Epoch: 1}, Config{Order: OrderLiveFirst, Sink: b.sink})
 		seen := again.drainAll()
 		for o := int64(10); o < 250; o += 10 {
 			if id := seen[o]; o < 150 && id != 1 || o >= 150 && id < 3 {
@@ -141,11 +141,11 @@ func TestUncleanFlows(t *testing.T) {
 // even if the site had not begun to drain them.
 func TestForeign(t *testing.T) {
 	for _, c := range []struct {
-		name            string
-		drained, newEra bool // some records are drained; then the site has begun a new era (see metadata.BeginEra)
-		later           bool // the gateway leaves in the new era, with newer records
-	}{{name: "not drained"}, {name: "drained in part", drained: true}, {name: "not drained, new era", newEra: true},
-		{name: "records of two eras", newEra: true, later: true}, {name: "drained in part, records of two eras", drained: true, newEra: true, later: true}} {
+		name                   string
+		drained, newGeneration bool // some records are drained; then the site has begun a new era (see metadata.BeginGeneration)
+		later                  bool // the gateway leaves in the new era, with newer records
+	}{{name: "not drained"}, {name: "drained in part", drained: true}, {name: "not drained, new era", newGeneration: true},
+		{name: "records of two eras", newGeneration: true, later: true}, {name: "drained in part, records of two eras", drained: true, newGeneration: true, later: true}} {
 		runInBubble(t, c.name, func(t *testing.T) {
 			log := newFakeLog(t, 0, 0)
 			state := newFakeState(nil)
@@ -153,14 +153,14 @@ func TestForeign(t *testing.T) {
 			if !c.drained {
 				sink.fail = errors.New("uplink is gone")
 			}
-			b := startDrainWith(t, log, state, Tenure{Seed: 7}, Config{Sink: sink})
+			b := startDrainWith(t, log, state, Session{Seed: 7}, Config{Sink: sink})
 			log.grow(t, 3)
 			if c.drained {
-				b.answer(sink.take())
+				b.respond(sink.take())
 			}
 			kept := maps.Clone(state.values)
 			b.stop()
-			if c.newEra { // after a power cut
+			if c.newGeneration { // after a power cut
 				state.values = kept
 			}
 			for range 2 {
@@ -168,20 +168,20 @@ func TestForeign(t *testing.T) {
 				log.grow(t, 3)
 			}
 			leftState := &fakeState{values: maps.Clone(state.values)}
-			tenure := Tenure{Epoch: 2, Seed: 7}
-			if c.newEra {
+			session := Session{Epoch: 2, Seed: 7}
+			if c.newGeneration {
 				log.epoch += metadata.EpochGap
-				tenure = Tenure{Epoch: log.epoch, Seed: 9}
+				session = Session{Epoch: log.epoch, Seed: 9}
 			}
 			if c.later { // records of two leaders, before the drain has begun a tenure
 				leftState.Put(StateKey(testPartition), LearnSeed(leftState.Get(StateKey(testPartition)), log.epoch, 9))
 				log.grow(t, 3)
 				log.epoch++
 				log.grow(t, 3)
-				tenure.Epoch = log.epoch
+				session.Epoch = log.epoch
 			}
-			site := startDrainWith(t, log, state, tenure, Config{Sink: &fakeSink{ownIDs: true}})
-			left := startDrainWith(t, log, leftState, Tenure{Epoch: EpochForeign}, Config{Sink: &fakeSink{ownIDs: true}})
+			site := startDrainWith(t, log, state, session, Config{Sink: &fakeSink{ownIDs: true}})
+			left := startDrainWith(t, log, leftState, Session{Epoch: EpochForeign}, Config{Sink: &fakeSink{ownIDs: true}})
 			if a, b := site.drainAll(), left.drainAll(); !maps.Equal(a, b) || len(a) < 8 {
 				t.Errorf("producers by offset: the site has %v, the gateway that left %v; want the same for at least 8 batches", a, b)
 			}
@@ -189,20 +189,20 @@ func TestForeign(t *testing.T) {
 	}
 }
 
-// TestForeignFirstTenure: a gateway has left its site before the first drain, and the site has begun a new era since. Both
+// TestForeignFirstSession: a gateway has left its site before the first drain, and the site has begun a new era since. Both
 // send the same records with the same producer ids.
-func TestForeignFirstTenure(t *testing.T) {
+func TestForeignFirstSession(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 3)
 		log.epoch++
 		log.grow(t, 3)
 		saved := LearnSeed(nil, log.epoch, 7)
-		producersOf := func(stored []byte, tenure Tenure) map[int64]int64 {
+		producersOf := func(stored []byte, session Session) map[int64]int64 {
 			state := newFakeState(stored)
-			return startDrainWith(t, log, state, tenure, Config{Sink: &fakeSink{ownIDs: true}}).drainAll()
+			return startDrainWith(t, log, state, session, Config{Sink: &fakeSink{ownIDs: true}}).drainAll()
 		}
-		left := producersOf(saved, Tenure{Epoch: EpochForeign})
-		site := producersOf(Undrained(saved, 0), Tenure{Epoch: log.epoch + metadata.EpochGap, Seed: 9})
+		left := producersOf(saved, Session{Epoch: EpochForeign})
+		site := producersOf(Undrained(saved, 0), Session{Epoch: log.epoch + metadata.EpochGap, Seed: 9})
 		if !maps.Equal(site, left) || len(left) != 6 {
 			t.Errorf("producers by offset: the site has %v, the gateway that left %v; want the same for 6 batches", site, left)
 		}
@@ -222,7 +222,7 @@ func TestCopiedBacklog(t *testing.T) {
 					log.grow(t, 1)
 					time.Sleep(time.Second)
 				}
-				b := startDrainWith(t, log, nil, Tenure{Alone: true, Folder: "f"}, Config{Sink: &fakeSink{ownIDs: true}})
+				b := startDrainWith(t, log, nil, Session{Alone: true, Dir: "f"}, Config{Sink: &fakeSink{ownIDs: true}})
 				log.grow(t, 1)
 				sent[i] = b.drainAll()
 			}
@@ -239,19 +239,19 @@ func TestCopiedBacklog(t *testing.T) {
 	}
 }
 
-// TestResendOfManyTenures: the centre has lost the records of many tenures. Copies of a card send them again with the same
+// TestResendOfManySessions: the centre has lost the records of many tenures. Copies of a card send them again with the same
 // producer ids, even if one of them has begun more tenures since.
-func TestResendOfManyTenures(t *testing.T) {
+func TestResendOfManySessions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const common = FlowsMax + 4
+		const common = MaxFlows + 4
 		log, state := newFakeLog(t, 0, 0), newFakeState(nil)
 		sink := &fakeSink{ownIDs: true}
 		var copied *fakeState
-		for tenure := range common + 3 {
-			if tenure == common {
+		for session := range common + 3 {
+			if session == common {
 				copied = &fakeState{values: maps.Clone(state.values)}
 			}
-			b := startDrainWith(t, log, state, Tenure{Alone: true}, Config{Sink: sink})
+			b := startDrainWith(t, log, state, Session{Alone: true}, Config{Sink: sink})
 			log.grow(t, 1)
 			b.drainAll()
 			b.stop()
@@ -259,7 +259,7 @@ func TestResendOfManyTenures(t *testing.T) {
 		sink.loseAll()
 		var sent [2]map[int64]int64
 		for i, s := range []*fakeState{state, copied} {
-			b := startDrainWith(t, log, s, Tenure{Alone: true}, Config{Sink: sink})
+			b := startDrainWith(t, log, s, Session{Alone: true}, Config{Sink: sink})
 			sent[i] = b.drainAll()
 			for range 10 {
 				time.Sleep(uplinkInterval)
@@ -291,10 +291,10 @@ func TestForeignFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		oldest, old, log := newFakeLog(t, 2000, 3), newFakeLog(t, 1000, 7), newFakeLog(t, 0, 3)
 		sink := &fakeSink{fail: errors.New("uplink is gone")}
-		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: sink})
+		b := startDrainWith(t, log, nil, Session{}, Config{Sink: sink})
 		<-b.Remove(testPartition) // as at a start, all logs are added before the first one drains
-		foreign := Tenure{Epoch: EpochForeign}
-		if err := errors.Join(b.Add(foreignLog{old, "00000005"}, foreign), b.Add(foreignLog{oldest, "00000001"}, foreign), b.Add(log, Tenure{})); err != nil {
+		foreign := Session{Epoch: EpochForeign}
+		if err := errors.Join(b.Add(foreignLog{old, "00000005"}, foreign), b.Add(foreignLog{oldest, "00000001"}, foreign), b.Add(log, Session{})); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Minute)
@@ -306,7 +306,7 @@ func TestForeignFirst(t *testing.T) {
 				time.Sleep(time.Second)
 				sent := sink.take()
 				order = append(order, bases(sent)...)
-				b.answer(sent)
+				b.respond(sent)
 			}
 			if !slices.Equal(order, want) {
 				t.Errorf("%s: got the order %v, want %v", when, order, want)
@@ -324,16 +324,16 @@ func TestForeignFirst(t *testing.T) {
 func TestManyForeignLogs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log, sink := newFakeLog(t, 0, 1), &fakeSink{}
-		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: sink})
+		b := startDrainWith(t, log, nil, Session{}, Config{Sink: sink})
 		<-b.Remove(testPartition)
 		add := func() {
 			t.Helper()
 			for n := range 20 {
-				if err := b.Add(foreignLog{newFakeLog(t, 0, 1), fmt.Sprintf("%08d", n)}, Tenure{Epoch: EpochForeign}); err != nil {
+				if err := b.Add(foreignLog{newFakeLog(t, 0, 1), fmt.Sprintf("%08d", n)}, Session{Epoch: EpochForeign}); err != nil {
 					t.Fatal(err)
 				}
 			}
-			if err := b.Add(log, Tenure{}); err != nil {
+			if err := b.Add(log, Session{}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -367,23 +367,23 @@ func TestUplinkAgain(t *testing.T) {
 	}
 }
 
-// lossyQuarantine is a Quarantine. When a batch is added, the centre loses all records.
-type lossyQuarantine struct{ *fakeSink }
+// lossyDLQ is a Quarantine. When a batch is added, the centre loses all records.
+type lossyDLQ struct{ *fakeSink }
 
-func (l lossyQuarantine) Add(Poison) error { l.loseAll(); return nil }
+func (l lossyDLQ) Add(Poison) error { l.loseAll(); return nil }
 
 // TestLostBeforeGap: the centre loses all records while a batch is quarantined. The flow behind the gap has sent no records
 // yet, so it can't show the loss. The records before the gap are sent again all the same.
 func TestLostBeforeGap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sink := &fakeSink{}
-		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Tenure{}, Config{Sink: sink, Quarantine: lossyQuarantine{sink}})
+		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Session{}, Config{Sink: sink, DLQ: lossyDLQ{sink}})
 		var taken []int64
 		for range 60 {
 			time.Sleep(time.Second)
 			for _, s := range sink.take() {
 				if s.base == 10 {
-					s.done(-1, &Error{Kind: Refused, Records: Range{From: s.base, To: s.next}, Err: errors.New("refused")})
+					s.done(-1, &Error{Kind: Rejected, Records: Range{From: s.base, To: s.next}, Err: errors.New("refused")})
 					continue
 				}
 				taken = append(taken, s.base)
@@ -396,25 +396,25 @@ func TestLostBeforeGap(t *testing.T) {
 	})
 }
 
-// TestOfflineStarts: many starts without an uplink leave rangesMax ranges at most.
+// TestOfflineStarts: many starts without an uplink leave maxRanges ranges at most.
 func TestOfflineStarts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 0)
 		state := newFakeState(nil)
 		sink := &fakeSink{fail: errors.New("uplink is gone")}
-		for range 5 * FlowsMax {
-			b := startDrainWith(t, log, state, Tenure{Alone: true}, Config{Sink: sink})
+		for range 5 * MaxFlows {
+			b := startDrainWith(t, log, state, Session{Alone: true}, Config{Sink: sink})
 			log.grow(t, 1)
 			synctest.Wait()
 			b.stop()
 		}
-		if r := state.record(t); len(r.Older) > rangesMax || r.Older[0].From != 0 {
-			t.Fatalf("got the record %+v, want at most %d ranges from offset 0 on", r, rangesMax)
+		if r := state.record(t); len(r.Older) > maxRanges || r.Older[0].From != 0 {
+			t.Fatalf("got the record %+v, want at most %d ranges from offset 0 on", r, maxRanges)
 		}
 		sink.setError(nil)
-		b := startDrainWith(t, log, state, Tenure{Alone: true}, Config{Sink: sink})
-		if seen := b.drainAll(); len(seen) != 5*FlowsMax {
-			t.Errorf("%d batches were sent, want %d", len(seen), 5*FlowsMax)
+		b := startDrainWith(t, log, state, Session{Alone: true}, Config{Sink: sink})
+		if seen := b.drainAll(); len(seen) != 5*MaxFlows {
+			t.Errorf("%d batches were sent, want %d", len(seen), 5*MaxFlows)
 		}
 	})
 }
@@ -424,11 +424,11 @@ func TestOfflineStarts(t *testing.T) {
 func TestLogBeginsAnew(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 6)
-		b := startDrainWith(t, log, nil, Tenure{Seed: 7}, Config{Sink: &fakeSink{ownIDs: true}})
+		b := startDrainWith(t, log, nil, Session{Seed: 7}, Config{Sink: &fakeSink{ownIDs: true}})
 		before := b.drainAll()
 		b.stop()
 		log.replaceEnd(t, 0, 0)
-		again := startDrainWith(t, log, b.state, Tenure{Epoch: 1, Seed: 7}, Config{Sink: &fakeSink{ownIDs: true}})
+		again := startDrainWith(t, log, b.state, Session{Epoch: 1, Seed: 7}, Config{Sink: &fakeSink{ownIDs: true}})
 		if at, _ := again.Cursor(testPartition); at != 0 {
 			t.Errorf("got cursor %d, want 0", at)
 		}

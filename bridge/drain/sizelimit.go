@@ -30,11 +30,11 @@ func lower[T cmp.Ordered](a, b T) T {
 	return max(a, b)
 }
 
-// refuseSize updates the size limit after a batch of n bytes was refused as too large. The new limit is n/2, so
-// it is at least half of the real one. refuseSize returns false if the size can't be the reason: a batch of half
+// rejectSize updates the size limit after a batch of n bytes was refused as too large. The new limit is n/2, so
+// it is at least half of the real one. rejectSize returns false if the size can't be the reason: a batch of half
 // the size was refused as well, or one of this size was accepted before. In the second case it lowers taken, since
 // the centre's limit may have changed.
-func (l *limits) refuseSize(n int) bool {
+func (l *limits) rejectSize(n int) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if n <= l.taken {
@@ -74,15 +74,15 @@ const (
 
 func isTooLarge(reason string) bool { return reason == messageTooLarge || reason == recordListTooLarge }
 
-// learnLimit returns errRefused if a limit of the centre explains why it refused a piece: the next pieces
-// will keep the limit. It returns nil if a record of the piece is the reason. isNamed: the centre has
+// learnLimit returns errRejected if a limit of the centre explains why it refused a piece: the next pieces
+// will keep the limit. It returns nil if a record of the piece is the reason. named: the centre has
 // reported which one.
-func (a *attempt) learnLimit(f *flight, e *Error, isNamed bool) error {
-	batchTooLarge := isTooLarge(e.Reason) && !isNamed && f.records() > 1
+func (a *attempt) learnLimit(f *flight, e *Error, named bool) error {
+	batchTooLarge := isTooLarge(e.Reason) && !named && f.records() > 1
 	switch {
-	case batchTooLarge && a.limits.refuseSize(f.bytes):
+	case batchTooLarge && a.limits.rejectSize(f.bytes):
 		a.logger.Info("the centre refuses a batch for its size: smaller ones follow", "bytes", f.bytes, "error", e)
-		return errRefused
+		return errRejected
 	case e.Reason == invalidTimestamp:
 		a.sizing.restart() // a small piece shows the limit more exactly
 		return a.learnTimes(f, e)

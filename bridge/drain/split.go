@@ -57,8 +57,8 @@ func (a *attempt) checkBacklog() (bool, error) {
 	if a.log.HighWatermark() < sp.end {
 		return true, nil
 	}
-	if a.ranges() >= FlowsMax {
-		sp.note = fmt.Sprintf("%d ranges of older records are left: new records wait for the backlog until one of them is drained", FlowsMax)
+	if a.ranges() >= MaxFlows {
+		sp.note = fmt.Sprintf("%d ranges of older records are left: new records wait for the backlog until one of them is drained", MaxFlows)
 		a.logger.Warn("new records wait for a backlog", "reason", sp.note)
 		return true, nil
 	}

@@ -38,12 +38,12 @@ func crashAtWrite(t *testing.T, at int, after, lazyLost bool) bool {
 	w.log.confirm()
 	w.startWithLimit(-1)
 	for round := range 12 {
-		w.onSender(func(s *modelSender) { s.deliverRequest(); s.deliverAnswer() })
+		w.onSender(func(s *modelSender) { s.deliverRequest(); s.deliverResponse() })
 		w.log.append(t, 3, time.Now().UnixMilli())
 		w.log.confirm()
 		if round%4 == 3 { // an outage
 			w.onBroker((*broker).disconnect)
-			w.sleep(BackoffMax)
+			w.sleep(MaxBackoff)
 		}
 		w.deliver()
 		w.sleep(SaveInterval)

@@ -97,17 +97,17 @@ var (
 	errOlder = errors.New("records are sent again")
 	// errOmitted ends an attempt because records were left out. The next attempt has another producer id.
 	errOmitted = errors.New("records were left out")
-	// errRefused ends an attempt because the centre refused a piece. The next one makes other pieces.
-	errRefused = errors.New("the centre refused a batch")
-	// errCheckCentre ends an attempt because the centre may have lost records.
-	errCheckCentre = errors.New("the centre may have lost records")
+	// errRejected ends an attempt because the centre refused a piece. The next one makes other pieces.
+	errRejected = errors.New("the centre refused a batch")
+	// errCheckUpstream ends an attempt because the centre may have lost records.
+	errCheckUpstream = errors.New("the centre may have lost records")
 )
 
 // Limits of an attempt.
 const (
-	// InFlightMax is the largest number of batches in flight for each flow. A Kafka broker remembers only
+	// MaxInFlight is the largest number of batches in flight for each flow. A Kafka broker remembers only
 	// the last five batches of a producer, and would store an older one again.
-	InFlightMax = 5
+	MaxInFlight = 5
 	// SaveInterval and SaveEvery are how often a cursor is saved. After a crash the records behind the saved
 	// cursor are searched at the centre.
 	SaveInterval = time.Second
@@ -115,9 +115,9 @@ const (
 	// SettleAfter is the idle time after which Cursor.InDoubt is cleared. To set it again costs a synced
 	// write when the next record arrives.
 	SettleAfter = 10 * time.Minute
-	// SilenceMax is the idle time after which the next batch needs a new attempt, since upstream may have forgotten the
+	// MaxSilence is the idle time after which the next batch needs a new attempt, since upstream may have forgotten the
 	// producer. Kafka does after a day. A lower Traits.Remembers replaces it.
-	SilenceMax = 12 * time.Hour
+	MaxSilence = 12 * time.Hour
 	// OldAfter is the age of a record from which on the centre may have forgotten the producer
 	// that sent it: Kafka counts a day from the time of the producer's last record.
 	OldAfter = 12 * time.Hour
@@ -125,21 +125,21 @@ const (
 	StopGrace = 2 * time.Second
 	// QuietTime is how long a request without an answer may take to reach the centre.
 	QuietTime = 10 * time.Second
-	// RefusedRunMax is how many records are quarantined in a row without a pause. More refusals suggest that
-	// the topic is set up wrong. Then only one record is quarantined in each DeniedRetry, and from RefusedRunLong
-	// records on in each RefusedRetry. Refusals with Error.Own don't count.
-	RefusedRunMax  = 16
-	RefusedRunLong = 48
+	// MaxRejectedRun is how many records are quarantined in a row without a pause. More refusals suggest that
+	// the topic is set up wrong. Then only one record is quarantined in each DeniedRetry, and from RejectedRunLong
+	// records on in each RejectedRetry. Refusals with Error.Own don't count.
+	MaxRejectedRun  = 16
+	RejectedRunLong = 48
 )
 
 // Delays before the next attempt. They are short, since an attempt costs only one small request.
 const (
-	BackoffMin = 100 * time.Millisecond
-	BackoffMax = 5 * time.Second
+	MinBackoff = 100 * time.Millisecond
+	MaxBackoff = 5 * time.Second
 	// DeniedRetry is the delay if an operator is needed.
 	DeniedRetry = 10 * time.Second
-	// RefusedRetry is the delay if a topic has refused all records for minutes.
-	RefusedRetry = time.Minute
+	// RejectedRetry is the delay if a topic has refused all records for minutes.
+	RejectedRetry = time.Minute
 	// StoppedRetry is the delay if the centre refuses a sequence number that seems to be correct.
 	StoppedRetry = 5 * time.Minute
 )
@@ -313,13 +313,13 @@ type flow struct {
 	splitAt       int64    // first offset of the new live flow, see split
 
 	// The owner's plan for the next attempt.
-	isFirst     bool // see Opening.First
+	first       bool // see Opening.First
 	senders     otherSenders
 	old         bool // the next records need a sender for old ones: see Opening.Old
 	backoff     retry.Backoff
 	rejection   rejection
-	suspects    Range // records of which the centre refuses at least one: see handleRefusal
-	refusedRun  refusedRun
+	suspects    Range // records of which the centre refuses at least one: see handleRejection
+	rejectedRun rejectedRun
 	sizing      sizing
 	unacked     cuts
 	lingerUntil time.Time // the end of Config.Linger for the oldest waiting record, also in later attempts; zero: none has waited
@@ -340,8 +340,8 @@ func newFlow(p *partition, kind Flow, r flowRecord) *flow {
 		from:      r.From,
 		end:       r.End,
 		stored:    r,
-		backoff:   retry.Backoff{Min: BackoffMin, Max: BackoffMax},
-		isFirst:   true,
+		backoff:   retry.Backoff{Min: MinBackoff, Max: MaxBackoff},
+		first:     true,
 		sent:      -1,
 	}
 	f.begin(r.Cursor)
@@ -360,7 +360,7 @@ func newFlow(p *partition, kind Flow, r flowRecord) *flow {
 func (f *flow) begin(c Cursor) {
 	f.cursor, f.skipFrom = c, c.Position
 	f.durable, f.storedInDoubt = identity{}, false
-	f.rejection, f.suspects, f.refusedRun, f.unacked = rejection{}, Range{}, refusedRun{}, nil
+	f.rejection, f.suspects, f.rejectedRun, f.unacked = rejection{}, Range{}, rejectedRun{}, nil
 	f.show()
 }
 
@@ -389,9 +389,9 @@ func (f *flow) run(ctx context.Context) bool {
 		switch {
 		case errors.Is(err, errOlder):
 			return false
-		case errors.Is(err, errOmitted), errors.Is(err, errAge), errors.Is(err, errRefused):
+		case errors.Is(err, errOmitted), errors.Is(err, errAge), errors.Is(err, errRejected):
 			continue
-		case errors.Is(err, errCheckCentre):
+		case errors.Is(err, errCheckUpstream):
 			continue
 		case errors.Is(err, errPaced):
 			f.awaitLimiter(ctx)
@@ -404,7 +404,7 @@ func (f *flow) run(ctx context.Context) bool {
 		f.publish()
 		f.pause(ctx, retryNow, f.planRetry(err))
 	}
-	f.isFirst = true
+	f.first = true
 	return false
 }
 
@@ -464,7 +464,7 @@ func (f *flow) awaitLimiter(ctx context.Context) {
 
 // attempt opens a sender, and sends records until something fails.
 func (f *flow) attempt(ctx context.Context) error {
-	opening := Opening{Flow: f.kind, First: f.isFirst, Locate: f.locate}
+	opening := Opening{Flow: f.kind, First: f.first, Locate: f.locate}
 	if f.old {
 		opening.Old, opening.Waiter = true, f
 	}
@@ -481,7 +481,7 @@ func (f *flow) attempt(ctx context.Context) error {
 	if err := f.checkPosition(before); err != nil {
 		return err
 	}
-	f.isFirst = false
+	f.first = false
 	f.mu.Lock()
 	f.checked = requestedChecks
 	f.view.target = sender.Target()
@@ -532,7 +532,7 @@ func (f *flow) planRetry(err error) time.Duration {
 		return f.d.jitter(&f.backoff)
 	case kind == Denied:
 		f.setState(status.StateStopped, reasonText(err))
-		return f.refusedRun.pause()
+		return f.rejectedRun.pause()
 	default:
 		f.setState(status.StateRetrying, reasonText(err))
 		return f.d.jitter(&f.backoff)
@@ -571,7 +571,7 @@ type attempt struct {
 	ready        *readyPiece  // the next piece; nil: not made yet
 	request      passRequest
 	fullAt       int64 // the high watermark at which the piece that waits for more records is probably full; 0: none waits
-	mending      mending
+	repairing    repairing
 	split        splitting
 	aging        aging
 	timer        *time.Timer // see onTimer
@@ -604,8 +604,8 @@ func (f *flight) records() int64 { return f.next() - f.first() }
 
 // outcome is the answer to the oldest flight.
 type outcome struct {
-	centreOffset int64
-	err          error
+	upstreamOffset int64
+	err            error
 }
 
 func newAttempt(f *flow, sender Sender) *attempt {
@@ -619,13 +619,13 @@ func newAttempt(f *flow, sender Sender) *attempt {
 		wake:       time.NewTimer(time.Hour),
 		split:      splitting{end: f.log.EndOffset(), begun: time.Now()},
 
-		mending: newMending(f.d.cfg.Repairer),
+		repairing: newRepairing(f.d.cfg.Repairer),
 	}
 	s.aging = newAging(s.traits, f.old)
 	s.name = f.cursor.FlowName(f.d.cfg.Site, f.id)
 	s.wake.Stop()
 	f.unacked.dropBelow(s.next)
-	s.results = make(chan outcome, cmp.Or(s.traits.Window, InFlightMax))
+	s.results = make(chan outcome, cmp.Or(s.traits.Window, MaxInFlight))
 	return s
 }
 
@@ -637,7 +637,7 @@ func (a *attempt) run(ctx context.Context) error {
 	}
 	for {
 		if a.mustEnd && len(a.flights) == 0 {
-			return errCheckCentre
+			return errCheckUpstream
 		}
 		a.notePreparing()
 		if err := a.fill(); err != nil {
@@ -659,7 +659,7 @@ func (a *attempt) run(ctx context.Context) error {
 			a.finish()
 			return ctx.Err()
 		case o := <-a.results:
-			if err := a.handleAnswer(ctx, o); err != nil {
+			if err := a.handleResponse(ctx, o); err != nil {
 				if ctx.Err() != nil {
 					a.saveAtStop(false)
 				}
@@ -670,9 +670,9 @@ func (a *attempt) run(ctx context.Context) error {
 		case <-a.request.granted():
 		case <-a.wake.C:
 		case <-a.aging.timer.C:
-		case <-a.mending.ended:
-			a.mending.retry()
-		case <-a.mending.timer.C:
+		case <-a.repairing.ended:
+			a.repairing.retry()
+		case <-a.repairing.timer.C:
 		case <-a.timer.C:
 			a.onTimer()
 		case <-a.checkDue:
@@ -701,8 +701,8 @@ func (a *attempt) showState() {
 		a.setState(status.StateDraining, a.split.note)
 	case a.request.granted() != nil:
 		a.setState(status.StatePaced, "")
-	case a.mending.reason != "":
-		a.setState(status.StateMending, a.mending.reason)
+	case a.repairing.reason != "":
+		a.setState(status.StateRepairing, a.repairing.reason)
 	case a.next < a.highWatermark():
 		a.setState(status.StateDraining, a.split.note)
 	default:
@@ -775,14 +775,14 @@ func (a *attempt) checkOlderLogs() (bool, error) {
 	case len(a.flights) > 0:
 		return false, nil
 	}
-	return false, errCheckCentre
+	return false, errCheckUpstream
 }
 
 // commit makes the flow's identity and InDoubt durable before a piece is sent. It returns false if it has to wait until no
 // piece is in flight.
 func (a *attempt) commit() (bool, error) {
 	if len(a.flights) == 0 && a.isSilent() {
-		return false, errCheckCentre
+		return false, errCheckUpstream
 	}
 	a.cursor.InDoubt = true
 	epochCovered := a.ready.stored.LeaderEpoch <= a.cursor.LogEpoch
@@ -806,7 +806,7 @@ func (a *attempt) cursorDurable() bool {
 // producer. It would then accept a batch behind one that it has rejected.
 func (a *attempt) isSilent() bool {
 	last := time.UnixMilli(a.cursor.AckedAt)
-	return a.hasAck && a.d.cfg.Now().Sub(last) > cmp.Or(a.traits.Remembers, SilenceMax)
+	return a.hasAck && a.d.cfg.Now().Sub(last) > cmp.Or(a.traits.Remembers, MaxSilence)
 }
 
 func (a *attempt) send() {
@@ -833,8 +833,8 @@ func (a *attempt) send() {
 	a.noteSent(p)
 	a.useUp(p)
 	results := a.results
-	a.sender.Send(p.bytes, &p.header, a.cursor.Sequence(f.first()), func(centreOffset int64, err error) {
-		results <- outcome{centreOffset, err}
+	a.sender.Send(p.bytes, &p.header, a.cursor.Sequence(f.first()), func(upstreamOffset int64, err error) {
+		results <- outcome{upstreamOffset, err}
 	})
 }
 
@@ -842,8 +842,8 @@ func (a *attempt) send() {
 //
 // Responses arrive in the order of the batches. Each acknowledgment advances the cursor, which is saved lazily.
 
-// handleAnswer handles the answer to the oldest flight.
-func (a *attempt) handleAnswer(ctx context.Context, o outcome) error {
+// handleResponse handles the answer to the oldest flight.
+func (a *attempt) handleResponse(ctx context.Context, o outcome) error {
 	f := a.pop(o)
 	if o.err != nil {
 		a.acknowledgePart(f, o.err)
@@ -852,7 +852,7 @@ func (a *attempt) handleAnswer(ctx context.Context, o outcome) error {
 		}
 		return a.handleFailure(ctx, f, o.err)
 	}
-	a.acknowledge(f, o.centreOffset)
+	a.acknowledge(f, o.upstreamOffset)
 	return nil
 }
 
@@ -873,12 +873,12 @@ func (a *attempt) pop(o outcome) flight {
 }
 
 // acknowledge moves the cursor behind a piece that has arrived.
-func (a *attempt) acknowledge(f flight, centreOffset int64) {
+func (a *attempt) acknowledge(f flight, upstreamOffset int64) {
 	now := a.d.cfg.Now()
 	a.cursor.Position = f.next()
 	a.cursor.AckedAt = now.UnixMilli()
-	if a.cursor.Anchored = centreOffset >= 0; a.cursor.Anchored {
-		a.cursor.CentreOffset, a.cursor.Horizon = centreOffset, 0
+	if a.cursor.Anchored = upstreamOffset >= 0; a.cursor.Anchored {
+		a.cursor.UpstreamOffset, a.cursor.Horizon = upstreamOffset, 0
 	}
 	a.d.meter.add(now, f.records(), int64(f.bytes))
 	a.meter.add(now, f.records(), int64(f.bytes))
@@ -888,9 +888,9 @@ func (a *attempt) acknowledge(f flight, centreOffset int64) {
 	a.unacked.dropBelow(f.next())
 	a.hasAck = true
 	a.backoff.Reset()
-	a.refusedRun = refusedRun{}
+	a.rejectedRun = rejectedRun{}
 	a.noteAcked()
-	a.countRetimed(&f)
+	a.countRestamped(&f)
 	if a.unsaved == 0 {
 		a.timer.Reset(SaveInterval)
 	}
@@ -973,7 +973,7 @@ func (a *attempt) finish() {
 				a.saveAtStop(false)
 				return
 			}
-			a.acknowledge(f, o.centreOffset)
+			a.acknowledge(f, o.upstreamOffset)
 		case <-grace.C:
 			a.expectLateRequests()
 			a.saveAtStop(false)
@@ -1009,8 +1009,8 @@ func (a *attempt) close() {
 	a.timer.Stop()
 	a.wake.Stop()
 	a.aging.timer.Stop()
-	a.mending.timer.Stop()
-	a.mending.cancel()
+	a.repairing.timer.Stop()
+	a.repairing.cancel()
 	a.drop()
 	for _, f := range a.flights {
 		f.memory.abandon()
@@ -1044,9 +1044,9 @@ func (a *attempt) handleFailure(ctx context.Context, f flight, failure error) er
 		}
 	}
 	switch KindOf(failure) {
-	case Refused:
+	case Rejected:
 		a.unacked, a.sent = nil, max(a.sentBefore, a.cursor.Position) // the broker has none of these pieces
-		return a.handleRefusal(f, failure)
+		return a.handleRejection(f, failure)
 	case Recode:
 		return a.changeCodec(f, failure)
 	case Corrupt:
@@ -1055,13 +1055,13 @@ func (a *attempt) handleFailure(ctx context.Context, f flight, failure error) er
 	return failure
 }
 
-// changeCodec returns errRefused if the centre does not read the piece's codec, but others. The next attempt uses one
+// changeCodec returns errRejected if the centre does not read the piece's codec, but others. The next attempt uses one
 // of them.
 func (a *attempt) changeCodec(f flight, failure error) error {
 	codec, reads := f.header.Codec(), a.sender.Traits().Codecs
 	if codec != metadata.CodecNone && len(reads) > 0 && !slices.Contains(reads, codec) {
 		a.logger.Info("the centre does not read a codec: batches are sent in another one", "codec", codec, "error", failure)
-		return errRefused
+		return errRejected
 	}
 	return &Error{Kind: Denied, Reason: reasonOf(failure), Err: failure}
 }
@@ -1074,83 +1074,83 @@ func (a *attempt) verifyStored(f flight, failure error) error {
 		return &Error{Kind: Denied, Err: err}
 	}
 	if _, err := batch.Verify(raw); err != nil {
-		return a.quarantineBatch(err)
+		return a.dlqBatch(err)
 	}
 	return fmt.Errorf("the centre reports that the batch at offset %d is damaged, but it is good here: a proxy or a broken network card changes data: %w", f.first(), failure)
 }
 
-// handleRefusal searches for the refused record of a piece: the next attempt sends the records in smaller
+// handleRejection searches for the refused record of a piece: the next attempt sends the records in smaller
 // pieces. A record that is refused alone is quarantined.
-func (a *attempt) handleRefusal(f flight, failure error) error {
+func (a *attempt) handleRejection(f flight, failure error) error {
 	e, _ := errors.AsType[*Error](failure)
 	piece := Range{From: f.first(), To: f.next()}
 	suspects := Range{From: max(e.Records.From, piece.From), To: min(e.Records.To, piece.To)}
-	isNamed := suspects.From < suspects.To && e.Reason != invalidTimestamp // these get another time in a smaller piece
-	if err := a.learnLimit(&f, e, isNamed); err != nil {
+	named := suspects.From < suspects.To && e.Reason != invalidTimestamp // these get another time in a smaller piece
+	if err := a.learnLimit(&f, e, named); err != nil {
 		return err
 	}
 	switch {
-	case isNamed && suspects != piece:
-		a.refusedRun = refusedRun{named: suspects} // the centre has no objection to the other records
-	case !isNamed || !a.mayQuarantine(e, piece):
+	case named && suspects != piece:
+		a.rejectedRun = rejectedRun{named: suspects} // the centre has no objection to the other records
+	case !named || !a.mayDLQ(e, piece):
 		suspects = piece
 		suspects.From += f.records() / 2
 	}
 	a.suspects = suspects
 	if !f.alone || suspects != piece {
 		a.logger.Info("the centre refuses a batch: searching for the refused records", "first", f.first(), "last", f.next()-1, "error", failure)
-		return errRefused
+		return errRejected
 	}
 	if e.Reason == invalidTimestamp { // the drain has chosen the time, so the record is not the reason
 		return &Error{Kind: Denied, Reason: e.Reason, Err: failure}
 	}
-	if !a.mayQuarantine(e, piece) && !a.refusedRun.hasPaused {
-		a.refusedRun.hasPaused = true
+	if !a.mayDLQ(e, piece) && !a.rejectedRun.hasPaused {
+		a.rejectedRun.hasPaused = true
 		return &Error{Kind: Denied, Err: fmt.Errorf("%d records in a row were refused and quarantined, so the topic seems to be set up wrong; one more is quarantined every %s: %w",
-			a.refusedRun.records, a.refusedRun.pause(), failure)}
+			a.rejectedRun.records, a.rejectedRun.pause(), failure)}
 	}
 	a.sizing.restart()
-	err := a.quarantineRecords(&f, failure)
+	err := a.dlqRecords(&f, failure)
 	if err == errOmitted && !e.Own {
-		a.countRefusal(a.cursor.Position - piece.From)
+		a.countRejection(a.cursor.Position - piece.From)
 	}
 	return err
 }
 
-// refusedRun counts the records that were quarantined since the last acknowledgement, unless Error.Own was set.
-type refusedRun struct {
+// rejectedRun counts the records that were quarantined since the last acknowledgement, unless Error.Own was set.
+type rejectedRun struct {
 	records   int64
 	named     Range // the centre has named these records, and not the others of their piece
 	hasPaused bool  // since the last record was quarantined
 }
 
 // pause returns the delay before the next attempt of a flow that needs an operator.
-func (r *refusedRun) pause() time.Duration {
-	if r.records >= RefusedRunLong {
-		return RefusedRetry
+func (r *rejectedRun) pause() time.Duration {
+	if r.records >= RejectedRunLong {
+		return RejectedRetry
 	}
 	return DeniedRetry
 }
 
-// mayQuarantine reports whether refused records may be quarantined without a pause. Records that an operator sends
+// mayDLQ reports whether refused records may be quarantined without a pause. Records that an operator sends
 // again were there before.
-func (a *attempt) mayQuarantine(e *Error, r Range) bool {
+func (a *attempt) mayDLQ(e *Error, r Range) bool {
 	if e.Own || metadata.IsRetry(a.id.Stream) {
 		return true
 	}
-	named := a.refusedRun.named
+	named := a.rejectedRun.named
 	if namedByUpstream := named.From <= r.From && r.To <= named.To; namedByUpstream {
 		return true
 	}
-	return a.refusedRun.records+r.To-r.From <= RefusedRunMax
+	return a.rejectedRun.records+r.To-r.From <= MaxRejectedRun
 }
 
-// countRefusal adds quarantined records to the run. In a run the next record is probably refused too, so it is sent
+// countRejection adds quarantined records to the run. In a run the next record is probably refused too, so it is sent
 // alone: that saves the search.
-func (a *attempt) countRefusal(records int64) {
-	a.refusedRun.records += records
-	a.refusedRun.hasPaused = false
-	if next := a.cursor.Position; a.refusedRun.records > records && next >= a.suspects.To {
+func (a *attempt) countRejection(records int64) {
+	a.rejectedRun.records += records
+	a.rejectedRun.hasPaused = false
+	if next := a.cursor.Position; a.rejectedRun.records > records && next >= a.suspects.To {
 		a.suspects = Range{From: next, To: next + 1}
 	}
 }
@@ -1162,17 +1162,17 @@ func (a *attempt) countRefusal(records int64) {
 
 // rejection has the sequence numbers that upstream has rejected since the last acknowledgment.
 type rejection struct {
-	position  int64 // of the cursor
-	count     int   // at that position
-	kind      ErrorKind
-	isPending bool // the last one is not handled yet
+	position int64 // of the cursor
+	count    int   // at that position
+	kind     ErrorKind
+	pending  bool // the last one is not handled yet
 }
 
 func (r *rejection) add(position int64, kind ErrorKind) {
 	if r.position != position {
 		r.count = 0
 	}
-	*r = rejection{position: position, count: r.count + 1, kind: kind, isPending: true}
+	*r = rejection{position: position, count: r.count + 1, kind: kind, pending: true}
 }
 
 // newProducerAt returns the count at which the flow takes a new producer id. A single rejection of the kind Misplaced may come
@@ -1191,26 +1191,26 @@ func (r *rejection) isFinal() bool { return r.count > r.newProducerAt() }
 // explained why.
 func (f *flow) handleRejection(ctx context.Context, l *lookup, found finding) error {
 	r, c := &f.rejection, f.cursor
-	isUnexplained := r.isPending && r.position == c.Position && !found.isListed
+	unexplained := r.pending && r.position == c.Position && !found.listed
 	switch {
-	case !isUnexplained:
-	case c.First > c.Base && !found.hasAcked() && !found.isUnknown:
-		c.Begin(f.d.cfg.Now(), c.Target, c.CentreOffset) // an empty topic accepts only 0 as the first sequence number
+	case !unexplained:
+	case c.First > c.Base && !found.hasAcked() && !found.unknown:
+		c.Begin(f.d.cfg.Now(), c.Target, c.UpstreamOffset) // an empty topic accepts only 0 as the first sequence number
 		f.setCursor(c)
 	case r.count == r.newProducerAt():
 		if err := f.replaceProducer(ctx, l, found); err != nil {
 			return err
 		}
 	}
-	r.isPending = false
+	r.pending = false
 	return nil
 }
 
 // replaceProducer continues the flow with a producer id from upstream. Upstream can't recognize repeated records then. So those
 // are reported that the lookup may have missed.
 func (f *flow) replaceProducer(ctx context.Context, l *lookup, found finding) error {
-	isKnown := f.rejection.kind != Forgotten
-	if isKnown {
+	known := f.rejection.kind != Forgotten
+	if known {
 		if err := f.checkLateRequests(); err != nil {
 			return err
 		}
@@ -1226,15 +1226,15 @@ func (f *flow) replaceProducer(ctx context.Context, l *lookup, found finding) er
 	// A broker that knows the producer rejects its next sequence number only if it has lost records, or another drainer has sent
 	// further ones. If the gateway can't look, it does not know which of its records are left.
 	isOnlySender := f.senders.acked == f.cursor.Producer && !f.d.isCutOff()
-	isUnexpected := isKnown && isOnlySender && l.isRecent(f.cursor.AckedAt-l.up.ClockAhead.Milliseconds())
-	mayHaveLost := isUnexpected && l.cannotRead
+	unexpected := known && isOnlySender && l.isRecent(f.cursor.AckedAt-l.up.ClockAhead.Milliseconds())
+	mayHaveLost := unexpected && l.cannotRead
 	if mayHaveLost {
 		found.rewind(l.firstStored(&found.flowRecord), end)
 		f.reportLost(found.Position, f.cursor.Position)
 		f.cursor = found.Cursor
 	}
-	mayHaveMissed := isKnown && l.hasAnonymous // upstream may drop producer ids
-	if found.isUnknown || mayHaveLost || mayHaveMissed {
+	mayHaveMissed := known && l.hasAnonymous // upstream may drop producer ids
+	if found.unknown || mayHaveLost || mayHaveMissed {
 		l.reportUnknown(&found, f.end)
 	}
 	c := f.cursor
@@ -1249,39 +1249,39 @@ func (f *flow) replaceProducer(ctx context.Context, l *lookup, found finding) er
 // Records that upstream will never accept go to the dead-letter queue, and those that the log has lost are counted as a gap.
 // Either way the flow continues after them under a new producer ID.
 
-// quarantineRecords quarantines the records of a piece, up to the end of the first stored batch. They are as they
+// dlqRecords quarantines the records of a piece, up to the end of the first stored batch. They are as they
 // were stored, without the changes that were made for the centre.
-func (a *attempt) quarantineRecords(f *flight, cause error) error {
+func (a *attempt) dlqRecords(f *flight, cause error) error {
 	raw, _, err := a.readBatch(f.first())
 	if err != nil {
 		return &Error{Kind: Denied, Err: err}
 	}
 	var plain *rebatch.Shaper // nil: it does not change the records
-	refused, err := plain.Next(raw, nil, rebatch.Options{From: f.first(), RecordsMax: int32(f.records())})
+	rejected, err := plain.Next(raw, nil, rebatch.Options{From: f.first(), MaxRecords: int32(f.records())})
 	if err != nil {
 		return &Error{Kind: Denied, Err: fmt.Errorf("taking refused records out of their batch: %w", err)}
 	}
-	return a.quarantine(refused.Bytes, refused.Header.NextOffset(), reasonOf(cause), cause)
+	return a.dlq(rejected.Bytes, rejected.Header.NextOffset(), reasonOf(cause), cause)
 }
 
-// quarantineBatch quarantines the stored batch at the cursor.
-func (a *attempt) quarantineBatch(cause error) error {
+// dlqBatch quarantines the stored batch at the cursor.
+func (a *attempt) dlqBatch(cause error) error {
 	raw, next, err := a.readBatch(a.cursor.Position)
 	if err != nil {
 		return &Error{Kind: Denied, Err: err}
 	}
-	return a.quarantine(raw, next, damagedOnFlash, cause)
+	return a.dlq(raw, next, damagedOnFlash, cause)
 }
 
-// quarantine quarantines b, which has the records from the cursor up to next, and moves the cursor behind
+// dlq quarantines b, which has the records from the cursor up to next, and moves the cursor behind
 // them. Both are durable before later records are sent. After a crash in between, the same batch is
 // quarantined once more.
-func (a *attempt) quarantine(b []byte, next int64, reason string, cause error) error {
+func (a *attempt) dlq(b []byte, next int64, reason string, cause error) error {
 	if err := a.checkLateRequests(); err != nil {
 		return err
 	}
 	first := a.cursor.Position
-	err := a.d.cfg.Quarantine.Add(Poison{
+	err := a.d.cfg.DLQ.Add(Poison{
 		Partition:   a.id,
 		FirstOffset: first,
 		LastOffset:  next - 1,
@@ -1297,7 +1297,7 @@ func (a *attempt) quarantine(b []byte, next int64, reason string, cause error) e
 	for offset := first + 1; offset <= next; offset++ { // another gateway may quarantine them one by one
 		after = after.behind(offset)
 	}
-	if err := a.omitRecords(after, Tallies{Quarantined: oneRange(next - first)}); err != nil {
+	if err := a.omitRecords(after, Tallies{DeadLettered: oneRange(next - first)}); err != nil {
 		return err
 	}
 	a.logger.Error("records quarantined: the centre will never take them", "first", first, "last", next-1, "reason", reason, "error", cause)
@@ -1305,7 +1305,7 @@ func (a *attempt) quarantine(b []byte, next int64, reason string, cause error) e
 }
 
 // omitMissing moves the cursor behind records that the log does not have any more.
-func (a *attempt) omitMissing(to int64, why string) error {
+func (a *attempt) omitMissing(to int64, reason string) error {
 	if err := a.checkLateRequests(); err != nil {
 		return err
 	}
@@ -1313,7 +1313,7 @@ func (a *attempt) omitMissing(to int64, why string) error {
 	if err := a.omitRecords(a.cursor.behind(to), Tallies{Gaps: oneRange(to - first)}); err != nil {
 		return err
 	}
-	a.logger.Error("records lost before they were drained", "first", first, "last", to-1, "reason", why)
+	a.logger.Error("records lost before they were drained", "first", first, "last", to-1, "reason", reason)
 	return errOmitted
 }
 

@@ -19,13 +19,13 @@ import (
 	"cistern/segstore/batch"
 )
 
-// fakeQuarantine is a Quarantine in memory.
-type fakeQuarantine struct {
+// fakeDLQ is a Quarantine in memory.
+type fakeDLQ struct {
 	mu      sync.Mutex
 	batches []Poison
 }
 
-func (q *fakeQuarantine) Add(p Poison) error {
+func (q *fakeDLQ) Add(p Poison) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	p.Batch = slices.Clone(p.Batch)
@@ -34,7 +34,7 @@ func (q *fakeQuarantine) Add(p Poison) error {
 }
 
 // offsets returns the offsets of the quarantined records, and checks those of each batch.
-func (q *fakeQuarantine) offsets(t *testing.T) (all []int64) {
+func (q *fakeDLQ) offsets(t *testing.T) (all []int64) {
 	t.Helper()
 	for _, p := range q.batches {
 		for _, r := range recordsOf(t, p.Batch) {
@@ -58,7 +58,7 @@ func inBubble(t *testing.T, test func(*testing.T)) {
 
 func recordsOf(t *testing.T, b []byte) (all []batch.Record) {
 	t.Helper()
-	for r, err := range batch.Records(b, batch.DecodedBytesMax) {
+	for r, err := range batch.Records(b, batch.MaxDecodedBytes) {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -72,7 +72,7 @@ func recordsOf(t *testing.T, b []byte) (all []batch.Record) {
 }
 
 func refusal(reason string) *Error {
-	return &Error{Kind: Refused, Reason: reason, Err: errors.New(reason)}
+	return &Error{Kind: Rejected, Reason: reason, Err: errors.New(reason)}
 }
 
 // mergingSink returns a sink that prefers batches of this size.
@@ -80,9 +80,9 @@ func mergingSink(bytes int) *fakeSink { return &fakeSink{traits: Traits{Preferre
 
 // delivery is the result of deliver.
 type delivery struct {
-	records []batch.Record // accepted, in order
-	refused int            // number of refused pieces
-	largest int            // size of the largest accepted piece
+	records  []batch.Record // accepted, in order
+	rejected int            // number of refused pieces
+	largest  int            // size of the largest accepted piece
 }
 
 func (d *delivery) offsets() (all []int64) {
@@ -94,7 +94,7 @@ func (d *delivery) offsets() (all []int64) {
 
 // deliver drains the log to a centre that takes a piece unless refuse returns an error. It checks
 // sequence numbers.
-func (td *testDrain) deliver(t *testing.T, refuse func(piece []byte) error) (d delivery) {
+func (td *testDrain) deliver(t *testing.T, reject func(piece []byte) error) (d delivery) {
 	t.Helper()
 	sequences := map[int64]int32{} // next sequence number by producer id
 	for idle, before := 0, int64(0); idle < 3; idle++ {
@@ -105,9 +105,9 @@ func (td *testDrain) deliver(t *testing.T, refuse func(piece []byte) error) (d d
 			for _, s := range sent {
 				if next, known := sequences[s.id]; known && next != s.sequence {
 					s.done(-1, &Error{Kind: Misplaced, Err: errors.New("out of order")})
-				} else if err := refuse(s.b); err != nil {
+				} else if err := reject(s.b); err != nil {
 					sequences[s.id] = s.sequence
-					d.refused++
+					d.rejected++
 					s.done(-1, err)
 				} else {
 					sequences[s.id] = s.sequence + int32(s.next-s.base)
@@ -132,8 +132,8 @@ func numbers(from, to int64, without ...int64) (all []int64) {
 	return all
 }
 
-// refuseAny refuses pieces with any of the poison records. If named, the error has the offset of the first one.
-func refuseAny(t *testing.T, named bool, poison []int64) func([]byte) error {
+// rejectAny refuses pieces with any of the poison records. If named, the error has the offset of the first one.
+func rejectAny(t *testing.T, named bool, poison []int64) func([]byte) error {
 	return func(piece []byte) error {
 		for _, r := range recordsOf(t, piece) {
 			if slices.Contains(poison, r.Offset) {
@@ -149,9 +149,9 @@ func refuseAny(t *testing.T, named bool, poison []int64) func([]byte) error {
 	}
 }
 
-// TestRefusedRecords: only records that are refused alone are quarantined, as they were stored. All others arrive once, in
+// TestRejectedRecords: only records that are refused alone are quarantined, as they were stored. All others arrive once, in
 // order.
-func TestRefusedRecords(t *testing.T) {
+func TestRejectedRecords(t *testing.T) {
 	all := numbers(0, 300)
 	for name, poison := range map[string][]int64{
 		"one record": {127}, "first record": {0}, "last record": {299}, "successive records": {50, 51, 52, 53}, "whole batch": numbers(100, 110),
@@ -161,23 +161,23 @@ func TestRefusedRecords(t *testing.T) {
 			for _, merged := range []bool{false, true} {
 				t.Run(fmt.Sprintf("%s, offset reported %v, merged %v", name, named, merged), func(t *testing.T) {
 					inBubble(t, func(t *testing.T) {
-						q := &fakeQuarantine{}
-						c := Config{Quarantine: q}
+						q := &fakeDLQ{}
+						c := Config{DLQ: q}
 						if merged {
 							c.Sink = mergingSink(1 << 10)
 						}
-						b := startDrainWith(t, newFakeLog(t, 0, 30), nil, Tenure{}, c)
-						d := b.deliver(t, refuseAny(t, named, poison))
+						b := startDrainWith(t, newFakeLog(t, 0, 30), nil, Session{}, c)
+						d := b.deliver(t, rejectAny(t, named, poison))
 						if got := q.offsets(t); !slices.Equal(got, poison) {
 							t.Errorf("quarantined: got records %v, want %v", got, poison)
 						}
 						if got := d.offsets(); !slices.Equal(got, numbers(0, 300, poison...)) {
 							t.Errorf("arrived: got records %v, want all except %v", got, poison)
 						}
-						if most := 14 * len(poison); d.refused > most || named && d.refused > 2*len(poison)+1 {
-							t.Errorf("%d pieces were refused because of %d records, want fewer", d.refused, len(poison))
+						if most := 14 * len(poison); d.rejected > most || named && d.rejected > 2*len(poison)+1 {
+							t.Errorf("%d pieces were refused because of %d records, want fewer", d.rejected, len(poison))
 						}
-						if s := b.Status().Partitions[0]; s.Quarantined != int64(len(poison)) || s.Missed != 0 || s.Cursor != 300 {
+						if s := b.Status().Partitions[0]; s.DeadLettered != int64(len(poison)) || s.Missed != 0 || s.Cursor != 300 {
 							t.Errorf("unexpected status %+v", s)
 						}
 					})
@@ -187,11 +187,11 @@ func TestRefusedRecords(t *testing.T) {
 	}
 }
 
-// TestRefusedRange: a range of records that the centre names is quarantined as one batch.
-func TestRefusedRange(t *testing.T) {
+// TestRejectedRange: a range of records that the centre names is quarantined as one batch.
+func TestRejectedRange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		q := &fakeQuarantine{}
-		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Tenure{}, Config{Quarantine: q})
+		q := &fakeDLQ{}
+		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Session{}, Config{DLQ: q})
 		d := b.deliver(t, func(piece []byte) error {
 			if h, _ := batch.ParseHeader(piece); h.BaseOffset < 18 && h.NextOffset() > 13 {
 				e := refusal("INVALID_RECORD")
@@ -200,8 +200,8 @@ func TestRefusedRange(t *testing.T) {
 			}
 			return nil
 		})
-		if len(q.batches) != 1 || q.batches[0].FirstOffset != 13 || q.batches[0].LastOffset != 17 || d.refused != 2 {
-			t.Errorf("%d refusals, want 2; quarantined: %+v, want records 13 to 17", d.refused, q.batches)
+		if len(q.batches) != 1 || q.batches[0].FirstOffset != 13 || q.batches[0].LastOffset != 17 || d.rejected != 2 {
+			t.Errorf("%d refusals, want 2; quarantined: %+v, want records 13 to 17", d.rejected, q.batches)
 		}
 		if got := d.offsets(); !slices.Equal(got, numbers(0, 30, 13, 14, 15, 16, 17)) {
 			t.Errorf("arrived: got records %v, want all except 13 to 17", got)
@@ -228,8 +228,8 @@ func TestTooLarge(t *testing.T) {
 			sizes := slices.Repeat([]int{100}, 1000)
 			sizes[500] = 3 * limit / 2
 			log.append(t, sizes...)
-			q := &fakeQuarantine{}
-			b := startDrainWith(t, log, nil, Tenure{}, Config{Quarantine: q, Sink: &fakeSink{traits: Traits{BytesMax: known}}})
+			q := &fakeDLQ{}
+			b := startDrainWith(t, log, nil, Session{}, Config{DLQ: q, Sink: &fakeSink{traits: Traits{MaxBytes: known}}})
 			d := b.deliver(t, func(piece []byte) error {
 				if len(piece) > limit {
 					return refusal(messageTooLarge)
@@ -242,8 +242,8 @@ func TestTooLarge(t *testing.T) {
 			if got := q.offsets(t); !slices.Equal(got, []int64{4500}) {
 				t.Errorf("quarantined: got records %v, want 4500", got)
 			}
-			if most := map[int]int{limit: 2, 0: 7}[known]; d.refused > most || d.largest < limit/2 {
-				t.Errorf("%d pieces were refused, want at most %d; the largest accepted one had %d bytes, want at least %d", d.refused, most, d.largest, limit/2)
+			if most := map[int]int{limit: 2, 0: 7}[known]; d.rejected > most || d.largest < limit/2 {
+				t.Errorf("%d pieces were refused, want at most %d; the largest accepted one had %d bytes, want at least %d", d.rejected, most, d.largest, limit/2)
 			}
 		})
 	}
@@ -253,11 +253,11 @@ func TestTooLarge(t *testing.T) {
 func TestSizeGrows(t *testing.T) {
 	l := &limits{}
 	for n := 1 << 20; n > 1000; n /= 2 {
-		if !l.refuseSize(n) {
+		if !l.rejectSize(n) {
 			t.Fatalf("a refusal of %d bytes does not change the limit", n)
 		}
 	}
-	if l.refuseSize(900) && l.refuseSize(1000) {
+	if l.rejectSize(900) && l.rejectSize(1000) {
 		t.Error("a refusal of a size above the limit has changed the limit")
 	}
 	for range 6000 {
@@ -292,17 +292,17 @@ func TestTimes(t *testing.T) {
 	const day = 24 * time.Hour
 	for name, c := range map[string]struct {
 		traits      status.Times
-		refuses     time.Duration // age from which on records are refused
+		rejects     time.Duration // age from which on records are refused
 		ahead       time.Duration // error of the clock when the records were stored; the centre refuses times in the future
 		least, most int           // number of records with the header
-		refusals    int
+		rejections  int
 	}{
 		"unchanged":                       {},
 		"replaced":                        {traits: status.Times{Replaced: true}, least: 480, most: 480},
-		"deleted by age":                  {traits: status.Times{AgeMax: 7 * day}, least: 310, most: 330},
-		"refused by age":                  {refuses: 7 * day, least: 310, most: 370, refusals: 10},
-		"refused by age, limit known":     {traits: status.Times{AgeMax: 7 * day}, refuses: 7 * day, least: 310, most: 330},
-		"refused for times in the future": {ahead: 30 * day, least: 480, most: 480, refusals: 5},
+		"deleted by age":                  {traits: status.Times{MaxAge: 7 * day}, least: 310, most: 330},
+		"refused by age":                  {rejects: 7 * day, least: 310, most: 370, rejections: 10},
+		"refused by age, limit known":     {traits: status.Times{MaxAge: 7 * day}, rejects: 7 * day, least: 310, most: 330},
+		"refused for times in the future": {ahead: 30 * day, least: 480, most: 480, rejections: 5},
 	} {
 		for _, merged := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s, merged %v", name, merged), func(t *testing.T) {
@@ -320,11 +320,11 @@ func TestTimes(t *testing.T) {
 					if merged {
 						sink.traits.PreferredBytes = 4 << 10
 					}
-					b := startDrainWith(t, log, nil, Tenure{}, config)
+					b := startDrainWith(t, log, nil, Session{}, config)
 					d := b.deliver(t, func(piece []byte) error {
 						for _, r := range recordsOf(t, piece) {
 							age := config.Now().Sub(time.UnixMilli(r.Timestamp))
-							if c.refuses > 0 && age > c.refuses || c.ahead > 0 && -age > time.Hour {
+							if c.rejects > 0 && age > c.rejects || c.ahead > 0 && -age > time.Hour {
 								return refusal(invalidTimestamp)
 							}
 						}
@@ -333,8 +333,8 @@ func TestTimes(t *testing.T) {
 					if got := d.offsets(); !slices.Equal(got, numbers(0, 480)) {
 						t.Fatalf("%d records arrived, want 480", len(got))
 					}
-					if n := d.checkTimes(t, own); n < c.least || n > c.most || d.refused > c.refusals {
-						t.Errorf("%d records have a header, want %d to %d; %d pieces were refused, want at most %d", n, c.least, c.most, d.refused, c.refusals)
+					if n := d.checkTimes(t, own); n < c.least || n > c.most || d.rejected > c.rejections {
+						t.Errorf("%d records have a header, want %d to %d; %d pieces were refused, want at most %d", n, c.least, c.most, d.rejected, c.rejections)
 					}
 				})
 			})
@@ -358,9 +358,9 @@ func TestUnsetClock(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			c := Config{Sink: &fakeSink{traits: Traits{Times: status.Times{AgeMax: 7 * 24 * time.Hour}}}}
+			c := Config{Sink: &fakeSink{traits: Traits{Times: status.Times{MaxAge: 7 * 24 * time.Hour}}}}
 			c.Shaper = rebatch.New(rebatch.Config{BootAt: func(string) (int64, bool) { return booted, known }})
-			b := startDrainWith(t, &fakeLog{batches: [][]byte{stored}, hw: 1}, nil, Tenure{}, c)
+			b := startDrainWith(t, &fakeLog{batches: [][]byte{stored}, hw: 1}, nil, Session{}, c)
 			d := b.deliver(t, func([]byte) error { return nil })
 			want := map[bool]int64{true: booted + 1000, false: booted + time.Hour.Milliseconds()}[known]
 			if len(d.records) != 1 || d.records[0].Timestamp != want || len(d.records[0].Headers) != 1 {
@@ -373,9 +373,9 @@ func TestUnsetClock(t *testing.T) {
 // TestTimeAtLimiter: a piece with new timestamps gets newer ones after it has waited at the limiter.
 func TestTimeAtLimiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := Config{Sink: &fakeSink{traits: Traits{Times: status.Times{AgeMax: time.Minute}}}}
+		c := Config{Sink: &fakeSink{traits: Traits{Times: status.Times{MaxAge: time.Minute}}}}
 		c.Limiter, c.Now = nightLimiter(t)
-		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Tenure{}, c)
+		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Session{}, c)
 		time.Sleep(2 * time.Hour)
 		d := b.deliver(t, func(piece []byte) error {
 			if h, _ := batch.ParseHeader(piece); c.Now().Sub(time.UnixMilli(h.MaxTimestamp)) > time.Minute {
@@ -383,18 +383,18 @@ func TestTimeAtLimiter(t *testing.T) {
 			}
 			return nil
 		})
-		if d.refused > 0 || len(d.records) != 30 {
-			t.Errorf("%d pieces were refused, want 0; %d records arrived, want 30", d.refused, len(d.records))
+		if d.rejected > 0 || len(d.records) != 30 {
+			t.Errorf("%d pieces were refused, want 0; %d records arrived, want 30", d.rejected, len(d.records))
 		}
 	})
 }
 
-// TestRefusedNewTime: a record is refused for its time, even with a new one. It waits, since the drain has chosen
+// TestRejectedNewTime: a record is refused for its time, even with a new one. It waits, since the drain has chosen
 // that time.
-func TestRefusedNewTime(t *testing.T) {
+func TestRejectedNewTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		q := &fakeQuarantine{}
-		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Tenure{}, Config{Quarantine: q})
+		q := &fakeDLQ{}
+		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Session{}, Config{DLQ: q})
 		d := b.deliver(t, func(piece []byte) error {
 			if h, _ := batch.ParseHeader(piece); h.BaseOffset <= 15 && h.NextOffset() > 15 {
 				return refusal(invalidTimestamp)
@@ -417,7 +417,7 @@ func TestRecode(t *testing.T) {
 		runInBubble(t, name, func(t *testing.T) {
 			log := &fakeLog{codec: metadata.CodecLZ4}
 			log.grow(t, 30)
-			b := startDrainWith(t, log, nil, Tenure{}, Config{})
+			b := startDrainWith(t, log, nil, Session{}, Config{})
 			d := b.deliver(t, func(piece []byte) error {
 				if h, _ := batch.ParseHeader(piece); h.Codec() != metadata.CodecNone {
 					b.sink.setTraits(Traits{Codecs: codecs})
@@ -426,76 +426,76 @@ func TestRecode(t *testing.T) {
 				return nil
 			})
 			s := b.Status().Partitions[0]
-			if codecs != nil && (d.refused != 1 || !slices.Equal(d.offsets(), numbers(0, 300))) {
-				t.Errorf("%d refusals, want 1; %d records arrived, want 300", d.refused, len(d.records))
+			if codecs != nil && (d.rejected != 1 || !slices.Equal(d.offsets(), numbers(0, 300))) {
+				t.Errorf("%d refusals, want 1; %d records arrived, want 300", d.rejected, len(d.records))
 			}
-			if codecs == nil && (s.Flows[0].FailedAt.IsZero() || s.Cursor > 0 || s.Quarantined > 0) {
+			if codecs == nil && (s.Flows[0].FailedAt.IsZero() || s.Cursor > 0 || s.DeadLettered > 0) {
 				t.Errorf("unexpected status %+v", s)
 			}
 		})
 	}
 }
 
-// TestRefusedRun: if a topic refuses all records, only one batch is quarantined in each DeniedRetry after the first
-// RefusedRunMax.
-func TestRefusedRun(t *testing.T) {
+// TestRejectedRun: if a topic refuses all records, only one batch is quarantined in each DeniedRetry after the first
+// MaxRejectedRun.
+func TestRejectedRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		q := &fakeQuarantine{}
-		b := startDrainWith(t, newFakeLog(t, 0, 30), nil, Tenure{}, Config{Quarantine: q})
-		refuse := func() {
+		q := &fakeDLQ{}
+		b := startDrainWith(t, newFakeLog(t, 0, 30), nil, Session{}, Config{DLQ: q})
+		reject := func() {
 			for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
 				fail(sent, refusal("INVALID_RECORD"))
 			}
 		}
 		for more := range 5 {
-			refuse()
-			if s := b.Status().Partitions[0]; len(q.batches) != RefusedRunMax+more || s.State != status.StateStopped {
-				t.Fatalf("%d quarantined batches, want %d; status %+v", len(q.batches), RefusedRunMax+more, s)
+			reject()
+			if s := b.Status().Partitions[0]; len(q.batches) != MaxRejectedRun+more || s.State != status.StateStopped {
+				t.Fatalf("%d quarantined batches, want %d; status %+v", len(q.batches), MaxRejectedRun+more, s)
 			}
 			time.Sleep(DeniedRetry)
 		}
 		b.deliver(t, func([]byte) error { return nil })
-		if s := b.Status().Partitions[0]; s.Quarantined != RefusedRunMax+4 || s.Cursor != 300 {
+		if s := b.Status().Partitions[0]; s.DeadLettered != MaxRejectedRun+4 || s.Cursor != 300 {
 			t.Errorf("unexpected status %+v", s)
 		}
 	})
 }
 
-// TestRefusedForAnHour: a topic that refuses all records costs few requests and few quarantined records, also if the
+// TestRejectedForAnHour: a topic that refuses all records costs few requests and few quarantined records, also if the
 // centre names the records. Bad records that it names among good ones cause no pause.
-func TestRefusedForAnHour(t *testing.T) {
+func TestRejectedForAnHour(t *testing.T) {
 	for name, c := range map[string]struct {
 		bad         Range
-		isNamed     bool
+		named       bool
 		least, most int // quarantined records
 	}{
-		"all":                 {Range{From: 0, To: 3000}, false, RefusedRunLong, 110},
-		"all, named":          {Range{From: 0, To: 3000}, true, RefusedRunLong, 110},
+		"all":                 {Range{From: 0, To: 3000}, false, RejectedRunLong, 110},
+		"all, named":          {Range{From: 0, To: 3000}, true, RejectedRunLong, 110},
 		"some in a row":       {Range{From: 0, To: 40}, false, 40, 40},
 		"many among the good": {Range{From: 1, To: 900}, true, 899, 899},
 	} {
 		runInBubble(t, name, func(t *testing.T) {
-			q, end := &fakeQuarantine{}, time.Now().Add(time.Hour)
-			b := startDrainWith(t, newLogOf(t, 3, 1000, 1), nil, Tenure{}, Config{Quarantine: q})
-			refuse := func(piece []byte) error {
+			q, end := &fakeDLQ{}, time.Now().Add(time.Hour)
+			b := startDrainWith(t, newLogOf(t, 3, 1000, 1), nil, Session{}, Config{DLQ: q})
+			reject := func(piece []byte) error {
 				h, _ := batch.ParseHeader(piece)
 				if h.BaseOffset >= c.bad.To || h.NextOffset() <= c.bad.From || time.Now().After(end) {
 					return nil
 				}
 				e := refusal("INVALID_RECORD")
-				if c.isNamed {
+				if c.named {
 					e.Records = c.bad
 				}
 				return e
 			}
 			var all delivery
-			for time.Since(end) < 2*RefusedRetry {
-				d := b.deliver(t, refuse)
-				all.records, all.refused = append(all.records, d.records...), all.refused+d.refused
+			for time.Since(end) < 2*RejectedRetry {
+				d := b.deliver(t, reject)
+				all.records, all.rejected = append(all.records, d.records...), all.rejected+d.rejected
 			}
 			kept := q.offsets(t)
-			if len(kept) < c.least || len(kept) > c.most || all.refused >= 300 {
-				t.Errorf("%d records are quarantined, want %d to %d; %d requests were refused, want fewer than 300", len(kept), c.least, c.most, all.refused)
+			if len(kept) < c.least || len(kept) > c.most || all.rejected >= 300 {
+				t.Errorf("%d records are quarantined, want %d to %d; %d requests were refused, want fewer than 300", len(kept), c.least, c.most, all.rejected)
 			}
 			if !slices.Equal(all.offsets(), numbers(0, 3000, kept...)) {
 				t.Errorf("%d records arrived, want the other %d in order", len(all.records), 3000-len(kept))
@@ -508,14 +508,14 @@ func TestRefusedForAnHour(t *testing.T) {
 func TestDamagedPiece(t *testing.T) {
 	for _, merged := range []bool{false, true} {
 		inBubble(t, func(t *testing.T) {
-			q := &fakeQuarantine{}
+			q := &fakeDLQ{}
 			log := newFakeLog(t, 0, 30)
 			log.batches[12][batch.HeaderLen+5] ^= 1
-			c := Config{Quarantine: q}
+			c := Config{DLQ: q}
 			if merged {
 				c.Sink = mergingSink(1 << 10)
 			}
-			b := startDrainWith(t, log, nil, Tenure{}, c)
+			b := startDrainWith(t, log, nil, Session{}, c)
 			d := b.deliver(t, func(piece []byte) error {
 				if _, err := batch.Verify(piece); err != nil {
 					return &Error{Kind: Corrupt, Err: err}
@@ -534,7 +534,7 @@ func TestLinger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &fakeLog{fresh: true}
 		log.grow(t, 1)
-		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: mergingSink(1 << 10), Linger: 5 * time.Second})
+		b := startDrainWith(t, log, nil, Session{}, Config{Sink: mergingSink(1 << 10), Linger: 5 * time.Second})
 		wantBases(t, "at once", b.sink.take())
 		time.Sleep(time.Second)
 		log.grow(t, 2)
@@ -548,13 +548,13 @@ func TestLinger(t *testing.T) {
 		if sent[0].next != 30 {
 			t.Errorf("the piece ends at %d, want 30", sent[0].next)
 		}
-		b.answer(sent)
+		b.respond(sent)
 		log.grow(t, 100)
 		full := b.sink.take()
 		if len(full) == 0 || full[0].base != 30 || full[0].next < 60 {
 			t.Errorf("got batches %v, want one from 30 on: there are enough records", bases(full))
 		}
-		b.answer(full)
+		b.respond(full)
 	})
 }
 
@@ -564,7 +564,7 @@ func TestLingerWhileReading(t *testing.T) {
 		log := &fakeLog{fresh: true}
 		log.grow(t, 1)
 		log.onRead = func() { log.add(t, 1); log.notify() }
-		b := startDrainWith(t, log, nil, Tenure{}, Config{Sink: mergingSink(1 << 10), Linger: 5 * time.Second})
+		b := startDrainWith(t, log, nil, Session{}, Config{Sink: mergingSink(1 << 10), Linger: 5 * time.Second})
 		wantBases(t, "while it waits", b.sink.take())
 		time.Sleep(5 * time.Second)
 		sent := b.sink.take()
@@ -572,19 +572,19 @@ func TestLingerWhileReading(t *testing.T) {
 		if sent[0].next != 11 {
 			t.Errorf("the piece ends at %d, want 11", sent[0].next)
 		}
-		b.answer(sent)
+		b.respond(sent)
 	})
 }
 
 // TestShapedMemory: the budget includes the memory of pieces, and gets it back.
 func TestShapedMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := startDrainWith(t, newFakeLog(t, 0, 300), nil, Tenure{}, Config{Sink: mergingSink(1 << 10)})
+		b := startDrainWith(t, newFakeLog(t, 0, 300), nil, Session{}, Config{Sink: mergingSink(1 << 10)})
 		for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
 			if n := b.Status().BufferBytes; n < len(sent[0].b) || n > BufferBytesDefault {
 				t.Fatalf("%d bytes in use, want %d to %d", n, len(sent[0].b), BufferBytesDefault)
 			}
-			b.answer(sent)
+			b.respond(sent)
 		}
 		if s := b.Status(); s.BufferBytes != 0 || s.Partitions[0].Cursor != 3000 {
 			t.Errorf("unexpected status %+v", s)
@@ -592,10 +592,10 @@ func TestShapedMemory(t *testing.T) {
 	})
 }
 
-// TestFullQuarantine: a refused record that can't be quarantined is not given up. The partition stops with the reason.
-func TestFullQuarantine(t *testing.T) {
+// TestFullDLQ: a refused record that can't be quarantined is not given up. The partition stops with the reason.
+func TestFullDLQ(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := startDrain(t, newFakeLog(t, 0, 3), nil) // with noQuarantine
+		b := startDrain(t, newFakeLog(t, 0, 3), nil) // with noDLQ
 		for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
 			fail(sent, refusal("INVALID_RECORD"))
 		}

@@ -18,15 +18,15 @@ func TestWindow(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 20), nil)
 		first := b.sink.take()
 		wantBases(t, "at first", first, 0)
-		b.answer(first)
+		b.respond(first)
 		five := b.sink.take()
 		wantBases(t, "after an answer", five, 10, 20, 30, 40, 50)
-		b.answer(five[:1])
+		b.respond(five[:1])
 		wantBases(t, "one more", b.sink.take(), 60)
 		five[1].done(-1, errors.New("later"))
 		wantBases(t, "while answers are due", b.sink.take())
 		fail(five[2:], errors.New("later"))
-		time.Sleep(BackoffMax) // the answer for 60 is still due
+		time.Sleep(MaxBackoff) // the answer for 60 is still due
 		wantBases(t, "while an answer is due", b.sink.take())
 		if c, _ := b.Cursor(testPartition); c != 20 {
 			t.Errorf("cursor %d, want 20", c)
@@ -39,12 +39,12 @@ func TestWindow(t *testing.T) {
 func TestRewind(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 20), nil)
-		b.answer(b.sink.take())
+		b.respond(b.sink.take())
 		fail(b.sink.take(), errors.New("later"))
-		time.Sleep(BackoffMin)
+		time.Sleep(MinBackoff)
 		again := b.sink.take()
 		wantBases(t, "after a failure", again, 10)
-		b.answer(again)
+		b.respond(again)
 		wantBases(t, "after the next answer", b.sink.take(), 20, 30, 40, 50, 60)
 		if n := len(b.sink.opened); n != 2 {
 			t.Errorf("got %d senders, want 2", n)
@@ -63,7 +63,7 @@ func TestSequenceWraps(t *testing.T) {
 		state := newFakeState(EncodeCursor(c))
 		b := startDrain(t, log, state)
 		var got []int32
-		for _, s := range b.answerAll() {
+		for _, s := range b.respondAll() {
 			got = append(got, s.sequence)
 		}
 		if want := []int32{1<<31 - 15, 1<<31 - 5, 5}; !slices.Equal(got, want) {
@@ -81,7 +81,7 @@ func TestSaves(t *testing.T) {
 		if c := b.state.cursor(t); b.state.syncs != 1 || !c.InDoubt || b.sink.idOf(c.Producer) != 1 {
 			t.Fatalf("before the first batch: %d syncs, want 1; got %+v, want InDoubt and producer 1", b.state.syncs, c)
 		}
-		b.answer(first)
+		b.respond(first)
 		time.Sleep(SaveInterval)
 		synctest.Wait()
 		if c := b.state.cursor(t); b.state.puts != 3 || c.Position != 10 || !c.Anchored || !c.InDoubt {
@@ -89,7 +89,7 @@ func TestSaves(t *testing.T) {
 		}
 		for range 3 { // a few records cost only unsynced writes
 			b.log.grow(t, 1)
-			b.answer(b.sink.take())
+			b.respond(b.sink.take())
 			time.Sleep(SettleAfter / 2)
 		}
 		if b.state.syncs != 1 {
@@ -110,25 +110,25 @@ func TestSaves(t *testing.T) {
 
 // TestStop: a stop waits for answers, up to StopGrace. Without all answers InDoubt stays set.
 func TestStop(t *testing.T) {
-	for name, answered := range map[string]bool{"clean": true, "unanswered": false} {
+	for name, responded := range map[string]bool{"clean": true, "unanswered": false} {
 		runInBubble(t, name, func(t *testing.T) {
 			b := startDrain(t, newFakeLog(t, 0, 3), nil)
-			b.answer(b.sink.take())
+			b.respond(b.sink.take())
 			last := b.sink.take()
 			stopped := make(chan time.Time)
 			start := time.Now()
 			go func() { b.stop(); stopped <- time.Now() }()
 			synctest.Wait()
 			want := Cursor{Position: 10, InDoubt: true}
-			if answered {
-				b.answer(last)
+			if responded {
+				b.respond(last)
 				want = Cursor{Position: 30}
 			}
 			took := (<-stopped).Sub(start)
 			if c := b.state.cursor(t); c.Position != want.Position || c.InDoubt != want.InDoubt {
 				t.Errorf("saved cursor: got %+v, want %+v", c, want)
 			}
-			if answered && took != 0 || !answered && took != StopGrace {
+			if responded && took != 0 || !responded && took != StopGrace {
 				t.Errorf("the stop took %v, want %v without an answer, otherwise 0", took, StopGrace)
 			}
 		})
@@ -146,7 +146,7 @@ func TestUnwritableState(t *testing.T) {
 			t.Errorf("unexpected status %+v", s)
 		}
 		state.setError(nil)
-		time.Sleep(BackoffMax)
+		time.Sleep(MaxBackoff)
 		wantBases(t, "when writes succeed", b.sink.take(), 0)
 	})
 }
@@ -157,10 +157,10 @@ func TestHighWatermark(t *testing.T) {
 		log := newFakeLog(t, 0, 3)
 		log.hw = 20
 		b := startDrain(t, log, nil)
-		b.answer(b.sink.take())
+		b.respond(b.sink.take())
 		second := b.sink.take()
 		wantBases(t, "below the high watermark", second, 10)
-		b.answer(second)
+		b.respond(second)
 		wantBases(t, "at the high watermark", b.sink.take())
 		if s := b.Status().Partitions[0]; s.State != status.StateIdle || s.Lag != 0 {
 			t.Errorf("unexpected status %+v", s)
@@ -175,8 +175,8 @@ func TestNewLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 3)
 		b := startDrain(t, log, nil)
-		b.answer(b.sink.take())
-		b.answer(b.sink.take())
+		b.respond(b.sink.take())
+		b.respond(b.sink.take())
 		b.stop()
 		log.hw = 10
 		again := startDrain(t, log, b.state)
@@ -194,7 +194,7 @@ func TestRemove(t *testing.T) {
 		sent := b.sink.take()
 		b.Remove(testPartition)
 		synctest.Wait()
-		b.answer(sent)
+		b.respond(sent)
 		synctest.Wait()
 		if n := len(b.Status().Partitions); n != 0 {
 			t.Fatalf("%d partitions after Remove, want 0", n)
@@ -203,7 +203,7 @@ func TestRemove(t *testing.T) {
 		if c := b.state.cursor(t); c.Position != 10 {
 			t.Errorf("saved position: got %d, want 10", c.Position)
 		}
-		if err := b.Add(newFakeLog(t, 0, 3), Tenure{}); err != nil {
+		if err := b.Add(newFakeLog(t, 0, 3), Session{}); err != nil {
 			t.Fatal(err)
 		}
 		wantBases(t, "when it was added again", b.sink.take(), 10)
@@ -214,12 +214,12 @@ func TestRemove(t *testing.T) {
 // image. New records get another producer id.
 func TestLogTruncated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		tenure := Tenure{Alone: true}
-		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, tenure, Config{})
+		session := Session{Alone: true}
+		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, session, Config{})
 		b.drainAll()
 		b.stop()
 		log := newFakeLog(t, 0, 2)
-		again := startDrainWith(t, log, b.state, tenure, Config{Sink: b.sink})
+		again := startDrainWith(t, log, b.state, session, Config{Sink: b.sink})
 		wantBases(t, "with a shorter log", again.sink.take())
 		log.grow(t, 1)
 		if producers := again.drainAll(); producers[20] != 2 {
@@ -237,25 +237,25 @@ func TestTopicCreatedAgainBetweenFlows(t *testing.T) {
 		b := startDrain(t, log, newFakeState(r.encode()))
 		sent := b.sink.take()
 		b.sink.loseAll()
-		b.answer(sent)
+		b.respond(sent)
 		wantBases(t, "in the new topic", b.sink.take(), 0)
 	})
 }
 
 // Two clusters in a row refuse the same position once each. The partition does not stop.
-func TestRefusalOfFormerTargetIsForgotten(t *testing.T) {
+func TestRejectionOfPreviousTargetIsForgotten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 1), nil)
-		refuse := func() {
+		reject := func() {
 			b.sink.take()[0].done(-1, &Error{Kind: Misplaced, Err: errors.New("out of order")})
 			synctest.Wait()
 		}
-		refuse()
+		reject()
 		b.sink.mu.Lock()
 		b.sink.cluster = "another"
 		b.sink.mu.Unlock()
-		time.Sleep(BackoffMax)
-		refuse()
+		time.Sleep(MaxBackoff)
+		reject()
 		if s := b.Status().Partitions[0]; s.State != status.StateRetrying {
 			t.Errorf("got state %q, want %q", s.State, status.StateRetrying)
 		}
@@ -283,16 +283,16 @@ func TestRetryNow(t *testing.T) {
 	})
 }
 
-// TestAddRefuses: Add returns an error if the stored record can't be decoded, or has another version.
-func TestAddRefuses(t *testing.T) {
+// TestAddRejects: Add returns an error if the stored record can't be decoded, or has another version.
+func TestAddRejects(t *testing.T) {
 	newer := newRecord(0)
 	newer.Version = recordVersion + 1
 	older := newRecord(0)
 	older.Version = legacyRecordVersion - 1
 	for name, stored := range map[string][]byte{"garbage": []byte("garbage"), "a newer version": newer.encode(), "an older version": older.encode()} {
 		state := newFakeState(stored)
-		d := New(Config{Sink: &fakeSink{}, State: state, Quarantine: noQuarantine{}})
-		if err := d.Add(newFakeLog(t, 0, 1), Tenure{}); err == nil || !strings.Contains(err.Error(), "s/0") {
+		d := New(Config{Sink: &fakeSink{}, State: state, DLQ: noDLQ{}})
+		if err := d.Add(newFakeLog(t, 0, 1), Session{}); err == nil || !strings.Contains(err.Error(), "s/0") {
 			t.Errorf("%s: got error %v, want one that names the partition", name, err)
 		}
 	}

@@ -23,7 +23,7 @@ type Status struct {
 	Uplink         status.Uplink
 	Partitions     []status.PartitionStatus // in the order in which they were added
 	BufferBytes    int
-	BufferBytesMax int
+	MaxBufferBytes int
 }
 
 // Status returns the state of the drain.
@@ -32,7 +32,7 @@ func (d *Drainer) Status() Status {
 	order := append([]*partition(nil), d.order...)
 	d.mu.Unlock()
 	now := d.cfg.Now()
-	s := Status{Uplink: d.cfg.Sink.Uplink(), BufferBytes: d.budget.inUse(), BufferBytesMax: d.budget.max}
+	s := Status{Uplink: d.cfg.Sink.Uplink(), BufferBytes: d.budget.inUse(), MaxBufferBytes: d.budget.max}
 	s.Uplink.Throughput = d.meter.read(now)
 	if limiter := d.cfg.Limiter.Status(); limiter.Limits() {
 		s.Uplink.Pacing = &limiter
@@ -45,7 +45,7 @@ func (d *Drainer) Status() Status {
 
 // severity orders states: a partition has the worst of its flows' states.
 var severity = map[string]int{
-	status.StateOff: 0, status.StateIdle: 1, status.StateWaiting: 2, status.StateDraining: 3, status.StatePaced: 4, status.StateConnecting: 5, status.StateRetrying: 6, status.StateMending: 7, status.StateStopped: 8,
+	status.StateOff: 0, status.StateIdle: 1, status.StateWaiting: 2, status.StateDraining: 3, status.StatePaced: 4, status.StateConnecting: 5, status.StateRetrying: 6, status.StateRepairing: 7, status.StateStopped: 8,
 }
 
 func (p *partition) status(now time.Time) status.PartitionStatus {
@@ -53,8 +53,8 @@ func (p *partition) status(now time.Time) status.PartitionStatus {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s := status.PartitionStatus{Partition: p.id, Cursor: p.lowest(), Target: p.live.view.target, Paused: p.paused,
-		Quarantined: p.counts.Quarantined.Records, Missed: p.counts.Gaps.Records, Skipped: p.counts.Skipped.Records,
-		Retimed: p.counts.Retimed.Records, Abandoned: p.counts.Abandoned.Records, Resent: p.resent.Load(), Throughput: p.meter.read(now),
+		DeadLettered: p.counts.DeadLettered.Records, Missed: p.counts.Gaps.Records, Skipped: p.counts.Skipped.Records,
+		Restamped: p.counts.Restamped.Records, Abandoned: p.counts.Abandoned.Records, Resent: p.resent.Load(), Throughput: p.meter.read(now),
 		ProducerID: p.live.view.producer, Times: p.times, Behind: p.growth.behind()}
 	if metadata.IsOrphan(p.id.Stream) {
 		s.Abandoned = 0 // its site has gone on with the same producer id

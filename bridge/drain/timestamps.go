@@ -17,8 +17,8 @@ const (
 	// A limit that is guessed from a rejected record is 1/guessShare closer to the present time than that record. Otherwise
 	// each record of a backlog would cost a rejection.
 	guessShare = 8
-	// A timestamp that differs from the present time by less than ageMin can't be the reason for a rejection.
-	ageMin = time.Second
+	// A timestamp that differs from the present time by less than minAge can't be the reason for a rejection.
+	minAge = time.Second
 	// Learned limits end after relearnAfter, since the settings behind them may change unnoticed.
 	relearnAfter = time.Hour
 	// Learned limits end when the estimate of upstream's time changes by clockTolerance.
@@ -47,12 +47,12 @@ type learnedTimes struct {
 // timeRejection describes a piece that was rejected for its timestamps.
 type timeRejection struct {
 	age, ahead time.Duration // of its earliest and its latest record
-	isExact    bool          // as in shape.Stamps; if not, a record may be older than age
+	exact      bool          // as in shape.Stamps; if not, a record may be older than age
 	transit    time.Duration // since it was sent
 	reported   *TimeLimits   // Error.TimeLimits
 }
 
-func limitsOf(t status.Times) TimeLimits { return TimeLimits{Age: t.AgeMax, Ahead: t.AheadMax} }
+func limitsOf(t status.Times) TimeLimits { return TimeLimits{Age: t.MaxAge, Ahead: t.MaxAhead} }
 
 // kept returns the timestamps that records keep. now is upstream's time.
 func (l *timeLimits) kept(now time.Time, traits *Traits) rebatch.Times {
@@ -60,7 +60,7 @@ func (l *timeLimits) kept(now time.Time, traits *Traits) rebatch.Times {
 	defer l.mu.Unlock()
 	l.dropOutdated(traits)
 	t := rebatch.Times{Now: now.UnixMilli(), Newest: math.MaxInt64, Inspect: l.inspect}
-	if age := lower(traits.Times.AgeMax, l.Age); age > 0 {
+	if age := lower(traits.Times.MaxAge, l.Age); age > 0 {
 		t.Oldest = now.Add(-age).UnixMilli()
 	}
 	if l.Ahead > 0 {
@@ -82,19 +82,19 @@ func (l *timeLimits) learn(r timeRejection, traits *Traits) bool {
 	defer l.mu.Unlock()
 	l.dropOutdated(traits)
 	l.at, l.settings, l.clockAhead = time.Now(), limitsOf(traits.Times), traits.ClockAhead
-	switch known := traits.Times.AgeMax; {
+	switch known := traits.Times.MaxAge; {
 	case r.reported != nil:
 		l.Age, l.Ahead = r.withMargin(r.reported.Age), r.reported.Ahead
 	case known > 0 && r.age > known:
 		l.Age = r.withMargin(known)
-	case r.isExact:
+	case r.exact:
 		return l.guess(r)
 	}
 	isTooOld, isTooNew := l.Age > 0 && r.age > l.Age, l.Ahead > 0 && r.ahead > l.Ahead
 	if isTooOld || isTooNew {
 		return true
 	}
-	if r.isExact || l.inspect {
+	if r.exact || l.inspect {
 		return false
 	}
 	l.inspect = true
@@ -109,7 +109,7 @@ func (r *timeRejection) withMargin(limit time.Duration) time.Duration {
 // guess derives a limit from the rejected piece alone. It returns false if neither its earliest nor its latest record can be the
 // reason, or if both can: smaller pieces will tell. The caller holds l.mu.
 func (l *timeLimits) guess(r timeRejection) bool {
-	mayBeOld, mayBeNew := r.age >= ageMin, r.ahead >= ageMin
+	mayBeOld, mayBeNew := r.age >= minAge, r.ahead >= minAge
 	switch {
 	case mayBeOld == mayBeNew:
 		return false
@@ -141,37 +141,37 @@ func (l *timeLimits) noteAcked() {
 // learnTimes is learnLimit for a piece that was refused for its timestamps.
 func (a *attempt) learnTimes(f *flight, e *Error) error {
 	a.traits = a.sender.Traits() // the sink may have learned the centre's time from the refusal
-	now := a.centreTime()
-	earliest, isRetimed := f.stamps.Earliest, f.stamps.Retimed > 0
-	hasMoved := (a.traits.ClockAhead - f.clockAhead).Abs() >= ageMin
+	now := a.upstreamTime()
+	earliest, restamped := f.stamps.Earliest, f.stamps.Restamped > 0
+	hasMoved := (a.traits.ClockAhead - f.clockAhead).Abs() >= minAge
 	if hasMoved {
 		a.timeLimits.forget()
-		if isRetimed { // with a time that has turned out wrong
+		if restamped { // with a time that has turned out wrong
 			earliest = min(earliest, f.stampedAt)
 		}
 	}
-	isLearned := a.timeLimits.learn(timeRejection{
+	learned := a.timeLimits.learn(timeRejection{
 		age:      now.Sub(time.UnixMilli(min(earliest, now.UnixMilli()))),
 		ahead:    time.UnixMilli(f.header.MaxTimestamp).Sub(now),
-		isExact:  f.stamps.IsExact,
+		exact:    f.stamps.Exact,
 		transit:  time.Since(f.sentAt),
 		reported: e.TimeLimits,
 	}, &a.traits)
 	switch {
-	case hasMoved && (isRetimed || f.clockAhead != 0): // with a back-off, since the sink may guess the time
+	case hasMoved && (restamped || f.clockAhead != 0): // with a back-off, since the sink may guess the time
 		return e.Err
-	case isLearned:
+	case learned:
 		a.logger.Info("upstream rejects the timestamps of some records: sending those with its time, and their own in a header", "first", f.first(), "last", f.next()-1, "error", e)
-		return errRefused
-	case isRetimed && f.stampedAt < a.keptTimes().Oldest:
+		return errRejected
+	case restamped && f.stampedAt < a.keptTimes().Oldest:
 		return fmt.Errorf("records become too old for the centre while they are on their way: %w", e.Err)
 	}
 	return nil
 }
 
-// countRetimed counts the records of an acknowledged piece that have lost their timestamps.
-func (a *attempt) countRetimed(f *flight) {
-	records := int64(f.stamps.Retimed)
+// countRestamped counts the records of an acknowledged piece that have lost their timestamps.
+func (a *attempt) countRestamped(f *flight) {
+	records := int64(f.stamps.Restamped)
 	if delayed := a.delayedRecords(f); delayed > records {
 		if times := a.sender.Traits().Times; times.Replaced && times.Setting != "" { // the response may have changed them
 			records = delayed
@@ -181,16 +181,16 @@ func (a *attempt) countRetimed(f *flight) {
 		return
 	}
 	a.mu.Lock()
-	a.counts.Retimed.add(oneRange(records), 1)
+	a.counts.Restamped.add(oneRange(records), 1)
 	a.mu.Unlock()
-	if report := a.d.cfg.OnRetimed; report != nil {
+	if report := a.d.cfg.OnRestamped; report != nil {
 		report(a.id, records)
 	}
 }
 
 // delayedRecords returns the number of records in a piece for which the time of arrival is no substitute for their own.
 func (a *attempt) delayedRecords(f *flight) int64 {
-	hasWaited := f.header.MaxTimestamp < a.centreTime().Add(-rebatch.DelayedAfter).UnixMilli() // perhaps after it was made
+	hasWaited := f.header.MaxTimestamp < a.upstreamTime().Add(-rebatch.DelayedAfter).UnixMilli() // perhaps after it was made
 	if hasWaited || a.d.cfg.IsReplay {
 		return f.records()
 	}
@@ -198,53 +198,53 @@ func (a *attempt) delayedRecords(f *flight) int64 {
 }
 
 const (
-	retimedKey = "retimed"
-	// maxRetimedStreams keeps the value below segstore.StateValueMax with the longest stream names.
-	maxRetimedStreams = 20
+	restampedKey = "retimed"
+	// maxRestampedStreams keeps the value below segstore.MaxStateValue with the longest stream names.
+	maxRestampedStreams = 20
 )
 
-// retimedMu serializes changes of the counts, which are read, changed and written.
-var retimedMu sync.Mutex
+// restampedMu serializes changes of the counts, which are read, changed and written.
+var restampedMu sync.Mutex
 
-// LoadRetimed returns the counts in a gateway's own state. Counts that can't be decoded are zero.
-func LoadRetimed(state State) (r status.Retimed) {
-	if err := msgpack.Unmarshal(state.Get(retimedKey), &r); err != nil {
-		return status.Retimed{}
+// LoadRestamped returns the counts in a gateway's own state. Counts that can't be decoded are zero.
+func LoadRestamped(state State) (r status.Restamped) {
+	if err := msgpack.Unmarshal(state.Get(restampedKey), &r); err != nil {
+		return status.Restamped{}
 	}
 	return r
 }
 
-// AddRetimed adds to the counts in a gateway's own state. Only the first addition is synced, so that a long backlog costs no
+// AddRestamped adds to the counts in a gateway's own state. Only the first addition is synced, so that a long backlog costs no
 // extra writes: after a crash the counts may be too low, but not zero. The error is that of State.PutSync.
-func AddRetimed(state State, p metadata.PartitionID, records int64) error {
-	retimedMu.Lock()
-	defer retimedMu.Unlock()
-	r := LoadRetimed(state)
-	isFirst := r.Records == 0
+func AddRestamped(state State, p metadata.PartitionID, records int64) error {
+	restampedMu.Lock()
+	defer restampedMu.Unlock()
+	r := LoadRestamped(state)
+	first := r.Records == 0
 	if r.Streams == nil {
 		r.Streams = map[string]int64{}
 	}
 	r.Records += records
-	if stream := metadata.Origin(p.Stream); r.Streams[stream] > 0 || len(r.Streams) < maxRetimedStreams {
+	if stream := metadata.Origin(p.Stream); r.Streams[stream] > 0 || len(r.Streams) < maxRestampedStreams {
 		r.Streams[stream] += records
 	}
 	b, err := msgpack.Marshal(r)
 	if err != nil {
 		return fmt.Errorf("encoding the retimed records: %w", err)
 	}
-	if isFirst {
-		return state.PutSync(retimedKey, b)
+	if first {
+		return state.PutSync(restampedKey, b)
 	}
-	state.Put(retimedKey, b)
+	state.Put(restampedKey, b)
 	return nil
 }
 
-// DismissRetimed resets the counts in a gateway's own state. The error is that of State.PutSync.
-func DismissRetimed(state State) error {
-	retimedMu.Lock()
-	defer retimedMu.Unlock()
-	if len(state.Get(retimedKey)) == 0 {
+// DismissRestamped resets the counts in a gateway's own state. The error is that of State.PutSync.
+func DismissRestamped(state State) error {
+	restampedMu.Lock()
+	defer restampedMu.Unlock()
+	if len(state.Get(restampedKey)) == 0 {
 		return nil
 	}
-	return state.PutSync(retimedKey, nil)
+	return state.PutSync(restampedKey, nil)
 }

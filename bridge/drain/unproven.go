@@ -42,7 +42,7 @@ func touches(u, o status.Unproven) bool {
 
 const (
 	unprovenKey = "unproven"
-	// maxUnproven keeps the list below segstore.StateValueMax with the longest stream names.
+	// maxUnproven keeps the list below segstore.MaxStateValue with the longest stream names.
 	maxUnproven = 20
 )
 
@@ -144,6 +144,6 @@ func (a *attempt) reportDoubted(first, next int64) {
 	}
 }
 
-func (p *partition) reportUnproven(first, next int64, why status.Doubt) {
-	p.d.cfg.OnUnproven(status.Unproven{Stream: p.id.Stream, Partition: p.id.Partition, First: first, Last: next - 1, Doubt: why})
+func (p *partition) reportUnproven(first, next int64, reason status.Doubt) {
+	p.d.cfg.OnUnproven(status.Unproven{Stream: p.id.Stream, Partition: p.id.Partition, First: first, Last: next - 1, Doubt: reason})
 }

@@ -17,21 +17,21 @@ import (
 // log has the offsets 0 to 39 in epoch 0 and 40 to 59 in epoch 1, and the offsets below 10 are drained.
 func TestOrphanReportsUnprovenRecords(t *testing.T) {
 	for name, c := range map[string]struct {
-		former Tenure // the last one that the cursor knows
-		acked  int64
-		want   []Range
+		previous Session // the last one that the cursor knows
+		acked    int64
+		want     []Range
 	}{
-		"all acknowledged":      {Tenure{Epoch: 1, Seed: 7}, 60, nil},
-		"unacknowledged end":    {Tenure{Epoch: 1, Seed: 7}, 50, []Range{{From: 50, To: 60}}},
-		"tenure not in cursor":  {Tenure{Epoch: 0, Seed: 7}, 60, []Range{{From: 40, To: 60}}},
-		"partly drained before": {Tenure{Epoch: 1, Seed: 7}, 0, []Range{{From: 10, To: 60}}},
-		"standalone gateway":    {Tenure{Epoch: 1, Alone: true}, 0, nil},
+		"all acknowledged":      {Session{Epoch: 1, Seed: 7}, 60, nil},
+		"unacknowledged end":    {Session{Epoch: 1, Seed: 7}, 50, []Range{{From: 50, To: 60}}},
+		"tenure not in cursor":  {Session{Epoch: 0, Seed: 7}, 60, []Range{{From: 40, To: 60}}},
+		"partly drained before": {Session{Epoch: 1, Seed: 7}, 0, []Range{{From: 10, To: 60}}},
+		"standalone gateway":    {Session{Epoch: 1, Alone: true}, 0, nil},
 	} {
 		runInBubble(t, name, func(t *testing.T) {
 			log := newFakeLog(t, 0, 4)
 			log.replaceEnd(t, 40, 2)
-			before := startDrainWith(t, log, nil, c.former, Config{})
-			before.answer(before.sink.take())
+			before := startDrainWith(t, log, nil, c.previous, Config{})
+			before.respond(before.sink.take())
 			before.sink.take()
 			before.stop()
 
@@ -41,7 +41,7 @@ func TestOrphanReportsUnprovenRecords(t *testing.T) {
 					t.Error(err)
 				}
 			}
-			startDrainWith(t, log, before.state, Tenure{Epoch: EpochForeign, Acked: c.acked}, Config{Sink: before.sink, OnUnproven: report}).answerAll()
+			startDrainWith(t, log, before.state, Session{Epoch: EpochForeign, Acked: c.acked}, Config{Sink: before.sink, OnUnproven: report}).respondAll()
 			synctest.Wait()
 			var got []Range
 			for _, u := range LoadUnproven(state).Ranges {
@@ -59,8 +59,8 @@ func TestResentOrphanIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log, reports := newFakeLog(t, 0, 3), make(chan status.Unproven, 10)
 		log.stream = metadata.OrphanName(1, "s")
-		b := startDrainWith(t, log, nil, Tenure{Epoch: EpochForeign}, Config{OnUnproven: func(u status.Unproven) { reports <- u }})
-		b.answerAll()
+		b := startDrainWith(t, log, nil, Session{Epoch: EpochForeign}, Config{OnUnproven: func(u status.Unproven) { reports <- u }})
+		b.respondAll()
 		b.sink.loseAll()
 		b.sink.reconnect()
 		time.Sleep(2 * uplinkInterval)
@@ -77,15 +77,15 @@ func TestResentOrphanIsReported(t *testing.T) {
 func TestOrphanAtAnotherClusterIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log, reports := newFakeLog(t, 0, 3), make(chan status.Unproven, 10)
-		before := startDrainWith(t, log, nil, Tenure{Seed: 7}, Config{})
-		before.answer(before.sink.take()[:1])
+		before := startDrainWith(t, log, nil, Session{Seed: 7}, Config{})
+		before.respond(before.sink.take()[:1])
 		before.sink.take()
 		before.stop()
 
 		log.stream, before.sink.cluster = metadata.OrphanName(1, "s"), "another"
 		before.state.Put(StateKey(log.Partition()), before.state.Get(StateKey(testPartition)))
 		config := Config{Sink: before.sink, OnUnproven: func(u status.Unproven) { reports <- u }}
-		startDrainWith(t, log, before.state, Tenure{Epoch: EpochForeign, Acked: 30}, config).answerAll()
+		startDrainWith(t, log, before.state, Session{Epoch: EpochForeign, Acked: 30}, config).respondAll()
 		if len(reports) == 0 {
 			t.Fatal("nothing is reported")
 		}
@@ -110,8 +110,8 @@ func TestUnprovenList(t *testing.T) {
 	if got := LoadUnproven(state).Records(); got != 10*logs {
 		t.Errorf("got %d records, want %d", got, 10*logs)
 	}
-	if size := len(state.Get(unprovenKey)); size > segstore.StateValueMax {
-		t.Errorf("the list takes %d bytes, want at most %d", size, segstore.StateValueMax)
+	if size := len(state.Get(unprovenKey)); size > segstore.MaxStateValue {
+		t.Errorf("the list takes %d bytes, want at most %d", size, segstore.MaxStateValue)
 	}
 	if err := DismissUnproven(state); err != nil || LoadUnproven(state).Records() != 0 {
 		t.Errorf("after DismissUnproven: got %+v and error %v, want an empty list", LoadUnproven(state), err)

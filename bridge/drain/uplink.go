@@ -24,12 +24,12 @@ type UplinkState[T any] struct {
 	logger *slog.Logger
 	wake   chan struct{} // gets a value after RetryNow
 
-	mu      sync.Mutex
-	state   status.Uplink
-	use     T             // valid while the uplink is up
-	logged  string        // the last state in the log: up or down
-	answers uint64        // number of calls of Up
-	changed chan struct{} // closed and replaced on every change
+	mu        sync.Mutex
+	state     status.Uplink
+	use       T             // valid while the uplink is up
+	logged    string        // the last state in the log: up or down
+	responses uint64        // number of calls of Up
+	changed   chan struct{} // closed and replaced on every change
 }
 
 // Init initialises the uplink with state off. u has the fields that are known without a connection, such as
@@ -71,8 +71,8 @@ func (s *UplinkState[T]) Up(use T, learn func(*status.Uplink), log ...any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.use = use
-	s.answers++
-	s.state.LastAnswer = s.now()
+	s.responses++
+	s.state.LastResponse = s.now()
 	learn(&s.state)
 	if s.logged != status.UplinkUp {
 		s.logged = status.UplinkUp
@@ -93,11 +93,11 @@ func (s *UplinkState[T]) enter(state string) {
 	s.changed = make(chan struct{})
 }
 
-// Answered updates LastAnswer.
-func (s *UplinkState[T]) Answered() {
+// Responded updates LastResponse.
+func (s *UplinkState[T]) Responded() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.state.LastAnswer = s.now()
+	s.state.LastResponse = s.now()
 }
 
 // RetryNow asks Sink.Run to check the centre now. Several calls may count as one.
@@ -106,8 +106,8 @@ func (s *UplinkState[T]) RetryNow() { retry.Wake(s.wake) }
 // Wake returns a channel that gets a value after RetryNow. Only Sink.Run reads it.
 func (s *UplinkState[T]) Wake() <-chan struct{} { return s.wake }
 
-// Current returns the T without waiting. isUp is false if there is none.
-func (s *UplinkState[T]) Current() (use T, isUp bool) {
+// Current returns the T without waiting. up is false if there is none.
+func (s *UplinkState[T]) Current() (use T, up bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.use, s.state.State == status.UplinkUp
@@ -119,7 +119,7 @@ func (s *UplinkState[T]) Await(ctx context.Context) (T, error) { return s.await(
 // Refresh calls RetryNow, and waits for a T that is newer than the current one.
 func (s *UplinkState[T]) Refresh(ctx context.Context) (T, error) {
 	s.mu.Lock()
-	before := s.answers
+	before := s.responses
 	s.mu.Unlock()
 	s.RetryNow()
 	return s.await(ctx, before)
@@ -130,7 +130,7 @@ func (s *UplinkState[T]) await(ctx context.Context, before uint64) (T, error) {
 	for {
 		s.mu.Lock()
 		use, changed := s.use, s.changed
-		ready := s.state.State == status.UplinkUp && s.answers > before
+		ready := s.state.State == status.UplinkUp && s.responses > before
 		s.mu.Unlock()
 		if ready {
 			return use, nil

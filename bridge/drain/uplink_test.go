@@ -116,7 +116,7 @@ func TestUplinkStateStatus(t *testing.T) {
 			l.Become(status.UplinkDown, errors.New("no route"))
 			l.Become(status.UplinkConnecting, nil)
 		}
-		if s := l.Status(); s.LastError != "no route" || !s.LastErrorAt.Equal(began.Add(3*time.Second)) || !s.LastAnswer.IsZero() {
+		if s := l.Status(); s.LastError != "no route" || !s.LastErrorAt.Equal(began.Add(3*time.Second)) || !s.LastResponse.IsZero() {
 			t.Errorf("while it fails: got %+v, want the last error, its time, and no answer", s)
 		}
 		for range 3 {
@@ -124,7 +124,7 @@ func TestUplinkStateStatus(t *testing.T) {
 			l.Up("", func(u *status.Uplink) { u.ClusterID, u.Brokers = "c", []string{"a", "b"} }, "cluster", "c")
 		}
 		s := l.Status()
-		if s.State != status.UplinkUp || !s.Since.Equal(began.Add(4*time.Second)) || !s.LastAnswer.Equal(began.Add(6*time.Second)) || s.ClusterID != "c" {
+		if s.State != status.UplinkUp || !s.Since.Equal(began.Add(4*time.Second)) || !s.LastResponse.Equal(began.Add(6*time.Second)) || s.ClusterID != "c" {
 			t.Errorf("up: got %+v, want the time of the change and of the last answer, and the cluster", s)
 		}
 		s.Brokers[0] = "x"
@@ -132,8 +132,8 @@ func TestUplinkStateStatus(t *testing.T) {
 			t.Errorf("the uplink shares its addresses with the caller: got %s, want a", got)
 		}
 		time.Sleep(time.Second)
-		if l.Answered(); !l.Status().LastAnswer.Equal(began.Add(7 * time.Second)) {
-			t.Errorf("got last answer at %v, want %v", l.Status().LastAnswer, began.Add(7*time.Second))
+		if l.Responded(); !l.Status().LastResponse.Equal(began.Add(7 * time.Second)) {
+			t.Errorf("got last answer at %v, want %v", l.Status().LastResponse, began.Add(7*time.Second))
 		}
 		l.Become(status.UplinkOff, nil)
 		log := logged.String()

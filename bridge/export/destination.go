@@ -39,12 +39,12 @@ type Destination struct {
 
 const (
 	importKeyPrefix = "import/"
-	// maxImportCheckpoints is the maximum number of checkpoints. The store's State can hold segstore.StateKeysMax
+	// maxImportCheckpoints is the maximum number of checkpoints. The store's State can hold segstore.MaxStateKeys
 	// keys.
 	maxImportCheckpoints = 2048
-	// importEndsMax is the maximum number of offsets in a checkpoint. A stream with more partitions is
+	// maxImportEnds is the maximum number of offsets in a checkpoint. A stream with more partitions is
 	// imported the same way as in a multi-gateway site.
-	importEndsMax = 128
+	maxImportEnds = 128
 )
 
 // importCheckpoint records the progress of importing one partition of an export.
@@ -58,8 +58,8 @@ type importCheckpoint struct {
 type incoming struct {
 	transfer.Chunk
 	stream    metadata.StreamConfig
-	isStored  map[[sha256.Size]byte]bool // by record identity, whether the logs already contain it; nil if not checked
-	hasStored bool                       // isStored is true for at least one record
+	stored    map[[sha256.Size]byte]bool // by record identity, whether the logs already contain it; nil if not checked
+	hasStored bool                       // stored is true for at least one record
 }
 
 // CheckImportable returns an error if the records of a stream can't be imported into any gateway. That is
@@ -113,7 +113,7 @@ func (d *Destination) Import(ctx context.Context, chunk transfer.Chunk) (t trans
 // ends returns the end offsets of a stream's logs. It returns nil in a multi-gateway site, or if there are
 // too many.
 func (d *Destination) ends(s metadata.StreamConfig) map[int32]int64 {
-	if d.IsOnSite || s.Partitions > importEndsMax {
+	if d.IsOnSite || s.Partitions > maxImportEnds {
 		return nil
 	}
 	ends := map[int32]int64{}
@@ -173,7 +173,7 @@ func eachRecord(b []byte, do func(r *batch.Record) error) (size, next int64, err
 		if err := cmp.Or(err, h.CheckProduced()); err != nil {
 			return 0, 0, err
 		}
-		for r, err := range batch.Records(one, batch.DecodedBytesMax) {
+		for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
 			if err == nil {
 				err = do(&r)
 			}
@@ -193,21 +193,21 @@ func identity(r *batch.Record, from batch.RecordHeader) [sha256.Size]byte {
 
 // findImported determines which records of a chunk the logs already contain past ends.
 func (d *Destination) findImported(ctx context.Context, in *incoming, ends map[int32]int64) error {
-	in.isStored = map[[sha256.Size]byte]bool{}
+	in.stored = map[[sha256.Size]byte]bool{}
 	_, _, err := in.each(func(r *batch.Record, _ metadata.PartitionID, from batch.RecordHeader) error {
 		if r.Offset >= in.From {
-			in.isStored[identity(r, from)] = false
+			in.stored[identity(r, from)] = false
 		}
 		return nil
 	})
-	if err != nil || len(in.isStored) == 0 {
+	if err != nil || len(in.stored) == 0 {
 		return err
 	}
 	compare := func(r *batch.Record) error {
 		if len(r.Headers) > 0 {
 			id := identity(r, r.Headers[len(r.Headers)-1])
-			if _, isInChunk := in.isStored[id]; isInChunk {
-				in.isStored[id], in.hasStored = true, true
+			if _, isInChunk := in.stored[id]; isInChunk {
+				in.stored[id], in.hasStored = true, true
 			}
 		}
 		return nil
@@ -237,7 +237,7 @@ func (d *Destination) appendChunk(ctx context.Context, in *incoming) (t transfer
 		switch {
 		case Covers(in.Drained, r.Offset):
 			return nil
-		case r.Offset < in.From || len(in.isStored) > 0 && in.isStored[identity(r, from)]:
+		case r.Offset < in.From || len(in.stored) > 0 && in.stored[identity(r, from)]:
 			t.Before++
 			return nil
 		}

@@ -261,7 +261,7 @@ func TestImportParkedRecords(t *testing.T) {
 	}
 }
 
-func TestImportRefusesInvalidChunks(t *testing.T) {
+func TestImportRejectsInvalidChunks(t *testing.T) {
 	c := newDestination(t)
 	damaged, other, empty, reserved := testChunk(t, 0, 9), testChunk(t, 0, 9), testChunk(t, 0, 0), testChunk(t, 0, 9)
 	damaged.Batches[90] ^= 1
@@ -281,7 +281,7 @@ func TestImportRefusesInvalidChunks(t *testing.T) {
 
 // A picture in an export does not prevent importing it into a drained stream.
 func TestImportOfPicture(t *testing.T) {
-	b, picture := batch.NewBuilder(metadata.CodecNone), make([]byte, metadata.LargeBatchBytesMax-1000)
+	b, picture := batch.NewBuilder(metadata.CodecNone), make([]byte, metadata.MaxLargeBatchBytes-1000)
 	rand.Read(picture)
 	_, err := b.Append(&batch.Record{Key: []byte("plant/door"), Value: picture})
 	chunk := testChunk(t, 0, 0)
@@ -299,7 +299,7 @@ func TestImportOfPicture(t *testing.T) {
 // A record that has no space for its origin still gets the header that hides it from subscribers.
 func TestImportMarksLargestRecord(t *testing.T) {
 	r := batch.Record{Key: []byte("plant/door")}
-	r.Value = make([]byte, metadata.LargeBatchBytesMax-batch.SingleRecordSize(&r)-25)
+	r.Value = make([]byte, metadata.MaxLargeBatchBytes-batch.SingleRecordSize(&r)-25)
 	b, chunk := batch.NewBuilder(metadata.CodecSnappy), testChunk(t, 0, 0)
 	_, err := b.Append(&r)
 	if err == nil {
@@ -311,9 +311,9 @@ func TestImportMarksLargestRecord(t *testing.T) {
 	c := newDestination(t)
 	c.importChunk(t, chunk, 1)
 	stored, _ := c.Store.Log(metadata.PartitionID{Stream: "mqtt", Partition: metadata.PartitionFor(r.Key, 3)}).Read(0, nil, 1)
-	isMarked := false
-	if _, _, err := eachRecord(stored, func(r *batch.Record) error { isMarked = record.IsCopy(r); return nil }); err != nil || !isMarked {
-		t.Errorf("the stored record is marked: %v, %v; want true", isMarked, err)
+	marked := false
+	if _, _, err := eachRecord(stored, func(r *batch.Record) error { marked = record.IsCopy(r); return nil }); err != nil || !marked {
+		t.Errorf("the stored record is marked: %v, %v; want true", marked, err)
 	}
 }
 

@@ -20,8 +20,8 @@ import (
 // fileBytes is the size at which a file is closed and the partition rolls over to a new one. Tests lower it.
 var fileBytes int64 = 64 << 20
 
-// lostMax is the maximum number of lost ranges that the manifest lists per partition.
-const lostMax = 100
+// maxLost is the maximum number of lost ranges that the manifest lists per partition.
+const maxLost = 100
 
 // Options configures Export.
 type Options struct {
@@ -130,7 +130,7 @@ func (w *writer) add(frag *transfer.Fragment) error {
 	}
 	w.p.NextOffset = frag.Next
 	if frag.Lost != "" {
-		if len(w.p.Lost) < lostMax {
+		if len(w.p.Lost) < maxLost {
 			w.p.Lost = append(w.p.Lost, transfer.Span{FirstOffset: frag.First, LastOffset: frag.Next - 1, Cause: frag.Lost})
 		}
 		return nil

@@ -67,7 +67,7 @@ func (l *memLog) fill(t *testing.T, n int) *memLog {
 func (l *memLog) Partition() metadata.PartitionID { return l.id }
 func (l *memLog) StartOffset() int64              { return l.start }
 
-func (l *memLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+func (l *memLog) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 	if offset < l.start || offset > l.next {
 		return buf, segstore.ErrOffsetOutOfRange
 	}
@@ -84,7 +84,7 @@ func (l *memLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 		switch {
 		case h.NextOffset() <= offset:
 			continue
-		case lost || len(buf) > n && len(buf)-n+len(b) > sizeMax:
+		case lost || len(buf) > n && len(buf)-n+len(b) > maxSize:
 			return buf, nil
 		}
 		buf = append(buf, b...)

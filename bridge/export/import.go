@@ -20,7 +20,7 @@ import (
 )
 
 // ChunkBytes is the maximum size of the batches in a Chunk. A larger batch gets a Chunk to itself.
-const ChunkBytes = metadata.BatchBytesMax
+const ChunkBytes = metadata.MaxBatchBytes
 
 // Importer imports records into a gateway.
 type Importer interface {
@@ -147,7 +147,7 @@ func readChunk(in io.ReaderAt, pos int64, buf []byte) ([]byte, error) {
 	if err != nil && !errors.Is(err, io.EOF) {
 		return nil, err
 	}
-	if h, err := batch.ParseHeader(buf[:n]); err == nil && h.Size() > len(buf) && h.Size() <= metadata.LargeBatchBytesMax {
+	if h, err := batch.ParseHeader(buf[:n]); err == nil && h.Size() > len(buf) && h.Size() <= metadata.MaxLargeBatchBytes {
 		return readChunk(in, pos, make([]byte, h.Size()))
 	}
 	return buf[:n], nil

@@ -23,7 +23,7 @@ type fakeImporter struct {
 	fail   int                            // number of the chunk that is stored but gets an error response; 0 for none
 }
 
-var errNoAnswer = errors.New("the response was lost")
+var errNoResponse = errors.New("the response was lost")
 
 func (f *fakeImporter) Import(_ context.Context, c transfer.Chunk) (t transfer.ImportResult, err error) {
 	if f.next == nil {
@@ -43,7 +43,7 @@ func (f *fakeImporter) Import(_ context.Context, c transfer.Chunk) (t transfer.I
 			break
 		}
 		rest = more
-		for r, err := range batch.Records(one, batch.DecodedBytesMax) {
+		for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
 			if err != nil {
 				return t, err
 			}
@@ -60,7 +60,7 @@ func (f *fakeImporter) Import(_ context.Context, c transfer.Chunk) (t transfer.I
 	}
 	f.next[c.Partition] = max(t.Next, f.next[c.Partition])
 	if f.chunks == f.fail {
-		return t, errNoAnswer
+		return t, errNoResponse
 	}
 	return t, nil
 }
@@ -143,7 +143,7 @@ func TestImportResumes(t *testing.T) {
 			}
 			break
 		}
-		if !errors.Is(err, errNoAnswer) {
+		if !errors.Is(err, errNoResponse) {
 			t.Fatal(err)
 		}
 		if _, err := g.importDir(t, dir); err != nil || !slices.Equal(g.values, values) {

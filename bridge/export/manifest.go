@@ -22,7 +22,7 @@ const ManifestName = "manifest.json"
 const (
 	manifestVersion  = 1
 	formatKafka      = "kafka" // the files are Kafka log segments
-	manifestBytesMax = 16 << 20
+	maxManifestBytes = 16 << 20
 	partialSuffix    = ".partial" // suffix of a manifest that is being written
 )
 
@@ -120,7 +120,7 @@ func readManifest(fsys vfs.FS, dir string) (*Manifest, error) {
 	}
 	defer f.Close()
 	m := new(Manifest)
-	err = json.NewDecoder(io.NewSectionReader(f, 0, manifestBytesMax)).Decode(m)
+	err = json.NewDecoder(io.NewSectionReader(f, 0, maxManifestBytes)).Decode(m)
 	if err == nil {
 		err = m.validate()
 	}

@@ -32,7 +32,7 @@ const Undrained = -1
 type Log interface {
 	Partition() metadata.PartitionID
 	StartOffset() int64
-	Read(offset int64, buf []byte, sizeMax int) ([]byte, error)
+	Read(offset int64, buf []byte, maxSize int) ([]byte, error)
 }
 
 // Read passes the records of a log that are in the given range to the callback. If a batch is only partly in
@@ -87,7 +87,7 @@ func addToPiece(p *transfer.Fragment, read []byte, to int64, shaper *rebatch.Sha
 			return err
 		}
 		shaper.Correct(one)
-		part, err := shaper.Next(one, nil, rebatch.Options{From: from, RecordsMax: int32(next - from), StreamCodec: codec})
+		part, err := shaper.Next(one, nil, rebatch.Options{From: from, MaxRecords: int32(next - from), StreamCodec: codec})
 		if err != nil {
 			return fmt.Errorf("splitting a batch at offset %d: %w", from, err)
 		}

@@ -237,8 +237,8 @@ type nodeAddress struct {
 	addr string
 }
 
-// brokersTriedMax is the number of brokers that are tried before the bootstrap addresses.
-const brokersTriedMax = 3
+// maxBrokersTried is the number of brokers that are tried before the bootstrap addresses.
+const maxBrokersTried = 3
 
 // addresses returns addresses in the order in which to try them: some brokers from the metadata, then the
 // bootstrap addresses, each in random order. Addresses whose last dial failed come last, since a dial
@@ -251,7 +251,7 @@ func (c *Client) addresses() []nodeAddress {
 		brokers = append(brokers, nodeAddress{node, addr})
 	}
 	rand.Shuffle(len(brokers), func(i, j int) { brokers[i], brokers[j] = brokers[j], brokers[i] })
-	all = append(all, brokers[:min(len(brokers), brokersTriedMax)]...)
+	all = append(all, brokers[:min(len(brokers), maxBrokersTried)]...)
 	for _, i := range rand.Perm(len(c.cfg.Brokers)) {
 		bootstrap := nodeAddress{-1, c.cfg.Brokers[i]}
 		if !slices.ContainsFunc(all, func(a nodeAddress) bool { return a.addr == bootstrap.addr }) {

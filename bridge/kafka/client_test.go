@@ -64,7 +64,7 @@ func TestClient(t *testing.T) {
 				t.Errorf("Fetch beyond the end: got %v, want OFFSET_OUT_OF_RANGE", err)
 			}
 			configs, err := c.TopicConfigs(ctx, "made", "missing")
-			if made, ok := configs["made"]; err != nil || !ok || len(configs) != 1 || made.BatchBytesMax != 1048588 || made.LogAppendTime {
+			if made, ok := configs["made"]; err != nil || !ok || len(configs) != 1 || made.MaxBatchBytes != 1048588 || made.LogAppendTime {
 				t.Errorf("topic configs: %+v, %v", configs, err)
 			}
 			if id, epoch, err := c.InitProducerID(ctx); id < 0 || epoch != 0 || err != nil {
@@ -76,8 +76,8 @@ func TestClient(t *testing.T) {
 
 func TestClientUnreachableBroker(t *testing.T) {
 	const dead = "gateway:9092"
-	refuse := func(context.Context, string, string) (net.Conn, error) { return nil, syscall.ECONNREFUSED }
-	c := New(Config{Brokers: []string{dead}, Dial: refuse})
+	reject := func(context.Context, string, string) (net.Conn, error) { return nil, syscall.ECONNREFUSED }
+	c := New(Config{Brokers: []string{dead}, Dial: reject})
 	defer c.Close()
 	if _, err := c.Metadata(t.Context()); !errors.Is(err, ErrNoBroker) || !strings.Contains(err.Error(), dead) {
 		t.Errorf("Metadata: got %v, want ErrNoBroker with the address", err)
@@ -155,7 +155,7 @@ func TestChooseVersions(t *testing.T) {
 	}
 }
 
-func TestReadMetadataRefusesPartitions(t *testing.T) {
+func TestReadMetadataRejectsPartitions(t *testing.T) {
 	topic := "t"
 	partition := func(n int32) kmsg.MetadataResponseTopicPartition {
 		p := kmsg.NewMetadataResponseTopicPartition()
@@ -182,16 +182,16 @@ func TestReadTopicConfig(t *testing.T) {
 		want   TopicConfig
 	}{
 		{nil, TopicConfig{}},
-		{map[string]string{"max.message.bytes": "20000", "segment.bytes": "1000000"}, TopicConfig{BatchBytesMax: 20000}},
-		{map[string]string{"max.message.bytes": "20000", "segment.bytes": "10000"}, TopicConfig{BatchBytesMax: 10000}},
+		{map[string]string{"max.message.bytes": "20000", "segment.bytes": "1000000"}, TopicConfig{MaxBatchBytes: 20000}},
+		{map[string]string{"max.message.bytes": "20000", "segment.bytes": "10000"}, TopicConfig{MaxBatchBytes: 10000}},
 		{map[string]string{"message.timestamp.type": "LogAppendTime"}, TopicConfig{LogAppendTime: true}},
-		{map[string]string{"cleanup.policy": "delete", "retention.ms": day}, TopicConfig{AgeMax: 24 * time.Hour, AgeSetting: "retention.ms"}},
+		{map[string]string{"cleanup.policy": "delete", "retention.ms": day}, TopicConfig{MaxAge: 24 * time.Hour, AgeSetting: "retention.ms"}},
 		{map[string]string{"cleanup.policy": "delete", "retention.ms": "-1"}, TopicConfig{}},
 		{map[string]string{"cleanup.policy": "compact", "retention.ms": day}, TopicConfig{Compacts: true}},
-		{map[string]string{"cleanup.policy": "compact,delete", "retention.ms": day}, TopicConfig{AgeMax: 24 * time.Hour, AgeSetting: "retention.ms", Compacts: true}},
-		{map[string]string{"message.timestamp.before.max.ms": "5000", "message.timestamp.difference.max.ms": never}, TopicConfig{AgeMax: 5 * time.Second, AgeSetting: "message.timestamp.before.max.ms"}},
-		{map[string]string{"message.timestamp.difference.max.ms": "5000", "cleanup.policy": "delete", "retention.ms": day}, TopicConfig{AgeMax: 5 * time.Second, AgeSetting: "message.timestamp.difference.max.ms", AheadMax: 5 * time.Second, AheadSetting: "message.timestamp.difference.max.ms"}},
-		{map[string]string{"message.timestamp.after.max.ms": "5000"}, TopicConfig{AheadMax: 5 * time.Second, AheadSetting: "message.timestamp.after.max.ms"}},
+		{map[string]string{"cleanup.policy": "compact,delete", "retention.ms": day}, TopicConfig{MaxAge: 24 * time.Hour, AgeSetting: "retention.ms", Compacts: true}},
+		{map[string]string{"message.timestamp.before.max.ms": "5000", "message.timestamp.difference.max.ms": never}, TopicConfig{MaxAge: 5 * time.Second, AgeSetting: "message.timestamp.before.max.ms"}},
+		{map[string]string{"message.timestamp.difference.max.ms": "5000", "cleanup.policy": "delete", "retention.ms": day}, TopicConfig{MaxAge: 5 * time.Second, AgeSetting: "message.timestamp.difference.max.ms", MaxAhead: 5 * time.Second, AheadSetting: "message.timestamp.difference.max.ms"}},
+		{map[string]string{"message.timestamp.after.max.ms": "5000"}, TopicConfig{MaxAhead: 5 * time.Second, AheadSetting: "message.timestamp.after.max.ms"}},
 		{map[string]string{"message.timestamp.before.max.ms": never, "retention.ms": "x"}, TopicConfig{}},
 	} {
 		var entries []kmsg.DescribeConfigsResponseResourceConfig
@@ -232,7 +232,7 @@ func TestReadWithOldVersions(t *testing.T) {
 		if got, err := c.LogEnd(ctx, leader, "t", 0); got != 1 || err != nil {
 			t.Errorf("ListOffsets %d for the log end: got %d, %v; want 1", fetch-4, got, err)
 		}
-		if f, err := c.Fetch(ctx, leader, "t", 0, 0, FetchBytesMax); len(f.Batches) != len(b) || f.HighWatermark != 1 || err != nil {
+		if f, err := c.Fetch(ctx, leader, "t", 0, 0, MaxFetchBytes); len(f.Batches) != len(b) || f.HighWatermark != 1 || err != nil {
 			t.Errorf("Fetch %d: got %+v, %v; want the batch", fetch, f, err)
 		}
 		node, err := c.Coordinator(ctx, "g")

@@ -14,20 +14,20 @@ const (
 	DialTimeoutDefault    = 10 * time.Second // TCP, TLS, versions and SASL together
 	RequestTimeoutDefault = 30 * time.Second // from the write of a request to its response
 
-	BrokersMax    = 4096    // of a cluster
-	PartitionsMax = 100_000 // of a topic
+	MaxBrokers    = 4096    // of a cluster
+	MaxPartitions = 100_000 // of a topic
 
-	// ResponseBytesMax bounds all responses but those to Fetch and Produce. A decoded response can take many times its
+	// MaxResponseBytes bounds all responses but those to Fetch and Produce. A decoded response can take many times its
 	// encoded size, and small gateways have little memory.
-	ResponseBytesMax = 1 << 20
-	// FetchBytesMax is the max_bytes of a Fetch request. Brokers may exceed it by one batch.
-	FetchBytesMax = 1 << 20
-	// FetchResponseBytesMax bounds the responses to Fetch.
-	FetchResponseBytesMax = 16 << 20
+	MaxResponseBytes = 1 << 20
+	// MaxFetchBytes is the max_bytes of a Fetch request. Brokers may exceed it by one batch.
+	MaxFetchBytes = 1 << 20
+	// MaxFetchResponseBytes bounds the responses to Fetch.
+	MaxFetchResponseBytes = 16 << 20
 
-	// ThrottleMax bounds the throttle time of a broker. Kafka computes quotas over seconds, so a longer
+	// MaxThrottle bounds the throttle time of a broker. Kafka computes quotas over seconds, so a longer
 	// time is a mistake, and must not stop an uplink.
-	ThrottleMax = 30 * time.Second
+	MaxThrottle = 30 * time.Second
 )
 
 // Config has the addresses of a cluster and the settings of its connections. agent/config checks the values.

@@ -141,16 +141,16 @@ func (c *Conn) write(req kmsg.Request, o SendOptions, done func(kmsg.Response, e
 		return fmt.Errorf("broker %s: %w", c.name(), err)
 	}
 	req.SetVersion(version)
-	sizeMax := ResponseBytesMax
+	maxSize := MaxResponseBytes
 	if kmsg.Key(req.Key()) == kmsg.Fetch {
-		sizeMax = FetchResponseBytesMax
+		maxSize = MaxFetchResponseBytes
 	}
 	if produce, ok := req.(*kmsg.ProduceRequest); ok {
-		sizeMax += errorBytesMax(produce)
+		maxSize += maxErrorBytes(produce)
 	}
 	resp := req.ResponseKind()
 	resp.SetVersion(version)
-	call := rpc.Call[kmsg.Response]{Name: kmsg.Key(req.Key()).Name(), Answer: resp, BytesMax: sizeMax,
+	call := rpc.Call[kmsg.Response]{Name: kmsg.Key(req.Key()).Name(), Response: resp, MaxBytes: maxSize,
 		Timeout: c.timeout + o.ExtraTime, WriteDeadline: o.WriteBy, BeforeLastByte: o.BeforeLastByte, Done: done}
 	return c.Conn.Start(call, func(buf []byte, id uint32) ([]byte, error) {
 		return c.formatter.AppendRequest(buf, req, int32(id)), nil

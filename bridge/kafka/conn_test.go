@@ -43,8 +43,8 @@ func (b *testBroker) request() int32 {
 	return int32(binary.BigEndian.Uint32(head[8:]))
 }
 
-// answer sends a response. It ignores write errors: some tests close the connection.
-func (b *testBroker) answer(id int32, body []byte) {
+// respond sends a response. It ignores write errors: some tests close the connection.
+func (b *testBroker) respond(id int32, body []byte) {
 	out := binary.BigEndian.AppendUint32(nil, uint32(4+len(body)))
 	out = binary.BigEndian.AppendUint32(out, uint32(id))
 	b.nc.Write(append(out, body...))
@@ -67,7 +67,7 @@ func TestConnKeepsOrder(t *testing.T) {
 				ids = append(ids, b.request())
 			}
 			for i, id := range ids {
-				b.answer(id, metadata(string(rune('a'+i)), 0))
+				b.respond(id, metadata(string(rune('a'+i)), 0))
 			}
 		}()
 		got := make(chan string, n)
@@ -96,17 +96,17 @@ func TestConnKeepsOrder(t *testing.T) {
 // done is then called for each pending request, in order.
 func TestBadResponseEndsConn(t *testing.T) {
 	tests := map[string]struct {
-		answer func(b *testBroker, id int32)
-		want   error
-		text   string
+		response func(b *testBroker, id int32)
+		want     error
+		text     string
 	}{
-		"another correlation id": {func(b *testBroker, id int32) { b.answer(id+1, metadata("x", 0)) }, ErrProtocol, "response with correlation id 2, want 1 (Metadata)"},
+		"another correlation id": {func(b *testBroker, id int32) { b.respond(id+1, metadata("x", 0)) }, ErrProtocol, "response with correlation id 2, want 1 (Metadata)"},
 		"too large": {func(b *testBroker, id int32) {
 			b.nc.Write([]byte{0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 1})
 		}, ErrProtocol, "at most 1048576 are accepted"},
 		"too small":      {func(b *testBroker, id int32) { b.nc.Write([]byte{0, 0, 0, 3, 0, 0, 0, 1}) }, ErrProtocol, "-1 bytes"},
-		"cut short":      {func(b *testBroker, id int32) { b.answer(id, metadata("cluster", 0)[:9]) }, ErrProtocol, "Metadata"},
-		"malformed tags": {func(b *testBroker, id int32) { b.answer(id, []byte{5, 1, 0x80}) }, ErrProtocol, "tags"},
+		"cut short":      {func(b *testBroker, id int32) { b.respond(id, metadata("cluster", 0)[:9]) }, ErrProtocol, "Metadata"},
+		"malformed tags": {func(b *testBroker, id int32) { b.respond(id, []byte{5, 1, 0x80}) }, ErrProtocol, "tags"},
 		"closed":         {func(b *testBroker, id int32) { b.nc.Close() }, io.ErrUnexpectedEOF, "broker 1 (broker:9092)"},
 		"TLS port":       {func(b *testBroker, id int32) { b.nc.Write([]byte{21, 3, 3, 0, 2, 2, 80}); b.nc.Close() }, ErrTLS, "this port requires TLS"},
 		"silence":        {func(b *testBroker, id int32) {}, ErrTimeout, "no answer in time"},
@@ -118,7 +118,7 @@ func TestBadResponseEndsConn(t *testing.T) {
 				go func() {
 					id := b.request()
 					b.request()
-					tt.answer(b, id)
+					tt.response(b, id)
 				}()
 				var failed []int
 				var first error
@@ -152,7 +152,7 @@ func TestBadResponseEndsConn(t *testing.T) {
 func TestResponseWithoutRequestEndsConn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, b := dialBroker(t)
-		go b.answer(1, metadata("x", 0))
+		go b.respond(1, metadata("x", 0))
 		<-c.Done()
 		if !errors.Is(c.Err(), ErrProtocol) {
 			t.Errorf("got %v, want ErrProtocol", c.Err())
@@ -171,7 +171,7 @@ func TestIdleConnStaysOpen(t *testing.T) {
 				}
 				rest := make([]byte, binary.BigEndian.Uint32(head[:]))
 				io.ReadFull(b.nc, rest)
-				b.answer(int32(binary.BigEndian.Uint32(rest[4:])), metadata("x", 0))
+				b.respond(int32(binary.BigEndian.Uint32(rest[4:])), metadata("x", 0))
 			}
 		}()
 		for range 2 {
@@ -187,8 +187,8 @@ func TestDoWaitsForThrottleTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, b := dialBroker(t)
 		go func() {
-			b.answer(b.request(), metadata("x", 2000))
-			b.answer(b.request(), metadata("x", 3600_000))
+			b.respond(b.request(), metadata("x", 2000))
+			b.respond(b.request(), metadata("x", 3600_000))
 		}()
 		start := time.Now()
 		for range 2 {
@@ -199,8 +199,8 @@ func TestDoWaitsForThrottleTime(t *testing.T) {
 		if waited := time.Since(start); waited != 2*time.Second {
 			t.Errorf("waited %v, want 2 s", waited)
 		}
-		if c.Throttled() != ThrottleMax {
-			t.Errorf("Throttled after a throttle time of 1 h: got %v, want %v", c.Throttled(), ThrottleMax)
+		if c.Throttled() != MaxThrottle {
+			t.Errorf("Throttled after a throttle time of 1 h: got %v, want %v", c.Throttled(), MaxThrottle)
 		}
 	})
 }
@@ -265,7 +265,7 @@ func FuzzDecode(f *testing.F) {
 
 // afterTags returns the bytes behind the tagged fields at the start of b.
 func afterTags(b []byte) ([]byte, error) {
-	s := scanner{b: b, flexible: true, elementsMax: responseElementsMax}
+	s := scanner{b: b, flexible: true, maxElements: maxResponseElements}
 	s.skipTags()
 	return s.b, s.err
 }

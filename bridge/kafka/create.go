@@ -59,7 +59,7 @@ func (t NewTopic) Rejected(applied []Setting) []Setting {
 // asked to create the topic automatically, with its own defaults for everything.
 //
 // The error is kerr.TopicAlreadyExists if the topic exists, and [ErrTooOld] if the cluster can create it in neither way.
-// A rejection by the cluster is a *[Refusal] if it has a message.
+// A rejection by the cluster is a *[Rejection] if it has a message.
 func (c *Client) CreateTopic(ctx context.Context, t NewTopic) (applied []Setting, err error) {
 	versions, err := c.Versions(ctx)
 	if err != nil {
@@ -165,7 +165,7 @@ func (c *Client) createTopic(ctx context.Context, t kmsg.CreateTopicsRequestTopi
 		}
 		err := codeError(created.ErrorCode, "creating topic %q", t.Topic)
 		if err != nil && created.ErrorMessage != nil {
-			err = &Refusal{err, *created.ErrorMessage}
+			err = &Rejection{err, *created.ErrorMessage}
 		}
 		return created.NumPartitions, err
 	}

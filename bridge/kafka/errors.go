@@ -63,11 +63,11 @@ func Code(err error) string {
 	return ""
 }
 
-// Refusal is a Kafka error with the broker's message about it.
-type Refusal struct {
+// Rejection is a Kafka error with the broker's message about it.
+type Rejection struct {
 	Err     error
 	Message string
 }
 
-func (r *Refusal) Error() string { return r.Err.Error() + ": " + r.Message }
-func (r *Refusal) Unwrap() error { return r.Err }
+func (r *Rejection) Error() string { return r.Err.Error() + ": " + r.Message }
+func (r *Rejection) Unwrap() error { return r.Err }

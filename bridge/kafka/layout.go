@@ -92,7 +92,7 @@ var requestLayouts = map[kmsg.Key]layout{
 	kmsg.DeleteGroups:   upTo(2, values(str)),
 }
 
-// responseLayouts has the responses that may be larger than ResponseBytesMax.
+// responseLayouts has the responses that may be larger than MaxResponseBytes.
 var responseLayouts = map[kmsg.Key]layout{
 	kmsg.Produce: upTo(10, topics(fixed(4+2+8), fixed(8).since(2), fixed(8).since(5), structs(fixed(4), str).since(8), str.since(8)), fixed(4).since(1)),
 	kmsg.Fetch: upTo(12, fixed(4).since(1), fixed(2+4).since(7),

@@ -34,10 +34,10 @@ func messages() (all []message) {
 	return all
 }
 
-// check checks the encoding of m. elementsMax is only for requests.
-func check(m message, body []byte, elementsMax int) error {
+// check checks the encoding of m. maxElements is only for requests.
+func check(m message, body []byte, maxElements int) error {
 	if req, ok := m.(kmsg.Request); ok {
-		_, err := CheckRequest(req, body, elementsMax)
+		_, err := CheckRequest(req, body, maxElements)
 		return err
 	}
 	return checkResponse(m.(kmsg.Response), body)
@@ -185,7 +185,7 @@ func FuzzCheck(f *testing.F) {
 			return
 		}
 		times := uint64(2)
-		if _, ok := m.(kmsg.Response); ok { // they may have responseElementsMax elements
+		if _, ok := m.(kmsg.Response); ok { // they may have maxResponseElements elements
 			times = 300
 		}
 		if n := allocated(m, body); n > 1<<20+times*uint64(len(body)) {

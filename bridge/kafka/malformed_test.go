@@ -25,8 +25,8 @@ func countingServer(handled *int) *Server {
 		*handled++
 		respond(nil)
 	}
-	s.Handle(Route{New: kmsg.Produce.Request, Versions: VersionRange{0, 9}, BytesMax: 1 << 20, ElementsMax: 200, Serve: count})
-	s.Handle(Route{New: kmsg.Fetch.Request, Versions: VersionRange{0, 12}, ElementsMax: 200, Serve: count})
+	s.Handle(Route{New: kmsg.Produce.Request, Versions: VersionRange{0, 9}, MaxBytes: 1 << 20, MaxElements: 200, Serve: count})
+	s.Handle(Route{New: kmsg.Fetch.Request, Versions: VersionRange{0, 12}, MaxElements: 200, Serve: count})
 	return s
 }
 

@@ -89,8 +89,8 @@ func (c *Client) setBrokers(cluster *Cluster) {
 }
 
 func readMetadata(resp *kmsg.MetadataResponse) (*Cluster, error) {
-	if len(resp.Brokers) > BrokersMax {
-		return nil, fmt.Errorf("%w: metadata with %d brokers, at most %d are accepted", ErrProtocol, len(resp.Brokers), BrokersMax)
+	if len(resp.Brokers) > MaxBrokers {
+		return nil, fmt.Errorf("%w: metadata with %d brokers, at most %d are accepted", ErrProtocol, len(resp.Brokers), MaxBrokers)
 	}
 	cluster := &Cluster{Controller: resp.ControllerID, Topics: map[string]Topic{}}
 	if resp.ClusterID != nil {
@@ -120,8 +120,8 @@ func readTopic(t *kmsg.MetadataResponseTopic) (Topic, error) {
 		Err:  codeError(t.ErrorCode, "topic %q", *t.Topic),
 	}
 	count := len(t.Partitions)
-	if count > PartitionsMax {
-		return topic, fmt.Errorf("%w: topic %q has %d partitions, at most %d are accepted", ErrProtocol, topic.Name, count, PartitionsMax)
+	if count > MaxPartitions {
+		return topic, fmt.Errorf("%w: topic %q has %d partitions, at most %d are accepted", ErrProtocol, topic.Name, count, MaxPartitions)
 	}
 	topic.Partitions = make([]TopicPartition, count)
 	seen := make([]bool, count)

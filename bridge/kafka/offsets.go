@@ -83,11 +83,11 @@ type Fetched struct {
 	Aborted   []kmsg.FetchResponseTopicPartitionAbortedTransaction // the transactions in Batches that readers have to skip
 }
 
-// Fetch returns batches from offset up to the high watermark, at most bytesMax bytes. A first batch that is
+// Fetch returns batches from offset up to the high watermark, at most maxBytes bytes. A first batch that is
 // larger is returned whole. Fetch does not wait for new records.
-func (c *Client) Fetch(ctx context.Context, leader int32, topic string, partition int32, offset int64, bytesMax int32) (Fetched, error) {
+func (c *Client) Fetch(ctx context.Context, leader int32, topic string, partition int32, offset int64, maxBytes int32) (Fetched, error) {
 	req := kmsg.NewPtrFetchRequest()
-	req.MaxWaitMillis, req.MinBytes, req.MaxBytes = 0, 0, min(bytesMax, FetchBytesMax)
+	req.MaxWaitMillis, req.MinBytes, req.MaxBytes = 0, 0, min(maxBytes, MaxFetchBytes)
 	req.SessionEpoch = -1 // no fetch session
 	p := kmsg.NewFetchRequestTopicPartition()
 	p.Partition, p.FetchOffset, p.PartitionMaxBytes = partition, offset, req.MaxBytes
@@ -118,9 +118,9 @@ const readCommitted = 1
 
 // Poll returns batches from these offsets of a topic's partitions, as Fetch does, but none of open transactions. If there are
 // none, the broker waits for them. Other requests on the connection wait as long. HighWatermark is the last stable offset.
-func (c *Conn) Poll(ctx context.Context, topic string, offsets map[int32]int64, wait time.Duration, bytesMax int32) ([]Fetched, error) {
+func (c *Conn) Poll(ctx context.Context, topic string, offsets map[int32]int64, wait time.Duration, maxBytes int32) ([]Fetched, error) {
 	req := kmsg.NewPtrFetchRequest()
-	req.MaxWaitMillis, req.MinBytes, req.MaxBytes = int32(wait.Milliseconds()), 1, min(bytesMax, FetchBytesMax)
+	req.MaxWaitMillis, req.MinBytes, req.MaxBytes = int32(wait.Milliseconds()), 1, min(maxBytes, MaxFetchBytes)
 	req.SessionEpoch, req.IsolationLevel = -1, readCommitted
 	t := kmsg.FetchRequestTopic{Topic: topic}
 	for partition, offset := range offsets { // in a random order, so that a busy partition does not starve the others
@@ -136,8 +136,8 @@ func (c *Conn) Poll(ctx context.Context, topic string, offsets map[int32]int64, 
 	var all []Fetched
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {
-			offset, isAsked := offsets[p.Partition]
-			if !isAsked {
+			offset, asked := offsets[p.Partition]
+			if !asked {
 				continue
 			}
 			if err := codeError(p.ErrorCode, "fetching %s/%d from offset %d", topic, p.Partition, offset); err != nil {

@@ -109,7 +109,7 @@ func TestSlowRequests(t *testing.T) {
 		r := route(kmsg.SASLAuthenticate, func(_ context.Context, _ *ServerConn, req kmsg.Request, respond func(kmsg.Response)) {
 			respond(req.ResponseKind())
 		})
-		r.BytesMax, r.Memory = 1<<20, NewRequestMemory("requests", 1<<20, nil)
+		r.MaxBytes, r.Memory = 1<<20, NewRequestMemory("requests", 1<<20, nil)
 		s.Handle(r)
 		nc := slowlink.Conn{Conn: serve(t, s).dial(), BytesPerSecond: 40_000 / 8}
 		defer nc.Close()

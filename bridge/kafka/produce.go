@@ -48,8 +48,8 @@ func acceptedTimes(message *string) (r TimeRange) {
 // recordErrorBytes is the room in a Produce response for the message about one refused record.
 const recordErrorBytes = 256
 
-// errorBytesMax returns the room for a message about each record of a request. Kafka sends them without a limit.
-func errorBytesMax(req *kmsg.ProduceRequest) int {
+// maxErrorBytes returns the room for a message about each record of a request. Kafka sends them without a limit.
+func maxErrorBytes(req *kmsg.ProduceRequest) int {
 	var records int64
 	for _, t := range req.Topics {
 		for _, p := range t.Partitions {
@@ -58,7 +58,7 @@ func errorBytesMax(req *kmsg.ProduceRequest) int {
 			}
 		}
 	}
-	return int(min(records*recordErrorBytes, FetchResponseBytesMax))
+	return int(min(records*recordErrorBytes, MaxFetchResponseBytes))
 }
 
 // Produce sends batches in one request, at most one for each partition, and returns when it is written. Then

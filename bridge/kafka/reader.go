@@ -32,27 +32,27 @@ func (c *Conn) read(in *bufio.Reader, oldest func() (rpc.Call[kmsg.Response], bo
 	switch {
 	case !ok:
 		return 0, nil, fmt.Errorf("%w: a response without a request", ErrProtocol)
-	case size < 0 || size > int64(call.BytesMax):
-		return 0, nil, fmt.Errorf("%w: response to %s of %d bytes, at most %d are accepted", ErrProtocol, call.Name, size, call.BytesMax)
+	case size < 0 || size > int64(call.MaxBytes):
+		return 0, nil, fmt.Errorf("%w: response to %s of %d bytes, at most %d are accepted", ErrProtocol, call.Name, size, call.MaxBytes)
 	case id != call.ID:
 		return 0, nil, fmt.Errorf("%w: response with correlation id %d, want %d (%s)", ErrProtocol, id, call.ID, call.Name)
 	}
-	body := readBuffer(&c.scratch, int(size), kmsg.Key(call.Answer.Key()))
+	body := readBuffer(&c.scratch, int(size), kmsg.Key(call.Response.Key()))
 	if _, err := io.ReadFull(in, body); err != nil {
 		return 0, nil, readError(err)
 	}
-	if err := decode(call.Answer, body); err != nil {
+	if err := decode(call.Response, body); err != nil {
 		return 0, nil, fmt.Errorf("%w: response to %s: %w", ErrProtocol, call.Name, err)
 	}
-	c.noteThrottle(call.Answer)
-	return id, call.Answer, nil
+	c.noteThrottle(call.Response)
+	return id, call.Response, nil
 }
 
 // readBuffer returns memory for a response. Responses to Produce share scratch: they are frequent, and a
 // decoded one does not refer to it.
 func readBuffer(scratch *[]byte, size int, key kmsg.Key) []byte {
-	const scratchMax = 16 << 10
-	if key != kmsg.Produce || size > scratchMax {
+	const maxScratch = 16 << 10
+	if key != kmsg.Produce || size > maxScratch {
 		return make([]byte, size)
 	}
 	if cap(*scratch) < size {
@@ -65,7 +65,7 @@ func decode(resp kmsg.Response, body []byte) error {
 	if av, ok := resp.(*kmsg.ApiVersionsResponse); ok {
 		return readApiVersions(av, body) // its header never has tagged fields
 	}
-	s := scanner{b: body, flexible: resp.IsFlexible(), elementsMax: responseElementsMax}
+	s := scanner{b: body, flexible: resp.IsFlexible(), maxElements: maxResponseElements}
 	s.skipTags()
 	if s.err != nil {
 		return fmt.Errorf("tags of the header: %w", s.err)
@@ -79,7 +79,7 @@ func decode(resp kmsg.Response, body []byte) error {
 func (c *Conn) noteThrottle(resp kmsg.Response) {
 	if t, ok := resp.(kmsg.ThrottleResponse); ok {
 		if ms, after := t.Throttle(); ms > 0 && after {
-			wait := min(time.Duration(ms)*time.Millisecond, ThrottleMax)
+			wait := min(time.Duration(ms)*time.Millisecond, MaxThrottle)
 			c.throttled.Store(new(time.Now().Add(wait)))
 		}
 	}

@@ -18,15 +18,15 @@ const (
 type RequestMemory struct{ small, medium, large *quota.Pool }
 
 const (
-	smallBytesMax  = 4 << 20            // of all requests of up to readBufferBytes together
-	mediumSizeMax  = 1<<20 + 64<<10     // a request with one large batch
-	mediumBytesMax = 15 * mediumSizeMax // of all requests of up to mediumSizeMax together
+	maxSmallBytes  = 4 << 20            // of all requests of up to readBufferBytes together
+	maxMediumSize  = 1<<20 + 64<<10     // a request with one large batch
+	maxMediumBytes = 15 * maxMediumSize // of all requests of up to maxMediumSize together
 )
 
-// NewRequestMemory returns a RequestMemory for requests of up to sizeMax bytes. thing and report are as in share.Limit.
-func NewRequestMemory(thing string, sizeMax int64, report func(quota.Shortage)) *RequestMemory {
+// NewRequestMemory returns a RequestMemory for requests of up to maxSize bytes. thing and report are as in share.Limit.
+func NewRequestMemory(thing string, maxSize int64, report func(quota.Shortage)) *RequestMemory {
 	pool := func(size int64) *quota.Pool { return quota.NewPool(thing, size, arrivalTime, report) }
-	return &RequestMemory{pool(smallBytesMax), pool(mediumBytesMax), pool(sizeMax)}
+	return &RequestMemory{pool(maxSmallBytes), pool(maxMediumBytes), pool(maxSize)}
 }
 
 // acquire waits until the first bytes of a request have arrived, and then for room.
@@ -39,7 +39,7 @@ func (m *RequestMemory) acquire(c *ServerConn, size int64) (*quota.Lease, error)
 	switch {
 	case size <= readBufferBytes:
 		pool = m.small
-	case size <= mediumSizeMax:
+	case size <= maxMediumSize:
 		pool = m.medium
 	}
 	return pool.Acquire(c.ctx, c.Holder, size, c.End)

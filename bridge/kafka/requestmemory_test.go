@@ -24,7 +24,7 @@ func TestHalfSentRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 2 << 20
 		r := route(kmsg.Produce, nil)
-		r.BytesMax, r.Memory = size, NewRequestMemory("", size, nil)
+		r.MaxBytes, r.Memory = size, NewRequestMemory("", size, nil)
 		r.Serve = func(_ context.Context, conn *ServerConn, _ kmsg.Request, respond func(kmsg.Response)) {
 			conn.RequestMemory().Release()
 			respond(kmsg.NewPtrProduceResponse())
@@ -44,15 +44,15 @@ func TestHalfSentRequests(t *testing.T) {
 		synctest.Wait() // one of them holds all memory for large requests
 		for _, test := range []struct {
 			bytes   int
-			waitMax time.Duration
-		}{{10, 0}, {mediumSizeMax / 2, 0}, {mediumSizeMax, 12 * arrivalTime}} {
+			maxWait time.Duration
+		}{{10, 0}, {maxMediumSize / 2, 0}, {maxMediumSize, 12 * arrivalTime}} {
 			req := &kmsg.ProduceRequest{Topics: []kmsg.ProduceRequestTopic{{Partitions: []kmsg.ProduceRequestTopicPartition{{Records: make([]byte, test.bytes)}}}}}
 			began := time.Now()
 			if _, err := open(t, ln, kmsg.Produce).Do(await.Context(t), req); err != nil {
 				t.Error(err)
 			}
-			if waited := time.Since(began); waited > test.waitMax {
-				t.Errorf("a request of %d bytes waited for %s, want at most %s", test.bytes, waited, test.waitMax)
+			if waited := time.Since(began); waited > test.maxWait {
+				t.Errorf("a request of %d bytes waited for %s, want at most %s", test.bytes, waited, test.maxWait)
 			}
 		}
 	})
@@ -63,7 +63,7 @@ func TestUnreadResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const poolBytes, greedyConns, responseBytes = 1 << 20, 20, 100 << 10
 		cfg := ampleLimits
-		cfg.ConnsMax, cfg.Pending = 100, quota.NewPool("", poolBytes, time.Hour, nil)
+		cfg.MaxConns, cfg.Pending = 100, quota.NewPool("", poolBytes, time.Hour, nil)
 		cfg.Admit = func(_ context.Context, conn *ServerConn, _ kmsg.Key, _ int64) error {
 			conn.Holder.User = fmt.Sprint(max(conn.Number(), greedyConns))
 			return nil
@@ -103,7 +103,7 @@ func TestTinyElements(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const poolBytes, greedyConns, elements = 1 << 20, 50, 2000
 		cfg := ampleLimits
-		cfg.ConnsMax, cfg.Pending = 100, quota.NewPool("", poolBytes, time.Hour, nil)
+		cfg.MaxConns, cfg.Pending = 100, quota.NewPool("", poolBytes, time.Hour, nil)
 		cfg.Admit = func(_ context.Context, conn *ServerConn, _ kmsg.Key, _ int64) error {
 			conn.Holder.User = fmt.Sprint(max(conn.Number(), greedyConns))
 			return nil
@@ -117,7 +117,7 @@ func TestTinyElements(t *testing.T) {
 			decoded.Add(n)
 			conn.Go(func() { <-ctx.Done(); decoded.Add(-n) })
 		})
-		r.ElementsMax = elements
+		r.MaxElements = elements
 		s := NewServer(cfg)
 		s.Handle(r)
 		ln := serve(t, s)

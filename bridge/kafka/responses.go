@@ -47,7 +47,7 @@ func (r *encodedResponse) AppendTo(dst []byte) []byte { return append(dst, r.byt
 // encode encodes a response, and makes its size that of pending: a small request may have a large response, which the client
 // need not read. It does nothing if pending is nil, or the response has memory of its own.
 func (s *Server) encode(resp kmsg.Response, version int16, pending *quota.Lease) kmsg.Response {
-	if _, isParted := resp.(PartedResponse); isParted || resp == nil || pending == nil {
+	if _, parted := resp.(PartedResponse); parted || resp == nil || pending == nil {
 		return resp
 	}
 	resp.SetVersion(version)
@@ -65,7 +65,7 @@ func (s *Server) resize(pending *quota.Lease, bytes int64) {
 // responseQueue passes responses from a connection's handlers to its writer.
 // It has one entry for each request, in the order of the requests. Entries are numbered from 0.
 type responseQueue struct {
-	entriesMax, bytesMax int
+	maxEntries, maxBytes int
 
 	mu      sync.Mutex
 	space   sync.Cond // signalled when an entry was removed, or the queue is closed
@@ -92,8 +92,8 @@ func (r *queuedResponse) release() {
 	r.resp, r.pending = nil, nil
 }
 
-func (q *responseQueue) init(entriesMax, bytesMax int) {
-	q.entriesMax, q.bytesMax = entriesMax, bytesMax
+func (q *responseQueue) init(maxEntries, maxBytes int) {
+	q.maxEntries, q.maxBytes = maxEntries, maxBytes
 	q.space.L, q.ready.L = &q.mu, &q.mu
 }
 
@@ -122,7 +122,7 @@ func (q *responseQueue) isIdle(d time.Duration) bool {
 func (q *responseQueue) push(correlation int32, bytes int) (number uint64, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for !q.closed && len(q.entries) > 0 && (len(q.entries) >= q.entriesMax || q.bytes+bytes > q.bytesMax) {
+	for !q.closed && len(q.entries) > 0 && (len(q.entries) >= q.maxEntries || q.bytes+bytes > q.maxBytes) {
 		q.space.Wait()
 	}
 	if q.closed {
@@ -200,7 +200,7 @@ func (c *ServerConn) write() {
 	var buf []byte
 	for {
 		var ok bool
-		if batch, ok = c.responses.take(batch[:0], c.server.cfg.PendingMax); !ok {
+		if batch, ok = c.responses.take(batch[:0], c.server.cfg.MaxPending); !ok {
 			return
 		}
 		var err error
@@ -226,7 +226,7 @@ func (c *ServerConn) write() {
 }
 
 // writeResponse encodes a response behind buf, and sends both if there is enough to send, or it is the last.
-func (c *ServerConn) writeResponse(buf []byte, r *queuedResponse, isLast bool) ([]byte, error) {
+func (c *ServerConn) writeResponse(buf []byte, r *queuedResponse, last bool) ([]byte, error) {
 	if parted, ok := r.resp.(PartedResponse); ok {
 		parts := parted.Parts()
 		size := 0
@@ -238,7 +238,7 @@ func (c *ServerConn) writeResponse(buf []byte, r *queuedResponse, isLast bool) (
 	}
 	buf = slices.Grow(buf, recordBytes(r.resp))
 	buf = appendResponse(buf, r.correlation, r.resp)
-	if len(buf) < writeBatchBytes && !isLast {
+	if len(buf) < writeBatchBytes && !last {
 		return buf, nil
 	}
 	return buf[:0], c.send(net.Buffers{buf})

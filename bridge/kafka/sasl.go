@@ -27,8 +27,8 @@ const (
 
 // Limits of SCRAM.
 const (
-	scramStepsMax      = 4       // messages to the broker; two are needed
-	scramIterationsMax = 1 << 18 // 16 times the limit of Kafka; more would keep a small processor busy for minutes
+	maxScramSteps      = 4       // messages to the broker; two are needed
+	maxScramIterations = 1 << 18 // 16 times the limit of Kafka; more would keep a small processor busy for minutes
 )
 
 // SASL has the gateway's login at the cluster.
@@ -114,7 +114,7 @@ func (s *SASL) scram(ctx context.Context, c *Conn, password string) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrAuth, err)
 	}
-	for range scramStepsMax {
+	for range maxScramSteps {
 		challenge, err := s.exchange(ctx, c, message)
 		if err != nil {
 			return err
@@ -134,12 +134,12 @@ func (s *SASL) scram(ctx context.Context, c *Conn, password string) error {
 	return fmt.Errorf("%w: %s takes too many messages", ErrAuth, s.Mechanism)
 }
 
-// checkIterations returns an error if a challenge wants more than scramIterationsMax iterations.
+// checkIterations returns an error if a challenge wants more than maxScramIterations iterations.
 func checkIterations(challenge []byte) error {
 	for field := range bytes.SplitSeq(challenge, []byte(",")) {
 		text, ok := bytes.CutPrefix(field, []byte("i="))
-		if n, err := strconv.Atoi(string(text)); ok && err == nil && n > scramIterationsMax {
-			return fmt.Errorf("%w: the broker wants %d iterations of SCRAM, at most %d are accepted", ErrAuth, n, scramIterationsMax)
+		if n, err := strconv.Atoi(string(text)); ok && err == nil && n > maxScramIterations {
+			return fmt.Errorf("%w: the broker wants %d iterations of SCRAM, at most %d are accepted", ErrAuth, n, maxScramIterations)
 		}
 	}
 	return nil
@@ -157,7 +157,7 @@ func (s *SASL) exchange(ctx context.Context, c *Conn, message []byte) ([]byte, e
 	}
 	if err := codeError(resp.ErrorCode, "%s", s); err != nil {
 		if s.Mechanism == AWSMSKIAM && resp.ErrorMessage != nil {
-			err = &Refusal{err, awsReason(*resp.ErrorMessage)}
+			err = &Rejection{err, awsReason(*resp.ErrorMessage)}
 		}
 		return nil, fmt.Errorf("%w: %w", ErrAuth, err)
 	}

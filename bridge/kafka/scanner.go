@@ -10,21 +10,21 @@ import (
 )
 
 const (
-	// responseElementsMax bounds the array elements and tagged fields of a response that has a layout.
-	responseElementsMax = 1 << 16
-	// kmsg decodes the content of the tagged fields with keys up to knownTagMax, and the tagged fields within them. In one
+	// maxResponseElements bounds the array elements and tagged fields of a response that has a layout.
+	maxResponseElements = 1 << 16
+	// kmsg decodes the content of the tagged fields with keys up to maxKnownTag, and the tagged fields within them. In one
 	// that is longer than smallTagBytes, like a list of brokers, each byte counts as an element.
-	knownTagMax   = 2
+	maxKnownTag   = 2
 	smallTagBytes = 64
 )
 
 var errTruncated = errors.New("truncated")
 
 // CheckRequest returns the number of array elements and tagged fields in a request. It fails if they are more than
-// elementsMax, or if body is not an encoded request of the type and version of req.
-func CheckRequest(req kmsg.Request, body []byte, elementsMax int) (elements int, err error) {
+// maxElements, or if body is not an encoded request of the type and version of req.
+func CheckRequest(req kmsg.Request, body []byte, maxElements int) (elements int, err error) {
 	key := kmsg.Key(req.Key())
-	s := scanner{b: body, version: req.GetVersion(), flexible: req.IsFlexible(), elementsMax: elementsMax}
+	s := scanner{b: body, version: req.GetVersion(), flexible: req.IsFlexible(), maxElements: maxElements}
 	s.skipStruct(requestLayouts[key].fields)
 	// librdkafka 2.16 sends three more bytes if it asks for the metadata of all topics. Apache Kafka ignores them.
 	if len(s.b) > 0 && key != kmsg.Metadata {
@@ -39,7 +39,7 @@ func checkResponse(resp kmsg.Response, body []byte) error {
 	if !ok {
 		return nil
 	}
-	s := scanner{b: body, version: resp.GetVersion(), flexible: resp.IsFlexible(), elementsMax: responseElementsMax}
+	s := scanner{b: body, version: resp.GetVersion(), flexible: resp.IsFlexible(), maxElements: maxResponseElements}
 	s.skipStruct(l.fields)
 	return s.err
 }
@@ -53,7 +53,7 @@ type scanner struct {
 	b           []byte
 	version     int16
 	flexible    bool // the message has compact lengths and tagged fields
-	elementsMax int
+	maxElements int
 	elements    int
 	err         error
 }
@@ -110,7 +110,7 @@ func (s *scanner) skipTags() {
 	}
 	for n := s.count(s.uvarint()); n > 0 && s.err == nil; n-- {
 		key := s.uvarint()
-		if size := len(s.skip(s.uvarint())); key <= knownTagMax && size > smallTagBytes {
+		if size := len(s.skip(s.uvarint())); key <= maxKnownTag && size > smallTagBytes {
 			s.count(int64(size))
 		}
 	}
@@ -118,8 +118,8 @@ func (s *scanner) skipTags() {
 
 // count counts n more elements, and returns n.
 func (s *scanner) count(n int64) int64 {
-	if n > int64(s.elementsMax-s.elements) {
-		s.fail(fmt.Errorf("too many elements, at most %d are accepted", s.elementsMax))
+	if n > int64(s.maxElements-s.elements) {
+		s.fail(fmt.Errorf("too many elements, at most %d are accepted", s.maxElements))
 		return 0
 	}
 	s.elements += int(n)

@@ -19,21 +19,21 @@ import (
 // Limits of a server.
 const (
 	ServerIdleTimeout  = 5 * time.Minute  // without a new or pending request, before the connection is closed
-	ServerFrameTimeout = 30 * time.Second // an incomplete request has to grow by progress.BytesMin within this time
+	ServerFrameTimeout = 30 * time.Second // an incomplete request has to grow by progress.MinBytes within this time
 	ServerWriteTimeout = 30 * time.Second // a client that receives no byte of its responses for so long counts as gone
 
-	// RequestBytesMax bounds requests whose Route sets no BytesMax.
-	RequestBytesMax = 64 << 10
-	// RequestElementsMax bounds requests whose Route sets no ElementsMax.
-	RequestElementsMax = 16
+	// MaxRequestBytes bounds requests whose Route sets no MaxBytes.
+	MaxRequestBytes = 64 << 10
+	// MaxRequestElements bounds requests whose Route sets no MaxElements.
+	MaxRequestElements = 16
 )
 
-// ServerConfig has the limits of a [Server]. A connection at PendingMax
-// or PendingBytesMax is not read until a request is answered.
+// ServerConfig has the limits of a [Server]. A connection at MaxPending
+// or MaxPendingBytes is not read until a request is answered.
 type ServerConfig struct {
-	ConnsMax        int // further connections are closed at once
-	PendingMax      int // unanswered requests of a connection
-	PendingBytesMax int // bytes of the unanswered requests of a connection
+	MaxConns        int // further connections are closed at once
+	MaxPending      int // unanswered requests of a connection
+	MaxPendingBytes int // bytes of the unanswered requests of a connection
 	Logger          *slog.Logger
 
 	// Pending, if not nil, limits the memory of the requests of all connections until their responses are written. A
@@ -62,10 +62,10 @@ type Route struct {
 	// the linker would add all messages of kmsg to the program.
 	New      func() kmsg.Request
 	Versions VersionRange
-	BytesMax int // size of a request, RequestBytesMax if 0
-	// ElementsMax bounds the array elements and tagged fields of a request together, and so the memory of its decoded
-	// form. RequestElementsMax if 0.
-	ElementsMax int
+	MaxBytes int // size of a request, MaxRequestBytes if 0
+	// MaxElements bounds the array elements and tagged fields of a request together, and so the memory of its decoded
+	// form. MaxRequestElements if 0.
+	MaxElements int
 
 	// Memory, if not nil, limits the bytes of the route's requests on all connections. A connection is not read while
 	// there is no room for its request. When the handler no longer needs the request, it releases
@@ -97,7 +97,7 @@ func (s *Server) Handle(r Route) {
 	if l, ok := requestLayouts[key]; !ok || r.Versions.Min < 0 || r.Versions.Min > r.Versions.Max || r.Versions.Max > l.last {
 		panic(fmt.Sprintf("kafka: route for %s with versions %d to %d", key.Name(), r.Versions.Min, r.Versions.Max))
 	}
-	r.BytesMax, r.ElementsMax = cmp.Or(r.BytesMax, RequestBytesMax), cmp.Or(r.ElementsMax, RequestElementsMax)
+	r.MaxBytes, r.MaxElements = cmp.Or(r.MaxBytes, MaxRequestBytes), cmp.Or(r.MaxElements, MaxRequestElements)
 	s.routes[key] = r
 }
 
@@ -112,7 +112,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	var conns sync.WaitGroup
 	defer conns.Wait()
 	defer cancel()
-	slots := make(chan struct{}, s.cfg.ConnsMax) // one taken by each connection
+	slots := make(chan struct{}, s.cfg.MaxConns) // one taken by each connection
 	accepted := uint64(0)
 	warn := func(err error) { s.limiter.Warn("cannot accept a connection", "listener", ln.Addr(), "error", err) }
 	for {
@@ -132,7 +132,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 				s.serveConn(ctx, nc, number)
 			})
 		default:
-			s.limiter.Warn("too many connections, closing a new one", "peer", nc.RemoteAddr(), "max", s.cfg.ConnsMax)
+			s.limiter.Warn("too many connections, closing a new one", "peer", nc.RemoteAddr(), "max", s.cfg.MaxConns)
 			nc.Close()
 		}
 	}

@@ -49,7 +49,7 @@ func (p *pipeListener) dial() net.Conn {
 
 var (
 	noLog       = slog.New(slog.DiscardHandler)
-	ampleLimits = ServerConfig{ConnsMax: 64, PendingMax: 64, PendingBytesMax: 4 << 20, Logger: noLog}
+	ampleLimits = ServerConfig{MaxConns: 64, MaxPending: 64, MaxPendingBytes: 4 << 20, Logger: noLog}
 )
 
 // serve runs s until the end of the test, and returns its listener.
@@ -179,8 +179,8 @@ func TestServerApiVersions(t *testing.T) {
 // At the limit of pending requests or bytes, a connection is not read until a request is answered.
 func TestServerBackPressure(t *testing.T) {
 	for name, cfg := range map[string]ServerConfig{
-		"requests": {ConnsMax: 1, PendingMax: 2, PendingBytesMax: 4 << 20, Logger: noLog},
-		"bytes":    {ConnsMax: 1, PendingMax: 64, PendingBytesMax: 2 * 100, Logger: noLog},
+		"requests": {MaxConns: 1, MaxPending: 2, MaxPendingBytes: 4 << 20, Logger: noLog},
+		"bytes":    {MaxConns: 1, MaxPending: 64, MaxPendingBytes: 2 * 100, Logger: noLog},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -188,11 +188,11 @@ func TestServerBackPressure(t *testing.T) {
 				taken := make(chan func(kmsg.Response), 10)
 				s.Handle(route(kmsg.Produce, func(_ context.Context, _ *ServerConn, _ kmsg.Request, respond func(kmsg.Response)) { taken <- respond }))
 				c := open(t, serve(t, s), kmsg.Produce)
-				var answers atomic.Int32
+				var responses atomic.Int32
 				go func() {
 					for range 4 {
 						req := &kmsg.ProduceRequest{Topics: []kmsg.ProduceRequestTopic{{Topic: "s", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: make([]byte, 60)}}}}}
-						c.Start(req, func(kmsg.Response, error) { answers.Add(1) })
+						c.Start(req, func(kmsg.Response, error) { responses.Add(1) })
 					}
 				}()
 				for i := range 4 {
@@ -202,8 +202,8 @@ func TestServerBackPressure(t *testing.T) {
 					}
 					(<-taken)(kmsg.NewPtrProduceResponse())
 				}
-				if synctest.Wait(); answers.Load() != 4 {
-					t.Errorf("got %d responses, want 4", answers.Load())
+				if synctest.Wait(); responses.Load() != 4 {
+					t.Errorf("got %d responses, want 4", responses.Load())
 				}
 			})
 		})
@@ -243,7 +243,7 @@ func TestServerClosesIdleConns(t *testing.T) {
 
 func TestServerClosesConnsAboveConnsMax(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		ln := serve(t, NewServer(ServerConfig{ConnsMax: 1, PendingMax: 64, PendingBytesMax: 4 << 20, Logger: noLog}))
+		ln := serve(t, NewServer(ServerConfig{MaxConns: 1, MaxPending: 64, MaxPendingBytes: 4 << 20, Logger: noLog}))
 		first := ln.dial()
 		synctest.Wait()
 		second := ln.dial()

@@ -32,14 +32,14 @@ const (
 	readBufferBytes = 4 << 10
 	// bodyBytesFirst is the memory that a request gets before its bytes arrive.
 	bodyBytesFirst = 1 << 20
-	// clientIDMax bounds the client id. The rest of a longer one is cut off.
-	clientIDMax = 255
+	// maxClientID bounds the client id. The rest of a longer one is cut off.
+	maxClientID = 255
 	// pendingOverhead is the memory of a pending request besides its bytes and its decoded form.
 	pendingOverhead = 2 << 10
 	// elementBytes is the memory of an element of a decoded request, with its element in the response.
 	elementBytes = 128
-	// apiVersionsBytesMax bounds an ApiVersions request.
-	apiVersionsBytesMax = 1 << 10
+	// maxApiVersionsBytes bounds an ApiVersions request.
+	maxApiVersionsBytes = 1 << 10
 )
 
 // ServerConn is a client's connection to a [Server]. It has a reader and a writer:
@@ -57,7 +57,7 @@ type ServerConn struct {
 	// Raw, if not nil, answers the next messages in place of requests. Before each message and answer is only its size. After
 	// SaslHandshake version 0, clients log in with such messages. Only a Handler and Raw may set it, before they return. Raw
 	// may block. An error closes the connection.
-	Raw func(ctx context.Context, message []byte) (answer []byte, err error)
+	Raw func(ctx context.Context, message []byte) (response []byte, err error)
 
 	server *Server
 	number uint64 // in the order of Accept, from 1
@@ -102,7 +102,7 @@ func (s *Server) serveConn(ctx context.Context, nc net.Conn, number uint64) {
 	ctx, cancel := context.WithCancel(ctx)
 	c := &ServerConn{server: s, number: number, nc: nc, in: bufio.NewReaderSize(nc, readBufferBytes), ctx: ctx, end: cancel}
 	c.log = s.cfg.Logger.With("peer", nc.RemoteAddr())
-	c.responses.init(s.cfg.PendingMax, s.cfg.PendingBytesMax)
+	c.responses.init(s.cfg.MaxPending, s.cfg.MaxPendingBytes)
 	stop := context.AfterFunc(ctx, func() { c.responses.close(); nc.Close() })
 	closed := func(error) {}
 	if s.cfg.Opened != nil {
@@ -133,7 +133,7 @@ func (s *Server) serveConn(ctx context.Context, nc net.Conn, number uint64) {
 func (c *ServerConn) read() error {
 	for {
 		if c.Raw != nil {
-			if err := c.answerRaw(); err != nil {
+			if err := c.respondRaw(); err != nil {
 				return err
 			}
 			continue
@@ -212,29 +212,29 @@ func (c *ServerConn) readRequest(route Route, r requestHead, size int64) (err er
 	return err
 }
 
-// rawBytesMax bounds a message for Raw.
-const rawBytesMax = 4 << 10
+// maxRawBytes bounds a message for Raw.
+const maxRawBytes = 4 << 10
 
-// answerRaw reads a message for Raw, and writes the answer. No request is pending: its response would come first.
-func (c *ServerConn) answerRaw() error {
+// respondRaw reads a message for Raw, and writes the answer. No request is pending: its response would come first.
+func (c *ServerConn) respondRaw() error {
 	c.nc.SetReadDeadline(time.Now().Add(ServerFrameTimeout))
 	size := make([]byte, 4)
 	if _, err := io.ReadFull(c.in, size); err != nil {
 		return err
 	}
 	n := binary.BigEndian.Uint32(size)
-	if n > rawBytesMax {
-		return fmt.Errorf("%w: a SASL message of %d bytes, at most %d are accepted", ErrProtocol, n, rawBytesMax)
+	if n > maxRawBytes {
+		return fmt.Errorf("%w: a SASL message of %d bytes, at most %d are accepted", ErrProtocol, n, maxRawBytes)
 	}
 	message, err := c.body(int(n), nil)
 	if err != nil {
 		return err
 	}
-	answer, err := c.Raw(c.ctx, message)
+	response, err := c.Raw(c.ctx, message)
 	if err != nil {
 		return err
 	}
-	_, err = progress.Write(c.nc, append(binary.BigEndian.AppendUint32(nil, uint32(len(answer))), answer...), ServerWriteTimeout)
+	_, err = progress.Write(c.nc, append(binary.BigEndian.AppendUint32(nil, uint32(len(response))), response...), ServerWriteTimeout)
 	return err
 }
 
@@ -278,7 +278,7 @@ func (c *ServerConn) body(size int, use *quota.Lease) ([]byte, error) {
 	}
 }
 
-// arrivals reads from a connection, and notes the progress of a request: for its deadline after each progress.BytesMin, and
+// arrivals reads from a connection, and notes the progress of a request: for its deadline after each progress.MinBytes, and
 // for its memory after each arrivalBytes.
 type arrivals struct {
 	from  *ServerConn
@@ -289,7 +289,7 @@ type arrivals struct {
 func (a *arrivals) Read(b []byte) (int, error) {
 	n, err := a.from.in.Read(b)
 	a.bytes += n
-	if a.bytes%progress.BytesMin < n {
+	if a.bytes%progress.MinBytes < n {
 		a.from.nc.SetReadDeadline(time.Now().Add(ServerFrameTimeout))
 	}
 	if a.use != nil && a.bytes%arrivalBytes < n {
@@ -328,15 +328,15 @@ func (s *Server) route(r requestHead, size int64) (Route, error) {
 	route, ok := s.routes[r.key]
 	switch {
 	case r.key == kmsg.ApiVersions:
-		route = Route{Versions: allVersions, BytesMax: apiVersionsBytesMax}
+		route = Route{Versions: allVersions, MaxBytes: maxApiVersionsBytes}
 	case !ok:
 		return Route{}, &UnsupportedError{Key: r.key, Version: r.version}
 	}
 	if !route.Versions.has(r.version) {
 		return Route{}, &UnsupportedError{r.key, r.version, &route.Versions}
 	}
-	if size < 0 || size > int64(route.BytesMax) {
-		return Route{}, fmt.Errorf("%w: %s of %d bytes, at most %d are accepted", ErrProtocol, r.key.Name(), size, route.BytesMax)
+	if size < 0 || size > int64(route.MaxBytes) {
+		return Route{}, fmt.Errorf("%w: %s of %d bytes, at most %d are accepted", ErrProtocol, r.key.Name(), size, route.MaxBytes)
 	}
 	return route, nil
 }
@@ -352,12 +352,12 @@ func (c *ServerConn) serve(route Route, r requestHead, body []byte) error {
 	}
 	req := route.New()
 	req.SetVersion(r.version)
-	s := scanner{b: body, flexible: req.IsFlexible(), elementsMax: RequestElementsMax}
+	s := scanner{b: body, flexible: req.IsFlexible(), maxElements: MaxRequestElements}
 	c.setClient(s.skipHeader())
 	if s.err != nil {
 		return s.err
 	}
-	elements, err := CheckRequest(req, s.b, route.ElementsMax)
+	elements, err := CheckRequest(req, s.b, route.MaxElements)
 	if err != nil {
 		return err
 	}
@@ -378,7 +378,7 @@ func (c *ServerConn) serve(route Route, r requestHead, body []byte) error {
 
 // setClient sets the client id. It allocates only if the id has changed.
 func (c *ServerConn) setClient(id []byte) {
-	id = id[:min(len(id), clientIDMax)]
+	id = id[:min(len(id), maxClientID)]
 	if string(id) != c.client {
 		c.client = string(id)
 	}

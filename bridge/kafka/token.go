@@ -15,10 +15,10 @@ import (
 )
 
 const (
-	// tokenReuseMax is how long further connections use a token. It is short, so a revoked token needs no other care.
-	tokenReuseMax = time.Minute
-	// tokenAnswerBytesMax is the size limit of a token endpoint's answer.
-	tokenAnswerBytesMax = 256 << 10
+	// maxTokenReuse is how long further connections use a token. It is short, so a revoked token needs no other care.
+	maxTokenReuse = time.Minute
+	// maxTokenResponseBytes is the size limit of a token endpoint's answer.
+	maxTokenResponseBytes = 256 << 10
 )
 
 // TokenEndpoint gets tokens for OAUTHBEARER by OAuth's client credentials grant (RFC 6749, section 4.4).
@@ -49,7 +49,7 @@ func (e *TokenEndpoint) Token(ctx context.Context) (string, error) {
 		endpoint, _, _ := strings.Cut(e.URL, "?") // a query may have a key
 		return "", fmt.Errorf("no token from %s: check token_url, user, password_file, scope and ca_file in [uplink.kafka.sasl] (%v)", endpoint, err)
 	}
-	e.token, e.until = token, now.Add(min(lifetime/2, tokenReuseMax))
+	e.token, e.until = token, now.Add(min(lifetime/2, maxTokenReuse))
 	return token, nil
 }
 
@@ -74,15 +74,15 @@ func (e *TokenEndpoint) request(ctx context.Context) (token string, lifetime tim
 		return "", 0, err
 	}
 	defer resp.Body.Close()
-	var answer struct {
+	var response struct {
 		Token   string      `json:"access_token"`
 		Seconds json.Number `json:"expires_in"` // some endpoints send a string
 		Error   string      `json:"error"`
 	}
-	_ = json.NewDecoder(io.LimitReader(resp.Body, tokenAnswerBytesMax)).Decode(&answer) // after an error there is no token
-	if resp.StatusCode != http.StatusOK || answer.Token == "" {
-		return "", 0, fmt.Errorf("it answers %.100q", strings.TrimSpace(resp.Status+" "+answer.Error))
+	_ = json.NewDecoder(io.LimitReader(resp.Body, maxTokenResponseBytes)).Decode(&response) // after an error there is no token
+	if resp.StatusCode != http.StatusOK || response.Token == "" {
+		return "", 0, fmt.Errorf("it answers %.100q", strings.TrimSpace(resp.Status+" "+response.Error))
 	}
-	lifetime, _ = time.ParseDuration(answer.Seconds.String() + "s")
-	return answer.Token, lifetime, nil
+	lifetime, _ = time.ParseDuration(response.Seconds.String() + "s")
+	return response.Token, lifetime, nil
 }

@@ -14,12 +14,12 @@ import (
 // TopicConfig has the settings of a topic that limit its
 // records. A setting that the broker does not report is zero.
 type TopicConfig struct {
-	BatchBytesMax int64         // the lower of max.message.bytes and segment.bytes
+	MaxBatchBytes int64         // the lower of max.message.bytes and segment.bytes
 	LogAppendTime bool          // message.timestamp.type: the broker replaces the records' times by the time of arrival
-	AgeMax        time.Duration // older records are refused, or soon deleted by retention.ms; 0 for no limit
-	AgeSetting    string        // the name of the setting in AgeMax
-	AheadMax      time.Duration // records further in the future are refused; 0 for no limit
-	AheadSetting  string        // the name of the setting in AheadMax
+	MaxAge        time.Duration // older records are refused, or soon deleted by retention.ms; 0 for no limit
+	AgeSetting    string        // the name of the setting in MaxAge
+	MaxAhead      time.Duration // records further in the future are refused; 0 for no limit
+	AheadSetting  string        // the name of the setting in MaxAhead
 	Compacts      bool          // cleanup.policy includes compact
 	MinInSync     int           // min.insync.replicas
 }
@@ -65,16 +65,16 @@ func ParseTopicConfig(values map[string]string) TopicConfig {
 	c.Compacts = strings.Contains(values["cleanup.policy"], "compact")
 	c.MinInSync, _ = strconv.Atoi(values["min.insync.replicas"])
 	for _, name := range []string{"max.message.bytes", "segment.bytes"} {
-		if n, err := strconv.ParseInt(values[name], 10, 64); err == nil && (c.BatchBytesMax == 0 || n < c.BatchBytesMax) {
-			c.BatchBytesMax = n
+		if n, err := strconv.ParseInt(values[name], 10, 64); err == nil && (c.MaxBatchBytes == 0 || n < c.MaxBatchBytes) {
+			c.MaxBatchBytes = n
 		}
 	}
 	ages := []string{"message.timestamp.before.max.ms", "message.timestamp.difference.max.ms"} // since Kafka 3.6, and until 3.9
 	if strings.Contains(values["cleanup.policy"], "delete") {                                  // compaction alone deletes no old records
 		ages = append(ages, "retention.ms")
 	}
-	c.AgeMax, c.AgeSetting = lowestLimit(values, ages...)
-	c.AheadMax, c.AheadSetting = lowestLimit(values, "message.timestamp.after.max.ms", "message.timestamp.difference.max.ms")
+	c.MaxAge, c.AgeSetting = lowestLimit(values, ages...)
+	c.MaxAhead, c.AheadSetting = lowestLimit(values, "message.timestamp.after.max.ms", "message.timestamp.difference.max.ms")
 	return c
 }
 
@@ -90,9 +90,9 @@ func lowestLimit(values map[string]string, names ...string) (limit time.Duration
 
 // duration parses milliseconds. It returns 0 if value is no number, is negative, or exceeds a Duration.
 func duration(value string) time.Duration {
-	const msMax = int64(1<<63-1) / int64(time.Millisecond)
+	const maxMs = int64(1<<63-1) / int64(time.Millisecond)
 	ms, err := strconv.ParseInt(value, 10, 64)
-	if err != nil || ms < 0 || ms > msMax {
+	if err != nil || ms < 0 || ms > maxMs {
 		return 0
 	}
 	return time.Duration(ms) * time.Millisecond

@@ -17,14 +17,14 @@ type Ack struct {
 	QoS      byte
 	Reason   packet.Reason
 
-	// Postponed means that the message can't be stored now. It gets no ack, and the client has to send it again. If
+	// Deferred means that the message can't be stored now. It gets no ack, and the client has to send it again. If
 	// MayBeStored is set, its record may still be committed.
-	Postponed, MayBeStored bool
+	Deferred, MayBeStored bool
 
 	settled bool
 }
 
-const ackRingMin = 8
+const minAckRing = 8
 
 // Len returns the number of entries.
 func (q *AckQueue) Len() int { return int(q.tail - q.head) }
@@ -49,12 +49,12 @@ func (q *AckQueue) Settle(seq uint64, reason packet.Reason) {
 	a.settled, a.Reason = true, reason
 }
 
-// Postpone settles the entry of a message that can't be stored now.
-func (q *AckQueue) Postpone(seq uint64, reason packet.Reason, mayBeStored bool) {
+// DeferAck settles the entry of a message that can't be stored now.
+func (q *AckQueue) DeferAck(seq uint64, reason packet.Reason, mayBeStored bool) {
 	q.Settle(seq, reason)
 	if seq-q.head < q.tail-q.head {
 		a := q.at(seq)
-		a.Postponed, a.MayBeStored = true, mayBeStored
+		a.Deferred, a.MayBeStored = true, mayBeStored
 	}
 }
 
@@ -65,7 +65,7 @@ func (q *AckQueue) Pop() (Ack, bool) {
 	}
 	a := *q.at(q.head)
 	q.head++
-	if q.head == q.tail && len(q.ring) > ackRingMin {
+	if q.head == q.tail && len(q.ring) > minAckRing {
 		q.ring = nil // an idle client needs no memory
 	}
 	return a, true
@@ -86,7 +86,7 @@ func (q *AckQueue) at(seq uint64) *Ack { return &q.ring[seq&uint64(len(q.ring)-1
 
 func (q *AckQueue) grow() {
 	old := *q
-	q.ring = make([]Ack, max(ackRingMin, 2*len(old.ring)))
+	q.ring = make([]Ack, max(minAckRing, 2*len(old.ring)))
 	for seq := old.head; seq != old.tail; seq++ {
 		*q.at(seq) = *old.at(seq)
 	}

@@ -43,8 +43,8 @@ func TestAckQueueKeepsOrder(t *testing.T) {
 				popped++
 			}
 		}
-		if popped != next || q.Len() != 0 || len(q.ring) > ackRingMin {
-			t.Fatalf("seed %d: Pop returned %d of %d entries, Len is %d, the ring has %d; want all, 0, at most %d", seed, popped, next, q.Len(), len(q.ring), ackRingMin)
+		if popped != next || q.Len() != 0 || len(q.ring) > minAckRing {
+			t.Fatalf("seed %d: Pop returned %d of %d entries, Len is %d, the ring has %d; want all, 0, at most %d", seed, popped, next, q.Len(), len(q.ring), minAckRing)
 		}
 	}
 }

@@ -54,7 +54,7 @@ func (s *Server) admitClient(c *conn) error {
 	case c.ended.Load():
 		return errEnded
 	}
-	s.count.connectsRefused(refusedLimit).Inc()
+	s.count.connectsRejected(rejectedLimit).Inc()
 	return &packet.Error{Reason: packet.QuotaExceeded, Detail: c.connectionsReached()}
 }
 
@@ -63,11 +63,11 @@ func (c *conn) endSurplus() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.isClient.Load() {
-		c.s.count.connectsRefused(refusedLimit).Inc()
+		c.s.count.connectsRejected(rejectedLimit).Inc()
 		c.endLocked(packet.QuotaExceeded, c.connectionsReached())
 		return
 	}
-	c.s.count.connectsRefused(refusedPending).Inc()
+	c.s.count.connectsRejected(rejectedPending).Inc()
 	c.killLocked(packet.QuotaExceeded, "its address has the most connections that have not logged in")
 }
 

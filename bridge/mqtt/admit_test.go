@@ -26,7 +26,7 @@ func (g *gateway) dialFrom(address string) *client {
 	clientEnd, serverEnd := net.Pipe()
 	g.t.Cleanup(func() { clientEnd.Close() })
 	g.handleConn(fromAddress{serverEnd, address}, anonymousListener)
-	return &client{t: g.t, nc: clientEnd, in: packet.NewReader(clientEnd, packet.RemainingLengthMax, nil), v: packet.V5}
+	return &client{t: g.t, nc: clientEnd, in: packet.NewReader(clientEnd, packet.MaxRemainingLength, nil), v: packet.V5}
 }
 
 // isClosed reports whether the server has closed the connection. It must have sent nothing.

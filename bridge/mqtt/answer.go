@@ -20,24 +20,24 @@ const receiveMaximumOut = 64
 func (l *clientLimits) set(p *packet.Properties) {
 	*l = clientLimits{
 		receiveMaximum: min(receiveMaximumOut, int(p.Number(packet.ReceiveMaximum, receiveMaximumOut))),
-		packetBytes:    int(min(p.Number(packet.MaximumPacketSize, packet.RemainingLengthMax), packet.RemainingLengthMax)),
-		aliases:        min(topicAliasesMax, int(p.Number(packet.TopicAliasMaximum, 0))),
+		packetBytes:    int(min(p.Number(packet.MaximumPacketSize, packet.MaxRemainingLength), packet.MaxRemainingLength)),
+		aliases:        min(maxTopicAliases, int(p.Number(packet.TopicAliasMaximum, 0))),
 		problems:       p.Number(packet.RequestProblemInfo, 1) == 1,
 	}
 }
 
-// answerWithReason queues a packet with a Reason String. The string is omitted if the packet would be too large for the
+// respondWithReason queues a packet with a Reason String. The string is omitted if the packet would be too large for the
 // client. write appends the packet, with the properties props. mu is held.
-func (c *conn) answerWithReason(props *packet.Properties, why string, write func([]byte) []byte) {
+func (c *conn) respondWithReason(props *packet.Properties, reason string, write func([]byte) []byte) {
 	b := c.output.open()
 	before := len(b.b)
-	if why != "" {
-		props.SetField(packet.ReasonString, record.UnsafeBytes(why))
+	if reason != "" {
+		props.SetField(packet.ReasonString, record.UnsafeBytes(reason))
 	}
 	b.b = write(b.b)
-	if why != "" && len(b.b)-before > c.clientLimits.packetBytes {
+	if reason != "" && len(b.b)-before > c.clientLimits.packetBytes {
 		props.Remove(packet.ReasonString)
 		b.b = write(b.b[:before])
 	}
-	c.countAnswer(len(b.b) - before)
+	c.countResponse(len(b.b) - before)
 }

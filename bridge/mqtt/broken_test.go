@@ -49,8 +49,8 @@ func TestTooLargeConnect(t *testing.T) {
 func TestLargestPacket(t *testing.T) {
 	g := autoCommit(start(t))
 	c := g.connect(packet.V311, "dev")
-	c.publishAcked("a", 1, withPayload(make([]byte, PacketBytesMax-10)))
-	c.publishAcked("a", 2, withPayload(make([]byte, PacketBytesMax-9))) // it is refused, and confirmed, so that it is not repeated
+	c.publishAcked("a", 1, withPayload(make([]byte, MaxPacketBytes-10)))
+	c.publishAcked("a", 2, withPayload(make([]byte, MaxPacketBytes-9))) // it is refused, and confirmed, so that it is not repeated
 	g.expectRecords(1)
 }
 
@@ -168,12 +168,12 @@ func TestMemoryBudget(t *testing.T) {
 	c.nc.Close()
 
 	c = g.connect(packet.V5, "filters")
-	refused := false
+	rejected := false
 	for n := range g.limits.Subscriptions {
 		r := c.subscribe(fmt.Sprint(n, strings.Repeat("/x", 120)), 0)
-		refused = refused || r == packet.QuotaExceeded
+		rejected = rejected || r == packet.QuotaExceeded
 	}
-	if !refused {
+	if !rejected {
 		t.Error("subscriptions of 3 MB were granted, with a limit of 1 MiB")
 	}
 	c.nc.Close()

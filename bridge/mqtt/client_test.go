@@ -114,7 +114,7 @@ func (g *gateway) dial(v packet.Version) *client {
 	g.t.Helper()
 	nc := g.open()
 	g.t.Cleanup(func() { nc.Close() })
-	return &client{t: g.t, nc: nc, in: packet.NewReader(nc, packet.RemainingLengthMax, nil), v: v}
+	return &client{t: g.t, nc: nc, in: packet.NewReader(nc, packet.MaxRemainingLength, nil), v: v}
 }
 
 // open returns a new connection to the server.
@@ -351,7 +351,7 @@ func keepSession(p *packet.Connect) {
 }
 
 // resume connects, and continues the session if there is one.
-func (g *gateway) resume(v packet.Version, id string, change ...func(*packet.Connect)) (c *client, isPresent bool) {
+func (g *gateway) resume(v packet.Version, id string, change ...func(*packet.Connect)) (c *client, present bool) {
 	g.t.Helper()
 	c = g.dial(v)
 	ack := c.sendConnect(id, append([]func(*packet.Connect){keepSession}, change...)...)

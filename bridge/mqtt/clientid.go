@@ -43,7 +43,7 @@ func (c *conn) takeSession(ctx context.Context, p *packet.Connect) (s *session.S
 		if !ok {
 			break
 		}
-		lost = append(lost, session.KeyUse{Key: c.sessionKey, Owner: taken.Owner, IsConnected: true})
+		lost = append(lost, session.KeyUse{Key: c.sessionKey, Owner: taken.Owner, Connected: true})
 	}
 	if wrong, ok := errors.AsType[*packet.Error](err); ok {
 		return nil, wrong
@@ -86,7 +86,7 @@ func (c *conn) connectedKeys() (uses []session.KeyUse) {
 
 // keyUse describes the connection under its session key. Server.mu is held.
 func (c *conn) keyUse() session.KeyUse {
-	return session.KeyUse{Key: c.sessionKey, Owner: c.owner(), IsConnected: true}
+	return session.KeyUse{Key: c.sessionKey, Owner: c.owner(), Connected: true}
 }
 
 // chooseKey returns the session key for the client: that of its own session, else that of a session that it may adopt, else
@@ -110,14 +110,14 @@ func (c *conn) chooseKey(uses []session.KeyUse) string {
 			return u.Key
 		}
 	}
-	isFree := func(key string) bool {
-		_, isUsed := byKey[key]
-		return !isUsed
+	free := func(key string) bool {
+		_, used := byKey[key]
+		return !used
 	}
-	if c.holder.User == "" && isFree(c.client) {
+	if c.holder.User == "" && free(c.client) {
 		return c.client
 	}
-	for !isFree(scoped) { // another user has adopted the session while this one was removed
+	for !free(scoped) { // another user has adopted the session while this one was removed
 		scoped = session.Key(scoped, "")
 	}
 	return scoped
@@ -138,11 +138,11 @@ func (c *conn) isSameUser(o session.Owner) bool {
 // gives it its first user, or replaces its user.
 func (c *conn) mayAdopt(u session.KeyUse) bool {
 	switch {
-	case c.hasNoRights():
+	case c.hasNoPermissions():
 		return false
 	case !c.s.isAnonymous(u.Owner):
 		return c.s.isGone(u.Owner)
-	case u.Address == "" && !u.IsConnected: // its client had a name that nothing proved
+	case u.Address == "" && !u.Connected: // its client had a name that nothing proved
 		return true
 	}
 	return u.Address == quota.PrincipalFor("", addressOf(c.net.RemoteAddr())).Address
@@ -176,13 +176,13 @@ func (s *Server) isGone(o session.Owner) bool {
 // A rival has at least as good a claim to the id, still exists, and may receive the topic. So a user without permission for the
 // topic has no effect on its commands.
 func (s *Server) rivalFor(o session.Owner, client, topic string) (user string, ok bool) {
-	rival, ok := s.findRival(o, client, func(r auth.Rights) bool { return r.MayReceive(topic) })
+	rival, ok := s.findRival(o, client, func(r auth.Permissions) bool { return r.MayReceive(topic) })
 	return rival.User, ok
 }
 
 // findRival returns another user that has at least as good a claim to a client id as o, and whose permissions are sufficient. The
 // best claim is that of the user whose name is the id, the next is that of the id's owner in the registry, and the last is a session.
-func (s *Server) findRival(o session.Owner, client string, suffices func(auth.Rights) bool) (rival session.Owner, ok bool) {
+func (s *Server) findRival(o session.Owner, client string, suffices func(auth.Permissions) bool) (rival session.Owner, ok bool) {
 	user := o.Principal().User
 	if s.isAnonymous(o) {
 		user = ""
@@ -216,32 +216,32 @@ func (s *Server) idOwner(client string) (o session.Owner, ok bool) {
 }
 
 // counts reports whether o is a verified user that still exists, and whose permissions with a client id are sufficient.
-func (s *Server) counts(o session.Owner, client string, suffices func(auth.Rights) bool) bool {
+func (s *Server) counts(o session.Owner, client string, suffices func(auth.Permissions) bool) bool {
 	if s.isAnonymous(o) || s.isGone(o) {
 		return false
 	}
-	r := s.rightsOf(o, client)
-	_, isUnknown := r.(noRights) // the ACL of another gateway's listener, which may allow anything
-	return r == nil || isUnknown || suffices(r)
+	r := s.permissionsOf(o, client)
+	_, unknown := r.(noPermissions) // the ACL of another gateway's listener, which may allow anything
+	return r == nil || unknown || suffices(r)
 }
 
-func hasAnyRight(r auth.Rights) bool { return !r.IsEmpty() }
+func hasAnyRight(r auth.Permissions) bool { return !r.IsEmpty() }
 
 // registerID makes the client's user the owner of its client id, or keeps it so. If another user has the id, it reports that.
 // Any goroutine may call it after the login.
 func (c *conn) registerID() {
-	if c.hasAssignedID || c.hasNoRights() {
+	if c.hasAssignedID || c.hasNoPermissions() {
 		return
 	}
 	s, user := c.s, c.holder.User
 	owner, hasOwner := s.idOwner(c.client)
-	isTaken := hasOwner && owner.User != user && s.counts(owner, c.client, hasAnyRight)
-	if mayOwn := !isTaken || user == c.client; mayOwn && user != "" && s.registry != nil {
+	taken := hasOwner && owner.User != user && s.counts(owner, c.client, hasAnyRight)
+	if mayOwn := !taken || user == c.client; mayOwn && user != "" && s.registry != nil {
 		s.registry.ClaimID(c.client, c.owner(), owner.User)
 	}
 	if rival, ok := s.findRival(c.owner(), c.client, hasAnyRight); ok {
 		c.reportSecondUser(rival.User, user)
-	} else if isTaken && user == c.client {
+	} else if taken && user == c.client {
 		c.reportSecondUser(user, owner.User)
 	}
 }
@@ -289,7 +289,7 @@ func (s *Server) connectedClients() []*conn {
 func (s *Server) Forget(ctx context.Context, client string) error {
 	conns := slices.DeleteFunc(s.connectedClients(), func(c *conn) bool { return c.client != client })
 	for _, c := range conns {
-		c.isRevoked.Store(true)
+		c.revoked.Store(true)
 		c.end(packet.AdministrativeAction, "the operator has run `cistern devices forget`")
 	}
 	for _, c := range conns {

@@ -79,7 +79,7 @@ func TestChooseKey(t *testing.T) {
 	key := func(user string) string { return session.Key("plc", user) }
 	away := func(key string, o session.Owner) session.KeyUse { return session.KeyUse{Key: key, Owner: o} }
 	online := func(key string, o session.Owner) session.KeyUse {
-		return session.KeyUse{Key: key, Owner: o, IsConnected: true}
+		return session.KeyUse{Key: key, Owner: o, Connected: true}
 	}
 	type uses = []session.KeyUse
 	for name, tc := range map[string]struct {
@@ -111,7 +111,7 @@ func TestChooseKey(t *testing.T) {
 		"names prove nothing without users": {client: anonymous, uses: uses{online("plc", eve)}, want: "plc", noUsers: true},
 	} {
 		pipe, _ := net.Pipe()
-		c := &conn{s: &Server{}, net: pipe, client: "plc", holder: tc.client.Principal(), rights: userRights{tc.client.User}}
+		c := &conn{s: &Server{}, net: pipe, client: "plc", holder: tc.client.Principal(), permissions: userPermissions{tc.client.User}}
 		if !tc.noUsers {
 			c.s.config.Auth = users
 		}
@@ -145,19 +145,19 @@ func TestWhoContinuesASession(t *testing.T) {
 				owner.leave(packet.Disconnect{})
 			}
 			users.Delete("gone")
-			next, isPresent := g.resume(packet.V5, tc.client, withLogin(tc.next, ""))
-			if isPresent != tc.continues {
-				t.Errorf("%+v, disconnected %v: got session present %v", tc, isAway, isPresent)
+			next, present := g.resume(packet.V5, tc.client, withLogin(tc.next, ""))
+			if present != tc.continues {
+				t.Errorf("%+v, disconnected %v: got session present %v", tc, isAway, present)
 			}
-			if isReported := len(g.Problems()) > 0; isReported == tc.continues {
+			if reported := len(g.Problems()) > 0; reported == tc.continues {
 				t.Errorf("%+v, disconnected %v: got the problems %+v", tc, isAway, g.Problems())
 			}
 			if !tc.continues && !isAway {
 				owner.ping()
 			}
 			next.leave(packet.Disconnect{})
-			next, isPresent = g.resume(packet.V5, tc.client, withLogin(tc.next, ""))
-			if !isPresent {
+			next, present = g.resume(packet.V5, tc.client, withLogin(tc.next, ""))
+			if !present {
 				t.Errorf("%+v, disconnected %v: the second user has lost its session", tc, isAway)
 			}
 			owner.nc.Close()
@@ -171,27 +171,27 @@ func TestWhoContinuesASession(t *testing.T) {
 // its will, and the other user gets nothing of them.
 func TestTwoUsersWithOneClientID(t *testing.T) {
 	for _, id := range []string{"valve", "eve", "adam"} {
-		for _, isFirst := range []bool{true, false} {
-			t.Run(fmt.Sprintf("id %s, squatter first %v", id, isFirst), func(t *testing.T) {
+		for _, first := range []bool{true, false} {
+			t.Run(fmt.Sprintf("id %s, squatter first %v", id, first), func(t *testing.T) {
 				sessions := &registry{}
 				runInBubble(t, func(g *gateway) {
 					sessions.Publish = g.PublishWill
 					squat := func() {
 						g.connect(packet.V311, id, asUser("eve")).cut()
-						c, isPresent := g.resume(packet.V311, id, asUser("eve"))
+						c, present := g.resume(packet.V311, id, asUser("eve"))
 						c.subscribeAll(1, "eve/set")
-						if c.expectMessages(); isPresent {
+						if c.expectMessages(); present {
 							t.Error("eve has a session after a clean start")
 						}
 						c.cut()
 					}
-					if isFirst {
+					if first {
 						squat()
 					}
 					panel := g.connect(packet.V311, "panel", asUser("adam"))
 					panel.subscribeAll(1, "adam/state")
-					device, isPresent := g.resume(packet.V311, id, asUser("adam"), withWill("adam/state", "offline", 1, false))
-					if isPresent {
+					device, present := g.resume(packet.V311, id, asUser("adam"), withWill("adam/state", "offline", 1, false))
+					if present {
 						t.Error("the device has the session of eve")
 					}
 					device.subscribeAll(1, "adam/set")
@@ -228,8 +228,8 @@ func TestLosingAnAdoptionGivesANewSession(t *testing.T) {
 	runInBubble(t, func(g *gateway) {
 		first, _ := g.resume(packet.V5, "plc", asUser("adam"))
 		first.leave(packet.Disconnect{})
-		second, isPresent := g.resume(packet.V5, "plc", asUser("eve"))
-		if isPresent {
+		second, present := g.resume(packet.V5, "plc", asUser("eve"))
+		if present {
 			t.Error("eve has the session of adam")
 		}
 		g.resume(packet.V5, "plc", asUser("eve"))
@@ -245,7 +245,7 @@ func TestRivalsForAnID(t *testing.T) {
 				g.connect(packet.V311, id, asUser(name)).cut()
 			}
 		}
-		want := func(why, id, topic string, owners ...string) {
+		want := func(reason, id, topic string, owners ...string) {
 			t.Helper()
 			var got []string
 			for _, user := range []string{"", "adam", "eve"} {
@@ -254,7 +254,7 @@ func TestRivalsForAnID(t *testing.T) {
 				}
 			}
 			if !slices.Equal(got, owners) {
-				t.Errorf("%s: the id %q counts for %q on %s, want %q", why, id, got, topic, owners)
+				t.Errorf("%s: the id %q counts for %q on %s, want %q", reason, id, got, topic, owners)
 			}
 		}
 		want("never used", "valve", "all/set", "", "adam", "eve")

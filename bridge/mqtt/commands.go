@@ -79,7 +79,7 @@ type commandDeliveries struct {
 	sent []*outgoingCommand // not acknowledged yet; at QoS 0, while they may be in a buffer
 
 	timer     *time.Timer // for checkCommands; nil while no command may be in a buffer
-	isClosed  bool
+	closed    bool
 	nextCheck time.Time
 }
 
@@ -121,7 +121,7 @@ func (c *conn) gateFor(m *record.Message) CommandGate {
 // outgoing returns the command of an admitted message. It returns nil for other messages and for the copy of an observer, whose
 // connection must not end because of a command for someone else.
 func (a *Admission) outgoing(delivery fanout.Delivery) *outgoingCommand {
-	if a.Message.Command == nil || a.Claim == nil && !delivery.IsExact {
+	if a.Message.Command == nil || a.Claim == nil && !delivery.Exact {
 		return nil
 	}
 	return &outgoingCommand{claim: a.Claim, expires: a.Message.Expires}
@@ -144,26 +144,26 @@ func (c *conn) writeDelivery(q queued, id uint16, isDup bool) bool {
 	if o == nil {
 		return c.writePublish(q, id, isDup)
 	}
-	isExpired := !o.expires.IsZero() && !time.Now().Before(o.expires)
-	if isExpired || o.hasClaim() && !o.claim.Begin() {
+	expired := !o.expires.IsZero() && !time.Now().Before(o.expires)
+	if expired || o.hasClaim() && !o.claim.Begin() {
 		o.release()
 		c.s.large.release(q.large)
 		return false
 	}
-	isWritten := c.writePublish(q, id, isDup)
+	written := c.writePublish(q, id, isDup)
 	switch {
 	case !o.hasClaim():
-	case !isWritten:
+	case !written:
 		o.claim.TooLarge()
 	case id == 0:
 		o.claim.SentAtQoS0()
 	}
-	if isWritten && (id != 0 || !o.expires.IsZero()) {
+	if written && (id != 0 || !o.expires.IsZero()) {
 		o.packetID = id
 		c.deliveries.commands.sent = append(c.deliveries.commands.sent, o)
 		c.watchCommands(o.expires)
 	}
-	return isWritten
+	return written
 }
 
 // commandAcked handles the first acknowledgment of a delivery, which may be a command. mu is held.
@@ -225,14 +225,14 @@ func (c *conn) isFlushed() bool { return c.unwritten() == 0 && progress.Of(c.net
 func (c *conn) checkCommands(all *commandDeliveries) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if all.isClosed || all.timer == nil {
+	if all.closed || all.timer == nil {
 		return
 	}
 	all.nextCheck = time.Time{}
-	isFlushed, first := c.isFlushed(), time.Time{}
+	flushed, first := c.isFlushed(), time.Time{}
 	for _, o := range all.sent {
 		switch {
-		case isFlushed:
+		case flushed:
 			o.expires = time.Time{}
 		case o.expires.IsZero():
 		case first.IsZero() || o.expires.Before(first):
@@ -261,7 +261,7 @@ func (c *conn) closeCommands() {
 		c.killLocked(c.reason, c.why)
 	}
 	c.stopWatching()
-	all.isClosed = true
+	all.closed = true
 }
 
 // admitRepeat is admit for a delivery of an earlier connection. It waits for the gate. m may be nil. mu is held, and released while
@@ -295,31 +295,31 @@ type PendingCommand struct {
 }
 
 // IsAddressee reports whether a command for a device, or for none, is addressed to a client with a matching subscription.
-// isExact means that its filter is the command's topic.
-func IsAddressee(device, client string, isExact bool) bool {
+// exact means that its filter is the command's topic.
+func IsAddressee(device, client string, exact bool) bool {
 	if device != "" {
 		return client == device
 	}
-	return isExact
+	return exact
 }
 
 // isFor reports whether the command is for a client with a matching subscription.
-func (s *Server) isFor(p *PendingCommand, o session.Owner, client string, isExact bool) bool {
-	isExcepted := client == p.ExceptClient && o.User == p.ExceptUser
-	if isExcepted || !IsAddressee(p.Device, client, isExact) {
+func (s *Server) isFor(p *PendingCommand, o session.Owner, client string, exact bool) bool {
+	excepted := client == p.ExceptClient && o.User == p.ExceptUser
+	if excepted || !IsAddressee(p.Device, client, exact) {
 		return false
 	}
-	rights := s.rightsOf(o, client)
-	return rights == nil || rights.MayReceive(p.Topic)
+	permissions := s.permissionsOf(o, client)
+	return permissions == nil || permissions.MayReceive(p.Topic)
 }
 
 var commandsPartition = metadata.PartitionID{Stream: metadata.CommandsStream}
 
 // IsAwaitedHere reports whether an addressee of a command is connected to this gateway, and has yet to be offered it.
 func (s *Server) IsAwaitedHere(p *PendingCommand) bool {
-	return s.fanout.IsAwaited(p.Topic, commandsPartition, p.Offset, func(subscriber fanout.Subscriber, isExact bool) bool {
+	return s.fanout.IsAwaited(p.Topic, commandsPartition, p.Offset, func(subscriber fanout.Subscriber, exact bool) bool {
 		c, ok := subscriber.(*conn)
-		return ok && s.isFor(p, c.owner(), c.client, isExact)
+		return ok && s.isFor(p, c.owner(), c.client, exact)
 	})
 }
 
@@ -352,14 +352,14 @@ func (s *Server) FindSessions(ctx context.Context) (func(*PendingCommand) bool, 
 
 // willDeliver reports whether a stored session keeps a command for its addressee.
 func (s *Server) willDeliver(one *session.Stored, p *PendingCommand) bool {
-	isUnacked := slices.ContainsFunc(one.State.Unacked, func(u session.Delivery) bool { return u.Partition == commandsPartition && u.Offset == p.Offset })
-	isAhead := isUnacked || one.State.Positions[commandsPartition] <= p.Offset
+	unacked := slices.ContainsFunc(one.State.Unacked, func(u session.Delivery) bool { return u.Partition == commandsPartition && u.Offset == p.Offset })
+	isAhead := unacked || one.State.Positions[commandsPartition] <= p.Offset
 	for _, sub := range one.State.Subscriptions {
 		filter := topicFilter(sub.Filter)
-		isShared := filter != sub.Filter // its position is not in the session
-		isQueued := s.config.QueueQoS0 || min(p.QoS, sub.Options.QoS()) > 0
-		isKept := isQueued && (isAhead || isShared)
-		if isKept && packet.Match(filter, p.Topic) && s.isFor(p, one.Owner, one.Client, filter == p.Topic) {
+		shared := filter != sub.Filter // its position is not in the session
+		queued := s.config.QueueQoS0 || min(p.QoS, sub.Options.QoS()) > 0
+		kept := queued && (isAhead || shared)
+		if kept && packet.Match(filter, p.Topic) && s.isFor(p, one.Owner, one.Client, filter == p.Topic) {
 			return true
 		}
 	}

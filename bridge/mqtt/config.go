@@ -75,9 +75,9 @@ type Config struct {
 	// key go to one partition.
 	Router   func() *Router
 	Appender Appender
-	// Refused stores messages that can't be stored in their own stream, in partition 0 of metadata.RefusedStream. If
+	// Rejected stores messages that can't be stored in their own stream, in partition 0 of metadata.RejectedStream. If
 	// it is nil, they are only counted.
-	Refused  Appender
+	Rejected Appender
 	Logs     func(metadata.PartitionID) (fanout.Log, error) // nil if SUBSCRIBE is refused
 	Retained fanout.Retained                                // nil without retained messages
 	Version  string                                         // of the program, for $SYS
@@ -96,7 +96,7 @@ type Config struct {
 
 	// These are for a full disk, see unstored.go. Each may be nil.
 	MayBeFull func() bool                     // reports whether a disk of the site is nearly full; it is called for each message
-	IsFull    func(metadata.PartitionID) bool // reports whether a partition rejects records with ingest.ErrFull
+	Full      func(metadata.PartitionID) bool // reports whether a partition rejects records with ingest.ErrFull
 	Retain    func(record.Unstored)           // keeps a rejected message that has the retain flag
 	Relay     func([]record.Unstored)         // passes rejected messages to Server.DeliverUnstored at the other gateways
 
@@ -106,15 +106,15 @@ type Config struct {
 	// is the topic of the bridge's state, or "". LoopOf may be nil.
 	LoopOf func(ctx context.Context, bridge netip.Addr, notice, filter string) string
 
-	// WasAway reports whether this gateway has been out of touch with its site after a time. IsAvailable reports whether a
+	// WasAway reports whether this gateway has been out of touch with its site after a time. Available reports whether a
 	// partition has the leader and the replicas to confirm records. Both are nil on a site of one.
-	WasAway     func(since time.Time) bool
-	IsAvailable func(metadata.PartitionID) bool
+	WasAway   func(since time.Time) bool
+	Available func(metadata.PartitionID) bool
 
 	// VirtualIP is the address that moves between the gateways of the site, or zero. TrackVirtual is called when a client has
 	// logged in through it, and when that connection has closed. port is the listener's. TrackVirtual must not block.
 	VirtualIP    netip.Addr
-	TrackVirtual func(client netip.AddrPort, port uint16, isOpen bool)
+	TrackVirtual func(client netip.AddrPort, port uint16, open bool)
 
 	QueueQoS0 bool // see fanout.Config.QueueQoS0
 
@@ -128,15 +128,15 @@ type Config struct {
 	Connections map[string]func() string
 }
 
-// PacketBytesMax is the default of Limits.PacketBytes, and its largest value. The record of such a packet fits
-// metadata.LargeBatchBytesMax, with the longest topic as its key and in a header.
-const PacketBytesMax = 3_000_000
+// MaxPacketBytes is the default of Limits.PacketBytes, and its largest value. The record of such a packet fits
+// metadata.MaxLargeBatchBytes, with the longest topic as its key and in a header.
+const MaxPacketBytes = 3_000_000
 
 // Limits of all servers.
 const (
-	connectBytesMax = 16 << 10 // size of a CONNECT
-	topicAliasesMax = 32       // per MQTT 5 client
-	queueBytesMax   = 1 << 20  // of unsent deliveries for one subscriber
+	maxConnectBytes = 16 << 10 // size of a CONNECT
+	maxTopicAliases = 32       // per MQTT 5 client
+	maxQueueBytes   = 1 << 20  // of unsent deliveries for one subscriber
 )
 
 // Limits bound the memory and the work that clients can cause. Zero means the default, see withDefaults.
@@ -146,7 +146,7 @@ type Limits struct {
 	FailureBurst int           // failed connections at once, above FailureRate
 	ConnectTime  time.Duration // from accept to the end of the CONNECT
 	KeepAlive    time.Duration `toml:"keep_alive_max"` // longest keep alive of MQTT 5 clients (Server Keep Alive); 0 for no limit
-	PacketTime   time.Duration // an incomplete packet has to grow by progress.BytesMin within this time
+	PacketTime   time.Duration // an incomplete packet has to grow by progress.MinBytes within this time
 	PacketBytes  int           `toml:"packet_bytes_max"`  // size of any packet but CONNECT
 	PayloadBytes int           `toml:"max_payload_bytes"` // size of the payload of a PUBLISH or a will; 0 if only PacketBytes limits it
 	WriteTime    time.Duration // a client that receives no byte of its output for so long counts as gone
@@ -186,7 +186,7 @@ func (l Limits) withDefaults() Limits {
 		TakeoverPause:  cmp.Or(l.TakeoverPause, session.TakeoverDelay),
 		SessionExpiry:  l.SessionExpiry,
 		PacketTime:     cmp.Or(l.PacketTime, 2*time.Minute),
-		PacketBytes:    cmp.Or(l.PacketBytes, PacketBytesMax),
+		PacketBytes:    cmp.Or(l.PacketBytes, MaxPacketBytes),
 		PayloadBytes:   l.PayloadBytes,
 		WriteTime:      cmp.Or(l.WriteTime, 30*time.Second),
 		LingerTime:     cmp.Or(l.LingerTime, time.Second),

@@ -40,7 +40,7 @@ func (c *conn) isDuplicate(p *packet.Publish) bool {
 	if !known || x.content != contentOf(p.Topic, p.Payload) {
 		return false
 	}
-	if x.isStored { // its PUBREC may be lost
+	if x.stored { // its PUBREC may be lost
 		c.ack(packet.TypePubrec, p.PacketID, packet.Success)
 	}
 	return true
@@ -60,7 +60,7 @@ func (c *conn) Complete(seq uint64, _ int64, err error) (flush bool) {
 		c.logUnstored("", err)
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.acks.Postpone(seq, postponeReason(err), true)
+		c.acks.DeferAck(seq, deferReason(err), true)
 		c.queueAcks()
 		return c.needsFlush()
 	}
@@ -124,8 +124,8 @@ func (c *conn) confirm(a Ack) {
 		c.incoming.confirm(a, c.version)
 	}
 	switch {
-	case a.Postponed:
-		c.s.count.postponed.Inc()
+	case a.Deferred:
+		c.s.count.deferred.Inc()
 		if a.MayBeStored { // later records of its partition may be committed, so the client has to send it again soon
 			c.endLocked(a.Reason, sendAgain)
 		}
@@ -146,24 +146,24 @@ func (c *conn) confirm(a Ack) {
 // sendAgain is the reason for the end of a connection with postponed messages.
 const sendAgain = "messages can't be stored now, and have to be sent again"
 
-// postpone handles a message that can't be stored now. It gets no ack, and after Limits.ResendTime the connection ends, so that
+// deferAck handles a message that can't be stored now. It gets no ack, and after Limits.ResendTime the connection ends, so that
 // the client sends the message again. Until then, messages for other partitions are stored. Later messages for the same
 // partition are postponed, too, to keep their order.
-func (c *conn) postpone(d *destination, seq uint64, err error) {
-	isFirst := c.waitError(d.partition) == nil
-	if isFirst {
+func (c *conn) deferAck(d *destination, seq uint64, err error) {
+	first := c.waitError(d.partition) == nil
+	if first {
 		c.logUnstored(d.topic, err)
 	}
-	reason := postponeReason(err)
+	reason := deferReason(err)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if isFirst {
-		c.postponed = append(c.postponed, postponement{d.partition, err})
+	if first {
+		c.deferred = append(c.deferred, postponement{d.partition, err})
 	}
 	if c.resendTimer == nil {
 		c.resendTimer = time.AfterFunc(c.s.limits.ResendTime, func() { c.resendIfDue(reason) })
 	}
-	c.acks.Postpone(seq, reason, false)
+	c.acks.DeferAck(seq, reason, false)
 	c.queueAcks()
 }
 
@@ -175,7 +175,7 @@ type postponement struct {
 
 // waitError returns the error of an earlier message for the partition that was postponed, or nil.
 func (c *conn) waitError(p metadata.PartitionID) error {
-	for _, x := range c.postponed {
+	for _, x := range c.deferred {
 		if x.partition == p {
 			return x.err
 		}
@@ -188,9 +188,9 @@ func (c *conn) waitError(p metadata.PartitionID) error {
 // will, or publishes at QoS 0 or to a local stream. A timer calls it.
 func (c *conn) resendIfDue(reason packet.Reason) {
 	c.mu.Lock()
-	postponed := c.postponed
+	deferred := c.deferred
 	c.mu.Unlock()
-	if !c.isNeededOnSite.Load() || slices.ContainsFunc(postponed, c.mayRetry) {
+	if !c.neededOnSite.Load() || slices.ContainsFunc(deferred, c.mayRetry) {
 		c.end(reason, sendAgain)
 		return
 	}
@@ -206,17 +206,17 @@ func (c *conn) mayRetry(p postponement) bool {
 	if !errors.Is(p.err, ingest.ErrFull) {
 		return true
 	}
-	isFull := c.s.config.IsFull != nil && c.s.config.IsFull(p.partition)
-	return !isFull && !c.s.config.Flash.Rejects(c.holder, c.client)
+	full := c.s.config.Full != nil && c.s.config.Full(p.partition)
+	return !full && !c.s.config.Flash.Rejects(c.holder, c.client)
 }
 
 // commitWait limits the time in which an ending connection or a SUBSCRIBE waits for the commit of the client's records.
 const commitWait = time.Second
 
-// awaitAcks sends the acks that are ready, and waits as long as isPending returns true. Only the serving goroutine calls it.
+// awaitAcks sends the acks that are ready, and waits as long as pending returns true. Only the serving goroutine calls it.
 // mu is held, and released during the wait.
-func (c *conn) awaitAcks(isPending func() bool) {
-	for isPending() {
+func (c *conn) awaitAcks(pending func() bool) {
+	for pending() {
 		c.flush()
 		c.awaitsAcks = true
 		c.changed.Wait()
@@ -225,14 +225,14 @@ func (c *conn) awaitAcks(isPending func() bool) {
 }
 
 // awaitAcksBriefly is awaitAcks for commitWait at most. mu is held.
-func (c *conn) awaitAcksBriefly(isPending func() bool) {
-	isLate := false
+func (c *conn) awaitAcksBriefly(pending func() bool) {
+	late := false
 	timer := time.AfterFunc(commitWait, func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		isLate = true
+		late = true
 		c.changed.Broadcast()
 	})
 	defer timer.Stop()
-	c.awaitAcks(func() bool { return !isLate && isPending() })
+	c.awaitAcks(func() bool { return !late && pending() })
 }

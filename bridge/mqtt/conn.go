@@ -41,22 +41,22 @@ type conn struct {
 
 	// Set by the serving goroutine during the login, and constant after it.
 	version       packet.Version
-	isBridge      bool            // a Mosquitto bridge with MQTT 3.1 or 3.1.1
-	certified     bool            // user is from the certificate
-	unverified    bool            // user is only what the client claims, see listener.ignoresPasswords
-	isNew         bool            // the client asked for a new session
-	hasAssignedID bool            // the server has made up the client id, so it is used only once
-	isVirtual     bool            // the client has logged in through Config.VirtualIP, see virtual.go
-	notice        string          // the topic on which a Mosquitto bridge reports its state, else ""
-	client        string          // set with mu held, since endLocked logs it
-	user          string          // the same; as the client sent it, or from its certificate
-	sessionKey    string          // the client id, scoped by user: see clientid.go. Never shown or in a record; set with Server.mu held
-	holder        quota.Principal // set before isClient
-	rights        auth.Rights     // nil if the client may use every topic
-	keepAlive     time.Duration   // 1.5 times the keep alive; 0 without one
-	router        *Router         // nil before the CONNACK
-	clientLimits  clientLimits    // set with mu held
-	ctx           context.Context // ends with the connection; replaced once with mu held, see renewContext
+	isBridge      bool             // a Mosquitto bridge with MQTT 3.1 or 3.1.1
+	certified     bool             // user is from the certificate
+	unverified    bool             // user is only what the client claims, see listener.ignoresPasswords
+	isNew         bool             // the client asked for a new session
+	hasAssignedID bool             // the server has made up the client id, so it is used only once
+	isVirtual     bool             // the client has logged in through Config.VirtualIP, see virtual.go
+	notice        string           // the topic on which a Mosquitto bridge reports its state, else ""
+	client        string           // set with mu held, since endLocked logs it
+	user          string           // the same; as the client sent it, or from its certificate
+	sessionKey    string           // the client id, scoped by user: see clientid.go. Never shown or in a record; set with Server.mu held
+	holder        quota.Principal  // set before isClient
+	permissions   auth.Permissions // nil if the client may use every topic
+	keepAlive     time.Duration    // 1.5 times the keep alive; 0 without one
+	router        *Router          // nil before the CONNACK
+	clientLimits  clientLimits     // set with mu held
+	ctx           context.Context  // ends with the connection; replaced once with mu held, see renewContext
 	cancel        context.CancelFunc
 
 	// Only the serving goroutine uses these fields. Devices reads the atomic fields of activity.
@@ -65,7 +65,7 @@ type conn struct {
 	activity        activity
 	scratch         *scratch // nil while no packet is handled
 	routed          destinations
-	postponed       []postponement  // see postpone; changed with mu held, since resendTimer reads it
+	deferred        []postponement  // see postpone; changed with mu held, since resendTimer reads it
 	reader          *fanout.Reader  // nil without subscriptions
 	unsaved         map[string]bool // filters of subscriptions that could not be saved with the session
 	found           *session.State  // the session from earlier connections while it is restored, or nil
@@ -83,8 +83,8 @@ type conn struct {
 	changed      sync.Cond // signalled when the window has room, output was written, or the connection has ended
 	awaitsAcks   bool      // the serving goroutine waits in awaitAcks
 	flushDue     bool      // Complete has returned true, and Flush was not called yet
-	isPaused     bool      // deliveries wait for a SUBACK, or for the next connection
-	isRestored   bool      // the session is complete: see state
+	paused       bool      // deliveries wait for a SUBACK, or for the next connection
+	restored     bool      // the session is complete: see state
 	needsSession bool      // the client has asked for a session, and got none since it had no rights
 	silent       bool      // the client gets no DISCONNECT: it has no CONNACK yet, has left, or is unreachable
 	closed       bool      // no more output is written
@@ -107,10 +107,10 @@ type conn struct {
 	// Any goroutine reads these fields. A flag is never cleared.
 	isClient       atomic.Bool          // the client has logged in, so its names and holder are constant
 	ended          atomic.Bool          // set with mu held, see end.go
-	isClosing      atomic.Bool          // see Server.DisconnectClients
-	isNeededOnSite atomic.Bool          // see resendIfDue
-	isStalled      atomic.Bool          // see numbered.Withdraws
-	isRevoked      atomic.Bool          // the login is no longer valid, or the client was forgotten: its will is dropped
+	closing        atomic.Bool          // see Server.DisconnectClients
+	neededOnSite   atomic.Bool          // see resendIfDue
+	stalled        atomic.Bool          // see numbered.Withdraws
+	revoked        atomic.Bool          // the login is no longer valid, or the client was forgotten: its will is dropped
 	successor      atomic.Pointer[conn] // the connection that took over the client id
 	keepsIDUntil   atomic.Int64         // in ns since Server.began; 0 unless c has taken its id from an open connection, see keepID
 	pieceWrittenAt atomic.Int64         // when a piece of a large message was written, since Server.began; see noteProgress
@@ -133,7 +133,7 @@ func newConn(s *Server, nc net.Conn, l *listener) *conn {
 	c.incoming.startAt(rand.Uint32())
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.changed.L = &c.mu
-	c.in = packet.NewReader((*source)(c), connectBytesMax, (*budget)(c))
+	c.in = packet.NewReader((*source)(c), maxConnectBytes, (*budget)(c))
 	c.activity.begin(time.Since(s.began))
 	c.clientLimits.set(&packet.Properties{})
 	c.slot = s.connectionsOf(l).Add(addressOf(nc.RemoteAddr()), c.endSurplus)
@@ -195,7 +195,7 @@ func (r *readClock) received(now time.Time, n int) {
 	}
 	r.lastRead = now
 	r.packetBytes += n
-	if r.packetSince.IsZero() || r.packetBytes >= progress.BytesMin {
+	if r.packetSince.IsZero() || r.packetBytes >= progress.MinBytes {
 		r.packetSince, r.packetBytes = now, 0
 	}
 }
@@ -226,7 +226,7 @@ func (c *conn) noteProgress(now time.Time) {
 	if encryptedOf(c.net) != nil && tcp.ReceivedAt.After(last) { // reads return only whole TLS records
 		last = tcp.ReceivedAt
 	}
-	if sendsLarge && tcp.Pending > 0 || c.in.Buffered() >= progress.BytesMin {
+	if sendsLarge && tcp.Pending > 0 || c.in.Buffered() >= progress.MinBytes {
 		last = last.Add(max(0, min(c.s.limits.WriteTime-c.keepAlive, now.Sub(last))))
 	}
 	if tcp.Pending == 0 {
@@ -246,13 +246,13 @@ func (c *conn) keepAliveEnd() time.Time {
 // restartKeepAlive begins the keep alive again if serve has not read for some time, since messages waited for memory or for
 // room in the window.
 func (r *readClock) restartKeepAlive(now time.Time) {
-	if now.Sub(r.lastRead) > unreadMin {
+	if now.Sub(r.lastRead) > minUnread {
 		r.lastRead = now
 	}
 }
 
-// unreadMin is the shortest time without reading after which restartKeepAlive has an effect.
-const unreadMin = 100 * time.Millisecond
+// minUnread is the shortest time without reading after which restartKeepAlive has an effect.
+const minUnread = 100 * time.Millisecond
 
 // source reads from the network for the packet.Reader. It changes the read deadline only if an earlier one is needed. If the
 // deadline fires too early, it is set again. So no timer is set for each read.
@@ -315,8 +315,8 @@ const incompletePacket = "the end of a packet is missing: its length is wrong, o
 func (c *conn) checkDeadline(now time.Time) error {
 	k := &c.clock
 	k.fired = true
-	isStuck := !k.packetSince.IsZero() && !now.Before(k.packetSince.Add(c.s.limits.PacketTime))
-	if !isStuck && c.isLate(now) {
+	stuck := !k.packetSince.IsZero() && !now.Before(k.packetSince.Add(c.s.limits.PacketTime))
+	if !stuck && c.isLate(now) {
 		return nil
 	}
 	if c.keepAlive > 0 && !now.Before(c.keepAliveEnd()) {
@@ -330,7 +330,7 @@ func (c *conn) checkDeadline(now time.Time) error {
 			return &packet.Error{Reason: packet.KeepAliveTimeout, Detail: incompletePacket}
 		}
 		return &packet.Error{Reason: packet.KeepAliveTimeout, Detail: "it sent nothing for 1.5 times its keep alive"}
-	case isStuck:
+	case stuck:
 		return &packet.Error{Reason: packet.MessageRateTooHigh, Detail: incompletePacket}
 	case !k.idleAt.IsZero() && !now.Before(k.idleAt):
 		k.idleAt = time.Time{}

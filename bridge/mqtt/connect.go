@@ -15,11 +15,11 @@ import (
 	"cistern/gossip/base/quota"
 )
 
-// clientIDMax is the largest size of a client id. MQTT 3.1.1 requires at least 23 bytes.
-const clientIDMax = 256
+// maxClientID is the largest size of a client id. MQTT 3.1.1 requires at least 23 bytes.
+const maxClientID = 256
 
-// userNameMax is the largest size of a user name. Devices for some cloud services put parameters into it.
-const userNameMax = 1024
+// maxUserName is the largest size of a user name. Devices for some cloud services put parameters into it.
+const maxUserName = 1024
 
 // loginTime limits the time from a CONNECT to its answer. Most devices wait for less.
 const loginTime = time.Minute
@@ -29,7 +29,7 @@ const loginTime = time.Minute
 func (c *conn) connect() (*session.State, error) {
 	p, err := c.readConnect()
 	if err != nil {
-		c.refuse(err)
+		c.reject(err)
 		return nil, err
 	}
 	c.slot.BeginAuth()
@@ -40,13 +40,13 @@ func (c *conn) connect() (*session.State, error) {
 		err = c.s.admitClient(c)
 	}
 	if err != nil {
-		c.refuse(err)
+		c.reject(err)
 		return nil, err
 	}
 	c.registerID() // before its session exists, which could make it the owner of an id that is not registered
 	s, err := c.takeSession(ctx, p)
 	if err != nil {
-		c.refuse(err)
+		c.reject(err)
 		return nil, err
 	}
 	c.connected(p, s != nil)
@@ -92,9 +92,9 @@ func (c *conn) identify(ctx context.Context, p *packet.Connect) error {
 		return &packet.Error{Reason: packet.BadAuthenticationMethod, Detail: "enhanced authentication is not supported"}
 	}
 	switch {
-	case len(p.ClientID) > clientIDMax:
+	case len(p.ClientID) > maxClientID:
 		return &packet.Error{Reason: packet.ClientIdentifierNotValid, Detail: "the client id is too long"}
-	case len(p.UserName) > userNameMax:
+	case len(p.UserName) > maxUserName:
 		return &packet.Error{Reason: packet.BadUserNameOrPassword, Detail: "the user name is too long"}
 	case len(p.ClientID) == 0 && p.Version != packet.V5 && !p.CleanStart:
 		return &packet.Error{Reason: packet.ClientIdentifierNotValid, Detail: "an empty client id needs a clean session"}
@@ -122,7 +122,7 @@ func (c *conn) identify(ctx context.Context, p *packet.Connect) error {
 		c.setNames(AssignedIDPrefix+strings.ToLower(rand.Text()), c.user)
 		c.hasAssignedID = true
 	}
-	c.rights = c.s.rightsOf(c.owner(), c.client)
+	c.permissions = c.s.permissionsOf(c.owner(), c.client)
 	return nil
 }
 
@@ -189,7 +189,7 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 }
 
 // connected sends a successful CONNACK, and prepares c for packets.
-func (c *conn) connected(p *packet.Connect, isPresent bool) {
+func (c *conn) connected(p *packet.Connect, present bool) {
 	c.in.SetSizeMax(c.s.limits.PacketBytes)
 	c.router, c.isNew = c.s.config.Router(), p.CleanStart
 	keepAlive := c.keepAliveOf(p)
@@ -201,7 +201,7 @@ func (c *conn) connected(p *packet.Connect, isPresent bool) {
 	c.s.problems.connected(c.client, c.user, c.address())
 	c.s.log.Debug("mqtt: client connected", "client", c.client, "remote", c.net.RemoteAddr().String(), "version", p.Version.String())
 
-	ack := packet.Connack{SessionPresent: isPresent}
+	ack := packet.Connack{SessionPresent: present}
 	if c.version == packet.V5 {
 		c.addLimits(&ack.Properties)
 		if seconds := uint32(c.requestedKeepAlive(keepAlive) / time.Second); seconds != uint32(p.KeepAlive) {
@@ -214,7 +214,7 @@ func (c *conn) connected(p *packet.Connect, isPresent bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.silent = false
-	c.answerLocked(func(b []byte) []byte { return ack.AppendTo(b, c.version) })
+	c.respondLocked(func(b []byte) []byte { return ack.AppendTo(b, c.version) })
 	c.flush()
 }
 
@@ -237,7 +237,7 @@ func (c *conn) addLimits(props *packet.Properties) {
 	// A client with a session repeats messages at its next connection. Eclipse paho for Java repeats them with the topic
 	// aliases of the former connection, without a topic. So clients with a session get no aliases.
 	if c.expiry == 0 {
-		props.SetNumber(packet.TopicAliasMaximum, topicAliasesMax)
+		props.SetNumber(packet.TopicAliasMaximum, maxTopicAliases)
 	}
 	if c.hasAssignedID {
 		props.SetField(packet.AssignedClientID, []byte(c.client))
@@ -253,10 +253,10 @@ func isBroken(r packet.Reason) bool {
 	return false
 }
 
-// refuse answers a CONNECT that is not accepted. There is no answer if the version is unknown, or if the CONNECT of an MQTT
+// reject answers a CONNECT that is not accepted. There is no answer if the version is unknown, or if the CONNECT of an MQTT
 // 3 client is malformed.
-func (c *conn) refuse(err error) {
-	c.reportRefusedConnect(err)
+func (c *conn) reject(err error) {
+	c.reportRejectedConnect(err)
 	var wrong *packet.Error
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -270,7 +270,7 @@ func (c *conn) refuse(err error) {
 	}
 	c.version = min(max(c.version, packet.V31), packet.V5)
 	ack := packet.Connack{Reason: wrong.Reason}
-	c.answerWithReason(&ack.Properties, wrong.Detail, func(b []byte) []byte { return ack.AppendTo(b, c.version) })
+	c.respondWithReason(&ack.Properties, wrong.Detail, func(b []byte) []byte { return ack.AppendTo(b, c.version) })
 	c.flushAndWait()
 	c.mu.Unlock()
 	linger(c.net, c.s.limits.LingerTime, 1)

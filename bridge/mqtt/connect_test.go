@@ -28,7 +28,7 @@ func TestConnackProperties(t *testing.T) {
 	const missing = 999
 	for id, want := range map[packet.Property]uint32{
 		packet.ReceiveMaximum:    256,
-		packet.MaximumPacketSize: PacketBytesMax,
+		packet.MaximumPacketSize: MaxPacketBytes,
 		packet.TopicAliasMaximum: missing, // clients with a session get no topic aliases
 	} {
 		if got := props.Number(id, missing); got != want {
@@ -47,7 +47,7 @@ func TestConnackProperties(t *testing.T) {
 	}
 }
 
-func TestRefusedConnects(t *testing.T) {
+func TestRejectedConnects(t *testing.T) {
 	for _, tc := range []struct {
 		name   string
 		v      packet.Version
@@ -151,7 +151,7 @@ func TestConnectDeadline(t *testing.T) {
 			}
 		}
 		sending.Wait()
-		g.expectProblem(problem.Problem{Kind: problem.DevicesRefused, Count: 2, Reason: "it sends no CONNECT"})
+		g.expectProblem(problem.Problem{Kind: problem.DevicesRejected, Count: 2, Reason: "it sends no CONNECT"})
 	})
 }
 
@@ -276,9 +276,9 @@ func TestStopWaitsForAcks(t *testing.T) {
 				c.expectEndAfter(packet.ServerShuttingDown, wait)
 				g.store.commit(-1) // must not panic after the end of the connection
 				if !tc.stops {
-					c, isPresent := g.resume(v, "dev")
+					c, present := g.resume(v, "dev")
 					c.ping()
-					if !isPresent {
+					if !present {
 						t.Errorf("%+v: no session present", tc)
 					}
 				}

@@ -70,7 +70,7 @@ func (c *conn) Deliver(m *record.Message, delivery fanout.Delivery) (taken bool)
 	if d == nil || c.ended.Load() {
 		return false
 	}
-	if len(d.queue) > 0 && (len(d.queue) >= c.s.limits.QueueMessages || d.bytes+m.Size > queueBytesMax) {
+	if len(d.queue) > 0 && (len(d.queue) >= c.s.limits.QueueMessages || d.bytes+m.Size > maxQueueBytes) {
 		d.noteFull()
 		return false
 	}
@@ -109,7 +109,7 @@ func (d *deliveries) noteFull() {
 // record. mu is held.
 func (c *conn) newQueued(m *record.Message, delivery fanout.Delivery) (q queued, ok bool) {
 	q = queued{message: m, delivery: delivery, isCommon: len(c.deliveries.queue) > 0} // the first one usually leaves at once
-	if m.Size <= copiedBytesMax && c.reserve(q.ownBytes()) && (!q.isCommon || c.s.holdCommon(m)) {
+	if m.Size <= maxCopiedBytes && c.reserve(q.ownBytes()) && (!q.isCommon || c.s.holdCommon(m)) {
 		return q, true
 	}
 	if m.Size <= freeBytes || !c.reserve(record.Overhead) {
@@ -187,7 +187,7 @@ func (c *conn) refill() {
 // Messages of all QoS keep their order. mu is held.
 func (c *conn) fillOutput() {
 	d := c.deliveries
-	if d == nil || c.ended.Load() || c.isPaused || len(d.unsent) > 0 {
+	if d == nil || c.ended.Load() || c.paused || len(d.unsent) > 0 {
 		return
 	}
 	moved := 0
@@ -256,10 +256,10 @@ func (c *conn) send(q queued) (id uint16) {
 	return id
 }
 
-// addUnacked stores a delivery until it is acknowledged. isOld is true for retained messages and repetitions.
-func (d *deliveries) addUnacked(u session.Delivery, isOld bool) {
+// addUnacked stores a delivery until it is acknowledged. old is true for retained messages and repetitions.
+func (d *deliveries) addUnacked(u session.Delivery, old bool) {
 	d.unacked = append(d.unacked, u)
-	if isOld {
+	if old {
 		if d.old == nil {
 			d.old = map[uint16]bool{}
 		}
@@ -394,7 +394,7 @@ func (c *conn) acked(t packet.Type, body []byte) error {
 		case !u.Received:
 			u.Received = true
 			c.queuePubrel(p.PacketID)
-		case !d.held.isActive: // otherwise the first PUBREL may wait for the session to be saved
+		case !d.held.active: // otherwise the first PUBREL may wait for the session to be saved
 			c.ack(packet.TypePubrel, p.PacketID, packet.Success)
 		}
 		return nil

@@ -13,7 +13,7 @@
 //
 // A message that can never be stored is stored in another stream with the reason, and then confirmed: see refuse.go. A
 // message that can't be stored now gets no ack. Its connection ends soon, so that the client sends it again: see
-// conn.postpone. If the reason is a full disk, subscribers get the message all the same: see unstored.go.
+// conn.deferAck. If the reason is a full disk, subscribers get the message all the same: see unstored.go.
 //
 // A QoS 2 message of a client with a session is stored once, also if the client continues at another gateway: see
 // incoming.go. Such a client also gets each QoS 2 message once: see outgoing.go.

@@ -48,31 +48,31 @@ var (
 
 // end ends the connection without blocking. serve then stops reading, sends the reason and closes the connection. If end is
 // called again, the first reason stays. Any goroutine may call it.
-func (c *conn) end(r packet.Reason, why string) {
+func (c *conn) end(r packet.Reason, reason string) {
 	c.mu.Lock()
-	c.endLocked(r, why)
+	c.endLocked(r, reason)
 	c.mu.Unlock()
 }
 
 // endLocked is end while mu is held.
-func (c *conn) endLocked(r packet.Reason, why string) {
+func (c *conn) endLocked(r packet.Reason, reason string) {
 	if c.ended.Load() {
 		return
 	}
-	c.reason, c.why = r, why
+	c.reason, c.why = r, reason
 	c.ended.Store(true)
 	c.changed.Broadcast()
 	c.cancel()
 	c.wake()
 	c.net.SetWriteDeadline(time.Now().Add(c.s.limits.WriteTime)) // from now on, progress does not keep the connection
 	if r.Failed() && r != packet.ServerShuttingDown {
-		c.s.limiter.Warn("mqtt: client disconnected: "+r.String(), "client", c.client, "user", displayName(c.user), "remote", c.net.RemoteAddr().String(), "why", why)
+		c.s.limiter.Warn("mqtt: client disconnected: "+r.String(), "client", c.client, "user", displayName(c.user), "remote", c.net.RemoteAddr().String(), "why", reason)
 	}
 }
 
 // killLocked closes the connection at once, without a DISCONNECT. mu is held.
-func (c *conn) killLocked(r packet.Reason, why string) {
-	c.endLocked(r, why)
+func (c *conn) killLocked(r packet.Reason, reason string) {
+	c.endLocked(r, reason)
 	c.silent = true
 	c.net.Close()
 }
@@ -95,7 +95,7 @@ func (c *conn) checkStop() error {
 	if c.ended.Load() {
 		return errEnded
 	}
-	if c.s.stopping.Load() || c.isClosing.Load() {
+	if c.s.stopping.Load() || c.closing.Load() {
 		return errStopping
 	}
 	return nil
@@ -113,8 +113,8 @@ func (c *conn) finish(err error) {
 	c.s.count.disconnects(c.reason).Inc()
 	successor := c.successor.Load()
 	isOther := c.reason == packet.SessionTakenOver && !hasLeft(c.net) // the successor may be another device
-	isClosed := c.close()
-	if isOther && (isClosed || successor != nil && c.hasReturned(successor)) {
+	closed := c.close()
+	if isOther && (closed || successor != nil && c.hasReturned(successor)) {
 		c.reportSharedID(successor)
 	}
 	c.s.forget(c)
@@ -127,19 +127,19 @@ func (c *conn) finish(err error) {
 // packet ids, and they are not stored again. A server that stops waits for Limits.StopTime. Otherwise the limit is
 // commitWait, and only an invalid packet or unanswered QoS 2 messages cause a wait.
 func (c *conn) awaitLastAcks(err error) {
-	isStopping := errors.Is(err, errStopping)
-	if isStopping {
+	stopping := errors.Is(err, errStopping)
+	if stopping {
 		c.finishDeliveries()
 		timer := time.AfterFunc(c.s.limits.StopTime, func() { c.end(packet.ServerShuttingDown, "the gateway stops") })
 		defer timer.Stop()
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	_, isBroken := errors.AsType[*packet.Error](err)
+	_, broken := errors.AsType[*packet.Error](err)
 	switch {
-	case isStopping:
+	case stopping:
 		c.awaitAcks(func() bool { return c.acks.Len() > 0 && !c.ended.Load() })
-	case isBroken || c.incoming.hasUnconfirmed():
+	case broken || c.incoming.hasUnacked():
 		c.awaitAcksBriefly(func() bool { return c.acks.Len() > 0 })
 	}
 }
@@ -172,7 +172,7 @@ func (c *conn) awaitsPubcomp() bool {
 	if d == nil || !d.hasSession || c.ended.Load() {
 		return false
 	}
-	c.isPaused = true
+	c.paused = true
 	c.flush()
 	return slices.ContainsFunc(d.unacked, func(u session.Delivery) bool { return u.QoS == 2 })
 }
@@ -184,7 +184,7 @@ func (c *conn) findDisconnect(err error) error {
 	if !errors.Is(err, errEnded) || c.successor.Load() == nil || !c.isPlain {
 		return err
 	}
-	rest := packet.NewReader(io.MultiReader(c.in.Rest(), io.LimitReader((*unreadBytes)(c), unreadBytesMax)), c.s.limits.PacketBytes, nil)
+	rest := packet.NewReader(io.MultiReader(c.in.Rest(), io.LimitReader((*unreadBytes)(c), maxUnreadBytes)), c.s.limits.PacketBytes, nil)
 	for {
 		h, body, end := rest.Next()
 		if end != nil {
@@ -199,9 +199,9 @@ func (c *conn) findDisconnect(err error) error {
 	}
 }
 
-// unreadBytesMax limits the bytes that findDisconnect reads from the socket, since a client may send faster than it reads.
+// maxUnreadBytes limits the bytes that findDisconnect reads from the socket, since a client may send faster than it reads.
 // The limit is larger than the receive buffers of Linux by default.
-const unreadBytesMax = 8 << 20
+const maxUnreadBytes = 8 << 20
 
 // unreadBytes reads the bytes that have arrived on a connection, and does not wait for more.
 type unreadBytes conn
@@ -219,8 +219,8 @@ func (u *unreadBytes) Read(p []byte) (n int, err error) {
 func (c *conn) setEndReason(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	switch wrong, isBroken := errors.AsType[*packet.Error](err); {
-	case isBroken:
+	switch wrong, broken := errors.AsType[*packet.Error](err); {
+	case broken:
 		c.endLocked(wrong.Reason, wrong.Detail)
 	case errors.Is(err, errStopping):
 		c.endLocked(packet.ServerShuttingDown, "the gateway stops")
@@ -242,9 +242,9 @@ type unsettledConn struct {
 // no need to wait.
 func (c *conn) registerUnsettled() *unsettledConn {
 	c.mu.Lock()
-	isOpen := c.expiry != 0 && c.acks.Len() > 0 && c.incoming.hasUnconfirmed()
+	open := c.expiry != 0 && c.acks.Len() > 0 && c.incoming.hasUnacked()
 	c.mu.Unlock()
-	if !isOpen {
+	if !open {
 		return nil
 	}
 	u := &unsettledConn{c, make(chan struct{})}
@@ -271,12 +271,12 @@ func (c *conn) settleUnsettled(u *unsettledConn) {
 
 // closeSession ends the subscriptions, and passes the session to the store. err is the reason for the end of the connection.
 func (c *conn) closeSession(err error) {
-	end := session.End{Expiry: c.expiry, Will: !errors.Is(err, errLeft) && !c.isRevoked.Load(), Stopped: errors.Is(err, errStopping), TakenOver: c.successor.Load() != nil}
+	end := session.End{Expiry: c.expiry, Will: !errors.Is(err, errLeft) && !c.revoked.Load(), Stopped: errors.Is(err, errStopping), TakenOver: c.successor.Load() != nil}
 	if c.expiry != 0 {
 		end.State = cmp.Or(c.state(), c.found, &session.State{})
 	}
 	c.mu.Lock()
-	c.isRestored = false // from now on the subscriptions are incomplete
+	c.restored = false // from now on the subscriptions are incomplete
 	if c.deliveries != nil {
 		c.deliveries.returnShared()
 	}
@@ -297,9 +297,9 @@ func (c *conn) closeSession(err error) {
 	c.s.sessions.Close(c.sessionKey, end)
 }
 
-// lingerMax limits the time in which the input of a closing connection is read, in multiples of Limits.LingerTime. Before the
+// maxLinger limits the time in which the input of a closing connection is read, in multiples of Limits.LingerTime. Before the
 // login, the limit is 1.
-const lingerMax = 5
+const maxLinger = 5
 
 // mustReconnect reports whether a client should connect again soon, after its connection has ended for reason r. It gets no
 // DISCONNECT then: in MQTT 5, mosquitto_sub and mosquitto_pub 2.0.11 (Debian 12) never connect again after a DISCONNECT.
@@ -316,10 +316,10 @@ func (c *conn) close() bool {
 	c.Memory().Release(c.incoming.bytes())
 	c.mu.Lock()
 	if !c.silent {
-		c.output.answers = 0 // the DISCONNECT always fits
+		c.output.responses = 0 // the DISCONNECT always fits
 		if c.version == packet.V5 && !mustReconnect(c.reason) {
 			p := packet.Disconnect{Reason: c.reason}
-			c.answerWithReason(&p.Properties, c.why, func(b []byte) []byte { return p.AppendTo(b, c.version) })
+			c.respondWithReason(&p.Properties, c.why, func(b []byte) []byte { return p.AppendTo(b, c.version) })
 		}
 		c.net.SetWriteDeadline(time.Now().Add(c.s.limits.LingerTime))
 		c.flushAndWait()
@@ -329,7 +329,7 @@ func (c *conn) close() bool {
 		c.resendTimer.Stop()
 	}
 	c.mu.Unlock()
-	isClosed := !silent && linger(c.net, c.s.limits.LingerTime, lingerMax)
+	closed := !silent && linger(c.net, c.s.limits.LingerTime, maxLinger)
 	c.net.Close()
 	c.mu.Lock()
 	c.closed = true
@@ -340,18 +340,18 @@ func (c *conn) close() bool {
 	c.freeTaken(&c.output)
 	c.mu.Unlock()
 	c.cancel()
-	return isClosed
+	return closed
 }
 
 // linger closes the sending side of a connection, and discards input until the client has closed its side, or has been
-// silent for a pause, or pausesMax pauses are over. If the connection was closed with unread input, it would be reset, and
+// silent for a pause, or maxPauses pauses are over. If the connection was closed with unread input, it would be reset, and
 // the client would lose the last acks. linger reports whether the client has closed its side.
-func linger(nc net.Conn, pause time.Duration, pausesMax int) bool {
+func linger(nc net.Conn, pause time.Duration, maxPauses int) bool {
 	half, ok := nc.(interface{ CloseWrite() error })
 	if !ok || half.CloseWrite() != nil {
 		return false
 	}
-	_, err := io.Copy(io.Discard, lingerReader{nc, pause, time.Now().Add(time.Duration(pausesMax) * pause)})
+	_, err := io.Copy(io.Discard, lingerReader{nc, pause, time.Now().Add(time.Duration(maxPauses) * pause)})
 	return err == nil
 }
 

@@ -22,7 +22,7 @@ func (s *Server) fileProblems(now time.Time) (list []problem.Problem) {
 			continue
 		}
 		if err := a.Problem(); err != nil {
-			list = append(list, problem.Problem{Kind: problem.FileWrong, Reason: err.Error()})
+			list = append(list, problem.Problem{Kind: problem.FileInvalid, Reason: err.Error()})
 		}
 	}
 	s.mu.Lock()

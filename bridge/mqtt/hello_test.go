@@ -151,7 +151,7 @@ func TestSmallTLSRecords(t *testing.T) {
 	t.Cleanup(func() { openssl.Wait() })
 	unused, _ := net.Pipe()
 	nc := pipeConn{unused, in, out}
-	small := &client{t: t, nc: nc, in: packet.NewReader(nc, packet.RemainingLengthMax, nil), v: packet.V311}
+	small := &client{t: t, nc: nc, in: packet.NewReader(nc, packet.MaxRemainingLength, nil), v: packet.V311}
 
 	ordinaryAddress, ordinaryRecords := recordMeter(t, g.addr)
 	g.addr = ordinaryAddress

@@ -91,14 +91,14 @@ func (i *idle) resume(events []unix.EpollEvent, s *socketWriter) {
 		i.mu.Lock()
 		c := i.take(int(e.Fd))
 		i.mu.Unlock()
-		if c != nil && !(c.answerPing(s) && i.add(c, c.deadline())) {
+		if c != nil && !(c.respondPing(s) && i.add(c, c.deadline())) {
 			c.s.workers.Go(c.serve)
 		}
 	}
 }
 
-// answerPing answers a PINGREQ. It returns false if other bytes have arrived. c belongs to the caller.
-func (c *conn) answerPing(s *socketWriter) bool {
+// respondPing answers a PINGREQ. It returns false if other bytes have arrived. c belongs to the caller.
+func (c *conn) respondPing(s *socketWriter) bool {
 	var b [3]byte
 	if !c.isPlain || c.router == nil || !c.read(b[:], unix.MSG_PEEK, len(pingreq)) || string(b[:2]) != pingreq {
 		return false
@@ -109,7 +109,7 @@ func (c *conn) answerPing(s *socketWriter) bool {
 		return false
 	}
 	c.output.writing = true
-	c.answerLocked(packet.AppendPingresp)
+	c.respondLocked(packet.AppendPingresp)
 	c.mu.Unlock()
 	c.read(b[:2], 0, len(pingreq))
 	c.s.count.packetsIn.Inc()

@@ -30,11 +30,11 @@ import (
 type numbered struct{ *conn }
 
 // Withdraws implements ingest.Withdrawer. A withdrawn message ends the connection, and the client repeats it.
-func (n numbered) Withdraws(isStalled bool) bool {
-	if isStalled {
-		n.isStalled.Store(true)
+func (n numbered) Withdraws(stalled bool) bool {
+	if stalled {
+		n.stalled.Store(true)
 	}
-	return n.isStalled.Load() || n.ended.Load()
+	return n.stalled.Load() || n.ended.Load()
 }
 
 // incoming is the state of a client's QoS 2 messages.
@@ -57,8 +57,8 @@ type incoming struct {
 
 // exchange is a QoS 2 message that the client has not released.
 type exchange struct {
-	content  uint32 // see session.Received
-	isStored bool   // the record is committed
+	content uint32 // see session.Received
+	stored  bool   // the record is committed
 }
 
 // searchStarts has the offsets from which the log is searched for packet ids after a crash.
@@ -68,7 +68,7 @@ const (
 	idsFree         = 1024 // packet ids of one client for which no memory is reserved
 	idsStep         = 1024
 	idBytes         = 16
-	searchStartsMax = 256 // partitions of one client; messages in other partitions may be stored twice after a crash
+	maxSearchStarts = 256 // partitions of one client; messages in other partitions may be stored twice after a crash
 
 	saveTime  = 2 * time.Second  // timeout for saving the session; after it, PUBCOMP is sent anyway
 	saveRetry = 30 * time.Second // pause after an error
@@ -81,8 +81,8 @@ const (
 
 func (in *incoming) startAt(number uint32) { in.next, in.confirmed = number, number }
 
-// hasUnconfirmed reports whether there may be records with packet ids that are not in the session.
-func (in *incoming) hasUnconfirmed() bool { return in.mayBeStored || in.next != in.confirmed }
+// hasUnacked reports whether there may be records with packet ids that are not in the session.
+func (in *incoming) hasUnacked() bool { return in.mayBeStored || in.next != in.confirmed }
 
 // bytes returns the size of the reserved memory.
 func (in *incoming) bytes() int { return in.room * idBytes }
@@ -109,7 +109,7 @@ func (c *conn) beginExchange(p *packet.Publish) error {
 
 // confirm is called when a message is answered. conn.mu is held.
 func (in *incoming) confirm(a Ack, v packet.Version) {
-	if a.Postponed || a.Reason.Failed() && v == packet.V5 {
+	if a.Deferred || a.Reason.Failed() && v == packet.V5 {
 		delete(in.ids, a.PacketID)
 	} else {
 		in.ids[a.PacketID] = exchange{in.ids[a.PacketID].content, true}
@@ -140,7 +140,7 @@ func (c *conn) pubrel(body []byte) error {
 		}
 		c.ack(packet.TypePubcomp, p.PacketID, reason)
 		return nil
-	case !x.isStored:
+	case !x.stored:
 		return &packet.Error{Reason: packet.ProtocolError, Detail: "a PUBREL before the PUBREC"}
 	}
 	delete(in.ids, p.PacketID)
@@ -203,7 +203,7 @@ func (c *conn) checkNotMoved() error {
 // crash, the search for stored messages begins there.
 func (c *conn) addSearchStart(d *destination) {
 	in := &c.incoming
-	if _, known := in.searchStarts[d.partition]; known || d.route == nil || len(in.searchStarts) >= searchStartsMax {
+	if _, known := in.searchStarts[d.partition]; known || d.route == nil || len(in.searchStarts) >= maxSearchStarts {
 		return
 	}
 	end, ok := c.s.highWatermark(d.partition)
@@ -226,12 +226,12 @@ func (c *conn) addSearchStart(d *destination) {
 func (c *conn) advanceSearchStarts() {
 	in := &c.incoming
 	c.mu.Lock()
-	isDue, next := in.nextStarts == nil || int32(in.confirmed-in.nextFrom) >= 0, in.next
-	if isDue && in.nextStarts != nil {
+	due, next := in.nextStarts == nil || int32(in.confirmed-in.nextFrom) >= 0, in.next
+	if due && in.nextStarts != nil {
 		in.searchStarts = in.nextStarts
 	}
 	c.mu.Unlock()
-	if !isDue {
+	if !due {
 		return
 	}
 	in.nextStarts, in.nextFrom = maps.Clone(in.searchStarts), next
@@ -256,11 +256,11 @@ func (s *Server) highWatermark(p metadata.PartitionID) (offset int64, ok bool) {
 // save adds the state of the QoS 2 messages to the session. conn.mu is held.
 func (in *incoming) save(s *session.State) {
 	for id, x := range in.ids {
-		if x.isStored {
+		if x.stored {
 			s.Received = append(s.Received, session.Received{PacketID: id, Content: x.content})
 		}
 	}
-	s.Number, s.Published, s.Interrupted = in.confirmed, maps.Clone(in.searchStarts), in.hasUnconfirmed()
+	s.Number, s.Published, s.Interrupted = in.confirmed, maps.Clone(in.searchStarts), in.hasUnacked()
 }
 
 // restoreIncoming continues with the QoS 2 messages of a session.
@@ -336,7 +336,7 @@ func (c *conn) recoverIDs(s *session.State) {
 // awaitCommitted waits until the current records of a partition are committed. After a failure of a gateway, this takes
 // until the site has removed it from the in-sync replicas, and the partition has a leader.
 func (s *Server) awaitCommitted(ctx context.Context, p metadata.PartitionID) {
-	for s.config.IsAvailable != nil && !s.config.IsAvailable(p) && retry.Sleep(ctx, settleTime) == nil {
+	for s.config.Available != nil && !s.config.Available(p) && retry.Sleep(ctx, settleTime) == nil {
 	}
 	log, err := s.config.Logs(p)
 	if err != nil {
@@ -391,7 +391,7 @@ func visitBatches(batches []byte, next int64, visit func(*batch.Record)) (int64,
 		if err != nil {
 			return next, err
 		}
-		for r, err := range batch.Records(one, batch.DecodedBytesMax) {
+		for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
 			if err != nil {
 				return next, err
 			}

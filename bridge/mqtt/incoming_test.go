@@ -24,7 +24,7 @@ import (
 type siteSessions struct {
 	mu     sync.Mutex
 	states map[string]*session.State // by client id
-	isOpen map[string]bool
+	open   map[string]bool
 	saves  int
 }
 
@@ -52,8 +52,8 @@ func (s *gatewaySessions) Open(_ context.Context, c *session.Client) (*session.S
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	state, known := s.states[c.Key]
-	wasOpen := s.isOpen[c.Key]
-	s.isOpen[c.Key] = true
+	wasOpen := s.open[c.Key]
+	s.open[c.Key] = true
 	if !known || c.CleanStart {
 		s.states[c.Key] = &session.State{}
 		return nil, nil
@@ -75,14 +75,14 @@ func (s *gatewaySessions) Close(id string, e session.End) { s.put(id, e.State, f
 
 func (s *gatewaySessions) Seconds() int64 { return time.Now().Unix() }
 
-func (s *gatewaySessions) put(id string, state *session.State, isOpen bool) error {
+func (s *gatewaySessions) put(id string, state *session.State, open bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.hasFailed {
 		return errFailed
 	}
 	s.saves++
-	s.states[id], s.isOpen[id] = copyState(state), isOpen
+	s.states[id], s.open[id] = copyState(state), open
 	return nil
 }
 
@@ -101,23 +101,23 @@ type publisher struct {
 	*client
 	t        *testing.T
 	rng      *rand.Rand
-	idsMax   uint16
-	isSame   bool // all messages have the same payload
+	maxIds   uint16
+	same     bool // all messages have the same payload
 	setsDup  bool // repeated messages have DUP
 	sent     int
 	inFlight []sentMessage // unfinished messages, in the order of their PUBLISHes
 }
 
 type sentMessage struct {
-	id         uint16
-	payload    []byte
-	isReceived bool // PUBREC has arrived
+	id       uint16
+	payload  []byte
+	received bool // PUBREC has arrived
 }
 
 // publishNew publishes a message, if there is a free packet id.
 func (p *publisher) publishNew() {
 	id := uint16(0)
-	for i := range p.idsMax { // the lowest free one, as some clients do
+	for i := range p.maxIds { // the lowest free one, as some clients do
 		if !slices.ContainsFunc(p.inFlight, func(f sentMessage) bool { return f.id == i+1 }) {
 			id = i + 1
 			break
@@ -127,7 +127,7 @@ func (p *publisher) publishNew() {
 		return
 	}
 	f := sentMessage{id: id, payload: []byte("same")}
-	if !p.isSame {
+	if !p.same {
 		f.payload = fmt.Append(nil, p.sent)
 	}
 	p.sent++
@@ -136,16 +136,16 @@ func (p *publisher) publishNew() {
 }
 
 // send sends the PUBLISH of a message, or its PUBREL after the PUBREC.
-func (p *publisher) send(f *sentMessage, isRepeated bool) {
-	if f.isReceived {
+func (p *publisher) send(f *sentMessage, repeated bool) {
+	if f.received {
 		p.sendAck(packet.TypePubrel, f.id)
 		return
 	}
-	p.publish("plant/a", 2, f.id, func(m *packet.Publish) { m.Payload, m.Dup = f.payload, isRepeated && p.setsDup })
+	p.publish("plant/a", 2, f.id, func(m *packet.Publish) { m.Payload, m.Dup = f.payload, repeated && p.setsDup })
 }
 
-// handleAnswers handles all packets that have arrived.
-func (p *publisher) handleAnswers() {
+// handleResponses handles all packets that have arrived.
+func (p *publisher) handleResponses() {
 	for {
 		synctest.Wait()
 		p.nc.SetReadDeadline(time.Now().Add(time.Millisecond))
@@ -160,7 +160,7 @@ func (p *publisher) handleAnswers() {
 		case i < 0:
 			p.t.Fatalf("%s for the unknown packet %d", h.Type, ack.PacketID)
 		case h.Type == packet.TypePubrec && !ack.Reason.Failed():
-			p.inFlight[i].isReceived = true
+			p.inFlight[i].received = true
 			p.send(&p.inFlight[i], false)
 		case h.Type == packet.TypePubcomp:
 			p.inFlight = slices.Delete(p.inFlight, i, i+1)
@@ -187,8 +187,8 @@ func TestQoS2OnceAcrossGateways(t *testing.T) {
 
 func runQoS2Client(t *testing.T, seed uint64) {
 	rng := rand.New(rand.NewPCG(seed, 6))
-	site, logs := &siteSessions{states: map[string]*session.State{}, isOpen: map[string]bool{}}, newStore()
-	p := &publisher{t: t, rng: rng, idsMax: uint16(1 + rng.IntN(4)), isSame: seed%2 == 0, setsDup: seed%3 > 0}
+	site, logs := &siteSessions{states: map[string]*session.State{}, open: map[string]bool{}}, newStore()
+	p := &publisher{t: t, rng: rng, maxIds: uint16(1 + rng.IntN(4)), same: seed%2 == 0, setsDup: seed%3 > 0}
 	var g *gateway
 	var sessions *gatewaySessions
 	startGateway := func() {
@@ -241,14 +241,14 @@ func runQoS2Client(t *testing.T, seed uint64) {
 			synctest.Wait()
 			logs.commit(1 + rng.IntN(3))
 		default:
-			p.handleAnswers()
+			p.handleResponses()
 		}
 	}
 	for len(p.inFlight) > 0 {
 		time.Sleep(2 * time.Second) // recoverIDs waits
 		synctest.Wait()
 		logs.commit(-1)
-		p.handleAnswers()
+		p.handleResponses()
 	}
 	p.nc.Close()
 	g.stop()
@@ -257,7 +257,7 @@ func runQoS2Client(t *testing.T, seed uint64) {
 	for _, r := range stored {
 		times[string(bytes.Clone(r.Value))]++
 	}
-	if len(stored) != p.sent || !p.isSame && len(times) != p.sent {
+	if len(stored) != p.sent || !p.same && len(times) != p.sent {
 		t.Errorf("seed %d: %d messages are stored as %d records with %d different payloads", seed, p.sent, len(stored), len(times))
 	}
 }
@@ -288,7 +288,7 @@ func TestRepeatedPubrel(t *testing.T) {
 }
 
 // Records of two former connections of a client are not committed. The server can still stop.
-func TestStopWithUnconfirmedRecords(t *testing.T) {
+func TestStopWithUnackedRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, inMemory, func(c *setup) { c.Logs = nil })
 		for id := range uint16(2) {
@@ -333,18 +333,18 @@ func TestQoS2RecordsAreWithdrawn(t *testing.T) {
 // A gateway does not take repeated QoS 2 messages while its search could miss their records: while it can't reach its site,
 // or their partition has no leader.
 func TestSearchWaitsForSite(t *testing.T) {
-	for _, isCutOff := range []bool{true, false} {
+	for _, cutOff := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			p := metadata.PartitionID{Stream: "mqtt"}
-			site := &siteSessions{isOpen: map[string]bool{"dev": true},
+			site := &siteSessions{open: map[string]bool{"dev": true},
 				states: map[string]*session.State{"dev": {Published: map[metadata.PartitionID]int64{p: 0}}}}
 			leaderAt := time.Now().Add(recoverTime / 2)
 			g := autoCommit(start(t, inMemory, func(c *setup) {
-				c.Sessions = &gatewaySessions{siteSessions: site, hasFailed: isCutOff}
-				c.IsAvailable = func(metadata.PartitionID) bool { return !time.Now().Before(leaderAt) }
+				c.Sessions = &gatewaySessions{siteSessions: site, hasFailed: cutOff}
+				c.Available = func(metadata.PartitionID) bool { return !time.Now().Before(leaderAt) }
 			}))
 			c, _ := g.resume(packet.V311, "dev")
-			if isCutOff {
+			if cutOff {
 				c.expectClosed()
 				return
 			}

@@ -20,7 +20,7 @@ import (
 // disconnected. The price is more reads while subscribers are at more different messages than the cache holds.
 
 const (
-	copiedBytesMax = 16 << 10 // larger messages are always sent from the cache
+	maxCopiedBytes = 16 << 10 // larger messages are always sent from the cache
 	pieceBytes     = 4 << 10
 )
 

@@ -22,9 +22,9 @@ func TestLinger(t *testing.T) {
 		limit int
 		want  time.Duration
 	}{
-		{"silent", 0, lingerMax, silence},
-		{"sends for a while", 4, lingerMax, 4*pause + silence},
-		{"sends forever", 1000, lingerMax, lingerMax * silence},
+		{"silent", 0, maxLinger, silence},
+		{"sends for a while", 4, maxLinger, 4*pause + silence},
+		{"sends forever", 1000, maxLinger, maxLinger * silence},
 		{"silent before the login", 0, 1, silence},
 		{"sends before the login", 1000, 1, silence},
 	} {

@@ -101,8 +101,8 @@ func (l *listener) Close() error {
 
 // allowsAnonymous reports whether clients need no user name. bound is the address of the open listener.
 func (s *Server) allowsAnonymous(l Listener, bound net.Addr) bool {
-	isLocalWithoutUsers := s.config.Auth == nil && addressOf(bound).IsLoopback()
-	return l.Anonymous || isLocalWithoutUsers && l.Passwords != RejectPasswords
+	localWithoutUsers := s.config.Auth == nil && addressOf(bound).IsLoopback()
+	return l.Anonymous || localWithoutUsers && l.Passwords != RejectPasswords
 }
 
 // ignoresPasswords returns listener.ignoresPasswords. Without Auth, the only real users are those that certificates name.
@@ -158,7 +158,7 @@ func (s *Server) ServeConn(nc net.Conn) { s.handleConn(nc, &listener{anonymous: 
 // handleConn starts to serve a new connection, or closes it if a limit is reached.
 func (s *Server) handleConn(nc net.Conn, l *listener) {
 	if !s.failures.Allows(addressOf(nc.RemoteAddr()), time.Now()) {
-		s.count.connectsRefused(refusedFailures).Inc()
+		s.count.connectsRejected(rejectedFailures).Inc()
 		s.problems.add(problem.Problem{Kind: problem.DevicesLimited, Address: addressText(nc), Reason: fmt.Sprintf("more than %d connections a second fail", s.limits.FailureRate)})
 		nc.Close()
 		return

@@ -76,7 +76,7 @@ func TestWhoGetsIntoAListener(t *testing.T) {
 // ownRules is the ACL of a listener: each name may use the topics below own/NAME.
 type ownRules struct{ rules }
 
-func (ownRules) Rights(user, _ string) auth.Rights { return userRights{"own/" + user} }
+func (ownRules) Permissions(user, _ string) auth.Permissions { return userPermissions{"own/" + user} }
 
 // Messages and wills are subject to the ACL of the client's listener. A name without a password gets nothing from the server's ACL.
 func TestACLOfAListener(t *testing.T) {
@@ -123,7 +123,7 @@ func TestACLOfAListener(t *testing.T) {
 func TestACLOfAnotherGatewaysListener(t *testing.T) {
 	s := New(Config{ListenerAccess: map[string]auth.Access{"/here/own": ownRules{}, "/a/twice": ownRules{}, "/b/twice": ownRules{}}})
 	for path, want := range map[string]bool{"/there/own": true, "/a/twice": true, "/there/twice": false, "/there/other": false} {
-		if got := s.rightsOf(session.Owner{User: "adam", ACL: path}, "c").MayPublish("own/adam/x"); got != want {
+		if got := s.permissionsOf(session.Owner{User: "adam", ACL: path}, "c").MayPublish("own/adam/x"); got != want {
 			t.Errorf("%s: got %v, want %v", path, got, want)
 		}
 	}
@@ -138,16 +138,16 @@ func TestUnverifiedNameGetsNoSessionOfTheUser(t *testing.T) {
 			if isAway {
 				owner.leave(packet.Disconnect{})
 			}
-			impostor, isPresent := g.on(1).resume(packet.V5, id, withLogin("adam", ""))
-			if isPresent {
+			impostor, present := g.on(1).resume(packet.V5, id, withLogin("adam", ""))
+			if present {
 				t.Errorf("%s, away %v: the impostor has the user's session", id, isAway)
 			}
 			if !isAway {
 				owner.ping()
 			}
 			impostor.nc.Close()
-			again, isPresent := g.resume(packet.V5, id, withLogin("adam", ""))
-			if !isPresent {
+			again, present := g.resume(packet.V5, id, withLogin("adam", ""))
+			if !present {
 				t.Errorf("%s, away %v: the user has lost its session", id, isAway)
 			}
 			owner.nc.Close()

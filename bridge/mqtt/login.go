@@ -22,7 +22,7 @@ func (s *Server) watchLogins(ctx context.Context) {
 		checked = revision
 		for _, c := range s.connectedClients() {
 			if c.checkLogin() == nil {
-				c.checkRights()
+				c.checkPermissions()
 			}
 		}
 	}
@@ -46,38 +46,40 @@ func (c *conn) checkLogin() error {
 	c.loginMu.Lock()
 	defer c.loginMu.Unlock()
 	err := c.login.Check(c.s.config.Accounts)
-	if err != nil && !c.isRevoked.Swap(true) {
-		c.report(problem.Problem{Kind: problem.AccessEnded, Reason: "disconnected, since " + err.Error()})
+	if err != nil && !c.revoked.Swap(true) {
+		c.report(problem.Problem{Kind: problem.AccessRevoked, Reason: "disconnected, since " + err.Error()})
 		c.end(packet.NotAuthorized, err.Error())
 	}
 	return err
 }
 
-// checkRights reports subscriptions for which the client has lost the right. A client that got no session since it had no
+// checkPermissions reports subscriptions for which the client has lost the right. A client that got no session since it had no
 // right is disconnected when it has one, so that it gets the session at its next connection. watchLogins calls it.
-func (c *conn) checkRights() {
-	if c.rights == nil {
+func (c *conn) checkPermissions() {
+	if c.permissions == nil {
 		return
 	}
 	c.mu.Lock()
 	d, needsSession := c.deliveries, c.needsSession
 	c.mu.Unlock()
-	if needsSession && !c.rights.IsEmpty() {
+	if needsSession && !c.permissions.IsEmpty() {
 		c.end(packet.ServerBusy, "it has got access rights, and needs a session now")
 	}
 	if d == nil {
 		return
 	}
 	for _, sub := range d.reader.Subscriptions() {
-		if !c.rights.MaySubscribe(topicFilter(sub.Filter)) {
-			c.report(problem.Problem{Kind: problem.SubscriptionsRefused, Topic: sub.Filter, Reason: problem.ACLReason + "no longer allow it to receive these topics"})
+		if !c.permissions.MaySubscribe(topicFilter(sub.Filter)) {
+			c.report(problem.Problem{Kind: problem.SubscriptionsRejected, Topic: sub.Filter, Reason: problem.ACLReason + "no longer allow it to receive these topics"})
 			return
 		}
 	}
 }
 
 // mayReceive reports whether the access rules allow the client to receive a topic now. Any goroutine may call it.
-func (c *conn) mayReceive(topic string) bool { return c.rights == nil || c.rights.MayReceive(topic) }
+func (c *conn) mayReceive(topic string) bool {
+	return c.permissions == nil || c.permissions.MayReceive(topic)
+}
 
 // isRemoved reports whether the owner of a session or a will was removed. On a site, a user that is unknown here may be new, or be
 // valid only at another gateway.
@@ -88,5 +90,5 @@ func (s *Server) isRemoved(o session.Owner) bool {
 	a, isSite := s.config.Accounts(o.User), s.config.WasAway != nil
 	hadPassword := s.config.Auth != nil && !o.Certified
 	hasLostPassword := hadPassword && a.Password == 0
-	return a.IsRemoved || hasLostPassword && !isSite
+	return a.Removed || hasLostPassword && !isSite
 }

@@ -36,13 +36,15 @@ func (d *directory) set(user string, a auth.Account) {
 	d.revision.Add(1)
 }
 
-func (d *directory) deny(user string, isDenied bool) {
-	d.denied.Store(user, isDenied)
+func (d *directory) deny(user string, denied bool) {
+	d.denied.Store(user, denied)
 	d.revision.Add(1)
 }
 
-func (d *directory) Problem() error                    { return nil }
-func (d *directory) Rights(user, _ string) auth.Rights { return allOrNothing{d: d, user: user} }
+func (d *directory) Problem() error { return nil }
+func (d *directory) Permissions(user, _ string) auth.Permissions {
+	return allOrNothing{d: d, user: user}
+}
 
 type allOrNothing struct {
 	noSecrets
@@ -54,13 +56,13 @@ func (a allOrNothing) MayReceive(string) bool   { return !a.IsEmpty() }
 func (a allOrNothing) MaySubscribe(string) bool { return !a.IsEmpty() }
 
 func (a allOrNothing) IsEmpty() bool {
-	isDenied, _ := a.d.denied.Load(a.user)
-	return isDenied == true
+	denied, _ := a.d.denied.Load(a.user)
+	return denied == true
 }
 
 // When a user or its password goes, its connections end without their wills. Other devices notice nothing.
 func TestConnectionEndsWithItsLogin(t *testing.T) {
-	for _, next := range []auth.Account{{}, {IsRemoved: true}, {Password: 2}} {
+	for _, next := range []auth.Account{{}, {Removed: true}, {Password: 2}} {
 		for _, v := range []packet.Version{packet.V311, packet.V5} {
 			synctest.Test(t, func(t *testing.T) {
 				d := &directory{}
@@ -70,7 +72,7 @@ func TestConnectionEndsWithItsLogin(t *testing.T) {
 				time.Sleep(auth.LoginInterval)
 				stolen.expectEnd(packet.NotAuthorized)
 				other.ping()
-				g.expectProblem(problem.Problem{Kind: problem.AccessEnded, User: "eve"})
+				g.expectProblem(problem.Problem{Kind: problem.AccessRevoked, User: "eve"})
 				if next.Password == 0 { // a will that has waited for its delay
 					g.PublishWill("away", session.Owner{User: "eve"}, &session.Will{Message: packet.Publish{Topic: []byte("valve/open")}}, func(error) {})
 				}
@@ -103,7 +105,7 @@ func TestConnectionEndsWithItsCertificate(t *testing.T) {
 	}
 	a.Revoke(pairs["revoked"])
 	clients["revoked"].expectEnd(packet.NotAuthorized)
-	d.set("removed", auth.Account{IsRemoved: true})
+	d.set("removed", auth.Account{Removed: true})
 	clients["removed"].expectEnd(packet.NotAuthorized)
 	again := dial("removed")
 	again.expectConnack(packet.NotAuthorized, "again")
@@ -128,31 +130,31 @@ func TestLostRightEndsDeliveries(t *testing.T) {
 		time.Sleep(2 * auth.LoginInterval)
 		c.sendAck(packet.TypePuback, id)
 		c.ping()
-		if !slices.ContainsFunc(g.Problems(), func(p problem.Problem) bool { return p.Kind == problem.SubscriptionsRefused && p.Client == "dev" }) {
+		if !slices.ContainsFunc(g.Problems(), func(p problem.Problem) bool { return p.Kind == problem.SubscriptionsRejected && p.Client == "dev" }) {
 			t.Errorf("got %+v, want the subscription without a right", g.Problems())
 		}
 		c.leave(packet.Disconnect{})
-		c, isPresent := g.resume(packet.V5, "dev", asUser("eve"))
+		c, present := g.resume(packet.V5, "dev", asUser("eve"))
 		synctest.Wait()
 		c.ping()
-		if !isPresent {
+		if !present {
 			t.Error("the session has ended")
 		}
 	})
 }
 
 // A client without rights gets no session. When it has rights, it connects again for one.
-func TestNoSessionWithoutRights(t *testing.T) {
+func TestNoSessionWithoutPermissions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &directory{}
 		g := start(t, inMemory, d.use)
 		d.deny("eve", true)
-		for _, isKept := range []bool{false, false, true} {
-			c, isPresent := g.resume(packet.V311, "dev", asUser("eve"))
-			if isPresent != isKept {
-				t.Errorf("session present: got %v, want %v", isPresent, isKept)
+		for _, kept := range []bool{false, false, true} {
+			c, present := g.resume(packet.V311, "dev", asUser("eve"))
+			if present != kept {
+				t.Errorf("session present: got %v, want %v", present, kept)
 			}
-			if g.config.Access.Rights("eve", "").IsEmpty() {
+			if g.config.Access.Permissions("eve", "").IsEmpty() {
 				d.deny("eve", false)
 				c.expectClosed()
 			} else {

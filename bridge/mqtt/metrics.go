@@ -25,9 +25,9 @@ type counters struct {
 	bytesIn         *metrics.Counter
 	bytesOut        *metrics.Counter
 	confirmed       *metrics.Counter
-	refused         *metrics.Counter
+	rejected        *metrics.Counter
 	returned        *metrics.Counter
-	postponed       *metrics.Counter
+	deferred        *metrics.Counter
 	dropped         *metrics.Counter
 	unstored        *metrics.Counter
 	duplicates      *metrics.Counter
@@ -54,9 +54,9 @@ func newCounters(set *metrics.Set) *counters {
 		bytesIn:         count("network_received_bytes_total", "Bytes from clients, without TLS."),
 		bytesOut:        count("network_sent_bytes_total", "Bytes to clients, without TLS."),
 		confirmed:       count("confirmed_total", "QoS 1 and 2 messages that were stored and confirmed."),
-		refused:         count("refused_total", "Messages that can never be stored."),
+		rejected:        count("refused_total", "Messages that can never be stored."),
 		returned:        count("returned_total", "The site's own records that a client brought back, and that were not stored again."),
-		postponed:       count("postponed_total", "QoS 1 and 2 messages that could not be stored at that moment. The device sends them again."),
+		deferred:        count("postponed_total", "QoS 1 and 2 messages that could not be stored at that moment. The device sends them again."),
 		dropped:         count("qos0_dropped_total", "QoS 0 messages that could not be stored at that moment, and never reach the upstream."),
 		unstored:        count("unstored_total", "Messages that a full disk rejected, and that were offered to connected subscribers without being stored."),
 		duplicates:      count("duplicates_total", "Repeated PUBLISH packets that were not stored again."),
@@ -71,8 +71,8 @@ func newCounters(set *metrics.Set) *counters {
 	}
 	// From the start on, so that the first refusal is an increase.
 	c.disconnects(packet.Success)
-	for _, reason := range []string{refusedLimit, refusedFailures, refusedPending, packet.BadUserNameOrPassword.String(), packet.NotAuthorized.String()} {
-		c.connectsRefused(reason)
+	for _, reason := range []string{rejectedLimit, rejectedFailures, rejectedPending, packet.BadUserNameOrPassword.String(), packet.NotAuthorized.String()} {
+		c.connectsRejected(reason)
 	}
 	return c
 }
@@ -82,17 +82,17 @@ func (c *counters) disconnects(r packet.Reason) *metrics.Counter {
 	return metric.Counter(c.set, "cistern_mqtt_disconnects_total", "Connections that ended, by their reason in MQTT.", "reason", r.String())
 }
 
-// ConnectsRefused is the metric for refused connections. Its label reason is a reason of MQTT, or one of the limits below.
-const ConnectsRefused = "cistern_mqtt_connects_refused_total"
+// ConnectsRejected is the metric for refused connections. Its label reason is a reason of MQTT, or one of the limits below.
+const ConnectsRejected = "cistern_mqtt_connects_refused_total"
 
-// Limits in the label reason of ConnectsRefused.
+// Limits in the label reason of ConnectsRejected.
 const (
-	refusedLimit    = "connections_max"
-	refusedFailures = "failure rate"  // too many failed logins from that address
-	refusedPending  = "not logged in" // too many connections that have not logged in
+	rejectedLimit    = "connections_max"
+	rejectedFailures = "failure rate"  // too many failed logins from that address
+	rejectedPending  = "not logged in" // too many connections that have not logged in
 )
 
-// connectsRefused returns the counter of refused connections with that reason.
-func (c *counters) connectsRefused(reason string) *metrics.Counter {
-	return metric.Counter(c.set, ConnectsRefused, "Refused connections, by a reason of MQTT or a limit of the gateway.", "reason", reason)
+// connectsRejected returns the counter of refused connections with that reason.
+func (c *counters) connectsRejected(reason string) *metrics.Counter {
+	return metric.Counter(c.set, ConnectsRejected, "Refused connections, by a reason of MQTT or a limit of the gateway.", "reason", reason)
 }

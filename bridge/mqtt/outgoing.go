@@ -18,7 +18,7 @@ import (
 type held struct {
 	output
 	needsSave bool // output has a QoS 2 packet
-	isActive  bool // sendHeld runs
+	active    bool // sendHeld runs
 }
 
 // openDelivery returns the buffer for the next PUBLISH or PUBREL. mu is held.
@@ -26,13 +26,13 @@ func (c *conn) openDelivery(qos byte) *buffer {
 	d := c.deliveries
 	if qos == 2 && d.hasSession {
 		d.held.needsSave = true
-		if !d.held.isActive {
-			d.held.isActive = true
+		if !d.held.active {
+			d.held.active = true
 			c.s.serving.Go(func() { c.sendHeld(&d.held) })
 		}
 	}
 	c.s.count.packetsOut.Inc()
-	if d.held.isActive {
+	if d.held.active {
 		return d.held.open()
 	}
 	return c.output.open()
@@ -55,7 +55,7 @@ func (c *conn) unwritten() int { return c.output.total() + c.deliveries.held.tot
 func (c *conn) sendHeld(h *held) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for !c.isRestored && !c.ended.Load() { // an incomplete session can't be saved
+	for !c.restored && !c.ended.Load() { // an incomplete session can't be saved
 		c.changed.Wait()
 	}
 	for h.size() > 0 && !c.ended.Load() {
@@ -74,7 +74,7 @@ func (c *conn) sendHeld(h *held) {
 	}
 	h.take()
 	c.freeTaken(&h.output)
-	h.isActive = false
+	h.active = false
 }
 
 // saveDeliveries returns when the session is saved, or the connection has ended. A session for which there is no room

@@ -30,12 +30,12 @@ func (r *receiver) handle(n int) {
 		if err != nil {
 			return
 		}
-		var answer []byte
+		var response []byte
 		if h.Type == packet.TypePubrel {
 			var p packet.Ack
 			r.check(p.Decode(r.v, body))
 			delete(r.pending, p.PacketID)
-			answer = packet.AppendAck(nil, r.v, packet.TypePubcomp, p.PacketID, packet.Success)
+			response = packet.AppendAck(nil, r.v, packet.TypePubcomp, p.PacketID, packet.Success)
 		} else {
 			var p packet.Publish
 			r.check(p.Decode(r.v, h.Flags, body))
@@ -43,10 +43,10 @@ func (r *receiver) handle(n int) {
 				r.payloads = append(r.payloads, string(p.Payload))
 			}
 			r.pending[p.PacketID] = true
-			answer = packet.AppendAck(nil, r.v, packet.TypePubrec, p.PacketID, packet.Success)
+			response = packet.AppendAck(nil, r.v, packet.TypePubrec, p.PacketID, packet.Success)
 		}
 		r.nc.SetWriteDeadline(time.Now().Add(time.Second))
-		r.nc.Write(answer) // fails if the gateway stops
+		r.nc.Write(response) // fails if the gateway stops
 	}
 }
 
@@ -60,7 +60,7 @@ func TestQoS2DeliveredOnceAcrossGateways(t *testing.T) {
 
 func runQoS2Subscriber(t *testing.T, seed uint64) {
 	rng := rand.New(rand.NewPCG(seed, 4))
-	site, logs := &siteSessions{states: map[string]*session.State{}, isOpen: map[string]bool{}}, newStore()
+	site, logs := &siteSessions{states: map[string]*session.State{}, open: map[string]bool{}}, newStore()
 	r := &receiver{pending: map[uint16]bool{}}
 	var sessions *gatewaySessions
 	connect := func() {
@@ -97,7 +97,7 @@ func runQoS2Subscriber(t *testing.T, seed uint64) {
 // A server that stops completes the QoS 2 deliveries that have begun. So the next gateway repeats none.
 func TestStopCompletesQoS2Deliveries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		site := &siteSessions{states: map[string]*session.State{}, isOpen: map[string]bool{}}
+		site := &siteSessions{states: map[string]*session.State{}, open: map[string]bool{}}
 		g := autoCommit(start(t, inMemory, func(c *setup) { c.Sessions = &gatewaySessions{siteSessions: site} }))
 		r := &receiver{pending: map[uint16]bool{}}
 		r.client, _ = g.resume(packet.V311, "valve")
@@ -120,7 +120,7 @@ func TestStopCompletesQoS2Deliveries(t *testing.T) {
 // Deliveries at QoS 1, and those to a client without a session, save no session.
 func TestOnlyQoS2DeliveriesAreSaved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		site := &siteSessions{states: map[string]*session.State{}, isOpen: map[string]bool{}}
+		site := &siteSessions{states: map[string]*session.State{}, open: map[string]bool{}}
 		g := autoCommit(start(t, inMemory, func(c *setup) { c.Sessions = &gatewaySessions{siteSessions: site} }))
 		withSession, _ := g.resume(packet.V311, "valve")
 		withSession.subscribe("a", 1)

@@ -12,10 +12,10 @@ import (
 
 // output has the unsent bytes for one client. conn.mu guards it. The writer reads taken without the lock.
 type output struct {
-	buf     *buffer // nil if it is empty
-	taken   *buffer // the buffer that is being written, or nil; it does not change
-	answers int     // size of acks and answers in buf; bounded by Limits.OutputBytes
-	writing bool    // a goroutine writes to the client
+	buf       *buffer // nil if it is empty
+	taken     *buffer // the buffer that is being written, or nil; it does not change
+	responses int     // size of acks and answers in buf; bounded by Limits.OutputBytes
+	writing   bool    // a goroutine writes to the client
 }
 
 // buffer comes from a pool, since idle clients need none.
@@ -85,16 +85,16 @@ func (o *output) open() *buffer {
 	return o.buf
 }
 
-// answerLocked queues an answer. write appends it to a buffer. If the client does not read its answers, the connection is
+// respondLocked queues an answer. write appends it to a buffer. If the client does not read its answers, the connection is
 // closed. mu is held.
-func (c *conn) answerLocked(write func([]byte) []byte) {
+func (c *conn) respondLocked(write func([]byte) []byte) {
 	if c.ended.Load() && c.silent {
 		return
 	}
 	b := c.output.open()
 	before := len(b.b)
 	b.b = write(b.b)
-	c.countAnswer(len(b.b) - before)
+	c.countResponse(len(b.b) - before)
 }
 
 // ack queues a PUBACK, PUBREC, PUBREL or PUBCOMP, without the allocation of a closure. mu is held.
@@ -102,18 +102,18 @@ func (c *conn) ack(t packet.Type, id uint16, r packet.Reason) {
 	b := c.output.open()
 	before := len(b.b)
 	b.b = packet.AppendAck(b.b, c.version, t, id, r)
-	c.countAnswer(len(b.b) - before)
+	c.countResponse(len(b.b) - before)
 }
 
-// countAnswer is called after an answer of n bytes was queued. It closes the connection if a limit is exceeded. mu is held.
-func (c *conn) countAnswer(n int) {
+// countResponse is called after an answer of n bytes was queued. It closes the connection if a limit is exceeded. mu is held.
+func (c *conn) countResponse(n int) {
 	if n > c.clientLimits.packetBytes {
 		c.killLocked(packet.PacketTooLarge, "its Maximum Packet Size is too small for an answer")
 		return
 	}
 	c.s.count.packetsOut.Inc()
-	c.output.answers += n
-	if c.output.answers > c.s.limits.OutputBytes {
+	c.output.responses += n
+	if c.output.responses > c.s.limits.OutputBytes {
 		c.killLocked(packet.QuotaExceeded, "it does not read the answers to its packets")
 	}
 }
@@ -128,7 +128,7 @@ func (c *conn) flush() {
 
 // take removes and returns the buffer, or nil. The caller has to call freeTaken. mu is held.
 func (o *output) take() *buffer {
-	o.taken, o.buf, o.answers = o.buf, nil, 0
+	o.taken, o.buf, o.responses = o.buf, nil, 0
 	return o.taken
 }
 
@@ -200,11 +200,11 @@ func (c *conn) written(err error) {
 }
 
 // writeFailure returns the reason for the end of a connection whose output can't be written. The writer calls it.
-func (c *conn) writeFailure(err error) (r packet.Reason, why string) {
-	switch wrong, isBroken := errors.AsType[*packet.Error](err); {
+func (c *conn) writeFailure(err error) (r packet.Reason, reason string) {
+	switch wrong, broken := errors.AsType[*packet.Error](err); {
 	case errors.Is(err, progress.ErrStalled):
 		return packet.KeepAliveTimeout, fmt.Sprintf("it has received no byte for %s: it does not read, or its network has failed", c.s.limits.WriteTime)
-	case isBroken:
+	case broken:
 		return wrong.Reason, wrong.Detail
 	}
 	return packet.Success, "" // the client has left

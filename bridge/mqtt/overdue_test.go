@@ -15,12 +15,12 @@ import (
 func TestOverdueMessages(t *testing.T) {
 	now := time.Now()
 	for _, tc := range []struct {
-		name       string
-		sessions   session.Store
-		expiry     uint32
-		late       time.Duration
-		isAccepted bool
-		wasAway    bool
+		name     string
+		sessions session.Store
+		expiry   uint32
+		late     time.Duration
+		accepted bool
+		wasAway  bool
 	}{
 		{"in time", &failingSessions{}, 3600, time.Minute - 1, true, false},
 		{"late", &failingSessions{}, 3600, time.Minute, false, false},
@@ -36,8 +36,8 @@ func TestOverdueMessages(t *testing.T) {
 			c := newConn(g.Server, serverEnd, anonymousListener)
 			c.client, c.expiry, c.keepAlive, c.clock.lastRead = "valve", tc.expiry, time.Minute, now
 			c.noteOverdue(now.Add(tc.late))
-			if err := c.checkNotMoved(); (err == nil) != tc.isAccepted {
-				t.Errorf("got %v, want accepted: %v", err, tc.isAccepted)
+			if err := c.checkNotMoved(); (err == nil) != tc.accepted {
+				t.Errorf("got %v, want accepted: %v", err, tc.accepted)
 			}
 		})
 	}

@@ -33,21 +33,21 @@ func (c *conn) verifiedUser() string {
 	return c.user
 }
 
-// rightsOf returns the permissions of a client, or nil if it may use every topic.
+// permissionsOf returns the permissions of a client, or nil if it may use every topic.
 //
 // A name that the client only claims counts in the listener's own ACL, whose author knows that the listener checks no passwords.
 // It never counts in the server's ACL, which has the permissions of the real users.
-func (s *Server) rightsOf(o session.Owner, client string) auth.Rights {
+func (s *Server) permissionsOf(o session.Owner, client string) auth.Permissions {
 	switch {
 	case o.ACL == session.NoACL, o.ACL == "" && s.config.Access == nil:
 		return nil
 	case o.ACL == "":
-		return s.config.Access.Rights(o.User, client)
+		return s.config.Access.Permissions(o.User, client)
 	}
 	if a := s.listenerAccess(o.ACL); a != nil {
-		return a.Rights(cmp.Or(o.User, o.Claimed), client)
+		return a.Permissions(cmp.Or(o.User, o.Claimed), client)
 	}
-	return noRights{}
+	return noPermissions{}
 }
 
 // listenerAccess returns the ACL in a file, or nil if no listener has it. The path may come from a session of another gateway,
@@ -68,15 +68,15 @@ func (s *Server) listenerAccess(path string) (found auth.Access) {
 	return found
 }
 
-// noRights allows no topic.
-type noRights struct{}
+// noPermissions allows no topic.
+type noPermissions struct{}
 
-func (noRights) MayPublish(string) bool               { return false }
-func (noRights) MaySubscribe(string) bool             { return false }
-func (noRights) MayReceive(string) bool               { return false }
-func (noRights) MayReceiveAll(string, ...string) bool { return false }
-func (noRights) MayPublishAll(string) bool            { return false }
-func (noRights) IsEmpty() bool                        { return true }
+func (noPermissions) MayPublish(string) bool               { return false }
+func (noPermissions) MaySubscribe(string) bool             { return false }
+func (noPermissions) MayReceive(string) bool               { return false }
+func (noPermissions) MayReceiveAll(string, ...string) bool { return false }
+func (noPermissions) MayPublishAll(string) bool            { return false }
+func (noPermissions) IsEmpty() bool                        { return true }
 
-// hasNoRights reports whether the client may use no topic at all.
-func (c *conn) hasNoRights() bool { return c.rights != nil && c.rights.IsEmpty() }
+// hasNoPermissions reports whether the client may use no topic at all.
+func (c *conn) hasNoPermissions() bool { return c.permissions != nil && c.permissions.IsEmpty() }

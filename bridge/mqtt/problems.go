@@ -17,9 +17,9 @@ const (
 	problemExpiry      = 10 * time.Minute // without repetition
 	problemsPerKind    = 16
 	problemsPerAddress = 8  // of one kind
-	nameMax            = 64 // characters of a client id, a user name or a topic
+	maxName            = 64 // characters of a client id, a user name or a topic
 
-	repetitionsMin  = 3               // from this count on, an uncertain problem is listed
+	minRepetitions  = 3               // from this count on, an uncertain problem is listed
 	uncertainExpiry = 2 * time.Minute // without repetition, for uncertain problems
 
 	// busyTime is the time after which a busy server is a problem. After a start it has to check the passwords of all
@@ -83,7 +83,7 @@ func (p *problemTable) entry(t *problem.Problem) *problem.Problem {
 func (p *problemTable) expire(now time.Time) {
 	maps.DeleteFunc(p.all, func(_ problemKey, t *problem.Problem) bool {
 		lasts := problemExpiry
-		if t.Kind == problem.DevicesRefused && t.Uncertain || t.Kind == problem.ClientIDShared && !isCertain(t) {
+		if t.Kind == problem.DevicesRejected && t.Uncertain || t.Kind == problem.ClientIDShared && !isCertain(t) {
 			lasts = uncertainExpiry
 		}
 		return now.Sub(t.Last) > lasts
@@ -92,10 +92,10 @@ func (p *problemTable) expire(now time.Time) {
 
 // isCertain reports whether p has another cause than a lost network, or many devices that connect at the same time.
 func isCertain(p *problem.Problem) bool {
-	if p.Kind == problem.DevicesRefused && p.Uncertain {
+	if p.Kind == problem.DevicesRejected && p.Uncertain {
 		return p.Last.Sub(p.First) >= busyTime
 	}
-	return !p.Uncertain || p.Client != "" && p.Count >= repetitionsMin
+	return !p.Uncertain || p.Client != "" && p.Count >= minRepetitions
 }
 
 // connected removes the entries of a refused device that has now connected. Some devices have no client id, or a new one for
@@ -106,8 +106,8 @@ func (p *problemTable) connected(client, user, address string) {
 	defer p.mu.Unlock()
 	maps.DeleteFunc(p.all, func(k problemKey, _ *problem.Problem) bool {
 		same := k.client == client || k.user == user && user != "" || k.client == "" && k.user == ""
-		isBack := k.kind == problem.AccessEnded && k.client == client && k.user == user // with the new password
-		return k.address == address && (k.kind == problem.DevicesRefused && same || isBack)
+		isBack := k.kind == problem.AccessRevoked && k.client == client && k.user == user // with the new password
+		return k.address == address && (k.kind == problem.DevicesRejected && same || isBack)
 	})
 }
 
@@ -136,13 +136,13 @@ func (p *problemTable) list() []problem.Problem {
 	return list
 }
 
-// displayName returns the first nameMax characters of a name from a device, without control characters.
+// displayName returns the first maxName characters of a name from a device, without control characters.
 func displayName[T string | []byte](name T) string {
 	var b strings.Builder
 	n := 0
-	for _, r := range string(name[:min(len(name), utf8.UTFMax*(nameMax+1))]) {
+	for _, r := range string(name[:min(len(name), utf8.UTFMax*(maxName+1))]) {
 		n++
-		if n > nameMax {
+		if n > maxName {
 			b.WriteRune('…')
 			break
 		}

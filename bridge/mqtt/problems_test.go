@@ -46,7 +46,7 @@ func (g *gateway) expectNoProblem() {
 	}
 }
 
-func TestRefusedDevicesAreReported(t *testing.T) {
+func TestRejectedDevicesAreReported(t *testing.T) {
 	connect := func(id string, change ...func(*packet.Connect)) []byte {
 		p := packet.Connect{Version: packet.V311, CleanStart: true, ClientID: []byte(id)}
 		for _, f := range change {
@@ -71,8 +71,8 @@ func TestRefusedDevicesAreReported(t *testing.T) {
 			g := start(t, func(c *setup) { c.Auth = test.auth })
 			g.dial(packet.V311).write(test.sent)
 			got := g.wantProblem()
-			if got.Kind != problem.DevicesRefused || got.Client != test.client || got.User != test.user || got.Address != "127.0.0.1" || got.Count != 1 || !strings.Contains(got.Reason, test.reason) {
-				t.Errorf("got %+v, want %s, client %q, user %q, reason: ... %s", got, problem.DevicesRefused, test.client, test.user, test.reason)
+			if got.Kind != problem.DevicesRejected || got.Client != test.client || got.User != test.user || got.Address != "127.0.0.1" || got.Count != 1 || !strings.Contains(got.Reason, test.reason) {
+				t.Errorf("got %+v, want %s, client %q, user %q, reason: ... %s", got, problem.DevicesRejected, test.client, test.user, test.reason)
 			}
 		})
 	}
@@ -109,20 +109,20 @@ func TestBusyServerIsReported(t *testing.T) {
 		}
 		g.dial(packet.V311).sendConnect("press-7", asUser("eve"))
 		synctest.Wait()
-		g.expectProblem(problem.Problem{Kind: problem.DevicesRefused, Client: "press-7", Reason: "too many logins"})
+		g.expectProblem(problem.Problem{Kind: problem.DevicesRejected, Client: "press-7", Reason: "too many logins"})
 		time.Sleep(uncertainExpiry + time.Second)
 		g.expectNoProblem()
 	})
 }
 
-func TestRefusedMessagesAreReported(t *testing.T) {
+func TestRejectedMessagesAreReported(t *testing.T) {
 	for name, test := range map[string]struct {
 		topic  string
 		bytes  int
 		reason string
 	}{
 		"reserved topic": {"$SYS/state", 1, "start with $"},
-		"too large":      {"plant/picture", PacketBytesMax, "packet_bytes_max"},
+		"too large":      {"plant/picture", MaxPacketBytes, "packet_bytes_max"},
 		"wildcard":       {"plant/#", 1, "wildcards"},
 	} {
 		for _, v := range versions {
@@ -131,7 +131,7 @@ func TestRefusedMessagesAreReported(t *testing.T) {
 				c := g.connect(v, "logger", func(p *packet.Connect) { p.HasUserName, p.UserName = true, []byte("adam") })
 				p := packet.Publish{Topic: []byte(test.topic), QoS: 1, PacketID: 1, Payload: make([]byte, test.bytes)}
 				c.nc.Write(p.AppendTo(nil, c.v)) // fails if the connection is closed before
-				g.expectProblem(problem.Problem{Kind: problem.MessagesRefused, Client: "logger", User: "adam", Topic: test.topic, Count: 1, Reason: "... " + test.reason})
+				g.expectProblem(problem.Problem{Kind: problem.MessagesRejected, Client: "logger", User: "adam", Topic: test.topic, Count: 1, Reason: "... " + test.reason})
 			})
 		}
 	}
@@ -143,14 +143,14 @@ func TestIncompletePackets(t *testing.T) {
 	for _, keepAlive := range []uint16{60, 0} {
 		synctest.Test(t, func(t *testing.T) {
 			g := start(t, inMemory, func(c *setup) { c.Limits.PacketTime = time.Minute })
-			for range repetitionsMin {
+			for range minRepetitions {
 				g.expectNoProblem()
 				c := g.connect(packet.V5, "press-7", withKeepAlive(keepAlive))
 				c.write([]byte{0x32, 0x7f, 0x00})
 				c.expectEndAfter(packet.MessageRateTooHigh, time.Minute)
 				synctest.Wait()
 			}
-			g.expectProblem(problem.Problem{Kind: problem.MessagesRefused, Client: "press-7", Reason: incompletePacket})
+			g.expectProblem(problem.Problem{Kind: problem.MessagesRejected, Client: "press-7", Reason: incompletePacket})
 		})
 	}
 }
@@ -166,7 +166,7 @@ func TestReachedLimitsAreReported(t *testing.T) {
 			c.nc.Close()
 			g.awaitConnections(2)
 		}
-		g.expectProblem(problem.Problem{Kind: problem.ShareUsedUp, Count: 3, Address: "127.0.0.1", Reason: "it has the most connections (connections_max = 2 in [mqtt])"})
+		g.expectProblem(problem.Problem{Kind: problem.QuotaExceeded, Count: 3, Address: "127.0.0.1", Reason: "it has the most connections (connections_max = 2 in [mqtt])"})
 	})
 	t.Run("failures", func(t *testing.T) {
 		g := start(t, func(c *setup) { c.Limits.FailureRate, c.Limits.FailureBurst = 1, 1 })
@@ -183,7 +183,7 @@ func TestReachedLimitsAreReported(t *testing.T) {
 func TestSharedClientID(t *testing.T) {
 	g := start(t)
 	old := g.connect(packet.V5, "ESP8266Client")
-	for range repetitionsMin {
+	for range minRepetitions {
 		g.expectNoProblem()
 		next := g.connect(packet.V5, "ESP8266Client")
 		old.expectEnd(packet.SessionTakenOver)
@@ -191,20 +191,20 @@ func TestSharedClientID(t *testing.T) {
 		old = next
 		g.awaitConnections(1)
 	}
-	g.expectProblem(problem.Problem{Kind: problem.ClientIDShared, Client: "ESP8266Client", Count: repetitionsMin, Reason: "two devices at 127.0.0.1"})
+	g.expectProblem(problem.Problem{Kind: problem.ClientIDShared, Client: "ESP8266Client", Count: minRepetitions, Reason: "two devices at 127.0.0.1"})
 }
 
 // Two devices with the same client id are slow to close their ended connections. They are recognised by their addresses.
 func TestSharedClientIDOfSlowDevices(t *testing.T) {
 	g := start(t, func(c *setup) { c.Limits.LingerTime = time.Millisecond })
-	for i := range 2 + repetitionsMin {
+	for i := range 2 + minRepetitions {
 		from := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, byte(1+i%2))}}
 		nc, err := from.DialContext(t.Context(), "tcp", g.addr)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer nc.Close()
-		c := &client{t: t, nc: nc, in: packet.NewReader(nc, packet.RemainingLengthMax, nil), v: packet.V311}
+		c := &client{t: t, nc: nc, in: packet.NewReader(nc, packet.MaxRemainingLength, nil), v: packet.V311}
 		c.sendConnect("ESP8266Client")
 	}
 	g.expectProblem(problem.Problem{Kind: problem.ClientIDShared, Reason: "devices at 127.0.0.1 and 127.0.0.2"})
@@ -222,7 +222,7 @@ func TestReconnectIsNotSharedClientID(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := start(t, func(c *setup) { c.Limits.LingerTime, c.Limits.ReceiveMaximum = time.Millisecond, 1 })
-			for range 3 * repetitionsMin {
+			for range 3 * minRepetitions {
 				lose(g.connect(packet.V311, "press-7"))
 			}
 			g.connect(packet.V311, "press-7")
@@ -241,9 +241,9 @@ func TestReconnectIsNotSharedClientID(t *testing.T) {
 func TestProblemsAreBounded(t *testing.T) {
 	s := &problemTable{all: map[problemKey]*problem.Problem{}}
 	for i := range 1000 {
-		s.add(problem.Problem{Kind: problem.DevicesRefused, Client: fmt.Sprint("guess-", i), Address: "10.0.0.66"})
+		s.add(problem.Problem{Kind: problem.DevicesRejected, Client: fmt.Sprint("guess-", i), Address: "10.0.0.66"})
 	}
-	s.add(problem.Problem{Kind: problem.DevicesRefused, Client: "press-7", Address: "10.0.0.7"})
+	s.add(problem.Problem{Kind: problem.DevicesRejected, Client: "press-7", Address: "10.0.0.7"})
 	list := s.list()
 	if first := list[0]; first.Client != "" || first.Address != "10.0.0.66" || first.Count != 1000-problemsPerAddress {
 		t.Errorf("the first entry: got %+v, want %d of 10.0.0.66", first, 1000-problemsPerAddress)
@@ -255,7 +255,7 @@ func TestProblemsAreBounded(t *testing.T) {
 		s.add(problem.Problem{Kind: problem.ClientIDShared, Client: fmt.Sprint("press-", i), Uncertain: true})
 	}
 	for i := range 1000 {
-		s.add(problem.Problem{Kind: problem.DevicesRefused, Client: "x", Address: fmt.Sprint("10.1.0.", i)})
+		s.add(problem.Problem{Kind: problem.DevicesRejected, Client: "x", Address: fmt.Sprint("10.1.0.", i)})
 		s.add(problem.Problem{Kind: problem.DevicesLimited, Reason: fmt.Sprint("limit ", i)})
 	}
 	if n := len(s.list()); n > 2*(problemsPerKind+1) {
@@ -273,9 +273,9 @@ func TestProblemsAreBounded(t *testing.T) {
 func TestProblemsExpire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &problemTable{all: map[problemKey]*problem.Problem{}}
-		s.add(problem.Problem{Kind: problem.DevicesRefused, Client: "a"})
+		s.add(problem.Problem{Kind: problem.DevicesRejected, Client: "a"})
 		time.Sleep(problemExpiry)
-		s.add(problem.Problem{Kind: problem.DevicesRefused, Client: "b"})
+		s.add(problem.Problem{Kind: problem.DevicesRejected, Client: "b"})
 		if list := s.list(); len(list) != 2 {
 			t.Errorf("got %+v too soon", list)
 		}
@@ -297,9 +297,9 @@ func TestDisplayName(t *testing.T) {
 	for name, want := range map[string]string{
 		"press-7":                      "press-7",
 		"\x1b[2J\r\n\xff":              "?[2J???",
-		strings.Repeat("ü", nameMax):   strings.Repeat("ü", nameMax),
-		strings.Repeat("ü", nameMax+1): strings.Repeat("ü", nameMax) + "…",
-		strings.Repeat("🌡", 60_000):    strings.Repeat("🌡", nameMax) + "…",
+		strings.Repeat("ü", maxName):   strings.Repeat("ü", maxName),
+		strings.Repeat("ü", maxName+1): strings.Repeat("ü", maxName) + "…",
+		strings.Repeat("🌡", 60_000):    strings.Repeat("🌡", maxName) + "…",
 	} {
 		if got := displayName(name); got != want {
 			t.Errorf("%.20q: got %q, want %q", name, got, want)

@@ -52,11 +52,11 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 		}
 	}
 	if wrong != nil {
-		c.refuseMessage(p, wrong, len(p.Payload)+h.Length-len(body), seq)
+		c.rejectMessage(p, wrong, len(p.Payload)+h.Length-len(body), seq)
 		return nil
 	}
 	if limit := c.s.limits.PayloadBytes; limit > 0 && len(p.Payload) > limit {
-		c.refuseMessage(p, errPayloadTooLarge, len(p.Payload), seq)
+		c.rejectMessage(p, errPayloadTooLarge, len(p.Payload), seq)
 		return nil
 	}
 	if c.s.config.Origin.IsOwn(p) {
@@ -66,7 +66,7 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 	}
 	d := c.routed.find(p.Topic, c.router, c.client)
 	if p.QoS == 0 {
-		c.appendUnconfirmed(d, p)
+		c.appendUnacked(d, p)
 		return nil
 	}
 	c.append(d, p, seq)
@@ -93,7 +93,7 @@ func (c *conn) resolveAlias(p *packet.Publish) error {
 		return nil
 	}
 	alias := int(p.Properties.Number(packet.TopicAlias, 0))
-	if alias > topicAliasesMax {
+	if alias > maxTopicAliases {
 		return &packet.Error{Reason: packet.TopicAliasInvalid, Detail: "a topic alias above the Topic Alias Maximum"}
 	}
 	if len(p.Topic) > 0 {
@@ -131,9 +131,9 @@ func (c *conn) setAlias(alias int, topic []byte) error {
 // memory for records until their commit, and the next picture would be dropped.
 const awaitedBytes = 256 << 10
 
-// appendUnconfirmed appends a QoS 0 message. If it can't be stored now, it never is, and that is counted.
-func (c *conn) appendUnconfirmed(d *destination, p *packet.Publish) {
-	done := ingest.Completion((*unconfirmed)(c.s))
+// appendUnacked appends a QoS 0 message. If it can't be stored now, it never is, and that is counted.
+func (c *conn) appendUnacked(d *destination, p *packet.Publish) {
+	done := ingest.Completion((*unacked)(c.s))
 	if p.Retain {
 		done = c.expectRetained()
 	}
@@ -148,7 +148,7 @@ func (c *conn) appendUnconfirmed(d *destination, p *packet.Publish) {
 	switch {
 	case err == nil:
 	case isFinal(err):
-		c.refuseMessage(p, err, len(p.Payload), 0)
+		c.rejectMessage(p, err, len(p.Payload), 0)
 	default:
 		c.s.count.dropped.Inc()
 		c.logUnstored(d.topic, err)
@@ -158,7 +158,7 @@ func (c *conn) appendUnconfirmed(d *destination, p *packet.Publish) {
 // append passes a QoS 1 or 2 message to the Appender. The result is the answer of the entry seq in the ack queue.
 func (c *conn) append(d *destination, p *packet.Publish, seq uint64) {
 	if err := c.waitError(d.partition); err != nil && (p.QoS == 2 || !errors.Is(err, ingest.ErrFull)) { // otherwise subscribers get it now
-		c.postpone(d, seq, err)
+		c.deferAck(d, seq, err)
 		return
 	}
 	done := ingest.Completion(c)
@@ -166,27 +166,27 @@ func (c *conn) append(d *destination, p *packet.Publish, seq uint64) {
 		c.addSearchStart(d)
 		done = numbered{c}
 	}
-	isConfirmed := d.route != nil && d.route.Acks == metadata.AcksNone
-	if isConfirmed {
+	confirmed := d.route != nil && d.route.Acks == metadata.AcksNone
+	if confirmed {
 		done = nil
 	}
 	switch err := c.appendTo(c.ctx, d, p, done, seq); {
-	case err == nil && isConfirmed:
+	case err == nil && confirmed:
 		c.settle(p, seq, packet.Success)
 	case err == nil: // Complete settles it
 	case isFinal(err):
-		c.refuseMessage(p, err, len(p.Payload), seq)
+		c.rejectMessage(p, err, len(p.Payload), seq)
 	default:
-		c.postpone(d, seq, err)
+		c.deferAck(d, seq, err)
 	}
 }
 
 // appendTo makes a record of p, and passes it to the Appender.
 func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, done ingest.Completion, seq uint64) error {
 	if d.route == nil {
-		return d.refusal()
+		return d.rejection()
 	}
-	if c.rights != nil && !c.rights.MayPublish(d.topic) {
+	if c.permissions != nil && !c.permissions.MayPublish(d.topic) {
 		return errDenied
 	}
 	client := ""
@@ -197,7 +197,7 @@ func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, 
 	form := c.router.form(d, client)
 	form.Principal = c.holder
 	if p.QoS == 2 && c.expiry != 0 {
-		form.Client, form.Number, form.IsNumbered = c.client, c.incoming.next-1, true
+		form.Client, form.Number, form.Numbered = c.client, c.incoming.next-1, true
 	}
 	r := m.ToRecord(p, &form, c.clock.lastRead)
 	if m.Dropped > 0 {
@@ -209,8 +209,8 @@ func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, 
 	} else {
 		c.reliableCount++
 	}
-	if (p.QoS == 0 || d.route.IsLocal) && !c.isNeededOnSite.Load() {
-		c.isNeededOnSite.Store(true)
+	if (p.QoS == 0 || d.route.Local) && !c.neededOnSite.Load() {
+		c.neededOnSite.Store(true)
 	}
 	err := c.store(ctx, d, p, r, done, seq)
 	if c.s.noteError(err) && p.QoS < 2 {
@@ -225,12 +225,12 @@ func (c *conn) store(ctx context.Context, d *destination, p *packet.Publish, r *
 	if err := c.waitError(d.partition); err != nil && p.QoS > 0 {
 		return err
 	}
-	if !d.route.IsLocal && !c.s.config.Flash.Take(c.holder, c.client, p.Size(packet.V5)) {
+	if !d.route.Local && !c.s.config.Flash.Take(c.holder, c.client, p.Size(packet.V5)) {
 		return errFlashShare
 	}
 	c.scratch.sender = ingest.Sender{Context: ctx, Principal: c.holder, Client: c.client}
 	var live *liveCopy
-	if p.QoS < 2 && !d.route.IsLocal && c.s.mayBeFull() {
+	if p.QoS < 2 && !d.route.Local && c.s.mayBeFull() {
 		live = c.liveCopyOf(d, p, r)
 	}
 	if live == nil {

@@ -83,7 +83,7 @@ func TestQoS1ResentBeforeCommitIsStoredOnce(t *testing.T) {
 	g.expectRecords(1)
 }
 
-func TestPubrelBeforePubrecIsRefused(t *testing.T) {
+func TestPubrelBeforePubrecIsRejected(t *testing.T) {
 	g := start(t)
 	c := g.connect(packet.V5, "dev")
 	c.publish("a", 2, 5)
@@ -211,7 +211,7 @@ func TestTopicAliases(t *testing.T) {
 	c.expectEnd(packet.ProtocolError)
 
 	c = g.connect(packet.V5, "dev")
-	c.publish("a", 1, 1, withAlias(topicAliasesMax+1))
+	c.publish("a", 1, 1, withAlias(maxTopicAliases+1))
 	c.expectEnd(packet.TopicAliasInvalid)
 }
 
@@ -294,7 +294,7 @@ func TestPublishAllocatesNothing(t *testing.T) {
 		if err := c.publish(h, whole[n:]); err != nil {
 			t.Fatal(err)
 		}
-		c.output.buf.b, c.output.answers = c.output.buf.b[:0], 0
+		c.output.buf.b, c.output.responses = c.output.buf.b[:0], 0
 	})
 	if allocs != 0 {
 		t.Errorf("%v allocations per PUBLISH, want 0", allocs)

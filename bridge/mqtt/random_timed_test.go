@@ -45,7 +45,7 @@ func TestTimedRandomClients(t *testing.T) {
 
 func runRandomClients(t *testing.T, seed uint64) {
 	newRNG := func(stream uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, stream)) }
-	g := start(t, inMemory, withRetained, keepRefused, func(c *setup) {
+	g := start(t, inMemory, withRetained, keepRejected, func(c *setup) {
 		c.Access, c.Limits = rules{}, Limits{}
 		if seed%2 == 1 {
 			c.Limits = Limits{Connections: 3, ReceiveMaximum: 4, QueueMessages: 3, MemoryBytes: 64 << 10}
@@ -80,21 +80,21 @@ func runRandomClients(t *testing.T, seed uint64) {
 	if left := g.memory.used.Load() + g.memory.lasting.used.Load(); left != 0 {
 		t.Errorf("%d bytes are still reserved, want 0", left)
 	}
-	stored, refused := map[string]int{}, map[string]int{}
+	stored, rejected := map[string]int{}, map[string]int{}
 	for _, r := range g.store.records(metadata.DefaultStream) {
 		stored[string(r.Value)]++
 	}
-	for _, r := range g.store.records(metadata.RefusedStream) {
-		refused[string(r.Value)]++
+	for _, r := range g.store.records(metadata.RejectedStream) {
+		rejected[string(r.Value)]++
 	}
 	acked := 0
 	for _, d := range devices {
 		d.readers.Wait()
 		for _, m := range d.all {
-			if m.isAcked {
+			if m.acked {
 				acked++
 			}
-			if m.isAcked && stored[m.payload]+refused[m.payload] == 0 {
+			if m.acked && stored[m.payload]+rejected[m.payload] == 0 {
 				t.Errorf("the message %s was acknowledged, and is not stored", m.payload)
 			}
 			if m.qos == 2 && stored[m.payload] > 1 {
@@ -109,10 +109,10 @@ func runRandomClients(t *testing.T, seed uint64) {
 
 // commitRandomly commits records late and in their order, until stop is called. Some commits fail. Their records may still
 // be in the log.
-func (s *store) commitRandomly(rng *rand.Rand, pauseMax time.Duration) (stop func()) {
-	refusals := rand.New(rand.NewPCG(rng.Uint64(), 0))
+func (s *store) commitRandomly(rng *rand.Rand, maxPause time.Duration) (stop func()) {
+	rejections := rand.New(rand.NewPCG(rng.Uint64(), 0))
 	s.checkRecord = func(metadata.PartitionID, *batch.Record) error {
-		if refusals.IntN(100) == 0 {
+		if rejections.IntN(100) == 0 {
 			return ingest.ErrFull
 		}
 		return nil
@@ -124,7 +124,7 @@ func (s *store) commitRandomly(rng *rand.Rand, pauseMax time.Duration) (stop fun
 			select {
 			case <-ended:
 				return
-			case <-time.After(time.Duration(rng.Int64N(int64(pauseMax)))):
+			case <-time.After(time.Duration(rng.Int64N(int64(maxPause)))):
 			}
 			s.mu.Lock()
 			s.commitError, s.storesFailed = nil, rng.IntN(2) == 0
@@ -149,20 +149,20 @@ type randomDevice struct {
 	connecting chan struct{} // has an element until the CONNECT is answered
 	readers    sync.WaitGroup
 
-	mu             sync.Mutex
-	current        *randomConn               // the newest connection; only this one begins QoS 1 and 2 messages
-	open           map[uint16]*randomMessage // unfinished messages, by packet id; the device has to repeat them
-	all            []*randomMessage
-	lastID         uint16 // of a QoS 1 message
-	isShortSession bool   // the session ends soon after the connection, so the device repeats no messages
+	mu           sync.Mutex
+	current      *randomConn               // the newest connection; only this one begins QoS 1 and 2 messages
+	open         map[uint16]*randomMessage // unfinished messages, by packet id; the device has to repeat them
+	all          []*randomMessage
+	lastID       uint16 // of a QoS 1 message
+	shortSession bool   // the session ends soon after the connection, so the device repeats no messages
 }
 
 type randomMessage struct {
 	id             uint16
 	qos            byte
 	topic, payload string
-	isAcked        bool        // a PUBACK or PUBREC without an error has arrived
-	isReceived     bool        // a PUBREC has arrived
+	acked          bool        // a PUBACK or PUBREC without an error has arrived
+	received       bool        // a PUBREC has arrived
 	released       *randomConn // the connection that has sent the PUBREL
 }
 
@@ -176,10 +176,10 @@ type randomConn struct {
 	connack chan packet.Connack
 	gone    chan struct{} // closed when the connection has ended
 
-	sent     map[uint16]*randomMessage // by packet id
-	aliases  [4]string
-	late     [][]byte // acknowledgements to send later
-	isSilent bool     // the device sends no more packets
+	sent    map[uint16]*randomMessage // by packet id
+	aliases [4]string
+	late    [][]byte // acknowledgements to send later
+	silent  bool     // the device sends no more packets
 }
 
 // run connects and does random steps. Several goroutines call it at the same time.
@@ -222,10 +222,10 @@ func (d *randomDevice) connect(rng *rand.Rand) *randomConn {
 	go c.write()
 	d.mu.Lock()
 	d.current = c
-	if p.CleanStart || d.isShortSession {
+	if p.CleanStart || d.shortSession {
 		clear(d.open)
 	}
-	d.isShortSession = expiryOf(&p) < 3600
+	d.shortSession = expiryOf(&p) < 3600
 	c.send(p.AppendTo(nil))
 	d.mu.Unlock()
 	if leavesAtOnce {
@@ -246,16 +246,16 @@ func (d *randomDevice) connect(rng *rand.Rand) *randomConn {
 }
 
 // resume repeats unfinished messages, if the server still has the session.
-func (c *randomConn) resume(isPresent bool) {
+func (c *randomConn) resume(present bool) {
 	c.d.mu.Lock()
 	defer c.d.mu.Unlock()
-	if !isPresent {
+	if !present {
 		clear(c.d.open)
 	}
 	for _, m := range c.d.all {
 		switch {
 		case c.d.open[m.id] != m:
-		case m.isReceived:
+		case m.received:
 			c.sent[m.id] = m
 			c.release(m)
 		default:
@@ -278,7 +278,7 @@ func (c *randomConn) write() {
 func (c *randomConn) read() {
 	defer close(c.gone)
 	defer c.nc.Close()
-	in := packet.NewReader(c.nc, packet.RemainingLengthMax, nil)
+	in := packet.NewReader(c.nc, packet.MaxRemainingLength, nil)
 	for {
 		h, body, err := in.Next()
 		if err != nil {
@@ -308,9 +308,9 @@ func (c *randomConn) take(h packet.Header, body []byte) {
 		}
 		switch p.QoS {
 		case 1:
-			c.answer(packet.TypePuback, p.PacketID)
+			c.respond(packet.TypePuback, p.PacketID)
 		case 2:
-			c.answer(packet.TypePubrec, p.PacketID)
+			c.respond(packet.TypePubrec, p.PacketID)
 		}
 	case packet.TypePuback, packet.TypePubrec, packet.TypePubrel, packet.TypePubcomp:
 		var ack packet.Ack
@@ -318,15 +318,15 @@ func (c *randomConn) take(h packet.Header, body []byte) {
 			c.d.g.t.Errorf("invalid %s from the server: %v", h.Type, err)
 		}
 		if h.Type == packet.TypePubrel {
-			c.answer(packet.TypePubcomp, ack.PacketID)
+			c.respond(packet.TypePubcomp, ack.PacketID)
 		} else if m := c.sent[ack.PacketID]; m != nil {
 			c.acked(m, h.Type, ack.Reason)
 		}
 	}
 }
 
-// answer acknowledges a delivery now, later or never.
-func (c *randomConn) answer(t packet.Type, id uint16) {
+// respond acknowledges a delivery now, later or never.
+func (c *randomConn) respond(t packet.Type, id uint16) {
 	b := packet.AppendAck(nil, c.v, t, id, packet.Success)
 	switch c.rng.IntN(6) {
 	case 0:
@@ -339,11 +339,11 @@ func (c *randomConn) answer(t packet.Type, id uint16) {
 
 // acked handles the server's answer to a message.
 func (c *randomConn) acked(m *randomMessage, t packet.Type, r packet.Reason) {
-	m.isAcked = m.isAcked || !r.Failed()
+	m.acked = m.acked || !r.Failed()
 	switch {
 	case c.d.current != c: // the device has a newer connection
 	case t == packet.TypePubrec && !r.Failed():
-		m.isReceived = true
+		m.received = true
 		if c.rng.IntN(3) > 0 {
 			c.release(m)
 		}
@@ -362,7 +362,7 @@ func (c *randomConn) release(m *randomMessage) {
 }
 
 func (c *randomConn) send(b []byte) {
-	if c.isSilent {
+	if c.silent {
 		return
 	}
 	select {
@@ -466,7 +466,7 @@ func (c *randomConn) repeat(rng *rand.Rand) {
 	for _, m := range c.d.all {
 		switch {
 		case c.d.current != c || c.d.open[m.id] != m || rng.IntN(2) == 0:
-		case m.isReceived:
+		case m.received:
 			c.release(m)
 		case m.qos == 1 || c.v != packet.V5: // after a refusal, an MQTT 5 client may use the packet id again
 			c.publish(m, packet.Publish{Dup: true})
@@ -499,7 +499,7 @@ func (c *randomConn) leave(rng *rand.Rand) {
 	}
 	if c.v == packet.V5 && rng.IntN(4) == 0 {
 		disconnect.Properties.SetNumber(packet.SessionExpiryInterval, uint32(rng.IntN(3)))
-		c.d.isShortSession = true
+		c.d.shortSession = true
 	}
 	broken := []string{"\x30\xff\xff\xff\x7f", "\x82\x05\x00\x01\x00\x00\x03", "\x00\x00", "\x36\x00", "\xd0\x00", "\xc0\x01x"}
 	switch rng.IntN(5) {
@@ -510,7 +510,7 @@ func (c *randomConn) leave(rng *rand.Rand) {
 	case 2, 3:
 		c.send(disconnect.AppendTo(nil, c.v))
 	}
-	c.isSilent = true
+	c.silent = true
 	if rng.IntN(2) == 0 {
 		c.nc.Close()
 	}
@@ -554,12 +554,12 @@ func (s *randomSubscriber) subscribe() {
 
 // receive connects and receives messages, until continues returns false or no message has arrived for a minute. In the
 // second case it returns true.
-func (s *randomSubscriber) receive(continues func() bool) (isSilent bool) {
+func (s *randomSubscriber) receive(continues func() bool) (silent bool) {
 	nc := s.g.open()
 	defer nc.Close()
 	connect := packet.Connect{Version: packet.V311, ClientID: []byte("subscriber"), HasUserName: true, UserName: []byte("all")}
 	nc.Write(connect.AppendTo(nil))
-	in := packet.NewReader(nc, packet.RemainingLengthMax, nil)
+	in := packet.NewReader(nc, packet.MaxRemainingLength, nil)
 	for continues() {
 		nc.SetReadDeadline(time.Now().Add(time.Minute))
 		h, body, err := in.Next()
@@ -568,7 +568,7 @@ func (s *randomSubscriber) receive(continues func() bool) (isSilent bool) {
 		}
 		var p packet.Publish
 		var ack packet.Ack
-		answer := func(t packet.Type, id uint16) {
+		response := func(t packet.Type, id uint16) {
 			if continues() {
 				nc.Write(packet.AppendAck(nil, packet.V311, t, id, packet.Success))
 			}
@@ -582,16 +582,16 @@ func (s *randomSubscriber) receive(continues func() bool) (isSilent bool) {
 				s.got[string(p.Payload)]++
 			}
 			if p.QoS == 1 {
-				answer(packet.TypePuback, p.PacketID)
+				response(packet.TypePuback, p.PacketID)
 			}
 			if p.QoS == 2 {
 				s.received[p.PacketID] = true
-				answer(packet.TypePubrec, p.PacketID)
+				response(packet.TypePubrec, p.PacketID)
 			}
 		case packet.TypePubrel:
 			if ack.Decode(packet.V311, body) == nil {
 				delete(s.received, ack.PacketID)
-				answer(packet.TypePubcomp, ack.PacketID)
+				response(packet.TypePubcomp, ack.PacketID)
 			}
 		}
 	}

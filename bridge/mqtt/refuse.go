@@ -22,7 +22,7 @@ import (
 
 // Some messages can never be stored in their stream: they are too large, their topic is invalid or has no route, or the
 // client has no right to it. In MQTT 3.1.1 a server can't refuse a message. Without an ack, the client would repeat it
-// forever, before all others. So refused messages are stored in the stream metadata.RefusedStream with the reason, and then
+// forever, before all others. So refused messages are stored in the stream metadata.RejectedStream with the reason, and then
 // confirmed. MQTT 5 clients get a reason code, and don't repeat the message.
 
 var (
@@ -35,8 +35,8 @@ var (
 	errPayloadTooLarge = &packet.Error{Reason: packet.PacketTooLarge, Detail: "its payload is larger than max_payload_bytes in [mqtt]"}
 )
 
-// refusal returns the reason why the topic has no route.
-func (d *destination) refusal() error {
+// rejection returns the reason why the topic has no route.
+func (d *destination) rejection() error {
 	switch {
 	case isNotice(d.topic):
 		return errNotice
@@ -52,9 +52,9 @@ func isNotice(topic string) bool {
 	return ok && strings.HasSuffix(client, "/state")
 }
 
-// refuseLoop ends the connection of a bridge that subscribes to topics which the gateway reads from the bridge's broker. Each
+// rejectLoop ends the connection of a bridge that subscribes to topics which the gateway reads from the bridge's broker. Each
 // message would circle, and nothing marks it. Without the bridge, the source stores each message of that broker once.
-func (c *conn) refuseLoop(p *packet.Subscribe) error {
+func (c *conn) rejectLoop(p *packet.Subscribe) error {
 	if c.s.config.LoopOf == nil || !c.isBridge && c.notice == "" {
 		return nil
 	}
@@ -68,9 +68,9 @@ func (c *conn) refuseLoop(p *packet.Subscribe) error {
 		if c.removeSubscription(filter) { // or the session would deliver after each CONNECT
 			c.saveSubscriptions()
 		}
-		why := fmt.Sprintf("it subscribes to %q, and [[mqtt.source]] reads such topics from its broker, %s", displayName(filter), url)
-		c.report(problem.Problem{Kind: problem.BridgeLoop, Reason: why})
-		c.end(packet.ImplementationSpecificError, why)
+		reason := fmt.Sprintf("it subscribes to %q, and [[mqtt.source]] reads such topics from its broker, %s", displayName(filter), url)
+		c.report(problem.Problem{Kind: problem.BridgeLoop, Reason: reason})
+		c.end(packet.ImplementationSpecificError, reason)
 		return errEnded
 	}
 	return nil
@@ -83,135 +83,135 @@ func isFinal(err error) bool {
 	return slices.ContainsFunc(final, func(f error) bool { return errors.Is(err, f) })
 }
 
-// refusalReason returns the reason code for an MQTT 5 client. PUBACK and PUBREC allow only some.
-func refusalReason(err error) packet.Reason {
-	switch wrong, isBroken := errors.AsType[*packet.Error](err); {
+// rejectionReason returns the reason code for an MQTT 5 client. PUBACK and PUBREC allow only some.
+func rejectionReason(err error) packet.Reason {
+	switch wrong, broken := errors.AsType[*packet.Error](err); {
 	case errors.Is(err, errNotice):
 		return packet.NoMatchingSubscribers
 	case errors.Is(err, errReserved), errors.Is(err, errDenied):
 		return packet.NotAuthorized
-	case errors.Is(err, errUnrouted), isBroken && wrong.Reason == packet.TopicNameInvalid:
+	case errors.Is(err, errUnrouted), broken && wrong.Reason == packet.TopicNameInvalid:
 		return packet.TopicNameInvalid
-	case errors.Is(err, ingest.ErrTooLarge), isBroken && wrong.Reason == packet.PacketTooLarge:
+	case errors.Is(err, ingest.ErrTooLarge), broken && wrong.Reason == packet.PacketTooLarge:
 		return packet.QuotaExceeded
 	}
 	return packet.ImplementationSpecificError
 }
 
-// postponeReason returns the reason for the end of a connection with postponed messages.
-func postponeReason(err error) packet.Reason {
+// deferReason returns the reason for the end of a connection with postponed messages.
+func deferReason(err error) packet.Reason {
 	if errors.Is(err, ingest.ErrFull) {
 		return packet.QuotaExceeded
 	}
 	return packet.ServerBusy
 }
 
-// refuseMessage stores a refused message in metadata.RefusedStream and confirms it. size is the size of the whole payload.
+// rejectMessage stores a refused message in metadata.RejectedStream and confirms it. size is the size of the whole payload.
 // seq is the entry in the ack queue; QoS 0 messages have none.
-func (c *conn) refuseMessage(p *packet.Publish, why error, size int, seq uint64) {
-	reason := refusalReason(why)
+func (c *conn) rejectMessage(p *packet.Publish, why error, size int, seq uint64) {
+	reason := rejectionReason(why)
 	if errors.Is(why, errNotice) {
 		c.settle(p, seq, reason)
 		return
 	}
-	c.s.count.refused.Inc()
-	c.reportRefusedMessage(p.Topic, why)
-	from := record.Refusal{Reason: reasonText(why), Client: c.client, User: c.user, Address: c.address(), Size: size}
-	if len(p.Payload) > metadata.BatchBytesMax { // only the stored part counts for the holder
+	c.s.count.rejected.Inc()
+	c.reportRejectedMessage(p.Topic, why)
+	from := record.Rejection{Reason: reasonText(why), Client: c.client, User: c.user, Address: c.address(), Size: size}
+	if len(p.Payload) > metadata.MaxBatchBytes { // only the stored part counts for the holder
 		p.Payload = p.Payload[:packet.TruncatedSize]
 	}
-	if !c.s.mayKeepRefused(c.holder, p) {
+	if !c.s.mayKeepRejected(c.holder, p) {
 		c.settle(p, seq, reason)
 		return
 	}
 	if p.QoS == 0 {
-		c.s.storeRefused(noWait, c.router, p, &from, nil, 0)
+		c.s.storeRejected(noWait, c.router, p, &from, nil, 0)
 		return
 	}
-	err := c.s.storeRefused(c.ctx, c.router, p, &from, &refused{c, reason}, seq)
+	err := c.s.storeRejected(c.ctx, c.router, p, &from, &rejected{c, reason}, seq)
 	switch {
 	case err == nil: // refused.Complete confirms it
 	case errors.Is(err, ingest.ErrUnknownPartition): // there is no stream for refused messages
 		c.settle(p, seq, reason)
 	default:
-		c.postpone(&destination{topic: string(p.Topic), partition: refusedPartition}, seq, err)
+		c.deferAck(&destination{topic: string(p.Topic), partition: rejectedPartition}, seq, err)
 	}
 }
 
-// refused is the Completion for a refused message. It confirms the message when it is stored.
-type refused struct {
+// rejected is the Completion for a refused message. It confirms the message when it is stored.
+type rejected struct {
 	*conn
 	reason packet.Reason
 }
 
 // Complete implements ingest.Completion.
-func (r *refused) Complete(seq uint64, offset int64, err error) (flush bool) {
+func (r *rejected) Complete(seq uint64, offset int64, err error) (flush bool) {
 	if err != nil {
 		return r.conn.Complete(seq, offset, err)
 	}
 	return r.complete(seq, r.reason)
 }
 
-var refusedPartition = metadata.PartitionID{Stream: metadata.RefusedStream}
+var rejectedPartition = metadata.PartitionID{Stream: metadata.RejectedStream}
 
-// A holder's refused messages are stored up to refusedBytesMax in each refusedInterval, and then only counted. Their stream
+// A holder's refused messages are stored up to maxRejectedBytes in each rejectedInterval, and then only counted. Their stream
 // keeps about as much, so more would only replace those of other holders, and wear the card out.
 const (
-	refusedBytesMax = 4 << 20
-	refusedInterval = time.Minute
+	maxRejectedBytes = 4 << 20
+	rejectedInterval = time.Minute
 )
 
-// refusedBytes has the size of the refused messages in the current refusedInterval.
-type refusedBytes struct {
+// rejectedBytes has the size of the refused messages in the current rejectedInterval.
+type rejectedBytes struct {
 	mu       sync.Mutex
 	since    time.Time
 	byHolder map[quota.Principal]int
 }
 
-// mayKeepRefused counts a refused message, and reports whether it is to be stored.
-func (s *Server) mayKeepRefused(h quota.Principal, p *packet.Publish) bool {
-	r, size := &s.refusedBytes, p.Size(packet.V5)+record.Overhead
+// mayKeepRejected counts a refused message, and reports whether it is to be stored.
+func (s *Server) mayKeepRejected(h quota.Principal, p *packet.Publish) bool {
+	r, size := &s.rejectedBytes, p.Size(packet.V5)+record.Overhead
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if time.Since(r.since) >= refusedInterval {
+	if time.Since(r.since) >= rejectedInterval {
 		r.since, r.byHolder = time.Now(), map[quota.Principal]int{}
 	}
-	if r.byHolder[h] >= refusedBytesMax {
+	if r.byHolder[h] >= maxRejectedBytes {
 		return false
 	}
 	r.byHolder[h] += size
 	return true
 }
 
-// storeRefused stores a refused message with the reason. If the message is too large, it stores the first part.
-func (s *Server) storeRefused(ctx context.Context, router *Router, p *packet.Publish, why *record.Refusal, done ingest.Completion, seq uint64) error {
-	if s.config.Refused == nil {
+// storeRejected stores a refused message with the reason. If the message is too large, it stores the first part.
+func (s *Server) storeRejected(ctx context.Context, router *Router, p *packet.Publish, reason *record.Rejection, done ingest.Completion, seq uint64) error {
+	if s.config.Rejected == nil {
 		return ingest.ErrUnknownPartition
 	}
 	var m record.Mapper
-	form := record.Options{Key: p.Topic, Refusal: why, Site: router.site, ClockMark: router.clockMark}
-	appendRecord := func(r *batch.Record) error { return s.config.Refused.Append(ctx, refusedPartition, r, done, seq) }
+	form := record.Options{Key: p.Topic, Rejection: reason, Site: router.site, ClockMark: router.clockMark}
+	appendRecord := func(r *batch.Record) error { return s.config.Rejected.Append(ctx, rejectedPartition, r, done, seq) }
 	err := appendRecord(m.ToRecord(p, &form, time.Now()))
 	if errors.Is(err, ingest.ErrTooLarge) {
 		firstPart := packet.Publish{QoS: p.QoS, Retain: p.Retain, Payload: p.Payload[:min(len(p.Payload), packet.TruncatedSize)]}
 		err = appendRecord(m.ToRecord(&firstPart, &form, time.Now()))
 	}
 	if err != nil {
-		s.limiter.Warn("mqtt: a refused message is not stored", "client", why.Client, "topic", displayName(p.Topic), "reason", why.Reason, "error", err)
+		s.limiter.Warn("mqtt: a refused message is not stored", "client", reason.Client, "topic", displayName(p.Topic), "reason", reason.Reason, "error", err)
 	}
 	return err
 }
 
-// refuseWill stores a will message that can never be stored in its own stream.
-func (s *Server) refuseWill(client string, o session.Owner, w *session.Will, why error) {
+// rejectWill stores a will message that can never be stored in its own stream.
+func (s *Server) rejectWill(client string, o session.Owner, w *session.Will, why error) {
 	if errors.Is(why, errNotice) {
 		return
 	}
-	s.count.refused.Inc()
+	s.count.rejected.Inc()
 	reason := "its will: " + reasonText(why)
-	s.problems.add(problem.Problem{Kind: problem.MessagesRefused, Client: client, User: o.User, Topic: displayName(w.Message.Topic), Reason: reason})
-	if s.mayKeepRefused(o.Principal(), &w.Message) {
-		s.storeRefused(noWait, s.config.Router(), &w.Message, &record.Refusal{Reason: reason, Client: client, User: o.User, Size: len(w.Message.Payload)}, nil, 0)
+	s.problems.add(problem.Problem{Kind: problem.MessagesRejected, Client: client, User: o.User, Topic: displayName(w.Message.Topic), Reason: reason})
+	if s.mayKeepRejected(o.Principal(), &w.Message) {
+		s.storeRejected(noWait, s.config.Router(), &w.Message, &record.Rejection{Reason: reason, Client: client, User: o.User, Size: len(w.Message.Payload)}, nil, 0)
 	}
 }
 
@@ -222,9 +222,9 @@ func (c *conn) tooLarge(h packet.Header) error {
 
 // reasonText returns the text of an error, with the name of the setting for too large packets.
 func reasonText(err error) string {
-	wrong, isBroken := errors.AsType[*packet.Error](err)
+	wrong, broken := errors.AsType[*packet.Error](err)
 	switch {
-	case !isBroken:
+	case !broken:
 		return err.Error()
 	case wrong.Reason == packet.PacketTooLarge:
 		return wrong.Detail + " (packet_bytes_max in [mqtt])"

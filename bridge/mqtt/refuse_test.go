@@ -18,13 +18,13 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// keepRefused makes the server store refused messages.
-func keepRefused(c *setup) { c.Refused = c.Appender }
+// keepRejected makes the server store refused messages.
+func keepRejected(c *setup) { c.Rejected = c.Appender }
 
-// wantRefused checks that n refused messages are stored, and returns them.
-func (g *gateway) wantRefused(t *testing.T, n int) []batch.Record {
+// wantRejected checks that n refused messages are stored, and returns them.
+func (g *gateway) wantRejected(t *testing.T, n int) []batch.Record {
 	t.Helper()
-	kept := g.store.records(metadata.RefusedStream)
+	kept := g.store.records(metadata.RejectedStream)
 	if len(kept) != n {
 		t.Fatalf("%d refused messages are stored, want %d: %+v", len(kept), n, kept)
 	}
@@ -43,21 +43,21 @@ func header(r *batch.Record, name string) string {
 // noSecrets are access rules that forbid publishing to plant/secret.
 type noSecrets struct{}
 
-func (noSecrets) Rights(string, string) auth.Rights    { return noSecrets{} }
-func (noSecrets) Problem() error                       { return nil }
-func (noSecrets) MayPublish(topic string) bool         { return topic != "plant/secret" }
-func (noSecrets) IsEmpty() bool                        { return false }
-func (noSecrets) MaySubscribe(string) bool             { return true }
-func (noSecrets) MayReceive(string) bool               { return true }
-func (noSecrets) MayReceiveAll(string, ...string) bool { return true }
-func (noSecrets) MayPublishAll(string) bool            { return true }
+func (noSecrets) Permissions(string, string) auth.Permissions { return noSecrets{} }
+func (noSecrets) Problem() error                              { return nil }
+func (noSecrets) MayPublish(topic string) bool                { return topic != "plant/secret" }
+func (noSecrets) IsEmpty() bool                               { return false }
+func (noSecrets) MaySubscribe(string) bool                    { return true }
+func (noSecrets) MayReceive(string) bool                      { return true }
+func (noSecrets) MayReceiveAll(string, ...string) bool        { return true }
+func (noSecrets) MayPublishAll(string) bool                   { return true }
 
 func withDup(p *packet.Publish) { p.Dup = true }
 
 // A message can't be stored in its stream. It is stored as refused, with the reason, and answered. The messages before and
 // after it are stored once.
-func TestRefusedMessageDoesNotBlockOthers(t *testing.T) {
-	large := func(p *packet.Publish) { p.Payload = []byte(strings.Repeat("x", PacketBytesMax)) }
+func TestRejectedMessageDoesNotBlockOthers(t *testing.T) {
+	large := func(p *packet.Publish) { p.Payload = []byte(strings.Repeat("x", MaxPacketBytes)) }
 	for _, tc := range []struct {
 		name, topic string
 		change      func(*packet.Publish)
@@ -78,7 +78,7 @@ func TestRefusedMessageDoesNotBlockOthers(t *testing.T) {
 					if qos == 0 && (v == packet.V5 || tc.name == "wildcard" || tc.name == "not UTF-8") {
 						return // the connection ends, see TestRepeatedBrokenPublish
 					}
-					g := start(t, keepRefused, func(c *setup) {
+					g := start(t, keepRejected, func(c *setup) {
 						c.Routes, c.Access = []record.Route{{Filter: "plant/#", Stream: "mqtt", Acks: metadata.AcksAll}}, noSecrets{}
 					})
 					g.store.checkRecord = func(p metadata.PartitionID, r *batch.Record) error {
@@ -108,14 +108,14 @@ func TestRefusedMessageDoesNotBlockOthers(t *testing.T) {
 					if qos == 0 {
 						g.store.commitNext(3)
 					}
-					r := &g.wantRefused(t, 1)[0]
-					if why, client := header(r, record.HeaderRefused), header(r, record.HeaderClient); !strings.Contains(why, tc.reason) || client != "press-7" || string(r.Key) != tc.topic || header(r, "cistern.address") != "127.0.0.1" {
-						t.Errorf("stored with reason %q, client %q, key %q; want %q, press-7, %q", why, client, r.Key, tc.reason, tc.topic)
+					r := &g.wantRejected(t, 1)[0]
+					if reason, client := header(r, record.HeaderRejected), header(r, record.HeaderClient); !strings.Contains(reason, tc.reason) || client != "press-7" || string(r.Key) != tc.topic || header(r, "cistern.address") != "127.0.0.1" {
+						t.Errorf("stored with reason %q, client %q, key %q; want %q, press-7, %q", reason, client, r.Key, tc.reason, tc.topic)
 					}
 					if len(r.Value) == 0 || header(r, "cistern.size") == "" {
 						t.Errorf("stored %d bytes with size %q, want some", len(r.Value), header(r, "cistern.size"))
 					}
-					g.expectProblem(problem.Problem{Kind: problem.MessagesRefused, Client: "press-7", Reason: "... " + tc.reason})
+					g.expectProblem(problem.Problem{Kind: problem.MessagesRejected, Client: "press-7", Reason: "... " + tc.reason})
 				})
 			}
 		}
@@ -133,14 +133,14 @@ func TestRepeatedBrokenPublish(t *testing.T) {
 	}{
 		{"wildcard 3.1.1", packet.V311, func(p *packet.Publish) { p.Topic = []byte("a/#") }, 0},
 		{"wildcard 5", packet.V5, func(p *packet.Publish) { p.Topic = []byte("a/#") }, packet.TopicNameInvalid},
-		{"too large 5", packet.V5, func(p *packet.Publish) { p.Payload = make([]byte, PacketBytesMax) }, packet.PacketTooLarge},
+		{"too large 5", packet.V5, func(p *packet.Publish) { p.Payload = make([]byte, MaxPacketBytes) }, packet.PacketTooLarge},
 	} {
 		for _, dup := range []bool{true, false} {
 			t.Run(fmt.Sprint(tc.name, " DUP ", dup), func(t *testing.T) {
-				g := autoCommit(start(t, keepRefused))
+				g := autoCommit(start(t, keepRejected))
 				closed := 1
 				if !dup {
-					closed = repeatsMax - 1
+					closed = maxRepeats - 1
 				}
 				for range closed {
 					c := g.connect(tc.v, "dev")
@@ -157,29 +157,29 @@ func TestRepeatedBrokenPublish(t *testing.T) {
 					t.Errorf("got packet id %d, want 1", ack.PacketID)
 				}
 				c.expectAckOf(packet.TypePuback, 2)
-				g.wantRefused(t, 1)
+				g.wantRejected(t, 1)
 			})
 		}
 	}
 }
 
 // A flood of refused messages is counted, and not all stored. Those of another holder are.
-func TestRefusedMessagesAreLimited(t *testing.T) {
+func TestRejectedMessagesAreLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := autoCommit(start(t, inMemory, keepRefused))
+		g := autoCommit(start(t, inMemory, keepRejected))
 		kept := func(address string, count int) int {
-			before := len(g.store.records(metadata.RefusedStream))
+			before := len(g.store.records(metadata.RejectedStream))
 			c := g.dialFrom(address)
 			c.sendConnect(address)
 			for range count {
-				c.publishAcked("$x", 1, withPayload(make([]byte, refusedBytesMax/8)))
+				c.publishAcked("$x", 1, withPayload(make([]byte, maxRejectedBytes/8)))
 			}
-			return len(g.store.records(metadata.RefusedStream)) - before
+			return len(g.store.records(metadata.RejectedStream)) - before
 		}
 		greedy, other := kept("192.0.2.1", 20), kept("192.0.2.2", 1)
-		time.Sleep(refusedInterval)
-		if later := kept("192.0.2.1", 1); greedy != 8 || other != 1 || later != 1 || g.count.refused.Get() != 22 {
-			t.Errorf("kept are %d, %d of another holder and %d later, of %d; want 8, 1, 1, 22", greedy, other, later, g.count.refused.Get())
+		time.Sleep(rejectedInterval)
+		if later := kept("192.0.2.1", 1); greedy != 8 || other != 1 || later != 1 || g.count.rejected.Get() != 22 {
+			t.Errorf("kept are %d, %d of another holder and %d later, of %d; want 8, 1, 1, 22", greedy, other, later, g.count.rejected.Get())
 		}
 	})
 }
@@ -187,13 +187,13 @@ func TestRefusedMessagesAreLimited(t *testing.T) {
 // A too large PUBLISH uses a topic alias, or sets one. It is stored as refused, with its topic. Later messages can use the alias.
 func TestAliasOfTooLargePublish(t *testing.T) {
 	for topic, want := range map[string]string{"": "small", "large": "large"} {
-		g := autoCommit(start(t, keepRefused))
+		g := autoCommit(start(t, keepRejected))
 		c := g.connect(packet.V5, "dev")
 		c.publish("small", 0, 0, withAlias(1))
-		c.publishAcked(topic, 1, withAlias(1), withDup, withPayload(make([]byte, PacketBytesMax)))
+		c.publishAcked(topic, 1, withAlias(1), withDup, withPayload(make([]byte, MaxPacketBytes)))
 		c.publishAcked("", 2, withAlias(1))
-		if refused, later := g.wantRefused(t, 1)[0].Key, g.expectRecords(2)[1].Key; string(refused) != want || string(later) != want {
-			t.Errorf("got the keys %q and %q, want %q", refused, later, want)
+		if rejected, later := g.wantRejected(t, 1)[0].Key, g.expectRecords(2)[1].Key; string(rejected) != want || string(later) != want {
+			t.Errorf("got the keys %q and %q, want %q", rejected, later, want)
 		}
 	}
 }
@@ -205,37 +205,37 @@ func withAlias(n uint32) func(*packet.Publish) {
 // An alias is set again, to an invalid topic. A later message with the alias is refused, and not stored with the former topic.
 func TestAliasOfInvalidTopic(t *testing.T) {
 	for _, topic := range []string{"a/#", "a\xff"} {
-		g := autoCommit(start(t, keepRefused))
+		g := autoCommit(start(t, keepRejected))
 		c := g.connect(packet.V5, "dev")
 		c.publish("former", 1, 1, withAlias(1))
 		c.publish(topic, 1, 2, withAlias(1), withDup)
 		c.publishAcked("", 3, withAlias(1))
 		c.expectAck(packet.TypePuback)
 		c.expectEnd(packet.ProtocolError)
-		g.wantRefused(t, 1)
+		g.wantRejected(t, 1)
 		g.expectRecords(1)
 	}
 }
 
 // Invalid PUBLISHes with different payloads do not count as repetitions.
 func TestDifferentBrokenPublishes(t *testing.T) {
-	g := start(t, keepRefused)
-	for i := range 2 * repeatsMax {
+	g := start(t, keepRejected)
+	for i := range 2 * maxRepeats {
 		c := g.connect(packet.V5, "dev")
 		c.publish("a/+", 1, 1, func(p *packet.Publish) { p.Payload = []byte{byte(i)} })
 		c.expectEnd(packet.TopicNameInvalid)
 		c.nc.Close()
 	}
-	g.wantRefused(t, 0)
+	g.wantRejected(t, 0)
 }
 
 // The number of entries for invalid PUBLISHes is bounded.
 func TestBrokenPublishesAreBounded(t *testing.T) {
 	var b brokenPublishes
-	for i := range 10 * brokenMax {
+	for i := range 10 * maxBroken {
 		b.isRepeat(fmt.Sprint("dev-", i), packet.Header{Type: packet.TypePublish, Length: 7}, 1)
-		if len(b.all) > brokenMax {
-			t.Fatalf("%d entries, want at most %d", len(b.all), brokenMax)
+		if len(b.all) > maxBroken {
+			t.Fatalf("%d entries, want at most %d", len(b.all), maxBroken)
 		}
 	}
 }
@@ -243,7 +243,7 @@ func TestBrokenPublishesAreBounded(t *testing.T) {
 // A Mosquitto bridge publishes notices about itself for other brokers. They are confirmed, and not stored.
 func TestBridgeNotices(t *testing.T) {
 	const topic = "$SYS/broker/connection/plant.gateway/state"
-	g := autoCommit(start(t, keepRefused))
+	g := autoCommit(start(t, keepRejected))
 	for _, v := range versions {
 		c := g.connect(v, "bridge", func(p *packet.Connect) {
 			p.HasWill, p.Will = true, packet.Will{Topic: []byte(topic), Payload: []byte("0"), Retain: true}
@@ -255,21 +255,21 @@ func TestBridgeNotices(t *testing.T) {
 		c.nc.Close()
 	}
 	g.stop()
-	g.wantRefused(t, 0)
+	g.wantRejected(t, 0)
 	g.expectNoProblem()
 }
 
-func TestRefusedWillIsStored(t *testing.T) {
-	g := start(t, keepRefused)
+func TestRejectedWillIsStored(t *testing.T) {
+	g := start(t, keepRejected)
 	g.PublishWill("press-7", session.Owner{User: "adam"}, &session.Will{Message: packet.Publish{Topic: []byte("$aws/gone"), Payload: []byte("x"), QoS: 1}}, func(err error) {
 		if err != nil {
 			t.Errorf("got %v, want no error, since the will is stored as refused", err)
 		}
 	})
 	g.store.commit(-1)
-	r := &g.wantRefused(t, 1)[0]
-	if why, client := header(r, record.HeaderRefused), header(r, record.HeaderClient); !strings.HasPrefix(why, "its will: ") || client != "press-7" || header(r, "cistern.user") != "adam" {
-		t.Errorf("stored with reason %q, client %q; want its will: ..., press-7", why, client)
+	r := &g.wantRejected(t, 1)[0]
+	if reason, client := header(r, record.HeaderRejected), header(r, record.HeaderClient); !strings.HasPrefix(reason, "its will: ") || client != "press-7" || header(r, "cistern.user") != "adam" {
+		t.Errorf("stored with reason %q, client %q; want its will: ..., press-7", reason, client)
 	}
 	if got := g.wantProblem(); got.Client != "press-7" {
 		t.Errorf("got %+v, want a problem of press-7", got)
@@ -278,21 +278,21 @@ func TestRefusedWillIsStored(t *testing.T) {
 
 // A message can't be stored now, and is not confirmed. Later messages for the same partition are postponed, too. Messages
 // for other partitions are stored. Then the connection ends, and the client repeats the postponed messages.
-func TestPostponedMessages(t *testing.T) {
-	for _, refusal := range []error{ingest.ErrFull, ingest.ErrUnavailable, ingest.ErrUnknownPartition} {
+func TestDeferredMessages(t *testing.T) {
+	for _, rejection := range []error{ingest.ErrFull, ingest.ErrUnavailable, ingest.ErrUnknownPartition} {
 		for _, v := range versions {
 			for qos := byte(1); qos <= 2; qos++ {
-				t.Run(fmt.Sprint(refusal, " ", v, " QoS ", qos), func(t *testing.T) {
+				t.Run(fmt.Sprint(rejection, " ", v, " QoS ", qos), func(t *testing.T) {
 					synctest.Test(t, func(t *testing.T) {
-						g := start(t, inMemory, keepRefused, func(c *setup) {
+						g := start(t, inMemory, keepRejected, func(c *setup) {
 							c.Routes = []record.Route{{Filter: "alarm", Stream: "alarms", Acks: metadata.AcksAll}, {Filter: "#", Stream: "mqtt", Acks: metadata.AcksAll}}
 							c.Limits.ResendTime, c.Limits.LingerTime = time.Second, time.Second
 						})
 						g.store.auto.Store(true)
-						isFull := true
+						full := true
 						g.store.checkRecord = func(p metadata.PartitionID, _ *batch.Record) error {
-							if isFull && p.Stream == "mqtt" {
-								return fmt.Errorf("%s: %w", p, refusal)
+							if full && p.Stream == "mqtt" {
+								return fmt.Errorf("%s: %w", p, rejection)
 							}
 							return nil
 						}
@@ -300,13 +300,13 @@ func TestPostponedMessages(t *testing.T) {
 						c.publish("a", qos, 1)
 						synctest.Wait()
 						g.store.mu.Lock()
-						isFull = false
+						full = false
 						g.store.mu.Unlock()
 						c.publish("a", qos, 2) // must not be stored before the first one
 						c.publish("alarm", 1, 3)
 						c.expectAckOf(packet.TypePuback, 3)
 						want := packet.ServerBusy
-						if refusal == ingest.ErrFull {
+						if rejection == ingest.ErrFull {
 							want = packet.QuotaExceeded
 						}
 						c.expectEnd(want)
@@ -317,7 +317,7 @@ func TestPostponedMessages(t *testing.T) {
 							c.expectAck([]packet.Type{0, packet.TypePuback, packet.TypePubrec}[qos])
 						}
 						g.expectRecords(2)
-						g.wantRefused(t, 0)
+						g.wantRejected(t, 0)
 						c.nc.Close()
 						g.stop()
 					})
@@ -330,7 +330,7 @@ func TestPostponedMessages(t *testing.T) {
 // A commit fails. Its record and the later ones are not confirmed.
 func TestFailedCommit(t *testing.T) {
 	forVersions(t, func(t *testing.T, v packet.Version) {
-		g := start(t, keepRefused)
+		g := start(t, keepRejected)
 		c := g.connect(v, "dev")
 		for id := range uint16(3) {
 			c.publish("a", 1, id+1)
@@ -374,9 +374,9 @@ func (a fullAppender) Append(ctx context.Context, _ metadata.PartitionID, _ *bat
 // published later.
 func TestWillDoesNotWaitForRoom(t *testing.T) {
 	g := start(t, func(c *setup) { c.Appender = fullAppender{t} })
-	var answer error
-	g.PublishWill("press-7", session.Owner{}, &session.Will{Message: packet.Publish{Topic: []byte("gone")}}, func(err error) { answer = err })
-	if answer == nil {
+	var response error
+	g.PublishWill("press-7", session.Owner{}, &session.Will{Message: packet.Publish{Topic: []byte("gone")}}, func(err error) { response = err })
+	if response == nil {
 		t.Error("no error for a will that is not stored")
 	}
 }

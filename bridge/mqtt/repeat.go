@@ -14,9 +14,9 @@ import (
 // the message is refused like others that can't be stored.
 
 const (
-	repeatsMax    = 3               // a PUBLISH without DUP counts as a repetition from the third time on; some libraries never set DUP
+	maxRepeats    = 3               // a PUBLISH without DUP counts as a repetition from the third time on; some libraries never set DUP
 	repeatsWithin = 2 * time.Minute // between two repetitions
-	brokenMax     = 256             // entries for all clients
+	maxBroken     = 256             // entries for all clients
 )
 
 // brokenPublishes has the recent PUBLISHes that violated the standard.
@@ -55,7 +55,7 @@ func (b *brokenPublishes) isRepeat(sessionKey string, h packet.Header, content u
 	}
 	r.count++
 	r.last = now
-	return r.count >= repeatsMax
+	return r.count >= maxRepeats
 }
 
 // makeRoom removes old entries, or all if none is old.
@@ -63,11 +63,11 @@ func (b *brokenPublishes) makeRoom(now time.Time) {
 	if b.all == nil {
 		b.all = map[brokenPublish]*repeats{}
 	}
-	if len(b.all) < brokenMax {
+	if len(b.all) < maxBroken {
 		return
 	}
 	maps.DeleteFunc(b.all, func(_ brokenPublish, r *repeats) bool { return now.Sub(r.last) > repeatsWithin })
-	if len(b.all) >= brokenMax {
+	if len(b.all) >= maxBroken {
 		clear(b.all)
 	}
 }

@@ -16,7 +16,7 @@ func (s *Server) Problems() []problem.Problem {
 	list := s.problems.list()
 	if s.config.Auth != nil {
 		if err := s.config.Auth.Problem(); err != nil {
-			list = slices.Insert(list, 0, problem.Problem{Kind: problem.DevicesRefused, Reason: err.Error()})
+			list = slices.Insert(list, 0, problem.Problem{Kind: problem.DevicesRejected, Reason: err.Error()})
 		}
 	}
 	return append(list, s.fileProblems(time.Now())...)
@@ -24,7 +24,7 @@ func (s *Server) Problems() []problem.Problem {
 
 // Report adds a problem that another part has found, such as one of a Kafka client.
 func (s *Server) Report(p problem.Problem) {
-	if p.Kind == problem.ShareUsedUp {
+	if p.Kind == problem.QuotaExceeded {
 		s.count.shortages.Inc()
 		s.limiter.Warn("mqtt: a limit is reached, and the user or address with the most gives way", "user", displayName(p.User), "address", p.Address, "why", p.Reason)
 	}
@@ -49,26 +49,26 @@ func (s *Server) reportNoMemory() {
 	s.problems.add(problem.Problem{Kind: problem.DevicesLimited, Reason: fmt.Sprintf("unfinished messages of all devices use all of their %d MiB of memory", s.limits.MemoryBytes>>20)})
 }
 
-// reportRefusedConnect counts and reports a refused CONNECT.
-func (c *conn) reportRefusedConnect(err error) {
+// reportRejectedConnect counts and reports a refused CONNECT.
+func (c *conn) reportRejectedConnect(err error) {
 	var wrong *packet.Error
 	if !errors.As(err, &wrong) {
 		return // the client left, or the server stops
 	}
-	c.s.count.connectsRefused(wrong.Reason.String()).Inc()
+	c.s.count.connectsRejected(wrong.Reason.String()).Inc()
 	switch {
 	case wrong == packet.ErrNoMemory:
 		c.s.reportNoMemory()
 	case wrong.Reason == packet.QuotaExceeded: // admitClient has reported it
 	default:
-		c.report(problem.Problem{Kind: problem.DevicesRefused, Reason: wrong.Detail, Uncertain: wrong.Reason == packet.ServerBusy})
+		c.report(problem.Problem{Kind: problem.DevicesRejected, Reason: wrong.Detail, Uncertain: wrong.Reason == packet.ServerBusy})
 	}
 }
 
 // countFailure counts a connection that ended before a successful CONNECT, except for reasons of the server.
 func (s *Server) countFailure(c *conn, err error) {
-	switch wrong, isBroken := errors.AsType[*packet.Error](err); {
-	case isBroken && (wrong.Reason == packet.ServerBusy || wrong.Reason == packet.QuotaExceeded):
+	switch wrong, broken := errors.AsType[*packet.Error](err); {
+	case broken && (wrong.Reason == packet.ServerBusy || wrong.Reason == packet.QuotaExceeded):
 	case errors.Is(err, errEnded), errors.Is(err, errStopping):
 	default:
 		s.failures.Add(addressOf(c.net.RemoteAddr()), time.Now())
@@ -80,7 +80,7 @@ func (c *conn) reportPacket(err error, h packet.Header, body []byte) {
 	var wrong *packet.Error
 	switch {
 	case errors.As(err, &wrong) && wrong.Detail == incompletePacket:
-		c.report(problem.Problem{Kind: problem.MessagesRefused, Reason: incompletePacket, Uncertain: true})
+		c.report(problem.Problem{Kind: problem.MessagesRejected, Reason: incompletePacket, Uncertain: true})
 		return
 	case wrong == nil, wrong.Reason == packet.KeepAliveTimeout:
 		return // the client left, or lost its network
@@ -92,7 +92,7 @@ func (c *conn) reportPacket(err error, h packet.Header, body []byte) {
 	if h.Type == packet.TypePublish {
 		topic = displayName(packet.PeekTopic(body))
 	}
-	c.report(problem.Problem{Kind: problem.MessagesRefused, Topic: topic, Reason: reasonText(wrong)})
+	c.report(problem.Problem{Kind: problem.MessagesRejected, Topic: topic, Reason: reasonText(wrong)})
 }
 
 // logUnstored logs a message that can't be stored now. The status has its own warning for the reason. Any goroutine may call it.
@@ -100,11 +100,11 @@ func (c *conn) logUnstored(topic string, err error) {
 	c.s.limiter.Warn("mqtt: message not stored", "client", c.client, "topic", displayName(topic), "error", err)
 }
 
-// reportRefusedMessage logs and reports a message that can never be stored.
-func (c *conn) reportRefusedMessage(topic []byte, err error) {
+// reportRejectedMessage logs and reports a message that can never be stored.
+func (c *conn) reportRejectedMessage(topic []byte, err error) {
 	reason := reasonText(err)
 	c.s.limiter.Warn("mqtt: message refused", "client", c.client, "topic", displayName(topic), "reason", reason)
-	c.report(problem.Problem{Kind: problem.MessagesRefused, Topic: displayName(topic), Reason: reason})
+	c.report(problem.Problem{Kind: problem.MessagesRejected, Topic: displayName(topic), Reason: reason})
 }
 
 // reportSharedID reports that the devices of c and its successor use the same client id. successor is nil if it is a

@@ -47,7 +47,7 @@ func TestSavedSessionIsComplete(t *testing.T) {
 				if s := sessions.last.State(); s != nil && len(s.Subscriptions) == 0 && calls > 0 {
 					t.Error("the session is saved without its subscription")
 				}
-				if sessions.last.IsIdle() && calls > 0 {
+				if sessions.last.Idle() && calls > 0 {
 					t.Error("IsIdle is true before the subscription is restored")
 				}
 				calls++
@@ -75,15 +75,15 @@ func TestSavedSessionIsComplete(t *testing.T) {
 // partlyRead is a log whose records below an offset can't be read while isBroken is set.
 type partlyRead struct {
 	fanout.Log
-	below    int64
-	isBroken *atomic.Bool
+	below  int64
+	broken *atomic.Bool
 }
 
-func (p partlyRead) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
-	if offset < p.below && p.isBroken.Load() {
+func (p partlyRead) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
+	if offset < p.below && p.broken.Load() {
 		return buf, errors.New("its gateway can't be reached")
 	}
-	return p.Log.Read(offset, buf, sizeMax)
+	return p.Log.Read(offset, buf, maxSize)
 }
 
 // A client connects again while the log can't be read. It gets the unfinished delivery when the log can be read.
@@ -112,12 +112,12 @@ func TestUnfinishedDeliveryWaitsForLog(t *testing.T) {
 // The stream of an unfinished delivery was deleted. The client gets the other messages.
 func TestUnfinishedDeliveryOfDeletedStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var isDeleted atomic.Bool
+		var deleted atomic.Bool
 		g := autoCommit(start(t, inMemory, func(c *setup) {
 			c.Routes = []record.Route{{Filter: "old", Stream: "old"}, {Filter: "new", Stream: "new"}}
 			logs := c.Logs
 			c.Logs = func(p metadata.PartitionID) (fanout.Log, error) {
-				if p.Stream == "old" && isDeleted.Load() {
+				if p.Stream == "old" && deleted.Load() {
 					return nil, segstore.ErrUnknownStream
 				}
 				return logs(p)
@@ -130,7 +130,7 @@ func TestUnfinishedDeliveryOfDeletedStream(t *testing.T) {
 		sub.expectDelivery()
 		sub.nc.Close()
 		synctest.Wait()
-		isDeleted.Store(true)
+		deleted.Store(true)
 		sub, _ = g.resume(packet.V311, "sub")
 		pub.publish("new", 1, 2)
 		if p := sub.expectDelivery(); string(p.Topic) != "new" {
@@ -142,12 +142,12 @@ func TestUnfinishedDeliveryOfDeletedStream(t *testing.T) {
 // A client has missed records. It gets a retained message that is newer. It still gets the missed records later.
 func TestRetainedMessageKeepsPosition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var isBroken atomic.Bool
+		var broken atomic.Bool
 		g := autoCommit(start(t, inMemory, func(c *setup) {
 			logs := c.Logs
 			c.Logs = func(p metadata.PartitionID) (fanout.Log, error) {
 				log, err := logs(p)
-				return partlyRead{log, 1, &isBroken}, err
+				return partlyRead{log, 1, &broken}, err
 			}
 		}, withRetained))
 		g.connect(packet.V311, "other").subscribe("none", 0) // so that the partition is read
@@ -159,7 +159,7 @@ func TestRetainedMessageKeepsPosition(t *testing.T) {
 		pub.publishAcked("lamp", 2, retain)
 		synctest.Wait()
 
-		isBroken.Store(true)
+		broken.Store(true)
 		sub, _ = g.resume(packet.V311, "sub")
 		sub.subscribe("lamp", 1)
 		if p := sub.expectDelivery(); string(p.Topic) != "lamp" || !p.Retain {
@@ -167,7 +167,7 @@ func TestRetainedMessageKeepsPosition(t *testing.T) {
 		}
 		sub.nc.Close()
 		synctest.Wait()
-		isBroken.Store(false)
+		broken.Store(false)
 		for range 2 { // each time, the retained message is repeated first
 			sub, _ = g.resume(packet.V311, "sub")
 			sub.expectDelivery()
@@ -202,10 +202,10 @@ func TestNoMemoryForSession(t *testing.T) {
 		t.Fatalf("%d subscriptions after the end of the connection, want 0", n)
 	}
 	setMax(g.limits.MemoryBytes)
-	sub, isPresent := g.resume(packet.V311, "sub")
+	sub, present := g.resume(packet.V311, "sub")
 	sub.publish(long, 0, 0)
-	if p := sub.expectPublish(); !isPresent || string(p.Topic) != long {
-		t.Errorf("session present: %v, a message of %d bytes of topic; want true, %d", isPresent, len(p.Topic), len(long))
+	if p := sub.expectPublish(); !present || string(p.Topic) != long {
+		t.Errorf("session present: %v, a message of %d bytes of topic; want true, %d", present, len(p.Topic), len(long))
 	}
 }
 

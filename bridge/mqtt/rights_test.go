@@ -13,36 +13,38 @@ import (
 // rules are access rules. Each user may use the topics below its name, and receive messages below "all".
 type rules struct{}
 
-type userRights struct{ user string }
+type userPermissions struct{ user string }
 
-func (rules) Rights(user, _ string) auth.Rights { return userRights{user} }
+func (rules) Permissions(user, _ string) auth.Permissions { return userPermissions{user} }
 
 func (rules) Problem() error { return nil }
 
-func (r userRights) MayPublish(topic string) bool { return strings.HasPrefix(topic, r.user+"/") }
+func (r userPermissions) MayPublish(topic string) bool { return strings.HasPrefix(topic, r.user+"/") }
 
-func (r userRights) MayReceive(topic string) bool {
+func (r userPermissions) MayReceive(topic string) bool {
 	return r.MayPublish(topic) || strings.HasPrefix(topic, "all/")
 }
 
-func (userRights) MayReceiveAll(string, ...string) bool { return false }
-func (r userRights) IsEmpty() bool                      { return r.user == "nobody" }
-func (userRights) MayPublishAll(string) bool            { return false }
+func (userPermissions) MayReceiveAll(string, ...string) bool { return false }
+func (r userPermissions) IsEmpty() bool                      { return r.user == "nobody" }
+func (userPermissions) MayPublishAll(string) bool            { return false }
 
-func (r userRights) MaySubscribe(filter string) bool { return filter == "#" || r.MayReceive(filter) }
+func (r userPermissions) MaySubscribe(filter string) bool {
+	return filter == "#" || r.MayReceive(filter)
+}
 
 // The access rules apply to the messages, the will and the subscriptions of a client, and to messages for it.
 func TestAccessRules(t *testing.T) {
 	for _, v := range []packet.Version{packet.V311, packet.V5} {
 		for qos := range byte(3) {
-			g := autoCommit(start(t, keepRefused, func(c *setup) { c.Access = rules{} }))
+			g := autoCommit(start(t, keepRejected, func(c *setup) { c.Access = rules{} }))
 			adam, eve := g.connect(v, "a", asUser("adam")), g.connect(v, "e", asUser("eve"), func(p *packet.Connect) {
 				p.HasWill, p.Will.Topic, p.Will.Payload = true, []byte("adam/door"), []byte("open")
 			})
 			if got := adam.subscribe("eve/#", packet.Options(qos)); got != packet.NotAuthorized && (v == packet.V5 || got != packet.UnspecifiedError) {
 				t.Errorf("%s: got %s for a forbidden subscription, want a refusal", v, got)
 			}
-			g.expectProblem(problem.Problem{Kind: problem.SubscriptionsRefused, Client: "a", Topic: "eve/#"})
+			g.expectProblem(problem.Problem{Kind: problem.SubscriptionsRejected, Client: "a", Topic: "eve/#"})
 			if got := adam.subscribe("#", packet.Options(qos)); got.Failed() {
 				t.Fatalf("%s: subscription to #: got %s, want success", v, got)
 			}

@@ -39,8 +39,8 @@ const (
 	keyLevel
 )
 
-// topicLevelsMax is the largest level in a key template, and the largest number of levels in a topic filter.
-const topicLevelsMax = 200
+// maxTopicLevels is the largest level in a key template, and the largest number of levels in a topic filter.
+const maxTopicLevels = 200
 
 // compileRoutes checks routes. partitions returns the number of partitions of a stream.
 func compileRoutes(routes []record.Route, partitions func(string) int32) ([]*route, error) {
@@ -106,8 +106,8 @@ func namedPart(name string) (keyPart, error) {
 		return keyPart{kind: keySparkplug}, nil
 	}
 	level, err := strconv.Atoi(name)
-	if err != nil || level < 1 || level > topicLevelsMax {
-		return keyPart{}, fmt.Errorf("{%s} is unknown: allowed are {topic}, {clientid}, {sparkplug} and {1} to {%d}", name, topicLevelsMax)
+	if err != nil || level < 1 || level > maxTopicLevels {
+		return keyPart{}, fmt.Errorf("{%s} is unknown: allowed are {topic}, {clientid}, {sparkplug} and {1} to {%d}", name, maxTopicLevels)
 	}
 	return keyPart{kind: keyLevel, level: level}, nil
 }

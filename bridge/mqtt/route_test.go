@@ -82,8 +82,8 @@ func TestPartitionsOfRoute(t *testing.T) {
 		}
 		var cache destinations
 		used := map[int32]bool{}
-		for i := range 4 * destinationsMax {
-			topic := fmt.Appendf(nil, "dev/%d", i%(2*destinationsMax))
+		for i := range 4 * maxDestinations {
+			topic := fmt.Appendf(nil, "dev/%d", i%(2*maxDestinations))
 			got := cache.find(topic, router, "me").partition.Partition
 			if want := want[metadata.PartitionFor(topic, int32(len(want)))]; got != want {
 				t.Errorf("partitions %v: %s goes to %d, want %d", configured, topic, got, want)
@@ -109,7 +109,7 @@ func TestConnectionKeepsPartitions(t *testing.T) {
 	before := g.connect(packet.V5, "before")
 	use(2)
 	after := g.connect(packet.V5, "after")
-	const topics = 2 * destinationsMax
+	const topics = 2 * maxDestinations
 	for i := range 2 * topics {
 		before.publish(fmt.Sprintf("before/%d", i%topics), 0, 0)
 		after.publish(fmt.Sprintf("after/%d", i%topics), 0, 0)

@@ -42,7 +42,7 @@ func (r *Router) Map(p *packet.Publish, rec *batch.Record) (metadata.PartitionID
 	}
 	d := new(r.resolve(record.UnsafeString(p.Topic), ""))
 	if d.route == nil {
-		return metadata.PartitionID{}, d.refusal()
+		return metadata.PartitionID{}, d.rejection()
 	}
 	var m record.Mapper
 	m.Reuse(rec)
@@ -138,26 +138,26 @@ type destinations struct {
 }
 
 const (
-	destinationsMin     = 1   // most devices have one topic
-	destinationsMax     = 32  // slots per client
-	destinationTopicMax = 512 // size of a topic in the cache
+	minDestinations     = 1   // most devices have one topic
+	maxDestinations     = 32  // slots per client
+	maxDestinationTopic = 512 // size of a topic in the cache
 )
 
 // find returns the destination for a topic. It is valid until the next call.
 func (ds *destinations) find(topic []byte, router *Router, client string) *destination {
-	if len(topic) > destinationTopicMax {
+	if len(topic) > maxDestinationTopic {
 		ds.long = new(router.resolve(string(topic), client))
 		return ds.long
 	}
 	h := topicHash(topic)
 	if len(ds.slots) == 0 {
-		ds.slots = make([]destination, destinationsMin)
+		ds.slots = make([]destination, minDestinations)
 	}
 	d := &ds.slots[h&uint32(len(ds.slots)-1)]
 	if d.topic == string(topic) {
 		return d
 	}
-	if d.topic != "" && len(ds.slots) < destinationsMax {
+	if d.topic != "" && len(ds.slots) < maxDestinations {
 		ds.grow()
 		d = &ds.slots[h&uint32(len(ds.slots)-1)]
 	}

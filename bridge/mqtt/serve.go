@@ -174,7 +174,7 @@ func (c *conn) ping(body []byte) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.answerLocked(packet.AppendPingresp)
+	c.respondLocked(packet.AppendPingresp)
 	return nil
 }
 
@@ -185,7 +185,7 @@ func (c *conn) disconnected(body []byte) error {
 	}
 	expiry := c.expiry
 	if p.Properties.Has(packet.SessionExpiryInterval) {
-		expiry = min(p.Properties.Number(packet.SessionExpiryInterval, 0), expiryMax)
+		expiry = min(p.Properties.Number(packet.SessionExpiryInterval, 0), maxExpiry)
 	}
 	if c.hasNoRoom {
 		expiry = 0

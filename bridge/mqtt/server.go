@@ -21,35 +21,35 @@ import (
 
 // Server is an MQTT server. Listen opens the listeners. Run serves clients until its context ends.
 type Server struct {
-	config       Config
-	limits       Limits
-	began        time.Time
-	count        *counters
-	log          *slog.Logger
-	limiter      *retry.LogLimiter
-	problems     *problemTable
-	failures     *admission.Failures
-	connections  *admission.Table
-	refusedBytes refusedBytes
-	unstored     unstored
-	broken       brokenPublishes
-	memory       *memory
-	large        largeCache
-	fanout       *fanout.Fanout
-	sysTopics    *sysTopics
-	sessions     session.Store
-	registry     session.Registry // sessions, or nil if they are only in memory
-	scratch      sync.Pool        // *scratch
-	idle         idle
-	writers      writers
-	workers      workers
-	subscribing  workers // see conn.queueSubscribe
+	config        Config
+	limits        Limits
+	began         time.Time
+	count         *counters
+	log           *slog.Logger
+	limiter       *retry.LogLimiter
+	problems      *problemTable
+	failures      *admission.Failures
+	connections   *admission.Table
+	rejectedBytes rejectedBytes
+	unstored      unstored
+	broken        brokenPublishes
+	memory        *memory
+	large         largeCache
+	fanout        *fanout.Fanout
+	sysTopics     *sysTopics
+	sessions      session.Store
+	registry      session.Registry // sessions, or nil if they are only in memory
+	scratch       sync.Pool        // *scratch
+	idle          idle
+	writers       writers
+	workers       workers
+	subscribing   workers // see conn.queueSubscribe
 
 	mu         sync.Mutex
 	listeners  []*listener
 	conns      map[*conn]struct{}
 	clients    map[string]*conn            // by session key
-	clientsMax int                         // the most that were connected at once
+	maxClients int                         // the most that were connected at once
 	unsettled  map[string][]*unsettledConn // by session key
 	packets    quota.Limit                 // memory for packets from clients
 	nextSearch time.Time                   // makeRoom does nothing before this time
@@ -169,7 +169,7 @@ func (s *Server) DisconnectClients() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for c := range s.conns {
-		c.isClosing.Store(true)
+		c.closing.Store(true)
 		c.wake()
 		c.stopWaiting()
 	}

@@ -21,17 +21,17 @@ import (
 func (c *conn) openSession(ctx context.Context, p *packet.Connect) (*session.State, error) {
 	client := &session.Client{
 		Key: c.sessionKey, Owner: c.owner(), MayUseSession: c.mayUseSession, CleanStart: p.CleanStart, Expiry: expiryOf(p), Will: willOf(p),
-		OnlyResumes: c.hasNoRights(), TookOver: c.keepsIDUntil.Load() != 0,
+		OnlyResumes: c.hasNoPermissions(), TookOver: c.keepsIDUntil.Load() != 0,
 		TakenOver: func() { c.end(packet.SessionTakenOver, "the client has connected to another gateway") },
 		Evict:     func() { c.Evict("sessions") },
-		IsIdle:    c.isSessionIdle, State: c.state,
+		Idle:      c.isSessionIdle, State: c.state,
 	}
 	s, err := c.s.sessions.Open(ctx, client)
 	if err != nil {
 		return nil, err
 	}
 	if p.HasWill {
-		c.isNeededOnSite.Store(true)
+		c.neededOnSite.Store(true)
 		c.s.forgetWill(c.client, c.verifiedUser())
 	}
 	c.expiry = client.Expiry
@@ -45,13 +45,13 @@ func (c *conn) openSession(ctx context.Context, p *packet.Connect) (*session.Sta
 	return s, nil
 }
 
-// isSessionIdle implements session.Client.IsIdle. The session store calls it.
+// isSessionIdle implements session.Client.Idle. The session store calls it.
 func (c *conn) isSessionIdle() bool {
 	c.mu.Lock()
 	d := c.deliveries
-	isIdle := c.isRestored && len(c.incoming.ids) == 0 && !c.incoming.hasUnconfirmed() && (d == nil || len(d.unacked) == 0 && len(d.unsent) == 0 && len(d.queue) == 0 && !d.isBehind)
+	idle := c.restored && len(c.incoming.ids) == 0 && !c.incoming.hasUnacked() && (d == nil || len(d.unacked) == 0 && len(d.unsent) == 0 && len(d.queue) == 0 && !d.isBehind)
 	c.mu.Unlock()
-	return isIdle && (d == nil || d.reader.IsLive())
+	return idle && (d == nil || d.reader.IsLive())
 }
 
 // expiryOf returns the time in seconds from the end of the connection to the end of the session. In MQTT 3 a session ends with
@@ -59,15 +59,15 @@ func (c *conn) isSessionIdle() bool {
 func expiryOf(p *packet.Connect) uint32 {
 	switch {
 	case p.Version == packet.V5:
-		return min(p.Properties.Number(packet.SessionExpiryInterval, 0), expiryMax)
+		return min(p.Properties.Number(packet.SessionExpiryInterval, 0), maxExpiry)
 	case p.CleanStart:
 		return 0
 	}
 	return session.Forever
 }
 
-// expiryMax stands for an MQTT 5 session that never ends. It is 136 years.
-const expiryMax = session.Forever - 1
+// maxExpiry stands for an MQTT 5 session that never ends. It is 136 years.
+const maxExpiry = session.Forever - 1
 
 // willOf copies the will of a CONNECT.
 func willOf(p *packet.Connect) *session.Will {
@@ -91,7 +91,7 @@ func (c *conn) restore(s *session.State) error {
 	c.found = nil // c.state returns the session from now on
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.isRestored = true
+	c.restored = true
 	c.changed.Broadcast()
 	return nil
 }
@@ -112,7 +112,7 @@ func (c *conn) restoreState(s *session.State) error {
 		if err := c.reader.Restore(sub, c.partitions(sub.Filter)); err != nil {
 			return err
 		}
-		if s.IsUnsaved {
+		if s.Unsaved {
 			c.noteUnsaved(sub.Filter)
 		}
 		c.noLocal = c.noLocal || sub.Options.NoLocal()
@@ -217,7 +217,7 @@ func repeatedDelivery(d session.Delivery, m *record.Message, subscriptions []pac
 		return delivery
 	}
 	for _, sub := range subscriptions {
-		delivery.IsExact = delivery.IsExact || topicFilter(sub.Filter) == m.Topic
+		delivery.Exact = delivery.Exact || topicFilter(sub.Filter) == m.Topic
 		if sub.ID != 0 && packet.Match(sub.Filter, m.Topic) {
 			delivery.IDs = append(delivery.IDs, sub.ID)
 		}
@@ -230,9 +230,9 @@ func repeatedDelivery(d session.Delivery, m *record.Message, subscriptions []pac
 func (c *conn) state() *session.State {
 	s := &session.State{}
 	c.mu.Lock()
-	d, isRestored := c.deliveries, c.isRestored
+	d, restored := c.deliveries, c.restored
 	c.mu.Unlock()
-	if !isRestored {
+	if !restored {
 		return nil
 	}
 	if d != nil {
@@ -240,7 +240,7 @@ func (c *conn) state() *session.State {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.isRestored {
+	if !c.restored {
 		return nil
 	}
 	c.incoming.save(s)
@@ -309,20 +309,20 @@ func (s *Server) LivePositions() map[metadata.PartitionID]int64 { return s.fanou
 func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, done func(error)) {
 	router := s.config.Router()
 	d := new(router.resolve(string(w.Message.Topic), client))
-	err := d.refusal()
+	err := d.rejection()
 	if s.isRemoved(o) {
-		s.refuseWill(client, o, w, auth.ErrUserRemoved)
+		s.rejectWill(client, o, w, auth.ErrUserRemoved)
 		done(nil)
 		return
 	}
-	if r := s.rightsOf(o, client); r != nil && !r.MayPublish(d.topic) {
+	if r := s.permissionsOf(o, client); r != nil && !r.MayPublish(d.topic) {
 		err = errDenied
 	} else if d.route != nil {
 		var m record.Mapper
 		form := router.form(d, client)
 		form.Principal, err = o.Principal(), errFlashShare
 		r := m.ToRecord(&w.Message, &form, time.Now())
-		if d.route.IsLocal || s.config.Flash.Take(form.Principal, client, w.Message.Size(packet.V5)) {
+		if d.route.Local || s.config.Flash.Take(form.Principal, client, w.Message.Size(packet.V5)) {
 			err = s.config.Appender.Append(noWait, d.partition, r, willStored(done), 0)
 		}
 		if s.noteError(err) {
@@ -333,7 +333,7 @@ func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, do
 	case err == nil:
 		return
 	case isFinal(err):
-		s.refuseWill(client, o, w, err)
+		s.rejectWill(client, o, w, err)
 		err = nil
 	default:
 		s.limiter.Warn("mqtt: a will is not stored yet", "client", client, "topic", displayName(w.Message.Topic), "error", err)

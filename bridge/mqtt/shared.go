@@ -18,10 +18,10 @@ func (c *conn) Fits(m *record.Message, delivery fanout.Delivery) bool {
 	if !c.mayReceive(m.Topic) {
 		return false
 	}
-	if m.Command != nil && delivery.IsExact && !IsAddressee(m.Command.Device, c.client, true) {
+	if m.Command != nil && delivery.Exact && !IsAddressee(m.Command.Device, c.client, true) {
 		return false
 	}
-	if c.clientLimits.packetBytes >= packet.RemainingLengthMax {
+	if c.clientLimits.packetBytes >= packet.MaxRemainingLength {
 		return true
 	}
 	flags := publishFlags{qos: delivery.QoS, ids: delivery.IDs}
@@ -31,13 +31,13 @@ func (c *conn) Fits(m *record.Message, delivery fanout.Delivery) bool {
 
 // MayReceiveAll reports whether the client may receive every topic that matches a filter. The fan-out calls it.
 func (c *conn) MayReceiveAll(filter string) bool {
-	return c.rights == nil || c.rights.MayReceiveAll(filter)
+	return c.permissions == nil || c.permissions.MayReceiveAll(filter)
 }
 
 // ReportBlockedShare reports that the client gets nothing more from a shared subscription for now. The fan-out calls it. The
 // problem counts only when it is repeated, since the member may be just moving to another gateway.
 func (c *conn) ReportBlockedShare(name string) {
-	c.report(problem.Problem{Kind: problem.SubscriptionsRefused, Topic: name, Uncertain: true, Reason: "it may not receive the next message of a shared subscription, " +
+	c.report(problem.Problem{Kind: problem.SubscriptionsRejected, Topic: name, Uncertain: true, Reason: "it may not receive the next message of a shared subscription, " +
 		"which waits for a member that is away: give clients with different permissions different group names"})
 }
 

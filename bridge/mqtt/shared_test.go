@@ -57,7 +57,7 @@ func TestSharedMessagesWaitForAMemberThatMayReadThem(t *testing.T) {
 		g.connect(packet.V311, "camera", asUser("eve")).subscribeAll(1, filter)
 		g.connect(packet.V311, "panel", asUser("adam")).publishAcked("adam/job", 1, withPayload([]byte("1")))
 		time.Sleep(time.Minute)
-		g.expectProblem(problem.Problem{Kind: problem.SubscriptionsRefused, Client: "camera", Topic: filter})
+		g.expectProblem(problem.Problem{Kind: problem.SubscriptionsRejected, Client: "camera", Topic: filter})
 		worker, _ = g.resume(packet.V311, "worker", asUser("adam"))
 		worker.expectMessages("adam/job 1")
 	}, func(c *setup) { c.Access = adamMayAll{} })
@@ -65,11 +65,11 @@ func TestSharedMessagesWaitForAMemberThatMayReadThem(t *testing.T) {
 
 type adamMayAll struct{ rules }
 
-func (adamMayAll) Rights(user, _ string) auth.Rights {
+func (adamMayAll) Permissions(user, _ string) auth.Permissions {
 	if user == "adam" {
 		return nil
 	}
-	return userRights{user}
+	return userPermissions{user}
 }
 
 func TestSharedFilters(t *testing.T) {
@@ -98,11 +98,11 @@ func TestSharedQoS(t *testing.T) {
 	}
 	publish(1, "first")
 	publish(2, "second")
-	refused, begun := low.expectDelivery(), high.expectDelivery()
-	if refused.QoS != 1 || begun.QoS != 2 {
-		t.Errorf("got QoS %d and %d, want 1 and 2", refused.QoS, begun.QoS)
+	rejected, begun := low.expectDelivery(), high.expectDelivery()
+	if rejected.QoS != 1 || begun.QoS != 2 {
+		t.Errorf("got QoS %d and %d, want 1 and 2", rejected.QoS, begun.QoS)
 	}
-	low.write(packet.AppendAck(nil, packet.V5, packet.TypePuback, refused.PacketID, packet.UnspecifiedError))
+	low.write(packet.AppendAck(nil, packet.V5, packet.TypePuback, rejected.PacketID, packet.UnspecifiedError))
 	high.nc.Close()
 	g.awaitConnections(2)
 	publish(3, "third")
@@ -124,11 +124,11 @@ func TestSharedWhileRulesChange(t *testing.T) {
 // changingRules are access rules. They forbid the second check of a message, and allow all others.
 type changingRules struct{ checks atomic.Int32 }
 
-func (r *changingRules) Rights(string, string) auth.Rights { return r }
-func (r *changingRules) Problem() error                    { return nil }
-func (r *changingRules) MayPublish(string) bool            { return true }
-func (r *changingRules) MaySubscribe(string) bool          { return true }
-func (r *changingRules) MayReceive(string) bool            { return r.checks.Add(1) != 2 }
+func (r *changingRules) Permissions(string, string) auth.Permissions { return r }
+func (r *changingRules) Problem() error                              { return nil }
+func (r *changingRules) MayPublish(string) bool                      { return true }
+func (r *changingRules) MaySubscribe(string) bool                    { return true }
+func (r *changingRules) MayReceive(string) bool                      { return r.checks.Add(1) != 2 }
 
 func (*changingRules) MayReceiveAll(string, ...string) bool { return true }
 func (*changingRules) IsEmpty() bool                        { return false }

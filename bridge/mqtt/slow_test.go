@@ -57,7 +57,7 @@ func (g *gateway) dialOver(l *listener, rate int) *client {
 		c.check(err)
 		c.nc = &webSocketClient{Conn: nc, in: in}
 	}
-	c.in = packet.NewReader(c.nc, packet.RemainingLengthMax, nil)
+	c.in = packet.NewReader(c.nc, packet.MaxRemainingLength, nil)
 	return c
 }
 

@@ -21,8 +21,8 @@ func TestMQTT31(t *testing.T) {
 	c, _ := g.resume(packet.V31, "plc")
 	c.subscribe("cmd", 1)
 	c.leave(packet.Disconnect{})
-	c, isPresent := g.resume(packet.V31, "plc")
-	if isPresent {
+	c, present := g.resume(packet.V31, "plc")
+	if present {
 		t.Error("Session Present in MQTT 3.1")
 	}
 	c.publish("cmd", 1, 7)
@@ -57,7 +57,7 @@ func TestTopicAliasesTowardsClients(t *testing.T) {
 		sub := g.connect(packet.V5, "sub", withNumber(packet.TopicAliasMaximum, maximum))
 		sub.subscribe("#", 0)
 		topics := map[uint32]string{} // by alias
-		isKnown := map[string]bool{}  // topics that have been sent before
+		known := map[string]bool{}    // topics that have been sent before
 		for _, topic := range []string{"a", "b", "a", "c", "b", "a"} {
 			sub.publish(topic, 0, 0)
 			p := sub.expectDelivery()
@@ -72,11 +72,11 @@ func TestTopicAliasesTowardsClients(t *testing.T) {
 				t.Errorf("got %q, want %q", got, topic)
 			}
 			// With two aliases, the third topic c gets none.
-			wantTopic := topic == "c" || maximum == 0 || !isKnown[topic]
+			wantTopic := topic == "c" || maximum == 0 || !known[topic]
 			if hasTopic := len(p.Topic) > 0; hasTopic != wantTopic {
 				t.Errorf("maximum %d: a delivery has the topic %q: %t, want %t", maximum, topic, hasTopic, wantTopic)
 			}
-			isKnown[topic] = true
+			known[topic] = true
 		}
 	}
 }
@@ -104,9 +104,9 @@ func TestSessions(t *testing.T) {
 		g := start(t, inMemory)
 		connect := func(want bool, situation string, change ...func(*packet.Connect)) *client {
 			t.Helper()
-			c, isPresent := g.resume(packet.V5, "dev", change...)
-			if isPresent != want {
-				t.Errorf("%s: got Session Present %t, want %t", situation, isPresent, want)
+			c, present := g.resume(packet.V5, "dev", change...)
+			if present != want {
+				t.Errorf("%s: got Session Present %t, want %t", situation, present, want)
 			}
 			return c
 		}
@@ -169,11 +169,11 @@ func TestWills(t *testing.T) {
 		synctest.Wait()
 		expect("late", 30*time.Second)
 
-		for _, isClean := range []bool{false, true} {
+		for _, clean := range []bool{false, true} {
 			c, _ = g.resume(packet.V5, "returns", withDelayedWill(30))
 			c.nc.Close()
 			time.Sleep(29 * time.Second)
-			c, _ = g.resume(packet.V5, "returns", func(p *packet.Connect) { p.CleanStart = isClean })
+			c, _ = g.resume(packet.V5, "returns", func(p *packet.Connect) { p.CleanStart = clean })
 			time.Sleep(time.Minute)
 			sub.ping() // no will arrived
 			c.leave(packet.Disconnect{})
@@ -183,7 +183,7 @@ func TestWills(t *testing.T) {
 
 func TestMaximumPacketSizeOfClient(t *testing.T) {
 	g := autoCommit(start(t))
-	long := func(p *packet.Connect) { p.ClientID = bytes.Repeat([]byte("x"), clientIDMax+1) }
+	long := func(p *packet.Connect) { p.ClientID = bytes.Repeat([]byte("x"), maxClientID+1) }
 	if ack := g.dial(packet.V5).sendConnect("", long); len(ack.Properties.Field(packet.ReasonString)) == 0 {
 		t.Error("no Reason String for a refused client")
 	}
@@ -211,7 +211,7 @@ func (s *failingSessions) Open(ctx context.Context, c *session.Client) (*session
 	}
 	state, err := s.Memory.Open(ctx, c)
 	if state != nil {
-		state.IsUnsaved = true
+		state.Unsaved = true
 	}
 	return state, err
 }
@@ -315,20 +315,20 @@ func TestUnfinishedDeliveriesAreRepeated(t *testing.T) {
 		if v == packet.V5 {
 			window = 2
 		}
-		c, isPresent := g.resume(v, "sub", withNumber(packet.ReceiveMaximum, uint32(window)))
-		if !isPresent {
+		c, present := g.resume(v, "sub", withNumber(packet.ReceiveMaximum, uint32(window)))
+		if !present {
 			t.Fatal("no session present")
 		}
 		var open []packet.Publish
 		finish := func() {
 			p := open[0]
 			open = open[1:]
-			answer := packet.TypePuback
+			response := packet.TypePuback
 			if p.QoS == 2 {
 				c.sendAck(packet.TypePubrec, p.PacketID)
-				answer = packet.TypePubcomp
+				response = packet.TypePubcomp
 			}
-			c.sendAck(answer, p.PacketID)
+			c.sendAck(response, p.PacketID)
 		}
 		// Delivery 1 continues with its PUBREL. Delivery 2 is finished. Message 6 is the new one.
 		for _, i := range []int{0, 1, 3, 4, 5, 6} {
@@ -384,7 +384,7 @@ func TestLatePubrec(t *testing.T) {
 	c.expectAckOf(packet.TypePubrel, second)
 }
 
-func TestAnswersToDeliveries(t *testing.T) {
+func TestResponsesToDeliveries(t *testing.T) {
 	g := autoCommit(start(t))
 	one := withNumber(packet.ReceiveMaximum, 1)
 	c := g.connect(packet.V5, "dev", one)
@@ -533,7 +533,7 @@ func TestExpiredMessageIsFinished(t *testing.T) {
 	})
 }
 
-func TestPublishAfterRefusedConnect(t *testing.T) {
+func TestPublishAfterRejectedConnect(t *testing.T) {
 	for _, v := range versions {
 		g := start(t, func(c *setup) { c.Auth = fakeUsers{} })
 		c := g.dial(v)

@@ -119,12 +119,12 @@ func (s *store) commitShuffled(rng *rand.Rand) {
 // finish appends records to their logs, and calls their Completions.
 func (s *store) finish(records []uncommitted) {
 	s.mu.Lock()
-	err, isStored := s.commitError, s.commitError == nil || s.storesFailed
+	err, stored := s.commitError, s.commitError == nil || s.storesFailed
 	s.mu.Unlock()
 	var flush []ingest.Completion
 	for _, w := range records {
 		var offset int64
-		if isStored {
+		if stored {
 			offset = s.log(w.partition).append(w.record)
 		}
 		if w.done != nil && w.done.Complete(w.seq, offset, err) {
@@ -225,7 +225,7 @@ func (s *store) commitLate(p metadata.PartitionID, n int, after time.Duration) {
 	})
 }
 
-func (l *memoryLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+func (l *memoryLog) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.readError != nil {
@@ -235,7 +235,7 @@ func (l *memoryLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) 
 		return buf, fmt.Errorf("no record with offset %d", offset)
 	}
 	for _, b := range l.batches[offset:] {
-		if len(buf) > 0 && len(buf)+len(b) > sizeMax {
+		if len(buf) > 0 && len(buf)+len(b) > maxSize {
 			break
 		}
 		buf = append(buf, b...)

@@ -17,12 +17,12 @@ func (c *conn) subscribe(body []byte) error {
 	if err := p.Decode(c.version, body); err != nil {
 		return err
 	}
-	if err := c.refuseLoop(&p); err != nil {
+	if err := c.rejectLoop(&p); err != nil {
 		return err
 	}
 	c.awaitPublished()
 	c.mu.Lock()
-	c.isPaused = true
+	c.paused = true
 	c.mu.Unlock()
 	changed := map[int]string{} // new subscriptions: the filters, by their index in the packet
 	ack := packet.Suback{PacketID: p.PacketID}
@@ -35,12 +35,12 @@ func (c *conn) subscribe(body []byte) error {
 			options |= packet.BridgeOptions
 		}
 		sub := packet.Subscription{Filter: string(filter), Options: options, ID: id}
-		reason, isSaved := packet.QuotaExceeded, false
+		reason, saved := packet.QuotaExceeded, false
 		if len(ack.Reasons) < c.s.limits.Subscriptions { // so that a packet with many filters does not take long
-			isSaved = c.reader != nil && c.reader.Find(sub.Filter) == sub && !c.unsaved[sub.Filter]
+			saved = c.reader != nil && c.reader.Find(sub.Filter) == sub && !c.unsaved[sub.Filter]
 			reason = c.subscribeOne(sub)
 		}
-		if !reason.Failed() && !isSaved {
+		if !reason.Failed() && !saved {
 			changed[len(ack.Reasons)] = sub.Filter
 			delete(c.unsaved, sub.Filter)
 		}
@@ -49,15 +49,15 @@ func (c *conn) subscribe(body []byte) error {
 	if c.reader != nil {
 		c.reader.EndRequest()
 	}
-	why := ""
+	reason := ""
 	if len(changed) > 0 && c.saveSubscriptions() != nil {
-		why = "the subscription is valid for this connection, but can't be saved with the session now"
+		reason = "the subscription is valid for this connection, but can't be saved with the session now"
 		for i, filter := range changed {
 			ack.Reasons[i] = byte(packet.UnspecifiedError)
 			c.noteUnsaved(filter)
 		}
 	}
-	c.answerAll(&ack, packet.TypeSuback, why)
+	c.respondAll(&ack, packet.TypeSuback, reason)
 	return nil
 }
 
@@ -74,7 +74,7 @@ func (c *conn) expectRetained() ingest.Completion {
 
 // Complete implements ingest.Completion.
 func (r *retaining) Complete(seq uint64, offset int64, err error) (flush bool) {
-	(*unconfirmed)(r.s).Complete(seq, offset, err)
+	(*unacked)(r.s).Complete(seq, offset, err)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.retaining--
@@ -98,12 +98,12 @@ func (c *conn) awaitPublished() {
 func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {
 	filter := s.Filter
 	switch {
-	case strings.Count(filter, "/") >= topicLevelsMax:
+	case strings.Count(filter, "/") >= maxTopicLevels:
 		return packet.TopicFilterInvalid
 	case strings.HasPrefix(filter, packet.SharedPrefix) && fanout.SharedFilter(filter) == "":
 		return packet.TopicFilterInvalid
-	case c.rights != nil && !c.rights.MaySubscribe(topicFilter(filter)):
-		c.report(problem.Problem{Kind: problem.SubscriptionsRefused, Topic: filter, Reason: problem.ACLReason + "allow it to receive none of these topics"})
+	case c.permissions != nil && !c.permissions.MaySubscribe(topicFilter(filter)):
+		c.report(problem.Problem{Kind: problem.SubscriptionsRejected, Topic: filter, Reason: problem.ACLReason + "allow it to receive none of these topics"})
 		return packet.NotAuthorized
 	case c.s.config.Logs == nil:
 		return packet.ImplementationSpecificError
@@ -116,7 +116,7 @@ func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {
 	case errors.Is(err, packet.ErrNoMemory): // the shortage is reported
 		return packet.QuotaExceeded
 	case errors.Is(err, fanout.ErrShapes):
-		c.report(problem.Problem{Kind: problem.SubscriptionsRefused, Topic: filter, Reason: err.Error()})
+		c.report(problem.Problem{Kind: problem.SubscriptionsRejected, Topic: filter, Reason: err.Error()})
 		return packet.QuotaExceeded
 	case err != nil:
 		c.s.limiter.Warn("mqtt: can't subscribe", "client", c.client, "filter", displayName(filter), "error", err)
@@ -131,7 +131,7 @@ func (c *conn) expectDeliveries(positions map[metadata.PartitionID]int64) {
 	if c.reader != nil {
 		return
 	}
-	c.isNeededOnSite.Store(true)
+	c.neededOnSite.Store(true)
 	c.reader = c.s.fanout.Join(c, c.client, positions)
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -157,7 +157,7 @@ func (c *conn) unsubscribe(body []byte) error {
 	if changed {
 		c.saveSubscriptions()
 	}
-	c.answerAll(&ack, packet.TypeUnsuback, "")
+	c.respondAll(&ack, packet.TypeUnsuback, "")
 	return nil
 }
 
@@ -175,14 +175,14 @@ func (c *conn) noteUnsaved(filter string) {
 	c.unsaved[filter] = true
 }
 
-// answerAll queues a SUBACK or UNSUBACK.
-func (c *conn) answerAll(ack *packet.Suback, t packet.Type, why string) {
+// respondAll queues a SUBACK or UNSUBACK.
+func (c *conn) respondAll(ack *packet.Suback, t packet.Type, reason string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.clientLimits.problems {
-		why = ""
+		reason = ""
 	}
-	c.answerWithReason(&ack.Properties, why, func(b []byte) []byte { return ack.AppendTo(b, c.version, t) })
-	c.isPaused = false
+	c.respondWithReason(&ack.Properties, reason, func(b []byte) []byte { return ack.AppendTo(b, c.version, t) })
+	c.paused = false
 	c.fillOutput()
 }

@@ -97,7 +97,7 @@ func (t *sysTopics) addCounts() {
 func (s *Server) clientCounts() (now, maximum int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.clients), s.clientsMax
+	return len(s.clients), s.maxClients
 }
 
 // publishes returns the number of PUBLISHes from clients.

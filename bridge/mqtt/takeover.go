@@ -26,7 +26,7 @@ func (s *Server) claimID(ctx context.Context, c *conn, key string) error {
 		if old == nil {
 			s.clients[c.sessionKey] = c
 			c.released = nil // an earlier attempt may have released another key
-			s.clientsMax = max(s.clientsMax, len(s.clients))
+			s.maxClients = max(s.maxClients, len(s.clients))
 			s.mu.Unlock()
 			return nil
 		}

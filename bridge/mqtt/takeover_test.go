@@ -34,10 +34,10 @@ func TestTakeOverFromFloodingClient(t *testing.T) {
 	g := start(t, func(c *setup) { c.Limits.LingerTime = 1 })
 	old := g.connect(packet.V311, "dev")
 	flood := slices.Repeat(packet.AppendAck(nil, packet.V311, packet.TypePuback, 1, packet.Success), 1<<14)
-	const bytesMax = 64 << 20 // more than unreadBytesMax and the buffers of both sockets
+	const maxBytes = 64 << 20 // more than maxUnreadBytes and the buffers of both sockets
 	hasEnded := make(chan bool, 1)
 	go func() {
-		for sent := 0; sent < bytesMax; {
+		for sent := 0; sent < maxBytes; {
 			if _, err := old.nc.Write(flood); err != nil {
 				hasEnded <- true
 				return
@@ -50,7 +50,7 @@ func TestTakeOverFromFloodingClient(t *testing.T) {
 	}()
 	g.connect(packet.V311, "dev")
 	if !await.Value(t, hasEnded, "the end of the old connection") {
-		t.Errorf("the old connection is open after %d MiB", bytesMax>>20)
+		t.Errorf("the old connection is open after %d MiB", maxBytes>>20)
 	}
 }
 
@@ -118,7 +118,7 @@ func TestSharedClientIDIsSlowedDown(t *testing.T) {
 func TestSharedClientIDAtAnotherGatewayIsReported(t *testing.T) {
 	store := &lastClientSessions{Store: &session.Memory{}}
 	g := start(t, func(c *setup) { c.Sessions = store })
-	for range repetitionsMin {
+	for range minRepetitions {
 		c := g.connect(packet.V311, "dev")
 		store.mu.Lock()
 		store.last.TakenOver()

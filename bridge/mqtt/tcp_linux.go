@@ -225,15 +225,15 @@ func (t *rawTCP) Control(f func(fd uintptr)) error {
 func (*rawTCP) Read(func(uintptr) bool) error  { return errors.ErrUnsupported }
 func (*rawTCP) Write(func(uintptr) bool) error { return errors.ErrUnsupported }
 
-// unsentBytesMax limits the bytes that wait in the kernel for a slow client. By default they are up to 4 MiB for each, which no
+// maxUnsentBytes limits the bytes that wait in the kernel for a slow client. By default they are up to 4 MiB for each, which no
 // limit of the server counts, and which delay its acks. Bytes that are on their way are not limited.
-const unsentBytesMax = 64 << 10
+const maxUnsentBytes = 64 << 10
 
-// limitUnsent applies unsentBytesMax. Errors are ignored: the connection works without the limit.
+// limitUnsent applies maxUnsentBytes. Errors are ignored: the connection works without the limit.
 func limitUnsent(nc net.Conn) {
 	if socket, _ := progress.Socket(nc); socket != nil {
 		_ = socket.Control(func(fd uintptr) {
-			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, unsentBytesMax)
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsentBytes)
 		})
 	}
 }

@@ -89,7 +89,7 @@ func TestMosquittoClients(t *testing.T) {
 	}
 }
 
-func TestMosquittoPubPrintsRefusal(t *testing.T) {
+func TestMosquittoPubPrintsRejection(t *testing.T) {
 	if _, err := exec.LookPath("mosquitto_pub"); err != nil {
 		t.Skip("mosquitto_pub is not installed (Debian package mosquitto-clients)")
 	}

@@ -22,7 +22,7 @@ import (
 )
 
 // startTLS starts a server with a certificate from a.
-func startTLS(t *testing.T, a *certstest.Authority, change ...func(*setup)) *gateway {
+func startTLS(t *testing.T, a *certstest.CA, change ...func(*setup)) *gateway {
 	return start(t, append([]func(*setup){func(c *setup) {
 		l := &c.Listeners[0]
 		l.CertFile, l.KeyFile = a.Issue("gateway")
@@ -36,7 +36,7 @@ func (c *client) secure(config *tls.Config) *client {
 		config.ServerName = "localhost"
 	}
 	c.nc = tls.Client(c.nc, config)
-	c.in = packet.NewReader(c.nc, packet.RemainingLengthMax, nil)
+	c.in = packet.NewReader(c.nc, packet.MaxRemainingLength, nil)
 	return c
 }
 
@@ -95,7 +95,7 @@ func TestTLSFailuresAreReported(t *testing.T) {
 	at := func(year int) func() time.Time {
 		return func() time.Time { return time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC) }
 	}
-	issued := func(a *certstest.Authority, name string, change ...func(*x509.Certificate)) []tls.Certificate {
+	issued := func(a *certstest.CA, name string, change ...func(*x509.Certificate)) []tls.Certificate {
 		cert, key := a.Issue(name, change...)
 		return []tls.Certificate{certstest.Load(t, cert, key)}
 	}
@@ -126,7 +126,7 @@ func TestTLSFailuresAreReported(t *testing.T) {
 			c := g.dial(packet.V5).secure(tc.config)
 			connect := packet.Connect{Version: packet.V5, CleanStart: true, ClientID: []byte("press-7")}
 			_, _ = c.nc.Write(connect.AppendTo(nil)) // fails if the handshake fails
-			g.expectProblem(problem.Problem{Kind: problem.DevicesRefused, Address: "127.0.0.1", Reason: "... " + tc.reason})
+			g.expectProblem(problem.Problem{Kind: problem.DevicesRejected, Address: "127.0.0.1", Reason: "... " + tc.reason})
 			c.nc.Close()
 		})
 	}
@@ -137,7 +137,7 @@ func TestTLSFailuresAreReported(t *testing.T) {
 		if err := c.secure(&tls.Config{}).nc.(*tls.Conn).Handshake(); err == nil {
 			t.Fatal("the client trusts an unknown authority")
 		}
-		g.expectProblem(problem.Problem{Kind: problem.DevicesRefused, Reason: "... it refuses this listener's certificate"})
+		g.expectProblem(problem.Problem{Kind: problem.DevicesRejected, Reason: "... it refuses this listener's certificate"})
 		c.nc.Close()
 	})
 	for sent, reason := range map[string]string{
@@ -192,7 +192,7 @@ func TestCertificateProblems(t *testing.T) {
 	for _, tc := range []struct {
 		before time.Duration
 		want   string
-	}{{31 * 24 * time.Hour, ""}, {29 * 24 * time.Hour, problem.CertificateExpires}, {-time.Second, problem.CertificateUnusable}} {
+	}{{31 * 24 * time.Hour, ""}, {29 * 24 * time.Hour, problem.CertificateExpiring}, {-time.Second, problem.CertificateUnusable}} {
 		got := ""
 		for _, problem := range g.fileProblems(cert.NotAfter.Add(-tc.before)) {
 			got += problem.Kind
@@ -204,7 +204,7 @@ func TestCertificateProblems(t *testing.T) {
 	if err := os.WriteFile(g.listeners[0].config.CertFile, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	g.expectProblem(problem.Problem{Kind: problem.FileWrong, Reason: "... stays in force"})
+	g.expectProblem(problem.Problem{Kind: problem.FileInvalid, Reason: "... stays in force"})
 }
 
 // A device does not read. The server must be able to close the connection without waiting, since it holds a lock then.

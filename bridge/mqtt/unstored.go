@@ -26,10 +26,10 @@ import (
 type unstored struct {
 	lastFull atomic.Int64 // when the disk last rejected a record, since Server.began; 0 if it never has
 
-	mu        sync.Mutex
-	queue     []record.Unstored // their size is reserved from memory.queues
-	isRunning bool              // the goroutine runUnstored
-	shown     shownMessages
+	mu      sync.Mutex
+	queue   []record.Unstored // their size is reserved from memory.queues
+	running bool              // the goroutine runUnstored
+	shown   shownMessages
 }
 
 // watchAfterFull is how long after a rejection the server expects more: see Server.mayBeFull.
@@ -44,11 +44,11 @@ func (s *Server) mayBeFull() bool {
 }
 
 // noteError notes whether an error of the Appender means that a disk is full, and returns that.
-func (s *Server) noteError(err error) (isFull bool) {
-	if isFull = errors.Is(err, ingest.ErrFull); isFull {
+func (s *Server) noteError(err error) (full bool) {
+	if full = errors.Is(err, ingest.ErrFull); full {
 		s.unstored.lastFull.Store(int64(time.Since(s.began)) + 1)
 	}
-	return isFull
+	return full
 }
 
 // liveCopy is a message that may have to be delivered without its record.
@@ -85,8 +85,8 @@ func (s *Server) publishUnstored(l *liveCopy) {
 	}
 	s.count.unstored.Inc()
 	u.queue = append(u.queue, record.Unstored{Message: l.message, Partition: l.partition, MayBeStored: l.wasAppended})
-	if !u.isRunning {
-		u.isRunning = true
+	if !u.running {
+		u.running = true
 		go s.runUnstored()
 	}
 }
@@ -117,7 +117,7 @@ func (u *unstored) take() (all []record.Unstored) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	all, u.queue = u.queue, nil
-	u.isRunning = len(all) > 0
+	u.running = len(all) > 0
 	return all
 }
 
@@ -168,7 +168,7 @@ const (
 var shownSeed = maphash.MakeSeed()
 
 // add reports whether m repeats the last message with its packet id.
-func (s *shownMessages) add(sent repeatable, m *record.Message) (isRepeated bool) {
+func (s *shownMessages) add(sent repeatable, m *record.Message) (repeated bool) {
 	if len(s.current) >= maxShown || s.current == nil || time.Since(s.since) >= shownLifetime {
 		s.current, s.previous, s.since = map[uint64]uint64{}, s.current, time.Now()
 	}
@@ -234,8 +234,8 @@ func (w *watched) Complete(seq uint64, offset int64, err error) (flush bool) {
 // Flush implements ingest.Completion.
 func (w *watched) Flush() { w.next.Flush() }
 
-// end removes w from its list, unless that has happened already. If isFull, the subscribers get its live copy.
-func (w *watched) end(isFull bool) {
+// end removes w from its list, unless that has happened already. If full, the subscribers get its live copy.
+func (w *watched) end(full bool) {
 	c := w.c
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -248,7 +248,7 @@ func (w *watched) end(isFull bool) {
 	default:
 		list.records = slices.Delete(list.records, i, i+1)
 	}
-	if isFull {
+	if full {
 		c.s.publishUnstored(w.live)
 	} else {
 		c.s.memory.queues.Release(w.live.message.Size)
@@ -260,7 +260,7 @@ func (w *watched) end(isFull bool) {
 
 // checkWatched delivers the live copies of records that are stuck because followers are full. A timer calls it.
 func (c *conn) checkWatched() {
-	c.endWatched(func(p metadata.PartitionID) bool { return c.s.config.IsFull != nil && c.s.config.IsFull(p) })
+	c.endWatched(func(p metadata.PartitionID) bool { return c.s.config.Full != nil && c.s.config.Full(p) })
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.watching.records) == 0 {
@@ -271,12 +271,12 @@ func (c *conn) checkWatched() {
 }
 
 // endWatched delivers the live copies of the records of some partitions. Any goroutine may call it.
-func (c *conn) endWatched(isFull func(metadata.PartitionID) bool) {
+func (c *conn) endWatched(full func(metadata.PartitionID) bool) {
 	c.mu.Lock()
 	all := slices.Clone(c.watching.records)
 	c.mu.Unlock()
 	for _, w := range all {
-		if isFull(w.live.partition) {
+		if full(w.live.partition) {
 			w.end(true)
 		}
 	}
@@ -288,22 +288,22 @@ func (c *conn) awaitWatched(p metadata.PartitionID) {
 	if c.watching == nil {
 		return
 	}
-	isPending := func() bool {
+	pending := func() bool {
 		return slices.ContainsFunc(c.watching.records, func(w *watched) bool { return w.live.partition == p })
 	}
 	c.mu.Lock()
-	if isPending() {
-		c.awaitAcksBriefly(func() bool { return isPending() && c.checkStop() == nil })
+	if pending() {
+		c.awaitAcksBriefly(func() bool { return pending() && c.checkStop() == nil })
 	}
 	c.mu.Unlock()
 	c.endWatched(func(other metadata.PartitionID) bool { return other == p })
 }
 
-// unconfirmed is the Completion for QoS 0 messages. It counts those that their leader rejects.
-type unconfirmed Server
+// unacked is the Completion for QoS 0 messages. It counts those that their leader rejects.
+type unacked Server
 
 // Complete implements ingest.Completion.
-func (u *unconfirmed) Complete(_ uint64, _ int64, err error) (flush bool) {
+func (u *unacked) Complete(_ uint64, _ int64, err error) (flush bool) {
 	if err != nil {
 		u.count.dropped.Inc()
 		(*Server)(u).noteError(err)
@@ -312,4 +312,4 @@ func (u *unconfirmed) Complete(_ uint64, _ int64, err error) (flush bool) {
 }
 
 // Flush implements ingest.Completion.
-func (u *unconfirmed) Flush() {}
+func (u *unacked) Flush() {}

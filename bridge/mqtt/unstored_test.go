@@ -19,19 +19,19 @@ import (
 // fullGateway is a gateway whose stream "mqtt" can be made full. Topics below local/ have a stream that never is.
 type fullGateway struct {
 	*gateway
-	isFull atomic.Bool
-	panel  *client // subscribes to all topics
+	full  atomic.Bool
+	panel *client // subscribes to all topics
 }
 
 func startFull(t *testing.T, change ...func(*setup)) *fullGateway {
 	g := &fullGateway{}
-	isFull := func(p metadata.PartitionID) bool { return g.isFull.Load() && p.Stream == "mqtt" }
+	full := func(p metadata.PartitionID) bool { return g.full.Load() && p.Stream == "mqtt" }
 	g.gateway = start(t, append([]func(*setup){inMemory, func(c *setup) {
-		c.Routes = []record.Route{{Filter: "local/#", Stream: "local", IsLocal: true, Acks: metadata.AcksAll}, DefaultRoutes()[0]}
-		c.IsFull, c.Limits.ResendTime = isFull, 2*time.Second
+		c.Routes = []record.Route{{Filter: "local/#", Stream: "local", Local: true, Acks: metadata.AcksAll}, DefaultRoutes()[0]}
+		c.Full, c.Limits.ResendTime = full, 2*time.Second
 	}}, change...)...)
 	g.store.checkRecord = func(p metadata.PartitionID, _ *batch.Record) error {
-		if isFull(p) {
+		if full(p) {
 			return ingest.ErrFull
 		}
 		return nil
@@ -70,18 +70,18 @@ func TestQoS0WhileTheDiskFills(t *testing.T) {
 			sensor.publish("level", 0, 0, payload(text))
 			synctest.Wait()
 		}
-		g.isFull.Store(true)
+		g.full.Store(true)
 		send("1") // the subscriber is new, and gets no messages early yet
 		g.panel.wantOnly("1 0")
 
-		g.isFull.Store(false)
+		g.full.Store(false)
 		send("2")
-		g.isFull.Store(true)
+		g.full.Store(true)
 		send("3") // must not overtake the uncommitted one
 		g.store.commit(-1)
 		g.panel.wantOnly("2 0", "3 0")
 
-		g.isFull.Store(false)
+		g.full.Store(false)
 		send("4")
 		g.store.commitError = ingest.ErrFull // the leader rejects it later
 		g.store.commit(-1)
@@ -93,7 +93,7 @@ func TestQoS0WhileTheDiskFills(t *testing.T) {
 			send(text)
 			g.store.commit(-1)
 		}
-		g.isFull.Store(true)
+		g.full.Store(true)
 		send("7") // now the subscriber gets it early
 		g.panel.wantOnly("5 0", "6 0", "7 0")
 		if got := g.count.dropped.Get(); got != 4 {
@@ -108,11 +108,11 @@ func TestQoS0StuckBehindFullFollowers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := startFull(t)
 		sensor := g.connect(packet.V311, "sensor")
-		send := func(text string, isFull bool) {
-			g.isFull.Store(isFull)
+		send := func(text string, full bool) {
+			g.full.Store(full)
 			sensor.publish("level", 0, 0, payload(text))
 			synctest.Wait()
-			g.isFull.Store(true)
+			g.full.Store(true)
 		}
 		send("1", true)
 		send("2", false)
@@ -130,7 +130,7 @@ func TestQoS1WhileTheDiskIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := startFull(t)
 		autoCommit(g.gateway)
-		g.isFull.Store(true)
+		g.full.Store(true)
 		sendAll := func() *client {
 			c := g.connect(packet.V311, "switch")
 			for i, text := range []string{"ON", "OFF", "ON"} {
@@ -145,7 +145,7 @@ func TestQoS1WhileTheDiskIsFull(t *testing.T) {
 		sendAll().expectEnd(packet.QuotaExceeded)
 		g.panel.wantOnly()
 
-		g.isFull.Store(false)
+		g.full.Store(false)
 		c = sendAll()
 		for id := range uint16(3) {
 			c.expectAckOf(packet.TypePuback, 1+id)
@@ -181,13 +181,13 @@ func TestControllerStaysConnectedWhileTheDiskIsFull(t *testing.T) {
 				g := startFull(t)
 				g.panel.leave(packet.Disconnect{})
 				autoCommit(g.gateway)
-				g.isFull.Store(true)
+				g.full.Store(true)
 				c := connect(g)
 				c.publish("reading", 1, 1)
 				time.Sleep(time.Minute + time.Second)
 				c.publish("local/pump", 1, 2)
 				c.expectAckOf(packet.TypePuback, 2)
-				g.isFull.Store(false)
+				g.full.Store(false)
 				c.expectEndAfter(packet.QuotaExceeded, time.Second)
 			})
 		})
@@ -198,7 +198,7 @@ func TestControllerStaysConnectedWhileTheDiskIsFull(t *testing.T) {
 func TestWillWhileTheDiskIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := startFull(t)
-		g.isFull.Store(true)
+		g.full.Store(true)
 		for range 2 {
 			c := g.connect(packet.V311, "c", func(p *packet.Connect) {
 				p.HasWill, p.Will.Topic, p.Will.Payload, p.Will.QoS = true, []byte("state"), []byte("offline"), 1
@@ -232,7 +232,7 @@ func TestUnstoredMessageKeepsItsPlace(t *testing.T) {
 		g.store.commit(-1)
 		g.panel.wantOnly("stored 0 1", "between 0", "stored 1 1", "never reached 0")
 
-		g.isFull.Store(true)
+		g.full.Store(true)
 		c.expectAck(packet.TypePuback)
 		c.expectAck(packet.TypePuback)
 		c.publish("t", 0, 0, func(p *packet.Publish) { p.Retain = true })

@@ -13,8 +13,8 @@ const virtualKeepAlive = 15 * time.Second
 // requestedKeepAlive returns the keep-alive that an MQTT 5 client is told to use. enforced is the one by which the server
 // disconnects it, or 0. That one stays longer, since some libraries ignore Server Keep Alive.
 func (c *conn) requestedKeepAlive(enforced time.Duration) time.Duration {
-	isConfigured := c.s.limits.KeepAlive > 0
-	if !c.isVirtual || isConfigured {
+	configured := c.s.limits.KeepAlive > 0
+	if !c.isVirtual || configured {
 		return enforced
 	}
 	if enforced == 0 {
@@ -38,8 +38,8 @@ func (c *conn) untrack() {
 	}
 }
 
-func (c *conn) track(isOpen bool) {
+func (c *conn) track(open bool) {
 	remote, listener := c.net.RemoteAddr().(*net.TCPAddr), c.listener.Addr().(*net.TCPAddr) // only TCP has the virtual IP
 	client := netip.AddrPortFrom(addressOf(remote).WithZone(""), uint16(remote.Port))
-	c.s.config.TrackVirtual(client, uint16(listener.Port), isOpen)
+	c.s.config.TrackVirtual(client, uint16(listener.Port), open)
 }

@@ -47,7 +47,7 @@ func TestVirtualIPShortensOnlyTheRequestedKeepAlive(t *testing.T) {
 				nc, serverEnd := net.Pipe()
 				defer nc.Close()
 				g.handleConn(addressed{serverEnd, test.to}, &listener{Listener: addressedListener{}, anonymous: true})
-				c := &client{t: t, nc: nc, in: packet.NewReader(nc, packet.RemainingLengthMax, nil), v: test.v}
+				c := &client{t: t, nc: nc, in: packet.NewReader(nc, packet.MaxRemainingLength, nil), v: test.v}
 				ack := c.sendConnect("dev", withKeepAlive(test.asked))
 				if sent := ack.Properties.Number(packet.ServerKeepAlive, 0); sent != test.sent {
 					t.Errorf("got Server Keep Alive %d, want %d", sent, test.sent)
@@ -67,12 +67,12 @@ func TestConnectionsToVirtualIPAreTracked(t *testing.T) {
 	type event struct {
 		client netip.AddrPort
 		port   uint16
-		isOpen bool
+		open   bool
 	}
 	events := make(chan event, 4)
 	g := start(t, func(c *setup) {
 		c.VirtualIP = netip.MustParseAddr("127.0.0.1")
-		c.TrackVirtual = func(client netip.AddrPort, port uint16, isOpen bool) { events <- event{client, port, isOpen} }
+		c.TrackVirtual = func(client netip.AddrPort, port uint16, open bool) { events <- event{client, port, open} }
 	})
 	g.dial(packet.V311).nc.Close() // it never logs in
 	c := g.connect(packet.V311, "dev")

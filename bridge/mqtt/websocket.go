@@ -56,8 +56,8 @@ const (
 )
 
 const (
-	upgradeBytesMax = 8 << 10          // of the HTTP request
-	controlBytesMax = 125              // of a control frame's payload
+	maxUpgradeBytes = 8 << 10          // of the HTTP request
+	maxControlBytes = 125              // of a control frame's payload
 	pongTime        = 30 * time.Second // the default of Limits.WriteTime
 )
 
@@ -104,7 +104,7 @@ func (w *webSocket) decode(b []byte) (n int, err error) {
 			}
 		}
 		if err == nil && w.frame.left == 0 && w.frame.isControl() {
-			err = w.answer()
+			err = w.respond()
 		}
 	}
 	return n, err
@@ -147,7 +147,7 @@ func (w *webSocket) begin() error {
 	case f.left < 0:
 		wrong = "a frame of more than 2^63 bytes"
 	case f.isControl():
-		if f.opcode > opPong || !f.final || f.left > controlBytesMax {
+		if f.opcode > opPong || !f.final || f.left > maxControlBytes {
 			wrong = "an invalid control frame"
 		}
 	case f.opcode != opBinary && f.opcode != opContinuation:
@@ -176,8 +176,8 @@ func (f *frame) unmask(payload []byte) {
 	f.left -= int64(len(payload))
 }
 
-// answer handles a complete control frame.
-func (w *webSocket) answer() error {
+// respond handles a complete control frame.
+func (w *webSocket) respond() error {
 	payload := w.control
 	w.control = w.control[:0]
 	switch w.frame.opcode {
@@ -237,7 +237,7 @@ func (w *webSocket) CloseWrite() error {
 
 // upgrade makes the WebSocket handshake.
 func (w *webSocket) upgrade() error {
-	in := bufio.NewReaderSize(io.LimitReader(w.Conn, upgradeBytesMax), 1024)
+	in := bufio.NewReaderSize(io.LimitReader(w.Conn, maxUpgradeBytes), 1024)
 	first, err := in.Peek(1)
 	if err != nil {
 		return err
@@ -253,23 +253,23 @@ func (w *webSocket) upgrade() error {
 	if errors.As(err, &network) || errors.Is(err, io.EOF) {
 		return err
 	}
-	status, refusal := http.StatusBadRequest, "its HTTP request can't be read"
+	status, rejection := http.StatusBadRequest, "its HTTP request can't be read"
 	if err == nil && in.Buffered() == 0 {
-		status, refusal = w.checkRequest(r)
+		status, rejection = w.checkRequest(r)
 	}
 	w.Conn.SetWriteDeadline(time.Now().Add(pongTime))
 	defer w.Conn.SetWriteDeadline(time.Time{})
-	if refusal != "" {
+	if rejection != "" {
 		fmt.Fprintf(w.Conn, "HTTP/1.1 %d %s\r\nConnection: close\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nContent-Length: %d\r\n\r\n%s\n",
-			status, http.StatusText(status), len(refusal)+1, refusal)
-		return &packet.Error{Reason: packet.ProtocolError, Detail: refusal}
+			status, http.StatusText(status), len(rejection)+1, rejection)
+		return &packet.Error{Reason: packet.ProtocolError, Detail: rejection}
 	}
 	sum := sha1.Sum([]byte(r.Header.Get("Sec-WebSocket-Key") + "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"))
-	answer := "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: " + base64.StdEncoding.EncodeToString(sum[:]) + "\r\n"
+	response := "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: " + base64.StdEncoding.EncodeToString(sum[:]) + "\r\n"
 	if p := subprotocol(r); p != "" {
-		answer += "Sec-WebSocket-Protocol: " + p + "\r\n"
+		response += "Sec-WebSocket-Protocol: " + p + "\r\n"
 	}
-	_, err = io.WriteString(w.Conn, answer+"\r\n")
+	_, err = io.WriteString(w.Conn, response+"\r\n")
 	return err
 }
 
@@ -277,7 +277,7 @@ func (w *webSocket) upgrade() error {
 const tlsHandshake = 0x16
 
 // checkRequest checks a WebSocket request. It returns a status and a reason if the request is refused, and "" otherwise.
-func (w *webSocket) checkRequest(r *http.Request) (status int, refusal string) {
+func (w *webSocket) checkRequest(r *http.Request) (status int, rejection string) {
 	key, err := base64.StdEncoding.DecodeString(r.Header.Get("Sec-WebSocket-Key"))
 	switch {
 	case !hasToken(r, "Connection", "upgrade") || !hasToken(r, "Upgrade", "websocket"):

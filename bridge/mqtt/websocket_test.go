@@ -37,8 +37,8 @@ func TestWebSocketFrames(t *testing.T) {
 	good := bytes.Join([][]byte{clientFrame(0x82, []byte("one")), clientFrame(0x02, []byte("tw")), clientFrame(0x89, []byte("ping")), clientFrame(0x80, []byte("o")), clientFrame(0x82, nil),
 		clientFrame(0x8a, nil), clientFrame(0x82, long)}, nil)
 	for name, tc := range map[string]struct {
-		sent, want, answer string
-		err                string
+		sent, want, response string
+		err                  string
 	}{
 		"good":                             {string(good), "onetwo" + string(long), "\x8a\x04ping", ""},
 		"close":                            {string(clientFrame(0x82, []byte("a"))) + string(clientFrame(0x88, []byte("\x03\xe8bye"))), "a", "\x88\x02\x03\xe8", "EOF"},
@@ -59,9 +59,9 @@ func TestWebSocketFrames(t *testing.T) {
 			if errors.Is(err, errNoData) || err == nil && tc.err == "EOF" {
 				err = nil
 			}
-			isExpected := err == nil && (tc.err == "" || tc.err == "EOF") || err != nil && tc.err != "" && strings.Contains(err.Error(), tc.err)
-			if string(got) != tc.want || nc.out.String() != tc.answer || !isExpected {
-				t.Errorf("%s, %d bytes at a time: got %.20q, answer %q, %v; want %.20q, %q, %s", name, step, got, nc.out.String(), err, tc.want, tc.answer, tc.err)
+			expected := err == nil && (tc.err == "" || tc.err == "EOF") || err != nil && tc.err != "" && strings.Contains(err.Error(), tc.err)
+			if string(got) != tc.want || nc.out.String() != tc.response || !expected {
+				t.Errorf("%s, %d bytes at a time: got %.20q, answer %q, %v; want %.20q, %q, %s", name, step, got, nc.out.String(), err, tc.want, tc.response, tc.err)
 			}
 		}
 	}
@@ -123,7 +123,7 @@ func TestWebSocketRequests(t *testing.T) {
 		"old version":            {strings.Replace(upgrade, "13", "8", 1), 400, "not valid for version 13"},
 		"MQTT":                   {"\x10\x0d\x00\x04MQTT\x04\x02", 0, "it speaks MQTT over TCP, but this listener expects WebSocket"},
 		"TLS":                    {"\x16\x03\x01\x02\x00", 0, "it speaks TLS"},
-		"endless":                {upgrade + "X: " + strings.Repeat("x", upgradeBytesMax), 400, "its HTTP request can't be read"},
+		"endless":                {upgrade + "X: " + strings.Repeat("x", maxUpgradeBytes), 400, "its HTTP request can't be read"},
 		"MQTT before the answer": {upgrade + "\r\n\x82\x80", 400, "its HTTP request can't be read"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -13,8 +13,8 @@ import (
 type workers struct {
 	running *sync.WaitGroup
 
-	// pause delays spare workers while sparesMax tasks run. It is for tasks that contend for one lock: they block too, but more
-	// workers would only wait for it as well. If all tasks block for long, sparesMax of them begin in each pause.
+	// pause delays spare workers while maxSpares tasks run. It is for tasks that contend for one lock: they block too, but more
+	// workers would only wait for it as well. If all tasks block for long, maxSpares of them begin in each pause.
 	pause time.Duration
 
 	mu     sync.Mutex
@@ -24,9 +24,9 @@ type workers struct {
 	newest uint // number of the last worker that has begun to run
 }
 
-// sparesMax is the number of tasks that begin in one round of the scheduler, also if all of them block. It is also the
+// maxSpares is the number of tasks that begin in one round of the scheduler, also if all of them block. It is also the
 // number of workers that continue with another task.
-const sparesMax = 16
+const maxSpares = 16
 
 // Go queues a task. It never blocks.
 func (w *workers) Go(task func()) {
@@ -38,7 +38,7 @@ func (w *workers) Go(task func()) {
 
 // addSpare starts a worker if one is needed. mu is held.
 func (w *workers) addSpare() {
-	if w.spares < min(len(w.queue), sparesMax) {
+	if w.spares < min(len(w.queue), maxSpares) {
 		w.spares++
 		w.running.Go(w.run)
 	}
@@ -47,14 +47,14 @@ func (w *workers) addSpare() {
 // run runs tasks until the queue is empty, or until newer workers have replaced this one.
 func (w *workers) run() {
 	w.mu.Lock()
-	if w.pause > 0 && w.busy >= sparesMax {
+	if w.pause > 0 && w.busy >= maxSpares {
 		w.mu.Unlock()
 		time.Sleep(w.pause)
 		w.mu.Lock()
 	}
 	w.spares--
 	w.newest++
-	for own := w.newest; len(w.queue) > 0 && w.newest-own < sparesMax; {
+	for own := w.newest; len(w.queue) > 0 && w.newest-own < maxSpares; {
 		task := w.queue[0]
 		w.queue[0] = nil
 		w.queue = w.queue[1:]

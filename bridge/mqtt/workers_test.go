@@ -21,7 +21,7 @@ import (
 
 // A task does not wait for the blocked tasks before it, except for the pauses.
 func TestBlockedTasks(t *testing.T) {
-	const blocked = 50 * sparesMax
+	const blocked = 50 * maxSpares
 	for _, pause := range []time.Duration{0, subscribePause} {
 		synctest.Test(t, func(t *testing.T) {
 			w := workers{running: new(sync.WaitGroup), pause: pause}
@@ -31,7 +31,7 @@ func TestBlockedTasks(t *testing.T) {
 			}
 			w.Go(func() { close(last) })
 			w.running.Wait()
-			if took, most := time.Since(began), (blocked/sparesMax+1)*pause; took > most {
+			if took, most := time.Since(began), (blocked/maxSpares+1)*pause; took > most {
 				t.Errorf("pause %s: the last task began after %s, want at most %s", pause, took, most)
 			}
 		})
@@ -43,7 +43,7 @@ func TestContendingTasks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := workers{running: new(sync.WaitGroup), pause: subscribePause}
 		lock, most := make(chan struct{}, 1), 0
-		for range 100 * sparesMax {
+		for range 100 * maxSpares {
 			w.Go(func() {
 				lock <- struct{}{}
 				time.Sleep(100 * time.Microsecond)
@@ -55,8 +55,8 @@ func TestContendingTasks(t *testing.T) {
 			synctest.Wait()
 		}
 		w.running.Wait()
-		if most > 4*sparesMax {
-			t.Errorf("%d tasks at once, want at most %d", most, 4*sparesMax)
+		if most > 4*maxSpares {
+			t.Errorf("%d tasks at once, want at most %d", most, 4*maxSpares)
 		}
 	})
 }
@@ -76,7 +76,7 @@ func (g *goroutineCounter) Append(ctx context.Context, p metadata.PartitionID, r
 // none of them. Clients that have sent half a packet delay no other.
 func TestAllSendAtOnce(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that the system can't stop a thread that has a lock while others run
-	const n, slow = 400, 2 * sparesMax
+	const n, slow = 400, 2 * maxSpares
 	counter := new(goroutineCounter)
 	g := start(t, func(c *setup) { c.Appender = counter })
 	for range slow {
@@ -86,8 +86,8 @@ func TestAllSendAtOnce(t *testing.T) {
 	for i := range n {
 		clients = append(clients, g.connect(packet.V311, fmt.Sprint("sensor-", i)))
 	}
-	isQuiet := func() bool { return g.idleCount() == n }
-	await.True(t, isQuiet, "idle connections")
+	quiet := func() bool { return g.idleCount() == n }
+	await.True(t, quiet, "idle connections")
 	// If the runtime preempts a task that has a lock, others block and get goroutines of their own. That happens in few rounds, and
 	// by chance. So the best round counts.
 	before, more := runtime.NumGoroutine(), n
@@ -100,7 +100,7 @@ func TestAllSendAtOnce(t *testing.T) {
 		for _, c := range clients {
 			c.expectAck(packet.TypePuback)
 		}
-		await.True(t, isQuiet, "idle connections")
+		await.True(t, quiet, "idle connections")
 		more = min(more, int(counter.most.Swap(0))-before)
 	}
 	if more > n/2 {

@@ -22,25 +22,25 @@ type Problem struct {
 	First   time.Time `json:"first,omitzero"`
 	Last    time.Time `json:"last,omitzero"`
 
-	Limit     string `json:"-"` // of a ShareUsedUp: each limit has its own entry
+	Limit     string `json:"-"` // of a QuotaExceeded: each limit has its own entry
 	Uncertain bool   `json:"-"` // a lost network or a start of the server may be the cause, so the problem is listed only after repetitions
 }
 
 // The kinds of Problem. Each is the code of a warning.
 const (
-	DevicesRefused  = "DEVICES_REFUSED"
-	AccessEnded     = "ACCESS_ENDED"
-	DevicesLimited  = "DEVICES_LIMITED"
-	ShareUsedUp     = "SHARE_USED_UP"
-	ClientIDShared  = "CLIENT_ID_SHARED"
-	MessagesRefused = "MESSAGES_REFUSED"
+	DevicesRejected  = "DEVICES_REFUSED"
+	AccessRevoked    = "ACCESS_ENDED"
+	DevicesLimited   = "DEVICES_LIMITED"
+	QuotaExceeded    = "SHARE_USED_UP"
+	ClientIDShared   = "CLIENT_ID_SHARED"
+	MessagesRejected = "MESSAGES_REFUSED"
 
-	SubscriptionsRefused = "SUBSCRIPTIONS_REFUSED"
-	BridgeLoop           = "BRIDGE_LOOP"
-	KafkaRequestRefused  = "KAFKA_REQUEST_REFUSED"
+	SubscriptionsRejected = "SUBSCRIPTIONS_REFUSED"
+	BridgeLoop            = "BRIDGE_LOOP"
+	KafkaRequestRejected  = "KAFKA_REQUEST_REFUSED"
 
-	FileWrong           = "FILE_WRONG"           // the access rules or a certificate can't be used, or only in part
-	CertificateExpires  = "CERTIFICATE_EXPIRES"  // it expires soon
+	FileInvalid         = "FILE_WRONG"           // the access rules or a certificate can't be used, or only in part
+	CertificateExpiring = "CERTIFICATE_EXPIRES"  // it expires soon
 	CertificateUnusable = "CERTIFICATE_UNUSABLE" // a listener has no certificate, or an expired one
 )
 
@@ -52,5 +52,5 @@ func (p *Problem) IsDenial() bool { return strings.Contains(p.Reason, ACLReason)
 
 // ShareProblem returns the problem of a holder that has given way.
 func ShareProblem(s quota.Shortage) Problem {
-	return Problem{Kind: ShareUsedUp, User: s.Principal.User, Address: s.Principal.Address, Reason: s.String(), Limit: s.Resource}
+	return Problem{Kind: QuotaExceeded, User: s.Principal.User, Address: s.Principal.Address, Reason: s.String(), Limit: s.Resource}
 }

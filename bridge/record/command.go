@@ -59,7 +59,7 @@ func (b Barrier) String() string {
 func ParseBarrier(text string) (b Barrier) {
 	stream := ""
 	for position := range strings.SplitSeq(text, ",") {
-		if name, rest, isNamed := strings.Cut(position, "/"); isNamed {
+		if name, rest, named := strings.Cut(position, "/"); named {
 			stream, position = name, rest
 		}
 		partitionText, offsetText, _ := strings.Cut(position, ":")

@@ -27,7 +27,7 @@ const (
 	headerCorrelationData = "mqtt.correlation-data"
 	HeaderExpiry          = "mqtt.expiry" // seconds
 	headerContentType     = "content-type"
-	HeaderRefused         = "cistern.refused" // why the message was rejected; only rejected messages have this and cistern.size
+	HeaderRejected        = "cistern.refused" // why the message was rejected; only rejected messages have this and cistern.size
 	headerUser            = "cistern.user"    // the sender of a rejected message, or the principal of a retained one
 	headerAddress         = "cistern.address" // likewise
 	headerSize            = "cistern.size"    // size of the full payload, in bytes

@@ -38,19 +38,19 @@ type Options struct {
 	// Number is the sequence number of a QoS 2 message within its session, if IsNumbered is set. It is stored
 	// in the record along with the packet ID, so that the gateway can tell after a crash whether the message
 	// was stored.
-	Number     uint32
-	IsNumbered bool
+	Number   uint32
+	Numbered bool
 
 	Principal quota.Principal // written to a header if the message is retained
 
-	Refusal *Refusal // nil unless the message was rejected
+	Rejection *Rejection // nil unless the message was rejected
 
 	// ClockMark appends the value of the cistern.clock header. It is nil if the clock is correct.
 	ClockMark func(dst []byte, now time.Time) []byte
 }
 
-// Refusal describes why a message was rejected and where it came from.
-type Refusal struct {
+// Rejection describes why a message was rejected and where it came from.
+type Rejection struct {
 	Reason, Client, User, Address string
 
 	Size int // size of the full payload
@@ -72,14 +72,14 @@ func (m *Mapper) ToRecord(p *packet.Publish, f *Options, now time.Time) *batch.R
 	m.addFlags(p)
 	m.addText(HeaderTopic, f.Topic)
 	m.addText(HeaderClient, f.Client)
-	if f.IsNumbered {
+	if f.Numbered {
 		m.add(headerID, appendID(m.id[:0], p.PacketID, f.Number))
 	}
 	if !p.Properties.Empty() {
 		m.addProperties(&p.Properties)
 	}
-	if f.Refusal != nil {
-		m.addRefusal(f.Refusal)
+	if f.Rejection != nil {
+		m.addRejection(f.Rejection)
 	}
 	if p.Retain {
 		m.addText(headerUser, f.Principal.User)
@@ -114,8 +114,8 @@ func (m *Mapper) addFlags(p *packet.Publish) {
 	}
 }
 
-func (m *Mapper) addRefusal(r *Refusal) {
-	m.add(HeaderRefused, UnsafeBytes(r.Reason))
+func (m *Mapper) addRejection(r *Rejection) {
+	m.add(HeaderRejected, UnsafeBytes(r.Reason))
 	m.addText(HeaderClient, r.Client)
 	m.addText(headerUser, r.User)
 	m.addText(headerAddress, r.Address)

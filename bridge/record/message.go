@@ -128,7 +128,7 @@ func (m *Message) setHeader(name string, value []byte) {
 func isValidField(id packet.Property, value []byte) bool {
 	switch id {
 	case packet.CorrelationData:
-		return len(value) <= packet.StringBytesMax
+		return len(value) <= packet.MaxStringBytes
 	case packet.ResponseTopic:
 		return isValidString(value) && IsTopic(string(value))
 	}
@@ -136,7 +136,7 @@ func isValidField(id packet.Property, value []byte) bool {
 }
 
 // isValidString reports whether b is valid text and short enough for a string in an MQTT packet.
-func isValidString(b []byte) bool { return len(b) <= packet.StringBytesMax && isText(b) }
+func isValidString(b []byte) bool { return len(b) <= packet.MaxStringBytes && isText(b) }
 
 // Expired reports whether the message may no longer be delivered.
 func (m *Message) Expired(now time.Time) bool {

@@ -18,8 +18,8 @@ type Route struct {
 	Tombstone bool          `toml:"tombstone"` // an empty payload becomes a null value
 	Acks      metadata.Acks // with AcksNone, messages are confirmed before their commit
 
-	// IsLocal means that the stream does not drain. Its records take no room from the backlog, so no quota applies to them.
-	IsLocal bool
+	// Local means that the stream does not drain. Its records take no room from the backlog, so no quota applies to them.
+	Local bool
 
 	// OmitsTopic leaves the header mqtt.topic out if the key is the topic.
 	OmitsTopic bool

@@ -10,7 +10,7 @@ type Downlink struct {
 	LastGap       *Event `json:"last_gap,omitempty"`
 
 	// Of this gateway.
-	IsReading      bool    `json:"reading"`
+	Reading        bool    `json:"reading"`
 	Error          string  `json:"error,omitempty"` // why it does not read, although it is its turn
 	FailingSeconds float64 `json:"failing_seconds,omitempty"`
 	AwaitsTime     bool    `json:"awaits_time,omitempty"`  // a command waits, since the time is not known

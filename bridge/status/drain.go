@@ -19,12 +19,12 @@ type PartitionStatus struct {
 	Flows     []FlowStatus         `json:"drain_flows,omitempty"` // in the order of offsets, the live one last
 	Lag       int64                `json:"-"`                     // records that all flows have left to send
 
-	Quarantined int64 `json:"records_quarantined"`         // refused by the centre, or damaged
-	Missed      int64 `json:"records_missed,omitempty"`    // deleted or lost before they were sent
-	Skipped     int64 `json:"records_skipped,omitempty"`   // skipped by an operator
-	Retimed     int64 `json:"records_retimed,omitempty"`   // have new timestamps upstream, and their own in a header
-	Abandoned   int64 `json:"records_abandoned,omitempty"` // at the centre, but lost here, for example by an unclean election
-	Resent      int64 `json:"batches_resent,omitempty"`    // since Run
+	DeadLettered int64 `json:"records_quarantined"`         // refused by the centre, or damaged
+	Missed       int64 `json:"records_missed,omitempty"`    // deleted or lost before they were sent
+	Skipped      int64 `json:"records_skipped,omitempty"`   // skipped by an operator
+	Restamped    int64 `json:"records_retimed,omitempty"`   // have new timestamps upstream, and their own in a header
+	Abandoned    int64 `json:"records_abandoned,omitempty"` // at the centre, but lost here, for example by an unclean election
+	Resent       int64 `json:"batches_resent,omitempty"`    // since Run
 
 	Behind *Behind `json:"falling_behind,omitempty"` // nil unless the backlog keeps growing
 
@@ -47,7 +47,7 @@ const (
 	StatePaced      = "paced"    // waits at the limiter: rate, hours, daily budget
 	StateWaiting    = "waiting"  // for an older flow, or for the other gateway in Reason
 	StatePaused     = "paused"   // see drain.Drainer.Pause
-	StateMending    = "mending"  // flash lost the next records, and another replica may have them
+	StateRepairing  = "mending"  // flash lost the next records, and another replica may have them
 )
 
 // FlowStatus is the state of a flow.
@@ -118,19 +118,19 @@ type Behind struct {
 type Times struct {
 	// Replaced: the centre sets each timestamp to the time of arrival.
 	Replaced bool `msgpack:"r,omitempty"`
-	// AgeMax is the age from which on the centre refuses a record, or deletes it soon after its arrival;
+	// MaxAge is the age from which on the centre refuses a record, or deletes it soon after its arrival;
 	// 0: no limit is known.
-	AgeMax time.Duration `msgpack:"a,omitempty"`
-	// AheadMax is how far in the future a timestamp may be; 0: no limit is known. The drain applies such a limit only
+	MaxAge time.Duration `msgpack:"a,omitempty"`
+	// MaxAhead is how far in the future a timestamp may be; 0: no limit is known. The drain applies such a limit only
 	// after a rejection, since its own clock may be behind.
-	AheadMax time.Duration `msgpack:"-"`
-	// Setting is the name of the centre's setting behind Replaced or AgeMax, such as retention.ms. The
+	MaxAhead time.Duration `msgpack:"-"`
+	// Setting is the name of the centre's setting behind Replaced or MaxAge, such as retention.ms. The
 	// status shows how to change it.
 	Setting string `msgpack:"s,omitempty"`
 }
 
-// Retimed counts the records that have lost their timestamps upstream, since an operator last dismissed that.
-type Retimed struct {
+// Restamped counts the records that have lost their timestamps upstream, since an operator last dismissed that.
+type Restamped struct {
 	Records int64 `json:"records" msgpack:"n"`
 	// Streams has the numbers of the first 20 streams that were affected.
 	Streams map[string]int64 `json:"streams" msgpack:"s"`

@@ -17,7 +17,7 @@ type Progress struct {
 	Backlog    int64 `json:"backlog"`    // in the range, and left to the live drain
 	Undated    int64 `json:"undated"`    // passed over by their timestamp, which is from a clock that was not set
 	Orphaned   int64 `json:"orphaned"`   // of Records, from orphaned logs. Several of these may have the same records
-	Retimed    int64 `json:"retimed"`    // of Sent, with a new timestamp since the topic would not keep the original
+	Restamped  int64 `json:"retimed"`    // of Sent, with a new timestamp since the topic would not keep the original
 
 	// PossibleDuplicates is set if records were sent again without proof that the upstream lacked them.
 	PossibleDuplicates bool `json:"possible_duplicates"`
@@ -37,7 +37,7 @@ func (p *Progress) Add(o Progress) {
 	p.Backlog += o.Backlog
 	p.Undated += o.Undated
 	p.Orphaned += o.Orphaned
-	p.Retimed += o.Retimed
+	p.Restamped += o.Restamped
 	p.PossibleDuplicates = p.PossibleDuplicates || o.PossibleDuplicates
 	p.Searching = p.Searching || o.Searching
 	p.Waiting = cmp.Or(p.Waiting, o.Waiting)

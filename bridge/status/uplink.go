@@ -14,10 +14,10 @@ type Uplink struct {
 	LastError string    `json:"error,omitempty"`
 	Brokers   []string  `json:"brokers,omitempty"`
 	ClusterID string    `json:"cluster_id,omitempty"`
-	// Mode is the sink's method against duplicates, and ModeWhy the reason for its choice. Both are empty if
+	// Mode is the sink's method against duplicates, and ModeReason the reason for its choice. Both are empty if
 	// the sink has only one method, or has not chosen yet.
-	Mode    string `json:"mode,omitempty"`
-	ModeWhy string `json:"mode_why,omitempty"`
+	Mode       string `json:"mode,omitempty"`
+	ModeReason string `json:"mode_why,omitempty"`
 	// TooOld names the requests that the brokers lack for exactly once. It is empty if at_least_once is configured.
 	TooOld string `json:"too_old,omitempty"`
 	// Drops describes the acknowledged records that the centre does not keep, as far as is known.
@@ -46,10 +46,10 @@ type Uplink struct {
 	Throughput
 	Pacing *Pacing `json:"pacing,omitempty"` // nil: records leave as fast as they can
 
-	Ups         int64     `json:"-"` // how often the connection has come up
-	LastAnswer  time.Time `json:"-"`
-	LastErrorAt time.Time `json:"-"`
-	Awaited     Awaited   `json:"-"`
+	Ups          int64     `json:"-"` // how often the connection has come up
+	LastResponse time.Time `json:"-"`
+	LastErrorAt  time.Time `json:"-"`
+	Awaited      Awaited   `json:"-"`
 }
 
 // States of the uplink.
@@ -95,7 +95,7 @@ type Awaited struct {
 // Pacing is the state of a pace.Limiter.
 type Pacing struct {
 	Open           bool          `json:"open"`
-	Why            string        `json:"why,omitempty"`              // pace.ClosedSchedule, ClosedBudget or ClosedRamp
+	Reason         string        `json:"why,omitempty"`              // pace.ClosedSchedule, ClosedBudget or ClosedRamp
 	Until          time.Time     `json:"until,omitzero"`             // wall clock; zero: open, or not known
 	ClockUnset     bool          `json:"clock_unset,omitempty"`      // the schedule is ignored, and a day is 24 hours of running
 	Schedule       []string      `json:"schedule,omitempty"`         // windows of local time
@@ -104,7 +104,7 @@ type Pacing struct {
 	BytesPerSecond int64         `json:"bytes_per_second,omitempty"` // the current cap; 0: none
 	Ramping        bool          `json:"ramping,omitempty"`          // the cap rises after an outage
 	Unanswered     int64         `json:"unanswered_bytes"`
-	BackfillMax    int64         `json:"backfill_unanswered_max,omitempty"` // with LiveFirst, the limit of the backlog in flight; 0: one batch
+	MaxBackfill    int64         `json:"backfill_unanswered_max,omitempty"` // with LiveFirst, the limit of the backlog in flight; 0: one batch
 	Classes        []PacingClass `json:"classes,omitempty"`
 }
 

@@ -35,7 +35,7 @@ var (
 )
 
 const (
-	turnBytesMax = 2 << 30 // that producers write in one turn
+	maxTurnBytes = 2 << 30 // that producers write in one turn
 	readBatches  = 10_000  // in a topic for readers, at most
 )
 
@@ -177,14 +177,14 @@ func (r *kafkaRace) producers(ctx context.Context) error {
 	for _, l := range produceLoads {
 		gateway := func(d time.Duration) (w work, err error) {
 			err = r.withGateway(ctx, func() (err error) {
-				w, err = l.produce(ctx, r.address, r.newTopic(), d, turnBytesMax)
+				w, err = l.produce(ctx, r.address, r.newTopic(), d, maxTurnBytes)
 				return err
 			})
 			return w, err
 		}
 		apache := func(d time.Duration) (work, error) {
 			topic := r.newTopic()
-			w, err := l.produce(ctx, r.apache.Addr(), topic, d, turnBytesMax)
+			w, err := l.produce(ctx, r.apache.Addr(), topic, d, maxTurnBytes)
 			return w, errors.Join(err, withAdmin(r.apache.Addr(), func(a *kadm.Client) error {
 				_, err := a.DeleteTopic(ctx, topic)
 				return err

@@ -17,13 +17,13 @@ func drainCPU(ctx context.Context, p *plan) error {
 		"records in a stored batch", "drain")
 	for _, records := range []int{1, 10, 50, 250, 1000} {
 		rates := map[string][]float64{}
-		isLarge := records >= 1000 // such batches are sent unchanged; smaller ones are merged
+		large := records >= 1000 // such batches are sent unchanged; smaller ones are merged
 		for _, method := range []string{"drain", "franz-go"} {
-			bytesMax := int64(32 << 20)
-			if isLarge && method == "drain" {
-				bytesMax = 512 << 20 // it does not decode them, and would end too soon to be measured
+			maxBytes := int64(32 << 20)
+			if large && method == "drain" {
+				maxBytes = 512 << 20 // it does not decode them, and would end too soon to be measured
 			}
-			c := DrainSetting{Method: method, Records: records, Codec: metadata.CodecGzip, Bytes: min(bytesMax, int64(records)*8e6) / either[int64](p, 1, 16)}
+			c := DrainSetting{Method: method, Records: records, Codec: metadata.CodecGzip, Bytes: min(maxBytes, int64(records)*8e6) / either[int64](p, 1, 16)}
 			for range p.rounds {
 				got, cpu, err := drainToStub(ctx, c, rig.Link{})
 				if err != nil {
@@ -34,7 +34,7 @@ func drainCPU(ctx context.Context, p *plan) error {
 		}
 		ours, franzGo := median(rates["drain"]), median(rates["franz-go"])
 		name := fmt.Sprintf("drain of batches of %d records", records)
-		if isLarge {
+		if large {
 			p.figure(name+", records per CPU second relative to franz-go", ours/franzGo, atLeast(5))
 		}
 		p.comparison.Speed(name, ours, "franz-go", franzGo)

@@ -16,7 +16,7 @@ import (
 
 const (
 	repeatedBytes = 8 << 20   // size of all different batches in a log
-	repeatedMax   = 50_000    // highest number of different batches
+	maxRepeated   = 50_000    // highest number of different batches
 	backlogAge    = time.Hour // age of the records in a backlog; less than drain.OldAfter
 )
 
@@ -39,11 +39,11 @@ type repeatingLog struct {
 func newRepeatingLog(c DrainSetting) (*repeatingLog, error) {
 	l := &repeatingLog{id: metadata.PartitionID{Stream: benchStream}, batchRecords: int64(c.Records), moved: make(chan struct{}, 1)}
 	var err error
-	if l.mem, err = unix.Mmap(-1, 0, repeatedBytes+metadata.BatchBytesMax, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON); err != nil {
+	if l.mem, err = unix.Mmap(-1, 0, repeatedBytes+metadata.MaxBatchBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON); err != nil {
 		return nil, fmt.Errorf("memory for the log: %w", err)
 	}
 	rng, total := rand.New(rand.NewPCG(1, 2)), int64(0)
-	for used := 0; used < repeatedBytes && len(l.batches) < repeatedMax; {
+	for used := 0; used < repeatedBytes && len(l.batches) < maxRepeated; {
 		b, err := readings(rng, c)
 		if err != nil {
 			return nil, err
@@ -92,7 +92,7 @@ func (l *repeatingLog) EndOffsetForEpoch(epoch int32) (int32, int64) { return ep
 func (l *repeatingLog) Watch() (<-chan struct{}, func()) { return l.moved, func() {} }
 
 // Read sets the offsets in the returned batches.
-func (l *repeatingLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+func (l *repeatingLog) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if offset > l.repeatEnd+int64(len(l.fresh)) {
@@ -108,7 +108,7 @@ func (l *repeatingLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, erro
 		} else {
 			b = l.fresh[offset-l.repeatEnd]
 		}
-		if at := len(buf); at > begin && at-begin+len(b) > sizeMax {
+		if at := len(buf); at > begin && at-begin+len(b) > maxSize {
 			break
 		}
 		at := len(buf)

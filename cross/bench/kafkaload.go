@@ -75,8 +75,8 @@ func withAdmin(address string, use func(*kadm.Client) error) error {
 	return use(kadm.NewClient(client))
 }
 
-// produce creates a topic, and writes to it with franz-go, idempotent and with acks=all. It ends after d, or after bytesMax of values.
-func (l kafkaLoad) produce(ctx context.Context, address, topic string, d time.Duration, bytesMax int64) (work, error) {
+// produce creates a topic, and writes to it with franz-go, idempotent and with acks=all. It ends after d, or after maxBytes of values.
+func (l kafkaLoad) produce(ctx context.Context, address, topic string, d time.Duration, maxBytes int64) (work, error) {
 	err := withAdmin(address, func(a *kadm.Client) error {
 		_, err := a.CreateTopic(ctx, l.partitions, 1, nil, topic)
 		return err
@@ -103,7 +103,7 @@ func (l kafkaLoad) produce(ctx context.Context, address, topic string, d time.Du
 	values, end := kafkaValues(), time.Now().Add(d)
 	return together(l.clients, func(i int, done *atomic.Int64) error {
 		results := kgo.AbortingFirstErrPromise(clients[i])
-		for done.Load() < bytesMax && time.Now().Before(end) {
+		for done.Load() < maxBytes && time.Now().Before(end) {
 			r := kgo.SliceRecord(values[rand.N(len(values)-kafkaRecordBytes):][:kafkaRecordBytes])
 			if !l.waits {
 				clients[i].Produce(ctx, r, results.Promise())
@@ -158,7 +158,7 @@ func syncLoop(name string, size int, d time.Duration) (work, error) {
 	}
 	piece, end := kafkaValues()[:size], time.Now().Add(d)
 	w, err := together(1, func(_ int, done *atomic.Int64) error {
-		for done.Load() < turnBytesMax && time.Now().Before(end) {
+		for done.Load() < maxTurnBytes && time.Now().Before(end) {
 			if _, err := f.WriteAt(piece, done.Add(int64(size))-int64(size)); err != nil {
 				return err
 			}

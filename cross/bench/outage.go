@@ -271,8 +271,8 @@ func (o *outageRun) awaitBacklog(ctx context.Context, g *rig.Gateway) error {
 
 func (o *outageRun) hasBacklog(d *api.Document) bool {
 	p := readingsIn(d)
-	isComplete := p.StartOffset == 0 && p.EndOffset > int64(o.Readings)
-	return isComplete && len(p.ISR) == len(o.site.Gateways)
+	complete := p.StartOffset == 0 && p.EndOffset > int64(o.Readings)
+	return complete && len(p.ISR) == len(o.site.Gateways)
 }
 
 // readingsIn returns the status of readingsPartition, which is zero if the gateway does not know it yet.

@@ -14,8 +14,8 @@ import (
 const (
 	ringBytes     = 64 << 20
 	ringHeader    = 16
-	ringGroupMax  = 1 << 20
-	ringQueueMax  = 1024
+	maxRingGroup  = 1 << 20
+	maxRingQueue  = 1024
 	ringFillChunk = 1 << 20
 )
 
@@ -43,7 +43,7 @@ func openRing(s Setting, fs vfs.FS) (Journal, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &ring{file: f, queue: make(chan ringAppend, ringQueueMax), done: make(chan struct{})}
+	r := &ring{file: f, queue: make(chan ringAppend, maxRingQueue), done: make(chan struct{})}
 	go r.run()
 	return r, nil
 }
@@ -110,7 +110,7 @@ func (r *ring) run() {
 // more returns the next append of the same group, or false if the queue is empty or the group
 // is full.
 func (r *ring) more(size int) (ringAppend, bool) {
-	if size >= ringGroupMax {
+	if size >= maxRingGroup {
 		return ringAppend{}, false
 	}
 	select {

@@ -47,8 +47,8 @@ func openSegstore(s Setting, fs vfs.FS) (Journal, error) {
 	return newJournal(s, fs, storeBytes)
 }
 
-func newJournal(s Setting, fs vfs.FS, bytesMax int64) (*journal, error) {
-	store, err := segstore.Open(segstore.Config{Dir: filepath.Join(s.Dir, "data"), MaxBytes: bytesMax, FS: fs})
+func newJournal(s Setting, fs vfs.FS, maxBytes int64) (*journal, error) {
+	store, err := segstore.Open(segstore.Config{Dir: filepath.Join(s.Dir, "data"), MaxBytes: maxBytes, FS: fs})
 	if err != nil {
 		return nil, err
 	}

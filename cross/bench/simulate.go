@@ -187,10 +187,10 @@ func openWritePath(ctx context.Context, s *simulation, fail context.CancelCauseF
 	}
 	member, err := site.Open(site.Config{
 		// The drain and the tables don't run, so the site has nothing to tell or ask them.
-		Folder: site.Folder{Config: &c, Store: w.store, Logger: log,
+		Dir: site.Dir{Config: &c, Store: w.store, Logger: log,
 			SaveTables: func() error { return nil }, SaveCursors: func(_, _ *metadata.Image) error { return nil }},
 		OnChange: func(_, _ *metadata.Image) {}, OnEvacuated: func() {}, Drain: func() site.DrainState { return site.DrainState{} },
-		Revision: func() int64 { return 0 }, IsChanging: func() bool { return false },
+		Revision: func() int64 { return 0 }, Changing: func() bool { return false },
 		Started: time.Now(), ProposeTimeout: hangTimeout,
 	})
 	if err != nil {

@@ -119,7 +119,7 @@ func (s *stubBroker) reply(request []byte) []byte {
 	if err := req.ReadFrom(body); err != nil {
 		return nil
 	}
-	resp := s.answer(req)
+	resp := s.respond(req)
 	out := append(make([]byte, 4, 256), request[4:8]...)
 	if resp.IsFlexible() && key != int16(kmsg.ApiVersions) {
 		out = append(out, 0)
@@ -129,7 +129,7 @@ func (s *stubBroker) reply(request []byte) []byte {
 	return out
 }
 
-func (s *stubBroker) answer(req kmsg.Request) kmsg.Response {
+func (s *stubBroker) respond(req kmsg.Request) kmsg.Response {
 	resp := req.ResponseKind()
 	switch resp := resp.(type) {
 	case *kmsg.ApiVersionsResponse:

@@ -84,7 +84,7 @@ func (k *kafkaUpstream) startStandin(ctx context.Context, dir string) error {
 	if err := rig.Build(ctx, ".", dir, "cistern/cross/internal/fakekafka/standin"); err != nil {
 		return err
 	}
-	broker := rig.NewCentre(filepath.Join(dir, "standin"), "", k.advertised)
+	broker := rig.NewUpstream(filepath.Join(dir, "standin"), "", k.advertised)
 	err := broker.Start()
 	k.address, k.kill = broker.Address(), broker.Kill
 	return err

@@ -42,17 +42,17 @@ var link = rig.LTE
 var configuration = fmt.Sprintf("[[stream]]\nname = %q\npartitions = %d\n", metadata.DefaultStream, partitions)
 
 type demo struct {
-	site    *rig.Site
-	data    *dataset.Set
-	screen  *screen
-	ledger  *rig.Ledger
-	devices []*device
-	began   time.Time
-	killed  *rig.Gateway // nil if all gateways are running
-	centre  int64        // last number of records at the centre
+	site     *rig.Site
+	data     *dataset.Set
+	screen   *screen
+	ledger   *rig.Ledger
+	devices  []*device
+	began    time.Time
+	killed   *rig.Gateway // nil if all gateways are running
+	upstream int64        // last number of records at the centre
 
 	showProgress bool
-	backlogMax   int64 // largest backlog since showProgress was set
+	maxBacklog   int64 // largest backlog since showProgress was set
 }
 
 type device struct {
@@ -69,7 +69,7 @@ func (d *demo) run(ctx context.Context) (rig.Result, error) {
 	for _, g := range d.site.Gateways {
 		d.screen.note("%s  process %d, MQTT on %s", g.Name, g.Process().PID(), g.Address)
 	}
-	d.screen.note("centre     process %d, Kafka on %s", d.site.Centre.Process().PID(), d.site.Centre.Address())
+	d.screen.note("centre     process %d, Kafka on %s", d.site.Upstream.Process().PID(), d.site.Upstream.Address())
 	d.screen.note("uplink     %s, with a round trip of %d ms and %d Mbit/s", d.site.Uplink.Address(), link.RoundTrip.Milliseconds(), link.BitsPerSecond/1e6)
 	d.screen.note("stream     %d partitions, with a replica on each gateway; a message is confirmed when two gateways have it on flash", partitions)
 
@@ -90,7 +90,7 @@ func (d *demo) run(ctx context.Context) (rig.Result, error) {
 		return rig.Result{}, err
 	}
 	d.screen.heading("Reading all records at the centre")
-	return d.site.Centre.Compare(ctx, d.ledger, metadata.DefaultStream)
+	return d.site.Upstream.Compare(ctx, d.ledger, metadata.DefaultStream)
 }
 
 // publish starts the devices, which replay the readings until ctx ends. wait returns when they have ended.
@@ -157,7 +157,7 @@ func (d *demo) cutUplink(ctx context.Context) error {
 
 func (d *demo) restoreUplink(ctx context.Context) error {
 	d.screen.heading("The uplink works again: the waiting messages go to the centre, and the devices still publish")
-	d.site.Uplink.Restore(d.site.Centre.Address())
+	d.site.Uplink.Restore(d.site.Upstream.Address())
 	d.showProgress = true
 	return d.watch(ctx, restoredTime)
 }
@@ -202,17 +202,17 @@ func (d *demo) watch(ctx context.Context, duration time.Duration) error {
 
 // show prints the current numbers.
 func (d *demo) show(ctx context.Context, now *rig.View) {
-	if n, err := d.site.Centre.Count(ctx, metadata.DefaultStream); err == nil {
-		d.centre = n
+	if n, err := d.site.Upstream.Count(ctx, metadata.DefaultStream); err == nil {
+		d.upstream = n
 	}
 	line := fmt.Sprintf("%5.1f s   confirmed %7s   waiting %6s   at the centre %7s",
-		time.Since(d.began).Seconds(), count(d.ledger.Tally().Confirmed), count(now.Backlog()), count(d.centre))
+		time.Since(d.began).Seconds(), count(d.ledger.Tally().Confirmed), count(now.Backlog()), count(d.upstream))
 	if !d.showProgress {
 		d.screen.live(line)
 		return
 	}
-	d.backlogMax = max(d.backlogMax, now.Backlog())
-	d.screen.progress(line, d.backlogMax-now.Backlog(), d.backlogMax)
+	d.maxBacklog = max(d.maxBacklog, now.Backlog())
+	d.screen.progress(line, d.maxBacklog-now.Backlog(), d.maxBacklog)
 }
 
 // saveLogs saves the gateways' logs, to find the cause of lost or duplicated messages.

@@ -78,13 +78,13 @@ func (d *demo) rejoin(ctx context.Context) error {
 		return err
 	}
 	d.killed = nil
-	answered := time.Since(start)
+	responded := time.Since(start)
 	v, err := d.await(ctx, "its replicas are not in sync", inSync)
 	if err != nil {
 		return err
 	}
 	d.screen.note("process %d answered after %d ms; all its replicas were in sync after %d ms",
-		g.Process().PID(), answered.Milliseconds(), time.Since(start).Milliseconds())
+		g.Process().PID(), responded.Milliseconds(), time.Since(start).Milliseconds())
 	d.screen.note("it leads %s now, and its former ones again after 5 minutes", human.Plural(countOf(v.Leaders(), g.Name), "partition"))
 	if err := d.watch(ctx, rejoinTime); err != nil {
 		return err

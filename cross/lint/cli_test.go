@@ -27,8 +27,8 @@ func TestOnlyCLIImportsCobra(t *testing.T) {
 
 func TestOnlyMainImportsCLI(t *testing.T) {
 	for _, p := range modulePackages(t) {
-		isAllowed := p.ImportPath == mainPackage || p.ImportPath == cliPackage // the latter for its external tests
-		if !isAllowed && slices.Contains(allImports(p), cliPackage) {
+		allowed := p.ImportPath == mainPackage || p.ImportPath == cliPackage // the latter for its external tests
+		if !allowed && slices.Contains(allImports(p), cliPackage) {
 			t.Errorf("%s imports %s: move the shared code into a package of its own", p.ImportPath, cliPackage)
 		}
 	}

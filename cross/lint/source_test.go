@@ -10,7 +10,7 @@ import (
 
 // The agent must make folders with atomicfile.MkdirAll, directly or through segstore/vfs. The os package does not sync a
 // new folder's parent. After a power cut such a folder may be missing, with all files in it.
-func TestAgentSyncsNewFolders(t *testing.T) {
+func TestAgentSyncsNewDirs(t *testing.T) {
 	forbid(t, `\bos\.Mkdir(All)?\(`, "gossip/base/atomicfile", "makes a folder with the os package; use atomicfile.MkdirAll")
 }
 

@@ -65,15 +65,15 @@ func (s *Simulation) stayDead() {
 	began := s.now
 	hadLoss := s.cardsLost || s.LyingCard || s.Counts["unclean elections"] > 0
 	mayBeExcused := !s.isParking() && (hadLoss || dead >= s.MinInsync)
-	isExcused := func() bool { return mayBeExcused && !s.hasCompleteSurvivor() }
-	isServed := func() bool { return len(s.outage.served) == s.Gateways-dead }
-	s.until(began+availableWithin, func() bool { return hasViolation() || isServed() || isExcused() })
+	excused := func() bool { return mayBeExcused && !s.hasCompleteSurvivor() }
+	served := func() bool { return len(s.outage.served) == s.Gateways-dead }
+	s.until(began+availableWithin, func() bool { return hasViolation() || served() || excused() })
 	switch {
 	case hasViolation():
-	case isServed():
+	case served():
 		s.count(s.outageKind() + ": available")
 		s.UntilAvailable = s.now - began
-	case isExcused():
+	case excused():
 		s.count(s.outageKind() + ": " + string(guarantees.AllCompleteReplicasDown))
 	default:
 		s.violate("A", "%v after the death of %d of %d gateways, only %v have a new batch acknowledged: %s",
@@ -120,8 +120,8 @@ func (s *Simulation) hasMajority() bool {
 // noteServed is called when a batch is acknowledged to its device, and when it is committed. With parking, either may come first.
 func (s *Simulation) noteServed(uid int64) {
 	isNew := s.outage.firstUID > 0 && uid >= s.outage.firstUID
-	isStored := s.check.everCommitted[uid] || s.isParking()
-	if isNew && isStored && s.check.acked[uid] {
+	stored := s.check.everCommitted[uid] || s.isParking()
+	if isNew && stored && s.check.acked[uid] {
 		s.outage.served[s.check.origins[uid].gateway] = true
 	}
 }

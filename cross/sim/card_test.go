@@ -26,7 +26,7 @@ func (c *card) saveState() {
 	was.earlier, was.log.before, was.log.steps = nil, nil, nil
 	was.log.batches, was.parked.batches = slices.Clip(was.log.batches), slices.Clip(was.parked.batches)
 	c.earlier = append(c.earlier, was)
-	if len(c.earlier) > lostCommitsMax {
+	if len(c.earlier) > maxLostCommits {
 		c.earlier = slices.Delete(c.earlier, 0, 1)
 	}
 }
@@ -36,8 +36,8 @@ func (c *card) emptyLog() {
 	c.log, c.highWatermark, c.producers, c.producersEnd, c.earlier = journal{}, 0, nil, 0, nil
 }
 
-// lostCommitsMax is how many synced commits a lying card may lose.
-const lostCommitsMax = 30
+// maxLostCommits is how many synced commits a lying card may lose.
+const maxLostCommits = 30
 
 // loseCommits loses a random number of the last commits, although they were synced.
 func (c *card) loseCommits(l *loop) {

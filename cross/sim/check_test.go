@@ -67,9 +67,9 @@ func newChecker(s *Simulation) *checker {
 
 func (c *checker) batchPublished(uid int64, by origin) { c.origins[uid] = by }
 
-// batchAnswered checks a confirmation to a device: the batch must be committed, or parked if
+// batchResponded checks a confirmation to a device: the batch must be committed, or parked if
 // min_insync is 1.
-func (c *checker) batchAnswered(g *gateway, it *forward.Item) {
+func (c *checker) batchResponded(g *gateway, it *forward.Item) {
 	uid := it.Owner.(int64)
 	if it.Err != nil {
 		c.s.count("batches refused")
@@ -77,11 +77,11 @@ func (c *checker) batchAnswered(g *gateway, it *forward.Item) {
 	}
 	c.acked[uid] = true
 	c.s.noteServed(uid)
-	at, isCommitted := c.offsets[uid]
+	at, committed := c.offsets[uid]
 	switch {
-	case isCommitted && it.Offset >= 0 && at != it.Offset:
+	case committed && it.Offset >= 0 && at != it.Offset:
 		c.s.violate("D", "batch %d was confirmed at offset %d, but is at %d", uid, it.Offset, at)
-	case isCommitted || c.everCommitted[uid]:
+	case committed || c.everCommitted[uid]:
 		c.s.count("confirmed batches")
 	case c.s.MinInsync == 1 && it.Offset < 0:
 		c.s.count("confirmed and parked batches")
@@ -156,17 +156,17 @@ func (c *checker) checkCommitted(g *gateway, b *stored) {
 	for range b.next - b.base {
 		c.committed = append(c.committed, position{b.uid, b.epoch})
 	}
-	isCounted := c.diverged && c.everCommitted[b.uid] // when it was committed first, before the logs diverged
-	mayLackCopies := c.s.cardsLost || c.uncleanEpoch > 0 || isCounted
+	counted := c.diverged && c.everCommitted[b.uid] // when it was committed first, before the logs diverged
+	mayLackCopies := c.s.cardsLost || c.uncleanEpoch > 0 || counted
 	if n := c.replicas(b); n < c.s.MinInsync && !mayLackCopies {
 		c.s.violate("D", "%s commits offset %d, which is on %d cards, want %d", g.name, b.base, n, c.s.MinInsync)
 	}
-	isExact := c.uncleanEpoch == 0 && !c.diverged
-	if at, isDuplicate := c.offsets[b.uid]; isDuplicate && isExact {
+	exact := c.uncleanEpoch == 0 && !c.diverged
+	if at, isDuplicate := c.offsets[b.uid]; isDuplicate && exact {
 		c.s.violate("U", "batch %d is at offsets %d and %d", b.uid, at, b.base)
 	}
 	by := c.origins[b.uid]
-	if c.last[by] > b.uid && isExact {
+	if c.last[by] > b.uid && exact {
 		c.s.violate("O", "batch %d of gateway %d is behind batch %d", b.uid, by.gateway, c.last[by])
 	}
 	c.offsets[b.uid], c.everCommitted[b.uid], c.last[by] = b.base, true, b.uid
@@ -274,17 +274,17 @@ func (c *checker) cardLost(g *gateway) {
 // resendOffset returns the first offset with a batch that may be sent again: it is parked, or
 // was not confirmed to its device.
 func (c *checker) resendOffset() int64 {
-	isParked := map[int64]bool{}
+	parked := map[int64]bool{}
 	for _, g := range c.s.gateways {
 		for i := range g.card.parked.batches {
 			if b := &g.card.parked.batches[i]; b.next > g.card.parked.pos {
-				isParked[b.uid] = true
+				parked[b.uid] = true
 			}
 		}
 	}
 	for offset, p := range c.committed {
 		by := c.origins[p.uid]
-		if isParked[p.uid] || !c.acked[p.uid] && c.s.gateways[by.gateway].process == by.process {
+		if parked[p.uid] || !c.acked[p.uid] && c.s.gateways[by.gateway].process == by.process {
 			return int64(offset)
 		}
 	}
@@ -299,8 +299,8 @@ func (c *checker) finish() {
 		}
 	}
 	for uid := range c.mustExist {
-		switch _, isCommitted := c.offsets[uid]; {
-		case !c.acked[uid] || isCommitted || c.inSetAside[uid]:
+		switch _, committed := c.offsets[uid]; {
+		case !c.acked[uid] || committed || c.inSetAside[uid]:
 		case c.excused[uid] != "":
 			c.s.count("batches lost: " + string(c.excused[uid]))
 		default:

@@ -31,7 +31,7 @@ func registration(name string) metadata.Change {
 // A leader that gets no answer to an AlterPartition request sends it again. It does not repeat a
 // refused request, so the controller must refuse all copies of it. Here the new ISR member is
 // fenced when the first copy arrives, and registered again when the second one arrives.
-func TestRefusedRequestStaysRefused(t *testing.T) {
+func TestRejectedRequestStaysRejected(t *testing.T) {
 	apply, img := newSite()
 	p := img().Partition(partition)
 	leader, other := p.Replicas[0], p.Replicas[2]

@@ -53,7 +53,7 @@ func (g *gateway) hasLyingCard() bool { return g.s.LyingCard && g.n == 0 }
 // waiting is an append that waits for the high watermark.
 type waiting struct {
 	base, end int64
-	answer    func(base int64, err error)
+	response  func(base int64, err error)
 }
 
 // boot starts a process with the data on the card, unless the gateway stays dead.
@@ -131,7 +131,7 @@ func (g *gateway) tick() {
 	if g.part != nil {
 		g.applyEffects(g.part.Tick(g.s.now))
 	}
-	g.later(g.s.LagMax/5, g.tick)
+	g.later(g.s.MaxLag/5, g.tick)
 }
 
 // apply applies new metadata to the replica and the ingress.
@@ -175,7 +175,7 @@ func (g *gateway) apply(img *metadata.Image) {
 // open makes the replica from the data on the card.
 func (g *gateway) open() {
 	c := g.card
-	g.part = replica.NewPartition(partition, &c.log, c.highWatermark, replica.Options{Self: g.id, ReplicaLagMax: g.s.LagMax, Unreached: g.isUnreached, Without: g.s.Rules})
+	g.part = replica.NewPartition(partition, &c.log, c.highWatermark, replica.Options{Self: g.id, MaxReplicaLag: g.s.MaxLag, Unreached: g.isUnreached, Without: g.s.Rules})
 	producers := replica.NewProducers()
 	if c.producers != nil {
 		var err error
@@ -228,7 +228,7 @@ func (g *gateway) applyEffects(fx replica.Effects) {
 		failed := g.waiting
 		g.waiting = nil
 		for _, w := range failed {
-			w.answer(-1, replica.ErrNotLeader)
+			w.response(-1, replica.ErrNotLeader)
 		}
 	}
 	if a := fx.Alter; a != nil {
@@ -258,7 +258,7 @@ func (g *gateway) confirm() {
 	done := g.waiting[:n:n]
 	g.waiting = slices.Clone(g.waiting[n:])
 	for _, w := range done {
-		w.answer(w.base, nil)
+		w.response(w.base, nil)
 	}
 }
 

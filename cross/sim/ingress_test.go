@@ -12,8 +12,8 @@ import (
 	"cistern/segstore/replica"
 )
 
-// outstandingMax is the highest number of unanswered batches at a gateway.
-const outstandingMax = 40
+// maxOutstanding is the highest number of unanswered batches at a gateway.
+const maxOutstanding = 40
 
 // ingress takes batches from devices, and forwards them to the leader with a forward.Queue.
 type ingress struct {
@@ -49,7 +49,7 @@ func (in *ingress) crash() {
 
 // publishRegularly publishes batches at random intervals.
 func (g *gateway) publishRegularly() {
-	if g.s.producing && g.ingress.outstanding < outstandingMax {
+	if g.s.producing && g.ingress.outstanding < maxOutstanding {
 		g.ingress.publish()
 	}
 	g.later(g.s.randomTime(g.s.Produce), g.publishRegularly)
@@ -96,11 +96,11 @@ func (in *ingress) metadataChanged(img *metadata.Image) {
 func (in *ingress) apply(e *forward.Effects) {
 	g, s := in.g, in.g.s
 	// Copies, because the queue uses its slices again.
-	answers, sends, park := slices.Clone(e.Completed), slices.Clone(e.Send), slices.Clone(e.Park)
+	responses, sends, park := slices.Clone(e.Completed), slices.Clone(e.Send), slices.Clone(e.Park)
 	save, read, moved, wake := e.Save, e.Read, e.Moved, e.Wake
-	for _, it := range answers {
+	for _, it := range responses {
 		in.outstanding--
-		s.check.batchAnswered(g, it)
+		s.check.batchResponded(g, it)
 	}
 	if moved && s.chance(0.3) {
 		g.card.parked.pos, _ = in.queue.Position()
@@ -159,25 +159,25 @@ func (in *ingress) park(items []*forward.Item) {
 func (in *ingress) send(a *forward.Attempt) {
 	g, s := in.g, in.g.s
 	bytes := slices.Clone(a.Batch) // the queue may change it
-	answered, process := false, g.process
-	answer := func(base int64, err error) {
-		if s.tracing() && !answered && g.process == process {
+	responded, process := false, g.process
+	response := func(base int64, err error) {
+		if s.tracing() && !responded && g.process == process {
 			s.trace("%s gets the answer for batch %d: offset %d, %v", g.name, a.Item.Owner, base, err)
 		}
-		if !answered && g.process == process {
-			answered = true
+		if !responded && g.process == process {
+			responded = true
 			in.apply(in.queue.Responded(s.clockTime(), a, base, err))
 		}
 	}
 	to := s.byID(in.leader)
 	if to == nil {
-		g.later(0, func() { answer(-1, replica.ErrNoLeader) })
+		g.later(0, func() { response(-1, replica.ErrNoLeader) })
 		return
 	}
-	g.later(s.randomBetween(time.Second, 2*time.Second), func() { answer(-1, replica.ErrUnreachable) })
+	g.later(s.randomBetween(time.Second, 2*time.Second), func() { response(-1, replica.ErrUnreachable) })
 	s.request(g, to, func() {
 		to.produce(bytes, a.Acks, func(base int64, err error) {
-			s.reply(to, g, process, func() { answer(base, err) })
+			s.reply(to, g, process, func() { response(base, err) })
 		})
 	})
 }
@@ -188,7 +188,7 @@ func (g *gateway) produce(bytes []byte, acks metadata.Acks, reply func(int64, er
 		reply(-1, replica.ErrNotLeader)
 		return
 	}
-	answer := func(base int64, err error) {
+	response := func(base int64, err error) {
 		if err == nil {
 			h, _ := batch.ParseHeader(bytes)
 			g.s.check.batchAccepted(g, h.BaseTimestamp)
@@ -200,24 +200,24 @@ func (g *gateway) produce(bytes []byte, acks metadata.Acks, reply func(int64, er
 		switch {
 		case errors.As(err, &dup):
 			g.s.count("duplicates recognised")
-			g.wait(dup.Base, dup.End, answer)
+			g.wait(dup.Base, dup.End, response)
 		case err != nil:
-			answer(-1, err)
+			response(-1, err)
 		default:
-			g.wait(base, end, answer)
+			g.wait(base, end, response)
 		}
 	}})
 }
 
 // wait calls answer when the high watermark reaches end.
-func (g *gateway) wait(base, end int64, answer func(int64, error)) {
+func (g *gateway) wait(base, end int64, response func(int64, error)) {
 	switch {
 	case end <= g.part.HighWatermark():
-		answer(base, nil)
+		response(base, nil)
 	case g.part.Role() != replica.RoleLeader:
-		answer(-1, replica.ErrNotLeader)
+		response(-1, replica.ErrNotLeader)
 	default:
-		g.waiting = append(g.waiting, waiting{base, end, answer})
+		g.waiting = append(g.waiting, waiting{base, end, response})
 		slices.SortStableFunc(g.waiting, func(a, b waiting) int { return int(a.end - b.end) })
 	}
 }

@@ -23,7 +23,7 @@ func lyingCard(seed uint64) Options {
 func lyingCardAlone(seed uint64) Options {
 	o := lyingCard(seed)
 	o.MayDiverge, o.Intervals = false, [faultKinds]time.Duration{blackout: 4 * time.Second, power: 6 * time.Second}
-	o.Detect, o.LagMax, o.Replace = 8*time.Second, time.Second, 0
+	o.Detect, o.MaxLag, o.Replace = 8*time.Second, time.Second, 0
 	o.Loss, o.Lost, o.Late, o.StayDead = 0, 0, 0, false
 	return o
 }

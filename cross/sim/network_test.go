@@ -18,7 +18,7 @@ func (s *Simulation) send(from, to *gateway, do func()) {
 		}
 		at := max(s.now+s.randomTime(s.Delay), s.lastArrival[from.n][to.n])
 		if s.chance(s.Late) { // as if on another connection
-			at = s.now + s.randomBetween(0, s.LateMax)
+			at = s.now + s.randomBetween(0, s.MaxLate)
 			s.count("late messages")
 		} else {
 			s.lastArrival[from.n][to.n] = at

@@ -20,14 +20,14 @@ type Options struct {
 	Loss          float64       // probability that a message is lost
 	Duplicate     float64       // probability that a message arrives twice
 	Delay         time.Duration // of a message, average
-	Late          float64       // probability that a message takes up to LateMax
-	LateMax       time.Duration
+	Late          float64       // probability that a message takes up to MaxLate
+	MaxLate       time.Duration
 	Sync          time.Duration // duration of an fdatasync, average
 	MetadataDelay time.Duration // until a gateway gets new metadata, average
 	Lost          float64       // probability that an answer of the controller is lost
 	Detect        time.Duration // until a failure is detected
 	Produce       time.Duration // between batches of a gateway, average
-	LagMax        time.Duration // replica_lag_max
+	MaxLag        time.Duration // replica_lag_max
 	ParkAfter     time.Duration // see forward.Config
 	Replace       time.Duration // until replicas of a failed gateway move to others; if 0, never
 	Unclean       bool          // the operator makes unclean elections for a partition without a leader
@@ -56,9 +56,9 @@ func RandomOptions(seed uint64) Options {
 	}
 	o := Options{
 		Gateways: 3 + r.IntN(3), Replicas: 3, MinInsync: 2, FaultTime: ms(8000, 25000),
-		Loss: maybe(0.6, 0.3), Duplicate: maybe(0.6, 0.3), Delay: ms(1, 30), Late: maybe(0.5, 0.2), LateMax: ms(300, 6000),
+		Loss: maybe(0.6, 0.3), Duplicate: maybe(0.6, 0.3), Delay: ms(1, 30), Late: maybe(0.5, 0.2), MaxLate: ms(300, 6000),
 		Sync: ms(1, 60), MetadataDelay: ms(1, 400), Lost: maybe(0.6, 0.5), Detect: ms(300, 2000),
-		Produce: ms(15, 150), LagMax: ms(300, 2000), ParkAfter: ms(200, 2000), Unclean: r.IntN(4) == 0,
+		Produce: ms(15, 150), MaxLag: ms(300, 2000), ParkAfter: ms(200, 2000), Unclean: r.IntN(4) == 0,
 		LeaveOne: seed%2 == 1,
 	}
 	switch r.IntN(6) {
@@ -87,7 +87,7 @@ func RandomOptions(seed uint64) Options {
 // setLongDelays sets long delays for messages, and many changes of leaders.
 func (o *Options) setLongDelays() {
 	*o = Options{Gateways: 3, Replicas: 3, MinInsync: 2, FaultTime: o.FaultTime, Delay: o.Delay, Sync: 4 * o.Sync, MetadataDelay: o.MetadataDelay, Detect: o.Detect,
-		Duplicate: 0.5, Late: 0.5, LateMax: 4 * time.Second, Produce: o.Produce, LagMax: 2 * time.Second, ParkAfter: o.ParkAfter}
+		Duplicate: 0.5, Late: 0.5, MaxLate: 4 * time.Second, Produce: o.Produce, MaxLag: 2 * time.Second, ParkAfter: o.ParkAfter}
 	o.Intervals[handOver], o.Intervals[falseAlarm], o.Intervals[reboot] = 500*time.Millisecond, 3*time.Second, 3*time.Second
 }
 

@@ -18,20 +18,20 @@ type quorum struct {
 	since  map[string]time.Duration // last change of down
 }
 
-var errNoAnswer = errors.New("no answer from the controller")
+var errNoResponse = errors.New("no answer from the controller")
 
 // propose sends a change to the quorum. done is called once if this process still runs. With
-// errNoAnswer the change may or may not have been applied.
+// errNoResponse the change may or may not have been applied.
 func (g *gateway) propose(c metadata.Change, done func(metadata.Result, error)) {
 	s := g.s
-	answered := false
-	answer := func(r metadata.Result, err error) {
-		if !answered {
-			answered = true
+	responded := false
+	response := func(r metadata.Result, err error) {
+		if !responded {
+			responded = true
 			done(r, err)
 		}
 	}
-	g.later(s.randomBetween(time.Second, 3*time.Second), func() { answer(metadata.Result{}, errNoAnswer) })
+	g.later(s.randomBetween(time.Second, 3*time.Second), func() { response(metadata.Result{}, errNoResponse) })
 	if !s.reachesQuorum(g) || s.chance(s.Loss) {
 		return
 	}
@@ -52,7 +52,7 @@ func (g *gateway) propose(c metadata.Change, done func(metadata.Result, error)) 
 		}
 		s.after(s.randomTime(s.Delay), func() {
 			if s.reachesQuorum(g) {
-				g.run(process, func() { answer(r, nil) })
+				g.run(process, func() { response(r, nil) })
 			}
 		})
 	})
@@ -120,15 +120,15 @@ func (s *Simulation) decide() {
 	var live []controller.Liveness
 	count := 0
 	for _, g := range s.gateways {
-		isAlive := s.reachesQuorum(g) && g.suspectedUntil < s.now
-		if isAlive {
+		alive := s.reachesQuorum(g) && g.suspectedUntil < s.now
+		if alive {
 			count++
 		}
-		if down, known := s.quorum.down[g.name]; !known || down == isAlive {
-			s.quorum.down[g.name], s.quorum.since[g.name] = !isAlive, s.now
+		if down, known := s.quorum.down[g.name]; !known || down == alive {
+			s.quorum.down[g.name], s.quorum.since[g.name] = !alive, s.now
 		}
-		l := controller.Liveness{Name: g.name, Alive: isAlive, For: s.now - s.quorum.since[g.name], Unreachable: s.unreached(g)}
-		if m, ok := s.image().Member(g.name); ok && isAlive && (m.StoreID != g.card.storeID || m.StoreIncarnation != g.card.starts) {
+		l := controller.Liveness{Name: g.name, Alive: alive, For: s.now - s.quorum.since[g.name], Unreachable: s.unreached(g)}
+		if m, ok := s.image().Member(g.name); ok && alive && (m.StoreID != g.card.storeID || m.StoreIncarnation != g.card.starts) {
 			l.Unregistered = s.now - g.started
 		}
 		live = append(live, l)

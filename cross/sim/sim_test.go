@@ -20,7 +20,7 @@ import (
 const (
 	seedsDefault = 200
 	seedsShort   = 60
-	failuresMax  = 5 // number of violations to print
+	maxFailures  = 5 // number of violations to print
 )
 
 func TestMain(m *testing.M) {
@@ -129,7 +129,7 @@ func reportViolations(t *testing.T, reports []Report) {
 		if r.Violation == nil {
 			continue
 		}
-		if failed++; failed <= failuresMax {
+		if failed++; failed <= maxFailures {
 			t.Errorf("seed %d: %s\n%s\nfor every step, run: CISTERN_SIM_SEED=%d go test -run TestSeed -v ./cross/sim\nadd the seed to testdata/seeds",
 				r.Seed, r.Violation, RandomOptions(r.Seed), r.Seed)
 		}
@@ -166,7 +166,7 @@ func TestSeed(t *testing.T) {
 	seed := env(t, "CISTERN_SIM_SEED", 1)
 	var lines []string
 	r := Run(seed, RandomOptions(seed), func(line string) { lines = append(lines, line) })
-	if _, isSet := os.LookupEnv("CISTERN_SIM_SEED"); isSet {
+	if _, set := os.LookupEnv("CISTERN_SIM_SEED"); set {
 		t.Log(strings.Join(lines, "\n"))
 	}
 	reportViolations(t, []Report{r})

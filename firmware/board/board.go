@@ -120,15 +120,15 @@ func (b *Board) openInput(part string, l Line, openLine lineOpener, watch func(*
 	b.wg.Go(func() { watch(in) })
 }
 
-// setProblem adds text to Problems if isPresent is true, and removes it otherwise. The text names the
+// setProblem adds text to Problems if present is true, and removes it otherwise. The text names the
 // peripheral and the reason.
-func (b *Board) setProblem(text string, isPresent bool) {
+func (b *Board) setProblem(text string, present bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	i := slices.Index(b.problems, text)
-	if isPresent && i < 0 {
+	if present && i < 0 {
 		b.problems = append(b.problems, text)
-	} else if !isPresent && i >= 0 {
+	} else if !present && i >= 0 {
 		b.problems = slices.Delete(b.problems, i, i+1)
 	}
 }

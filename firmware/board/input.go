@@ -9,8 +9,8 @@ import (
 const (
 	// readInterval is how often a line is polled when no edge is reported.
 	readInterval = 200 * time.Millisecond
-	// unstableMax is how long a line may keep toggling before it is reported as a problem.
-	unstableMax = 4 * time.Second
+	// maxUnstable is how long a line may keep toggling before it is reported as a problem.
+	maxUnstable = 4 * time.Second
 	// edgeDelay is slept after each edge, to limit the CPU used by a line that toggles constantly.
 	edgeDelay = time.Millisecond
 	// releaseTime is how long a button must be up to count as released.
@@ -49,7 +49,7 @@ func (in *input) await(wantActive bool, hold time.Duration) (since time.Time) {
 		if !hadEdge {
 			lastStable = time.Now()
 		}
-		in.setProblem(in.prefix+unstable, time.Since(lastStable) > unstableMax)
+		in.setProblem(in.prefix+unstable, time.Since(lastStable) > maxUnstable)
 	}
 	return since
 }

@@ -182,14 +182,14 @@ func (b *brokenLine) WaitForEdge(time.Duration) bool { b.waits.Add(1); return b.
 // A failing driver or a disconnected line must not use much CPU. Events are still sent as long as the level
 // can be read.
 func TestBrokenLineUsesLittleCPU(t *testing.T) {
-	for edge, waitsMax := range map[bool]int64{false: 10, true: 1001} {
+	for edge, maxWaits := range map[bool]int64{false: 10, true: 1001} {
 		synctest.Test(t, func(t *testing.T) {
 			f, line := newFakeChip(t), &brokenLine{Pin: gpiotest.Pin{EdgesChan: make(chan gpio.Level)}, edge: edge}
 			f.pins[4] = line
 			b := f.openBoard(powerFail())
 			time.Sleep(10 * time.Second)
-			if n := line.waits.Load() / 10; n > waitsMax {
-				t.Errorf("edge %t: got %d calls of WaitForEdge per second, want at most %d", edge, n, waitsMax)
+			if n := line.waits.Load() / 10; n > maxWaits {
+				t.Errorf("edge %t: got %d calls of WaitForEdge per second, want at most %d", edge, n, maxWaits)
 			}
 			if edge != (len(b.Problems()) == 1) {
 				t.Errorf("edge %t: got problems %v, want one: %v", edge, b.Problems(), edge)

@@ -27,7 +27,7 @@ func ReadReport(root string) *hardware.Report {
 	for _, zone := range entries(root, "sys/class/thermal/thermal_zone*") {
 		milli, err := strconv.Atoi(read(zone, "temp"))
 		celsius := float64(milli) / 1000
-		if err == nil && math.Abs(celsius) < celsiusMax {
+		if err == nil && math.Abs(celsius) < maxCelsius {
 			r.Temperatures = append(r.Temperatures, hardware.Temperature{Zone: filepath.Base(zone), Type: read(zone, "type"), Celsius: celsius})
 		}
 	}
@@ -45,9 +45,9 @@ func ReadReport(root string) *hardware.Report {
 	return r
 }
 
-// celsiusMax bounds plausible temperatures. Readings beyond it come from a disconnected sensor and are
+// maxCelsius bounds plausible temperatures. Readings beyond it come from a disconnected sensor and are
 // ignored.
-const celsiusMax = 200
+const maxCelsius = 200
 
 // virtual matches the block devices to ignore: RAM disks, image files, devices layered on other disks,
 // optical drives, and the boot areas of an eMMC.
@@ -85,13 +85,13 @@ func readDisk(dir string) hardware.Disk {
 // over several disks.
 func DiskFor(path string) hardware.Disk { return diskFor("/", path) }
 
-// layersMax bounds the search. In a container, the path of a backing file may lead back to the loop device
+// maxLayers bounds the search. In a container, the path of a backing file may lead back to the loop device
 // itself.
-const layersMax = 8
+const maxLayers = 8
 
 func diskFor(root, path string) hardware.Disk {
 	dir, err := filepath.EvalSymlinks(blockDeviceFor(root, path))
-	for layer := 0; err == nil && layer < layersMax; layer++ {
+	for layer := 0; err == nil && layer < maxLayers; layer++ {
 		if read(dir, "partition") != "" {
 			dir = filepath.Dir(dir)
 		}

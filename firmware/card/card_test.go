@@ -72,7 +72,7 @@ func TestWrite(t *testing.T) {
 	})
 }
 
-func TestWriteRefuses(t *testing.T) {
+func TestWriteRejects(t *testing.T) {
 	for name, test := range map[string]struct {
 		drive map[string]string
 		files []string

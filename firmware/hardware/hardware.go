@@ -93,7 +93,7 @@ type Written struct {
 
 // PerDay returns the bytes per day at this rate, and -1 while it is unknown.
 func (w *Written) PerDay() float64 {
-	if w == nil || w.Seconds < projectMin {
+	if w == nil || w.Seconds < minProject {
 		return -1
 	}
 	return float64(w.Bytes) * daySeconds / w.Seconds
@@ -101,7 +101,7 @@ func (w *Written) PerDay() float64 {
 
 const (
 	daySeconds = 24 * 60 * 60
-	// projectMin is how long a disk must be counted before PerDay is known. An import, or
+	// minProject is how long a disk must be counted before PerDay is known. An import, or
 	// the first replicas of a new gateway, should cause no warning.
-	projectMin = daySeconds / 4
+	minProject = daySeconds / 4
 )

@@ -40,7 +40,7 @@ func TestAdoptedStreamIsReplicated(t *testing.T) {
 	s.do(s.adoption(2))
 	s.do(s.adoption(2)) // a retry after a lost response
 	s.want(adopted, "2/70000 [2] [2]")
-	s.refused(metadata.Change{DeleteStream: &metadata.DeleteStream{Name: adopted.Stream}}, metadata.ErrNotAllowed)
+	s.rejected(metadata.Change{DeleteStream: &metadata.DeleteStream{Name: adopted.Stream}}, metadata.ErrNotAllowed)
 	s.decide(time.Minute)
 	if p := s.img.Partition(adopted); len(p.ISR) != 3 {
 		t.Fatalf("got %+v, want three replicas in sync", p)
@@ -65,13 +65,13 @@ func TestAdoptionIsRejected(t *testing.T) {
 	} {
 		c := s.adoption(1)
 		change(c.Adopt)
-		s.refused(c, want)
+		s.rejected(c, want)
 	}
-	s.refused(metadata.Change{PutStream: &metadata.PutStream{Config: s.adoption(1).Adopt.Config}}, metadata.ErrNotAllowed)
+	s.rejected(metadata.Change{PutStream: &metadata.PutStream{Config: s.adoption(1).Adopt.Config}}, metadata.ErrNotAllowed)
 	for _, name := range []string{"x", "y", "z"} {
-		s.stream(name, PartitionsMax/4, 1, 1)
+		s.stream(name, MaxPartitions/4, 1, 1)
 	}
-	s.refused(s.adoption(1), metadata.ErrNotAllowed)
+	s.rejected(s.adoption(1), metadata.ErrNotAllowed)
 }
 
 // The only disk with an orphaned backlog is replaced before the backlog was replicated. The site waits for an

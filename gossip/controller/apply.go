@@ -21,7 +21,7 @@ func Apply(img *metadata.Image, index uint64, c metadata.Change) (*metadata.Imag
 
 func (d *draft) apply(c *metadata.Change) metadata.Result {
 	if n := c.Kinds(); n != 1 {
-		return refuse(metadata.ErrInvalid, "the change has %d kinds instead of one; is this gateway's version too old for it?", n)
+		return reject(metadata.ErrInvalid, "the change has %d kinds instead of one; is this gateway's version too old for it?", n)
 	}
 	switch {
 	case c.Form != nil:
@@ -54,8 +54,8 @@ func (d *draft) apply(c *metadata.Change) metadata.Result {
 		return d.putDrains(c.PutDrains)
 	case c.PutClock != nil:
 		return d.putClock(c.PutClock)
-	case c.BeginEra != nil:
-		return d.beginEra(c.BeginEra)
+	case c.BeginGeneration != nil:
+		return d.beginGeneration(c.BeginGeneration)
 	case c.Resume != nil:
 		return d.resume(c.Resume)
 	case c.Adopt != nil:
@@ -67,7 +67,7 @@ func (d *draft) apply(c *metadata.Change) metadata.Result {
 	case c.DismissLosses != nil:
 		return d.dismissLosses(c.DismissLosses)
 	}
-	return refuse(metadata.ErrInvalid, "this version does not know this kind of change")
+	return reject(metadata.ErrInvalid, "this version does not know this kind of change")
 }
 
 // MaxSiteIDBytes limits the length of the site's random ID.
@@ -77,7 +77,7 @@ const MaxSiteIDBytes = 64
 // without an error.
 func (d *draft) form(f *metadata.Form) metadata.Result {
 	if err := checkText("site", f.Site, MaxSiteIDBytes, true); err != nil {
-		return refuse(metadata.ErrInvalid, "%s", err)
+		return reject(metadata.ErrInvalid, "%s", err)
 	}
 	if d.img.Site == "" {
 		d.img.Site = f.Site
@@ -85,24 +85,24 @@ func (d *draft) form(f *metadata.Form) metadata.Result {
 	return metadata.Result{}
 }
 
-// beginEra advances all epochs, so that no epoch from an earlier cluster generation is reused.
-func (d *draft) beginEra(r *metadata.BeginEra) metadata.Result {
-	if r.Era > d.img.Era {
-		d.img.Era, d.img.Salt = r.Era, r.Salt
-		d.eraStep = metadata.EpochGap + int32(r.Spread%metadata.EpochSpread)
+// beginGeneration advances all epochs, so that no epoch from an earlier cluster generation is reused.
+func (d *draft) beginGeneration(r *metadata.BeginGeneration) metadata.Result {
+	if r.Generation > d.img.Generation {
+		d.img.Generation, d.img.Salt = r.Generation, r.Salt
+		d.generationStep = metadata.EpochGap + int32(r.Spread%metadata.EpochSpread)
 		forEachPartition(d.old, func(id metadata.PartitionID, p *metadata.PartitionState) { d.put(id, *p, true) })
 	}
 	return metadata.Result{}
 }
 
-func refuse(err error, format string, args ...any) metadata.Result {
-	return metadata.Refusal(err, fmt.Sprintf(format, args...))
+func reject(err error, format string, args ...any) metadata.Result {
+	return metadata.Rejection(err, fmt.Sprintf(format, args...))
 }
 
 func unknownPartition(id metadata.PartitionID) metadata.Result {
-	return refuse(metadata.ErrUnknownPartition, "%.*q/%d", metadata.MaxStreamNameBytes, id.Stream, id.Partition)
+	return reject(metadata.ErrUnknownPartition, "%.*q/%d", metadata.MaxStreamNameBytes, id.Stream, id.Partition)
 }
 
 func unknownMember(n metadata.NodeID) metadata.Result {
-	return refuse(metadata.ErrUnknownMember, "it was removed from the site (node ID %d)", n)
+	return reject(metadata.ErrUnknownMember, "it was removed from the site (node ID %d)", n)
 }

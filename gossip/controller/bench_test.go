@@ -17,12 +17,12 @@ func BenchmarkDecide(b *testing.B) {
 			b.Fatal(r.Err())
 		}
 	}
-	for i := range metadata.MembersMax {
+	for i := range metadata.MaxMembers {
 		apply(metadata.Change{Register: &metadata.Register{Name: fmt.Sprint("gw-", i), Address: "x", StoreID: "y"}})
 	}
-	for i := range PartitionsMax / metadata.PartitionsMax {
+	for i := range MaxPartitions / metadata.MaxPartitions {
 		c := metadata.DefaultStreamConfig(fmt.Sprint("s", i))
-		c.Partitions = metadata.PartitionsMax
+		c.Partitions = metadata.MaxPartitions
 		apply(metadata.Change{PutStream: &metadata.PutStream{Config: c}})
 	}
 	var live []Liveness

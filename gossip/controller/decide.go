@@ -47,17 +47,17 @@ type Policy struct {
 	DrainAfter     time.Duration // how long an uplink must be down before another gateway drains, and how long that gateway's must be up
 	DrainBackAfter time.Duration // how long a leader's uplink must be back before it drains its own partitions again
 
-	MovesMax    int // replicas catching up at the same time
-	LeadersMax  int // leaderships moved per call to Decide
-	DrainersMax int // drainers changed per call to Decide
-	ChangesMax  int // changes per call to Decide
+	MaxMoves    int // replicas catching up at the same time
+	MaxLeaders  int // leaderships moved per call to Decide
+	MaxDrainers int // drainers changed per call to Decide
+	MaxChanges  int // changes per call to Decide
 }
 
 // DefaultPolicy returns the policy for a site of small gateways.
 func DefaultPolicy() Policy {
 	return Policy{RegisterWithin: 10 * time.Second, ReplaceAfter: 15 * time.Minute, RescueAfter: 10 * time.Second, RebalanceAfter: 2 * time.Minute,
 		DrainAfter: 10 * time.Second, DrainBackAfter: time.Minute,
-		MovesMax: 4, LeadersMax: 4, DrainersMax: 16, ChangesMax: 64}
+		MaxMoves: 4, MaxLeaders: 4, MaxDrainers: 16, MaxChanges: 64}
 }
 
 // Decide returns the changes that are needed, most urgent first. Call it again after those changes are
@@ -92,9 +92,9 @@ type decider struct {
 	changes []metadata.Change
 }
 
-// propose adds a change. It returns false if ChangesMax has been reached.
+// propose adds a change. It returns false if MaxChanges has been reached.
 func (d *decider) propose(c metadata.Change) bool {
-	if len(d.changes) >= d.policy.ChangesMax {
+	if len(d.changes) >= d.policy.MaxChanges {
 		return false
 	}
 	c.At = d.at
@@ -168,6 +168,6 @@ func (d *decider) needsReplacement(n metadata.NodeID) bool {
 func (d *decider) isDeadFor(n metadata.NodeID, duration time.Duration) bool {
 	m := d.img.Members[n]
 	l, known := d.live[m.Name]
-	isDead := known && !l.Alive
-	return m.Fenced && isDead && l.For >= duration
+	dead := known && !l.Alive
+	return m.Fenced && dead && l.For >= duration
 }

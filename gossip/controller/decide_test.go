@@ -42,7 +42,7 @@ func TestDecideFencesForNewDisk(t *testing.T) {
 	s := newThreeNodeSite(t)
 	r := s.registration("a")
 	r.StoreID = "card-new"
-	s.refused(metadata.Change{Register: r}, metadata.ErrNotAllowed)
+	s.rejected(metadata.Change{Register: r}, metadata.ErrNotAllowed)
 	live := s.alive(time.Hour)
 	for i := range live {
 		if live[i].Name == "a" {
@@ -147,11 +147,11 @@ func TestDecideLimitsMoves(t *testing.T) {
 	}
 	moving := 0
 	forEachPartition(s.img, func(_ metadata.PartitionID, p *metadata.PartitionState) { moving += len(p.Adding) })
-	if moving != DefaultPolicy().MovesMax {
-		t.Fatalf("%d replicas are being added, want %d", moving, DefaultPolicy().MovesMax)
+	if moving != DefaultPolicy().MaxMoves {
+		t.Fatalf("%d replicas are being added, want %d", moving, DefaultPolicy().MaxMoves)
 	}
 	p := DefaultPolicy()
-	p.ChangesMax = 1
+	p.MaxChanges = 1
 	if n := len(Decide(time.UnixMilli(0), siteWithNewGateway(t).img, siteWithNewGateway(t).alive(time.Hour), p)); n != 1 {
 		t.Fatalf("%d changes, want 1", n)
 	}

@@ -12,9 +12,9 @@ import (
 // draft builds the image that results from one change. It copies maps and streams on write, because other
 // goroutines are reading the old image.
 type draft struct {
-	old, img *metadata.Image
-	at       int64
-	eraStep  int32 // how far epochs advance if the change begins a cluster generation
+	old, img       *metadata.Image
+	at             int64
+	generationStep int32 // how far epochs advance if the change begins a cluster generation
 
 	ownMembers, ownStreams, ownDrains, ownSources, ownClocks bool
 }
@@ -73,7 +73,7 @@ func (d *draft) put(id metadata.PartitionID, next metadata.PartitionState, newLe
 	if !newLeaderEpoch && equalState(old, &next) {
 		return
 	}
-	step := max(1, d.eraStep)
+	step := max(1, d.generationStep)
 	next.LeaderEpoch = old.LeaderEpoch
 	if newLeaderEpoch || next.Leader != old.Leader {
 		next.LeaderEpoch += step

@@ -7,8 +7,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// CursorBytesMax is the maximum size of one partition's cursor.
-const CursorBytesMax = 8 << 10
+// MaxCursorBytes is the maximum size of one partition's cursor.
+const MaxCursorBytes = 8 << 10
 
 // putDrain stores the cursor of a partition. It rejects cursors from previous drainers, which would overwrite
 // the current drainer's.
@@ -18,17 +18,17 @@ func (d *draft) putDrain(x *metadata.PutDrain) metadata.Result {
 	case p == nil:
 		return unknownPartition(x.Partition)
 	case p.Leader == metadata.NoNode || x.LeaderEpoch != p.LeaderEpoch:
-		return refuse(metadata.ErrFencedLeaderEpoch, "%s is in leader epoch %d, not %d", x.Partition, p.LeaderEpoch, x.LeaderEpoch)
+		return reject(metadata.ErrFencedLeaderEpoch, "%s is in leader epoch %d, not %d", x.Partition, p.LeaderEpoch, x.LeaderEpoch)
 	case x.Epoch != old.Epoch:
-		return refuse(metadata.ErrFencedLeaderEpoch, "%s is in drain epoch %d, not %d", x.Partition, old.Epoch, x.Epoch)
-	case len(x.Cursor) > CursorBytesMax:
-		return refuse(metadata.ErrInvalid, "%s: the cursor is %d bytes; at most %d are allowed", x.Partition, len(x.Cursor), CursorBytesMax)
+		return reject(metadata.ErrFencedLeaderEpoch, "%s is in drain epoch %d, not %d", x.Partition, old.Epoch, x.Epoch)
+	case len(x.Cursor) > MaxCursorBytes:
+		return reject(metadata.ErrInvalid, "%s: the cursor is %d bytes; at most %d are allowed", x.Partition, len(x.Cursor), MaxCursorBytes)
 	}
 	equal := old.LeaderEpoch == x.LeaderEpoch && bytes.Equal(old.Cursor, x.Cursor)
 	sequenced := x.LeaderEpoch == old.LeaderEpoch && x.Seq != 0
 	stale := x.Seq < old.Seq || x.Seq == old.Seq && !equal
 	if sequenced && stale {
-		return refuse(metadata.ErrInvalidUpdateVersion, "%s: cursor %d arrived after cursor %d", x.Partition, x.Seq, old.Seq)
+		return reject(metadata.ErrInvalidUpdateVersion, "%s: cursor %d arrived after cursor %d", x.Partition, x.Seq, old.Seq)
 	}
 	if _, known := d.img.Drains[x.Partition]; !known || !equal || x.Seq != old.Seq {
 		old.LeaderEpoch, old.Cursor, old.Seq, old.Backlog = x.LeaderEpoch, bytes.Clone(x.Cursor), x.Seq, x.Backlog
@@ -39,21 +39,21 @@ func (d *draft) putDrain(x *metadata.PutDrain) metadata.Result {
 
 // putDrains stores several cursors. The result reports how many of them were rejected.
 func (d *draft) putDrains(x *metadata.PutDrains) metadata.Result {
-	if n := len(x.Drains); n == 0 || n > metadata.DrainsMax {
-		return refuse(metadata.ErrInvalid, "%d cursors; must be 1 to %d", n, metadata.DrainsMax)
+	if n := len(x.Drains); n == 0 || n > metadata.MaxDrains {
+		return reject(metadata.ErrInvalid, "%d cursors; must be 1 to %d", n, metadata.MaxDrains)
 	}
-	refused, first := 0, ""
+	rejected, first := 0, ""
 	for i := range x.Drains {
 		if r := d.putDrain(&x.Drains[i]); r.Error != "" {
-			if refused++; refused == 1 {
+			if rejected++; rejected == 1 {
 				first = r.Detail
 			}
 		}
 	}
-	if refused == 0 {
+	if rejected == 0 {
 		return metadata.Result{}
 	}
-	return metadata.Result{Detail: fmt.Sprintf("%d of %d cursors were rejected: %s", refused, len(x.Drains), first)}
+	return metadata.Result{Detail: fmt.Sprintf("%d of %d cursors were rejected: %s", rejected, len(x.Drains), first)}
 }
 
 // assignDrain sets the drainer of a partition. The drainer must be in sync and not fenced, which guarantees
@@ -64,11 +64,11 @@ func (d *draft) assignDrain(a *metadata.AssignDrain) metadata.Result {
 	case p == nil:
 		return unknownPartition(a.Partition)
 	case a.Epoch != old.Epoch:
-		return refuse(metadata.ErrInvalidUpdateVersion, "%s is in drain epoch %d, not %d", a.Partition, old.Epoch, a.Epoch)
+		return reject(metadata.ErrInvalidUpdateVersion, "%s is in drain epoch %d, not %d", a.Partition, old.Epoch, a.Epoch)
 	case p.Leader == metadata.NoNode:
-		return refuse(metadata.ErrIneligibleReplica, "%s has no leader", a.Partition)
+		return reject(metadata.ErrIneligibleReplica, "%s has no leader", a.Partition)
 	case a.Node != metadata.NoNode && !mayLead(d.img, p, a.Node):
-		return refuse(metadata.ErrIneligibleReplica, "%s: %s is fenced or not in sync", a.Partition, d.img.NameOf(a.Node))
+		return reject(metadata.ErrIneligibleReplica, "%s: %s is fenced or not in sync", a.Partition, d.img.NameOf(a.Node))
 	}
 	n := a.Node
 	if n == p.Leader {

@@ -35,7 +35,7 @@ func TestAssignDrain(t *testing.T) {
 	s.wantDrainer(t, 1, 0)
 	s.do(s.assign(s0, 2))
 	s.wantDrainer(t, 2, 1)
-	s.refused(late, metadata.ErrFencedLeaderEpoch)
+	s.rejected(late, metadata.ErrFencedLeaderEpoch)
 	s.do(put("second"))
 	s.do(s.assign(s0, metadata.NoNode))
 	s.wantDrainer(t, 1, 2)
@@ -43,15 +43,15 @@ func TestAssignDrain(t *testing.T) {
 		t.Fatalf("the cursor is %q, want \"second\"", c)
 	}
 
-	s.refused(s.assign(s0, 4), metadata.ErrIneligibleReplica)
-	s.refused(s.assign(s0, 0), metadata.ErrIneligibleReplica)
-	s.refused(s.assign(part("x", 0), 1), metadata.ErrUnknownPartition)
+	s.rejected(s.assign(s0, 4), metadata.ErrIneligibleReplica)
+	s.rejected(s.assign(s0, 0), metadata.ErrIneligibleReplica)
+	s.rejected(s.assign(part("x", 0), 1), metadata.ErrUnknownPartition)
 	stale := s.assign(s0, 2)
 	s.do(s.assign(s0, 3))
-	s.refused(stale, metadata.ErrInvalidUpdateVersion)
+	s.rejected(stale, metadata.ErrInvalidUpdateVersion)
 	s.do(s.alter(s0, 1, 2))
 	s.wantDrainer(t, 1, 4)
-	s.refused(s.assign(s0, 3), metadata.ErrIneligibleReplica)
+	s.rejected(s.assign(s0, 3), metadata.ErrIneligibleReplica)
 
 	s.do(s.assign(s0, 2))
 	s.start("b") // a new process, whose uplink is unknown
@@ -64,7 +64,7 @@ func TestAssignDrain(t *testing.T) {
 	}
 	s.fence(2)
 	s.wantDrainer(t, metadata.NoNode, 8)
-	s.refused(s.assign(s0, 2), metadata.ErrIneligibleReplica)
+	s.rejected(s.assign(s0, 2), metadata.ErrIneligibleReplica)
 }
 
 // A cursor that arrives after a newer one is rejected. A repeated one is accepted.
@@ -76,8 +76,8 @@ func TestPutDrainOutOfOrder(t *testing.T) {
 	}
 	s.do(put(2, "two"))
 	s.do(put(2, "two"))
-	s.refused(put(1, "one"), metadata.ErrInvalidUpdateVersion)
-	s.refused(put(2, "other"), metadata.ErrInvalidUpdateVersion)
+	s.rejected(put(1, "one"), metadata.ErrInvalidUpdateVersion)
+	s.rejected(put(2, "other"), metadata.ErrInvalidUpdateVersion)
 	s.do(s.assign(s0, 2)) // Seq restarts at 1
 	s.do(put(1, "first of 2"))
 	s.fence(1) // 2 leads now
@@ -112,29 +112,29 @@ func TestPutDrains(t *testing.T) {
 			t.Errorf("cursor %d is %v, want %d", i, got, want)
 		}
 	}
-	s.refused(many(0), metadata.ErrInvalid)
-	s.refused(many(metadata.DrainsMax+1), metadata.ErrInvalid)
+	s.rejected(many(0), metadata.ErrInvalid)
+	s.rejected(many(metadata.MaxDrains+1), metadata.ErrInvalid)
 }
 
-// If there are more than ClocksMax clocks, the one that was added first is deleted.
+// If there are more than MaxClocks clocks, the one that was added first is deleted.
 func TestPutClock(t *testing.T) {
 	s := newThreeNodeSite(t)
 	put := func(boot string, at int64) metadata.Change {
 		return metadata.Change{PutClock: &metadata.PutClock{Boot: boot, Node: 1, BootAt: at}}
 	}
-	for i := range metadata.ClocksMax {
+	for i := range metadata.MaxClocks {
 		s.do(put(fmt.Sprint("boot-", i), int64(i)))
 	}
 	s.do(put("boot-0", 7)) // a correction; it is still the oldest entry
-	if c := s.img.Clocks["boot-0"]; c.BootAt != 7 || len(s.img.Clocks) != metadata.ClocksMax {
-		t.Fatalf("got %+v of %d clocks, want time 7 of %d", c, len(s.img.Clocks), metadata.ClocksMax)
+	if c := s.img.Clocks["boot-0"]; c.BootAt != 7 || len(s.img.Clocks) != metadata.MaxClocks {
+		t.Fatalf("got %+v of %d clocks, want time 7 of %d", c, len(s.img.Clocks), metadata.MaxClocks)
 	}
 	s.do(put("one more", 8))
 	_, first := s.img.Clocks["boot-0"]
 	_, second := s.img.Clocks["boot-1"]
-	if first || !second || len(s.img.Clocks) != metadata.ClocksMax {
-		t.Fatalf("boot-0 is stored: %v, boot-1: %v, %d clocks; want false, true, %d", first, second, len(s.img.Clocks), metadata.ClocksMax)
+	if first || !second || len(s.img.Clocks) != metadata.MaxClocks {
+		t.Fatalf("boot-0 is stored: %v, boot-1: %v, %d clocks; want false, true, %d", first, second, len(s.img.Clocks), metadata.MaxClocks)
 	}
-	s.refused(put("", 1), metadata.ErrInvalid)
-	s.refused(metadata.Change{PutClock: &metadata.PutClock{Boot: "x", Node: 9}}, metadata.ErrUnknownMember)
+	s.rejected(put("", 1), metadata.ErrInvalid)
+	s.rejected(metadata.Change{PutClock: &metadata.PutClock{Boot: "x", Node: 9}}, metadata.ErrUnknownMember)
 }

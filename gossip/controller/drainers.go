@@ -28,7 +28,7 @@ func (d *decider) drainers() {
 		n, _, _ := d.img.Drainer(id)
 		load[n]++
 	})
-	remaining := d.policy.DrainersMax
+	remaining := d.policy.MaxDrainers
 	forEachPartition(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if remaining <= 0 || p.Leader == metadata.NoNode || !d.img.Streams[id.Stream].Config.Drains() {
 			return

@@ -145,7 +145,7 @@ func TestDrainersLeaveEvacuated(t *testing.T) {
 // some decisions late. After each change, site.apply checks that every partition has one drainer, which is in
 // sync. In the end, every drainer must have an uplink if any in-sync gateway has one.
 func TestDrainersRandomly(t *testing.T) {
-	policy, moves, refused := DefaultPolicy(), 0, 0
+	policy, moves, rejected := DefaultPolicy(), 0, 0
 	for seed := range uint64(20) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		s := newSite(t, "a", "b", "c", "d", "e")
@@ -157,8 +157,8 @@ func TestDrainersRandomly(t *testing.T) {
 			l.set(Uplink(r.IntN(3)), time.Duration(r.Int64N(int64(2*policy.DrainBackAfter))), n)
 			disturb(s, r, n)
 			due := assignments(s, l)
-			if len(due) > policy.DrainersMax {
-				t.Fatalf("%d moves at once, want at most %d", len(due), policy.DrainersMax)
+			if len(due) > policy.MaxDrainers {
+				t.Fatalf("%d moves at once, want at most %d", len(due), policy.MaxDrainers)
 			}
 			if r.IntN(4) == 0 { // apply this decision one round later
 				late, due = due, late
@@ -167,14 +167,14 @@ func TestDrainersRandomly(t *testing.T) {
 				if made := s.apply(c); made.Error == "" {
 					moves++
 				} else {
-					refused++
+					rejected++
 				}
 			}
 		}
 		checkSettled(t, seed, s, l)
 	}
-	if moves < 300 || refused < 50 {
-		t.Fatalf("%d moves and %d rejected ones; want at least 300 and 50, or this test proves little", moves, refused)
+	if moves < 300 || rejected < 50 {
+		t.Fatalf("%d moves and %d rejected ones; want at least 300 and 50, or this test proves little", moves, rejected)
 	}
 }
 

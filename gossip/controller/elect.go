@@ -18,7 +18,7 @@ func (d *draft) elect(e *metadata.Elect) metadata.Result {
 	case p == nil:
 		return unknownPartition(e.Partition)
 	case e.PartitionEpoch != AnyEpoch && e.PartitionEpoch != p.PartitionEpoch:
-		return d.withPartition(e.Partition, refuse(metadata.ErrInvalidUpdateVersion, "%s is in partition epoch %d, not %d", e.Partition, p.PartitionEpoch, e.PartitionEpoch))
+		return d.withPartition(e.Partition, reject(metadata.ErrInvalidUpdateVersion, "%s is in partition epoch %d, not %d", e.Partition, p.PartitionEpoch, e.PartitionEpoch))
 	}
 	var r metadata.Result
 	if e.Unclean {
@@ -41,9 +41,9 @@ func (d *draft) electClean(e *metadata.Elect, p *metadata.PartitionState) metada
 	}
 	switch {
 	case n == metadata.NoNode:
-		return refuse(metadata.ErrIneligibleReplica, "%s: no in-sync replica is alive (%s)", e.Partition, d.noLeaderReason(p))
+		return reject(metadata.ErrIneligibleReplica, "%s: no in-sync replica is alive (%s)", e.Partition, d.noLeaderReason(p))
 	case !mayLead(d.img, p, n):
-		return refuse(metadata.ErrIneligibleReplica, "%s: %s is fenced or not in sync", e.Partition, d.img.NameOf(n))
+		return reject(metadata.ErrIneligibleReplica, "%s: %s is fenced or not in sync", e.Partition, d.img.NameOf(n))
 	}
 	next := *p
 	next.Leader = n
@@ -53,7 +53,7 @@ func (d *draft) electClean(e *metadata.Elect, p *metadata.PartitionState) metada
 
 func (d *draft) electUnclean(e *metadata.Elect, p *metadata.PartitionState) metadata.Result {
 	if n := successor(d.img, p, metadata.NoNode); n != metadata.NoNode {
-		return refuse(metadata.ErrNotAllowed, "%s: %s is in sync and alive, so no unclean election is needed", e.Partition, d.img.NameOf(n))
+		return reject(metadata.ErrNotAllowed, "%s: %s is in sync and alive, so no unclean election is needed", e.Partition, d.img.NameOf(n))
 	}
 	n := e.Node
 	if n == metadata.NoNode {
@@ -62,7 +62,7 @@ func (d *draft) electUnclean(e *metadata.Elect, p *metadata.PartitionState) meta
 	m, ok := d.img.Members[n]
 	available := n != metadata.NoNode && ok && !m.Fenced
 	if !available || !p.IsReplica(n) {
-		return refuse(metadata.ErrIneligibleReplica, "%s: %s is fenced or has no replica", e.Partition, d.img.NameOf(n))
+		return reject(metadata.ErrIneligibleReplica, "%s: %s is fenced or has no replica", e.Partition, d.img.NameOf(n))
 	}
 	next := *p
 	next.ISR, next.Leader = []metadata.NodeID{n}, n

@@ -125,7 +125,7 @@ func TestEligibleReplicaRegistersAgain(t *testing.T) {
 	r := s.registration("b")
 	r.Unclean = true
 	s.do(metadata.Change{Register: r})
-	s.refused(election, metadata.ErrStaleIncarnation)
+	s.rejected(election, metadata.ErrStaleIncarnation)
 }
 
 func TestEligibleReplicaWaitsForReturningLeader(t *testing.T) {
@@ -172,7 +172,7 @@ func TestRescue(t *testing.T) {
 	if due := s.decide(time.Second, 4, 5); len(due) > 0 {
 		t.Errorf("got %d changes after a second, want none", len(due))
 	}
-	if due := s.decide(DefaultPolicy().RescueAfter, 4, 5); len(due) != short || short <= DefaultPolicy().MovesMax {
+	if due := s.decide(DefaultPolicy().RescueAfter, 4, 5); len(due) != short || short <= DefaultPolicy().MaxMoves {
 		t.Errorf("got %d changes for %d partitions below min_insync, want one each, and more than MovesMax", len(due), short)
 	}
 	s.wantAvailable("after two failures")

@@ -47,10 +47,10 @@ func ValidateImage(img *metadata.Image) error {
 // exceedsLimits reports whether an image has too many members, streams, partitions or sources.
 func exceedsLimits(img *metadata.Image) bool {
 	switch {
-	case len(img.Members) > metadata.MembersMax,
-		len(img.Streams) > metadata.StreamsMax,
-		countPartitions(img) > PartitionsMax,
-		len(img.Sources) > SourcesMax:
+	case len(img.Members) > metadata.MaxMembers,
+		len(img.Streams) > metadata.MaxStreams,
+		countPartitions(img) > MaxPartitions,
+		len(img.Sources) > MaxSources:
 		return true
 	}
 	return false
@@ -68,7 +68,7 @@ func checkDrains(img *metadata.Image) error {
 	for id, x := range img.Drains {
 		p := img.Partition(id)
 		switch {
-		case p == nil || x.LeaderEpoch > p.LeaderEpoch || len(x.Cursor) > CursorBytesMax:
+		case p == nil || x.LeaderEpoch > p.LeaderEpoch || len(x.Cursor) > MaxCursorBytes:
 			return fmt.Errorf("drain of %s: no such partition or epoch (%d), or the cursor is too large", id, x.LeaderEpoch)
 		case !isValidDrainer(img, p, x.Node) || x.Epoch < 0:
 			return fmt.Errorf("%s has drainer %d (epoch %d), which is its leader, fenced or not in sync", id, x.Node, x.Epoch)
@@ -81,7 +81,7 @@ func checkClocks(img *metadata.Image) error {
 	indexes := map[uint64]bool{}
 	for boot, c := range img.Clocks {
 		badIndex := c.Index > img.Index || indexes[c.Index]
-		if len(img.Clocks) > metadata.ClocksMax || boot == "" || badIndex {
+		if len(img.Clocks) > metadata.MaxClocks || boot == "" || badIndex {
 			return fmt.Errorf("invalid clock, or too many (%d): %q, created at %d", len(img.Clocks), boot, c.Index)
 		}
 		indexes[c.Index] = true
@@ -134,7 +134,7 @@ func checkPartition(img *metadata.Image, id metadata.PartitionID, p *metadata.Pa
 		return fmt.Errorf("there is no leader, although %d may lead", candidate)
 	case len(without(p.Adding, p.Replicas...)) > 0 || len(without(p.Removing, p.Replicas...)) > 0 || len(intersect(p.Adding, p.Removing)) > 0:
 		return fmt.Errorf("the added and removed replicas overlap, or are not replicas")
-	case len(finalReplicas(p)) == 0 || len(finalReplicas(p)) > replicasMax(id.Stream) || p.Settled() < 1:
+	case len(finalReplicas(p)) == 0 || len(finalReplicas(p)) > maxReplicas(id.Stream) || p.Settled() < 1:
 		return fmt.Errorf("too few or too many replicas after the reassignment")
 	}
 	return nil
@@ -160,7 +160,7 @@ func ValidateStep(before, after *metadata.Image) error {
 			return fmt.Errorf("stream %q lost partitions", name)
 		}
 		for i := range b.Partitions {
-			if err := checkEpochs(&b.Partitions[i], &a.Partitions[i], after.Era > before.Era); err != nil {
+			if err := checkEpochs(&b.Partitions[i], &a.Partitions[i], after.Generation > before.Generation); err != nil {
 				return fmt.Errorf("%s/%d: %+v became %+v: %w", name, i, b.Partitions[i], a.Partitions[i], err)
 			}
 			if err := checkDrainer(before, after, metadata.PartitionID{Stream: name, Partition: int32(i)}); err != nil {
@@ -184,10 +184,10 @@ func checkDrainer(before, after *metadata.Image, id metadata.PartitionID) error 
 	return nil
 }
 
-func checkEpochs(b, a *metadata.PartitionState, isNewEra bool) error {
+func checkEpochs(b, a *metadata.PartitionState, newGeneration bool) error {
 	leaderDelta, partitionDelta := a.LeaderEpoch-b.LeaderEpoch, a.PartitionEpoch-b.PartitionEpoch
 	step := int32(1)
-	if isNewEra {
+	if newGeneration {
 		step = min(max(partitionDelta, metadata.EpochGap), metadata.EpochGap+metadata.EpochSpread-1)
 	}
 	validDelta := func(delta int32) bool { return delta == 0 || delta == step }

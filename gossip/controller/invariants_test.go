@@ -74,7 +74,7 @@ func TestValidateImage(t *testing.T) {
 
 func manySources() map[string]metadata.NodeID {
 	out := map[string]metadata.NodeID{}
-	for i := range SourcesMax + 1 {
+	for i := range MaxSources + 1 {
 		out[string(rune('a'+i))] = 1
 	}
 	return out

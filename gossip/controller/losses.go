@@ -43,7 +43,7 @@ func (d *draft) putUnreplicated(x *metadata.PutUnreplicated) metadata.Result {
 	case !ok:
 		return unknownMember(x.Node)
 	case m.Incarnation != x.Incarnation:
-		return refuse(metadata.ErrStaleIncarnation, "%s is in incarnation %d, not %d", m.Name, m.Incarnation, x.Incarnation)
+		return reject(metadata.ErrStaleIncarnation, "%s is in incarnation %d, not %d", m.Name, m.Incarnation, x.Incarnation)
 	}
 	m.Unreplicated = max(0, x.Records)
 	d.members()[m.ID] = m
@@ -97,12 +97,12 @@ func (d *draft) addLoss(l metadata.Loss) {
 // putLoss stores a loss that a gateway discovered on its disk or by comparing its raft log.
 func (d *draft) putLoss(l *metadata.Loss) metadata.Result {
 	if err := cmp.Or(checkText("gateway", l.Gateway, MaxNameBytes, true), checkText("store ID", l.Store, MaxNameBytes, true)); err != nil {
-		return refuse(metadata.ErrInvalid, "%s", err)
+		return reject(metadata.ErrInvalid, "%s", err)
 	}
 	onDisk := l.Cause == metadata.LossDamaged || l.Cause == metadata.LossDropped
-	isReportable := onDisk || l.Cause == metadata.LossRolledBack
-	if !isReportable || l.Stream != "" || l.Records < 0 {
-		return refuse(metadata.ErrInvalid, "a gateway can't report this loss")
+	reportable := onDisk || l.Cause == metadata.LossRolledBack
+	if !reportable || l.Stream != "" || l.Records < 0 {
+		return reject(metadata.ErrInvalid, "a gateway can't report this loss")
 	}
 	d.addLoss(*l)
 	return metadata.Result{}

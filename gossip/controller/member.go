@@ -15,7 +15,7 @@ func (d *draft) fence(f *metadata.Fence) metadata.Result {
 	case !ok:
 		return unknownMember(f.Node)
 	case m.Incarnation != f.Incarnation:
-		return refuse(metadata.ErrStaleIncarnation, "%s is in incarnation %d, not %d", m.Name, m.Incarnation, f.Incarnation)
+		return reject(metadata.ErrStaleIncarnation, "%s is in incarnation %d, not %d", m.Name, m.Incarnation, f.Incarnation)
 	case m.Fenced:
 		return metadata.Result{}
 	}
@@ -61,10 +61,10 @@ func (d *draft) removeMember(r *metadata.RemoveMember) metadata.Result {
 	case !ok:
 		return unknownMember(r.Node)
 	case !m.Fenced && !m.Evacuated:
-		return refuse(metadata.ErrNotAllowed, "%s is alive; shut it down or evacuate it first: `cistern site evacuate %s`", m.Name, m.Name)
+		return reject(metadata.ErrNotAllowed, "%s is alive; shut it down or evacuate it first: `cistern site evacuate %s`", m.Name, m.Name)
 	}
 	if needed := neededBy(d.img, &m); len(needed) > 0 {
-		return refuse(metadata.ErrNotAllowed, "%s is needed: without it, too few replicas of %s are in sync; wait until others have caught up, "+
+		return reject(metadata.ErrNotAllowed, "%s is needed: without it, too few replicas of %s are in sync; wait until others have caught up, "+
 			"or discard its records (cistern partitions elect --unclean)", m.Name, listSome(needed))
 	}
 	d.recordDiskLoss(&m)

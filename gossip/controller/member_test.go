@@ -47,7 +47,7 @@ func TestRegisterWithNewDisk(t *testing.T) {
 	s := newThreeNodeSite(t)
 	r := s.registration("a")
 	r.StoreID = "card-new"
-	s.refused(metadata.Change{Register: r}, metadata.ErrNotAllowed)
+	s.rejected(metadata.Change{Register: r}, metadata.ErrNotAllowed)
 	s.fence(1)
 	s.do(metadata.Change{Register: r})
 	s.want(s0, "2/1 [1 2 3] [2 3]")
@@ -164,7 +164,7 @@ func TestRemoveMember(t *testing.T) {
 	})
 	s.fence(1)
 	s.fence(4)
-	r := s.refused(metadata.Change{RemoveMember: &metadata.RemoveMember{Node: 4}}, metadata.ErrNotAllowed)
+	r := s.rejected(metadata.Change{RemoveMember: &metadata.RemoveMember{Node: 4}}, metadata.ErrNotAllowed)
 	if !strings.Contains(r.Detail, "s/0, s/1") || !strings.Contains(r.Detail, "and others") {
 		t.Fatalf("got %q, want the names of some partitions", r.Detail)
 	}

@@ -37,24 +37,24 @@ func (d *draft) alterPartition(a *metadata.AlterPartition) metadata.Result {
 func (d *draft) checkAlter(a *metadata.AlterPartition, p *metadata.PartitionState) metadata.Result {
 	switch {
 	case a.Leader == metadata.NoNode || a.Leader != p.Leader || a.LeaderEpoch != p.LeaderEpoch:
-		return refuse(metadata.ErrFencedLeaderEpoch, "%s is led by %s in epoch %d, not by %s in %d",
+		return reject(metadata.ErrFencedLeaderEpoch, "%s is led by %s in epoch %d, not by %s in %d",
 			a.Partition, d.img.NameOf(p.Leader), p.LeaderEpoch, d.img.NameOf(a.Leader), a.LeaderEpoch)
 	case a.PartitionEpoch != p.PartitionEpoch:
-		return refuse(metadata.ErrInvalidUpdateVersion, "%s is in partition epoch %d, not %d", a.Partition, p.PartitionEpoch, a.PartitionEpoch)
+		return reject(metadata.ErrInvalidUpdateVersion, "%s is in partition epoch %d, not %d", a.Partition, p.PartitionEpoch, a.PartitionEpoch)
 	case len(a.ISR) > len(p.Replicas) || len(a.Incarnations) != len(a.ISR) || hasDuplicates(a.ISR):
-		return refuse(metadata.ErrInvalid, "%s: the ISR must list each replica once, with its incarnation", a.Partition)
+		return reject(metadata.ErrInvalid, "%s: the ISR must list each replica once, with its incarnation", a.Partition)
 	case !slices.Contains(a.ISR, a.Leader):
-		return refuse(metadata.ErrInvalid, "%s: the leader is missing from the ISR", a.Partition)
+		return reject(metadata.ErrInvalid, "%s: the leader is missing from the ISR", a.Partition)
 	}
 	for i, n := range a.ISR {
 		m, ok := d.img.Members[n]
 		switch {
 		case !ok || !p.IsReplica(n):
-			return refuse(metadata.ErrIneligibleReplica, "%s: %s has no replica", a.Partition, d.img.NameOf(n))
+			return reject(metadata.ErrIneligibleReplica, "%s: %s has no replica", a.Partition, d.img.NameOf(n))
 		case m.Fenced:
-			return refuse(metadata.ErrIneligibleReplica, "%s: %s is fenced", a.Partition, m.Name)
+			return reject(metadata.ErrIneligibleReplica, "%s: %s is fenced", a.Partition, m.Name)
 		case m.Incarnation != a.Incarnations[i]:
-			return refuse(metadata.ErrStaleIncarnation, "%s: %s is in incarnation %d, not %d", a.Partition, m.Name, m.Incarnation, a.Incarnations[i])
+			return reject(metadata.ErrStaleIncarnation, "%s: %s is in incarnation %d, not %d", a.Partition, m.Name, m.Incarnation, a.Incarnations[i])
 		}
 	}
 	return metadata.Result{}
@@ -89,9 +89,9 @@ func (d *draft) reassign(r *metadata.Reassign) metadata.Result {
 func (d *draft) checkReassign(r *metadata.Reassign, p *metadata.PartitionState) metadata.Result {
 	switch {
 	case r.PartitionEpoch != AnyEpoch && r.PartitionEpoch != p.PartitionEpoch:
-		return refuse(metadata.ErrInvalidUpdateVersion, "%s is in partition epoch %d, not %d", r.Partition, p.PartitionEpoch, r.PartitionEpoch)
-	case len(r.Replicas) == 0 || len(r.Replicas) > replicasMax(r.Partition.Stream) || hasDuplicates(r.Replicas):
-		return refuse(metadata.ErrInvalid, "%s: a partition must have 1 to %d replicas, each on a different gateway", r.Partition, replicasMax(r.Partition.Stream))
+		return reject(metadata.ErrInvalidUpdateVersion, "%s is in partition epoch %d, not %d", r.Partition, p.PartitionEpoch, r.PartitionEpoch)
+	case len(r.Replicas) == 0 || len(r.Replicas) > maxReplicas(r.Partition.Stream) || hasDuplicates(r.Replicas):
+		return reject(metadata.ErrInvalid, "%s: a partition must have 1 to %d replicas, each on a different gateway", r.Partition, maxReplicas(r.Partition.Stream))
 	}
 	for _, n := range r.Replicas {
 		m, ok := d.img.Members[n]
@@ -99,7 +99,7 @@ func (d *draft) checkReassign(r *metadata.Reassign, p *metadata.PartitionState) 
 		case !ok:
 			return unknownMember(n)
 		case m.Fenced && !p.IsReplica(n):
-			return refuse(metadata.ErrIneligibleReplica, "%s: %s is fenced and can't be assigned a replica", r.Partition, m.Name)
+			return reject(metadata.ErrIneligibleReplica, "%s: %s is fenced and can't be assigned a replica", r.Partition, m.Name)
 		}
 	}
 	return metadata.Result{}

@@ -8,7 +8,7 @@ import "cistern/gossip/metadata"
 // No records are copied, but devices see a brief delay. Only a few leaderships are therefore moved at a time,
 // and only to gateways that have been alive for a while.
 func (d *decider) preferred() {
-	remaining := d.policy.LeadersMax
+	remaining := d.policy.MaxLeaders
 	leads := newPlacement(d.img, nil, 0).leads
 	forEachPartition(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if remaining <= 0 || p.Leader == metadata.NoNode || len(p.Adding)+len(p.Removing) > 0 {

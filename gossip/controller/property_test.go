@@ -100,7 +100,7 @@ func (r *randomChanges) change() metadata.Change {
 		return metadata.Change{PutClock: &metadata.PutClock{Boot: fmt.Sprint("boot-", r.IntN(9)), Node: n, BootAt: int64(r.IntN(3))}}
 	}
 	if r.IntN(8) == 0 {
-		return metadata.Change{BeginEra: &metadata.BeginEra{Era: r.img.Era + uint64(r.IntN(3)), Spread: uint16(r.IntN(metadata.EpochSpread))}}
+		return metadata.Change{BeginGeneration: &metadata.BeginGeneration{Generation: r.img.Generation + uint64(r.IntN(3)), Spread: uint16(r.IntN(metadata.EpochSpread))}}
 	}
 	return metadata.Change{Reassign: &metadata.Reassign{Partition: id, PartitionEpoch: r.version(p), Replicas: r.nodes()}}
 }
@@ -108,7 +108,7 @@ func (r *randomChanges) change() metadata.Change {
 // TestRandomChanges also applies every change to an image that was encoded and decoded, as on a gateway that
 // started from a snapshot. The two images must stay equal. Every so often, Decide must repair the site.
 func TestRandomChanges(t *testing.T) {
-	refused, applied := 0, 0
+	rejected, applied := 0, 0
 	for seed := range uint64(12) {
 		w := &randomChanges{newSite(t), rand.New(rand.NewPCG(seed, 0))}
 		copied := stored(t, w.img)
@@ -117,7 +117,7 @@ func TestRandomChanges(t *testing.T) {
 			if r := w.apply(c); r.Error == "" {
 				applied++
 			} else {
-				refused++
+				rejected++
 			}
 			copied, _ = Apply(copied, copied.Index+1, c)
 			if i%20 != 19 {
@@ -133,8 +133,8 @@ func TestRandomChanges(t *testing.T) {
 			}
 		}
 	}
-	if applied < 1000 || refused < 500 {
-		t.Fatalf("%d changes applied and %d rejected, want at least 1000 and 500, or this test proves little", applied, refused)
+	if applied < 1000 || rejected < 500 {
+		t.Fatalf("%d changes applied and %d rejected, want at least 1000 and 500, or this test proves little", applied, rejected)
 	}
 }
 

@@ -13,15 +13,15 @@ import (
 // Limits on the fields of a Register change.
 const (
 	MaxNameBytes = 128 // length in bytes of a name, address, zone, version or store ID
-	WeightMax    = 1000
-	SourcesMax   = 64 // external brokers per gateway, and per site
+	MaxWeight    = 1000
+	MaxSources   = 64 // external brokers per gateway, and per site
 )
 
 // register adds or updates a gateway. Whether it stays in its ISRs depends on the state of its logs; see
 // "Incarnations" in DESIGN.md.
 func (d *draft) register(r *metadata.Register) metadata.Result {
 	if err := validateRegister(r); err != nil {
-		return refuse(metadata.ErrInvalid, "%s", err)
+		return reject(metadata.ErrInvalid, "%s", err)
 	}
 	old, known := d.img.Member(r.Name)
 	if res := d.checkRegister(r, &old, known); res.Error != "" {
@@ -79,14 +79,14 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 // the logs.
 func (d *draft) checkRegister(r *metadata.Register, old *metadata.Member, known bool) metadata.Result {
 	switch {
-	case !known && len(d.img.Members) >= metadata.MembersMax:
-		return refuse(metadata.ErrNotAllowed, "the site has %d gateways and at most %d are allowed; remove one that is permanently offline (cistern site remove)",
-			len(d.img.Members), metadata.MembersMax)
+	case !known && len(d.img.Members) >= metadata.MaxMembers:
+		return reject(metadata.ErrNotAllowed, "the site has %d gateways and at most %d are allowed; remove one that is permanently offline (cistern site remove)",
+			len(d.img.Members), metadata.MaxMembers)
 	case known && old.StoreID != r.StoreID && !old.Fenced:
-		return refuse(metadata.ErrNotAllowed, "%q is registered with store %s and is not known to be dead; "+
+		return reject(metadata.ErrNotAllowed, "%q is registered with store %s and is not known to be dead; "+
 			"if its disk was replaced, try again in a few seconds; if another gateway has this name, rename one of them", r.Name, old.StoreID)
 	case known && old.StoreID == r.StoreID && r.StoreIncarnation < old.StoreIncarnation:
-		return refuse(metadata.ErrStaleIncarnation, "store %s was registered with incarnation %d but now has %d: the disk was restored from an older image, or this is an old message; "+
+		return reject(metadata.ErrStaleIncarnation, "store %s was registered with incarnation %d but now has %d: the disk was restored from an older image, or this is an old message; "+
 			"if another gateway runs from a copy of this disk, rename one of them", r.StoreID, old.StoreIncarnation, r.StoreIncarnation)
 	}
 	return metadata.Result{}
@@ -134,11 +134,11 @@ func validateRegister(r *metadata.Register) error {
 			return err
 		}
 	}
-	if r.Weight < 0 || r.Weight > WeightMax {
-		return fmt.Errorf("weight is %d; must be 0 (which means 1) to %d", r.Weight, WeightMax)
+	if r.Weight < 0 || r.Weight > MaxWeight {
+		return fmt.Errorf("weight is %d; must be 0 (which means 1) to %d", r.Weight, MaxWeight)
 	}
-	if len(r.Sources) > SourcesMax {
-		return fmt.Errorf("%d sources; at most %d are allowed", len(r.Sources), SourcesMax)
+	if len(r.Sources) > MaxSources {
+		return fmt.Errorf("%d sources; at most %d are allowed", len(r.Sources), MaxSources)
 	}
 	for _, l := range r.Orphans {
 		if err := checkText("store ID", l.Store, MaxNameBytes, true); err != nil {

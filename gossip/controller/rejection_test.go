@@ -7,8 +7,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// TestRefusals covers each reason for which Apply rejects a change.
-func TestRefusals(t *testing.T) {
+// TestRejections covers each reason for which Apply rejects a change.
+func TestRejections(t *testing.T) {
 	s := newSite(t, "a", "b", "c", "d")
 	s.stream("s", 2, 3, 2)
 	s.setReplicas(s0, 1, 2, 3)
@@ -56,8 +56,8 @@ func TestRefusals(t *testing.T) {
 		"register: address too long":  {register(func(r *metadata.Register) { r.Address = strings.Repeat("x", MaxNameBytes+1) }), metadata.ErrInvalid},
 		"register: no store":          {register(func(r *metadata.Register) { r.StoreID = "" }), metadata.ErrInvalid},
 		"register: negative weight":   {register(func(r *metadata.Register) { r.Weight = -1 }), metadata.ErrInvalid},
-		"register: weight too large":  {register(func(r *metadata.Register) { r.Weight = WeightMax + 1 }), metadata.ErrInvalid},
-		"register: sources":           {register(func(r *metadata.Register) { r.Sources = make([]string, SourcesMax+1) }), metadata.ErrInvalid},
+		"register: weight too large":  {register(func(r *metadata.Register) { r.Weight = MaxWeight + 1 }), metadata.ErrInvalid},
+		"register: sources":           {register(func(r *metadata.Register) { r.Sources = make([]string, MaxSources+1) }), metadata.ErrInvalid},
 		"register: no source":         {register(func(r *metadata.Register) { r.Sources = []string{""} }), metadata.ErrInvalid},
 		"register: name is taken":     {register(func(r *metadata.Register) { r.Name = "a" }), metadata.ErrNotAllowed},
 		"register: old disk image":    {register(func(r *metadata.Register) { r.Name, r.StoreID, r.StoreIncarnation = "a", "card-a", 0 }), metadata.ErrStaleIncarnation},
@@ -106,7 +106,7 @@ func TestRefusals(t *testing.T) {
 
 		"cursor: unknown":              {drain(part("s", -1), 0, 1), metadata.ErrUnknownPartition},
 		"cursor: old epoch":            {drain(s0, p.LeaderEpoch-1, 1), metadata.ErrFencedLeaderEpoch},
-		"cursor: too large":            {drain(s0, p.LeaderEpoch, CursorBytesMax+1), metadata.ErrInvalid},
+		"cursor: too large":            {drain(s0, p.LeaderEpoch, MaxCursorBytes+1), metadata.ErrInvalid},
 		"source: no name":              {metadata.Change{AssignSource: &metadata.AssignSource{Node: 1}}, metadata.ErrInvalid},
 		"source: unknown gateway":      {metadata.Change{AssignSource: &metadata.AssignSource{Source: "x", Node: 9}}, metadata.ErrUnknownMember},
 		"source: fenced":               {metadata.Change{AssignSource: &metadata.AssignSource{Source: "x", Node: 3}}, metadata.ErrIneligibleReplica},
@@ -114,7 +114,7 @@ func TestRefusals(t *testing.T) {
 	} {
 		s.t.Run(name, func(t *testing.T) {
 			copied := &site{t: t, img: s.img}
-			copied.refused(x.change, x.want)
+			copied.rejected(x.change, x.want)
 		})
 	}
 }
@@ -124,19 +124,19 @@ func TestReassignToFencedGateway(t *testing.T) {
 	s.stream("s", 1, 1, 1)
 	other := 3 - s.img.Partition(s0).Leader
 	s.fence(other)
-	s.refused(metadata.Change{Reassign: &metadata.Reassign{Partition: s0, PartitionEpoch: AnyEpoch, Replicas: []metadata.NodeID{other}}}, metadata.ErrIneligibleReplica)
+	s.rejected(metadata.Change{Reassign: &metadata.Reassign{Partition: s0, PartitionEpoch: AnyEpoch, Replicas: []metadata.NodeID{other}}}, metadata.ErrIneligibleReplica)
 }
 
 func TestSiteLimits(t *testing.T) {
 	s := &site{t: t, img: metadata.NewImage(), starts: map[string]uint64{}}
-	s.refused(metadata.Change{PutStream: &metadata.PutStream{Config: metadata.DefaultStreamConfig("s")}}, metadata.ErrNotAllowed)
-	for i := range metadata.MembersMax {
+	s.rejected(metadata.Change{PutStream: &metadata.PutStream{Config: metadata.DefaultStreamConfig("s")}}, metadata.ErrNotAllowed)
+	for i := range metadata.MaxMembers {
 		s.start(strings.Repeat("x", i+1))
 	}
-	s.refused(metadata.Change{Register: s.registration("new")}, metadata.ErrNotAllowed)
+	s.rejected(metadata.Change{Register: s.registration("new")}, metadata.ErrNotAllowed)
 	s.registerAgain("x") // a known gateway can register
 
-	s.stream("s", metadata.PartitionsMax, 1, 1)
-	s.stream("t", PartitionsMax-metadata.PartitionsMax, 1, 1)
-	s.refused(metadata.Change{PutStream: &metadata.PutStream{Config: metadata.DefaultStreamConfig("u")}}, metadata.ErrNotAllowed)
+	s.stream("s", metadata.MaxPartitions, 1, 1)
+	s.stream("t", MaxPartitions-metadata.MaxPartitions, 1, 1)
+	s.rejected(metadata.Change{PutStream: &metadata.PutStream{Config: metadata.DefaultStreamConfig("u")}}, metadata.ErrNotAllowed)
 }

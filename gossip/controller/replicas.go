@@ -10,7 +10,7 @@ import (
 // gateways. If none is needed, it rebalances. New replicas cost flash wear and bandwidth, so only a few catch
 // up at a time.
 func (d *decider) replicas() {
-	budget := d.policy.MovesMax - d.catchingUp()
+	budget := d.policy.MaxMoves - d.catchingUp()
 	candidates := membersByID(d.img, d.usable)
 	streams := newPlacement(d.img, candidates, d.missing(candidates))
 	tables := streams
@@ -42,7 +42,7 @@ func (d *decider) replicas() {
 // partitions' moves. It reports whether it proposed a change.
 func (d *decider) rescue() (proposed bool) {
 	var short []metadata.PartitionID
-	budget := d.policy.MovesMax
+	budget := d.policy.MaxMoves
 	forEachPartition(d.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		if p.Leader != metadata.NoNode && len(p.ISR) < MinInsync(d.img.Streams[id.Stream].Config, p.Settled()) {
 			short, budget = append(short, id), budget-d.catchingUpIn(p)

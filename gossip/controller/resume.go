@@ -14,16 +14,16 @@ func (d *draft) resume(r *metadata.Resume) metadata.Result {
 	case p == nil:
 		return unknownPartition(r.Partition)
 	case r.PartitionEpoch != p.PartitionEpoch:
-		return d.withPartition(r.Partition, refuse(metadata.ErrInvalidUpdateVersion, "%s is in partition epoch %d, not %d", r.Partition, p.PartitionEpoch, r.PartitionEpoch))
+		return d.withPartition(r.Partition, reject(metadata.ErrInvalidUpdateVersion, "%s is in partition epoch %d, not %d", r.Partition, p.PartitionEpoch, r.PartitionEpoch))
 	case p.Leader != metadata.NoNode:
-		return d.withPartition(r.Partition, refuse(metadata.ErrNotAllowed, "%s is led by %s", r.Partition, d.img.NameOf(p.Leader)))
+		return d.withPartition(r.Partition, reject(metadata.ErrNotAllowed, "%s is led by %s", r.Partition, d.img.NameOf(p.Leader)))
 	}
 	if m, ok := d.img.Members[r.Node]; !ok || m.Fenced || !p.IsReplica(r.Node) {
-		return d.withPartition(r.Partition, refuse(metadata.ErrIneligibleReplica, "%s: %s is fenced or has no replica", r.Partition, d.img.NameOf(r.Node)))
+		return d.withPartition(r.Partition, reject(metadata.ErrIneligibleReplica, "%s: %s is fenced or has no replica", r.Partition, d.img.NameOf(r.Node)))
 	}
 	isEligible := r.Incarnation != 0
 	if isEligible && r.Incarnation != d.img.Incarnation(r.Node) {
-		return d.withPartition(r.Partition, refuse(metadata.ErrStaleIncarnation, "%s: %s has registered again", r.Partition, d.img.NameOf(r.Node)))
+		return d.withPartition(r.Partition, reject(metadata.ErrStaleIncarnation, "%s: %s has registered again", r.Partition, d.img.NameOf(r.Node)))
 	}
 	next := *p
 	next.ISR = []metadata.NodeID{r.Node}

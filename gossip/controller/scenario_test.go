@@ -41,7 +41,7 @@ func TestLastReplicaLost(t *testing.T) {
 		t.Fatal("a leads, although it lacks records")
 	}
 	for _, n := range []metadata.NodeID{1, 3, metadata.NoNode} {
-		s.refused(metadata.Change{Elect: &metadata.Elect{Partition: s0, Node: n, PartitionEpoch: AnyEpoch}}, metadata.ErrIneligibleReplica)
+		s.rejected(metadata.Change{Elect: &metadata.Elect{Partition: s0, Node: n, PartitionEpoch: AnyEpoch}}, metadata.ErrIneligibleReplica)
 	}
 	if due := s.decide(time.Hour, 2, 3); len(due) != 0 {
 		t.Fatalf("got %+v from Decide, want no change without an operator", due)
@@ -116,7 +116,7 @@ func TestAlterPartitionOfEarlierIncarnation(t *testing.T) {
 	if p := s.img.Partition(s0); old.AlterPartition.PartitionEpoch != p.PartitionEpoch {
 		t.Fatal("the partition epoch has changed, so this does not test the incarnation")
 	}
-	s.refused(old, metadata.ErrStaleIncarnation)
+	s.rejected(old, metadata.ErrStaleIncarnation)
 	if p := s.img.Partition(s0); p.InISR(2) {
 		t.Fatalf("a replica on an empty disk is in sync: %+v", p)
 	}
@@ -163,11 +163,11 @@ func TestChangesOfEarlierIncarnation(t *testing.T) {
 	s.start("a")
 	now := s.img.Partition(s0)
 
-	s.refused(fence, metadata.ErrStaleIncarnation)
-	if r := s.refused(alter, metadata.ErrFencedLeaderEpoch); r.Partition == nil || r.Partition.LeaderEpoch != now.LeaderEpoch {
+	s.rejected(fence, metadata.ErrStaleIncarnation)
+	if r := s.rejected(alter, metadata.ErrFencedLeaderEpoch); r.Partition == nil || r.Partition.LeaderEpoch != now.LeaderEpoch {
 		t.Fatalf("got %+v, want the current state along with the rejection", r)
 	}
-	s.refused(metadata.Change{Register: first}, metadata.ErrStaleIncarnation)
+	s.rejected(metadata.Change{Register: first}, metadata.ErrStaleIncarnation)
 	if !equalState(now, s.img.Partition(s0)) || s.img.Members[1].Fenced {
 		t.Fatal("a rejected change had an effect")
 	}
@@ -214,7 +214,7 @@ func TestQuickChanges(t *testing.T) {
 	s.fence(2) // killed
 	s.do(metadata.Change{Evacuate: &metadata.Evacuate{Node: 4, On: true}})
 	// For some partitions, d may hold the only remaining replica.
-	s.refused(metadata.Change{RemoveMember: &metadata.RemoveMember{Node: 4}}, metadata.ErrNotAllowed)
+	s.rejected(metadata.Change{RemoveMember: &metadata.RemoveMember{Node: 4}}, metadata.ErrNotAllowed)
 	s.registerAgain("a")
 	s.start("b")
 	s.catchUp()

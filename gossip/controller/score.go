@@ -40,7 +40,7 @@ func (s score) beats(b score) bool {
 	return x < y || x == y && s.id < b.id
 }
 
-func weight(m *metadata.Member) uint64 { return uint64(min(max(m.Weight, 1), WeightMax)) }
+func weight(m *metadata.Member) uint64 { return uint64(min(max(m.Weight, 1), MaxWeight)) }
 
 // mix is the finalizer of SplitMix64. It is needed because FNV's upper bits are nearly
 // equal for names that differ only in their last letter.

@@ -63,8 +63,8 @@ func (s *site) do(c metadata.Change) metadata.Result {
 	return r
 }
 
-// refused applies a change that must fail with want.
-func (s *site) refused(c metadata.Change, want error) metadata.Result {
+// rejected applies a change that must fail with want.
+func (s *site) rejected(c metadata.Change, want error) metadata.Result {
 	s.t.Helper()
 	r := s.apply(c)
 	if err := r.Err(); !errors.Is(err, want) || r.Detail == "" {

@@ -28,16 +28,16 @@ func (d *decider) source(name string) {
 	current, assigned := d.img.Sources[name]
 	reader, known := d.img.Members[current]
 	reads := known && slices.Contains(reader.Sources, name)
-	isAvailable := reads && !reader.Fenced && !reader.Evacuated
-	if isAvailable && !d.hasFailingDisk(reader) {
+	available := reads && !reader.Fenced && !reader.Evacuated
+	if available && !d.hasFailingDisk(reader) {
 		return
 	}
 	candidates := membersByID(d.img, func(m *metadata.Member) bool { return d.usable(m) && slices.Contains(m.Sources, name) })
-	if working := slices.DeleteFunc(slices.Clone(candidates), d.hasFailingDisk); len(working) > 0 || isAvailable {
+	if working := slices.DeleteFunc(slices.Clone(candidates), d.hasFailingDisk); len(working) > 0 || available {
 		candidates = working // a failing disk beats having no reader, but is no better than another failing disk
 	}
 	switch next := Place(candidates, metadata.PartitionID{Stream: name}, 1); {
-	case len(next) > 0 && (assigned || len(d.img.Sources) < SourcesMax):
+	case len(next) > 0 && (assigned || len(d.img.Sources) < MaxSources):
 		d.propose(metadata.Change{AssignSource: &metadata.AssignSource{Source: name, Node: next[0]}})
 	case assigned && !reads:
 		d.propose(metadata.Change{AssignSource: &metadata.AssignSource{Source: name, Node: metadata.NoNode}})

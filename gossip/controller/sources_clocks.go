@@ -10,7 +10,7 @@ import (
 // assignSource sets the gateway that reads from an external broker. NoNode removes the assignment.
 func (d *draft) assignSource(a *metadata.AssignSource) metadata.Result {
 	if err := checkText("source", a.Source, MaxNameBytes, true); err != nil {
-		return refuse(metadata.ErrInvalid, "%s", err)
+		return reject(metadata.ErrInvalid, "%s", err)
 	}
 	current, assigned := d.img.Sources[a.Source]
 	if a.Node == metadata.NoNode {
@@ -24,11 +24,11 @@ func (d *draft) assignSource(a *metadata.AssignSource) metadata.Result {
 	case !ok:
 		return unknownMember(a.Node)
 	case m.Fenced:
-		return refuse(metadata.ErrIneligibleReplica, "%s is fenced and can't read %q", m.Name, a.Source)
+		return reject(metadata.ErrIneligibleReplica, "%s is fenced and can't read %q", m.Name, a.Source)
 	case !slices.Contains(m.Sources, a.Source):
-		return refuse(metadata.ErrIneligibleReplica, "%s has no source %q in its configuration", m.Name, a.Source)
-	case !assigned && len(d.img.Sources) >= SourcesMax:
-		return refuse(metadata.ErrNotAllowed, "the site already reads %d sources, which is the maximum", SourcesMax)
+		return reject(metadata.ErrIneligibleReplica, "%s has no source %q in its configuration", m.Name, a.Source)
+	case !assigned && len(d.img.Sources) >= MaxSources:
+		return reject(metadata.ErrNotAllowed, "the site already reads %d sources, which is the maximum", MaxSources)
 	}
 	if !assigned || current != a.Node {
 		d.sources()[a.Source] = a.Node
@@ -40,7 +40,7 @@ func (d *draft) assignSource(a *metadata.AssignSource) metadata.Result {
 // records from that boot have probably been drained.
 func (d *draft) putClock(c *metadata.PutClock) metadata.Result {
 	if err := checkText("boot ID", c.Boot, MaxNameBytes, true); err != nil {
-		return refuse(metadata.ErrInvalid, "%s", err)
+		return reject(metadata.ErrInvalid, "%s", err)
 	}
 	if _, ok := d.img.Members[c.Node]; !ok {
 		return unknownMember(c.Node)
@@ -54,7 +54,7 @@ func (d *draft) putClock(c *metadata.PutClock) metadata.Result {
 		return metadata.Result{}
 	}
 	d.clocks()[c.Boot] = next
-	if len(d.img.Clocks) > metadata.ClocksMax {
+	if len(d.img.Clocks) > metadata.MaxClocks {
 		delete(d.clocks(), oldestClock(d.img))
 	}
 	return metadata.Result{}

@@ -8,9 +8,9 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// PartitionsMax limits the total number of partitions in a site. It is half the limit of a gateway's store,
+// MaxPartitions limits the total number of partitions in a site. It is half the limit of a gateway's store,
 // which may also hold a parked log for each partition.
-const PartitionsMax = 2048
+const MaxPartitions = 2048
 
 // Replicas returns the number of replicas that each partition of a stream should have on a site with the
 // given number of gateways.
@@ -32,7 +32,7 @@ func initialReplicas(c metadata.StreamConfig) int {
 	if c.Replicas == 0 && !metadata.IsTable(c.Name) {
 		return metadata.DefaultReplicas(0)
 	}
-	return Replicas(c, metadata.MembersMax)
+	return Replicas(c, metadata.MaxMembers)
 }
 
 // MinInsync returns the number of gateways that must have a record on disk before it is acknowledged.
@@ -44,7 +44,7 @@ func MinInsync(c metadata.StreamConfig, replicas int) int {
 	if c.MinInsync > 0 {
 		return c.MinInsync
 	}
-	return metadata.DefaultMinInsync(min(replicas, Replicas(c, metadata.MembersMax)))
+	return metadata.DefaultMinInsync(min(replicas, Replicas(c, metadata.MaxMembers)))
 }
 
 // putStream creates a stream on the available gateways, or changes its configuration. If
@@ -52,10 +52,10 @@ func MinInsync(c metadata.StreamConfig, replicas int) int {
 func (d *draft) putStream(p *metadata.PutStream) metadata.Result {
 	c := p.Config
 	if err := validateStream(c); err != nil {
-		return refuse(metadata.ErrInvalid, "%s", err)
+		return reject(metadata.ErrInvalid, "%s", err)
 	}
 	if metadata.IsAdopted(c.Name) {
-		return refuse(metadata.ErrNotAllowed, "stream %q has orphaned records, and can't be created or altered", c.Name)
+		return reject(metadata.ErrNotAllowed, "stream %q has orphaned records, and can't be created or altered", c.Name)
 	}
 	old := d.img.Streams[c.Name]
 	if old != nil {
@@ -63,27 +63,27 @@ func (d *draft) putStream(p *metadata.PutStream) metadata.Result {
 	}
 	switch {
 	case old == nil && p.Alter:
-		return refuse(metadata.ErrUnknownPartition, "there is no stream %q to alter", c.Name)
-	case old == nil && len(d.img.Streams) >= metadata.StreamsMax:
-		return refuse(metadata.ErrNotAllowed, "the site already has %d streams, which is the maximum", len(d.img.Streams))
+		return reject(metadata.ErrUnknownPartition, "there is no stream %q to alter", c.Name)
+	case old == nil && len(d.img.Streams) >= metadata.MaxStreams:
+		return reject(metadata.ErrNotAllowed, "the site already has %d streams, which is the maximum", len(d.img.Streams))
 	case old == nil:
 		old = &metadata.StreamState{ID: d.img.Index}
 	case old.Config == c:
 		return metadata.Result{}
 	case !p.Alter:
-		return refuse(metadata.ErrNotAllowed, "stream %q exists with a different configuration; alter it instead", c.Name)
+		return reject(metadata.ErrNotAllowed, "stream %q exists with a different configuration; alter it instead", c.Name)
 	case int(c.Partitions) < len(old.Partitions):
-		return refuse(metadata.ErrNotAllowed, "stream %q has %d partitions; their number can't be reduced to %d", c.Name, len(old.Partitions), c.Partitions)
+		return reject(metadata.ErrNotAllowed, "stream %q has %d partitions; their number can't be reduced to %d", c.Name, len(old.Partitions), c.Partitions)
 	case c.Lane != old.Config.Lane:
-		return refuse(metadata.ErrNotAllowed, "stream %q belongs to lane %q and can't move to %q; create a stream with a different name in the new lane", c.Name, old.Config.Lane, c.Lane)
+		return reject(metadata.ErrNotAllowed, "stream %q belongs to lane %q and can't move to %q; create a stream with a different name in the new lane", c.Name, old.Config.Lane, c.Lane)
 	}
 	added := int(c.Partitions) - len(old.Partitions)
-	if total := countPartitions(d.img) + added; total > PartitionsMax {
-		return refuse(metadata.ErrNotAllowed, "stream %q: the site would have %d partitions; at most %d are allowed", c.Name, total, PartitionsMax)
+	if total := countPartitions(d.img) + added; total > MaxPartitions {
+		return reject(metadata.ErrNotAllowed, "stream %q: the site would have %d partitions; at most %d are allowed", c.Name, total, MaxPartitions)
 	}
 	candidates := replicaCandidates(d.img)
 	if len(candidates) == 0 && added > 0 {
-		return refuse(metadata.ErrNotAllowed, "stream %q: no gateway is available for its replicas", c.Name)
+		return reject(metadata.ErrNotAllowed, "stream %q: no gateway is available for its replicas", c.Name)
 	}
 	s := &metadata.StreamState{ID: old.ID, Config: c, Partitions: make([]metadata.PartitionState, len(old.Partitions), c.Partitions)}
 	copy(s.Partitions, old.Partitions)
@@ -129,12 +129,12 @@ func validateStream(c metadata.StreamConfig) error {
 	return nil
 }
 
-// replicasMax returns the maximum number of replicas for a partition of the stream.
-func replicasMax(stream string) int {
+// maxReplicas returns the maximum number of replicas for a partition of the stream.
+func maxReplicas(stream string) int {
 	if metadata.IsTable(stream) {
-		return metadata.MembersMax
+		return metadata.MaxMembers
 	}
-	return metadata.ReplicasMax
+	return metadata.MaxReplicas
 }
 
 func countPartitions(img *metadata.Image) (n int) {
@@ -147,7 +147,7 @@ func countPartitions(img *metadata.Image) (n int) {
 // deleteStream deletes a stream and its drain cursors.
 func (d *draft) deleteStream(x *metadata.DeleteStream) metadata.Result {
 	if d.img.Streams[x.Name] == nil {
-		return refuse(metadata.ErrUnknownPartition, "there is no stream %.*q", metadata.MaxStreamNameBytes, x.Name)
+		return reject(metadata.ErrUnknownPartition, "there is no stream %.*q", metadata.MaxStreamNameBytes, x.Name)
 	}
 	delete(d.streams(), x.Name)
 	for id, drain := range d.old.Drains {
@@ -155,7 +155,7 @@ func (d *draft) deleteStream(x *metadata.DeleteStream) metadata.Result {
 			continue
 		}
 		if drain.Backlog > 0 { // gateways would delete their copies
-			return refuse(metadata.ErrNotAllowed, "stream %q has orphaned records that are not drained", x.Name)
+			return reject(metadata.ErrNotAllowed, "stream %q has orphaned records that are not drained", x.Name)
 		}
 		delete(d.drains(), id)
 	}

@@ -62,7 +62,7 @@ func TestPutStream(t *testing.T) {
 	}
 }
 
-func TestCursorOfFormerLeader(t *testing.T) {
+func TestCursorOfPreviousLeader(t *testing.T) {
 	s := newThreeNodeSite(t)
 	put := func(epoch int32, cursor string) metadata.Change {
 		return metadata.Change{PutDrain: &metadata.PutDrain{Partition: s0, LeaderEpoch: epoch, Cursor: []byte(cursor)}}
@@ -70,14 +70,14 @@ func TestCursorOfFormerLeader(t *testing.T) {
 	e := s.epoch()
 	s.do(put(e, "one"))
 	s.fence(1)
-	s.refused(put(e, "from the previous leader"), metadata.ErrFencedLeaderEpoch)
+	s.rejected(put(e, "from the previous leader"), metadata.ErrFencedLeaderEpoch)
 	s.do(put(e+1, "two"))
 	if d := s.img.Drains[s0]; string(d.Cursor) != "two" || d.LeaderEpoch != e+1 {
 		t.Fatalf("got %+v, want cursor \"two\" of epoch %d", d, e+1)
 	}
 	s.fence(2)
 	s.fence(3)
-	s.refused(put(s.epoch(), "no leader"), metadata.ErrFencedLeaderEpoch)
+	s.rejected(put(s.epoch(), "no leader"), metadata.ErrFencedLeaderEpoch)
 }
 
 func TestReassign(t *testing.T) {

@@ -28,7 +28,7 @@ type Change struct {
 	AssignDrain     *AssignDrain     `msgpack:"drainer,omitempty"`
 	PutDrains       *PutDrains       `msgpack:"cursors,omitempty"`
 	PutClock        *PutClock        `msgpack:"clock,omitempty"`
-	BeginEra        *BeginEra        `msgpack:"era,omitempty"`
+	BeginGeneration *BeginGeneration `msgpack:"era,omitempty"`
 	Resume          *Resume          `msgpack:"resume,omitempty"`
 	Adopt           *Adopt           `msgpack:"adopt,omitempty"`
 	PutLoss         *Loss            `msgpack:"loss,omitempty"` // replaces the Loss with the same cause, gateway and store
@@ -50,20 +50,20 @@ func (c *Change) Kinds() (n int) {
 // Form gives a new site its random ID. Only the first one has an effect.
 type Form struct{ Site string }
 
-// BeginEra starts a new cluster generation and advances the epochs of all partitions by EpochGap plus Spread.
+// BeginGeneration starts a new cluster generation and advances the epochs of all partitions by EpochGap plus Spread.
 //
 // A generation begins whenever a whole site starts up. Its gateways may have been restored from older disk
 // images, in which case they no longer know the latest epochs and must not reuse them for different records.
 //
 // Salt and Spread are random, because clones of a site may begin the same generation. Salt distinguishes
 // their records upstream. Spread distinguishes their epochs, which replicas use to compare logs.
-type BeginEra struct {
-	Era    uint64 `msgpack:"Era"`
-	Salt   uint64 `msgpack:",omitempty"`
-	Spread uint16 `msgpack:",omitempty"` // less than EpochSpread
+type BeginGeneration struct {
+	Generation uint64 `msgpack:"Era"`
+	Salt       uint64 `msgpack:",omitempty"`
+	Spread     uint16 `msgpack:",omitempty"` // less than EpochSpread
 }
 
-// EpochSpread limits BeginEra.Spread.
+// EpochSpread limits BeginGeneration.Spread.
 const EpochSpread = 1 << 14
 
 // EpochGap is added to epochs when higher ones may have been used that no remaining gateway knows about.
@@ -195,9 +195,9 @@ type PutDrain struct {
 	Backlog int64 `msgpack:",omitempty"` // see Drain
 }
 
-// DrainsMax is the maximum number of cursors in one PutDrains. The proposer must also respect the maximum
+// MaxDrains is the maximum number of cursors in one PutDrains. The proposer must also respect the maximum
 // size of a change.
-const DrainsMax = 256
+const MaxDrains = 256
 
 // PutDrains stores the cursors of several partitions in one change. Each cursor is accepted or rejected
 // individually, and Result.Detail gives the number rejected. Use it only for cursors that are safe to lose.
@@ -272,25 +272,25 @@ func (r *Result) Err() error {
 	}
 	for _, e := range changeErrors {
 		if e.Error() == r.Error {
-			return &refusal{e, r.Detail}
+			return &rejection{e, r.Detail}
 		}
 	}
-	return &refusal{errors.New(r.Error), r.Detail}
+	return &rejection{errors.New(r.Error), r.Detail}
 }
 
-// Refusal returns the Result for a change that was rejected because of err.
-func Refusal(err error, detail string) Result { return Result{Error: err.Error(), Detail: detail} }
+// Rejection returns the Result for a change that was rejected because of err.
+func Rejection(err error, detail string) Result { return Result{Error: err.Error(), Detail: detail} }
 
-type refusal struct {
+type rejection struct {
 	reason error
 	detail string
 }
 
-func (r *refusal) Error() string {
+func (r *rejection) Error() string {
 	if r.detail == "" {
 		return r.reason.Error()
 	}
 	return r.reason.Error() + ": " + r.detail
 }
 
-func (r *refusal) Unwrap() error { return r.reason }
+func (r *rejection) Unwrap() error { return r.reason }

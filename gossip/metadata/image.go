@@ -14,10 +14,10 @@ const NoNode NodeID = -1
 
 // Limits of a site.
 const (
-	MembersMax  = 64
-	ReplicasMax = 5 // per partition
-	VotersMax   = 5 // gateways that vote in the quorum; the others are nonvoters
-	ClocksMax   = 256
+	MaxMembers  = 64
+	MaxReplicas = 5 // per partition
+	MaxVoters   = 5 // gateways that vote in the quorum; the others are nonvoters
+	MaxClocks   = 256
 )
 
 // Member is a gateway in the site's metadata.
@@ -168,7 +168,7 @@ type Drain struct {
 type Clock struct {
 	Node   NodeID
 	BootAt int64  // Unix ms
-	Index  uint64 // raft index of the change that created the entry; the lowest is deleted beyond ClocksMax
+	Index  uint64 // raft index of the change that created the entry; the lowest is deleted beyond MaxClocks
 }
 
 // LossCause is the reason for a Loss.
@@ -204,17 +204,17 @@ const MaxLosses = 64
 //
 // Images are encoded as msgpack in raft snapshots. As with Change, the encoded field names must never change.
 type Image struct {
-	Index   uint64 // raft index of the last change
-	Site    string // random ID, set when the site forms; "" until then
-	Members map[NodeID]Member
-	Streams map[string]*StreamState
-	Drains  map[PartitionID]Drain
-	Sources map[string]NodeID // external broker → the gateway that reads it
-	Clocks  map[string]Clock  // by boot ID; at most ClocksMax
-	Losses  []Loss            // oldest first; replace the slice instead of modifying it
-	NextID  NodeID            // ID for the next new member
-	Era     uint64            `msgpack:"Era"` // the current cluster generation; see BeginEra
-	Salt    uint64            // from that BeginEra; 0 if there was none
+	Index      uint64 // raft index of the last change
+	Site       string // random ID, set when the site forms; "" until then
+	Members    map[NodeID]Member
+	Streams    map[string]*StreamState
+	Drains     map[PartitionID]Drain
+	Sources    map[string]NodeID // external broker → the gateway that reads it
+	Clocks     map[string]Clock  // by boot ID; at most MaxClocks
+	Losses     []Loss            // oldest first; replace the slice instead of modifying it
+	NextID     NodeID            // ID for the next new member
+	Generation uint64            `msgpack:"Era"` // the current cluster generation; see BeginGeneration
+	Salt       uint64            // from that BeginGeneration; 0 if there was none
 }
 
 // NewImage returns the metadata of a site without members.

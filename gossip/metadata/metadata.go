@@ -17,19 +17,19 @@ import (
 // Limits that apply to every site.
 const (
 	MaxStreamNameBytes = 200  // in bytes; Kafka allows 249 for a topic name
-	PartitionsMax      = 1024 // per stream
-	StreamsMax         = 1024 // per site
+	MaxPartitions      = 1024 // per stream
+	MaxStreams         = 1024 // per site
 	DefaultLane        = "normal"
 	DefaultStream      = "mqtt"
-	BatchBytesMax      = 1_000_000 // one batch on disk; by default Kafka rejects more than 1,048,588
-	// ClientBatchBytesMax is the maximum size of a batch from a Kafka client. It is franz-go's default, which
+	MaxBatchBytes      = 1_000_000 // one batch on disk; by default Kafka rejects more than 1,048,588
+	// MaxClientBatchBytes is the maximum size of a batch from a Kafka client. It is franz-go's default, which
 	// Kafka accepts.
-	ClientBatchBytesMax = 1_000_012
-	// LargeBatchBytesMax is the maximum size of any batch. A batch larger than ClientBatchBytesMax holds a
+	MaxClientBatchBytes = 1_000_012
+	// MaxLargeBatchBytes is the maximum size of any batch. A batch larger than MaxClientBatchBytes holds a
 	// single record, such as an image, and is created only while its stream is not drained.
-	LargeBatchBytesMax = 3 << 20
+	MaxLargeBatchBytes = 3 << 20
 	DefaultCommitBytes = 256 << 10
-	CommitBytesMax     = 1 << 20
+	MaxCommitBytes     = 1 << 20
 )
 
 // Lanes lists the retention priority classes, highest first. Each lane has its own journal. When the disk is
@@ -72,7 +72,7 @@ func (a Acks) Stronger(o Acks) Acks {
 type WhenFull uint8
 
 const (
-	Refuse     WhenFull = iota // drop nothing and reject new records
+	Reject     WhenFull = iota // drop nothing and reject new records
 	DropOldest                 // drop the oldest records and count them
 )
 
@@ -132,10 +132,10 @@ type StreamConfig struct {
 
 	// CommitWindow is the group commit delay. A longer window increases latency and reduces flash wear,
 	// without affecting durability. With 0, a commit starts as soon as the disk is idle. WindowAuto finds the
-	// delay between 0 and CommitLatencyMax that keeps the store within its daily write budget. A commit
+	// delay between 0 and MaxCommitLatency that keeps the store within its daily write budget. A commit
 	// starts early once it reaches CommitBytes.
 	CommitWindow     time.Duration `toml:"commit_window"`
-	CommitLatencyMax time.Duration `msgpack:"CommitLatencyMax" toml:"commit_latency_max"`
+	MaxCommitLatency time.Duration `msgpack:"CommitLatencyMax" toml:"commit_latency_max"`
 	CommitBytes      int           // DefaultCommitBytes, unless set by a gateway running version 0.9.0
 
 	// SiteOnly means that the records are never sent upstream (drain = false). Retention then does not wait
@@ -186,8 +186,8 @@ func higherLimit[T ~int64](a, b T) T {
 // DefaultReplicas returns the number of replicas used when StreamConfig.Replicas is unset: 5 on a site with
 // five or more gateways, and 3 otherwise. This lets records survive as many failures as the quorum does.
 func DefaultReplicas(gateways int) int {
-	if gateways >= VotersMax {
-		return ReplicasMax
+	if gateways >= MaxVoters {
+		return MaxReplicas
 	}
 	return 3
 }
@@ -213,7 +213,7 @@ func DefaultStreamConfig(name string) StreamConfig {
 		Acks:             AcksAll,
 		Codec:            CodecGzip,
 		CommitWindow:     WindowAuto,
-		CommitLatencyMax: 50 * time.Millisecond,
+		MaxCommitLatency: 50 * time.Millisecond,
 		CommitBytes:      DefaultCommitBytes,
 		RetentionTime:    7 * 24 * time.Hour,
 	}
@@ -224,13 +224,13 @@ func (c StreamConfig) Validate() error {
 	if err := ValidateStreamName(c.Name); err != nil {
 		return err
 	}
-	maxMinInsync := ReplicasMax
+	maxMinInsync := MaxReplicas
 	if c.Replicas > 0 {
-		maxMinInsync = min(c.Replicas, ReplicasMax)
+		maxMinInsync = min(c.Replicas, MaxReplicas)
 	}
 	switch {
-	case c.Partitions < 1 || c.Partitions > PartitionsMax:
-		return fmt.Errorf("stream %q: partitions is %d; must be 1 to %d", c.Name, c.Partitions, PartitionsMax)
+	case c.Partitions < 1 || c.Partitions > MaxPartitions:
+		return fmt.Errorf("stream %q: partitions is %d; must be 1 to %d", c.Name, c.Partitions, MaxPartitions)
 	case !slices.Contains(Lanes, c.Lane):
 		return fmt.Errorf("stream %q: lane is %q; must be one of %s", c.Name, c.Lane, strings.Join(Lanes, ", "))
 	case c.FirstTarget < 0:
@@ -239,16 +239,16 @@ func (c StreamConfig) Validate() error {
 		return fmt.Errorf("stream %q: codec is %s; must be one of none, gzip, snappy, lz4, zstd", c.Name, c.Codec)
 	case c.CommitWindow != WindowAuto && (c.CommitWindow < 0 || c.CommitWindow > time.Minute):
 		return fmt.Errorf("stream %q: commit_window is %s; must be auto or 0s to 1m", c.Name, c.CommitWindow)
-	case c.CommitLatencyMax < 0 || c.CommitLatencyMax > time.Minute:
-		return fmt.Errorf("stream %q: commit_latency_max is %s; must be 0s to 1m", c.Name, c.CommitLatencyMax)
-	case c.CommitBytes < 1 || c.CommitBytes > CommitBytesMax:
-		return fmt.Errorf("stream %q: the commit size is %d bytes; must be 1 to %d", c.Name, c.CommitBytes, CommitBytesMax)
+	case c.MaxCommitLatency < 0 || c.MaxCommitLatency > time.Minute:
+		return fmt.Errorf("stream %q: commit_latency_max is %s; must be 0s to 1m", c.Name, c.MaxCommitLatency)
+	case c.CommitBytes < 1 || c.CommitBytes > MaxCommitBytes:
+		return fmt.Errorf("stream %q: the commit size is %d bytes; must be 1 to %d", c.Name, c.CommitBytes, MaxCommitBytes)
 	case c.RetentionTime < 0:
 		return fmt.Errorf("stream %q: retention is %s; it can't be negative", c.Name, c.RetentionTime)
 	case c.RetentionBytes < 0:
 		return fmt.Errorf("stream %q: retention_bytes is %d; it can't be negative", c.Name, c.RetentionBytes)
-	case c.Replicas < 0 || c.Replicas > ReplicasMax:
-		return fmt.Errorf("stream %q: replicas is %d; must be 0 (the site's default) to %d", c.Name, c.Replicas, ReplicasMax)
+	case c.Replicas < 0 || c.Replicas > MaxReplicas:
+		return fmt.Errorf("stream %q: replicas is %d; must be 0 (the site's default) to %d", c.Name, c.Replicas, MaxReplicas)
 	case c.MinInsync < 0 || c.MinInsync > maxMinInsync:
 		return fmt.Errorf("stream %q: min_insync is %d; must be 0 (the default) to the number of replicas", c.Name, c.MinInsync)
 	}

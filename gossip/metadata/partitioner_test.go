@@ -63,7 +63,7 @@ func TestFirstTargetByName(t *testing.T) {
 // If the topic has as many partitions as the stream, the partition numbers are preserved.
 func TestFirstTargetWithEqualPartitionCount(t *testing.T) {
 	for _, name := range []string{"", "default", "plant-7", strings.Repeat("x", 1<<10)} {
-		for _, count := range []int32{1, 3, 8, PartitionsMax} {
+		for _, count := range []int32{1, 3, 8, MaxPartitions} {
 			if first := FirstTarget(name, count); first < 0 || first%int64(count) != 0 {
 				t.Errorf("%.10q, %d partitions: got %d, want a multiple of the number", name, count, first)
 			}

@@ -27,13 +27,13 @@ const (
 	// the site and never leaves the site.
 	TablePrefix = ReservedPrefix + "table."
 
-	// RefusedStream holds device messages that can never be stored anywhere else, along with the reasons.
+	// RejectedStream holds device messages that can never be stored anywhere else, along with the reasons.
 	// Each gateway has its own, which is small and never drained.
-	RefusedStream = ReservedPrefix + "refused"
-	// QuarantineStream is the dead-letter queue. It holds the records that the upstream permanently rejects,
+	RejectedStream = ReservedPrefix + "refused"
+	// DLQStream is the dead-letter queue. It holds the records that the upstream permanently rejects,
 	// along with the reasons. Each gateway has its own, next to its journal. It is drained only at an
 	// operator's request.
-	QuarantineStream = ReservedPrefix + "quarantine"
+	DLQStream = ReservedPrefix + "quarantine"
 	// StatusStream holds the last day of status reports from a site's gateways. Each gateway has its own,
 	// which is never drained. The upstream topic of the same name holds the latest report from each gateway;
 	// see agent/api.Report.
@@ -71,7 +71,7 @@ func IsReserved(name string) bool { return strings.HasPrefix(name, ReservedPrefi
 // IsGatewayLocal reports whether a stream belongs to a single gateway rather than to the site.
 func IsGatewayLocal(name string) bool {
 	isOwnOrphan := IsOrphan(name) && !IsAdopted(name)
-	return isOwnOrphan || name == RefusedStream || name == StatusStream
+	return isOwnOrphan || name == RejectedStream || name == StatusStream
 }
 
 // IsOrphan reports whether name belongs to an orphaned stream.

@@ -24,7 +24,7 @@ type client struct {
 
 // peerConn is a connection to another gateway.
 type peerConn struct {
-	*rpc.Conn[answer]
+	*rpc.Conn[response]
 	addr string
 }
 
@@ -52,16 +52,16 @@ func (c *client) propose(ctx context.Context, leader string, change []byte) (met
 }
 
 // call sends a request to the named gateway and waits for the response.
-func (c *client) call(ctx context.Context, name string, r request) (answer, error) {
+func (c *client) call(ctx context.Context, name string, r request) (response, error) {
 	p, err := c.connect(ctx, name)
 	if err != nil {
-		return answer{}, fmt.Errorf("%w: %w", errNoConnection, err)
+		return response{}, fmt.Errorf("%w: %w", errNoConnection, err)
 	}
 	if deadline, ok := ctx.Deadline(); ok {
 		r.WaitMS = max(1, time.Until(deadline).Milliseconds())
 	}
-	return rpc.Await(ctx, func(done func(answer, error)) error {
-		call := rpc.Call[answer]{Name: "a request", Timeout: answerTimeout, WriteDeadline: time.Now().Add(requestTimeout), Done: done}
+	return rpc.Await(ctx, func(done func(response, error)) error {
+		call := rpc.Call[response]{Name: "a request", Timeout: responseTimeout, WriteDeadline: time.Now().Add(requestTimeout), Done: done}
 		err := p.Start(call, func(buf []byte, id uint32) ([]byte, error) {
 			r.ID = uint64(id)
 			return appendFrame(buf, &r)
@@ -96,12 +96,12 @@ func (c *client) connect(ctx context.Context, name string) (peerConn, error) {
 		if err != nil {
 			return peerConn{}, err
 		}
-		return peerConn{rpc.NewConn(conn, "gateway "+name, readAnswer), addr}, nil
+		return peerConn{rpc.NewConn(conn, "gateway "+name, readResponse), addr}, nil
 	})
 }
 
-// readAnswer is the rpc.ReadFunc of ProtocolQuorum.
-func readAnswer(in *bufio.Reader, _ func() (rpc.Call[answer], bool)) (id uint32, resp answer, err error) {
+// readResponse is the rpc.ReadFunc of ProtocolQuorum.
+func readResponse(in *bufio.Reader, _ func() (rpc.Call[response], bool)) (id uint32, resp response, err error) {
 	err = readFrame(in, &resp)
 	return uint32(resp.ID), resp, err
 }

@@ -31,8 +31,8 @@ func encodeChange(c metadata.Change) ([]byte, error) {
 		return nil, fmt.Errorf("a change must have exactly one kind: %w", metadata.ErrInvalid)
 	}
 	b, err := encode(changeVersion, &c)
-	if err == nil && len(b) > ChangeBytesMax {
-		err = fmt.Errorf("%w: %d bytes, the limit is %d", ErrTooLarge, len(b), ChangeBytesMax)
+	if err == nil && len(b) > MaxChangeBytes {
+		err = fmt.Errorf("%w: %d bytes, the limit is %d", ErrTooLarge, len(b), MaxChangeBytes)
 	}
 	return b, err
 }
@@ -52,17 +52,17 @@ func decodeChange(b []byte) (c metadata.Change, err error) {
 // imageRecord is the encoding of an image in a snapshot. It uses sorted slices instead of maps so that equal
 // images encode to the same bytes. The msgpack field names are part of the on-disk format.
 type imageRecord struct {
-	Index   uint64
-	Site    string
-	NextID  metadata.NodeID
-	Members []metadata.Member
-	Streams []*metadata.StreamState
-	Drains  []drainRecord
-	Sources []sourceRecord
-	Clocks  []clockRecord   `msgpack:",omitempty"`
-	Losses  []metadata.Loss `msgpack:",omitempty"`
-	Era     uint64          `msgpack:",omitempty"`
-	Salt    uint64          `msgpack:",omitempty"`
+	Index      uint64
+	Site       string
+	NextID     metadata.NodeID
+	Members    []metadata.Member
+	Streams    []*metadata.StreamState
+	Drains     []drainRecord
+	Sources    []sourceRecord
+	Clocks     []clockRecord   `msgpack:",omitempty"`
+	Losses     []metadata.Loss `msgpack:",omitempty"`
+	Generation uint64          `msgpack:",omitempty"`
+	Salt       uint64          `msgpack:",omitempty"`
 }
 
 type drainRecord struct {
@@ -82,7 +82,7 @@ type sourceRecord struct {
 }
 
 func encodeImage(m *metadata.Image) ([]byte, error) {
-	r := imageRecord{Index: m.Index, Site: m.Site, NextID: m.NextID, Era: m.Era, Salt: m.Salt}
+	r := imageRecord{Index: m.Index, Site: m.Site, NextID: m.NextID, Generation: m.Generation, Salt: m.Salt}
 	for _, id := range slices.Sorted(maps.Keys(m.Members)) {
 		r.Members = append(r.Members, m.Members[id])
 	}
@@ -108,7 +108,7 @@ func decodeImage(b []byte) (*metadata.Image, error) {
 		return nil, fmt.Errorf("snapshot of the metadata: %w", err)
 	}
 	m := metadata.NewImage()
-	m.Index, m.Site, m.NextID, m.Era, m.Salt = r.Index, r.Site, r.NextID, r.Era, r.Salt
+	m.Index, m.Site, m.NextID, m.Generation, m.Salt = r.Index, r.Site, r.NextID, r.Generation, r.Salt
 	for _, x := range r.Members {
 		m.Members[x.ID] = x
 	}

@@ -55,7 +55,7 @@ func TestImageVersions(t *testing.T) {
 	img.Losses = []metadata.Loss{{Cause: metadata.LossDamaged, Gateway: "a", Store: "1f", Stream: "one", Records: 3}}
 	img.Clocks["boot"] = metadata.Clock{Node: 1, BootAt: 5, Index: 3}
 	img.Drains[metadata.PartitionID{Stream: "two"}] = metadata.Drain{LeaderEpoch: 3, Cursor: []byte("c"), Node: 1, Epoch: 7, Seq: 9, Backlog: 500}
-	img.Era, img.Salt = 1, 2
+	img.Generation, img.Salt = 1, 2
 	b, _ := encodeImage(img)
 	for b[0] = 1; b[0] <= imageVersion; b[0]++ {
 		if got, err := decodeImage(b); err != nil || !reflect.DeepEqual(got, img) {
@@ -117,7 +117,7 @@ func TestChangeNeedsOneKind(t *testing.T) {
 			t.Errorf("%+v: got %v, want %v", c, err, metadata.ErrInvalid)
 		}
 	}
-	big := metadata.Change{PutDrain: &metadata.PutDrain{Cursor: make([]byte, ChangeBytesMax)}}
+	big := metadata.Change{PutDrain: &metadata.PutDrain{Cursor: make([]byte, MaxChangeBytes)}}
 	if _, err := encodeChange(big); !errors.Is(err, ErrTooLarge) {
 		t.Errorf("too large: got %v, want %v", err, ErrTooLarge)
 	}
@@ -125,7 +125,7 @@ func TestChangeNeedsOneKind(t *testing.T) {
 
 func FuzzFrames(f *testing.F) {
 	b, _ := appendFrame(nil, &request{ID: 1, Kind: kindPropose, Change: []byte("x"), WaitMS: 5})
-	b, _ = appendFrame(b, &answer{ID: 1, Result: &metadata.Result{Index: 3, Partition: &metadata.PartitionState{ISR: []metadata.NodeID{1}}}})
+	b, _ = appendFrame(b, &response{ID: 1, Result: &metadata.Result{Index: 3, Partition: &metadata.PartitionState{ISR: []metadata.NodeID{1}}}})
 	f.Add(b)
 	b, _ = appendFrame(nil, &request{ID: 2, Kind: kindInvite, Invite: &promise{Inviter: "a", Members: []string{"a", "b"}}})
 	f.Add(b)
@@ -140,7 +140,7 @@ func FuzzFrames(f *testing.F) {
 			decodeChange(r.Change)
 		}
 		in = bytes.NewReader(b)
-		var a answer
+		var a response
 		for readFrame(in, &a) == nil {
 		}
 		if len(b) > 0 {
@@ -161,9 +161,9 @@ func TestInvalidMessages(t *testing.T) {
 	g := &raftTransport{filter: noFilter{}}
 	good := raft.EncodeConfiguration(toRaftConfiguration([]Server{{"a", "a:1", true}}))
 	for _, c := range []struct {
-		name    string
-		command any
-		refused bool
+		name     string
+		command  any
+		rejected bool
 	}{
 		{"a change", &raft.AppendEntriesRequest{Entries: []*raft.Log{{Type: raft.LogCommand}}}, false},
 		{"a configuration", &raft.AppendEntriesRequest{Entries: []*raft.Log{{Type: raft.LogConfiguration, Data: good}}}, false},
@@ -173,10 +173,10 @@ func TestInvalidMessages(t *testing.T) {
 		{"a snapshot", &raft.InstallSnapshotRequest{Configuration: good}, false},
 		{"a broken snapshot", &raft.InstallSnapshotRequest{Configuration: []byte("x")}, true},
 	} {
-		answers := make(chan raft.RPCResponse, 1)
-		rpc := raft.RPC{Command: c.command, RespChan: answers, Reader: bytes.NewReader(nil)}
-		if g.refuses(&rpc) != c.refused || len(answers) == 1 != c.refused {
-			t.Errorf("%s: got %d responses, want rejected: %v", c.name, len(answers), c.refused)
+		responses := make(chan raft.RPCResponse, 1)
+		rpc := raft.RPC{Command: c.command, RespChan: responses, Reader: bytes.NewReader(nil)}
+		if g.rejects(&rpc) != c.rejected || len(responses) == 1 != c.rejected {
+			t.Errorf("%s: got %d responses, want rejected: %v", c.name, len(responses), c.rejected)
 		}
 	}
 }

@@ -18,18 +18,18 @@ const (
 
 // Limits that apply to each gateway's Quorum.
 const (
-	ChangeBytesMax    = 256 << 10 // encoded size of one change
-	frameBytesMax     = ChangeBytesMax + 4<<10
-	snapshotBytesMax  = 64 << 20 // encoded size of all of a site's metadata
-	proposalsMax      = 128      // concurrent proposals on this gateway, both local and forwarded
-	connRequestsMax   = 32       // concurrent requests per inbound ProtocolQuorum connection
+	MaxChangeBytes    = 256 << 10 // encoded size of one change
+	maxFrameBytes     = MaxChangeBytes + 4<<10
+	maxSnapshotBytes  = 64 << 20 // encoded size of all of a site's metadata
+	maxProposals      = 128      // concurrent proposals on this gateway, both local and forwarded
+	maxConnRequests   = 32       // concurrent requests per inbound ProtocolQuorum connection
 	retainedSnapshots = 2
 	trailingLogs      = 256 // entries retained behind a snapshot, so that a follower can catch up from the log after a short outage
 	snapshotThreshold = 512 // entries between snapshots
 	logCacheSize      = 256 // entries cached in memory for followers that are nearly up to date
 
-	forwardTimeoutMax = 30 * time.Second      // how long the leader works on a forwarded change
-	answerTimeout     = 40 * time.Second      // must exceed forwardTimeoutMax; the client closes the connection when it expires
+	maxForwardTimeout = 30 * time.Second      // how long the leader works on a forwarded change
+	responseTimeout   = 40 * time.Second      // must exceed maxForwardTimeout; the client closes the connection when it expires
 	requestTimeout    = 2 * time.Second       // for an invitation or a status request
 	dialTimeout       = 3 * time.Second       // two round trips
 	clientIdleTimeout = 30 * time.Second      // idle time after which the client redials

@@ -8,10 +8,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// refuses responds with an error to a request that must not reach raft, and reports whether it did. Such a
+// rejects responds with an error to a request that must not reach raft, and reports whether it did. Such a
 // request carries either entries that would make raft panic or a log that contradicts the entries this
 // gateway has applied.
-func (t *raftTransport) refuses(rpc *raft.RPC) bool {
+func (t *raftTransport) rejects(rpc *raft.RPC) bool {
 	switch r := rpc.Command.(type) {
 	case *raft.AppendEntriesRequest:
 		var err error
@@ -56,10 +56,10 @@ func ballotFromRPC(rpc *raft.RPC) (ballot, bool) {
 	return ballot{}, false
 }
 
-// refusesVote denies a vote that raft would grant but this gateway must not, and reports whether it did. If
+// rejectsVote denies a vote that raft would grant but this gateway must not, and reports whether it did. If
 // the gateway's disk was replaced or restored from an older image, its log may be missing entries that it
 // acknowledged. Its vote could then elect a leader that never had those entries.
-func (t *raftTransport) refusesVote(rpc *raft.RPC, b ballot) bool {
+func (t *raftTransport) rejectsVote(rpc *raft.RPC, b ballot) bool {
 	ok, term := t.filter.mayVote(b)
 	switch {
 	case ok:

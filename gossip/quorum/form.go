@@ -60,7 +60,7 @@ func foundingServers(members []gossip.Member) (list []Server) {
 func (k *Keeper) form(ctx context.Context, members []gossip.Member) {
 	q := k.Quorum
 	servers := founders(members)
-	if len(servers) == 0 || servers[0].Name != q.c.Name || len(servers) > metadata.MembersMax {
+	if len(servers) == 0 || servers[0].Name != q.c.Name || len(servers) > metadata.MaxMembers {
 		k.setFormingReason(offlineSiteReason(members))
 		return
 	}
@@ -128,7 +128,7 @@ func (k *Keeper) invite(ctx context.Context, name string, p promise) error {
 // would enlarge the majority without tolerating more failures. Two gateways are the exception: both vote, so
 // that each still has every change if the other's disk dies.
 func votersFor(n int) int {
-	n = min(n, metadata.VotersMax)
+	n = min(n, metadata.MaxVoters)
 	if n > 2 && n%2 == 0 {
 		n--
 	}

@@ -38,20 +38,20 @@ func newStateMachine(s *store, w *retry.Watchers, log *slog.Logger) *stateMachin
 // When it reaches a change that only a newer version understands, the image stops advancing, so it is stale
 // but still correct. The log is retained from that point until this gateway is upgraded.
 func (m *stateMachine) Apply(l *raft.Log) any {
-	if why := m.behind.Load(); why != nil {
-		return metadata.Refusal(metadata.ErrNotAllowed, *why)
+	if reason := m.behind.Load(); reason != nil {
+		return metadata.Rejection(metadata.ErrNotAllowed, *reason)
 	}
 	img := m.image.Load()
 	if l.Index <= img.Index { // already covered by a snapshot
-		return metadata.Refusal(metadata.ErrInvalid, fmt.Sprintf("change %d was already applied", l.Index))
+		return metadata.Rejection(metadata.ErrInvalid, fmt.Sprintf("change %d was already applied", l.Index))
 	}
 	c, err := decodeChange(l.Data)
 	if errors.Is(err, errNewer) {
-		why := fmt.Sprintf("at change %d: %v", l.Index, err)
-		m.behind.Store(&why)
+		reason := fmt.Sprintf("at change %d: %v", l.Index, err)
+		m.behind.Store(&reason)
 		m.log.Error("this gateway cannot apply any more changes to the site metadata", "index", l.Index, "error", err)
 		m.watch.Wake()
-		return metadata.Refusal(metadata.ErrNotAllowed, why)
+		return metadata.Rejection(metadata.ErrNotAllowed, reason)
 	}
 	next, result := img, metadata.Result{}
 	if err == nil {
@@ -61,7 +61,7 @@ func (m *stateMachine) Apply(l *raft.Log) any {
 		m.log.Error("skipped an invalid change", incident.Panic.Attr(), "index", l.Index, "error", err)
 		skipped := *img
 		skipped.Index = l.Index
-		next, result = &skipped, metadata.Refusal(metadata.ErrInvalid, err.Error())
+		next, result = &skipped, metadata.Rejection(metadata.ErrInvalid, err.Error())
 	}
 	result.Index = l.Index
 	m.publish(next)
@@ -103,8 +103,8 @@ func applyGuarded(img *metadata.Image, index uint64, c metadata.Change) (next *m
 
 // Snapshot implements raft.FSM. Images are immutable, so there is nothing to copy.
 func (m *stateMachine) Snapshot() (raft.FSMSnapshot, error) {
-	if why := m.behind.Load(); why != nil {
-		return nil, fmt.Errorf("no snapshot: %s", *why)
+	if reason := m.behind.Load(); reason != nil {
+		return nil, fmt.Errorf("no snapshot: %s", *reason)
 	}
 	return imageSnapshot{m.image.Load()}, nil
 }
@@ -112,7 +112,7 @@ func (m *stateMachine) Snapshot() (raft.FSMSnapshot, error) {
 // Restore implements raft.FSM.
 func (m *stateMachine) Restore(r io.ReadCloser) error {
 	defer r.Close()
-	b, err := io.ReadAll(io.LimitReader(r, snapshotBytesMax+1))
+	b, err := io.ReadAll(io.LimitReader(r, maxSnapshotBytes+1))
 	if err != nil {
 		return err
 	}

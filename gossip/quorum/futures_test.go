@@ -123,16 +123,16 @@ func (v *fakeVoter) run(ctx context.Context, requests <-chan raft.RPC) {
 				v.delayed <- rpc
 				continue
 			}
-			v.answer(rpc, 0)
+			v.respond(rpc, 0)
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-// answer accepts a request. If newer is not 0, it instead rejects entries and responds with a term that is
+// respond accepts a request. If newer is not 0, it instead rejects entries and responds with a term that is
 // higher by newer.
-func (v *fakeVoter) answer(rpc raft.RPC, newer uint64) {
+func (v *fakeVoter) respond(rpc raft.RPC, newer uint64) {
 	head := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}
 	switch c := rpc.Command.(type) {
 	case *raft.RequestVoteRequest:
@@ -180,13 +180,13 @@ func TestReplacedLeaderStops(t *testing.T) {
 			r.Apply([]byte("more"), 0)
 			synctest.Wait()
 		}
-		b.answer(await.Value(t, b.delayed, "the first request"), 1)
+		b.respond(await.Value(t, b.delayed, "the first request"), 1)
 		await.Value(t, h.reached, "the leader to get the newer term")
 		synctest.Wait()
 		close(h.released)
 		synctest.Wait()
 		for len(b.delayed) > 0 {
-			b.answer(<-b.delayed, 1)
+			b.respond(<-b.delayed, 1)
 			synctest.Wait()
 		}
 

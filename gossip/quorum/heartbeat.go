@@ -21,9 +21,9 @@ const (
 	// maxLeaderSilence is how long after the leader's last message a follower's raft still considers the leader
 	// alive. It allows for one late message.
 	maxLeaderSilence = 5 * rareHeartbeatInterval / 2
-	// stepMax is the longest that the simulated response to a suppressed heartbeat is delayed. Without the
+	// maxStep is the longest that the simulated response to a suppressed heartbeat is delayed. Without the
 	// delay, raft would wake the process 25 times a second only to send nothing.
-	stepMax = 250 * time.Millisecond
+	maxStep = 250 * time.Millisecond
 )
 
 // heartbeats tracks the most recent messages between this gateway's raft and its peers.
@@ -48,7 +48,7 @@ type contact struct {
 }
 
 func newHeartbeats(c *Config) heartbeats {
-	step := min(stepMax, c.Profile.Heartbeat/2, c.Profile.Lease/2)
+	step := min(maxStep, c.Profile.Heartbeat/2, c.Profile.Lease/2)
 	return heartbeats{rare: c.RareHeartbeats, step: step, leaderSeen: make(chan struct{}, 1),
 		rarePeers: map[raft.ServerID]time.Duration{}, lastResponse: map[raft.ServerID]contact{}}
 }

@@ -126,9 +126,9 @@ func (k *Keeper) reconcileImage(ctx context.Context) (idle bool) {
 	if img.Site == "" {
 		return k.proposeAll(ctx, []metadata.Change{{Form: &metadata.Form{Site: newSiteID()}}})
 	}
-	if era := k.Quorum.dueEra(); era > 0 {
-		begin := &metadata.BeginEra{Era: era, Salt: rand.Uint64(), Spread: rand.N[uint16](metadata.EpochSpread)}
-		return k.proposeAll(ctx, []metadata.Change{{BeginEra: begin}})
+	if generation := k.Quorum.dueGeneration(); generation > 0 {
+		begin := &metadata.BeginGeneration{Generation: generation, Salt: rand.Uint64(), Spread: rand.N[uint16](metadata.EpochSpread)}
+		return k.proposeAll(ctx, []metadata.Change{{BeginGeneration: begin}})
 	}
 	return k.proposeAll(ctx, controller.Decide(time.Now(), img, k.liveness(k.Quorum.c.Name, img, members), k.Policy))
 }
@@ -146,7 +146,7 @@ func (k *Keeper) readyToLead(ctx context.Context) bool {
 		return false
 	}
 	if q.leadsTooEarly() {
-		_ = q.leadInNextEra(ctx) // fails only during shutdown
+		_ = q.leadInNextGeneration(ctx) // fails only during shutdown
 		return false
 	}
 	if k.leaderSince.IsZero() {
@@ -235,18 +235,18 @@ func present(m gossip.Member) bool { return m.State.Present() && !m.Meta.Leaving
 // watchConflict raises a conflict when gossip shows two sites. They are never merged, because each has its
 // own records and metadata.
 func (k *Keeper) watchConflict(members []gossip.Member) {
-	why := describeConflict(k.Quorum.Site(), members)
-	if why == k.loggedConflict {
+	reason := describeConflict(k.Quorum.Site(), members)
+	if reason == k.loggedConflict {
 		return
 	}
-	k.loggedConflict = why
-	if why == "" {
+	k.loggedConflict = reason
+	if reason == "" {
 		k.Quorum.conflict.Store(nil)
 		k.Logger.Info("the site conflict is resolved")
 		return
 	}
-	k.Quorum.conflict.Store(&why)
-	k.Logger.Error("two sites have the same site key; no gateway can join until one of the sites is removed", "conflict", why)
+	k.Quorum.conflict.Store(&reason)
+	k.Logger.Error("two sites have the same site key; no gateway can join until one of the sites is removed", "conflict", reason)
 }
 
 // describeConflict describes the sites that gossip shows. It returns "" if there is only one.
@@ -288,7 +288,7 @@ func changeKind(c metadata.Change) string {
 		return "assign source"
 	case c.AssignDrain != nil:
 		return "assign drain"
-	case c.BeginEra != nil:
+	case c.BeginGeneration != nil:
 		return "begin generation"
 	case c.Resume != nil:
 		return "resume"

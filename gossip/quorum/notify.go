@@ -73,7 +73,7 @@ func (n *notifier) begin(name string) bool {
 
 // notify sends the commit index to a follower, repeating until it has sent the latest one.
 func (n *notifier) notify(to Server) {
-	refusals := 0
+	rejections := 0
 	for sent := (entryID{}); ; {
 		n.mu.Lock()
 		next := n.last
@@ -94,11 +94,11 @@ func (n *notifier) notify(to Server) {
 		switch {
 		case err != nil:
 			next = n.latest() // do not retry; raft's own messages also carry the commit index
-		case !response.Success && refusals < maxNotifyRetries && n.sleep(notifyBackoff<<refusals):
-			refusals++
+		case !response.Success && rejections < maxNotifyRetries && n.sleep(notifyBackoff<<rejections):
+			rejections++
 			continue
 		}
-		sent, refusals = next, 0
+		sent, rejections = next, 0
 	}
 }
 

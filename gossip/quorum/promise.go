@@ -84,7 +84,7 @@ func (k *promiseStore) includes(name string) bool {
 // accept handles an invitation. It returns an error if this gateway declines.
 func (q *Quorum) accept(p *promise) error {
 	switch {
-	case p == nil || p.Inviter == "" || len(p.Members) > metadata.MembersMax:
+	case p == nil || p.Inviter == "" || len(p.Members) > metadata.MaxMembers:
 		return errors.New("invalid invitation")
 	case !slices.Contains(p.Members, q.c.Name):
 		return fmt.Errorf("this is %s, which is not invited", q.c.Name)

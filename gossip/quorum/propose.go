@@ -19,7 +19,7 @@ import (
 // Propose returns [ErrUnknownOutcome] if the change may or may not have been applied, and does not retry in
 // that case. Any other error means that the change was definitely not applied: [ErrNoLeader] if no leader
 // accepted it before ctx was done, [ErrStopped] if this gateway is shutting down, [ErrTooLarge] if its
-// encoding exceeds [ChangeBytesMax], or [metadata.ErrInvalid] if it does not have exactly one kind. Test for
+// encoding exceeds [MaxChangeBytes], or [metadata.ErrInvalid] if it does not have exactly one kind. Test for
 // ErrUnknownOutcome first, because it can be combined with ErrStopped.
 func (q *Quorum) Propose(ctx context.Context, c metadata.Change) (metadata.Result, error) {
 	if c.At == 0 {
@@ -72,7 +72,7 @@ func (q *Quorum) tryPropose(ctx context.Context, change []byte) (metadata.Result
 // applyLocal applies a proposed change if this gateway is the raft leader and has begun its cluster
 // generation.
 func (q *Quorum) applyLocal(ctx context.Context, change []byte) (metadata.Result, error) {
-	if q.awaitsEra() {
+	if q.awaitsGeneration() {
 		return metadata.Result{}, errNotLeader
 	}
 	return q.apply(ctx, change)

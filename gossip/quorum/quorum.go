@@ -37,8 +37,8 @@ type Quorum struct {
 	proposals  chan struct{} // semaphore with one element per pending change
 	suspecting atomic.Bool
 	conflict   atomic.Pointer[string]
-	forming    atomic.Pointer[string] // see Status.Forming
-	removal    atomic.Pointer[answer] // the raft leader's response, if it says that this gateway was removed
+	forming    atomic.Pointer[string]   // see Status.Forming
+	removal    atomic.Pointer[response] // the raft leader's response, if it says that this gateway was removed
 	tasks      tasks
 }
 
@@ -58,7 +58,7 @@ func Open(c Config) (*Quorum, error) {
 	}
 	q := &Quorum{c: c, store: s, book: &addressBook{self: c.Name, addrs: map[string]string{}},
 		restored: restoreGuard{diverged: make(chan struct{})},
-		started:  make(chan struct{}), stopping: make(chan struct{}), done: make(chan struct{}), proposals: make(chan struct{}, proposalsMax)}
+		started:  make(chan struct{}), stopping: make(chan struct{}), done: make(chan struct{}), proposals: make(chan struct{}, maxProposals)}
 	q.book.servers = q.Servers
 	q.fsm = newStateMachine(s, &q.watch, c.Logger)
 	if err := errors.Join(q.fsm.load(snapshots{s}), q.promise.load(s)); err != nil {

@@ -90,8 +90,8 @@ func inspect(s *store) (Report, error) {
 			r.Servers = fromRaftConfiguration(raft.DecodeConfiguration(l.Data))
 		}
 	}
-	if why := m.behind.Load(); why != nil {
-		return Report{}, errors.New(*why)
+	if reason := m.behind.Load(); reason != nil {
+		return Report{}, errors.New(*reason)
 	}
 	r.Image = m.image.Load()
 	r.Site = r.Image.Site

@@ -99,7 +99,7 @@ func (q *Quorum) hasLongestLog(b ballot) bool {
 		return true
 	}
 	others := slices.DeleteFunc(voterNames(q.Servers()), func(name string) bool { return name == q.c.Name || name == b.candidate })
-	if slices.ContainsFunc(q.queryAll(others), func(resp answer) bool { return b.last.isBefore(entryID{resp.Last, resp.LastTerm}) }) {
+	if slices.ContainsFunc(q.queryAll(others), func(resp response) bool { return b.last.isBefore(entryID{resp.Last, resp.LastTerm}) }) {
 		return false
 	}
 	q.restored.longest.Store(&b)
@@ -113,7 +113,7 @@ func (e entryID) isBefore(o entryID) bool {
 
 // queryAll requests the status of the named gateways. It returns the responses of those that are reachable
 // and have a log of this site.
-func (q *Quorum) queryAll(names []string) (answers []answer) {
+func (q *Quorum) queryAll(names []string) (responses []response) {
 	timeout := queryTimeout
 	if r, ok := q.running(); ok { // see Keeper.adaptTimeouts
 		timeout += r.ReloadableConfig().ElectionTimeout - q.c.Profile.Election
@@ -121,7 +121,7 @@ func (q *Quorum) queryAll(names []string) (answers []answer) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	var wg sync.WaitGroup
-	all := make([]answer, len(names))
+	all := make([]response, len(names))
 	for i, name := range names {
 		wg.Go(func() {
 			resp, err := q.client.call(ctx, name, request{Kind: kindStatus})
@@ -131,7 +131,7 @@ func (q *Quorum) queryAll(names []string) (answers []answer) {
 		})
 	}
 	wg.Wait()
-	return slices.DeleteFunc(all, func(resp answer) bool { return resp.Last == 0 })
+	return slices.DeleteFunc(all, func(resp response) bool { return resp.Last == 0 })
 }
 
 // compareEntries returns ErrDiverged if a raft leader's entries contradict those that this gateway has
@@ -230,9 +230,9 @@ func (q *Quorum) mayCampaign(term uint64) (ok bool, next uint64) {
 }
 
 // diverge stops Run, which then deletes the log and returns ErrDiverged.
-func (q *Quorum) diverge(why error) {
+func (q *Quorum) diverge(reason error) {
 	q.restored.once.Do(func() {
-		q.c.Logger.Error("deleting this gateway's raft log because it contradicts the site's", "error", why)
+		q.c.Logger.Error("deleting this gateway's raft log because it contradicts the site's", "error", reason)
 		close(q.restored.diverged)
 	})
 }
@@ -256,8 +256,8 @@ func (q *Quorum) leadsTooEarly() bool {
 	return q.raft.CurrentTerm() < q.restored.firstTerm.Load()
 }
 
-// leadInNextEra makes a sole voter start another election, in a term that it has never seen.
-func (q *Quorum) leadInNextEra(ctx context.Context) error {
+// leadInNextGeneration makes a sole voter start another election, in a term that it has never seen.
+func (q *Quorum) leadInNextGeneration(ctx context.Context) error {
 	self := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(q.c.Name), Addr: []byte(q.trans.LocalAddr())}
 	// Raft has no API for setting its term, but it adopts a later term from a vote request.
 	vote := &raft.RequestVoteRequest{RPCHeader: self, Term: q.restored.firstTerm.Load() + q.restored.spread,
@@ -268,15 +268,15 @@ func (q *Quorum) leadInNextEra(ctx context.Context) error {
 	return q.trans.startElection(ctx)
 }
 
-// dueEra returns the cluster generation of the current raft term if the image has an older one, and 0
+// dueGeneration returns the cluster generation of the current raft term if the image has an older one, and 0
 // otherwise.
-func (q *Quorum) dueEra() uint64 {
-	if era := q.raft.CurrentTerm() / termsPerGeneration; era > q.Image().Era && era <= maxGeneration {
-		return era
+func (q *Quorum) dueGeneration() uint64 {
+	if generation := q.raft.CurrentTerm() / termsPerGeneration; generation > q.Image().Generation && generation <= maxGeneration {
+		return generation
 	}
 	return 0
 }
 
-// awaitsEra reports whether the raft leader has yet to begin a cluster generation. A change applied before
+// awaitsGeneration reports whether the raft leader has yet to begin a cluster generation. A change applied before
 // then could reuse an epoch.
-func (q *Quorum) awaitsEra() bool { return q.leadsTooEarly() || q.dueEra() > 0 }
+func (q *Quorum) awaitsGeneration() bool { return q.leadsTooEarly() || q.dueGeneration() > 0 }

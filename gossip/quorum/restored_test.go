@@ -18,8 +18,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// copyFolder copies the directory of an idle gateway and returns the path of the copy.
-func (s *site) copyFolder(name string) string {
+// copyDir copies the directory of an idle gateway and returns the path of the copy.
+func (s *site) copyDir(name string) string {
 	s.t.Helper()
 	synctest.Wait()
 	b, err := os.ReadFile(filepath.Join(s.nodes[name].dir, FileName))
@@ -92,7 +92,7 @@ func TestAllRestoredFromBackups(t *testing.T) {
 func allRestored(t *testing.T, changes int) {
 	s := newFormedSite(t, "a", "b", "c")
 	s.propose("a", putStream("old"))
-	copies := map[string]string{"a": s.copyFolder("a"), "b": s.copyFolder("b")}
+	copies := map[string]string{"a": s.copyDir("a"), "b": s.copyDir("b")}
 	first := s.leader()
 	s.nodes[first].q.transferLeadership() // the next term
 	s.await("another leader", func() bool { l := s.leader(); return l != first })
@@ -100,7 +100,7 @@ func allRestored(t *testing.T, changes int) {
 		s.propose("c", metadata.Change{PutClock: &metadata.PutClock{Boot: fmt.Sprint(i), Node: 1, BootAt: int64(i) + 1}})
 	}
 	s.propose("c", putStream("newer"))
-	copies["c"] = s.copyFolder("c")
+	copies["c"] = s.copyDir("c")
 	epoch := s.nodes["c"].q.Image().Streams["old"].Partitions[0].LeaderEpoch
 	s.crashAll()
 
@@ -133,7 +133,7 @@ func TestNewestBackupLeads(t *testing.T) {
 		copies := map[string]string{}
 		for _, name := range []string{"a", "b", "c"} {
 			s.propose("a", putStream("at-"+name))
-			copies[name] = s.copyFolder(name)
+			copies[name] = s.copyDir(name)
 		}
 		s.restoreAll(copies)
 		s.leader()
@@ -148,7 +148,7 @@ func TestNewestBackupLeads(t *testing.T) {
 func TestOneRestoredFromBackup(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a", "b", "c")
-		older := s.copyFolder("b")
+		older := s.copyDir("b")
 		for i := range 10 {
 			s.propose("a", putStream(fmt.Sprint("s", i)))
 		}
@@ -190,7 +190,7 @@ func TestFirstEntryOfAnotherSite(t *testing.T) {
 
 // Entries from a previous leader differ from the log. Raft rejects them, but that does not mean that the log
 // has diverged. Only conflicting entries in the current term prove that.
-func TestEntriesOfFormerLeader(t *testing.T) {
+func TestEntriesOfPreviousLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a", "b", "c")
 		s.propose("a", putStream("x"))
@@ -214,18 +214,18 @@ func TestEntriesOfFormerLeader(t *testing.T) {
 
 // A previous leader's raft goroutines may send one more request that has their old term but the current log
 // and commit index.
-func TestLateRequestsOfFormerLeader(t *testing.T) {
+func TestLateRequestsOfPreviousLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a", "b", "c")
 		synctest.Wait()
 		a, b := s.nodes["a"].q, s.nodes["b"]
-		to, former, last := raft.ServerAddress(joinPeer(b.name, b.addr)), a.raft.CurrentTerm()-1, a.raft.LastIndex()
+		to, previous, last := raft.ServerAddress(joinPeer(b.name, b.addr)), a.raft.CurrentTerm()-1, a.raft.LastIndex()
 		for name, send := range map[string]func() error{
 			"entries": func() error {
-				return a.trans.AppendEntries("b", to, &raft.AppendEntriesRequest{RPCHeader: rpcHeader, Term: former, LeaderCommitIndex: last}, new(raft.AppendEntriesResponse))
+				return a.trans.AppendEntries("b", to, &raft.AppendEntriesRequest{RPCHeader: rpcHeader, Term: previous, LeaderCommitIndex: last}, new(raft.AppendEntriesResponse))
 			},
 			"snapshot": func() error {
-				r := &raft.InstallSnapshotRequest{RPCHeader: rpcHeader, Term: former, LastLogIndex: last, Configuration: raft.EncodeConfiguration(toRaftConfiguration(a.Servers()))}
+				r := &raft.InstallSnapshotRequest{RPCHeader: rpcHeader, Term: previous, LastLogIndex: last, Configuration: raft.EncodeConfiguration(toRaftConfiguration(a.Servers()))}
 				return a.trans.InstallSnapshot("b", to, r, new(raft.InstallSnapshotResponse), strings.NewReader(""))
 			},
 		} {
@@ -243,8 +243,8 @@ func TestRestoredSiteRepeatsAGeneration(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a", "b", "c")
 		s.propose("a", putStream("old"))
-		older := map[string]string{"a": s.copyFolder("a"), "b": s.copyFolder("b")}
-		same := map[string]string{"a": s.copyFolder("a"), "b": s.copyFolder("b"), "c": s.copyFolder("c")}
+		older := map[string]string{"a": s.copyDir("a"), "b": s.copyDir("b")}
+		same := map[string]string{"a": s.copyDir("a"), "b": s.copyDir("b"), "c": s.copyDir("c")}
 		restart := func(copies map[string]string, streams ...string) {
 			s.restoreAll(copies)
 			s.leader()
@@ -254,7 +254,7 @@ func TestRestoredSiteRepeatsAGeneration(t *testing.T) {
 		}
 		restart(same, "newer")
 		s.await("the newer stream at c", func() bool { return s.hasStream("c", "newer") })
-		newest := s.copyFolder("c")
+		newest := s.copyDir("c")
 		restart(older, "other", "more", "last")
 		n := s.boot("c", "c:9000", newest)
 		s.await("c to follow or stop", func() bool { return n.exited() || s.hasStream("c", "last") })
@@ -277,7 +277,7 @@ func TestEachStartBeginsAGeneration(t *testing.T) {
 				s.propose("a", putStream("old"))
 				lives := []map[string]string{{}, {}}
 				for _, name := range names {
-					lives[0][name], lives[1][name] = s.copyFolder(name), s.copyFolder(name)
+					lives[0][name], lives[1][name] = s.copyDir(name), s.copyDir(name)
 				}
 				salts := map[uint64]bool{s.nodes["a"].q.Image().Salt: true}
 				for _, copies := range lives {
@@ -298,7 +298,7 @@ func TestEachStartBeginsAGeneration(t *testing.T) {
 }
 
 // After its last cluster generation, a site continues with the remaining epochs.
-func TestLastEra(t *testing.T) {
+func TestLastGeneration(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFormedSite(t, "a")
 		for _, term := range []uint64{maxGeneration*termsPerGeneration - 10, maxGeneration * termsPerGeneration} {
@@ -307,8 +307,8 @@ func TestLastEra(t *testing.T) {
 			setTerm(t, n.dir, term)
 			n = s.boot("a", "a:9000", n.dir)
 			s.propose("a", putStream(fmt.Sprint("s", term)))
-			if era := n.q.Image().Era; era != maxGeneration {
-				t.Errorf("generation %d after term %d, want %d", era, term, maxGeneration)
+			if generation := n.q.Image().Generation; generation != maxGeneration {
+				t.Errorf("generation %d after term %d, want %d", generation, term, maxGeneration)
 			}
 		}
 	})
@@ -321,7 +321,7 @@ func TestRestoredFromBeforeAJoin(t *testing.T) {
 		t.Run(fmt.Sprint("the other one restarts: ", restarts), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				s := newFormedSite(t, "a")
-				older := s.copyFolder("a")
+				older := s.copyDir("a")
 				s.nodes["a"].crash()
 				s.boot("a", "a:9000", s.nodes["a"].dir)
 				s.start("b")

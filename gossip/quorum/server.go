@@ -26,7 +26,7 @@ func (q *Quorum) serve(ctx context.Context) {
 	}
 }
 
-// serveConn serves the requests on one connection, up to connRequestsMax at a time.
+// serveConn serves the requests on one connection, up to maxConnRequests at a time.
 func (q *Quorum) serveConn(ctx context.Context, conn net.Conn) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -36,7 +36,7 @@ func (q *Quorum) serveConn(ctx context.Context, conn net.Conn) {
 	defer wg.Wait()
 	var write sync.Mutex
 	peer := transport.PeerName(conn)
-	in, slots := bufio.NewReader(conn), make(chan struct{}, connRequestsMax)
+	in, slots := bufio.NewReader(conn), make(chan struct{}, maxConnRequests)
 	for {
 		slots <- struct{}{}
 		var r request
@@ -62,7 +62,7 @@ func (q *Quorum) serveConn(ctx context.Context, conn net.Conn) {
 	}
 }
 
-func (q *Quorum) handle(ctx context.Context, peer string, r *request) answer {
+func (q *Quorum) handle(ctx context.Context, peer string, r *request) response {
 	switch r.Kind {
 	case kindPropose:
 		ctx, cancel := context.WithTimeout(ctx, r.timeout())
@@ -70,32 +70,32 @@ func (q *Quorum) handle(ctx context.Context, peer string, r *request) answer {
 		return q.handleProposal(ctx, r.Change)
 	case kindInvite:
 		if err := q.accept(r.Invite); err != nil {
-			return answer{Status: statusRefused, Detail: err.Error()}
+			return response{Status: statusRejected, Detail: err.Error()}
 		}
-		return answer{}
+		return response{}
 	case kindStatus:
 		last := q.raft.LastIndex()
 		term, _ := q.store.termOf(last) // 0 if unreadable
-		resp := answer{Applied: q.raft.AppliedIndex(), Last: last, LastTerm: term, Site: q.Site(), Removed: q.hasRemoved(peer)}
+		resp := response{Applied: q.raft.AppliedIndex(), Last: last, LastTerm: term, Site: q.Site(), Removed: q.hasRemoved(peer)}
 		resp.Complete = resp.Removed && q.Image().IsComplete()
 		resp.Diverged = resp.Removed && q.lacks(entryID{r.Index, r.Term})
 		return resp
 	}
-	return answer{Status: statusUnknownKind, Detail: "unknown kind of request"}
+	return response{Status: statusUnknownKind, Detail: "unknown kind of request"}
 }
 
 // handleProposal applies a forwarded change if this gateway is the raft leader. It never forwards the change
 // again.
-func (q *Quorum) handleProposal(ctx context.Context, change []byte) answer {
+func (q *Quorum) handleProposal(ctx context.Context, change []byte) response {
 	if _, err := decodeChange(change); err != nil {
-		return answer{Status: statusNotLeader, Detail: err.Error()}
+		return response{Status: statusNotLeader, Detail: err.Error()}
 	}
 	result, err := q.applyLocal(ctx, change)
 	switch {
 	case err == nil:
-		return answer{Result: &result}
+		return response{Result: &result}
 	case errors.Is(err, ErrUnknownOutcome):
-		return answer{Status: statusUnknownOutcome, Detail: err.Error()}
+		return response{Status: statusUnknownOutcome, Detail: err.Error()}
 	}
-	return answer{Status: statusNotLeader, Detail: err.Error()}
+	return response{Status: statusNotLeader, Detail: err.Error()}
 }

@@ -27,7 +27,7 @@ func (k *Keeper) reconcileServers(ctx context.Context) (idle bool) {
 	}
 	img := q.Image()
 	k.checkRemoved(ctx, members, leader)
-	if !self || img.Site == "" || q.awaitsEra() {
+	if !self || img.Site == "" || q.awaitsGeneration() {
 		k.serversLeaderSince = time.Time{}
 		return true
 	}
@@ -192,7 +192,7 @@ func (v *view) moves() (list []step) {
 // additions returns the gateways that can be added to the raft configuration, which are those that do not
 // belong to another site.
 func (v *view) additions() (list []step) {
-	if v.conflict || len(v.servers) >= metadata.MembersMax {
+	if v.conflict || len(v.servers) >= metadata.MaxMembers {
 		return nil
 	}
 	for _, m := range v.members {

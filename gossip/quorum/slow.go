@@ -82,12 +82,12 @@ func shouldReplace(self string, leader gossip.Member, members []gossip.Member, v
 	isMajority := func(names []string) bool {
 		return 2*len(slices.DeleteFunc(names, func(name string) bool { return !slices.Contains(voters, name) })) > len(voters)
 	}
-	isCutOff := func(m gossip.Member) bool { return isMajority(unableToReach(m.Name, members)) }
-	isSlow := leader.State != gossip.Dead && !isCutOff(leader)
+	cutOff := func(m gossip.Member) bool { return isMajority(unableToReach(m.Name, members)) }
+	slow := leader.State != gossip.Dead && !cutOff(leader)
 	var able []string
 	for _, m := range members {
-		isBetter := !isSlow || diskState(m) < diskState(leader)
-		if present(m) && !isCutOff(m) && isBetter {
+		isBetter := !slow || diskState(m) < diskState(leader)
+		if present(m) && !cutOff(m) && isBetter {
 			able = append(able, m.Name)
 		}
 	}

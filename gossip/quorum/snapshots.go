@@ -113,8 +113,8 @@ func (s *sink) ID() string { return fmt.Sprintf("%x", s.key()) }
 
 // Write implements io.Writer.
 func (s *sink) Write(b []byte) (int, error) {
-	if len(s.record.Data)+len(b) > snapshotBytesMax {
-		return 0, fmt.Errorf("snapshot at %d exceeds %d bytes", s.record.Index, snapshotBytesMax)
+	if len(s.record.Data)+len(b) > maxSnapshotBytes {
+		return 0, fmt.Errorf("snapshot at %d exceeds %d bytes", s.record.Index, maxSnapshotBytes)
 	}
 	s.record.Data = append(s.record.Data, b...)
 	return len(b), nil

@@ -75,8 +75,8 @@ func (s *store) update(fn func(tx *bolt.Tx) error) error {
 		return s.db.Update(fn)
 	})
 	if err != nil {
-		why := err.Error()
-		s.failure.Store(&why)
+		reason := err.Error()
+		s.failure.Store(&reason)
 	} else if s.failure.Load() != nil {
 		s.failure.Store(nil)
 	}

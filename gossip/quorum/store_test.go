@@ -96,9 +96,9 @@ func TestStoreSnapshots(t *testing.T) {
 	for i := uint64(1); i <= 5; i++ {
 		writeSnapshot(t, s, i, fmt.Sprint("image ", i))
 	}
-	cancelled, _ := (snapshots{s}).Create(1, 6, 1, raft.Configuration{}, 1, nil)
-	cancelled.Write([]byte("half"))
-	cancelled.Cancel()
+	canceled, _ := (snapshots{s}).Create(1, 6, 1, raft.Configuration{}, 1, nil)
+	canceled.Write([]byte("half"))
+	canceled.Cancel()
 	list, err := (snapshots{s}).List()
 	if err != nil || len(list) != 2 || list[0].Index != 5 || list[1].Index != 4 {
 		t.Fatalf("got snapshots %v, %v, want those at 5 and 4", list, err)

@@ -33,7 +33,7 @@ type rpcFilter interface {
 	mayCampaign(term uint64) (yes bool, first uint64)
 	compareEntries(*raft.AppendEntriesRequest) error
 	compareSnapshot(*raft.InstallSnapshotRequest) error
-	diverge(why error)
+	diverge(reason error)
 	// follows reports whether the local raft is a follower in the given term.
 	follows(term uint64) bool
 	// hasPassed reports whether the local raft has moved on to a later term.
@@ -73,13 +73,13 @@ func (t *raftTransport) relay(rpc raft.RPC) {
 	if b, ok := ballotFromRPC(&rpc); ok { // handled in a goroutine because mayVote may query other gateways
 		t.heartbeats.resume(raft.ServerID(b.candidate)) // the candidate has not heard from its leader, which may be this gateway
 		t.wg.Go(func() {
-			if !t.refusesVote(&rpc, b) {
+			if !t.rejectsVote(&rpc, b) {
 				t.deliver(rpc)
 			}
 		})
 		return
 	}
-	if t.refuses(&rpc) {
+	if t.rejects(&rpc) {
 		return
 	}
 	if r, ok := rpc.Command.(*raft.AppendEntriesRequest); ok {
@@ -131,16 +131,16 @@ func (t *raftTransport) startElection(ctx context.Context) error {
 
 // callLocal sends a request to the local raft and waits for the response.
 func (t *raftTransport) callLocal(ctx context.Context, request any) error {
-	answered := make(chan raft.RPCResponse, 1)
+	responded := make(chan raft.RPCResponse, 1)
 	select {
-	case t.in <- raft.RPC{Command: request, RespChan: answered}:
+	case t.in <- raft.RPC{Command: request, RespChan: responded}:
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-t.done:
 		return ErrStopped
 	}
 	select {
-	case r := <-answered:
+	case r := <-responded:
 		return r.Error
 	case <-ctx.Done():
 		return ctx.Err()

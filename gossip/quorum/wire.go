@@ -20,18 +20,18 @@ type requestKind uint8
 
 const (
 	kindPropose requestKind = 1 // carries Change; the response has Result
-	kindInvite  requestKind = 2 // carries Invite; the response is statusOK or statusRefused
+	kindInvite  requestKind = 2 // carries Invite; the response is statusOK or statusRejected
 	kindStatus  requestKind = 3 // the response has Applied, Last, Site and Removed
 )
 
-type answerStatus uint8
+type responseStatus uint8
 
 const (
-	statusOK             answerStatus = 0
-	statusNotLeader      answerStatus = 1 // the change was not applied
-	statusUnknownOutcome answerStatus = 2
-	statusRefused        answerStatus = 3
-	statusUnknownKind    answerStatus = 4
+	statusOK             responseStatus = 0
+	statusNotLeader      responseStatus = 1 // the change was not applied
+	statusUnknownOutcome responseStatus = 2
+	statusRejected       responseStatus = 3
+	statusUnknownKind    responseStatus = 4
 )
 
 type request struct {
@@ -45,9 +45,9 @@ type request struct {
 	Term  uint64 `msgpack:"t,omitempty"`
 }
 
-type answer struct {
+type response struct {
 	ID      uint64           `msgpack:"i"`
-	Status  answerStatus     `msgpack:"s,omitempty"`
+	Status  responseStatus   `msgpack:"s,omitempty"`
 	Detail  string           `msgpack:"d,omitempty"`
 	Result  *metadata.Result `msgpack:"r,omitempty"`
 	Applied uint64           `msgpack:"a,omitempty"` // index of the last entry applied
@@ -60,12 +60,12 @@ type answer struct {
 	Diverged bool   `msgpack:"other,omitempty"` // only with Removed: the site never had the entry named in the request
 }
 
-// timeout returns the timeout for responding to r, which is at most forwardTimeoutMax.
+// timeout returns the timeout for responding to r, which is at most maxForwardTimeout.
 func (r *request) timeout() time.Duration {
-	if ms := r.WaitMS; ms > 0 && ms < forwardTimeoutMax.Milliseconds() {
+	if ms := r.WaitMS; ms > 0 && ms < maxForwardTimeout.Milliseconds() {
 		return time.Duration(ms) * time.Millisecond
 	}
-	return forwardTimeoutMax
+	return maxForwardTimeout
 }
 
 // appendFrame encodes v as a frame and appends it to dst.
@@ -74,7 +74,7 @@ func appendFrame(dst []byte, v any) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(b) > frameBytesMax {
+	if len(b) > maxFrameBytes {
 		return nil, fmt.Errorf("%w: %d bytes", ErrTooLarge, len(b))
 	}
 	return append(binary.BigEndian.AppendUint32(dst, uint32(len(b))), b...), nil
@@ -87,8 +87,8 @@ func readFrame(r io.Reader, v any) error {
 		return err
 	}
 	n := binary.BigEndian.Uint32(head[:])
-	if n == 0 || n > frameBytesMax {
-		return fmt.Errorf("frame of %d bytes, want 1 to %d", n, frameBytesMax)
+	if n == 0 || n > maxFrameBytes {
+		return fmt.Errorf("frame of %d bytes, want 1 to %d", n, maxFrameBytes)
 	}
 	b := make([]byte, n)
 	if _, err := io.ReadFull(r, b); err != nil {

@@ -23,14 +23,14 @@ func TestGuest(t *testing.T) {
 		go serveName(l)
 		listeners = append(listeners, l)
 	}
-	isServed := func(c net.Conn, err error) bool {
+	served := func(c net.Conn, err error) bool {
 		if err == nil {
 			defer c.Close()
 			_, err = c.Read(make([]byte, 1))
 		}
 		return err == nil
 	}
-	if !isServed(DialGuest(t.Context(), p.Addr().String(), guest)) {
+	if !served(DialGuest(t.Context(), p.Addr().String(), guest)) {
 		t.Error("the guest was not served")
 	}
 	// Each client trusts the port and offers the protocols that could select its key.
@@ -47,7 +47,7 @@ func TestGuest(t *testing.T) {
 			t.Fatal(err)
 		}
 		config.InsecureSkipVerify = true
-		if isServed((&credentials{config, test.also}).dial(t.Context(), p.Addr().String(), test.protocol, segmentBytes)) {
+		if served((&credentials{config, test.also}).dial(t.Context(), p.Addr().String(), test.protocol, segmentBytes)) {
 			t.Errorf("%s was served", name)
 		}
 	}

@@ -46,7 +46,7 @@ func (p *Port) handshake(ctx context.Context, c *conn) {
 		err = p.deliver(t, c)
 	}
 	if err != nil {
-		p.countRefused(ctx, c, err) // before Close, because tests read the count as soon as the connection closes
+		p.countRejected(ctx, c, err) // before Close, because tests read the count as soon as the connection closes
 		c.Close()
 	}
 }
@@ -93,8 +93,8 @@ func (p *Port) deliver(t *tls.Conn, c *conn) error {
 	return l.offer(t, c)
 }
 
-// countRefused counts and logs the reason why c was rejected.
-func (p *Port) countRefused(ctx context.Context, c *conn, err error) {
+// countRejected counts and logs the reason why c was rejected.
+func (p *Port) countRejected(ctx context.Context, c *conn, err error) {
 	switch {
 	case ctx.Err() != nil, errors.Is(err, net.ErrClosed): // the port is closing, or c was evicted and already counted
 	case errors.Is(err, io.EOF): // a port scan or a health check

@@ -33,11 +33,11 @@ func TestGarbage(t *testing.T) {
 func TestFloodOfSilentConnections(t *testing.T) {
 	a, b := startPair(t)
 	go serveName(b.Listener("one"))
-	const flood = 3 * HandshakesMax
+	const flood = 3 * MaxHandshakes
 	for range flood {
 		dialTCP(t, b)
-		if n := b.Stats().Handshakes; n > HandshakesMax {
-			t.Fatalf("%d concurrent handshakes, want at most %d", n, HandshakesMax)
+		if n := b.Stats().Handshakes; n > MaxHandshakes {
+			t.Fatalf("%d concurrent handshakes, want at most %d", n, MaxHandshakes)
 		}
 	}
 	for range 5 {
@@ -46,9 +46,9 @@ func TestFloodOfSilentConnections(t *testing.T) {
 			t.Errorf("got %q, want \"tcp a\"", got)
 		}
 	}
-	// HandshakesMax connections from the flood remain, minus the one that the first gateway evicted.
-	if n := b.Stats().Evicted; n != flood-HandshakesMax+1 {
-		t.Errorf("%d evicted, want %d", n, flood-HandshakesMax+1)
+	// MaxHandshakes connections from the flood remain, minus the one that the first gateway evicted.
+	if n := b.Stats().Evicted; n != flood-MaxHandshakes+1 {
+		t.Errorf("%d evicted, want %d", n, flood-MaxHandshakes+1)
 	}
 }
 
@@ -77,7 +77,7 @@ func TestEvictionByAddress(t *testing.T) {
 	g.add(good) // the oldest of all
 	first := from("127.0.0.3")
 	g.add(first)
-	for range HandshakesMax - 2 {
+	for range MaxHandshakes - 2 {
 		if g.add(from("127.0.0.3")) != nil {
 			t.Fatal("evicted a connection below the limit")
 		}
@@ -87,8 +87,8 @@ func TestEvictionByAddress(t *testing.T) {
 	}
 	g.remove(good)
 	g.remove(good) // no effect
-	if g.len() != HandshakesMax-1 {
-		t.Errorf("%d connections, want %d", g.len(), HandshakesMax-1)
+	if g.len() != MaxHandshakes-1 {
+		t.Errorf("%d connections, want %d", g.len(), MaxHandshakes-1)
 	}
 }
 
@@ -97,7 +97,7 @@ func TestListenerLimits(t *testing.T) {
 	l := b.Listener("one").(*listener)
 
 	l.mu.Lock()
-	l.open = ConnectionsMax // simulate the maximum number of open connections
+	l.open = MaxConnections // simulate the maximum number of open connections
 	l.mu.Unlock()
 	c := mustDial(t, a, b, "one")
 	if _, err := c.Read(make([]byte, 1)); err == nil {
@@ -108,10 +108,10 @@ func TestListenerLimits(t *testing.T) {
 	l.mu.Lock()
 	l.open = 0
 	l.mu.Unlock()
-	for range PendingMax {
+	for range MaxPending {
 		mustDial(t, a, b, "one")
 	}
-	await.True(t, func() bool { return len(l.queue) == PendingMax }, "all connections to be queued")
+	await.True(t, func() bool { return len(l.queue) == MaxPending }, "all connections to be queued")
 	mustDial(t, a, b, "one")
 	await.True(t, func() bool { return b.Stats().Full == 2 }, "the next connection to be rejected")
 
@@ -120,13 +120,13 @@ func TestListenerLimits(t *testing.T) {
 		t.Fatal(err)
 	}
 	open := func() int { l.mu.Lock(); defer l.mu.Unlock(); return l.open }
-	if open() != PendingMax {
-		t.Errorf("%d connections are open, want %d", open(), PendingMax)
+	if open() != MaxPending {
+		t.Errorf("%d connections are open, want %d", open(), MaxPending)
 	}
 	got.Close()
 	got.Close()
-	if open() != PendingMax-1 {
-		t.Errorf("%d connections are open after closing one, want %d", open(), PendingMax-1)
+	if open() != MaxPending-1 {
+		t.Errorf("%d connections are open after closing one, want %d", open(), MaxPending-1)
 	}
 	l.Close()
 	if open() != 0 || len(l.queue) != 0 {

@@ -45,7 +45,7 @@ var errHandshake = errors.New("connected, but no response to the TLS handshake")
 // Link is the state of the network path from this gateway to another gateway's site port. The zero value is a
 // working link.
 type Link struct {
-	IsBroken          bool // no connection can be established
+	Broken            bool // no connection can be established
 	DropsLargePackets bool // small packets get through but large ones are dropped; unless the link is broken, Dial avoids large ones
 }
 
@@ -108,7 +108,7 @@ func (p *Port) Probe(ctx context.Context, addr, protocol string, timeout time.Du
 	if peerResponded(err) {
 		p.links.recordResponse(addr)
 	}
-	return Link{IsBroken: !peerResponded(err), DropsLargePackets: dropsLarge}
+	return Link{Broken: !peerResponded(err), DropsLargePackets: dropsLarge}
 }
 
 // peerResponded reports whether the result of a dial shows that a site port responded.

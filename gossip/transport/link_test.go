@@ -19,7 +19,7 @@ func TestProbeIdentifiesFault(t *testing.T) {
 			t.Errorf("protocol %q: got %+v, want a working link", protocol, got)
 		}
 	}
-	if got := a.Probe(t.Context(), porttest.Reserve(t), "p", await.Limit); got != (Link{IsBroken: true}) {
+	if got := a.Probe(t.Context(), porttest.Reserve(t), "p", await.Limit); got != (Link{Broken: true}) {
 		t.Errorf("closed port: got %+v, want a broken link", got)
 	}
 
@@ -31,7 +31,7 @@ func TestProbeIdentifiesFault(t *testing.T) {
 	defer silent.Close()
 	addr := silent.Addr().String()
 	await.True(t, func() bool {
-		return a.Probe(t.Context(), addr, "p", 50*time.Millisecond) == Link{IsBroken: true, DropsLargePackets: true}
+		return a.Probe(t.Context(), addr, "p", 50*time.Millisecond) == Link{Broken: true, DropsLargePackets: true}
 	}, "a broken link that loses large packets")
 	if got := a.links.recordDial(addr); got != SmallSegmentBytes || !a.NeedsProbe(addr) {
 		t.Errorf("dials use segments of %d bytes, NeedsProbe is %v; want %d, true", got, a.NeedsProbe(addr), SmallSegmentBytes)

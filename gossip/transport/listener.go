@@ -10,7 +10,7 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// errFull means that a protocol has reached ConnectionsMax or PendingMax.
+// errFull means that a protocol has reached MaxConnections or MaxPending.
 var errFull = errors.New("too many connections")
 
 // listener accepts the connections for one protocol.
@@ -18,7 +18,7 @@ type listener struct {
 	port     *Port
 	protocol string
 	guests   *tls.Config    // nil if peers use the site key; see GuestListener
-	queue    chan *tls.Conn // holds at most PendingMax; only offer sends, with mu held
+	queue    chan *tls.Conn // holds at most MaxPending; only offer sends, with mu held
 	done     chan struct{}  // closed when the listener is closed
 
 	mu     sync.Mutex
@@ -36,7 +36,7 @@ func (p *Port) listener(protocol string, guests *tls.Config) net.Listener {
 	if l := p.listeners[protocol]; l != nil {
 		return l
 	}
-	l := &listener{port: p, protocol: protocol, guests: guests, queue: make(chan *tls.Conn, PendingMax), done: make(chan struct{})}
+	l := &listener{port: p, protocol: protocol, guests: guests, queue: make(chan *tls.Conn, MaxPending), done: make(chan struct{})}
 	if p.closed {
 		l.shutdown()
 		return l
@@ -103,12 +103,12 @@ func (l *listener) offer(t *tls.Conn, c *conn) error {
 	case l.closed:
 		defer l.mu.Unlock()
 		return ErrUnknownProtocol
-	case l.open == ConnectionsMax:
+	case l.open == MaxConnections:
 		defer l.mu.Unlock()
 		return fmt.Errorf("%w for %s: %d are open", errFull, l.protocol, l.open)
-	case len(l.queue) == PendingMax:
+	case len(l.queue) == MaxPending:
 		defer l.mu.Unlock()
-		return fmt.Errorf("%w for %s: %d are waiting to be accepted", errFull, l.protocol, PendingMax)
+		return fmt.Errorf("%w for %s: %d are waiting to be accepted", errFull, l.protocol, MaxPending)
 	}
 	l.open++
 	l.queue <- t // cannot block, because only offer sends and it has checked the length

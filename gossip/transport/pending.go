@@ -7,7 +7,7 @@ import (
 )
 
 // pendingConns holds the connections that are not yet authenticated, oldest first. There are at most
-// HandshakesMax.
+// MaxHandshakes.
 type pendingConns struct {
 	mu    sync.Mutex
 	conns []*conn
@@ -19,7 +19,7 @@ func (p *pendingConns) add(c *conn) (evicted *conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.conns = append(p.conns, c)
-	if len(p.conns) <= HandshakesMax {
+	if len(p.conns) <= MaxHandshakes {
 		return nil
 	}
 	count := map[netip.Addr]int{}

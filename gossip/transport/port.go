@@ -17,7 +17,7 @@
 // workstation use a [Dialer]. [Port.GuestListener] is for hosts that have been invited to the site and do not
 // have its key yet.
 //
-// Anyone can connect, so all work before authentication is bounded: at most HandshakesMax handshakes run at a
+// Anyone can connect, so all work before authentication is bounded: at most MaxHandshakes handshakes run at a
 // time, each for at most HandshakeTimeout. Beyond that, the port aborts the oldest handshake from the address
 // that has the most. A gateway authenticates within milliseconds, so it can connect even during a flood from
 // other addresses.
@@ -41,10 +41,10 @@ import (
 
 // Limits of a site port.
 const (
-	HandshakesMax    = 32              // concurrent handshakes
+	MaxHandshakes    = 32              // concurrent handshakes
 	HandshakeTimeout = 5 * time.Second // timeout for a handshake and for Dial
-	ConnectionsMax   = 256             // open connections per protocol
-	PendingMax       = 64              // connections waiting for Accept, per protocol
+	MaxConnections   = 256             // open connections per protocol
+	MaxPending       = 64              // connections waiting for Accept, per protocol
 )
 
 // ErrUnknownProtocol means that the other gateway has no listener for the protocol. It may be starting,

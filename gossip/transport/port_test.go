@@ -222,9 +222,9 @@ func TestSeveralKeys(t *testing.T) {
 			if !common {
 				continue
 			}
-			answer, err := io.ReadAll(c)
-			if err != nil || !strings.HasSuffix(string(answer), fmt.Sprint(" gateway-", i)) || PeerName(c) != fmt.Sprint("gateway-", k) {
-				t.Errorf("gateway %d dials %d: got response %q, %v, from %q", i, k, answer, err, PeerName(c))
+			response, err := io.ReadAll(c)
+			if err != nil || !strings.HasSuffix(string(response), fmt.Sprint(" gateway-", i)) || PeerName(c) != fmt.Sprint("gateway-", k) {
+				t.Errorf("gateway %d dials %d: got response %q, %v, from %q", i, k, response, err, PeerName(c))
 			}
 		}
 	}

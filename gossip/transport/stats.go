@@ -10,7 +10,7 @@ import (
 type stats struct {
 	evicted     atomic.Int64 // displaced by a newer handshake
 	keyMismatch atomic.Int64 // site key mismatch
-	full        atomic.Int64 // over ConnectionsMax or PendingMax
+	full        atomic.Int64 // over MaxConnections or MaxPending
 	invalid     atomic.Int64 // any other error
 }
 

@@ -7,7 +7,7 @@ type Stats struct {
 
 	Evicted     int64 // displaced by a newer handshake
 	KeyMismatch int64 // rejected: site key mismatch
-	Full        int64 // rejected: over ConnectionsMax or PendingMax
+	Full        int64 // rejected: over MaxConnections or MaxPending
 	Invalid     int64 // rejected: no TLS, no certificate, no protocol, or too slow
 }
 

@@ -64,7 +64,7 @@ var bucketSeed = maphash.MakeSeed() // random, so that no client can choose its 
 
 // set adds or removes a connection. A connection that was added twice must be removed twice, because a device
 // may reuse its port before the server has cleaned up the previous connection.
-func (t *clientTable) set(c Connection, isOpen bool) {
+func (t *clientTable) set(c Connection, open bool) {
 	entry := c.appendTo(nil)
 	index := uint16(maphash.Bytes(bucketSeed, entry) % bucketCount)
 	t.mu.Lock()
@@ -75,7 +75,7 @@ func (t *clientTable) set(c Connection, isOpen bool) {
 	b := cmp.Or(t.buckets[index], &versionedBucket{})
 	t.version++
 	t.buckets[index], b.version = b, t.version
-	if isOpen {
+	if open {
 		b.connections = append(b.connections, entry...)
 		return
 	}

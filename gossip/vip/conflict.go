@@ -18,8 +18,8 @@ const (
 
 // conflict is the state of the search for a second host that has the address.
 type conflict struct {
-	probedAt    time.Time
-	isListening bool // waiting for responses to the last probe
+	probedAt  time.Time
+	listening bool // waiting for responses to the last probe
 
 	// The current unbroken series of sightings. Used only on the owner.
 	hardware    string // hardware address of the host that was seen last
@@ -41,32 +41,32 @@ func (l *lease) detectConflict(owner string, process uint64, now time.Time) {
 		return
 	}
 	switch c := &l.conflict; {
-	case c.isListening && now.Sub(c.probedAt) >= probeResponseWindow:
-		c.isListening = false
+	case c.listening && now.Sub(c.probedAt) >= probeResponseWindow:
+		c.listening = false
 		// A gateway that does not have the address also hears the owner. For that gateway a single response
 		// proves nothing, whatever its hardware address, because a WiFi repeater or a router with proxy ARP
 		// rewrites it.
-		answers := l.network.answers()
-		if len(answers) > 1 || l.holds() && len(answers) > 0 {
-			l.deliver(owner, message{Kind: sighting, From: l.name, Process: process, Answers: answers})
+		responses := l.network.responses()
+		if len(responses) > 1 || l.holds() && len(responses) > 0 {
+			l.deliver(owner, message{Kind: sighting, From: l.name, Process: process, Responses: responses})
 		}
 	case now.Sub(c.probedAt) >= conflictProbeInterval:
 		// A gateway that fails here cannot hold the address either, and reports the error at that point.
-		c.probedAt, c.isListening = now, l.network.check() == nil && l.network.listen() == nil
+		c.probedAt, c.listening = now, l.network.check() == nil && l.network.listen() == nil
 	}
 }
 
 // resetConflict discards the sightings and responses that were meant for the previous owner.
 func (l *lease) resetConflict() {
-	if l.conflict.isListening {
-		l.network.answers()
+	if l.conflict.listening {
+		l.network.responses()
 	}
 	l.conflict = conflict{}
 }
 
 // recordSighting is called on the owner with the hardware addresses that responded to a probe.
-func (l *lease) recordSighting(answers []string, now time.Time) {
-	others := slices.DeleteFunc(slices.Clone(answers), l.network.isOwn)
+func (l *lease) recordSighting(responses []string, now time.Time) {
+	others := slices.DeleteFunc(slices.Clone(responses), l.network.isOwn)
 	if len(others) == 0 {
 		return
 	}

@@ -79,7 +79,7 @@ func (k *kernel) check() error {
 	}
 	// The kernel checks the capability before it rejects interface 0, so this tests for the capability
 	// without changing anything.
-	if err := changeNeighbour(unix.RTM_DELNEIGH, 0, k.prefix.Addr()); errors.Is(err, unix.EPERM) {
+	if err := changeNeighbor(unix.RTM_DELNEIGH, 0, k.prefix.Addr()); errors.Is(err, unix.EPERM) {
 		return errors.New("the process lacks the capability CAP_NET_ADMIN: see docs/devices.md")
 	}
 	if path := ipv6SysctlDir + i.Name; k.prefix.Addr().Is6() && isReadOnly(path) {
@@ -106,14 +106,14 @@ const advertiseTimeout = 200 * time.Millisecond
 func (k *kernel) addAdvertised() error {
 	for sysctl, value := range map[string]string{"ndisc_notify": "1", "accept_dad": "0"} {
 		path := ipv6SysctlDir + k.foundName + "/" + sysctl
-		former, err := os.ReadFile(path)
+		previous, err := os.ReadFile(path)
 		if err == nil {
 			err = os.WriteFile(path, []byte(value), 0)
 		}
 		if err != nil {
 			return err
 		}
-		defer func() { _ = os.WriteFile(path, former, 0) }() // unlikely to fail, because it was just written
+		defer func() { _ = os.WriteFile(path, previous, 0) }() // unlikely to fail, because it was just written
 	}
 	if err := changeAddress(unix.RTM_NEWADDR, k.held, k.hostPrefix(), unix.RT_SCOPE_UNIVERSE, 0); err != nil {
 		return err
@@ -132,19 +132,19 @@ func (k *kernel) addAdvertised() error {
 
 // probe makes the kernel send an ARP request or a neighbor solicitation for the address.
 func (k *kernel) probe() error {
-	k.forgetNeighbour()
-	if err := changeNeighbour(unix.RTM_NEWNEIGH, k.found, k.prefix.Addr()); err != nil {
+	k.forgetNeighbor()
+	if err := changeNeighbor(unix.RTM_NEWNEIGH, k.found, k.prefix.Addr()); err != nil {
 		return fmt.Errorf("can't probe the network for %s: %w", k.prefix.Addr(), err)
 	}
 	return nil
 }
 
-func (k *kernel) forgetNeighbour() {
-	_ = changeNeighbour(unix.RTM_DELNEIGH, k.found, k.prefix.Addr()) // the entry may not exist
+func (k *kernel) forgetNeighbor() {
+	_ = changeNeighbor(unix.RTM_DELNEIGH, k.found, k.prefix.Addr()) // the entry may not exist
 }
 
 func (k *kernel) responder() (string, error) {
-	hardware, err := findNeighbour(k.found, k.prefix.Addr())
+	hardware, err := findNeighbor(k.found, k.prefix.Addr())
 	if err != nil {
 		return "", fmt.Errorf("can't list the neighbors of this host: %w", err)
 	}
@@ -158,24 +158,24 @@ func (k *kernel) responder() (string, error) {
 func (k *kernel) hearsWhileHolding() bool { return k.prefix.Addr().Is4() }
 
 func (k *kernel) listen() (err error) {
-	k.answers() // finish any previous probe
-	k.forgetNeighbour()
+	k.responses() // finish any previous probe
+	k.forgetNeighbor()
 	if k.watch, err = watchNeighbor(k.found, k.prefix.Addr()); err != nil {
 		return err
 	}
 	if err = k.probe(); err != nil {
-		k.answers()
+		k.responses()
 	}
 	return err
 }
 
-func (k *kernel) answers() []string {
+func (k *kernel) responses() []string {
 	if k.watch == nil {
 		return nil
 	}
 	heard := k.watch.stop()
 	k.watch = nil
-	k.forgetNeighbour() // otherwise the kernel retransmits the probe
+	k.forgetNeighbor() // otherwise the kernel retransmits the probe
 	return heard
 }
 
@@ -200,7 +200,7 @@ func (k *kernel) hold() error {
 		if err := k.drop(); err != nil {
 			return err
 		}
-		k.forgetNeighbour()
+		k.forgetNeighbor()
 		k.held, k.renewals = k.found, 0
 	}
 	var err error
@@ -229,7 +229,7 @@ func (k *kernel) announce() error {
 	if err := changeAddress(unix.RTM_NEWADDR, k.held, twin, unix.RT_SCOPE_LINK, 0); err != nil {
 		return err
 	}
-	defer k.forgetNeighbour() // otherwise the kernel retransmits the request
+	defer k.forgetNeighbor() // otherwise the kernel retransmits the request
 	return errors.Join(k.probe(), changeAddress(unix.RTM_DELADDR, k.held, twin, unix.RT_SCOPE_LINK, 0))
 }
 

@@ -16,8 +16,8 @@ const (
 	resendInterval  = 50 * time.Millisecond   // for resending a request that a voter has not granted
 	roundTimeout    = 250 * time.Millisecond  // from sending a request until the kernel has the address; later grants are ignored
 	lifetime        = time.Second             // the address's lifetime in the kernel, which counts whole seconds
-	lifetimeMax     = 1350 * time.Millisecond // the kernel rounds up by 250 ms, and its timer adds up to 80 ms
-	promiseDuration = roundTimeout + lifetimeMax + 50*time.Millisecond
+	maxLifetime     = 1350 * time.Millisecond // the kernel rounds up by 250 ms, and its timer adds up to 80 ms
+	promiseDuration = roundTimeout + maxLifetime + 50*time.Millisecond
 
 	probeTimeout   = 100 * time.Millisecond // how long to wait for a response from a host that has the address
 	rankDelay      = 50 * time.Millisecond  // between successive gateways that request an unassigned address
@@ -52,7 +52,7 @@ type message struct {
 	IsTentative bool     `msgpack:"t,omitempty"` // in an offer: the sender's fitness depends on the owner being the raft leader
 	Successor   string   `msgpack:"s,omitempty"` // in a release: the gateway that gets a head start
 	Conflict    string   `msgpack:"c,omitempty"` // in a renewal: see Status.Conflict
-	Answers     []string `msgpack:"m,omitempty"` // in a sighting: hardware addresses
+	Responses   []string `msgpack:"m,omitempty"` // in a sighting: hardware addresses
 	Version     uint64   `msgpack:"n,omitempty"` // in a renewal or a release: the version of the owner's clientTable; in a fetch: that of the sender's copy
 	Page        *page    `msgpack:"g,omitempty"` // in the response to a fetch
 }
@@ -66,14 +66,14 @@ type network interface {
 	probe() error
 	responder() (string, error)
 	// hold adds and announces the address, or renews it. The kernel removes it again after between lifetime
-	// and lifetimeMax.
+	// and maxLifetime.
 	hold() error
 	drop() error
 
 	// listen sends a probe and starts collecting responses.
 	listen() error
-	// answers stops collecting and returns the hardware addresses of all hosts that responded.
-	answers() []string
+	// responses stops collecting and returns the hardware addresses of all hosts that responded.
+	responses() []string
 	// hearsWhileHolding reports whether the owner, rather than the other gateways, can detect a second host.
 	hearsWhileHolding() bool
 	// isOwn reports whether a hardware address belongs to this host.
@@ -173,7 +173,7 @@ func (l *lease) receive(m message) {
 		}
 	case sighting:
 		if m.Process == l.process && l.holds() {
-			l.recordSighting(m.Answers, now)
+			l.recordSighting(m.Responses, now)
 		}
 	}
 }
@@ -181,18 +181,18 @@ func (l *lease) receive(m message) {
 // handleRequest grants a request unless another gateway may still hold this one's promise. Nonvoters record the
 // promise too, so that they know who the owner is.
 func (l *lease) handleRequest(m message, now time.Time) {
-	isSame, isRenewal := m.Process == l.promise.Process, m.Address != ""
+	same, isRenewal := m.Process == l.promise.Process, m.Address != ""
 	switch {
 	case m.Voters != l.votersHash:
 		return // the sender has a different set of voters
-	case !isSame && now.Before(l.promiseExpiry):
+	case !same && now.Before(l.promiseExpiry):
 		return // the address is promised to another process
 	case !isRenewal && now.Before(l.quietUntil):
 		return // only renewals are granted after startup or a change of voters
-	case isSame && m.Round < l.promise.Round:
+	case same && m.Round < l.promise.Round:
 		return // a late request from an earlier round
 	}
-	if !isSame {
+	if !same {
 		l.resetConflict()
 	}
 	l.promise, l.promiseExpiry = m, now.Add(promiseDuration)

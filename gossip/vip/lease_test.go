@@ -71,7 +71,7 @@ func TestMovesInTime(t *testing.T) {
 func TestProbeWaitsForLateKernel(t *testing.T) {
 	for seed := range uint64(30) {
 		c := newCluster(t, seed, 3, 3)
-		c.maxKernelLifetime, c.isProbed = 2500*time.Millisecond, true
+		c.maxKernelLifetime, c.probed = 2500*time.Millisecond, true
 		owner := c.awaitOwner(nil, firstOwnerTimeout)
 		owner.pausedUntil = time.Hour
 		c.awaitOwner(owner, c.maxKernelLifetime+2*probeTimeout)

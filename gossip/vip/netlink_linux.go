@@ -34,8 +34,8 @@ func changeAddress(operation uint16, index int, p netip.Prefix, scope uint8, fla
 	return call(operation, b)
 }
 
-// changeNeighbour makes the kernel resolve (RTM_NEWNEIGH) or forget (RTM_DELNEIGH) a neighbor.
-func changeNeighbour(operation uint16, index int, a netip.Addr) error {
+// changeNeighbor makes the kernel resolve (RTM_NEWNEIGH) or forget (RTM_DELNEIGH) a neighbor.
+func changeNeighbor(operation uint16, index int, a netip.Addr) error {
 	b, _ := binary.Append(nil, native, unix.NdMsg{Family: addressFamily(a), Ifindex: int32(index), Flags: unix.NTF_USE})
 	return call(operation, appendAttribute(b, unix.NDA_DST, a.AsSlice()))
 }
@@ -62,11 +62,11 @@ func call(operation uint16, body []byte) error {
 	if _, err := unix.Write(fd, append(b, body...)); err != nil {
 		return err
 	}
-	var answer [unix.SizeofNlMsghdr + 4]byte // the rest of the response echoes the request
-	if _, err := unix.Read(fd, answer[:]); err != nil {
+	var response [unix.SizeofNlMsghdr + 4]byte // the rest of the response echoes the request
+	if _, err := unix.Read(fd, response[:]); err != nil {
 		return err
 	}
-	if number := int32(native.Uint32(answer[unix.SizeofNlMsghdr:])); number != 0 {
+	if number := int32(native.Uint32(response[unix.SizeofNlMsghdr:])); number != 0 {
 		return unix.Errno(-number)
 	}
 	return nil
@@ -120,8 +120,8 @@ func listAddresses(like netip.Addr) (all []localAddress, err error) {
 	return all, err
 }
 
-// findNeighbour returns the hardware address of a neighbor, or nil if it has not responded.
-func findNeighbour(index int, a netip.Addr) (hardware net.HardwareAddr, err error) {
+// findNeighbor returns the hardware address of a neighbor, or nil if it has not responded.
+func findNeighbor(index int, a netip.Addr) (hardware net.HardwareAddr, err error) {
 	err = list(unix.RTM_GETNEIGH, addressFamily(a), func(h unix.NdMsg, attributes map[uint16][]byte) {
 		if isNeighbor(h, attributes, index, a) {
 			hardware = attributes[unix.NDA_LLADDR]
@@ -146,7 +146,7 @@ type neighborWatch struct {
 // Limits that bound a neighborWatch no matter what the network sends.
 const (
 	maxNotifications = 4096
-	maxAnswers       = 8
+	maxResponses     = 8
 )
 
 // watchNeighbor starts a watch. The caller must stop it.
@@ -182,5 +182,5 @@ func (w *neighborWatch) stop() (all []string) {
 			}
 		})
 	}
-	return all[:min(len(all), maxAnswers)]
+	return all[:min(len(all), maxResponses)]
 }

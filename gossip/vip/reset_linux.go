@@ -72,8 +72,8 @@ func tickle(address netip.Addr, index int, c Connection) error {
 		return fmt.Errorf("TCP_REPAIR: %w", err)
 	}
 	err = unix.Connect(fd, socketAddress(c.Client, index))
-	isReconnected := errors.Is(err, unix.EADDRNOTAVAIL)
-	if err == nil || errors.Is(err, unix.EINPROGRESS) || isReconnected {
+	reconnected := errors.Is(err, unix.EADDRNOTAVAIL)
+	if err == nil || errors.Is(err, unix.EINPROGRESS) || reconnected {
 		return nil
 	}
 	return fmt.Errorf("connect: %w", err)

@@ -24,7 +24,7 @@ type cluster struct {
 	loss              float64              // fraction of messages that are dropped; the same fraction is duplicated
 	cuts              map[[2]*node]bool    // from, to
 	maxKernelLifetime time.Duration        // the longest that a kernel keeps the address
-	isProbed          bool                 // probes get responses; otherwise only the promises prevent two owners
+	probed            bool                 // probes get responses; otherwise only the promises prevent two owners
 	hasOtherHost      bool                 // an unrelated host has the address
 	hadOtherHost      bool                 // one had it at some point, so a conflict may be reported
 	isIPv6            bool                 // only gateways without the address can detect a second host
@@ -59,7 +59,7 @@ type node struct {
 
 // newCluster returns a site of running gateways, the first of which are the voters.
 func newCluster(t *testing.T, seed uint64, gateways, voters int) *cluster {
-	c := &cluster{t: t, seed: seed, random: rand.New(rand.NewPCG(seed, 1)), cuts: map[[2]*node]bool{}, maxKernelLifetime: lifetimeMax,
+	c := &cluster{t: t, seed: seed, random: rand.New(rand.NewPCG(seed, 1)), cuts: map[[2]*node]bool{}, maxKernelLifetime: maxLifetime,
 		delay: func() time.Duration { return time.Millisecond }}
 	for i := range gateways {
 		c.nodes = append(c.nodes, &node{cluster: c, name: fmt.Sprint("gateway-", i+1), rate: 1})
@@ -107,10 +107,10 @@ func (c *cluster) currentOwner() *node {
 
 // awaitOwner runs the simulation until a gateway other than the given one has the address, for at most
 // limit.
-func (c *cluster) awaitOwner(former *node, limit time.Duration) *node {
+func (c *cluster) awaitOwner(previous *node, limit time.Duration) *node {
 	c.t.Helper()
 	for end := c.now + limit; c.now <= end; c.run(time.Millisecond) {
-		if n := c.currentOwner(); n != nil && n != former {
+		if n := c.currentOwner(); n != nil && n != previous {
 			return n
 		}
 	}
@@ -196,7 +196,7 @@ func (n *node) RaftLeader() string { return n.raftLeader }
 func (n *node) Fitness() (Fitness, string) { return n.fitness, "its disk hangs" }
 func (n *node) hearsWhileHolding() bool    { return !n.isIPv6 }
 func (n *node) isOwn(hardware string) bool { return hardware == n.name }
-func (n *node) answers() []string          { return n.heard }
+func (n *node) responses() []string        { return n.heard }
 func (n *node) reset(all []Connection)     { n.resets = append(n.resets, all...) }
 
 const otherHostHardware = "02:00:00:00:00:01"
@@ -223,7 +223,7 @@ func (n *node) Alive() (names []string) {
 }
 
 func (n *node) responder() (string, error) {
-	if h := n.currentOwner(); n.hasOtherHost || n.isProbed && h != nil && h != n {
+	if h := n.currentOwner(); n.hasOtherHost || n.probed && h != nil && h != n {
 		return otherHostHardware, nil
 	}
 	return "", nil

@@ -109,7 +109,7 @@ func (a *Manager) Run(ctx context.Context) error {
 
 // Track records that a client connection to the virtual IP was opened or closed. If the address moves, the
 // next owner resets the connections that were open. Track never blocks on the network.
-func (a *Manager) Track(c Connection, isOpen bool) { a.lease.clients.set(c, isOpen) }
+func (a *Manager) Track(c Connection, open bool) { a.lease.clients.set(c, open) }
 
 // publish copies the lease's state for Status to read.
 func (a *Manager) publish() {

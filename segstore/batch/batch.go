@@ -47,9 +47,9 @@ import "errors"
 // HeaderLen is the size of a batch header in bytes. The records start at this position.
 const HeaderLen = 61
 
-// SizeMax is the size of the largest batch that can be parsed. It is far above metadata.BatchBytesMax because
+// MaxSize is the size of the largest batch that can be parsed. It is far above metadata.MaxBatchBytes because
 // the upstream may hold larger batches from other producers. It fits in an int on 32-bit platforms.
-const SizeMax = 1 << 30
+const MaxSize = 1 << 30
 
 // Errors returned by this package wrap one of the following.
 var (

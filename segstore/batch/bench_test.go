@@ -40,7 +40,7 @@ func BenchmarkDecode(b *testing.B) {
 				encoded := build(b, codec, NoProducer, readings(n))
 				b.ReportAllocs()
 				for b.Loop() {
-					for _, err := range Records(encoded, metadata.BatchBytesMax) {
+					for _, err := range Records(encoded, metadata.MaxBatchBytes) {
 						if err != nil {
 							b.Fatal(err)
 						}
@@ -78,7 +78,7 @@ func BenchmarkRewrite(b *testing.B) {
 }
 
 func forSizes(b *testing.B, run func(*testing.B, []byte)) {
-	for _, size := range []int{200, 16 << 10, metadata.BatchBytesMax - 100} {
+	for _, size := range []int{200, 16 << 10, metadata.MaxBatchBytes - 100} {
 		b.Run(fmt.Sprintf("bytes=%d", size), func(b *testing.B) {
 			run(b, build(b, metadata.CodecNone, NoProducer, []Record{{Value: make([]byte, size-HeaderLen-12)}}))
 		})

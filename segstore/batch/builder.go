@@ -14,12 +14,12 @@ import (
 // allocate in steady state.
 //
 // A partition keeps its Builder while it waits for records. To keep the memory use of a thousand idle
-// partitions low, Reset retains a buffer of at most IdleBytesMax and returns larger ones to a pool that all
+// partitions low, Reset retains a buffer of at most MaxIdleBytes and returns larger ones to a pool that all
 // builders share.
 type Builder struct {
 	codec   metadata.Codec
 	records []byte        // the uncompressed records section, backed by own or pooled
-	own     []byte        // buffer of at most IdleBytesMax, retained across Reset
+	own     []byte        // buffer of at most MaxIdleBytes, retained across Reset
 	pooled  *pooledBuffer // buffer for larger batches, or nil if own is large enough; Reset returns it to its pool
 	count   int32
 	base    int64 // timestamp of the first record; the others are stored relative to it
@@ -44,18 +44,18 @@ func (b *Builder) MarkClockUnset() { b.clockUnset = true }
 
 // SingleRecordSize returns the uncompressed size of a batch that contains only r. It may overestimate by a few
 // bytes.
-func SingleRecordSize(r *Record) int { return HeaderLen + overheadMax + payloadLen(r) }
+func SingleRecordSize(r *Record) int { return HeaderLen + maxOverhead + payloadLen(r) }
 
 // Append adds r to the batch, ignoring r.Offset. If r does not fit, Append adds nothing and returns full =
 // true, and the caller should finish this batch and append r to the next one. Only a single-record batch can
-// exceed metadata.BatchBytesMax.
+// exceed metadata.MaxBatchBytes.
 //
 // Append returns [ErrTooLarge] if r is too large for any batch.
 func (b *Builder) Append(r *Record) (full bool, err error) {
 	payload := payloadLen(r)
-	if size := payload + overheadMax; HeaderLen+size > metadata.LargeBatchBytesMax {
+	if size := payload + maxOverhead; HeaderLen+size > metadata.MaxLargeBatchBytes {
 		return false, fmt.Errorf("%w: one record of %d bytes, at most %d fit",
-			ErrTooLarge, size, metadata.LargeBatchBytesMax-HeaderLen)
+			ErrTooLarge, size, metadata.MaxLargeBatchBytes-HeaderLen)
 	}
 	if b.count == 0 {
 		b.base, b.max = r.Timestamp, r.Timestamp
@@ -63,7 +63,7 @@ func (b *Builder) Append(r *Record) (full bool, err error) {
 	timestampDelta := r.Timestamp - b.base
 	body := 1 + varintLen(timestampDelta) + varintLen(int64(b.count)) + payload
 	size := varintLen(int64(body)) + body
-	if b.count > 0 && b.Size()+size > metadata.BatchBytesMax {
+	if b.count > 0 && b.Size()+size > metadata.MaxBatchBytes {
 		return true, nil
 	}
 	b.reserve(size)

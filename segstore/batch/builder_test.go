@@ -96,7 +96,7 @@ func TestBatchSizeLimit(t *testing.T) {
 				continue
 			}
 			encoded, err := b.AppendTo(nil, NoProducer)
-			if err != nil || len(encoded) > metadata.BatchBytesMax || len(encoded) > b.Size() {
+			if err != nil || len(encoded) > metadata.MaxBatchBytes || len(encoded) > b.Size() {
 				t.Fatalf("%s: %d bytes, want at most Size, %d (%v)", codec, len(encoded), b.Size(), err)
 			}
 			decoded += len(decode(t, encoded))
@@ -114,7 +114,7 @@ func TestBatchSizeLimit(t *testing.T) {
 
 // A record's size limit does not depend on the records before it.
 func TestLargestRecord(t *testing.T) {
-	longest := metadata.LargeBatchBytesMax - SingleRecordSize(&Record{Value: make([]byte, 2_000_000)}) + 2_000_000
+	longest := metadata.MaxLargeBatchBytes - SingleRecordSize(&Record{Value: make([]byte, 2_000_000)}) + 2_000_000
 	for _, before := range []int{0, 1} {
 		b := NewBuilder(metadata.CodecNone)
 		for range before {
@@ -152,15 +152,15 @@ func TestUnknownCodec(t *testing.T) {
 
 // After a large batch, a builder retains only a small buffer.
 func TestResetFreesLargeBuffers(t *testing.T) {
-	for _, size := range []int{100, IdleBytesMax, 3 * IdleBytesMax, metadata.BatchBytesMax / 2} {
+	for _, size := range []int{100, MaxIdleBytes, 3 * MaxIdleBytes, metadata.MaxBatchBytes / 2} {
 		b := NewBuilder(metadata.CodecNone)
 		for range 3 {
 			for b.Size() < size {
 				b.Append(&Record{Value: make([]byte, 90)})
 			}
 			b.Reset()
-			if cap(b.records) > IdleBytesMax || cap(b.own) > IdleBytesMax || b.pooled != nil {
-				t.Errorf("after a batch of %d bytes, Reset keeps buffers of %d and %d bytes; want at most %d", size, cap(b.records), cap(b.own), IdleBytesMax)
+			if cap(b.records) > MaxIdleBytes || cap(b.own) > MaxIdleBytes || b.pooled != nil {
+				t.Errorf("after a batch of %d bytes, Reset keeps buffers of %d and %d bytes; want at most %d", size, cap(b.records), cap(b.own), MaxIdleBytes)
 			}
 		}
 	}

@@ -31,7 +31,7 @@ func (h *Header) ClockID() (id ClockID, ok bool) {
 
 const (
 	clockUnsetPrefix = "unset "
-	bootNameMax      = 64 // maximum length of a boot name in bytes
+	maxBootName      = 64 // maximum length of a boot name in bytes
 )
 
 // AppendClockMark appends a HeaderClock value to dst. boot identifies the host's current boot and must not
@@ -50,7 +50,7 @@ func ParseClockMark(value []byte) (boot []byte, monotonic int64, ok bool) {
 		return nil, 0, false
 	}
 	boot, number, ok := bytes.Cut(rest, []byte{' '})
-	if !ok || len(boot) == 0 || len(boot) > bootNameMax {
+	if !ok || len(boot) == 0 || len(boot) > maxBootName {
 		return nil, 0, false
 	}
 	// Avoid strconv, which would copy the number for every record until the clock is set.
@@ -58,21 +58,21 @@ func ParseClockMark(value []byte) (boot []byte, monotonic int64, ok bool) {
 	return boot, monotonic, ok
 }
 
-// monotonicMax exceeds the uptime of any host, yet is small enough that adding a wall-clock time cannot
+// maxMonotonic exceeds the uptime of any host, yet is small enough that adding a wall-clock time cannot
 // overflow.
-const monotonicMax = 1 << 50
+const maxMonotonic = 1 << 50
 
 func parseDecimal(digits []byte) (v int64, ok bool) {
 	if len(digits) == 0 {
 		return 0, false
 	}
 	for _, c := range digits {
-		if c < '0' || c > '9' || v > monotonicMax {
+		if c < '0' || c > '9' || v > maxMonotonic {
 			return 0, false
 		}
 		v = 10*v + int64(c-'0')
 	}
-	return v, v <= monotonicMax
+	return v, v <= maxMonotonic
 }
 
 // ClockMark returns the value of r's HeaderClock if that is the last header, which is where gateways put it.

@@ -26,7 +26,7 @@ func TestClockMarks(t *testing.T) {
 		{"unset b007 5x", "", 0, false},
 		{"unset b007 5 6", "", 0, false},
 		{"unset b007 99999999999999999999999999", "", 0, false},
-		{"unset " + strings.Repeat("b", bootNameMax+1) + " 5", "", 0, false},
+		{"unset " + strings.Repeat("b", maxBootName+1) + " 5", "", 0, false},
 	} {
 		boot, monotonic, ok := ParseClockMark([]byte(tc.value))
 		if ok != tc.ok || ok && (string(boot) != tc.boot || monotonic != tc.monotonic) {

@@ -89,7 +89,7 @@ const (
 		"\x60" + // version 1, independent blocks
 		"\x40" + // blocks of at most 64 KiB
 		"\x82" // second byte of the XXH32 of the previous two bytes
-	lz4BlockMax  = 64 << 10
+	maxLz4Block  = 64 << 10
 	lz4BlockRaw  = 1 << 31 // set in a block's size field if the block is uncompressed
 	lz4BlockSize = 4       // length of a block's size field; a size of 0 ends the frame
 )
@@ -97,10 +97,10 @@ const (
 func appendLZ4(dst, src []byte) ([]byte, error) {
 	c := lz4Compressors.Get().(*lz4.Compressor)
 	defer lz4Compressors.Put(c)
-	blocks := (len(src) + lz4BlockMax - 1) / lz4BlockMax
+	blocks := (len(src) + maxLz4Block - 1) / maxLz4Block
 	dst = slices.Grow(dst, len(lz4FrameHeader)+len(src)+(blocks+1)*lz4BlockSize)
 	dst = append(dst, lz4FrameHeader...)
-	for block := range slices.Chunk(src, lz4BlockMax) {
+	for block := range slices.Chunk(src, maxLz4Block) {
 		at := len(dst) + lz4BlockSize
 		// The buffer is as large as the block. If the compressed block does not fit, it is stored uncompressed.
 		n, err := c.CompressBlock(block, dst[at:at+len(block)])

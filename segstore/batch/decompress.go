@@ -21,15 +21,15 @@ var (
 	lz4Readers   = sync.Pool{New: func() any { return lz4.NewReader(nil) }}
 )
 
-// zstdWindowMax is the window size that RFC 8878 recommends every decoder support. It matters only for frames
+// maxZstdWindow is the window size that RFC 8878 recommends every decoder support. It matters only for frames
 // that do not declare their content size.
-const zstdWindowMax = 8 << 20
+const maxZstdWindow = 8 << 20
 
 func newZstdDecoder() any {
 	d, err := zstd.NewReader(nil,
 		zstd.WithDecoderConcurrency(1),
 		zstd.WithDecoderLowmem(true),
-		zstd.WithDecoderMaxWindow(zstdWindowMax),
+		zstd.WithDecoderMaxWindow(maxZstdWindow),
 		zstd.WithDecodeAllCapLimit(true)) // never decode past the capacity of the caller's buffer
 	if err != nil {
 		panic(err) // unreachable: the options are constants
@@ -37,23 +37,23 @@ func newZstdDecoder() any {
 	return d
 }
 
-// decompress decompresses src to at most sizeMax bytes, reusing buf if it is large enough. If the codec is
+// decompress decompresses src to at most maxSize bytes, reusing buf if it is large enough. If the codec is
 // CodecNone, it returns src itself.
-func decompress(buf []byte, codec metadata.Codec, src []byte, sizeMax int) (out []byte, err error) {
+func decompress(buf []byte, codec metadata.Codec, src []byte, maxSize int) (out []byte, err error) {
 	switch codec {
 	case metadata.CodecNone:
-		if len(src) > sizeMax {
-			return nil, tooLarge(sizeMax)
+		if len(src) > maxSize {
+			return nil, tooLarge(maxSize)
 		}
 		return src, nil
 	case metadata.CodecZstd:
-		out, err = decompressZstd(buf, src, sizeMax)
+		out, err = decompressZstd(buf, src, maxSize)
 	case metadata.CodecLZ4:
-		out, err = decompressLZ4(buf, src, sizeMax)
+		out, err = decompressLZ4(buf, src, maxSize)
 	case metadata.CodecSnappy:
-		out, err = decompressSnappy(buf, src, sizeMax)
+		out, err = decompressSnappy(buf, src, maxSize)
 	case metadata.CodecGzip:
-		out, err = decompressGzip(buf, src, sizeMax)
+		out, err = decompressGzip(buf, src, maxSize)
 	default:
 		err = errors.New("unknown codec")
 	}
@@ -63,28 +63,28 @@ func decompress(buf []byte, codec metadata.Codec, src []byte, sizeMax int) (out 
 	return out, err
 }
 
-func tooLarge(sizeMax int) error {
-	return fmt.Errorf("%w: its records exceed %d bytes", ErrTooLarge, sizeMax)
+func tooLarge(maxSize int) error {
+	return fmt.Errorf("%w: its records exceed %d bytes", ErrTooLarge, maxSize)
 }
 
 // When the output size is unknown, the first buffer is decompressGrowth times the size of the input. It grows
-// by the same factor, up to sizeMax.
+// by the same factor, up to maxSize.
 const (
 	decompressGrowth    = 4
 	minDecompressBuffer = 512
 )
 
 // firstBuffer returns buf truncated to length 0, or a new buffer if buf is too small.
-func firstBuffer(buf, src []byte, sizeMax int) []byte {
-	if size := min(sizeMax, max(minDecompressBuffer, growth(len(src), sizeMax))); cap(buf) < size {
+func firstBuffer(buf, src []byte, maxSize int) []byte {
+	if size := min(maxSize, max(minDecompressBuffer, growth(len(src), maxSize))); cap(buf) < size {
 		return make([]byte, 0, size)
 	}
 	return buf[:0]
 }
 
-func growth(size, sizeMax int) int {
-	if size > sizeMax/decompressGrowth {
-		return sizeMax
+func growth(size, maxSize int) int {
+	if size > maxSize/decompressGrowth {
+		return maxSize
 	}
 	return size * decompressGrowth
 }
@@ -92,7 +92,7 @@ func growth(size, sizeMax int) int {
 // decompressZstd decompresses a frame in one step if it declares its content size, as frames written by
 // gateways do. Other frames are decoded as a stream. A streaming decoder allocates a window, so it is not
 // pooled.
-func decompressZstd(buf, src []byte, sizeMax int) ([]byte, error) {
+func decompressZstd(buf, src []byte, maxSize int) ([]byte, error) {
 	var frame zstd.Header
 	if err := frame.Decode(src); err != nil {
 		return nil, err
@@ -103,10 +103,10 @@ func decompressZstd(buf, src []byte, sizeMax int) ([]byte, error) {
 		if err := d.Reset(bytes.NewReader(src)); err != nil {
 			return nil, err
 		}
-		return readBounded(d, firstBuffer(buf, src, sizeMax), sizeMax)
+		return readBounded(d, firstBuffer(buf, src, maxSize), maxSize)
 	}
-	if frame.FrameContentSize > uint64(sizeMax) {
-		return nil, tooLarge(sizeMax)
+	if frame.FrameContentSize > uint64(maxSize) {
+		return nil, tooLarge(maxSize)
 	}
 	d := zstdDecoders.Get().(*zstd.Decoder)
 	defer zstdDecoders.Put(d)
@@ -132,21 +132,21 @@ func SectionSize(b []byte) int {
 	case metadata.CodecZstd:
 		var frame zstd.Header
 		if err := frame.Decode(section); err == nil && frame.HasFCS {
-			return int(min(frame.FrameContentSize, SizeMax))
+			return int(min(frame.FrameContentSize, MaxSize))
 		}
 	case metadata.CodecSnappy:
 		if size, err := snappy.DecodedLen(section); err == nil && !bytes.HasPrefix(section, []byte(xerialMagic)) {
-			return min(size, SizeMax)
+			return min(size, MaxSize)
 		}
 	}
-	return growth(len(section), SizeMax)
+	return growth(len(section), MaxSize)
 }
 
 // lz4Magic starts the only kind of frame that Kafka clients write. It is checked because the library would
 // also accept legacy frames and skip over user data frames.
 const lz4Magic = "\x04\x22\x4d\x18"
 
-func decompressLZ4(buf, src []byte, sizeMax int) ([]byte, error) {
+func decompressLZ4(buf, src []byte, maxSize int) ([]byte, error) {
 	if !bytes.HasPrefix(src, []byte(lz4Magic)) {
 		return nil, errors.New("no frame header")
 	}
@@ -157,22 +157,22 @@ func decompressLZ4(buf, src []byte, sizeMax int) ([]byte, error) {
 		r.Reset(nil)
 		lz4Readers.Put(r)
 	}()
-	return readBounded(r, firstBuffer(buf, src, sizeMax), sizeMax)
+	return readBounded(r, firstBuffer(buf, src, maxSize), maxSize)
 }
 
-// readBounded reads r until EOF, which must come within sizeMax bytes. out is the initial buffer and must be
+// readBounded reads r until EOF, which must come within maxSize bytes. out is the initial buffer and must be
 // empty.
-func readBounded(r io.Reader, out []byte, sizeMax int) ([]byte, error) {
+func readBounded(r io.Reader, out []byte, maxSize int) ([]byte, error) {
 	for {
 		if len(out) == cap(out) {
 			// Allow one extra byte, to detect output that is too long.
-			out = slices.Grow(out, growth(cap(out), sizeMax)+1-len(out))
+			out = slices.Grow(out, growth(cap(out), maxSize)+1-len(out))
 		}
 		n, err := r.Read(out[len(out):cap(out)])
 		out = out[:len(out)+n]
 		switch {
-		case len(out) > sizeMax:
-			return nil, tooLarge(sizeMax)
+		case len(out) > maxSize:
+			return nil, tooLarge(maxSize)
 		case err == io.EOF:
 			return out, nil
 		case err != nil:
@@ -189,14 +189,14 @@ const (
 	xerialHeader = len(xerialMagic) + 8
 )
 
-func decompressSnappy(buf, src []byte, sizeMax int) ([]byte, error) {
+func decompressSnappy(buf, src []byte, maxSize int) ([]byte, error) {
 	if !bytes.HasPrefix(src, []byte(xerialMagic)) {
-		return appendSnappyBlock(buf[:0], src, sizeMax)
+		return appendSnappyBlock(buf[:0], src, maxSize)
 	}
 	if len(src) < xerialHeader {
 		return nil, io.ErrUnexpectedEOF
 	}
-	out := firstBuffer(buf, src, sizeMax)
+	out := firstBuffer(buf, src, maxSize)
 	for src = src[xerialHeader:]; len(src) > 0; {
 		if len(src) < 4 {
 			return nil, io.ErrUnexpectedEOF
@@ -206,7 +206,7 @@ func decompressSnappy(buf, src []byte, sizeMax int) ([]byte, error) {
 			return nil, io.ErrUnexpectedEOF
 		}
 		var err error
-		if out, err = appendSnappyBlock(out, src[:size], sizeMax); err != nil {
+		if out, err = appendSnappyBlock(out, src[:size], maxSize); err != nil {
 			return nil, err
 		}
 		src = src[size:]
@@ -214,23 +214,23 @@ func decompressSnappy(buf, src []byte, sizeMax int) ([]byte, error) {
 	return out, nil
 }
 
-// snappyRatioMax exceeds the compression ratio of any unframed block, since a 3-byte element decompresses to
+// maxSnappyRatio exceeds the compression ratio of any unframed block, since a 3-byte element decompresses to
 // at most 64 bytes.
-const snappyRatioMax = 22
+const maxSnappyRatio = 22
 
-func appendSnappyBlock(dst, block []byte, sizeMax int) ([]byte, error) {
+func appendSnappyBlock(dst, block []byte, maxSize int) ([]byte, error) {
 	size, err := snappy.DecodedLen(block)
 	if err != nil {
 		return nil, err
 	}
-	if size/snappyRatioMax > len(block) {
+	if size/maxSnappyRatio > len(block) {
 		return nil, errors.New("the declared size is more than the block can decompress to")
 	}
-	if size > sizeMax-len(dst) {
-		return nil, tooLarge(sizeMax)
+	if size > maxSize-len(dst) {
+		return nil, tooLarge(maxSize)
 	}
 	if len(dst)+size > cap(dst) {
-		dst = slices.Grow(dst, max(size, growth(len(dst), sizeMax)-len(dst)))
+		dst = slices.Grow(dst, max(size, growth(len(dst), maxSize)-len(dst)))
 	}
 	out, err := snappy.Decode(dst[len(dst):len(dst)+size], block)
 	if err != nil {

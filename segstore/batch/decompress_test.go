@@ -95,15 +95,15 @@ func TestDecompressReusesItsBuffer(t *testing.T) {
 
 // A small batch that decompresses to many megabytes is rejected without using much memory.
 func TestDecompressionLimit(t *testing.T) {
-	const bomb, sizeMax = 12 << 20, 100_000
+	const bomb, maxSize = 12 << 20, 100_000
 	for _, form := range forms {
-		small := form.compress(repetitive(sizeMax + 1))
-		if _, err := decompress(nil, form.codec, small, sizeMax); !errors.Is(err, ErrTooLarge) {
+		small := form.compress(repetitive(maxSize + 1))
+		if _, err := decompress(nil, form.codec, small, maxSize); !errors.Is(err, ErrTooLarge) {
 			t.Errorf("%s: one byte over the limit: %v, want ErrTooLarge", form.name, err)
 		}
 		b := form.compress(repetitive(bomb))
 		used := allocated(func() {
-			if _, err := decompress(nil, form.codec, b, sizeMax); !errors.Is(err, ErrTooLarge) {
+			if _, err := decompress(nil, form.codec, b, maxSize); !errors.Is(err, ErrTooLarge) {
 				t.Errorf("%s: %v, want ErrTooLarge", form.name, err)
 			}
 		})
@@ -143,7 +143,7 @@ func TestImpossibleSizes(t *testing.T) {
 	}
 	for name, c := range tests {
 		used := allocated(func() {
-			if _, err := decompress(nil, c.codec, c.b, SizeMax); !errors.Is(err, ErrMalformed) {
+			if _, err := decompress(nil, c.codec, c.b, MaxSize); !errors.Is(err, ErrMalformed) {
 				t.Errorf("%s: %v, want ErrMalformed", name, err)
 			}
 		})

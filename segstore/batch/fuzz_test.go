@@ -95,9 +95,9 @@ func FuzzRecords(f *testing.F) {
 		}
 	})
 	f.Fuzz(func(t *testing.T, codec uint8, count int32, records []byte) {
-		const sizeMax = 1 << 20
+		const maxSize = 1 << 20
 		b := makeBatch(metadata.Codec(codec%5), count, records)
-		decoded, err := tryDecode(b, sizeMax)
+		decoded, err := tryDecode(b, maxSize)
 		if err != nil || len(decoded) == 0 {
 			return
 		}
@@ -128,14 +128,14 @@ func FuzzRawReader(f *testing.F) {
 		}
 	})
 	f.Fuzz(func(t *testing.T, codec uint8, count int32, records []byte, extended bool) {
-		const sizeMax = 1 << 20
+		const maxSize = 1 << 20
 		b := makeBatch(metadata.Codec(codec%5), count, records)
-		want, wantErr := tryDecode(b, sizeMax)
+		want, wantErr := tryDecode(b, maxSize)
 		var extra []RecordHeader
 		if extended {
 			extra = []RecordHeader{{Key: "id", Value: []byte("7")}}
 		}
-		moved, err := move(b, sizeMax, extra...)
+		moved, err := move(b, maxSize, extra...)
 		if (wantErr == nil) != (err == nil) {
 			t.Fatalf("Records: %v, RawReader: %v", wantErr, err)
 		}

@@ -12,8 +12,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// LevelMax is the gzip level with the best compression. Level 1 is the fastest.
-const LevelMax = gzip.BestCompression
+// MaxLevel is the gzip level with the best compression. Level 1 is the fastest.
+const MaxLevel = gzip.BestCompression
 
 // minGzipBytes is the smallest input that is worth compressing. A single sensor reading is below it, because
 // gzip would save little and decompressing would account for two thirds of the CPU time that the drain spends
@@ -25,11 +25,11 @@ const gzipStepBytes = 32 << 10
 
 // Encoders and decoders are shared by all builders and readers, like those of the other codecs.
 var (
-	gzipEncoders [LevelMax + 1]sync.Pool // pools of *gzipEncoder, indexed by level
+	gzipEncoders [MaxLevel + 1]sync.Pool // pools of *gzipEncoder, indexed by level
 	gzipDecoders = sync.Pool{New: func() any { return new(gzipDecoder) }}
 )
 
-// SetCodec sets the codec for the batch. level applies only to gzip and ranges from 1 to LevelMax; 0 is
+// SetCodec sets the codec for the batch. level applies only to gzip and ranges from 1 to MaxLevel; 0 is
 // treated as 1.
 func (b *Builder) SetCodec(codec metadata.Codec, level int) { b.codec, b.level = codec, level }
 
@@ -47,7 +47,7 @@ func (e *gzipEncoder) Write(b []byte) (int, error) {
 
 // appendGzip appends the compressed form of src to dst.
 func appendGzip(dst, src []byte, level int) (_ []byte, err error) {
-	level = min(max(level, gzip.BestSpeed), LevelMax)
+	level = min(max(level, gzip.BestSpeed), MaxLevel)
 	e, _ := gzipEncoders[level].Get().(*gzipEncoder)
 	if e == nil {
 		e = new(gzipEncoder)
@@ -79,7 +79,7 @@ type gzipDecoder struct {
 }
 
 // decompressGzip implements decompress for gzip.
-func decompressGzip(buf, src []byte, sizeMax int) ([]byte, error) {
+func decompressGzip(buf, src []byte, maxSize int) ([]byte, error) {
 	d := gzipDecoders.Get().(*gzipDecoder)
 	defer gzipDecoders.Put(d)
 	d.in.Reset(src)
@@ -87,14 +87,14 @@ func decompressGzip(buf, src []byte, sizeMax int) ([]byte, error) {
 	if err := d.r.Reset(&d.in); err != nil {
 		return nil, err
 	}
-	if size := min(gzipSize(src), sizeMax) + 1; cap(buf) < size { // one extra byte, so that reading EOF does not grow the buffer
+	if size := min(gzipSize(src), maxSize) + 1; cap(buf) < size { // one extra byte, so that reading EOF does not grow the buffer
 		buf = make([]byte, 0, size)
 	}
-	return readBounded(&d.r, buf[:0], sizeMax)
+	return readBounded(&d.r, buf[:0], maxSize)
 }
 
-// gzipRatioMax is the highest compression ratio of deflate.
-const gzipRatioMax = 1032
+// maxGzipRatio is the highest compression ratio of deflate.
+const maxGzipRatio = 1032
 
 // gzipSize returns the uncompressed size that src declares in its last four bytes (RFC 1952), capped at the
 // most that src could expand to. Only decompressing can show whether it is accurate.
@@ -102,5 +102,5 @@ func gzipSize(src []byte) int {
 	if len(src) < 4 {
 		return 0
 	}
-	return int(min(int64(binary.LittleEndian.Uint32(src[len(src)-4:])), int64(len(src))*gzipRatioMax, SizeMax))
+	return int(min(int64(binary.LittleEndian.Uint32(src[len(src)-4:])), int64(len(src))*maxGzipRatio, MaxSize))
 }

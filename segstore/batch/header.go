@@ -28,7 +28,7 @@ const (
 
 const (
 	lengthEnd = posLength + 4         // Length counts the bytes from this position on
-	lengthMin = HeaderLen - lengthEnd // Length of a batch with no records
+	minLength = HeaderLen - lengthEnd // Length of a batch with no records
 	magicV2   = 2
 )
 
@@ -107,7 +107,7 @@ func (h Header) CheckProduced() error {
 // check the CRC; see [Verify].
 //
 // It returns [ErrTruncated] if b is shorter than a header, [ErrMagic] if the format is not v2, [ErrTooLarge]
-// if the batch exceeds [SizeMax], and [ErrMalformed] if a field has an impossible value.
+// if the batch exceeds [MaxSize], and [ErrMalformed] if a field has an impossible value.
 func ParseHeader(b []byte) (Header, error) {
 	var h Header
 	err := h.parse(b)
@@ -139,10 +139,10 @@ func (h *Header) validate() error {
 	switch {
 	case h.Magic != magicV2:
 		return fmt.Errorf("%w: magic is %d", ErrMagic, h.Magic)
-	case h.Length < lengthMin:
+	case h.Length < minLength:
 		return fmt.Errorf("%w: length %d is shorter than the header", ErrMalformed, h.Length)
-	case h.Length > SizeMax-lengthEnd:
-		return fmt.Errorf("%w: length %d, at most %d is allowed", ErrTooLarge, h.Length, SizeMax-lengthEnd)
+	case h.Length > MaxSize-lengthEnd:
+		return fmt.Errorf("%w: length %d, at most %d is allowed", ErrTooLarge, h.Length, MaxSize-lengthEnd)
 	case h.Codec() > metadata.CodecZstd:
 		return fmt.Errorf("%w: unknown codec %d", ErrMalformed, h.Codec())
 	case h.LastOffsetDelta < 0:
@@ -233,7 +233,7 @@ func Stamp(b []byte, baseOffset int64, leaderEpoch int32) {
 func AppendEmpty(dst []byte, first, last int64) []byte {
 	var b [HeaderLen]byte
 	Stamp(b[:], first, -1)
-	be.PutUint32(b[posLength:], lengthMin)
+	be.PutUint32(b[posLength:], minLength)
 	b[posMagic] = magicV2
 	be.PutUint32(b[posLastOffsetDelta:], uint32(min(last-first, math.MaxInt32)))
 	for _, pos := range []int{posBaseTimestamp, posMaxTimestamp} {

@@ -98,15 +98,15 @@ func decode(t testing.TB, encoded []byte) []Record {
 	if _, err := Verify(encoded); err != nil {
 		t.Fatal(err)
 	}
-	records, err := tryDecode(encoded, 4*metadata.BatchBytesMax)
+	records, err := tryDecode(encoded, 4*metadata.MaxBatchBytes)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return records
 }
 
-func tryDecode(encoded []byte, sizeMax int) (records []Record, err error) {
-	for r, err := range Records(encoded, sizeMax) {
+func tryDecode(encoded []byte, maxSize int) (records []Record, err error) {
+	for r, err := range Records(encoded, maxSize) {
 		if err != nil {
 			return records, err
 		}

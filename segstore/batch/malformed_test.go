@@ -37,7 +37,7 @@ func TestMalformedBatches(t *testing.T) {
 		{"unknown magic", func(b []byte) []byte { b[posMagic] = 3; return b }, ErrMagic},
 		{"length zero", put32(posLength, 0), ErrMalformed},
 		{"length negative", put32(posLength, -1), ErrMalformed},
-		{"length within the header", put32(posLength, lengthMin-1), ErrMalformed},
+		{"length within the header", put32(posLength, minLength-1), ErrMalformed},
 		{"length of two GiB", put32(posLength, 1<<31-1), ErrTooLarge},
 		{"length one too long", func(b []byte) []byte { return put32(posLength, int32(len(b)-lengthEnd+1))(b) }, ErrTruncated},
 		{"length one too short", func(b []byte) []byte { return put32(posLength, int32(len(b)-lengthEnd-1))(b) }, ErrMalformed},
@@ -64,7 +64,7 @@ func TestMalformedBatches(t *testing.T) {
 			if _, err := (Rewrite{}).Apply(nil, b); !errors.Is(err, test.want) {
 				t.Errorf("Rewrite: %v, want %v", err, test.want)
 			}
-			if _, err := tryDecode(b, SizeMax); !errors.Is(err, test.want) {
+			if _, err := tryDecode(b, MaxSize); !errors.Is(err, test.want) {
 				t.Errorf("Records: %v, want %v", err, test.want)
 			}
 		})
@@ -197,7 +197,7 @@ func TestMalformedRecords(t *testing.T) {
 		{"header key truncated", 1, varints(8, "\x00", 0, 0, -1, -1, 1, 9, -1)},
 		{"header value below -1", 1, varints(8, "\x00", 0, 0, -1, -1, 1, 0, -2)},
 	}
-	if records, err := tryDecode(withHeader(0, 2, 1, slices.Concat(first, second)), SizeMax); err != nil || len(records) != 2 {
+	if records, err := tryDecode(withHeader(0, 2, 1, slices.Concat(first, second)), MaxSize); err != nil || len(records) != 2 {
 		t.Fatalf("two valid records: got %d, %v", len(records), err)
 	}
 	for _, test := range tests {
@@ -206,7 +206,7 @@ func TestMalformedRecords(t *testing.T) {
 			if _, err := Verify(b); err != nil {
 				t.Fatal(err)
 			}
-			if records, err := tryDecode(b, SizeMax); !errors.Is(err, ErrMalformed) {
+			if records, err := tryDecode(b, MaxSize); !errors.Is(err, ErrMalformed) {
 				t.Errorf("got %d records, %v; want ErrMalformed", len(records), err)
 			}
 		})
@@ -216,7 +216,7 @@ func TestMalformedRecords(t *testing.T) {
 // Compacted topics have gaps between offsets.
 func TestGapsBetweenOffsets(t *testing.T) {
 	b := withHeader(metadata.CodecNone, 2, 9, varints(6, "\x00", 0, 2, -1, -1, 0, 6, "\x00", 0, 7, -1, -1, 0))
-	records, err := tryDecode(b, SizeMax)
+	records, err := tryDecode(b, MaxSize)
 	if err != nil || len(records) != 2 || records[0].Offset != 2 || records[1].Offset != 7 {
 		t.Errorf("got %+v, %v; want records 2 and 7", records, err)
 	}

@@ -62,24 +62,24 @@ type RawReader struct {
 	last      int64  // offset delta of the previous record, or -1 before the first
 }
 
-// Reset starts reading b, which must be exactly one whole batch. sizeMax limits the size of the decompressed
+// Reset starts reading b, which must be exactly one whole batch. maxSize limits the size of the decompressed
 // records section. The CRC is not checked; see [Verify].
 //
 // In addition to the errors of [ParseHeader], Reset returns [ErrTruncated] if b is incomplete, [ErrTooLarge]
-// if the records exceed sizeMax, and [ErrMalformed] if there are trailing bytes or the records cannot be
+// if the records exceed maxSize, and [ErrMalformed] if there are trailing bytes or the records cannot be
 // decompressed.
-func (r *RawReader) Reset(b []byte, sizeMax int) error {
+func (r *RawReader) Reset(b []byte, maxSize int) error {
 	r.in, r.remaining, r.last = nil, 0, -1
 	if err := r.header.parseWhole(b); err != nil {
 		return err
 	}
-	sizeMax = max(0, min(sizeMax, SizeMax))
+	maxSize = max(0, min(maxSize, MaxSize))
 	if c := r.header.Codec(); c == metadata.CodecGzip || c == metadata.CodecZstd {
-		if size := SectionSize(b); size >= cap(r.section) && size <= sizeMax {
+		if size := SectionSize(b); size >= cap(r.section) && size <= maxSize {
 			r.section = make([]byte, 0, size+size/4+1) // leave headroom, because the next batch may be a little larger
 		}
 	}
-	section, err := decompress(r.section, r.header.Codec(), b[HeaderLen:], sizeMax)
+	section, err := decompress(r.section, r.header.Codec(), b[HeaderLen:], maxSize)
 	if err != nil {
 		return fmt.Errorf("base offset %d: %w", r.header.BaseOffset, err)
 	}
@@ -131,7 +131,7 @@ func (r *Raw) parse(in *input) {
 	in.nullable()
 	r.countAt = len(r.payload) - len(in.b)
 	r.headers = in.varint32()
-	if r.headers < 0 || int(r.headers) > len(in.b)/headerLenMin {
+	if r.headers < 0 || int(r.headers) > len(in.b)/minHeaderLen {
 		in.fail("it is too short for its header count")
 		return
 	}
@@ -156,12 +156,12 @@ func (r *RawReader) Release(keep int) {
 	}
 }
 
-// BuilderBytesMax is the upper limit on the batch size that AppendRaw allows.
-const BuilderBytesMax = 1 << pooledBitsMax
+// MaxBuilderBytes is the upper limit on the batch size that AppendRaw allows.
+const MaxBuilderBytes = 1 << maxPooledBits
 
 // AppendRaw appends r with the extra headers added after its own, ignoring r.Offset. If the uncompressed
-// batch would exceed sizeMax, it appends nothing and returns false.
-func (b *Builder) AppendRaw(r *Raw, extra []RecordHeader, sizeMax int) bool {
+// batch would exceed maxSize, it appends nothing and returns false.
+func (b *Builder) AppendRaw(r *Raw, extra []RecordHeader, maxSize int) bool {
 	headers := int64(r.headers) + int64(len(extra))
 	payload := len(r.payload) - (r.headersAt - r.countAt) + varintLen(headers)
 	for i := range extra {
@@ -173,7 +173,7 @@ func (b *Builder) AppendRaw(r *Raw, extra []RecordHeader, sizeMax int) bool {
 	timestampDelta := r.Timestamp - b.base
 	body := 1 + varintLen(timestampDelta) + varintLen(int64(b.count)) + payload
 	size := varintLen(int64(body)) + body
-	if b.Size()+size > min(sizeMax, BuilderBytesMax) {
+	if b.Size()+size > min(maxSize, MaxBuilderBytes) {
 		return false
 	}
 	b.reserve(size)

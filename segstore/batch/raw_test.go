@@ -12,9 +12,9 @@ import (
 
 // move moves the records of b to a new batch, adding the extra headers to each. It returns nil if b has no
 // records or they do not fit.
-func move(b []byte, sizeMax int, extra ...RecordHeader) ([]byte, error) {
+func move(b []byte, maxSize int, extra ...RecordHeader) ([]byte, error) {
 	var r RawReader
-	if err := r.Reset(b, sizeMax); err != nil {
+	if err := r.Reset(b, maxSize); err != nil {
 		return nil, err
 	}
 	builder := NewBuilder(metadata.CodecNone)
@@ -29,7 +29,7 @@ func move(b []byte, sizeMax int, extra ...RecordHeader) ([]byte, error) {
 		case err != nil:
 			return nil, err
 		}
-		fits = fits && builder.AppendRaw(&raw, extra, BuilderBytesMax)
+		fits = fits && builder.AppendRaw(&raw, extra, MaxBuilderBytes)
 	}
 }
 
@@ -39,7 +39,7 @@ func TestMoveRecords(t *testing.T) {
 		want := randomRecords(rng)
 		encoded := build(t, codecs[rng.IntN(len(codecs))], NoProducer, want)
 		Stamp(encoded, 4711, 3)
-		moved, err := move(encoded, metadata.BatchBytesMax)
+		moved, err := move(encoded, metadata.MaxBatchBytes)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -49,7 +49,7 @@ func TestMoveRecords(t *testing.T) {
 		}
 
 		extra := []RecordHeader{{Key: "cistern.id", Value: randomBytes(rng)}, {Key: "cistern.time", Value: randomBytes(rng)}}[:1+rng.IntN(2)]
-		if moved, err = move(encoded, metadata.BatchBytesMax, extra...); err != nil {
+		if moved, err = move(encoded, metadata.MaxBatchBytes, extra...); err != nil {
 			t.Fatal(err)
 		}
 		for i := range want {
@@ -108,16 +108,16 @@ func TestAppendRawLimit(t *testing.T) {
 	if err := r.Reset(build(t, metadata.CodecNone, NoProducer, readings(50)), 1<<20); err != nil {
 		t.Fatal(err)
 	}
-	const sizeMax = 2000
+	const maxSize = 2000
 	var raw Raw
 	b := NewBuilder(metadata.CodecNone)
-	for r.Next(&raw) == nil && b.AppendRaw(&raw, nil, sizeMax) {
+	for r.Next(&raw) == nil && b.AppendRaw(&raw, nil, maxSize) {
 	}
 	size := b.Size()
-	if size > sizeMax || size < sizeMax-200 {
-		t.Errorf("full at %d bytes, want nearly %d", size, sizeMax)
+	if size > maxSize || size < maxSize-200 {
+		t.Errorf("full at %d bytes, want nearly %d", size, maxSize)
 	}
-	if b.AppendRaw(&raw, nil, sizeMax) || b.Size() != size {
+	if b.AppendRaw(&raw, nil, maxSize) || b.Size() != size {
 		t.Error("a record that does not fit was added, or changed the size")
 	}
 }
@@ -173,7 +173,7 @@ func TestMoveAllocatesNothing(t *testing.T) {
 func TestLevels(t *testing.T) {
 	records := readings(2000)
 	size := map[int]int{}
-	for _, level := range []int{-5, 0, 1, 3, 6, LevelMax, 1000} {
+	for _, level := range []int{-5, 0, 1, 3, 6, MaxLevel, 1000} {
 		b := NewBuilder(metadata.CodecZstd)
 		b.SetCodec(metadata.CodecGzip, level)
 		for i := range records {
@@ -189,7 +189,7 @@ func TestLevels(t *testing.T) {
 		size[level] = len(encoded)
 	}
 	// The sizes at the intermediate levels depend on the data.
-	if size[LevelMax] >= size[1] || size[1000] != size[LevelMax] || size[-5] != size[1] {
+	if size[MaxLevel] >= size[1] || size[1000] != size[MaxLevel] || size[-5] != size[1] {
 		t.Errorf("bytes by level: %v; want fewer for LevelMax than for 1, and as many as for higher ones", size)
 	}
 }
@@ -204,7 +204,7 @@ func TestSectionSize(t *testing.T) {
 		}
 	}
 	for _, b := range [][]byte{nil, make([]byte, HeaderLen-1), make([]byte, HeaderLen), withHeader(metadata.CodecZstd, 1, 0, []byte("no frame"))} {
-		if n := SectionSize(b); n < 0 || n > SizeMax {
+		if n := SectionSize(b); n < 0 || n > MaxSize {
 			t.Errorf("invalid batch of %d bytes: got %d", len(b), n)
 		}
 	}

@@ -5,9 +5,9 @@ import (
 	"math/bits"
 )
 
-// overheadMax is the largest possible size of a record apart from its payload: the length, the attributes and
+// maxOverhead is the largest possible size of a record apart from its payload: the length, the attributes and
 // the two deltas. Using it makes a record's size limit independent of its position in the batch.
-const overheadMax = binary.MaxVarintLen32 + 1 + binary.MaxVarintLen64 + binary.MaxVarintLen32
+const maxOverhead = binary.MaxVarintLen32 + 1 + binary.MaxVarintLen64 + binary.MaxVarintLen32
 
 // payloadLen returns the encoded size of a record's key, value and headers.
 func payloadLen(r *Record) int {

@@ -9,23 +9,23 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// DecodedBytesMax limits the decompressed size of one batch's records. Batches built by gateways never exceed
-// BuilderBytesMax.
-const DecodedBytesMax = 32 << 20
+// MaxDecodedBytes limits the decompressed size of one batch's records. Batches built by gateways never exceed
+// MaxBuilderBytes.
+const MaxDecodedBytes = 32 << 20
 
-// Records returns an iterator over the records of b, which must be exactly one whole batch. sizeMax limits
+// Records returns an iterator over the records of b, which must be exactly one whole batch. maxSize limits
 // the size of the decompressed records section. The CRC is not checked; see [Verify]. Keys and values alias b
 // or the decompressed copy of its records, and remain valid as long as b is not modified.
 //
 // Iteration stops at the first error, and yields all records if there is none. In addition to the errors of
-// [ParseHeader], it yields [ErrTruncated] if b is incomplete, [ErrTooLarge] if the records exceed sizeMax,
+// [ParseHeader], it yields [ErrTruncated] if b is incomplete, [ErrTooLarge] if the records exceed maxSize,
 // and [ErrMalformed] if they cannot be decompressed or decoded.
-func Records(b []byte, sizeMax int) iter.Seq2[Record, error] { return RecordsIn(nil, b, sizeMax) }
+func Records(b []byte, maxSize int) iter.Seq2[Record, error] { return RecordsIn(nil, b, maxSize) }
 
 // RecordAt returns the record at the given offset in the batch b. ok is false if there is no such record or
-// the batch cannot be decoded within DecodedBytesMax.
+// the batch cannot be decoded within MaxDecodedBytes.
 func RecordAt(b []byte, offset int64) (r Record, ok bool) {
-	for r, err := range Records(b, DecodedBytesMax) {
+	for r, err := range Records(b, MaxDecodedBytes) {
 		if err == nil && r.Offset == offset {
 			return r, true
 		}
@@ -35,9 +35,9 @@ func RecordAt(b []byte, offset int64) (r Record, ok bool) {
 
 // RecordsIn is like [Records] but decompresses into *buf, replacing it if it is too small. Keys and values
 // remain valid until buf is reused. buf may be nil.
-func RecordsIn(buf *[]byte, b []byte, sizeMax int) iter.Seq2[Record, error] {
+func RecordsIn(buf *[]byte, b []byte, maxSize int) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
-		d, err := newDecoder(buf, b, sizeMax)
+		d, err := newDecoder(buf, b, maxSize)
 		if err != nil {
 			yield(Record{}, fmt.Errorf("decoding records: %w", err))
 			return
@@ -66,7 +66,7 @@ type decoder struct {
 	spare       []RecordHeader // preallocated for the next records
 }
 
-func newDecoder(buf *[]byte, b []byte, sizeMax int) (*decoder, error) {
+func newDecoder(buf *[]byte, b []byte, maxSize int) (*decoder, error) {
 	if buf == nil {
 		buf = new([]byte)
 	}
@@ -75,7 +75,7 @@ func newDecoder(buf *[]byte, b []byte, sizeMax int) (*decoder, error) {
 		return nil, err
 	}
 	var err error
-	d.in, err = decompress(*buf, d.header.Codec(), b[HeaderLen:], max(0, min(sizeMax, SizeMax)))
+	d.in, err = decompress(*buf, d.header.Codec(), b[HeaderLen:], max(0, min(maxSize, MaxSize)))
 	if err != nil {
 		return nil, fmt.Errorf("base offset %d: %w", d.header.BaseOffset, err)
 	}
@@ -118,7 +118,7 @@ func (d *decoder) next() (Record, error) {
 }
 
 const (
-	headerLenMin    = 2  // size of an empty header, which is just the key and value lengths
+	minHeaderLen    = 2  // size of an empty header, which is just the key and value lengths
 	maxSpareHeaders = 64 // maximum number of headers to preallocate
 )
 
@@ -129,7 +129,7 @@ func (d *decoder) headers(in *input) []RecordHeader {
 	if n == 0 || in.failed != "" {
 		return nil
 	}
-	if n < 0 || n > len(in.b)/headerLenMin {
+	if n < 0 || n > len(in.b)/minHeaderLen {
 		in.fail("it is too short for its header count")
 		return nil
 	}

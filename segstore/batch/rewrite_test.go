@@ -108,7 +108,7 @@ func TestRewriteIsReversible(t *testing.T) {
 	}
 }
 
-func TestRewriteRefusesControlBatches(t *testing.T) {
+func TestRewriteRejectsControlBatches(t *testing.T) {
 	encoded := build(t, metadata.CodecNone, NoProducer, readings(1))
 	encoded[posAttributes+1] |= attrControl
 	fixHeader(encoded)
@@ -135,7 +135,7 @@ func TestShift(t *testing.T) {
 			t.Errorf("shift(%08x, %d) = %08x, want %08x", c, n, got, want)
 		}
 	}
-	for _, n := range []int{1 << 20, 1 << 24, SizeMax} {
+	for _, n := range []int{1 << 20, 1 << 24, MaxSize} {
 		c := rng.Uint32()
 		if got, want := shift(c, n), shift(shift(c, n/2), n-n/2); got != want {
 			t.Errorf("shift(%08x, %d) = %08x, want %08x as in two steps", c, n, got, want)

@@ -69,8 +69,8 @@ func (r *route) releaseClients(now time.Time) {
 		return
 	}
 	for _, it := range r.q.pending() {
-		isStuck := lacksReplicas || now.Sub(it.since) >= RefuseAfter // longer than an election takes
-		if it.release != nil && isStuck {
+		stuck := lacksReplicas || now.Sub(it.since) >= RejectAfter // longer than an election takes
+		if it.release != nil && stuck {
 			it.release(r.stuckError(lacksReplicas))
 			it.release = nil
 		}

@@ -100,7 +100,7 @@ func TestClientOfStuckPartition(t *testing.T) {
 			if a := <-g.send(p, 1, metadata.AcksAll); !errors.Is(a.Err, want) {
 				t.Errorf("got %v, want %v", a.Err, want)
 			}
-			if took := time.Since(began); took > RefuseAfter+BackoffMax {
+			if took := time.Since(began); took > RejectAfter+MaxBackoff {
 				t.Errorf("after %v the client waited for %s", cause, took)
 			}
 			g.setLeaderError(nil)
@@ -133,7 +133,7 @@ func TestAcksAreNeverWeakened(t *testing.T) {
 			synctest.Wait()
 			stream := g.image.Streams["s"]
 			stream.Config.Acks, stream.Partitions[0].Leader, stream.Partitions[0].ISR = c.stream, 1, []metadata.NodeID{1, 2}
-			g.setLeaderError(errNoAnswer)
+			g.setLeaderError(errNoResponse)
 			var got []metadata.Acks
 			for i, acks := range c.clients {
 				g.send(metadata.PartitionID{Stream: "s"}, int64(i+1), acks)

@@ -11,7 +11,7 @@
 // Each partition has a [Queue], a state machine that does no I/O, so the simulator (cross/sim) can run the
 // same code. [Forwarder] connects the queues to the leaders, the store and the clock.
 //
-// At most InFlightMax batches per partition are in flight, and the rest wait in memory. After an error,
+// At most MaxInFlight batches per partition are in flight, and the rest wait in memory. After an error,
 // batches are sent one at a time, starting after a backoff or as soon as the site's metadata changes.
 //
 // # Parking
@@ -26,7 +26,7 @@
 // memory instead. Once the limits in package ingest are reached, further messages are rejected. If the
 // process exits, the devices have not received an acknowledgment and will publish again.
 //
-// Batches that cannot be parked because the disk is full or has failed are rejected after RefuseAfter. The
+// Batches that cannot be parked because the disk is full or has failed are rejected after RejectAfter. The
 // leader may have them nonetheless.
 //
 // # Exactly-once delivery
@@ -58,6 +58,6 @@
 //
 //   - A parked batch that a leader permanently rejects (because its stream was deleted or the leader's disk
 //     is full) is kept and resent. Acknowledged records are never dropped.
-//   - At most ReadersMax partitions hand over at a time. Each holds up to ReadBytesMax, or one batch, in
+//   - At most MaxReaders partitions hand over at a time. Each holds up to MaxReadBytes, or one batch, in
 //     memory.
 package forward

@@ -46,10 +46,10 @@ type Config struct {
 	// InheritedElsewhere returns the result of Forwarder.Inherited on each of the other live gateways. It may
 	// be nil.
 	InheritedElsewhere func() []Inherited
-	// IsFull reports whether a partition cannot accept records because the disk of its leader, or of too many
+	// Full reports whether a partition cannot accept records because the disk of its leader, or of too many
 	// followers, is full. Its records are then rejected immediately, since they would otherwise wait in
 	// memory for the rest of the outage. It may be nil.
-	IsFull func(metadata.PartitionID) bool
+	Full func(metadata.PartitionID) bool
 	// Standalone is set on a standalone gateway. The leader is then this process, so responses are never lost
 	// and the leader never changes. Batches are not numbered, queued or parked, and MinInsync is unused.
 	Standalone bool
@@ -97,7 +97,7 @@ func (f *Forwarder) SetRoundTrip(d time.Duration) { f.roundTrip.Store(int64(d)) 
 
 // parkAfter returns how long a batch waits for a response before it is parked.
 func (f *Forwarder) parkAfter() time.Duration {
-	distant := min(parkRoundTrips*time.Duration(f.roundTrip.Load()), parkAfterMax)
+	distant := min(parkRoundTrips*time.Duration(f.roundTrip.Load()), maxParkAfter)
 	return max(cmp.Or(f.cfg.ParkAfter, DefaultParkAfter), distant)
 }
 
@@ -190,7 +190,7 @@ func (f *Forwarder) CheckWritable(p metadata.PartitionID) error {
 	if f.cfg.Standalone {
 		return ingest.CheckLog(f.cfg.Store.Log(p))
 	}
-	if f.cfg.IsFull != nil && f.cfg.IsFull(p) {
+	if f.cfg.Full != nil && f.cfg.Full(p) {
 		return ingest.ErrFull
 	}
 	return f.route(p).checkWritable()

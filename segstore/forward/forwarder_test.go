@@ -18,7 +18,7 @@ var p0 = metadata.PartitionID{Stream: "s"}
 func TestWorkingLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		g := newGateway(t, 2, "s")
-		c := &answers{}
+		c := &responses{}
 		g.publish(p0, 1, 500, c)
 		g.await("responses", c.reached(500))
 		g.wantRecords(p0, 500)
@@ -34,7 +34,7 @@ func TestWorkingLeader(t *testing.T) {
 // With min_insync 1, records are parked and acknowledged while the leader is not accepting them. They are
 // later handed over exactly once and in order.
 func TestParking(t *testing.T) {
-	for _, err := range []error{replica.ErrNoLeader, replica.ErrNotEnoughReplicas, errNoAnswer} {
+	for _, err := range []error{replica.ErrNoLeader, replica.ErrNotEnoughReplicas, errNoResponse} {
 		t.Run(err.Error(), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) { parkWhileLeaderFails(t, err) })
 		})
@@ -48,11 +48,11 @@ func TestParkAfterRoundTrips(t *testing.T) {
 	for roundTrip, want := range map[time.Duration]time.Duration{0: 250 * ms, 50 * ms: 250 * ms, 400 * ms: 1200 * ms, time.Minute: 2000 * ms} {
 		t.Run(roundTrip.String(), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				g, c := newGateway(t, 1, "s"), &answers{}
+				g, c := newGateway(t, 1, "s"), &responses{}
 				g.publish(p0, 1, 1, c)
 				g.await("the first response", c.reached(1))
 				g.f.SetRoundTrip(roundTrip)
-				g.setLeaderError(errNoAnswer)
+				g.setLeaderError(errNoResponse)
 				g.publish(p0, 2, 2, c)
 				time.Sleep(want - ms)
 				if c.reached(2)() {
@@ -69,7 +69,7 @@ func TestParkAfterRoundTrips(t *testing.T) {
 
 func parkWhileLeaderFails(t *testing.T, err error) {
 	g := newGateway(t, 1, "s")
-	c := &answers{}
+	c := &responses{}
 	g.publish(p0, 1, 20, c)
 	g.await("responses", c.reached(20))
 	g.setLeaderError(err)
@@ -98,9 +98,9 @@ func TestWaitInMemoryForLeader(t *testing.T) {
 		g := newGateway(t, 2, "s")
 		other := metadata.PartitionID{Stream: "s", Partition: 1}
 		g.mu.Lock()
-		g.partitionErrs[p0] = errNoAnswer
+		g.partitionErrs[p0] = errNoResponse
 		g.mu.Unlock()
-		c, d := &answers{}, &answers{}
+		c, d := &responses{}, &responses{}
 		g.publish(p0, 1, 50, c)
 		g.await("50 held records in the status", func() bool {
 			st := g.f.Status()
@@ -138,7 +138,7 @@ func TestRestartWithParkedBatches(t *testing.T) {
 
 func restartWithParkedBatches(t *testing.T, forget bool) {
 	g := newGateway(t, 1, "s")
-	c := &answers{}
+	c := &responses{}
 	g.publish(p0, 1, 30, c)
 	g.wantRecords(p0, 30)
 	g.await("responses", c.reached(30))
@@ -189,7 +189,7 @@ func TestParkingImpossible(t *testing.T) {
 			t.Fatal(err)
 		}
 		g.setLeaderError(replica.ErrNoLeader)
-		c := &answers{}
+		c := &responses{}
 		g.publish(p, 1, 10, c)
 		g.await("rejections", c.reached(10))
 		if _, failed := c.count(); failed != 10 {
@@ -199,7 +199,7 @@ func TestParkingImpossible(t *testing.T) {
 			t.Errorf("Append after that: %v, want ErrUnavailable", err)
 		}
 		g.setLeaderError(nil)
-		d := &answers{}
+		d := &responses{}
 		g.await("a successful Append", func() bool { return g.append(p, 11, d) == nil })
 		g.await("a response", d.reached(1))
 		if _, failed := d.count(); failed > 0 {
@@ -209,11 +209,11 @@ func TestParkingImpossible(t *testing.T) {
 }
 
 // When the gateway stops, all pending records are completed, even if the leader has not responded.
-func TestStopWithoutAnswers(t *testing.T) {
+func TestStopWithoutResponses(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		g := newGateway(t, 2, "s")
-		g.setLeaderError(errNoAnswer)
-		c := &answers{}
+		g.setLeaderError(errNoResponse)
+		c := &responses{}
 		g.publish(p0, 1, 10, c)
 		g.close()
 		if all, failed := c.count(); all != 10 || failed != 10 {
@@ -223,23 +223,23 @@ func TestStopWithoutAnswers(t *testing.T) {
 	})
 }
 
-// At most ReadersMax partitions read their parked logs at the same time.
+// At most MaxReaders partitions read their parked logs at the same time.
 func TestReadersLimit(t *testing.T) {
 	var d readers
 	f := &Forwarder{}
 	f.jobs.init()
 	var routes []*route
-	for range 2*ReadersMax + 1 {
+	for range 2*MaxReaders + 1 {
 		r := &route{f: f}
 		routes = append(routes, r)
 		d.request(r)
 	}
-	if len(f.jobs.list) != ReadersMax || d.active != ReadersMax {
-		t.Fatalf("%d reads, %d active; want %d", len(f.jobs.list), d.active, ReadersMax)
+	if len(f.jobs.list) != MaxReaders || d.active != MaxReaders {
+		t.Fatalf("%d reads, %d active; want %d", len(f.jobs.list), d.active, MaxReaders)
 	}
 	d.release()
 	d.request(routes[0]) // this partition's second read queues behind the others' first reads
-	if len(f.jobs.list) != ReadersMax+1 || d.waiting[0] != routes[ReadersMax+1] || d.waiting[len(d.waiting)-1] != routes[0] {
+	if len(f.jobs.list) != MaxReaders+1 || d.waiting[0] != routes[MaxReaders+1] || d.waiting[len(d.waiting)-1] != routes[0] {
 		t.Error("wrong order: want the next waiting partition to read, and the first one at the end of the queue")
 	}
 	for range routes {

@@ -46,8 +46,8 @@ type testGateway struct {
 	stop  func()
 }
 
-// errNoAnswer, when used as leaderErr or in partitionErrs, makes the leaders unresponsive.
-var errNoAnswer = errors.New("no response")
+// errNoResponse, when used as leaderErr or in partitionErrs, makes the leaders unresponsive.
+var errNoResponse = errors.New("no response")
 
 func newGateway(t *testing.T, minInsync int, streams ...string) *testGateway {
 	g := &testGateway{t: t, dir: t.TempDir(), leaders: map[metadata.PartitionID]*fakeLeader{}, partitionErrs: map[metadata.PartitionID]error{},
@@ -105,7 +105,7 @@ func (g *testGateway) Deliver(batches []*replica.Append) {
 			err = e
 		}
 		a.BaseOffset, a.Err = -1, err
-		if err == errNoAnswer {
+		if err == errNoResponse {
 			g.pending = append(g.pending, a)
 			continue
 		}
@@ -213,14 +213,14 @@ func (g *testGateway) wantRecords(p metadata.PartitionID, last int64) {
 	}
 }
 
-// answers is a Completion that records all responses.
-type answers struct {
+// responses is a Completion that records all responses.
+type responses struct {
 	mu     sync.Mutex
 	seqs   []uint64
 	failed map[uint64]error
 }
 
-func (a *answers) Complete(seq uint64, _ int64, err error) bool {
+func (a *responses) Complete(seq uint64, _ int64, err error) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.seqs = append(a.seqs, seq)
@@ -233,15 +233,15 @@ func (a *answers) Complete(seq uint64, _ int64, err error) bool {
 	return true
 }
 
-func (a *answers) Flush() {}
+func (a *responses) Flush() {}
 
-func (a *answers) count() (all, failed int) {
+func (a *responses) count() (all, failed int) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return len(a.seqs), len(a.failed)
 }
 
 // reached returns a condition for await that holds once there are at least n responses.
-func (a *answers) reached(n int) func() bool {
+func (a *responses) reached(n int) func() bool {
 	return func() bool { all, _ := a.count(); return all >= n }
 }

@@ -68,18 +68,18 @@ func (p *handoverProgress) isMoving(records int64) bool {
 }
 
 // mustWaitForOlder reports whether a parked record has to wait for older ones on another gateway.
-func (f *Forwarder) mustWaitForOlder(isInherited bool) bool {
+func (f *Forwarder) mustWaitForOlder(inherited bool) bool {
 	if f.cfg.InheritedElsewhere == nil {
 		return false
 	}
 	var own Inherited
-	if isInherited {
+	if inherited {
 		own = f.Inherited()
 	}
 	records, hasOlder := int64(0), false
 	for _, other := range f.cfg.InheritedElsewhere() {
 		records += other.Records
-		isOlder := !isInherited || other.LastAt < own.LastAt
+		isOlder := !inherited || other.LastAt < own.LastAt
 		hasOlder = hasOlder || other.Records > 0 && isOlder
 	}
 	return f.others.isMoving(records) && hasOlder

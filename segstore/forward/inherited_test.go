@@ -30,7 +30,7 @@ func TestOlderParkedRecordsGoFirst(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				g, c := newGateway(t, 1, "s"), &answers{}
+				g, c := newGateway(t, 1, "s"), &responses{}
 				g.setLeaderError(replica.ErrNoLeader)
 				g.publish(p0, 1, 10, c)
 				g.await("responses", c.reached(10))

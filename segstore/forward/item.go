@@ -18,7 +18,7 @@ type Item struct {
 
 	// Withdraw, if not nil, is like ingest.Batch.Withdraw. An item with no records left completes without an
 	// error.
-	Withdraw func(isStalled bool) (rest []byte, records int32, isChanged bool)
+	Withdraw func(stalled bool) (rest []byte, records int32, changed bool)
 
 	// The result, set when the item appears in Effects.Completed.
 	Offset int64 // offset on the leader; -1 if unknown
@@ -68,7 +68,7 @@ func (it *Item) nextNumber() batch.Producer {
 }
 
 // numberer assigns producer IDs and sequence numbers to batches. It switches to a new producer ID on reaching
-// SequenceMax.
+// MaxSequence.
 type numberer struct {
 	next  batch.Producer
 	newID func() int64
@@ -77,7 +77,7 @@ type numberer struct {
 func (n *numberer) renew() { n.next = batch.Producer{ID: n.newID()} }
 
 func (n *numberer) assign(it *Item) error {
-	if n.next.ID == 0 || n.next.Sequence > SequenceMax-it.Records {
+	if n.next.ID == 0 || n.next.Sequence > MaxSequence-it.Records {
 		n.renew()
 	}
 	n.next.Epoch = 0

@@ -11,11 +11,11 @@ import (
 // readers limits how many partitions read their parked logs concurrently. The others wait in a queue.
 type readers struct {
 	mu      sync.Mutex
-	active  int // at most ReadersMax
+	active  int // at most MaxReaders
 	waiting []*route
 }
 
-// request queues a read of the route's parked log. The read starts once fewer than ReadersMax partitions are
+// request queues a read of the route's parked log. The read starts once fewer than MaxReaders partitions are
 // active.
 func (r *readers) request(route *route) {
 	r.mu.Lock()
@@ -34,7 +34,7 @@ func (r *readers) release() {
 }
 
 func (r *readers) admit() {
-	for len(r.waiting) > 0 && r.active < ReadersMax {
+	for len(r.waiting) > 0 && r.active < MaxReaders {
 		route := r.waiting[0]
 		r.waiting = slices.Delete(r.waiting, 0, 1)
 		r.active++

@@ -55,12 +55,12 @@ type model struct {
 	q      *Queue
 	leader fakeLeader
 
-	requests map[int][]*Attempt // not yet delivered, in order, keyed by leaderNo; -1 for delayed requests
-	leaderNo int                // number of the current leader
-	answers  []answer           // on their way to the queue
-	parking  []*Item            // pending Effects.Park; nil if none
-	reading  int64              // pending Effects.Read; -1 if none
-	saving   bool               // an Effects.Save is pending
+	requests  map[int][]*Attempt // not yet delivered, in order, keyed by leaderNo; -1 for delayed requests
+	leaderNo  int                // number of the current leader
+	responses []response         // on their way to the queue
+	parking   []*Item            // pending Effects.Park; nil if none
+	reading   int64              // pending Effects.Read; -1 if none
+	saving    bool               // an Effects.Save is pending
 
 	parked  [][]byte // batches in the parked log
 	end     int64    // end offset of the parked log
@@ -78,8 +78,8 @@ type model struct {
 	percent      [outcomes]int // probability of each outcome
 }
 
-// answer is the response to an attempt.
-type answer struct {
+// response is the response to an attempt.
+type response struct {
 	a   *Attempt
 	err error
 }
@@ -142,8 +142,8 @@ func (m *model) apply(e *Effects) {
 		a.Batch = slices.Clone(a.Batch) // so that later changes do not affect the request
 		m.requests[m.leaderNo] = append(m.requests[m.leaderNo], a)
 	}
-	if len(m.requests[m.leaderNo]) > InFlightMax {
-		m.t.Fatalf("%d batches in flight, want at most %d", len(m.requests[m.leaderNo]), InFlightMax)
+	if len(m.requests[m.leaderNo]) > MaxInFlight {
+		m.t.Fatalf("%d batches in flight, want at most %d", len(m.requests[m.leaderNo]), MaxInFlight)
 	}
 	if len(e.Park) > 0 {
 		if !m.canAckParked {
@@ -189,7 +189,7 @@ func (m *model) dropDelayed() {
 
 // Possible outcomes of a request, other than the leader's normal response.
 const (
-	answerLost     = iota // the leader accepted the batch
+	responseLost   = iota // the leader accepted the batch
 	leaderResigned        // the leader accepted the batch
 	fewReplicas
 	noLeader
@@ -231,25 +231,25 @@ func (m *model) deliver() {
 		return
 	}
 	switch outcome := m.randomOutcome(); {
-	case outcome == answerLost:
+	case outcome == responseLost:
 		_ = m.leader.accept(a.Batch)
-		m.answers = append(m.answers, answer{a, replica.ErrUnreachable})
+		m.responses = append(m.responses, response{a, replica.ErrUnreachable})
 	case outcome == leaderResigned:
 		_ = m.leader.accept(a.Batch)
-		m.answers = append(m.answers, answer{a, replica.ErrNotLeader})
+		m.responses = append(m.responses, response{a, replica.ErrNotLeader})
 	case outcome == fewReplicas:
-		m.answers = append(m.answers, answer{a, replica.ErrNotEnoughReplicas})
+		m.responses = append(m.responses, response{a, replica.ErrNotEnoughReplicas})
 	case outcome == noLeader:
-		m.answers = append(m.answers, answer{a, replica.ErrNoLeader})
+		m.responses = append(m.responses, response{a, replica.ErrNoLeader})
 	case outcome == full: // the journal checks for space before it checks for duplicates
-		m.answers = append(m.answers, answer{a, replica.ErrFull})
+		m.responses = append(m.responses, response{a, replica.ErrFull})
 	case outcome == delayed:
-		m.answers = append(m.answers, answer{a, replica.ErrUnreachable})
+		m.responses = append(m.responses, response{a, replica.ErrUnreachable})
 		late := &Attempt{Item: a.Item}
 		late.Batch, late.Done = a.Batch, func(*replica.Append) {}
 		m.requests[-1] = append(m.requests[-1], late)
 	default:
-		m.answers = append(m.answers, answer{a, m.leader.accept(a.Batch)})
+		m.responses = append(m.responses, response{a, m.leader.accept(a.Batch)})
 	}
 }
 
@@ -263,12 +263,12 @@ func (m *model) has(b []byte) bool {
 
 // respond passes a randomly chosen response to the queue.
 func (m *model) respond() {
-	if len(m.answers) == 0 {
+	if len(m.responses) == 0 {
 		return
 	}
-	i := m.rng.IntN(len(m.answers))
-	x := m.answers[i]
-	m.answers = slices.Delete(m.answers, i, i+1)
+	i := m.rng.IntN(len(m.responses))
+	x := m.responses[i]
+	m.responses = slices.Delete(m.responses, i, i+1)
 	m.apply(m.q.Responded(m.now, x.a, int64(len(m.leader.log)), x.err))
 }
 
@@ -366,7 +366,7 @@ func (m *model) elect() {
 // restart stops the process and starts a new one. Batches in memory are lost.
 func (m *model) restart() {
 	m.dropDelayed()
-	m.requests, m.answers, m.parking, m.reading, m.saving = map[int][]*Attempt{}, nil, nil, -1, false
+	m.requests, m.responses, m.parking, m.reading, m.saving = map[int][]*Attempt{}, nil, nil, -1, false
 	m.counts = add(m.counts, m.q.Counts())
 	m.renewals = 0
 	for _, numbers := range m.items {
@@ -415,8 +415,8 @@ func (m *model) check() {
 		}
 	}
 	for n := int64(1); n <= m.submitted; n++ {
-		err, answered := m.results[n]
-		if !answered {
+		err, responded := m.results[n]
+		if !responded {
 			m.t.Fatalf("no response for record %d", n)
 		}
 		if _, found := slices.BinarySearch(m.leader.log, n); err == nil && !found {

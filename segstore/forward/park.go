@@ -92,15 +92,15 @@ func (q *Queue) completeParked(it *Item) {
 	q.complete(it, -1, nil)
 }
 
-// refuse fails the batches that cannot be parked and have waited for RefuseAfter. The leader may have them,
+// reject fails the batches that cannot be parked and have waited for RejectAfter. The leader may have them,
 // so their sequence numbers are not reused.
-func (q *Queue) refuse(now time.Time) {
+func (q *Queue) reject(now time.Time) {
 	if q.parkErr == nil || len(q.parking) > 0 {
 		return
 	}
 	for pending := q.oldest(); len(*pending) > 0; pending = q.oldest() {
 		it := (*pending)[0]
-		if now.Before(it.since.Add(RefuseAfter)) {
+		if now.Before(it.since.Add(RejectAfter)) {
 			return
 		}
 		q.complete(it, -1, q.parkErr)

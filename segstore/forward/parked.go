@@ -25,8 +25,8 @@ func (f *Forwarder) findParked() {
 	defer f.mu.Unlock()
 	for _, log := range f.cfg.Store.Logs() {
 		id := log.Partition()
-		var isParked bool
-		if id.Stream, isParked = strings.CutPrefix(id.Stream, ParkedPrefix); isParked {
+		var parked bool
+		if id.Stream, parked = strings.CutPrefix(id.Stream, ParkedPrefix); parked {
 			f.addRoute(id)
 		}
 	}
@@ -77,7 +77,7 @@ func (f *Forwarder) openParked(id metadata.PartitionID) (*segstore.Log, error) {
 	}
 	c := metadata.DefaultStreamConfig(p.Stream)
 	c.Partitions, c.Lane, c.FirstTarget, c.SiteOnly = stream.Partitions, stream.Lane, stream.FirstTarget, stream.SiteOnly
-	c.RetentionTime, c.RetentionBytes, c.WhenFull = 0, 0, metadata.Refuse // records stay until they are handed over
+	c.RetentionTime, c.RetentionBytes, c.WhenFull = 0, 0, metadata.Reject // records stay until they are handed over
 	if err := f.cfg.Store.PutStream(c); err != nil {
 		return nil, err
 	}
@@ -96,7 +96,7 @@ func (r *route) readBack(buf []byte) []byte {
 		r.step(func(q *Queue, now time.Time) *Effects { return q.ReadBack(now, nil, errOlderFirst) })
 		return buf
 	}
-	batches, err := log.Read(from, buf[:0], ReadBytesMax)
+	batches, err := log.Read(from, buf[:0], MaxReadBytes)
 	var corrupt *segstore.CorruptError
 	switch {
 	case errors.As(err, &corrupt):

@@ -59,7 +59,7 @@ type Counts struct {
 	HandedOver int64 `json:"batches_handed_over"` // sent from the parked log to the leader
 	Resent     int64 `json:"batches_resent"`
 	Renewed    int64 `json:"producers_renewed"` // new producer IDs issued because a leader forgot the old one
-	Refused    int64 `json:"batches_refused"`   // completed with an error
+	Rejected   int64 `json:"batches_refused"`   // completed with an error
 	Lost       int64 `json:"records_lost"`      // parked records that the disk has lost
 }
 
@@ -80,7 +80,7 @@ type Effects struct {
 // acknowledged once it is parked.
 func NewQueue(p metadata.PartitionID, parkAfter func() time.Duration, newID func() int64, canAckParked func(metadata.Acks) bool, pos, end int64, remap Remap, now time.Time) *Queue {
 	return &Queue{partition: p, parkAfter: parkAfter, numberer: numberer{newID: newID}, canAckParked: canAckParked,
-		pos: pos, end: end, remap: remap, since: now, backoff: retry.Backoff{Min: BackoffMin, Max: BackoffMax}}
+		pos: pos, end: end, remap: remap, since: now, backoff: retry.Backoff{Min: MinBackoff, Max: MaxBackoff}}
 }
 
 // Position returns the offset of the next parked batch to hand over, and the end offset of the parked log.
@@ -131,7 +131,7 @@ func (q *Queue) Tick(now time.Time) *Effects {
 // resent to it, since the previous leader may never respond.
 func (q *Queue) Changed(now time.Time, hasNewLeader bool) *Effects {
 	q.clearEffects()
-	if hasNewLeader && len(q.inFlight) > 0 && len(q.inFlight)+q.stale <= StaleMax {
+	if hasNewLeader && len(q.inFlight) > 0 && len(q.inFlight)+q.stale <= MaxStale {
 		q.stale += len(q.inFlight)
 		q.inFlight = nil
 		q.paused, q.inDoubt = true, true
@@ -161,7 +161,7 @@ func (q *Queue) clearEffects() {
 
 // step sends, parks, reads and rejects as many batches as it currently can, and returns the effects.
 func (q *Queue) step(now time.Time) *Effects {
-	q.refuse(now)
+	q.reject(now)
 	q.park(now)
 	q.resume(now)
 	if !q.paused {
@@ -175,7 +175,7 @@ func (q *Queue) step(now time.Time) *Effects {
 
 // fillWindow moves submitted batches to the window.
 func (q *Queue) fillWindow(now time.Time) {
-	for q.isDirect() && len(q.fresh) > 0 && len(q.window) < InFlightMax {
+	for q.isDirect() && len(q.fresh) > 0 && len(q.window) < MaxInFlight {
 		it := q.fresh[0]
 		q.fresh = pop(q.fresh)
 		it.sent = false
@@ -195,8 +195,8 @@ func (q *Queue) withdraw(now time.Time, it *Item) (completed bool) {
 	if it.Withdraw == nil {
 		return false
 	}
-	rest, records, isChanged := it.Withdraw(q.failedAt.After(it.since) && now.Sub(it.since) >= StalledAfter)
-	if !isChanged {
+	rest, records, changed := it.Withdraw(q.failedAt.After(it.since) && now.Sub(it.since) >= StalledAfter)
+	if !changed {
 		return false
 	}
 	if records == 0 {
@@ -227,7 +227,7 @@ func (q *Queue) assignNumber(it *Item) bool {
 // leader does not preserve order across producers. The response to a batch also acknowledges the ones before
 // it, so each attempt uses the strongest acks setting among them.
 func (q *Queue) send() {
-	limit := InFlightMax
+	limit := MaxInFlight
 	if q.lastErr != nil {
 		limit = 1
 	}
@@ -252,7 +252,7 @@ func (q *Queue) send() {
 func (q *Queue) complete(it *Item, offset int64, err error) {
 	it.Offset, it.Err, it.Data = offset, err, nil
 	if err != nil {
-		q.counts.Refused++
+		q.counts.Rejected++
 	}
 	q.effects.Completed = append(q.effects.Completed, it)
 }
@@ -272,7 +272,7 @@ func (q *Queue) nextTick() (at time.Time) {
 		}
 		sooner(due)
 		if q.parkErr != nil {
-			sooner(since.Add(RefuseAfter))
+			sooner(since.Add(RejectAfter))
 		}
 	}
 	canResume := q.paused && len(q.inFlight) == 0 && !q.isBlocked()

@@ -45,18 +45,18 @@ func producerOf(a *Attempt) batch.Producer {
 
 func TestInFlightMax(t *testing.T) {
 	m := newReliableModel(t)
-	for range 3 * InFlightMax {
+	for range 3 * MaxInFlight {
 		m.submit()
 	}
-	if n := len(m.inFlight()); n != InFlightMax {
-		t.Fatalf("%d batches in flight, want %d", n, InFlightMax)
+	if n := len(m.inFlight()); n != MaxInFlight {
+		t.Fatalf("%d batches in flight, want %d", n, MaxInFlight)
 	}
 	m.finish()
 	m.check()
 }
 
 // When the leader permanently rejects a batch, the next batch reuses its sequence number.
-func TestRefusedBatch(t *testing.T) {
+func TestRejectedBatch(t *testing.T) {
 	m := newReliableModel(t)
 	for range 3 {
 		m.submit()
@@ -75,7 +75,7 @@ func TestRefusedBatch(t *testing.T) {
 
 // If the leader rejects a batch that a previous leader may have accepted, the next batch must not reuse its
 // sequence number. Otherwise the leader would discard the next batch as a duplicate.
-func TestRefusedBatchInDoubt(t *testing.T) {
+func TestRejectedBatchInDoubt(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
 	old := m.inFlight()[0]
@@ -85,7 +85,7 @@ func TestRefusedBatchInDoubt(t *testing.T) {
 	m.reply(m.inFlight()[0], replica.ErrFull)
 	_ = m.leader.accept(old.Batch) // the previous leader accepts it, but the response is lost
 	m.reply(old, replica.ErrUnreachable)
-	m.sleep(BackoffMin)
+	m.sleep(MinBackoff)
 	next := slices.Clone(m.inFlight())
 	if len(next) == 0 || producerOf(next[0]).Sequence == 0 {
 		t.Fatalf("%d batches sent, want some with higher sequence numbers", len(next))
@@ -98,20 +98,20 @@ func TestRefusedBatchInDoubt(t *testing.T) {
 
 // A previous leader has accepted two batches, but its responses are late, and the current leader rejects the
 // first one. Neither sequence number may be reused.
-func TestRefusedByNewLeader(t *testing.T) {
+func TestRejectedByNewLeader(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
 	m.submit()
-	former := slices.Clone(m.inFlight())
+	previous := slices.Clone(m.inFlight())
 	m.elect()
 	again := slices.Clone(m.inFlight())
 	m.reply(again[0], replica.ErrFull)
 	m.sleep(DefaultParkAfter)
 	m.parking = nil
 	m.apply(m.q.Parked(m.now, []Parked{{Err: segstore.ErrFull}}))
-	_ = m.leader.accept(former[0].Batch)
-	m.reply(former[0], replica.ErrUnreachable)
-	m.reply(former[1], nil)
+	_ = m.leader.accept(previous[0].Batch)
+	m.reply(previous[0], replica.ErrUnreachable)
+	m.reply(previous[1], nil)
 	m.reply(again[1], replica.ErrNoLeader)
 	m.submit()
 	m.finish()
@@ -215,7 +215,7 @@ func TestWaitInMemory(t *testing.T) {
 func TestBackoff(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
-	for want := BackoffMin; want < DefaultParkAfter/2; want *= 2 {
+	for want := MinBackoff; want < DefaultParkAfter/2; want *= 2 {
 		m.reply(m.inFlight()[0], replica.ErrNoLeader)
 		m.sleep(want - 1)
 		if len(m.inFlight()) != 0 {
@@ -237,7 +237,7 @@ func TestBackoff(t *testing.T) {
 
 // The leader rejects a batch while it is being parked. The batch is handed over anyway, since the queue would
 // not know about the rejection after a restart.
-func TestRefusedWhileParking(t *testing.T) {
+func TestRejectedWhileParking(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
 	a := m.inFlight()[0]
@@ -260,11 +260,11 @@ func TestLostParkedBatch(t *testing.T) {
 		for _, a := range slices.Clone(m.inFlight()) {
 			m.reply(a, replica.ErrNoLeader)
 		}
-		m.sleep(BackoffMax)
+		m.sleep(MaxBackoff)
 	}
 	m.park()
 	for m.reading < 0 {
-		m.sleep(BackoffMax)
+		m.sleep(MaxBackoff)
 	}
 	m.reading = -1
 	first, _ := batch.ParseHeader(m.parked[0])
@@ -278,7 +278,7 @@ func TestLostParkedBatch(t *testing.T) {
 	}
 }
 
-// While the disk is full, batches wait in memory. They are rejected after RefuseAfter.
+// While the disk is full, batches wait in memory. They are rejected after RejectAfter.
 func TestDiskIsFull(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
@@ -288,14 +288,14 @@ func TestDiskIsFull(t *testing.T) {
 	if m.q.CheckWritable(m.now) == nil || len(m.results) != 0 {
 		t.Fatalf("CheckWritable: %v, responses %v; want an error, no responses", m.q.CheckWritable(m.now), m.results)
 	}
-	for at := m.now; m.now.Sub(at) < RefuseAfter; m.sleep(parkRetry) {
+	for at := m.now; m.now.Sub(at) < RejectAfter; m.sleep(parkRetry) {
 		if m.parking != nil {
 			m.parking = nil
 			m.apply(m.q.Parked(m.now, []Parked{{Err: segstore.ErrFull}}))
 		}
 	}
 	if m.results[1] != segstore.ErrFull {
-		t.Errorf("responses after %s: %v, want ErrFull for record 1", RefuseAfter, m.results)
+		t.Errorf("responses after %s: %v, want ErrFull for record 1", RejectAfter, m.results)
 	}
 	m.submit()
 	m.finish()

@@ -77,7 +77,7 @@ func (q *Queue) handleError(now time.Time, a *Attempt, err error) {
 	headOfWindow := len(q.window) > 0 && q.window[0] == it
 	followOnGap := isGap(err) && !a.first && q.stale == 0
 	switch {
-	case isRefusal(err) && fromMemory && headOfWindow:
+	case isRejection(err) && fromMemory && headOfWindow:
 		// Fail the batch with the error. This does not apply to parked batches, which are resent instead.
 		q.window = pop(q.window)
 		q.complete(it, -1, err)
@@ -99,8 +99,8 @@ func (q *Queue) handleError(now time.Time, a *Attempt, err error) {
 	}
 }
 
-// isRefusal reports whether the leader has permanently rejected the batch.
-func isRefusal(err error) bool {
+// isRejection reports whether the leader has permanently rejected the batch.
+func isRejection(err error) bool {
 	return errors.Is(err, replica.ErrTooLarge) || errors.Is(err, replica.ErrCorrupt) ||
 		errors.Is(err, replica.ErrFull) || errors.Is(err, replica.ErrUnknownPartition)
 }
@@ -108,7 +108,7 @@ func isRefusal(err error) bool {
 // isNotAccepted reports whether the leader definitely does not have the batch. After any other error it might,
 // for example if it replicated the batch and then resigned.
 func isNotAccepted(err error) bool {
-	return isGap(err) || isRefusal(err) || errors.Is(err, replica.ErrNoLeader)
+	return isGap(err) || isRejection(err) || errors.Is(err, replica.ErrNoLeader)
 }
 
 // isGap reports whether the leader is missing batches that precede this one.

@@ -81,7 +81,7 @@ func (s *testSite) random(d time.Duration) time.Duration {
 // sleepDelay waits for the delay of one message between gateways.
 func (s *testSite) sleepDelay() { time.Sleep(s.delay/2 + s.random(s.delay)) }
 
-func (s *testSite) Fetch(ctx context.Context, to metadata.Member, r *replica.FetchRequest) (*replica.FetchAnswer, error) {
+func (s *testSite) Fetch(ctx context.Context, to metadata.Member, r *replica.FetchRequest) (*replica.FetchResponse, error) {
 	s.sleepDelay()
 	a := s.gateways[to.ID-1].replicas.Fetch(ctx, r)
 	if ctx.Err() != nil {
@@ -91,11 +91,11 @@ func (s *testSite) Fetch(ctx context.Context, to metadata.Member, r *replica.Fet
 	return a, nil
 }
 
-func (s *testSite) Recall(_ context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallAnswer, error) {
+func (s *testSite) Recall(_ context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallResponse, error) {
 	return s.gateways[to.ID-1].replicas.Recall(r), nil
 }
 
-func (s *testSite) Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadAnswer, error) {
+func (s *testSite) Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadResponse, error) {
 	return s.gateways[to.ID-1].replicas.Read(ctx, r), ctx.Err()
 }
 
@@ -104,10 +104,10 @@ func (s *testSite) Produce(to metadata.Member, batches []*replica.Append) {
 		s.sleepDelay()
 		var received []*replica.Append
 		for _, a := range batches {
-			received = append(received, &replica.Append{Partition: a.Partition, Batch: a.Batch, Acks: a.Acks, Done: func(answer *replica.Append) {
+			received = append(received, &replica.Append{Partition: a.Partition, Batch: a.Batch, Acks: a.Acks, Done: func(response *replica.Append) {
 				go func() {
 					s.sleepDelay()
-					a.BaseOffset, a.Err = answer.BaseOffset, answer.Err
+					a.BaseOffset, a.Err = response.BaseOffset, response.Err
 					a.Done(a)
 				}()
 			}})

@@ -18,33 +18,33 @@ import (
 func SkipReplicated(store *segstore.Store) error {
 	for _, log := range store.Logs() {
 		id := log.Partition()
-		var isParked bool
-		if id.Stream, isParked = strings.CutPrefix(id.Stream, ParkedPrefix); !isParked {
+		var parked bool
+		if id.Stream, parked = strings.CutPrefix(id.Stream, ParkedPrefix); !parked {
 			continue
 		}
-		isReplicated, err := replica.Batches(store, id)
+		replicated, err := replica.Batches(store, id)
 		if err != nil {
 			return err
 		}
-		if err := skipReplicatedInLog(store.State(), id, log, isReplicated); err != nil {
+		if err := skipReplicatedInLog(store.State(), id, log, replicated); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func skipReplicatedInLog(state *segstore.State, id metadata.PartitionID, log *segstore.Log, isReplicated func(*batch.Header) bool) error {
+func skipReplicatedInLog(state *segstore.State, id metadata.PartitionID, log *segstore.Log, replicated func(*batch.Header) bool) error {
 	from, remap := loadPosition(state, log)
 	pos, batches := from, []byte(nil)
 	for pos < log.EndOffset() {
 		if len(batches) == 0 {
-			batches, _ = log.Read(pos, batches, ReadBytesMax) // the queue rereads the log and reports any error
+			batches, _ = log.Read(pos, batches, MaxReadBytes) // the queue rereads the log and reports any error
 		}
 		h, err := batch.ParseHeader(batches)
 		if remap.covers(h.BaseOffset) {
 			h.Producer = remap.producer(h.BaseOffset)
 		}
-		if err != nil || !isReplicated(&h) {
+		if err != nil || !replicated(&h) {
 			break
 		}
 		pos, batches = h.NextOffset(), batches[h.Size():]

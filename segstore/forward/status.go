@@ -68,6 +68,6 @@ func (c *Counts) Add(d Counts) {
 	c.HandedOver += d.HandedOver
 	c.Resent += d.Resent
 	c.Renewed += d.Renewed
-	c.Refused += d.Refused
+	c.Rejected += d.Rejected
 	c.Lost += d.Lost
 }

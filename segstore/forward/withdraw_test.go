@@ -11,12 +11,12 @@ import (
 
 // withdrawer is a Completion that withdraws its records as soon as one is stalled.
 type withdrawer struct {
-	answers
+	responses
 	isWithdrawn atomic.Bool
 }
 
-func (w *withdrawer) Withdraws(isStalled bool) bool {
-	if isStalled {
+func (w *withdrawer) Withdraws(stalled bool) bool {
+	if stalled {
 		w.isWithdrawn.Store(true)
 	}
 	return w.isWithdrawn.Load()
@@ -38,8 +38,8 @@ func TestWithdrawnRecords(t *testing.T) {
 func withdrawAfterOutage(t *testing.T, arrived int, outage time.Duration) {
 	const records = 40
 	g := newGateway(t, 2, "s")
-	g.setLeaderError(errNoAnswer)
-	plain, w := &answers{}, &withdrawer{}
+	g.setLeaderError(errNoResponse)
+	plain, w := &responses{}, &withdrawer{}
 	isPlain := func(n int64) bool { return n%3 == 0 && n%8 < 4 } // every other batch has no such record
 	for n := int64(1); n <= records; n++ {
 		if isPlain(n) {
@@ -71,9 +71,9 @@ func withdrawAfterOutage(t *testing.T, arrived int, outage time.Duration) {
 	if got := g.recordsOf(p0); !slices.Equal(got, want) {
 		t.Errorf("the leader has %v, want %v", got, want)
 	}
-	answered, failed := plain.count()
+	responded, failed := plain.count()
 	asked, withdrawn := w.count()
-	if answered+asked != records+1 || failed > 0 || outage > StalledAfter && withdrawn != asked || outage < StalledAfter && withdrawn > 0 {
-		t.Errorf("%d of %d plain records have failed, and %d of %d others", failed, answered, withdrawn, asked)
+	if responded+asked != records+1 || failed > 0 || outage > StalledAfter && withdrawn != asked || outage < StalledAfter && withdrawn > 0 {
+		t.Errorf("%d of %d plain records have failed, and %d of %d others", failed, responded, withdrawn, asked)
 	}
 }

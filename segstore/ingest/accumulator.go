@@ -18,11 +18,11 @@ import (
 // Limits on the records buffered in memory.
 const (
 	DefaultPendingBytes = 8 << 20 // per lane, uncompressed; Append blocks at this limit
-	outstandingMax      = 2       // unfinished commits per lane
+	maxOutstanding      = 2       // unfinished commits per lane
 
 	// These apply when leaders can be on other gateways.
-	collectorsMax         = 8               // per lane
-	pendingDivisor        = 4               // each collector may hold PendingBytesMax divided by this
+	maxCollectors         = 8               // per lane
+	pendingDivisor        = 4               // each collector may hold MaxPendingBytes divided by this
 	smallPartitionDivisor = 16              // a partition using less than 1/smallPartitionDivisor of a collector's memory is not held back by stuck ones
 	spaceTimeout          = 5 * time.Second // how long Append waits for buffer space, since a leader may be unreachable for days
 )
@@ -34,15 +34,15 @@ type Config struct {
 	Journal Journal
 	Store   *segstore.Store
 
-	// PendingBytesMax limits, per lane, the size of the records that are waiting for a commit or its result.
+	// MaxPendingBytes limits, per lane, the size of the records that are waiting for a commit or its result.
 	// Append blocks at this limit. 0 means DefaultPendingBytes.
-	PendingBytesMax int
+	MaxPendingBytes int
 
 	// Budget sets the commit window of streams with commit_window = "auto". If it is nil, their window is 0.
 	Budget *Budget
 
 	// CheckLarge returns an error if any gateway cannot store a batch of this size. It is called for records
-	// larger than metadata.BatchBytesMax in streams that are not drained. If it is nil, such records are
+	// larger than metadata.MaxBatchBytes in streams that are not drained. If it is nil, such records are
 	// rejected.
 	CheckLarge func(batchBytes int) error
 
@@ -52,7 +52,7 @@ type Config struct {
 // Accumulator collects records for every partition of one store.
 type Accumulator struct {
 	cfg        Config
-	pendingMax int // memory limit of one collector
+	maxPending int // memory limit of one collector
 
 	mu         sync.RWMutex
 	partitions map[metadata.PartitionID]*partition
@@ -75,17 +75,17 @@ type partition struct {
 
 // New returns an Accumulator that runs until Close is called.
 func New(cfg Config) *Accumulator {
-	cfg.PendingBytesMax = cmp.Or(cfg.PendingBytesMax, DefaultPendingBytes)
+	cfg.MaxPendingBytes = cmp.Or(cfg.MaxPendingBytes, DefaultPendingBytes)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Journal == nil {
 		cfg.Journal = direct{cfg.Store}
 	}
-	pendingMax := cfg.PendingBytesMax
+	maxPending := cfg.MaxPendingBytes
 	if !cfg.Journal.IsLocal() {
-		pendingMax /= pendingDivisor // the limits of a lane's collectors add up to more, but they are rarely all full at the same time
+		maxPending /= pendingDivisor // the limits of a lane's collectors add up to more, but they are rarely all full at the same time
 	}
 	return &Accumulator{
-		pendingMax: pendingMax,
+		maxPending: maxPending,
 		cfg:        cfg,
 		partitions: map[metadata.PartitionID]*partition{},
 		collectors: map[string]*collector{},
@@ -95,7 +95,7 @@ func New(cfg Config) *Accumulator {
 // Append adds a record to a partition. c.Complete(seq, …) is called once the record is durable or has failed;
 // c may be nil. The record and its slices may be reused after Append returns.
 //
-// While the buffer is at PendingBytesMax, Append blocks until space is available or ctx is canceled (see also
+// While the buffer is at MaxPendingBytes, Append blocks until space is available or ctx is canceled (see also
 // Journal.IsLocal). A [Sender] may exceed the limit slightly before it blocks.
 //
 // It returns [ErrFull], [ErrTooLarge], [ErrUnavailable], [ErrUnknownPartition] or the context's error, in
@@ -105,7 +105,7 @@ func (a *Accumulator) Append(ctx context.Context, id metadata.PartitionID, r *ba
 	if err != nil {
 		return err
 	}
-	if size := batch.SingleRecordSize(r); size > metadata.BatchBytesMax {
+	if size := batch.SingleRecordSize(r); size > metadata.MaxBatchBytes {
 		if err := a.checkLarge(ctx, id, size); err != nil {
 			return err
 		}
@@ -119,18 +119,18 @@ func (a *Accumulator) Append(ctx context.Context, id metadata.PartitionID, r *ba
 type Imported struct{ context.Context }
 
 // checkLarge returns ErrTooLarge, with a hint, unless the partition accepts a record larger than
-// metadata.BatchBytesMax.
+// metadata.MaxBatchBytes.
 func (a *Accumulator) checkLarge(ctx context.Context, id metadata.PartitionID, size int) error {
 	c, err := a.streamConfig(id)
-	_, isImported := ctx.(Imported)
+	_, imported := ctx.(Imported)
 	switch {
 	case err != nil:
 		return err
-	case c.Drains() && !isImported:
+	case c.Drains() && !imported:
 		err = fmt.Errorf("stream %q is sent upstream and accepts at most %s: route the topic to a stream with drain = false",
-			id.Stream, human.Count(metadata.BatchBytesMax))
-	case a.cfg.CheckLarge == nil || id.Stream == metadata.RefusedStream: // a large record would displace all other rejected messages
-		err = fmt.Errorf("stream %q accepts at most %s", id.Stream, human.Count(metadata.BatchBytesMax))
+			id.Stream, human.Count(metadata.MaxBatchBytes))
+	case a.cfg.CheckLarge == nil || id.Stream == metadata.RejectedStream: // a large record would displace all other rejected messages
+		err = fmt.Errorf("stream %q accepts at most %s", id.Stream, human.Count(metadata.MaxBatchBytes))
 	default:
 		err = a.cfg.CheckLarge(size)
 	}
@@ -184,7 +184,7 @@ func (a *Accumulator) addPartition(id metadata.PartitionID) (*partition, error) 
 // so that a slow leader does not delay other leaders' partitions. A partition keeps its collector when its
 // leader changes, however, so after a change such delays are possible.
 func (a *Accumulator) collectorName(p metadata.PartitionID, lane string) string {
-	return fmt.Sprintf("%s/%d", lane, uint(a.cfg.Journal.LeaderID(p))%collectorsMax)
+	return fmt.Sprintf("%s/%d", lane, uint(a.cfg.Journal.LeaderID(p))%maxCollectors)
 }
 
 // streamConfig returns the configuration of a partition's stream.

@@ -37,9 +37,9 @@ func stream(name string, partitions int32, window time.Duration) metadata.Stream
 
 // device is the Completion of a device that publishes one record at a time. It records the offsets.
 type device struct {
-	answer  chan error
-	offsets []int64
-	flushes int
+	response chan error
+	offsets  []int64
+	flushes  int
 }
 
 func (d *device) Complete(seq uint64, offset int64, err error) bool {
@@ -47,7 +47,7 @@ func (d *device) Complete(seq uint64, offset int64, err error) bool {
 		err = fmt.Errorf("response for record %d, want %d", seq, len(d.offsets))
 	}
 	d.offsets = append(d.offsets, offset)
-	d.answer <- err
+	d.response <- err
 	return true
 }
 
@@ -60,7 +60,7 @@ func TestRecordsCompleteInOrder(t *testing.T) {
 	var wg sync.WaitGroup
 	all := make([]*device, devices)
 	for i := range all {
-		d := &device{answer: make(chan error, 1)}
+		d := &device{response: make(chan error, 1)}
 		all[i] = d
 		wg.Go(func() {
 			for n := range records {
@@ -70,7 +70,7 @@ func TestRecordsCompleteInOrder(t *testing.T) {
 					t.Error(err)
 					return
 				}
-				if err := <-d.answer; err != nil {
+				if err := <-d.response; err != nil {
 					t.Error(err)
 					return
 				}
@@ -207,8 +207,8 @@ func TestCloseCommitsBufferedRecords(t *testing.T) {
 func TestAppendBlocksAtTheLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cfg := uncompressed(stream("a", 1, time.Minute))
-		cfg.CommitBytes = metadata.CommitBytesMax
-		acc := New(Config{Store: openStore(t, cfg), PendingBytesMax: 8 << 10})
+		cfg.CommitBytes = metadata.MaxCommitBytes
+		acc := New(Config{Store: openStore(t, cfg), MaxPendingBytes: 8 << 10})
 		defer acc.Close()
 		p := metadata.PartitionID{Stream: "a"}
 		for acc.held(cfg.Lane+"/0") < 8<<10 {
@@ -247,18 +247,18 @@ func TestAppendErrors(t *testing.T) {
 	}{
 		{"unknown stream", metadata.PartitionID{Stream: "nope"}, 1, ErrUnknownPartition},
 		{"unknown partition", metadata.PartitionID{Stream: "a", Partition: 1}, 1, ErrUnknownPartition},
-		{"larger than a batch", metadata.PartitionID{Stream: "a"}, metadata.BatchBytesMax, ErrTooLarge},
+		{"larger than a batch", metadata.PartitionID{Stream: "a"}, metadata.MaxBatchBytes, ErrTooLarge},
 	} {
 		if err := acc.Append(t.Context(), c.p, &batch.Record{Value: make([]byte, c.value)}, nil, 0); !errors.Is(err, c.want) {
 			t.Errorf("%s: %v, want %v", c.name, err, c.want)
 		}
 	}
 	// Rejected records do not prevent later ones from being accepted.
-	d := &device{answer: make(chan error, 1)}
+	d := &device{response: make(chan error, 1)}
 	if err := acc.Append(t.Context(), metadata.PartitionID{Stream: "a"}, &batch.Record{Value: []byte("x")}, d, 0); err != nil {
 		t.Fatal(err)
 	}
-	if err := <-d.answer; err != nil {
+	if err := <-d.response; err != nil {
 		t.Error(err)
 	}
 }

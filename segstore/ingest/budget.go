@@ -40,7 +40,7 @@ const (
 	allowanceDays = 4
 
 	budgetStep  = 10 * time.Millisecond // minimum interval between updates
-	excessMax   = time.Minute           // debt beyond the allowance is capped at the budget for this duration
+	maxExcess   = time.Minute           // debt beyond the allowance is capped at the budget for this duration
 	waitsRecent = time.Minute           // see Budget.Status
 
 	spentKey   = "budget/spent" // key in the store's State; the value is a decimal number of bytes
@@ -73,7 +73,7 @@ func (b *Budget) Status() (allowance int64, waits bool) {
 }
 
 // window returns the commit window for a stream, given its max_commit_latency.
-func (b *Budget) window(latencyMax time.Duration) time.Duration {
+func (b *Budget) window(maxLatency time.Duration) time.Duration {
 	if b == nil {
 		return 0
 	}
@@ -86,14 +86,14 @@ func (b *Budget) window(latencyMax time.Duration) time.Duration {
 		return 0
 	}
 	b.waited = b.updated
-	return time.Duration(min((b.spent-b.capacity)/b.perSecond*float64(time.Second), float64(latencyMax)))
+	return time.Duration(min((b.spent-b.capacity)/b.perSecond*float64(time.Second), float64(maxLatency)))
 }
 
 // update charges the bytes written since the last update and credits the budget for the elapsed time.
 func (b *Budget) update() {
 	now, written := time.Now(), b.store.Stats().BytesWritten
 	b.spent += float64(written-b.written) - now.Sub(b.updated).Seconds()*b.perSecond
-	b.spent = min(max(b.spent, 0), b.capacity+excessMax.Seconds()*b.perSecond)
+	b.spent = min(max(b.spent, 0), b.capacity+maxExcess.Seconds()*b.perSecond)
 	b.written, b.updated = written, now
 	if max(b.spent-b.saved, b.saved-b.spent) > b.capacity/spentSteps {
 		b.saved = b.spent

@@ -21,13 +21,13 @@ type logger struct {
 	acc    *Accumulator
 }
 
-func startLogger(t *testing.T, dir string, dailyPages int64, latencyMax time.Duration) *logger {
+func startLogger(t *testing.T, dir string, dailyPages int64, maxLatency time.Duration) *logger {
 	s, err := segstore.Open(segstore.Config{Dir: dir})
 	if err != nil {
 		t.Fatal(err)
 	}
 	c := stream("a", 1, metadata.WindowAuto)
-	c.CommitLatencyMax = latencyMax
+	c.MaxCommitLatency = maxLatency
 	if err := s.PutStream(c); err != nil {
 		t.Fatal(err)
 	}
@@ -41,11 +41,11 @@ func startLogger(t *testing.T, dir string, dailyPages int64, latencyMax time.Dur
 func (l *logger) upload(n int) (waited time.Duration) {
 	for range n {
 		time.Sleep(budgetStep)
-		d, began := &device{answer: make(chan error, 1)}, time.Now()
+		d, began := &device{response: make(chan error, 1)}, time.Now()
 		if err := l.acc.Append(l.t.Context(), metadata.PartitionID{Stream: "a"}, &batch.Record{Value: []byte("x")}, d, 0); err != nil {
 			l.t.Fatal(err)
 		}
-		if err := <-d.answer; err != nil {
+		if err := <-d.response; err != nil {
 			l.t.Fatal(err)
 		}
 		waited += time.Since(began)
@@ -57,11 +57,11 @@ func (l *logger) upload(n int) (waited time.Duration) {
 // until the allowance has been replenished.
 func TestAcksWaitOnlyWithoutAllowance(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const daily, latencyMax = 25, 50 * time.Millisecond
-		if waited := startLogger(t, t.TempDir(), 0, latencyMax).upload(10); waited != 0 {
+		const daily, maxLatency = 25, 50 * time.Millisecond
+		if waited := startLogger(t, t.TempDir(), 0, maxLatency).upload(10); waited != 0 {
 			t.Errorf("without a budget: waited %s", waited)
 		}
-		l := startLogger(t, t.TempDir(), daily, latencyMax)
+		l := startLogger(t, t.TempDir(), daily, maxLatency)
 		check := func(when string, records int, want time.Duration) {
 			t.Helper()
 			waited := l.upload(records)
@@ -71,7 +71,7 @@ func TestAcksWaitOnlyWithoutAllowance(t *testing.T) {
 		}
 		check("after the start", allowanceDays*daily-10, 0)
 		l.upload(20)
-		check("without allowance", 10, 10*latencyMax)
+		check("without allowance", 10, 10*maxLatency)
 		time.Sleep(24 * time.Hour)
 		check("a day later", daily-2, 0)
 	})

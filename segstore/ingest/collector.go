@@ -83,10 +83,10 @@ type group struct {
 }
 
 const (
-	freeBatchesMax      = 64       // batches kept for reuse
+	maxFreeBatches      = 64       // batches kept for reuse
 	maxReusedBatchBytes = 64 << 10 // larger buffers of finished batches are not reused
 	maxReusedWaiters    = 4096     // larger lists of waiters are not reused
-	groupBatchesMax     = 1024     // batches per group
+	maxGroupBatches     = 1024     // batches per group
 )
 
 func newCollector(a *Accumulator) *collector {
@@ -187,11 +187,11 @@ func (c *collector) awaitSpace(ctx context.Context, p *partition) error {
 func (c *collector) limit(p *partition) int {
 	switch {
 	case p.late > 0:
-		return c.acc.pendingMax / 2
-	case p.held < c.acc.pendingMax/smallPartitionDivisor && c.late > 0:
-		return c.acc.pendingMax * pendingDivisor
+		return c.acc.maxPending / 2
+	case p.held < c.acc.maxPending/smallPartitionDivisor && c.late > 0:
+		return c.acc.maxPending * pendingDivisor
 	}
-	return c.acc.pendingMax
+	return c.acc.maxPending
 }
 
 // hold adds bytes, which may be negative, to the memory held by p. c.mu must be held.
@@ -224,8 +224,8 @@ func (c *collector) begin(p *partition, clock clockMark) error {
 	}
 	c.resume(p.open)
 	p.open = b
-	if p.late >= lateMax && p.config.Acks != metadata.AcksNone {
-		b.deferredUntil = time.Now().Add(deferMax)
+	if p.late >= maxLate && p.config.Acks != metadata.AcksNone {
+		b.deferredUntil = time.Now().Add(maxDefer)
 		c.deferred = append(c.deferred, b)
 		retry.Wake(c.wake)
 		return nil
@@ -264,7 +264,7 @@ func (c *collector) undo(p *partition) {
 // window returns the commit window for a new batch in p. c.mu must be held.
 func (c *collector) window(p *partition) time.Duration {
 	if p.config.CommitWindow == metadata.WindowAuto {
-		return c.acc.cfg.Budget.window(p.config.CommitLatencyMax)
+		return c.acc.cfg.Budget.window(p.config.MaxCommitLatency)
 	}
 	return p.config.CommitWindow
 }
@@ -278,7 +278,7 @@ func (c *collector) release(b *pendingBatch) {
 	if cap(b.waiters) > maxReusedWaiters {
 		b.waiters = nil
 	}
-	if len(c.freeBatches) < freeBatchesMax {
+	if len(c.freeBatches) < maxFreeBatches {
 		c.freeBatches = append(c.freeBatches, b)
 	}
 }

@@ -52,7 +52,7 @@ func (c *collector) due() (g *group, wait time.Duration, stop bool) {
 	}
 	enough := c.bytes >= c.commitBytes
 	switch {
-	case c.outstanding >= outstandingMax, c.outstanding > 0 && !enough:
+	case c.outstanding >= maxOutstanding, c.outstanding > 0 && !enough:
 		return nil, idleWait, false // endGroup wakes the sealer
 	case !enough && !c.stopped:
 		now := time.Now()
@@ -63,7 +63,7 @@ func (c *collector) due() (g *group, wait time.Duration, stop bool) {
 	return c.collect(), 0, false
 }
 
-// collect moves up to groupBatchesMax queued batches into a group, in order. c.mu must be held.
+// collect moves up to maxGroupBatches queued batches into a group, in order. c.mu must be held.
 func (c *collector) collect() *group {
 	var g *group
 	if n := len(c.freeGroups); n > 0 {
@@ -71,7 +71,7 @@ func (c *collector) collect() *group {
 	} else {
 		g = &group{}
 	}
-	n := min(len(c.queued), groupBatchesMax)
+	n := min(len(c.queued), maxGroupBatches)
 	g.batches = append(g.batches[:0], c.queued[:n]...)
 	c.queued = append(c.queued[:0], c.queued[n:]...)
 	g.records = 0

@@ -114,7 +114,7 @@ func (c *collector) releaseBatch(s *sentBatch) {
 		c.batchDone(s.group)
 	} else {
 		c.addLate(s.partition, -1)
-		if s.partition.late < lateMax {
+		if s.partition.late < maxLate {
 			c.resume(s.partition.open)
 		}
 	}
@@ -133,12 +133,12 @@ func (c *collector) batchDone(g *group) {
 	c.endGroup(g)
 }
 
-// endLateGroups stops waiting for groups that were submitted more than groupWaitMax ago, and marks their
+// endLateGroups stops waiting for groups that were submitted more than maxGroupWait ago, and marks their
 // in-flight batches as late. It returns the time until the next check. c.mu must be held.
 func (c *collector) endLateGroups(now time.Time) time.Duration {
 	for len(c.groups) > 0 {
 		g := c.groups[0]
-		if wait := g.submitted.Add(groupWaitMax).Sub(now); wait > 0 {
+		if wait := g.submitted.Add(maxGroupWait).Sub(now); wait > 0 {
 			return wait
 		}
 		for _, s := range g.sent {
@@ -164,7 +164,7 @@ func (c *collector) recycle(s *sentBatch) {
 	}
 	s.partition, s.group, s.withdrawable = nil, nil, nil
 	s.BaseOffset, s.Err = 0, nil
-	if len(c.freeSent) < freeBatchesMax {
+	if len(c.freeSent) < maxFreeBatches {
 		c.freeSent = append(c.freeSent, s)
 	}
 }

@@ -27,8 +27,8 @@ func TestBatchesAreCompressedToSavePages(t *testing.T) {
 		for _, codec := range []metadata.Codec{metadata.CodecGzip, metadata.CodecSnappy, metadata.CodecLZ4, metadata.CodecZstd} {
 			t.Run(fmt.Sprint(test.name, "/", codec), func(t *testing.T) {
 				var want []metadata.Codec
-				for _, isCompressed := range test.compressed {
-					want = append(want, map[bool]metadata.Codec{true: codec, false: metadata.CodecNone}[isCompressed])
+				for _, compressed := range test.compressed {
+					want = append(want, map[bool]metadata.Codec{true: codec, false: metadata.CodecNone}[compressed])
 				}
 				if got := commitReadings(t, codec, test.readings); !slices.Equal(got, want) {
 					t.Errorf("batches of %v readings: got codecs %v, want %v", test.readings, got, want)

@@ -17,7 +17,7 @@ import (
 
 // fakeJournal is a Journal whose batches are completed by the test.
 type fakeJournal struct {
-	isLocal             bool
+	local               bool
 	mu                  sync.Mutex
 	streams             map[string]metadata.StreamConfig
 	err                 error          // returned by CheckWritable
@@ -39,7 +39,7 @@ func (j *fakeJournal) Stream(name string) (metadata.StreamConfig, bool) {
 	return c, ok
 }
 
-func (j *fakeJournal) IsLocal() bool { return j.isLocal }
+func (j *fakeJournal) IsLocal() bool { return j.local }
 
 func (j *fakeJournal) LeaderID(metadata.PartitionID) int32 { return 0 }
 
@@ -82,8 +82,8 @@ func (j *fakeJournal) setConfig(c metadata.StreamConfig) {
 	j.streams[c.Name] = c
 }
 
-// answers is a Completion that records all responses.
-type answers struct {
+// responses is a Completion that records all responses.
+type responses struct {
 	mu      sync.Mutex
 	seqs    []uint64
 	offsets []int64
@@ -91,16 +91,16 @@ type answers struct {
 	flushes int
 }
 
-func (a *answers) Complete(seq uint64, offset int64, err error) bool {
+func (a *responses) Complete(seq uint64, offset int64, err error) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.seqs, a.offsets, a.errs = append(a.seqs, seq), append(a.offsets, offset), append(a.errs, err)
 	return len(a.seqs)%10 == 1
 }
 
-func (a *answers) Flush() { a.mu.Lock(); a.flushes++; a.mu.Unlock() }
+func (a *responses) Flush() { a.mu.Lock(); a.flushes++; a.mu.Unlock() }
 
-func (a *answers) count() int { a.mu.Lock(); defer a.mu.Unlock(); return len(a.seqs) }
+func (a *responses) count() int { a.mu.Lock(); defer a.mu.Unlock(); return len(a.seqs) }
 
 // inBubble runs a test against an Accumulator with a fake Journal, in simulated time.
 func inBubble(t *testing.T, cfg Config, j *fakeJournal, test func(t *testing.T, acc *Accumulator)) {
@@ -131,7 +131,7 @@ func (a *Accumulator) collector(lane string) *collector {
 func TestJournalCompletesEachBatch(t *testing.T) {
 	j := newFakeJournal(stream("a", 2, 10*time.Millisecond))
 	inBubble(t, Config{}, j, func(t *testing.T, acc *Accumulator) {
-		c := &answers{}
+		c := &responses{}
 		for i := range uint64(20) {
 			put(t, acc, int32(i%2), i, c)
 		}
@@ -162,12 +162,12 @@ func TestJournalCompletesEachBatch(t *testing.T) {
 	})
 }
 
-// A partition that gets no responses delays the others in its lane only once, by groupWaitMax.
+// A partition that gets no responses delays the others in its lane only once, by maxGroupWait.
 func TestUnresponsivePartitionDelaysOthersOnce(t *testing.T) {
 	j := newFakeJournal(stream("a", 2, 0))
 	j.respondsImmediately[1] = true
 	inBubble(t, Config{}, j, func(t *testing.T, acc *Accumulator) {
-		c, silent := &answers{}, &answers{}
+		c, silent := &responses{}, &responses{}
 		begin := time.Now()
 		for i := range uint64(100) {
 			put(t, acc, 0, i, silent)
@@ -176,10 +176,10 @@ func TestUnresponsivePartitionDelaysOthersOnce(t *testing.T) {
 				time.Sleep(time.Millisecond)
 			}
 		}
-		if took := time.Since(begin); took > 4*groupWaitMax {
-			t.Errorf("100 records of the other partition took %s, want at most %s", took, 4*groupWaitMax)
+		if took := time.Since(begin); took > 4*maxGroupWait {
+			t.Errorf("100 records of the other partition took %s, want at most %s", took, 4*maxGroupWait)
 		}
-		time.Sleep(deferMax)
+		time.Sleep(maxDefer)
 		synctest.Wait()
 		for _, b := range j.take() {
 			b.Done(b)
@@ -194,12 +194,12 @@ func TestUnresponsivePartitionDelaysOthersOnce(t *testing.T) {
 	})
 }
 
-// Once a partition has lateMax late batches, records share a batch until a response arrives or deferMax
+// Once a partition has maxLate late batches, records share a batch until a response arrives or maxDefer
 // elapses.
 func TestLatePartitionGetsFewBatches(t *testing.T) {
 	j := newFakeJournal(stream("a", 1, 0))
 	inBubble(t, Config{}, j, func(t *testing.T, acc *Accumulator) {
-		c, seq := &answers{}, uint64(0)
+		c, seq := &responses{}, uint64(0)
 		var all []*Batch
 		step := func(records int, pause time.Duration, batches int) {
 			t.Helper()
@@ -214,11 +214,11 @@ func TestLatePartitionGetsFewBatches(t *testing.T) {
 				t.Fatalf("%d batches after %d records, want %d", len(all), seq, batches)
 			}
 		}
-		step(1, groupWaitMax, 1)
-		step(100, 0, lateMax)
+		step(1, maxGroupWait, 1)
+		step(100, 0, maxLate)
 		all[0].Done(all[0])
-		step(0, 0, lateMax+1)
-		step(100, deferMax, lateMax+2)
+		step(0, 0, maxLate+1)
+		step(100, maxDefer, maxLate+2)
 		for _, b := range all[1:] {
 			b.Done(b)
 		}
@@ -234,10 +234,10 @@ func TestLatePartitionGetsFewBatches(t *testing.T) {
 func TestAppendFailsIfMemoryStaysFull(t *testing.T) {
 	j := newFakeJournal(stream("a", 2, 0))
 	j.respondsImmediately[1] = true
-	inBubble(t, Config{PendingBytesMax: pendingDivisor * 64 << 10}, j, func(t *testing.T, acc *Accumulator) {
-		c, began, n := &answers{}, time.Now(), uint64(1)
+	inBubble(t, Config{MaxPendingBytes: pendingDivisor * 64 << 10}, j, func(t *testing.T, acc *Accumulator) {
+		c, began, n := &responses{}, time.Now(), uint64(1)
 		put(t, acc, 0, 0, c)
-		time.Sleep(2 * groupWaitMax) // the batch is late now
+		time.Sleep(2 * maxGroupWait) // the batch is late now
 		for err := error(nil); err == nil; n++ {
 			began = time.Now()
 			err = acc.Append(t.Context(), metadata.PartitionID{Stream: "a"}, &batch.Record{Value: make([]byte, 1<<10)}, c, n)
@@ -270,17 +270,17 @@ func TestAppendFailsIfMemoryStaysFull(t *testing.T) {
 func TestBurstToStuckPartition(t *testing.T) {
 	j := newFakeJournal(stream("a", 2, 0))
 	j.respondsImmediately[1] = true
-	inBubble(t, Config{PendingBytesMax: pendingDivisor * 64 << 10}, j, func(t *testing.T, acc *Accumulator) {
+	inBubble(t, Config{MaxPendingBytes: pendingDivisor * 64 << 10}, j, func(t *testing.T, acc *Accumulator) {
 		if err := acc.Append(t.Context(), metadata.PartitionID{Stream: "a"}, &batch.Record{Value: make([]byte, 100<<10)}, nil, 0); err != nil {
 			t.Fatal(err)
 		}
-		c, began := &answers{}, time.Now()
+		c, began := &responses{}, time.Now()
 		for n := range uint64(100) {
 			put(t, acc, 1, n, c)
 			synctest.Wait()
 		}
-		if took := time.Since(began); took > groupWaitMax {
-			t.Errorf("the other partition waited for %s, want at most %s", took, groupWaitMax)
+		if took := time.Since(began); took > maxGroupWait {
+			t.Errorf("the other partition waited for %s, want at most %s", took, maxGroupWait)
 		}
 	})
 }
@@ -290,10 +290,10 @@ func TestMemoryOfLatePartition(t *testing.T) {
 	cfg := stream("a", 2, 0)
 	j := newFakeJournal(cfg)
 	j.respondsImmediately[1] = true
-	inBubble(t, Config{PendingBytesMax: pendingDivisor * 64 << 10}, j, func(t *testing.T, acc *Accumulator) {
+	inBubble(t, Config{MaxPendingBytes: pendingDivisor * 64 << 10}, j, func(t *testing.T, acc *Accumulator) {
 		p := metadata.PartitionID{Stream: "a"}
 		put(t, acc, 0, 0, nil)
-		time.Sleep(2 * groupWaitMax) // the batch is late now
+		time.Sleep(2 * maxGroupWait) // the batch is late now
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		for err := error(nil); err == nil; {
@@ -304,7 +304,7 @@ func TestMemoryOfLatePartition(t *testing.T) {
 		if held := acc.held(cfg.Lane + "/0"); held < 32<<10 || held > 40<<10 {
 			t.Errorf("%d bytes in memory, want about half of 64 KiB", held)
 		}
-		c := &answers{}
+		c := &responses{}
 		put(t, acc, 1, 0, c)
 		synctest.Wait()
 		if c.count() != 1 {
@@ -319,7 +319,7 @@ func TestAcksNone(t *testing.T) {
 	cfg.Acks = metadata.AcksNone
 	j := newFakeJournal(cfg)
 	inBubble(t, Config{}, j, func(t *testing.T, acc *Accumulator) {
-		c := &answers{}
+		c := &responses{}
 		put(t, acc, 0, 7, c)
 		synctest.Wait()
 		if c.count() != 1 || c.errs[0] != nil || c.offsets[0] != -1 {
@@ -341,11 +341,11 @@ func TestAcksNone(t *testing.T) {
 func TestAcksNoneWaitsForCommit(t *testing.T) {
 	cfg := stream("a", 1, 0)
 	cfg.Acks = metadata.AcksNone
-	for isLocal, ctx := range map[bool]context.Context{true: context.Background(), false: Imported{context.Background()}} {
+	for local, ctx := range map[bool]context.Context{true: context.Background(), false: Imported{context.Background()}} {
 		j := newFakeJournal(cfg)
-		j.isLocal = isLocal
+		j.local = local
 		inBubble(t, Config{}, j, func(t *testing.T, acc *Accumulator) {
-			c := &answers{}
+			c := &responses{}
 			if err := acc.Append(ctx, metadata.PartitionID{Stream: "a"}, &batch.Record{}, c, 7); err != nil {
 				t.Fatal(err)
 			}
@@ -356,7 +356,7 @@ func TestAcksNoneWaitsForCommit(t *testing.T) {
 			}
 			synctest.Wait()
 			if c.count() != 1 || !errors.Is(c.errs[0], ErrFull) {
-				t.Errorf("local journal %v: errors %v, want ErrFull", isLocal, c.errs)
+				t.Errorf("local journal %v: errors %v, want ErrFull", local, c.errs)
 			}
 		})
 	}
@@ -368,7 +368,7 @@ func TestConfigIsRefreshedPerBatch(t *testing.T) {
 	j := newFakeJournal(cfg)
 	j.respondsImmediately[0], j.respondsImmediately[1] = true, true
 	inBubble(t, Config{}, j, func(t *testing.T, acc *Accumulator) {
-		c := &answers{}
+		c := &responses{}
 		put(t, acc, 0, 0, c)
 		synctest.Wait()
 		p1 := metadata.PartitionID{Stream: "a", Partition: 1}
@@ -394,9 +394,9 @@ func TestConfigIsRefreshedPerBatch(t *testing.T) {
 }
 
 // If the journal does not respond, Close returns after closeWait and fails the records.
-func TestCloseWithoutAnswers(t *testing.T) {
+func TestCloseWithoutResponses(t *testing.T) {
 	j := newFakeJournal(stream("a", 2, time.Minute))
-	c := &answers{}
+	c := &responses{}
 	var late []*Batch
 	inBubble(t, Config{}, j, func(t *testing.T, acc *Accumulator) {
 		for i := range uint64(10) {
@@ -443,11 +443,11 @@ func TestOnlyGreedySenderWaits(t *testing.T) {
 					t.Fatalf("record %d of the devices: %v", n, err)
 				}
 			}
-			if held, limit := acc.held("normal/0"), acc.pendingMax+overdraftMax; held > limit || held < acc.pendingMax {
-				t.Errorf("%d bytes in memory, want %d to %d", held, acc.pendingMax, limit)
+			if held, limit := acc.held("normal/0"), acc.maxPending+maxOverdraft; held > limit || held < acc.maxPending {
+				t.Errorf("%d bytes in memory, want %d to %d", held, acc.maxPending, limit)
 			}
 			for acc.held("normal/0") > 0 {
-				time.Sleep(groupWaitMax)
+				time.Sleep(maxGroupWait)
 				for _, b := range j.take() {
 					b.Done(b)
 				}

@@ -20,7 +20,7 @@ type Sender struct {
 const (
 	clientOverdraft    = 32 << 10
 	principalOverdraft = 256 << 10
-	overdraftMax       = 512 << 10
+	maxOverdraft       = 512 << 10
 
 	recordOverhead = 64 // in addition to a record's key, value and headers
 )
@@ -47,7 +47,7 @@ func (o overdraft) drawFor(ctx context.Context, r *batch.Record) *draw {
 	if !ok {
 		return nil
 	}
-	d := draw{[...]account{{clientOverdraft, s.Principal, s.Client}, {limit: principalOverdraft, principal: s.Principal}, {limit: overdraftMax}},
+	d := draw{[...]account{{clientOverdraft, s.Principal, s.Client}, {limit: principalOverdraft, principal: s.Principal}, {limit: maxOverdraft}},
 		recordOverhead + len(r.Key) + len(r.Value)}
 	for _, h := range r.Headers {
 		d.bytes += len(h.Key) + len(h.Value)

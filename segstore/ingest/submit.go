@@ -13,19 +13,19 @@ import (
 // its own leader responds. A slow or unreachable leader must not delay the lane's other batches. Two rules
 // ensure this:
 //
-//   - A group waits at most groupWaitMax for responses. After that, its in-flight batches are late: no group
+//   - A group waits at most maxGroupWait for responses. After that, its in-flight batches are late: no group
 //     waits for them, or for later batches in the same partitions.
 //   - A batch counts against the memory limit until its Done is called. Partitions with late batches may use
 //     only half of the memory.
 //
 // A leader only accepts a few batches per partition at a time. If every record of a late partition became its
 // own batch, batches would arrive faster than they complete, and the partition would stay late forever. Once
-// a partition has lateMax late batches, its open batch is therefore deferred: it keeps collecting records
-// until one of them completes, for at most deferMax.
+// a partition has maxLate late batches, its open batch is therefore deferred: it keeps collecting records
+// until one of them completes, for at most maxDefer.
 const (
-	lateMax       = 5 // same as forward.InFlightMax
-	deferMax      = 250 * time.Millisecond
-	groupWaitMax  = 50 * time.Millisecond
+	maxLate       = 5 // same as forward.MaxInFlight
+	maxDefer      = 250 * time.Millisecond
+	maxGroupWait  = 50 * time.Millisecond
 	closeWait     = time.Second
 	batchOverhead = 256 // memory charged per batch in addition to its records
 )
@@ -165,7 +165,7 @@ func (c *collector) endGroup(g *group) {
 	clear(g.sent)
 	clear(g.batches)
 	c.outstanding--
-	if len(c.freeGroups) < outstandingMax {
+	if len(c.freeGroups) < maxOutstanding {
 		c.freeGroups = append(c.freeGroups, g)
 	}
 	if len(c.queued) > 0 || c.stopped { // otherwise the next record wakes the sealer

@@ -10,10 +10,10 @@ import (
 // them to another gateway. A Journal consults it before every attempt to send them. Withdrawn records
 // complete with [ErrUnavailable], although a leader may have them from an earlier attempt.
 type Withdrawer interface {
-	// Withdraws reports whether the unacknowledged records are withdrawn. isStalled is set if an error has
+	// Withdraws reports whether the unacknowledged records are withdrawn. stalled is set if an error has
 	// delayed one of them for several seconds. Once it returns true, it must do so for all later records to
 	// preserve their order. It must not block.
-	Withdraws(isStalled bool) bool
+	Withdraws(stalled bool) bool
 }
 
 var errWithdrawn = fmt.Errorf("%w: its leader was not reached in time", ErrUnavailable)
@@ -37,15 +37,15 @@ func (b *Batch) findWithdrawable(waiters []waiter) {
 
 // Withdraw consults the batch's Withdrawers. If they withdraw any more records, it returns a new batch with
 // the remaining records, and their count. Data is not modified.
-func (b *Batch) Withdraw(isStalled bool) (rest []byte, records int32, isChanged bool) {
+func (b *Batch) Withdraw(stalled bool) (rest []byte, records int32, changed bool) {
 	for i := range b.withdrawable {
-		if w := &b.withdrawable[i]; !w.isWithdrawn && w.Withdraws(isStalled) {
-			w.isWithdrawn, isChanged = true, true
+		if w := &b.withdrawable[i]; !w.isWithdrawn && w.Withdraws(stalled) {
+			w.isWithdrawn, changed = true, true
 			b.withdrawn++
 		}
 	}
-	if !isChanged || b.withdrawn == b.Records {
-		return nil, 0, isChanged
+	if !changed || b.withdrawn == b.Records {
+		return nil, 0, changed
 	}
 	rest, err := without(b.Data, b.withdrawnRecords())
 	if err != nil { // the batch is damaged, and its leader will reject it
@@ -64,7 +64,7 @@ func (b *Batch) withdrawnRecords() []bool {
 }
 
 // without returns a copy of a batch with the marked records removed.
-func without(data []byte, isMarked []bool) ([]byte, error) {
+func without(data []byte, marked []bool) ([]byte, error) {
 	h, err := batch.ParseHeader(data)
 	if err != nil {
 		return nil, err
@@ -74,8 +74,8 @@ func without(data []byte, isMarked []bool) ([]byte, error) {
 	if h.ClockUnset() {
 		rest.MarkClockUnset()
 	}
-	for r, err := range batch.Records(data, batch.DecodedBytesMax) {
-		if err == nil && !isMarked[r.Offset-h.BaseOffset] {
+	for r, err := range batch.Records(data, batch.MaxDecodedBytes) {
+		if err == nil && !marked[r.Offset-h.BaseOffset] {
 			_, err = rest.Append(&r) // cannot be full, since all the records fit before
 		}
 		if err != nil {

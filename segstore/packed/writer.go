@@ -48,13 +48,13 @@ func NewWriter(w io.WriterAt, c *Codec, id Identity, limits Limits) *Writer {
 // invalid, report a gap between offsets, or come from the underlying writer.
 func (w *Writer) Add(encoded []byte, age int64) error {
 	h, err := batch.ParseHeader(encoded)
-	isFirst := w.header.RawBytes == 0
+	first := w.header.RawBytes == 0
 	switch {
 	case err != nil:
 		return err
 	case h.Size() != len(encoded) || len(encoded) > maxBlockBytes:
 		return fmt.Errorf("batch at offset %d: %d bytes are not exactly one batch: %w", h.BaseOffset, len(encoded), batch.ErrMalformed)
-	case !isFirst && h.BaseOffset != w.header.Next:
+	case !first && h.BaseOffset != w.header.Next:
 		return fmt.Errorf("the batch starts at offset %d, want %d", h.BaseOffset, w.header.Next)
 	}
 	if len(w.raw)+len(encoded) > w.limits.BlockBytes || age-w.firstAge > w.limits.BlockAge {
@@ -62,10 +62,10 @@ func (w *Writer) Add(encoded []byte, age int64) error {
 			return err
 		}
 	}
-	if !isFirst && !w.hasSpace(len(encoded)) {
+	if !first && !w.hasSpace(len(encoded)) {
 		return ErrFileFull
 	}
-	if isFirst {
+	if first {
 		w.header.First = h.BaseOffset
 	}
 	if len(w.raw) == 0 {

@@ -20,7 +20,7 @@ type retainedSite struct {
 
 // newRetainedSite returns before the first checkpointInterval is over.
 func newRetainedSite(t *testing.T) *retainedSite {
-	site := &retainedSite{fakeSite: newFakeSiteWithSegments(t, segstore.SegmentBytesMin, 1, 1, 1), p: metadata.PartitionID{Stream: "r"}, busy: fakeProducer{id: 2}}
+	site := &retainedSite{fakeSite: newFakeSiteWithSegments(t, segstore.MinSegmentBytes, 1, 1, 1), p: metadata.PartitionID{Stream: "r"}, busy: fakeProducer{id: 2}}
 	c := metadata.DefaultStreamConfig(site.p.Stream)
 	c.RetentionBytes = 1
 	site.change(metadata.Change{PutStream: &metadata.PutStream{Config: c}})

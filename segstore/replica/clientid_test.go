@@ -54,15 +54,15 @@ func TestClientsNeverEvictGateways(t *testing.T) {
 	}
 	first := ClientProducerID("mes", NewClientID(), 0)
 	observe(first)
-	for i := range int64(ProducersMax - 1) {
+	for i := range int64(MaxProducers - 1) {
 		observe(gatewayIDBit | i)
 	}
-	for range 3 * ClientProducersMax {
+	for range 3 * MaxClientProducers {
 		observe(ClientProducerID("mes", NewClientID(), 0))
 	}
-	observe(gatewayIDBit | ProducersMax)
-	if len(p.byID) != ProducersMax+ClientProducersMax || p.byID[gatewayIDBit] == nil || p.byID[first] != nil {
-		t.Fatalf("%d producers, want %d gateways and all clients that fit, without the first client", len(p.byID), ProducersMax)
+	observe(gatewayIDBit | MaxProducers)
+	if len(p.byID) != MaxProducers+MaxClientProducers || p.byID[gatewayIDBit] == nil || p.byID[first] != nil {
+		t.Fatalf("%d producers, want %d gateways and all clients that fit, without the first client", len(p.byID), MaxProducers)
 	}
 	stored, err := DecodeProducers(p.Encode())
 	if err != nil {
@@ -75,7 +75,7 @@ func TestClientsNeverEvictGateways(t *testing.T) {
 	}
 	p.Insert(header(ClientProducerID("mes", NewClientID(), 0), 0, 1), 0) // it would have been evicted since
 	p.Insert(header(gatewayIDBit|1000, 0, 1), end)
-	if len(p.byID) != ProducersMax+ClientProducersMax || p.byID[gatewayIDBit|1000] == nil || p.byID[gatewayIDBit] != nil {
+	if len(p.byID) != MaxProducers+MaxClientProducers || p.byID[gatewayIDBit|1000] == nil || p.byID[gatewayIDBit] != nil {
 		t.Fatal("Insert has evicted another producer than the oldest gateway")
 	}
 }
@@ -120,12 +120,12 @@ func TestGreedyUserEvictsOwnProducers(t *testing.T) {
 		others = append(others, ClientProducerID(fmt.Sprint("device-", i), NewClientID(), 0))
 		p.Observe(header(others[i], 0, 1), p.End())
 	}
-	for range 3 * ClientProducersMax {
+	for range 3 * MaxClientProducers {
 		p.Observe(header(ClientProducerID("greedy", NewClientID(), 0), 0, 1), p.End())
 	}
 	stored, err := DecodeProducers(p.Encode())
-	if err != nil || len(p.byID) != ClientProducersMax {
-		t.Fatalf("%d producers, error %v, want %d", len(p.byID), err, ClientProducersMax)
+	if err != nil || len(p.byID) != MaxClientProducers {
+		t.Fatalf("%d producers, error %v, want %d", len(p.byID), err, MaxClientProducers)
 	}
 	for i, id := range others {
 		if h := header(id, 0, 1); !isDuplicate(p.checkSequence(h)) || !isDuplicate(stored.checkSequence(h)) {

@@ -34,7 +34,7 @@ type fakeSite struct {
 
 	listed    atomic.Int64 // partitions in all Fetch requests
 	loseEvery atomic.Int64 // one of so many answers to Fetch is lost; 0: none
-	answers   atomic.Int64
+	responses atomic.Int64
 }
 
 type fakeGateway struct {
@@ -252,14 +252,14 @@ func (p fakePeers) manager(n metadata.NodeID) *Manager {
 	return nil
 }
 
-func (p fakePeers) Fetch(ctx context.Context, to metadata.Member, r *FetchRequest) (*FetchAnswer, error) {
+func (p fakePeers) Fetch(ctx context.Context, to metadata.Member, r *FetchRequest) (*FetchResponse, error) {
 	m := p.manager(to.ID)
 	if m == nil {
 		return nil, errNoConnection
 	}
 	p.site.listed.Add(int64(len(r.Partitions)))
 	a := m.Fetch(ctx, r)
-	if p.site.losesAnswer() {
+	if p.site.losesResponse() {
 		return nil, errNoConnection
 	}
 	for i := range a.Partitions {
@@ -270,12 +270,12 @@ func (p fakePeers) Fetch(ctx context.Context, to metadata.Member, r *FetchReques
 	return a, nil
 }
 
-func (site *fakeSite) losesAnswer() bool {
+func (site *fakeSite) losesResponse() bool {
 	n := site.loseEvery.Load()
-	return n > 0 && site.answers.Add(1)%n == 0
+	return n > 0 && site.responses.Add(1)%n == 0
 }
 
-func (p fakePeers) Recall(_ context.Context, to metadata.Member, r *RecallRequest) (*RecallAnswer, error) {
+func (p fakePeers) Recall(_ context.Context, to metadata.Member, r *RecallRequest) (*RecallResponse, error) {
 	p.site.mu.Lock()
 	noRecalls := p.site.noRecalls
 	p.site.mu.Unlock()
@@ -285,7 +285,7 @@ func (p fakePeers) Recall(_ context.Context, to metadata.Member, r *RecallReques
 	return nil, errNoConnection
 }
 
-func (fakePeers) Read(context.Context, metadata.Member, *ReadRequest) (*ReadAnswer, error) {
+func (fakePeers) Read(context.Context, metadata.Member, *ReadRequest) (*ReadResponse, error) {
 	return nil, errNoConnection // package sitelog tests it
 }
 

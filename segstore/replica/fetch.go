@@ -81,32 +81,32 @@ func (l *local) wake() {
 }
 
 // Fetch answers a follower's request as soon as it has records or other changes for it.
-func (m *Manager) Fetch(ctx context.Context, r *FetchRequest) *FetchAnswer {
-	a := &FetchAnswer{}
+func (m *Manager) Fetch(ctx context.Context, r *FetchRequest) *FetchResponse {
+	a := &FetchResponse{}
 	if !m.isRunning() {
 		for _, p := range r.Partitions {
 			a.Partitions = append(a.Partitions, FetchedPartition{Partition: p.Partition, Err: ErrNotLeader})
 		}
 		return a
 	}
-	left := min(r.MaxBytes, FetchBytesMax) // bytes of records that still fit
-	check := func(fp FetchPartition, isExpired bool) (FetchedPartition, urgency) {
+	left := min(r.MaxBytes, MaxFetchBytes) // bytes of records that still fit
+	check := func(fp FetchPartition, expired bool) (FetchedPartition, urgency) {
 		l := m.local(fp.Partition)
 		if l == nil {
 			return FetchedPartition{Partition: fp.Partition, Err: ErrUnknownPartition}, atOnce
 		}
-		answer, changed := l.fetch(r, &fp, left)
-		left -= len(answer.Records)
-		followerMustAct := answer.Err != nil || answer.Diverging != nil || len(answer.Records) > 0
+		response, changed := l.fetch(r, &fp, left)
+		left -= len(response.Records)
+		followerMustAct := response.Err != nil || response.Diverging != nil || len(response.Records) > 0
 		switch {
 		case followerMustAct || changed && fp.HasSubscribers:
-			return answer, atOnce
-		case changed || isExpired && left > 0: // an answer of an earlier session may have been lost
-			return answer, soon
+			return response, atOnce
+		case changed || expired && left > 0: // an answer of an earlier session may have been lost
+			return response, soon
 		case left <= 0:
-			return answer, postponed
+			return response, deferred
 		}
-		return answer, unchanged
+		return response, unchanged
 	}
 	a.Partitions, a.SessionID = serve(ctx, m, &m.fetches, r.Node, r.Session, r.Partitions, r.MaxWait, check)
 	return a
@@ -114,16 +114,16 @@ func (m *Manager) Fetch(ctx context.Context, r *FetchRequest) *FetchAnswer {
 
 // fetch returns the leader's answer to one follower. changed reports whether the high watermark or the
 // released offset has changed since the last answer to the follower.
-func (l *local) fetch(r *FetchRequest, fp *FetchPartition, sizeMax int) (answer FetchedPartition, changed bool) {
+func (l *local) fetch(r *FetchRequest, fp *FetchPartition, maxSize int) (response FetchedPartition, changed bool) {
 	l.mu.Lock()
 	l.endQuiet()
-	answer, read, e := l.p.Fetch(l.m.now(), r.Node, r.Incarnation, fp)
-	if answer.Err == nil && answer.Diverging == nil { // both logs agree, so its released offset counts
+	response, read, e := l.p.Fetch(l.m.now(), r.Node, r.Incarnation, fp)
+	if response.Err == nil && response.Diverging == nil { // both logs agree, so its released offset counts
 		l.learnReleased(r.Node, fp.Released)
 	}
-	answer.Released = l.log.Released()
-	changed = answer.Err == nil && (l.p.HasNewHighWatermark(r.Node) || l.releasedSent[r.Node] != answer.Released)
-	if read && sizeMax <= 0 { // an answer without records would mean that the follower has them all
+	response.Released = l.log.Released()
+	changed = response.Err == nil && (l.p.HasNewHighWatermark(r.Node) || l.releasedSent[r.Node] != response.Released)
+	if read && maxSize <= 0 { // an answer without records would mean that the follower has them all
 		read, changed = false, false
 	}
 	if read {
@@ -133,48 +133,48 @@ func (l *local) fetch(r *FetchRequest, fp *FetchPartition, sizeMax int) (answer 
 	serving := Served
 	if read {
 		var err error
-		if answer.Records, err = l.read(fp.Offset, sizeMax); err != nil {
+		if response.Records, err = l.read(fp.Offset, maxSize); err != nil {
 			serving = Unreadable
-			l.refuseRead(fp, &answer, err)
+			l.rejectRead(fp, &response, err)
 		}
 	}
 	if !read && !changed {
-		return answer, false
+		return response, false
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if read {
 		l.p.Serve(r.Node, serving)
 	}
-	if answer.Err == nil {
-		l.releasedSent[r.Node] = answer.Released
-		l.p.SentHighWatermark(r.Node, answer.HighWatermark)
+	if response.Err == nil {
+		l.releasedSent[r.Node] = response.Released
+		l.p.SentHighWatermark(r.Node, response.HighWatermark)
 	}
-	return answer, changed
+	return response, changed
 }
 
 // read returns batches from offset on, with those that are being written. One read of the log
 // returns either synced or unsynced batches. A follower that lags needs both, or it would never
 // catch up under load.
-func (l *local) read(offset int64, sizeMax int) ([]byte, error) {
-	records, err := l.log.ReadUnsynced(offset, nil, sizeMax)
-	if err != nil || len(records) == 0 || len(records) >= sizeMax {
+func (l *local) read(offset int64, maxSize int) ([]byte, error) {
+	records, err := l.log.ReadUnsynced(offset, nil, maxSize)
+	if err != nil || len(records) == 0 || len(records) >= maxSize {
 		return records, err
 	}
 	next := batch.EndOffset(records)
 	if next == 0 || next >= l.log.UnsyncedOffset() { // 0: the follower reports the malformed batch
 		return records, nil
 	}
-	if more, err := l.log.ReadUnsynced(next, records, sizeMax-len(records)); err == nil {
+	if more, err := l.log.ReadUnsynced(next, records, maxSize-len(records)); err == nil {
 		return more, nil
 	}
 	return records, nil
 }
 
-// readRefusal returns the error to send if a log can't be read.
-func readRefusal(err error) error {
-	switch _, isLost := errors.AsType[*segstore.CorruptError](err); {
-	case isLost:
+// readRejection returns the error to send if a log can't be read.
+func readRejection(err error) error {
+	switch _, lost := errors.AsType[*segstore.CorruptError](err); {
+	case lost:
 		return ErrCorrupt
 	case errors.Is(err, segstore.ErrOffsetOutOfRange):
 		return ErrOffsetOutOfRange

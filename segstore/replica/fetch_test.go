@@ -18,7 +18,7 @@ type fakeFlash struct {
 	vfs.FS
 	blockSyncs  atomic.Bool   // syncs wait for unblock
 	unblock     chan struct{} // closed by the test
-	isFull      atomic.Bool   // files can't be created
+	full        atomic.Bool   // files can't be created
 	badSegments atomic.Bool   // reads of segments fail
 	badWrites   atomic.Bool   // writes fail
 	beforeRead  atomic.Pointer[func() error]
@@ -62,7 +62,7 @@ func (f fakeFile) WriteAt(b []byte, at int64) (int, error) {
 var errFull = errors.New("no room")
 
 func (flash *fakeFlash) Create(name string) (vfs.File, error) {
-	if flash.isFull.Load() {
+	if flash.full.Load() {
 		return nil, errFull
 	}
 	return flash.FS.Create(name)

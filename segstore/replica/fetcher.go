@@ -16,19 +16,19 @@ import (
 
 // Back-off of a fetcher while its leader does not answer. A change of metadata ends it.
 const (
-	fetchRetryMin = 20 * time.Millisecond
-	fetchRetryMax = time.Second
+	minFetchRetry = 20 * time.Millisecond
+	maxFetchRetry = time.Second
 )
 
 // fetcher fetches from one gateway the records of all partitions that it leads and this gateway
 // follows. The records of one answer become one commit for each lane. The next request
 // acknowledges them.
 type fetcher struct {
-	m       *Manager
-	leader  metadata.NodeID
-	wake    chan struct{}                          // gets a value when metadata has changed
-	refused map[metadata.PartitionID]*refusedFetch // partitions that the leader refused, with their back-off
-	lastErr error                                  // the error of the last request
+	m        *Manager
+	leader   metadata.NodeID
+	wake     chan struct{}                           // gets a value when metadata has changed
+	rejected map[metadata.PartitionID]*rejectedFetch // partitions that the leader refused, with their back-off
+	lastErr  error                                   // the error of the last request
 
 	session     FetchSessionHandler
 	incarnation uint64                 // of this gateway, in the session
@@ -40,16 +40,16 @@ type fetcher struct {
 	positions map[metadata.PartitionID]FetchPartition // the last ones of all partitions that follow this leader; only run changes them
 }
 
-// refusedFetch is the back-off of one partition that the leader refuses. The other partitions are
+// rejectedFetch is the back-off of one partition that the leader refuses. The other partitions are
 // fetched meanwhile.
-type refusedFetch struct {
+type rejectedFetch struct {
 	until   time.Duration
 	backoff retry.Backoff
 	logged  bool // a warning was logged
 }
 
 func newFetcher(m *Manager, leader metadata.NodeID) *fetcher {
-	return &fetcher{m: m, leader: leader, wake: make(chan struct{}, 1), refused: map[metadata.PartitionID]*refusedFetch{}, positions: map[metadata.PartitionID]FetchPartition{}}
+	return &fetcher{m: m, leader: leader, wake: make(chan struct{}, 1), rejected: map[metadata.PartitionID]*rejectedFetch{}, positions: map[metadata.PartitionID]FetchPartition{}}
 }
 
 // interrupt ends the current wait, also for an answer: the next request may have other partitions.
@@ -63,7 +63,7 @@ func (f *fetcher) interrupt() {
 }
 
 func (f *fetcher) run(ctx context.Context) {
-	backoff := retry.Backoff{Min: fetchRetryMin, Max: fetchRetryMax}
+	backoff := retry.Backoff{Min: minFetchRetry, Max: maxFetchRetry}
 	for ctx.Err() == nil {
 		r := f.request()
 		if len(r.Partitions) == 0 && r.Session.ID == 0 {
@@ -71,11 +71,11 @@ func (f *fetcher) run(ctx context.Context) {
 			continue
 		}
 		changed, err := f.round(ctx, r)
-		f.noteAnswer(err)
+		f.noteResponse(err)
 		switch {
 		case changed:
 			f.session.Reset()
-			clear(f.refused)
+			clear(f.rejected)
 		case err != nil:
 			f.session.Reset()
 			f.sleep(ctx, backoff.Next())
@@ -90,13 +90,13 @@ func (f *fetcher) sleep(ctx context.Context, d time.Duration) {
 	select {
 	case <-ctx.Done():
 	case <-f.wake:
-		clear(f.refused)
+		clear(f.rejected)
 	case <-time.After(d):
 	}
 }
 
-// noteAnswer notes whether the leader answers, and logs when that changes.
-func (f *fetcher) noteAnswer(err error) {
+// noteResponse notes whether the leader answers, and logs when that changes.
+func (f *fetcher) noteResponse(err error) {
 	if (err == nil) == (f.lastErr == nil) {
 		return
 	}
@@ -127,7 +127,7 @@ func (f *fetcher) request() *FetchRequest {
 		f.incarnation = incarnation
 		f.session.Reset()
 	}
-	r := &FetchRequest{Node: self, Incarnation: incarnation, MaxBytes: FetchBytesMax}
+	r := &FetchRequest{Node: self, Incarnation: incarnation, MaxBytes: MaxFetchBytes}
 	r.Session, r.MaxWait = f.session.Begin(f.m.now())
 	due := f.due(r.Session)
 	f.mu.Lock()
@@ -143,8 +143,8 @@ func (f *fetcher) request() *FetchRequest {
 		}
 		p.Released, p.HasSubscribers = l.log.Released(), f.m.currentReaders().HasWatchers(l.id) || metadata.IsTable(l.id.Stream)
 		f.positions[l.id] = p
-		if refused := f.refused[l.id]; refused != nil && refused.until > f.m.now() {
-			r.MaxWait = min(r.MaxWait, refused.until-f.m.now())
+		if rejected := f.rejected[l.id]; rejected != nil && rejected.until > f.m.now() {
+			r.MaxWait = min(r.MaxWait, rejected.until-f.m.now())
 			f.outside = append(f.outside, l.id)
 			continue
 		}
@@ -184,22 +184,22 @@ func (f *fetcher) noteResult(p metadata.PartitionID, err error) {
 		return
 	}
 	if err == nil {
-		delete(f.refused, p)
+		delete(f.rejected, p)
 		l.setFetchError("")
 		return
 	}
-	refused := f.refused[p]
-	if refused == nil {
-		refused = &refusedFetch{backoff: retry.Backoff{Min: fetchRetryMin, Max: fetchRetryMax}}
-		f.refused[p] = refused
+	rejected := f.rejected[p]
+	if rejected == nil {
+		rejected = &rejectedFetch{backoff: retry.Backoff{Min: minFetchRetry, Max: maxFetchRetry}}
+		f.rejected[p] = rejected
 	}
-	pause := refused.backoff.NextExact()
+	pause := rejected.backoff.NextExact()
 	if errors.Is(err, errNoRoomForOrphans) {
 		pause = noRoomRetry
 	}
-	refused.until = f.m.now() + pause/2 + rand.N(pause)
-	if 2*pause > fetchRetryMax && !refused.logged {
-		refused.logged = true
+	rejected.until = f.m.now() + pause/2 + rand.N(pause)
+	if 2*pause > maxFetchRetry && !rejected.logged {
+		rejected.logged = true
 		l.setFetchError(err.Error())
 		f.m.log.Warn("a partition can't be fetched from its leader; trying again", "leader", f.m.Image().NameOf(f.leader), "error", err)
 	}
@@ -218,7 +218,7 @@ func (f *fetcher) round(ctx context.Context, r *FetchRequest) (changed bool, err
 	if retry.IsReady(f.wake) { // metadata changed after the request was built
 		return true, nil
 	}
-	answer, err := f.m.cfg.Peers.Fetch(ctx, to, r)
+	response, err := f.m.cfg.Peers.Fetch(ctx, to, r)
 	f.setCancel(nil)
 	switch {
 	case err == nil:
@@ -227,8 +227,8 @@ func (f *fetcher) round(ctx context.Context, r *FetchRequest) (changed bool, err
 	default:
 		return false, err
 	}
-	f.session.Answered(answer.SessionID)
-	f.handleAnswer(answer)
+	f.session.Responded(response.SessionID)
+	f.handleResponse(response)
 	return false, nil
 }
 
@@ -253,19 +253,19 @@ type laneCommit struct {
 	parts []pendingFetch
 }
 
-// handleAnswer applies an answer, and returns when its records are on flash. If one partition
+// handleResponse applies an answer, and returns when its records are on flash. If one partition
 // fails, the error is logged, and the others are still written.
-func (f *fetcher) handleAnswer(a *FetchAnswer) {
+func (f *fetcher) handleResponse(a *FetchResponse) {
 	commits := map[*rounds]*laneCommit{}
 	for i := range a.Partitions {
-		answer := &a.Partitions[i]
-		p, ok := f.positions[answer.Partition]
-		l := f.m.local(answer.Partition)
+		response := &a.Partitions[i]
+		p, ok := f.positions[response.Partition]
+		l := f.m.local(response.Partition)
 		if !ok || l == nil {
 			continue
 		}
 		f.outside = append(f.outside, l.id)
-		c, entries, err := l.fetched(p, answer)
+		c, entries, err := l.fetched(p, response)
 		if err != nil {
 			f.noteResult(l.id, err)
 			f.m.log.Debug("a partition was not fetched", "leader", f.m.Image().NameOf(f.leader), "error", err)
@@ -311,9 +311,9 @@ func (f *fetcher) commit(commits map[*rounds]*laneCommit) {
 }
 
 // fetched turns a leader's answer into journal entries.
-func (l *local) fetched(requested FetchPartition, answer *FetchedPartition) (pendingFetch, []segstore.Entry, error) {
+func (l *local) fetched(requested FetchPartition, response *FetchedPartition) (pendingFetch, []segstore.Entry, error) {
 	l.mu.Lock()
-	step := l.p.Fetched(l.m.now(), requested, answer)
+	step := l.p.Fetched(l.m.now(), requested, response)
 	l.noteDiverged(step.Err)
 	l.finish(step.Effects)
 	c := pendingFetch{l: l, step: step}

@@ -29,7 +29,7 @@ func TestLateRecordsDoNotEndLeadership(t *testing.T) {
 }
 
 // A follower whose journal refuses the leader's records backs off, and reports the reason.
-func TestFollowerReportsRefusedRecords(t *testing.T) {
+func TestFollowerReportsRejectedRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 2)
 		producer, follower := &fakeProducer{id: 1}, site.follower()

@@ -23,7 +23,7 @@ type FetchSession struct {
 // NoFetchSession is the FetchSession of a request that has no successor.
 var NoFetchSession = FetchSession{Epoch: -1}
 
-// FetchSessionHandler is the requesting side of the sessions with one gateway. A session ends after FetchWaitMax, or when an answer
+// FetchSessionHandler is the requesting side of the sessions with one gateway. A session ends after MaxFetchWait, or when an answer
 // is lost. So a change that no event reports, like that of the released offset, arrives that much later at most.
 type FetchSessionHandler struct {
 	next FetchSession
@@ -33,18 +33,18 @@ type FetchSessionHandler struct {
 // Begin returns the FetchSession and the MaxWait of the next request.
 func (f *FetchSessionHandler) Begin(now time.Duration) (s FetchSession, maxWait time.Duration) {
 	if f.next.ID == 0 || f.ends-now < watermarkDelay {
-		f.next, f.ends = FetchSession{}, now+FetchWaitMax
+		f.next, f.ends = FetchSession{}, now+MaxFetchWait
 	}
 	return f.next, f.ends - now
 }
 
-// Answered notes the session id of an answer. With 0 the next request begins a session.
-func (f *FetchSessionHandler) Answered(id int32) {
+// Responded notes the session id of an answer. With 0 the next request begins a session.
+func (f *FetchSessionHandler) Responded(id int32) {
 	f.next = FetchSession{ID: id, Epoch: f.next.Epoch + 1}
 }
 
 // Reset makes the next request begin a session.
-func (f *FetchSessionHandler) Reset() { f.Answered(0) }
+func (f *FetchSessionHandler) Reset() { f.Responded(0) }
 
 // position is the part of a request for one partition.
 type position interface{ partition() metadata.PartitionID }
@@ -65,7 +65,7 @@ type sessions[P position] struct {
 // serve answers a request from a gateway, as soon as check has reported a change. It returns the id for the next request. If
 // the session is not known, the id is 0 and there are no answers.
 func serve[P position, A any](ctx context.Context, m *Manager, all *sessions[P], from metadata.NodeID, at FetchSession, positions []P,
-	maxWait time.Duration, check checkFunc[P, A]) (answers []A, id int32) {
+	maxWait time.Duration, check checkFunc[P, A]) (responses []A, id int32) {
 	s, id := all.take(from, at)
 	if s == nil {
 		return nil, 0
@@ -77,17 +77,17 @@ func serve[P position, A any](ctx context.Context, m *Manager, all *sessions[P],
 		}
 		s.markDirty(p.partition())
 	}
-	c := pendingAnswer[P, A]{session: s, check: check}
-	c.await(ctx, m.stopped, min(maxWait, FetchWaitMax))
-	answers = c.finish()
+	c := pendingResponse[P, A]{session: s, check: check}
+	c.await(ctx, m.stopped, min(maxWait, MaxFetchWait))
+	responses = c.finish()
 	if at == NoFetchSession || ctx.Err() != nil {
 		s.end()
-		return answers, 0
+		return responses, 0
 	}
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	s.next = FetchSession{ID: id, Epoch: at.Epoch + 1}
-	return answers, id
+	return responses, id
 }
 
 // take returns the session of a request, or nil if it is not known. A new session ends the gateway's last one.
@@ -118,7 +118,7 @@ type urgency int
 
 const (
 	unchanged urgency = iota // there is no answer
-	postponed                // the answer has no room: the partition is checked again at the next request
+	deferred                 // the answer has no room: the partition is checked again at the next request
 	soon                     // with the next records, or after watermarkDelay
 	atOnce
 )
@@ -127,35 +127,35 @@ const (
 // subscribers wait for it.
 const watermarkDelay = 20 * time.Millisecond
 
-// checkFunc returns the answer for one partition. isExpired means that the request's MaxWait is over.
-type checkFunc[P position, A any] func(p P, isExpired bool) (A, urgency)
+// checkFunc returns the answer for one partition. expired means that the request's MaxWait is over.
+type checkFunc[P position, A any] func(p P, expired bool) (A, urgency)
 
-// pendingAnswer collects the answer to one request.
-type pendingAnswer[P position, A any] struct {
+// pendingResponse collects the answer to one request.
+type pendingResponse[P position, A any] struct {
 	*session[P]
-	check     checkFunc[P, A]
-	urgent    []A
-	delayed   map[metadata.PartitionID]A // a later answer replaces it
-	postponed []metadata.PartitionID
+	check    checkFunc[P, A]
+	urgent   []A
+	delayed  map[metadata.PartitionID]A // a later answer replaces it
+	deferred []metadata.PartitionID
 }
 
 // await checks changed partitions until the answer is urgent, or watermarkDelay or maxWait is over.
-func (a *pendingAnswer[P, A]) await(ctx context.Context, stopped <-chan struct{}, maxWait time.Duration) {
+func (a *pendingResponse[P, A]) await(ctx context.Context, stopped <-chan struct{}, maxWait time.Duration) {
 	if a.checkDirty(); len(a.urgent) > 0 {
 		return
 	}
 	timer := time.NewTimer(maxWait)
 	defer timer.Stop()
-	for isDelayed := false; len(a.urgent) == 0; a.checkDirty() {
-		if !isDelayed && len(a.delayed) > 0 {
-			isDelayed = true
+	for delayed := false; len(a.urgent) == 0; a.checkDirty() {
+		if !delayed && len(a.delayed) > 0 {
+			delayed = true
 			timer.Reset(min(maxWait, watermarkDelay))
 		}
 		select {
 		case <-a.wake:
 			continue
 		case <-timer.C:
-			if !isDelayed {
+			if !delayed {
 				a.checkAll()
 			}
 		case <-ctx.Done():
@@ -168,7 +168,7 @@ func (a *pendingAnswer[P, A]) await(ctx context.Context, stopped <-chan struct{}
 }
 
 // checkDirty checks the changed partitions. Their order is random, so all get their share of the answer's bytes.
-func (a *pendingAnswer[P, A]) checkDirty() {
+func (a *pendingResponse[P, A]) checkDirty() {
 	for id := range a.takeDirty() {
 		if p, ok := a.positions[id]; ok {
 			a.add(p, false)
@@ -176,37 +176,37 @@ func (a *pendingAnswer[P, A]) checkDirty() {
 	}
 }
 
-func (a *pendingAnswer[P, A]) checkAll() {
+func (a *pendingResponse[P, A]) checkAll() {
 	for _, p := range a.positions {
 		a.add(p, true)
 	}
 }
 
-func (a *pendingAnswer[P, A]) add(p P, isExpired bool) {
+func (a *pendingResponse[P, A]) add(p P, expired bool) {
 	id := p.partition()
-	switch answer, u := a.check(p, isExpired); u {
-	case postponed:
-		a.postponed = append(a.postponed, id)
+	switch response, u := a.check(p, expired); u {
+	case deferred:
+		a.deferred = append(a.deferred, id)
 	case soon:
 		if a.delayed == nil {
 			a.delayed = map[metadata.PartitionID]A{}
 		}
-		a.delayed[id] = answer
+		a.delayed[id] = response
 	case atOnce:
-		a.urgent = append(a.urgent, answer)
+		a.urgent = append(a.urgent, response)
 		delete(a.delayed, id)
 		delete(a.positions, id)
 	}
 }
 
 // finish returns the answers, and takes their partitions out of the session.
-func (a *pendingAnswer[P, A]) finish() []A {
-	for _, id := range a.postponed {
+func (a *pendingResponse[P, A]) finish() []A {
+	for _, id := range a.deferred {
 		a.markDirty(id)
 	}
 	all := a.urgent
-	for id, answer := range a.delayed {
-		all = append(all, answer)
+	for id, response := range a.delayed {
+		all = append(all, response)
 		delete(a.positions, id)
 	}
 	return all

@@ -61,7 +61,7 @@ func TestSessionsKeepAllPartitions(t *testing.T) {
 }
 
 // Partitions for which an answer has no room come with the next answers, although the requests don't list them.
-func TestFullAnswerPostponesPartitions(t *testing.T) {
+func TestFullResponsePostponesPartitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const partitions = 12
 		site := newFakeSite(t, 3, partitions, 2)
@@ -76,7 +76,7 @@ func TestFullAnswerPostponesPartitions(t *testing.T) {
 				r.Partitions = append(r.Partitions, FetchPartition{Partition: p, LeaderEpoch: site.state(p).LeaderEpoch, LastEpoch: -1})
 			}
 		}
-		r.MaxWait = FetchWaitMax
+		r.MaxWait = MaxFetchWait
 		for began, left := time.Now(), len(r.Partitions); left > 0; left-- {
 			a := leader.m.Fetch(t.Context(), r)
 			if len(a.Partitions) != 1 || len(a.Partitions[0].Records) == 0 || time.Since(began) > 0 {
@@ -91,7 +91,7 @@ func TestFullAnswerPostponesPartitions(t *testing.T) {
 	})
 }
 
-// A quiet partition gets no ticks. Its follower still has all of ReplicaLagMax for the next record, and no more.
+// A quiet partition gets no ticks. Its follower still has all of MaxReplicaLag for the next record, and no more.
 func TestLagCountsFromTheEndOfQuiet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 2)
@@ -99,8 +99,8 @@ func TestLagCountsFromTheEndOfQuiet(t *testing.T) {
 		site.fill(d, 1)
 		leader := site.leader(testPartition)
 		site.others(leader)[0].kill()
-		time.Sleep(FetchWaitMax - time.Second)
-		if !leader.m.local(testPartition).isQuiet.Load() {
+		time.Sleep(MaxFetchWait - time.Second)
+		if !leader.m.local(testPartition).quiet.Load() {
 			t.Error("the partition is not quiet")
 		}
 		began := time.Now()
@@ -111,7 +111,7 @@ func TestLagCountsFromTheEndOfQuiet(t *testing.T) {
 	})
 }
 
-// A round that waits for a dead follower delays the batches of other partitions once, by roundWaitMax.
+// A round that waits for a dead follower delays the batches of other partitions once, by maxRoundWait.
 func TestStalledRoundDelaysOthersOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 2)
@@ -129,8 +129,8 @@ func TestStalledRoundDelaysOthersOnce(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if took := time.Since(began); took != roundWaitMax {
-			t.Errorf("10 batches of another partition took %s, want %s", took, roundWaitMax)
+		if took := time.Since(began); took != maxRoundWait {
+			t.Errorf("10 batches of another partition took %s, want %s", took, maxRoundWait)
 		}
 	})
 }

@@ -10,8 +10,8 @@ import (
 
 // Limits of rounds.
 const (
-	roundWaitMax  = 20 * time.Millisecond  // from a round's start; after that nothing waits for it
-	roundDelayMin = 2 * time.Millisecond   // for an answer to reach its device, and for the next record to come back
+	maxRoundWait  = 20 * time.Millisecond  // from a round's start; after that nothing waits for it
+	minRoundDelay = 2 * time.Millisecond   // for an answer to reach its device, and for the next record to come back
 	roundBytes    = 16 << 10               // batches of this size are worth a commit of their own, and do not wait
 	roundsPause   = 100 * time.Millisecond // see noteFollowing
 )
@@ -41,7 +41,7 @@ type rounds struct {
 }
 
 func newRounds(store *segstore.Store) *rounds {
-	r := &rounds{store: store, delay: segstore.CommitDelay{Min: roundDelayMin}}
+	r := &rounds{store: store, delay: segstore.CommitDelay{Min: minRoundDelay}}
 	r.timer = time.AfterFunc(time.Hour, func() {
 		r.mu.Lock()
 		r.flush()
@@ -69,22 +69,22 @@ func bypassesGroupCommit(a *Append) bool { return a.Acks != metadata.AcksAll || 
 // noteFollowing is called when the lane writes records from another leader. A slow card is then busy with these commits,
 // and a batch that waited for a round would wait for one of them too. So batches don't wait for a while.
 func (r *rounds) noteFollowing(flushTime time.Duration) {
-	if flushTime > roundDelayMin {
+	if flushTime > minRoundDelay {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.pausedUntil = time.Now().Add(roundsPause)
 	}
 }
 
-// answered is called for each batch of a round.
-func (r *rounds) answered() {
+// responded is called for each batch of a round.
+func (r *rounds) responded() {
 	r.mu.Lock()
 	if r.unanswered--; r.unanswered > 0 {
 		r.mu.Unlock()
 		return
 	}
 	now := time.Now()
-	r.delay.Ended(r.groups+len(r.queued), min(now.Sub(r.began), roundWaitMax), now)
+	r.delay.Ended(r.groups+len(r.queued), min(now.Sub(r.began), maxRoundWait), now)
 	r.flush()
 }
 
@@ -112,7 +112,7 @@ func (r *rounds) wait(now time.Time) time.Duration {
 	case r.isUrgent:
 		return 0
 	case r.unanswered > 0:
-		return r.began.Add(roundWaitMax).Sub(now)
+		return r.began.Add(maxRoundWait).Sub(now)
 	}
 	wait := r.delay.Wait(len(r.queued), now)
 	if wait > 0 && r.delayedAt == 0 {

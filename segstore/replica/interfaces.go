@@ -60,8 +60,8 @@ type FetchPartition struct {
 
 func (p FetchPartition) partition() metadata.PartitionID { return p.Partition }
 
-// FetchAnswer has the partitions of the session that have changed.
-type FetchAnswer struct {
+// FetchResponse has the partitions of the session that have changed.
+type FetchResponse struct {
 	SessionID  int32 // 0: the session has ended
 	Partitions []FetchedPartition
 }
@@ -90,26 +90,26 @@ type Divergence struct {
 // Peers sends requests to the other gateways. bridge/kafka/peer implements it.
 type Peers interface {
 	// Fetch sends a request to a leader. An error means that no answer came.
-	Fetch(ctx context.Context, to metadata.Member, r *FetchRequest) (*FetchAnswer, error)
+	Fetch(ctx context.Context, to metadata.Member, r *FetchRequest) (*FetchResponse, error)
 	// Produce sends batches to a leader, in order; it does not block. Every Append is answered,
 	// with ErrUnreachable if it is unknown whether it was appended.
 	Produce(to metadata.Member, batches []*Append)
 	// Recall requests records that flash lost here from a replica. An error means that no answer came.
-	Recall(ctx context.Context, to metadata.Member, r *RecallRequest) (*RecallAnswer, error)
+	Recall(ctx context.Context, to metadata.Member, r *RecallRequest) (*RecallResponse, error)
 	// Read requests committed records from a gateway with replicas. An error means that no answer came.
-	Read(ctx context.Context, to metadata.Member, r *ReadRequest) (*ReadAnswer, error)
+	Read(ctx context.Context, to metadata.Member, r *ReadRequest) (*ReadResponse, error)
 }
 
 // Service answers the requests of other gateways. Manager implements it.
 type Service interface {
 	// Fetch waits up to MaxWait for changes.
-	Fetch(ctx context.Context, r *FetchRequest) *FetchAnswer
+	Fetch(ctx context.Context, r *FetchRequest) *FetchResponse
 	// Produce appends at this gateway if it leads; it does not block.
 	Produce(batches []*Append)
 	// Recall answers from this gateway's own replica.
-	Recall(r *RecallRequest) *RecallAnswer
+	Recall(r *RecallRequest) *RecallResponse
 	// Read waits up to MaxWait for changes.
-	Read(ctx context.Context, r *ReadRequest) *ReadAnswer
+	Read(ctx context.Context, r *ReadRequest) *ReadResponse
 }
 
 // Readers are the logs that subscribers on this gateway read. Package sitelog implements it.

@@ -24,7 +24,7 @@ type local struct {
 	log    *segstore.Log
 	rounds *rounds // of its lane
 
-	isQuiet       atomic.Bool  // tick has nothing to do; changed under mu
+	quiet         atomic.Bool  // tick has nothing to do; changed under mu
 	divergedSince atomic.Int64 // the time.Duration since which fetches fail with ErrDiverged; 0: they don't
 
 	mu                 sync.Mutex
@@ -70,12 +70,12 @@ func newLocal(m *Manager, id metadata.PartitionID, log *segstore.Log) (*local, e
 	if err != nil {
 		return nil, err
 	}
-	if !m.cfg.IsAlone {
+	if !m.cfg.Alone {
 		log.Replicate(l.placed)
 	}
 	self, incarnation := m.Self()
-	l.p = NewPartition(id, log, stored.HighWatermark, Options{Self: self, ReplicaLagMax: m.cfg.ReplicaLagMax, Slow: m.cfg.Slow, Unreached: m.cfg.Unreached,
-		IsFenced: l.isFenced, IsAlone: m.cfg.IsAlone})
+	l.p = NewPartition(id, log, stored.HighWatermark, Options{Self: self, MaxReplicaLag: m.cfg.MaxReplicaLag, Slow: m.cfg.Slow, Unreached: m.cfg.Unreached,
+		Fenced: l.isFenced, Alone: m.cfg.Alone})
 	l.p.Registered(incarnation)
 	if err := l.replay(stored.producers); err != nil {
 		return nil, err
@@ -107,7 +107,7 @@ func (l *local) apply(state *metadata.PartitionState, image *metadata.Image, min
 	if changed = role != l.p.Role() || leader != l.p.Leader() || epoch != l.p.LeaderEpoch(); changed {
 		l.divergedSince.Store(0) // the next leader may have the records
 		level := slog.LevelInfo
-		if l.m.cfg.IsAlone {
+		if l.m.cfg.Alone {
 			level = slog.LevelDebug
 		}
 		l.m.log.Log(context.Background(), level, "partition has another leader, epoch or role", "partition", l.id, "role", l.p.Role(), "leader", image.NameOf(l.p.Leader()), "epoch", l.p.LeaderEpoch(), "end", l.log.EndOffset())
@@ -120,7 +120,7 @@ func (l *local) apply(state *metadata.PartitionState, image *metadata.Image, min
 	return changed
 }
 
-// isFenced implements Options.IsFenced. l.mu is held.
+// isFenced implements Options.Fenced. l.mu is held.
 func (l *local) isFenced(n metadata.NodeID) bool { return l.members[n].Fenced }
 
 func (l *local) setFetchError(reason string) {
@@ -147,20 +147,20 @@ func (l *local) placed() {
 
 // appended is called when the journal has written or refused a batch that this gateway leads.
 func (l *local) appended(a *Append, e *segstore.Entry) {
-	dup, isRepeated := errors.AsType[*DuplicateError](e.Err)
+	dup, repeated := errors.AsType[*DuplicateError](e.Err)
 	switch {
 	case e.Err == nil:
 		h, _ := batch.ParseHeader(e.Batch)
 		l.wait(a, e.BaseOffset, e.BaseOffset+int64(h.LastOffsetDelta)+1)
-	case isRepeated && dup.End > l.log.UnsyncedOffset(): // its first copy was in the same commit, which has failed
+	case repeated && dup.End > l.log.UnsyncedOffset(): // its first copy was in the same commit, which has failed
 		a.fail(ErrJournal)
-	case isRepeated:
+	case repeated:
 		l.wait(a, dup.Base, dup.End)
 	case errors.Is(e.Err, segstore.ErrFailed), errors.Is(e.Err, segstore.ErrEpochSpent):
 		l.failed()
-		a.fail(refusal(e.Err))
+		a.fail(rejection(e.Err))
 	default:
-		a.fail(refusal(e.Err))
+		a.fail(rejection(e.Err))
 	}
 }
 
@@ -174,7 +174,7 @@ func (l *local) wait(a *Append, base, end int64) {
 	switch {
 	case a.Acks != metadata.AcksAll || end <= l.p.HighWatermark():
 		l.mu.Unlock()
-		a.answer(base, nil)
+		a.respond(base, nil)
 	case l.p.Role() != RoleLeader:
 		l.mu.Unlock()
 		a.fail(ErrNotLeader)
@@ -213,7 +213,7 @@ func (l *local) failed() {
 
 // tick makes the regular checks. A quiet replica needs none, so a gateway pays only for the partitions that are in use.
 func (l *local) tick() {
-	if l.isQuiet.Load() {
+	if l.quiet.Load() {
 		return
 	}
 	l.mu.Lock()
@@ -225,7 +225,7 @@ func (l *local) tick() {
 	l.startRepair()
 
 	l.mu.Lock()
-	l.isQuiet.Store(!l.unsaved && l.p.isQuiet(l.m.now()) && !l.hasTailToTruncate())
+	l.quiet.Store(!l.unsaved && l.p.isQuiet(l.m.now()) && !l.hasTailToTruncate())
 	l.mu.Unlock()
 	// A follower is in no session if its journal was still writing when it got its role.
 	if leader, p, ok := l.nextFetch(); ok {
@@ -241,7 +241,7 @@ func (l *local) hasTailToTruncate() bool { return l.left && l.p.HighWatermark() 
 
 // endQuiet is called at each event. It has to come first if the event may put a follower behind. l.mu is held.
 func (l *local) endQuiet() {
-	if l.isQuiet.Swap(false) {
+	if l.quiet.Swap(false) {
 		l.p.noteCaughtUp(l.m.now())
 		retry.Wake(l.m.busy)
 	}
@@ -297,7 +297,7 @@ func (l *local) finish(e Effects) {
 		l.m.handOver(e.Elect)
 	}
 	for _, w := range done {
-		w.a.answer(w.base, nil)
+		w.a.respond(w.base, nil)
 	}
 	for _, w := range failed {
 		w.a.fail(reason)

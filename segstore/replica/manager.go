@@ -23,9 +23,9 @@ import (
 // Limits and defaults of a Manager.
 const (
 	ReplicaLagMaxDefault = 2 * time.Second
-	FetchWaitMax         = 5 * time.Second // how long a leader may hold an idle follower's request
-	FetchBytesMax        = 4 << 20         // size of the records in one answer
-	altersMax            = 32              // open requests for ISR changes
+	MaxFetchWait         = 5 * time.Second // how long a leader may hold an idle follower's request
+	MaxFetchBytes        = 4 << 20         // size of the records in one answer
+	maxAlters            = 32              // open requests for ISR changes
 	alterTimeout         = 5 * time.Second
 	tickInterval         = 250 * time.Millisecond
 )
@@ -45,14 +45,14 @@ type Config struct {
 	MinInsync func(c metadata.StreamConfig, replicas int) int
 	// Settings returns the settings with which this gateway stores a stream, from those of the site. nil: the same.
 	Settings      func(metadata.StreamConfig) metadata.StreamConfig
-	ReplicaLagMax time.Duration
+	MaxReplicaLag time.Duration
 	Slow          func(metadata.NodeID) bool // see Options
 	Unreached     func(metadata.NodeID) bool // see Options
 	ScrubEvery    time.Duration              // how long a scrub of all replicas takes; 0: no scrubbing
-	// IsAlone is set on a site of one, where no follower can ever have a batch. Its logs are not replicated, it ignores
+	// Alone is set on a site of one, where no follower can ever have a batch. Its logs are not replicated, it ignores
 	// MinInsync, and it needs no Peers.
-	IsAlone bool
-	Logger  *slog.Logger
+	Alone  bool
+	Logger *slog.Logger
 }
 
 // Manager runs the protocol for every partition that has a replica on this gateway. It connects the
@@ -99,16 +99,16 @@ var _ Service = (*Manager)(nil)
 
 // NewManager returns a manager without partitions. They come with Apply.
 func NewManager(cfg Config) *Manager {
-	cfg.ReplicaLagMax = cmp.Or(cfg.ReplicaLagMax, ReplicaLagMaxDefault)
+	cfg.MaxReplicaLag = cmp.Or(cfg.MaxReplicaLag, ReplicaLagMaxDefault)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Settings == nil {
 		cfg.Settings = func(c metadata.StreamConfig) metadata.StreamConfig { return c }
 	}
-	if cfg.IsAlone {
+	if cfg.Alone {
 		cfg.MinInsync = func(metadata.StreamConfig, int) int { return 1 }
 	}
 	m := &Manager{
-		cfg: cfg, log: cfg.Logger, start: time.Now(), alters: make(chan struct{}, altersMax), stopped: make(chan struct{}), busy: make(chan struct{}, 1),
+		cfg: cfg, log: cfg.Logger, start: time.Now(), alters: make(chan struct{}, maxAlters), stopped: make(chan struct{}), busy: make(chan struct{}, 1),
 		self: metadata.NoNode, image: metadata.NewImage(),
 		checked: map[string]uint64{}, locals: map[metadata.PartitionID]*local{}, fetchers: map[metadata.NodeID]*fetcher{},
 	}
@@ -142,13 +142,13 @@ func (m *Manager) Run(ctx context.Context) error {
 	m.wg.Go(func() { m.repairer.Scrub(ctx, m.cfg.ScrubEvery) })
 	m.mu.Unlock()
 	for retry.Sleep(ctx, retry.UntilNext(tickInterval)) == nil {
-		maySleep := m.cfg.IsAlone // the readers of other sites need their updates
+		maySleep := m.cfg.Alone // the readers of other sites need their updates
 		for _, l := range m.all() {
 			l.tick()
 			if l.hasDivergedFor(divergedWait) {
 				m.orphanDiverged(l.id.Stream)
 			}
-			maySleep = maySleep && l.isQuiet.Load()
+			maySleep = maySleep && l.quiet.Load()
 		}
 		m.currentReaders().Update()
 		if maySleep {
@@ -254,7 +254,7 @@ func (m *Manager) applyPartitions(image *metadata.Image, self metadata.NodeID) (
 			failure = cmp.Or(failure, err)
 			continue
 		}
-		failure = cmp.Or(failure, m.orphanFormerReplicas(s, self))
+		failure = cmp.Or(failure, m.orphanPreviousReplicas(s, self))
 		failure = cmp.Or(failure, m.updateStream(s)) // after an error, roles still change
 		for n := range s.Partitions {
 			id := metadata.PartitionID{Stream: name, Partition: int32(n)}
@@ -311,7 +311,7 @@ func (m *Manager) addLocal(id metadata.PartitionID, s *metadata.StreamState) (*l
 		return nil, err
 	}
 	stream, state := binary.BigEndian.AppendUint64(nil, s.ID), m.cfg.Store.State()
-	if !m.cfg.IsAlone && !bytes.Equal(state.Get(streamKey(id)), stream) { // a site of one never deletes a stream
+	if !m.cfg.Alone && !bytes.Equal(state.Get(streamKey(id)), stream) { // a site of one never deletes a stream
 		if err := state.PutSync(streamKey(id), stream); err != nil {
 			return nil, err
 		}

@@ -48,23 +48,23 @@ func TestFailoverStoresBatchesOnce(t *testing.T) {
 			}
 			old := site.leader(testPartition)
 			var batches [][]byte
-			var answered sync.WaitGroup
+			var responded sync.WaitGroup
 			ingress := site.gateways[old.node%3]
 			failed := make(map[int]bool)
 			var mu sync.Mutex
 			for i := range 5 {
 				one := d.batch(t, 2)
 				batches = append(batches, one)
-				answered.Add(1)
+				responded.Add(1)
 				ingress.m.Deliver([]*Append{{Partition: testPartition, Batch: one, Acks: metadata.AcksAll, Done: func(a *Append) {
 					mu.Lock()
 					failed[i] = a.Err != nil
 					mu.Unlock()
-					answered.Done()
+					responded.Done()
 				}}})
 			}
 			old.fail()
-			answered.Wait()
+			responded.Wait()
 			for i, one := range batches {
 				if failed[i] {
 					site.produce(one, testPartition)
@@ -79,7 +79,7 @@ func TestFailoverStoresBatchesOnce(t *testing.T) {
 
 // A gateway loses leadership while its journal syncs. It can't fetch before it knows its synced end. It follows after
 // the sync, although the metadata does not change any more.
-func TestFormerLeaderFollowsAfterSlowSync(t *testing.T) {
+func TestPreviousLeaderFollowsAfterSlowSync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 2)
 		d := &fakeProducer{id: 3}
@@ -87,14 +87,14 @@ func TestFormerLeaderFollowsAfterSlowSync(t *testing.T) {
 		old := site.leader(testPartition)
 		old.flash.blockSyncs.Store(true)
 		one := d.batch(t, 2)
-		answered := make(chan struct{})
-		old.m.Deliver([]*Append{{Partition: testPartition, Batch: one, Acks: metadata.AcksAll, Done: func(*Append) { close(answered) }}})
+		responded := make(chan struct{})
+		old.m.Deliver([]*Append{{Partition: testPartition, Batch: one, Acks: metadata.AcksAll, Done: func(*Append) { close(responded) }}})
 		next := site.gateways[old.node%3]
 		await.True(t, func() bool { return next.store.Log(testPartition).EndOffset() == 4 }, "a follower to get the batch that its leader is writing")
 		site.fence(old)
 		old.flash.blockSyncs.Store(false)
 		close(old.flash.unblock)
-		<-answered
+		<-responded
 		site.produce(one, testPartition)
 		site.produce(d.batch(t, 2), testPartition)
 		site.awaitEqualLogs(testPartition, 6)
@@ -316,7 +316,7 @@ func TestLeaderIsUnsureAfterRestart(t *testing.T) {
 // A gateway with an empty card begins at the leader's log start. When it leads, it still recognises the retry of a batch before that.
 func TestRestartedLogKnowsEarlierProducers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		site := newFakeSiteWithSegments(t, segstore.SegmentBytesMin, 3, 1, 2)
+		site := newFakeSiteWithSegments(t, segstore.MinSegmentBytes, 3, 1, 2)
 		p := site.addStream("r", 3)
 		leader := site.leader(p)
 		away, other := &fakeProducer{id: 1}, &fakeProducer{id: 2}

@@ -159,8 +159,8 @@ func (site *manualSite) request(n metadata.NodeID) FetchPartition {
 	return r
 }
 
-// answer returns the leader's answer to follower n.
-func (site *manualSite) answer(leader, n metadata.NodeID, r FetchPartition) FetchedPartition {
+// respond returns the leader's answer to follower n.
+func (site *manualSite) respond(leader, n metadata.NodeID, r FetchPartition) FetchedPartition {
 	g := site.gateways[leader]
 	a, read, fx := g.Fetch(site.now, n, site.incarnations[n], &r)
 	site.handleEffects(leader, fx)
@@ -170,8 +170,8 @@ func (site *manualSite) answer(leader, n metadata.NodeID, r FetchPartition) Fetc
 	return a
 }
 
-// handleAnswer has follower n handle an answer to request r, and carries out the resulting step.
-func (site *manualSite) handleAnswer(n metadata.NodeID, r FetchPartition, a FetchedPartition) FollowerStep {
+// handleResponse has follower n handle an answer to request r, and carries out the resulting step.
+func (site *manualSite) handleResponse(n metadata.NodeID, r FetchPartition, a FetchedPartition) FollowerStep {
 	g := site.gateways[n]
 	s := g.Fetched(site.now, r, &a)
 	site.handleEffects(n, s.Effects)
@@ -222,7 +222,7 @@ func (site *manualSite) place(n metadata.NodeID, s *FollowerStep) {
 func (site *manualSite) fetch(leader, n metadata.NodeID) FollowerStep {
 	site.t.Helper()
 	r := site.request(n)
-	return site.handleAnswer(n, r, site.answer(leader, n, r))
+	return site.handleResponse(n, r, site.respond(leader, n, r))
 }
 
 // follow has followers fetch until they have the leader's log and high watermark.

@@ -22,7 +22,7 @@ const divergedWait = 10 * time.Second
 // gateways that join with full disks would fill each other's, and the site would reject new records.
 const (
 	maxAdoptedFill = 0.75
-	noRoomRetry    = 30 * time.Second // each attempt fetches up to FetchBytesMax in vain
+	noRoomRetry    = 30 * time.Second // each attempt fetches up to MaxFetchBytes in vain
 	roomCheckAge   = 2 * time.Second  // see segstore.Store.Usage
 )
 
@@ -65,13 +65,13 @@ func (m *Manager) checkStream(name string, id uint64) error {
 	if m.checked[name] == id {
 		return nil
 	}
-	isFormer := false
+	isPrevious := false
 	c, _ := m.cfg.Store.Stream(name)
 	for n := range c.Partitions {
 		kept := m.cfg.Store.State().Get(streamKey(metadata.PartitionID{Stream: name, Partition: n}))
-		isFormer = isFormer || len(kept) == 8 && binary.BigEndian.Uint64(kept) != id
+		isPrevious = isPrevious || len(kept) == 8 && binary.BigEndian.Uint64(kept) != id
 	}
-	if isFormer {
+	if isPrevious {
 		if err := m.setAside(name); err != nil {
 			return err
 		}
@@ -92,10 +92,10 @@ func FreeName(store *segstore.Store, stream string) (aside string, err error) {
 	return "", err
 }
 
-// TruncateUnconfirmed truncates the replicas in a store to their stored high watermarks. It is for a gateway that was
+// TruncateUnacked truncates the replicas in a store to their stored high watermarks. It is for a gateway that was
 // removed from a site with all confirmed records, and no Manager may run. The site has the records behind the high
 // watermark, perhaps at other offsets, or has never confirmed them. Streams without acks=all keep all records.
-func TruncateUnconfirmed(store *segstore.Store) error {
+func TruncateUnacked(store *segstore.Store) error {
 	for _, log := range store.Logs() {
 		id := log.Partition()
 		stream, _ := store.Stream(id.Stream)
@@ -175,9 +175,9 @@ func (m *Manager) orphanDiverged(stream string) {
 	_ = m.Apply(m.Image()) // the caller's next Apply reports an error
 }
 
-// orphanFormerReplicas orphans the logs of a stream that predate an unclean election, and are no replicas any more: other gateways
+// orphanPreviousReplicas orphans the logs of a stream that predate an unclean election, and are no replicas any more: other gateways
 // took their place while this one was away. No leader will ever compare them with its own.
-func (m *Manager) orphanFormerReplicas(s *metadata.StreamState, self metadata.NodeID) error {
+func (m *Manager) orphanPreviousReplicas(s *metadata.StreamState, self metadata.NodeID) error {
 	var partitions []int32
 	for n := range s.Partitions {
 		state := &s.Partitions[n]

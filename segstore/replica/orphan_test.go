@@ -21,7 +21,7 @@ import (
 // expire like all others.
 func TestRetentionAfterReplicaMoved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		site := newFakeSiteWithSegments(t, segstore.SegmentBytesMin, 4, 1, 2)
+		site := newFakeSiteWithSegments(t, segstore.MinSegmentBytes, 4, 1, 2)
 		moves, stays := site.addStream("moves", 3), site.addStream("stays", 4)
 		before := site.state(moves)
 		left, added := before.Replicas[2], 10-before.Replicas[0]-before.Replicas[1]-before.Replicas[2]
@@ -279,7 +279,7 @@ func TestAcknowledgedTailSurvivesUncleanElection(t *testing.T) {
 }
 
 // The same, but another gateway has taken the place of the replica by the time it returns.
-func TestTailOfFormerReplicaSurvivesUncleanElection(t *testing.T) {
+func TestTailOfPreviousReplicaSurvivesUncleanElection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 2, 1, 1)
 		d := &fakeProducer{id: 5}

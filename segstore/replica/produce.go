@@ -54,7 +54,7 @@ func (m *Manager) Produce(batches []*Append) {
 		groups[i].add(l, a)
 	}
 	for _, g := range groups {
-		if m.cfg.IsAlone { // no follower has to be waited for
+		if m.cfg.Alone { // no follower has to be waited for
 			g.group.Done = g.done
 			m.cfg.Store.Submit(&g.group)
 			continue
@@ -116,20 +116,20 @@ func (g *leaderGroup) done(*segstore.Group) {
 	}
 }
 
-// answer sets the result of an append, and calls Done.
-func (a *Append) answer(base int64, err error) {
+// respond sets the result of an append, and calls Done.
+func (a *Append) respond(base int64, err error) {
 	round := a.round
 	a.BaseOffset, a.Err, a.round = base, err, nil
 	a.Done(a)
 	if round != nil {
-		round.answered()
+		round.responded()
 	}
 }
 
-func (a *Append) fail(err error) { a.answer(-1, fmt.Errorf("%s: %w", a.Partition, err)) }
+func (a *Append) fail(err error) { a.respond(-1, fmt.Errorf("%s: %w", a.Partition, err)) }
 
-// refusal translates the journal's errors into those that other gateways know.
-func refusal(err error) error {
+// rejection translates the journal's errors into those that other gateways know.
+func rejection(err error) error {
 	switch {
 	case errors.Is(err, segstore.ErrFull):
 		return fmt.Errorf("%w: %w", ErrFull, err)

@@ -12,12 +12,12 @@ import (
 )
 
 const (
-	// ProducersMax is the number of gateways' producers in the table of a partition. Each
+	// MaxProducers is the number of gateways' producers in the table of a partition. Each
 	// process of a gateway is one, and a site has 64 gateways at most. Clients never evict gateways: a batch
 	// of MQTT records could be stored twice.
-	ProducersMax = 64
-	// ClientProducersMax is the number of Kafka clients' producers in the table of a partition. See byRank.
-	ClientProducersMax = 256
+	MaxProducers = 64
+	// MaxClientProducers is the number of Kafka clients' producers in the table of a partition. See byRank.
+	MaxClientProducers = 256
 	// producersPerRank is the number of a user's producers that have the same rank. Producers never expire, so without it
 	// a user's second producer would give way to each user that wrote once, long ago.
 	producersPerRank = 4
@@ -201,9 +201,9 @@ func (p *producer) insert(s sent) {
 
 // evict removes the producers of the last rank that exceed the limit of clients, or that of gateways.
 func (ps *Producers) evict(clients bool) {
-	limit := ProducersMax
+	limit := MaxProducers
 	if clients {
-		limit = ClientProducersMax
+		limit = MaxClientProducers
 	}
 	if len(ps.byID) <= limit {
 		return

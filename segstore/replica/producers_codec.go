@@ -7,8 +7,8 @@ import (
 	"math"
 )
 
-// ProducersBytesMax limits an encoded table, so that it fits the padding of a commit. See Encode for the producers that are kept.
-const ProducersBytesMax = 1900
+// MaxProducersBytes limits an encoded table, so that it fits the padding of a commit. See Encode for the producers that are kept.
+const MaxProducersBytes = 1900
 
 // fullWindows is the number of producers that are stored with all their known batches, however many others there are.
 const fullWindows = 8
@@ -36,7 +36,7 @@ var errProducers = errors.New("producers: malformed table")
 func (ps *Producers) Encode() []byte {
 	b := binary.AppendUvarint([]byte{producersVersion}, uint64(ps.end))
 	b = binary.AppendUvarint(b, uint64(ps.epoch+1))
-	ids, room := alternate(ps.byRank(false), ps.byRank(true)), ProducersBytesMax-len(b)
+	ids, room := alternate(ps.byRank(false), ps.byRank(true)), MaxProducersBytes-len(b)
 	var entries [][]byte
 	for i, id := range ids {
 		batches := 1
@@ -99,8 +99,8 @@ func DecodeProducers(b []byte) (*Producers, error) {
 	for len(d.b) > 0 && d.err == nil {
 		id, p := d.producer(t.end)
 		t.empty = t.empty || p != nil && p.n == 0
-		if t.byID[id] = p; len(t.byID) > ProducersMax+ClientProducersMax {
-			return nil, fmt.Errorf("%w: more than %d", errProducers, ProducersMax+ClientProducersMax)
+		if t.byID[id] = p; len(t.byID) > MaxProducers+MaxClientProducers {
+			return nil, fmt.Errorf("%w: more than %d", errProducers, MaxProducers+MaxClientProducers)
 		}
 	}
 	return t, d.err

@@ -43,7 +43,7 @@ func (l *local) replay(stored []byte) error {
 		return err
 	}
 	from := max(known.End(), l.log.StartOffset())
-	if l.m.cfg.IsAlone {
+	if l.m.cfg.Alone {
 		from = max(from, l.log.TailOffset(replayTailBytes))
 	}
 	err := l.eachBatch(from, l.log.EndOffset, func(h *batch.Header) {

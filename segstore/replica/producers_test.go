@@ -116,11 +116,11 @@ func TestProducersRollbackBeyondTheWindow(t *testing.T) {
 func TestProducersAreBounded(t *testing.T) {
 	p := NewProducers()
 	p.Observe(header(1000, 0, 1), 0)
-	for i := range int64(ProducersMax) {
+	for i := range int64(MaxProducers) {
 		p.Observe(header(i, 0, 1), i+1)
 	}
-	if len(p.byID) != ProducersMax || p.byID[1000] != nil || p.byID[0] == nil {
-		t.Fatalf("%d producers, want %d without number 1000, which appended first", len(p.byID), ProducersMax)
+	if len(p.byID) != MaxProducers || p.byID[1000] != nil || p.byID[0] == nil {
+		t.Fatalf("%d producers, want %d without number 1000, which appended first", len(p.byID), MaxProducers)
 	}
 }
 
@@ -152,21 +152,21 @@ func (ps *Producers) normal() map[int64][]sent {
 	return m
 }
 
-// A full table does not fit into ProducersBytesMax. The producers that appended last are stored.
+// A full table does not fit into MaxProducersBytes. The producers that appended last are stored.
 func TestProducersEncodeIsBounded(t *testing.T) {
 	p := NewProducers()
 	base := int64(0)
-	for i := range int64(ProducersMax * ProducerWindow) {
+	for i := range int64(MaxProducers * ProducerWindow) {
 		n := int32(1000)
-		p.Observe(header(1<<62|i%ProducersMax, int32(i/ProducersMax)*n, n), base)
+		p.Observe(header(1<<62|i%MaxProducers, int32(i/MaxProducers)*n, n), base)
 		base += int64(n)
 	}
 	b := p.Encode()
 	got, err := DecodeProducers(b)
-	if err != nil || len(b) > ProducersBytesMax || len(got.byID) < 30 || got.End() != p.End() {
-		t.Fatalf("error %v, %d bytes, %d producers; want at most %d bytes and at least 30 producers", err, len(b), len(got.byID), ProducersBytesMax)
+	if err != nil || len(b) > MaxProducersBytes || len(got.byID) < 30 || got.End() != p.End() {
+		t.Fatalf("error %v, %d bytes, %d producers; want at most %d bytes and at least 30 producers", err, len(b), len(got.byID), MaxProducersBytes)
 	}
-	if got.byID[1<<62|ProducersMax-1] == nil {
+	if got.byID[1<<62|MaxProducers-1] == nil {
 		t.Fatal("the producer that appended last is missing")
 	}
 }
@@ -195,7 +195,7 @@ func TestCheckpointKeepsLatestProducersOfBothKinds(t *testing.T) {
 			}
 			encoded := ps.Encode()
 			stored, err := DecodeProducers(encoded)
-			if err != nil || len(encoded) > ProducersBytesMax {
+			if err != nil || len(encoded) > MaxProducersBytes {
 				t.Fatalf("%+v, round %d: %d bytes, error %v", perRound, round, len(encoded), err)
 			}
 			for _, ids := range [][]int64{gateways, clients} {
@@ -346,15 +346,15 @@ func TestProducersInsert(t *testing.T) {
 // unknown: it would count as the last one.
 func TestProducersInsertIgnoresOldBatches(t *testing.T) {
 	p := NewProducers()
-	for i := range int64(ProducersMax) {
+	for i := range int64(MaxProducers) {
 		p.Observe(header(100+i, 0, 1), 10+i)
 	}
 	p.Insert(header(7, 0, 1), 5)
-	if p.byID[7] != nil || len(p.byID) != ProducersMax {
+	if p.byID[7] != nil || len(p.byID) != MaxProducers {
 		t.Error("a producer that would have been evicted is in the table")
 	}
 	p.Insert(header(7, 0, 1), 200)
-	if p.byID[7] == nil || len(p.byID) != ProducersMax {
+	if p.byID[7] == nil || len(p.byID) != MaxProducers {
 		t.Error("the producer that appended last is not in the table")
 	}
 	p = NewProducers()

@@ -153,15 +153,15 @@ type Log interface {
 // Options of a Partition.
 type Options struct {
 	Self          metadata.NodeID
-	ReplicaLagMax time.Duration // how long a follower may be behind; 0: ReplicaLagMaxDefault
+	MaxReplicaLag time.Duration // how long a follower may be behind; 0: ReplicaLagMaxDefault
 	// Slow reports whether a gateway's card takes seconds for each flush; nil: none does.
 	Slow func(metadata.NodeID) bool
-	// IsFenced reports whether the site has fenced a gateway; nil: none is.
-	IsFenced func(metadata.NodeID) bool
+	// Fenced reports whether the site has fenced a gateway; nil: none is.
+	Fenced func(metadata.NodeID) bool
 	// Unreached reports whether this gateway can't connect to another one that is alive; nil: it can.
 	Unreached func(metadata.NodeID) bool
-	// IsAlone: see Config.
-	IsAlone bool
+	// Alone: see Config.
+	Alone bool
 	// Without switches rules off, so that the simulator can show that each is needed.
 	// It is 0 in production.
 	Without Rules
@@ -179,7 +179,7 @@ type Effects struct {
 
 // NewPartition returns the protocol for a log and its stored high watermark.
 func NewPartition(id metadata.PartitionID, log Log, hw int64, o Options) *Partition {
-	o.ReplicaLagMax = cmp.Or(o.ReplicaLagMax, ReplicaLagMaxDefault)
+	o.MaxReplicaLag = cmp.Or(o.MaxReplicaLag, ReplicaLagMaxDefault)
 	p := &Partition{id: id, log: log, opt: o, epoch: -1, resigned: -1, unsure: true, producers: NewProducers(),
 		incarnations: map[metadata.NodeID]uint64{}}
 	p.hw = min(max(hw, log.StartOffset()), log.EndOffset())
@@ -302,7 +302,7 @@ func (p *Partition) lead(now time.Duration) {
 }
 
 // updateFollowers brings the followers in line with the partition's state. New ones get
-// ReplicaLagMax to catch up. The log end of a follower with a new incarnation is unknown until its
+// MaxReplicaLag to catch up. The log end of a follower with a new incarnation is unknown until its
 // next request.
 func (p *Partition) updateFollowers(now time.Duration) {
 	for n := range p.followers {
@@ -370,7 +370,7 @@ func (p *Partition) Failed(now time.Duration) Effects {
 	p.truncating = false
 	p.undoFailedTruncation()
 	p.producers.Rollback(p.log.UnsyncedOffset())
-	if p.opt.IsAlone {
+	if p.opt.Alone {
 		return p.act(now, Effects{})
 	}
 	return p.Resign(now)
@@ -383,7 +383,7 @@ func (p *Partition) NotAppended(now time.Duration) Effects {
 	return p.act(now, Effects{})
 }
 
-// Tick is called a few times per ReplicaLagMax: it shrinks the ISR, requests another leader if
+// Tick is called a few times per MaxReplicaLag: it shrinks the ISR, requests another leader if
 // this gateway can't lead, and repeats requests that got no answer.
 func (p *Partition) Tick(now time.Duration) Effects {
 	p.noteCaughtUp(now)
@@ -400,7 +400,7 @@ func (p *Partition) isQuiet(now time.Duration) bool {
 		return p.state.Leader != p.opt.Self
 	}
 	for n, f := range p.followers {
-		isBehind, mayJoin := f.end < p.log.UnsyncedOffset(), now-f.lastFetch <= p.opt.ReplicaLagMax
+		isBehind, mayJoin := f.end < p.log.UnsyncedOffset(), now-f.lastFetch <= p.opt.MaxReplicaLag
 		inSync := p.state.InISR(n)
 		if mayLeave := inSync && isBehind; mayLeave {
 			return false
@@ -487,7 +487,7 @@ func (p *Partition) countLagging(now time.Duration) {
 // from r.Offset on to the answer.
 func (p *Partition) Fetch(now time.Duration, node metadata.NodeID, incarnation uint64, r *FetchPartition) (a FetchedPartition, read bool, fx Effects) {
 	a = FetchedPartition{Partition: p.id, LeaderEpoch: p.epoch, HighWatermark: p.hw, LogStart: p.log.StartOffset()}
-	if a.Err = p.refuse(node, incarnation, r); a.Err != nil {
+	if a.Err = p.reject(node, incarnation, r); a.Err != nil {
 		return a, false, p.act(now, fx)
 	}
 	f := p.followers[node]
@@ -520,8 +520,8 @@ func (p *Partition) Fetch(now time.Duration, node metadata.NodeID, incarnation u
 	return a, r.Offset < p.log.UnsyncedOffset(), fx
 }
 
-// refuse returns an error if a request can't be answered in this role and epoch.
-func (p *Partition) refuse(node metadata.NodeID, incarnation uint64, r *FetchPartition) error {
+// reject returns an error if a request can't be answered in this role and epoch.
+func (p *Partition) reject(node metadata.NodeID, incarnation uint64, r *FetchPartition) error {
 	_, known := p.followers[node]
 	switch {
 	case p.role != RoleLeader:
@@ -631,7 +631,7 @@ func (p *Partition) advance() {
 		if p.without(WithoutMinISRWatermark) {
 			minInsync = 0
 		}
-		ends := append(make([]int64, 0, metadata.ReplicasMax), p.syncedEnd())
+		ends := append(make([]int64, 0, metadata.MaxReplicas), p.syncedEnd())
 		for _, n := range p.maximalISR() {
 			if f := p.followers[n]; f != nil {
 				ends = append(ends, f.end)
@@ -701,9 +701,9 @@ func (p *Partition) ResetHighWatermark() { p.hw = p.log.StartOffset() }
 
 // Back-off of ISR changes that were refused or got no answer.
 const (
-	alterRetryMin      = 100 * time.Millisecond
-	alterRetryMax      = 5 * time.Second
-	alterAnswerTimeout = 10 * time.Second // after which a request counts as unanswered
+	minAlterRetry        = 100 * time.Millisecond
+	maxAlterRetry        = 5 * time.Second
+	alterResponseTimeout = 10 * time.Second // after which a request counts as unanswered
 )
 
 // alter is a leader's request for another ISR, until the controller's answer is known. The
@@ -721,7 +721,7 @@ type alter struct {
 // nextAlter returns the request to send now, or nil.
 func (p *Partition) nextAlter(now time.Duration) *metadata.AlterPartition {
 	a := &p.alter
-	if a.inFlight && now-a.sent > alterAnswerTimeout {
+	if a.inFlight && now-a.sent > alterResponseTimeout {
 		a.inFlight = false
 	}
 	if a.inFlight || now < a.retryAt {
@@ -772,11 +772,11 @@ func (p *Partition) lost(f *follower) bool { return f.end >= 0 && f.end < p.hw }
 
 // late reports whether a follower has been behind for too long.
 func (p *Partition) late(now time.Duration, f *follower) bool {
-	lagMax := p.opt.ReplicaLagMax
+	maxLag := p.opt.MaxReplicaLag
 	if p.unsure && p.hasNoFetches() && !p.without(WithoutSuccession) {
-		lagMax *= unsureLagFactor
+		maxLag *= unsureLagFactor
 	}
-	return f.end < p.log.UnsyncedOffset() && now-f.caughtUp > lagMax
+	return f.end < p.log.UnsyncedOffset() && now-f.caughtUp > maxLag
 }
 
 // mayJoin reports whether a follower may join the ISR. Its end must have reached the high watermark
@@ -787,7 +787,7 @@ func (p *Partition) mayJoin(now time.Duration, n metadata.NodeID, f *follower) b
 	if p.without(WithoutEpochStart) {
 		from = p.hw
 	}
-	caughtUp := f.end >= from && now-f.lastFetch <= p.opt.ReplicaLagMax
+	caughtUp := f.end >= from && now-f.lastFetch <= p.opt.MaxReplicaLag
 	return caughtUp && f.incarnation == p.incarnations[n] && !p.staysOut(n)
 }
 
@@ -795,7 +795,7 @@ func (p *Partition) mayJoin(now time.Duration, n metadata.NodeID, f *follower) b
 // the whole request, and so the other followers too. One with a slow card stays out if there are enough others: on a quiet
 // partition it would catch up after each record, join, and delay the next one.
 func (p *Partition) staysOut(n metadata.NodeID) bool {
-	if p.opt.IsFenced != nil && p.opt.IsFenced(n) {
+	if p.opt.Fenced != nil && p.opt.Fenced(n) {
 		return true
 	}
 	return len(p.state.ISR) >= max(p.minInsync, 2) && p.opt.Slow != nil && p.opt.Slow(n)
@@ -834,10 +834,10 @@ func (p *Partition) newAlter(isr []metadata.NodeID) *metadata.AlterPartition {
 
 // Altered handles the controller's answer to a request from Effects. With an err it is unknown
 // whether the request was granted.
-func (p *Partition) Altered(now time.Duration, r *metadata.AlterPartition, answer metadata.Result, err error) Effects {
+func (p *Partition) Altered(now time.Duration, r *metadata.AlterPartition, response metadata.Result, err error) Effects {
 	a := &p.alter
 	current := p.role == RoleLeader && r.LeaderEpoch == p.epoch && r == a.request
-	if s := answer.Partition; err == nil && s != nil && p.known {
+	if s := response.Partition; err == nil && s != nil && p.known {
 		if s.LeaderEpoch > p.state.LeaderEpoch {
 			// The answer has no incarnations, so it is unknown whether this process leads in the new
 			// epoch. The next image has them.
@@ -845,7 +845,7 @@ func (p *Partition) Altered(now time.Duration, r *metadata.AlterPartition, answe
 		} else {
 			// min_insync may have risen since the last image. The controller relies on it for the eligible replicas.
 			if s.PartitionEpoch > p.state.PartitionEpoch {
-				p.minInsync = max(p.minInsync, answer.MinInsync)
+				p.minInsync = max(p.minInsync, response.MinInsync)
 			}
 			p.adopt(s)
 		}
@@ -854,9 +854,9 @@ func (p *Partition) Altered(now time.Duration, r *metadata.AlterPartition, answe
 		return p.takeRole(now)
 	}
 	a.inFlight = false
-	a.backoff.Min, a.backoff.Max = alterRetryMin, alterRetryMax // set here, so that the zero alter is valid
+	a.backoff.Min, a.backoff.Max = minAlterRetry, maxAlterRetry // set here, so that the zero alter is valid
 	a.retryAt = now + a.backoff.NextExact()
-	if err == nil && answer.Err() != nil {
+	if err == nil && response.Err() != nil {
 		a.request = nil
 	}
 	return p.takeRole(now)
@@ -1168,7 +1168,7 @@ func epochBefore(log Log, offset int64) int32 {
 const (
 	// electRetry is how long to wait for another leader before the request is repeated.
 	electRetry = 2 * time.Second
-	// unsureLagFactor multiplies ReplicaLagMax while no in-sync follower of an unsure leader has sent
+	// unsureLagFactor multiplies MaxReplicaLag while no in-sync follower of an unsure leader has sent
 	// a request. They may have more records, and may still be starting.
 	unsureLagFactor = 5
 )
@@ -1230,8 +1230,8 @@ func (p *Partition) Serve(node metadata.NodeID, s Serving) {
 // waitsForRead reports whether a follower waits for records that this leader can't read, or not in
 // time. The follower's lag is then the leader's fault.
 func (p *Partition) waitsForRead(now time.Duration, f *follower) bool {
-	isFetching := now-f.lastFetch <= max(p.opt.ReplicaLagMax, 2*fetchRetryMax)
-	waiting := f.serving == Reading || f.serving == Unreadable && isFetching
+	fetching := now-f.lastFetch <= max(p.opt.MaxReplicaLag, 2*maxFetchRetry)
+	waiting := f.serving == Reading || f.serving == Unreadable && fetching
 	return waiting && !p.without(WithoutSuccession)
 }
 

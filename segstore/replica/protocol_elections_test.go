@@ -18,8 +18,8 @@ func TestRestartKeepsConfirmedRecord(t *testing.T) {
 		site.write(A, 1)
 		site.fetch(A, B)
 		site.fetch(A, C)
-		site.answer(A, B, site.request(B)) // the answer gets lost
-		site.answer(A, C, site.request(C))
+		site.respond(A, B, site.request(B)) // the answer gets lost
+		site.respond(A, C, site.request(C))
 		if hw := site.gateways[A].HighWatermark(); hw != 2 {
 			return fmt.Sprintf("high watermark of A: %d, want 2: all replicas have both records", hw)
 		}
@@ -44,7 +44,7 @@ func TestUnsyncedRecordIsNotConfirmed(t *testing.T) {
 		for range 2 {
 			for _, n := range []metadata.NodeID{B, C} {
 				if _, r, ok := site.gateways[n].NextFetch(); ok {
-					a := site.answer(A, n, r)
+					a := site.respond(A, n, r)
 					s := site.gateways[n].Fetched(site.now, r, &a)
 					site.place(n, &s)
 				}
@@ -88,7 +88,7 @@ func TestLogsAgreeAfterFastElections(t *testing.T) {
 
 // KIP-320: leader A does not reach the controller, and continues in its epoch. B is in the next epoch already. A must
 // not count a request of B as an acknowledgement.
-func TestFormerLeaderConfirmsNothing(t *testing.T) {
+func TestPreviousLeaderConfirmsNothing(t *testing.T) {
 	testRule(t, WithoutEpochCheck, func(site *manualSite) string {
 		site.elect(A, []metadata.NodeID{A, B}, allGateways...)
 		site.replicate(1, A, B)
@@ -97,17 +97,17 @@ func TestFormerLeaderConfirmsNothing(t *testing.T) {
 		site.write(A, 1)
 		for range 2 {
 			r := site.request(B) // for leader C, but A gets it
-			a := site.answer(A, B, r)
+			a := site.respond(A, B, r)
 			if site.without == 0 && a.Err != ErrUnknownLeaderEpoch {
 				return fmt.Sprintf("A has an older epoch, and answers %+v, want ErrUnknownLeaderEpoch", a)
 			}
-			site.handleAnswer(B, r, a)
+			site.handleResponse(B, r, a)
 		}
 		if hw := site.gateways[A].HighWatermark(); hw != 1 {
 			return fmt.Sprintf("high watermark of the former leader A: %d, want 1", hw)
 		}
 		late := FetchPartition{Partition: testPartition, LeaderEpoch: 1, Offset: 1, LastEpoch: 1}
-		if a := site.answer(C, B, late); a.Err != ErrFencedLeaderEpoch {
+		if a := site.respond(C, B, late); a.Err != ErrFencedLeaderEpoch {
 			return fmt.Sprintf("C answers a request of an older epoch with %+v, want ErrFencedLeaderEpoch", a)
 		}
 		return ""
@@ -116,7 +116,7 @@ func TestFormerLeaderConfirmsNothing(t *testing.T) {
 
 // Kip320.tla, rule 2: leader A answers that B's log diverges. When the answer arrives, C leads, and the records in
 // question are confirmed. B must not truncate them.
-func TestLateAnswerOfFormerLeader(t *testing.T) {
+func TestLateResponseOfPreviousLeader(t *testing.T) {
 	testRule(t, WithoutEpochCheck, func(site *manualSite) string {
 		site.elect(B, allGateways, allGateways...)
 		site.replicate(1, B, A, C)
@@ -124,7 +124,7 @@ func TestLateAnswerOfFormerLeader(t *testing.T) {
 		site.fetch(B, C) // only C gets the second record
 		site.elect(A, allGateways, allGateways...)
 		r := site.request(B)
-		late := site.answer(A, B, r)
+		late := site.respond(A, B, r)
 		if late.Diverging == nil {
 			return "A does not report that the log of B diverges"
 		}
@@ -133,7 +133,7 @@ func TestLateAnswerOfFormerLeader(t *testing.T) {
 		if hw := site.gateways[C].HighWatermark(); hw != 2 {
 			return fmt.Sprintf("high watermark of C: %d, want 2: B and C have both records", hw)
 		}
-		site.handleAnswer(B, r, late)
+		site.handleResponse(B, r, late)
 		if end := site.gateways[B].log.UnsyncedOffset(); end != 2 {
 			return fmt.Sprintf("B truncated its log to %d, want 2: both records were confirmed", end)
 		}
@@ -195,7 +195,7 @@ func TestAcknowledgedRecordsAreNeverCut(t *testing.T) {
 		site.elect(C, []metadata.NodeID{C}, B, C)
 		site.gateways[B].hw = test.highWatermark
 		r := site.request(B)
-		a := site.answer(C, B, r)
+		a := site.respond(C, B, r)
 		if test.leaderStart > 0 {
 			a.Diverging, a.Err, a.LogStart = nil, ErrOffsetOutOfRange, test.leaderStart
 		}

@@ -49,10 +49,10 @@ func TestUnsureLeaderTruncatesNoFollower(t *testing.T) {
 	site.start(A)
 	site.state.LeaderEpoch++
 	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
-	if a := site.answer(A, C, site.request(C)); !errors.Is(a.Err, ErrNoLeader) {
+	if a := site.respond(A, C, site.request(C)); !errors.Is(a.Err, ErrNoLeader) {
 		t.Errorf("answer to C: %+v, want ErrNoLeader", a)
 	}
-	if a := site.answer(A, B, site.request(B)); !errors.Is(a.Err, ErrNotLeader) || site.gateways[A].requestedLeader == nil || site.gateways[A].requestedLeader.Node != B {
+	if a := site.respond(A, B, site.request(B)); !errors.Is(a.Err, ErrNotLeader) || site.gateways[A].requestedLeader == nil || site.gateways[A].requestedLeader.Node != B {
 		t.Errorf("answer to B: %+v, want ErrNotLeader; A requests the leader %+v, want B", a, site.gateways[A].requestedLeader)
 	}
 }
@@ -67,7 +67,7 @@ func TestUnreadableLeaderKeepsFollowersInSync(t *testing.T) {
 	for range 5 {
 		site.now += ReplicaLagMaxDefault / 2
 		for _, n := range []metadata.NodeID{B, C} {
-			site.answer(A, n, site.request(n))
+			site.respond(A, n, site.request(n))
 			site.gateways[A].Serve(n, Unreadable)
 		}
 		site.handleEffects(A, site.gateways[A].Tick(site.now))

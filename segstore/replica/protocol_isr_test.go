@@ -19,12 +19,12 @@ func TestFollowerJoinsAtEpochStart(t *testing.T) {
 		site.elect(A, []metadata.NodeID{A, B}, allGateways...)
 		site.write(A, 2)
 		site.fetch(A, B)
-		site.answer(A, B, site.request(B))
+		site.respond(A, B, site.request(B))
 		if hw := site.gateways[A].HighWatermark(); hw != 2 {
 			return fmt.Sprintf("high watermark of A: %d, want 2", hw)
 		}
 		site.elect(B, []metadata.NodeID{B}, B, C)
-		site.answer(B, C, site.request(C)) // C has nothing
+		site.respond(B, C, site.request(C)) // C has nothing
 		if a := site.gateways[B].requestedISR; a != nil {
 			return fmt.Sprintf("B requests the ISR %v, but C lacks confirmed records", a.ISR)
 		}
@@ -48,7 +48,7 @@ func TestRequestedISRCounts(t *testing.T) {
 		if hw := site.gateways[A].HighWatermark(); hw != 1 {
 			return fmt.Sprintf("high watermark of A: %d, want 1: C may be in sync, and lacks the second record", hw)
 		}
-		site.now += alterRetryMin
+		site.now += minAlterRetry
 		site.gateways[A].requestedISR = nil
 		site.handleEffects(A, site.gateways[A].Tick(site.now))
 		if site.gateways[A].requestedISR == nil {
@@ -65,27 +65,27 @@ func TestRequestedISRCounts(t *testing.T) {
 
 // The controller refuses to add C to the ISR. Leader A no longer waits for C, and requests it again later. A late
 // answer to the first request does not end the second.
-func TestRefusedISRChange(t *testing.T) {
+func TestRejectedISRChange(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
 	site.replicate(1, A, B, C)
 	first := site.gateways[A].requestedISR
 	c := site.state.Clone()
-	refusal := metadata.Refusal(metadata.ErrIneligibleReplica, "fenced")
-	refusal.Partition = &c
-	site.handleEffects(A, site.gateways[A].Altered(site.now, first, refusal, nil))
+	rejection := metadata.Rejection(metadata.ErrIneligibleReplica, "fenced")
+	rejection.Partition = &c
+	site.handleEffects(A, site.gateways[A].Altered(site.now, first, rejection, nil))
 	site.replicate(1, A, B)
 	if hw := site.gateways[A].HighWatermark(); hw != 2 {
 		t.Fatalf("after the refusal the high watermark of A is %d, want 2", hw)
 	}
 	site.follow(A, C)
-	site.now += alterRetryMin
+	site.now += minAlterRetry
 	site.handleEffects(A, site.gateways[A].Tick(site.now))
 	second := site.gateways[A].requestedISR
 	if second == first || second == nil {
 		t.Fatal("A does not request C again")
 	}
-	site.handleEffects(A, site.gateways[A].Altered(site.now, first, refusal, nil))
+	site.handleEffects(A, site.gateways[A].Altered(site.now, first, rejection, nil))
 	site.replicate(1, A, B)
 	if hw := site.gateways[A].HighWatermark(); hw != 2 {
 		t.Fatalf("before the second answer the high watermark of A is %d, want 2: C lacks the third record", hw)
@@ -96,14 +96,14 @@ func TestRefusedISRChange(t *testing.T) {
 // its card.
 func TestFollowerWithSlowCardStaysOutOfSync(t *testing.T) {
 	site := newManualSite(t, 0)
-	isSlow := true
-	site.gateways[A].opt.Slow = func(n metadata.NodeID) bool { return n == C && isSlow }
+	slow := true
+	site.gateways[A].opt.Slow = func(n metadata.NodeID) bool { return n == C && slow }
 	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
 	site.replicate(1, A, B, C)
 	if a := site.gateways[A].requestedISR; a != nil {
 		t.Fatalf("A requests the ISR %v, want no request", a.ISR)
 	}
-	isSlow = false
+	slow = false
 	site.handleEffects(A, site.gateways[A].Tick(site.now))
 	if a := site.gateways[A].requestedISR; a == nil || len(a.ISR) != 3 {
 		t.Errorf("when the card of C is fast again, A requests %+v, want all three gateways", a)
@@ -113,7 +113,7 @@ func TestFollowerWithSlowCardStaysOutOfSync(t *testing.T) {
 // Follower C is fenced, but still fetches. That must not keep B out of the ISR.
 func TestFencedFollowerKeepsNoOtherOut(t *testing.T) {
 	site := newManualSite(t, 0)
-	site.gateways[A].opt.IsFenced = func(n metadata.NodeID) bool { return n == C }
+	site.gateways[A].opt.Fenced = func(n metadata.NodeID) bool { return n == C }
 	site.elect(A, []metadata.NodeID{A}, allGateways...)
 	site.follow(A, C)
 	site.follow(A, B)
@@ -131,7 +131,7 @@ func TestEmptyCardMustCatchUpAgain(t *testing.T) {
 		old := site.request(B)
 		old.Offset, old.LastEpoch = 1, 1
 		site.gateways[A].Partition.alter.retryAt = site.now + 1 // delays the request until B has restarted
-		site.answer(A, B, old)
+		site.respond(A, B, old)
 		site.gateways[B].log.restart(0)
 		site.start(B)
 		site.notify(A, B)

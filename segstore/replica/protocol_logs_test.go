@@ -27,7 +27,7 @@ func TestTruncationBeforeHighWatermark(t *testing.T) {
 	testRule(t, WithoutTruncateFirst, func(site *manualSite) string {
 		diverge(site)
 		r := site.request(B)
-		a := site.answer(A, B, r)
+		a := site.respond(A, B, r)
 		s := site.gateways[B].Fetched(site.now, r, &a)
 		if !s.Truncate || s.Offset != 1 || a.HighWatermark != 3 {
 			return fmt.Sprintf("answer %+v, step %+v, want a truncation to 1", a, s)
@@ -46,7 +46,7 @@ func TestSyncFromBeforeTruncation(t *testing.T) {
 		diverge(site)
 		site.minInsync = 1
 		r := site.request(B)
-		a := site.answer(A, B, r)
+		a := site.respond(A, B, r)
 		s := site.gateways[B].Fetched(site.now, r, &a)
 		if err := site.gateways[B].AdmitTruncation(&s); err != nil {
 			return err.Error()
@@ -71,13 +71,13 @@ func TestSyncFromBeforeTruncation(t *testing.T) {
 }
 
 // A truncation waits in B's journal while B gets further records. It must be refused then.
-func TestLateTruncationIsRefused(t *testing.T) {
+func TestLateTruncationIsRejected(t *testing.T) {
 	testRule(t, WithoutTruncationCheck, func(site *manualSite) string {
 		diverge(site)
 		r := site.request(B)
-		a := site.answer(A, B, r)
+		a := site.respond(A, B, r)
 		late := site.gateways[B].Fetched(site.now, r, &a)
-		site.handleAnswer(B, r, a) // the same truncation, carried out
+		site.handleResponse(B, r, a) // the same truncation, carried out
 		site.follow(A, B)
 		site.carryOut(B, &late)
 		if end := site.gateways[B].log.UnsyncedOffset(); end != 3 {
@@ -124,23 +124,23 @@ func TestEmptyLogBehindLeadersEndRestarts(t *testing.T) {
 }
 
 // Answers and requests arrive twice and late. The logs stay equal.
-func TestRepeatedAnswersAndRequests(t *testing.T) {
+func TestRepeatedRespondsAndRequests(t *testing.T) {
 	testRule(t, WithoutPositionCheck, func(site *manualSite) string {
 		diverge(site)
 		r := site.request(B)
-		a := site.answer(A, B, r)
-		site.handleAnswer(B, r, a)
+		a := site.respond(A, B, r)
+		site.handleResponse(B, r, a)
 		site.follow(A, B)
-		site.handleAnswer(B, r, a) // the truncation again
+		site.handleResponse(B, r, a) // the truncation again
 		if end := site.gateways[B].log.UnsyncedOffset(); end != 3 {
 			return fmt.Sprintf("the log of B ends at %d, want 3: B has acknowledged 3 records", end)
 		}
 		site.write(A, 1)
 		r = site.request(B)
-		a = site.answer(A, B, r)
-		site.handleAnswer(B, r, a)
-		site.handleAnswer(B, r, a)
-		site.answer(A, B, r) // the older request after the newer one
+		a = site.respond(A, B, r)
+		site.handleResponse(B, r, a)
+		site.handleResponse(B, r, a)
+		site.respond(A, B, r) // the older request after the newer one
 		site.follow(A, B, C)
 		site.wantEqualLogs(A, B, C)
 		if hw := site.gateways[A].HighWatermark(); hw != 4 {
@@ -248,7 +248,7 @@ func TestFollowerThatLostRecordsLeavesISR(t *testing.T) {
 		t.Fatalf("the high watermark is %d, want 1", hw)
 	}
 	site.notify(A, B)
-	site.answer(A, B, site.request(B))
+	site.respond(A, B, site.request(B))
 	if a := site.gateways[A].requestedISR; a == nil || slices.Contains(a.ISR, B) {
 		t.Fatalf("A requests the ISR %+v, want one without B", a)
 	}
@@ -258,7 +258,7 @@ func TestFollowerThatLostRecordsLeavesISR(t *testing.T) {
 
 // B's truncation can't be written, so its log keeps the batch. When B leads next, a retry of that batch is a duplicate.
 func TestFailedTruncationKeepsProducers(t *testing.T) {
-	for _, isReported := range []bool{true, false} { // B may lead before its fetcher has the result of the commit
+	for _, reported := range []bool{true, false} { // B may lead before its fetcher has the result of the commit
 		site, producer := newManualSite(t, 0), batch.Producer{ID: 7}
 		site.elect(B, allGateways, allGateways...)
 		site.replicate(1, B, A, C)
@@ -266,12 +266,12 @@ func TestFailedTruncationKeepsProducers(t *testing.T) {
 		site.sync(B)
 		site.elect(A, allGateways, allGateways...)
 		r := site.request(B)
-		a := site.answer(A, B, r)
+		a := site.respond(A, B, r)
 		s := site.gateways[B].Fetched(site.now, r, &a)
 		if err := site.gateways[B].AdmitTruncation(&s); !s.Truncate || err != nil {
 			t.Fatalf("step %+v, %v; want a truncation", s, err)
 		}
-		if isReported {
+		if reported {
 			site.gateways[B].Failed(site.now)
 		}
 		site.elect(B, allGateways, allGateways...)

@@ -30,9 +30,9 @@ type ReadFrom struct {
 
 func (f ReadFrom) partition() metadata.PartitionID { return f.Partition }
 
-// ReadAnswer has the partitions of the session that have changed.
-type ReadAnswer struct {
-	SessionID  int32 // as in FetchAnswer
+// ReadResponse has the partitions of the session that have changed.
+type ReadResponse struct {
+	SessionID  int32 // as in FetchResponse
 	Partitions []ReadResult
 }
 
@@ -45,19 +45,19 @@ type ReadResult struct {
 	Records       []byte // whole batches; the first contains the requested offset
 	Resume        int64  // set with ErrCorrupt
 
-	End metadata.LogEnd // see RecallAnswer; a reader that knows no high watermark gets its Offset too
+	End metadata.LogEnd // see RecallResponse; a reader that knows no high watermark gets its Offset too
 }
 
 // Read answers from the replicas here, as soon as one of the partitions has changed.
-func (m *Manager) Read(ctx context.Context, r *ReadRequest) *ReadAnswer {
-	a := &ReadAnswer{}
+func (m *Manager) Read(ctx context.Context, r *ReadRequest) *ReadResponse {
+	a := &ReadResponse{}
 	if !m.isRunning() {
 		for _, f := range r.Partitions {
 			a.Partitions = append(a.Partitions, ReadResult{Partition: f.Partition, Err: ErrUnknownPartition})
 		}
 		return a
 	}
-	left := min(r.MaxBytes, FetchBytesMax)
+	left := min(r.MaxBytes, MaxFetchBytes)
 	check := func(f ReadFrom, _ bool) (ReadResult, urgency) {
 		x, changed := m.readFrom(&f, left)
 		if !changed {
@@ -91,7 +91,7 @@ func (m *Manager) readFrom(f *ReadFrom, left int) (x ReadResult, changed bool) {
 	}
 	var err error
 	if x.Records, err = m.ReadCommitted(l.log, f.Offset, nil, left); err != nil {
-		x.Err = readRefusal(err)
+		x.Err = readRejection(err)
 		if lost := (*segstore.CorruptError)(nil); errors.As(err, &lost) {
 			x.Resume = lost.LastOffset + 1
 		}
@@ -110,8 +110,8 @@ func (m *Manager) Readable(id metadata.PartitionID) (log *segstore.Log, inSync b
 
 // ReadCommitted reads a replica here for subscribers, behind commits. Records that flash lost are fetched from other replicas: a
 // *segstore.CorruptError means that none has them.
-func (m *Manager) ReadCommitted(log *segstore.Log, offset int64, buf []byte, sizeMax int) ([]byte, error) {
-	out, err := log.ReadPaced(offset, buf, sizeMax)
+func (m *Manager) ReadCommitted(log *segstore.Log, offset int64, buf []byte, maxSize int) ([]byte, error) {
+	out, err := log.ReadPaced(offset, buf, maxSize)
 	if lost, ok := errors.AsType[*segstore.CorruptError](err); ok && m.repairer.Repair(log.Partition(), lost.FirstOffset, lost.LastOffset) != repair.Nowhere {
 		return out, fmt.Errorf("flash lost records here, and they are not restored yet: %v", err) // %v: it is no CorruptError
 	}

@@ -21,7 +21,7 @@ func TestReleasedOffsetFollowsTheDrainer(t *testing.T) {
 				for _, g := range site.others(drainer) {
 					g.m.SetCursor(g.store.Log(testPartition), 100)
 				}
-				time.Sleep(3 * FetchWaitMax)
+				time.Sleep(3 * MaxFetchWait)
 				synctest.Wait()
 				for _, g := range site.gateways {
 					if got := g.store.Log(testPartition).Released(); got != cursor {
@@ -41,12 +41,12 @@ func TestFollowerDrainsWhenItHasEarlierEpochs(t *testing.T) {
 		d := &fakeProducer{id: 1}
 		site.fill(d, 1)
 		site.awaitEqualLogs(testPartition, 10)
-		former := site.leader(testPartition)
-		next, drainer := site.others(former)[0], site.others(former)[1]
+		previous := site.leader(testPartition)
+		next, drainer := site.others(previous)[0], site.others(previous)[1]
 		drainer.flash.blockSyncs.Store(true)
 		for range 2 { // the drainer is still writing the first batch when the second one comes
-			former.m.Deliver([]*Append{{Partition: testPartition, Batch: d.batch(t, 10), Acks: metadata.AcksAll, Done: func(*Append) {}}})
-			time.Sleep(2 * roundWaitMax)
+			previous.m.Deliver([]*Append{{Partition: testPartition, Batch: d.batch(t, 10), Acks: metadata.AcksAll, Done: func(*Append) {}}})
+			time.Sleep(2 * maxRoundWait)
 		}
 		site.change(metadata.Change{Elect: &metadata.Elect{Partition: testPartition, Node: next.node, PartitionEpoch: site.state(testPartition).PartitionEpoch}})
 		site.change(metadata.Change{AssignDrain: &metadata.AssignDrain{Partition: testPartition, Node: drainer.node}})

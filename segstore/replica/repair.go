@@ -12,9 +12,9 @@ import (
 	"cistern/segstore/replica/repair"
 )
 
-// repairWaitMax is how long a replica fetches missing records before it follows its leader. Once in
+// maxRepairWait is how long a replica fetches missing records before it follows its leader. Once in
 // sync, it would count as having them. But while it waits, new records have one replica fewer.
-const repairWaitMax = 30 * time.Second
+const maxRepairWait = 30 * time.Second
 
 // Repairer returns the repairer of the replicas here. Run runs it.
 func (m *Manager) Repairer() *repair.Repairer { return m.repairer }
@@ -32,15 +32,15 @@ func (s repairSite) Logs() map[metadata.PartitionID]*segstore.Log {
 	return logs
 }
 
-func (s repairSite) Recall(ctx context.Context, from metadata.NodeID, p metadata.PartitionID, offset int64, maxBytes int) (repair.Answer, error) {
+func (s repairSite) Recall(ctx context.Context, from metadata.NodeID, p metadata.PartitionID, offset int64, maxBytes int) (repair.Response, error) {
 	a, err := s.cfg.Peers.Recall(ctx, s.Image().Members[from], &RecallRequest{Partition: p, Offset: offset, MaxBytes: maxBytes})
 	switch {
 	case err != nil:
-		return repair.Answer{}, err
+		return repair.Response{}, err
 	case errors.Is(a.Err, ErrOffsetOutOfRange), errors.Is(a.Err, ErrCorrupt):
-		return repair.Answer{Lacks: true, Resume: a.Resume}, nil
+		return repair.Response{Lacks: true, Resume: a.Resume}, nil
 	}
-	return repair.Answer{Records: a.Records, Err: a.Err}, nil
+	return repair.Response{Records: a.Records, Err: a.Err}, nil
 }
 
 func (s repairSite) Repaired(p metadata.PartitionID, first, next int64) {
@@ -55,7 +55,7 @@ func (l *local) startRepair() {
 	l.mu.Lock()
 	start := l.mustRepair
 	if start {
-		l.mustRepair, l.repairUntil = false, l.m.now()+repairWaitMax
+		l.mustRepair, l.repairUntil = false, l.m.now()+maxRepairWait
 	}
 	l.mu.Unlock()
 	if start {
@@ -76,9 +76,9 @@ type RecallRequest struct {
 	MaxBytes  int // of records; the first batch is sent whatever its size
 }
 
-// RecallAnswer has the replica's records. ErrOffsetOutOfRange and ErrCorrupt mean that it does not
+// RecallResponse has the replica's records. ErrOffsetOutOfRange and ErrCorrupt mean that it does not
 // have the first one. After any other error it may have it.
-type RecallAnswer struct {
+type RecallResponse struct {
 	Err     error
 	Records []byte // whole batches; the first contains the requested offset
 	Resume  int64  // the next offset that it has, 0: none
@@ -89,19 +89,19 @@ type RecallAnswer struct {
 // Recall returns synced records to a gateway that lost them. They need not be confirmed, and this
 // gateway need not lead: leader epoch and offset identify a batch for ever, and the other gateway
 // checks both.
-func (m *Manager) Recall(r *RecallRequest) *RecallAnswer {
+func (m *Manager) Recall(r *RecallRequest) *RecallResponse {
 	l := m.local(r.Partition)
 	if l == nil { // this gateway may not know yet that it has a replica
-		return &RecallAnswer{Err: ErrNoLeader}
+		return &RecallResponse{Err: ErrNoLeader}
 	}
 	if end := l.log.EndOffset(); r.Offset >= end {
-		return &RecallAnswer{Err: ErrOffsetOutOfRange, End: metadata.LogEnd{Epoch: epochBefore(l.log, end), Offset: end}}
+		return &RecallResponse{Err: ErrOffsetOutOfRange, End: metadata.LogEnd{Epoch: epochBefore(l.log, end), Offset: end}}
 	}
-	raw, err := l.log.ReadUnsynced(r.Offset, nil, max(0, min(r.MaxBytes, FetchBytesMax)))
+	raw, err := l.log.ReadUnsynced(r.Offset, nil, max(0, min(r.MaxBytes, MaxFetchBytes)))
 	if err == nil {
-		return &RecallAnswer{Records: raw}
+		return &RecallResponse{Records: raw}
 	}
-	a := &RecallAnswer{Err: readRefusal(err)}
+	a := &RecallResponse{Err: readRejection(err)}
 	if c := (*segstore.CorruptError)(nil); errors.As(err, &c) {
 		a.Resume = c.LastOffset + 1
 	} else if start := l.log.StartOffset(); start > r.Offset {
@@ -114,7 +114,7 @@ func (m *Manager) Recall(r *RecallRequest) *RecallAnswer {
 // the gateway does not respond, and ErrNoLeader if it has not opened its replica yet.
 func (m *Manager) LogEnd(ctx context.Context, of metadata.NodeID, id metadata.PartitionID) (end metadata.LogEnd, err error) {
 	request := &RecallRequest{Partition: id, Offset: math.MaxInt64}
-	var response *RecallAnswer
+	var response *RecallResponse
 	if self, _ := m.Self(); of == self {
 		response = m.Recall(request)
 	} else if response, err = m.cfg.Peers.Recall(ctx, m.Image().Members[of], request); err != nil {
@@ -126,17 +126,17 @@ func (m *Manager) LogEnd(ctx context.Context, of metadata.NodeID, id metadata.Pa
 	return response.End, nil
 }
 
-// refuseRead answers a follower whose next records can't be read here. They are fetched from another
+// rejectRead answers a follower whose next records can't be read here. They are fetched from another
 // replica, and the follower repeats its request. If no replica has them, the answer is the same as from
 // a leader whose log begins behind them. So the follower restarts there, and does not wait for ever.
-func (l *local) refuseRead(fp *FetchPartition, answer *FetchedPartition, err error) {
-	answer.Err = readRefusal(err)
+func (l *local) rejectRead(fp *FetchPartition, response *FetchedPartition, err error) {
+	response.Err = readRejection(err)
 	c := (*segstore.CorruptError)(nil)
 	if !errors.As(err, &c) || l.m.repairer.Repair(l.id, c.FirstOffset, c.LastOffset) != repair.Nowhere {
 		return
 	}
-	if next := c.LastOffset + 1; l.mayRestart(fp, answer, next) {
-		answer.Err, answer.LogStart = ErrOffsetOutOfRange, next
+	if next := c.LastOffset + 1; l.mayRestart(fp, response, next) {
+		response.Err, response.LogStart = ErrOffsetOutOfRange, next
 	} else if next > fp.Offset {
 		l.noteStarved(c)
 	}
@@ -145,9 +145,9 @@ func (l *local) refuseRead(fp *FetchPartition, answer *FetchedPartition, err err
 // mayRestart reports whether a follower may restart at next. It loses its records below next, and may
 // have the last replica of them. So it must have none, or all of them must be drained. They must also be
 // confirmed, since next becomes the follower's high watermark.
-func (l *local) mayRestart(fp *FetchPartition, answer *FetchedPartition, next int64) bool {
+func (l *local) mayRestart(fp *FetchPartition, response *FetchedPartition, next int64) bool {
 	empty := fp.LastEpoch < 0
-	inRange := next > fp.Offset && next <= answer.HighWatermark
+	inRange := next > fp.Offset && next <= response.HighWatermark
 	return inRange && (empty || next <= l.log.Released())
 }
 
@@ -158,7 +158,7 @@ type Starved struct {
 }
 
 // starvedKept is how long after its last request a follower counts as waiting. It repeats the request
-// within fetchRetryMax.
+// within maxFetchRetry.
 const starvedKept = 10 * time.Second
 
 // starving returns the records in front of which a follower waits now, nil if none does; l.mu is

@@ -19,7 +19,7 @@ func (g *fakeGateway) awaitBlocked() {
 
 func (g *fakeGateway) awaitRepaired(records int64) {
 	g.site.t.Helper()
-	await.True(g.site.t, func() bool { return g.m.Stats().Mended == records }, "gateway %d to repair %d records", g.node, records)
+	await.True(g.site.t, func() bool { return g.m.Stats().Repaired == records }, "gateway %d to repair %d records", g.node, records)
 }
 
 // restartDamaged restarts the leader or a follower. Its flash has lost two batches meanwhile, and Recall gets no answers.
@@ -79,13 +79,13 @@ func TestRepairAllContinuesAfterRestart(t *testing.T) {
 	})
 }
 
-// The lost records can't be fetched for repairWaitMax. The replica follows its leader then, and fetches them later.
+// The lost records can't be fetched for maxRepairWait. The replica follows its leader then, and fetches them later.
 func TestReplicaFollowsAfterRepairWaitMax(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, g, want := restartDamaged(t, (*fakeSite).follower)
 		g.awaitBlocked()
 		site.awaitInSync(g)
-		if g.m.Stats().Mended != 0 {
+		if g.m.Stats().Repaired != 0 {
 			t.Fatal("records were repaired before repairWaitMax, want none")
 		}
 		site.setNoRecalls(false)

@@ -74,7 +74,7 @@ func TestFollowerWaitsForDrainBeforeLostRecords(t *testing.T) {
 			t.Fatalf("the follower has offsets %d to %d and is in sync: %v; want 0 to 69 and false", start, end-1, site.isInSync(fresh))
 		}
 		lead.store.Log(testPartition).Release(79)
-		time.Sleep(fetchRetryMax)
+		time.Sleep(maxFetchRetry)
 		fresh.wantBounds(0, 70)
 		lead.store.Log(testPartition).Release(80)
 		await.True(t, func() bool { _, end := fresh.bounds(); return end == 200 }, "the follower to reach the next lost records")

@@ -30,7 +30,7 @@ func (g *fakeGateway) awaitRepair(first, last int64) (result repair.State) {
 
 func (g *fakeGateway) wantRepaired(records int64) {
 	g.site.t.Helper()
-	if n := g.m.Stats().Mended; n != records {
+	if n := g.m.Stats().Repaired; n != records {
 		g.site.t.Errorf("gateway %d has repaired %d records, want %d", g.node, n, records)
 	}
 }
@@ -191,11 +191,11 @@ func TestEmptyFollowerGetsRepairedRecords(t *testing.T) {
 // wrongPeers answers each Recall request with the same answer.
 type wrongPeers struct {
 	Peers
-	answer *RecallAnswer
+	response *RecallResponse
 }
 
-func (p *wrongPeers) Recall(context.Context, metadata.Member, *RecallRequest) (*RecallAnswer, error) {
-	return p.answer, nil
+func (p *wrongPeers) Recall(context.Context, metadata.Member, *RecallRequest) (*RecallResponse, error) {
+	return p.response, nil
 }
 
 // A replica sends records that can't be proved to be the lost ones. The status lists its gateway as unproven, not as
@@ -206,12 +206,12 @@ func TestRepairReportsUnprovenRecords(t *testing.T) {
 		g := site.leader(testPartition)
 		other := site.others(g)[0]
 		g.damage(sent[1])
-		g.m.cfg.Peers = &wrongPeers{Peers: g.m.cfg.Peers, answer: &RecallAnswer{Records: bytes.Repeat([]byte{7}, 200)}}
+		g.m.cfg.Peers = &wrongPeers{Peers: g.m.cfg.Peers, response: &RecallResponse{Records: bytes.Repeat([]byte{7}, 200)}}
 		s := g.awaitReason(10, 19)
 		if len(s.Awaits) != 0 || !slices.Equal(s.Unproven, []metadata.NodeID{other.node}) || !strings.Contains(s.Reason, "gateway g2") && !strings.Contains(s.Reason, "gateway g1") {
 			t.Errorf("status %+v, want gateway %d only as unproven, with its name in the reason", s, other.node)
 		}
-		g.m.cfg.Peers = &wrongPeers{Peers: g.m.cfg.Peers, answer: &RecallAnswer{Err: ErrNoLeader}}
+		g.m.cfg.Peers = &wrongPeers{Peers: g.m.cfg.Peers, response: &RecallResponse{Err: ErrNoLeader}}
 		await.True(t, func() bool { s = g.awaitReason(10, 19); return len(s.Awaits) == 1 && len(s.Unproven) == 0 },
 			"the status to list gateway %d as unreachable", other.node)
 	})
@@ -225,7 +225,7 @@ func TestRepairWithFullFlash(t *testing.T) {
 		g := site.leader(testPartition)
 		want := g.readAll()
 		g.damage(sent[1], sent[2], sent[5], sent[9])
-		g.flash.isFull.Store(true)
+		g.flash.full.Store(true)
 		g.wantRead(want, 0)
 		all := g.m.repairer.Pending()
 		if len(all) != 1 || len(all[0].Awaits)+len(all[0].Unproven) != 0 {
@@ -237,10 +237,10 @@ func TestRepairWithFullFlash(t *testing.T) {
 			}
 		}
 		g.wantRepaired(0)
-		g.flash.isFull.Store(false)
+		g.flash.full.Store(false)
 		await.True(t, func() bool { return len(g.m.repairer.Pending()) == 0 }, "the records to be stored, although no reader asks for them")
-		if st := g.store.Stats(); st.PatchedRecords != 10 || g.m.Stats().Mended != 10 {
-			t.Errorf("%d patched and %d repaired records, want 10 of each", st.PatchedRecords, g.m.Stats().Mended)
+		if st := g.store.Stats(); st.PatchedRecords != 10 || g.m.Stats().Repaired != 10 {
+			t.Errorf("%d patched and %d repaired records, want 10 of each", st.PatchedRecords, g.m.Stats().Repaired)
 		}
 	})
 }
@@ -253,7 +253,7 @@ func TestRepairPartOfRangeWithFullFlash(t *testing.T) {
 		g := site.leader(testPartition)
 		g.damage(sent[1], sent[2])
 		site.others(g)[0].damage(sent[1])
-		g.flash.isFull.Store(true)
+		g.flash.full.Store(true)
 		if got := g.awaitRepair(10, 29); got != repair.Repaired || !g.store.Log(testPartition).IsInMemory(20) {
 			t.Errorf("offsets 10 to 29: %d, in memory: %v; want Repaired and true", got, g.store.Log(testPartition).IsInMemory(20))
 		}
@@ -268,8 +268,8 @@ func TestRepairReadableRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, _ := newFilledSite(t, 2, 1, 1, 4)
 		g := site.leader(testPartition)
-		if got := g.awaitRepair(10, 19); got != repair.Repaired || g.m.Stats().Mended != 0 {
-			t.Errorf("result %d and %d repaired records, want Repaired and none", got, g.m.Stats().Mended)
+		if got := g.awaitRepair(10, 19); got != repair.Repaired || g.m.Stats().Repaired != 0 {
+			t.Errorf("result %d and %d repaired records, want Repaired and none", got, g.m.Stats().Repaired)
 		}
 	})
 }
@@ -291,7 +291,7 @@ func (g *fakeGateway) awaitReason(first, last int64) (s repair.Status) {
 }
 
 // Records that no replica has are no loss unless they were confirmed. Once they are, other replicas are asked again.
-func TestUnconfirmedRecordsAreNotLost(t *testing.T) {
+func TestUnackedRecordsAreNotLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 2)
 		d := &fakeProducer{id: 1}
@@ -334,8 +334,8 @@ func TestScrubRepairsLostRecords(t *testing.T) {
 			g.awaitRepaired(30)
 			scrubbed := g.m.Stats().Scrubbed
 			await.True(t, func() bool { return g.m.Stats().Scrubbed > scrubbed+2*int64(len(want)) }, "two more rounds")
-			if got, lost := g.readAll(), g.m.repairer.Pending(); !bytes.Equal(got, want) || len(lost) > 0 || g.m.Stats().Mended != 30 {
-				t.Errorf("gateway %d has %d of %d bytes, the losses %v and %d repaired records; want none and 30", g.node, len(got), len(want), lost, g.m.Stats().Mended)
+			if got, lost := g.readAll(), g.m.repairer.Pending(); !bytes.Equal(got, want) || len(lost) > 0 || g.m.Stats().Repaired != 30 {
+				t.Errorf("gateway %d has %d of %d bytes, the losses %v and %d repaired records; want none and 30", g.node, len(got), len(want), lost, g.m.Stats().Repaired)
 			}
 		}
 	})

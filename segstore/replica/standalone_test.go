@@ -46,7 +46,7 @@ func (g *loneGateway) openStore() {
 
 func (g *loneGateway) start() {
 	q := standalone.New(standalone.Config{Streams: g.store.Streams(), Epoch: func(p metadata.PartitionID) int32 { return g.store.Log(p).Epoch() }})
-	g.s = NewManager(Config{Store: g.store, Controller: q, IsAlone: true})
+	g.s = NewManager(Config{Store: g.store, Controller: q, Alone: true})
 	await.NoError(g.t, errors.Join(g.s.Registered(standalone.Node, standalone.Incarnation), g.s.Apply(q.Image())))
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
@@ -85,17 +85,17 @@ func TestAloneStoresBatchesOnce(t *testing.T) {
 		d, device := &fakeProducer{id: NewClientID()}, &fakeProducer{id: batch.NoProducer.ID}
 		for round := range 40 {
 			var batches [][]byte
-			var answers []<-chan *Append
+			var responses []<-chan *Append
 			for range 1 + round%5 {
 				g.deliver(device.batch(t, 1))
 				batches = append(batches, d.batch(t, 2))
-				answers = append(answers, g.deliver(batches[len(batches)-1]))
+				responses = append(responses, g.deliver(batches[len(batches)-1]))
 			}
 			for range round % 7 {
 				time.Sleep(checkpointInterval / 5)
 			}
 			g.cutPower(uint64(round))
-			for i, done := range answers {
+			for i, done := range responses {
 				a := g.deliverOne(batches[i])
 				if first := <-done; a.Err != nil || first.Err == nil && first.BaseOffset != a.BaseOffset {
 					t.Fatalf("round %d, batch %d: offset %d, error %v; the first answer was offset %d, error %v", round, i, a.BaseOffset, a.Err, first.BaseOffset, first.Err)
@@ -166,7 +166,7 @@ func TestAloneStoresProducers(t *testing.T) {
 // fill stores twice as much as is read after a start.
 func (g *loneGateway) fill(store func(large []byte) error) {
 	builder := batch.NewBuilder(metadata.CodecNone)
-	_, appendErr := builder.Append(&batch.Record{Value: make([]byte, metadata.BatchBytesMax/2)})
+	_, appendErr := builder.Append(&batch.Record{Value: make([]byte, metadata.MaxBatchBytes/2)})
 	large, err := builder.AppendTo(nil, batch.NoProducer)
 	await.NoError(g.t, errors.Join(appendErr, err))
 	for range 2 * replayTailBytes / len(large) {
@@ -205,16 +205,16 @@ func TestAloneForgetsFailedBatch(t *testing.T) {
 			client, device := &fakeProducer{id: NewClientID()}, &fakeProducer{id: batch.NoProducer.ID}
 			g.deliverOne(client.batch(t, 1))
 			synctest.Wait()
-			second, answers := client.batch(t, 1), make(chan error, 2)
+			second, responses := client.batch(t, 1), make(chan error, 2)
 			attempt := func() *Append {
-				return &Append{Partition: testPartition, Batch: bytes.Clone(second), Acks: acks, Done: func(a *Append) { answers <- a.Err }}
+				return &Append{Partition: testPartition, Batch: bytes.Clone(second), Acks: acks, Done: func(a *Append) { responses <- a.Err }}
 			}
 			g.faults.Inject(vfstest.Rule{Op: vfstest.OpSync, Path: "*.seg", Fail: 1})
 			g.s.Deliver([]*Append{attempt(), attempt()})
-			await.True(t, func() bool { return len(answers) > 0 && g.store.Log(testPartition).Condition() == segstore.Ready }, "the repair of the journal")
+			await.True(t, func() bool { return len(responses) > 0 && g.store.Log(testPartition).Condition() == segstore.Ready }, "the repair of the journal")
 			g.deliverOne(device.batch(t, 5))
 			for range 2 {
-				if err := <-answers; !errors.Is(err, ErrJournal) {
+				if err := <-responses; !errors.Is(err, ErrJournal) {
 					t.Errorf("acks %d, while the sync fails: %v, want ErrJournal", acks, err)
 				}
 			}

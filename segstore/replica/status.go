@@ -79,14 +79,14 @@ type Stats struct {
 	ISRChanges int64 `json:"isr_changes"`        // requested by this gateway
 	Elections  int64 `json:"elections"`          // won by this gateway
 	Broken     int64 `json:"partitions_stopped"` // because an invariant did not hold
-	Mended     int64 `json:"mended_records"`     // lost by flash here, and fetched from another replica
+	Repaired   int64 `json:"mended_records"`     // lost by flash here, and fetched from another replica
 	Scrubbed   int64 `json:"scrubbed_bytes"`     // of records read to check that flash still has them
 }
 
 // Stats returns the current values.
 func (m *Manager) Stats() Stats {
 	repaired, scrubbed := m.repairer.Counts()
-	return Stats{ISRChanges: m.counts.alters.Load(), Elections: m.counts.elections.Load(), Broken: m.counts.broken.Load(), Mended: repaired, Scrubbed: scrubbed}
+	return Stats{ISRChanges: m.counts.alters.Load(), Elections: m.counts.elections.Load(), Broken: m.counts.broken.Load(), Repaired: repaired, Scrubbed: scrubbed}
 }
 
 // View is one partition's state at this gateway.

@@ -52,11 +52,11 @@ const TrailerLen = 64
 
 const trailerMagic = 0xC157_F001
 
-// FooterMax returns the largest possible size of a footer for the given numbers of partitions and batches, in
+// MaxFooter returns the largest possible size of a footer for the given numbers of partitions and batches, in
 // bytes, rounded up to whole pages.
-func FooterMax(partitions, batches int) int64 {
-	const refMax, summaryMax = 14, 56
-	return PageAlign(int64(batches)*refMax + int64(partitions)*summaryMax + TrailerLen)
+func MaxFooter(partitions, batches int) int64 {
+	const maxRef, maxSummary = 14, 56
+	return PageAlign(int64(batches)*maxRef + int64(partitions)*maxSummary + TrailerLen)
 }
 
 // AppendTo appends the footer to dst, padded at the front to whole pages. The caller must write it so that it

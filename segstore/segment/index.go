@@ -73,7 +73,7 @@ func (p *PartitionIndex) Find(offset int64) int {
 	return max(i-1, 0)
 }
 
-// Counts returns the numbers of partitions and batches, for FooterMax.
+// Counts returns the numbers of partitions and batches, for MaxFooter.
 func (ix Index) Counts() (partitions, batches int) {
 	for _, e := range ix {
 		batches += len(e.Refs)

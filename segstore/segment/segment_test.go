@@ -216,8 +216,8 @@ func TestFooterRoundTrip(t *testing.T) {
 			Index: randomIndex(rng, rng.IntN(300), rng.IntN(50))}
 		b := f.AppendTo(nil)
 		partitions, batches := f.Index.Counts()
-		if int64(len(b)) > FooterMax(partitions, batches) {
-			t.Fatalf("seed %d: footer has %d bytes, want at most FooterMax, %d", seed, len(b), FooterMax(partitions, batches))
+		if int64(len(b)) > MaxFooter(partitions, batches) {
+			t.Fatalf("seed %d: footer has %d bytes, want at most FooterMax, %d", seed, len(b), MaxFooter(partitions, batches))
 		}
 		got, err := ParseFooter(b)
 		if err != nil {

@@ -49,7 +49,7 @@ func (t *Table) PutAll(ctx context.Context, changes []Change) {
 		case <-ctx.Done():
 			for i := range changes {
 				if changes[i].Err == nil {
-					changes[i].Err = unconfirmedError{ctx.Err()}
+					changes[i].Err = unackedError{ctx.Err()}
 				}
 			}
 			return

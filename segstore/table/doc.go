@@ -14,7 +14,7 @@
 //
 // # Compaction
 //
-// A table holds at most [BytesMax] of keys and values, beyond which Put fails. Each gateway enforces this
+// A table holds at most [MaxBytes] of keys and values, beyond which Put fails. Each gateway enforces this
 // limit independently, so several gateways together may exceed it.
 //
 // The log retains all records from the oldest live value onward, and repacking keeps them from pinning

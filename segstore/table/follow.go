@@ -58,20 +58,20 @@ func (v *values) set(r *batch.Record) (changes bool) {
 	}
 	key := string(r.Key)
 	v.appended += int64(entryBytes + len(key) + len(r.Value)) // deletions count too
-	old, isKnown := v.byKey[key]
+	old, known := v.byKey[key]
 	choice := choose(v.choose, key, old.value, r.Value)
 	if choice == Keep {
 		return false
 	}
-	if isKnown {
+	if known {
 		v.bytes -= old.size(key)
 		delete(v.byKey, key)
 	}
-	if isKnown != (choice == Replace) {
+	if known != (choice == Replace) {
 		v.keys = nil
 	}
 	if choice == Remove {
-		return isKnown
+		return known
 	}
 	e := entry{r.Offset, bytes.Clone(r.Value)}
 	v.byKey[key] = e
@@ -113,19 +113,19 @@ func (v *values) findOldest() {
 func (t *Table) Run(ctx context.Context) error {
 	tick := retry.NewTicker(checkInterval)
 	defer tick.Stop()
-	isDue := true
+	due := true
 	for ctx.Err() == nil {
 		appended, unwatch := t.watch()
 		if t.follow() {
-			t.compact(ctx, isDue)
+			t.compact(ctx, due)
 		}
-		isDue = false
+		due = false
 		select {
 		case <-ctx.Done():
 		case <-appended:
 		case <-t.created:
 		case <-tick.C:
-			isDue = true
+			due = true
 		}
 		unwatch()
 	}
@@ -216,7 +216,7 @@ func (t *Table) read(v *values, b []byte) error {
 		if err != nil {
 			return err
 		}
-		for r, err := range batch.Records(encoded, batch.DecodedBytesMax) {
+		for r, err := range batch.Records(encoded, batch.MaxDecodedBytes) {
 			if err != nil {
 				return err
 			}

@@ -83,7 +83,7 @@ func (t *Table) Write(ctx context.Context, epoch int32, delay time.Duration, cha
 			}
 			last = max(last, a.offset)
 		case <-ctx.Done():
-			return unconfirmedError{ctx.Err()}
+			return unackedError{ctx.Err()}
 		}
 	}
 	t.awaitVisible(ctx, last)

@@ -73,7 +73,7 @@ func (u *unread) read() error {
 		if err != nil {
 			return err
 		}
-		for r, err := range batch.Records(one, batch.DecodedBytesMax) {
+		for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
 			if err != nil {
 				return err
 			}
@@ -152,6 +152,6 @@ func (t *Table) AwaitCaughtUp(ctx context.Context) error {
 func (t *Table) siteLacksStream() bool {
 	self, incarnation := t.c.Replicas.Self()
 	image := t.c.Replicas.Image()
-	isRegistered := incarnation > 0 && image.Incarnation(self) == incarnation
-	return isRegistered && image.Partition(t.id) == nil
+	registered := incarnation > 0 && image.Incarnation(self) == incarnation
+	return registered && image.Partition(t.id) == nil
 }

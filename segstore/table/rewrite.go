@@ -15,7 +15,7 @@ import (
 )
 
 // rewriteBytes limits a batch of rewritten values so that it fits in the smallest segment.
-const rewriteBytes = segstore.SegmentBytesMin / 2
+const rewriteBytes = segstore.MinSegmentBytes / 2
 
 // errMoved rejects a batch of rewritten values because other records were appended ahead of it.
 var errMoved = errors.New("the table was changed concurrently")
@@ -48,13 +48,13 @@ func (t *Table) releaseUnneeded() bool {
 // compact allows the log to free superseded values by having the leader request and carry out a rewrite of
 // the live values. Call it after reading the log up to the high watermark. If no values need rewriting, it
 // only releases unneeded records, and only if a periodic check is due.
-func (t *Table) compact(ctx context.Context, isDue bool) {
+func (t *Table) compact(ctx context.Context, due bool) {
 	v := t.values
 	wanted := int64(0)
 	if v.appended > t.rewriteInterval(v.bytes) {
 		wanted = v.next
 	}
-	hasWork := isDue || wanted != 0 || v.oldest < v.requested
+	hasWork := due || wanted != 0 || v.oldest < v.requested
 	if !hasWork || !t.releaseUnneeded() {
 		return
 	}

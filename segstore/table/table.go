@@ -20,8 +20,8 @@ import (
 
 // Limits of a table.
 const (
-	BytesMax      = 4 << 20  // total of all live keys and values, plus entryBytes for each
-	ValueBytesMax = 64 << 10 // default limit for one key and its value
+	MaxBytes      = 4 << 20  // total of all live keys and values, plus entryBytes for each
+	MaxValueBytes = 64 << 10 // default limit for one key and its value
 	entryBytes    = 64       // memory overhead per key and value
 )
 
@@ -39,13 +39,13 @@ func Stream(name string) metadata.StreamConfig {
 	return c
 }
 
-// unconfirmedError is returned for a change whose context was canceled before it was acknowledged.
-type unconfirmedError struct{ cause error }
+// unackedError is returned for a change whose context was canceled before it was acknowledged.
+type unackedError struct{ cause error }
 
-func (unconfirmedError) Error() string {
+func (unackedError) Error() string {
 	return "the change is not acknowledged yet, but may still be applied"
 }
-func (e unconfirmedError) Unwrap() error { return e.cause }
+func (e unackedError) Unwrap() error { return e.cause }
 
 // Records appends records to partitions. It is implemented by [ingest.Accumulator].
 type Records interface {
@@ -58,10 +58,10 @@ type Config struct {
 	Store    *segstore.Store
 	Records  Records
 	Replicas *replica.Manager // nil for a table that is local to this gateway
-	BytesMax int              // 0 means the package constant BytesMax
+	MaxBytes int              // 0 means the package constant MaxBytes
 	Logger   *slog.Logger
 
-	ValueBytesMax int // 0 means the package constant ValueBytesMax
+	MaxValueBytes int // 0 means the package constant MaxValueBytes
 
 	// CreateStream creates the table's stream before the first value is stored, and does nothing if the stream
 	// already exists. It may be nil if the stream is created elsewhere.
@@ -109,8 +109,8 @@ type Table struct {
 
 // New returns a table loaded with the values on this gateway's disk.
 func New(c Config) *Table {
-	c.BytesMax = cmp.Or(c.BytesMax, BytesMax)
-	c.ValueBytesMax = cmp.Or(c.ValueBytesMax, ValueBytesMax)
+	c.MaxBytes = cmp.Or(c.MaxBytes, MaxBytes)
+	c.MaxValueBytes = cmp.Or(c.MaxValueBytes, MaxValueBytes)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	t := &Table{c: c, id: metadata.PartitionID{Stream: metadata.TablePrefix + c.Name}, values: &values{}, changed: make(chan struct{}),
 		watchers: map[*watcher]struct{}{}, creating: make(chan struct{}, 1), created: make(chan struct{}, 1), storeBytes: c.Store.Stats().MaxBytes}
@@ -136,7 +136,7 @@ func (t *Table) Leads() bool { return t.role() == replica.RoleLeader }
 func (t *Table) Usage() (used, max int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.values.bytes + t.reserved, t.c.BytesMax
+	return t.values.bytes + t.reserved, t.c.MaxBytes
 }
 
 // SizeOf returns how many bytes a key and its value count toward the limit. A key without a value counts as
@@ -227,8 +227,8 @@ func (t *Table) Create(ctx context.Context) error {
 }
 
 func (t *Table) checkSize(key string, value []byte) error {
-	if n := len(key) + len(value); n > t.c.ValueBytesMax {
-		return fmt.Errorf("%w: key and value have %d bytes, at most %d are allowed", ErrTooLarge, n, t.c.ValueBytesMax)
+	if n := len(key) + len(value); n > t.c.MaxValueBytes {
+		return fmt.Errorf("%w: key and value have %d bytes, at most %d are allowed", ErrTooLarge, n, t.c.MaxValueBytes)
 	}
 	return nil
 }
@@ -250,8 +250,8 @@ func (t *Table) reserve(key string, value []byte) (more int, err error) {
 	if e, ok := t.values.byKey[key]; ok {
 		more = max(0, more-e.size(key))
 	}
-	if more > 0 && t.values.bytes+t.reserved+more > t.c.BytesMax {
-		return 0, fmt.Errorf("%w: %s has %d keys and is limited to %d bytes", ErrFull, t.c.Name, len(t.values.byKey), t.c.BytesMax)
+	if more > 0 && t.values.bytes+t.reserved+more > t.c.MaxBytes {
+		return 0, fmt.Errorf("%w: %s has %d keys and is limited to %d bytes", ErrFull, t.c.Name, len(t.values.byKey), t.c.MaxBytes)
 	}
 	t.reserved += more
 	return more, nil
@@ -275,7 +275,7 @@ func (t *Table) append(ctx context.Context, r *batch.Record) error {
 	}
 	select {
 	case <-ctx.Done():
-		return unconfirmedError{ctx.Err()}
+		return unackedError{ctx.Err()}
 	case a := <-done:
 		if a.err == nil {
 			t.awaitVisible(ctx, a.offset)
@@ -308,9 +308,9 @@ func (t *Table) awaitRewrite(ctx context.Context) error {
 func (t *Table) await(ctx context.Context, ok func(*values) bool) error {
 	for {
 		t.mu.Lock()
-		isDone, changed := ok(t.values), t.changed
+		done, changed := ok(t.values), t.changed
 		t.mu.Unlock()
-		if isDone {
+		if done {
 			return nil
 		}
 		select {

@@ -58,7 +58,7 @@ func (m *mirror) equals(want map[string]string) bool {
 const otherStream = "mqtt"
 
 func (g *gateway) open() *segstore.Store {
-	store, err := segstore.Open(segstore.Config{Dir: "store", FS: g.disk, SegmentBytes: segstore.SegmentBytesMin, MaxBytes: 16 * segstore.SegmentBytesMin})
+	store, err := segstore.Open(segstore.Config{Dir: "store", FS: g.disk, SegmentBytes: segstore.MinSegmentBytes, MaxBytes: 16 * segstore.MinSegmentBytes})
 	await.NoError(g.t, err)
 	return store
 }
@@ -73,7 +73,7 @@ func (g *gateway) start() {
 		g.t.Fatal(err)
 	}
 	g.records = ingest.New(ingest.Config{Store: g.store})
-	g.table = New(Config{Name: "test", Store: g.store, Records: g.records, BytesMax: 32 << 10,
+	g.table = New(Config{Name: "test", Store: g.store, Records: g.records, MaxBytes: 32 << 10,
 		CreateStream: func(context.Context, metadata.StreamConfig) error { return g.store.PutStream(stream) }})
 	g.mirror = &mirror{values: map[string]string{}}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -247,7 +247,7 @@ func TestLimits(t *testing.T) {
 		t.Error(err)
 	}
 	put("e", big, nil)
-	put("f", make([]byte, ValueBytesMax), ErrTooLarge)
+	put("f", make([]byte, MaxValueBytes), ErrTooLarge)
 	for i := 0; ; i++ { // each key also counts entryBytes
 		if err := g.table.Put(ctx, fmt.Sprint(i), big[:1]); err != nil {
 			if !errors.Is(err, ErrFull) {
@@ -267,7 +267,7 @@ func TestPutAll(t *testing.T) {
 	g.start()
 	defer func() { g.stop() }()
 	big := make([]byte, 20<<10)
-	changes := []Change{{Key: "a", Value: []byte("1")}, {Key: "b", Value: big}, {Key: "c", Value: big}, {Key: "d", Value: make([]byte, ValueBytesMax)},
+	changes := []Change{{Key: "a", Value: []byte("1")}, {Key: "b", Value: big}, {Key: "c", Value: big}, {Key: "d", Value: make([]byte, MaxValueBytes)},
 		{Key: "a", Value: []byte("2")}, {Key: "never"}, {Key: "ab", Value: []byte("3")}}
 	g.table.PutAll(await.Context(t), changes)
 	for i, want := range []error{nil, nil, ErrFull, ErrTooLarge, nil, nil, nil} {

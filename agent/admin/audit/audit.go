@@ -283,9 +283,9 @@ var errTooMany = fmt.Errorf("%d records wait in the data directory", maxFiles)
 
 func (l *Log) write(id string, value []byte) error {
 	l.mu.Lock()
-	isFull := len(l.queue) >= maxFiles
+	full := len(l.queue) >= maxFiles
 	l.mu.Unlock()
-	if isFull {
+	if full {
 		return errTooMany
 	}
 	return write(l.config.Data, id, value)
@@ -387,9 +387,9 @@ func (l *Log) Flush(ctx context.Context) {
 	defer cancel()
 	for ctx.Err() == nil {
 		l.mu.Lock()
-		isEmpty, moved := len(l.queue) == 0, l.moved
+		empty, moved := len(l.queue) == 0, l.moved
 		l.mu.Unlock()
-		if isEmpty {
+		if empty {
 			return
 		}
 		select {

@@ -53,7 +53,7 @@ func New(g *config.Gateway, layers config.Layers, list *userlist.List) (*api.Bac
 	}
 	f := users.Parse(UsersFile, nil)
 	for _, e := range list.Users {
-		if e.IsIgnored {
+		if e.Ignored {
 			continue
 		}
 		if err := f.SetHash(e.Name, e.Hash); err != nil {

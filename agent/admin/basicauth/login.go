@@ -23,11 +23,11 @@ import (
 
 // Limits of a server.
 const (
-	strangersMax = 64               // connections without a login
-	clientsMax   = 64               // connections after it
-	failureRate  = 2                // wrong passwords per second from one address (IPv6: /64)
-	failureBurst = 20               // wrong passwords at once
-	passwordTime = 20 * time.Second // for the check of a password, which waits for others
+	maxUnauthenticated = 64               // connections without a login
+	maxClients         = 64               // connections after it
+	failureRate        = 2                // wrong passwords per second from one address (IPv6: /64)
+	failureBurst       = 20               // wrong passwords at once
+	passwordTime       = 20 * time.Second // for the check of a password, which waits for others
 )
 
 // Files are the files that a server needs. They are read again when they change. The tags are the keys in the configuration.
@@ -55,7 +55,7 @@ func Open(f Files) (*Guard, error) {
 	if _, err := keeper.Certificate(); err != nil {
 		return nil, err
 	}
-	return &Guard{users: users.NewVerifier(file), certs: keeper, table: admission.NewTable(strangersMax, clientsMax, "", "", nil),
+	return &Guard{users: users.NewVerifier(file), certs: keeper, table: admission.NewTable(maxUnauthenticated, maxClients, "", "", nil),
 		failures: admission.NewFailures(failureRate, failureBurst)}, nil
 }
 
@@ -63,7 +63,7 @@ func Open(f Files) (*Guard, error) {
 func (g *Guard) Problems(address string, now time.Time) []problem.Problem {
 	list := auth.CertificateProblems(address, g.certs, now)
 	if err := g.users.Problem(); err != nil {
-		list = append(list, problem.Problem{Kind: problem.FileWrong, Reason: err.Error()})
+		list = append(list, problem.Problem{Kind: problem.FileInvalid, Reason: err.Error()})
 	}
 	return list
 }

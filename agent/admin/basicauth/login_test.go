@@ -18,17 +18,17 @@ import (
 
 // server is a protected HTTP server at a loopback address.
 type server struct {
-	t         *testing.T
-	address   string
-	authority *certstest.Authority
-	guard     *Guard
+	t       *testing.T
+	address string
+	ca      *certstest.CA
+	guard   *Guard
 }
 
 func start(t *testing.T) *server {
 	t.Helper()
-	s := &server{t: t, authority: certstest.New(t, "authority")}
+	s := &server{t: t, ca: certstest.New(t, "authority")}
 	f := Files{PasswordFile: filepath.Join(t.TempDir(), "users")}
-	f.CertFile, f.KeyFile = s.authority.Issue("gateway-1")
+	f.CertFile, f.KeyFile = s.ca.Issue("gateway-1")
 	if err := users.Edit(f.PasswordFile, func(f *users.File) error {
 		hash, err := users.Hash("secret", true)
 		if err != nil {
@@ -60,7 +60,7 @@ func start(t *testing.T) *server {
 func (s *server) get(from, user, password string) int {
 	s.t.Helper()
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
-	client := http.Client{Transport: &http.Transport{DialContext: dialer.DialContext, DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: s.authority.Pool}}}
+	client := http.Client{Transport: &http.Transport{DialContext: dialer.DialContext, DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: s.ca.Pool}}}
 	r, err := http.NewRequestWithContext(await.Context(s.t), http.MethodGet, "https://"+s.address, nil)
 	await.NoError(s.t, err)
 	if user != "" {
@@ -106,7 +106,7 @@ func TestSilentConnections(t *testing.T) {
 	first, err := dialer.Dial("tcp", s.address)
 	await.NoError(t, err)
 	defer first.Close()
-	for range 2 * strangersMax {
+	for range 2 * maxUnauthenticated {
 		c, err := dialer.Dial("tcp", s.address)
 		await.NoError(t, err)
 		defer c.Close()

@@ -28,20 +28,20 @@ type Part struct {
 type Result struct{ Name, Text string }
 
 const (
-	partBytesMax = 4 << 20
+	maxPartBytes = 4 << 20
 	contentsFile = "contents.txt" // lists the results
 )
 
-// errTooLarge ends a part that is larger than partBytesMax.
-var errTooLarge = errors.New("the rest is left out: the limit is " + human.Bytes(partBytesMax))
+// errTooLarge ends a part that is larger than maxPartBytes.
+var errTooLarge = errors.New("the rest is left out: the limit is " + human.Bytes(maxPartBytes))
 
 // Write writes the parts into the folder of a tar.gz archive, without secrets (see Redact). A part that fails does not stop
 // the others.
-func Write(ctx context.Context, out io.Writer, folder string, parts []Part) ([]Result, error) {
+func Write(ctx context.Context, out io.Writer, dir string, parts []Part) ([]Result, error) {
 	compressed := gzip.NewWriter(out)
 	archive := tar.NewWriter(compressed)
 	add := func(name string, text []byte) error {
-		header := &tar.Header{Name: path.Join(folder, name), Mode: 0o600, Size: int64(len(text)), ModTime: time.Now(), Format: tar.FormatPAX}
+		header := &tar.Header{Name: path.Join(dir, name), Mode: 0o600, Size: int64(len(text)), ModTime: time.Now(), Format: tar.FormatPAX}
 		if err := archive.WriteHeader(header); err != nil {
 			return err
 		}
@@ -108,7 +108,7 @@ func (b *buffer) Write(p []byte) (int, error) {
 	if b.closed {
 		return 0, io.ErrClosedPipe
 	}
-	if room := partBytesMax - b.text.Len(); len(p) > room {
+	if room := maxPartBytes - b.text.Len(); len(p) > room {
 		b.text.Write(p[:room])
 		return room, errTooLarge
 	}

@@ -27,7 +27,7 @@ func TestWrite(t *testing.T) {
 		results, err := Write(t.Context(), &out, "b", []Part{
 			part("fails", func(io.Writer) error { return errors.New("no card") }),
 			part("hangs", func(w io.Writer) error { fmt.Fprint(w, "begin"); <-end; return nil }),
-			part("large", func(w io.Writer) error { _, err := w.Write(make([]byte, partBytesMax+1)); return err }),
+			part("large", func(w io.Writer) error { _, err := w.Write(make([]byte, maxPartBytes+1)); return err }),
 			part("works", func(w io.Writer) error { _, err := fmt.Fprint(w, "all"); return err }),
 		})
 		if err != nil {
@@ -100,8 +100,8 @@ func TestLogKeepsLatestLines(t *testing.T) {
 		t.Fatal(err)
 	}
 	got := b.String()
-	if len(got) > logBytesMax || len(got) < logBytesMax-100 || !strings.HasPrefix(got, "line ") || !strings.HasSuffix(got, last) {
-		t.Errorf("got %d bytes, from %.20q; want almost %d, in whole lines, with the last one", len(got), got, logBytesMax)
+	if len(got) > maxLogBytes || len(got) < maxLogBytes-100 || !strings.HasPrefix(got, "line ") || !strings.HasSuffix(got, last) {
+		t.Errorf("got %d bytes, from %.20q; want almost %d, in whole lines, with the last one", len(got), got, maxLogBytes)
 	}
 }
 

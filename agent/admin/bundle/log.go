@@ -6,8 +6,8 @@ import (
 	"sync"
 )
 
-// logBytesMax is the size of the latest log lines that a gateway keeps in memory: about a thousand lines.
-const logBytesMax = 128 << 10
+// maxLogBytes is the size of the latest log lines that a gateway keeps in memory: about a thousand lines.
+const maxLogBytes = 128 << 10
 
 // Log keeps the latest lines that were written to it. Its zero value is empty.
 type Log struct {
@@ -20,15 +20,15 @@ func (l *Log) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.text = append(l.text, p...)
-	if len(l.text) > 2*logBytesMax { // seldom, since it copies the rest
+	if len(l.text) > 2*maxLogBytes { // seldom, since it copies the rest
 		l.text = append([]byte(nil), l.latest()...)
 	}
 	return len(p), nil
 }
 
-// latest returns the whole lines in the last logBytesMax bytes. mu is held.
+// latest returns the whole lines in the last maxLogBytes bytes. mu is held.
 func (l *Log) latest() []byte {
-	over := len(l.text) - logBytesMax
+	over := len(l.text) - maxLogBytes
 	if over <= 0 {
 		return l.text
 	}

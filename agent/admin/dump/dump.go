@@ -82,8 +82,8 @@ func (d Decoder) ExportedFile(file string, p metadata.PartitionID, onBatch func(
 	if err != nil {
 		return err
 	}
-	if info.Size() > batchFileMax {
-		return fmt.Errorf("%s has %d bytes; at most %d are allowed", file, info.Size(), batchFileMax)
+	if info.Size() > maxBatchFile {
+		return fmt.Errorf("%s has %d bytes; at most %d are allowed", file, info.Size(), maxBatchFile)
 	}
 	b, err := os.ReadFile(file)
 	if err != nil {
@@ -137,7 +137,7 @@ func (d Decoder) describeBatch(out *Frame, p metadata.PartitionID, b []byte) {
 	if !d.Records {
 		return
 	}
-	for r, err := range batch.Records(b, batch.DecodedBytesMax) {
+	for r, err := range batch.Records(b, batch.MaxDecodedBytes) {
 		if err != nil {
 			out.Problem = err.Error()
 			return
@@ -146,5 +146,5 @@ func (d Decoder) describeBatch(out *Frame, p metadata.PartitionID, b []byte) {
 	}
 }
 
-// batchFileMax is the largest file of batches in bytes. It is read into memory.
-const batchFileMax = 300 << 20
+// maxBatchFile is the largest file of batches in bytes. It is read into memory.
+const maxBatchFile = 300 << 20

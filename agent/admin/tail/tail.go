@@ -19,7 +19,7 @@ import (
 )
 
 // A tail holds the next batches of each partition. It divides readBytesTotal among them.
-const readBytesMin, readBytesMax, readBytesTotal = 4 << 10, 64 << 10, 1 << 20
+const minReadBytes, maxReadBytes, readBytesTotal = 4 << 10, 64 << 10, 1 << 20
 
 // Emit takes one record. An error ends the tail.
 type Emit = func(*api.TailRecord) error
@@ -30,7 +30,7 @@ type Source struct {
 	// SiteStreams returns the streams of the site, or none if the gateway is no member of one. Log opens their partitions.
 	SiteStreams func() []metadata.StreamConfig
 	Log         func(metadata.PartitionID) (fanout.Log, error)
-	Quarantine  func(context.Context, api.TailQuery, Emit) error // the tail of metadata.QuarantineStream
+	DLQ         func(context.Context, api.TailQuery, Emit) error // the tail of metadata.DLQStream
 }
 
 // tail reads for one request.
@@ -51,7 +51,7 @@ type Range struct {
 	roundEnd int64  // a round of tail.run reads nothing from this offset on
 	batches  []byte // that were read, from Next on
 	time     int64  // of the first record in batches, ms since 1970
-	isLarge  bool   // the next batch is too large to hold; only its time is kept
+	large    bool   // the next batch is too large to hold; only its time is kept
 }
 
 // Emit emits the records of the range that match an MQTT topic filter.
@@ -75,8 +75,8 @@ const retryPause = 5 * time.Second
 // Tail emits the records that q selects. On a site it has the records of all partitions, also of those without a replica here.
 func (s *Source) Tail(ctx context.Context, q api.TailQuery, emit Emit) error {
 	read, left := s.tailStreams, q.Count
-	if q.Stream == metadata.QuarantineStream {
-		read = s.Quarantine
+	if q.Stream == metadata.DLQStream {
+		read = s.DLQ
 	}
 	err := read(ctx, q, func(r *api.TailRecord) error {
 		if err := emit(r); err != nil {
@@ -252,8 +252,8 @@ func (t *tail) round(ctx context.Context) (progress bool, err error) {
 		if err != nil || oldest == nil {
 			return progress, err
 		}
-		if oldest.isLarge {
-			oldest.isLarge = false
+		if oldest.large {
+			oldest.large = false
 			if err := t.read(oldest); err != nil {
 				return false, err
 			}
@@ -283,9 +283,9 @@ func (t *tail) oldest() (oldest *Range, err error) {
 			return nil, err
 		}
 		if len(l.batches) > t.readBytes() && len(t.logs) > 1 {
-			l.batches, l.isLarge = nil, true
+			l.batches, l.large = nil, true
 		}
-		if (len(l.batches) > 0 || l.isLarge) && (oldest == nil || l.time < oldest.time) {
+		if (len(l.batches) > 0 || l.large) && (oldest == nil || l.time < oldest.time) {
 			oldest = l
 		}
 	}
@@ -294,13 +294,13 @@ func (t *tail) oldest() (oldest *Range, err error) {
 
 // readBytes returns the size of a read. A log returns more only if that is a single batch.
 func (t *tail) readBytes() int {
-	return min(max(readBytesTotal/len(t.logs), readBytesMin), readBytesMax)
+	return min(max(readBytesTotal/len(t.logs), minReadBytes), maxReadBytes)
 }
 
 // read reads the next batches of a partition, unless it has some. It skips records that retention has deleted or flash has
 // lost.
 func (t *tail) read(l *Range) error {
-	for len(l.batches) == 0 && !l.isLarge && l.Next < l.roundEnd {
+	for len(l.batches) == 0 && !l.large && l.Next < l.roundEnd {
 		before := l.Next
 		buf, err := l.Log.Read(l.Next, nil, t.readBytes())
 		var lost *segstore.CorruptError
@@ -339,7 +339,7 @@ func (t *tail) emitBatch(l *Range, b []byte) error {
 	if err != nil {
 		return err
 	}
-	for r, err := range batch.Records(b, batch.DecodedBytesMax) {
+	for r, err := range batch.Records(b, batch.MaxDecodedBytes) {
 		if err != nil {
 			return err
 		}
@@ -373,13 +373,13 @@ func Record(p metadata.PartitionID, r *batch.Record) *api.TailRecord {
 	return out
 }
 
-// RefusedReason returns the client and the reason if the record is a refused message, else "".
-func RefusedReason(r *api.TailRecord) string {
+// RejectedReason returns the client and the reason if the record is a refused message, else "".
+func RejectedReason(r *api.TailRecord) string {
 	value := map[string]string{}
 	for _, h := range r.Headers {
 		value[h.Key] = h.Value
 	}
-	reason := value[record.HeaderRefused]
+	reason := value[record.HeaderRejected]
 	if client := value[record.HeaderClient]; reason != "" && client != "" {
 		return client + ": " + reason
 	}

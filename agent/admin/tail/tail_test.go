@@ -21,8 +21,8 @@ type timedLog struct {
 
 func (l timedLog) HighWatermark() int64 { return int64(len(l.times)) }
 
-func (l timedLog) Read(offset int64, buf []byte, bytesMax int) ([]byte, error) {
-	for i := offset; i < min(offset+2, l.HighWatermark()) && len(buf) < bytesMax; i++ {
+func (l timedLog) Read(offset int64, buf []byte, maxBytes int) ([]byte, error) {
+	for i := offset; i < min(offset+2, l.HighWatermark()) && len(buf) < maxBytes; i++ {
 		b := batch.NewBuilder(metadata.CodecNone)
 		_, appendErr := b.Append(&batch.Record{Timestamp: l.times[i], Value: l.value})
 		one, err := b.AppendTo(nil, batch.Producer{})
@@ -37,7 +37,7 @@ func (l timedLog) Read(offset int64, buf []byte, bytesMax int) ([]byte, error) {
 
 // Partitions are merged by time. The order within a partition stays, also if its clock went back. Of large batches, only one is held.
 func TestOrderByTime(t *testing.T) {
-	for _, size := range []int{1, 2 * readBytesMax} {
+	for _, size := range []int{1, 2 * maxReadBytes} {
 		var got []int64
 		all := &tail{filter: "#"}
 		all.emit = func(r *api.TailRecord) error {
@@ -46,7 +46,7 @@ func TestOrderByTime(t *testing.T) {
 			for _, l := range all.logs {
 				held += len(l.batches)
 			}
-			if held > 3*readBytesMax {
+			if held > 3*maxReadBytes {
 				t.Errorf("the tail holds %d bytes, with batches of %d", held, size)
 			}
 			return nil

@@ -55,7 +55,7 @@ func unsignedUsers(l *userlist.List, k *operator.Key, names []string) (unsigned 
 			if slices.Contains(names, e.Name) {
 				unsigned = append(unsigned, e)
 			}
-		case e.IsIgnored:
+		case e.Ignored:
 			ignored = append(ignored, e.Name)
 		case !e.FollowsFile:
 			unsigned = append(unsigned, e)

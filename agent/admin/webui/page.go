@@ -48,11 +48,11 @@ func Handler(s Source) http.Handler {
 		if rows, _ := strconv.Atoi(r.FormValue("rows")); rows > 0 {
 			v.Shorten(r.FormValue("filter"), rows)
 		}
-		answer(w, v, err)
+		respond(w, v, err)
 	})
 	mux.HandleFunc("GET /fleet/history", func(w http.ResponseWriter, r *http.Request) {
 		h, err := s.History(r.Context(), r.FormValue("site"))
-		answer(w, h, err)
+		respond(w, h, err)
 	})
 	return compress(withPolicy(mux))
 }
@@ -110,8 +110,8 @@ var tag = sync.OnceValue(func() string {
 	return fmt.Sprintf(`W/"%x"`, sum.Sum(nil)[:8])
 })
 
-// answer writes v as JSON, or the error.
-func answer(w http.ResponseWriter, v any, err error) {
+// respond writes v as JSON, or the error.
+func respond(w http.ResponseWriter, v any, err error) {
 	w.Header().Set("Content-Type", "application/json")
 	if err != nil {
 		w.WriteHeader(http.StatusServiceUnavailable)

@@ -12,8 +12,8 @@ import (
 	"cistern/agent/fleet"
 )
 
-// bytesMax is the limit for the whole page.
-const bytesMax = 150_000
+// maxBytes is the limit for the whole page.
+const maxBytes = 150_000
 
 func TestPageIsSmall(t *testing.T) {
 	size := int64(0)
@@ -29,8 +29,8 @@ func TestPageIsSmall(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	if size > bytesMax {
-		t.Errorf("the page has %d bytes, at most %d are allowed", size, bytesMax)
+	if size > maxBytes {
+		t.Errorf("the page has %d bytes, at most %d are allowed", size, maxBytes)
 	}
 }
 
@@ -67,7 +67,7 @@ func TestBrowserKeepsFiles(t *testing.T) {
 	}
 }
 
-func TestAnswers(t *testing.T) {
+func TestResponses(t *testing.T) {
 	for path, test := range map[string]struct {
 		err  error
 		code int
@@ -92,7 +92,7 @@ func TestAnswers(t *testing.T) {
 	}
 }
 
-func TestLargeAnswersAreCompressed(t *testing.T) {
+func TestLargeRespondsAreCompressed(t *testing.T) {
 	if w := get(t, source{}, "/fleet", "Accept-Encoding", "gzip, zstd"); w.Header().Get("Content-Encoding") != "gzip" || w.Body.Len() > 1000 {
 		t.Errorf("got %v and %d bytes, want gzip", w.Header(), w.Body.Len())
 	}

@@ -48,10 +48,10 @@ func Checksum(content []byte) string {
 
 // Limits of a document.
 const (
-	packedBytesMax = 60 << 10 // compressed; a table has room for 64 KiB
+	maxPackedBytes = 60 << 10 // compressed; a table has room for 64 KiB
 	MaxPlainBytes  = 1 << 20  // uncompressed
-	TrialMin       = 5 * time.Second
-	TrialMax       = 24 * time.Hour
+	MinTrial       = 5 * time.Second
+	MaxTrial       = 24 * time.Hour
 	TrialDefault   = 5 * time.Minute
 )
 
@@ -114,8 +114,8 @@ func (d *Document) Validate() error {
 	if d.Revision < 1 {
 		return fmt.Errorf("the revision is %d; must be 1 or more", d.Revision)
 	}
-	if d.Trial < TrialMin || d.Trial > TrialMax {
-		return fmt.Errorf("the trial takes %s; allowed are %s to %s", d.Trial, TrialMin, human.Age(TrialMax))
+	if d.Trial < MinTrial || d.Trial > MaxTrial {
+		return fmt.Errorf("the trial takes %s; allowed are %s to %s", d.Trial, MinTrial, human.Age(MaxTrial))
 	}
 	for _, name := range slices.Sorted(maps.Keys(d.Files)) {
 		if !validFileName.MatchString(name) || name == TextFile {
@@ -138,9 +138,9 @@ func Compress(v any) ([]byte, error) {
 	if err := errors.Join(json.NewEncoder(w).Encode(v), w.Close()); err != nil {
 		return nil, err
 	}
-	if b.Len() > packedBytesMax {
+	if b.Len() > maxPackedBytes {
 		return nil, fmt.Errorf("%w: with their files they have %s after compression, and at most %s are allowed",
-			ErrTooLarge, human.Bytes(int64(b.Len())), human.Bytes(packedBytesMax))
+			ErrTooLarge, human.Bytes(int64(b.Len())), human.Bytes(maxPackedBytes))
 	}
 	return b.Bytes(), nil
 }

@@ -13,7 +13,7 @@ const (
 	Ready    Phase = "ready"    // the gateway can use the document, and waits for its turn
 	Starting Phase = "starting" // it applies the document, and is not back in its site yet
 	Running  Phase = "running"
-	Refused  Phase = "refused" // it has returned to its former settings, or never began
+	Rejected Phase = "refused" // it has returned to its former settings, or never began
 )
 
 // Report is the state of one gateway. Each gateway writes its own to the site's table.
@@ -31,7 +31,7 @@ type Site struct {
 	// Inherited is the site config that the answering gateway has from before its site, which has none yet. The first change starts
 	// from it, since that change replaces it.
 	Inherited *Document         `json:"inherited,omitempty"`
-	Cancelled Cancellation      `json:"cancelled,omitzero"`
+	Canceled  Cancellation      `json:"cancelled,omitzero"`
 	Reports   map[string]Report `json:"reports"` // by the name of the gateway
 	Alive     []string          `json:"alive"`   // the gateways that are up
 }
@@ -44,10 +44,10 @@ type Cancellation struct {
 
 // Next returns the document that a gateway with this state has to run next, or nil.
 func (s *Site) Next(of *State) *Document {
-	if s.Confirmed.IsNewer(of.Current) && !of.Refused.isFinal(s.Confirmed) {
+	if s.Confirmed.IsNewer(of.Current) && !of.Rejected.isFinal(s.Confirmed) {
 		return s.Confirmed
 	}
-	if p := s.Pending(); p.IsNewer(of.Current) && !of.Refused.isFinal(p) {
+	if p := s.Pending(); p.IsNewer(of.Current) && !of.Rejected.isFinal(p) {
 		return p
 	}
 	return nil
@@ -55,7 +55,7 @@ func (s *Site) Next(of *State) *Document {
 
 // Pending returns the proposed document, unless it is confirmed or cancelled. Then it returns nil.
 func (s *Site) Pending() *Document {
-	if p := s.Proposed; p.IsNewer(s.Confirmed) && s.Cancelled.Revision != p.Revision {
+	if p := s.Proposed; p.IsNewer(s.Confirmed) && s.Canceled.Revision != p.Revision {
 		return p
 	}
 	return nil
@@ -71,12 +71,12 @@ func (s *Site) Outcome() *Outcome {
 	case s.Pending() != nil:
 		return &Outcome{Revision: p.Revision, State: OnTrial}
 	}
-	return &Outcome{s.Proposed.Revision, TakenBack, s.Cancelled.Reason}
+	return &Outcome{s.Proposed.Revision, TakenBack, s.Canceled.Reason}
 }
 
 // isFinal reports whether the gateway does not try a document again. It tries a confirmed one several times, since
 // another fault may have ended the first trial.
-func (r *Refusal) isFinal(d *Document) bool {
+func (r *Rejection) isFinal(d *Document) bool {
 	if r == nil || r.Site != d.Site || r.Revision != d.Revision {
 		return false
 	}
@@ -89,12 +89,12 @@ func (s *Site) IsConfirmed(trial *Document) bool {
 	return c != nil && c.Site == trial.Site && c.Revision == trial.Revision && c.HasSameSettings(trial)
 }
 
-// IsCancelled reports whether a gateway has to end its trial of a document: it was cancelled, or replaced by another one.
-func (s *Site) IsCancelled(trial *Document) bool {
+// IsCanceled reports whether a gateway has to end its trial of a document: it was cancelled, or replaced by another one.
+func (s *Site) IsCanceled(trial *Document) bool {
 	if s.Confirmed != nil && s.Confirmed.Site == trial.Site && s.Confirmed.Revision >= trial.Revision {
 		return !s.IsConfirmed(trial)
 	}
-	return s.Cancelled.Revision == trial.Revision || s.Proposed != nil && s.Proposed.Revision > trial.Revision
+	return s.Canceled.Revision == trial.Revision || s.Proposed != nil && s.Proposed.Revision > trial.Revision
 }
 
 // MayStart reports whether it is the turn of the named gateway to run a document. One gateway starts at a time, in the
@@ -105,8 +105,8 @@ func (s *Site) MayStart(name string, d *Document) bool {
 		if other == name || r.Revision != d.Revision {
 			continue
 		}
-		isAlive := slices.Contains(s.Alive, other)
-		if r.Phase == Refused && !d.Confirmed || r.Phase == Starting && (isAlive || !d.Confirmed) {
+		alive := slices.Contains(s.Alive, other)
+		if r.Phase == Rejected && !d.Confirmed || r.Phase == Starting && (alive || !d.Confirmed) {
 			return false
 		}
 	}
@@ -152,7 +152,7 @@ func (s *Site) NextRevision() int64 {
 
 // ReportOf returns the report of a gateway with this state. missing is the reason why it does not work yet, or "".
 func (s *Site) ReportOf(of *State, missing string) Report {
-	next, refused, current := s.Next(of), of.Refused, of.Current
+	next, rejected, current := s.Next(of), of.Rejected, of.Current
 	if current != nil && current.Site != s.ID {
 		current = nil
 	}
@@ -163,8 +163,8 @@ func (s *Site) ReportOf(of *State, missing string) Report {
 		return Report{Revision: of.Trial.Revision, Phase: Running}
 	case next != nil:
 		return Report{next.Revision, Ready, missing}
-	case refused != nil && refused.Site == s.ID && (current == nil || refused.Revision > current.Revision):
-		return Report{refused.Revision, Refused, refused.Reason}
+	case rejected != nil && rejected.Site == s.ID && (current == nil || rejected.Revision > current.Revision):
+		return Report{rejected.Revision, Rejected, rejected.Reason}
 	case current != nil:
 		return Report{Revision: current.Revision, Phase: Running}
 	}
@@ -173,14 +173,14 @@ func (s *Site) ReportOf(of *State, missing string) Report {
 
 // State is what a gateway stores about the site's settings.
 type State struct {
-	Current *Document `json:"current,omitempty"` // the last confirmed document that works here; nil: none
-	Trial   *Document `json:"trial,omitempty"`   // on trial instead of Current
-	Started bool      `json:"started,omitempty"` // a process has begun to run Trial
-	Refused *Refusal  `json:"refused,omitempty"` // nil after a later document was accepted
+	Current  *Document  `json:"current,omitempty"` // the last confirmed document that works here; nil: none
+	Trial    *Document  `json:"trial,omitempty"`   // on trial instead of Current
+	Started  bool       `json:"started,omitempty"` // a process has begun to run Trial
+	Rejected *Rejection `json:"refused,omitempty"` // nil after a later document was accepted
 }
 
-// Refusal is the reason why a gateway has returned to its former settings.
-type Refusal struct {
+// Rejection is the reason why a gateway has returned to its former settings.
+type Rejection struct {
 	Site      string `json:"site,omitempty"`
 	Revision  int64  `json:"revision"`
 	Confirmed bool   `json:"confirmed"` // the other gateways use this revision

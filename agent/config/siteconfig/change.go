@@ -83,8 +83,8 @@ func OpenOrder(sealed []byte, keys []sitekey.Key) (*Order, error) {
 	return nil, errors.New("it is not encrypted with a key of this site: check --key-file")
 }
 
-// changesMax limits the changes of a Derivation. Each costs every gateway a check of its signature.
-const changesMax = 100
+// maxChanges limits the changes of a Derivation. Each costs every gateway a check of its signature.
+const maxChanges = 100
 
 // Derive returns the document that an order makes of another one, which may be nil. site is the site's ID.
 func (o *Order) Derive(site string, from *configdata.Document) (*configdata.Document, error) {
@@ -109,8 +109,8 @@ func (o *Order) Derive(site string, from *configdata.Document) (*configdata.Docu
 
 // draftOf returns the base with the changes.
 func draftOf(v *configdata.Derivation) (d *Draft, err error) {
-	if len(v.Changes) > changesMax {
-		return nil, fmt.Errorf("the site takes %d single changes in a row: send all settings with `cistern config apply`", changesMax)
+	if len(v.Changes) > maxChanges {
+		return nil, fmt.Errorf("the site takes %d single changes in a row: send all settings with `cistern config apply`", maxChanges)
 	}
 	d = newDraft()
 	if v.Base != nil {

@@ -1,5 +1,5 @@
 // Package siteconfig has the settings that operators give to all gateways of a site, without changing a file on any of
-// them. Begin with [Document] and [Folder].
+// them. Begin with [Document] and [Dir].
 //
 // A [Document] is the site's settings in one revision: a TOML text with keys of the configuration, and the files that
 // it names. Its keys override those in each gateway's own file. The site keeps two documents in a table: the confirmed one,

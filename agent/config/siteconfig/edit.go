@@ -141,7 +141,7 @@ func (d *Draft) unset(path string) error {
 	if err != nil {
 		return err
 	}
-	if _, isSet := table[key]; !isSet {
+	if _, set := table[key]; !set {
 		return fmt.Errorf("%s %w", path, ErrNotSet)
 	}
 	delete(table, key)
@@ -262,7 +262,7 @@ func (d *Draft) addFile(path string, from *fileSource) (string, error) {
 	}
 	name, isOfSite := strings.CutPrefix(path, config.SiteFilePrefix)
 	known, isKnown := from.known[name]
-	isLocal := slices.Contains(from.local, path)
+	local := slices.Contains(from.local, path)
 	switch {
 	case isOfSite && isKnown:
 		return d.nameFile(name, known), nil
@@ -270,7 +270,7 @@ func (d *Draft) addFile(path string, from *fileSource) (string, error) {
 		return "", fmt.Errorf("the site config has no file %q; write the path of a file on this machine", name)
 	case strings.HasPrefix(path, config.LocalFilePrefix):
 		return path, nil
-	case isLocal && from.isEdit:
+	case local && from.isEdit:
 		return config.LocalFilePrefix + path, nil
 	case !filepath.IsAbs(path) && from.dir == "":
 		return "", fmt.Errorf("the gateway has no file %q; write the full path of a file on this machine", path)
@@ -280,10 +280,10 @@ func (d *Draft) addFile(path string, from *fileSource) (string, error) {
 		full = filepath.Join(from.dir, path)
 	}
 	content, err := textfile.Read(full, configdata.MaxPlainBytes)
-	switch isMissing := errors.Is(err, os.ErrNotExist); {
-	case isMissing && isKnown:
+	switch missing := errors.Is(err, os.ErrNotExist); {
+	case missing && isKnown:
 		return d.nameFile(name, known), nil
-	case isMissing && isLocal:
+	case missing && local:
 		return config.LocalFilePrefix + path, nil
 	case err != nil:
 		return "", err
@@ -305,7 +305,7 @@ var notInFileName = regexp.MustCompile(`[^A-Za-z0-9._-]`)
 // nameFile adds a file, and returns its name: base, with a number if another file has that name.
 func (d *Draft) nameFile(base string, f configdata.File) string {
 	for n, name := 2, base; ; n, name = n+1, fmt.Sprintf("%d-%s", n, base) {
-		if has, isTaken := d.files[name]; !isTaken || has.SHA256 == f.SHA256 {
+		if has, taken := d.files[name]; !taken || has.SHA256 == f.SHA256 {
 			d.files[name] = f
 			return name
 		}
@@ -397,7 +397,7 @@ func optionsOf(d *configdata.Document) map[string]any {
 	ignored, _ := values[config.IgnoreLocalKey].([]any)
 	delete(all, config.IgnoreLocalKey)
 	for _, name := range ignored {
-		if _, isSet := all[fmt.Sprint(name)]; !isSet {
+		if _, set := all[fmt.Sprint(name)]; !set {
 			all[fmt.Sprint(name)] = config.IgnoreLocalKey
 		}
 	}

@@ -122,7 +122,7 @@ type changer struct {
 // table makes the changes of a table. path is as for Set.
 func (c *changer) table(path string, before, after map[string]any) error {
 	for _, key := range slices.Sorted(maps.Keys(before)) {
-		if _, isKept := after[key]; !isKept {
+		if _, kept := after[key]; !kept {
 			c.remove(join(path, key), before[key])
 		}
 	}

@@ -204,7 +204,7 @@ func TestEffectiveIsCommitted(t *testing.T) {
 					committed = level
 					return f.Accept(d)
 				}
-				_, err = f.Refuse(d, "failed")
+				_, err = f.Reject(d, "failed")
 				return err
 			},
 		} {

@@ -23,19 +23,19 @@ import (
 
 // Names in the data folder.
 const (
-	stateFile  = "settings.json" // has everything; the others are made from it
-	lockFile   = "settings.lock"
-	filesDir   = config.SiteConfigDir
-	trialDir   = "settings.new"
-	formerDir  = config.CommittedConfigDir // so that a rollback needs no free space
-	textFile   = config.SiteConfigFile
-	hotKey     = "log.level"
-	endedEarly = "the gateway ended during the trial"
+	stateFile   = "settings.json" // has everything; the others are made from it
+	lockFile    = "settings.lock"
+	filesDir    = config.SiteConfigDir
+	trialDir    = "settings.new"
+	previousDir = config.CommittedConfigDir // so that a rollback needs no free space
+	textFile    = config.SiteConfigFile
+	hotKey      = "log.level"
+	endedEarly  = "the gateway ended during the trial"
 )
 
-// Folder keeps the site's settings in a gateway's data folder, and applies them to its configuration. It allows
+// Dir keeps the site's settings in a gateway's data folder, and applies them to its configuration. It allows
 // concurrent calls.
-type Folder struct {
+type Dir struct {
 	data  string
 	check func(config.Config) error // a further check of a configuration with a new document
 
@@ -53,8 +53,8 @@ type Folder struct {
 var ErrInUse = vfs.ErrLocked
 
 // Open reads the settings that a gateway has stored. They may belong to a process that was just killed.
-func Open(data string, check func(config.Config) error) (*Folder, error) {
-	f := &Folder{data: data, check: check}
+func Open(data string, check func(config.Config) error) (*Dir, error) {
+	f := &Dir{data: data, check: check}
 	text, err := os.ReadFile(f.path(stateFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		if _, err := os.Stat(filepath.Join(f.path(filesDir), textFile)); err != nil {
@@ -80,12 +80,12 @@ func HasFile(data, path string) bool {
 }
 
 // Pattern returns a shell pattern for all files of the site config.
-func (f *Folder) Pattern() string { return f.path(filesDir) + "*" }
+func (f *Dir) Pattern() string { return f.path(filesDir) + "*" }
 
 // recoverState returns a state for the files that are in effect, or that were before a trial. It replaces a damaged
 // stateFile, so that the gateway can start. The document has revision 0, so the site's settings replace it.
-func (f *Folder) recoverState() (configdata.State, error) {
-	for _, dir := range []string{formerDir, filesDir} {
+func (f *Dir) recoverState() (configdata.State, error) {
+	for _, dir := range []string{previousDir, filesDir} {
 		entries, err := os.ReadDir(f.path(dir))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
@@ -103,10 +103,10 @@ func (f *Folder) recoverState() (configdata.State, error) {
 	return configdata.State{}, nil
 }
 
-func (f *Folder) path(name string) string { return filepath.Join(f.data, name) }
+func (f *Dir) path(name string) string { return filepath.Join(f.data, name) }
 
 // takeLock keeps another process from changing the settings. That process would take the trial of this one for ended.
-func (f *Folder) takeLock() (err error) {
+func (f *Dir) takeLock() (err error) {
 	if f.lock == nil {
 		f.lock, err = vfs.OS.Lock(f.path(lockFile))
 	}
@@ -114,14 +114,14 @@ func (f *Folder) takeLock() (err error) {
 }
 
 // State returns the stored state. Do not change the documents.
-func (f *Folder) State() configdata.State {
+func (f *Dir) State() configdata.State {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.state
 }
 
 // save stores a new state.
-func (f *Folder) save(s configdata.State) error {
+func (f *Dir) save(s configdata.State) error {
 	text, err := json.Marshal(&s)
 	if err == nil {
 		err = f.takeLock()
@@ -136,12 +136,12 @@ func (f *Folder) save(s configdata.State) error {
 	return nil
 }
 
-// saveOrRefuse stores a new state. If that fails, no trial begins, since a crash would not end it. The gateway starts with
+// saveOrReject stores a new state. If that fails, no trial begins, since a crash would not end it. The gateway starts with
 // its former settings.
-func (f *Folder) saveOrRefuse(s configdata.State) {
+func (f *Dir) saveOrReject(s configdata.State) {
 	if err := f.save(s); err != nil {
 		if s.Trial != nil {
-			refuse(&s, err.Error())
+			reject(&s, err.Error())
 		}
 		f.state = s
 	}
@@ -149,7 +149,7 @@ func (f *Folder) saveOrRefuse(s configdata.State) {
 
 // Start returns the effective configuration for a gateway that starts. If the last process ended during a rollout, it rolls that
 // back first.
-func (f *Folder) Start(c config.Sources) (config.Config, error) {
+func (f *Dir) Start(c config.Sources) (config.Config, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.allowRetry()
@@ -157,16 +157,16 @@ func (f *Folder) Start(c config.Sources) (config.Config, error) {
 	if s.Trial != nil {
 		if s.Started {
 			f.rolledBack = s.Trial
-			refuse(&s, endedEarly)
+			reject(&s, endedEarly)
 		}
 		s.Started = s.Trial != nil
-		f.saveOrRefuse(s)
+		f.saveOrReject(s)
 	}
 	next, err := f.install(c)
 	if err != nil && f.state.Trial != nil {
 		s, f.rolledBack = f.state, f.state.Trial
-		refuse(&s, err.Error())
-		f.saveOrRefuse(s)
+		reject(&s, err.Error())
+		f.saveOrReject(s)
 		next, err = f.install(c)
 	}
 	f.running, f.layers, f.ignored = next, next.Layers(), next.Ignored()
@@ -175,28 +175,28 @@ func (f *Folder) Start(c config.Sources) (config.Config, error) {
 
 // allowRetry lets a gateway that starts try a committed document again which it had given up: the operator may have corrected the
 // local config or the environment.
-func (f *Folder) allowRetry() {
+func (f *Dir) allowRetry() {
 	s := f.state
-	if s.Trial != nil || s.Refused == nil || !s.Refused.Confirmed {
+	if s.Trial != nil || s.Rejected == nil || !s.Rejected.Confirmed {
 		return
 	}
-	r := *s.Refused
+	r := *s.Rejected
 	if !r.Restarts {
 		r.Tries = min(r.Tries, configdata.MaxTries-1)
 	}
-	r.Restarts, s.Refused = false, &r
-	f.saveOrRefuse(s)
+	r.Restarts, s.Rejected = false, &r
+	f.saveOrReject(s)
 }
 
 // RolledBackAtStart returns the document that Start has rolled back, or nil.
-func (f *Folder) RolledBackAtStart() *configdata.Document {
+func (f *Dir) RolledBackAtStart() *configdata.Document {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.rolledBack
 }
 
 // Reload returns the effective configuration that the gateway would have if it restarted now, without a rollback.
-func (f *Folder) Reload() (config.Config, error) {
+func (f *Dir) Reload() (config.Config, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	c, err := f.install(f.running.Sources())
@@ -211,14 +211,14 @@ func (f *Folder) Reload() (config.Config, error) {
 }
 
 // Ignored returns config.Config.Ignored for the site config in effect.
-func (f *Folder) Ignored() []string {
+func (f *Dir) Ignored() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.ignored
 }
 
 // Layers returns the inputs of the configuration in effect.
-func (f *Folder) Layers() config.Layers {
+func (f *Dir) Layers() config.Layers {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.layers
@@ -226,19 +226,19 @@ func (f *Folder) Layers() config.Layers {
 
 // install writes the files of the document in effect, and returns the configuration with it. Files that have not changed are not
 // written again: the gateway would read them again. Afterwards config.CommittedSiteConfig finds State.Current.
-func (f *Folder) install(c config.Sources) (config.Config, error) {
+func (f *Dir) install(c config.Sources) (config.Config, error) {
 	d := f.state.InEffect()
 	if d == nil {
-		if err := errors.Join(f.removeDir(filesDir), f.removeDir(formerDir)); err != nil {
+		if err := errors.Join(f.removeDir(filesDir), f.removeDir(previousDir)); err != nil {
 			return config.Config{}, err
 		}
 		return c.Local()
 	}
-	if err := writeDocument(d, f.path(filesDir), ""); err != nil && f.useFormer(d) != nil {
+	if err := writeDocument(d, f.path(filesDir), ""); err != nil && f.usePrevious(d) != nil {
 		return config.Config{}, err
 	}
 	if f.state.Trial == nil {
-		if err := f.removeDir(formerDir); err != nil {
+		if err := f.removeDir(previousDir); err != nil {
 			return config.Config{}, err
 		}
 	}
@@ -246,22 +246,22 @@ func (f *Folder) install(c config.Sources) (config.Config, error) {
 }
 
 // removeDir removes a directory in the data directory. That need not exist or be readable: the journal reports it better.
-func (f *Folder) removeDir(name string) error {
+func (f *Dir) removeDir(name string) error {
 	if _, err := os.Lstat(f.path(name)); err != nil {
 		return nil
 	}
 	return os.RemoveAll(f.path(name))
 }
 
-// useFormer replaces the files by those that Begin has kept, if they belong to d. It also works on a full disk.
-func (f *Folder) useFormer(d *configdata.Document) error {
-	if err := writeDocument(d, f.path(formerDir), ""); err != nil { // writes nothing if they are the same
+// usePrevious replaces the files by those that Begin has kept, if they belong to d. It also works on a full disk.
+func (f *Dir) usePrevious(d *configdata.Document) error {
+	if err := writeDocument(d, f.path(previousDir), ""); err != nil { // writes nothing if they are the same
 		return err
 	}
 	if err := os.RemoveAll(f.path(filesDir)); err != nil {
 		return err
 	}
-	return os.Rename(f.path(formerDir), f.path(filesDir))
+	return os.Rename(f.path(previousDir), f.path(filesDir))
 }
 
 // writeDocument writes the document's text and files into a folder, and removes other files there. Files that are the same in the
@@ -291,7 +291,7 @@ func writeDocument(d *configdata.Document, dir, like string) error {
 	}
 	entries, err := os.ReadDir(dir)
 	for _, e := range entries {
-		if _, isUsed := contents[e.Name()]; !isUsed {
+		if _, used := contents[e.Name()]; !used {
 			err = errors.Join(err, os.Remove(filepath.Join(dir, e.Name())))
 		}
 	}
@@ -299,14 +299,14 @@ func writeDocument(d *configdata.Document, dir, like string) error {
 }
 
 // Validate returns the configuration that this gateway would have with a document, and its errors.
-func (f *Folder) Validate(d *configdata.Document) (config.Config, error) {
+func (f *Dir) Validate(d *configdata.Document) (config.Config, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.try(d)
 }
 
 // try is Validate. A nil document stands for none.
-func (f *Folder) try(d *configdata.Document) (next config.Config, err error) {
+func (f *Dir) try(d *configdata.Document) (next config.Config, err error) {
 	defer os.RemoveAll(f.path(trialDir))
 	path := ""
 	if d != nil {
@@ -325,13 +325,13 @@ func (f *Folder) try(d *configdata.Document) (next config.Config, err error) {
 }
 
 // needsRestart reports whether this process can't change to a configuration while it runs.
-func (f *Folder) needsRestart(next *config.Config) bool {
+func (f *Dir) needsRestart(next *config.Config) bool {
 	return slices.ContainsFunc(f.running.Changes(next), func(key string) bool { return key != hotKey })
 }
 
 // Begin starts the trial of a document. If needsRestart is true, the next process runs it. Otherwise the gateway has to
 // read its configuration again.
-func (f *Folder) Begin(d *configdata.Document) (needsRestart bool, err error) {
+func (f *Dir) Begin(d *configdata.Document) (needsRestart bool, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	next, err := f.try(d)
@@ -339,7 +339,7 @@ func (f *Folder) Begin(d *configdata.Document) (needsRestart bool, err error) {
 		return false, err
 	}
 	s := f.state
-	if err := writeDocument(cmp.Or(s.Current, new(configdata.Document)), f.path(formerDir), f.path(filesDir)); err != nil {
+	if err := writeDocument(cmp.Or(s.Current, new(configdata.Document)), f.path(previousDir), f.path(filesDir)); err != nil {
 		return false, err
 	}
 	// A wrong certificate shows only in a new connection, and the operator could not correct it afterwards.
@@ -350,18 +350,18 @@ func (f *Folder) Begin(d *configdata.Document) (needsRestart bool, err error) {
 }
 
 // Accept ends the trial: the gateway keeps the document.
-func (f *Folder) Accept(confirmed *configdata.Document) error {
+func (f *Dir) Accept(confirmed *configdata.Document) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if err := f.save(configdata.State{Current: confirmed}); err != nil {
 		return err
 	}
-	return os.RemoveAll(f.path(formerDir))
+	return os.RemoveAll(f.path(previousDir))
 }
 
-// Refuse ends the trial: the gateway returns to its former settings, as after Begin. If no trial runs, Refuse notes that d
+// Reject ends the trial: the gateway returns to its former settings, as after Begin. If no trial runs, Refuse notes that d
 // can't be used here.
-func (f *Folder) Refuse(d *configdata.Document, reason string) (needsRestart bool, err error) {
+func (f *Dir) Reject(d *configdata.Document, reason string) (needsRestart bool, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	s := f.state
@@ -369,24 +369,24 @@ func (f *Folder) Refuse(d *configdata.Document, reason string) (needsRestart boo
 	if !wasRunning {
 		s.Trial = d
 	}
-	refuse(&s, reason)
+	reject(&s, reason)
 	if !wasRunning {
 		return false, f.save(s)
 	}
 	next, err := f.try(s.Current)
-	s.Refused.Restarts = err != nil || f.needsRestart(&next)
+	s.Rejected.Restarts = err != nil || f.needsRestart(&next)
 	_ = f.save(s)
 	f.state = s // also if the disk is full: the next process ends the stored trial
-	return s.Refused.Restarts, nil
+	return s.Rejected.Restarts, nil
 }
 
-// refuse ends the trial with a reason.
-func refuse(s *configdata.State, reason string) {
+// reject ends the trial with a reason.
+func reject(s *configdata.State, reason string) {
 	d := s.Trial
 	tries := 1
-	if r := s.Refused; r != nil && r.Site == d.Site && r.Revision == d.Revision && r.Confirmed == d.Confirmed {
+	if r := s.Rejected; r != nil && r.Site == d.Site && r.Revision == d.Revision && r.Confirmed == d.Confirmed {
 		tries += r.Tries
 	}
-	s.Refused = &configdata.Refusal{Site: d.Site, Revision: d.Revision, Confirmed: d.Confirmed, Tries: tries, Reason: reason}
+	s.Rejected = &configdata.Rejection{Site: d.Site, Revision: d.Revision, Confirmed: d.Confirmed, Tries: tries, Reason: reason}
 	s.Trial, s.Started = nil, false
 }

@@ -149,8 +149,8 @@ func (s *simulated) step(name string) bool {
 		}
 	} else if c := s.Confirmed; c != nil && c.Revision == state.Trial.Revision && !s.broken[name] {
 		*state = configdata.State{Current: c}
-	} else if s.IsCancelled(state.Trial) {
-		refuse(state, "cancelled")
+	} else if s.IsCanceled(state.Trial) {
+		reject(state, "cancelled")
 	}
 	missing := ""
 	if s.broken[name] && state.Trial != nil {
@@ -181,13 +181,13 @@ func TestOneGatewayAfterTheOther(t *testing.T) {
 	if !slices.Equal(s.starts, []string{"a"}) || !slices.Equal(s.Missing(1), []string{"a", "c"}) {
 		t.Errorf("the first gateway does not work: started %v, missing %v; want only a to have started", s.starts, s.Missing(1))
 	}
-	refuse(s.states["a"], "broken")
+	reject(s.states["a"], "broken")
 	s.broken["a"] = false
 	s.settle(t)
-	if r := s.Reports["a"]; len(s.starts) != 1 || r.Phase != configdata.Refused || r.Reason != "broken" || s.Reports["c"].Phase != configdata.Ready {
+	if r := s.Reports["a"]; len(s.starts) != 1 || r.Phase != configdata.Rejected || r.Reason != "broken" || s.Reports["c"].Phase != configdata.Ready {
 		t.Errorf("after the refusal: started %v, reports %v; want no other start", s.starts, s.Reports)
 	}
-	s.Cancelled.Revision = 1
+	s.Canceled.Revision = 1
 	s.settle(t)
 
 	s.Proposed = &configdata.Document{Revision: s.NextRevision()}
@@ -217,15 +217,15 @@ func TestLateGatewaysTakeTurns(t *testing.T) {
 		t.Errorf("started %v, want c to wait for b", s.starts)
 	}
 	for range configdata.MaxTries {
-		refuse(s.states["b"], "broken")
+		reject(s.states["b"], "broken")
 		s.settle(t)
 	}
-	if got := s.starts; !slices.Equal(got[len(got)-1:], []string{"c"}) || s.Reports["b"].Phase != configdata.Refused || s.states["b"].Refused.Tries != configdata.MaxTries {
+	if got := s.starts; !slices.Equal(got[len(got)-1:], []string{"c"}) || s.Reports["b"].Phase != configdata.Rejected || s.states["b"].Rejected.Tries != configdata.MaxTries {
 		t.Errorf("started %v, reports %v; want b to give up, and c to start", s.starts, s.Reports)
 	}
 }
 
-func TestFolder(t *testing.T) {
+func TestDir(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "cistern.toml")
 	await.NoError(t, os.WriteFile(file, []byte("[log]\nlevel = 'info'"), 0o600))
@@ -238,7 +238,7 @@ func TestFolder(t *testing.T) {
 		}
 		return nil
 	}
-	start := func() (*Folder, config.Config) {
+	start := func() (*Dir, config.Config) {
 		t.Helper()
 		f, err := Open(dir, check)
 		await.NoError(t, err)
@@ -246,7 +246,7 @@ func TestFolder(t *testing.T) {
 		await.NoError(t, err)
 		return f, c
 	}
-	end := func(f *Folder) { f.lock.Close() }
+	end := func(f *Dir) { f.lock.Close() }
 	level := document(t, edit(t, "log.level = 'warn'"), 1)
 	limit := document(t, edit(t, "uplink.bytes_per_second = '64KiB'"), 2)
 
@@ -266,7 +266,7 @@ func TestFolder(t *testing.T) {
 	end(f)
 
 	f, c := start() // the process was killed
-	if r := f.State().Refused; c.Log.Level != "info" || r == nil || r.Reason != endedEarly {
+	if r := f.State().Rejected; c.Log.Level != "info" || r == nil || r.Reason != endedEarly {
 		t.Errorf("after a crash during the trial: got %s, %+v; want the former settings", c.Log.Level, r)
 	}
 	await.NoError(t, f.Accept(level))
@@ -279,11 +279,11 @@ func TestFolder(t *testing.T) {
 	if f, c = start(); c.Uplink.BytesPerSecond != 64<<10 || c.Log.Level != "info" {
 		t.Errorf("on trial: got %+v", c.Uplink)
 	}
-	if needsRestart, err := f.Refuse(limit, "no operator"); !needsRestart || err != nil {
+	if needsRestart, err := f.Reject(limit, "no operator"); !needsRestart || err != nil {
 		t.Errorf("Refuse: got restart %t, %v; want one", needsRestart, err)
 	}
 	end(f)
-	if f, c = start(); c.Uplink.BytesPerSecond != 0 || c.Log.Level != "warn" || f.State().Refused.Reason != "no operator" {
+	if f, c = start(); c.Uplink.BytesPerSecond != 0 || c.Log.Level != "warn" || f.State().Rejected.Reason != "no operator" {
 		t.Errorf("after the trial: got %+v, %+v; want the former settings", c.Uplink, f.State())
 	}
 	end(f)
@@ -317,10 +317,10 @@ func TestValidateDocument(t *testing.T) {
 // Two operators may get the same revision from different gateways. A gateway keeps only the settings that it has tried.
 func TestConfirmedIsOther(t *testing.T) {
 	trial := &configdata.Document{Revision: 3, Text: "a = 1"}
-	for text, isSame := range map[string]bool{"a = 1": true, "a = 2": false} {
+	for text, same := range map[string]bool{"a = 1": true, "a = 2": false} {
 		s := configdata.Site{Confirmed: &configdata.Document{Revision: 3, Text: text, Confirmed: true}}
-		if s.IsConfirmed(trial) != isSame || s.IsCancelled(trial) == isSame {
-			t.Errorf("%s: got confirmed %t, cancelled %t", text, s.IsConfirmed(trial), s.IsCancelled(trial))
+		if s.IsConfirmed(trial) != same || s.IsCanceled(trial) == same {
+			t.Errorf("%s: got confirmed %t, cancelled %t", text, s.IsConfirmed(trial), s.IsCanceled(trial))
 		}
 	}
 }
@@ -336,7 +336,7 @@ func loadEmpty(t *testing.T) config.Config {
 }
 
 // start starts a gateway with the settings in dir. The caller closes the folder's lock.
-func start(t *testing.T, dir string, base config.Config) (*Folder, config.Config) {
+func start(t *testing.T, dir string, base config.Config) (*Dir, config.Config) {
 	t.Helper()
 	f, err := Open(dir, func(config.Config) error { return nil })
 	await.NoError(t, err)
@@ -348,7 +348,7 @@ func start(t *testing.T, dir string, base config.Config) (*Folder, config.Config
 // A gateway returns to its former settings if its disk is full: by itself, and after a power cut.
 func TestFullDisk(t *testing.T) {
 	base := loadEmpty(t)
-	for _, isCut := range []bool{false, true} {
+	for _, cut := range []bool{false, true} {
 		dir := t.TempDir()
 		trial := document(t, edit(t, "log.format = 'json'"), 2)
 		f, _ := start(t, dir, base)
@@ -365,15 +365,15 @@ func TestFullDisk(t *testing.T) {
 			path := filepath.Join(dir, filepath.Dir(name), "."+filepath.Base(name)+".new", "full")
 			await.NoError(t, os.MkdirAll(path, 0o700))
 		}
-		if !isCut {
-			if needsRestart, err := f.Refuse(trial, "no operator"); !needsRestart || err != nil {
+		if !cut {
+			if needsRestart, err := f.Reject(trial, "no operator"); !needsRestart || err != nil {
 				t.Errorf("Refuse: got restart %t, %v; want one", needsRestart, err)
 			}
 		}
 		f.lock.Close()
 		f, c := start(t, dir, base)
 		if c.Log.Format == "json" || c.Log.Level != "warn" || f.State().Trial != nil {
-			t.Errorf("after the trial (power cut %t): got %+v, want the former settings", isCut, c.Log)
+			t.Errorf("after the trial (power cut %t): got %+v, want the former settings", cut, c.Log)
 		}
 		f.lock.Close()
 	}
@@ -382,7 +382,7 @@ func TestFullDisk(t *testing.T) {
 // A gateway starts with the same settings if the file with its state is damaged, and takes those of its site again.
 func TestDamagedState(t *testing.T) {
 	base, dir := loadEmpty(t), t.TempDir()
-	damage := func(f *Folder) {
+	damage := func(f *Dir) {
 		t.Helper()
 		f.lock.Close()
 		await.NoError(t, os.WriteFile(filepath.Join(dir, stateFile), []byte(`{"current":{"rev`), 0o600))
@@ -430,18 +430,18 @@ func TestRetryAfterRepair(t *testing.T) {
 		f.lock.Close()
 		f, _ = start(t, dir, base)
 		if state := f.State(); state.Trial == nil && (site.Next(&state) != nil) != wantRetry {
-			t.Fatalf("got %+v, want a retry: %t", state.Refused, wantRetry)
+			t.Fatalf("got %+v, want a retry: %t", state.Rejected, wantRetry)
 		}
 	}
 	for range configdata.MaxTries {
-		_, err := f.Refuse(site.Confirmed, "RATE is not set")
+		_, err := f.Reject(site.Confirmed, "RATE is not set")
 		await.NoError(t, err)
 	}
 	restart(true)
 	_, err := f.Begin(site.Confirmed)
 	await.NoError(t, err)
 	restart(false)
-	_, err = f.Refuse(site.Confirmed, "the port is taken")
+	_, err = f.Reject(site.Confirmed, "the port is taken")
 	await.NoError(t, err)
 	restart(false)
 	restart(true)

@@ -12,7 +12,7 @@ import (
 // addBound adds records to b. 0 stands for an unknown number.
 func addBound(b *api.Bound, records int64) {
 	b.Records += records
-	b.IsUnknown = b.IsUnknown || records == 0
+	b.Unknown = b.Unknown || records == 0
 }
 
 // Durability returns what the gateway knows about the copies of its site's records.
@@ -30,7 +30,7 @@ func Durability(d *api.Document) api.Durability {
 			addBound(&x.OutOfReach, m.Unreplicated)
 		}
 	}
-	if q := d.Quarantine; q != nil && len(d.Site.Members) > 1 {
+	if q := d.DLQ; q != nil && len(d.Site.Members) > 1 {
 		x.FewCopies, x.OneCopy = q.Records, q.Records
 	}
 	for i := range d.Streams {
@@ -91,7 +91,7 @@ func countCopies(d *api.Document, x *api.Durability, s *api.Stream, p *api.Parti
 		}
 		addBound(bound, known)
 	case len(inTouch) >= p.WantedCopies:
-	case answersFor(d, p, false):
+	case responsesFor(d, p, false):
 		few, one := lackingCopies(d, p, inTouch)
 		x.FewCopies, x.OneCopy = x.FewCopies+few, x.OneCopy+one
 		x.UnderReplicated, x.Counted = x.UnderReplicated+1, x.Counted+1

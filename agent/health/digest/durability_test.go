@@ -53,7 +53,7 @@ func TestDurability(t *testing.T) {
 		"the last in-sync replica is dead": {func(d *api.Document, p *api.Partition) {
 			kill(d, "c")
 			p.Leader, p.ISR = "", []string{"c"}
-		}, api.Durability{OutOfReach: api.Bound{IsUnknown: true}}},
+		}, api.Durability{OutOfReach: api.Bound{Unknown: true}}},
 		"an orphan before it is copied": {func(d *api.Document, p *api.Partition) { orphan(d, p, "a") }, api.Durability{FewCopies: 100, OneCopy: 100}},
 		"its gateway is dead": {func(d *api.Document, p *api.Partition) {
 			orphan(d, p, "c")
@@ -63,7 +63,7 @@ func TestDurability(t *testing.T) {
 			orphan(d, p, "c")
 			p.Leader, p.ISR = "", nil
 		}, api.Durability{MaybeLost: api.Bound{Records: 100}}},
-		"dead-lettered here": {func(d *api.Document, _ *api.Partition) { d.Quarantine = &api.Quarantine{Records: 5} }, api.Durability{FewCopies: 5, OneCopy: 5}},
+		"dead-lettered here": {func(d *api.Document, _ *api.Partition) { d.DLQ = &api.DLQ{Records: 5} }, api.Durability{FewCopies: 5, OneCopy: 5}},
 		"dead-lettered on a dead gateway": {func(d *api.Document, _ *api.Partition) {
 			kill(d, "c")
 			d.Site.Member("c").Unreplicated = 5

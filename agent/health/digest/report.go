@@ -20,7 +20,7 @@ func NewReport(d *api.Document, next time.Duration) *api.Report {
 		Version: api.ReportVersion, Site: d.Gateway.Site, Gateway: d.Gateway.Name, ID: d.Gateway.ID, Software: d.Gateway.Version,
 		Time: time.Now().UTC().Truncate(time.Second), Clock: d.Gateway.Clock, NextSeconds: int(math.Ceil(next.Seconds())),
 		Started: d.Gateway.Started.UTC().Truncate(time.Second),
-		Uplink:  d.Uplink.State, Centre: d.Uplink.Kind, Devices: d.MQTT.Clients, FreeBytes: d.Storage.FreeBytes, Forecast: d.Storage.Forecast,
+		Uplink:  d.Uplink.State, Upstream: d.Uplink.Kind, Devices: d.MQTT.Clients, FreeBytes: d.Storage.FreeBytes, Forecast: d.Storage.Forecast,
 		Rates: api.Rates{Received: roundRate(d.MQTT.ReceivedPerSecond), Drained: roundRate(d.Uplink.RecordsPerSecond), DrainedBytes: roundRate(d.Uplink.BytesPerSecond)},
 	}
 	addStreams(r, d)
@@ -29,16 +29,16 @@ func NewReport(d *api.Document, next time.Duration) *api.Report {
 	r.Away = d.Site.Names((*api.Member).IsDead)
 	addBoard(r, d.Board)
 	for _, o := range cmp.Or(d.Settings, new(api.SettingsState)).Changes {
-		o.Reason = human.Shorten(o.Reason, api.ReportDetailMax)
+		o.Reason = human.Shorten(o.Reason, api.MaxReportDetail)
 		r.Changes = append(r.Changes, o)
 	}
 	all := d.Warnings()
-	r.Warnings = slices.Clone(all[:min(len(all), api.ReportWarningsMax)])
+	r.Warnings = slices.Clone(all[:min(len(all), api.MaxReportWarnings)])
 	r.MoreWarnings = len(all) - len(r.Warnings)
 	for i := range r.Warnings {
 		w := &r.Warnings[i]
 		w.Since = w.Since.UTC().Truncate(time.Second)
-		w.Detail = human.Shorten(w.Detail, api.ReportDetailMax)
+		w.Detail = human.Shorten(w.Detail, api.MaxReportDetail)
 	}
 	return r
 }
@@ -52,7 +52,7 @@ func addStreams(r *api.Report, d *api.Document) {
 			continue
 		}
 		backlog := countPartitions(r, d, s)
-		if isKept(s) && len(r.SiteOnly) < api.ReportStreamsMax {
+		if isKept(s) && len(r.SiteOnly) < api.MaxReportStreams {
 			r.SiteOnly = append(r.SiteOnly, s.Name)
 		}
 		if s.SiteOnly {
@@ -79,7 +79,7 @@ func addStreams(r *api.Report, d *api.Document) {
 	slices.SortFunc(r.Streams, func(a, b api.ReportStream) int {
 		return cmp.Or(cmp.Compare(b.Backlog.Records, a.Backlog.Records), cmp.Compare(a.Name, b.Name))
 	})
-	r.MoreStreams = max(0, len(r.Streams)-api.ReportStreamsMax)
+	r.MoreStreams = max(0, len(r.Streams)-api.MaxReportStreams)
 	r.Streams = r.Streams[:len(r.Streams)-r.MoreStreams]
 }
 
@@ -88,7 +88,7 @@ func countPartitions(r *api.Report, d *api.Document, s *api.Stream) api.Backlog 
 	sum := api.Backlog{OldestSeconds: -1}
 	for i := range s.Partitions {
 		p := &s.Partitions[i]
-		if !answersFor(d, p, r.NextSeconds == 0) {
+		if !responsesFor(d, p, r.NextSeconds == 0) {
 			continue
 		}
 		sum.Add(p.Backlog)
@@ -105,10 +105,10 @@ func countPartitions(r *api.Report, d *api.Document, s *api.Stream) api.Backlog 
 	return sum
 }
 
-// answersFor reports whether the gateway counts a partition in its reports: it leads the partition. If the
+// responsesFor reports whether the gateway counts a partition in its reports: it leads the partition. If the
 // leader is not in touch, it is the first replica in touch that does. A gateway that stops counts only
 // partitions that it can't hand over.
-func answersFor(d *api.Document, p *api.Partition, stops bool) bool {
+func responsesFor(d *api.Document, p *api.Partition, stops bool) bool {
 	if d.Site == nil || p.Leader == d.Gateway.Name && !stops {
 		return true
 	}

@@ -41,11 +41,11 @@ func warnOfGrowth(h *Health, d *api.Document) {
 // isDraining reports whether nothing keeps the partition's records from being sent. A check of the uplink after a
 // failure does not.
 func isDraining(d *api.Document, p *api.Partition) bool {
-	isClosed := d.Uplink.Pacing != nil && !d.Uplink.Pacing.Open
-	if isClosed || d.Uplink.State == status.UplinkDown {
+	closed := d.Uplink.Pacing != nil && !d.Uplink.Pacing.Open
+	if closed || d.Uplink.State == status.UplinkDown {
 		return false
 	}
-	return !p.Paused && p.State != status.StateStopped && p.State != status.StateMending
+	return !p.Paused && p.State != status.StateStopped && p.State != status.StateRepairing
 }
 
 // bottleneck names what the drain spends most of its time on, and the fix.

@@ -11,7 +11,7 @@ import (
 
 // OfBoard sets and clears the warnings about the board.
 func OfBoard(h *Health, d *api.Document) {
-	h.Update(api.WriteBudgetSpent, d.Storage.WaitsForBudget, "%s a day, %s", human.Bytes(d.Storage.DailyWriteBudget), d.Storage.WriteBudgetWhy)
+	h.Update(api.WriteBudgetExhausted, d.Storage.WaitsForBudget, "%s a day, %s", human.Bytes(d.Storage.DailyWriteBudget), d.Storage.WriteBudgetReason)
 	b := d.Board
 	if b == nil {
 		return
@@ -34,14 +34,14 @@ func OfBoard(h *Health, d *api.Document) {
 				human.Bytes(budget), human.Bytes(disk.Recent.Bytes), human.Seconds(disk.Recent.Seconds), human.Bytes(disk.Recent.Journal))
 		}
 	}
-	h.Update(api.CardFailing, len(failing) > 0, "%s", human.Names(failing))
-	h.Update(api.CardWorn, len(worn) > 0, "%s", human.Names(worn))
-	h.Update(api.CardWritesHigh, busy != "", "%s", busy)
+	h.Update(api.DiskFailing, len(failing) > 0, "%s", human.Names(failing))
+	h.Update(api.DiskWorn, len(worn) > 0, "%s", human.Names(worn))
+	h.Update(api.DiskWritesHigh, busy != "", "%s", busy)
 	supply := cmp.Or(b.Supply, new(hardware.Supply))
 	h.Update(api.UnderVoltage, supply.UnderVoltage, "now")
 	h.Update(api.UnderVoltageOnce, supply.UnderVoltageOnce && !supply.UnderVoltage, "since the gateway was started")
 	h.Update(api.BoardHot, b.Hottest() >= tooHot, "%.0f °C", b.Hottest())
-	h.Update(api.BoardPart, len(b.Problems) > 0, "%s", human.Names(b.Problems))
+	h.Update(api.BoardHardwareFailed, len(b.Problems) > 0, "%s", human.Names(b.Problems))
 }
 
 // isOverBudget reports whether too much was written to the disk with the data folder. The journal's writes above the

@@ -17,13 +17,13 @@ const problemsShown = 3
 // OfDevices sets and clears the warnings about devices that can't connect, and about
 // messages and subscriptions that are refused.
 func OfDevices(h *Health, m *api.MQTT) {
-	for _, code := range append([]api.Code{api.FileWrong, api.CertificateExpires, api.CertificateUnusable}, api.DeviceCodes...) {
+	for _, code := range append([]api.Code{api.FileInvalid, api.CertificateExpiring, api.CertificateUnusable}, api.DeviceCodes...) {
 		var all []string
 		var subject api.Subject
 		for _, t := range m.Problems {
 			if t.Kind == string(code) {
 				all = append(all, problemText(&t))
-				subject = api.Subject{Device: human.Shorten(t.Client, api.ReportNameMax), User: human.Shorten(t.User, api.ReportNameMax)}
+				subject = api.Subject{Device: human.Shorten(t.Client, api.MaxReportName), User: human.Shorten(t.User, api.MaxReportName)}
 			}
 		}
 		if len(all) > 1 {

@@ -15,19 +15,19 @@ func TestDeviceWarnings(t *testing.T) {
 		now := time.Now()
 		for want, p := range map[string]problem.Problem{
 			`press-7 (user "press7", 10.0.0.17): unknown user or wrong password, 12 times`: {
-				Kind: problem.DevicesRefused, Client: "press-7", User: "press7", Address: "10.0.0.17", Reason: "unknown user or wrong password", Count: 12, Last: now},
+				Kind: problem.DevicesRejected, Client: "press-7", User: "press7", Address: "10.0.0.17", Reason: "unknown user or wrong password", Count: 12, Last: now},
 			`10.0.0.66: no CONNECT, 1 time, last 5m ago`: {
-				Kind: problem.DevicesRefused, Address: "10.0.0.66", Reason: "no CONNECT", Count: 1, Last: now.Add(-5 * time.Minute)},
+				Kind: problem.DevicesRejected, Address: "10.0.0.66", Reason: "no CONNECT", Count: 1, Last: now.Add(-5 * time.Minute)},
 			`users:3: expected name:hash`: {
-				Kind: problem.DevicesRefused, Reason: "users:3: expected name:hash"},
+				Kind: problem.DevicesRejected, Reason: "users:3: expected name:hash"},
 			`connections_max = 1000 in [mqtt] is reached, 2,014 turned away`: {
 				Kind: problem.DevicesLimited, Reason: "connections_max = 1000 in [mqtt] is reached", Count: 2014, Last: now},
 			`ESP8266Client: devices at 10.0.0.5 and 10.0.0.9, 14 times`: {
 				Kind: problem.ClientIDShared, Client: "ESP8266Client", Reason: "devices at 10.0.0.5 and 10.0.0.9", Count: 14, Last: now},
 			`logger (10.0.0.4), topic $SYS/state: never stored, 3 times`: {
-				Kind: problem.MessagesRefused, Client: "logger", Address: "10.0.0.4", Topic: "$SYS/state", Reason: "never stored", Count: 3, Last: now},
+				Kind: problem.MessagesRejected, Client: "logger", Address: "10.0.0.4", Topic: "$SYS/state", Reason: "never stored", Count: 3, Last: now},
 			`panel (10.0.0.8), topic press/#: no right, 2 times`: {
-				Kind: problem.SubscriptionsRefused, Client: "panel", Address: "10.0.0.8", Topic: "press/#", Reason: "no right", Count: 2, Last: now},
+				Kind: problem.SubscriptionsRejected, Client: "panel", Address: "10.0.0.8", Topic: "press/#", Reason: "no right", Count: 2, Last: now},
 		} {
 			var h Health
 			OfDevices(&h, &api.MQTT{Problems: []problem.Problem{p}})
@@ -46,7 +46,7 @@ func TestDeviceWarnings(t *testing.T) {
 func TestDeviceWarningWithManyDevices(t *testing.T) {
 	var m api.MQTT
 	for _, id := range []string{"press-0", "press-1", "press-2", "press-3", "press-4"} {
-		m.Problems = append(m.Problems, problem.Problem{Kind: problem.DevicesRefused, Client: id})
+		m.Problems = append(m.Problems, problem.Problem{Kind: problem.DevicesRejected, Client: id})
 	}
 	var h Health
 	OfDevices(&h, &m)

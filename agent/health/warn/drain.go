@@ -14,14 +14,14 @@ import (
 const (
 	// scheduleGrace is the age that a backlog may reach while the uplink's schedule is closed.
 	scheduleGrace = 24 * time.Hour
-	// stallMax is how long a flow may make no progress although the centre answers.
-	stallMax = 30 * time.Second
-	// openingMax is the time for the requests before the first record: about ten, and a
+	// maxStall is how long a flow may make no progress although the centre answers.
+	maxStall = 30 * time.Second
+	// maxOpening is the time for the requests before the first record: about ten, and a
 	// busy radio link needs 4 s for each.
-	openingMax = 45 * time.Second
-	// outageMin is how long the uplink has to be down to count as an outage. Some centres
+	maxOpening = 45 * time.Second
+	// minOutage is how long the uplink has to be down to count as an outage. Some centres
 	// refuse a batch by closing the connection, which makes a shorter break.
-	outageMin = 15 * time.Second
+	minOutage = 15 * time.Second
 	// slowBytes is a backlog that even a slow uplink can send within one request timeout. With a
 	// larger backlog, one timeout is no reason for a warning: the next request gets more time.
 	slowBytes = 64 << 10
@@ -41,23 +41,23 @@ func (w *Warner) warnOfDrain(h *Health, d *api.Document) {
 	now := h.now()
 	u := &d.Uplink
 	siteHasUplink := d.Site != nil && d.Site.HasUplink()
-	isDown := u.State == status.UplinkDown || u.State == status.UplinkConnecting && now.Sub(u.Since) >= outageMin
+	down := u.State == status.UplinkDown || u.State == status.UplinkConnecting && now.Sub(u.Since) >= minOutage
 	if u.State != status.UplinkStandby || siteHasUplink {
 		w.unbridgedSince = time.Time{}
 	} else { // no gateway has the bridge's connection
 		w.unbridgedSince = cmp.Or(w.unbridgedSince, now)
-		isDown = now.Sub(w.unbridgedSince) >= outageMin
+		down = now.Sub(w.unbridgedSince) >= minOutage
 	}
-	h.Update(api.UplinkDown, w.hasOutage(d, isDown, siteHasUplink), "%s", uplinkError(u))
+	h.Update(api.UplinkDown, w.hasOutage(d, down, siteHasUplink), "%s", uplinkError(u))
 	h.Update(api.NoUplinkConfigured, u.State == status.UplinkNone && !siteHasUplink, "")
 	h.Update(api.TopicsCreated, len(u.Created) > 0, "%s did not exist", human.Names(u.Created))
-	h.Update(api.CentreTooOld, u.TooOld != "", "%s", u.TooOld)
+	h.Update(api.UpstreamTooOld, u.TooOld != "", "%s", u.TooOld)
 	h.Update(api.UpstreamLimited, len(u.Fallbacks) > 0, "%s", u.FallbackNames())
-	h.Update(api.CentreDrops, u.Drops != "", "%s", u.Drops)
+	h.Update(api.UpstreamMayDrop, u.Drops != "", "%s", u.Drops)
 	stopped := w.stoppedHere(d, now)
 	w.drainStopped.Store(len(stopped) > 0)
 	warnOfOthers(h, api.DrainStopped, stopped, d.Site.OthersAlive(func(m *api.Member) bool { return m.DrainStopped }))
-	warnOfQuarantine(h, d)
+	warnOfDLQ(h, d)
 	warnOfTimes(h, d)
 	warnOfClock(h, u)
 	warnOfPacing(h, d)
@@ -67,10 +67,10 @@ func (w *Warner) warnOfDrain(h *Health, d *api.Document) {
 // hasOutage reports whether the failure of this gateway's uplink holds records up. On a site another gateway takes over, but
 // it notices a failure of its own uplink only when it sends. So its word counts for a partition that this gateway could not
 // drain only once that has made progress.
-func (w *Warner) hasOutage(d *api.Document, isDown, siteHasUplink bool) bool {
+func (w *Warner) hasOutage(d *api.Document, down, siteHasUplink bool) bool {
 	before := w.stuck
 	w.stuck = map[metadata.PartitionID]int64{}
-	if !isDown {
+	if !down {
 		return false
 	}
 	for s, p := range d.Partitions() {
@@ -92,14 +92,14 @@ func (w *Warner) Stopped() bool { return w.drainStopped.Load() }
 // uplinkError returns the reason why the centre can't be reached, and the section of the
 // configuration that has its address.
 func uplinkError(u *status.Uplink) string {
-	why := cmp.Or(u.LastError, "no answer yet from "+human.Names(u.Brokers))
+	reason := cmp.Or(u.LastError, "no answer yet from "+human.Names(u.Brokers))
 	if u.State == status.UplinkStandby {
-		why = "no gateway of the site is connected to " + human.Names(u.Brokers)
+		reason = "no gateway of the site is connected to " + human.Names(u.Brokers)
 	}
 	if u.Kind == "" {
-		return why
+		return reason
 	}
-	return fmt.Sprintf("[uplink.%s]: %s", u.Kind, why)
+	return fmt.Sprintf("[uplink.%s]: %s", u.Kind, reason)
 }
 
 // stoppedHere returns the partitions that this gateway can't drain although the centre answers,
@@ -107,7 +107,7 @@ func uplinkError(u *status.Uplink) string {
 // minutes on a slow uplink.
 func (w *Warner) stoppedHere(d *api.Document, now time.Time) []string {
 	up := d.Uplink.State == status.UplinkUp
-	outage := !up && now.Sub(d.Uplink.Since) >= outageMin
+	outage := !up && now.Sub(d.Uplink.Since) >= minOutage
 	maybeSlow := d.BacklogTotal().Bytes > slowBytes
 	stalls := map[string]stall{}
 	var stopped human.Groups
@@ -118,8 +118,8 @@ func (w *Warner) stoppedHere(d *api.Document, now time.Time) []string {
 				continue
 			}
 			key := fmt.Sprintf("%s %d", name, f.Position) // stays the same if the flow is split
-			flow, isKnown := w.stalls[key]
-			if !isKnown || outage {
+			flow, known := w.stalls[key]
+			if !known || outage {
 				flow = stall{since: now}
 			}
 			flow.update(&f, now, up, maybeSlow)
@@ -131,8 +131,8 @@ func (w *Warner) stoppedHere(d *api.Document, now time.Time) []string {
 	}
 	w.stalls = stalls
 	var all []string
-	for why, partitions := range stopped.All() {
-		all = append(all, human.Names(partitions)+": "+why)
+	for reason, partitions := range stopped.All() {
+		all = append(all, human.Names(partitions)+": "+reason)
 	}
 	return all[:min(len(all), human.MaxNames)]
 }
@@ -158,17 +158,17 @@ func (s *stall) update(f *status.FlowStatus, now time.Time, up, maybeSlow bool) 
 	if s.failed.IsZero() && f.FailedAt.After(s.since) {
 		s.failed = f.FailedAt
 	}
-	if f.State == status.StateStopped || up && now.Sub(s.since) >= stallMax && s.hasFailed(f, now, maybeSlow) {
+	if f.State == status.StateStopped || up && now.Sub(s.since) >= maxStall && s.hasFailed(f, now, maybeSlow) {
 		s.stopped = true
 	}
 }
 
 func (s *stall) hasFailed(f *status.FlowStatus, now time.Time, maybeSlow bool) bool {
 	if s.failed.IsZero() { // without a failure, only if the first attempt does not end
-		return f.State == status.StateConnecting && f.FailedAt.IsZero() && now.Sub(s.since) >= openingMax
+		return f.State == status.StateConnecting && f.FailedAt.IsZero() && now.Sub(s.since) >= maxOpening
 	}
-	isRepeated := f.FailedAt.After(s.failed)
-	return isRepeated || !maybeSlow && now.Sub(s.failed) >= failureGrace
+	repeated := f.FailedAt.After(s.failed)
+	return repeated || !maybeSlow && now.Sub(s.failed) >= failureGrace
 }
 
 // warnOfPacing sets and clears the warnings about records that an operator, the daily budget or the
@@ -183,7 +183,7 @@ func warnOfPacing(h *Health, d *api.Document) {
 	h.Update(api.DrainPaused, len(paused) > 0, "%s", human.Names(paused))
 	p := cmp.Or(d.Uplink.Pacing, &status.Pacing{Open: true})
 	backlog := d.BacklogTotal()
-	h.Update(api.BudgetSpent, p.IsSpent() && backlog.Records > 0, "%s of %s; %s waiting", human.Bytes(p.BytesToday), human.Bytes(p.DailyBytes), human.Plural(backlog.Records, "record"))
+	h.Update(api.DailyBytesExhausted, p.IsSpent() && backlog.Records > 0, "%s of %s; %s waiting", human.Bytes(p.BytesToday), human.Bytes(p.DailyBytes), human.Plural(backlog.Records, "record"))
 	old := time.Duration(backlog.OldestSeconds * float64(time.Second))
 	h.Update(api.ScheduleClosed, !p.Open && !p.IsSpent() && len(p.Schedule) > 0 && old > scheduleGrace,
 		"%s waiting, the oldest for %s", human.Plural(backlog.Records, "record"), human.Age(old))

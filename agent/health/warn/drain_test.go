@@ -157,7 +157,7 @@ func TestDrainStoppedTiming(t *testing.T) {
 				now = begin.Add(time.Duration(second) * time.Second)
 				j.Warn(&h, test.at(second).document(begin))
 				for _, a := range h.Active() {
-					if _, isKnown := first[a.Code]; !isKnown {
+					if _, known := first[a.Code]; !known {
 						first[a.Code] = second
 					}
 					if test.ends > 0 && second >= test.ends {
@@ -208,11 +208,11 @@ func TestUplinkOnStandby(t *testing.T) {
 		var h Health
 		var w Warner
 		for i, step := range []struct {
-			other  string // its uplink
-			isDown bool
+			other string // its uplink
+			down  bool
 		}{{"up", false}, {"up", false}, {"down", false}, {"standby", true}, {"up", false}} {
 			w.warnOfDrain(&h, &api.Document{Uplink: status.Uplink{State: status.UplinkStandby}, Site: &api.Site{Members: []api.Member{{State: api.MemberAlive, Meta: api.Meta{Uplink: step.other}}}}})
-			if got := slices.ContainsFunc(h.Active(), func(a api.ActiveWarning) bool { return a.Code == api.UplinkDown }); got != step.isDown {
+			if got := slices.ContainsFunc(h.Active(), func(a api.ActiveWarning) bool { return a.Code == api.UplinkDown }); got != step.down {
 				t.Errorf("step %d: %s is active: %t", i, api.UplinkDown, got)
 			}
 			time.Sleep(10 * time.Minute)
@@ -252,7 +252,7 @@ func TestDrainWarnings(t *testing.T) {
 	}{
 		"no fault":                     {func(*api.Document) {}, nil},
 		"paused":                       {func(d *api.Document) { d.Streams[0].Partitions[0].Paused = true }, []api.Code{api.DrainPaused}},
-		"budget spent":                 {func(d *api.Document) { d.Uplink.Pacing.BytesToday, d.Uplink.Pacing.Open = 1000, false }, []api.Code{api.BudgetSpent}},
+		"budget spent":                 {func(d *api.Document) { d.Uplink.Pacing.BytesToday, d.Uplink.Pacing.Open = 1000, false }, []api.Code{api.DailyBytesExhausted}},
 		"schedule closed":              {func(d *api.Document) { d.Uplink.Pacing.Open = false }, nil},
 		"schedule closed, old backlog": {func(d *api.Document) { d.Uplink.Pacing.Open, d.Streams[0].Backlog.OldestSeconds = false, 90_000 }, []api.Code{api.ScheduleClosed}},
 		"old backlog":                  {func(d *api.Document) { d.Streams[0].Backlog.OldestSeconds = 90_000 }, nil},
@@ -278,15 +278,15 @@ func TestDrainWarnings(t *testing.T) {
 
 // The warning names the streams, the reasons, the newest record, and the retries under way. It ends
 // when the quarantine is empty.
-func TestQuarantineDetail(t *testing.T) {
-	a := &api.Quarantine{Records: 3601, Streams: map[string]int64{"mqtt": 3600, "alarms": 1}, Reason: "too large"}
-	d := &api.Document{Quarantine: a}
+func TestDLQDetail(t *testing.T) {
+	a := &api.DLQ{Records: 3601, Streams: map[string]int64{"mqtt": 3600, "alarms": 1}, Reason: "too large"}
+	d := &api.Document{DLQ: a}
 	var h Health
 	var j Warner
 	detail := func(want string) {
 		t.Helper()
 		j.Warn(&h, d)
-		i := slices.IndexFunc(h.Active(), func(a api.ActiveWarning) bool { return a.Code == api.Quarantined })
+		i := slices.IndexFunc(h.Active(), func(a api.ActiveWarning) bool { return a.Code == api.DeadLettersQueued })
 		if i < 0 && want != "" || i >= 0 && h.Active()[i].Detail != want {
 			t.Errorf("got %+v, want the detail %q", h.Active(), want)
 		}
@@ -294,15 +294,15 @@ func TestQuarantineDetail(t *testing.T) {
 	const where = "1 record of alarms, 3,600 records of mqtt"
 	detail(where + "; the latest because of: too large")
 	a.Key = "plant/line-1"
-	a.Reasons = []api.Refusal{{Reason: "INVALID_RECORD", Records: 1}, {Reason: "MESSAGE_TOO_LARGE", Records: 3600}}
+	a.Reasons = []api.Rejection{{Reason: "INVALID_RECORD", Records: 1}, {Reason: "MESSAGE_TOO_LARGE", Records: 3600}}
 	a.Retries = []api.Retry{{Partition: "mqtt/3", Records: 20, State: "draining"}, {Partition: "mqtt/4", Records: 1, State: "stopped", Error: "no right"}}
 	detail(where + `, 3,600 for MESSAGE_TOO_LARGE, 1 for INVALID_RECORD; the latest, of "plant/line-1", because of: too large` +
 		"; being sent again: 20 records of mqtt/3, 1 record of mqtt/4 (stopped: no right)")
-	d.Quarantine = &api.Quarantine{Problem: "no right"}
+	d.DLQ = &api.DLQ{Problem: "no right"}
 	detail("the quarantine can't be opened: no right")
-	d.Quarantine = nil
+	d.DLQ = nil
 	detail("")
-	d.Site = &api.Site{Members: []api.Member{{Name: "gateway-1", Self: true, State: api.MemberAlive, Meta: api.Meta{HasQuarantine: true}},
-		{Name: "gateway-2", State: api.MemberAlive, Meta: api.Meta{HasQuarantine: true}}, {Name: "gateway-3", State: api.MemberDead, Meta: api.Meta{HasQuarantine: true}}}}
+	d.Site = &api.Site{Members: []api.Member{{Name: "gateway-1", Self: true, State: api.MemberAlive, Meta: api.Meta{HasDLQ: true}},
+		{Name: "gateway-2", State: api.MemberAlive, Meta: api.Meta{HasDLQ: true}}, {Name: "gateway-3", State: api.MemberDead, Meta: api.Meta{HasDLQ: true}}}}
 	detail("at gateway-2")
 }

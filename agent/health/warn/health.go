@@ -19,7 +19,7 @@ const linkGrace = 5 * time.Second
 // grace returns how long a state has to last until it is reported as a warning.
 func grace(c api.Code) time.Duration {
 	switch c {
-	case api.CardSlow:
+	case api.DiskSlow:
 		return cardGrace
 	case api.LinkBroken, api.LargePacketsLost, api.LinkSlow:
 		return linkGrace
@@ -39,9 +39,9 @@ func isConnection(c api.Code) bool { return c == api.UplinkDown || c == api.Sour
 // entry is a warning whose condition holds.
 type entry struct {
 	api.ActiveWarning
-	lastSet    time.Time // last call of Set
-	isFlapping bool      // it was set again within steadyAfter of its end
-	isShown    bool      // it has lasted for its grace period
+	lastSet  time.Time // last call of Set
+	flapping bool      // it was set again within steadyAfter of its end
+	isShown  bool      // it has lasted for its grace period
 }
 
 // Health holds the active warnings, and logs when one begins or ends. The zero value has none.
@@ -66,10 +66,10 @@ func (h *Health) Set(code api.Code, format string, args ...any) {
 	}
 	a, on := h.active[code]
 	if !on {
-		a = entry{ActiveWarning: api.ActiveWarning{Warning: w, Since: now}, isFlapping: isConnection(code) && now.Sub(h.ended[code]) < steadyAfter}
+		a = entry{ActiveWarning: api.ActiveWarning{Warning: w, Since: now}, flapping: isConnection(code) && now.Sub(h.ended[code]) < steadyAfter}
 	}
 	a.Detail, a.lastSet = detail, now
-	if a.isFlapping {
+	if a.flapping {
 		a.Detail = "lost repeatedly: " + detail
 	}
 	begins := !a.isShown && now.Sub(a.Since) >= grace(code)
@@ -86,7 +86,7 @@ func (h *Health) Clear(code api.Code) {
 	h.mu.Lock()
 	was, on := h.active[code]
 	now := h.now()
-	if on && was.isFlapping && now.Sub(was.lastSet) < steadyAfter {
+	if on && was.flapping && now.Sub(was.lastSet) < steadyAfter {
 		h.mu.Unlock()
 		return
 	}

@@ -19,10 +19,10 @@ func TestHealth(t *testing.T) {
 	}
 
 	h.Set(api.UplinkDown, "kafka:9092 refused")
-	h.Set(api.DiskFullRefusing, "5 of 5 GiB")
+	h.Set(api.DiskFull, "5 of 5 GiB")
 	h.Set(api.UplinkDown, "kafka:9092 timed out")
 	a := h.Active()
-	if len(a) != 2 || a[0].Code != api.DiskFullRefusing || a[1].Detail != "kafka:9092 timed out" {
+	if len(a) != 2 || a[0].Code != api.DiskFull || a[1].Detail != "kafka:9092 timed out" {
 		t.Errorf("got %+v, want the worst first, with the latest detail", a)
 	}
 	if api.Healthy(a) {
@@ -30,8 +30,8 @@ func TestHealth(t *testing.T) {
 	}
 
 	now = now.Add(90 * time.Second)
-	h.Clear(api.DiskFullRefusing)
-	h.Clear(api.DiskFullRefusing)
+	h.Clear(api.DiskFull)
+	h.Clear(api.DiskFull)
 	h.Update(api.UplinkDown, false, "")
 	if len(h.Active()) != 0 {
 		t.Errorf("got %v after all warnings ended, want none", h.Active())
@@ -51,9 +51,9 @@ func TestHealth(t *testing.T) {
 func TestFlappingConnection(t *testing.T) {
 	now := time.Unix(1000, 0)
 	h := &Health{Now: func() time.Time { return now }}
-	update := func(isDown bool) (isActive bool) {
+	update := func(down bool) (active bool) {
 		now = now.Add(20 * time.Second)
-		h.Update(api.UplinkDown, isDown, "EOF")
+		h.Update(api.UplinkDown, down, "EOF")
 		return len(h.Active()) > 0
 	}
 	update(true)

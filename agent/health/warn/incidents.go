@@ -36,7 +36,7 @@ func warnOfIncidents(h *Health, d *api.Document) {
 	case len(d.Storage.Lost) > 0: // RecordsLost says more, or has said so
 	case d.Site == nil:
 		withoutCopies = recent(incident.DiskDamage, unlimited)
-	case d.Site.Mended == 0: // otherwise RecordsMended does
+	case d.Site.Repaired == 0: // otherwise RecordsRepaired does
 		withCopies = recent(incident.DiskDamage, incidentTime)
 	}
 	update(api.JournalIncomplete, withoutCopies)

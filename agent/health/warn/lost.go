@@ -93,5 +93,5 @@ func warnOfLost(h *Health, d *api.Document) {
 	h.Update(api.DiskUnreadable, len(d.Storage.Unreadable) > 0, "%s", human.Names(d.Storage.Unreadable))
 	h.Update(api.RecordsLost, len(lost) > 0, "%s", human.Names(lost))
 	h.Update(api.RecordsDropped, len(dropped) > 0, "%s so far", human.Names(dropped))
-	h.Update(api.RecordsGivenUp, len(givenUp) > 0, "%s", human.Names(givenUp))
+	h.Update(api.RecordsDiscarded, len(givenUp) > 0, "%s", human.Names(givenUp))
 }

@@ -19,23 +19,23 @@ func warnOfSite(h *Health, d *api.Document) {
 	s := d.Site
 	self := s.Self()
 	warnOfRegistration(h, s)
-	behind := whyBehind(s)
+	behind := behindReason(s)
 	h.Update(api.GatewayBehind, behind != "", "%s", behind)
 	h.Update(api.SiteForming, !s.Formed, "%s", cmp.Or(s.WaitsFor, human.Plural(len(s.Alive()), "gateway")+" in touch"))
 	noMajority := s.NoMajority()
 	h.Update(api.SiteNoQuorum, noMajority != "", "%s", noMajority)
 	dead := s.Dead()
-	h.Update(api.GatewayDead, len(dead) > 0, "%s", human.Names(dead))
+	h.Update(api.GatewayDown, len(dead) > 0, "%s", human.Names(dead))
 	h.Update(api.GatewayRemoved, s.Quorum.Removed, "")
-	h.Update(api.SiteKeyDiffers, len(s.OtherKey) > 0, "at %s", human.Names(s.OtherKey))
-	h.Update(api.MDNSFails, s.NoMDNS != "", "%s", s.NoMDNS)
+	h.Update(api.SiteKeyMismatch, len(s.OtherKey) > 0, "at %s", human.Names(s.OtherKey))
+	h.Update(api.MDNSFailing, s.NoMDNS != "", "%s", s.NoMDNS)
 	h.Update(api.SiteConflict, s.Conflict != "", "%s", s.Conflict)
 	stranded := strandedTexts(d)
-	h.Update(api.RecordsStranded, len(stranded) > 0, "%s", human.Names(stranded))
+	h.Update(api.OrphansUndrained, len(stranded) > 0, "%s", human.Names(stranded))
 	h.Update(api.NameConflict, s.NameConflict != "", "%s", s.NameConflict)
 	h.Update(api.GatewayFenced, self != nil && self.Fenced, "")
 	h.Update(api.GatewayEvacuated, self != nil && self.Evacuated, "")
-	h.Update(api.ConfigDiffers, len(s.ConfigDiffs) > 0, "%s", human.Names(s.ConfigDiffs))
+	h.Update(api.ConfigMismatch, len(s.ConfigDiffs) > 0, "%s", human.Names(s.ConfigDiffs))
 	h.Update(api.NoOperators, s.NoOperators, "")
 	h.Update(api.UsersIgnored, len(s.UsersIgnored) > 0, "%s", human.Names(s.UsersIgnored))
 	h.Update(api.UsersUnsigned, len(s.UsersUnsigned) > 0, "%s", human.Names(s.UsersUnsigned))
@@ -45,8 +45,8 @@ func warnOfSite(h *Health, d *api.Document) {
 	warnOfReplicas(h, d)
 	orphans := digest.UnreplicatedOrphans(d)
 	h.Update(api.OrphansUnreplicated, len(orphans) > 0, "%s", human.Names(orphans))
-	h.Update(api.MendingWaits, len(s.Mending) > 0, "%s", human.Names(mendingTexts(s)))
-	h.Update(api.RecordsMended, s.Mended > 0, "%s since the start", human.Plural(s.Mended, "record"))
+	h.Update(api.RepairPending, len(s.Repairing) > 0, "%s", human.Names(repairingTexts(s)))
+	h.Update(api.RecordsRepaired, s.Repaired > 0, "%s since the start", human.Plural(s.Repaired, "record"))
 }
 
 // vacantAfter is how long the site's address may have no holder. A move takes less time, also after a start.
@@ -55,30 +55,30 @@ const vacantAfter = 5 * time.Second
 // warnOfAddress sets and clears the warnings about the site's address. a is nil if the site has none.
 func warnOfAddress(h *Health, a *api.VirtualIP) {
 	a = cmp.Or(a, &api.VirtualIP{})
-	h.Update(api.AddressVacant, a.UnassignedSeconds >= vacantAfter.Seconds(), "%s: %s", a.Address, cmp.Or(a.Failure, "another gateway tries to take it"))
-	h.Update(api.AddressConflict, a.Conflict != "", "%s answers for %s, which %s holds", a.Conflict, a.Address, a.Owner)
-	h.Update(api.AddressUnusable, a.Unusable != "", "%s", a.Unusable)
+	h.Update(api.VIPUnassigned, a.UnassignedSeconds >= vacantAfter.Seconds(), "%s: %s", a.Address, cmp.Or(a.Failure, "another gateway tries to take it"))
+	h.Update(api.VIPConflict, a.Conflict != "", "%s answers for %s, which %s holds", a.Conflict, a.Address, a.Owner)
+	h.Update(api.VIPUnusable, a.Unusable != "", "%s", a.Unusable)
 }
 
-// unconfirmedAfter is how long a message may wait for its confirmation. A partition gets another leader in less time.
-const unconfirmedAfter = 10 * time.Second
+// unackedAfter is how long a message may wait for its confirmation. A partition gets another leader in less time.
+const unackedAfter = 10 * time.Second
 
 // warnOfParked sets and clears the warnings about records that wait on this gateway for the leader of their
 // partition: those on flash, which are confirmed, and those in memory, which are not.
 func warnOfParked(h *Health, d *api.Document) {
-	var parked, unconfirmed []string
+	var parked, unacked []string
 	for _, s := range d.Streams {
 		p := s.Parked
 		switch {
 		case p == nil:
 		case p.Records > 0:
 			parked = append(parked, parkedText(p, s.Name, p.Records))
-		case p.Held > 0 && p.OldestSeconds >= unconfirmedAfter.Seconds():
-			unconfirmed = append(unconfirmed, parkedText(p, s.Name, p.Held))
+		case p.Held > 0 && p.OldestSeconds >= unackedAfter.Seconds():
+			unacked = append(unacked, parkedText(p, s.Name, p.Held))
 		}
 	}
 	h.Update(api.RecordsParked, len(parked) > 0, "%s", strings.Join(parked, "; "))
-	h.Update(api.MessagesUnconfirmed, len(unconfirmed) > 0, "%s", strings.Join(unconfirmed, "; "))
+	h.Update(api.MessagesUnacked, len(unacked) > 0, "%s", strings.Join(unacked, "; "))
 }
 
 // strandedTexts lists the orphaned streams that the site has not adopted, if this gateway has no uplink. No other one
@@ -117,7 +117,7 @@ func warnOfPartitions(h *Health, d *api.Document) {
 		}
 	}
 	h.Update(api.ReplicaStopped, len(stopped) > 0, "%s", human.Names(stopped))
-	h.Update(api.ReplicaStarved, len(starved) > 0, "%s", human.Names(starved))
+	h.Update(api.ReplicaMissingRecords, len(starved) > 0, "%s", human.Names(starved))
 	h.Update(api.PartitionLeaderless, len(leaderless) > 0, "%s", human.Names(leaderless))
 }
 
@@ -136,13 +136,13 @@ func warnOfReplicas(h *Health, d *api.Document) {
 
 // outOfSync returns the number of a gateway's replicas that are out of sync, and what becomes of them. It returns "" without any.
 func outOfSync(d *api.Document, m *api.Member, now time.Time) string {
-	replicas, hasSpare, why := 0, false, ""
+	replicas, hasSpare, reason := 0, false, ""
 	for _, p := range d.Partitions() {
 		if !p.UnderReplicated || !slices.Contains(p.Replicas, m.Name) || slices.Contains(p.ISR, m.Name) {
 			continue
 		}
 		replicas++
-		why = cmp.Or(why, p.FetchError)
+		reason = cmp.Or(reason, p.FetchError)
 		hasSpare = hasSpare || slices.ContainsFunc(d.Site.Members, func(o api.Member) bool {
 			return o.State == api.MemberAlive && o.ID != 0 && !slices.Contains(p.Replicas, o.Name)
 		})
@@ -151,8 +151,8 @@ func outOfSync(d *api.Document, m *api.Member, now time.Time) string {
 	switch left := d.Site.ReplaceSeconds - now.Sub(m.Since).Seconds(); {
 	case replicas == 0:
 		return ""
-	case m.Self && why != "":
-		return text + " (" + why + ")"
+	case m.Self && reason != "":
+		return text + " (" + reason + ")"
 	case m.IsPresent():
 		return text
 	case hasSpare && left > 0:
@@ -161,9 +161,9 @@ func outOfSync(d *api.Document, m *api.Member, now time.Time) string {
 	return text + ", until it is back or replaced"
 }
 
-// whyBehind returns the reason why this gateway's metadata of the site is out of date, and the
+// behindReason returns the reason why this gateway's metadata of the site is out of date, and the
 // cure. It returns "" if it is up to date.
-func whyBehind(s *api.Site) string {
+func behindReason(s *api.Site) string {
 	self := s.Self()
 	switch {
 	case s.Behind != "":
@@ -215,9 +215,9 @@ func slowCards(d *api.Document) (all, gateways []string) {
 	return all, gateways
 }
 
-// roundTripMax is the longest round trip between gateways with which a site works well, and some margin: see
+// maxRoundTrip is the longest round trip between gateways with which a site works well, and some margin: see
 // docs/limits.md.
-const roundTripMax = 600 * time.Millisecond
+const maxRoundTrip = 600 * time.Millisecond
 
 // warnOfLinks sets and clears the warnings about the network between gateways that are alive.
 func warnOfLinks(h *Health, s *api.Site, self string) {
@@ -229,7 +229,7 @@ func warnOfLinks(h *Health, s *api.Site, self string) {
 		if m.UDPBlocked {
 			noUDP = append(noUDP, fmt.Sprintf("%s and %s", self, m.Name))
 		}
-		if m.RoundTripSeconds > roundTripMax.Seconds() {
+		if m.RoundTripSeconds > maxRoundTrip.Seconds() {
 			slow = append(slow, fmt.Sprintf("the round trip from %s to %s takes %.1f s", self, m.Name, m.RoundTripSeconds))
 		}
 		for _, to := range s.Members {
@@ -252,17 +252,17 @@ func warnOfLinks(h *Health, s *api.Site, self string) {
 	h.Update(api.LinkSlow, len(slow) > 0, "%s", human.Names(slow))
 }
 
-// mendingTexts describes each range in Mending, with its cure.
-func mendingTexts(s *api.Site) (all []string) {
-	for _, m := range s.Mending {
-		all = append(all, fmt.Sprintf("%s/%d offsets %d to %d: %s", m.Stream, m.Partition, m.First, m.Last, cure(&m, s)))
+// repairingTexts describes each range in Mending, with its cure.
+func repairingTexts(s *api.Site) (all []string) {
+	for _, m := range s.Repairing {
+		all = append(all, fmt.Sprintf("%s/%d offsets %d to %d: %s", m.Stream, m.Partition, m.First, m.Last, hint(&m, s)))
 	}
 	return all
 }
 
-// cure returns the steps that bring the records back. If no other gateway can help, the cause is
+// hint returns the steps that bring the records back. If no other gateway can help, the cause is
 // this gateway's flash.
-func cure(m *api.Mending, s *api.Site) string {
+func hint(m *api.Repairing, s *api.Site) string {
 	var all, away, alive []string
 	for _, name := range m.Awaits {
 		if member := s.Member(name); member != nil && member.State == api.MemberAlive {

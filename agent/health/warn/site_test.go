@@ -34,7 +34,7 @@ func TestSiteWarnings(t *testing.T) {
 	j.Warn(&h, noSite)
 	now = now.Add(api.ElectionGrace)
 	j.Warn(&h, noSite)
-	if got := codes(&h); !slices.Equal(got, []api.Code{api.CardSlow}) {
+	if got := codes(&h); !slices.Equal(got, []api.Code{api.DiskSlow}) {
 		t.Fatalf("a slow card without a site: got %v, want CARD_SLOW", got)
 	}
 	j.Warn(&h, &api.Document{})
@@ -46,7 +46,7 @@ func TestSiteWarnings(t *testing.T) {
 		want   []api.Code
 		detail string
 	}{
-		{"under-replicated within the grace period", func(d *api.Document) { d.Site.Mended = 0 }, nil, ""},
+		{"under-replicated within the grace period", func(d *api.Document) { d.Site.Repaired = 0 }, nil, ""},
 		{"under-replicated", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.UnderReplicated}, "1 on c, until it is back or replaced"},
 		{"this gateway is out of sync as well", func(d *api.Document) {
 			p := &d.Streams[0].Partitions[0]
@@ -57,28 +57,28 @@ func TestSiteWarnings(t *testing.T) {
 			d.Site.ReplaceSeconds, d.Site.Members[2].Since = 900, now.Add(-time.Minute)
 		}, []api.Code{api.UnderReplicated}, "1 on c, which other gateways take over in 14m"},
 		{"all in sync", func(d *api.Document) { d.Streams[0].Partitions[0].UnderReplicated = false }, nil, ""},
-		{"starved replica", func(d *api.Document) { d.Streams[0].Partitions[0].Starved = &api.Starved{First: 70, Last: 79} }, []api.Code{api.ReplicaStarved}, "mqtt/0 offsets 70 to 79"},
+		{"starved replica", func(d *api.Document) { d.Streams[0].Partitions[0].Starved = &api.Starved{First: 70, Last: 79} }, []api.Code{api.ReplicaMissingRecords}, "mqtt/0 offsets 70 to 79"},
 		{"starved replica goes on", func(d *api.Document) { d.Streams[0].Partitions[0].Starved = nil }, nil, ""},
 		{"stopped replica", func(d *api.Document) { d.Streams[0].Partitions[0].Stopped = "the leader's epoch fell" }, []api.Code{api.ReplicaStopped}, "mqtt/0: the leader's epoch fell"},
 		{"replica can't be kept", func(d *api.Document) {
 			d.Streams[0].Partitions[0].Stopped = ""
 			d.Site.ReplicaError = "partition x/0 can't be kept here"
 		}, []api.Code{api.ReplicaStopped}, "partition x/0 can't be kept here"},
-		{"records restored", func(d *api.Document) { d.Site.ReplicaError = ""; d.Site.Mended = 12 }, []api.Code{api.RecordsMended}, "12 records since the start"},
+		{"records restored", func(d *api.Document) { d.Site.ReplicaError = ""; d.Site.Repaired = 12 }, []api.Code{api.RecordsRepaired}, "12 records since the start"},
 		{"records to be restored", func(d *api.Document) {
-			d.Site.Mended = 0
-			d.Site.Mending = []api.Mending{{Stream: "mqtt", First: 20, Last: 29, Awaits: []string{"b", "c"}, Reason: "no answer"}}
-		}, []api.Code{api.MendingWaits}, "mqtt/0 offsets 20 to 29: bring c back; `cistern site remove NAME` if one is gone for good; waiting for b, which is up but has not sent them (no answer)"},
-		{"all restored", func(d *api.Document) { d.Site.Mending = nil }, nil, ""},
+			d.Site.Repaired = 0
+			d.Site.Repairing = []api.Repairing{{Stream: "mqtt", First: 20, Last: 29, Awaits: []string{"b", "c"}, Reason: "no answer"}}
+		}, []api.Code{api.RepairPending}, "mqtt/0 offsets 20 to 29: bring c back; `cistern site remove NAME` if one is gone for good; waiting for b, which is up but has not sent them (no answer)"},
+		{"all restored", func(d *api.Document) { d.Site.Repairing = nil }, nil, ""},
 		{"parked records", func(d *api.Document) { d.Streams[0].Parked = &api.Parked{Records: 5, Held: 2, OldestSeconds: 60} }, []api.Code{api.RecordsParked}, "5 records of mqtt"},
 		{"messages that wait for an election", func(d *api.Document) {
-			d.Streams[0].Parked = &api.Parked{Held: 2, OldestSeconds: unconfirmedAfter.Seconds() - 1, Reason: "mqtt/0 has no leader"}
+			d.Streams[0].Parked = &api.Parked{Held: 2, OldestSeconds: unackedAfter.Seconds() - 1, Reason: "mqtt/0 has no leader"}
 		}, nil, ""},
-		{"messages without a confirmation", func(d *api.Document) { d.Streams[0].Parked.OldestSeconds++ }, []api.Code{api.MessagesUnconfirmed}, "2 records of mqtt: mqtt/0 has no leader"},
+		{"messages without a confirmation", func(d *api.Document) { d.Streams[0].Parked.OldestSeconds++ }, []api.Code{api.MessagesUnacked}, "2 records of mqtt: mqtt/0 has no leader"},
 		{"all confirmed", func(d *api.Document) { d.Streams[0].Parked = &api.Parked{OldestSeconds: -1} }, nil, ""},
-		{"a gateway dies", func(d *api.Document) { d.Site.Members[2].State = api.MemberDead }, []api.Code{api.GatewayDead}, "c"},
+		{"a gateway dies", func(d *api.Document) { d.Site.Members[2].State = api.MemberDead }, []api.Code{api.GatewayDown}, "c"},
 		{"it is suspected only", func(d *api.Document) { d.Site.Members[2].State = api.MemberSuspect }, nil, ""},
-		{"it was not seen since the start", func(d *api.Document) { d.Site.Members[2].State = api.MemberUnknown }, []api.Code{api.GatewayDead}, "c"},
+		{"it was not seen since the start", func(d *api.Document) { d.Site.Members[2].State = api.MemberUnknown }, []api.Code{api.GatewayDown}, "c"},
 		{"it is stopped", func(d *api.Document) { d.Site.Members[2].State = api.MemberLeft }, nil, ""},
 		{"no quorum within the grace period", func(d *api.Document) { d.Site.Quorum.HasQuorum, d.Site.Members[0].Address = false, "10.0.0.1:7611" }, nil, ""},
 		{"the site port is blocked", func(d *api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.GatewayBehind}, "a, b are in touch by gossip, but not by TCP: allow TCP to 10.0.0.1:7611 and back, and check advertise in [site]"},
@@ -108,7 +108,7 @@ func TestSiteWarnings(t *testing.T) {
 		{"configuration differs", func(d *api.Document) {
 			d.Site.Conflict, d.Site.NameConflict = "", ""
 			d.Site.ConfigDiffs = []string{"1", "2", "3", "4", "5", "6", "7"}
-		}, []api.Code{api.ConfigDiffers}, "1, 2, 3, 4, 5 and 2 more"},
+		}, []api.Code{api.ConfigMismatch}, "1, 2, 3, 4, 5 and 2 more"},
 		{"lost records", func(d *api.Document) {
 			d.Site.ConfigDiffs = nil
 			d.Storage.Lost = []api.Loss{{Stream: "mqtt", First: 7, Last: 9, Records: 3}, {Stream: "mqtt", Partition: 1, First: 5, Last: 5, Records: 1, Seconds: (8*24*time.Hour - time.Second).Seconds()},
@@ -134,14 +134,14 @@ func TestSiteWarnings(t *testing.T) {
 			m := &d.Site.Members[1]
 			m.FlushSeconds, m.QuorumLeader, m.Leads = 4, true, 3
 		}, nil, ""},
-		{"slow card after the grace period", func(d *api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.CardSlow}, "the card of b needs 4 s for a flush, and it leads the quorum and 3 partitions"},
+		{"slow card after the grace period", func(d *api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.DiskSlow}, "the card of b needs 4 s for a flush, and it leads the quorum and 3 partitions"},
 		{"card replaced", func(d *api.Document) { d.Site.Members[1].FlushSeconds = 0 }, nil, ""},
 		{"another gateway not registered yet", func(d *api.Document) { d.Site.Members[1].ID = 0 }, nil, ""},
 		{"not registered after the grace period", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.GatewayUnregistered}, "at b"},
 		{"this gateway not registered", func(d *api.Document) { d.Site.WaitsFor = "open TCP" }, []api.Code{api.GatewayUnregistered}, "open TCP"},
 		{"this gateway can't join its site", func(d *api.Document) { d.Site.Formed = false }, nil, ""},
 		{"this gateway can't join its site for long", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.SiteForming}, "open TCP"},
-		{"other site key", func(d *api.Document) { d.Site.WaitsFor, d.Site.OtherKey = "", []string{"10.0.0.9:7610"} }, []api.Code{api.SiteForming, api.SiteKeyDiffers}, "2 gateways in touch"},
+		{"other site key", func(d *api.Document) { d.Site.WaitsFor, d.Site.OtherKey = "", []string{"10.0.0.9:7610"} }, []api.Code{api.SiteForming, api.SiteKeyMismatch}, "2 gateways in touch"},
 		{"version too old, within the grace period", func(d *api.Document) {
 			d.Site.Members[1].ID, d.Site.Formed, d.Site.OtherKey = 2, true, nil
 			d.Site.Behind = "at change 7"
@@ -157,8 +157,8 @@ func TestSiteWarnings(t *testing.T) {
 		{"unclean election", func(d *api.Document) {
 			d.Streams[0].Partitions[1].Leader = "c"
 			d.Site.Losses = []metadata.Loss{{Cause: metadata.LossUncleanElection, Gateway: "b", Stream: "mqtt"}}
-		}, []api.Code{api.RecordsGivenUp}, "any records of mqtt that only b had before an unclean election"},
-		{"a year later", func(*api.Document) { now = now.Add(365 * 24 * time.Hour) }, []api.Code{api.RecordsGivenUp}, "any records of mqtt that only b had before an unclean election"},
+		}, []api.Code{api.RecordsDiscarded}, "any records of mqtt that only b had before an unclean election"},
+		{"a year later", func(*api.Document) { now = now.Add(365 * 24 * time.Hour) }, []api.Code{api.RecordsDiscarded}, "any records of mqtt that only b had before an unclean election"},
 		{"election dismissed", func(d *api.Document) { d.Site.Losses = nil }, nil, ""},
 	} {
 		step.change(d)
@@ -179,7 +179,7 @@ func TestStrandedRecords(t *testing.T) {
 		d.Uplink.State = state
 		d.Streams = append(d.Streams, api.Stream{Name: "cistern.foreign.0a1b2c3d.mqtt", Origin: "mqtt", Backlog: api.Backlog{Records: 30}})
 		new(Warner).Warn(&h, d)
-		i := slices.IndexFunc(h.Active(), func(a api.ActiveWarning) bool { return a.Code == api.RecordsStranded })
+		i := slices.IndexFunc(h.Active(), func(a api.ActiveWarning) bool { return a.Code == api.OrphansUndrained })
 		if (i >= 0) != want || want && h.Active()[i].Detail != "30 records of mqtt, kept as cistern.foreign.0a1b2c3d.mqtt" {
 			t.Errorf("uplink %s: got %+v, want RECORDS_STRANDED: %t", state, h.Active(), want)
 		}
@@ -194,7 +194,7 @@ func TestNoMajority(t *testing.T) {
 		state  string
 		since  time.Duration // ago
 		voters []string
-		isLost bool
+		lost   bool
 	}{
 		"others are dead":       {api.MemberDead, time.Hour, []string{"a", "b", "c"}, true},
 		"raft is not running":   {api.MemberDead, time.Hour, nil, false},
@@ -207,27 +207,27 @@ func TestNoMajority(t *testing.T) {
 		for i := range s.Members[1:] {
 			s.Members[1+i].State, s.Members[1+i].Since = test.state, time.Now().Add(-test.since)
 		}
-		if got := s.NoMajority(); (got != "") != test.isLost {
-			t.Errorf("%s: got %q, want a reason: %v", name, got, test.isLost)
+		if got := s.NoMajority(); (got != "") != test.lost {
+			t.Errorf("%s: got %q, want a reason: %v", name, got, test.lost)
 		}
 	}
 }
 
 // The text about lost records names the gateways that can help, and for each the step of the operator.
-func TestMendingTexts(t *testing.T) {
+func TestRepairingTexts(t *testing.T) {
 	for _, c := range []struct {
 		name string
-		m    api.Mending
+		m    api.Repairing
 		want string
 	}{
-		{"gateways not in touch", api.Mending{Awaits: []string{"b", "c"}, Reason: "r"}, "bring b or c back"},
-		{"records that may differ", api.Mending{Unproven: []string{"b", "c"}, Reason: "r"}, "let b or c lead (`cistern site evacuate`"},
-		{"both", api.Mending{Awaits: []string{"b"}, Unproven: []string{"c"}, Reason: "r"}, "bring b back; `cistern site remove NAME` if one is gone for good; let c lead"},
-		{"no gateway can help", api.Mending{Reason: "patches are full"}, "patches are full: replace the card"},
+		{"gateways not in touch", api.Repairing{Awaits: []string{"b", "c"}, Reason: "r"}, "bring b or c back"},
+		{"records that may differ", api.Repairing{Unproven: []string{"b", "c"}, Reason: "r"}, "let b or c lead (`cistern site evacuate`"},
+		{"both", api.Repairing{Awaits: []string{"b"}, Unproven: []string{"c"}, Reason: "r"}, "bring b back; `cistern site remove NAME` if one is gone for good; let c lead"},
+		{"no gateway can help", api.Repairing{Reason: "patches are full"}, "patches are full: replace the card"},
 	} {
 		c.m.Stream, c.m.First, c.m.Last = "mqtt", 20, 29
-		s := api.Site{Mending: []api.Mending{c.m}}
-		if got := mendingTexts(&s); len(got) != 1 || !strings.HasPrefix(got[0], "mqtt/0 offsets 20 to 29: "+c.want) {
+		s := api.Site{Repairing: []api.Repairing{c.m}}
+		if got := repairingTexts(&s); len(got) != 1 || !strings.HasPrefix(got[0], "mqtt/0 offsets 20 to 29: "+c.want) {
 			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
 		}
 	}
@@ -265,8 +265,8 @@ func TestAddressConflictNamesTheMachine(t *testing.T) {
 	a := &api.VirtualIP{Address: "10.0.0.10", Owner: "a", Conflict: "02:00:00:00:00:01"}
 	warnOfAddress(&h, a)
 	const want = "02:00:00:00:00:01 answers for 10.0.0.10, which a holds"
-	if got := h.Active(); len(got) != 1 || got[0].Code != api.AddressConflict || got[0].Detail != want {
-		t.Errorf("got %+v, want %s with %q", got, api.AddressConflict, want)
+	if got := h.Active(); len(got) != 1 || got[0].Code != api.VIPConflict || got[0].Detail != want {
+		t.Errorf("got %+v, want %s with %q", got, api.VIPConflict, want)
 	}
 	a.Conflict = ""
 	if warnOfAddress(&h, a); len(h.Active()) > 0 {

@@ -21,21 +21,21 @@ func warnOfTimes(h *Health, d *api.Document) {
 		t := &p.Times
 		oldest := time.Duration(p.Backlog.OldestSeconds * float64(time.Second))
 		switch topic := topicOf(p.Target); {
-		case t.AgeMax > 0 && oldest >= t.AgeMax/2:
+		case t.MaxAge > 0 && oldest >= t.MaxAge/2:
 			near.Add(fmt.Sprintf("%s/%d, oldest %s", s.Name, p.Partition, human.Age(oldest)), limitText(topic, t, &d.Uplink))
 		case kafkasink.EndangersTimestamps(*t):
 			short.Add(s.Name, limitText(topic, t, &d.Uplink))
 		}
 	}
-	for code, of := range map[api.Code]*human.Groups{api.TimeLimitNear: &near, api.TimesNotKept: &short} {
+	for code, of := range map[api.Code]*human.Groups{api.TimeLimitNear: &near, api.TimestampsNotPreserved: &short} {
 		text := limitTexts(of)
 		h.Update(code, text != "", "%s", text)
 	}
-	warnOfRetimed(h, &d.Retimed)
+	warnOfRestamped(h, &d.Restamped)
 }
 
-// warnOfRetimed warns about records that have lost their timestamps.
-func warnOfRetimed(h *Health, r *status.Retimed) {
+// warnOfRestamped warns about records that have lost their timestamps.
+func warnOfRestamped(h *Health, r *status.Restamped) {
 	var all []string
 	unlisted := r.Records
 	for _, stream := range slices.Sorted(maps.Keys(r.Streams)) {
@@ -48,8 +48,8 @@ func warnOfRetimed(h *Health, r *status.Retimed) {
 	h.Update(api.TimestampsReplaced, r.Records > 0, "%s", human.Names(all))
 }
 
-// clockErrorMin is the difference from the centre's clock from which on there is a warning.
-const clockErrorMin = 2 * time.Minute
+// minClockError is the difference from the centre's clock from which on there is a warning.
+const minClockError = 2 * time.Minute
 
 // warnOfClock warns about a clock that differs from that of the centre.
 func warnOfClock(h *Health, u *status.Uplink) {
@@ -57,7 +57,7 @@ func warnOfClock(h *Health, u *status.Uplink) {
 	if ahead < 0 {
 		side = "behind"
 	}
-	h.Update(api.ClockWrong, ahead.Abs() >= clockErrorMin, "this gateway's clock is about %s %s the centre's", human.Age(ahead.Abs().Round(time.Minute)), side)
+	h.Update(api.ClockSkew, ahead.Abs() >= minClockError, "this gateway's clock is about %s %s the centre's", human.Age(ahead.Abs().Round(time.Minute)), side)
 }
 
 // limitTexts joins the texts about topics, each with its streams or partitions.

@@ -21,20 +21,20 @@ func TestTimeLimits(t *testing.T) {
 		detail []string
 	}{
 		"no limit":                         {status.Times{}, 300 * day, "", nil},
-		"Kafka's defaults, no backlog":     {status.Times{AgeMax: 7 * day, Setting: "retention.ms"}, 0, api.TimesNotKept, []string{"retention.ms=-1`"}},
-		"a long limit":                     {status.Times{AgeMax: 90 * day, Setting: "retention.ms"}, 3 * day, "", nil},
-		"unreadable settings":              {status.Times{AgeMax: 7 * day}, 0, api.TimesNotKept, []string{"can't be read", "DescribeConfigs"}},
-		"unreadable settings, an outage":   {status.Times{AgeMax: 7 * day}, 4 * day, api.TimeLimitNear, nil},
-		"Kafka's defaults, a short outage": {status.Times{AgeMax: 7 * day, Setting: "retention.ms"}, 3 * day, api.TimesNotKept, nil},
-		"Kafka's defaults, a long outage": {status.Times{AgeMax: 7 * day, Setting: "retention.ms"}, 4 * day, api.TimeLimitNear,
+		"Kafka's defaults, no backlog":     {status.Times{MaxAge: 7 * day, Setting: "retention.ms"}, 0, api.TimestampsNotPreserved, []string{"retention.ms=-1`"}},
+		"a long limit":                     {status.Times{MaxAge: 90 * day, Setting: "retention.ms"}, 3 * day, "", nil},
+		"unreadable settings":              {status.Times{MaxAge: 7 * day}, 0, api.TimestampsNotPreserved, []string{"can't be read", "DescribeConfigs"}},
+		"unreadable settings, an outage":   {status.Times{MaxAge: 7 * day}, 4 * day, api.TimeLimitNear, nil},
+		"Kafka's defaults, a short outage": {status.Times{MaxAge: 7 * day, Setting: "retention.ms"}, 3 * day, api.TimestampsNotPreserved, nil},
+		"Kafka's defaults, a long outage": {status.Times{MaxAge: 7 * day, Setting: "retention.ms"}, 4 * day, api.TimeLimitNear,
 			[]string{`topic "plant" deletes records that are older than 7d`, "mqtt/3, oldest 4d", "--entity-name plant --add-config retention.ms="}},
-		"a short limit": {status.Times{AgeMax: day, Setting: "message.timestamp.before.max.ms"}, 0, api.TimesNotKept,
+		"a short limit": {status.Times{MaxAge: day, Setting: "message.timestamp.before.max.ms"}, 0, api.TimestampsNotPreserved,
 			[]string{`topic "plant" takes no records older than 1d`, "`kafka-configs.sh --bootstrap-server kafka1:9092 --alter", "message.timestamp.before.max.ms=9223372036854775807`"}},
-		"a short limit, and an outage": {status.Times{AgeMax: day, Setting: "message.timestamp.difference.max.ms"}, 13 * time.Hour, api.TimeLimitNear, nil},
-		"timestamps are replaced": {status.Times{Replaced: true, Setting: "message.timestamp.type"}, 0, api.TimesNotKept,
+		"a short limit, and an outage": {status.Times{MaxAge: day, Setting: "message.timestamp.difference.max.ms"}, 13 * time.Hour, api.TimeLimitNear, nil},
+		"timestamps are replaced": {status.Times{Replaced: true, Setting: "message.timestamp.type"}, 0, api.TimestampsNotPreserved,
 			[]string{`topic "plant" replaces the timestamp of each record by the time of its arrival`, "message.timestamp.type=CreateTime"}},
 		"settings not known yet":            {status.Times{Replaced: true}, 0, "", nil},
-		"a limit of another kind of centre": {status.Times{AgeMax: day, Setting: "max_age"}, 0, api.TimesNotKept, []string{`topic "plant" takes no records older than 1d0h (mqtt)`}},
+		"a limit of another kind of centre": {status.Times{MaxAge: day, Setting: "max_age"}, 0, api.TimestampsNotPreserved, []string{`topic "plant" takes no records older than 1d0h (mqtt)`}},
 	} {
 		p := api.Partition{Partition: 3, Backlog: api.Backlog{OldestSeconds: test.oldest.Seconds()}}
 		p.Target, p.Times = "plant/7", test.times
@@ -57,7 +57,7 @@ func TestClockWarning(t *testing.T) {
 	for seconds, want := range map[int64]string{0: "", 30: "", 7199: "about 2h0m ahead of", -600: "about 10m behind"} {
 		h := new(Health)
 		warnOfClock(h, &status.Uplink{ClockAheadSeconds: seconds})
-		if got := fmt.Sprint(h.Active()); strings.Contains(got, string(api.ClockWrong)) != (want != "") || !strings.Contains(got, want) {
+		if got := fmt.Sprint(h.Active()); strings.Contains(got, string(api.ClockSkew)) != (want != "") || !strings.Contains(got, want) {
 			t.Errorf("%d s: got %s, want %q", seconds, got, want)
 		}
 	}

@@ -37,10 +37,10 @@ func (w *Warner) Warn(h *Health, d *api.Document) {
 	warnOfUnproven(h, d)
 	warnOfIncidents(h, d)
 	h.Update(api.AuditIncomplete, d.AuditError != "", "%s", d.AuditError)
-	h.Update(api.PartitionUnopened, d.OpenError != "", "%s", d.OpenError)
+	h.Update(api.PartitionOpenFailed, d.OpenError != "", "%s", d.OpenError)
 	slow, gateways := slowCards(d)
-	h.Update(api.CardSlow, len(slow) > 0, "%s", human.Names(slow))
-	h.SetSubject(api.CardSlow, api.Subject{About: gateways})
+	h.Update(api.DiskSlow, len(slow) > 0, "%s", human.Names(slow))
+	h.SetSubject(api.DiskSlow, api.Subject{About: gateways})
 	if d.Site != nil {
 		warnOfSite(h, d)
 		warnOfPartitions(h, d)
@@ -50,12 +50,12 @@ func (w *Warner) Warn(h *Health, d *api.Document) {
 // OfSettings sets and clears the warnings about the site's settings. s may be nil.
 func OfSettings(h *Health, s *api.SettingsState) {
 	s = cmp.Or(s, new(api.SettingsState))
-	r := cmp.Or(s.Refused, new(configdata.Refusal))
-	h.Update(api.SettingsRefused, r.Confirmed, "revision %d: %s", r.Revision, r.Reason)
-	h.Update(api.SettingsTakenBack, r.Revision > 0 && !r.Confirmed && !s.Trial, "revision %d: %s", r.Revision, r.Reason)
-	h.Update(api.SettingsInherited, s.IsInherited, "revision %d", s.Revision)
+	r := cmp.Or(s.Rejected, new(configdata.Rejection))
+	h.Update(api.SiteConfigRejected, r.Confirmed, "revision %d: %s", r.Revision, r.Reason)
+	h.Update(api.SiteConfigRolledBack, r.Revision > 0 && !r.Confirmed && !s.Trial, "revision %d: %s", r.Revision, r.Reason)
+	h.Update(api.SiteConfigInherited, s.Inherited, "revision %d", s.Revision)
 	h.Update(api.OptionsIgnored, len(s.Ignored) > 0, "%s", human.Names(s.Ignored))
-	h.Update(api.SettingsOnTrial, s.Trial, "revision %d", s.Revision)
+	h.Update(api.SiteConfigRollingOut, s.Trial, "revision %d", s.Revision)
 }
 
 // Times of the warnings about the downlink, in seconds.
@@ -84,21 +84,21 @@ func OfDownlink(h *Health, d *api.Document) {
 
 // OfUpdate sets and clears the warnings about the last update.
 func OfUpdate(h *Health, last api.UpgradeAttempt) {
-	h.Update(api.UpdateOnTrial, last.Result == api.UpgradeTrying, "version %s", last.Version)
-	h.Update(api.UpdateRolledBack, last.Result == api.UpgradeRolledBack, "version %s: %s", last.Version, last.Why)
+	h.Update(api.UpgradeInProgress, last.Result == api.AttemptRunning, "version %s", last.Version)
+	h.Update(api.UpgradeRolledBack, last.Result == api.AttemptRolledBack, "version %s: %s", last.Version, last.Reason)
 }
 
-// warnOfQuarantine sets and clears the warning about quarantined records.
-func warnOfQuarantine(h *Health, d *api.Document) {
+// warnOfDLQ sets and clears the warning about quarantined records.
+func warnOfDLQ(h *Health, d *api.Document) {
 	var all []string
-	q := cmp.Or(d.Quarantine, &api.Quarantine{})
+	q := cmp.Or(d.DLQ, &api.DLQ{})
 	if q.Records > 0 {
 		all = append(all, q.String())
 	}
 	if q.Problem != "" {
 		all = append(all, "the quarantine can't be opened: "+q.Problem)
 	}
-	warnOfOthers(h, api.Quarantined, all, d.Site.GatewaysWithQuarantine())
+	warnOfOthers(h, api.DeadLettersQueued, all, d.Site.GatewaysWithDLQ())
 }
 
 // warnOfOthers sets and clears a warning that all gateways of a site have if one has it. own has the details of this gateway.

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	bootsMax    = 32            // number of stored boots
+	maxBoots    = 32            // number of stored boots
 	bootNameLen = 32            // hexadecimal digits
 	bootsKey    = "clock/boots" // in the store's State
 )
@@ -58,9 +58,9 @@ type Site interface {
 
 // boot is one boot of this computer.
 type boot struct {
-	name       string
-	at         int64 // ms since 1970; 0 until the clock is set
-	isReported bool  // to the site
+	name     string
+	at       int64 // ms since 1970; 0 until the clock is set
+	reported bool  // to the site
 }
 
 // NewBootTimes loads the stored boots. site is nil if the gateway has none.
@@ -112,7 +112,7 @@ func (t *BootTimes) report(ctx context.Context) error {
 	all := slices.Clone(t.boots)
 	t.mu.Unlock()
 	for _, b := range all {
-		if b.at == 0 || b.isReported {
+		if b.at == 0 || b.reported {
 			continue
 		}
 		if at, ok := t.site.BootAt(b.name); !ok || at != b.at {
@@ -121,7 +121,7 @@ func (t *BootTimes) report(ctx context.Context) error {
 				return err
 			}
 		}
-		b.isReported = true
+		b.reported = true
 		if err := t.put(b); err != nil {
 			return err
 		}
@@ -165,8 +165,8 @@ func (t *BootTimes) put(b boot) error {
 	} else {
 		boots = append(boots, b)
 	}
-	if len(boots) > bootsMax {
-		boots = boots[len(boots)-bootsMax:]
+	if len(boots) > maxBoots {
+		boots = boots[len(boots)-maxBoots:]
 	}
 	if err := t.state.PutSync(bootsKey, encodeBoots(boots)); err != nil {
 		return fmt.Errorf("saving the time of the boot: %w", err)
@@ -181,7 +181,7 @@ func (t *BootTimes) put(b boot) error {
 func encodeBoots(boots []boot) []byte {
 	var out []byte
 	for _, b := range boots {
-		out = fmt.Appendf(out, "%s %d %t\n", b.name, b.at, b.isReported)
+		out = fmt.Appendf(out, "%s %d %t\n", b.name, b.at, b.reported)
 	}
 	return out
 }
@@ -190,7 +190,7 @@ func encodeBoots(boots []boot) []byte {
 func decodeBoots(stored []byte) (boots []boot) {
 	for line := range strings.Lines(string(stored)) {
 		var b boot
-		if _, err := fmt.Sscan(line, &b.name, &b.at, &b.isReported); err == nil && isBootName(b.name) && len(boots) < bootsMax {
+		if _, err := fmt.Sscan(line, &b.name, &b.at, &b.reported); err == nil && isBootName(b.name) && len(boots) < maxBoots {
 			boots = append(boots, b)
 		}
 	}

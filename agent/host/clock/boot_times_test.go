@@ -49,7 +49,7 @@ func bootName(n int) string { return fmt.Sprintf("%032x", n) }
 
 // start returns the boot times of a new process in boot n.
 func (b *testBoard) start(n int, site Site) *BootTimes {
-	c := New(Source{Now: func() time.Time { return b.wall }, IsSynced: func() bool { return b.synced }, Uptime: func() time.Duration { return b.up }, Boot: bootName(n)})
+	c := New(Source{Now: func() time.Time { return b.wall }, Synced: func() bool { return b.synced }, Uptime: func() time.Duration { return b.up }, Boot: bootName(n)})
 	c.Check()
 	return NewBootTimes(c, &b.state, site, slog.New(slog.NewTextHandler(&b.log, nil)))
 }
@@ -159,7 +159,7 @@ func TestBootTimeStaysUnknown(t *testing.T) {
 
 func TestBootsAreBounded(t *testing.T) {
 	b := newTestBoard()
-	const boots = bootsMax + 5
+	const boots = maxBoots + 5
 	for n := range boots {
 		b.reboot()
 		c := b.start(n, nil)
@@ -167,14 +167,14 @@ func TestBootsAreBounded(t *testing.T) {
 		b.setClock(noon.Add(time.Duration(n) * time.Hour))
 		updateTimes(t, c)
 	}
-	if n := len(b.state.values[bootsKey]); n > segstore.StateValueMax {
-		t.Errorf("the stored boots take %d bytes, want %d at most", n, segstore.StateValueMax)
+	if n := len(b.state.values[bootsKey]); n > segstore.MaxStateValue {
+		t.Errorf("the stored boots take %d bytes, want %d at most", n, segstore.MaxStateValue)
 	}
 	b.reboot()
 	c := b.start(boots, nil)
 	for n := range boots {
 		want := time.Time{}
-		if n >= boots-bootsMax {
+		if n >= boots-maxBoots {
 			want = noon.Add(time.Duration(n)*time.Hour - 10*time.Second)
 		}
 		wantBoot(t, c, n, want)
@@ -182,7 +182,7 @@ func TestBootsAreBounded(t *testing.T) {
 }
 
 func TestDecodeBootsSkipsInvalidLines(t *testing.T) {
-	good := boot{name: bootName(7), at: 5, isReported: true}
+	good := boot{name: bootName(7), at: 5, reported: true}
 	stored := "\n\nx 1 true\n" + bootName(1) + "\n" + bootName(2) + " x true\n" + strings.ToUpper(bootName(0xabc)) + " 4 true\n" +
 		string(encodeBoots([]boot{good})) + strings.Repeat("\xff ", 100)
 	if got := decodeBoots([]byte(stored)); len(got) != 1 || got[0] != good {
@@ -268,7 +268,7 @@ func TestMachineBoot(t *testing.T) {
 		t.Errorf("got uptime %s, and then %s; want it to grow", first, second)
 	}
 	c := New(Machine())
-	c.source.IsSynced = func() bool { return false }
+	c.source.Synced = func() bool { return false }
 	c.state.Store(Unsynced)
 	boot, monotonic, ok := batch.ParseClockMark(c.Mark(nil, time.Now()))
 	if up := c.source.Uptime().Milliseconds(); !ok || string(boot) != c.source.Boot || monotonic > up || monotonic < up-10_000 {

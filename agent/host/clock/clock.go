@@ -25,11 +25,11 @@ const firstYear = 2024
 
 // Source is the clock of a computer. The time since the boot is always right.
 type Source struct {
-	Now      func() time.Time
-	IsSynced func() bool              // by a time service
-	IsKept   func(now time.Time) bool // a clock that runs while the computer is off has the same time; may be nil
-	Uptime   func() time.Duration     // since boot
-	Boot     string                   // name of this boot
+	Now    func() time.Time
+	Synced func() bool              // by a time service
+	Kept   func(now time.Time) bool // a clock that runs while the computer is off has the same time; may be nil
+	Uptime func() time.Duration     // since boot
+	Boot   string                   // name of this boot
 }
 
 // Clock reports whether the wall clock can be trusted, and marks records if it can't.
@@ -66,9 +66,9 @@ func (c *Clock) Check() string {
 	switch {
 	case at.wall.Year() < firstYear:
 		state = Unset
-	case before == Synced || c.source.IsSynced():
+	case before == Synced || c.source.Synced():
 		state = Synced
-	case before == Kept || c.source.IsKept != nil && c.source.IsKept(at.wall):
+	case before == Kept || c.source.Kept != nil && c.source.Kept(at.wall):
 		state = Kept
 	}
 	c.at.Store(at)

@@ -10,17 +10,17 @@ import (
 
 func TestClock(t *testing.T) {
 	var now time.Time
-	var isSynced, isKept bool
+	var synced, kept bool
 	c := New(Source{
 		Now: func() time.Time { return now }, Uptime: func() time.Duration { return time.Minute },
-		IsSynced: func() bool { return isSynced }, IsKept: func(time.Time) bool { return isKept },
+		Synced: func() bool { return synced }, Kept: func(time.Time) bool { return kept },
 	})
 	boot, noon := time.Unix(300, 0), time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 	for _, step := range []struct {
-		name             string
-		now              time.Time
-		isSynced, isKept bool
-		want             string
+		name         string
+		now          time.Time
+		synced, kept bool
+		want         string
 	}{
 		{"boot", boot, false, false, Unset},
 		{"a wrong time service", boot, true, false, Unset},
@@ -32,7 +32,7 @@ func TestClock(t *testing.T) {
 		{"hours offline", noon.Add(12 * time.Hour), false, true, Synced},
 		{"set back", boot, true, true, Unset},
 	} {
-		now, isSynced, isKept = step.now, step.isSynced, step.isKept
+		now, synced, kept = step.now, step.synced, step.kept
 		if got := c.Check(); got != step.want || c.IsTrusted() != (got == Synced || got == Kept) {
 			t.Errorf("%s: got %s (trusted: %v), want %s", step.name, got, c.IsTrusted(), step.want)
 		}

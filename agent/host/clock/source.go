@@ -12,9 +12,9 @@ import (
 // Machine returns the clock of this computer.
 func Machine() Source {
 	s := Source{
-		Now:      time.Now,
-		IsSynced: func() bool { return kernelSynced() || serviceSynced("/") },
-		IsKept:   func(now time.Time) bool { return hostKeepsTime("/") || batteryAgrees("/", now) },
+		Now:    time.Now,
+		Synced: func() bool { return kernelSynced() || serviceSynced("/") },
+		Kept:   func(now time.Time) bool { return hostKeepsTime("/") || batteryAgrees("/", now) },
 	}
 	s.Boot, s.Uptime = machineBoot()
 	return s
@@ -26,9 +26,9 @@ func serviceSynced(root string) bool {
 	return err == nil
 }
 
-// batteryDriftMax is the allowed difference between a battery clock and the kernel's. They drift apart by some seconds
+// maxBatteryDrift is the allowed difference between a battery clock and the kernel's. They drift apart by some seconds
 // a day, and the kernel may run for weeks. A clock that was never set is wrong by more.
-const batteryDriftMax = 10 * time.Minute
+const maxBatteryDrift = 10 * time.Minute
 
 // batteryAgrees reports whether a battery clock has the time now. If its battery is empty, it has an old time, or none.
 func batteryAgrees(root string, now time.Time) bool {
@@ -36,7 +36,7 @@ func batteryAgrees(root string, now time.Time) bool {
 	for _, file := range files {
 		text, err := os.ReadFile(file)
 		seconds, parseErr := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
-		if err == nil && parseErr == nil && now.Sub(time.Unix(seconds, 0)).Abs() < batteryDriftMax {
+		if err == nil && parseErr == nil && now.Sub(time.Unix(seconds, 0)).Abs() < maxBatteryDrift {
 			return true
 		}
 	}

@@ -52,10 +52,10 @@ func LeavesPort(err error) bool {
 	return ok && taken.isLeft
 }
 
-// MosquittoCure is the cure for a port that the service shares with a Mosquitto.
-const MosquittoCure = "to replace the Mosquitto, with its users and retained messages: `sudo cistern import-mosquitto --install`. " +
+// MosquittoHint is the cure for a port that the service shares with a Mosquitto.
+const MosquittoHint = "to replace the Mosquitto, with its users and retained messages: `sudo cistern import-mosquitto --install`. " +
 	"If you don't need it: `sudo systemctl disable --now mosquitto`, and `sudo systemctl restart cistern`. " +
-	"To keep it, give the gateway another port, or read it with [[mqtt.source]]: see " + config.PackageFolder + "/" + config.MainFile
+	"To keep it, give the gateway another port, or read it with [[mqtt.source]]: see " + config.PackageDir + "/" + config.MainFile
 
 // CheckMosquitto returns ErrPortTaken if the Mosquitto of this computer starts at boot, and has a port of the configuration. root
 // is "/", except in tests.
@@ -67,7 +67,7 @@ func CheckMosquitto(root string, c *config.Config) error {
 	for _, a := range Addresses(c) {
 		if a.Network != "udp" && mosquitto.Overlaps(theirs, a.HostPort) {
 			err := fmt.Errorf("%s is taken: %w", a.HostPort, ErrMosquittoEnabled)
-			return &config.StartError{Key: a.Key, Err: &takenError{err, a.HostPort, true}, Cure: MosquittoCure}
+			return &config.StartError{Key: a.Key, Err: &takenError{err, a.HostPort, true}, Hint: MosquittoHint}
 		}
 	}
 	return nil
@@ -98,7 +98,7 @@ func Guard(c *config.Config, run func() error) error {
 	var err error
 	if i := slices.IndexFunc(all, func(a Address) bool { return mosquitto.Overlaps([]string{taken}, a.HostPort) }); i >= 0 && lastBoot != boot {
 		err = &config.StartError{Key: all[i].Key, Err: &takenError{fmt.Errorf("%s was taken before this boot, so the service leaves it to the other program", taken), taken, true},
-			Cure: "if that program is gone: `sudo systemctl restart cistern`; otherwise write another port there"}
+			Hint: "if that program is gone: `sudo systemctl restart cistern`; otherwise write another port there"}
 	} else {
 		err = run()
 	}
@@ -112,7 +112,7 @@ func Guard(c *config.Config, run func() error) error {
 // isInUse reports whether the gateway has run before, and has a site, an uplink or listeners of its operator's choice.
 func isInUse(c *config.Config) bool {
 	isChosen := func(l mqtt.Listener) bool { return l.Address != config.Default().MQTT.Listeners[0].Address }
-	return segstore.Exists(c.Gateway.Data) && (c.IsSite() || c.Uplink.Centre() != config.CentreNone || slices.ContainsFunc(c.MQTT.Listeners, isChosen))
+	return segstore.Exists(c.Gateway.Data) && (c.IsSite() || c.Uplink.Upstream() != config.UpstreamNone || slices.ContainsFunc(c.MQTT.Listeners, isChosen))
 }
 
 // managerBoot returns a word that differs at each boot. A container may see the boot ID of its host, so the word also has the time at

@@ -32,8 +32,8 @@ const (
 	KeyGossip   = "gossip in [site]"
 )
 
-// addressCures are the cures for addresses that another program uses, by key.
-var addressCures = map[string]string{
+// addressHints are the cures for addresses that another program uses, by key.
+var addressHints = map[string]string{
 	KeyMQTT:     "write another address there, or read that broker with [[mqtt.source]], and write listener = [] in [mqtt] in place of all [[mqtt.listener]]",
 	KeyKafka:    "write another port there, or leave listen out",
 	KeyHTTP:     "write another address there, or leave http out",
@@ -95,32 +95,32 @@ func Explain(key string, err error) error {
 	if !errors.As(err, &op) || op.Op != "listen" {
 		return err
 	}
-	o := &config.StartError{Key: key, Err: op, Cure: "`ip address` shows the addresses of this computer; 0.0.0.0 stands for all of them"}
+	o := &config.StartError{Key: key, Err: op, Hint: "`ip address` shows the addresses of this computer; 0.0.0.0 stands for all of them"}
 	switch {
 	case op.Net == "unix":
-		o.Key, o.Cure = "socket in [status]", "its folder has to be there; or leave socket out"
+		o.Key, o.Hint = "socket in [status]", "its folder has to be there; or leave socket out"
 	case errors.Is(err, syscall.EADDRINUSE):
 		var user portUser
-		isListening := user.find(op.Addr) // otherwise an outgoing connection has the port for a while
+		listening := user.find(op.Addr) // otherwise an outgoing connection has the port for a while
 		if user.pid == os.Getpid() {
-			o.Err, o.Cure = fmt.Errorf("this gateway uses %s for something else already", op.Addr), "each needs a port of its own"
+			o.Err, o.Hint = fmt.Errorf("this gateway uses %s for something else already", op.Addr), "each needs a port of its own"
 			break
 		}
-		o.Cure = addressCures[key]
+		o.Hint = addressHints[key]
 		if strings.Contains(user.String(), "cistern") {
-			o.Cure = fmt.Sprintf("that is another gateway (`cistern status%s` shows it); each needs addresses of its own", user.dataFlag())
+			o.Hint = fmt.Sprintf("that is another gateway (`cistern status%s` shows it); each needs addresses of its own", user.dataFlag())
 		}
 		o.Err = fmt.Errorf("%s is taken: %s listens there (%w)", op.Addr, &user, syscall.EADDRINUSE)
-		if isListening {
+		if listening {
 			o.Err = &takenError{error: o.Err, hostPort: op.Addr.String()}
 		}
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
 		o.Err = fmt.Errorf("%s: this computer has no such address now (%w)", op.Addr, syscall.EADDRNOTAVAIL)
 	case errors.Is(err, syscall.EACCES):
 		o.Err = fmt.Errorf("%s: ports below 1024 are for root (%w)", op.Addr, syscall.EACCES)
-		o.Cure = "write a port from 1024 on"
+		o.Hint = "write a port from 1024 on"
 		if process.IsService() {
-			o.Cure += "; `sudo cistern check` shows how to allow this one"
+			o.Hint += "; `sudo cistern check` shows how to allow this one"
 		}
 	}
 	return o

@@ -102,11 +102,11 @@ func TestUserCannotTakeOverTheProcess(t *testing.T) {
 	newTree(t)
 	u := Find("data")
 	await.NoError(t, u.Enter())
-	for script, isAllowed := range map[string]bool{"true": true, "ls /proc/%d/root/": false, "cat /proc/%d/environ": false, "ls /proc/%d/fd/": false, "kill -0 %d": false} {
+	for script, allowed := range map[string]bool{"true": true, "ls /proc/%d/root/": false, "cat /proc/%d/environ": false, "ls /proc/%d/fd/": false, "kill -0 %d": false} {
 		c := exec.Command("sh", "-c", strings.ReplaceAll(script, "%d", fmt.Sprint(os.Getpid())))
 		c.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uint32(u.UID), Gid: uint32(u.GID)}}
-		if _, err := AsRoot(c.Output); (err == nil) != isAllowed {
-			t.Errorf("%s: got %v, want success: %t", script, err, isAllowed)
+		if _, err := AsRoot(c.Output); (err == nil) != allowed {
+			t.Errorf("%s: got %v, want success: %t", script, err, allowed)
 		}
 	}
 }

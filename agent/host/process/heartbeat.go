@@ -20,8 +20,8 @@ import (
 // program. So a service manager should wait for at least a minute.
 const (
 	StuckAfter = 80 * time.Second
-	OpenMax    = 10 * time.Minute // for a start; after a power cut it reads the whole journal
-	StopMax    = 90 * time.Second // for a stop; see also stopLimits
+	MaxOpen    = 10 * time.Minute // for a start; after a power cut it reads the whole journal
+	MaxStop    = 90 * time.Second // for a stop; see also stopLimits
 
 	journalInterval = 5 * time.Second
 	feedsPerPeriod  = 3 // within the time that a watchdog waits, so two may be late
@@ -54,7 +54,7 @@ func (h *Heartbeat) Expect(limit time.Duration, parts ...string) {
 func (h *Heartbeat) Progress(part string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if _, isChecked := h.due[part]; isChecked {
+	if _, checked := h.due[part]; checked {
 		h.due[part] = time.Now().Add(StuckAfter)
 	}
 }
@@ -73,7 +73,7 @@ func (h *Heartbeat) stuck() string {
 
 // feed calls notify at an interval until ctx ends, but not while a part is stuck.
 func (h *Heartbeat) feed(ctx context.Context, log *slog.Logger, interval time.Duration, notify func() error) {
-	before, isFed := "", true
+	before, fed := "", true
 	for ; ctx.Err() == nil; _ = retry.Sleep(ctx, interval) {
 		stuck := h.stuck()
 		switch {
@@ -87,10 +87,10 @@ func (h *Heartbeat) feed(ctx context.Context, log *slog.Logger, interval time.Du
 			continue
 		}
 		err := notify()
-		if err != nil && isFed { // log it once, since logs wear flash
+		if err != nil && fed { // log it once, since logs wear flash
 			log.Error("the watchdog can't be fed", "error", err)
 		}
-		isFed = err == nil
+		fed = err == nil
 	}
 }
 

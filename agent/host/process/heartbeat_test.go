@@ -42,8 +42,8 @@ func TestStuckParts(t *testing.T) {
 			}
 		}
 		h.Progress(PartWatch) // ignored before expect
-		h.Expect(OpenMax, "the start")
-		stuck(OpenMax, "")
+		h.Expect(MaxOpen, "the start")
+		stuck(MaxOpen, "")
 		stuck(time.Second, "the start")
 		h.Expect(StuckAfter, PartJournal, PartWatch)
 		stuck(StuckAfter, "")
@@ -51,10 +51,10 @@ func TestStuckParts(t *testing.T) {
 		stuck(time.Second, PartJournal)
 		h.Progress(PartJournal)
 		stuck(StuckAfter, PartWatch)
-		h.Expect(StopMax, "the stop")
+		h.Expect(MaxStop, "the stop")
 		h.Progress(PartWatch)
 		stuck(StuckAfter+time.Second, "")
-		stuck(StopMax-StuckAfter, "the stop")
+		stuck(MaxStop-StuckAfter, "the stop")
 		h.Expect(0)
 		stuck(24*time.Hour, "")
 	})

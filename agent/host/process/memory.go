@@ -18,12 +18,12 @@ import (
 // Growth of the heap between two collections, in percent of the live heap. Half the growth doubles the collector's
 // work. Go's own memory limit has no lower bound for the growth: near the limit the collector runs without a pause.
 const (
-	heapGrowthMax = 100 // Go's default
-	heapGrowthMin = 50  // above the limit
+	maxHeapGrowth = 100 // Go's default
+	minHeapGrowth = 50  // above the limit
 )
 
 // heapLimit changes the growth of the heap, so that the process stays below a limit. If the live heap is too large for
-// that, the growth is heapGrowthMin.
+// that, the growth is minHeapGrowth.
 type heapLimit struct {
 	bytes   uint64
 	growth  int // as last set
@@ -39,7 +39,7 @@ func LimitMemory(limit int64) {
 	if limit <= 0 || os.Getenv("GOMEMLIMIT") != "" || os.Getenv("GOGC") != "" {
 		return
 	}
-	h := &heapLimit{bytes: uint64(limit), growth: heapGrowthMax}
+	h := &heapLimit{bytes: uint64(limit), growth: maxHeapGrowth}
 	for _, name := range []string{"/gc/heap/live:bytes", "/memory/classes/total:bytes",
 		"/memory/classes/heap/released:bytes", "/memory/classes/heap/free:bytes", "/memory/classes/heap/objects:bytes"} {
 		h.samples = append(h.samples, metrics.Sample{Name: name})
@@ -76,7 +76,7 @@ func (h *heapLimit) adjust() {
 const (
 	quietTime  = time.Second
 	quietBytes = 256 << 10 // a process is quiet if it allocates less in quietTime
-	unusedMin  = 2 << 20   // less is not worth a collection
+	minUnused  = 2 << 20   // less is not worth a collection
 )
 
 // readMetric returns the value of a metric of the Go runtime.
@@ -102,7 +102,7 @@ func (h *heapLimit) releaseIfQuiet() {
 	total := readMetric("/memory/classes/total:bytes") - readMetric("/memory/classes/heap/released:bytes")
 	heap := readMetric("/memory/classes/heap/objects:bytes") + readMetric("/memory/classes/heap/free:bytes")
 	unused := int64(heap) - int64(readMetric("/gc/heap/live:bytes"))
-	if total > h.bytes && unused >= unusedMin {
+	if total > h.bytes && unused >= minUnused {
 		debug.FreeOSMemory()
 	}
 }
@@ -111,10 +111,10 @@ func (h *heapLimit) releaseIfQuiet() {
 // growth and the other memory of the process stay below limit together.
 func heapGrowth(limit, live, others uint64) int {
 	if live == 0 || live+others >= limit {
-		return heapGrowthMin
+		return minHeapGrowth
 	}
 	room := (limit - live - others) * 100 / live
-	return int(min(max(room, heapGrowthMin), heapGrowthMax))
+	return int(min(max(room, minHeapGrowth), maxHeapGrowth))
 }
 
 // bufferShare limits the memory for messages of devices to 1/bufferShare of the computer's.
@@ -126,10 +126,10 @@ func DeviceMemory() int {
 	if ram == 0 {
 		return 0
 	}
-	return int(min(ram/bufferShare, deviceMemoryMax))
+	return int(min(ram/bufferShare, maxDeviceMemory))
 }
 
-const deviceMemoryMax = 64 << 20
+const maxDeviceMemory = 64 << 20
 
 // availableMemory returns the memory that this process can get, in bytes, or 0 if that is not known.
 func availableMemory() uint64 {
@@ -141,7 +141,7 @@ func availableMemory() uint64 {
 }
 
 // cgroupMemory returns the lowest limit of this process's control group and of the groups above it, in bytes, or
-// math.MaxUint64: systemd's MemoryMax, or the limit of a container. A container may have only its own group mounted, as the root.
+// math.MaxUint64: systemd's MaxMemory, or the limit of a container. A container may have only its own group mounted, as the root.
 func cgroupMemory(root fs.FS) uint64 {
 	groups, _ := fs.ReadFile(root, "proc/self/cgroup")
 	limit := uint64(math.MaxUint64)

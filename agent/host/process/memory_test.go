@@ -10,7 +10,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// TestHeapGrowth: the growth is smaller near the limit, but never below heapGrowthMin.
+// TestHeapGrowth: the growth is smaller near the limit, but never below minHeapGrowth.
 func TestHeapGrowth(t *testing.T) {
 	for _, c := range []struct{ limit, live, others, want uint64 }{
 		{28 << 20, 4 << 20, 6 << 20, 100},
@@ -28,13 +28,13 @@ func TestHeapGrowth(t *testing.T) {
 
 // The garbage of a burst is freed when the process is quiet, unless the process is below its limit.
 func TestReleaseAfterBurst(t *testing.T) {
-	collects := func(limit uint64, isQuiet bool) bool {
+	collects := func(limit uint64, quiet bool) bool {
 		h := &heapLimit{bytes: limit, quiet: time.NewTimer(time.Hour)}
 		defer h.quiet.Stop()
 		h.awaitQuiet()
-		burst := make([]byte, 4*unusedMin)
+		burst := make([]byte, 4*minUnused)
 		runtime.KeepAlive(&burst)
-		if isQuiet {
+		if quiet {
 			h.awaitQuiet()
 		}
 		before := readMetric("/gc/cycles/forced:gc-cycles")

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// notifyMax is the time limit for one message.
-const notifyMax = 5 * time.Second
+// maxNotify is the time limit for one message.
+const maxNotify = 5 * time.Second
 
 // Notify sends a state to the service manager, as in sd_notify(3). Without NOTIFY_SOCKET it does nothing.
 func Notify(state string) error {
@@ -25,7 +25,7 @@ func Notify(state string) error {
 		return fmt.Errorf("NOTIFY_SOCKET: %w", err)
 	}
 	defer c.Close()
-	if err := c.SetWriteDeadline(time.Now().Add(notifyMax)); err != nil {
+	if err := c.SetWriteDeadline(time.Now().Add(maxNotify)); err != nil {
 		return fmt.Errorf("NOTIFY_SOCKET: %w", err)
 	}
 	if _, err := c.Write([]byte(state)); err != nil {

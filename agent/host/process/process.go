@@ -58,11 +58,11 @@ func InContainer() bool { return os.Getenv("CISTERN_CONTAINER") != "" || os.Getp
 
 // ShareProcessor is for a machine with one processor, while a goroutine computes for long. Go would let that goroutine run for 10 ms
 // at a time without looking at the network, and each message would wait several times. With a second thread, the kernel lets the
-// message go first. That costs some speed, so isComputing = false undoes it.
-func ShareProcessor(isComputing bool) {
+// message go first. That costs some speed, so computing = false undoes it.
+func ShareProcessor(computing bool) {
 	switch {
 	case runtime.NumCPU() > 1:
-	case isComputing:
+	case computing:
 		runtime.GOMAXPROCS(2)
 	default:
 		runtime.SetDefaultGOMAXPROCS()

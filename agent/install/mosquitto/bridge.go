@@ -36,11 +36,11 @@ func (c *converter) convertBridge(s section) {
 	b := &bridge{section: s}
 	s[0].handled = true
 	c.convertTopics(b)
-	isProtected := c.convertBridgeTLS(b)
+	protected := c.convertBridgeTLS(b)
 	c.convertAddresses(b)
 	machine, _ := os.Hostname()
 	b.clientID = cmp.Or(c.use(s, "remote_clientid").text(), machine+"."+s[0].value) // Mosquitto's default, with which the broker continues the session
-	isConvertible := isProtected && len(b.urls) > 0 && len(b.rules) > 0
+	isConvertible := protected && len(b.urls) > 0 && len(b.rules) > 0
 	if !isConvertible || !c.claimSession(b) {
 		for _, d := range s {
 			d.handled = true // a note has the reason why the bridge is left out
@@ -117,8 +117,8 @@ func (c *converter) convertTopics(b *bridge) {
 			}
 			r.Direction = topicmap.In
 		}
-		if len(b.rules) == source.TopicsMax {
-			c.differ(d, "this line is left out, because a bridge has at most %d: use wildcards", source.TopicsMax)
+		if len(b.rules) == source.MaxTopics {
+			c.differ(d, "this line is left out, because a bridge has at most %d: use wildcards", source.MaxTopics)
 			continue
 		}
 		b.rules = append(b.rules, r)

@@ -25,7 +25,7 @@ func (b *bridge) usesTLS() bool {
 
 // convertBridgeTLS converts the encryption of a bridge. It returns false if the gateway can't protect the connection as well as Mosquitto.
 // The options begin with "tls.", since a table [tls] would include those that follow.
-func (c *converter) convertBridgeTLS(b *bridge) (isProtected bool) {
+func (c *converter) convertBridgeTLS(b *bridge) (protected bool) {
 	if d := cmp.Or(b.find("bridge_psk"), b.find("bridge_identity")); d != nil {
 		c.differ(d, "this bridge is left out, because %s", noPSK)
 		return false

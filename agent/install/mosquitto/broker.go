@@ -26,8 +26,8 @@ type Broker struct {
 	File string // its mosquitto.conf; "" if it runs without one
 
 	database string // its path; "" without persistence
-	isAdded  bool   // Save has turned persistence on
-	folder   string // that Save has made for the database
+	added    bool   // Save has turned persistence on
+	dir      string // that Save has made for the database
 }
 
 // Find returns the running Mosquitto that has a port of this mosquitto.conf, or else a stopped one with that file. It finds
@@ -75,7 +75,7 @@ func argument(line []byte, names ...string) string {
 }
 
 const (
-	saveMax      = 30 * time.Second // for a large database on a slow card
+	maxSave      = 30 * time.Second // for a large database on a slow card
 	saveInterval = 200 * time.Millisecond
 	// addedLines begins the lines that Save appends to a mosquitto.conf.
 	addedLines = "\n# For a moment, by `cistern import-mosquitto --install`:\n"
@@ -101,10 +101,10 @@ func (b *Broker) Save(ctx context.Context) (*Database, error) {
 	} else if !c.general.find("persistence").isTrue() {
 		return nil, nil
 	}
-	b.database = filepath.Join(cmp.Or(b.folder, c.general.value("persistence_location")), cmp.Or(c.general.value("persistence_file"), "mosquitto.db"))
+	b.database = filepath.Join(cmp.Or(b.dir, c.general.value("persistence_location")), cmp.Or(c.general.value("persistence_file"), "mosquitto.db"))
 	if b.PID == 0 {
-		_, folderErr := os.Stat(filepath.Dir(b.database)) // without the folder, the path may be from a container
-		if _, err := os.Stat(b.database); errors.Is(err, fs.ErrNotExist) && folderErr == nil {
+		_, dirErr := os.Stat(filepath.Dir(b.database)) // without the folder, the path may be from a container
+		if _, err := os.Stat(b.database); errors.Is(err, fs.ErrNotExist) && dirErr == nil {
 			return nil, nil
 		}
 		return b.Read()
@@ -120,7 +120,7 @@ func (b *Broker) Save(ctx context.Context) (*Database, error) {
 }
 
 // HasPersistence reports whether the database that Save has found is the Mosquitto's own, which survives its restarts.
-func (b *Broker) HasPersistence() bool { return !b.isAdded }
+func (b *Broker) HasPersistence() bool { return !b.added }
 
 // Read reads the database that Save has found. Mosquitto writes it once more when it stops.
 func (b *Broker) Read() (*Database, error) { return ReadDatabase(b.database) }
@@ -138,8 +138,8 @@ func (b *Broker) SavedAt() time.Time {
 func (b *Broker) awaitSaved(ctx context.Context) error {
 	before := b.SavedAt()
 	for began := time.Now(); b.SavedAt().Equal(before); {
-		if time.Since(began) > saveMax {
-			return fmt.Errorf("it has not written %s within %s: its log has the reason", b.database, saveMax)
+		if time.Since(began) > maxSave {
+			return fmt.Errorf("it has not written %s within %s: its log has the reason", b.database, maxSave)
 		}
 		if err := errors.Join(signal(b.PID, signalSave), retry.Sleep(ctx, saveInterval)); err != nil {
 			return err
@@ -153,37 +153,37 @@ func (b *Broker) addPersistence(general section) (err error) {
 	lines := addedLines + "persistence true\n"
 	if general.find("persistence_location") == nil { // Mosquitto refuses a second one
 		parent := map[bool]string{true: "/run"}[os.Geteuid() == 0] // a unit may have a /tmp of its own
-		if b.folder, err = os.MkdirTemp(parent, "mosquitto-"); err != nil {
+		if b.dir, err = os.MkdirTemp(parent, "mosquitto-"); err != nil {
 			return err
 		}
 		state, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", b.PID))
 		_, ids, _ := strings.Cut(string(state), "\nUid:")
 		uid := 0
 		_, _ = fmt.Sscan(ids, &uid)
-		if err := os.Chown(b.folder, uid, -1); err != nil {
+		if err := os.Chown(b.dir, uid, -1); err != nil {
 			return err
 		}
-		lines += "persistence_location " + b.folder + "/\n"
+		lines += "persistence_location " + b.dir + "/\n"
 	}
 	if err := rewrite(b.File, func(text []byte) []byte { return append(text, lines...) }); err != nil {
 		return err
 	}
-	b.isAdded = true
+	b.added = true
 	return signal(b.PID, signalReload)
 }
 
 // Close undoes the changes of Save. A Mosquitto that was started again before has its retained messages back.
 func (b *Broker) Close() error {
-	if !b.isAdded {
+	if !b.added {
 		return nil
 	}
-	b.isAdded = false
+	b.added = false
 	err := b.removeLines()
 	if now := Find(b.File); err == nil && now.PID != 0 {
 		err = signal(now.PID, signalReload)
 	}
-	if b.folder != "" {
-		err = errors.Join(err, os.RemoveAll(b.folder))
+	if b.dir != "" {
+		err = errors.Join(err, os.RemoveAll(b.dir))
 	}
 	return err
 }

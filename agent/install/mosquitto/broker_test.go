@@ -40,7 +40,7 @@ func TestSave(t *testing.T) {
 				publish(fmt.Sprint("t/", n), 0, []byte{0, byte(n)})
 			}
 			publish("t/0", 1, nil)
-			publish("large", 1, make([]byte, mqtt.PacketBytesMax+1))
+			publish("large", 1, make([]byte, mqtt.MaxPacketBytes+1))
 
 			b := Find(writeFile(t, filepath.Join(t.TempDir(), "copy.conf"), "listener "+running.Address[len("127.0.0.1:"):]))
 			before, _ := os.ReadFile(b.File)
@@ -73,7 +73,7 @@ func TestSave(t *testing.T) {
 func checkCutOff(t *testing.T, path string) {
 	whole, _ := os.ReadFile(path)
 	newer := slices.Clone(whole)
-	newer[len(databaseMagic)+7] = versionMax + 1
+	newer[len(databaseMagic)+7] = maxVersion + 1
 	for _, content := range [][]byte{whole[:len(whole)-1], whole[:10], newer} {
 		if _, err := readDatabase(bufio.NewReader(bytes.NewReader(content)), time.Now()); err == nil {
 			t.Errorf("no error for a wrong database of %d bytes", len(content))

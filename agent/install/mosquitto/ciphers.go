@@ -68,8 +68,8 @@ func selectSuites(list string) (ids []uint16, err error) {
 		selector := strings.TrimLeft(item, "!-+")
 		for _, s := range openSSLSuites {
 			// Only OpenSSL 3.2 and later know IANA names, so they may remove a suite, but never add one.
-			isRemovedByName := strings.ContainsAny(item[:1], "!-") && selector == tls.CipherSuiteName(s.id)
-			if !s.matches(selector) && !isRemovedByName {
+			removedByName := strings.ContainsAny(item[:1], "!-") && selector == tls.CipherSuiteName(s.id)
+			if !s.matches(selector) && !removedByName {
 				continue
 			}
 			switch item[0] {

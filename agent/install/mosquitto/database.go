@@ -26,15 +26,15 @@ type Database struct {
 // Numbers are big-endian, except ids and times, which are as in the processor.
 const (
 	databaseMagic = "\x00\xb5\x00mosquitto db" // followed by an unused CRC and the version, 32 bits each
-	versionMin    = 5
-	versionMax    = 6
+	minVersion    = 5
+	maxVersion    = 6
 
 	chunkMessage = 2 // messageHeader, client id, user, topic, payload, properties
 	chunkQueued  = 3
 	chunkRetain  = 4 // the id of a message
 
-	// messageBytesMax has room for the other fields of the largest message.
-	messageBytesMax = mqtt.PacketBytesMax + 1<<20
+	// maxMessageBytes has room for the other fields of the largest message.
+	maxMessageBytes = mqtt.MaxPacketBytes + 1<<20
 )
 
 // messageHeader is the beginning of a chunkMessage.
@@ -48,7 +48,7 @@ type messageHeader struct {
 // stored is a message of the database.
 type stored struct {
 	packet.Publish
-	isUnfit, isExpired bool
+	unfit, expired bool
 }
 
 // ReadDatabase reads a mosquitto.db.
@@ -78,7 +78,7 @@ func readDatabase(r *bufio.Reader, now time.Time) (*Database, error) {
 	if err := binary.Read(r, binary.BigEndian, &header); err != nil || string(header.Magic[:]) != databaseMagic {
 		return nil, errors.New("this is not a database of Mosquitto")
 	}
-	if header.Version < versionMin || header.Version > versionMax {
+	if header.Version < minVersion || header.Version > maxVersion {
 		return nil, fmt.Errorf("the database has format %d; known are those of Mosquitto 1.6 to 2.0", header.Version)
 	}
 	d, messages := new(Database), map[[8]byte]*stored{}
@@ -89,7 +89,7 @@ func readDatabase(r *bufio.Reader, now time.Time) (*Database, error) {
 		} else if err != nil {
 			return nil, errDamaged
 		}
-		body := make([]byte, min(chunk.Length, messageBytesMax))
+		body := make([]byte, min(chunk.Length, maxMessageBytes))
 		_, err := io.ReadFull(r, body)
 		if _, restErr := io.CopyN(io.Discard, r, int64(chunk.Length)-int64(len(body))); err != nil || restErr != nil {
 			return nil, errDamaged
@@ -114,8 +114,8 @@ func (d *Database) retain(messages map[[8]byte]*stored, id []byte) error {
 		return errDamaged
 	}
 	switch m := messages[[8]byte(id)]; {
-	case m == nil || m.isExpired || bytes.HasPrefix(m.Topic, []byte("$")): // Mosquitto leaves out its own $SYS
-	case m.isUnfit:
+	case m == nil || m.expired || bytes.HasPrefix(m.Topic, []byte("$")): // Mosquitto leaves out its own $SYS
+	case m.unfit:
 		d.Unfit = append(d.Unfit, string(m.Topic))
 	default:
 		d.Retained = append(d.Retained, m.Publish)
@@ -134,8 +134,8 @@ func addMessage(messages map[[8]byte]*stored, body []byte, now time.Time) error 
 		return nil
 	}
 	topic, rest := body[n:n+int(h.Topic)], body[n+int(h.Topic):]
-	if h.Payload > mqtt.PacketBytesMax {
-		messages[h.ID] = &stored{Publish: packet.Publish{Topic: bytes.Clone(topic)}, isUnfit: true}
+	if h.Payload > mqtt.MaxPacketBytes {
+		messages[h.ID] = &stored{Publish: packet.Publish{Topic: bytes.Clone(topic)}, unfit: true}
 		return nil
 	}
 	if len(rest) < int(h.Payload) {
@@ -147,10 +147,10 @@ func addMessage(messages map[[8]byte]*stored, body []byte, now time.Time) error 
 	}
 	m := new(stored) // decoded as a PUBLISH without a payload, which has the properties in the same form
 	publish := append(append(binary.BigEndian.AppendUint16(nil, h.Topic), topic...), properties...)
-	m.isUnfit = m.Decode(packet.V5, 0, publish) != nil
+	m.unfit = m.Decode(packet.V5, 0, publish) != nil
 	m.Topic, m.Payload, m.QoS, m.Retain = topic, rest[:h.Payload], min(h.QoS, 2), true
 	if expires := int64(binary.NativeEndian.Uint64(h.Expires[:])); expires != 0 {
-		m.isExpired = expires <= now.Unix()
+		m.expired = expires <= now.Unix()
 		m.Properties.SetNumber(packet.MessageExpiryInterval, uint32(min(expires-now.Unix(), math.MaxUint32)))
 	}
 	messages[h.ID] = m

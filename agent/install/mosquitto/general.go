@@ -67,8 +67,8 @@ func (c *converter) convertSizeLimits() {
 func (c *converter) sizeLimit(name string) *directive {
 	switch d := c.use(c.general, name); {
 	case d.number() == 0 || d.number() >= mqttMaxSize: // the ways to write "no limit"
-	case d.number() > mqtt.PacketBytesMax:
-		c.differ(d, "the gateway accepts packets of up to %d bytes: check that no client sends larger ones", mqtt.PacketBytesMax)
+	case d.number() > mqtt.MaxPacketBytes:
+		c.differ(d, "the gateway accepts packets of up to %d bytes: check that no client sends larger ones", mqtt.MaxPacketBytes)
 	default:
 		return d
 	}

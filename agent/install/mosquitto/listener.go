@@ -18,7 +18,7 @@ type listener struct {
 	first      *directive // to which a note about the whole listener belongs; nil if the file has no line about it
 	host, port string     // the port is "0" for a Unix socket, whose path is the host
 	isDefault  bool       // it has no listener line
-	isLocal    bool       // the file has neither listener, port nor bind_address, so Mosquitto serves only its own machine
+	local      bool       // the file has neither listener, port nor bind_address, so Mosquitto serves only its own machine
 
 	options  []string // lines of its table, without the address
 	closedBy []string // positions of the lines because of which nobody may connect
@@ -40,9 +40,9 @@ func (c *conf) allListeners() (all []*listener) {
 	l := &listener{section: c.defaults, first: cmp.Or(port, host, c.opensDefaultListener()), isDefault: true,
 		host: host.text(), port: cmp.Or(port.text(), "1883")}
 	if port == nil && host == nil && len(c.listeners) == 0 {
-		l.host, l.isLocal = "localhost", true
+		l.host, l.local = "localhost", true
 	}
-	if l.first != nil || l.isLocal {
+	if l.first != nil || l.local {
 		all = append(all, l)
 	}
 	for _, s := range c.listeners {
@@ -117,7 +117,7 @@ func (c *converter) convertListeners() (served []*listener) {
 			continue
 		}
 		served = append(served, l)
-		if l.isLocal {
+		if l.local {
 			l.explain(`Without a listener line, Mosquitto 2 serves only its own machine. Mosquitto 1 also served the network, which is ":1883" here.`)
 		}
 		c.convertAuthentication(l, c.convertTLS(l))
@@ -141,7 +141,7 @@ func (c *converter) ignoreUnusedSettings(all []*listener) {
 		for _, d := range c.defaults {
 			c.ignore(d, "Mosquitto ignores it too, because no listener line is above it in the same file")
 		}
-	} else if d := cmp.Or(all[0].first, c.defaults.find("acl_file")); all[0].isLocal && d != nil {
+	} else if d := cmp.Or(all[0].first, c.defaults.find("acl_file")); all[0].local && d != nil {
 		c.differ(d, "without a listener line, Mosquitto 2.0 serves only its own machine and ignores the settings of listeners. "+
 			"The gateway applies them on localhost: add a listener line above this one to say where they belong")
 	}
@@ -306,7 +306,7 @@ func (c *converter) allowsAnonymous(l *listener, certificatesNameUsers bool) boo
 	}
 	checksPasswords := c.security(l).find("password_file") != nil && !certificatesNameUsers
 	switch {
-	case l.isLocal:
+	case l.local:
 		return true
 	case l.isDefault && c.perListener() && checksPasswords:
 		c.differ(l.first, "with per_listener_settings, Mosquitto 2.0 lets anonymous clients into the default listener by mistake, and the gateway does not: add allow_anonymous to say what you want")

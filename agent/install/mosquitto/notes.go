@@ -50,8 +50,8 @@ func accept(notes []Note, ids []string) error {
 	for _, id := range ids {
 		var position string
 		for i, n := range notes {
-			isNamed := id == n.ID() || id == n.Position()
-			if !isNamed || n.Kind == Irrelevant {
+			named := id == n.ID() || id == n.Position()
+			if !named || n.Kind == Irrelevant {
 				continue
 			}
 			if n.Kind == Invalid {

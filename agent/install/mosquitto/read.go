@@ -114,17 +114,17 @@ func (c *conf) sections() []section {
 // fileParser has the state that Mosquitto keeps while it reads one file.
 type fileParser struct {
 	*conf
-	isIncluded       bool
+	included         bool
 	listener, bridge int // index of the current one; -1 for none
 	hasPlugin        bool
 }
 
-func (c *conf) read(path string, isIncluded bool) error {
+func (c *conf) read(path string, included bool) error {
 	text, err := textfile.Read(path, maxConfSize)
 	if err != nil {
 		return err
 	}
-	p := fileParser{conf: c, isIncluded: isIncluded, listener: -1, bridge: -1}
+	p := fileParser{conf: c, included: included, listener: -1, bridge: -1}
 	n := 0
 	for line := range strings.Lines(string(text)) {
 		n++
@@ -178,7 +178,7 @@ func (p *fileParser) parse(d *directive, rest string) error {
 	}
 	d.isStray = p.listener >= 0 && p.listener < len(p.listeners)-1 && s == &p.listeners[p.listener]
 	*s = append(*s, d)
-	if d.name == "include_dir" && !p.isIncluded {
+	if d.name == "include_dir" && !p.included {
 		return p.include(d)
 	}
 	return nil
@@ -200,9 +200,9 @@ func (p *fileParser) begin(d *directive) error {
 	case "listener":
 		p.listener, p.listeners = len(p.listeners), append(p.listeners, nil)
 	case "connection":
-		isTaken := slices.ContainsFunc(p.bridges, func(b section) bool { return b[0].value == d.value })
+		taken := slices.ContainsFunc(p.bridges, func(b section) bool { return b[0].value == d.value })
 		p.bridge, p.bridges = len(p.bridges), append(p.bridges, nil)
-		if isTaken { // keep the section, so that its other lines are not reported too
+		if taken { // keep the section, so that its other lines are not reported too
 			p.invalid = append(p.invalid, invalidLine{d, errors.New("another bridge has this name")})
 		}
 	case "plugin", "global_plugin", "plugin_load":

@@ -39,14 +39,14 @@ func (c *converter) convertTLS(l *listener) (certificatesNameUsers bool) {
 		return namesUsers
 	}
 	c.convertCiphers(l, chain[0])
-	authorities, ok := c.readAuthorities(l)
+	cas, ok := c.readCAs(l)
 	if len(chain) == 1 {
-		c.convertChain(l, chain[0], authorities)
+		c.convertChain(l, chain[0], cas)
 	}
 	switch {
 	case l.find("require_certificate").isTrue():
 		if ok {
-			c.convertClientCertificates(l, authorities)
+			c.convertClientCertificates(l, cas)
 		}
 	case namesUsers:
 		c.close(l, cmp.Or(l.find("use_identity_as_username"), l.find("use_subject_as_username")),
@@ -112,8 +112,8 @@ func certificatesOf(files []caFile) (all []*x509.Certificate) {
 // hashedName matches the names that `openssl rehash` gives to certificates. OpenSSL reads no other ones in a directory.
 var hashedName = regexp.MustCompile(`^[0-9a-f]{8}\.[0-9]+$`)
 
-// readAuthorities reads cafile and capath. If that fails, it records a difference and returns false.
-func (c *converter) readAuthorities(l *listener) (files []caFile, ok bool) {
+// readCAs reads cafile and capath. If that fails, it records a difference and returns false.
+func (c *converter) readCAs(l *listener) (files []caFile, ok bool) {
 	ok = true
 	fail := func(d *directive, err error) {
 		if ok = false; l.find("require_certificate").isTrue() {
@@ -186,9 +186,9 @@ func (c *converter) referAll(files []caFile) string {
 
 // convertChain converts what OpenSSL does if certfile has a single certificate: it completes the chain from cafile and capath.
 // The guides for Let's Encrypt rely on that.
-func (c *converter) convertChain(l *listener, leaf *x509.Certificate, authorities []caFile) {
-	needed := certs.Intermediates(leaf, certificatesOf(authorities))
-	files := slices.DeleteFunc(slices.Clone(authorities), func(f caFile) bool {
+func (c *converter) convertChain(l *listener, leaf *x509.Certificate, cas []caFile) {
+	needed := certs.Intermediates(leaf, certificatesOf(cas))
+	files := slices.DeleteFunc(slices.Clone(cas), func(f caFile) bool {
 		// cafile counts even if it has no intermediate now, since it may have one after the next renewal.
 		return f.from.name != "cafile" && !slices.ContainsFunc(f.certificates, func(c *x509.Certificate) bool { return slices.Contains(needed, c) })
 	})
@@ -198,19 +198,19 @@ func (c *converter) convertChain(l *listener, leaf *x509.Certificate, authoritie
 }
 
 // convertClientCertificates converts require_certificate true.
-func (c *converter) convertClientCertificates(l *listener, authorities []caFile) {
-	if len(authorities) == 0 {
+func (c *converter) convertClientCertificates(l *listener, cas []caFile) {
+	if len(cas) == 0 {
 		c.close(l, l.find("require_certificate"), "nobody can log in here without the CA of the clients' certificates: add cafile, or run `openssl rehash` on capath")
 		return
 	}
 	// OpenSSL only trusts chains that end at a root. The gateway trusts every certificate in ca_file.
-	all := certificatesOf(authorities)
-	for _, f := range authorities {
+	all := certificatesOf(cas)
+	for _, f := range cas {
 		if i := slices.IndexFunc(f.certificates, func(c *x509.Certificate) bool { return certs.Issuer(c, all) == nil }); i >= 0 {
 			c.close(l, f.from, "the issuer of %q is missing, so Mosquitto rejects the clients that it has signed, and the gateway would not: add the issuer, or remove that certificate", f.certificates[i].Subject)
 		}
 	}
-	l.set("ca_file", c.referAll(authorities))
+	l.set("ca_file", c.referAll(cas))
 	switch {
 	case l.find("use_identity_as_username").isTrue():
 	case l.find("use_subject_as_username").isTrue():
@@ -223,13 +223,13 @@ func (c *converter) convertClientCertificates(l *listener, authorities []caFile)
 	}
 }
 
-func (c *converter) convertRevocations(l *listener, d *directive, authorities []*x509.Certificate) {
+func (c *converter) convertRevocations(l *listener, d *directive, cas []*x509.Certificate) {
 	f, err := c.readFile(d)
 	if err != nil {
 		c.closeForFile(l, d, err)
 		return
 	}
-	switch expiry, err := certs.CheckRevocations(f.path, f.content, authorities); {
+	switch expiry, err := certs.CheckRevocations(f.path, f.content, cas); {
 	case err != nil:
 		c.close(l, d, "%s", err)
 	case !expiry.IsZero() && expiry.Before(time.Now()):

@@ -35,12 +35,12 @@ func (s *Service) check(c config.Config, staged string) (running bool, errs []er
 			errs = append(errs, s.checkFile(&c, f))
 		}
 	}
-	errs = append(errs, s.checkFolder("data in [gateway]", c.Gateway.Data))
+	errs = append(errs, s.checkDir("data in [gateway]", c.Gateway.Data))
 	if c.Status.Socket != "" {
-		errs = append(errs, s.checkFolder("socket in [status]", filepath.Dir(c.Status.Socket)))
+		errs = append(errs, s.checkDir("socket in [status]", filepath.Dir(c.Status.Socket)))
 	}
 	running, others := agent.CheckStart(c)
-	if uid, exists := privdrop.Of(c.Gateway.Data); !exists || uid != s.uid { // systemd changes that, or checkFolder has the fix
+	if uid, exists := privdrop.Of(c.Gateway.Data); !exists || uid != s.uid { // systemd changes that, or checkDir has the fix
 		others = slices.DeleteFunc(others, func(err error) bool {
 			_, isFile := errors.AsType[*fs.PathError](err)
 			return isFile && errors.Is(err, fs.ErrPermission)
@@ -60,7 +60,7 @@ func (s *Service) explainMosquitto(c *config.Config, errs []error) (all []error)
 			all = append(all, err)
 			continue
 		}
-		start.Cure, running = listen.MosquittoCure, cmp.Or(running, err)
+		start.Hint, running = listen.MosquittoHint, cmp.Or(running, err)
 	}
 	return append(all, cmp.Or(running, enabled))
 }
@@ -69,7 +69,7 @@ func (s *Service) explainMosquitto(c *config.Config, errs []error) (all []error)
 func (s *Service) checkFile(c *config.Config, f config.File) error {
 	path, _ := filepath.Abs(f.Path)
 	group, quoted := sys.GroupName(s.gid), sys.ShellQuote(path)
-	cure := fmt.Sprintf("`sudo install -g %s -m 640 %s %s/`, and name this copy", group, quoted, s.Folder)
+	hint := fmt.Sprintf("`sudo install -g %s -m 640 %s %s/`, and name this copy", group, quoted, s.Dir)
 	problem := s.findBarrier(path)
 	if problem == "" && sys.CheckRead(path) != nil {
 		problem = "the user " + s.User + " may not read it"
@@ -79,18 +79,18 @@ func (s *Service) checkFile(c *config.Config, f config.File) error {
 	}
 	switch {
 	case isBelow(path, c.Gateway.Data): // it may be a link, so root must not be told to copy it
-		cure = "remove it, and send the file again with `cistern config set`"
-	case filepath.Dir(resolve(path)) == s.Folder:
-		cure = fmt.Sprintf("`sudo chown root:%s %s && sudo chmod 640 %[2]s`", group, quoted)
+		hint = "remove it, and send the file again with `cistern config set`"
+	case filepath.Dir(resolve(path)) == s.Dir:
+		hint = fmt.Sprintf("`sudo chown root:%s %s && sudo chmod 640 %[2]s`", group, quoted)
 	}
-	return &config.StartError{Key: f.Key, Err: fmt.Errorf("the service can't read %s: %s", path, problem), Cure: cure}
+	return &config.StartError{Key: f.Key, Err: fmt.Errorf("the service can't read %s: %s", path, problem), Hint: hint}
 }
 
 // findBarrier returns the reason why the service can't reach a path, or "".
 func (s *Service) findBarrier(path string) string {
 	for _, p := range []string{path, resolve(path)} {
-		if folder, setting := s.findHidden(p); folder != "" {
-			return fmt.Sprintf("its sandbox hides %s (%s)", folder, setting)
+		if dir, setting := s.findHidden(p); dir != "" {
+			return fmt.Sprintf("its sandbox hides %s (%s)", dir, setting)
 		}
 		closed := ""
 		for dir := filepath.Dir(p); dir != filepath.Dir(dir) && !canEnter(dir); dir = filepath.Dir(dir) {
@@ -106,14 +106,14 @@ func (s *Service) findBarrier(path string) string {
 }
 
 // findHidden returns the folder in which the sandbox hides path, and the unit's setting for that folder. Both are "" for a visible path.
-func (s *Service) findHidden(path string) (folder, setting string) {
+func (s *Service) findHidden(path string) (dir, setting string) {
 	if s.isListed(path, "BindPaths", "BindReadOnlyPaths") {
 		return "", ""
 	}
-	for setting, folders := range map[string][]string{"ProtectHome": {"/home", "/root", "/run/user"}, "PrivateTmp": {"/tmp", "/var/tmp"}} {
-		for _, folder := range folders {
-			if (s.unit.isOn(setting) || s.unit.last(setting) == "tmpfs") && isBelow(path, s.Path(folder)) {
-				return folder, setting
+	for setting, dirs := range map[string][]string{"ProtectHome": {"/home", "/root", "/run/user"}, "PrivateTmp": {"/tmp", "/var/tmp"}} {
+		for _, dir := range dirs {
+			if (s.unit.isOn(setting) || s.unit.last(setting) == "tmpfs") && isBelow(path, s.Path(dir)) {
+				return dir, setting
 			}
 		}
 	}
@@ -126,8 +126,8 @@ func (s *Service) isListed(path string, settings ...string) bool {
 	for _, setting := range settings {
 		for _, word := range s.unit[setting] {
 			parts := strings.Split(strings.TrimLeft(word, "-+"), ":") // a bind mount may be SOURCE:TARGET
-			folder := s.Path(bases[setting] + parts[min(1, len(parts)-1)])
-			if isBelow(path, folder) || isBelow(path, resolve(folder)) {
+			dir := s.Path(bases[setting] + parts[min(1, len(parts)-1)])
+			if isBelow(path, dir) || isBelow(path, resolve(dir)) {
 				return true
 			}
 		}
@@ -135,50 +135,50 @@ func (s *Service) isListed(path string, settings ...string) bool {
 	return false
 }
 
-// checkFolder returns an error if the service can't write to a folder.
-func (s *Service) checkFolder(key, dir string) error {
+// checkDir returns an error if the service can't write to a folder.
+func (s *Service) checkDir(key, dir string) error {
 	dir, _ = filepath.Abs(dir)
 	if s.isListed(resolve(dir), "StateDirectory", "RuntimeDirectory") { // systemd makes these, and sets their owner
 		if s.HasSystemd() || !exists(dir) {
 			return nil
 		}
 	}
-	fail := func(problem, cure string) error {
-		return &config.StartError{Key: key, Err: fmt.Errorf("the service can't write to %s: %s", dir, problem), Cure: cure}
+	fail := func(problem, hint string) error {
+		return &config.StartError{Key: key, Err: fmt.Errorf("the service can't write to %s: %s", dir, problem), Hint: hint}
 	}
 	if problem := s.findBarrier(dir); problem != "" {
 		return fail(problem, "name a folder in another place, such as "+config.PackageData)
 	}
-	var problems, cures []string
+	var problems, hints []string
 	existing := dir
 	for !exists(existing) {
 		existing = filepath.Dir(existing)
 	}
-	isReadOnly := s.unit.last("ProtectSystem") == "strict" && !s.isListed(resolve(dir), "ReadWritePaths", "BindPaths", "StateDirectory", "RuntimeDirectory")
+	readOnly := s.unit.last("ProtectSystem") == "strict" && !s.isListed(resolve(dir), "ReadWritePaths", "BindPaths", "StateDirectory", "RuntimeDirectory")
 	quoted := sys.ShellQuote(dir)
-	if sys.CheckCreate(existing) != nil || isReadOnly && existing != dir {
+	if sys.CheckCreate(existing) != nil || readOnly && existing != dir {
 		problems = append(problems, "it has to exist, and to belong to the user "+s.User)
-		cures = append(cures, fmt.Sprintf("sudo mkdir -p %s && sudo chown -R %s: %[1]s", quoted, s.User))
+		hints = append(hints, fmt.Sprintf("sudo mkdir -p %s && sudo chown -R %s: %[1]s", quoted, s.User))
 	} else if lock := filepath.Join(dir, "lock"); exists(lock) && sys.CheckWrite(lock) != nil {
 		problems = append(problems, "its files belong to another user than "+s.User)
-		cures = append(cures, fmt.Sprintf("sudo chown -R %s: %s", s.User, quoted))
+		hints = append(hints, fmt.Sprintf("sudo chown -R %s: %s", s.User, quoted))
 	}
-	if isReadOnly {
+	if readOnly {
 		problems = append(problems, "it is read-only in the sandbox (ProtectSystem)")
-		cures = append(cures, dropInCommand(filepath.Base(dir)+"-folder.conf", "[Service]\nReadWritePaths="+dir+"\n"))
+		hints = append(hints, dropInCommand(filepath.Base(dir)+"-folder.conf", "[Service]\nReadWritePaths="+dir+"\n"))
 	}
 	if len(problems) == 0 {
 		return nil
 	}
-	return fail(strings.Join(problems, "; "), "`"+strings.Join(cures, " && ")+"`")
+	return fail(strings.Join(problems, "; "), "`"+strings.Join(hints, " && ")+"`")
 }
 
-const dropInFolder = "/etc/systemd/system/" + Unit + ".d"
+const dropInDir = "/etc/systemd/system/" + Unit + ".d"
 
 // dropInCommand returns a command that adds a drop-in to the unit.
 func dropInCommand(name, text string) string {
 	return fmt.Sprintf("sudo mkdir -p %s && printf '%s' | sudo tee -a %[1]s/%[3]s && sudo systemctl daemon-reload",
-		dropInFolder, strings.ReplaceAll(text, "\n", `\n`), name)
+		dropInDir, strings.ReplaceAll(text, "\n", `\n`), name)
 }
 
 // The drop-in for ports below 1024. In a user namespace the capability would have no effect.
@@ -202,7 +202,7 @@ func (s *Service) checkLowPorts(c *config.Config) (errs []error) {
 		_, port, _ := net.SplitHostPort(a.HostPort)
 		if n, _ := strconv.Atoi(port); n > 0 && n < first {
 			errs = append(errs, &config.StartError{Key: a.Key, Err: fmt.Errorf("%s: %w", a.HostPort, errLowPort),
-				Cure: fmt.Sprintf("write a port from %d on, or allow it: `%s`", first, dropInCommand(lowPortsFile, lowPorts))})
+				Hint: fmt.Sprintf("write a port from %d on, or allow it: `%s`", first, dropInCommand(lowPortsFile, lowPorts))})
 		}
 	}
 	return errs
@@ -210,7 +210,7 @@ func (s *Service) checkLowPorts(c *config.Config) (errs []error) {
 
 // allowLowPorts adds or removes the drop-in for ports below 1024.
 func (s *Service) allowLowPorts(allow bool) error {
-	path := s.Path(dropInFolder + "/" + lowPortsFile)
+	path := s.Path(dropInDir + "/" + lowPortsFile)
 	err := os.RemoveAll(path)
 	if allow {
 		err = errors.Join(atomicfile.MkdirAll(filepath.Dir(path), 0o755), atomicfile.WriteBytes(path, []byte(lowPorts)), os.Chmod(path, 0o644))
@@ -238,8 +238,8 @@ func exists(path string) bool {
 }
 
 // isBelow reports whether path is a folder, or in it.
-func isBelow(path, folder string) bool {
-	relative, err := filepath.Rel(folder, path)
+func isBelow(path, dir string) bool {
+	relative, err := filepath.Rel(dir, path)
 	return err == nil && filepath.IsLocal(relative)
 }
 

@@ -31,9 +31,9 @@ func (s *Service) UseEnvironment() error {
 	}
 	assignments := slices.Clone(s.unit["Environment"])
 	for _, word := range s.unit["EnvironmentFile"] {
-		path, isOptional := strings.CutPrefix(word, "-")
+		path, optional := strings.CutPrefix(word, "-")
 		more, err := readEnvironmentFile(s.Path(path))
-		if isOptional && errors.Is(err, fs.ErrNotExist) {
+		if optional && errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
 		if err != nil {

@@ -12,7 +12,7 @@ import (
 // ForConfig returns the package's service if a configuration is in its folder, or nil.
 func ForConfig(file string) *Service {
 	s, err := Find()
-	if err != nil || file == "" || !sys.SameFile(s.Folder, filepath.Dir(file)) {
+	if err != nil || file == "" || !sys.SameFile(s.Dir, filepath.Dir(file)) {
 		return nil
 	}
 	return s

@@ -34,7 +34,7 @@ func (o Obstacles) Error() string {
 	for _, one := range o {
 		list += "\n  " + one.Error()
 		if start, ok := errors.AsType[*config.StartError](one); ok {
-			list += "\n    " + start.Cure
+			list += "\n    " + start.Hint
 		}
 	}
 	return list
@@ -55,7 +55,7 @@ func ReadFile(dir, name string) ([]byte, error) {
 // the check has the permissions of the service's user.
 func (s *Service) Try(change Change) (config.Config, error) {
 	// Root's $TMPDIR may be closed to that user.
-	return stage("/tmp", s.Folder, change.Files, func(c config.Config, staged string) error {
+	return stage("/tmp", s.Dir, change.Files, func(c config.Config, staged string) error {
 		if err := share(staged, s.gid); err != nil {
 			return err
 		}
@@ -66,7 +66,7 @@ func (s *Service) Try(change Change) (config.Config, error) {
 		if len(errs) > 0 {
 			return Obstacles(errs)
 		}
-		return s.AsUser(func() error { return checkStaged(c, s.Folder, staged) })
+		return s.AsUser(func() error { return checkStaged(c, s.Dir, staged) })
 	})
 }
 
@@ -89,15 +89,15 @@ const fileMode, dirMode fs.FileMode = 0o640, 0o750
 
 // Stage returns the configuration that a folder would have with new files, and the error of agent.Check or else of try for it.
 // The new files are in the temporary folder staged while try runs. Their paths are not valid afterwards.
-func Stage(folder string, files map[string][]byte, try func(c config.Config, staged string) error) (config.Config, error) {
-	return stage("", folder, files, func(c config.Config, staged string) error {
+func Stage(dir string, files map[string][]byte, try func(c config.Config, staged string) error) (config.Config, error) {
+	return stage("", dir, files, func(c config.Config, staged string) error {
 		user := privdrop.Find(c.Gateway.Data)
 		if user != nil { // it has to read the new files, as it will in folder
 			if err := share(staged, user.GID); err != nil {
 				return err
 			}
 		}
-		if err := user.Do(func() error { return checkStaged(c, folder, staged) }); err != nil {
+		if err := user.Do(func() error { return checkStaged(c, dir, staged) }); err != nil {
 			return err
 		}
 		return try(c, staged)
@@ -106,22 +106,22 @@ func Stage(folder string, files map[string][]byte, try func(c config.Config, sta
 
 // checkStaged returns the error of agent.Check for the effective configuration, with the paths that the files will have. The
 // gateway can write its site config, so call it with the permissions of the gateway's user.
-func checkStaged(c config.Config, folder, staged string) error {
+func checkStaged(c config.Config, dir, staged string) error {
 	site, err := config.CommittedSiteConfig(c.Gateway.Data)
 	if site != "" {
-		c, err = config.LoadStaged(folder, staged, site)
+		c, err = config.LoadStaged(dir, staged, site)
 	}
 	if err != nil {
 		return err
 	}
 	if _, err := agent.Check(c); err != nil {
-		return errors.New(strings.ReplaceAll(err.Error(), staged, folder))
+		return errors.New(strings.ReplaceAll(err.Error(), staged, dir))
 	}
 	return nil
 }
 
 // stage is Stage without agent.Check. The temporary directory is in parent, or with "" in the default place.
-func stage(parent, folder string, files map[string][]byte, try func(c config.Config, staged string) error) (config.Config, error) {
+func stage(parent, dir string, files map[string][]byte, try func(c config.Config, staged string) error) (config.Config, error) {
 	staged, err := os.MkdirTemp(parent, "cistern-")
 	if err != nil {
 		return config.Config{}, err
@@ -129,14 +129,14 @@ func stage(parent, folder string, files map[string][]byte, try func(c config.Con
 	defer os.RemoveAll(staged)
 	for name, content := range files {
 		if !filepath.IsLocal(name) {
-			return config.Config{}, fmt.Errorf("%q is not a file in %s", name, folder)
+			return config.Config{}, fmt.Errorf("%q is not a file in %s", name, dir)
 		}
 		path := filepath.Join(staged, name)
 		if err := errors.Join(atomicfile.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, content, 0o600)); err != nil {
 			return config.Config{}, err
 		}
 	}
-	c, err := config.LoadStaged(folder, staged, "")
+	c, err := config.LoadStaged(dir, staged, "")
 	if err != nil {
 		return c, err
 	}
@@ -158,10 +158,10 @@ type kept struct {
 	LowPorts bool // the change has added lowPortsFile
 }
 
-// BackupFolder has a file for each change that can be undone. Only root can read it.
-const BackupFolder = "/var/backups/cistern"
+// BackupDir has a file for each change that can be undone. Only root can read it.
+const BackupDir = "/var/backups/cistern"
 
-func (s *Service) keptPath(name string) string { return s.Path(BackupFolder + "/" + name + ".json") }
+func (s *Service) keptPath(name string) string { return s.Path(BackupDir + "/" + name + ".json") }
 
 // Install checks a change with Try, and writes its files. They belong to root, and the service's group can read them. If the configuration
 // has a port below 1024, the service gets the right to open it. After an error nothing has changed. Install needs root, and does
@@ -171,17 +171,17 @@ func (s *Service) Install(change Change) error {
 	if err != nil {
 		return err
 	}
-	folder, err := os.OpenRoot(s.Folder)
+	dir, err := os.OpenRoot(s.Dir)
 	if err != nil {
 		return err
 	}
-	defer folder.Close()
+	defer dir.Close()
 	before := kept{LowPorts: len(s.checkLowPorts(&c)) > 0}
 	var files []keptFile
 	for _, name := range slices.Sorted(maps.Keys(change.Files)) {
-		old, err := readKept(folder, name)
+		old, err := readKept(dir, name)
 		if err != nil {
-			return fmt.Errorf("%s: %w", s.Folder, err)
+			return fmt.Errorf("%s: %w", s.Dir, err)
 		}
 		before.Files = append(before.Files, old)
 		f := keptFile{name, true, change.Files[name], fileMode, 0, s.gid}
@@ -192,7 +192,7 @@ func (s *Service) Install(change Change) error {
 	if err := s.Keep(change.Name, before); err != nil {
 		return err
 	}
-	err = s.writeFiles(folder, files)
+	err = s.writeFiles(dir, files)
 	if err == nil && before.LowPorts {
 		err = s.allowLowPorts(true)
 	}
@@ -202,13 +202,13 @@ func (s *Service) Install(change Change) error {
 	return nil
 }
 
-// Keep saves a value as JSON in BackupFolder.
+// Keep saves a value as JSON in BackupDir.
 func (s *Service) Keep(name string, value any) error {
 	text, err := json.Marshal(value)
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(atomicfile.MkdirAll(filepath.Dir(s.Path(BackupFolder)), 0o755), atomicfile.MkdirAll(s.Path(BackupFolder), 0o700)); err != nil {
+	if err := errors.Join(atomicfile.MkdirAll(filepath.Dir(s.Path(BackupDir)), 0o755), atomicfile.MkdirAll(s.Path(BackupDir), 0o700)); err != nil {
 		return err
 	}
 	return atomicfile.WriteBytes(s.keptPath(name), text)
@@ -233,12 +233,12 @@ func (s *Service) Undo(name string) error {
 	if err := s.Kept(name, &before); err != nil {
 		return err
 	}
-	folder, err := os.OpenRoot(s.Folder)
+	dir, err := os.OpenRoot(s.Dir)
 	if err != nil {
 		return err
 	}
-	defer folder.Close()
-	err = s.writeFiles(folder, before.Files)
+	defer dir.Close()
+	err = s.writeFiles(dir, before.Files)
 	if err == nil && before.LowPorts {
 		err = s.allowLowPorts(false)
 	}
@@ -248,8 +248,8 @@ func (s *Service) Undo(name string) error {
 	return s.Forget(name)
 }
 
-func readKept(folder *os.Root, name string) (keptFile, error) {
-	info, err := folder.Stat(name)
+func readKept(dir *os.Root, name string) (keptFile, error) {
+	info, err := dir.Stat(name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return keptFile{Name: name}, nil
 	}
@@ -259,14 +259,14 @@ func readKept(folder *os.Root, name string) (keptFile, error) {
 	if !info.Mode().IsRegular() {
 		return keptFile{}, fmt.Errorf("%s is not a file", name)
 	}
-	content, err := folder.ReadFile(name)
+	content, err := dir.ReadFile(name)
 	stat, _ := sys.StatOf(info)
 	return keptFile{name, true, content, info.Mode().Perm(), stat.UID, stat.GID}, err
 }
 
 // writeFiles writes or deletes files. The configuration is written after the files that it names, and before files are deleted.
 // So the service can start after a power cut.
-func (s *Service) writeFiles(folder *os.Root, files []keptFile) error {
+func (s *Service) writeFiles(dir *os.Root, files []keptFile) error {
 	rank := func(f keptFile) int {
 		return slices.Index([]bool{f.Exists && f.Name != config.MainFile, f.Exists, true}, true)
 	}
@@ -274,8 +274,8 @@ func (s *Service) writeFiles(folder *os.Root, files []keptFile) error {
 		if f.UID != 0 { // kept from a time when the service's user owned the files
 			f.UID, f.GID, f.Mode = 0, s.gid, fileMode
 		}
-		if err := f.write(folder); err != nil {
-			return fmt.Errorf("%s: %w", folder.Name(), err)
+		if err := f.write(dir); err != nil {
+			return fmt.Errorf("%s: %w", dir.Name(), err)
 		}
 	}
 	return nil
@@ -287,7 +287,7 @@ func (f *keptFile) write(folder *os.Root) error {
 		return folder.RemoveAll(f.Name)
 	}
 	dir := filepath.Dir(f.Name)
-	if err := makeFolders(folder, dir, f.UID, f.GID); err != nil {
+	if err := makeDirs(folder, dir, f.UID, f.GID); err != nil {
 		return err
 	}
 	temporary := filepath.Join(dir, "."+filepath.Base(f.Name)+".new")
@@ -307,12 +307,12 @@ func (f *keptFile) write(folder *os.Root) error {
 	return atomicfile.SyncDir(filepath.Join(folder.Name(), dir))
 }
 
-// makeFolders makes a folder and its missing parents, with an owner.
-func makeFolders(root *os.Root, dir string, uid, gid int) error {
+// makeDirs makes a folder and its missing parents, with an owner.
+func makeDirs(root *os.Root, dir string, uid, gid int) error {
 	if _, err := root.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err := makeFolders(root, filepath.Dir(dir), uid, gid); err != nil {
+	if err := makeDirs(root, filepath.Dir(dir), uid, gid); err != nil {
 		return err
 	}
 	return errors.Join(root.Mkdir(dir, dirMode), root.Lchown(dir, uid, gid), root.Chmod(dir, dirMode)) // despite root's umask

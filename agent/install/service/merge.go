@@ -46,7 +46,7 @@ func (s *Service) merge(file string, accept ...string) (*merger, error) {
 		return nil, err
 	}
 	m := &merger{s: s, old: old, files: map[string][]byte{}}
-	r, err := mosquitto.Import(file, mosquitto.Options{HasUplink: old.Uplink.Centre() != config.CentreNone, HasACL: old.MQTT.ACLFile != "",
+	r, err := mosquitto.Import(file, mosquitto.Options{HasUplink: old.Uplink.Upstream() != config.UpstreamNone, HasACL: old.MQTT.ACLFile != "",
 		Copy: m.addFile, Accept: accept})
 	if err != nil {
 		return nil, err
@@ -55,7 +55,7 @@ func (s *Service) merge(file string, accept ...string) (*merger, error) {
 		return nil, err
 	}
 	m.notes = r.Notes
-	text, err := ReadFile(s.Folder, config.MainFile)
+	text, err := ReadFile(s.Dir, config.MainFile)
 	if err != nil {
 		return nil, err
 	}
@@ -68,7 +68,7 @@ func (s *Service) merge(file string, accept ...string) (*merger, error) {
 func (m *merger) addRenewalStep(originals map[string]string) {
 	var commands []string
 	for _, name := range slices.Sorted(maps.Keys(originals)) {
-		commands = append(commands, fmt.Sprintf("`install -g %s -m 640 %s %s`", sys.GroupName(m.s.gid), originals[name], filepath.Join(m.s.Folder, name)))
+		commands = append(commands, fmt.Sprintf("`install -g %s -m 640 %s %s`", sys.GroupName(m.s.gid), originals[name], filepath.Join(m.s.Dir, name)))
 	}
 	if len(commands) > 0 {
 		m.steps = append(m.steps, "The gateway has copies of the certificates. Whatever renews them, such as a deploy hook of certbot, "+
@@ -85,7 +85,7 @@ func (m *merger) addFile(name string, content []byte) string {
 		has, isNew := m.files[free]
 		var err error
 		if !isNew {
-			has, err = ReadFile(m.s.Folder, free)
+			has, err = ReadFile(m.s.Dir, free)
 		}
 		if !strings.HasSuffix(free, ".toml") && (errors.Is(err, fs.ErrNotExist) || err == nil && bytes.Equal(has, content)) {
 			m.files[free] = content
@@ -101,8 +101,8 @@ func (m *merger) addOwnUsers(users []byte) []byte {
 	if path == "" {
 		return users
 	}
-	name, _ := filepath.Rel(m.s.Folder, path)
-	own, err := ReadFile(m.s.Folder, name)
+	name, _ := filepath.Rel(m.s.Dir, path)
+	own, err := ReadFile(m.s.Dir, name)
 	if err != nil && exists(path) {
 		m.steps = append(m.steps, fmt.Sprintf("The gateway does not read %s any more: add its users again with `sudo cistern user add NAME`.", path))
 	}
@@ -131,7 +131,7 @@ func (m *merger) mergeText(text []byte, r *mosquitto.Result) ([]byte, error) {
 	for _, source := range c.MQTT.Sources {
 		m.Sources = append(m.Sources, source.ClientID)
 	}
-	m.HasUplink = c.Uplink.Centre() != config.CentreNone
+	m.HasUplink = c.Uplink.Upstream() != config.UpstreamNone
 	if text, err = m.removeFrom(text); err != nil {
 		return nil, err
 	}
@@ -214,9 +214,9 @@ func readEntries(text []byte) (map[string][]entry, error) {
 	return map[string][]entry{"mqtt.listener": values.MQTT.Listener, "mqtt.source": values.MQTT.Source}, err
 }
 
-// removeEntries removes those entries of the list with a key for which isRemoved is true. No entry can be added to a list in one
+// removeEntries removes those entries of the list with a key for which removed is true. No entry can be added to a list in one
 // line, such as listener = [], so that is removed whole. It is an error if such a list has entries that are to stay.
-func removeEntries(text []byte, key string, isRemoved func(entry) bool) ([]byte, error) {
+func removeEntries(text []byte, key string, removed func(entry) bool) ([]byte, error) {
 	text = plain(text)
 	lists, err := readEntries(text)
 	if err != nil {
@@ -228,13 +228,13 @@ func removeEntries(text []byte, key string, isRemoved func(entry) bool) ([]byte,
 	}
 	entries, n := lists[key], -1
 	isInline := slices.ContainsFunc(all, func(s statement) bool { return s.path == key && s.table != key })
-	if isInline && slices.ContainsFunc(entries, func(e entry) bool { return !isRemoved(e) }) {
+	if isInline && slices.ContainsFunc(entries, func(e entry) bool { return !removed(e) }) {
 		return nil, fmt.Errorf("can't change %s: write each of its entries as a table with the header [[%s]]", key, key)
 	}
 	return removeIf(text, func(s statement) bool {
 		if s.path == key && s.table == key {
 			n++
 		}
-		return isIn(s.path, key) && (n < 0 || isRemoved(entries[n]))
+		return isIn(s.path, key) && (n < 0 || removed(entries[n]))
 	})
 }

@@ -26,7 +26,7 @@ func (s *Service) RestoreMosquitto(ctx context.Context) (*Report, error) {
 	} else if err != nil {
 		return nil, err
 	}
-	text, err := ReadFile(s.Folder, config.MainFile)
+	text, err := ReadFile(s.Dir, config.MainFile)
 	if err != nil {
 		return nil, err
 	}
@@ -34,8 +34,8 @@ func (s *Service) RestoreMosquitto(ctx context.Context) (*Report, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", s.ConfigFile(), err)
 	}
-	backlog, isRunning := s.backlog(ctx)
-	if err := s.startMosquitto(ctx, r, isRunning); err != nil {
+	backlog, running := s.backlog(ctx)
+	if err := s.startMosquitto(ctx, r, running); err != nil {
 		return nil, err
 	}
 	restoresAll := kept.RestoresAll && bytes.Equal(text, kept.Text)
@@ -53,7 +53,7 @@ func (s *Service) RestoreMosquitto(ctx context.Context) (*Report, error) {
 	if s.HasSystemd() && (kept.WasRunning || !restoresAll) {
 		if err := s.Restart(ctx, 0); err != nil && !errors.Is(err, ErrWaiting) {
 			r.step("Start the gateway: %v", err)
-		} else if r.done("The gateway runs beside it."); c.Uplink.Centre() != config.CentreNone {
+		} else if r.done("The gateway runs beside it."); c.Uplink.Upstream() != config.UpstreamNone {
 			fate = "It keeps sending them."
 		}
 	}
@@ -63,7 +63,7 @@ func (s *Service) RestoreMosquitto(ctx context.Context) (*Report, error) {
 }
 
 // backlog returns the number of undrained records in words, and whether the gateway answers.
-func (s *Service) backlog(ctx context.Context) (records string, isRunning bool) {
+func (s *Service) backlog(ctx context.Context) (records string, running bool) {
 	if client, err := s.Client(); err == nil {
 		if d, err := client.Status(ctx); err == nil {
 			return human.Plural(d.BacklogTotal().Records, "record"), true
@@ -73,7 +73,7 @@ func (s *Service) backlog(ctx context.Context) (records string, isRunning bool) 
 }
 
 // startMosquitto stops the gateway, and starts and enables the Mosquitto.
-func (s *Service) startMosquitto(ctx context.Context, r *Report, isRunning bool) error {
+func (s *Service) startMosquitto(ctx context.Context, r *Report, running bool) error {
 	u, err := readUnit(s.root, mosquitto.Unit)
 	if err != nil {
 		return err
@@ -82,7 +82,7 @@ func (s *Service) startMosquitto(ctx context.Context, r *Report, isRunning bool)
 		if err := s.Stop(); err != nil {
 			return err
 		}
-	} else if isRunning {
+	} else if running {
 		r.step("End the gateway: this command can't, since systemd is not running.")
 	}
 	if !s.HasSystemd() || len(u) == 0 {
@@ -104,14 +104,14 @@ func (s *Service) startMosquitto(ctx context.Context, r *Report, isRunning bool)
 // restoreFiles puts back all files, or else writes a configuration that can run beside the Mosquitto.
 func (s *Service) restoreFiles(r *Report, restoresAll bool, beside []byte) error {
 	if restoresAll {
-		r.done("The files in %s are as before.", s.Folder)
+		r.done("The files in %s are as before.", s.Dir)
 		return s.Undo(takeoverFiles)
 	}
-	folder, err := os.OpenRoot(s.Folder)
+	dir, err := os.OpenRoot(s.Dir)
 	if err != nil {
 		return err
 	}
-	defer folder.Close()
+	defer dir.Close()
 	r.done("The Mosquitto's listeners and bridges are removed from %s. The rest stays.", s.ConfigFile())
-	return errors.Join(s.writeFiles(folder, []keptFile{{config.MainFile, true, beside, 0o644, 0, s.gid}}), s.Forget(takeoverFiles))
+	return errors.Join(s.writeFiles(dir, []keptFile{{config.MainFile, true, beside, 0o644, 0, s.gid}}), s.Forget(takeoverFiles))
 }

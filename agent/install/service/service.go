@@ -35,8 +35,8 @@ var (
 
 // Service is the installed service.
 type Service struct {
-	Folder string // /etc/cistern
-	User   string // that the service runs as
+	Dir  string // /etc/cistern
+	User string // that the service runs as
 
 	root     string // "/", except in tests
 	unit     unit
@@ -50,13 +50,13 @@ type Service struct {
 // environment variable update.RootEnv.
 func Find() (*Service, error) {
 	s := &Service{root: cmp.Or(os.Getenv(upgrade.RootEnv), "/")}
-	s.Folder = s.Path(config.PackageFolder)
+	s.Dir = s.Path(config.PackageDir)
 	var err error
 	// Only root may be able to read a drop-in.
 	if s.unit, err = privdrop.AsRoot(func() (unit, error) { return readUnit(s.root, Unit) }); err != nil {
 		return nil, err
 	}
-	if _, err := os.Stat(s.Folder); len(s.unit) == 0 || err != nil {
+	if _, err := os.Stat(s.Dir); len(s.unit) == 0 || err != nil {
 		return nil, ErrNoPackage
 	}
 	s.User = cmp.Or(s.unit.last("User"), "root")
@@ -101,7 +101,7 @@ func (s *Service) removeData(path string) error {
 func (s *Service) Path(path string) string { return filepath.Join(s.root, path) }
 
 // ConfigFile returns the path of the service's cistern.toml.
-func (s *Service) ConfigFile() string { return filepath.Join(s.Folder, config.MainFile) }
+func (s *Service) ConfigFile() string { return filepath.Join(s.Dir, config.MainFile) }
 
 // Load reads the service's configuration with its overlay.
 func (s *Service) Load() (config.Config, error) {
@@ -139,13 +139,13 @@ func (s *Service) Systemctl(args ...string) (string, error) {
 
 // setEnabled enables or disables a unit. Without a running systemd, systemctl may be missing or a stand-in. So it also changes
 // the unit's link itself then.
-func (s *Service) setEnabled(unit string, isEnabled bool) error {
-	_, err := s.Systemctl(map[bool]string{true: "enable", false: "disable"}[isEnabled], unit)
+func (s *Service) setEnabled(unit string, enabled bool) error {
+	_, err := s.Systemctl(map[bool]string{true: "enable", false: "disable"}[enabled], unit)
 	if s.HasSystemd() {
 		return err
 	}
 	link := s.Path("/etc/systemd/system/multi-user.target.wants/" + unit)
-	if !isEnabled {
+	if !enabled {
 		return os.RemoveAll(link)
 	}
 	if file := s.Path("/lib/systemd/system/" + unit); exists(file) && !exists(link) {
@@ -181,7 +181,7 @@ func (s *Service) State(unit string) (state State) {
 
 const (
 	pollInterval = 100 * time.Millisecond
-	answerMax    = 5 * time.Minute // for opening the journal on a slow card
+	maxResponse  = 5 * time.Minute // for opening the journal on a slow card
 )
 
 // Restart enables the service, starts or restarts it, and waits until devices can connect. A gateway of a site needs the
@@ -225,20 +225,20 @@ func (s *Service) Stop() error {
 func (s *Service) await(ctx context.Context, patience time.Duration) error {
 	c, _ := s.Load() // the gateway reports errors
 	socket, _ := c.SocketPath()
-	began, answered := time.Now(), time.Time{}
+	began, responded := time.Now(), time.Time{}
 	for {
 		switch state := s.State(Unit); {
 		case state.Active == "active":
 			return nil
 		case state.HasEnded:
 			return fmt.Errorf("the gateway has not started: %s", cmp.Or(state.Reason, "`journalctl -u cistern` shows why"))
-		case !answered.IsZero() && time.Since(answered) >= patience:
+		case !responded.IsZero() && time.Since(responded) >= patience:
 			return ErrWaiting
-		case answered.IsZero() && time.Since(began) > answerMax:
-			return fmt.Errorf("the gateway has not started within %s: see `journalctl -u cistern`", answerMax)
-		case answered.IsZero() && c.IsSite():
+		case responded.IsZero() && time.Since(began) > maxResponse:
+			return fmt.Errorf("the gateway has not started within %s: see `journalctl -u cistern`", maxResponse)
+		case responded.IsZero() && c.IsSite():
 			if _, err := api.NewClient(socket).Status(ctx); err == nil {
-				answered = time.Now()
+				responded = time.Now()
 			}
 		}
 		if retry.Sleep(ctx, pollInterval) != nil {

@@ -51,7 +51,7 @@ func newComputer(t *testing.T) *computer {
 	c.put("lib/systemd/system/"+Unit, "[Service]\nUser=nobody\nStateDirectory=cistern\nProtectSystem=strict\nProtectHome=yes\nPrivateUsers=yes\n", 0o644)
 	c.put("etc/cistern/cistern.toml", noListener, 0o644)
 	c.find()
-	c.must(os.Chown(c.Folder, 0, c.gid), os.Chmod(c.Folder, dirMode), c.setEnabled(Unit, true))
+	c.must(os.Chown(c.Dir, 0, c.gid), os.Chmod(c.Dir, dirMode), c.setEnabled(Unit, true))
 	return c
 }
 
@@ -82,7 +82,7 @@ func (c *computer) files() map[string]string {
 	all := map[string]string{}
 	c.must(filepath.Walk(c.Path("etc"), func(path string, info fs.FileInfo, err error) error {
 		if content, readErr := os.ReadFile(path); readErr == nil {
-			all[strings.TrimPrefix(path, c.Folder+"/")] = fmt.Sprintf("%d %o %s", info.Sys().(*syscall.Stat_t).Uid, info.Mode().Perm(), content)
+			all[strings.TrimPrefix(path, c.Dir+"/")] = fmt.Sprintf("%d %o %s", info.Sys().(*syscall.Stat_t).Uid, info.Mode().Perm(), content)
 		}
 		return err
 	}))
@@ -115,7 +115,7 @@ func TestCheckHasTheEyesOfTheService(t *testing.T) {
 		c.must(os.Chmod(c.Path("closed"), 0o700), os.Symlink(c.Path("closed/deep/acl"), c.Path("srv/link")),
 			os.Mkdir(c.Path("srv/data"), 0o700), os.Chown(c.Path("srv/data"), c.uid, c.gid))
 		c.put("etc/cistern/cistern.toml", test.text, 0o644)
-		c.put(dropInFolder+"/x.conf", test.dropIn, 0o644)
+		c.put(dropInDir+"/x.conf", test.dropIn, 0o644)
 		c.find()
 		if err := c.FindObstacle(); (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), string(c.text(test.want))) {
 			t.Errorf("%s%s\ngot %v, want %q", test.text, test.dropIn, err, test.want)
@@ -267,7 +267,7 @@ func TestTakeoverChangesNothingUntilAllDifferencesAreAccepted(t *testing.T) {
 	}
 	r, err := c.ReplaceMosquitto(t.Context(), o)
 	c.must(err)
-	if steps, want := strings.Join(r.Steps, "\n"), "-m 640 "+key+" "+filepath.Join(c.Folder, "gateway.key"); !strings.Contains(steps, want) {
+	if steps, want := strings.Join(r.Steps, "\n"), "-m 640 "+key+" "+filepath.Join(c.Dir, "gateway.key"); !strings.Contains(steps, want) {
 		t.Errorf("the steps lack %q:\n%s", want, steps)
 	}
 }
@@ -348,7 +348,7 @@ func TestUseEnvironment(t *testing.T) {
 	for name := range want {
 		t.Setenv(name, os.Getenv(name))
 	}
-	c.put(dropInFolder+"/x.conf", `Environment="A=one two" B="\"3\"" C=unit PATH=/x`+"\nEnvironmentFile=-/missing\nEnvironmentFile=/etc/env\n", 0o644)
+	c.put(dropInDir+"/x.conf", `Environment="A=one two" B="\"3\"" C=unit PATH=/x`+"\nEnvironmentFile=-/missing\nEnvironmentFile=/etc/env\n", 0o644)
 	c.put("etc/env", `C="a\$b\n"`+"\nD='x\ny'\n E = long \\\nline \n#F=comment\n", 0o600)
 	c.find()
 	c.must(c.UseEnvironment())

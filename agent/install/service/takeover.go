@@ -21,7 +21,7 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// Names in BackupFolder.
+// Names in BackupDir.
 const (
 	takeoverFiles = "mosquitto-files" // the change
 	takeoverState = "mosquitto"       // a record
@@ -37,7 +37,7 @@ type record struct {
 	Text        []byte // of the installed cistern.toml
 	WasRunning  bool   // the gateway ran before
 	RestoresAll bool   // the former configuration can be put back: the gateway ran with it, or had neither site nor uplink
-	IsSeeded    bool   // the retained messages were handed to the gateway
+	Seeded      bool   `json:"IsSeeded"` // the retained messages were handed to the gateway
 	IsUndone    bool
 	Replaces    bool     // see agent.Seed
 	Topics      []string // of the retained messages that the gateway has got, also in earlier takeovers
@@ -107,15 +107,15 @@ func (t *takeover) run(ctx context.Context) error {
 		return err
 	}
 	canSwitch := t.s.HasSystemd() && (t.broker.PID == 0 || t.broker.PID == t.s.State(mosquitto.Unit).PID)
-	isActive := t.s.State(Unit).Active == "active"
+	active := t.s.State(Unit).Active == "active"
 	if t.isComplete(ctx) {
 		t.done("The gateway is in the place of the Mosquitto already. Nothing was changed.")
 		return nil
 	}
 	if canSwitch {
-		t.restoreGatewayLater(isActive)
+		t.restoreGatewayLater(active)
 	}
-	if canSwitch && t.change != nil && t.config.IsSite() && !isActive {
+	if canSwitch && t.change != nil && t.config.IsSite() && !active {
 		if err := t.trySite(ctx); err != nil {
 			return err
 		}
@@ -143,14 +143,14 @@ func (t *takeover) isComplete(ctx context.Context) bool {
 	if t.change != nil || t.seed != nil || t.broker.PID != 0 || t.hasUnit() || exists(t.seedPath()) {
 		return false
 	}
-	_, isRunning := t.s.backlog(ctx)
-	return isRunning
+	_, running := t.s.backlog(ctx)
+	return running
 }
 
 // addLastSteps reports the steps that follow each takeover.
 func (t *takeover) addLastSteps() {
 	t.step("See that your devices come back: `sudo cistern devices`. They have new sessions, and have to subscribe again.")
-	if t.config.Uplink.Centre() == config.CentreNone {
+	if t.config.Uplink.Upstream() == config.UpstreamNone {
 		t.step("Name the centre: add [uplink.kafka] to %s, then `sudo cistern check` and `sudo systemctl restart cistern`. "+
 			"Until then the gateway stores the records.", t.s.ConfigFile())
 	}
@@ -172,22 +172,22 @@ func (t *takeover) plan() error {
 		if err != nil {
 			return err
 		}
-		isActive := t.s.State(Unit).Active == "active"
-		t.record = record{imported: m.imported, Text: m.files[config.MainFile], WasRunning: isActive, Replaces: t.record.IsUndone, Topics: t.record.Topics,
-			RestoresAll: isActive || !m.old.IsSite() && m.old.Uplink.Centre() == config.CentreNone}
+		active := t.s.State(Unit).Active == "active"
+		t.record = record{imported: m.imported, Text: m.files[config.MainFile], WasRunning: active, Replaces: t.record.IsUndone, Topics: t.record.Topics,
+			RestoresAll: active || !m.old.IsSite() && m.old.Uplink.Upstream() == config.UpstreamNone}
 		change.Files, t.change, t.Notes, t.Steps = m.files, &change, m.notes, m.steps
 	}
 	if t.config, err = t.s.Try(change); err != nil || t.change == nil {
 		return err
 	}
-	return t.checkListeners(t.config.MQTT.Addresses(), "remove the listeners from "+filepath.Join(t.s.Folder, config.OverlayFile))
+	return t.checkListeners(t.config.MQTT.Addresses(), "remove the listeners from "+filepath.Join(t.s.Dir, config.OverlayFile))
 }
 
 // checkListeners returns an error unless the gateway has all imported listeners.
-func (t *takeover) checkListeners(addresses []string, cure string) error {
+func (t *takeover) checkListeners(addresses []string, hint string) error {
 	for _, want := range t.record.Listeners {
 		if !mosquitto.Overlaps(addresses, want) {
-			return fmt.Errorf("other settings override the listener %s: %s", want, cure)
+			return fmt.Errorf("other settings override the listener %s: %s", want, hint)
 		}
 	}
 	return nil
@@ -211,7 +211,7 @@ func (t *takeover) seedPath() string { return filepath.Join(t.config.Gateway.Dat
 
 // fetch gets the retained messages while the Mosquitto still runs, unless the gateway has stored them.
 func (t *takeover) fetch(ctx context.Context) (err error) {
-	if t.record.IsSeeded && !exists(t.seedPath()) {
+	if t.record.Seeded && !exists(t.seedPath()) {
 		if t.broker.PID == 0 {
 			return nil
 		}
@@ -234,10 +234,10 @@ func (t *takeover) fetch(ctx context.Context) (err error) {
 }
 
 // restoreGatewayLater makes a failure leave the service as it is now.
-func (t *takeover) restoreGatewayLater(isActive bool) {
+func (t *takeover) restoreGatewayLater(active bool) {
 	enabled, _ := t.s.Systemctl("is-enabled", Unit)
 	t.undo = append(t.undo, func() (err error) {
-		if isActive {
+		if active {
 			err = t.s.Restart(context.Background(), sitePatience)
 		}
 		if enabled == "disabled" {
@@ -283,18 +283,18 @@ func (t *takeover) install() error {
 	if t.change == nil {
 		return nil
 	}
-	var former record
-	hadRecord := t.s.Kept(takeoverState, &former) == nil
+	var previous record
+	hadRecord := t.s.Kept(takeoverState, &previous) == nil
 	if err := t.s.Install(*t.change); err != nil {
 		return err
 	}
 	t.undo = append(t.undo, func() error {
 		if hadRecord {
-			return errors.Join(t.s.Undo(takeoverFiles), t.s.Keep(takeoverState, former))
+			return errors.Join(t.s.Undo(takeoverFiles), t.s.Keep(takeoverState, previous))
 		}
 		return errors.Join(t.s.Undo(takeoverFiles), t.s.Forget(takeoverState))
 	})
-	t.done("Written to %s: %s.", t.s.Folder, strings.Join(slices.Sorted(maps.Keys(t.change.Files)), ", "))
+	t.done("Written to %s: %s.", t.s.Dir, strings.Join(slices.Sorted(maps.Keys(t.change.Files)), ", "))
 	return t.s.Keep(takeoverState, t.record)
 }
 
@@ -357,10 +357,10 @@ func (t *takeover) makeSeed() (err error) {
 // writeSeed hands the retained messages to the gateway.
 func (t *takeover) writeSeed() error {
 	if t.seed == nil {
-		if !t.record.IsSeeded {
+		if !t.record.Seeded {
 			t.done("No retained messages have come along: the Mosquitto has no database that could be read.")
 		}
-		t.record.IsSeeded = true
+		t.record.Seeded = true
 		return t.s.Keep(takeoverState, t.record)
 	}
 	data := t.config.Gateway.Data
@@ -370,7 +370,7 @@ func (t *takeover) writeSeed() error {
 	if t.change != nil {
 		t.undo = append(t.undo, func() error { return t.s.removeData(t.seedPath()) })
 	}
-	t.seed.Replaces, t.record.IsSeeded = t.record.Replaces, true
+	t.seed.Replaces, t.record.Seeded = t.record.Replaces, true
 	for _, m := range t.database.Retained {
 		t.record.Topics = append(t.record.Topics, string(m.Topic))
 	}

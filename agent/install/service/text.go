@@ -91,15 +91,15 @@ func Remove(text []byte, keys ...string) ([]byte, error) {
 	})
 }
 
-// removeIf removes statements from a text. It calls isRemoved for each, in their order.
-func removeIf(text []byte, isRemoved func(statement) bool) (rest []byte, err error) {
+// removeIf removes statements from a text. It calls removed for each, in their order.
+func removeIf(text []byte, removed func(statement) bool) (rest []byte, err error) {
 	all, err := statements(text)
 	if err != nil {
 		return nil, err
 	}
 	from := 0
 	for _, s := range all {
-		if !isRemoved(s) {
+		if !removed(s) {
 			continue
 		}
 		if s.path == s.table && bytes.HasSuffix(text[:s.begin], []byte("\n\n")) { // the empty line above a header

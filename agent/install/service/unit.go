@@ -11,8 +11,8 @@ import (
 	"strings"
 )
 
-// unitFolders are the folders of systemd's units. A file overrides those of its name in the folders before it.
-var unitFolders = []string{"lib/systemd/system", "usr/lib/systemd/system", "run/systemd/system", "etc/systemd/system"}
+// unitDirs are the folders of systemd's units. A file overrides those of its name in the folders before it.
+var unitDirs = []string{"lib/systemd/system", "usr/lib/systemd/system", "run/systemd/system", "etc/systemd/system"}
 
 // unit has the words of each setting of a systemd unit.
 type unit map[string][]string
@@ -20,8 +20,8 @@ type unit map[string][]string
 // readUnit reads a unit with its drop-ins. It reads the files, so it works without a running systemd. A missing unit is empty.
 func readUnit(root, name string) (unit, error) {
 	main, dropIns := "", map[string]string{}
-	for _, folder := range unitFolders {
-		path := filepath.Join(root, folder, name)
+	for _, dir := range unitDirs {
+		path := filepath.Join(root, dir, name)
 		if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() {
 			main = path
 		}
@@ -51,10 +51,10 @@ func readUnit(root, name string) (unit, error) {
 // add adds the settings of a file. An empty value clears a setting.
 func (u unit) add(text string) {
 	for line := range strings.Lines(strings.ReplaceAll(text, "\\\n", " ")) {
-		key, value, isSetting := strings.Cut(line, "=")
+		key, value, setting := strings.Cut(line, "=")
 		key = strings.TrimSpace(key)
 		switch words := splitWords(value); {
-		case !isSetting || strings.IndexAny(key, "#;") == 0:
+		case !setting || strings.IndexAny(key, "#;") == 0:
 		case len(words) == 0:
 			delete(u, key)
 		default:

@@ -123,7 +123,7 @@ func (ch *Change) Diff(ctx context.Context) (own string, others []GatewayDiff) {
 	for _, r := range api.Ask(gateways, ch.Site.Alive, func(c *api.Client) (config.Layers, error) { return Layers(ctx, c) }) {
 		if r.Err != nil {
 			others = append(others, GatewayDiff{Gateway: r.Gateway, Err: r.Err})
-		} else if other := ch.diff(r.Answer); !slices.Equal(changedLines(other), changedLines(own)) {
+		} else if other := ch.diff(r.Response); !slices.Equal(changedLines(other), changedLines(own)) {
 			others = append(others, GatewayDiff{Gateway: r.Gateway, Diff: other})
 		}
 	}

@@ -192,7 +192,7 @@ func (t *push) show(site *configdata.Site) error {
 		if r.Revision != t.document.Revision {
 			continue
 		}
-		if r.Phase == configdata.Refused {
+		if r.Phase == configdata.Rejected {
 			return fmt.Errorf("%s %s", name, DescribeReport(r))
 		}
 		short := r
@@ -209,7 +209,7 @@ func (t *push) show(site *configdata.Site) error {
 func DescribeReport(r configdata.Report) string {
 	text := map[configdata.Phase]string{
 		configdata.Ready: "can use revision %d", configdata.Starting: "starts with revision %d",
-		configdata.Running: "runs revision %d", configdata.Refused: "does not use revision %d",
+		configdata.Running: "runs revision %d", configdata.Rejected: "does not use revision %d",
 	}[r.Phase]
 	if r.Revision == 0 {
 		return "runs without settings of the site"

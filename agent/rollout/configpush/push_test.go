@@ -21,7 +21,7 @@ import (
 // confirm one: the answer is an error, and the order is lost or carried out later.
 type fakeSettings struct {
 	site      configdata.Site
-	isLost    bool
+	lost      bool
 	confirmed *configdata.Document // carried out before the cancellation
 }
 
@@ -35,7 +35,7 @@ func (f *fakeSettings) Propose(_ context.Context, p api.Proposal) error {
 }
 
 func (f *fakeSettings) Confirm(_ context.Context, d configdata.Document) error {
-	if !f.isLost {
+	if !f.lost {
 		f.confirmed = &d
 	}
 	return errors.New("the change is not confirmed yet, and may still be made")
@@ -46,15 +46,15 @@ func (f *fakeSettings) Cancel(_ context.Context, c configdata.Cancellation) erro
 	if f.site.Confirmed != nil {
 		return errors.New("not on trial")
 	}
-	f.site.Cancelled = c
+	f.site.Canceled = c
 	return nil
 }
 
 // A command whose confirmation had no answer reports whether the change is in effect.
 func TestLostConfirmation(t *testing.T) {
-	for _, isLost := range []bool{true, false} {
+	for _, lost := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
-			site := &fakeSettings{site: configdata.Site{Alive: []string{"a"}}, isLost: isLost}
+			site := &fakeSettings{site: configdata.Site{Alive: []string{"a"}}, lost: lost}
 			l := porttest.NewPipe()
 			server := &admin.Server{Remote: l, AdmitOperator: admitAll}
 			api.GetSettings.Handle(server, site.Settings)
@@ -67,8 +67,8 @@ func TestLostConfirmation(t *testing.T) {
 			trial := &push{client: api.NewRemoteClient("a", l.Dial), document: &configdata.Document{Revision: 1, Trial: configdata.TrialDefault},
 				logf: func(format string, args ...any) { fmt.Fprintf(&out, format+"\n", args...) }, printed: map[string]string{}}
 			err := trial.run(t.Context())
-			if isInEffect := strings.Contains(out.String(), "revision 1 is in effect"); isInEffect == isLost || (err != nil) != isLost {
-				t.Errorf("lost %v: got %v, and the output\n%s", isLost, err, out.String())
+			if isInEffect := strings.Contains(out.String(), "revision 1 is in effect"); isInEffect == lost || (err != nil) != lost {
+				t.Errorf("lost %v: got %v, and the output\n%s", lost, err, out.String())
 			}
 		})
 	}

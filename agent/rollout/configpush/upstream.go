@@ -36,7 +36,7 @@ var ErrBadResponse = errors.New("the site's answer can't be read")
 
 // UpstreamOutcome returns the outcome in the delivery receipt of an [UpstreamCommand], or [ErrBadResponse].
 func UpstreamOutcome(r *downlink.Receipt) (outcome configdata.Outcome, err error) {
-	if err := json.Unmarshal(r.Answer, &outcome); err != nil {
+	if err := json.Unmarshal(r.Response, &outcome); err != nil {
 		return outcome, ErrBadResponse
 	}
 	return outcome, nil

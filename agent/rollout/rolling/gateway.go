@@ -34,12 +34,12 @@ type Gateway struct {
 // Apply installs the package and waits for the result. s is the gateway's current state. If an earlier call was
 // interrupted, Apply resumes it. A failure is an [*Error].
 func (u *Gateway) Apply(ctx context.Context, s *api.UpdateState) error {
-	switch isTrying := s.Last.Result == api.UpgradeTrying; {
+	switch trying := s.Last.Result == api.AttemptRunning; {
 	case s.Architecture != u.File.Architecture:
 		return &Error{Reason: WrongArchitecture, Err: fmt.Errorf("the package is for %s, and %s needs %s", u.File.Architecture, u.Name, human.Printable(s.Architecture))}
-	case isTrying && s.Last.Version == u.File.Version:
+	case trying && s.Last.Version == u.File.Version:
 		return u.awaitResult(ctx, "")
-	case isTrying:
+	case trying:
 		return &Error{Reason: OtherUpgradeInProgress, Err: fmt.Errorf("%s has version %s on trial", u.Name, human.Printable(s.Last.Version))}
 	case s.Version == u.File.Version:
 		u.Progress.Logf("%s runs this version already", u.Name)
@@ -74,8 +74,8 @@ func (u *Gateway) Apply(ctx context.Context, s *api.UpdateState) error {
 	return u.awaitResult(ctx, s.Last.ID)
 }
 
-// awaitResult waits until the trial has ended. formerID is that of the attempt before, or "" if the trial has begun already.
-func (u *Gateway) awaitResult(called context.Context, formerID string) error {
+// awaitResult waits until the trial has ended. previousID is that of the attempt before, or "" if the trial has begun already.
+func (u *Gateway) awaitResult(called context.Context, previousID string) error {
 	ctx, cancel := context.WithTimeout(called, trialTimeout)
 	defer cancel()
 	u.Progress.Logf("%s: installing version %s on trial", u.Name, u.File.Version)
@@ -83,12 +83,12 @@ func (u *Gateway) awaitResult(called context.Context, formerID string) error {
 	for {
 		s, err := api.GetUpdateState.Send(ctx, u.Client)
 		switch {
-		case err != nil || s.Last.ID == formerID: // it is stopping or starting
-		case s.Last.Result == api.UpgradeGood && s.Version == u.File.Version:
+		case err != nil || s.Last.ID == previousID: // it is stopping or starting
+		case s.Last.Result == api.AttemptCommitted && s.Version == u.File.Version:
 			u.Progress.Logf("%s: good: it runs version %s", u.Name, u.File.Version)
 			return nil
-		case s.Last.Result != api.UpgradeTrying:
-			return &Error{Reason: RolledBack, Err: fmt.Errorf("%s went back to version %s: %s", u.Name, human.Printable(s.Version), human.Printable(s.Last.Why))}
+		case s.Last.Result != api.AttemptRunning:
+			return &Error{Reason: RolledBack, Err: fmt.Errorf("%s went back to version %s: %s", u.Name, human.Printable(s.Version), human.Printable(s.Last.Reason))}
 		case s.Version == u.File.Version && DescribeHealth(s) != printed:
 			printed = DescribeHealth(s)
 			u.Progress.Logf("%s: on trial; %s", u.Name, printed)

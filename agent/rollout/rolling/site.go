@@ -38,17 +38,17 @@ type Target struct {
 // DialFunc connects to a gateway's site port.
 type DialFunc = func(ctx context.Context, address, protocol string) (net.Conn, error)
 
-// Plan gets the version of every gateway, and sets the order of the rollout. It waits up to waitMax
+// Plan gets the version of every gateway, and sets the order of the rollout. It waits up to maxWait
 // for blockers that may end by themselves, such as a replica that is a batch behind.
-func (r *Site) Plan(ctx context.Context, client *api.Client, to DialFunc, waitMax time.Duration) error {
-	deadline := time.Now().Add(waitMax)
-	for isReported := false; ; isReported = true {
-		isLasting, err := r.planNow(ctx, client, to)
-		if err != nil || r.Blocker == "" || isLasting || !time.Now().Before(deadline) {
+func (r *Site) Plan(ctx context.Context, client *api.Client, to DialFunc, maxWait time.Duration) error {
+	deadline := time.Now().Add(maxWait)
+	for reported := false; ; reported = true {
+		lasting, err := r.planNow(ctx, client, to)
+		if err != nil || r.Blocker == "" || lasting || !time.Now().Before(deadline) {
 			return err
 		}
-		if !isReported {
-			r.Progress.Logf("waiting up to %s: %s", human.Age(waitMax), r.Blocker)
+		if !reported {
+			r.Progress.Logf("waiting up to %s: %s", human.Age(maxWait), r.Blocker)
 		}
 		if retry.Sleep(ctx, pollInterval) != nil {
 			return fmt.Errorf("interrupted while waiting for the site: %s", r.Blocker)
@@ -56,9 +56,9 @@ func (r *Site) Plan(ctx context.Context, client *api.Client, to DialFunc, waitMa
 	}
 }
 
-// planNow is Plan without waiting. isLasting reports whether waiting would not help, because a
+// planNow is Plan without waiting. lasting reports whether waiting would not help, because a
 // gateway is dead or was stopped.
-func (r *Site) planNow(ctx context.Context, client *api.Client, to DialFunc) (isLasting bool, err error) {
+func (r *Site) planNow(ctx context.Context, client *api.Client, to DialFunc) (lasting bool, err error) {
 	d, err := client.Status(ctx)
 	if err != nil {
 		return false, err
@@ -67,7 +67,7 @@ func (r *Site) planNow(ctx context.Context, client *api.Client, to DialFunc) (is
 		return false, api.ErrNoSite
 	}
 	r.Targets, r.Blocker = nil, findBlocker(d, nil)
-	isLasting = !d.Site.Formed || slices.ContainsFunc(d.Site.Members, func(m api.Member) bool {
+	lasting = !d.Site.Formed || slices.ContainsFunc(d.Site.Members, func(m api.Member) bool {
 		return m.State == api.MemberDead || m.State == api.MemberLeft
 	})
 	for _, m := range inOrder(d.Site.Members) {
@@ -80,7 +80,7 @@ func (r *Site) planNow(ctx context.Context, client *api.Client, to DialFunc) (is
 		}
 		r.Targets = append(r.Targets, t)
 	}
-	return isLasting, nil
+	return lasting, nil
 }
 
 // inOrder sorts the gateways by zone. Gateways of one zone share few partitions, so a partition
@@ -120,7 +120,7 @@ func (r *Site) inspect(ctx context.Context, t *Target, state string) error {
 	case err != nil && state == api.MemberAlive:
 		return &Error{Reason: VersionUnknown, Err: fmt.Errorf("can't get the version of %s: %w", t.Name, err)}
 	case err != nil: // the rollout does not start before it is back
-	case s.Last.Result == api.UpgradeTrying:
+	case s.Last.Result == api.AttemptRunning:
 		if s.Last.Version != r.File.Version { // it may restart at any moment
 			r.Blocker = cmp.Or(r.Blocker, t.Name+" has version "+human.Printable(s.Last.Version)+" on trial")
 		}
@@ -221,9 +221,9 @@ func (r *Site) update(ctx context.Context, i int) (err error) {
 		return fmt.Errorf("can't get the version of %s: %w", t.Name, err)
 	}
 	up := &Gateway{Name: t.Name, Client: t.client, File: r.File, Progress: r.Progress, Force: r.Force}
-	isEvacuated := false
+	evacuated := false
 	defer func() {
-		if isEvacuated {
+		if evacuated {
 			err = errors.Join(err, r.undoEvacuation(ctx, i))
 		}
 	}()
@@ -233,7 +233,7 @@ func (r *Site) update(ctx context.Context, i int) (err error) {
 			return err
 		}
 		if !t.WasEvacuated {
-			isEvacuated = true
+			evacuated = true
 			if err := r.evacuate(ctx, i); err != nil {
 				return err
 			}

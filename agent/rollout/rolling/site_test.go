@@ -124,7 +124,7 @@ func (f *fakePackage) Install(_ context.Context, o api.InstallOrder) error {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.state.Version, f.state.Last = o.Version, api.UpgradeAttempt{ID: "1", Version: o.Version, Result: api.UpgradeGood}
+	f.state.Version, f.state.Last = o.Version, api.UpgradeAttempt{ID: "1", Version: o.Version, Result: api.AttemptCommitted}
 	return nil
 }
 
@@ -237,7 +237,7 @@ func (w lineWriter) Write(b []byte) (int, error) {
 }
 
 // plan plans the rollout again. The command is connected to the last gateway.
-func plan(t *testing.T, site *fakeSite, r *Site, waitMax time.Duration) error {
+func plan(t *testing.T, site *fakeSite, r *Site, maxWait time.Duration) error {
 	t.Helper()
 	site.change(func(d *api.Document) {
 		for i := range d.Site.Members {
@@ -251,7 +251,7 @@ func plan(t *testing.T, site *fakeSite, r *Site, waitMax time.Duration) error {
 			return nil, err
 		}
 		return site.listeners[i].Dial(ctx, address, protocol)
-	}, waitMax)
+	}, maxWait)
 }
 
 // A plan waits for blockers that may end by themselves, and prints them once. It does not wait for a
@@ -261,7 +261,7 @@ func TestPlanWaitsForTemporaryBlockers(t *testing.T) {
 	behind := func(d *api.Document) { d.Streams[0].Partitions[1].ISR = []string{"b"} }
 	for name, test := range map[string]struct {
 		change  func(d *api.Document)
-		waitMax time.Duration
+		maxWait time.Duration
 		ends    bool // the blocker ends as soon as it is printed
 		lines   int  // that are printed
 		want    string
@@ -289,7 +289,7 @@ func TestPlanWaitsForTemporaryBlockers(t *testing.T) {
 					}
 				}))
 				site.change(test.change)
-				err := plan(t, site, r, test.waitMax)
+				err := plan(t, site, r, test.maxWait)
 				if err != nil || r.Blocker != test.want || lines != test.lines {
 					t.Errorf("got %v, blocker %q, %d lines; want blocker %q, %d lines", err, r.Blocker, lines, test.want, test.lines)
 				}

@@ -30,8 +30,8 @@ var (
 const (
 	arMagic       = "!<arch>\n"
 	arHeaderBytes = 60
-	// controlBytesMax limits the unpacked archive with the control file and the package's scripts.
-	controlBytesMax = 1 << 20
+	// maxControlBytes limits the unpacked archive with the control file and the package's scripts.
+	maxControlBytes = 1 << 20
 )
 
 // validField matches Debian's versions and architectures. These become part of file names and messages.
@@ -102,7 +102,7 @@ func readControl(r io.Reader, extension string) (_ textproto.MIMEHeader, err err
 	if err != nil {
 		return nil, err
 	}
-	for archive := tar.NewReader(io.LimitReader(r, controlBytesMax)); ; {
+	for archive := tar.NewReader(io.LimitReader(r, maxControlBytes)); ; {
 		file, err := archive.Next()
 		if err != nil {
 			return nil, err

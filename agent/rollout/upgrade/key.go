@@ -43,8 +43,8 @@ const principal = "cistern"
 // keyFile is only for reading and creating key files: it rejects those that others can read.
 var keyFile = keyfile.Format{Name: "key for updates"}
 
-// textBytesMax limits a file with public keys or a signature.
-const textBytesMax = 16 << 10
+// maxTextBytes limits a file with public keys or a signature.
+const maxTextBytes = 16 << 10
 
 // ErrSignature means that no key of the gateway matches a package and its signature.
 var ErrSignature = errors.New("the package was changed, or not signed with a key that this gateway trusts")
@@ -107,7 +107,7 @@ func (s *Signer) Sign(file, namespace string) (string, error) {
 
 // ReadSignature returns the signature that lies beside a file.
 func ReadSignature(file string) (string, error) {
-	text, err := textfile.Read(file+SignatureSuffix, textBytesMax)
+	text, err := textfile.Read(file+SignatureSuffix, maxTextBytes)
 	return string(text), err
 }
 
@@ -121,7 +121,7 @@ type allowedSigner struct {
 
 // ReadPublicKeys is ParsePublicKeys for a file.
 func ReadPublicKeys(file string) (PublicKeys, error) {
-	text, err := textfile.Read(file, textBytesMax)
+	text, err := textfile.Read(file, maxTextBytes)
 	if err != nil {
 		return nil, err
 	}

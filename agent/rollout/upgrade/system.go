@@ -24,8 +24,8 @@ import (
 // RootEnv is the environment variable with the System. The package's service sets it to "/".
 const RootEnv = "CISTERN_PACKAGE_ROOT"
 
-// BytesMax limits a package. It waits in memory, in /run.
-const BytesMax = 64 << 20
+// MaxBytes limits a package. It waits in memory, in /run.
+const MaxBytes = 64 << 20
 
 // Paths below a System. The installer and its units have the same ones.
 const (
@@ -77,7 +77,7 @@ func (s System) Last() (a api.UpgradeAttempt) {
 	if err != nil || len(lines) < 4 {
 		return a
 	}
-	a = api.UpgradeAttempt{ID: lines[0], Version: lines[1], Result: lines[2], Why: strings.TrimSpace(lines[3])}
+	a = api.UpgradeAttempt{ID: lines[0], Version: lines[1], Result: lines[2], Reason: strings.TrimSpace(lines[3])}
 	if info, err := os.Stat(s.path(attemptPath)); err == nil {
 		a.At = info.ModTime()
 	}
@@ -160,7 +160,7 @@ func (s System) Verify(ctx context.Context, file, signature string) error {
 // begun. Last has the result. If ctx ends before, the order is withdrawn.
 func (s System) Install(ctx context.Context, version string) error {
 	before := s.Last()
-	if before.Result == api.UpgradeTrying {
+	if before.Result == api.AttemptRunning {
 		return fmt.Errorf("version %s is still on trial", before.Version)
 	}
 	if p, err := ReadPackage(s.path(receivedPath)); err != nil || p.Version != version {

@@ -79,8 +79,8 @@ func TestOpenSSH(t *testing.T) {
 			t.Errorf("%s: got the namespace %q, %v", kind, namespace, err)
 		}
 		_, err = keys.Verify(filepath.Join(dir, "p"), sign(t, dir, []byte("package"), "file"))
-		if isRestricted := kind != "ours"; errors.Is(err, upgrade.ErrSignature) != isRestricted {
-			t.Errorf("%s: another namespace: got %v, want an error: %t", kind, err, isRestricted)
+		if restricted := kind != "ours"; errors.Is(err, upgrade.ErrSignature) != restricted {
+			t.Errorf("%s: another namespace: got %v, want an error: %t", kind, err, restricted)
 		}
 	}
 }
@@ -111,7 +111,7 @@ func TestDowngradeCannotBeReplayed(t *testing.T) {
 		t.Helper()
 		await.NoError(t, s.Receive(t.Context(), bytes.NewReader(content), signature))
 		await.NoError(t, s.Install(t.Context(), version))
-		await.True(t, func() bool { return s.Last().Result == api.UpgradeGood }, "version %s", version)
+		await.True(t, func() bool { return s.Last().Result == api.AttemptCommitted }, "version %s", version)
 	}
 	now, err := s.Installed(t.Context())
 	await.NoError(t, err)
@@ -184,13 +184,13 @@ func TestReadPackage(t *testing.T) {
 }
 
 // A package that Receive refuses can't be installed, and takes no memory.
-func TestReceiveRefuses(t *testing.T) {
+func TestReceiveRejects(t *testing.T) {
 	keys := newKeys(t)
 	s := upgradetest.Start(t, "1.10", keys, func(string) string { return "" })
 	good, signature := signed(t, keys, "1.11", "arm64")
 	changed := bytes.Clone(good)
 	changed[len(changed)-1] ^= 1
-	_, stranger := signed(t, newKeys(t), "1.11", "arm64")
+	_, unauthenticated := signed(t, newKeys(t), "1.11", "arm64")
 	older, olderSignature := signed(t, keys, "1.9", "arm64")
 	armhf, armhfSignature := signed(t, keys, "1.11", "armhf")
 	other := bytes.Replace(good, []byte("Package: cistern"), []byte("Package: openssh"), 1)
@@ -199,7 +199,7 @@ func TestReceiveRefuses(t *testing.T) {
 		signature, want string
 	}{
 		"changed":           {bytes.NewReader(changed), signature, upgrade.ErrSignature.Error()},
-		"another key":       {bytes.NewReader(good), stranger, upgrade.ErrSignature.Error()},
+		"another key":       {bytes.NewReader(good), unauthenticated, upgrade.ErrSignature.Error()},
 		"no signature":      {bytes.NewReader(good), "", "not a signature"},
 		"interrupted":       {iotest.TimeoutReader(bytes.NewReader(good)), signature, "timeout"},
 		"older":             {bytes.NewReader(older), olderSignature, "add --downgrade 1.9"},
@@ -222,8 +222,8 @@ func TestReceiveRefuses(t *testing.T) {
 }
 
 func TestInstall(t *testing.T) {
-	keys, verdict := newKeys(t), make(chan string)
-	s := upgradetest.Start(t, "1.0", keys, func(string) string { return <-verdict })
+	keys, summary := newKeys(t), make(chan string)
+	s := upgradetest.Start(t, "1.0", keys, func(string) string { return <-summary })
 	file, signature := signed(t, keys, "1.1", "arm64")
 	await.NoError(t, s.Receive(t.Context(), bytes.NewReader(file), signature))
 	if err := s.Install(t.Context(), "1.2"); err == nil {
@@ -233,9 +233,9 @@ func TestInstall(t *testing.T) {
 	if err := s.Install(t.Context(), "1.1"); err == nil || !strings.Contains(err.Error(), "on trial") {
 		t.Errorf("during the trial: got %v, want a refusal", err)
 	}
-	verdict <- "no network"
-	await.True(t, func() bool { return s.Last().Result == api.UpgradeRolledBack }, "the rollback")
-	if last := s.Last(); last.Version != "1.1" || last.Why != "no network" || last.At.IsZero() {
+	summary <- "no network"
+	await.True(t, func() bool { return s.Last().Result == api.AttemptRolledBack }, "the rollback")
+	if last := s.Last(); last.Version != "1.1" || last.Reason != "no network" || last.At.IsZero() {
 		t.Errorf("got %+v, want version, reason and time", last)
 	}
 }

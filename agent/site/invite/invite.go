@@ -18,10 +18,10 @@ import (
 
 // Limits of invitations.
 const (
-	ValidMax = 24 * time.Hour
-	openMax  = 16 // invitations of one gateway
+	MaxValid = 24 * time.Hour
+	maxOpen  = 16 // invitations of one gateway
 
-	offerBytesMax = 32 << 20
+	maxOfferBytes = 32 << 20
 	offerTime     = time.Minute // for sending an offer
 )
 
@@ -54,7 +54,7 @@ type Host struct {
 
 // Open opens an invitation, for any number of gateways. It returns the error of Offer, so that the operator sees it at once.
 func (h *Host) Open(valid time.Duration) (Code, error) {
-	if valid <= 0 || valid > ValidMax {
+	if valid <= 0 || valid > MaxValid {
 		return Code{}, fmt.Errorf("an invitation can't be valid for %s; allowed are up to 24h", valid)
 	}
 	if _, err := h.Offer(); err != nil {
@@ -65,10 +65,10 @@ func (h *Host) Open(valid time.Duration) (Code, error) {
 	if err != nil {
 		return Code{}, err
 	}
-	if h.open.Add(1) > openMax {
+	if h.open.Add(1) > maxOpen {
 		h.open.Add(-1)
 		l.Close()
-		return Code{}, fmt.Errorf("%d invitations are open here: use one of them, ask another gateway, or restart this one", openMax)
+		return Code{}, fmt.Errorf("%d invitations are open here: use one of them, ask another gateway, or restart this one", maxOpen)
 	}
 	h.Logger.Info("an invitation to the site is open", "for", valid.String())
 	expiry := time.AfterFunc(valid, func() { l.Close() })
@@ -123,7 +123,7 @@ func Fetch(ctx context.Context, code Code) (offer *Offer, own string, err error)
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { c.Close() })()
 	offer = new(Offer)
-	err = errors.Join(c.SetDeadline(time.Now().Add(offerTime)), json.NewDecoder(io.LimitReader(c, offerBytesMax)).Decode(offer))
+	err = errors.Join(c.SetDeadline(time.Now().Add(offerTime)), json.NewDecoder(io.LimitReader(c, maxOfferBytes)).Decode(offer))
 	if err == nil && offer.Error != "" {
 		err = fmt.Errorf("%q", offer.Error)
 	}

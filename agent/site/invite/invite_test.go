@@ -59,11 +59,11 @@ func TestInvitation(t *testing.T) {
 			t.Errorf("%s: got %v, want ErrEnded", name, err)
 		}
 	}
-	for range openMax - 1 {
+	for range maxOpen - 1 {
 		open(time.Hour)
 	}
 	if _, err := h.Open(time.Hour); err == nil {
-		t.Errorf("more than %d invitations are open", openMax)
+		t.Errorf("more than %d invitations are open", maxOpen)
 	}
 	if _, _, err := Fetch(t.Context(), newCode("127.0.0.1:1")); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("closed port: got %v, want ErrUnreachable", err)

@@ -61,7 +61,7 @@ func Find(ctx context.Context, file string, hooks Hooks) (*Gateway, error) {
 		return nil, err
 	}
 	if g.Service != nil && os.Geteuid() != 0 {
-		return nil, &Error{Reason: NotRoot, Err: fmt.Errorf("only root can change %s", s.Folder)}
+		return nil, &Error{Reason: NotRoot, Err: fmt.Errorf("only root can change %s", s.Dir)}
 	}
 	if g.Service != nil {
 		if err := s.UseEnvironment(); err != nil {
@@ -125,7 +125,7 @@ func (g *Gateway) install(name string, files map[string][]byte, memory site.Memo
 	if g.Service != nil {
 		err = g.Service.Install(service.Change{Name: name, Files: files})
 	} else {
-		err = g.installInFolder(files)
+		err = g.installInDir(files)
 	}
 	if err != nil {
 		return c, &Error{Reason: InstallFailed, Err: err}
@@ -146,13 +146,13 @@ func (g *Gateway) install(name string, files map[string][]byte, memory site.Memo
 	})
 }
 
-// BackupSuffix ends the name of a file that installInFolder has replaced.
+// BackupSuffix ends the name of a file that installInDir has replaced.
 const BackupSuffix = ".former"
 
-// installInFolder is service.Service.Install for a gateway without the package. The names have no folders.
-func (g *Gateway) installInFolder(files map[string][]byte) error {
-	folder, _ := filepath.Abs(filepath.Dir(g.File))
-	_, err := service.Stage(folder, files, func(c config.Config, _ string) error {
+// installInDir is service.Service.Install for a gateway without the package. The names have no folders.
+func (g *Gateway) installInDir(files map[string][]byte) error {
+	dir, _ := filepath.Abs(filepath.Dir(g.File))
+	_, err := service.Stage(dir, files, func(c config.Config, _ string) error {
 		return g.InData(&c, func() error {
 			if _, errs := agent.CheckStart(c); len(errs) > 0 {
 				return g.hooks.StartError(g.File, errs)
@@ -163,7 +163,7 @@ func (g *Gateway) installInFolder(files map[string][]byte) error {
 	if err != nil {
 		return err
 	}
-	err = atomicfile.MkdirAll(folder, 0o700)
+	err = atomicfile.MkdirAll(dir, 0o700)
 	names := slices.DeleteFunc(slices.Sorted(maps.Keys(files)), func(name string) bool { return name == config.MainFile })
 	for _, name := range append(names, config.MainFile) { // the configuration after the files that it names
 		if old := g.read(name); err == nil && old != nil && !bytes.Equal(old, files[name]) {

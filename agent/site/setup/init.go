@@ -60,10 +60,10 @@ type Spec struct {
 	Gateways int
 }
 
-// Text returns the local config for all gateways of the site. Without isListening the listener for the network is a comment.
-func (s *Spec) Text(isListening bool) string {
+// Text returns the local config for all gateways of the site. Without listening the listener for the network is a comment.
+func (s *Spec) Text(listening bool) string {
 	comment := "# "
-	if isListening {
+	if listening {
 		comment = ""
 	}
 	return fmt.Sprintf(siteConfig, cmp.Or(s.Name, config.Default().Gateway.Site), filepath.Base(s.KeyFile), s.Operator, s.Gateways, comment)
@@ -183,7 +183,7 @@ func (g *Gateway) Adopt(ctx context.Context, client *api.Client, loadKey useradm
 	if err != nil {
 		return err
 	}
-	own := slices.DeleteFunc(slices.Clone(store.Users), func(e userlist.Entry) bool { return e.FollowsFile || e.IsIgnored })
+	own := slices.DeleteFunc(slices.Clone(store.Users), func(e userlist.Entry) bool { return e.FollowsFile || e.Ignored })
 	if len(own) == 0 && change.Site.Inherited == nil {
 		return nil
 	}

@@ -125,18 +125,18 @@ func (j *Join) Install(name string) (*Joined, error) {
 // gateway that runs has the host name already, as with several "raspberrypi", the end of this one's address is added.
 func (j *Join) chooseName(requested string, files map[string][]byte) (name string, err error) {
 	present := j.name
-	isTaken := func(name string) bool {
+	taken := func(name string) bool {
 		return slices.ContainsFunc(j.Offer.Members, func(m api.Member) bool {
 			isThis := j.running != nil && j.running.Site != nil && j.running.Site.Self() != nil && j.running.Site.Self().Address == m.Address
 			return m.Name == name && m.State == api.MemberAlive && !isThis
 		})
 	}
 	name = cmp.Or(requested, present)
-	if isTaken(name) && requested == "" && j.before.Gateway.Name == "" {
+	if taken(name) && requested == "" && j.before.Gateway.Name == "" {
 		name += "-" + j.Own[strings.LastIndexAny(j.Own, ".:")+1:]
 		j.hooks.Notef("Another gateway has the name %s, so this one is %s.", present, name)
 	}
-	if isTaken(name) {
+	if taken(name) {
 		return "", &Error{Reason: NameTaken, Err: fmt.Errorf("the site has a gateway %s, and it is running; nothing was changed", name)}
 	}
 	if name != present {
@@ -159,21 +159,21 @@ const (
 func (j *Join) AwaitSync(ctx context.Context, client *api.Client) (Membership, *api.Document, error) {
 	for began := time.Now(); ; {
 		d, err := client.Status(ctx)
-		isLate := time.Since(began) > syncWait
+		late := time.Since(began) > syncWait
 		switch {
 		case err != nil || d.Site == nil:
-			if isLate {
+			if late {
 				return NotJoined, nil, &Error{Reason: NoStatus, Err: cmp.Or(err, api.ErrNoSite)}
 			}
 		case !d.Site.Formed && j.Offer.SiteID == "" && len(d.Site.Members) > 1:
 			return Forming, d, nil
 		case !d.Site.Formed || d.Site.WaitsFor != "":
-			if isLate {
+			if late {
 				return NotJoined, d, nil
 			}
-		case !isLate && !HasSiteConfig(d, j.Offer.Revision): // it restarts once more for that
+		case !late && !HasSiteConfig(d, j.Offer.Revision): // it restarts once more for that
 		default:
-			if has, lacks := CountInSync(d); isLate || lacks == 0 && (has > 0 || time.Since(began) > placeWait) {
+			if has, lacks := CountInSync(d); late || lacks == 0 && (has > 0 || time.Since(began) > placeWait) {
 				return Member, d, nil
 			}
 		}
@@ -193,7 +193,7 @@ const (
 // HasSiteConfig reports whether a gateway runs with a revision of the site's settings or a later one, or has refused it.
 func HasSiteConfig(d *api.Document, revision int64) bool {
 	s := cmp.Or(d.Settings, new(api.SettingsState))
-	return s.Revision >= revision && !s.Trial || s.Refused != nil
+	return s.Revision >= revision && !s.Trial || s.Rejected != nil
 }
 
 // CountInSync returns the numbers of a gateway's replicas that are in sync, and that are not. has is without tables,

@@ -26,12 +26,12 @@ func (j *Join) makeFiles() (files map[string][]byte, err error) {
 	files = map[string][]byte{config.MainFile: nil, config.OverlayFile: nil, upgrade.PublicFile: j.updateKeys} // reserves the names
 	if j.Service != nil {
 		for _, file := range j.Service.EnvironmentFiles() { // root's processes get their variables
-			files[strings.TrimPrefix(file, j.Service.Folder+"/")] = nil
+			files[strings.TrimPrefix(file, j.Service.Dir+"/")] = nil
 		}
 	}
 	for _, written := range slices.Sorted(maps.Keys(j.Offer.Files)) {
-		name, isSame := j.nameFor(written, files)
-		if files[name] = append([]byte{}, j.Offer.Files[written]...); !isSame {
+		name, same := j.nameFor(written, files)
+		if files[name] = append([]byte{}, j.Offer.Files[written]...); !same {
 			text = replaceString(text, written, name)
 		}
 	}
@@ -80,12 +80,12 @@ func (j *Join) isDefault(key string, value any) bool {
 	return key == "gateway.data" && value == config.PackageData && j.Service != nil
 }
 
-// nameFor returns the local name for a file of the offer. The name is not a key of taken. isSame reports whether the path in
+// nameFor returns the local name for a file of the offer. The name is not a key of taken. same reports whether the path in
 // the configuration needs no change.
-func (j *Join) nameFor(written string, taken map[string][]byte) (name string, isSame bool) {
+func (j *Join) nameFor(written string, taken map[string][]byte) (name string, same bool) {
 	name = path.Clean(written)
 	if j.Service != nil {
-		name = strings.TrimPrefix(name, j.Service.Folder+"/")
+		name = strings.TrimPrefix(name, j.Service.Dir+"/")
 	}
 	_, isTaken := taken[name]
 	isFlat := !strings.Contains(name, "/") || j.Service != nil
@@ -97,7 +97,7 @@ func (j *Join) nameFor(written string, taken map[string][]byte) (name string, is
 		if name = base; n > 1 {
 			name = fmt.Sprintf("%d-%s", n, base)
 		}
-		if _, isTaken := taken[name]; !isTaken && j.Offer.Files[name] == nil && name != "" {
+		if _, taken := taken[name]; !taken && j.Offer.Files[name] == nil && name != "" {
 			return name, false
 		}
 	}
@@ -109,8 +109,8 @@ func (j *Join) keepOwnKeys(files map[string][]byte) (err error) {
 	own, shared, overlay := c.PerGatewayOptions(j.read(config.MainFile)), c.PerGatewayOptions(files[config.MainFile]), c.PerGatewayOptions(j.overlay(files))
 	for _, key := range slices.Sorted(maps.Keys(own)) {
 		value := own[key]
-		isCovered := reflect.DeepEqual(value, shared[key]) || j.isDefault(key, value)
-		if isCovered || overlay[key] != nil {
+		covered := reflect.DeepEqual(value, shared[key]) || j.isDefault(key, value)
+		if covered || overlay[key] != nil {
 			continue
 		}
 		if files[config.OverlayFile], err = service.Set(j.overlay(files), key, value); err != nil {

@@ -20,7 +20,7 @@ func TestJoinFiles(t *testing.T) {
 	dir := t.TempDir()
 	await.NoError(t, os.WriteFile(filepath.Join(dir, "cistern.toml"), []byte("[gateway]\nname = 'mine'\ndata = '/mnt/usb'\n[site]\nweight = 2\n"), 0o600))
 	await.NoError(t, os.WriteFile(filepath.Join(dir, "gateway.toml"), []byte("status.cert_file = 'own.pem'\n"), 0o600))
-	j := &Join{Gateway: &Gateway{File: filepath.Join(dir, "cistern.toml"), Service: &service.Service{Folder: "/etc/cistern"}}, Own: "10.0.0.12"}
+	j := &Join{Gateway: &Gateway{File: filepath.Join(dir, "cistern.toml"), Service: &service.Service{Dir: "/etc/cistern"}}, Own: "10.0.0.12"}
 	j.Host.Address = "10.0.0.11:7611"
 	j.Offer = &invite.Offer{Config: []byte(`[gateway]
 name = "host"
@@ -84,10 +84,10 @@ func TestJoinCopiesClientIDOfBridgeOnly(t *testing.T) {
 	}
 }
 
-func TestInstallErrorNamesFileInFolder(t *testing.T) {
+func TestInstallErrorNamesFileInDir(t *testing.T) {
 	g := &Gateway{File: filepath.Join(t.TempDir(), config.MainFile)}
 	g.hooks.StartError = func(_ string, errs []error) error { return errors.Join(errs...) }
-	err := g.installInFolder(map[string][]byte{
+	err := g.installInDir(map[string][]byte{
 		config.MainFile: []byte("[uplink.kafka]\nbrokers = ['127.0.0.1:9092']\ntls.ca_file = 'ca.pem'\n"),
 		"ca.pem":        []byte("no certificate"),
 	})

@@ -36,8 +36,8 @@ func InspectStopped(c config.Config) (*Stopped, error) {
 		return nil, &Error{Reason: Running, Err: errors.New("a gateway is running on this store")}
 	}
 	report, err := quorum.Inspect(filepath.Join(c.Gateway.Data, QuorumDir))
-	isEmpty := err == nil && report.LogIndex == 0 && len(report.Promised) == 0
-	if isEmpty || errors.Is(err, fs.ErrNotExist) {
+	empty := err == nil && report.LogIndex == 0 && len(report.Promised) == 0
+	if empty || errors.Is(err, fs.ErrNotExist) {
 		return nil, errNotMember(&c)
 	}
 	return &Stopped{c, report}, err

@@ -49,8 +49,8 @@ func NewID() string { return strings.ToLower(rand.Text()[:16]) }
 // record returns the command as downlink.Command describes it.
 func (o *Command) record(site string) *batch.Record {
 	r := &batch.Record{Timestamp: time.Now().UnixMilli(), Key: []byte(o.Topic), Value: o.Payload}
-	add := func(isSet bool, name, value string) {
-		if isSet {
+	add := func(set bool, name, value string) {
+		if set {
 			r.Headers = append(r.Headers, batch.RecordHeader{Key: name, Value: []byte(value)})
 		}
 	}

@@ -39,7 +39,7 @@ type Sender struct {
 // Open returns a Sender for the site c.Gateway.Site, through c.Uplink. It does not connect yet. The error may be ErrNotKafka or ErrNoSite.
 func Open(c *config.Config) (*Sender, error) {
 	switch {
-	case c.Uplink.Centre() != config.CentreKafka:
+	case c.Uplink.Upstream() != config.UpstreamKafka:
 		return nil, ErrNotKafka
 	case !c.HasSiteName():
 		return nil, ErrNoSite
@@ -132,7 +132,7 @@ func (k *Sender) Send(ctx context.Context, o *Command) error {
 // none for this user.
 func (k *Sender) newProducer(ctx context.Context) (p batch.Producer, err error) {
 	p.ID, p.Epoch, err = k.client.InitProducerID(ctx)
-	if isRejected := kafka.Code(err) != "" && !kerr.IsRetriable(err); isRejected || errors.Is(err, kafka.ErrTooOld) {
+	if rejected := kafka.Code(err) != "" && !kerr.IsRetriable(err); rejected || errors.Is(err, kafka.ErrTooOld) {
 		return batch.NoProducer, nil
 	}
 	return p, err
@@ -156,8 +156,8 @@ func (k *Sender) produce(ctx context.Context, b kafka.Batch, hasProducer bool) e
 		if errors.Is(err, kerr.DuplicateSequenceNumber) {
 			return nil
 		}
-		isRefused := kafka.Code(err) != "" && !kerr.IsRetriable(err) && !errors.Is(err, kerr.UnknownServerError) || errors.Is(err, kerr.NotEnoughReplicas)
-		mayBeStored = mayBeStored || !isRefused
+		rejected := kafka.Code(err) != "" && !kerr.IsRetriable(err) && !errors.Is(err, kerr.UnknownServerError) || errors.Is(err, kerr.NotEnoughReplicas)
+		mayBeStored = mayBeStored || !rejected
 		return err
 	})
 	if err != nil && mayBeStored {
@@ -204,14 +204,14 @@ func (k *Sender) poll(ctx context.Context) (err error) {
 }
 
 func (k *Sender) readPartition(ctx context.Context, leader, partition int32) (err error) {
-	next, isKnown := k.next[partition]
-	if !isKnown {
+	next, known := k.next[partition]
+	if !known {
 		if next, err = k.client.Offset(ctx, leader, k.receipts, partition, kafka.Earliest); err != nil {
 			return err
 		}
 	}
 	for {
-		f, err := k.client.Fetch(ctx, leader, k.receipts, partition, next, kafka.FetchBytesMax)
+		f, err := k.client.Fetch(ctx, leader, k.receipts, partition, next, kafka.MaxFetchBytes)
 		if errors.Is(err, kerr.OffsetOutOfRange) { // deleted, or lost by the centre
 			delete(k.next, partition)
 		}
@@ -235,7 +235,7 @@ func (k *Sender) readBatches(rest []byte) (next int64) {
 			return next
 		}
 		next, rest = h.NextOffset(), after
-		for record, err := range batch.Records(encoded, batch.DecodedBytesMax) {
+		for record, err := range batch.Records(encoded, batch.MaxDecodedBytes) {
 			if err != nil || string(record.Key) != downlink.ReceiptKey(k.site, k.id) {
 				continue
 			}
@@ -252,10 +252,10 @@ func (k *Sender) explain(err error, operation, topic string) error {
 	switch {
 	case errors.Is(err, kerr.UnknownTopicOrPartition):
 		return &fleet.Error{Err: fmt.Errorf("the Kafka cluster has no topic %q for the commands of site %q", topic, k.site),
-			Cure: "check --site, and topic in [downlink]; a site with [downlink] creates the topic when it first reaches the centre"}
+			Hint: "check --site, and topic in [downlink]; a site with [downlink] creates the topic when it first reaches the centre"}
 	case errors.Is(err, kerr.TopicAuthorizationFailed):
 		return &fleet.Error{Err: fmt.Errorf("%s lacks the right %s on topic %q at the centre", user, operation, topic),
-			Cure: k.config.PermissionFix(fmt.Sprintf("allow it: `kafka-acls.sh --bootstrap-server %s --add --allow-principal %s --operation %s --topic %s`",
+			Hint: k.config.PermissionFix(fmt.Sprintf("allow it: `kafka-acls.sh --bootstrap-server %s --add --allow-principal %s --operation %s --topic %s`",
 				k.config.Brokers[0], principal, operation, topic))}
 	}
 	return fleet.Explain(&k.config, topic, err)

@@ -41,13 +41,13 @@ func newKafka(t *testing.T, opts ...kfake.Opt) *fakeKafka {
 	c := config.Default()
 	c.Gateway.Site, c.Downlink.Topic = "plant-7", "orders"
 	c.Uplink.Kafka.Brokers, c.Uplink.Kafka.Topic = cluster.ListenAddrs(), "{site}.{stream}"
-	centre, err := Open(&c)
+	upstream, err := Open(&c)
 	await.NoError(t, err)
-	t.Cleanup(centre.Close)
+	t.Cleanup(upstream.Close)
 	other, err := kgo.NewClient(kgo.SeedBrokers(cluster.ListenAddrs()...), kgo.ConsumeTopics("orders"), kgo.FetchMaxWait(10*time.Millisecond))
 	await.NoError(t, err)
 	t.Cleanup(other.Close)
-	return &fakeKafka{centre, t, cluster, other}
+	return &fakeKafka{upstream, t, cluster, other}
 }
 
 // stored sends a last order, and returns those before it.
@@ -81,7 +81,7 @@ func (c *lossyConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-func (k *fakeKafka) loseAnswer() {
+func (k *fakeKafka) loseResponse() {
 	var writes atomic.Int32
 	k.config.Dial = func(_ context.Context, network, address string) (net.Conn, error) {
 		c, err := net.Dial(network, address)
@@ -105,7 +105,7 @@ func TestOrdersOfASiteShareAPartition(t *testing.T) {
 	}
 }
 
-func TestLostAnswerRepeatsNoOrder(t *testing.T) {
+func TestLostResponseRepeatsNoOrder(t *testing.T) {
 	for _, hasProducer := range []bool{true, false} {
 		k := newKafka(t)
 		var want error
@@ -117,7 +117,7 @@ func TestLostAnswerRepeatsNoOrder(t *testing.T) {
 				return resp, nil, true
 			})
 		}
-		k.loseAnswer()
+		k.loseResponse()
 		if err := k.Send(await.Context(t), &Command{Topic: "door/open"}); !errors.Is(err, want) {
 			t.Errorf("producer id %v: got %v, want %v", hasProducer, err, want)
 		}

@@ -67,7 +67,7 @@ func (f *File) refresh() error {
 	changed, err := f.watch.Changed()
 	if changed {
 		var text []byte
-		if text, err = textfile.Read(f.path, fileBytesMax); err == nil {
+		if text, err = textfile.Read(f.path, maxFileBytes); err == nil {
 			f.readErr = f.load(text)
 		}
 	}
@@ -105,10 +105,10 @@ func (f *File) Revision() uint64 {
 	return f.loads
 }
 
-// Rights implements auth.Access.
-func (f *File) Rights(user, client string) auth.Rights {
+// Permissions implements auth.Access.
+func (f *File) Permissions(user, client string) auth.Permissions {
 	_ = f.refresh() // Problem reports the error
-	return &rights{file: f, user: user, client: client}
+	return &permissions{file: f, user: user, client: client}
 }
 
 // RulesOf returns the rules and patterns that apply to a user, as lines such as "write status/%c". %c is the client id. It
@@ -129,15 +129,15 @@ func (f *File) RulesOf(user string) (lines []string, hasOwn bool) {
 	return lines, hasOwn
 }
 
-// rights has the rights of one client. It implements auth.Rights.
-type rights struct {
+// permissions has the rights of one client. It implements auth.Permissions.
+type permissions struct {
 	file         *File
 	user, client string
 	rules        atomic.Pointer[clientRules]
 }
 
 // current returns the rules that apply to the client now.
-func (r *rights) current() *clientRules {
+func (r *permissions) current() *clientRules {
 	rules := r.file.rules.Load()
 	c := r.rules.Load()
 	if c == nil || c.file != rules {
@@ -147,19 +147,21 @@ func (r *rights) current() *clientRules {
 	return c
 }
 
-func (r *rights) MayPublish(topic string) bool { return r.current().find(topic)&write != 0 }
+func (r *permissions) MayPublish(topic string) bool { return r.current().find(topic)&write != 0 }
 
-func (r *rights) MayReceive(topic string) bool { return r.current().find(topic)&read != 0 }
+func (r *permissions) MayReceive(topic string) bool { return r.current().find(topic)&read != 0 }
 
-func (r *rights) MaySubscribe(filter string) bool { return r.current().maySubscribe(filter) }
+func (r *permissions) MaySubscribe(filter string) bool { return r.current().maySubscribe(filter) }
 
-func (r *rights) MayReceiveAll(filter string, except ...string) bool {
+func (r *permissions) MayReceiveAll(filter string, except ...string) bool {
 	return r.current().mayUseAll(read, filter, except)
 }
 
-func (r *rights) MayPublishAll(filter string) bool { return r.current().mayUseAll(write, filter, nil) }
+func (r *permissions) MayPublishAll(filter string) bool {
+	return r.current().mayUseAll(write, filter, nil)
+}
 
-func (r *rights) IsEmpty() bool {
+func (r *permissions) IsEmpty() bool {
 	c := r.current()
 	return !grantsSome(c.own, c.own) && !grantsSome(c.patterns, c.own, c.patterns)
 }
@@ -188,16 +190,16 @@ const (
 	// check again.
 	cacheFrom  = 4
 	cacheSlots = 32 // cached topics of each client
-	// cacheTopicMax is the largest length of a cached topic, in bytes. Clients choose their topics,
+	// maxCacheTopic is the largest length of a cached topic, in bytes. Clients choose their topics,
 	// which may have 64 KiB each.
-	cacheTopicMax = 512
+	maxCacheTopic = 512
 )
 
 var topicSeed = maphash.MakeSeed()
 
 // find returns the client's access to a topic.
 func (c *clientRules) find(topic string) access {
-	if c.cache == nil || len(topic) > cacheTopicMax {
+	if c.cache == nil || len(topic) > maxCacheTopic {
 		return c.decide(topic)
 	}
 	slot := &c.cache[maphash.String(topicSeed, topic)%cacheSlots]

@@ -22,7 +22,7 @@ func open(t testing.TB, text string) *File {
 }
 
 // The cases with variants, and the order of precedence, are those of Mosquitto 2.0.11.
-func TestRights(t *testing.T) {
+func TestPermissions(t *testing.T) {
 	const file = `topic readwrite global/#
 topic deny      global/except
 topic read $SYS/#
@@ -85,7 +85,7 @@ pattern write for/all
 		{"zoe", "c/secret", "client/c/secret/a", ""},
 		{"zoe", "c/secret", "by/zoe/a", "rw"},
 	} {
-		r, got := f.Rights(tc.user, tc.client), ""
+		r, got := f.Permissions(tc.user, tc.client), ""
 		if r.MayReceive(tc.topic) {
 			got += "r"
 		}
@@ -115,11 +115,11 @@ pattern read p/%u/#
 		"w": false, "x/y/z": true, "x/#": true, "x/y": false, "d/#": false, "d/a": false, "e/#": true, "e/f/g": false, "e/g": true, "e/+/g": true,
 		"$SYS/#": true, "$SYS/a": true, "p/adam/x": true, "p/eve/x": false, "p/+/x": true,
 	} {
-		if got := f.Rights("adam", "c").MaySubscribe(filter); got != want {
+		if got := f.Permissions("adam", "c").MaySubscribe(filter); got != want {
 			t.Errorf("%s: got %v, want %v", filter, got, want)
 		}
 	}
-	if f := open(t, "topic read a/#"); f.Rights("", "c").MaySubscribe("$SYS/#") || f.Rights("eve", "c").MaySubscribe("#") {
+	if f := open(t, "topic read a/#"); f.Permissions("", "c").MaySubscribe("$SYS/#") || f.Permissions("eve", "c").MaySubscribe("#") {
 		t.Error("a filter that matches no allowed topic is accepted")
 	}
 }
@@ -151,7 +151,7 @@ const adamsSection = "user adam\ntopic readwrite a/#\n"
 func TestValidSpellings(t *testing.T) {
 	for _, text := range []string{"\ufeff" + strings.ReplaceAll(adamsSection, "\n", " \r\n\r\n"), "user\tadam\ntopic \t readwrite\ta/# \n# note\n  # note\n"} {
 		f := open(t, text)
-		if err := f.Problem(); err != nil || !f.Rights("adam", "c").MayPublish("a/b") {
+		if err := f.Problem(); err != nil || !f.Permissions("adam", "c").MayPublish("a/b") {
 			t.Errorf("%q: got the problem %v, or no access to a/b", text, err)
 		}
 	}
@@ -163,7 +163,7 @@ func TestInvalidFileGrantsNothing(t *testing.T) {
 		if err := f.Problem(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want %s", lines, err, want)
 		}
-		if !f.Rights("adam", "c").IsEmpty() {
+		if !f.Permissions("adam", "c").IsEmpty() {
 			t.Errorf("%q: adam has permissions", lines)
 		}
 	}
@@ -182,7 +182,7 @@ func replace(t *testing.T, f *File, text string) error {
 func TestInvalidChangeKeepsLastValidRules(t *testing.T) {
 	for lines, want := range invalidLines {
 		f := open(t, adamsSection)
-		r := f.Rights("adam", "c")
+		r := f.Permissions("adam", "c")
 		if err := replace(t, f, adamsSection+lines); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want %s", lines, err, want)
 		}
@@ -202,7 +202,7 @@ func TestInvalidChangeKeepsLastValidRules(t *testing.T) {
 func TestDenyRulesOfAnInvalidChangeApply(t *testing.T) {
 	for _, lines := range []string{"topic deny a/no # secret", "topic deny a/no#", "topic deny a/no\nUser admin\ntopic #"} {
 		f := open(t, adamsSection)
-		r := f.Rights("adam", "c")
+		r := f.Permissions("adam", "c")
 		if err := replace(t, f, adamsSection+lines); err == nil || r.MayPublish("a/no") {
 			t.Errorf("%q: got no problem (%v), or access to a/no", lines, err)
 		}
@@ -215,7 +215,7 @@ func TestDenyRulesOfAnInvalidChangeApply(t *testing.T) {
 // Changed rules apply to connected clients. If the file is removed, its last rules still apply.
 func TestFileChanges(t *testing.T) {
 	f := open(t, "topic a")
-	r := f.Rights("", "c")
+	r := f.Permissions("", "c")
 	check := func(event string, a, b bool) {
 		t.Helper()
 		if r.MayPublish("a") != a || r.MayPublish("b") != b {
@@ -249,7 +249,7 @@ func TestCache(t *testing.T) {
 	for i := range 500 {
 		fmt.Fprintf(&text, "topic read a/%d/#\n", i)
 	}
-	r := open(t, text.String()).Rights("", "c")
+	r := open(t, text.String()).Permissions("", "c")
 	for range 2 {
 		for i := range 1000 {
 			if topic := fmt.Sprintf("a/%d/b", i); r.MayReceive(topic) != (i < 500) || r.MayPublish(topic) {
@@ -261,9 +261,9 @@ func TestCache(t *testing.T) {
 
 // Long topics are not cached, so that clients can't fill the memory.
 func TestLongTopicsAreNotCached(t *testing.T) {
-	r := open(t, "topic a/#\ntopic b\ntopic c\ntopic d").Rights("", "c").(*rights)
+	r := open(t, "topic a/#\ntopic b\ntopic c\ntopic d").Permissions("", "c").(*permissions)
 	for i := range 100 {
-		for _, n := range []int{10, cacheTopicMax, cacheTopicMax + 1, 65_000} {
+		for _, n := range []int{10, maxCacheTopic, maxCacheTopic + 1, 65_000} {
 			if topic := fmt.Sprintf("a/%0*d", n-2, i); !r.MayPublish(topic) {
 				t.Fatalf("%d bytes: refused", len(topic))
 			}
@@ -273,7 +273,7 @@ func TestLongTopicsAreNotCached(t *testing.T) {
 	for i := range r.current().cache {
 		if d := r.current().cache[i].Load(); d != nil {
 			cached++
-			if len(d.topic) > cacheTopicMax {
+			if len(d.topic) > maxCacheTopic {
 				t.Errorf("a topic of %d bytes is cached", len(d.topic))
 			}
 		}
@@ -308,7 +308,7 @@ func BenchmarkMayReceive(b *testing.B) {
 			for i := range n {
 				fmt.Fprintf(&text, "topic read plant/line%d/#\n", n-i-1)
 			}
-			r := open(b, text.String()).Rights("", "c")
+			r := open(b, text.String()).Permissions("", "c")
 			b.ReportAllocs()
 			for b.Loop() {
 				r.MayReceive("plant/line0/press/7/temperature")

@@ -50,7 +50,7 @@ topic deny secret/#
 		{"root", "#", []string{"#"}, true},
 		{"root", "$SYS/#", nil, false},
 	} {
-		if got := f.Rights(tc.user, "").MayReceiveAll(tc.filter, tc.except...); got != tc.want {
+		if got := f.Permissions(tc.user, "").MayReceiveAll(tc.filter, tc.except...); got != tc.want {
 			t.Errorf("%q, %q without %q: got %v, want %v", tc.user, tc.filter, tc.except, got, tc.want)
 		}
 	}
@@ -92,10 +92,10 @@ func TestMayReceiveAllAgreesWithEachTopic(t *testing.T) {
 			}
 		}
 		filter, except := pick(), []string{pick()}[:random.IntN(2)]
-		refused, reading := "", 0
+		rejected, reading := "", 0
 		for _, topic := range topics {
 			if packet.Match(filter, topic) && !(len(except) > 0 && packet.Match(except[0], topic)) && c.decide(topic)&read == 0 {
-				refused = topic
+				rejected = topic
 			}
 		}
 		for _, r := range append(c.own, c.patterns...) {
@@ -109,10 +109,10 @@ func TestMayReceiveAllAgreesWithEachTopic(t *testing.T) {
 		} else {
 			no++
 		}
-		if got && refused != "" {
-			t.Fatalf("own %v, patterns %v: may receive all of %s without %v, but not %s", c.own, c.patterns, filter, except, refused)
+		if got && rejected != "" {
+			t.Fatalf("own %v, patterns %v: may receive all of %s without %v, but not %s", c.own, c.patterns, filter, except, rejected)
 		}
-		if !got && refused == "" && reading == 1 && len(except) == 0 {
+		if !got && rejected == "" && reading == 1 && len(except) == 0 {
 			t.Fatalf("own %v, patterns %v: may not receive all of %s, but each topic", c.own, c.patterns, filter)
 		}
 	}

@@ -12,7 +12,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 )
 
-const fileBytesMax = 4 << 20
+const maxFileBytes = 4 << 20
 
 // access is a set of permissions for a topic. The empty set is deny.
 type access byte

@@ -46,7 +46,7 @@ func (c Client) Open(passwordFile string) (*Login, error) {
 	}
 	l := &Login{
 		tls:      textfile.NewValue(func(*tls.Config) (*tls.Config, error) { return c.Load() }, c.CAFile, c.CertFile, c.KeyFile),
-		password: textfile.NewValue(func(former string) (string, error) { return readPassword(passwordFile, former) }, passwordFile),
+		password: textfile.NewValue(func(previous string) (string, error) { return readPassword(passwordFile, previous) }, passwordFile),
 		secrets:  []string{c.KeyFile, passwordFile},
 	}
 	if err := l.readError(); err != nil {
@@ -86,18 +86,18 @@ func (l *Login) Problem() error {
 	return nil
 }
 
-// passwordBytesMax is the largest size of a file with a password. Tokens have some kilobytes.
-const passwordBytesMax = 32 << 10
+// maxPasswordBytes is the largest size of a file with a password. Tokens have some kilobytes.
+const maxPasswordBytes = 32 << 10
 
 // readPassword returns the password in a file, without line ends after it. A file that had a password and is empty now is
 // being written, or its writer has failed.
-func readPassword(path, former string) (string, error) {
+func readPassword(path, previous string) (string, error) {
 	if path == "" {
 		return "", nil
 	}
-	b, err := textfile.Read(path, passwordBytesMax)
+	b, err := textfile.Read(path, maxPasswordBytes)
 	password := strings.TrimRight(string(b), "\r\n")
-	if err == nil && password == "" && former != "" {
+	if err == nil && password == "" && previous != "" {
 		err = fmt.Errorf("%s is empty", path)
 	}
 	return password, err
@@ -110,11 +110,11 @@ func (c Client) Load() (*tls.Config, error) {
 	}
 	config := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: c.ServerName}
 	if c.CAFile != "" {
-		authorities, err := readCAs(c.CAFile)
+		cas, err := readCAs(c.CAFile)
 		if err != nil {
 			return nil, err
 		}
-		config.RootCAs = poolOf(authorities)
+		config.RootCAs = poolOf(cas)
 	}
 	if c.MinVersion == "1.3" {
 		config.MinVersion = tls.VersionTLS13
@@ -135,15 +135,15 @@ func (c Client) Load() (*tls.Config, error) {
 	return config, nil
 }
 
-// CheckNameWith replaces the check of the server's name in config by isExpected. The chain of its certificate is verified as before,
+// CheckNameWith replaces the check of the server's name in config by expected. The chain of its certificate is verified as before,
 // and a failure is a *tls.CertificateVerificationError.
-func CheckNameWith(config *tls.Config, isExpected func(leaf *x509.Certificate) bool) {
+func CheckNameWith(config *tls.Config, expected func(leaf *x509.Certificate) bool) {
 	roots, next := config.RootCAs, config.VerifyConnection
 	config.InsecureSkipVerify = true // package tls can't skip the name alone
 	config.VerifyConnection = func(s tls.ConnectionState) error {
 		leaf := s.PeerCertificates[0] // never empty on a client
 		_, err := leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: poolOf(s.PeerCertificates[1:])})
-		if err == nil && !isExpected(leaf) {
+		if err == nil && !expected(leaf) {
 			err = x509.HostnameError{Certificate: leaf, Host: config.ServerName}
 		}
 		if err != nil {
@@ -158,8 +158,8 @@ func CheckNameWith(config *tls.Config, isExpected func(leaf *x509.Certificate) b
 
 // readPair reads a certificate and its key.
 func readPair(certFile, keyFile string) (tls.Certificate, error) {
-	cert, certErr := textfile.Read(certFile, fileBytesMax)
-	key, keyErr := textfile.Read(keyFile, fileBytesMax)
+	cert, certErr := textfile.Read(certFile, maxFileBytes)
+	key, keyErr := textfile.Read(keyFile, maxFileBytes)
 	if err := errors.Join(certErr, keyErr); err != nil {
 		return tls.Certificate{}, err
 	}

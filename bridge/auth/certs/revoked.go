@@ -30,12 +30,12 @@ func (r revocations) has(c *x509.Certificate) bool {
 
 // readRevocations reads a file of revocation lists in PEM. One of authorities must have signed each list. The dates of a
 // list are ignored: the clock may be wrong, and an old list is no reason to refuse all devices.
-func readRevocations(file string, authorities []*x509.Certificate) (revocations, error) {
-	text, err := textfile.Read(file, fileBytesMax)
+func readRevocations(file string, cas []*x509.Certificate) (revocations, error) {
+	text, err := textfile.Read(file, maxFileBytes)
 	if err != nil {
 		return nil, fmt.Errorf("crl_file: %w", err)
 	}
-	all, _, err := parseRevocations(file, text, authorities)
+	all, _, err := parseRevocations(file, text, cas)
 	if err != nil {
 		return nil, fmt.Errorf("crl_file: %w", err)
 	}
@@ -44,12 +44,12 @@ func readRevocations(file string, authorities []*x509.Certificate) (revocations,
 
 // CheckRevocations returns an error if a listener with these authorities could not use the text of a file as its CRLFile.
 // expiry is when the first of its lists is due to be replaced, or zero.
-func CheckRevocations(file string, text []byte, authorities []*x509.Certificate) (expiry time.Time, err error) {
-	_, expiry, err = parseRevocations(file, text, authorities)
+func CheckRevocations(file string, text []byte, cas []*x509.Certificate) (expiry time.Time, err error) {
+	_, expiry, err = parseRevocations(file, text, cas)
 	return expiry, err
 }
 
-func parseRevocations(file string, text []byte, authorities []*x509.Certificate) (all revocations, expiry time.Time, err error) {
+func parseRevocations(file string, text []byte, cas []*x509.Certificate) (all revocations, expiry time.Time, err error) {
 	lists := pemBlocks(text, "X509 CRL")
 	if len(lists) == 0 {
 		return nil, expiry, fmt.Errorf("%s has no PEM revocation list; `openssl crl -inform DER -in FILE` converts one from DER", file)
@@ -60,7 +60,7 @@ func parseRevocations(file string, text []byte, authorities []*x509.Certificate)
 	}
 	all = revocations{}
 	for _, der := range lists {
-		next, err := all.add(der, authorities)
+		next, err := all.add(der, cas)
 		if err != nil {
 			return nil, expiry, fmt.Errorf("%s: %w", file, err)
 		}
@@ -72,20 +72,20 @@ func parseRevocations(file string, text []byte, authorities []*x509.Certificate)
 }
 
 // add adds the certificates of one list, and returns the time of its next update.
-func (r revocations) add(der []byte, authorities []*x509.Certificate) (nextUpdate time.Time, err error) {
+func (r revocations) add(der []byte, cas []*x509.Certificate) (nextUpdate time.Time, err error) {
 	//lint:ignore SA1019 ParseRevocationList refuses version 1, which `openssl ca -gencrl` writes by default
 	list, err := x509.ParseDERCRL(der)
 	if err != nil {
 		return nextUpdate, err
 	}
-	i := slices.IndexFunc(authorities, func(a *x509.Certificate) bool {
+	i := slices.IndexFunc(cas, func(a *x509.Certificate) bool {
 		//lint:ignore SA1019 as above
 		return a.CheckCRLSignature(list) == nil
 	})
 	if i < 0 {
 		return nextUpdate, fmt.Errorf("the list of %q is not signed by an authority in ca_file: add that authority's certificate there", list.TBSCertList.Issuer)
 	}
-	issuer := authorities[i].Subject.String()
+	issuer := cas[i].Subject.String()
 	r[revocation{issuer: issuer}] = true
 	for _, c := range list.TBSCertList.RevokedCertificates {
 		r[revocation{issuer, c.SerialNumber.String()}] = true
@@ -111,11 +111,11 @@ type trust struct {
 
 // readTrust reads ca_file and crl_file.
 func (s *Server) readTrust() (t trust, err error) {
-	authorities, err := readCAs(s.CAFile)
+	cas, err := readCAs(s.CAFile)
 	if err == nil && s.CRLFile != "" {
-		t.revoked, err = readRevocations(s.CRLFile, authorities)
+		t.revoked, err = readRevocations(s.CRLFile, cas)
 	}
-	t.roots = poolOf(slices.DeleteFunc(authorities, t.revoked.has))
+	t.roots = poolOf(slices.DeleteFunc(cas, t.revoked.has))
 	return t, err
 }
 

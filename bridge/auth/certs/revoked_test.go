@@ -16,7 +16,7 @@ import (
 )
 
 // handshake connects a client. It returns the server's side.
-func handshake(k *certs.Keeper, listener, client *tls.Config) (peer certs.Peer, isResumed bool, err error) {
+func handshake(k *certs.Keeper, listener, client *tls.Config) (peer certs.Peer, resumed bool, err error) {
 	a, near := net.Pipe()
 	far, b := net.Pipe()
 	go io.Copy(near, far) // as buffers, since both sides write at once
@@ -45,9 +45,9 @@ func TestRevocation(t *testing.T) {
 			cert, key := a.Issue(name)
 			c := &tls.Config{RootCAs: a.Pool, ServerName: "localhost", Certificates: []tls.Certificate{certstest.Load(t, cert, key)}, ClientSessionCache: tls.NewLRUClientSessionCache(1)}
 			handshake(k, listener, c)
-			peer, isResumed, err := handshake(k, listener, c)
-			if err != nil || !isResumed {
-				t.Fatalf("%s: got %v, resumed %v", name, err, isResumed)
+			peer, resumed, err := handshake(k, listener, c)
+			if err != nil || !resumed {
+				t.Fatalf("%s: got %v, resumed %v", name, err, resumed)
 			}
 			return c, peer
 		}

@@ -45,7 +45,7 @@ const (
 	NoUser     = "none"    // the client logs in with a password, too
 )
 
-const fileBytesMax = 1 << 20
+const maxFileBytes = 1 << 20
 
 // NeedsCertificate reports whether every client needs a certificate with its user name.
 func (s Server) NeedsCertificate() bool {
@@ -137,7 +137,7 @@ func (k *Keeper) currentTrust() trust {
 func (k *Keeper) User(c *tls.ConnectionState) (string, error) { return k.files.User(c) }
 
 // load reads the files. former is their last content without errors.
-func (s Server) load(former loaded) (loaded, error) {
+func (s Server) load(previous loaded) (loaded, error) {
 	pair, err := readPair(s.CertFile, s.KeyFile)
 	if err != nil {
 		return loaded{}, err
@@ -149,15 +149,15 @@ func (s Server) load(former loaded) (loaded, error) {
 	if err := s.setProtocol(c); err != nil {
 		return loaded{}, err
 	}
-	l := loaded{config: c, leaf: pair.Leaf, loads: former.loads + 1}
+	l := loaded{config: c, leaf: pair.Leaf, loads: previous.loads + 1}
 	if s.CAFile == "" {
 		return l, nil
 	}
 	if l.trust, err = s.readTrust(); err != nil {
 		return loaded{}, err
 	}
-	if l.trust.roots.Equal(former.trust.roots) {
-		l.trust.roots = former.trust.roots // Peer.Check compares the pointers
+	if l.trust.roots.Equal(previous.trust.roots) {
+		l.trust.roots = previous.trust.roots // Peer.Check compares the pointers
 	}
 	c.ClientCAs, c.ClientAuth = l.trust.roots, tls.RequireAnyClientCert // verify checks it
 	if s.ClientCertificate == Optional {
@@ -231,7 +231,7 @@ func readCAs(file string) ([]*x509.Certificate, error) { return readCertificates
 
 // readCertificates reads the file that an option names.
 func readCertificates(option, file string) ([]*x509.Certificate, error) {
-	text, err := textfile.Read(file, fileBytesMax)
+	text, err := textfile.Read(file, maxFileBytes)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", option, err)
 	}

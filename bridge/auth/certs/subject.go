@@ -30,9 +30,9 @@ func subjectName(c *x509.Certificate) string {
 	for _, set := range slices.Backward(sequence) {
 		var attributes []string
 		for _, a := range slices.Backward(set) {
-			name, isKnown := attributeNames[a.Type.String()]
+			name, known := attributeNames[a.Type.String()]
 			value, isText := a.Value.(string)
-			if !isKnown || !isText {
+			if !known || !isText {
 				return ""
 			}
 			attributes = append(attributes, name+"="+escapeAttribute(value))

@@ -17,8 +17,8 @@ var (
 	publicFormat  = keyfile.Format{Name: "public key of an operator", Prefix: "cistern-operator-1:", Bytes: ed25519.PublicKeySize}
 )
 
-// nameBytesMax limits the name of an operator.
-const nameBytesMax = 64
+// maxNameBytes limits the name of an operator.
+const maxNameBytes = 64
 
 // Key is the secret key of an operator. fmt and JSON print a placeholder instead of it; only Save writes it.
 type Key struct {
@@ -36,8 +36,8 @@ func Generate(name string) (*Key, error) {
 }
 
 func checkName(name string) error {
-	if len(name) > nameBytesMax || strings.ContainsFunc(name, func(r rune) bool { return unicode.IsSpace(r) || !unicode.IsPrint(r) }) {
-		return fmt.Errorf("the operator's name %q: at most %d bytes are allowed, and no spaces", name, nameBytesMax)
+	if len(name) > maxNameBytes || strings.ContainsFunc(name, func(r rune) bool { return unicode.IsSpace(r) || !unicode.IsPrint(r) }) {
+		return fmt.Errorf("the operator's name %q: at most %d bytes are allowed, and no spaces", name, maxNameBytes)
 	}
 	return nil
 }

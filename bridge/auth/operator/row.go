@@ -33,13 +33,13 @@ func (k *Key) Seal(r Row) []byte {
 	return append(fmt.Appendf(nil, "%s%d %s\n", rowPrefix, r.Revision, k.Sign(rowContext, r.message())), r.Value...)
 }
 
-// clockErrorMax is the largest accepted difference between the clocks of two operators' machines.
-const clockErrorMax = 24 * time.Hour
+// maxClockError is the largest accepted difference between the clocks of two operators' machines.
+const maxClockError = 24 * time.Hour
 
 // CheckRevision returns an error for a revision that a gateway can't have at this time. Revisions are Unix seconds, or count
 // from 1. A false gateway could name the highest one, and the next change would be the last that is possible.
 func CheckRevision(revision uint64, now time.Time) error {
-	if limit := now.Add(clockErrorMax).Unix(); limit < 0 || revision > uint64(limit) {
+	if limit := now.Add(maxClockError).Unix(); limit < 0 || revision > uint64(limit) {
 		return fmt.Errorf("the gateway returns revision %d, which is in the future: correct the clock of this machine, or use a gateway that you trust", revision)
 	}
 	return nil
@@ -48,10 +48,10 @@ func CheckRevision(revision uint64, now time.Time) error {
 // split returns the parts of a sealed value. If it is not signed, ok is false and value is all of it.
 func split(sealed []byte) (revision uint64, signature string, value []byte, ok bool) {
 	head, value, found := bytes.Cut(sealed, []byte("\n"))
-	text, isSigned := strings.CutPrefix(string(head), rowPrefix)
+	text, signed := strings.CutPrefix(string(head), rowPrefix)
 	number, signature, _ := strings.Cut(text, " ")
 	revision, err := strconv.ParseUint(number, 10, 64)
-	if !found || !isSigned || err != nil {
+	if !found || !signed || err != nil {
 		return 0, "", sealed, false
 	}
 	return revision, signature, value, true

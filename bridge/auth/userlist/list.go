@@ -21,8 +21,8 @@ type List struct {
 // Entry is a user in a List.
 type Entry struct {
 	Name        string `json:"name"`
-	IsRemoved   bool   `json:"removed,omitempty"`
-	IsIgnored   bool   `json:"ignored,omitempty"`      // it has no valid signature, and can't log in
+	Removed     bool   `json:"removed,omitempty"`
+	Ignored     bool   `json:"ignored,omitempty"`      // it has no valid signature, and can't log in
 	IsInFile    bool   `json:"in_file,omitempty"`      // the gateway's password file has a password for it
 	FollowsFile bool   `json:"follows_file,omitempty"` // changes of that file apply to it
 	Revision    uint64 `json:"revision,omitempty"`     // of its signature; 0 without a valid one

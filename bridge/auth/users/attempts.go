@@ -29,7 +29,7 @@ type attemptQueue struct {
 	pending map[proof]*attempt // waiting or running
 	running int                // number of checks that run
 	onBusy  func(bool)         // see Verifier.OnBusy; may be nil
-	isBusy  bool
+	busy    bool
 	right   map[proof]struct{} // remembered results
 	wrong   map[proof]struct{}
 
@@ -49,8 +49,8 @@ type attempt struct {
 }
 
 const (
-	wrongMax     = 1024             // wrong passwords that are remembered, since devices send theirs again
-	failedMax    = 4096             // origins that are remembered
+	maxWrong     = 1024             // wrong passwords that are remembered, since devices send theirs again
+	maxFailed    = 4096             // origins that are remembered
 	failedMemory = 10 * time.Minute // after that the counts begin at 0
 )
 
@@ -117,9 +117,9 @@ func (q *attemptQueue) start() {
 		q.running++
 		go q.run(c)
 	}
-	if isBusy := q.running > 0; isBusy != q.isBusy && q.onBusy != nil {
-		q.isBusy = isBusy
-		q.onBusy(isBusy)
+	if busy := q.running > 0; busy != q.busy && q.onBusy != nil {
+		q.busy = busy
+		q.onBusy(busy)
 	}
 }
 
@@ -149,9 +149,9 @@ func (q *attemptQueue) run(c *attempt) {
 	q.running--
 	delete(q.pending, c.proof)
 	if c.ok {
-		remember(q.right, c.proof, proofsMax)
+		remember(q.right, c.proof, maxProofs)
 	} else {
-		remember(q.wrong, c.proof, wrongMax)
+		remember(q.wrong, c.proof, maxWrong)
 		q.countFailure(c.from)
 	}
 	close(c.done)
@@ -160,7 +160,7 @@ func (q *attemptQueue) run(c *attempt) {
 
 // countFailure counts a wrong password.
 func (q *attemptQueue) countFailure(from origin) {
-	if len(q.failed) >= failedMax || time.Since(q.failedAt) > failedMemory {
+	if len(q.failed) >= maxFailed || time.Since(q.failedAt) > failedMemory {
 		clear(q.failed)
 		q.failedAt = time.Now()
 	}

@@ -101,7 +101,7 @@ func TestOneCheckForAll(t *testing.T) {
 	})
 }
 
-func TestCancelledCheckIsRemoved(t *testing.T) {
+func TestCanceledCheckIsRemoved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := newAttemptQueue()
 		go q.do(t.Context(), newCheck(origin{here, "adam"}, 1, slowResult(true)))

@@ -22,10 +22,10 @@ import (
 
 // Limits of a password file.
 const (
-	usersMax     = 10_000
-	nameBytesMax = 256
-	passwordMin  = 1
-	passwordMax  = 1024
+	maxUsers     = 10_000
+	maxNameBytes = 256
+	minPassword  = 1
+	maxPassword  = 1024
 )
 
 // MaxFileBytes is the largest size of a password file.
@@ -101,8 +101,8 @@ func (f *File) add(text string) (l line) {
 	}
 	if _, twice := f.users[name]; twice {
 		l.text, l.err = "", fmt.Errorf("%q has several lines; the last one counts", name)
-	} else if len(f.users) >= usersMax {
-		l.err = fmt.Errorf("%q is one user too many; at most %d are allowed", name, usersMax)
+	} else if len(f.users) >= maxUsers {
+		l.err = fmt.Errorf("%q is one user too many; at most %d are allowed", name, maxUsers)
 		return l
 	}
 	f.users[name] = h
@@ -171,7 +171,7 @@ func (f *File) SetHash(name, text string) error {
 		f.removed[name] = true
 		return nil
 	}
-	if _, known := f.users[name]; !known && len(f.users) >= usersMax {
+	if _, known := f.users[name]; !known && len(f.users) >= maxUsers {
 		return fmt.Errorf("%s has %d users; more are not allowed", f.path, len(f.users))
 	}
 	h, err := parseHash(text)
@@ -207,8 +207,8 @@ func (f *File) Remove(name string) error {
 // ValidateName returns an error if name is not allowed in a password file.
 func ValidateName(name string) error {
 	switch {
-	case name == "" || len(name) > nameBytesMax:
-		return fmt.Errorf("a user name needs 1 to %d bytes", nameBytesMax)
+	case name == "" || len(name) > maxNameBytes:
+		return fmt.Errorf("a user name needs 1 to %d bytes", maxNameBytes)
 	case !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool {
 		return r == ':' || unicode.IsControl(r)
 	}) || name[0] == '#' || strings.TrimSpace(name) != name:
@@ -221,13 +221,13 @@ func ValidateName(name string) error {
 // creates the file if there is none. A lock on the folder keeps two concurrent edits from
 // overwriting each other.
 func Edit(path string, change func(*File) error) error {
-	folder, err := os.Open(filepath.Dir(path))
+	dir, err := os.Open(filepath.Dir(path))
 	if err != nil {
 		return err
 	}
-	defer folder.Close()
-	if err := sys.Lock(folder); err != nil {
-		return fmt.Errorf("locking %s: %w", folder.Name(), err)
+	defer dir.Close()
+	if err := sys.Lock(dir); err != nil {
+		return fmt.Errorf("locking %s: %w", dir.Name(), err)
 	}
 	f, err := Open(path)
 	if err != nil {

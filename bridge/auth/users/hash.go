@@ -20,13 +20,13 @@ import (
 
 // Limits for hashes that other programs have made, since each check takes memory and CPU time.
 const (
-	iterationsMax = 10_000_000
-	saltBytesMax  = 64
-	argonKiBMax   = 64 << 10 // of memory for one check; mosquitto_passwd takes 46 MiB
-	argonTimeMax  = 16       // passes over that memory
-	argonLanesMax = 16
-	argonBytesMin = 16 // of the hash
-	argonBytesMax = 64
+	maxIterations = 10_000_000
+	maxSaltBytes  = 64
+	maxArgonKiB   = 64 << 10 // of memory for one check; mosquitto_passwd takes 46 MiB
+	maxArgonTime  = 16       // passes over that memory
+	maxArgonLanes = 16
+	minArgonBytes = 16 // of the hash
+	maxArgonBytes = 64
 	saltBytes     = 12 // of new hashes, as in mosquitto_passwd 2.0
 	hashBytes     = sha512.Size
 )
@@ -70,8 +70,8 @@ func Validate(name, hash string) error {
 
 // newHash returns the hash of a password with a new salt.
 func newHash(password string, iterations int) (hash, error) {
-	if n := len(password); n < passwordMin || n > passwordMax {
-		return hash{}, fmt.Errorf("the password has %d bytes; allowed are %d to %d", n, passwordMin, passwordMax)
+	if n := len(password); n < minPassword || n > maxPassword {
+		return hash{}, fmt.Errorf("the password has %d bytes; allowed are %d to %d", n, minPassword, maxPassword)
 	}
 	salt := make([]byte, saltBytes)
 	rand.Read(salt)
@@ -109,7 +109,7 @@ func parseHash(text string) (h hash, err error) {
 	}
 	salt, saltErr := decode(fields[len(fields)-2])
 	sum, sumErr := decode(fields[len(fields)-1])
-	if saltErr != nil || sumErr != nil || len(salt) < 1 || len(salt) > saltBytesMax {
+	if saltErr != nil || sumErr != nil || len(salt) < 1 || len(salt) > maxSaltBytes {
 		return h, errFormat
 	}
 	isSHA512 := len(sum) == hashBytes
@@ -124,7 +124,7 @@ func parseHash(text string) (h hash, err error) {
 		if err != nil || n < 1 {
 			return h, errFormat
 		}
-		if n > iterationsMax {
+		if n > maxIterations {
 			return h, errCostly
 		}
 		h = pbkdf2Hash(n, salt)
@@ -145,14 +145,14 @@ var argonMu sync.Mutex
 // argonHash parses the parameters of an argon2id hash, such as m=47104,t=1,p=1.
 func argonHash(parameters string, salt []byte, size int) (hash, error) {
 	var kib, passes, lanes uint32
-	if n, err := fmt.Sscanf(parameters, "m=%d,t=%d,p=%d", &kib, &passes, &lanes); n != 3 || err != nil || passes < 1 || lanes < 1 || size < argonBytesMin || size > argonBytesMax {
+	if n, err := fmt.Sscanf(parameters, "m=%d,t=%d,p=%d", &kib, &passes, &lanes); n != 3 || err != nil || passes < 1 || lanes < 1 || size < minArgonBytes || size > maxArgonBytes {
 		return hash{}, errFormat
 	}
-	if kib > argonKiBMax {
+	if kib > maxArgonKiB {
 		return hash{}, fmt.Errorf("takes %s of memory for each check, and at most %s are allowed: make the hash with `cistern user add`",
-			human.Bytes(int64(kib)<<10), human.Bytes(int64(argonKiBMax)<<10))
+			human.Bytes(int64(kib)<<10), human.Bytes(int64(maxArgonKiB)<<10))
 	}
-	if passes > argonTimeMax || lanes > argonLanesMax {
+	if passes > maxArgonTime || lanes > maxArgonLanes {
 		return hash{}, errCostly
 	}
 	return hash{key: func(password []byte) []byte {

@@ -69,7 +69,7 @@ type inputs struct {
 func Carry(store *segstore.Store, data string) error {
 	path, rows := filepath.Join(data, carriedFile), map[string]string{}
 	_ = readJSON(path, &rows) // it exists only if an earlier start was interrupted
-	for name, row := range table.New(table.Config{Name: userlist.Table, Store: store, BytesMax: tableBytes, Choose: chooseRow(nil, "")}).Range("") {
+	for name, row := range table.New(table.Config{Name: userlist.Table, Store: store, MaxBytes: tableBytes, Choose: chooseRow(nil, "")}).Range("") {
 		rows[name] = string(row)
 	}
 	if len(rows) == 0 {
@@ -193,7 +193,7 @@ func (s *Store) Run(ctx context.Context) error {
 		}
 	})
 	var done *File // the content that was imported last
-	for isFailing := false; ; {
+	for failing := false; ; {
 		s.mu.Lock()
 		s.refresh()
 		content, hasCarried := s.accepted, len(s.carried) > 0
@@ -202,10 +202,10 @@ func (s *Store) Run(ctx context.Context) error {
 			err := s.importInputs(ctx)
 			if err == nil {
 				done = content
-			} else if !isFailing && ctx.Err() == nil {
+			} else if !failing && ctx.Err() == nil {
 				s.config.Logger.Warn("some users of this gateway are not in the user store yet; until then they can only log in here", "error", err)
 			}
-			isFailing = err != nil
+			failing = err != nil
 		} else if s.file == nil {
 			<-ctx.Done()
 		}

@@ -15,8 +15,8 @@ import (
 // RFC 5802 follow it. Neither is enough to log in. SCRAM never uses the $7$ hash: it would be the SaltedPassword, which is.
 const scramPrefix = ":$scram$"
 
-// scramIterationsMin is the lowest number of iterations that clients accept.
-const scramIterationsMin = 4096
+// minScramIterations is the lowest number of iterations that clients accept.
+const minScramIterations = 4096
 
 // withoutSCRAM returns a result of Hash without its keys for SCRAM.
 func withoutSCRAM(hash string) string {
@@ -28,7 +28,7 @@ func withoutSCRAM(hash string) string {
 // become invalid if an editor replaces only that.
 func (h hash) scramSalt() (salt []byte, count int) {
 	sum := sha256.Sum256([]byte(scramPrefix + withoutSCRAM(h.text)))
-	return sum[:saltBytes], max(h.iterations, scramIterationsMin)
+	return sum[:saltBytes], max(h.iterations, minScramIterations)
 }
 
 // scramText returns the SCRAM keys of a password, as they follow its hash h.

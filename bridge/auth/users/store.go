@@ -61,15 +61,15 @@ type Store struct {
 
 // checkedRow is the result of the check of a row's signature.
 type checkedRow struct {
-	value   []byte
-	isValid bool
+	value []byte
+	valid bool
 }
 
 // OpenStore opens the table of users with open, and reads the password file. The table has to run for the store to be up to date.
 // The error is fs.ErrNotExist if the password file is missing.
 func OpenStore(c Config, open func(table.Config) *table.Table) (*Store, error) {
 	s := &Store{config: c, checked: map[string]checkedRow{}}
-	s.table = open(table.Config{Name: userlist.Table, BytesMax: tableBytes, Choose: chooseRow(c.Operators, c.Site)})
+	s.table = open(table.Config{Name: userlist.Table, MaxBytes: tableBytes, Choose: chooseRow(c.Operators, c.Site)})
 	_ = os.Remove(s.path("passwords")) // earlier versions have cached proofs of passwords there
 	if err := s.openInputs(); err != nil {
 		return nil, err
@@ -103,10 +103,10 @@ func (s *Store) openUnsigned() (err error) {
 		return nil
 	}
 	_, err = os.Stat(path)
-	if isFirst := errors.Is(err, fs.ErrNotExist); isFirst || len(s.carried) > 0 {
+	if first := errors.Is(err, fs.ErrNotExist); first || len(s.carried) > 0 {
 		err := Edit(path, func(f *File) error {
 			for name, value := range s.table.Range("") {
-				if isFirst && operator.Revision(value) == 0 {
+				if first && operator.Revision(value) == 0 {
 					_ = f.SetHash(name, string(value)) // rejects imported and invalid rows, which don't belong here
 				}
 			}
@@ -160,12 +160,12 @@ func (s *Store) isValid(name string, row []byte) bool {
 		return true
 	}
 	if c, ok := s.checked[name]; ok && bytes.Equal(c.value, row) {
-		return c.isValid
+		return c.valid
 	}
 	_, _, err := s.config.Operators.Open(s.place(name), row)
 	c := checkedRow{row, err == nil || s.unsigned.Get(name) == string(row)}
 	s.checked[name] = c
-	return c.isValid
+	return c.valid
 }
 
 func (s *Store) place(name string) operator.Row {
@@ -260,12 +260,12 @@ func (s *Store) entry(name string, row []byte) userlist.Entry {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	e := userlist.Entry{Name: name, Hash: s.resolve(name, row), Row: string(row)}
-	if e.IsIgnored = e.Hash == ""; e.IsIgnored {
+	if e.Ignored = e.Hash == ""; e.Ignored {
 		e.Hash = hashOf(bytes.TrimPrefix(row, []byte(importedPrefix)))
 	} else {
 		e.Revision = operator.Revision(row)
 	}
-	e.IsRemoved = e.Hash == userlist.Removed
+	e.Removed = e.Hash == userlist.Removed
 	if line := s.lines()[name]; s.file != nil && line != "" {
 		e.FollowsFile = isImported(row) || len(row) == 0 && s.carried[name] == ""
 		e.IsInFile = line != userlist.Removed
@@ -285,16 +285,16 @@ func (s *Store) Unsigned() (old, ignored []string) {
 	checks := 0
 	for name, row := range s.table.Range("") {
 		s.mu.Lock()
-		isChecked := isImported(row) || bytes.Equal(s.checked[name].value, row)
+		checked := isImported(row) || bytes.Equal(s.checked[name].value, row)
 		s.mu.Unlock()
-		if !isChecked {
+		if !checked {
 			if checks++; checks > maxChecks {
 				continue
 			}
 		}
 		switch e := s.entry(name, row); {
-		case e.IsIgnored && e.IsRemoved: // it can't log in either way
-		case e.IsIgnored, isImported(row) && e.Row != importedPrefix+e.Hash:
+		case e.Ignored && e.Removed: // it can't log in either way
+		case e.Ignored, isImported(row) && e.Row != importedPrefix+e.Hash:
 			ignored = append(ignored, name)
 		case e.Revision == 0 && !e.FollowsFile:
 			old = append(old, name)

@@ -282,7 +282,7 @@ func TestRemovedUsers(t *testing.T) {
 	v := verifierOf(t, path)
 	await.NoError(t, v.Problem())
 	for user, want := range map[string][2]bool{"gone": {false, true}, "back": {true, false}, "never": {}} {
-		if a := v.Account(user); [2]bool{a.Password != 0, a.IsRemoved} != want || v.Has(user) != want[0] {
+		if a := v.Account(user); [2]bool{a.Password != 0, a.Removed} != want || v.Has(user) != want[0] {
 			t.Errorf("%s: got %+v, want a password and a removal: %v", user, a, want)
 		}
 	}

@@ -15,8 +15,8 @@ import (
 	"cistern/bridge/auth/userlist"
 )
 
-// proofsMax is the number of passwords that are remembered.
-const proofsMax = 2 * usersMax
+// maxProofs is the number of passwords that are remembered.
+const maxProofs = 2 * maxUsers
 
 // Directory has users: a Store, or a WatchedFile. It must allow concurrent calls.
 type Directory interface {
@@ -47,7 +47,7 @@ func NewVerifier(d Directory) *Verifier {
 
 // OnBusy has f called with true when slow checks begin, and with false when the last one has ended. f must not block. Call OnBusy
 // before the first use.
-func (v *Verifier) OnBusy(f func(isBusy bool)) { v.checks.onBusy = f }
+func (v *Verifier) OnBusy(f func(busy bool)) { v.checks.onBusy = f }
 
 var _ auth.Authenticator = (*Verifier)(nil)
 
@@ -67,7 +67,7 @@ func (v *Verifier) Account(user string) auth.Account {
 	v.awaitCaughtUp()
 	text := v.Get(user)
 	if text == "" || text == userlist.Removed {
-		return auth.Account{IsRemoved: text == userlist.Removed}
+		return auth.Account{Removed: text == userlist.Removed}
 	}
 	return auth.Account{Password: maphash.String(passwordSeed, text) | 1}
 }

@@ -29,7 +29,7 @@ func (f *finder) find(ctx context.Context) (offset, end int64, err error) {
 	if end, err = f.Client.Offset(ctx, f.leader, f.Topic, f.partition, kafka.Latest); err != nil {
 		return 0, 0, err
 	}
-	if last, isKnown := f.in.Last(f.partition); !isKnown {
+	if last, known := f.in.Last(f.partition); !known {
 		err = f.findFirst(ctx, start, end)
 	} else if err = f.findLast(ctx, start, end, last); err == nil {
 		err = f.compareWithGroup(ctx, start, end)
@@ -48,7 +48,7 @@ func (f *finder) findLast(ctx context.Context, start, end int64, last downlink.O
 	case last.Next == start && (start > 0 || last.Sum == 0): // retention has deleted the last command
 		return nil
 	case last.Next <= end:
-		if isSame, err := f.hasRecord(ctx, last.Next, last.Sum); isSame || err != nil {
+		if same, err := f.hasRecord(ctx, last.Next, last.Sum); same || err != nil {
 			return err
 		}
 	}
@@ -100,7 +100,7 @@ func (f *finder) compareWithGroup(ctx context.Context, start, end int64) error {
 	if at.Next >= end {
 		return nil
 	}
-	committed, isMissing, err := f.committed(ctx, start, end)
+	committed, missing, err := f.committed(ctx, start, end)
 	switch {
 	case err != nil:
 		return err
@@ -108,16 +108,16 @@ func (f *finder) compareWithGroup(ctx context.Context, start, end int64) error {
 		text := fmt.Sprintf("the site has read %s/%d up to offset %d before, but its disk is at offset %d, as if restored from an image: it passes over %s",
 			f.Topic, f.partition, committed, at.Next, human.Plural(committed-at.Next, "record"))
 		return f.in.PassOver(ctx, downlink.Origin{Partition: f.partition, Next: committed, Unproven: end}, text, true)
-	case isMissing && at.Unproven < end:
+	case missing && at.Unproven < end:
 		at.Unproven = end
 		f.in.MoveTo(at)
 	}
 	return nil
 }
 
-// committed returns the offset of the site's group, or -1 if there is none for this partition. isMissing is true if the group works,
+// committed returns the offset of the site's group, or -1 if there is none for this partition. missing is true if the group works,
 // and has no offset at all.
-func (f *finder) committed(ctx context.Context, start, end int64) (offset int64, isMissing bool, err error) {
+func (f *finder) committed(ctx context.Context, start, end int64) (offset int64, missing bool, err error) {
 	node, err := f.coordinator(ctx, coordinatorTimeout)
 	lacksCoordinator := errors.Is(err, kerr.CoordinatorNotAvailable) && ctx.Err() == nil
 	found := kafka.GroupOffset{Offset: -1}
@@ -137,7 +137,7 @@ func (f *finder) committed(ctx context.Context, start, end int64) (offset int64,
 	case found.Offset <= start:
 		return found.Offset, false, nil
 	}
-	if isSame, err := f.hasRecord(ctx, found.Offset, parseMetadata(found.Metadata).sum); !isSame {
+	if same, err := f.hasRecord(ctx, found.Offset, parseMetadata(found.Metadata).sum); !same {
 		return -1, false, err
 	}
 	return found.Offset, false, nil
@@ -149,15 +149,15 @@ func isUnsupported(err error) bool {
 }
 
 // hasRecord reports whether the record before an offset has a checksum, unless that is 0.
-func (f *finder) hasRecord(ctx context.Context, next int64, sum uint64) (isSame bool, err error) {
+func (f *finder) hasRecord(ctx context.Context, next int64, sum uint64) (same bool, err error) {
 	if sum == 0 {
 		return true, nil
 	}
 	err = f.each(ctx, next-1, next, 1, func(c *downlink.Command, _ bool) bool {
-		isSame = c.Origin.Next == next && c.Origin.Sum == sum
+		same = c.Origin.Next == next && c.Origin.Sum == sum
 		return false
 	})
-	return isSame, err
+	return same, err
 }
 
 // findUnknown moves the position to the first command that the site does not know, in a partition that has changed.
@@ -171,19 +171,19 @@ func (f *finder) findUnknown(ctx context.Context, start, end int64, last downlin
 	}
 	f.known[f.partition] = history
 	at := downlink.Origin{Partition: f.partition, Next: start}
-	hasKnown, isOld := false, true
+	hasKnown, old := false, true
 	err = f.each(ctx, start, end, pollBytes, func(o *downlink.Command, isCommand bool) bool {
-		_, isKnown := history.Later[o.Origin.Sum]
+		_, known := history.Later[o.Origin.Sum]
 		switch {
 		case !isCommand || !f.in.IsForSite(&o.Record):
-		case isKnown:
+		case known:
 			at, hasKnown = o.Origin, true
 		case hasKnown:
 			return false
-		case isOld && o.Origin.Time < history.Oldest:
+		case old && o.Origin.Time < history.Oldest:
 			at = o.Origin
 		default:
-			isOld = false
+			old = false
 		}
 		return true
 	})
@@ -196,10 +196,10 @@ func (f *finder) findUnknown(ctx context.Context, start, end int64, last downlin
 }
 
 // each calls visit for the records between two offsets, until it returns false. It ends early at an open transaction.
-func (f *finder) each(ctx context.Context, from, to int64, bytesMax int32, visit func(o *downlink.Command, isCommand bool) bool) error {
+func (f *finder) each(ctx context.Context, from, to int64, maxBytes int32, visit func(o *downlink.Command, isCommand bool) bool) error {
 	for before := int64(-1); before < from && from < to; {
 		before = from
-		fetched, err := f.conn.Poll(ctx, f.Topic, map[int32]int64{f.partition: from}, 0, bytesMax)
+		fetched, err := f.conn.Poll(ctx, f.Topic, map[int32]int64{f.partition: from}, 0, maxBytes)
 		if err != nil || len(fetched) == 0 {
 			return err
 		}

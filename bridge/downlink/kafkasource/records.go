@@ -23,9 +23,9 @@ func records(f *kafka.Fetched, from int64) iter.Seq2[*downlink.Command, bool] {
 				return
 			}
 			rest = after
-			isAborted := checkAborted(&aborted, &h)
-			if _, err = batch.Verify(encoded); err == nil && !h.Control() && !isAborted {
-				for r, decodeErr := range batch.Records(encoded, batch.DecodedBytesMax) {
+			aborted := checkAborted(&aborted, &h)
+			if _, err = batch.Verify(encoded); err == nil && !h.Control() && !aborted {
+				for r, decodeErr := range batch.Records(encoded, batch.MaxDecodedBytes) {
 					if err = decodeErr; err != nil || r.Offset < from {
 						continue
 					}

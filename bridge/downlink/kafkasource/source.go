@@ -32,14 +32,14 @@ type Source struct {
 	CreateTopic func(context.Context, kafka.NewTopic) error
 	Fallbacks   *drain.Fallbacks // gets drain.NoCommandOffset while the group can't be used
 
-	Wait     time.Duration // of a long poll
-	Answered func()        // called after each one
-	Logger   *slog.Logger
+	Wait      time.Duration // of a long poll
+	Responded func()        // called after each one
+	Logger    *slog.Logger
 }
 
 const (
-	// PartitionsMax limits the partitions of the topic. The site's checkpoint has a position for each.
-	PartitionsMax = 256
+	// MaxPartitions limits the partitions of the topic. The site's checkpoint has a position for each.
+	MaxPartitions = 256
 	// pollBytes is the size of an answer. It has to arrive within the request timeout, also on a slow uplink.
 	pollBytes = 32 << 10
 	// metadataInterval is how often the source checks whether the topic has more partitions.
@@ -153,8 +153,8 @@ func (s *Source) openTopic(ctx context.Context) (kafka.Topic, error) {
 		return topic, fmt.Errorf("topic %q is being created", s.Topic)
 	case topic.Err != nil:
 		return topic, topic.Err
-	case len(topic.Partitions) > PartitionsMax:
-		return topic, fmt.Errorf("topic %q has %d partitions, at most %d are allowed: one is enough", s.Topic, len(topic.Partitions), PartitionsMax)
+	case len(topic.Partitions) > MaxPartitions:
+		return topic, fmt.Errorf("topic %q has %d partitions, at most %d are allowed: one is enough", s.Topic, len(topic.Partitions), MaxPartitions)
 	case !topic.Led():
 		return topic, fmt.Errorf("topic %q: %w", s.Topic, kerr.LeaderNotAvailable)
 	}
@@ -196,7 +196,7 @@ func (s *session) poll(ctx context.Context, conn *kafka.Conn, positions map[int3
 		if err != nil {
 			return err
 		}
-		s.Answered()
+		s.Responded()
 		for _, at := range positions {
 			if at.next == at.end { // the broker would have responded as soon as there was a record
 				at.endAt = at.endAt.Add(time.Since(began))
@@ -237,7 +237,7 @@ func (s *session) store(ctx context.Context, fetched []kafka.Fetched, positions 
 			if c.Origin.Next > at.end {
 				c.NotBefore = at.endAt
 			}
-			if _, isKnown := s.known[f.Partition].Later[c.Origin.Sum]; isKnown || !isCommand {
+			if _, known := s.known[f.Partition].Later[c.Origin.Sum]; known || !isCommand {
 				s.in.Skip(c.Origin)
 			} else if err := s.in.Add(ctx, c); err != nil {
 				return err

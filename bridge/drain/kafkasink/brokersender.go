@@ -216,7 +216,7 @@ func (s *brokerSender) produce(batches []*producerBatch) error {
 		}
 		s.window.completed(request)
 		retry.Wake(s.wake) // the window has space again
-		s.sink.uplink.Answered()
+		s.sink.uplink.Responded()
 		for i, p := range batches {
 			p.finish(results[i])
 		}
@@ -255,8 +255,8 @@ func (s *brokerSender) markCompleted(batches []*producerBatch, results []kafka.P
 	defer s.mu.Unlock()
 	for i, p := range batches {
 		p.sender.inFlight--
-		isStored := results != nil && (results[i].Err == nil || p.isDuplicate(results[i]))
-		if p.sender.isSerial() && !isStored {
+		stored := results != nil && (results[i].Err == nil || p.isDuplicate(results[i]))
+		if p.sender.isSerial() && !stored {
 			p.sender.halted = true
 		}
 	}

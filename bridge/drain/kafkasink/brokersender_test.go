@@ -105,11 +105,11 @@ func TestFinishBatch(t *testing.T) {
 	sink, err := New(Config{Client: kafka.Config{Brokers: []string{"kafka1:9092"}}})
 	await.NoError(t, err)
 	for _, c := range []struct {
-		name         string
-		count        int32
-		result       kafka.Produced
-		centreOffset int64
-		ok           bool
+		name           string
+		count          int32
+		result         kafka.Produced
+		upstreamOffset int64
+		ok             bool
 	}{
 		{"stored", 10, kafka.Produced{BaseOffset: 70}, 80, true},
 		{"stored, unknown offset", 10, kafka.Produced{BaseOffset: -1}, -1, true},
@@ -118,10 +118,10 @@ func TestFinishBatch(t *testing.T) {
 		{"refused", 10, kafka.Produced{BaseOffset: -1, Err: kerr.MessageTooLarge}, -1, false},
 	} {
 		called := 0
-		p := &producerBatch{sender: &sender{sink: sink}, count: c.count, done: func(centreOffset int64, err error) {
+		p := &producerBatch{sender: &sender{sink: sink}, count: c.count, done: func(upstreamOffset int64, err error) {
 			called++
-			if centreOffset != c.centreOffset || (err == nil) != c.ok {
-				t.Errorf("%s: got offset %d, error %v; want offset %d", c.name, centreOffset, err, c.centreOffset)
+			if upstreamOffset != c.upstreamOffset || (err == nil) != c.ok {
+				t.Errorf("%s: got offset %d, error %v; want offset %d", c.name, upstreamOffset, err, c.upstreamOffset)
 			}
 		}}
 		p.finish(c.result)

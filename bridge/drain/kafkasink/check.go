@@ -70,9 +70,9 @@ type checker struct {
 	versions map[kmsg.Key]int16
 	choice   choice
 
-	blocked bool         // some records can't be delivered
-	caveats []string     // sentences that qualify the guarantee
-	retimed human.Groups // topics, grouped by which of their records get new timestamps
+	blocked   bool         // some records can't be delivered
+	caveats   []string     // sentences that qualify the guarantee
+	restamped human.Groups // topics, grouped by which of their records get new timestamps
 }
 
 // probe is the result of connecting to one address.
@@ -186,8 +186,8 @@ func (c *checker) checkBrokers(ctx context.Context, cluster *kafka.Cluster) (fin
 		switch {
 		case p.failure != nil:
 			f = *p.failure
-			isUnreachable := f.Subject == preflight.DNS || f.Subject == preflight.Connection
-			if isUnreachable && f.Result == preflight.Failed {
+			unreachable := f.Subject == preflight.DNS || f.Subject == preflight.Connection
+			if unreachable && f.Result == preflight.Failed {
 				f.Text = fmt.Sprintf("can't be reached at its advertised address %s: %s", b.Addr, f.Text)
 				f.Fix = "let the gateway resolve and reach that address (DNS, firewall, proxy), or correct the broker's advertised.listeners"
 			}

@@ -27,13 +27,13 @@ import (
 // checkCase describes a cluster and what Check should report about it.
 type checkCase struct {
 	opts    []kfake.Opt
-	prepare func(*testCentre, *Config)
+	prepare func(*testUpstream, *Config)
 	worst   preflight.Result
 	want    []string // patterns for the findings, each as "result subject: text fix: fix", and "Guarantee: text"
 }
 
 // run checks the cluster for stream t, reports and commands, and fails if the check modifies anything.
-func (test checkCase) run(t *testing.T, c *testCentre) {
+func (test checkCase) run(t *testing.T, c *testUpstream) {
 	cfg := Config{Client: kafka.Config{Brokers: c.seeds[:1], Dial: c.dial}, CreateTopics: true}
 	if test.prepare != nil {
 		test.prepare(c, &cfg)
@@ -80,8 +80,8 @@ func (test checkCase) run(t *testing.T, c *testCentre) {
 func TestCheckConnections(t *testing.T) {
 	threeBrokers := []kfake.Opt{kfake.Ports(9092, 9093, 9094)}
 	// divert replaces the dial function for addresses with the given suffix.
-	divert := func(suffix string, dial func(context.Context) (net.Conn, error)) func(*testCentre, *Config) {
-		return func(c *testCentre, cfg *Config) {
+	divert := func(suffix string, dial func(context.Context) (net.Conn, error)) func(*testUpstream, *Config) {
+		return func(c *testUpstream, cfg *Config) {
 			cfg.Client.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
 				if strings.HasSuffix(address, suffix) {
 					return dial(ctx)
@@ -98,13 +98,13 @@ func TestCheckConnections(t *testing.T) {
 	}
 	noName := func(context.Context) (net.Conn, error) { return nil, &net.DNSError{Err: "no such host", Name: "kafka"} }
 	users := []kfake.Opt{kfake.EnableSASL(), kfake.Superuser(kafka.ScramSHA256, "u", "right")}
-	login := func(password string) func(*testCentre, *Config) {
-		return func(_ *testCentre, cfg *Config) {
+	login := func(password string) func(*testUpstream, *Config) {
+		return func(_ *testUpstream, cfg *Config) {
 			cfg.Client.SASL = &kafka.SASL{Mechanism: kafka.ScramSHA256, User: "u", Secret: secret(password)}
 		}
 	}
 	for name, test := range map[string]checkCase{
-		"satellite": {slices.Concat(threeBrokers, users), func(c *testCentre, cfg *Config) {
+		"satellite": {slices.Concat(threeBrokers, users), func(c *testUpstream, cfg *Config) {
 			login("right")(c, cfg)
 			link := sinktest.Satellite()
 			cfg.Client.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -117,23 +117,23 @@ func TestCheckConnections(t *testing.T) {
 		"silent server":  {nil, divert("", silent), preflight.Failed, []string{`FAILED connection: .*does not respond`}},
 		"wrong password": {users, login("guess"), preflight.Failed, []string{`ok connection`, `FAILED authentication: .* fix: .*password_file`}},
 		"no user":        {users, nil, preflight.Failed, []string{`FAILED authentication: .* fix: .*\[uplink.kafka.sasl\]`}},
-		"port without TLS": {nil, func(_ *testCentre, cfg *Config) { cfg.Client.TLS = func() *tls.Config { return new(tls.Config) } },
+		"port without TLS": {nil, func(_ *testUpstream, cfg *Config) { cfg.Client.TLS = func() *tls.Config { return new(tls.Config) } },
 			preflight.Failed, []string{`FAILED (TLS|connection): .* fix: .*TLS`}},
 		"one broker is hidden": {threeBrokers, divert(":9093", blackHole), preflight.Failed,
 			[]string{`ok broker 0`, `FAILED broker 1: .*:9093.* fix: .*advertised.listeners`, `ok broker 2`, `ok topic t: allows`, `Guarantee: none`}},
-		"one bootstrap address is wrong": {nil, func(c *testCentre, cfg *Config) {
+		"one bootstrap address is wrong": {nil, func(c *testUpstream, cfg *Config) {
 			divert(":1", noName)(c, cfg)
 			cfg.Client.Brokers = []string{"kafka:1", c.seeds[0]}
 		}, preflight.Warning, []string{`warning DNS: .*kafka:1`, `Guarantee: exactly-once`}},
 	} {
-		run(t, name, func(t *testing.T) { test.run(t, fakeCentre(t, test.opts...)) })
+		run(t, name, func(t *testing.T) { test.run(t, fakeUpstream(t, test.opts...)) })
 	}
 }
 
 // With several topics, the guarantee says which records get new timestamps in which topics.
 func TestGuaranteeNamesTopics(t *testing.T) {
 	virtual(t, func(t *testing.T) {
-		c := fakeCentre(t, kfake.SeedTopics(1, "a", "b", "c", "d"))
+		c := fakeUpstream(t, kfake.SeedTopics(1, "a", "b", "c", "d"))
 		c.alter("c", timestampType, "LogAppendTime")
 		c.alter("d", retention, "-1")
 		sink, err := New(Config{Client: kafka.Config{Brokers: c.seeds[:1], Dial: c.dial}})
@@ -151,8 +151,8 @@ func TestCheckTLS(t *testing.T) {
 	certFile, keyFile := ca.Issue("broker")
 	server := &tls.Config{Certificates: []tls.Certificate{certstest.Load(t, certFile, keyFile)}}
 	mutual := &tls.Config{Certificates: server.Certificates, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: ca.Pool}
-	trust := func(client *tls.Config) func(*testCentre, *Config) {
-		return func(_ *testCentre, cfg *Config) { cfg.Client.TLS = func() *tls.Config { return client } }
+	trust := func(client *tls.Config) func(*testUpstream, *Config) {
+		return func(_ *testUpstream, cfg *Config) { cfg.Client.TLS = func() *tls.Config { return client } }
 	}
 	secure, trusting := []kfake.Opt{kfake.TLS(server)}, trust(&tls.Config{RootCAs: ca.Pool})
 	for name, test := range map[string]checkCase{
@@ -162,26 +162,26 @@ func TestCheckTLS(t *testing.T) {
 		"no certificate": {[]kfake.Opt{kfake.TLS(mutual)}, trusting, preflight.Failed, []string{`FAILED .* fix: `}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if realCentre != "" {
+			if realUpstream != "" {
 				t.Skip("needs kfake, CENTRAL is set")
 			}
-			test.run(t, tcpCentre(t, test.opts...))
+			test.run(t, tcpUpstream(t, test.opts...))
 		})
 	}
 }
 
 func TestCheckTopics(t *testing.T) {
 	existing := []kfake.Opt{kfake.SeedTopics(1, "t")}
-	with := func(settings ...string) func(*testCentre, *Config) {
-		return func(c *testCentre, _ *Config) {
+	with := func(settings ...string) func(*testUpstream, *Config) {
+		return func(c *testUpstream, _ *Config) {
 			c.alter("t", retention, "-1")
 			for pair := range slices.Chunk(settings, 2) {
 				c.alter("t", pair[0], pair[1])
 			}
 		}
 	}
-	rejecting := func(settings ...string) func(*testCentre, *Config) {
-		return func(c *testCentre, _ *Config) { c.rejectSettings(settings...) }
+	rejecting := func(settings ...string) func(*testUpstream, *Config) {
+		return func(c *testUpstream, _ *Config) { c.rejectSettings(settings...) }
 	}
 	without := func(key kmsg.Key, maxVersion int16) []kfake.Opt {
 		v := kversion.Stable()
@@ -192,9 +192,9 @@ func TestCheckTopics(t *testing.T) {
 		"new":                         {nil, nil, preflight.OK, []string{`ok topic t: does not exist yet.*unlimited retention`, `ok topic status: does not exist yet`}},
 		"new, with limited retention": {nil, rejecting("retention.ms=-1"), preflight.OK, []string{`ok topic t: .*retention of 365 days`, `Guarantee: .*older than 365 days`}},
 		"new, with default retention": {nil, rejecting(retention), preflight.Warning, []string{`warning topic t: .*rejects a long retention`}},
-		"creation is off": {nil, func(_ *testCentre, cfg *Config) { cfg.CreateTopics = false }, preflight.Failed,
+		"creation is off": {nil, func(_ *testUpstream, cfg *Config) { cfg.CreateTopics = false }, preflight.Failed,
 			[]string{"FAILED topic t: .*create_topics = false.* fix: `kafka-topics.sh .* --config retention.ms=-1 --config message.timestamp.type=CreateTime`", `Guarantee: none`}},
-		"creation is rejected": {nil, func(c *testCentre, _ *Config) { c.fail(kerr.InvalidReplicationFactor, kmsg.CreateTopics) }, preflight.Failed,
+		"creation is rejected": {nil, func(c *testUpstream, _ *Config) { c.fail(kerr.InvalidReplicationFactor, kmsg.CreateTopics) }, preflight.Failed,
 			[]string{"FAILED topic t: .*INVALID_REPLICATION_FACTOR.* fix: `kafka-topics.sh .*--replication-factor 1`"}},
 		"no time limit":    {existing, with(), preflight.OK, []string{`ok topic t: has no age limit`, `Guarantee: exactly-once.*one replica`}},
 		"Kafka's defaults": {existing, nil, preflight.Warning, []string{`warning topic t: deletes records .* fix: .*retention.ms=-1`, `Guarantee: exactly-once.*older than 7 days`}},
@@ -204,7 +204,7 @@ func TestCheckTopics(t *testing.T) {
 		"small batches":    {existing, with("max.message.bytes", "20000"), preflight.Warning, []string{`warning topic t: .*20,000 bytes.* fix: .*max.message.bytes=`}},
 		"compacted":        {existing, with("cleanup.policy", "compact"), preflight.Warning, []string{`warning topic t: is compacted`, `Guarantee: .*Compaction`}},
 		"too few replicas": {existing, with("min.insync.replicas", "2"), preflight.Warning, []string{`warning topic t: min.insync.replicas is above`}},
-		"at_least_once": {nil, func(_ *testCentre, cfg *Config) { cfg.Mode = ModeAtLeastOnce }, preflight.OK,
+		"at_least_once": {nil, func(_ *testUpstream, cfg *Config) { cfg.Mode = ModeAtLeastOnce }, preflight.OK,
 			[]string{`ok topic t: allows Write fix`, `Guarantee: at-least-once.*cistern.id`}},
 		"no producer ids": {without(kmsg.InitProducerID, -1), with(), preflight.OK, []string{`Guarantee: at-least-once`}},
 		"permissions are not listed": {without(kmsg.Metadata, 7), with(), preflight.Unknown,
@@ -214,7 +214,7 @@ func TestCheckTopics(t *testing.T) {
 		"no CreateTopics request":    {without(kmsg.CreateTopics, -1), with(), preflight.Unknown, []string{`unknown topic status: does not exist yet`}},
 		"no groups":                  {without(kmsg.DescribeGroups, -1), with(), preflight.Unknown, []string{`unknown lease groups`, `Guarantee: .*unknown`}},
 	} {
-		run(t, name, func(t *testing.T) { test.run(t, fakeCentre(t, test.opts...)) })
+		run(t, name, func(t *testing.T) { test.run(t, fakeUpstream(t, test.opts...)) })
 	}
 }
 
@@ -247,17 +247,17 @@ func TestCheckPermissions(t *testing.T) {
 					granted = append(granted, acl)
 				}
 			}
-			test.prepare = func(_ *testCentre, cfg *Config) {
+			test.prepare = func(_ *testUpstream, cfg *Config) {
 				cfg.Client.SASL = &kafka.SASL{Mechanism: kafka.Plain, User: "u", Secret: secret("p")}
 			}
-			test.run(t, fakeCentre(t, kfake.EnableSASL(), kfake.EnableACLs(), kfake.User(kafka.Plain, "u", "p", granted...), kfake.SeedTopics(1, "status", "commands")))
+			test.run(t, fakeUpstream(t, kfake.EnableSASL(), kfake.EnableACLs(), kfake.User(kafka.Plain, "u", "p", granted...), kfake.SeedTopics(1, "status", "commands")))
 		})
 	}
 }
 
 func TestCheckNamesLiveFirst(t *testing.T) {
 	run(t, "", func(t *testing.T) {
-		c := fakeCentre(t)
+		c := fakeUpstream(t)
 		sink, err := New(Config{Client: kafka.Config{Brokers: c.seeds[:1], Dial: c.dial}, CreateTopics: true})
 		await.NoError(t, err)
 		got := sink.Check(t.Context(), Needs{Streams: []string{"t"}, LiveFirst: true}).Guarantee

@@ -41,10 +41,10 @@ type topicCheck struct {
 	hasRecords bool   // a topic for records, rather than for reports or commands
 	effect     string // the consequence of a failure, for topics that are not for records
 
-	findings []preflight.Finding
-	caveats  []string
-	retimed  []string // which records get new timestamps, such as "all records"
-	blocked  bool     // the topic can't be used
+	findings  []preflight.Finding
+	caveats   []string
+	restamped []string // which records get new timestamps, such as "all records"
+	blocked   bool     // the topic can't be used
 }
 
 // checkTopics checks the topics for records, reports and commands.
@@ -62,8 +62,8 @@ func (c *checker) checkTopics(ctx context.Context) (findings []preflight.Finding
 			continue
 		}
 		c.blocked, c.caveats = c.blocked || t.blocked, append(c.caveats, t.caveats...)
-		for _, records := range t.retimed {
-			c.retimed.Add(t.topic.Name, records)
+		for _, records := range t.restamped {
+			c.restamped.Add(t.topic.Name, records)
 		}
 		if slices.ContainsFunc(t.findings, func(f preflight.Finding) bool { return f.Result == preflight.Unknown }) {
 			c.caveats = append(c.caveats, unknownCaveat)
@@ -160,13 +160,13 @@ func (t *topicCheck) denyAll() {
 func (t *topicCheck) checkPermissions(ctx context.Context, details *kafka.TopicDetails) {
 	var allowed, denied, unknown []string
 	for _, p := range t.needs {
-		isAllowed, isKnown := details.Operations.Allows(p.op), details.Operations.IsKnown()
-		if !isKnown && p == mayRead && details.Led() {
+		isAllowed, known := details.Operations.Allows(p.op), details.Operations.IsKnown()
+		if !known && p == mayRead && details.Led() {
 			err := t.tryRead(ctx, details.Partitions[0].Leader)
-			isAllowed, isKnown = err == nil, err == nil || errors.Is(err, kerr.TopicAuthorizationFailed)
+			isAllowed, known = err == nil, err == nil || errors.Is(err, kerr.TopicAuthorizationFailed)
 		}
 		switch {
-		case !isKnown:
+		case !known:
 			unknown = append(unknown, p.name)
 		case isAllowed:
 			allowed = append(allowed, p.name)
@@ -238,10 +238,10 @@ func (t *topicCheck) describeNew(applied []kafka.Setting) {
 	case !hasRetention || !keepsTimes:
 		t.add(preflight.Warning, text+", but the cluster rejects a long retention.ms or message.timestamp.type=CreateTime",
 			"create the topic with the longest retention that the cluster allows, and run the check again")
-		t.retimed = append(t.retimed, "records of a long outage (depending on the cluster's defaults)")
-	case config.AgeMax > 0:
-		t.add(preflight.OK, fmt.Sprintf("%s with a retention of %s; the cluster rejects an unlimited one", text, limitText(config.AgeMax)), "")
-		t.retimed = append(t.retimed, olderThan(config.AgeMax))
+		t.restamped = append(t.restamped, "records of a long outage (depending on the cluster's defaults)")
+	case config.MaxAge > 0:
+		t.add(preflight.OK, fmt.Sprintf("%s with a retention of %s; the cluster rejects an unlimited one", text, limitText(config.MaxAge)), "")
+		t.restamped = append(t.restamped, olderThan(config.MaxAge))
 	default:
 		t.add(preflight.OK, text+" with unlimited retention, so that old records keep their timestamps", "")
 	}
@@ -257,9 +257,9 @@ func (t *topicCheck) checkExisting(ctx context.Context, details *kafka.TopicDeta
 		return
 	}
 	configs, err := t.checker.client.TopicConfigs(ctx, t.topic.Name)
-	config, isReported := configs[t.topic.Name]
+	config, reported := configs[t.topic.Name]
 	layout := human.Plural(len(details.Partitions), "partition") + ", " + human.Plural(details.Replicas, "replica")
-	if isReported && config.MinInSync > 0 {
+	if reported && config.MinInSync > 0 {
 		layout += fmt.Sprintf(", min.insync.replicas %d", config.MinInSync)
 	}
 	t.add(preflight.OK, layout, "")
@@ -269,17 +269,17 @@ func (t *topicCheck) checkExisting(ctx context.Context, details *kafka.TopicDeta
 	if details.InSync > 0 && details.InSync < config.MinInSync {
 		t.checkInSync(details, config.MinInSync)
 	}
-	isDenied := details.Operations.IsKnown() && !details.Operations.Allows(kmsg.ACLOperationDescribeConfigs)
+	denied := details.Operations.IsKnown() && !details.Operations.Allows(kmsg.ACLOperationDescribeConfigs)
 	switch {
-	case isReported:
-		t.checkSize(config.BatchBytesMax)
+	case reported:
+		t.checkSize(config.MaxBatchBytes)
 		t.checkRetention(config)
 		t.checkFuture(config)
-	case isDenied || err == nil:
+	case denied || err == nil:
 		t.warnUnreadableConfig()
 	default:
 		t.add(preflight.Unknown, "its size limit and retention: "+human.OneLine(err.Error()), "")
-		t.retimed = append(t.retimed, assumedTooOld)
+		t.restamped = append(t.restamped, assumedTooOld)
 	}
 }
 
@@ -302,7 +302,7 @@ var assumedTooOld = olderThan(assumedRetention) + " (unless this gateway has cre
 
 func (t *topicCheck) warnUnreadableConfig() {
 	t.add(preflight.Warning, "does not allow DescribeConfigs, so its size limit and retention are unknown", t.allowCommand("DescribeConfigs"))
-	t.retimed = append(t.retimed, assumedTooOld)
+	t.restamped = append(t.restamped, assumedTooOld)
 }
 
 // checkSize checks the topic's batch size limit, which is 0 if the brokers don't report it.
@@ -310,9 +310,9 @@ func (t *topicCheck) checkSize(limit int64) {
 	switch {
 	case limit == 0:
 		t.add(preflight.Unknown, "its size limit: the brokers don't report it", "")
-	case limit < metadata.BatchBytesMax:
+	case limit < metadata.MaxBatchBytes:
 		t.add(preflight.Warning, fmt.Sprintf("accepts batches of up to %s bytes (max.message.bytes); a larger record goes to the dead-letter queue", human.Count(limit)),
-			t.alterCommand(fmt.Sprintf("max.message.bytes=%d", metadata.BatchBytesMax)))
+			t.alterCommand(fmt.Sprintf("max.message.bytes=%d", metadata.MaxBatchBytes)))
 	default:
 		t.add(preflight.OK, fmt.Sprintf("accepts batches of up to %s bytes", human.Count(limit)), "")
 	}
@@ -326,7 +326,7 @@ func (t *topicCheck) checkRetention(config kafka.TopicConfig) {
 		t.caveats = append(t.caveats, "Compaction may remove records before consumers have read them.")
 	}
 	times := timesOf(config)
-	if !times.Replaced && times.AgeMax == 0 {
+	if !times.Replaced && times.MaxAge == 0 {
 		t.add(preflight.OK, "has no age limit, so old records keep their timestamps", "")
 		return
 	}
@@ -335,25 +335,25 @@ func (t *topicCheck) checkRetention(config kafka.TopicConfig) {
 	switch {
 	case times.Replaced:
 		t.add(preflight.Warning, problem, fix)
-		t.retimed = append(t.retimed, "all records")
+		t.restamped = append(t.restamped, "all records")
 		return
 	case EndangersTimestamps(times):
 		t.add(preflight.Warning, problem+", so the gateway gives older ones new timestamps", fix)
 	default:
 		t.add(preflight.OK, problem, "")
 	}
-	t.retimed = append(t.retimed, olderThan(times.AgeMax))
+	t.restamped = append(t.restamped, olderThan(times.MaxAge))
 }
 
 // checkFuture checks how the topic treats records with timestamps in the future. Kafka 4 limits these by
 // default. The limit only affects records stamped by a wrong clock, so it does not warrant a warning.
 func (t *topicCheck) checkFuture(config kafka.TopicConfig) {
-	if config.AheadMax == 0 || config.LogAppendTime {
+	if config.MaxAhead == 0 || config.LogAppendTime {
 		return
 	}
-	records := fmt.Sprintf("records that are dated more than %s ahead", limitText(config.AheadMax))
+	records := fmt.Sprintf("records that are dated more than %s ahead", limitText(config.MaxAhead))
 	t.add(preflight.OK, fmt.Sprintf("rejects %s (%s), so the gateway gives them new timestamps", records, config.AheadSetting), "")
-	t.retimed = append(t.retimed, records)
+	t.restamped = append(t.restamped, records)
 }
 
 func olderThan(limit time.Duration) string { return "records that are older than " + limitText(limit) }
@@ -375,7 +375,7 @@ func limitText(d time.Duration) string {
 func (c *checker) timestampsCaveat() string {
 	const effect = "get new timestamps, and keep the original in the header cistern.time"
 	var all []string
-	for records, topics := range c.retimed.All() {
+	for records, topics := range c.restamped.All() {
 		switch {
 		case len(c.needs.Streams) == 1:
 		case len(topics) == len(c.needs.Streams):

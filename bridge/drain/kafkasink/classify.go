@@ -49,10 +49,10 @@ var produceKinds = map[int16]drain.ErrorKind{
 	kerr.UnknownProducerID.Code:        drain.Forgotten,
 	kerr.InvalidProducerIDMapping.Code: drain.Forgotten,
 
-	kerr.MessageTooLarge.Code:    drain.Refused,
-	kerr.RecordListTooLarge.Code: drain.Refused,
-	kerr.InvalidTimestamp.Code:   drain.Refused,
-	kerr.InvalidRecord.Code:      drain.Refused,
+	kerr.MessageTooLarge.Code:    drain.Rejected,
+	kerr.RecordListTooLarge.Code: drain.Rejected,
+	kerr.InvalidTimestamp.Code:   drain.Rejected,
+	kerr.InvalidRecord.Code:      drain.Rejected,
 
 	kerr.CorruptMessage.Code: drain.Corrupt,
 

@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	// clockAgeMax is how long an observation of the upstream's time remains valid. It expires because the
+	// maxClockAge is how long an observation of the upstream's time remains valid. It expires because the
 	// upstream's clock may be corrected as well.
-	clockAgeMax = time.Hour
+	maxClockAge = time.Hour
 	// assumedMaxAhead is the message.timestamp.after.max.ms assumed for topics whose config can't be read. It is
 	// the default in Kafka 4.
 	assumedMaxAhead = time.Hour
@@ -26,10 +26,10 @@ const (
 	currentTolerance = 2 * time.Second
 )
 
-// centreClock is the best available estimate of the upstream's time. It advances with the monotonic clock, so
+// upstreamClock is the best available estimate of the upstream's time. It advances with the monotonic clock, so
 // it stays correct when the gateway's clock is set. It learns from timestamp rejections and from the arrival
 // times of posts.
-type centreClock struct {
+type upstreamClock struct {
 	local func() time.Time // the gateway's clock
 
 	mu        sync.Mutex
@@ -43,30 +43,30 @@ type centreClock struct {
 
 // ahead returns how far the gateway's clock is ahead of the upstream's, or 0 if unknown. verified is false
 // for a guess that the upstream has not accepted yet.
-func (c *centreClock) ahead() (by time.Duration, verified bool) {
+func (c *upstreamClock) ahead() (by time.Duration, verified bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	age := time.Since(c.learnedAt)
-	if age > clockAgeMax {
+	if age > maxClockAge {
 		return 0, false
 	}
 	return c.local().Sub(time.UnixMilli(c.time).Add(age)), c.verified
 }
 
 // now returns the upstream's time, or the gateway's if it is unknown.
-func (c *centreClock) now() time.Time {
+func (c *upstreamClock) now() time.Time {
 	by, _ := c.ahead()
 	return c.local().Add(-by)
 }
 
 // isCurrent reports whether all timestamps in a batch match the upstream's current time.
-func (c *centreClock) isCurrent(h *batch.Header) bool {
+func (c *upstreamClock) isCurrent(h *batch.Header) bool {
 	now := c.now()
 	return now.Sub(time.UnixMilli(h.BaseTimestamp)).Abs() < currentTolerance && now.Sub(time.UnixMilli(h.MaxTimestamp)).Abs() < currentTolerance
 }
 
 // set sets the upstream's time, in Unix milliseconds.
-func (c *centreClock) set(ms int64) {
+func (c *upstreamClock) set(ms int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.time, c.learnedAt, c.guess, c.verified = ms, time.Now(), 0, true
@@ -74,7 +74,7 @@ func (c *centreClock) set(ms int64) {
 
 // observeArrival updates the clock from the arrival time of a post. Small differences are ignored, because the
 // response may have taken several seconds.
-func (c *centreClock) observeArrival(ms int64) {
+func (c *upstreamClock) observeArrival(ms int64) {
 	c.mu.Lock()
 	c.arrival, c.arrivalAt = ms, time.Now()
 	c.mu.Unlock()
@@ -84,9 +84,9 @@ func (c *centreClock) observeArrival(ms int64) {
 	}
 }
 
-// CentreTime returns the upstream's time, based on the arrival time of the last post. It lags by the time the
+// UpstreamTime returns the upstream's time, based on the arrival time of the last post. It lags by the time the
 // response spent in transit. ok is false until this process has made a post.
-func (s *Sink) CentreTime() (now time.Time, ok bool) {
+func (s *Sink) UpstreamTime() (now time.Time, ok bool) {
 	c := &s.clock
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -94,7 +94,7 @@ func (s *Sink) CentreTime() (now time.Time, ok bool) {
 }
 
 // markVerified records that the upstream has stored a batch.
-func (c *centreClock) markVerified() {
+func (c *upstreamClock) markVerified() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.verified = true
@@ -103,13 +103,13 @@ func (c *centreClock) markVerified() {
 // guessEarlier moves the estimate back by an hour, after the upstream has rejected it without reporting its
 // own time. The argument is what ahead returned when the batch was sent. After maxGuessedHours guesses, it
 // starts over.
-func (c *centreClock) guessEarlier(former time.Duration) {
-	if by, _ := c.ahead(); (by - former).Abs() >= currentTolerance {
+func (c *upstreamClock) guessEarlier(previous time.Duration) {
+	if by, _ := c.ahead(); (by - previous).Abs() >= currentTolerance {
 		return // another rejection has already changed it
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if time.Since(c.learnedAt) > clockAgeMax {
+	if time.Since(c.learnedAt) > maxClockAge {
 		c.guess = 0
 	}
 	c.guess = (c.guess + 1) % (maxGuessedHours + 1)
@@ -118,37 +118,37 @@ func (c *centreClock) guessEarlier(former time.Duration) {
 
 // brokerTime derives a broker's time, in Unix milliseconds, from the range of timestamps that it accepts. The
 // range extends from the broker's time minus one limit to its time plus another. A disabled limit is
-// math.MaxInt64, which makes the sum overflow. aheadMax is the second limit, or 0 if unknown; in that case
+// math.MaxInt64, which makes the sum overflow. maxAhead is the second limit, or 0 if unknown; in that case
 // the result may be too late, but the broker will still accept it.
-func brokerTime(accepted kafka.TimeRange, aheadMax time.Duration) int64 {
+func brokerTime(accepted kafka.TimeRange, maxAhead time.Duration) int64 {
 	from, to := accepted.From, accepted.To
 	switch {
 	case from < math.MinInt64/2:
 		return from + math.MaxInt64
 	case to < math.MinInt64/2:
 		return to - math.MaxInt64
-	case aheadMax > 0:
-		return to - aheadMax.Milliseconds()
+	case maxAhead > 0:
+		return to - maxAhead.Milliseconds()
 	}
 	return to - min(assumedMaxAhead.Milliseconds(), (to-from)/2)
 }
 
-// reportedLimits derives a broker's limits from the range of timestamps that it accepts. aheadMax is as for
+// reportedLimits derives a broker's limits from the range of timestamps that it accepts. maxAhead is as for
 // brokerTime.
-func reportedLimits(accepted kafka.TimeRange, aheadMax time.Duration) *drain.TimeLimits {
+func reportedLimits(accepted kafka.TimeRange, maxAhead time.Duration) *drain.TimeLimits {
 	limit := func(ms int64) time.Duration {
 		if ms > math.MaxInt64/int64(time.Millisecond) {
 			return 0
 		}
 		return time.Duration(max(ms, 1)) * time.Millisecond
 	}
-	now := brokerTime(accepted, aheadMax)
+	now := brokerTime(accepted, maxAhead)
 	return &drain.TimeLimits{Age: limit(now - accepted.From), Ahead: limit(accepted.To - now)} // subtracting undoes any overflow
 }
 
 // recordTimes records in p how the timestamps in its header h relate to the upstream's time.
 func (s *Sink) recordTimes(p *producerBatch, h *batch.Header) {
-	p.latest, p.isCurrent = h.MaxTimestamp, s.clock.isCurrent(h)
+	p.latest, p.current = h.MaxTimestamp, s.clock.isCurrent(h)
 	p.clockAhead, _ = s.clock.ahead()
 }
 
@@ -157,15 +157,15 @@ func (s *Sink) recordTimes(p *producerBatch, h *batch.Header) {
 // reported limits, if any.
 func (s *Sink) learnTime(p *producerBatch, accepted kafka.TimeRange) (setting string, limits *drain.TimeLimits) {
 	config := s.topics.markTimesRejected(p.sender.to.Topic)
-	isReported := accepted != kafka.TimeRange{}
-	if isReported {
-		s.clock.set(brokerTime(accepted, config.AheadMax))
-		limits = reportedLimits(accepted, config.AheadMax)
-	} else if p.isCurrent {
+	reported := accepted != kafka.TimeRange{}
+	if reported {
+		s.clock.set(brokerTime(accepted, config.MaxAhead))
+		limits = reportedLimits(accepted, config.MaxAhead)
+	} else if p.current {
 		s.clock.guessEarlier(p.clockAhead)
 	}
 	switch {
-	case p.latest > s.clock.now().UnixMilli(), p.isCurrent && !isReported:
+	case p.latest > s.clock.now().UnixMilli(), p.current && !reported:
 		return cmp.Or(config.AheadSetting, "message.timestamp.after.max.ms"), limits
 	case config.AgeSetting == "message.timestamp.difference.max.ms":
 		return config.AgeSetting, limits

@@ -26,29 +26,29 @@ const (
 
 // limitTimes makes the broker reject timestamps as Kafka does, with limits in milliseconds. A terse broker
 // leaves the error message out of its response. It returns a counter of the rejections.
-func (c *testCentre) limitTimes(before, after int64, isTerse bool) *atomic.Int64 {
-	refusals := new(atomic.Int64)
+func (c *testUpstream) limitTimes(before, after int64, isTerse bool) *atomic.Int64 {
+	rejections := new(atomic.Int64)
 	c.control(kmsg.Produce, func(r kmsg.Request) kmsg.Response {
 		topic := r.(*kmsg.ProduceRequest).Topics[0]
-		answer := kmsg.ProduceResponseTopicPartition{}
+		response := kmsg.ProduceResponseTopicPartition{}
 		now, index := time.Now().UnixMilli(), int32(0)
-		for record := range batch.Records(topic.Partitions[0].Records, batch.DecodedBytesMax) {
+		for record := range batch.Records(topic.Partitions[0].Records, batch.MaxDecodedBytes) {
 			if now-record.Timestamp > before || record.Timestamp-now > after {
 				text := fmt.Sprintf("Timestamp %d of message with offset %d is out of range. The timestamp should be within [%d, %d]", record.Timestamp, index, now-before, now+after)
-				answer.ErrorCode = kerr.InvalidTimestamp.Code
+				response.ErrorCode = kerr.InvalidTimestamp.Code
 				if !isTerse {
-					answer.ErrorRecords = append(answer.ErrorRecords, kmsg.ProduceResponseTopicPartitionErrorRecord{RelativeOffset: index, ErrorMessage: &text})
+					response.ErrorRecords = append(response.ErrorRecords, kmsg.ProduceResponseTopicPartitionErrorRecord{RelativeOffset: index, ErrorMessage: &text})
 				}
 			}
 			index++
 		}
-		if answer.ErrorCode == 0 {
+		if response.ErrorCode == 0 {
 			return nil
 		}
-		refusals.Add(1)
-		return produceResponse(r, answer)
+		rejections.Add(1)
+		return produceResponse(r, response)
 	})
-	return refusals
+	return rejections
 }
 
 // Records from a gateway with a wrong clock arrive exactly once and in order, with both an accepted timestamp
@@ -72,7 +72,7 @@ func TestWrongClock(t *testing.T) {
 	} {
 		run(t, name, func(t *testing.T) {
 			c, log := fakeTopic(t, 0, kfake.MaxVersions(kversion.Stable()))
-			refusals := c.limitTimes(tt.before, tt.after, tt.isTerse)
+			rejections := c.limitTimes(tt.before, tt.after, tt.isTerse)
 			if tt.hidesConfig {
 				c.fail(kerr.TopicAuthorizationFailed, kmsg.DescribeConfigs)
 			}
@@ -98,7 +98,7 @@ func TestWrongClock(t *testing.T) {
 			c.expectAll(log)
 			c.expectTimes(log)
 			g.expectDeadLetters()
-			if n := refusals.Load(); n > 20 || n > 2 && !tt.isTerse {
+			if n := rejections.Load(); n > 20 || n > 2 && !tt.isTerse {
 				t.Errorf("got %d rejections, want a few", n)
 			}
 		})
@@ -118,7 +118,7 @@ func TestWrongClockWithoutAcceptedTime(t *testing.T) {
 		s := g.Until("the reason", func(s drain.Status) bool {
 			return strings.Contains(s.Partitions[0].Reason, "clock") && strings.Contains(s.Partitions[0].Reason, "message.timestamp.after.max.ms")
 		})
-		if s.Partitions[0].Quarantined > 0 || s.Uplink.ClockAheadSeconds != 0 {
+		if s.Partitions[0].DeadLettered > 0 || s.Uplink.ClockAheadSeconds != 0 {
 			t.Errorf("got status %+v, want no dead letters and no guessed clock offset", s)
 		}
 	})

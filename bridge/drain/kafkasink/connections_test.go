@@ -20,7 +20,7 @@ import (
 // The live flow and the backfill flow have separate connections.
 func TestTwoFlows(t *testing.T) {
 	inEachMode(t, func(t *testing.T, mode Mode) {
-		c := newCentre(t).forMode(mode)
+		c := newUpstream(t).forMode(mode)
 		log := c.newLog(0)
 		for range 20 {
 			appendAt(t, log, 10, time.Now().Add(-time.Hour))
@@ -63,21 +63,21 @@ func TestIdleConnectionClosed(t *testing.T) {
 	})
 }
 
-// droppingConn drops all writes while isDropping is set. Close clears it.
+// droppingConn drops all writes while dropping is set. Close clears it.
 type droppingConn struct {
 	net.Conn
-	isDropping *atomic.Bool
+	dropping *atomic.Bool
 }
 
 func (c *droppingConn) Write(b []byte) (int, error) {
-	if c.isDropping.Load() {
+	if c.dropping.Load() {
 		return len(b), nil
 	}
 	return c.Conn.Write(b)
 }
 
 func (c *droppingConn) Close() error {
-	c.isDropping.Store(false)
+	c.dropping.Store(false)
 	return c.Conn.Close()
 }
 
@@ -85,12 +85,12 @@ func (c *droppingConn) Close() error {
 // After that the other partitions continue.
 func TestRemovePartitionWithBatchesInFlight(t *testing.T) {
 	virtual(t, func(t *testing.T) {
-		c := fakeCentre(t, kfake.SeedTopics(2, "t"))
+		c := fakeUpstream(t, kfake.SeedTopics(2, "t"))
 		removed, stays := sinktest.NewLog("t", 0).Fill(t, 1, 10), sinktest.NewLog("t", 1).Fill(t, 1, 10)
-		var isDropping atomic.Bool
-		g := c.gateway(setup{wrap: func(nc net.Conn) net.Conn { return &droppingConn{nc, &isDropping} }}, removed, stays)
+		var dropping atomic.Bool
+		g := c.gateway(setup{wrap: func(nc net.Conn) net.Conn { return &droppingConn{nc, &dropping} }}, removed, stays)
 		g.AwaitDrained(nil, removed, stays)
-		isDropping.Store(true)
+		dropping.Store(true)
 		removed.Fill(t, 3, 10)
 		stays.Fill(t, 3, 10)
 		time.Sleep(time.Second) // each partition now has a batch in flight
@@ -137,7 +137,7 @@ func TestRequestsPerBatch(t *testing.T) {
 // smaller ones.
 func TestSlowUplink(t *testing.T) {
 	virtual(t, func(t *testing.T) {
-		c := fakeCentre(t, kfake.SeedTopics(10, "t"))
+		c := fakeUpstream(t, kfake.SeedTopics(10, "t"))
 		var logs []*sinktest.Log
 		for p := range int32(10) {
 			l := sinktest.NewLog("t", p)
@@ -158,7 +158,7 @@ func TestSlowUplink(t *testing.T) {
 // Many partitions with a backlog share the smallest drain buffer.
 func TestManyPartitionsShareBuffer(t *testing.T) {
 	virtual(t, func(t *testing.T) {
-		c, stream := newCentre(t), uniqueName()
+		c, stream := newUpstream(t), uniqueName()
 		c.create(stream, 8)
 		var logs []*sinktest.Log
 		sharing := map[int32][]*sinktest.Log{} // by upstream partition
@@ -166,10 +166,10 @@ func TestManyPartitionsShareBuffer(t *testing.T) {
 			logs = append(logs, sinktest.NewLog(stream, p).Fill(t, 30, 3))
 			sharing[p%8] = append(sharing[p%8], logs[p])
 		}
-		g := c.gateway(setup{drain: drain.Config{BufferBytes: drain.BufferBytesMin}}, logs...)
+		g := c.gateway(setup{drain: drain.Config{BufferBytes: drain.MinBufferBytes}}, logs...)
 		g.Until("all records are drained", func(s drain.Status) bool {
-			if s.BufferBytes > s.BufferBytesMax {
-				t.Fatalf("%d bytes in buffers, limit %d", s.BufferBytes, s.BufferBytesMax)
+			if s.BufferBytes > s.MaxBufferBytes {
+				t.Fatalf("%d bytes in buffers, limit %d", s.BufferBytes, s.MaxBufferBytes)
 			}
 			return !slices.ContainsFunc(s.Partitions, func(p status.PartitionStatus) bool { return p.Lag > 0 })
 		})

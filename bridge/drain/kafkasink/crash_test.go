@@ -29,7 +29,7 @@ import (
 // crash starts a gateway that crashes at a given step. The returned function waits for the crash and returns
 // the setup for the next gateway. That setup is the same except that it uses the state left on disk, with or
 // without the unsynced writes, and different batch boundaries.
-func (c *testCentre) crash(crash *sinktest.Crash, s setup, logs ...*sinktest.Log) (awaitCrash func(keepUnsynced bool) setup) {
+func (c *testUpstream) crash(crash *sinktest.Crash, s setup, logs ...*sinktest.Log) (awaitCrash func(keepUnsynced bool) setup) {
 	first := s
 	first.state, first.wrap = sinktest.NewState(), crash.Wrap
 	first.state.Step = crash.Step
@@ -37,7 +37,7 @@ func (c *testCentre) crash(crash *sinktest.Crash, s setup, logs ...*sinktest.Log
 	return func(keepUnsynced bool) setup {
 		g.AwaitDrained(crash.Done, logs...)
 		g.Stop()
-		s.state, s.quarantine, s.batchBytes = g.State.Survive(keepUnsynced), g.Quarantine, otherBatches
+		s.state, s.dlq, s.batchBytes = g.State.Survive(keepUnsynced), g.DLQ, otherBatches
 		return s
 	}
 }
@@ -53,7 +53,7 @@ func TestCrashAtEveryStep(t *testing.T) {
 					continue // three of the eight combinations are enough
 				}
 				run(t, fmt.Sprintf("%s, %s, unsynced writes kept %v", mode, name, keepUnsynced), func(t *testing.T) {
-					c := newCentre(t, opts...).forMode(mode)
+					c := newUpstream(t, opts...).forMode(mode)
 					sinktest.AtEveryStep(t, 40, 1, func(crash *sinktest.Crash) {
 						a := c.newLog(0).Fill(t, 14, 10)
 						b := sinktest.NewLog(a.ID.Stream, 1).Fill(t, 3, 5)
@@ -66,14 +66,14 @@ func TestCrashAtEveryStep(t *testing.T) {
 	}
 }
 
-// TestCrashDuringRefusals crashes a gateway at each step while it is splitting a batch that is too large for
+// TestCrashDuringRejections crashes a gateway at each step while it is splitting a batch that is too large for
 // the topic and contains a record that is always rejected.
-func TestCrashDuringRefusals(t *testing.T) {
+func TestCrashDuringRejections(t *testing.T) {
 	inEachMode(t, func(t *testing.T, mode Mode) {
 		if !isThorough && mode != ModeSequence {
 			return
 		}
-		c := fakeCentre(t, kfake.BrokerConfigs(map[string]string{"message.max.bytes": "800"})).forMode(mode)
+		c := fakeUpstream(t, kfake.BrokerConfigs(map[string]string{"message.max.bytes": "800"})).forMode(mode)
 		sinktest.AtEveryStep(t, 40, 1, func(crash *sinktest.Crash) {
 			log := c.newLog(0)
 			log.Codec, log.Bytes = metadata.CodecNone, 50
@@ -88,7 +88,7 @@ func TestCrashDuringRefusals(t *testing.T) {
 // backlog. The two flows use separate connections, and together they send each record exactly once.
 func TestCrashWithTwoFlows(t *testing.T) {
 	inEachMode(t, func(t *testing.T, mode Mode) {
-		c := newCentre(t).forMode(mode)
+		c := newUpstream(t).forMode(mode)
 		sinktest.AtEveryStep(t, 0, map[bool]int{false: 5, true: 1}[isThorough], func(crash *sinktest.Crash) {
 			log := c.newLog(0)
 			for range 20 {
@@ -104,7 +104,7 @@ func TestCrashWithTwoFlows(t *testing.T) {
 }
 
 // expectAnyOrder checks that the upstream has each of these values exactly once, in any order.
-func (c *testCentre) expectAnyOrder(topic string, want []string) {
+func (c *testUpstream) expectAnyOrder(topic string, want []string) {
 	c.t.Helper()
 	if got := c.read(topic, 0); !slices.Equal(slices.Sorted(slices.Values(got)), slices.Sorted(slices.Values(want))) {
 		c.t.Errorf("%s: the upstream has %d records, want %d, each once", topic, len(got), len(want))
@@ -114,7 +114,7 @@ func (c *testCentre) expectAnyOrder(topic string, want []string) {
 // TestCutAtEveryStep closes all connections at each step of a gateway, which keeps running.
 func TestCutAtEveryStep(t *testing.T) {
 	inEachMode(t, func(t *testing.T, mode Mode) {
-		c := newCentre(t).forMode(mode)
+		c := newUpstream(t).forMode(mode)
 		sinktest.AtEveryStep(t, 24, 1, func(cut *sinktest.Crash) {
 			cut.Once = true
 			log := c.newLog(18)
@@ -128,7 +128,7 @@ func TestCutAtEveryStep(t *testing.T) {
 // exactly once, as do the records that each gateway appends later.
 func TestCopiedDisk(t *testing.T) {
 	virtual(t, func(t *testing.T) {
-		c := newCentre(t)
+		c := newUpstream(t)
 		first := c.newLog(3)
 		state := c.drain(setup{alone: true}, first).State
 		first.Fill(t, 8, 10)
@@ -155,7 +155,7 @@ func TestCopiedDisk(t *testing.T) {
 // slow and are closed repeatedly.
 func TestTwoGatewaysDrainOneLog(t *testing.T) {
 	inEachMode(t, func(t *testing.T, mode Mode) {
-		c := newCentre(t).forMode(mode)
+		c := newUpstream(t).forMode(mode)
 		log := c.newLog(1)
 		var network sinktest.Network
 		var mu sync.Mutex
@@ -227,7 +227,7 @@ func TestZombie(t *testing.T) {
 				p := &pause{key: key, nth: 1 + i/2, after: i%2 == 1}
 				run(t, fmt.Sprintf("%s, %s %d, sent %v", mode, key.Name(), p.nth, p.after), func(t *testing.T) {
 					p.begun, p.resume = make(chan struct{}), make(chan struct{})
-					c := newCentre(t).forMode(mode)
+					c := newUpstream(t).forMode(mode)
 					log := c.newLog(2)
 					state := c.drain(setup{}, log).State
 					zombie := c.gateway(setup{state: state, wrap: p.wrap}, log.Fill(t, 20, 10))
@@ -248,7 +248,7 @@ func TestZombie(t *testing.T) {
 // TestBrokerRestart restarts the cluster while records arrive at the gateway.
 func TestBrokerRestart(t *testing.T) {
 	inEachMode(t, func(t *testing.T, mode Mode) {
-		c := fakeCentre(t, kfake.DataDir(t.TempDir()), kfake.SyncWrites()).forMode(mode)
+		c := fakeUpstream(t, kfake.DataDir(t.TempDir()), kfake.SyncWrites()).forMode(mode)
 		log := c.newLog(20)
 		g := c.gateway(setup{}, log)
 		g.AwaitDrained(nil, log)
@@ -271,7 +271,7 @@ func TestBrokerRestart(t *testing.T) {
 func TestExpiredProducerID(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		dir := t.TempDir()
-		c := fakeCentre(t, kfake.DataDir(dir), kfake.SyncWrites())
+		c := fakeUpstream(t, kfake.DataDir(dir), kfake.SyncWrites())
 		log := c.newLog(30)
 		crashed := c.drainAndCrash(setup{}, log)
 		if cursor := cursorOf(t, crashed, log); cursor.Position != 0 || !cursor.InDoubt {

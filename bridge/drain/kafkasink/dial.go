@@ -65,7 +65,7 @@ func (s *Sink) runBrokerSender(ctx context.Context, key connKey, d *dial) {
 		conn:   conn,
 		window: s.window(key),
 		wake:   make(chan struct{}, 1),
-		slots:  make(chan struct{}, RequestsInFlightMax),
+		slots:  make(chan struct{}, MaxRequestsInFlight),
 	}
 	close(d.done)
 	stop := context.AfterFunc(ctx, conn.Close)

@@ -19,8 +19,8 @@ func (s *Sink) Fallbacks() *drain.Fallbacks { return &s.fallbacks }
 
 // updateFallbacks sets or clears the fallbacks implied by the brokers' metadata and API versions.
 func (s *Sink) updateFallbacks(ctx context.Context, cluster *kafka.Cluster) {
-	update := func(name string, isMissing bool, detail string) {
-		if isMissing {
+	update := func(name string, missing bool, detail string) {
+		if missing {
 			s.fallbacks.Set(name, "", detail)
 		} else {
 			s.fallbacks.Clear(name, "")

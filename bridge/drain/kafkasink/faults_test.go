@@ -20,7 +20,7 @@ import (
 
 func TestLeaderMoves(t *testing.T) {
 	inEachMode(t, func(t *testing.T, mode Mode) {
-		c := fakeCentre(t, kfake.Ports(9092, 9093, 9094)).forMode(mode)
+		c := fakeUpstream(t, kfake.Ports(9092, 9093, 9094)).forMode(mode)
 		c.create("t", 3)
 		logs := []*sinktest.Log{sinktest.NewLog("t", 0), sinktest.NewLog("t", 1), sinktest.NewLog("t", 2)}
 		g := c.gateway(setup{}, logs...)
@@ -98,7 +98,7 @@ func TestThrottle(t *testing.T) {
 
 func TestMissingTopic(t *testing.T) {
 	virtual(t, func(t *testing.T) {
-		c, log := newCentre(t), sinktest.NewLog(uniqueName(), 0).Fill(t, 3, 10)
+		c, log := newUpstream(t), sinktest.NewLog(uniqueName(), 0).Fill(t, 3, 10)
 		g := c.gateway(setup{}, log)
 		g.Until("the status shows the missing topic, and the uplink is up", func(s drain.Status) bool {
 			return strings.Contains(s.Partitions[0].Reason, "does not exist upstream") && s.Uplink.State == status.UplinkUp
@@ -113,7 +113,7 @@ func TestMissingTopic(t *testing.T) {
 // Topics are only created for streams that have records. The status lists them.
 func TestCreateTopics(t *testing.T) {
 	virtual(t, func(t *testing.T) {
-		c, stream := newCentre(t), uniqueName()
+		c, stream := newUpstream(t), uniqueName()
 		var logs []*sinktest.Log
 		for p := range int32(3) {
 			logs = append(logs, sinktest.NewLog(stream, p).Fill(t, 2, 10))
@@ -130,7 +130,7 @@ func TestCreateTopics(t *testing.T) {
 }
 
 // If a new producer ID does not help either, the partition stops.
-func TestRefusedSequenceNumberStopsPartition(t *testing.T) {
+func TestRejectedSequenceNumberStopsPartition(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 10)
 		c.failProduce(kerr.OutOfOrderSequenceNumber, -1, hasRecord(t, log, 30))

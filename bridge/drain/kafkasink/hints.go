@@ -109,13 +109,13 @@ func (info requestInfo) hint(err error) (errorHint, bool) {
 func (s *Sink) connectError(err error) error {
 	is := func(e error) bool { return errors.Is(err, e) }
 	user, _ := s.cfg.Client.Principal()
-	isRefused := is(kerr.SaslAuthenticationFailed) || is(kafka.ErrAuth) && is(io.ErrUnexpectedEOF)
+	rejected := is(kerr.SaslAuthenticationFailed) || is(kafka.ErrAuth) && is(io.ErrUnexpectedEOF)
 	switch c := &s.cfg.Client; {
-	case isRefused && c.SASL != nil && c.SASL.Mechanism == kafka.OAuthBearer:
+	case rejected && c.SASL != nil && c.SASL.Mechanism == kafka.OAuthBearer:
 		return fmt.Errorf("the upstream rejects the token: renew token_file, or correct scope and extensions in [uplink.kafka.sasl] (%w)", err)
-	case isRefused && c.UsesIAM():
+	case rejected && c.UsesIAM():
 		return fmt.Errorf("MSK rejects the AWS credentials: %s (%w)", kafka.IAMLoginFix, err)
-	case isRefused:
+	case rejected:
 		return fmt.Errorf("the upstream rejects %s or the password: correct user and password_file in [uplink.kafka.sasl] (%w)", user, err)
 	case is(kafka.ErrTLS):
 		return fmt.Errorf("the upstream requires TLS on this port: set enabled = true in [uplink.kafka.tls] (%w)", err)

@@ -53,7 +53,7 @@ type speed struct {
 // observe updates the rate from a request's response time. Small requests say nothing about the link's rate.
 func (s *speed) observe(bytes int, took time.Duration) {
 	switch {
-	case bytes >= WindowBytesMin:
+	case bytes >= MinWindowBytes:
 		*s = speed{float64(bytes) / max(took, time.Millisecond).Seconds(), time.Now()}
 	case time.Since(s.at) >= speedTTL:
 		*s = speed{}

@@ -24,8 +24,8 @@ const coordinatorTimeout = time.Minute
 // Retry limits for when a broker is busy or a coordinator has just moved.
 const (
 	busyTimeout    = 10 * time.Second
-	busyBackoffMin = 20 * time.Millisecond
-	busyBackoffMax = 500 * time.Millisecond
+	minBusyBackoff = 20 * time.Millisecond
+	maxBusyBackoff = 500 * time.Millisecond
 )
 
 // groupPrefix is the prefix of every consumer group that gateways use.
@@ -36,17 +36,17 @@ type oldRecords struct {
 	leases lease.Leases
 
 	mu          sync.Mutex
-	cluster     string        // the cluster that ageMin applies to
-	ageMin      time.Duration // older records need a lease; 0 if not known yet
+	cluster     string        // the cluster that minAge applies to
+	minAge      time.Duration // older records need a lease; 0 if not known yet
 	unavailable time.Time     // when the group coordinator became unavailable, zero if it is available
 }
 
 // oldAge returns the age beyond which records need a lease: half the brokers' producer ID expiration time.
 // The other half is a safety margin, since brokers only check for expiration every 10 minutes.
-func (p centrePartition) oldAge(ctx context.Context) time.Duration {
+func (p upstreamPartition) oldAge(ctx context.Context) time.Duration {
 	o := &p.sink.old
 	o.mu.Lock()
-	cluster, age := o.cluster, o.ageMin
+	cluster, age := o.cluster, o.minAge
 	o.mu.Unlock()
 	if cluster == p.to.Cluster && age > 0 {
 		return age
@@ -58,7 +58,7 @@ func (p centrePartition) oldAge(ctx context.Context) time.Duration {
 	}
 	if err == nil {
 		o.mu.Lock()
-		o.cluster, o.ageMin = p.to.Cluster, age
+		o.cluster, o.minAge = p.to.Cluster, age
 		o.mu.Unlock()
 	}
 	return age
@@ -69,7 +69,7 @@ var errOtherProducer = errors.New("the producer id changed while the lease was b
 
 // acquireLease prepares a sender for old records by acquiring the flow's lease and then looking up the position.
 // Without a lease, two gateways could both send a record, and the upstream would not recognize the duplicate.
-func (p centrePartition) acquireLease(ctx context.Context, newSender *sender, c *drain.Cursor, opening drain.Opening, up drain.Upstream) error {
+func (p upstreamPartition) acquireLease(ctx context.Context, newSender *sender, c *drain.Cursor, opening drain.Opening, up drain.Upstream) error {
 	r := p.register(c.Producer)
 	acquired, found, err := p.sink.old.leases.Acquire(ctx, r.group, r, p.sink.background, func() {
 		if opening.Waiter != nil {
@@ -120,15 +120,15 @@ func (s *Sink) canSendWithoutLease(err error) bool {
 	o := &s.old
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	isUnavailable := errors.Is(err, kerr.CoordinatorNotAvailable) || errors.Is(err, kerr.UnknownServerError)
-	if !isUnavailable {
+	unavailable := errors.Is(err, kerr.CoordinatorNotAvailable) || errors.Is(err, kerr.UnknownServerError)
+	if !unavailable {
 		o.unavailable = time.Time{}
 	} else if o.unavailable.IsZero() {
 		o.unavailable = time.Now()
 	}
-	isRejected := kindOf(err) == drain.Denied || isFinal(err) && !isUnavailable
-	staysUnavailable := isUnavailable && time.Since(o.unavailable) > coordinatorTimeout
-	if !isRejected && !staysUnavailable {
+	rejected := kindOf(err) == drain.Denied || isFinal(err) && !unavailable
+	staysUnavailable := unavailable && time.Since(o.unavailable) > coordinatorTimeout
+	if !rejected && !staysUnavailable {
 		return false
 	}
 	reason := fmt.Sprintf("records of long outages arrive twice if two gateways drain them: %v", s.withLeaseHint(err))
@@ -153,7 +153,7 @@ var errLeaseNotStored = &drain.Error{Kind: drain.Denied, Err: errors.New("the cl
 // groupRegister stores a lease entry as the committed offset of a consumer group without members. It
 // implements lease.Register.
 type groupRegister struct {
-	centrePartition
+	upstreamPartition
 	group string
 	at    kafka.GroupOffset // from the last Read
 
@@ -162,11 +162,11 @@ type groupRegister struct {
 }
 
 // register returns the register that stores a producer's lease.
-func (p centrePartition) register(producer int64) *groupRegister {
-	return &groupRegister{centrePartition: p, group: fmt.Sprintf("%sflow/%d", groupPrefix, producer)}
+func (p upstreamPartition) register(producer int64) *groupRegister {
+	return &groupRegister{upstreamPartition: p, group: fmt.Sprintf("%sflow/%d", groupPrefix, producer)}
 }
 
-// leaseMetadata is the metadata of the committed offset. The offset itself is the entry's CentreOffset, so
+// leaseMetadata is the metadata of the committed offset. The offset itself is the entry's UpstreamOffset, so
 // Kafka's tools show the records written since then as the group's lag.
 type leaseMetadata struct {
 	Holder   string `json:"holder,omitempty"`
@@ -195,7 +195,7 @@ func decodeEntry(at kafka.GroupOffset) lease.Entry {
 	if at.Offset < 0 || json.Unmarshal([]byte(at.Metadata), &n) != nil {
 		return lease.None
 	}
-	return lease.Entry{Holder: n.Holder, Count: n.Count, Mark: lease.Mark{Position: n.Position, CentreOffset: at.Offset, Anchored: n.Anchored}}
+	return lease.Entry{Holder: n.Holder, Count: n.Count, Mark: lease.Mark{Position: n.Position, UpstreamOffset: at.Offset, Anchored: n.Anchored}}
 }
 
 func (r *groupRegister) Write(ctx context.Context, e lease.Entry) error {
@@ -203,7 +203,7 @@ func (r *groupRegister) Write(ctx context.Context, e lease.Entry) error {
 	if err != nil {
 		return err
 	}
-	r.at.Offset, r.at.Metadata = e.CentreOffset, string(text)
+	r.at.Offset, r.at.Metadata = e.UpstreamOffset, string(text)
 	err = r.sink.client.Commit(ctx, r.at)
 	r.hasWritten = r.hasWritten || err == nil
 	if isBusy(err) {
@@ -215,7 +215,7 @@ func (r *groupRegister) Write(ctx context.Context, e lease.Entry) error {
 }
 
 // committed returns a group's committed offset, or -1 if it has committed none.
-func (p centrePartition) committed(ctx context.Context, group string) (at kafka.GroupOffset, err error) {
+func (p upstreamPartition) committed(ctx context.Context, group string) (at kafka.GroupOffset, err error) {
 	err = retryBusy(ctx, func() error {
 		node, err := p.sink.client.Coordinator(ctx, group)
 		if err != nil {
@@ -233,7 +233,7 @@ func (p centrePartition) committed(ctx context.Context, group string) (at kafka.
 // retryBusy retries try for up to busyTimeout while the coordinator is busy or has just moved.
 func retryBusy(ctx context.Context, try func() error) error {
 	deadline := time.Now().Add(busyTimeout)
-	backoff := retry.Backoff{Min: busyBackoffMin, Max: busyBackoffMax}
+	backoff := retry.Backoff{Min: minBusyBackoff, Max: maxBusyBackoff}
 	for {
 		err := try()
 		if err == nil || !isBusy(err) || time.Now().After(deadline) {
@@ -252,17 +252,17 @@ func isBusy(err error) bool {
 // reportToLease wraps p.done so that it reports the result to the lease first.
 func (s *sender) reportToLease(p *producerBatch, h *batch.Header) {
 	next, done := h.NextOffset(), p.done
-	p.done = func(centreOffset int64, err error) {
+	p.done = func(upstreamOffset int64, err error) {
 		switch {
 		case !p.sent: // the lease counts only sent batches
 		case err == nil:
-			s.lease.Acked(lease.Mark{Position: next, CentreOffset: centreOffset, Anchored: true})
+			s.lease.Acked(lease.Mark{Position: next, UpstreamOffset: upstreamOffset, Anchored: true})
 		case kafka.Code(err) == "":
 			s.lease.ResponseLost()
 		default:
-			s.lease.Refused()
+			s.lease.Rejected()
 		}
-		done(centreOffset, err)
+		done(upstreamOffset, err)
 	}
 }
 

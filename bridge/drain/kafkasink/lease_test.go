@@ -57,20 +57,20 @@ func TestOldRecordsAreSentOnce(t *testing.T) {
 // If the upstream does not store group offsets for the gateway, old records are sent without a lease, and the
 // status gives the reason.
 func TestOldRecordsWithoutLease(t *testing.T) {
-	expectDrained := func(t *testing.T, c *testCentre, log *sinktest.Log, reason string) {
+	expectDrained := func(t *testing.T, c *testUpstream, log *sinktest.Log, reason string) {
 		t.Helper()
 		expectFallback(t, c.drain(setup{}, fillOld(t, log, 20)).sink, drain.NoLeases, reason)
 		c.expectAll(log)
 	}
-	for _, refusal := range []*kerr.Error{kerr.GroupAuthorizationFailed, kerr.CoordinatorNotAvailable, kerr.InvalidGroupID, kerr.UnknownServerError} {
-		run(t, refusal.Message, func(t *testing.T) {
+	for _, rejection := range []*kerr.Error{kerr.GroupAuthorizationFailed, kerr.CoordinatorNotAvailable, kerr.InvalidGroupID, kerr.UnknownServerError} {
+		run(t, rejection.Message, func(t *testing.T) {
 			c, log := fakeTopic(t, 0)
 			c.control(kmsg.FindCoordinator, func(req kmsg.Request) kmsg.Response {
 				resp := req.ResponseKind().(*kmsg.FindCoordinatorResponse)
-				resp.ErrorCode = refusal.Code
+				resp.ErrorCode = rejection.Code
 				return resp
 			})
-			expectDrained(t, c, log, refusal.Message)
+			expectDrained(t, c, log, rejection.Message)
 		})
 	}
 	run(t, "no groups", func(t *testing.T) {

@@ -77,7 +77,7 @@ func TestBacklogFillsLink(t *testing.T) {
 	for linkName, newLink := range links {
 		for kindName, kind := range drainKinds {
 			run(t, linkName+"/"+kindName, func(t *testing.T) {
-				c, link, log := fakeCentre(t, kfake.SeedTopics(1, "t")).forMode(kind.mode), newLink(), newReadings(0)
+				c, link, log := fakeUpstream(t, kfake.SeedTopics(1, "t")).forMode(kind.mode), newLink(), newReadings(0)
 				records := 15_000 + link.BytesPerSecond/20
 				appendReadings(t, log, records, kind.age)
 				g := c.gateway(over(link), log)
@@ -95,7 +95,7 @@ func TestBacklogFillsLink(t *testing.T) {
 // Stored batches of a few hundred records are too small to saturate the link when sent five at a time.
 func TestMediumBatchesFillLink(t *testing.T) {
 	virtual(t, func(t *testing.T) {
-		c, link, log := fakeCentre(t, kfake.SeedTopics(1, "t")), sinktest.LTE(), newReadings(0)
+		c, link, log := fakeUpstream(t, kfake.SeedTopics(1, "t")), sinktest.LTE(), newReadings(0)
 		log.Codec = metadata.CodecGzip
 		log.Fill(t, 250, 200)
 		if used := catchUp(c.gateway(over(link), log), link, log); used < 0.9 {
@@ -107,7 +107,7 @@ func TestMediumBatchesFillLink(t *testing.T) {
 // A serial sender sends one batch per round trip, so on a fast link with a long round trip its batches have to grow.
 func TestBatchesGrowToFillLongLink(t *testing.T) {
 	inEachMode(t, func(t *testing.T, mode Mode) {
-		c, log := fakeCentre(t, kfake.SeedTopics(1, "t")).forMode(mode), newReadings(0)
+		c, log := fakeUpstream(t, kfake.SeedTopics(1, "t")).forMode(mode), newReadings(0)
 		link := &sinktest.Link{RoundTrip: 600 * time.Millisecond, BytesPerSecond: 2_000_000 / 8}
 		for range 600 {
 			appendLarge(t, log, 10_000)
@@ -121,7 +121,7 @@ func TestBatchesGrowToFillLongLink(t *testing.T) {
 func TestBacklogsOfManyPartitionsFillLink(t *testing.T) {
 	inEachMode(t, func(t *testing.T, mode Mode) {
 		const partitions = 24
-		c, link := fakeCentre(t, kfake.SeedTopics(partitions, "t")).forMode(mode), sinktest.Satellite()
+		c, link := fakeUpstream(t, kfake.SeedTopics(partitions, "t")).forMode(mode), sinktest.Satellite()
 		var logs []*sinktest.Log
 		for p := range int32(partitions) {
 			logs = append(logs, newReadings(p))
@@ -141,7 +141,7 @@ func TestBacklogsOfManyPartitionsFillLink(t *testing.T) {
 // At 9.6 kbit/s a third of the initial window would take longer than the request timeout.
 func TestBacklogOnVerySlowLink(t *testing.T) {
 	inEachMode(t, func(t *testing.T, mode Mode) {
-		c, log := fakeCentre(t, kfake.SeedTopics(1, "t")).forMode(mode), newReadings(0)
+		c, log := fakeUpstream(t, kfake.SeedTopics(1, "t")).forMode(mode), newReadings(0)
 		link := &sinktest.Link{RoundTrip: time.Second, BytesPerSecond: 1200}
 		appendReadings(t, log, 10_000, 0)
 		began := time.Now()
@@ -166,7 +166,7 @@ type arrivals struct {
 }
 
 // watchArrivals starts measuring the records of a partition.
-func (c *testCentre) watchArrivals(partition int32) *arrivals {
+func (c *testUpstream) watchArrivals(partition int32) *arrivals {
 	a := new(arrivals)
 	c.control(kmsg.Produce, func(req kmsg.Request) kmsg.Response {
 		a.mu.Lock()
@@ -197,7 +197,7 @@ func TestLiveReadingsArriveWithinTwoRoundTrips(t *testing.T) {
 		for _, rate := range rates {
 			for _, mode := range modes {
 				run(t, fmt.Sprint(linkName, "/", rate, "/", mode), func(t *testing.T) {
-					c, link, log := fakeCentre(t, kfake.SeedTopics(1, "t")).forMode(mode), links[linkName](), newReadings(0)
+					c, link, log := fakeUpstream(t, kfake.SeedTopics(1, "t")).forMode(mode), links[linkName](), newReadings(0)
 					g := c.gateway(over(link), log)
 					g.AwaitDrained(nil, log.Fill(t, 1, 1)) // opens the connection
 					arrived, before := c.watchArrivals(0), link.Transmitted()
@@ -220,7 +220,7 @@ func TestBacklogBarelyDelaysOtherStream(t *testing.T) {
 	t.Parallel()
 	for linkName, limit := range map[string]time.Duration{"LTE": 4 * time.Second, "satellite": 7 * time.Second} {
 		run(t, linkName, func(t *testing.T) {
-			c, link := fakeCentre(t, kfake.SeedTopics(2, "t")), links[linkName]()
+			c, link := fakeUpstream(t, kfake.SeedTopics(2, "t")), links[linkName]()
 			backlog, alarms := newReadings(0), newReadings(1)
 			g := c.gateway(over(link), backlog, alarms)
 			g.AwaitDrained(nil, backlog.Fill(t, 1, 1), alarms.Fill(t, 1, 1))
@@ -245,7 +245,7 @@ func TestBatchAfterRejectedOneIsNotStored(t *testing.T) {
 	for _, name := range []string{"old records", "at_least_once"} {
 		run(t, name, func(t *testing.T) {
 			kind := drainKinds[name]
-			c, link, log := fakeCentre(t, kfake.SeedTopics(1, "t")).forMode(kind.mode), sinktest.Satellite(), newReadings(0)
+			c, link, log := fakeUpstream(t, kfake.SeedTopics(1, "t")).forMode(kind.mode), sinktest.Satellite(), newReadings(0)
 			appendReadings(t, log, 8000, kind.age)
 			var mu sync.Mutex
 			var requests [][]byte

@@ -44,7 +44,7 @@ func TestLostRecordsAreSentAgain(t *testing.T) {
 			// 99.
 			c, log := fakeTopic(t, 6, kfake.MaxVersions(kversion.V2_7_0()))
 			state := c.drain(setup{}, log).State
-			editCursor(t, state, log, func(c *drain.Cursor) { c.Position, c.CentreOffset, c.InDoubt = 100, 100, others == 0 })
+			editCursor(t, state, log, func(c *drain.Cursor) { c.Position, c.UpstreamOffset, c.InDoubt = 100, 100, others == 0 })
 			other := sinktest.NewLog("t", 1).Fill(t, others, 10)
 			c.drain(setup{state: state}, other)
 			var logged bytes.Buffer
@@ -64,7 +64,7 @@ func TestLostRecordsAreSentAgain(t *testing.T) {
 func TestRecreatedTopic(t *testing.T) {
 	for name, partition := range map[string]int32{"same partitions": 0, "fewer partitions": 1} {
 		run(t, name, func(t *testing.T) {
-			c, log := fakeCentre(t), sinktest.NewLog("t", partition).Fill(t, 3, 10)
+			c, log := fakeUpstream(t), sinktest.NewLog("t", partition).Fill(t, 3, 10)
 			c.create("t", 1+partition)
 			state := c.drain(setup{}, log).State
 			c.remove("t")
@@ -100,7 +100,7 @@ func TestRecreatedTopicInDoubt(t *testing.T) {
 		c, log := fakeTopic(t, 10)
 		state := c.drain(setup{}, log).State
 		editCursor(t, state, log, func(c *drain.Cursor) {
-			c.Position, c.CentreOffset, c.InDoubt = 30, 3000, true
+			c.Position, c.UpstreamOffset, c.InDoubt = 30, 3000, true
 			c.Target.TopicID = [16]byte{1, 2, 3} // ID of the deleted topic
 		})
 		c.drain(setup{state: state}, log.Fill(t, 5, 10))
@@ -113,9 +113,9 @@ func TestRecreatedTopicWithGap(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 10)
 		state := c.drain(unmerged, log).State
-		refused := kadm.Offsets{}
-		refused.AddOffset("t", 0, 30, -1)
-		_, err := c.admin().DeleteRecords(t.Context(), refused)
+		rejected := kadm.Offsets{}
+		rejected.AddOffset("t", 0, 30, -1)
+		_, err := c.admin().DeleteRecords(t.Context(), rejected)
 		await.NoError(t, err)
 		editCursor(t, state, log, func(c *drain.Cursor) {
 			c.Position, c.InDoubt, c.Seed = 10, true, 1
@@ -169,9 +169,9 @@ func TestUplinkToAnotherCluster(t *testing.T) {
 func TestCopiedLogsMoveToAnotherCluster(t *testing.T) {
 	for _, positions := range [][]int64{{50, 100}, {100, 50}} {
 		run(t, fmt.Sprint(positions), func(t *testing.T) {
-			former, log := fakeTopic(t, 10, kfake.ClusterID("former"))
+			previous, log := fakeTopic(t, 10, kfake.ClusterID("former"))
 			c, _ := fakeTopic(t, 0, kfake.MaxVersions(kversion.V4_2_0()))
-			card := former.drain(setup{}, log).State
+			card := previous.drain(setup{}, log).State
 			log.Fill(t, 10, 10)
 			for _, position := range positions {
 				state := card.Survive(true)
@@ -187,7 +187,7 @@ func TestCopiedLogsMoveToAnotherCluster(t *testing.T) {
 // afterwards.
 func TestTakeoverWithStaleMetadata(t *testing.T) {
 	virtual(t, func(t *testing.T) {
-		c := fakeCentre(t, kfake.SeedTopics(2, "t"))
+		c := fakeUpstream(t, kfake.SeedTopics(2, "t"))
 		log, other := sinktest.NewLog("t", 0).Fill(t, 3, 10), sinktest.NewLog("t", 1).Fill(t, 1, 1)
 		next := c.gateway(setup{}, other)
 		next.AwaitDrained(nil, other)
@@ -195,7 +195,7 @@ func TestTakeoverWithStaleMetadata(t *testing.T) {
 		c.remove("t")
 		c.create("t", 2)
 		c.drain(setup{state: next.State}, log)
-		await.NoError(t, next.Drainer.Add(log.Fill(t, 1, 10), drain.Tenure{Epoch: sinktest.Epoch}))
+		await.NoError(t, next.Drainer.Add(log.Fill(t, 1, 10), drain.Session{Epoch: sinktest.Epoch}))
 		next.AwaitDrained(nil, log)
 		c.expectAll(log)
 		if cursorOf(t, next.State, log).Target.TopicID != c.fake.TopicInfo("t").TopicID {

@@ -31,7 +31,7 @@ func TestParseMode(t *testing.T) {
 // In at_least_once mode every record has an ID, which its duplicates share.
 func TestRecordIDs(t *testing.T) {
 	virtual(t, func(t *testing.T) {
-		c := newCentre(t).forMode(ModeAtLeastOnce)
+		c := newUpstream(t).forMode(ModeAtLeastOnce)
 		log := c.newLog(20)
 		crashed := c.drainAndCrash(setup{}, log)
 		c.drain(setup{state: crashed}, log.Fill(t, 5, 10))
@@ -111,8 +111,8 @@ func TestOldBrokers(t *testing.T) {
 			versions.SetMaxKeyVersion(int16(kmsg.Produce), produceZstd-1) // see virtual
 			c, log := fakeTopic(t, 5, kfake.MaxVersions(versions))
 			u := c.drain(setup{sink: Config{Mode: tt.configured}}, log).sink.Uplink()
-			if u.Mode != tt.want.String() || u.ModeWhy == "" || !strings.Contains(u.ModeWhy, u.TooOld) {
-				t.Errorf("got mode %q, reason %q; want %s, and a reason with %q", u.Mode, u.ModeWhy, tt.want, u.TooOld)
+			if u.Mode != tt.want.String() || u.ModeReason == "" || !strings.Contains(u.ModeReason, u.TooOld) {
+				t.Errorf("got mode %q, reason %q; want %s, and a reason with %q", u.Mode, u.ModeReason, tt.want, u.TooOld)
 			}
 			if !strings.Contains(u.TooOld, tt.lacks) || tt.lacks == "" && u.TooOld != "" {
 				t.Errorf("got too old: %q, want %q", u.TooOld, tt.lacks)

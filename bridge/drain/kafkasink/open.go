@@ -34,7 +34,7 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 		return nil, classify(s.withHint(kerr.LeaderNotAvailable, requestInfo{topic: name}))
 	}
 	mode := s.uplink.chosen.Load().mode
-	target := centrePartition{sink: s, leader: at.Leader, to: to}
+	target := upstreamPartition{sink: s, leader: at.Leader, to: to}
 	newSender, err := target.open(ctx, c, opening, mode)
 	if err != nil {
 		s.topics.setStale(name) // the partition may have a new leader
@@ -45,7 +45,7 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 
 // open connects to the partition's leader, locates the cursor, and acquires the lease if the records are old
 // enough to need one.
-func (p centrePartition) open(ctx context.Context, c *drain.Cursor, opening drain.Opening, mode Mode) (*sender, error) {
+func (p upstreamPartition) open(ctx context.Context, c *drain.Cursor, opening drain.Opening, mode Mode) (*sender, error) {
 	broker, err := p.sink.brokerSender(ctx, connKey{p.leader, opening.Flow})
 	if err != nil {
 		return nil, err
@@ -60,7 +60,7 @@ func (p centrePartition) open(ctx context.Context, c *drain.Cursor, opening drai
 	}
 	newSender := &sender{sink: p.sink, broker: broker, mode: mode, to: p.to, id: c.Producer, epoch: c.ProducerEpoch}
 	if c.Anchored {
-		newSender.ackedEnd = c.CentreOffset
+		newSender.ackedEnd = c.UpstreamOffset
 	}
 	switch {
 	case mode == ModeAtLeastOnce:

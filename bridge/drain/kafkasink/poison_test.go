@@ -20,7 +20,7 @@ import (
 // hasRecord returns a function that reports whether a batch contains the record at offset.
 func hasRecord(t *testing.T, log *sinktest.Log, offset int64) func(b []byte) bool {
 	return func(b []byte) bool {
-		for r, err := range batch.Records(b, batch.DecodedBytesMax) {
+		for r, err := range batch.Records(b, batch.MaxDecodedBytes) {
 			if err != nil {
 				t.Error(err)
 			}
@@ -42,7 +42,7 @@ func TestPoisonRecordIsDeadLettered(t *testing.T) {
 		g := c.drain(setup{}, log.Fill(t, 8, 10))
 		c.expectAll(log, 45)
 		g.expectDeadLetters("t/0@45-45 INVALID_RECORD")
-		for r, err := range batch.Records(g.Quarantine.Get("t/0@45-45 INVALID_RECORD").Batch, batch.DecodedBytesMax) {
+		for r, err := range batch.Records(g.DLQ.Get("t/0@45-45 INVALID_RECORD").Batch, batch.MaxDecodedBytes) {
 			if err != nil || r.Offset != 45 || r.Timestamp != 1 || !bytes.Equal(r.Value, log.Value(45)) {
 				t.Errorf("record in the dead-letter queue: got %+v, %v; want the record at offset 45 unchanged", r, err)
 			}
@@ -51,19 +51,19 @@ func TestPoisonRecordIsDeadLettered(t *testing.T) {
 }
 
 // If a topic rejects all records, the partition stops, and only a few records are dead-lettered.
-func TestTopicRefusesAllRecords(t *testing.T) {
+func TestTopicRejectsAllRecords(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, log := fakeTopic(t, 40)
 		fault := c.fail(kerr.InvalidRecord, kmsg.Produce)
 		g := c.gateway(setup{}, log)
 		g.awaitState(status.StateStopped)
-		if n := len(g.Quarantine.Names()); n != drain.RefusedRunMax {
-			t.Errorf("got %d dead-lettered batches, want %d", n, drain.RefusedRunMax)
+		if n := len(g.DLQ.Names()); n != drain.MaxRejectedRun {
+			t.Errorf("got %d dead-lettered batches, want %d", n, drain.MaxRejectedRun)
 		}
 		fault.Remove()
 		g.Drainer.RetryNow()
 		g.finish(log)
-		c.expect("t", 0, log.Values()[drain.RefusedRunMax:])
+		c.expect("t", 0, log.Values()[drain.MaxRejectedRun:])
 	})
 }
 

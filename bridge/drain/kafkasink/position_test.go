@@ -21,7 +21,7 @@ import (
 )
 
 // describeProducer makes DescribeProducers list a producer of topic "t", until forget is called.
-func (c *testCentre) describeProducer(producer int64, lastSequence int32) (forget func()) {
+func (c *testUpstream) describeProducer(producer int64, lastSequence int32) (forget func()) {
 	var forgotten atomic.Bool
 	c.control(kmsg.DescribeProducers, func(req kmsg.Request) kmsg.Response {
 		if forgotten.Load() {
@@ -60,10 +60,10 @@ func TestListedRecordsAreLost(t *testing.T) {
 			c, log := fakeTopic(t, 6)
 			state := c.drain(setup{}, log).State
 			c.writeOthers(20, 10)
-			var isDead atomic.Bool
+			var dead atomic.Bool
 			forget := c.describeProducer(cursorOf(t, state, log).Producer, 99)
 			c.control(kmsg.ListOffsets, func(req kmsg.Request) kmsg.Response {
-				if isDead.Load() || !showsLogEnd || req.(*kmsg.ListOffsetsRequest).ReplicaID != -2 {
+				if dead.Load() || !showsLogEnd || req.(*kmsg.ListOffsetsRequest).ReplicaID != -2 {
 					return nil
 				}
 				resp := req.ResponseKind().(*kmsg.ListOffsetsResponse)
@@ -80,7 +80,7 @@ func TestListedRecordsAreLost(t *testing.T) {
 			}
 			g.Stop()
 			forget()
-			isDead.Store(true)
+			dead.Store(true)
 			g = c.gateway(setup{state: state}, log)
 			g.Until("40 records are sent", func(s drain.Status) bool { return s.Uplink.Records == 40 })
 			g.Stop()
@@ -98,7 +98,7 @@ func TestCrashWithoutLookup(t *testing.T) {
 		for name, test := range map[string]struct {
 			batches int
 			before  setup
-			isExact bool
+			exact   bool
 		}{
 			"five batches":   {5, unmerged, true},
 			"thirty batches": {30, unmerged, false},
@@ -111,7 +111,7 @@ func TestCrashWithoutLookup(t *testing.T) {
 				g := c.drain(setup{state: crashed}, log.Fill(t, 10, 10))
 				restore()
 				c.expectReported(log, g)
-				if test.isExact && blindness != emptyList { // with an empty list, the gateway has no batch yet that would let it tell
+				if test.exact && blindness != emptyList { // with an empty list, the gateway has no batch yet that would let it tell
 					g.expectNoReport()
 				}
 			})
@@ -151,16 +151,16 @@ const emptyList = "no producer ids, and an empty list of producers"
 
 // blindBrokers are ways to prevent the gateway from recognizing its batches on a broker, until restore is
 // called.
-var blindBrokers = map[string]func(*testCentre) (restore func()){
-	"no READ": func(c *testCentre) func() {
+var blindBrokers = map[string]func(*testUpstream) (restore func()){
+	"no READ": func(c *testUpstream) func() {
 		return c.fail(kerr.TopicAuthorizationFailed, kmsg.Fetch, kmsg.DescribeProducers).Remove
 	},
-	"no producer ids": func(c *testCentre) func() {
+	"no producer ids": func(c *testUpstream) func() {
 		fault := c.fail(kerr.UnsupportedVersion, kmsg.DescribeProducers)
 		c.dropsIDs = true
 		return fault.Remove
 	},
-	emptyList: func(c *testCentre) func() {
+	emptyList: func(c *testUpstream) func() {
 		c.dropsIDs = true
 		return func() {}
 	},
@@ -195,7 +195,7 @@ func TestScanEndsOnSlowLink(t *testing.T) {
 		c, log := fakeTopic(t, 0)
 		c.writeOthers(1, 1)
 		crashed := c.drainAndCrash(setup{}, log.Fill(t, 1, 10))
-		editCursor(t, crashed, log, func(c *drain.Cursor) { c.Position, c.CentreOffset, c.Anchored = 10, 11, true })
+		editCursor(t, crashed, log, func(c *drain.Cursor) { c.Position, c.UpstreamOffset, c.Anchored = 10, 11, true })
 		c.writeOthers(40, 20_000)
 		link := &sinktest.Link{RoundTrip: 2 * time.Second, BytesPerSecond: 32_000}
 		g := c.drain(setup{state: crashed, wrap: link.Wrap}, log.Fill(t, 1, 10))
@@ -217,7 +217,7 @@ func TestLostResponseWithoutReadPermission(t *testing.T) {
 		var once sync.Once
 		c.control(kmsg.Produce, func(kmsg.Request) kmsg.Response {
 			once.Do(func() {
-				network.LoseAnswer()
+				network.LoseResponse()
 				log.Fill(t, 3, 10)
 			})
 			return nil

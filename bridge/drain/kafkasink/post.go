@@ -118,7 +118,7 @@ func (s *Sink) openPosts(ctx context.Context, name string) (kafka.Topic, error) 
 		return topic, err
 	}
 	for deadline := time.Now().Add(createdTimeout); ; {
-		if topic, err = s.postTopic(ctx, name); err == nil || time.Now().After(deadline) || retry.Sleep(ctx, RefreshIntervalMin) != nil {
+		if topic, err = s.postTopic(ctx, name); err == nil || time.Now().After(deadline) || retry.Sleep(ctx, MinRefreshInterval) != nil {
 			return topic, err
 		}
 	}

@@ -18,7 +18,7 @@ import (
 
 // Values are posted to a compacted topic, which Post creates. A partition that can't be drained does not delay them.
 func TestPost(t *testing.T) {
-	c := tcpCentre(t)
+	c := tcpUpstream(t)
 	topic := uniqueName()
 	paused := sinktest.NewLog(uniqueName(), 0).Fill(t, 100, 10)
 	g := c.gateway(setup{sink: Config{CreateTopics: true, Topic: "other.{stream}"}}, paused)
@@ -58,8 +58,8 @@ func TestPost(t *testing.T) {
 // An upstream that rejects posts still receives all records. The error suggests a command as the fix.
 func TestPostRejected(t *testing.T) {
 	const topic = "cistern.status"
-	refuseProduce := func(e *kerr.Error) func(*testCentre) {
-		return func(c *testCentre) {
+	rejectProduce := func(e *kerr.Error) func(*testUpstream) {
+		return func(c *testUpstream) {
 			c.create(topic, 1)
 			c.control(kmsg.Produce, func(req kmsg.Request) kmsg.Response {
 				if req.(*kmsg.ProduceRequest).Topics[0].Topic != topic {
@@ -70,17 +70,17 @@ func TestPostRejected(t *testing.T) {
 		}
 	}
 	for name, test := range map[string]struct {
-		prepare func(*testCentre)
+		prepare func(*testUpstream)
 		kind    drain.ErrorKind
 		want    string
 	}{
-		"no topic":      {func(*testCentre) {}, drain.Denied, "--create --topic cistern.status --partitions 1 --config cleanup.policy=compact"},
-		"no permission": {refuseProduce(kerr.TopicAuthorizationFailed), drain.Denied, "--operation Write"},
-		"rejected":      {refuseProduce(kerr.InvalidRecord), drain.Refused, "--describe --topic cistern.status"},
-		"no leader":     {refuseProduce(kerr.NotLeaderForPartition), drain.Retry, "NOT_LEADER"},
+		"no topic":      {func(*testUpstream) {}, drain.Denied, "--create --topic cistern.status --partitions 1 --config cleanup.policy=compact"},
+		"no permission": {rejectProduce(kerr.TopicAuthorizationFailed), drain.Denied, "--operation Write"},
+		"rejected":      {rejectProduce(kerr.InvalidRecord), drain.Rejected, "--describe --topic cistern.status"},
+		"no leader":     {rejectProduce(kerr.NotLeaderForPartition), drain.Retry, "NOT_LEADER"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := tcpCentre(t, kfake.SeedTopics(1, "records"))
+			c := tcpUpstream(t, kfake.SeedTopics(1, "records"))
 			test.prepare(c)
 			log := sinktest.NewLog("records", 0).Fill(t, 20, 10)
 			g := c.gateway(setup{}, log)

@@ -13,8 +13,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// centrePartition is the upstream partition that a flow is drained to. It implements drain.Reader.
-type centrePartition struct {
+// upstreamPartition is the upstream partition that a flow is drained to. It implements drain.Reader.
+type upstreamPartition struct {
 	sink   *Sink
 	to     drain.Target
 	leader int32 // node ID of the partition's leader
@@ -38,7 +38,7 @@ func bestEffort(err error) error {
 	return optional(err)
 }
 
-func (p centrePartition) Producers(ctx context.Context) ([]drain.ProducerState, error) {
+func (p upstreamPartition) Producers(ctx context.Context) ([]drain.ProducerState, error) {
 	states, err := p.sink.client.Producers(ctx, p.leader, p.to.Topic, p.to.Partition)
 	p.recordReadAccess(err)
 	if len(states) > 0 {
@@ -51,7 +51,7 @@ func (p centrePartition) Producers(ctx context.Context) ([]drain.ProducerState, 
 	return all, bestEffort(err)
 }
 
-func (p centrePartition) Offset(ctx context.Context, which drain.Bound) (int64, error) {
+func (p upstreamPartition) Offset(ctx context.Context, which drain.Bound) (int64, error) {
 	var offset int64
 	var err error
 	switch which {
@@ -66,7 +66,7 @@ func (p centrePartition) Offset(ctx context.Context, which drain.Bound) (int64, 
 	return offset, optional(err)
 }
 
-func (p centrePartition) OffsetForTime(ctx context.Context, timestamp int64) (int64, error) {
+func (p upstreamPartition) OffsetForTime(ctx context.Context, timestamp int64) (int64, error) {
 	if p.sink.topics.replacesTimes(p.to.Topic) { // the broker's timestamps may be earlier than the gateway's
 		return 0, drain.ErrUnavailable
 	}
@@ -74,7 +74,7 @@ func (p centrePartition) OffsetForTime(ctx context.Context, timestamp int64) (in
 	return offset, bestEffort(err)
 }
 
-func (p centrePartition) Headers(ctx context.Context, offset int64, maxBytes int) (headers []batch.Header, bytes int, err error) {
+func (p upstreamPartition) Headers(ctx context.Context, offset int64, maxBytes int) (headers []batch.Header, bytes int, err error) {
 	batches, err := p.fetch(ctx, offset, maxBytes)
 	for rest := batches; len(rest) > 0; {
 		h, _, tail, err := batch.Cut(rest)
@@ -91,7 +91,7 @@ func (p centrePartition) Headers(ctx context.Context, offset int64, maxBytes int
 	return headers, len(batches), err
 }
 
-func (p centrePartition) Record(ctx context.Context, offset int64) (batch.Record, error) {
+func (p upstreamPartition) Record(ctx context.Context, offset int64) (batch.Record, error) {
 	batches, err := p.fetch(ctx, offset, 1)
 	if err != nil {
 		return batch.Record{}, err
@@ -104,14 +104,14 @@ func (p centrePartition) Record(ctx context.Context, offset int64) (batch.Record
 	return batch.Record{}, drain.ErrUnavailable
 }
 
-func (p centrePartition) fetch(ctx context.Context, offset int64, maxBytes int) ([]byte, error) {
+func (p upstreamPartition) fetch(ctx context.Context, offset int64, maxBytes int) ([]byte, error) {
 	f, err := p.sink.client.Fetch(ctx, p.leader, p.to.Topic, p.to.Partition, offset, int32(maxBytes))
 	p.recordReadAccess(err)
 	return f.Batches, optional(err)
 }
 
 // Lease does not wait for a coordinator, unlike a sender of old records, because some clusters have none.
-func (p centrePartition) Lease(ctx context.Context, producer int64) (lease.Entry, error) {
+func (p upstreamPartition) Lease(ctx context.Context, producer int64) (lease.Entry, error) {
 	group := p.register(producer).group
 	var at kafka.GroupOffset
 	node, err := p.sink.client.Coordinator(ctx, group)
@@ -127,13 +127,13 @@ func (p centrePartition) Lease(ctx context.Context, producer int64) (lease.Entry
 	return lease.None, err
 }
 
-func (p centrePartition) NewProducer(ctx context.Context) (id int64, epoch int16, err error) {
+func (p upstreamPartition) NewProducer(ctx context.Context) (id int64, epoch int16, err error) {
 	return p.sink.client.InitProducerID(ctx)
 }
 
 // recordReadAccess records for the status whether the gateway is allowed to read the topic. err is the result of a
 // request that needs READ.
-func (p centrePartition) recordReadAccess(err error) {
+func (p upstreamPartition) recordReadAccess(err error) {
 	switch {
 	case err == nil:
 		p.sink.fallbacks.Clear(drain.NoLookups, p.to.Topic)

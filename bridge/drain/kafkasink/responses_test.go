@@ -48,7 +48,7 @@ var (
 // sequenceRequests are the request types that a drain uses in sequence mode.
 var sequenceRequests = []kmsg.Key{kmsg.Produce, kmsg.Metadata, kmsg.InitProducerID, kmsg.ListOffsets, kmsg.Fetch, kmsg.DescribeProducers, kmsg.DescribeConfigs, kmsg.CreateTopics}
 
-// readRows returns the Kafka rows that TestAnswers covers.
+// readRows returns the Kafka rows that TestResponses covers.
 func readRows(t *testing.T) (rows []row) {
 	t.Helper()
 	document, err := os.ReadFile("../ANSWERS.md")
@@ -61,18 +61,18 @@ func readRows(t *testing.T) (rows []row) {
 			continue
 		}
 		r := row{line: line, continues: cells[2] == "go on", status: cells[3]}
-		answer, special, _ := strings.Cut(cells[0], ", for ")
+		response, special, _ := strings.Cut(cells[0], ", for ")
 		r.special = special
-		for _, code := range codePattern.FindAllStringSubmatch(answer, -1) {
+		for _, code := range codePattern.FindAllStringSubmatch(response, -1) {
 			r.codes = append(r.codes, code[1])
 		}
-		if _, to, ok := strings.Cut(answer, " to "); ok {
+		if _, to, ok := strings.Cut(response, " to "); ok {
 			r.to = slices.DeleteFunc(slices.Clone(sequenceRequests), func(k kmsg.Key) bool { return !slices.Contains(strings.Fields(to), k.Name()) })
 		}
 		switch {
-		case strings.HasPrefix(answer, "any final code"):
+		case strings.HasPrefix(response, "any final code"):
 			r.codes = namesOf(func(e *kerr.Error) bool { return !e.Retriable })
-		case strings.HasPrefix(answer, "a code that stops the drain at once"):
+		case strings.HasPrefix(response, "a code that stops the drain at once"):
 			r.codes = namesOf(func(e *kerr.Error) bool { return denied[e.Code] == drain.Denied })
 		}
 		for _, quote := range quotePattern.FindAllStringSubmatch(cells[3], -1) {
@@ -138,10 +138,10 @@ func TestDocumentedTestsExist(t *testing.T) {
 	}
 }
 
-// TestAnswers checks the effect of each error code against ANSWERS.md. The upstream returns the code for one
+// TestResponses checks the effect of each error code against ANSWERS.md. The upstream returns the code for one
 // request type for a while. Afterwards, every record that the upstream accepts must have arrived exactly
 // once, in order, and with its original timestamp.
-func TestAnswers(t *testing.T) {
+func TestResponses(t *testing.T) {
 	t.Parallel()
 	rows := readRows(t)
 	for _, key := range sequenceRequests {
@@ -161,8 +161,8 @@ func TestAnswers(t *testing.T) {
 	}
 }
 
-// refusedAt is the offset of the rejected record in rows about single records.
-const refusedAt = 45
+// rejectedAt is the offset of the rejected record in rows about single records.
+const rejectedAt = 45
 
 // test checks that a gateway behaves as the row describes.
 func (r *row) test(t *testing.T, key kmsg.Key, e *kerr.Error) {
@@ -187,10 +187,10 @@ func (r *row) test(t *testing.T, key kmsg.Key, e *kerr.Error) {
 		g.expectDeadLetters()
 		return
 	}
-	c.expectAll(log, refusedAt)
-	name := fmt.Sprintf("t/0@%d-%d %s", refusedAt, refusedAt, e.Message)
+	c.expectAll(log, rejectedAt)
+	name := fmt.Sprintf("t/0@%d-%d %s", rejectedAt, rejectedAt, e.Message)
 	g.expectDeadLetters(name)
-	if detail := g.Quarantine.Get(name).Detail; !slices.ContainsFunc(r.quotes, func(s string) bool { return strings.Contains(detail, s) }) {
+	if detail := g.DLQ.Get(name).Detail; !slices.ContainsFunc(r.quotes, func(s string) bool { return strings.Contains(detail, s) }) {
 		t.Errorf("reason in the dead-letter queue: got %s\nwant one of %q", detail, r.quotes)
 	}
 }
@@ -199,7 +199,7 @@ func (r *row) deadLetters() bool { return strings.Contains(r.line, "quarantined"
 
 // prepare returns an upstream and the setup of a gateway that has crashed, because such a gateway uses most
 // request types.
-func (r *row) prepare(t *testing.T, key kmsg.Key, e *kerr.Error) (c *testCentre, s setup, log *sinktest.Log) {
+func (r *row) prepare(t *testing.T, key kmsg.Key, e *kerr.Error) (c *testUpstream, s setup, log *sinktest.Log) {
 	log = sinktest.NewLog("t", 0)
 	log.Bytes = 64 // so that each codec makes a batch smaller
 	if strings.Contains(r.special, "single record") {
@@ -209,13 +209,13 @@ func (r *row) prepare(t *testing.T, key kmsg.Key, e *kerr.Error) (c *testCentre,
 	}
 	if key == kmsg.CreateTopics {
 		s.sink.CreateTopics = true
-		c = fakeCentre(t)
+		c = fakeUpstream(t)
 		if e == kerr.TopicAlreadyExists { // another gateway has created the topic
 			c.create("t", 1)
 			c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Metadata}, Err: kerr.UnknownTopicOrPartition, Count: 3})
 		}
 	} else {
-		c = fakeCentre(t, kfake.SeedTopics(1, "t"))
+		c = fakeUpstream(t, kfake.SeedTopics(1, "t"))
 		s.state = c.drainAndCrash(unmerged, log)
 	}
 	if strings.Contains(r.special, "old") {
@@ -246,7 +246,7 @@ func (r *row) faults(t *testing.T, key kmsg.Key, e *kerr.Error, log *sinktest.Lo
 		case arrived:
 			return hasRecord(t, log, 0)(b)
 		case r.deadLetters():
-			return hasRecord(t, log, refusedAt)(b)
+			return hasRecord(t, log, rejectedAt)(b)
 		case strings.Contains(r.special, "old"):
 			return time.Since(time.UnixMilli(h.BaseTimestamp)) > time.Minute
 		}
@@ -275,13 +275,13 @@ func (r *row) checkStopped(t *testing.T, g *gateway, e *kerr.Error, fault *kfake
 
 // expectTimes checks that each upstream record has its original time, either as its timestamp or in the
 // header.
-func (c *testCentre) expectTimes(log *sinktest.Log) {
+func (c *testUpstream) expectTimes(log *sinktest.Log) {
 	c.t.Helper()
 	want := map[string]int64{}
 	for rest := stored(c.t, log); len(rest) > 0; {
 		b, next, err := batch.Next(rest)
 		await.NoError(c.t, err)
-		for r, err := range batch.Records(b, batch.DecodedBytesMax) {
+		for r, err := range batch.Records(b, batch.MaxDecodedBytes) {
 			await.NoError(c.t, err)
 			want[string(r.Value)] = r.Timestamp
 		}
@@ -302,9 +302,9 @@ func (c *testCentre) expectTimes(log *sinktest.Log) {
 
 // For an hour, the upstream handles one request type by not responding, closing the connection, or sending an
 // empty response.
-func TestNoAnswer(t *testing.T) {
+func TestNoResponse(t *testing.T) {
 	t.Parallel()
-	for name, answer := range map[string]func(kmsg.Request) (kmsg.Response, error, bool){
+	for name, response := range map[string]func(kmsg.Request) (kmsg.Response, error, bool){
 		"no response":    func(kmsg.Request) (kmsg.Response, error, bool) { return nil, nil, true },
 		"closed":         func(kmsg.Request) (kmsg.Response, error, bool) { return nil, errors.New("closed"), true },
 		"empty response": func(req kmsg.Request) (kmsg.Response, error, bool) { return req.ResponseKind(), nil, true },
@@ -324,7 +324,7 @@ func TestNoAnswer(t *testing.T) {
 						return nil, nil, false
 					}
 					requests.Add(1)
-					return answer(req)
+					return response(req)
 				})
 				g := c.gateway(s, log)
 				time.Sleep(time.Hour)
@@ -357,7 +357,7 @@ func TestRandomFaults(t *testing.T) {
 			random := rand.New(rand.NewPCG(uint64(seed), 0))
 			c, log := fakeTopic(t, 3)
 			appendAt(t, log, 20, time.Now().AddDate(0, 0, -30))
-			c.failProduce(kerr.InvalidRecord, -1, hasRecord(t, log, refusedAt))
+			c.failProduce(kerr.InvalidRecord, -1, hasRecord(t, log, rejectedAt))
 			g := c.gateway(setup{}, log)
 			for end := time.Now().Add(time.Hour); time.Now().Before(end); {
 				removeFault := c.addRandomFault(random)
@@ -366,13 +366,13 @@ func TestRandomFaults(t *testing.T) {
 				if random.IntN(4) == 0 {
 					crashed := g.State.Survive(random.IntN(2) == 0)
 					g.Stop()
-					g = c.gateway(setup{state: crashed, quarantine: g.Quarantine}, log)
+					g = c.gateway(setup{state: crashed, dlq: g.DLQ}, log)
 				}
 				removeFault()
 			}
 			g.Drainer.RetryNow()
 			g.finish(log)
-			c.expectAll(log, refusedAt)
+			c.expectAll(log, rejectedAt)
 			c.expectTimes(log)
 			g.expectDeadLetters("t/0@45-45 INVALID_RECORD")
 		})
@@ -381,20 +381,20 @@ func TestRandomFaults(t *testing.T) {
 
 // addRandomFault makes the upstream handle one request type by returning an error code, closing the
 // connection, or not responding. It skips the codes that permanently reject or acknowledge a record.
-func (c *testCentre) addRandomFault(random *rand.Rand) (remove func()) {
+func (c *testUpstream) addRandomFault(random *rand.Rand) (remove func()) {
 	key := sequenceRequests[random.IntN(len(sequenceRequests))]
 	kind := random.IntN(6)
 	if kind > 1 {
 		all := codes()
 		e := all[random.IntN(len(all))]
-		for key == kmsg.Produce && (produceKinds[e.Code] == drain.Refused || e == kerr.DuplicateSequenceNumber) {
+		for key == kmsg.Produce && (produceKinds[e.Code] == drain.Rejected || e == kerr.DuplicateSequenceNumber) {
 			e = all[random.IntN(len(all))]
 		}
 		return c.fail(e, key).Remove
 	}
-	var isRemoved atomic.Bool
+	var removed atomic.Bool
 	c.fake.ControlKey(int16(key), func(kmsg.Request) (kmsg.Response, error, bool) {
-		if isRemoved.Load() {
+		if removed.Load() {
 			c.fake.DropControl()
 			return nil, nil, false
 		}
@@ -404,5 +404,5 @@ func (c *testCentre) addRandomFault(random *rand.Rand) (remove func()) {
 		}
 		return nil, errors.New("closed"), true
 	})
-	return func() { isRemoved.Store(true) }
+	return func() { removed.Store(true) }
 }

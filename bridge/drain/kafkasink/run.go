@@ -17,7 +17,7 @@ func (s *Sink) Run(ctx context.Context) error {
 	s.running = ctx
 	s.mu.Unlock()
 	defer s.stop()
-	backoff := retry.Backoff{Min: drain.BackoffMin, Max: drain.BackoffMax}
+	backoff := retry.Backoff{Min: drain.MinBackoff, Max: drain.MaxBackoff}
 	s.uplink.Become(status.UplinkConnecting, nil)
 	ids := map[string][16]byte{}
 	for {
@@ -32,7 +32,7 @@ func (s *Sink) Run(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		wait := RefreshIntervalMin
+		wait := MinRefreshInterval
 		if err != nil {
 			s.uplink.Become(status.UplinkDown, s.connectError(err))
 			wait = backoff.Next()
@@ -121,7 +121,7 @@ func (s *Sink) waitForRefresh(ctx context.Context, wait time.Duration, up bool) 
 		case <-s.uplink.Wake():
 			return true
 		case <-timer.C:
-			idle := s.cfg.Now().Sub(s.uplink.Status().LastAnswer)
+			idle := s.cfg.Now().Sub(s.uplink.Status().LastResponse)
 			if !up || idle >= ProbeInterval || time.Since(refreshed) >= MetadataMaxAge {
 				return true
 			}

@@ -60,7 +60,7 @@ func TestTLSAndSASL(t *testing.T) {
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c := tcpCentre(t, tt.opts...)
+			c := tcpUpstream(t, tt.opts...)
 			var s setup
 			s.sink.Client.SASL = tt.sasl
 			if tt.tls != nil {

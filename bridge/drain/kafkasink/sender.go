@@ -44,10 +44,10 @@ type producerBatch struct {
 	count  int32
 	held   bool // the sender is serial, and its previous batch was still in flight when this one was dequeued
 	sent   bool // set just before the batch is sent; only for senders with a lease
-	done   func(centreOffset int64, err error)
+	done   func(upstreamOffset int64, err error)
 
 	latest     int64         // the latest timestamp
-	isCurrent  bool          // its timestamps matched the estimated upstream time when it was queued
+	current    bool          // its timestamps matched the estimated upstream time when it was queued
 	clockAhead time.Duration // Traits.ClockAhead at that time
 }
 
@@ -141,22 +141,22 @@ func (p *producerBatch) finish(r kafka.Produced) {
 	switch {
 	case r.Err == nil:
 		// In the response to a duplicate, Kafka returns the batch's own timestamp as the log append time.
-		isEcho := r.LogAppendTime == p.latest && !p.isCurrent
+		isEcho := r.LogAppendTime == p.latest && !p.current
 		p.sender.sink.topics.setStored(p.sender.to.Topic, r.LogAppendTime > 0 && !isEcho)
 		p.sender.sink.clock.markVerified()
 		if p.sender.mode == ModeSequence {
 			p.sender.sink.acceptsProducerIDs.Store(true)
 		}
-		centreOffset := int64(-1)
+		upstreamOffset := int64(-1)
 		if r.BaseOffset >= 0 {
-			centreOffset = r.BaseOffset + int64(p.count)
-			p.sender.observeOffsets(r.BaseOffset, centreOffset)
+			upstreamOffset = r.BaseOffset + int64(p.count)
+			p.sender.observeOffsets(r.BaseOffset, upstreamOffset)
 		}
-		p.done(centreOffset, nil)
+		p.done(upstreamOffset, nil)
 	case p.isDuplicate(r):
 		p.done(-1, nil) // already stored, at an unknown offset
 	default:
-		p.fail(p.refusalError(r))
+		p.fail(p.rejectionError(r))
 	}
 }
 
@@ -166,8 +166,8 @@ func (p *producerBatch) isDuplicate(r kafka.Produced) bool {
 	return errors.Is(r.Err, kerr.DuplicateSequenceNumber) && p.count == 1
 }
 
-// refusalError returns the error for a rejected batch, and updates the topic's state accordingly.
-func (p *producerBatch) refusalError(r kafka.Produced) error {
+// rejectionError returns the error for a rejected batch, and updates the topic's state accordingly.
+func (p *producerBatch) rejectionError(r kafka.Produced) error {
 	sink, topic := p.sender.sink, p.sender.to.Topic
 	if mayBeCodecError(r.Err) {
 		if h, err := batch.ParseHeader(p.batch.Bytes); err == nil && sink.topics.markCodecRejected(topic, h.Codec()) {
@@ -186,7 +186,7 @@ func (p *producerBatch) refusalError(r kafka.Produced) error {
 	switch e, _ := errors.AsType[*drain.Error](err); drain.KindOf(err) {
 	case drain.Retry:
 		sink.topics.setStale(topic)
-	case drain.Refused:
+	case drain.Rejected:
 		e.Records, e.TimeLimits = p.invalidRange(r.Invalid), timeLimits
 		sink.topics.invalidateConfig(topic)
 		sink.uplink.RetryNow()

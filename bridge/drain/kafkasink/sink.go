@@ -20,17 +20,17 @@ import (
 const (
 	// RequestBytesDefault is the default size limit of a Produce request. A single batch may exceed it.
 	RequestBytesDefault = 1 << 20
-	// RequestsInFlightMax is the maximum number of outstanding requests on a connection. It is more than one
+	// MaxRequestsInFlight is the maximum number of outstanding requests on a connection. It is more than one
 	// partition needs, so that a partition's new records rarely have to wait for responses to other
 	// partitions.
-	RequestsInFlightMax = 16
+	MaxRequestsInFlight = 16
 	// ProbeInterval is how long the sink goes without a response from any broker before it probes the uplink.
 	ProbeInterval = 30 * time.Second
 	// MetadataMaxAge is the age at which the sink refreshes the metadata.
 	MetadataMaxAge = 5 * time.Minute
-	// RefreshIntervalMin is the minimum time between two metadata requests, so that failures on many
+	// MinRefreshInterval is the minimum time between two metadata requests, so that failures on many
 	// partitions trigger only one request.
-	RefreshIntervalMin = 20 * time.Millisecond
+	MinRefreshInterval = 20 * time.Millisecond
 )
 
 // Config configures a [Sink] and its connection to the cluster.
@@ -67,7 +67,7 @@ type Sink struct {
 	uplink uplink
 	topics topics
 	old    oldRecords // lease state for old records
-	clock  centreClock
+	clock  upstreamClock
 
 	fallbacks          drain.Fallbacks
 	acceptsProducerIDs atomic.Bool // the cluster has stored a batch with a producer ID
@@ -176,4 +176,4 @@ func (s *Sink) Client() *kafka.Client { return s.client }
 
 // RecordResponse records that a broker has responded to a request made by another package. That response makes a
 // probe unnecessary.
-func (s *Sink) RecordResponse() { s.uplink.Answered() }
+func (s *Sink) RecordResponse() { s.uplink.Responded() }

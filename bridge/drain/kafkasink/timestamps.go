@@ -62,8 +62,8 @@ const longOutage = 90 * 24 * time.Hour
 // EndangersTimestamps reports whether records lose their timestamps in a topic with these limits, either
 // always or after an outage of less than 90 days.
 func EndangersTimestamps(t status.Times) bool {
-	isShort := t.AgeMax > 0 && t.AgeMax < longOutage
-	return isShort || t.Replaced && t.Setting != ""
+	short := t.MaxAge > 0 && t.MaxAge < longOutage
+	return short || t.Replaced && t.Setting != ""
 }
 
 // ExplainTimes describes how a topic treats old records and how to make it preserve their timestamps. t must
@@ -72,14 +72,14 @@ func EndangersTimestamps(t status.Times) bool {
 func ExplainTimes(topic string, t status.Times, server string) (problem, fix string) {
 	switch {
 	case t.Setting == "":
-		return fmt.Sprintf("the config of topic %q can't be read, so it is assumed to delete records that are older than %s", topic, human.Age(t.AgeMax)),
+		return fmt.Sprintf("the config of topic %q can't be read, so it is assumed to delete records that are older than %s", topic, human.Age(t.MaxAge)),
 			"allow this gateway DescribeConfigs on the topic"
 	case t.Replaced:
 		problem = fmt.Sprintf("topic %q replaces the timestamp of each record with its arrival time", topic)
 	case t.Setting == retention:
-		problem = fmt.Sprintf("topic %q deletes records that are older than %s", topic, human.Age(t.AgeMax))
+		problem = fmt.Sprintf("topic %q deletes records that are older than %s", topic, human.Age(t.MaxAge))
 	default:
-		problem = fmt.Sprintf("topic %q rejects records older than %s", topic, human.Age(t.AgeMax))
+		problem = fmt.Sprintf("topic %q rejects records older than %s", topic, human.Age(t.MaxAge))
 	}
 	if s, ok := preservingSetting(t.Setting); ok && server != "" {
 		fix = fmt.Sprintf("`kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config %s`", server, topic, s)
@@ -92,7 +92,7 @@ func timesOf(c kafka.TopicConfig) status.Times {
 	if c.LogAppendTime {
 		return status.Times{Replaced: true, Setting: timestampType}
 	}
-	return status.Times{AgeMax: c.AgeMax, AheadMax: c.AheadMax, Setting: c.AgeSetting}
+	return status.Times{MaxAge: c.MaxAge, MaxAhead: c.MaxAhead, Setting: c.AgeSetting}
 }
 
 // topicIdentity distinguishes a topic from an earlier one with the same name, provided that the cluster
@@ -108,7 +108,7 @@ type topicIdentity struct {
 // backlog.
 type savedAge struct {
 	Topic   topicIdentity `msgpack:"id"`
-	AgeMax  time.Duration `msgpack:"a"` // 0 for no limit
+	MaxAge  time.Duration `msgpack:"a"` // 0 for no limit
 	Setting string        `msgpack:"s"`
 }
 
@@ -123,7 +123,7 @@ func (s *Sink) initialLimits(name string, id topicIdentity) topicLimits {
 	}
 	var saved savedAge
 	if msgpack.Unmarshal(s.cfg.State.Get(savedAgeKey(name)), &saved) == nil && saved.Topic == id {
-		limits.config.AgeMax, limits.config.AgeSetting = saved.AgeMax, saved.Setting
+		limits.config.MaxAge, limits.config.AgeSetting = saved.MaxAge, saved.Setting
 	}
 	return limits
 }
@@ -134,8 +134,8 @@ func (s *Sink) saveAge(name string, id topicIdentity, c kafka.TopicConfig) {
 		return
 	}
 	var value []byte
-	if c.AgeMax == 0 || c.AgeMax > assumedRetention {
-		value, _ = msgpack.Marshal(savedAge{id, c.AgeMax, c.AgeSetting}) // can't fail: it contains only strings and numbers
+	if c.MaxAge == 0 || c.MaxAge > assumedRetention {
+		value, _ = msgpack.Marshal(savedAge{id, c.MaxAge, c.AgeSetting}) // can't fail: it contains only strings and numbers
 	}
 	if slices.Equal(value, s.cfg.State.Get(savedAgeKey(name))) {
 		return
@@ -161,12 +161,12 @@ func (s *Sink) applyCreatedConfig(state *topicState, name string, id topicIdenti
 	config, hasRetention := createdConfig(applied)
 	s.topics.mu.Lock()
 	limits := &state.limits
-	isNeeded := hasRetention && limits.topic == id && !limits.isReported
-	if isNeeded {
-		limits.config.AgeMax, limits.config.AgeSetting = config.AgeMax, config.AgeSetting
+	needed := hasRetention && limits.topic == id && !limits.reported
+	if needed {
+		limits.config.MaxAge, limits.config.AgeSetting = config.MaxAge, config.AgeSetting
 	}
 	s.topics.mu.Unlock()
-	if isNeeded {
+	if needed {
 		s.saveAge(name, id, config)
 	}
 }

@@ -25,7 +25,7 @@ const day = 24 * time.Hour
 
 // rejectSettings makes the cluster reject new topics that have one of these settings, each given as
 // "name=value" or a prefix of that.
-func (c *testCentre) rejectSettings(rejected ...string) {
+func (c *testUpstream) rejectSettings(rejected ...string) {
 	c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.CreateTopics}, Err: kerr.PolicyViolation, Count: -1, When: func(req kmsg.Request) bool {
 		return slices.ContainsFunc(req.(*kmsg.CreateTopicsRequest).Topics[0].Configs, func(s kmsg.CreateTopicsRequestTopicConfig) bool {
 			return slices.ContainsFunc(rejected, func(prefix string) bool { return strings.HasPrefix(s.Name+"="+*s.Value, prefix) })
@@ -36,31 +36,31 @@ func (c *testCentre) rejectSettings(rejected ...string) {
 // An old record keeps its timestamp if the topic is known to retain it. Otherwise it gets a new timestamp,
 // and that is reported.
 func TestTimestampsAfterOutage(t *testing.T) {
-	denyConfig := func(c *testCentre) { c.fail(kerr.TopicAuthorizationFailed, kmsg.DescribeConfigs) }
-	recreate := func(c *testCentre) { c.remove("t"); c.create("t", 1) }
+	denyConfig := func(c *testUpstream) { c.fail(kerr.TopicAuthorizationFailed, kmsg.DescribeConfigs) }
+	recreate := func(c *testUpstream) { c.remove("t"); c.create("t", 1) }
 	for name, test := range map[string]struct {
 		age     time.Duration
-		before  func(*testCentre) // runs before the first start
-		between func(*testCentre) // if set, the gateway drains a new record and crashes before this runs
-		isKept  bool
+		before  func(*testUpstream) // runs before the first start
+		between func(*testUpstream) // if set, the gateway drains a new record and crashes before this runs
+		kept    bool
 	}{
-		"own topic":                              {age: 14 * day, isKept: true},
-		"own topic, years":                       {age: 800 * day, isKept: true},
-		"own topic without DescribeConfigs":      {age: 14 * day, before: denyConfig, isKept: true},
-		"the same after a crash":                 {age: 14 * day, before: denyConfig, between: func(*testCentre) {}, isKept: true},
-		"config is unreadable after a crash":     {age: 14 * day, between: denyConfig, isKept: true},
+		"own topic":                              {age: 14 * day, kept: true},
+		"own topic, years":                       {age: 800 * day, kept: true},
+		"own topic without DescribeConfigs":      {age: 14 * day, before: denyConfig, kept: true},
+		"the same after a crash":                 {age: 14 * day, before: denyConfig, between: func(*testUpstream) {}, kept: true},
+		"config is unreadable after a crash":     {age: 14 * day, between: denyConfig, kept: true},
 		"own topic, replaced by another":         {age: 14 * day, before: denyConfig, between: recreate},
-		"own topic, retention lowered":           {age: 14 * day, between: func(c *testCentre) { c.alter("t", retention, "86400000") }},
-		"cluster lacks a setting":                {age: 14 * day, before: func(c *testCentre) { c.rejectSettings(maxDifference) }, isKept: true},
-		"cluster limits retention":               {age: 60 * day, before: func(c *testCentre) { c.rejectSettings("retention.ms=-1", "retention.ms=3153") }, isKept: true},
-		"cluster limits retention, too old":      {age: 400 * day, before: func(c *testCentre) { c.rejectSettings("retention.ms=-1") }},
-		"cluster rejects any retention":          {age: 14 * day, before: func(c *testCentre) { c.rejectSettings(retention); denyConfig(c) }},
-		"existing topic":                         {age: 14 * day, before: func(c *testCentre) { c.create("t", 1) }},
-		"existing topic, short outage":           {age: 3 * day, before: func(c *testCentre) { c.create("t", 1) }, isKept: true},
-		"existing topic without DescribeConfigs": {age: 14 * day, before: func(c *testCentre) { c.create("t", 1); denyConfig(c) }},
+		"own topic, retention lowered":           {age: 14 * day, between: func(c *testUpstream) { c.alter("t", retention, "86400000") }},
+		"cluster lacks a setting":                {age: 14 * day, before: func(c *testUpstream) { c.rejectSettings(maxDifference) }, kept: true},
+		"cluster limits retention":               {age: 60 * day, before: func(c *testUpstream) { c.rejectSettings("retention.ms=-1", "retention.ms=3153") }, kept: true},
+		"cluster limits retention, too old":      {age: 400 * day, before: func(c *testUpstream) { c.rejectSettings("retention.ms=-1") }},
+		"cluster rejects any retention":          {age: 14 * day, before: func(c *testUpstream) { c.rejectSettings(retention); denyConfig(c) }},
+		"existing topic":                         {age: 14 * day, before: func(c *testUpstream) { c.create("t", 1) }},
+		"existing topic, short outage":           {age: 3 * day, before: func(c *testUpstream) { c.create("t", 1) }, kept: true},
+		"existing topic without DescribeConfigs": {age: 14 * day, before: func(c *testUpstream) { c.create("t", 1); denyConfig(c) }},
 	} {
 		run(t, name, func(t *testing.T) {
-			c, log, own := fakeCentre(t), sinktest.NewLog("t", 0), sinktest.NewState()
+			c, log, own := fakeUpstream(t), sinktest.NewLog("t", 0), sinktest.NewState()
 			if test.before != nil {
 				test.before(c)
 			}
@@ -73,24 +73,24 @@ func TestTimestampsAfterOutage(t *testing.T) {
 			}
 			taken := time.Now().Add(-test.age).Truncate(time.Millisecond)
 			appendAt(t, log, 3, taken)
-			c.drain(setup{sink: Config{CreateTopics: true, State: own}, state: cursors, drain: countRetimed(t, own)}, log)
+			c.drain(setup{sink: Config{CreateTopics: true, State: own}, state: cursors, drain: countRestamped(t, own)}, log)
 
 			records := c.records("t", 0)
-			if got := records[len(records)-1].Timestamp; got.Equal(taken) != test.isKept {
-				t.Errorf("the record of %v has the timestamp %v; want it kept: %t", taken, got, test.isKept)
+			if got := records[len(records)-1].Timestamp; got.Equal(taken) != test.kept {
+				t.Errorf("the record of %v has the timestamp %v; want it kept: %t", taken, got, test.kept)
 			}
-			want := map[bool]int64{true: 0, false: 3}[test.isKept]
-			if got := drain.LoadRetimed(own.Survive(false)).Streams["t"]; got != want {
+			want := map[bool]int64{true: 0, false: 3}[test.kept]
+			if got := drain.LoadRestamped(own.Survive(false)).Streams["t"]; got != want {
 				t.Errorf("after a crash, %d records are reported as restamped, want %d", got, want)
 			}
 		})
 	}
 }
 
-// countRetimed returns a drain config that counts restamped records in state.
-func countRetimed(t *testing.T, state drain.State) drain.Config {
-	return drain.Config{OnRetimed: func(p metadata.PartitionID, records int64) {
-		if err := drain.AddRetimed(state, p, records); err != nil {
+// countRestamped returns a drain config that counts restamped records in state.
+func countRestamped(t *testing.T, state drain.State) drain.Config {
+	return drain.Config{OnRestamped: func(p metadata.PartitionID, records int64) {
+		if err := drain.AddRestamped(state, p, records); err != nil {
 			t.Error(err)
 		}
 	}}
@@ -128,7 +128,7 @@ func TestOnlyRejectedTimestampsChange(t *testing.T) {
 		}
 		for backlog, ages := range backlogs {
 			for layout, perBatch := range map[string]int{"one batch": len(ages), "merged": 1} {
-				if isHidden := backlog == "old between recent ones" && perBatch > 1; isHidden && topic.retention != none {
+				if hidden := backlog == "old between recent ones" && perBatch > 1; hidden && topic.retention != none {
 					continue // nothing rejects that batch, and retention is based on its newest record
 				}
 				run(t, name+"/"+backlog+"/"+layout, func(t *testing.T) {
@@ -142,7 +142,7 @@ func TestOnlyRejectedTimestampsChange(t *testing.T) {
 					for part := range slices.Chunk(ages, perBatch) {
 						appendAged(t, log, part...)
 					}
-					c.drain(setup{drain: countRetimed(t, own)}, log)
+					c.drain(setup{drain: countRestamped(t, own)}, log)
 					c.expectAll(log)
 					c.expectTimes(log)
 					var retimed int64
@@ -157,7 +157,7 @@ func TestOnlyRejectedTimestampsChange(t *testing.T) {
 							t.Errorf("the record of age %v arrived with age %v and headers %v; want it restamped: %t", ages[i], began.Sub(r.Timestamp), r.Headers, isRetimed)
 						}
 					}
-					if got := drain.LoadRetimed(own).Records; got != retimed {
+					if got := drain.LoadRestamped(own).Records; got != retimed {
 						t.Errorf("%d records are reported as restamped, want %d", got, retimed)
 					}
 				})
@@ -180,7 +180,7 @@ func TestRaisedLimitKeepsTimestamps(t *testing.T) {
 		time.Sleep(2 * maxConfigAge)
 		appendAged(t, log, -day)
 		g.AwaitDrained(nil, log)
-		if got := g.Drainer.Status().Partitions[0].Retimed; got != 1 || fault.Hits() != 1 {
+		if got := g.Drainer.Status().Partitions[0].Restamped; got != 1 || fault.Hits() != 1 {
 			t.Errorf("%d records are restamped after %d rejections, want only the first", got, fault.Hits())
 		}
 	})
@@ -205,10 +205,10 @@ func TestLogAppendTimeIsReportedAfterOutage(t *testing.T) {
 			c.alter("t", timestampType, "LogAppendTime")
 			appendAged(t, log, test.ages...)
 			own := sinktest.NewState()
-			config := countRetimed(t, own)
+			config := countRestamped(t, own)
 			config.IsReplay = test.isReplay
 			c.drain(setup{drain: config}, log)
-			if got := drain.LoadRetimed(own).Records; got != test.want {
+			if got := drain.LoadRestamped(own).Records; got != test.want {
 				t.Errorf("%d records are reported as restamped, want %d", got, test.want)
 			}
 		})
@@ -227,7 +227,7 @@ func TestRecreatedTopicHasItsOwnLimits(t *testing.T) {
 		if _, err := g.sink.uplink.Refresh(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if got := g.sink.topics.traits("t", produceZstd).Times.AgeMax; got != 7*day {
+		if got := g.sink.topics.traits("t", produceZstd).Times.MaxAge; got != 7*day {
 			t.Errorf("got the age limit %v, want 7 days", got)
 		}
 	})

@@ -32,12 +32,12 @@ const (
 
 // topicLimits holds the known limits of a topic. It is guarded by topics.mu.
 type topicLimits struct {
-	topic      topicIdentity
-	config     kafka.TopicConfig
-	isReported bool      // config was reported by the brokers rather than assumed
-	hasBatch   bool      // the topic has stored a batch, so config.LogAppendTime is known from the response
-	due        time.Time // when to read the config again
-	read       time.Time // when the config was last read, zero if never
+	topic    topicIdentity
+	config   kafka.TopicConfig
+	reported bool      // config was reported by the brokers rather than assumed
+	hasBatch bool      // the topic has stored a batch, so config.LogAppendTime is known from the response
+	due      time.Time // when to read the config again
+	read     time.Time // when the config was last read, zero if never
 
 	gzipUntil  time.Time // until then, the only codecs are gzip and none
 	plainUntil time.Time // until then, batches are not compressed
@@ -45,7 +45,7 @@ type topicLimits struct {
 
 // assumedLimits apply until a broker has reported a topic's config or stored a batch. They assume that the
 // topic replaces timestamps, so the first batch carries each record's original timestamp in a header.
-var assumedLimits = topicLimits{config: kafka.TopicConfig{LogAppendTime: true, AgeMax: assumedRetention}}
+var assumedLimits = topicLimits{config: kafka.TopicConfig{LogAppendTime: true, MaxAge: assumedRetention}}
 
 // traits returns the limits for batches sent to a topic. version is the Produce API version.
 func (t *topics) traits(name string, version int16) (traits drain.Traits) {
@@ -53,10 +53,10 @@ func (t *topics) traits(name string, version int16) (traits drain.Traits) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	limits, now := &state.limits, time.Now()
-	traits.BytesMax = int(min(limits.config.BatchBytesMax, math.MaxInt32))
+	traits.MaxBytes = int(min(limits.config.MaxBatchBytes, math.MaxInt32))
 	traits.Times = timesOf(limits.config)
-	if !limits.hasBatch && !limits.isReported { // the topic may keep timestamps after all, and delete old records
-		traits.Times.AgeMax, traits.Times.Setting = limits.config.AgeMax, ""
+	if !limits.hasBatch && !limits.reported { // the topic may keep timestamps after all, and delete old records
+		traits.Times.MaxAge, traits.Times.Setting = limits.config.MaxAge, ""
 	}
 	switch {
 	case now.Before(limits.plainUntil):
@@ -74,7 +74,7 @@ func (t *topics) replacesTimes(name string) bool {
 	state := t.state(name)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return state.limits.isReported && state.limits.config.LogAppendTime
+	return state.limits.reported && state.limits.config.LogAppendTime
 }
 
 // setStored records that a topic has stored a batch, and whether the response says that the timestamps were
@@ -85,7 +85,7 @@ func (t *topics) setStored(name string, replaced bool) {
 	defer t.mu.Unlock()
 	limits := &state.limits
 	limits.hasBatch = true
-	if !limits.isReported {
+	if !limits.reported {
 		limits.config.LogAppendTime = replaced
 	}
 }
@@ -101,12 +101,12 @@ func (t *topics) markTimesRejected(name string) kafka.TopicConfig {
 }
 
 // markCodecRejected records that a topic has rejected a codec, and reports whether there is another codec to try.
-func (t *topics) markCodecRejected(name string, refused metadata.Codec) bool {
+func (t *topics) markCodecRejected(name string, rejected metadata.Codec) bool {
 	state := t.state(name)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	limits, until := &state.limits, time.Now().Add(codecBackoff)
-	switch refused {
+	switch rejected {
 	case metadata.CodecNone:
 		limits.gzipUntil, limits.plainUntil = time.Time{}, time.Time{}
 		return false
@@ -181,7 +181,7 @@ func (s *Sink) readConfigs(ctx context.Context, cluster *kafka.Cluster) {
 		limits := &s.topics.states[name].limits
 		limits.read, limits.due = now, now.Add(delay)
 		if config, ok := configs[name]; ok {
-			limits.config, limits.isReported = config, true
+			limits.config, limits.reported = config, true
 		}
 	}
 }

@@ -24,24 +24,24 @@ func TestTraitsFromTopicConfig(t *testing.T) {
 		want     drain.Traits
 	}{
 		{"Kafka's defaults", nil, false, zstd,
-			drain.Traits{BytesMax: 1048588, Times: status.Times{AgeMax: 7 * 24 * time.Hour, Setting: "retention.ms"}}},
+			drain.Traits{MaxBytes: 1048588, Times: status.Times{MaxAge: 7 * 24 * time.Hour, Setting: "retention.ms"}}},
 		{"other limits", map[string]string{"max.message.bytes": "20000", "cleanup.policy": "compact"}, false, zstd,
-			drain.Traits{BytesMax: 20000}},
+			drain.Traits{MaxBytes: 20000}},
 		{"LogAppendTime", map[string]string{"message.timestamp.type": "LogAppendTime"}, false, zstd,
-			drain.Traits{BytesMax: 1048588, Times: status.Times{Replaced: true, Setting: "message.timestamp.type"}}},
-		{"unreadable", nil, true, zstd, drain.Traits{Times: status.Times{AgeMax: assumedRetention}}},
+			drain.Traits{MaxBytes: 1048588, Times: status.Times{Replaced: true, Setting: "message.timestamp.type"}}},
+		{"unreadable", nil, true, zstd, drain.Traits{Times: status.Times{MaxAge: assumedRetention}}},
 		{"no zstd", map[string]string{"cleanup.policy": "compact"}, false, zstd - 1,
-			drain.Traits{BytesMax: 1048588, Codecs: []metadata.Codec{metadata.CodecGzip, metadata.CodecLZ4, metadata.CodecSnappy, metadata.CodecNone}}},
+			drain.Traits{MaxBytes: 1048588, Codecs: []metadata.Codec{metadata.CodecGzip, metadata.CodecLZ4, metadata.CodecSnappy, metadata.CodecNone}}},
 	} {
 		run(t, c.name, func(t *testing.T) {
-			centre, log := fakeTopic(t, 3)
+			upstream, log := fakeTopic(t, 3)
 			for key, value := range c.settings {
-				centre.alter("t", key, value)
+				upstream.alter("t", key, value)
 			}
 			if c.denied {
-				centre.fail(kerr.TopicAuthorizationFailed, kmsg.DescribeConfigs)
+				upstream.fail(kerr.TopicAuthorizationFailed, kmsg.DescribeConfigs)
 			}
-			g := centre.gateway(setup{}, log)
+			g := upstream.gateway(setup{}, log)
 			g.AwaitDrained(nil, log)
 			if got := g.sink.topics.traits("t", c.version); !reflect.DeepEqual(got, c.want) {
 				t.Errorf("got %+v, want %+v", got, c.want)
@@ -67,21 +67,21 @@ func TestProduceShowsReplacedTimes(t *testing.T) {
 }
 
 func TestChangedTopicConfigIsRead(t *testing.T) {
-	for _, refused := range []bool{false, true} {
-		run(t, map[bool]string{false: "after settingsAgeMax", true: "after a rejection"}[refused], func(t *testing.T) {
+	for _, rejected := range []bool{false, true} {
+		run(t, map[bool]string{false: "after settingsAgeMax", true: "after a rejection"}[rejected], func(t *testing.T) {
 			c, log := fakeTopic(t, 3)
 			g := c.gateway(setup{}, log)
 			g.AwaitDrained(nil, log)
 			c.alter("t", "max.message.bytes", "20000")
-			if refused {
+			if rejected {
 				time.Sleep(minConfigAge)
 				appendLarge(t, log, 30_000)
 			} else {
 				time.Sleep(maxConfigAge)
 			}
 			since := time.Now()
-			await.True(t, func() bool { return g.sink.topics.traits("t", 9).BytesMax == 20000 }, "the new size limit")
-			if took := time.Since(since); took > ProbeInterval || refused && took > time.Second {
+			await.True(t, func() bool { return g.sink.topics.traits("t", 9).MaxBytes == 20000 }, "the new size limit")
+			if took := time.Since(since); took > ProbeInterval || rejected && took > time.Second {
 				t.Errorf("the config was read after %v", took)
 			}
 		})

@@ -26,7 +26,7 @@ func TestFixedTopic(t *testing.T) {
 	} {
 		s := &Sink{cfg: Config{Topic: test.template, Site: "plant", OnlyStream: "mqtt"}}
 		got, err := s.topicOf(metadata.PartitionID{Stream: test.stream}, &drain.Cursor{Target: drain.Target{Topic: test.previous}})
-		if isDenied := err != nil && drain.KindOf(err) == drain.Denied; got != test.want || isDenied != (test.want == "") {
+		if denied := err != nil && drain.KindOf(err) == drain.Denied; got != test.want || denied != (test.want == "") {
 			t.Errorf("%+v: got %q, %v", test, got, err)
 		}
 	}

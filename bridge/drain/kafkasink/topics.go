@@ -81,7 +81,7 @@ func (t *topics) clearStale(state *topicState) bool {
 
 // topic returns the metadata of a topic and its cluster. It refreshes stale metadata, and creates the topic
 // if it is missing and Config.CreateTopics is set.
-func (s *Sink) topic(ctx context.Context, name, stream string, isStale bool) (*kafka.Cluster, kafka.Topic, error) {
+func (s *Sink) topic(ctx context.Context, name, stream string, stale bool) (*kafka.Cluster, kafka.Topic, error) {
 	state := s.topics.state(name)
 	cluster, err := s.uplink.Await(ctx)
 	if err != nil {
@@ -89,7 +89,7 @@ func (s *Sink) topic(ctx context.Context, name, stream string, isStale bool) (*k
 	}
 	topic, known := cluster.Topics[name]
 	usable := known && topic.Err == nil
-	if !usable || s.topics.clearStale(state) || isStale {
+	if !usable || s.topics.clearStale(state) || stale {
 		if cluster, err = s.uplink.Refresh(ctx); err != nil {
 			return nil, kafka.Topic{}, err
 		}
@@ -134,7 +134,7 @@ func (s *Sink) awaitTopic(ctx context.Context, name string) (*kafka.Cluster, err
 // create creates a missing topic and returns metadata that includes it. On failure, the error contains a
 // command that an operator can use to create the topic. The caller must hold state.creating.
 func (s *Sink) create(ctx context.Context, state *topicState, name, stream string) (*kafka.Cluster, error) {
-	if cluster, isUp := s.uplink.Current(); isUp && cluster.Topics[name].Led() {
+	if cluster, up := s.uplink.Current(); up && cluster.Topics[name].Led() {
 		return cluster, nil // another partition has created it
 	}
 	topic, command := s.newTopic(name, stream)
@@ -190,7 +190,7 @@ func (s *Sink) createError(name, command string, err error) error {
 	if kerr.IsRetriable(err) {
 		kind = drain.Retry
 	}
-	if r, ok := errors.AsType[*kafka.Refusal](err); ok {
+	if r, ok := errors.AsType[*kafka.Rejection](err); ok {
 		reason += ", " + r.Message
 	}
 	text := fmt.Sprintf("topic %q does not exist upstream, and this gateway can't create it (%s): %s`", name, reason, command)

@@ -29,9 +29,9 @@ import (
 	"cistern/segstore/batch"
 )
 
-// realCentre is the address (host:port) of a real cluster, which is used by tests that don't need kfake's
+// realUpstream is the address (host:port) of a real cluster, which is used by tests that don't need kfake's
 // features. If it is empty, all tests use kfake.
-var realCentre = os.Getenv("CENTRAL")
+var realUpstream = os.Getenv("CENTRAL")
 
 // virtual runs a test in virtual time, in parallel with others. With a real cluster it runs in real time.
 //
@@ -39,7 +39,7 @@ var realCentre = os.Getenv("CENTRAL")
 func virtual(t *testing.T, test func(*testing.T)) {
 	t.Helper()
 	t.Parallel()
-	if realCentre != "" {
+	if realUpstream != "" {
 		test(t)
 		return
 	}
@@ -67,9 +67,9 @@ var modes = []Mode{ModeSequence, ModeAtLeastOnce}
 // releases lists the cluster versions that the main tests run against.
 var releases = map[string][]kfake.Opt{"kafka 2.8": {kfake.MaxVersions(kversion.V2_8_0())}, "latest": latest()}
 
-// latest returns no options if there is a real cluster, so that newCentre uses it.
+// latest returns no options if there is a real cluster, so that newUpstream uses it.
 func latest() []kfake.Opt {
-	if realCentre != "" {
+	if realUpstream != "" {
 		return nil
 	}
 	return []kfake.Opt{kfake.MaxVersions(kversion.Stable())}
@@ -78,8 +78,8 @@ func latest() []kfake.Opt {
 // isThorough enables slow runs that rarely find a bug.
 var isThorough = os.Getenv("CISTERN_THOROUGH") != ""
 
-// testCentre is the Kafka cluster of a test.
-type testCentre struct {
+// testUpstream is the Kafka cluster of a test.
+type testUpstream struct {
 	t        testing.TB
 	seeds    []string
 	dial     func(ctx context.Context, network, address string) (net.Conn, error)
@@ -90,22 +90,22 @@ type testCentre struct {
 	mode     Mode           // default for gateways whose setup has no mode; with ModeAtLeastOnce, read drops duplicates
 }
 
-// newCentre returns the real cluster if there is one, and otherwise kfake.
-func newCentre(t testing.TB, opts ...kfake.Opt) *testCentre {
+// newUpstream returns the real cluster if there is one, and otherwise kfake.
+func newUpstream(t testing.TB, opts ...kfake.Opt) *testUpstream {
 	t.Helper()
-	if realCentre != "" && len(opts) == 0 {
-		return &testCentre{t: t, seeds: []string{realCentre}, dial: new(net.Dialer).DialContext, realTime: true}
+	if realUpstream != "" && len(opts) == 0 {
+		return &testUpstream{t: t, seeds: []string{realUpstream}, dial: new(net.Dialer).DialContext, realTime: true}
 	}
-	return fakeCentre(t, opts...)
+	return fakeUpstream(t, opts...)
 }
 
-// tcpCentre is like newCentre, for tests that run in real time over TCP.
-func tcpCentre(t testing.TB, opts ...kfake.Opt) *testCentre {
+// tcpUpstream is like newUpstream, for tests that run in real time over TCP.
+func tcpUpstream(t testing.TB, opts ...kfake.Opt) *testUpstream {
 	t.Helper()
-	if realCentre != "" {
-		return newCentre(t, opts...)
+	if realUpstream != "" {
+		return newUpstream(t, opts...)
 	}
-	c := &testCentre{t: t, dial: new(net.Dialer).DialContext, opts: append(opts, kfake.NumBrokers(1)), realTime: true}
+	c := &testUpstream{t: t, dial: new(net.Dialer).DialContext, opts: append(opts, kfake.NumBrokers(1)), realTime: true}
 	c.start()
 	return c
 }
@@ -117,10 +117,10 @@ func withoutZstd() *kversion.Versions {
 	return v
 }
 
-// fakeCentre returns a single-broker kfake cluster on an in-memory network.
-func fakeCentre(t testing.TB, opts ...kfake.Opt) *testCentre {
+// fakeUpstream returns a single-broker kfake cluster on an in-memory network.
+func fakeUpstream(t testing.TB, opts ...kfake.Opt) *testUpstream {
 	t.Helper()
-	if realCentre != "" {
+	if realUpstream != "" {
 		t.Skip("needs kfake, CENTRAL is set")
 	}
 	var network kfake.VirtualNetwork
@@ -131,13 +131,13 @@ func fakeCentre(t testing.TB, opts ...kfake.Opt) *testCentre {
 		}
 		return nc, err
 	}
-	c := &testCentre{t: t, dial: dial, opts: append([]kfake.Opt{kfake.Ports(9092), kfake.ListenFn(network.Listen), kfake.MaxVersions(withoutZstd())}, opts...)}
+	c := &testUpstream{t: t, dial: dial, opts: append([]kfake.Opt{kfake.Ports(9092), kfake.ListenFn(network.Listen), kfake.MaxVersions(withoutZstd())}, opts...)}
 	c.start()
 	return c
 }
 
 // start starts the kfake cluster, or restarts it after Close.
-func (c *testCentre) start() {
+func (c *testUpstream) start() {
 	c.t.Helper()
 	fake, err := kfake.NewCluster(c.opts...)
 	await.NoError(c.t, err)
@@ -146,7 +146,7 @@ func (c *testCentre) start() {
 }
 
 // client returns a Kafka client, which is closed at the end of the test.
-func (c *testCentre) client(opts ...kgo.Opt) *kgo.Client {
+func (c *testUpstream) client(opts ...kgo.Opt) *kgo.Client {
 	c.t.Helper()
 	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(c.seeds...), kgo.Dialer(c.dial), kgo.DisableClientMetrics())...)
 	await.NoError(c.t, err)
@@ -154,9 +154,9 @@ func (c *testCentre) client(opts ...kgo.Opt) *kgo.Client {
 	return client
 }
 
-func (c *testCentre) admin() *kadm.Client { return kadm.NewClient(c.client()) }
+func (c *testUpstream) admin() *kadm.Client { return kadm.NewClient(c.client()) }
 
-func (c *testCentre) create(topic string, partitions int32) {
+func (c *testUpstream) create(topic string, partitions int32) {
 	c.t.Helper()
 	client := c.client()
 	defer client.Close()
@@ -170,7 +170,7 @@ var names atomic.Int64
 func uniqueName() string { return fmt.Sprintf("s-%d-%d", os.Getpid(), names.Add(1)) }
 
 // newLog returns a log with batches of ten records, and creates a single-partition upstream topic for it.
-func (c *testCentre) newLog(batches int) *sinktest.Log {
+func (c *testUpstream) newLog(batches int) *sinktest.Log {
 	log := sinktest.NewLog(uniqueName(), 0).Fill(c.t, batches, 10)
 	c.create(log.ID.Stream, 1)
 	return log
@@ -178,8 +178,8 @@ func (c *testCentre) newLog(batches int) *sinktest.Log {
 
 // fakeTopic returns a kfake cluster with a single-partition topic "t", and a log for it with batches of ten
 // records.
-func fakeTopic(t *testing.T, batches int, opts ...kfake.Opt) (*testCentre, *sinktest.Log) {
-	return fakeCentre(t, append(opts, kfake.SeedTopics(1, "t"))...), sinktest.NewLog("t", 0).Fill(t, batches, 10)
+func fakeTopic(t *testing.T, batches int, opts ...kfake.Opt) (*testUpstream, *sinktest.Log) {
+	return fakeUpstream(t, append(opts, kfake.SeedTopics(1, "t"))...), sinktest.NewLog("t", 0).Fill(t, batches, 10)
 }
 
 // appendAt appends a batch of count records with the given timestamp.
@@ -203,48 +203,48 @@ func stored(t testing.TB, log *sinktest.Log) []byte {
 }
 
 // fail makes the upstream respond to the given request types with an error until the fault is removed.
-func (c *testCentre) fail(e *kerr.Error, keys ...kmsg.Key) *kfake.FaultHandle {
+func (c *testUpstream) fail(e *kerr.Error, keys ...kmsg.Key) *kfake.FaultHandle {
 	return c.fake.Fault(kfake.Fault{Keys: keys, Err: e, Count: -1})
 }
 
 // failProduce makes the upstream reject count batches that match when, or all of them if count is -1.
-func (c *testCentre) failProduce(e *kerr.Error, count int, when func(b []byte) bool) *kfake.FaultHandle {
+func (c *testUpstream) failProduce(e *kerr.Error, count int, when func(b []byte) bool) *kfake.FaultHandle {
 	return c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: e, Count: count, When: func(req kmsg.Request) bool {
 		return when == nil || when(req.(*kmsg.ProduceRequest).Topics[0].Partitions[0].Records)
 	}})
 }
 
 // count counts requests of the given types.
-func (c *testCentre) count(keys ...kmsg.Key) *kfake.FaultHandle {
+func (c *testUpstream) count(keys ...kmsg.Key) *kfake.FaultHandle {
 	return c.fake.Fault(kfake.Fault{Keys: keys, Observe: true, Count: -1})
 }
 
 // control intercepts all requests of a type. If the handler returns nil, the upstream handles the request
 // normally.
-func (c *testCentre) control(key kmsg.Key, answer func(kmsg.Request) kmsg.Response) {
+func (c *testUpstream) control(key kmsg.Key, response func(kmsg.Request) kmsg.Response) {
 	c.fake.ControlKey(int16(key), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		c.fake.KeepControl()
-		resp := answer(req)
+		resp := response(req)
 		return resp, nil, resp != nil
 	})
 }
 
 // produceResponse returns the response to a Produce request for one partition.
-func produceResponse(req kmsg.Request, answer kmsg.ProduceResponseTopicPartition) *kmsg.ProduceResponse {
+func produceResponse(req kmsg.Request, response kmsg.ProduceResponseTopicPartition) *kmsg.ProduceResponse {
 	resp, topic := req.ResponseKind().(*kmsg.ProduceResponse), req.(*kmsg.ProduceRequest).Topics[0]
-	resp.Topics = []kmsg.ProduceResponseTopic{{Topic: topic.Topic, TopicID: topic.TopicID, Partitions: []kmsg.ProduceResponseTopicPartition{answer}}}
+	resp.Topics = []kmsg.ProduceResponseTopic{{Topic: topic.Topic, TopicID: topic.TopicID, Partitions: []kmsg.ProduceResponseTopicPartition{response}}}
 	return resp
 }
 
 // alter changes a topic config.
-func (c *testCentre) alter(topic, key, value string) {
+func (c *testUpstream) alter(topic, key, value string) {
 	c.t.Helper()
 	change := []kadm.AlterConfig{{Name: key, Value: &value}}
 	_, err := c.admin().AlterTopicConfigs(c.t.Context(), change, topic)
 	await.NoError(c.t, err)
 }
 
-func (c *testCentre) remove(topic string) {
+func (c *testUpstream) remove(topic string) {
 	c.t.Helper()
 	client := c.client()
 	defer client.Close()
@@ -252,10 +252,10 @@ func (c *testCentre) remove(topic string) {
 	await.NoError(c.t, err)
 }
 
-func (c *testCentre) forMode(m Mode) *testCentre { c.mode = m; return c }
+func (c *testUpstream) forMode(m Mode) *testUpstream { c.mode = m; return c }
 
 // read returns the values in an upstream partition, as a consumer would see them in the cluster's mode.
-func (c *testCentre) read(topic string, partition int32) []string {
+func (c *testUpstream) read(topic string, partition int32) []string {
 	c.t.Helper()
 	var values []string
 	seen := map[string]bool{}
@@ -270,7 +270,7 @@ func (c *testCentre) read(topic string, partition int32) []string {
 }
 
 // records returns the records in an upstream partition.
-func (c *testCentre) records(topic string, partition int32) []*kgo.Record {
+func (c *testUpstream) records(topic string, partition int32) []*kgo.Record {
 	c.t.Helper()
 	ctx := await.Context(c.t)
 	opts := []kgo.Opt{kgo.FetchMaxWait(10 * time.Millisecond),
@@ -296,7 +296,7 @@ func (c *testCentre) records(topic string, partition int32) []*kgo.Record {
 }
 
 // expect checks that an upstream partition contains exactly these values, in order.
-func (c *testCentre) expect(topic string, partition int32, want []string) {
+func (c *testUpstream) expect(topic string, partition int32, want []string) {
 	c.t.Helper()
 	if got := c.read(topic, partition); !slices.Equal(got, want) {
 		different := len(slices.Compact(slices.Sorted(slices.Values(got))))
@@ -306,7 +306,7 @@ func (c *testCentre) expect(topic string, partition int32, want []string) {
 
 // expectAll checks that a log's upstream partition contains its records exactly once and in order, except for
 // those at the given offsets.
-func (c *testCentre) expectAll(log *sinktest.Log, except ...int64) {
+func (c *testUpstream) expectAll(log *sinktest.Log, except ...int64) {
 	c.t.Helper()
 	c.expect(log.ID.Stream, log.ID.Partition, log.Values(except...))
 }
@@ -316,7 +316,7 @@ const othersValue = "other"
 
 // writeOthers writes single-record batches to topic "t", like another site that does not use an idempotent
 // producer.
-func (c *testCentre) writeOthers(batches, bytes int) {
+func (c *testUpstream) writeOthers(batches, bytes int) {
 	c.t.Helper()
 	client := c.client(kgo.DisableIdempotentWrite(), kgo.ProducerBatchCompression(kgo.NoCompression()))
 	defer client.Close()
@@ -329,7 +329,7 @@ func (c *testCentre) writeOthers(batches, bytes int) {
 // expectReported checks that a log's upstream partition contains its records in order, except for those at
 // the given offsets, and that the gateway has reported every duplicate. It ignores records written by
 // writeOthers.
-func (c *testCentre) expectReported(log *sinktest.Log, g *gateway, except ...int64) {
+func (c *testUpstream) expectReported(log *sinktest.Log, g *gateway, except ...int64) {
 	c.t.Helper()
 	mayRepeat := map[string]bool{}
 	for _, u := range g.Reported() {
@@ -339,9 +339,9 @@ func (c *testCentre) expectReported(log *sinktest.Log, g *gateway, except ...int
 	}
 	seen := map[string]bool{}
 	got := slices.DeleteFunc(c.read(log.ID.Stream, log.ID.Partition), func(v string) bool {
-		isExcused := seen[v] && mayRepeat[v]
+		excused := seen[v] && mayRepeat[v]
 		seen[v] = true
-		return isExcused || strings.HasPrefix(v, othersValue)
+		return excused || strings.HasPrefix(v, othersValue)
 	})
 	if want := log.Values(except...); !slices.Equal(got, want) {
 		c.t.Errorf("%s: got %d records besides reported duplicates, want %d in order; the reports are %+v", log.ID, len(got), len(want), g.Reported())
@@ -350,7 +350,7 @@ func (c *testCentre) expectReported(log *sinktest.Log, g *gateway, except ...int
 
 // expectEach checks an upstream partition that is shared by several logs: each record must appear exactly
 // once, in order per log.
-func (c *testCentre) expectEach(partition int32, logs ...*sinktest.Log) {
+func (c *testUpstream) expectEach(partition int32, logs ...*sinktest.Log) {
 	c.t.Helper()
 	rest := c.read(logs[0].ID.Stream, partition)
 	for _, l := range logs {
@@ -375,12 +375,12 @@ type gateway struct {
 
 // setup holds the options for a gateway. The zero value selects the defaults.
 type setup struct {
-	sink       Config // its Logger and Now are also used by the drain
-	state      *sinktest.State
-	quarantine *sinktest.Quarantine
-	drain      drain.Config
-	alone      bool
-	wrap       func(net.Conn) net.Conn // wraps the sink's connections if not nil
+	sink  Config // its Logger and Now are also used by the drain
+	state *sinktest.State
+	dlq   *sinktest.DLQ
+	drain drain.Config
+	alone bool
+	wrap  func(net.Conn) net.Conn // wraps the sink's connections if not nil
 	// batchBytes limits the preferred size of merged batches. It defaults to smallBatches.
 	batchBytes int
 }
@@ -397,7 +397,7 @@ const (
 var unmerged = setup{batchBytes: sinktest.Unmerged}
 
 // gateway starts a gateway.
-func (c *testCentre) gateway(s setup, logs ...*sinktest.Log) *gateway {
+func (c *testUpstream) gateway(s setup, logs ...*sinktest.Log) *gateway {
 	c.t.Helper()
 	s.sink.Client.Brokers, s.sink.Client.ClientID = c.seeds, "cistern-test"
 	s.sink.Client.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -421,18 +421,18 @@ func (c *testCentre) gateway(s setup, logs ...*sinktest.Log) *gateway {
 	if c.dropsIDs {
 		wrapped = withoutIDs{sink}
 	}
-	return &gateway{sinktest.Start(c.t, wrapped, sinktest.Setup{State: s.state, Quarantine: s.quarantine, Config: s.drain, Standalone: s.alone,
+	return &gateway{sinktest.Start(c.t, wrapped, sinktest.Setup{State: s.state, DLQ: s.dlq, Config: s.drain, Standalone: s.alone,
 		PreferredBytes: cmp.Or(s.batchBytes, smallBatches)}, logs...), c.t, sink}
 }
 
 // drain drains logs with a new gateway, and stops it.
-func (c *testCentre) drain(s setup, logs ...*sinktest.Log) *gateway {
+func (c *testUpstream) drain(s setup, logs ...*sinktest.Log) *gateway {
 	c.t.Helper()
 	return c.gateway(s, logs...).finish(logs...)
 }
 
 // drainAndCrash drains a log with a new gateway and returns the gateway's state without its unsynced writes.
-func (c *testCentre) drainAndCrash(s setup, log *sinktest.Log) *sinktest.State {
+func (c *testUpstream) drainAndCrash(s setup, log *sinktest.Log) *sinktest.State {
 	c.t.Helper()
 	g := c.gateway(s, log)
 	defer g.Stop()
@@ -471,7 +471,7 @@ func (g *gateway) expectNoReport() {
 // expectDeadLetters checks the names of all batches in the dead-letter queue.
 func (g *gateway) expectDeadLetters(want ...string) {
 	g.t.Helper()
-	if got := g.Quarantine.Names(); !slices.Equal(got, want) {
+	if got := g.DLQ.Names(); !slices.Equal(got, want) {
 		g.t.Errorf("the dead-letter queue holds %v, want %v", got, want)
 	}
 }

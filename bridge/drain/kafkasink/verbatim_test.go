@@ -31,7 +31,7 @@ func TestRecordsAreSentUnchanged(t *testing.T) {
 	appendLarge(t, log, 900_000)
 	for name, opts := range releases {
 		run(t, name, func(t *testing.T) {
-			c := newCentre(t, opts...)
+			c := newUpstream(t, opts...)
 			c.create(log.ID.Stream, 1)
 			producer := c.drain(unmerged, log).partition().ProducerID
 			stored := stored(t, log)
@@ -42,15 +42,15 @@ func TestRecordsAreSentUnchanged(t *testing.T) {
 			for len(stored) > 0 {
 				onFlash, restStored, err := batch.Next(stored)
 				await.NoError(t, err)
-				atCentre, restGot, err := batch.Next(got)
+				atUpstream, restGot, err := batch.Next(got)
 				await.NoError(t, err)
 				stored, got = restStored, restGot
 				a, _ := batch.ParseHeader(onFlash)
-				b, err := batch.Verify(atCentre)
+				b, err := batch.Verify(atUpstream)
 				if err != nil {
 					t.Errorf("%s batch of offset %d: %v", a.Codec(), a.BaseOffset, err)
 				}
-				if !bytes.Equal(onFlash[batch.HeaderLen:], atCentre[batch.HeaderLen:]) {
+				if !bytes.Equal(onFlash[batch.HeaderLen:], atUpstream[batch.HeaderLen:]) {
 					t.Errorf("%s batch of offset %d: the records section differs", a.Codec(), a.BaseOffset)
 				}
 				if b.Attributes != a.Attributes || b.BaseTimestamp != a.BaseTimestamp || b.MaxTimestamp != a.MaxTimestamp || b.Count != a.Count {
@@ -65,7 +65,7 @@ func TestRecordsAreSentUnchanged(t *testing.T) {
 }
 
 // fetch returns at least size bytes of encoded batches from partition 0.
-func (c *testCentre) fetch(t *testing.T, topic string, size int) []byte {
+func (c *testUpstream) fetch(t *testing.T, topic string, size int) []byte {
 	t.Helper()
 	k := kafka.New(kafka.Config{Brokers: c.seeds, Dial: c.dial})
 	defer k.Close()
@@ -74,7 +74,7 @@ func (c *testCentre) fetch(t *testing.T, topic string, size int) []byte {
 	await.NoError(t, err)
 	var all []byte
 	for next := int64(0); len(all) < size; {
-		f, err := k.Fetch(ctx, cluster.Topics[topic].Partitions[0].Leader, topic, 0, next, kafka.FetchBytesMax)
+		f, err := k.Fetch(ctx, cluster.Topics[topic].Partitions[0].Leader, topic, 0, next, kafka.MaxFetchBytes)
 		await.NoError(t, err)
 		before := next
 		for rest := f.Batches; ; {
@@ -99,7 +99,7 @@ func TestKcat(t *testing.T) {
 	if err != nil {
 		t.Skip("kcat is not installed")
 	}
-	c := tcpCentre(t)
+	c := tcpUpstream(t)
 	log := inAllCodecs(t)
 	stream := log.ID.Stream
 	c.create(stream, 1)

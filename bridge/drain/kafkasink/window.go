@@ -9,8 +9,8 @@ import (
 
 // Window sizes and timing.
 const (
-	// WindowBytesMin is the lowest limit on bytes in flight, used on the slowest uplinks.
-	WindowBytesMin = 8 << 10
+	// MinWindowBytes is the lowest limit on bytes in flight, used on the slowest uplinks.
+	MinWindowBytes = 8 << 10
 	// windowBytesInitial saturates 5 Mbit/s at a round-trip time of 100 ms, and takes 4 s to send at 256
 	// kbit/s.
 	windowBytesInitial = 128 << 10
@@ -24,10 +24,10 @@ const (
 	// batchesPerWindow is the number of merged batches that fill a window. While one is waiting for its
 	// response, the others keep the uplink busy.
 	batchesPerWindow = 3
-	// A window grows until a response takes delayRoundTrips times as long as the fastest one, or delayMin,
+	// A window grows until a response takes delayRoundTrips times as long as the fastest one, or minDelay,
 	// whichever is longer. It shrinks at twice that delay.
 	delayRoundTrips = 3
-	delayMin        = time.Second
+	minDelay        = time.Second
 	// holdAfterShrink is how long a window is kept from growing after it has shrunk. It would only grow back
 	// to the size that was too large.
 	holdAfterShrink = 30 * time.Second
@@ -61,9 +61,9 @@ type sentRequest struct {
 
 func newWindow(requestBytes int, timeout time.Duration) *window {
 	return &window{
-		min:     min(WindowBytesMin, requestBytes),
+		min:     min(MinWindowBytes, requestBytes),
 		size:    min(windowBytesInitial, requestBytes),
-		max:     drain.InFlightMax * requestBytes,
+		max:     drain.MaxInFlight * requestBytes,
 		timeout: timeout,
 	}
 }
@@ -138,7 +138,7 @@ func (w *window) completed(r sentRequest) {
 
 // targetDelay returns the target response time for a full window.
 func (w *window) targetDelay() time.Duration {
-	return min(w.safeDelay(), max(delayMin, delayRoundTrips*w.fastest))
+	return min(w.safeDelay(), max(minDelay, delayRoundTrips*w.fastest))
 }
 
 // safeDelay returns a response time that is safely below the request timeout.

@@ -49,13 +49,13 @@ func TestWindowSize(t *testing.T) {
 		for range 5 {
 			w.timedOut()
 		}
-		check("many timeouts", WindowBytesMin)
-		large, extra := w.sent(3 * WindowBytesMin)
+		check("many timeouts", MinWindowBytes)
+		large, extra := w.sent(3 * MinWindowBytes)
 		if extra != time.Minute {
 			t.Errorf("extra time for a batch of three windows: got %v, want 1 min", extra)
 		}
 		w.lost(large)
-		check("a lost request", WindowBytesMin)
+		check("a lost request", MinWindowBytes)
 	})
 }
 

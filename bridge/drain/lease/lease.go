@@ -30,9 +30,9 @@ type Entry struct {
 
 // Mark is the upstream position of a flow.
 type Mark struct {
-	Position     int64 // offset just past the last acknowledged record, or -1 if unknown
-	CentreOffset int64 // the upstream offset that corresponds to Position; later records come after it
-	Anchored     bool  // the batch before CentreOffset belongs to the flow
+	Position       int64 // offset just past the last acknowledged record, or -1 if unknown
+	UpstreamOffset int64 // the upstream offset that corresponds to Position; later records come after it
+	Anchored       bool  // the batch before UpstreamOffset belongs to the flow
 }
 
 // None is the entry of a flow that has no entry yet.
@@ -96,14 +96,14 @@ func (l *Lease) Acked(m Mark) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.inFlight--
-	if m.CentreOffset < 0 { // the upstream does not report the offset of a duplicate batch
-		m.CentreOffset, m.Anchored = l.entry.CentreOffset, l.entry.Anchored
+	if m.UpstreamOffset < 0 { // the upstream does not report the offset of a duplicate batch
+		m.UpstreamOffset, m.Anchored = l.entry.UpstreamOffset, l.entry.Anchored
 	}
 	l.entry.Mark = m
 }
 
-// Refused must be called when a request was rejected without taking effect.
-func (l *Lease) Refused() {
+// Rejected must be called when a request was rejected without taking effect.
+func (l *Lease) Rejected() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.inFlight--

@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// fakeCentre stores one entry and checks under which lease each request arrives.
-type fakeCentre struct {
+// fakeUpstream stores one entry and checks under which lease each request arrives.
+type fakeUpstream struct {
 	rng *rand.Rand
 
 	mu         sync.Mutex
@@ -23,16 +23,20 @@ type fakeCentre struct {
 	violations []string
 }
 
-func (c *fakeCentre) chance(n int) bool { c.mu.Lock(); defer c.mu.Unlock(); return c.rng.IntN(n) == 0 }
+func (c *fakeUpstream) chance(n int) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.rng.IntN(n) == 0
+}
 
-func (c *fakeCentre) upTo(d time.Duration) time.Duration {
+func (c *fakeUpstream) upTo(d time.Duration) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return time.Duration(c.rng.Int64N(int64(d)))
 }
 
 // delay returns the delay for a request or response: usually milliseconds, occasionally up to longest.
-func (c *fakeCentre) delay(longest time.Duration) time.Duration {
+func (c *fakeUpstream) delay(longest time.Duration) time.Duration {
 	switch {
 	case c.chance(40):
 		return c.upTo(longest)
@@ -44,7 +48,7 @@ func (c *fakeCentre) delay(longest time.Duration) time.Duration {
 
 // connection is a Register over an unreliable network.
 type connection struct {
-	c       *fakeCentre
+	c       *fakeUpstream
 	mu      sync.Mutex
 	crashed bool
 }
@@ -59,22 +63,22 @@ func (c *connection) exchange(ctx context.Context, longest time.Duration, do fun
 	if crashed {
 		return errTimeout
 	}
-	answered := make(chan struct{})
-	toCentre, toGateway := c.c.delay(longest), c.c.delay(longest)
+	responded := make(chan struct{})
+	toUpstream, toGateway := c.c.delay(longest), c.c.delay(longest)
 	if !c.c.chance(30) {
-		time.AfterFunc(toCentre, func() {
+		time.AfterFunc(toUpstream, func() {
 			c.c.mu.Lock()
 			do()
 			c.c.mu.Unlock()
 			if !c.c.chance(30) {
-				time.AfterFunc(toGateway, func() { close(answered) })
+				time.AfterFunc(toGateway, func() { close(responded) })
 			}
 		})
 	}
 	timeout := time.NewTimer(30 * time.Second)
 	defer timeout.Stop()
 	select {
-	case <-answered:
+	case <-responded:
 		return nil
 	case <-timeout.C:
 		return errTimeout
@@ -101,7 +105,7 @@ func (c *connection) Write(ctx context.Context, e Entry) error {
 
 // gateway repeatedly acquires the lease, sends requests, and releases it. From time to time the process
 // crashes or restarts.
-func (c *fakeCentre) gateway(ctx context.Context, counts *counts) {
+func (c *fakeUpstream) gateway(ctx context.Context, counts *counts) {
 	for ctx.Err() == nil {
 		process, crash := context.WithCancel(ctx)
 		w := &connection{c: c}
@@ -138,7 +142,7 @@ func (c *fakeCentre) gateway(ctx context.Context, counts *counts) {
 type counts struct{ acquired, sent int }
 
 // send sends some requests while the lease is valid.
-func (c *fakeCentre) send(l *Lease, number int, counts *counts) {
+func (c *fakeUpstream) send(l *Lease, number int, counts *counts) {
 	for range 1 + c.upTo(40) {
 		time.Sleep(c.delay(time.Minute)) // the process was suspended, or has no records
 		if !l.IsValid() {
@@ -167,7 +171,7 @@ func (c *fakeCentre) send(l *Lease, number int, counts *counts) {
 // run simulates two to four gateways for four hours.
 func run(t *testing.T, seed uint64) (violations []string, all counts) {
 	synctest.Test(t, func(t *testing.T) {
-		c := &fakeCentre{rng: rand.New(rand.NewPCG(seed, 5)), entry: None}
+		c := &fakeUpstream{rng: rand.New(rand.NewPCG(seed, 5)), entry: None}
 		ctx, cancel := context.WithTimeout(t.Context(), 4*time.Hour)
 		defer cancel()
 		var gateways sync.WaitGroup

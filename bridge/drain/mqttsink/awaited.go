@@ -8,8 +8,8 @@ import (
 // awaited returns the value for drain.Uplink.Awaited. The broker acknowledges messages one by one, so the
 // next response waits for at most one message to be transferred.
 func (s *Sink) awaited() (a status.Awaited) {
-	c, isUp := s.uplink.Current()
-	if !isUp {
+	c, up := s.uplink.Current()
+	if !up {
 		return a
 	}
 	c.mu.Lock()

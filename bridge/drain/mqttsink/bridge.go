@@ -55,7 +55,7 @@ func (s *Sink) whileRole(ctx context.Context, role Role) (context.Context, conte
 
 // errNotBridged is the error for a record that maps to no topic on the broker. The drain moves the record to
 // the dead-letter queue.
-var errNotBridged = &refusal{Rejection: client.Rejection{Packet: packet.TypePuback, Reason: packet.TopicNameInvalid},
+var errNotBridged = &rejection{Rejection: client.Rejection{Packet: packet.TypePuback, Reason: packet.TopicNameInvalid},
 	local: "no outbound rule of topics in [uplink.mqtt] maps it to a valid topic on the broker, so it was not sent"}
 
 // remoteTopic maps a local topic to its topic on the broker and its maximum QoS. ok is false if the topic is
@@ -68,10 +68,10 @@ func (s *Sink) remoteTopic(local string) (topic string, qos byte, ok bool) {
 	topic = s.replaceSpaces(topic)
 	// A rule may name a $ topic, such as $aws/things/, but a device must not be able to choose one or to
 	// impersonate a gateway.
-	isReserved := strings.HasPrefix(topic, "$") && !strings.HasPrefix(rule.RemoteFilter(), "$")
+	reserved := strings.HasPrefix(topic, "$") && !strings.HasPrefix(rule.RemoteFilter(), "$")
 	isReport := strings.HasPrefix(topic, s.cfg.Prefix+metadata.StatusStream+"/")
-	isValid := record.IsTopic(local) && isTopicName(topic)
-	return topic, byte(rule.QoS), isValid && !isReserved && !isReport
+	valid := record.IsTopic(local) && isTopicName(topic)
+	return topic, byte(rule.QoS), valid && !reserved && !isReport
 }
 
 // bridgedMessage returns a message the way a bridge publishes it, with the device's properties and none of
@@ -121,7 +121,7 @@ func (c *conn) restoreRetained() {
 	}
 	// One of these messages may have caused the previous connection to close, and it must not block the
 	// records.
-	if s.isRestoring = !s.isRestoring; !s.isRestoring {
+	if s.restoring = !s.restoring; !s.restoring {
 		return
 	}
 	flights := make(chan *inflightMsg, c.maxInflight)
@@ -129,7 +129,7 @@ func (c *conn) restoreRetained() {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for f := range flights {
-			if refused, ok := errors.AsType[*refusal](c.await(f)); ok {
+			if refused, ok := errors.AsType[*rejection](c.await(f)); ok {
 				rejected = fmt.Errorf("topic %.200q: %w", f.topic, refused)
 			}
 			c.window.release(f.credit)
@@ -140,7 +140,7 @@ func (c *conn) restoreRetained() {
 		p := c.bridgedMessage(m, topic, qos, time.Now())
 		p.Retain = true
 		size := p.Size(c.version)
-		if !ok || int64(size) > c.sizeMax {
+		if !ok || int64(size) > c.maxSize {
 			continue // its record has gone to the dead-letter queue
 		}
 		reserved, err := c.window.acquire(c.ctx, size, false)
@@ -154,7 +154,7 @@ func (c *conn) restoreRetained() {
 	c.flush()
 	close(flights)
 	wg.Wait()
-	s.isRestoring = c.ctx.Err() != nil
+	s.restoring = c.ctx.Err() != nil
 	if rejected != nil {
 		s.cfg.Logger.Warn("the broker rejected retained messages that the bridge resent after connecting", "last", rejected)
 	}

@@ -67,7 +67,7 @@ func TestBridgeSendsOnlyItsTopics(t *testing.T) {
 	if want := "map[unit:bar]map[]map[]map[cistern.replayed:r]"; properties != want {
 		t.Errorf("user properties: got %s, want %s", properties, want)
 	}
-	if deadLetters := g.Quarantine.Names(); len(deadLetters) != 5 || s.Uplink().Expired != 1 {
+	if deadLetters := g.DLQ.Names(); len(deadLetters) != 5 || s.Uplink().Expired != 1 {
 		t.Errorf("got %q in the dead-letter queue and %d expired, want the last five records and 1", deadLetters, s.Uplink().Expired)
 	}
 }
@@ -83,7 +83,7 @@ func TestRetainFlag(t *testing.T) {
 	} {
 		b, got := newRecordingBroker(t)
 		cfg := b.config()
-		cfg.Retain, cfg.IsCurrent = true, func(topic string, payload []byte) bool { return topic == "a" && string(payload) == "now" }
+		cfg.Retain, cfg.Current = true, func(topic string, payload []byte) bool { return topic == "a" && string(payload) == "now" }
 		log := logOf(t, stream, records...)
 		drainQuickly(start(t, cfg, log), log)
 		var flags []string
@@ -114,7 +114,7 @@ func TestDeniedTopicKeepsRetainFlagOn(t *testing.T) {
 	log := logOf(t, "s", "denied 0 mqtt.retain=1", "denied 1 mqtt.retain=1", "a 2 mqtt.retain=1")
 	g := start(t, cfg, log)
 	uplink := drainQuickly(g, log).Uplink
-	if got := g.Quarantine.Names(); len(got) != 2 || retained == 0 || len(uplink.Fallbacks) > 0 {
+	if got := g.DLQ.Names(); len(got) != 2 || retained == 0 || len(uplink.Fallbacks) > 0 {
 		t.Errorf("got %q in the dead-letter queue, %d retained messages and the fallbacks %v; want two, one and none", got, retained, uplink.Fallbacks)
 	}
 }

@@ -32,7 +32,7 @@ type broker struct {
 	published int
 	acksAll   bool // acknowledge each message immediately
 	accepted  []message
-	aliasMax  uint32            // as announced on the connection
+	maxAlias  uint32            // as announced on the connection
 	aliases   map[uint32]string // topics by alias
 }
 
@@ -48,7 +48,7 @@ type reply struct {
 	packet []byte
 	end    bool // close the connection after the packet
 
-	aliasMax uint32 // for a CONNACK
+	maxAlias uint32 // for a CONNACK
 }
 
 // puback acknowledges or rejects a message.
@@ -70,7 +70,7 @@ func connack(v packet.Version, r packet.Reason, limits map[packet.Property]uint3
 	for id, n := range limits {
 		p.Properties.SetNumber(id, n)
 	}
-	return reply{packet: p.AppendTo(nil, v), end: r.Failed(), aliasMax: limits[packet.TopicAliasMaximum]}
+	return reply{packet: p.AppendTo(nil, v), end: r.Failed(), maxAlias: limits[packet.TopicAliasMaximum]}
 }
 
 // acceptConnect accepts a connection.
@@ -137,7 +137,7 @@ func (b *broker) handle(conn net.Conn, h packet.Header, body []byte) reply {
 		b.conns++
 		b.conn, b.ids, b.version = conn, nil, p.Version
 		r := b.connack(b.conns, &p)
-		b.aliasMax, b.aliases = r.aliasMax, map[uint32]string{}
+		b.maxAlias, b.aliases = r.maxAlias, map[uint32]string{}
 		return r
 	case packet.TypePingreq:
 		return reply{packet: packet.AppendPingresp(nil)}
@@ -158,8 +158,8 @@ func (b *broker) handle(conn net.Conn, h packet.Header, body []byte) reply {
 func (b *broker) handleMessage(p *packet.Publish) reply {
 	b.published++
 	alias := p.Properties.Number(packet.TopicAlias, 0)
-	if alias > b.aliasMax {
-		b.t.Errorf("topic alias %d, the maximum is %d", alias, b.aliasMax)
+	if alias > b.maxAlias {
+		b.t.Errorf("topic alias %d, the maximum is %d", alias, b.maxAlias)
 	}
 	if len(p.Topic) == 0 {
 		if p.Topic = []byte(b.aliases[alias]); len(p.Topic) == 0 {

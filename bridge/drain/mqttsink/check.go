@@ -84,11 +84,11 @@ func (s *Sink) explainConnect(err error, needs Needs, hasTLS bool) (step, fix st
 	if needs.RandomID {
 		ids = fmt.Sprintf("If the broker allows only certain client ids, set client_id in [uplink.mqtt], and allow it with and without the suffix %q", checkClientSuffix)
 	}
-	refused, ok := errors.AsType[*refusal](err)
+	rejected, ok := errors.AsType[*rejection](err)
 	switch {
-	case ok && refused.Reason == packet.BadUserNameOrPassword:
-		return preflight.Authentication, reasonCodes[refused.Reason].connectFix
-	case ok && reasonCodes[refused.Reason].class != temporary:
+	case ok && rejected.Reason == packet.BadUserNameOrPassword:
+		return preflight.Authentication, reasonCodes[rejected.Reason].connectFix
+	case ok && reasonCodes[rejected.Reason].class != temporary:
 		return preflight.Authentication, "check the credentials in [uplink.mqtt]. " + ids
 	case retry.HungUp(err) && hasTLS: // as AWS IoT does if its policy denies the connection
 		return preflight.Authentication, "check the client certificate, the credentials in [uplink.mqtt], and that the broker's policy allows them to connect. " + ids
@@ -126,14 +126,14 @@ func (c *conn) checkLimits(roundTrip time.Duration) []preflight.Finding {
 	if rate := float64(c.maxInflight) / roundTrip.Seconds(); rate < slowRate {
 		window.Result, window.Fix = preflight.Warning, "raise window in [uplink.mqtt]"
 		window.Text += fmt.Sprintf(", which is at most %.0f records/s at this round trip", rate)
-		if c.maxInflight == c.receiveMax {
+		if c.maxInflight == c.maxReceive {
 			window.Fix = "raise the broker's Receive Maximum, which is max_inflight_messages in mosquitto.conf"
 		}
 	}
 	findings := []preflight.Finding{protocol, window}
-	if c.sizeMax < metadata.BatchBytesMax {
+	if c.maxSize < metadata.MaxBatchBytes {
 		findings = append(findings, preflight.Finding{Result: preflight.Warning, Subject: "limits", Fix: reasonCodes[packet.PacketTooLarge].fix,
-			Text: fmt.Sprintf("packets of up to %s bytes; a larger record goes to the dead-letter queue", human.Count(c.sizeMax))})
+			Text: fmt.Sprintf("packets of up to %s bytes; a larger record goes to the dead-letter queue", human.Count(c.maxSize))})
 	}
 	return findings
 }

@@ -41,12 +41,12 @@ func TestCheck(t *testing.T) {
 	for name, test := range map[string]struct {
 		reason packet.Reason
 		limits map[packet.Property]uint32
-		isOld  bool // the broker only supports MQTT 3.1.1
+		old    bool // the broker only supports MQTT 3.1.1
 		fails  bool
 		want   []string
 	}{
 		"MQTT 5":         {want: []string{`ok round trip`, `ok protocol: MQTT 5`, `unknown permissions`, `Guarantee: at-least-once.*cistern.id`}},
-		"MQTT 3.1.1":     {isOld: true, want: []string{`warning protocol`, `Guarantee: .*lost without notice`}},
+		"MQTT 3.1.1":     {old: true, want: []string{`warning protocol`, `Guarantee: .*lost without notice`}},
 		"small packets":  {limits: map[packet.Property]uint32{packet.MaximumPacketSize: 1000}, want: []string{`warning limits: packets of up to 1,000 bytes`}},
 		"only QoS 0":     {limits: map[packet.Property]uint32{packet.MaximumQoS: 0}, fails: true, want: []string{`FAILED connection: .*QoS 0`}},
 		"wrong password": {reason: packet.BadUserNameOrPassword, fails: true, want: []string{`FAILED authentication: .* fix: .*password_file`, `Guarantee: unknown`}},
@@ -60,7 +60,7 @@ func TestCheck(t *testing.T) {
 				if id := string(p.ClientID); id == cfg.ClientID || id == cfg.ClientID+postsClientSuffix {
 					t.Errorf("the check uses the gateway's own client id %q", id)
 				}
-				if test.isOld && p.Version == packet.V5 {
+				if test.old && p.Version == packet.V5 {
 					return connack(packet.V5, packet.UnsupportedProtocolVersion, nil)
 				}
 				return connack(p.Version, test.reason, test.limits)

@@ -74,7 +74,7 @@ type conn struct {
 	received         time.Time               // when the last packet from the broker arrived
 	pinged           bool                    // a PINGREQ has been sent since then
 	receivedBytes    int64                   // mqtt.BytesReceived after the last packet, or at the last check
-	refused          bool                    // the last response was a rejection, after which some brokers close the connection
+	rejected         bool                    // the last response was a rejection, after which some brokers close the connection
 	acked            int64                   // number of messages that the broker has accepted
 	pings            pings
 	aliases          aliases
@@ -91,15 +91,15 @@ type pings struct {
 
 // inflightMsg is a record that has been sent or is about to be.
 type inflightMsg struct {
-	offset                         int64
-	topic                          string
-	mode                           sendMode
-	credit                         credit
-	qos                            byte
-	isRetained, triesWithoutRetain bool       // see retainSupport
-	number                         int64      // position of the message on its connection, starting at 1
-	at                             time.Time  // when it was sent
-	result                         chan error // receives nil once the broker has accepted the record
+	offset                       int64
+	topic                        string
+	mode                         sendMode
+	credit                       credit
+	qos                          byte
+	retained, triesWithoutRetain bool       // see retainSupport
+	number                       int64      // position of the message on its connection, starting at 1
+	at                           time.Time  // when it was sent
+	result                       chan error // receives nil once the broker has accepted the record
 
 	// Guarded by conn.mu.
 	defines  *alias // the topic alias that the message defines, or nil
@@ -132,11 +132,11 @@ func (c *conn) publish(p *packet.Publish, f *inflightMsg) {
 		retry.Wake(c.sending)
 	}
 	c.sent++
-	f.number, f.at, f.qos, f.isRetained = c.sent, time.Now(), p.QoS, p.Retain
+	f.number, f.at, f.qos, f.retained = c.sent, time.Now(), p.QoS, p.Retain
 	c.inflight[c.lastID] = f
 	c.bytes += f.credit.bytes
 	p.PacketID = c.lastID
-	f.defines = c.aliases.apply(p, c.sizeMax)
+	f.defines = c.aliases.apply(p, c.maxSize)
 	c.mu.Unlock()
 	c.packet = p.AppendTo(c.packet[:0], c.version)
 	c.write(c.packet)
@@ -188,7 +188,7 @@ func (c *conn) read() error {
 	for {
 		h, body, err := client.ReadPacket(c.in)
 		if err == nil {
-			c.sink.uplink.Answered()
+			c.sink.uplink.Responded()
 			err = c.handle(h, body)
 		}
 		if err == nil {
@@ -198,7 +198,7 @@ func (c *conn) read() error {
 			}
 			continue
 		}
-		if _, ok := errors.AsType[*refusal](err); ok {
+		if _, ok := errors.AsType[*rejection](err); ok {
 			return err
 		}
 		c.writing.Lock()
@@ -257,7 +257,7 @@ func (c *conn) handleAck(t packet.Type, a *packet.Ack) error {
 		c.mu.Unlock()
 		return fmt.Errorf("%w: unexpected %s", client.ErrProtocol, t)
 	}
-	if a.Reason == packet.NoMatchingSubscribers && !f.isRetained {
+	if a.Reason == packet.NoMatchingSubscribers && !f.retained {
 		c.sink.unsubscribed.add(f.topic)
 	}
 	c.highestResponded, c.progress = max(c.highestResponded, f.number), now
@@ -270,7 +270,7 @@ func (c *conn) handleAck(t packet.Type, a *packet.Ack) error {
 	delete(c.inflight, a.PacketID)
 	c.bytes -= f.credit.bytes
 	accepted := !a.Reason.Failed()
-	c.refused = !accepted
+	c.rejected = !accepted
 	if accepted {
 		c.acked++
 	}
@@ -280,22 +280,22 @@ func (c *conn) handleAck(t packet.Type, a *packet.Ack) error {
 	c.mu.Unlock()
 
 	if accepted {
-		if f.isRetained || f.triesWithoutRetain {
-			c.sink.recordRetainSupport(f.isRetained)
+		if f.retained || f.triesWithoutRetain {
+			c.sink.recordRetainSupport(f.retained)
 		}
 		c.window.acknowledge(f.credit, now.Sub(f.at), now)
 		c.sink.throttle.acknowledge(now)
 		f.result <- nil
 		return nil
 	}
-	refused := newRefusal(t, a.Reason, &a.Properties)
-	if refused.isThrottling() {
+	rejected := newRejection(t, a.Reason, &a.Properties)
+	if rejected.isThrottling() {
 		c.sink.throttle.rejected(now)
 	}
-	if a.Reason == packet.RetainNotSupported && f.isRetained {
+	if a.Reason == packet.RetainNotSupported && f.retained {
 		c.sink.recordRetainSupport(false)
 	}
-	f.result <- refused
+	f.result <- rejected
 	return nil
 }
 
@@ -322,7 +322,7 @@ func (c *conn) watch() error {
 			return context.Cause(c.ctx)
 		case <-sending:
 			continue
-		case <-time.After(retry.UntilNext(min(interval, c.sink.timing.answer/2))):
+		case <-time.After(retry.UntilNext(min(interval, c.sink.timing.response/2))):
 		}
 		c.trackPartialRead()
 		ping, err := c.checkLiveness(time.Now(), c.window.slowestRTT())
@@ -365,7 +365,7 @@ func (c *conn) checkLiveness(now time.Time, rtt time.Duration) (ping bool, err e
 		}
 	}
 	// On a slow uplink, the next response can't come until the next message has been transferred.
-	timeout := c.sink.timing.answer + sendTime(min(c.bytes, largest+queuedBytes))
+	timeout := c.sink.timing.response + sendTime(min(c.bytes, largest+queuedBytes))
 	stalled, silence := now.Sub(c.progress), now.Sub(c.received)
 	if len(c.inflight) > 0 && stalled >= timeout {
 		return false, errNoAck
@@ -413,16 +413,16 @@ func (c *conn) informThrottle(err error) error {
 	suspected, anyRetained := false, false
 	for _, f := range c.inflight {
 		suspected = suspected || f.mode == delayed
-		anyRetained = anyRetained || f.isRetained
+		anyRetained = anyRetained || f.retained
 	}
-	refused, hasReason := errors.AsType[*refusal](err)
-	closedWithoutReason := retry.HungUp(err) && !c.refused
-	reasonIsAmbiguous := hasReason && reasonCodes[refused.Reason].class == ambiguous
+	rejected, hasReason := errors.AsType[*rejection](err)
+	closedWithoutReason := retry.HungUp(err) && !c.rejected
+	reasonIsAmbiguous := hasReason && reasonCodes[rejected.Reason].class == ambiguous
 	unexplained := closedWithoutReason || reasonIsAmbiguous
 	switch t, now := &c.sink.throttle, time.Now(); {
-	case hasReason && refused.isThrottling():
+	case hasReason && rejected.isThrottling():
 		t.rejected(now)
-	case hasReason && refused.Reason == packet.RetainNotSupported && anyRetained:
+	case hasReason && rejected.Reason == packet.RetainNotSupported && anyRetained:
 		c.sink.recordRetainSupport(false)
 	case suspected:
 		t.blameRecord()
@@ -464,19 +464,19 @@ func (c *conn) hasSingleInflight() bool {
 	return len(c.inflight) == 1
 }
 
-// hasRefused reports whether the broker's last response before the connection closed was a rejection.
-func (c *conn) hasRefused() bool {
+// hasRejected reports whether the broker's last response before the connection closed was a rejection.
+func (c *conn) hasRejected() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.refused
+	return c.rejected
 }
 
 // close closes the connection for the given reason. If the reason is context.Canceled, it sends DISCONNECT
 // and gives the broker time to read the preceding messages. Without that, a new connection with the same
 // client ID could make the broker drop them.
 func (c *conn) close(reason error) {
-	isClean := errors.Is(reason, context.Canceled)
-	if !isClean {
+	clean := errors.Is(reason, context.Canceled)
+	if !clean {
 		c.net.Close()
 	}
 	if c.receiver != nil {
@@ -484,7 +484,7 @@ func (c *conn) close(reason error) {
 		c.receiver.Detach(reason)
 		stuck.Stop()
 	}
-	if !isClean {
+	if !clean {
 		return
 	}
 	time.AfterFunc(closeTimeout, func() { c.net.Close() })

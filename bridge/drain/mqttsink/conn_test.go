@@ -43,7 +43,7 @@ func TestWindow(t *testing.T) {
 	}
 }
 
-// Large messages are limited by WindowBytesMax, not by their number.
+// Large messages are limited by MaxWindowBytes, not by their number.
 func TestWindowByteLimit(t *testing.T) {
 	b := newBroker(t)
 	l := sinktest.NewLog("s", 0)
@@ -55,8 +55,8 @@ func TestWindowByteLimit(t *testing.T) {
 	b.awaitMessages(5)
 	for range 7 {
 		open, _ := b.messageCounts()
-		if open > WindowBytesMax/900_000 {
-			t.Errorf("%d unacknowledged messages of 900 kB, want at most %d", open, WindowBytesMax/900_000)
+		if open > MaxWindowBytes/900_000 {
+			t.Errorf("%d unacknowledged messages of 900 kB, want at most %d", open, MaxWindowBytes/900_000)
 		}
 		b.ackOldest(1)
 		_, published := b.messageCounts()
@@ -108,14 +108,14 @@ func TestUplinkState(t *testing.T) {
 	l := sinktest.NewLog("s", 0).Fill(t, 1, 1)
 	g := sinktest.Start(t, s, sinktest.Setup{}, l)
 	g.Until("the uplink is down", func(s drain.Status) bool { return s.Uplink.State == status.UplinkDown })
-	if up := g.Drainer.Status().Uplink; !up.LastAnswer.IsZero() || up.Mode != "at_least_once" {
+	if up := g.Drainer.Status().Uplink; !up.LastResponse.IsZero() || up.Mode != "at_least_once" {
 		t.Errorf("uplink %+v, want no response yet, and mode at_least_once", up)
 	}
 	g.Stop()
 
 	silent = newBroker(t)
 	s = sink(t, silent.config())
-	s.timing.answer = 50 * time.Millisecond
+	s.timing.response = 50 * time.Millisecond
 	g = sinktest.Start(t, s, sinktest.Setup{}, l)
 	g.Until("the status shows the missing acknowledgment", func(s drain.Status) bool {
 		return strings.Contains(s.Uplink.LastError, "did not acknowledge")
@@ -159,7 +159,7 @@ func TestUnresponsiveBroker(t *testing.T) {
 		"no response in time on a slow uplink": {&conn{received: now, progress: ago(5 * ResponseTimeout), inflight: large(200 << 10), bytes: 200 << 10}, false, errNoAck},
 	} {
 		c.conn.sink, c.conn.ping = sink(t, Config{URL: "mqtt://h"}), PingInterval
-		c.conn.sink.timing.answer, c.conn.sink.timing.drop = ResponseTimeout, DropTimeout
+		c.conn.sink.timing.response, c.conn.sink.timing.drop = ResponseTimeout, DropTimeout
 		if ping, err := c.conn.checkLiveness(now, 0); ping != c.ping || err != c.want {
 			t.Errorf("%s: got PINGREQ %v, %v; want %v, %v", name, ping, err, c.ping, c.want)
 		}

@@ -15,9 +15,9 @@ import (
 type negotiated struct {
 	version         packet.Version
 	qos             byte          // QoS for records; in a bridge, the maximum
-	sizeMax         int64         // maximum size of a PUBLISH packet
+	maxSize         int64         // maximum size of a PUBLISH packet
 	maxInflight     int           // maximum number of messages in flight
-	receiveMax      int           // the broker's Receive Maximum
+	maxReceive      int           // the broker's Receive Maximum
 	retainAvailable bool          // the broker supports retained messages
 	ping            time.Duration // how long the broker may be quiet before a PINGREQ is sent
 }
@@ -70,11 +70,11 @@ func (c *conn) negotiate(p *packet.Properties) error {
 		c.qos = 2 // each rule has its own
 	}
 	c.qos = min(c.qos, byte(p.Number(packet.MaximumQoS, 2)))
-	c.receiveMax = int(p.Number(packet.ReceiveMaximum, math.MaxUint16))
-	c.maxInflight = min(cfg.Window, c.receiveMax, client.MaxPublishID)
+	c.maxReceive = int(p.Number(packet.ReceiveMaximum, math.MaxUint16))
+	c.maxInflight = min(cfg.Window, c.maxReceive, client.MaxPublishID)
 	c.aliases.max = min(maxAliases, int(p.Number(packet.TopicAliasMaximum, 0)))
 	c.retainAvailable = p.Number(packet.RetainAvailable, 1) == 1
-	c.sizeMax = int64(p.Number(packet.MaximumPacketSize, packet.RemainingLengthMax))
+	c.maxSize = int64(p.Number(packet.MaximumPacketSize, packet.MaxRemainingLength))
 	c.ping = client.PingInterval(p, c.sink.timing.ping)
 	if c.qos == 0 {
 		return errors.New("the broker allows QoS 0 only, which has no acknowledgments: records wait until it allows QoS 1")

@@ -53,7 +53,7 @@
 // # Rejected records
 //
 // [reasonCodes] lists the meaning of each reason code. A record that the broker will never accept goes to the
-// dead-letter queue; see [queue.Refused]. After a temporary rejection, the record is resent.
+// dead-letter queue; see [queue.Rejected]. After a temporary rejection, the record is resent.
 //
 // Some failures do not reveal whether the record is to blame: reason codes 0x80 and 0x83, a closed
 // connection, and a message that gets no response while others do. With MQTT 3.1.1, closing the connection is
@@ -77,7 +77,7 @@
 // # The connection
 //
 // All flows share one connection ([conn]). Each flow has a [queue] and a [publisher], which publishes the
-// flow's records in order and waits for the responses. At most Window messages and [WindowBytesMax] bytes are
+// flow's records in order and waits for the responses. At most Window messages and [MaxWindowBytes] bytes are
 // unacknowledged at a time.
 //
 // Reports use a second connection if the broker allows one.

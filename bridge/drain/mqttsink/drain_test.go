@@ -47,7 +47,7 @@ func TestBrokerKilledAndConnectionsCut(t *testing.T) {
 		case 0, 2:
 			network.Cut()
 		case 1:
-			network.LoseAnswer()
+			network.LoseResponse()
 		case 3:
 			// The killed broker loses messages that it has not sent to the subscriber yet.
 			await.True(t, func() bool { return l.compare("plant/", a, b).lost < 1000 }, "fewer than 1000 records on their way to the subscriber")
@@ -70,7 +70,7 @@ func TestBrokerKilledAndConnectionsCut(t *testing.T) {
 	if n := int(conns.Load()) - 1; f.repeated > n*(windowSize+1) {
 		t.Errorf("%d repeated records after %d failures, want at most %d for each", f.repeated, n, windowSize+1)
 	}
-	if q := g.Quarantine.Names(); len(q) != 0 {
+	if q := g.DLQ.Names(); len(q) != 0 {
 		t.Errorf("dead-lettered: %v, want none", q)
 	}
 }
@@ -163,7 +163,7 @@ func TestMosquittoAcceptsTopics(t *testing.T) {
 // Mosquitto rejects some records because of their topic or size. Those are dead-lettered, and all others
 // arrive exactly once and in order. With max_queued_messages 0, Mosquitto 2.0.11 closes the connection after
 // each rejection, so the records in flight are duplicated.
-func TestMosquittoRefuses(t *testing.T) {
+func TestMosquittoRejects(t *testing.T) {
 	aclFile := filepath.Join(t.TempDir(), "acl")
 	if err := os.WriteFile(aclFile, []byte("topic read #\ntopic write plant/a\ntopic write plant/b\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -186,7 +186,7 @@ func TestMosquittoRefuses(t *testing.T) {
 			a.Fill(t, 3, 10)
 			g := start(t, m.config(), a, b)
 			up := drainQuickly(g, a, b).Uplink
-			if q := g.Quarantine.Names(); !slices.Equal(q, []string{"a/0@31-31 PACKET_TOO_LARGE", "a/0@34-34 PACKET_TOO_LARGE", "a/0@35-35 NOT_AUTHORIZED", "a/0@37-37 NOT_AUTHORIZED"}) {
+			if q := g.DLQ.Names(); !slices.Equal(q, []string{"a/0@31-31 PACKET_TOO_LARGE", "a/0@34-34 PACKET_TOO_LARGE", "a/0@35-35 NOT_AUTHORIZED", "a/0@37-37 NOT_AUTHORIZED"}) {
 				t.Errorf("dead-lettered: %v, want records 31, 34, 35 and 37", q)
 			}
 			for log, want := range map[*sinktest.Log][]string{a: a.Values(31, 34, 35, 37), b: b.Values()} {

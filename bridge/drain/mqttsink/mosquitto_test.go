@@ -46,7 +46,7 @@ func sink(t testing.TB, cfg Config) *Sink {
 		t.Fatal(err)
 	}
 	s.Backoff = retry.Backoff{Min: 5 * time.Millisecond, Max: 50 * time.Millisecond}
-	s.timing.connect, s.timing.answer, s.timing.ping = await.Limit, await.Limit, await.Limit
+	s.timing.connect, s.timing.response, s.timing.ping = await.Limit, await.Limit, await.Limit
 	s.timing.drop, s.throttle.pause, s.throttle.minLimit = await.Limit, time.Millisecond, 10_000
 	return s
 }

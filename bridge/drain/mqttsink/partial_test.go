@@ -14,10 +14,10 @@ import (
 	"cistern/segstore/batch"
 )
 
-// batchingCentre responds to several records at a time, in order, as MQTT brokers do.
-type batchingCentre struct {
+// batchingUpstream responds to several records at a time, in order, as MQTT brokers do.
+type batchingUpstream struct {
 	rng      *rand.Rand // chooses when to respond; if nil, it responds when the queue is empty
-	refused  map[int64]bool
+	rejected map[int64]bool
 	cutsLeft int     // number of connections that are still to break
 	got      []int64 // in the order of arrival
 	pending  []int64
@@ -25,7 +25,7 @@ type batchingCentre struct {
 
 var errCut = errors.New("cut")
 
-func (b *batchingCentre) Publish(q *queue) error {
+func (b *batchingUpstream) Publish(q *queue) error {
 	b.pending = nil
 	for r := range q.Records(context.Background()) {
 		if r != nil {
@@ -34,29 +34,29 @@ func (b *batchingCentre) Publish(q *queue) error {
 		if r != nil && !r.Isolate && (b.rng == nil || b.rng.IntN(8) > 0) {
 			continue
 		}
-		if refused, err := b.answer(q); refused || err != nil {
+		if rejected, err := b.respond(q); rejected || err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (b *batchingCentre) answer(q *queue) (refused bool, err error) {
+func (b *batchingUpstream) respond(q *queue) (rejected bool, err error) {
 	for _, offset := range b.pending {
 		switch {
-		case b.refused[offset]:
-			refused = true
-			q.Refused(offset, &drain.Error{Reason: "DENIED", Own: true, Err: errors.New("denied")})
+		case b.rejected[offset]:
+			rejected = true
+			q.Rejected(offset, &drain.Error{Reason: "DENIED", Own: true, Err: errors.New("denied")})
 		case b.cutsLeft > 0 && b.rng.IntN(20) == 0:
 			b.cutsLeft--
-			return refused, errCut
+			return rejected, errCut
 		default:
 			b.got = append(b.got, offset)
 			q.Arrived(offset + 1)
 		}
 	}
 	b.pending = nil
-	return refused, nil
+	return rejected, nil
 }
 
 // fakeDrain sends the way the drain does, splitting the records into batches at arbitrary offsets.
@@ -64,10 +64,10 @@ type fakeDrain struct {
 	t      *testing.T
 	sink   *Sink
 	sender drain.Sender
-	to     *batchingCentre
+	to     *batchingUpstream
 }
 
-func newFakeDrain(t *testing.T, to *batchingCentre) *fakeDrain {
+func newFakeDrain(t *testing.T, to *batchingUpstream) *fakeDrain {
 	s := &fakeDrain{t: t, sink: &Sink{}, to: to}
 	t.Cleanup(s.reopen)
 	s.reopen()
@@ -117,30 +117,30 @@ func (f *fakeDrain) send(offsets ...int64) (next int64, err error) {
 func TestPartialBatches(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 1))
-		centre := &batchingCentre{rng: rng, refused: map[int64]bool{}, cutsLeft: rng.IntN(5)}
+		upstream := &batchingUpstream{rng: rng, rejected: map[int64]bool{}, cutsLeft: rng.IntN(5)}
 		const end = 100
 		var want []int64
 		for o := range int64(end) {
 			if rng.IntN(6) == 0 {
-				centre.refused[o] = true
+				upstream.rejected[o] = true
 			} else {
 				want = append(want, o)
 			}
 		}
-		s := newFakeDrain(t, centre)
+		s := newFakeDrain(t, upstream)
 		for at := int64(0); at < end; {
 			pieces := []int64{at}
 			for last := at; last < end && len(pieces) < 5; pieces = append(pieces, last) {
 				last = min(end, last+1+rng.Int64N(20))
 			}
 			next, err := s.send(pieces...)
-			refusal, _ := errors.AsType[*drain.Error](err)
-			if at = next; err == nil || refusal == nil {
+			rejection, _ := errors.AsType[*drain.Error](err)
+			if at = next; err == nil || rejection == nil {
 				continue
 			}
-			r := refusal.Records
-			if refusal.Kind != drain.Refused || r.To != r.From+1 || !centre.refused[r.From] || r.From < at {
-				t.Fatalf("seed %d: got the rejection %+v at offset %d, want one for a single rejected record", seed, refusal, at)
+			r := rejection.Records
+			if rejection.Kind != drain.Rejected || r.To != r.From+1 || !upstream.rejected[r.From] || r.From < at {
+				t.Fatalf("seed %d: got the rejection %+v at offset %d, want one for a single rejected record", seed, rejection, at)
 			}
 			if at < r.From {
 				if at, err = s.send(at, r.From); err != nil {
@@ -150,14 +150,14 @@ func TestPartialBatches(t *testing.T) {
 			if _, err = s.send(r.From, r.To); errors.Is(err, errCut) {
 				continue
 			}
-			if drain.KindOf(err) != drain.Refused {
+			if drain.KindOf(err) != drain.Rejected {
 				t.Fatalf("seed %d: record %d was sent alone: got %v, want a rejection", seed, r.From, err)
 			}
 			at = r.To
 			s.reopen()
 		}
-		if !slices.Equal(centre.got, want) {
-			t.Fatalf("seed %d: the upstream got %v, want %v", seed, centre.got, want)
+		if !slices.Equal(upstream.got, want) {
+			t.Fatalf("seed %d: the upstream got %v, want %v", seed, upstream.got, want)
 		}
 	}
 }
@@ -166,21 +166,21 @@ func TestPartialBatches(t *testing.T) {
 // that the latest value of a topic arrives last.
 func TestRejectedRecordIsAcceptedLater(t *testing.T) {
 	for _, reopened := range []bool{false, true} {
-		centre := &batchingCentre{refused: map[int64]bool{3: true, 5: true}}
-		s := newFakeDrain(t, centre)
-		if _, err := s.send(0, 10); drain.KindOf(err) != drain.Refused {
+		upstream := &batchingUpstream{rejected: map[int64]bool{3: true, 5: true}}
+		s := newFakeDrain(t, upstream)
+		if _, err := s.send(0, 10); drain.KindOf(err) != drain.Rejected {
 			t.Fatal(err)
 		}
 		if reopened {
 			s.reopen()
 		}
-		centre.refused = nil
+		upstream.rejected = nil
 		if _, err := s.send(0, 3, 4, 10); err != nil {
 			t.Fatal(err)
 		}
 		want := slices.Concat(offsets(0, 3), []int64{4, 6, 7, 8, 9}, offsets(3, 10))
-		if !slices.Equal(centre.got, want) {
-			t.Errorf("sender reopened %v: the upstream got %v, want %v", reopened, centre.got, want)
+		if !slices.Equal(upstream.got, want) {
+			t.Errorf("sender reopened %v: the upstream got %v, want %v", reopened, upstream.got, want)
 		}
 	}
 }

@@ -80,9 +80,9 @@ func (s *Sink) Post(ctx context.Context, stream, key string, value []byte) error
 	if err == nil || ctx.Err() != nil {
 		return cmp.Or(ctx.Err(), err)
 	}
-	refused, isRefusal := errors.AsType[*refusal](err)
-	isTemporary := isRefusal && reasonCodes[refused.Reason].class == temporary
-	if isTemporary || c == p.shared && !isRefusal { // a record may have caused the shared connection to close
+	rejected, isRejection := errors.AsType[*rejection](err)
+	isTemporary := isRejection && reasonCodes[rejected.Reason].class == temporary
+	if isTemporary || c == p.shared && !isRejection { // a record may have caused the shared connection to close
 		return err
 	}
 	// With MQTT 3.1.1, a broker rejects a message by closing the connection.
@@ -130,7 +130,7 @@ func (s *Sink) postConn(ctx context.Context) (*conn, error) {
 	}
 	c, err := p.connect(ctx)
 	records := s.latest.Load()
-	refused, isRefusal := errors.AsType[*refusal](err)
+	rejected, isRejection := errors.AsType[*rejection](err)
 	switch {
 	case err == nil:
 		s.fallbacks.Clear(drain.OneConnection, "")
@@ -139,7 +139,7 @@ func (s *Sink) postConn(ctx context.Context) (*conn, error) {
 		p.shared = records
 		s.fallbacks.Set(drain.OneConnection, "", "the broker rejects a second connection, so reports use the one for records")
 		return records, nil
-	case isRefusal && reasonCodes[refused.Reason].class != temporary, retry.HungUp(err):
+	case isRejection && reasonCodes[rejected.Reason].class != temporary, retry.HungUp(err):
 		err = &drain.Error{Kind: drain.Denied, Err: fmt.Errorf("allow a second connection, with the client id %q: %w", p.sink.cfg.ClientID, err)}
 	}
 	return c, err
@@ -148,8 +148,8 @@ func (s *Sink) postConn(ctx context.Context) (*conn, error) {
 // exceedsSessions reports whether err may mean that this user has reached the broker's session limit, as
 // happens with Azure Event Grid.
 func exceedsSessions(err error) bool {
-	refused, ok := errors.AsType[*refusal](err)
-	return ok && refused.Packet == packet.TypeConnack && refused.Reason == packet.QuotaExceeded
+	rejected, ok := errors.AsType[*rejection](err)
+	return ok && rejected.Packet == packet.TypeConnack && rejected.Reason == packet.QuotaExceeded
 }
 
 // yield closes the post connection unless it is in use, so that the records can have the broker's only

@@ -103,9 +103,9 @@ func (p *publisher) send(ctx context.Context, r *queuedRecord) (f *inflightMsg, 
 		}
 	}
 	size := publish.Size(c.version)
-	if int64(size) > c.sizeMax {
-		f.result <- &refusal{Rejection: client.Rejection{Packet: packet.TypePuback, Reason: packet.PacketTooLarge,
-			Text: fmt.Sprintf("%d bytes, its limit is %d", size, c.sizeMax)}}
+	if int64(size) > c.maxSize {
+		f.result <- &rejection{Rejection: client.Rejection{Packet: packet.TypePuback, Reason: packet.PacketTooLarge,
+			Text: fmt.Sprintf("%d bytes, its limit is %d", size, c.maxSize)}}
 		return f, nil
 	}
 	if f.credit, err = c.window.acquire(ctx, size, r.Isolate || f.mode != pipelined); err != nil {
@@ -136,9 +136,9 @@ func (p *publisher) handleResponses(q *queue, flights <-chan *inflightMsg, stop 
 			stop()
 		}
 		p.conn.window.release(f.credit) // must come after stop, or the next record could be sent
-		refused, _ := err.(*refusal)
-		if refused != nil && refused.isPermanent() && p.conn.sink.retain.mayBeCause(f) {
-			refused, err = nil, fmt.Errorf("%s; trying again without the retain flag", f.describe(err)) // not wrapped, so that it counts as temporary
+		rejected, _ := err.(*rejection)
+		if rejected != nil && rejected.isPermanent() && p.conn.sink.retain.mayBeCause(f) {
+			rejected, err = nil, fmt.Errorf("%s; trying again without the retain flag", f.describe(err)) // not wrapped, so that it counts as temporary
 		}
 		switch {
 		case err == nil:
@@ -150,8 +150,8 @@ func (p *publisher) handleResponses(q *queue, flights <-chan *inflightMsg, stop 
 			}
 		case first != nil:
 			last = f
-		case refused != nil && refused.isPermanent():
-			q.Refused(f.offset, &drain.Error{Reason: refused.name(), Own: true, Err: f.describe(err)})
+		case rejected != nil && rejected.isPermanent():
+			q.Rejected(f.offset, &drain.Error{Reason: rejected.name(), Own: true, Err: f.describe(err)})
 		default:
 			first, last, failure = f, f, err
 		}
@@ -163,8 +163,8 @@ func (p *publisher) handleResponses(q *queue, flights <-chan *inflightMsg, stop 
 		return failure
 	}
 	err := p.classify(first, last.offset, failure)
-	if refused, ok := errors.AsType[*drain.Error](err); ok {
-		q.Refused(first.offset, refused)
+	if rejected, ok := errors.AsType[*drain.Error](err); ok {
+		q.Rejected(first.offset, rejected)
 	}
 	return err
 }
@@ -172,7 +172,7 @@ func (p *publisher) handleResponses(q *queue, flights <-chan *inflightMsg, stop 
 // countResend updates the counters for a record that will be resent because it or an earlier record failed.
 // result is the record's own result. failedTopics accumulates the topics of the failed records.
 func (p *publisher) countResend(f *inflightMsg, result error, failedTopics map[string]bool) {
-	refused, _ := result.(*refusal)
+	refused, _ := result.(*rejection)
 	published, rejected := f.number > 0, refused != nil && refused.Packet != packet.TypeDisconnect
 	if published && !rejected {
 		p.conn.sink.repeated.Add(1)
@@ -214,10 +214,10 @@ func (p *publisher) classify(f *inflightMsg, last int64, failure error) error {
 // rather than another record.
 func (p *publisher) interpret(f *inflightMsg, failure error) (reason string, kind failureClass, exact bool) {
 	c := p.conn
-	if e, ok := errors.AsType[*refusal](failure); ok {
+	if e, ok := errors.AsType[*rejection](failure); ok {
 		return e.name(), reasonCodes[e.Reason].class, e.Packet != packet.TypeDisconnect || c.hasSingleInflight()
 	}
-	if (retry.HungUp(failure) || errors.Is(failure, client.ErrProtocol)) && !c.hasRefused() {
+	if (retry.HungUp(failure) || errors.Is(failure, client.ErrProtocol)) && !c.hasRejected() {
 		return "CONNECTION_CLOSED", ambiguous, c.hasSingleInflight()
 	}
 	if errors.Is(failure, errNoAck) {

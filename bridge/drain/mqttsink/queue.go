@@ -54,7 +54,7 @@ type queue struct {
 	arrived       int64          // the upstream has all records below this offset
 	isolateOffset int64          // offset of the record to send on its own, or -1
 
-	refusal       *drain.Error // the first rejection since Publish was called
+	rejection     *drain.Error // the first rejection since Publish was called
 	afterRejected recordPos    // position just after the last rejected record; zero if there is none
 }
 
@@ -70,7 +70,7 @@ type queuedBatch struct {
 	bytes    []byte
 	header   batch.Header
 	sequence int32
-	done     func(centreOffset int64, err error)
+	done     func(upstreamOffset int64, err error)
 }
 
 // errWithdrawn is the result of batches that were not sent because the queue was closed or an earlier batch
@@ -175,9 +175,9 @@ func (q *queue) unpack(p *queuedBatch, from, isolate int64, yield func(*queuedRe
 		return false
 	}
 	next := queuedRecord{Epoch: p.header.LeaderEpoch}
-	for r, err := range batch.Records(p.bytes, batch.DecodedBytesMax) {
+	for r, err := range batch.Records(p.bytes, batch.MaxDecodedBytes) {
 		if err != nil {
-			q.recordsErr = &drain.Error{Kind: drain.Refused, Reason: "UNDECODABLE", Err: err}
+			q.recordsErr = &drain.Error{Kind: drain.Rejected, Reason: "UNDECODABLE", Err: err}
 			return false
 		}
 		if r.Offset < from {
@@ -195,7 +195,7 @@ func (q *queue) unpack(p *queuedBatch, from, isolate int64, yield func(*queuedRe
 func (q *queue) Arrived(next int64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.refusal != nil {
+	if q.rejection != nil {
 		q.sink.progress.remember(q.afterRejected, next)
 		return
 	}
@@ -207,18 +207,18 @@ func (q *queue) Arrived(next int64) {
 	q.reportDone()
 }
 
-// Refused reports that the upstream has permanently rejected the record at offset. All earlier records have
+// Rejected reports that the upstream has permanently rejected the record at offset. All earlier records have
 // arrived or were rejected. err holds the reason, and this method fills in its kind and offset.
 //
 // The drain resends the record on its own. If the upstream rejects it again, the drain moves it to the
 // dead-letter queue, and later records that have already arrived are not resent. If the upstream accepts it
 // this time, they are resent, so that the latest value of a topic arrives last.
-func (q *queue) Refused(offset int64, err *drain.Error) {
+func (q *queue) Rejected(offset int64, err *drain.Error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.refusal == nil {
-		err.Kind, err.Records = drain.Refused, drain.Range{From: offset, To: offset + 1}
-		q.refusal = err
+	if q.rejection == nil {
+		err.Kind, err.Records = drain.Rejected, drain.Range{From: offset, To: offset + 1}
+		q.rejection = err
 	} else {
 		q.sink.progress.remember(q.afterRejected, offset)
 	}
@@ -263,9 +263,9 @@ func (q *queue) reportDone() {
 func (q *queue) fail(err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.refusal != nil {
-		q.isolateOffset, q.afterRejected = q.refusal.Records.From, q.positionOf(q.refusal.Records.To)
-		err, q.refusal = q.refusal, nil
+	if q.rejection != nil {
+		q.isolateOffset, q.afterRejected = q.rejection.Records.From, q.positionOf(q.rejection.Records.To)
+		err, q.rejection = q.rejection, nil
 	}
 	for i, p := range q.batches {
 		if i == 0 {

@@ -17,39 +17,39 @@ import (
 	"cistern/segstore/batch"
 )
 
-// fakeCentre is a drain.Sink whose queues publish one record at a time, without a connection.
-type fakeCentre struct {
+// fakeUpstream is a drain.Sink whose queues publish one record at a time, without a connection.
+type fakeUpstream struct {
 	Sink
-	refuse func(offset int64) error // if nil, all records are accepted
+	reject func(offset int64) error // if nil, all records are accepted
 
 	mu  sync.Mutex
 	got []int64
 }
 
-func (c *fakeCentre) Run(ctx context.Context) error {
+func (c *fakeUpstream) Run(ctx context.Context) error {
 	<-ctx.Done()
 	c.queues.Wait()
 	return nil
 }
 
-func (c *fakeCentre) Uplink() status.Uplink { return status.Uplink{State: status.UplinkUp} }
+func (c *fakeUpstream) Uplink() status.Uplink { return status.Uplink{State: status.UplinkUp} }
 
-func (c *fakeCentre) Open(_ context.Context, p metadata.PartitionID, cursor *drain.Cursor, _ drain.Opening) (drain.Sender, error) {
+func (c *fakeUpstream) Open(_ context.Context, p metadata.PartitionID, cursor *drain.Cursor, _ drain.Opening) (drain.Sender, error) {
 	if cursor.Producer < 0 {
 		cursor.BeginAssigned(time.Now(), drain.Target{Topic: p.Stream}, 0, 0, 0)
 	}
 	return c.startQueue(p, c.publish), nil
 }
 
-func (c *fakeCentre) publish(q *queue) error {
+func (c *fakeUpstream) publish(q *queue) error {
 	for r := range q.Records(context.Background()) {
 		if r == nil {
 			continue
 		}
-		if c.refuse != nil {
-			err := c.refuse(r.Offset)
-			if refusal, ok := err.(*drain.Error); ok {
-				q.Refused(r.Offset, refusal)
+		if c.reject != nil {
+			err := c.reject(r.Offset)
+			if rejection, ok := err.(*drain.Error); ok {
+				q.Rejected(r.Offset, rejection)
 			}
 			if err != nil {
 				return err
@@ -76,9 +76,9 @@ func offsets(from, to int64) (all []int64) {
 func TestEachRecordOnce(t *testing.T) {
 	log := sinktest.NewLog("s", 0).Fill(t, 20, 10)
 	log.Damage(155, batch.HeaderLen+5)
-	c := &fakeCentre{}
+	c := &fakeUpstream{}
 	cuts := int64(0)
-	c.refuse = func(offset int64) error {
+	c.reject = func(offset int64) error {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		switch {
@@ -96,7 +96,7 @@ func TestEachRecordOnce(t *testing.T) {
 	if !slices.Equal(c.got, want) {
 		t.Errorf("the upstream got %v, want %v", c.got, want)
 	}
-	if deadLetters := g.Quarantine.Names(); !slices.Equal(deadLetters, []string{"s/0@150-159 DAMAGED_ON_FLASH", "s/0@42-42 TOO_LARGE"}) {
+	if deadLetters := g.DLQ.Names(); !slices.Equal(deadLetters, []string{"s/0@150-159 DAMAGED_ON_FLASH", "s/0@42-42 TOO_LARGE"}) {
 		t.Errorf("dead-lettered: %v, want records 150-159 and 42", deadLetters)
 	}
 }
@@ -106,7 +106,7 @@ func TestEachRecordOnce(t *testing.T) {
 func TestNoBatchOvertakesFailedOne(t *testing.T) {
 	log := sinktest.NewLog("s", 0).Fill(t, 4, 5)
 	log.Damage(5, batch.HeaderLen+5)
-	c := &fakeCentre{}
+	c := &fakeUpstream{}
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- c.Run(ctx) }()
@@ -166,7 +166,7 @@ func TestMaxRememberedPositions(t *testing.T) {
 // their topic.
 func TestArrivedRecordsAreSplitAgain(t *testing.T) {
 	log := sinktest.NewLog("s", 0).Fill(t, 3, 5)
-	c := &fakeCentre{}
+	c := &fakeUpstream{}
 	c.progress.remember(recordPos{log.ID, sinktest.Epoch, 0}, 12)
 	for offset := int64(0); offset < 15; offset += 5 {
 		q, result := c.startQueue(log.ID, c.publish), make(chan error, 1)

@@ -9,27 +9,27 @@ import (
 	"cistern/bridge/mqtt/packet"
 )
 
-// refusal is a client.Rejection, interpreted for the uplink.
-type refusal struct {
+// rejection is a client.Rejection, interpreted for the uplink.
+type rejection struct {
 	client.Rejection
 	local string // overrides the error text when the sink itself rejects a record
 }
 
-func newRefusal(t packet.Type, r packet.Reason, p *packet.Properties) *refusal {
-	return &refusal{Rejection: *client.NewRejection(t, r, p)}
+func newRejection(t packet.Type, r packet.Reason, p *packet.Properties) *rejection {
+	return &rejection{Rejection: *client.NewRejection(t, r, p)}
 }
 
 // withHint converts a *client.Rejection into a rejection error whose text includes a hint. Other errors are
 // returned unchanged.
 func withHint(err error) error {
 	if r, ok := errors.AsType[*client.Rejection](err); ok {
-		return &refusal{Rejection: *r}
+		return &rejection{Rejection: *r}
 	}
 	return err
 }
 
 // Error returns the name that the MQTT standard gives the reason code, followed by the fix if there is one.
-func (r *refusal) Error() string {
+func (r *rejection) Error() string {
 	if r.local != "" {
 		return r.local
 	}
@@ -45,17 +45,17 @@ func (r *refusal) Error() string {
 }
 
 // name returns the reason as it appears in the dead-letter queue, such as NOT_AUTHORIZED.
-func (r *refusal) name() string {
+func (r *rejection) name() string {
 	return strings.ToUpper(strings.NewReplacer(" ", "_", "-", "_").Replace(r.Reason.String()))
 }
 
 // isPermanent reports whether the broker will never accept the rejected record.
-func (r *refusal) isPermanent() bool {
+func (r *rejection) isPermanent() bool {
 	return r.Packet != packet.TypeDisconnect && reasonCodes[r.Reason].class == permanent
 }
 
 // isThrottling reports whether the broker is asking for a lower message rate.
-func (r *refusal) isThrottling() bool {
+func (r *rejection) isThrottling() bool {
 	return r.Reason == packet.MessageRateTooHigh || r.Reason == packet.QuotaExceeded
 }
 

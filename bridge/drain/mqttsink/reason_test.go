@@ -15,21 +15,21 @@ import (
 	"cistern/segstore/batch"
 )
 
-// refusedOffset is the offset of the record that the broker rejects. It accepts all others.
-const refusedOffset = 5
+// rejectedOffset is the offset of the record that the broker rejects. It accepts all others.
+const rejectedOffset = 5
 
-// newRefusingBroker returns a broker that uses the given function to respond to the record at refusedOffset,
+// newRejectingBroker returns a broker that uses the given function to respond to the record at rejectedOffset,
 // and accepts all others. times is how many times that record has arrived.
-func newRefusingBroker(t *testing.T, answer func(times int, p *packet.Publish) reply) *broker {
+func newRejectingBroker(t *testing.T, response func(times int, p *packet.Publish) reply) *broker {
 	b := newBroker(t)
 	times := 0
-	value := string(sinktest.NewLog("s", 0).Value(refusedOffset))
+	value := string(sinktest.NewLog("s", 0).Value(rejectedOffset))
 	b.reply = func(p *packet.Publish) reply {
 		if string(p.Payload) != value {
 			return puback(p, packet.Success)
 		}
 		times++
-		return answer(times, p)
+		return response(times, p)
 	}
 	return b
 }
@@ -59,10 +59,10 @@ func drainTenRecords(t *testing.T, b *broker) (o outcome) {
 		return g.Cursor(log) == log.HighWatermark()
 	})
 	g.Stop()
-	o.deadLetters = g.Quarantine.Names()
+	o.deadLetters = g.DLQ.Names()
 	want := log.Values()
 	if len(o.deadLetters) > 0 {
-		want = log.Values(refusedOffset)
+		want = log.Values(rejectedOffset)
 	}
 	if got := withoutRepeats(b.values()); !slices.Equal(got, want) {
 		t.Errorf("the broker has %q, want %q", got, want)
@@ -91,14 +91,14 @@ var codes = map[packet.Reason]failureClass{
 // meaning of the code, the record is resent or dead-lettered.
 func TestReasonCodes(t *testing.T) {
 	for code := packet.UnspecifiedError; code <= packet.WildcardsNotSupported; code++ {
-		for name, answer := range map[string]func(p *packet.Publish) reply{
+		for name, response := range map[string]func(p *packet.Publish) reply{
 			"PUBACK":     func(p *packet.Publish) reply { return puback(p, code) },
 			"DISCONNECT": func(*packet.Publish) reply { return disconnect(code) },
 		} {
 			t.Run(fmt.Sprintf("%s 0x%X %s", name, byte(code), code), func(t *testing.T) {
 				t.Parallel()
-				name := (newRefusal(packet.TypePuback, code, new(packet.Properties))).name()
-				always := newRefusingBroker(t, func(_ int, p *packet.Publish) reply { return answer(p) })
+				name := (newRejection(packet.TypePuback, code, new(packet.Properties))).name()
+				always := newRejectingBroker(t, func(_ int, p *packet.Publish) reply { return response(p) })
 				if codes[code] != temporary {
 					if o := drainTenRecords(t, always); !slices.Equal(o.deadLetters, []string{"s/0@5-5 " + name}) {
 						t.Errorf("rejected each time: got %+v, want the record in the dead-letter queue", o)
@@ -108,9 +108,9 @@ func TestReasonCodes(t *testing.T) {
 				if times == 0 {
 					return
 				}
-				sometimes := newRefusingBroker(t, func(n int, p *packet.Publish) reply {
+				sometimes := newRejectingBroker(t, func(n int, p *packet.Publish) reply {
 					if n <= times {
-						return answer(p)
+						return response(p)
 					}
 					return puback(p, packet.Success)
 				})
@@ -126,7 +126,7 @@ func TestReasonCodes(t *testing.T) {
 func TestQoS2(t *testing.T) {
 	b := newBroker(t)
 	b.qos = 2
-	value := string(sinktest.NewLog("s", 0).Value(refusedOffset))
+	value := string(sinktest.NewLog("s", 0).Value(rejectedOffset))
 	b.reply = func(p *packet.Publish) reply {
 		if string(p.Payload) == value {
 			return pubrec(p, packet.NotAuthorized)
@@ -166,7 +166,7 @@ func TestNoSubscriber(t *testing.T) {
 func TestConnectionClosed(t *testing.T) {
 	for _, version := range []packet.Version{packet.V5, packet.V311} {
 		t.Run(version.String(), func(t *testing.T) {
-			b := newRefusingBroker(t, func(int, *packet.Publish) reply { return reply{end: true} })
+			b := newRejectingBroker(t, func(int, *packet.Publish) reply { return reply{end: true} })
 			b.connack = func(_ int, p *packet.Connect) reply {
 				if p.Version != version {
 					return connack(p.Version, packet.UnsupportedProtocolVersion, nil)
@@ -189,7 +189,7 @@ func TestConnectionRefused(t *testing.T) {
 		}
 		t.Run(fmt.Sprintf("CONNACK 0x%X %s", byte(code), code), func(t *testing.T) {
 			t.Parallel()
-			b := newRefusingBroker(t, func(_ int, p *packet.Publish) reply { return puback(p, packet.Success) })
+			b := newRejectingBroker(t, func(_ int, p *packet.Publish) reply { return puback(p, packet.Success) })
 			b.connack = func(n int, p *packet.Connect) reply {
 				if n <= 5 {
 					return connack(p.Version, code, nil)
@@ -252,9 +252,9 @@ func TestConnackProperties(t *testing.T) {
 		change func(*negotiated)
 	}{
 		{packet.MaximumQoS, 1, func(a *negotiated) { a.qos = 1 }},
-		{packet.ReceiveMaximum, 7, func(a *negotiated) { a.maxInflight, a.receiveMax = 7, 7 }},
-		{packet.ReceiveMaximum, 60_000, func(a *negotiated) { a.receiveMax = 60_000 }},
-		{packet.MaximumPacketSize, math.MaxUint32, func(a *negotiated) { a.sizeMax = math.MaxUint32 }},
+		{packet.ReceiveMaximum, 7, func(a *negotiated) { a.maxInflight, a.maxReceive = 7, 7 }},
+		{packet.ReceiveMaximum, 60_000, func(a *negotiated) { a.maxReceive = 60_000 }},
+		{packet.MaximumPacketSize, math.MaxUint32, func(a *negotiated) { a.maxSize = math.MaxUint32 }},
 		{packet.ServerKeepAlive, 20, func(a *negotiated) { a.ping = 10 * time.Second }},
 		{packet.ServerKeepAlive, 0, func(*negotiated) {}},
 		{packet.RetainAvailable, 0, func(a *negotiated) { a.retainAvailable = false }},
@@ -263,7 +263,7 @@ func TestConnackProperties(t *testing.T) {
 		s := sink(t, Config{URL: "mqtt://h", QoS: 2, Window: 64})
 		s.timing.ping = PingInterval
 		a := conn{sink: s}
-		want := negotiated{qos: 2, maxInflight: 64, receiveMax: math.MaxUint16, sizeMax: packet.RemainingLengthMax, retainAvailable: true, ping: PingInterval}
+		want := negotiated{qos: 2, maxInflight: 64, maxReceive: math.MaxUint16, maxSize: packet.MaxRemainingLength, retainAvailable: true, ping: PingInterval}
 		c.change(&want)
 		var p packet.Properties
 		p.SetNumber(c.id, c.value)
@@ -295,7 +295,7 @@ func TestBrokerLimits(t *testing.T) {
 	}
 	b.ackAll()
 	g.AwaitDrained(nil, log)
-	if q := g.Quarantine.Names(); b.max > 3 || !slices.Equal(q, []string{"s/0@5-5 PACKET_TOO_LARGE"}) {
+	if q := g.DLQ.Names(); b.max > 3 || !slices.Equal(q, []string{"s/0@5-5 PACKET_TOO_LARGE"}) {
 		t.Errorf("%d messages were in flight, want at most 3; dead-lettered: %v, want record 5", b.max, q)
 	}
 }
@@ -324,7 +324,7 @@ func TestDeniedTopic(t *testing.T) {
 	if got, want := b.values(), log.Values(denied...); !slices.Equal(got, want) {
 		t.Errorf("the broker has %d records, want %d, exactly once and in order", len(got), len(want))
 	}
-	if q := g.Quarantine.Names(); !slices.Equal(q, deadLetters) {
+	if q := g.DLQ.Names(); !slices.Equal(q, deadLetters) {
 		t.Errorf("dead-lettered: got %v, want %v", q, deadLetters)
 	}
 }

@@ -20,7 +20,7 @@ func (replayLog) DeletedBefore() (time.Time, bool)  { return time.Time{}, false 
 // After a rejected record, the sink remembers which offsets the broker has. That must not stop a later replay
 // from sending its own records with the same offsets.
 func TestReplaysDoNotShareOffsets(t *testing.T) {
-	b := newRefusingBroker(t, func(_ int, p *packet.Publish) reply { return puback(p, packet.NotAuthorized) })
+	b := newRejectingBroker(t, func(_ int, p *packet.Publish) reply { return puback(p, packet.NotAuthorized) })
 	log, s := sinktest.NewLog("s", 0).Fill(t, 1, 10), sink(t, b.config())
 	sinktest.Start(t, s, sinktest.Setup{}, log).AwaitDrained(nil, log)
 	for range 2 {
@@ -30,7 +30,7 @@ func TestReplaysDoNotShareOffsets(t *testing.T) {
 			t.Errorf("got %+v, want 9 records sent and 1 rejected", p)
 		}
 	}
-	if got, want := b.values(), slices.Repeat(log.Values(refusedOffset), 3); !slices.Equal(got, want) {
+	if got, want := b.values(), slices.Repeat(log.Values(rejectedOffset), 3); !slices.Equal(got, want) {
 		t.Errorf("the broker has %q, want %q", got, want)
 	}
 }

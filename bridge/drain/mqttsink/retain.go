@@ -37,12 +37,12 @@ func (c *conn) mayRetain(now time.Time) bool {
 }
 
 // recordRetainSupport records that the broker has accepted the retain flag, or has shown that it does not.
-func (s *Sink) recordRetainSupport(isAccepted bool) {
+func (s *Sink) recordRetainSupport(accepted bool) {
 	r := &s.retain
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
-	case !isAccepted:
+	case !accepted:
 		r.accepted, r.offUntil, r.denied = false, time.Now().Add(retainRetry), nil
 		s.fallbacks.Set(drain.NoRetain, "", "the broker rejects retained messages, so they are sent without the retain flag; allow them, or set retain = false in [uplink.mqtt]")
 	case !r.accepted:
@@ -59,7 +59,7 @@ func (r *retainSupport) mayBeCause(f *inflightMsg) bool {
 	if f.triesWithoutRetain && r.denied != nil {
 		r.denied[f.topic] = true
 	}
-	if !f.isRetained || r.accepted || r.denied[f.topic] {
+	if !f.retained || r.accepted || r.denied[f.topic] {
 		return false
 	}
 	if r.denied == nil || len(r.denied) >= maxDenied {
@@ -74,8 +74,8 @@ func (r *retainSupport) mayBeCause(f *inflightMsg) bool {
 func (r *retainSupport) shouldTryWithout(f *inflightMsg) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	wasTried, isDenied := r.denied[f.topic]
-	hasFailed := f.mode == delayed || isDenied && !wasTried
+	wasTried, denied := r.denied[f.topic]
+	hasFailed := f.mode == delayed || denied && !wasTried
 	return hasFailed && !r.accepted
 }
 
@@ -91,7 +91,7 @@ func (p *publisher) shouldRetain(r *queuedRecord, f *inflightMsg) bool {
 		return false
 	}
 	mayBeOld := p.mayBeOvertaken || p.brokerMayBeNewer(r, local, f.topic)
-	if mayBeOld && !s.cfg.IsCurrent(local, r.Value) {
+	if mayBeOld && !s.cfg.Current(local, r.Value) {
 		return false
 	}
 	f.triesWithoutRetain = s.retain.shouldTryWithout(f)

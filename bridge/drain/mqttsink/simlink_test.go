@@ -253,7 +253,7 @@ func (s *simulation) audit() (repeated, reordered int64) {
 	if u.Reordered < reordered {
 		s.t.Errorf("%d records were reordered, the status has %d", reordered, u.Reordered)
 	}
-	if q := s.Quarantine.Names(); len(q) > 0 {
+	if q := s.DLQ.Names(); len(q) > 0 {
 		s.t.Errorf("dead-lettered: %v, want none", q)
 	}
 	return repeated, reordered

@@ -24,8 +24,8 @@ import (
 
 // Limits of the sink.
 const (
-	// WindowBytesMax bounds the unacknowledged bytes. A larger message is sent on its own.
-	WindowBytesMax = 4 << 20
+	// MaxWindowBytes bounds the unacknowledged bytes. A larger message is sent on its own.
+	MaxWindowBytes = 4 << 20
 	// ConnectTimeout bounds dialing, including the TLS handshake, and the wait for CONNACK.
 	ConnectTimeout = 15 * time.Second
 	// KeepAlive is the default MQTT keep alive. A broker disconnects a client that has not sent a complete
@@ -64,12 +64,12 @@ type Config struct {
 	KeepAlive    time.Duration   // defaults to the KeepAlive constant
 	Protocol     client.Protocol // defaults to client.Auto
 
-	// Retain preserves the retain flag of messages that were published with it, and requires IsCurrent.
-	// IsCurrent reports whether a payload is the current local retained message of a topic, where an empty
+	// Retain preserves the retain flag of messages that were published with it, and requires Current.
+	// Current reports whether a payload is the current local retained message of a topic, where an empty
 	// payload means that there is none. Records that may be out of order keep the flag only if it returns
 	// true.
-	Retain    bool
-	IsCurrent func(topic string, payload []byte) bool
+	Retain  bool
+	Current func(topic string, payload []byte) bool
 
 	// Topics makes the sink a bridge; see "Bridges" in the package documentation. The remote prefixes include
 	// Prefix.
@@ -98,7 +98,7 @@ type Sink struct {
 	toRemote     topicmap.Mapper
 	toLocal      topicmap.Mapper
 	retain       retainSupport
-	isRestoring  bool // a connection closed during restoreRetained; only used by Run
+	restoring    bool // a connection closed during restoreRetained; only used by Run
 	uplink       drain.UplinkState[*conn]
 	suspects     suspects
 	throttle     throttle
@@ -110,15 +110,15 @@ type Sink struct {
 	posts        *posts
 	fallbacks    drain.Fallbacks
 	progress     progressCache
-	queues       sync.WaitGroup                                               // the queues' goroutines
-	timing       struct{ connect, answer, drop, ping, suspect time.Duration } // overridden in tests
+	queues       sync.WaitGroup                                                 // the queues' goroutines
+	timing       struct{ connect, response, drop, ping, suspect time.Duration } // overridden in tests
 }
 
 // New returns a sink, which connects when Run is called. It returns an error if cfg.URL is invalid.
 func New(cfg Config) (*Sink, error) {
-	s := &Sink{Backoff: retry.Backoff{Min: drain.BackoffMin, Max: drain.BackoffMax}, cfg: cfg, suspects: suspects{minTime: PoisonTime}}
+	s := &Sink{Backoff: retry.Backoff{Min: drain.MinBackoff, Max: drain.MaxBackoff}, cfg: cfg, suspects: suspects{minTime: PoisonTime}}
 	s.toRemote, s.toLocal = cfg.Topics.ToRemote(), cfg.Topics.ToLocal()
-	s.timing.connect, s.timing.answer, s.timing.ping, s.timing.suspect = ConnectTimeout, ResponseTimeout, PingInterval, suspectDelay
+	s.timing.connect, s.timing.response, s.timing.ping, s.timing.suspect = ConnectTimeout, ResponseTimeout, PingInterval, suspectDelay
 	s.cfg.KeepAlive = cmp.Or(cfg.KeepAlive, KeepAlive)
 	s.timing.ping = min(s.timing.ping, s.cfg.KeepAlive)
 	s.timing.drop, s.throttle.pause, s.throttle.minLimit = DropTimeout, throttlePause, minLimit
@@ -229,7 +229,7 @@ func (s *Sink) connect(ctx context.Context, role Role) error {
 	c.close(err)
 	running.Wait()
 	c.net.Close()
-	if c.hasRefused() {
+	if c.hasRejected() {
 		s.uplink.RetryNow() // the broker is working, so reconnect without a backoff
 	}
 	return err
@@ -238,11 +238,11 @@ func (s *Sink) connect(ctx context.Context, role Role) error {
 // markUp makes a connection available to the flows.
 func (s *Sink) markUp(c *conn) {
 	s.uplink.Up(c, func(u *status.Uplink) {
-		u.ClusterID, u.ModeWhy = s.broker.Address, reasonV5
+		u.ClusterID, u.ModeReason = s.broker.Address, reasonV5
 		if c.version == packet.V311 {
-			u.ModeWhy = reasonV311
+			u.ModeReason = reasonV311
 		} else if s.cfg.isBridge() {
-			u.ModeWhy = reasonBridge
+			u.ModeReason = reasonBridge
 		}
 	}, "broker", s.broker.Address, "client_id", c.clientID, "mqtt", c.version)
 }
@@ -270,13 +270,13 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 }
 
 // IsV311 reports whether the broker supports only MQTT 3.1.1.
-func (s *Sink) IsV311() bool { return s.uplink.Status().ModeWhy == reasonV311 }
+func (s *Sink) IsV311() bool { return s.uplink.Status().ModeReason == reasonV311 }
 
 // Uplink returns the state of the connection. Drops is set if the broker may drop records.
 func (s *Sink) Uplink() status.Uplink {
 	u := s.uplink.Status()
 	u.Awaited, u.Fallbacks = s.awaited(), s.fallbacks.List()
-	if u.ModeWhy == reasonV311 {
+	if u.ModeReason == reasonV311 {
 		u.Drops = "it supports only MQTT 3.1.1, in which a broker also acknowledges records that it denies: these are lost, and the gateway can't detect it"
 	} else {
 		u.Drops = s.unsubscribed.String()
@@ -296,7 +296,7 @@ func (s *Sink) bottleneck(now time.Time) string {
 		return ""
 	}
 	messages := human.Plural(c.maxInflight, "message")
-	if c.maxInflight < c.receiveMax {
+	if c.maxInflight < c.maxReceive {
 		return fmt.Sprintf("the gateway keeps only %s in flight; raise window in [uplink.mqtt]", messages)
 	}
 	return fmt.Sprintf("the broker allows only %s in flight (Receive Maximum); raise that limit, which is max_inflight_messages in mosquitto.conf", messages)

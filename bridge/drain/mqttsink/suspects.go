@@ -21,8 +21,8 @@ const (
 	suspectDelay = 2 * time.Second
 	// suspectTTL is how long a suspect is remembered after its last failure.
 	suspectTTL = time.Hour
-	// suspectsMax is the maximum number of suspects.
-	suspectsMax = 256
+	// maxSuspects is the maximum number of suspects.
+	maxSuspects = 256
 )
 
 // suspects tracks the records that may be causing a connection to fail, whether the broker closes it, does
@@ -149,7 +149,7 @@ func (s *suspects) addLocked(p metadata.PartitionID, first, last int64, certain 
 	u := s.find(p, first)
 	if u == nil {
 		s.all = slices.DeleteFunc(s.all, func(v *suspect) bool { return time.Since(v.latest) > suspectTTL })
-		if len(s.all) == suspectsMax {
+		if len(s.all) == maxSuspects {
 			s.all = s.all[1:]
 		}
 		u = &suspect{partition: p, first: first, isolate: certain}
@@ -162,7 +162,7 @@ func (s *suspects) addLocked(p metadata.PartitionID, first, last int64, certain 
 }
 
 // addFailure counts a failure of a record that was sent on its own, where cause does not reveal whether the
-// broker will ever accept the record. It returns cause, or a *drain.Error of kind drain.Refused once the
+// broker will ever accept the record. It returns cause, or a *drain.Error of kind drain.Rejected once the
 // record is proven to be at fault.
 func (s *suspects) addFailure(p metadata.PartitionID, offset int64, reason string, cause error) error {
 	s.mu.Lock()
@@ -183,5 +183,5 @@ func (s *suspects) addFailure(p metadata.PartitionID, offset int64, reason strin
 	if !u.proven {
 		return cause
 	}
-	return &drain.Error{Kind: drain.Refused, Reason: reason, Err: fmt.Errorf("%w; it failed each time it was sent, for %s", cause, over.Round(time.Second))}
+	return &drain.Error{Kind: drain.Rejected, Reason: reason, Err: fmt.Errorf("%w; it failed each time it was sent, for %s", cause, over.Round(time.Second))}
 }

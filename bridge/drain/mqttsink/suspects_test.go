@@ -17,15 +17,15 @@ var (
 
 // A record that fails on its own counts as rejected after PoisonFailures and PoisonTime, if the broker
 // accepts other records in between. If the broker accepts none, it only counts as rejected after PoisonTimeout.
-func TestRefusedAfterFailures(t *testing.T) {
+func TestRejectedAfterFailures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := suspects{minTime: PoisonTime}
 		addFailure := func(offset int64) bool {
 			time.Sleep(10 * time.Second)
-			_, refused := errors.AsType[*drain.Error](s.addFailure(partition, offset, "REASON", errors.New("no reason")))
-			return refused
+			_, rejected := errors.AsType[*drain.Error](s.addFailure(partition, offset, "REASON", errors.New("no reason")))
+			return rejected
 		}
-		refusedAfter := func(offset int64, between func()) time.Duration {
+		rejectedAfter := func(offset int64, between func()) time.Duration {
 			began := time.Now()
 			for !addFailure(offset) {
 				between()
@@ -51,10 +51,10 @@ func TestRefusedAfterFailures(t *testing.T) {
 			s.arrived(partition, 100, true)
 		}
 		s.arrived(otherPartition, 1, true)
-		if after := refusedAfter(200, func() {}); after < PoisonTimeout {
+		if after := rejectedAfter(200, func() {}); after < PoisonTimeout {
 			t.Errorf("the broker accepted no record: rejected after %s, want at least %s", after, PoisonTimeout)
 		}
-		if after := refusedAfter(201, func() { s.arrived(partition, 202, false) }); after < PoisonTime || after > 2*PoisonTime+20*time.Second {
+		if after := rejectedAfter(201, func() { s.arrived(partition, 202, false) }); after < PoisonTime || after > 2*PoisonTime+20*time.Second {
 			t.Errorf("the broker accepted other records: rejected after %s, want about %s", after, PoisonTime)
 		}
 	})
@@ -85,11 +85,11 @@ func TestSuspects(t *testing.T) {
 	if len(s.all) != 1 {
 		t.Errorf("%d suspects, want only that of the other partition", len(s.all))
 	}
-	for i := range int64(2 * suspectsMax) {
+	for i := range int64(2 * maxSuspects) {
 		s.add(partition, 100+i, 100+i, false)
 	}
-	if len(s.all) > suspectsMax {
-		t.Errorf("%d suspects, want at most %d", len(s.all), suspectsMax)
+	if len(s.all) > maxSuspects {
+		t.Errorf("%d suspects, want at most %d", len(s.all), maxSuspects)
 	}
 }
 

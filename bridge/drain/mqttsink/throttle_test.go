@@ -239,7 +239,7 @@ func TestFailuresThatAreNotThrottling(t *testing.T) {
 					return puback(p, packet.Success)
 				}
 				s.start()
-				for began := time.Now(); len(s.Quarantine.Names()) == 0; time.Sleep(time.Second) {
+				for began := time.Now(); len(s.DLQ.Names()) == 0; time.Sleep(time.Second) {
 					if time.Since(began) > 10*time.Minute {
 						t.Fatal("the bad record is not dead-lettered")
 					}

@@ -9,7 +9,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-const topicLevelsMax = 200 // Mosquitto closes the connection if a topic has more levels
+const maxTopicLevels = 200 // Mosquitto closes the connection if a topic has more levels
 
 // topicOf returns the topic that a record is published to.
 func (s *Sink) topicOf(p metadata.PartitionID, key []byte) string {
@@ -34,13 +34,13 @@ func isTopic(s string) bool { return isTopicName(s) && s[0] != '$' }
 
 // isTopicName is like isTopic, but allows topics that start with $.
 func isTopicName(s string) bool {
-	return packet.ValidTopic(s) && strings.Count(s, "/") < topicLevelsMax && isText(s)
+	return packet.ValidTopic(s) && strings.Count(s, "/") < maxTopicLevels && isText(s)
 }
 
 // isText reports whether brokers accept s as a string. They may close the connection on control characters
 // and non-characters (MQTT-1.5.4).
 func isText(s string) bool {
-	if len(s) > packet.StringBytesMax || !utf8.ValidString(s) {
+	if len(s) > packet.MaxStringBytes || !utf8.ValidString(s) {
 		return false
 	}
 	return !strings.ContainsFunc(s, func(r rune) bool {

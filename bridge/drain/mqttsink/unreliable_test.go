@@ -31,8 +31,8 @@ type unreliableBroker struct {
 	failed map[string][]int
 }
 
-// behaviour returns the current fault, or "good".
-func (b *unreliableBroker) behaviour() string {
+// behavior returns the current fault, or "good".
+func (b *unreliableBroker) behavior() string {
 	if !time.Now().Before(b.reliableFrom) {
 		return "good"
 	}
@@ -52,7 +52,7 @@ func (b *unreliableBroker) behaviour() string {
 func (b *unreliableBroker) dial(context.Context, string, string) (net.Conn, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.behaviour() == "unreachable" {
+	if b.behavior() == "unreachable" {
 		return nil, errors.New("no route to host")
 	}
 	ours, theirs := net.Pipe()
@@ -60,12 +60,12 @@ func (b *unreliableBroker) dial(context.Context, string, string) (net.Conn, erro
 	return sinktest.Buffered(ours, 0), nil
 }
 
-// behaviourFor returns the fault to apply to one message. A record that keeps failing while others are
+// behaviorFor returns the fault to apply to one message. A record that keeps failing while others are
 // accepted in between counts as rejected, and that must not happen by chance. A record therefore fails in at
 // most two such gaps. The sink may count each gap twice, because it handles the responses of two flows in
 // arbitrary order.
-func (b *unreliableBroker) behaviourFor(value string) string {
-	now, gaps := b.behaviour(), b.failed[value]
+func (b *unreliableBroker) behaviorFor(value string) string {
+	now, gaps := b.behavior(), b.failed[value]
 	if now == "good" || slices.Contains(gaps, len(b.accepted)) {
 		return now
 	}
@@ -76,8 +76,8 @@ func (b *unreliableBroker) behaviourFor(value string) string {
 	return now
 }
 
-func (b *unreliableBroker) answer(p *packet.Publish) reply {
-	switch b.behaviourFor(string(p.Payload)) {
+func (b *unreliableBroker) respond(p *packet.Publish) reply {
+	switch b.behaviorFor(string(p.Payload)) {
 	case "closes the connection", "unreachable":
 		return reply{end: true}
 	case "does not respond":
@@ -120,12 +120,12 @@ func drainToUnreliableBroker(t *testing.T, seed uint64) {
 	b := &unreliableBroker{broker: &broker{t: t, connack: acceptConnect}, random: rand.New(rand.NewPCG(seed, 0)), reliableFrom: time.Now().Add(time.Hour),
 		failed: map[string][]int{}}
 	b.connack = func(n int, p *packet.Connect) reply {
-		if b.behaviour() == "rejects connections" {
+		if b.behavior() == "rejects connections" {
 			return connack(p.Version, packet.ServerUnavailable, nil)
 		}
 		return acceptConnect(n, p)
 	}
-	b.reply = b.answer
+	b.reply = b.respond
 	logs := []*sinktest.Log{sinktest.NewLog("s", 0), sinktest.NewLog("s", 1)}
 	for _, l := range logs {
 		l.Key = func(o int64) []byte {
@@ -193,7 +193,7 @@ func (b *unreliableBroker) compare(t *testing.T, g *sinktest.Gateway, logs []*si
 		t.Logf("%s: %d records, %d repeated", l.ID, len(want), len(got)-len(want))
 	}
 	slices.Sort(deadLetters)
-	names := g.Quarantine.Names()
+	names := g.DLQ.Names()
 	for i, name := range names {
 		names[i], _, _ = strings.Cut(name, " ") // the reason
 	}

@@ -115,7 +115,7 @@ func (w *window) admit(c *credit, now time.Time) (ok bool, delay time.Duration) 
 func (w *window) hasSpace(c credit, now time.Time) bool {
 	span := min(max(time.Second, 2*w.rtt.fastest), recentSpan)
 	limit := min(w.size, max(minWindow, w.acked.within(span, now)))
-	return w.inFlight.messages+c.messages <= limit && w.inFlight.bytes+c.bytes <= WindowBytesMax
+	return w.inFlight.messages+c.messages <= limit && w.inFlight.bytes+c.bytes <= MaxWindowBytes
 }
 
 // release returns the credit of a message that was acknowledged or has failed.

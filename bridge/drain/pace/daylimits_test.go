@@ -97,7 +97,7 @@ func TestScheduleEnforced(t *testing.T) {
 		wall := wallAt(noon)
 		lim := New(Config{Schedule: windows(t, "22:00-01:00"), Now: wall})
 		s := lim.Status()
-		if s.Open || s.Why != ClosedSchedule || !s.Until.Equal(noon.Add(10*time.Hour)) || s.ClockUnset {
+		if s.Open || s.Reason != ClosedSchedule || !s.Until.Equal(noon.Add(10*time.Hour)) || s.ClockUnset {
 			t.Errorf("unexpected status %+v", s)
 		}
 		p := lim.Reserve(Class{}, 1)
@@ -187,7 +187,7 @@ func TestDailyBudget(t *testing.T) {
 		<-lim.Reserve(Class{}, 50_000).Granted() // exceeds the budget
 		lim.Reserve(Class{}, 1)                  // stays queued until this process exits
 		midnight := time.Date(2026, 11, 23, 0, 0, 0, 0, time.Local)
-		if s := lim.Status(); s.Open || s.Why != ClosedBudget || s.BytesToday != 149_000 || !s.Until.Equal(midnight) {
+		if s := lim.Status(); s.Open || s.Reason != ClosedBudget || s.BytesToday != 149_000 || !s.Until.Equal(midnight) {
 			t.Errorf("unexpected status %+v", s)
 		}
 		time.Sleep(SaveInterval + time.Second)
@@ -217,7 +217,7 @@ func TestBudgetAndSchedule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		lim := New(Config{DailyBytes: 1000, Schedule: windows(t, "11:00-13:00"), Now: wallAt(noon)})
 		<-lim.Reserve(Class{}, 1000).Granted()
-		if s := lim.Status(); s.Why != ClosedBudget || !s.Until.Equal(noon.Add(23*time.Hour)) {
+		if s := lim.Status(); s.Reason != ClosedBudget || !s.Until.Equal(noon.Add(23*time.Hour)) {
 			t.Errorf("unexpected status %+v", s)
 		}
 	})
@@ -277,13 +277,13 @@ func TestRamp(t *testing.T) {
 		time.Sleep(2 * time.Hour)
 		u = uplink{wall(), true}
 		p := lim.Reserve(Class{}, 1)
-		if s := lim.Status(); s.Open || s.Why != ClosedRamp || !s.Until.Equal(wall().Add(RampDelayMax/2)) {
+		if s := lim.Status(); s.Open || s.Reason != ClosedRamp || !s.Until.Equal(wall().Add(MaxRampDelay/2)) {
 			t.Errorf("unexpected status %+v", s)
 		}
 		start := time.Now()
 		<-p.Granted()
-		if d := time.Since(start); d != RampDelayMax/2 {
-			t.Errorf("the ramp-up started after %s, want %s", d, RampDelayMax/2)
+		if d := time.Since(start); d != MaxRampDelay/2 {
+			t.Errorf("the ramp-up started after %s, want %s", d, MaxRampDelay/2)
 		}
 		for _, rate := range []float64{256 << 10, 512 << 10, 1 << 20, 2 << 20, 2 << 20} {
 			s := &sender{size: 5000}

@@ -16,8 +16,8 @@ import "time"
 const (
 	// inflightSlack keeps the link busy while a sender is sleeping.
 	inflightSlack = 500 * time.Millisecond
-	// inflightMax bounds the limit in case of a bad measurement.
-	inflightMax = 1 << 40
+	// maxInflight bounds the limit in case of a bad measurement.
+	maxInflight = 1 << 40
 	// ratePeriod and rttPeriod are the minimum periods of a maxFilter. On a slow link, a period is extended
 	// until it has periodSamples samples.
 	ratePeriod    = 10 * time.Second
@@ -120,14 +120,14 @@ func (l *Limiter) removeInflight(p *Reservation, now time.Time, responded bool) 
 
 // limit returns how many backlog bytes it takes to keep the link busy, or 0 if that is unknown.
 func (i *inflight) limit() int64 {
-	return int64(min(inflightMax, i.rate.get()*(inflightSlack.Seconds()-i.negativeRTT.get())))
+	return int64(min(maxInflight, i.rate.get()*(inflightSlack.Seconds()-i.negativeRTT.get())))
 }
 
 // heldBack reports whether a class has to wait for responses before it may send more.
 func (l *Limiter) heldBack(c *class) bool {
 	f := &l.inflight
-	isLimited := l.cfg.LiveFirst && c.Backfill || c.Lane == ReplayLane
-	if !isLimited || f.backfill <= 0 {
+	limited := l.cfg.LiveFirst && c.Backfill || c.Lane == ReplayLane
+	if !limited || f.backfill <= 0 {
 		return false
 	}
 	return f.probeRTT || f.backfill >= f.limit()

@@ -15,8 +15,8 @@ type link struct {
 }
 
 type delivery struct {
-	pass     *Reservation
-	answered func()
+	pass      *Reservation
+	responded func()
 }
 
 func newLink(rate float64, trip time.Duration) *link {
@@ -24,7 +24,7 @@ func newLink(rate float64, trip time.Duration) *link {
 	go func() {
 		for p := range l.queue {
 			time.Sleep(time.Duration(float64(p.pass.bytes) / rate * float64(time.Second)))
-			time.AfterFunc(trip, func() { p.pass.Done(); p.answered() })
+			time.AfterFunc(trip, func() { p.pass.Done(); p.responded() })
 		}
 	}()
 	return l
@@ -135,7 +135,7 @@ func TestLost(t *testing.T) {
 		time.Sleep(time.Microsecond)
 		p.Lost()
 		p.Done()
-		if s := lim.Status(); s.BackfillMax != 0 || s.Unanswered != 0 {
+		if s := lim.Status(); s.MaxBackfill != 0 || s.Unanswered != 0 {
 			t.Errorf("unexpected status %+v", s)
 		}
 		lim.Reserve(Class{"normal", true}, 1<<20)
@@ -184,7 +184,7 @@ func TestIdleLink(t *testing.T) {
 			p.Done()
 			time.Sleep(10 * time.Minute)
 		}
-		if most := lim.Status().BackfillMax; most < 140_000 || most > 160_000 {
+		if most := lim.Status().MaxBackfill; most < 140_000 || most > 160_000 {
 			t.Errorf("got a limit of %d bytes, want about 150000 for a link with 100 kB/s and 1 s", most)
 		}
 	})

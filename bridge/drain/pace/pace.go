@@ -40,20 +40,20 @@ const (
 	// BurstTime bounds how much unused capacity may be carried over. It compensates for timers that fire
 	// late.
 	BurstTime = 100 * time.Millisecond
-	// PreferredBytesMin is the smallest size that Limiter.PreferredBytes recommends. Smaller batches compress
+	// MinPreferredBytes is the smallest size that Limiter.PreferredBytes recommends. Smaller batches compress
 	// poorly.
-	PreferredBytesMin = 8 << 10
-	// ClassesMax limits the number of classes. Any further class is treated as the first one.
-	ClassesMax = 16
+	MinPreferredBytes = 8 << 10
+	// MaxClasses limits the number of classes. Any further class is treated as the first one.
+	MaxClasses = 16
 	// pollInterval is the minimum time between two polls of the wall clock and the uplink by [Limiter.Reserve].
 	pollInterval = time.Second
 	// recheckInterval is the longest that a closed limiter sleeps, since the wall clock may be set in the
 	// meantime.
 	recheckInterval = 30 * time.Second
-	// timerMin keeps timers from firing for just a few bytes.
-	timerMin = time.Millisecond
-	// deficitMin is the smallest deficit that counts, in bytes. It absorbs floating-point rounding errors.
-	deficitMin = 1
+	// minTimer keeps timers from firing for just a few bytes.
+	minTimer = time.Millisecond
+	// minDeficit is the smallest deficit that counts, in bytes. It absorbs floating-point rounding errors.
+	minDeficit = 1
 )
 
 // Class is a kind of traffic. Classes share the uplink by weight.
@@ -165,7 +165,7 @@ func (l *Limiter) PreferredBytes(d time.Duration) int {
 	if n == math.MaxInt32 {
 		return 0
 	}
-	return int(max(n, PreferredBytesMin))
+	return int(max(n, MinPreferredBytes))
 }
 
 // serve grants every batch that may be sent now, and sets the timer for the rest.
@@ -224,7 +224,7 @@ func (l *Limiter) Poll() {
 func (l *Limiter) untilOpen(now time.Time) time.Duration {
 	d := max(0, l.ramp.startAt.Sub(now))
 	if at := l.day.reopensAt(&l.cfg); !at.IsZero() {
-		d = max(d, at.Sub(l.cfg.Now()), timerMin)
+		d = max(d, at.Sub(l.cfg.Now()), minTimer)
 	}
 	return d
 }
@@ -249,7 +249,7 @@ func (l *Limiter) setTimer(now time.Time) {
 			d = min(d, until)
 		}
 	}
-	d = max(d, timerMin)
+	d = max(d, minTimer)
 	if l.timer == nil {
 		l.timer = time.AfterFunc(d, l.Poll)
 	} else {

@@ -233,14 +233,14 @@ func TestNilLimiter(t *testing.T) {
 	}
 }
 
-// Classes beyond ClassesMax are treated as the first one.
+// Classes beyond MaxClasses are treated as the first one.
 func TestClassesMax(t *testing.T) {
 	lim := New(Config{})
-	for i := range 2 * ClassesMax {
+	for i := range 2 * MaxClasses {
 		lim.Reserve(Class{Lane: fmt.Sprint(i)}, 1).Done()
 	}
-	if n := len(lim.Status().Classes); n != ClassesMax {
-		t.Errorf("%d classes, want %d", n, ClassesMax)
+	if n := len(lim.Status().Classes); n != MaxClasses {
+		t.Errorf("%d classes, want %d", n, MaxClasses)
 	}
 }
 
@@ -268,7 +268,7 @@ func TestPreferredBytes(t *testing.T) {
 	}{
 		"no limits":      {Config{}, 0},
 		"a cap":          {Config{BytesPerSecond: 100_000}, 50_000},
-		"a low cap":      {Config{BytesPerSecond: 100}, PreferredBytesMin},
+		"a low cap":      {Config{BytesPerSecond: 100}, MinPreferredBytes},
 		"a small budget": {Config{BytesPerSecond: 100_000, DailyBytes: 20_000}, 20_000},
 	} {
 		l := New(test.cfg)

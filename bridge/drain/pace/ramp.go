@@ -16,8 +16,8 @@ const (
 	RampStart = 256 << 10
 	RampStep  = 10 * time.Second
 	RampEnd   = 1 << 30
-	// RampDelayMax limits the random delay before the ramp-up.
-	RampDelayMax = 5 * time.Second
+	// MaxRampDelay limits the random delay before the ramp-up.
+	MaxRampDelay = 5 * time.Second
 )
 
 // ramp is a cap that rises after an outage.
@@ -69,7 +69,7 @@ func (l *Limiter) rampAfter(outage time.Duration, now time.Time) {
 		random = func(max time.Duration) time.Duration { return rand.N(max) }
 	}
 	r := &l.ramp
-	r.startAt = now.Add(random(RampDelayMax))
+	r.startAt = now.Add(random(MaxRampDelay))
 	r.rate, r.next = RampStart, r.startAt.Add(RampStep)
 }
 
@@ -92,7 +92,7 @@ func (r *ramp) untilStep(now time.Time) time.Duration {
 	if r.rate == 0 {
 		return 0
 	}
-	return max(timerMin, r.next.Sub(now))
+	return max(minTimer, r.next.Sub(now))
 }
 
 // rate returns the current cap in bytes per second, or 0 if there is none.

@@ -23,7 +23,7 @@ func (l *Limiter) class(c Class) *class {
 	if k := l.classes[c]; k != nil {
 		return k
 	}
-	if len(l.classes) >= ClassesMax {
+	if len(l.classes) >= MaxClasses {
 		return l.classList[0]
 	}
 	k := &class{Class: c, weight: float64(max(1, l.cfg.Weights[c.Lane])), start: l.virtual}
@@ -67,7 +67,7 @@ func (l *Limiter) next() *class {
 		if len(c.queue) == 0 {
 			continue
 		}
-		hasTokens := c.deficit < deficitMin || l.rate() == 0
+		hasTokens := c.deficit < minDeficit || l.rate() == 0
 		if !hasTokens || l.heldBack(c) {
 			continue
 		}
@@ -109,9 +109,9 @@ func (l *Limiter) refill(now time.Time) {
 	budget := rate * elapsed.Seconds()
 	// Each iteration refills all buckets by weight until one is full. The next one divides the remainder
 	// among the others.
-	for range ClassesMax {
+	for range MaxClasses {
 		sum, least := l.demand(burst)
-		if sum == 0 || budget < deficitMin {
+		if sum == 0 || budget < minDeficit {
 			break
 		}
 		bytes := min(budget, least*sum)
@@ -132,7 +132,7 @@ func (c *class) freeSpace(burst float64) float64 {
 	if len(c.queue) > 0 {
 		space += burst
 	}
-	if space < deficitMin {
+	if space < minDeficit {
 		return 0
 	}
 	return space

@@ -33,10 +33,10 @@ func (l *Limiter) Status() status.Pacing {
 		s.Schedule = append(s.Schedule, w.String())
 	}
 	if !s.Open {
-		s.Why, s.Until = l.closedReason(now)
+		s.Reason, s.Until = l.closedReason(now)
 	}
 	if l.cfg.LiveFirst {
-		s.BackfillMax = l.inflight.limit()
+		s.MaxBackfill = l.inflight.limit()
 	}
 	for _, c := range l.classList {
 		s.Classes = append(s.Classes, status.PacingClass{

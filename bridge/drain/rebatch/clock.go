@@ -9,12 +9,12 @@ import (
 )
 
 const (
-	// A corrected timestamp may be up to aheadMax in the future. Anything later means that the recorded boot
+	// A corrected timestamp may be up to maxAhead in the future. Anything later means that the recorded boot
 	// time is wrong.
-	aheadMax = time.Minute
-	// clocksMax is the maximum number of cached clocks. A gateway has one for each of its processes and, in a
+	maxAhead = time.Minute
+	// maxClocks is the maximum number of cached clocks. A gateway has one for each of its processes and, in a
 	// site, one for each partition as well.
-	clocksMax = 1024
+	maxClocks = 1024
 )
 
 // Correct fixes, in place, the timestamps of the records in run that were stored before the clock was set.
@@ -52,7 +52,7 @@ func (s *Shaper) correct(b []byte, h *batch.Header) {
 	shift := bootAt - c.timeAtBoot
 	// If the current time is before that boot, the clock is still unset.
 	now := s.cfg.Now().UnixMilli()
-	if now >= bootAt && h.MaxTimestamp+shift > now+aheadMax.Milliseconds() {
+	if now >= bootAt && h.MaxTimestamp+shift > now+maxAhead.Milliseconds() {
 		s.logUncorrected(&s.loggedFuture, "the corrected times would be in the future", h)
 		return
 	}
@@ -76,7 +76,7 @@ func (s *Shaper) logUncorrected(logged *atomic.Bool, reason string, h *batch.Hea
 func (s *Shaper) readClock(b []byte, h *batch.Header) (c clock) {
 	w := s.workers.get()
 	defer s.workers.put(w)
-	if w.reader.Reset(b, sectionBytesMax) != nil || w.reader.Next(&w.raw) != nil {
+	if w.reader.Reset(b, maxSectionBytes) != nil || w.reader.Next(&w.raw) != nil {
 		return c
 	}
 	value, _ := w.raw.Header(batch.HeaderClock)
@@ -116,11 +116,11 @@ func (c *clocks) find(h *batch.Header) (clock, bool) {
 	return found, ok
 }
 
-// add caches a clock, evicting an arbitrary one if there are already clocksMax.
+// add caches a clock, evicting an arbitrary one if there are already maxClocks.
 func (c *clocks) add(id batch.ClockID, one clock) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.byID) >= clocksMax {
+	if len(c.byID) >= maxClocks {
 		for other := range c.byID {
 			delete(c.byID, other)
 			break

@@ -54,7 +54,7 @@ func TestUncorrectedTimes(t *testing.T) {
 		"no clock header":                  {readings(0, 3), bootAt, now, "the time of that boot is not known"},
 		"invalid clock header":             {odd, bootAt, now, "the time of that boot is not known"},
 		"less than a minute in the future": {marked, bootAt, bootAt + 1, ""},
-		"boot in the future":               {marked, bootAt + 2*3_600_000, bootAt + 2*3_600_000 - aheadMax.Milliseconds(), ""},
+		"boot in the future":               {marked, bootAt + 2*3_600_000, bootAt + 2*3_600_000 - maxAhead.Milliseconds(), ""},
 		"corrected time in the future":     {unsetAt(marked, 100_000), bootAt, bootAt + 1, "the corrected times would be in the future"},
 		"clock not set now":                {unsetAt(marked, 100_000), bootAt, 1000, ""},
 	} {
@@ -111,11 +111,11 @@ func TestOneBatchOfEachClockIsRead(t *testing.T) {
 	expect("without an id", take(boot, 800, batch.ClockID{Producer: 4711}), right)
 	expect("without an id, damaged", damage(take(boot, 800, batch.ClockID{Producer: 4711})), shown(800))
 
-	for i := range 2 * clocksMax {
+	for i := range 2 * maxClocks {
 		expect("one of many clocks", take(boot, int64(i), batch.ClockID{Producer: int64(i), Number: 3}), right)
 	}
-	if len(s.clocks.byID) > clocksMax {
-		t.Errorf("%d clocks are stored, want at most %d", len(s.clocks.byID), clocksMax)
+	if len(s.clocks.byID) > maxClocks {
+		t.Errorf("%d clocks are stored, want at most %d", len(s.clocks.byID), maxClocks)
 	}
 }
 
@@ -165,7 +165,7 @@ func TestClockOfDamagedBatch(t *testing.T) {
 func TestPartOfBatchKeepsClock(t *testing.T) {
 	records := readings(0, 20)
 	one := withClockID(t, stored(t, metadata.CodecZstd, 100, 5, true, unsetClock(records, boot, 700)), batch.ClockID{Producer: 7, Number: 3})
-	part := next(t, nil, one, Options{From: 104, RecordsMax: 3})
+	part := next(t, nil, one, Options{From: 104, MaxRecords: 3})
 	if !part.Header.ClockUnset() {
 		t.Errorf("got header %+v, want ClockUnset", part.Header)
 	}

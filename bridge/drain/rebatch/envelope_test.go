@@ -37,7 +37,7 @@ func TestEnvelope(t *testing.T) {
 	run := stored(t, metadata.CodecNone, 0, 1, false, records)
 	for _, m := range []Merge{{}, merging.Merge} {
 		mustEqual(t, decodeAll(t, outBatches(t, nil, run, Options{Merge: m, Envelope: true})), want)
-		mustEqual(t, decodeAll(t, outBatches(t, nil, run, Options{Merge: m, Envelope: true, BytesMax: 150})), want)
+		mustEqual(t, decodeAll(t, outBatches(t, nil, run, Options{Merge: m, Envelope: true, MaxBytes: 150})), want)
 	}
 }
 
@@ -59,8 +59,8 @@ func TestTimeInEnvelope(t *testing.T) {
 // The largest payload allowed on a drained stream fits in a Kafka topic with default limits, even though
 // base64 adds a third.
 func TestLargeEnvelope(t *testing.T) {
-	const topicBytesMax = 1_048_588 // the default of max.message.bytes
-	picture := make([]byte, metadata.BatchBytesMax-100)
+	const maxTopicBytes = 1_048_588 // the default of max.message.bytes
+	picture := make([]byte, metadata.MaxBatchBytes-100)
 	rand.NewChaCha8([32]byte{}).Read(picture)
 	run := stored(t, metadata.CodecGzip, 0, 1, false, []batch.Record{{Value: picture}})
 	all := outBatches(t, nil, run, Options{Envelope: true})
@@ -68,7 +68,7 @@ func TestLargeEnvelope(t *testing.T) {
 	if err := json.Unmarshal(decodeAll(t, all)[0].Value, &got); err != nil || !bytes.Equal(got.Base64, picture) {
 		t.Errorf("got %d other bytes, %v", len(got.Base64), err)
 	}
-	if slices.ContainsFunc(all, func(p OutBatch) bool { return len(p.Bytes) > topicBytesMax }) {
-		t.Errorf("the outgoing batch has %d bytes, want at most %d", len(all[0].Bytes), topicBytesMax)
+	if slices.ContainsFunc(all, func(p OutBatch) bool { return len(p.Bytes) > maxTopicBytes }) {
+		t.Errorf("the outgoing batch has %d bytes, want at most %d", len(all[0].Bytes), maxTopicBytes)
 	}
 }

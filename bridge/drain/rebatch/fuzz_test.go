@@ -62,7 +62,7 @@ func checkRecords(t *testing.T, run []byte, p *OutBatch) {
 		if p.Used == len(one) && bytes.Equal(one[batch.HeaderLen:], p.Bytes[batch.HeaderLen:]) {
 			return // only its timestamps were shifted
 		}
-		for r, err := range batch.Records(one, sectionBytesMax) {
+		for r, err := range batch.Records(one, maxSectionBytes) {
 			if err != nil {
 				t.Fatalf("an outgoing batch was built from a batch that can't be decoded: %v", err)
 			}

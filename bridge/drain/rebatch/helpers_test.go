@@ -24,7 +24,7 @@ const (
 func known(name string) (int64, bool) { return bootAt, name == boot }
 
 // merging contains the options that merge as much as possible.
-var merging = Options{Merge: Merge{Bytes: MergedBytesMax}}
+var merging = Options{Merge: Merge{Bytes: MaxMergedBytes}}
 
 func config() Config {
 	return Config{BootAt: known, Now: func() time.Time { return time.UnixMilli(now) }}
@@ -148,8 +148,8 @@ func checkOutBatch(t testing.TB, run []byte, p *OutBatch, o *Options) {
 	if used := usedBytes(run, h.NextOffset()); p.Used != used || !p.Copied && (&p.Bytes[0] != &run[0] || len(p.Bytes) != used) {
 		t.Fatalf("an outgoing batch of %d bytes up to offset %d: got Used %d of %d, want %d; copied: %v", len(p.Bytes), h.NextOffset(), p.Used, len(run), used, p.Copied)
 	}
-	if p.Copied && h.Count > 1 && len(p.Bytes) > max(builtBytesMax, p.Used) || h.Count > 1 && o.BytesMax > 0 && len(p.Bytes) > o.BytesMax ||
-		o.RecordsMax > 0 && h.Count > o.RecordsMax || !o.supportsCodec(h.Codec()) || !o.Times.keeps(h.MaxTimestamp) {
+	if p.Copied && h.Count > 1 && len(p.Bytes) > max(maxBuiltBytes, p.Used) || h.Count > 1 && o.MaxBytes > 0 && len(p.Bytes) > o.MaxBytes ||
+		o.MaxRecords > 0 && h.Count > o.MaxRecords || !o.supportsCodec(h.Codec()) || !o.Times.keeps(h.MaxTimestamp) {
 		t.Fatalf("an outgoing batch of %d bytes with header %+v does not match the options %+v", len(p.Bytes), h, o)
 	}
 	first, _ := batch.ParseHeader(run)
@@ -168,7 +168,7 @@ func decode(t testing.TB, one []byte) (records []batch.Record) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for r, err := range batch.Records(one, batch.SizeMax) {
+	for r, err := range batch.Records(one, batch.MaxSize) {
 		if err != nil {
 			t.Fatal(err)
 		}

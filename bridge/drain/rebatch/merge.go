@@ -9,11 +9,11 @@ import (
 
 // Limits of a merged batch.
 const (
-	// MergedBytesMax is the maximum size before compression. A topic with Kafka's default limit accepts that
+	// MaxMergedBytes is the maximum size before compression. A topic with Kafka's default limit accepts that
 	// even if the broker stores the batch uncompressed.
-	MergedBytesMax = metadata.BatchBytesMax
-	// RecordsMax is the maximum number of records.
-	RecordsMax = 32 << 10
+	MaxMergedBytes = metadata.MaxBatchBytes
+	// MaxRecords is the maximum number of records.
+	MaxRecords = 32 << 10
 
 	// mergeLevel is the gzip level for merged batches, the usual default. On sensor data, level 3 produced
 	// 16% more bytes, and level 9 saved 8%.
@@ -23,14 +23,14 @@ const (
 // Merge determines which stored batches are merged. Sizes are in bytes before compression. The zero value
 // merges nothing.
 type Merge struct {
-	// Bytes limits the size of a merged batch. It is capped at MergedBytesMax.
+	// Bytes limits the size of a merged batch. It is capped at MaxMergedBytes.
 	Bytes int
 	// LargeBytes is the size at which a stored batch is sent on its own, because merging it would cost CPU
 	// and save little. It is capped at half of Bytes, which is also the default.
 	LargeBytes int
 }
 
-func (m Merge) maxBytes() int { return min(m.Bytes, MergedBytesMax) }
+func (m Merge) maxBytes() int { return min(m.Bytes, MaxMergedBytes) }
 
 func (m Merge) largeBytes() int {
 	half := m.maxBytes() / 2
@@ -49,7 +49,7 @@ type Span struct {
 // outgoing batch may turn out shorter. A batch with an invalid header ends the span, and Next reports it once
 // it comes first.
 func (o *Options) Span(run []byte) Span {
-	maxRecords := min(cmp.Or(o.RecordsMax, RecordsMax), RecordsMax)
+	maxRecords := min(cmp.Or(o.MaxRecords, MaxRecords), MaxRecords)
 	s := Span{Bytes: batch.HeaderLen}
 	var last batch.Header
 	for len(run) > 0 {

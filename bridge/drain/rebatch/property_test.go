@@ -80,10 +80,10 @@ func newStoredLog(t testing.TB, rng *rand.Rand) *storedLog {
 func randomOptions(rng *rand.Rand) Options {
 	o := Options{Flow: "site/stream/0", Identified: rng.IntN(4) == 0, OriginalTime: rng.IntN(4) == 0}
 	if rng.IntN(3) == 0 {
-		o.RecordsMax = 1 + rng.Int32N(20)
+		o.MaxRecords = 1 + rng.Int32N(20)
 	}
 	if rng.IntN(3) == 0 {
-		o.BytesMax = 1 + rng.IntN(20_000)
+		o.MaxBytes = 1 + rng.IntN(20_000)
 	}
 	if rng.IntN(3) == 0 {
 		o.Times = Times{Now: now, Oldest: now - rng.Int64N(1<<rng.IntN(42)), Newest: now + rng.Int64N(1<<rng.IntN(20)), Inspect: rng.IntN(2) == 0}
@@ -141,7 +141,7 @@ func TestOutBatchesHaveEachRecordOnce(t *testing.T) {
 			rng := newRand(seed)
 			f := newStoredLog(t, rng)
 			o, changes := randomOptions(rng), rng.IntN(2) == 0
-			merge := Merge{Bytes: []int{0, 4 << 10, 20_000, 100_000, MergedBytesMax}[rng.IntN(5)]}
+			merge := Merge{Bytes: []int{0, 4 << 10, 20_000, 100_000, MaxMergedBytes}[rng.IntN(5)]}
 			uncompressed := rng.IntN(5) == 0
 			f.drain(t, s, func() Options {
 				if changes {
@@ -215,8 +215,8 @@ func (l *storedLog) checkRecords(t *testing.T, p *OutBatch, o *Options) {
 		if (o.OriginalTime || isRetimed) && r.hasTime {
 			extra = append(extra, batch.RecordHeader{Key: record.HeaderTime, Value: fmt.Append(nil, w.Timestamp)})
 		}
-		const extraMax = 100
-		if len(got) == 1 && o.BytesMax > 0 && len(p.Bytes) > o.BytesMax-extraMax && len(got[0].Headers) == len(w.Headers) {
+		const maxExtra = 100
+		if len(got) == 1 && o.MaxBytes > 0 && len(p.Bytes) > o.MaxBytes-maxExtra && len(got[0].Headers) == len(w.Headers) {
 			extra = nil // they did not fit
 		}
 		w.Headers = append(slices.Clip(w.Headers), extra...)
@@ -227,8 +227,8 @@ func (l *storedLog) checkRecords(t *testing.T, p *OutBatch, o *Options) {
 		want = append(want, w)
 	}
 	mustEqual(t, got, want)
-	if p.TimeStats.Retimed != retimed {
-		t.Fatalf("%d records are counted as restamped, want %d", p.TimeStats.Retimed, retimed)
+	if p.TimeStats.Restamped != retimed {
+		t.Fatalf("%d records are counted as restamped, want %d", p.TimeStats.Restamped, retimed)
 	}
 }
 

@@ -18,11 +18,11 @@ const plausibleFrom = 1_704_067_200_000
 
 // Limits for building batches.
 const (
-	WorkersMax       = 2                     // maximum number of batches being built concurrently
-	sectionBytesMax  = batch.BuilderBytesMax // size limit of a stored batch after decompression
-	builtBytesMax    = metadata.BatchBytesMax
+	MaxWorkers       = 2                     // maximum number of batches being built concurrently
+	maxSectionBytes  = batch.MaxBuilderBytes // size limit of a stored batch after decompression
+	maxBuiltBytes    = metadata.MaxBatchBytes
 	maxRetainedBytes = 1 << 20 // largest buffer that an idle worker retains
-	reserveDivisor   = 8       // 1/reserveDivisor of Options.BytesMax is kept in reserve, since some records compress less well
+	reserveDivisor   = 8       // 1/reserveDivisor of Options.MaxBytes is kept in reserve, since some records compress less well
 )
 
 var (
@@ -35,7 +35,7 @@ type worker struct {
 	reader  batch.RawReader
 	raw     batch.Raw
 	builder batch.Builder
-	sizeMax int    // size limit of the batch before compression
+	maxSize int    // size limit of the batch before compression
 	hasTime bool   // the records' timestamps are correct
 	out     []byte // the finished batch
 
@@ -48,7 +48,7 @@ type worker struct {
 	envelopes envelopes
 }
 
-// workers is a pool of at most WorkersMax workers, so that memory use does not depend on the number of
+// workers is a pool of at most MaxWorkers workers, so that memory use does not depend on the number of
 // partitions. Idle workers are garbage collected.
 type workers struct {
 	sem  chan struct{}
@@ -56,7 +56,7 @@ type workers struct {
 }
 
 func (ws *workers) init() {
-	ws.sem = make(chan struct{}, WorkersMax)
+	ws.sem = make(chan struct{}, MaxWorkers)
 	ws.pool.New = func() any { return &worker{} }
 }
 
@@ -72,7 +72,7 @@ func (ws *workers) put(w *worker) {
 	if cap(w.out) > maxRetainedBytes {
 		w.out = nil
 	}
-	if w.originalTimes = w.originalTimes[:0]; cap(w.originalTimes) > 2*RecordsMax {
+	if w.originalTimes = w.originalTimes[:0]; cap(w.originalTimes) > 2*MaxRecords {
 		w.originalTimes = nil
 	}
 	if cap(w.envelopes.record) > maxRetainedBytes {
@@ -91,13 +91,13 @@ func (s *Shaper) rebuild(run, scratch []byte, n int, first *batch.Header, needed
 	defer s.workers.put(w)
 	from := max(first.BaseOffset, o.From)
 	codec, level := o.compression(first, n)
-	w.sizeMax = sizeMax(run[:first.Size()], codec, o.bytesMax())
+	w.maxSize = maxSize(run[:first.Size()], codec, o.maxBytes())
 	err := w.gather(run, n, o)
-	isOptional := !needed && w.builder.Count() <= int(first.Count) && w.timeStats(&o.Times).Retimed == 0
+	optional := !needed && w.builder.Count() <= int(first.Count) && w.timeStats(&o.Times).Restamped == 0
 	switch {
 	case err != nil && (needed || errors.Is(err, batch.ErrChecksum)):
 		return OutBatch{}, &DamageError{FirstOffset: from, LastOffset: first.LastOffset(), Err: err}
-	case err != nil, isOptional && !o.needsCompression(first):
+	case err != nil, optional && !o.needsCompression(first):
 		return OutBatch{}, errVerbatim
 	}
 	if first.ClockUnset() {
@@ -106,7 +106,7 @@ func (s *Shaper) rebuild(run, scratch []byte, n int, first *batch.Header, needed
 	if err := w.finish(codec, level, o); err != nil {
 		return OutBatch{}, err
 	}
-	if isOptional && len(w.out) >= first.Size() {
+	if optional && len(w.out) >= first.Size() {
 		return OutBatch{}, errVerbatim
 	}
 	batch.Stamp(w.out, from, first.LeaderEpoch)
@@ -149,20 +149,20 @@ func (o *Options) compression(h *batch.Header, n int) (codec metadata.Codec, lev
 	return codec, 0
 }
 
-// sizeMax converts limit, a size limit after compression, to a size limit before compression. It assumes the
+// maxSize converts limit, a size limit after compression, to a size limit before compression. It assumes the
 // compression ratio of the stored batch b, but at least 1. If b consists of several gzip members or zstd
 // frames, it only states the size of one of them, which may be 0.
-func sizeMax(b []byte, codec metadata.Codec, limit int) int {
+func maxSize(b []byte, codec metadata.Codec, limit int) int {
 	h, err := batch.ParseHeader(b)
 	switch {
 	case codec == metadata.CodecNone:
 		return limit
 	case err != nil || h.Codec() == metadata.CodecNone:
-		return batch.BuilderBytesMax // the compression ratio is not known
+		return batch.MaxBuilderBytes // the compression ratio is not known
 	}
 	limit -= limit / reserveDivisor
 	expected := int64(limit) * int64(batch.SectionSize(b)) / int64(len(b)-batch.HeaderLen+1)
-	return int(min(max(expected, int64(limit)), batch.BuilderBytesMax))
+	return int(min(max(expected, int64(limit)), batch.MaxBuilderBytes))
 }
 
 // gather adds the records of up to n stored batches to w's builder, until the outgoing batch is full. It only
@@ -176,7 +176,7 @@ func (w *worker) gather(run []byte, n int, o *Options) error {
 			return err
 		}
 		if i == 1 {
-			w.sizeMax = o.Merge.maxBytes()
+			w.maxSize = o.Merge.maxBytes()
 		}
 		h, err := batch.Verify(b)
 		if err == nil {
@@ -200,7 +200,7 @@ func (w *worker) gather(run []byte, n int, o *Options) error {
 // add adds the records of b, starting at o.From, and reports whether they all fit. If they don't, it adds as
 // many as fit if b is the first batch, and none otherwise.
 func (w *worker) add(b []byte, h *batch.Header, o *Options) (whole bool, err error) {
-	if err := w.reader.Reset(b, sectionBytesMax); err != nil {
+	if err := w.reader.Reset(b, maxSectionBytes); err != nil {
 		return false, err
 	}
 	w.begin(h, o)
@@ -235,11 +235,11 @@ func (w *worker) append(o *Options) bool {
 	record.Timestamp = o.Times.Sent(w.raw.Timestamp)
 	bare.Timestamp = record.Timestamp
 	if n := w.builder.Count(); n > 0 {
-		return (o.RecordsMax == 0 || n < int(o.RecordsMax)) && w.builder.AppendRaw(&record, w.headers(o), w.sizeMax)
+		return (o.MaxRecords == 0 || n < int(o.MaxRecords)) && w.builder.AppendRaw(&record, w.headers(o), w.maxSize)
 	}
 	// The envelope of a multi-megabyte record does not fit in any batch. The record is then sent without it,
 	// and the upstream may accept or reject it.
-	return w.builder.AppendRaw(&record, w.headers(o), batch.BuilderBytesMax) || w.builder.AppendRaw(&bare, w.headers(o), batch.BuilderBytesMax)
+	return w.builder.AppendRaw(&record, w.headers(o), batch.MaxBuilderBytes) || w.builder.AppendRaw(&bare, w.headers(o), batch.MaxBuilderBytes)
 }
 
 // begin prepares the headers that will be added to the records of a stored batch.
@@ -280,14 +280,14 @@ func (w *worker) finish(codec metadata.Codec, level int, o *Options) (err error)
 	for {
 		w.builder.SetCodec(codec, level)
 		w.out, err = w.builder.AppendTo(w.out[:0], batch.NoProducer)
-		if err != nil || len(w.out) <= o.bytesMax() {
+		if err != nil || len(w.out) <= o.maxBytes() {
 			return err
 		}
 		switch n := w.builder.Count(); {
 		case n > 1:
 			w.builder.Truncate(n / 2)
-		case codec != o.bestCodec() || level != batch.LevelMax:
-			codec, level = o.bestCodec(), batch.LevelMax
+		case codec != o.bestCodec() || level != batch.MaxLevel:
+			codec, level = o.bestCodec(), batch.MaxLevel
 		case o.Identified || o.addsTime(w.originalTimes[0]):
 			return errHeaders
 		default:

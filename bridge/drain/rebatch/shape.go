@@ -84,11 +84,11 @@ type Options struct {
 	Merge Merge
 	// From is the first offset of the outgoing batch, if the first batch of the run starts before it.
 	From int64
-	// RecordsMax and BytesMax limit the outgoing batch as it is sent, and 0 means no limit. A single record
-	// may exceed BytesMax. If it only does so because of the headers added for Identified, OriginalTime and Times,
+	// MaxRecords and MaxBytes limit the outgoing batch as it is sent, and 0 means no limit. A single record
+	// may exceed MaxBytes. If it only does so because of the headers added for Identified, OriginalTime and Times,
 	// those are omitted.
-	RecordsMax int32
-	BytesMax   int
+	MaxRecords int32
+	MaxBytes   int
 	// Codecs lists the codecs that the upstream supports, best first. nil means all of them. Every upstream
 	// supports uncompressed batches.
 	Codecs []metadata.Codec
@@ -114,23 +114,23 @@ func (o *Options) mustRebuild(h *batch.Header) bool {
 		return true
 	}
 	startsInside := o.From > h.BaseOffset
-	tooManyRecords := o.RecordsMax > 0 && h.Count > o.RecordsMax
-	tooLarge := o.BytesMax > 0 && h.Size() > o.BytesMax
+	tooManyRecords := o.MaxRecords > 0 && h.Count > o.MaxRecords
+	tooLarge := o.MaxBytes > 0 && h.Size() > o.MaxBytes
 	return startsInside || tooManyRecords || tooLarge
 }
 
 // needsCompression reports whether a stored batch is uncompressed only because it is small.
 func (o *Options) needsCompression(h *batch.Header) bool {
-	isSmall := h.Codec() == metadata.CodecNone && h.Size() <= batch.SmallBytes
-	return isSmall && o.StreamCodec != metadata.CodecNone && !o.Uncompressed
+	small := h.Codec() == metadata.CodecNone && h.Size() <= batch.SmallBytes
+	return small && o.StreamCodec != metadata.CodecNone && !o.Uncompressed
 }
 
-// bytesMax returns the size limit of a new batch.
-func (o *Options) bytesMax() int {
-	if o.BytesMax > 0 {
-		return min(o.BytesMax, builtBytesMax)
+// maxBytes returns the size limit of a new batch.
+func (o *Options) maxBytes() int {
+	if o.MaxBytes > 0 {
+		return min(o.MaxBytes, maxBuiltBytes)
 	}
-	return builtBytesMax
+	return maxBuiltBytes
 }
 
 func (o *Options) supportsCodec(c metadata.Codec) bool {
@@ -183,17 +183,17 @@ func (s *Shaper) Next(run, scratch []byte, o Options) (OutBatch, error) {
 	}
 	s = cmp.Or(s, defaultShaper)
 	stats := s.storedTimeStats(b, &h, &o.Times)
-	isRetimed := stats.Retimed > 0 || !o.Times.keeps(h.MaxTimestamp)
+	restamped := stats.Restamped > 0 || !o.Times.keeps(h.MaxTimestamp)
 	atSizeLimit := o.omitsHeaders && h.Count == 1
-	if atSizeLimit && isRetimed && !o.mustRebuild(&h) {
+	if atSizeLimit && restamped && !o.mustRebuild(&h) {
 		// If it were recompressed, the record might no longer fit.
 		return copyWithHeader(scratch, b, shiftTimestamps(&h, o.Times.Now-h.MaxTimestamp), len(b), stats)
 	}
-	needed := isRetimed || o.mustRebuild(&h)
+	needed := restamped || o.mustRebuild(&h)
 	if n := o.Span(run).Batches; n > 1 || needed || o.needsCompression(&h) {
 		p, err := s.rebuild(run, scratch, n, &h, needed, &o)
 		if err == errHeaders {
-			o.Identified, o.OriginalTime, o.omitsHeaders, o.RecordsMax = false, false, true, 1
+			o.Identified, o.OriginalTime, o.omitsHeaders, o.MaxRecords = false, false, true, 1
 			return s.Next(run, scratch, o)
 		}
 		if err != errVerbatim {
@@ -206,7 +206,7 @@ func (s *Shaper) Next(run, scratch []byte, o Options) (OutBatch, error) {
 // copyWithHeader returns a copy of batch b with a rewritten header. If no record is restamped, timestamps that have
 // not been corrected yet can still be corrected later.
 func copyWithHeader(scratch, b []byte, change batch.Rewrite, used int, stats TimeStats) (OutBatch, error) {
-	change.KeepClockUnset = stats.Retimed == 0
+	change.KeepClockUnset = stats.Restamped == 0
 	out, err := change.Apply(scratch[:0], b)
 	if err != nil {
 		return OutBatch{}, err

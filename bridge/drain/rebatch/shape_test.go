@@ -46,11 +46,11 @@ func TestOutBatchSize(t *testing.T) {
 	for _, codec := range []metadata.Codec{metadata.CodecNone, metadata.CodecSnappy, metadata.CodecLZ4, metadata.CodecZstd} {
 		run := stored(t, codec, 0, 1, false, records)
 		for _, to := range []metadata.Codec{codec, metadata.CodecNone, metadata.CodecGzip} {
-			bytesMax := 30_000
-			all := outBatches(t, New(config()), run, Options{BytesMax: bytesMax, Codecs: []metadata.Codec{to}})
+			maxBytes := 30_000
+			all := outBatches(t, New(config()), run, Options{MaxBytes: maxBytes, Codecs: []metadata.Codec{to}})
 			for i, p := range all {
-				if len(p.Bytes) < bytesMax/2 && i < len(all)-1 {
-					t.Errorf("%s to %s: outgoing batch %d of %d has %d bytes, want at least half of %d", codec, to, i, len(all), len(p.Bytes), bytesMax)
+				if len(p.Bytes) < maxBytes/2 && i < len(all)-1 {
+					t.Errorf("%s to %s: outgoing batch %d of %d has %d bytes, want at least half of %d", codec, to, i, len(all), len(p.Bytes), maxBytes)
 				}
 			}
 		}
@@ -107,12 +107,12 @@ func TestEndOfMergedBatch(t *testing.T) {
 	}
 }
 
-// Merged batches respect Merge.Bytes and RecordsMax, and reach at least a third of the size limit.
+// Merged batches respect Merge.Bytes and MaxRecords, and reach at least a third of the size limit.
 func TestLimitsOfMergedBatch(t *testing.T) {
 	run, records := runOf(t, 120, 20)
-	for _, bytesMax := range []int{4 << 10, 10_000, 100_000, 1 << 30} {
-		limit := min(bytesMax, MergedBytesMax)
-		all := outBatches(t, New(config()), run, Options{Merge: Merge{Bytes: bytesMax}})
+	for _, maxBytes := range []int{4 << 10, 10_000, 100_000, 1 << 30} {
+		limit := min(maxBytes, MaxMergedBytes)
+		all := outBatches(t, New(config()), run, Options{Merge: Merge{Bytes: maxBytes}})
 		for i, p := range all {
 			size := batch.HeaderLen + batch.SectionSize(p.Bytes)
 			if size > limit && p.Copied {
@@ -126,12 +126,12 @@ func TestLimitsOfMergedBatch(t *testing.T) {
 	}
 	var tiny []byte
 	one := stored(t, metadata.CodecNone, 0, 0, false, []batch.Record{{}})
-	for i := range RecordsMax + 10 {
+	for i := range MaxRecords + 10 {
 		batch.Stamp(one, int64(i), 0)
 		tiny = append(tiny, one...)
 	}
-	if p := next(t, New(config()), tiny, merging); p.Header.Count != RecordsMax {
-		t.Errorf("an outgoing batch has %d records, want %d", p.Header.Count, RecordsMax)
+	if p := next(t, New(config()), tiny, merging); p.Header.Count != MaxRecords {
+		t.Errorf("an outgoing batch has %d records, want %d", p.Header.Count, MaxRecords)
 	}
 }
 
@@ -261,9 +261,9 @@ func TestSpan(t *testing.T) {
 	}{
 		"space for more":          {small, merging, Span{Batches: 3, Records: 15}},
 		"from inside a batch":     {small, Options{Merge: m, From: 3}, Span{Batches: 3, Records: 12}},
-		"exactly RecordsMax":      {small, Options{Merge: m, From: 3, RecordsMax: 12}, Span{Batches: 3, Records: 12, Full: true}},
-		"more than RecordsMax":    {small, Options{Merge: m, RecordsMax: 12}, Span{Batches: 2, Records: 10, Full: true}},
-		"large batch":             {large, Options{Merge: Merge{Bytes: MergedBytesMax, LargeBytes: 128 << 10}}, Span{Batches: 1, Records: 1000, Full: true}},
+		"exactly RecordsMax":      {small, Options{Merge: m, From: 3, MaxRecords: 12}, Span{Batches: 3, Records: 12, Full: true}},
+		"more than RecordsMax":    {small, Options{Merge: m, MaxRecords: 12}, Span{Batches: 2, Records: 10, Full: true}},
+		"large batch":             {large, Options{Merge: Merge{Bytes: MaxMergedBytes, LargeBytes: 128 << 10}}, Span{Batches: 1, Records: 1000, Full: true}},
 		"less than half of Bytes": {large, merging, Span{Batches: 2, Records: 2000}},
 		"enough for a batch":      {many, Options{Merge: Merge{Bytes: 30_000}}, Span{Batches: 3, Records: 120, Full: true}},
 		"another epoch":           {epochs, merging, Span{Batches: 1, Records: 2, Full: true}},

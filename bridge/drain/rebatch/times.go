@@ -42,22 +42,22 @@ func (t *Times) isDelayed(ts int64) bool {
 
 // TimeStats summarizes the timestamps in an outgoing batch.
 type TimeStats struct {
-	Retimed  int32 // number of records whose timestamp was replaced with Times.Now
-	Delayed  int32 // number of records whose original timestamp is more than DelayedAfter from Times.Now
-	Earliest int64 // the lowest timestamp that was kept, in Unix milliseconds, or math.MaxInt64 if there is none
-	// IsExact is false if the records were not decoded. The other fields then assume that every record has
+	Restamped int32 // number of records whose timestamp was replaced with Times.Now
+	Delayed   int32 // number of records whose original timestamp is more than DelayedAfter from Times.Now
+	Earliest  int64 // the lowest timestamp that was kept, in Unix milliseconds, or math.MaxInt64 if there is none
+	// Exact is false if the records were not decoded. The other fields then assume that every record has
 	// the timestamp of the first.
-	IsExact bool
+	Exact bool
 }
 
-func emptyTimeStats() TimeStats { return TimeStats{Earliest: math.MaxInt64, IsExact: true} }
+func emptyTimeStats() TimeStats { return TimeStats{Earliest: math.MaxInt64, Exact: true} }
 
 // add counts records that share one timestamp.
 func (s *TimeStats) add(t *Times, ts int64, records int32) {
 	if t.keeps(ts) {
 		s.Earliest = min(s.Earliest, ts)
 	} else {
-		s.Retimed += records
+		s.Restamped += records
 	}
 	if t.isDelayed(ts) {
 		s.Delayed += records
@@ -74,7 +74,7 @@ func (s *Shaper) storedTimeStats(b []byte, h *batch.Header, t *Times) TimeStats 
 	}
 	stats := emptyTimeStats()
 	stats.add(t, h.BaseTimestamp, h.Count)
-	stats.IsExact = h.Count == 1
+	stats.Exact = h.Count == 1
 	return stats
 }
 
@@ -82,7 +82,7 @@ func (s *Shaper) storedTimeStats(b []byte, h *batch.Header, t *Times) TimeStats 
 func (s *Shaper) inspect(b []byte, t *Times) (stats TimeStats, ok bool) {
 	w := s.workers.get()
 	defer s.workers.put(w)
-	if w.reader.Reset(b, sectionBytesMax) != nil {
+	if w.reader.Reset(b, maxSectionBytes) != nil {
 		return stats, false
 	}
 	stats = emptyTimeStats()

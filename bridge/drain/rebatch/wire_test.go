@@ -32,10 +32,10 @@ func bytesSent(t testing.TB, all []OutBatch) (bytes int) {
 		req.Version, req.Acks, req.TimeoutMillis, req.Topics = version, -1, 30_000, append(req.Topics, topic)
 		bytes += len(kmsg.NewRequestFormatter(kmsg.FormatterClientID("cistern-gateway-1")).AppendRequest(nil, req, 1))
 
-		answered := kmsg.NewProduceResponseTopic()
-		answered.Topic, answered.Partitions = topic.Topic, append(answered.Partitions, kmsg.NewProduceResponseTopicPartition())
+		responded := kmsg.NewProduceResponseTopic()
+		responded.Topic, responded.Partitions = topic.Topic, append(responded.Partitions, kmsg.NewProduceResponseTopicPartition())
 		resp := kmsg.NewPtrProduceResponse()
-		resp.Version, resp.Topics = version, append(resp.Topics, answered)
+		resp.Version, resp.Topics = version, append(resp.Topics, responded)
 		const lengthAndCorrelation = 4 + 4 + 1
 		bytes += lengthAndCorrelation + len(resp.AppendTo(nil))
 	}
@@ -65,7 +65,7 @@ func TestWireBytes(t *testing.T) {
 // This test logs the table in docs/records.md, which shows the bytes on the uplink with non-default options.
 func TestCostOfDefaults(t *testing.T) {
 	const total = 1000
-	for _, isShort := range []bool{false, true} {
+	for _, short := range []bool{false, true} {
 		for _, size := range []int{1, 10, 250} {
 			sent := func(codec metadata.Codec, hasTopic bool, o Options) float64 {
 				var run []byte
@@ -76,7 +76,7 @@ func TestCostOfDefaults(t *testing.T) {
 						if hasTopic {
 							r.Headers = slices.Insert(r.Headers, 0, batch.RecordHeader{Key: "mqtt.topic", Value: r.Key})
 						}
-						if isShort {
+						if short {
 							r.Value = fmt.Appendf(nil, `{"c":%.1f}`, 60+20*newRand(uint64(first+i)).Float64())
 						}
 					}
@@ -89,7 +89,7 @@ func TestCostOfDefaults(t *testing.T) {
 			zstd := sent(metadata.CodecZstd, true, Options{})/usual - 1
 			envelope := sent(metadata.CodecGzip, true, Options{Envelope: true})/usual - 1
 			t.Logf("short %-5v %3d records in a batch: %3.0f B each; without mqtt.topic %+3.0f %%, zstd %+3.0f %%, envelope %+3.0f %%",
-				isShort, size, usual, 100*noHeader, 100*zstd, 100*envelope)
+				short, size, usual, 100*noHeader, 100*zstd, 100*envelope)
 			if min(noHeader, zstd) < -0.3 {
 				t.Errorf("a non-default option saves more than 30 %%: correct the docs")
 			}
@@ -139,7 +139,7 @@ func BenchmarkClock(b *testing.B) {
 }
 
 func benchmark(b *testing.B, s *Shaper, run []byte, records int, o Options) {
-	scratch := make([]byte, 0, MergedBytesMax)
+	scratch := make([]byte, 0, MaxMergedBytes)
 	b.SetBytes(int64(len(run)))
 	b.ReportAllocs()
 	pieces := 0

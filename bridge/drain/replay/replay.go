@@ -87,7 +87,7 @@ func New(c Config) *Replay {
 		codecs[s.Log.Partition().Stream] = s.Codec
 	}
 	r.drainer = drain.New(drain.Config{
-		Sink: r.sink, State: &r.cursors, Quarantine: &r.rejections, BufferBytes: bufferBytes,
+		Sink: r.sink, State: &r.cursors, DLQ: &r.rejections, BufferBytes: bufferBytes,
 		Limiter: c.Limiter, Site: c.Site, Envelope: c.Envelope, IsReplay: true,
 		LaneOf:     func(string) string { return pace.ReplayLane },
 		CodecOf:    func(stream string) metadata.Codec { return codecs[stream] },
@@ -112,7 +112,7 @@ func (r *Replay) Run(ctx context.Context) error {
 		c := drain.NewCursor(0) // with a new producer ID, or Kafka would treat the records as duplicates
 		c.Target, c.LogEpoch = v.Target, viewEpoch
 		r.cursors.Put(drain.StateKey(v.Partition()), drain.EncodeCursor(c))
-		if err := r.drainer.Add(v, drain.Tenure{Epoch: viewEpoch, IsPrivate: true}); err != nil {
+		if err := r.drainer.Add(v, drain.Session{Epoch: viewEpoch, Private: true}); err != nil {
 			return err
 		}
 	}
@@ -250,7 +250,7 @@ func (r *Replay) Progress() (p status.Progress) {
 
 func (r *Replay) progressOf(s *status.PartitionStatus, uplink *status.Uplink) status.Progress {
 	p := status.Progress{
-		Sent: max(0, s.Cursor-s.Quarantined-s.Missed), Rejected: s.Quarantined, Missing: s.Missed, Retimed: s.Retimed,
+		Sent: max(0, s.Cursor-s.DeadLettered-s.Missed), Rejected: s.DeadLettered, Missing: s.Missed, Restamped: s.Restamped,
 		PossibleDuplicates: r.inDoubt.Load() || s.Resent > 0 && r.sink.atLeastOnce.Load(),
 	}
 	if s.Lag > 0 {
@@ -274,7 +274,7 @@ func waitReason(s *status.PartitionStatus, uplink *status.Uplink) string {
 	case uplink.State == status.UplinkDown:
 		return "the uplink is down: " + uplink.LastError
 	case uplink.Pacing != nil && !uplink.Pacing.Open:
-		return uplink.Pacing.Why
+		return uplink.Pacing.Reason
 	case s.Reason != "":
 		return fmt.Sprintf("%s: %s", s.Partition, s.Reason)
 	}
@@ -319,7 +319,7 @@ func (c *cursors) PutSync(key string, value []byte) error {
 	return nil
 }
 
-// rejections is a drain.Quarantine that only keeps the reasons. The records are still in their log, and the
+// rejections is a drain.DLQ that only keeps the reasons. The records are still in their log, and the
 // dead-letter queue needs its space for the live drain, which stops when the queue is full.
 type rejections struct {
 	first sync.Map // maps a metadata.PartitionID to the error string of its first rejected record

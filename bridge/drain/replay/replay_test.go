@@ -146,7 +146,7 @@ func TestExactlyOnceThroughFailures(t *testing.T) {
 		for _, sent := range []int64{1, 1000} {
 			r.until("records are sent", func() bool { return replay.Progress().Sent >= sent })
 			r.log.Fill(t, 2, 5)
-			r.network.LoseAnswer()
+			r.network.LoseResponse()
 		}
 		r.down.Store(true)
 		r.until("it waits for the uplink", func() bool { return strings.Contains(replay.Progress().Waiting, "the uplink is down") })
@@ -167,7 +167,7 @@ func TestRepeatsAreReportedWithoutSequenceNumbers(t *testing.T) {
 		r := newRig(t, 1000, pace.Config{}, kafkasink.ModeAtLeastOnce)
 		replay, wait := r.start(t.Context())
 		r.until("records are sent", func() bool { return replay.Progress().Sent > 0 })
-		r.network.LoseAnswer()
+		r.network.LoseResponse()
 		await.NoError(t, wait())
 		r.want("progress", status.Progress{Records: 1000, Sent: 1000, PossibleDuplicates: true}, replay.Progress())
 	})

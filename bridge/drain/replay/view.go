@@ -150,7 +150,7 @@ func (v *view) visitBatch(b []byte, in drain.Range, visit visitor) (more bool, e
 	if h.MaxTimestamp < v.from && !h.ClockUnset() {
 		return true, nil
 	}
-	if err := v.records.Reset(b, batch.BuilderBytesMax); err != nil {
+	if err := v.records.Reset(b, batch.MaxBuilderBytes); err != nil {
 		return false, err
 	}
 	var r batch.Raw
@@ -359,7 +359,7 @@ func (w *writer) begin(r *batch.Raw, h *batch.Header) bool {
 	case w.err != nil:
 		return false
 	case w.next == w.first: // a read returns at least one batch, of any size
-		if !w.builder.AppendRaw(r, w.marker, batch.BuilderBytesMax) {
+		if !w.builder.AppendRaw(r, w.marker, batch.MaxBuilderBytes) {
 			w.err = fmt.Errorf("the record at offset %d is too large for a batch", r.Offset)
 			return false
 		}

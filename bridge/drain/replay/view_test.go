@@ -109,7 +109,7 @@ func read(t *testing.T, v *view, index int64, maxBytes int) (records []string, g
 		if want := index + int64(len(records)); h.BaseOffset != want || size > max(maxBytes, len(one)) {
 			t.Fatalf("a read of %d bytes at %d has %d bytes, and a batch at %d; want it at %d", maxBytes, index, size, h.BaseOffset, want)
 		}
-		for r, err := range batch.Records(one, batch.DecodedBytesMax) {
+		for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
 			await.NoError(t, err)
 			records = append(records, fmt.Sprintf("%d %s %s", r.Timestamp, bytes.TrimSpace(r.Value), r.Headers))
 		}
@@ -212,14 +212,14 @@ func TestRecordsFromUnsetClock(t *testing.T) {
 	log.batch, err = b.AppendTo(nil, batch.NoProducer)
 	await.NoError(t, err)
 
-	isKnown := false
-	c := Config{Since: time.UnixMilli(bootAt), BootAt: func(string) (int64, bool) { return bootAt, isKnown }, Sources: []Source{{Log: log, End: 1}}}
+	known := false
+	c := Config{Since: time.UnixMilli(bootAt), BootAt: func(string) (int64, bool) { return bootAt, known }, Sources: []Source{{Log: log, End: 1}}}
 	r := New(c)
 	if views, _ := r.search(t.Context()); len(views) != 0 || r.searched.Undated != 1 {
 		t.Errorf("without the time of the boot: got %+v, want one undated record", r.searched)
 	}
 	uncorrected, _ := searched(t, Config{Until: time.UnixMilli(bootAt), BootAt: c.BootAt}, Source{Log: log})
-	isKnown = true
+	known = true
 	corrected, _ := searched(t, c, Source{Log: log})
 	for want, v := range map[int64]*view{sinceBoot: uncorrected, bootAt + sinceBoot: corrected} {
 		if got, _ := read(t, v, 0, 1); len(got) != 1 || !bytes.HasPrefix([]byte(got[0]), fmt.Append(nil, want, " ")) {

@@ -21,8 +21,8 @@ type Crash struct {
 }
 
 // AtEveryStep calls test with a crash at step 1, 1+stride and so on, eight at a time, until a test finishes
-// before reaching its step. There must be at least stepsMin steps.
-func AtEveryStep(t *testing.T, stepsMin, stride int, test func(*Crash)) {
+// before reaching its step. There must be at least minSteps steps.
+func AtEveryStep(t *testing.T, minSteps, stride int, test func(*Crash)) {
 	for at := 1; !t.Failed(); {
 		var last *Crash
 		var group sync.WaitGroup
@@ -34,8 +34,8 @@ func AtEveryStep(t *testing.T, stepsMin, stride int, test func(*Crash)) {
 		group.Wait()
 		t.Logf("crashed up to step %d", last.At)
 		if steps := int(last.steps.Load()); steps < last.At {
-			if last.At < stepsMin {
-				t.Errorf("got %d steps, want at least %d", steps, stepsMin)
+			if last.At < minSteps {
+				t.Errorf("got %d steps, want at least %d", steps, minSteps)
 			}
 			return
 		}

@@ -21,9 +21,9 @@ const Epoch = 1
 // Setup holds the options that tests vary. The zero value is valid.
 type Setup struct {
 	State      *State
-	Quarantine *Quarantine
+	DLQ        *DLQ
 	Config     drain.Config // Start sets Sink, State and Quarantine
-	Standalone bool         // see drain.Tenure
+	Standalone bool         // see drain.Session
 	// PreferredBytes caps the value in the sink's traits, so that even a small log yields several merged
 	// batches.
 	PreferredBytes int
@@ -62,9 +62,9 @@ func (s preferringSender) Traits() drain.Traits {
 
 // Gateway is one running drainer.
 type Gateway struct {
-	Drainer    *drain.Drainer
-	State      *State
-	Quarantine *Quarantine
+	Drainer *drain.Drainer
+	State   *State
+	DLQ     *DLQ
 
 	t       testing.TB
 	reports *State
@@ -83,18 +83,18 @@ func Logger() *slog.Logger {
 // Start drains logs into a sink until the test ends or Stop is called.
 func Start(t testing.TB, sink drain.Sink, s Setup, logs ...*Log) *Gateway {
 	t.Helper()
-	g := &Gateway{t: t, State: cmp.Or(s.State, NewState()), Quarantine: cmp.Or(s.Quarantine, &Quarantine{}), reports: NewState(), done: make(chan struct{})}
+	g := &Gateway{t: t, State: cmp.Or(s.State, NewState()), DLQ: cmp.Or(s.DLQ, &DLQ{}), reports: NewState(), done: make(chan struct{})}
 	if s.PreferredBytes > 0 {
 		sink = Preferring(sink, s.PreferredBytes)
 	}
 	c := s.Config
-	c.Sink, c.State, c.Quarantine, c.Logger = sink, g.State, g.Quarantine, cmp.Or(c.Logger, Logger())
+	c.Sink, c.State, c.DLQ, c.Logger = sink, g.State, g.DLQ, cmp.Or(c.Logger, Logger())
 	if c.OnUnproven == nil {
 		c.OnUnproven = func(u status.Unproven) { _ = drain.AddUnproven(g.reports, u) } // this state has no injected faults
 	}
 	g.Drainer = drain.New(c)
 	for _, l := range logs {
-		if err := g.Drainer.Add(l, drain.Tenure{Epoch: Epoch, Alone: s.Standalone}); err != nil {
+		if err := g.Drainer.Add(l, drain.Session{Epoch: Epoch, Alone: s.Standalone}); err != nil {
 			t.Fatal(err)
 		}
 	}

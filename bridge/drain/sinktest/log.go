@@ -119,7 +119,7 @@ func (l *Log) EndOffsetForEpoch(epoch int32) (int32, int64) { return epoch, l.En
 func (l *Log) Watch() (<-chan struct{}, func()) { return l.watchers.Watch() }
 
 // Read appends whole batches to buf. It returns segstore.ErrOffsetOutOfRange if offset is past the end.
-func (l *Log) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+func (l *Log) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if offset > l.end {
@@ -131,7 +131,7 @@ func (l *Log) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 		return h.NextOffset() > offset
 	})
 	for _, b := range l.batches[first:] {
-		if size > 0 && size+len(b) > sizeMax {
+		if size > 0 && size+len(b) > maxSize {
 			break
 		}
 		buf = append(buf, b...)

@@ -43,7 +43,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 type Network struct {
 	mu    sync.Mutex
 	conns []net.Conn
-	lost  atomic.Int32 // number of calls to LoseAnswer
+	lost  atomic.Int32 // number of calls to LoseResponse
 }
 
 // Wrap adds a connection to the network.
@@ -61,8 +61,8 @@ func (n *Network) Wrap(nc net.Conn) net.Conn {
 	}}
 }
 
-// LoseAnswer drops the next response on each connection and closes the connection.
-func (n *Network) LoseAnswer() { n.lost.Add(1) }
+// LoseResponse drops the next response on each connection and closes the connection.
+func (n *Network) LoseResponse() { n.lost.Add(1) }
 
 // Cut closes all connections. TCP connections are reset.
 func (n *Network) Cut() {
@@ -139,7 +139,7 @@ type chunk struct {
 	err error
 }
 
-const chunksMax = 256
+const maxChunks = 256
 
 // Buffered returns a connection whose Write returns immediately, as it does with TCP. In each direction,
 // bytes arrive after the given delay.
@@ -149,7 +149,7 @@ const chunksMax = 256
 func Buffered(nc net.Conn, delay time.Duration) net.Conn { return newBuffered(nc, delay, nil) }
 
 func newBuffered(nc net.Conn, delay time.Duration, link *Link) net.Conn {
-	s := &buffered{Conn: nc, delay: delay, link: link, done: make(chan struct{}), out: make(chan chunk, chunksMax), in: make(chan chunk, chunksMax)}
+	s := &buffered{Conn: nc, delay: delay, link: link, done: make(chan struct{}), out: make(chan chunk, maxChunks), in: make(chan chunk, maxChunks)}
 	go s.send()
 	go s.receive()
 	return s

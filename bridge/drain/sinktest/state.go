@@ -62,14 +62,14 @@ func (s *State) Survive(keepPuts bool) *State {
 	return n
 }
 
-// Quarantine is an in-memory drain.Quarantine.
-type Quarantine struct {
+// DLQ is an in-memory drain.DLQ.
+type DLQ struct {
 	mu      sync.Mutex
 	batches map[string]drain.Poison // by name; see Names
 }
 
-// Add implements drain.Quarantine.
-func (q *Quarantine) Add(p drain.Poison) error {
+// Add implements drain.DLQ.
+func (q *DLQ) Add(p drain.Poison) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.batches == nil {
@@ -81,14 +81,14 @@ func (q *Quarantine) Add(p drain.Poison) error {
 }
 
 // Names returns the partition, offsets and reason of each dead-lettered batch, such as "s/0@10-19 REASON".
-func (q *Quarantine) Names() []string {
+func (q *DLQ) Names() []string {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return slices.Sorted(maps.Keys(q.batches))
 }
 
 // Get returns the batch with the given name; see Names.
-func (q *Quarantine) Get(name string) drain.Poison {
+func (q *DLQ) Get(name string) drain.Poison {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.batches[name]

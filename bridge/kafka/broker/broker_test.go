@@ -55,14 +55,14 @@ func (l *testLog) lose(first, next int64) {
 	l.lostFirst, l.lostNext = first, next
 }
 
-func (l *testLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+func (l *testLog) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 	l.reads.Add(1)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.lostFirst <= offset && offset < l.lostNext {
 		return buf, &segstore.CorruptError{FirstOffset: l.lostFirst, LastOffset: l.lostNext - 1}
 	}
-	out, err := l.Log.ReadPaced(offset, buf, sizeMax)
+	out, err := l.Log.ReadPaced(offset, buf, maxSize)
 	for at := len(buf); at < len(out); {
 		h, _ := batch.ParseHeader(out[at:])
 		if l.lostFirst <= h.BaseOffset && h.BaseOffset < l.lostNext {

@@ -70,9 +70,9 @@ func (s *Server) serveGroup(ctx context.Context, c *client, req kmsg.Request, re
 		case *kmsg.OffsetCommitRequest:
 			respond = s.filterCommit(c, r, respond)
 		case *kmsg.JoinGroupRequest:
-			if c.rights() != nil && len(s.visibleStreams(c, s.cfg.Image())) == 0 { // it could only take names from other users
-				s.report(c, problem.SubscriptionsRefused, c.Holder.User, "a Kafka client joins a consumer group, and may read no stream")
-				respond(group.Refusal(r, kerr.GroupAuthorizationFailed.Code))
+			if c.permissions() != nil && len(s.visibleStreams(c, s.cfg.Image())) == 0 { // it could only take names from other users
+				s.report(c, problem.SubscriptionsRejected, c.Holder.User, "a Kafka client joins a consumer group, and may read no stream")
+				respond(group.Rejection(r, kerr.GroupAuthorizationFailed.Code))
 				return
 			}
 		}
@@ -103,8 +103,8 @@ func (s *Server) groupClient(c *client) group.Client {
 		return *c.forwardedFor
 	}
 	from := group.Client{ID: c.ClientID(), Host: hostOf(c.NetConn().RemoteAddr()), Holder: c.Holder}
-	if rights := c.rights(); rights != nil {
-		from.MaySeeAll, from.MayChangeAll = rights.MayReceive(groupsTopic), rights.MayPublish(groupsTopic)
+	if permissions := c.permissions(); permissions != nil {
+		from.MaySeeAll, from.MayChangeAll = permissions.MayReceive(groupsTopic), permissions.MayPublish(groupsTopic)
 	}
 	return from
 }
@@ -116,9 +116,9 @@ func (s *Server) authenticateOrIntroduce(ctx context.Context, c *client, req *km
 		s.saslAuthenticate(ctx, c, req, respond)
 		return
 	}
-	isFirst := c.forwardedFor == nil
+	first := c.forwardedFor == nil
 	c.forwardedFor = new(group.Client) // after an error, requests that were read already have no rights
-	if msgpack.Unmarshal(req.SASLAuthBytes, c.forwardedFor) != nil || isFirst && !s.countPeer(ctx, c, c.forwardedFor.Holder) {
+	if msgpack.Unmarshal(req.SASLAuthBytes, c.forwardedFor) != nil || first && !s.countPeer(ctx, c, c.forwardedFor.Holder) {
 		c.End()
 	}
 	respond(req.ResponseKind())
@@ -158,7 +158,7 @@ type forwarder struct {
 }
 
 // forward sends a request to the coordinator, after all earlier ones. If that fails, it calls refuse.
-func (f *forwarder) forward(ctx context.Context, c *client, from group.Client, to metadata.Member, req kmsg.Request, respond func(kmsg.Response), refuse func()) {
+func (f *forwarder) forward(ctx context.Context, c *client, from group.Client, to metadata.Member, req kmsg.Request, respond func(kmsg.Response), reject func()) {
 	earlier, sent := f.sent, make(chan struct{})
 	f.sent = sent
 	c.Go(func() {
@@ -168,14 +168,14 @@ func (f *forwarder) forward(ctx context.Context, c *client, from group.Client, t
 		if err == nil {
 			err = conn.Start(req, func(resp kmsg.Response, err error) {
 				if err != nil {
-					refuse()
+					reject()
 					return
 				}
 				respond(resp)
 			})
 		}
 		if err != nil {
-			refuse()
+			reject()
 		}
 	})
 }

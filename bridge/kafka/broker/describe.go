@@ -69,7 +69,7 @@ func describeConfig(image *metadata.Image, q *kmsg.DescribeConfigsRequestResourc
 // describeLogDirs answers with the sizes of the replicas on this gateway.
 func (s *Server) describeLogDirs(_ context.Context, c *client, req *kmsg.DescribeLogDirsRequest, respond func(kmsg.Response)) {
 	dir := kmsg.NewDescribeLogDirsResponseDir()
-	dir.Dir = s.cfg.Folder
+	dir.Dir = s.cfg.Dir
 	for _, name := range s.visibleStreams(c, s.cfg.Image()) {
 		t := kmsg.DescribeLogDirsResponseDirTopic{Topic: name}
 		for i := range s.cfg.Image().Streams[name].Partitions {

@@ -14,8 +14,8 @@ import (
 // epochWait is how long the leaders may take to answer a forwarded OffsetForLeaderEpoch request.
 const epochWait = 10 * time.Second
 
-// askingMax limits the requests that wait for other leaders. Each takes a connection there.
-const askingMax = 32
+// maxAsking limits the requests that wait for other leaders. Each takes a connection there.
+const maxAsking = 32
 
 // offsetForLeaderEpoch answers with the ends of leader epochs. With them a client notices that an unclean election has
 // removed records that it had read (KIP-320).

@@ -19,9 +19,9 @@ import (
 
 // Limits of Fetch requests.
 const (
-	fetchPartitionsMax = 4096
-	fetchRequestMax    = fetchPartitionsMax*(metadata.MaxStreamNameBytes+64) + 1<<10 // bytes
-	fetchWaitMax       = 30 * time.Second
+	maxFetchPartitions = 4096
+	maxFetchRequest    = maxFetchPartitions*(metadata.MaxStreamNameBytes+64) + 1<<10 // bytes
+	maxFetchWait       = 30 * time.Second
 	endWait            = time.Second // for other gateways' answers about the end of a log
 )
 
@@ -33,7 +33,7 @@ func (s *Server) fetch(ctx context.Context, c *client, req *kmsg.FetchRequest, r
 		if earlier != nil { // so a client has one response in memory
 			<-earlier
 		}
-		resp := s.answerFetch(ctx, c, s.holderOf(c), req, func() { c.fetchedAt = time.Now(); close(written) })
+		resp := s.respondFetch(ctx, c, s.holderOf(c), req, func() { c.fetchedAt = time.Now(); close(written) })
 		s.count.fetchedBytes.Add(len(resp.records))
 		s.charge(c, true, int64(len(resp.records)))
 		resp.ThrottleMillis = c.throttle.millis()
@@ -41,23 +41,23 @@ func (s *Server) fetch(ctx context.Context, c *client, req *kmsg.FetchRequest, r
 	})
 }
 
-// answerFetch returns the response to a request. It calls written when the response has left, or the connection has ended.
-func (s *Server) answerFetch(ctx context.Context, c *client, h quota.Principal, req *kmsg.FetchRequest, written func()) *fetchResponse {
-	resp := &fetchResponse{FetchResponse: kmsg.NewFetchResponse(), isCommitted: req.IsolationLevel == 1, release: written}
+// respondFetch returns the response to a request. It calls written when the response has left, or the connection has ended.
+func (s *Server) respondFetch(ctx context.Context, c *client, h quota.Principal, req *kmsg.FetchRequest, written func()) *fetchResponse {
+	resp := &fetchResponse{FetchResponse: kmsg.NewFetchResponse(), committed: req.IsolationLevel == 1, release: written}
 	partitions, code := c.fetchSession.update(req)
 	if code != 0 {
 		resp.ErrorCode = code
 		return resp
 	}
 	resp.SessionID = c.fetchSession.id
-	f := &fetch{server: s, client: c, holder: h, bytesMin: int(req.MinBytes), bytesMax: int(req.MaxBytes), version: req.Version}
+	f := &fetch{server: s, client: c, holder: h, minBytes: int(req.MinBytes), maxBytes: int(req.MaxBytes), version: req.Version}
 	f.open(partitions)
 	isQuick := time.Since(c.fetchedAt) < aheadTime
 	if c.ahead == nil || !f.adopt(<-c.ahead) {
-		f.run(ctx, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, fetchWaitMax))
+		f.run(ctx, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, maxFetchWait))
 	}
 	writing := make(chan struct{}) // closed when this response has its turn, so that the next read does not delay it
-	if f.isFull && !f.failed && isQuick && s.memory.pool.Used() <= aheadBytesMax {
+	if f.full && !f.failed && isQuick && s.memory.pool.Used() <= maxAheadBytes {
 		next, offer := f.next(), make(chan *fetch)
 		c.ahead = offer
 		c.Go(func() { next.readAhead(ctx, writing, offer) })
@@ -71,7 +71,7 @@ func (s *Server) answerFetch(ctx context.Context, c *client, h quota.Principal, 
 			p.sentHighWatermark = -1
 		}
 	}
-	if f.isFull {
+	if f.full {
 		c.fetchSession.rotate()
 	}
 	if slices.ContainsFunc(f.all, func(p *fetched) bool { return p.code == kerr.UnknownTopicOrPartition.Code }) {
@@ -90,14 +90,14 @@ type fetch struct {
 	client             *client
 	holder             quota.Principal
 	all                []*fetched
-	bytesMin, bytesMax int
+	minBytes, maxBytes int
 	version            int16 // of the request
 
 	records []byte       // of all partitions; nil before the first read
 	memory  *quota.Lease // of records
 	left    int          // room in records
 	bytes   int          // of records
-	isFull  bool         // some partition has records that don't fit
+	full    bool         // some partition has records that don't fit
 	failed  bool         // some partition has an error
 }
 
@@ -121,12 +121,12 @@ func (f *fetched) hasChanged() bool {
 	return f.bytes > 0 || f.code != 0 || f.start != f.sentStart || f.highWatermark != f.sentHighWatermark
 }
 
-// openingsMax is the number of logs that one request opens at once. Those of other gateways may take some seconds.
-const openingsMax = 64
+// maxOpenings is the number of logs that one request opens at once. Those of other gateways may take some seconds.
+const maxOpenings = 64
 
 func newOpenings() *errgroup.Group {
 	g := new(errgroup.Group)
-	g.SetLimit(openingsMax)
+	g.SetLimit(maxOpenings)
 	return g
 }
 
@@ -207,7 +207,7 @@ func (f *fetch) run(ctx context.Context, wait time.Duration) {
 	}
 }
 
-func (f *fetch) isDone() bool { return f.failed || f.isFull || f.bytes >= f.bytesMin }
+func (f *fetch) isDone() bool { return f.failed || f.full || f.bytes >= f.minBytes }
 
 func (f *fetch) read(ctx context.Context) {
 	defer f.server.turns.take(f.holder)()
@@ -232,17 +232,17 @@ func (f *fetch) readNext(ctx context.Context, p *fetched) bool {
 	if f.records == nil {
 		size := 0
 		for _, x := range f.all {
-			size = min(size+min(x.bytesMax, responseBytesMax), f.bytesMax, responseBytesMax)
+			size = min(size+min(x.maxBytes, maxResponseBytes), f.maxBytes, maxResponseBytes)
 		}
 		f.records, f.memory = f.server.memory.take(ctx, f.holder, size/3*4, f.client.End) // Read needs some room for other partitions' batches
 		if f.records == nil {
 			return false
 		}
-		f.left = min(f.bytesMax, cap(f.records)/4*3)
+		f.left = min(f.maxBytes, cap(f.records)/4*3)
 	}
-	room := min(f.left, p.bytesMax-p.bytes)
+	room := min(f.left, p.maxBytes-p.bytes)
 	if f.bytes > 0 && room <= 0 {
-		f.isFull = true
+		f.full = true
 		return false
 	}
 	from := len(f.records)
@@ -276,7 +276,7 @@ func (f *fetch) readNext(ctx context.Context, p *fetched) bool {
 	if isLost || 2*n < room { // Read may stop at the end of a segment
 		return true
 	}
-	f.isFull = f.isFull || p.next < p.highWatermark
+	f.full = f.full || p.next < p.highWatermark
 	return false
 }
 

@@ -71,13 +71,13 @@ func TestHighWatermark(t *testing.T) {
 	}
 	poll := fetchFrom(0, 2)
 	poll.MaxWaitMillis = 1 << 30
-	answered := make(chan kmsg.Response, 1)
-	if err := conn.Start(poll, func(r kmsg.Response, _ error) { answered <- r }); err != nil {
+	responded := make(chan kmsg.Response, 1)
+	if err := conn.Start(poll, func(r kmsg.Response, _ error) { responded <- r }); err != nil {
 		t.Fatal(err)
 	}
 	s.append(0, 1, 10, 1)
 	s.logs[0].SetHighWatermark(5)
-	if got := describe(await.Value(t, answered, "the response to the long poll").(*kmsg.FetchResponse)); !slices.Equal(got, []string{"0:2-5"}) {
+	if got := describe(await.Value(t, responded, "the response to the long poll").(*kmsg.FetchResponse)); !slices.Equal(got, []string{"0:2-5"}) {
 		t.Errorf("after a long poll: got %v, want the batch 2-5", got)
 	}
 }
@@ -89,18 +89,18 @@ func TestMinBytes(t *testing.T) {
 	poll := fetchFrom(0, 0)
 	addPartition(poll, 1, 0)
 	poll.MaxWaitMillis, poll.MinBytes = 1<<30, 3000
-	answered := make(chan kmsg.Response, 1)
-	if err := s.connect().Start(poll, func(r kmsg.Response, _ error) { answered <- r }); err != nil {
+	responded := make(chan kmsg.Response, 1)
+	if err := s.connect().Start(poll, func(r kmsg.Response, _ error) { responded <- r }); err != nil {
 		t.Fatal(err)
 	}
 	for _, partition := range []int{0, 1, 0} {
-		if len(answered) > 0 {
+		if len(responded) > 0 {
 			t.Fatal("the response came before there were enough records")
 		}
 		s.append(partition, 1, 1000, 1)
 		s.commit(partition)
 	}
-	if got := describe(await.Value(t, answered, "the response").(*kmsg.FetchResponse)); !slices.Equal(got, []string{"0:0-2", "1:0-1"}) {
+	if got := describe(await.Value(t, responded, "the response").(*kmsg.FetchResponse)); !slices.Equal(got, []string{"0:0-2", "1:0-1"}) {
 		t.Errorf("got %v, want all three batches", got)
 	}
 }
@@ -235,7 +235,7 @@ func TestCorrectedTimes(t *testing.T) {
 // The response has the same bytes as that of kmsg, in each version.
 func TestFetchResponseEncoding(t *testing.T) {
 	t.Parallel()
-	small, large := bytes.Repeat([]byte("s"), 10), bytes.Repeat([]byte("l"), copiedBytesMax+1)
+	small, large := bytes.Repeat([]byte("s"), 10), bytes.Repeat([]byte("l"), maxCopiedBytes+1)
 	ours := &fetchResponse{records: slices.Concat(small, large, small)}
 	want := kmsg.NewPtrFetchResponse()
 	for i, p := range []struct {

@@ -14,15 +14,15 @@ type fetchResponse struct {
 	kmsg.FetchResponse // without topics
 	partitions         []*fetched
 	records            []byte // of all partitions
-	isCommitted        bool   // the request has the isolation level read_committed
+	committed          bool   // the request has the isolation level read_committed
 	release            func()
 
 	startWrite func() (end func()) // called before the response is written; nil without records
 	endWrite   func()              // nil before the write
 }
 
-// copiedBytesMax is the size up to which records are copied: a small copy costs less than another part.
-const copiedBytesMax = 4 << 10
+// maxCopiedBytes is the size up to which records are copied: a small copy costs less than another part.
+const maxCopiedBytes = 4 << 10
 
 var errNotEncoded = errors.New("a fetchResponse is only encoded, in parts")
 
@@ -99,7 +99,7 @@ func (e *fetchEncoder) partition(p *fetched, r *fetchResponse) {
 		e.int64(p.start)
 	}
 	aborted := -1 // null
-	if r.isCommitted {
+	if r.committed {
 		aborted = 0
 	}
 	if e.version >= fetchBatchVersion {
@@ -110,7 +110,7 @@ func (e *fetchEncoder) partition(p *fetched, r *fetchResponse) {
 	}
 	e.length(p.bytes, 4) // librdkafka refuses null
 	for _, s := range p.records {
-		if records := r.records[s.from:s.to]; len(records) <= copiedBytesMax {
+		if records := r.records[s.from:s.to]; len(records) <= maxCopiedBytes {
 			e.b = append(e.b, records...)
 		} else {
 			e.parts = append(e.parts, e.b[e.sent:len(e.b):len(e.b)], records)

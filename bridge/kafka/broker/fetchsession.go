@@ -31,7 +31,7 @@ type fetchPartition struct {
 	id       metadata.PartitionID
 	offset   int64
 	epoch    int32 // of the leader, as the client knows it; -1: unknown
-	bytesMax int
+	maxBytes int
 
 	// Of the last response of the session.
 	sentStart, sentHighWatermark int64 // -1: the next response has the partition
@@ -55,7 +55,7 @@ func (f *fetchSession) update(req *kmsg.FetchRequest) (partitions []*fetchPartit
 			f.put(t.Topic, &t.Partitions[j])
 		}
 	}
-	if len(f.order) > fetchPartitionsMax {
+	if len(f.order) > maxFetchPartitions {
 		*f = fetchSession{}
 		return nil, kerr.FetchSessionIDNotFound.Code
 	}
@@ -81,7 +81,7 @@ func (f *fetchSession) put(topic string, r *kmsg.FetchRequestTopicPartition) {
 		f.partitions[id] = p
 		f.order = append(f.order, p)
 	}
-	p.offset, p.epoch, p.bytesMax = r.FetchOffset, r.CurrentLeaderEpoch, int(r.PartitionMaxBytes)
+	p.offset, p.epoch, p.maxBytes = r.FetchOffset, r.CurrentLeaderEpoch, int(r.PartitionMaxBytes)
 }
 
 func (f *fetchSession) forget(topics []kmsg.FetchRequestForgottenTopic) {

@@ -114,11 +114,11 @@ func TestFetchSessionIsFair(t *testing.T) {
 func TestFetchSessionLimit(t *testing.T) {
 	t.Parallel()
 	req := &kmsg.FetchRequest{Topics: []kmsg.FetchRequestTopic{{Topic: testStream}}}
-	for i := range int32(fetchPartitionsMax) {
+	for i := range int32(maxFetchPartitions) {
 		addPartition(req, i, 0)
 	}
 	var f fetchSession
-	if all, code := f.update(req); code != 0 || len(all) != fetchPartitionsMax {
+	if all, code := f.update(req); code != 0 || len(all) != maxFetchPartitions {
 		t.Fatalf("got %d partitions, error code %d", len(all), code)
 	}
 	more := &kmsg.FetchRequest{SessionID: f.id, SessionEpoch: 1, Topics: []kmsg.FetchRequestTopic{{Topic: "more"}}}

@@ -30,11 +30,11 @@ func TestMadeUpNames(t *testing.T) {
 // Kafka clients leave partitions for the site's tables and configured streams.
 func TestCreatedTopicsLeaveRoom(t *testing.T) {
 	image := metadata.NewImage()
-	image.Streams["greedy"] = &metadata.StreamState{Partitions: make([]metadata.PartitionState, controller.PartitionsMax/2)}
-	if err := checkRoom(image, controller.PartitionsMax/4); err != nil {
+	image.Streams["greedy"] = &metadata.StreamState{Partitions: make([]metadata.PartitionState, controller.MaxPartitions/2)}
+	if err := checkRoom(image, controller.MaxPartitions/4); err != nil {
 		t.Errorf("up to three quarters: %v", err)
 	}
-	if err := checkRoom(image, controller.PartitionsMax/4+1); !errors.Is(err, kerr.PolicyViolation) {
+	if err := checkRoom(image, controller.MaxPartitions/4+1); !errors.Is(err, kerr.PolicyViolation) {
 		t.Errorf("above three quarters: %v, want POLICY_VIOLATION", err)
 	}
 }

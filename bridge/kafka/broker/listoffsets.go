@@ -24,13 +24,13 @@ const (
 // listOffsets answers with the first and last offsets of partitions, or with the first record since some time.
 func (s *Server) listOffsets(ctx context.Context, c *client, req *kmsg.ListOffsetsRequest, respond func(kmsg.Response)) {
 	c.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, searchTimeMax)
+		ctx, cancel := context.WithTimeout(ctx, maxSearchTime)
 		defer cancel()
 		image := s.cfg.Image()
 		resp := req.ResponseKind().(*kmsg.ListOffsetsResponse)
 		openings := newOpenings()
 		if hasTime(req) { // a search may wait for long, and each goroutine takes memory
-			openings.SetLimit(searchesMax)
+			openings.SetLimit(maxSearches)
 		}
 		for i := range req.Topics {
 			t := kmsg.ListOffsetsResponseTopic{Topic: req.Topics[i].Topic}
@@ -80,9 +80,9 @@ func (s *Server) listOffset(ctx context.Context, c *client, image *metadata.Imag
 
 // Limits of searches for a time.
 const (
-	searchesMax   = 4        // at once
+	maxSearches   = 4        // at once
 	searchBytes   = 64 << 10 // of one read
-	searchTimeMax = time.Minute
+	maxSearchTime = time.Minute
 )
 
 // findTime answers with the first record of this time or a later one. The leader answers if this gateway has no in-sync
@@ -161,7 +161,7 @@ func firstSince(batches []byte, from, time int64) (offset, found int64, err erro
 		if h, _ := batch.ParseHeader(one); h.MaxTimestamp < time {
 			continue
 		}
-		for r, err := range batch.Records(one, batch.DecodedBytesMax) {
+		for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
 			if err != nil {
 				return -1, -1, err
 			}

@@ -76,8 +76,8 @@ func TestListOffsets(t *testing.T) {
 	s.logs[0].lose(20, 40)
 	conn := s.connect()
 	for _, test := range []struct {
-		name               string
-		at, offset, answer int64
+		name                 string
+		at, offset, response int64
 	}{
 		{"earliest", -2, 0, -1},
 		{"latest", -1, 3 * batches, -1},
@@ -95,8 +95,8 @@ func TestListOffsets(t *testing.T) {
 			p.Timestamp = test.at
 			req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: testStream, Partitions: []kmsg.ListOffsetsRequestTopicPartition{p}}}
 			got := request[*kmsg.ListOffsetsResponse](t, conn, req).Topics[0].Partitions[0]
-			if got.ErrorCode != 0 || got.Offset != test.offset || got.Timestamp != test.answer {
-				t.Errorf("%s, version %d: got offset %d with time %d, error code %d; want %d with %d", test.name, version, got.Offset, got.Timestamp, got.ErrorCode, test.offset, test.answer)
+			if got.ErrorCode != 0 || got.Offset != test.offset || got.Timestamp != test.response {
+				t.Errorf("%s, version %d: got offset %d with time %d, error code %d; want %d with %d", test.name, version, got.Offset, got.Timestamp, got.ErrorCode, test.offset, test.response)
 			}
 		}
 	}

@@ -28,13 +28,13 @@ import (
 
 // Limits before the login.
 const (
-	strangersMax  = 128              // connections of clients that have not logged in
-	loginTime     = time.Minute      // from the start of a connection to the end of the login
-	saslBytesMax  = 4 << 10          // size of a request before the login
-	failureRate   = 5                // failed logins per second from one address (IPv6: /64)
-	failureBurst  = 100              // failed logins at once
-	failureLinger = 2 * time.Second  // a refused client has this time to read the reason
-	passwordTime  = 50 * time.Second // for the check of a password, which waits for others
+	maxUnauthenticated = 128              // connections of clients that have not logged in
+	loginTime          = time.Minute      // from the start of a connection to the end of the login
+	maxSaslBytes       = 4 << 10          // size of a request before the login
+	failureRate        = 5                // failed logins per second from one address (IPv6: /64)
+	failureBurst       = 100              // failed logins at once
+	failureLinger      = 2 * time.Second  // a refused client has this time to read the reason
+	passwordTime       = 50 * time.Second // for the check of a password, which waits for others
 )
 
 // Authenticator has the users of the gateway, which are those of MQTT clients.
@@ -53,9 +53,9 @@ type Problems interface {
 
 // identity is the user of a connection.
 type identity struct {
-	user      string      // "" without a name
-	rights    auth.Rights // nil if every client may use every topic
-	certified bool        // the name is that in the client's certificate
+	user        string           // "" without a name
+	permissions auth.Permissions // nil if every client may use every topic
+	certified   bool             // the name is that in the client's certificate
 }
 
 // login is the state of a client's login.
@@ -64,7 +64,7 @@ type login struct {
 	slot      *admission.Conn
 	mechanism string         // after SaslHandshake
 	scram     *scramExchange // after the first message of SCRAM
-	isBusy    atomic.Bool    // a message is being checked, or was wrong
+	busy      atomic.Bool    // a message is being checked, or was wrong
 
 	given  auth.Login // during the login
 	mu     sync.Mutex // guards proofs
@@ -104,21 +104,21 @@ func (s *Server) opened(conn *kafka.ServerConn) (closed func(error)) {
 		case ok && (c.hasRequest || unsupported.Supported != nil && c.ClientID() != ""): // bytes of another protocol have no client id
 			s.reportUnsupported(c, unsupported)
 		case !c.hasRequest:
-			s.reportStranger(c, err)
+			s.reportUnauthenticated(c, err)
 		}
 	}
 }
 
 // reportUnsupported reports a request that has ended its connection. The client only sees EOF.
 func (s *Server) reportUnsupported(c *client, err *kafka.UnsupportedError) {
-	s.count.refused.Inc()
+	s.count.rejected.Inc()
 	if s.cfg.Problems != nil {
-		s.cfg.Problems.Report(problem.Problem{Kind: problem.KafkaRequestRefused, Client: c.ClientID(), User: s.holderOf(c).User, Address: c.address().String(), Reason: err.Error()})
+		s.cfg.Problems.Report(problem.Problem{Kind: problem.KafkaRequestRejected, Client: c.ClientID(), User: s.holderOf(c).User, Address: c.address().String(), Reason: err.Error()})
 	}
 }
 
-// reportStranger reports a connection that has ended before its first request, unless the client or the network ended it.
-func (s *Server) reportStranger(c *client, err error) {
+// reportUnauthenticated reports a connection that has ended before its first request, unless the client or the network ended it.
+func (s *Server) reportUnauthenticated(c *client, err error) {
 	reason := ""
 	switch {
 	case errors.Is(err, kafka.ErrProtocol) && s.certs == nil:
@@ -129,7 +129,7 @@ func (s *Server) reportStranger(c *client, err error) {
 		reason = auth.HandshakeProblem(err, s.certs)
 	}
 	if reason != "" {
-		s.report(c, problem.DevicesRefused, "", "at the port for Kafka clients: "+reason)
+		s.report(c, problem.DevicesRejected, "", "at the port for Kafka clients: "+reason)
 	}
 }
 
@@ -148,11 +148,11 @@ func (s *Server) admit(ctx context.Context, conn *kafka.ServerConn, key kmsg.Key
 		return nil
 	}
 	isLogin := key == kmsg.ApiVersions || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate
-	if isLogin && size <= saslBytesMax {
+	if isLogin && size <= maxSaslBytes {
 		return nil
 	}
 	s.failures.Add(c.address(), time.Now())
-	s.report(c, problem.DevicesRefused, "", "a Kafka client does not log in, and this listener needs a user (security.protocol=SASL_PLAINTEXT, or SASL_SSL with TLS)")
+	s.report(c, problem.DevicesRejected, "", "a Kafka client does not log in, and this listener needs a user (security.protocol=SASL_PLAINTEXT, or SASL_SSL with TLS)")
 	return fmt.Errorf("%w: %s before the login", kafka.ErrProtocol, key.Name())
 }
 
@@ -162,13 +162,13 @@ func (s *Server) identify(c *client) error {
 		state := encrypted.ConnectionState()
 		user, err := s.cfg.Listener.User(&state)
 		if err != nil {
-			s.report(c, problem.DevicesRefused, "", err.Error())
+			s.report(c, problem.DevicesRejected, "", err.Error())
 			return err
 		}
 		c.login.given.Peer.Chain = state.PeerCertificates
 		c.login.given.UseCertificate(user)
 		if err := c.login.accept(s.cfg.Accounts); err != nil {
-			s.report(c, problem.DevicesRefused, user, "a Kafka client: "+err.Error())
+			s.report(c, problem.DevicesRejected, user, "a Kafka client: "+err.Error())
 			return err
 		}
 		if user != "" {
@@ -186,7 +186,7 @@ func (s *Server) identify(c *client) error {
 func (s *Server) logIn(c *client, user string, certified bool) {
 	who := &identity{user: user, certified: certified}
 	if s.cfg.Access != nil {
-		who.rights = s.cfg.Access.Rights(user, "")
+		who.permissions = s.cfg.Access.Permissions(user, "")
 	}
 	c.login.who.Store(who)
 	s.count.connects.Inc()
@@ -226,7 +226,7 @@ func (s *Server) watchLogins(ctx context.Context) {
 			}
 			if err := c.login.checkValid(s.cfg.Accounts); err != nil {
 				s.logins.Delete(c)
-				s.report(c, problem.AccessEnded, who.user, "a Kafka client is disconnected, since "+err.Error())
+				s.report(c, problem.AccessRevoked, who.user, "a Kafka client is disconnected, since "+err.Error())
 				s.cfg.Logger.Warn("kafka: client disconnected", "user", who.user, "remote", c.address(), "why", err)
 				c.End()
 			}
@@ -250,17 +250,17 @@ func (s *Server) saslHandshake(_ context.Context, c *client, req *kmsg.SASLHands
 		resp.ErrorCode = kerr.IllegalSaslState.Code
 	case !slices.Contains(s.mechanisms(), req.Mechanism):
 		resp.ErrorCode, resp.SupportedMechanisms = kerr.UnsupportedSaslMechanism.Code, s.mechanisms()
-		s.report(c, problem.DevicesRefused, "", fmt.Sprintf("a Kafka client wants the SASL mechanism %.20q; it can use %s", req.Mechanism, strings.Join(s.mechanisms(), " or ")))
+		s.report(c, problem.DevicesRejected, "", fmt.Sprintf("a Kafka client wants the SASL mechanism %.20q; it can use %s", req.Mechanism, strings.Join(s.mechanisms(), " or ")))
 	default:
 		resp.SupportedMechanisms = s.mechanisms()
 		c.login.mechanism = req.Mechanism
 		if req.Version == 0 {
 			c.Raw = func(ctx context.Context, message []byte) ([]byte, error) {
-				answer, isDone, err := s.authenticate(ctx, c, message)
-				if isDone {
+				response, done, err := s.authenticate(ctx, c, message)
+				if done {
 					c.Raw = nil
 				}
-				return answer, err
+				return response, err
 			}
 		}
 	}
@@ -269,13 +269,13 @@ func (s *Server) saslHandshake(_ context.Context, c *client, req *kmsg.SASLHands
 
 func (s *Server) saslAuthenticate(ctx context.Context, c *client, req *kmsg.SASLAuthenticateRequest, respond func(kmsg.Response)) {
 	resp := req.ResponseKind().(*kmsg.SASLAuthenticateResponse)
-	if c.login.mechanism == "" || !c.login.isBusy.CompareAndSwap(false, true) {
+	if c.login.mechanism == "" || !c.login.busy.CompareAndSwap(false, true) {
 		resp.ErrorCode, resp.ErrorMessage = kerr.IllegalSaslState.Code, new("SaslHandshake comes first, and one message at a time")
 		respond(resp)
 		return
 	}
 	c.Go(func() {
-		answer, isDone, err := s.authenticate(ctx, c, req.SASLAuthBytes)
+		response, done, err := s.authenticate(ctx, c, req.SASLAuthBytes)
 		if err != nil {
 			resp.ErrorCode, resp.ErrorMessage = kerr.SaslAuthenticationFailed.Code, new(err.Error())
 			respond(resp)
@@ -284,8 +284,8 @@ func (s *Server) saslAuthenticate(ctx context.Context, c *client, req *kmsg.SASL
 			}
 			return
 		}
-		resp.SASLAuthBytes = answer
-		c.login.isBusy.Store(isDone) // a client logs in once
+		resp.SASLAuthBytes = response
+		c.login.busy.Store(done) // a client logs in once
 		respond(resp)
 	})
 }
@@ -294,31 +294,31 @@ func (s *Server) saslAuthenticate(ctx context.Context, c *client, req *kmsg.SASL
 var errBadLogin = errors.New("unknown user or wrong password")
 
 // authenticate answers one SASL message. It may block until a password is checked. After the last message isDone is true.
-func (s *Server) authenticate(ctx context.Context, c *client, message []byte) (answer []byte, isDone bool, err error) {
+func (s *Server) authenticate(ctx context.Context, c *client, message []byte) (response []byte, done bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, passwordTime)
 	defer cancel()
 	user, reason := "", ""
 	if c.login.mechanism == kafka.Plain {
 		user, err = s.checkPlain(ctx, c, message)
-		isDone = err == nil
+		done = err == nil
 	} else {
-		answer, isDone, err = s.exchange(c, message)
+		response, done, err = s.exchange(c, message)
 		if c.login.scram != nil {
 			user = c.login.scram.user
 		}
 		reason = ". If the password is right, use PLAIN: SCRAM needs its own keys, which `cistern user add` stores when the password is set again, without --generate"
 	}
-	if err == nil && isDone && c.login.accept(s.cfg.Accounts) != nil { // the user has changed during the login
+	if err == nil && done && c.login.accept(s.cfg.Accounts) != nil { // the user has changed during the login
 		err = errBadLogin
 	}
-	if err == nil && isDone {
+	if err == nil && done {
 		s.logIn(c, user, false)
 	}
 	if err == nil || ctx.Err() != nil {
-		return answer, isDone, err
+		return response, done, err
 	}
 	s.failures.Add(c.address(), time.Now())
-	s.report(c, problem.DevicesRefused, user, "a Kafka client: "+err.Error()+reason)
+	s.report(c, problem.DevicesRejected, user, "a Kafka client: "+err.Error()+reason)
 	if errors.Is(err, auth.ErrBadCredentials) {
 		err = errBadLogin // without the name of the password file
 	}
@@ -346,21 +346,21 @@ func (s *Server) checkPlain(ctx context.Context, c *client, message []byte) (use
 }
 
 // exchange answers a message of SCRAM.
-func (s *Server) exchange(c *client, message []byte) (answer []byte, isDone bool, err error) {
+func (s *Server) exchange(c *client, message []byte) (response []byte, done bool, err error) {
 	l := &c.login
 	if l.scram == nil {
 		l.scram = &scramExchange{}
-		answer, err = l.scram.first(message, func(user string) auth.SCRAMKeys {
+		response, err = l.scram.first(message, func(user string) auth.SCRAMKeys {
 			l.given.UsePassword(s.cfg.Accounts, user)
 			return s.cfg.Auth.SCRAM(user)
 		})
-		return answer, false, err
+		return response, false, err
 	}
-	answer, ok, err := l.scram.final(message)
+	response, ok, err := l.scram.final(message)
 	if err == nil && !ok {
 		err = errBadLogin
 	}
-	return answer, ok, err
+	return response, ok, err
 }
 
 // Warnings returns the problems of the listener's certificate.
@@ -373,7 +373,7 @@ func (s *Server) Warnings() []problem.Problem {
 
 // report counts a refused client, and reports it to the operator.
 func (s *Server) report(c *client, kind, user, reason string) {
-	s.count.refused.Inc()
+	s.count.rejected.Inc()
 	if s.cfg.Problems != nil {
 		s.cfg.Problems.Report(problem.Problem{Kind: kind, User: user, Address: c.address().String(), Reason: reason})
 	}

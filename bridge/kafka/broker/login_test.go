@@ -141,7 +141,7 @@ func TestLogin(t *testing.T) {
 			}
 		})
 	}
-	if !seen.has(problem.DevicesRefused) {
+	if !seen.has(problem.DevicesRejected) {
 		t.Error("the operator does not see the refused clients")
 	}
 }
@@ -201,12 +201,12 @@ func TestLoginWithCertificate(t *testing.T) {
 // ownStream are access rules: each user may use the topics below its name.
 type ownStream struct{ user string }
 
-func (ownStream) Rights(user, _ string) auth.Rights { return ownStream{user} }
-func (ownStream) Problem() error                    { return nil }
-func (o ownStream) MayPublish(topic string) bool    { return o.MayPublishAll(topic) }
-func (o ownStream) MayReceive(topic string) bool    { return o.MayPublishAll(topic) }
-func (ownStream) IsEmpty() bool                     { return false }
-func (o ownStream) MaySubscribe(filter string) bool { return o.MayPublishAll(filter) }
+func (ownStream) Permissions(user, _ string) auth.Permissions { return ownStream{user} }
+func (ownStream) Problem() error                              { return nil }
+func (o ownStream) MayPublish(topic string) bool              { return o.MayPublishAll(topic) }
+func (o ownStream) MayReceive(topic string) bool              { return o.MayPublishAll(topic) }
+func (ownStream) IsEmpty() bool                               { return false }
+func (o ownStream) MaySubscribe(filter string) bool           { return o.MayPublishAll(filter) }
 func (o ownStream) MayPublishAll(filter string) bool {
 	return o.user == "root" || filter == o.user+"/#"
 }
@@ -217,7 +217,7 @@ func streamRoutes() []record.Route {
 }
 
 // Clients see the streams that they may read, and their producers. Only users who may publish everything create some.
-func TestRights(t *testing.T) {
+func TestPermissions(t *testing.T) {
 	_, address := serve(t, Config{Auth: passwords{"plant": "p", "root": "p", "eve": "p"}, Access: ownStream{}, Routes: streamRoutes})
 	for user, want := range map[string][]string{"plant": {"plant"}, "root": {"plant", "secret"}, "eve": nil} {
 		login := kgo.SASL(plain.Auth{User: user, Pass: "p"}.AsMechanism())
@@ -234,22 +234,22 @@ func TestRights(t *testing.T) {
 		}
 		producers := kmsg.NewPtrDescribeProducersRequest()
 		producers.Topics = []kmsg.DescribeProducersRequestTopic{{Topic: "secret", Partitions: []int32{0}}}
-		answer, err := client.Broker(1).Request(await.Context(t), producers)
-		if err != nil || answer.(*kmsg.DescribeProducersResponse).Topics[0].Partitions[0].ErrorCode != kerr.TopicAuthorizationFailed.Code {
-			t.Errorf("%s asks for the producers of a stream that it may not read: %+v, %v", user, answer, err)
+		response, err := client.Broker(1).Request(await.Context(t), producers)
+		if err != nil || response.(*kmsg.DescribeProducersResponse).Topics[0].Partitions[0].ErrorCode != kerr.TopicAuthorizationFailed.Code {
+			t.Errorf("%s asks for the producers of a stream that it may not read: %+v, %v", user, response, err)
 		}
 	}
 }
 
 // allButSecret has the right to all topics but secret/#.
-type allButSecret struct{ auth.Rights }
+type allButSecret struct{ auth.Permissions }
 
 func (allButSecret) MayReceiveAll(_ string, except ...string) bool {
 	return slices.Contains(except, "secret/#")
 }
 
 // A reader of a stream needs no permission for the topics that an earlier route takes.
-func TestRightsBehindEarlierRoute(t *testing.T) {
+func TestPermissionsBehindEarlierRoute(t *testing.T) {
 	secret, rest := record.Route{Filter: "secret/#", Stream: "secret"}, record.Route{Filter: "#", Stream: "rest"}
 	if !mayReceiveRouted(allButSecret{}, []record.Route{secret, rest}, "rest") {
 		t.Error("the user may not read a stream without secret topics")
@@ -260,7 +260,7 @@ func TestRightsBehindEarlierRoute(t *testing.T) {
 }
 
 // An order may have any topic, whatever the routes are.
-func TestRightsToOrders(t *testing.T) {
+func TestPermissionsToOrders(t *testing.T) {
 	routes := []record.Route{{Filter: "secret/#", Stream: "secret"}, {Filter: "#", Stream: metadata.CommandsStream}}
 	if mayReceiveRouted(allButSecret{}, routes, metadata.CommandsStream) {
 		t.Error("a user without the right to secret/# may read the orders")
@@ -326,15 +326,15 @@ func TestLoginWithRawMessages(t *testing.T) {
 		if _, err := r.Write(message(text)); err != nil {
 			t.Fatal(err)
 		}
-		answer := r.frame()
+		response := r.frame()
 		if !isRight {
-			if answer != nil {
+			if response != nil {
 				t.Errorf("%q: got an answer, want the end of the connection", text)
 			}
 			continue
 		}
-		if answer == nil || len(answer) > 0 {
-			t.Errorf("%q: got %q, want an empty message", text, answer)
+		if response == nil || len(response) > 0 {
+			t.Errorf("%q: got %q, want an empty message", text, response)
 		}
 		r.send(metadataRequest)
 		if !bytes.Contains(r.frame(), []byte("plant")) {
@@ -344,7 +344,7 @@ func TestLoginWithRawMessages(t *testing.T) {
 }
 
 // The operator sees connections of programs that use another protocol.
-func TestStrangers(t *testing.T) {
+func TestUnauthenticated(t *testing.T) {
 	a := certstest.New(t, "authority")
 	var encrypted Listener
 	encrypted.CertFile, encrypted.KeyFile = a.Issue("gateway")
@@ -362,7 +362,7 @@ func TestStrangers(t *testing.T) {
 		if _, err := r.Write([]byte(c.message)); err != nil {
 			t.Fatal(err)
 		}
-		await.True(t, func() bool { return seen.has(problem.DevicesRefused) }, "a report")
+		await.True(t, func() bool { return seen.has(problem.DevicesRejected) }, "a report")
 		if got := seen.all[0].Reason; !strings.Contains(got, c.want) {
 			t.Errorf("got %q, want %q", got, c.want)
 		}
@@ -398,7 +398,7 @@ func TestLoginInWrongOrder(t *testing.T) {
 	large := dialRaw(t, address)
 	large.send(handshake(1))
 	large.frame()
-	authenticate.SASLAuthBytes = make([]byte, saslBytesMax)
+	authenticate.SASLAuthBytes = make([]byte, maxSaslBytes)
 	large.send(authenticate)
 	if large.frame() != nil {
 		t.Error("a large request before the login was answered")
@@ -410,10 +410,10 @@ func TestFloods(t *testing.T) {
 	seen := &problems{}
 	_, address := serve(t, Config{Auth: passwords{"adam": "a"}, Problems: seen})
 	login := kgo.SASL(plain.Auth{User: "adam", Pass: "a"}.AsMechanism())
-	for range 2 * strangersMax {
+	for range 2 * maxUnauthenticated {
 		dialRaw(t, address)
 	}
-	await.True(t, func() bool { return seen.has(problem.ShareUsedUp) }, "the limit to be reached")
+	await.True(t, func() bool { return seen.has(problem.QuotaExceeded) }, "the limit to be reached")
 	from := func(ip string) kgo.Opt {
 		return kgo.Dialer((&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(ip)}}).DialContext)
 	}

@@ -13,15 +13,15 @@ import (
 func TestRecordMemoryIsShared(t *testing.T) {
 	m := newRecordMemory(nil)
 	taken := map[*quota.Lease][]byte{}
-	for range connsMax {
-		b, use := m.take(context.Background(), quota.Principal{}, responseBytesMax, nil)
-		if len(b) != 0 || cap(b) < responseBytesMin || len(taken) == 0 && cap(b) != responseBytesMax {
+	for range maxConns {
+		b, use := m.take(context.Background(), quota.Principal{}, maxResponseBytes, nil)
+		if len(b) != 0 || cap(b) < minResponseBytes || len(taken) == 0 && cap(b) != maxResponseBytes {
 			t.Fatalf("client %d got %d bytes", len(taken), cap(b))
 		}
 		taken[use] = b
 	}
-	if m.pool.Used() > recordsBytesMax {
-		t.Errorf("%d clients use %d bytes, want at most %d", connsMax, m.pool.Used(), recordsBytesMax)
+	if m.pool.Used() > maxRecordsBytes {
+		t.Errorf("%d clients use %d bytes, want at most %d", maxConns, m.pool.Used(), maxRecordsBytes)
 	}
 	for use, b := range taken {
 		m.give(b, use)
@@ -36,7 +36,7 @@ func TestRecordMemoryIsLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newRecordMemory(nil)
 		large, use := m.take(t.Context(), quota.Principal{}, 1, nil)
-		use.Resize(recordsBytesMax)
+		use.Resize(maxRecordsBytes)
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		if b, _ := m.take(ctx, quota.Principal{}, 1, nil); b != nil {
@@ -48,8 +48,8 @@ func TestRecordMemoryIsLimited(t *testing.T) {
 			t.Error("a response got memory beyond the limit")
 		}
 		m.give(large, use)
-		if b := <-got; cap(b) != responseBytesMin {
-			t.Errorf("got %d bytes, want %d", cap(b), responseBytesMin)
+		if b := <-got; cap(b) != minResponseBytes {
+			t.Errorf("got %d bytes, want %d", cap(b), minResponseBytes)
 		}
 	})
 }
@@ -66,7 +66,7 @@ func TestRecordMemoryEndsSlowClients(t *testing.T) {
 				slow = append(slow, i)
 				go uses[i].Release()
 			})
-			uses[i].Resize(recordsBytesMax / 2)
+			uses[i].Resize(maxRecordsBytes / 2)
 		}
 		start := time.Now()
 		if b, _ := m.take(t.Context(), quota.Principal{}, 1, nil); b == nil || len(slow) != 1 || slow[0] != 0 {

@@ -20,15 +20,15 @@ const (
 )
 
 // messageSet returns the records of batches from the offset first on, as uncompressed messages of magic 1. That format has no
-// headers. The set ends with the message that reaches sizeMax bytes. next is the offset from which to go on. After an error,
+// headers. The set ends with the message that reaches maxSize bytes. next is the offset from which to go on. After an error,
 // the set has the records before it.
-func messageSet(batches []byte, first int64, sizeMax int) (set []byte, next int64, err error) {
+func messageSet(batches []byte, first int64, maxSize int) (set []byte, next int64, err error) {
 	for next = first; len(batches) > 0; {
 		var one []byte
 		if one, batches, err = batch.Next(batches); err != nil {
 			return set, next, err
 		}
-		for r, err := range batch.Records(one, batch.DecodedBytesMax) {
+		for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
 			if err != nil {
 				return set, next, err
 			}
@@ -36,7 +36,7 @@ func messageSet(batches []byte, first int64, sizeMax int) (set []byte, next int6
 				continue
 			}
 			set, next = appendMessage(set, &r), r.Offset+1
-			if len(set) >= sizeMax {
+			if len(set) >= maxSize {
 				return set, next, nil
 			}
 		}

@@ -63,7 +63,7 @@ func TestUnsupportedRequestIsReported(t *testing.T) {
 			conn.Write(kmsg.NewRequestFormatter(kmsg.FormatterClientID("Telegraf")).AppendRequest(nil, req, 7))
 			conn.frame()
 		}
-		await.True(t, func() bool { return seen.has(problem.KafkaRequestRefused) }, "the report: %s", reason)
+		await.True(t, func() bool { return seen.has(problem.KafkaRequestRejected) }, "the report: %s", reason)
 		if got := seen.all[0]; got.Client != "Telegraf" || got.Reason != reason {
 			t.Errorf("got %+v, want Telegraf: %s", got, reason)
 		}

@@ -16,8 +16,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// topicsMax bounds the topics of a request.
-const topicsMax = metadata.StreamsMax
+// maxTopics bounds the topics of a request.
+const maxTopics = metadata.MaxStreams
 
 // metadata answers with the gateways, streams and leaders of the site.
 func (s *Server) metadata(_ context.Context, c *client, req *kmsg.MetadataRequest, respond func(kmsg.Response)) {
@@ -73,14 +73,14 @@ type address struct {
 // this gateway, unless the whole site runs on one computer.
 func (s *Server) view(c *client, image *metadata.Image) *view {
 	v := &view{self: s.cfg.Self(), addresses: map[metadata.NodeID]address{}}
-	isLocal := admission.IsLoopback(c.NetConn().LocalAddr().String())
+	local := admission.IsLoopback(c.NetConn().LocalAddr().String())
 	for id, m := range image.Members {
-		if a, ok := parseAddress(m.Kafka); ok && !m.Fenced && (admission.IsLoopback(m.Address) || !isLocal && !admission.IsLoopback(m.Kafka)) {
+		if a, ok := parseAddress(m.Kafka); ok && !m.Fenced && (admission.IsLoopback(m.Address) || !local && !admission.IsLoopback(m.Kafka)) {
 			v.addresses[id] = a
 		}
 	}
 	connected, _ := parseAddress(c.NetConn().LocalAddr().String())
-	if _, ok := v.addresses[v.self]; !ok || s.cfg.Listener.Advertise == "" && connected.host != s.cfg.Floating.String() {
+	if _, ok := v.addresses[v.self]; !ok || s.cfg.Listener.Advertise == "" && connected.host != s.cfg.VIP.String() {
 		v.addresses[v.self] = connected
 	}
 	return v

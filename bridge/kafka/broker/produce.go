@@ -17,10 +17,10 @@ import (
 
 // Limits of producing.
 const (
-	// produceBytesMax limits the Produce requests of all clients that are in memory, and so the size of one. franz-go
+	// maxProduceBytes limits the Produce requests of all clients that are in memory, and so the size of one. franz-go
 	// puts a batch for each partition into one request, of up to 1 MB each.
-	produceBytesMax      = 32 << 20
-	producePartitionsMax = metadata.PartitionsMax // of one request
+	maxProduceBytes      = 32 << 20
+	maxProducePartitions = metadata.MaxPartitions // of one request
 )
 
 // Leader sends finished batches to the leaders of their partitions. forward.Forwarder implements it.
@@ -33,8 +33,8 @@ type Leader interface {
 // produceRoute returns the route for Produce. Versions below 3 have old record formats, and are refused. They are offered
 // because librdkafka below 2.11 sends uncompressed batches otherwise.
 func (s *Server) produceRoute() kafka.Route {
-	r := route(kmsg.NewPtrProduceRequest, 0, 9, 2*producePartitionsMax, s.produce)
-	r.BytesMax, r.Memory = produceBytesMax, kafka.NewRequestMemory("memory for Produce requests", produceBytesMax, s.reportShortage)
+	r := route(kmsg.NewPtrProduceRequest, 0, 9, 2*maxProducePartitions, s.produce)
+	r.MaxBytes, r.Memory = maxProduceBytes, kafka.NewRequestMemory("memory for Produce requests", maxProduceBytes, s.reportShortage)
 	return r
 }
 
@@ -44,8 +44,8 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 	p := &pendingProduce{client: c, acks: req.Acks, respond: respond, release: c.RequestMemory().Release}
 	p.resp = req.ResponseKind().(*kmsg.ProduceResponse)
 	p.resp.Topics = make([]kmsg.ProduceResponseTopic, len(req.Topics))
-	check, image := batchCheck{version: req.Version, rights: c.rights(), user: c.Holder.User, site: s.cfg.Site}, s.cfg.Image()
-	if check.rights != nil {
+	check, image := batchCheck{version: req.Version, permissions: c.permissions(), user: c.Holder.User, site: s.cfg.Site}, s.cfg.Image()
+	if check.permissions != nil {
 		check.routes = s.cfg.Routes()
 	}
 	var batches []*replica.Append
@@ -53,11 +53,11 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 		in, out := &req.Topics[i], &p.resp.Topics[i]
 		out.Topic, out.Partitions = in.Topic, make([]kmsg.ProduceResponseTopicPartition, len(in.Partitions))
 		for j := range in.Partitions {
-			answer, records := &out.Partitions[j], in.Partitions[j].Records
-			answer.Default()
-			answer.Partition, answer.BaseOffset = in.Partitions[j].Partition, -1
-			answer.LogStartOffset = 0 // with -1, Java clients wait for a better answer to UNKNOWN_PRODUCER_ID
-			id := metadata.PartitionID{Stream: in.Topic, Partition: answer.Partition}
+			response, records := &out.Partitions[j], in.Partitions[j].Records
+			response.Default()
+			response.Partition, response.BaseOffset = in.Partitions[j].Partition, -1
+			response.LogStartOffset = 0 // with -1, Java clients wait for a better answer to UNKNOWN_PRODUCER_ID
+			id := metadata.PartitionID{Stream: in.Topic, Partition: response.Partition}
 			err := checkTarget(req, image, id)
 			if err == nil {
 				slot := takeSlot(s.checks, c.Holder)
@@ -65,14 +65,14 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 				slot.Release()
 			}
 			if err == nil && drains(image, in.Topic) && !s.takeFlash(c, len(records)) {
-				err = refuse(kerr.KafkaStorageError, "flash is nearly full, and this client has taken more than is left for all others")
+				err = reject(kerr.KafkaStorageError, "flash is nearly full, and this client has taken more than is left for all others")
 			}
 			if err != nil {
-				p.fail(answer, err)
+				p.fail(response, err)
 				continue
 			}
-			answer.ErrorCode = kerr.RequestTimedOut.Code // until the batch is done
-			batches = append(batches, &replica.Append{Partition: id, Batch: records, Acks: metadata.Acks(req.Acks), Done: func(a *replica.Append) { p.done(a, answer) }})
+			response.ErrorCode = kerr.RequestTimedOut.Code // until the batch is done
+			batches = append(batches, &replica.Append{Partition: id, Batch: records, Acks: metadata.Acks(req.Acks), Done: func(a *replica.Append) { p.done(a, response) }})
 		}
 	}
 	if p.waiting = len(batches); p.waiting == 0 {
@@ -80,7 +80,7 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 		p.release()
 		return
 	}
-	p.answerAfter(time.Duration(req.TimeoutMillis) * time.Millisecond)
+	p.respondAfter(time.Duration(req.TimeoutMillis) * time.Millisecond)
 	s.cfg.Leader.Deliver(batches)
 }
 
@@ -96,13 +96,13 @@ func (s *Server) takeFlash(c *client, bytes int) bool {
 func checkTarget(req *kmsg.ProduceRequest, image *metadata.Image, id metadata.PartitionID) error {
 	switch {
 	case req.Acks < -1 || req.Acks > 1:
-		return refuse(kerr.InvalidRequiredAcks, "acks is %d, want -1, 0 or 1", req.Acks)
+		return reject(kerr.InvalidRequiredAcks, "acks is %d, want -1, 0 or 1", req.Acks)
 	case req.TransactionID != nil:
-		return refuse(kerr.TransactionalIDAuthorizationFailed, "transactions are not supported")
+		return reject(kerr.TransactionalIDAuthorizationFailed, "transactions are not supported")
 	case metadata.IsReserved(id.Stream), metadata.IsDownlink(id.Stream):
-		return refuse(kerr.InvalidTopicException, "only gateways write to %q", id.Stream)
+		return reject(kerr.InvalidTopicException, "only gateways write to %q", id.Stream)
 	case image.Partition(id) == nil:
-		return refuse(kerr.UnknownTopicOrPartition, "there is no partition %s", id)
+		return reject(kerr.UnknownTopicOrPartition, "there is no partition %s", id)
 	}
 	return nil
 }
@@ -123,35 +123,35 @@ type pendingProduce struct {
 }
 
 // fail sets the error of a batch. The mutex is held, or no batch was sent yet.
-func (p *pendingProduce) fail(answer *kmsg.ProduceResponseTopicPartition, err error) {
+func (p *pendingProduce) fail(response *kmsg.ProduceResponseTopicPartition, err error) {
 	code, text := errcode.Of(err), err.Error()
 	if errors.Is(err, replica.ErrFull) { // clients try again after this code, as devices do
 		code = kerr.KafkaStorageError.Code
 	}
-	if refusal, ok := errors.AsType[*kafka.Refusal](err); ok {
-		text = refusal.Message
+	if rejection, ok := errors.AsType[*kafka.Rejection](err); ok {
+		text = rejection.Message
 	}
 	if ke, ok := errors.AsType[*kerr.Error](err); ok {
 		code = ke.Code
 	}
-	answer.ErrorCode, answer.ErrorMessage, p.failed = code, &text, true
+	response.ErrorCode, response.ErrorMessage, p.failed = code, &text, true
 }
 
-func (p *pendingProduce) answerAfter(d time.Duration) {
+func (p *pendingProduce) respondAfter(d time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.timer = time.AfterFunc(d, p.answer)
 }
 
 // done sets the result of a batch. The last batch sends the response, unless it was sent already.
-func (p *pendingProduce) done(a *replica.Append, answer *kmsg.ProduceResponseTopicPartition) {
+func (p *pendingProduce) done(a *replica.Append, response *kmsg.ProduceResponseTopicPartition) {
 	p.mu.Lock()
 	switch {
 	case p.resp == nil:
 	case a.Err != nil:
-		p.fail(answer, a.Err)
+		p.fail(response, a.Err)
 	default:
-		answer.ErrorCode, answer.BaseOffset = 0, a.BaseOffset
+		response.ErrorCode, response.BaseOffset = 0, a.BaseOffset
 	}
 	p.waiting--
 	last := p.waiting == 0

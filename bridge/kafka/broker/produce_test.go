@@ -48,7 +48,7 @@ func newProduceGateway(t *testing.T, leader Leader) *produceGateway {
 	}
 	image := standalone.New(standalone.Config{Streams: store.Streams(), Epoch: func(metadata.PartitionID) int32 { return 0 }}).Image()
 	if leader == nil {
-		replicas := replica.NewManager(replica.Config{Store: store, IsAlone: true})
+		replicas := replica.NewManager(replica.Config{Store: store, Alone: true})
 		await.NoError(t, errors.Join(replicas.Registered(standalone.Node, standalone.Incarnation), replicas.Apply(image)))
 		leader = replicas
 	}
@@ -78,7 +78,7 @@ func (g *produceGateway) values(t *testing.T, partition int32) (values []string)
 			if one, batches, err = batch.Next(batches); err != nil {
 				break
 			}
-			for r, err := range batch.Records(one, batch.BuilderBytesMax) {
+			for r, err := range batch.Records(one, batch.MaxBuilderBytes) {
 				if err != nil {
 					t.Fatal(err)
 				}

@@ -15,8 +15,8 @@ import (
 
 const (
 	quotaBurst  = time.Second      // a user may use the bytes of so long a time at once
-	throttleMax = 30 * time.Second // longest pause of a connection. After it the next request is throttled again
-	quotasMax   = 1024             // users with a quota in memory; those that are within it are removed first
+	maxThrottle = 30 * time.Second // longest pause of a connection. After it the next request is throttled again
+	maxQuotas   = 1024             // users with a quota in memory; those that are within it are removed first
 )
 
 // quotas limits the bytes per second of each user, see Listener.ClientBytesPerSecond. As in Kafka (KIP-219), a client that is
@@ -43,10 +43,10 @@ func (q *quotas) charge(key quotaKey, n int64, now time.Time) time.Duration {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if len(q.paidAt) >= quotasMax {
+	if len(q.paidAt) >= maxQuotas {
 		maps.DeleteFunc(q.paidAt, func(_ quotaKey, at time.Time) bool { return at.Before(now) })
 	}
-	if q.paidAt == nil || len(q.paidAt) >= quotasMax {
+	if q.paidAt == nil || len(q.paidAt) >= maxQuotas {
 		q.paidAt = map[quotaKey]time.Time{}
 	}
 	from := now.Add(-quotaBurst)
@@ -55,7 +55,7 @@ func (q *quotas) charge(key quotaKey, n int64, now time.Time) time.Duration {
 	}
 	paidAt := from.Add(time.Duration(float64(n) / float64(q.perSecond) * float64(time.Second)))
 	q.paidAt[key] = paidAt
-	return min(max(0, paidAt.Sub(now)), throttleMax)
+	return min(max(0, paidAt.Sub(now)), maxThrottle)
 }
 
 // throttle is the pause of a connection whose user is over its quota.

@@ -32,11 +32,11 @@ func TestQuota(t *testing.T) {
 
 func TestQuotasAreBounded(t *testing.T) {
 	q := quotas{perSecond: 1000}
-	for i := range 10 * quotasMax {
+	for i := range 10 * maxQuotas {
 		q.charge(quotaKey{user: fmt.Sprint(i)}, 1<<20, time.Unix(1000, 0))
 	}
-	if len(q.paidAt) > quotasMax {
-		t.Errorf("%d users in memory, want at most %d", len(q.paidAt), quotasMax)
+	if len(q.paidAt) > maxQuotas {
+		t.Errorf("%d users in memory, want at most %d", len(q.paidAt), maxQuotas)
 	}
 }
 

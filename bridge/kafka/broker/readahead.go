@@ -12,15 +12,15 @@ import (
 // response before them is written, and while the client decodes it. Price: a second buffer for such a client.
 const (
 	aheadTime     = 250 * time.Millisecond // records wait this long for their request; slower clients get none
-	aheadBytesMax = recordsBytesMax / 2    // nothing is read ahead while responses use more memory
+	maxAheadBytes = maxRecordsBytes / 2    // nothing is read ahead while responses use more memory
 )
 
 // next returns the fetch that the client is expected to send after f.
 func (f *fetch) next() *fetch {
-	a := &fetch{server: f.server, client: f.client, holder: f.holder, bytesMax: f.bytesMax, version: f.version}
+	a := &fetch{server: f.server, client: f.client, holder: f.holder, maxBytes: f.maxBytes, version: f.version}
 	var served []*fetched // come last, as in a session
 	for _, p := range f.all {
-		x := &fetched{fetchPartition: &fetchPartition{id: p.id, offset: p.next, bytesMax: p.bytesMax}, log: p.log, next: p.next}
+		x := &fetched{fetchPartition: &fetchPartition{id: p.id, offset: p.next, maxBytes: p.maxBytes}, log: p.log, next: p.next}
 		if p.bytes > 0 {
 			served = append(served, x)
 		} else {
@@ -59,11 +59,11 @@ func (f *fetch) adopt(a *fetch) bool {
 	for _, x := range a.all {
 		ahead[x.id] = x
 	}
-	fits := !a.failed && a.bytes > 0 && (a.isFull || a.bytes >= f.bytesMin) &&
-		a.version == f.version && a.bytesMax == f.bytesMax && len(a.all) == len(f.all)
+	fits := !a.failed && a.bytes > 0 && (a.full || a.bytes >= f.minBytes) &&
+		a.version == f.version && a.maxBytes == f.maxBytes && len(a.all) == len(f.all)
 	for _, p := range f.all {
 		x := ahead[p.id]
-		fits = fits && p.log != nil && x != nil && x.offset == p.offset && x.bytesMax == p.bytesMax
+		fits = fits && p.log != nil && x != nil && x.offset == p.offset && x.maxBytes == p.maxBytes
 	}
 	if !fits {
 		f.server.memory.give(a.records, a.memory)
@@ -73,6 +73,6 @@ func (f *fetch) adopt(a *fetch) bool {
 		x := ahead[p.id]
 		p.start, p.highWatermark, p.next, p.records, p.bytes = x.start, x.highWatermark, x.next, x.records, x.bytes
 	}
-	f.records, f.memory, f.bytes, f.isFull = a.records, a.memory, a.bytes, a.isFull
+	f.records, f.memory, f.bytes, f.full = a.records, a.memory, a.bytes, a.full
 	return true
 }

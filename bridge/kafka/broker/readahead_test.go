@@ -40,9 +40,9 @@ func TestReadAhead(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			// answer returns the encoded response, and whether the log was read for it.
-			answer := func(c *client, req *kmsg.FetchRequest) (encoded []byte, wasRead bool) {
+			response := func(c *client, req *kmsg.FetchRequest) (encoded []byte, wasRead bool) {
 				before := s.logs[0].reads.Load()
-				resp := s.answerFetch(t.Context(), c, c.Holder, req, func() { c.fetchedAt = time.Now() })
+				resp := s.respondFetch(t.Context(), c, c.Holder, req, func() { c.fetchedAt = time.Now() })
 				wasRead, resp.Version = s.logs[0].reads.Load() > before, req.Version
 				encoded = resp.AppendTo(nil)
 				resp.Release()
@@ -55,12 +55,12 @@ func TestReadAhead(t *testing.T) {
 				return c
 			}
 			c := newClient()
-			answer(c, twoBatches(0))
-			answer(c, twoBatches(2))
+			response(c, twoBatches(0))
+			response(c, twoBatches(2))
 			req := twoBatches(4)
 			change(req, &req.Topics[0].Partitions[0])
-			got, wasRead := answer(c, req)
-			if want, _ := answer(newClient(), req); !bytes.Equal(got, want) {
+			got, wasRead := response(c, req)
+			if want, _ := response(newClient(), req); !bytes.Equal(got, want) {
 				t.Errorf("%s: the response differs from that of a new client: %d bytes, want %d", name, len(got), len(want))
 			}
 			if name == "the next records" && wasRead {

@@ -21,7 +21,7 @@ import (
 const (
 	recordsVersion = 3               // the first version of Produce with record batches
 	zstdVersion    = 7               // the first version of Produce with zstd
-	timestampMax   = 253402300799999 // ms since 1970: the end of the year 9999
+	maxTimestamp   = 253402300799999 // ms since 1970: the end of the year 9999
 )
 
 // publisher has the rights of a client.
@@ -31,11 +31,11 @@ type publisher interface {
 
 // batchCheck checks the batches of one Produce request.
 type batchCheck struct {
-	version int16
-	rights  publisher      // nil: it may publish to every topic
-	routes  []record.Route // nil without rights
-	user    string         // "" without one
-	site    string         // Config.Site
+	version     int16
+	permissions publisher      // nil: it may publish to every topic
+	routes      []record.Route // nil without rights
+	user        string         // "" without one
+	site        string         // Config.Site
 
 	allowed string      // the last topic that rights have allowed
 	routed  routedTopic // the last one that checkStream has allowed
@@ -43,8 +43,8 @@ type batchCheck struct {
 
 type routedTopic struct{ stream, topic string }
 
-func refuse(code *kerr.Error, format string, args ...any) error {
-	return &kafka.Refusal{Err: code, Message: fmt.Sprintf(format, args...)}
+func reject(code *kerr.Error, format string, args ...any) error {
+	return &kafka.Rejection{Err: code, Message: fmt.Sprintf(format, args...)}
 }
 
 // validate returns an error if a batch must not be stored. Brokers of Kafka check the same: an invalid batch would be
@@ -53,21 +53,21 @@ func refuse(code *kerr.Error, format string, args ...any) error {
 func (c *batchCheck) validate(stream string, b []byte) error {
 	switch {
 	case c.version < recordsVersion:
-		return refuse(kerr.UnsupportedForMessageFormat, "the record format of Kafka 0.10 and older is not supported")
+		return reject(kerr.UnsupportedForMessageFormat, "the record format of Kafka 0.10 and older is not supported")
 	case len(b) == 0:
-		return refuse(kerr.InvalidRecord, "the request has no batch for this partition")
-	case len(b) > metadata.ClientBatchBytesMax:
-		return refuse(kerr.MessageTooLarge, "the batch has %d bytes, at most %d are allowed", len(b), metadata.ClientBatchBytesMax)
+		return reject(kerr.InvalidRecord, "the request has no batch for this partition")
+	case len(b) > metadata.MaxClientBatchBytes:
+		return reject(kerr.MessageTooLarge, "the batch has %d bytes, at most %d are allowed", len(b), metadata.MaxClientBatchBytes)
 	}
 	h, err := batch.Verify(b)
 	if err == nil {
 		err = h.CheckProduced()
 	}
 	if errors.Is(err, batch.ErrChecksum) {
-		return refuse(kerr.CorruptMessage, "%v", err)
+		return reject(kerr.CorruptMessage, "%v", err)
 	}
 	if err != nil {
-		return refuse(kerr.InvalidRecord, "%v", err)
+		return reject(kerr.InvalidRecord, "%v", err)
 	}
 	if err := c.checkHeader(&h); err != nil {
 		return err
@@ -82,21 +82,21 @@ func (c *batchCheck) validate(stream string, b []byte) error {
 func (c *batchCheck) checkHeader(h *batch.Header) error {
 	switch {
 	case h.Transactional():
-		return refuse(kerr.InvalidRecord, "transactions are not supported")
+		return reject(kerr.InvalidRecord, "transactions are not supported")
 	case h.LogAppendTime():
-		return refuse(kerr.InvalidTimestamp, "only brokers may set the timestamp type LogAppendTime")
+		return reject(kerr.InvalidTimestamp, "only brokers may set the timestamp type LogAppendTime")
 	case h.ClockUnset():
-		return refuse(kerr.InvalidRecord, "unknown attributes %#x", uint16(h.Attributes))
+		return reject(kerr.InvalidRecord, "unknown attributes %#x", uint16(h.Attributes))
 	case h.Codec() == metadata.CodecZstd && c.version < zstdVersion:
-		return refuse(kerr.UnsupportedCompressionType, "zstd needs version %d of the request", zstdVersion)
-	case h.BaseTimestamp < -1 || h.BaseTimestamp > timestampMax:
-		return refuse(kerr.InvalidTimestamp, "the base timestamp is %d", h.BaseTimestamp)
+		return reject(kerr.UnsupportedCompressionType, "zstd needs version %d of the request", zstdVersion)
+	case h.BaseTimestamp < -1 || h.BaseTimestamp > maxTimestamp:
+		return reject(kerr.InvalidTimestamp, "the base timestamp is %d", h.BaseTimestamp)
 	case h.Producer.ID < 0:
 		return nil
 	case !replica.IsClientID(h.Producer.ID) || h.Producer.Epoch < 0:
-		return refuse(kerr.InvalidProducerIDMapping, "the producer id %d was not assigned by InitProducerId", h.Producer.ID)
+		return reject(kerr.InvalidProducerIDMapping, "the producer id %d was not assigned by InitProducerId", h.Producer.ID)
 	case h.Producer.Sequence < 0:
-		return refuse(kerr.InvalidRecord, "the base sequence is %d", h.Producer.Sequence)
+		return reject(kerr.InvalidRecord, "the base sequence is %d", h.Producer.Sequence)
 	}
 	return nil
 }
@@ -109,16 +109,16 @@ func (c *batchCheck) checkRecords(stream string, h *batch.Header, b []byte) (lat
 	latest = h.BaseTimestamp
 	buf := sections.Get().(*[]byte)
 	defer sections.Put(buf)
-	for r, err := range batch.RecordsIn(buf, b, batch.BuilderBytesMax) {
+	for r, err := range batch.RecordsIn(buf, b, batch.MaxBuilderBytes) {
 		switch {
 		case errors.Is(err, batch.ErrTooLarge):
-			return 0, refuse(kerr.MessageTooLarge, "%v", err)
+			return 0, reject(kerr.MessageTooLarge, "%v", err)
 		case err != nil:
-			return 0, refuse(kerr.InvalidRecord, "%v", err)
-		case r.Timestamp < -1 || r.Timestamp > timestampMax:
-			return 0, refuse(kerr.InvalidTimestamp, "the timestamp of record %d is %d", r.Offset-h.BaseOffset, r.Timestamp)
+			return 0, reject(kerr.InvalidRecord, "%v", err)
+		case r.Timestamp < -1 || r.Timestamp > maxTimestamp:
+			return 0, reject(kerr.InvalidTimestamp, "the timestamp of record %d is %d", r.Offset-h.BaseOffset, r.Timestamp)
 		case record.IsNumbered(&r):
-			return 0, refuse(kerr.InvalidRecord, "record %d has the headers mqtt.client and mqtt.id: they mark messages that an MQTT client has published, which it may send again", r.Offset-h.BaseOffset)
+			return 0, reject(kerr.InvalidRecord, "record %d has the headers mqtt.client and mqtt.id: they mark messages that an MQTT client has published, which it may send again", r.Offset-h.BaseOffset)
 		}
 		latest = max(latest, r.Timestamp)
 		if err := c.checkNames(stream, &r); err != nil {
@@ -132,13 +132,13 @@ func (c *batchCheck) checkRecords(stream string, h *batch.Header, b []byte) (lat
 // first header mqtt.topic, or the last one. So the client needs the right to each of them.
 func (c *batchCheck) checkNames(stream string, r *batch.Record) error {
 	if record.IsRetained(r) && bytes.HasPrefix(record.TopicBytes(r), []byte("$")) {
-		return refuse(kerr.InvalidRecord, "only gateways retain messages whose topic begins with $")
+		return reject(kerr.InvalidRecord, "only gateways retain messages whose topic begins with $")
 	}
 	hasTopic := false
 	for i := range r.Headers {
 		h := &r.Headers[i]
-		if record.IsGatewayHeader(h, c.site) && (c.rights == nil || !c.rights.MayPublish(mirrorTopic)) {
-			return refuse(kerr.InvalidRecord, "only gateways set the header %.64q: leave it out, or allow the user `topic write %s` in acl_file", h.Key, mirrorTopic)
+		if record.IsGatewayHeader(h, c.site) && (c.permissions == nil || !c.permissions.MayPublish(mirrorTopic)) {
+			return reject(kerr.InvalidRecord, "only gateways set the header %.64q: leave it out, or allow the user `topic write %s` in acl_file", h.Key, mirrorTopic)
 		}
 		if h.Key != record.HeaderTopic {
 			continue
@@ -161,14 +161,14 @@ func (c *batchCheck) checkNames(stream string, r *batch.Record) error {
 // or the client may publish to the name of the stream. Otherwise the right to one topic would let it fill any stream, such as
 // one with a higher priority or another destination.
 func (c *batchCheck) checkStream(stream string, topic []byte) error {
-	if c.rights == nil || stream == c.routed.stream && string(topic) == c.routed.topic {
+	if c.permissions == nil || stream == c.routed.stream && string(topic) == c.routed.topic {
 		return nil
 	}
 	name := string(topic)
 	i := slices.IndexFunc(c.routes, func(r record.Route) bool { return packet.Match(r.Filter, name) })
-	isRouted := i >= 0 && c.routes[i].Stream == stream
-	if !isRouted && !c.rights.MayPublish(stream) {
-		return refuse(kerr.TopicAuthorizationFailed, "no route sends %.200q to the stream %q: write to the stream of its route, or allow the user `topic write %s` in acl_file", name, stream, stream)
+	routed := i >= 0 && c.routes[i].Stream == stream
+	if !routed && !c.permissions.MayPublish(stream) {
+		return reject(kerr.TopicAuthorizationFailed, "no route sends %.200q to the stream %q: write to the stream of its route, or allow the user `topic write %s` in acl_file", name, stream, stream)
 	}
 	c.routed = routedTopic{stream, name}
 	return nil
@@ -176,12 +176,12 @@ func (c *batchCheck) checkStream(stream string, topic []byte) error {
 
 // checkTopic returns an error unless the client may publish to a topic. An empty one counts as the name of the stream.
 func (c *batchCheck) checkTopic(stream string, topic []byte) error {
-	if c.rights == nil || len(topic) > 0 && string(topic) == c.allowed {
+	if c.permissions == nil || len(topic) > 0 && string(topic) == c.allowed {
 		return nil
 	}
 	name := cmp.Or(string(topic), stream)
-	if !c.rights.MayPublish(name) {
-		return refuse(kerr.TopicAuthorizationFailed, "the user may not publish to %.200q", name)
+	if !c.permissions.MayPublish(name) {
+		return reject(kerr.TopicAuthorizationFailed, "the user may not publish to %.200q", name)
 	}
 	c.allowed = name
 	return nil
@@ -197,7 +197,7 @@ func (c *batchCheck) number(b []byte, p batch.Producer, latest int64) error {
 	var buf [batch.HeaderLen]byte
 	header, err := batch.Rewrite{LeaderEpoch: -1, Producer: p, MaxTimestamp: &latest}.AppendHeader(buf[:0], b)
 	if err != nil {
-		return refuse(kerr.InvalidRecord, "%v", err)
+		return reject(kerr.InvalidRecord, "%v", err)
 	}
 	copy(b, header)
 	return nil

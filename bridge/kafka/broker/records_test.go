@@ -58,9 +58,9 @@ const (
 	posLength, posAttributes, posLastOffsetDelta, posBaseTimestamp, posMaxTimestamp, posProducerEpoch, posSequence, posCount = 8, 21, 23, 27, 35, 51, 53, 57
 )
 
-type topicRights string
+type topicPermissions string
 
-func (r topicRights) MayPublish(topic string) bool { return strings.HasPrefix(topic, string(r)) }
+func (r topicPermissions) MayPublish(topic string) bool { return strings.HasPrefix(topic, string(r)) }
 
 // Batches that the centre would refuse, that readers can't decode, or that a client must not write, are refused with the
 // same errors as by Kafka.
@@ -72,18 +72,18 @@ func TestInvalidBatches(t *testing.T) {
 	one := func(r *batch.Record) []byte { return makeBatch(t, metadata.CodecNone, batch.NoProducer, r) }
 	routes := []record.Route{{Filter: "press/camera", Stream: "pictures"}, {Filter: "press/#", Stream: "orders"}, {Filter: "t", Stream: "orders"}, {Filter: "#", Stream: "mqtt"}}
 	for _, c := range []struct {
-		name    string
-		version int16 // of the request; 0: 9
-		rights  publisher
-		batch   []byte
-		want    *kerr.Error
+		name        string
+		version     int16 // of the request; 0: 9
+		permissions publisher
+		batch       []byte
+		want        *kerr.Error
 	}{
 		{"valid batch", 0, nil, valid(), nil},
 		{"old record format", 2, nil, valid(), kerr.UnsupportedForMessageFormat},
 		{"no batch", 0, nil, nil, kerr.InvalidRecord},
 		{"two batches", 0, nil, append(valid(), valid()...), kerr.InvalidRecord},
 		{"cut short", 0, nil, valid()[:70], kerr.InvalidRecord},
-		{"too large", 0, nil, make([]byte, metadata.ClientBatchBytesMax+1), kerr.MessageTooLarge},
+		{"too large", 0, nil, make([]byte, metadata.MaxClientBatchBytes+1), kerr.MessageTooLarge},
 		{"changed bit", 0, nil, func() []byte { b := valid(); b[80] ^= 1; return b }(), kerr.CorruptMessage},
 		{"transactional", 0, nil, set[int16](t, valid(), posAttributes, 1<<4), kerr.InvalidRecord},
 		{"control batch", 0, nil, set[int16](t, valid(), posAttributes, 1<<5), kerr.InvalidRecord},
@@ -110,27 +110,27 @@ func TestInvalidBatches(t *testing.T) {
 		{"marked as imported", 0, nil, one(newRecord("t", "1", "cistern.imported", "x")), kerr.InvalidRecord},
 		{"marked as replayed", 0, nil, one(newRecord("t", "1", "cistern.replayed", "x")), kerr.InvalidRecord},
 		{"this and another site", 0, nil, one(newRecord("t", "1", "cistern.site", "plant", "cistern.site", "s")), kerr.InvalidRecord},
-		{"id of another record", 0, topicRights("t"), one(newRecord("t", "1", "cistern.id", "s/mqtt/0/1/1/7")), kerr.InvalidRecord},
+		{"id of another record", 0, topicPermissions("t"), one(newRecord("t", "1", "cistern.id", "s/mqtt/0/1/1/7")), kerr.InvalidRecord},
 		{"another client", 0, nil, one(newRecord("t", "1", "mqtt.client", "press-7")), kerr.InvalidRecord},
 		{"header of a later version", 0, nil, one(newRecord("t", "1", "mqtt.new", "1")), kerr.InvalidRecord},
-		{"headers of a mirrored message", 0, topicRights(""), one(newRecord("t", "1", "mqtt.client", "press-7", "mqtt.qos", "2", "cistern.site", "s")), nil},
-		{"allowed key", 0, topicRights("press/"), one(newRecord("press/7", "1")), nil},
-		{"other key", 0, topicRights("press/"), one(newRecord("oven/7", "1")), kerr.TopicAuthorizationFailed},
-		{"other topic in a header", 0, topicRights("press/"), one(newRecord("press/7", "1", "mqtt.topic", "oven/7")), kerr.TopicAuthorizationFailed},
-		{"other key, allowed header", 0, topicRights("press/"), one(newRecord("oven/7", "1", "mqtt.topic", "press/7")), kerr.TopicAuthorizationFailed},
-		{"other topic in a second header", 0, topicRights("press/"), one(newRecord("press/7", "1", "mqtt.topic", "press/7", "mqtt.topic", "oven/7")), kerr.TopicAuthorizationFailed},
-		{"empty topic in a header", 0, topicRights("press/"), one(newRecord("press/7", "1", "mqtt.topic", "")), kerr.TopicAuthorizationFailed},
-		{"no key, allowed header", 0, topicRights("press/"), one(newRecord("", "1", "mqtt.topic", "press/7")), nil},
-		{"no key", 0, topicRights("press/"), one(&batch.Record{}), kerr.TopicAuthorizationFailed},
-		{"no key, allowed stream", 0, topicRights("orders"), one(&batch.Record{}), nil},
-		{"topic of another stream", 0, topicRights("press/"), one(newRecord("press/camera", "1")), kerr.TopicAuthorizationFailed},
-		{"topic of the default stream", 0, topicRights("cam/"), one(newRecord("cam/1", "1")), kerr.TopicAuthorizationFailed},
-		{"header with the topic of another stream", 0, topicRights("press/"), one(newRecord("press/7", "1", "mqtt.topic", "press/camera")), kerr.TopicAuthorizationFailed},
-		{"the header decides the stream", 0, topicRights("press/"), one(newRecord("press/camera", "1", "mqtt.topic", "press/7")), nil},
-		{"any topic, with the right to the stream's name", 0, topicRights("o"), one(newRecord("oven/7", "1")), nil},
-		{"one of two keys", 0, topicRights("press/"), makeBatch(t, metadata.CodecNone, batch.NoProducer, newRecord("press/7", "1"), newRecord("oven", "1")), kerr.TopicAuthorizationFailed},
+		{"headers of a mirrored message", 0, topicPermissions(""), one(newRecord("t", "1", "mqtt.client", "press-7", "mqtt.qos", "2", "cistern.site", "s")), nil},
+		{"allowed key", 0, topicPermissions("press/"), one(newRecord("press/7", "1")), nil},
+		{"other key", 0, topicPermissions("press/"), one(newRecord("oven/7", "1")), kerr.TopicAuthorizationFailed},
+		{"other topic in a header", 0, topicPermissions("press/"), one(newRecord("press/7", "1", "mqtt.topic", "oven/7")), kerr.TopicAuthorizationFailed},
+		{"other key, allowed header", 0, topicPermissions("press/"), one(newRecord("oven/7", "1", "mqtt.topic", "press/7")), kerr.TopicAuthorizationFailed},
+		{"other topic in a second header", 0, topicPermissions("press/"), one(newRecord("press/7", "1", "mqtt.topic", "press/7", "mqtt.topic", "oven/7")), kerr.TopicAuthorizationFailed},
+		{"empty topic in a header", 0, topicPermissions("press/"), one(newRecord("press/7", "1", "mqtt.topic", "")), kerr.TopicAuthorizationFailed},
+		{"no key, allowed header", 0, topicPermissions("press/"), one(newRecord("", "1", "mqtt.topic", "press/7")), nil},
+		{"no key", 0, topicPermissions("press/"), one(&batch.Record{}), kerr.TopicAuthorizationFailed},
+		{"no key, allowed stream", 0, topicPermissions("orders"), one(&batch.Record{}), nil},
+		{"topic of another stream", 0, topicPermissions("press/"), one(newRecord("press/camera", "1")), kerr.TopicAuthorizationFailed},
+		{"topic of the default stream", 0, topicPermissions("cam/"), one(newRecord("cam/1", "1")), kerr.TopicAuthorizationFailed},
+		{"header with the topic of another stream", 0, topicPermissions("press/"), one(newRecord("press/7", "1", "mqtt.topic", "press/camera")), kerr.TopicAuthorizationFailed},
+		{"the header decides the stream", 0, topicPermissions("press/"), one(newRecord("press/camera", "1", "mqtt.topic", "press/7")), nil},
+		{"any topic, with the right to the stream's name", 0, topicPermissions("o"), one(newRecord("oven/7", "1")), nil},
+		{"one of two keys", 0, topicPermissions("press/"), makeBatch(t, metadata.CodecNone, batch.NoProducer, newRecord("press/7", "1"), newRecord("oven", "1")), kerr.TopicAuthorizationFailed},
 	} {
-		check := batchCheck{version: c.version, rights: c.rights, routes: routes, site: "plant"}
+		check := batchCheck{version: c.version, permissions: c.permissions, routes: routes, site: "plant"}
 		if c.version == 0 {
 			check.version = 9
 		}
@@ -145,7 +145,7 @@ func TestInvalidBatches(t *testing.T) {
 func makeLarge(t *testing.T) []byte {
 	section := bytes.NewBuffer(makeBatch(t, metadata.CodecNone, batch.NoProducer, newRecord("k", "1"))[:batch.HeaderLen])
 	w := gzip.NewWriter(section)
-	if _, err := w.Write(make([]byte, batch.BuilderBytesMax+1)); err != nil {
+	if _, err := w.Write(make([]byte, batch.MaxBuilderBytes+1)); err != nil {
 		t.Fatal(err)
 	}
 	if err := w.Close(); err != nil {

@@ -52,14 +52,14 @@ func TestConnectionEndsWithItsLogin(t *testing.T) {
 		}
 	}
 	a.Revoke(revoked)
-	accounts.Store("removed", auth.Account{IsRemoved: true})
+	accounts.Store("removed", auth.Account{Removed: true})
 	accounts.Store("plain", auth.Account{})
 	accounts.Store("scram", auth.Account{Password: 2})
 	await.True(t, func() bool { return s.Clients() == 1 }, "the end of all connections but one")
 	if _, err := topics(t, address, with(removed)); err == nil {
 		t.Error("the certificate of a removed user is accepted")
 	}
-	if !seen.has(problem.AccessEnded) {
+	if !seen.has(problem.AccessRevoked) {
 		t.Error("the operator does not see the ended connections")
 	}
 }
@@ -78,10 +78,10 @@ func TestWaitingFetchLosesRight(t *testing.T) {
 	s := newTestServer(t)
 	s.cfg.Routes = func() []record.Route { return nil }
 	c := &client{}
-	c.login.who.Store(&identity{rights: lostRight{checks: new(atomic.Int32)}})
-	f := &fetch{server: s.Server, client: c, bytesMin: 1, bytesMax: 1 << 20}
-	f.open([]*fetchPartition{{id: metadata.PartitionID{Stream: testStream}, epoch: -1, bytesMax: 1 << 20}})
-	c.readable.since = c.readable.since.Add(-2 * rightsAge)
+	c.login.who.Store(&identity{permissions: lostRight{checks: new(atomic.Int32)}})
+	f := &fetch{server: s.Server, client: c, minBytes: 1, maxBytes: 1 << 20}
+	f.open([]*fetchPartition{{id: metadata.PartitionID{Stream: testStream}, epoch: -1, maxBytes: 1 << 20}})
+	c.readable.since = c.readable.since.Add(-2 * permissionsAge)
 	s.append(0, 1, 10, 1)
 	s.commit(0)
 	f.read(t.Context())

@@ -26,67 +26,67 @@ const (
 	groupsTopic = "$kafka/groups" // read: see the consumer groups of all users; write: change and delete them
 )
 
-// rights returns the rights of the client's user, or nil if it may use every topic.
-func (c *client) rights() auth.Rights { return c.login.who.Load().rights }
+// permissions returns the rights of the client's user, or nil if it may use every topic.
+func (c *client) permissions() auth.Permissions { return c.login.who.Load().permissions }
 
 // mayCreate reports whether the client may create streams.
 func (s *Server) mayCreate(c *client) bool {
-	rights := c.rights()
-	return rights == nil || rights.MayPublishAll("#")
+	permissions := c.permissions()
+	return permissions == nil || permissions.MayPublishAll("#")
 }
 
 // readable has the streams for which mayRead was called within the last second.
 type readable struct {
-	mu      sync.Mutex
-	since   time.Time
-	rights  auth.Rights
-	streams map[string]bool
+	mu          sync.Mutex
+	since       time.Time
+	permissions auth.Permissions
+	streams     map[string]bool
 }
 
-// rightsAge is the time after which a client's right to a stream is checked again.
-const rightsAge = time.Second
+// permissionsAge is the time after which a client's right to a stream is checked again.
+const permissionsAge = time.Second
 
 // mayRead reports whether the client may read a stream. It may be called from any goroutine.
 func (s *Server) mayRead(c *client, stream string) bool {
 	if metadata.IsReserved(stream) {
 		return false
 	}
-	rights := c.rights()
-	if rights == nil {
+	permissions := c.permissions()
+	if permissions == nil {
 		return true
 	}
 	r := &c.readable
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if now := time.Now(); now.Sub(r.since) > rightsAge || r.rights != rights || len(r.streams) > metadata.StreamsMax {
-		r.since, r.rights, r.streams = now, rights, map[string]bool{}
+	if now := time.Now(); now.Sub(r.since) > permissionsAge || r.permissions != permissions || len(r.streams) > metadata.MaxStreams {
+		r.since, r.permissions, r.streams = now, permissions, map[string]bool{}
 	}
 	may, known := r.streams[stream]
 	if !known {
-		may = mayReceiveRouted(rights, s.cfg.Routes(), stream)
+		may = mayReceiveRouted(permissions, s.cfg.Routes(), stream)
 		r.streams[stream] = may
 	}
 	return may
 }
 
 // mayReceiveRouted reports whether rights include each topic that the routes send to a stream.
-func mayReceiveRouted(rights auth.Rights, routes []record.Route, stream string) bool {
+func mayReceiveRouted(permissions auth.Permissions, routes []record.Route, stream string) bool {
 	if metadata.IsDownlink(stream) { // their records may be about any topic
-		return rights.MayReceiveAll("#")
+		return permissions.MayReceiveAll("#")
 	}
 	var earlier []string // filters of topics that go to other streams
-	isRouted := false
+	routed := false
 	for _, r := range routes {
 		if r.Stream != stream {
 			earlier = append(earlier, r.Filter)
 			continue
 		}
-		isRouted = true
-		if !rights.MayReceiveAll(r.Filter, earlier...) {
+		routed = true
+		if !permissions.MayReceiveAll(r.Filter, earlier...) {
 			return false
 		}
 	}
-	return isRouted || rights.MayReceiveAll("#") // without a route, all records come from Kafka clients
+	return routed || permissions.MayReceiveAll("#") // without a route, all records come from Kafka clients
 }
 
 // MayReadMore reports whether a user may read a stream that another user may not. "" stands for clients without a user.
@@ -95,7 +95,7 @@ func (s *Server) MayReadMore(user, other string) bool {
 	if s.cfg.Access == nil {
 		return false
 	}
-	own, others, routes := s.cfg.Access.Rights(user, ""), s.cfg.Access.Rights(other, ""), s.cfg.Routes()
+	own, others, routes := s.cfg.Access.Permissions(user, ""), s.cfg.Access.Permissions(other, ""), s.cfg.Routes()
 	for name := range s.cfg.Image().Streams {
 		if !metadata.IsReserved(name) && mayReceiveRouted(own, routes, name) && !mayReceiveRouted(others, routes, name) {
 			return true
@@ -108,10 +108,10 @@ func (s *Server) MayReadMore(user, other string) bool {
 // a respond that adds their errors to the answer.
 func (s *Server) filterCommit(c *client, req *kmsg.OffsetCommitRequest, respond func(kmsg.Response)) func(kmsg.Response) {
 	image := s.cfg.Image()
-	var refused []kmsg.OffsetCommitResponseTopic
+	var rejected []kmsg.OffsetCommitResponseTopic
 	for i := range req.Topics {
 		t := &req.Topics[i]
-		answer := kmsg.OffsetCommitResponseTopic{Topic: t.Topic}
+		response := kmsg.OffsetCommitResponseTopic{Topic: t.Topic}
 		mayRead := s.mayRead(c, t.Topic)
 		t.Partitions = slices.DeleteFunc(t.Partitions, func(q kmsg.OffsetCommitRequestTopicPartition) bool {
 			p := kmsg.OffsetCommitResponseTopicPartition{Partition: q.Partition}
@@ -123,19 +123,19 @@ func (s *Server) filterCommit(c *client, req *kmsg.OffsetCommitRequest, respond 
 			default:
 				return false
 			}
-			answer.Partitions = append(answer.Partitions, p)
+			response.Partitions = append(response.Partitions, p)
 			return true
 		})
-		if len(answer.Partitions) > 0 {
-			refused = append(refused, answer)
+		if len(response.Partitions) > 0 {
+			rejected = append(rejected, response)
 		}
 	}
-	if len(refused) == 0 {
+	if len(rejected) == 0 {
 		return respond
 	}
 	return func(r kmsg.Response) {
 		if resp, ok := r.(*kmsg.OffsetCommitResponse); ok {
-			for _, t := range refused {
+			for _, t := range rejected {
 				addCommitErrors(resp, t)
 			}
 		}
@@ -144,12 +144,12 @@ func (s *Server) filterCommit(c *client, req *kmsg.OffsetCommitRequest, respond 
 }
 
 // addCommitErrors adds partitions to a response, which lists each topic once.
-func addCommitErrors(resp *kmsg.OffsetCommitResponse, refused kmsg.OffsetCommitResponseTopic) {
+func addCommitErrors(resp *kmsg.OffsetCommitResponse, rejected kmsg.OffsetCommitResponseTopic) {
 	for i := range resp.Topics {
-		if t := &resp.Topics[i]; t.Topic == refused.Topic {
-			t.Partitions = append(t.Partitions, refused.Partitions...)
+		if t := &resp.Topics[i]; t.Topic == rejected.Topic {
+			t.Partitions = append(t.Partitions, rejected.Partitions...)
 			return
 		}
 	}
-	resp.Topics = append(resp.Topics, refused)
+	resp.Topics = append(resp.Topics, rejected)
 }

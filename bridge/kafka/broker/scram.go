@@ -45,18 +45,18 @@ func (s *scramExchange) first(message []byte, keysOf func(user string) auth.SCRA
 	s.user = strings.NewReplacer("=2C", ",", "=3D", "=").Replace(user)
 	s.header, s.nonce = parts[0]+","+parts[1]+",", nonce+rand.Text()
 	s.keys = keysOf(s.user)
-	answer := fmt.Sprintf("r=%s,s=%s,i=%d", s.nonce, base64.StdEncoding.EncodeToString(s.keys.Salt), s.keys.Iterations)
-	s.messages = bare + "," + answer
-	return []byte(answer), nil
+	response := fmt.Sprintf("r=%s,s=%s,i=%d", s.nonce, base64.StdEncoding.EncodeToString(s.keys.Salt), s.keys.Iterations)
+	s.messages = bare + "," + response
+	return []byte(response), nil
 }
 
 // final reads the client's last message, and returns the answer. ok is false if the proof is wrong.
-func (s *scramExchange) final(message []byte) (answer []byte, ok bool, err error) {
+func (s *scramExchange) final(message []byte) (response []byte, ok bool, err error) {
 	text, proofText, found := strings.Cut(string(message), ",p=")
 	proof, proofErr := base64.StdEncoding.DecodeString(proofText)
-	nonce, isBound := strings.CutPrefix(text, "c="+base64.StdEncoding.EncodeToString([]byte(s.header))+",r=")
+	nonce, bound := strings.CutPrefix(text, "c="+base64.StdEncoding.EncodeToString([]byte(s.header))+",r=")
 	// librdkafka before 2.6.1, which Debian 12 has, sends the client's part of the nonce twice.
-	if !found || proofErr != nil || len(proof) != sha512.Size || !isBound || !strings.HasSuffix(nonce, s.nonce) {
+	if !found || proofErr != nil || len(proof) != sha512.Size || !bound || !strings.HasSuffix(nonce, s.nonce) {
 		return nil, false, errSCRAM
 	}
 	if s.keys.StoredKey == nil {

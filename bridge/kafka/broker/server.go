@@ -27,21 +27,21 @@ import (
 
 // Limits of a server.
 const (
-	connsMax           = 512      // of clients
-	pendingMax         = 64       // unanswered requests of a client
-	pendingBytesMax    = 4 << 20  // of the unanswered requests of a client
-	allPendingBytesMax = 16 << 20 // of the requests and responses of all clients, without records
-	checksMax          = 2        // batches or requests of groups that are handled at once. A batch takes up to 4 MB uncompressed
-	adminBytesMax      = 64 << 10 // size of a request that has no records
-	elementsMax        = 16 << 10 // of all arrays in such a request
+	maxConns           = 512      // of clients
+	maxPending         = 64       // unanswered requests of a client
+	maxPendingBytes    = 4 << 20  // of the unanswered requests of a client
+	maxAllPendingBytes = 16 << 20 // of the requests and responses of all clients, without records
+	maxChecks          = 2        // batches or requests of groups that are handled at once. A batch takes up to 4 MB uncompressed
+	maxAdminBytes      = 64 << 10 // size of a request that has no records
+	maxElements        = 16 << 10 // of all arrays in such a request
 )
 
 // Config of a Server.
 type Config struct {
 	Listener Listener
 	Site     string // its name, as in the header cistern.site
-	// Floating is the address that moves between the gateways, or zero. A client that connects to it gets this gateway's own.
-	Floating netip.Addr
+	// VIP is the address that moves between the gateways, or zero. A client that connects to it gets this gateway's own.
+	VIP netip.Addr
 
 	// Image returns the site's metadata.
 	Image func() *metadata.Image
@@ -49,8 +49,8 @@ type Config struct {
 
 	// Logs returns the committed records of a partition, from here or from another gateway.
 	Logs func(metadata.PartitionID) (Log, error)
-	// IsIdle reports whether the gateway has stored nothing lately, so that readers may use all processors. It may be nil.
-	IsIdle func() bool
+	// Idle reports whether the gateway has stored nothing lately, so that readers may use all processors. It may be nil.
+	Idle func() bool
 	// Shaper corrects the times of records that were stored before the clock was set. nil: they stay as they are.
 	Shaper *rebatch.Shaper
 
@@ -61,7 +61,7 @@ type Config struct {
 
 	// CreateStream creates a stream, and returns when this gateway knows it. user is "" unless the client has authenticated.
 	CreateStream func(ctx context.Context, c metadata.StreamConfig, user string, from netip.Addr) error
-	Folder       string                                            // with the records, for output
+	Dir          string                                            // with the records, for output
 	Size         func(metadata.PartitionID) (bytes int64, ok bool) // of a replica on this gateway
 
 	// Consumer groups. Dial connects to another gateway's server, see Protocol.
@@ -87,9 +87,9 @@ type Log interface {
 	StartOffset() int64
 	// HighWatermark is the offset after the last committed record that this gateway knows of.
 	HighWatermark() int64
-	// Read appends whole record batches to buf, the first of which contains offset, up to sizeMax bytes but at least one. A
+	// Read appends whole record batches to buf, the first of which contains offset, up to maxSize bytes but at least one. A
 	// *segstore.CorruptError means that no replica has the records. After any other error, they may be read later.
-	Read(offset int64, buf []byte, sizeMax int) ([]byte, error)
+	Read(offset int64, buf []byte, maxSize int) ([]byte, error)
 	// Notify sends a value to ch when the high watermark has moved, until end is called. ch needs a buffer for one value.
 	Notify(ch chan struct{}) (end func())
 	// EndsBefore reports whether it is certain that no replica has the record before offset. It may ask other gateways.
@@ -114,40 +114,40 @@ type Server struct {
 	quotas   quotas
 	count    counters
 
-	checks   *quota.Pool      // see checksMax
+	checks   *quota.Pool      // see maxChecks
 	peers    *admission.Table // connections of other gateways for their clients
 	memory   *recordMemory
 	turns    turns
 	searches *quota.Pool // for a time
-	asking   *quota.Pool // see askingMax
+	asking   *quota.Pool // see maxAsking
 }
 
 // New returns a server for cfg.
 func New(cfg Config) *Server {
 	s := &Server{cfg: cfg, failures: admission.NewFailures(failureRate, failureBurst)}
-	s.table = admission.NewTable(strangersMax, connsMax, "Kafka connections", fmt.Sprint("at most ", connsMax), s.reportShortage)
-	s.peers = admission.NewTable(2*connsMax, 2*connsMax, "Kafka connections from other gateways", fmt.Sprint("at most ", 2*connsMax), s.reportShortage)
+	s.table = admission.NewTable(maxUnauthenticated, maxConns, "Kafka connections", fmt.Sprint("at most ", maxConns), s.reportShortage)
+	s.peers = admission.NewTable(2*maxConns, 2*maxConns, "Kafka connections from other gateways", fmt.Sprint("at most ", 2*maxConns), s.reportShortage)
 	s.kafka = kafka.NewServer(kafka.ServerConfig{
-		ConnsMax:   2 * (connsMax + strangersMax), // more than the table allows, which ends others instead of new ones
-		PendingMax: pendingMax, PendingBytesMax: pendingBytesMax, Logger: cfg.Logger, Opened: s.opened, Admit: s.admitHolder,
-		Pending: quota.NewPool("memory for Kafka requests and their responses", allPendingBytesMax, fetchWaitMax, s.reportShortage),
+		MaxConns:   2 * (maxConns + maxUnauthenticated), // more than the table allows, which ends others instead of new ones
+		MaxPending: maxPending, MaxPendingBytes: maxPendingBytes, Logger: cfg.Logger, Opened: s.opened, Admit: s.admitHolder,
+		Pending: quota.NewPool("memory for Kafka requests and their responses", maxAllPendingBytes, maxFetchWait, s.reportShortage),
 	})
 	s.count = newCounters(cfg.Metrics)
 	s.quotas.perSecond = cfg.Listener.ClientBytesPerSecond
-	s.checks, s.asking = newSlots(checksMax), newSlots(askingMax)
-	s.memory, s.turns, s.searches = newRecordMemory(s.reportShortage), newTurns(cfg.IsIdle), newSlots(searchesMax)
+	s.checks, s.asking = newSlots(maxChecks), newSlots(maxAsking)
+	s.memory, s.turns, s.searches = newRecordMemory(s.reportShortage), newTurns(cfg.Idle), newSlots(maxSearches)
 	s.addRoutes()
 	return s
 }
 
 func (s *Server) addRoutes() {
 	for _, r := range []kafka.Route{
-		route(kmsg.NewPtrMetadataRequest, 0, 11, topicsMax, s.metadata),
+		route(kmsg.NewPtrMetadataRequest, 0, 11, maxTopics, s.metadata),
 		route(kmsg.NewPtrDescribeClusterRequest, 0, 0, 0, s.describeCluster),
-		route(kmsg.NewPtrDescribeConfigsRequest, 0, 4, elementsMax, s.describeConfigs),
-		route(kmsg.NewPtrDescribeLogDirsRequest, 0, 2, elementsMax, s.describeLogDirs),
-		route(kmsg.NewPtrDescribeProducersRequest, 0, 0, elementsMax, s.describeProducers),
-		route(kmsg.NewPtrCreateTopicsRequest, 0, 7, elementsMax, s.createTopics),
+		route(kmsg.NewPtrDescribeConfigsRequest, 0, 4, maxElements, s.describeConfigs),
+		route(kmsg.NewPtrDescribeLogDirsRequest, 0, 2, maxElements, s.describeLogDirs),
+		route(kmsg.NewPtrDescribeProducersRequest, 0, 0, maxElements, s.describeProducers),
+		route(kmsg.NewPtrCreateTopicsRequest, 0, 7, maxElements, s.createTopics),
 		route(kmsg.NewPtrFindCoordinatorRequest, 0, 3, 0, s.findCoordinator),
 		s.produceRoute(),
 		route(kmsg.NewPtrInitProducerIDRequest, 0, 4, 0, s.initProducerID),
@@ -155,18 +155,18 @@ func (s *Server) addRoutes() {
 		s.kafka.Handle(r)
 	}
 	for _, r := range []kafka.Route{
-		route(kmsg.NewPtrFetchRequest, 2, 12, 2*fetchPartitionsMax, s.fetch),
-		route(kmsg.NewPtrListOffsetsRequest, 1, 6, 2*fetchPartitionsMax, s.listOffsets),
-		route(kmsg.NewPtrOffsetForLeaderEpochRequest, 2, 4, 2*fetchPartitionsMax, s.offsetForLeaderEpoch),
+		route(kmsg.NewPtrFetchRequest, 2, 12, 2*maxFetchPartitions, s.fetch),
+		route(kmsg.NewPtrListOffsetsRequest, 1, 6, 2*maxFetchPartitions, s.listOffsets),
+		route(kmsg.NewPtrOffsetForLeaderEpochRequest, 2, 4, 2*maxFetchPartitions, s.offsetForLeaderEpoch),
 	} {
-		r.BytesMax = fetchRequestMax
+		r.MaxBytes = maxFetchRequest
 		s.kafka.Handle(r)
 	}
 	for _, r := range []kafka.Route{
 		route(kmsg.NewPtrSASLHandshakeRequest, 0, 1, 0, s.saslHandshake),
 		route(kmsg.NewPtrSASLAuthenticateRequest, 0, 2, 0, s.authenticateOrIntroduce),
 	} {
-		r.BytesMax = saslBytesMax
+		r.MaxBytes = maxSaslBytes
 		s.kafka.Handle(r)
 	}
 	for _, r := range group.Routes() {
@@ -241,14 +241,14 @@ type client struct {
 	throttle throttle // used by any goroutine
 }
 
-// route returns the route to a handler. new makes an empty request, elementsMax is as in kafka.Route.
-func route[R kmsg.Request](new func() R, min, max int16, elementsMax int,
+// route returns the route to a handler. new makes an empty request, maxElements is as in kafka.Route.
+func route[R kmsg.Request](new func() R, min, max int16, maxElements int,
 	handle func(ctx context.Context, c *client, req R, respond func(kmsg.Response))) kafka.Route {
 	return kafka.Route{
 		New:         func() kmsg.Request { return new() },
 		Versions:    kafka.VersionRange{Min: min, Max: max},
-		BytesMax:    adminBytesMax,
-		ElementsMax: elementsMax,
+		MaxBytes:    maxAdminBytes,
+		MaxElements: maxElements,
 		Serve: func(ctx context.Context, conn *kafka.ServerConn, req kmsg.Request, respond func(kmsg.Response)) {
 			handle(ctx, conn.State.(*client), req.(R), respond)
 		},

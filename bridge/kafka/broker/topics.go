@@ -35,7 +35,7 @@ var topicConfigs = []topicConfig{
 	{"message.timestamp.type", "Records keep the time that their producer has set.",
 		fixed("CreateTime"), only("CreateTime")},
 	{"max.message.bytes", "The size of the largest batch.",
-		fixed(strconv.Itoa(metadata.BatchBytesMax)), ignored},
+		fixed(strconv.Itoa(metadata.MaxBatchBytes)), ignored},
 	{"min.insync.replicas", "How many gateways must have a record on flash before it is confirmed.",
 		func(c *metadata.StreamConfig) string { return strconv.Itoa(c.MinInsync) },
 		func(c *metadata.StreamConfig, value string) (err error) {
@@ -46,7 +46,7 @@ var topicConfigs = []topicConfig{
 		func(c *metadata.StreamConfig) string { return limitText(c.RetentionTime.Milliseconds()) },
 		func(c *metadata.StreamConfig, value string) error {
 			ms, err := parseLimit(value)
-			c.RetentionTime = time.Duration(min(ms, int64(retentionMax/time.Millisecond))) * time.Millisecond
+			c.RetentionTime = time.Duration(min(ms, int64(maxRetention/time.Millisecond))) * time.Millisecond
 			return err
 		}},
 	{"retention.bytes", "The size above which old records are deleted.",
@@ -57,7 +57,7 @@ var topicConfigs = []topicConfig{
 		}},
 }
 
-const retentionMax = 100 * 365 * 24 * time.Hour
+const maxRetention = 100 * 365 * 24 * time.Hour
 
 func fixed(value string) func(*metadata.StreamConfig) string {
 	return func(*metadata.StreamConfig) string { return value }
@@ -137,13 +137,13 @@ func (s *Server) createTopic(ctx context.Context, c *client, t *kmsg.CreateTopic
 // checkRoom returns an error if a new stream would take the last quarter of the site's streams or partitions. Streams can't be
 // deleted, and the site needs some for its tables and for the streams in the configuration.
 func checkRoom(image *metadata.Image, partitions int32) error {
-	const streamsMax, partitionsMax = metadata.StreamsMax * 3 / 4, controller.PartitionsMax * 3 / 4
+	const maxStreams, maxPartitions = metadata.MaxStreams * 3 / 4, controller.MaxPartitions * 3 / 4
 	for _, stream := range image.Streams {
 		partitions += int32(len(stream.Partitions))
 	}
-	if len(image.Streams) >= streamsMax || partitions > partitionsMax {
+	if len(image.Streams) >= maxStreams || partitions > maxPartitions {
 		return fmt.Errorf("%w: Kafka clients create streams until the site has %d, or %d partitions: add a [[stream]] to the configuration",
-			kerr.PolicyViolation, streamsMax, partitionsMax)
+			kerr.PolicyViolation, maxStreams, maxPartitions)
 	}
 	return nil
 }
@@ -160,12 +160,12 @@ func newStream(t *kmsg.CreateTopicsRequestTopic, image *metadata.Image) (metadat
 	if t.NumPartitions != -1 {
 		c.Partitions = t.NumPartitions
 	}
-	if c.Partitions < 1 || c.Partitions > metadata.PartitionsMax {
-		return c, fmt.Errorf("%w: %d partitions, allowed are 1 to %d", kerr.InvalidPartitions, c.Partitions, metadata.PartitionsMax)
+	if c.Partitions < 1 || c.Partitions > metadata.MaxPartitions {
+		return c, fmt.Errorf("%w: %d partitions, allowed are 1 to %d", kerr.InvalidPartitions, c.Partitions, metadata.MaxPartitions)
 	}
 	if t.ReplicationFactor != -1 {
 		c.Replicas = int(t.ReplicationFactor)
-		if most := min(len(image.Members), metadata.ReplicasMax); c.Replicas < 1 || c.Replicas > most {
+		if most := min(len(image.Members), metadata.MaxReplicas); c.Replicas < 1 || c.Replicas > most {
 			return c, fmt.Errorf("%w: %d replicas, the site can have 1 to %d", kerr.InvalidReplicationFactor, c.Replicas, most)
 		}
 	}

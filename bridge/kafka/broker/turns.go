@@ -17,11 +17,11 @@ const turnTime = 2 * time.Millisecond
 // processors, or all while the gateway stores nothing.
 type turns struct {
 	*quota.Pool
-	isIdle func() bool // see Config.IsIdle
+	idle func() bool // see Config.Idle
 }
 
-func newTurns(isIdle func() bool) turns {
-	return turns{newSlots(max(2, runtime.GOMAXPROCS(0))), isIdle}
+func newTurns(idle func() bool) turns {
+	return turns{newSlots(max(2, runtime.GOMAXPROCS(0))), idle}
 }
 
 // newSlots returns a pool for n pieces of work at once.
@@ -36,7 +36,7 @@ func takeSlot(slots *quota.Pool, h quota.Principal) *quota.Lease {
 // take waits for a turn. It ends after turnTime at the latest, so a client that does not read delays nobody.
 func (t turns) take(h quota.Principal) (end func()) {
 	slots := int64(2)
-	if t.isIdle != nil && t.isIdle() {
+	if t.idle != nil && t.idle() {
 		slots = 1
 	}
 	use, _ := t.Acquire(context.Background(), h, slots, nil) // can't fail

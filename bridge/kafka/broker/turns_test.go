@@ -30,14 +30,14 @@ func TestTurnEnds(t *testing.T) {
 
 // Responses get half of the processors while the gateway stores records, and all of them otherwise.
 func TestTurnsLeaveProcessorsToDevices(t *testing.T) {
-	for isIdle, want := range map[bool]int{false: 2, true: 4} {
+	for idle, want := range map[bool]int{false: 2, true: 4} {
 		synctest.Test(t, func(t *testing.T) {
-			all, start, got := turns{newSlots(4), func() bool { return isIdle }}, time.Now(), 0
+			all, start, got := turns{newSlots(4), func() bool { return idle }}, time.Now(), 0
 			for all.take(quota.Principal{}); time.Since(start) == 0; all.take(quota.Principal{}) {
 				got++
 			}
 			if got != want {
-				t.Errorf("idle %t: %d turns at once, want %d", isIdle, got, want)
+				t.Errorf("idle %t: %d turns at once, want %d", idle, got, want)
 			}
 		})
 	}

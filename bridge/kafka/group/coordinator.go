@@ -67,11 +67,11 @@ type Coordinator struct {
 
 	writes  []*write // in order
 	writing bool     // a write is not confirmed yet
-	isFull  bool     // there was no room for the last write
+	full    bool     // there was no room for the last write
 	queued  chan struct{}
 	age     uint64 // number of the last write: see offsetValue
 
-	answers []func() // to be called when mu is released
+	responses []func() // to be called when mu is released
 }
 
 const notLeading = -1
@@ -148,7 +148,7 @@ func (c *Coordinator) resign() {
 	for _, g := range c.groups {
 		g.enter(dead)
 		for _, m := range g.members {
-			c.answerWaiting(m, kerr.NotCoordinator.Code)
+			c.respondWaiting(m, kerr.NotCoordinator.Code)
 		}
 	}
 	clear(c.groups)
@@ -186,11 +186,11 @@ func (c *Coordinator) schedule(at time.Time) {
 
 // unlock releases mu, and sends the answers that were collected meanwhile.
 func (c *Coordinator) unlock() {
-	answers := c.answers
-	c.answers = nil
+	responses := c.responses
+	c.responses = nil
 	c.mu.Unlock()
-	for _, answer := range answers {
-		answer()
+	for _, response := range responses {
+		response()
 	}
 }
 
@@ -200,41 +200,41 @@ func (c *Coordinator) Serve(ctx context.Context, from Client, req kmsg.Request, 
 	epoch, leads := c.table.Lead()
 	c.mu.Lock()
 	defer c.unlock()
-	answer := func(r kmsg.Response) { c.answers = append(c.answers, func() { respond(r) }) }
+	response := func(r kmsg.Response) { c.responses = append(c.responses, func() { respond(r) }) }
 	switch {
 	case !leads:
-		answer(Refusal(req, kerr.NotCoordinator.Code))
+		response(Rejection(req, kerr.NotCoordinator.Code))
 		return
 	case epoch != c.epoch:
 		retry.Wake(c.wake)
-		answer(Refusal(req, kerr.CoordinatorLoadInProgress.Code))
+		response(Rejection(req, kerr.CoordinatorLoadInProgress.Code))
 		return
 	case !c.authorizeRequest(from, req):
-		answer(Refusal(req, kerr.GroupAuthorizationFailed.Code))
+		response(Rejection(req, kerr.GroupAuthorizationFailed.Code))
 		return
 	}
 	switch r := req.(type) {
 	case *kmsg.JoinGroupRequest:
-		c.join(ctx, from, r, answer)
+		c.join(ctx, from, r, response)
 	case *kmsg.SyncGroupRequest:
-		c.sync(r, answer)
+		c.sync(r, response)
 	case *kmsg.HeartbeatRequest:
-		answer(Refusal(r, c.heartbeat(r)))
+		response(Rejection(r, c.heartbeat(r)))
 	case *kmsg.LeaveGroupRequest:
-		answer(c.leave(r))
+		response(c.leave(r))
 	case *kmsg.OffsetCommitRequest:
-		c.commit(from, r, answer)
+		c.commit(from, r, response)
 	case *kmsg.OffsetFetchRequest:
-		c.fetchAfterCommits(from, r, answer)
+		c.fetchAfterCommits(from, r, response)
 	case *kmsg.OffsetDeleteRequest:
-		c.deleteOffsets(from, r, answer)
+		c.deleteOffsets(from, r, response)
 	case *kmsg.DescribeGroupsRequest:
-		answer(c.describe(from, r))
+		response(c.describe(from, r))
 	case *kmsg.ListGroupsRequest:
-		answer(c.list(from, r))
+		response(c.list(from, r))
 	case *kmsg.DeleteGroupsRequest:
-		c.deleteGroups(from, r, answer)
+		c.deleteGroups(from, r, response)
 	default:
-		answer(Refusal(req, kerr.UnsupportedVersion.Code))
+		response(Rejection(req, kerr.UnsupportedVersion.Code))
 	}
 }

@@ -12,7 +12,7 @@ import (
 
 func (c *Coordinator) describe(from Client, r *kmsg.DescribeGroupsRequest) kmsg.Response {
 	r.Groups = Distinct(r.Groups)
-	resp := Refusal(r, 0).(*kmsg.DescribeGroupsResponse)
+	resp := Rejection(r, 0).(*kmsg.DescribeGroupsResponse)
 	for i := range resp.Groups {
 		x := &resp.Groups[i]
 		key := c.keyOf(from, x.Group, from.MaySeeAll)
@@ -35,9 +35,9 @@ func (c *Coordinator) describe(from Client, r *kmsg.DescribeGroupsRequest) kmsg.
 func Distinct(names []string) []string {
 	seen := map[string]bool{}
 	return slices.DeleteFunc(names, func(name string) bool {
-		isRepeated := seen[name]
+		repeated := seen[name]
 		seen[name] = true
-		return isRepeated
+		return repeated
 	})
 }
 
@@ -88,9 +88,9 @@ func (c *Coordinator) list(from Client, r *kmsg.ListGroupsRequest) kmsg.Response
 	return resp
 }
 
-func (c *Coordinator) deleteGroups(from Client, r *kmsg.DeleteGroupsRequest, answer func(kmsg.Response)) {
+func (c *Coordinator) deleteGroups(from Client, r *kmsg.DeleteGroupsRequest, response func(kmsg.Response)) {
 	r.Groups = Distinct(r.Groups)
-	resp := Refusal(r, 0).(*kmsg.DeleteGroupsResponse)
+	resp := Rejection(r, 0).(*kmsg.DeleteGroupsResponse)
 	var changes []table.Change
 	for i := range resp.Groups {
 		x := &resp.Groups[i]
@@ -117,7 +117,7 @@ func (c *Coordinator) deleteGroups(from Client, r *kmsg.DeleteGroupsRequest, ans
 				x.ErrorCode = code
 			}
 		}
-		answer(resp)
+		response(resp)
 	})
 }
 

@@ -61,14 +61,14 @@ type member struct {
 
 // waiter is a JoinGroup or SyncGroup request that is not answered yet.
 type waiter struct {
-	req    kmsg.Request
-	answer func(kmsg.Response)
-	stop   func() bool // ends the watch on the client's connection
+	req      kmsg.Request
+	response func(kmsg.Response)
+	stop     func() bool // ends the watch on the client's connection
 }
 
 func (w *waiter) respond(r kmsg.Response) {
 	w.stop()
-	w.answer(r)
+	w.response(r)
 }
 
 func (m *member) isStatic() bool { return m.instance != nil }
@@ -133,7 +133,7 @@ func (g *group) find(id string, instance *string) (*member, int16) {
 
 // touch begins the session timeout of a member again. It returns an error code if the member is not in this generation, or the
 // group is in the state refused.
-func (g *group) touch(id string, instance *string, generation int32, refused state) int16 {
+func (g *group) touch(id string, instance *string, generation int32, rejected state) int16 {
 	m, code := g.find(id, instance)
 	switch {
 	case code != 0:
@@ -142,7 +142,7 @@ func (g *group) touch(id string, instance *string, generation int32, refused sta
 		return kerr.IllegalGeneration.Code
 	}
 	m.touch()
-	if g.state == refused {
+	if g.state == rejected {
 		return kerr.RebalanceInProgress.Code
 	}
 	return 0
@@ -209,7 +209,7 @@ func (c *Coordinator) prepareRebalance(g *group, reason string) {
 	c.log.Debug("consumer group begins a rebalance", "group", nameOf(g.name), "generation", g.generation, "reason", reason)
 	for _, m := range g.members {
 		if m.syncWait != nil {
-			c.answerWaiting(m, kerr.RebalanceInProgress.Code)
+			c.respondWaiting(m, kerr.RebalanceInProgress.Code)
 			m.touch()
 		}
 	}
@@ -220,11 +220,11 @@ func (c *Coordinator) prepareRebalance(g *group, reason string) {
 	g.enter(preparingRebalance)
 }
 
-// answerWaiting answers the requests of a member that wait, with an error.
-func (c *Coordinator) answerWaiting(m *member, code int16) {
+// respondWaiting answers the requests of a member that wait, with an error.
+func (c *Coordinator) respondWaiting(m *member, code int16) {
 	for _, w := range []**waiter{&m.joinWait, &m.syncWait} {
 		if *w != nil {
-			(*w).respond(Refusal((*w).req, code))
+			(*w).respond(Rejection((*w).req, code))
 			*w = nil
 		}
 	}
@@ -232,7 +232,7 @@ func (c *Coordinator) answerWaiting(m *member, code int16) {
 
 // remove removes a member. The others rebalance.
 func (c *Coordinator) remove(g *group, m *member, code int16, reason string) {
-	c.answerWaiting(m, code)
+	c.respondWaiting(m, code)
 	g.members = slices.DeleteFunc(g.members, func(other *member) bool { return other == m })
 	if g.leader == m.id {
 		g.leader = ""
@@ -276,7 +276,7 @@ func (g *group) isLate(now time.Time) bool { return !now.Before(g.since.Add(g.re
 
 // nextChange returns when advance has to be called next.
 func (g *group) nextChange(now time.Time) time.Time {
-	next := now.Add(SessionTimeoutMax)
+	next := now.Add(MaxSessionTimeout)
 	sooner := func(t time.Time) {
 		if t.Before(next) {
 			next = t
@@ -400,7 +400,7 @@ func (c *Coordinator) admitMemory(g *group, more int) bool {
 // dissolve removes all members of a group. Its offsets stay.
 func (c *Coordinator) dissolve(g *group) {
 	for _, m := range g.members {
-		c.answerWaiting(m, kerr.CoordinatorNotAvailable.Code)
+		c.respondWaiting(m, kerr.CoordinatorNotAvailable.Code)
 	}
 	g.enter(dead)
 	delete(c.groups, g.name)
@@ -409,9 +409,9 @@ func (c *Coordinator) dissolve(g *group) {
 
 // await keeps a member's JoinGroup request until the rebalance ends. If the connection ends earlier, the client has to join
 // again within its session timeout. If it does not know its member id, it will join as another member.
-func (c *Coordinator) await(ctx context.Context, g *group, m *member, req *kmsg.JoinGroupRequest, answer func(kmsg.Response)) {
-	c.answerWaiting(m, kerr.RebalanceInProgress.Code) // an older request, whose connection has ended as a rule
-	w := &waiter{req: req, answer: answer}
+func (c *Coordinator) await(ctx context.Context, g *group, m *member, req *kmsg.JoinGroupRequest, response func(kmsg.Response)) {
+	c.respondWaiting(m, kerr.RebalanceInProgress.Code) // an older request, whose connection has ended as a rule
+	w := &waiter{req: req, response: response}
 	m.joinWait = w
 	w.stop = context.AfterFunc(ctx, func() {
 		c.mu.Lock()
@@ -419,7 +419,7 @@ func (c *Coordinator) await(ctx context.Context, g *group, m *member, req *kmsg.
 		if m.joinWait != w {
 			return
 		}
-		c.answerWaiting(m, kerr.UnknownMemberID.Code)
+		c.respondWaiting(m, kerr.UnknownMemberID.Code)
 		m.touch()
 		if !m.knowsID {
 			c.remove(g, m, kerr.UnknownMemberID.Code, "connection ended")

@@ -101,17 +101,17 @@ func start(c *Coordinator, req kmsg.Request) <-chan kmsg.Response {
 }
 
 func startAs(c *Coordinator, from Client, req kmsg.Request) <-chan kmsg.Response {
-	answer := make(chan kmsg.Response, 1)
-	c.Serve(context.Background(), from, req, func(r kmsg.Response) { answer <- r })
-	return answer
+	response := make(chan kmsg.Response, 1)
+	c.Serve(context.Background(), from, req, func(r kmsg.Response) { response <- r })
+	return response
 }
 
 // call sends a request, and waits for the response.
 func call(c *Coordinator, req kmsg.Request) kmsg.Response { return wait(start(c, req), req) }
 
-func wait(answer <-chan kmsg.Response, req kmsg.Request) kmsg.Response {
+func wait(response <-chan kmsg.Response, req kmsg.Request) kmsg.Response {
 	select {
-	case r := <-answer:
+	case r := <-response:
 		return r
 	case <-time.After(24 * time.Hour):
 		panic(fmt.Sprintf("no answer to %T within a day", req))

@@ -11,26 +11,26 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// protocolsMax limits the protocols of one member. Clients have one for each assignment strategy.
-const protocolsMax = 32
+// maxProtocols limits the protocols of one member. Clients have one for each assignment strategy.
+const maxProtocols = 32
 
-// rebalanceTimeoutMin replaces shorter rebalance timeouts of members.
-const rebalanceTimeoutMin = time.Second
+// minRebalanceTimeout replaces shorter rebalance timeouts of members.
+const minRebalanceTimeout = time.Second
 
-func (c *Coordinator) join(ctx context.Context, from Client, r *kmsg.JoinGroupRequest, answer func(kmsg.Response)) {
+func (c *Coordinator) join(ctx context.Context, from Client, r *kmsg.JoinGroupRequest, response func(kmsg.Response)) {
 	g, code := c.groupToJoin(from, r)
 	if code != 0 {
-		answer(Refusal(r, code))
+		response(Rejection(r, code))
 		return
 	}
 	defer c.advance(g)
 	if r.MemberID == "" {
-		code = c.joinNew(ctx, g, from, r, answer)
+		code = c.joinNew(ctx, g, from, r, response)
 	} else {
-		code = c.joinAgain(ctx, g, from, r, answer)
+		code = c.joinAgain(ctx, g, from, r, response)
 	}
 	if code != 0 {
-		answer(Refusal(r, code))
+		response(Rejection(r, code))
 	}
 }
 
@@ -38,13 +38,13 @@ func (c *Coordinator) join(ctx context.Context, from Client, r *kmsg.JoinGroupRe
 func (c *Coordinator) groupToJoin(from Client, r *kmsg.JoinGroupRequest) (*group, int16) {
 	session := milliseconds(r.SessionTimeoutMillis)
 	g := c.groups[r.Group]
-	isInstanceIDTooLong := r.InstanceID != nil && len(*r.InstanceID) > NameBytesMax
+	isInstanceIDTooLong := r.InstanceID != nil && len(*r.InstanceID) > MaxNameBytes
 	switch {
-	case r.Group == "" || len(nameOf(r.Group)) > NameBytesMax || isInstanceIDTooLong:
+	case r.Group == "" || len(nameOf(r.Group)) > MaxNameBytes || isInstanceIDTooLong:
 		return nil, kerr.InvalidGroupID.Code
-	case session < SessionTimeoutMin || session > SessionTimeoutMax:
+	case session < MinSessionTimeout || session > MaxSessionTimeout:
 		return nil, kerr.InvalidSessionTimeout.Code
-	case protocolBytes(r.Protocols) > MetadataBytesMax || len(r.ProtocolType) > NameBytesMax:
+	case protocolBytes(r.Protocols) > MaxMetadataBytes || len(r.ProtocolType) > MaxNameBytes:
 		return nil, kerr.InvalidRequest.Code
 	case g == nil && r.MemberID != "":
 		return nil, kerr.UnknownMemberID.Code
@@ -63,7 +63,7 @@ func (c *Coordinator) groupToJoin(from Client, r *kmsg.JoinGroupRequest) (*group
 
 // joinNew adds a member without an id, or replaces the static member with the same group.instance.id. From version 4 on,
 // dynamic members get an id first, and join with it. So a client that repeats its request does not become two members.
-func (c *Coordinator) joinNew(ctx context.Context, g *group, from Client, r *kmsg.JoinGroupRequest, answer func(kmsg.Response)) int16 {
+func (c *Coordinator) joinNew(ctx context.Context, g *group, from Client, r *kmsg.JoinGroupRequest, response func(kmsg.Response)) int16 {
 	var old *member
 	if r.InstanceID != nil {
 		old = g.static(*r.InstanceID)
@@ -72,24 +72,24 @@ func (c *Coordinator) joinNew(ctx context.Context, g *group, from Client, r *kms
 		return kerr.InconsistentGroupProtocol.Code
 	}
 	id := newMemberID(from, r.InstanceID)
-	if old == nil && len(g.members)+len(g.pending) >= MembersMax {
+	if old == nil && len(g.members)+len(g.pending) >= MaxMembers {
 		return kerr.GroupMaxSizeReached.Code
 	}
 	if !c.admitMember(g, old, r) {
 		return kerr.CoordinatorNotAvailable.Code
 	}
 	if old != nil {
-		c.replaceStatic(ctx, g, old, id, from, r, answer)
+		c.replaceStatic(ctx, g, old, id, from, r, response)
 		return 0
 	}
 	if r.Version >= 4 && r.InstanceID == nil {
 		g.pending[id] = time.Now().Add(pendingTimeout)
-		resp := Refusal(r, kerr.MemberIDRequired.Code).(*kmsg.JoinGroupResponse)
+		resp := Rejection(r, kerr.MemberIDRequired.Code).(*kmsg.JoinGroupResponse)
 		resp.MemberID = id
-		answer(resp)
+		response(resp)
 		return 0
 	}
-	c.add(ctx, g, id, from, r, answer)
+	c.add(ctx, g, id, from, r, response)
 	return 0
 }
 
@@ -98,7 +98,7 @@ func newMemberID(from Client, instance *string) string {
 	if instance != nil {
 		name = *instance
 	}
-	return name[:min(len(name), NameBytesMax)] + "-" + rand.Text()
+	return name[:min(len(name), MaxNameBytes)] + "-" + rand.Text()
 }
 
 // admitMember reports whether there is memory for the member of a request, in place of old, which may be nil.
@@ -110,7 +110,7 @@ func (c *Coordinator) admitMember(g *group, old *member, r *kmsg.JoinGroupReques
 }
 
 // joinAgain handles a member that has an id.
-func (c *Coordinator) joinAgain(ctx context.Context, g *group, from Client, r *kmsg.JoinGroupRequest, answer func(kmsg.Response)) int16 {
+func (c *Coordinator) joinAgain(ctx context.Context, g *group, from Client, r *kmsg.JoinGroupRequest, response func(kmsg.Response)) int16 {
 	if _, ok := g.pending[r.MemberID]; ok && r.InstanceID == nil {
 		if !g.supports(r.ProtocolType, r.Protocols, nil) {
 			return kerr.InconsistentGroupProtocol.Code
@@ -119,7 +119,7 @@ func (c *Coordinator) joinAgain(ctx context.Context, g *group, from Client, r *k
 			return kerr.CoordinatorNotAvailable.Code
 		}
 		delete(g.pending, r.MemberID)
-		c.add(ctx, g, r.MemberID, from, r, answer).knowsID = true
+		c.add(ctx, g, r.MemberID, from, r, response).knowsID = true
 		return 0
 	}
 	m, code := g.find(r.MemberID, r.InstanceID)
@@ -129,25 +129,25 @@ func (c *Coordinator) joinAgain(ctx context.Context, g *group, from Client, r *k
 	if !g.supports(r.ProtocolType, r.Protocols, m) {
 		return kerr.InconsistentGroupProtocol.Code
 	}
-	isUnchanged := slices.EqualFunc(m.protocols, r.Protocols, func(a, b kmsg.JoinGroupRequestProtocol) bool {
+	unchanged := slices.EqualFunc(m.protocols, r.Protocols, func(a, b kmsg.JoinGroupRequestProtocol) bool {
 		return a.Name == b.Name && bytes.Equal(a.Metadata, b.Metadata)
 	})
-	if isUnchanged && (g.state == completingRebalance || g.state == stable && m.id != g.leader) {
+	if unchanged && (g.state == completingRebalance || g.state == stable && m.id != g.leader) {
 		m.touch()
-		answer(g.joined(r, m)) // the client has missed the first answer
+		response(g.joined(r, m)) // the client has missed the first answer
 		return 0
 	}
 	if !c.admitMember(g, m, r) {
 		return kerr.CoordinatorNotAvailable.Code
 	}
 	m.update(from, r)
-	c.await(ctx, g, m, r, answer)
+	c.await(ctx, g, m, r, response)
 	c.prepareRebalance(g, "member joined again with other metadata, or leads")
 	return 0
 }
 
 // add adds a member, and begins a rebalance.
-func (c *Coordinator) add(ctx context.Context, g *group, id string, from Client, r *kmsg.JoinGroupRequest, answer func(kmsg.Response)) *member {
+func (c *Coordinator) add(ctx context.Context, g *group, id string, from Client, r *kmsg.JoinGroupRequest, response func(kmsg.Response)) *member {
 	m := &member{id: id, instance: r.InstanceID}
 	m.update(from, r)
 	g.members = append(g.members, m)
@@ -155,7 +155,7 @@ func (c *Coordinator) add(ctx context.Context, g *group, id string, from Client,
 	if g.leader == "" {
 		g.leader = id
 	}
-	c.await(ctx, g, m, r, answer)
+	c.await(ctx, g, m, r, response)
 	c.prepareRebalance(g, "new member")
 	if g.generation == 0 { // others may be about to join
 		g.earliest = time.Now().Add(InitialDelay)
@@ -167,7 +167,7 @@ func (c *Coordinator) add(ctx context.Context, g *group, id string, from Client,
 func (m *member) update(from Client, r *kmsg.JoinGroupRequest) {
 	m.client = from
 	m.session = milliseconds(r.SessionTimeoutMillis)
-	m.rebalance = max(milliseconds(r.RebalanceTimeoutMillis), rebalanceTimeoutMin)
+	m.rebalance = max(milliseconds(r.RebalanceTimeoutMillis), minRebalanceTimeout)
 	if r.Version == 0 || r.RebalanceTimeoutMillis <= 0 {
 		m.rebalance = m.session
 	}
@@ -183,8 +183,8 @@ func milliseconds(n int32) time.Duration { return time.Duration(n) * time.Millis
 
 // replaceStatic gives a static member a new id, since its client has restarted. The old client is fenced. In a stable
 // group the member keeps its assignment, without a rebalance, unless its topics or the protocol change.
-func (c *Coordinator) replaceStatic(ctx context.Context, g *group, m *member, id string, from Client, r *kmsg.JoinGroupRequest, answer func(kmsg.Response)) {
-	c.answerWaiting(m, kerr.FencedInstanceID.Code)
+func (c *Coordinator) replaceStatic(ctx context.Context, g *group, m *member, id string, from Client, r *kmsg.JoinGroupRequest, response func(kmsg.Response)) {
+	c.respondWaiting(m, kerr.FencedInstanceID.Code)
 	leader, before := g.leader, m.protocols
 	if g.leader == m.id {
 		g.leader = id
@@ -192,7 +192,7 @@ func (c *Coordinator) replaceStatic(ctx context.Context, g *group, m *member, id
 	m.id, m.knowsID = id, true
 	m.update(from, r)
 	if g.state != stable || g.selectProtocol() != g.protocol || !sameSubscription(g, before, m) {
-		c.await(ctx, g, m, r, answer)
+		c.await(ctx, g, m, r, response)
 		c.prepareRebalance(g, "static member was replaced")
 		return
 	}
@@ -202,10 +202,10 @@ func (c *Coordinator) replaceStatic(ctx context.Context, g *group, m *member, id
 	generation := g.generation
 	c.save(g, func(code int16) {
 		if code == 0 || g.generation != generation {
-			answer(resp)
+			response(resp)
 			return
 		}
-		answer(Refusal(r, code))
+		response(Rejection(r, code))
 	})
 }
 
@@ -220,10 +220,10 @@ func sameSubscription(g *group, before []kmsg.JoinGroupRequestProtocol, m *membe
 	return slices.Equal(subscription(old), subscription(now))
 }
 
-func (c *Coordinator) sync(r *kmsg.SyncGroupRequest, answer func(kmsg.Response)) {
+func (c *Coordinator) sync(r *kmsg.SyncGroupRequest, response func(kmsg.Response)) {
 	g := c.groups[r.Group]
 	if g == nil {
-		answer(Refusal(r, kerr.UnknownMemberID.Code))
+		response(Rejection(r, kerr.UnknownMemberID.Code))
 		return
 	}
 	defer c.advance(g)
@@ -238,16 +238,16 @@ func (c *Coordinator) sync(r *kmsg.SyncGroupRequest, answer func(kmsg.Response))
 		code = kerr.RebalanceInProgress.Code
 	case g.state == stable:
 		m.touch()
-		answer(g.synced(r, m))
+		response(g.synced(r, m))
 		return
 	}
 	if code != 0 {
-		answer(Refusal(r, code))
+		response(Rejection(r, code))
 		return
 	}
-	c.answerWaiting(m, kerr.RebalanceInProgress.Code)
+	c.respondWaiting(m, kerr.RebalanceInProgress.Code)
 	// The request may be large, and the waiter outlives the connection. The answer needs only the version.
-	m.syncWait = &waiter{req: &kmsg.SyncGroupRequest{Version: r.Version}, answer: answer, stop: func() bool { return true }}
+	m.syncWait = &waiter{req: &kmsg.SyncGroupRequest{Version: r.Version}, response: response, stop: func() bool { return true }}
 	if m.id == g.leader && !g.isSaving() {
 		c.assign(g, r)
 	}
@@ -268,7 +268,7 @@ func (c *Coordinator) assign(g *group, r *kmsg.SyncGroupRequest) {
 		if m == nil {
 			continue
 		}
-		if len(a.MemberAssignment) > AssignmentBytesMax || !hasRoom {
+		if len(a.MemberAssignment) > MaxAssignmentBytes || !hasRoom {
 			c.limiter.Warn("the assignment of a consumer group's member is too large", "group", nameOf(g.name), "bytes", len(a.MemberAssignment))
 			c.remove(g, g.member(g.leader), kerr.InvalidRequest.Code, "assignment too large")
 			return

@@ -6,28 +6,28 @@ import (
 	"cistern/gossip/base/quota"
 )
 
-// Limits of groups. At GroupsMax and MemoryMax the holder with the most gives way. Beyond the others, requests are refused.
+// Limits of groups. At MaxGroups and MaxMemory the holder with the most gives way. Beyond the others, requests are refused.
 const (
-	GroupsMax  = 1000 // with members
-	MembersMax = 250  // of one group
+	MaxGroups  = 1000 // with members
+	MaxMembers = 250  // of one group
 
-	// MemoryMax limits the metadata and assignments of all members together. Each member counts with memberOverhead.
-	MemoryMax      = 8 << 20
+	// MaxMemory limits the metadata and assignments of all members together. Each member counts with memberOverhead.
+	MaxMemory      = 8 << 20
 	memberOverhead = 1 << 10
 
-	MetadataBytesMax       = 64 << 10 // of one member, for all its protocols together
-	AssignmentBytesMax     = 64 << 10 // of one member
-	NameBytesMax           = 255      // of a group, or a member's group.instance.id
-	TopicBytesMax          = 249
-	OffsetMetadataBytesMax = 4096 // as in Kafka
+	MaxMetadataBytes       = 64 << 10 // of one member, for all its protocols together
+	MaxAssignmentBytes     = 64 << 10 // of one member
+	MaxNameBytes           = 255      // of a group, or a member's group.instance.id
+	MaxTopicBytes          = 249
+	MaxOffsetMetadataBytes = 4096 // as in Kafka
 
-	PartitionsMax = 10_000 // in one request
+	MaxPartitions = 10_000 // in one request
 )
 
 // Limits of the session timeout that members choose, as in Kafka.
 const (
-	SessionTimeoutMin = 6 * time.Second
-	SessionTimeoutMax = 30 * time.Minute
+	MinSessionTimeout = 6 * time.Second
+	MaxSessionTimeout = 30 * time.Minute
 )
 
 const (
@@ -44,14 +44,14 @@ const (
 	WriteDelay = 20 * time.Millisecond
 
 	writeTimeout  = 5 * time.Second // for the confirmation of a write; Kafka's offsets.commit.timeout.ms
-	writeBytesMax = 64 << 10        // of requests that are written together; a larger one is written alone
+	maxWriteBytes = 64 << 10        // of requests that are written together; a larger one is written alone
 	checkInterval = 5 * time.Second // between checks of Table.Lead, besides those after a change of the site
 	refreshAfter  = 1000            // an unchanged offset is written again after this number of other writes: see age
 )
 
 const (
-	// queueBytesMax limits the writes that wait for the table. Each counts with writeOverhead.
-	queueBytesMax = 8 << 20
+	// maxQueueBytes limits the writes that wait for the table. Each counts with writeOverhead.
+	maxQueueBytes = 8 << 20
 	writeOverhead = 1 << 10
 
 	rowOverhead = 64 // the table counts it for each key
@@ -65,9 +65,9 @@ type limits struct {
 
 func newLimits(report func(quota.Shortage)) limits {
 	return limits{
-		groups: quota.Limit{Resource: "consumer groups with members", Max: GroupsMax, Report: report},
-		memory: quota.Limit{Resource: "memory for members of consumer groups", Max: MemoryMax, Report: report},
-		queue:  quota.Limit{Resource: "waiting commits of offsets", Max: queueBytesMax, Report: report},
+		groups: quota.Limit{Resource: "consumer groups with members", Max: MaxGroups, Report: report},
+		memory: quota.Limit{Resource: "memory for members of consumer groups", Max: MaxMemory, Report: report},
+		queue:  quota.Limit{Resource: "waiting commits of offsets", Max: maxQueueBytes, Report: report},
 		table:  quota.Limit{Resource: "offsets of consumer groups", Spare: 16 << 10, Report: report},
 	}
 }

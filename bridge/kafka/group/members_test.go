@@ -97,9 +97,9 @@ func TestOldClients(t *testing.T) {
 		join := func(ctx context.Context) <-chan *kmsg.JoinGroupResponse {
 			r := newConsumer(t, c, "g").joinRequest()
 			r.Version = 2
-			answer := make(chan *kmsg.JoinGroupResponse, 1)
-			c.Serve(ctx, Client{}, r, func(r kmsg.Response) { answer <- r.(*kmsg.JoinGroupResponse) })
-			return answer
+			response := make(chan *kmsg.JoinGroupResponse, 1)
+			c.Serve(ctx, Client{}, r, func(r kmsg.Response) { response <- r.(*kmsg.JoinGroupResponse) })
+			return response
 		}
 		ctx, cancel := context.WithCancel(context.Background())
 		lost, first := join(ctx), join(context.Background())
@@ -159,9 +159,9 @@ func TestLimits(t *testing.T) {
 			"session too short":  {func(r *kmsg.JoinGroupRequest) { r.SessionTimeoutMillis = 5999 }, kerr.InvalidSessionTimeout},
 			"session too long":   {func(r *kmsg.JoinGroupRequest) { r.SessionTimeoutMillis = 1_800_001 }, kerr.InvalidSessionTimeout},
 			"no group":           {func(r *kmsg.JoinGroupRequest) { r.Group = "" }, kerr.InvalidGroupID},
-			"long group":         {func(r *kmsg.JoinGroupRequest) { r.Group = strings.Repeat("g", NameBytesMax+1) }, kerr.InvalidGroupID},
+			"long group":         {func(r *kmsg.JoinGroupRequest) { r.Group = strings.Repeat("g", MaxNameBytes+1) }, kerr.InvalidGroupID},
 			"unknown member":     {func(r *kmsg.JoinGroupRequest) { r.MemberID = "m" }, kerr.UnknownMemberID},
-			"too large metadata": {func(r *kmsg.JoinGroupRequest) { r.Protocols[0].Metadata = make([]byte, MetadataBytesMax) }, kerr.InvalidRequest},
+			"too large metadata": {func(r *kmsg.JoinGroupRequest) { r.Protocols[0].Metadata = make([]byte, MaxMetadataBytes) }, kerr.InvalidRequest},
 		} {
 			r := newConsumer(t, c, "g").joinRequest()
 			x.change(r)
@@ -170,9 +170,9 @@ func TestLimits(t *testing.T) {
 		if len(c.groups) != 0 {
 			t.Errorf("refused requests left %d groups", len(c.groups))
 		}
-		for i := range GroupsMax + MembersMax { // ids for new members, which never come back
+		for i := range MaxGroups + MaxMembers { // ids for new members, which never come back
 			r := newConsumer(t, c, strings.Repeat("g", 1+i%200)).joinRequest()
-			if i >= MembersMax {
+			if i >= MaxMembers {
 				r.Group = time.Duration(i).String()
 			}
 			call(c, r)
@@ -183,7 +183,7 @@ func TestLimits(t *testing.T) {
 		if len(c.groups) != 1 {
 			t.Errorf("got %d groups, want 1 after the ids have expired", len(c.groups))
 		}
-		for range MembersMax - 1 {
+		for range MaxMembers - 1 {
 			call(c, newConsumer(t, c, "new").joinRequest())
 		}
 		want(t, newConsumer(t, c, "new").join(), kerr.GroupMaxSizeReached, "join above MembersMax")

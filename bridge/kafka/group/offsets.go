@@ -62,12 +62,12 @@ func parseOffsetValue(b []byte) (offset int64, leaderEpoch int32, metadata strin
 func ageOf(value []byte) uint64       { return binary.BigEndian.Uint64(value) }
 func setAge(value []byte, age uint64) { binary.BigEndian.PutUint64(value, age) }
 
-func (c *Coordinator) commit(from Client, r *kmsg.OffsetCommitRequest, answer func(kmsg.Response)) {
+func (c *Coordinator) commit(from Client, r *kmsg.OffsetCommitRequest, response func(kmsg.Response)) {
 	if code := c.checkCommit(r); code != 0 {
-		answer(Refusal(r, code))
+		response(Rejection(r, code))
 		return
 	}
-	resp := Refusal(r, 0).(*kmsg.OffsetCommitResponse)
+	resp := Rejection(r, 0).(*kmsg.OffsetCommitResponse)
 	var changes []table.Change
 	for i, t := range r.Topics {
 		for j, p := range t.Partitions {
@@ -76,9 +76,9 @@ func (c *Coordinator) commit(from Client, r *kmsg.OffsetCommitRequest, answer fu
 				metadata = *p.Metadata
 			}
 			switch {
-			case len(t.Topic) > TopicBytesMax:
+			case len(t.Topic) > MaxTopicBytes:
 				resp.Topics[i].Partitions[j].ErrorCode = kerr.InvalidTopicException.Code
-			case len(metadata) > OffsetMetadataBytesMax:
+			case len(metadata) > MaxOffsetMetadataBytes:
 				resp.Topics[i].Partitions[j].ErrorCode = kerr.OffsetMetadataTooLarge.Code
 			default:
 				changes = append(changes, table.Change{Key: offsetKey(r.Group, t.Topic, p.Partition), Value: offsetValue(p.Offset, p.LeaderEpoch, metadata)})
@@ -94,10 +94,10 @@ func (c *Coordinator) commit(from Client, r *kmsg.OffsetCommitRequest, answer fu
 	}
 	c.enqueue(o, changes, func(code int16) {
 		if code != 0 {
-			answer(Refusal(r, code))
+			response(Rejection(r, code))
 			return
 		}
-		answer(resp)
+		response(resp)
 	})
 }
 
@@ -106,7 +106,7 @@ func (c *Coordinator) commit(from Client, r *kmsg.OffsetCommitRequest, answer fu
 func (c *Coordinator) checkCommit(r *kmsg.OffsetCommitRequest) int16 {
 	g := c.groups[r.Group]
 	switch {
-	case r.Group == "" || len(nameOf(r.Group)) > NameBytesMax:
+	case r.Group == "" || len(nameOf(r.Group)) > MaxNameBytes:
 		return kerr.InvalidGroupID.Code
 	case g == nil || len(g.members) == 0:
 		if r.Generation >= 0 {
@@ -118,13 +118,13 @@ func (c *Coordinator) checkCommit(r *kmsg.OffsetCommitRequest) int16 {
 }
 
 // fetchAfterCommits answers with a group's offsets after the commits that came before. The answer counts in the queue.
-func (c *Coordinator) fetchAfterCommits(from Client, r *kmsg.OffsetFetchRequest, answer func(kmsg.Response)) {
+func (c *Coordinator) fetchAfterCommits(from Client, r *kmsg.OffsetFetchRequest, response func(kmsg.Response)) {
 	w := &write{holder: cmp.Or(c.ownerOf(r.Group).Holder, from.Holder), size: writeOverhead, done: func(code int16) {
 		if code != 0 {
-			answer(Refusal(r, code))
+			response(Rejection(r, code))
 			return
 		}
-		answer(c.fetch(r))
+		response(c.fetch(r))
 	}}
 	for _, value := range c.table.Range(groupOffsets(r.Group)) {
 		w.size += len(value)
@@ -143,11 +143,11 @@ func (c *Coordinator) fetch(r *kmsg.OffsetFetchRequest) kmsg.Response {
 		x := kmsg.OffsetFetchResponseTopic{Topic: t.Topic}
 		for _, p := range t.Partitions {
 			key := offsetKey(r.Group, t.Topic, p)
-			value, isCommitted := c.table.Get(key)
+			value, committed := c.table.Get(key)
 			if !seen[key] {
 				x.Partitions = append(x.Partitions, fetched(p, value))
 			}
-			if isCommitted {
+			if committed {
 				seen[key] = true
 			}
 		}
@@ -188,28 +188,28 @@ func (c *Coordinator) hasOffsets(group string) bool {
 	return false
 }
 
-func (c *Coordinator) deleteOffsets(from Client, r *kmsg.OffsetDeleteRequest, answer func(kmsg.Response)) {
+func (c *Coordinator) deleteOffsets(from Client, r *kmsg.OffsetDeleteRequest, response func(kmsg.Response)) {
 	g := c.groups[r.Group]
 	hasMembers := g != nil && len(g.members) > 0
 	switch {
 	case hasMembers && g.protocolType != consumerProtocol:
-		answer(Refusal(r, kerr.NonEmptyGroup.Code))
+		response(Rejection(r, kerr.NonEmptyGroup.Code))
 		return
 	case !hasMembers && !c.hasOffsets(r.Group):
-		answer(Refusal(r, kerr.GroupIDNotFound.Code))
+		response(Rejection(r, kerr.GroupIDNotFound.Code))
 		return
 	}
 	resp := r.ResponseKind().(*kmsg.OffsetDeleteResponse)
 	var changes []table.Change
 	for _, t := range r.Topics {
 		x := kmsg.OffsetDeleteResponseTopic{Topic: t.Topic}
-		isSubscribed := hasMembers && g.subscribes(t.Topic)
+		subscribed := hasMembers && g.subscribes(t.Topic)
 		for _, p := range t.Partitions {
 			y := kmsg.OffsetDeleteResponseTopicPartition{Partition: p.Partition}
 			switch {
-			case len(t.Topic) > TopicBytesMax:
+			case len(t.Topic) > MaxTopicBytes:
 				y.ErrorCode = kerr.InvalidTopicException.Code
-			case isSubscribed:
+			case subscribed:
 				y.ErrorCode = kerr.GroupSubscribedToTopic.Code
 			default:
 				changes = append(changes, table.Change{Key: offsetKey(r.Group, t.Topic, p.Partition)})
@@ -222,6 +222,6 @@ func (c *Coordinator) deleteOffsets(from Client, r *kmsg.OffsetDeleteRequest, an
 		if resp.ErrorCode = code; code != 0 {
 			resp.Topics = nil
 		}
-		answer(resp)
+		response(resp)
 	})
 }

@@ -113,8 +113,8 @@ func TestCommitManyPartitions(t *testing.T) {
 		c := s.coordinator()
 		r := kmsg.NewPtrOffsetCommitRequest()
 		r.Version, r.Group, r.Generation = 8, "g", -1
-		r.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: "s"}, {Topic: strings.Repeat("s", TopicBytesMax+1), Partitions: make([]kmsg.OffsetCommitRequestTopicPartition, 1)}}
-		long := strings.Repeat("m", OffsetMetadataBytesMax+1)
+		r.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: "s"}, {Topic: strings.Repeat("s", MaxTopicBytes+1), Partitions: make([]kmsg.OffsetCommitRequestTopicPartition, 1)}}
+		long := strings.Repeat("m", MaxOffsetMetadataBytes+1)
 		for i := range int32(3000) {
 			r.Topics[0].Partitions = append(r.Topics[0].Partitions, kmsg.OffsetCommitRequestTopicPartition{Partition: i, Offset: int64(i), LeaderEpoch: 7})
 		}
@@ -136,10 +136,10 @@ func TestCommitManyPartitions(t *testing.T) {
 // When the table is full, the offsets of the group that committed longest ago are deleted. Those of a group with members are
 // kept.
 func TestFullTable(t *testing.T) {
-	run(t, 1, table.Config{BytesMax: 32 << 10}, func(t *testing.T, s *testSite) {
+	run(t, 1, table.Config{MaxBytes: 32 << 10}, func(t *testing.T, s *testSite) {
 		c := s.coordinator()
 		m := newConsumer(t, c, "members")
-		m.session = SessionTimeoutMax
+		m.session = MaxSessionTimeout
 		joinAll(t, m)
 		want(t, m.commit("s", 0, 5), nil, "commit")
 		const groups = 1000

@@ -25,9 +25,9 @@ type Client struct {
 // owner is the client that made a group. The zero value is no owner.
 type owner struct {
 	Holder quota.Principal // without a user, every client may use the group
-	// IsListed says that Config.Users had the user. Otherwise the user has a certificate, or a password at another gateway,
+	// Listed says that Config.Users had the user. Otherwise the user has a certificate, or a password at another gateway,
 	// and its absence from Config.Users does not mean that it was removed.
-	IsListed bool
+	Listed bool `msgpack:"IsListed"`
 }
 
 const ownerPrefix = "owner/"
@@ -69,10 +69,10 @@ func (c *Coordinator) isVacant(name string, o owner) bool {
 		return false
 	}
 	if o.Holder.User == "" || c.users == nil {
-		return o.Holder.User == "" || o.IsListed
+		return o.Holder.User == "" || o.Listed
 	}
 	a := c.users.Account(o.Holder.User)
-	return a.IsRemoved || o.IsListed && a.Password == 0 && c.users.Problem() == nil
+	return a.Removed || o.Listed && a.Password == 0 && c.users.Problem() == nil
 }
 
 // claim returns the owner of a group after a client has joined it or committed for it.
@@ -82,11 +82,11 @@ func (c *Coordinator) claim(from Client, name string) owner {
 		return o
 	}
 	if plain := nameOf(name); plain != name && o == (owner{}) {
-		c.report(problem.Problem{Kind: problem.SubscriptionsRefused, User: from.Holder.User, Address: from.Host, Reason: fmt.Sprintf(
+		c.report(problem.Problem{Kind: problem.SubscriptionsRejected, User: from.Holder.User, Address: from.Host, Reason: fmt.Sprintf(
 			"the consumer group %.64q belongs to the user %.64q, so this user got a separate group with that name: give one of them another group.id",
 			plain, c.ownerOf(plain).Holder.User)})
 	}
-	return owner{Holder: from.Holder, IsListed: from.Holder.User != "" && c.users != nil && c.users.Account(from.Holder.User).Password != 0}
+	return owner{Holder: from.Holder, Listed: from.Holder.User != "" && c.users != nil && c.users.Account(from.Holder.User).Password != 0}
 }
 
 // mayUse reports whether a client may make a request for a group. hasRight says that it may do so for those of all users.
@@ -132,7 +132,7 @@ func (c *Coordinator) authorize(from Client, name string, hasRight bool) bool {
 	if c.mayUse(from, name, hasRight) {
 		return true
 	}
-	c.report(problem.Problem{Kind: problem.SubscriptionsRefused, User: from.Holder.User, Address: from.Host, Reason: fmt.Sprintf(
+	c.report(problem.Problem{Kind: problem.SubscriptionsRejected, User: from.Holder.User, Address: from.Host, Reason: fmt.Sprintf(
 		"the consumer group %.64q belongs to the user %.64q: use another group.id, or delete the group as that user", nameOf(name), c.ownerOf(name).Holder.User)})
 	return false
 }

@@ -29,7 +29,7 @@ func (u *testUsers) Account(user string) auth.Account {
 // as returns a consumer of a user, whose session does not end during a test.
 func as(t *testing.T, c *Coordinator, user, group string) *consumer {
 	m := newConsumer(t, c, group)
-	m.from.Holder, m.session, m.generation = quota.Principal{User: user}, SessionTimeoutMax, -1
+	m.from.Holder, m.session, m.generation = quota.Principal{User: user}, MaxSessionTimeout, -1
 	return m
 }
 
@@ -133,7 +133,7 @@ func TestNameTakenBeforeFirstUse(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, 1, table.Config{}, func(t *testing.T, s *testSite) {
-				c, longest := s.coordinator(), strings.Repeat("g", NameBytesMax)
+				c, longest := s.coordinator(), strings.Repeat("g", MaxNameBytes)
 				camera, m := as(t, c, "camera", longest), as(t, c, "historian", longest)
 				want(t, take(camera), nil, "the first user")
 				m.wantOffset(-1)
@@ -205,7 +205,7 @@ func TestOwnerWithCertificate(t *testing.T) {
 		m := as(t, s.coordinator(), "certified", "g")
 		want(t, m.store(7), nil, "commit")
 		wantNoAccess(t, m, "with a certificate")
-		s.users.accounts.Store("certified", auth.Account{IsRemoved: true})
+		s.users.accounts.Store("certified", auth.Account{Removed: true})
 		want(t, as(t, m.c, "next", "g").store(8), nil, "commit of another user after the removal")
 	})
 }
@@ -229,7 +229,7 @@ func TestOperator(t *testing.T) {
 
 // One user takes all of a limit. 50 others lose nothing and never wait for long, whether they came before it or come after it.
 func TestGreedyUser(t *testing.T) {
-	large := strings.Repeat("m", MetadataBytesMax-100)
+	large := strings.Repeat("m", MaxMetadataBytes-100)
 	for name, take := range map[string]func(t *testing.T, c *Coordinator){
 		"offsets of idle groups": func(t *testing.T, c *Coordinator) {
 			for i := range 100 {
@@ -244,13 +244,13 @@ func TestGreedyUser(t *testing.T) {
 			}
 		},
 		"groups": func(t *testing.T, c *Coordinator) {
-			for i := range GroupsMax {
+			for i := range MaxGroups {
 				m := as(t, c, "greedy", fmt.Sprint("g", i))
 				m.call(m.joinRequest())
 			}
 		},
 		"metadata that grows after the join": func(t *testing.T, c *Coordinator) {
-			for i := range 2 * MemoryMax / MetadataBytesMax {
+			for i := range 2 * MaxMemory / MaxMetadataBytes {
 				m := as(t, c, "greedy", fmt.Sprint("g", i))
 				m.join()
 				m.metadata = large
@@ -265,7 +265,7 @@ func TestGreedyUser(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			run(t, 1, table.Config{BytesMax: 128 << 10}, func(t *testing.T, s *testSite) { besideGreedyUser(t, s.coordinator(), take) })
+			run(t, 1, table.Config{MaxBytes: 128 << 10}, func(t *testing.T, s *testSite) { besideGreedyUser(t, s.coordinator(), take) })
 		})
 	}
 }
@@ -299,7 +299,7 @@ func besideGreedyUser(t *testing.T, c *Coordinator, take func(*testing.T, *Coord
 	for _, g := range c.groups {
 		memory += g.size()
 	}
-	if memory > MemoryMax || len(c.groups) > GroupsMax {
-		t.Errorf("%d groups have %d bytes, want at most %d with %d", len(c.groups), memory, GroupsMax, MemoryMax)
+	if memory > MaxMemory || len(c.groups) > MaxGroups {
+		t.Errorf("%d groups have %d bytes, want at most %d with %d", len(c.groups), memory, MaxGroups, MaxMemory)
 	}
 }

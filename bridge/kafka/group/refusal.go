@@ -2,9 +2,9 @@ package group
 
 import "github.com/twmb/franz-go/pkg/kmsg"
 
-// Refusal returns a response with an error code, in each place where the request's version has one. With code 0, it is
+// Rejection returns a response with an error code, in each place where the request's version has one. With code 0, it is
 // the response without results.
-func Refusal(req kmsg.Request, code int16) kmsg.Response {
+func Rejection(req kmsg.Request, code int16) kmsg.Response {
 	resp := req.ResponseKind()
 	switch resp := resp.(type) {
 	case *kmsg.JoinGroupResponse:
@@ -17,9 +17,9 @@ func Refusal(req kmsg.Request, code int16) kmsg.Response {
 	case *kmsg.LeaveGroupResponse:
 		resp.ErrorCode = code
 	case *kmsg.OffsetCommitResponse:
-		refuseCommit(req.(*kmsg.OffsetCommitRequest), resp, code)
+		rejectCommit(req.(*kmsg.OffsetCommitRequest), resp, code)
 	case *kmsg.OffsetFetchResponse:
-		refuseFetch(req.(*kmsg.OffsetFetchRequest), resp, code)
+		rejectFetch(req.(*kmsg.OffsetFetchRequest), resp, code)
 	case *kmsg.OffsetDeleteResponse:
 		resp.ErrorCode = code
 	case *kmsg.ListGroupsResponse:
@@ -38,7 +38,7 @@ func Refusal(req kmsg.Request, code int16) kmsg.Response {
 	return resp
 }
 
-func refuseCommit(req *kmsg.OffsetCommitRequest, resp *kmsg.OffsetCommitResponse, code int16) {
+func rejectCommit(req *kmsg.OffsetCommitRequest, resp *kmsg.OffsetCommitResponse, code int16) {
 	for _, t := range req.Topics {
 		x := kmsg.OffsetCommitResponseTopic{Topic: t.Topic}
 		for _, p := range t.Partitions {
@@ -48,8 +48,8 @@ func refuseCommit(req *kmsg.OffsetCommitRequest, resp *kmsg.OffsetCommitResponse
 	}
 }
 
-// refuseFetch sets the code of each partition too: versions 0 and 1 have no other.
-func refuseFetch(req *kmsg.OffsetFetchRequest, resp *kmsg.OffsetFetchResponse, code int16) {
+// rejectFetch sets the code of each partition too: versions 0 and 1 have no other.
+func rejectFetch(req *kmsg.OffsetFetchRequest, resp *kmsg.OffsetFetchResponse, code int16) {
 	resp.ErrorCode = code
 	for _, t := range req.Topics {
 		x := kmsg.OffsetFetchResponseTopic{Topic: t.Topic}

@@ -13,12 +13,12 @@ import (
 
 // groupRows is the part of the table that one group has.
 type groupRows struct {
-	name     string
-	holder   quota.Principal
-	keys     []table.Change // that delete the rows
-	size     int64
-	age      uint64 // the highest of its offsets
-	isActive bool   // it has members, or is being written
+	name   string
+	holder quota.Principal
+	keys   []table.Change // that delete the rows
+	size   int64
+	age    uint64 // the highest of its offsets
+	active bool   // it has members, or is being written
 }
 
 // makeRoom deletes groups of the holder with the most, so that the full table has room for the changes of writer. The groups
@@ -35,11 +35,11 @@ func (c *Coordinator) makeRoom(ctx context.Context, epoch int32, writer quota.Pr
 	var deletions []table.Change
 	claims = claims[:0]
 	for _, g := range all {
-		if g.holder != most || g.isActive && most == writer {
+		if g.holder != most || g.active && most == writer {
 			continue
 		}
 		rank := -int64(g.age)
-		if g.isActive {
+		if g.active {
 			rank += math.MinInt64 / 2
 		}
 		claims = append(claims, quota.Claim{Principal: most, Name: nameOf(g.name), Size: g.size, Rank: rank, Evict: func() {
@@ -81,13 +81,13 @@ func (c *Coordinator) allRows(changes []table.Change) map[string]*groupRows {
 	}
 	for _, x := range changes {
 		if g := all[groupOf(x.Key)]; g != nil {
-			g.isActive = true
+			g.active = true
 		}
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for name, g := range all {
-		g.isActive = g.isActive || c.groups[name] != nil
+		g.active = g.active || c.groups[name] != nil
 	}
 	return all
 }

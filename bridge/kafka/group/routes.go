@@ -6,21 +6,21 @@ import (
 	"cistern/bridge/kafka"
 )
 
-// requestBytesMax limits requests with metadata or assignments of members.
-const requestBytesMax = 1 << 20
+// maxRequestBytes limits requests with metadata or assignments of members.
+const maxRequestBytes = 1 << 20
 
 // Routes returns the requests that a Coordinator serves. Serve is not set.
 func Routes() []kafka.Route {
 	return []kafka.Route{
-		{New: kmsg.JoinGroup.Request, Versions: kafka.VersionRange{Min: 0, Max: 7}, BytesMax: 2 * MetadataBytesMax, ElementsMax: protocolsMax},
-		{New: kmsg.SyncGroup.Request, Versions: kafka.VersionRange{Min: 0, Max: 5}, BytesMax: requestBytesMax, ElementsMax: MembersMax},
+		{New: kmsg.JoinGroup.Request, Versions: kafka.VersionRange{Min: 0, Max: 7}, MaxBytes: 2 * MaxMetadataBytes, MaxElements: maxProtocols},
+		{New: kmsg.SyncGroup.Request, Versions: kafka.VersionRange{Min: 0, Max: 5}, MaxBytes: maxRequestBytes, MaxElements: MaxMembers},
 		{New: kmsg.Heartbeat.Request, Versions: kafka.VersionRange{Min: 0, Max: 4}},
-		{New: kmsg.LeaveGroup.Request, Versions: kafka.VersionRange{Min: 0, Max: 4}, ElementsMax: MembersMax},
-		{New: kmsg.OffsetCommit.Request, Versions: kafka.VersionRange{Min: 0, Max: 8}, BytesMax: requestBytesMax, ElementsMax: 2 * PartitionsMax},
-		{New: kmsg.OffsetFetch.Request, Versions: kafka.VersionRange{Min: 0, Max: 7}, ElementsMax: 2 * PartitionsMax},
-		{New: kmsg.OffsetDelete.Request, Versions: kafka.VersionRange{Min: 0, Max: 0}, ElementsMax: 2 * PartitionsMax},
-		{New: kmsg.DescribeGroups.Request, Versions: kafka.VersionRange{Min: 0, Max: 5}, ElementsMax: GroupsMax},
+		{New: kmsg.LeaveGroup.Request, Versions: kafka.VersionRange{Min: 0, Max: 4}, MaxElements: MaxMembers},
+		{New: kmsg.OffsetCommit.Request, Versions: kafka.VersionRange{Min: 0, Max: 8}, MaxBytes: maxRequestBytes, MaxElements: 2 * MaxPartitions},
+		{New: kmsg.OffsetFetch.Request, Versions: kafka.VersionRange{Min: 0, Max: 7}, MaxElements: 2 * MaxPartitions},
+		{New: kmsg.OffsetDelete.Request, Versions: kafka.VersionRange{Min: 0, Max: 0}, MaxElements: 2 * MaxPartitions},
+		{New: kmsg.DescribeGroups.Request, Versions: kafka.VersionRange{Min: 0, Max: 5}, MaxElements: MaxGroups},
 		{New: kmsg.ListGroups.Request, Versions: kafka.VersionRange{Min: 0, Max: 4}},
-		{New: kmsg.DeleteGroups.Request, Versions: kafka.VersionRange{Min: 0, Max: 2}, ElementsMax: GroupsMax},
+		{New: kmsg.DeleteGroups.Request, Versions: kafka.VersionRange{Min: 0, Max: 2}, MaxElements: MaxGroups},
 	}
 }

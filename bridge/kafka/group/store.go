@@ -46,19 +46,19 @@ func (c *Coordinator) enqueueWrite(w *write) {
 	for _, other := range c.writes {
 		used += other.size
 	}
-	var refused []*write
-	if used > queueBytesMax {
+	var rejected []*write
+	if used > maxQueueBytes {
 		var claims []quota.Claim
 		for i, x := range c.writes {
-			claims = append(claims, quota.Claim{Principal: x.holder, Size: int64(x.size), Rank: int64(i), Evict: func() { refused = append(refused, x) }})
+			claims = append(claims, quota.Claim{Principal: x.holder, Size: int64(x.size), Rank: int64(i), Evict: func() { rejected = append(rejected, x) }})
 		}
 		if !c.limits.queue.Admit(quota.Claim{Principal: w.holder, Size: int64(w.size), Rank: math.MaxInt64}, slices.Values(claims)) {
-			refused = append(refused, w)
+			rejected = append(rejected, w)
 		}
 	}
 	c.writes = append(c.writes, w)
-	c.dequeue(refused)
-	for _, x := range refused {
+	c.dequeue(rejected)
+	for _, x := range rejected {
 		x.done(kerr.CoordinatorNotAvailable.Code)
 	}
 	retry.Wake(c.queued)
@@ -78,7 +78,7 @@ func (c *Coordinator) writeAll(ctx context.Context) {
 	}
 }
 
-// takeWrites removes the next writes from the queue: the oldest one, and up to writeBytesMax more. Holders take turns by their
+// takeWrites removes the next writes from the queue: the oldest one, and up to maxWriteBytes more. Holders take turns by their
 // bytes, so a long queue of one holder does not delay the others.
 func (c *Coordinator) takeWrites() []*write {
 	before, sums := make(map[*write]int, len(c.writes)), map[quota.Principal]int{}
@@ -88,7 +88,7 @@ func (c *Coordinator) takeWrites() []*write {
 	}
 	writes := slices.SortedStableFunc(slices.Values(c.writes), func(a, b *write) int { return cmp.Compare(before[a], before[b]) })
 	n := min(1, len(writes))
-	for size := 0; n < len(writes) && size < writeBytesMax; n++ {
+	for size := 0; n < len(writes) && size < maxWriteBytes; n++ {
 		size += writes[n].size - writeOverhead
 	}
 	c.dequeue(writes[:n])
@@ -111,7 +111,7 @@ func (c *Coordinator) writeNext(ctx context.Context) bool {
 	for _, w := range writes {
 		switch {
 		case len(w.changes) > 0:
-			c.isFull = isFull(w.err)
+			c.full = isFull(w.err)
 			w.done(c.storeCode(w.err))
 		case c.epoch != epoch:
 			w.done(kerr.NotCoordinator.Code)
@@ -198,8 +198,8 @@ func (c *Coordinator) merge(age uint64, writes []*write) (changes []table.Change
 		name := groupOf(key)
 		stays[name] = stays[name] || len(value) > 0 && key != ownerPrefix+name
 	}
-	for name, isWritten := range stays {
-		if !isWritten && !c.hasOtherRow(name, last) {
+	for name, written := range stays {
+		if !written && !c.hasOtherRow(name, last) {
 			last[ownerPrefix+name] = nil
 		}
 	}
@@ -228,9 +228,9 @@ func (c *Coordinator) hasOtherRow(name string, except map[string][]byte) bool {
 			return true
 		}
 	}
-	_, isStored := c.table.Get(groupPrefix + name)
-	_, isExcepted := except[groupPrefix+name]
-	return isStored && !isExcepted
+	_, stored := c.table.Get(groupPrefix + name)
+	_, excepted := except[groupPrefix+name]
+	return stored && !excepted
 }
 
 // isStored reports whether an offset or an owner need not be written. It sets the age of an offset.
@@ -281,7 +281,7 @@ func (c *Coordinator) save(g *group, done func(code int16)) {
 	}
 	x := table.Change{Key: groupPrefix + g.name}
 	value, err := msgpack.Marshal(&s)
-	if err == nil && len(x.Key)+len(value) <= table.ValueBytesMax {
+	if err == nil && len(x.Key)+len(value) <= table.MaxValueBytes {
 		x.Value = value
 	} else {
 		c.limiter.Warn("consumer group is too large for the table: its members will rebalance if another gateway becomes the coordinator",
@@ -289,7 +289,7 @@ func (c *Coordinator) save(g *group, done func(code int16)) {
 	}
 	g.stored = true
 	c.enqueue(g.owner, []table.Change{x, g.owner.change(g.name)}, func(code int16) {
-		if code == kerr.CoordinatorNotAvailable.Code && c.isFull {
+		if code == kerr.CoordinatorNotAvailable.Code && c.full {
 			code = 0
 		}
 		done(code)

@@ -69,7 +69,7 @@ func walk(t *testing.T, s *testSite, rng *rand.Rand) {
 	if m.commits < 100 || m.generations < 5 {
 		t.Error("too few commits or generations to find errors")
 	}
-	t.Logf("%d commits, %d refused, in %d generations", m.commits, m.refused, m.generations)
+	t.Logf("%d commits, %d refused, in %d generations", m.commits, m.rejected, m.generations)
 	s.startAll()
 }
 
@@ -98,12 +98,12 @@ func isClosed(c <-chan struct{}) bool {
 type model struct {
 	t *testing.T
 
-	mu               sync.Mutex
-	owners           map[int32]string // member ids
-	acked            map[int32]int64
-	assigned         map[string]string // member id by generation and partition, of the present members
-	generations      int32
-	commits, refused int
+	mu                sync.Mutex
+	owners            map[int32]string // member ids
+	acked             map[int32]int64
+	assigned          map[string]string // member id by generation and partition, of the present members
+	generations       int32
+	commits, rejected int
 }
 
 // consume is one life of a consumer, which leaves or crashes in the end.
@@ -221,7 +221,7 @@ func (m *model) commit(x *consumer, partition int32, offset int64) int16 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if code != 0 {
-		m.refused++
+		m.rejected++
 		return code
 	}
 	m.commits++

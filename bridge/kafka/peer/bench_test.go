@@ -74,8 +74,8 @@ func BenchmarkProduce(b *testing.B) {
 // BenchmarkFetch fetches one 16 KiB batch with each request.
 func BenchmarkFetch(b *testing.B) {
 	records := make([]byte, benchBatch)
-	local, remote := startWithPorts(b, &service{fetch: func(_ context.Context, r *replica.FetchRequest) *replica.FetchAnswer {
-		return &replica.FetchAnswer{Partitions: []replica.FetchedPartition{
+	local, remote := startWithPorts(b, &service{fetch: func(_ context.Context, r *replica.FetchRequest) *replica.FetchResponse {
+		return &replica.FetchResponse{Partitions: []replica.FetchedPartition{
 			{Partition: r.Partitions[0].Partition, HighWatermark: 5, Released: 3, Records: records},
 		}}
 	}})

@@ -15,7 +15,7 @@ import (
 )
 
 // TestDialBackoff: if a gateway refuses connections, the pause between dials grows up to
-// dialWaitMax. Each batch gets an error.
+// maxDialWait. Each batch gets an error.
 func TestDialBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var dials []time.Time
@@ -35,8 +35,8 @@ func TestDialBackoff(t *testing.T) {
 		if n := len(dials); n < 60 || n > 127 || resets != n {
 			t.Errorf("got %d dials in a minute and %d calls of OnReset, want the same number, 60 to 127", n, resets)
 		}
-		if d := dials[1].Sub(dials[0]); d < dialWaitMin/2 || d > dialWaitMin {
-			t.Errorf("pause before the second dial: got %v, want %v to %v", d, dialWaitMin/2, dialWaitMin)
+		if d := dials[1].Sub(dials[0]); d < minDialWait/2 || d > minDialWait {
+			t.Errorf("pause before the second dial: got %v, want %v to %v", d, minDialWait/2, minDialWait)
 		}
 	})
 }
@@ -83,13 +83,13 @@ func TestIdleConnection(t *testing.T) {
 	})
 }
 
-// TestAnswerTimeout: if the leader does not answer, Fetch and Produce end with a timeout. OnReset
+// TestResponseTimeout: if the leader does not answer, Fetch and Produce end with a timeout. OnReset
 // is not called.
-func TestAnswerTimeout(t *testing.T) {
+func TestResponseTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		to, _ := start(t, &Server{produceWait: time.Hour, Service: &service{
 			produce: func([]*replica.Append) {},
-			fetch:   func(ctx context.Context, _ *replica.FetchRequest) *replica.FetchAnswer { <-ctx.Done(); return nil },
+			fetch:   func(ctx context.Context, _ *replica.FetchRequest) *replica.FetchResponse { <-ctx.Done(); return nil },
 		}}, 1)
 		p := startPeers(t, Config{OnReset: func(_ metadata.Member, err error) { t.Errorf("OnReset was called: %v", err) }})
 		start := time.Now()

@@ -13,7 +13,7 @@
 //	Fetch ────────────────────── Fetch v12, long poll ────▶ Server ─▶ Service.Fetch
 //
 // Each gateway has one connection for Produce to every other gateway, and one for
-// each Fetch under way ([FetchesMax]), so that a long poll never delays a batch.
+// each Fetch under way ([MaxFetches]), so that a long poll never delays a batch.
 // Each connection has its own goroutine, so that a slow gateway does not delay others.
 //
 // # Produce, version 10

@@ -52,10 +52,10 @@ func (fe *fence) end(name string) {
 	}
 }
 
-// remember stores c as the newest connection. At connsMax entries it deletes the others, most of
+// remember stores c as the newest connection. At maxConns entries it deletes the others, most of
 // which belong to gateways that are gone.
 func (fe *fence) remember(name string, c *kafka.ServerConn) {
-	if fe.newest == nil || len(fe.newest) >= connsMax {
+	if fe.newest == nil || len(fe.newest) >= maxConns {
 		fe.newest = map[string]*kafka.ServerConn{}
 	}
 	fe.newest[name] = c

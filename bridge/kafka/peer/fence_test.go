@@ -81,13 +81,13 @@ func produceTo(t *testing.T, local dialer, remote metadata.Member) func(n int) e
 	}
 	t.Cleanup(func() { conn.Close(); <-conn.Done() })
 	return func(n int) error {
-		answer := make(chan error, 1)
+		response := make(chan error, 1)
 		a := &replica.Append{Partition: metadata.PartitionID{Stream: "s"}, Batch: []byte{byte('0' + n), ' '}, Acks: metadata.AcksAll}
 		var enc encoder
-		err := conn.Start(enc.request([]*replica.Append{a}), func(_ kmsg.Response, err error) { answer <- err })
+		err := conn.Start(enc.request([]*replica.Append{a}), func(_ kmsg.Response, err error) { response <- err })
 		if err != nil {
 			return err
 		}
-		return <-answer
+		return <-response
 	}
 }

@@ -34,36 +34,36 @@ func newFetchPool(r *remote, size int) *fetchPool {
 // Fetch sends a follower's request to a leader and returns the answer. An error wraps
 // ErrUnreachable unless the request itself is wrong. When ctx ends, Fetch closes the connection, so
 // that the leader stops as well.
-func (p *Peers) Fetch(ctx context.Context, to metadata.Member, r *replica.FetchRequest) (*replica.FetchAnswer, error) {
+func (p *Peers) Fetch(ctx context.Context, to metadata.Member, r *replica.FetchRequest) (*replica.FetchResponse, error) {
 	resp, err := p.fetch(ctx, to, followerPool, encodeFetchRequest(r))
 	if err != nil {
 		return nil, err
 	}
-	return decodeFetchAnswer(resp, to.Name), nil
+	return decodeFetchResponse(resp, to.Name), nil
 }
 
 // Recall fetches records that flash lost here from any other replica. If the answer lacks the partition, its error
 // shows that the gateway may still have the records.
-func (p *Peers) Recall(ctx context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallAnswer, error) {
+func (p *Peers) Recall(ctx context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallResponse, error) {
 	read := &replica.ReadRequest{Node: consumer, Session: replica.NoFetchSession, MaxBytes: r.MaxBytes,
 		Partitions: []replica.ReadFrom{{Partition: r.Partition, Offset: r.Offset, MaxBytes: r.MaxBytes}}}
 	resp, err := p.fetch(ctx, to, followerPool, encodeReadRequest(read, readUncommitted))
 	if err != nil {
 		return nil, err
 	}
-	if x := decodeReadAnswer(resp, to.Name).Partitions; len(x) == 1 && x[0].Partition == r.Partition {
-		return &replica.RecallAnswer{Err: x[0].Err, Records: x[0].Records, Resume: x[0].Resume, End: x[0].End}, nil
+	if x := decodeReadResponse(resp, to.Name).Partitions; len(x) == 1 && x[0].Partition == r.Partition {
+		return &replica.RecallResponse{Err: x[0].Err, Records: x[0].Records, Resume: x[0].Resume, End: x[0].End}, nil
 	}
-	return &replica.RecallAnswer{Err: fmt.Errorf("gateway %s sent no answer for %s", to.Name, r.Partition)}, nil
+	return &replica.RecallResponse{Err: fmt.Errorf("gateway %s sent no answer for %s", to.Name, r.Partition)}, nil
 }
 
 // Read fetches committed records for subscribers on this gateway.
-func (p *Peers) Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadAnswer, error) {
+func (p *Peers) Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadResponse, error) {
 	resp, err := p.fetch(ctx, to, subscriberPool, encodeReadRequest(r, readCommitted))
 	if err != nil {
 		return nil, err
 	}
-	return decodeReadAnswer(resp, to.Name), nil
+	return decodeReadResponse(resp, to.Name), nil
 }
 
 func followerPool(r *remote) *fetchPool   { return r.fetches }
@@ -74,8 +74,8 @@ func (p *Peers) fetch(ctx context.Context, to metadata.Member, pool func(*remote
 	for i := range req.Topics {
 		partitions += len(req.Topics[i].Partitions)
 	}
-	if partitions > PartitionsMax {
-		return nil, fmt.Errorf("fetch of %d partitions from gateway %s: the limit is %d", partitions, to.Name, PartitionsMax)
+	if partitions > MaxPartitions {
+		return nil, fmt.Errorf("fetch of %d partitions from gateway %s: the limit is %d", partitions, to.Name, MaxPartitions)
 	}
 	p.mu.Lock()
 	remote := p.remote(to)
@@ -83,11 +83,11 @@ func (p *Peers) fetch(ctx context.Context, to metadata.Member, pool func(*remote
 	if remote == nil {
 		return nil, unreachable(to, errStopped)
 	}
-	answer, err := pool(remote).fetch(ctx, req)
+	response, err := pool(remote).fetch(ctx, req)
 	if err != nil {
 		return nil, unreachable(to, err)
 	}
-	return answer, nil
+	return response, nil
 }
 
 func (p *fetchPool) fetch(ctx context.Context, req *kmsg.FetchRequest) (*kmsg.FetchResponse, error) {
@@ -108,7 +108,7 @@ func (p *fetchPool) fetch(ctx context.Context, req *kmsg.FetchRequest) (*kmsg.Fe
 		return nil, err
 	}
 	wait := time.Duration(req.MaxWaitMillis) * time.Millisecond
-	limited, cancelLimited := context.WithTimeoutCause(ctx, wait+transferTime(int(req.MaxBytes)+metadata.LargeBatchBytesMax), kafka.ErrTimeout)
+	limited, cancelLimited := context.WithTimeoutCause(ctx, wait+transferTime(int(req.MaxBytes)+metadata.MaxLargeBatchBytes), kafka.ErrTimeout)
 	defer cancelLimited()
 	resp, err := conn.Do(limited, req)
 	if err != nil {
@@ -119,11 +119,11 @@ func (p *fetchPool) fetch(ctx context.Context, req *kmsg.FetchRequest) (*kmsg.Fe
 		}
 		return nil, err
 	}
-	answer, ok := resp.(*kmsg.FetchResponse)
-	if !ok || answer.ErrorCode != 0 {
+	response, ok := resp.(*kmsg.FetchResponse)
+	if !ok || response.ErrorCode != 0 {
 		return nil, fmt.Errorf("%w: answer to Fetch of type %T", kafka.ErrProtocol, resp)
 	}
-	return answer, nil
+	return response, nil
 }
 
 // lost logs and reports the loss of a connection, unless it was closed after a timeout (limited).
@@ -137,7 +137,7 @@ func (p *fetchPool) lost(limited context.Context, err error) error {
 }
 
 func (p *fetchPool) dial(ctx context.Context) (*kafka.Conn, error) {
-	return p.remote.dial(ctx, FetchWaitMax+transferTime(FetchBytesMax+metadata.LargeBatchBytesMax))
+	return p.remote.dial(ctx, MaxFetchWait+transferTime(MaxFetchBytes+metadata.MaxLargeBatchBytes))
 }
 
 // acquire returns the index of the first free connection, so that the others are dialled only if needed. The caller has a slot.

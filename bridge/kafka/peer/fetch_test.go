@@ -30,12 +30,12 @@ func TestFetch(t *testing.T) {
 				{Partition: s0, LeaderEpoch: 7, Offset: 1 << 40, LastEpoch: 6, HighWatermark: 1<<40 - 3, Released: 1 << 38},
 				{Partition: r0, LastEpoch: -1, HasSubscribers: true},
 				{Partition: s1, LeaderEpoch: 1, Offset: 2, LastEpoch: 3}}}
-		want := &replica.FetchAnswer{SessionID: 8, Partitions: []replica.FetchedPartition{
-			{Partition: s0, LeaderEpoch: 7, HighWatermark: 1<<40 + 3, LogStart: 9, Released: 1 << 39, Producers: make([]byte, replica.ProducersBytesMax), Records: []byte("records")},
+		want := &replica.FetchResponse{SessionID: 8, Partitions: []replica.FetchedPartition{
+			{Partition: s0, LeaderEpoch: 7, HighWatermark: 1<<40 + 3, LogStart: 9, Released: 1 << 39, Producers: make([]byte, replica.MaxProducersBytes), Records: []byte("records")},
 			{Partition: r0, LeaderEpoch: 0, HighWatermark: 5, Diverging: &replica.Divergence{Epoch: -1, EndOffset: 0}},
 			{Partition: s1, LeaderEpoch: -1, Released: -1, Diverging: &replica.Divergence{Epoch: 4, EndOffset: 1 << 41}},
 		}}
-		local, remote := startTLS(t, &service{fetch: func(_ context.Context, r *replica.FetchRequest) *replica.FetchAnswer {
+		local, remote := startTLS(t, &service{fetch: func(_ context.Context, r *replica.FetchRequest) *replica.FetchResponse {
 			if !reflect.DeepEqual(r, request) {
 				t.Errorf("got request %+v\nwant %+v", r, request)
 			}
@@ -58,9 +58,9 @@ func TestLongPoll(t *testing.T) {
 		waiting, ended := make(chan struct{}), make(chan struct{})
 		local, remote := startTLS(t, &service{
 			produce: confirm,
-			fetch: func(ctx context.Context, r *replica.FetchRequest) *replica.FetchAnswer {
+			fetch: func(ctx context.Context, r *replica.FetchRequest) *replica.FetchResponse {
 				if r.MaxBytes == 1 {
-					return &replica.FetchAnswer{}
+					return &replica.FetchResponse{}
 				}
 				close(waiting)
 				<-ctx.Done()
@@ -72,7 +72,7 @@ func TestLongPoll(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
 		fetched := make(chan error)
 		go func() {
-			_, err := p.Fetch(ctx, remote, &replica.FetchRequest{MaxWait: FetchWaitMax})
+			_, err := p.Fetch(ctx, remote, &replica.FetchRequest{MaxWait: MaxFetchWait})
 			fetched <- err
 		}()
 		<-waiting
@@ -95,7 +95,7 @@ func TestLongPoll(t *testing.T) {
 func TestFetchFromRestartedLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		waiting := make(chan struct{})
-		to, stop := start(t, &Server{Service: &service{fetch: func(ctx context.Context, _ *replica.FetchRequest) *replica.FetchAnswer {
+		to, stop := start(t, &Server{Service: &service{fetch: func(ctx context.Context, _ *replica.FetchRequest) *replica.FetchResponse {
 			close(waiting)
 			<-ctx.Done()
 			return nil
@@ -103,12 +103,12 @@ func TestFetchFromRestartedLeader(t *testing.T) {
 		var resets atomic.Int32
 		p := startPeers(t, Config{OnReset: func(metadata.Member, error) { resets.Add(1) }})
 		go func() { <-waiting; stop() }()
-		r := &replica.FetchRequest{MaxWait: FetchWaitMax}
+		r := &replica.FetchRequest{MaxWait: MaxFetchWait}
 		if _, err := p.Fetch(context.Background(), to, r); !errors.Is(err, replica.ErrUnreachable) || resets.Load() != 1 {
 			t.Errorf("got %d calls of OnReset and error %v, want 1 and ErrUnreachable", resets.Load(), err)
 		}
-		again, _ := start(t, &Server{Service: &service{fetch: func(context.Context, *replica.FetchRequest) *replica.FetchAnswer {
-			return &replica.FetchAnswer{}
+		again, _ := start(t, &Server{Service: &service{fetch: func(context.Context, *replica.FetchRequest) *replica.FetchResponse {
+			return &replica.FetchResponse{}
 		}}}, 1)
 		if _, err := p.Fetch(context.Background(), again, r); err != nil { // it has another address
 			t.Errorf("Fetch after the restart: %v", err)
@@ -120,55 +120,55 @@ func TestFetchFromRestartedLeader(t *testing.T) {
 func TestFetchPartitionLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := startPeers(t, Config{})
-		_, err := p.Fetch(context.Background(), metadata.Member{}, &replica.FetchRequest{Partitions: make([]replica.FetchPartition, PartitionsMax+1)})
+		_, err := p.Fetch(context.Background(), metadata.Member{}, &replica.FetchRequest{Partitions: make([]replica.FetchPartition, MaxPartitions+1)})
 		if err == nil || errors.Is(err, replica.ErrUnreachable) {
 			t.Errorf("got %v, want an error other than ErrUnreachable", err)
 		}
 	})
 }
 
-// FuzzFetchAnswer: no answer of a leader causes a panic.
-func FuzzFetchAnswer(f *testing.F) {
-	resp := encodeFetchAnswer(&replica.FetchAnswer{Partitions: []replica.FetchedPartition{{Released: 5, Records: []byte("r"), Diverging: &replica.Divergence{}}}})
+// FuzzFetchResponse: no answer of a leader causes a panic.
+func FuzzFetchResponse(f *testing.F) {
+	resp := encodeFetchResponse(&replica.FetchResponse{Partitions: []replica.FetchedPartition{{Released: 5, Records: []byte("r"), Diverging: &replica.Divergence{}}}})
 	resp.Version = 12
 	f.Add(resp.AppendTo(nil))
 	f.Fuzz(func(t *testing.T, body []byte) {
 		client, server := net.Pipe()
-		go answerWith(server, body)
+		go respondWith(server, body)
 		p := startPeers(t, Config{Dial: func(context.Context, string, string) (net.Conn, error) { return client, nil }})
 		p.Fetch(context.Background(), metadata.Member{}, &replica.FetchRequest{})
 	})
 }
 
-// answerWith answers an ApiVersions request, and then any request with body.
-func answerWith(nc net.Conn, body []byte) {
+// respondWith answers an ApiVersions request, and then any request with body.
+func respondWith(nc net.Conn, body []byte) {
 	defer nc.Close()
 	supported := &kmsg.ApiVersionsResponse{Version: 3}
 	for key := range versions {
 		supported.ApiKeys = append(supported.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: int16(key), MaxVersion: 20})
 	}
-	for _, answer := range [][]byte{supported.AppendTo(nil), append([]byte{0}, body...)} {
+	for _, response := range [][]byte{supported.AppendTo(nil), append([]byte{0}, body...)} {
 		var head [12]byte // of the request: size, key, version, correlation id
 		if _, err := io.ReadFull(nc, head[:]); err != nil {
 			return
 		}
 		io.CopyN(io.Discard, nc, int64(binary.BigEndian.Uint32(head[:]))-8)
-		out := binary.BigEndian.AppendUint32(nil, uint32(4+len(answer)))
-		nc.Write(append(append(out, head[8:]...), answer...))
+		out := binary.BigEndian.AppendUint32(nil, uint32(4+len(response)))
+		nc.Write(append(append(out, head[8:]...), response...))
 	}
 }
 
 // The largest request of a follower passes the check of the server.
 func TestLargestFetchRequest(t *testing.T) {
 	r := &replica.FetchRequest{}
-	for i := range PartitionsMax {
+	for i := range MaxPartitions {
 		id := metadata.PartitionID{Stream: fmt.Sprint("s", i)}
 		r.Partitions = append(r.Partitions, replica.FetchPartition{Partition: id, HighWatermark: 1, Released: 1, HasSubscribers: true})
 	}
 	req := encodeFetchRequest(r)
 	req.Version = 12
-	req.ForgottenTopics = slices.Repeat([]kmsg.FetchRequestForgottenTopic{{Partitions: []int32{0}}}, PartitionsMax)
-	if _, err := kafka.CheckRequest(req, req.AppendTo(nil), fetchElementsMax); err != nil {
+	req.ForgottenTopics = slices.Repeat([]kmsg.FetchRequestForgottenTopic{{Partitions: []int32{0}}}, MaxPartitions)
+	if _, err := kafka.CheckRequest(req, req.AppendTo(nil), maxFetchElements); err != nil {
 		t.Error(err)
 	}
 }
@@ -181,13 +181,13 @@ func FuzzRequests(f *testing.F) {
 	f.Add((&kmsg.ProduceRequest{Version: 10, Acks: -1, Topics: []kmsg.ProduceRequestTopic{{Topic: "s", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: []byte("r")}}}}}).AppendTo(nil))
 	f.Fuzz(func(t *testing.T, body []byte) {
 		fetch := &kmsg.FetchRequest{Version: 12}
-		if _, err := kafka.CheckRequest(fetch, body, fetchElementsMax); err == nil && fetch.ReadFrom(body) == nil {
-			if r := decodeFetchRequest(fetch); r.MaxWait < 0 || r.MaxWait > FetchWaitMax || r.MaxBytes < 0 || r.MaxBytes > FetchBytesMax || len(r.Partitions) > fetchElementsMax {
+		if _, err := kafka.CheckRequest(fetch, body, maxFetchElements); err == nil && fetch.ReadFrom(body) == nil {
+			if r := decodeFetchRequest(fetch); r.MaxWait < 0 || r.MaxWait > MaxFetchWait || r.MaxBytes < 0 || r.MaxBytes > MaxFetchBytes || len(r.Partitions) > maxFetchElements {
 				t.Errorf("got %+v, want a request within the limits", r)
 			}
 		}
 		produce := &kmsg.ProduceRequest{Version: 10}
-		if _, err := kafka.CheckRequest(produce, body, produceElementsMax); err == nil && produce.ReadFrom(body) == nil {
+		if _, err := kafka.CheckRequest(produce, body, maxProduceElements); err == nil && produce.ReadFrom(body) == nil {
 			responses, rs := 0, newResults(ProduceWait)
 			for _, a := range rs.add(produce, func(kmsg.Response) { responses++ }) {
 				finish(a, 0, nil)

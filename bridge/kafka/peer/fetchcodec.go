@@ -19,7 +19,7 @@ const (
 	resumeTag      = 0x6374 // if the replica lacks the requested records: the next offset that it has
 	subscribersTag = 0x6375 // 1 if subscribers read the follower's log
 	producersTag   = 0x6376 // bytes: see replica.FetchedPartition.Producers
-	endOffsetTag   = 0x6377 // see replica.RecallAnswer.End
+	endOffsetTag   = 0x6377 // see replica.RecallResponse.End
 	endEpochTag    = 0x6378
 )
 
@@ -52,15 +52,15 @@ func bytesOf(tags *kmsg.Tags, tag uint32) (b []byte) {
 func newFetch(node metadata.NodeID, s replica.FetchSession, wait time.Duration, maxBytes int) *kmsg.FetchRequest {
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaState.ID, req.SessionID, req.SessionEpoch = int32(node), s.ID, s.Epoch
-	req.MaxWaitMillis = int32(max(0, min(wait, FetchWaitMax)).Milliseconds())
-	req.MinBytes, req.MaxBytes = 1, int32(max(0, min(maxBytes, FetchBytesMax)))
+	req.MaxWaitMillis = int32(max(0, min(wait, MaxFetchWait)).Milliseconds())
+	req.MinBytes, req.MaxBytes = 1, int32(max(0, min(maxBytes, MaxFetchBytes)))
 	return req
 }
 
 // headOf returns the arguments of newFetch, within the limits.
 func headOf(req *kmsg.FetchRequest) (metadata.NodeID, replica.FetchSession, time.Duration, int) {
 	return metadata.NodeID(req.ReplicaState.ID), replica.FetchSession{ID: req.SessionID, Epoch: req.SessionEpoch},
-		max(0, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, FetchWaitMax)), int(max(0, min(req.MaxBytes, FetchBytesMax)))
+		max(0, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, MaxFetchWait)), int(max(0, min(req.MaxBytes, MaxFetchBytes)))
 }
 
 func encodeFetchRequest(r *replica.FetchRequest) *kmsg.FetchRequest {
@@ -89,8 +89,8 @@ func addToRequest(req *kmsg.FetchRequest, stream string, p kmsg.FetchRequestTopi
 	t.Partitions = append(t.Partitions, p)
 }
 
-// addToAnswer is addToRequest for the answer.
-func addToAnswer(resp *kmsg.FetchResponse, stream string, p kmsg.FetchResponseTopicPartition) {
+// addToRespond is addToRequest for the answer.
+func addToRespond(resp *kmsg.FetchResponse, stream string, p kmsg.FetchResponseTopicPartition) {
 	if n := len(resp.Topics); n == 0 || resp.Topics[n-1].Topic != stream {
 		resp.Topics = append(resp.Topics, kmsg.FetchResponseTopic{Topic: stream})
 	}
@@ -113,8 +113,8 @@ func requestPartitions(req *kmsg.FetchRequest) iter.Seq2[metadata.PartitionID, *
 	}
 }
 
-// answerPartitions returns the partitions of the answer to a Fetch.
-func answerPartitions(resp *kmsg.FetchResponse) iter.Seq2[metadata.PartitionID, *kmsg.FetchResponseTopicPartition] {
+// respondPartitions returns the partitions of the answer to a Fetch.
+func respondPartitions(resp *kmsg.FetchResponse) iter.Seq2[metadata.PartitionID, *kmsg.FetchResponseTopicPartition] {
 	return func(yield func(metadata.PartitionID, *kmsg.FetchResponseTopicPartition) bool) {
 		for i := range resp.Topics {
 			t := &resp.Topics[i]
@@ -147,7 +147,7 @@ func decodeFetchRequest(req *kmsg.FetchRequest) *replica.FetchRequest {
 	return r
 }
 
-func encodeFetchAnswer(a *replica.FetchAnswer) *kmsg.FetchResponse {
+func encodeFetchResponse(a *replica.FetchResponse) *kmsg.FetchResponse {
 	resp := kmsg.NewPtrFetchResponse()
 	if a == nil {
 		return resp
@@ -155,7 +155,7 @@ func encodeFetchAnswer(a *replica.FetchAnswer) *kmsg.FetchResponse {
 	resp.SessionID = a.SessionID
 	for i := range a.Partitions {
 		f := &a.Partitions[i]
-		addToAnswer(resp, f.Partition.Stream, encodeFetchedPartition(f))
+		addToRespond(resp, f.Partition.Stream, encodeFetchedPartition(f))
 	}
 	return resp
 }
@@ -178,10 +178,10 @@ func encodeFetchedPartition(f *replica.FetchedPartition) kmsg.FetchResponseTopic
 	return p
 }
 
-// decodeFetchAnswer decodes an answer. The follower checks its partitions and offsets.
-func decodeFetchAnswer(resp *kmsg.FetchResponse, gateway string) *replica.FetchAnswer {
-	a := &replica.FetchAnswer{SessionID: resp.SessionID}
-	for id, p := range answerPartitions(resp) {
+// decodeFetchResponse decodes an answer. The follower checks its partitions and offsets.
+func decodeFetchResponse(resp *kmsg.FetchResponse, gateway string) *replica.FetchResponse {
+	a := &replica.FetchResponse{SessionID: resp.SessionID}
+	for id, p := range respondPartitions(resp) {
 		f := replica.FetchedPartition{
 			Partition:     id,
 			Err:           errorOf(p.ErrorCode, gateway, nil),

@@ -21,18 +21,18 @@ var quiet = slog.New(slog.DiscardHandler)
 // service is a replica.Service with functions of a test.
 type service struct {
 	produce func([]*replica.Append)
-	fetch   func(context.Context, *replica.FetchRequest) *replica.FetchAnswer
-	recall  func(*replica.RecallRequest) *replica.RecallAnswer
-	read    func(context.Context, *replica.ReadRequest) *replica.ReadAnswer
+	fetch   func(context.Context, *replica.FetchRequest) *replica.FetchResponse
+	recall  func(*replica.RecallRequest) *replica.RecallResponse
+	read    func(context.Context, *replica.ReadRequest) *replica.ReadResponse
 }
 
 func (s *service) Produce(batches []*replica.Append) { s.produce(batches) }
-func (s *service) Fetch(ctx context.Context, r *replica.FetchRequest) *replica.FetchAnswer {
+func (s *service) Fetch(ctx context.Context, r *replica.FetchRequest) *replica.FetchResponse {
 	return s.fetch(ctx, r)
 }
 
-func (s *service) Recall(r *replica.RecallRequest) *replica.RecallAnswer { return s.recall(r) }
-func (s *service) Read(ctx context.Context, r *replica.ReadRequest) *replica.ReadAnswer {
+func (s *service) Recall(r *replica.RecallRequest) *replica.RecallResponse { return s.recall(r) }
+func (s *service) Read(ctx context.Context, r *replica.ReadRequest) *replica.ReadResponse {
 	return s.read(ctx, r)
 }
 
@@ -170,20 +170,20 @@ func startPeers(t testing.TB, cfg Config) *Peers {
 	return p
 }
 
-// answers collects the answered batches. It fails the test if one is answered twice.
-type answers struct {
+// responses collects the answered batches. It fails the test if one is answered twice.
+type responses struct {
 	t     testing.TB
 	mu    sync.Mutex
 	count map[*replica.Append]int
 	all   chan *replica.Append
 }
 
-func newAnswers(t testing.TB) *answers {
-	return &answers{t: t, count: map[*replica.Append]int{}, all: make(chan *replica.Append, 100_000)}
+func newResponses(t testing.TB) *responses {
+	return &responses{t: t, count: map[*replica.Append]int{}, all: make(chan *replica.Append, 100_000)}
 }
 
 // batch returns a batch with the content n. Its answer is collected.
-func (as *answers) batch(stream string, partition int32, acks metadata.Acks, n int) *replica.Append {
+func (as *responses) batch(stream string, partition int32, acks metadata.Acks, n int) *replica.Append {
 	return &replica.Append{
 		Partition: metadata.PartitionID{Stream: stream, Partition: partition},
 		Batch:     fmt.Appendf(nil, "%d ", n),
@@ -202,13 +202,13 @@ func (as *answers) batch(stream string, partition int32, acks metadata.Acks, n i
 
 // produceOne sends a batch with the content n, and returns it with its answer.
 func produceOne(t testing.TB, p *Peers, to metadata.Member, n int) *replica.Append {
-	o := &answers{t: t, count: map[*replica.Append]int{}, all: make(chan *replica.Append, 2)}
+	o := &responses{t: t, count: map[*replica.Append]int{}, all: make(chan *replica.Append, 2)}
 	p.Produce(to, []*replica.Append{o.batch("s", 0, metadata.AcksAll, n)})
 	return <-o.all
 }
 
 // next waits for n answers.
-func (as *answers) next(n int) (got []*replica.Append) {
+func (as *responses) next(n int) (got []*replica.Append) {
 	for range n {
 		got = append(got, <-as.all)
 	}

@@ -24,7 +24,7 @@ type Config struct {
 	// has stopped. It is not called after a timeout. It must not block, and may be nil.
 	OnReset func(to metadata.Member, err error)
 	// CheckLarge returns an error if a gateway does not take a batch of this size, which is above
-	// metadata.ClientBatchBytesMax. It must not block, and may be nil.
+	// metadata.MaxClientBatchBytes. It must not block, and may be nil.
 	CheckLarge func(gateway string, batchBytes int) error
 	Logger     *slog.Logger
 }
@@ -72,7 +72,7 @@ func (p *Peers) Produce(to metadata.Member, batches []*replica.Append) {
 	defer p.mu.Unlock()
 	r := p.remote(to)
 	if r == nil {
-		go refuse(batches, unreachable(to, errStopped))
+		go reject(batches, unreachable(to, errStopped))
 		return
 	}
 	r.sender.add(batches)
@@ -111,8 +111,8 @@ func (p *Peers) remote(to metadata.Member) *remote {
 	return r
 }
 
-// refuse answers batches with err. They were not sent, or got no answer.
-func refuse(batches []*replica.Append, err error) {
+// reject answers batches with err. They were not sent, or got no answer.
+func reject(batches []*replica.Append, err error) {
 	for _, a := range batches {
 		finish(a, -1, err)
 	}

@@ -56,8 +56,8 @@ func (e *encoder) request(batches []*replica.Append) *kmsg.ProduceRequest {
 // release drops the references to the batches of the last request.
 func (e *encoder) release() { clear(e.partitions) }
 
-// answered passes each result of a response to the oldest sent batch of its partition.
-func (c *call) answered(resp kmsg.Response, err error) {
+// responded passes each result of a response to the oldest sent batch of its partition.
+func (c *call) responded(resp kmsg.Response, err error) {
 	s := c.sender
 	defer s.ended(c) // after the results, or the sender would poll for them
 	if err != nil {
@@ -130,7 +130,7 @@ func (s *sentBatches) removeAll() (all []*replica.Append) {
 
 // hasRoom reports whether another batch of a partition may be sent: see partitionWindow.
 func (s *sentBatches) hasRoom(p metadata.PartitionID) bool {
-	if s.count >= QueueMax || s.bytes >= QueueBytesMax {
+	if s.count >= MaxQueue || s.bytes >= MaxQueueBytes {
 		return false
 	}
 	return s.bytes < bytesInFlight || s.byPartition[p].bytes < partitionWindow

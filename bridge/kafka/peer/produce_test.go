@@ -46,7 +46,7 @@ func TestProduce(t *testing.T) {
 			confirm(batches)
 		}})
 		p := startPeers(t, Config{Dial: local})
-		o := newAnswers(t)
+		o := newResponses(t)
 		for n := range each {
 			var batches []*replica.Append
 			for i := range partitions {
@@ -80,8 +80,8 @@ func TestErrorCodes(t *testing.T) {
 					finish(a, 7, errs[a.Partition.Partition])
 				}
 			},
-			fetch: func(_ context.Context, r *replica.FetchRequest) *replica.FetchAnswer {
-				a := &replica.FetchAnswer{}
+			fetch: func(_ context.Context, r *replica.FetchRequest) *replica.FetchResponse {
+				a := &replica.FetchResponse{}
 				for _, p := range r.Partitions {
 					a.Partitions = append(a.Partitions, replica.FetchedPartition{Partition: p.Partition, Err: errs[p.Partition.Partition]})
 				}
@@ -89,7 +89,7 @@ func TestErrorCodes(t *testing.T) {
 			},
 		})
 		p := startPeers(t, Config{Dial: local})
-		o := newAnswers(t)
+		o := newResponses(t)
 		var batches []*replica.Append
 		r := &replica.FetchRequest{MaxBytes: 1}
 		for i := range errs {
@@ -104,11 +104,11 @@ func TestErrorCodes(t *testing.T) {
 				t.Errorf("got error %q, want %q in it", a.Err, want)
 			}
 		}
-		answer, err := p.Fetch(context.Background(), remote, r)
+		response, err := p.Fetch(context.Background(), remote, r)
 		if err != nil {
 			t.Fatal(err)
 		}
-		for i, f := range answer.Partitions {
+		for i, f := range response.Partitions {
 			checkReceived(t, errs[i], f.Err)
 		}
 	})
@@ -152,15 +152,15 @@ func TestLostConnection(t *testing.T) {
 		}}}, 1)
 		resets := make(chan metadata.Member, 10)
 		p := startPeers(t, Config{OnReset: func(m metadata.Member, err error) { resets <- m }})
-		o := newAnswers(t)
+		o := newResponses(t)
 		for i := range n {
 			p.Produce(to, []*replica.Append{o.batch("s", 0, metadata.AcksAll, i)})
 		}
-		answered := o.next(5)
+		responded := o.next(5)
 		<-enough
 		synctest.Wait()
 		stop()
-		for i, a := range append(answered, o.next(n-5)...) {
+		for i, a := range append(responded, o.next(n-5)...) {
 			if number(a) != i {
 				t.Fatalf("got answer %d for batch %s, want the order of the batches", i, a.Batch)
 			}
@@ -192,7 +192,7 @@ func TestRefusedDial(t *testing.T) {
 		stop()
 		resets := make(chan error, 10)
 		p := startPeers(t, Config{OnReset: func(_ metadata.Member, err error) { resets <- err }})
-		o := newAnswers(t)
+		o := newResponses(t)
 		p.Produce(to, []*replica.Append{o.batch("s", 0, metadata.AcksAll, 1), o.batch("s", 0, metadata.AcksAll, 2)})
 		for _, a := range o.next(2) {
 			if !errors.Is(a.Err, replica.ErrUnreachable) {
@@ -227,8 +227,8 @@ func TestBlockedGateway(t *testing.T) {
 		blocked := metadata.Member{ID: 9, Name: "blocked", Address: ln.address, Incarnation: 1}
 		other, _ := start(t, &Server{Service: &service{produce: confirm}}, 1)
 		p := startPeers(t, Config{})
-		waiting := newAnswers(t)
-		for i := range QueueMax + 10 {
+		waiting := newResponses(t)
+		for i := range MaxQueue + 10 {
 			p.Produce(blocked, []*replica.Append{waiting.batch("s", 0, metadata.AcksAll, i)})
 		}
 		for i := range 100 {
@@ -242,14 +242,14 @@ func TestBlockedGateway(t *testing.T) {
 			}
 		}
 		p.Drop(blocked.ID)
-		waiting.next(QueueMax)
+		waiting.next(MaxQueue)
 	})
 }
 
 // A batch is never confirmed by the answer for another partition.
-func TestAnswerForAnotherPartition(t *testing.T) {
+func TestResponseForAnotherPartition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := answering(t, &kmsg.ProduceResponse{Version: 10, Topics: []kmsg.ProduceResponseTopic{
+		p := responding(t, &kmsg.ProduceResponse{Version: 10, Topics: []kmsg.ProduceResponseTopic{
 			{Topic: "s", Partitions: []kmsg.ProduceResponseTopicPartition{{Partition: 1}}},
 			{Topic: "other", Partitions: []kmsg.ProduceResponseTopicPartition{{Partition: 0}}},
 		}})
@@ -259,10 +259,10 @@ func TestAnswerForAnotherPartition(t *testing.T) {
 	})
 }
 
-// TestAnswersInOrder: the leader finishes the batches in reverse order, and one of them never. That
+// TestResponsesInOrder: the leader finishes the batches in reverse order, and one of them never. That
 // one is answered after produceWait with an error. The others are answered in the order of the
 // requests.
-func TestAnswersInOrder(t *testing.T) {
+func TestResponsesInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const n, wait = 10, 200 * time.Millisecond
 		var mu sync.Mutex
@@ -279,7 +279,7 @@ func TestAnswersInOrder(t *testing.T) {
 			}
 		}}}, 1)
 		p := startPeers(t, Config{})
-		o := newAnswers(t)
+		o := newResponses(t)
 		batches := []*replica.Append{o.batch("s", 1, metadata.AcksAll, 99)}
 		for i := range n {
 			batches = append(batches, o.batch("s", 0, metadata.AcksAll, i))
@@ -329,8 +329,8 @@ func TestStuckPartitionDelaysNoOther(t *testing.T) {
 					time.AfterFunc(flush, func() { finish(a, int64(number(a)), nil) })
 				}
 			}}}, 1)
-			p, stuck, healthy := startPeers(t, Config{}), newAnswers(t), newAnswers(t)
-			data, n := make([]byte, size), min(3*RequestsInFlight, QueueBytesMax/2/size)
+			p, stuck, healthy := startPeers(t, Config{}), newResponses(t), newResponses(t)
+			data, n := make([]byte, size), min(3*RequestsInFlight, MaxQueueBytes/2/size)
 			for i := range n {
 				a := stuck.batch("stuck", 0, metadata.AcksAll, i)
 				a.Batch = data
@@ -359,7 +359,7 @@ func TestStuckPartitionDelaysNoOther(t *testing.T) {
 // of its partition.
 func TestResultsReachTheirBatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const partitions, each, timeout = 2 * ProducePartitionsMax, 4, time.Second
+		const partitions, each, timeout = 2 * MaxProducePartitions, 4, time.Second
 		delays := []time.Duration{0, time.Millisecond, resultWait, 3 * resultWait, 2 * timeout}
 		delay := func(a *replica.Append) time.Duration { return delays[number(a)*7919%10007%len(delays)] }
 		to, _ := start(t, &Server{produceWait: timeout, Service: &service{produce: func(batches []*replica.Append) {
@@ -367,7 +367,7 @@ func TestResultsReachTheirBatches(t *testing.T) {
 				time.AfterFunc(delay(a), func() { finish(a, int64(number(a)), nil) })
 			}
 		}}}, 1)
-		p, o := startPeers(t, Config{}), newAnswers(t)
+		p, o := startPeers(t, Config{}), newResponses(t)
 		for n := range partitions * each {
 			p.Produce(to, []*replica.Append{o.batch("s", int32(n%partitions), metadata.AcksAll, n)})
 		}
@@ -393,9 +393,9 @@ func TestBadBatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		to, _ := start(t, &Server{Service: &service{produce: confirm}}, 1)
 		p := startPeers(t, Config{})
-		o := newAnswers(t)
+		o := newResponses(t)
 		large := o.batch("s", 0, metadata.AcksAll, 1)
-		large.Batch = make([]byte, metadata.LargeBatchBytesMax+1)
+		large.Batch = make([]byte, metadata.MaxLargeBatchBytes+1)
 		empty := o.batch("s", 1, metadata.AcksAll, 1)
 		empty.Batch = nil
 		p.Produce(to, []*replica.Append{large, empty, o.batch("s", 2, metadata.AcksAll, 5)})
@@ -410,12 +410,12 @@ func TestBadBatches(t *testing.T) {
 
 // TestLargeBatches: the largest batch reaches a leader, unless that leader would close the connection for it.
 func TestLargeBatches(t *testing.T) {
-	for refusal, want := range map[error]error{nil: nil, errors.New("small segments"): replica.ErrTooLarge} {
+	for rejection, want := range map[error]error{nil: nil, errors.New("small segments"): replica.ErrTooLarge} {
 		synctest.Test(t, func(t *testing.T) {
 			to, _ := start(t, &Server{Service: &service{produce: confirm}}, 1)
-			p, o := startPeers(t, Config{CheckLarge: func(string, int) error { return refusal }}), newAnswers(t)
+			p, o := startPeers(t, Config{CheckLarge: func(string, int) error { return rejection }}), newResponses(t)
 			large := o.batch("s", 0, metadata.AcksAll, 1)
-			large.Batch = append(large.Batch, make([]byte, metadata.LargeBatchBytesMax-len(large.Batch))...)
+			large.Batch = append(large.Batch, make([]byte, metadata.MaxLargeBatchBytes-len(large.Batch))...)
 			p.Produce(to, []*replica.Append{large})
 			if a := <-o.all; !errors.Is(a.Err, want) {
 				t.Errorf("got %v, want %v", a.Err, want)
@@ -430,10 +430,10 @@ func TestCallsAfterRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		to, _ := start(t, &Server{Service: &service{
 			produce: func([]*replica.Append) {},
-			fetch:   func(ctx context.Context, _ *replica.FetchRequest) *replica.FetchAnswer { <-ctx.Done(); return nil },
+			fetch:   func(ctx context.Context, _ *replica.FetchRequest) *replica.FetchResponse { <-ctx.Done(); return nil },
 		}}, 1)
 		p := New(Config{Dial: dialPlain, Logger: quiet})
-		o := newAnswers(t)
+		o := newResponses(t)
 		ctx, cancel := context.WithCancel(context.Background())
 		done := make(chan error)
 		go func() { done <- p.Run(ctx) }()

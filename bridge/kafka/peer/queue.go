@@ -15,7 +15,7 @@ type queue struct {
 
 // add appends a to its partition. It returns false if there is no room.
 func (q *queue) add(a *replica.Append) bool {
-	if q.count >= QueueMax || q.count > 0 && q.bytes+len(a.Batch) > QueueBytesMax {
+	if q.count >= MaxQueue || q.count > 0 && q.bytes+len(a.Batch) > MaxQueueBytes {
 		return false
 	}
 	if q.waiting == nil {
@@ -38,7 +38,7 @@ func (q *queue) take(dst []*replica.Append, hasRoom func(metadata.PartitionID) b
 	var skipped, again []metadata.PartitionID
 	bytes := 0
 	fits := func(a *replica.Append) bool {
-		return len(dst) == 0 || len(dst) < ProducePartitionsMax &&
+		return len(dst) == 0 || len(dst) < MaxProducePartitions &&
 			requestAcks(a.Acks) == requestAcks(dst[0].Acks) && bytes+len(a.Batch) <= ProduceRequestBytes
 	}
 	for _, p := range q.turns {

@@ -17,10 +17,10 @@ import (
 func TestRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var request *replica.ReadRequest
-		answer := &replica.ReadAnswer{SessionID: 8}
-		to, _ := start(t, &Server{Service: &service{read: func(_ context.Context, r *replica.ReadRequest) *replica.ReadAnswer {
+		response := &replica.ReadResponse{SessionID: 8}
+		to, _ := start(t, &Server{Service: &service{read: func(_ context.Context, r *replica.ReadRequest) *replica.ReadResponse {
 			request = r
-			return answer
+			return response
 		}}}, 2)
 		p := startPeers(t, Config{})
 		id := func(stream string, n int32) metadata.PartitionID {
@@ -35,7 +35,7 @@ func TestRead(t *testing.T) {
 			"expired":     {{Partition: id("a", 0), Err: replica.ErrOffsetOutOfRange, LogStart: 18, HighWatermark: 20}},
 			"not here":    {{Partition: id("a", 0), Err: replica.ErrUnknownPartition}},
 		} {
-			answer.Partitions = results
+			response.Partitions = results
 			got, err := p.Read(t.Context(), to, want)
 			if err != nil {
 				t.Fatal(name, err)

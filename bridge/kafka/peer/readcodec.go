@@ -23,7 +23,7 @@ func encodeReadRequest(r *replica.ReadRequest, isolation int8) *kmsg.FetchReques
 	for _, f := range r.Partitions {
 		p := kmsg.NewFetchRequestTopicPartition()
 		p.Partition, p.FetchOffset, p.HighWatermark = f.Partition.Partition, f.Offset, f.HighWatermark
-		p.PartitionMaxBytes = int32(max(0, min(f.MaxBytes, FetchBytesMax)))
+		p.PartitionMaxBytes = int32(max(0, min(f.MaxBytes, MaxFetchBytes)))
 		addToRequest(req, f.Partition.Stream, p)
 	}
 	return req
@@ -41,7 +41,7 @@ func decodeReadRequest(req *kmsg.FetchRequest) *replica.ReadRequest {
 	return r
 }
 
-func encodeReadAnswer(a *replica.ReadAnswer) *kmsg.FetchResponse {
+func encodeReadResponse(a *replica.ReadResponse) *kmsg.FetchResponse {
 	resp := kmsg.NewPtrFetchResponse()
 	resp.SessionID = a.SessionID
 	for i := range a.Partitions {
@@ -52,15 +52,15 @@ func encodeReadAnswer(a *replica.ReadAnswer) *kmsg.FetchResponse {
 		setOffset(&p.UnknownTags, resumeTag, x.Resume)
 		setOffset(&p.UnknownTags, endOffsetTag, x.End.Offset)
 		setOffset(&p.UnknownTags, endEpochTag, int64(x.End.Epoch))
-		addToAnswer(resp, x.Partition.Stream, p)
+		addToRespond(resp, x.Partition.Stream, p)
 	}
 	return resp
 }
 
-// decodeReadAnswer decodes the answer to a consumer's Fetch.
-func decodeReadAnswer(resp *kmsg.FetchResponse, gateway string) *replica.ReadAnswer {
-	a := &replica.ReadAnswer{SessionID: resp.SessionID}
-	for id, p := range answerPartitions(resp) {
+// decodeReadResponse decodes the answer to a consumer's Fetch.
+func decodeReadResponse(resp *kmsg.FetchResponse, gateway string) *replica.ReadResponse {
+	a := &replica.ReadResponse{SessionID: resp.SessionID}
+	for id, p := range respondPartitions(resp) {
 		a.Partitions = append(a.Partitions, replica.ReadResult{
 			Partition: id,
 			Err:       errorOf(p.ErrorCode, gateway, nil), LogStart: p.LogStartOffset, HighWatermark: p.HighWatermark,

@@ -20,13 +20,13 @@ func TestRecall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		id := metadata.PartitionID{Stream: "s", Partition: 3}
 		var request replica.RecallRequest
-		answer := &replica.RecallAnswer{}
-		to, _ := start(t, &Server{Service: &service{recall: func(r *replica.RecallRequest) *replica.RecallAnswer {
+		response := &replica.RecallResponse{}
+		to, _ := start(t, &Server{Service: &service{recall: func(r *replica.RecallRequest) *replica.RecallResponse {
 			request = *r
-			return answer
+			return response
 		}}}, 2)
 		p := startPeers(t, Config{})
-		for name, want := range map[string]*replica.RecallAnswer{
+		for name, want := range map[string]*replica.RecallResponse{
 			"records":        {Records: bytes.Repeat([]byte("x"), 1000)},
 			"damaged":        {Err: replica.ErrCorrupt, Resume: 30},
 			"expired":        {Err: replica.ErrOffsetOutOfRange, Resume: 1 << 40},
@@ -34,7 +34,7 @@ func TestRecall(t *testing.T) {
 			"no records":     {Err: replica.ErrOffsetOutOfRange, End: metadata.LogEnd{Epoch: -1}},
 			"behind the end": {Err: replica.ErrOffsetOutOfRange, End: metadata.LogEnd{Epoch: 7, Offset: 12}},
 		} {
-			answer = want
+			response = want
 			got, err := p.Recall(t.Context(), to, &replica.RecallRequest{Partition: id, Offset: 17, MaxBytes: 5000})
 			if err != nil {
 				t.Fatal(name, err)
@@ -42,7 +42,7 @@ func TestRecall(t *testing.T) {
 			if request != (replica.RecallRequest{Partition: id, Offset: 17, MaxBytes: 5000}) {
 				t.Errorf("%s: got request %+v, want it unchanged", name, request)
 			}
-			if isSame := got.Resume == want.Resume && got.End == want.End && bytes.Equal(got.Records, want.Records); !isSame || !errors.Is(got.Err, want.Err) {
+			if same := got.Resume == want.Resume && got.End == want.End && bytes.Equal(got.Records, want.Records); !same || !errors.Is(got.Err, want.Err) {
 				t.Errorf("%s: got %+v, want %+v", name, got, want)
 			}
 		}
@@ -50,12 +50,12 @@ func TestRecall(t *testing.T) {
 }
 
 // An empty answer, or one for another partition, must not mean that the gateway lacks the records.
-func TestRecallWithoutAnswer(t *testing.T) {
+func TestRecallWithoutResponse(t *testing.T) {
 	for _, results := range [][]replica.ReadResult{nil, {{Partition: metadata.PartitionID{Stream: "other"}, Err: replica.ErrCorrupt}}} {
 		synctest.Test(t, func(t *testing.T) {
-			resp := encodeReadAnswer(&replica.ReadAnswer{Partitions: results})
+			resp := encodeReadResponse(&replica.ReadResponse{Partitions: results})
 			resp.Version = 12
-			got, err := answering(t, resp).Recall(t.Context(), metadata.Member{}, &replica.RecallRequest{Partition: metadata.PartitionID{Stream: "s"}})
+			got, err := responding(t, resp).Recall(t.Context(), metadata.Member{}, &replica.RecallRequest{Partition: metadata.PartitionID{Stream: "s"}})
 			if err != nil || got.Err == nil || errors.Is(got.Err, replica.ErrOffsetOutOfRange) || errors.Is(got.Err, replica.ErrCorrupt) {
 				t.Errorf("got %+v and %v, want an answer whose error does not mean lost records", got, err)
 			}
@@ -64,9 +64,9 @@ func TestRecallWithoutAnswer(t *testing.T) {
 }
 
 // Version 0.9 recognises a Fetch for lost records by these fields. It would take any other one for a follower's.
-func TestRecallForFormerVersion(t *testing.T) {
+func TestRecallForPreviousVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := kafka.NewServer(kafka.ServerConfig{ConnsMax: 1, PendingMax: 1, Logger: quiet})
+		k := kafka.NewServer(kafka.ServerConfig{MaxConns: 1, MaxPending: 1, Logger: quiet})
 		serve := func(_ context.Context, _ *kafka.ServerConn, req kmsg.Request, respond func(kmsg.Response)) {
 			r := req.(*kmsg.FetchRequest)
 			if r.ReplicaID != -1 || r.ReplicaState.ID != -1 || r.IsolationLevel != 0 || r.MaxBytes != 5000 || r.Topics[0].Partitions[0].PartitionMaxBytes != 5000 {
@@ -85,9 +85,9 @@ func TestRecallForFormerVersion(t *testing.T) {
 	})
 }
 
-// answering returns Peers whose first request gets resp.
-func answering(t *testing.T, resp kmsg.Response) *Peers {
+// responding returns Peers whose first request gets resp.
+func responding(t *testing.T, resp kmsg.Response) *Peers {
 	client, server := net.Pipe()
-	go answerWith(server, resp.AppendTo(nil))
+	go respondWith(server, resp.AppendTo(nil))
 	return startPeers(t, Config{Dial: func(context.Context, string, string) (net.Conn, error) { return client, nil }})
 }

@@ -19,26 +19,26 @@ func errorOf(code int16, gateway string, text *string) error {
 	if cause == nil {
 		cause = fmt.Errorf("%w: %w", replica.ErrUnreachable, kerr.ErrorForCode(code))
 	}
-	r := &refusal{gateway: gateway, cause: cause, text: cause.Error()}
+	r := &rejection{gateway: gateway, cause: cause, text: cause.Error()}
 	if text != nil && *text != "" {
 		r.text = *text
 	}
 	return r
 }
 
-// refusal is an error that another gateway answered.
-type refusal struct {
+// rejection is an error that another gateway answered.
+type rejection struct {
 	gateway string
 	text    string // from that gateway
 	cause   error
 }
 
-func (r *refusal) Error() string { return fmt.Sprintf("gateway %s: %s", r.gateway, r.text) }
+func (r *rejection) Error() string { return fmt.Sprintf("gateway %s: %s", r.gateway, r.text) }
 
-func (r *refusal) Unwrap() error { return r.cause }
+func (r *rejection) Unwrap() error { return r.cause }
 
-// textOf returns the text of err, cut to errorTextMax.
+// textOf returns the text of err, cut to maxErrorText.
 func textOf(err error) *string {
 	text := err.Error()
-	return new(text[:min(len(text), errorTextMax)])
+	return new(text[:min(len(text), maxErrorText)])
 }

@@ -42,10 +42,10 @@ type remote struct {
 
 func newRemote(p *Peers, to metadata.Member) *remote {
 	r := &remote{peers: p, to: to, log: p.cfg.Logger.With("gateway", to.Name, "address", to.Address)}
-	r.backoff = retry.Backoff{Min: dialWaitMin, Max: dialWaitMax}
+	r.backoff = retry.Backoff{Min: minDialWait, Max: maxDialWait}
 	r.ctx, r.end = context.WithCancel(p.ctx)
 	r.sender = sender{remote: r, wake: make(chan struct{}, 1)}
-	r.fetches, r.reads = newFetchPool(r, FetchesMax), newFetchPool(r, ReadsMax)
+	r.fetches, r.reads = newFetchPool(r, MaxFetches), newFetchPool(r, MaxReads)
 	return r
 }
 

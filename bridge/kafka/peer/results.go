@@ -23,7 +23,7 @@ type results struct {
 	open    []*request                         // without a response, oldest first
 	pending map[metadata.PartitionID][]*result // unfinished, or behind an unfinished one; oldest first
 	ready   []*result                          // for the next response
-	isDue   bool                               // ready is overdue: the next request gets its response at once
+	due     bool                               // ready is overdue: the next request gets its response at once
 	gather  *time.Timer                        // runs while ready waits for more results; nil otherwise
 }
 
@@ -62,7 +62,7 @@ func (rs *results) add(in *kmsg.ProduceRequest, respond func(kmsg.Response)) (ba
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	rs.open = append(rs.open, req)
-	if rs.isDue {
+	if rs.due {
 		rs.respond()
 	}
 	if req.pending > 0 {
@@ -160,13 +160,13 @@ func (rs *results) flush() {
 	for len(rs.ready) > 0 && len(rs.open) > 0 {
 		rs.respond()
 	}
-	rs.isDue = len(rs.ready) > 0
+	rs.due = len(rs.ready) > 0
 }
 
 // respond sends ready results in the response to the oldest open request. mu is held.
 func (rs *results) respond() {
 	resp := kmsg.NewPtrProduceResponse()
-	n := min(len(rs.ready), ProducePartitionsMax)
+	n := min(len(rs.ready), MaxProducePartitions)
 	for i, r := range rs.ready[:n] {
 		if i == 0 || r.stream != rs.ready[i-1].stream {
 			resp.Topics = append(resp.Topics, kmsg.ProduceResponseTopic{Topic: r.stream})
@@ -175,7 +175,7 @@ func (rs *results) respond() {
 		t.Partitions = append(t.Partitions, r.response)
 	}
 	rs.ready = slices.Delete(rs.ready, 0, n)
-	rs.isDue = len(rs.ready) > 0
+	rs.due = len(rs.ready) > 0
 	if rs.gather != nil {
 		rs.gather.Stop()
 		rs.gather = nil
@@ -191,8 +191,8 @@ func checkBatch(acks int16, records []byte) (code int16, text *string) {
 		return kerr.InvalidRequiredAcks.Code, nil
 	case len(records) == 0:
 		return errcode.Of(replica.ErrCorrupt), textOf(fmt.Errorf("%w: it is empty", replica.ErrCorrupt))
-	case len(records) > metadata.LargeBatchBytesMax:
-		return errcode.Of(replica.ErrTooLarge), textOf(fmt.Errorf("%w: %d bytes, at most %d", replica.ErrTooLarge, len(records), metadata.LargeBatchBytesMax))
+	case len(records) > metadata.MaxLargeBatchBytes:
+		return errcode.Of(replica.ErrTooLarge), textOf(fmt.Errorf("%w: %d bytes, at most %d", replica.ErrTooLarge, len(records), metadata.MaxLargeBatchBytes))
 	}
 	return 0, nil
 }

@@ -47,7 +47,7 @@ func (s *sender) add(batches []*replica.Append) {
 		case err != nil:
 			go finish(a, -1, fmt.Errorf("%w: %w", replica.ErrTooLarge, err))
 		case s.closed || !s.queue.add(a):
-			go s.refuse(batches[i:], errQueueFull)
+			go s.reject(batches[i:], errQueueFull)
 			retry.Wake(s.wake)
 			return
 		}
@@ -59,9 +59,9 @@ func (s *sender) add(batches []*replica.Append) {
 func (s *sender) checkSize(size int) error {
 	check := s.remote.peers.cfg.CheckLarge
 	switch {
-	case size > metadata.LargeBatchBytesMax:
-		return fmt.Errorf("%d bytes, at most %d", size, metadata.LargeBatchBytesMax)
-	case size > metadata.ClientBatchBytesMax && check != nil:
+	case size > metadata.MaxLargeBatchBytes:
+		return fmt.Errorf("%d bytes, at most %d", size, metadata.MaxLargeBatchBytes)
+	case size > metadata.MaxClientBatchBytes && check != nil:
 		return check(s.remote.to.Name, size)
 	}
 	return nil
@@ -71,13 +71,13 @@ func (s *sender) checkSize(size int) error {
 func (s *sender) run(ctx context.Context) {
 	for s.await(ctx) {
 		began := time.Now()
-		conn, err := s.remote.dial(ctx, ProduceWait+transferTime(max(bytesInFlight+metadata.BatchBytesMax, metadata.LargeBatchBytesMax)))
+		conn, err := s.remote.dial(ctx, ProduceWait+transferTime(max(bytesInFlight+metadata.MaxBatchBytes, metadata.MaxLargeBatchBytes)))
 		if err != nil {
-			s.refuseQueued(err)
+			s.rejectQueued(err)
 			continue
 		}
 		if time.Since(began) > dialLate {
-			s.refuseQueued(errDialLate)
+			s.rejectQueued(errDialLate)
 		}
 		err = s.send(ctx, conn)
 		conn.Close()
@@ -91,7 +91,7 @@ func (s *sender) run(ctx context.Context) {
 	s.mu.Lock()
 	s.closed = true
 	s.mu.Unlock()
-	s.refuseQueued(context.Cause(ctx))
+	s.rejectQueued(context.Cause(ctx))
 }
 
 // await waits until a batch is queued. It returns false if ctx ends first.
@@ -120,7 +120,7 @@ func (s *sender) send(ctx context.Context, conn *kafka.Conn) error {
 	var enc encoder
 	for {
 		if call := s.take(conn); call != nil {
-			err := conn.Start(enc.request(call.batches), call.answered)
+			err := conn.Start(enc.request(call.batches), call.responded)
 			enc.release()
 			if err != nil {
 				s.ended(call)
@@ -209,18 +209,18 @@ func (s *sender) rejectSent(err error) {
 		err, s.stray = errStrayResult, false
 	}
 	s.mu.Unlock()
-	s.refuse(batches, err)
+	s.reject(batches, err)
 }
 
-func (s *sender) refuse(batches []*replica.Append, err error) {
+func (s *sender) reject(batches []*replica.Append, err error) {
 	if len(batches) > 0 {
-		refuse(batches, unreachable(s.remote.to, err))
+		reject(batches, unreachable(s.remote.to, err))
 	}
 }
 
-func (s *sender) refuseQueued(err error) {
+func (s *sender) rejectQueued(err error) {
 	s.mu.Lock()
 	batches := s.queue.removeAll()
 	s.mu.Unlock()
-	s.refuse(batches, err)
+	s.reject(batches, err)
 }

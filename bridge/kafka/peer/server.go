@@ -26,8 +26,8 @@ type Server struct {
 // Limits of the elements in a request: each partition and its stream. In Fetch also its three tagged fields, and
 // a forgotten partition.
 const (
-	produceElementsMax = 2 * ProducePartitionsMax
-	fetchElementsMax   = 8 * PartitionsMax
+	maxProduceElements = 2 * MaxProducePartitions
+	maxFetchElements   = 8 * MaxPartitions
 )
 
 // Serve answers requests on the connections of ln until ctx ends or ln fails, then closes ln. ln
@@ -35,23 +35,23 @@ const (
 // finish batches later.
 func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	k := kafka.NewServer(kafka.ServerConfig{
-		ConnsMax:        connsMax,
-		PendingMax:      pendingMax,
-		PendingBytesMax: pendingBytesMax,
+		MaxConns:        maxConns,
+		MaxPending:      maxPending,
+		MaxPendingBytes: maxPendingBytes,
 		Logger:          s.Logger,
 	})
 	k.Handle(kafka.Route{
 		New:         kmsg.Produce.Request,
 		Versions:    versions[kmsg.Produce],
-		BytesMax:    produceFrameMax,
-		ElementsMax: produceElementsMax,
+		MaxBytes:    maxProduceFrame,
+		MaxElements: maxProduceElements,
 		Serve:       s.produce,
 	})
 	k.Handle(kafka.Route{
 		New:         kmsg.Fetch.Request,
 		Versions:    versions[kmsg.Fetch],
-		BytesMax:    fetchFrameMax,
-		ElementsMax: fetchElementsMax,
+		MaxBytes:    maxFetchFrame,
+		MaxElements: maxFetchElements,
 		Serve:       s.fetch,
 	})
 	return k.Serve(ctx, ln)
@@ -67,11 +67,11 @@ func (s *Server) fetch(ctx context.Context, conn *kafka.ServerConn, req kmsg.Req
 		var resp *kmsg.FetchResponse
 		switch {
 		case fetch.ReplicaID != consumer:
-			resp = encodeFetchAnswer(s.Service.Fetch(ctx, decodeFetchRequest(fetch)))
+			resp = encodeFetchResponse(s.Service.Fetch(ctx, decodeFetchRequest(fetch)))
 		case fetch.IsolationLevel == readCommitted:
-			resp = encodeReadAnswer(s.Service.Read(ctx, decodeReadRequest(fetch)))
+			resp = encodeReadResponse(s.Service.Read(ctx, decodeReadRequest(fetch)))
 		default:
-			resp = encodeReadAnswer(s.recall(decodeReadRequest(fetch)))
+			resp = encodeReadResponse(s.recall(decodeReadRequest(fetch)))
 		}
 		if ctx.Err() == nil { // otherwise the connection has ended, or will end because this gateway stops
 			respond(resp)
@@ -80,13 +80,13 @@ func (s *Server) fetch(ctx context.Context, conn *kafka.ServerConn, req kmsg.Req
 }
 
 // recall answers a Fetch for lost records, which has one partition.
-func (s *Server) recall(r *replica.ReadRequest) *replica.ReadAnswer {
+func (s *Server) recall(r *replica.ReadRequest) *replica.ReadResponse {
 	if len(r.Partitions) != 1 {
-		return &replica.ReadAnswer{}
+		return &replica.ReadResponse{}
 	}
 	from := r.Partitions[0]
 	a := s.Service.Recall(&replica.RecallRequest{Partition: from.Partition, Offset: from.Offset, MaxBytes: r.MaxBytes})
-	return &replica.ReadAnswer{Partitions: []replica.ReadResult{{Partition: from.Partition, Err: a.Err, Records: a.Records, Resume: a.Resume, End: a.End}}}
+	return &replica.ReadResponse{Partitions: []replica.ReadResult{{Partition: from.Partition, Err: a.Err, Records: a.Records, Resume: a.Resume, End: a.End}}}
 }
 
 func (s *Server) produce(_ context.Context, conn *kafka.ServerConn, req kmsg.Request, respond func(kmsg.Response)) {

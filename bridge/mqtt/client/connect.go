@@ -106,13 +106,13 @@ func DisconnectError(v packet.Version, body []byte) error {
 // [*Rejection].
 func ConnackError(code byte) error {
 	reasons := map[byte]packet.Reason{2: packet.ClientIdentifierNotValid, 3: packet.ServerUnavailable, 4: packet.BadUserNameOrPassword, 5: packet.NotAuthorized}
-	reason, isKnown := reasons[code]
+	reason, known := reasons[code]
 	switch {
 	case code == 0:
 		return nil
 	case code == 1:
 		return ErrUnsupported
-	case !isKnown:
+	case !known:
 		reason = packet.UnspecifiedError
 	}
 	return &Rejection{Packet: packet.TypeConnack, Reason: reason}

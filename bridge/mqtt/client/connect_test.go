@@ -48,7 +48,7 @@ func TestNegotiate(t *testing.T) {
 // The broker's certificate must be signed by a trusted CA, regardless of how its name is verified.
 func TestBrokerCertificate(t *testing.T) {
 	ca, other := certstest.New(t, "ca"), certstest.New(t, "other")
-	issue := func(by *certstest.Authority, commonName string, names ...string) tls.Certificate {
+	issue := func(by *certstest.CA, commonName string, names ...string) tls.Certificate {
 		cert, key := by.Issue(commonName, func(c *x509.Certificate) { c.DNSNames, c.IPAddresses = names, nil })
 		return certstest.Load(t, cert, key)
 	}

@@ -33,18 +33,18 @@ func (f *Fanout) attach(pr *partitionReader) {
 	if pr.refs == 0 {
 		return // the reader has left the partition
 	}
-	if pr.isWaiting || pr.tail.Load() != nil {
+	if pr.waiting || pr.tail.Load() != nil {
 		return // already queued or attached
 	}
 	behind := p.live.next.Load() - pr.next
-	pr.isReturning = pr.isReturning && behind > f.limits.joinRecords
+	pr.returning = pr.returning && behind > f.limits.joinRecords
 	if behind <= 0 {
 		p.live.addMember(pr)
 		return
 	}
-	pr.isWaiting = true
+	pr.waiting = true
 	p.behind = append(p.behind, pr)
-	if pr.isReturning {
+	if pr.returning {
 		f.gather(p)
 	}
 	f.enqueue(p)
@@ -71,10 +71,10 @@ func (f *Fanout) gather(p *partition) {
 // enqueue queues a partition for a catch-up tail if it has a waiting reader that is not being delayed. f.mu
 // must be held.
 func (f *Fanout) enqueue(p *partition) {
-	if p.isQueued || p.backoff != nil || p.oldest() == nil {
+	if p.queued || p.backoff != nil || p.oldest() == nil {
 		return
 	}
-	p.isQueued = true
+	p.queued = true
 	f.queue = append(f.queue, p)
 	if f.catchUps < f.limits.catchUps {
 		f.catchUps++
@@ -86,7 +86,7 @@ func (f *Fanout) enqueue(p *partition) {
 // readers that are being delayed by gather. Fanout.mu must be held.
 func (p *partition) oldest() *partitionReader {
 	for _, pr := range p.behind {
-		if !pr.isReturning || p.gathering == nil {
+		if !pr.returning || p.gathering == nil {
 			return pr
 		}
 	}
@@ -110,7 +110,7 @@ func (f *Fanout) nextCatchUp() *tail {
 	for len(f.queue) > 0 {
 		p := f.queue[0]
 		f.queue = slices.Delete(f.queue, 0, 1)
-		p.isQueued = false
+		p.queued = false
 		first := p.oldest()
 		if first == nil || p.backoff != nil {
 			continue
@@ -139,7 +139,7 @@ func (t *tail) addWaitingReaders() {
 		if pr.next < next || pr.next > next+t.f.limits.joinRecords {
 			return false
 		}
-		pr.isWaiting, pr.isReturning = false, false
+		pr.waiting, pr.returning = false, false
 		pr.tail.Store(t)
 		t.members = append(t.members, pr)
 		return true
@@ -151,7 +151,7 @@ func (t *tail) addWaitingReaders() {
 func (t *tail) skipToMembers() bool {
 	t.f.mu.RLock()
 	defer t.f.mu.RUnlock()
-	t.wasRefused = false
+	t.wasRejected = false
 	next := int64(math.MaxInt64)
 	for _, pr := range t.members {
 		if pr.tail.Load() == t {

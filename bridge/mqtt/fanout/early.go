@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// maxEarlyMessages and earlyBytesMax limit the number and total size of early messages per partition.
-	maxEarlyMessages, earlyBytesMax = 4096, 1 << 20
+	// maxEarlyMessages and maxEarlyBytes limit the number and total size of early messages per partition.
+	maxEarlyMessages, maxEarlyBytes = 4096, 1 << 20
 	// probeInterval is longer than it takes to commit most records.
 	probeInterval = 10 * time.Second
 	// settleTime is an upper bound on the time between PublishEarly and the append of the record.
@@ -56,7 +56,7 @@ type entry struct {
 	at      time.Time // when it was added
 	sum     uint64    // see checksum
 	message *record.Message
-	isHeld  bool // see PublishEarly
+	held    bool // see PublishEarly
 }
 
 type entryKind byte
@@ -75,7 +75,7 @@ const (
 
 // earlyState is the early delivery state of one reader.
 type earlyState struct {
-	isEarly   bool            // the reader receives messages early
+	early     bool            // the reader receives messages early
 	isNew     bool            // startEarly is still offering it the messages that other readers already received
 	after     uint64          // early delivery starts once the entries below this number are gone
 	delivered []earlyDelivery // messages that it received early and whose records it has not reached yet
@@ -104,9 +104,9 @@ func checksum(value []byte, topic string, timestamp int64) uint64 {
 // PublishEarly offers a QoS 0 message to the subscribers that are caught up, before its record is appended to
 // the partition. All other subscribers receive it from the log.
 //
-// isHeld must be set if the message could overtake an earlier QoS 1 or 2 message from the same publisher. In
+// held must be set if the message could overtake an earlier QoS 1 or 2 message from the same publisher. In
 // that case all subscribers receive it from the log, and later messages wait until they have.
-func (f *Fanout) PublishEarly(id metadata.PartitionID, topic string, r *batch.Record, isHeld bool) {
+func (f *Fanout) PublishEarly(id metadata.PartitionID, topic string, r *batch.Record, held bool) {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	p := f.partitions[id]
@@ -116,14 +116,14 @@ func (f *Fanout) PublishEarly(id metadata.PartitionID, topic string, r *batch.Re
 	var buf [8]*subscription
 	if len(f.tree.match(buf[:0], topic)) > 0 && !record.IsCopy(r) {
 		// The message is given no partition, because early delivery does not affect positions.
-		p.early.add(record.FromRecord(metadata.PartitionID{}, r, topic), checksum(r.Value, topic, r.Timestamp), isHeld)
+		p.early.add(record.FromRecord(metadata.PartitionID{}, r, topic), checksum(r.Value, topic, r.Timestamp), held)
 	}
 }
 
-func (e *earlyMessages) add(m *record.Message, sum uint64, isHeld bool) {
+func (e *earlyMessages) add(m *record.Message, sum uint64, held bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if len(e.entries) >= maxEarlyMessages || e.bytes >= earlyBytesMax || !e.memory.Reserve(m.Size) {
+	if len(e.entries) >= maxEarlyMessages || e.bytes >= maxEarlyBytes || !e.memory.Reserve(m.Size) {
 		e.addGap(entryFull)
 		if time.Since(e.probe.at) >= probeInterval {
 			e.probe.at, e.probe.sum = time.Now(), sum
@@ -131,7 +131,7 @@ func (e *earlyMessages) add(m *record.Message, sum uint64, isHeld bool) {
 		return
 	}
 	e.bytes += m.Size
-	e.entries = append(e.entries, entry{at: time.Now(), sum: sum, message: m, isHeld: isHeld})
+	e.entries = append(e.entries, entry{at: time.Now(), sum: sum, message: m, held: held})
 	if !e.isNew.Swap(true) {
 		retry.Wake(e.added)
 	}
@@ -179,7 +179,7 @@ func (e *earlyMessages) nextNew() (*record.Message, uint64) {
 	defer e.mu.Unlock()
 	for ; e.full == 0 && e.next < e.first+uint64(len(e.entries)); e.next++ {
 		if x := &e.entries[e.next-e.first]; x.kind == entryNew {
-			if x.isHeld && time.Since(x.at) < maxHold {
+			if x.held && time.Since(x.at) < maxHold {
 				break
 			}
 			x.kind = entryOffered
@@ -309,14 +309,14 @@ func (t *tail) addNewcomer(pr *partitionReader) {
 }
 
 func (t *tail) isNewcomer(n newcomer) bool {
-	return n.tail.Load() == t && !n.isEarly && n.partitionReader.after == n.after
+	return n.tail.Load() == t && !n.early && n.partitionReader.after == n.after
 }
 
 // stopEarly stops early delivery, so that the reader receives messages only from the log. below is the number
 // of the first message that was not offered to it.
 func (pr *partitionReader) stopEarly(below uint64) {
-	if pr.isEarly {
-		pr.isEarly, pr.isNew = false, false
+	if pr.early {
+		pr.early, pr.isNew = false, false
 		pr.delivered = pr.partition.early.deliveredTo(pr.reader, below)
 	}
 }
@@ -352,7 +352,7 @@ func (t *tail) offerNext() bool {
 	defer t.f.mu.RUnlock()
 	m, n := t.p.early.nextNew()
 	if m != nil {
-		t.offer(m, n, func(pr *partitionReader) bool { return pr.isEarly })
+		t.offer(m, n, func(pr *partitionReader) bool { return pr.early })
 	}
 	return m != nil
 }
@@ -379,7 +379,7 @@ func (t *tail) offer(m *record.Message, n uint64, to func(*partitionReader) bool
 // dropDelivered cancels the offers of a QoS 0 record to readers that already received the message early.
 func (t *tail) dropDelivered(sum uint64, wasOffered bool) {
 	for i := range t.offers {
-		if o := &t.offers[i]; wasOffered && o.isEarly || o.skips(sum) {
+		if o := &t.offers[i]; wasOffered && o.early || o.skips(sum) {
 			o.partitionReader = nil
 		}
 	}
@@ -395,7 +395,7 @@ func (t *tail) startEarly() {
 	n := 0
 	for ; n < len(t.newcomers) && t.newcomers[n].after <= first; n++ {
 		if c := t.newcomers[n]; t.isNewcomer(c) {
-			c.isEarly, c.isNew, c.delivered = true, true, nil
+			c.early, c.isNew, c.delivered = true, true, nil
 		}
 	}
 	if n == 0 {

@@ -14,7 +14,7 @@ import (
 
 // While there is no memory for early messages, new messages and subscribers add no entries.
 func TestEarlyIsBounded(t *testing.T) {
-	e := earlyMessages{memory: &budget{isFull: true}, added: make(chan struct{}, 1)}
+	e := earlyMessages{memory: &budget{full: true}, added: make(chan struct{}, 1)}
 	for range 100 {
 		e.add(&record.Message{Size: 1}, 0, false)
 		e.numberAfterAll()

@@ -26,9 +26,9 @@ type Log interface {
 	// HighWatermark is the offset after the last committed record.
 	HighWatermark() int64
 	// Read appends complete record batches to buf, starting with the batch that contains offset. It appends
-	// up to sizeMax bytes, but always at least one batch. If it returns a [*segstore.CorruptError], the
+	// up to maxSize bytes, but always at least one batch. If it returns a [*segstore.CorruptError], the
 	// caller skips the lost records. After any other error, the caller retries the same records.
-	Read(offset int64, buf []byte, sizeMax int) ([]byte, error)
+	Read(offset int64, buf []byte, maxSize int) ([]byte, error)
 	// Watch returns a channel that is signaled when the high watermark moves.
 	Watch() (moved <-chan struct{}, cancel func())
 }
@@ -84,7 +84,7 @@ type Delivery struct {
 	QoS      byte     // at most the QoS of the message
 	Retain   bool     // the retain flag
 	Retained bool     // this is a retained message sent to a new subscription
-	IsExact  bool     // a matching filter is the topic itself, without wildcards
+	Exact    bool     // a matching filter is the topic itself, without wildcards
 	IDs      []uint32 // identifiers of the matching subscriptions
 	Share    *Share   // set for a shared subscription, in which case its Done or Return must be called
 }
@@ -93,7 +93,7 @@ type Delivery struct {
 func (d *Delivery) add(sub *subscription, m *record.Message) {
 	d.QoS = max(d.QoS, min(m.QoS, sub.Options.QoS()))
 	d.Retain = d.Retain || m.Retain && sub.Options.RetainAsPublished()
-	d.IsExact = d.IsExact || sub.topicFilter() == m.Topic
+	d.Exact = d.Exact || sub.topicFilter() == m.Topic
 	if sub.ID != 0 {
 		d.IDs = append(d.IDs, sub.ID)
 	}
@@ -150,7 +150,7 @@ type Fanout struct {
 
 	sharesDue chan struct{}   // signaled when runShares needs to update the shared subscriptions
 	stop      <-chan struct{} // see Start
-	isStarted bool            // releasePreviousProcess has succeeded; used only by runShares
+	started   bool            // releasePreviousProcess has succeeded; used only by runShares
 }
 
 // New returns a Fanout without readers.
@@ -161,7 +161,7 @@ func New(c Config) *Fanout {
 	}
 	return &Fanout{c: c, limits: defaultTailLimits, partitions: map[metadata.PartitionID]*partition{}, limiter: retry.NewLogLimiter(c.Logger), resumed: map[*Reader]struct{}{},
 		shares: map[string]*Share{}, finds: make(chan struct{}, maxConcurrentFinds), sharesDue: make(chan struct{}, 1),
-		shareLimit: quota.Limit{Resource: "shared subscriptions (about 1,000 per gateway)", Max: sharesBytesMax, Report: c.Report}}
+		shareLimit: quota.Limit{Resource: "shared subscriptions (about 1,000 per gateway)", Max: maxSharesBytes, Report: c.Report}}
 }
 
 // Wait blocks until all goroutines have exited, which they do shortly after the last Reader leaves.
@@ -234,7 +234,7 @@ func Find(log Log, p metadata.PartitionID, offset int64) (*record.Message, error
 	if err != nil {
 		return nil, err
 	}
-	for r, err := range batch.Records(one, batch.DecodedBytesMax) {
+	for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
 		if err == nil && r.Offset == offset {
 			return record.FromRecord(p, &r, record.TopicOf(&r)), nil
 		}

@@ -19,7 +19,7 @@ type testLog struct {
 	end      int64
 	batches  [][]byte
 	lost     map[int64]bool // base offsets of damaged batches
-	isDown   bool           // reads fail
+	down     bool           // reads fail
 	reads    int            // calls of Read
 	watchers map[chan struct{}]bool
 }
@@ -69,11 +69,11 @@ func (l *testLog) HighWatermark() (v int64) {
 
 var errDown = errors.New("the gateway can't be reached")
 
-func (l *testLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+func (l *testLog) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.reads++
-	if l.isDown {
+	if l.down {
 		return buf, errDown
 	}
 	if offset < l.start || offset > l.end {
@@ -93,7 +93,7 @@ func (l *testLog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 			}
 			return buf, &segstore.CorruptError{FirstOffset: offset, LastOffset: h.NextOffset() - 1, Cause: errors.New("wrong checksum")}
 		}
-		if len(buf) > 0 && len(buf)+len(b) > sizeMax {
+		if len(buf) > 0 && len(buf)+len(b) > maxSize {
 			break
 		}
 		buf = append(buf, b...)
@@ -150,15 +150,15 @@ func (i *testIndex) Get(topic string) *record.Message {
 
 // budget tracks how much memory is reserved.
 type budget struct {
-	mu     sync.Mutex
-	used   int
-	isFull bool
+	mu   sync.Mutex
+	used int
+	full bool
 }
 
 func (b *budget) Reserve(n int) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.isFull {
+	if b.full {
 		return false
 	}
 	b.used += n
@@ -171,8 +171,8 @@ func (b *budget) Release(n int) {
 	b.used -= n
 }
 
-func (b *budget) setFull(isFull bool) {
+func (b *budget) setFull(full bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.isFull = isFull
+	b.full = full
 }

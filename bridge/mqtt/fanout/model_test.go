@@ -42,7 +42,7 @@ type published struct {
 	qos               byte
 	retain            bool
 	remote            bool // published on another gateway
-	isGone            bool // deleted, lost, or never stored
+	gone              bool // deleted, lost, or never stored
 }
 
 type model struct {
@@ -68,7 +68,7 @@ type modelSession struct {
 	mu                sync.Mutex
 	wanted            map[string]*modelFilter
 	capacity          int                    // number of messages that it can accept
-	hasRefused        bool                   // it has rejected a message
+	hasRejected       bool                   // it has rejected a message
 	got               map[int]int            // delivery count by message number, excluding retained deliveries
 	gotSinceReconnect map[int]int            // the same, since the client reconnected
 	subscribed        int                    // subscriptions made since the client reconnected
@@ -101,7 +101,7 @@ func (s *modelSession) Deliver(msg *record.Message, delivery Delivery) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.capacity == 0 {
-		s.hasRefused = true
+		s.hasRejected = true
 		return false
 	}
 	s.capacity--
@@ -109,7 +109,7 @@ func (s *modelSession) Deliver(msg *record.Message, delivery Delivery) bool {
 	p := s.m.all[n]
 	if delivery.Retained {
 		for _, newer := range s.flagged {
-			if newer.number > n && newer.topic == p.topic && !newer.isGone {
+			if newer.number > n && newer.topic == p.topic && !newer.gone {
 				s.m.t.Errorf("retained message %+v came after %+v", *p, *newer)
 			}
 		}
@@ -163,7 +163,7 @@ func (s *modelSession) isDue(p *published, from func(*modelFilter) int64) bool {
 func (m *model) publish() {
 	p := &published{number: len(m.all), offset: -1, topic: modelTopics[m.rng.IntN(len(modelTopics))],
 		qos: byte(m.rng.IntN(2)), retain: m.rng.IntN(4) == 0, remote: m.rng.IntN(4) == 0}
-	p.isGone = p.qos == 0 && m.rng.IntN(10) == 0
+	p.gone = p.qos == 0 && m.rng.IntN(10) == 0
 	p.partition = int(p.topic[len(p.topic)-1]) % modelPartitions
 	for _, s := range m.sessions {
 		s.mu.Lock()
@@ -177,7 +177,7 @@ func (m *model) publish() {
 		m.f.PublishEarly(partitionOf(p.partition), p.topic, p.record(), p.number%7 == 0)
 		m.memory.setFull(false)
 	}
-	if p.isGone {
+	if p.gone {
 		return
 	}
 	m.uncommitted[p.partition] = append(m.uncommitted[p.partition], p)
@@ -232,7 +232,7 @@ func (m *model) lose(partition int) {
 			l.start, l.batches, first = max(l.start, h.NextOffset()), l.batches[i+1:], 0
 		}
 		for _, p := range m.all {
-			p.isGone = p.isGone || p.partition == partition && p.offset >= first && p.offset < h.NextOffset()
+			p.gone = p.gone || p.partition == partition && p.offset >= first && p.offset < h.NextOffset()
 		}
 	})
 }
@@ -297,8 +297,8 @@ func (s *modelSession) setCapacity(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.capacity = n
-	if s.hasRefused && s.reader != nil {
-		s.hasRefused = false
+	if s.hasRejected && s.reader != nil {
+		s.hasRejected = false
 		s.reader.Resume()
 	}
 }
@@ -321,7 +321,7 @@ func (s *modelSession) leave() {
 
 func (s *modelSession) join() {
 	s.mu.Lock()
-	s.gotSinceReconnect, s.subscribed, s.last, s.flagged, s.hasRefused = map[int]int{}, 0, map[string]int{}, nil, false
+	s.gotSinceReconnect, s.subscribed, s.last, s.flagged, s.hasRejected = map[int]int{}, 0, map[string]int{}, nil, false
 	s.mu.Unlock()
 	s.reader = s.m.f.Join(s, "", s.saved)
 	for _, sub := range s.subs {
@@ -348,7 +348,7 @@ func (m *model) step() {
 		m.lose(partition)
 	case n < 65:
 		l := m.logs[partition]
-		l.change(func() { l.isDown = !l.isDown })
+		l.change(func() { l.down = !l.down })
 	case n < 70:
 		time.Sleep(time.Duration(m.rng.IntN(300)) * time.Millisecond)
 	case n < 75:
@@ -369,7 +369,7 @@ func (m *model) step() {
 // finish waits until all messages have been delivered, and checks the result.
 func (m *model) finish() {
 	for i, l := range m.logs {
-		l.change(func() { l.isDown = false })
+		l.change(func() { l.down = false })
 		m.commit(i)
 	}
 	for _, s := range m.sessions {
@@ -385,7 +385,7 @@ func (m *model) finish() {
 			if p.qos == 0 && p.offset < s.connectedAt[p.partition] && !m.f.c.QueueQoS0 { // not queued while the client was offline
 				continue
 			}
-			if !p.isGone && s.got[p.number] == 0 && s.isDue(p, func(f *modelFilter) int64 { return f.latest[p.partition] }) {
+			if !p.gone && s.got[p.number] == 0 && s.isDue(p, func(f *modelFilter) int64 { return f.latest[p.partition] }) {
 				m.t.Errorf("client %d with filters %v did not receive %+v", i, slices.Collect(maps.Keys(s.wanted)), *p)
 			}
 		}

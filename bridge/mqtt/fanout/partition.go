@@ -19,7 +19,7 @@ type partition struct {
 	done     chan struct{} // closed when the last reader has left
 
 	behind    []*partitionReader // readers waiting for a catch-up tail, longest-waiting first
-	isQueued  bool               // in Fanout.queue
+	queued    bool               // in Fanout.queue
 	gathering *time.Timer        // see gather; nil unless a catch-up tail is being delayed
 	gatherEnd time.Time          // deadline for extending that delay
 	backoff   *time.Timer        // backoff before the next attempt to read the log; nil if it is readable

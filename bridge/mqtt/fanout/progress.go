@@ -52,7 +52,7 @@ func (pr *partitionReader) progress() Progress {
 // IsAwaited reports whether the record at the given partition and offset has yet to be offered to a connected
 // subscriber of topic for which counts returns true. Members of a shared subscription are considered if this
 // gateway serves it. counts must not call back into the Fanout.
-func (f *Fanout) IsAwaited(topic string, at metadata.PartitionID, offset int64, counts func(s Subscriber, isExact bool) bool) bool {
+func (f *Fanout) IsAwaited(topic string, at metadata.PartitionID, offset int64, counts func(s Subscriber, exact bool) bool) bool {
 	f.mu.Lock() // reading the positions requires the write lock
 	defer f.mu.Unlock()
 	for _, sub := range f.tree.match(nil, topic) {
@@ -60,7 +60,7 @@ func (f *Fanout) IsAwaited(topic string, at metadata.PartitionID, offset int64, 
 			continue
 		}
 		subscribers := []Subscriber{sub.reader.s}
-		if share, isShared := sub.reader.s.(*Share); isShared {
+		if share, shared := sub.reader.s.(*Share); shared {
 			subscribers = share.subscribers()
 		}
 		for _, s := range subscribers {

@@ -24,7 +24,7 @@ type Reader struct {
 
 	refreshed map[metadata.PartitionID]bool // partitions already refreshed for the current request; see refresh
 
-	isSearching atomic.Bool // see searches
+	searching atomic.Bool // see searches
 
 	// Guarded by Fanout.mu.
 	saved         map[metadata.PartitionID]int64 // positions of a resumed session; nil after Restored
@@ -75,8 +75,8 @@ type partitionReader struct {
 	tail atomic.Pointer[tail]
 	next int64 // the next offset that the reader needs; the tail may be ahead, since it skips records that don't match
 
-	isWaiting     bool  // in partition.behind
-	isReturning   bool  // the client has reconnected and has not caught up yet
+	waiting       bool  // in partition.behind
+	returning     bool  // the client has reconnected and has not caught up yet
 	reconnectedAt int64 // offset at which QoS 0 deliveries start if the client was offline; otherwise 0
 	offer         int32 // index in tail.offers
 	earlyState
@@ -139,7 +139,7 @@ func (r *Reader) restoredAt(reconnectedAt func(*partition) int64) {
 	r.saved = nil
 	for _, sub := range r.subscriptions {
 		for _, s := range sub.scopes {
-			s.isReturning = s.isReturning || sub.Options.QoS() > 0 || r.f.c.QueueQoS0
+			s.returning = s.returning || sub.Options.QoS() > 0 || r.f.c.QueueQoS0
 		}
 	}
 	if !r.f.c.QueueQoS0 {
@@ -162,7 +162,7 @@ func (r *Reader) skipMissedQoS0(reconnectedAt func(*partition) int64) {
 	}
 	for _, pr := range r.partitions {
 		pr.reconnectedAt = reconnectedAt(pr.partition)
-		if !pr.isReturning { // all subscriptions have QoS 0
+		if !pr.returning { // all subscriptions have QoS 0
 			pr.next = max(pr.next, pr.reconnectedAt)
 		}
 	}
@@ -370,7 +370,7 @@ func (r *Reader) remove(sub *subscription) {
 
 // leave removes the reader from a partition. Fanout.mu must be held.
 func (r *Reader) leave(pr *partitionReader) {
-	pr.isEarly = false
+	pr.early = false
 	pr.detach()
 	r.partitions = slices.DeleteFunc(r.partitions, func(other *partitionReader) bool { return other == pr })
 	p := pr.partition
@@ -422,13 +422,13 @@ func (r *Reader) positions() map[metadata.PartitionID]int64 {
 	maps.Copy(all, r.saved)
 	for _, sub := range r.subscriptions {
 		for _, a := range sub.unavailable {
-			if from, isKnown := all[a.id]; !isKnown || a.from > from {
+			if from, known := all[a.id]; !known || a.from > from {
 				all[a.id] = a.from
 			}
 		}
 	}
 	for _, pr := range r.partitions {
-		if _, isKnown := all[pr.partition.id]; !isKnown { // otherwise a subscription still needs older records
+		if _, known := all[pr.partition.id]; !known { // otherwise a subscription still needs older records
 			all[pr.partition.id] = pr.position()
 		}
 	}
@@ -488,8 +488,8 @@ func (r *Reader) release() {
 
 // detach removes the reader from its tail or from the catch-up queue. Fanout.mu must be held.
 func (pr *partitionReader) detach() {
-	if pr.isWaiting {
-		pr.isWaiting = false
+	if pr.waiting {
+		pr.waiting = false
 		pr.partition.behind = slices.DeleteFunc(pr.partition.behind, func(other *partitionReader) bool { return other == pr })
 	}
 	if t := pr.tail.Load(); t != nil {

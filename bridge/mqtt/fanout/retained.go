@@ -16,11 +16,11 @@ const (
 	// indexWait is how long a new subscription waits for the retained messages of its partitions to be
 	// indexed. Any that are not indexed by then are delivered later.
 	indexWait = 5 * time.Second
-	// topicsMax is the maximum number of topics looked up at a time for a subscription.
-	topicsMax = 4096
-	// topicsMin replaces topicsMax when the listBytes needed for a long list cannot be reserved.
-	topicsMin = 256
-	listBytes = topicsMax * 16
+	// maxTopics is the maximum number of topics looked up at a time for a subscription.
+	maxTopics = 4096
+	// minTopics replaces maxTopics when the listBytes needed for a long list cannot be reserved.
+	minTopics = 256
+	listBytes = maxTopics * 16
 )
 
 // retainedTopics lists the topics whose retained messages a new subscription has yet to receive. Only one
@@ -183,7 +183,7 @@ func (r *Reader) deliverRetained() {
 	accepted := false
 	for x, ok := r.nextRetained(); ok; x, ok = r.nextRetained() {
 		if m := r.f.c.Retained.Get(x.topics[0]); m != nil && x.selection.has(m) {
-			delivery := Delivery{QoS: min(m.QoS, x.sub.Options.QoS()), Retain: true, Retained: true, IsExact: x.sub.Filter == m.Topic}
+			delivery := Delivery{QoS: min(m.QoS, x.sub.Options.QoS()), Retain: true, Retained: true, Exact: x.sub.Filter == m.Topic}
 			if x.sub.ID != 0 {
 				delivery.IDs = []uint32{x.sub.ID}
 			}
@@ -203,7 +203,7 @@ func (r *Reader) deliverRetained() {
 // nextRetained returns the next list of retained topics to deliver, which is never empty. If a search is
 // needed first, it returns false and arranges for Resume to be called later.
 func (r *Reader) nextRetained() (x retainedTopics, ok bool) {
-	for !r.isSearching.Load() {
+	for !r.searching.Load() {
 		r.f.mu.RLock()
 		if ok = len(r.retained) > 0; ok {
 			x = r.retained[0]
@@ -213,7 +213,7 @@ func (r *Reader) nextRetained() (x retainedTopics, ok bool) {
 			return x, ok
 		}
 		if hasWildcard(x.sub.Filter) {
-			r.isSearching.Store(true)
+			r.searching.Store(true)
 			r.f.queueSearch(x)
 			break
 		}
@@ -252,17 +252,17 @@ func (s *searches) run() {
 		r := x.sub.reader
 		x.lookUp()
 		r.keepRetained(x)
-		r.isSearching.Store(false)
+		r.searching.Store(false)
 		r.Resume()
 	}
 }
 
-// next returns the next search. If none is pending, ok is false and run must exit. If isDone is set, next
+// next returns the next search. If none is pending, ok is false and run must exit. If done is set, next
 // first removes the completed search and moves on to the next principal.
-func (s *searches) next(isDone bool) (x retainedTopics, ok bool) {
+func (s *searches) next(done bool) (x retainedTopics, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if isDone {
+	if done {
 		principal := s.turns[0]
 		s.turns, s.pending[principal] = s.turns[1:], s.pending[principal][1:]
 		if len(s.pending[principal]) > 0 {
@@ -279,13 +279,13 @@ func (s *searches) next(isDone bool) (x retainedTopics, ok bool) {
 // lookUp fetches the next page of topics.
 func (r *retainedTopics) lookUp() {
 	all := r.sub.reader.f.c.Retained.Match(r.sub.Filter)
-	if r.after != "" || len(all) > topicsMax {
+	if r.after != "" || len(all) > maxTopics {
 		slices.Sort(all)
 		all = all[sort.Search(len(all), func(i int) bool { return all[i] > r.after }):]
 	}
-	r.topics, r.after = slices.Clone(all[:min(len(all), topicsMax)]), ""
-	if len(all) > topicsMax {
-		r.after = all[topicsMax-1]
+	r.topics, r.after = slices.Clone(all[:min(len(all), maxTopics)]), ""
+	if len(all) > maxTopics {
+		r.after = all[maxTopics-1]
 	}
 }
 
@@ -317,12 +317,12 @@ func (r *Reader) countTopics() {
 	case r.hasLongList && n == 0:
 		r.f.c.Lists.Release(listBytes)
 		r.hasLongList = false
-	case r.hasLongList || n <= topicsMin:
+	case r.hasLongList || n <= minTopics:
 	case r.f.c.Lists.Reserve(listBytes):
 		r.hasLongList = true
 	default:
 		x := &r.retained[0]
 		slices.Sort(x.topics)
-		x.topics, x.after = slices.Clone(x.topics[:topicsMin]), x.topics[topicsMin-1]
+		x.topics, x.after = slices.Clone(x.topics[:minTopics]), x.topics[minTopics-1]
 	}
 }

@@ -50,32 +50,32 @@ func TestRetainedTopicsAreBounded(t *testing.T) {
 // With a very large number of retained topics, only some are listed for a client that accepts no messages. A
 // client that does accept messages receives each of them once.
 func TestManyRetainedTopics(t *testing.T) {
-	testManyRetainedTopics(t, &budget{}, topicsMax)
-	testManyRetainedTopics(t, &budget{isFull: true}, topicsMin)
+	testManyRetainedTopics(t, &budget{}, maxTopics)
+	testManyRetainedTopics(t, &budget{full: true}, minTopics)
 }
 
 func testManyRetainedTopics(t *testing.T, lists packet.Budget, listed int) {
 	synctest.Test(t, func(t *testing.T) {
 		x := newTestIndex()
-		const topics = 2*topicsMax + 1
+		const topics = 2*maxTopics + 1
 		for n := range topics {
 			x.Observe(&record.Message{Topic: fmt.Sprintf("a/%d", n), Payload: fmt.Append(nil, n)})
 		}
 		f := New(Config{Retained: x, Memory: &budget{}, Lists: lists, Logger: slog.New(slog.DiscardHandler)})
 		b := &inbox{}
-		refusing, reader := f.Join(stalled{}, "", nil), f.Join(b, "", nil)
-		for _, r := range []*Reader{refusing, reader} {
+		rejecting, reader := f.Join(stalled{}, "", nil), f.Join(b, "", nil)
+		for _, r := range []*Reader{rejecting, reader} {
 			mustSubscribe(t, r, packet.Subscription{Filter: "#"}, nil)
 		}
 		synctest.Wait()
-		if n := cap(refusing.retained[0].topics); n > 2*listed {
+		if n := cap(rejecting.retained[0].topics); n > 2*listed {
 			t.Errorf("a list of %d topics for a client that accepts no messages, want at most %d", n, 2*listed)
 		}
 		slices.Sort(b.all)
 		if got := len(slices.Compact(b.all)); got != topics || len(b.all) != topics {
 			t.Errorf("got %d messages of %d topics, want %d of %d", len(b.all), got, topics, topics)
 		}
-		refusing.Leave()
+		rejecting.Leave()
 		reader.Leave()
 		f.Wait()
 	})
@@ -141,7 +141,7 @@ func TestShapesAreLimited(t *testing.T) {
 	variant := func(n int) string {
 		return "m" + strings.NewReplacer("0", "/x", "1", "/+").Replace(fmt.Sprintf("%015b", n))
 	}
-	const fit = shapeLevelsMax / 16
+	const fit = maxShapeLevels / 16
 	for n := 1; n <= fit; n++ {
 		if err := subscribe(variant(n)); err != nil {
 			t.Fatal(err)

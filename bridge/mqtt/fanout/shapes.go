@@ -6,12 +6,12 @@ import (
 	"strings"
 )
 
-// shapeLevelsMax limits the total number of levels in a client's shapes. It allows 128 shapes of 8 levels
+// maxShapeLevels limits the total number of levels in a client's shapes. It allows 128 shapes of 8 levels
 // each.
-const shapeLevelsMax = 1024
+const maxShapeLevels = 1024
 
 // ErrShapes is returned by Subscribe when a client's filters have too many different shapes.
-var ErrShapes = fmt.Errorf("its filters have wildcards in too many different places: such filters may have at most %d levels in total", shapeLevelsMax)
+var ErrShapes = fmt.Errorf("its filters have wildcards in too many different places: such filters may have at most %d levels in total", maxShapeLevels)
 
 // shapes counts a client's filters by shape, that is, by the positions of their wildcards: a/+/c and b/+/d
 // have the same shape. A topic matches at most one filter of each shape, so limiting the shapes bounds the
@@ -50,7 +50,7 @@ func (s *shapes) index(shape string) int {
 
 func (s *shapes) allows(filter string) bool {
 	shape := shapeOf(filter)
-	return shape == "" || s.levels+len(shape) <= shapeLevelsMax || s.index(shape) >= 0
+	return shape == "" || s.levels+len(shape) <= maxShapeLevels || s.index(shape) >= 0
 }
 
 // add counts a filter in if n is 1, or out if n is -1.

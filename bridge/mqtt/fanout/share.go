@@ -205,10 +205,10 @@ func (s *Share) redeliver(id metadata.PartitionID, offset int64) bool {
 // SharedFilter returns the FILTER part of a shared subscription $share/GROUP/FILTER, or "" if name is not a
 // valid shared subscription.
 func SharedFilter(name string) (filter string) {
-	rest, isShared := strings.CutPrefix(name, packet.SharedPrefix)
+	rest, shared := strings.CutPrefix(name, packet.SharedPrefix)
 	group, filter, _ := strings.Cut(rest, "/")
 	validGroup := group != "" && !strings.ContainsAny(group, "+#")
-	if !isShared || !validGroup || !packet.ValidFilter(filter) {
+	if !shared || !validGroup || !packet.ValidFilter(filter) {
 		return ""
 	}
 	return filter
@@ -236,13 +236,13 @@ func (r *Reader) joinShare(sub packet.Subscription, partitions []metadata.Partit
 		return packet.ErrNoMemory
 	}
 	s := r.f.getOrCreateShare(sub.Filter, by)
-	isFirst := s.isEmpty()
+	first := s.isEmpty()
 	s.positionsMu.Lock()
 	for id, next := range ends {
 		if s.positions[id] == nil {
 			s.positions[id] = &sharePosition{next: next, unacked: map[int64]deliveryState{}}
 		}
-		if isFirst {
+		if first {
 			s.positions[id].reconnectedAt = next
 		}
 	}

@@ -104,10 +104,10 @@ type worker struct {
 	id     string
 	reader *Reader
 
-	mu         sync.Mutex
-	capacity   int  // how many unacknowledged messages it can hold
-	hasRefused bool // it has rejected a message
-	unacked    []delivered
+	mu          sync.Mutex
+	capacity    int  // how many unacknowledged messages it can hold
+	hasRejected bool // it has rejected a message
+	unacked     []delivered
 }
 
 type delivered struct {
@@ -121,7 +121,7 @@ func (w *worker) Deliver(m *record.Message, delivery Delivery) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if len(w.unacked) >= w.capacity {
-		w.hasRefused = true
+		w.hasRejected = true
 		return false
 	}
 	w.unacked = append(w.unacked, delivered{m, delivery.Share})
@@ -133,14 +133,14 @@ func (w *worker) acknowledge(n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for ; n > 0 && len(w.unacked) > 0; n-- {
-		if !w.g.isDead {
+		if !w.g.dead {
 			w.g.m.acked[string(w.unacked[0].m.Payload)]++
 		}
 		w.unacked[0].share.Done(w.unacked[0].m)
 		w.unacked = w.unacked[1:]
 	}
-	if w.hasRefused {
-		w.hasRefused = false
+	if w.hasRejected {
+		w.hasRejected = false
 		w.reader.Resume()
 	}
 }
@@ -165,7 +165,7 @@ type testGateway struct {
 	memory  *budget
 	workers []*worker
 	stop    chan struct{}
-	isDead  bool
+	dead    bool
 }
 
 type shareModel struct {
@@ -202,7 +202,7 @@ func (m *shareModel) start(i int) *testGateway {
 // crash kills a gateway without warning and starts a new process for it.
 func (m *shareModel) crash(i int) {
 	old := m.gateways[i]
-	old.isDead = true
+	old.dead = true
 	close(old.stop)
 	m.table.mu.Lock()
 	self := old.f.c.Site.(*testSite).self
@@ -457,7 +457,7 @@ func TestFailedAttemptsWriteNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, s, f, r := joinSlowSite(t)
 		time.Sleep(time.Second)
-		site.logs[0].change(func() { site.logs[0].isDown = true })
+		site.logs[0].change(func() { site.logs[0].down = true })
 		site.setUnavailable(0, false)
 		s.puts.Store(0)
 		time.Sleep(time.Minute)

@@ -12,11 +12,11 @@ import (
 // members are offline, so each gateway limits them. A subscription is charged the size of its entry in Site
 // plus shareBytes.
 const (
-	sharesBytesMax = 1 << 20
+	maxSharesBytes = 1 << 20
 	shareBytes     = 900
 
-	// SiteBytesMax is enough for the entries of 16 gateways in Site.
-	SiteBytesMax = 16 * sharesBytesMax
+	// MaxSiteBytes is enough for the entries of 16 gateways in Site.
+	MaxSiteBytes = 16 * maxSharesBytes
 )
 
 // unlimitedBudget is an unlimited budget for the readers of a shared subscription, whose members have already

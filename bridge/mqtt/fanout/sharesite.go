@@ -41,8 +41,8 @@ const (
 	propagationDelay = 200 * time.Millisecond
 	// maxUnackedPerEntry limits the unacknowledged records in an entry, since Site accepts values only up to 64 KiB.
 	maxUnackedPerEntry = 4096
-	// clientBytesMax limits the size of each of an entry's client lists, connected and offline.
-	clientBytesMax = 8 << 10
+	// maxClientBytes limits the size of each of an entry's client lists, connected and offline.
+	maxClientBytes = 8 << 10
 )
 
 // shareEntry is an entry in Site. It holds one gateway's members of a shared subscription, and its positions.
@@ -105,7 +105,7 @@ func (f *Fanout) runShares() {
 	f.resumeMu.Lock()
 	stop := f.stop
 	f.resumeMu.Unlock()
-	for isUsed := true; isUsed || !f.endSharing(); {
+	for used := true; used || !f.endSharing(); {
 		select {
 		case <-f.sharesDue:
 		case <-tick.C:
@@ -115,8 +115,8 @@ func (f *Fanout) runShares() {
 		if !f.releasePreviousProcess() && stop != nil {
 			continue
 		}
-		hasMembers, isSaved := f.updateShares()
-		isUsed = hasMembers || !isSaved && stop != nil
+		hasMembers, saved := f.updateShares()
+		used = hasMembers || !saved && stop != nil
 	}
 }
 
@@ -126,7 +126,7 @@ const maxConcurrentUpdates = 256
 
 // updateShares updates all shared subscriptions. It reports whether any of them has local members, and
 // whether all entries were saved.
-func (f *Fanout) updateShares() (hasMembers, isSaved bool) {
+func (f *Fanout) updateShares() (hasMembers, saved bool) {
 	f.mu.RLock()
 	shares := slices.Collect(maps.Values(f.shares))
 	f.mu.RUnlock()
@@ -135,9 +135,9 @@ func (f *Fanout) updateShares() (hasMembers, isSaved bool) {
 	updates.SetLimit(maxConcurrentUpdates)
 	for _, s := range shares {
 		updates.Go(func() error {
-			hasMembers, isSaved := s.update()
+			hasMembers, saved := s.update()
 			anyMembers.CompareAndSwap(false, hasMembers)
-			anyUnsaved.CompareAndSwap(false, !isSaved)
+			anyUnsaved.CompareAndSwap(false, !saved)
 			return nil
 		})
 	}
@@ -159,7 +159,7 @@ func (f *Fanout) Start(stop <-chan struct{}) {
 // releasePreviousProcess clears the connected members and served partitions that this gateway's previous process
 // left in its entries. It returns false if it must be retried.
 func (f *Fanout) releasePreviousProcess() bool {
-	if f.c.Site == nil || f.isStarted {
+	if f.c.Site == nil || f.started {
 		return true
 	}
 	self, _ := f.c.Site.Gateways()
@@ -173,7 +173,7 @@ func (f *Fanout) releasePreviousProcess() bool {
 			return false
 		}
 	}
-	f.isStarted = true
+	f.started = true
 	return true
 }
 
@@ -209,7 +209,7 @@ func (f *Fanout) endSharing() bool {
 
 // update starts and stops serving partitions as needed, and writes this gateway's entry. It reports whether
 // there are local members, and whether the table is up to date. Only runShares calls it.
-func (s *Share) update() (hasMembers, isSaved bool) {
+func (s *Share) update() (hasMembers, saved bool) {
 	clients := s.clients()
 	others := s.others()
 	s.updateUnrestricted(others)
@@ -233,9 +233,9 @@ func (s *Share) update() (hasMembers, isSaved bool) {
 			s.serve(id, p, others)
 		}
 	}
-	isSaved = s.save(s.entry(positions, others), others)
+	saved = s.save(s.entry(positions, others), others)
 	s.resume()
-	return len(clients) > 0, isSaved
+	return len(clients) > 0, saved
 }
 
 // clients returns the names of the local members.
@@ -321,12 +321,12 @@ func (s *Share) mustServe(id metadata.PartitionID, clients []string, others map[
 		return h.Sum64()
 	}
 	self, _ := s.f.c.Site.Gateways()
-	isPreferred := slices.ContainsFunc(clients, isUnrestricted)
+	preferred := slices.ContainsFunc(clients, isUnrestricted)
 	for gateway, e := range others {
 		isOtherPreferred := slices.ContainsFunc(e.Clients, isUnrestricted)
 		switch {
-		case len(e.Clients) == 0, isPreferred && !isOtherPreferred:
-		case isOtherPreferred && !isPreferred, rank(gateway) > rank(self):
+		case len(e.Clients) == 0, preferred && !isOtherPreferred:
+		case isOtherPreferred && !preferred, rank(gateway) > rank(self):
 			return false
 		}
 	}
@@ -411,11 +411,11 @@ func (p *sharePosition) continueFrom(x *partEntry) {
 
 // release lets another gateway serve a partition once all messages are acknowledged, or after handoverTimeout.
 // The other gateway redelivers any unacknowledged messages.
-func (s *Share) release(p *sharePosition, isEmpty bool) {
+func (s *Share) release(p *sharePosition, empty bool) {
 	s.positionsMu.Lock()
 	defer s.positionsMu.Unlock()
 	for _, state := range p.unacked {
-		if state == stateSent && !isEmpty && time.Since(p.stoppedAt) < handoverTimeout {
+		if state == stateSent && !empty && time.Since(p.stoppedAt) < handoverTimeout {
 			return
 		}
 	}
@@ -479,7 +479,7 @@ func firstClients(all []string) []string {
 	size := 0
 	for i, client := range all {
 		size += len(client) + 10 // overhead for the length and the session expiry
-		if size > clientBytesMax {
+		if size > maxClientBytes {
 			return all[:i]
 		}
 	}
@@ -493,7 +493,7 @@ func (e *shareEntry) isUnused() bool {
 
 // save writes the entry to the table if it has changed, and returns false if the write fails. It removes a
 // subscription that no longer belongs to any session.
-func (s *Share) save(e *shareEntry, others map[string]*shareEntry) (isSaved bool) {
+func (s *Share) save(e *shareEntry, others map[string]*shareEntry) (saved bool) {
 	if s.f.c.Site != nil {
 		value := e.encode()
 		self, _ := s.f.c.Site.Gateways()

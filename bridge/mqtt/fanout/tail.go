@@ -29,9 +29,9 @@ type tail struct {
 	next atomic.Int64 // the next offset; written only by the tail's goroutine, under the read lock on Fanout.mu
 
 	// Used only by catch-up tails; see catchup.go.
-	members    []*partitionReader
-	reads      int
-	wasRefused bool // see skipToMembers
+	members     []*partitionReader
+	reads       int
+	wasRejected bool // see skipToMembers
 
 	// Used only by the live tail; see early.go.
 	newcomers []newcomer
@@ -122,7 +122,7 @@ func (t *tail) read(buf *[]byte) (err error) {
 		if err != nil {
 			return err
 		}
-		for r, err := range batch.Records(one, batch.DecodedBytesMax) {
+		for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
 			if err != nil { // the batch was already invalid when it was stored
 				t.skip(header.NextOffset(), err)
 				break
@@ -135,7 +135,7 @@ func (t *tail) read(buf *[]byte) (err error) {
 			}
 			if t == t.p.live {
 				t.offerEarly()
-			} else if t.wasRefused && !t.skipToMembers() {
+			} else if t.wasRejected && !t.skipToMembers() {
 				return nil
 			}
 		}
@@ -236,7 +236,7 @@ func (t *tail) deliver(o *offer, m *record.Message) {
 		o.next = m.Offset
 		o.stopEarly(t.p.early.end())
 		o.tail.Store(nil)
-		t.wasRefused = true
+		t.wasRejected = true
 		return
 	}
 	o.next = m.Offset + 1

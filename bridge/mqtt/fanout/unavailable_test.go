@@ -285,7 +285,7 @@ func TestUnavailablePartitionIsLoggedEachMinute(t *testing.T) {
 			mustSubscribe(t, r, packet.Subscription{Filter: "#"}, site.partitions())
 			all = append(all, r)
 		}
-		site.logs[1].change(func() { site.logs[1].isDown = true })
+		site.logs[1].change(func() { site.logs[1].down = true })
 		site.commit("x")
 		time.Sleep(10 * time.Minute)
 		synctest.Wait()

@@ -51,8 +51,8 @@ func (f *Fanout) PublishUnstored(u record.Unstored) {
 	q := &p.unstored
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	isFull := len(q.entries) >= maxUnstored || q.bytes >= maxUnstoredBytes
-	if isFull || !f.c.Memory.Reserve(u.Message.Size) {
+	full := len(q.entries) >= maxUnstored || q.bytes >= maxUnstoredBytes
+	if full || !f.c.Memory.Reserve(u.Message.Size) {
 		f.c.Missed.Inc()
 		return
 	}
@@ -108,14 +108,14 @@ func (t *tail) offerOneUnstored(m *record.Message) {
 	defer t.f.mu.RUnlock()
 	sum := checksum(m.Payload, m.Topic, m.Time.UnixMilli())
 	t.matched = t.f.tree.match(t.matched[:0], m.Topic)
-	isMissed := false
+	missed := false
 	for _, sub := range t.matched {
 		switch s := sub.in(t.p); {
 		case s == nil:
 		case s.tail.Load() == t:
 			t.addOffer(s.partitionReader, sub, m)
 		default:
-			isMissed = true
+			missed = true
 		}
 	}
 	t.dropDelivered(sum, t.p.early.markUnstored(sum))
@@ -125,11 +125,11 @@ func (t *tail) offerOneUnstored(m *record.Message) {
 		case o.reader.s.Deliver(m, o.delivery):
 			t.markForFlush(o.reader.s)
 		default:
-			isMissed = true
+			missed = true
 		}
 	}
 	t.clearOffers()
-	if isMissed {
+	if missed {
 		t.f.c.Missed.Inc()
 	}
 }
@@ -145,7 +145,7 @@ func (t *tail) dropUnstored() {
 // still be committed. Those records are not delivered, since they would be stale duplicates. Only messages
 // that are in flight when a disk fills up end up here.
 type supersededSet struct {
-	isUsed atomic.Bool
+	used atomic.Bool
 
 	mu   sync.Mutex
 	sums map[uint64]struct{}
@@ -158,11 +158,11 @@ func (s *supersededSet) add(sum uint64) {
 		s.sums = map[uint64]struct{}{}
 	}
 	s.sums[sum] = struct{}{}
-	s.isUsed.Store(true)
+	s.used.Store(true)
 }
 
 func (s *supersededSet) has(sum uint64) bool {
-	if !s.isUsed.Load() {
+	if !s.used.Load() {
 		return false
 	}
 	s.mu.Lock()

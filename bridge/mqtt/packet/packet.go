@@ -4,10 +4,10 @@ import "fmt"
 
 // Limits imposed by the protocol and by this package.
 const (
-	RemainingLengthMax = 268_435_455 // the largest four-byte varint
-	StringBytesMax     = 65_535      // a string or binary field has a 16-bit length
+	MaxRemainingLength = 268_435_455 // the largest four-byte varint
+	MaxStringBytes     = 65_535      // a string or binary field has a 16-bit length
 	MaxPacketIDs       = 65_535      // packet IDs that one side may have in use at a time
-	UserPropertiesMax  = 128         // user properties per packet; our own limit
+	MaxUserProperties  = 128         // user properties per packet; our own limit
 )
 
 // Version is the protocol level of a CONNECT.

@@ -11,7 +11,7 @@ import (
 
 // decode decodes one complete packet and returns it re-encoded.
 func decode(v Version, b []byte) ([]byte, error) {
-	h, body, err := NewReader(bytes.NewReader(b), RemainingLengthMax, nil).Next()
+	h, body, err := NewReader(bytes.NewReader(b), MaxRemainingLength, nil).Next()
 	if err != nil {
 		return nil, err
 	}
@@ -64,7 +64,7 @@ func packetBytes(first byte, body string) []byte {
 	return append(appendVarint([]byte{first}, uint32(len(body))), body...)
 }
 
-func TestRefusedPackets(t *testing.T) {
+func TestRejectedPackets(t *testing.T) {
 	const con311 = "\x00\x04MQTT\x04\x02\x00\x0a"
 	const con5 = "\x00\x04MQTT\x05\x02\x00\x0a"
 	for _, tc := range []struct {
@@ -142,8 +142,8 @@ func TestRefusedPackets(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			_, err := decode(tc.v, tc.b)
-			var refused *Error
-			if !errors.As(err, &refused) || refused.Reason != tc.want {
+			var rejected *Error
+			if !errors.As(err, &rejected) || rejected.Reason != tc.want {
 				t.Errorf("% x: got %v, want %s", tc.b, err, tc.want)
 			}
 		})
@@ -270,12 +270,12 @@ func TestProperties(t *testing.T) {
 
 func TestTooManyUserProperties(t *testing.T) {
 	p := Publish{Topic: []byte("a")}
-	for range UserPropertiesMax + 1 {
+	for range MaxUserProperties + 1 {
 		p.Properties.AddUserProperty("k", "v")
 	}
 	_, err := decode(V5, p.AppendTo(nil, V5))
-	var refused *Error
-	if !errors.As(err, &refused) || refused.Reason != ImplementationSpecificError {
+	var rejected *Error
+	if !errors.As(err, &rejected) || rejected.Reason != ImplementationSpecificError {
 		t.Errorf("got %v, want %s", err, ImplementationSpecificError)
 	}
 }
@@ -285,11 +285,11 @@ func TestAnnouncedLength(t *testing.T) {
 	announced := []byte{0x30, 0xff, 0xff, 0xff, 0x7f} // 256 MiB
 	r := NewReader(bytes.NewReader(announced), 256<<10, nil)
 	_, _, err := r.Next()
-	var refused *Error
-	if !errors.As(err, &refused) || refused.Reason != PacketTooLarge {
+	var rejected *Error
+	if !errors.As(err, &rejected) || rejected.Reason != PacketTooLarge {
 		t.Errorf("got %v, want %s", err, PacketTooLarge)
 	}
-	r = NewReader(bytes.NewReader(announced), RemainingLengthMax+5, nil)
+	r = NewReader(bytes.NewReader(announced), MaxRemainingLength+5, nil)
 	if _, _, err := r.Next(); err != io.ErrUnexpectedEOF {
 		t.Errorf("got %v, want %v", err, io.ErrUnexpectedEOF)
 	}

@@ -38,7 +38,7 @@ const (
 	SubscriptionIDAvailable Property = 41
 	SharedAvailable         Property = 42
 
-	propertyMax = 42
+	maxProperty = 42
 )
 
 // kind is the encoding of a property's value.
@@ -57,7 +57,7 @@ const (
 
 // kinds maps each property to its encoding and to the index of its value in Properties.numbers or
 // Properties.fields.
-var kinds = [propertyMax + 1]struct {
+var kinds = [maxProperty + 1]struct {
 	kind kind
 	slot byte
 }{
@@ -183,7 +183,7 @@ func (p *Properties) Clone() Properties {
 
 // skip skips the value of a property that has already been validated.
 func (f *fieldReader) skip(id Property) {
-	switch kinds[min(id, propertyMax)].kind {
+	switch kinds[min(id, maxProperty)].kind {
 	case kindFlag:
 		f.take(1)
 	case kindUint16:

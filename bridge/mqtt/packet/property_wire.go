@@ -42,7 +42,7 @@ func (f *fieldReader) property(p *Properties, allowed uint64) {
 	if f.err != nil {
 		return
 	}
-	if id > propertyMax || allowed&(1<<id) == 0 {
+	if id > maxProperty || allowed&(1<<id) == 0 {
 		f.fail(malformed("a property is not allowed in this packet"))
 		return
 	}
@@ -101,7 +101,7 @@ func (f *fieldReader) checkValue(p *Properties, id Property) {
 			f.fail(protocol("the response topic is empty or has wildcards"))
 		}
 	case UserProperty:
-		if p.userCount > UserPropertiesMax {
+		if p.userCount > MaxUserProperties {
 			f.fail(&Error{ImplementationSpecificError, "more user properties than this server accepts"})
 		}
 	default:
@@ -114,7 +114,7 @@ func (f *fieldReader) checkValue(p *Properties, id Property) {
 // size returns the encoded size of p without its length prefix.
 func (p *Properties) size() int {
 	n := 0
-	for id := Property(1); id <= propertyMax; id++ {
+	for id := Property(1); id <= maxProperty; id++ {
 		if !p.Has(id) {
 			continue
 		}
@@ -152,7 +152,7 @@ func (p *Properties) appendTo(dst []byte) []byte {
 		return append(dst, 0)
 	}
 	dst = appendVarint(dst, uint32(p.size()))
-	for id := Property(1); id <= propertyMax; id++ {
+	for id := Property(1); id <= maxProperty; id++ {
 		if p.Has(id) {
 			dst = p.appendOne(dst, id)
 		}

@@ -41,20 +41,20 @@ type Awaiter interface {
 type Reader struct {
 	src        io.Reader
 	budget     Budget
-	sizeMax    int
+	maxSize    int
 	buf        []byte
 	start, end int
 	truncating bool // see Truncate
 	discarded  int  // bytes of the current packet discarded so far
 }
 
-// NewReader returns a Reader that rejects packets larger than sizeMax bytes. budget may be nil.
-func NewReader(src io.Reader, sizeMax int, budget Budget) *Reader {
-	return &Reader{src: src, sizeMax: sizeMax, budget: budget}
+// NewReader returns a Reader that rejects packets larger than maxSize bytes. budget may be nil.
+func NewReader(src io.Reader, maxSize int, budget Budget) *Reader {
+	return &Reader{src: src, maxSize: maxSize, budget: budget}
 }
 
 // SetSizeMax changes the size limit, starting with the next packet.
-func (r *Reader) SetSizeMax(n int) { r.sizeMax = n }
+func (r *Reader) SetSizeMax(n int) { r.maxSize = n }
 
 // Buffered returns the number of received bytes that Next has not returned yet.
 func (r *Reader) Buffered() int { return r.end - r.start }
@@ -72,7 +72,7 @@ func (r *Reader) Ready() bool {
 		return false
 	}
 	size := n + h.Length
-	tooLarge := size > r.sizeMax && !r.truncating
+	tooLarge := size > r.maxSize && !r.truncating
 	return tooLarge || r.Buffered() >= size
 }
 
@@ -88,11 +88,11 @@ func (r *Reader) Next() (Header, []byte, error) {
 			return h, nil, err
 		}
 		size := n + h.Length
-		if n > 0 && size > r.sizeMax {
+		if n > 0 && size > r.maxSize {
 			if r.truncating {
 				return r.readTruncated(h, n)
 			}
-			return h, r.buf[r.start+n : r.end], &Error{PacketTooLarge, fmt.Sprintf("a packet of %d bytes exceeds the limit of %d", size, r.sizeMax)}
+			return h, r.buf[r.start+n : r.end], &Error{PacketTooLarge, fmt.Sprintf("a packet of %d bytes exceeds the limit of %d", size, r.maxSize)}
 		}
 		if n > 0 && r.Buffered() >= size {
 			body := r.buf[r.start+n : r.start+size : r.start+size]

@@ -13,13 +13,13 @@ func ValidTopic[T string | []byte](s T) bool {
 			return false
 		}
 	}
-	return len(s) > 0 && len(s) <= StringBytesMax
+	return len(s) > 0 && len(s) <= MaxStringBytes
 }
 
 // ValidFilter reports whether s is a valid topic filter: + must occupy an entire level, and # the entire last
 // level (MQTT 5, section 4.7.1).
 func ValidFilter(s string) bool {
-	if s == "" || len(s) > StringBytesMax || strings.IndexByte(s, 0) >= 0 {
+	if s == "" || len(s) > MaxStringBytes || strings.IndexByte(s, 0) >= 0 {
 		return false
 	}
 	for level := range strings.SplitSeq(s, "/") {

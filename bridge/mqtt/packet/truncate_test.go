@@ -12,10 +12,10 @@ import (
 // An oversized packet is consumed without being buffered in full. Next returns its first part, and then the
 // following packet intact.
 func TestTruncate(t *testing.T) {
-	const sizeMax = 64 << 10
+	const maxSize = 64 << 10
 	for seed := range uint64(40) {
 		rng := rand.New(rand.NewPCG(seed, 5))
-		large := Publish{QoS: 1, PacketID: 7, Topic: []byte("a/b"), Payload: make([]byte, sizeMax+rng.IntN(1<<20))}
+		large := Publish{QoS: 1, PacketID: 7, Topic: []byte("a/b"), Payload: make([]byte, maxSize+rng.IntN(1<<20))}
 		if seed%4 == 0 {
 			large.Topic = bytes.Repeat([]byte("t"), 60_000)
 		}
@@ -28,7 +28,7 @@ func TestTruncate(t *testing.T) {
 		if seed%2 == 0 {
 			src = iotest.TimeoutReader(src)
 		}
-		r := NewReader(src, sizeMax, nil)
+		r := NewReader(src, maxSize, nil)
 
 		h, body := readOrTruncate(t, r)
 		var p Publish
@@ -39,8 +39,8 @@ func TestTruncate(t *testing.T) {
 			t.Errorf("seed %d: got packet id %d, a topic of %d bytes and %d bytes of payload, want 7, %d bytes, and the start of the payload",
 				seed, p.PacketID, len(p.Topic), len(p.Payload), len(large.Topic))
 		}
-		if len(r.buf) > 2*sizeMax {
-			t.Errorf("seed %d: a buffer of %d bytes, want at most %d", seed, len(r.buf), 2*sizeMax)
+		if len(r.buf) > 2*maxSize {
+			t.Errorf("seed %d: a buffer of %d bytes, want at most %d", seed, len(r.buf), 2*maxSize)
 		}
 		h, body = readOrTruncate(t, r)
 		if err := p.Decode(V311, h.Flags, body); err != nil || h.Truncated || string(p.Payload) != "next" {

@@ -30,10 +30,10 @@ func varintSize(v uint32) int {
 
 func appendUint16(dst []byte, v uint16) []byte { return binary.BigEndian.AppendUint16(dst, v) }
 
-// appendField appends a string or binary field. Callers must enforce StringBytesMax. A longer field is
+// appendField appends a string or binary field. Callers must enforce MaxStringBytes. A longer field is
 // truncated so that subsequent packets can still be parsed.
 func appendField[T string | []byte](dst []byte, s T) []byte {
-	s = s[:min(len(s), StringBytesMax)]
+	s = s[:min(len(s), MaxStringBytes)]
 	return append(appendUint16(dst, uint16(len(s))), s...)
 }
 

@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// PacketBytesMax limits the size of the PUBLISH packets passed to paho. The guard truncates larger ones.
-	PacketBytesMax = metadata.LargeBatchBytesMax
+	// MaxPacketBytes limits the size of the PUBLISH packets passed to paho. The guard truncates larger ones.
+	MaxPacketBytes = metadata.MaxLargeBatchBytes
 
 	guardBufferBytes = 16 << 10 // size of the read buffer, which batches small packets
 	guardKeepBytes   = 64 << 10 // a larger packet buffer is not reused
@@ -98,7 +98,7 @@ func (g *guard) readPacket() error {
 			return err
 		}
 	}
-	body := g.packet[len(g.packet)-min(g.length, PacketBytesMax):]
+	body := g.packet[len(g.packet)-min(g.length, MaxPacketBytes):]
 	for g.received < g.length {
 		var n int
 		var err error
@@ -135,8 +135,8 @@ func (g *guard) readHeader() error {
 	if !g.hasConnack && (first != packets.Connack<<4 || length != 2) {
 		return fmt.Errorf("%w: the first packet is not an MQTT 3.1.1 CONNACK", client.ErrProtocol)
 	}
-	size := min(length, PacketBytesMax)
-	if length > packet.RemainingLengthMax || size < length && first>>4 != packets.Publish {
+	size := min(length, MaxPacketBytes)
+	if length > packet.MaxRemainingLength || size < length && first>>4 != packets.Publish {
 		return fmt.Errorf("%w: packet type %d of %d bytes", client.ErrProtocol, first>>4, length)
 	}
 	if cap(g.packet) > guardKeepBytes {
@@ -157,7 +157,7 @@ func (g *guard) accept(first byte, body []byte) error {
 		if err := client.ConnackError(body[1]); err != nil {
 			return err
 		}
-		g.client.isAccepted.Store(true)
+		g.client.accepted.Store(true)
 	}
 	if notify := g.client.config.Subscribed; notify != nil && first == packets.Suback<<4 {
 		notify(time.Now())
@@ -173,9 +173,9 @@ func (g *guard) isValid(first byte, body []byte) bool {
 	}
 	switch first {
 	case packets.Connack << 4: // paho treats unknown return codes as success
-		isFirst := !g.hasConnack
+		first := !g.hasConnack
 		g.hasConnack = true
-		if !isFirst || len(body) != 2 {
+		if !first || len(body) != 2 {
 			return false
 		}
 		flags, code := body[0], body[1]

@@ -47,8 +47,8 @@ type Client struct {
 	guard  atomic.Pointer[guard] // nil before the dial
 	clean  atomic.Bool           // guard.Close waits until the broker closes the connection
 
-	connectErr atomic.Pointer[error] // the first failure before isAccepted is set; more precise than paho's own error
-	isAccepted atomic.Bool           // the broker has accepted the connection
+	connectErr atomic.Pointer[error] // the first failure before accepted is set; more precise than paho's own error
+	accepted   atomic.Bool           // the broker has accepted the connection
 	subscribed atomic.Int32          // number of return codes expected in the next SUBACK, or 0 if none is due
 }
 
@@ -102,7 +102,7 @@ func (c *Client) dial(ctx context.Context) (net.Conn, error) {
 
 // lost reports why the connection was lost.
 func (c *Client) lost(err error) {
-	if !c.isAccepted.Load() {
+	if !c.accepted.Load() {
 		c.connectErr.CompareAndSwap(nil, &err)
 		return
 	}

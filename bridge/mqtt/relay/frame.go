@@ -28,7 +28,7 @@ type wireMessage struct {
 }
 
 // maxFrameBytes is large enough for the largest message that a gateway accepts.
-const maxFrameBytes = metadata.LargeBatchBytesMax + 4<<10
+const maxFrameBytes = metadata.MaxLargeBatchBytes + 4<<10
 
 var errMalformed = errors.New("malformed frame")
 

@@ -40,7 +40,7 @@
 //
 // # Limits
 //
-// When the table ([TableBytesMax]) or the recent set is full, messages of the principal that uses the most
+// When the table ([MaxTableBytes]) or the recent set is full, messages of the principal that uses the most
 // space are evicted; see package quota. For this purpose, the record of a retained message names its
 // principal in a header. When a large message is evicted, the table keeps only the location of its record, so
 // the message lasts until retention deletes the record. A small message is no longer retained at all. Such

@@ -37,7 +37,7 @@ func (i *Index) gapEnd(p metadata.PartitionID) int64 {
 
 // findGap returns the end of the records that an update starting at from has to skip, or 0 if there are none.
 func (i *Index) findGap(log *segstore.Log, from int64) int64 {
-	if _, isKnown := i.position(log.Partition()); !isKnown {
+	if _, known := i.position(log.Partition()); !known {
 		from = 0
 	}
 	if start := log.StartOffset(); from < start && !i.rescued.covers(log.Partition(), from, start) {
@@ -59,8 +59,8 @@ func (i *Index) fillGaps(ctx context.Context) {
 		p := r.log.Partition()
 		position := i.committedPosition(p)
 		end := i.gapEnd(p)
-		isDue := r.mayFill(end) && position >= end
-		if !isDue || r.log.HighWatermark() < position { // the local replica is still catching up
+		due := r.mayFill(end) && position >= end
+		if !due || r.log.HighWatermark() < position { // the local replica is still catching up
 			continue
 		}
 		switch err := i.fillGap(ctx, r, position); {

@@ -30,17 +30,17 @@ import (
 
 // Limits on retained messages.
 const (
-	TableBytesMax = 16 << 20                    // size of the table: topics, payloads, and about 100 bytes of overhead per message
-	ValueBytesMax = metadata.LargeBatchBytesMax // size of one message in the table; large enough for any record
+	MaxTableBytes = 16 << 20                    // size of the table: topics, payloads, and about 100 bytes of overhead per message
+	MaxValueBytes = metadata.MaxLargeBatchBytes // size of one message in the table; large enough for any record
 
-	// Messages may fill the table up to messagesBytesMax. The rest is headroom for positions and for leaders
+	// Messages may fill the table up to maxMessagesBytes. The rest is headroom for positions and for leaders
 	// that write concurrently.
-	messagesBytesMax = TableBytesMax / 32 * 31
-	// If a message larger than smallBytesMax does not fit, the table keeps only the location of its record.
-	smallBytesMax = 64 << 10
+	maxMessagesBytes = MaxTableBytes / 32 * 31
+	// If a message larger than maxSmallBytes does not fit, the table keeps only the location of its record.
+	maxSmallBytes = 64 << 10
 
-	recentBytesMax  = 8 << 20 // size of the recent set
-	recentInlineMax = 4 << 10 // larger payloads are left out of the recent set and read from the log on delivery
+	maxRecentBytes  = 8 << 20 // size of the recent set
+	maxRecentInline = 4 << 10 // larger payloads are left out of the recent set and read from the log on delivery
 )
 
 // Table holds the latest value of each key, replicated to all gateways of the site. It is implemented by
@@ -75,10 +75,10 @@ type Config struct {
 
 // Index holds the retained messages of all topics. It implements fanout.Retained.
 type Index struct {
-	c       Config
-	limiter *retry.LogLimiter
-	refused *metrics.Counter // messages that were not retained because the table is full
-	missed  *metrics.Counter // messages that a new subscriber missed; the same counter as fanout.Config.Missed
+	c        Config
+	limiter  *retry.LogLimiter
+	rejected *metrics.Counter // messages that were not retained because the table is full
+	missed   *metrics.Counter // messages that a new subscriber missed; the same counter as fanout.Config.Missed
 
 	unstoredAdded chan struct{} // signaled when an unstored message is added
 	rescued       rescued
@@ -110,9 +110,9 @@ func New(c Config) *Index {
 		unstoredAdded: make(chan struct{}, 1), recent: map[string]value{}, caughtUp: map[metadata.PartitionID]int64{}, led: map[metadata.PartitionID]*progress{},
 		rescued: rescued{added: make(chan struct{}, 1), values: map[string]value{}, unsaved: map[string]value{},
 			ranges: map[metadata.PartitionID]rescuedRange{}, files: rescueFiles{dir: c.RescueDir}},
-		limit:   quota.Limit{Resource: "new retained messages (" + human.Bytes(recentBytesMax) + ")", Spare: recentBytesMax / 32, Report: c.Report},
-		refused: metric.Counter(c.Metrics, "cistern_mqtt_retained_refused_total", "Messages that were not retained because there are too many."),
-		missed:  fanout.MissedCounter(c.Metrics)}
+		limit:    quota.Limit{Resource: "new retained messages (" + human.Bytes(maxRecentBytes) + ")", Spare: maxRecentBytes / 32, Report: c.Report},
+		rejected: metric.Counter(c.Metrics, "cistern_mqtt_retained_refused_total", "Messages that were not retained because there are too many."),
+		missed:   fanout.MissedCounter(c.Metrics)}
 	if c.RescueDir != "" {
 		i.loadRescued()
 	}
@@ -134,8 +134,8 @@ func (i *Index) From(p metadata.PartitionID) int64 {
 }
 
 // position returns the offset up to which the table covers a partition's retained messages. If the table has
-// no position yet, isKnown is false, and the log must be read starting at offset.
-func (i *Index) position(p metadata.PartitionID) (offset int64, isKnown bool) {
+// no position yet, known is false, and the log must be read starting at offset.
+func (i *Index) position(p metadata.PartitionID) (offset int64, known bool) {
 	if v, ok := i.c.Table.Get(positionKey(p)); ok && len(v) == 8 {
 		return int64(binary.BigEndian.Uint64(v)), true
 	}
@@ -153,7 +153,7 @@ func (i *Index) committedPosition(p metadata.PartitionID) int64 {
 	if !i.c.Table.IsCommitted() {
 		return -1
 	}
-	if offset, isKnown := i.position(p); isKnown {
+	if offset, known := i.position(p); known {
 		return offset
 	}
 	return -1
@@ -170,7 +170,7 @@ func (i *Index) positions() (all []byte) {
 // Observe implements fanout.Retained.
 func (i *Index) Observe(m *record.Message) {
 	kind := kindOf(m)
-	if len(m.Payload) > recentInlineMax {
+	if len(m.Payload) > maxRecentInline {
 		kind = kindInLog
 	}
 	v := encode(m, kind)
@@ -180,7 +180,7 @@ func (i *Index) Observe(m *record.Message) {
 	if !v.isNewer(old) {
 		return
 	}
-	if kind == kindInline && i.bytes+i.growth(m.Topic, v) > recentBytesMax { // no space for the payload
+	if kind == kindInline && i.bytes+i.growth(m.Topic, v) > maxRecentBytes { // no space for the payload
 		v = encode(m, kindInLog)
 	}
 	i.putRecent(m, v)
@@ -189,7 +189,7 @@ func (i *Index) Observe(m *record.Message) {
 // growth returns the number of bytes by which storing v for topic would grow the recent set. i.mu must be
 // held.
 func (i *Index) growth(topic string, v value) int {
-	if old, isKnown := i.recent[topic]; isKnown {
+	if old, known := i.recent[topic]; known {
 		return len(v) - len(old)
 	}
 	return entryBytes + len(topic) + len(v)
@@ -199,9 +199,9 @@ func (i *Index) growth(topic string, v value) int {
 // be held.
 func (i *Index) putRecent(m *record.Message, v value) {
 	size := i.growth(m.Topic, v)
-	if _, isKnown := i.recent[m.Topic]; !isKnown {
-		if i.bytes+size > recentBytesMax && !i.admitRecent(m, size) {
-			i.refuse(m.Topic, reasonNoSpace)
+	if _, known := i.recent[m.Topic]; !known {
+		if i.bytes+size > maxRecentBytes && !i.admitRecent(m, size) {
+			i.reject(m.Topic, reasonNoSpace)
 			return
 		}
 		at, _ := slices.BinarySearch(i.topics, m.Topic)
@@ -214,17 +214,17 @@ func (i *Index) putRecent(m *record.Message, v value) {
 // entryBytes is the memory overhead per topic in the recent set.
 const entryBytes = 100
 
-// refuse counts and reports a message that cannot be retained. i.mu must be held.
-func (i *Index) refuse(topic, why string) {
-	i.refused.Inc()
-	i.reportProblem(topic, "was not retained: "+why)
+// reject counts and reports a message that cannot be retained. i.mu must be held.
+func (i *Index) reject(topic, reason string) {
+	i.rejected.Inc()
+	i.reportProblem(topic, "was not retained: "+reason)
 }
 
 // reportProblem records a message that did not fit, for Problem to report, and logs at most one per minute.
 // i.mu must be held.
 func (i *Index) reportProblem(topic, text string) {
 	i.problem, i.problemAt = fmt.Sprintf("the message on topic %.200q %s", topic, text), time.Now()
-	i.limiter.Log("no space", slog.LevelWarn, "mqtt: "+i.problem, "rejected", i.refused.Get())
+	i.limiter.Log("no space", slog.LevelWarn, "mqtt: "+i.problem, "rejected", i.rejected.Get())
 }
 
 // problemTTL is how long Problem keeps reporting a message. It is long because devices may publish retained
@@ -238,7 +238,7 @@ func (i *Index) Problem() string {
 	if i.problem == "" || time.Since(i.problemAt) >= problemTTL {
 		return ""
 	}
-	return fmt.Sprintf("%s (not retained since startup: %d)", i.problem, i.refused.Get())
+	return fmt.Sprintf("%s (not retained since startup: %d)", i.problem, i.rejected.Get())
 }
 
 // prune removes from memory the messages that the table now covers.
@@ -266,8 +266,8 @@ func (i *Index) isCovered(v value) bool {
 		return true
 	}
 	p, _ := v.header()
-	position, isKnown := i.position(p.partition)
-	return isKnown && p.offset < position && !v.isUnstored()
+	position, known := i.position(p.partition)
+	return known && p.offset < position && !v.isUnstored()
 }
 
 // latest returns the newest value of a topic, or nil.
@@ -278,9 +278,9 @@ func (i *Index) latest(topic string) value {
 	if rescued := i.rescued.get(topic); recent == nil || rescued != nil && !recent.isNewer(rescued) {
 		recent = rescued // for the same record, the recent value may hold only its location
 	}
-	isCovered := i.isCovered(recent) // must come before Table.Get
+	covered := i.isCovered(recent) // must come before Table.Get
 	stored, _ := i.c.Table.Get(topic)
-	if isCovered || !recent.isNewer(stored) {
+	if covered || !recent.isNewer(stored) {
 		return stored
 	}
 	return recent
@@ -362,12 +362,12 @@ func literalPrefix(filter string) (prefix string, isTopic bool) {
 
 // Count returns the number of topics with a retained message.
 func (i *Index) Count() (n int) {
-	isRetained := func(v value) bool {
+	retained := func(v value) bool {
 		p, _ := v.header()
 		return p.kind == kindInline || p.kind == kindInLog
 	}
 	for topic, v := range i.c.Table.Range("") {
-		if !isPosition(topic) && isRetained(v) {
+		if !isPosition(topic) && retained(v) {
 			n++
 		}
 	}
@@ -376,9 +376,9 @@ func (i *Index) Count() (n int) {
 	for topic, v := range i.recent {
 		stored, _ := i.c.Table.Get(topic)
 		switch {
-		case isRetained(v) && !isRetained(stored):
+		case retained(v) && !retained(stored):
 			n++
-		case !isRetained(v) && isRetained(stored):
+		case !retained(v) && retained(stored):
 			n--
 		}
 	}

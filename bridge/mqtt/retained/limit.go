@@ -24,7 +24,7 @@ const (
 func (v value) claim(topic string, size int, class int64, end func()) quota.Claim {
 	p, _ := v.header()
 	_, principal, _ := v.sender()
-	if len(v) > smallBytesMax {
+	if len(v) > maxSmallBytes {
 		class = rankLarge
 	}
 	return quota.Claim{Principal: principal, Name: topic, Size: int64(size), Rank: class + p.time, Evict: end}
@@ -45,38 +45,38 @@ func (i *Index) freeSpace(found map[string]value) (changes []table.Change) {
 	for topic, v := range all {
 		size += table.SizeOf(topic, v)
 	}
-	if size <= messagesBytesMax {
+	if size <= maxMessagesBytes {
 		return nil
 	}
 	var claims []quota.Claim
 	for topic, v := range all {
 		class := int64(rankNew)
-		_, isStored := i.c.Table.Get(topic)
-		if isStored {
+		_, stored := i.c.Table.Get(topic)
+		if stored {
 			class = rankKnown
 		}
 		claims = append(claims, v.claim(topic, table.SizeOf(topic, v), class, func() {
 			delete(found, topic)
-			if c := i.evict(topic, v, reasonNoSpace); isStored || c.Value != nil {
+			if c := i.evict(topic, v, reasonNoSpace); stored || c.Value != nil {
 				changes = append(changes, c)
 			}
 		}))
 	}
-	limit := quota.Limit{Resource: "retained messages (" + human.Bytes(TableBytesMax) + ")", Max: messagesBytesMax, Report: i.c.Report}
+	limit := quota.Limit{Resource: "retained messages (" + human.Bytes(MaxTableBytes) + ")", Max: maxMessagesBytes, Report: i.c.Report}
 	limit.Trim(slices.Values(claims))
 	return changes
 }
 
 // evict returns the table change that evicts a message. A large message remains available for as long as
 // its record does. A small one is no longer retained.
-func (i *Index) evict(topic string, v value, why string) table.Change {
-	if len(v) > smallBytesMax {
+func (i *Index) evict(topic string, v value, reason string) table.Change {
+	if len(v) > maxSmallBytes {
 		i.reportInLog(topic)
 		return table.Change{Key: topic, Value: v.withoutMessage()}
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	i.refuse(topic, why)
+	i.reject(topic, reason)
 	return table.Change{Key: topic}
 }
 

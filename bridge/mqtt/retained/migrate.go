@@ -75,15 +75,15 @@ func (i *Index) Import(ctx context.Context, messages map[string][]byte) error {
 	writes := [][]table.Change{nil} // writes[0] batches all small messages
 	for _, topic := range slices.Sorted(maps.Keys(messages)) {
 		c := table.Change{Key: topic, Value: messages[topic]}
-		if _, isStored := i.c.Table.Get(topic); isStored || topic == "" || !value(c.Value).isMigrated() {
+		if _, stored := i.c.Table.Get(topic); stored || topic == "" || !value(c.Value).isMigrated() {
 			continue
 		}
-		if size+table.SizeOf(topic, c.Value) > messagesBytesMax {
+		if size+table.SizeOf(topic, c.Value) > maxMessagesBytes {
 			i.rejectMigrated(topic)
 			continue
 		}
 		size += table.SizeOf(topic, c.Value)
-		if len(c.Value) > smallBytesMax {
+		if len(c.Value) > maxSmallBytes {
 			writes = append(writes, []table.Change{c})
 		} else {
 			writes[0] = append(writes[0], c)
@@ -105,5 +105,5 @@ func (i *Index) Import(ctx context.Context, messages map[string][]byte) error {
 func (i *Index) rejectMigrated(topic string) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	i.refuse(topic, "it was published before this gateway joined the site, and there is no space for it")
+	i.reject(topic, "it was published before this gateway joined the site, and there is no space for it")
 }

@@ -14,7 +14,7 @@ import (
 // timestamp in another partition.
 func TestMigrate(t *testing.T) {
 	var migrated map[string][]byte
-	large := strings.Repeat("x", 2*smallBytesMax)
+	large := strings.Repeat("x", 2*maxSmallBytes)
 	inSite(t, func(t *testing.T, s *site) {
 		g := s.start("a")
 		defer g.stop()

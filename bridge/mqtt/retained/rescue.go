@@ -20,12 +20,12 @@ type rescued struct {
 
 	mu     sync.Mutex
 	values map[string]value // by topic
-	bytes  int              // total size, as the table counts it; at most TableBytesMax
+	bytes  int              // total size, as the table counts it; at most MaxTableBytes
 	ranges map[metadata.PartitionID]rescuedRange
 
 	// Changes that have not been written to the files yet.
 	unsaved      map[string]value // a subset of values
-	isChanged    bool             // values or ranges have changed
+	changed      bool             // values or ranges have changed
 	needsRewrite bool             // the files contain obsolete values, or the last write failed
 
 	saving sync.Mutex // held while adding or removing messages, until the change is in the files
@@ -44,7 +44,7 @@ type rescuedRange struct {
 // Rescue copies a log's retained messages below start to memory and to Config.RescueDir, unless the table
 // already has them. Register it with [segstore.Store.BeforeFree]: when the disk is nearly full or retention
 // is short, a burst can push records out of the log before the next update. If this gateway leads the
-// partition, Run then writes the messages to the table immediately. Messages in excess of TableBytesMax are
+// partition, Run then writes the messages to the table immediately. Messages in excess of MaxTableBytes are
 // not retained; see [Index.Problem].
 func (i *Index) Rescue(log *segstore.Log, start int64) {
 	p := log.Partition()
@@ -73,7 +73,7 @@ func (i *Index) Rescue(log *segstore.Log, start int64) {
 		for topic, v := range found {
 			if !i.rescued.put(topic, v) {
 				i.mu.Lock()
-				i.refuse(topic, "there was no space for it, and retention has deleted its record")
+				i.reject(topic, "there was no space for it, and retention has deleted its record")
 				i.mu.Unlock()
 			}
 		}
@@ -90,7 +90,7 @@ func (i *Index) safelyCoveredOffset(log *segstore.Log) int64 {
 	if i.c.Table.IsCommitted() {
 		return i.From(log.Partition())
 	}
-	return min(i.From(log.Partition()), log.TailOffset(TableBytesMax))
+	return min(i.From(log.Partition()), log.TailOffset(MaxTableBytes))
 }
 
 // cleanUpRescued removes the messages that the table covers from memory and from the files.
@@ -115,7 +115,7 @@ func (i *Index) pruneRescued() {
 		}
 		if position >= one.to || i.c.Store.Log(p) != one.log {
 			delete(r.ranges, p)
-			r.isChanged, r.needsRewrite = true, true
+			r.changed, r.needsRewrite = true, true
 			continue
 		}
 		keepFrom[p] = position
@@ -126,7 +126,7 @@ func (i *Index) pruneRescued() {
 			r.bytes -= table.SizeOf(topic, v)
 			delete(r.values, topic)
 			delete(r.unsaved, topic)
-			r.isChanged, r.needsRewrite = true, true
+			r.changed, r.needsRewrite = true, true
 		}
 	}
 }
@@ -139,13 +139,13 @@ const inMemoryKey = "retained/in-memory"
 // be held.
 func (i *Index) saveRescued() {
 	r := &i.rescued
-	f, isComplete := r.takeChanges()
+	f, complete := r.takeChanges()
 	if f == nil || r.files.dir == "" {
 		return
 	}
 	f.Store = i.c.Store.ID()
 	write := r.files.add
-	if isComplete {
+	if complete {
 		write = r.files.replace
 	}
 	err := write(f)
@@ -163,25 +163,25 @@ func (i *Index) saveRescued() {
 	}
 }
 
-// takeChanges returns the next file to write, or nil if nothing has changed. If isComplete is true, the file
+// takeChanges returns the next file to write, or nil if nothing has changed. If complete is true, the file
 // replaces all others. r.saving must be held.
-func (r *rescued) takeChanges() (f *rescueFile, isComplete bool) {
+func (r *rescued) takeChanges() (f *rescueFile, complete bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.isChanged {
+	if !r.changed {
 		return nil, false
 	}
 	f = &rescueFile{Values: r.unsaved}
 	// Superseded values stay in the files, so the files are rewritten once they reach twice the necessary
 	// size.
-	if isComplete = r.needsRewrite || r.files.bytes >= 2*r.bytes; isComplete {
+	if complete = r.needsRewrite || r.files.bytes >= 2*r.bytes; complete {
 		f.Values = maps.Clone(r.values)
 	}
 	for p, one := range r.ranges {
 		f.Ranges = append(f.Ranges, savedRange{Partition: p, Log: one.log.Number(), From: one.from, To: one.to, HasGap: one.hasGap})
 	}
-	r.unsaved, r.isChanged, r.needsRewrite = map[string]value{}, false, false
-	return f, isComplete
+	r.unsaved, r.changed, r.needsRewrite = map[string]value{}, false, false
+	return f, complete
 }
 
 // loadRescued reads the files left by the previous run, without modifying them.
@@ -212,7 +212,7 @@ func (i *Index) loadRescued() {
 	if len(i.c.Store.State().Get(inMemoryKey)) > 0 {
 		i.c.Logger.Warn("mqtt: retained messages may be missing: they were only in memory when the gateway stopped", incident.StateLost.Attr())
 	}
-	r.isChanged, r.needsRewrite = true, true
+	r.changed, r.needsRewrite = true, true
 }
 
 // put stores a value unless a newer one exists. It returns false if there is no space.
@@ -224,7 +224,7 @@ func (r *rescued) put(topic string, v value) bool {
 		return true
 	}
 	bytes := r.bytes + table.SizeOf(topic, v) - table.SizeOf(topic, old)
-	if bytes > TableBytesMax {
+	if bytes > MaxTableBytes {
 		return false
 	}
 	r.values[topic], r.unsaved[topic], r.bytes = v, v, bytes
@@ -271,7 +271,7 @@ func (r *rescued) rangeFor(log *segstore.Log) rescuedRange {
 func (r *rescued) setRange(last rescuedRange) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.ranges[last.log.Partition()], r.isChanged = last, true
+	r.ranges[last.log.Partition()], r.changed = last, true
 	retry.Wake(r.added)
 }
 

@@ -54,7 +54,7 @@ func (s *site) displaceAll() {
 
 // A burst pushes records out of the log before their retained messages reach the table.
 func TestBurstDisplacesRecords(t *testing.T) {
-	want := map[string]string{"valve": "closed", "recipe": strings.Repeat("x", 2*recentInlineMax)}
+	want := map[string]string{"valve": "closed", "recipe": strings.Repeat("x", 2*maxRecentInline)}
 	burst := func(s *site, g *gateway) {
 		s.publish(0, "valve", "closed")
 		s.publish(0, "recipe", want["recipe"])
@@ -135,14 +135,14 @@ func TestManyRescuedMessages(t *testing.T) {
 			}
 			s.displaceAll()
 		}
-		fitting := messagesBytesMax / (size + 200)
+		fitting := maxMessagesBytes / (size + 200)
 		publish(0, fitting)
 		if got := len(g.retained("#")); got != fitting || g.Problem() != "" {
 			t.Errorf("%d of %d messages are retained, and the problem is %q", got, fitting, g.Problem())
 		}
 		publish(fitting, fitting+20)
-		if got := len(g.retained("#")); got+int(g.refused.Get()) != fitting+20 || g.Problem() == "" {
-			t.Errorf("of %d messages, %d are retained and %d rejected, and the problem is %q", fitting+20, got, g.refused.Get(), g.Problem())
+		if got := len(g.retained("#")); got+int(g.rejected.Get()) != fitting+20 || g.Problem() == "" {
+			t.Errorf("of %d messages, %d are retained and %d rejected, and the problem is %q", fitting+20, got, g.rejected.Get(), g.Problem())
 		}
 	})
 }

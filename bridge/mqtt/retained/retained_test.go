@@ -80,7 +80,7 @@ func TestOutdatedMessageIsCorrected(t *testing.T) {
 		time.Sleep(2 * updateInterval)
 		s.publish(0, "valve", "closed")
 		time.Sleep(time.Minute)
-		s.isDown.Store(true)
+		s.down.Store(true)
 		c := &recorder{got: map[string]string{}}
 		r := g.fanout.Join(c, "", nil)
 		defer r.Leave()
@@ -93,7 +93,7 @@ func TestOutdatedMessageIsCorrected(t *testing.T) {
 			if got := c.got["valve"]; got != want {
 				t.Errorf("got %q, want %q", got, want)
 			}
-			s.isDown.Store(false)
+			s.down.Store(false)
 		}
 	})
 }
@@ -276,7 +276,7 @@ func TestLargeMessage(t *testing.T) {
 func TestTooManyLargeMessages(t *testing.T) {
 	inGateway(t, func(t *testing.T, s *site, g *gateway) {
 		picture := strings.Repeat("x", 900_000)
-		fit := messagesBytesMax / len(picture)
+		fit := maxMessagesBytes / len(picture)
 		for n := range fit + 1 {
 			s.publish(0, fmt.Sprint("camera/", n), picture)
 			time.Sleep(2 * updateInterval)
@@ -286,8 +286,8 @@ func TestTooManyLargeMessages(t *testing.T) {
 			t.Errorf("got %d messages and the problem %q, want %d and %s", len(got), g.Problem(), fit+1, last)
 		}
 		s.expireRecords()
-		if got := g.retained("camera/+"); len(got) != fit || g.refused.Get() != 1 || !strings.Contains(g.Problem(), last) {
-			t.Errorf("got %d messages, %d rejected, problem %q; want %d, 1, %s", len(got), g.refused.Get(), g.Problem(), fit, last)
+		if got := g.retained("camera/+"); len(got) != fit || g.rejected.Get() != 1 || !strings.Contains(g.Problem(), last) {
+			t.Errorf("got %d messages, %d rejected, problem %q; want %d, 1, %s", len(got), g.rejected.Get(), g.Problem(), fit, last)
 		}
 		time.Sleep(problemTTL)
 		if p := g.Problem(); p != "" {
@@ -319,7 +319,7 @@ func (s *site) expireRecords() {
 // A large message in an unavailable partition is counted as missed.
 func TestLargeMessageIsMissed(t *testing.T) {
 	x := New(Config{Table: &fakeTable{s: &site{}}, Logs: func(metadata.PartitionID) (fanout.Log, error) { return nil, errors.New("unreachable") }})
-	x.Observe(&record.Message{Topic: "camera", Payload: make([]byte, recentInlineMax+1)})
+	x.Observe(&record.Message{Topic: "camera", Payload: make([]byte, maxRecentInline+1)})
 	if m, missed := x.Get("camera"), x.missed.Get(); m != nil || missed != 1 {
 		t.Errorf("got message %v, %d missed, want none and 1", m, missed)
 	}
@@ -361,8 +361,8 @@ func TestFullTable(t *testing.T) {
 			s.publish(0, topic, "x")
 			time.Sleep(2 * updateInterval)
 		}
-		if got := g.retained("#"); len(got) != 2 || got["3"] != "" || g.refused.Get() != 1 {
-			t.Errorf("got %v, %d rejected, want topics 1 and 2, 1 rejected", got, g.refused.Get())
+		if got := g.retained("#"); len(got) != 2 || got["3"] != "" || g.rejected.Get() != 1 {
+			t.Errorf("got %v, %d rejected, want topics 1 and 2, 1 rejected", got, g.rejected.Get())
 		}
 		s.publish(0, "1", "")
 		time.Sleep(2 * updateInterval)
@@ -393,7 +393,7 @@ func TestGreedyPublisher(t *testing.T) {
 					}
 					time.Sleep(2 * updateInterval)
 				}
-				flood := TableBytesMax / test.size
+				flood := MaxTableBytes / test.size
 				publish("devices", "valve/%d", 0, 25, 30_000)
 				publish(test.user, test.topic, 0, flood, test.size)
 				publish("devices", "valve/%d", 25, 50, 30_000)
@@ -405,8 +405,8 @@ func TestGreedyPublisher(t *testing.T) {
 						valves++
 					}
 				}
-				if valves != 50 || size > TableBytesMax || size < TableBytesMax*9/10 {
-					t.Errorf("the table has %d devices in %d bytes, want 50 in a little less than %d", valves, size, TableBytesMax)
+				if valves != 50 || size > MaxTableBytes || size < MaxTableBytes*9/10 {
+					t.Errorf("the table has %d devices in %d bytes, want 50 in a little less than %d", valves, size, MaxTableBytes)
 				}
 			})
 		})
@@ -419,15 +419,15 @@ func TestRecentIsLimited(t *testing.T) {
 	x := New(Config{Table: &fakeTable{s: &site{}}, Logger: slog.New(slog.DiscardHandler)})
 	const topics = 4000
 	for n := range int64(2 * topics) {
-		payload := make([]byte, 1+n/topics*(recentInlineMax-1))
+		payload := make([]byte, 1+n/topics*(maxRecentInline-1))
 		x.Observe(&record.Message{Topic: fmt.Sprintf("%05d", n%topics), Payload: payload, Offset: n})
 	}
 	size := 0
 	for topic, v := range x.recent {
 		size += entryBytes + len(topic) + len(v)
 	}
-	if size > recentBytesMax || size != x.bytes || len(x.recent) != topics {
-		t.Errorf("%d topics take %d bytes, and %d were counted, want %d topics in at most %d bytes", len(x.recent), size, x.bytes, topics, recentBytesMax)
+	if size > maxRecentBytes || size != x.bytes || len(x.recent) != topics {
+		t.Errorf("%d topics take %d bytes, and %d were counted, want %d topics in at most %d bytes", len(x.recent), size, x.bytes, topics, maxRecentBytes)
 	}
 }
 

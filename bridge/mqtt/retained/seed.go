@@ -35,8 +35,8 @@ func (i *Index) Seed(ctx context.Context, messages []*record.Message, replaces b
 		if m.Expires.IsZero() && !replaces {
 			m.Time = time.UnixMilli(0) // older than the records in other partitions, whatever their timestamps
 		}
-		old, isStored := i.c.Table.Get(m.Topic)
-		if h, _ := value(old).header(); !isStored || replaces || h.offset < 0 { // a negative offset is from an earlier seed
+		old, stored := i.c.Table.Get(m.Topic)
+		if h, _ := value(old).header(); !stored || replaces || h.offset < 0 { // a negative offset is from an earlier seed
 			found[p][m.Topic] = encode(m, kindOf(m))
 		}
 	}
@@ -54,8 +54,8 @@ func CheckSeed(messages []*record.Message) error {
 	for _, m := range messages {
 		size += int64(table.SizeOf(m.Topic, encode(m, kindInline)))
 	}
-	if size > messagesBytesMax {
-		return fmt.Errorf("they total %s, but a gateway keeps at most %s", human.Bytes(size), human.Bytes(messagesBytesMax))
+	if size > maxMessagesBytes {
+		return fmt.Errorf("they total %s, but a gateway keeps at most %s", human.Bytes(size), human.Bytes(maxMessagesBytes))
 	}
 	return nil
 }

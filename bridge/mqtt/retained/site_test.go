@@ -37,7 +37,7 @@ type site struct {
 	leader    atomic.Pointer[string] // leader of all partitions
 	principal quota.Principal        // principal of the messages published next
 	isUnset   bool                   // the clock is not set and reads 1970
-	isDown    atomic.Bool            // no partition can be read
+	down      atomic.Bool            // no partition can be read
 	failures  int                    // number of initial writes that fail on a newly started gateway
 	dir       string                 // parent of each gateway's RescueDir; "" for none
 
@@ -103,7 +103,7 @@ func (s *site) close() {
 }
 
 func (s *site) log(p metadata.PartitionID) (fanout.Log, error) {
-	if s.isDown.Load() {
+	if s.down.Load() {
 		return nil, errors.New("no gateway is responding")
 	}
 	return s.store.Log(p), nil
@@ -149,7 +149,7 @@ type gateway struct {
 	table  *fakeTable
 	stop   func()
 
-	isStopped atomic.Bool
+	stopped atomic.Bool
 }
 
 func (s *site) start(name string) *gateway {
@@ -162,7 +162,7 @@ func (s *site) start(name string) *gateway {
 	}
 	g.Index = New(c)
 	s.store.BeforeFree(func(log *segstore.Log, start int64) {
-		if !g.isStopped.Load() {
+		if !g.stopped.Load() {
 			g.Rescue(log, start)
 		}
 	})
@@ -174,7 +174,7 @@ func (s *site) start(name string) *gateway {
 		cancel()
 		running.Wait()
 		g.fanout.Wait()
-		g.isStopped.Store(true)
+		g.stopped.Store(true)
 	})
 	synctest.Wait() // otherwise it depends on the scheduler whether the first update includes the test's first message
 	return g
@@ -219,9 +219,9 @@ type fakeTable struct {
 	disconnected bool           // the gateway is disconnected
 	parked       []table.Change // its changes since then
 
-	view          map[string][]byte // if not nil, Get reads from this instead of the table until the next write
-	isUncommitted bool
-	failures      int // number of upcoming writes that fail
+	view        map[string][]byte // if not nil, Get reads from this instead of the table until the next write
+	uncommitted bool
+	failures    int // number of upcoming writes that fail
 
 	afterRange func(prefix string) // called after Range has read the table
 }
@@ -241,14 +241,14 @@ func (f *fakeTable) Get(key string) ([]byte, bool) {
 func (f *fakeTable) IsCommitted() bool {
 	f.s.mu.Lock()
 	defer f.s.mu.Unlock()
-	return !f.isUncommitted
+	return !f.uncommitted
 }
 
 // show makes Get return values from view instead of the table. Pass nil to undo it.
-func (f *fakeTable) show(view map[string][]byte, isCommitted bool) {
+func (f *fakeTable) show(view map[string][]byte, committed bool) {
 	f.s.mu.Lock()
 	defer f.s.mu.Unlock()
-	f.view, f.isUncommitted = view, !isCommitted
+	f.view, f.uncommitted = view, !committed
 }
 
 // snapshot returns a copy of the table.

@@ -29,8 +29,8 @@ func (i *Index) RetainUnstored(u record.Unstored) {
 	if !v.isNewer(old) {
 		return
 	}
-	if len(old) > 0 && i.bytes+len(v)-len(old) > recentBytesMax {
-		i.refuse(u.Message.Topic, reasonNoSpace)
+	if len(old) > 0 && i.bytes+len(v)-len(old) > maxRecentBytes {
+		i.reject(u.Message.Topic, reasonNoSpace)
 		return
 	}
 	i.putRecent(u.Message, v)

@@ -150,12 +150,12 @@ func (i *Index) isDue(log *segstore.Log, g *progress) bool {
 	if now.Before(g.retryAt) || !i.c.Table.IsCommitted() { // an update would omit messages that a truncation later removes
 		return false
 	}
-	position, isKnown := i.position(log.Partition())
+	position, known := i.position(log.Partition())
 	rescued := i.rescued.rangeFor(log)
-	if !isKnown && rescued.to > 0 { // the log now starts after messages that never reached the table
+	if !known && rescued.to > 0 { // the log now starts after messages that never reached the table
 		position = rescued.from
 	}
-	if g.saved < 0 || isKnown && position != g.saved { // another gateway was the leader, or its update arrived late
+	if g.saved < 0 || known && position != g.saved { // another gateway was the leader, or its update arrived late
 		g.next, g.saved = position, position
 		return position != log.HighWatermark()
 	}
@@ -265,13 +265,13 @@ func (i *Index) warnLost(p metadata.PartitionID, from, next int64, err error) {
 
 // read adds the retained messages of one batch, starting at offset from.
 func (c *collector) read(p metadata.PartitionID, records *batch.RawReader, one []byte, from int64) error {
-	if err := records.Reset(one, batch.DecodedBytesMax); err != nil {
+	if err := records.Reset(one, batch.MaxDecodedBytes); err != nil {
 		return err
 	}
 	if !records.Contains(record.HeaderRetain) {
 		return nil
 	}
-	for r, err := range batch.Records(one, batch.DecodedBytesMax) {
+	for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
 		if err != nil {
 			return err
 		}
@@ -320,7 +320,7 @@ func (i *Index) put(ctx context.Context, p metadata.PartitionID, g *progress, fo
 		if err := i.putAll(ctx, []table.Change{positionChange(p, next)}); err != nil {
 			return err
 		}
-		if now, isKnown := i.position(p); !isKnown || now != next {
+		if now, known := i.position(p); !known || now != next {
 			return errUnreachable
 		}
 		// The local table may have been missing the previous leader's last update. It now includes every
@@ -342,7 +342,7 @@ func (i *Index) putMessages(ctx context.Context, found map[string]value, positio
 	freeing, small := i.freeSpace(found), []table.Change{}
 	writes := [][]table.Change{freeing}
 	for topic, v := range found {
-		if len(v) > smallBytesMax { // two of them may not fit in one segment
+		if len(v) > maxSmallBytes { // two of them may not fit in one segment
 			writes = append(writes, []table.Change{{Key: topic, Value: v}})
 		} else {
 			small = append(small, i.changeFor(topic, v))
@@ -377,10 +377,10 @@ func positionChange(p metadata.PartitionID, offset int64) table.Change {
 
 // needsWrite reports whether v must be written to the table.
 func (i *Index) needsWrite(topic string, v value) bool {
-	old, isStored := i.c.Table.Get(topic)
+	old, stored := i.c.Table.Get(topic)
 	p, _ := v.header()
 	switch {
-	case !isStored:
+	case !stored:
 		return p.kind != kindDeleted || i.isSpread(topic, p)
 	case !v.isNewer(old):
 		return false
@@ -410,20 +410,20 @@ func (i *Index) changeFor(topic string, v value) table.Change {
 // putAll writes changes to the table. Messages that do not fit are evicted.
 func (i *Index) putAll(ctx context.Context, changes []table.Change) error {
 	i.c.Table.PutAll(ctx, changes)
-	var refused []table.Change
+	var rejected []table.Change
 	for _, c := range changes {
 		switch {
 		case c.Err == nil:
 		case !isPosition(c.Key) && len(c.Value) > 0 && isNoSpace(c.Err):
-			refused = append(refused, i.evict(c.Key, c.Value, c.Err.Error()))
+			rejected = append(rejected, i.evict(c.Key, c.Value, c.Err.Error()))
 		default:
 			return c.Err
 		}
 	}
-	if refused == nil {
+	if rejected == nil {
 		return nil
 	}
-	return i.putAll(ctx, refused) // overwrite the older messages on these topics
+	return i.putAll(ctx, rejected) // overwrite the older messages on these topics
 }
 
 // reset handles a log that ends before the position in the table, either because its stream was removed and
@@ -492,7 +492,7 @@ func (i *Index) canDelete(topic string, v value, ends map[expiring]time.Time) bo
 	case p.kind == kindInLog && p.offset < log.StartOffset():
 		i.mu.Lock()
 		defer i.mu.Unlock()
-		i.refuse(topic, "there was no space for it, and retention has deleted its record")
+		i.reject(topic, "there was no space for it, and retention has deleted its record")
 		return true
 	case p.kind == kindInLog:
 		i.reportInLog(topic)
@@ -505,8 +505,8 @@ func (i *Index) canDelete(topic string, v value, ends map[expiring]time.Time) bo
 		return m != nil && m.Expired(now)
 	}
 	key := expiring{topic, p.offset}
-	end, isKnown := i.expiries[key]
-	if !isKnown {
+	end, known := i.expiries[key]
+	if !known {
 		end = m.Expires
 	}
 	ends[key] = end

@@ -129,10 +129,10 @@ func (d *Durable) handleDue(id string) {
 		d.mu.Unlock()
 		return
 	}
-	isDead := d.isDead(e.Process)
+	dead := d.isDead(e.Process)
 	switch {
-	case e.Process == d.process, isDead && d.c.Table.Leads():
-	case isDead || !e.Connected:
+	case e.Process == d.process, dead && d.c.Table.Leads():
+	case dead || !e.Connected:
 		d.scheduleAt(id, d.clock.now()+ms(recheckDelay))
 		fallthrough
 	default:
@@ -140,7 +140,7 @@ func (d *Durable) handleDue(id string) {
 		return
 	}
 	cl = d.setEntry(id, e)
-	if e.Connected || isDead {
+	if e.Connected || dead {
 		d.adopt(&cl.entry)
 	}
 	d.handleOffline(cl)
@@ -223,7 +223,7 @@ func (d *Durable) publishOldWill(ctx context.Context, id string, e *entry) {
 		return
 	}
 	d.mu.Lock()
-	if !will.Message.Retain && (d.oldWills[id] != nil || len(d.oldWills) < unwrittenMax) {
+	if !will.Message.Retain && (d.oldWills[id] != nil || len(d.oldWills) < maxUnwritten) {
 		d.oldWills[id] = will
 	}
 	d.mu.Unlock()

@@ -19,7 +19,7 @@ import (
 type Config struct {
 	Table   *table.Table              // holds the sessions; must be configured with Choose
 	Gateway string                    // name of this gateway
-	IsAlive func(gateway string) bool // reports whether another gateway of the site is alive; nil for a standalone gateway
+	Alive   func(gateway string) bool // reports whether another gateway of the site is alive; nil for a standalone gateway
 	Publish Publish                   // publishes wills
 	Report  func(quota.Shortage)      // may be nil
 	Logger  *slog.Logger
@@ -38,7 +38,7 @@ type Config struct {
 	MayPark func() bool
 
 	// Live returns the positions of the live tails. Idle clients have received all records below them; see
-	// Client.IsIdle. If Live is nil, positions are saved only by Save and Close.
+	// Client.Idle. If Live is nil, positions are saved only by Save and Close.
 	Live func() map[metadata.PartitionID]int64
 }
 
@@ -69,7 +69,7 @@ type Durable struct {
 	failure       error               // the first error since stalledAt, or nil
 	due           map[string]uint64   // when each offline client's will is due or its session expires, by session key
 	nextDue       uint64              // no later than the earliest time in due
-	oldWills      map[string]*Will    // wills that publishOldWill has not stored yet, by session key; at most unwrittenMax
+	oldWills      map[string]*Will    // wills that publishOldWill has not stored yet, by session key; at most maxUnwritten
 	lostWills     int
 	expired       int // number of sessions that have expired
 	lastRejection rejection
@@ -80,7 +80,7 @@ type Durable struct {
 	// ownersMu guards newOwners, the owners that are not in Config.IDOwners yet. The only lock acquired under
 	// it is that table's.
 	ownersMu  sync.Mutex
-	newOwners map[string]idOwner // by client ID; at most unwrittenMax
+	newOwners map[string]idOwner // by client ID; at most maxUnwritten
 	ownerWork chan struct{}      // signaled when there are new owners
 
 	// State of this process's own entry; see the process type.
@@ -98,7 +98,7 @@ type client struct {
 	changes int           // sequence number of the last change to entry
 	written int           // sequence number of the last change written to the table
 	parked  int           // sequence number of the last change written to Config.Parked
-	isDirty bool          // in Durable.dirty
+	dirty   bool          // in Durable.dirty
 	err     error         // why the last change will not be written, if it will not
 	outcome chan struct{} // closed after the next write; nil if no caller is waiting
 
@@ -127,8 +127,8 @@ func (cl *client) isAdoptedBy(e *entry) bool { return !e.Connected && e.Adopted 
 // New returns a Durable. It is usable only while Run is running.
 func New(c Config) *Durable {
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
-	if c.IsAlive == nil {
-		c.IsAlive = func(string) bool { return false }
+	if c.Alive == nil {
+		c.Alive = func(string) bool { return false }
 	}
 	s := &Durable{c: c, parkWork: make(chan struct{}, 1), process: rand.Uint32(), ready: make(chan struct{}), work: make(chan struct{}, 1),
 		clock: clock{start: time.Now()}, clients: map[string]*client{}, processes: map[uint32]*process{}, due: map[string]uint64{}, oldWills: map[string]*Will{}}
@@ -213,13 +213,13 @@ func (d *Durable) tick() {
 
 // release removes a disconnected client from memory once its entry is in the table. d.mu must be held.
 func (d *Durable) release(cl *client) {
-	e, isKnown := d.stored(cl.id)
+	e, known := d.stored(cl.id)
 	_, scheduled := d.due[cl.id]
-	if !isKnown && scheduled && cl.entry.Will != nil {
+	if !known && scheduled && cl.entry.Will != nil {
 		return // the client's will is not published yet and did not fit in the table
 	}
 	d.dropClient(cl.id)
-	if isKnown && !scheduled {
+	if known && !scheduled {
 		d.schedule(cl.id, e) // if the client's new gateway has died, findDead did not schedule it
 	}
 }
@@ -265,8 +265,8 @@ func (d *Durable) reconcile(id string) (toClose *Client) {
 // has no entry. d.mu must be held.
 func (d *Durable) reconcileConnected(cl *client, e *entry) (toClose *Client) {
 	if e == nil { // the other gateways have declared this one dead and removed the session
-		isOld := d.clock.now() >= cl.entry.opened+ms(ReconnectGrace) // otherwise the local table is not up to date
-		if cl.written == 0 || cl.written < cl.changes || !isOld {
+		old := d.clock.now() >= cl.entry.opened+ms(ReconnectGrace) // otherwise the local table is not up to date
+		if cl.written == 0 || cl.written < cl.changes || !old {
 			return nil
 		}
 		e = &entry{version: cl.entry.version, Adopted: cl.entry.opened}
@@ -286,11 +286,11 @@ func (d *Durable) reconcileConnected(cl *client, e *entry) (toClose *Client) {
 		d.change(cl)
 		return nil
 	}
-	isKnown := cl.successor != nil
+	known := cl.successor != nil
 	// The client has connected to another gateway, or its will has been published. It must be made to
 	// reconnect, because most clients announce that they are back only when they do.
 	cl.successor = e
-	if isKnown {
+	if known {
 		return nil
 	}
 	return cl.conn

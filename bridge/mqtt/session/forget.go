@@ -21,20 +21,20 @@ func (d *Durable) Forget(ctx context.Context, id string) error {
 	_, hasOwner := d.findOwner(id)
 	delete(d.newOwners, id)
 	d.ownersMu.Unlock()
-	isKnown := hasOwner
+	known := hasOwner
 	for _, key := range d.keys.lookup(id) {
 		d.mu.Lock()
 		cl, number, err := d.endSession(key)
 		d.mu.Unlock()
 		if cl != nil {
-			isKnown, err = true, d.await(ctx, cl, number)
+			known, err = true, d.await(ctx, cl, number)
 		}
 		if err != nil {
 			return err
 		}
 	}
 	switch {
-	case !isKnown:
+	case !known:
 		return fmt.Errorf("%w: %q", ErrUnknownClient, id)
 	case hasOwner:
 		return d.c.IDOwners.Delete(ctx, id)

@@ -104,7 +104,7 @@ func (d *Durable) ClaimID(id string, o Owner, replaces string) {
 	d.ownersMu.Lock()
 	defer d.ownersMu.Unlock()
 	old, ok := d.findOwner(id)
-	if ok && !claim.mayReplace(old) || len(d.newOwners) >= unwrittenMax {
+	if ok && !claim.mayReplace(old) || len(d.newOwners) >= maxUnwritten {
 		return
 	}
 	if ok && old.User == o.User {
@@ -148,9 +148,9 @@ func (d *Durable) maintainOwners(ctx context.Context) {
 // After any other error they stay in memory.
 func (d *Durable) writeOwners(ctx context.Context) bool {
 	d.ownersMu.Lock()
-	isIdle := len(d.newOwners) == 0
+	idle := len(d.newOwners) == 0
 	d.ownersMu.Unlock()
-	if isIdle {
+	if idle {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)

@@ -27,7 +27,7 @@ func ClientID(key string) string {
 type KeyUse struct {
 	Key string
 	Owner
-	IsConnected bool
+	Connected bool
 }
 
 // keyIndex maps a client ID to its session keys. The zero value is empty.
@@ -45,8 +45,8 @@ func (x *keyIndex) set(key string, exists bool) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	keys := x.byID[id]
-	switch i, isKnown := slices.BinarySearch(keys, key); {
-	case exists == isKnown:
+	switch i, known := slices.BinarySearch(keys, key); {
+	case exists == known:
 	case exists:
 		if x.byID == nil {
 			x.byID = map[string][]string{}
@@ -75,7 +75,7 @@ func (d *Durable) Keys(ctx context.Context, id string) (uses []KeyUse, err error
 	defer d.mu.Unlock()
 	for _, key := range d.keys.lookup(id) {
 		if e := d.find(key); d.isInUse(e) {
-			uses = append(uses, KeyUse{Key: key, Owner: e.Owner, IsConnected: d.isConnected(e)})
+			uses = append(uses, KeyUse{Key: key, Owner: e.Owner, Connected: d.isConnected(e)})
 		}
 	}
 	return uses, nil
@@ -95,8 +95,8 @@ func (d *Durable) isConnected(e *entry) bool { return e.Connected && !d.isDead(e
 // indexKey adds a key to the index if the table or this gateway has an entry for it, and removes it
 // otherwise. d.mu must be held.
 func (d *Durable) indexKey(key string) {
-	_, isStored := d.c.Table.Get(key)
-	d.keys.set(key, isStored || d.clients[key] != nil)
+	_, stored := d.c.Table.Get(key)
+	d.keys.set(key, stored || d.clients[key] != nil)
 }
 
 // dropClient removes a client from this gateway's memory. d.mu must be held.

@@ -14,7 +14,7 @@ import (
 // While a gateway is disconnected from the site, its client connects to another gateway and then disconnects.
 // Whether or not the old connection is still open on the first gateway, its session never replaces the newer
 // one and its will is not published.
-func TestFormerGatewayKeepsNewerSession(t *testing.T) {
+func TestPreviousGatewayKeepsNewerSession(t *testing.T) {
 	for _, tc := range []struct{ hasWill, hasEnded, saves bool }{{true, true, false}, {true, false, false}, {false, false, false}, {false, false, true}} {
 		inSite(t, func(t *testing.T, s *site) {
 			previous, old, next := s.stores[0], s.device("valve", 3600), s.device("valve", 3600) // one client with two connections

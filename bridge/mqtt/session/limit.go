@@ -28,8 +28,8 @@ const (
 	rankAbandoned // its client has never reconnected, like clients that pick a new ID on every start
 )
 
-func newLimit(resource string, bytesMax int, report func(quota.Shortage)) quota.Limit {
-	return quota.Limit{Resource: fmt.Sprintf("%s (%s)", resource, human.Bytes(int64(bytesMax))), Spare: int64(bytesMax / spareDivisor), Report: report}
+func newLimit(resource string, maxBytes int, report func(quota.Shortage)) quota.Limit {
+	return quota.Limit{Resource: fmt.Sprintf("%s (%s)", resource, human.Bytes(int64(maxBytes))), Spare: int64(maxBytes / spareDivisor), Report: report}
 }
 
 // admit returns an error if a client's entry may not change from old to value. It may evict other sessions to
@@ -51,7 +51,7 @@ func (d *Durable) admit(cl *client, old, value []byte, used *int) error {
 		}
 	}
 	wanted := quota.Claim{Principal: cl.entry.Principal(), Name: ClientID(cl.id), Size: int64(growth), Rank: rankWanted}
-	if _, bytesMax := d.c.Table.Usage(); float64(*used+growth) > fraction*float64(bytesMax) && !d.limit.Admit(wanted, claims) {
+	if _, maxBytes := d.c.Table.Usage(); float64(*used+growth) > fraction*float64(maxBytes) && !d.limit.Admit(wanted, claims) {
 		return errQuota
 	}
 	*used += growth
@@ -77,7 +77,7 @@ func (d *Durable) claim(id string, value []byte, used *int) (quota.Claim, bool) 
 }
 
 // evict evicts a client by ending its session and closing its connection. d.mu must be held.
-func (d *Durable) evict(id string, isConnected bool) {
+func (d *Durable) evict(id string, connected bool) {
 	d.lastRejection.record(id, errQuota)
 	if cl := d.clients[id]; cl != nil && cl.conn != nil {
 		cl.entry.State, cl.entry.Expiry = nil, 0
@@ -85,7 +85,7 @@ func (d *Durable) evict(id string, isConnected bool) {
 		go cl.conn.Evict() // in a goroutine because it locks the connection
 		return
 	}
-	if cl, _, _ := d.endSession(id); cl != nil && !isConnected {
+	if cl, _, _ := d.endSession(id); cl != nil && !connected {
 		cl.entry.Expiry = 0 // no gateway needs to learn that the session ended, so remove the entry immediately
 		delete(d.due, id)
 	}
@@ -94,9 +94,9 @@ func (d *Durable) evict(id string, isConnected bool) {
 // trimOwners evicts client IDs of the principal that has the most, if Config.IDOwners is nearly full. IDs in
 // regular use are evicted last.
 func (d *Durable) trimOwners() (changes []table.Change) {
-	used, bytesMax := d.c.IDOwners.Usage()
-	limit := newLimit("client ids", bytesMax, d.c.Report)
-	limit.Max = int64(newEntryFraction * float64(bytesMax))
+	used, maxBytes := d.c.IDOwners.Usage()
+	limit := newLimit("client ids", maxBytes, d.c.Report)
+	limit.Max = int64(newEntryFraction * float64(maxBytes))
 	if int64(used) <= limit.Max {
 		return nil
 	}

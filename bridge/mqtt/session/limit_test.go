@@ -57,7 +57,7 @@ func TestPositionsWithFullTable(t *testing.T) {
 				time.Sleep(3 * positionsInterval)
 				st.fill(t)
 				d.mu.Lock()
-				d.isBusy = true
+				d.busy = true
 				d.mu.Unlock()
 				d.setReceived(tooMany()...)
 				if leaves {
@@ -76,7 +76,7 @@ func TestPositionsWithFullTable(t *testing.T) {
 }
 
 // The table rejects a session and later has space again. The gateway writes the session when it stops.
-func TestStopWritesRefusedSessions(t *testing.T) {
+func TestStopWritesRejectedSessions(t *testing.T) {
 	inGateway(t, 16<<10, func(t *testing.T, s *site) {
 		st := s.stores[0]
 		d := s.device("valve", 3600)
@@ -134,7 +134,7 @@ func TestNewGatewayDies(t *testing.T) {
 func TestTooManyUnwrittenSessions(t *testing.T) {
 	s := New(Config{})
 	written := &client{conn: &Client{Expiry: 60}, changes: 1, written: 1}
-	s.dirty = make([]*client, unwrittenMax)
+	s.dirty = make([]*client, maxUnwritten)
 	s.awaitNew(t.Context(), written, 1)
 	if written.conn.Expiry == 0 {
 		t.Error("a session on disk has Expiry 0, want 60")
@@ -157,10 +157,10 @@ func TestSessionTooLarge(t *testing.T) {
 		d := s.device("valve", Forever)
 		d.connect(st)
 		d.subscribe("valve/set")
-		d.setReceived(manyIDs(table.ValueBytesMax / 4)...)
+		d.setReceived(manyIDs(table.MaxValueBytes / 4)...)
 		d.leave(End{})
 		time.Sleep(time.Minute)
-		if got := d.connect(st); got == nil || len(got.Received) != table.ValueBytesMax/4 {
+		if got := d.connect(st); got == nil || len(got.Received) != table.MaxValueBytes/4 {
 			t.Error("the session has ended")
 		}
 		if !strings.Contains(st.Problem(), "valve") {
@@ -171,12 +171,12 @@ func TestSessionTooLarge(t *testing.T) {
 
 // Sessions that are waiting for a full table, or are too large for it, use a bounded amount of memory.
 func TestUnwrittenSessionsAreLimited(t *testing.T) {
-	const filterBytes = table.ValueBytesMax * 15 / 16 // use a few large sessions, since each write attempt scans the table
+	const filterBytes = table.MaxValueBytes * 15 / 16 // use a few large sessions, since each write attempt scans the table
 	for _, filters := range []int{1, 4} {
 		inGateway(t, 32<<10, func(t *testing.T, s *site) {
 			st := s.stores[0]
 			var devices []*device
-			for i := range unwrittenBytesMax/(filters*filterBytes) + 5 {
+			for i := range maxUnwrittenBytes/(filters*filterBytes) + 5 {
 				d := s.device(fmt.Sprint("device-", i), 3600)
 				d.connect(st)
 				devices = append(devices, d)
@@ -190,8 +190,8 @@ func TestUnwrittenSessionsAreLimited(t *testing.T) {
 				d.leave(End{})
 			}
 			time.Sleep(5 * time.Second)
-			if n := st.unwritten(); n > unwrittenBytesMax || n < unwrittenBytesMax*9/10 {
-				t.Errorf("sessions take %d bytes of memory, want %d or a little less", n, unwrittenBytesMax)
+			if n := st.unwritten(); n > maxUnwrittenBytes || n < maxUnwrittenBytes*9/10 {
+				t.Errorf("sessions take %d bytes of memory, want %d or a little less", n, maxUnwrittenBytes)
 			}
 		})
 	}

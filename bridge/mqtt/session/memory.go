@@ -33,7 +33,7 @@ func (m *Memory) Keys(_ context.Context, id string) (uses []KeyUse, err error) {
 	defer m.mu.Unlock()
 	for _, key := range m.keys.lookup(id) {
 		if r := m.all[key]; r != nil {
-			uses = append(uses, KeyUse{Key: key, Owner: r.client.Owner, IsConnected: !r.offline})
+			uses = append(uses, KeyUse{Key: key, Owner: r.client.Owner, Connected: !r.offline})
 		}
 	}
 	return uses, nil

@@ -27,13 +27,13 @@ func TestModel(t *testing.T) {
 // modelDevice is a device, along with the session and wills that the test expects for it.
 type modelDevice struct {
 	*device
-	at       *store    // the gateway that it is connected to; nil if it has disconnected
-	lost     time.Time // when that gateway failed; zero if it is healthy
-	isBroken bool      // the connection failed along with the gateway
-	count    uint16    // number of changes to its session
-	saved    uint16    // number of changes that can no longer be lost
-	exists   bool      // it has a session
-	will     string    // the will of its connection
+	at     *store    // the gateway that it is connected to; nil if it has disconnected
+	lost   time.Time // when that gateway failed; zero if it is healthy
+	broken bool      // the connection failed along with the gateway
+	count  uint16    // number of changes to its session
+	saved  uint16    // number of changes that can no longer be lost
+	exists bool      // it has a session
+	will   string    // the will of its connection
 }
 
 type model struct {
@@ -149,7 +149,7 @@ func (m *model) connect(d *modelDevice, st *store) {
 			m.unwanted = append(m.unwanted, will)
 		}
 	}
-	d.isBroken = false
+	d.broken = false
 	d.at, d.exists, d.lost, d.count, d.saved = st, true, time.Time{}, change, change
 }
 
@@ -163,7 +163,7 @@ func (m *model) injectFault(st *store) {
 		if d.at != st || !d.lost.IsZero() {
 			continue
 		}
-		d.lost, d.isBroken = time.Now(), kind != isCut
+		d.lost, d.broken = time.Now(), kind != isCut
 		if kind == stops {
 			d.saved = d.count
 			d.leave(End{Will: true, Stopped: true})
@@ -195,7 +195,7 @@ func (m *model) repair() {
 	time.Sleep(5 * time.Second)
 	for _, d := range m.devices {
 		switch {
-		case d.at != m.broken || d.isBroken:
+		case d.at != m.broken || d.broken:
 		case d.conn.hasEnded(): // the other gateways have published its will
 			m.wanted = append(m.wanted, d.will)
 			d.at, d.saved = nil, d.count

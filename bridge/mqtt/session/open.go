@@ -54,7 +54,7 @@ func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 		d.mu.Unlock()
 		return nil, nil // no entry is needed without a session or a will
 	}
-	isUnsaved := d.hasUnsavedSubscriptions(c.Key)
+	unsaved := d.hasUnsavedSubscriptions(c.Key)
 	cl := d.connect(c, old, state)
 	if d.isConnectedElsewhere(old) {
 		cl.entry.step = stepClaim
@@ -73,7 +73,7 @@ func (d *Durable) Open(ctx context.Context, c *Client) (*State, error) {
 	if !isNew {
 		found := decodeState(state)
 		if found != nil {
-			found.IsUnsaved = isUnsaved
+			found.Unsaved = unsaved
 		}
 		return found, nil
 	}
@@ -236,7 +236,7 @@ func (d *Durable) awaitNew(ctx context.Context, cl *client, number int) {
 	err := d.await(ctx, cl, number)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if err == nil || !IsNoSpace(err) && len(d.dirty)+len(d.failed) < unwrittenMax {
+	if err == nil || !IsNoSpace(err) && len(d.dirty)+len(d.failed) < maxUnwritten {
 		return
 	}
 	cl.conn.Expiry = 0
@@ -291,13 +291,13 @@ func (d *Durable) checkNotMoved(ctx context.Context, cl *client, saved version) 
 		d.mu.Lock()
 		e, ok := d.stored(cl.id)
 		remoteEntry := ok && e.Connected && e.Process != d.process
-		isConnectedElsewhere := cl.successor != nil || remoteEntry && cl.entry.isReplacedBy(e)
-		isCurrent := ok && !e.isOlder(saved) || cl.parked > cl.written
+		connectedElsewhere := cl.successor != nil || remoteEntry && cl.entry.isReplacedBy(e)
+		current := ok && !e.isOlder(saved) || cl.parked > cl.written
 		d.mu.Unlock()
-		if isConnectedElsewhere {
+		if connectedElsewhere {
 			return errNotConnected
 		}
-		if isCurrent {
+		if current {
 			return nil
 		}
 		if err := retry.Sleep(ctx, catchUpInterval); err != nil {

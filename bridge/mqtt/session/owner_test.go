@@ -15,7 +15,7 @@ import (
 
 // Open rejects another user with the same session key on every gateway, whether the owner is connected or
 // offline.
-func TestOtherUserIsRefused(t *testing.T) {
+func TestOtherUserIsRejected(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		d := s.device("valve", 3600)
 		adam := Owner{User: "adam", Certified: true}

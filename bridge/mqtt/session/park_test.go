@@ -36,7 +36,7 @@ func TestParkedSessions(t *testing.T) {
 		s.Cut(st.gateway)
 		st.start()
 		found := d.connect(st)
-		if wantSession(t, found); found.IsUnsaved {
+		if wantSession(t, found); found.Unsaved {
 			t.Error("a parked session is reported as unsaved")
 		}
 		d.leave(End{})
@@ -93,7 +93,7 @@ func TestUnsavedSessionIsNamed(t *testing.T) {
 			t.Errorf("got error %v and problem %q, want an error and the client ID", err, st.Problem())
 		}
 		d.leave(End{})
-		if found := d.connect(st); found == nil || !found.IsUnsaved {
+		if found := d.connect(st); found == nil || !found.Unsaved {
 			t.Errorf("got %+v, want a session with IsUnsaved", found)
 		}
 	})

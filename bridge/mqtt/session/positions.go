@@ -22,7 +22,7 @@ func (d *Durable) savePositions(ctx context.Context) {
 		if d.c.Live == nil {
 			continue
 		}
-		live := storeOffsets(d.c.Live()) // read before calling IsIdle, so that idle clients have all of these records
+		live := storeOffsets(d.c.Live()) // read before calling Idle, so that idle clients have all of these records
 		idle, hasPositions := d.saveClients(ctx)
 		d.mu.Lock()
 		if hasPositions && !bytes.Equal(encode(live), encode(d.positions)) && !d.wouldHideRecords(idle) {
@@ -56,7 +56,7 @@ func (d *Durable) saveClients(ctx context.Context) (idle map[*Client]bool, hasPo
 	d.mu.Lock()
 	var connected []*client
 	for _, cl := range d.clients {
-		if cl.conn != nil && cl.conn.IsIdle != nil && cl.entry.State != nil {
+		if cl.conn != nil && cl.conn.Idle != nil && cl.entry.State != nil {
 			connected = append(connected, cl)
 		}
 	}
@@ -87,7 +87,7 @@ func (d *Durable) saveClient(cl *client, idle map[*Client]bool) (number int, has
 	if conn == nil {
 		return 0, false
 	}
-	isIdle := conn.IsIdle()
+	isIdle := conn.Idle()
 	if isIdle {
 		idle[conn] = true
 	}

@@ -25,7 +25,7 @@ type process struct {
 	// Positions are the offsets below which the process's idle clients have received all records.
 	Positions []storedOffsets `msgpack:"p,omitempty"`
 
-	isDead bool   // as of the last call to findDead
+	dead   bool   // as of the last call to findDead
 	diedAt uint64 // when findDead noticed it, by the site clock
 }
 
@@ -54,19 +54,19 @@ func (d *Durable) announceNow(ctx context.Context) error {
 		d.started = max(1, d.clock.now())
 	}
 	p := process{Gateway: d.c.Gateway, Started: d.started, Clock: d.clock.now(), Positions: d.positions}
-	isKnown := d.processWrittenAt > 0
+	known := d.processWrittenAt > 0
 	d.mustWriteProcess, d.processWrittenAt = false, max(1, p.Clock)
 	d.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	err := d.c.Table.Put(ctx, processKey(d.process), append([]byte{formatProcess}, encode(&p)...))
-	if isKnown && errors.Is(err, table.ErrFull) {
+	if known && errors.Is(err, table.ErrFull) {
 		return nil // the table keeps the entry with the older positions
 	}
 	if err != nil {
 		d.mu.Lock()
 		d.mustWriteProcess = true
-		if !isKnown {
+		if !known {
 			d.processWrittenAt = 0
 		}
 		d.mu.Unlock()
@@ -104,7 +104,7 @@ func (d *Durable) loadProcess(key string) {
 	}
 	old := d.processes[id]
 	if old != nil {
-		p.isDead, p.diedAt = old.isDead, old.diedAt
+		p.dead, p.diedAt = old.dead, old.diedAt
 	}
 	d.processes[id] = p
 	isBehind := p.Clock+ms(clockLag) < d.clock.now()
@@ -115,7 +115,7 @@ func (d *Durable) loadProcess(key string) {
 	case p.Gateway == d.c.Gateway && p.Started >= d.started: // a late entry from an earlier process of this gateway
 		d.started = p.Started + 1
 		d.announce()
-	case justStarted && d.c.IsAlive(p.Gateway) && d.c.Table.Leads(): // that gateway needs the site time
+	case justStarted && d.c.Alive(p.Gateway) && d.c.Table.Leads(): // that gateway needs the site time
 		d.announce()
 	}
 }
@@ -126,7 +126,7 @@ func (d *Durable) isDead(id uint32) bool {
 		return false
 	}
 	p := d.processes[id]
-	if p == nil || p.Gateway == d.c.Gateway || !d.c.IsAlive(p.Gateway) {
+	if p == nil || p.Gateway == d.c.Gateway || !d.c.Alive(p.Gateway) {
 		return true
 	}
 	for _, o := range d.processes {
@@ -144,12 +144,12 @@ func (d *Durable) findDead() {
 	d.mu.Lock()
 	now := d.clock.now()
 	for id, p := range d.processes {
-		isDead := d.isDead(id)
-		if isDead && !p.isDead {
+		dead := d.isDead(id)
+		if dead && !p.dead {
 			died[id], p.diedAt = true, now
 		}
-		p.isDead = isDead
-		if isDead && now >= p.diedAt+ms(deadProcessTTL) {
+		p.dead = dead
+		if dead && now >= p.diedAt+ms(deadProcessTTL) {
 			old[id], p.diedAt = true, now // if removing the entry fails, retry after deadProcessTTL
 		}
 	}

@@ -49,8 +49,8 @@ type State struct {
 	// for the last connection because its gateway crashed or is unreachable.
 	Interrupted bool
 
-	// IsUnsaved means that the subscriptions are not on disk yet. Only Open sets it.
-	IsUnsaved bool
+	// Unsaved means that the subscriptions are not on disk yet. Only Open sets it.
+	Unsaved bool
 }
 
 // Received is a QoS 2 message that has been stored.
@@ -141,17 +141,17 @@ type Client struct {
 	// Evict is called when the session has been evicted because its principal uses the most space. It must
 	// close the connection.
 	Evict func()
-	// IsIdle reports whether the client has acknowledged all records up to the live position of each
+	// Idle reports whether the client has acknowledged all records up to the live position of each
 	// partition, and has no QoS 2 packet ID in use.
-	IsIdle func() bool
+	Idle func() bool
 	// State returns the current session, or nil while it is incomplete, in which case the last saved session
 	// is kept. The result may still include deliveries that are acknowledged during the call.
 	State func() *State
 }
 
 // checkOwner returns an *OwnerError if the client may not use the session of o.
-func (c *Client) checkOwner(o Owner, isConnected bool) error {
-	if c.MayUseSession == nil || c.MayUseSession(KeyUse{Key: c.Key, Owner: o, IsConnected: isConnected}) {
+func (c *Client) checkOwner(o Owner, connected bool) error {
+	if c.MayUseSession == nil || c.MayUseSession(KeyUse{Key: c.Key, Owner: o, Connected: connected}) {
 		return nil
 	}
 	return &OwnerError{o}

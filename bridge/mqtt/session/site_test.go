@@ -46,8 +46,8 @@ type store struct {
 	stop    func()       // nil once it has stopped
 }
 
-func newSite(t *testing.T, gateways, bytesMax int) *site {
-	s := &site{t: t, Site: tabletest.New(t, gateways, table.Config{Name: "sessions", Choose: Choose, BytesMax: bytesMax})}
+func newSite(t *testing.T, gateways, maxBytes int) *site {
+	s := &site{t: t, Site: tabletest.New(t, gateways, table.Config{Name: "sessions", Choose: Choose, MaxBytes: maxBytes})}
 	for _, g := range s.Gateways {
 		s.stores = append(s.stores, &store{site: s, gateway: g})
 	}
@@ -77,7 +77,7 @@ func (st *store) start() {
 		return own.PutStream(c)
 	}})
 	c := Config{Table: st.gateway.Table, Parked: parked, MayPark: st.site.mayPark.Load, Gateway: st.gateway.Name, Publish: st.site.publish,
-		IsAlive: func(name string) bool {
+		Alive: func(name string) bool {
 			m, ok := st.site.Image().Member(name)
 			return ok && !m.Fenced
 		},
@@ -155,10 +155,10 @@ type device struct {
 	Client
 	t *testing.T
 
-	mu     sync.Mutex
-	conn   *connection // the most recent connection
-	state  *State
-	isBusy bool // it is not idle
+	mu    sync.Mutex
+	conn  *connection // the most recent connection
+	state *State
+	busy  bool // it is not idle
 }
 
 // connection is one connection of a device.
@@ -188,7 +188,7 @@ func (d *device) connect(st *store) *State {
 	c := d.Client
 	c.TakenOver = func() { go conn.end(End{Will: true}) }
 	c.Evict = c.TakenOver
-	c.IsIdle = func() bool { d.mu.Lock(); defer d.mu.Unlock(); return !d.isBusy }
+	c.Idle = func() bool { d.mu.Lock(); defer d.mu.Unlock(); return !d.busy }
 	c.State = conn.session
 	found, err := st.Open(context.Background(), &c)
 	if err != nil {
@@ -295,15 +295,15 @@ func inSite(t *testing.T, run func(*testing.T, *site)) {
 }
 
 // inGateway runs a test with a standalone gateway.
-func inGateway(t *testing.T, bytesMax int, run func(*testing.T, *site)) {
+func inGateway(t *testing.T, maxBytes int, run func(*testing.T, *site)) {
 	t.Helper()
-	inGateways(t, 1, bytesMax, run)
+	inGateways(t, 1, maxBytes, run)
 }
 
-func inGateways(t *testing.T, gateways, bytesMax int, run func(*testing.T, *site)) {
+func inGateways(t *testing.T, gateways, maxBytes int, run func(*testing.T, *site)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		s := newSite(t, gateways, bytesMax)
+		s := newSite(t, gateways, maxBytes)
 		defer s.close()
 		run(t, s)
 	})

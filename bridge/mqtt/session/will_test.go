@@ -45,7 +45,7 @@ func TestWill(t *testing.T) {
 
 // A client connects with a clean start while it is still connected to another gateway. The will of its old
 // session is published immediately.
-func TestWillOfFormerSession(t *testing.T) {
+func TestWillOfPreviousSession(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		d := s.device("d", 3600).withWill("d", 600)
 		d.connect(s.stores[0])
@@ -125,23 +125,23 @@ var errStore = errors.New("the disk is full")
 // since it could overwrite the client's new message.
 func TestWillIsRetried(t *testing.T) {
 	for name, tc := range map[string]struct {
-		gateways                    int
-		isFull, returns, isRetained bool
-		delay                       time.Duration
-		want                        []string
+		gateways                int
+		full, returns, retained bool
+		delay                   time.Duration
+		want                    []string
 	}{
 		"in a site":     {gateways: 3, want: []string{"first"}},
-		"without space": {gateways: 1, isFull: true, want: []string{"first"}},
+		"without space": {gateways: 1, full: true, want: []string{"first"}},
 		"late failure":  {gateways: 1, returns: true, delay: 2 * time.Second, want: []string{"first"}},
-		"retained":      {gateways: 1, returns: true, isRetained: true},
+		"retained":      {gateways: 1, returns: true, retained: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inGateways(t, tc.gateways, 16<<10, func(t *testing.T, s *site) {
-				if tc.isFull {
+				if tc.full {
 					s.stores[0].fill(t)
 				}
 				d := s.device("d", 0).withWill("first", 0)
-				d.Will.Message.Retain, s.delay = tc.isRetained, tc.delay
+				d.Will.Message.Retain, s.delay = tc.retained, tc.delay
 				d.connect(s.stores[0])
 				s.setError(errStore)
 				d.leave(End{Will: true})

@@ -15,13 +15,13 @@ const (
 	writeTimeout       = 10 * time.Second
 	retryDelay         = time.Second // delay after a failed write
 
-	// unwrittenMax is the number of entries that may be pending while the table cannot be written. Beyond it,
+	// maxUnwritten is the number of entries that may be pending while the table cannot be written. Beyond it,
 	// new sessions last only as long as their connections.
-	unwrittenMax = 20_000
+	maxUnwritten = 20_000
 
-	// unwrittenBytesMax limits the memory used by unwritten sessions whose clients have disconnected. The
+	// maxUnwrittenBytes limits the memory used by unwritten sessions whose clients have disconnected. The
 	// table could not hold more than that anyway. Sessions beyond the limit are ended.
-	unwrittenBytesMax = 2 * TableBytes
+	maxUnwrittenBytes = 2 * TableBytes
 )
 
 // change advances the version of a client's entry and queues it for writing. d.mu must be held.
@@ -41,8 +41,8 @@ func (d *Durable) put(cl *client) {
 }
 
 func (d *Durable) queue(cl *client) {
-	if !cl.isDirty {
-		cl.isDirty = true
+	if !cl.dirty {
+		cl.dirty = true
 		d.dirty = append(d.dirty, cl)
 		retry.Wake(d.work)
 	}
@@ -126,10 +126,10 @@ func (d *Durable) takeDirty() (clients []*client, numbers []int, changes []table
 		cl := d.dirty[0]
 		d.dirty[0] = nil
 		d.dirty = d.dirty[1:]
-		cl.isDirty = false
-		old, isKnown := d.c.Table.Get(cl.id)
+		cl.dirty = false
+		old, known := d.c.Table.Get(cl.id)
 		value := cl.entry.encode()
-		if !isKnown && cl.entry.isEmpty() {
+		if !known && cl.entry.isEmpty() {
 			cl.finish(cl.changes, nil)
 			continue
 		}
@@ -137,7 +137,7 @@ func (d *Durable) takeDirty() (clients []*client, numbers []int, changes []table
 		case err == nil:
 			clients, numbers = append(clients, cl), append(numbers, cl.changes)
 			changes = append(changes, table.Change{Key: cl.id, Value: value})
-		case isKnown:
+		case known:
 			d.handleResult(cl, cl.changes, err)
 		default:
 			d.skipWrite(cl, err)
@@ -200,7 +200,7 @@ func (d *Durable) trackFailure(err error) {
 	}
 }
 
-// retry requeues the entries that could not be written, and ends the sessions in excess of unwrittenBytesMax.
+// retry requeues the entries that could not be written, and ends the sessions in excess of maxUnwrittenBytes.
 func (d *Durable) retry() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -210,7 +210,7 @@ func (d *Durable) retry() {
 		if offline {
 			size += len(cl.entry.State)
 		}
-		if offline && size > unwrittenBytesMax {
+		if offline && size > maxUnwrittenBytes {
 			size -= len(cl.entry.State)
 			d.lastRejection.record(cl.id, fmt.Errorf("%w: too many sessions are waiting for space", table.ErrFull))
 			cl.entry.Expiry, cl.entry.WillDelay = 0, 0 // its will is due now

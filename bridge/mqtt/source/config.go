@@ -9,8 +9,8 @@ import (
 // Limits of a source.
 const (
 	MaxWindow      = 65535   // messages in the window; the number of MQTT packet IDs
-	WindowBytesMax = 4 << 20 // total size of the topics, properties and payloads in the window
-	TopicsMax      = 256     // rules in Config.Topics
+	MaxWindowBytes = 4 << 20 // total size of the topics, properties and payloads in the window
+	MaxTopics      = 256     // rules in Config.Topics
 )
 
 // Config describes a source's broker and how to read from it. Package agent/config validates the values.

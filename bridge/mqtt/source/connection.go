@@ -46,14 +46,14 @@ type connection struct {
 
 	// These fields do not change once ready is closed.
 	transport
-	protocol  client.Protocol
-	hasIDs    bool // the broker supports subscription identifiers
-	isResumed bool // the broker had kept the session
-	maxQoS    byte
-	ready     chan struct{}
+	protocol client.Protocol
+	hasIDs   bool // the broker supports subscription identifiers
+	resumed  bool // the broker had kept the session
+	maxQoS   byte
+	ready    chan struct{}
 
-	isShared     bool // the uplink publishes on this connection
-	isFromCentre bool // the broker is the upstream
+	shared         bool // the uplink publishes on this connection
+	isFromUpstream bool // the broker is the upstream
 
 	// ctx is canceled when the connection closes, with the reason as its cause. No message is added to the
 	// window or appended after that.
@@ -130,8 +130,8 @@ func (c *connection) run() error {
 	c.fail(c.subscribeAll())
 	feeding.Wait()
 	err := context.Cause(c.ctx)
-	isClean := c.isStopped(err)
-	if isClean { // wait for in-flight commits and acknowledge them
+	clean := c.isStopped(err)
+	if clean { // wait for in-flight commits and acknowledge them
 		defer time.AfterFunc(c.timing.lastAcks, stopAcks).Stop()
 	} else {
 		stopAcks()
@@ -139,7 +139,7 @@ func (c *connection) run() error {
 	}
 	c.window.finish()
 	acking.Wait()
-	if isClean {
+	if clean {
 		c.close(true)
 	}
 	return err
@@ -155,10 +155,10 @@ func (c *connection) isStopped(err error) bool {
 // Present flag from CONNACK.
 func (c *connection) setConnected(present bool) {
 	lost := c.hadSession && !present
-	c.hadSession, c.isResumed = !c.config.CleanSession, present
+	c.hadSession, c.resumed = !c.config.CleanSession, present
 	c.state.set(func(s *status.SourceStatus) {
 		s.ConnectedSince, s.SessionPresent = time.Now(), present
-		s.Protocol, c.state.isFromCentre = string(c.protocol), c.isFromCentre
+		s.Protocol, c.state.isFromUpstream = string(c.protocol), c.isFromUpstream
 		if lost {
 			s.SessionsLost++
 		}

@@ -24,7 +24,7 @@
 //
 // # Full window
 //
-// Config.Window limits the number of messages in the window, and WindowBytesMax limits their size. While the
+// Config.Window limits the number of messages in the window, and MaxWindowBytes limits their size. While the
 // window is full, the handler blocks and the connection is not read. Because PINGRESP cannot be read either,
 // the handler blocks for at most 10 s. After that the connection is closed without acknowledgments, and the
 // source reconnects. With QoS 1 and 2, this happens only if the broker has more unacknowledged messages in

@@ -20,13 +20,13 @@ import (
 
 const (
 	// maxPacketSize is the size in bytes of the largest packet that is read in full. No batch can be larger.
-	maxPacketSize = pahoconn.PacketBytesMax
-	// messageBytesMax limits the combined size of topic and payload. A larger message may have been truncated
+	maxPacketSize = pahoconn.MaxPacketBytes
+	// maxMessageBytes limits the combined size of topic and payload. A larger message may have been truncated
 	// by pahoconn.
-	messageBytesMax = maxPacketSize - 5
+	maxMessageBytes = maxPacketSize - 5
 )
 
-var errTooLarge = fmt.Errorf("larger than %d bytes", messageBytesMax)
+var errTooLarge = fmt.Errorf("larger than %d bytes", maxMessageBytes)
 
 // errSkipped is returned for a message that is not stored and has already been counted.
 var errSkipped = errors.New("skipped")
@@ -52,7 +52,7 @@ func (c *connection) handle(m *inbound, invalid error) {
 	// When the disk is full, only the uplink can free space, so a QoS 0 message must not block the reading of
 	// the uplink's acknowledgments.
 	timeout := c.timing.windowFull
-	mayDrop := c.isShared && m.QoS == 0 && c.state.isBlocked()
+	mayDrop := c.shared && m.QoS == 0 && c.state.isBlocked()
 	if mayDrop {
 		timeout = 0
 	}
@@ -66,7 +66,7 @@ func (c *connection) handle(m *inbound, invalid error) {
 
 // isOwn reports whether m is a record that this site sent upstream.
 func (c *connection) isOwn(m *inbound) bool {
-	mayBeEcho := c.isShared && c.protocol == client.V311 && !m.Retain
+	mayBeEcho := c.shared && c.protocol == client.V311 && !m.Retain
 	if mayBeEcho {
 		return c.echoes.take(&m.Publish, time.Now())
 	}
@@ -106,19 +106,19 @@ func (c *connection) store(m *inbound, rec *batch.Record, seq uint64) error {
 		return err
 	}
 	if m.mayBeSnapshot {
-		isObsolete, isFirst := c.compare(m, remote)
+		isObsolete, first := c.compare(m, remote)
 		if isObsolete {
 			c.state.skipped.Add(1)
 			return errSkipped
 		}
-		if isFirst || !c.mayBeQueued() { // a change to a known value is no older than the previous connection
+		if first || !c.mayBeQueued() { // a change to a known value is no older than the previous connection
 			rec.Headers = slices.Insert(rec.Headers, 0, batch.RecordHeader{Key: record.HeaderSnapshot, Value: []byte("1")})
 		}
 	}
 	if c.wouldReturn(local, record.UnsafeString(remote)) {
 		rec.Headers = slices.Insert(rec.Headers, 0, batch.RecordHeader{Key: record.HeaderSource, Value: []byte(c.uplink.URL)})
 	}
-	if m.Retain && c.isShared {
+	if m.Retain && c.shared {
 		c.snapshots.markReceived(remote)
 	}
 	err = c.append(partition, rec, m.QoS, seq)
@@ -141,12 +141,12 @@ func (c *connection) dropQoS0(err error) {
 // append appends a record, retrying while the gateway rejects it. It returns an error if the record can never
 // be stored, if a QoS 0 record is rejected, or if the connection has closed.
 func (c *connection) append(p metadata.PartitionID, r *batch.Record, qos byte, seq uint64) error {
-	backoff := retry.Backoff{Min: c.timing.retryMin, Max: c.timing.retryMax}
-	for isRetry := false; ; isRetry = true {
+	backoff := retry.Backoff{Min: c.timing.minRetry, Max: c.timing.maxRetry}
+	for retry := false; ; retry = true {
 		err := c.appender.Append(c.ctx, p, r, c.window, seq)
 		switch {
 		case err == nil:
-			if isRetry {
+			if retry {
 				c.state.setBlocked("")
 			}
 			return nil
@@ -159,7 +159,7 @@ func (c *connection) append(p metadata.PartitionID, r *batch.Record, qos byte, s
 			c.dropQoS0(err)
 			return errSkipped
 		}
-		if !isRetry {
+		if !retry {
 			c.log.Warn("the gateway can't store messages now; the broker keeps them", "partition", p, "error", err)
 		}
 		c.state.setBlocked(err.Error())

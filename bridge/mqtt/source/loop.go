@@ -57,16 +57,16 @@ func (s *Source) overlaps(filter string) bool {
 	return slices.ContainsFunc(s.subscriptions, func(sub *subscription) bool { return packet.Overlap(sub.filter, filter) })
 }
 
-// isCentre reports whether the source's broker is the upstream: the ports are equal, and the hosts are equal
+// isUpstream reports whether the source's broker is the upstream: the ports are equal, and the hosts are equal
 // or resolve to the same address. With TLS the address is ignored, since one address may serve many brokers.
-func (s *Source) isCentre(ctx context.Context) bool {
+func (s *Source) isUpstream(ctx context.Context) bool {
 	if s.uplink == nil {
 		return false
 	}
 	host, port, isTLS := splitURL(s.config.URL)
 	otherHost, otherPort, _ := splitURL(s.uplink.URL)
-	if isSame := strings.EqualFold(host, otherHost); port != otherPort || isSame || isTLS {
-		return port == otherPort && isSame
+	if same := strings.EqualFold(host, otherHost); port != otherPort || same || isTLS {
+		return port == otherPort && same
 	}
 	others := resolve(ctx, otherHost)
 	return slices.ContainsFunc(resolve(ctx, host), func(a netip.Addr) bool { return slices.Contains(others, a) })
@@ -102,9 +102,9 @@ func resolve(ctx context.Context, host string) []netip.Addr {
 // local and remote are its topics.
 func (c *connection) wouldReturn(local, remote string) bool {
 	switch {
-	case !c.isFromCentre:
+	case !c.isFromUpstream:
 		return false
-	case c.isShared: // like Mosquitto, a bridge sends nothing back
+	case c.shared: // like Mosquitto, a bridge sends nothing back
 		return true
 	case c.uplink.Topics == nil: // the upstream already has it, and sites that read each other's topics would pass it back and forth
 		return strings.HasPrefix(remote, c.uplink.Prefix)
@@ -117,17 +117,17 @@ func (c *connection) wouldReturn(local, remote string) bool {
 
 // loopWarning returns a warning if the site's own records may come back unrecognized, or "" otherwise. The
 // arguments describe the source's connection.
-func (s *Source) loopWarning(protocol client.Protocol, isFromCentre bool) string {
-	isShared := s.creds == nil // handled by No Local or echoes
+func (s *Source) loopWarning(protocol client.Protocol, isFromUpstream bool) string {
+	shared := s.creds == nil // handled by No Local or echoes
 	hasMarks := protocol == "" || protocol == client.V5
-	if isShared || hasMarks || s.uplink == nil {
+	if shared || hasMarks || s.uplink == nil {
 		return ""
 	}
 	if !slices.ContainsFunc(s.uplink.filters(), s.overlaps) {
 		return ""
 	}
 	switch {
-	case isFromCentre:
+	case isFromUpstream:
 		return fmt.Sprintf("%s is also the uplink's broker, and supports only MQTT 3.1.1: drained records that match topics are stored on site a second time", s.config.URL)
 	case s.uplink.IsV311():
 		return fmt.Sprintf("%s and the uplink's broker support only MQTT 3.1.1: if they are the same broker, drained records that match topics loop forever", s.config.URL)
@@ -149,7 +149,7 @@ func (s *Source) Loops(ctx context.Context, b Bridge, filter string) bool {
 		return false
 	}
 	if b.Notice != "" {
-		if has, isKnown := s.hasNotice(ctx, b.Notice); isKnown {
+		if has, known := s.hasNotice(ctx, b.Notice); known {
 			return has
 		}
 	}
@@ -163,7 +163,7 @@ const versionTopic = "$SYS/broker/version"
 
 // hasNotice reports whether a bridge's notice exists on the source's broker. It uses a separate connection,
 // since some brokers disconnect a client that subscribes to a forbidden topic.
-func (s *Source) hasNotice(ctx context.Context, topic string) (has, isKnown bool) {
+func (s *Source) hasNotice(ctx context.Context, topic string) (has, known bool) {
 	clientCfg, err := s.clientConfig()
 	if err != nil {
 		return false, false

@@ -19,7 +19,7 @@ func slowTiming() timing {
 	t := defaultTiming
 	t.connect, t.subscribe, t.windowFull, t.lastAcks, t.disconnect = await.Limit, await.Limit, await.Limit, await.Limit, await.Limit
 	t.keepAlive = await.Limit
-	t.backoffMin, t.backoffMax = 10*time.Millisecond, 50*time.Millisecond
+	t.minBackoff, t.maxBackoff = 10*time.Millisecond, 50*time.Millisecond
 	return t
 }
 

@@ -114,8 +114,8 @@ func (n *native) receivePublish(h packet.Header, body []byte) error {
 	}
 	// A message that can be identified must be acknowledged, or the broker would redeliver it on every
 	// connection.
-	isIdentified := invalid == nil || m.QoS <= 2 && m.DecodePartial(n.version, body)
-	if !isIdentified || !packet.ValidTopic(m.Topic) || !utf8.Valid(m.Topic) {
+	identified := invalid == nil || m.QoS <= 2 && m.DecodePartial(n.version, body)
+	if !identified || !packet.ValidTopic(m.Topic) || !utf8.Valid(m.Topic) {
 		return fmt.Errorf("%w: a malformed PUBLISH for the topic %.100q", client.ErrProtocol, packet.PeekTopic(body))
 	}
 	m.Dup = h.Flags&packet.FlagDup != 0 && m.QoS > 0

@@ -100,7 +100,7 @@ func TestAckAfterCommitWithMQTT5(t *testing.T) {
 		b.publish(1, "plant/a")
 		tooLarge := packet.Publish{QoS: 1, PacketID: 2, Topic: []byte("plant/a"), Payload: large(2 * maxPacketSize)}
 		tooMany := packet.Publish{QoS: 1, PacketID: 3, Topic: []byte("plant/a")}
-		for range packet.UserPropertiesMax + 1 {
+		for range packet.MaxUserProperties + 1 {
 			tooMany.Properties.AddUserProperty("a", "b")
 		}
 		b.conn.Write(tooMany.AppendTo(tooLarge.AppendTo(nil, packet.V5), packet.V5))

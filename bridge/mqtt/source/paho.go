@@ -56,7 +56,7 @@ func (c *connection) handlePaho(m mqtt.Message) {
 	in := &inbound{size: len(m.Topic()) + len(m.Payload()), ack: m.Ack,
 		Publish: packet.Publish{Dup: m.Duplicate(), Retain: m.Retained(), QoS: m.Qos(), Topic: []byte(m.Topic()), Payload: m.Payload()}}
 	var invalid error
-	if in.size > messageBytesMax {
+	if in.size > maxMessageBytes {
 		invalid = errTooLarge
 	}
 	c.handle(in, invalid)

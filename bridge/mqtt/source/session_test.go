@@ -71,7 +71,7 @@ func TestCleanStop(t *testing.T) {
 }
 
 // Rejected filters are shown in the status and retried later.
-func TestRefusedSubscriptions(t *testing.T) {
+func TestRejectedSubscriptions(t *testing.T) {
 	config := testConfig
 	config.Topics = rules(1, "a/#", "b/#", "c/#")
 	synctest.Test(t, func(t *testing.T) {
@@ -147,7 +147,7 @@ func TestReconnectBackoff(t *testing.T) {
 			t.Errorf("first attempt after %s", delays[0])
 		}
 		for i, delay := range delays[1:] {
-			ceiling := min(defaultTiming.backoffMin<<i, defaultTiming.backoffMax)
+			ceiling := min(defaultTiming.minBackoff<<i, defaultTiming.maxBackoff)
 			if delay < ceiling/2 || delay > ceiling+time.Millisecond {
 				t.Errorf("delay %d is %s, want %s to %s", i, delay, ceiling/2, ceiling)
 			}

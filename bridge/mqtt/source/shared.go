@@ -37,7 +37,7 @@ type attachment struct {
 // detached.
 func (s *Source) Attach(shared client.Shared) client.Receiver {
 	c := newConnection(s.running, s)
-	c.isShared, c.isFromCentre = true, true
+	c.shared, c.isFromUpstream = true, true
 	a := &attachment{native: c.useNative(shared.Conn, shared.Send, func(clean bool) {
 		if !clean {
 			shared.Fail(context.Cause(c.ctx))
@@ -105,7 +105,7 @@ func (a *attachment) CatchUp() {
 	ctx, cancel := context.WithTimeout(a.ctx, catchUpTimeout)
 	defer cancel()
 	isBehind := func() bool { st := a.Status(); return len(st.Subscriptions) == 0 || st.InWindow > 0 }
-	for isBehind() && !a.snapshots.isWaitingForUplink.Load() && retry.Sleep(ctx, catchUpInterval) == nil {
+	for isBehind() && !a.snapshots.waitingForUplink.Load() && retry.Sleep(ctx, catchUpInterval) == nil {
 	}
 }
 

@@ -52,8 +52,8 @@ type snapshots struct {
 
 	stored map[uint64]uint64 // by local topic, the last retained payload appended, possibly uncommitted; used only by feed
 
-	waitUntil          time.Time   // deadline for awaitDeletion; used only by feed
-	isWaitingForUplink atomic.Bool // awaitDeletion was called, so CatchUp must let the uplink start
+	waitUntil        time.Time   // deadline for awaitDeletion; used only by feed
+	waitingForUplink atomic.Bool // awaitDeletion was called, so CatchUp must let the uplink start
 }
 
 var hashSeed = maphash.MakeSeed()
@@ -65,7 +65,7 @@ func track[V any](m *map[uint64]V, key uint64, value V) {
 	if *m == nil {
 		*m = map[uint64]V{}
 	}
-	if _, isKnown := (*m)[key]; isKnown || len(*m) < maxTrackedTopics {
+	if _, known := (*m)[key]; known || len(*m) < maxTrackedTopics {
 		(*m)[key] = value
 	}
 }
@@ -85,11 +85,11 @@ func (s *snapshots) classify(m *inbound, hasIDs bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now, topic := time.Now(), hashBytes(m.Topic)
-	isExpected := now.Before(s.until) && len(s.seen) < maxTrackedTopics
+	expected := now.Before(s.until) && len(s.seen) < maxTrackedTopics
 	if hasIDs {
-		isExpected = slices.ContainsFunc(m.Properties.Subscriptions(), func(id uint32) bool { return id&idSnapshot != 0 })
+		expected = slices.ContainsFunc(m.Properties.Subscriptions(), func(id uint32) bool { return id&idSnapshot != 0 })
 	}
-	if _, isSeen := s.seen[topic]; isExpected && !isSeen {
+	if _, seen := s.seen[topic]; expected && !seen {
 		track(&s.seen, topic, struct{}{})
 		m.mayBeSnapshot, s.until = true, now.Add(snapshotGap)
 	}
@@ -122,9 +122,9 @@ func (s *snapshots) isReceived(remote []byte) bool {
 }
 
 // compare compares a possible snapshot with the site's retained value. isObsolete means that the site has the
-// same value, or a newer one that the uplink sends to the same topic. isFirst means that the site has no
+// same value, or a newer one that the uplink sends to the same topic. first means that the site has no
 // value. remote is the topic on the broker, and m.Topic is the local one.
-func (c *connection) compare(m *inbound, remote []byte) (isObsolete, isFirst bool) {
+func (c *connection) compare(m *inbound, remote []byte) (isObsolete, first bool) {
 	if last, ok := c.snapshots.stored[hashBytes(m.Topic)]; ok {
 		return last == hashBytes(m.Payload), false
 	}
@@ -132,7 +132,7 @@ func (c *connection) compare(m *inbound, remote []byte) (isObsolete, isFirst boo
 	if current != nil && bytes.Equal(current.Payload, m.Payload) {
 		return true, false
 	}
-	if !c.isShared {
+	if !c.shared {
 		return false, current == nil
 	}
 	back, rule := c.toRemote.Map(string(m.Topic))
@@ -152,7 +152,7 @@ func (c *connection) awaitDeletion(local string, remote []byte) {
 	if c.snapshots.waitUntil.IsZero() {
 		c.snapshots.waitUntil = time.Now().Add(catchUpTimeout)
 	}
-	c.snapshots.isWaitingForUplink.Store(true)
+	c.snapshots.waitingForUplink.Store(true)
 	ctx, cancel := context.WithDeadline(c.ctx, c.snapshots.waitUntil)
 	defer cancel()
 	for !c.snapshots.isPublished(remote) && retry.Sleep(ctx, catchUpInterval) == nil {
@@ -164,4 +164,4 @@ func (c *connection) awaitDeletion(local string, remote []byte) {
 
 // mayBeQueued reports whether a message that looks like a snapshot could also be a live message from the
 // session's queue.
-func (c *connection) mayBeQueued() bool { return c.isResumed && !c.hasIDs && c.protocol != client.V311 }
+func (c *connection) mayBeQueued() bool { return c.resumed && !c.hasIDs && c.protocol != client.V311 }

@@ -74,10 +74,10 @@ type timing struct {
 	lastAcks        time.Duration // how long to wait for in-flight commits when the source stops
 	disconnect      time.Duration // timeout after DISCONNECT
 	probe           time.Duration // timeout for hasNotice
-	retryMin        time.Duration // minimum backoff before a rejected append is retried
-	retryMax        time.Duration
-	backoffMin      time.Duration // minimum backoff between connections
-	backoffMax      time.Duration // a connection that lasts this long resets the backoff
+	minRetry        time.Duration // minimum backoff before a rejected append is retried
+	maxRetry        time.Duration
+	minBackoff      time.Duration // minimum backoff between connections
+	maxBackoff      time.Duration // a connection that lasts this long resets the backoff
 }
 
 // pingTimeout is the timeout for PINGRESP, allowing for the fact that it cannot be read while the window is
@@ -94,10 +94,10 @@ var defaultTiming = timing{
 	lastAcks:        time.Second,
 	disconnect:      time.Second,
 	probe:           5 * time.Second,
-	retryMin:        50 * time.Millisecond,
-	retryMax:        2 * time.Second,
-	backoffMin:      500 * time.Millisecond,
-	backoffMax:      time.Minute,
+	minRetry:        50 * time.Millisecond,
+	maxRetry:        2 * time.Second,
+	minBackoff:      500 * time.Millisecond,
+	maxBackoff:      time.Minute,
 }
 
 // New returns a source, which must be started with Run. creds holds the credentials from the files named in
@@ -129,14 +129,14 @@ func newSource(config Config, router Router, appender Appender, log *slog.Logger
 // which it reports through Status.
 func (s *Source) Run(ctx context.Context) error {
 	s.running = ctx
-	backoff := retry.Backoff{Min: s.timing.backoffMin, Max: s.timing.backoffMax}
+	backoff := retry.Backoff{Min: s.timing.minBackoff, Max: s.timing.maxBackoff}
 	for {
 		began := time.Now()
 		err := s.runConnection(ctx)
 		if ctx.Err() != nil {
 			return nil
 		}
-		if time.Since(began) >= s.timing.backoffMax {
+		if time.Since(began) >= s.timing.maxBackoff {
 			backoff.Reset()
 		}
 		wait := backoff.Next()
@@ -153,7 +153,7 @@ func (s *Source) runConnection(ctx context.Context) error {
 	defer s.state.setDisconnected()
 	c := newConnection(ctx, s)
 	defer c.fail(nil)
-	c.isFromCentre = s.isCentre(ctx)
+	c.isFromUpstream = s.isUpstream(ctx)
 	err := c.open()
 	if err == nil {
 		err = c.run()

@@ -88,8 +88,8 @@ func TestWindowLimitsBytes(t *testing.T) {
 		p := b.serve(true)
 		go p.publish(1, 9, payload(large(800_000)))
 		synctest.Wait()
-		if got := len(a.stored()); got != WindowBytesMax/800_000 {
-			t.Errorf("got %d appended messages of 800 kB, want %d", got, WindowBytesMax/800_000)
+		if got := len(a.stored()); got != MaxWindowBytes/800_000 {
+			t.Errorf("got %d appended messages of 800 kB, want %d", got, MaxWindowBytes/800_000)
 		}
 		a.commit(nil)
 		synctest.Wait()
@@ -180,18 +180,18 @@ func TestConnectionLostWhileWindowIsFull(t *testing.T) {
 	})
 }
 
-func TestRefusedAppendIsRetried(t *testing.T) {
-	for _, refused := range []error{ingest.ErrFull, ingest.ErrUnavailable} {
-		t.Run(refused.Error(), func(t *testing.T) {
+func TestRejectedAppendIsRetried(t *testing.T) {
+	for _, rejected := range []error{ingest.ErrFull, ingest.ErrUnavailable} {
+		t.Run(rejected.Error(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				a := &fakeAppender{appendErr: fmt.Errorf("append to mqtt/0: %w", refused)}
+				a := &fakeAppender{appendErr: fmt.Errorf("append to mqtt/0: %w", rejected)}
 				s, b, _ := start(t, testConfig, a)
 				p := b.serve(true)
 				p.publish(1, 8) // fewer than the window holds, so the connection stays open
 				time.Sleep(3 * time.Hour)
 				p.expectAcks()
 				st := s.Status()
-				if st.ConnectedSince.IsZero() || time.Since(st.ConnectedSince) < 2*time.Hour || !strings.Contains(st.Waiting, refused.Error()) {
+				if st.ConnectedSince.IsZero() || time.Since(st.ConnectedSince) < 2*time.Hour || !strings.Contains(st.Waiting, rejected.Error()) {
 					t.Errorf("status while rejected: got %+v, want a connection and the reason", st)
 				}
 				if a.calls < 3600 || a.calls > 20_000 {
@@ -235,8 +235,8 @@ func TestInvalidMessagesAreAcknowledged(t *testing.T) {
 		p.publish(1, 1)
 		p.publish(2, 2, on("bad/topic"))
 		p.publish(3, 3, payload(large(950_000)))                   // too large for a batch
-		p.publish(4, 4, payload(large(pahoconn.PacketBytesMax+1))) // too large for pahoconn
-		p.publish(0, 0, payload(large(3*pahoconn.PacketBytesMax)), qos(0))
+		p.publish(4, 4, payload(large(pahoconn.MaxPacketBytes+1))) // too large for pahoconn
+		p.publish(0, 0, payload(large(3*pahoconn.MaxPacketBytes)), qos(0))
 		p.publish(5, 5)
 		p.expectAcks(ids(1, 5)...)
 		a.expectStored(t, []string{"1", "5"})
@@ -247,7 +247,7 @@ func TestInvalidMessagesAreAcknowledged(t *testing.T) {
 	})
 }
 
-func TestRefusedQoS0MessagesAreDropped(t *testing.T) {
+func TestRejectedQoS0MessagesAreDropped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := &fakeAppender{appendErr: ingest.ErrFull}
 		s, b, _ := start(t, testConfig, a)

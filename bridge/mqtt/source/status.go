@@ -15,10 +15,10 @@ import (
 type state struct {
 	received, committed, skipped, returned, rejected, dropped atomic.Int64
 
-	mu           sync.Mutex
-	status       status.SourceStatus // without the counters
-	isFromCentre bool                // applies to the last connection
-	window       *window             // window of the current connection; nil if disconnected
+	mu             sync.Mutex
+	status         status.SourceStatus // without the counters
+	isFromUpstream bool                // applies to the last connection
+	window         *window             // window of the current connection; nil if disconnected
 }
 
 // Status returns the current status. It may be called at any time.
@@ -37,7 +37,7 @@ func (s *Source) Status() status.SourceStatus {
 	st.Received = s.state.received.Load()
 	st.Committed = s.state.committed.Load()
 	st.SkippedRetained = s.state.skipped.Load()
-	st.Returned, st.Loop = s.state.returned.Load(), s.loopWarning(client.Protocol(st.Protocol), s.state.isFromCentre)
+	st.Returned, st.Loop = s.state.returned.Load(), s.loopWarning(client.Protocol(st.Protocol), s.state.isFromUpstream)
 	st.Rejected = s.state.rejected.Load()
 	st.DroppedQoS0 = s.state.dropped.Load()
 	return st

@@ -103,30 +103,30 @@ func (s *Source) isExtraCopy(p *packet.Publish) bool {
 // since an operator may change the broker's ACL.
 func (c *connection) subscribeAll() error {
 	results := map[string]status.Subscription{}
-	isGranted := func(s *subscription) bool { return results[s.filter].Granted }
+	granted := func(s *subscription) bool { return results[s.filter].Granted }
 	for {
 		var covered []*subscription
 		todo := slices.DeleteFunc(slices.Clone(c.subscriptions), func(s *subscription) bool {
 			isCovered := s.cover != nil && !c.hasIDs
-			if isCovered && !isGranted(s) {
+			if isCovered && !granted(s) {
 				covered = append(covered, s)
 			}
-			return isCovered || isGranted(s)
+			return isCovered || granted(s)
 		})
 		if err := c.subscribeEach(todo, results); err != nil {
 			return err
 		}
 		for _, s := range covered {
-			if isGranted(s.cover) {
+			if granted(s.cover) {
 				results[s.filter] = status.Subscription{Filter: s.filter, Granted: true, QoS: results[s.cover.filter].QoS}
 			}
 		}
-		if err := c.subscribeEach(slices.DeleteFunc(covered, isGranted), results); err != nil {
+		if err := c.subscribeEach(slices.DeleteFunc(covered, granted), results); err != nil {
 			return err
 		}
 		c.setSubscriptions(results)
-		isDone := !slices.ContainsFunc(c.subscriptions, func(s *subscription) bool { return !isGranted(s) })
-		if isDone || retry.Sleep(c.ctx, c.timing.resubscribe) != nil {
+		done := !slices.ContainsFunc(c.subscriptions, func(s *subscription) bool { return !granted(s) })
+		if done || retry.Sleep(c.ctx, c.timing.resubscribe) != nil {
 			<-c.ctx.Done()
 			return context.Cause(c.ctx)
 		}
@@ -163,10 +163,10 @@ func (c *connection) subscribeBatch(batch []*subscription, results map[string]st
 	}
 	if c.hasIDs {
 		id, first := uint32(idPlain), batch[0]
-		isLimited := func(filter string) bool {
+		limited := func(filter string) bool {
 			return results[filter].QoS < min(first.qos, c.maxQoS) || !results[filter].Granted
 		}
-		if len(first.overlaps) > 0 && !slices.ContainsFunc(first.overlaps, isLimited) {
+		if len(first.overlaps) > 0 && !slices.ContainsFunc(first.overlaps, limited) {
 			id = first.overlapID
 		}
 		requests = []request{{batch, packet.BridgeOptions, id | idSnapshot}, {batch, packet.BridgeOptions | sendNoRetained, id}}
@@ -202,7 +202,7 @@ func (c *connection) awaitSuback(requests []request) ([]byte, error) {
 		return nil, fmt.Errorf("subscribe: %w", err)
 	}
 	timeout := c.timing.subscribe
-	if c.isShared {
+	if c.shared {
 		timeout = c.timing.sharedSubscribe
 	}
 	for {

@@ -17,13 +17,13 @@ var errWindowFull = errors.New("the window stayed full: either commits have stop
 //
 //	acked (acknowledge) ≤ fed (feed) ≤ received (handle) ≤ acked + len(entries)
 type window struct {
-	mu          sync.Mutex
-	entries     []entry // message n is in entries[n % len(entries)]
-	acked       uint64
-	fed         uint64
-	received    uint64
-	bytes       int64
-	isFinishing bool // set by finish
+	mu        sync.Mutex
+	entries   []entry // message n is in entries[n % len(entries)]
+	acked     uint64
+	fed       uint64
+	received  uint64
+	bytes     int64
+	finishing bool // set by finish
 
 	// Signal channels, each with a buffer of one.
 	space   chan struct{} // an entry is free
@@ -88,7 +88,7 @@ func (w *window) tryPut(e entry) bool {
 	defer w.mu.Unlock()
 	used := w.received - w.acked
 	// An empty window accepts a message of any size, which maxPacketSize bounds.
-	if used == uint64(len(w.entries)) || used > 0 && w.bytes+e.bytes > WindowBytesMax {
+	if used == uint64(len(w.entries)) || used > 0 && w.bytes+e.bytes > MaxWindowBytes {
 		return false
 	}
 	*w.at(w.received) = e
@@ -176,7 +176,7 @@ func (w *window) collect(buf []*inbound) (messages []*inbound, done bool) {
 	for seq := w.acked; seq < w.fed && w.at(seq).canAck; seq++ {
 		buf = append(buf, w.at(seq).message)
 	}
-	return buf, w.isFinishing && w.acked == w.fed
+	return buf, w.finishing && w.acked == w.fed
 }
 
 // release removes the n oldest messages.
@@ -196,7 +196,7 @@ func (w *window) release(n int) {
 // ready returns no messages.
 func (w *window) finish() {
 	w.mu.Lock()
-	w.isFinishing = true
+	w.finishing = true
 	w.mu.Unlock()
 	retry.Wake(w.ackable)
 }

@@ -60,8 +60,8 @@ func TestCoversAgreesWithMatch(t *testing.T) {
 			for _, topic := range topics {
 				want = want && (packet.Match(wide, topic) || !packet.Match(narrow, topic))
 			}
-			isKnownGap := narrow == "#" && strings.HasPrefix(wide, "+/")
-			if got := Covers(wide, narrow); got != want && (got || !isKnownGap) {
+			knownGap := narrow == "#" && strings.HasPrefix(wide, "+/")
+			if got := Covers(wide, narrow); got != want && (got || !knownGap) {
 				t.Errorf("Covers(%q, %q) = %t, want %t", wide, narrow, got, want)
 			}
 		}

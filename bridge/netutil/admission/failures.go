@@ -20,7 +20,7 @@ type Failures struct {
 	from map[netip.Addr]*rate.Limiter // keyed by quota.Network; one token per allowed failure
 }
 
-const failuresMax = 4096 // maximum number of tracked addresses
+const maxFailures = 4096 // maximum number of tracked addresses
 
 // NewFailures returns a Failures that allows perSecond failures per second from each address, in bursts of up
 // to burst.
@@ -43,7 +43,7 @@ func (f *Failures) Add(a netip.Addr, now time.Time) {
 	a = quota.Network(a)
 	b := f.from[a]
 	if b == nil {
-		if len(f.from) >= failuresMax {
+		if len(f.from) >= maxFailures {
 			f.prune(now)
 		}
 		b = rate.NewLimiter(f.perSecond, f.burst)
@@ -59,7 +59,7 @@ func (f *Failures) prune(now time.Time) {
 			delete(f.from, a)
 		}
 	}
-	if len(f.from) >= failuresMax {
+	if len(f.from) >= maxFailures {
 		clear(f.from)
 	}
 }

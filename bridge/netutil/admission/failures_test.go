@@ -31,11 +31,11 @@ func TestFailuresAreBounded(t *testing.T) {
 	f := NewFailures(10, 3)
 	now := time.Unix(1000, 0)
 	addr := netip.MustParseAddr("10.0.0.0")
-	for range 3 * failuresMax {
+	for range 3 * maxFailures {
 		addr = addr.Next()
 		f.Add(addr, now)
 	}
-	if len(f.from) > failuresMax {
-		t.Errorf("%d addresses, want at most %d", len(f.from), failuresMax)
+	if len(f.from) > maxFailures {
+		t.Errorf("%d addresses, want at most %d", len(f.from), maxFailures)
 	}
 }

@@ -54,8 +54,8 @@ func (h Hosts) Protect(next http.Handler, setting string, log *slog.Logger) http
 			next.ServeHTTP(w, r)
 			return
 		}
-		why := fmt.Sprintf("%.100q is not a known name of this server: use its IP address, or add the name to %s", hostName(r.Host), setting)
-		limiter.Warn("http: request rejected", "remote", r.RemoteAddr, "reason", why)
-		http.Error(w, why, http.StatusForbidden)
+		reason := fmt.Sprintf("%.100q is not a known name of this server: use its IP address, or add the name to %s", hostName(r.Host), setting)
+		limiter.Warn("http: request rejected", "remote", r.RemoteAddr, "reason", reason)
+		http.Error(w, reason, http.StatusForbidden)
 	})
 }

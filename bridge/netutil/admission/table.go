@@ -24,14 +24,14 @@ type pool struct {
 	conns map[*Conn]struct{}
 }
 
-// NewTable returns a Table that allows pendingMax unauthenticated connections and clientsMax authenticated
+// NewTable returns a Table that allows maxPending unauthenticated connections and maxClients authenticated
 // ones. name describes the connections, and setting names the second limit, such as "max_connections = 100 in
 // [mqtt]". report may be nil.
-func NewTable(pendingMax, clientsMax int, name, setting string, report func(quota.Shortage)) *Table {
+func NewTable(maxPending, maxClients int, name, setting string, report func(quota.Shortage)) *Table {
 	return &Table{
-		pending: pool{quota.Limit{Resource: fmt.Sprintf("%s that do not authenticate (at most %d)", name, pendingMax),
-			Max: int64(pendingMax), Spare: int64(pendingMax), Report: report}, map[*Conn]struct{}{}},
-		clients: pool{quota.Limit{Resource: fmt.Sprintf("%s (%s)", name, setting), Max: int64(clientsMax), Report: report}, map[*Conn]struct{}{}},
+		pending: pool{quota.Limit{Resource: fmt.Sprintf("%s that do not authenticate (at most %d)", name, maxPending),
+			Max: int64(maxPending), Spare: int64(maxPending), Report: report}, map[*Conn]struct{}{}},
+		clients: pool{quota.Limit{Resource: fmt.Sprintf("%s (%s)", name, setting), Max: int64(maxClients), Report: report}, map[*Conn]struct{}{}},
 	}
 }
 
@@ -89,8 +89,8 @@ func (c *Conn) Authenticate(user string, isReplacement bool) bool {
 	}
 	t.seq++
 	c.user, c.rank = user, t.seq
-	isFull := !isReplacement && int64(len(t.clients.conns)) >= t.clients.Max
-	if isFull && !t.clients.Admit(c.claim(), t.clients.claims()) {
+	full := !isReplacement && int64(len(t.clients.conns)) >= t.clients.Max
+	if full && !t.clients.Admit(c.claim(), t.clients.claims()) {
 		c.user = ""
 		return false
 	}

@@ -92,7 +92,7 @@ func (c *conn) recordWrite(n int) {
 func (c *conn) Close() error {
 	d := c.dialer
 	d.mu.Lock()
-	if _, isOpen := d.open[c]; isOpen {
+	if _, open := d.open[c]; open {
 		delete(d.open, c)
 		last := progress.Of(c.Conn)
 		d.recordClose(c.opened, last)

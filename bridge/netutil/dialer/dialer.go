@@ -22,11 +22,11 @@ import (
 )
 
 const (
-	// A connection has stalled if TCP has unsuccessfully retransmitted a large packet retransmitsMin times
-	// before the peer has acknowledged ackedMax bytes. More acknowledged bytes than that suggest that large
+	// A connection has stalled if TCP has unsuccessfully retransmitted a large packet minRetransmits times
+	// before the peer has acknowledged maxAcked bytes. More acknowledged bytes than that suggest that large
 	// packets do get through.
-	retransmitsMin = 3
-	ackedMax       = 16 << 10
+	minRetransmits = 3
+	maxAcked       = 16 << 10
 	// stallWindow is how close together two stalls must be to indicate that large packets are being dropped.
 	stallWindow = 10 * time.Minute
 	// smallPacketPeriod is how long packets stay small.
@@ -122,7 +122,7 @@ func (d *Dialer) DropsLargePackets() bool {
 // if its connection was opened after another stall, which proves that small packets got through in between.
 // The caller must hold d.mu.
 func (d *Dialer) recordClose(opened time.Time, s progress.State) {
-	if s.Retransmits < retransmitsMin || s.Pending <= transport.SmallSegmentBytes || s.Acked > ackedMax {
+	if s.Retransmits < minRetransmits || s.Pending <= transport.SmallSegmentBytes || s.Acked > maxAcked {
 		return
 	}
 	now := time.Now()

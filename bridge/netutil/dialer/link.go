@@ -6,9 +6,9 @@ import (
 	"cistern/bridge/netutil/progress"
 )
 
-// queueingMin is the smallest delay that counts as queueing on the link. Delayed ACKs can account for up to
+// minQueueing is the smallest delay that counts as queueing on the link. Delayed ACKs can account for up to
 // half of it.
-const queueingMin = 100 * time.Millisecond
+const minQueueing = 100 * time.Millisecond
 
 // Link is a snapshot of the link, as seen by the connections of a Dialer.
 type Link struct {
@@ -26,9 +26,9 @@ type Link struct {
 	// RoundTrip is the shortest time that the first request on any open connection took, or 0 if unknown.
 	// Unlike TCP's own measurement, it includes the link beyond a proxy.
 	RoundTrip time.Duration
-	// IsSaturated is true if bytes are queueing in the kernel or on the link even though the peer could
+	// Saturated is true if bytes are queueing in the kernel or on the link even though the peer could
 	// accept them.
-	IsSaturated bool
+	Saturated bool
 	// Delivered is the number of bytes that the peers have acknowledged at the TCP level on the open
 	// connections. Unlike Traffic, it increases steadily during a long write. It is always 0 outside Linux.
 	Delivered int64
@@ -44,7 +44,7 @@ func (d *Dialer) Link() Link {
 		s := progress.Of(c.Conn)
 		sockets = append(sockets, socketState{s, c.pendingSince})
 		l.Delivered += int64(s.Acked)
-		l.IsSaturated = l.IsSaturated || isSaturated(s)
+		l.Saturated = l.Saturated || isSaturated(s)
 		if c.roundTrip > 0 && (l.RoundTrip == 0 || c.roundTrip < l.RoundTrip) {
 			l.RoundTrip = c.roundTrip
 		}
@@ -72,10 +72,10 @@ func silence(sockets []socketState, heardAt, now time.Time) time.Duration {
 }
 
 func isSaturated(s progress.State) bool {
-	if !s.AwaitsAck || s.IsBlocked {
+	if !s.AwaitsAck || s.Blocked {
 		return false
 	}
-	return s.Unsent > 0 || s.Queueing >= queueingMin
+	return s.Unsent > 0 || s.Queueing >= minQueueing
 }
 
 func (d *Dialer) recordRequest(now time.Time) {

@@ -16,8 +16,8 @@ import (
 	"golang.org/x/net/proxy"
 )
 
-// headerBytesMax is the size limit of the response to HTTP CONNECT.
-const headerBytesMax = 16 << 10
+// maxHeaderBytes is the size limit of the response to HTTP CONNECT.
+const maxHeaderBytes = 16 << 10
 
 // defaultPorts maps each proxy scheme to its default port.
 var defaultPorts = map[string]string{"http": "80", "socks5": "1080"}
@@ -97,7 +97,7 @@ func (p *Proxy) connectHTTP(nc net.Conn, address string) error {
 func readHeader(r io.Reader) (header []byte, err error) {
 	var b [1]byte
 	for !bytes.HasSuffix(header, []byte("\n\r\n")) && !bytes.HasSuffix(header, []byte("\n\n")) {
-		if len(header) == headerBytesMax {
+		if len(header) == maxHeaderBytes {
 			return nil, errors.New("its response is too long")
 		}
 		if _, err := io.ReadFull(r, b[:]); err != nil {

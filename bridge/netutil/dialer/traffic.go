@@ -42,9 +42,9 @@ func (d *Dialer) Traffic() (sent, received int64) {
 	sum := d.closed
 	for c := range d.open {
 		u := &c.usage
-		if u.isStale || now.Sub(u.countedAt) >= recountAfter {
+		if u.stale || now.Sub(u.countedAt) >= recountAfter {
 			u.count(progress.Of(c.Conn))
-			u.isStale, u.countedAt = false, now
+			u.stale, u.countedAt = false, now
 		}
 		sum.add(u.total(c.isIPv6))
 	}
@@ -68,19 +68,19 @@ type usage struct {
 	last      progress.Packets // the kernel's counters at countedAt
 	unsent    int64            // bytes that were queued in the kernel at that time
 	countedAt time.Time
-	isStale   bool // bytes were written or read since countedAt
+	stale     bool // bytes were written or read since countedAt
 }
 
 func (u *usage) addWrite(n int) {
 	u.payload.sent += int64(n)
 	u.data.sent += packetCount(n)
-	u.isStale = true
+	u.stale = true
 }
 
 func (u *usage) addRead(n int) {
 	u.payload.received += int64(n)
 	u.data.received += packetCount(n)
-	u.isStale = true
+	u.stale = true
 }
 
 func packetCount(payload int) int64 { return int64((payload + typicalPayload - 1) / typicalPayload) }

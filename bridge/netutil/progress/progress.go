@@ -19,9 +19,9 @@ import (
 // ErrStalled is returned for a write that makes no progress.
 var ErrStalled = errors.New("the peer has stopped reading, or the network has failed")
 
-// BytesMin is the minimum number of bytes that count as progress on an incomplete packet from a client. It is
+// MinBytes is the minimum number of bytes that count as progress on an incomplete packet from a client. It is
 // more than the pings of a client that sent a packet with a wrong length add up to.
-const BytesMin = 1 << 10
+const MinBytes = 1 << 10
 
 // checks is how many times a write is checked within its timeout.
 const checks = 10
@@ -48,7 +48,7 @@ func Watch(nc net.Conn, timeout time.Duration, write func() error) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.timer.Stop()
-	w.isDone = true
+	w.done = true
 	if w.unchanged == checks {
 		return ErrStalled
 	}
@@ -64,13 +64,13 @@ type watchdog struct {
 	timer     *time.Timer
 	acked     uint64 // as of the last check
 	unchanged int    // checks since acked last changed
-	isDone    bool
+	done      bool
 }
 
 func (w *watchdog) check() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.isDone {
+	if w.done {
 		return
 	}
 	w.unchanged++
@@ -98,7 +98,7 @@ type State struct {
 	AwaitsAck bool
 	AckAt     time.Time     // when the last acknowledgment arrived, including duplicates
 	Unsent    int           // the part of Pending that has never been sent
-	IsBlocked bool          // Unsent is held back by the peer's receive window rather than by the network
+	Blocked   bool          // Unsent is held back by the peer's receive window rather than by the network
 	Queueing  time.Duration // the smoothed round-trip time minus the minimum
 
 	Packets Packets

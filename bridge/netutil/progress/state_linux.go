@@ -19,7 +19,7 @@ func stateOf(fd int) State {
 	ago := func(ms uint32) time.Time { return time.Now().Add(-time.Duration(ms) * time.Millisecond) }
 	// If a packet can't even leave this host, because there is no route or the firewall blocks it, Linux
 	// counts probes instead of unacknowledged packets. A single probe may still be in transit.
-	isOutstanding := info.Unacked > 0 || info.Probes > 1
+	outstanding := info.Unacked > 0 || info.Probes > 1
 	return State{
 		Acked:   info.Bytes_acked,
 		Pending: int(pending),
@@ -28,10 +28,10 @@ func stateOf(fd int) State {
 		SentAt:      ago(max(info.Last_ack_recv, info.Last_data_sent)),
 		ReceivedAt:  ago(info.Last_data_recv),
 		Retransmits: int(info.Retransmits),
-		AwaitsAck:   pending > 0 && isOutstanding,
+		AwaitsAck:   pending > 0 && outstanding,
 		AckAt:       ago(info.Last_ack_recv),
 		Unsent:      int(info.Notsent_bytes),
-		IsBlocked:   isBlocked(info, pending),
+		Blocked:     isBlocked(info, pending),
 		Queueing:    time.Duration(info.Rtt-min(info.Rtt, info.Min_rtt)) * time.Microsecond,
 		Packets: Packets{
 			Sent: info.Segs_out, Received: info.Segs_in, ResentBytes: resentBytes(info), HasTimestamps: info.Options&optionTimestamps != 0,

@@ -21,8 +21,8 @@ import (
 // natsStream is the stream whose answer a nats-server awaits before each PUBACK.
 const natsStream = "$MQTT_msgs"
 
-// natsCentre is a nats-server and a gateway that drains to it, both configured as in docs/centre.md.
-type natsCentre struct {
+// natsUpstream is a nats-server and a gateway that drains to it, both configured as in docs/centre.md.
+type natsUpstream struct {
 	t       *testing.T
 	dir     string
 	server  *rig.Process
@@ -31,8 +31,8 @@ type natsCentre struct {
 	gateway *rig.Gateway
 }
 
-func startNATSCentre(t *testing.T) *natsCentre {
-	c := &natsCentre{t: t, dir: t.TempDir()}
+func startNATSUpstream(t *testing.T) *natsUpstream {
+	c := &natsUpstream{t: t, dir: t.TempDir()}
 	rigtest.Must(t, rig.Build(t.Context(), "../../..", c.dir, "cistern/agent/cistern"))
 	rigtest.Must(t, rig.Build(t.Context(), ".", c.dir, "github.com/nats-io/nats-server/v2"))
 	page, err := os.ReadFile("../../../docs/centre.md")
@@ -62,25 +62,25 @@ func startNATSCentre(t *testing.T) *natsCentre {
 	return c
 }
 
-func (c *natsCentre) start() {
+func (c *natsUpstream) start() {
 	var err error
 	c.server, err = rig.Start(nil, filepath.Join(c.dir, nats), "-c", filepath.Join(c.dir, "nats.conf"))
 	rigtest.Must(c.t, err)
 }
 
-// setStream creates or updates the stream. It takes up to messagesMax messages; -1: any number.
-func (c *natsCentre) setStream(verb string, messagesMax int64) {
-	config := fmt.Sprintf(`{"name":%q,"subjects":["$MQTT.msgs.>"],"retention":"limits","discard":"new","max_msgs":%d}`, natsStream, messagesMax)
+// setStream creates or updates the stream. It takes up to maxMessages messages; -1: any number.
+func (c *natsUpstream) setStream(verb string, maxMessages int64) {
+	config := fmt.Sprintf(`{"name":%q,"subjects":["$MQTT.msgs.>"],"retention":"limits","discard":"new","max_msgs":%d}`, natsStream, maxMessages)
 	m, err := c.client.Request("$JS.API.STREAM."+verb+"."+natsStream, []byte(config), await.Limit)
 	rigtest.Must(c.t, err)
-	var answer struct{ Error any }
-	if err := json.Unmarshal(m.Data, &answer); err != nil || answer.Error != nil {
+	var response struct{ Error any }
+	if err := json.Unmarshal(m.Data, &response); err != nil || response.Error != nil {
 		c.t.Fatalf("%s of the stream: %s", verb, m.Data)
 	}
 }
 
 // count returns the number of messages in the stream, when the server answers.
-func (c *natsCentre) count() (n uint64) {
+func (c *natsUpstream) count() (n uint64) {
 	await.True(c.t, func() bool {
 		info, err := c.streams.StreamInfo(natsStream, natsgo.MaxWait(time.Second))
 		if err == nil {
@@ -92,7 +92,7 @@ func (c *natsCentre) count() (n uint64) {
 }
 
 // each visits the records in the stream, with their subjects below the gateway's prefix.
-func (c *natsCentre) each(visit func(subject string, payload []byte)) {
+func (c *natsUpstream) each(visit func(subject string, payload []byte)) {
 	for i := range c.count() {
 		m, err := c.streams.GetMsg(natsStream, i+1)
 		rigtest.Must(c.t, err)
@@ -104,7 +104,7 @@ func (c *natsCentre) each(visit func(subject string, payload []byte)) {
 
 // The server is killed, and its stream is full for a while. Each confirmed message arrives.
 func TestNATSLosesNothing(t *testing.T) {
-	c, ledger := startNATSCentre(t), rig.NewLedger()
+	c, ledger := startNATSUpstream(t), rig.NewLedger()
 	fleet := rig.StartFleet(t.Context(), c.gateway.Address, ledger, 4, 10*time.Millisecond)
 	for range 3 {
 		before := c.count()
@@ -132,7 +132,7 @@ func TestNATSLosesNothing(t *testing.T) {
 
 // Topics that are no subjects of NATS arrive, and so does a record of nearly the largest size.
 func TestNATSTopicsAndSizes(t *testing.T) {
-	c := startNATSCentre(t)
+	c := startNATSUpstream(t)
 	device := paho.NewClient(paho.NewClientOptions().AddBroker(c.gateway.Address).SetConnectRetry(true).SetConnectRetryInterval(10 * time.Millisecond))
 	device.Connect().Wait()
 	defer device.Disconnect(0)

@@ -17,7 +17,7 @@ import (
 
 const (
 	members             = 3
-	streamPartitionsMax = 1000 // a round number below metadata.PartitionsMax
+	maxStreamPartitions = 1000 // a round number below metadata.MaxPartitions
 )
 
 func freeAddresses(n int) (all []string, err error) {
@@ -61,7 +61,7 @@ func streamsConfig(partitions int, partitioner string) (config string) {
 		return ""
 	}
 	for name := "mqtt"; partitions > 0; name = fmt.Sprint("idle-", partitions) {
-		n := min(partitions, streamPartitionsMax)
+		n := min(partitions, maxStreamPartitions)
 		partitions -= n
 		config += fmt.Sprintf("[[stream]]\nname = %q\npartitions = %d\n", name, n)
 		if partitioner != "" {

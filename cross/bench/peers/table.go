@@ -83,7 +83,7 @@ func tables(partitions int) []table {
 		columns: []column{rate, ratio, lasting, p50, p99, cpu, written, peakRSS, anonymous},
 	}, {
 		name: "partitions", title: "A site with few and with many partitions",
-		remark:  fmt.Sprintf("Each client has one topic. Their stream has %d partitions at most, and idle streams have the rest.", streamPartitionsMax),
+		remark:  fmt.Sprintf("Each client has one topic. Their stream has %d partitions at most, and idle streams have the rest.", maxStreamPartitions),
 		rows:    rows([]server{cisternSite("16 partitions", 16, ""), cisternSite(fmt.Sprint(partitions, " partitions"), partitions, "")}, few),
 		columns: []column{rate, lasting, p50, p99, cpu, peakRSS, anonymous},
 	}, {

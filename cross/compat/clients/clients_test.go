@@ -98,8 +98,8 @@ const (
 // Each reading that a library has accepted is stored, and its subscriber receives it. With QoS 2 it is
 // stored once. Clients have one address, which leads to another gateway after a fault. (3 min)
 func TestLibrariesLoseNothing(t *testing.T) {
-	for _, folder := range []string{"python", "node_modules", "java"} {
-		if _, err := os.Stat(filepath.Join(libraries, folder)); err != nil {
+	for _, dir := range []string{"python", "node_modules", "java"} {
+		if _, err := os.Stat(filepath.Join(libraries, dir)); err != nil {
 			t.Skipf("%v: run `make libraries`", err)
 		}
 	}
@@ -200,10 +200,10 @@ func (c *client) check(t *testing.T, fault string, stored map[string]int) {
 				problems[problem] = append(problems[problem], r)
 			}
 		}
-		isQoS2, isRefused := n%2 == 1, c.count("refused", r) > 0
-		addIf(isRefused, "refused")
-		addIf(isRefused && stored[r] == 0, "refused, and not stored")
-		addIf(!isRefused && stored[r] == 0, "missing")
+		isQoS2, rejected := n%2 == 1, c.count("refused", r) > 0
+		addIf(rejected, "refused")
+		addIf(rejected && stored[r] == 0, "refused, and not stored")
+		addIf(!rejected && stored[r] == 0, "missing")
 		addIf(c.count("confirmed", r) > 0 && stored[r] == 0, "confirmed, but missing")
 		addIf(stored[r] > 1 && c.exception(fault, n, r) == "", "stored twice")
 		addIf(stored[r] > 0 && c.count("got", r) == 0, "not received")

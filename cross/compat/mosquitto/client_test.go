@@ -76,7 +76,7 @@ type client struct {
 	responses int // to the packets of this client that need one
 	requests  int
 	syncs     map[string]bool // the payloads and topics of sync messages that have arrived
-	isLeaving bool
+	leaving   bool
 }
 
 func dial(l *listener, port int, f *files, in login) (net.Conn, error) {
@@ -116,7 +116,7 @@ func connect(l *listener, port int, f *files, in login) (*client, event) {
 	}
 	_ = conn.SetDeadline(time.Now().Add(await.Limit))
 	_, _ = conn.Write(in.packet()) // the read has the error
-	reader := packet.NewReader(conn, packet.RemainingLengthMax, nil)
+	reader := packet.NewReader(conn, packet.MaxRemainingLength, nil)
 	var ack packet.Connack
 	if h, body, err := reader.Next(); err != nil || h.Type != packet.TypeConnack || ack.Decode(in.version, body) != nil || ack.Reason != packet.Success {
 		conn.Close()
@@ -149,7 +149,7 @@ func (c *client) read(in *packet.Reader) {
 		if err == nil {
 			err = c.handle(h, body)
 		}
-		if err != nil && !c.isLeaving {
+		if err != nil && !c.leaving {
 			c.events = append(c.events, event{kind: packet.TypeDisconnect})
 		}
 		c.mu.Unlock()
@@ -294,7 +294,7 @@ func (c *client) unsubscribe(filter string) bool {
 // leave ends the connection, and waits until the broker has closed it. Without a DISCONNECT the broker publishes the will.
 func (c *client) leave(isPolite bool) bool {
 	c.mu.Lock()
-	c.isLeaving = true
+	c.leaving = true
 	if half, ok := c.conn.(interface{ CloseWrite() error }); ok && !isPolite {
 		_ = half.CloseWrite()
 	} else {

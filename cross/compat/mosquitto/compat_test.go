@@ -69,8 +69,8 @@ func compare(t *testing.T, seed uint64, gateways int) {
 	s := newScenario(rng)
 	probes, script, files := newProbes(rng, s), newScript(rng, s, scriptLength), s.writeFiles(t)
 	original := startMosquitto(t, s, files)
-	imported, isSame := startImport(t, s, files, gateways)
-	if !isSame {
+	imported, same := startImport(t, s, files, gateways)
+	if !same {
 		checkNotMoreOpen(t, probes, &runner{t: t, broker: original, scenario: s, files: files}, &runner{t: t, broker: imported, scenario: s, files: files})
 		return
 	}
@@ -153,8 +153,8 @@ func startMosquitto(t *testing.T, s *scenario, f *files) *broker {
 	return b
 }
 
-// startImport imports the configuration for each gateway, and starts them. isSame is false if the importer has reported a difference.
-func startImport(t *testing.T, s *scenario, f *files, gateways int) (b *broker, isSame bool) {
+// startImport imports the configuration for each gateway, and starts them. same is false if the importer has reported a difference.
+func startImport(t *testing.T, s *scenario, f *files, gateways int) (b *broker, same bool) {
 	b, remote := newBroker(t, "Cistern", s, gateways)
 	siteTables := newSiteTables(t, gateways)
 	var all []*rig.Gateway
@@ -165,8 +165,8 @@ func startImport(t *testing.T, s *scenario, f *files, gateways int) (b *broker, 
 		var stdout, stderr bytes.Buffer
 		importer := exec.Command(binary, "import-mosquitto", s.write(t, f.dir, ports, remote))
 		importer.Dir, importer.Stdout, importer.Stderr = dir, &stdout, &stderr
-		isSame = importer.Run() == nil
-		if !isSame && !s.mayDiffer() {
+		same = importer.Run() == nil
+		if !same && !s.mayDiffer() {
 			t.Fatalf("the importer rejects a configuration that it should convert:\n%s", &stderr)
 		}
 		g, err := rig.NewGatewayAt(binary, fmt.Sprint("g", i), "", dir, filepath.Join(dir, "data"), "", "")
@@ -184,7 +184,7 @@ func startImport(t *testing.T, s *scenario, f *files, gateways int) (b *broker, 
 	for _, g := range all {
 		await.NoError(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return len(d.MQTT.Listeners) > 0 }))
 	}
-	return b, isSame
+	return b, same
 }
 
 // newSiteTables returns the [site] table of each gateway. Its timeouts are long, so that a busy machine causes no failover.

@@ -83,15 +83,15 @@ func boolean(rng *rand.Rand, directive string, value bool) string {
 }
 
 func newSecurity(rng *rand.Rand, admitsObserver bool) (lines []string) {
-	hasPasswords, isAnonymous := !oneIn(rng, 3), oneIn(rng, 2)
+	hasPasswords, anonymous := !oneIn(rng, 3), oneIn(rng, 2)
 	if !hasPasswords && (admitsObserver || !oneIn(rng, 4)) {
-		isAnonymous = true
+		anonymous = true
 	}
 	if hasPasswords {
 		lines = append(lines, "password_file DIR/passwd")
 	}
-	if isAnonymous || oneIn(rng, 2) {
-		lines = append(lines, boolean(rng, "allow_anonymous", isAnonymous))
+	if anonymous || oneIn(rng, 2) {
+		lines = append(lines, boolean(rng, "allow_anonymous", anonymous))
 	}
 	if oneIn(rng, 2) {
 		lines = append(lines, fmt.Sprint("acl_file DIR/acl", rng.IntN(2)))
@@ -230,7 +230,7 @@ func writeFile(t *testing.T, path, text string) string {
 // files has the files that a scenario names, and the certificates of its clients.
 type files struct {
 	dir   string
-	ca    *certstest.Authority
+	ca    *certstest.CA
 	certs map[string]tls.Certificate // by user; also "revoked" and "foreign", which both claim to be alice
 }
 
@@ -241,12 +241,12 @@ func (s *scenario) writeFiles(t *testing.T) *files {
 		await.NoError(t, err)
 		writeFile(t, filepath.Join(f.dir, name), string(text))
 	}
-	addPair := func(name string, ca *certstest.Authority) {
+	addPair := func(name string, ca *certstest.CA) {
 		cert, key := ca.Issue(name)
 		add(name+".crt", cert)
 		add(name+".key", key)
 	}
-	issue := func(ca *certstest.Authority, user string) tls.Certificate {
+	issue := func(ca *certstest.CA, user string) tls.Certificate {
 		cert, key := ca.Issue(user)
 		return certstest.Load(t, cert, key)
 	}
@@ -302,7 +302,7 @@ func (s *scenario) hasNoPermissions(in login) bool {
 }
 
 // allows reports whether a generated ACL lets a client read or write a topic. A matching deny is taken to win over all rules.
-func allows(acl string, in login, topic string) (isAllowed bool) {
+func allows(acl string, in login, topic string) (allowed bool) {
 	section, names := "", strings.NewReplacer("%u", in.user, "%c", in.id)
 	for line := range strings.Lines(acl) {
 		words := strings.Fields(line)
@@ -322,8 +322,8 @@ func allows(acl string, in login, topic string) (isAllowed bool) {
 			if words[1] == "deny" {
 				return false
 			}
-			isAllowed = true
+			allowed = true
 		}
 	}
-	return isAllowed
+	return allowed
 }

@@ -36,9 +36,9 @@ func movedWills(steps []step, gateways int) (wills []message) {
 		if s.action != join {
 			continue
 		}
-		previous, isKnown := last[s.client]
+		previous, known := last[s.client]
 		last[s.client] = s
-		if !isKnown || previous.login.will == nil || previous.gateway%gateways == s.gateway%gateways {
+		if !known || previous.login.will == nil || previous.gateway%gateways == s.gateway%gateways {
 			continue
 		}
 		wasLost := func(earlier step) bool { return earlier.client == s.client && earlier.action == drop }
@@ -110,8 +110,8 @@ var differences = []struct {
 	{"subscription that the ACL denies", func(c *comparison) {
 		// That no message matches is not taken on trust: Mosquitto's deliveries are still compared.
 		c.each(func(m, got *event) {
-			isRejected := got.result == fmt.Sprint([]byte{0x80}) || got.result == fmt.Sprint([]byte{byte(packet.NotAuthorized)})
-			if m.kind == packet.TypeSuback && isRejected {
+			rejected := got.result == fmt.Sprint([]byte{0x80}) || got.result == fmt.Sprint([]byte{byte(packet.NotAuthorized)})
+			if m.kind == packet.TypeSuback && rejected {
 				m.result = got.result
 			}
 		})

@@ -73,10 +73,10 @@ func newProbes(rng *rand.Rand, s *scenario) (steps []step) {
 
 // device is what the generator knows about one client of a script. The broker may have rejected any of it.
 type device struct {
-	login       login
-	isConnected bool
-	filters     []string
-	flags       packet.Options // No Local and Retain As Published. They never change: see changedOptions
+	login     login
+	connected bool
+	filters   []string
+	flags     packet.Options // No Local and Retain As Published. They never change: see changedOptions
 }
 
 // newScript returns random steps of five clients, and of the remote client if there is a bridge.
@@ -108,7 +108,7 @@ func newScript(rng *rand.Rand, s *scenario, length int) (steps []step) {
 		steps = append(steps, d.next(rng, func() message { return newMessage(d.login.id, topics) }))
 	}
 	for _, d := range devices { // to get what their sessions have queued
-		if !d.isConnected {
+		if !d.connected {
 			steps = append(steps, step{client: d.login.id, action: join, gateway: rng.IntN(3), login: d.login})
 		}
 	}
@@ -123,8 +123,8 @@ func newScript(rng *rand.Rand, s *scenario, length int) (steps []step) {
 func (d *device) next(rng *rand.Rand, newMessage func() message) step {
 	s := step{client: d.login.id}
 	switch n := rng.IntN(100); {
-	case !d.isConnected:
-		s.action, s.gateway, s.login, d.isConnected = join, rng.IntN(3), d.login, true
+	case !d.connected:
+		s.action, s.gateway, s.login, d.connected = join, rng.IntN(3), d.login, true
 		if oneIn(rng, 2) {
 			s.login.will = new(newMessage())
 		}
@@ -132,7 +132,7 @@ func (d *device) next(rng *rand.Rand, newMessage func() message) step {
 			d.filters = nil
 		}
 	case n < 20:
-		s.action, d.isConnected = pick(rng, leave, drop), false
+		s.action, d.connected = pick(rng, leave, drop), false
 	case n < 45:
 		s.action, s.filter, s.options = subscribe, d.newFilter(rng), packet.Options(rng.IntN(3))
 		if d.login.version == packet.V5 {

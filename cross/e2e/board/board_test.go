@@ -23,7 +23,7 @@ var consoles = map[string]string{vm.Virt: "ttyAMA0", vm.Pi3: "ttyAMA1,115200"}
 // line.
 func start(t *testing.T, c vm.Config, options string) *vm.VM {
 	t.Helper()
-	kernel, err := vm.KernelFolder(t.Context())
+	kernel, err := vm.KernelDir(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -76,14 +76,14 @@ func checkLine(t *testing.T, m *vm.VM, marker string, texts ...string) {
 // The emulator releases its button after 0.1 s. On a busy computer, the guest may see both edges at once. It
 // then ignores them, because the line was not stable. So the button is pressed again.
 const (
-	pressesMax = 10
+	maxPresses = 10
 	pressTime  = 3 * time.Second // until the next press
 )
 
 // press presses the button repeatedly until the guest prints a line.
 func press(t *testing.T, m *vm.VM, line string) {
 	t.Helper()
-	for range pressesMax {
+	for range maxPresses {
 		if err := m.PressPowerButton(); err != nil {
 			t.Fatal(err)
 		}

@@ -41,7 +41,7 @@ func newBoard(t *testing.T, disk, options string) *board {
 // powerOn starts the machine. Without ports it has no network adapter.
 func (b *board) powerOn(ports map[int]string, options string) {
 	b.t.Helper()
-	kernel, err := vm.KernelFolder(b.t.Context())
+	kernel, err := vm.KernelDir(b.t.Context())
 	must(b.t, err)
 	dir, err := os.MkdirTemp("", "card-") // short, for a unix socket
 	must(b.t, err)

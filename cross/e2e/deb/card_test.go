@@ -172,7 +172,7 @@ func TestImageOnARM64(t *testing.T) {
 
 	b := newBoard(t, image, "root=/dev/vda2 systemd.default_device_timeout_sec=600 systemd.default_timeout_start_sec=600")
 	b.powerOn(nil, "report")
-	line, err := b.vm.Await(within(t, bootMax), "installed, with")
+	line, err := b.vm.Await(within(t, maxBoot), "installed, with")
 	must(t, err)
 	checkContains(t, "the first boot", line, []string{" 0 cables"})
 	b.cutPower(1)
@@ -203,7 +203,7 @@ func TestImageOnARM64(t *testing.T) {
 
 	t.Log("the order of a button that is held")
 	_, _ = b.try(`. <(tr '\0' '\n' </proc/$(` + mainPID + `)/environ | grep ^CISTERN_); touch $CISTERN_POWEROFF`) // the shell may end first
-	if end, err := b.vm.AwaitEnd(within(t, stepMax)); err != nil || end != vm.PowerOff {
+	if end, err := b.vm.AwaitEnd(within(t, maxStep)); err != nil || end != vm.PowerOff {
 		t.Errorf("the machine ended: got %s, %v, want %s", end, err, vm.PowerOff)
 	}
 }

@@ -20,34 +20,34 @@ const (
 	publishInterval = 4 * time.Millisecond
 )
 
-// centre is the central cluster, and an uplink that the test can cut. Both run on this computer. The gateway
+// upstream is the central cluster, and an uplink that the test can cut. Both run on this computer. The gateway
 // in the emulator reaches the uplink at vm.Host.
-type centre struct {
-	*rig.Centre
+type upstream struct {
+	*rig.Upstream
 	uplink *rig.Uplink
 	port   string
 }
 
-func startCentre(t *testing.T) *centre {
+func startUpstream(t *testing.T) *upstream {
 	t.Helper()
 	uplink, err := rig.NewUplink()
 	must(t, err)
 	t.Cleanup(uplink.Close)
 	_, port, err := net.SplitHostPort(uplink.Address())
 	must(t, err)
-	c := &centre{rig.NewCentre(programs.Centre, filepath.Join(t.TempDir(), "centre"), net.JoinHostPort(vm.Host, port)), uplink, port}
+	c := &upstream{rig.NewUpstream(programs.Upstream, filepath.Join(t.TempDir(), "centre"), net.JoinHostPort(vm.Host, port)), uplink, port}
 	must(t, c.Start())
 	t.Cleanup(c.Kill)
 	return c
 }
 
 // connect lets the gateway reach the centre.
-func (c *centre) connect() { c.uplink.Restore(c.Address()) }
+func (c *upstream) connect() { c.uplink.Restore(c.Address()) }
 
 // compare compares the records at the centre with the ledger.
-func (c *centre) compare(t *testing.T, l *rig.Ledger) rig.Result {
+func (c *upstream) compare(t *testing.T, l *rig.Ledger) rig.Result {
 	t.Helper()
-	v, err := c.Compare(within(t, stepMax), l, stream)
+	v, err := c.Compare(within(t, maxStep), l, stream)
 	must(t, err)
 	t.Logf("confirmed %d, given up %d (%d of them stored), at the centre %d in %d topics; lost %d, duplicated %d, out of order %d, invented %d %s",
 		v.Confirmed, v.Abandoned, v.Surplus, v.Arrived, v.Topics, v.Lost, v.Duplicated, v.Disordered, v.Invented, v.Example)
@@ -55,7 +55,7 @@ func (c *centre) compare(t *testing.T, l *rig.Ledger) rig.Result {
 }
 
 // waitForBoot makes a device wait for a PUBACK as long as for a boot, because an emulated gateway can be slow.
-func waitForBoot(d *rig.Device) { d.AckTimeout = bootMax }
+func waitForBoot(d *rig.Device) { d.AckTimeout = maxBoot }
 
 // publish starts devices that publish until stop is called. stop waits for their messages in flight.
 func publish(t *testing.T, b *board, l *rig.Ledger) (stop func()) {

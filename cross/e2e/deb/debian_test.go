@@ -27,7 +27,7 @@ func TestPackageInDebian(t *testing.T) {
 		run  func(*guest)
 	}{
 		{"install", install},
-		{"rights", checkRights},
+		{"rights", checkPermissions},
 		{"unit", checkUnit},
 		{"configure", configure},
 		{"upgrade", upgrade},
@@ -48,7 +48,7 @@ func TestPackageInDebian(t *testing.T) {
 		}
 	}
 	_, _ = g.try("systemctl poweroff") // the shell may end before it has sent the exit status
-	end, err := g.vm.AwaitEnd(within(t, stepMax))
+	end, err := g.vm.AwaitEnd(within(t, maxStep))
 	must(t, err)
 	if end != vm.PowerOff {
 		t.Errorf("the machine ended: got %s, want %s", end, vm.PowerOff)
@@ -70,9 +70,9 @@ func install(g *guest) {
 		"root:cistern 750 /etc/cistern\n", "cistern:cistern 750 /var/lib/cistern\n", "cistern:cistern 600 /var/lib/cistern/cistern.sock\n")
 }
 
-// checkRights checks that the service runs as its own user, with only CAP_NET_ADMIN, and with a filter for
+// checkPermissions checks that the service runs as its own user, with only CAP_NET_ADMIN, and with a filter for
 // system calls.
-func checkRights(g *guest) {
+func checkPermissions(g *guest) {
 	g.checkOutput("pid=$("+mainPID+"); stat -c %U /proc/$pid; grep -E '^(Cap|NoNewPrivs|Seccomp:)' /proc/$pid/status",
 		"cistern\n", "CapPrm:\t0000000000001000", "CapEff:\t0000000000001000", "CapBnd:\t0000000000001000", "NoNewPrivs:\t1", "Seccomp:\t2")
 	g.checkOutput("pid=$("+mainPID+"); grep -E ' (/|/etc|/usr) ' /proc/$pid/mountinfo", " ro,")

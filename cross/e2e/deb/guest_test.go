@@ -22,8 +22,8 @@ import (
 const (
 	mqttPort = 1883
 	sitePort = 7611
-	bootMax  = 15 * time.Minute // a boot takes 20 s, or some minutes with cloud-init; longer on a busy computer
-	stepMax  = 10 * time.Minute // for a script
+	maxBoot  = 15 * time.Minute // a boot takes 20 s, or some minutes with cloud-init; longer on a busy computer
+	maxStep  = 10 * time.Minute // for a script
 )
 
 // guest is a Debian in an emulated machine or a container.
@@ -42,7 +42,7 @@ func (g *guest) awaitShell() {
 }
 
 func (g *guest) tryShell() error {
-	for ctx := within(g.t, bootMax); ; {
+	for ctx := within(g.t, maxBoot); ; {
 		attempt, cancel := context.WithTimeout(ctx, 10*time.Second) // the emulator accepts connections before the machine does
 		_, err := g.tryUntil(attempt, ":")
 		cancel()
@@ -80,12 +80,12 @@ func (g *guest) runFailing(script string) string {
 	return out
 }
 
-// outputMax limits the output of a script, in bytes.
-const outputMax = 1 << 20
+// maxOutput limits the output of a script, in bytes.
+const maxOutput = 1 << 20
 
 // try runs a script and returns its output. The error is not nil if its exit status is not 0.
 func (g *guest) try(script string) (string, error) {
-	ctx, cancel := context.WithTimeoutCause(g.t.Context(), stepMax, fmt.Errorf("not within %s", stepMax))
+	ctx, cancel := context.WithTimeoutCause(g.t.Context(), maxStep, fmt.Errorf("not within %s", maxStep))
 	defer cancel()
 	return g.tryUntil(ctx, script)
 }
@@ -107,7 +107,7 @@ func (g *guest) tryUntil(ctx context.Context, script string) (string, error) {
 	if err := c.(interface{ CloseWrite() error }).CloseWrite(); err != nil {
 		return "", err
 	}
-	all, err := io.ReadAll(io.LimitReader(c, outputMax))
+	all, err := io.ReadAll(io.LimitReader(c, maxOutput))
 	out, code, ended := bytes.Cut(all, []byte("exit "))
 	if i := bytes.LastIndex(all, []byte("exit ")); ended {
 		out, code = all[:i], all[i+len("exit "):]

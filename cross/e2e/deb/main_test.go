@@ -25,13 +25,13 @@ var (
 	programs rig.Programs // for this computer
 	boots    atomic.Int64 // of containers
 
-	debsFolder string
-	debsMu     sync.Mutex // held while a package is made
+	debsDir string
+	debsMu  sync.Mutex // held while a package is made
 )
 
 func TestMain(m *testing.M) {
 	rigtest.Main(m, func(ctx context.Context, dir string) (err error) {
-		debsFolder = dir
+		debsDir = dir
 		programs, err = rig.BuildPrograms(ctx, dir)
 		return err
 	}, nil)
@@ -42,9 +42,9 @@ func debFile(t *testing.T, version, arch string) string {
 	t.Helper()
 	debsMu.Lock()
 	defer debsMu.Unlock()
-	path := filepath.Join(debsFolder, fmt.Sprintf("cistern_%s_%s.deb", version, arch))
+	path := filepath.Join(debsDir, fmt.Sprintf("cistern_%s_%s.deb", version, arch))
 	if _, err := os.Stat(path); err != nil {
-		tool(t, "make", "-C", "../../..", "deb", "VERSION="+version, "ARCH="+arch, "OUT="+debsFolder)
+		tool(t, "make", "-C", "../../..", "deb", "VERSION="+version, "ARCH="+arch, "OUT="+debsDir)
 	}
 	return path
 }

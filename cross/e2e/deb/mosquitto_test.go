@@ -138,8 +138,8 @@ func checkWithServiceEyes(p plant) {
 	} {
 		p.runFailing(c.mistake + "; systemctl restart cistern")
 		p.checkFailure("cistern status", c.problem)
-		cure := strings.Split(p.checkFailure("cistern check", c.problem), "`")[1]
-		p.run(cure + "; cistern check; systemctl restart cistern")
+		hint := strings.Split(p.checkFailure("cistern check", c.problem), "`")[1]
+		p.run(hint + "; cistern check; systemctl restart cistern")
 	}
 	p.checkOutput(`cp -p /root/cistern.toml /etc/cistern/; cd /etc/cistern; chown root:cistern users gw.key bridge-password; chmod 640 users gw.key bridge-password
 cd /; systemctl restart cistern; cistern check | grep -c 'read it' || true`, "0\n")

@@ -20,13 +20,13 @@ import (
 	"cistern/cross/internal/load"
 )
 
-// toolMax is the timeout of a tool. The slowest one downloads and unpacks Debian, which takes long for another architecture.
-const toolMax = 60 * time.Minute
+// maxTool is the timeout of a tool. The slowest one downloads and unpacks Debian, which takes long for another architecture.
+const maxTool = 60 * time.Minute
 
 // tool runs a program that must succeed, and returns its output.
 func tool(t *testing.T, name string, args ...string) string {
 	t.Helper()
-	ctx := within(t, toolMax)
+	ctx := within(t, maxTool)
 	out, err := exec.CommandContext(ctx, name, args...).CombinedOutput()
 	if err != nil {
 		t.Fatalf("%s %v: %v %v\n%s", name, args, err, context.Cause(ctx), out)
@@ -55,10 +55,10 @@ func TestPackageHasAllFiles(t *testing.T) {
 	}
 	root := t.TempDir()
 	tool(t, "dpkg-deb", "-x", deb, root)
-	licences, err := os.ReadFile(filepath.Join(root, "usr/share/doc/cistern/licences.txt"))
+	licenses, err := os.ReadFile(filepath.Join(root, "usr/share/doc/cistern/licences.txt"))
 	must(t, err)
 	for _, want := range []string{"= cistern " + older, "= go1.", "= uPlot", "Eclipse Public License", "Permission is hereby granted, free of charge"} {
-		if !strings.Contains(string(licences), want) {
+		if !strings.Contains(string(licenses), want) {
 			t.Errorf("no %q in the licences", want)
 		}
 	}

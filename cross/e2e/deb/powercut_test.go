@@ -22,7 +22,7 @@ const (
 	// confirmedUnflushed messages need at least twelve commits, because the devices have at most 320 in flight. A cut keeps a
 	// quarter of all blocks, so a few commits could all survive by chance.
 	confirmedUnflushed = 4000
-	writesMax          = 60 // the cut follows within this many writes
+	maxWrites          = 60 // the cut follows within this many writes
 )
 
 // seed returns the seed for the cuts. CISTERN_CARD_SEED repeats the cuts of an earlier run.
@@ -38,7 +38,7 @@ func seed(t *testing.T) uint64 {
 }
 
 // startGateway boots a Debian, and installs a package as a site of one gateway.
-func startGateway(t *testing.T, deb string, c *centre) *board {
+func startGateway(t *testing.T, deb string, c *upstream) *board {
 	b := startDebian(t, map[string]string{"p.deb": deb})
 	b.run(dpkgInstall + "p.deb; systemctl stop cistern; rm -r /var/lib/cistern; cistern site init --key-file " + etc + "/site.key; cat >" + etc + `/cistern.toml <<'END'
 site = { key_file = "site.key", bootstrap_expect = 1 }
@@ -58,24 +58,24 @@ func TestPowerCuts(t *testing.T) {
 	t.Parallel()
 	s := seed(t)
 	random := rand.New(rand.NewPCG(s, 0))
-	c, l := startCentre(t), rig.NewLedger()
+	c, l := startUpstream(t), rig.NewLedger()
 	b := startGateway(t, debFile(t, older, "arm64"), c)
 	stop := publish(t, b, l)
 	for round := range rounds {
 		if round > 0 {
 			c.connect() // from now on a cut can also interrupt the drain
 		}
-		must(t, l.AwaitConfirmed(within(t, bootMax), confirmedFirst))
-		b.card.CutAfter(1+random.Int64N(writesMax), random.Uint64())
+		must(t, l.AwaitConfirmed(within(t, maxBoot), confirmedFirst))
+		b.card.CutAfter(1+random.Int64N(maxWrites), random.Uint64())
 		select {
 		case <-b.card.PowerLost():
-		case <-within(t, stepMax).Done():
+		case <-within(t, maxStep).Done():
 			t.Fatalf("too few writes to the card for the power cut\n%s", b.tail())
 		}
 		t.Logf("round %d: power cut with %d messages confirmed: %v", round+1, l.Tally().Confirmed, b.cutPower(0))
 		b.boot()
 	}
-	must(t, l.AwaitConfirmed(within(t, bootMax), confirmedFirst))
+	must(t, l.AwaitConfirmed(within(t, maxBoot), confirmedFirst))
 	stop()
 	b.run(awaitDrained)
 	if v := c.compare(t, l); !v.Good() {
@@ -87,7 +87,7 @@ func TestPowerCuts(t *testing.T) {
 // losses either.
 func TestCardThatIgnoresFlushesLosesMessages(t *testing.T) {
 	t.Parallel()
-	c := startCentre(t)
+	c := startUpstream(t)
 	b := startGateway(t, debFile(t, older, "arm64"), c)
 	b.run("sync")
 	b.card.IgnoreFlushes(true)
@@ -110,18 +110,18 @@ func TestAgentWithoutSyncLosesMessages(t *testing.T) {
 		"other.go": strings.Replace(string(text), syncs, "error(nil)", 1), "overlay.json": fmt.Sprintf(`{"Replace": {%q: %q}}`, file, dir+"/other.go"),
 	})
 	tool(t, "env", "GOARCH=arm64", "go", "build", "-trimpath", "-overlay="+dir+"/overlay.json", "-o", dir, "cistern/agent/cistern")
-	c := startCentre(t)
+	c := startUpstream(t)
 	checkLoss(t, c, startGateway(t, variant(t, debFile(t, older, "arm64"), "0.1", "cp "+dir+"/cistern usr/bin/"), c), confirmedFirst)
 }
 
 // checkLoss publishes, cuts the power and boots again, now with a card that does not ignore flushes. The test fails if all
 // confirmed messages reach the centre. Any other result shows a loss: the system does not boot, or the gateway refuses its data,
 // leads no partition, or drains only some messages.
-func checkLoss(t *testing.T, c *centre, b *board, confirmed int64) {
+func checkLoss(t *testing.T, c *upstream, b *board, confirmed int64) {
 	t.Helper()
 	l := rig.NewLedger()
 	stop := publish(t, b, l)
-	must(t, l.AwaitConfirmed(within(t, bootMax), confirmed))
+	must(t, l.AwaitConfirmed(within(t, maxBoot), confirmed))
 	t.Logf("power cut with %d messages confirmed: %v", l.Tally().Confirmed, b.cutPower(1))
 	stop()
 	b.card.IgnoreFlushes(false)

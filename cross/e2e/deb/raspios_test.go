@@ -62,14 +62,14 @@ type desk struct {
 
 // Paths and addresses at a desk.
 const (
-	siteFolder  = "plant-7"
+	siteDir     = "plant-7"
 	deskAddress = "10.7.0.1"
 )
 
 // newDesk makes the folder of a site, as docs/install.md does. The user press-7 gets the password "secret".
 func newDesk(t *testing.T, gateways int, deb string) *desk {
 	t.Helper()
-	d := &desk{t, filepath.Join(t.TempDir(), siteFolder), fmt.Sprintf("cistern-%d-%s", os.Getpid(), t.Name())}
+	d := &desk{t, filepath.Join(t.TempDir(), siteDir), fmt.Sprintf("cistern-%d-%s", os.Getpid(), t.Name())}
 	tool(t, "ip", "netns", "add", d.network)
 	t.Cleanup(func() { _ = exec.Command("ip", "netns", "delete", d.network).Run() })
 	d.run("ip link add br0 type bridge; ip address add " + deskAddress + "/24 dev br0; ip link set br0 up")
@@ -79,7 +79,7 @@ func newDesk(t *testing.T, gateways int, deb string) *desk {
 }
 
 func (d *desk) command(args ...string) *exec.Cmd {
-	c := exec.CommandContext(within(d.t, toolMax), "nsenter", append([]string{"--net=/run/netns/" + d.network}, args...)...)
+	c := exec.CommandContext(within(d.t, maxTool), "nsenter", append([]string{"--net=/run/netns/" + d.network}, args...)...)
 	c.Dir, c.SysProcAttr = filepath.Dir(d.site), rig.ChildAttributes()
 	c.Env = append(os.Environ(), "PATH="+filepath.Dir(programs.Cistern)+":"+os.Getenv("PATH"), "XDG_CONFIG_HOME="+c.Dir,
 		"CISTERN_KEY_FILE=plant-7/site.key", "SYSTEMD_CGROUP_ENABLE_LEGACY_FORCE=1")

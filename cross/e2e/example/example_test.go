@@ -93,7 +93,7 @@ func TestFromSensorToPanel(t *testing.T) {
 	})
 }
 
-func TestMQTTCentreKeepsTimes(t *testing.T) {
+func TestMQTTUpstreamKeepsTimes(t *testing.T) {
 	startPostgres(t)
 	dir := publicDir(t)
 	startBroker := func() *rig.Process {

@@ -68,7 +68,7 @@ func TestClockAhead(t *testing.T) {
 	await.True(t, func() bool { // the broker applies the setting some time after it has confirmed it
 		log.fillAged(t, 1, 15_000, -ahead)
 		g.awaitDrained()
-		return g.d.Status().Partitions[0].Retimed > 0
+		return g.d.Status().Partitions[0].Restamped > 0
 	}, "retimed records")
 	if got := time.Duration(g.d.Status().Uplink.ClockAheadSeconds) * time.Second; (got - ahead).Abs() > time.Minute {
 		t.Errorf("the clock is %s ahead in the status, want %s", got, ahead)

@@ -91,7 +91,7 @@ func (w *warnings) add(d *api.Document) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, h := range d.Health {
-		if h.Code == api.UplinkDown || h.Code == api.DrainStopped || h.Code == api.Quarantined {
+		if h.Code == api.UplinkDown || h.Code == api.DrainStopped || h.Code == api.DeadLettersQueued {
 			w.details[h.Code] = h.Detail
 		}
 	}

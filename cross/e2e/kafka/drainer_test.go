@@ -60,7 +60,7 @@ func (bl *backlog) EndOffsetForEpoch(epoch int32) (int32, int64) { return epoch,
 
 func (bl *backlog) Watch() (<-chan struct{}, func()) { return bl.watchers.Watch() }
 
-func (bl *backlog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+func (bl *backlog) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 	bl.mu.Lock()
 	defer bl.mu.Unlock()
 	if offset < bl.start || offset > bl.end {
@@ -72,7 +72,7 @@ func (bl *backlog) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
 		if h.NextOffset() <= offset {
 			continue
 		}
-		if taken > 0 && taken+len(b) > sizeMax {
+		if taken > 0 && taken+len(b) > maxSize {
 			break
 		}
 		buf, taken = append(buf, b...), taken+len(b)
@@ -120,10 +120,10 @@ type drainer struct {
 	stop  func()
 }
 
-// quarantine fails the test if a record is quarantined.
-type quarantine struct{ t *testing.T }
+// dlq fails the test if a record is quarantined.
+type dlq struct{ t *testing.T }
 
-func (q quarantine) Add(p drain.Poison) error {
+func (q dlq) Add(p drain.Poison) error {
 	q.t.Errorf("quarantined: %+v", p)
 	return nil
 }
@@ -143,9 +143,9 @@ func drainTo(t *testing.T, b *apachekafka.Broker, log *backlog, st *state, chang
 	sink, err := kafkasink.New(c)
 	must(t, err)
 	batchBytes := 300 + 170*int(startedDrainers.Add(1)%5)
-	d := drain.New(drain.Config{Sink: sinktest.Preferring(sink, batchBytes), State: st, Quarantine: quarantine{t}, Logger: logger, Now: c.Now,
+	d := drain.New(drain.Config{Sink: sinktest.Preferring(sink, batchBytes), State: st, DLQ: dlq{t}, Logger: logger, Now: c.Now,
 		OnUnproven: func(u status.Unproven) { logger.Warn(reportLine, "range", u) }})
-	must(t, d.Add(log, drain.Tenure{Epoch: log.epoch}))
+	must(t, d.Add(log, drain.Session{Epoch: log.epoch}))
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() { defer close(done); d.Run(ctx) }()

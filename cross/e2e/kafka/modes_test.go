@@ -20,8 +20,8 @@ func TestAutoChoosesSequence(t *testing.T) {
 	log.fill(t, 1, 10)
 	g := drainTo(t, sharedBroker(t), log, newState(), nil)
 	g.awaitDrained()
-	if u := g.d.Status().Uplink; u.Mode != "sequence" || u.ModeWhy == "" || u.TooOld != "" {
-		t.Errorf("got mode %q with the reason %q, want sequence and a reason", u.Mode, u.ModeWhy)
+	if u := g.d.Status().Uplink; u.Mode != "sequence" || u.ModeReason == "" || u.TooOld != "" {
+		t.Errorf("got mode %q with the reason %q, want sequence and a reason", u.Mode, u.ModeReason)
 	}
 }
 

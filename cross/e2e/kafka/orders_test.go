@@ -17,8 +17,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// TestOrdersFromTheCentre: a device gets each order once and in order, whatever happens to the topic.
-func TestOrdersFromTheCentre(t *testing.T) {
+// TestOrdersFromTheUpstream: a device gets each order once and in order, whatever happens to the topic.
+func TestOrdersFromTheUpstream(t *testing.T) {
 	b := startBroker(t, nil)
 	g := startGateway(t, b, rigtest.DownlinkTOML)
 	desk, press := rigtest.NewDesk(t, b.Addr()), rigtest.ConnectPress(t, g.Address, nil)
@@ -45,7 +45,7 @@ func TestOrdersFromTheCentre(t *testing.T) {
 			desk.Send(rigtest.Order(id, "mqtt.expiry=3600"))
 		}
 	}
-	awaitStatus(func(s *status.Downlink) bool { return s.IsReading }) // it has created the topic
+	awaitStatus(func(s *status.Downlink) bool { return s.Reading }) // it has created the topic
 
 	for _, codec := range []kgo.CompressionCodec{kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression()} {
 		client, err := kgo.NewClient(kgo.SeedBrokers(b.Addr()), kgo.TransactionalID("desk"), kgo.ProducerBatchCompression(codec))

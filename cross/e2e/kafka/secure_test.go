@@ -29,10 +29,10 @@ const pageBroker, pagePassword = "kafka.example.com:9093", "PASSWORD"
 // secureBroker is a broker with TLS, SCRAM and ACLs. Its plain listener is for the administrator.
 type secureBroker struct {
 	*apachekafka.Broker
-	jars      *apachekafka.Libs
-	authority *certstest.Authority
-	secure    string // address of the listener with TLS and SCRAM
-	hidden    string // the same for a listener that advertises a closed port
+	jars   *apachekafka.Libs
+	ca     *certstest.CA
+	secure string // address of the listener with TLS and SCRAM
+	hidden string // the same for a listener that advertises a closed port
 }
 
 func startSecureBroker(t *testing.T) *secureBroker {
@@ -46,7 +46,7 @@ func startSecureBroker(t *testing.T) *secureBroker {
 	b, err := apachekafka.NewBroker(t.Context(), jars, apachekafka.Options{Dir: t.TempDir()})
 	must(t, err)
 	s := &secureBroker{b, jars, certstest.New(t, "data centre"), freeAddress(t), freeAddress(t)}
-	certFile, keyFile := s.authority.Issue("kafka")
+	certFile, keyFile := s.ca.Issue("kafka")
 	pair := certstest.Load(t, certFile, keyFile)
 	key, err := x509.MarshalPKCS8PrivateKey(pair.PrivateKey)
 	must(t, err)
@@ -102,9 +102,9 @@ func (s *secureBroker) runScripts(t *testing.T, text, script string) {
 func (s *secureBroker) startGateway(t *testing.T, uplink, password string) (*rig.Gateway, *rig.Ledger) {
 	t.Helper()
 	dir := t.TempDir()
-	authority, err := os.ReadFile(s.authority.File)
+	ca, err := os.ReadFile(s.ca.File)
 	must(t, err)
-	must(t, os.WriteFile(filepath.Join(dir, "kafka-ca.pem"), authority, 0o600))
+	must(t, os.WriteFile(filepath.Join(dir, "kafka-ca.pem"), ca, 0o600))
 	must(t, os.WriteFile(filepath.Join(dir, "kafka-password"), []byte(password+"\n"), 0o600))
 	g, err := rig.NewGateway(programs.Cistern, dir, filepath.Join(dir, "data"), "", strings.Replace(uplink, pageBroker, s.secure, 1))
 	must(t, err)

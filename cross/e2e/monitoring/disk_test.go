@@ -58,7 +58,7 @@ func TestFullDisk(t *testing.T) {
 		}
 	}()
 	rigtest.Must(t, g.AwaitStatus(ctx, func(d *api.Document) bool {
-		return slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.DiskFullRefusing })
+		return slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.DiskFull })
 	}))
 
 	full := scrape(t, g)

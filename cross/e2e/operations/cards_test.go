@@ -12,8 +12,8 @@ import (
 	"cistern/cross/internal/guarantees"
 )
 
-// copyFolder copies the content of a folder and syncs it.
-func copyFolder(from, to string) error {
+// copyDir copies the content of a folder and syncs it.
+func copyDir(from, to string) error {
 	if err := os.MkdirAll(to, 0o755); err != nil {
 		return err
 	}
@@ -25,8 +25,8 @@ func copyFolder(from, to string) error {
 	return nil
 }
 
-func moveFolder(from, to string) error {
-	if err := copyFolder(from, to); err != nil {
+func moveDir(from, to string) error {
+	if err := copyDir(from, to); err != nil {
 		return err
 	}
 	return os.RemoveAll(from)
@@ -39,7 +39,7 @@ func copyCard(ctx context.Context, w *walk, args []string) error {
 		return err
 	}
 	to.site = from.site
-	if err := from.whileOff(ctx, func() error { return copyFolder(from.data(), to.data()) }); err != nil {
+	if err := from.whileOff(ctx, func() error { return copyDir(from.data(), to.data()) }); err != nil {
 		return err
 	}
 	return to.start(ctx)
@@ -48,7 +48,7 @@ func copyCard(ctx context.Context, w *walk, args []string) error {
 func saveImage(ctx context.Context, g *gateway) error {
 	image := filepath.Join(g.w.dir, fmt.Sprint("image", len(g.w.images)+1))
 	g.w.images = append(g.w.images, image)
-	return g.whileOff(ctx, func() error { return copyFolder(g.data(), image) })
+	return g.whileOff(ctx, func() error { return copyDir(g.data(), image) })
 }
 
 func restoreImage(ctx context.Context, w *walk, args []string) error {
@@ -56,7 +56,7 @@ func restoreImage(ctx context.Context, w *walk, args []string) error {
 	if err != nil {
 		return err
 	}
-	return w.gateway(args[0]).replaceCard(ctx, func(data string) error { return copyFolder(w.images[n-1], data) })
+	return w.gateway(args[0]).replaceCard(ctx, func(data string) error { return copyDir(w.images[n-1], data) })
 }
 
 func wipe(ctx context.Context, g *gateway) error {
@@ -92,7 +92,7 @@ func swap(ctx context.Context, w *walk, args []string) error {
 		return b.whileOff(ctx, func() error {
 			temporary := filepath.Join(w.dir, "temporary")
 			for _, m := range [][2]string{{a.data(), temporary}, {b.data(), a.data()}, {temporary, b.data()}} {
-				if err := moveFolder(m[0], m[1]); err != nil {
+				if err := moveDir(m[0], m[1]); err != nil {
 					return err
 				}
 			}

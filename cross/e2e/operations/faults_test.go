@@ -64,7 +64,7 @@ func (w *walk) finish(ctx context.Context) ([]rig.Fault, error) {
 		}
 	}
 	w.uplink.Cut() // no more records can arrive
-	upstream, err := w.readCentre(ctx)
+	upstream, err := w.readUpstream(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -73,8 +73,8 @@ func (w *walk) finish(ctx context.Context) ([]rig.Fault, error) {
 	if len(faults) > 0 {
 		return faults, nil
 	}
-	arrived, err := w.atCentre(ctx)
-	lost := lostRecords(w.ledger, arrived, w.seenAtCentre, w.atOldCentres)
+	arrived, err := w.atUpstream(ctx)
+	lost := lostRecords(w.ledger, arrived, w.seenAtUpstream, w.atOldUpstreams)
 	for disk, d := range last {
 		err = errors.Join(err, w.checkSummary(disk, d, lost))
 	}
@@ -92,11 +92,11 @@ func (w *walk) noteReports(d *api.Document) {
 func (w *walk) awaitArrival(ctx context.Context) error {
 	warnings := time.NewTicker(warningInterval)
 	defer warnings.Stop()
-	for isMissing := false; ; {
-		upstream, err := w.readCentre(ctx)
+	for missing := false; ; {
+		upstream, err := w.readUpstream(ctx)
 		backlog := w.hasBacklog(ctx)
 		switch {
-		case ctx.Err() != nil && isMissing:
+		case ctx.Err() != nil && missing:
 			w.status = w.allStatus()
 			return nil
 		case ctx.Err() != nil:
@@ -105,8 +105,8 @@ func (w *walk) awaitArrival(ctx context.Context) error {
 			return err
 		}
 		faults, _ := w.judge(w.ledger, upstream)
-		isMissing = slices.ContainsFunc(faults, func(f rig.Fault) bool { return f.Kind == rig.Lost })
-		if !isMissing && !backlog {
+		missing = slices.ContainsFunc(faults, func(f rig.Fault) bool { return f.Kind == rig.Lost })
+		if !missing && !backlog {
 			return nil
 		}
 		select {

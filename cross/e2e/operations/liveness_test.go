@@ -114,7 +114,7 @@ func (w *walk) awaitService(ctx context.Context, gateways []*gateway) error {
 			return fmt.Errorf("no new records are acknowledged and drained for the topics %v: %w", first, context.Cause(ctx))
 		case <-time.After(5 * checkInterval): // each check reads the whole topic
 		}
-		arrived, err := w.atCentre(ctx)
+		arrived, err := w.atUpstream(ctx)
 		if err != nil && ctx.Err() == nil {
 			return err
 		}

@@ -28,8 +28,8 @@ func (l location) isInLogOf(o location) bool { return l.disk == o.disk && l.log 
 // inventory has the locations of records.
 type inventory map[record][]location
 
-// batchBytesMax is the largest size of a batch in this test.
-const batchBytesMax = 4 << 20
+// maxBatchBytes is the largest size of a batch in this test.
+const maxBatchBytes = 4 << 20
 
 // readLogs adds the records in the logs of a stopped gateway, including its parked and orphaned logs.
 func (v inventory) readLogs(disk string, store *segstore.Store) error {
@@ -53,7 +53,7 @@ func (v inventory) readLogs(disk string, store *segstore.Store) error {
 				return fmt.Errorf("disk %s, %s: %w", disk, id, err)
 			}
 			next = h.BaseOffset
-			for stored, err := range batch.Records(raw, batchBytesMax) {
+			for stored, err := range batch.Records(raw, maxBatchBytes) {
 				if err != nil {
 					return fmt.Errorf("disk %s, %s: %w", disk, id, err)
 				}

@@ -21,15 +21,15 @@ import (
 
 const (
 	seedsDefault = 12
-	stepsMax     = 16 // of one seed, without the first ones that form a site
-	parallelMax  = 8  // seeds at the same time; most of the time they wait for timeouts
+	maxSteps     = 16 // of one seed, without the first ones that form a site
+	maxParallel  = 8  // seeds at the same time; most of the time they wait for timeouts
 )
 
 var programs rig.Programs
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	parallel := parallelMax
+	parallel := maxParallel
 	if testing.Short() { // with the race detector, this process is too slow for that many centres
 		parallel = 2
 	}
@@ -65,7 +65,7 @@ func TestRandomOperations(t *testing.T) {
 			if seed%2 == 0 {
 				begin = []step{{"new-gateway", "b"}, {"new-gateway", "c"}, {"form-site", "x"}}
 			}
-			end := len(begin) + 4 + random.IntN(stepsMax-3)
+			end := len(begin) + 4 + random.IntN(maxSteps-3)
 			n := 0
 			runUntilNil(t, func(w *walk) step {
 				n++

@@ -23,17 +23,17 @@ type oracle struct {
 	reported  []status.Unproven // by POSSIBLE_DUPLICATES
 	orphaned  []string          // the orphaned streams that gateways have named in their logs
 
-	gone             map[record]guarantees.Exception // records that an operation has destroyed or discarded
-	atOldCentres     records                         // at an upstream cluster that was replaced
-	firstAtNewCentre map[string]int64                // by topic: the next sequence number at the last replacement
-	deleted          records                         // that were upstream when the topic was deleted
-	departures       map[string][]int64              // by topic: the next sequence number each time its gateway left the logs of a site
-	erasures         []erasure
+	gone               map[record]guarantees.Exception // records that an operation has destroyed or discarded
+	atOldUpstreams     records                         // at an upstream cluster that was replaced
+	firstAtNewUpstream map[string]int64                // by topic: the next sequence number at the last replacement
+	deleted            records                         // that were upstream when the topic was deleted
+	departures         map[string][]int64              // by topic: the next sequence number each time its gateway left the logs of a site
+	erasures           []erasure
 }
 
 func newOracle() oracle {
-	return oracle{inventory: inventory{}, gone: map[record]guarantees.Exception{}, atOldCentres: records{}, deleted: records{},
-		firstAtNewCentre: map[string]int64{}, departures: map[string][]int64{}}
+	return oracle{inventory: inventory{}, gone: map[record]guarantees.Exception{}, atOldUpstreams: records{}, deleted: records{},
+		firstAtNewUpstream: map[string]int64{}, departures: map[string][]int64{}}
 }
 
 // judge compares the records upstream with the ledger. It returns the faults that no exception covers, and the number of the others.
@@ -87,7 +87,7 @@ func (o *oracle) exception(f rig.Fault) guarantees.Exception {
 	r, newer := record{f.Topic, f.Seq}, record{f.Topic, f.After}
 	switch f.Kind {
 	case rig.Lost:
-		if o.atOldCentres.has(r) {
+		if o.atOldUpstreams.has(r) {
 			return guarantees.UpstreamReplaced
 		}
 		return o.gone[r]
@@ -111,7 +111,7 @@ func (o *oracle) exception(f rig.Fault) guarantees.Exception {
 // lateness returns the exception under which r may arrive after newer, or "".
 func (o *oracle) lateness(r, newer record) guarantees.Exception {
 	switch {
-	case o.atOldCentres.has(r):
+	case o.atOldUpstreams.has(r):
 		return guarantees.UpstreamReplaced
 	case o.deleted.has(r) && o.isReported(r, drain.DoubtResent):
 		return guarantees.ResentOrder
@@ -135,13 +135,13 @@ func (o *oracle) wasLeftBehind(r, newer record) bool {
 }
 
 // isReported reports whether a gateway has warned of a range in which r is.
-func (o *oracle) isReported(r record, why status.Doubt) bool {
+func (o *oracle) isReported(r record, reason status.Doubt) bool {
 	for _, u := range o.reported {
 		for _, at := range o.inventory[r] {
-			isSameLog := at.log.Partition == u.Partition && isParked(at.log.Stream) == isParked(u.Stream)
+			sameLog := at.log.Partition == u.Partition && isParked(at.log.Stream) == isParked(u.Stream)
 			isInRange := u.First <= at.offset && at.offset <= u.Last
-			isOfKind := u.Doubt == why && (why != drain.DoubtOrphaned || metadata.IsOrphan(at.log.Stream))
-			if isSameLog && isInRange && isOfKind {
+			isOfKind := u.Doubt == reason && (reason != drain.DoubtOrphaned || metadata.IsOrphan(at.log.Stream))
+			if sameLog && isInRange && isOfKind {
 				return true
 			}
 		}
@@ -159,28 +159,28 @@ func (o *oracle) isDoubted(r record) bool {
 func (o *oracle) hasTwoIdentities(r record) bool {
 	first := o.inventory[r][0]
 	return slices.ContainsFunc(o.inventory[r], func(at location) bool {
-		isStoredAgain := at.epoch != first.epoch || at.offset != first.offset
-		isOfEarlierEra := era(at.epoch) < era(at.lastEpoch)
-		mayDiffer := isStoredAgain || isOfEarlierEra || o.predatesCentre(at)
+		storedAgain := at.epoch != first.epoch || at.offset != first.offset
+		isOfEarlierGeneration := generation(at.epoch) < generation(at.lastEpoch)
+		mayDiffer := storedAgain || isOfEarlierGeneration || o.predatesUpstream(at)
 		return isParked(at.log.Stream) || mayDiffer
 	})
 }
 
-// predatesCentre reports whether a location is in an orphaned log that began before the upstream cluster was replaced. Its cursor
+// predatesUpstream reports whether a location is in an orphaned log that began before the upstream cluster was replaced. Its cursor
 // may then be of the previous cluster.
-func (o *oracle) predatesCentre(at location) bool {
+func (o *oracle) predatesUpstream(at location) bool {
 	if !metadata.IsOrphan(at.log.Stream) {
 		return false
 	}
 	for r, locations := range o.inventory {
-		if r.Seq < o.firstAtNewCentre[r.Topic] && slices.ContainsFunc(locations, at.isInLogOf) {
+		if r.Seq < o.firstAtNewUpstream[r.Topic] && slices.ContainsFunc(locations, at.isInLogOf) {
 			return true
 		}
 	}
 	return false
 }
 
-func era(epoch int32) int32 { return epoch / metadata.EpochGap }
+func generation(epoch int32) int32 { return epoch / metadata.EpochGap }
 
 func isParked(stream string) bool { return strings.Contains(stream, metadata.ParkedPrefix) }
 
@@ -201,8 +201,8 @@ func (o *oracle) isNamed(stream string) bool {
 func (o *oracle) shareLog(a, b record) bool {
 	isWith := func(x, y record) bool {
 		return !slices.ContainsFunc(o.inventory[x], func(at location) bool {
-			isDrainedApart := metadata.IsOrphan(at.log.Stream) || isParked(at.log.Stream)
-			return isDrainedApart && !slices.ContainsFunc(o.inventory[y], at.isInLogOf)
+			drainedApart := metadata.IsOrphan(at.log.Stream) || isParked(at.log.Stream)
+			return drainedApart && !slices.ContainsFunc(o.inventory[y], at.isInLogOf)
 		})
 	}
 	return isWith(a, b) && isWith(b, a)

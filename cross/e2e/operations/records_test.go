@@ -78,14 +78,14 @@ func (w *walk) existing(ctx context.Context) (records, error) {
 			return nil, err
 		}
 	}
-	stored, err := w.atCentre(ctx)
+	stored, err := w.atUpstream(ctx)
 	maps.Copy(found, stored)
-	maps.Copy(w.seenAtCentre, stored)
+	maps.Copy(w.seenAtUpstream, stored)
 	return found, err
 }
 
-func (w *walk) atCentre(ctx context.Context) (records, error) {
-	all, err := w.readCentre(ctx)
+func (w *walk) atUpstream(ctx context.Context) (records, error) {
+	all, err := w.readUpstream(ctx)
 	stored := records{}
 	for _, u := range all {
 		if r, ok := parseRecord(u.Value); ok {
@@ -95,8 +95,8 @@ func (w *walk) atCentre(ctx context.Context) (records, error) {
 	return stored, err
 }
 
-func (w *walk) readCentre(ctx context.Context) (all []fakekafka.Record, err error) {
-	err = fakekafka.NewReader(w.centre.Address()).Each(ctx, stream, func(r fakekafka.Record) { all = append(all, r) })
+func (w *walk) readUpstream(ctx context.Context) (all []fakekafka.Record, err error) {
+	err = fakekafka.NewReader(w.upstream.Address()).Each(ctx, stream, func(r fakekafka.Record) { all = append(all, r) })
 	return all, err
 }
 

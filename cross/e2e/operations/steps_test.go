@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// gatewaysMax is the highest number of gateways.
-const gatewaysMax = 4
+// maxGateways is the highest number of gateways.
+const maxGateways = 4
 
 // operation is one thing that an operator does, or a power cut.
 type operation struct {
@@ -54,8 +54,8 @@ var operations = []operation{
 	{"forget-site", 1, "cistern site remove is run on gateway %s", members, each(forget)},
 	{"delete-raft", 1, "quorum/raft.db is deleted from the card of gateway %s", members, each(removeRaft)},
 	{"back-up-centre", 2, "a backup of the centre is made", always, backUp},
-	{"restore-centre", 2, "the centre is restored from its backup", whenBackedUp, restoreCentre},
-	{"replace-centre", 1, "the centre is replaced by another, empty cluster", always, replaceCentre},
+	{"restore-centre", 2, "the centre is restored from its backup", whenBackedUp, restoreUpstream},
+	{"replace-centre", 1, "the centre is replaced by another, empty cluster", always, replaceUpstream},
 	{"change-key", 1, "the key of site %s is changed, one gateway after the other", sites, changeKey},
 	{"delete-topic", 1, "the Kafka topic at the centre is deleted, and created again", always, deleteTopic},
 }
@@ -134,7 +134,7 @@ func running(w *walk) [][]string { return w.choose(func(g *gateway) bool { retur
 func stopped(w *walk) [][]string { return w.choose(func(g *gateway) bool { return !g.isOn }) }
 
 func cardCopies(w *walk) (args [][]string) {
-	if len(w.gateways) == gatewaysMax {
+	if len(w.gateways) == maxGateways {
 		return nil
 	}
 	next := string(rune('a' + len(w.gateways)))
@@ -145,7 +145,7 @@ func cardCopies(w *walk) (args [][]string) {
 }
 
 func newID(w *walk) [][]string {
-	if len(w.gateways) == gatewaysMax {
+	if len(w.gateways) == maxGateways {
 		return nil
 	}
 	return [][]string{{string(rune('a' + len(w.gateways)))}}

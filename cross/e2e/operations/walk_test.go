@@ -21,17 +21,17 @@ type walk struct {
 	disks     bool // each gateway has its own file system, for power cuts; needs root
 	uplink    *rig.Uplink
 	connected bool // the uplink is not cut
-	centre    *rig.Centre
+	upstream  *rig.Upstream
 	ledger    *rig.Ledger
 	gateways  []*gateway     // by ID
 	images    []string       // folders with images of cards
 	backup    string         // folder with the centre's backup, or ""
-	centres   int            // number of replaced centres
+	upstreams int            // number of replaced centres
 	keys      map[string]int // number of key changes by site
 
 	oracle
-	seenAtCentre records // at the current centre, now or earlier
-	excused      map[guarantees.Exception]int
+	seenAtUpstream records // at the current centre, now or earlier
+	excused        map[guarantees.Exception]int
 
 	notes  []string // commands that were run because of warnings
 	status string   // what explains the faults at the end
@@ -40,7 +40,7 @@ type walk struct {
 
 func newWalk(p rig.Programs, dir string) *walk {
 	return &walk{programs: p, dir: dir, disks: os.Getenv("CISTERN_OPERATIONS_DISKS") != "", ledger: rig.NewLedger(), keys: map[string]int{},
-		oracle: newOracle(), seenAtCentre: records{}}
+		oracle: newOracle(), seenAtUpstream: records{}}
 }
 
 // begin starts the centre and gateway a.
@@ -48,8 +48,8 @@ func (w *walk) begin(ctx context.Context) (err error) {
 	if w.uplink, err = rig.NewUplink(); err != nil {
 		return err
 	}
-	w.centre = w.newCentre()
-	if err := w.centre.Start(); err != nil {
+	w.upstream = w.newUpstream()
+	if err := w.upstream.Start(); err != nil {
 		return err
 	}
 	w.connect()
@@ -74,8 +74,8 @@ func (w *walk) close() {
 	if w.uplink != nil {
 		w.uplink.Close()
 	}
-	if w.centre != nil {
-		w.centre.Kill()
+	if w.upstream != nil {
+		w.upstream.Kill()
 	}
 }
 

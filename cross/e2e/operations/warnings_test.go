@@ -55,7 +55,7 @@ func (g *gateway) followWarnings(ctx context.Context) error {
 		}
 	}
 	if d.Site != nil && d.Site.Quorum.HasQuorum {
-		g.removeFormerMembers(d.Site)
+		g.removePreviousMembers(d.Site)
 	}
 	return nil
 }
@@ -84,8 +84,8 @@ func (g *gateway) hasLeft(name string) bool {
 	return !slices.ContainsFunc(g.w.members(g.site), func(o *gateway) bool { return o.Name == name })
 }
 
-// removeFormerMembers runs cistern site remove for gateways that have left the site.
-func (g *gateway) removeFormerMembers(s *api.Site) {
+// removePreviousMembers runs cistern site remove for gateways that have left the site.
+func (g *gateway) removePreviousMembers(s *api.Site) {
 	for _, m := range s.Members {
 		if !g.hasLeft(m.Name) || m.ID == 0 || m.State == api.MemberAlive {
 			continue

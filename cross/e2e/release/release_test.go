@@ -15,15 +15,15 @@ import (
 const (
 	version = "9.8.7"
 	prefix  = root + "/build/release/cistern_" + version + "_"
-	// armBytesMax limits a program for 32-bit ARM. These boards have the smallest flash.
-	armBytesMax = 24_000_000
+	// maxArmBytes limits a program for 32-bit ARM. These boards have the smallest flash.
+	maxArmBytes = 24_000_000
 )
 
 func TestRelease(t *testing.T) {
 	shell(t, root, "make release VERSION="+version)
 	t.Run("signature", checkSignature)
 	t.Run("programs", checkPrograms)
-	t.Run("licences", checkLicences)
+	t.Run("licences", checkLicenses)
 	t.Run("images", checkImages)
 	t.Run("reproducible", checkReproducible)
 }
@@ -60,20 +60,20 @@ func checkPrograms(t *testing.T) {
 			t.Fatalf("%s: not a static program: %v", arch, err)
 		}
 		if f.Class == elf.ELFCLASS32 {
-			t.Logf("figure: the program for %s: %.1f MB, goal %d MB", arch, float64(len(program))/1e6, armBytesMax/1_000_000)
-			if len(program) > armBytesMax {
-				t.Errorf("%s: got %d bytes, want at most %d", arch, len(program), armBytesMax)
+			t.Logf("figure: the program for %s: %.1f MB, goal %d MB", arch, float64(len(program))/1e6, maxArmBytes/1_000_000)
+			if len(program) > maxArmBytes {
+				t.Errorf("%s: got %d bytes, want at most %d", arch, len(program), maxArmBytes)
 			}
 		}
 	}
 }
 
-// allowedLicences matches the texts of Apache-2.0, BSD, EPL-2.0, MIT and MPL-2.0. These allow distribution with Cistern.
-var allowedLicences = regexp.MustCompile(`(?i)Apache License\s+Version 2.0|Redistribution and use in source and binary forms|` +
+// allowedLicenses matches the texts of Apache-2.0, BSD, EPL-2.0, MIT and MPL-2.0. These allow distribution with Cistern.
+var allowedLicenses = regexp.MustCompile(`(?i)Apache License\s+Version 2.0|Redistribution and use in source and binary forms|` +
 	`Eclipse Public License - v 2.0|Permission is hereby granted, free of charge|Mozilla Public License,? Version 2.0`)
 
-// checkLicences checks that the archive has an allowed licence for each module of the SBOM.
-func checkLicences(t *testing.T) {
+// checkLicenses checks that the archive has an allowed licence for each module of the SBOM.
+func checkLicenses(t *testing.T) {
 	var sbom struct {
 		Components []struct{ Name, Version string }
 	}
@@ -84,7 +84,7 @@ func checkLicences(t *testing.T) {
 	for _, c := range sbom.Components {
 		_, text, _ := strings.Cut(texts, strings.TrimPrefix(c.Name+" ", "std ")+c.Version+" ========")
 		text, _, _ = strings.Cut(text, "\n======== ")
-		if !allowedLicences.MatchString(text) {
+		if !allowedLicenses.MatchString(text) {
 			t.Errorf("%s: licences.txt has no licence that is known to allow its distribution: %.200q", c.Name, text)
 		}
 	}

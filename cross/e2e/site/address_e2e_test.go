@@ -18,9 +18,9 @@ import (
 
 var floating4 = netip.MustParsePrefix("10.77.0.100/24")
 
-// prepareFloating makes a site of three with an address for devices, and does not start it. The gateways run as the user nobody, with
+// prepareVIP makes a site of three with an address for devices, and does not start it. The gateways run as the user nobody, with
 // only CAP_NET_ADMIN.
-func prepareFloating(t *testing.T, s *Site, prefix netip.Prefix) {
+func prepareVIP(t *testing.T, s *Site, prefix netip.Prefix) {
 	t.Helper()
 	if err := checkRequirements(); err != nil {
 		t.Skip(err)
@@ -97,7 +97,7 @@ func awaitAnnouncement(t *testing.T, s *Site, a netip.Addr, among ...*Gateway) (
 func TestAddressLeavesHangingGateway(t *testing.T) {
 	t.Parallel()
 	s := &Site{siteTOML: longTimeouts, internalTOML: longProbes}
-	prepareFloating(t, s, floating4)
+	prepareVIP(t, s, floating4)
 	pauseHolder(t, s, floating4.Addr())
 }
 

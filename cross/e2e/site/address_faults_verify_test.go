@@ -22,8 +22,8 @@ import (
 
 var bothVersions = map[string]netip.Prefix{"IPv4": floating4, "IPv6": netip.MustParsePrefix("fd77::100/64")}
 
-// startFloating starts a site that prepareFloating has made, and returns the holder of its address.
-func startFloating(t *testing.T, s *Site, a netip.Addr) *Gateway {
+// startVIP starts a site that prepareVIP has made, and returns the holder of its address.
+func startVIP(t *testing.T, s *Site, a netip.Addr) *Gateway {
 	t.Helper()
 	watchHolders(t, s, a)
 	startAll(t, s, s.Gateways...)
@@ -32,11 +32,11 @@ func startFloating(t *testing.T, s *Site, a netip.Addr) *Gateway {
 }
 
 // moveUntil restarts the holder of an address until a wanted gateway holds it.
-func moveUntil(t *testing.T, s *Site, a netip.Addr, isWanted func(*Gateway) bool) *Gateway {
+func moveUntil(t *testing.T, s *Site, a netip.Addr, wanted func(*Gateway) bool) *Gateway {
 	t.Helper()
 	for range 10 {
 		holder := awaitHolder(t, a, s.Gateways...)
-		if isWanted(holder) {
+		if wanted(holder) {
 			return holder
 		}
 		must(t, holder.Terminate())
@@ -56,7 +56,7 @@ func logIn(ctx context.Context, h *Host, a netip.Addr, id string) (net.Conn, *pa
 	}
 	context.AfterFunc(ctx, func() { nc.Close() })
 	_ = nc.(*net.TCPConn).SetKeepAlive(false) // Go's would notice a move, too
-	in, connect := packet.NewReader(nc, packet.RemainingLengthMax, nil), packet.Connect{Version: packet.V311, CleanStart: true, ClientID: []byte(id)}
+	in, connect := packet.NewReader(nc, packet.MaxRemainingLength, nil), packet.Connect{Version: packet.V311, CleanStart: true, ClientID: []byte(id)}
 	if _, err = nc.Write(connect.AppendTo(nil)); err == nil {
 		_, _, err = in.Next()
 	}
@@ -108,8 +108,8 @@ func TestAddressLeavesGatewayWithoutSitePort(t *testing.T) {
 	for name, cut := range map[string]struct{ outbound, inbound bool }{"both ways": {true, true}, "outbound": {true, false}, "inbound": {false, true}} {
 		t.Run(name, func(t *testing.T) {
 			s, a := &Site{}, floating4.Addr()
-			prepareFloating(t, s, floating4)
-			holder := startFloating(t, s, a)
+			prepareVIP(t, s, floating4)
+			holder := startVIP(t, s, a)
 			if !cut.outbound { // the raft leader would still learn of new partition leaders, and reach them
 				holder = moveUntil(t, s, a, func(g *Gateway) bool { return g != leader(t, s) })
 			}
@@ -136,8 +136,8 @@ func TestAddressStaysIfMovingDoesNotHelp(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s, a := &Site{}, floating4.Addr()
-			prepareFloating(t, s, floating4)
-			holder := startFloating(t, s, a)
+			prepareVIP(t, s, floating4)
+			holder := startVIP(t, s, a)
 			other := leader(t, s)
 			if other == holder {
 				other = s.Others(holder)[0]
@@ -166,9 +166,9 @@ func TestAddressLeavesGatewayWithBadDisk(t *testing.T) {
 			t.Cleanup(d.Close)
 			must(t, os.Chown(d.Dir, 65534, 65534))
 			s, a := &Site{data: filepath.Join(d.Dir, "data"), sendsNoise: true, internalTOML: "segment_bytes = '2MiB'"}, floating4.Addr()
-			prepareFloating(t, s, floating4)
+			prepareVIP(t, s, floating4)
 			bad := s.Gateways[0]
-			startFloating(t, s, a)
+			startVIP(t, s, a)
 			moveUntil(t, s, a, func(g *Gateway) bool { return g == bad })
 			s.Uplink.Cut()
 			s.StartFleet(t.Context(), 64, 0, devicesStay, s.Others(bad)...)
@@ -183,8 +183,8 @@ func TestAddressConflictIsReported(t *testing.T) {
 	for name, prefix := range bothVersions {
 		t.Run(name, func(t *testing.T) {
 			s, a := &Site{}, prefix.Addr()
-			prepareFloating(t, s, prefix)
-			startFloating(t, s, a)
+			prepareVIP(t, s, prefix)
+			startVIP(t, s, a)
 			other, err := s.Net.AddHost("old-broker")
 			must(t, err)
 			hardware := strings.TrimSpace(inHost(t, other, "cat /sys/class/net/eth0/address"))
@@ -195,13 +195,13 @@ func TestAddressConflictIsReported(t *testing.T) {
 			inHost(t, other, add)
 			began := time.Now()
 			for _, g := range s.Gateways {
-				awaitAddressWarning(t, api.AddressConflict, hardware, g)
+				awaitAddressWarning(t, api.VIPConflict, hardware, g)
 			}
 			figure(t, "until all gateways warn", time.Since(began), 30*time.Second)
 			must(t, other.Unplug())
 			began = time.Now()
 			for _, g := range s.Gateways {
-				must(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return !hasWarning(d, api.AddressConflict) }))
+				must(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return !hasWarning(d, api.VIPConflict) }))
 			}
 			figure(t, "until no gateway warns", time.Since(began), 30*time.Second)
 		})
@@ -214,10 +214,10 @@ func TestAddressMoveResetsIdleClients(t *testing.T) {
 	for name, prefix := range bothVersions {
 		t.Run(name, func(t *testing.T) {
 			s, a := &Site{}, prefix.Addr()
-			prepareFloating(t, s, prefix)
+			prepareVIP(t, s, prefix)
 			const clients = 2000
 			inHost(t, s.DeviceHost, fmt.Sprintf("echo 40000 %d >/proc/sys/net/ipv4/ip_local_port_range", 40000+clients+200)) // so ports are used again
-			holder := startFloating(t, s, a)
+			holder := startVIP(t, s, a)
 			connect := func() (all []net.Conn) {
 				for i := range clients {
 					nc, _, err := logIn(await.Context(t), s.DeviceHost, a, fmt.Sprint("idle-", i))

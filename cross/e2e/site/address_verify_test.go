@@ -59,7 +59,7 @@ func TestAddressIsNeverTwice(t *testing.T) {
 	for name, prefix := range bothVersions {
 		t.Run(name, func(t *testing.T) {
 			s, a := &Site{}, prefix.Addr()
-			prepareFloating(t, s, prefix)
+			prepareVIP(t, s, prefix)
 			watchHolders(t, s, a)
 			pauseHolder(t, s, a)
 			holder := awaitHolder(t, a, s.Gateways...)
@@ -69,7 +69,7 @@ func TestAddressIsNeverTwice(t *testing.T) {
 			}, "the holder not to send from the site's address")
 			must(t, s.Net.CutOff(holder.Host, Hosts(s.Others(holder)...)...))
 			awaitHolder(t, a, s.Others(holder)...)
-			awaitAddressWarning(t, api.AddressVacant, "", holder)
+			awaitAddressWarning(t, api.VIPUnassigned, "", holder)
 		})
 	}
 }
@@ -77,7 +77,7 @@ func TestAddressIsNeverTwice(t *testing.T) {
 // An operator gives the site another address. Kafka clients may begin there, and then get the gateways' own addresses.
 func TestAddressIsSetForTheSite(t *testing.T) {
 	s, next := &Site{}, floating4.Addr().Next()
-	prepareFloating(t, s, floating4)
+	prepareVIP(t, s, floating4)
 	startAll(t, s, s.Gateways...)
 	must(t, s.AwaitInSync(t.Context()))
 	_, err := s.Gateways[0].Run("config", "set", "site.address="+next.String()+"/24", "kafka.listen=:9092", "kafka.anonymous=true")
@@ -94,14 +94,14 @@ func TestAddressIsSetForTheSite(t *testing.T) {
 // A foreign machine has the address, and two gateways could not hold it anyway. The third takes it when it is free.
 func TestAddressFaultsAreNamed(t *testing.T) {
 	s, a := &Site{}, floating4.Addr()
-	prepareFloating(t, s, floating4)
-	withoutRights, able := s.Gateways[0], s.Gateways[2]
-	runAsNobody(withoutRights, "-all")
+	prepareVIP(t, s, floating4)
+	withoutPermissions, able := s.Gateways[0], s.Gateways[2]
+	runAsNobody(withoutPermissions, "-all")
 	inHost(t, s.Gateways[1].Host, "ip address add "+floating4.String()+" dev eth0") // as keepalived would
 	startAll(t, s, s.Gateways...)
-	awaitAddressWarning(t, api.AddressUnusable, "CAP_NET_ADMIN", withoutRights)
-	awaitAddressWarning(t, api.AddressUnusable, "has 10.77.0.100/24 already", s.Gateways[1])
-	awaitAddressWarning(t, api.AddressVacant, "another machine has it", able)
+	awaitAddressWarning(t, api.VIPUnusable, "CAP_NET_ADMIN", withoutPermissions)
+	awaitAddressWarning(t, api.VIPUnusable, "has 10.77.0.100/24 already", s.Gateways[1])
+	awaitAddressWarning(t, api.VIPUnassigned, "another machine has it", able)
 	if able.has(a) {
 		t.Error("a gateway has taken the address of another machine")
 	}
@@ -109,8 +109,8 @@ func TestAddressFaultsAreNamed(t *testing.T) {
 	s.Gateways[1].Kill()
 	awaitHolder(t, a, able)
 
-	withoutRights.Kill()
-	awaitAddressWarning(t, api.AddressVacant, "no majority", able)
+	withoutPermissions.Kill()
+	awaitAddressWarning(t, api.VIPUnassigned, "no majority", able)
 	if able.has(a) {
 		t.Error("a gateway without a majority has the address")
 	}
@@ -118,14 +118,14 @@ func TestAddressFaultsAreNamed(t *testing.T) {
 
 // Limits for the time from a fault until another gateway has the address.
 const (
-	moveMax      = 2 * time.Second
-	cleanMoveMax = 500 * time.Millisecond
+	maxMove      = 2 * time.Second
+	maxCleanMove = 500 * time.Millisecond
 )
 
 // TestAddressFailoverTimes measures the figures in docs/devices.md. (7 min)
 func TestAddressFailoverTimes(t *testing.T) {
 	s, a := &Site{}, floating4.Addr()
-	prepareFloating(t, s, floating4)
+	prepareVIP(t, s, floating4)
 	watchHolders(t, s, a)
 	startAll(t, s, s.Gateways...)
 	clients := startAddressClients(t, s)
@@ -135,11 +135,11 @@ func TestAddressFailoverTimes(t *testing.T) {
 		begin, end func(*Gateway) error
 		limit      time.Duration
 	}{
-		{"killed", func(g *Gateway) error { g.Kill(); return nil }, restart, moveMax},
-		{"power cut", func(g *Gateway) error { defer g.Kill(); return g.Unplug() }, func(g *Gateway) error { must(t, g.Plug()); return restart(g) }, moveMax},
-		{"hangs", (*Gateway).Pause, (*Gateway).Resume, moveMax},
-		{"cut off", func(g *Gateway) error { return s.Net.CutOff(g.Host, Hosts(s.Others(g)...)...) }, func(*Gateway) error { return s.Net.EndCuts() }, moveMax},
-		{"stopped", (*Gateway).Terminate, restart, cleanMoveMax},
+		{"killed", func(g *Gateway) error { g.Kill(); return nil }, restart, maxMove},
+		{"power cut", func(g *Gateway) error { defer g.Kill(); return g.Unplug() }, func(g *Gateway) error { must(t, g.Plug()); return restart(g) }, maxMove},
+		{"hangs", (*Gateway).Pause, (*Gateway).Resume, maxMove},
+		{"cut off", func(g *Gateway) error { return s.Net.CutOff(g.Host, Hosts(s.Others(g)...)...) }, func(*Gateway) error { return s.Net.EndCuts() }, maxMove},
+		{"stopped", (*Gateway).Terminate, restart, maxCleanMove},
 	} {
 		times, r := map[string][]float64{}, newRand(38)
 		for range normalOrLong(11, 31) {

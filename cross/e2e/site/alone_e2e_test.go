@@ -34,7 +34,7 @@ func restartAlone(t *testing.T, rounds int, interval time.Duration) {
 			g.Kill()
 			must(t, g.Start(t.Context()))
 		}
-		s.Uplink.Restore(s.Centre.Address())
+		s.Uplink.Restore(s.Upstream.Address())
 		awaitConfirmed(t, s, 1+r.Int64N(100))
 		time.Sleep(time.Duration(r.Int64N(int64(10 * time.Millisecond)))) // end at a random moment
 		switch i % 6 {
@@ -49,5 +49,5 @@ func restartAlone(t *testing.T, rounds int, interval time.Duration) {
 		}
 		must(t, g.Start(t.Context()))
 	}
-	checkCentre(t, s, f)
+	checkUpstream(t, s, f)
 }

@@ -52,12 +52,12 @@ func shutDown(t *testing.T, s *Site, order ...*Gateway) {
 func awaitAvailable(t *testing.T, s *Site, f *Fleet, survivors []*Gateway) time.Duration {
 	t.Helper()
 	began := time.Now()
-	s.Uplink.Restore(s.Centre.Address())
+	s.Uplink.Restore(s.Upstream.Address())
 	isSurvivor := func(name string) bool { return slices.Contains(survivors, s.byName(name)) }
 	must(t, survivors[0].AwaitStatus(await.Context(t), func(d *api.Document) bool {
 		for stream, p := range d.Partitions() {
-			isWritable := len(p.ISR) >= p.MinInsync && isSurvivor(p.Leader) && allOf(p.ISR, isSurvivor)
-			if !isWritable && !metadata.IsGatewayLocal(stream.Name) {
+			writable := len(p.ISR) >= p.MinInsync && isSurvivor(p.Leader) && allOf(p.ISR, isSurvivor)
+			if !writable && !metadata.IsGatewayLocal(stream.Name) {
 				return false
 			}
 		}
@@ -69,7 +69,7 @@ func awaitAvailable(t *testing.T, s *Site, f *Fleet, survivors []*Gateway) time.
 	must(t, f.Stop())
 	awaitDrained(t, s)
 	t.Logf("writable after %s, drained after %s", writable.Round(100*time.Millisecond), time.Since(began).Round(100*time.Millisecond))
-	r, err := s.Centre.Compare(await.Context(t), s.Ledger, stream)
+	r, err := s.Upstream.Compare(await.Context(t), s.Ledger, stream)
 	if err != nil || r.Lost+r.Duplicated > 0 {
 		t.Errorf("got %+v, %v; want each acknowledged record upstream once", r, err)
 	}

@@ -81,7 +81,7 @@ func TestMinorityStaysDead(t *testing.T) {
 func TestMissingPackedFilesStopNoPartition(t *testing.T) {
 	for name, c := range map[string]struct {
 		gateways int
-		isKilled bool
+		killed   bool
 	}{"two, last to stop": {2, false}, "three, last to stop": {3, false}, "three, all killed": {3, true}} {
 		t.Run(name, func(t *testing.T) {
 			s := startSiteWith(t, c.gateways, &Site{toml: strings.Replace(Stream(0, 0), "512MiB", "16MiB", 1), internalTOML: "segment_bytes = '2MiB'"})
@@ -93,7 +93,7 @@ func TestMissingPackedFilesStopNoPartition(t *testing.T) {
 			must(t, f.Stop())
 			awaitReplicated(t, s)
 			damaged := s.Gateways
-			if c.isKilled {
+			if c.killed {
 				killAll(s.Gateways...)
 			} else {
 				shutDown(t, s, s.Gateways...)
@@ -105,7 +105,7 @@ func TestMissingPackedFilesStopNoPartition(t *testing.T) {
 			startAll(t, s, s.Gateways...)
 			awaitAvailable(t, s, s.StartFleet(t.Context(), 2*partitions, slowInterval, devicesMove, s.Gateways...), s.Gateways)
 			for _, g := range damaged {
-				awaitState(t, g, "repaired records", func(d *api.Document) bool { return d.Site.Mended > 0 && len(d.Site.Mending) == 0 })
+				awaitState(t, g, "repaired records", func(d *api.Document) bool { return d.Site.Repaired > 0 && len(d.Site.Repairing) == 0 })
 			}
 			finishAndCheck(t, s)
 		})

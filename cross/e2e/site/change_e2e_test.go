@@ -34,15 +34,15 @@ func TestFourthGatewayGetsReplicas(t *testing.T) {
 		return n
 	}
 	share := normalOrLong(2, partitions*3/4)
-	replicasMax := 0
+	maxReplicas := 0
 	await.True(t, func() bool {
 		d, err := s.AnyStatus(ctx)
 		must(t, err)
-		if n := replicas(d); n > replicasMax {
-			replicasMax = n
+		if n := replicas(d); n > maxReplicas {
+			maxReplicas = n
 			t.Logf("the fourth gateway has replicas of %d of %d partitions after %s", n, partitions, rounded(time.Since(joined)))
 		}
-		return replicasMax >= share
+		return maxReplicas >= share
 	}, "%d replicas at the fourth gateway", share)
 	finishAndCheck(t, s, f, atFourth)
 }

@@ -104,7 +104,7 @@ func TestLeaderCutOffLosesNothing(t *testing.T) {
 	first := leader(t, s)
 	led := ledBy(t, s, first)
 	must(t, s.Net.CutOff(first.Host, Hosts(s.Others(first)...)...))
-	first.isUnreachable = true // AnyStatus must skip it, because it does not know the new leaders
+	first.unreachable = true // AnyStatus must skip it, because it does not know the new leaders
 	awaitEpochs(t, s, led)
 	awaitConfirmed(t, s, 100)
 	if dropped(t, s) == 0 {

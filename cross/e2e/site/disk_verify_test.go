@@ -34,8 +34,8 @@ func startOnSmallDisk(t *testing.T, maxBytes, toml string) (*Site, *rig.Disk) {
 	return s, d
 }
 
-// awaitRefusal waits until the gateway has confirmed nothing for 3 s, and checks that it reports a problem.
-func awaitRefusal(t *testing.T, s *Site) {
+// awaitRejection waits until the gateway has confirmed nothing for 3 s, and checks that it reports a problem.
+func awaitRejection(t *testing.T, s *Site) {
 	t.Helper()
 	last, since := s.Ledger.Tally().Confirmed, time.Now()
 	await.True(t, func() bool {
@@ -56,10 +56,10 @@ func awaitRefusal(t *testing.T, s *Site) {
 func TestFullStoreLosesNothing(t *testing.T) {
 	s, _ := startOnSmallDisk(t, "32MiB", uncompressed)
 	f := s.StartFleet(t.Context(), 256, 0, devicesStay, s.Gateways...)
-	awaitRefusal(t, s)
-	s.Uplink.Restore(s.Centre.Address())
+	awaitRejection(t, s)
+	s.Uplink.Restore(s.Upstream.Address())
 	awaitConfirmed(t, s, 1000)
-	checkCentre(t, s, f)
+	checkUpstream(t, s, f)
 }
 
 // Another program fills the file system. The gateway confirms no more messages, and continues when there
@@ -70,15 +70,15 @@ func TestFullFileSystemLosesNothing(t *testing.T) {
 	awaitConfirmed(t, s, 1000)
 	foreign := filepath.Join(d.Dir, "foreign")
 	fillFileSystem(t, foreign)
-	awaitRefusal(t, s)
+	awaitRejection(t, s)
 
 	// The gateway must start even if it can't write anything.
 	s.Gateways[0].Kill()
 	startAll(t, s, s.Gateways...)
 	must(t, os.Remove(foreign))
-	s.Uplink.Restore(s.Centre.Address())
+	s.Uplink.Restore(s.Upstream.Address())
 	awaitConfirmed(t, s, 1000)
-	checkCentre(t, s, f)
+	checkUpstream(t, s, f)
 }
 
 // The disk of one gateway of three fails or fills up, and its process lives on. The others take over its partitions, although it
@@ -110,7 +110,7 @@ func TestLeaderWithBadDiskIsReplaced(t *testing.T) {
 			}))
 			awaitConfirmed(t, s, 1000)
 			figure(t, "until all partitions are writable", time.Since(began), availableWithin)
-			s.Uplink.Restore(s.Centre.Address())
+			s.Uplink.Restore(s.Upstream.Address())
 			bad.Kill()
 			awaitAvailable(t, s, f, others)
 		})
@@ -143,10 +143,10 @@ func TestReadOnlyFileSystemLosesNothing(t *testing.T) {
 	f := s.StartFleet(t.Context(), 4, time.Millisecond, devicesStay, s.Gateways...)
 	awaitConfirmed(t, s, 1000)
 	must(t, d.Abort())
-	awaitRefusal(t, s)
+	awaitRejection(t, s)
 	s.Gateways[0].Kill()
 	must(t, d.Reattach())
 	startAll(t, s, s.Gateways...)
 	awaitConfirmed(t, s, 1000)
-	checkCentre(t, s, f)
+	checkUpstream(t, s, f)
 }

@@ -23,7 +23,7 @@ func awaitOrderReader(t *testing.T, among ...*Gateway) (reader *Gateway) {
 	await.True(t, func() bool {
 		i := slices.IndexFunc(among, func(g *Gateway) bool {
 			d, err := g.quickStatus(t.Context())
-			return err == nil && d.Downlink.IsReading
+			return err == nil && d.Downlink.Reading
 		})
 		if i >= 0 {
 			reader = among[i]
@@ -33,12 +33,12 @@ func awaitOrderReader(t *testing.T, among ...*Gateway) (reader *Gateway) {
 	return reader
 }
 
-// TestOrdersFromTheCentre: the reading gateway loses its uplink, is killed and hangs. The site loses its uplink, the device is
+// TestOrdersFromTheUpstream: the reading gateway loses its uplink, is killed and hangs. The site loses its uplink, the device is
 // off, and the centre goes back to a backup. The device gets each order once and in order. (60 s)
-func TestOrdersFromTheCentre(t *testing.T) {
+func TestOrdersFromTheUpstream(t *testing.T) {
 	s := startSiteWith(t, 3, &Site{separateUplink: true, uplinkTOML: "timeout = '2s'\n", toml: Stream(3, 2) + rigtest.DownlinkTOML,
 		siteTOML: "[site.timing]\ndrain_after = '1s'\n", internalTOML: "drain_back_after = '3s'"})
-	ctx, desk := t.Context(), rigtest.NewDesk(t, s.Centre.Address())
+	ctx, desk := t.Context(), rigtest.NewDesk(t, s.Upstream.Address())
 	sent := 0
 	send := func() (ids []string) {
 		for range 10 {
@@ -79,25 +79,25 @@ func TestOrdersFromTheCentre(t *testing.T) {
 	late.Timestamp = time.Now().Add(-time.Hour)
 	desk.Send(late)
 	ids := send()
-	s.Uplink.Restore(s.Centre.Address())
+	s.Uplink.Restore(s.Upstream.Address())
 	desk.Expect("late", downlink.Expired)
 	desk.Expect(ids[9], downlink.Pending)
 	take(connect(s.Gateways[0]), ids)
 
-	folder, backup := filepath.Join(s.dir, "centre"), filepath.Join(s.dir, "backup")
-	restartCentre := func(meanwhile func()) {
+	dir, backup := filepath.Join(s.dir, "centre"), filepath.Join(s.dir, "backup")
+	restartUpstream := func(meanwhile func()) {
 		s.Uplink.Cut()
-		s.Centre.Kill()
+		s.Upstream.Kill()
 		meanwhile()
-		must(t, s.Centre.Start())
-		desk = rigtest.NewDesk(t, s.Centre.Address())
+		must(t, s.Upstream.Start())
+		desk = rigtest.NewDesk(t, s.Upstream.Address())
 	}
-	restartCentre(func() { must(t, os.CopyFS(backup, os.DirFS(folder))) })
-	s.Uplink.Restore(s.Centre.Address())
+	restartUpstream(func() { must(t, os.CopyFS(backup, os.DirFS(dir))) })
+	s.Uplink.Restore(s.Upstream.Address())
 	take(connect(s.Gateways[1]), send())
-	restartCentre(func() { must(t, os.RemoveAll(folder)); must(t, os.Rename(backup, folder)) })
+	restartUpstream(func() { must(t, os.RemoveAll(dir)); must(t, os.Rename(backup, dir)) })
 	ids = append(send(), send()...) // the topic is longer than before
-	s.Uplink.Restore(s.Centre.Address())
+	s.Uplink.Restore(s.Upstream.Address())
 	take(connect(s.Gateways[2]), ids)
 	must(t, s.Gateways[0].AwaitStatus(await.Context(t), func(d *api.Document) bool {
 		return d.Downlink.Counts == status.Counts{Stored: int64(sent), Delivered: int64(sent), Expired: 1} && d.Downlink.LastGap != nil

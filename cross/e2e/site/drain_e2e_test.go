@@ -68,10 +68,10 @@ func awaitDrainer(t *testing.T, g *Gateway, sources ...*Gateway) time.Duration {
 func awaitArrivals(t *testing.T, s *Site) {
 	t.Helper()
 	ctx := t.Context()
-	before, err := s.Centre.Count(ctx, stream)
+	before, err := s.Upstream.Count(ctx, stream)
 	must(t, err)
 	await.True(t, func() bool {
-		now, err := s.Centre.Count(ctx, stream)
+		now, err := s.Upstream.Count(ctx, stream)
 		must(t, err)
 		return now >= before+200
 	}, "%d records at the centre", before+200)
@@ -114,7 +114,7 @@ func TestGatewayWithUplinkDrainsForAll(t *testing.T) {
 func mainDrainer(ctx context.Context, t *testing.T, s *Site) (*Gateway, int) {
 	t.Helper()
 	for _, source := range s.Gateways {
-		if !source.Running() || source.isUnreachable {
+		if !source.Running() || source.unreachable {
 			continue
 		}
 		by, ok := drainers(ctx, source)
@@ -234,7 +234,7 @@ func cutDrainerOneWay(ctx context.Context, t *testing.T, s *Site, canSend bool) 
 // The gateway that drains is killed ten times while the uplink is cut again and again, and
 // one gateway has no uplink. Then the centre is paused for longer than all timeouts, and
 // killed and restarted. (45 s)
-func TestDrainerAndCentreCrashes(t *testing.T) {
+func TestDrainerAndUpstreamCrashes(t *testing.T) {
 	s := startWithShortDrainTimeouts(t, "gateway-3")
 	ctx := t.Context()
 	noUplink := s.Gateways[2]
@@ -247,7 +247,7 @@ func TestDrainerAndCentreCrashes(t *testing.T) {
 	var running sync.WaitGroup
 	running.Go(func() {
 		for cutting.Err() == nil {
-			s.Uplink.Restore(s.Centre.Address())
+			s.Uplink.Restore(s.Upstream.Address())
 			pause(cutting, 3*time.Second)
 			s.Uplink.Cut()
 			cuts.Add(1)
@@ -279,16 +279,16 @@ func TestDrainerAndCentreCrashes(t *testing.T) {
 	if assigned < 2 || cuts.Load() < 3 {
 		t.Errorf("%d killed drainers with partitions of other leaders, want 2 or more; %d cuts, want 3 or more", assigned, cuts.Load())
 	}
-	s.Uplink.Restore(s.Centre.Address())
+	s.Uplink.Restore(s.Upstream.Address())
 	for range 2 {
 		awaitArrivals(t, s)
-		must(t, syscall.Kill(s.Centre.Process().PID(), syscall.SIGSTOP))
+		must(t, syscall.Kill(s.Upstream.Process().PID(), syscall.SIGSTOP))
 		time.Sleep(3 * time.Second) // requests time out, and are answered later
-		must(t, syscall.Kill(s.Centre.Process().PID(), syscall.SIGCONT))
+		must(t, syscall.Kill(s.Upstream.Process().PID(), syscall.SIGCONT))
 		awaitArrivals(t, s)
-		s.Centre.Kill()
-		must(t, s.Centre.Start())
-		s.Uplink.Restore(s.Centre.Address())
+		s.Upstream.Kill()
+		must(t, s.Upstream.Start())
+		s.Uplink.Restore(s.Upstream.Address())
 	}
 	s.Listener.SetRate(0)
 	finishAndCheck(t, s, f)

@@ -44,11 +44,11 @@ func journal(t *testing.T, name string, batches ...Batch) *Journal {
 
 func TestExamineFindsEachFault(t *testing.T) {
 	l := rig.NewLedger()
-	first, second, unconfirmed := message(l, "a", true), message(l, "a", true), message(l, "a", false)
+	first, second, unacked := message(l, "a", true), message(l, "a", true), message(l, "a", false)
 	third := message(l, "b", true)
 	invented := Record{"t", []byte(`{"seq":99,"by":"a"}`)}
 	correct := []Batch{oneBatch(0, 0, first), oneBatch(1, 0, second), oneBatch(2, 1, third)}
-	withOvertaken := append(slices.Clone(correct), oneBatch(3, 1, unconfirmed))
+	withOvertaken := append(slices.Clone(correct), oneBatch(3, 1, unacked))
 	for name, c := range map[string]struct {
 		a, b  []Batch
 		found func(f *Findings) Finding
@@ -95,7 +95,7 @@ func TestExaminePartitionWithoutInSyncReplica(t *testing.T) {
 	}
 }
 
-func TestAddCentreFindsEachFault(t *testing.T) {
+func TestAddUpstreamFindsEachFault(t *testing.T) {
 	l := rig.NewLedger()
 	first, second := message(l, "a", true), message(l, "a", true)
 	for name, c := range map[string]struct {
@@ -108,7 +108,7 @@ func TestAddCentreFindsEachFault(t *testing.T) {
 		"out of order": {[]Record{second, first}, func(f *Findings) Finding { return f.Disorder }},
 	} {
 		f := &Findings{}
-		if err := f.AddCentre(c.records, l); err != nil {
+		if err := f.AddUpstream(c.records, l); err != nil {
 			t.Fatal(err)
 		}
 		if c.found == nil && len(f.Problems()) > 0 || c.found != nil && c.found(f).Count == 0 {

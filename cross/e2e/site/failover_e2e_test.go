@@ -114,7 +114,7 @@ func measure(t *testing.T, s *Site, f *Fleet, fault *failure) waits {
 	if os.Getenv("CISTERN_SITE_LOGS") != "" {
 		t.Logf("%s: %s of %s", time.Now().UTC().Format("15:04:05.000"), fault.name, g.Gateway.Name)
 	}
-	g.isUnreachable = true
+	g.unreachable = true
 	awaitEpochs(t, s, led)
 	f.awaitEachConfirmed(t, time.Now().Add(10*interval)) // long enough for a message to each partition
 	w := waits{site: s.Ledger.LongestWait(), own: f.LongestWait(g)}
@@ -122,7 +122,7 @@ func measure(t *testing.T, s *Site, f *Fleet, fault *failure) waits {
 		w.other = max(w.other, f.LongestWait(other))
 	}
 	fault.end(t, s, g)
-	g.isUnreachable = false
+	g.unreachable = false
 	return w
 }
 
@@ -157,7 +157,7 @@ func TestParkingConfirmsDuringFailover(t *testing.T) {
 				}
 			}
 			fault.end(t, s, g)
-			g.isUnreachable = false
+			g.unreachable = false
 		}
 		t.Logf("%s, min_insync 1: longest wait of each device of the other gateways: %s", fault.name, quantiles(others))
 		figure(t, fault.name+", min_insync 1: longest waits of the other gateways' devices, p99", rounded(quantile(others, 99)), time.Second)

@@ -191,8 +191,8 @@ func (f *Findings) addResult(where string, v rig.Result) {
 	}
 }
 
-// AddCentre compares the records at the centre with the ledger.
-func (f *Findings) AddCentre(records []Record, l *rig.Ledger) error {
+// AddUpstream compares the records at the centre with the ledger.
+func (f *Findings) AddUpstream(records []Record, l *rig.Ledger) error {
 	v, err := l.Compare(func(visit func(string, []byte)) error {
 		for _, r := range records {
 			visit(r.Topic, r.Payload)

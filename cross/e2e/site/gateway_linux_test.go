@@ -13,10 +13,10 @@ import (
 type Gateway struct {
 	*rig.Gateway
 	*Host
-	dir           string
-	isUnreachable bool     // paused by SIGSTOP, or cut off: AnyStatus skips it
-	ended         bool     // by the test
-	crashes       []string // output of the processes that ended by themselves
+	dir         string
+	unreachable bool     // paused by SIGSTOP, or cut off: AnyStatus skips it
+	ended       bool     // by the test
+	crashes     []string // output of the processes that ended by themselves
 }
 
 // Start runs the gateway's program and returns when it answers.
@@ -51,13 +51,13 @@ func (g *Gateway) checkCrash() {
 // Pause stops the process with SIGSTOP. The kernel still accepts connections and data
 // for it.
 func (g *Gateway) Pause() error {
-	g.isUnreachable = true
+	g.unreachable = true
 	return syscall.Kill(g.Process().PID(), syscall.SIGSTOP)
 }
 
 // Resume continues a paused process.
 func (g *Gateway) Resume() error {
-	g.isUnreachable = false
+	g.unreachable = false
 	return syscall.Kill(g.Process().PID(), syscall.SIGCONT)
 }
 

@@ -17,17 +17,17 @@ import (
 
 // Limits for an idle site of three gateways.
 const (
-	idlePercentMax = 1.0  // of a core, as the mean of the gateways: the quorum's leader needs a third more than the others
-	idlePacketsMax = 40.0 // a second, of all gateways
+	maxIdlePercent = 1.0  // of a core, as the mean of the gateways: the quorum's leader needs a third more than the others
+	maxIdlePackets = 40.0 // a second, of all gateways
 )
 
 // lateWrites is how long gateways may write after the last record. Drains save their positions after
 // 10 s without records.
 const lateWrites = 30 * time.Second
 
-// spansMax is how often the measurement is repeated if there was an election of the
+// maxSpans is how often the measurement is repeated if there was an election of the
 // quorum, which happens on a busy machine. Each vote is written to disk.
-const spansMax = 4
+const maxSpans = 4
 
 // voteTimeout is how long a busy disk may take to write a vote. A gateway reports the new
 // term only after that. 3 s were measured.
@@ -81,7 +81,7 @@ func TestIdle(t *testing.T) {
 			break
 		}
 		t.Logf("the quorum's term went from %d to %d in span %d", was, now, spans)
-		if spans == spansMax {
+		if spans == maxSpans {
 			t.Fatalf("the quorum had an election in each of %d idle spans of %s", spans, span)
 		}
 	}
@@ -95,8 +95,8 @@ func TestIdle(t *testing.T) {
 		t.Logf("figure: %s: %.2f percent of a core, %.1f packets sent a second", idle, 100*cpu, packets)
 		allCPU, allPackets = allCPU+cpu, allPackets+packets
 	}
-	figure(t, "idle site of three: percent of a core for each gateway", math.Round(10000*allCPU/3)/100, idlePercentMax)
-	figure(t, "idle site of three: packets sent a second", math.Round(10*allPackets)/10, idlePacketsMax)
+	figure(t, "idle site of three: percent of a core for each gateway", math.Round(10000*allCPU/3)/100, maxIdlePercent)
+	figure(t, "idle site of three: packets sent a second", math.Round(10*allPackets)/10, maxIdlePackets)
 	finishAndCheck(t, s)
 }
 

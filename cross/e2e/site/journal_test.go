@@ -14,8 +14,8 @@ import (
 	"cistern/segstore/segment"
 )
 
-// batchSizeMax is the largest uncompressed size of a batch.
-const batchSizeMax = 64 << 20
+// maxBatchSize is the largest uncompressed size of a batch.
+const maxBatchSize = 64 << 20
 
 // Journal is the content of a gateway's flash, read without the gateway.
 type Journal struct {
@@ -195,7 +195,7 @@ func readBatch(payload []byte) (Batch, error) {
 		return Batch{}, err
 	}
 	b := Batch{Base: h.BaseOffset, Next: h.NextOffset(), Epoch: h.LeaderEpoch, Sum: maphash.Bytes(seed, payload)}
-	for r, err := range batch.Records(payload, batchSizeMax) {
+	for r, err := range batch.Records(payload, maxBatchSize) {
 		if err != nil {
 			return Batch{}, fmt.Errorf("batch at offset %d: %w", h.BaseOffset, err)
 		}

@@ -15,9 +15,9 @@ import (
 // served, and the status names the fault. (60 s)
 func TestLinksThatPassOnlySomePackets(t *testing.T) {
 	for name, test := range map[string]struct {
-		match    string   // for nft
-		isServed bool     // also the devices of that gateway
-		warning  api.Code // "": none is needed
+		match   string   // for nft
+		served  bool     // also the devices of that gateway
+		warning api.Code // "": none is needed
 	}{
 		"tunnel of 1400 bytes": {"meta length > 1400", true, ""},
 		"tunnel of 1000 bytes": {"meta length > 1000", true, api.LargePacketsLost},
@@ -36,7 +36,7 @@ func TestLinksThatPassOnlySomePackets(t *testing.T) {
 					must(t, s.Net.nft(fmt.Sprintf("add rule bridge site forward iifname %q oifname %q ", ports...)+test.match+" drop"))
 				}
 			}
-			if test.isServed {
+			if test.served {
 				homes = s.Gateways
 			}
 			f := s.StartFleet(t.Context(), 12, interval, devicesStay, homes...)

@@ -21,32 +21,32 @@ import (
 type strictDevice struct {
 	name      string
 	silence   time.Duration
-	isPaused  atomic.Bool  // it publishes no new messages
+	paused    atomic.Bool  // it publishes no new messages
 	completed atomic.Int64 // messages with a PUBCOMP
 
-	mu           sync.Mutex
-	isSubscribed bool
-	sent         int
-	unfinished   []strictMessage // in the order of their PUBLISHes
-	pending      map[uint16]bool // packet ids of deliveries without a PUBREL
-	received     map[string]int  // by payload
-	repeated     int             // PUBLISHes for pending ids
+	mu         sync.Mutex
+	subscribed bool
+	sent       int
+	unfinished []strictMessage // in the order of their PUBLISHes
+	pending    map[uint16]bool // packet ids of deliveries without a PUBREL
+	received   map[string]int  // by payload
+	repeated   int             // PUBLISHes for pending ids
 }
 
 type strictMessage struct {
-	number     int
-	isReceived bool
+	number   int
+	received bool
 }
 
 const strictWindow = 8 // unfinished messages of a device
 
 func (m strictMessage) id() uint16 { return uint16(m.number%60_000 + 1) }
 
-func (d *strictDevice) packetOf(m strictMessage, isRepeated bool) []byte {
-	if m.isReceived {
+func (d *strictDevice) packetOf(m strictMessage, repeated bool) []byte {
+	if m.received {
 		return packet.AppendAck(nil, packet.V311, packet.TypePubrel, m.id(), packet.Success)
 	}
-	p := packet.Publish{Topic: []byte("once/" + d.name), QoS: 2, PacketID: m.id(), Payload: fmt.Append(nil, d.name, " ", m.number), Dup: isRepeated}
+	p := packet.Publish{Topic: []byte("once/" + d.name), QoS: 2, PacketID: m.id(), Payload: fmt.Append(nil, d.name, " ", m.number), Dup: repeated}
 	return p.AppendTo(nil, packet.V311)
 }
 
@@ -62,7 +62,7 @@ func (d *strictDevice) serve(ctx context.Context, s *Site, g *Gateway) {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	out := (&packet.Connect{Version: packet.V311, ClientID: []byte(d.name), KeepAlive: 60}).AppendTo(nil)
-	for in := packet.NewReader(conn, packet.RemainingLengthMax, nil); ; {
+	for in := packet.NewReader(conn, packet.MaxRemainingLength, nil); ; {
 		conn.SetDeadline(time.Now().Add(d.silence))
 		conn.Write(out) // an error shows when the answer is read
 		h, body, err := in.Next()
@@ -81,7 +81,7 @@ func (d *strictDevice) handle(h packet.Header, body []byte) (out []byte) {
 	_ = ack.Decode(packet.V311, body) // fails for packets that are no acks
 	i := slices.IndexFunc(d.unfinished, func(m strictMessage) bool { return m.id() == ack.PacketID })
 	switch {
-	case h.Type == packet.TypeConnack && !d.isSubscribed:
+	case h.Type == packet.TypeConnack && !d.subscribed:
 		p := packet.Subscribe{PacketID: 65_000}
 		p.Add("once/"+d.name, 2)
 		return p.AppendTo(nil, packet.V311)
@@ -90,9 +90,9 @@ func (d *strictDevice) handle(h packet.Header, body []byte) (out []byte) {
 			out = append(out, d.packetOf(m, true)...)
 		}
 	case h.Type == packet.TypeSuback:
-		d.isSubscribed = body[2] == 2
+		d.subscribed = body[2] == 2
 	case h.Type == packet.TypePubrec && i >= 0:
-		d.unfinished[i].isReceived = true
+		d.unfinished[i].received = true
 		out = d.packetOf(d.unfinished[i], false)
 	case h.Type == packet.TypePubcomp && i >= 0:
 		d.unfinished = slices.Delete(d.unfinished, i, i+1)
@@ -103,7 +103,7 @@ func (d *strictDevice) handle(h packet.Header, body []byte) (out []byte) {
 	case h.Type == packet.TypePublish:
 		out = d.receive(h, body)
 	}
-	for d.isSubscribed && !d.isPaused.Load() && len(d.unfinished) < strictWindow {
+	for d.subscribed && !d.paused.Load() && len(d.unfinished) < strictWindow {
 		m := strictMessage{number: d.sent}
 		d.sent++
 		d.unfinished = append(d.unfinished, m)
@@ -163,7 +163,7 @@ func checkOnce(t *testing.T, s *Site, fault func(g *Gateway)) (repeated int) {
 	}
 	awaitProgress()
 	for _, d := range devices {
-		d.isPaused.Store(true)
+		d.paused.Store(true)
 	}
 	sent, received := 0, map[string]int{}
 	for _, d := range devices {

@@ -42,7 +42,7 @@ func TestOnlyReplicaIsLost(t *testing.T) {
 	awaitPartition(func(p *api.Partition) bool { return p.Leader == "" })
 	run("partitions", "elect", "mqtt/0", "--unclean", "--yes")
 	run("site", "remove", lost.Gateway.Name, "--yes")
-	checkCentre(t, s, f)
+	checkUpstream(t, s, f)
 }
 
 // TestOrdersWithoutMajority: one gateway of three is left. Orders that change the site fail with the cure, instead of a timeout.

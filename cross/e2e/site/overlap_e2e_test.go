@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// overlapMax is the longest time in which two gateways may drain the same partition. A gateway that is cut off goes on until its
+// maxOverlap is the longest time in which two gateways may drain the same partition. A gateway that is cut off goes on until its
 // own backlog is drained, which is small here.
-const overlapMax = 12 * time.Second
+const maxOverlap = 12 * time.Second
 
 // Two gateways drain the same partition only for the short time of a hand-over, even with a
 // backlog and a slow uplink. First the centre is unreachable for all gateways, then for one,
@@ -24,7 +24,7 @@ func TestDrainersOverlapBriefly(t *testing.T) {
 	g := s.Gateways[0]
 	s.Listener.SetRate(slowUplink)
 	s.Uplink.Cut() // the rate is only for new connections
-	s.Uplink.Restore(s.Centre.Address())
+	s.Uplink.Restore(s.Upstream.Address())
 	f := s.StartFleet(ctx, 12, 5*time.Millisecond, devicesMove, s.Gateways...)
 	for _, fault := range []struct {
 		name     string
@@ -42,7 +42,7 @@ func TestDrainersOverlapBriefly(t *testing.T) {
 			s.Listener.Reset()
 			fault.begin()
 			time.Sleep(fault.duration)
-			s.Uplink.Restore(s.Centre.Address())
+			s.Uplink.Restore(s.Upstream.Address())
 			must(t, s.Net.EndCuts())
 			time.Sleep(fault.wait)
 			longest, partition, periods := s.Listener.Overlap()
@@ -50,8 +50,8 @@ func TestDrainersOverlapBriefly(t *testing.T) {
 			for _, p := range periods {
 				t.Logf("    %s from %s to %s", p.from, p.begin.Format("04:05.0"), p.end.Format("04:05.0"))
 			}
-			if longest > overlapMax {
-				t.Errorf("two gateways drained %s for %s, want %s or less", partition, rounded(longest), overlapMax)
+			if longest > maxOverlap {
+				t.Errorf("two gateways drained %s for %s, want %s or less", partition, rounded(longest), maxOverlap)
 			}
 		})
 	}

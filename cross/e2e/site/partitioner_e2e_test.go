@@ -30,7 +30,7 @@ func TestPartitionerGatewayKeepsDevicesTogether(t *testing.T) {
 	finishAndCheck(t, s, f)
 
 	records := 0
-	must(t, fakekafka.NewReader(s.Centre.Address()).Each(await.Context(t), stream, func(r fakekafka.Record) {
+	must(t, fakekafka.NewReader(s.Upstream.Address()).Each(await.Context(t), stream, func(r fakekafka.Record) {
 		var m struct{ By string }
 		must(t, json.Unmarshal(r.Value, &m))
 		if owner := s.byName(seen[r.Partition].Replicas[0]); m.By != owner.Address {

@@ -79,17 +79,17 @@ func TestPartialCutsCauseFewElections(t *testing.T) {
 		for p, epoch := range epochsOf(t, c) {
 			now[p] = max(now[p], epoch)
 		}
-		electionsMax := int32(0)
+		maxElections := int32(0)
 		for p, epoch := range now {
-			electionsMax = max(electionsMax, epoch-was[p])
+			maxElections = max(maxElections, epoch-was[p])
 		}
 		frames = dropped(t, s) - frames
-		t.Logf("%s: %d frames dropped, at most %d elections of one partition, no confirmation for %s, waits of devices: %s", cut.name, frames, electionsMax, rounded(s.Ledger.LongestWait()), quantiles(f.Waits()))
+		t.Logf("%s: %d frames dropped, at most %d elections of one partition, no confirmation for %s, waits of devices: %s", cut.name, frames, maxElections, rounded(s.Ledger.LongestWait()), quantiles(f.Waits()))
 		if frames == 0 {
 			t.Errorf("%s: no frame was dropped, want some", cut.name)
 		}
-		if electionsMax > 2 {
-			t.Errorf("%s: got %d elections of one partition during the cut, want 2 or fewer", cut.name, electionsMax)
+		if maxElections > 2 {
+			t.Errorf("%s: got %d elections of one partition during the cut, want 2 or fewer", cut.name, maxElections)
 		}
 		endFaults(t, s)
 		must(t, f.Stop())
@@ -156,7 +156,7 @@ func TestMembersChangeDuringCut(t *testing.T) {
 	was := elections(t, s)
 	first, err := d.quickStatus(ctx)
 	must(t, err)
-	isNewMember := func(of *api.Document) bool { // registered with another ID than before
+	newMember := func(of *api.Document) bool { // registered with another ID than before
 		m := of.Site.Self()
 		return m != nil && m.Incarnation > 0 && m.ID != first.Site.Self().ID
 	}
@@ -189,7 +189,7 @@ func TestMembersChangeDuringCut(t *testing.T) {
 	removed := false
 	must(t, d.AwaitStatus(await.Context(t), func(of *api.Document) bool {
 		removed = of.Site.Quorum.Removed
-		return removed || isNewMember(of)
+		return removed || newMember(of)
 	}))
 	t.Logf("d has learned that it was removed: %v", removed)
 	if removed { // after "site remove" it can join again, and keeps its records
@@ -199,7 +199,7 @@ func TestMembersChangeDuringCut(t *testing.T) {
 			t.Fatalf("site remove: %v\n%s", err, out)
 		}
 		must(t, d.Start(ctx))
-		must(t, d.AwaitStatus(await.Context(t), isNewMember))
+		must(t, d.AwaitStatus(await.Context(t), newMember))
 	}
 	finishAndCheck(t, s, f)
 }

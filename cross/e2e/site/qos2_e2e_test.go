@@ -32,7 +32,7 @@ func (m *meter) connect(g *Gateway) {
 		if m.conn, err = m.s.DeviceHost.dial(ctx, g.Address); err != nil {
 			return false
 		}
-		m.in = packet.NewReader(m.conn, packet.RemainingLengthMax, nil)
+		m.in = packet.NewReader(m.conn, packet.MaxRemainingLength, nil)
 		m.write(connect.AppendTo(nil))
 		h, body, err := m.next()
 		if err == nil && h.Type == packet.TypeConnack && body[1] == 0 {
@@ -52,13 +52,13 @@ func (m *meter) next() (packet.Header, []byte, error) {
 
 // deliver sends a PUBLISH until a PUBREC arrives, then a PUBREL until a PUBCOMP arrives. It returns
 // false if the connection ends before the PUBCOMP. The meter then connects again, and continues with
-// isRepeated set. isReceived is set when the PUBREC arrives.
-func (m *meter) deliver(payload string, isRepeated bool, isReceived *bool) bool {
+// repeated set. received is set when the PUBREC arrives.
+func (m *meter) deliver(payload string, repeated bool, received *bool) bool {
 	for {
-		if *isReceived {
+		if *received {
 			m.write(packet.AppendAck(nil, packet.V311, packet.TypePubrel, 1, packet.Success))
 		} else {
-			p := packet.Publish{Topic: []byte("meter/7"), QoS: 2, PacketID: 1, Payload: []byte(payload), Dup: isRepeated}
+			p := packet.Publish{Topic: []byte("meter/7"), QoS: 2, PacketID: 1, Payload: []byte(payload), Dup: repeated}
 			m.write(p.AppendTo(nil, packet.V311))
 		}
 		h, _, err := m.next()
@@ -68,7 +68,7 @@ func (m *meter) deliver(payload string, isRepeated bool, isReceived *bool) bool 
 		case h.Type == packet.TypePubcomp:
 			return true
 		case h.Type == packet.TypePubrec:
-			*isReceived = true
+			*received = true
 		}
 	}
 }
@@ -86,17 +86,17 @@ func TestQoS2MessagesAreStoredOnce(t *testing.T) {
 		delay := time.Duration(r.IntN(200)) * time.Millisecond
 		killed := make(chan struct{})
 		time.AfterFunc(delay, func() { g.Kill(); close(killed) })
-		isReceived := false
-		for m.deliver(fmt.Sprint("reading ", sent), false, &isReceived) {
+		received := false
+		for m.deliver(fmt.Sprint("reading ", sent), false, &received) {
 			sent++
-			isReceived = false
+			received = false
 		}
 		<-killed
 		at = (at + 1) % len(s.Gateways)
 		await.True(t, func() bool { // a gateway ends the connection if the partition has no leader for some seconds
 			m.conn.Close()
 			m.connect(s.Gateways[at])
-			return m.deliver(fmt.Sprint("reading ", sent), true, &isReceived)
+			return m.deliver(fmt.Sprint("reading ", sent), true, &received)
 		}, "the answer of the next gateway")
 		sent++
 		must(t, g.Start(t.Context()))

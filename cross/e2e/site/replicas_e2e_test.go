@@ -36,21 +36,21 @@ func TestLeaderAloneConfirmsNothing(t *testing.T) {
 		t.Errorf("%d messages were confirmed with 1 replica in sync and min_insync 2, want 0", n)
 	}
 	partitionsBefore := Partitions(was)
-	unconfirmed := int64(0)
+	unacked := int64(0)
 	for i, p := range Partitions(now) {
 		if p.HighWatermark != partitionsBefore[i].HighWatermark {
 			t.Errorf("partition %d: the high watermark moved from %d to %d", p.Partition, partitionsBefore[i].HighWatermark, p.HighWatermark)
 		}
-		unconfirmed += p.EndOffset - p.HighWatermark
+		unacked += p.EndOffset - p.HighWatermark
 	}
 	alone.Kill()
 	must(t, s.Net.EndCuts())
 	must(t, alone.Start(ctx))
 	awaitConfirmed(t, s, 100)
 	n := elections(t, s) - before
-	t.Logf("%d records above the high watermark, %d more in memory; %d elections", unconfirmed, now.Site.Parked.Held, n)
-	if n == 0 || dropped(t, s) == 0 || unconfirmed+now.Site.Parked.Held == 0 {
-		t.Errorf("got %d elections, %d dropped frames and %d unconfirmed records, want some of each", n, dropped(t, s), unconfirmed+now.Site.Parked.Held)
+	t.Logf("%d records above the high watermark, %d more in memory; %d elections", unacked, now.Site.Parked.Held, n)
+	if n == 0 || dropped(t, s) == 0 || unacked+now.Site.Parked.Held == 0 {
+		t.Errorf("got %d elections, %d dropped frames and %d unconfirmed records, want some of each", n, dropped(t, s), unacked+now.Site.Parked.Held)
 	}
 	finishAndCheck(t, s, f)
 }
@@ -107,17 +107,17 @@ func TestUncleanElectionReportsLostRecords(t *testing.T) {
 		t.Errorf("got %d unclean elections, want 1", n)
 	}
 
-	s.Uplink.Restore(s.Centre.Address())
+	s.Uplink.Restore(s.Upstream.Address())
 	f = s.StartFleet(ctx, 12, interval, devicesStay, others[0])
 	awaitConfirmed(t, s, 300) // some have the offsets of records that were given up
 	must(t, f.Stop())
 	must(t, last.Start(ctx))
 	await.True(t, func() bool {
-		v, err := s.Centre.Compare(ctx, s.Ledger, stream)
+		v, err := s.Upstream.Compare(ctx, s.Ledger, stream)
 		must(t, err)
 		return v.Lost == 0
 	}, "the records that only the lost gateway had to reach the centre")
-	v, err := s.Centre.Compare(ctx, s.Ledger, stream)
+	v, err := s.Upstream.Compare(ctx, s.Ledger, stream)
 	must(t, err)
 	for _, f := range v.Faults {
 		isOrphan := f.Seq <= lastBeforeElection[f.Topic] && f.After > lastBeforeElection[f.Topic]

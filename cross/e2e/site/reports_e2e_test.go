@@ -43,9 +43,9 @@ func startAlone(t *testing.T, s *rig.Site, site string) *rig.Gateway {
 
 // simulate sends the reports of simulated gateways to the centre, three for each site. The last gateway
 // announces its next report within a second, and becomes silent.
-func simulate(t *testing.T, centre string) {
+func simulate(t *testing.T, upstream string) {
 	t.Helper()
-	client, err := kgo.NewClient(kgo.SeedBrokers(centre), kgo.DefaultProduceTopic(metadata.StatusStream))
+	client, err := kgo.NewClient(kgo.SeedBrokers(upstream), kgo.DefaultProduceTopic(metadata.StatusStream))
 	must(t, err)
 	defer client.Close()
 	for i := range simulated {
@@ -72,10 +72,10 @@ type fleetPage struct {
 	url string
 }
 
-func servePage(t *testing.T, centre string) *fleetPage {
+func servePage(t *testing.T, upstream string) *fleetPage {
 	t.Helper()
 	first := make(chan string, 1)
-	p, err := rig.Start(first, programs.Cistern, "fleet", "--brokers", centre, "--serve", "127.0.0.1:0")
+	p, err := rig.Start(first, programs.Cistern, "fleet", "--brokers", upstream, "--serve", "127.0.0.1:0")
 	must(t, err)
 	t.Cleanup(p.Kill)
 	url := regexp.MustCompile(`http://\S+`).FindString(await.Value(t, first, "the page"))
@@ -115,7 +115,7 @@ func (p *fleetPage) awaitState(gateway, state string) time.Duration {
 
 // `cistern fleet` shows three real sites and 500 simulated gateways. It notices a killed gateway, and one that
 // is silent. (30 s)
-func TestFleetAtTheCentre(t *testing.T) {
+func TestFleetAtTheUpstream(t *testing.T) {
 	t.Parallel()
 	s, err := rig.StartMembers(t.Context(), programs, 3, "") // on loopback, where the test reaches the centre and the page
 	must(t, err)
@@ -129,14 +129,14 @@ func TestFleetAtTheCentre(t *testing.T) {
 	})
 	pumphouse := startAlone(t, s, "pumphouse")
 	startAlone(t, s, "harbour")
-	centre := s.Centre.Address()
+	upstream := s.Upstream.Address()
 	await.True(t, func() bool {
-		n, err := s.Centre.Count(t.Context(), metadata.StatusStream)
+		n, err := s.Upstream.Count(t.Context(), metadata.StatusStream)
 		return err == nil && n > 0
 	}, "the first report")
-	simulate(t, centre)
+	simulate(t, upstream)
 
-	p := servePage(t, centre)
+	p := servePage(t, upstream)
 	await.True(t, func() bool { return len(p.states()) == simulated+5 }, "all gateways")
 	p.awaitState(fmt.Sprintf("plant-%d/gateway-%d", (simulated-1)/3, (simulated-1)%3+1), fleet.Silent)
 

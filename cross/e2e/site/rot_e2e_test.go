@@ -80,18 +80,18 @@ func damageBatches(t *testing.T, g *Gateway, every int) (size int64) {
 	return size
 }
 
-// mended returns the number of records that a gateway has mended. It fails the test if the
+// repaired returns the number of records that a gateway has mended. It fails the test if the
 // gateway has given up any records.
-func mended(t *testing.T, g *Gateway) int64 {
+func repaired(t *testing.T, g *Gateway) int64 {
 	t.Helper()
 	d, err := g.quickStatus(t.Context())
 	must(t, err)
 	for _, p := range Partitions(d) {
-		if p.Missed > 0 || p.Dropped > 0 || p.Quarantined > 0 {
+		if p.Missed > 0 || p.Dropped > 0 || p.DeadLettered > 0 {
 			t.Errorf("%s gave up records of partition %d: %+v", g.Gateway.Name, p.Partition, p)
 		}
 	}
-	return d.Site.Mended
+	return d.Site.Repaired
 }
 
 // finishAndCheckExcept checks that all confirmed records are at the centre, once and in order, and
@@ -122,10 +122,10 @@ func finishAndCheckExcept(t *testing.T, s *Site, damaged *Gateway) {
 	f, err := Examine(journals, insync, s.Ledger)
 	must(t, err)
 	var arrived []Record
-	must(t, fakekafka.NewReader(s.Centre.Address()).Each(await.Context(t), metadata.DefaultStream, func(r fakekafka.Record) {
+	must(t, fakekafka.NewReader(s.Upstream.Address()).Each(await.Context(t), metadata.DefaultStream, func(r fakekafka.Record) {
 		arrived = append(arrived, Record{r.Key, r.Value})
 	}))
-	must(t, f.AddCentre(arrived, s.Ledger))
+	must(t, f.AddUpstream(arrived, s.Ledger))
 	t.Logf("%d messages confirmed, %d records at the centre", s.Ledger.Tally().Confirmed, len(arrived))
 	for _, p := range f.Problems() {
 		t.Error(p)
@@ -180,19 +180,19 @@ func awaitState(t *testing.T, g *Gateway, state string, wanted func(d *api.Docum
 
 // Records on the flash of a leader are damaged while the uplink is cut. When the
 // leader drains, it fetches them from the other replica. (10 s)
-func TestLeaderMendsRecords(t *testing.T) {
+func TestLeaderRepairsRecords(t *testing.T) {
 	s := startWithUplinkCut(t, 2)
 	publish(t, s, 30_000)
 	g := leader(t, s)
 	damageBatches(t, g, damageInterval)
-	s.Uplink.Restore(s.Centre.Address())
+	s.Uplink.Restore(s.Upstream.Address())
 	awaitDrained(t, s)
-	n := mended(t, g)
+	n := repaired(t, g)
 	t.Logf("%d records were mended at %s", n, g.Gateway.Name)
 	if n == 0 {
 		t.Error("got no mended records, want some")
 	}
-	awaitState(t, g, "a warning about mended records", func(d *api.Document) bool { return hasWarning(d, api.RecordsMended) })
+	awaitState(t, g, "a warning about mended records", func(d *api.Document) bool { return hasWarning(d, api.RecordsRepaired) })
 	finishAndCheckExcept(t, s, g)
 }
 
@@ -220,9 +220,9 @@ func TestLeaderRepairsPackedRecords(t *testing.T) {
 		_, err = file.WriteAt([]byte("rot"), p.Bytes/2)
 		must(t, errors.Join(err, file.Close()))
 	}
-	s.Uplink.Restore(s.Centre.Address())
+	s.Uplink.Restore(s.Upstream.Address())
 	awaitDrained(t, s)
-	if mended(t, g) == 0 {
+	if repaired(t, g) == 0 {
 		t.Error("got no repaired records, want some")
 	}
 	finishAndCheckExcept(t, s, g)
@@ -235,7 +235,7 @@ func hasWarning(d *api.Document, code api.Code) bool {
 // Records on the flash of a gateway are damaged while it is down. It reads its open segments when it
 // starts, and mends the damaged records in them before it is in sync. It mends the others when it
 // drains. (15 s)
-func TestRestartMendsRecords(t *testing.T) {
+func TestRestartRepairsRecords(t *testing.T) {
 	s := startWithUplinkCut(t, 2)
 	publish(t, s, 30_000)
 	g := leader(t, s)
@@ -247,20 +247,20 @@ func TestRestartMendsRecords(t *testing.T) {
 	must(t, g.Start(t.Context()))
 	for _, source := range []*Gateway{g, s.Others(g)[0]} { // one may not know yet that g left the ISR
 		awaitState(t, source, "all replicas in sync", func(d *api.Document) bool {
-			return (source != g || d.Site.Mended > 0) && !slices.ContainsFunc(Partitions(d), func(p api.Partition) bool { return p.UnderReplicated })
+			return (source != g || d.Site.Repaired > 0) && !slices.ContainsFunc(Partitions(d), func(p api.Partition) bool { return p.UnderReplicated })
 		})
 	}
-	n := mended(t, g)
+	n := repaired(t, g)
 	t.Logf("%d records were mended when %s was in sync again", n, g.Gateway.Name)
-	s.Uplink.Restore(s.Centre.Address())
+	s.Uplink.Restore(s.Upstream.Address())
 	awaitDrained(t, s)
-	t.Logf("%d records were mended when all was drained", mended(t, g))
+	t.Logf("%d records were mended when all was drained", repaired(t, g))
 	finishAndCheckExcept(t, s, g)
 }
 
 // Records on the flash of a leader are damaged while the gateway with the other replica is down. The
 // leader waits for that gateway, with a warning, and gives up no record. (30 s)
-func TestMendingWaitsForReplica(t *testing.T) {
+func TestRepairingWaitsForReplica(t *testing.T) {
 	s := startWithUplinkCut(t, 3)
 	publish(t, s, 30_000)
 	g := leader(t, s)
@@ -269,37 +269,37 @@ func TestMendingWaitsForReplica(t *testing.T) {
 	other := otherReplica(d, s, g)
 	other.Kill()
 	damageBatches(t, g, damageInterval)
-	s.Uplink.Restore(s.Centre.Address())
+	s.Uplink.Restore(s.Upstream.Address())
 	awaitState(t, g, "waiting for "+other.Gateway.Name, func(d *api.Document) bool {
-		hasWrong := slices.ContainsFunc(d.Site.Mending, func(m api.Mending) bool {
+		hasWrong := slices.ContainsFunc(d.Site.Repairing, func(m api.Repairing) bool {
 			return !slices.Equal(m.Awaits, []string{other.Gateway.Name}) || m.Reason == ""
 		})
-		return len(d.Site.Mending) > 0 && !hasWrong && hasWarning(d, api.MendingWaits)
+		return len(d.Site.Repairing) > 0 && !hasWrong && hasWarning(d, api.RepairPending)
 	})
-	mended(t, g) // checks that no record was given up
+	repaired(t, g) // checks that no record was given up
 	before := time.Now()
 	must(t, other.Start(t.Context()))
 	awaitDrained(t, s)
-	t.Logf("%d records mended; all drained %s after the restart of the other gateway", mended(t, g), time.Since(before).Round(time.Millisecond))
+	t.Logf("%d records mended; all drained %s after the restart of the other gateway", repaired(t, g), time.Since(before).Round(time.Millisecond))
 	finishAndCheckExcept(t, s, g)
 }
 
 // Records on the flash of a leader are damaged while the uplink is cut, so the drain does not read
 // them. The scrub finds them, and mends each record once. (25 s)
-func TestScrubMendsRecords(t *testing.T) {
+func TestScrubRepairsRecords(t *testing.T) {
 	s := startSiteWith(t, 2, &Site{toml: Stream(2, 1), internalTOML: "segment_bytes = '2MiB'\nscrub_every = '3s'"})
 	s.Uplink.Cut()
 	publish(t, s, 30_000)
 	g := s.Gateways[0]
 	size := damageBatches(t, g, 10*damageInterval)
 	awaitScrub(t, g, 2*size)
-	n := mended(t, g)
+	n := repaired(t, g)
 	t.Logf("%d records were mended at %s", n, g.Gateway.Name)
 	awaitScrub(t, g, 2*size)
-	if more := mended(t, g); n == 0 || more != n {
+	if more := repaired(t, g); n == 0 || more != n {
 		t.Errorf("%d records were mended by two scrubs, %d by four, want equal numbers above 0", n, more)
 	}
-	s.Uplink.Restore(s.Centre.Address())
+	s.Uplink.Restore(s.Upstream.Address())
 	finishAndCheckExcept(t, s, g)
 }
 
@@ -311,7 +311,7 @@ func awaitScrub(t *testing.T, g *Gateway, bytes int64) {
 		if from < 0 {
 			from = d.Site.Scrubbed
 		}
-		return d.Site.Scrubbed > from+bytes && len(d.Site.Mending) == 0
+		return d.Site.Scrubbed > from+bytes && len(d.Site.Repairing) == 0
 	})
 }
 

@@ -74,8 +74,8 @@ func (s *Senders) Reset() {
 	clear(s.sent)
 }
 
-// pauseMax is the longest time between two requests of the same period.
-const pauseMax = 3 * time.Second
+// maxPause is the longest time between two requests of the same period.
+const maxPause = 3 * time.Second
 
 // period is a time in which a gateway sent records of a partition.
 type period struct {
@@ -92,7 +92,7 @@ func (s *Senders) Overlap() (longest time.Duration, of metadata.PartitionID, all
 		var own []period
 		for _, from := range slices.Sorted(maps.Keys(by)) {
 			for i, at := range by[from] {
-				if i == 0 || at.Sub(own[len(own)-1].end) > pauseMax {
+				if i == 0 || at.Sub(own[len(own)-1].end) > maxPause {
 					own = append(own, period{from, at, at})
 				}
 				own[len(own)-1].end = at

@@ -93,7 +93,7 @@ func TestSettings(t *testing.T) {
 		t.Errorf("all devices are locked out, and the settings were confirmed:\n%s", out)
 	}
 	s.awaitRevision(1, a, b, c)
-	s.awaitReport(a, 3, configdata.Refused)
+	s.awaitReport(a, 3, configdata.Rejected)
 	if reason := s.settings(a).Reports[a.Gateway.Name].Reason; !strings.Contains(reason, "no device has connected to port") {
 		t.Errorf("the settings were taken back, and the reason is %q", reason)
 	}
@@ -108,8 +108,8 @@ func TestSettings(t *testing.T) {
 	b.Kill()
 	must(t, b.Start(await.Context(t)))
 	s.awaitRevision(1, b)
-	s.awaitReport(b, 4, configdata.Refused)
-	s.awaitReport(a, 4, configdata.Refused)
+	s.awaitReport(b, 4, configdata.Rejected)
+	s.awaitReport(a, 4, configdata.Rejected)
 	s.awaitRevision(1, a, b, c)
 
 	// A gateway that is off gets the settings when it returns.
@@ -123,12 +123,12 @@ func TestSettings(t *testing.T) {
 	awaitConfirmed(t, s.Site, 100)
 	must(t, f.Stop())
 	must(t, s.AwaitInSync(await.Context(t)))
-	checkCentre(t, s.Site, f)
+	checkUpstream(t, s.Site, f)
 }
 
-// TestSettingsThroughCentre: a site of three ends each trial by itself. A change that cuts the uplink is taken back. A change
+// TestSettingsThroughUpstream: a site of three ends each trial by itself. A change that cuts the uplink is taken back. A change
 // that works is kept, also with another that joins its trial. No message is lost. (1 min)
-func TestSettingsThroughCentre(t *testing.T) {
+func TestSettingsThroughUpstream(t *testing.T) {
 	key, err := operator.Generate("anna")
 	must(t, err)
 	keyFile := filepath.Join(t.TempDir(), "operator.key")
@@ -142,7 +142,7 @@ func TestSettingsThroughCentre(t *testing.T) {
 	await.True(t, func() bool {
 		return slices.ContainsFunc(s.Gateways, func(g *Gateway) bool {
 			d, err := g.Status(t.Context())
-			return err == nil && d.Downlink.IsReading
+			return err == nil && d.Downlink.Reading
 		})
 	}, "the site to create its topic")
 	set := func(args ...string) (revision int64) {
@@ -185,5 +185,5 @@ func TestSettingsThroughCentre(t *testing.T) {
 	}
 	must(t, f.Stop())
 	must(t, s.AwaitInSync(await.Context(t)))
-	checkCentre(t, s.Site, f)
+	checkUpstream(t, s.Site, f)
 }

@@ -44,12 +44,12 @@ func TestSilentUplink(t *testing.T) {
 			s := startSiteWith(t, test.gateways, &Site{alone: test.gateways == 1, separateUplink: true, toml: onePartition})
 			f := s.StartFleet(t.Context(), 1, interval, devicesStay, s.Gateways[0])
 			awaitArrivals(t, s)
-			isConnected := func(g *Gateway) bool { return shows(t, g, "Kafka ✓") || !shows(t, g, "can't be reached") }
+			connected := func(g *Gateway) bool { return shows(t, g, "Kafka ✓") || !shows(t, g, "can't be reached") }
 			repair, began := test.fail(s), time.Now()
 			var lastConnected time.Duration
 			for ; time.Since(began) < outage; time.Sleep(500 * time.Millisecond) {
 				for _, g := range s.Gateways {
-					if at := time.Since(began); isConnected(g) {
+					if at := time.Since(began); connected(g) {
 						lastConnected = at
 					}
 				}
@@ -62,7 +62,7 @@ func TestSilentUplink(t *testing.T) {
 			began = time.Now()
 			await.True(t, func() bool { return shows(t, s.Gateways[0], "Kafka ✓") }, "the end of the outage")
 			t.Logf("connected again after %s", time.Since(began).Round(100*time.Millisecond))
-			checkCentre(t, s, f)
+			checkUpstream(t, s, f)
 		})
 	}
 }
@@ -89,7 +89,7 @@ func TestTakeoverFromSilentUplink(t *testing.T) {
 	awaitArrivals(t, s)
 	await.True(t, func() bool { return shows(t, silent, "Kafka ✓") }, "the end of the warning")
 	must(t, s.Net.EndCuts())
-	checkCentre(t, s, f)
+	checkUpstream(t, s, f)
 }
 
 // All gateways of a site show that the leader falls behind on a slow link, and none takes the link for dead. (60 s)
@@ -111,5 +111,5 @@ func TestFallingBehindOnASite(t *testing.T) {
 	t.Log(out)
 	must(t, run("", "tc", "-n", s.Net.bridge.name, "qdisc", "del", "dev", s.UplinkHost.port, "root"))
 	await.True(t, func() bool { return !shows(t, s.Gateways[0], string(api.FallingBehind)) }, "the end of the warning")
-	checkCentre(t, s, f)
+	checkUpstream(t, s, f)
 }

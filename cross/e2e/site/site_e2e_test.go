@@ -120,10 +120,10 @@ func finishAndCheck(t *testing.T, s *Site, fleets ...*Fleet) *Findings {
 	f, err := Examine(journals, insync, s.Ledger)
 	must(t, err)
 	var arrived []Record
-	must(t, fakekafka.NewReader(s.Centre.Address()).Each(await.Context(t), metadata.DefaultStream, func(r fakekafka.Record) {
+	must(t, fakekafka.NewReader(s.Upstream.Address()).Each(await.Context(t), metadata.DefaultStream, func(r fakekafka.Record) {
 		arrived = append(arrived, Record{r.Key, r.Value})
 	}))
-	must(t, f.AddCentre(arrived, s.Ledger))
+	must(t, f.AddUpstream(arrived, s.Ledger))
 	n := s.Ledger.Tally()
 	t.Logf("%d messages confirmed, %d not; %d records in each replica, %d at the centre; %d truncations, %d overtaken",
 		n.Confirmed, n.Abandoned, f.Records, len(arrived), f.Truncated, f.Overtaken)
@@ -133,14 +133,14 @@ func finishAndCheck(t *testing.T, s *Site, fleets ...*Fleet) *Findings {
 	return f
 }
 
-// checkCentre is finishAndCheck without the journals: for a gateway that is alone, or a stream that is not made by Stream.
+// checkUpstream is finishAndCheck without the journals: for a gateway that is alone, or a stream that is not made by Stream.
 // It waits until all records are drained, and compares the centre with the ledger.
-func checkCentre(t *testing.T, s *Site, f *Fleet) {
+func checkUpstream(t *testing.T, s *Site, f *Fleet) {
 	t.Helper()
 	must(t, f.Stop())
-	s.Uplink.Restore(s.Centre.Address())
+	s.Uplink.Restore(s.Upstream.Address())
 	must(t, s.Gateways[0].AwaitDrained(await.Context(t), nil))
-	r, err := s.Centre.Compare(await.Context(t), s.Ledger, stream)
+	r, err := s.Upstream.Compare(await.Context(t), s.Ledger, stream)
 	if err != nil || !r.Good() {
 		t.Errorf("got %+v, %v; want each confirmed record at the centre once and in order", r, err)
 	}
@@ -173,13 +173,13 @@ func endFaults(t *testing.T, s *Site) {
 	for _, g := range s.Gateways {
 		must(t, g.Plug())
 		switch {
-		case g.isUnreachable:
+		case g.unreachable:
 			must(t, g.Resume())
 		case !g.Running():
 			must(t, g.Start(t.Context()))
 		}
 	}
-	s.Uplink.Restore(s.Centre.Address())
+	s.Uplink.Restore(s.Upstream.Address())
 	repaired := time.Now()
 	must(t, s.AwaitInSync(t.Context()))
 	t.Logf("all in sync %s after the last repair", time.Since(repaired).Round(time.Millisecond))

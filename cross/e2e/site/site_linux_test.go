@@ -50,7 +50,7 @@ type Site struct {
 	siteTOML       string // for the end of every section [site]
 	sendsNoise     bool   // the devices' messages compress poorly, so that they fill a disk although it is repacked
 	internalTOML   string // for the section [internal]
-	isFormer       bool   // the program is a release that may not know [internal]
+	isPrevious     bool   // the program is a release that may not know [internal]
 	uplinkTOML     string // for the uplink
 	alone          bool   // the gateway has no section [site]
 	data           string // the data directory of the first gateway; if "", a temporary one
@@ -110,11 +110,11 @@ func (s *Site) prepare(p rig.Programs) (err error) {
 	}
 	s.Listener = &SlowListener{Listener: l}
 	s.Uplink = rig.NewUplinkOn(s.Listener)
-	s.Centre = rig.NewCentre(s.programs.Centre, filepath.Join(s.dir, "centre"), s.Uplink.Address())
-	if err := s.Centre.Start(); err != nil {
+	s.Upstream = rig.NewUpstream(s.programs.Upstream, filepath.Join(s.dir, "centre"), s.Uplink.Address())
+	if err := s.Upstream.Start(); err != nil {
 		return err
 	}
-	s.Uplink.Restore(s.Centre.Address())
+	s.Uplink.Restore(s.Upstream.Address())
 	key, err := sitekey.Generate() // not by `cistern site init`, whose flags depend on the version
 	if err != nil {
 		return err
@@ -169,7 +169,7 @@ replace_after = "1m"
 	if s.alone {
 		toml = s.toml
 	}
-	if !s.isFormer {
+	if !s.isPrevious {
 		toml += fmt.Sprintf("\n[internal]\nrebalance_after = %q\n%s", cmp.Or(s.rebalanceAfter, "10s"), s.internalTOML)
 	}
 	uplink := ""
@@ -208,8 +208,8 @@ func (s *Site) Close() {
 	if s.Uplink != nil {
 		s.Uplink.Close()
 	}
-	if s.Centre != nil {
-		s.Centre.Kill()
+	if s.Upstream != nil {
+		s.Upstream.Kill()
 	}
 	if s.Net != nil {
 		s.Net.Close()
@@ -231,7 +231,7 @@ func (s *Site) Others(except ...*Gateway) (others []*Gateway) {
 func (s *Site) AnyStatus(ctx context.Context) (*api.Document, error) {
 	var failed error
 	for _, g := range s.Gateways {
-		if !g.Running() || g.isUnreachable {
+		if !g.Running() || g.unreachable {
 			continue
 		}
 		d, err := g.quickStatus(ctx)

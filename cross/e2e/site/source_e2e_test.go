@@ -64,7 +64,7 @@ func TestSourceFailsOverWithoutLoss(t *testing.T) {
 	await.Until(func() bool { // the broker may still be delivering
 		var err error
 		v, err = s.Ledger.Compare(func(visit func(string, []byte)) error {
-			return fakekafka.NewReader(s.Centre.Address()).Each(ctx, stream, func(r fakekafka.Record) { visit(r.Key, r.Value) })
+			return fakekafka.NewReader(s.Upstream.Address()).Each(ctx, stream, func(r fakekafka.Record) { visit(r.Key, r.Value) })
 		})
 		must(t, err)
 		return v.Lost == 0

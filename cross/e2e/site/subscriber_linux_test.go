@@ -24,10 +24,10 @@ type Subscriber struct {
 	stop    context.CancelFunc
 	running sync.WaitGroup
 
-	ready        chan struct{} // closed after the first SUBSCRIBE was answered
-	isSubscribed bool          // the session has the subscription
-	connections  int
-	newSessions  int // connections for which the gateway had no session
+	ready       chan struct{} // closed after the first SUBSCRIBE was answered
+	subscribed  bool          // the session has the subscription
+	connections int
+	newSessions int // connections for which the gateway had no session
 
 	mu       sync.Mutex
 	received map[string]int // deliveries by topic and number
@@ -82,12 +82,12 @@ func (s *Subscriber) subscribe(client mqtt.Client) bool {
 	if !connected.WaitTimeout(10*time.Second) || connected.Error() != nil {
 		return false
 	}
-	s.isSubscribed = s.isSubscribed && connected.SessionPresent()
-	if !s.isSubscribed { // also if a session is present, but its SUBSCRIBE was not answered
+	s.subscribed = s.subscribed && connected.SessionPresent()
+	if !s.subscribed { // also if a session is present, but its SUBSCRIBE was not answered
 		if token := client.Subscribe("plant/#", s.qos, nil); !token.WaitTimeout(10*time.Second) || token.Error() != nil {
 			return false
 		}
-		s.isSubscribed = true
+		s.subscribed = true
 		s.newSessions++
 	}
 	s.connections++

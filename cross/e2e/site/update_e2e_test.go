@@ -61,7 +61,7 @@ func startPackages(t *testing.T) *packageSite {
 func (ps *packageSite) operatorKey() string { return filepath.Join(ps.keys, "operator.key") }
 
 // try checks the site and restarts gateway i. It returns why its trial of a version fails, or "".
-func (ps *packageSite) try(ctx context.Context, i int, version string) (why string) {
+func (ps *packageSite) try(ctx context.Context, i int, version string) (reason string) {
 	g := ps.site.Gateways[i]
 	ps.addProblems(i, ps.checkRestart(ctx, i)...)
 	if err := errors.Join(g.Terminate(), g.Start(ctx)); err != nil {
@@ -92,7 +92,7 @@ func (ps *packageSite) checkRestart(ctx context.Context, i int) (problems []stri
 		if k == i {
 			continue
 		}
-		if ps.systems[k].Last().Result == api.UpgradeTrying {
+		if ps.systems[k].Last().Result == api.AttemptRunning {
 			problems = append(problems, other.Gateway.Name+" is on trial")
 		}
 		d, err := other.quickStatus(ctx)
@@ -102,8 +102,8 @@ func (ps *packageSite) checkRestart(ctx context.Context, i int) (problems []stri
 		}
 		for _, m := range d.Site.Members {
 			// On a busy machine, a running gateway may be suspected to be down.
-			isRunning := m.State == api.MemberAlive || m.State == api.MemberSuspect && ps.site.byName(m.Name).Running()
-			if !isRunning || m.Fenced {
+			running := m.State == api.MemberAlive || m.State == api.MemberSuspect && ps.site.byName(m.Name).Running()
+			if !running || m.Fenced {
 				problems = append(problems, fmt.Sprintf("status of %s: %s is %s, fenced %v", other.Gateway.Name, m.Name, m.State, m.Fenced))
 			}
 		}
@@ -191,7 +191,7 @@ func TestRolloutLosesNothing(t *testing.T) {
 	checkRestarts(t, ps, "gateway-3 1.1", "gateway-1 1.1")
 	awaitNoneEvacuated(t, s)
 	for i, system := range ps.systems {
-		if now := system.Last(); now.Version != "1.1" || now.Result != api.UpgradeGood {
+		if now := system.Last(); now.Version != "1.1" || now.Result != api.AttemptCommitted {
 			t.Errorf("gateway-%d: got %+v, want version 1.1 and a good update", i+1, now)
 		}
 	}

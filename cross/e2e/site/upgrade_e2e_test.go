@@ -22,8 +22,8 @@ import (
 // format 1, which cannot read packed files, so there is no way back to it.
 const beforeFirstRelease = "2ad84d37"
 
-// buildFormer compiles the newest release before HEAD, and returns the path of its program.
-func buildFormer(t *testing.T) (program string, isRelease bool) {
+// buildPrevious compiles the newest release before HEAD, and returns the path of its program.
+func buildPrevious(t *testing.T) (program string, isRelease bool) {
 	t.Helper()
 	run := func(name string, args ...string) string {
 		c := exec.CommandContext(t.Context(), name, args...)
@@ -56,18 +56,18 @@ func TestUpgradeAndBack(t *testing.T) {
 	if err := checkRequirements(); err != nil {
 		t.Skip(err)
 	}
-	program, isRelease := buildFormer(t)
-	former := rig.Programs{Cistern: program, Centre: programs.Centre}
+	program, isRelease := buildPrevious(t)
+	previous := rig.Programs{Cistern: program, Upstream: programs.Upstream}
 	t.Run("alone", func(t *testing.T) {
 		users := filepath.Join(t.TempDir(), "users")
 		must(t, os.WriteFile(users, nil, 0o600))
-		s, err := start(t.Context(), former, 1, &Site{isFormer: true, alone: true, toml: fmt.Sprintf("[mqtt]\npassword_file = %q\n", users) + loginListener})
+		s, err := start(t.Context(), previous, 1, &Site{isPrevious: true, alone: true, toml: fmt.Sprintf("[mqtt]\npassword_file = %q\n", users) + loginListener})
 		must(t, err)
 		closeAtEnd(t, s)
-		checkCentre(t, s, upgradeAndBack(t, s, isRelease, users))
+		checkUpstream(t, s, upgradeAndBack(t, s, isRelease, users))
 	})
 	t.Run("site", func(t *testing.T) {
-		s, err := start(t.Context(), former, 3, &Site{isFormer: true, toml: Stream(3, 2) + loginListener})
+		s, err := start(t.Context(), previous, 3, &Site{isPrevious: true, toml: Stream(3, 2) + loginListener})
 		must(t, err)
 		closeAtEnd(t, s)
 		finishAndCheck(t, s, upgradeAndBack(t, s, isRelease, ""))
@@ -82,7 +82,7 @@ func upgradeAndBack(t *testing.T, s *Site, isRelease bool, passwordFile string) 
 	subscriber := s.Subscribe(ctx, "subscriber", 1, s.Gateways...)
 	f := s.StartFleet(ctx, 6, interval, devicesMove, s.Gateways...)
 	kept := &keptState{retained: map[string]string{}, passwords: map[string]string{}, passwordFile: passwordFile}
-	awaitCentre(t, s)
+	awaitUpstream(t, s)
 	versions, atOnce := []string{programs.Cistern}, len(s.Gateways)
 	if isRelease {
 		versions, atOnce = append(versions, s.programs.Cistern), 1
@@ -97,21 +97,21 @@ func upgradeAndBack(t *testing.T, s *Site, isRelease bool, passwordFile string) 
 			awaitConfirmed(t, s, 200)
 			kept.add(t, s, g) // with this, each version also reads the changes of a neighbour with the other one
 			kept.check(t, s)
-			s.Uplink.Restore(s.Centre.Address())
-			awaitCentre(t, s)
+			s.Uplink.Restore(s.Upstream.Address())
+			awaitUpstream(t, s)
 		}
 	}
 	checkReceived(t, s, f, subscriber)
 	return f
 }
 
-// awaitCentre waits until the centre has as many records as are confirmed now.
-func awaitCentre(t *testing.T, s *Site) {
+// awaitUpstream waits until the centre has as many records as are confirmed now.
+func awaitUpstream(t *testing.T, s *Site) {
 	t.Helper()
 	awaitConfirmed(t, s, 100)
 	confirmed := s.Ledger.Tally().Confirmed
 	await.True(t, func() bool {
-		n, err := s.Centre.Count(t.Context(), stream)
+		n, err := s.Upstream.Count(t.Context(), stream)
 		return err == nil && n >= confirmed
 	}, "%d records at the centre", confirmed)
 }
@@ -119,8 +119,8 @@ func awaitCentre(t *testing.T, s *Site) {
 // changeProgram restarts gateways with another program. For one gateway of several, it takes the steps of `cistern update`.
 func changeProgram(t *testing.T, s *Site, group []*Gateway, program string) {
 	t.Helper()
-	isRolling := len(group) < len(s.Gateways)
-	if isRolling {
+	rolling := len(group) < len(s.Gateways)
+	if rolling {
 		evacuate(t, s, group[0])
 	}
 	for _, g := range group {
@@ -134,7 +134,7 @@ func changeProgram(t *testing.T, s *Site, group []*Gateway, program string) {
 	if !s.alone {
 		must(t, s.AwaitInSync(t.Context()))
 	}
-	if isRolling {
+	if rolling {
 		evacuate(t, s, group[0], "--undo")
 	}
 }

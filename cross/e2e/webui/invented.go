@@ -70,7 +70,7 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 		Version: api.ReportVersion, Site: site, Gateway: fmt.Sprintf("gateway-%d", n%perSite+1), Software: "1.4.2",
 		Time: now, Clock: "synced", NextSeconds: 60, Started: p.started.Add(-76 * time.Hour),
 		Backlog: b, Streams: []api.ReportStream{{Name: "mqtt", Backlog: b}, {Name: "alarms", Backlog: alarms}},
-		Rates: api.Rates{Received: 4.2 + float64(n%7)/10, Drained: 42, DrainedBytes: 8900}, Uplink: status.UplinkUp, Centre: "kafka", Devices: int64(37 + n%7),
+		Rates: api.Rates{Received: 4.2 + float64(n%7)/10, Drained: 42, DrainedBytes: 8900}, Uplink: status.UplinkUp, Upstream: "kafka", Devices: int64(37 + n%7),
 		Leads: 4, FreeBytes: 21 << 30, CardLifeUsed: &life, Celsius: &celsius, Warnings: []api.ActiveWarning{},
 		Forecast: api.Forecast{State: api.ForecastSteady, Seconds: int64(425+n%90) * 24 * 3600},
 	}
@@ -87,7 +87,7 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 	g := fleet.Gateway{Site: site, Name: r.Gateway, State: fleet.Alive, SeenSeconds: float64(n % 50), Report: r}
 	switch {
 	case n == 0:
-		warn(api.DevicesRefused, `valve-3 (user "valve-3", 10.0.0.217): wrong password, 12 times`)
+		warn(api.DevicesRejected, `valve-3 (user "valve-3", 10.0.0.217): wrong password, 12 times`)
 		r.Warnings[len(r.Warnings)-1].Subject = api.Subject{Device: "valve-3", User: "valve-3"}
 	case n%71 == 16:
 		g.State, g.SeenSeconds = fleet.Silent, 5200
@@ -163,7 +163,7 @@ func (p *plant) Devices(filter string) *api.DeviceList {
 				return
 			}
 		}
-	}, []problem.Problem{{Kind: problem.DevicesRefused, Client: "valve-3", User: "valve-3", Address: "10.0.0.217", Reason: "wrong password", Count: 12, Last: now.Add(-20 * time.Second)}}, filter)
+	}, []problem.Problem{{Kind: problem.DevicesRejected, Client: "valve-3", User: "valve-3", Address: "10.0.0.217", Reason: "wrong password", Count: 12, Last: now.Add(-20 * time.Second)}}, filter)
 }
 
 // Tail implements admin.Gatherer.
@@ -185,7 +185,7 @@ func (p *plant) Tail(ctx context.Context, q api.TailQuery, emit func(*api.TailRe
 }
 
 // PauseDrain carries out status.PauseDrain.
-func (p *plant) PauseDrain(_ context.Context, o api.PauseOrder) (api.PauseAnswer, error) {
+func (p *plant) PauseDrain(_ context.Context, o api.PauseOrder) (api.PauseResponse, error) {
 	p.paused.Store(o.On)
-	return api.PauseAnswer{Done: []string{"mqtt/0"}}, nil
+	return api.PauseResponse{Done: []string{"mqtt/0"}}, nil
 }

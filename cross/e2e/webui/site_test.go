@@ -114,17 +114,17 @@ const overview = `[
 ].join("\n")`
 
 // expect waits for a verdict with its severity, and takes screenshots. No gateways and stages but the named ones may be marked.
-func (s *site) expect(name, verdict, severity, gateway string, stages ...string) {
+func (s *site) expect(name, summary, severity, gateway string, stages ...string) {
 	s.t.Helper()
 	icon := "icon-" + severity + ".svg"
 	if severity == "" {
 		icon = "icon-well.svg"
 	}
-	s.await(fmt.Sprintf("%s === %q", overview, strings.Join([]string{verdict, verdict + " · default", icon, severity, gateway, strings.Join(stages, ",")}, "\n")))
+	s.await(fmt.Sprintf("%s === %q", overview, strings.Join([]string{summary, summary + " · default", icon, severity, gateway, strings.Join(stages, ",")}, "\n")))
 	s.shoot(name)
 	var out string
-	if !await.Until(func() bool { out, _ = s.Gateway.Run("status"); return strings.HasPrefix(out, verdict+"\n") }) {
-		s.t.Fatalf("`cistern status` lacks the verdict %q:\n%s", verdict, out)
+	if !await.Until(func() bool { out, _ = s.Gateway.Run("status"); return strings.HasPrefix(out, summary+"\n") }) {
+		s.t.Fatalf("`cistern status` lacks the verdict %q:\n%s", summary, out)
 	}
 	if *imageDir != "" {
 		s.t.Log(out)

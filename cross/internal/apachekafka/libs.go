@@ -20,8 +20,8 @@ import (
 //go:embed pom.xml
 var pom []byte
 
-// javaMin is the lowest version of Java that all tested versions of Kafka run on.
-const javaMin = 17
+// minJava is the lowest version of Java that all tested versions of Kafka run on.
+const minJava = 17
 
 // install is the command that installs Java and Maven.
 const install = "apt install openjdk-17-jre-headless maven"
@@ -130,19 +130,19 @@ func findJava(ctx context.Context) (string, error) {
 	const need = "the broker needs Java %d or newer: " + install + " (%s)"
 	java, err := exec.LookPath("java")
 	if err != nil {
-		return "", fmt.Errorf(need, javaMin, "java is not in PATH")
+		return "", fmt.Errorf(need, minJava, "java is not in PATH")
 	}
 	out, err := exec.CommandContext(ctx, java, "-version").CombinedOutput()
 	if err != nil {
-		return "", fmt.Errorf(need, javaMin, fmt.Sprintf("%s -version: %v", java, err))
+		return "", fmt.Errorf(need, minJava, fmt.Sprintf("%s -version: %v", java, err))
 	}
 	first, _, _ := strings.Cut(string(out), "\n")
 	found := javaVersion.FindStringSubmatch(first)
 	if found == nil {
-		return "", fmt.Errorf(need, javaMin, fmt.Sprintf("%s has the unknown version %q", java, first))
+		return "", fmt.Errorf(need, minJava, fmt.Sprintf("%s has the unknown version %q", java, first))
 	}
-	if n, _ := strconv.Atoi(found[1]); n < javaMin {
-		return "", fmt.Errorf(need, javaMin, fmt.Sprintf("%s is %q", java, first))
+	if n, _ := strconv.Atoi(found[1]); n < minJava {
+		return "", fmt.Errorf(need, minJava, fmt.Sprintf("%s is %q", java, first))
 	}
 	return java, nil
 }

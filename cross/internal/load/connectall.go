@@ -9,7 +9,7 @@ import (
 
 // ConnectAll connects all clients at the same time, as after a power cut, and publishes a message from
 // each. It returns the number of connections that were refused or lost.
-func ConnectAll(address string, logins []Login) (refused int) {
+func ConnectAll(address string, logins []Login) (rejected int) {
 	clients, failed := connectAll(address, logins, len(logins))
 	closeAll(clients)
 	return len(failed)

@@ -43,12 +43,12 @@ func (c *client) ping() error {
 		return err
 	}
 	_ = c.conn.SetReadDeadline(time.Now().Add(c.timeout))
-	var answer [2]byte
-	if _, err := io.ReadFull(c.in, answer[:]); err != nil {
+	var response [2]byte
+	if _, err := io.ReadFull(c.in, response[:]); err != nil {
 		return err
 	}
-	if answer != [2]byte{pingrespPacket, 0} {
-		return fmt.Errorf("got % x in answer to PINGREQ", answer)
+	if response != [2]byte{pingrespPacket, 0} {
+		return fmt.Errorf("got % x in answer to PINGREQ", response)
 	}
 	return nil
 }

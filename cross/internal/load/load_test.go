@@ -42,16 +42,16 @@ func serveBroker(c net.Conn, delay time.Duration, wrong bool) {
 		if _, err := io.ReadFull(in, body); err != nil {
 			return
 		}
-		answer := []byte{connackPacket, 2, 0, 0}
+		response := []byte{connackPacket, 2, 0, 0}
 		if kind == publishQoS1 {
 			time.Sleep(delay)
 			topic := int(body[0])<<8 | int(body[1])
-			answer = []byte{pubackPacket, 2, body[2+topic], body[3+topic]}
+			response = []byte{pubackPacket, 2, body[2+topic], body[3+topic]}
 			if wrong {
-				answer[3]++
+				response[3]++
 			}
 		}
-		if _, err := c.Write(answer); err != nil {
+		if _, err := c.Write(response); err != nil {
 			return
 		}
 	}

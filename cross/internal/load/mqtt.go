@@ -15,15 +15,15 @@ import (
 )
 
 const (
-	connectPacket  = 0x10
-	connackPacket  = 0x20
-	publishQoS1    = 0x32
-	pubackPacket   = 0x40
-	pingreqPacket  = 0xc0
-	pingrespPacket = 0xd0
-	keepAlive      = 60 // seconds
-	ackBytes       = 4
-	answerTimeout  = 30 * time.Second
+	connectPacket   = 0x10
+	connackPacket   = 0x20
+	publishQoS1     = 0x32
+	pubackPacket    = 0x40
+	pingreqPacket   = 0xc0
+	pingrespPacket  = 0xd0
+	keepAlive       = 60 // seconds
+	ackBytes        = 4
+	responseTimeout = 30 * time.Second
 )
 
 // client is a connection. Its packet ids are the numbers from 1 to the size of its window.

@@ -127,14 +127,14 @@ func sum(tallies []tally, elapsed time.Duration) Result {
 func (l Load) connect(n int) (*client, error) {
 	dial := l.dial
 	if dial == nil {
-		dial = func(address string) (net.Conn, error) { return net.DialTimeout("tcp", address, answerTimeout) }
+		dial = func(address string) (net.Conn, error) { return net.DialTimeout("tcp", address, responseTimeout) }
 	}
 	conn, err := dial(l.address(n))
 	if err != nil {
 		return nil, err
 	}
 	id, topic := fmt.Sprintf("load-%d", n), fmt.Sprintf("plant/line%d/press%d", n%8, n)
-	return connect(conn, answerTimeout, id, topic, l.InFlight, Records(n, l.payloads(), l.Size))
+	return connect(conn, responseTimeout, id, topic, l.InFlight, Records(n, l.payloads(), l.Size))
 }
 
 func (l Load) address(client int) string { return l.Addresses[client%len(l.Addresses)] }

@@ -81,7 +81,7 @@ func TestAbortKeepsOnlySyncedData(t *testing.T) {
 	if _, err := f.WriteString("synced"); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(f.Sync(), syncFolder(d.Dir)); err != nil {
+	if err := errors.Join(f.Sync(), syncDir(d.Dir)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := f.WriteString(" and not synced"); err != nil {
@@ -95,7 +95,7 @@ func TestAbortKeepsOnlySyncedData(t *testing.T) {
 	}
 }
 
-func syncFolder(name string) error {
+func syncDir(name string) error {
 	f, err := os.Open(name)
 	if err != nil {
 		return err

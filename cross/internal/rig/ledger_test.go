@@ -9,9 +9,9 @@ import (
 // Messages 1 to 4 of topic t are published, and 1 to 3 are confirmed.
 func TestCompare(t *testing.T) {
 	cases := []struct {
-		name   string
-		centre []string // topic and number of each record
-		want   Result
+		name     string
+		upstream []string // topic and number of each record
+		want     Result
 	}{
 		{"all, including the unconfirmed one", []string{"t 1", "t 2", "t 3", "t 4"}, Result{Arrived: 4, Surplus: 1}},
 		{"only the confirmed ones", []string{"t 1", "t 2", "t 3"}, Result{Arrived: 3}},
@@ -33,7 +33,7 @@ func TestCompare(t *testing.T) {
 			}
 			l.Abandoned()
 			got, err := l.Compare(func(visit func(string, []byte)) error {
-				for _, s := range c.centre {
+				for _, s := range c.upstream {
 					var topic string
 					var seq int64
 					if _, err := fmt.Sscan(s, &topic, &seq); err != nil {

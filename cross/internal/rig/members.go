@@ -19,7 +19,7 @@ import (
 // in it is replaced by Gateway.Kafka.
 func StartMembers(ctx context.Context, p Programs, n int, more string) (*Site, error) {
 	s := &Site{}
-	err := s.startCentre(p)
+	err := s.startUpstream(p)
 	if err == nil {
 		err = s.startMembers(ctx, p, n, more)
 	}
@@ -30,7 +30,7 @@ func StartMembers(ctx context.Context, p Programs, n int, more string) (*Site, e
 	return s, nil
 }
 
-// StartMembersOn is StartMembers for an upstream that the caller runs behind uplink, so Site.Centre
+// StartMembersOn is StartMembers for an upstream that the caller runs behind uplink, so Site.Upstream
 // is nil. The gateways' directories are in dir. Site.Close closes uplink and removes dir.
 func StartMembersOn(ctx context.Context, p Programs, n int, uplink *Uplink, dir string) (*Site, error) {
 	s := &Site{Uplink: uplink, dir: dir}
@@ -56,7 +56,7 @@ func (s *Site) prepare(p Programs, n int) error {
 	if out, err := command(p.Cistern, "site", "init", "--key-file", s.key(), "--operator-key", filepath.Join(s.dir, "operator.key")); err != nil {
 		return fmt.Errorf("cistern site init: %w\n%s", err, out)
 	}
-	for number := range min(joinMax, n) {
+	for number := range min(maxJoin, n) {
 		gossip, err := freeAddress(host(number + 1))
 		if err != nil {
 			return err
@@ -83,8 +83,8 @@ func (s *Site) startMembers(ctx context.Context, p Programs, n int, more string)
 	return s.AwaitInSync(ctx)
 }
 
-// joinMax is the number of addresses in a gateway's site.join.
-const joinMax = 3
+// maxJoin is the number of addresses in a gateway's site.join.
+const maxJoin = 3
 
 // host returns the IP address of the gateway with this number. Numbers begin with 1.
 func host(number int) string { return fmt.Sprintf("127.0.0.%d", 10+number) }
@@ -263,7 +263,7 @@ func (g *Gateway) Leads(ctx context.Context) (map[string]int, error) {
 // Leader returns the gateway that leads the most partitions.
 func (s *Site) Leader(ctx context.Context) (*Gateway, error) {
 	var most *Gateway
-	leadsMax := 0
+	maxLeads := 0
 	for _, source := range s.Gateways {
 		if !source.Running() {
 			continue
@@ -273,8 +273,8 @@ func (s *Site) Leader(ctx context.Context) (*Gateway, error) {
 			continue
 		}
 		for _, g := range s.Gateways {
-			if n := leads[g.Name]; n > leadsMax {
-				most, leadsMax = g, n
+			if n := leads[g.Name]; n > maxLeads {
+				most, maxLeads = g, n
 			}
 		}
 		if most != nil {

@@ -14,8 +14,8 @@ import (
 	"cistern/gossip/base/invariant"
 )
 
-// outputBytesMax is the size of the kept end of a process's output.
-const outputBytesMax = 64 << 10
+// maxOutputBytes is the size of the kept end of a process's output.
+const maxOutputBytes = 64 << 10
 
 // Process is a child process. On Linux the kernel kills it if this process dies first.
 type Process struct {
@@ -30,7 +30,7 @@ type Process struct {
 func Start(first chan<- string, name string, args ...string) (*Process, error) {
 	p := &Process{
 		cmd:    exec.Command(name, args...),
-		output: &tail{max: outputBytesMax},
+		output: &tail{max: maxOutputBytes},
 		exited: make(chan struct{}),
 	}
 	p.cmd.Env = append(os.Environ(), invariant.FatalEnv+"=1")

@@ -12,14 +12,14 @@ import (
 type Site struct {
 	Gateway  *Gateway   // the first, or the only one
 	Gateways []*Gateway // all
-	Centre   *Centre
+	Upstream *Upstream
 	Uplink   *Uplink
 	dir      string
 	join     []string // gossip addresses that every gateway has in its configuration
 }
 
 // Programs has the paths of the two binaries that a site runs.
-type Programs struct{ Cistern, Centre string }
+type Programs struct{ Cistern, Upstream string }
 
 // BuildPrograms compiles both programs into dir.
 func BuildPrograms(ctx context.Context, dir string) (Programs, error) {
@@ -48,7 +48,7 @@ func StartSite(ctx context.Context, p Programs, data, more string) (*Site, error
 }
 
 func (s *Site) startOne(ctx context.Context, p Programs, data, more string) error {
-	if err := s.startCentre(p); err != nil {
+	if err := s.startUpstream(p); err != nil {
 		return err
 	}
 	if data == "" {
@@ -65,19 +65,19 @@ func (s *Site) startOne(ctx context.Context, p Programs, data, more string) erro
 	return nil
 }
 
-// startCentre starts the centre and the uplink to it.
-func (s *Site) startCentre(p Programs) (err error) {
+// startUpstream starts the centre and the uplink to it.
+func (s *Site) startUpstream(p Programs) (err error) {
 	if s.dir, err = os.MkdirTemp("", "cistern-"); err != nil {
 		return err
 	}
 	if s.Uplink, err = NewUplink(); err != nil {
 		return err
 	}
-	s.Centre = NewCentre(p.Centre, filepath.Join(s.dir, "centre"), s.Uplink.Address())
-	if err = s.Centre.Start(); err != nil {
+	s.Upstream = NewUpstream(p.Upstream, filepath.Join(s.dir, "centre"), s.Uplink.Address())
+	if err = s.Upstream.Start(); err != nil {
 		return err
 	}
-	s.Uplink.Restore(s.Centre.Address())
+	s.Uplink.Restore(s.Upstream.Address())
 	return nil
 }
 
@@ -89,8 +89,8 @@ func (s *Site) Close() {
 	if s.Uplink != nil {
 		s.Uplink.Close()
 	}
-	if s.Centre != nil {
-		s.Centre.Kill()
+	if s.Upstream != nil {
+		s.Upstream.Kill()
 	}
 	_ = os.RemoveAll(s.dir)
 }

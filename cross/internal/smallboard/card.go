@@ -24,7 +24,7 @@ const (
 
 // ServeCard mounts the FUSE file system on dir, prints a line, and serves it until it is unmounted.
 func ServeCard(dir string) error {
-	server, err := fs.Mount(dir, &cardFolder{}, &fs.Options{MountOptions: fuse.MountOptions{DirectMountStrict: true, DisableXAttrs: true}})
+	server, err := fs.Mount(dir, &cardDir{}, &fs.Options{MountOptions: fuse.MountOptions{DirectMountStrict: true, DisableXAttrs: true}})
 	if err != nil {
 		return err
 	}
@@ -33,9 +33,9 @@ func ServeCard(dir string) error {
 	return nil
 }
 
-type cardFolder struct{ fs.Inode }
+type cardDir struct{ fs.Inode }
 
-func (d *cardFolder) Create(ctx context.Context, _ string, _, _ uint32, _ *fuse.EntryOut) (*fs.Inode, fs.FileHandle, uint32, unix.Errno) {
+func (d *cardDir) Create(ctx context.Context, _ string, _, _ uint32, _ *fuse.EntryOut) (*fs.Inode, fs.FileHandle, uint32, unix.Errno) {
 	data, err := unix.Mmap(-1, 0, cardBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE|unix.MAP_NORESERVE)
 	if err != nil {
 		return nil, nil, 0, fs.ToErrno(err)

@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	consoleBytesMax = 256 << 10 // the newest output, which is kept
+	maxConsoleBytes = 256 << 10 // the newest output, which is kept
 	tailBytes       = 6 << 10   // the part of it that errors contain
 )
 
@@ -33,7 +33,7 @@ func (c *console) Write(b []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.buf = append(c.buf, b...)
-	if over := len(c.buf) - consoleBytesMax; over > 0 {
+	if over := len(c.buf) - maxConsoleBytes; over > 0 {
 		c.buf = c.buf[:copy(c.buf, c.buf[over:])]
 	}
 	c.wake()

@@ -44,13 +44,13 @@ func TestAwaitEndsWithItsContext(t *testing.T) {
 func TestConsoleKeepsNewestOutput(t *testing.T) {
 	c := newConsole()
 	line := strings.Repeat("x", 99) + "\n"
-	const n = 2 * consoleBytesMax / 100
+	const n = 2 * maxConsoleBytes / 100
 	for range n {
 		_, _ = c.Write([]byte(line))
 	}
 	c.addLine("the last")
-	if len(c.buf) > consoleBytesMax {
-		t.Errorf("got %d bytes kept, want at most %d", len(c.buf), consoleBytesMax)
+	if len(c.buf) > maxConsoleBytes {
+		t.Errorf("got %d bytes kept, want at most %d", len(c.buf), maxConsoleBytes)
 	}
 	if tail, want := c.tail(150), strings.Repeat("x", 99)+"\nthe last"; tail != want {
 		t.Errorf("got tail %q, want %q", tail, want)

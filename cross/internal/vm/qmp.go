@@ -9,8 +9,8 @@ import (
 // greeting is the first command that a client must send to QMP, the emulator's monitor.
 const greeting = `{"execute":"qmp_capabilities"}` + "\n"
 
-// qmpLineMax limits a message of the emulator, in bytes.
-const qmpLineMax = 1 << 20
+// maxQmpLine limits a message of the emulator, in bytes.
+const maxQmpLine = 1 << 20
 
 // event is a QMP message about a change of the machine.
 type event struct {
@@ -23,7 +23,7 @@ type event struct {
 // readEvents reads QMP messages until r ends. It calls report for each one that explains why the machine ended.
 func readEvents(r io.Reader, report func(End)) {
 	lines := bufio.NewScanner(r)
-	lines.Buffer(nil, qmpLineMax)
+	lines.Buffer(nil, maxQmpLine)
 	for lines.Scan() {
 		var e event
 		if json.Unmarshal(lines.Bytes(), &e) != nil {

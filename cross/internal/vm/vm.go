@@ -20,8 +20,8 @@ import (
 // emulator is the program; Debian's package is qemu-system-arm.
 const emulator = "qemu-system-aarch64"
 
-// KernelFolder returns the folder with vmlinuz and the device trees. The go command downloads it if necessary.
-func KernelFolder(ctx context.Context) (string, error) {
+// KernelDir returns the folder with vmlinuz and the device trees. The go command downloads it if necessary.
+func KernelDir(ctx context.Context) (string, error) {
 	download := `cd "$(go list -f {{.Dir}} cistern/cross/internal/vm)/kernel" && GOWORK=off go mod download -json github.com/gokrazy/kernel.rpi`
 	out, err := exec.CommandContext(ctx, "sh", "-c", download).Output()
 	if err != nil {

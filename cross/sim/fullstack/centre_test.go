@@ -15,17 +15,17 @@ import (
 	"cistern/bridge/drain/sinktest"
 )
 
-// kafkaCentre is a Kafka broker in memory. It remembers producers, and refuses wrong sequence numbers.
-type kafkaCentre struct {
+// kafkaUpstream is a Kafka broker in memory. It remembers producers, and refuses wrong sequence numbers.
+type kafkaUpstream struct {
 	s       *site
 	network kfake.VirtualNetwork
 	cluster *kfake.Cluster
 }
 
-func newCentre(s *site) *kafkaCentre {
+func newUpstream(s *site) *kafkaUpstream {
 	versions := kversion.Stable()
 	versions.SetMaxKeyVersion(int16(kmsg.Produce), 6) // without zstd, whose encoders can't be used in another bubble
-	c := &kafkaCentre{s: s}
+	c := &kafkaUpstream{s: s}
 	var err error
 	c.cluster, err = kfake.NewCluster(kfake.Ports(9092), kfake.ListenFn(c.network.Listen), kfake.MaxVersions(versions),
 		kfake.SeedTopics(s.stream.Partitions, s.stream.Name, commandsTopic), kfake.SeedTopics(1, receiptsTopic))
@@ -33,15 +33,15 @@ func newCentre(s *site) *kafkaCentre {
 	return c
 }
 
-func (c *kafkaCentre) must(err error) {
+func (c *kafkaUpstream) must(err error) {
 	if err != nil {
 		c.s.t.Fatalf("centre: %v", err)
 	}
 }
 
-// dialCentre connects the process with the centre, while its uplink is up.
-func (p *process) dialCentre(ctx context.Context, network, address string) (net.Conn, error) {
-	nc, err := p.s.centre.network.DialContext(ctx, network, address)
+// dialUpstream connects the process with the centre, while its uplink is up.
+func (p *process) dialUpstream(ctx context.Context, network, address string) (net.Conn, error) {
+	nc, err := p.s.upstream.network.DialContext(ctx, network, address)
 	if err != nil {
 		return nil, err
 	}
@@ -50,9 +50,9 @@ func (p *process) dialCentre(ctx context.Context, network, address string) (net.
 	p.uplinks = append(p.uplinks, nc)
 	p.mu.Unlock()
 	p.s.mu.Lock()
-	isUp := p.g.process == p && p.g.outages == 0
+	up := p.g.process == p && p.g.outages == 0
 	p.s.mu.Unlock()
-	if !isUp {
+	if !up {
 		p.closeUplinks()
 		return nil, errors.New("the uplink is down")
 	}
@@ -68,7 +68,7 @@ func (p *process) closeUplinks() {
 	p.uplinks = nil
 }
 
-func (c *kafkaCentre) client(opts ...kgo.Opt) *kgo.Client {
+func (c *kafkaUpstream) client(opts ...kgo.Opt) *kgo.Client {
 	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
 		nc, err := c.network.DialContext(ctx, network, address)
 		if err != nil {
@@ -82,7 +82,7 @@ func (c *kafkaCentre) client(opts ...kgo.Opt) *kgo.Client {
 }
 
 // read returns all records of a topic, in order for each partition.
-func (c *kafkaCentre) read(topic string) (all []*kgo.Record) {
+func (c *kafkaUpstream) read(topic string) (all []*kgo.Record) {
 	ctx, cancel := context.WithTimeout(c.s.t.Context(), time.Minute)
 	defer cancel()
 	client := c.client(kgo.ConsumeTopics(topic))
@@ -99,7 +99,7 @@ func (c *kafkaCentre) read(topic string) (all []*kgo.Record) {
 	return all
 }
 
-func (c *kafkaCentre) produce(records ...*kgo.Record) {
+func (c *kafkaUpstream) produce(records ...*kgo.Record) {
 	client := c.client(kgo.ProducerBatchCompression(kgo.NoCompression()))
 	defer client.Close()
 	for _, r := range records {
@@ -109,7 +109,7 @@ func (c *kafkaCentre) produce(records ...*kgo.Record) {
 }
 
 // recreate deletes a topic, and creates it again.
-func (c *kafkaCentre) recreate(topic string) {
+func (c *kafkaUpstream) recreate(topic string) {
 	client := c.client()
 	defer client.Close()
 	admin := kadm.NewClient(client)

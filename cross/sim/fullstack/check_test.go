@@ -28,8 +28,8 @@ func (s *site) checkDrained() {
 		}
 		for _, id := range s.partitions() {
 			_, isDrainer := p.replicas.Drains(id)
-			cursor, isRunning := p.drain.Cursor(id)
-			if log := p.store.Log(id); isDrainer && isRunning && log.Released() > max(cursor, log.StartOffset()) && !s.t.Failed() {
+			cursor, running := p.drain.Cursor(id)
+			if log := p.store.Log(id); isDrainer && running && log.Released() > max(cursor, log.StartOffset()) && !s.t.Failed() {
 				s.t.Errorf("gateway %s, %s: the released offset is %d, the drain's cursor %d", g.name, id, log.Released(), cursor)
 			}
 		}
@@ -45,7 +45,7 @@ func (s *site) settle() (err error) {
 		s.repair()
 		synctest.Wait()
 		s.checkDrained()
-		if err = s.whyBusy(); err != nil {
+		if err = s.busyReason(); err != nil {
 			idleSince = time.Now()
 		}
 		if err != nil && time.Now().After(limit) {
@@ -55,13 +55,13 @@ func (s *site) settle() (err error) {
 	return nil
 }
 
-// whyBusy returns an error unless all replicas have all records, and know that they are drained.
-func (s *site) whyBusy() error {
+// busyReason returns an error unless all replicas have all records, and know that they are drained.
+func (s *site) busyReason() error {
 	image := s.image()
 	if !s.isInSync() {
 		return fmt.Errorf("replicas are not in sync: %+v, %+v", image.Streams[s.stream.Name].Partitions, image.Streams[metadata.TablePrefix+tableName].Partitions)
 	}
-	errs := []error{s.whyCommandsWait()}
+	errs := []error{s.commandsWaitReason()}
 	for _, g := range s.gateways {
 		p := g.running()
 		if p == nil {
@@ -84,7 +84,7 @@ func (s *site) whyBusy() error {
 			}
 		}
 	}
-	return errors.Join(append(errs, s.whyOrphansStay())...)
+	return errors.Join(append(errs, s.orphansStayReason())...)
 }
 
 func indexOf(value []byte) int {
@@ -96,7 +96,7 @@ func indexOf(value []byte) int {
 func (s *site) check() {
 	s.ledger.mu.Lock()
 	defer s.ledger.mu.Unlock()
-	arrived := s.centre.read(s.stream.Name)
+	arrived := s.upstream.read(s.stream.Name)
 	s.checkOnce(arrived)
 	s.checkNoneLost(arrived)
 	s.checkBacklogFirst(arrived)
@@ -163,10 +163,10 @@ func (s *site) checkOnce(arrived []*kgo.Record) {
 		n := indexOf(r.Value)
 		from := s.ledger.records[n].source
 		switch first := seen[n]; {
-		case first != nil && !s.accept(s.whyTwice(n)):
+		case first != nil && !s.accept(s.twiceReason(n)):
 			s.t.Errorf("record %d is twice in partition %d, at the offsets %d and %d, of the producers %d and %d: %+v", n, r.Partition, first.Offset, r.Offset, first.ProducerID, r.ProducerID, s.ledger.records[n])
 			return
-		case first == nil && n < last[from] && !s.accept(s.whyLate(n)):
+		case first == nil && n < last[from] && !s.accept(s.lateReason(n)):
 			s.t.Errorf("record %d is behind record %d, at offset %d: %+v", n, last[from], r.Offset, s.ledger.records[n])
 			return
 		}
@@ -182,11 +182,11 @@ func (s *site) checkNoneLost(arrived []*kgo.Record) {
 	}
 	var missing []int
 	for n, r := range s.ledger.records {
-		if !r.isConfirmed {
+		if !r.confirmed {
 			continue
 		}
 		s.count("confirmed records")
-		if !isThere[n] && !s.accept(s.whyLost(n, onFlash[n])) {
+		if !isThere[n] && !s.accept(s.lostReason(n, onFlash[n])) {
 			missing = append(missing, n)
 		}
 	}

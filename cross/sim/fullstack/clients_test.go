@@ -22,11 +22,11 @@ import (
 type published struct {
 	source
 	span
-	isConfirmed bool // with acks=all
+	confirmed bool // with acks=all
 
 	// Causes of exceptions.
 	lostUpstream   bool           // it was in the topic when that was deleted
-	isOrphaned     bool           // it was in an orphaned log
+	orphaned       bool           // it was in an orphaned log
 	wasParkedAtLie bool           // it was parked when its disk stopped flushing, so the disk may lose the note of its handover
 	doubts         []status.Doubt // with which gateways have reported it as a possible duplicate
 }
@@ -67,8 +67,8 @@ func (p *process) confirm(n int, acks metadata.Acks) {
 	l := &p.s.ledger
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if r := &l.records[n]; !r.isConfirmed {
-		r.isConfirmed, r.to = true, time.Now()
+	if r := &l.records[n]; !r.confirmed {
+		r.confirmed, r.to = true, time.Now()
 	}
 }
 
@@ -125,14 +125,14 @@ func (d device) Complete(n uint64, _ int64, err error) bool {
 // withdrawingDevice is the connection of a device with QoS 2. It implements ingest.Withdrawer.
 type withdrawingDevice struct {
 	device
-	isEnded atomic.Bool
+	ended atomic.Bool
 }
 
-func (d *withdrawingDevice) Withdraws(isStalled bool) bool {
-	if isStalled && !d.isEnded.Swap(true) {
+func (d *withdrawingDevice) Withdraws(stalled bool) bool {
+	if stalled && !d.ended.Swap(true) {
 		d.p.s.count("connections with withdrawn records")
 	}
-	return d.isEnded.Load()
+	return d.ended.Load()
 }
 
 // withdrawingPublisher returns a function that publishes with QoS 2. It connects again when its connection has ended.
@@ -144,7 +144,7 @@ func (g *gateway) withdrawingPublisher() func() {
 		if p == nil {
 			return
 		}
-		if d == nil || d.p != p || d.isEnded.Load() {
+		if d == nil || d.p != p || d.ended.Load() {
 			d = &withdrawingDevice{device: device{p}}
 			connections++
 		}

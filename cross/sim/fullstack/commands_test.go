@@ -43,10 +43,10 @@ const (
 // sent is a command from upstream, or a message of the local panel. Its index is its payload, and a command's id.
 type sent struct {
 	topic     string
-	isLocal   bool
+	local     bool
 	addressee *subscriber // nil if no one may acknowledge it
 	expires   time.Time
-	isLost    bool // with the upstream, which went back to a backup
+	lost      bool // with the upstream, which went back to a backup
 
 	span                 // from the sender's start, until the PUBACK or the final receipt
 	acceptedBy time.Time // the site is known to have accepted it by then; zero if it is not
@@ -54,7 +54,7 @@ type sent struct {
 }
 
 func (m *sent) String() string {
-	text := fmt.Sprintf("{%s local=%t lost=%t, sent %s, accepted by %s, ended %s, expires %s", m.topic, m.isLocal, m.isLost,
+	text := fmt.Sprintf("{%s local=%t lost=%t, sent %s, accepted by %s, ended %s, expires %s", m.topic, m.local, m.lost,
 		clockOf(m.from), clockOf(m.acceptedBy), clockOf(m.to), m.expires.Format(time.StampMilli))
 	for _, r := range m.receipts {
 		text += fmt.Sprintf("; offset %d %s %s %s %s", r.Offset, r.State, clockOf(r.Time), r.Client, r.Reason)
@@ -113,16 +113,16 @@ func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) err
 		c.Store, c.Records, c.Replicas, c.Logger = p.store, p.ingest, p.replicas, p.log
 		return table.New(c)
 	}
-	ledger, sessions := openTable(table.Config{Name: downlink.TableName, BytesMax: downlink.TableBytes}), openTable(table.Config{Name: sessionsTable, Choose: session.Choose})
-	router, err := mqtt.NewRouter([]record.Route{{Filter: "#", Stream: controlStream, Acks: metadata.AcksAll, IsLocal: true}, {Filter: "#", Stream: metadata.CommandsStream}},
+	ledger, sessions := openTable(table.Config{Name: downlink.TableName, MaxBytes: downlink.TableBytes}), openTable(table.Config{Name: sessionsTable, Choose: session.Choose})
+	router, err := mqtt.NewRouter([]record.Route{{Filter: "#", Stream: controlStream, Acks: metadata.AcksAll, Local: true}, {Filter: "#", Stream: metadata.CommandsStream}},
 		func(stream string) int32 {
 			return map[string]int32{controlStream: 2, metadata.CommandsStream: 1}[stream]
 		}, "site", nil)
 	p.must(err)
 	c := downlink.Config{
 		Site: "site", Allows: func(topic string) bool { return strings.HasSuffix(topic, "/set") },
-		Source: &kafkasource.Source{Client: sink.Client(), Login: p.centreLogin(), Topic: commandsTopic, Group: "site", SiteID: func() string { return "site" }, Fallbacks: sink.Fallbacks(),
-			Wait: 5 * time.Second, Answered: sink.RecordResponse, Logger: p.log},
+		Source: &kafkasource.Source{Client: sink.Client(), Login: p.upstreamLogin(), Topic: commandsTopic, Group: "site", SiteID: func() string { return "site" }, Fallbacks: sink.Fallbacks(),
+			Wait: 5 * time.Second, Responded: sink.RecordResponse, Logger: p.log},
 		MayRead: func() bool {
 			_, drains := p.drain.Cursor(metadata.PartitionID{Stream: metadata.ReceiptsStream})
 			return drains && sink.Uplink().State != status.UplinkDown // unlike an agent, also without a quorum: then two gateways read
@@ -136,7 +136,7 @@ func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) err
 	p.downlink, p.sessions = downlink.New(c), sessions
 	store := session.New(session.Config{Table: sessions, Gateway: p.g.name, Logger: p.log,
 		Live: func() map[metadata.PartitionID]int64 { return p.mqtt.LivePositions() },
-		IsAlive: func(gateway string) bool {
+		Alive: func(gateway string) bool {
 			m, ok := p.Image().Member(gateway)
 			return ok && !m.Fenced
 		}})
@@ -202,7 +202,7 @@ func (s *site) sendCommand(topic string, to *subscriber, expiry int) *sent {
 	}
 	r.Value = c.add(m)
 	addHeader(record.HeaderReceipt, string(r.Value))
-	s.centre.produce(r)
+	s.upstream.produce(r)
 	return m
 }
 
@@ -216,26 +216,26 @@ func (s *site) restoreCommands(*gateway) func() {
 	defer func() { <-c.busy }()
 	reconnect := s.cutUplinks(s.gateways...)
 	time.Sleep(time.Second) // requests in flight arrive
-	all := s.centre.read(commandsTopic)
+	all := s.upstream.read(commandsTopic)
 	slices.SortFunc(all, func(a, b *kgo.Record) int { return indexOf(a.Value) - indexOf(b.Value) })
 	kept := s.pick(len(all) + 1)
-	s.centre.recreate(commandsTopic)
-	s.centre.produce(all[:kept]...)
+	s.upstream.recreate(commandsTopic)
+	s.upstream.produce(all[:kept]...)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, r := range all[kept:] {
-		c.sent[indexOf(r.Value)].isLost = true
+		c.sent[indexOf(r.Value)].lost = true
 	}
 	return reconnect
 }
 
 func (s *site) readReceipts(ctx context.Context) {
-	client := s.centre.client(kgo.ConsumeTopics(receiptsTopic))
+	client := s.upstream.client(kgo.ConsumeTopics(receiptsTopic))
 	defer client.Close()
 	for ctx.Err() == nil {
 		for _, record := range client.PollFetches(ctx).Records() {
 			var r downlink.Receipt
-			s.centre.must(json.Unmarshal(record.Value, &r))
+			s.upstream.must(json.Unmarshal(record.Value, &r))
 			s.traffic.mu.Lock()
 			m := s.traffic.sent[indexOf([]byte(r.ID))]
 			m.receipts = append(m.receipts, r)
@@ -263,14 +263,14 @@ func (s *site) isExcused(m *sent) bool {
 	return false
 }
 
-// whyCommandsWait returns an error unless each command has its final receipt, or the upstream lost it before the site read it.
-func (s *site) whyCommandsWait() error {
+// commandsWaitReason returns an error unless each command has its final receipt, or the upstream lost it before the site read it.
+func (s *site) commandsWaitReason() error {
 	s.traffic.mu.Lock()
 	defer s.traffic.mu.Unlock()
 	for n, m := range s.traffic.sent {
-		_, isFinal := m.final()
-		isDue := !m.isLocal && (!m.isLost || len(m.receipts) > 0)
-		if isDue && !isFinal && !s.isExcused(m) {
+		_, final := m.final()
+		due := !m.local && (!m.lost || len(m.receipts) > 0)
+		if due && !final && !s.isExcused(m) {
 			return fmt.Errorf("command %d has no final receipt: %v", n, m)
 		}
 	}
@@ -286,7 +286,7 @@ func (s *site) checkCommandsWork() {
 	for _, d := range s.traffic.devices[:3] {
 		last = append(last, s.sendCommand(d.topic(), d, 0))
 	}
-	for limit := time.Now().Add(s.settleWithin); s.whyCommandsWait() != nil && time.Now().Before(limit); {
+	for limit := time.Now().Add(s.settleWithin); s.commandsWaitReason() != nil && time.Now().Before(limit); {
 		time.Sleep(time.Second)
 	}
 	s.traffic.mu.Lock()
@@ -332,9 +332,9 @@ func (s *site) checkReceipts(n int, m *sent) error {
 	var wasSeen, wasAcked bool
 	if m.addressee != nil {
 		wasSeen = slices.ContainsFunc(m.addressee.seen, func(x sighting) bool { return x.n == n })
-		wasAcked = slices.ContainsFunc(m.addressee.seen, func(x sighting) bool { return x.n == n && x.isAcked })
+		wasAcked = slices.ContainsFunc(m.addressee.seen, func(x sighting) bool { return x.n == n && x.acked })
 	}
-	isKept := m.addressee != nil && m.addressee.hasSession && m.from.After(m.addressee.subscribedAt) && !m.addressee.subscribedAt.IsZero()
+	kept := m.addressee != nil && m.addressee.hasSession && m.from.After(m.addressee.subscribedAt) && !m.addressee.subscribedAt.IsZero()
 	switch {
 	case final.State == downlink.Delivered && (!wasAcked || final.Client != m.addressee.id):
 		return fmt.Errorf("it is delivered to %q, but its addressee has not acknowledged it", final.Client)
@@ -344,7 +344,7 @@ func (s *site) checkReceipts(n int, m *sent) error {
 		return fmt.Errorf("it has expired %s early", m.expires.Sub(m.to))
 	case strings.Contains(final.Reason, "held it back") && m.from.After(s.traffic.firstReceiptAt) && !s.hasCounted(commandsRestored):
 		return errors.New("it is held back, although the site and the upstream have the position")
-	case isKept && final.State == downlink.Rejected && strings.Contains(final.Reason, "persistent session"):
+	case kept && final.State == downlink.Rejected && strings.Contains(final.Reason, "persistent session"):
 		return fmt.Errorf("it is rejected for lack of an addressee, which has a session since %s", m.addressee.subscribedAt)
 	}
 	return nil
@@ -369,13 +369,13 @@ func (s *site) checkArrival(d *subscriber, i int) error {
 	m := s.traffic.sent[x.n]
 	isRepeat := slices.ContainsFunc(d.seen[:i], func(earlier sighting) bool { return earlier.n == x.n })
 	switch {
-	case !m.isLocal && !strings.HasSuffix(m.topic, "/set"):
+	case !m.local && !strings.HasSuffix(m.topic, "/set"):
 		return errors.New("its topic is not allowed")
-	case !m.isLocal && x.id != strconv.Itoa(x.n):
+	case !m.local && x.id != strconv.Itoa(x.n):
 		return fmt.Errorf("it has the id %q", x.id)
-	case m.addressee == d && !m.isLocal && x.at.After(m.expires.Add(maxLateness)):
+	case m.addressee == d && !m.local && x.at.After(m.expires.Add(maxLateness)):
 		return fmt.Errorf("it has expired %s before", x.at.Sub(m.expires))
-	case m.addressee == d && !m.isLocal && !m.to.IsZero() && x.connectedAt.After(m.to):
+	case m.addressee == d && !m.local && !m.to.IsZero() && x.connectedAt.After(m.to):
 		if s.followsOlderRepeat(d, i) && s.accept(guarantees.CommandRepeated) {
 			return nil
 		}
@@ -389,27 +389,27 @@ func (s *site) checkArrival(d *subscriber, i int) error {
 		if !s.isNewer(earlier.n, x.n) || s.isExcused(other) {
 			continue
 		}
-		if !s.accept(s.whyFollows(d, i, earlier)) {
+		if !s.accept(s.followsReason(d, i, earlier)) {
 			return fmt.Errorf("it came after the newer message %d, %v at %s", earlier.n, other, clockOf(earlier.at))
 		}
 	}
 	return nil
 }
 
-// whyFollows returns the exception under which the message with an index may follow a newer one, or "".
-func (s *site) whyFollows(d *subscriber, i int, newer sighting) guarantees.Exception {
+// followsReason returns the exception under which the message with an index may follow a newer one, or "".
+func (s *site) followsReason(d *subscriber, i int, newer sighting) guarantees.Exception {
 	x := d.seen[i]
 	m, isOtherConnection := s.traffic.sent[x.n], newer.connectedAt != x.connectedAt
 	predatesSubscription := isOtherConnection && !d.hasSession && m.from.Before(x.connectedAt)
 	isOfOlderSession := isOtherConnection && d.hasSession && newer.hasSubscribed
 	switch {
-	case isOfOlderSession && m.isLocal && m.from.Before(newer.connectedAt):
+	case isOfOlderSession && m.local && m.from.Before(newer.connectedAt):
 		return guarantees.SessionStale
-	case predatesSubscription && (m.isLocal || x.lacksCommands):
+	case predatesSubscription && (m.local || x.lacksCommands):
 		return guarantees.CommandUnordered
-	case m.isLocal && !s.traffic.sent[newer.n].isLocal && s.anyDiskLied(m.span): // the command's barrier is the end of that disk's log
+	case m.local && !s.traffic.sent[newer.n].local && s.anyDiskLied(m.span): // the command's barrier is the end of that disk's log
 		return guarantees.CommandUnordered
-	case m.isLocal:
+	case m.local:
 	case m.addressee != d && (isOtherConnection || newer.isDup): // nothing records that a connection has skipped a copy
 		return guarantees.CommandUnordered
 	case s.wasPassedInStall(d, i):
@@ -422,7 +422,7 @@ func (s *site) whyFollows(d *subscriber, i int, newer sighting) guarantees.Excep
 func (s *site) wasPassedInStall(d *subscriber, i int) bool {
 	x := d.seen[i]
 	return slices.ContainsFunc(d.seen[:i], func(earlier sighting) bool {
-		hasPassed := s.traffic.sent[earlier.n].isLocal && s.isNewer(earlier.n, x.n)
+		hasPassed := s.traffic.sent[earlier.n].local && s.isNewer(earlier.n, x.n)
 		return hasPassed && earlier.connectedAt != x.connectedAt && earlier.at.Sub(earlier.connectedAt) >= 30*time.Second
 	})
 }
@@ -433,9 +433,9 @@ func (s *site) isNewer(n, than int) bool {
 	switch {
 	case m.topic != other.topic:
 		return false
-	case !m.isLocal && !other.isLocal:
+	case !m.local && !other.local:
 		return n > than
-	case other.isLocal && s.stream.MinInsync == 1: // it may have been parked
+	case other.local && s.stream.MinInsync == 1: // it may have been parked
 		return false
 	}
 	return !other.acceptedBy.IsZero() && m.from.After(other.acceptedBy)
@@ -447,8 +447,8 @@ func (s *site) checkRepeat(d *subscriber, i int) error {
 	for _, earlier := range d.seen[:i] {
 		m := s.traffic.sent[earlier.n]
 		final, _ := m.final()
-		isSettled := final.State == downlink.Delivered && final.Client == d.id && x.connectedAt.After(m.to)
-		if !isSettled || !s.isNewer(earlier.n, x.n) || s.isExcused(m) {
+		settled := final.State == downlink.Delivered && final.Client == d.id && x.connectedAt.After(m.to)
+		if !settled || !s.isNewer(earlier.n, x.n) || s.isExcused(m) {
 			continue
 		}
 		if !slices.ContainsFunc(d.seen[i:], func(later sighting) bool { return later.n == earlier.n || s.isNewer(later.n, earlier.n) }) {
@@ -466,6 +466,6 @@ func (s *site) followsOlderRepeat(d *subscriber, i int) bool {
 	x := d.seen[i]
 	return slices.ContainsFunc(d.seen[:i], func(earlier sighting) bool {
 		m := s.traffic.sent[earlier.n]
-		return m.isLocal && m.topic == s.traffic.sent[x.n].topic && earlier.connectedAt == x.connectedAt && !s.isNewer(earlier.n, x.n)
+		return m.local && m.topic == s.traffic.sent[x.n].topic && earlier.connectedAt == x.connectedAt && !s.isNewer(earlier.n, x.n)
 	})
 }

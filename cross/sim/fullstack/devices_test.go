@@ -31,11 +31,11 @@ type subscriber struct {
 // sighting is the arrival of a message at a device.
 type sighting struct {
 	connection
-	n       int    // index in traffic.sent
-	id      string // the user property with a command's id
-	at      time.Time
-	isDup   bool // it was sent on an earlier connection too
-	isAcked bool // the device has begun to send its PUBACK
+	n     int    // index in traffic.sent
+	id    string // the user property with a command's id
+	at    time.Time
+	isDup bool // it was sent on an earlier connection too
+	acked bool // the device has begun to send its PUBACK
 }
 
 // connection describes how a device's connection began.
@@ -84,7 +84,7 @@ type client struct {
 var errGatewayDown = errors.New("the gateway is down")
 
 // connect connects to a gateway's process, which may be nil. The connection has no buffer towards the client, so a message arrives when it is read.
-func (s *site) connect(ctx context.Context, p *process, id string, hasSession bool) (c *client, isPresent bool, err error) {
+func (s *site) connect(ctx context.Context, p *process, id string, hasSession bool) (c *client, present bool, err error) {
 	if p == nil {
 		return nil, false, errGatewayDown
 	}
@@ -149,14 +149,14 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 		d.hasForked = true
 		s.noteSession(d, false)
 	}
-	c, isPresent, err := s.connect(ctx, p, d.id, d.hasSession)
+	c, present, err := s.connect(ctx, p, d.id, d.hasSession)
 	if c != nil {
 		defer c.Close()
 	}
 	if err != nil {
 		return err
 	}
-	if conn.hasSubscribed = !s.noteSession(d, isPresent); conn.hasSubscribed {
+	if conn.hasSubscribed = !s.noteSession(d, present); conn.hasSubscribed {
 		subscribe := packet.Subscribe{PacketID: 1}
 		subscribe.Add(d.filter, 1)
 		_, _ = c.Write(subscribe.AppendTo(nil, packet.V5)) // the next read returns the error
@@ -193,9 +193,9 @@ func (s *site) hasStaleSession(p *process, d *subscriber) bool {
 		other := g.running()
 		return other == nil || bytes.Contains(other.sessions.Newest(d.id), []byte(d.filter))
 	}
-	isSubscribed := d.hasSession && !d.subscribedAt.IsZero()
-	isExplained := d.hasForked || slices.ContainsFunc(s.gateways, mayHaveIt)
-	return isSubscribed && !mayHaveIt(p.g) && isExplained
+	subscribed := d.hasSession && !d.subscribedAt.IsZero()
+	explained := d.hasForked || slices.ContainsFunc(s.gateways, mayHaveIt)
+	return subscribed && !mayHaveIt(p.g) && explained
 }
 
 // lacksCommands reports whether the process is cut off from the leader of the commands stream, or there is none.
@@ -209,10 +209,10 @@ func (p *process) lacksCommands() bool {
 }
 
 // noteSession notes whether a gateway has found the device's session, and reports whether the device has its subscription.
-func (s *site) noteSession(d *subscriber, isPresent bool) bool {
+func (s *site) noteSession(d *subscriber, present bool) bool {
 	s.traffic.mu.Lock()
 	defer s.traffic.mu.Unlock()
-	if !isPresent {
+	if !present {
 		if d.hasSession && !d.subscribedAt.IsZero() {
 			s.count("sessions that a gateway did not find")
 		}
@@ -234,7 +234,7 @@ func (s *site) notePacket(d *subscriber, h packet.Header, body []byte, conn conn
 	if h.Type != packet.TypePublish || p.Decode(packet.V5, h.Flags, body) != nil {
 		return 0
 	}
-	x := sighting{n: indexOf(p.Payload), at: time.Now(), connection: conn, isDup: p.Dup, isAcked: acks}
+	x := sighting{n: indexOf(p.Payload), at: time.Now(), connection: conn, isDup: p.Dup, acked: acks}
 	for name, value := range p.Properties.UserProperties() {
 		if string(name) == record.HeaderCommand {
 			x.id = string(value)
@@ -258,7 +258,7 @@ func (s *site) publishLocally(ctx context.Context) error {
 	}
 	for id := uint16(1); err == nil && id < 8; id++ {
 		d := s.traffic.devices[s.pick(3)]
-		m := &sent{topic: d.topic(), isLocal: true, addressee: d}
+		m := &sent{topic: d.topic(), local: true, addressee: d}
 		p := packet.Publish{Topic: []byte(m.topic), QoS: 1, PacketID: id, Payload: s.traffic.add(m)}
 		var body []byte
 		var ack packet.Ack

@@ -23,8 +23,8 @@ func (s *site) accept(e guarantees.Exception) bool {
 	return e != ""
 }
 
-// whyLost returns the exception under which an acknowledged record may be missing upstream. The ledger is locked.
-func (s *site) whyLost(n int, isOnAllReplicas bool) guarantees.Exception {
+// lostReason returns the exception under which an acknowledged record may be missing upstream. The ledger is locked.
+func (s *site) lostReason(n int, isOnAllReplicas bool) guarantees.Exception {
 	switch r := &s.ledger.records[n]; {
 	case r.lostUpstream && !isOnAllReplicas: // retention has freed it before the drain knew
 		return guarantees.UpstreamLostRecords
@@ -34,8 +34,8 @@ func (s *site) whyLost(n int, isOnAllReplicas bool) guarantees.Exception {
 	return ""
 }
 
-// whyTwice returns the exception under which a record may be upstream twice. The ledger is locked.
-func (s *site) whyTwice(n int) guarantees.Exception {
+// twiceReason returns the exception under which a record may be upstream twice. The ledger is locked.
+func (s *site) twiceReason(n int) guarantees.Exception {
 	switch r := &s.ledger.records[n]; {
 	case slices.Contains(r.doubts, drain.DoubtOrphaned):
 		return guarantees.OrphanedDuplicates
@@ -49,12 +49,12 @@ func (s *site) whyTwice(n int) guarantees.Exception {
 	return ""
 }
 
-// whyLate returns the exception under which a record may be upstream behind a later one of its origin. The ledger is locked.
-func (s *site) whyLate(n int) guarantees.Exception {
+// lateReason returns the exception under which a record may be upstream behind a later one of its origin. The ledger is locked.
+func (s *site) lateReason(n int) guarantees.Exception {
 	switch r := &s.ledger.records[n]; {
 	case slices.Contains(r.doubts, drain.DoubtResent), slices.Contains(r.doubts, drain.DoubtRecreated):
 		return guarantees.ResentOrder
-	case r.isOrphaned:
+	case r.orphaned:
 		return guarantees.OrphanedOrder
 	}
 	return ""
@@ -63,7 +63,7 @@ func (s *site) whyLate(n int) guarantees.Exception {
 // isTornRoll reports whether a loss names no record, and may stand for a new segment whose headers a power cut has torn. A
 // standalone gateway can't tell that from a segment that its disk has lost: see "The health summary" in docs/guarantees.md.
 func (s *site) isTornRoll(l segstore.Loss) bool {
-	isOneSegment := l.Records == 0 && l.Unknown == segstore.SegmentBytesMin
+	isOneSegment := l.Records == 0 && l.Unknown == segstore.MinSegmentBytes
 	if !s.isStandalone || !isOneSegment || !s.hasCounted(tornFlush) {
 		return false
 	}
@@ -81,9 +81,9 @@ type lie struct {
 }
 
 type liedPartition struct {
-	epoch   int32 // the leader epoch at the power cut
-	isOver  bool  // a record of a later epoch is acknowledged, so the replicas have agreed on what is left
-	isAlone bool  // before that, the gateway has led as the only in-sync replica
+	epoch  int32 // the leader epoch at the power cut
+	isOver bool  // a record of a later epoch is acknowledged, so the replicas have agreed on what is left
+	alone  bool  // before that, the gateway has led as the only in-sync replica
 }
 
 // beginLie notes that the first gateway's writes are not flushed any more. The result has to be called when the power is cut.
@@ -112,7 +112,7 @@ func (s *site) watchLies(image *metadata.Image) {
 		for id, x := range l.partitions {
 			p := image.Partition(id)
 			if x.isOver = x.isOver || p == nil || s.hasAckedAfter(id, x.epoch); !x.isOver {
-				x.isAlone = x.isAlone || p.Leader == liar.ID && len(p.ISR) == 1
+				x.alone = x.alone || p.Leader == liar.ID && len(p.ISR) == 1
 			}
 		}
 	}
@@ -139,7 +139,7 @@ func (s *site) onlyDiskLied(id metadata.PartitionID, during span) bool {
 	defer s.mu.Unlock()
 	return slices.ContainsFunc(s.lies, func(l *lie) bool {
 		x := l.partitions[id]
-		return x != nil && x.isAlone && l.mayHaveLost(during)
+		return x != nil && x.alone && l.mayHaveLost(during)
 	})
 }
 
@@ -181,7 +181,7 @@ func (p *process) markOrphans() {
 	for _, log := range p.store.Logs() {
 		if id := log.Partition(); metadata.IsOrphan(id.Stream) && !p.markedOrphans[id] {
 			p.s.count("orphaned logs")
-			p.markedOrphans[id] = p.markRecords(id, 0, log.EndOffset(), func(r *published) { r.isOrphaned = true })
+			p.markedOrphans[id] = p.markRecords(id, 0, log.EndOffset(), func(r *published) { r.orphaned = true })
 		}
 	}
 }
@@ -196,7 +196,7 @@ func (p *process) markRecords(id metadata.PartitionID, from, to int64, mark func
 	defer p.s.ledger.mu.Unlock()
 	for at := max(from, log.StartOffset()); at < min(to, log.UnsyncedOffset()); {
 		raw, err := log.ReadUnsynced(at, nil, 1)
-		if _, isUnreadable := err.(*segstore.UnreadableError); isUnreadable {
+		if _, unreadable := err.(*segstore.UnreadableError); unreadable {
 			return p.ctx.Err() != nil
 		}
 		if err != nil || len(raw) == 0 {

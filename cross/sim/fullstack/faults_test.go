@@ -17,7 +17,7 @@ const (
 	newCard          = "new card"
 	bitRot           = "bit rot in a packed file"
 	commandsRestored = "commands from a backup"
-	centreLost       = "topic created again"
+	upstreamLost     = "topic created again"
 )
 
 // fault is a kind of fault. inject returns the function that ends it, or nil if the fault is not possible now.
@@ -41,7 +41,7 @@ var faults = []fault{
 	{"unreadable flash", 25 * time.Second, func(s *site, g *gateway) func() { return g.breakFlash(vfstest.Rule{Op: vfstest.OpRead}) }},
 	{"failed flush", time.Second, func(s *site, g *gateway) func() { return g.breakFlash(vfstest.Rule{Op: vfstest.OpSync, Fail: 1}) }},
 	{"leader moved", time.Second, (*site).moveLeader},
-	{centreLost, 15 * time.Second, (*site).loseCentre},
+	{upstreamLost, 15 * time.Second, (*site).loseUpstream},
 	{commandsRestored, 10 * time.Second, (*site).restoreCommands},
 	{bitRot, time.Second, (*site).rot},
 	{"clean stop", 8 * time.Second, func(_ *site, g *gateway) func() { g.shutDown(); return g.boot }},
@@ -111,7 +111,7 @@ func (s *site) blackout() func() {
 	for _, g := range s.gateways {
 		g.crash(true)
 	}
-	s.beginEra()
+	s.beginGeneration()
 	return func() {
 		for first, i := s.pick(len(s.gateways)), 0; i < len(s.gateways); i++ {
 			s.gateways[(first+i)%len(s.gateways)].boot()
@@ -120,9 +120,9 @@ func (s *site) blackout() func() {
 	}
 }
 
-func (s *site) beginEra() {
+func (s *site) beginGeneration() {
 	salt := uint64(s.pick(1 << 30))
-	s.commit(metadata.Change{BeginEra: &metadata.BeginEra{Era: s.image().Era + 1, Salt: salt, Spread: uint16(salt % metadata.EpochSpread)}})
+	s.commit(metadata.Change{BeginGeneration: &metadata.BeginGeneration{Generation: s.image().Generation + 1, Salt: salt, Spread: uint16(salt % metadata.EpochSpread)}})
 }
 
 // lie is a blackout in which the first gateway's card loses its last commits, although it had reported them as flushed.
@@ -223,11 +223,11 @@ func (s *site) isInISR(g *gateway) bool {
 
 // cut cuts the connections between g and others.
 func (s *site) cut(g *gateway, others ...*gateway) func() {
-	set := func(isCut bool) {
+	set := func(cut bool) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		for _, o := range others {
-			g.cut[o] = isCut && o != g
+			g.cut[o] = cut && o != g
 		}
 	}
 	set(true)
@@ -270,18 +270,18 @@ func (s *site) moveLeader(g *gateway) func() {
 	return func() {}
 }
 
-// loseCentre has the centre lose all records while the uplinks are down. Soon after the gateways have noticed it, the uplinks
+// loseUpstream has the centre lose all records while the uplinks are down. Soon after the gateways have noticed it, the uplinks
 // fail again. Retention must keep the records meanwhile.
-func (s *site) loseCentre(*gateway) func() {
+func (s *site) loseUpstream(*gateway) func() {
 	reconnect := s.cutUplinks(s.gateways...)
 	time.Sleep(time.Second) // requests in flight arrive
-	lost := s.centre.read(s.stream.Name)
+	lost := s.upstream.read(s.stream.Name)
 	s.ledger.mu.Lock()
 	for _, r := range lost {
 		s.ledger.records[indexOf(r.Value)].lostUpstream = true
 	}
 	s.ledger.mu.Unlock()
-	s.centre.recreate(s.stream.Name)
+	s.upstream.recreate(s.stream.Name)
 	reconnect()
 	time.Sleep(s.upTo(2 * time.Second))
 	return s.cutUplinks(s.gateways...)

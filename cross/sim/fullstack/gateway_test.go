@@ -66,7 +66,7 @@ type process struct {
 	stop context.CancelFunc
 	log  *slog.Logger
 
-	isStopping    atomic.Bool                   // it does not register any more
+	stopping      atomic.Bool                   // it does not register any more
 	ended         chan struct{}                 // closed when its store is closed
 	markedOrphans map[metadata.PartitionID]bool // only follow uses it
 
@@ -140,7 +140,7 @@ func (p *process) must(err error) {
 
 func (p *process) openStore() {
 	var err error
-	p.store, err = segstore.Open(segstore.Config{Dir: "store", FS: watchedFlash{p.flash, p}, MaxBytes: p.s.flash, SegmentBytes: segstore.SegmentBytesMin,
+	p.store, err = segstore.Open(segstore.Config{Dir: "store", FS: watchedFlash{p.flash, p}, MaxBytes: p.s.flash, SegmentBytes: segstore.MinSegmentBytes,
 		Clock: segstore.Clock{Sleep: func(time.Duration) {}}, Logger: p.log})
 	if err != nil {
 		panic(fmt.Sprintf("%s, gateway %s: %v", p.s.stream.Name, p.g.name, err))
@@ -152,7 +152,7 @@ func (p *process) openStore() {
 }
 
 func (p *process) openReplicas() {
-	p.replicas = replica.NewManager(replica.Config{Store: p.store, Peers: p, Controller: p, MinInsync: controller.MinInsync, IsAlone: p.s.isStandalone, Logger: p.log})
+	p.replicas = replica.NewManager(replica.Config{Store: p.store, Peers: p, Controller: p, MinInsync: controller.MinInsync, Alone: p.s.isStandalone, Logger: p.log})
 	p.forward = forward.New(forward.Config{Store: p.store, Leader: p.replicas, Image: p.latestImage, Changed: p.replicas.Watch, MinInsync: p.minInsync,
 		Standalone: p.s.isStandalone, Logger: p.log})
 	if p.s.isStandalone {
@@ -180,8 +180,8 @@ func (p *process) minInsync(id metadata.PartitionID) int {
 	return p.s.stream.MinInsync
 }
 
-func (p *process) centreLogin() kafka.Config {
-	return kafka.Config{Brokers: p.s.centre.cluster.ListenAddrs(), ClientID: p.g.name, Dial: p.dialCentre}
+func (p *process) upstreamLogin() kafka.Config {
+	return kafka.Config{Brokers: p.s.upstream.cluster.ListenAddrs(), ClientID: p.g.name, Dial: p.dialUpstream}
 }
 
 // batchBytes returns the size of the process's merged batches. It differs between gateways and between their starts, so
@@ -192,14 +192,14 @@ func (p *process) batchBytes() int {
 }
 
 func (p *process) openDrain() *kafkasink.Sink {
-	sink, err := kafkasink.New(kafkasink.Config{Client: p.centreLogin(), Site: "site", Logger: p.log})
+	sink, err := kafkasink.New(kafkasink.Config{Client: p.upstreamLogin(), Site: "site", Logger: p.log})
 	p.must(err)
-	cursors := uplink.CursorsConfig{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.order, IsAlone: p.s.isStandalone, Logger: p.log,
+	cursors := uplink.CursorsConfig{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.order, Alone: p.s.isStandalone, Logger: p.log,
 		Settings: func(c metadata.StreamConfig) metadata.StreamConfig { return c },
-		Add:      func(log drain.Log, tenure drain.Tenure) error { return p.drain.Add(log, tenure) },
+		Add:      func(log drain.Log, session drain.Session) error { return p.drain.Add(log, session) },
 		Remove:   func(id metadata.PartitionID) <-chan struct{} { return p.drain.Remove(id) }}
 	p.cursors = uplink.NewCursors(cursors)
-	p.drain = drain.New(drain.Config{Sink: sinktest.Preferring(sink, p.batchBytes()), State: p.cursors, Quarantine: &sinktest.Quarantine{}, CutOff: p.cursors.IsCutOff, Repairer: p.replicas.Repairer(), Logger: p.log,
+	p.drain = drain.New(drain.Config{Sink: sinktest.Preferring(sink, p.batchBytes()), State: p.cursors, DLQ: &sinktest.DLQ{}, CutOff: p.cursors.IsCutOff, Repairer: p.replicas.Repairer(), Logger: p.log,
 		OnUnproven:  p.noteUnproven,
 		AwaitsOlder: func(id metadata.PartitionID) bool { return p.orphans.AwaitsOlder(id) },
 		OnCursor:    func(id metadata.PartitionID, offset int64) { p.replicas.SetCursor(p.store.Log(id), offset) }})
@@ -217,7 +217,7 @@ func (p *process) openDrain() *kafkasink.Sink {
 }
 
 // drainOf stands in for gossip.
-func (p *process) drainOf(n metadata.NodeID) (uplink string, isStopped bool) {
+func (p *process) drainOf(n metadata.NodeID) (uplink string, stopped bool) {
 	m, isMember := p.Image().Members[n]
 	if !isMember {
 		return status.UplinkDown, false
@@ -263,9 +263,9 @@ func (p *process) follow(ctx context.Context) error {
 		}
 		before = image
 		m, r := image.Members[node], p.registration()
-		isDue := r.StoreIncarnation != storeIncarnation || m.Incarnation > incarnation || m.Incarnation == incarnation && m.Fenced
-		isAble := !p.store.Stats().Failed && !p.isStopping.Load()
-		if isDue && isAble && image.Index > 0 {
+		due := r.StoreIncarnation != storeIncarnation || m.Incarnation > incarnation || m.Incarnation == incarnation && m.Fenced
+		isAble := !p.store.Stats().Failed && !p.stopping.Load()
+		if due && isAble && image.Index > 0 {
 			if result, err := p.register(ctx, r); err == nil {
 				node, incarnation, storeIncarnation = result.Node, result.Incarnation, r.StoreIncarnation
 				continue
@@ -320,15 +320,15 @@ func (p *process) crash(isPowerCut bool) bool {
 	}
 	image, g := p.latestImage(), p.g
 	p.s.mu.Lock()
-	isRunning := g.process == p
-	if isRunning {
+	running := g.process == p
+	if running {
 		g.card.CutAfter(0)
 		g.process, g.card, g.lastImage = nil, g.card.Crash(p.s.rng.Uint64(), tear), image
 	}
 	p.s.mu.Unlock()
 	p.stop()
 	p.closeUplinks()
-	return isRunning
+	return running
 }
 
 // watchedFlash calls process.duringSync.

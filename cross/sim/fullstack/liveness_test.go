@@ -105,8 +105,8 @@ func (s *site) mustSurvive(id metadata.PartitionID, dead []*gateway) bool {
 	}
 	image := s.image()
 	p := image.Partition(id)
-	isComplete := func(n metadata.NodeID) bool { return !slices.Contains(dead, s.gatewayOf(image.Members[n])) }
-	if slices.ContainsFunc(slices.Concat(p.ISR, p.ELR), isComplete) {
+	complete := func(n metadata.NodeID) bool { return !slices.Contains(dead, s.gatewayOf(image.Members[n])) }
+	if slices.ContainsFunc(slices.Concat(p.ISR, p.ELR), complete) {
 		return true
 	}
 	s.count("partitions whose only complete replicas are dead")
@@ -160,7 +160,7 @@ func (s *site) awaitUpstream(probes []int) error {
 			}
 			return fmt.Errorf("the records %v are not drained within %s", probes, s.settleWithin)
 		}
-		for _, r := range s.centre.read(s.stream.Name) {
+		for _, r := range s.upstream.read(s.stream.Name) {
 			probes = slices.DeleteFunc(probes, func(n int) bool { return n == indexOf(r.Value) })
 		}
 	}
@@ -218,7 +218,7 @@ func (s *site) shutDownAll() {
 		g.shutDown()
 		time.Sleep(s.upTo(2 * time.Second))
 	}
-	s.beginEra()
+	s.beginGeneration()
 }
 
 // shutDown stops the gateway's process as the agent does: it commits, hands over its partitions, and closes its journal.
@@ -228,7 +228,7 @@ func (g *gateway) shutDown() {
 		return
 	}
 	p.log.Info("stops")
-	p.isStopping.Store(true)
+	p.stopping.Store(true)
 	p.ingest.Close()
 	if node, incarnation := p.replicas.Self(); incarnation > 0 && p.hasQuorum() {
 		_, _ = p.Propose(p.ctx, metadata.Change{Fence: &metadata.Fence{Node: node, Incarnation: incarnation}}) // as in agent/site

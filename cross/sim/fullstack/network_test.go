@@ -15,7 +15,7 @@ import (
 // requestTimeout is how long a gateway waits for a request or an answer that was lost.
 const requestTimeout = 3 * time.Second
 
-var errNoAnswer = errors.New("no answer")
+var errNoResponse = errors.New("no answer")
 
 // reach returns the process of a gateway if this one is connected to it.
 func (p *process) reach(to *gateway) *process {
@@ -38,26 +38,26 @@ func call[T any](ctx context.Context, p *process, to metadata.Member, serve func
 		return nil, err
 	}
 	if other := p.reach(g); other != nil {
-		answer := serve(ctx, other.replicas)
+		response := serve(ctx, other.replicas)
 		if retry.Sleep(ctx, s.upTo(s.delay)) == nil && p.reach(g) == other {
-			return answer, nil
+			return response, nil
 		}
 	}
 	_ = retry.Sleep(ctx, requestTimeout)
-	return nil, errNoAnswer
+	return nil, errNoResponse
 }
 
 // Fetch, Recall, Read and Produce implement replica.Peers.
-func (p *process) Fetch(ctx context.Context, to metadata.Member, r *replica.FetchRequest) (*replica.FetchAnswer, error) {
-	return call(ctx, p, to, func(ctx context.Context, m *replica.Manager) *replica.FetchAnswer { return m.Fetch(ctx, r) })
+func (p *process) Fetch(ctx context.Context, to metadata.Member, r *replica.FetchRequest) (*replica.FetchResponse, error) {
+	return call(ctx, p, to, func(ctx context.Context, m *replica.Manager) *replica.FetchResponse { return m.Fetch(ctx, r) })
 }
 
-func (p *process) Recall(ctx context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallAnswer, error) {
-	return call(ctx, p, to, func(_ context.Context, m *replica.Manager) *replica.RecallAnswer { return m.Recall(r) })
+func (p *process) Recall(ctx context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallResponse, error) {
+	return call(ctx, p, to, func(_ context.Context, m *replica.Manager) *replica.RecallResponse { return m.Recall(r) })
 }
 
-func (p *process) Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadAnswer, error) {
-	return call(ctx, p, to, func(ctx context.Context, m *replica.Manager) *replica.ReadAnswer { return m.Read(ctx, r) })
+func (p *process) Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadResponse, error) {
+	return call(ctx, p, to, func(ctx context.Context, m *replica.Manager) *replica.ReadResponse { return m.Read(ctx, r) })
 }
 
 func (p *process) Produce(to metadata.Member, batches []*replica.Append) {
@@ -65,13 +65,13 @@ func (p *process) Produce(to metadata.Member, batches []*replica.Append) {
 	var sent []*replica.Append
 	for _, a := range batches {
 		var once sync.Once
-		answer := func(base int64, err error) {
+		response := func(base int64, err error) {
 			once.Do(func() { a.BaseOffset, a.Err = base, err; a.Done(a) })
 		}
-		time.AfterFunc(requestTimeout, func() { answer(-1, replica.ErrUnreachable) })
+		time.AfterFunc(requestTimeout, func() { response(-1, replica.ErrUnreachable) })
 		sent = append(sent, &replica.Append{Partition: a.Partition, Batch: slices.Clone(a.Batch), Acks: a.Acks, Done: func(r *replica.Append) {
 			if p.reach(g) != nil {
-				time.AfterFunc(p.s.upTo(p.s.delay), func() { answer(r.BaseOffset, r.Err) })
+				time.AfterFunc(p.s.upTo(p.s.delay), func() { response(r.BaseOffset, r.Err) })
 			}
 		}})
 	}

@@ -26,7 +26,7 @@ const (
 // bringBacklog gives a gateway that has not started yet an orphaned log with acknowledged records, as if it had been standalone.
 func (g *gateway) bringBacklog() {
 	s := g.s
-	store, err := segstore.Open(segstore.Config{Dir: "store", FS: g.card, MaxBytes: s.flash, SegmentBytes: segstore.SegmentBytesMin})
+	store, err := segstore.Open(segstore.Config{Dir: "store", FS: g.card, MaxBytes: s.flash, SegmentBytes: segstore.MinSegmentBytes})
 	if err == nil {
 		err = store.PutStream(s.stream)
 	}
@@ -38,7 +38,7 @@ func (g *gateway) bringBacklog() {
 		id := s.anyPartition()
 		r, n := s.ledger.add(standaloneOrigin+g.name, id)
 		err = cmp.Or(err, ingesttest.Append(s.t.Context(), records, id, *r))
-		s.ledger.records[n].isConfirmed, s.ledger.records[n].to = true, time.Now()
+		s.ledger.records[n].confirmed, s.ledger.records[n].to = true, time.Now()
 	}
 	records.Close()
 	_, orphanErr := replica.FreeName(store, s.stream.Name)
@@ -107,11 +107,11 @@ func (s *site) checkBacklogFirst(arrived []*kgo.Record) {
 	}
 }
 
-// whyOrphansStay returns an error while a gateway has an adopted stream that the site has deleted, or whose records have expired
+// orphansStayReason returns an error while a gateway has an adopted stream that the site has deleted, or whose records have expired
 // on all gateways. An idle gateway keeps expired records until their segment is sealed.
-func (s *site) whyOrphansStay() error {
+func (s *site) orphansStayReason() error {
 	var errs []error
-	isKept := false
+	kept := false
 	for _, g := range s.gateways {
 		for _, log := range g.running().store.Logs() {
 			id := log.Partition()
@@ -119,11 +119,11 @@ func (s *site) whyOrphansStay() error {
 				continue
 			}
 			state := s.image().Partition(id)
-			isKept = isKept || state != nil && log.StartOffset() < log.EndOffset()
+			kept = kept || state != nil && log.StartOffset() < log.EndOffset()
 			errs = append(errs, fmt.Errorf("gateway %s still has %s, from offset %d to %d; the site has %+v", g.name, id, log.StartOffset(), log.EndOffset(), state))
 		}
 	}
-	if isKept {
+	if kept {
 		return nil
 	}
 	return errors.Join(errs...)

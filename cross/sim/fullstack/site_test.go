@@ -97,7 +97,7 @@ type site struct {
 	t        *testing.T
 	gateways []*gateway
 	quorum   quorum
-	centre   *kafkaCentre
+	upstream *kafkaUpstream
 	ledger   ledger
 	traffic  traffic
 	log      *slog.Logger
@@ -142,7 +142,7 @@ func run(t *testing.T, seed uint64) *site {
 
 // form starts the centre and the gateways, and makes the streams.
 func (s *site) form(ctx context.Context) {
-	s.centre = newCentre(s)
+	s.upstream = newUpstream(s)
 	s.quorum.image = metadata.NewImage()
 	s.commit(metadata.Change{Form: &metadata.Form{Site: s.stream.Name}})
 	for n := range s.options.gateways {
@@ -192,7 +192,7 @@ func (s *site) close(stop context.CancelFunc) {
 		g.crash(false)
 	}
 	s.running.Wait()
-	s.centre.cluster.Close()
+	s.upstream.cluster.Close()
 	time.Sleep(time.Minute) // requests in flight arrive or time out
 	if s.t.Failed() {
 		// A violation may take thousands of attempts to repeat, so the logs of each are kept.

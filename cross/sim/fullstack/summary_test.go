@@ -76,7 +76,7 @@ func (s *site) countCopies(observer *process) (copies map[int]int, seesAll, ok b
 	copies, seesAll = map[int]int{}, true
 	s.ledger.mu.Lock()
 	for n, r := range s.ledger.records {
-		if r.isConfirmed {
+		if r.confirmed {
 			copies[n] = 0
 		}
 	}
@@ -92,7 +92,7 @@ func (s *site) countCopies(observer *process) (copies map[int]int, seesAll, ok b
 			return nil, false, false
 		}
 		for n := range stored {
-			if _, isAcked := copies[n]; isAcked {
+			if _, acked := copies[n]; acked {
 				copies[n]++
 			}
 		}
@@ -129,7 +129,7 @@ func (p *process) storedRecords() (all map[int]bool, ok bool) {
 
 // undrained returns copies without the records that upstream has acknowledged, or that a disk has lost unnoticed.
 func (s *site) undrained(copies map[int]int) map[int]int {
-	for _, r := range s.centre.read(s.stream.Name) {
+	for _, r := range s.upstream.read(s.stream.Name) {
 		delete(copies, indexOf(r.Value))
 	}
 	s.ledger.mu.Lock()
@@ -153,8 +153,8 @@ func (s *site) wasLiedAbout(during span) bool {
 func (p *process) document() *api.Document {
 	d, image := &api.Document{Gateway: api.Gateway{Name: p.g.name}}, p.latestImage()
 	parked := p.forward.Status().Partitions
-	outbox := uplink.New(uplink.Config{File: &config.Config{}, Store: p.store, Site: describedSite{image: image}, Replicas: p.replicas, Logger: p.log})
-	outbox.Describe(d)
+	upstream := uplink.New(uplink.Config{File: &config.Config{}, Store: p.store, Site: describedSite{image: image}, Replicas: p.replicas, Logger: p.log})
+	upstream.Describe(d)
 	d.Uplink.State = status.UplinkUp
 	d.Site = &api.Site{Formed: true}
 	d.Site.Quorum.HasQuorum = p.hasQuorum()

@@ -26,8 +26,8 @@ var ErrDamaged = errors.New("damaged")
 // pageBytes is the file's page size, even on boards with larger memory pages.
 const pageBytes = 4096
 
-// bytesMin is the size of an empty file: two meta pages.
-const bytesMin = 2 * pageBytes
+// minBytes is the size of an empty file: two meta pages.
+const minBytes = 2 * pageBytes
 
 // lockTimeout is how long Open waits for another process to close the file.
 const lockTimeout = 2 * time.Second
@@ -48,7 +48,7 @@ func Open(path string, buckets ...string) (*File, error) {
 		if err := create(path, buckets); err != nil {
 			return nil, fmt.Errorf("create %s: %w", path, err)
 		}
-	case err == nil && info.Size() < bytesMin: // bbolt would reinitialize an empty file
+	case err == nil && info.Size() < minBytes: // bbolt would reinitialize an empty file
 		return nil, fmt.Errorf("open %s: file is only %d bytes: %w", path, info.Size(), ErrDamaged)
 	}
 	db, err := open(path)

@@ -11,10 +11,10 @@ import (
 )
 
 const (
-	stallMin    = time.Second      // a flush that takes this long is a stall
+	minStall    = time.Second      // a flush that takes this long is a stall
 	stallMemory = 2 * time.Minute  // how long after a stall the disk is still reported as stalling
 	samples     = 3                // Typical is the median of this many recent flushes
-	hangMin     = 20 * time.Second // a flush pending this long counts as typical; garbage collection is shorter
+	minHang     = 20 * time.Second // a flush pending this long counts as typical; garbage collection is shorter
 	sampleAge   = 5 * time.Minute  // older flushes are ignored
 )
 
@@ -58,7 +58,7 @@ func (m *Meter) Measure(flush func() error) error {
 func (m *Meter) Stalls() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.running == 0 || time.Since(m.last) < stallMin {
+	if m.running == 0 || time.Since(m.last) < minStall {
 		m.overdue = 0
 	} else {
 		m.overdue++
@@ -93,13 +93,13 @@ func (m *Meter) Typical() time.Duration {
 	defer m.mu.Unlock()
 	elapsed := time.Since(m.last)
 	switch {
-	case m.running > 0 && elapsed >= hangMin:
+	case m.running > 0 && elapsed >= minHang:
 		return elapsed
 	case elapsed > sampleAge:
 		return 0
 	}
 	took := slices.Clone(m.took[:])
-	if m.running > 0 && elapsed >= stallMin { // include the flush in progress
+	if m.running > 0 && elapsed >= minStall { // include the flush in progress
 		copy(took[1:], m.took[:])
 		took[0] = elapsed
 	}

@@ -28,14 +28,14 @@ func TestMeter(t *testing.T) {
 			}
 		}
 		go flush(time.Minute)
-		time.Sleep(hangMin - 1)
+		time.Sleep(minHang - 1)
 		synctest.Wait()
 		if got := m.Typical(); got != time.Millisecond {
 			t.Errorf("%s just before the flush counts as hanging, want 1ms", got)
 		}
 		time.Sleep(time.Nanosecond)
-		if got := m.Typical(); got != hangMin {
-			t.Errorf("%s while a flush hangs, want %s", got, hangMin)
+		if got := m.Typical(); got != minHang {
+			t.Errorf("%s while a flush hangs, want %s", got, minHang)
 		}
 		time.Sleep(time.Minute)
 		flush(time.Second)
@@ -66,7 +66,7 @@ func TestStalls(t *testing.T) {
 		flush(3 * time.Second)
 		want("after a flush without a call to Stalls", false)
 		go flush(3 * time.Second)
-		time.Sleep(stallMin - 1)
+		time.Sleep(minStall - 1)
 		want("before the flush has taken a second", false)
 		time.Sleep(time.Nanosecond)
 		want("first call", false)

@@ -28,8 +28,8 @@ type Format struct {
 const (
 	// checkBytes is the length of the checksum that follows the key and catches typos.
 	checkBytes = 4
-	// fileBytesMax is larger than any valid key file.
-	fileBytesMax = 4096
+	// maxFileBytes is larger than any valid key file.
+	maxFileBytes = 4096
 )
 
 // Encode returns the line for a key, without a trailing newline.
@@ -75,7 +75,7 @@ func (f *Format) Read(path string) (string, error) {
 		return "", fmt.Errorf("%s: %s has mode %04o, %s could have read it; run: %s"+
 			" (and create a new key if others had access)", f.Name, path, mode.Perm(), cmp.Or(sys.ExposedTo(st), "others"), sys.ProtectCommand(path))
 	}
-	b, err := io.ReadAll(io.LimitReader(file, fileBytesMax))
+	b, err := io.ReadAll(io.LimitReader(file, maxFileBytes))
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", f.Name, err)
 	}

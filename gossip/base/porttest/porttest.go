@@ -18,11 +18,11 @@ import (
 )
 
 // Ports are taken from lowest to highest-1. If the kernel's ephemeral range starts below highest, they stop
-// there instead, unless that would leave fewer than countMin.
+// there instead, unless that would leave fewer than minCount.
 const (
 	lowest   = 12000
 	highest  = 30000
-	countMin = 1000
+	minCount = 1000
 )
 
 // Reserve returns a loopback address whose port is reserved until the test ends. The port is free for both
@@ -50,7 +50,7 @@ func Claim() (port int, release func(), err error) {
 		return checkFree(0)
 	}
 	below := firstEphemeralPort()
-	if below < lowest+countMin {
+	if below < lowest+minCount {
 		below = highest
 	}
 	n := min(highest, below) - lowest

@@ -30,14 +30,14 @@ type Disk struct {
 	report func(Shortage)
 
 	due        chan struct{} // signaled when Run should measure
-	isCounting atomic.Bool
+	counting   atomic.Bool
 	isLow      atomic.Bool
 	unmeasured atomic.Int64 // bytes accepted since the last measurement began
 
 	mu         sync.Mutex
 	available  int64 // free bytes at the last measurement, capped at half of max
 	measuredAt time.Time
-	refusedAt  time.Time
+	rejectedAt time.Time
 	accounts   map[accountKey]*account
 }
 
@@ -71,13 +71,13 @@ const (
 
 	measureInterval = time.Second // while usage is being tracked
 	measuredDivisor = 256         // also measure after 1/measuredDivisor of max has been accepted
-	accountsMax     = 1 << 14
+	maxAccounts     = 1 << 14
 	fullPeriod      = time.Minute // see IsFull
 
 	// Padding and compression make records use more or less space than their size, so each measurement
 	// divides the newly used space among the pending bytes. Other gateways use space too, so one byte is
-	// charged as at most paddingMax.
-	paddingMax = 4
+	// charged as at most maxPadding.
+	maxPadding = 4
 	// halfLife is the time after which half of the recent and pending bytes are assumed to be stored or
 	// drained.
 	halfLife = time.Second
@@ -104,7 +104,7 @@ func (f *Disk) Take(h Principal, client string, size int) bool {
 	if f.unmeasured.Add(int64(size)) > f.max/measuredDivisor {
 		f.Measure()
 	}
-	if !f.isCounting.Load() {
+	if !f.counting.Load() {
 		return true
 	}
 	f.mu.Lock()
@@ -138,7 +138,7 @@ func (f *Disk) IsLow() bool { return f != nil && f.isLow.Load() }
 // Rejects reports whether Take would return false for a client. If so, it reports the shortage as Take does,
 // because a client that is waiting for space sends nothing.
 func (f *Disk) Rejects(h Principal, client string) bool {
-	if f == nil || !f.isCounting.Load() {
+	if f == nil || !f.counting.Load() {
 		return false
 	}
 	f.mu.Lock()
@@ -149,17 +149,17 @@ func (f *Disk) Rejects(h Principal, client string) bool {
 // reject reports whether any of a client's accounts is over quota, and reports the shortage if so. f.mu must
 // be held.
 func (f *Disk) reject(keys [3]accountKey) bool {
-	k, isRefused := f.overQuota(keys)
-	if isRefused {
-		f.refusedAt = time.Now()
+	k, rejected := f.overQuota(keys)
+	if rejected {
+		f.rejectedAt = time.Now()
 		f.report(Shortage{"records on a nearly full disk", k.principal, k.name})
 	}
-	return isRefused
+	return rejected
 }
 
 // overQuota reports whether any of a client's accounts is over quota, and returns the broadest such account.
 // f.mu must be held.
-func (f *Disk) overQuota(keys [3]accountKey) (k accountKey, isRefused bool) {
+func (f *Disk) overQuota(keys [3]accountKey) (k accountKey, rejected bool) {
 	for _, k := range slices.Backward(keys[:]) {
 		a := f.accounts[k]
 		if a == nil {
@@ -182,11 +182,11 @@ func (f *Disk) IsFull() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for k := range f.accounts {
-		if _, isRefused := f.overQuota(keysFor(k.principal, k.name)); k.divisor == clientDivisor && !isRefused {
+		if _, rejected := f.overQuota(keysFor(k.principal, k.name)); k.divisor == clientDivisor && !rejected {
 			return false
 		}
 	}
-	return f.available < f.max/clientDivisor && time.Since(f.refusedAt) < fullPeriod
+	return f.available < f.max/clientDivisor && time.Since(f.rejectedAt) < fullPeriod
 }
 
 // Measure asks Run to measure the free space. Take calls it as needed, but the owner must also call it every
@@ -217,7 +217,7 @@ func (f *Disk) update(available int64) {
 	if available == counted {
 		clear(f.accounts)
 	}
-	f.isCounting.Store(available < counted)
+	f.counting.Store(available < counted)
 	f.isLow.Store(available < f.max/lowDivisor)
 	pending := 1.0
 	for k, a := range f.accounts {
@@ -225,7 +225,7 @@ func (f *Disk) update(available int64) {
 			pending += a.pending
 		}
 	}
-	used := min(float64(max(0, before-available))/pending, paddingMax)         // space used per pending byte
+	used := min(float64(max(0, before-available))/pending, maxPadding)         // space used per pending byte
 	kept := min(1, float64(counted-available)/float64(max(1, counted-before))) // fraction of the stored bytes that remains
 	decay := math.Exp2(-since.Seconds() / halfLife.Seconds())
 	for _, a := range f.accounts {
@@ -233,8 +233,8 @@ func (f *Disk) update(available int64) {
 		a.pending *= max(0, 1-used) * decay
 		a.recent *= decay
 	}
-	if len(f.accounts) > accountsMax {
-		small := 6 * (float64(counted-available) + pending) / accountsMax // at most half of accountsMax accounts can be larger
+	if len(f.accounts) > maxAccounts {
+		small := 6 * (float64(counted-available) + pending) / maxAccounts // at most half of maxAccounts accounts can be larger
 		maps.DeleteFunc(f.accounts, func(_ accountKey, a *account) bool { return a.stored+a.pending < small })
 	}
 }

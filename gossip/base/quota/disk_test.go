@@ -116,14 +116,14 @@ func TestDiskFilledByAnotherGateway(t *testing.T) {
 func TestAccountsAreLimited(t *testing.T) {
 	withDisk(t, func(t *testing.T, c *fakeDisk) {
 		c.add(diskBytes * 6 / 10)
-		for n := range 3 * accountsMax {
+		for n := range 3 * maxAccounts {
 			c.write(fmt.Sprint("user-", n), "c", 100, 100)
 			time.Sleep(time.Millisecond)
 		}
 		c.Measure()
 		synctest.Wait()
-		if len(c.accounts) > accountsMax {
-			t.Errorf("%d accounts, want at most %d", len(c.accounts), accountsMax)
+		if len(c.accounts) > maxAccounts {
+			t.Errorf("%d accounts, want at most %d", len(c.accounts), maxAccounts)
 		}
 	})
 }

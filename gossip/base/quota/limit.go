@@ -84,8 +84,8 @@ type Limit struct {
 
 	Report func(Shortage) // may be nil; must not block
 
-	refused      group // the most recently rejected group
-	refusedUntil time.Time
+	rejected      group // the most recently rejected group
+	rejectedUntil time.Time
 }
 
 // searchBackoff is how long a rejected group keeps being rejected without a new search, as a multiple of the
@@ -97,8 +97,8 @@ const searchBackoff = 10
 // owner should call it only when its own count has reached the limit.
 func (l *Limit) Admit(wanted Claim, held iter.Seq[Claim]) bool {
 	start := time.Now()
-	if start.Before(l.refusedUntil) && l.refused.has(&wanted) {
-		return l.refuse()
+	if start.Before(l.rejectedUntil) && l.rejected.has(&wanted) {
+		return l.reject()
 	}
 	wanted.Evict = nil
 	all := slices.AppendSeq([]Claim{wanted}, held)
@@ -107,8 +107,8 @@ func (l *Limit) Admit(wanted Claim, held iter.Seq[Claim]) bool {
 		return true
 	}
 	if g, ok := l.free(all, min(excess, wanted.Size)); !ok {
-		l.refused, l.refusedUntil = g, time.Now().Add(searchBackoff*time.Since(start))
-		return l.refuse()
+		l.rejected, l.rejectedUntil = g, time.Now().Add(searchBackoff*time.Since(start))
+		return l.reject()
 	}
 	return true
 }
@@ -139,9 +139,9 @@ func (l *Limit) free(all []Claim, need int64) (g group, ok bool) {
 	return g, ok
 }
 
-func (l *Limit) refuse() bool {
+func (l *Limit) reject() bool {
 	if !l.Waits {
-		l.report(l.refused)
+		l.report(l.rejected)
 	}
 	return false
 }

@@ -108,7 +108,7 @@ func TestLargestGroupOfAPrincipal(t *testing.T) {
 }
 
 // A flood does not cause a search for every rejection, and other principals are not affected by the backoff.
-func TestRefusalIsRepeatedWithoutASearch(t *testing.T) {
+func TestRejectionIsRepeatedWithoutASearch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, searches := Limit{Max: 2}, 0
 		greedy := Claim{Principal: Principal{User: "greedy"}, Size: 1, Evict: func() {}}

@@ -14,7 +14,7 @@ import (
 func TestPoolWithGreedyPrincipal(t *testing.T) {
 	for name, c := range map[string]struct {
 		size                 int64
-		stall, keep, waitMax time.Duration
+		stall, keep, maxWait time.Duration
 	}{
 		"one slot":                     {1, 0, time.Millisecond, time.Millisecond},
 		"memory, held for a long time": {16, time.Minute, time.Hour, evictAfter},
@@ -36,8 +36,8 @@ func TestPoolWithGreedyPrincipal(t *testing.T) {
 				for i := range 50 {
 					start := time.Now()
 					u, _ := p.Acquire(all, Principal{User: fmt.Sprint(i)}, 1, func() { t.Errorf("the lease of principal %d was evicted", i) })
-					if d := time.Since(start); d > c.waitMax || p.Used() > c.size {
-						t.Errorf("principal %d waited %s, with %d in use; want at most %s and %d", i, d, p.Used(), c.waitMax, c.size)
+					if d := time.Since(start); d > c.maxWait || p.Used() > c.size {
+						t.Errorf("principal %d waited %s, with %d in use; want at most %s and %d", i, d, p.Used(), c.maxWait, c.size)
 					}
 					time.Sleep(2 * evictAfter) // a slow link
 					u.Release()

@@ -37,8 +37,8 @@ func (l *LogLimiter) Warn(msg string, args ...any) { l.Log(msg, slog.LevelWarn, 
 
 // Log logs a line of the given kind.
 func (l *LogLimiter) Log(kind string, level slog.Level, msg string, args ...any) {
-	switch skipped, isDue := l.count(kind); {
-	case !isDue:
+	switch skipped, due := l.count(kind); {
+	case !due:
 		level = slog.LevelDebug
 	case skipped > 0:
 		args = append(args, "skipped_since_last", skipped)
@@ -48,17 +48,17 @@ func (l *LogLimiter) Log(kind string, level slog.Level, msg string, args ...any)
 
 // count counts a line and reports whether it is due to be logged. If so, it also returns how many lines were
 // skipped before it.
-func (l *LogLimiter) count(kind string) (skipped int, isDue bool) {
+func (l *LogLimiter) count(kind string) (skipped int, due bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()
-	k, isKnown := l.kinds[kind]
+	k, known := l.kinds[kind]
 	if now.Before(k.next) {
 		k.skipped++
 		l.kinds[kind] = k
 		return 0, false
 	}
-	if !isKnown && len(l.kinds) >= maxLogKinds {
+	if !known && len(l.kinds) >= maxLogKinds {
 		clear(l.kinds)
 	}
 	l.kinds[kind] = logKind{next: now.Add(logInterval)}

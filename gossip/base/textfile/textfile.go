@@ -15,19 +15,19 @@ import (
 )
 
 // Read returns the contents of a file, converted to UTF-8 by [Plain]. It returns an error if the file is
-// larger than bytesMax bytes. Other errors come from the file system.
-func Read(path string, bytesMax int64) ([]byte, error) {
+// larger than maxBytes bytes. Other errors come from the file system.
+func Read(path string, maxBytes int64) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	if info, err := f.Stat(); err == nil && info.Size() > bytesMax {
-		return nil, fmt.Errorf("%s is %d bytes; at most %d are allowed", path, info.Size(), bytesMax)
+	if info, err := f.Stat(); err == nil && info.Size() > maxBytes {
+		return nil, fmt.Errorf("%s is %d bytes; at most %d are allowed", path, info.Size(), maxBytes)
 	}
-	text, err := io.ReadAll(io.LimitReader(f, bytesMax+1)) // pipes and devices have no size
-	if int64(len(text)) > bytesMax {
-		return nil, fmt.Errorf("%s exceeds the limit of %d bytes", path, bytesMax)
+	text, err := io.ReadAll(io.LimitReader(f, maxBytes+1)) // pipes and devices have no size
+	if int64(len(text)) > maxBytes {
+		return nil, fmt.Errorf("%s exceeds the limit of %d bytes", path, maxBytes)
 	}
 	return Plain(text), err
 }

@@ -5,7 +5,7 @@ import "sync"
 // Value caches the result of reading a group of files, and reloads them when they change. While they are
 // missing or invalid, the previous result stays in use. It is safe for concurrent use.
 type Value[T any] struct {
-	read func(former T) (T, error)
+	read func(previous T) (T, error)
 
 	mu    sync.Mutex
 	watch *Watch
@@ -15,7 +15,7 @@ type Value[T any] struct {
 
 // NewValue returns a Value for the files in paths, ignoring empty paths. read receives the previous result,
 // which is initially the zero T.
-func NewValue[T any](read func(former T) (T, error), paths ...string) *Value[T] {
+func NewValue[T any](read func(previous T) (T, error), paths ...string) *Value[T] {
 	v := &Value[T]{read: read, watch: NewWatch()}
 	for _, path := range paths {
 		if path != "" {

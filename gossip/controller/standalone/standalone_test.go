@@ -73,7 +73,7 @@ func TestNewStream(t *testing.T) {
 	}
 }
 
-func TestRefusedStreamIsNotStored(t *testing.T) {
+func TestRejectedStreamIsNotStored(t *testing.T) {
 	g := newGateway(1)
 	if err := g.put(t, stream("mqtt", 2)); !errors.Is(err, metadata.ErrNotAllowed) || slices.Contains(g.calls, "store") {
 		t.Errorf("got %v, calls %q; want ErrNotAllowed and no store", err, g.calls)
@@ -92,7 +92,7 @@ func TestUnstoredStreamIsNotVisible(t *testing.T) {
 
 // The local config may have more partitions than the controller allows. The gateway still needs its tables.
 func TestTableBeyondSiteLimits(t *testing.T) {
-	g, name := newGateway(controller.PartitionsMax), metadata.TablePrefix+"sessions"
+	g, name := newGateway(controller.MaxPartitions), metadata.TablePrefix+"sessions"
 	if err := g.put(t, stream(name, 1)); err != nil || !slices.Equal(g.calls, []string{"store", "apply"}) {
 		t.Fatalf("got %v, calls %q; want store, apply", err, g.calls)
 	}

@@ -53,10 +53,10 @@ type Conn[A any] struct {
 type Call[A any] struct {
 	ID   uint32 // set by Start
 	Name string // name of the request, for error messages
-	// Answer and BytesMax are for use by the ReadFunc. They are the value to decode the response into and the
+	// Response and MaxBytes are for use by the ReadFunc. They are the value to decode the response into and the
 	// limit on its size.
-	Answer   A
-	BytesMax int
+	Response A
+	MaxBytes int
 
 	Timeout       time.Duration // applies to the write and, while this is the oldest call, to the response; the connection is closed when it expires
 	WriteDeadline time.Time     // optional earlier deadline for the write
@@ -78,7 +78,7 @@ type Call[A any] struct {
 
 // ReadFunc reads one response. It must check the size before allocating memory. An error closes the
 // connection. oldest returns the oldest pending call, for protocols that respond in order.
-type ReadFunc[A any] func(in *bufio.Reader, oldest func() (Call[A], bool)) (id uint32, answer A, err error)
+type ReadFunc[A any] func(in *bufio.Reader, oldest func() (Call[A], bool)) (id uint32, response A, err error)
 
 // NewConn wraps nc and starts its reader goroutine. Errors are prefixed with name.
 func NewConn[A any](nc net.Conn, name string, read ReadFunc[A]) *Conn[A] {
@@ -194,16 +194,16 @@ func (c *Conn[A]) push(call Call[A], now time.Time) error {
 // is dropped when it arrives.
 func Await[A any](ctx context.Context, start func(done func(A, error)) error) (zero A, err error) {
 	type result struct {
-		answer A
-		err    error
+		response A
+		err      error
 	}
 	results := make(chan result, 1)
-	if err := start(func(answer A, err error) { results <- result{answer, err} }); err != nil {
+	if err := start(func(response A, err error) { results <- result{response, err} }); err != nil {
 		return zero, err
 	}
 	select {
 	case r := <-results:
-		return r.answer, r.err
+		return r.response, r.err
 	case <-ctx.Done():
 		return zero, ctx.Err()
 	}
@@ -226,7 +226,7 @@ func (c *Conn[A]) run(read ReadFunc[A]) {
 func (c *Conn[A]) readAll(read ReadFunc[A]) error {
 	in, oldest := bufio.NewReader(c.nc), c.oldest
 	for {
-		id, answer, err := read(in, oldest)
+		id, response, err := read(in, oldest)
 		if err != nil {
 			return mapTimeout(err)
 		}
@@ -234,7 +234,7 @@ func (c *Conn[A]) readAll(read ReadFunc[A]) error {
 		if done == nil {
 			return fmt.Errorf("response ID %d matches no pending request", id)
 		}
-		done(answer, nil)
+		done(response, nil)
 	}
 }
 

@@ -70,10 +70,10 @@ func (r *Redialer[C]) run(ctx context.Context, a *attempt[C], dial func(context.
 
 // TakeIf removes and returns the connection if there is one and it is stale according to the given function.
 // The caller must close it.
-func (r *Redialer[C]) TakeIf(isStale func(C) bool) (conn C, ok bool) {
+func (r *Redialer[C]) TakeIf(stale func(C) bool) (conn C, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.last == nil || !retry.IsReady(r.last.done) || !isStale(r.last.conn) {
+	if r.last == nil || !retry.IsReady(r.last.done) || !stale(r.last.conn) {
 		return conn, false
 	}
 	conn, r.last = r.last.conn, nil

@@ -33,7 +33,7 @@ func call(ctx context.Context, c *Conn[byte]) (byte, error) {
 
 // A slow call does not delay later ones, and its response is harmless if it arrives after the caller has
 // given up.
-func TestAnswersInAnyOrder(t *testing.T) {
+func TestResponsesInAnyOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, far := dialPipe(t)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -72,7 +72,7 @@ func TestAbandonedCallClosesConn(t *testing.T) {
 // The server receives the last byte of a request only after BeforeLastByte has returned, and never if it
 // returned an error.
 func TestBeforeLastByte(t *testing.T) {
-	for want, verdict := range map[string]error{"request": nil, "reques": errors.New("withdrawn")} {
+	for want, summary := range map[string]error{"request": nil, "reques": errors.New("withdrawn")} {
 		synctest.Test(t, func(t *testing.T) {
 			near, far := net.Pipe()
 			c := NewConn(near, "test", func(in *bufio.Reader, _ func() (Call[byte], bool)) (uint32, byte, error) {
@@ -88,13 +88,13 @@ func TestBeforeLastByte(t *testing.T) {
 			if got = got[:n]; string(got) != "reques" {
 				t.Errorf("before the decision the server got %q, want all but the last byte", got)
 			}
-			decided <- verdict
+			decided <- summary
 			rest, _ := io.ReadAll(far) // until the error or the timeout closes the connection
 			if got = append(got, rest...); string(got) != want {
 				t.Errorf("the server got %q, want %q", got, want)
 			}
-			if err := <-result; verdict != nil && !errors.Is(err, verdict) {
-				t.Errorf("the call completed with %v, want %v", err, verdict)
+			if err := <-result; summary != nil && !errors.Is(err, summary) {
+				t.Errorf("the call completed with %v, want %v", err, summary)
 			}
 		})
 	}
@@ -103,12 +103,12 @@ func TestBeforeLastByte(t *testing.T) {
 func TestRedialer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var r Redialer[*Conn[byte]]
-		dials, refusal := 0, errors.New("refused")
+		dials, rejection := 0, errors.New("refused")
 		dial := func(ctx context.Context) (*Conn[byte], error) {
 			dials++
 			time.Sleep(time.Second)
 			if dials == 1 {
-				return nil, refusal
+				return nil, rejection
 			}
 			c, _ := dialPipe(t)
 			return c, ctx.Err()
@@ -125,7 +125,7 @@ func TestRedialer(t *testing.T) {
 		}
 		var others sync.WaitGroup
 		others.Go(func() { r.Get(t.Context(), dial) })
-		get("two callers", time.Hour, refusal, 1)
+		get("two callers", time.Hour, rejection, 1)
 		others.Wait()
 		if !r.HasFailed() {
 			t.Error("HasFailed is false after a failed dial")

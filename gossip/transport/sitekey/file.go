@@ -7,8 +7,8 @@ import (
 	"cistern/gossip/base/atomicfile"
 )
 
-// KeysMax is the maximum number of keys in a key file. During a key rotation the file holds two.
-const KeysMax = 4
+// MaxKeys is the maximum number of keys in a key file. During a key rotation the file holds two.
+const MaxKeys = 4
 
 // Load returns the newest key in a key file. It returns the same errors as [LoadAll].
 func Load(path string) (Key, error) {
@@ -44,8 +44,8 @@ func parseAll(text string) (keys []Key, err error) {
 		}
 		keys = append(keys, k)
 	}
-	if len(keys) == 0 || len(keys) > KeysMax {
-		return nil, fmt.Errorf("found %d keys, want 1 to %d, one per line", len(keys), KeysMax)
+	if len(keys) == 0 || len(keys) > MaxKeys {
+		return nil, fmt.Errorf("found %d keys, want 1 to %d, one per line", len(keys), MaxKeys)
 	}
 	return keys, nil
 }
@@ -53,11 +53,11 @@ func parseAll(text string) (keys []Key, err error) {
 // Add generates a key and adds it to a key file as the newest one. A gateway can connect to any gateway with
 // which it shares a key.
 //
-// Add fails if the file already holds KeysMax keys. Other errors come from [LoadAll] or the file system.
+// Add fails if the file already holds MaxKeys keys. Other errors come from [LoadAll] or the file system.
 func Add(path string) (added Key, err error) {
 	keys, err := LoadAll(path)
-	if err == nil && len(keys) == KeysMax {
-		err = fmt.Errorf("site key: %s already has %d keys; remove the old ones first", path, KeysMax)
+	if err == nil && len(keys) == MaxKeys {
+		err = fmt.Errorf("site key: %s already has %d keys; remove the old ones first", path, MaxKeys)
 	}
 	if err == nil {
 		added, err = Generate()

@@ -92,7 +92,7 @@ func TestAddAndDrop(t *testing.T) {
 		t.Fatal(err)
 	}
 	want(second, first)
-	for range KeysMax - 2 {
+	for range MaxKeys - 2 {
 		if _, err := Add(path); err != nil {
 			t.Error(err)
 		}
@@ -101,8 +101,8 @@ func TestAddAndDrop(t *testing.T) {
 		t.Error("Add accepted more than KeysMax keys")
 	}
 	last, err := Load(path)
-	if kept, dropped, dropErr := Drop(path); err != nil || dropErr != nil || dropped != KeysMax-1 || !kept.Equal(last) {
-		t.Errorf("got %d dropped keys, %v, %v, want %d, without the newest", dropped, err, dropErr, KeysMax-1)
+	if kept, dropped, dropErr := Drop(path); err != nil || dropErr != nil || dropped != MaxKeys-1 || !kept.Equal(last) {
+		t.Errorf("got %d dropped keys, %v, %v, want %d, without the newest", dropped, err, dropErr, MaxKeys-1)
 	}
 	want(last)
 }
@@ -154,7 +154,7 @@ func TestDerivedSecrets(t *testing.T) {
 	}
 }
 
-func TestAuthorityIsDeterministic(t *testing.T) {
+func TestCAIsDeterministic(t *testing.T) {
 	k := generate(t)
 	a, _, err := k.deriveCA()
 	if err != nil {
@@ -280,7 +280,7 @@ func TestWrongClock(t *testing.T) {
 }
 
 func TestNames(t *testing.T) {
-	for _, good := range []string{"a", "gw-1", "shed.north", "A_b", strings.Repeat("x", NameBytesMax), "_x", "7"} {
+	for _, good := range []string{"a", "gw-1", "shed.north", "A_b", strings.Repeat("x", MaxNameBytes), "_x", "7"} {
 		if err := CheckName(good); err != nil {
 			t.Error(err)
 		}
@@ -289,7 +289,7 @@ func TestNames(t *testing.T) {
 			t.Errorf("%s: client: %v, server: %v", good, cErr, sErr)
 		}
 	}
-	for _, bad := range []string{"", ".", "-a", "a-", "a..b", "a b", "ä", "a/b", serverName, strings.Repeat("x", NameBytesMax+1)} {
+	for _, bad := range []string{"", ".", "-a", "a-", "a..b", "a b", "ä", "a/b", serverName, strings.Repeat("x", MaxNameBytes+1)} {
 		if _, err := (Key{}).TLS(bad); err == nil {
 			t.Errorf("%q: accepted, want an error", bad)
 		}

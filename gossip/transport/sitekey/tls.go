@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// NameBytesMax is the maximum length of a gateway name, which appears in the gateway's certificate.
-const NameBytesMax = 63
+// MaxNameBytes is the maximum length of a gateway name, which appears in the gateway's certificate.
+const MaxNameBytes = 63
 
 // serverName appears in every certificate alongside the gateway's name. Gateways are dialed by address, so
 // TLS verifies the certificate against this name.
@@ -30,14 +30,14 @@ var (
 
 // CheckName returns an error if name is not a valid gateway name.
 func CheckName(name string) error {
-	badLength := name == "" || len(name) > NameBytesMax
+	badLength := name == "" || len(name) > MaxNameBytes
 	badPunctuation := strings.Contains(name, "..") || strings.Trim(name, ".-") != name
 	bad := badLength || badPunctuation || name == serverName
 	for _, r := range name {
 		bad = bad || !strings.ContainsRune("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-", r)
 	}
 	if bad {
-		return fmt.Errorf("gateway name %q: must be 1 to %d characters from A-Z a-z 0-9 . _ - and must not start or end with a dot or dash", name, NameBytesMax)
+		return fmt.Errorf("gateway name %q: must be 1 to %d characters from A-Z a-z 0-9 . _ - and must not start or end with a dot or dash", name, MaxNameBytes)
 	}
 	return nil
 }
@@ -148,15 +148,15 @@ func PeerKey(s tls.ConnectionState) ed25519.PublicKey {
 // Explain returns [ErrKeyMismatch] if err is a handshake failure caused by different site keys. Otherwise it
 // returns err.
 func Explain(err error) error {
-	if _, isUnknown := errors.AsType[x509.UnknownAuthorityError](err); isUnknown || refusedByPeer(err) {
+	if _, unknown := errors.AsType[x509.UnknownAuthorityError](err); unknown || rejectedByPeer(err) {
 		return ErrKeyMismatch
 	}
 	return err
 }
 
-// refusedByPeer reports whether err is the TLS alert from a peer that rejected our certificate. It matches
+// rejectedByPeer reports whether err is the TLS alert from a peer that rejected our certificate. It matches
 // the text because crypto/tls does not export the type.
-func refusedByPeer(err error) bool {
+func rejectedByPeer(err error) bool {
 	var op *net.OpError
 	if !errors.As(err, &op) || op.Op != "remote error" {
 		return false

@@ -10,8 +10,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Answer is the answer of another replica to a request for records.
-type Answer struct {
+// Response is the answer of another replica to a request for records.
+type Response struct {
 	Records []byte // whole batches; the first contains the requested offset
 	Lacks   bool   // the replica does not have the first record
 	Resume  int64  // with Lacks: the next offset that it has, 0: none
@@ -97,12 +97,12 @@ func wanted(raw []byte, at, last int64) (b []byte, next int64) {
 
 // recall requests records from a gateway, unless that gateway left a request unanswered during the last
 // silence. After an error it may have the records.
-func (r *Repairer) recall(ctx context.Context, n metadata.NodeID, id metadata.PartitionID, at int64) (Answer, error) {
+func (r *Repairer) recall(ctx context.Context, n metadata.NodeID, id metadata.PartitionID, at int64) (Response, error) {
 	r.mu.Lock()
 	until := r.silent[n]
 	r.mu.Unlock()
 	if until > r.cfg.Now() {
-		return Answer{}, errors.New("it did not answer a moment ago")
+		return Response{}, errors.New("it did not answer a moment ago")
 	}
 	a, err := r.cfg.Site.Recall(ctx, n, id, at, pieceBytes)
 	switch {

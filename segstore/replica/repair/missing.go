@@ -47,9 +47,9 @@ func (r *Repairer) RepairAll(ctx context.Context, id metadata.PartitionID, log *
 	nowhere := int64(0)
 	for at := int64(0); ctx.Err() == nil; {
 		first, last, ok, err := log.Hole(at)
-		_, isUnreadable := errors.AsType[*segstore.UnreadableError](err)
+		_, unreadable := errors.AsType[*segstore.UnreadableError](err)
 		switch {
-		case isUnreadable: // Run fetches them
+		case unreadable: // Run fetches them
 			first = at
 		case err != nil || !ok:
 			done()

@@ -21,10 +21,10 @@ var partition = metadata.PartitionID{Stream: "s"}
 
 // fakeSite has one log here. All other replicas give the same answer.
 type fakeSite struct {
-	log    *segstore.Log
-	stored [][]byte // its batches, of ten records each
-	others []metadata.NodeID
-	answer *Answer // nil: the others are unreachable
+	log      *segstore.Log
+	stored   [][]byte // its batches, of ten records each
+	others   []metadata.NodeID
+	response *Response // nil: the others are unreachable
 }
 
 func (s *fakeSite) Others(metadata.PartitionID) ([]metadata.NodeID, bool) { return s.others, true }
@@ -35,11 +35,11 @@ func (s *fakeSite) Logs() map[metadata.PartitionID]*segstore.Log {
 	return map[metadata.PartitionID]*segstore.Log{partition: s.log}
 }
 
-func (s *fakeSite) Recall(context.Context, metadata.NodeID, metadata.PartitionID, int64, int) (Answer, error) {
-	if s.answer == nil {
-		return Answer{}, errors.New("no connection")
+func (s *fakeSite) Recall(context.Context, metadata.NodeID, metadata.PartitionID, int64, int) (Response, error) {
+	if s.response == nil {
+		return Response{}, errors.New("no connection")
 	}
-	return *s.answer, nil
+	return *s.response, nil
 }
 
 // newRepairer returns a Repairer for a log of 20 batches, of which flash has lost the sixth and the twelfth.
@@ -79,19 +79,19 @@ func newRepairer(t *testing.T, others ...metadata.NodeID) (*Repairer, *fakeSite)
 }
 
 // A replica answers with other bytes than the lost ones. They are refused, and the lost records are not given up.
-func TestRepairRefusesOtherRecords(t *testing.T) {
+func TestRepairRejectsOtherRecords(t *testing.T) {
 	r, site := newRepairer(t, 2)
 	good := site.stored[5]
 	damaged, epoch := bytes.Clone(good), bytes.Clone(good)
 	damaged[len(damaged)-1] ^= 1
 	batch.Stamp(epoch, 50, site.log.Epoch()+1)
 	for name, raw := range map[string][]byte{"damaged": damaged, "another epoch": epoch, "random bytes": bytes.Repeat([]byte{7}, 200), "no records": nil} {
-		site.answer = &Answer{Records: raw}
+		site.response = &Response{Records: raw}
 		if got := r.fetchPiece(t.Context(), partition, 50, 59); got.readable != 0 || got.err == nil {
 			t.Errorf("%s: got %+v, want no records and an error: without one the lost records are given up", name, got)
 		}
 	}
-	site.answer = &Answer{Records: good}
+	site.response = &Response{Records: good}
 	if got := r.fetchPiece(t.Context(), partition, 50, 59); got.readable != 10 || got.kept != 10 || got.next != 60 {
 		t.Errorf("the lost batch: %+v, want 10 readable records", got)
 	}
@@ -127,7 +127,7 @@ func TestScrubPause(t *testing.T) {
 		round, want time.Duration
 	}{
 		{kept / 2, time.Hour / 2, time.Hour / 4}, {kept, time.Hour / 2, time.Hour / 2}, {10 * kept, time.Hour / 2, time.Hour / 2},
-		{0, time.Hour / 2, scrubPauseMin}, {kept, 10 * 365 * 24 * time.Hour, scrubPauseMax},
+		{0, time.Hour / 2, minScrubPause}, {kept, 10 * 365 * 24 * time.Hour, maxScrubPause},
 	} {
 		s := &scrubber{Repairer: r, roundTime: test.round}
 		if got := s.pause(test.read); got.Round(time.Minute) != test.want.Round(time.Minute) {

@@ -26,7 +26,7 @@ const (
 
 // Limits of a Repairer.
 const (
-	lossesMax  = 1024             // lost ranges in memory; others are added when readers retry
+	maxLosses  = 1024             // lost ranges in memory; others are added when readers retry
 	pieceBytes = 256 << 10        // of records in one request
 	resultKept = time.Minute      // how long a result counts
 	storeRetry = 20 * time.Second // between attempts to store records that are read from memory
@@ -101,7 +101,7 @@ type Site interface {
 	Others(p metadata.PartitionID) (nodes []metadata.NodeID, known bool)
 	NameOf(n metadata.NodeID) string
 	// Recall requests records from a gateway. An error means that no answer came.
-	Recall(ctx context.Context, from metadata.NodeID, p metadata.PartitionID, offset int64, maxBytes int) (Answer, error)
+	Recall(ctx context.Context, from metadata.NodeID, p metadata.PartitionID, offset int64, maxBytes int) (Response, error)
 	// Repaired is called when the records from first to next-1 can be read again.
 	Repaired(p metadata.PartitionID, first, next int64)
 }
@@ -176,9 +176,9 @@ func (r *Repairer) schedule(k lossKey, last int64) State {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now, e := r.cfg.Now(), r.losses[k]
-	if e == nil && len(r.losses) >= lossesMax {
+	if e == nil && len(r.losses) >= maxLosses {
 		maps.DeleteFunc(r.losses, func(_ lossKey, e *loss) bool { return e.due == never || now-e.needed > resultKept })
-		if len(r.losses) >= lossesMax {
+		if len(r.losses) >= maxLosses {
 			return Underway
 		}
 	}

@@ -16,8 +16,8 @@ import (
 // Limits of scrubbing.
 const (
 	scrubBytes    = 256 << 10 // read at a time
-	scrubPauseMin = 20 * time.Millisecond
-	scrubPauseMax = time.Hour // the logs may grow meanwhile
+	minScrubPause = 20 * time.Millisecond
+	maxScrubPause = time.Hour // the logs may grow meanwhile
 )
 
 // scrubber reads all replicas on this gateway, slowly and one after another, and then starts again.
@@ -59,7 +59,7 @@ func (s *scrubber) pause(read int64) time.Duration {
 		kept += log.Bytes()
 	}
 	share := min(float64(read)/float64(max(kept, 1)), 1)
-	return min(max(time.Duration(share*float64(s.roundTime)), scrubPauseMin), scrubPauseMax)
+	return min(max(time.Duration(share*float64(s.roundTime)), minScrubPause), maxScrubPause)
 }
 
 // readNext reads the next piece, and returns its size.
@@ -72,15 +72,15 @@ func (s *scrubber) readNext() (read int64) {
 	return scrubBytes // all are empty
 }
 
-// read reads up to sizeMax bytes from p on, at least one batch, and calls Repair for lost records. It
+// read reads up to maxSize bytes from p on, at least one batch, and calls Repair for lost records. It
 // returns the place behind them. At the end of a replica that is offset 0 of the next one.
-func (s *scrubber) read(p place, sizeMax int) (next place, read int64) {
+func (s *scrubber) read(p place, maxSize int) (next place, read int64) {
 	log := s.cfg.Site.Logs()[p.id]
 	if log == nil || p.offset >= log.HighWatermark() {
 		return s.after(p.id), 0
 	}
 	p.offset = max(p.offset, log.StartOffset())
-	raw, err := log.Read(p.offset, nil, sizeMax)
+	raw, err := log.Read(p.offset, nil, maxSize)
 	read = int64(len(raw))
 	s.scrubbed.Add(read)
 	lost, unreadable := (*segstore.CorruptError)(nil), (*segstore.UnreadableError)(nil)

@@ -36,11 +36,11 @@ type Log struct {
 	used          time.Time                     // when it was last requested
 	avoided       map[metadata.NodeID]time.Time // gateways that did not answer, and until when they get no requests
 
-	isRefreshing bool          // runRefreshes runs
-	nextRefresh  chan struct{} // for the callers of Refresh whose request was not sent yet; nil if there are none
-	remoteEnd    int64         // the end of the replica that has answered the last Refresh
-	verifiedAt   time.Time     // when the last finished requests of Verify were sent
-	verifying    chan struct{} // closed when the open ones have finished; nil if none are open
+	refreshing  bool          // runRefreshes runs
+	nextRefresh chan struct{} // for the callers of Refresh whose request was not sent yet; nil if there are none
+	remoteEnd   int64         // the end of the replica that has answered the last Refresh
+	verifiedAt  time.Time     // when the last finished requests of Verify were sent
+	verifying   chan struct{} // closed when the open ones have finished; nil if none are open
 }
 
 // Open returns a partition's log as soon as its high watermark is known. Of the log's methods, only Read may wait.
@@ -228,34 +228,34 @@ func (l *Log) StartOffset() int64 {
 
 // Read appends whole batches to buf, as segstore.Log.Read does. A *segstore.CorruptError means that no replica
 // has the records. After other errors they may be read later, unless they are below StartOffset.
-func (l *Log) Read(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+func (l *Log) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 	l.mu.Lock()
 	log := l.log
 	if log == nil || offset < log.StartOffset() || offset >= log.HighWatermark() {
 		log = nil
-		if out, ok := l.takePrefetched(offset, buf, sizeMax); ok {
+		if out, ok := l.takePrefetched(offset, buf, maxSize); ok {
 			l.mu.Unlock()
 			return out, nil
 		}
 	}
 	l.mu.Unlock()
 	if log != nil {
-		return l.cfg.Replicas.ReadCommitted(log, offset, buf, sizeMax)
+		return l.cfg.Replicas.ReadCommitted(log, offset, buf, maxSize)
 	}
-	return l.readRemote(offset, buf, sizeMax)
+	return l.readRemote(offset, buf, maxSize)
 }
 
 // takePrefetched appends records from earlier answers, if the one at offset is among them. mu is held.
-func (l *Log) takePrefetched(offset int64, buf []byte, sizeMax int) (out []byte, ok bool) {
+func (l *Log) takePrefetched(offset int64, buf []byte, maxSize int) (out []byte, ok bool) {
 	rest := l.prefetched
 	for len(rest) > 0 {
 		h, err := batch.ParseHeader(rest)
-		if err != nil || h.Size() > len(rest) || h.BaseOffset > offset && !ok || ok && h.Size() > sizeMax {
+		if err != nil || h.Size() > len(rest) || h.BaseOffset > offset && !ok || ok && h.Size() > maxSize {
 			break
 		}
 		if h.NextOffset() > offset {
 			buf, ok = append(buf, rest[:h.Size()]...), true
-			sizeMax -= h.Size()
+			maxSize -= h.Size()
 		}
 		rest = rest[h.Size():]
 	}

@@ -26,10 +26,10 @@ func (l *Log) Refresh() <-chan struct{} {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.isRefreshing && !l.cfg.Replicas.Go(l.runRefreshes) {
+	if !l.refreshing && !l.cfg.Replicas.Go(l.runRefreshes) {
 		return nil // the gateway is stopping
 	}
-	l.isRefreshing = true
+	l.refreshing = true
 	if l.nextRefresh == nil {
 		l.nextRefresh = make(chan struct{})
 	}
@@ -77,7 +77,7 @@ func (l *Log) runRefreshes(ctx context.Context) {
 	for {
 		l.mu.Lock()
 		done := l.nextRefresh
-		l.nextRefresh, l.isRefreshing = nil, done != nil
+		l.nextRefresh, l.refreshing = nil, done != nil
 		l.mu.Unlock()
 		if done == nil {
 			return
@@ -159,7 +159,7 @@ func (l *Log) Verify() <-chan struct{} {
 // startVerifying sends the requests of Verify, unless the gateway is stopping. mu is held.
 func (l *Log) startVerifying(sources []metadata.NodeID) {
 	began, done := time.Now(), make(chan struct{}) // the process may be frozen again before the answer
-	isRunning := l.cfg.Replicas.Go(func(ctx context.Context) {
+	running := l.cfg.Replicas.Go(func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, verifyTimeout)
 		defer cancel()
 		l.refreshFromAny(ctx, sources)
@@ -168,7 +168,7 @@ func (l *Log) startVerifying(sources []metadata.NodeID) {
 		l.verifiedAt, l.verifying = began, nil
 		close(done)
 	})
-	if isRunning {
+	if running {
 		l.verifying = done
 	}
 }

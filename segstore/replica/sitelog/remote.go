@@ -24,8 +24,8 @@ const (
 	readWait       = 10 * time.Second // how long a read from other gateways may take
 	logKept        = 30 * time.Second // how long a log without watchers is kept up to date
 	sourceAvoid    = 10 * time.Second // how long a gateway that did not answer gets no requests, unless metadata changes
-	prefetchMax    = 1 << 20          // bytes of prefetched records of all logs; one batch may exceed it
-	prefetchLogMax = 64 << 10         // of one log
+	maxPrefetch    = 1 << 20          // bytes of prefetched records of all logs; one batch may exceed it
+	maxPrefetchLog = 64 << 10         // of one log
 )
 
 var errBehind = errors.New("its replica is behind")
@@ -36,15 +36,15 @@ type Replicas interface {
 	Self() (metadata.NodeID, uint64)
 	Others(p metadata.PartitionID) (nodes []metadata.NodeID, known bool)
 	Readable(p metadata.PartitionID) (log *segstore.Log, inSync bool)
-	ReadCommitted(log *segstore.Log, offset int64, buf []byte, sizeMax int) ([]byte, error)
+	ReadCommitted(log *segstore.Log, offset int64, buf []byte, maxSize int) ([]byte, error)
 	SetReaders(replica.Readers)
 	Go(func(context.Context)) bool
 }
 
 // Peers is the part of replica.Peers that reads.
 type Peers interface {
-	Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadAnswer, error)
-	Recall(ctx context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallAnswer, error)
+	Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadResponse, error)
+	Recall(ctx context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallResponse, error)
 }
 
 // Config of Logs. All fields are required.
@@ -74,7 +74,7 @@ type sourcePoll struct {
 	// Logs.mu guards these fields:
 	logs   map[metadata.PartitionID]requestedLog
 	cancel context.CancelFunc // ends the open request
-	isOld  bool               // a log is missing in the session
+	old    bool               // a log is missing in the session
 }
 
 // requestedLog is a log with the offset of its last request.
@@ -158,7 +158,7 @@ func (l *Logs) Update() {
 				l.polls[n] = p
 			}
 		case p.cancel != nil && p.logs[log.id].Log != log:
-			p.isOld = true
+			p.old = true
 			p.cancel()
 		}
 	}
@@ -215,12 +215,12 @@ func (l *Logs) poll(ctx context.Context, n metadata.NodeID, p *sourcePoll) {
 			return
 		}
 		a, err := l.cfg.Peers.Read(polling, l.cfg.Replicas.Image().Members[n], request)
-		isInterrupted := polling.Err() != nil
+		interrupted := polling.Err() != nil
 		cancel()
 		switch {
 		case err == nil:
-			l.handleAnswer(n, p, a)
-		case isInterrupted:
+			l.handleResponse(n, p, a)
+		case interrupted:
 			p.session.Reset()
 		default:
 			p.session.Reset()
@@ -238,7 +238,7 @@ func (l *Logs) request(n metadata.NodeID, p *sourcePoll, cancel context.CancelFu
 	self, _ := l.cfg.Replicas.Self()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if p.isOld {
+	if p.old {
 		p.session.Reset()
 	}
 	for _, log := range p.outside {
@@ -250,7 +250,7 @@ func (l *Logs) request(n metadata.NodeID, p *sourcePoll, cancel context.CancelFu
 		request.Session = replica.NoFetchSession
 	}
 	due := p.outside
-	p.outside, p.cancel, p.isOld = nil, cancel, false
+	p.outside, p.cancel, p.old = nil, cancel, false
 	if request.Session.ID == 0 {
 		due, p.logs = slices.Collect(maps.Values(l.logs)), map[metadata.PartitionID]requestedLog{}
 	}
@@ -272,7 +272,7 @@ func (l *Logs) request(n metadata.NodeID, p *sourcePoll, cancel context.CancelFu
 
 // prefetchRoom returns the bytes that may still be prefetched. l.mu is held.
 func (l *Logs) prefetchRoom() int {
-	room := prefetchMax
+	room := maxPrefetch
 	for log := range l.prefetching {
 		bytes := log.prefetchedBytes()
 		if bytes == 0 || l.logs[log.id] != log {
@@ -294,15 +294,15 @@ func (l *Log) prefetchedBytes() int {
 func (l *Log) next() replica.ReadFrom {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	f := replica.ReadFrom{Partition: l.id, Offset: l.hw, HighWatermark: l.hw, MaxBytes: max(0, prefetchLogMax-len(l.prefetched))}
+	f := replica.ReadFrom{Partition: l.id, Offset: l.hw, HighWatermark: l.hw, MaxBytes: max(0, maxPrefetchLog-len(l.prefetched))}
 	if !retry.IsReady(l.known) {
 		f.HighWatermark, f.MaxBytes = -1, 0 // request the bounds at once
 	}
 	return f
 }
 
-func (l *Logs) handleAnswer(n metadata.NodeID, p *sourcePoll, a *replica.ReadAnswer) {
-	p.session.Answered(a.SessionID)
+func (l *Logs) handleResponse(n metadata.NodeID, p *sourcePoll, a *replica.ReadResponse) {
+	p.session.Responded(a.SessionID)
 	failed := false
 	for i := range a.Partitions {
 		x := &a.Partitions[i]
@@ -341,12 +341,12 @@ func (l *Log) handleResult(x *replica.ReadResult, offset int64) {
 }
 
 // readRemote reads records from the first gateway that has them.
-func (l *Log) readRemote(offset int64, buf []byte, sizeMax int) ([]byte, error) {
+func (l *Log) readRemote(offset int64, buf []byte, maxSize int) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), readWait)
 	defer cancel()
 	failed := fmt.Errorf("%s: %w from a gateway with a replica", l.id, replica.ErrUnreachable)
-	sizeMax = max(1, sizeMax)
-	request := &replica.ReadRequest{Session: replica.NoFetchSession, MaxBytes: sizeMax, Partitions: []replica.ReadFrom{{Partition: l.id, Offset: offset, HighWatermark: -1, MaxBytes: sizeMax}}}
+	maxSize = max(1, maxSize)
+	request := &replica.ReadRequest{Session: replica.NoFetchSession, MaxBytes: maxSize, Partitions: []replica.ReadFrom{{Partition: l.id, Offset: offset, HighWatermark: -1, MaxBytes: maxSize}}}
 	for _, n := range l.sources() {
 		a, err := l.cfg.Peers.Read(ctx, l.cfg.Replicas.Image().Members[n], request)
 		if err == nil && len(a.Partitions) != 1 {

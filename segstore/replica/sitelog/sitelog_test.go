@@ -66,11 +66,11 @@ func (site *testSite) attach(n metadata.NodeID) {
 	site.logs[n], site.silent[n] = logs, false
 }
 
-func (site *testSite) setSilent(isSilent bool, nodes ...metadata.NodeID) {
+func (site *testSite) setSilent(silent bool, nodes ...metadata.NodeID) {
 	site.mu.Lock()
 	defer site.mu.Unlock()
 	for _, n := range nodes {
-		site.silent[n] = isSilent
+		site.silent[n] = silent
 	}
 }
 
@@ -130,7 +130,7 @@ func (p testPeers) at(to metadata.Member) *replica.Manager {
 	return p.logs[to.ID].cfg.Replicas.(*replica.Manager)
 }
 
-func (p testPeers) Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadAnswer, error) {
+func (p testPeers) Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadResponse, error) {
 	if m := p.at(to); m != nil {
 		p.listed.Add(int64(len(r.Partitions)))
 		a := m.Read(ctx, r)
@@ -144,7 +144,7 @@ func (p testPeers) Read(ctx context.Context, to metadata.Member, r *replica.Read
 	return nil, replica.ErrUnreachable
 }
 
-func (p testPeers) Recall(_ context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallAnswer, error) {
+func (p testPeers) Recall(_ context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallResponse, error) {
 	if m := p.at(to); m != nil {
 		return m.Recall(r), nil
 	}
@@ -199,7 +199,7 @@ func (s *subscriber) read() error {
 			s.t.Error(err)
 		}
 		h, _ := batch.ParseHeader(one)
-		for r, err := range batch.Records(one, batch.DecodedBytesMax) {
+		for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
 			if want := fmt.Sprint(h.BaseOffset); err != nil || r.Offset == next && string(r.Value) != want || r.Offset > next {
 				s.t.Errorf("offset %d has %q, want %q; %v", r.Offset, r.Value, want, err)
 			}
@@ -291,7 +291,7 @@ func TestUnusedLogsAreRemoved(t *testing.T) {
 		for _, n := range site.nodes() {
 			site.subscribe(n, p).stop()
 		}
-		time.Sleep(logKept + replica.FetchWaitMax + time.Second)
+		time.Sleep(logKept + replica.MaxFetchWait + time.Second)
 		for n, logs := range site.logs {
 			logs.mu.Lock()
 			if len(logs.logs)+len(logs.polls) > 0 {
@@ -316,7 +316,7 @@ func TestSubscribersGetRecordsAtOnce(t *testing.T) {
 				site.subscribe(n, metadata.PartitionID{Stream: p.Stream, Partition: 1 + quiet})
 			}
 		}
-		time.Sleep(replica.FetchWaitMax + time.Second) // the open requests of followers have HasSubscribers then
+		time.Sleep(replica.MaxFetchWait + time.Second) // the open requests of followers have HasSubscribers then
 		before := site.listed.Load()
 		for range records {
 			site.produce(p, 1)
@@ -372,27 +372,27 @@ func TestEndsBefore(t *testing.T) {
 		if epoch, end, ok := site.open(site.state(p).Leader, p).EndOffsetForEpoch(site.state(p).LeaderEpoch); !ok || end != 3 {
 			t.Errorf("got epoch %d up to %d, %t, want the end 3", epoch, end, ok)
 		}
-		for _, othersAnswer := range []bool{true, false} {
-			site.setSilent(!othersAnswer, site.nodes()...)
+		for _, othersResponse := range []bool{true, false} {
+			site.setSilent(!othersResponse, site.nodes()...)
 			for _, n := range site.nodes() {
 				log := site.open(n, p)
-				if last, behind := log.EndsBefore(t.Context(), 3), log.EndsBefore(t.Context(), 4); last || behind != othersAnswer {
-					t.Errorf("others answer: %t; gateway %d reports %t for the last record and %t for the next", othersAnswer, n, last, behind)
+				if last, behind := log.EndsBefore(t.Context(), 3), log.EndsBefore(t.Context(), 4); last || behind != othersResponse {
+					t.Errorf("others answer: %t; gateway %d reports %t for the last record and %t for the next", othersResponse, n, last, behind)
 				}
 			}
 		}
 	})
 }
 
-// unregistered has no in-sync replica until isRegistered is set, like a gateway that has just started.
+// unregistered has no in-sync replica until registered is set, like a gateway that has just started.
 type unregistered struct {
 	Replicas
-	isRegistered atomic.Bool
+	registered atomic.Bool
 }
 
 func (u *unregistered) Readable(p metadata.PartitionID) (*segstore.Log, bool) {
 	log, inSync := u.Replicas.Readable(p)
-	return log, inSync && u.isRegistered.Load()
+	return log, inSync && u.registered.Load()
 }
 
 func TestOpenReturnsWhenTheReplicaHereIsInSync(t *testing.T) {
@@ -409,7 +409,7 @@ func TestOpenReturnsWhenTheReplicaHereIsInSync(t *testing.T) {
 		if len(opened) > 0 {
 			t.Fatal("Open has returned before the high watermark was known")
 		}
-		replicas.isRegistered.Store(true)
+		replicas.registered.Store(true)
 		logs.MetadataChanged()
 		synctest.Wait()
 		if len(opened) == 0 {
@@ -433,7 +433,7 @@ func TestSubscriberWakesWhenTheReplicaHereIsInSync(t *testing.T) {
 		if next := s.next.Load(); next != 0 {
 			t.Fatalf("the subscriber is at offset %d before the replica is in sync, want 0", next)
 		}
-		replicas.isRegistered.Store(true)
+		replicas.registered.Store(true)
 		site.logs[1].MetadataChanged()
 		s.await(3)
 	})

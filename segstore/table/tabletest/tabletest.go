@@ -39,12 +39,12 @@ type Gateway struct {
 	Replicas *replica.Manager
 	Store    *segstore.Store
 
-	disk  *vfstest.PowerCut
-	stop  func() // nil while the gateway is stopped
-	isCut bool   // the gateway can't reach the others
+	disk *vfstest.PowerCut
+	stop func() // nil while the gateway is stopped
+	cut  bool   // the gateway can't reach the others
 }
 
-// New returns a site with running gateways. c must set the table's Name and may set BytesMax and Choose.
+// New returns a site with running gateways. c must set the table's Name and may set MaxBytes and Choose.
 func New(t testing.TB, gateways int, c table.Config) *Site {
 	s := &Site{t: t, config: c, image: metadata.NewImage()}
 	for i := range gateways {
@@ -92,7 +92,7 @@ func (s *Site) Propose(c metadata.Change) metadata.Result {
 	image, r := controller.Apply(s.image, s.image.Index+1, c)
 	s.image = image
 	for _, g := range s.Gateways {
-		if g.IsOn() && !g.isCut {
+		if g.IsOn() && !g.cut {
 			s.apply(g)
 		}
 	}
@@ -110,7 +110,7 @@ func (s *Site) apply(g *Gateway) {
 func (s *Site) Decide() {
 	var live []controller.Liveness
 	for _, g := range s.Gateways {
-		live = append(live, controller.Liveness{Name: g.Name, Alive: g.IsOn() && !g.isCut, For: time.Hour})
+		live = append(live, controller.Liveness{Name: g.Name, Alive: g.IsOn() && !g.cut, For: time.Hour})
 	}
 	for _, c := range controller.Decide(time.Now(), s.Image(), live, controller.DefaultPolicy()) {
 		s.Propose(c)
@@ -125,7 +125,7 @@ func (s *Site) Start(g *Gateway) {
 		}
 	}
 	var err error
-	g.Store, err = segstore.Open(segstore.Config{Dir: "store", FS: g.disk, SegmentBytes: segstore.SegmentBytesMin, MaxBytes: 1000 * segstore.SegmentBytesMin})
+	g.Store, err = segstore.Open(segstore.Config{Dir: "store", FS: g.disk, SegmentBytes: segstore.MinSegmentBytes, MaxBytes: 1000 * segstore.MinSegmentBytes})
 	must(err)
 	p := &peers{s, g}
 	g.Replicas = replica.NewManager(replica.Config{Store: g.Store, Peers: p, Controller: p, MinInsync: controller.MinInsync})
@@ -142,7 +142,7 @@ func (s *Site) Start(g *Gateway) {
 	}
 	store := g.Store
 	s.mu.Lock()
-	g.isCut = false
+	g.cut = false
 	g.stop = func() {
 		records.Close()
 		cancel()
@@ -191,7 +191,7 @@ func (s *Site) fence(g *Gateway) {
 // Cut disconnects a gateway from the others and fences it.
 func (s *Site) Cut(g *Gateway) {
 	s.mu.Lock()
-	g.isCut = true
+	g.cut = true
 	s.mu.Unlock()
 	s.fence(g)
 }
@@ -199,7 +199,7 @@ func (s *Site) Cut(g *Gateway) {
 // Heal reverses a Cut.
 func (s *Site) Heal(g *Gateway) {
 	s.mu.Lock()
-	g.isCut = false
+	g.cut = false
 	s.apply(g)
 	s.mu.Unlock()
 	s.register(g)
@@ -216,7 +216,7 @@ func (p *peers) at(to metadata.NodeID) *replica.Manager {
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()
 	g := p.s.Gateways[to-1]
-	partitioned := g != p.from && (g.isCut || p.from.isCut)
+	partitioned := g != p.from && (g.cut || p.from.cut)
 	if !g.IsOn() || partitioned {
 		return nil
 	}
@@ -226,16 +226,16 @@ func (p *peers) at(to metadata.NodeID) *replica.Manager {
 // Propose implements replica.Controller.
 func (p *peers) Propose(_ context.Context, c metadata.Change) (metadata.Result, error) {
 	p.s.mu.Lock()
-	isCut := p.from.isCut
+	cut := p.from.cut
 	p.s.mu.Unlock()
-	if isCut {
+	if cut {
 		return metadata.Result{}, replica.ErrNoLeader
 	}
 	return p.s.Propose(c), nil
 }
 
 // Fetch and the methods that follow implement replica.Peers.
-func (p *peers) Fetch(ctx context.Context, to metadata.Member, r *replica.FetchRequest) (*replica.FetchAnswer, error) {
+func (p *peers) Fetch(ctx context.Context, to metadata.Member, r *replica.FetchRequest) (*replica.FetchResponse, error) {
 	m := p.at(to.ID)
 	if m == nil {
 		return nil, replica.ErrNoLeader
@@ -244,7 +244,7 @@ func (p *peers) Fetch(ctx context.Context, to metadata.Member, r *replica.FetchR
 	return a, ctx.Err()
 }
 
-func (p *peers) Recall(_ context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallAnswer, error) {
+func (p *peers) Recall(_ context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallResponse, error) {
 	m := p.at(to.ID)
 	if m == nil {
 		return nil, replica.ErrNoLeader
@@ -252,7 +252,7 @@ func (p *peers) Recall(_ context.Context, to metadata.Member, r *replica.RecallR
 	return m.Recall(r), nil
 }
 
-func (p *peers) Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadAnswer, error) {
+func (p *peers) Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadResponse, error) {
 	m := p.at(to.ID)
 	if m == nil {
 		return nil, replica.ErrNoLeader

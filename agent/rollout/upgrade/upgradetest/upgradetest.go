@@ -42,7 +42,7 @@ func controlFile(version, architecture string) string {
 
 // Start returns a system with a version for arm64, which trusts the public key in the folder keys. Its installer runs until the test
 // ends. For each update it calls trial, which returns the reason for a rollback, or "". Without dpkg the test is skipped.
-func Start(t testing.TB, version, keys string, trial func(version string) (why string)) upgrade.System {
+func Start(t testing.TB, version, keys string, trial func(version string) (reason string)) upgrade.System {
 	t.Helper()
 	if _, err := exec.LookPath("dpkg-query"); err != nil {
 		t.Skip(err)
@@ -71,23 +71,23 @@ type system struct {
 }
 
 // try installs the received package on trial, and returns the version that stays.
-func (s *system) try(former string, trial func(string) string) string {
+func (s *system) try(previous string, trial func(string) string) string {
 	p, err := upgrade.ReadPackage(filepath.Join(s.root, "run/cistern/update.deb"))
 	if err != nil {
 		s.t.Error(err)
 	}
 	id := rand.Text()
-	record := func(result, why string) {
-		s.write("var/lib/cistern-update/last", fmt.Sprintf("%s\n%s\n%s\n%s\n", id, p.Version, result, why))
+	record := func(result, reason string) {
+		s.write("var/lib/cistern-update/last", fmt.Sprintf("%s\n%s\n%s\n%s\n", id, p.Version, result, reason))
 	}
-	record(api.UpgradeTrying, "")
+	record(api.AttemptRunning, "")
 	s.install(p.Version)
-	if why := trial(p.Version); why != "" {
-		s.install(former)
-		record(api.UpgradeRolledBack, why)
-		return former
+	if reason := trial(p.Version); reason != "" {
+		s.install(previous)
+		record(api.AttemptRolledBack, reason)
+		return previous
 	}
-	record(api.UpgradeGood, "")
+	record(api.AttemptCommitted, "")
 	return p.Version
 }
 

@@ -21,8 +21,8 @@ import (
 	"cistern/gossip/base/atomicfile"
 )
 
-// Authority is a certificate authority. It writes certificates and keys to Dir.
-type Authority struct {
+// CA is a certificate authority. It writes certificates and keys to Dir.
+type CA struct {
 	Dir  string
 	File string // its own certificate
 	Pool *x509.CertPool
@@ -32,9 +32,9 @@ type Authority struct {
 }
 
 // New returns a new authority with that common name.
-func New(t testing.TB, name string) *Authority {
+func New(t testing.TB, name string) *CA {
 	t.Helper()
-	a := &Authority{Dir: t.TempDir(), Pool: x509.NewCertPool(), t: t}
+	a := &CA{Dir: t.TempDir(), Pool: x509.NewCertPool(), t: t}
 	var key string
 	a.File, key = a.Issue(name, makeCA)
 	a.pair = Load(t, a.File, key)
@@ -43,10 +43,10 @@ func New(t testing.TB, name string) *Authority {
 }
 
 // Intermediate returns a new authority that a has signed. It has the Pool of a.
-func (a *Authority) Intermediate(name string) *Authority {
+func (a *CA) Intermediate(name string) *CA {
 	a.t.Helper()
 	file, key := a.Issue(name, makeCA)
-	return &Authority{Dir: a.t.TempDir(), File: file, Pool: a.Pool, t: a.t, pair: Load(a.t, file, key)}
+	return &CA{Dir: a.t.TempDir(), File: file, Pool: a.Pool, t: a.t, pair: Load(a.t, file, key)}
 }
 
 func makeCA(c *x509.Certificate) {
@@ -55,7 +55,7 @@ func makeCA(c *x509.Certificate) {
 
 // Issue writes a certificate for localhost and its key. Existing files of that name are replaced.
 // The certificate is valid for a year; change can set other fields.
-func (a *Authority) Issue(name string, change ...func(*x509.Certificate)) (certFile, keyFile string) {
+func (a *CA) Issue(name string, change ...func(*x509.Certificate)) (certFile, keyFile string) {
 	a.t.Helper()
 	serial, serialErr := rand.Int(rand.Reader, big.NewInt(1<<62))
 	c := &x509.Certificate{
@@ -87,13 +87,13 @@ func (a *Authority) Issue(name string, change ...func(*x509.Certificate)) (certF
 }
 
 // Revoke writes the authority's revocation list with these certificates, and returns its file. The list is out of date.
-func (a *Authority) Revoke(all ...tls.Certificate) (crlFile string) {
+func (a *CA) Revoke(all ...tls.Certificate) (crlFile string) {
 	a.t.Helper()
 	return a.RevokeUntil(time.Unix(1, 0), all...)
 }
 
 // RevokeUntil is Revoke with the time of the list's next update.
-func (a *Authority) RevokeUntil(nextUpdate time.Time, all ...tls.Certificate) (crlFile string) {
+func (a *CA) RevokeUntil(nextUpdate time.Time, all ...tls.Certificate) (crlFile string) {
 	a.t.Helper()
 	list := &x509.RevocationList{Number: big.NewInt(1), NextUpdate: nextUpdate}
 	for _, c := range all {

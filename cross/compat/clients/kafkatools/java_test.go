@@ -94,12 +94,12 @@ heartbeats.topic.replication.factor=1
 func TestConnectLosesNothing(t *testing.T) {
 	libs, err := apachekafka.FetchLibs(t.Context(), "../../../../build/kafka", t.Logf)
 	rigtest.Must(t, err)
-	centre, err := apachekafka.NewBroker(t.Context(), libs, apachekafka.Options{Dir: t.TempDir()})
+	upstream, err := apachekafka.NewBroker(t.Context(), libs, apachekafka.Options{Dir: t.TempDir()})
 	rigtest.Must(t, err)
-	t.Cleanup(centre.Kill)
-	rigtest.Must(t, centre.Start(t.Context()))
+	t.Cleanup(upstream.Kill)
+	rigtest.Must(t, upstream.Start(t.Context()))
 	// MirrorMaker would create the topic too, but the consumer looks for new topics rarely.
-	k, err := kgo.NewClient(kgo.SeedBrokers(centre.Addr()))
+	k, err := kgo.NewClient(kgo.SeedBrokers(upstream.Addr()))
 	rigtest.Must(t, err)
 	defer k.Close()
 	_, err = kadm.NewClient(k).CreateTopic(t.Context(), partitions, 1, nil, "site.mirror")
@@ -108,12 +108,12 @@ func TestConnectLosesNothing(t *testing.T) {
 	tools := []tool{
 		{name: "sink", list: franz + "list BOOTSTRAP TOPIC", produce: franz + "produce BOOTSTRAP TOPIC"},
 		{name: "mirror", list: franz + "list BOOTSTRAP TOPIC", produce: franz + "produce BOOTSTRAP TOPIC",
-			consume: franz + "consume " + centre.Addr() + " site.TOPIC GROUP", repeats: true},
+			consume: franz + "consume " + upstream.Addr() + " site.TOPIC GROUP", repeats: true},
 	}
 	s := startSite(t, tools)
 	dir := writeProperties(t,
 		"gateway-1:9092,gateway-2:9092", s.bootstrap,
-		"kafka.example.com:9092", centre.Addr(),
+		"kafka.example.com:9092", upstream.Addr(),
 		"/var/lib/connect/offsets", filepath.Join(t.TempDir(), "offsets")+quickStart,
 		"file=/var/lib/connect/records", position, // without a file, the sink prints the records
 		"topics=mqtt", "topics=sink",

@@ -258,13 +258,13 @@ type output struct {
 	last []byte
 }
 
-const outputMax = 4 << 10
+const maxOutput = 4 << 10
 
 func (o *output) Write(b []byte) (int, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.last = append(o.last, b...)
-	o.last = o.last[max(0, len(o.last)-outputMax):]
+	o.last = o.last[max(0, len(o.last)-maxOutput):]
 	return len(b), nil
 }
 

@@ -105,19 +105,19 @@ func testLines(chip string, line int, led string) error {
 	return nil
 }
 
-// An LED that blinks fast changes every 150 ms, so that blinkChanges take at least blinkTimeMin. On a busy
+// An LED that blinks fast changes every 150 ms, so that blinkChanges take at least minBlinkTime. On a busy
 // computer they take longer.
 const (
 	blinkChanges = 14
-	blinkTimeMin = 1500 * time.Millisecond
-	blinkTimeMax = 7 * time.Second
+	minBlinkTime = 1500 * time.Millisecond
+	maxBlinkTime = 7 * time.Second
 )
 
 // checkBlinking reads the LED's state until it has changed often enough.
 func checkBlinking(led string) {
 	last, changes := "", 0
 	began := time.Now()
-	for ; changes < blinkChanges && time.Since(began) < blinkTimeMax; time.Sleep(10 * time.Millisecond) {
+	for ; changes < blinkChanges && time.Since(began) < maxBlinkTime; time.Sleep(10 * time.Millisecond) {
 		state, err := os.ReadFile("/sys/class/leds/" + led + "/brightness")
 		if err != nil {
 			fmt.Println("FAILED", err)
@@ -129,5 +129,5 @@ func checkBlinking(led string) {
 		}
 	}
 	took := time.Since(began)
-	fmt.Printf("BLINKS %v: %d changes in %v\n", changes == blinkChanges && took >= blinkTimeMin, changes, took.Round(time.Millisecond))
+	fmt.Printf("BLINKS %v: %d changes in %v\n", changes == blinkChanges && took >= minBlinkTime, changes, took.Round(time.Millisecond))
 }

@@ -27,8 +27,8 @@ const (
 
 // Desk sends orders at a Kafka centre, and reads their receipts. The payload of an order is also its id.
 type Desk struct {
-	t      *testing.T
-	centre *fakekafka.Reader
+	t        *testing.T
+	upstream *fakekafka.Reader
 }
 
 // NewDesk returns a Desk for the broker at an address. It makes a connection for each step, so the broker may restart.
@@ -47,7 +47,7 @@ func Order(id string, headers ...string) *kgo.Record {
 // Send returns when the centre has the orders.
 func (d *Desk) Send(orders ...*kgo.Record) {
 	d.t.Helper()
-	client, err := d.centre.Client(kgo.AllowAutoTopicCreation())
+	client, err := d.upstream.Client(kgo.AllowAutoTopicCreation())
 	Must(d.t, err)
 	defer client.Close()
 	Must(d.t, client.ProduceSync(await.Context(d.t), orders...).FirstErr())
@@ -58,7 +58,7 @@ func (d *Desk) Expect(id string, want downlink.State) {
 	d.t.Helper()
 	await.True(d.t, func() bool {
 		var got []downlink.State
-		_ = d.centre.Each(await.Context(d.t), metadata.ReceiptsStream+"."+rig.CommandSite, func(record fakekafka.Record) { // the topic may not exist yet
+		_ = d.upstream.Each(await.Context(d.t), metadata.ReceiptsStream+"."+rig.CommandSite, func(record fakekafka.Record) { // the topic may not exist yet
 			var r downlink.Receipt
 			Must(d.t, json.Unmarshal(record.Value, &r))
 			if r.ID == id {

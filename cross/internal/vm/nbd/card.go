@@ -22,8 +22,8 @@ const (
 	blockBytes  = 4096
 	sectors     = blockBytes / sectorBytes
 
-	// cacheBlocksMax limits the cache to 64 MiB. When it is full, the oldest blocks are written back.
-	cacheBlocksMax = 64 << 20 / blockBytes
+	// maxCacheBlocks limits the cache to 64 MiB. When it is full, the oldest blocks are written back.
+	maxCacheBlocks = 64 << 20 / blockBytes
 )
 
 // ErrCut is returned by a card without power.
@@ -141,7 +141,7 @@ func (c *Card) write(p []byte, off int64, through bool) (int, error) {
 		})
 		c.cleanOrder()
 	}
-	for len(c.order) > cacheBlocksMax && failed == nil {
+	for len(c.order) > maxCacheBlocks && failed == nil {
 		failed = c.writeBlock(c.order[0], allSectors)
 		c.order = c.order[1:]
 	}

@@ -180,12 +180,12 @@ func TestCutAfterCutsDuringThatWrite(t *testing.T) {
 
 func TestFullCacheWritesOldestBlocksBack(t *testing.T) {
 	const more = 10
-	c, _ := newCard(t, cacheBlocksMax+more)
-	for i := range int64(cacheBlocksMax + more) {
+	c, _ := newCard(t, maxCacheBlocks+more)
+	for i := range int64(maxCacheBlocks + more) {
 		write(t, c, i*blockBytes, filled(blockBytes, 'x'))
 	}
-	if len(c.cache) != cacheBlocksMax {
-		t.Errorf("%d blocks in the cache, want %d", len(c.cache), cacheBlocksMax)
+	if len(c.cache) != maxCacheBlocks {
+		t.Errorf("%d blocks in the cache, want %d", len(c.cache), maxCacheBlocks)
 	}
 	c.PowerCut(1)
 	c.Restore()
@@ -194,7 +194,7 @@ func TestFullCacheWritesOldestBlocksBack(t *testing.T) {
 	}
 }
 
-func TestInvalidOffsetsAndSizesAreRefused(t *testing.T) {
+func TestInvalidOffsetsAndSizesAreRejected(t *testing.T) {
 	c, name := newCard(t, 1)
 	for _, off := range []int64{-1, 1, blockBytes, blockBytes + 1} {
 		if _, err := c.WriteAt(make([]byte, blockBytes), off); !errors.Is(err, ErrRange) {

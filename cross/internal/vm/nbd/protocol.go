@@ -44,10 +44,10 @@ const (
 	errorIO      = 5
 	errorInvalid = 22
 
-	// optionBytesMax limits the data of an option.
-	optionBytesMax = 8 << 10
-	// requestBytesMax limits a read or write. Clients get it in the negotiation.
-	requestBytesMax = 32 << 20
+	// maxOptionBytes limits the data of an option.
+	maxOptionBytes = 8 << 10
+	// maxRequestBytes limits a read or write. Clients get it in the negotiation.
+	maxRequestBytes = 32 << 20
 )
 
 // ErrProtocol is returned for messages that are not NBD, or not supported.
@@ -67,8 +67,8 @@ func readOption(r io.Reader) (option, error) {
 	switch {
 	case binary.BigEndian.Uint64(head[:]) != magicOption:
 		return option{}, fmt.Errorf("option % x: %w", head[:8], ErrProtocol)
-	case n > optionBytesMax:
-		return option{}, fmt.Errorf("option of %d bytes, want at most %d: %w", n, optionBytesMax, ErrProtocol)
+	case n > maxOptionBytes:
+		return option{}, fmt.Errorf("option of %d bytes, want at most %d: %w", n, maxOptionBytes, ErrProtocol)
 	}
 	o := option{binary.BigEndian.Uint32(head[8:]), make([]byte, n)}
 	_, err := io.ReadFull(r, o.data)
@@ -107,8 +107,8 @@ func readRequest(r io.Reader) (request, error) {
 		length: binary.BigEndian.Uint32(b[24:]),
 	}
 	hasData := q.command == commandRead || q.command == commandWrite
-	if hasData && q.length > requestBytesMax {
-		return request{}, fmt.Errorf("request for %d bytes, want at most %d: %w", q.length, requestBytesMax, ErrProtocol)
+	if hasData && q.length > maxRequestBytes {
+		return request{}, fmt.Errorf("request for %d bytes, want at most %d: %w", q.length, maxRequestBytes, ErrProtocol)
 	}
 	return q, nil
 }

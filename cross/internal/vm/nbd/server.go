@@ -11,8 +11,8 @@ import (
 	"sync"
 )
 
-// clientsMax limits the clients that are connected at once. An emulator needs one connection.
-const clientsMax = 8
+// maxClients limits the clients that are connected at once. An emulator needs one connection.
+const maxClients = 8
 
 // Server serves a card to emulators.
 type Server struct {
@@ -78,7 +78,7 @@ func (s *Server) accept() {
 func (s *Server) addClient(conn net.Conn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.closed || len(s.clients) >= clientsMax {
+	if s.closed || len(s.clients) >= maxClients {
 		return false
 	}
 	s.clients[conn] = true
@@ -173,7 +173,7 @@ func (s *Server) writeInfo(out io.Writer, number uint32) error {
 	info = binary.BigEndian.AppendUint64(info, uint64(s.card.Size()))
 	info = binary.BigEndian.AppendUint16(info, transmission)
 	sizes := binary.BigEndian.AppendUint16(nil, infoBlockSize)
-	for _, n := range []uint32{sectorBytes, blockBytes, requestBytesMax} { // minimum, preferred, maximum
+	for _, n := range []uint32{sectorBytes, blockBytes, maxRequestBytes} { // minimum, preferred, maximum
 		sizes = binary.BigEndian.AppendUint32(sizes, n)
 	}
 	return errors.Join(

@@ -129,14 +129,14 @@ func TestNoReplyAfterPowerCut(t *testing.T) {
 	c.negotiate()
 	card.PowerCut(1)
 	c.send(uint32(magicRequest), uint16(0), uint16(commandFlush), uint64(1), uint64(0), uint32(0))
-	answered := make(chan error, 1)
+	responded := make(chan error, 1)
 	go func() {
 		_, err := c.conn.Read(make([]byte, 1))
-		answered <- err
+		responded <- err
 	}()
 	// Read returns an error only if the connection was closed without a reply.
 	must(t, s.Close())
-	if err := <-answered; err == nil {
+	if err := <-responded; err == nil {
 		t.Error("a flush without power was answered")
 	}
 }
@@ -145,7 +145,7 @@ func TestInvalidMessagesCloseConnection(t *testing.T) {
 	for name, bad := range map[string][]any{
 		"flags":       {uint32(1 << 31)},
 		"wrong magic": {uint32(flagFixedNewstyle), uint64(1), uint64(2)},
-		"long option": {uint32(flagFixedNewstyle), uint64(magicOption), uint32(optionGo), uint32(optionBytesMax + 1)},
+		"long option": {uint32(flagFixedNewstyle), uint64(magicOption), uint32(optionGo), uint32(maxOptionBytes + 1)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, s, c := startServer(t)
