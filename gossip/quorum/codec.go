@@ -61,7 +61,7 @@ type imageRecord struct {
 	Sources    []sourceRecord
 	Clocks     []clockRecord   `msgpack:",omitempty"`
 	Losses     []metadata.Loss `msgpack:",omitempty"`
-	Generation uint64          `msgpack:",omitempty"`
+	Generation uint64          `msgpack:"Era,omitempty"`
 	Salt       uint64          `msgpack:",omitempty"`
 }
 
