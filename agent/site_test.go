@@ -44,7 +44,7 @@ gossip = '127.0.0.1:%d'
 listen = %q
 join = ['127.0.0.1:%d']
 bootstrap_expect = 2
-replica_lag_max = '1m'
+max_replica_lag = '1m'
 timing.raft_heartbeat = '30s'
 [internal]
 park_after = '1m'

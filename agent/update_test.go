@@ -73,11 +73,11 @@ func TestUpdateWarnings(t *testing.T) {
 			return got == want
 		}, "the warnings %q", want)
 	}
-	for _, attempt := range []struct{ reason, want string }{{"no network", "UPDATE_ROLLED_BACK version 1.1: no network"}, {"", ""}} {
+	for _, attempt := range []struct{ reason, want string }{{"no network", "UPGRADE_ROLLED_BACK version 1.1: no network"}, {"", ""}} {
 		if err := errors.Join(c.SendUpdate(t.Context(), bytes.NewReader(content), int64(len(content)), signature), api.InstallUpdate.Send(t.Context(), c, api.InstallOrder{Version: "1.1"})); err != nil {
 			t.Fatal(err)
 		}
-		awaitWarnings("UPDATE_ON_TRIAL version 1.1")
+		awaitWarnings("UPGRADE_IN_PROGRESS version 1.1")
 		if s, err := api.GetUpdateState.Send(t.Context(), c); err != nil || len(s.Missing) == 0 {
 			t.Errorf("the process from before the update passes its trial: %+v, %v", s, err)
 		}

@@ -34,7 +34,7 @@ func WriteMetrics(w io.Writer, d *api.Document, sets ...*metrics.Set) error {
 			labels := []string{"stream", s.Name, "partition", strconv.Itoa(int(p.Partition))}
 			e.partition(p, labels)
 			if !metadata.IsTable(s.Name) {
-				e.Add("cistern_drain_here", "1 if this gateway drains the partition.", d.Drains(p), labels...)
+				e.Add("cistern_drain_assigned", "1 if this gateway drains the partition.", d.Drains(p), labels...)
 				e.backlog(p, labels)
 			}
 			if p.Cursor >= 0 {
@@ -92,8 +92,8 @@ func (e *exposition) gateway(d *api.Document) {
 	e.Add("cistern_storage_repacked_segments_total", "Journal segments that were repacked.", s.RepackedSegments)
 	e.Add("cistern_write_budget_bytes", "Bytes the journal may write in a day; 0 without a budget.", s.DailyWriteBudget)
 	e.Add("cistern_write_allowance_bytes", "Bytes the journal may write before confirmations wait for the write budget.", s.WriteAllowance)
-	e.Add("cistern_write_budget_waiting", "1 if confirmations waited for the write budget in the last minute.", s.WaitsForBudget)
-	e.Add("cistern_possible_duplicates_records", "Records that may have arrived upstream twice or out of order, since the last `cistern dismiss`.", d.Unproven.Records())
+	e.Add("cistern_write_budget_throttled", "1 if confirmations waited for the write budget in the last minute.", s.WaitsForBudget)
+	e.Add("cistern_possible_duplicate_records", "Records that may have arrived upstream twice or out of order, since the last `cistern dismiss`.", d.Unproven.Records())
 	e.Add("cistern_mqtt_connections", "Open connections of MQTT clients.", d.MQTT.Clients)
 	if d.Kafka != nil {
 		e.Add("cistern_kafka_connections", "Open connections of Kafka clients.", d.Kafka.Clients)
@@ -106,7 +106,7 @@ func (e *exposition) uplink(u *status.Uplink) {
 	e.Add("cistern_uplink_round_trip_seconds", "Time that a small request to the upstream took when the uplink connected; 0 if not known.", u.RoundTripSeconds)
 	e.Add("cistern_drained_records_total", "Records the centre has acknowledged.", u.Records)
 	e.Add("cistern_drained_bytes_total", "Stored bytes the centre has acknowledged.", u.Bytes)
-	e.Add("cistern_uplink_repeated_records_total", "Records sent again although the upstream MQTT broker may already have had them.", u.Repeated)
+	e.Add("cistern_uplink_resent_records_total", "Records sent again although the upstream MQTT broker may already have had them.", u.Repeated)
 	e.Add("cistern_uplink_reordered_records_total", "Records that the upstream MQTT broker accepted ahead of an earlier one of their topic.", u.Reordered)
 	e.Add("cistern_uplink_expired_records_total", "Records that a bridge has not sent, since their message expiry interval was over.", u.Expired)
 	if u.Kind != "" {
@@ -114,9 +114,9 @@ func (e *exposition) uplink(u *status.Uplink) {
 	}
 	if p := u.Pacing; p != nil {
 		e.Add("cistern_uplink_open", "1 while schedule, daily budget and ramp-up let records leave.", p.Open)
-		e.Add("cistern_uplink_cap_bytes_per_second", "Current limit of the uplink's rate; 0 is no limit.", p.BytesPerSecond)
+		e.Add("cistern_uplink_limit_bytes_per_second", "Current limit of the uplink's rate; 0 is no limit.", p.BytesPerSecond)
 		e.Add("cistern_uplink_today_bytes", "Bytes of the uplink's IP packets today, in both directions, by local time.", p.BytesToday)
-		e.Add("cistern_uplink_daily_bytes", "Daily budget for the bytes of the uplink's IP packets; 0 is no limit.", p.DailyBytes)
+		e.Add("cistern_uplink_daily_budget_bytes", "Daily budget for the bytes of the uplink's IP packets; 0 is no limit.", p.DailyBytes)
 	}
 }
 
@@ -124,7 +124,7 @@ func (e *exposition) sources(all []api.Source) {
 	for _, s := range all {
 		e.Add("cistern_source_connected", "1 while the external broker is connected.", s.Connected, "url", s.URL)
 		e.Add("cistern_source_messages_total", "Messages read from the external broker.", s.Committed, "url", s.URL)
-		e.Add("cistern_source_returned_total", "The site's own records that came back from the external broker, and were not stored again.", s.Returned, "url", s.URL)
+		e.Add("cistern_source_looped_back_total", "The site's own records that came back from the external broker, and were not stored again.", s.Returned, "url", s.URL)
 		const lost, help = "cistern_source_lost_total", "Messages of the external broker that never became records."
 		e.Add(lost, help, s.Rejected, "url", s.URL, "reason", "rejected")
 		e.Add(lost, help, s.DroppedQoS0, "url", s.URL, "reason", "qos0")
@@ -148,7 +148,7 @@ func (e *exposition) downlink(s *status.Downlink) {
 func (e *exposition) partition(p *api.Partition, labels []string) {
 	e.Add("cistern_records_dropped_total", "Records dropped by policy while they were waiting.", p.Dropped, labels...)
 	e.Add("cistern_records_lost_total", "Records that flash lost while they were waiting, and that no other gateway has.", p.Lost, labels...)
-	e.Add("cistern_records_quarantined_total", "Records put in quarantine: refused by the centre or damaged.", p.DeadLettered, labels...)
+	e.Add("cistern_records_dead_lettered_total", "Records put in quarantine: refused by the centre or damaged.", p.DeadLettered, labels...)
 	e.Add("cistern_start_offset", "First offset that is still stored.", p.StartOffset, labels...)
 	e.Add("cistern_high_watermark", "Offset below which every record is confirmed.", p.HighWatermark, labels...)
 }
@@ -157,7 +157,7 @@ func (e *exposition) backlog(p *api.Partition, labels []string) {
 	e.Add("cistern_drained_offset", "Offset below which every record has reached the centre; -1 if this gateway does not drain the partition.", p.Cursor, labels...)
 	e.Add("cistern_backlog_records", "Records that are waiting: confirmed, and to be sent to the centre.", p.Backlog.Records, labels...)
 	e.Add("cistern_backlog_bytes", "Size of the backlog's record batches. This is not its disk space: see cistern_storage_backlog_bytes.", p.Backlog.Bytes, labels...)
-	e.Add("cistern_backlog_oldest_seconds", "Age of the oldest waiting record; -1 without any.", p.Backlog.OldestSeconds, labels...)
+	e.Add("cistern_backlog_oldest_age_seconds", "Age of the oldest waiting record; -1 without any.", p.Backlog.OldestSeconds, labels...)
 }
 
 // drain adds the metrics of a partition that this gateway drains.
@@ -166,7 +166,7 @@ func (e *exposition) drain(p *status.PartitionStatus, labels []string) {
 	e.Add("cistern_drain_falling_behind", "1 while the partition's backlog keeps growing although it is being drained.", p.Behind != nil, labels...)
 	e.Add("cistern_records_skipped_total", "Records that the drain left out by an operator's order.", p.Skipped, labels...)
 	e.Add("cistern_records_missed_total", "Records that were deleted or lost before the drain could send them.", p.Missed, labels...)
-	e.Add("cistern_records_retimed_total", "Records that have lost their timestamps, since the upstream topic would reject, delete or restamp them.", p.Restamped, labels...)
+	e.Add("cistern_records_restamped_total", "Records that have lost their timestamps, since the upstream topic would reject, delete or restamp them.", p.Restamped, labels...)
 	e.Add("cistern_records_abandoned_total", "Records that the centre has and that the site lost in an unclean election.", p.Abandoned, labels...)
 	e.Add("cistern_drain_batches_resent_total", "Batches that were sent to the centre again.", p.Resent, labels...)
 	if len(p.Flows) == 0 {
@@ -196,8 +196,8 @@ func (e *exposition) replication(r *api.Replication, labels []string) {
 
 func (e *exposition) parked(p *api.Parked, labels ...string) {
 	e.Add("cistern_parked_records", "Confirmed records that wait on this gateway's flash for their leader.", p.Records, labels...)
-	e.Add("cistern_parked_held_records", "Records in this gateway's memory that are not confirmed to their devices yet.", p.Held, labels...)
-	e.Add("cistern_parked_oldest_seconds", "Age of the oldest record that waits for its leader; -1 if no record waits.", p.OldestSeconds, labels...)
+	e.Add("cistern_parked_unacked_records", "Records in this gateway's memory that are not confirmed to their devices yet.", p.Held, labels...)
+	e.Add("cistern_parked_oldest_age_seconds", "Age of the oldest record that waits for its leader; -1 if no record waits.", p.OldestSeconds, labels...)
 }
 
 func (e *exposition) site(s *api.Site) {
@@ -215,11 +215,11 @@ func (e *exposition) site(s *api.Site) {
 	e.Add("cistern_gossip_health_score", "0 while this gateway answers in time; higher if it is slow.", s.HealthScore)
 	e.Add("cistern_isr_changes_total", "ISR changes that this gateway requested as a leader.", s.ISRChanges)
 	e.Add("cistern_elections_total", "Elections that made this gateway the leader of a partition.", s.Elections)
-	e.Add("cistern_mended_records_total", "Records that flash lost here and that were restored from another replica.", s.Repaired)
+	e.Add("cistern_records_repaired_total", "Records that flash lost here and that were restored from another replica.", s.Repaired)
 	e.Add("cistern_scrubbed_bytes_total", "Bytes of records that were read only to check the flash.", s.Scrubbed)
-	e.Add("cistern_mending_ranges", "Ranges of records that flash lost here and that are not restored yet.", len(s.Repairing))
+	e.Add("cistern_repair_pending_ranges", "Ranges of records that flash lost here and that are not restored yet.", len(s.Repairing))
 	e.Add("cistern_batches_parked_total", "Batches stored on this gateway's flash because their leader did not take them.", s.Parking.Parked)
-	e.Add("cistern_batches_handed_over_total", "Parked batches that their leader has taken.", s.Parking.HandedOver)
+	e.Add("cistern_batches_handed_off_total", "Parked batches that their leader has taken.", s.Parking.HandedOver)
 	e.Add("cistern_batches_resent_total", "Batches that were sent to a leader again after an error.", s.Parking.Resent)
 	e.Add("cistern_parked_lost_records_total", "Parked records that flash lost.", s.Parking.Lost)
 }
@@ -229,26 +229,26 @@ func (e *exposition) board(b *api.Board) {
 		d := &b.Disks[i]
 		labels := []string{"device", d.Device, "id", d.ID(), "kind", d.Kind}
 		if d.ID() != "" {
-			e.Add("cistern_card_written_bytes_total", "Bytes written to the card or disk as counted by gateways on this data folder, over restarts.", d.WrittenTotal, labels...)
+			e.Add("cistern_disk_written_bytes_total", "Bytes written to the card or disk as counted by gateways on this data folder, over restarts.", d.WrittenTotal, labels...)
 		}
-		e.Add("cistern_card_boot_written_bytes", "Bytes written to the card or disk since the board was started.", d.BytesWritten, labels...)
+		e.Add("cistern_disk_written_since_boot_bytes", "Bytes written to the card or disk since the board was started.", d.BytesWritten, labels...)
 		if v := d.Recent.PerDay(); v >= 0 {
-			e.Add("cistern_card_written_per_day_bytes", "Bytes written to the card or disk a day, measured over the last one to two days of running.", v, labels...)
+			e.Add("cistern_disk_daily_written_bytes", "Bytes written to the card or disk a day, measured over the last one to two days of running.", v, labels...)
 		}
 		if life := d.LifeUsed(); life > 0 {
-			e.Add("cistern_card_life_used_percent", "Used life of an eMMC by its own count, rounded up to tens.", life, labels...)
+			e.Add("cistern_disk_life_used_ratio", "Used life of an eMMC by its own count, rounded up to tens.", life, labels...)
 		}
 		if level := 1 + slices.Index([]string{hardware.PreEOLNormal, hardware.PreEOLWarning, hardware.PreEOLUrgent}, d.PreEOL); level > 0 {
-			e.Add("cistern_card_pre_eol", "Spare blocks that an eMMC has used: 1 is less than 80 %, 2 is 80 % or more, 3 is 90 % or more.", level, labels...)
+			e.Add("cistern_disk_pre_eol", "Spare blocks that an eMMC has used: 1 is less than 80 %, 2 is 80 % or more, 3 is 90 % or more.", level, labels...)
 		}
-		e.Add("cistern_card_write_protected", "1 if the card or disk refuses writes.", d.WriteProtected, labels...)
+		e.Add("cistern_disk_write_protected", "1 if the card or disk refuses writes.", d.WriteProtected, labels...)
 	}
 	for _, t := range b.Temperatures {
 		e.Add("cistern_board_temperature_celsius", "Temperature of the board's sensors.", t.Celsius, "zone", t.Zone, "type", t.Type)
 	}
 	if s := b.Supply; s != nil {
 		e.Add("cistern_board_under_voltage", "1 while the supply voltage is too low.", s.UnderVoltage)
-		e.Add("cistern_board_under_voltage_since_boot", "1 if the supply voltage was too low at any time since the gateway started.", s.UnderVoltageOnce)
+		e.Add("cistern_board_under_voltage_since_start", "1 if the supply voltage was too low at any time since the gateway started.", s.UnderVoltageOnce)
 	}
 	e.Add("cistern_board_problems", "Number of configured parts of the board that don't work.", len(b.Problems))
 	if p := b.PowerFail; p != nil {

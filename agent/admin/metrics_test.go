@@ -25,14 +25,14 @@ func TestBoardMetrics(t *testing.T) {
 	}}
 	none, out := metricsOf(t, &api.Document{}), metricsOf(t, d)
 	for _, want := range []string{
-		`cistern_card_written_bytes_total{device="mmcblk0",id="cid-150100",kind="eMMC"} 4096`,
-		`cistern_card_boot_written_bytes{device="mmcblk0",id="cid-150100",kind="eMMC"} 512`,
-		`cistern_card_boot_written_bytes{device="vda",id="",kind="other"} 0`,
-		`cistern_card_written_per_day_bytes{device="mmcblk0",id="cid-150100",kind="eMMC"} 2000`,
-		`cistern_card_life_used_percent{device="mmcblk0",id="cid-150100",kind="eMMC"} 20`,
-		`cistern_card_pre_eol{device="mmcblk0",id="cid-150100",kind="eMMC"} 1`,
+		`cistern_disk_written_bytes_total{device="mmcblk0",id="cid-150100",kind="eMMC"} 4096`,
+		`cistern_disk_written_since_boot_bytes{device="mmcblk0",id="cid-150100",kind="eMMC"} 512`,
+		`cistern_disk_written_since_boot_bytes{device="vda",id="",kind="other"} 0`,
+		`cistern_disk_daily_written_bytes{device="mmcblk0",id="cid-150100",kind="eMMC"} 2000`,
+		`cistern_disk_life_used_ratio{device="mmcblk0",id="cid-150100",kind="eMMC"} 20`,
+		`cistern_disk_pre_eol{device="mmcblk0",id="cid-150100",kind="eMMC"} 1`,
 		`cistern_board_temperature_celsius{zone="thermal_zone0",type="cpu-thermal"} 48.5`,
-		`cistern_board_under_voltage 0`, `cistern_board_under_voltage_since_boot 1`, `cistern_board_problems 1`,
+		`cistern_board_under_voltage 0`, `cistern_board_under_voltage_since_start 1`, `cistern_board_problems 1`,
 		`cistern_power_fail_clean_seconds 0.25`, `cistern_power_fail_clean 1`,
 	} {
 		if !strings.Contains(out, "\n"+want+"\n") {
@@ -71,13 +71,13 @@ func TestSiteMetrics(t *testing.T) {
 	expectMetrics(t, metricsOf(t, d),
 		`cistern_site_members{state="alive"} 2`, `cistern_site_members{state="dead"} 1`, `cistern_site_members{state="suspect"} 0`,
 		`cistern_site_quorum 1`, `cistern_site_quorum_term 7`, `cistern_site_fenced 0`, `cistern_gossip_health_score 2`,
-		`cistern_isr_changes_total 3`, `cistern_elections_total 5`, `cistern_scrubbed_bytes_total 9999`, `cistern_mended_records_total 12`, `cistern_mending_ranges 0`, `cistern_batches_handed_over_total 9`,
+		`cistern_isr_changes_total 3`, `cistern_elections_total 5`, `cistern_scrubbed_bytes_total 9999`, `cistern_records_repaired_total 12`, `cistern_repair_pending_ranges 0`, `cistern_batches_handed_off_total 9`,
 		`cistern_partition_leader{stream="mqtt",partition="0"} 1`, `cistern_partition_leader{stream="mqtt",partition="1"} 0`,
 		`cistern_partition_leader_epoch{stream="mqtt",partition="0"} 4`, `cistern_partition_leaderless{stream="mqtt",partition="1"} 0`,
 		`cistern_partition_replicas{stream="mqtt",partition="0"} 3`, `cistern_partition_isr{stream="mqtt",partition="0"} 2`,
 		`cistern_partition_under_replicated{stream="mqtt",partition="0"} 1`, `cistern_follower_lag_records{stream="mqtt",partition="0",follower="c"} 17`,
 		`cistern_parked_records{stream="mqtt"} 30`,
-		`cistern_parked_held_records{stream="mqtt"} 7`, `cistern_parked_oldest_seconds{stream="mqtt"} 1.5`,
+		`cistern_parked_unacked_records{stream="mqtt"} 7`, `cistern_parked_oldest_age_seconds{stream="mqtt"} 1.5`,
 	)
 	if out := metricsOf(t, &example().doc); strings.Contains(out, "\ncistern_partition_leader{") || strings.Contains(out, "\ncistern_site_") {
 		t.Error("a gateway without a site has metrics of a site")
@@ -92,10 +92,10 @@ func TestDrainMetrics(t *testing.T) {
 		`cistern_records_skipped_total{stream="mqtt",partition="0"} 3`,
 		`cistern_records_missed_total{stream="mqtt",partition="0"} 2`,
 		`cistern_drain_paused{stream="mqtt",partition="0"} 0`,
-		`cistern_drain_here{stream="mqtt",partition="1"} 0`,
+		`cistern_drain_assigned{stream="mqtt",partition="1"} 0`,
 		`cistern_uplink_mode{kind="kafka",mode="sequence"} 1`,
 		`cistern_uplink_today_bytes 10`,
-		`cistern_uplink_daily_bytes 1000`,
+		`cistern_uplink_daily_budget_bytes 1000`,
 		`cistern_uplink_open 1`,
 	)
 	if strings.Contains(out, `cistern_drain_paused{stream="mqtt",partition="1"}`) {

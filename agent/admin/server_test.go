@@ -156,9 +156,9 @@ func TestMetrics(t *testing.T) {
 	expectMetrics(t, body,
 		`cistern_info{name="g\"1",site="",version="v"} 1`,
 		`cistern_high_watermark{stream="mqtt",partition="3"} 17`,
-		`cistern_backlog_oldest_seconds{stream="mqtt",partition="3"} 2.5`,
+		`cistern_backlog_oldest_age_seconds{stream="mqtt",partition="3"} 2.5`,
 		`cistern_warning{code="UPLINK_DOWN",severity="warning"} 1`,
-		`cistern_warning{code="STORE_LATCHED",severity="error"} 0`,
+		`cistern_warning{code="STORE_FAILED",severity="error"} 0`,
 		`# TYPE cistern_commits_total counter`,
 	)
 	valid := regexp.MustCompile(`^(# (HELP|TYPE) \w+ .+|\w+(\{\w+="[^\n]*"(,\w+="[^\n]*")*\})? [-+0-9.eNaInf]+)$`)

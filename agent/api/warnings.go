@@ -53,13 +53,13 @@ func (c Code) IsDismissible() bool {
 
 // Codes of all warnings.
 var (
-	StoreFailed = define("STORE_LATCHED", Failing, "a write to the card has failed",
+	StoreFailed = define("STORE_FAILED", Failing, "a write to the card has failed",
 		"Replace the card if this lasts or comes again; the kernel's log has the errors. No record is confirmed until the end of the journal can be read back, which the gateway tries every few seconds.")
-	DiskFull = define("DISK_FULL_REFUSING", Failing, "the card is full",
+	DiskFull = define("DISK_FULL", Failing, "the card is full",
 		"Bring the uplink back, or raise max_bytes in [storage] if the card has room; devices send their messages again. Leave the card in: it has the waiting records.")
-	MessagesUnacked = define("MESSAGES_UNCONFIRMED", Failing, "devices get no confirmation",
+	MessagesUnacked = define("MESSAGES_UNACKED", Failing, "devices get no confirmation",
 		"Bring back the gateways that are named, or correct the reason. Until then the messages wait in memory, and devices send them again.")
-	PartitionOpenFailed = define("PARTITION_UNOPENED", Failing, "a partition can't be opened, and accepts no records",
+	PartitionOpenFailed = define("PARTITION_OPEN_FAILED", Failing, "a partition can't be opened, and accepts no records",
 		"Fix the error that is shown; the gateway retries by itself. After I/O errors, check the disk's contacts and power.")
 	SiteNoQuorum = define("SITE_NO_QUORUM", Failing, "the site has no majority",
 		"Bring gateways back, or the network between them: until then, the site may confirm and send nothing. If they are gone for good, run `cistern site remove` with their names.")
@@ -67,7 +67,7 @@ var (
 		"Correct the reason that is named: the drain then goes on by itself. Until then the records are waiting on flash, and other partitions go on.")
 	PartitionLeaderless = define("PARTITION_LEADERLESS", Failing, "a partition has no leader",
 		"Bring back the gateway or disk that is named: it may have records that no other gateway has. If it is gone for good, or its log was orphaned, run: `cistern partitions elect --unclean`.")
-	RepairPending = define("MENDING_WAITS", Failing, "a card lost records, which are not restored yet",
+	RepairPending = define("REPAIR_PENDING", Failing, "a card lost records, which are not restored yet",
 		"The drain of these partitions waits for the records. To drain without them: `cistern drain skip STREAM/PARTITION --to OFFSET`, with the offset after the last lost record.")
 	SiteForming = define("SITE_FORMING", Failing, "the site is not formed yet",
 		"Correct the reason, if one is named. A new site forms when bootstrap_expect gateways are in touch: start them with the same cistern.toml and key, or add them with `cistern site invite` here.")
@@ -83,31 +83,31 @@ var (
 		"A power cut deletes its records: put it on a card or disk, with data in [gateway]. On a Raspberry Pi, switch the overlay off and reboot: `sudo raspi-config nonint disable_overlayfs`.")
 	DataInContainer = define("DATA_IN_CONTAINER", Warn, "the data folder is in a container",
 		"It is deleted with the container: start that with a volume, such as `-v cistern:/data`. Remove this container only when `cistern status` shows that no records are waiting.")
-	GatewayDown = define("GATEWAY_DEAD", Warn, "a gateway is down",
+	GatewayDown = define("GATEWAY_DOWN", Warn, "a gateway is down",
 		"Check its power, its card and its network; its devices have to use the other gateways. If it is broken, start a new one under its name, with a code from: `cistern site invite`.")
 	LinkBroken = define("LINK_BROKEN", Warn, "gateways can't connect to each other",
 		"Allow TCP to the address that is named, in both directions. If large packets vanish, correct the MTU of the tunnel or router, and let ICMP pass.")
 	LargePacketsLost = define("LARGE_PACKETS_LOST", Warn, "large packets vanish between gateways",
 		"Correct the MTU of the tunnel or router between them, and let ICMP pass. Until then the gateways send small packets, which is slower.")
-	VIPUnassigned = define("ADDRESS_VACANT", Warn, "no gateway holds the site's address",
+	VIPUnassigned = define("VIP_UNASSIGNED", Warn, "no gateway holds the site's address",
 		"Correct the reason that is named. The address needs more than half of the voters, in touch by UDP, and no other machine may have it.")
-	VIPConflict = define("ADDRESS_CONFLICT", Warn, "another machine uses the site's virtual IP",
+	VIPConflict = define("VIP_CONFLICT", Warn, "another machine uses the site's virtual IP",
 		"Find the machine with this hardware address, and turn it off or give it another IP address. Until then devices may send their messages to it instead of the site.")
-	VIPUnusable = define("ADDRESS_UNUSABLE", Warn, "a gateway can't hold the site's address",
+	VIPUnusable = define("VIP_UNUSABLE", Warn, "a gateway can't hold the site's address",
 		"Correct the reason that is named. Until then only the other gateways can hold it: see docs/devices.md.")
 	LinkSlow = define("LINK_SLOW", Warn, "gateways are too far apart for one site",
 		"Check whether other traffic fills this link, or give each place a site of its own. With round trips above 0.5 s replicas fall out of sync, and devices wait long or get no confirmation.")
 	UDPBlocked = define("UDP_BLOCKED", Warn, "UDP does not pass between gateways",
 		"Allow UDP to the port of gossip in [site], in both directions. Until then the gateways use TCP instead, which takes more packets and notices a failure later.")
-	DiskFailing = define("CARD_FAILING", Warn, "the card is worn out or refuses writes",
+	DiskFailing = define("DISK_FAILING", Warn, "the card is worn out or refuses writes",
 		"Replace it now: stop the gateway and copy its data folder to a new card. On a site, remove the gateway instead, and let it join again with an empty card.")
 	DiskUnreadable = define("DISK_UNREADABLE", Warn, "the disk fails to read records",
 		"Check the disk's contacts and power; readers wait and retry. If a sector stays bad, copy the disk with ddrescue, or drain without its records: `cistern drain skip STREAM/PARTITION --to OFFSET`.")
-	RecordsDiscarded = define("RECORDS_GIVEN_UP", Warn, "the site continued without a gateway's disk",
+	RecordsDiscarded = define("RECORDS_DISCARDED", Warn, "the site continued without a gateway's disk",
 		"If a missing disk still works, start a gateway with it but without [site]: that drains its records. This warning stays until you dismiss it: `cistern dismiss`.")
 	RecordsLost = define("RECORDS_LOST", Warn, "a card lost confirmed records",
 		"No other gateway has these records; replace the disk, which may lose more. This warning stays until you dismiss it: `cistern dismiss`.")
-	RecordsRepaired = define("RECORDS_MENDED", Warn, "a card lost records, which were restored",
+	RecordsRepaired = define("RECORDS_REPAIRED", Warn, "a card lost records, which were restored",
 		"No record is missing, but replace the card if `cistern check` shows more damage. The warning ends with a restart.")
 	RecordsDropped = define("RECORDS_DROPPED", Warn, "records were dropped to make room",
 		"Raise max_bytes in [storage], or bring the uplink back sooner. This warning stays until you dismiss it: `cistern dismiss`.")
@@ -125,7 +125,7 @@ var (
 		"Fix the error that is shown, and restart the gateway. Otherwise the warning ends a day after the last failure.")
 	PossibleDuplicates = define("POSSIBLE_DUPLICATES", Warn, "records may have arrived twice or out of order",
 		"Tell the consumers of these streams, if that matters to them; docs/guarantees.md has the causes. This warning stays until you dismiss it: `cistern dismiss`.")
-	DeadLettersQueued = define("QUARANTINED", Warn, "records are in quarantine",
+	DeadLettersQueued = define("DEAD_LETTERS", Warn, "records are in quarantine",
 		"`cistern tail --stream cistern.quarantine --from beginning` shows them; `cistern drain skip cistern.quarantine --to end` deletes them. Correct the reason, and send them again: `cistern drain retry`.")
 	TimeLimitNear = define("TIME_LIMIT_NEAR", Warn, "waiting records are almost too old for the centre",
 		"Bring the uplink back, or let the topic take older records. Records that are too old get a newer timestamp, and keep their own in the header cistern.time.")
@@ -133,13 +133,13 @@ var (
 		"Their own are in the header cistern.time; `cistern check` shows which topic setting to change, unless the clock was wrong. This warning stays until you dismiss it: `cistern dismiss`.")
 	GatewayBehind = define("GATEWAY_BEHIND", Warn, "a gateway's data about the site is out of date",
 		"Correct the reason that is named. Until then this gateway does not count towards the site's majority.")
-	SiteKeyMismatch = define("SITE_KEY_DIFFERS", Warn, "a gateway has another site key",
+	SiteKeyMismatch = define("SITE_KEY_MISMATCH", Warn, "a gateway has another site key",
 		"Copy the key file of one gateway to all of its site, and restart those that had another key. A gateway that is not yours may have a stolen card: see docs/secure.md.")
 	SiteConflict = define("SITE_CONFLICT", Warn, "two sites have the same key",
 		"Move the gateways of one site to the other: stop them, run `cistern site remove` on each, and start them. Or give one site a key of its own.")
-	OrphansUndrained = define("RECORDS_STRANDED", Warn, "records of an earlier site have no uplink to the centre",
+	OrphansUndrained = define("ORPHANS_UNDRAINED", Warn, "records of an earlier site have no uplink to the centre",
 		"Configure an [uplink] here, or move the records into the site: `cistern export --move --stream NAME --out DIR` with the long name that is shown, then `cistern import DIR`.")
-	DiskSlow = define("CARD_SLOW", Warn, "a card needs seconds for a flush",
+	DiskSlow = define("DISK_SLOW", Warn, "a card needs seconds for a flush",
 		"Replace the card if this lasts, and check that nothing else writes much to it. On a site, stop its gateway until then: devices use the others.")
 	GatewayUnregistered = define("GATEWAY_UNREGISTERED", Warn, "a gateway is not registered with the site",
 		"Correct the reason that is named. Until the gateway is registered, it keeps no replicas and leads no partition.")
@@ -153,13 +153,13 @@ var (
 		"Bring back the gateways that are named. If one more fails until then, devices may get no confirmation, and records may be lost.")
 	ReplicaStopped = define("REPLICA_STOPPED", Warn, "a replica has stopped",
 		"Restart this gateway. If the replica stops again, move the data folder away and start: the gateway fetches its replicas from the others.")
-	ReplicaMissingRecords = define("REPLICA_STARVED", Warn, "no gateway has the records that a replica needs",
+	ReplicaMissingRecords = define("REPLICA_MISSING_RECORDS", Warn, "no gateway has the records that a replica needs",
 		"Bring an uplink back: the replica goes on when the drain has passed these offsets. Skipping them also skips all earlier records: `cistern drain skip STREAM/PARTITION --to OFFSET`.")
-	ConfigMismatch = define("CONFIG_DIFFERS", Warn, "a gateway's streams differ from the site's",
+	ConfigMismatch = define("CONFIG_MISMATCH", Warn, "a gateway's streams differ from the site's",
 		"Until they agree, it deletes records only if both allow it. Correct the gateway's file and restart it, or change the site's options: `cistern config set stream.NAME.OPTION=VALUE`.")
-	SiteConfigRejected = define("SETTINGS_REFUSED", Warn, "a gateway can't use the site's settings",
+	SiteConfigRejected = define("SITE_CONFIG_REJECTED", Warn, "a gateway can't use the site's settings",
 		"Correct the reason with `cistern config set`, or in this gateway's file or environment and restart it. Until then it runs with its former settings and ACL.")
-	SiteConfigInherited = define("SETTINGS_INHERITED", Warn, "a gateway has a site config that the others lack",
+	SiteConfigInherited = define("SITE_CONFIG_INHERITED", Warn, "a gateway has a site config that the others lack",
 		"It is from before this gateway's site. Run `cistern config edit` at this gateway, and save: that gives the result to all gateways.")
 	OptionsIgnored = define("OPTIONS_IGNORED", Warn, "the site config has options that this version does not know",
 		"They have no effect. Remove each with `cistern config unset OPTION`, or with `cistern config edit` if it is in a list.")
@@ -171,19 +171,19 @@ var (
 		"Bring the uplink back, or raise max_bytes in [storage]. Otherwise records will be refused or dropped, depending on each stream's when_full.")
 	UnderVoltage = define("UNDER_VOLTAGE", Warn, "the board's supply voltage is too low",
 		"Use a power supply made for this board and a short cable, and unplug USB devices that need much power. A card that is written at low voltage can lose its data.")
-	DiskWorn = define("CARD_WORN", Warn, "the card is almost worn out",
+	DiskWorn = define("DISK_WORN", Warn, "the card is almost worn out",
 		"Order a new one, an industrial one if this one was not; a longer commit_window makes it last. docs/limits.md shows how long cards last.")
-	DiskWritesHigh = define("CARD_WRITES_HIGH", Warn, "more is written to the card than its daily budget",
+	DiskWritesHigh = define("DISK_WRITES_HIGH", Warn, "more is written to the card than its daily budget",
 		"Give streams a longer commit_window or fewer replicas, and check which other programs write to the card. docs/limits.md helps to choose daily_write_budget.")
 	BoardHot = define("BOARD_HOT", Warn, "the board is too hot",
 		"Give it air or a heat sink, or move it out of the sun. A hot board is slower, and its flash ages faster.")
-	BoardHardwareFailed = define("BOARD_PART", Warn, "a part of the board does not work",
+	BoardHardwareFailed = define("BOARD_HARDWARE_FAILED", Warn, "a part of the board does not work",
 		"Compare [board] in the configuration with the output of `cistern board`, and check that the gateway may open the device. The gateway runs without that part.")
 	UplinkDown = define("UPLINK_DOWN", Warn, "the centre can't be reached",
 		"Check the line to the centre, and that the centre runs. If it has never worked, check the address, certificates and password in the section that is named.")
 	FallingBehind = define("FALLING_BEHIND", Warn, "the backlog keeps growing",
 		"Records arrive faster than they are sent: remove the bottleneck that is named, or publish less. Otherwise they arrive later and later, until the disk is full.")
-	DailyBytesExhausted = define("DAILY_BYTES_SPENT", Warn, "the daily budget of the uplink is used up",
+	DailyBytesExhausted = define("DAILY_BYTES_EXHAUSTED", Warn, "the daily budget of the uplink is used up",
 		"Records are waiting until the day ends, by local time. If this happens every day, raise daily_bytes in [uplink], or send less.")
 	ScheduleClosed = define("SCHEDULE_CLOSED", Warn, "the uplink's schedule is too short",
 		"Give schedule in [uplink] longer hours, or check that the uplink works during them.")
@@ -203,9 +203,9 @@ var (
 		"Check the devices that are named; other users and addresses are not affected. docs/limits.md has each limit and its cure.")
 	ClientIDShared = define(problem.ClientIDShared, Warn, "two devices have the same client id",
 		"Give each device a client id of its own, or they disconnect each other or miss commands. If a device has changed its user, run `cistern devices forget ID`.")
-	SessionsNotStored = define("SESSIONS_NOT_KEPT", Warn, "sessions of devices are not kept",
+	SessionsNotStored = define("SESSIONS_NOT_STORED", Warn, "sessions of devices are not kept",
 		"These devices may miss messages while they are away: bring missing gateways back. If there are too many sessions, let clients that use a new id at each start connect with clean start.")
-	RetainedNotStored = define("RETAINED_NOT_KEPT", Warn, "there is no room for retained messages",
+	RetainedNotStored = define("RETAINED_NOT_STORED", Warn, "there is no room for retained messages",
 		"Delete retained messages that nobody needs (`mosquitto_pub -r -n -t TOPIC`), and let the device publish again. The warning ends a day after the last message without room.")
 	MessagesRejected = define(problem.MessagesRejected, Warn, "messages of devices are refused",
 		"Correct the reason that is named; other messages are stored. To see the latest refused messages: `cistern tail --stream cistern.refused --from beginning`.")
@@ -243,25 +243,25 @@ var (
 		"Remove anonymous = true when each device has a user. To add one: `cistern user add USER`.")
 	ClockUnset = define("CLOCK_UNSET", Warn, "the clock was never set",
 		"Check with `timedatectl` that a time service runs; a clock with a battery helps, too. When the clock is set, records that are still here get their right times.")
-	ClockSkew = define("CLOCK_WRONG", Warn, "the clock differs from that of the centre",
+	ClockSkew = define("CLOCK_SKEW", Warn, "the clock differs from that of the centre",
 		"Records that a topic refuses for their time get the centre's time, and their own in the header cistern.time. Set the clock: `sudo timedatectl set-ntp true`.")
 	TimeZoneUnknown = define("TIME_ZONE_UNKNOWN", Warn, "the time zone is not known",
 		"Set TZ in the gateway's environment to a name from `timedatectl list-timezones`, and restart the gateway.")
 	UplinkLosesLarge = define("UPLINK_LOSES_LARGE_PACKETS", Warn, "large packets vanish on the way to the centre",
 		"Lower the MTU of the modem's interface, or use `sysctl net.ipv4.tcp_mtu_probing=1`. Until then the gateway sends small packets, and tests large ones once a day.")
-	UpgradeRolledBack = define("UPDATE_ROLLED_BACK", Warn, "the last update failed and was rolled back",
+	UpgradeRolledBack = define("UPGRADE_ROLLED_BACK", Warn, "the last update failed and was rolled back",
 		"Correct the reason that is named, and apply the update again or another one. The gateway runs its former version without faults.")
-	WriteBudgetExhausted = define("WRITE_BUDGET_SPENT", Info, "confirmations wait for the write budget",
+	WriteBudgetExhausted = define("WRITE_BUDGET_EXHAUSTED", Info, "confirmations wait for the write budget",
 		"This makes the card last: more records share a commit. For more speed, let devices send several messages at once, or raise daily_write_budget in [storage] (docs/limits.md).")
-	UpgradeInProgress = define("UPDATE_ON_TRIAL", Info, "an update is on trial",
+	UpgradeInProgress = define("UPGRADE_IN_PROGRESS", Info, "an update is on trial",
 		"There is nothing to do. The update stays if the gateway is back in its site in time; otherwise the gateway returns to its former version by itself.")
-	SiteConfigRollingOut = define("SETTINGS_ON_TRIAL", Info, "new settings are on trial",
+	SiteConfigRollingOut = define("SITE_CONFIG_ROLLING_OUT", Info, "new settings are on trial",
 		"There is nothing to do. They stay if the command that has changed them, or the site itself, can confirm them in time; otherwise the gateway returns to its former settings by itself.")
-	SiteConfigRolledBack = define("SETTINGS_TAKEN_BACK", Info, "the last change of the site's settings was taken back",
+	SiteConfigRolledBack = define("SITE_CONFIG_ROLLED_BACK", Info, "the last change of the site's settings was taken back",
 		"The gateways run with their former settings. Correct the reason that is named; this note ends with the next change.")
 	GatewayEvacuated = define("GATEWAY_EVACUATED", Info, "a gateway is evacuated: it leads no partition",
 		"It still keeps its replicas, and takes records for the other gateways. To let it lead again: `cistern site evacuate NAME --undo`.")
-	MDNSFailing = define("MDNS_FAILS", Info, "mDNS can't search for gateways",
+	MDNSFailing = define("MDNS_FAILING", Info, "mDNS can't search for gateways",
 		"Gateways that have been in touch remember each other, and `cistern site join` needs no mDNS. This note ends with join, or with mdns = false in [site].")
 	NoOperators = define("NO_OPERATORS", Info, "this site has no operators, so the thief of a card could operate it",
 		"Make your key, and add the line that is printed to the configuration of each gateway: `cistern operator`.")
@@ -272,18 +272,18 @@ var (
 	ClockUnsynced = define("CLOCK_UNSYNCED", Info, "the clock is not synchronised",
 		"Check with `timedatectl` that a time service runs. If the time is wrong, records that are still here get their right times when the clock is set.")
 	NoUplinkConfigured = define("NO_UPLINK_CONFIGURED", Info, "no centre is configured",
-		"Set the address of the centre in [uplink.kafka] or [uplink.mqtt]: see docs/centre.md. By default records are waiting until then, and new messages are refused when flash is full.")
-	ReportsRejected = define("REPORTS_REFUSED", Info, "the centre does not take the gateway's reports",
+		"Set the address of the centre in [uplink.kafka] or [uplink.mqtt]: see docs/upstream.md. By default records are waiting until then, and new messages are refused when flash is full.")
+	ReportsRejected = define("REPORTS_REJECTED", Info, "the centre does not take the gateway's reports",
 		"Allow them as shown, so that `cistern fleet` has this gateway; or set report = \"0s\" in [status]. Records are drained as usual.")
-	TimestampsNotPreserved = define("TIMES_NOT_KEPT", Info, "a topic at the centre does not keep the timestamps of all records",
+	TimestampsNotPreserved = define("TIMESTAMPS_NOT_PRESERVED", Info, "a topic at the centre does not keep the timestamps of all records",
 		"After a longer outage, records get a newer timestamp there, and keep their own in the header cistern.time. The command that is shown changes that.")
 	TopicsCreated = define("TOPICS_CREATED", Info, "topics were created at the centre",
 		"Topics for records keep them without a time limit, so that old ones keep their timestamps: set retention.bytes or retention.ms before the brokers' disks fill up. The note ends with a restart.")
-	UpstreamTooOld = define("CENTRE_TOO_OLD", Info, "the upstream Kafka lacks a feature that exactly-once needs",
+	UpstreamTooOld = define("UPSTREAM_TOO_OLD", Info, "the upstream Kafka lacks a feature that exactly-once needs",
 		"Upgrade to Kafka 2.8 or later if you can. Or set mode = \"at_least_once\" in [uplink.kafka], and let consumers drop duplicates by the header cistern.id.")
 	UpstreamLimited = define("UPSTREAM_LIMITED", Info, "the upstream lacks features, so the gateway uses fallbacks",
 		"This is usual with hosted services: see docs/hosted.md. To see the cause and the effect of each fallback: `cistern drain`.")
-	UpstreamMayDrop = define("CENTRE_DROPS", Info, "the central broker may drop records that it has confirmed",
+	UpstreamMayDrop = define("UPSTREAM_MAY_DROP", Info, "the central broker may drop records that it has confirmed",
 		"Check that its access list allows this gateway all topics below the prefix. Let readers subscribe with persistent sessions.")
 )
 

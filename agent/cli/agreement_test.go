@@ -260,16 +260,16 @@ func (a *agreeing) compare(i, other int, name string) string {
 		drained[k] = onPage
 	}
 	for view, values := range map[string][2]any{
-		"cistern status":          {a.command(i, "status"), ofSite},
-		"cistern status --of":     {a.command(other, "status --of %s", name), ofSite},
-		"/status?gateway=":        {a.page(other, "/status?gateway=%s", name), status},
-		"cistern devices":         {a.command(i, "devices"), siteDevices},
-		"cistern devices --of":    {a.command(other, "devices --of %s", name), devices},
-		"/devices?gateway=":       {a.page(other, "/devices?gateway=%s", name), devices},
-		"cistern partitions":      {a.command(i, "partitions"), partitions},
-		"cistern partitions --of": {a.command(other, "partitions --of %s", name), partitions},
-		"cistern drain":           {drain, drained},
-		"cistern site":            {a.command(i, "site"), status.(map[string]any)["site"]},
+		"cistern status":            {a.command(i, "status"), ofSite},
+		"cistern status --node":     {a.command(other, "status --node %s", name), ofSite},
+		"/status?gateway=":          {a.page(other, "/status?gateway=%s", name), status},
+		"cistern devices":           {a.command(i, "devices"), siteDevices},
+		"cistern devices --node":    {a.command(other, "devices --node %s", name), devices},
+		"/devices?gateway=":         {a.page(other, "/devices?gateway=%s", name), devices},
+		"cistern partitions":        {a.command(i, "partitions"), partitions},
+		"cistern partitions --node": {a.command(other, "partitions --node %s", name), partitions},
+		"cistern drain":             {drain, drained},
+		"cistern site":              {a.command(i, "site"), status.(map[string]any)["site"]},
 	} {
 		if d := difference("", values[0], values[1]); d != "" {
 			return fmt.Sprintf("%s and the page of %s: %s", view, name, d)

@@ -151,7 +151,7 @@ func testBundleHasNoSecrets(t *testing.T, mechanism string) {
 			}
 		}
 	}
-	s.must("check", "cistern.toml", "--elsewhere")
+	s.must("check", "cistern.toml", "--offline")
 	await.NoError(t, s.start(nil))
 	check("running.tar.gz", "status.json", "log.txt", "config.txt", "system.txt", "files.txt", "metrics.txt", "goroutines.txt")
 	await.NoError(t, s.end(syscall.SIGTERM))

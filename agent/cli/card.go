@@ -99,7 +99,7 @@ func writeCard(c *cobra.Command, dir, overlay, drive, downgrade string) error {
 	return printf(c, "%s", b.String())
 }
 
-// checkForCard is "check --elsewhere" for a site's folder. It prints the warnings, and returns the results of
+// checkForCard is "check --offline" for a site's folder. It prints the warnings, and returns the results of
 // config.LoadForCard.
 func checkForCard(c *cobra.Command, dir, overlay string) (config.Config, map[string]string, error) {
 	conf, files, err := config.LoadForCard(dir, overlay)

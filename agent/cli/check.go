@@ -24,7 +24,7 @@ its upstream, with a DIR only those records.
 
     $ sudo cistern check
     $ cistern check cistern.toml
-    $ cistern check cistern.toml --elsewhere
+    $ cistern check cistern.toml --offline
     $ cistern check /var/lib/cistern --json
 
 The configuration is fine if a gateway could start with it on this machine,
@@ -37,7 +37,7 @@ permissions, and the limits and retention of topics. It ends with the guarantee
 that this upstream gives, and suggests a fix for each failure. It writes and
 creates nothing there, may run beside the gateway, and takes a minute at most.
 If only the upstream fails, the exit status is 7: the gateway can still start
-and store records. --elsewhere makes no connections.
+and store records. --offline makes no connections.
 
 For the records, START is the first offset that should be stored, END the next
 one. MISSING counts the records between them that flash has lost. Some of these
@@ -91,7 +91,7 @@ func check(c *cobra.Command, gateway *gatewayFlags, onlyOne, elsewhere bool) err
 	case asJSON && onlyOne && gateway.config != "":
 		return usageError("remove --json, or name a data folder", "--json is only for the check of records")
 	case elsewhere && !withConfig:
-		return usageError("name the FILE", "--elsewhere needs a configuration")
+		return usageError("name the FILE", "--offline needs a configuration")
 	case !withConfig:
 		return checkData(c, conf.Gateway.Data, false)
 	}

@@ -71,7 +71,7 @@ func startError(name string, errs []error) error {
 			list += "\n    " + strings.Join(wrap(hint, screenWidth-4), "\n    ")
 		}
 	}
-	return withHint(errors.New(list), "if the file is for another machine, add --elsewhere")
+	return withHint(errors.New(list), "if the file is for another machine, add --offline")
 }
 
 // printNotes prints the warnings of a check, and the things that it can't check.

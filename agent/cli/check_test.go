@@ -130,7 +130,7 @@ func TestCheckTriesUpstream(t *testing.T) {
 	closed := fmt.Sprintf("127.0.0.1:%d", porttest.Number(t))
 	configure(fmt.Sprintf("[uplink.mqtt]\nurl = 'mqtt://%s'\n", closed))
 	expectRun(t, "", exitUpstream, `(?s)is fine\n.*\nFAILED +connection .*fix: .*\nGuarantee: unknown`, "check", file)
-	expectRun(t, "", exitOK, `Not checked: whether the centre`, "check", file, "--elsewhere")
+	expectRun(t, "", exitOK, `Not checked: whether the centre`, "check", file, "--offline")
 	configure(upstream + fmt.Sprintf("[uplink.proxy]\nurl = 'http://%s'\n", closed))
 	expectRun(t, "", exitUpstream, `(?s)\nFAILED +connection +.*proxy.*fix: check \[uplink.proxy\]`, "check", file)
 

@@ -22,7 +22,7 @@ import (
 type configCommand struct {
 	// change makes the command's changes in change.Draft.
 	change func(c *cobra.Command, change *configpush.Change, args []string) error
-	// changeBlind makes them without the present config, for --through-centre. It is nil if the command needs that.
+	// changeBlind makes them without the present config, for --via-upstream. It is nil if the command needs that.
 	changeBlind func(order siteconfig.Editor, args []string) error
 }
 

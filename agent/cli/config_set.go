@@ -12,7 +12,7 @@ import (
 const configSetHelp = `Set changes settings of all gateways of the site, or of a gateway on its own.
 They override the configuration file of each gateway.
 
-    $ cistern config set mqtt.keep_alive_max=1h uplink.bytes_per_second=64KiB
+    $ cistern config set mqtt.max_keep_alive=1h uplink.bytes_per_second=64KiB
     gateway-1: runs revision 1
     gateway-2: runs revision 1
     revision 1 is in effect on 2 gateways
@@ -20,7 +20,7 @@ They override the configuration file of each gateway.
 It prints what changes, and rolls that out to one gateway after the other, so
 devices can always connect to one of them. Then it commits the change if the
 health check passes: whatever flowed before has to flow again, from the devices
-to the upstream. Otherwise, and after --within at the latest, every gateway
+to the upstream. Otherwise, and after --timeout at the latest, every gateway
 rolls back by itself. If the change is meant to stop something, add --force.
 
 The keys are those of the file; ` + "`cistern config --all`" + ` prints them. Write
@@ -32,13 +32,13 @@ sent. To change lists, such as routes and listeners: "config edit".
 Options that the sample marks as "local" or "per gateway", such as those of
 [gateway], [site] and [board], stay in each gateway's file.
 
---through-centre sends the change as an order, like "cistern send": --config
+--via-upstream sends the change as an order, like "cistern send": --config
 names the centre. The site may be offline. It tries the change by itself, and
 keeps it only if it then reads orders again. "cistern fleet --site NAME" shows
 the result. You need the site's key, and the key of one of its operators.
 The exit status is that of "send"; 0 means that the change is on trial.
 
-    $ cistern config set log.level=debug --through-centre --site plant-7
+    $ cistern config set log.level=debug --via-upstream --site plant-7
 `
 
 func newConfigSet() *cobra.Command {
@@ -64,7 +64,7 @@ func newConfigSet() *cobra.Command {
 const configUnsetHelp = `Unset removes keys from the site's settings. The value in the configuration file
 of each gateway, or else the default, is then used again.
 
-    $ cistern config unset mqtt.keep_alive_max
+    $ cistern config unset mqtt.max_keep_alive
     $ cistern config unset stream.alarms
 `
 

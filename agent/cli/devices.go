@@ -20,7 +20,7 @@ are away and have a session, and those that are refused, with the reason.
     $ cistern devices --json | jq '.devices[] | select(.refused)'
 
 FILTER is a part of the client id, the user, the address or the reason.
---of NAME lists only the devices of one gateway.
+--node NAME lists only the devices of one gateway.
 
 SEEN is the time since the last packet of the device. PER MIN is the rate of its
 messages over about the last minute. QoS lists their levels: at 0 the device

@@ -18,7 +18,7 @@ stay on flash until retention deletes them; until then "cistern export --from"
 can export them.
 
     $ cistern drain skip mqtt/3 --to 4711
-    $ cistern drain skip mqtt/3 --to end --why 'test data of the installation'
+    $ cistern drain skip mqtt/3 --to end --reason 'test data of the installation'
 
 Skip shows the offsets and times of the records, and asks for confirmation.
 

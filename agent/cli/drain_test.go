@@ -127,7 +127,7 @@ exit 2
 cistern drain skip cistern.quarantine --to end --yes
 stdout '^deleted 2 quarantined records$'
 cistern status
-! stdout QUARANTINED
+! stdout DEAD_LETTERS
 cistern drain retry
 stdout '^there are no quarantined records$'
 `)

@@ -58,7 +58,7 @@ func TestFleet(t *testing.T) {
 		stderr string
 	}{
 		"table": {args: []string{"--brokers", address}, stdout: `(?s)^The card is almost worn out \(plant-7\)\. Nothing is lost\.\n\n0 devices → 3 gateways → Centre ✓\n` +
-			`.*\ncould buffer about 14 months \(pumphouse\)\n.*\n    CARD_WORN for .*: plant-7/gateway-2: 95 percent\n.*` +
+			`.*\ncould buffer about 14 months \(pumphouse\)\n.*\n    DISK_WORN for .*: plant-7/gateway-2: 95 percent\n.*` +
 			`\nplant-7 +0 +1,204 +-  The card is almost worn out \(gateway-2\)\..*\npumphouse +0 +0 +14 months  ok\n` +
 			`\ngateways +3 at 2 sites\n.*\nreports +by any client that may write to cistern\.status; `},
 		"site":         {args: []string{"--brokers", address, "--site", "pumphouse"}, stdout: `(?s)^All is well\. .*\ngateway-1  ok .*\ngateways  1 at 1 site\n`},

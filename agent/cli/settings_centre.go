@@ -25,7 +25,7 @@ type throughUpstream struct {
 }
 
 func (t *throughUpstream) add(c *cobra.Command) {
-	c.Flags().BoolVar(&t.set, "through-centre", false, "for a site that you can't reach")
+	c.Flags().BoolVar(&t.set, "via-upstream", false, "for a site that you can't reach")
 	t.desk.add(c)
 }
 
@@ -33,12 +33,12 @@ func (t *throughUpstream) add(c *cobra.Command) {
 func (t *throughUpstream) checkFlags(c *cobra.Command) error {
 	for _, name := range []string{"site", "wait"} {
 		if !t.set && c.Flags().Changed(name) {
-			return usageError("", "--%s needs --through-centre", name)
+			return usageError("", "--%s needs --via-upstream", name)
 		}
 	}
 	for _, name := range []string{"gateway", "data", "overlay"} {
 		if t.set && c.Flags().Changed(name) {
-			return usageError("name the site with --site", "--%s and --through-centre exclude each other", name)
+			return usageError("name the site with --site", "--%s and --via-upstream exclude each other", name)
 		}
 	}
 	return nil
@@ -47,7 +47,7 @@ func (t *throughUpstream) checkFlags(c *cobra.Command) error {
 // send sends an order, and waits until the site has taken it on trial.
 func (t *throughUpstream) send(c *cobra.Command, gateway *gatewayFlags, o *siteconfig.Order) error {
 	if o.Trial < configdata.MinTrial || o.Trial > configdata.MaxTrial {
-		return usageError("", "--within is %s; allowed are %s to %s", o.Trial, configdata.MinTrial, human.Age(configdata.MaxTrial))
+		return usageError("", "--timeout is %s; allowed are %s to %s", o.Trial, configdata.MinTrial, human.Age(configdata.MaxTrial))
 	}
 	cfg, err := (&upstreamFlags{config: gateway.config}).load(t.desk.site)
 	if errors.Is(err, errNoUpstream) {

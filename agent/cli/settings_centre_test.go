@@ -33,7 +33,7 @@ func startRemoteSite(t *testing.T, upstream string) *remoteSite {
 
 func (s *remoteSite) set(exit int, output string, args ...string) {
 	s.Helper()
-	expectRun(s.T, "", exit, output, append([]string{"config", "set", "--through-centre", "--config", s.file, "--operator-key", filepath.Join(s.dir, "operator.key")}, args...)...)
+	expectRun(s.T, "", exit, output, append([]string{"config", "set", "--via-upstream", "--config", s.file, "--operator-key", filepath.Join(s.dir, "operator.key")}, args...)...)
 }
 
 // awaitReport waits until `cistern fleet` shows an outcome.
@@ -65,7 +65,7 @@ func TestSettingsThroughUpstreamAreKept(t *testing.T) {
 	s.set(exitRejected, `the command is rejected: downlink.topic can't be changed through the centre`, "downlink.topic=other")
 	s.awaitReport("refused: downlink.topic")
 	s.set(exitUsage, "exclude each other", "log.level=warn", "--gateway", "10.0.0.1")
-	expectRun(t, "", exitUsage, "--site needs --through-centre", "config", "set", "log.level=warn", "--site", "plant-9")
+	expectRun(t, "", exitUsage, "--site needs --via-upstream", "config", "set", "log.level=warn", "--site", "plant-9")
 
 	await.NoError(t, s.cistern(succeeds, []string{"config", "unset", "log.level"})) // the usual way goes on from there
 }
@@ -73,7 +73,7 @@ func TestSettingsThroughUpstreamAreKept(t *testing.T) {
 func TestSettingsThatCutTheUplinkGoBack(t *testing.T) {
 	t.Parallel()
 	s := startRemoteSite(t, kafkaUpstream(t))
-	s.set(exitOK, "", "uplink.kafka.brokers=[127.0.0.1:1]", "--within", "5s", "--wait", "0")
+	s.set(exitOK, "", "uplink.kafka.brokers=[127.0.0.1:1]", "--timeout", "5s", "--wait", "0")
 	s.awaitReport("taken back: .*after 5s (the upstream is reached by 0 gateways|no gateway reads commands|.* did not run it)") // the latter on a busy machine
 	expectRun(t, "", exitRejected, "rejected at plant-7", "send", "door/open", "", "--config", s.file)
 }

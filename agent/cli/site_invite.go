@@ -30,7 +30,7 @@ beside --key-file. A new gateway takes only that file, since it decides which
 packages run as root.
 `
 
-// inviteValid is the default of --valid.
+// inviteValid is the default of --ttl.
 const inviteValid = time.Hour
 
 func newSiteInvite() *cobra.Command {

@@ -211,7 +211,7 @@ func TestSiteInheritsConfigAndUsers(t *testing.T) {
 	a.run("a", `cistern site init --install --config cistern.toml --site plant-7
 start
 cistern status
-stdout SETTINGS_INHERITED`)
+stdout SITE_CONFIG_INHERITED`)
 	await.True(t, func() bool {
 		d, err := a.status()
 		return err == nil && slices.Equal(d.Site.UsersUnsigned, []string{"press-7"})

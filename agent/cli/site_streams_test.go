@@ -8,7 +8,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// The command that CONFIG_DIFFERS recommends ends the warning.
+// The command that CONFIG_MISMATCH recommends ends the warning.
 func TestConfigSetEndsConfigDiffers(t *testing.T) {
 	t.Parallel()
 	s := newScript(t)
@@ -20,7 +20,7 @@ func TestConfigSetEndsConfigDiffers(t *testing.T) {
 				return false // it has not registered yet
 			}
 			return want == slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.ConfigMismatch })
-		}, "CONFIG_DIFFERS to be active: %v", want)
+		}, "CONFIG_MISMATCH to be active: %v", want)
 	}
 	file := dirKinds["site"] + listener + "[[stream]]\nname = 'mqtt'\n"
 	s.write("cistern.toml", file)

@@ -21,7 +21,7 @@ messages follows, then each problem with its cure, and the gateways. The rest is
 about this gateway: its partitions, uplink, card and listeners.
 
     $ cistern status
-    $ cistern status --of gateway-2
+    $ cistern status --node gateway-2
 
 The columns count records:
 

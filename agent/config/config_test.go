@@ -126,7 +126,7 @@ lane = "alarm"
 acks = 1
 codec = "lz4"
 commit_window = "20ms"
-commit_latency_max = "1s"
+max_commit_latency = "1s"
 retention = "2w"
 retention_bytes = "2GiB"
 drop_undrained = true
@@ -240,7 +240,7 @@ func TestErrors(t *testing.T) {
 		"range":               {"[[stream]]\nname = 'a'\npartitions = 0", `f:3:1: stream[0].partitions: is 0; allowed are 1 to 1024`},
 		"range in the 2nd":    {"[[stream]]\nname = 'a'\n[[stream]]\nname = 'b'\n  partitions = 1025", `f:5:3: stream[1].partitions: is 1025`},
 		"float":               {"[[stream]]\nname = 'a'\npartitions = 1.5", `f:3:1: stream[0].partitions: is 1.5; allowed are 1 to 1024 (for example partitions = 1)`},
-		"size range":          {"mqtt.packet_bytes_max = '4MiB'", `f:1:6: mqtt.packet_bytes_max: is "4MiB"; allowed are 128B to 3MB`},
+		"size range":          {"mqtt.max_packet_bytes = '4MiB'", `f:1:6: mqtt.max_packet_bytes: is "4MiB"; allowed are 128B to 3MB`},
 		"negative size":       {"storage.max_bytes = -1", `allowed are 0 to 1024TiB`},
 		"shared source":       {"[[mqtt.source]]\nurl='mqtt://h:1883'\nclient_id='c'\ntopics=['$share/a/#']", `"$share/a/#" is a shared subscription, with which messages stay at the broker`},
 		"no size":             {"storage.max_bytes = 'lots'", `"lots" is not a size; sizes look like`},

@@ -25,7 +25,7 @@ func TestEnvironmentVariables(t *testing.T) {
 		`gateway.name = "$${N} $N"`:              `gateway.name = "${N} $N"`,
 		`gateway.name = "${EVIL}"`:               `gateway.name = "x\"\nacl_file = \"${N}"`,
 		`mqtt.receive_maximum = "${N}"`:          "mqtt.receive_maximum = 7",
-		`mqtt.keep_alive_max = "${N}m"`:          "mqtt.keep_alive_max = 7m0s",
+		`mqtt.max_keep_alive = "${N}m"`:          "mqtt.max_keep_alive = 7m0s",
 		`mqtt.queue_qos0 = "${YES}"`:             "mqtt.queue_qos0 = true",
 		`uplink.kafka.brokers = "${LIST}"`:       `uplink.kafka.brokers = ["a:1" "b:2"]`,
 		`uplink.kafka.brokers = ["k:${N}"]`:      `uplink.kafka.brokers = ["k:7"]`,
@@ -61,7 +61,7 @@ func TestOrigins(t *testing.T) {
 	for path, want := range map[string]string{
 		"gateway.name": "g from overlay:1", "gateway.data": "/d from --data", "log.level": "debug from site config", "log.format": "json from main:3",
 		"stream[0].lane": "bulk from main:6", "stream[0].retention": "1d from site config", "stream[0].acks": "all from default",
-		"stream[1].name": "mqtt from default", "mqtt.route[0].filter": "# from default", "mqtt.packet_bytes_max": "3MB from default",
+		"stream[1].name": "mqtt from default", "mqtt.route[0].filter": "# from default", "mqtt.max_packet_bytes": "3MB from default",
 	} {
 		if got[path] != want {
 			t.Errorf("%s: got %s, want %s", path, got[path], want)

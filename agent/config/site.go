@@ -28,7 +28,7 @@ type Site struct {
 	BootstrapExpect int           `toml:"bootstrap_expect"`
 	Profile         string        `toml:"profile"`
 	ReplaceAfter    time.Duration `toml:"replace_after"`
-	MaxReplicaLag   time.Duration `toml:"replica_lag_max"`
+	MaxReplicaLag   time.Duration `toml:"max_replica_lag"`
 	Timing          Timing        `toml:"timing"`
 }
 

@@ -14,7 +14,7 @@ const settingsBase = `
 [gateway]
 name = "gateway-1"
 [mqtt]
-keep_alive_max = "30m"
+max_keep_alive = "30m"
 [[mqtt.listener]]
 address = "127.0.0.1:1"
 [[mqtt.listener]]
@@ -52,7 +52,7 @@ func loadWith(t *testing.T, base, settings string) (Config, error) {
 
 func TestSettingsOverrideFile(t *testing.T) {
 	c, err := loadWith(t, settingsBase, `
-mqtt.keep_alive_max = "1h"
+mqtt.max_keep_alive = "1h"
 mqtt.acl_file = "rules"
 uplink.bytes_per_second = "64KiB"
 [[stream]]
@@ -101,8 +101,8 @@ func TestSettingsErrors(t *testing.T) {
 		"[kafka]\nadvertise = 'x'":   "site config: kafka.advertise: belongs to one gateway",
 		"[status]\nsocket = '/x'":    "site config: status.socket: belongs",
 		"site.zone = 'x'":            "site config: site.zone: belongs",
-		"mqtt.keep_alive_max = '1x'": "site config: mqtt.keep_alive_max: ",
-		"mqtt.keepalive_max = '1h'":  `did you mean "keep_alive_max"?`,
+		"mqtt.max_keep_alive = '1x'": "site config: mqtt.max_keep_alive: ",
+		"mqtt.keepalive_max = '1h'":  `did you mean "max_keep_alive"?`,
 		"stream = 5":                 "site config: stream: is 5",
 		"[[stream]]\nname = 'values'\nreplicas = 2\nmin_insync = 3":         "site config: stream[1].min_insync: is 3; at most 2",
 		"[[mqtt.route]]\nfilter = '#'\nstream = 'alarm'":                    `site config: mqtt.route[0].stream: stream "alarm" is not declared (did you mean "alarms"?)`,

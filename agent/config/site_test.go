@@ -28,7 +28,7 @@ weight = 2
 bootstrap_expect = 5
 profile = "wifi"
 replace_after = "1h"
-replica_lag_max = "5s"
+max_replica_lag = "5s"
 
 [site.timing]
 drain_after = "1m"

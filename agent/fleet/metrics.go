@@ -30,7 +30,7 @@ func (v *View) WriteMetrics(w io.Writer) {
 		s := &v.Sites[i]
 		e.Add("cistern_backlog_records", "Records that are waiting: confirmed, and to be sent to the centre.", s.Backlog.Records, "site", s.Name)
 		e.Add("cistern_backlog_bytes", "Size of the backlog's record batches. This is not its disk space: see cistern_storage_backlog_bytes.", s.Backlog.Bytes, "site", s.Name)
-		e.Add("cistern_backlog_oldest_seconds", "Age of the oldest waiting record; -1 without any.", s.Backlog.OldestSeconds, "site", s.Name)
+		e.Add("cistern_backlog_oldest_age_seconds", "Age of the oldest waiting record; -1 without any.", s.Backlog.OldestSeconds, "site", s.Name)
 	}
 	e.Write(w)
 }

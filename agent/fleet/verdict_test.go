@@ -85,7 +85,7 @@ func sketch(v *View) string {
 }
 
 func TestSummary(t *testing.T) {
-	const dead = "warning GATEWAY_DEAD +UNDER_REPLICATED $ cistern site invite; "
+	const dead = "warning GATEWAY_DOWN +UNDER_REPLICATED $ cistern site invite; "
 	for name, test := range map[string]struct {
 		change          func(site)
 		summary, sketch string
@@ -108,29 +108,29 @@ func TestSummary(t *testing.T) {
 			"g3 is down. Nothing is lost.", dead + "g3 warning; ..!.."},
 		"dead with the only replica": {func(s site) { s.kill(); s[0].Report.Leaderless = 1 }, "g3 is down. Some messages are out of reach.", dead + "g3 warning; ..!.."},
 		"dead with parked records": {func(s site) { s.kill(); s.warn(api.RecordsParked, own, 3) },
-			"g3 is down. Some messages are out of reach.", "warning GATEWAY_DEAD +RECORDS_PARKED +UNDER_REPLICATED $ cistern site invite; " + "g3 warning; ..!.."},
+			"g3 is down. Some messages are out of reach.", "warning GATEWAY_DOWN +RECORDS_PARKED +UNDER_REPLICATED $ cistern site invite; " + "g3 warning; ..!.."},
 		"dead after a loss": {func(s site) { s.kill(); s.warn(api.RecordsLost, own, 3) },
 			"g3 is down, and a card lost confirmed records (g3). Messages were lost.", dead + "warning RECORDS_LOST $ cistern dismiss; g3 warning; ..!.."},
 		"two dead": {func(s site) { s[1].State, s[2].State = Dead, Dead; s.warn(api.SiteNoQuorum, own, 1) },
-			"g2 and g3 are down. Some messages are out of reach.", "error GATEWAY_DEAD +SITE_NO_QUORUM $ cistern site invite; g2 error; g3 error; ..x.."},
+			"g2 and g3 are down. Some messages are out of reach.", "error GATEWAY_DOWN +SITE_NO_QUORUM $ cistern site invite; g2 error; g3 error; ..x.."},
 		"stopped": {func(s site) { s[2].State = Left; s.warn(api.UnderReplicated, about("g3"), 1, 2) },
 			"g3 is stopped. Nothing is lost.", "warning GATEWAY_STOPPED +UNDER_REPLICATED; g3 warning; ..!.."},
 		"dead before its card was mended": {func(s site) { s[2].State = Dead; s.warn(api.RepairPending, own, 3) },
-			"A card lost records, which are not restored yet (g3), and 1 more problem. Messages may be lost.", "error MENDING_WAITS; warning GATEWAY_DEAD $ cistern site invite; g3 error; ..x.."},
+			"A card lost records, which are not restored yet (g3), and 1 more problem. Messages may be lost.", "error REPAIR_PENDING; warning GATEWAY_DOWN $ cistern site invite; g3 error; ..x.."},
 		"stopped with records": {func(s site) { s[2].State, s[2].Report.Backlog.Records = Left, 7 },
 			"g3 is stopped. Some messages are out of reach.", "warning GATEWAY_STOPPED; g3 warning; ..!.."},
 		"all stopped": {func(s site) { s[0].State, s[1].State, s[2].State = Left, Left, Left },
 			"3 gateways are stopped. Nothing is lost.", "warning GATEWAY_STOPPED; g1 warning; g2 warning; g3 warning; ..!--"},
 		"refused, with a sentence for a name": {func(s site) { s.warn(api.DevicesRejected, api.Subject{Device: "All is well. A test"}, 1) },
-			"Devices are refused. Stored messages are safe.", "warning DEVICES_REFUSED $ cistern user add USER; !...."},
+			"Devices are refused. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add USER; !...."},
 		"about gateways that do not exist": {func(s site) { s.warn(api.DiskSlow, about("x", "y"), 1) },
-			"A card needs seconds for a flush (g1). Nothing is lost.", "warning CARD_SLOW; g1 warning; ..!.."},
+			"A card needs seconds for a flush (g1). Nothing is lost.", "warning DISK_SLOW; g1 warning; ..!.."},
 		"silent":  {func(s site) { s[2].State = Silent }, "g3 does not report. The state is not fully known.", "error GATEWAY_SILENT; g3 error; ..x.."},
-		"refused": {func(s site) { s.reject("valve") }, "valve-3 is refused. Stored messages are safe.", "warning DEVICES_REFUSED $ cistern user add valve; !...."},
+		"refused": {func(s site) { s.reject("valve") }, "valve-3 is refused. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add valve; !...."},
 		"refused, with a script for a name": {func(s site) { s.reject("$(reboot)") },
-			"valve-3 is refused. Stored messages are safe.", "warning DEVICES_REFUSED $ cistern user add USER; !...."},
+			"valve-3 is refused. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add USER; !...."},
 		"dead and refused": {func(s site) { s.kill(); s.reject("--file") },
-			"g3 is down, and valve-3 is refused. Stored messages are safe.", dead + "warning DEVICES_REFUSED $ cistern user add USER; g3 warning; !.!.."},
+			"g3 is down, and valve-3 is refused. Stored messages are safe.", dead + "warning DEVICES_REJECTED $ cistern user add USER; g3 warning; !.!.."},
 		"uplink": {func(s site) { s.cut(); s.warn(api.DiskNearlyFull, own, 1) },
 			"The centre can't be reached. Nothing is lost.", "warning UPLINK_DOWN +DISK_NEARLY_FULL; ...!!"},
 		"uplink, and only the drainer has noticed": {func(s site) { s[1].Report.Uplink = status.UplinkDown; s.warn(api.UplinkDown, own, 2) },
@@ -138,11 +138,11 @@ func TestSummary(t *testing.T) {
 		"falling behind": {func(s site) { s.warn(api.FallingBehind, own, 2); s.warn(api.DiskNearlyFull, own, 1, 2) },
 			"The backlog keeps growing. Nothing is lost.", "warning FALLING_BEHIND +DISK_NEARLY_FULL; ...!."},
 		"full": {func(s site) { s.warn(api.DiskFull, own, 2); s.warn(api.MessagesUnacked, own, 1, 2) },
-			"The card is full (g2). New messages are refused.", "error DISK_FULL_REFUSING +MESSAGES_UNCONFIRMED; g2 error; .xx.."},
+			"The card is full (g2). New messages are refused.", "error DISK_FULL +MESSAGES_UNACKED; g2 error; .xx.."},
 		"a neighbour's slow card": {func(s site) { s.warn(api.DiskSlow, about("g2"), 1, 2, 3) },
-			"A card needs seconds for a flush (g2). Nothing is lost.", "warning CARD_SLOW; g2 warning; ..!.."},
+			"A card needs seconds for a flush (g2). Nothing is lost.", "warning DISK_SLOW; g2 warning; ..!.."},
 		"a report that is cut short": {func(s site) { s.warn(api.DiskFailing, own, 1, 2, 3); s[0].Report.MoreWarnings = 1 },
-			"The card is worn out or refuses writes. The state is not fully known.", "warning CARD_FAILING; g1 warning; g2 warning; g3 warning; ..!.."},
+			"The card is worn out or refuses writes. The state is not fully known.", "warning DISK_FAILING; g1 warning; g2 warning; g3 warning; ..!.."},
 	} {
 		s := newTestSite("a")
 		test.change(s)

@@ -28,7 +28,7 @@ func TestListDevices(t *testing.T) {
 		{Kind: problem.DevicesRejected, Client: "valve", Address: "10.0.0.3", Reason: "wrong password", Count: 9},
 		{Kind: problem.DevicesRejected, Client: "meter", Address: "10.0.0.9", Reason: "wrong password", Count: 2}, // not the connected one
 		{Kind: problem.DevicesRejected, Address: "10.0.0.7", Reason: "it speaks HTTP", Count: 1},
-		{Kind: problem.DevicesLimited, Reason: "connections_max is reached", Count: 1},
+		{Kind: problem.DevicesLimited, Reason: "max_connections is reached", Count: 1},
 		{Kind: problem.CertificateExpiring, Address: ":8883", Reason: "soon"},
 	}
 	for filter, want := range map[string]string{

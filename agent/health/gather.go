@@ -93,7 +93,7 @@ func (r *Reporter) mqttStatus(servers *Servers) api.MQTT {
 		out.Problems = append(out.Problems, servers.Login.Problems(r.config.Status.HTTP, time.Now())...)
 	}
 	for prefix, sum := range map[string]*int64{
-		"cistern_mqtt_received_total": &out.Received, "cistern_mqtt_confirmed_total": &out.Confirmed, "cistern_mqtt_refused_total": &out.Rejected,
+		"cistern_mqtt_received_total": &out.Received, "cistern_mqtt_acked_total": &out.Confirmed, "cistern_mqtt_rejected_total": &out.Rejected,
 		"cistern_mqtt_qos0_dropped_total": &out.Lost, mqtt.ConnectsRejected: &out.ConnectsRejected,
 	} {
 		for _, name := range r.cfg.Metrics.ListMetricNames() { // there is one for each label value

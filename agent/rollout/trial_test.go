@@ -52,7 +52,7 @@ func TestMissingOnTrial(t *testing.T) {
 		"another gateway is behind": {func(t *state) { partition(t, 1).ISR = []metadata.NodeID{1, 2} }, ""},
 		"flash failed": {func(t *state) {
 			t.active = []api.ActiveWarning{{Warning: api.Warning{Code: api.StoreFailed}}}
-		}, "STORE_LATCHED"},
+		}, "STORE_FAILED"},
 		"flash full": {func(t *state) {
 			t.active = []api.ActiveWarning{{Warning: api.Warning{Code: api.DiskFull}}}
 		}, ""},

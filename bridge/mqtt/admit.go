@@ -80,7 +80,7 @@ func (s *Server) connectionLimit(l *Listener) string {
 	if l.MaxConnections > 0 {
 		return fmt.Sprintf("max_connections = %d of the listener %s", l.MaxConnections, l.Address)
 	}
-	return fmt.Sprintf("connections_max = %d in [mqtt]", s.limits.Connections)
+	return fmt.Sprintf("max_connections = %d in [mqtt]", s.limits.Connections)
 }
 
 // connectionsOf returns the table that counts the connections of a listener.

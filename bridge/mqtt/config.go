@@ -141,13 +141,13 @@ const (
 
 // Limits bound the memory and the work that clients can cause. Zero means the default, see withDefaults.
 type Limits struct {
-	Connections  int           `toml:"connections_max"` // of clients; as many again may be logging in
+	Connections  int           `toml:"max_connections"` // of clients; as many again may be logging in
 	FailureRate  int           // failed connections per second from one address (IPv6: /64)
 	FailureBurst int           // failed connections at once, above FailureRate
 	ConnectTime  time.Duration // from accept to the end of the CONNECT
-	KeepAlive    time.Duration `toml:"keep_alive_max"` // longest keep alive of MQTT 5 clients (Server Keep Alive); 0 for no limit
+	KeepAlive    time.Duration `toml:"max_keep_alive"` // longest keep alive of MQTT 5 clients (Server Keep Alive); 0 for no limit
 	PacketTime   time.Duration // an incomplete packet has to grow by progress.MinBytes within this time
-	PacketBytes  int           `toml:"packet_bytes_max"`  // size of any packet but CONNECT
+	PacketBytes  int           `toml:"max_packet_bytes"`  // size of any packet but CONNECT
 	PayloadBytes int           `toml:"max_payload_bytes"` // size of the payload of a PUBLISH or a will; 0 if only PacketBytes limits it
 	WriteTime    time.Duration // a client that receives no byte of its output for so long counts as gone
 	LingerTime   time.Duration // before a connection is closed, its input is read until the client is silent for so long

@@ -63,7 +63,7 @@ func newCounters(set *metrics.Set) *counters {
 		reservedNames:   count("reserved_properties_total", "User properties that were not stored, since their names begin with mqtt. or cistern."),
 		delivered:       count("delivered_total", "PUBLISH packets sent to subscribers."),
 		deliveryDropped: count("delivery_dropped_total", "Messages that were too large for a subscriber."),
-		shortages:       metric.Counter(set, "cistern_share_used_up_total", "Times that a shared limit was reached, and the user or address with the most gave way."),
+		shortages:       metric.Counter(set, "cistern_quota_exceeded_total", "Times that a shared limit was reached, and the user or address with the most gave way."),
 		deliveryMissed:  fanout.MissedCounter(set),
 	}
 	for qos := range c.received {
@@ -83,11 +83,11 @@ func (c *counters) disconnects(r packet.Reason) *metrics.Counter {
 }
 
 // ConnectsRejected is the metric for refused connections. Its label reason is a reason of MQTT, or one of the limits below.
-const ConnectsRejected = "cistern_mqtt_connects_refused_total"
+const ConnectsRejected = "cistern_mqtt_connects_rejected_total"
 
 // Limits in the label reason of ConnectsRejected.
 const (
-	rejectedLimit    = "connections_max"
+	rejectedLimit    = "max_connections"
 	rejectedFailures = "failure rate"  // too many failed logins from that address
 	rejectedPending  = "not logged in" // too many connections that have not logged in
 )

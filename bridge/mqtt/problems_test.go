@@ -122,7 +122,7 @@ func TestRejectedMessagesAreReported(t *testing.T) {
 		reason string
 	}{
 		"reserved topic": {"$SYS/state", 1, "start with $"},
-		"too large":      {"plant/picture", MaxPacketBytes, "packet_bytes_max"},
+		"too large":      {"plant/picture", MaxPacketBytes, "max_packet_bytes"},
 		"wildcard":       {"plant/#", 1, "wildcards"},
 	} {
 		for _, v := range versions {
@@ -166,7 +166,7 @@ func TestReachedLimitsAreReported(t *testing.T) {
 			c.nc.Close()
 			g.awaitConnections(2)
 		}
-		g.expectProblem(problem.Problem{Kind: problem.QuotaExceeded, Count: 3, Address: "127.0.0.1", Reason: "it has the most connections (connections_max = 2 in [mqtt])"})
+		g.expectProblem(problem.Problem{Kind: problem.QuotaExceeded, Count: 3, Address: "127.0.0.1", Reason: "it has the most connections (max_connections = 2 in [mqtt])"})
 	})
 	t.Run("failures", func(t *testing.T) {
 		g := start(t, func(c *setup) { c.Limits.FailureRate, c.Limits.FailureBurst = 1, 1 })

@@ -227,7 +227,7 @@ func reasonText(err error) string {
 	case !broken:
 		return err.Error()
 	case wrong.Reason == packet.PacketTooLarge:
-		return wrong.Detail + " (packet_bytes_max in [mqtt])"
+		return wrong.Detail + " (max_packet_bytes in [mqtt])"
 	}
 	return wrong.Detail
 }

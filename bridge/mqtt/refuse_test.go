@@ -68,7 +68,7 @@ func TestRejectedMessageDoesNotBlockOthers(t *testing.T) {
 		{"no right", "plant/secret", func(*packet.Publish) {}, "access rules", packet.NotAuthorized},
 		{"no route", "elsewhere/x", func(*packet.Publish) {}, "no route", packet.TopicNameInvalid},
 		{"record too large", "plant/large", func(p *packet.Publish) { p.Payload = []byte(strings.Repeat("y", 1000)) }, "too large", packet.QuotaExceeded},
-		{"packet too large", "plant/picture", func(p *packet.Publish) { large(p); p.Dup = true }, "packet_bytes_max", packet.QuotaExceeded},
+		{"packet too large", "plant/picture", func(p *packet.Publish) { large(p); p.Dup = true }, "max_packet_bytes", packet.QuotaExceeded},
 		{"wildcard", "plant/+", withDup, "wildcards", packet.TopicNameInvalid},
 		{"not UTF-8", "plant/\xff", withDup, "UTF-8", packet.ImplementationSpecificError},
 	} {

@@ -37,7 +37,7 @@ func TestVirtualIPShortensOnlyTheRequestedKeepAlive(t *testing.T) {
 		"shorter":        {virtual, 0, packet.V5, 10, 0, 10},
 		"MQTT 3.1.1":     {virtual, 0, packet.V311, 60, 0, 60},
 		"own address":    {own, 0, packet.V5, 60, 0, 60},
-		"keep_alive_max": {virtual, time.Minute, packet.V5, 3600, 60, 60},
+		"max_keep_alive": {virtual, time.Minute, packet.V5, 3600, 60, 60},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -28,19 +28,19 @@ type Problem struct {
 
 // The kinds of Problem. Each is the code of a warning.
 const (
-	DevicesRejected  = "DEVICES_REFUSED"
-	AccessRevoked    = "ACCESS_ENDED"
+	DevicesRejected  = "DEVICES_REJECTED"
+	AccessRevoked    = "ACCESS_REVOKED"
 	DevicesLimited   = "DEVICES_LIMITED"
-	QuotaExceeded    = "SHARE_USED_UP"
+	QuotaExceeded    = "QUOTA_EXCEEDED"
 	ClientIDShared   = "CLIENT_ID_SHARED"
-	MessagesRejected = "MESSAGES_REFUSED"
+	MessagesRejected = "MESSAGES_REJECTED"
 
-	SubscriptionsRejected = "SUBSCRIPTIONS_REFUSED"
+	SubscriptionsRejected = "SUBSCRIPTIONS_REJECTED"
 	BridgeLoop            = "BRIDGE_LOOP"
-	KafkaRequestRejected  = "KAFKA_REQUEST_REFUSED"
+	KafkaRequestRejected  = "KAFKA_REQUEST_REJECTED"
 
-	FileInvalid         = "FILE_WRONG"           // the access rules or a certificate can't be used, or only in part
-	CertificateExpiring = "CERTIFICATE_EXPIRES"  // it expires soon
+	FileInvalid         = "FILE_INVALID"         // the access rules or a certificate can't be used, or only in part
+	CertificateExpiring = "CERTIFICATE_EXPIRING" // it expires soon
 	CertificateUnusable = "CERTIFICATE_UNUSABLE" // a listener has no certificate, or an expired one
 )
 

@@ -27,7 +27,7 @@ type Options struct {
 	Lost          float64       // probability that an answer of the controller is lost
 	Detect        time.Duration // until a failure is detected
 	Produce       time.Duration // between batches of a gateway, average
-	MaxLag        time.Duration // replica_lag_max
+	MaxLag        time.Duration // max_replica_lag
 	ParkAfter     time.Duration // see forward.Config
 	Replace       time.Duration // until replicas of a failed gateway move to others; if 0, never
 	Unclean       bool          // the operator makes unclean elections for a partition without a leader

@@ -135,7 +135,7 @@ type StreamConfig struct {
 	// delay between 0 and MaxCommitLatency that keeps the store within its daily write budget. A commit
 	// starts early once it reaches CommitBytes.
 	CommitWindow     time.Duration `toml:"commit_window"`
-	MaxCommitLatency time.Duration `msgpack:"CommitLatencyMax" toml:"commit_latency_max"`
+	MaxCommitLatency time.Duration `msgpack:"CommitLatencyMax" toml:"max_commit_latency"`
 	CommitBytes      int           // DefaultCommitBytes, unless set by a gateway running version 0.9.0
 
 	// SiteOnly means that the records are never sent upstream (drain = false). Retention then does not wait
@@ -240,7 +240,7 @@ func (c StreamConfig) Validate() error {
 	case c.CommitWindow != WindowAuto && (c.CommitWindow < 0 || c.CommitWindow > time.Minute):
 		return fmt.Errorf("stream %q: commit_window is %s; must be auto or 0s to 1m", c.Name, c.CommitWindow)
 	case c.MaxCommitLatency < 0 || c.MaxCommitLatency > time.Minute:
-		return fmt.Errorf("stream %q: commit_latency_max is %s; must be 0s to 1m", c.Name, c.MaxCommitLatency)
+		return fmt.Errorf("stream %q: max_commit_latency is %s; must be 0s to 1m", c.Name, c.MaxCommitLatency)
 	case c.CommitBytes < 1 || c.CommitBytes > MaxCommitBytes:
 		return fmt.Errorf("stream %q: the commit size is %d bytes; must be 1 to %d", c.Name, c.CommitBytes, MaxCommitBytes)
 	case c.RetentionTime < 0:

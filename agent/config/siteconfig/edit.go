@@ -64,7 +64,7 @@ func (d *Draft) replace(values map[string]any, from *fileSource) error {
 	return nil
 }
 
-// Set sets a key, such as mqtt.keep_alive_max or stream.NAME.commit_window. A value that is not valid TOML is a string. If the
+// Set sets a key, such as mqtt.max_keep_alive or stream.NAME.commit_window. A value that is not valid TOML is a string. If the
 // key names a file, Set reads it.
 func (d *Draft) Set(path, value string) error {
 	step, err := newStep(path, value)
@@ -169,7 +169,7 @@ func (d *Draft) find(path string, create bool) (table map[string]any, key string
 	parts := strings.Split(path, ".")
 	last := len(parts) - 1
 	if slices.Contains(parts, "") {
-		return nil, "", fmt.Errorf("%q is not a key; keys look like mqtt.keep_alive_max", path)
+		return nil, "", fmt.Errorf("%q is not a key; keys look like mqtt.max_keep_alive", path)
 	}
 	if parts[0] == "stream" && last > 0 {
 		if last == 1 {

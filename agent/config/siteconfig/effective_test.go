@@ -18,7 +18,7 @@ const localConfig = `[gateway]
 name = "g1"
 [mqtt]
 acl_file = "acl"
-keep_alive_max = "${KEEP_ALIVE}"
+max_keep_alive = "${KEEP_ALIVE}"
 [[mqtt.listener]]
 address = ":8883"
 cert_file = "gw.pem"
@@ -93,13 +93,13 @@ func TestEdit(t *testing.T) {
 		site       string // the site config, without quotes and line breaks
 		has, lacks string // in the effective configuration
 	}{
-		"nothing":    {nil, "", `keep_alive_max = "1h"`, "site:"},
+		"nothing":    {nil, "", `max_keep_alive = "1h"`, "site:"},
 		"one option": {[]string{`"3d"`, `"4d"`}, "[[stream]] name = readings retention = 4d", `"4d"`, `"3d"`},
 		"a route more": {[]string{"END", "[[mqtt.route]]\nfilter = 'debug/#'\n"},
 			"[mqtt] [[mqtt.route]] filter = plant/# stream = readings [[mqtt.route]] filter = debug/#", `"plant/#"`, "site:"},
 		"a listener more": {[]string{"END", "[[mqtt.listener]]\naddress = ':1883'\n"},
 			"[mqtt] [[mqtt.listener]] address = :8883 cert_file = local:gw.pem key_file = local:gw.pem [[mqtt.listener]] address = :1883", `cert_file = "gw.pem"`, "local:"},
-		"an option less":             {[]string{"acl_file =", "# "}, "ignore_local = [mqtt.acl_file]", "keep_alive_max", "acl_file"},
+		"an option less":             {[]string{"acl_file =", "# "}, "ignore_local = [mqtt.acl_file]", "max_keep_alive", "acl_file"},
 		"an option of a stream less": {[]string{"retention =", "# "}, "ignore_local = [stream.readings.retention]", "readings", "retention"},
 		"no routes":                  {[]string{"[[mqtt.route]]", "", `filter = "plant`, "# ", `stream = "readings"`, ""}, "ignore_local = [mqtt.route]", `filter = "#"`, "plant"},
 		"no TLS":                     {[]string{"[uplink.kafka.tls]", ""}, "ignore_local = [uplink.kafka.tls]", "sasl", "tls"},

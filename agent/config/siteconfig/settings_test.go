@@ -33,14 +33,14 @@ func document(t *testing.T, d *Draft, revision int64) *configdata.Document {
 func TestSetAndUnset(t *testing.T) {
 	const start = "[mqtt]\nkeep_alive_max = '1h'\n\n[[stream]]\nname = 'alarms'\nreplicas = 2\n\n[[stream]]\nname = 'plant.values'\n"
 	for _, c := range []struct{ set, unset, want string }{
-		{"mqtt.keep_alive_max=30m", "", strings.Replace(start, "1h", "30m", 1)},
+		{"mqtt.max_keep_alive=30m", "", strings.Replace(start, "1h", "30m", 1)},
 		{"uplink.bytes_per_second=64KiB", "", start + "\n[uplink]\nbytes_per_second = '64KiB'\n"},
 		{"stream.alarms.replicas=3", "", strings.Replace(start, "= 2", "= 3", 1)},
 		{"stream.plant.values.drain=false", "", strings.Replace(start, "[[stream]]\nname = 'plant", "[[stream]]\ndrain = false\nname = 'plant", 1)},
 		{"stream.new.lane=bulk", "", start + "\n[[stream]]\nlane = 'bulk'\nname = 'new'\n"},
 		{"uplink.schedule=['02:00-05:00']", "uplink.schedule", start},
 		{"uplink.kafka.brokers=[a:9092, b:9092]", "", start + "\n[uplink]\n[uplink.kafka]\nbrokers = ['a:9092', 'b:9092']\n"},
-		{"", "mqtt.keep_alive_max", start[strings.Index(start, "[[stream"):]},
+		{"", "mqtt.max_keep_alive", start[strings.Index(start, "[[stream"):]},
 		{"", "mqtt", start[strings.Index(start, "[[stream"):]},
 		{"", "stream.alarms.replicas", strings.Replace(start, "replicas = 2\n", "", 1)},
 		{"", "stream.alarms", start[:strings.Index(start, "[[stream")] + start[strings.LastIndex(start, "[[stream"):]},
@@ -68,7 +68,7 @@ func TestSetAndUnset(t *testing.T) {
 	if err := edit(t, start).Replace("f", "[mqtt]\nkeep_alive_max = 1h"); err == nil || !strings.HasPrefix(err.Error(), "f:2:") {
 		t.Errorf("invalid TOML: got error %v, want one with the position", err)
 	}
-	for _, key := range []string{"mqtt.keep_alive_max.x", "mqtt..x", ""} {
+	for _, key := range []string{"mqtt.max_keep_alive.x", "mqtt..x", ""} {
 		if err := edit(t, start).Set(key, "1"); err == nil {
 			t.Errorf("set %q: got no error", key)
 		}

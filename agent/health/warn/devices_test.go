@@ -20,8 +20,8 @@ func TestDeviceWarnings(t *testing.T) {
 				Kind: problem.DevicesRejected, Address: "10.0.0.66", Reason: "no CONNECT", Count: 1, Last: now.Add(-5 * time.Minute)},
 			`users:3: expected name:hash`: {
 				Kind: problem.DevicesRejected, Reason: "users:3: expected name:hash"},
-			`connections_max = 1000 in [mqtt] is reached, 2,014 turned away`: {
-				Kind: problem.DevicesLimited, Reason: "connections_max = 1000 in [mqtt] is reached", Count: 2014, Last: now},
+			`max_connections = 1000 in [mqtt] is reached, 2,014 turned away`: {
+				Kind: problem.DevicesLimited, Reason: "max_connections = 1000 in [mqtt] is reached", Count: 2014, Last: now},
 			`ESP8266Client: devices at 10.0.0.5 and 10.0.0.9, 14 times`: {
 				Kind: problem.ClientIDShared, Client: "ESP8266Client", Reason: "devices at 10.0.0.5 and 10.0.0.9", Count: 14, Last: now},
 			`logger (10.0.0.4), topic $SYS/state: never stored, 3 times`: {

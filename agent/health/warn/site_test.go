@@ -35,7 +35,7 @@ func TestSiteWarnings(t *testing.T) {
 	now = now.Add(api.ElectionGrace)
 	j.Warn(&h, noSite)
 	if got := codes(&h); !slices.Equal(got, []api.Code{api.DiskSlow}) {
-		t.Fatalf("a slow card without a site: got %v, want CARD_SLOW", got)
+		t.Fatalf("a slow card without a site: got %v, want DISK_SLOW", got)
 	}
 	j.Warn(&h, &api.Document{})
 	d := apitest.SiteDocument() // each step changes it
@@ -181,7 +181,7 @@ func TestStrandedRecords(t *testing.T) {
 		new(Warner).Warn(&h, d)
 		i := slices.IndexFunc(h.Active(), func(a api.ActiveWarning) bool { return a.Code == api.OrphansUndrained })
 		if (i >= 0) != want || want && h.Active()[i].Detail != "30 records of mqtt, kept as cistern.foreign.0a1b2c3d.mqtt" {
-			t.Errorf("uplink %s: got %+v, want RECORDS_STRANDED: %t", state, h.Active(), want)
+			t.Errorf("uplink %s: got %+v, want ORPHANS_UNDRAINED: %t", state, h.Active(), want)
 		}
 	}
 }

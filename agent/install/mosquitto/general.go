@@ -15,12 +15,12 @@ func (c *converter) convertGeneral() {
 	if c.use(c.general, "queue_qos0_messages").isTrue() {
 		c.setMQTT("queue_qos0", true)
 	}
-	const maxKeepAlive = 18 * 3600 // the longest keep_alive_max; longer ones are about the longest that a client can ask for
+	const maxKeepAlive = 18 * 3600 // the longest max_keep_alive; longer ones are about the longest that a client can ask for
 	if seconds := c.use(c.general, "max_keepalive").number(); seconds > 0 && seconds <= maxKeepAlive {
-		c.setMQTT("keep_alive_max", quote(fmt.Sprint(seconds, "s")))
+		c.setMQTT("max_keep_alive", quote(fmt.Sprint(seconds, "s")))
 	}
 	if d := c.use(c.general, "global_max_connections"); d.number() > 0 {
-		c.setMQTT("connections_max", min(d.number(), maxConnections))
+		c.setMQTT("max_connections", min(d.number(), maxConnections))
 	} else if d.text() == "0" {
 		c.differ(d, "the gateway can't be limited to no connection at all: remove the listeners instead")
 	}
@@ -51,12 +51,12 @@ func (c *converter) convertSessionExpiry() {
 }
 
 func (c *converter) convertSizeLimits() {
-	const minPacketSize = 128 // the smallest packet_bytes_max
+	const minPacketSize = 128 // the smallest max_packet_bytes
 	if d := c.sizeLimit("max_packet_size"); d != nil {
 		if d.number() < minPacketSize {
 			c.differ(d, "the gateway accepts packets of up to %d bytes in any case", minPacketSize)
 		}
-		c.setMQTT("packet_bytes_max", max(d.number(), minPacketSize))
+		c.setMQTT("max_packet_bytes", max(d.number(), minPacketSize))
 	}
 	if d := c.sizeLimit("message_size_limit"); d != nil {
 		c.setMQTT("max_payload_bytes", d.number())

@@ -144,16 +144,16 @@ func TestImportDebianConfiguration(t *testing.T) {
 
 func TestImportGeneralSettings(t *testing.T) {
 	for _, test := range []struct{ line, want, difference string }{
-		{"max_packet_size 1000", "packet_bytes_max = 1000\n", ""},
-		{"max_packet_size 20", "packet_bytes_max = 128\n", "max_packet_size"},
+		{"max_packet_size 1000", "max_packet_bytes = 1000\n", ""},
+		{"max_packet_size 20", "max_packet_bytes = 128\n", "max_packet_size"},
 		{"max_packet_size 10000000", "", "max_packet_size"},
 		{"max_packet_size 268435456", "", ""},
 		{"message_size_limit 10KB", "max_payload_bytes = 10\n", ""},
 		{"message_size_limit 0", "", ""},
 		{"message_size_limit 268435455", "", ""},
-		{"max_keepalive 120 # seconds", "keep_alive_max = \"120s\"\n", ""},
+		{"max_keepalive 120 # seconds", "max_keep_alive = \"120s\"\n", ""},
 		{"max_keepalive 65535", "", ""},
-		{"global_max_connections 7", "connections_max = 7\n", ""},
+		{"global_max_connections 7", "max_connections = 7\n", ""},
 		{"queue_qos0_messages true", "queue_qos0 = true\n", ""},
 		{"queue_qos0_messages false", "", ""},
 		{"retain_available true", "", ""},

@@ -111,7 +111,7 @@ func New(c Config) *Index {
 		rescued: rescued{added: make(chan struct{}, 1), values: map[string]value{}, unsaved: map[string]value{},
 			ranges: map[metadata.PartitionID]rescuedRange{}, files: rescueFiles{dir: c.RescueDir}},
 		limit:    quota.Limit{Resource: "new retained messages (" + human.Bytes(maxRecentBytes) + ")", Spare: maxRecentBytes / 32, Report: c.Report},
-		rejected: metric.Counter(c.Metrics, "cistern_mqtt_retained_refused_total", "Messages that were not retained because there are too many."),
+		rejected: metric.Counter(c.Metrics, "cistern_mqtt_retained_rejected_total", "Messages that were not retained because there are too many."),
 		missed:   fanout.MissedCounter(c.Metrics)}
 	if c.RescueDir != "" {
 		i.loadRescued()

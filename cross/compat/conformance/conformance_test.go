@@ -73,7 +73,7 @@ level = "warn"
 
 [mqtt]
 receive_maximum = 20
-keep_alive_max = "60s"
+max_keep_alive = "60s"
 %s
 
 [[mqtt.listener]]

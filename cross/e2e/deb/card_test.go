@@ -106,7 +106,7 @@ func TestSiteUpdate(t *testing.T) {
 		`sed -i 's|^Depends:.*|Depends: no-such-package|' DEBIAN/control; echo '#' >>etc/cistern/cistern.toml`: "dependency problems",
 	} {
 		d.runFailing(update("1.1.0", script), "gateway-2 went back to version 1.0.0: ", want, "not updated: gateway-3, gateway-1")
-		first.checkOutput("dpkg --audit; dpkg --verify cistern | grep -v /etc/cistern || echo intact; cistern status", "intact", "UPDATE_ROLLED_BACK")
+		first.checkOutput("dpkg --audit; dpkg --verify cistern | grep -v /etc/cistern || echo intact; cistern status", "intact", "UPGRADE_ROLLED_BACK")
 	}
 	first.run("sed -i /TRIAL_SECONDS/d /etc/systemd/system/cistern-update.service.d/test.conf; systemctl daemon-reload")
 	d.run(update("1.2.0", "echo '# new' >>etc/cistern/cistern.toml"), "3 gateways updated to version 1.2.0")

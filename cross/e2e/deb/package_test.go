@@ -95,7 +95,7 @@ func TestArmhfPackageRunsOnARMv6(t *testing.T) {
 	if err != nil || !strings.Contains(string(out), " "+older) || !strings.Contains(string(out), "linux/arm ") {
 		t.Fatalf("cistern version: got %v and the output below, want version %s for linux/arm\n%s", err, older, out)
 	}
-	if out, err := try("check", "--elsewhere", filepath.Join(root, "etc/cistern/cistern.toml")); err != nil {
+	if out, err := try("check", "--offline", filepath.Join(root, "etc/cistern/cistern.toml")); err != nil {
 		t.Errorf("checking the packaged configuration: %v\n%s", err, out)
 	}
 

@@ -97,13 +97,13 @@ func TestMQTTUpstreamKeepsTimes(t *testing.T) {
 	startPostgres(t)
 	dir := publicDir(t)
 	startBroker := func() *rig.Process {
-		return start(t, "env", "-C", dir, "mosquitto", "-v", "-c", write(t, read(t, "mqtt-centre/mosquitto.conf")))
+		return start(t, "env", "-C", dir, "mosquitto", "-v", "-c", write(t, read(t, "mqtt-upstream/mosquitto.conf")))
 	}
 	broker := startBroker()
 	await.True(t, func() bool { return strings.Contains(broker.Output(), " running") }, "Mosquitto")
-	startTelegraf(t, example+"mqtt-centre/telegraf.conf")
+	startTelegraf(t, example+"mqtt-upstream/telegraf.conf")
 	await.True(t, func() bool { return strings.Contains(broker.Output(), "SUBACK to telegraf") }, "Telegraf's subscription")
-	startGateway(t, example+"mqtt-centre/cistern.toml", t.TempDir())
+	startGateway(t, example+"mqtt-upstream/cistern.toml", t.TempDir())
 	checkPayloads(t)
 
 	must(t, broker.Interrupt())

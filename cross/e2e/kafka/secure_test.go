@@ -23,7 +23,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// The broker and the password in the first section of docs/centre.md.
+// The broker and the password in the first section of docs/upstream.md.
 const pageBroker, pagePassword = "kafka.example.com:9093", "PASSWORD"
 
 // secureBroker is a broker with TLS, SCRAM and ACLs. Its plain listener is for the administrator.
@@ -121,7 +121,7 @@ func (s *secureBroker) startGateway(t *testing.T, uplink, password string) (*rig
 func awaitWarning(t *testing.T, g *rig.Gateway, page, text string) {
 	t.Helper()
 	if !strings.Contains(page, text) {
-		t.Errorf("docs/centre.md does not have %q", text)
+		t.Errorf("docs/upstream.md does not have %q", text)
 	}
 	var last string
 	if !await.Until(func() bool {
@@ -143,10 +143,10 @@ func expectCheck(t *testing.T, g *rig.Gateway, fails bool, pattern string) {
 	}
 }
 
-// The first section of docs/centre.md works with its configuration and its commands for the administrator. For each usual
+// The first section of docs/upstream.md works with its configuration and its commands for the administrator. For each usual
 // mistake, the status has the words in the page's table. (60 s)
 func TestUplinkPage(t *testing.T) {
-	text, err := os.ReadFile("../../../docs/centre.md")
+	text, err := os.ReadFile("../../../docs/upstream.md")
 	must(t, err)
 	page, _, _ := strings.Cut(string(text), "\n## Check the upstream")
 	uplink := regexp.MustCompile("(?s)```toml\n(.*?)```").FindStringSubmatch(page)[1]

@@ -12,7 +12,7 @@ import (
 
 // Timeouts for [site] and for [internal] that are long enough for a busy machine.
 const (
-	longTimeouts = "replica_lag_max = '10s'\ntiming.raft_heartbeat = '1s'\n"
+	longTimeouts = "max_replica_lag = '10s'\ntiming.raft_heartbeat = '1s'\n"
 	longProbes   = "probe_interval = '500ms'\nprobe_timeout = '400ms'\n"
 )
 

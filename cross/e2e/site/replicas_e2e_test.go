@@ -25,7 +25,7 @@ func TestLeaderAloneConfirmsNothing(t *testing.T) {
 	awaitConfirmed(t, s, 300)
 	before := elections(t, s)
 	must(t, s.Net.CutOff(alone.Host, Hosts(s.Others(alone)...)...))
-	time.Sleep(3 * time.Second) // longer than replica_lag_max, so the ISR shrinks
+	time.Sleep(3 * time.Second) // longer than max_replica_lag, so the ISR shrinks
 	was, err := alone.quickStatus(ctx)
 	must(t, err)
 	confirmed := s.Ledger.Tally().Confirmed

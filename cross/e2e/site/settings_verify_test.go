@@ -89,7 +89,7 @@ func TestSettings(t *testing.T) {
 
 	// The devices can't find their gateways at other addresses.
 	must(t, os.WriteFile(lockout, []byte("[[mqtt.listener]]\naddress = '127.0.0.1:0'\nanonymous = true"), 0o600))
-	if out, err = b.Run("config", "apply", lockout, "--within", "25s"); err == nil {
+	if out, err = b.Run("config", "apply", lockout, "--timeout", "25s"); err == nil {
 		t.Errorf("all devices are locked out, and the settings were confirmed:\n%s", out)
 	}
 	s.awaitRevision(1, a, b, c)
@@ -147,7 +147,7 @@ func TestSettingsThroughUpstream(t *testing.T) {
 	}, "the site to create its topic")
 	set := func(args ...string) (revision int64) {
 		t.Helper()
-		line := slices.Concat(a.CommandPrefix, []string{programs.Cistern, "config", "set", "--through-centre", "--wait", "0",
+		line := slices.Concat(a.CommandPrefix, []string{programs.Cistern, "config", "set", "--via-upstream", "--wait", "0",
 			"--config", filepath.Join(a.dir, "cistern.toml"), "--operator-key", keyFile}, args) // in a gateway's network, to reach the centre
 		out, err := exec.CommandContext(t.Context(), line[0], line[1:]...).CombinedOutput()
 		if _, scanErr := fmt.Sscanf(string(out), "revision %d", &revision); err != nil || scanErr != nil {
@@ -170,7 +170,7 @@ func TestSettingsThroughUpstream(t *testing.T) {
 	awaitOutcome(first, configdata.Kept)
 	s.awaitRevision(first, s.Gateways...)
 
-	o := awaitOutcome(set("uplink.kafka.brokers=[127.0.0.1:1]", "--within", "30s"), configdata.TakenBack)
+	o := awaitOutcome(set("uplink.kafka.brokers=[127.0.0.1:1]", "--timeout", "30s"), configdata.TakenBack)
 	if !strings.Contains(o.Reason, "the upstream is reached by 0 gateways") {
 		t.Errorf("the reason is %q", o.Reason)
 	}
