@@ -100,7 +100,7 @@ func TestCheckWarnsOfSiteAddress(t *testing.T) {
 		"bootstrap_expect = 2": "only while both gateways run",
 		fmt.Sprintf("[[mqtt.listener]]\naddress = ':8883'\ncert_file = %q\nkey_file = %q", cert, key): "lacks the site's address 203.0.113.10",
 	} {
-		c, err := config.Parse("test", fmt.Appendf(nil, "[site]\nkey_file = %q\naddress = '203.0.113.10/24'\n%s", key, toml))
+		c, err := config.Parse("test", fmt.Appendf(nil, "[site]\nkey_file = %q\nvirtual_ip = '203.0.113.10/24'\n%s", key, toml))
 		if err != nil {
 			t.Fatal(err)
 		}

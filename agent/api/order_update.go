@@ -39,7 +39,7 @@ type InstallOrder struct {
 // It returns [ErrNoPackage] if the gateway does not run from the Debian package, and otherwise the errors of any [Client] request.
 func (c *Client) SendUpdate(ctx context.Context, file io.Reader, size int64, signature string) error {
 	q := url.Values{"signature": {signature}}
-	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://cistern/update?"+q.Encode(), file)
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://cistern/upgrade?"+q.Encode(), file)
 	if err != nil {
 		return err
 	}

@@ -31,7 +31,7 @@ These files of SITE-FOLDER are copied, and no others:
 
     cistern*.deb      the package: arm64, or armhf for a 32-bit system, or both
     cistern.toml      the site's configuration, and the files that it names
-    update.pub        the key for "cistern update"; optional
+    upgrade.pub        the key for "cistern upgrade"; optional
     user-data         replaces the settings of Imager (cloud-init); optional
     *.nmconnection    WiFi or a modem (NetworkManager); optional
 
@@ -86,7 +86,7 @@ func writeCard(c *cobra.Command, dir, overlay, drive, downgrade string) error {
 		writeLine(&b, "%s replaces the settings of Raspberry Pi Imager, unless the card has booted before.", content.UserData)
 	}
 	if files[upgrade.PublicFile] == "" {
-		writeLine(&b, "Warning: without %s the gateway accepts no `cistern update`; `cistern update keygen %s` makes it.", upgrade.PublicFile, dir)
+		writeLine(&b, "Warning: without %s the gateway accepts no `cistern upgrade`; `cistern upgrade keygen %s` makes it.", upgrade.PublicFile, dir)
 	}
 	if content.Packages["arm64"]+content.Packages["armhf"] == "" {
 		writeLine(&b, "Warning: a Raspberry Pi needs the package for arm64 or armhf.")

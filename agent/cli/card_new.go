@@ -22,8 +22,8 @@ const cardNewHelp = `New makes a folder with the files for the cards of a site:
     gateway-1.toml   the keys of one gateway: copy it for each
     site.key         the site's secret
     users            who may publish; see "cistern user"
-    update.key       signs updates; it is never copied to a card
-    update.pub       its public key, for the gateways
+    upgrade.key       signs updates; it is never copied to a card
+    upgrade.pub       its public key, for the gateways
     .gitignore       keeps keys and users out of git
 
 The configuration names your operator's key: see "cistern operator".

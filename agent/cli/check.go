@@ -71,7 +71,7 @@ func newCheck() *cobra.Command {
 		}
 		return check(c, gateway, len(args) > 0 || elsewhere, elsewhere)
 	})
-	c.Flags().BoolVar(&elsewhere, "elsewhere", false, "the file is for another machine: check only the file")
+	c.Flags().BoolVar(&elsewhere, "offline", false, "the file is for another machine: check only the file")
 	return c
 }
 

@@ -83,7 +83,7 @@ type rolloutFlags struct {
 
 func (f *rolloutFlags) add(c *cobra.Command) {
 	f.addClientFlags(c)
-	c.Flags().DurationVar(&f.within, "within", configdata.TrialDefault, "the longest `TIME` of the trial")
+	c.Flags().DurationVar(&f.within, "timeout", configdata.TrialDefault, "the longest `TIME` of the trial")
 	c.Flags().BoolVar(&f.force, "force", false, "commit without the health check")
 	withYes(c)
 }

@@ -61,7 +61,7 @@ func newConfigShow() *cobra.Command {
 		},
 	})
 	gateway.addClientFlags(c)
-	takeString(c, "of", &of)
+	takeString(c, "node", &of)
 	c.Flags().BoolVar(&all, "all", false, "also print the defaults")
 	c.Flags().BoolVar(&siteOnly, "site-only", false, "print only the site config")
 	return c
@@ -126,7 +126,7 @@ func showSiteConfig(b *strings.Builder, _ colors, s *shownConfig) {
 	s.writeHeader(b)
 	text := s.layers.Site
 	if s.Site != nil && s.Confirmed != nil { // also during a rollout
-		text = s.Confirmed.Text
+		text = config.MigrateSiteConfig(s.Confirmed.Text)
 	}
 	for line := range strings.Lines(text) {
 		b.WriteString(human.Printable(strings.TrimSuffix(line, "\n")) + "\n")

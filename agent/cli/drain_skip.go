@@ -53,7 +53,7 @@ func newDrainSkip() *cobra.Command {
 		return skip(c, client, id, o)
 	})
 	c.Flags().StringVar(&to, "to", "", "skip the records below this `OFFSET`, or end")
-	c.Flags().StringVar(&o.Reason, "why", "by the operator", "a `TEXT` for the log")
+	c.Flags().StringVar(&o.Reason, "reason", "by the operator", "a `TEXT` for the log")
 	return withYes(c)
 }
 

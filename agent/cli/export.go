@@ -84,7 +84,7 @@ func newExport() *cobra.Command {
 	flags := c.Flags()
 	flags.StringVar(&f.out, "out", "", "the `FOLDER` to write to")
 	flags.StringVar(&f.query.Stream, "stream", "", "export only this `STREAM`")
-	flags.StringVar(&f.from, "from", "waiting", "first `OFFSET`, or beginning")
+	flags.StringVar(&f.from, "from", "backlog", "first `OFFSET`, or beginning")
 	flags.StringVar(&f.to, "to", "", "stop before this `OFFSET` (default: at the end)")
 	flags.BoolVar(&f.query.Move, "move", false, "don't let the gateway drain the exported records")
 	return c
@@ -93,7 +93,7 @@ func newExport() *cobra.Command {
 func (f *exportFlags) check() (err error) {
 	q := &f.query
 	switch f.from {
-	case "waiting":
+	case "backlog":
 		q.From = export.Undrained
 	case "beginning":
 	default:

@@ -16,7 +16,7 @@ func globalFlags() *pflag.FlagSet {
 	f.String("config", "", "the configuration `FILE` of a local gateway")
 	f.String("overlay", "", "a `FILE` whose keys override the configuration's")
 	f.String("data", "", "the data `FOLDER` of a local gateway")
-	f.String("of", "", "show another gateway of the site: its `NAME`")
+	f.String("node", "", "show another gateway of the site: its `NAME`")
 	f.Bool("json", false, "print JSON, for scripts")
 	f.Bool("wide", false, "print more columns, in lines of any length")
 	f.Bool("yes", false, "don't ask for confirmation")

@@ -46,7 +46,7 @@ func explainSetup(g *setup.Gateway, err error) error {
 		}
 		return withHint(err, forget+", and then this command again. Its records are kept")
 	case setup.InvalidUpdateKeys:
-		return usageError("`cistern update keygen` makes update.pub", "%w", err)
+		return usageError("`cistern upgrade keygen` makes upgrade.pub", "%w", err)
 	case setup.UpdateKeysDiffer:
 		return withHint(err, "check the end of the code. If it is right, compare the two files. To join with your own: `"+g.InstallUpdateKeysCommand()+"`, and this command again")
 	case setup.NameTaken:

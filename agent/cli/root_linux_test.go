@@ -114,7 +114,7 @@ func TestCommandsDistrustResponses(t *testing.T) {
 			fmt.Fprint(w, `{"gateway": {"name": "\u001b]52;c;aWQK\u0007"}}`)
 		}
 	}))
-	_ = m.command("update --config " + m.config).Run()
+	_ = m.command("upgrade --config " + m.config).Run()
 	if out, _ := m.command("status --config " + m.config).CombinedOutput(); bytes.ContainsAny(out, "\x1b\a") || !bytes.Contains(out, []byte("]52;c;")) {
 		t.Errorf("got %q, want the name without control characters", out)
 	}

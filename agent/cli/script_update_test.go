@@ -40,7 +40,7 @@ func (s *script) openPort(keyFile string) error {
 	return err
 }
 
-// installed lets the next fake gateway run from a package. It trusts the script's update.pub.
+// installed lets the next fake gateway run from a package. It trusts the script's upgrade.pub.
 func (s *script) installed(version string) error {
 	s.system = upgradetest.Start(s, version, s.dir, func(next string) string {
 		if strings.Contains(next, "broken") {

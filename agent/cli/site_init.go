@@ -36,7 +36,7 @@ Without the package, --config names the gateway's configuration.
 Init makes your operator's key if you have none, and --install also the key that
 signs updates. They should not stay on a card. To make them on your own machine
 instead, give --install their public keys: --operator with the line of "cistern
-operator", --update-pub with the file of "cistern update keygen".
+operator", --upgrade-pub with the file of "cistern upgrade keygen".
 `
 
 const siteInitNext = `
@@ -91,7 +91,7 @@ func newSiteInit() *cobra.Command {
 	c.Flags().StringVar(&f.Operator, "operator", "", "the operator's public `KEY`")
 	c.Flags().BoolVar(&f.install, "install", false, "make this gateway the first of the site")
 	takeString(c, "config", &f.config)
-	c.Flags().StringVar(&f.updatePub, "update-pub", "", "for --install: the `FILE` update.pub")
+	c.Flags().StringVar(&f.updatePub, "upgrade-pub", "", "for --install: the `FILE` upgrade.pub")
 	return c
 }
 
@@ -101,7 +101,7 @@ func (i *siteInit) check(c *cobra.Command) error {
 	case i.install && c.Flags().Changed("key-file"):
 		return usageError("remove --key-file", "--install puts the key beside the configuration")
 	case !i.install && i.config+i.updatePub != "":
-		return usageError("add --install", "--config and --update-pub change a gateway")
+		return usageError("add --install", "--config and --upgrade-pub change a gateway")
 	}
 	if _, err := operator.ParsePublic(i.Operator); err != nil && i.Operator != "" {
 		return usageError("`cistern operator` prints it; put it in quotes", "--operator: %w", err)

@@ -25,7 +25,7 @@ the files that it names, also those with passwords. So keep it secret. It works
 for any number of gateways, until it expires or this gateway restarts. After
 that it is worthless.
 
-The code ends with a hash of update.pub: root's copy on this gateway, or yours
+The code ends with a hash of upgrade.pub: root's copy on this gateway, or yours
 beside --key-file. A new gateway takes only that file, since it decides which
 packages run as root.
 `
@@ -55,11 +55,11 @@ func newSiteInvite() *cobra.Command {
 		},
 	}
 	gateway.addClientFlags(c)
-	c.Flags().DurationVar(&valid, "valid", inviteValid, "the `TIME` until the code expires")
+	c.Flags().DurationVar(&valid, "ttl", inviteValid, "the `TIME` until the code expires")
 	return c
 }
 
-// ownUpdateKeys returns the text of an update.pub that the gateway's service can't have written, or nil if there is none.
+// ownUpdateKeys returns the text of an upgrade.pub that the gateway's service can't have written, or nil if there is none.
 func (f *gatewayFlags) ownUpdateKeys() ([]byte, error) {
 	path := filepath.Join(filepath.Dir(f.config), upgrade.PublicFile)
 	switch {

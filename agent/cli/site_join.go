@@ -27,11 +27,11 @@ of that site prints the code.
     $ sudo cistern site join 10.0.0.11/4kq0z8m1w7c2x9d5t3hrb6vnfy0ae8gs
 
 Join fetches that gateway's cistern.toml, the files that it names, and the
-update.pub that the code was made for. It checks them, installs them in
+upgrade.pub that the code was made for. It checks them, installs them in
 /etc/cistern, restarts the gateway, and waits until it is in sync. Keys of a
 single gateway, such as its name, are not copied; those of this one are kept, in
 gateway.toml. On a member of the same site, join refreshes the files. It never
-replaces update.pub.
+replaces upgrade.pub.
 
 A gateway that has the name of a dead one takes its place. The name is the host
 name, or that of --name.

@@ -112,7 +112,7 @@ func TestInitAndJoin(t *testing.T) {
 
 	join := a.invitation() + " --config cistern.toml"
 	b.addPorts()
-	b.run("b", "stop\n"+join+"\nstdout 'acl, cistern.toml, site.key, update.pub'\nmode site.key 0600\nstart")
+	b.run("b", "stop\n"+join+"\nstdout 'acl, cistern.toml, site.key, upgrade.pub'\nmode site.key 0600\nstart")
 	b.awaitInSync(2)
 	b.awaitRetained(map[string]string{"both": "a", "only/a": "a", "only/b": "b"})
 	if got, want := b.content("cistern.toml"), strings.Replace(a.content("cistern.toml"), "'rules/acl'", `"acl"`, 1); got != want {
@@ -121,19 +121,19 @@ func TestInitAndJoin(t *testing.T) {
 	b.run("b", join+"\nstdout 'has the same files as a'")
 	a.unpack("-- rules/acl --\ntopic read #\n")
 	b.run("b", join+"\nstdout ': acl.$'")
-	own := b.content("update.pub")
-	a.unpack("-- update.pub --\nof a thief\n")
+	own := b.content("upgrade.pub")
+	a.unpack("-- upgrade.pub --\nof a thief\n")
 	d := newMember(t, "d")
 	d.addPorts()
 	unpinned := regexp.MustCompile(`-\w{24}`).ReplaceAllString(join, "")
-	d.run("d", "! "+join+"\nstderr 'is not the one that the code was made for'\n"+unpinned+"\nstdout '^Warning: the code was made without update.pub'")
-	if _, err := os.Stat(filepath.Join(d.dir, "update.pub")); err == nil {
-		t.Error("a new gateway has taken the inviting gateway's update.pub")
+	d.run("d", "! "+join+"\nstderr 'is not the one that the code was made for'\n"+unpinned+"\nstdout '^Warning: the code was made without upgrade.pub'")
+	if _, err := os.Stat(filepath.Join(d.dir, "upgrade.pub")); err == nil {
+		t.Error("a new gateway has taken the inviting gateway's upgrade.pub")
 	}
-	if b.run("b", join+"\nstdout '^a has another update.pub'"); b.content("update.pub") != own {
-		t.Error("the inviting gateway has replaced update.pub")
+	if b.run("b", join+"\nstdout '^a has another upgrade.pub'"); b.content("upgrade.pub") != own {
+		t.Error("the inviting gateway has replaced upgrade.pub")
 	}
-	a.unpack("-- update.pub --\n" + own)
+	a.unpack("-- upgrade.pub --\n" + own)
 
 	for range 2 {
 		c := newMember(t, "c")

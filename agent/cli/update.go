@@ -20,13 +20,13 @@ import (
 const updateHelp = `Update installs the Debian package in FILE on a gateway, or on all gateways of
 its site. Without FILE it shows the version, and the result of the last update.
 
-    $ cistern update keygen
-    $ cistern update cistern_1.3_arm64.deb --gateway 10.0.0.11 --key-file site.key
-    $ cistern update --json | jq .last
+    $ cistern upgrade keygen
+    $ cistern upgrade cistern_1.3_arm64.deb --gateway 10.0.0.11 --key-file site.key
+    $ cistern upgrade --json | jq .last
 
 A gateway only accepts packages that are signed with your key for updates: see
-"cistern update keygen". The signature is FILE.sig from "cistern update sign".
-Without that file, the command signs with update.key beside the site's key.
+"cistern upgrade keygen". The signature is FILE.sig from "cistern upgrade sign".
+Without that file, the command signs with upgrade.key beside the site's key.
 An older version needs --downgrade, and always that key.
 
 Each gateway runs the new version on trial. The version stays when the gateway
@@ -48,14 +48,14 @@ or that do not run from the package.
 func newUpdate() *cobra.Command {
 	var f updateFlags
 	c := withJSON(&cobra.Command{
-		Use:   "update [FILE]",
+		Use:   "upgrade [FILE]",
 		Short: "install another version on a gateway or its whole site",
 		Long:  updateHelp,
 		Args:  arguments(0, 1, "one FILE at most"),
 		RunE:  f.run,
 	})
 	f.addClientFlags(c)
-	c.Flags().StringVar(&f.key, "update-key", "", "sign the package with this key `FILE`")
+	c.Flags().StringVar(&f.key, "upgrade-key", "", "sign the package with this key `FILE`")
 	downgradeFlag(c, &f.downgrade)
 	c.Flags().BoolVar(&f.dry, "dry-run", false, "show the order, and change nothing")
 	c.Flags().BoolVar(&f.force, "force", false, "keep the version even if less flows than before")
@@ -65,7 +65,7 @@ func newUpdate() *cobra.Command {
 	return c
 }
 
-// updateFlags holds the flags of `cistern update`.
+// updateFlags holds the flags of `cistern upgrade`.
 type updateFlags struct {
 	force bool
 	gatewayFlags
@@ -78,7 +78,7 @@ func (f *updateFlags) run(c *cobra.Command, args []string) error {
 		return f.explainService(f.showState(c))
 	}
 	if c.Flags().Changed("json") {
-		return usageError("`cistern update --json` shows the result afterwards", "an update prints no JSON")
+		return usageError("`cistern upgrade --json` shows the result afterwards", "an update prints no JSON")
 	}
 	file, err := f.read(args[0])
 	if err != nil {
@@ -128,7 +128,7 @@ func upgradeHint(e *rolling.Error) string {
 	case rolling.WrongArchitecture:
 		return "use the package for its architecture"
 	case rolling.OtherUpgradeInProgress:
-		return "wait until it is good or was rolled back: `cistern update`"
+		return "wait until it is good or was rolled back: `cistern upgrade`"
 	case rolling.UploadFailed:
 		return "the gateway continues with version " + human.Printable(e.Version)
 	case rolling.EvacuationFailed:
@@ -136,11 +136,11 @@ func upgradeHint(e *rolling.Error) string {
 	case rolling.InstallFailed:
 		return "the package was not installed; run the same command again"
 	case rolling.RolledBack:
-		return "the gateway works as before the update; `journalctl -u cistern-update -u cistern` on it has the details"
+		return "the gateway works as before the update; `journalctl -u cistern-upgrade -u cistern` on it has the details"
 	case rolling.TimedOut:
-		return "check whether it has another address now; `journalctl -u cistern-update` on it shows its state"
+		return "check whether it has another address now; `journalctl -u cistern-upgrade` on it shows its state"
 	case rolling.Interrupted:
-		return "the gateway ends the trial by itself, and keeps the version or goes back; `cistern update` shows the result"
+		return "the gateway ends the trial by itself, and keeps the version or goes back; `cistern upgrade` shows the result"
 	}
 	return ""
 }
@@ -167,12 +167,12 @@ func installerCommands() []*cobra.Command {
 
 const updateKeygenHelp = `Keygen makes the key for updates in a folder; the default is this one.
 
-    $ cistern update keygen plant-7
+    $ cistern upgrade keygen plant-7
 
-update.key signs packages. A package can do all that root can, so keep this file
-secret, and never on a gateway. update.pub belongs into /etc/cistern on each
+upgrade.key signs packages. A package can do all that root can, so keep this file
+secret, and never on a gateway. upgrade.pub belongs into /etc/cistern on each
 gateway, owned by root. A folder from "cistern card new" has both files, and its
-cards get update.pub.
+cards get upgrade.pub.
 
 These are an SSH private key and an "allowed signers" file, which may have
 several keys: see ssh-keygen(1).
@@ -197,11 +197,11 @@ func newUpdateKeygen() *cobra.Command {
 const updateSignHelp = `Sign writes the signature of a package beside it, as FILE.sig. An operator who
 has both files can install the package without the key for updates.
 
-    $ cistern update sign cistern_1.3_arm64.deb --update-key plant-7/update.key
+    $ cistern upgrade sign cistern_1.3_arm64.deb --upgrade-key plant-7/upgrade.key
 
 This does the same, also with a passphrase or a hardware key:
 
-    $ ssh-keygen -Y sign -n cistern-update -f update.key cistern_1.3_arm64.deb
+    $ ssh-keygen -Y sign -n cistern-upgrade -f upgrade.key cistern_1.3_arm64.deb
 `
 
 func newUpdateSign() *cobra.Command {
@@ -218,7 +218,7 @@ func newUpdateSign() *cobra.Command {
 			}
 			signer, err := upgrade.ReadSigner(key)
 			if err != nil {
-				return withHint(err, "--update-key names the key; `cistern update keygen` makes one")
+				return withHint(err, "--upgrade-key names the key; `cistern upgrade keygen` makes one")
 			}
 			signature, err := signer.Sign(args[0], upgrade.Namespace)
 			if err != nil {
@@ -231,6 +231,6 @@ func newUpdateSign() *cobra.Command {
 			return writeLine(c.OutOrStdout(), "%s signs version %s for %s", path, p.Version, p.Architecture)
 		},
 	}
-	c.Flags().StringVar(&key, "update-key", upgrade.PrivateFile, "the key `FILE`")
+	c.Flags().StringVar(&key, "upgrade-key", upgrade.PrivateFile, "the key `FILE`")
 	return c
 }

@@ -12,10 +12,10 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// showState is `cistern update` without a package.
+// showState is `cistern upgrade` without a package.
 func (f *updateFlags) showState(c *cobra.Command) error {
 	if f.key+f.downgrade != "" || f.dry || f.only {
-		return usageError("name the package", "--update-key, --downgrade, --dry-run and --only need a FILE")
+		return usageError("name the package", "--upgrade-key, --downgrade, --dry-run and --only need a FILE")
 	}
 	client, err := f.client()
 	if err != nil {
@@ -39,6 +39,6 @@ func showUpdateState(b *strings.Builder, p colors, s *api.UpdateState) {
 	}
 	var t pairs
 	fmt.Fprintf(b, "%s has version %s for %s\n", human.Printable(s.Gateway), human.Printable(s.Version), human.Printable(s.Architecture))
-	t.add("update", human.Printable(last))
+	t.add("upgrade", human.Printable(last))
 	t.write(b, p)
 }

@@ -75,6 +75,9 @@ func (d *document) failKey(table, key string, known []declaration) {
 		}
 	}
 	hint := didYouMean(key, names)
+	if current, ok := renamedOptions[genericPath(join(table, key))]; ok {
+		hint = suggest(current)
+	}
 	if hint == "" && len(elsewhere) == 1 {
 		hint = "it belongs in [" + elsewhere[0] + "]"
 	}
@@ -92,6 +95,9 @@ func (d *document) failValue(path string, v any, k declaration) {
 	case string:
 		v = fmt.Sprintf("%.40q", typed)
 		hint = cmp.Or(didYouMean(strings.ToLower(typed), strings.Split(strings.ReplaceAll(k.allowed, `"`, ""), ", ")), hint)
+		if current, ok := renamedValues[genericPath(path)][typed]; ok {
+			hint = suggest(current)
+		}
 	case []any:
 		v = "an array"
 	case map[string]any:
@@ -115,8 +121,10 @@ func didYouMean(word string, words []string) string {
 	if best == "" {
 		return ""
 	}
-	return fmt.Sprintf("did you mean %q?", best)
+	return suggest(best)
 }
+
+func suggest(word string) string { return fmt.Sprintf("did you mean %q?", word) }
 
 // maxKeyBytes is the number of bytes of a key that distance compares.
 const maxKeyBytes = 64

@@ -72,7 +72,7 @@ func TestOrigins(t *testing.T) {
 // Each option has one scope, which both the site config and `cistern site join` follow.
 func TestScopes(t *testing.T) {
 	const text = `gateway = { name = "a", site = "s", data = "d" }
-site = { key_file = "k", zone = "z", weight = 2, gossip = "10.0.0.1:7610", address = "10.0.0.10/24" }
+site = { key_file = "k", zone = "z", weight = 2, gossip = "10.0.0.1:7610", virtual_ip = "10.0.0.10/24" }
 status = { socket = "s", http = ":8080" }
 machine.hostname = "h"
 board.led.name = "ACT"

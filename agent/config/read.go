@@ -164,6 +164,10 @@ func readWithStored(local []input, site string) (Config, *document, error) {
 // be the site config.
 func (d *document) read(inputs []input) Config {
 	d.defaults = Default()
+	if d.settings != "" {
+		site := &inputs[len(inputs)-1]
+		site.text = []byte(MigrateSiteConfig(string(site.text)))
+	}
 	layers := make([]layer, len(inputs))
 	for i := range inputs {
 		layers[i].values = d.parse(&inputs[i])

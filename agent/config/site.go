@@ -16,11 +16,11 @@ import (
 // site, and the other fields have no effect.
 type Site struct {
 	KeyFile         string        `toml:"key_file"`
-	Operators       []string      `toml:"operators"` // see OperatorKeys
-	Gossip          string        `toml:"gossip"`    // host:port for UDP and TCP
-	Listen          string        `toml:"listen"`    // host:port for TCP
-	Advertise       string        `toml:"advertise"` // may be empty, see AdvertiseHost
-	Address         string        `toml:"address"`   // for devices; may be empty, see Floating
+	Operators       []string      `toml:"operators"`  // see OperatorKeys
+	Gossip          string        `toml:"gossip"`     // host:port for UDP and TCP
+	Listen          string        `toml:"listen"`     // host:port for TCP
+	Advertise       string        `toml:"advertise"`  // may be empty, see AdvertiseHost
+	Address         string        `toml:"virtual_ip"` // for devices; may be empty, see Floating
 	Join            []string      `toml:"join"`
 	MDNS            bool          `toml:"mdns"`
 	Zone            string        `toml:"zone"`
@@ -83,7 +83,7 @@ func hostOf(address string) string {
 	return address
 }
 
-// validateVIP checks address in [site]. No other key may name that address, since a gateway has it only at times.
+// validateVIP checks virtual_ip in [site]. No other key may name that address, since a gateway has it only at times.
 func (d *document) validateVIP(c *Config) {
 	if c.Site.Address == "" {
 		return
@@ -92,12 +92,12 @@ func (d *document) validateVIP(c *Config) {
 	a := p.Addr()
 	isBroadcast := a.Is4() && !p.Contains(a.Next())
 	if !a.IsGlobalUnicast() || a.Is4In6() || a == p.Masked().Addr() || isBroadcast || p.Bits() == 0 || p.Bits() > a.BitLen()-2 {
-		d.fail("site.address", `write it like "10.0.0.10/24" or "fd00::10/64"`, "is %q; must be a free address of the devices' network, with its prefix length", c.Site.Address)
+		d.fail("site.virtual_ip", `write it like "10.0.0.10/24" or "fd00::10/64"`, "is %q; must be a free address of the devices' network, with its prefix length", c.Site.Address)
 		return
 	}
 	reject := func(key, value, hint string) {
 		own, _ := netip.ParseAddr(hostOf(value))
-		d.require(own != a, key, hint, "is %q; that is address in [site], which moves between the gateways", value)
+		d.require(own != a, key, hint, "is %q; that is virtual_ip in [site], which moves between the gateways", value)
 	}
 	const listenOnAll = "leave the host out, to listen on all addresses"
 	for i, l := range c.MQTT.Listeners {

@@ -107,7 +107,7 @@ func TestSettingsErrors(t *testing.T) {
 		"[[stream]]\nname = 'values'\nreplicas = 2\nmin_insync = 3":         "site config: stream[1].min_insync: is 3; at most 2",
 		"[[mqtt.route]]\nfilter = '#'\nstream = 'alarm'":                    `site config: mqtt.route[0].stream: stream "alarm" is not declared (did you mean "alarms"?)`,
 		"[[mqtt.listener]]\naddress = '127.0.0.1:1'\ncert_file = 'missing'": "site config: mqtt.listener[0]",
-		"[site]\naddress = '10.0.0.10/24'\nzone = 'x'":                      "site config: site.zone: belongs",
+		"[site]\nvirtual_ip = '10.0.0.10/24'\nzone = 'x'":                   "site config: site.zone: belongs",
 		"log = [": "site config: ",
 	} {
 		if _, err := loadWith(t, base, settings); err == nil || !strings.Contains(err.Error(), want) {

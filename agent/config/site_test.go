@@ -94,14 +94,14 @@ func TestSiteErrors(t *testing.T) {
 }
 
 func TestSiteAddressErrors(t *testing.T) {
-	const address = withKey + "address = '10.0.0.10/24'\n"
+	const address = withKey + "virtual_ip = '10.0.0.10/24'\n"
 	cases := map[string]wrong{
-		"no site":   {"[site]\naddress = '10.0.0.10/24'", "f:2:1: site.address: moves between the gateways of a site, and this gateway has no site (give"},
-		"advertise": {address + "advertise = '10.0.0.10'", `f:4:1: site.advertise: is "10.0.0.10"; that is address in [site], which moves`},
-		"listener":  {address + "[[mqtt.listener]]\naddress = '10.0.0.10:1883'\nanonymous = true", `f:5:1: mqtt.listener[0].address: is "10.0.0.10:1883"; that is address in [site]`},
+		"no site":   {"[site]\nvirtual_ip = '10.0.0.10/24'", "f:2:1: site.virtual_ip: moves between the gateways of a site, and this gateway has no site (give"},
+		"advertise": {address + "advertise = '10.0.0.10'", `f:4:1: site.advertise: is "10.0.0.10"; that is virtual_ip in [site], which moves`},
+		"listener":  {address + "[[mqtt.listener]]\naddress = '10.0.0.10:1883'\nanonymous = true", `f:5:1: mqtt.listener[0].address: is "10.0.0.10:1883"; that is virtual_ip in [site]`},
 	}
 	for _, a := range []string{"10.0.0.10", "10.0.0.10/32", "10.0.0.0/24", "10.0.0.255/24", "127.0.0.2/8", "fe80::1/64", "gateways/24"} {
-		cases[a] = wrong{withKey + "address = '" + a + "'", `f:3:1: site.address: is "` + a + `"; must be a free address`}
+		cases[a] = wrong{withKey + "virtual_ip = '" + a + "'", `f:3:1: site.virtual_ip: is "` + a + `"; must be a free address`}
 	}
 	checkErrors(t, cases)
 }

@@ -128,7 +128,7 @@ func (d *document) validateStorage(c *Config) {
 
 func (d *document) validateSite(s *Site) {
 	if s.KeyFile == "" && s.Address != "" {
-		d.fail("site.address", "give this machine the address in its network settings, or make a site with `cistern site init`", "moves between the gateways of a site, and this gateway has no site")
+		d.fail("site.virtual_ip", "give this machine the address in its network settings, or make a site with `cistern site init`", "moves between the gateways of a site, and this gateway has no site")
 		return
 	}
 	if s.KeyFile == "" {

@@ -58,7 +58,7 @@ func fieldOf(table reflect.Value, key string) (field reflect.Value) {
 
 // words maps words of a configuration file to their values in Config, if these are not strings.
 var words = map[string]any{
-	"auto": metadata.WindowAuto, "all": metadata.AcksAll, "refuse": metadata.Reject, "drop_oldest": metadata.DropOldest,
+	"auto": metadata.WindowAuto, "all": metadata.AcksAll, "reject": metadata.Reject, "drop_oldest": metadata.DropOldest,
 	"none": metadata.CodecNone, "gzip": metadata.CodecGzip, "snappy": metadata.CodecSnappy, "lz4": metadata.CodecLZ4, "zstd": metadata.CodecZstd,
 	"key": metadata.PartitionByKey, "gateway": metadata.PartitionByGateway,
 	"low": true, "high": false, // board.Line.ActiveLow

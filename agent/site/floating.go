@@ -14,7 +14,7 @@ import (
 
 var errNoListener = errors.New(`no MQTT listener is on all addresses of its IP version: write address = ":1883" in [[mqtt.listener]]`)
 
-// VIPWarnings returns the faults of address in [site] that a configuration has on this machine.
+// VIPWarnings returns the faults of virtual_ip in [site] that a configuration has on this machine.
 func VIPWarnings(c *config.Config) (warnings []string) {
 	prefix := c.Site.VIP()
 	if !prefix.IsValid() {
@@ -167,7 +167,7 @@ func (s *Site) vipStatus() *vip.Status {
 	if !s.config.ListensOnAll() {
 		status.Unusable = errNoListener.Error()
 	} else if status.Address != prefix.Addr().String() {
-		status.Unusable = fmt.Sprintf("%s holds %s, and this gateway has %s: use the same address in [site] on all", status.Owner, status.Address, prefix.Addr())
+		status.Unusable = fmt.Sprintf("%s holds %s, and this gateway has %s: use the same virtual_ip in [site] on all", status.Owner, status.Address, prefix.Addr())
 	} else if err := vip.Check(prefix); err != nil {
 		status.Unusable = err.Error()
 	}

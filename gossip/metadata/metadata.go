@@ -81,7 +81,7 @@ func (w WhenFull) String() string {
 	if w == DropOldest {
 		return "drop_oldest"
 	}
-	return "refuse"
+	return "reject"
 }
 
 // Partitioner selects the partition for a record; see StreamState.PartitionsAt.

@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"slices"
 
+	"cistern/agent/config"
 	"cistern/agent/config/configdata"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/transport/sitekey"
@@ -27,7 +28,11 @@ func (o *Order) Set(path, value string) error {
 	if err != nil {
 		return err
 	}
-	if err := newDraft().apply(step); err != nil { // finds a path that is no key
+	alone := newDraft()
+	if err := alone.apply(step); err != nil { // finds a path that is no key
+		return err
+	}
+	if err := config.RejectRenamed(alone.values); err != nil {
 		return err
 	}
 	if step.File != nil {
@@ -121,7 +126,7 @@ func draftOf(v *configdata.Derivation) (d *Draft, err error) {
 			d, err = Edit(c.Whole)
 		}
 		for i := 0; i < len(c.Steps) && err == nil; i++ {
-			err = d.apply(c.Steps[i])
+			err = d.apply(migrateStep(c.Steps[i]))
 		}
 	}
 	return d, err

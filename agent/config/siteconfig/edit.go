@@ -1,6 +1,7 @@
 package siteconfig
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -41,7 +42,7 @@ func newDraft() *Draft { return &Draft{values: map[string]any{}, files: map[stri
 func Edit(d *configdata.Document) (*Draft, error) {
 	draft := newDraft()
 	maps.Copy(draft.files, d.Files)
-	return draft, toml.Unmarshal([]byte(d.Text), &draft.values)
+	return draft, toml.Unmarshal([]byte(config.MigrateSiteConfig(d.Text)), &draft.values)
 }
 
 // Replace replaces all values by those of a TOML text. Its options may name files in the directory of that file, or else files that
@@ -86,6 +87,16 @@ func newStep(path, value string) (configdata.Step, error) {
 		return configdata.Step{}, fmt.Errorf("%s: %w", path, err)
 	}
 	return configdata.Step{Path: path, Value: portableName(name), File: new(configdata.NewFile(content))}, nil
+}
+
+// migrateStep returns a stored step with the current name and value of its option.
+func migrateStep(s configdata.Step) configdata.Step {
+	path, value := config.MigrateOption(s.Path, parseValue(s.Value))
+	if word, ok := value.(string); ok && word != parseValue(s.Value) {
+		s.Value = word
+	}
+	s.Path = path
+	return s
 }
 
 func (d *Draft) apply(s configdata.Step) error {
@@ -324,7 +335,7 @@ func (d *Draft) dropUnused() {
 func (d *Draft) Document(site string, revision int64, trial time.Duration) (*configdata.Document, error) {
 	text, err := toml.Marshal(d.values)
 	d.dropUnused()
-	return &configdata.Document{Site: site, Revision: revision, Trial: trial, Text: string(text), Files: d.files}, err
+	return &configdata.Document{Site: site, Revision: revision, Trial: trial, Text: string(text), Files: d.files}, cmp.Or(err, config.RejectRenamed(d.values))
 }
 
 // fileKey is an option that names a file.
@@ -362,7 +373,7 @@ func Streams(d *configdata.Document) map[string]map[string]any {
 		return all
 	}
 	var values struct{ Stream []map[string]any }
-	_ = toml.Unmarshal([]byte(d.Text), &values) // errors are found by Folder.Check
+	_ = toml.Unmarshal([]byte(config.MigrateSiteConfig(d.Text)), &values) // errors are found by Folder.Check
 	for _, s := range values.Stream {
 		name, _ := s["name"].(string)
 		all[name] = s
@@ -388,7 +399,7 @@ func optionsOf(d *configdata.Document) map[string]any {
 	if d == nil {
 		return nil
 	}
-	values, _ := config.ParseValues("", []byte(d.Text)) // the check of the document reports errors
+	values, _ := config.ParseValues("", []byte(config.MigrateSiteConfig(d.Text))) // the check of the document reports errors
 	for _, k := range fileKeys("", values) {
 		k.table[k.key] = k.path + d.Files[k.path].SHA256
 	}

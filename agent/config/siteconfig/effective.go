@@ -282,7 +282,7 @@ func (d *Draft) Restore(l config.Layers, current, want *configdata.Snapshot, fil
 
 // values parses the text. Each path begins with the checksum of its file, so that equal values mean equal files.
 func snapshotValues(s *configdata.Snapshot, file string) (map[string]any, error) {
-	values, err := config.ParseValues(file, []byte(s.Text))
+	values, err := config.ParseValues(file, []byte(config.MigrateSiteConfig(s.Text)))
 	for _, k := range fileKeys("", values) {
 		name := filepath.Base(k.path)
 		k.table[k.key] = configdata.Checksum(s.Files[name]) + "/" + name

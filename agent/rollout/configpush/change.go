@@ -10,6 +10,7 @@ package configpush
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -81,6 +82,9 @@ func (ch *Change) Prepare(ctx context.Context) error {
 		return err
 	}
 	next, err := ch.Draft.Document(ch.Site.ID, revision, ch.Timeout)
+	if errs, ok := errors.AsType[configdata.Errors](err); ok {
+		return ch.invalid(next, errs)
+	}
 	if err != nil || next.HasSameSettings(ch.Committed()) && ch.Site.Inherited == nil {
 		return err
 	}
@@ -89,13 +93,18 @@ func (ch *Change) Prepare(ctx context.Context) error {
 		return &Error{Reason: NotValidated, Err: err}
 	}
 	if errs = slices.DeleteFunc(errs, func(e *configdata.Error) bool { return e == nil }); len(errs) > 0 {
-		after := ch.Layers
-		after.Site = next.Text
-		after.Locate(errs, ch.File, []byte(ch.Text))
-		return &Error{Reason: NotValidated, Err: errs}
+		return ch.invalid(next, errs)
 	}
 	ch.Next = next
 	return nil
+}
+
+// invalid returns the errors in the document next, with their positions in the text that the operator wrote.
+func (ch *Change) invalid(next *configdata.Document, errs configdata.Errors) error {
+	after := ch.Layers
+	after.Site = next.Text
+	after.Locate(errs, ch.File, []byte(ch.Text))
+	return &Error{Reason: NotValidated, Err: errs}
 }
 
 // RollOut rolls ch.Next out to all gateways, and commits it or rolls it back. A failure is an [*Error].

@@ -1,11 +1,11 @@
 // Package upgrade replaces the Debian package that a gateway runs from.
 //
 // The agent has no right to install packages. It puts the package and its signature into a folder, and systemd starts an
-// installer as root: cross/packaging/deb/update. The installer does not trust the agent, and calls [System.Verify] again.
+// installer as root: cross/packaging/deb/upgrade. The installer does not trust the agent, and calls [System.Verify] again.
 //
-//	operator ─▶ agent ─▶ /run/cistern/update.deb, update.deb.sig, install ─▶ installer ─▶ dpkg
+//	operator ─▶ agent ─▶ /run/cistern/upgrade.deb, upgrade.deb.sig, install ─▶ installer ─▶ dpkg
 //	              ▲                                                             │
-//	              └──────────────── /var/lib/cistern-update/last ◀──────────────┘
+//	              └──────────────── /var/lib/cistern-upgrade/last ◀──────────────┘
 //
 // The new version is on trial. If it is not ready in time, or the power fails, the installer puts the former one back.
 //

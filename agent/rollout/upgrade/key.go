@@ -24,13 +24,13 @@ import (
 
 // Names of files. All have the formats of OpenSSH: see ssh-keygen(1).
 const (
-	PrivateFile     = "update.key" // a private key
-	PublicFile      = "update.pub" // an "allowed signers" file
-	SignatureSuffix = ".sig"       // behind the name of a package; an armored signature, as in PROTOCOL.sshsig
+	PrivateFile     = "upgrade.key" // a private key
+	PublicFile      = "upgrade.pub" // an "allowed signers" file
+	SignatureSuffix = ".sig"        // behind the name of a package; an armored signature, as in PROTOCOL.sshsig
 )
 
 // Namespace is that of a signature that lets any gateway install a package, unless it has a newer one.
-const Namespace = "cistern-update"
+const Namespace = "cistern-upgrade"
 
 // DowngradeNamespace returns that of a signature that lets a package replace one Package.Installation, whatever its version.
 func DowngradeNamespace(installation string) string { return downgradePrefix + installation }
@@ -86,7 +86,7 @@ func ReadSigner(file string) (*Signer, error) {
 		return nil, fmt.Errorf("%s has a passphrase: sign the package with `ssh-keygen -Y sign -n %s -f %[1]s FILE`", file, Namespace)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%s is not an SSH private key (%w): `cistern update keygen` makes one", file, err)
+		return nil, fmt.Errorf("%s is not an SSH private key (%w): `cistern upgrade keygen` makes one", file, err)
 	}
 	return &Signer{key}, nil
 }
@@ -143,7 +143,7 @@ func ParsePublicKeys(name string, text []byte) (keys PublicKeys, err error) {
 		}
 		key, _, options, _, err := ssh.ParseAuthorizedKey([]byte(principals.ReplaceAllString(line, "")))
 		if err != nil {
-			return nil, fmt.Errorf("%s:%d: not a name and an SSH public key, such as \"%s ssh-ed25519 AAAA...\": `cistern update keygen` makes such a file",
+			return nil, fmt.Errorf("%s:%d: not a name and an SSH public key, such as \"%s ssh-ed25519 AAAA...\": `cistern upgrade keygen` makes such a file",
 				name, i+1, principal)
 		}
 		signer := allowedSigner{key: key}
@@ -157,7 +157,7 @@ func ParsePublicKeys(name string, text []byte) (keys PublicKeys, err error) {
 		keys = append(keys, signer)
 	}
 	if len(keys) == 0 {
-		return nil, fmt.Errorf("%s has no key: `cistern update keygen` makes one", name)
+		return nil, fmt.Errorf("%s has no key: `cistern upgrade keygen` makes one", name)
 	}
 	return keys, nil
 }
@@ -176,7 +176,7 @@ func (s *allowedSigner) allows(signature *sshsig.Signature) bool {
 func (keys PublicKeys) Verify(file, armored string) (namespace string, err error) {
 	signature, err := sshsig.Unarmor([]byte(armored))
 	if err != nil {
-		return "", errors.New("not a signature in the format of `ssh-keygen -Y sign`: sign the package again with `cistern update sign`")
+		return "", errors.New("not a signature in the format of `ssh-keygen -Y sign`: sign the package again with `cistern upgrade sign`")
 	}
 	i := slices.IndexFunc(keys, func(s allowedSigner) bool { return s.allows(signature) })
 	if i < 0 {

@@ -30,9 +30,9 @@ const MaxBytes = 64 << 20
 // Paths below a System. The installer and its units have the same ones.
 const (
 	publicPath   = "etc/cistern/" + PublicFile
-	receivedPath = "run/cistern/update.deb"
+	receivedPath = "run/cistern/upgrade.deb"
 	orderPath    = "run/cistern/install"
-	attemptPath  = "var/lib/cistern-update/last"
+	attemptPath  = "var/lib/cistern-upgrade/last"
 	dpkgPath     = "var/lib/dpkg"
 	fileListPath = dpkgPath + "/info/cistern.list" // dpkg writes it at each installation
 	machinePath  = "etc/machine-id"
@@ -109,7 +109,7 @@ func (s System) Receive(ctx context.Context, file io.Reader, signature string) e
 func (s System) publicKeys() (PublicKeys, error) {
 	file := s.path(publicPath)
 	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("this gateway accepts no updates: run `sudo install -m 644 %s /%s/` on it; `cistern update keygen` makes that file",
+		return nil, fmt.Errorf("this gateway accepts no updates: run `sudo install -m 644 %s /%s/` on it; `cistern upgrade keygen` makes that file",
 			PublicFile, path.Dir(publicPath))
 	}
 	if privdrop.IsRoot() {
@@ -173,7 +173,7 @@ func (s System) Install(ctx context.Context, version string) error {
 		// ctx also ends when the installer restarts the gateway.
 		if retry.Sleep(ctx, orderInterval) != nil && s.Last().ID == before.ID {
 			_ = os.Remove(s.path(orderPath)) // an error means that the installer has just taken it
-			return errors.New("the installer has not begun: the card may be full; see `systemctl status cistern-update.path cistern-update.service` on the gateway")
+			return errors.New("the installer has not begun: the card may be full; see `systemctl status cistern-upgrade.path cistern-upgrade.service` on the gateway")
 		}
 	}
 	return nil

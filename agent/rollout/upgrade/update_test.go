@@ -66,11 +66,11 @@ func TestOpenSSH(t *testing.T) {
 		if kind == "ours" {
 			await.NoError(t, upgrade.WriteKeys(dir))
 		} else {
-			shell(`ssh-keygen -q -N '' -f update.key -t ` + kind + `; echo "cistern namespaces=\"git,cistern-*\" $(cat update.key.pub)" >update.pub`)
+			shell(`ssh-keygen -q -N '' -f upgrade.key -t ` + kind + `; echo "cistern namespaces=\"git,cistern-*\" $(cat upgrade.key.pub)" >upgrade.pub`)
 		}
 		await.NoError(t, os.WriteFile(filepath.Join(dir, "ours.sig"), []byte(sign(t, dir, []byte("package"), upgrade.Namespace)), 0o600))
-		shell(`printf package >p; ssh-keygen -Y verify -f update.pub -I cistern -n cistern-update -s ours.sig <p
-			ssh-keygen -Y sign -n cistern-update -f update.key p`)
+		shell(`printf package >p; ssh-keygen -Y verify -f upgrade.pub -I cistern -n cistern-upgrade -s ours.sig <p
+			ssh-keygen -Y sign -n cistern-upgrade -f upgrade.key p`)
 		keys, err := upgrade.ReadPublicKeys(filepath.Join(dir, upgrade.PublicFile))
 		await.NoError(t, err)
 		signature, err := upgrade.ReadSignature(filepath.Join(dir, "p"))
@@ -92,7 +92,7 @@ func TestPublicKeysWithErrors(t *testing.T) {
 	for text, want := range map[string]string{
 		"# none\n":                            "f has no key",
 		"\n" + key:                            "f:2: not a name and an SSH public key",
-		"cistern-update-pub-1:AAAA":           "f:1: not a name and an SSH public key",
+		"cistern-upgrade-pub-1:AAAA":          "f:1: not a name and an SSH public key",
 		"me cert-authority " + key:            `f:1: the option "cert-authority" is not supported`,
 		`me valid-before="20200101" ` + key:   "is not supported",
 		`me namespaces="*,!cistern-*" ` + key: "is not supported",
@@ -129,7 +129,7 @@ func TestRootTrustsOnlyItsOwnKeys(t *testing.T) {
 	if !privdrop.IsRoot() {
 		t.Skip("needs root")
 	}
-	for _, name := range []string{"etc/cistern", "etc/cistern/update.pub"} {
+	for _, name := range []string{"etc/cistern", "etc/cistern/upgrade.pub"} {
 		keys := newKeys(t)
 		s := upgradetest.Start(t, "1.0", keys, func(string) string { return "" })
 		await.NoError(t, os.Chown(filepath.Join(string(s), name), 65534, 65534))
@@ -204,7 +204,7 @@ func TestReceiveRejects(t *testing.T) {
 		"interrupted":       {iotest.TimeoutReader(bytes.NewReader(good)), signature, "timeout"},
 		"older":             {bytes.NewReader(older), olderSignature, "add --downgrade 1.9"},
 		"another downgrade": {bytes.NewReader(older), sign(t, keys, older, upgrade.DowngradeNamespace("")), "of another gateway"},
-		"another namespace": {bytes.NewReader(good), sign(t, keys, good, "file"), "-n cistern-update"},
+		"another namespace": {bytes.NewReader(good), sign(t, keys, good, "file"), "-n cistern-upgrade"},
 		"another package":   {bytes.NewReader(other), sign(t, keys, other, upgrade.Namespace), "not cistern"},
 		"armhf":             {bytes.NewReader(armhf), armhfSignature, "this gateway needs arm64"},
 	} {
@@ -215,8 +215,8 @@ func TestReceiveRejects(t *testing.T) {
 			t.Errorf("%s: left behind: %v", name, left)
 		}
 	}
-	await.NoError(t, os.Remove(filepath.Join(string(s), "etc/cistern/update.pub")))
-	if err := s.Receive(t.Context(), bytes.NewReader(good), signature); err == nil || !strings.Contains(err.Error(), "update.pub /etc/cistern/") {
+	await.NoError(t, os.Remove(filepath.Join(string(s), "etc/cistern/upgrade.pub")))
+	if err := s.Receive(t.Context(), bytes.NewReader(good), signature); err == nil || !strings.Contains(err.Error(), "upgrade.pub /etc/cistern/") {
 		t.Errorf("without a key: got %v, want the place for one", err)
 	}
 }
@@ -245,7 +245,7 @@ func TestInstallWithoutInstaller(t *testing.T) {
 	root := t.TempDir()
 	inbox := filepath.Join(root, "run/cistern")
 	await.NoError(t, os.MkdirAll(inbox, 0o700))
-	upgradetest.WritePackage(t, filepath.Join(inbox, "update.deb"), "1.1", "arm64")
+	upgradetest.WritePackage(t, filepath.Join(inbox, "upgrade.deb"), "1.1", "arm64")
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	err := upgrade.System(root).Install(ctx, "1.1")

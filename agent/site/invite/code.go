@@ -44,7 +44,7 @@ func pinOf(updateKeys []byte) string {
 	return letters.EncodeToString(sum[:pinBytes])
 }
 
-// Pin returns the code with a hash of the text of update.pub, or with nil without any.
+// Pin returns the code with a hash of the text of upgrade.pub, or with nil without any.
 func (c Code) Pin(updateKeys []byte) Code {
 	if c.pin = ""; updateKeys != nil {
 		c.pin = pinOf(updateKeys)
@@ -53,7 +53,7 @@ func (c Code) Pin(updateKeys []byte) Code {
 }
 
 // ErrOtherKeys is the error of UpdateKeys if the offer's differ from those that the code pins.
-var ErrOtherKeys = errors.New("the inviting gateway's update.pub is not the one that the code was made for")
+var ErrOtherKeys = errors.New("the inviting gateway's upgrade.pub is not the one that the code was made for")
 
 // UpdateKeys returns the offer's keys for updates if the code pins them, and nil if it pins none.
 func (c Code) UpdateKeys(o *Offer) ([]byte, error) {

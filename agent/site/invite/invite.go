@@ -30,7 +30,7 @@ type Offer struct {
 	Config []byte            `json:"config"` // the text of the host's cistern.toml
 	Files  map[string][]byte `json:"files"`  // the files that Config names, by their paths as they are written there
 
-	UnverifiedUpdateKeys []byte `json:"update_keys"` // the host's update.pub, or nil: see Code.UpdateKeys
+	UnverifiedUpdateKeys []byte `json:"update_keys"` // the host's upgrade.pub, or nil: see Code.UpdateKeys
 
 	Site     string            `json:"site"`     // its name
 	SiteID   string            `json:"site_id"`  // "" if the site is not formed yet

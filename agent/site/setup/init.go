@@ -71,7 +71,7 @@ func (s *Spec) Text(listening bool) string {
 
 // UpdateKeys says where Init finds the public keys that may sign upgrades.
 type UpdateKeys struct {
-	PublicFile string // an update.pub to install; "" to keep the gateway's, or else use that in Dir
+	PublicFile string // an upgrade.pub to install; "" to keep the gateway's, or else use that in Dir
 	Dir        string // the operator's key directory, where Init generates a key pair if there is none
 }
 
@@ -92,8 +92,8 @@ func (g *Gateway) CheckNoSite() error {
 // Initialized is the result of Init.
 type Initialized struct {
 	Installed
-	UpdateKeys       []byte // the content of the gateway's update.pub
-	PrivateUpdateKey string // the path of the matching update.key if it is in UpdateKeys.Dir, or ""
+	UpdateKeys       []byte // the content of the gateway's upgrade.pub
+	PrivateUpdateKey string // the path of the matching upgrade.key if it is in UpdateKeys.Dir, or ""
 }
 
 // Init makes the gateway the first one of a new site: it generates the site's key and adds the site to the local config.
@@ -133,8 +133,8 @@ type setting struct {
 	value any
 }
 
-// findUpdateKeys returns the content of update.pub: that of keys.PublicFile, or the gateway's, or that in keys.Dir.
-// It makes the last one if it is missing; private is the path of its update.key.
+// findUpdateKeys returns the content of upgrade.pub: that of keys.PublicFile, or the gateway's, or that in keys.Dir.
+// It makes the last one if it is missing; private is the path of its upgrade.key.
 func (g *Gateway) findUpdateKeys(keys UpdateKeys) (public []byte, private string, err error) {
 	path := keys.PublicFile
 	if path == "" {
@@ -154,7 +154,7 @@ func (g *Gateway) findUpdateKeys(keys UpdateKeys) (public []byte, private string
 	return public, private, err
 }
 
-// ReadUpdateKeys returns the text of an update.pub, or nil if it is missing. It returns owner.ErrNotRootOnly if root runs this, and
+// ReadUpdateKeys returns the text of an upgrade.pub, or nil if it is missing. It returns owner.ErrNotRootOnly if root runs this, and
 // a service could have written the file.
 func ReadUpdateKeys(path string) ([]byte, error) {
 	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {

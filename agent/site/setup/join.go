@@ -30,7 +30,7 @@ type Join struct {
 	Own   string     // the address from which this machine reaches it
 
 	notCopied  []string // the per-gateway options of the inviting gateway
-	updateKeys []byte   // for a new update.pub; nil for none
+	updateKeys []byte   // for a new upgrade.pub; nil for none
 }
 
 // BeginJoin fetches the offer for an invitation, and checks that the gateway may join that site. It changes nothing.
@@ -58,7 +58,7 @@ func (g *Gateway) BeginJoin(ctx context.Context, code invite.Code) (j *Join, err
 	return j, nil
 }
 
-// InstallUpdateKeysCommand returns the shell command that gives the gateway the update.pub in the current directory.
+// InstallUpdateKeysCommand returns the shell command that gives the gateway the upgrade.pub in the current directory.
 func (g *Gateway) InstallUpdateKeysCommand() string {
 	return "sudo install -m 644 " + upgrade.PublicFile + " " + sys.ShellQuote(g.Path(upgrade.PublicFile))
 }

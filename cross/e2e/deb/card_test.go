@@ -27,7 +27,7 @@ func TestCard(t *testing.T) {
 	c.checkOutput("systemctl is-enabled cistern; hostname; getent hosts gateway-1; ls /run/imager-was-here; nmcli -g NAME connection; cat /etc/systemd/timesyncd.conf.d/*",
 		"enabled\ngateway-1\n127.0.1.1", "plant\n", "NTP="+deskAddress)
 	c.checkOutput("systemd-analyze cat-config systemd/system.conf", "\nRuntimeWatchdogSec=15\n")
-	c.checkOutput("cd /etc/cistern; stat -c '%U:%G %a %n' site.key users gateway.toml update.pub; test ! -e update.key; test ! -e wifi.nmconnection",
+	c.checkOutput("cd /etc/cistern; stat -c '%U:%G %a %n' site.key users gateway.toml upgrade.pub; test ! -e upgrade.key; test ! -e wifi.nmconnection",
 		"root:cistern 640 site.key\nroot:cistern 640 users\n")
 
 	c.boot(true)
@@ -41,7 +41,7 @@ func TestCard(t *testing.T) {
 	putFiles(t, c.drive(), map[string]string{"cistern/site/gateway.toml": "[machine]\r\naddress = '10.7.0.99'\r\n"})
 	c.boot(true)
 	checkContains(t, "the log", c.awaitSetup(), []string{"gateway.toml:2:1: machine.address", "FAILED"})
-	c.checkOutput(awaitReady+"; cistern update; dpkg --audit", "version 1.0.0")
+	c.checkOutput(awaitReady+"; cistern upgrade; dpkg --audit", "version 1.0.0")
 	c.publish(1)
 
 	t.Log("another address, without cloud-init")
@@ -58,7 +58,7 @@ func TestCard(t *testing.T) {
 		c.card(step.flag)
 		c.boot(true)
 		c.awaitReady()
-		c.checkOutput("cistern update", "version "+step.want)
+		c.checkOutput("cistern upgrade", "version "+step.want)
 	}
 	c.checkRecords(3)
 }
@@ -79,7 +79,7 @@ func TestInterruptedSetup(t *testing.T) {
 	c.checkOutput("dpkg --audit; dpkg -s cistern; cistern status", "Status: install ok installed", "cistern-")
 }
 
-// Three gateways get new versions from "cistern update". Each kind of broken package is rolled back.
+// Three gateways get new versions from "cistern upgrade". Each kind of broken package is rolled back.
 func TestSiteUpdate(t *testing.T) {
 	deb := debFile(t, older, "amd64")
 	d := newDesk(t, 3, deb)
@@ -96,36 +96,36 @@ func TestSiteUpdate(t *testing.T) {
 	first := site[1] // of a rollout through gateway-1
 	configuration := first.run("sha256sum /etc/cistern/*.toml")
 	update := func(version, script string) string {
-		return "cistern update --gateway 10.7.0.11 " + variant(t, deb, version, script)
+		return "cistern upgrade --gateway 10.7.0.11 " + variant(t, deb, version, script)
 	}
-	first.run("echo Environment=TRIAL_SECONDS=20 >>/etc/systemd/system/cistern-update.service.d/test.conf; systemctl daemon-reload")
+	first.run("echo Environment=ROLLOUT_SECONDS=20 >>/etc/systemd/system/cistern-upgrade.service.d/test.conf; systemctl daemon-reload")
 	for script, want := range map[string]string{
 		endsAtOnce: "it has ended 5 times: no such luck",
-		"echo exit 7 >DEBIAN/postinst; rm usr/lib/cistern/update":                                              "post-installation script subprocess returned error exit status 7",
+		"echo exit 7 >DEBIAN/postinst; rm usr/lib/cistern/upgrade":                                             "post-installation script subprocess returned error exit status 7",
 		`sed -i 's|^ExecStart=.*|ExecStart=sleep infinity|; s|=notify|=exec|' lib/systemd/*/cistern.service`:   "not ready within 20 s: /var/lib/cistern/cistern.sock: no gateway is running there\n",
 		`sed -i 's|^Depends:.*|Depends: no-such-package|' DEBIAN/control; echo '#' >>etc/cistern/cistern.toml`: "dependency problems",
 	} {
 		d.runFailing(update("1.1.0", script), "gateway-2 went back to version 1.0.0: ", want, "not updated: gateway-3, gateway-1")
 		first.checkOutput("dpkg --audit; dpkg --verify cistern | grep -v /etc/cistern || echo intact; cistern status", "intact", "UPGRADE_ROLLED_BACK")
 	}
-	first.run("sed -i /TRIAL_SECONDS/d /etc/systemd/system/cistern-update.service.d/test.conf; systemctl daemon-reload")
+	first.run("sed -i /ROLLOUT_SECONDS/d /etc/systemd/system/cistern-upgrade.service.d/test.conf; systemctl daemon-reload")
 	d.run(update("1.2.0", "echo '# new' >>etc/cistern/cistern.toml"), "3 gateways updated to version 1.2.0")
-	first.checkOutput("sha256sum /etc/cistern/*.toml; cistern status | grep -c UPDATE_ || true; ls /var/lib/cistern-update", configuration+"0\nlast\n")
+	first.checkOutput("sha256sum /etc/cistern/*.toml; cistern status | grep -c UPDATE_ || true; ls /var/lib/cistern-upgrade", configuration+"0\nlast\n")
 	site[2].publish(1)
 	site[2].checkRecords(2)
 
 	t.Log("an agent that was taken over gives orders to the installer")
 	for _, file := range []string{"cp /root/unsigned.deb", "ln -s /etc/shadow", "ln -s /dev/zero"} {
 		tool(t, "cp", variant(t, deb, "6.6.6", unchanged), filepath.Join(first.root, "root/unsigned.deb"))
-		first.checkOutput(`cd /run/cistern; rm -f update.deb /var/lib/cistern-update/last; `+file+` update.deb
-echo '`+signatureOf(d, deb)+`' >update.deb.sig; touch install
-until grep -qs rolled /var/lib/cistern-update/last; do sleep 0.2; done; cistern update --json`, `"version": "1.2.0"`, `"why": "not installed`)
+		first.checkOutput(`cd /run/cistern; rm -f upgrade.deb /var/lib/cistern-upgrade/last; `+file+` upgrade.deb
+echo '`+signatureOf(d, deb)+`' >upgrade.deb.sig; touch install
+until grep -qs rolled /var/lib/cistern-upgrade/last; do sleep 0.2; done; cistern upgrade --json`, `"version": "1.2.0"`, `"why": "not installed`)
 	}
 }
 
 // signatureOf returns a valid signature.
 func signatureOf(d *desk, deb string) string {
-	return strings.TrimSpace(d.run("cp " + deb + " p.deb; cistern update sign p.deb --update-key plant-7/update.key >/dev/null; cat p.deb.sig"))
+	return strings.TrimSpace(d.run("cp " + deb + " p.deb; cistern upgrade sign p.deb --upgrade-key plant-7/upgrade.key >/dev/null; cat p.deb.sig"))
 }
 
 // The layout of Raspberry Pi OS, in MiB.
@@ -185,19 +185,19 @@ func TestImageOnARM64(t *testing.T) {
 	b.checkOutput(awaitReady+"; hostname; nmcli -g NAME connection show --active", "gateway-1\n", "cistern\n")
 	b.publish("secret", 0, 20)
 	apply := func(version, script string) string {
-		return fmt.Sprintf("nsenter --net=/proc/%d/ns/net cistern update --only --gateway %s %s", os.Getpid(), b.vm.Address(sitePort), variant(t, deb, version, script))
+		return fmt.Sprintf("nsenter --net=/proc/%d/ns/net cistern upgrade --only --gateway %s %s", os.Getpid(), b.vm.Address(sitePort), variant(t, deb, version, script))
 	}
 	d.runFailing(apply("1.1.0", endsAtOnce), "gateway-1 went back to version 1.0.0: it has ended 5 times")
 
-	b.run("echo Environment=SETTLE_SECONDS=290 >>/etc/systemd/system/cistern-update.service.d/test.conf; systemctl daemon-reload")
+	b.run("echo Environment=SETTLE_SECONDS=290 >>/etc/systemd/system/cistern-upgrade.service.d/test.conf; systemctl daemon-reload")
 	interrupted := d.command("sh", "-c", "exec "+apply("1.2.0", unchanged))
 	must(t, interrupted.Start())
-	b.run("until cistern update 2>&1 | grep -q 'has version 1.2.0'; do sleep 1; done")
+	b.run("until cistern upgrade 2>&1 | grep -q 'has version 1.2.0'; do sleep 1; done")
 	b.cutPower(2)
 	must(t, interrupted.Process.Kill())
 	_ = interrupted.Wait()
 	b.boot()
-	b.checkOutput("until cistern update 2>&1 | grep -q 'rolled back'; do sleep 1; done; "+awaitReady+"; cistern update; cistern update --json",
+	b.checkOutput("until cistern upgrade 2>&1 | grep -q 'rolled back'; do sleep 1; done; "+awaitReady+"; cistern upgrade; cistern upgrade --json",
 		"has version 1.0.0", "version 1.2.0: rolled back", "the gateway lost its power")
 	b.checkRecords(20)
 

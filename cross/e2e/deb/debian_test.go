@@ -170,7 +170,7 @@ func checkAddress(g *guest) {
 		g.checkOutput("cat >"+etc+`/cistern.toml <<'END'
 gateway.data = "/var/lib/cistern/site"
 mqtt.listener = [{address = ":1883", anonymous = true}]
-site = {key_file = "site.key", bootstrap_expect = 1, address = "`+prefix+`"}
+site = {key_file = "site.key", bootstrap_expect = 1, virtual_ip = "`+prefix+`"}
 END
 systemctl restart cistern
 for i in $(seq 60); do (: </dev/tcp/`+address+`/1883) 2>/dev/null && echo connected && break; sleep 1; done

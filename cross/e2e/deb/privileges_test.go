@@ -16,7 +16,7 @@ func TestServiceHasNoWayToRoot(t *testing.T) {
 	t.Parallel()
 	root := mosquittoRoot(t)
 	tool(t, "systemctl", "--root", root, "disable", "mosquitto")
-	putFiles(t, root, map[string]string{units + "/cistern-update.service.d/test.conf": "[Service]\nEnvironment=SETTLE_SECONDS=1\n"})
+	putFiles(t, root, map[string]string{units + "/cistern-upgrade.service.d/test.conf": "[Service]\nEnvironment=SETTLE_SECONDS=1\n"})
 	deb := debFile(t, newer, "amd64")
 	for name, file := range map[string]string{
 		"cistern.deb": deb,
@@ -29,10 +29,10 @@ func TestServiceHasNoWayToRoot(t *testing.T) {
 	p := plant{&container{guest: guest{t: t, shell: filepath.Join(root, shellPath)}, desk: newDesk(t, 1, deb), root: root, ip: "10.7.0.11"}}
 	t.Cleanup(p.kill)
 	p.boot(false)
-	p.run(awaitBoot + ";" + dpkgInstall + "cistern.deb; cd /root; cistern update keygen; echo TOP-SECRET >/etc/victim; chmod 600 /etc/victim")
+	p.run(awaitBoot + ";" + dpkgInstall + "cistern.deb; cd /root; cistern upgrade keygen; echo TOP-SECRET >/etc/victim; chmod 600 /etc/victim")
 	for _, step := range []func(plant){migratePlantedFiles, attackCommands, runByHand, attackInstaller} {
 		if step(p); t.Failed() {
-			t.Fatal(p.run("journalctl -n 40 -u cistern -u cistern-update"))
+			t.Fatal(p.run("journalctl -n 40 -u cistern -u cistern-upgrade"))
 		}
 	}
 }
@@ -48,13 +48,13 @@ func checkNothingWritable(p plant) {
 
 // migratePlantedFiles installs the package over a directory that the service has owned.
 func migratePlantedFiles(p plant) {
-	p.run(`cd /etc/cistern; cp /root/update.pub .; mkdir certs; echo key >certs/gw.key; chmod 600 certs/gw.key
+	p.run(`cd /etc/cistern; cp /root/upgrade.pub .; mkdir certs; echo key >certs/gw.key; chmod 600 certs/gw.key
 ln -s /etc/victim users; ln -s /etc certs/etc; mkfifo gateway.toml; chown -hR cistern: .; ln /etc/victim hard`)
-	p.checkOutput("exec 3>>/etc/cistern/cistern.toml;"+dpkgInstall+"cistern.deb; echo wrong >&3", "update.pub, so it is now in", "cistern.toml now belongs to root")
+	p.checkOutput("exec 3>>/etc/cistern/cistern.toml;"+dpkgInstall+"cistern.deb; echo wrong >&3", "upgrade.pub, so it is now in", "cistern.toml now belongs to root")
 	checkNothingWritable(p)
 	p.checkOutput("cd /etc/cistern; rm hard; find . | sort | tr '\n' ' ';"+asService+"cat certs/gw.key; cistern check; systemctl is-active cistern",
 		". ./certs ./certs/gw.key ./cistern.toml key\n", "is fine", "\nactive")
-	p.run("install -m 644 /root/update.pub /etc/cistern/")
+	p.run("install -m 644 /root/upgrade.pub /etc/cistern/")
 }
 
 // attackCommands runs root's commands on a data directory in which each name in turn is a link to a file of root.
@@ -93,26 +93,26 @@ id=$(id -u cistern); cat /proc/$pid/task/*/status | grep -E '^(Uid|CapPrm)' | so
 func attackInstaller(p plant) {
 	offer := func(deb, want string) {
 		p.t.Helper()
-		p.checkOutput(`cd /root; while systemctl -q is-active cistern-update || [ -d /var/lib/cistern-update/trial ]; do sleep 0.2; done
-rm -f /var/lib/cistern-update/last; install -o cistern `+deb+` /run/cistern/update.deb; install -o cistern `+deb+`.sig /run/cistern/update.deb.sig
+		p.checkOutput(`cd /root; while systemctl -q is-active cistern-upgrade || [ -d /var/lib/cistern-upgrade/rollout ]; do sleep 0.2; done
+rm -f /var/lib/cistern-upgrade/last; install -o cistern `+deb+` /run/cistern/upgrade.deb; install -o cistern `+deb+`.sig /run/cistern/upgrade.deb.sig
 `+asService+`touch /run/cistern/install
-until grep -Eqs '^(good|rolled back)' /var/lib/cistern-update/last; do sleep 0.2; done; cat /var/lib/cistern-update/last`, want)
+until grep -Eqs '^(good|rolled back)' /var/lib/cistern-upgrade/last; do sleep 0.2; done; cat /var/lib/cistern-upgrade/last`, want)
 	}
 	sign := func(deb, namespace string) {
 		file := filepath.Join(p.root, "root", deb)
-		tool(p.t, "sh", "-c", `ssh-keygen -Y sign -n "$1" -f "$(dirname "$0")/update.key" <"$0" >"$0.sig"`, file, namespace)
+		tool(p.t, "sh", "-c", `ssh-keygen -Y sign -n "$1" -f "$(dirname "$0")/upgrade.key" <"$0" >"$0.sig"`, file, namespace)
 	}
 	const version = "dpkg-query -W -f '${Version}' cistern"
 	for deb, want := range map[string]string{"older.deb": "is older than", "other.deb": "not cistern", "broken.deb": "exit status 7"} {
-		sign(deb, "cistern-update")
+		sign(deb, "cistern-upgrade")
 		offer(deb, want)
 		p.checkOutput(version, newer)
 	}
-	installation := p.run(`cistern update --json | sed -n 's/.*"installation": "\(.*\)".*/\1/p'`)
+	installation := p.run(`cistern upgrade --json | sed -n 's/.*"installation": "\(.*\)".*/\1/p'`)
 	sign("older.deb", "cistern-downgrade-"+strings.TrimSpace(installation))
 	offer("older.deb", "good")
 	p.run(dpkgInstall + "cistern.deb")
 	offer("older.deb", "an earlier installation")
-	p.checkOutput("cd /root; cistern update older.deb --downgrade "+older, "good: it runs version "+older)
+	p.checkOutput("cd /root; cistern upgrade older.deb --downgrade "+older, "good: it runs version "+older)
 	checkNothingWritable(p)
 }

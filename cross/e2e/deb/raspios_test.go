@@ -27,7 +27,7 @@ var raspiosFiles = map[string]string{
 	// Without a user from Imager, this wizard waits for a keyboard for ever. cloud-init's last stage then never runs.
 	"etc/systemd/system/userconfig.service": "[Service]\nType=oneshot\nExecStart=sleep infinity\n",
 	// Not on the Pi: shorter trials.
-	"etc/systemd/system/cistern-update.service.d/test.conf": "[Service]\nEnvironment=SETTLE_SECONDS=5\n",
+	"etc/systemd/system/cistern-upgrade.service.d/test.conf": "[Service]\nEnvironment=SETTLE_SECONDS=5\n",
 }
 
 // imagerFiles are on the FAT partition after Raspberry Pi Imager.
@@ -205,4 +205,4 @@ const (
 )
 
 // awaitReady is a script that waits until the gateway accepts devices.
-const awaitReady = "until cistern update ready 2>/dev/null && systemctl -q is-active cistern && ! systemctl list-jobs | grep -q cistern.service; do sleep 0.2; done"
+const awaitReady = "until cistern upgrade ready 2>/dev/null && systemctl -q is-active cistern && ! systemctl list-jobs | grep -q cistern.service; do sleep 0.2; done"

@@ -145,7 +145,7 @@ func TestUpgradeDistrustsFilesOfService(t *testing.T) {
 		return string(out)
 	}
 	shell(`umask 077; touch ../shadow cistern.toml; mkdir -m 777 certs; touch certs/.key; ln -s ../shadow users; ln -s ../.. certs/up; mkfifo fifo
-		chown -hR 65534 .; ln ../shadow hard; touch update.pub; ln -s /etc/ssl of-root`)
+		chown -hR 65534 .; ln ../shadow hard; touch upgrade.pub; ln -s /etc/ssl of-root`)
 	const list = `find . ../shadow -printf '%p %u:%g %m\n' | LC_ALL=C sort`
 	const want = `. root:nogroup 750
 ../shadow root:root 600
@@ -156,11 +156,11 @@ func TestUpgradeDistrustsFilesOfService(t *testing.T) {
 ./of-root root:root 777
 ./site.key root:nogroup 640
 `
-	r.checkOutput(r.run("postinst", "upgrade"), "sudo install -m 644 update.pub")
+	r.checkOutput(r.run("postinst", "upgrade"), "sudo install -m 644 upgrade.pub")
 	if got := shell(list); got != want {
 		t.Errorf("got\n%swant\n%s", got, want)
 	}
-	before := shell("touch update.pub;" + list)
+	before := shell("touch upgrade.pub;" + list)
 	if out := r.run("postinst", "upgrade"); out != "" || shell(list) != before {
 		t.Errorf("a second run has changed root's files:\n%s%s", out, shell(list))
 	}

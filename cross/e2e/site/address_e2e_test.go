@@ -33,7 +33,7 @@ func prepareVIP(t *testing.T, s *Site, prefix netip.Prefix) {
 	s.programs.Cistern = s.dir + "/cistern" // the user nobody can read it there
 	must(t, os.WriteFile(s.programs.Cistern, program, 0o755))
 	for range 3 {
-		g, err := s.Add(3, s.siteTOML+fmt.Sprintf("address = %q\n", prefix))
+		g, err := s.Add(3, s.siteTOML+fmt.Sprintf("virtual_ip = %q\n", prefix))
 		must(t, err)
 		runAsNobody(g, "+net_admin")
 	}

@@ -80,7 +80,7 @@ func TestAddressIsSetForTheSite(t *testing.T) {
 	prepareVIP(t, s, floating4)
 	startAll(t, s, s.Gateways...)
 	must(t, s.AwaitInSync(t.Context()))
-	_, err := s.Gateways[0].Run("config", "set", "site.address="+next.String()+"/24", "kafka.listen=:9092", "kafka.anonymous=true")
+	_, err := s.Gateways[0].Run("config", "set", "site.virtual_ip="+next.String()+"/24", "kafka.listen=:9092", "kafka.anonymous=true")
 	must(t, err)
 	holder := awaitHolder(t, next, s.Gateways...)
 	if slices.ContainsFunc(s.Gateways, func(g *Gateway) bool { return g.has(floating4.Addr()) }) {

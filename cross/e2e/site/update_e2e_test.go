@@ -125,12 +125,12 @@ func (ps *packageSite) takeRestarts() (restarts, problems []string) {
 	return restarts, problems
 }
 
-// update runs "cistern update" through gateway-1, and returns its output and exit code.
+// update runs "cistern upgrade" through gateway-1, and returns its output and exit code.
 func (ps *packageSite) update(t *testing.T, file string, flags ...string) (string, int) {
 	t.Helper()
 	s := ps.site
-	line := append(s.DeviceHost.commandPrefix(), s.programs.Cistern, "update", file, "--gateway", s.Gateways[0].IP,
-		"--key-file", s.key(), "--operator-key", ps.operatorKey(), "--update-key", filepath.Join(ps.keys, upgrade.PrivateFile))
+	line := append(s.DeviceHost.commandPrefix(), s.programs.Cistern, "upgrade", file, "--gateway", s.Gateways[0].IP,
+		"--key-file", s.key(), "--operator-key", ps.operatorKey(), "--upgrade-key", filepath.Join(ps.keys, upgrade.PrivateFile))
 	line = append(line, flags...)
 	out, err := exec.CommandContext(t.Context(), line[0], line[1:]...).CombinedOutput()
 	t.Logf("%s", out)
@@ -156,7 +156,7 @@ func checkRestarts(t *testing.T, ps *packageSite, want ...string) {
 	}
 }
 
-// "cistern update" updates one gateway after the other while devices publish. No record
+// "cistern upgrade" updates one gateway after the other while devices publish. No record
 // is lost. The rollout stops if a gateway rolls back, and continues with the next call. (35 s)
 func TestRolloutLosesNothing(t *testing.T) {
 	ps := startPackages(t)

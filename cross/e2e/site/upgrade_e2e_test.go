@@ -116,7 +116,7 @@ func awaitUpstream(t *testing.T, s *Site) {
 	}, "%d records at the centre", confirmed)
 }
 
-// changeProgram restarts gateways with another program. For one gateway of several, it takes the steps of `cistern update`.
+// changeProgram restarts gateways with another program. For one gateway of several, it takes the steps of `cistern upgrade`.
 func changeProgram(t *testing.T, s *Site, group []*Gateway, program string) {
 	t.Helper()
 	rolling := len(group) < len(s.Gateways)

@@ -27,7 +27,7 @@ contents:
   # The systemd tools of Debian 11 do not search /usr/lib.
   - {src: cross/packaging/deb/*.service, dst: /lib/systemd/system/, file_info: *text}
   - {src: cross/packaging/deb/*.path, dst: /lib/systemd/system/, file_info: *text}
-  - {src: cross/packaging/deb/update, dst: /usr/lib/cistern/update, file_info: {mode: 0o755}}
+  - {src: cross/packaging/deb/upgrade, dst: /usr/lib/cistern/upgrade, file_info: {mode: 0o755}}
   - {src: cross/packaging/deb/sysusers.conf, dst: /usr/lib/sysusers.d/cistern.conf, file_info: *text}
   - {src: cross/packaging/deb/sysctl.conf, dst: /usr/lib/sysctl.d/60-cistern.conf, file_info: *text}
   - {src: build/documents/bash/cistern, dst: /usr/share/bash-completion/completions/cistern, file_info: *text}

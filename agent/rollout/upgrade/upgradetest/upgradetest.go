@@ -72,13 +72,13 @@ type system struct {
 
 // try installs the received package on trial, and returns the version that stays.
 func (s *system) try(previous string, trial func(string) string) string {
-	p, err := upgrade.ReadPackage(filepath.Join(s.root, "run/cistern/update.deb"))
+	p, err := upgrade.ReadPackage(filepath.Join(s.root, "run/cistern/upgrade.deb"))
 	if err != nil {
 		s.t.Error(err)
 	}
 	id := rand.Text()
 	record := func(result, reason string) {
-		s.write("var/lib/cistern-update/last", fmt.Sprintf("%s\n%s\n%s\n%s\n", id, p.Version, result, reason))
+		s.write("var/lib/cistern-upgrade/last", fmt.Sprintf("%s\n%s\n%s\n%s\n", id, p.Version, result, reason))
 	}
 	record(api.AttemptRunning, "")
 	s.install(p.Version)
