@@ -125,7 +125,7 @@ func testSquatter(t *testing.T) {
 }
 
 func testGreed(t *testing.T, greed greed, user string) {
-	a := newAgent(t, "[storage]\nmax_bytes = '48MiB'\n[internal]\nsegment_bytes = '2MiB'\n[mqtt]\nconnections_max = 200\n")
+	a := newAgent(t, "[storage]\nmax_bytes = '48MiB'\n[internal]\nsegment_bytes = '2MiB'\n[mqtt]\nmax_connections = 200\n")
 	a.config.MQTT.PasswordFile = passwordsOf(t, "greedy", "devices")
 	end := run(t, a)
 	address := a.awaitMQTT(t)

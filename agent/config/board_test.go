@@ -43,7 +43,7 @@ func TestBoardErrors(t *testing.T) {
 		"two LEDs":        {"[board.led]\nname = 'ACT'\nchip = 'c'\nline = 1", `f:2:1: board.led.name: can't be used together with chip and line`},
 		"machine key":     {"[machine]\nhostnam = 'x'", `f:2:1: machine.hostnam: unknown key (did you mean "hostname"?)`},
 		"machine address": {"[machine]\naddress = '10.0.0.5'", `f:2:1: machine.address: has "10.0.0.5"; must be "dhcp", or`},
-		"machine router":  {"[machine]\nrouter = '10.0.0.1'", `f:2:1: machine.router: has "10.0.0.1"; is only allowed with a fixed address`},
+		"machine router":  {"[machine]\nrouter = '10.0.0.1'", `f:2:1: machine.router: has "10.0.0.1"; is only allowed with a static address`},
 		"machine type":    {"[machine]\nhostname = 5", `f:2:1: machine.hostname: is 5; must look like hostname = "..."`},
 		"no machine":      {"machine = 5", `f:1:1: machine: is 5; must look like [machine]`},
 	})

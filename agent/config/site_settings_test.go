@@ -102,7 +102,7 @@ func TestSettingsErrors(t *testing.T) {
 		"[status]\nsocket = '/x'":    "site config: status.socket: belongs",
 		"site.zone = 'x'":            "site config: site.zone: belongs",
 		"mqtt.max_keep_alive = '1x'": "site config: mqtt.max_keep_alive: ",
-		"mqtt.keepalive_max = '1h'":  `did you mean "max_keep_alive"?`,
+		"mqtt.max_keepalive = '1h'":  `did you mean "max_keep_alive"?`,
 		"stream = 5":                 "site config: stream: is 5",
 		"[[stream]]\nname = 'values'\nreplicas = 2\nmin_insync = 3":         "site config: stream[1].min_insync: is 3; at most 2",
 		"[[mqtt.route]]\nfilter = '#'\nstream = 'alarm'":                    `site config: mqtt.route[0].stream: stream "alarm" is not declared (did you mean "alarms"?)`,

@@ -80,7 +80,7 @@ func TestSiteErrors(t *testing.T) {
 		"join port 0":       {withKey + "join = ['10.0.0.5:0']", `is not an address to connect to`},
 		"advertise a port":  {withKey + "advertise = '10.0.0.5:7610'", `f:3:1: site.advertise: is "10.0.0.5:7610"; must be the IP address or host name that others connect to (the ports are`},
 		"advertise all":     {withKey + "advertise = '::'", `f:3:1: site.advertise: is "::"; must be`},
-		"gateway's name":    {"[gateway]\nname = 'hall 2'\n" + withKey, `f:2:1: gateway.name: gateway name "hall 2": needs`},
+		"gateway's name":    {"[gateway]\nname = 'hall 2'\n" + withKey, `f:2:1: gateway.name: gateway name "hall 2": must be`},
 		"min_insync":        {"[[stream]]\nname = 'a'\nreplicas = 2\nmin_insync = 3", `f:4:1: stream[0].min_insync: is 3; at most 2 is allowed, which is replicas`},
 		"one partition":     {"[[stream]]\nname = 'a'\npartitioner = 'gateway'", `f:3:1: stream[0].partitioner: is "gateway", which needs more than one partition`},
 		"reserved stream":   {"[[stream]]\nname = 'cistern.parked.a'", `f:2:1: stream[0].name: is "cistern.parked.a"; names that begin with cistern. are the gateway's own`},

@@ -197,7 +197,7 @@ func TestStolenGatewayCannotBendAChange(t *testing.T) {
 		d.Sign(s.anna)
 		return d
 	}
-	old, base := signed(1, true, ""), signed(2, true, "[mqtt]\nkeep_alive_max = '1h'\n")
+	old, base := signed(1, true, ""), signed(2, true, "[mqtt]\nmax_keep_alive = '1h'\n")
 	await.NoError(t, s.put(ctx, keyConfirmed, base))
 	s.keep(s.order(1, "log.format", "json"))
 	confirmed := s.content().Confirmed

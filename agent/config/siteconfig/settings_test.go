@@ -31,7 +31,7 @@ func document(t *testing.T, d *Draft, revision int64) *configdata.Document {
 }
 
 func TestSetAndUnset(t *testing.T) {
-	const start = "[mqtt]\nkeep_alive_max = '1h'\n\n[[stream]]\nname = 'alarms'\nreplicas = 2\n\n[[stream]]\nname = 'plant.values'\n"
+	const start = "[mqtt]\nmax_keep_alive = '1h'\n\n[[stream]]\nname = 'alarms'\nreplicas = 2\n\n[[stream]]\nname = 'plant.values'\n"
 	for _, c := range []struct{ set, unset, want string }{
 		{"mqtt.max_keep_alive=30m", "", strings.Replace(start, "1h", "30m", 1)},
 		{"uplink.bytes_per_second=64KiB", "", start + "\n[uplink]\nbytes_per_second = '64KiB'\n"},
@@ -65,7 +65,7 @@ func TestSetAndUnset(t *testing.T) {
 			t.Errorf("unset %s: got %v, want ErrNotSet", key, err)
 		}
 	}
-	if err := edit(t, start).Replace("f", "[mqtt]\nkeep_alive_max = 1h"); err == nil || !strings.HasPrefix(err.Error(), "f:2:") {
+	if err := edit(t, start).Replace("f", "[mqtt]\nmax_keep_alive = 1h"); err == nil || !strings.HasPrefix(err.Error(), "f:2:") {
 		t.Errorf("invalid TOML: got error %v, want one with the position", err)
 	}
 	for _, key := range []string{"mqtt.max_keep_alive.x", "mqtt..x", ""} {

@@ -57,7 +57,7 @@ func readRows(t *testing.T) (rows []row) {
 	document, _, _ = bytes.Cut(document, []byte("\n## "))
 	for line := range strings.Lines(string(document)) {
 		cells := strings.Split(strings.Trim(line, "| \n"), " | ")
-		if len(cells) != 5 || !strings.HasPrefix(cells[4], "`TestAnswers`") {
+		if len(cells) != 5 || !strings.HasPrefix(cells[4], "`TestResponses`") {
 			continue
 		}
 		r := row{line: line, continues: cells[2] == "go on", status: cells[3]}
