@@ -48,11 +48,12 @@ or that do not run from the package.
 func newUpdate() *cobra.Command {
 	var f updateFlags
 	c := withJSON(&cobra.Command{
-		Use:   "upgrade [FILE]",
-		Short: "install another version on a gateway or its whole site",
-		Long:  updateHelp,
-		Args:  arguments(0, 1, "one FILE at most"),
-		RunE:  f.run,
+		Use:        "upgrade [FILE]",
+		SuggestFor: []string{"update"},
+		Short:      "install another version on a gateway or its whole site",
+		Long:       updateHelp,
+		Args:       arguments(0, 1, "one FILE at most"),
+		RunE:       f.run,
 	})
 	f.addClientFlags(c)
 	c.Flags().StringVar(&f.key, "upgrade-key", "", "sign the package with this key `FILE`")
