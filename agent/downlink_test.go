@@ -35,7 +35,7 @@ import (
 )
 
 const (
-	commandsTopic = "cistern.orders.plant"
+	commandsTopic = "cistern.commands.plant"
 	receiptsTopic = "cistern-receipts.plant"
 )
 
@@ -56,7 +56,7 @@ func newSender(t *testing.T, partitions int32, opts ...kfake.Opt) *sender {
 }
 
 func (s *sender) toml() string {
-	return fmt.Sprintf("[gateway]\nsite = 'plant'\n[uplink.kafka]\nbrokers = [%q]\n[downlink]\ntopic = 'cistern.orders.{site}'\nallow = ['+/set']\n", s.address)
+	return fmt.Sprintf("[gateway]\nsite = 'plant'\n[uplink.kafka]\nbrokers = [%q]\n[downlink]\ntopic = 'cistern.commands.{site}'\nallow = ['+/set']\n", s.address)
 }
 
 // start runs a gateway with the right time and more sections, until it reads commands.
@@ -349,7 +349,7 @@ func TestCommandsThatAreRejected(t *testing.T) {
 		newCommand("a/set", "expiry", "mqtt.expiry=1m"):                    `rejected its header "mqtt.expiry" is "1m"`,
 		newCommand("a/set", "never", "mqtt.expiry=0"):                      `rejected its header "mqtt.expiry" is "0"`,
 		newCommand("a/set", "misspelled", "mqtt.expire=60"):                `rejected its header "mqtt.expire"`,
-		newCommand("a/set", "forged", "cistern.order=0/99/0/1"):            `rejected its header "cistern.order"`,
+		newCommand("a/set", "forged", "cistern.position=0/99/0/1"):         `rejected its header "cistern.position"`,
 		newCommand("a/set", "barrier", "cistern.after=mqtt/0:99"):          `rejected its header "cistern.after"`,
 		newCommand("a/set", "two", "cistern.device=a", "cistern.device=b"): `rejected its header "cistern.device" is "b"`,
 		newCommand("a/set", "elsewhere", "cistern.site=plant-9"):           `rejected it is for the site "plant-9"`,

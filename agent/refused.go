@@ -26,8 +26,6 @@ type rejectedLog struct {
 // rejectedBytes is the size above which the oldest segments of the stream are deleted.
 const rejectedBytes = 1 << 20
 
-var rejectedPartition = metadata.PartitionID{Stream: metadata.RejectedStream}
-
 // Append implements mqtt.Appender.
 func (l *rejectedLog) Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
 	if err := l.make(); err != nil {
@@ -58,10 +56,11 @@ func (l *rejectedLog) make() error {
 }
 
 // count returns the number of messages in the stream.
-func (l *rejectedLog) count() int64 {
-	log := l.store.Log(rejectedPartition)
-	if log == nil {
-		return 0
+func (l *rejectedLog) count() (messages int64) {
+	for _, stream := range metadata.RejectedStreams() {
+		if log := l.store.Log(metadata.PartitionID{Stream: stream}); log != nil {
+			messages += log.HighWatermark() - log.StartOffset()
+		}
 	}
-	return log.HighWatermark() - log.StartOffset()
+	return messages
 }

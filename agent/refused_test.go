@@ -15,10 +15,12 @@ import (
 	"cistern/segstore/ingest/ingesttest"
 )
 
+var rejectedPartition = metadata.PartitionID{Stream: metadata.RejectedStream}
+
 // reject appends a message to the stream of refused messages.
 func (a *Agent) reject(t *testing.T, topic string, value []byte) {
 	t.Helper()
-	r := batch.Record{Key: []byte(topic), Value: value, Headers: []batch.RecordHeader{{Key: "cistern.refused", Value: []byte("why")}, {Key: "mqtt.client", Value: []byte("press-7")}}}
+	r := batch.Record{Key: []byte(topic), Value: value, Headers: []batch.RecordHeader{{Key: "cistern.rejected", Value: []byte("why")}, {Key: "mqtt.client", Value: []byte("press-7")}}}
 	if err := ingesttest.Append(t.Context(), a.rejected, rejectedPartition, r); err != nil {
 		t.Fatal(err)
 	}

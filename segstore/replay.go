@@ -166,7 +166,7 @@ func (s *Store) restoreStream(g *Log) error {
 		return nil
 	}
 	if s.logs[id] != nil { // another log now has this name
-		id.Stream = metadata.OrphanName(g.ref, metadata.Origin(id.Stream))
+		id.Stream = metadata.KeepOrphanPrefix(metadata.OrphanName(g.ref, metadata.Origin(id.Stream)), id.Stream)
 		id.Partition = 0
 	}
 	s.log.Warn("the disk lost the configuration of a stream: the partition continues with the defaults", incident.StateLost.Attr(), "partition", id)

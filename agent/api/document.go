@@ -151,7 +151,7 @@ type MQTT struct {
 
 	ReceivedPerSecond float64 `json:"received_per_second"` // from devices and external brokers, in the last 30 seconds
 
-	RejectedKept     int64             `json:"refused_kept"` // messages in this gateway's stream cistern.refused
+	RejectedKept     int64             `json:"refused_kept"` // messages in this gateway's stream cistern.rejected
 	ConnectsRejected int64             `json:"connects_refused"`
 	Problems         []problem.Problem `json:"troubles,omitempty"` // devices and messages that are refused now, with the reason
 }

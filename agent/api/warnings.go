@@ -126,7 +126,7 @@ var (
 	PossibleDuplicates = define("POSSIBLE_DUPLICATES", Warn, "records may have arrived twice or out of order",
 		"Tell the consumers of these streams, if that matters to them; docs/guarantees.md has the causes. This warning stays until you dismiss it: `cistern dismiss`.")
 	DeadLettersQueued = define("DEAD_LETTERS", Warn, "records are in quarantine",
-		"`cistern tail --stream cistern.quarantine --from beginning` shows them; `cistern drain skip cistern.quarantine --to end` deletes them. Correct the reason, and send them again: `cistern drain retry`.")
+		"`cistern tail --stream cistern.dlq --from beginning` shows them; `cistern drain skip cistern.dlq --to end` deletes them. Correct the reason, and send them again: `cistern drain retry`.")
 	TimeLimitNear = define("TIME_LIMIT_NEAR", Warn, "waiting records are almost too old for the centre",
 		"Bring the uplink back, or let the topic take older records. Records that are too old get a newer timestamp, and keep their own in the header cistern.time.")
 	TimestampsReplaced = define("TIMESTAMPS_REPLACED", Warn, "records have arrived with new timestamps",
@@ -208,7 +208,7 @@ var (
 	RetainedNotStored = define("RETAINED_NOT_STORED", Warn, "there is no room for retained messages",
 		"Delete retained messages that nobody needs (`mosquitto_pub -r -n -t TOPIC`), and let the device publish again. The warning ends a day after the last message without room.")
 	MessagesRejected = define(problem.MessagesRejected, Warn, "messages of devices are refused",
-		"Correct the reason that is named; other messages are stored. To see the latest refused messages: `cistern tail --stream cistern.refused --from beginning`.")
+		"Correct the reason that is named; other messages are stored. To see the latest refused messages: `cistern tail --stream cistern.rejected --from beginning`.")
 	SubscriptionsRejected = define(problem.SubscriptionsRejected, Warn, "subscriptions of devices are refused",
 		"Allow the device to read these topics in the file of access rules, which is read again within seconds. Or correct its subscription.")
 	KafkaRequestRejected = define(problem.KafkaRequestRejected, Warn, "a Kafka client sends an unsupported request",

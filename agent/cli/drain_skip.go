@@ -24,7 +24,7 @@ Skip shows the offsets and times of the records, and asks for confirmation.
 
 Skip also deletes all records in this gateway's quarantine:
 
-    $ cistern drain skip cistern.quarantine --to end
+    $ cistern drain skip cistern.dlq --to end
 `
 
 func newDrainSkip() *cobra.Command {

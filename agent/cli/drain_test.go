@@ -119,12 +119,12 @@ cistern drain --until-empty
 kill
 start --config up.toml
 cistern drain --until-empty
-cistern tail a/c --stream cistern.quarantine --from beginning --follow=false
+cistern tail a/c --stream cistern.dlq --from beginning --follow=false
 stdout '  a/c  refused: mqtt/0: MESSAGE_TOO_LARGE: .*  two$'
 ! stdout a/b
-! cistern drain skip cistern.quarantine --to 1 --yes
+! cistern drain skip cistern.dlq --to 1 --yes
 exit 2
-cistern drain skip cistern.quarantine --to end --yes
+cistern drain skip cistern.dlq --to end --yes
 stdout '^deleted 2 quarantined records$'
 cistern status
 ! stdout DEAD_LETTERS

@@ -167,7 +167,7 @@ func (f *exportFlags) run(c *cobra.Command, from export.Source, disk vfs.FS) err
 			writeLine(out, "lost: %s offsets %d to %d: %s", p.ID(), l.FirstOffset, l.LastOffset, human.Printable(l.Cause))
 		}
 	}
-	if first := m.Partitions[0]; first.SiteOnly || first.Stream == metadata.RejectedStream {
+	if first := m.Partitions[0]; first.SiteOnly || metadata.IsRejected(first.Stream) {
 		return nil // they are never drained, and never exported together with other streams
 	}
 	if m.Move == export.Done {

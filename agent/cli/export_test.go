@@ -33,12 +33,18 @@ func startUpstream(t *testing.T) (address string) {
 // values of each key in order.
 func readUpstream(t *testing.T, address string) (byKey map[string][]string, records int) {
 	t.Helper()
+	return readTopic(t, address, "mqtt")
+}
+
+// readTopic is like readUpstream for any topic.
+func readTopic(t *testing.T, address, topic string) (byKey map[string][]string, records int) {
+	t.Helper()
 	ctx := await.Context(t)
-	client, err := kgo.NewClient(kgo.SeedBrokers(address), kgo.ConsumeTopics("mqtt"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
+	client, err := kgo.NewClient(kgo.SeedBrokers(address), kgo.ConsumeTopics(topic), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 		kgo.FetchMaxWait(10*time.Millisecond))
 	await.NoError(t, err)
 	defer client.Close()
-	ends, err := kadm.NewClient(client).ListEndOffsets(ctx, "mqtt")
+	ends, err := kadm.NewClient(client).ListEndOffsets(ctx, topic)
 	await.NoError(t, err)
 	total := 0
 	ends.Each(func(o kadm.ListedOffset) { total += int(o.Offset) })

@@ -40,7 +40,7 @@ A PAYLOAD of - is read from stdin.
 
 Kafka is found as by "cistern fleet". The file in --config may also have the
 site in [gateway], and [downlink] as the gateways have it. Otherwise the Kafka
-topic is cistern.orders.SITE. You need permission to write this topic, and to
+topic is cistern.commands.SITE. You need permission to write this topic, and to
 read cistern-receipts.SITE. See docs/commands.md.
 
 Exit status: 0 delivered, or with --wait 0 stored by Kafka; 5 expired or

@@ -38,7 +38,7 @@ func startWithDownlink(t *testing.T, s *script, more string) (file string) {
 	t.Helper()
 	file = filepath.Join(s.dir, "cistern.toml")
 	text := "[gateway]\nsite = 'plant-7'\n[[mqtt.listener]]\naddress = '127.0.0.1:0'\n[status]\nhttp = ''\nreport = '1s'\n[uplink]\nenvelope = true\n" +
-		"[downlink]\ntopic = 'cistern.orders.{site}'\nallow = ['+/set']\n"
+		"[downlink]\ntopic = 'cistern.commands.{site}'\nallow = ['+/set']\n"
 	await.NoError(t, os.WriteFile(file, []byte(text+more), 0o644))
 	await.NoError(t, s.start(nil))
 	await.True(t, func() bool {
@@ -71,7 +71,7 @@ func TestSend(t *testing.T) {
 		}
 	}
 	send(exitRejected, `^note: allow .*\nrejected at plant-7 .*\ncistern: the command is rejected: its topic matches no filter`, "door/open", "")
-	send(exitFailed, `no topic "cistern.orders.plant" for the commands of site "plant"\nhint: check --site`, "a/set", "", "--site", "plant")
+	send(exitFailed, `no topic "cistern.commands.plant" for the commands of site "plant"\nhint: check --site`, "a/set", "", "--site", "plant")
 	send(exitUsage, `the site has no name\nhint: name it with --site`, "a/set", "", "--site", "default")
 	expectRun(t, "", exitUsage, `the site has no name`, "send", "--brokers", "127.0.0.1:1", "a/set", "")
 	broker := filepath.Join(t.TempDir(), "broker.toml")

@@ -27,7 +27,7 @@ The columns count records:
 
     WAITING      confirmed, and to be sent to the centre
     QUARANTINE   refused by the centre, or damaged; they are in the stream
-                 cistern.quarantine
+                 cistern.dlq
     DROPPED      deleted while they were waiting, to make room for newer ones
     LOST         lost by flash while they were waiting, and not stored by
                  another gateway; with a + there may be more
@@ -150,7 +150,7 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 		t.add("kafka", fmt.Sprintf("%s; %s", d.Kafka.Address, human.Plural(int64(d.Kafka.Clients), "connection")))
 	}
 	if n := d.MQTT.RejectedKept; n > 0 {
-		t.add("refused", fmt.Sprintf("%s kept: `cistern tail --stream cistern.refused --from beginning`", human.Plural(n, "message")))
+		t.add("refused", fmt.Sprintf("%s kept: `cistern tail --stream cistern.rejected --from beginning`", human.Plural(n, "message")))
 	}
 	for _, s := range d.Sources {
 		t.add("source", sourceLine(&s, d.Gateway.Name))

@@ -23,11 +23,11 @@ MQTT topic filter. Without it all records are printed.
     $ cistern tail 'plant/+/temp'
     $ cistern tail 'alarm/#' --from beginning -n 10
     $ cistern tail --from beginning --follow=false --json > all.ndjson
-    $ cistern tail --stream cistern.refused --from beginning
+    $ cistern tail --stream cistern.rejected --from beginning
 
-The stream cistern.refused has the messages that this gateway had to refuse,
+The stream cistern.rejected has the messages that this gateway had to refuse,
 each with the reason: its topic begins with $, the client has no right to
-publish there, or it is too large. The stream cistern.quarantine has the records
+publish there, or it is too large. The stream cistern.dlq has the records
 that the centre has refused from this gateway, each with its partition and the
 reason.
 

@@ -162,7 +162,7 @@ type Downlink struct {
 }
 
 // DefaultCommandTopic is the usual value of Downlink.Topic.
-const DefaultCommandTopic = "cistern.orders.{site}"
+const DefaultCommandTopic = "cistern.commands.{site}"
 
 // TopicOf returns the Kafka topic with the commands for a site.
 func (d *Downlink) TopicOf(site string) string { return strings.ReplaceAll(d.Topic, "{site}", site) }

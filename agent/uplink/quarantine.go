@@ -25,6 +25,9 @@ const (
 	maxDLQFlash = 640 << 20
 )
 
+// dlqDir is the subdirectory of the data directory that holds the dead-letter queue. Its name is part of the on-disk format.
+const dlqDir = "cistern.quarantine"
+
 // dlq is the stream metadata.DLQStream: records that the centre refuses for good. It belongs to this
 // gateway, also on a site. The records of each partition are a rejectedSet.
 //
@@ -46,7 +49,7 @@ type dlq struct {
 // not stop the gateway: the status names the error.
 func openDLQ(journal segstore.Config) *dlq {
 	q := &dlq{cfg: journal, wakeUp: make(chan struct{}, 1), turn: make(chan struct{}, 1)}
-	q.cfg.Dir, q.cfg.MaxBytes = filepath.Join(journal.Dir, metadata.DLQStream), maxDLQFlash
+	q.cfg.Dir, q.cfg.MaxBytes = filepath.Join(journal.Dir, dlqDir), maxDLQFlash
 	q.cfg.Logger = journal.Logger.With("stream", metadata.DLQStream)
 	if _, err := journal.FS.List(q.cfg.Dir); !errors.Is(err, fs.ErrNotExist) {
 		q.failure = q.open()

@@ -94,7 +94,7 @@ func TestDLQLimit(t *testing.T) {
 		t.Fatalf("got %d records before the limit, and %v", added, err)
 	}
 	again := rejectedRecord(t, 0, 900_000)
-	again.Partition.Stream = metadata.RetryPrefix + "0.mqtt"
+	again.Partition.Stream = metadata.RetryName([]byte{0}, metadata.OrphanName(0, "set"), "mqtt")
 	q.mustAdd(t, again)
 	if n, err := q.discard(added, false); n != 0 || err == nil {
 		t.Errorf("deleting more records than were shown: got %d, %v; want an error", n, err)
@@ -184,7 +184,7 @@ func TestDLQStatus(t *testing.T) {
 // A quarantine that can't be opened is named in the warning. The gateway runs.
 func TestDLQCantBeOpened(t *testing.T) {
 	c := newConfig(t, "")
-	file := filepath.Join(c.Gateway.Data, metadata.DLQStream, "segments")
+	file := filepath.Join(c.Gateway.Data, dlqDir, "segments")
 	if err := errors.Join(os.Mkdir(filepath.Dir(file), 0o700), os.WriteFile(file, nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
@@ -240,7 +240,7 @@ func TestDLQSegments(t *testing.T) {
 // Commands don't take a quarantine that can't be opened for an empty one. They work as soon as the fault is corrected.
 func TestCommandsWithClosedDLQ(t *testing.T) {
 	c := newConfig(t, "[uplink.kafka]\nbrokers = ['localhost:1']")
-	obstacle := filepath.Join(c.Gateway.Data, metadata.DLQStream, "segments")
+	obstacle := filepath.Join(c.Gateway.Data, dlqDir, "segments")
 	if err := errors.Join(os.Mkdir(filepath.Dir(obstacle), 0o700), os.WriteFile(obstacle, nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}

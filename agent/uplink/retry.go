@@ -9,7 +9,6 @@ import (
 	"maps"
 	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"cistern/agent/api"
@@ -35,8 +34,8 @@ func (l retryLog) Partition() metadata.PartitionID { return l.id }
 
 // retryLog returns the log for the drain. Its name is never used again, so a cursor that a crash has left does no harm.
 func (q *dlq) retryLog(s *rejectedSet) retryLog {
-	number, _, _ := strings.Cut(strings.TrimPrefix(s.name, metadata.OrphanPrefix), ".")
-	name := fmt.Sprintf("%s%x-%s.%s", metadata.RetryPrefix, q.store.ID(), number, s.origin.Stream)
+	store := q.store.ID()
+	name := metadata.RetryName(store[:], s.name, s.origin.Stream)
 	return retryLog{s.records, metadata.PartitionID{Stream: name, Partition: s.origin.Partition}}
 }
 

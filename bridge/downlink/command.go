@@ -49,12 +49,12 @@ func (o Origin) header() batch.RecordHeader {
 	if o.Unproven != 0 {
 		value = fmt.Appendf(value, "/%d", o.Unproven)
 	}
-	return batch.RecordHeader{Key: record.HeaderCommandPosition, Value: value}
+	return batch.RecordHeader{Key: record.HeaderPosition, Value: value}
 }
 
 // originOf returns the origin of a record of the commands stream. ok is false for a record that the downlink has not written.
 func originOf(r *batch.Record) (o Origin, ok bool) {
-	text, _ := header(r, record.HeaderCommandPosition)
+	text, _ := header(r, record.HeaderPosition)
 	n, _ := fmt.Sscanf(text, originFormat+"/%d", &o.Partition, &o.Next, &o.Time, &o.Sum, &o.Unproven)
 	return o, n >= 4
 }
@@ -69,9 +69,9 @@ func SumOf(r *batch.Record) uint64 {
 	return max(1, h.Sum64())
 }
 
-// header returns the value of the first header with this name.
+// header returns the value of the first header with this name, or with a previous name of the same header.
 func header(r *batch.Record, name string) (value string, ok bool) {
-	i := slices.IndexFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == name })
+	i := slices.IndexFunc(r.Headers, func(h batch.RecordHeader) bool { return record.CurrentName(h.Key) == name })
 	if i < 0 {
 		return "", false
 	}
@@ -85,7 +85,7 @@ func textHeader(name, value string) batch.RecordHeader {
 // RequestPrefix begins the topics of commands for the gateways themselves: see Config.Response.
 const RequestPrefix = "$cistern/"
 
-// Keys of the other records that subscribers don't get. The value is the reason.
+// Keys of the other records that subscribers don't get. The value is the reason. The keys are part of the on-disk format.
 const (
 	keyRejected = "$refused/"   // followed by the command's topic
 	keyExpired  = "$expired/"   // the same

@@ -50,7 +50,7 @@ type Poison struct {
 	Partition   metadata.PartitionID
 	FirstOffset int64 // a damaged batch may begin with records before it, which are at the centre
 	LastOffset  int64
-	Reason      string // the name of Kafka's error, or DAMAGED_ON_FLASH
+	Reason      string // the name of Kafka's error, or DAMAGED_ON_DISK
 	Detail      string // the error, for people
 	Time        time.Time
 	Batch       []byte // the records as they were stored; only valid during Add

@@ -12,8 +12,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// damagedOnFlash is the reason of batches whose stored bytes fail their checks.
-const damagedOnFlash = "DAMAGED_ON_FLASH"
+// damagedOnDisk is the reason of batches whose stored bytes fail their checks.
+const damagedOnDisk = "DAMAGED_ON_DISK"
 
 // nextStored returns the header of the stored batch that has the next record, or of the first one behind
 // that record. ok is false if there is none at the moment.

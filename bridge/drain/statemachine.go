@@ -1270,7 +1270,7 @@ func (a *attempt) dlqBatch(cause error) error {
 	if err != nil {
 		return &Error{Kind: Denied, Err: err}
 	}
-	return a.dlq(raw, next, damagedOnFlash, cause)
+	return a.dlq(raw, next, damagedOnDisk, cause)
 }
 
 // dlq quarantines b, which has the records from the cursor up to next, and moves the cursor behind

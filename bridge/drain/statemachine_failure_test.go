@@ -522,7 +522,7 @@ func TestDamagedPiece(t *testing.T) {
 				}
 				return nil
 			})
-			if len(q.batches) != 1 || q.batches[0].FirstOffset != 120 || q.batches[0].LastOffset != 129 || q.batches[0].Reason != damagedOnFlash || len(d.records) != 290 {
+			if len(q.batches) != 1 || q.batches[0].FirstOffset != 120 || q.batches[0].LastOffset != 129 || q.batches[0].Reason != damagedOnDisk || len(d.records) != 290 {
 				t.Errorf("%d records arrived, want 290; quarantined: %+v, want records 120 to 129", len(d.records), q.batches)
 			}
 		})

@@ -27,10 +27,10 @@ const (
 	headerCorrelationData = "mqtt.correlation-data"
 	HeaderExpiry          = "mqtt.expiry" // seconds
 	headerContentType     = "content-type"
-	HeaderRejected        = "cistern.refused" // why the message was rejected; only rejected messages have this and cistern.size
-	headerUser            = "cistern.user"    // the sender of a rejected message, or the principal of a retained one
-	headerAddress         = "cistern.address" // likewise
-	headerSize            = "cistern.size"    // size of the full payload, in bytes
+	HeaderRejected        = "cistern.rejected" // why the message was rejected; only rejected messages have this and cistern.size
+	headerUser            = "cistern.user"     // the sender of a rejected message, or the principal of a retained one
+	headerAddress         = "cistern.address"  // likewise
+	headerSize            = "cistern.size"     // size of the full payload, in bytes
 	HeaderSite            = "cistern.site"
 	headerClock           = batch.HeaderClock // always the last header; see batch.Record.ClockMark
 )
@@ -51,9 +51,9 @@ const (
 	HeaderDevice  = "cistern.device"  // see Command.Device
 
 	// Only the site sets these.
-	HeaderCommand         = "cistern.command" // the command's ID; MQTT 5 subscribers receive it as a user property
-	HeaderAfter           = "cistern.after"   // see Command.After
-	HeaderCommandPosition = "cistern.order"   // the command's position upstream
+	HeaderCommand  = "cistern.command"  // the command's ID; MQTT 5 subscribers receive it as a user property
+	HeaderAfter    = "cistern.after"    // see Command.After
+	HeaderPosition = "cistern.position" // the command's position upstream
 )
 
 // User properties that are added, besides the headers, to messages sent to an MQTT upstream.
@@ -61,6 +61,18 @@ const (
 	PropertyKey    = "cistern.key"    // the record's key, if the topic does not contain it
 	propertyOrigin = "cistern.origin" // the marker of an Origin
 )
+
+// CurrentName returns the current name of a header in a stored record, which an earlier version may have written. Use it
+// to find HeaderRejected and HeaderPosition; no other header has been renamed.
+func CurrentName(header string) string {
+	switch header {
+	case "cistern.refused":
+		return HeaderRejected
+	case "cistern.order":
+		return HeaderPosition
+	}
+	return header
+}
 
 // propertyHeaders maps headers to the PUBLISH properties that they represent.
 var propertyHeaders = map[string]packet.Property{

@@ -308,7 +308,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: records are in quarantine"
-          description: "`cistern tail --stream cistern.quarantine --from beginning` shows them; `cistern drain skip cistern.quarantine --to end` deletes them. Correct the reason, and send them again: `cistern drain retry`. `cistern status` has the details."
+          description: "`cistern tail --stream cistern.dlq --from beginning` shows them; `cistern drain skip cistern.dlq --to end` deletes them. Correct the reason, and send them again: `cistern drain retry`. `cistern status` has the details."
       - alert: CisternTimeLimitNear
         expr: cistern_warning{code="TIME_LIMIT_NEAR"} == 1
         for: 15m
@@ -595,7 +595,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: messages of devices are refused"
-          description: "Correct the reason that is named; other messages are stored. To see the latest refused messages: `cistern tail --stream cistern.refused --from beginning`. `cistern status` has the details."
+          description: "Correct the reason that is named; other messages are stored. To see the latest refused messages: `cistern tail --stream cistern.rejected --from beginning`. `cistern status` has the details."
       - alert: CisternSubscriptionsRefused
         expr: cistern_warning{code="SUBSCRIPTIONS_REJECTED"} == 1
         for: 15m

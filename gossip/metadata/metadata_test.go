@@ -102,11 +102,11 @@ func TestReservedNames(t *testing.T) {
 
 func TestOrigin(t *testing.T) {
 	for name, want := range map[string]string{
-		"mqtt":                                         "mqtt",
-		ParkedPrefix + "mqtt":                          "mqtt",
-		"cistern.foreign.0a1b2c3d.mqtt":                "mqtt",
-		"cistern.foreign.0a1b2c3d.a.b-c":               "a.b-c",
-		"cistern.foreign.0a1b2c3d.cistern.parked.mqtt": "mqtt",
+		"mqtt":                                        "mqtt",
+		ParkedPrefix + "mqtt":                         "mqtt",
+		"cistern.orphan.0a1b2c3d.mqtt":                "mqtt",
+		"cistern.orphan.0a1b2c3d.a.b-c":               "a.b-c",
+		"cistern.orphan.0a1b2c3d.cistern.parked.mqtt": "mqtt",
 	} {
 		if got := Origin(name); got != want {
 			t.Errorf("Origin(%q) = %q, want %q", name, got, want)

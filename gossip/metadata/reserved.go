@@ -18,22 +18,19 @@ const (
 	ParkedPrefix = ReservedPrefix + "parked."
 	// OrphanPrefix marks an orphaned stream, whose logs no longer belong to the stream that they were
 	// written for, because the gateway joined or left a site or because the site continued without them. See
-	// OrphanName and AdoptedName.
-	OrphanPrefix = ReservedPrefix + "foreign."
-	// RetryPrefix marks the name under which the drain resends records that the upstream rejected. It is
-	// followed by hex digits and a dot. No store contains such a stream.
-	RetryPrefix = OrphanPrefix + "retry-"
+	// OrphanName and AdoptedName. Use IsOrphan to test a name, because existing streams may have another prefix.
+	OrphanPrefix = ReservedPrefix + "orphan."
 	// TablePrefix marks the stream behind a table; see segstore/table. It has a replica on every gateway of
 	// the site and never leaves the site.
 	TablePrefix = ReservedPrefix + "table."
 
 	// RejectedStream holds device messages that can never be stored anywhere else, along with the reasons.
 	// Each gateway has its own, which is small and never drained.
-	RejectedStream = ReservedPrefix + "refused"
+	RejectedStream = ReservedPrefix + "rejected"
 	// DLQStream is the dead-letter queue. It holds the records that the upstream permanently rejects,
 	// along with the reasons. Each gateway has its own, next to its journal. It is drained only at an
 	// operator's request.
-	DLQStream = ReservedPrefix + "quarantine"
+	DLQStream = ReservedPrefix + "dlq"
 	// StatusStream holds the last day of status reports from a site's gateways. Each gateway has its own,
 	// which is never drained. The upstream topic of the same name holds the latest report from each gateway;
 	// see agent/api.Report.
@@ -43,12 +40,16 @@ const (
 	AuditStream = ReservedPrefix + "audit"
 
 	orphanDigits = 8
+	retryMark    = "retry-" // follows OrphanPrefix; see RetryName
 	// reservedExtraBytes is the number of bytes by which a reserved name may exceed MaxStreamNameBytes.
-	reservedExtraBytes = len(OrphanPrefix) + 2*(orphanDigits+1) + len(ParkedPrefix)
+	reservedExtraBytes = max(len(OrphanPrefix), len(previousOrphanPrefix)) + 2*(orphanDigits+1) + len(ParkedPrefix)
 )
 
 // The downlink streams, with one partition each. They are ordinary streams of the site, but only gateways
 // write to them.
+//
+// The name of CommandsStream is part of the on-disk format and cannot change: the site's metadata, the positions of MQTT
+// sessions, retained messages and the site config all refer to it, and they cannot be updated atomically.
 const (
 	CommandsStream = "cistern-orders"   // commands from the upstream to devices; never drained
 	ReceiptsStream = "cistern-receipts" // delivery receipts for the senders of those commands
@@ -71,11 +72,14 @@ func IsReserved(name string) bool { return strings.HasPrefix(name, ReservedPrefi
 // IsGatewayLocal reports whether a stream belongs to a single gateway rather than to the site.
 func IsGatewayLocal(name string) bool {
 	isOwnOrphan := IsOrphan(name) && !IsAdopted(name)
-	return isOwnOrphan || name == RejectedStream || name == StatusStream
+	return isOwnOrphan || IsRejected(name) || name == StatusStream
 }
 
 // IsOrphan reports whether name belongs to an orphaned stream.
-func IsOrphan(name string) bool { return strings.HasPrefix(name, OrphanPrefix) }
+func IsOrphan(name string) bool {
+	_, ok := cutOrphanPrefix(name)
+	return ok
+}
 
 // OrphanName returns the name of a gateway-local orphaned stream: OrphanPrefix, number as eight hex digits,
 // a dot, and the stream's previous name. A gateway gives later orphans higher numbers, so the names sort by
@@ -94,7 +98,7 @@ func AdoptedName(number, id uint32, previous string) string {
 // ParseOrphanName returns the number and previous name from a result of OrphanName or AdoptedName. ok is
 // false for any other name.
 func ParseOrphanName(name string) (number uint32, previous string, ok bool) {
-	rest, isOrphan := strings.CutPrefix(name, OrphanPrefix)
+	rest, isOrphan := cutOrphanPrefix(name)
 	ids, previous, _ := strings.Cut(rest, ".")
 	digits, _, _ := strings.Cut(ids, "-")
 	n, err := strconv.ParseUint(digits, 16, 32)
@@ -103,17 +107,29 @@ func ParseOrphanName(name string) (number uint32, previous string, ok bool) {
 
 // IsAdopted reports whether name is a result of AdoptedName.
 func IsAdopted(name string) bool {
-	rest, isOrphan := strings.CutPrefix(name, OrphanPrefix)
+	rest, isOrphan := cutOrphanPrefix(name)
 	return isOrphan && strings.IndexAny(rest, "-.") == orphanDigits && rest[orphanDigits] == '-'
 }
 
+// RetryName returns the name under which the drain resends dead letters of the stream origin. orphan is the orphaned
+// stream that holds them in the dead-letter queue's store, and store is that store's ID. No store contains a stream with
+// this name, but a drain cursor is saved under it, so the result for given arguments must never change.
+func RetryName(store []byte, orphan, origin string) string {
+	rest, _ := cutOrphanPrefix(orphan)
+	number, _, _ := strings.Cut(rest, ".")
+	return KeepOrphanPrefix(fmt.Sprintf("%s%s%x-%s.%s", OrphanPrefix, retryMark, store, number, origin), orphan)
+}
+
 // IsRetry reports whether name refers to records that the upstream rejected and that are being resent.
-func IsRetry(name string) bool { return strings.HasPrefix(name, RetryPrefix) }
+func IsRetry(name string) bool {
+	rest, isOrphan := cutOrphanPrefix(name)
+	return isOrphan && strings.HasPrefix(rest, retryMark)
+}
 
 // Origin returns the original name of a parked or orphaned stream, under which its records are sent upstream.
 // It returns any other name unchanged.
 func Origin(name string) string {
-	if rest, ok := strings.CutPrefix(name, OrphanPrefix); ok {
+	if rest, ok := cutOrphanPrefix(name); ok {
 		_, name, _ = strings.Cut(rest, ".")
 	}
 	return strings.TrimPrefix(name, ParkedPrefix)

@@ -200,6 +200,8 @@ func isTailed(name string, q *api.TailQuery) bool {
 	switch {
 	case metadata.IsTable(name):
 		return false
+	case q.Stream == metadata.RejectedStream:
+		return metadata.IsRejected(name)
 	case q.Stream != "":
 		return name == q.Stream || metadata.IsOrphan(name) && metadata.Origin(name) == q.Stream
 	}
@@ -377,7 +379,7 @@ func Record(p metadata.PartitionID, r *batch.Record) *api.TailRecord {
 func RejectedReason(r *api.TailRecord) string {
 	value := map[string]string{}
 	for _, h := range r.Headers {
-		value[h.Key] = h.Value
+		value[record.CurrentName(h.Key)] = h.Value
 	}
 	reason := value[record.HeaderRejected]
 	if client := value[record.HeaderClient]; reason != "" && client != "" {

@@ -177,10 +177,10 @@ func TestStrandedRecords(t *testing.T) {
 	for state, want := range map[string]bool{status.UplinkNone: true, status.UplinkDown: false, status.UplinkUp: false} {
 		h, d := Health{}, apitest.SiteDocument()
 		d.Uplink.State = state
-		d.Streams = append(d.Streams, api.Stream{Name: "cistern.foreign.0a1b2c3d.mqtt", Origin: "mqtt", Backlog: api.Backlog{Records: 30}})
+		d.Streams = append(d.Streams, api.Stream{Name: "cistern.orphan.0a1b2c3d.mqtt", Origin: "mqtt", Backlog: api.Backlog{Records: 30}})
 		new(Warner).Warn(&h, d)
 		i := slices.IndexFunc(h.Active(), func(a api.ActiveWarning) bool { return a.Code == api.OrphansUndrained })
-		if (i >= 0) != want || want && h.Active()[i].Detail != "30 records of mqtt, kept as cistern.foreign.0a1b2c3d.mqtt" {
+		if (i >= 0) != want || want && h.Active()[i].Detail != "30 records of mqtt, kept as cistern.orphan.0a1b2c3d.mqtt" {
 			t.Errorf("uplink %s: got %+v, want ORPHANS_UNDRAINED: %t", state, h.Active(), want)
 		}
 	}

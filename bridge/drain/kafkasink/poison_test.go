@@ -81,7 +81,7 @@ func TestBitFlipOnDisk(t *testing.T) {
 		run(t, fmt.Sprintf("byte %d", at), func(t *testing.T) {
 			c, log := fakeTopic(t, 10)
 			log.Damage(40, at)
-			c.drain(setup{}, log).expectDeadLetters("t/0@40-49 DAMAGED_ON_FLASH")
+			c.drain(setup{}, log).expectDeadLetters("t/0@40-49 DAMAGED_ON_DISK")
 			c.expect("t", 0, slices.Delete(log.Values(), 40, 50))
 		})
 	}

@@ -96,7 +96,7 @@ func TestEachRecordOnce(t *testing.T) {
 	if !slices.Equal(c.got, want) {
 		t.Errorf("the upstream got %v, want %v", c.got, want)
 	}
-	if deadLetters := g.DLQ.Names(); !slices.Equal(deadLetters, []string{"s/0@150-159 DAMAGED_ON_FLASH", "s/0@42-42 TOO_LARGE"}) {
+	if deadLetters := g.DLQ.Names(); !slices.Equal(deadLetters, []string{"s/0@150-159 DAMAGED_ON_DISK", "s/0@42-42 TOO_LARGE"}) {
 		t.Errorf("dead-lettered: %v, want records 150-159 and 42", deadLetters)
 	}
 }

@@ -21,8 +21,8 @@ import (
 
 // OrdersTopic is the topic of a Desk at the centre, and DownlinkTOML the section of the gateways that read it.
 const (
-	OrdersTopic  = "cistern.orders." + rig.CommandSite
-	DownlinkTOML = "[downlink]\ntopic = 'cistern.orders.{site}'\nallow = ['press/set']\n"
+	OrdersTopic  = "cistern.commands." + rig.CommandSite
+	DownlinkTOML = "[downlink]\ntopic = 'cistern.commands.{site}'\nallow = ['press/set']\n"
 )
 
 // Desk sends orders at a Kafka centre, and reads their receipts. The payload of an order is also its id.
