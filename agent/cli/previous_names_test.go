@@ -88,7 +88,7 @@ stdout 'max_keep_alive = .7m'
 stdout 'max_commit_latency = .70ms'
 stdout 'when_full = .reject.'`)
 
-			// A gateway that had lost its position upstream would store the old commands again, before the new one.
+			// If the old commands were stored or delivered again, they would arrive before the new one.
 			payloads := make(chan string, 10)
 			valve := s.session("valve", func(_ mqtt.Client, m mqtt.Message) { payloads <- string(m.Payload()) })
 			defer valve.Disconnect(0)
