@@ -125,7 +125,7 @@ func TestDamagedJournal(t *testing.T) {
 				t.Errorf("offline check: got %d lost records, want %d; problems: %q", m, lost, checked.Problems)
 			}
 			var metrics bytes.Buffer
-			if err := admin.WriteMetrics(&metrics, d); err != nil || !strings.Contains(metrics.String(), fmt.Sprintf("cistern_records_lost_total{stream=\"mqtt\",partition=\"0\"} %d\n", lost)) {
+			if err := admin.WriteMetrics(&metrics, d); err != nil || !strings.Contains(metrics.String(), fmt.Sprintf("cistern_records_discarded_total{stream=\"mqtt\",partition=\"0\",reason=\"lost_on_disk\"} %d\n", lost)) {
 				t.Errorf("the metrics don't have %d lost records (%v)", lost, err)
 			}
 		})

@@ -184,7 +184,7 @@ func metricsInSource(t *testing.T) (names []string) {
 // unit returns the unit of a metric, which its name has by Prometheus' conventions.
 func unit(name, help string) string {
 	name = strings.TrimSuffix(name, "_total")
-	for _, u := range []string{"bytes_per_second", "seconds", "bytes", "celsius", "percent", "records"} {
+	for _, u := range []string{"bytes_per_second", "seconds", "bytes", "celsius", "ratio", "records"} {
 		if strings.HasSuffix(name, u) {
 			return strings.ReplaceAll(u, "_", " ")
 		}

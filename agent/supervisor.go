@@ -85,7 +85,7 @@ func (s *supervisor) stopMatching(limit time.Duration, matches func(part.ID) boo
 			continue
 		}
 		if err := p.stop(limit); err != nil {
-			s.log.Error("stopping", "part", p.id.String(), "error", err)
+			s.log.Error("stopping", "component", p.id.String(), "error", err)
 			errs = append(errs, fmt.Errorf("stopping %s: %w", p.id, err))
 		}
 	}

@@ -99,7 +99,7 @@ func (m *Membership) logState(x Member, before State, known bool) {
 	case x.State == Suspect, x.State == Alive && known && before == Suspect:
 		log.Debug("gateway is "+x.State.String(), attrs...) // frequent on a lossy network
 	case x.State == Alive && known:
-		log.Info("gateway is alive again", append(attrs, "was", before.String())...)
+		log.Info("gateway is alive again", append(attrs, "previous", before.String())...)
 	case x.State == Alive:
 		log.Info("gateway joined", attrs...)
 	case x.State == Dead:

@@ -22,20 +22,20 @@ type Meta struct {
 	BootstrapExpect   int    `msgpack:"x,omitempty" json:"-"`                 // bootstrap_expect
 	Incarnation       uint64 `msgpack:"i,omitempty" json:"-"`                 // see metadata.Member.Incarnation
 	Uplink            string `msgpack:"u,omitempty" json:"uplink"`            // state of its connection to the upstream
-	DiskFree          int64  `msgpack:"ff,omitempty" json:"flash_free_bytes"`
+	DiskFree          int64  `msgpack:"ff,omitempty" json:"disk_free_bytes"`
 	SegmentBytes      int64  `msgpack:"sb,omitempty" json:"-"`                             // limits batches above metadata.MaxClientBatchBytes
-	DiskFailed        bool   `msgpack:"fl,omitempty" json:"flash_latched"`                 // its disk has failed, so it acknowledges no records
+	DiskFailed        bool   `msgpack:"fl,omitempty" json:"disk_failed"`                   // its disk has failed, so it acknowledges no records
 	FlushSeconds      int    `msgpack:"fs,omitempty" json:"flush_seconds"`                 // duration of a flush, rounded down; 0 on a healthy disk
 	RaftFailing       bool   `msgpack:"rf,omitempty" json:"-"`                             // its writes of the site's metadata are failing or hanging
 	FlushStalls       bool   `msgpack:"st,omitempty" json:"-"`                             // its disk was full, stalled or failed in the last few minutes
 	DiskLow           bool   `msgpack:"lo,omitempty" json:"-"`                             // it may soon run out of space for its backlog
 	FullLanes         uint8  `msgpack:"fu,omitempty" json:"-"`                             // bit i is set if lane metadata.Lanes[i] has no space for more backlog
 	DrainStopped      bool   `msgpack:"ds,omitempty" json:"drain_stopped"`                 // the records that it drains are not reaching the upstream
-	HasDeadLetters    bool   `msgpack:"sa,omitempty" json:"set_aside"`                     // its dead-letter queue holds records that the upstream rejected
+	HasDeadLetters    bool   `msgpack:"sa,omitempty" json:"has_dead_letters"`              // its dead-letter queue holds records that the upstream rejected
 	Keys              string `msgpack:"k,omitempty" json:"keys"`                           // fingerprint prefixes of the site keys that it accepts
 	NoMajority        bool   `msgpack:"nm,omitempty" json:"-"`                             // it has no raft leader because too few voters are reachable
 	Voter             bool   `msgpack:"vo,omitempty" json:"-"`                             // it is a voter in the quorum
-	Unreachable       Names  `msgpack:"un,omitempty" json:"unreached,omitempty"`           // live gateways whose site port it can't connect to
+	Unreachable       Names  `msgpack:"un,omitempty" json:"unreachable,omitempty"`         // live gateways whose site port it can't connect to
 	DropsLargePackets Names  `msgpack:"ll,omitempty" json:"loses_large_packets,omitempty"` // gateways whose link to it drops large packets
 	// InheritedRecords and InheritedAt describe the records that it parked before it last started. See
 	// forward.Inherited.

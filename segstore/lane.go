@@ -421,7 +421,7 @@ func (l *lane) markFailed(cause error) {
 	l.failed.Store(true)
 	l.store.stats.failures.Add(1)
 	l.store.log.Error("journal failed: nothing is acknowledged until its tail has been read back from the device",
-		"lane", l.name(), "segment", l.header.ID, "position", l.pos, "cause", cause)
+		"lane", l.name(), "segment", l.header.ID, "position", l.pos, "reason", cause)
 	l.store.wake()
 }
 

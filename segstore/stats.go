@@ -30,8 +30,8 @@ type Stats struct {
 	Commits      int64 `json:"commits"`       // one write and one flush each
 	BytesWritten int64 `json:"written_bytes"` // whole pages, including segment footers and packed files, but not the zeros that initialize a segment file
 	Batches      int64 `json:"batches"`
-	Failures     int64 `json:"latches"` // failed writes or syncs
-	Damaged      int64 `json:"damaged"` // ranges of acknowledged commits that the disk has lost
+	Failures     int64 `json:"failures"` // failed writes or syncs
+	Damaged      int64 `json:"damaged"`  // ranges of acknowledged commits that the disk has lost
 
 	PackedFiles      int    `json:"packed_files"`
 	PackedBytes      int64  `json:"packed_bytes"`           // size on disk; included in used_bytes
@@ -47,8 +47,8 @@ type Stats struct {
 	TotalBytes    int64  `json:"total_bytes"` // includes spare segments
 	MaxBytes      int64  `json:"max_bytes"`   // limit on total_bytes
 	Segments      int    `json:"segments"`    // in use
-	Failed        bool   `json:"latched"`     // a lane has stopped after a failed write or sync and is not acknowledging anything
-	FailureReason string `json:"latch_cause,omitempty"`
+	Failed        bool   `json:"failed"`      // a lane has stopped after a failed write or sync and is not acknowledging anything
+	FailureReason string `json:"failure_reason,omitempty"`
 	Full          bool   `json:"full"` // a lane has no space for records
 
 	Unreadable []string `json:"unreadable,omitempty"` // the first few ranges of records that the disk cannot read, each with its error

@@ -24,8 +24,8 @@ type VerifyReport struct {
 	Bytes       int64                      `json:"bytes"` // total size of the batches
 	Partitions  map[string]PartitionReport `json:"partitions"`
 	Problems    []string                   `json:"problems"`
-	Repaired    []string                   `json:"mended,omitempty"` // damage that loses no records because there is another copy
-	Lost        []Loss                     `json:"lost,omitempty"`   // permanent losses found by earlier runs
+	Repaired    []string                   `json:"repaired,omitempty"` // damage that loses no records because there is another copy
+	Lost        []Loss                     `json:"lost,omitempty"`     // permanent losses found by earlier runs
 }
 
 // PartitionReport describes the part of a log that should be present, offsets First to Next-1.

@@ -145,9 +145,16 @@ func (e *exposition) downlink(s *status.Downlink) {
 	e.Add("cistern_commands_reading", "1 while this gateway reads the commands from Kafka.", s.Reading)
 }
 
+// discarded adds the number of records that a partition has discarded for a reason. docs/metrics.md explains the reasons.
+func (e *exposition) discarded(reason string, records int64, labels []string) {
+	const help = "Records that were discarded, by reason. Do not sum over all reasons: " +
+		"missed_by_drain counts records again that were dropped_by_policy or lost_on_disk."
+	e.Add("cistern_records_discarded_total", help, records, append(labels, "reason", reason)...)
+}
+
 func (e *exposition) partition(p *api.Partition, labels []string) {
-	e.Add("cistern_records_dropped_total", "Records dropped by policy while they were waiting.", p.Dropped, labels...)
-	e.Add("cistern_records_lost_total", "Records that flash lost while they were waiting, and that no other gateway has.", p.Lost, labels...)
+	e.discarded("dropped_by_policy", p.Dropped, labels)
+	e.discarded("lost_on_disk", p.Lost, labels)
 	e.Add("cistern_records_dead_lettered_total", "Records put in quarantine: refused by the centre or damaged.", p.DeadLettered, labels...)
 	e.Add("cistern_start_offset", "First offset that is still stored.", p.StartOffset, labels...)
 	e.Add("cistern_high_watermark", "Offset below which every record is confirmed.", p.HighWatermark, labels...)
@@ -164,10 +171,10 @@ func (e *exposition) backlog(p *api.Partition, labels []string) {
 func (e *exposition) drain(p *status.PartitionStatus, labels []string) {
 	e.Add("cistern_drain_paused", "1 while the partition's drain is paused by an operator.", p.Paused, labels...)
 	e.Add("cistern_drain_falling_behind", "1 while the partition's backlog keeps growing although it is being drained.", p.Behind != nil, labels...)
-	e.Add("cistern_records_skipped_total", "Records that the drain left out by an operator's order.", p.Skipped, labels...)
-	e.Add("cistern_records_missed_total", "Records that were deleted or lost before the drain could send them.", p.Missed, labels...)
+	e.discarded("skipped_by_operator", p.Skipped, labels)
+	e.discarded("missed_by_drain", p.Missed, labels)
 	e.Add("cistern_records_restamped_total", "Records that have lost their timestamps, since the upstream topic would reject, delete or restamp them.", p.Restamped, labels...)
-	e.Add("cistern_records_abandoned_total", "Records that the centre has and that the site lost in an unclean election.", p.Abandoned, labels...)
+	e.discarded("unclean_election", p.Abandoned, labels)
 	e.Add("cistern_drain_batches_resent_total", "Batches that were sent to the centre again.", p.Resent, labels...)
 	if len(p.Flows) == 0 {
 		return
@@ -236,7 +243,7 @@ func (e *exposition) board(b *api.Board) {
 			e.Add("cistern_disk_daily_written_bytes", "Bytes written to the card or disk a day, measured over the last one to two days of running.", v, labels...)
 		}
 		if life := d.LifeUsed(); life > 0 {
-			e.Add("cistern_disk_life_used_ratio", "Used life of an eMMC by its own count, rounded up to tens.", life, labels...)
+			e.Add("cistern_disk_life_used_ratio", "Used life of an eMMC by its own count, in steps of 0.1. It is 1.1 once the rated life is exceeded.", float64(life)/100, labels...)
 		}
 		if level := 1 + slices.Index([]string{hardware.PreEOLNormal, hardware.PreEOLWarning, hardware.PreEOLUrgent}, d.PreEOL); level > 0 {
 			e.Add("cistern_disk_pre_eol", "Spare blocks that an eMMC has used: 1 is less than 80 %, 2 is 80 % or more, 3 is 90 % or more.", level, labels...)

@@ -29,7 +29,7 @@ func TestBoardMetrics(t *testing.T) {
 		`cistern_disk_written_since_boot_bytes{device="mmcblk0",id="cid-150100",kind="eMMC"} 512`,
 		`cistern_disk_written_since_boot_bytes{device="vda",id="",kind="other"} 0`,
 		`cistern_disk_daily_written_bytes{device="mmcblk0",id="cid-150100",kind="eMMC"} 2000`,
-		`cistern_disk_life_used_ratio{device="mmcblk0",id="cid-150100",kind="eMMC"} 20`,
+		`cistern_disk_life_used_ratio{device="mmcblk0",id="cid-150100",kind="eMMC"} 0.2`,
 		`cistern_disk_pre_eol{device="mmcblk0",id="cid-150100",kind="eMMC"} 1`,
 		`cistern_board_temperature_celsius{zone="thermal_zone0",type="cpu-thermal"} 48.5`,
 		`cistern_board_under_voltage 0`, `cistern_board_under_voltage_since_start 1`, `cistern_board_problems 1`,
@@ -42,7 +42,7 @@ func TestBoardMetrics(t *testing.T) {
 			t.Errorf("a gateway without a board has the metric %s", want)
 		}
 	}
-	for _, unwanted := range []string{`written_bytes_total{device="vda"`, `per_day_bytes{device="vda"`, `life_used_percent{device="vda"`, `pre_eol{device="vda"`} {
+	for _, unwanted := range []string{`written_bytes_total{device="vda"`, `daily_written_bytes{device="vda"`, `life_used_ratio{device="vda"`, `pre_eol{device="vda"`} {
 		if strings.Contains(out, unwanted) {
 			t.Errorf("vda does not report this value, but the metrics have %s", unwanted)
 		}
@@ -89,8 +89,8 @@ func TestDrainMetrics(t *testing.T) {
 	expectMetrics(t, out,
 		`cistern_drain_flow_records{stream="mqtt",partition="0",flow="backfill"} 40`,
 		`cistern_drain_flow_records{stream="mqtt",partition="0",flow="live"} 10`,
-		`cistern_records_skipped_total{stream="mqtt",partition="0"} 3`,
-		`cistern_records_missed_total{stream="mqtt",partition="0"} 2`,
+		`cistern_records_discarded_total{stream="mqtt",partition="0",reason="skipped_by_operator"} 3`,
+		`cistern_records_discarded_total{stream="mqtt",partition="0",reason="missed_by_drain"} 2`,
 		`cistern_drain_paused{stream="mqtt",partition="0"} 0`,
 		`cistern_drain_assigned{stream="mqtt",partition="1"} 0`,
 		`cistern_uplink_mode{kind="kafka",mode="sequence"} 1`,

@@ -18,7 +18,7 @@ import (
 func TestOrdersNeedOperator(t *testing.T) {
 	r := startRemote(t, nil)
 	guest := clientOf(t, r.port.Addr().String(), r.key, nil)
-	betweenGateways := []string{"POST /drain/pause", "POST /drain/retry", "POST /drain/replayable", "POST /drain/replay", "POST /import", "POST /dismiss/here"}
+	betweenGateways := []string{"POST /drain/pause", "POST /drain/retry", "POST /drain/replayable", "POST /drain/replay", "POST /import", "POST /dismiss/local"}
 	for pattern := range api.Routes() {
 		method, path, _ := strings.Cut(pattern, " ")
 		for name, c := range map[string]*api.Client{"site's key": guest, "operator's key": r.client(t, r.key)} {

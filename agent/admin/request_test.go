@@ -67,7 +67,7 @@ func TestOrdersWithoutHandlers(t *testing.T) {
 	for want, patterns := range map[error]string{
 		api.ErrNoSite:    "POST /site/evacuate, POST /site/remove, POST /site/elect, POST /site/invite",
 		api.ErrNoUplink:  "POST /drain/pause, POST /drain/skip, POST /drain/retry",
-		api.ErrNoPackage: "GET /update, POST /update, POST /update/install",
+		api.ErrNoPackage: "GET /upgrade, POST /upgrade, POST /upgrade/install",
 	} {
 		for pattern := range strings.SplitSeq(patterns, ", ") {
 			method, path, _ := strings.Cut(pattern, " ")

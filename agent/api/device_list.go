@@ -16,18 +16,18 @@ const MaxDevices = 1000
 // DeviceList has the MQTT clients of one gateway, or of all of a site: the connected ones, those with a session that are connected
 // to no gateway of the site, and those that are refused.
 type DeviceList struct {
-	Devices []Device `json:"devices"`           // refused ones first, then by client id; MaxDevices at most
-	Total   int      `json:"total"`             // number of devices that match the filter
-	Away    int      `json:"away"`              // of these, the ones that only have a session
-	Unasked []string `json:"unasked,omitempty"` // gateways that do not answer; their devices are missing
+	Devices []Device `json:"devices"`               // refused ones first, then by client id; MaxDevices at most
+	Total   int      `json:"total"`                 // number of devices that match the filter
+	Away    int      `json:"offline"`               // of these, the ones that only have a session
+	Unasked []string `json:"unreachable,omitempty"` // gateways that do not answer; their devices are missing
 }
 
 // Device is one MQTT client.
 type Device struct {
 	status.Device
-	Gateway       string `json:"gateway,omitempty"`       // at which it is connected or refused; only in the list of a site
-	Rejected      string `json:"refused,omitempty"`       // why the device, or its messages, are refused now
-	RejectedCount int64  `json:"refused_count,omitempty"` // connects, messages and subscriptions that were refused
+	Gateway       string `json:"gateway,omitempty"`        // at which it is connected or refused; only in the list of a site
+	Rejected      string `json:"rejected,omitempty"`       // why the device, or its messages, are refused now
+	RejectedCount int64  `json:"rejected_count,omitempty"` // connects, messages and subscriptions that were refused
 }
 
 // IsAway reports whether the device only has a session: it is neither connected nor rejected.

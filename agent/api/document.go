@@ -29,9 +29,9 @@ type Document struct {
 	Board   *Board          `json:"board,omitempty"` // nil until the first inspection
 	Site    *Site           `json:"site,omitempty"`  // nil for a gateway on its own
 
-	Downlink *status.Downlink `json:"downlink,omitempty"`  // nil without [downlink]
-	Settings *SettingsState   `json:"settings,omitempty"`  // nil if the site has no settings of its own
-	DLQ      *DLQ             `json:"set_aside,omitempty"` // nil if the quarantine is empty
+	Downlink *status.Downlink `json:"downlink,omitempty"`    // nil without [downlink]
+	Settings *SettingsState   `json:"site_config,omitempty"` // nil if the site has no settings of its own
+	DLQ      *DLQ             `json:"dlq,omitempty"`         // nil if the quarantine is empty
 
 	Unproven status.UnprovenList `json:"possible_duplicates,omitzero"` // records that may have arrived twice, or after newer ones
 
@@ -49,7 +49,7 @@ type Document struct {
 type Summary struct {
 	Text     string   `json:"text"`               // such as "gateway-3 is down. Nothing is lost."
 	Severity Severity `json:"severity,omitempty"` // Warn or Failing; "" if IsWell
-	IsWell   bool     `json:"well"`               // the operator has nothing to do
+	IsWell   bool     `json:"healthy"`            // the operator has nothing to do
 }
 
 // Gateway identifies the gateway that made the Document.
@@ -70,11 +70,11 @@ type Stream struct {
 	Name         string      `json:"name"`
 	Origin       string      `json:"origin,omitempty"` // its name at the gateway's former site; "" for a stream that is in use
 	Lane         string      `json:"lane"`
-	SiteOnly     bool        `json:"site_only,omitempty"` // its records never go to the centre
-	Dropped      int64       `json:"records_dropped"`     // by retention, before they were drained
-	Lost         int64       `json:"records_lost"`        // by flash before they were drained; no other gateway has them
-	DeadLettered int64       `json:"records_quarantined"` // refused by the centre, in all time
-	InDLQ        int64       `json:"records_set_aside"`   // in this gateway's quarantine now
+	SiteOnly     bool        `json:"site_only,omitempty"`   // its records never go to the centre
+	Dropped      int64       `json:"records_dropped"`       // by retention, before they were drained
+	Lost         int64       `json:"records_lost"`          // by flash before they were drained; no other gateway has them
+	DeadLettered int64       `json:"records_dead_lettered"` // refused by the centre, in all time
+	InDLQ        int64       `json:"records_in_dlq"`        // in this gateway's quarantine now
 	Backlog      Backlog     `json:"backlog"`
 	Parked       *Parked     `json:"parked,omitempty"` // nil for a gateway on its own
 	Partitions   []Partition `json:"partitions"`
@@ -91,7 +91,7 @@ type Partition struct {
 	DroppedSeconds float64 `json:"dropped_seconds"`                 // running time of the gateway since the last drop, over restarts
 	Lost           int64   `json:"records_lost"`
 	LostUnknown    int64   `json:"lost_unknown_bytes,omitempty"` // size of a lost journal end, which may have had more records
-	InDLQ          int64   `json:"records_set_aside"`            // in this gateway's quarantine now
+	InDLQ          int64   `json:"records_in_dlq"`               // in this gateway's quarantine now
 	Backlog        Backlog `json:"backlog"`
 	status.PartitionStatus
 	Replication
@@ -145,15 +145,15 @@ type MQTT struct {
 	Listeners []Listener `json:"listeners"`
 	Clients   int64      `json:"clients"`
 	Received  int64      `json:"messages_received"`
-	Confirmed int64      `json:"messages_confirmed"`
-	Rejected  int64      `json:"messages_refused"`   // for good, since they can't be stored
+	Confirmed int64      `json:"messages_acked"`
+	Rejected  int64      `json:"messages_rejected"`  // for good, since they can't be stored
 	Lost      int64      `json:"messages_qos0_lost"` // QoS 0 messages that could not be stored at that moment
 
 	ReceivedPerSecond float64 `json:"received_per_second"` // from devices and external brokers, in the last 30 seconds
 
-	RejectedKept     int64             `json:"refused_kept"` // messages in this gateway's stream cistern.refused
-	ConnectsRejected int64             `json:"connects_refused"`
-	Problems         []problem.Problem `json:"troubles,omitempty"` // devices and messages that are refused now, with the reason
+	RejectedKept     int64             `json:"rejected_stored"` // messages in this gateway's stream cistern.refused
+	ConnectsRejected int64             `json:"connects_rejected"`
+	Problems         []problem.Problem `json:"problems,omitempty"` // devices and messages that are refused now, with the reason
 }
 
 // Addresses returns the addresses of the listeners.
@@ -205,9 +205,9 @@ func (d *Document) BacklogTotal() Backlog {
 // SettingsState is the part of a status about the site's settings.
 type SettingsState struct {
 	Revision  int64                 `json:"revision"`            // in effect on this gateway; 0 for none
-	Trial     bool                  `json:"trial"`               // it is not confirmed yet
+	Trial     bool                  `json:"rolling_out"`         // it is not confirmed yet
 	Inherited bool                  `json:"inherited,omitempty"` // it is from before the site, and the other gateways lack it
 	Ignored   []string              `json:"ignored,omitempty"`   // options in it that this version does not know
-	Rejected  *configdata.Rejection `json:"refused,omitempty"`
+	Rejected  *configdata.Rejection `json:"rejected,omitempty"`
 	Changes   []configdata.Outcome  `json:"changes,omitempty"` // the last one through the centre that came on trial, and a later one that was refused
 }

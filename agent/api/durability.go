@@ -8,10 +8,10 @@ type Durability struct {
 	OneCopy   int64 `json:"one_copy,omitempty"`   // those of them that only this gateway has
 
 	// Several gateways may count the same records here.
-	Lost       int64 `json:"lost,omitempty"`        // lost and not dismissed, at the gateway with the most; replicas may differ a little
-	MaybeLost  Bound `json:"maybe_lost,omitzero"`   // their only disk was replaced, or an unclean election went on without them
-	OutOfReach Bound `json:"out_of_reach,omitzero"` // they are only on gateways that are away
-	MayBeAway  bool  `json:"may_be_away,omitempty"` // a gateway that is not in touch may have records that this one does not know of
+	Lost       int64 `json:"lost,omitempty"`              // lost and not dismissed, at the gateway with the most; replicas may differ a little
+	MaybeLost  Bound `json:"maybe_lost,omitzero"`         // their only disk was replaced, or an unclean election went on without them
+	OutOfReach Bound `json:"unavailable,omitzero"`        // they are only on gateways that are away
+	MayBeAway  bool  `json:"maybe_unavailable,omitempty"` // a gateway that is not in touch may have records that this one does not know of
 
 	// UnderReplicated is the number of partitions that lack replicas, and Counted that of those whose records are in the counts
 	// above. While a leader changes, each gateway may leave a partition to another one.

@@ -6,6 +6,8 @@ import (
 
 // Flow describes what flowed through a site before a change, from its devices to its upstream. The health check of a rollout
 // compares the site with it: see rollout.HealthCheck. The zero Flow requires nothing.
+//
+// Its JSON is stored as a rollout's baseline, so the keys must not change.
 type Flow struct {
 	Clients         map[string]int64 `json:"clients,omitempty"` // connected MQTT clients, by the port of their listener
 	HasKafkaClients bool             `json:"kafka_clients,omitempty"`

@@ -23,16 +23,16 @@ const AllPartitions = -1
 
 // PauseOrder pauses or resumes the drain of partitions.
 type PauseOrder struct {
-	Stream    string `json:"stream"`         // "": every stream
-	Partition int32  `json:"partition"`      // or AllPartitions
-	On        bool   `json:"on"`             // pause; false resumes
-	Here      bool   `json:"here,omitempty"` // only the partitions that this gateway drains; otherwise it asks the other gateways of the site
+	Stream    string `json:"stream"`          // "": every stream
+	Partition int32  `json:"partition"`       // or AllPartitions
+	On        bool   `json:"on"`              // pause; false resumes
+	Here      bool   `json:"local,omitempty"` // only the partitions that this gateway drains; otherwise it asks the other gateways of the site
 }
 
 // PauseResponse is the result of a PauseOrder.
 type PauseResponse struct {
-	Done      list[string]    `json:"done"`      // paused or resumed partitions
-	Elsewhere list[DrainedAt] `json:"elsewhere"` // partitions that could not be paused or resumed
+	Done      list[string]    `json:"done"`   // paused or resumed partitions
+	Elsewhere list[DrainedAt] `json:"failed"` // partitions that could not be paused or resumed
 }
 
 // DrainedAt names the gateway that drains a partition.
@@ -56,8 +56,8 @@ type SkipOrder struct {
 	Stream    string `json:"stream"`
 	Partition int32  `json:"partition"`
 	To        int64  `json:"to"`                 // or SkipToEnd
-	Reason    string `json:"why"`                // for the log
-	Try       bool   `json:"try"`                // only report the result that the order would have
+	Reason    string `json:"reason"`             // for the log
+	Try       bool   `json:"dry_run"`            // only report the result that the order would have
 	Exported  bool   `json:"exported,omitempty"` // ignored; older command lines send it
 }
 
@@ -75,13 +75,13 @@ type SkipResponse struct {
 
 // RetryOrder sends the quarantined records of partitions again.
 type RetryOrder struct {
-	Stream    string `json:"stream"`         // "": every stream
-	Partition int32  `json:"partition"`      // or AllPartitions
-	Here      bool   `json:"here,omitempty"` // only records in this gateway's quarantine; otherwise it asks the other gateways of the site
+	Stream    string `json:"stream"`          // "": every stream
+	Partition int32  `json:"partition"`       // or AllPartitions
+	Here      bool   `json:"local,omitempty"` // only records in this gateway's quarantine; otherwise it asks the other gateways of the site
 }
 
 // RetryResponse is the result of a RetryOrder.
 type RetryResponse struct {
 	Done      list[Retry]  `json:"done"`
-	Elsewhere list[string] `json:"elsewhere"` // other gateways with quarantined records that did not take the order, each with the reason
+	Elsewhere list[string] `json:"failed"` // other gateways with quarantined records that did not take the order, each with the reason
 }

@@ -24,7 +24,7 @@ var (
 	CheckRollout = query[RolloutHealth](Route{Pattern: "GET /config/health", Unavailable: ErrNoSiteConfig})
 	// ConfirmSettings commits the proposed document if it passes the health check. The request is that document with Confirmed set,
 	// and a signature for this.
-	ConfirmSettings = action[configdata.Document](Route{Pattern: "POST /config/confirm", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes})
+	ConfirmSettings = action[configdata.Document](Route{Pattern: "POST /config/commit", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes})
 	// CancelSettings rolls a revision back.
 	CancelSettings = action[configdata.Cancellation](Route{Pattern: "POST /config/cancel", Unavailable: ErrNoSiteConfig})
 	// GetBackup returns the site's configuration and users, with their secrets.

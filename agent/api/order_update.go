@@ -12,13 +12,13 @@ import (
 // Orders for a gateway that runs from the Debian package. upgrade.System explains them.
 var (
 	// GetUpdateState returns the gateway's package and its last update.
-	GetUpdateState = query[*UpdateState](Route{Pattern: "GET /update", Unavailable: ErrNoPackage})
+	GetUpdateState = query[*UpdateState](Route{Pattern: "GET /upgrade", Unavailable: ErrNoPackage})
 	// UpgradeRoute is the route of Client.SendUpdate.
-	UpgradeRoute = declare(Route{Pattern: "POST /update"})
+	UpgradeRoute = declare(Route{Pattern: "POST /upgrade"})
 	// GetFlow returns what flows through the site now, for InstallOrder.Before.
 	GetFlow = query[*Flow](Route{Pattern: "GET /flow", Unavailable: ErrNoPackage})
 	// InstallUpdate begins the trial of the package that was sent. The gateway restarts.
-	InstallUpdate = action[InstallOrder](Route{Pattern: "POST /update/install", Unavailable: ErrNoPackage})
+	InstallUpdate = action[InstallOrder](Route{Pattern: "POST /upgrade/install", Unavailable: ErrNoPackage})
 )
 
 // UpdateState is the package that a gateway runs from, and its last update.
@@ -39,7 +39,7 @@ type InstallOrder struct {
 // It returns [ErrNoPackage] if the gateway does not run from the Debian package, and otherwise the errors of any [Client] request.
 func (c *Client) SendUpdate(ctx context.Context, file io.Reader, size int64, signature string) error {
 	q := url.Values{"signature": {signature}}
-	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://cistern/update?"+q.Encode(), file)
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://cistern/upgrade?"+q.Encode(), file)
 	if err != nil {
 		return err
 	}
@@ -61,6 +61,8 @@ type Package struct {
 }
 
 // UpgradeAttempt is the installer's record of an update.
+//
+// Its JSON is stored by the installer, so the keys must not change.
 type UpgradeAttempt struct {
 	ID      string    `json:"id"` // differs for each attempt
 	Version string    `json:"version"`

@@ -13,7 +13,7 @@ var (
 	// ExportUsers returns the users with their hashes.
 	ExportUsers = order[struct{}, *userlist.List](Route{Pattern: "POST /users/export"})
 	// GetLogins returns the gateway's listeners that need no password, and the ACL rules of a user.
-	GetLogins = order[UserQuery, *Logins](Route{Pattern: "GET /logins"})
+	GetLogins = order[UserQuery, *Logins](Route{Pattern: "GET /auth"})
 )
 
 // UserChanges is the request of PutUsers.

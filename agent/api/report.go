@@ -44,22 +44,22 @@ type Report struct {
 	SiteOnly    []string       `json:"site_only,omitempty"`    // streams that never go to the centre, at most MaxReportStreams
 	Durability  Durability     `json:"durability,omitzero"`
 	Rates       Rates          `json:"rates"`
-	Uplink      string         `json:"uplink"`           // as in status.Uplink.State
-	Upstream    string         `json:"centre,omitempty"` // as in status.Uplink.Kind
-	Devices     int64          `json:"devices"`          // connected MQTT clients
+	Uplink      string         `json:"uplink"`             // as in status.Uplink.State
+	Upstream    string         `json:"upstream,omitempty"` // as in status.Uplink.Kind
+	Devices     int64          `json:"devices"`            // connected MQTT clients
 
 	Leads           int      `json:"leads"`                      // partitions
 	UnderReplicated int      `json:"under_replicated,omitempty"` // of the partitions that this gateway answers for
 	Leaderless      int      `json:"leaderless,omitempty"`       // the same
-	Away            []string `json:"away,omitempty"`             // gateways of the site that this one can't reach
+	Away            []string `json:"unreachable,omitempty"`      // gateways of the site that this one can't reach
 	Left            []string `json:"left,omitempty"`             // gateways of the site that have stopped by order
 
 	FreeBytes    int64    `json:"free_bytes"` // of the file system with the journal
 	Forecast     Forecast `json:"forecast,omitzero"`
-	CardLifeUsed *float64 `json:"card_life_used,omitempty"` // percent; nil if the card does not report it
-	Celsius      *float64 `json:"celsius,omitempty"`        // of the hottest sensor; nil without a sensor
+	CardLifeUsed *float64 `json:"disk_life_used_percent,omitempty"` // percent; nil if the card does not report it
+	Celsius      *float64 `json:"celsius,omitempty"`                // of the hottest sensor; nil without a sensor
 
-	Changes []configdata.Outcome `json:"settings_changes,omitempty"` // as in SettingsState
+	Changes []configdata.Outcome `json:"config_changes,omitempty"` // as in SettingsState
 
 	Warnings     []ActiveWarning `json:"warnings"`                // worst first, each with its advice; at most MaxReportWarnings
 	MoreWarnings int             `json:"more_warnings,omitempty"` // number of warnings that are left out

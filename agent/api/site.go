@@ -24,16 +24,16 @@ type Site struct {
 
 	ReplaceSeconds float64 `json:"replace_seconds"` // a gateway may be away this long until others take its replicas over
 
-	WaitsFor     string `json:"waits_for,omitempty"` // why this gateway is not registered yet; "" if it is
-	Behind       string `json:"behind,omitempty"`    // first metadata change that this version can't apply; "": it can apply all
-	ReplicaError string `json:"not_kept,omitempty"`  // why this gateway can't keep a replica; "" if it keeps all
-	Failure      string `json:"failure,omitempty"`   // why the site's metadata can't be written here; "" if it can
+	WaitsFor     string `json:"waits_for,omitempty"`     // why this gateway is not registered yet; "" if it is
+	Behind       string `json:"behind,omitempty"`        // first metadata change that this version can't apply; "": it can apply all
+	ReplicaError string `json:"replica_error,omitempty"` // why this gateway can't keep a replica; "" if it keeps all
+	Failure      string `json:"failure,omitempty"`       // why the site's metadata can't be written here; "" if it can
 
 	Parked       Parked   `json:"parked"`                 // sum over all streams
 	HealthScore  int      `json:"health_score"`           // of gossip: 0 is good; higher if this gateway is slow to answer
 	Conflict     string   `json:"conflict"`               // a gateway of another site with the same key, or ""
 	NameConflict string   `json:"name_conflict"`          // address of another gateway with the same name, or ""
-	OtherKey     []string `json:"other_key,omitempty"`    // addresses of gateways that have another site key
+	OtherKey     []string `json:"key_mismatch,omitempty"` // addresses of gateways that have another site key
 	NoMDNS       string   `json:"no_mdns,omitempty"`      // why mDNS can't search, with the cure; "" if it can, or is off
 	ConfigDiffs  []string `json:"config_diffs"`           // streams with other settings on this gateway than on the site
 	NoOperators  bool     `json:"no_operators,omitempty"` // this gateway's configuration has none
@@ -47,7 +47,7 @@ type Site struct {
 	MayPark bool            `json:"may_park,omitempty"` // a gateway may acknowledge records that no other one knows of
 	Losses  []metadata.Loss `json:"losses,omitempty"`   // not dismissed yet; without those in this gateway's Storage and Streams
 
-	Repairing []Repairing `json:"mending"` // records that flash lost and that are not restored yet
+	Repairing []Repairing `json:"repairing"` // records that flash lost and that are not restored yet
 }
 
 // Repairing is a range of records that this gateway's flash lost, and that it tries to fetch from
@@ -57,9 +57,9 @@ type Repairing struct {
 	Partition int32    `json:"partition"`
 	First     int64    `json:"first"`
 	Last      int64    `json:"last"`
-	Seconds   float64  `json:"seconds"`  // since the loss was found
-	Awaits    []string `json:"awaits"`   // gateways that may have the records, and are not in touch or can't check now
-	Unproven  []string `json:"unproven"` // gateways that sent records of which this gateway can't prove that they are the same
+	Seconds   float64  `json:"seconds"`    // since the loss was found
+	Awaits    []string `json:"awaits"`     // gateways that may have the records, and are not in touch or can't check now
+	Unproven  []string `json:"unverified"` // gateways that sent records of which this gateway can't prove that they are the same
 	Reason    string   `json:"reason"`
 }
 
@@ -120,9 +120,9 @@ type Replication struct {
 	WantedCopies    int        `json:"wanted_copies,omitempty"`    // the configured number of replicas, but at most that of the site's gateways
 	UnderReplicated bool       `json:"under_replicated,omitempty"` // fewer in sync than replicas
 	Followers       []Follower `json:"followers,omitempty"`        // nil unless Role is leader
-	Starved         *Starved   `json:"starved,omitempty"`          // records that a follower needs next and no replica has; nil unless Role is leader
+	Starved         *Starved   `json:"missing_records,omitempty"`  // records that a follower needs next and no replica has; nil unless Role is leader
 	Truncated       int64      `json:"records_truncated,omitempty"`
-	FetchError      string     `json:"unfed,omitempty"`               // why the follower here gets no records from its leader
+	FetchError      string     `json:"fetch_error,omitempty"`         // why the follower here gets no records from its leader
 	MaybeAcked      int64      `json:"records_maybe_acked,omitempty"` // above the high watermark here, but perhaps below that of an earlier or other leader
 	Diverged        int64      `json:"records_diverged,omitempty"`    // undrained records of the replica here, if its leader lacks some of them
 	Stopped         string     `json:"stopped,omitempty"`             // why the replica here has stopped until a restart
@@ -153,10 +153,10 @@ func (r *Replication) MaxLag() int64 {
 
 // Parked counts the records that wait on this gateway for the leader of their partition.
 type Parked struct {
-	Records       int64   `json:"records"`        // on flash, and confirmed to the devices
-	Bytes         int64   `json:"bytes"`          // of Records, estimated from the mean record size
-	Held          int64   `json:"held_records"`   // in memory, not confirmed yet
-	OldestSeconds float64 `json:"oldest_seconds"` // -1 if no records wait
+	Records       int64   `json:"records"`         // on flash, and confirmed to the devices
+	Bytes         int64   `json:"bytes"`           // of Records, estimated from the mean record size
+	Held          int64   `json:"unacked_records"` // in memory, not confirmed yet
+	OldestSeconds float64 `json:"oldest_seconds"`  // -1 if no records wait
 	Reason        string  `json:"reason,omitempty"`
 }
 
@@ -255,12 +255,12 @@ type Quorum struct {
 
 // VirtualIP is the site's virtual IP as one gateway knows it. It mirrors vip.Status.
 type VirtualIP struct {
-	Address           string  `json:"address"`                  // the holder's, or else this gateway's; without a prefix length
-	Owner             string  `json:"holder"`                   // "": this gateway knows none
-	UnassignedSeconds float64 `json:"vacant_seconds,omitempty"` // since this gateway has last known a holder, or since its start
-	Failure           string  `json:"failure,omitempty"`        // why this gateway has not got the vacant address
-	Conflict          string  `json:"conflict,omitempty"`       // hardware address of a second machine that answers for the address
-	Unusable          string  `json:"unusable,omitempty"`       // why this gateway could not hold it, with the cure; set by the agent
+	Address           string  `json:"address"`                      // the holder's, or else this gateway's; without a prefix length
+	Owner             string  `json:"owner"`                        // "": this gateway knows none
+	UnassignedSeconds float64 `json:"unassigned_seconds,omitempty"` // since this gateway has last known a holder, or since its start
+	Failure           string  `json:"failure,omitempty"`            // why this gateway has not got the vacant address
+	Conflict          string  `json:"conflict,omitempty"`           // hardware address of a second machine that answers for the address
+	Unusable          string  `json:"unusable,omitempty"`           // why this gateway could not hold it, with the cure; set by the agent
 }
 
 // ReplicaStats are counters since the process started. They mirror replica.Stats.
@@ -268,7 +268,7 @@ type ReplicaStats struct {
 	ISRChanges int64 `json:"isr_changes"`        // requested by this gateway
 	Elections  int64 `json:"elections"`          // won by this gateway
 	Broken     int64 `json:"partitions_stopped"` // because an invariant did not hold
-	Repaired   int64 `json:"mended_records"`     // lost by flash here, and fetched from another replica
+	Repaired   int64 `json:"records_repaired"`   // lost by flash here, and fetched from another replica
 	Scrubbed   int64 `json:"scrubbed_bytes"`     // of records read to check that flash still has them
 }
 
@@ -281,11 +281,11 @@ type Starved struct {
 // ParkingStats are counters since the process started, summed over all partitions. They mirror forward.Counts.
 type ParkingStats struct {
 	Parked     int64 `json:"batches_parked"`
-	Acked      int64 `json:"records_confirmed"`   // because they were parked
-	HandedOver int64 `json:"batches_handed_over"` // sent from the parked log to the leader
+	Acked      int64 `json:"records_acked"`      // because they were parked
+	HandedOver int64 `json:"batches_handed_off"` // sent from the parked log to the leader
 	Resent     int64 `json:"batches_resent"`
 	Renewed    int64 `json:"producers_renewed"` // new producer ids after a leader forgot the old one
-	Rejected   int64 `json:"batches_refused"`   // answered with an error
+	Rejected   int64 `json:"batches_rejected"`  // answered with an error
 	Lost       int64 `json:"records_lost"`      // parked records that flash has lost
 }
 
@@ -296,13 +296,13 @@ type Meta struct {
 	Version      string `json:"version"`
 	Formed       string `json:"site_id,omitempty"` // the random ID of its site; "" if it has none
 	Uplink       string `json:"uplink"`            // state of its connection to the centre
-	FlashFree    int64  `json:"flash_free_bytes"`
-	FlashFailed  bool   `json:"flash_latched"`                 // its flash has failed, so it confirms no records
+	FlashFree    int64  `json:"disk_free_bytes"`
+	FlashFailed  bool   `json:"disk_failed"`                   // its flash has failed, so it confirms no records
 	FlushSeconds int    `json:"flush_seconds"`                 // duration of a flush, rounded down; 0 with a good card
 	DrainStopped bool   `json:"drain_stopped"`                 // records that it drains do not reach the centre
-	HasDLQ       bool   `json:"set_aside"`                     // its quarantine has records that the centre refused
+	HasDLQ       bool   `json:"has_dead_letters"`              // its quarantine has records that the centre refused
 	Keys         string `json:"keys"`                          // the site keys that it accepts, as the beginnings of their fingerprints
-	Unreached    Names  `json:"unreached,omitempty"`           // gateways that are alive, but to whose site port it can't connect
+	Unreached    Names  `json:"unreachable,omitempty"`         // gateways that are alive, but to whose site port it can't connect
 	LosesLarge   Names  `json:"loses_large_packets,omitempty"` // gateways on whose link large packets vanish
 }
 

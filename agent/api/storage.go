@@ -11,9 +11,9 @@ type Storage struct {
 	StoreStats
 	FreeBytes         int64  `json:"free_bytes"`         // of the file system
 	DailyWriteBudget  int64  `json:"daily_write_budget"` // bytes; 0 for no budget
-	WriteBudgetReason string `json:"write_budget_why"`
+	WriteBudgetReason string `json:"write_budget_reason"`
 	WriteAllowance    int64  `json:"write_allowance_bytes"`  // may be written before commits wait for the budget
-	WaitsForBudget    bool   `json:"waits_for_write_budget"` // confirmations did so in the last minute
+	WaitsForBudget    bool   `json:"write_budget_throttled"` // confirmations did so in the last minute
 	Lost              []Loss `json:"lost,omitempty"`         // confirmed records that flash lost and no other gateway has; the newest ranges last
 
 	// The first three follow from segstore.Usage. They include the partitions of which this gateway is a follower.
@@ -33,8 +33,8 @@ type StoreStats struct {
 	Commits      int64 `json:"commits"`       // one write and one flush each
 	BytesWritten int64 `json:"written_bytes"` // whole pages, with the footers of segments and packed files, without the zeros that prepare a segment file
 	Batches      int64 `json:"batches"`
-	Failures     int64 `json:"latches"` // failed writes or syncs
-	Damaged      int64 `json:"damaged"` // ranges of commits that were confirmed and that flash has lost
+	Failures     int64 `json:"failures"` // failed writes or syncs
+	Damaged      int64 `json:"damaged"`  // ranges of commits that were confirmed and that flash has lost
 
 	PackedFiles      int    `json:"packed_files"`
 	PackedBytes      int64  `json:"packed_bytes"`           // on disk; a part of used_bytes
@@ -50,8 +50,8 @@ type StoreStats struct {
 	TotalBytes    int64  `json:"total_bytes"` // with segments that are ready for use
 	MaxBytes      int64  `json:"max_bytes"`   // limit of total_bytes
 	Segments      int    `json:"segments"`    // in use
-	Failed        bool   `json:"latched"`     // a lane has stopped after a failed write or sync, and confirms nothing
-	FailureReason string `json:"latch_cause,omitempty"`
+	Failed        bool   `json:"failed"`      // a lane has stopped after a failed write or sync, and confirms nothing
+	FailureReason string `json:"failure_reason,omitempty"`
 	Full          bool   `json:"full"` // a lane has no space for records
 
 	Unreadable []string `json:"unreadable,omitempty"` // the first ranges of records that the disk fails to read, with the error

@@ -221,7 +221,7 @@ func (a *agreeing) fleetBacklogs() string {
 	for i := range a.gateways {
 		site := a.page(i, "/fleet").(map[string]any)["sites"].([]any)[0].(map[string]any)
 		shown = append(shown, fmt.Sprint(site["backlog"].(map[string]any)["records"]))
-		left += a.command(i, "drain").(map[string]any)["records_left"].(float64)
+		left += a.command(i, "drain").(map[string]any)["backlog_records"].(float64)
 	}
 	if left != agreeingRecords {
 		return fmt.Sprintf("%v, and %v in cistern drain", shown, left)

@@ -72,7 +72,7 @@ stdout ': all damage is mended$'
 stdout '^mended:$'
 stdout 'records 5 to 5 can.t be read .*00000000\.seg'
 cistern check --json
-stdout '"mended": \[$'
+stdout '"repaired": \[$'
 cistern dump
 stdout '^FILE +PARTITION +STATE +OFFSETS +UNPACKED +SIZE$'
 stdout '00000000\.pack +mqtt/0 +patch +5 to 5 +[\d.]+K +[\d.]+[KB]$'

@@ -114,7 +114,7 @@ func TestAuditLogIsDrained(t *testing.T) {
 	defer client.Close()
 	ctx := await.Context(t)
 	var actions []string
-	for !slices.Contains(actions, "config.confirm") {
+	for !slices.Contains(actions, "config.commit") {
 		fetches := client.PollFetches(ctx)
 		await.NoError(t, fetches.Err())
 		for _, record := range fetches.Records() {
@@ -123,7 +123,7 @@ func TestAuditLogIsDrained(t *testing.T) {
 			actions = append(actions, r.Action)
 		}
 	}
-	if want := []string{"users", "config.propose", "config.confirm"}; !slices.Equal(slices.Compact(actions), want) {
+	if want := []string{"users", "config.propose", "config.commit"}; !slices.Equal(slices.Compact(actions), want) {
 		t.Errorf("got the actions %q upstream, want %q", actions, want)
 	}
 }

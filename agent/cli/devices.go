@@ -17,7 +17,7 @@ are away and have a session, and those that are refused, with the reason.
 
     $ cistern devices press-7
     $ cistern devices 10.0.0.17
-    $ cistern devices --json | jq '.devices[] | select(.refused)'
+    $ cistern devices --json | jq '.devices[] | select(.rejected)'
 
 FILTER is a part of the client id, the user, the address or the reason.
 --node NAME lists only the devices of one gateway.

@@ -127,8 +127,8 @@ type drainJSON struct {
 	Time        time.Time        `json:"time"`
 	Gateway     string           `json:"gateway"`
 	Uplink      status.Uplink    `json:"uplink"`
-	Left        int64            `json:"records_left"`
-	LeftBytes   int64            `json:"bytes_left"`
+	Left        int64            `json:"backlog_records"`
+	LeftBytes   int64            `json:"backlog_bytes"`
 	Rate        float64          `json:"records_per_second"`
 	ByteRate    float64          `json:"bytes_per_second"`
 	SecondsLeft *float64         `json:"seconds_left,omitempty"` // nil if unknown
@@ -138,11 +138,11 @@ type drainJSON struct {
 // drainPartition has the fields of `cistern partitions --json`, and older names for some of them.
 type drainPartition struct {
 	partitionJSON
-	Here          bool                `json:"here"` // this gateway drains it
+	Here          bool                `json:"assigned"` // this gateway drains it
 	State         string              `json:"state,omitempty"`
 	Reason        string              `json:"reason,omitempty"`
-	Left          int64               `json:"records_left"`
-	LeftBytes     int64               `json:"bytes_left"`
+	Left          int64               `json:"backlog_records"`
+	LeftBytes     int64               `json:"backlog_bytes"`
 	OldestSeconds float64             `json:"oldest_seconds"`
 	SecondsLeft   *float64            `json:"seconds_left,omitempty"`
 	Paused        bool                `json:"paused,omitempty"`

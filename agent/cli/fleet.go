@@ -50,7 +50,7 @@ used.
 --watch repeats the output until Ctrl-C or q. --json prints everything for
 scripts, with --watch one line each time:
 
-    $ cistern fleet --json | jq -e .summary.well
+    $ cistern fleet --json | jq -e .summary.healthy
 
 --serve shows the same as a web page:
 

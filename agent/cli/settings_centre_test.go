@@ -60,7 +60,7 @@ func TestSettingsThroughUpstreamAreKept(t *testing.T) {
 	await.True(t, func() bool {
 		return s.cistern(succeeds, []string{"config", "show", "--site-only"}) == nil && strings.Contains(s.stdout, "level = 'debug'\n\n[mqtt]\nacl_file = 'rules'")
 	}, "both changes to be confirmed")
-	s.awaitReport("kept")
+	s.awaitReport("committed")
 
 	s.set(exitRejected, `the command is rejected: downlink.topic can't be changed through the centre`, "downlink.topic=other")
 	s.awaitReport("refused: downlink.topic")

@@ -44,7 +44,7 @@ next record to send to the centre.
 
 --json prints everything for scripts. Fields may be added, but never renamed:
 
-    $ cistern status --json | jq -e .summary.well
+    $ cistern status --json | jq -e .summary.healthy
 `
 
 func newStatus() *cobra.Command {

@@ -20,7 +20,7 @@ import (
 
 // Codes of problems of a Reader.
 const (
-	upstreamUnreadable api.Code = "CENTRE_UNREADABLE"
+	upstreamUnreadable api.Code = "UPSTREAM_UNREADABLE"
 	stillReading       api.Code = "REPORTS_BEHIND"
 	reportTimes        api.Code = "REPORT_TIMES"
 	reportsSampled     api.Code = "REPORTS_SAMPLED"

@@ -217,6 +217,7 @@ func (f *Fleet) parseReport(key string, value []byte) (*api.Report, error) {
 	if f.IsOnSite {
 		r.ID = ""
 	}
+	translateOldReport(value, r)
 	limitLists(r)
 	return r, checkReport(key, r)
 }

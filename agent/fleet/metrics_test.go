@@ -26,7 +26,7 @@ func TestWriteMetrics(t *testing.T) {
 		`cistern_gateways{condition="alive"} 1`,
 		`cistern_gateways{condition="dead"} 0`,
 		`cistern_warning{code="DISK_WORN",severity="warning",site="a",gateway="g1"} 1`,
-		`cistern_warning{code="GATEWAY_SILENT",severity="error",site="b",gateway="g1"} 1`,
+		`cistern_warning{code="GATEWAY_UNRESPONSIVE",severity="error",site="b",gateway="g1"} 1`,
 		`cistern_warning{code="CLOCK_AHEAD",severity="warning",site="",gateway=""} 1`,
 		`cistern_report_age_seconds{site="a",gateway="g1"} 2.5`,
 		`cistern_backlog_records{site="a"} 12`,

@@ -18,7 +18,7 @@ type Problem struct {
 	api.Warning
 	Headline     string     `json:"headline"`          // Title with its subject, such as "gateway-3 is down"
 	Seconds      float64    `json:"seconds"`           // since its first gateway has it; -1 if that is unknown
-	Facts        []string   `json:"facts"`             // Gateways for people, in a few lines
+	Facts        []string   `json:"details"`           // Gateways for people, in a few lines
 	Command      string     `json:"command,omitempty"` // to copy; Advice leads up to it
 	Consequences []Problem  `json:"consequences,omitempty"`
 	Gateways     []Affected `json:"gateways"`
@@ -39,7 +39,7 @@ type Affected struct {
 // Warnings that no gateway reports itself.
 var (
 	silentGateway = api.Warning{
-		Code: "GATEWAY_SILENT", Severity: api.Failing, Title: "a gateway does not report",
+		Code: "GATEWAY_UNRESPONSIVE", Severity: api.Failing, Title: "a gateway does not report",
 		Advice: "Check its power, its network and its uplink. Records that it has confirmed are waiting on its flash.",
 	}
 	stoppedGateway = api.Warning{

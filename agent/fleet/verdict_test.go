@@ -125,7 +125,7 @@ func TestSummary(t *testing.T) {
 			"Devices are refused. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add USER; !...."},
 		"about gateways that do not exist": {func(s site) { s.warn(api.DiskSlow, about("x", "y"), 1) },
 			"A card needs seconds for a flush (g1). Nothing is lost.", "warning DISK_SLOW; g1 warning; ..!.."},
-		"silent":  {func(s site) { s[2].State = Silent }, "g3 does not report. The state is not fully known.", "error GATEWAY_SILENT; g3 error; ..x.."},
+		"silent":  {func(s site) { s[2].State = Silent }, "g3 does not report. The state is not fully known.", "error GATEWAY_UNRESPONSIVE; g3 error; ..x.."},
 		"refused": {func(s site) { s.reject("valve") }, "valve-3 is refused. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add valve; !...."},
 		"refused, with a script for a name": {func(s site) { s.reject("$(reboot)") },
 			"valve-3 is refused. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add USER; !...."},

@@ -18,7 +18,7 @@ type View struct {
 	Gateway    string      `json:"gateway,omitempty"`     // the gateway that has made the view; "" at the centre
 	ReportedBy string      `json:"reported_by,omitempty"` // the possible authors of the reports; only at the centre
 	Summary    api.Summary `json:"summary"`
-	Way        Way         `json:"way"`
+	Way        Way         `json:"pipeline"`
 	Total      Sums        `json:"total"`
 	Problems   []Problem   `json:"problems"`             // most urgent first
 	Sites      []Site      `json:"sites"`                // those with problems first, then by name
@@ -48,9 +48,9 @@ type Sums struct {
 // States of a Gateway. At the centre they follow from the reports, on a site from gossip.
 const (
 	Alive  = "alive"
-	Silent = "silent" // its report is missing, or much older than it announced
-	Dead   = "dead"   // other gateways of its site can't reach it
-	Left   = "left"   // has stopped, and announced that
+	Silent = "unresponsive" // its report is missing, or much older than it announced
+	Dead   = "dead"         // other gateways of its site can't reach it
+	Left   = "left"         // has stopped, and announced that
 )
 
 // Gateway is the latest report of one gateway.

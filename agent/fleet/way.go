@@ -15,7 +15,7 @@ type Way struct {
 	In       Stage `json:"in"`
 	Gateways Stage `json:"gateways"`
 	Out      Stage `json:"out"`
-	Upstream Stage `json:"centre"`
+	Upstream Stage `json:"upstream"`
 
 	// Buffer is the most urgent forecast of the gateways, such as "could buffer about 14 months"; "" if none has a time.
 	Buffer string `json:"buffer,omitempty"`

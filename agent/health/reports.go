@@ -82,7 +82,7 @@ func newReports(c *Config, gather func() *api.Document) *Reports {
 		return metric.Counter(c.Metrics, "cistern_reports_lost_total", "Reports of gateways that were not sent to the centre, or not stored.", "reason", reason)
 	}
 	return &Reports{
-		cfg: c, status: gather, wake: make(chan struct{}, 1), unsent: lost("not sent"), unstored: lost("not stored"),
+		cfg: c, status: gather, wake: make(chan struct{}, 1), unsent: lost("not_sent"), unstored: lost("not_stored"),
 		fleet: fleet.Fleet{Site: c.File.Gateway.Site, IsOnSite: true}, removed: map[string]int{},
 	}
 }

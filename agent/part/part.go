@@ -29,7 +29,7 @@ const (
 var (
 	ExternalBrokers = ID{name: "external brokers", stage: Servers, cancelEarly: true}
 	MQTT            = ID{name: "mqtt", stage: Servers, cancelEarly: true}
-	VirtualIP       = ID{name: "floating address", stage: Servers}
+	VirtualIP       = ID{name: "virtual IP", stage: Servers}
 	Users           = ID{name: "users", stage: Servers}
 	AuditLog        = ID{name: "audit log", stage: Servers}
 	Sessions        = ID{name: "sessions", stage: Servers}
@@ -48,7 +48,7 @@ var (
 	JournalCheck = ID{name: "journal check", stage: Storage}
 	Watch        = ID{name: "watch", stage: Storage}
 	Board        = ID{name: "board", stage: Storage}
-	SiteConfig   = ID{name: "settings", stage: Storage, cancelEarly: true}
+	SiteConfig   = ID{name: "site config", stage: Storage, cancelEarly: true}
 	Retries      = ID{name: "retries", stage: Storage}
 	Clock        = ID{name: "clock", stage: Storage}
 	Tables       = ID{name: "tables", stage: Storage}
@@ -61,10 +61,10 @@ var (
 	OrphanedLogs      = ID{name: "orphaned logs", stage: Final}
 	ForwardedRequests = ID{name: "forwarded requests", stage: Final}
 	ConsumerGroups    = ID{name: "consumer groups", stage: Final}
-	DiskQuotas        = ID{name: "shares of flash", stage: Final}
+	DiskQuotas        = ID{name: "disk quotas", stage: Final}
 	Losses            = ID{name: "losses", stage: Final}
 	Links             = ID{name: "links", stage: Final}
-	DiskStalls        = ID{name: "card", stage: Final}
+	DiskStalls        = ID{name: "disk stalls", stage: Final}
 	Addresses         = ID{name: "addresses", stage: Final}
 	Peers             = ID{name: "peers", stage: Final}
 	Keeper            = ID{name: "keeper", stage: Final}

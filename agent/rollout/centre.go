@@ -184,7 +184,7 @@ func (s *Settings) judge(ctx context.Context, site *configdata.Site, trial *conf
 		case isOver:
 			reason = fmt.Sprintf("after %s %s", human.Age(d.Trial), cmp.Or(obstacle, "the site had not confirmed it"))
 		case obstacle == "":
-			return s.conclude("config.confirm", d, s.commit(ctx, d.WithoutContent()))
+			return s.conclude("config.commit", d, s.commit(ctx, d.WithoutContent()))
 		default:
 			return nil
 		}

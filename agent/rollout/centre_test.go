@@ -167,7 +167,7 @@ func TestSiteConfirmsOnlyWhatWorks(t *testing.T) {
 	if got := s.judgeAfter(configdata.Running); got != configdata.Kept {
 		t.Errorf("the change is %s", got)
 	}
-	if got := s.audited; len(got) != 2 || !strings.HasPrefix(got[0].Who, "operator anna ") || got[1].Action != "config.confirm" {
+	if got := s.audited; len(got) != 2 || !strings.HasPrefix(got[0].Who, "operator anna ") || got[1].Action != "config.commit" {
 		t.Errorf("got the audit records %+v, want anna's change and its commit", got)
 	}
 }

@@ -318,7 +318,7 @@ func (s *Settings) prepare(ctx context.Context, site *configdata.Site, d *config
 	if err != nil {
 		return err
 	}
-	s.gateway.Logger.Info("new settings of the site are on trial", "revision", d.Revision, "restart", needsRestart, "limit", d.Trial.String())
+	s.gateway.Logger.Info("new settings of the site are on trial", "revision", d.Revision, "restart", needsRestart, "timeout", d.Trial.String())
 	s.began, s.settle = time.Now(), 0
 	return s.apply(needsRestart)
 }

@@ -142,7 +142,7 @@ func (f *Dir) setAside(keep func(metadata.StreamConfig) bool) error {
 			return err
 		}
 		if aside != "" {
-			f.Logger.Warn("records from before this gateway changed its site were set aside, and will be drained", "stream", metadata.Origin(c.Name), "kept_as", aside)
+			f.Logger.Warn("records from before this gateway changed its site were set aside, and will be drained", "stream", metadata.Origin(c.Name), "renamed_to", aside)
 		}
 	}
 	_, err := f.Store.State().Drop(forward.PositionKeys, func(key string) bool {
@@ -220,7 +220,7 @@ func (f *Dir) forgetPreviousName() error {
 	if err != nil || slices.ContainsFunc(r.Servers, func(x quorum.Server) bool { return x.Name == name }) {
 		return nil // quorum.Open reports errors
 	}
-	f.Logger.Warn("this folder is of a gateway with another name: this one joins the site as a new gateway", "name", name, "was", o.Gateway)
+	f.Logger.Warn("this folder is of a gateway with another name: this one joins the site as a new gateway", "name", name, "previous", o.Gateway)
 	return quorum.Forget(f.quorumDir())
 }
 
@@ -270,7 +270,7 @@ func (s *Site) checkOwner(id string) error {
 		s.owner.Site = id
 		return s.owner.save(s.store.State())
 	}
-	s.log.Warn("this gateway has joined another site", "id", id, "was", s.owner.Site)
+	s.log.Warn("this gateway has joined another site", "id", id, "previous", s.owner.Site)
 	return s.restartWithoutLogs()
 }
 

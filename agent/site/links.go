@@ -49,7 +49,7 @@ func (s *Site) reportLinks(ctx context.Context) error {
 		}
 		s.reached.Store(&reached)
 		if err := s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.Unreachable, m.DropsLargePackets = unreached, losesLarge }); err != nil {
-			s.log.Warn("links that don't work can't be reported to the site", "unreached", unreached, "error", err)
+			s.log.Warn("links that don't work can't be reported to the site", "unreachable", unreached, "error", err)
 		}
 	}
 	return nil

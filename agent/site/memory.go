@@ -138,7 +138,7 @@ func (s *Site) mustMove() bool {
 	if err != nil || now.Addr == s.choice.Addr || !now.LeadsToPeer && len(s.memory.Load().Gateways) > 0 {
 		return false
 	}
-	s.log.Warn("this gateway restarts with another address for its site", "address", now.String(), "was", s.choice.String())
+	s.log.Warn("this gateway restarts with another address for its site", "address", now.String(), "previous", s.choice.String())
 	return true
 }
 

@@ -192,7 +192,7 @@ func (s *Site) findAddresses(keys []sitekey.Key) (host string, err error) {
 		return "", err
 	}
 	if s.choice != nil {
-		s.log.Info("chose the address for other gateways; advertise in [site] names another", "address", s.choice.String(), "not", s.choice.Others)
+		s.log.Info("chose the address for other gateways; advertise in [site] names another", "address", s.choice.String(), "alternatives", s.choice.Others)
 	}
 	_, number, err := net.SplitHostPort(s.Port.Addr().String())
 	s.Address = net.JoinHostPort(host, number)

@@ -241,7 +241,7 @@ func (o *Upstream) skipDeadLettered(order *api.SkipOrder) (api.SkipResponse, err
 	}
 	records, err := q.discard(order.To, false)
 	if records > 0 {
-		o.log.Error("quarantined records deleted by hand: they are not drained", "records", records, "why", order.Reason)
+		o.log.Error("quarantined records deleted by hand: they are not drained", "records", records, "reason", order.Reason)
 	}
 	if err != nil {
 		return api.SkipResponse{}, err

@@ -21,7 +21,7 @@ type Receipt struct {
 	Client   string          `json:"client,omitempty"` // the client id of the device that the state comes from; "" if it comes from the site
 	User     string          `json:"user,omitempty"`   // the device's user; "" unless a password or a certificate has proven it
 	Reason   string          `json:"reason,omitempty"`
-	Response json.RawMessage `json:"answer,omitempty"` // see Config.Response
+	Response json.RawMessage `json:"response,omitempty"` // see Config.Response
 	Time     time.Time       `json:"time"`
 	Offset   int64           `json:"offset"` // of the command in metadata.CommandsStream
 }

@@ -119,7 +119,7 @@ func (d *Drainer) skip(ctx context.Context, p metadata.PartitionID, to int64, re
 		return err
 	})
 	if err == nil && s.Records > 0 {
-		part.logger.Error("records skipped by hand: they are not drained", "first", s.First, "last", s.Next-1, "records", s.Records, "why", reason)
+		part.logger.Error("records skipped by hand: they are not drained", "first", s.First, "last", s.Next-1, "records", s.Records, "reason", reason)
 	}
 	return s, err
 }

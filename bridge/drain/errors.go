@@ -26,7 +26,7 @@ const (
 	Recode                     // the centre does not read the batch's codec: Sender.Traits has other codecs now
 )
 
-var errorKindNames = [...]string{"retry", "misplaced", "forgotten", "refused", "corrupt", "denied", "recode"}
+var errorKindNames = [...]string{"retry", "misplaced", "forgotten", "rejected", "corrupt", "denied", "recode"}
 
 // String returns the name of the kind.
 func (k ErrorKind) String() string {

@@ -195,7 +195,7 @@ func (f *flow) setCursor(c Cursor) {
 	}
 	if before.Target != c.Target {
 		f.logger.Warn("the uplink leads to another cluster or topic", "target", c.Target.String(), "cluster", c.Target.Cluster,
-			"was", before.Target.String(), "cluster_before", before.Target.Cluster, "position", before.Position)
+			"previous", before.Target.String(), "previous_cluster", before.Target.Cluster, "position", before.Position)
 		f.rejection = rejection{}
 		f.reportMovedOrphan()
 	}

@@ -38,6 +38,8 @@ const (
 
 // Manifest lists the partitions and files of an export. Its JSON form is a stable interface: fields may be
 // added, but are never renamed.
+//
+// Its JSON is stored in exports, so the keys must not change.
 type Manifest struct {
 	Version  int    `json:"version"`
 	ID       string `json:"id"` // random

@@ -66,7 +66,7 @@ func (c *conn) endLocked(r packet.Reason, reason string) {
 	c.wake()
 	c.net.SetWriteDeadline(time.Now().Add(c.s.limits.WriteTime)) // from now on, progress does not keep the connection
 	if r.Failed() && r != packet.ServerShuttingDown {
-		c.s.limiter.Warn("mqtt: client disconnected: "+r.String(), "client", c.client, "user", displayName(c.user), "remote", c.net.RemoteAddr().String(), "why", reason)
+		c.s.limiter.Warn("mqtt: client disconnected: "+r.String(), "client", c.client, "user", displayName(c.user), "remote", c.net.RemoteAddr().String(), "reason", reason)
 	}
 }
 

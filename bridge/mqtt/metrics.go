@@ -3,6 +3,7 @@ package mqtt
 import (
 	"cmp"
 	"strconv"
+	"strings"
 
 	"github.com/VictoriaMetrics/metrics"
 
@@ -53,10 +54,10 @@ func newCounters(set *metrics.Set) *counters {
 		packetsOut:      count("packets_sent_total", "Packets of all types to clients."),
 		bytesIn:         count("network_received_bytes_total", "Bytes from clients, without TLS."),
 		bytesOut:        count("network_sent_bytes_total", "Bytes to clients, without TLS."),
-		confirmed:       count("confirmed_total", "QoS 1 and 2 messages that were stored and confirmed."),
-		rejected:        count("refused_total", "Messages that can never be stored."),
-		returned:        count("returned_total", "The site's own records that a client brought back, and that were not stored again."),
-		deferred:        count("postponed_total", "QoS 1 and 2 messages that could not be stored at that moment. The device sends them again."),
+		confirmed:       count("acked_total", "QoS 1 and 2 messages that were stored and confirmed."),
+		rejected:        count("rejected_total", "Messages that can never be stored."),
+		returned:        count("looped_back_total", "The site's own records that a client brought back, and that were not stored again."),
+		deferred:        count("deferred_total", "QoS 1 and 2 messages that could not be stored at that moment. The device sends them again."),
 		dropped:         count("qos0_dropped_total", "QoS 0 messages that could not be stored at that moment, and never reach the upstream."),
 		unstored:        count("unstored_total", "Messages that a full disk rejected, and that were offered to connected subscribers without being stored."),
 		duplicates:      count("duplicates_total", "Repeated PUBLISH packets that were not stored again."),
@@ -71,15 +72,20 @@ func newCounters(set *metrics.Set) *counters {
 	}
 	// From the start on, so that the first refusal is an increase.
 	c.disconnects(packet.Success)
-	for _, reason := range []string{rejectedLimit, rejectedFailures, rejectedPending, packet.BadUserNameOrPassword.String(), packet.NotAuthorized.String()} {
+	for _, reason := range []string{rejectedLimit, rejectedFailures, rejectedPending, reasonLabel(packet.BadUserNameOrPassword), reasonLabel(packet.NotAuthorized)} {
 		c.connectsRejected(reason)
 	}
 	return c
 }
 
+// reasonLabel returns the name of an MQTT reason code as a label value, in snake case.
+func reasonLabel(r packet.Reason) string {
+	return strings.ReplaceAll(strings.ToLower(r.String()), " ", "_")
+}
+
 // disconnects returns the counter of ended connections with that reason.
 func (c *counters) disconnects(r packet.Reason) *metrics.Counter {
-	return metric.Counter(c.set, "cistern_mqtt_disconnects_total", "Connections that ended, by their reason in MQTT.", "reason", r.String())
+	return metric.Counter(c.set, "cistern_mqtt_disconnects_total", "Connections that ended, by their reason in MQTT.", "reason", reasonLabel(r))
 }
 
 // ConnectsRejected is the metric for refused connections. Its label reason is a reason of MQTT, or one of the limits below.
@@ -88,8 +94,8 @@ const ConnectsRejected = "cistern_mqtt_connects_rejected_total"
 // Limits in the label reason of ConnectsRejected.
 const (
 	rejectedLimit    = "max_connections"
-	rejectedFailures = "failure rate"  // too many failed logins from that address
-	rejectedPending  = "not logged in" // too many connections that have not logged in
+	rejectedFailures = "failure_rate"    // too many failed logins from that address
+	rejectedPending  = "unauthenticated" // too many connections that have not logged in
 )
 
 // connectsRejected returns the counter of refused connections with that reason.

@@ -26,7 +26,7 @@ func (s *Server) Problems() []problem.Problem {
 func (s *Server) Report(p problem.Problem) {
 	if p.Kind == problem.QuotaExceeded {
 		s.count.shortages.Inc()
-		s.limiter.Warn("mqtt: a limit is reached, and the user or address with the most gives way", "user", displayName(p.User), "address", p.Address, "why", p.Reason)
+		s.limiter.Warn("mqtt: a limit is reached, and the user or address with the most gives way", "user", displayName(p.User), "address", p.Address, "reason", p.Reason)
 	}
 	s.problems.add(p)
 }
@@ -55,7 +55,7 @@ func (c *conn) reportRejectedConnect(err error) {
 	if !errors.As(err, &wrong) {
 		return // the client left, or the server stops
 	}
-	c.s.count.connectsRejected(wrong.Reason.String()).Inc()
+	c.s.count.connectsRejected(reasonLabel(wrong.Reason)).Inc()
 	switch {
 	case wrong == packet.ErrNoMemory:
 		c.s.reportNoMemory()

@@ -19,10 +19,10 @@ type PartitionStatus struct {
 	Flows     []FlowStatus         `json:"drain_flows,omitempty"` // in the order of offsets, the live one last
 	Lag       int64                `json:"-"`                     // records that all flows have left to send
 
-	DeadLettered int64 `json:"records_quarantined"`         // refused by the centre, or damaged
+	DeadLettered int64 `json:"records_dead_lettered"`       // refused by the centre, or damaged
 	Missed       int64 `json:"records_missed,omitempty"`    // deleted or lost before they were sent
 	Skipped      int64 `json:"records_skipped,omitempty"`   // skipped by an operator
-	Restamped    int64 `json:"records_retimed,omitempty"`   // have new timestamps upstream, and their own in a header
+	Restamped    int64 `json:"records_restamped,omitempty"` // have new timestamps upstream, and their own in a header
 	Abandoned    int64 `json:"records_abandoned,omitempty"` // at the centre, but lost here, for example by an unclean election
 	Resent       int64 `json:"batches_resent,omitempty"`    // since Run
 
@@ -41,13 +41,13 @@ const (
 	StateOff        = "off"        // not running
 	StateConnecting = "connecting" // waits for uplink, topic, position
 	StateDraining   = "draining"
-	StateIdle       = "idle"     // everything is at the centre
-	StateRetrying   = "retrying" // after the failure in Reason
-	StateStopped    = "stopped"  // needs an operator, for the cause in Reason
-	StatePaced      = "paced"    // waits at the limiter: rate, hours, daily budget
-	StateWaiting    = "waiting"  // for an older flow, or for the other gateway in Reason
-	StatePaused     = "paused"   // see drain.Drainer.Pause
-	StateRepairing  = "mending"  // flash lost the next records, and another replica may have them
+	StateIdle       = "idle"      // everything is at the centre
+	StateRetrying   = "retrying"  // after the failure in Reason
+	StateStopped    = "stopped"   // needs an operator, for the cause in Reason
+	StatePaced      = "paced"     // waits at the limiter: rate, hours, daily budget
+	StateWaiting    = "waiting"   // for an older flow, or for the other gateway in Reason
+	StatePaused     = "paused"    // see drain.Drainer.Pause
+	StateRepairing  = "repairing" // flash lost the next records, and another replica may have them
 )
 
 // FlowStatus is the state of a flow.

@@ -17,14 +17,14 @@ type Progress struct {
 	Backlog    int64 `json:"backlog"`    // in the range, and left to the live drain
 	Undated    int64 `json:"undated"`    // passed over by their timestamp, which is from a clock that was not set
 	Orphaned   int64 `json:"orphaned"`   // of Records, from orphaned logs. Several of these may have the same records
-	Restamped  int64 `json:"retimed"`    // of Sent, with a new timestamp since the topic would not keep the original
+	Restamped  int64 `json:"restamped"`  // of Sent, with a new timestamp since the topic would not keep the original
 
 	// PossibleDuplicates is set if records were sent again without proof that the upstream lacked them.
 	PossibleDuplicates bool `json:"possible_duplicates"`
 
-	Searching bool     `json:"searching,omitempty"` // Records is not final yet
-	Waiting   string   `json:"waiting,omitempty"`   // why it makes no progress, for people
-	Problems  []string `json:"problems,omitempty"`  // why records were not sent, for people; empty: all were, so far
+	Searching bool     `json:"searching,omitempty"`   // Records is not final yet
+	Waiting   string   `json:"wait_reason,omitempty"` // why it makes no progress, for people
+	Problems  []string `json:"problems,omitempty"`    // why records were not sent, for people; empty: all were, so far
 }
 
 // Add adds the progress of another part of the same replay.

@@ -17,7 +17,7 @@ type Uplink struct {
 	// Mode is the sink's method against duplicates, and ModeReason the reason for its choice. Both are empty if
 	// the sink has only one method, or has not chosen yet.
 	Mode       string `json:"mode,omitempty"`
-	ModeReason string `json:"mode_why,omitempty"`
+	ModeReason string `json:"mode_reason,omitempty"`
 	// TooOld names the requests that the brokers lack for exactly once. It is empty if at_least_once is configured.
 	TooOld string `json:"too_old,omitempty"`
 	// Drops describes the acknowledged records that the centre does not keep, as far as is known.
@@ -27,7 +27,7 @@ type Uplink struct {
 	Bottleneck string `json:"bottleneck,omitempty"`
 	// Repeated counts the records that were sent again although an MQTT broker may already have had them. Reordered counts
 	// those that it accepted ahead of an earlier record of the same topic. Both count from the start of the sink.
-	Repeated  int64 `json:"records_repeated,omitempty"`
+	Repeated  int64 `json:"records_resent,omitempty"`
 	Reordered int64 `json:"records_reordered,omitempty"`
 	// Expired counts the records that a bridge has not sent, since their message expiry interval was over.
 	Expired int64 `json:"records_expired,omitempty"`
@@ -95,7 +95,7 @@ type Awaited struct {
 // Pacing is the state of a pace.Limiter.
 type Pacing struct {
 	Open           bool          `json:"open"`
-	Reason         string        `json:"why,omitempty"`              // pace.ClosedSchedule, ClosedBudget or ClosedRamp
+	Reason         string        `json:"reason,omitempty"`           // pace.ClosedSchedule, ClosedBudget or ClosedRamp
 	Until          time.Time     `json:"until,omitzero"`             // wall clock; zero: open, or not known
 	ClockUnset     bool          `json:"clock_unset,omitempty"`      // the schedule is ignored, and a day is 24 hours of running
 	Schedule       []string      `json:"schedule,omitempty"`         // windows of local time
@@ -103,8 +103,8 @@ type Pacing struct {
 	DailyBytes     int64         `json:"daily_bytes,omitempty"`      // the daily budget; 0: no limit
 	BytesPerSecond int64         `json:"bytes_per_second,omitempty"` // the current cap; 0: none
 	Ramping        bool          `json:"ramping,omitempty"`          // the cap rises after an outage
-	Unanswered     int64         `json:"unanswered_bytes"`
-	MaxBackfill    int64         `json:"backfill_unanswered_max,omitempty"` // with LiveFirst, the limit of the backlog in flight; 0: one batch
+	Unanswered     int64         `json:"in_flight_bytes"`
+	MaxBackfill    int64         `json:"max_backfill_in_flight_bytes,omitempty"` // with LiveFirst, the limit of the backlog in flight; 0: one batch
 	Classes        []PacingClass `json:"classes,omitempty"`
 }
 
@@ -121,7 +121,7 @@ type PacingClass struct {
 	Lane       string  `json:"lane"`
 	Backfill   bool    `json:"backfill,omitempty"`
 	Weight     float64 `json:"weight"`
-	Waiting    int64   `json:"waiting_bytes"`
-	Unanswered int64   `json:"unanswered_bytes"`
+	Waiting    int64   `json:"queued_bytes"`
+	Unanswered int64   `json:"in_flight_bytes"`
 	Sent       int64   `json:"sent_bytes"` // by this process
 }

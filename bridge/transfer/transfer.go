@@ -43,7 +43,7 @@ type MoveRequest struct {
 
 // MoveResult is the result of a MoveRequest.
 type MoveResult struct {
-	Skipped []status.Range `json:"left"`     // records that the drain skips
+	Skipped []status.Range `json:"skipped"`  // records that the drain skips
 	InDoubt bool           `json:"in_doubt"` // the first of them may be at the centre
 }
 
@@ -58,6 +58,8 @@ type Chunk struct {
 }
 
 // Span is a range of offsets.
+//
+// Its JSON is stored in export manifests, so the keys must not change.
 type Span struct {
 	FirstOffset int64  `json:"first_offset"`
 	LastOffset  int64  `json:"last_offset"`

@@ -14,8 +14,8 @@ groups:
           description: "Check its power and its network. Its records stay on its card. On a site, the other gateways take over, and devices can use them."
 
       # From /metrics of `cistern fleet --serve`.
-      - alert: CisternGatewaySilent
-        expr: cistern_warning{code="GATEWAY_SILENT"} == 1
+      - alert: CisternGatewayUnresponsive
+        expr: cistern_warning{code="GATEWAY_UNRESPONSIVE"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -23,7 +23,7 @@ groups:
           description: "Check its power, its network and its uplink. Records that it has confirmed are on its flash, and reach the centre when it is back."
 
       - alert: CisternReportsUnreadable
-        expr: cistern_warning{code=~"CENTRE_UNREADABLE|REPORTS_UNREAD|REPORTS_BEHIND|REPORT_INVALID|WARNING_UNKNOWN"} == 1
+        expr: cistern_warning{code=~"UPSTREAM_UNREADABLE|REPORTS_UNREAD|REPORTS_BEHIND|REPORT_INVALID|WARNING_UNKNOWN"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:

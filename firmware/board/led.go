@@ -46,7 +46,7 @@ var patterns = [...]struct {
 	OK:           {"ok", []time.Duration{3*time.Second - short, short}},
 	NoUplink:     {"no uplink", []time.Duration{blink, pause}},
 	SiteProblem:  {"site", []time.Duration{blink, gap, blink, pause}},
-	DiskProblem:  {"card", []time.Duration{blink, gap, blink, gap, blink, pause}},
+	DiskProblem:  {"disk", []time.Duration{blink, gap, blink, gap, blink, pause}},
 	Failing:      {"failing", []time.Duration{short, short}},
 	ShuttingDown: {"shutting down", []time.Duration{time.Second, time.Second}},
 	SafeToCut:    {"safe to cut", []time.Duration{short, 5*time.Second - short}},

@@ -55,7 +55,7 @@ func TestReadReport(t *testing.T) {
 			"sys/block/mmcblk1/size":                 "0", // an empty slot
 		}, `{"model":"Raspberry Pi 3 Model B Rev 1.2","serial":"00000000a3b1c2d4",
 "temperatures":[{"zone":"thermal_zone0","type":"cpu-thermal","celsius":51.54}],
-"supply":{"under_voltage":true,"under_voltage_once":false},
+"supply":{"under_voltage":true,"under_voltage_since_start":false},
 "disks":[{"device":"mmcblk0","kind":"SD","bytes":15931539456,"cid":"035344534c31364780a1b2c3d4013800","name":"SL16G","serial":"0xa1b2c3d4",
 "write_protected":true,"bytes_written_since_boot":269021184}]}`},
 		"a Compute Module with an eMMC and an NVMe disk": {map[string]string{
@@ -70,7 +70,7 @@ func TestReadReport(t *testing.T) {
 			"sys/block/nvme0n1/size":                 "500118192",
 			"sys/block/nvme0n1/device/model":         "Raspberry Pi SSD 256GB       ",
 			"sys/block/nvme0n1/device/serial":        "RPI0123456789",
-		}, `{"supply":{"under_voltage":false,"under_voltage_once":false},
+		}, `{"supply":{"under_voltage":false,"under_voltage_since_start":false},
 "disks":[{"device":"mmcblk0","kind":"eMMC","bytes":31268536320,"life_used_a_percent":110,"life_used_b_percent":10,"pre_eol":"urgent",
 "bytes_written_since_boot":50567901184},
 {"device":"nvme0n1","kind":"other","bytes":256060514304,"name":"Raspberry Pi SSD 256GB","serial":"RPI0123456789","bytes_written_since_boot":0}]}`},

@@ -25,7 +25,7 @@ type Temperature struct {
 // Supply is the state of a Raspberry Pi's supply voltage.
 type Supply struct {
 	UnderVoltage     bool `json:"under_voltage"`
-	UnderVoltageOnce bool `json:"under_voltage_once"` // since the agent was started
+	UnderVoltageOnce bool `json:"under_voltage_since_start"` // since the agent was started
 }
 
 // Disk is a block device, usually the card.
@@ -49,7 +49,7 @@ type Disk struct {
 	// WrittenTotal is the total, and Recent has the bytes of the last one to two days of
 	// running. board.Wear.Count sets both.
 	WrittenTotal int64    `json:"bytes_written_counted,omitempty"`
-	Recent       *Written `json:"written_lately,omitempty"`
+	Recent       *Written `json:"recent_writes,omitempty"`
 }
 
 // Kinds of disks.

@@ -188,7 +188,7 @@ const (
 // Loss records that acknowledged records were, or may have been, lost. The site keeps it until an operator
 // dismisses it, so it outlives the disk and the gateway concerned.
 type Loss struct {
-	Cause   LossCause `json:"cause"`
+	Cause   LossCause `json:"reason"`
 	Gateway string    `json:"gateway"`
 	Store   string    `json:"-"`                // the disk, for LossDamaged and LossDropped
 	Stream  string    `json:"stream,omitempty"` // for LossUncleanElection

@@ -55,11 +55,11 @@ type Queue struct {
 // partitions.
 type Counts struct {
 	Parked     int64 `json:"batches_parked"`
-	Acked      int64 `json:"records_confirmed"`   // acknowledged because they were parked
-	HandedOver int64 `json:"batches_handed_over"` // sent from the parked log to the leader
+	Acked      int64 `json:"records_acked"`      // acknowledged because they were parked
+	HandedOver int64 `json:"batches_handed_off"` // sent from the parked log to the leader
 	Resent     int64 `json:"batches_resent"`
 	Renewed    int64 `json:"producers_renewed"` // new producer IDs issued because a leader forgot the old one
-	Rejected   int64 `json:"batches_refused"`   // completed with an error
+	Rejected   int64 `json:"batches_rejected"`  // completed with an error
 	Lost       int64 `json:"records_lost"`      // parked records that the disk has lost
 }
 

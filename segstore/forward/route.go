@@ -197,7 +197,7 @@ func (r *route) logChanges() {
 	if hasParked := pos < end; hasParked != r.hadParked {
 		r.hadParked = hasParked
 		if hasParked {
-			log.Warn("forward: parking records because the leader did not respond in time", "partition", r.id, "cause", r.q.lastErr)
+			log.Warn("forward: parking records because the leader did not respond in time", "partition", r.id, "reason", r.q.lastErr)
 		} else {
 			log.Info("forward: the leader has all parked records", "partition", r.id, "batches", c.HandedOver)
 		}

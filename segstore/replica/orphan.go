@@ -122,7 +122,7 @@ func (m *Manager) setAside(name string) error {
 	if err != nil || aside == "" {
 		return err
 	}
-	m.log.Warn("the site has a new stream of this name: the records of the old one are kept under another name, and drained from there", "stream", name, "kept_as", aside)
+	m.log.Warn("the site has a new stream of this name: the records of the old one are kept under another name, and drained from there", "stream", name, "renamed_to", aside)
 	m.exposeOrphans(aside)
 	return nil
 }
@@ -208,7 +208,7 @@ func (m *Manager) orphan(stream string, partitions []int32) error {
 		return err
 	}
 	m.exposeOrphans(name)
-	m.log.Warn("the site may lack acknowledged records that are here: these logs are orphaned, and will be drained", "stream", stream, "partitions", partitions, "kept_as", name)
+	m.log.Warn("the site may lack acknowledged records that are here: these logs are orphaned, and will be drained", "stream", stream, "partitions", partitions, "renamed_to", name)
 	return nil
 }
 

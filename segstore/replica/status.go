@@ -79,7 +79,7 @@ type Stats struct {
 	ISRChanges int64 `json:"isr_changes"`        // requested by this gateway
 	Elections  int64 `json:"elections"`          // won by this gateway
 	Broken     int64 `json:"partitions_stopped"` // because an invariant did not hold
-	Repaired   int64 `json:"mended_records"`     // lost by flash here, and fetched from another replica
+	Repaired   int64 `json:"records_repaired"`   // lost by flash here, and fetched from another replica
 	Scrubbed   int64 `json:"scrubbed_bytes"`     // of records read to check that flash still has them
 }
 

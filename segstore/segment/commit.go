@@ -47,7 +47,7 @@ const (
 
 // String returns the name that the inspector prints.
 func (t FrameType) String() string {
-	names := [...]string{1: "batch", 2: "truncate", 3: "state", 4: "snapshot", 5: "restart", 6: "drop"}
+	names := [...]string{1: "batch", 2: "truncate", 3: "state", 4: "snapshot", 5: "reset", 6: "drop"}
 	if int(t) < len(names) && names[t] != "" {
 		return names[t]
 	}

@@ -10,6 +10,8 @@ import (
 )
 
 // Change is a signed change of the settings, made without the site's document. It has no contents of files.
+//
+// Its JSON is signed and stored, so the keys must not change.
 type Change struct {
 	Site     string        `json:"site"`     // its name
 	Revision int64         `json:"revision"` // the time of the signature, in Unix seconds
@@ -84,10 +86,10 @@ type Outcome struct {
 
 // Values of Outcome.State.
 const (
-	OnTrial    = "on trial"
-	Kept       = "kept"
-	TakenBack  = "taken back"
-	NotAllowed = "refused"
+	OnTrial    = "rolling out"
+	Kept       = "committed"
+	TakenBack  = "rolled back"
+	NotAllowed = "rejected"
 )
 
 // Step is a call of siteconfig.Draft.Set or Unset. Its effect must be the same in all versions: gateways check a Derivation by repeating it.

@@ -19,6 +19,8 @@ import (
 )
 
 // Document has the settings of a site in one revision.
+//
+// Its JSON is signed and stored, so the keys must not change.
 type Document struct {
 	Site      string          `json:"site,omitempty"` // ID; "" for a gateway on its own
 	Revision  int64           `json:"revision"`       // begins with 1

@@ -17,6 +17,8 @@ const (
 )
 
 // Report is the state of one gateway. Each gateway writes its own to the site's table.
+//
+// Its JSON is stored in the site's table, so the keys and the values of Phase must not change.
 type Report struct {
 	Revision int64  `json:"revision"` // 0 for a gateway without settings of the site
 	Phase    Phase  `json:"phase"`
@@ -26,17 +28,19 @@ type Report struct {
 // Site is the content of the site's table.
 type Site struct {
 	ID        string    `json:"id,omitempty"` // "" for a gateway on its own
-	Confirmed *Document `json:"confirmed,omitempty"`
+	Confirmed *Document `json:"committed,omitempty"`
 	Proposed  *Document `json:"proposed,omitempty"` // newer than Confirmed, or nil
 	// Inherited is the site config that the answering gateway has from before its site, which has none yet. The first change starts
 	// from it, since that change replaces it.
 	Inherited *Document         `json:"inherited,omitempty"`
-	Canceled  Cancellation      `json:"cancelled,omitzero"`
+	Canceled  Cancellation      `json:"canceled,omitzero"`
 	Reports   map[string]Report `json:"reports"` // by the name of the gateway
 	Alive     []string          `json:"alive"`   // the gateways that are up
 }
 
 // Cancellation ends the trial of a revision, by an operator's order.
+//
+// Its JSON is stored in the site's table, so the keys must not change.
 type Cancellation struct {
 	Revision int64  `json:"revision"`
 	Reason   string `json:"reason,omitempty"`
@@ -172,6 +176,8 @@ func (s *Site) ReportOf(of *State, missing string) Report {
 }
 
 // State is what a gateway stores about the site's settings.
+//
+// Its JSON is stored in settings.json, so the keys must not change.
 type State struct {
 	Current  *Document  `json:"current,omitempty"` // the last confirmed document that works here; nil: none
 	Trial    *Document  `json:"trial,omitempty"`   // on trial instead of Current
@@ -180,6 +186,8 @@ type State struct {
 }
 
 // Rejection is the reason why a gateway has returned to its former settings.
+//
+// Its JSON is stored in settings.json, so the keys must not change.
 type Rejection struct {
 	Site      string `json:"site,omitempty"`
 	Revision  int64  `json:"revision"`

@@ -15,7 +15,7 @@ import (
 const (
 	Unset    = "unset"    // it shows a time before this program existed
 	Unsynced = "unsynced" // no time service has confirmed it, and no battery
-	Kept     = "kept"     // a clock with a battery, or the host of a virtual machine, has the same time
+	Kept     = "rtc"      // a clock with a battery, or the host of a virtual machine, has the same time
 	Synced   = "synced"   // a time service has confirmed it
 )
 

@@ -78,9 +78,9 @@ func (h *Heartbeat) feed(ctx context.Context, log *slog.Logger, interval time.Du
 		stuck := h.stuck()
 		switch {
 		case stuck != "" && before == "":
-			log.Error("a part is stuck: the watchdog is not fed until it goes on", "part", stuck)
+			log.Error("a part is stuck: the watchdog is not fed until it goes on", "component", stuck)
 		case stuck == "" && before != "":
-			log.Warn("no longer stuck", "part", before)
+			log.Warn("no longer stuck", "component", before)
 		}
 		before = stuck
 		if stuck != "" {

@@ -70,7 +70,7 @@ func (h *Host) Open(valid time.Duration) (Code, error) {
 		l.Close()
 		return Code{}, fmt.Errorf("%d invitations are open here: use one of them, ask another gateway, or restart this one", maxOpen)
 	}
-	h.Logger.Info("an invitation to the site is open", "for", valid.String())
+	h.Logger.Info("an invitation to the site is open", "ttl", valid.String())
 	expiry := time.AfterFunc(valid, func() { l.Close() })
 	go func() {
 		defer h.open.Add(-1)

@@ -156,7 +156,7 @@ func TestUplinkToAnotherCluster(t *testing.T) {
 		if id := second.drain(s, log.Fill(t, 5, 10)).sink.Uplink().ClusterID; id != "second" {
 			t.Errorf("got cluster %q, want second", id)
 		}
-		if !strings.Contains(logged.String(), "cluster_before=first") {
+		if !strings.Contains(logged.String(), "previous_cluster=first") {
 			t.Errorf("the log has no line about the new cluster: %s", logged.String())
 		}
 		first.expect("t", 0, log.Values()[:50])

@@ -146,7 +146,7 @@ func (s *Sink) create(ctx context.Context, state *topicState, name, stream strin
 		s.topics.mu.Lock()
 		state.created = true
 		s.topics.mu.Unlock()
-		s.cfg.Logger.Info("topic created upstream", "topic", name, "settings", applied)
+		s.cfg.Logger.Info("topic created upstream", "topic", name, "config", applied)
 	}
 	if err := s.createError(name, command, err); err != nil {
 		return nil, err

@@ -227,7 +227,7 @@ func (s *Server) watchLogins(ctx context.Context) {
 			if err := c.login.checkValid(s.cfg.Accounts); err != nil {
 				s.logins.Delete(c)
 				s.report(c, problem.AccessRevoked, who.user, "a Kafka client is disconnected, since "+err.Error())
-				s.cfg.Logger.Warn("kafka: client disconnected", "user", who.user, "remote", c.address(), "why", err)
+				s.cfg.Logger.Warn("kafka: client disconnected", "user", who.user, "remote", c.address(), "reason", err)
 				c.End()
 			}
 		}

@@ -25,7 +25,7 @@ func newCounters(set *metrics.Set) counters {
 	c := counters{
 		set:           set,
 		connects:      count("connects_total", "Kafka clients that have logged in, or need no login."),
-		rejected:      count("connects_refused_total", "Kafka clients that were refused, for any reason."),
+		rejected:      count("connects_rejected_total", "Kafka clients that were refused, for any reason."),
 		receivedBytes: count("received_bytes_total", "Bytes of requests from Kafka clients."),
 		fetchedBytes:  count("fetched_bytes_total", "Bytes of records for Kafka clients."),
 	}

@@ -43,7 +43,7 @@ func (c *Coordinator) makeRoom(ctx context.Context, epoch int32, writer quota.Pr
 			rank += math.MinInt64 / 2
 		}
 		claims = append(claims, quota.Claim{Principal: most, Name: nameOf(g.name), Size: g.size, Rank: rank, Evict: func() {
-			c.limiter.Warn("the table of offsets is full: a group of the holder with the most is deleted", incident.StateLost.Attr(), "group", nameOf(g.name), "holder", most)
+			c.limiter.Warn("the table of offsets is full: a group of the holder with the most is deleted", incident.StateLost.Attr(), "group", nameOf(g.name), "principal", most)
 			deletions = append(deletions, g.keys...)
 		}})
 	}

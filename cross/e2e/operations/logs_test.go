@@ -82,4 +82,4 @@ func (g *gateway) takeInventory() ([]status.Unproven, error) {
 }
 
 // keptAs finds the name of an orphaned stream in a gateway's log.
-var keptAs = regexp.MustCompile(`level=WARN .* kept_as=(\S+)`)
+var keptAs = regexp.MustCompile(`level=WARN .* renamed_to=(\S+)`)

@@ -28,8 +28,8 @@ func (b *tab) shoot(name string) {
 		return
 	}
 	for _, scheme := range []string{"dark", "light"} {
-		b.shootAt("verdicts/"+name+"-phone-"+scheme, scheme, 390, 844)
-		b.shootAt("verdicts/"+name+"-desk-"+scheme, scheme, 1280, 800)
+		b.shootAt("health/"+name+"-phone-"+scheme, scheme, 390, 844)
+		b.shootAt("health/"+name+"-desktop-"+scheme, scheme, 1280, 800)
 	}
 }
 

@@ -60,7 +60,7 @@ func startSite(t *testing.T) *site {
 // TestSite uses the page of a real site through its faults. Each has one verdict, on the page and in `cistern status`, and one box.
 func TestSite(t *testing.T) {
 	s := startSite(t)
-	s.awaitText("#way", "7 devices")
+	s.awaitText("#pipeline", "7 devices")
 	s.expect("healthy", "All is well. All messages are safe.", "", "")
 
 	s.do(chromedp.SendKeys(chromedp.CSS("#tail input"), "plant/#"), chromedp.Click(chromedp.CSS("#tail button")))
@@ -76,7 +76,7 @@ func TestSite(t *testing.T) {
 	}
 	s.awaitText("#problems .command", "cistern user add valve-3")
 	s.awaitText("#devices tbody tr", "refused")
-	s.expect("refused-device", "valve-3 is refused. Stored messages are safe.", "warning", "", "devices")
+	s.expect("device-rejected", "valve-3 is refused. Stored messages are safe.", "warning", "", "devices")
 	_, err := connect(t, s.Gateways[1], "valve-3", "secret")
 	rigtest.Must(t, err)
 	s.do(chromedp.SendKeys(chromedp.CSS("#devices input"), "valve"))
@@ -87,17 +87,17 @@ func TestSite(t *testing.T) {
 	t.Logf("figure: page: a killed gateway is shown: %s, goal 3s", s.awaitText("#gateways tbody", "down").Round(time.Millisecond))
 	s.awaitText("#problems", "Replicas are out of sync: ")
 	s.awaitText("#devices", "No answer from gateway-3")
-	s.expect("dead-gateway", "gateway-3 is down. Nothing is lost.", "warning", "gateway-3", "gateways")
+	s.expect("gateway-down", "gateway-3 is down. Nothing is lost.", "warning", "gateway-3", "gateways")
 	rigtest.Must(t, s.Gateways[2].Start(t.Context()))
 	rigtest.Must(t, s.AwaitInSync(t.Context()))
 
 	s.Uplink.Cut()
-	s.expect("uplink-down", "The centre can't be reached. Nothing is lost.", "warning", "", "out", "centre")
+	s.expect("uplink-down", "The centre can't be reached. Nothing is lost.", "warning", "", "out", "upstream")
 
 	s.sendsPictures.Store(true)
 	s.awaitText("#gateways tbody", "error")
 	s.await(`document.querySelector("h1").innerText.match(/^The card is full.*\. New messages are refused\.$/)`)
-	s.shoot("full-card")
+	s.shoot("disk-full")
 	s.check()
 
 	s.Gateway.Kill()
@@ -110,7 +110,7 @@ const overview = `[
 	document.querySelector("h1").innerText, document.title, document.querySelector("[rel=icon]").getAttribute("href"),
 	[...document.querySelectorAll("#problems > li")].map(e => e.dataset.severity),
 	[...document.querySelectorAll("#gateways .state:not([data-severity=''])")].map(e => e.closest("tr").firstElementChild.innerText),
-	[...document.querySelectorAll("#way > :not([data-severity=''])")].map(e => e.dataset.stage),
+	[...document.querySelectorAll("#pipeline > :not([data-severity=''])")].map(e => e.dataset.stage),
 ].join("\n")`
 
 // expect waits for a verdict with its severity, and takes screenshots. No gateways and stages but the named ones may be marked.
@@ -118,7 +118,7 @@ func (s *site) expect(name, summary, severity, gateway string, stages ...string)
 	s.t.Helper()
 	icon := "icon-" + severity + ".svg"
 	if severity == "" {
-		icon = "icon-well.svg"
+		icon = "icon-healthy.svg"
 	}
 	s.await(fmt.Sprintf("%s === %q", overview, strings.Join([]string{summary, summary + " · default", icon, severity, gateway, strings.Join(stages, ",")}, "\n")))
 	s.shoot(name)

@@ -52,7 +52,7 @@ func openURL(t *testing.T, url string) *tab {
 	call(b, log.Enable, cdp.Empty{})
 	b.show("light", 1280, 900)
 	b.do(chromedp.Navigate(url))
-	b.await(`document.querySelector("#way").checkVisibility()`)
+	b.await(`document.querySelector("#pipeline").checkVisibility()`)
 	return b
 }
 

@@ -41,7 +41,7 @@ const (
 
 // omitted lists the attributes that appear only in the log. The status is shown to users who are not allowed
 // to see device names and topics, and a stack trace is too long for it.
-var omitted = []string{key, "client", "group", "holder", "message", "stack"}
+var omitted = []string{key, "client", "group", "message", "principal", "stack"}
 
 // Attr returns the attribute that marks a log message as an incident. The message must be logged at level
 // Warn or Error.

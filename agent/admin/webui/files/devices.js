@@ -34,14 +34,14 @@ async function search() {
   }
 }
 
-function show({devices, total, unasked}, wanted) {
+function show({devices, total, unreachable}, wanted) {
   const shown = showsAll ? devices : devices.slice(0, rowsMax)
   list(section.querySelector('tbody'), shown, d => `${d.client} ${d.gateway} ${d.user} ${d.address}`, 'device-row', (row, d) => {
-    field(row, 'state').dataset.severity = d.refused ? 'warning' : d.connected ? '' : 'info'
+    field(row, 'state').dataset.severity = d.rejected ? 'warning' : d.connected ? '' : 'info'
     fill(row, {
       client: d.client || '(no client id)',
-      state: d.connected ? 'connected' : d.refused ? 'refused' : 'away',
-      refused: d.refused && (d.refused_count > 1 ? `${d.refused}, ${human.plural(d.refused_count, 'time')}` : d.refused),
+      state: d.connected ? 'connected' : d.rejected ? 'refused' : 'away',
+      rejected: d.rejected && (d.rejected_count > 1 ? `${d.rejected}, ${human.plural(d.rejected_count, 'time')}` : d.rejected),
       gateway: d.gateway ?? '-',
       user: d.user ?? '-',
       address: d.address ?? '-',
@@ -54,6 +54,6 @@ function show({devices, total, unasked}, wanted) {
   showText(more, devices.length > shown.length && `Show ${total > devices.length ? 'the first' : 'all'} ${human.count(devices.length)}`)
   showText(field(section, 'note'), [
     !devices.length && `No ${wanted ? 'such ' : ''}device is connected, is refused, or has a session.`,
-    unasked && `No answer from ${unasked.join(', ')}: devices there are not listed.`,
+    unreachable && `No answer from ${unreachable.join(', ')}: devices there are not listed.`,
   ].filter(Boolean).join(' '))
 }

@@ -29,8 +29,8 @@ async function order(o) {
   pause.disabled = resume.disabled = true
   let problem
   try {
-    const {elsewhere} = await post('drain/pause', o)
-    const failed = elsewhere.filter(p => p.error).map(p => `${p.partition} on ${p.gateway} (${p.error})`)
+    const response = await post('drain/pause', o)
+    const failed = response.failed.filter(p => p.error).map(p => `${p.partition} on ${p.gateway} (${p.error})`)
     if (failed.length) problem = `Not ${o.on ? 'paused' : 'resumed'}: ${failed.join(', ')}`
   } catch (error) {
     problem = error.message

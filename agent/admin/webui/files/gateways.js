@@ -34,7 +34,7 @@ export function showSites(view) {
     field(row, 'state').dataset.severity = s.summary.severity ?? ''
     fill(row, {
       name: s.name,
-      state: s.summary.well ? 'ok' : s.summary.text,
+      state: s.summary.healthy ? 'ok' : s.summary.text,
       gateways: s.alive < s.gateways ? `${s.alive} of ${s.gateways}` : s.gateways,
       devices: s.alive ? human.count(s.devices) : '-',
       received: s.alive ? human.rate(s.rates.received) : '-',

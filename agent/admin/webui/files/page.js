@@ -42,7 +42,7 @@ function show(view) {
   setText(page('site'), view.site ?? 'all sites')
   page('all-sites').hidden = Boolean(view.gateway || !view.site)
   showText(page('reported-by'), view.reported_by && `Reported by ${view.reported_by}.`)
-  showWay(view)
+  showPipeline(view)
   showProblems(view)
   showSites(view)
   showGateways(view)
@@ -70,15 +70,15 @@ function showVerdict() {
   fill(page('summary'), {cause, effect})
   page('summary').dataset.severity = verdict.severity ?? ''
   setText(document.querySelector('title'), `${verdict.text} · ${latest?.site ?? 'Cistern'}`)
-  const icon = document.querySelector('[rel=icon]'), file = `icon-${verdict.severity ?? 'well'}.svg`
+  const icon = document.querySelector('[rel=icon]'), file = `icon-${verdict.severity ?? 'healthy'}.svg`
   if (icon.getAttribute('href') !== file) icon.href = file
 }
 
-function showWay(view) {
-  page('way').hidden = !view.total.gateways
-  showText(page('buffer'), view.way.buffer)
-  for (const item of page('way').children) {
-    const stage = view.way[item.dataset.stage]
+function showPipeline(view) {
+  page('pipeline').hidden = !view.total.gateways
+  showText(page('buffer'), view.pipeline.buffer)
+  for (const item of page('pipeline').children) {
+    const stage = view.pipeline[item.dataset.stage]
     item.dataset.severity = stage.severity ?? ''
     setText(item.firstElementChild, stage.text)
     if (stage.note) setText(item.lastElementChild, stage.note)

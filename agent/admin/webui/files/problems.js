@@ -21,11 +21,11 @@ function showProblem(item, problem) {
   fill(item, {headline: headline(problem), age: problem.seconds < 0 ? '' : `for ${human.seconds(problem.seconds)}`})
   const consequences = problem.consequences ?? []
   list(item.querySelector('.consequences'), consequences, c => c.code, 'line', (line, c) => setProse(line, consequenceText(c)))
-  const facts = item.querySelector('.facts'), [first, ...more] = [...problem.facts, ...consequences.filter(c => !isShort(c)).flatMap(c => c.facts)]
-  facts.hidden = !first
-  setProse(facts.firstElementChild, first ?? '')
-  list(facts.lastElementChild, more, (_, i) => i, 'line', setProse)
-  setProse(field(item, 'advice'), problem.advice)
+  const details = item.querySelector('.details'), [first, ...more] = [...problem.details, ...consequences.filter(c => !isShort(c)).flatMap(c => c.details)]
+  details.hidden = !first
+  setProse(details.firstElementChild, first ?? '')
+  list(details.lastElementChild, more, (_, i) => i, 'line', setProse)
+  setProse(field(item, 'hint'), problem.hint)
   const command = field(item, 'command')
   setText(command, problem.command)
   command.parentElement.hidden = !problem.command
@@ -38,14 +38,14 @@ function headline({headline, title}) {
 }
 
 // isShort reports whether the facts of a consequence fit into its line. Others are at the end of the box.
-function isShort({facts}) {
-  return facts.length === 1 && facts[0].length <= 80
+function isShort({details}) {
+  return details.length === 1 && details[0].length <= 80
 }
 
 // consequenceText has the cure only for an error. Otherwise that of the cause is enough.
 function consequenceText(problem) {
-  const {facts, severity, advice} = problem
-  return `${headline(problem)}${isShort(problem) ? `: ${facts[0]}` : ''}. ${severity === 'error' ? advice : ''}`
+  const {details, severity, hint} = problem
+  return `${headline(problem)}${isShort(problem) ? `: ${details[0]}` : ''}. ${severity === 'error' ? hint : ''}`
 }
 
 // copy puts a command on the clipboard. Browsers allow that only with HTTPS, or at localhost. Elsewhere it selects the command.
