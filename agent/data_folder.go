@@ -83,7 +83,7 @@ func (a *Agent) checkDataDir() error {
 		return nil
 	}
 	if process.IsService() {
-		return &config.StartError{Key: "data in [gateway]", Err: fmt.Errorf("%s is in memory, on %s: a power cut would delete confirmed records", data, kind), Hint: api.DataInMemory.Warning().Advice}
+		return &config.StartError{Key: "data in [gateway]", Err: fmt.Errorf("%s is in memory, on %s: a power cut would delete confirmed records", data, kind), Hint: api.DataInMemory.Warning().Hint}
 	}
 	a.health.Set(api.DataInMemory, "%s is on %s", data, kind)
 	return nil

@@ -27,10 +27,10 @@ func (a *Agent) dismiss(ctx context.Context, r api.DismissRequest) (api.DismissR
 			others = append(others, m.Name)
 		}
 	}
-	ask := func(c *api.Client) (api.DismissResponse, error) { return api.DismissHere.Send(ctx, c, r) }
+	ask := func(c *api.Client) (api.DismissResponse, error) { return api.DismissLocal.Send(ctx, c, r) }
 	for _, reply := range api.Ask(a.site, others, ask) {
 		if reply.Err != nil {
-			response.Missed = append(response.Missed, fmt.Sprintf("%s (%v)", reply.Gateway, reply.Err))
+			response.Failed = append(response.Failed, fmt.Sprintf("%s (%v)", reply.Gateway, reply.Err))
 		}
 		for _, w := range reply.Response.Warnings {
 			if !slices.ContainsFunc(response.Warnings, func(known api.ActiveWarning) bool { return known.Code == w.Code }) {
@@ -44,7 +44,7 @@ func (a *Agent) dismiss(ctx context.Context, r api.DismissRequest) (api.DismissR
 	return response, a.site.DismissLosses(ctx)
 }
 
-// dismissHere carries out status.DismissHere.
+// dismissHere carries out status.DismissLocal.
 func (a *Agent) dismissHere(_ context.Context, r api.DismissRequest) (response api.DismissResponse, err error) {
 	response.Warnings = slices.DeleteFunc(a.reporter.Status().Health, func(w api.ActiveWarning) bool { return !w.Code.IsDismissible() })
 	if r.DryRun {

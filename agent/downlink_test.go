@@ -599,7 +599,7 @@ func TestTwoSitesWithOneName(t *testing.T) {
 	await.True(t, func() bool {
 		n++
 		s.store("press/set", fmt.Sprint(n))
-		return first.downlink.Status().HasNamesake || second.downlink.Status().HasNamesake
+		return first.downlink.Status().NameConflict || second.downlink.Status().NameConflict
 	}, "a gateway to notice the other one")
 	await.True(t, func() bool {
 		return first.hasWarning(api.CommandsShared) || second.hasWarning(api.CommandsShared)

@@ -138,7 +138,7 @@ func TestUpstreamIsAlsoSource(t *testing.T) {
 			device.publish("x", "x")
 			upstream.publish("open", "x")
 			a.awaitSource(t, func(s *api.Source) bool {
-				return s.Returned == c.returned && s.Committed == int64(len(strings.Fields(c.onSite))-2)
+				return s.LoopedBack == c.returned && s.Committed == int64(len(strings.Fields(c.onSite))-2)
 			})
 			device.publish("end")
 			if got := upstream.until("end"); got != c.atUpstream {

@@ -193,7 +193,7 @@ func TestIncidentOutlastsRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	restart(stop)
-	if d := a.Status(); !d.Summary.IsWell {
+	if d := a.Status(); !d.Summary.Healthy {
 		t.Errorf("after the dismissal and a restart: got %q", d.Summary.Text)
 	}
 }

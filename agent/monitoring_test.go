@@ -150,7 +150,7 @@ func TestWarningRules(t *testing.T) {
         annotations:
           summary: %q
           description: %q
-`, name, w.Code, wait, severity, "{{ $labels.instance }}: "+w.Title, w.Advice+" `cistern status` has the details.")
+`, name, w.Code, wait, severity, "{{ $labels.instance }}: "+w.Title, w.Hint+" `cistern status` has the details.")
 	}
 	compareGenerated(t, "../docs/monitoring/alerts.yml", "  - name: cistern-warnings\n    rules:", rules.String())
 }

@@ -190,7 +190,7 @@ func (a *Agent) openStatus() error {
 	api.ForgetDevice.Handle(s, a.forgetDevice)
 	a.handleUsers(s)
 	api.Dismiss.Handle(s, a.dismiss)
-	api.DismissHere.Handle(s, a.dismissHere)
+	api.DismissLocal.Handle(s, a.dismissHere)
 	a.upstream.HandleOrders(s)
 	if a.hasPeers() {
 		a.site.HandleOrders(s)

@@ -78,7 +78,7 @@ func TestReplacedTimestampWarning(t *testing.T) {
 	a = New(a.config, "test", testLog(t))
 	run(t, a)
 	a.awaitMQTT(t)
-	if d := a.Status(); d.Summary.IsWell || d.Restamped.Streams["mqtt"] != 1 {
+	if d := a.Status(); d.Summary.Healthy || d.Restamped.Streams["mqtt"] != 1 {
 		t.Errorf("after a restart: got %q with %+v, want a warning about 1 record", d.Summary.Text, d.Restamped)
 	}
 	_, err := a.dismiss(t.Context(), api.DismissRequest{})

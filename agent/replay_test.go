@@ -121,7 +121,7 @@ func TestReplayOnSite(t *testing.T) {
 			interrupt()
 		}
 	})
-	wantProgress := status.Progress{Records: 16, Backlog: 1, Waiting: got.Waiting, Problems: []string{"gateway g1 has not finished its partitions: the gateway is stopping"}}
+	wantProgress := status.Progress{Records: 16, Backlog: 1, WaitReason: got.WaitReason, Problems: []string{"gateway g1 has not finished its partitions: the gateway is stopping"}}
 	if err == nil || !reflect.DeepEqual(got.Progress, wantProgress) {
 		t.Errorf("interrupted replay: got %+v, %v; want %+v and an error", got.Progress, err, wantProgress)
 	}
@@ -155,8 +155,8 @@ func TestReplayEndsAfterTakeover(t *testing.T) {
 	var got api.ReplayProgress
 	waiting := ""
 	err := api.NewClient(g0.status.Socket).Replay(await.Context(t), api.ReplayRequest{}, func(p api.ReplayProgress) {
-		if got = p; !p.Searching && p.Waiting != "" && waiting == "" {
-			waiting = p.Waiting
+		if got = p; !p.Searching && p.WaitReason != "" && waiting == "" {
+			waiting = p.WaitReason
 			uplinks[1].Close()
 			uplinks[1].network.Cut()
 			pause(false)

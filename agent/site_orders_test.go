@@ -122,7 +122,7 @@ func TestPauseOnSite(t *testing.T) {
 	order := func(a *Agent, on bool) {
 		t.Helper()
 		response, err := a.upstream.PauseDrain(t.Context(), api.PauseOrder{Partition: api.AllPartitions, On: on})
-		if got := fmt.Sprint(response.Done); err != nil || got != "[mqtt/0 mqtt/1 mqtt/2 mqtt/3]" || len(response.Elsewhere) > 0 {
+		if got := fmt.Sprint(response.Done); err != nil || got != "[mqtt/0 mqtt/1 mqtt/2 mqtt/3]" || len(response.Failed) > 0 {
 			t.Fatalf("pause %v at %s: got %+v, %v; want all partitions of mqtt", on, a.config.Gateway.Name, response, err)
 		}
 	}

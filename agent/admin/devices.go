@@ -15,11 +15,11 @@ func mergeDevices(replies []api.Reply[*api.DeviceList]) *api.DeviceList {
 	all, away, present := &api.DeviceList{Devices: []api.Device{}}, map[key]api.Device{}, map[key]bool{}
 	for _, r := range replies {
 		if r.Err != nil || r.Response == nil {
-			all.Unasked = append(all.Unasked, r.Gateway)
+			all.Unreachable = append(all.Unreachable, r.Gateway)
 			continue
 		}
-		all.Total += r.Response.Total - r.Response.Away
-		all.Away = max(all.Away, r.Response.Away)
+		all.Total += r.Response.Total - r.Response.Offline
+		all.Offline = max(all.Offline, r.Response.Offline)
 		for _, d := range r.Response.Devices {
 			if k := (key{d.Client, d.User}); !d.IsAway() {
 				d.Gateway, present[k] = r.Gateway, true
@@ -29,11 +29,11 @@ func mergeDevices(replies []api.Reply[*api.DeviceList]) *api.DeviceList {
 			}
 		}
 	}
-	all.Total += all.Away
+	all.Total += all.Offline
 	maps.DeleteFunc(away, func(k key, _ api.Device) bool { return present[k] })
 	all.Devices = slices.AppendSeq(all.Devices, maps.Values(away))
 	if len(all.Devices) < api.MaxDevices { // no list was cut
-		all.Total, all.Away = len(all.Devices), len(away)
+		all.Total, all.Offline = len(all.Devices), len(away)
 	}
 	all.Sort()
 	return all

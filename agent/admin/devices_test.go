@@ -22,7 +22,7 @@ func TestMergeDevices(t *testing.T) {
 		{Gateway: "b", Response: list([]problem.Problem{{Kind: problem.DevicesRejected, Client: "refused", Reason: "wrong password", Count: 1}}, away, rejected)},
 		{Gateway: "c", Err: api.ErrUnreachable},
 	})
-	got := fmt.Sprint(l.Total, l.Unasked)
+	got := fmt.Sprint(l.Total, l.Unreachable)
 	for _, d := range l.Devices {
 		got += " " + d.Client + "@" + d.Gateway
 	}
@@ -33,10 +33,10 @@ func TestMergeDevices(t *testing.T) {
 
 // A client that uses the id of another user doesn't hide that user's session.
 func TestMergeDevicesOfTwoUsers(t *testing.T) {
-	l := mergeDevices([]api.Reply[*api.DeviceList]{{Gateway: "a", Response: &api.DeviceList{Total: 2, Away: 1, Devices: []api.Device{
+	l := mergeDevices([]api.Reply[*api.DeviceList]{{Gateway: "a", Response: &api.DeviceList{Total: 2, Offline: 1, Devices: []api.Device{
 		{Device: status.Device{Client: "plc", User: "plant"}}, {Device: status.Device{Client: "plc", User: "display", Connected: true}},
 	}}}})
-	if l.Total != 2 || l.Away != 1 {
+	if l.Total != 2 || l.Offline != 1 {
 		t.Errorf("got %+v, want both users", l)
 	}
 }

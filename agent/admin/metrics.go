@@ -92,7 +92,7 @@ func (e *exposition) gateway(d *api.Document) {
 	e.Add("cistern_storage_repacked_segments_total", "Journal segments that were repacked.", s.RepackedSegments)
 	e.Add("cistern_write_budget_bytes", "Bytes the journal may write in a day; 0 without a budget.", s.DailyWriteBudget)
 	e.Add("cistern_write_allowance_bytes", "Bytes the journal may write before confirmations wait for the write budget.", s.WriteAllowance)
-	e.Add("cistern_write_budget_throttled", "1 if confirmations waited for the write budget in the last minute.", s.WaitsForBudget)
+	e.Add("cistern_write_budget_throttled", "1 if confirmations waited for the write budget in the last minute.", s.WriteBudgetThrottled)
 	e.Add("cistern_possible_duplicate_records", "Records that may have arrived upstream twice or out of order, since the last `cistern dismiss`.", d.Unproven.Records())
 	e.Add("cistern_mqtt_connections", "Open connections of MQTT clients.", d.MQTT.Clients)
 	if d.Kafka != nil {
@@ -106,7 +106,7 @@ func (e *exposition) uplink(u *status.Uplink) {
 	e.Add("cistern_uplink_round_trip_seconds", "Time that a small request to the upstream took when the uplink connected; 0 if not known.", u.RoundTripSeconds)
 	e.Add("cistern_drained_records_total", "Records the centre has acknowledged.", u.Records)
 	e.Add("cistern_drained_bytes_total", "Stored bytes the centre has acknowledged.", u.Bytes)
-	e.Add("cistern_uplink_resent_records_total", "Records sent again although the upstream MQTT broker may already have had them.", u.Repeated)
+	e.Add("cistern_uplink_resent_records_total", "Records sent again although the upstream MQTT broker may already have had them.", u.Resent)
 	e.Add("cistern_uplink_reordered_records_total", "Records that the upstream MQTT broker accepted ahead of an earlier one of their topic.", u.Reordered)
 	e.Add("cistern_uplink_expired_records_total", "Records that a bridge has not sent, since their message expiry interval was over.", u.Expired)
 	if u.Kind != "" {
@@ -124,7 +124,7 @@ func (e *exposition) sources(all []api.Source) {
 	for _, s := range all {
 		e.Add("cistern_source_connected", "1 while the external broker is connected.", s.Connected, "url", s.URL)
 		e.Add("cistern_source_messages_total", "Messages read from the external broker.", s.Committed, "url", s.URL)
-		e.Add("cistern_source_looped_back_total", "The site's own records that came back from the external broker, and were not stored again.", s.Returned, "url", s.URL)
+		e.Add("cistern_source_looped_back_total", "The site's own records that came back from the external broker, and were not stored again.", s.LoopedBack, "url", s.URL)
 		const lost, help = "cistern_source_lost_total", "Messages of the external broker that never became records."
 		e.Add(lost, help, s.Rejected, "url", s.URL, "reason", "rejected")
 		e.Add(lost, help, s.DroppedQoS0, "url", s.URL, "reason", "qos0")
@@ -203,7 +203,7 @@ func (e *exposition) replication(r *api.Replication, labels []string) {
 
 func (e *exposition) parked(p *api.Parked, labels ...string) {
 	e.Add("cistern_parked_records", "Confirmed records that wait on this gateway's flash for their leader.", p.Records, labels...)
-	e.Add("cistern_parked_unacked_records", "Records in this gateway's memory that are not confirmed to their devices yet.", p.Held, labels...)
+	e.Add("cistern_parked_unacked_records", "Records in this gateway's memory that are not confirmed to their devices yet.", p.Unacked, labels...)
 	e.Add("cistern_parked_oldest_age_seconds", "Age of the oldest record that waits for its leader; -1 if no record waits.", p.OldestSeconds, labels...)
 }
 
@@ -226,7 +226,7 @@ func (e *exposition) site(s *api.Site) {
 	e.Add("cistern_scrubbed_bytes_total", "Bytes of records that were read only to check the flash.", s.Scrubbed)
 	e.Add("cistern_repair_pending_ranges", "Ranges of records that flash lost here and that are not restored yet.", len(s.Repairing))
 	e.Add("cistern_batches_parked_total", "Batches stored on this gateway's flash because their leader did not take them.", s.Parking.Parked)
-	e.Add("cistern_batches_handed_off_total", "Parked batches that their leader has taken.", s.Parking.HandedOver)
+	e.Add("cistern_batches_handed_off_total", "Parked batches that their leader has taken.", s.Parking.HandedOff)
 	e.Add("cistern_batches_resent_total", "Batches that were sent to a leader again after an error.", s.Parking.Resent)
 	e.Add("cistern_parked_lost_records_total", "Parked records that flash lost.", s.Parking.Lost)
 }
@@ -255,7 +255,7 @@ func (e *exposition) board(b *api.Board) {
 	}
 	if s := b.Supply; s != nil {
 		e.Add("cistern_board_under_voltage", "1 while the supply voltage is too low.", s.UnderVoltage)
-		e.Add("cistern_board_under_voltage_since_start", "1 if the supply voltage was too low at any time since the gateway started.", s.UnderVoltageOnce)
+		e.Add("cistern_board_under_voltage_since_start", "1 if the supply voltage was too low at any time since the gateway started.", s.UnderVoltageSinceStart)
 	}
 	e.Add("cistern_board_problems", "Number of configured parts of the board that don't work.", len(b.Problems))
 	if p := b.PowerFail; p != nil {

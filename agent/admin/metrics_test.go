@@ -14,7 +14,7 @@ func TestBoardMetrics(t *testing.T) {
 	d := &api.Document{Board: &api.Board{
 		Report: hardware.Report{
 			Temperatures: []hardware.Temperature{{Zone: "thermal_zone0", Type: "cpu-thermal", Celsius: 48.5}},
-			Supply:       &hardware.Supply{UnderVoltageOnce: true},
+			Supply:       &hardware.Supply{UnderVoltageSinceStart: true},
 			Disks: []hardware.Disk{
 				{Device: "mmcblk0", Kind: hardware.EMMC, CID: "150100", LifeA: 10, LifeB: 20, PreEOL: hardware.PreEOLNormal, BytesWritten: 512, WrittenTotal: 4096,
 					Recent: &hardware.Written{Seconds: 12 * 3600, Bytes: 1000}},
@@ -67,7 +67,7 @@ func expectMetrics(t *testing.T, metrics string, lines ...string) {
 
 func TestSiteMetrics(t *testing.T) {
 	d := apitest.SiteDocument()
-	d.Streams[0].Parked = &api.Parked{Records: 30, Bytes: 300, Held: 7, OldestSeconds: 1.5, Reason: ""}
+	d.Streams[0].Parked = &api.Parked{Records: 30, Bytes: 300, Unacked: 7, OldestSeconds: 1.5, Reason: ""}
 	expectMetrics(t, metricsOf(t, d),
 		`cistern_site_members{state="alive"} 2`, `cistern_site_members{state="dead"} 1`, `cistern_site_members{state="suspect"} 0`,
 		`cistern_site_quorum 1`, `cistern_site_quorum_term 7`, `cistern_site_fenced 0`, `cistern_gossip_health_score 2`,

@@ -33,8 +33,8 @@ func roundTrip[Request, Response any](t *testing.T, o api.Order[Request, Respons
 }
 
 func TestOrders(t *testing.T) {
-	want := api.ElectResponse{Leader: "b", GivenUp: "from 17 on", Reason: "b has the most complete log"}
-	if got := roundTrip(t, api.Elect, api.ElectOrder{Stream: "mqtt", Partition: 3, To: "b", Unclean: true, Try: true}, want); got != want {
+	want := api.ElectResponse{Leader: "b", Discarded: "from 17 on", Reason: "b has the most complete log"}
+	if got := roundTrip(t, api.Elect, api.ElectOrder{Stream: "mqtt", Partition: 3, To: "b", Unclean: true, DryRun: true}, want); got != want {
 		t.Errorf("elect: got %+v, want %+v", got, want)
 	}
 	roundTrip(t, api.GetLogins, api.UserQuery{User: "anna"}, nil) // GET with a body
@@ -50,12 +50,12 @@ func TestOrders(t *testing.T) {
 	await.NoError(t, api.ConfirmSettings.Send(t.Context(), api.NewClient(s.Socket), large))
 
 	paused := roundTrip(t, api.PauseDrain, api.PauseOrder{Stream: "mqtt", Partition: api.AllPartitions, On: true},
-		api.PauseResponse{Elsewhere: []api.DrainedAt{{Partition: "mqtt/1", Gateway: "b", Error: "it is stopping"}, {Partition: "mqtt/2"}}})
-	if got := fmt.Sprint(paused.Elsewhere); got != "[mqtt/1 is drained by b mqtt/2 is drained by no gateway now]" {
+		api.PauseResponse{Failed: []api.DrainedAt{{Partition: "mqtt/1", Gateway: "b", Error: "it is stopping"}, {Partition: "mqtt/2"}}})
+	if got := fmt.Sprint(paused.Failed); got != "[mqtt/1 is drained by b mqtt/2 is drained by no gateway now]" {
 		t.Errorf("partitions of other gateways: got %s", got)
 	}
 	retried := roundTrip(t, api.RetryDrain, api.RetryOrder{}, api.RetryResponse{})
-	if paused.Done == nil || retried.Done == nil || retried.Elsewhere == nil {
+	if paused.Done == nil || retried.Done == nil || retried.Failed == nil {
 		t.Errorf("got null in %#v or %#v; want empty lists", paused, retried)
 	}
 }

@@ -16,10 +16,10 @@ const MaxDevices = 1000
 // DeviceList has the MQTT clients of one gateway, or of all of a site: the connected ones, those with a session that are connected
 // to no gateway of the site, and those that are refused.
 type DeviceList struct {
-	Devices []Device `json:"devices"`               // refused ones first, then by client id; MaxDevices at most
-	Total   int      `json:"total"`                 // number of devices that match the filter
-	Away    int      `json:"offline"`               // of these, the ones that only have a session
-	Unasked []string `json:"unreachable,omitempty"` // gateways that do not answer; their devices are missing
+	Devices     []Device `json:"devices"`               // refused ones first, then by client id; MaxDevices at most
+	Total       int      `json:"total"`                 // number of devices that match the filter
+	Offline     int      `json:"offline"`               // of these, the ones that only have a session
+	Unreachable []string `json:"unreachable,omitempty"` // gateways that do not answer; their devices are missing
 }
 
 // Device is one MQTT client.
@@ -42,7 +42,7 @@ func (l *DeviceList) Sort() {
 }
 
 // Devices returns the MQTT clients that match a filter: see health.ListDevices. They are those of the whole site, unless the client is
-// from Of. A gateway that does not respond is no error: see DeviceList.Unasked. The errors are those of any [Client] request.
+// from Of. A gateway that does not respond is no error: see DeviceList.Unreachable. The errors are those of any [Client] request.
 func (c *Client) Devices(ctx context.Context, filter string) (*DeviceList, error) {
 	return read[*DeviceList](ctx, c, "/devices", url.Values{"filter": {filter}, "site": {strconv.FormatBool(c.of == "")}})
 }

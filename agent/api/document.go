@@ -29,9 +29,9 @@ type Document struct {
 	Board   *Board          `json:"board,omitempty"` // nil until the first inspection
 	Site    *Site           `json:"site,omitempty"`  // nil for a gateway on its own
 
-	Downlink *status.Downlink `json:"downlink,omitempty"`    // nil without [downlink]
-	Settings *SettingsState   `json:"site_config,omitempty"` // nil if the site has no settings of its own
-	DLQ      *DLQ             `json:"dlq,omitempty"`         // nil if the quarantine is empty
+	Downlink   *status.Downlink `json:"downlink,omitempty"`    // nil without [downlink]
+	SiteConfig *SettingsState   `json:"site_config,omitempty"` // nil if the site has no settings of its own
+	DLQ        *DLQ             `json:"dlq,omitempty"`         // nil if the quarantine is empty
 
 	Unproven status.UnprovenList `json:"possible_duplicates,omitzero"` // records that may have arrived twice, or after newer ones
 
@@ -48,8 +48,8 @@ type Document struct {
 // Summary is the verdict: the worst problem, and what it means for messages.
 type Summary struct {
 	Text     string   `json:"text"`               // such as "gateway-3 is down. Nothing is lost."
-	Severity Severity `json:"severity,omitempty"` // Warn or Failing; "" if IsWell
-	IsWell   bool     `json:"healthy"`            // the operator has nothing to do
+	Severity Severity `json:"severity,omitempty"` // Warn or Failing; "" if Healthy
+	Healthy  bool     `json:"healthy"`            // the operator has nothing to do
 }
 
 // Gateway identifies the gateway that made the Document.
@@ -145,13 +145,13 @@ type MQTT struct {
 	Listeners []Listener `json:"listeners"`
 	Clients   int64      `json:"clients"`
 	Received  int64      `json:"messages_received"`
-	Confirmed int64      `json:"messages_acked"`
+	Acked     int64      `json:"messages_acked"`
 	Rejected  int64      `json:"messages_rejected"`  // for good, since they can't be stored
 	Lost      int64      `json:"messages_qos0_lost"` // QoS 0 messages that could not be stored at that moment
 
 	ReceivedPerSecond float64 `json:"received_per_second"` // from devices and external brokers, in the last 30 seconds
 
-	RejectedKept     int64             `json:"rejected_stored"` // messages in this gateway's stream cistern.refused
+	RejectedStored   int64             `json:"rejected_stored"` // messages in this gateway's stream cistern.refused
 	ConnectsRejected int64             `json:"connects_rejected"`
 	Problems         []problem.Problem `json:"problems,omitempty"` // devices and messages that are refused now, with the reason
 }
@@ -204,10 +204,10 @@ func (d *Document) BacklogTotal() Backlog {
 
 // SettingsState is the part of a status about the site's settings.
 type SettingsState struct {
-	Revision  int64                 `json:"revision"`            // in effect on this gateway; 0 for none
-	Trial     bool                  `json:"rolling_out"`         // it is not confirmed yet
-	Inherited bool                  `json:"inherited,omitempty"` // it is from before the site, and the other gateways lack it
-	Ignored   []string              `json:"ignored,omitempty"`   // options in it that this version does not know
-	Rejected  *configdata.Rejection `json:"rejected,omitempty"`
-	Changes   []configdata.Outcome  `json:"changes,omitempty"` // the last one through the centre that came on trial, and a later one that was refused
+	Revision   int64                 `json:"revision"`            // in effect on this gateway; 0 for none
+	RollingOut bool                  `json:"rolling_out"`         // it is not confirmed yet
+	Inherited  bool                  `json:"inherited,omitempty"` // it is from before the site, and the other gateways lack it
+	Ignored    []string              `json:"ignored,omitempty"`   // options in it that this version does not know
+	Rejected   *configdata.Rejection `json:"rejected,omitempty"`
+	Changes    []configdata.Outcome  `json:"changes,omitempty"` // the last one through the centre that came on trial, and a later one that was refused
 }

@@ -8,10 +8,10 @@ type Durability struct {
 	OneCopy   int64 `json:"one_copy,omitempty"`   // those of them that only this gateway has
 
 	// Several gateways may count the same records here.
-	Lost       int64 `json:"lost,omitempty"`              // lost and not dismissed, at the gateway with the most; replicas may differ a little
-	MaybeLost  Bound `json:"maybe_lost,omitzero"`         // their only disk was replaced, or an unclean election went on without them
-	OutOfReach Bound `json:"unavailable,omitzero"`        // they are only on gateways that are away
-	MayBeAway  bool  `json:"maybe_unavailable,omitempty"` // a gateway that is not in touch may have records that this one does not know of
+	Lost             int64 `json:"lost,omitempty"`              // lost and not dismissed, at the gateway with the most; replicas may differ a little
+	MaybeLost        Bound `json:"maybe_lost,omitzero"`         // their only disk was replaced, or an unclean election went on without them
+	Unavailable      Bound `json:"unavailable,omitzero"`        // they are only on gateways that are away
+	MaybeUnavailable bool  `json:"maybe_unavailable,omitempty"` // a gateway that is not in touch may have records that this one does not know of
 
 	// UnderReplicated is the number of partitions that lack replicas, and Counted that of those whose records are in the counts
 	// above. While a leader changes, each gateway may leave a partition to another one.
@@ -32,8 +32,8 @@ func (b Bound) max(o Bound) Bound {
 // Merge adds the counts of another gateway of the same site.
 func (d *Durability) Merge(o Durability) {
 	d.FewCopies, d.OneCopy = d.FewCopies+o.FewCopies, d.OneCopy+o.OneCopy
-	d.Lost, d.MaybeLost, d.OutOfReach = max(d.Lost, o.Lost), d.MaybeLost.max(o.MaybeLost), d.OutOfReach.max(o.OutOfReach)
-	d.MayBeAway = d.MayBeAway || o.MayBeAway
+	d.Lost, d.MaybeLost, d.Unavailable = max(d.Lost, o.Lost), d.MaybeLost.max(o.MaybeLost), d.Unavailable.max(o.Unavailable)
+	d.MaybeUnavailable = d.MaybeUnavailable || o.MaybeUnavailable
 	d.UnderReplicated, d.Counted = max(d.UnderReplicated, o.UnderReplicated), d.Counted+o.Counted
 }
 
@@ -45,7 +45,7 @@ func (d Durability) WithoutCounted() Durability {
 
 // Add adds the counts of another site. Both must be WithoutCounted.
 func (d *Durability) Add(o Durability) {
-	lost, maybeLost, outOfReach := d.Lost+o.Lost, d.MaybeLost.Records+o.MaybeLost.Records, d.OutOfReach.Records+o.OutOfReach.Records
+	lost, maybeLost, outOfReach := d.Lost+o.Lost, d.MaybeLost.Records+o.MaybeLost.Records, d.Unavailable.Records+o.Unavailable.Records
 	d.Merge(o)
-	d.Lost, d.MaybeLost.Records, d.OutOfReach.Records = lost, maybeLost, outOfReach
+	d.Lost, d.MaybeLost.Records, d.Unavailable.Records = lost, maybeLost, outOfReach
 }

@@ -3,8 +3,8 @@ package api
 // Dismiss ends the warnings about records that were lost, or may have been lost or duplicated: see Code.IsDismissible.
 var Dismiss = order[DismissRequest, DismissResponse](Route{Pattern: "POST /dismiss"})
 
-// DismissHere is the part of Dismiss that each other gateway of the site carries out, for the losses on its own disk.
-var DismissHere = order[DismissRequest, DismissResponse](Route{Pattern: "POST /dismiss/local", BetweenGateways: true})
+// DismissLocal is the part of Dismiss that each other gateway of the site carries out, for the losses on its own disk.
+var DismissLocal = order[DismissRequest, DismissResponse](Route{Pattern: "POST /dismiss/local", BetweenGateways: true})
 
 // DismissRequest is the request of Dismiss.
 type DismissRequest struct {
@@ -14,5 +14,5 @@ type DismissRequest struct {
 // DismissResponse is the result of Dismiss.
 type DismissResponse struct {
 	Warnings list[ActiveWarning] `json:"warnings"` // those that have ended
-	Missed   list[string]        `json:"failed"`   // gateways that keep their own warnings, each with the reason
+	Failed   list[string]        `json:"failed"`   // gateways that keep their own warnings, each with the reason
 }

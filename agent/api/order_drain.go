@@ -26,13 +26,13 @@ type PauseOrder struct {
 	Stream    string `json:"stream"`          // "": every stream
 	Partition int32  `json:"partition"`       // or AllPartitions
 	On        bool   `json:"on"`              // pause; false resumes
-	Here      bool   `json:"local,omitempty"` // only the partitions that this gateway drains; otherwise it asks the other gateways of the site
+	Local     bool   `json:"local,omitempty"` // only the partitions that this gateway drains; otherwise it asks the other gateways of the site
 }
 
 // PauseResponse is the result of a PauseOrder.
 type PauseResponse struct {
-	Done      list[string]    `json:"done"`   // paused or resumed partitions
-	Elsewhere list[DrainedAt] `json:"failed"` // partitions that could not be paused or resumed
+	Done   list[string]    `json:"done"`   // paused or resumed partitions
+	Failed list[DrainedAt] `json:"failed"` // partitions that could not be paused or resumed
 }
 
 // DrainedAt names the gateway that drains a partition.
@@ -57,7 +57,7 @@ type SkipOrder struct {
 	Partition int32  `json:"partition"`
 	To        int64  `json:"to"`                 // or SkipToEnd
 	Reason    string `json:"reason"`             // for the log
-	Try       bool   `json:"dry_run"`            // only report the result that the order would have
+	DryRun    bool   `json:"dry_run"`            // only report the result that the order would have
 	Exported  bool   `json:"exported,omitempty"` // ignored; older command lines send it
 }
 
@@ -77,11 +77,11 @@ type SkipResponse struct {
 type RetryOrder struct {
 	Stream    string `json:"stream"`          // "": every stream
 	Partition int32  `json:"partition"`       // or AllPartitions
-	Here      bool   `json:"local,omitempty"` // only records in this gateway's quarantine; otherwise it asks the other gateways of the site
+	Local     bool   `json:"local,omitempty"` // only records in this gateway's quarantine; otherwise it asks the other gateways of the site
 }
 
 // RetryResponse is the result of a RetryOrder.
 type RetryResponse struct {
-	Done      list[Retry]  `json:"done"`
-	Elsewhere list[string] `json:"failed"` // other gateways with quarantined records that did not take the order, each with the reason
+	Done   list[Retry]  `json:"done"`
+	Failed list[string] `json:"failed"` // other gateways with quarantined records that did not take the order, each with the reason
 }

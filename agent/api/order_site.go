@@ -23,14 +23,14 @@ type ElectOrder struct {
 	Partition int32  `json:"partition"`
 	To        string `json:"to,omitempty"` // name of a gateway; "" for the replica with the most records
 	Unclean   bool   `json:"unclean"`      // the leader need not be in sync
-	Try       bool   `json:"dry_run"`      // only report the result that the order would have
+	DryRun    bool   `json:"dry_run"`      // only report the result that the order would have
 }
 
 // ElectResponse is the result of an ElectOrder.
 type ElectResponse struct {
-	Leader  string `json:"leader"`
-	GivenUp string `json:"discarded"`        // text that names the offsets lost by the election; "" if none are
-	Reason  string `json:"reason,omitempty"` // why an unclean election takes this leader: the log end of each replica
+	Leader    string `json:"leader"`
+	Discarded string `json:"discarded"`        // text that names the offsets lost by the election; "" if none are
+	Reason    string `json:"reason,omitempty"` // why an unclean election takes this leader: the log end of each replica
 }
 
 // ErrNoSite is returned for an order to a site if the gateway has no site.
@@ -44,6 +44,6 @@ type MemberOrder struct {
 
 // Invitation is the request of Invite, and its answer.
 type Invitation struct {
-	Valid time.Duration `json:"ttl,omitempty"`
-	Code  string        `json:"code,omitempty"` // in the answer
+	TTL  time.Duration `json:"ttl,omitempty"`
+	Code string        `json:"code,omitempty"` // in the answer
 }

@@ -51,12 +51,12 @@ type Report struct {
 	Leads           int      `json:"leads"`                      // partitions
 	UnderReplicated int      `json:"under_replicated,omitempty"` // of the partitions that this gateway answers for
 	Leaderless      int      `json:"leaderless,omitempty"`       // the same
-	Away            []string `json:"unreachable,omitempty"`      // gateways of the site that this one can't reach
+	Unreachable     []string `json:"unreachable,omitempty"`      // gateways of the site that this one can't reach
 	Left            []string `json:"left,omitempty"`             // gateways of the site that have stopped by order
 
 	FreeBytes    int64    `json:"free_bytes"` // of the file system with the journal
 	Forecast     Forecast `json:"forecast,omitzero"`
-	CardLifeUsed *float64 `json:"disk_life_used_percent,omitempty"` // percent; nil if the card does not report it
+	DiskLifeUsed *float64 `json:"disk_life_used_percent,omitempty"` // percent; nil if the card does not report it
 	Celsius      *float64 `json:"celsius,omitempty"`                // of the hottest sensor; nil without a sensor
 
 	Changes []configdata.Outcome `json:"config_changes,omitempty"` // as in SettingsState

@@ -33,7 +33,7 @@ type Site struct {
 	HealthScore  int      `json:"health_score"`           // of gossip: 0 is good; higher if this gateway is slow to answer
 	Conflict     string   `json:"conflict"`               // a gateway of another site with the same key, or ""
 	NameConflict string   `json:"name_conflict"`          // address of another gateway with the same name, or ""
-	OtherKey     []string `json:"key_mismatch,omitempty"` // addresses of gateways that have another site key
+	KeyMismatch  []string `json:"key_mismatch,omitempty"` // addresses of gateways that have another site key
 	NoMDNS       string   `json:"no_mdns,omitempty"`      // why mDNS can't search, with the cure; "" if it can, or is off
 	ConfigDiffs  []string `json:"config_diffs"`           // streams with other settings on this gateway than on the site
 	NoOperators  bool     `json:"no_operators,omitempty"` // this gateway's configuration has none
@@ -53,14 +53,14 @@ type Site struct {
 // Repairing is a range of records that this gateway's flash lost, and that it tries to fetch from
 // other replicas.
 type Repairing struct {
-	Stream    string   `json:"stream"`
-	Partition int32    `json:"partition"`
-	First     int64    `json:"first"`
-	Last      int64    `json:"last"`
-	Seconds   float64  `json:"seconds"`    // since the loss was found
-	Awaits    []string `json:"awaits"`     // gateways that may have the records, and are not in touch or can't check now
-	Unproven  []string `json:"unverified"` // gateways that sent records of which this gateway can't prove that they are the same
-	Reason    string   `json:"reason"`
+	Stream     string   `json:"stream"`
+	Partition  int32    `json:"partition"`
+	First      int64    `json:"first"`
+	Last       int64    `json:"last"`
+	Seconds    float64  `json:"seconds"`    // since the loss was found
+	Awaits     []string `json:"awaits"`     // gateways that may have the records, and are not in touch or can't check now
+	Unverified []string `json:"unverified"` // gateways that sent records of which this gateway can't prove that they are the same
+	Reason     string   `json:"reason"`
 }
 
 // States of a Member, as gossip reports them.
@@ -120,7 +120,7 @@ type Replication struct {
 	WantedCopies    int        `json:"wanted_copies,omitempty"`    // the configured number of replicas, but at most that of the site's gateways
 	UnderReplicated bool       `json:"under_replicated,omitempty"` // fewer in sync than replicas
 	Followers       []Follower `json:"followers,omitempty"`        // nil unless Role is leader
-	Starved         *Starved   `json:"missing_records,omitempty"`  // records that a follower needs next and no replica has; nil unless Role is leader
+	MissingRecords  *Starved   `json:"missing_records,omitempty"`  // records that a follower needs next and no replica has; nil unless Role is leader
 	Truncated       int64      `json:"records_truncated,omitempty"`
 	FetchError      string     `json:"fetch_error,omitempty"`         // why the follower here gets no records from its leader
 	MaybeAcked      int64      `json:"records_maybe_acked,omitempty"` // above the high watermark here, but perhaps below that of an earlier or other leader
@@ -155,14 +155,14 @@ func (r *Replication) MaxLag() int64 {
 type Parked struct {
 	Records       int64   `json:"records"`         // on flash, and confirmed to the devices
 	Bytes         int64   `json:"bytes"`           // of Records, estimated from the mean record size
-	Held          int64   `json:"unacked_records"` // in memory, not confirmed yet
+	Unacked       int64   `json:"unacked_records"` // in memory, not confirmed yet
 	OldestSeconds float64 `json:"oldest_seconds"`  // -1 if no records wait
 	Reason        string  `json:"reason,omitempty"`
 }
 
 // String returns the counts and the reason.
 func (p Parked) String() string {
-	s := fmt.Sprintf("%s confirmed, %s not", human.Plural(p.Records, "record"), human.Count(p.Held))
+	s := fmt.Sprintf("%s confirmed, %s not", human.Plural(p.Records, "record"), human.Count(p.Unacked))
 	if p.Reason != "" {
 		s += ": " + p.Reason
 	}
@@ -173,7 +173,7 @@ func (p Parked) String() string {
 func (p *Parked) Add(o Parked) {
 	p.Records += o.Records
 	p.Bytes += o.Bytes
-	p.Held += o.Held
+	p.Unacked += o.Unacked
 	p.OldestSeconds = max(p.OldestSeconds, o.OldestSeconds)
 	p.Reason = cmp.Or(p.Reason, o.Reason)
 }
@@ -280,13 +280,13 @@ type Starved struct {
 
 // ParkingStats are counters since the process started, summed over all partitions. They mirror forward.Counts.
 type ParkingStats struct {
-	Parked     int64 `json:"batches_parked"`
-	Acked      int64 `json:"records_acked"`      // because they were parked
-	HandedOver int64 `json:"batches_handed_off"` // sent from the parked log to the leader
-	Resent     int64 `json:"batches_resent"`
-	Renewed    int64 `json:"producers_renewed"` // new producer ids after a leader forgot the old one
-	Rejected   int64 `json:"batches_rejected"`  // answered with an error
-	Lost       int64 `json:"records_lost"`      // parked records that flash has lost
+	Parked    int64 `json:"batches_parked"`
+	Acked     int64 `json:"records_acked"`      // because they were parked
+	HandedOff int64 `json:"batches_handed_off"` // sent from the parked log to the leader
+	Resent    int64 `json:"batches_resent"`
+	Renewed   int64 `json:"producers_renewed"` // new producer ids after a leader forgot the old one
+	Rejected  int64 `json:"batches_rejected"`  // answered with an error
+	Lost      int64 `json:"records_lost"`      // parked records that flash has lost
 }
 
 // Meta is what a gateway says about itself by gossip: the part of gossip.Meta that is of use to operators.
@@ -296,13 +296,13 @@ type Meta struct {
 	Version      string `json:"version"`
 	Formed       string `json:"site_id,omitempty"` // the random ID of its site; "" if it has none
 	Uplink       string `json:"uplink"`            // state of its connection to the centre
-	FlashFree    int64  `json:"disk_free_bytes"`
-	FlashFailed  bool   `json:"disk_failed"`                   // its flash has failed, so it confirms no records
+	DiskFree     int64  `json:"disk_free_bytes"`
+	DiskFailed   bool   `json:"disk_failed"`                   // its flash has failed, so it confirms no records
 	FlushSeconds int    `json:"flush_seconds"`                 // duration of a flush, rounded down; 0 with a good card
 	DrainStopped bool   `json:"drain_stopped"`                 // records that it drains do not reach the centre
 	HasDLQ       bool   `json:"has_dead_letters"`              // its quarantine has records that the centre refused
 	Keys         string `json:"keys"`                          // the site keys that it accepts, as the beginnings of their fingerprints
-	Unreached    Names  `json:"unreachable,omitempty"`         // gateways that are alive, but to whose site port it can't connect
+	Unreachable  Names  `json:"unreachable,omitempty"`         // gateways that are alive, but to whose site port it can't connect
 	LosesLarge   Names  `json:"loses_large_packets,omitempty"` // gateways on whose link large packets vanish
 }
 

@@ -9,12 +9,12 @@ import (
 // Storage describes the journal and its file system.
 type Storage struct {
 	StoreStats
-	FreeBytes         int64  `json:"free_bytes"`         // of the file system
-	DailyWriteBudget  int64  `json:"daily_write_budget"` // bytes; 0 for no budget
-	WriteBudgetReason string `json:"write_budget_reason"`
-	WriteAllowance    int64  `json:"write_allowance_bytes"`  // may be written before commits wait for the budget
-	WaitsForBudget    bool   `json:"write_budget_throttled"` // confirmations did so in the last minute
-	Lost              []Loss `json:"lost,omitempty"`         // confirmed records that flash lost and no other gateway has; the newest ranges last
+	FreeBytes            int64  `json:"free_bytes"`         // of the file system
+	DailyWriteBudget     int64  `json:"daily_write_budget"` // bytes; 0 for no budget
+	WriteBudgetReason    string `json:"write_budget_reason"`
+	WriteAllowance       int64  `json:"write_allowance_bytes"`  // may be written before commits wait for the budget
+	WriteBudgetThrottled bool   `json:"write_budget_throttled"` // confirmations did so in the last minute
+	Lost                 []Loss `json:"lost,omitempty"`         // confirmed records that flash lost and no other gateway has; the newest ranges last
 
 	// The first three follow from segstore.Usage. They include the partitions of which this gateway is a follower.
 	CapacityBytes int64    `json:"capacity_bytes"` // disk space that a backlog can take before records may be rejected or dropped

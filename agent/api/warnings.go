@@ -26,7 +26,7 @@ type Warning struct {
 	Code     Code     `json:"code"`
 	Severity Severity `json:"severity"`
 	Title    string   `json:"title"`
-	Advice   string   `json:"hint"`
+	Hint     string   `json:"hint"`
 }
 
 // Warnings has all warnings, worst first. That is the order of their definitions below.

@@ -41,7 +41,7 @@ func checkConfig(out io.Writer, file, overlay string, conf config.Config, elsewh
 		}
 		if kind := agent.InMemory(conf.Gateway.Data); kind != "" {
 			warnings = append(warnings, fmt.Sprintf("%s is in memory, on %s: a power cut deletes its records, and the service does not start. %s",
-				conf.Gateway.Data, kind, api.DataInMemory.Warning().Advice))
+				conf.Gateway.Data, kind, api.DataInMemory.Warning().Hint))
 		}
 	}
 	if err := writeLine(out, "%s is fine", name); err != nil {

@@ -74,7 +74,7 @@ func TestRolloutChecksTheFlow(t *testing.T) {
 			if code := <-done; code == exitOK {
 				t.Fatalf("the change was committed:\n%s", out.String())
 			}
-			await.True(t, func() bool { d, err := s.status(); return err == nil && d.Settings.Revision == 0 }, "the rollback")
+			await.True(t, func() bool { d, err := s.status(); return err == nil && d.SiteConfig.Revision == 0 }, "the rollback")
 			await.True(t, func() bool {
 				return s.cistern(succeeds, []string{"audit"}) == nil && strings.Contains(s.stdout, "config.rollback")
 			}, "its audit record")

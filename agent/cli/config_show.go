@@ -109,10 +109,10 @@ func (s *shownConfig) writeHeader(b *strings.Builder) {
 		return
 	case s.Inherited != nil:
 		b.WriteString("# The site config is from before this gateway's site. The other gateways lack it.\n")
-	case s.Confirmed == nil:
+	case s.Committed == nil:
 		b.WriteString("# There is no site config yet. `cistern config set` and `edit` make one.\n")
 	default:
-		revision = s.Confirmed.Revision
+		revision = s.Committed.Revision
 		fmt.Fprintf(b, "# revision %d of the site config\n", revision)
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.Reports)) {
@@ -125,8 +125,8 @@ func (s *shownConfig) writeHeader(b *strings.Builder) {
 func showSiteConfig(b *strings.Builder, _ colors, s *shownConfig) {
 	s.writeHeader(b)
 	text := s.layers.Site
-	if s.Site != nil && s.Confirmed != nil { // also during a rollout
-		text = s.Confirmed.Text
+	if s.Site != nil && s.Committed != nil { // also during a rollout
+		text = s.Committed.Text
 	}
 	for line := range strings.Lines(text) {
 		b.WriteString(human.Printable(strings.TrimSuffix(line, "\n")) + "\n")

@@ -89,8 +89,8 @@ func showDevices(b *strings.Builder, list *api.DeviceList, wide bool) {
 	if more := list.Total - len(list.Devices); more > 0 {
 		writeLine(b, "and %s; a filter finds them", human.Plural(int64(more), "more device"))
 	}
-	if len(list.Unasked) > 0 {
-		writeLine(b, "no answer from %s: devices there are not listed", strings.Join(list.Unasked, ", "))
+	if len(list.Unreachable) > 0 {
+		writeLine(b, "no answer from %s: devices there are not listed", strings.Join(list.Unreachable, ", "))
 	}
 }
 

@@ -45,8 +45,8 @@ func newDismiss() *cobra.Command {
 			return err
 		}
 		writeLine(c.OutOrStdout(), "dismissed")
-		if len(r.Missed) > 0 {
-			writeLine(c.OutOrStdout(), "not reached, and may warn again: %s", human.Printable(strings.Join(r.Missed, ", ")))
+		if len(r.Failed) > 0 {
+			writeLine(c.OutOrStdout(), "not reached, and may warn again: %s", human.Printable(strings.Join(r.Failed, ", ")))
 		}
 		return nil
 	}))

@@ -124,38 +124,38 @@ func (v *drainView) show(w io.Writer, d *api.Document, screen bool) error {
 
 // drainJSON is the output of `cistern drain --json`.
 type drainJSON struct {
-	Time        time.Time        `json:"time"`
-	Gateway     string           `json:"gateway"`
-	Uplink      status.Uplink    `json:"uplink"`
-	Left        int64            `json:"backlog_records"`
-	LeftBytes   int64            `json:"backlog_bytes"`
-	Rate        float64          `json:"records_per_second"`
-	ByteRate    float64          `json:"bytes_per_second"`
-	SecondsLeft *float64         `json:"seconds_left,omitempty"` // nil if unknown
-	Partitions  []drainPartition `json:"partitions"`
+	Time           time.Time        `json:"time"`
+	Gateway        string           `json:"gateway"`
+	Uplink         status.Uplink    `json:"uplink"`
+	BacklogRecords int64            `json:"backlog_records"`
+	BacklogBytes   int64            `json:"backlog_bytes"`
+	Rate           float64          `json:"records_per_second"`
+	ByteRate       float64          `json:"bytes_per_second"`
+	SecondsLeft    *float64         `json:"seconds_left,omitempty"` // nil if unknown
+	Partitions     []drainPartition `json:"partitions"`
 }
 
 // drainPartition has the fields of `cistern partitions --json`, and older names for some of them.
 type drainPartition struct {
 	partitionJSON
-	Here          bool                `json:"assigned"` // this gateway drains it
-	State         string              `json:"state,omitempty"`
-	Reason        string              `json:"reason,omitempty"`
-	Left          int64               `json:"backlog_records"`
-	LeftBytes     int64               `json:"backlog_bytes"`
-	OldestSeconds float64             `json:"oldest_seconds"`
-	SecondsLeft   *float64            `json:"seconds_left,omitempty"`
-	Paused        bool                `json:"paused,omitempty"`
-	Flows         []status.FlowStatus `json:"flows,omitempty"`
+	Assigned       bool                `json:"assigned"` // this gateway drains it
+	State          string              `json:"state,omitempty"`
+	Reason         string              `json:"reason,omitempty"`
+	BacklogRecords int64               `json:"backlog_records"`
+	BacklogBytes   int64               `json:"backlog_bytes"`
+	OldestSeconds  float64             `json:"oldest_seconds"`
+	SecondsLeft    *float64            `json:"seconds_left,omitempty"`
+	Paused         bool                `json:"paused,omitempty"`
+	Flows          []status.FlowStatus `json:"flows,omitempty"`
 }
 
 func newDrainJSON(d *api.Document) *drainJSON {
 	left := localBacklog(d)
-	out := &drainJSON{Time: time.Now().UTC().Truncate(time.Millisecond), Gateway: d.Gateway.Name, Uplink: d.Uplink, Left: left.Records, LeftBytes: left.Bytes,
+	out := &drainJSON{Time: time.Now().UTC().Truncate(time.Millisecond), Gateway: d.Gateway.Name, Uplink: d.Uplink, BacklogRecords: left.Records, BacklogBytes: left.Bytes,
 		Rate: d.Uplink.RecordsPerSecond, ByteRate: d.Uplink.BytesPerSecond, SecondsLeft: localSecondsLeft(d)}
 	for _, p := range drainedPartitions(d) {
-		out.Partitions = append(out.Partitions, drainPartition{partitionJSON: p, Here: p.drainedHere, State: p.State, Reason: p.Reason,
-			Left: p.Backlog.Records, LeftBytes: p.Backlog.Bytes, OldestSeconds: p.Backlog.OldestSeconds,
+		out.Partitions = append(out.Partitions, drainPartition{partitionJSON: p, Assigned: p.drainedHere, State: p.State, Reason: p.Reason,
+			BacklogRecords: p.Backlog.Records, BacklogBytes: p.Backlog.Bytes, OldestSeconds: p.Backlog.OldestSeconds,
 			SecondsLeft: p.SecondsLeft, Paused: p.Paused, Flows: p.Flows})
 	}
 	return out

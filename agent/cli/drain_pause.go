@@ -52,7 +52,7 @@ func pauseCommand(name, help string, on bool) *cobra.Command {
 				return err
 			}
 		}
-		return checkFailed(a.Elsewhere, name)
+		return checkFailed(a.Failed, name)
 	})
 }
 

@@ -204,11 +204,11 @@ const (
 )
 
 func (m *replayMeter) show(p *api.ReplayProgress, now time.Time) {
-	if p.Waiting != m.waiting && p.Waiting != "" {
+	if p.WaitReason != m.waiting && p.WaitReason != "" {
 		m.clear()
-		writeLine(m.out, "waiting: %s", human.Printable(p.Waiting))
+		writeLine(m.out, "waiting: %s", human.Printable(p.WaitReason))
 	}
-	m.waiting = p.Waiting
+	m.waiting = p.WaitReason
 	if m.lastLine.IsZero() {
 		m.lastLine = now
 	}
@@ -230,7 +230,7 @@ func (m *replayMeter) describe(p *api.ReplayProgress, now time.Time) (text strin
 	percent = int(min(100, max(0, 100*done/max(1, p.Records))))
 	text = fmt.Sprintf("%d %%, %s of %s", percent, human.Count(done), human.Plural(p.Records, "record"))
 	switch {
-	case p.Waiting != "":
+	case p.WaitReason != "":
 		m.began = time.Time{} // the pause says nothing about the rate
 		text += ", waiting"
 	case m.began.IsZero() && done > 0:

@@ -80,8 +80,8 @@ func TestReplayResult(t *testing.T) {
 func TestReplayMeter(t *testing.T) {
 	reports := []status.Progress{
 		{Records: 10, Searching: true},
-		{Records: 400, Waiting: "the uplink is down"},
-		{Records: 400, Waiting: "the uplink is down"},
+		{Records: 400, WaitReason: "the uplink is down"},
+		{Records: 400, WaitReason: "the uplink is down"},
 		{Records: 400, Sent: 100},
 		{Records: 400, Sent: 200},
 	}

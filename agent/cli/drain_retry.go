@@ -46,8 +46,8 @@ func newDrainRetry() *cobra.Command {
 			writeLine(c.OutOrStdout(), "sending again: %s of %s", human.Plural(r.Records, "record"), r.Partition)
 		}
 		switch {
-		case len(a.Elsewhere) > 0:
-			return withHint(errors.New("not all quarantined records are sent again; these gateways did not take the order: "+strings.Join(a.Elsewhere, ", ")), orderAgain)
+		case len(a.Failed) > 0:
+			return withHint(errors.New("not all quarantined records are sent again; these gateways did not take the order: "+strings.Join(a.Failed, ", ")), orderAgain)
 		case len(a.Done) == 0:
 			writeLine(c.OutOrStdout(), "there are no quarantined records")
 		}

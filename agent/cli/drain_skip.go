@@ -71,7 +71,7 @@ func parseSkipTo(s string) (int64, error) {
 // skip shows the records that would be given up, asks for confirmation, and skips exactly these.
 func skip(c *cobra.Command, client *api.Client, id metadata.PartitionID, o api.SkipOrder) error {
 	preview := o
-	preview.Try = true
+	preview.DryRun = true
 	a, err := api.SkipDrain.Send(c.Context(), client, preview)
 	if err != nil {
 		return err
@@ -93,7 +93,7 @@ func skip(c *cobra.Command, client *api.Client, id metadata.PartitionID, o api.S
 
 // skipDeadLettered is skip for the quarantine.
 func skipDeadLettered(c *cobra.Command, client *api.Client, o api.SkipOrder) error {
-	o.Stream, o.Try = metadata.DLQStream, true
+	o.Stream, o.DryRun = metadata.DLQStream, true
 	a, err := api.SkipDrain.Send(c.Context(), client, o)
 	if err != nil {
 		return err
@@ -103,7 +103,7 @@ func skipDeadLettered(c *cobra.Command, client *api.Client, o api.SkipOrder) err
 		if err := confirm(c, o.Stream); err != nil {
 			return err
 		}
-		o.To, o.Try = a.Next, false // not more than was shown
+		o.To, o.DryRun = a.Next, false // not more than was shown
 		if a, err = api.SkipDrain.Send(c.Context(), client, o); err != nil {
 			return err
 		}

@@ -33,7 +33,7 @@ func showSummary(b *strings.Builder, p colors, v *fleet.View) {
 		fmt.Fprintln(b, p.bold(p.of(v.Summary.Severity, line)))
 	}
 	if len(v.Gateways) > 0 {
-		showWay(b, p, &v.Way)
+		showWay(b, p, &v.Pipeline)
 	}
 	for i := range v.Problems {
 		showProblem(b, p, &v.Problems[i])
@@ -41,7 +41,7 @@ func showSummary(b *strings.Builder, p colors, v *fleet.View) {
 }
 
 // showWay prints the way of the messages, such as "7 devices → 3 gateways → Kafka ✓", and below it the rates.
-func showWay(b *strings.Builder, p colors, w *fleet.Way) {
+func showWay(b *strings.Builder, p colors, w *fleet.Pipeline) {
 	link := func(s fleet.Stage) string {
 		if s.Severity == "" || s.Severity == api.Info {
 			return "→"
@@ -76,14 +76,14 @@ func showProblem(b *strings.Builder, p colors, problem *fleet.Problem) {
 	if problem.Seconds >= 0 {
 		label += " for " + human.Seconds(problem.Seconds)
 	}
-	indent(plain, withLabel(label, problem.Facts)...)
+	indent(plain, withLabel(label, problem.Details)...)
 	for _, c := range problem.Consequences {
-		indent(plain, withLabel(fmt.Sprintf("%s (%s)", c.Title, c.Code), c.Facts)...)
+		indent(plain, withLabel(fmt.Sprintf("%s (%s)", c.Title, c.Code), c.Details)...)
 		if c.Severity == api.Failing { // otherwise the cure of the cause is enough
-			indent(p.dim, c.Advice)
+			indent(p.dim, c.Hint)
 		}
 	}
-	indent(p.dim, problem.Advice)
+	indent(p.dim, problem.Hint)
 	if problem.Command != "" {
 		fmt.Fprintf(b, "    $ %s\n", human.Printable(problem.Command))
 	}
@@ -145,7 +145,7 @@ func showSites(b *strings.Builder, sites []fleet.Site) {
 	t.row("SITE", "DEVICES", "WAITING", "BUFFER", "STATE")
 	for _, s := range sites[:min(len(sites), maxSites)] {
 		state := s.Summary.Text
-		if s.Summary.IsWell {
+		if s.Summary.Healthy {
 			state = "ok"
 		}
 		t.row(clip(human.Printable(s.Name), maxSite), human.Count(s.Devices), human.Count(s.Backlog.Records), s.Buffer.Text, human.Printable(state))
@@ -153,7 +153,7 @@ func showSites(b *strings.Builder, sites []fleet.Site) {
 	t.write(b)
 	if len(sites) > maxSites {
 		more := sites[maxSites:]
-		unwell := sort.Search(len(more), func(i int) bool { return more[i].Summary.IsWell })
+		unwell := sort.Search(len(more), func(i int) bool { return more[i].Summary.Healthy })
 		writeLine(b, "and %s, %s of them with problems: --wide lists all", human.Plural(len(more), "more site"), human.Count(unwell))
 	}
 }
@@ -180,7 +180,7 @@ var gatewayColumns = []gatewayColumn{
 	{"UPLINK", false, true, true, func(_ *fleet.Gateway, r *api.Report) string { return human.Printable(r.Uplink) }},
 	{"SEEN", true, false, false, func(g *fleet.Gateway, _ *api.Report) string { return human.Seconds(g.SeenSeconds) }},
 	{"FREE", true, false, false, func(_ *fleet.Gateway, r *api.Report) string { return human.Bytes(r.FreeBytes) }},
-	{"CARD", true, false, false, func(_ *fleet.Gateway, r *api.Report) string { return numberText(r.CardLifeUsed, "%") }},
+	{"CARD", true, false, false, func(_ *fleet.Gateway, r *api.Report) string { return numberText(r.DiskLifeUsed, "%") }},
 	{"TEMP", true, false, false, func(_ *fleet.Gateway, r *api.Report) string { return numberText(r.Celsius, "°C") }},
 	{"VERSION", false, true, false, func(_ *fleet.Gateway, r *api.Report) string { return shortVersion(r.Software) }},
 }

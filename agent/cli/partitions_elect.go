@@ -83,16 +83,16 @@ func elect(c *cobra.Command, client *api.Client, id metadata.PartitionID, o api.
 	o.Stream, o.Partition = id.Stream, id.Partition
 	if o.Unclean {
 		preview := o
-		preview.Try = true
+		preview.DryRun = true
 		a, err := api.Elect.Send(c.Context(), client, preview)
 		if err != nil {
 			return err
 		}
-		if a.GivenUp == "" {
+		if a.Discarded == "" {
 			o.Unclean = false
 		} else {
 			leader := cmp.Or(a.Leader, "the best remaining gateway")
-			writeLine(c.ErrOrStderr(), "%s will lead %s. Given up: %s.", leader, id, human.Printable(a.GivenUp))
+			writeLine(c.ErrOrStderr(), "%s will lead %s. Given up: %s.", leader, id, human.Printable(a.Discarded))
 			if a.Reason != "" {
 				writeLine(c.ErrOrStderr(), "%s.", human.Printable(a.Reason))
 			}
@@ -107,8 +107,8 @@ func elect(c *cobra.Command, client *api.Client, id metadata.PartitionID, o api.
 		return err
 	}
 	line := fmt.Sprintf("%s leads %s now", a.Leader, id)
-	if a.GivenUp != "" {
-		line += "; given up: " + human.Printable(a.GivenUp)
+	if a.Discarded != "" {
+		line += "; given up: " + human.Printable(a.Discarded)
 	}
 	return printf(c, "%s\n", line)
 }

@@ -153,14 +153,14 @@ func (f *fakeAgent) RemoveMember(_ context.Context, o api.MemberOrder) error {
 func (f *fakeAgent) Elect(_ context.Context, o api.ElectOrder) (api.ElectResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.order("elect %s/%d to %q unclean=%t try=%t", o.Stream, o.Partition, o.To, o.Unclean, o.Try)
+	f.order("elect %s/%d to %q unclean=%t try=%t", o.Stream, o.Partition, o.To, o.Unclean, o.DryRun)
 	switch {
 	case o.Partition == 0:
 		return api.ElectResponse{Leader: "gateway-2"}, nil
 	case !o.Unclean:
 		return api.ElectResponse{}, errors.New("replica is not eligible: no replica is in sync")
 	}
-	return api.ElectResponse{Leader: "gateway-3", GivenUp: "offsets from 17 on, of epoch 4", Reason: "gateway-3 has the most complete log"}, nil
+	return api.ElectResponse{Leader: "gateway-3", Discarded: "offsets from 17 on, of epoch 4", Reason: "gateway-3 has the most complete log"}, nil
 }
 
 // PauseDrain carries out status.PauseDrain. Another gateway drains partition 1, and does not answer.
@@ -174,7 +174,7 @@ func (f *fakeAgent) PauseDrain(_ context.Context, o api.PauseOrder) (api.PauseRe
 	case o.Partition == 0:
 		return api.PauseResponse{Done: []string{"mqtt/0"}}, nil
 	}
-	return api.PauseResponse{Done: []string{"mqtt/0", "mqtt/2"}, Elsewhere: []api.DrainedAt{{Partition: "mqtt/1", Gateway: "gateway-2", Error: "it is not in touch"}}}, nil
+	return api.PauseResponse{Done: []string{"mqtt/0", "mqtt/2"}, Failed: []api.DrainedAt{{Partition: "mqtt/1", Gateway: "gateway-2", Error: "it is not in touch"}}}, nil
 }
 
 // RetryDrain carries out status.RetryDrain. This gateway has quarantined records of mqtt/0. Gateway-2
@@ -187,7 +187,7 @@ func (f *fakeAgent) RetryDrain(_ context.Context, o api.RetryOrder) (a api.Retry
 		a.Done = []api.Retry{{Partition: "mqtt/0", Records: 2537}}
 	}
 	if o.Stream == "" {
-		a.Elsewhere = []string{"gateway-2 (it is not in touch)"}
+		a.Failed = []string{"gateway-2 (it is not in touch)"}
 	}
 	return a, nil
 }
@@ -196,7 +196,7 @@ func (f *fakeAgent) RetryDrain(_ context.Context, o api.RetryOrder) (a api.Retry
 func (f *fakeAgent) SkipDrain(_ context.Context, o api.SkipOrder) (api.SkipResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.order("skip %s/%d to %d why=%q try=%t", o.Stream, o.Partition, o.To, o.Reason, o.Try)
+	f.order("skip %s/%d to %d why=%q try=%t", o.Stream, o.Partition, o.To, o.Reason, o.DryRun)
 	if o.Partition == 1 {
 		return api.SkipResponse{}, errors.New("mqtt/1 is drained by gateway-2; ask there")
 	}

@@ -99,9 +99,9 @@ func (t *throughUpstream) awaitResponse(c *cobra.Command, upstream *sender.Sende
 		return &exitError{err, whereResultIs(cfg), exitWaiting}
 	}
 	switch line := site + ": " + describeOutcome(outcome); outcome.State {
-	case configdata.OnTrial:
+	case configdata.RollingOut:
 		return printf(c, "%s\n%s\n", line, whereResultIs(cfg))
-	case configdata.Kept: // a restart has delayed the answer
+	case configdata.Committed: // a restart has delayed the answer
 		return printf(c, "%s\n", line)
 	default:
 		return &exitError{errors.New(line), "", exitRejected}

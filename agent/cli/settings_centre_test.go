@@ -63,7 +63,7 @@ func TestSettingsThroughUpstreamAreKept(t *testing.T) {
 	s.awaitReport("committed")
 
 	s.set(exitRejected, `the command is rejected: downlink.topic can't be changed through the centre`, "downlink.topic=other")
-	s.awaitReport("refused: downlink.topic")
+	s.awaitReport("rejected: downlink.topic")
 	s.set(exitUsage, "exclude each other", "log.level=warn", "--gateway", "10.0.0.1")
 	expectRun(t, "", exitUsage, "--site needs --via-upstream", "config", "set", "log.level=warn", "--site", "plant-9")
 
@@ -74,6 +74,6 @@ func TestSettingsThatCutTheUplinkGoBack(t *testing.T) {
 	t.Parallel()
 	s := startRemoteSite(t, kafkaUpstream(t))
 	s.set(exitOK, "", "uplink.kafka.brokers=[127.0.0.1:1]", "--timeout", "5s", "--wait", "0")
-	s.awaitReport("taken back: .*after 5s (the upstream is reached by 0 gateways|no gateway reads commands|.* did not run it)") // the latter on a busy machine
+	s.awaitReport("rolled back: .*after 5s (the upstream is reached by 0 gateways|no gateway reads commands|.* did not run it)") // the latter on a busy machine
 	expectRun(t, "", exitRejected, "rejected at plant-7", "send", "door/open", "", "--config", s.file)
 }

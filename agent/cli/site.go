@@ -115,12 +115,12 @@ func uplinkState(m *api.Member) string {
 
 func freeFlash(m *api.Member) string {
 	switch {
-	case m.FlashFailed:
+	case m.DiskFailed:
 		return "failed"
 	case m.Uplink == "": // no report yet
 		return "-"
 	}
-	return human.Bytes(m.FlashFree)
+	return human.Bytes(m.DiskFree)
 }
 
 // memberNotes returns the notes in a gateway's row. If all is true, they include its role in the

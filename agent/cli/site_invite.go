@@ -73,7 +73,7 @@ func (f *gatewayFlags) ownUpdateKeys() ([]byte, error) {
 
 // printInvitation opens an invitation, and prints its code with a pin of updateKeys, which may be nil.
 func printInvitation(c *cobra.Command, client *api.Client, valid time.Duration, updateKeys []byte) error {
-	invitation, err := api.Invite.Send(c.Context(), client, api.Invitation{Valid: valid})
+	invitation, err := api.Invite.Send(c.Context(), client, api.Invitation{TTL: valid})
 	if err != nil {
 		return err
 	}

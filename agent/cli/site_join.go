@@ -135,7 +135,7 @@ func printMember(out io.Writer, j *setup.Join, d *api.Document) error {
 	}
 	err := writeLine(out, "%s is a gateway of %s, %s.", d.Gateway.Name, d.Site.Name, state)
 	writeLine(out, "%s.", quorumLine(d.Site))
-	if s := d.Settings; j.Offer.Revision > 0 && (s == nil || s.Revision < j.Offer.Revision) {
+	if s := d.SiteConfig; j.Offer.Revision > 0 && (s == nil || s.Revision < j.Offer.Revision) {
 		writeLine(out, "It does not run with the site's settings yet: see `cistern status`.")
 	}
 	for _, m := range j.Offer.Members {

@@ -149,7 +149,7 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 	if d.Kafka != nil {
 		t.add("kafka", fmt.Sprintf("%s; %s", d.Kafka.Address, human.Plural(int64(d.Kafka.Clients), "connection")))
 	}
-	if n := d.MQTT.RejectedKept; n > 0 {
+	if n := d.MQTT.RejectedStored; n > 0 {
 		t.add("refused", fmt.Sprintf("%s kept: `cistern tail --stream cistern.refused --from beginning`", human.Plural(n, "message")))
 	}
 	for _, s := range d.Sources {
@@ -158,7 +158,7 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 	if d.Downlink != nil {
 		t.add("commands", commandsLine(d.Downlink))
 	}
-	if s := d.Settings; s != nil && s.Revision > 0 {
+	if s := d.SiteConfig; s != nil && s.Revision > 0 {
 		t.add("settings", fmt.Sprintf("revision %d for all gateways: `cistern config show`", s.Revision))
 	}
 	t.add("process", fmt.Sprintf("pid %d, %s of memory (%s anonymous), %.1f s of CPU",
@@ -169,7 +169,7 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 }
 
 func parkedLine(p api.Parked) string {
-	if p.Records+p.Held == 0 {
+	if p.Records+p.Unacked == 0 {
 		return "none"
 	}
 	return fmt.Sprintf("%s; oldest %s", human.Printable(p.String()), human.Seconds(p.OldestSeconds))
@@ -205,8 +205,8 @@ func uplinkLine(u *status.Uplink) string {
 		line += " for " + human.Age(time.Since(u.Since))
 	}
 	line += fmt.Sprintf(", %s; %s sent, %s", strings.Join(u.Brokers, ", "), human.Plural(u.Records, "record"), human.Bytes(u.Bytes))
-	if u.Repeated > 0 {
-		line += fmt.Sprintf("; up to %s sent twice, %s out of order", human.Count(u.Repeated), human.Count(u.Reordered))
+	if u.Resent > 0 {
+		line += fmt.Sprintf("; up to %s sent twice, %s out of order", human.Count(u.Resent), human.Count(u.Reordered))
 	}
 	if u.LastError != "" && u.State != status.UplinkDown { // if it is down, a warning has the error
 		line += "; " + human.Printable(u.LastError)
@@ -232,7 +232,7 @@ func budgetLine(s *api.Storage) string {
 	switch {
 	case s.DailyWriteBudget == 0:
 		return "no limit on writes" + reason
-	case s.WaitsForBudget:
+	case s.WriteBudgetThrottled:
 		return line + "; confirmations wait for it"
 	case s.WriteAllowance > 0:
 		return fmt.Sprintf("%s; %s of allowance left", line, human.Bytes(s.WriteAllowance))
@@ -250,7 +250,7 @@ func mqttLine(m *api.MQTT) string {
 		clients += fmt.Sprintf(" (%s refused)", human.Plural(m.ConnectsRejected, "connect"))
 	}
 	return fmt.Sprintf("%s; %s; %s, %s confirmed, %s refused",
-		strings.Join(addresses, ", "), clients, human.Plural(m.Received, "message"), human.Count(m.Confirmed), human.Count(m.Rejected))
+		strings.Join(addresses, ", "), clients, human.Plural(m.Received, "message"), human.Count(m.Acked), human.Count(m.Rejected))
 }
 
 func commandsLine(s *status.Downlink) string {
@@ -281,7 +281,7 @@ func sourceLine(s *api.Source, gateway string) string {
 		count int64
 		text  string
 	}{
-		{s.SkippedRetained, "retained messages skipped"}, {s.Returned, "came back from the uplink"}, {s.Rejected, "rejected"},
+		{s.SkippedRetained, "retained messages skipped"}, {s.LoopedBack, "came back from the uplink"}, {s.Rejected, "rejected"},
 		{s.DroppedQoS0, "with QoS 0 dropped"}, {s.SessionsLost, "sessions lost"},
 	} {
 		if n.count > 0 {

@@ -10,7 +10,7 @@ import (
 // The status shows the uplink's bottleneck and its repeated records, whether or not there is a warning.
 func TestStatusShowsUplinkLimit(t *testing.T) {
 	d := busySite()
-	d.Uplink.Bottleneck, d.Uplink.Repeated, d.Uplink.Reordered = "the broker is slow", 12, 3
+	d.Uplink.Bottleneck, d.Uplink.Resent, d.Uplink.Reordered = "the broker is slow", 12, 3
 	site := fleet.SiteView(d, nil)
 	var b strings.Builder
 	showStatus(&b, colors{}, d, &site, false)

@@ -33,11 +33,11 @@ func busySite() *api.Document {
 	d := &api.Document{
 		Gateway: api.Gateway{Name: names[0], Site: "plant-7", Version: "1.12.3+45.g0123456 (0123456789ab)", Data: "/var/lib/cistern", UptimeSeconds: days},
 		Storage: api.Storage{StoreStats: api.StoreStats{UsedBytes: 23 << 30, MaxBytes: 25 << 30, BytesWritten: 1 << 40, Commits: offset}, FreeBytes: 3 << 30, DailyWriteBudget: 8 << 30,
-			WriteBudgetReason: "so that the card mmcblk0 (30G) lasts 8 years", WaitsForBudget: true},
+			WriteBudgetReason: "so that the card mmcblk0 (30G) lasts 8 years", WriteBudgetThrottled: true},
 		Uplink: status.Uplink{State: status.UplinkUp, Since: ago, Brokers: []string{"kafka-1.example.com:9092", "kafka-2.example.com:9092"}, Throughput: speed,
 			Kind: "kafka", Mode: "sequence", ModeReason: "the brokers support idempotent producers",
 			Pacing: &status.Pacing{Reason: "outside the hours of the schedule", Until: time.Now().Add(time.Hour), Schedule: []string{"02:00-05:00"}, BytesPerSecond: 64 << 10, Ramping: true, DailyBytes: 10 << 20}},
-		MQTT: api.MQTT{Listeners: []api.Listener{{Address: "0.0.0.0:1883"}, {Address: "[::1]:1884"}}, Clients: 2000, Received: offset, Confirmed: offset, Rejected: 77},
+		MQTT: api.MQTT{Listeners: []api.Listener{{Address: "0.0.0.0:1883"}, {Address: "[::1]:1884"}}, Clients: 2000, Received: offset, Acked: offset, Rejected: 77},
 		Sources: []api.Source{{Reader: names[1], SourceStatus: status.SourceStatus{URL: "mqtt://broker.example.com:1883", Committed: offset, Rejected: 5, SessionsLost: 2,
 			Error: "dial tcp 10.0.0.17:1883: connect: no route to host"}}},
 		Site: &api.Site{Name: "plant-7", Formed: true, Quorum: api.Quorum{Term: 7, Voters: names[:3]}},
@@ -47,7 +47,7 @@ func busySite() *api.Document {
 	}
 	for i, name := range names {
 		d.Site.Members = append(d.Site.Members, api.Member{Name: name, Self: i == 0, ID: metadata.NodeID(i), State: api.MemberSuspect, Since: ago, Fenced: i == 1, Evacuated: i > 0, Voter: true, Leads: 1234, Replicas: 1234,
-			Meta: api.Meta{Address: "10.0.0.11:7611", Zone: "hall-1", Version: d.Gateway.Version, Uplink: status.UplinkConnecting, FlashFree: 23 << 30}})
+			Meta: api.Meta{Address: "10.0.0.11:7611", Zone: "hall-1", Version: d.Gateway.Version, Uplink: status.UplinkConnecting, DiskFree: 23 << 30}})
 	}
 	mqtt := api.Stream{Name: "mqtt", Backlog: api.Backlog{Records: offset, Bytes: 1 << 30, OldestSeconds: days}, InDLQ: 3600, Dropped: 3600, Lost: 3600}
 	for i := range 12 {
@@ -70,10 +70,10 @@ func busyFleet(d *api.Document) *fleet.View {
 	report := digest.NewReport(d, time.Minute)
 	report.Backlog, report.Warnings = d.Streams[0].Backlog, d.Health
 	used, celsius := 100.0, 105.0
-	report.CardLifeUsed, report.Celsius = &used, &celsius
+	report.DiskLifeUsed, report.Celsius = &used, &celsius
 	all := []fleet.Gateway{{Site: "plant-8", Name: "gateway-1", State: fleet.Dead, SeenSeconds: -1}}
 	for _, m := range d.Site.Members {
-		for _, state := range []string{fleet.Alive, fleet.Silent} {
+		for _, state := range []string{fleet.Alive, fleet.Unresponsive} {
 			all = append(all, fleet.Gateway{Site: d.Site.Name, Name: m.Name, State: state, SeenSeconds: 12_345, Report: report})
 		}
 	}

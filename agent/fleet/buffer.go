@@ -31,7 +31,7 @@ func (g *Gateway) forecast() api.Forecast {
 	switch f := g.Report.Forecast; {
 	case g.State == Alive && (f.HasTime() || f.State == api.ForecastIdle):
 		return f
-	case g.State == Silent && f.HasTime():
+	case g.State == Unresponsive && f.HasTime():
 		return api.Forecast{State: api.ForecastPresumed, Seconds: max(0, f.Seconds-int64(max(0, g.SeenSeconds)))}
 	}
 	return unknown

@@ -23,8 +23,8 @@ func TestBuffer(t *testing.T) {
 		"older version": {func(g *Gateway) { set(g, "", 0) }, "could buffer about 14 months", "-"},
 		"newer version": {func(g *Gateway) { set(g, "\x1b", 5) }, "could buffer about 14 months", "-"},
 		"dead":          {func(g *Gateway) { set(g, api.ForecastFull, 0); g.State = Dead }, "could buffer about 14 months", "-"},
-		"silent":        {func(g *Gateway) { g.State, g.SeenSeconds = Silent, float64(480*day) }, "disk may be full in about 5 days (g3)", "full in 5 days?"},
-		"long silent":   {func(g *Gateway) { g.State, g.SeenSeconds = Silent, float64(500*day) }, "disk may be full (g3)", "full?"},
+		"silent":        {func(g *Gateway) { g.State, g.SeenSeconds = Unresponsive, float64(480*day) }, "disk may be full in about 5 days (g3)", "full in 5 days?"},
+		"long silent":   {func(g *Gateway) { g.State, g.SeenSeconds = Unresponsive, float64(500*day) }, "disk may be full (g3)", "full?"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newTestSite("plant")
@@ -33,8 +33,8 @@ func TestBuffer(t *testing.T) {
 			}
 			test.change(&s[2])
 			v := NewView(start, "plant", s)
-			if v.Way.Buffer != test.line || v.Gateways[2].Buffer.Text != test.cell {
-				t.Errorf("got %q and %q, want %q and %q", v.Way.Buffer, v.Gateways[2].Buffer.Text, test.line, test.cell)
+			if v.Pipeline.Buffer != test.line || v.Gateways[2].Buffer.Text != test.cell {
+				t.Errorf("got %q and %q, want %q and %q", v.Pipeline.Buffer, v.Gateways[2].Buffer.Text, test.line, test.cell)
 			}
 			if got := v.Sites[0].Buffer.String(); !strings.HasPrefix(test.line, got) {
 				t.Errorf("the site has %q, want that of %q", got, test.line)

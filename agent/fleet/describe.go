@@ -79,16 +79,16 @@ var plainName = regexp.MustCompile(`^\w[\w.@:-]*$`)
 
 // describe sets the texts of a problem and its consequences.
 func (s scope) describe(p *Problem) {
-	p.Headline, p.Seconds, p.Facts = s.headline(p), s.age(p), s.facts(p, true)
+	p.Headline, p.Seconds, p.Details = s.headline(p), s.age(p), s.facts(p, true)
 	for i := range p.Consequences {
 		c := &p.Consequences[i]
-		c.Headline, c.Seconds, c.Facts = c.Title, s.age(c), s.facts(c, false)
+		c.Headline, c.Seconds, c.Details = c.Title, s.age(c), s.facts(c, false)
 	}
-	m := lastCommand.FindStringSubmatch(p.Advice)
+	m := lastCommand.FindStringSubmatch(p.Hint)
 	if m == nil {
 		return
 	}
-	p.Advice, p.Command = strings.TrimSuffix(p.Advice, m[0])+":", m[1]
+	p.Hint, p.Command = strings.TrimSuffix(p.Hint, m[0])+":", m[1]
 	if name := p.Gateways[0].Name; len(p.Gateways) == 1 && plainName.MatchString(name) {
 		p.Command = strings.Replace(p.Command, " NAME", " "+name, 1)
 	}

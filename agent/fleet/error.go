@@ -103,14 +103,14 @@ func ofTopic(w api.Warning, detail string) Problem {
 // behind is the problem that the end of the topic is not reached.
 var behind = ofTopic(api.Warning{
 	Code: stillReading, Severity: api.Warn, Title: "the reports are still being read",
-	Advice: "Wait until they are. If this lasts, check the line to the centre.",
+	Hint: "Wait until they are. If this lasts, check the line to the centre.",
 }, "")
 
 // unreadable returns the problem that the topic can't be read.
 func unreadable(err error) Problem {
 	w := api.Warning{Code: upstreamUnreadable, Severity: api.Failing, Title: "the reports can't be read from the centre"}
 	if e, ok := errors.AsType[*Error](err); ok && e.Hint != "" {
-		w.Advice = strings.ToUpper(e.Hint[:1]) + e.Hint[1:] + "."
+		w.Hint = strings.ToUpper(e.Hint[:1]) + e.Hint[1:] + "."
 	}
 	return ofTopic(w, err.Error())
 }
@@ -119,7 +119,7 @@ func unreadable(err error) Problem {
 func (r *Reader) createTime() Problem {
 	return ofTopic(api.Warning{
 		Code: reportTimes, Severity: api.Info, Title: "the reports have the times of the gateways, not of their arrival",
-		Advice: fmt.Sprintf("Gateways with a wrong clock may be shown as silent. Correct the topic: `kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config message.timestamp.type=LogAppendTime`.",
+		Hint: fmt.Sprintf("Gateways with a wrong clock may be shown as silent. Correct the topic: `kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config message.timestamp.type=LogAppendTime`.",
 			r.config.Brokers[0], r.topic),
 	}, "")
 }
@@ -128,7 +128,7 @@ func (r *Reader) createTime() Problem {
 func (r *Reader) sampled(skipped int64) Problem {
 	return ofTopic(api.Warning{
 		Code: reportsSampled, Severity: api.Info, Title: "the topic is large, so only samples of its older reports were read",
-		Advice: fmt.Sprintf("A gateway that is silent or removed may be shown with an older report, or be missing if it reported only briefly. Compact the topic: `kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config cleanup.policy=compact`.",
+		Hint: fmt.Sprintf("A gateway that is silent or removed may be shown with an older report, or be missing if it reported only briefly. Compact the topic: `kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config cleanup.policy=compact`.",
 			r.config.Brokers[0], r.topic),
 	}, "up to "+human.Plural(skipped, "report")+" skipped")
 }
@@ -137,6 +137,6 @@ func (r *Reader) sampled(skipped int64) Problem {
 func allSilent(now time.Time) Problem {
 	return ofTopic(api.Warning{
 		Code: clockAhead, Severity: api.Warn, Title: "all gateways are silent, or the clock of this machine is wrong",
-		Advice: fmt.Sprintf("The clock shows %s UTC. With --watch, it is compared with that of the centre when the next report arrives.", now.UTC().Format(time.DateTime)),
+		Hint: fmt.Sprintf("The clock shows %s UTC. With --watch, it is compared with that of the centre when the next report arrives.", now.UTC().Format(time.DateTime)),
 	}, "")
 }

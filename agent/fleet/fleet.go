@@ -128,10 +128,10 @@ func (m *member) update(r *api.Report, at time.Time) {
 	m.noteProcess(r)
 	before := m.others
 	m.report, m.seen, m.others = r, at, nil
-	if len(r.Away)+len(r.Left) == 0 {
+	if len(r.Unreachable)+len(r.Left) == 0 {
 		return
 	}
-	m.others = make(map[string]absence, len(r.Away)+len(r.Left))
+	m.others = make(map[string]absence, len(r.Unreachable)+len(r.Left))
 	add := func(names []string, state string) {
 		for _, name := range names {
 			a := before[name]
@@ -141,7 +141,7 @@ func (m *member) update(r *api.Report, at time.Time) {
 			m.others[name] = a
 		}
 	}
-	add(r.Away, Dead)
+	add(r.Unreachable, Dead)
 	add(r.Left, Left)
 }
 
@@ -234,7 +234,7 @@ func limitLists(r *api.Report) {
 			w.Warning = w.Code.Warning() // so that the reports share its texts
 		}
 	}
-	r.Away = r.Away[:min(len(r.Away), metadata.MaxMembers)]
+	r.Unreachable = r.Unreachable[:min(len(r.Unreachable), metadata.MaxMembers)]
 	r.Left = r.Left[:min(len(r.Left), metadata.MaxMembers)]
 }
 
@@ -262,7 +262,7 @@ func checkReport(key string, r *api.Report) error {
 	if slices.Min(rates) < 0 || slices.Max(rates) > maxCount {
 		return errors.New("a rate is negative or too large")
 	}
-	for _, n := range []*float64{r.CardLifeUsed, r.Celsius} {
+	for _, n := range []*float64{r.DiskLifeUsed, r.Celsius} {
 		if n != nil && math.Abs(*n) > maxSensor {
 			return errors.New("the wear of the card, or a temperature, is too large")
 		}
@@ -309,7 +309,7 @@ func (m *member) gateway(now time.Time, absent string) Gateway {
 	case absent != "":
 		g.State = absent
 	case g.SeenSeconds > float64(silentAfter*r.NextSeconds):
-		g.State = Silent
+		g.State = Unresponsive
 	}
 	if g.State != Alive {
 		g.Report = aged(r, g.SeenSeconds)

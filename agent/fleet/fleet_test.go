@@ -43,9 +43,9 @@ func states(v View) (all []string) {
 func TestStates(t *testing.T) {
 	var f Fleet
 	away := report("a", "g1", 0)
-	away.Away = []string{"g2", "g3", "unknown"}
+	away.Unreachable = []string{"g2", "g3", "unknown"}
 	left := report("a", "g1", 0)
-	left.Left, left.Away = []string{"g2"}, []string{"g3"}
+	left.Left, left.Unreachable = []string{"g2"}, []string{"g3"}
 	stops := report("a", "g4", 0)
 	stops.NextSeconds = 0
 
@@ -166,7 +166,7 @@ func TestUnreadIsNeverSafe(t *testing.T) {
 			test.then(&f)
 			for _, site := range []string{"", "a"} {
 				v := f.View(start, site)
-				if index(v.Problems, test.code) < 0 || v.Summary.IsWell || v.Sites[0].Summary.IsWell || !strings.HasSuffix(v.Summary.Text, "The state is not fully known.") {
+				if index(v.Problems, test.code) < 0 || v.Summary.Healthy || v.Sites[0].Summary.Healthy || !strings.HasSuffix(v.Summary.Text, "The state is not fully known.") {
 					t.Errorf("site %q: got %+v, the row %+v, and %+v", site, v.Summary, v.Sites[0].Summary, v.Problems)
 				}
 			}
@@ -200,7 +200,7 @@ func TestSites(t *testing.T) {
 		t.Errorf("the filter finds %+v", v.Sites)
 	}
 	v = f.View(start, "plant-007")
-	if v.Shorten("", 20); len(v.Gateways) != 3 || !v.Summary.IsWell {
+	if v.Shorten("", 20); len(v.Gateways) != 3 || !v.Summary.Healthy {
 		t.Errorf("the view of one site is %+v", v)
 	}
 }
@@ -238,7 +238,7 @@ func TestHostileReports(t *testing.T) {
 		for n := range 300 {
 			r.Streams = append(r.Streams, api.ReportStream{Name: fmt.Sprint("s", i, "-", n)})
 			r.Warnings = append(r.Warnings, api.ActiveWarning{Warning: api.Warning{Code: api.Code(fmt.Sprint(i, "-", n))}})
-			r.Away = append(r.Away, fmt.Sprint("x", n))
+			r.Unreachable = append(r.Unreachable, fmt.Sprint("x", n))
 		}
 		f.Add(r.Key(), mustMarshal(t, r), start)
 	}
@@ -292,7 +292,7 @@ func TestHistory(t *testing.T) {
 	send("a", "g1", 3, 2, 0, 20)
 	send("a", "g2", 3, 2, 0, 100)
 	send("c", "g1", 3, 1, 1, 0, seldom)
-	send("a", "g1", 4, 4, 0, 120, func(r *api.Report) { r.Away = []string{"g2"} }) // it leads the partitions of g2 now
+	send("a", "g1", 4, 4, 0, 120, func(r *api.Report) { r.Unreachable = []string{"g2"} }) // it leads the partitions of g2 now
 	now := start.Add(5 * HistoryStep)
 	for site, want := range map[string]string{
 		"":     "- 10/2/15 1/1/15 1/1/15 5/1/125 4/0/125",

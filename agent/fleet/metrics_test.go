@@ -17,7 +17,7 @@ func TestWriteMetrics(t *testing.T) {
 	v := NewView(start, "", []Gateway{
 		{Site: "a", Name: "g1", State: Alive, SeenSeconds: 2.5, Report: worn},
 		{Site: "a", Name: "g2", State: Alive, Report: report("a", "g2", 7)},
-		{Site: "b", Name: "g1", State: Silent, SeenSeconds: 600, Report: report("b", "g1", 9)},
+		{Site: "b", Name: "g1", State: Unresponsive, SeenSeconds: 600, Report: report("b", "g1", 9)},
 	}, allSilent(start))
 	var b strings.Builder
 	v.WriteMetrics(&b)

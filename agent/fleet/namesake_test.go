@@ -34,7 +34,7 @@ func TestNamesakes(t *testing.T) {
 		if got := states(v); !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
-		if v.Summary.IsWell || strings.Contains(v.Summary.Text, "safe") {
+		if v.Summary.Healthy || strings.Contains(v.Summary.Text, "safe") {
 			t.Errorf("%s: got the summary %+v, want the silent gateway in it", name, v.Summary)
 		}
 		if len(v.Problems) != 2 || v.Problems[1].Code != sameName.Code || len(v.Problems[1].Gateways) != 2 {
@@ -60,7 +60,7 @@ func TestDeadNamesake(t *testing.T) {
 	add(t, &f, namesake("01", 1), 0)
 	add(t, &f, namesake("02", 1), 0)
 	peer := report("a", "peer", 0)
-	peer.ID, peer.Away = "02", []string{"pi"}
+	peer.ID, peer.Unreachable = "02", []string{"pi"}
 	add(t, &f, peer, time.Second)
 	if got, want := states(f.View(start.Add(time.Second), "")), []string{"a/peer alive", "a/pi@01 alive", "a/pi@02 dead"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)

@@ -29,8 +29,8 @@ func translateOldReport(value []byte, r *api.Report) {
 			MaybeUnavailable *bool      `json:"may_be_away"`
 		} `json:"durability"`
 	}
-	old.Upstream, old.Unreachable = &r.Upstream, &r.Away
-	old.Durability.Unavailable, old.Durability.MaybeUnavailable = &r.Durability.OutOfReach, &r.Durability.MayBeAway
+	old.Upstream, old.Unreachable = &r.Upstream, &r.Unreachable
+	old.Durability.Unavailable, old.Durability.MaybeUnavailable = &r.Durability.Unavailable, &r.Durability.MaybeUnavailable
 	_ = json.Unmarshal(value, &old) // a value of the wrong type is ignored, like any unknown key
 }
 

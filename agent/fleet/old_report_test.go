@@ -1,9 +1,8 @@
 package fleet
 
 import (
+	"reflect"
 	"testing"
-
-	"github.com/google/go-cmp/cmp"
 
 	"cistern/agent/api"
 )
@@ -20,12 +19,12 @@ func TestOldReport(t *testing.T) {
 	down := api.ActiveWarning{Warning: api.GatewayDown.Warning()}
 	down.About = []string{"g2"}
 	want := &api.Report{
-		Version: 1, Site: "s", Gateway: "g1", Upstream: "kafka", Away: []string{"g2"},
-		Durability: api.Durability{OneCopy: 1, OutOfReach: api.Bound{Records: 7}, MayBeAway: true},
+		Version: 1, Site: "s", Gateway: "g1", Upstream: "kafka", Unreachable: []string{"g2"},
+		Durability: api.Durability{OneCopy: 1, Unavailable: api.Bound{Records: 7}, MaybeUnavailable: true},
 		Warnings:   []api.ActiveWarning{down},
 	}
-	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("report differs (-want +got):\n%s", diff)
+	if !reflect.DeepEqual(got, want) {
+		t.Errorf("got %+v, want %+v", got, want)
 	}
 	for old, code := range oldCodes {
 		if code.Rank() < 0 || old.Rank() >= 0 {

@@ -18,7 +18,7 @@ type Problem struct {
 	api.Warning
 	Headline     string     `json:"headline"`          // Title with its subject, such as "gateway-3 is down"
 	Seconds      float64    `json:"seconds"`           // since its first gateway has it; -1 if that is unknown
-	Facts        []string   `json:"details"`           // Gateways for people, in a few lines
+	Details      []string   `json:"details"`           // Gateways for people, in a few lines
 	Command      string     `json:"command,omitempty"` // to copy; Advice leads up to it
 	Consequences []Problem  `json:"consequences,omitempty"`
 	Gateways     []Affected `json:"gateways"`
@@ -40,34 +40,34 @@ type Affected struct {
 var (
 	silentGateway = api.Warning{
 		Code: "GATEWAY_UNRESPONSIVE", Severity: api.Failing, Title: "a gateway does not report",
-		Advice: "Check its power, its network and its uplink. Records that it has confirmed are waiting on its flash.",
+		Hint: "Check its power, its network and its uplink. Records that it has confirmed are waiting on its flash.",
 	}
 	stoppedGateway = api.Warning{
 		Code: "GATEWAY_STOPPED", Severity: api.Info, Title: "a gateway is stopped",
-		Advice: "Start it again, or replace it: see docs/replace.md.",
+		Hint: "Start it again, or replace it: see docs/replace.md.",
 	}
 	sameName = api.Warning{
 		Code: "GATEWAYS_SAME_NAME", Severity: api.Warn, Title: "gateways have the same name",
-		Advice: "Give each its own site and name in [gateway] of its configuration, and restart it. The waiting records of a replaced card are only " +
+		Hint: "Give each its own site and name in [gateway] of its configuration, and restart it. The waiting records of a replaced card are only " +
 			"on that card. To delete its row: `echo 'SITE/GATEWAY@ID:' | kcat -P -b BROKER -t cistern.status -K: -Z`.",
 	}
 	invalidReport = api.Warning{
 		Code: "REPORT_INVALID", Severity: api.Warn, Title: "a gateway's report can't be read",
-		Advice: "If the gateway is newer than this program, update this program. If no gateway has this name, another program writes to the topic of the reports.",
+		Hint: "If the gateway is newer than this program, update this program. If no gateway has this name, another program writes to the topic of the reports.",
 	}
 	unknownWarning = api.Warning{
 		Code: "WARNING_UNKNOWN", Severity: api.Warn, Title: "a gateway has a warning that this program does not know",
-		Advice: "The gateway is newer than this program. It has the cure: `cistern status`.",
+		Hint: "The gateway is newer than this program. It has the cure: `cistern status`.",
 	}
-	unknownNote   = api.Warning{Code: "NOTE_UNKNOWN", Severity: api.Info, Title: "a gateway has a note that this program does not know", Advice: unknownWarning.Advice}
+	unknownNote   = api.Warning{Code: "NOTE_UNKNOWN", Severity: api.Info, Title: "a gateway has a note that this program does not know", Hint: unknownWarning.Hint}
 	unreadReports = api.Warning{
 		Code: "REPORTS_UNREAD", Severity: api.Failing, Title: "not all reports are read",
-		Advice: "The gateways that are left out may have any problem. Show one site at a time with --site, or delete the reports of gateways that no longer exist.",
+		Hint: "The gateways that are left out may have any problem. Show one site at a time with --site, or delete the reports of gateways that no longer exist.",
 	}
 )
 
 // absences has the warning for each state of a gateway that is not alive.
-var absences = map[string]api.Warning{Silent: silentGateway, Dead: api.GatewayDown.Warning(), Left: stoppedGateway}
+var absences = map[string]api.Warning{Unresponsive: silentGateway, Dead: api.GatewayDown.Warning(), Left: stoppedGateway}
 
 // lastingCodes are the warnings that still count when their gateway is dead or has left: only it knows them. The other gateways know
 // the rest better.

@@ -136,7 +136,7 @@ func (r *Reader) View(_ context.Context, site string) (View, error) {
 		more = append(more, r.sampled(skipped))
 	}
 	v := r.fleet.View(now, site, more...)
-	alive := func(g Gateway) bool { return g.State != Silent && g.State != Dead }
+	alive := func(g Gateway) bool { return g.State != Unresponsive && g.State != Dead }
 	if site == "" && !measured && len(v.Gateways) > 0 && !slices.ContainsFunc(v.Gateways, alive) {
 		v = r.fleet.View(now, site, append(more, allSilent(now))...)
 	}

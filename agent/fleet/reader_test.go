@@ -202,7 +202,7 @@ func checkError(t *testing.T, r *Reader, fault, hint string) {
 	if !ok || !strings.HasPrefix(e.Error(), fault) || !strings.Contains(e.Hint, hint) {
 		t.Errorf("got %v with cure %+v, want %q with %q", err, e, fault, hint)
 	}
-	if len(v.Problems) != 1 || v.Problems[0].Code != upstreamUnreadable || !strings.Contains(v.Problems[0].Advice+v.Problems[0].Command, strings.Trim(hint[1:], "`")) || v.Summary.IsWell {
+	if len(v.Problems) != 1 || v.Problems[0].Code != upstreamUnreadable || !strings.Contains(v.Problems[0].Hint+v.Problems[0].Command, strings.Trim(hint[1:], "`")) || v.Summary.Healthy {
 		t.Errorf("got %+v, want the problem %s", v, upstreamUnreadable)
 	}
 }

@@ -12,7 +12,7 @@ import (
 // and not in reported is silent. formed means that members without an ID were removed, or have not joined yet.
 func Members(site string, members []api.Member, formed bool, reported []Gateway) (all []Gateway) {
 	for _, m := range members {
-		g := Gateway{Site: site, Name: m.Name, State: Silent, SeenSeconds: -1}
+		g := Gateway{Site: site, Name: m.Name, State: Unresponsive, SeenSeconds: -1}
 		if i := slices.IndexFunc(reported, func(o Gateway) bool { return o.Name == m.Name }); i >= 0 {
 			g = reported[i]
 			g.Site = site
@@ -25,7 +25,7 @@ func Members(site string, members []api.Member, formed bool, reported []Gateway)
 		case m.IsDead():
 			g.State = Dead
 		case g.State != Alive:
-			g.State = Silent
+			g.State = Unresponsive
 		}
 		if (g.State == Left || m.State == api.MemberDead) && !m.Since.IsZero() {
 			g.SeenSeconds = time.Since(m.Since).Seconds()
@@ -76,7 +76,7 @@ func viewOf(own *api.Document, others []Gateway) View {
 		all = append(all, others...)
 		for _, r := range own.LastReports {
 			if r != nil {
-				all = append(all, Gateway{Name: r.Gateway, State: Silent, SeenSeconds: -1, Report: r})
+				all = append(all, Gateway{Name: r.Gateway, State: Unresponsive, SeenSeconds: -1, Report: r})
 			}
 		}
 		all = Members(site, s.Members, s.Formed, all)

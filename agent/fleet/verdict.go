@@ -38,7 +38,7 @@ func (s scope) summary(problems []Problem) api.Summary {
 	case n == 0 && s.unread:
 		return api.Summary{Text: "Its state is unknown.", Severity: api.Warn}
 	case n == 0:
-		return api.Summary{Text: "All is well. " + s.progress(), IsWell: true}
+		return api.Summary{Text: "All is well. " + s.progress(), Healthy: true}
 	}
 	cause := s.headline(&problems[0])
 	if strings.HasPrefix(cause, problems[0].Title) { // not a name
@@ -106,7 +106,7 @@ func (s scope) harm(problems []Problem, d api.Durability) string {
 	}
 	isAway := s.sums.Alive < s.sums.Gateways
 	if hasAny(problems, api.OutOfReachCodes) || isAway && s.any((*Gateway).hasOutOfReach) {
-		d.OutOfReach.Unknown = d.OutOfReach.Unknown || d.OutOfReach.Records == 0
+		d.Unavailable.Unknown = d.Unavailable.Unknown || d.Unavailable.Records == 0
 	}
 	return outOfReachText(d)
 }
@@ -116,11 +116,11 @@ func isCounted(b api.Bound) bool { return b.Records > 0 && !b.Unknown }
 // outOfReachText describes the messages that are only on gateways that are away, or returns "" if there are none.
 func outOfReachText(d api.Durability) string {
 	switch {
-	case isCounted(d.OutOfReach) && !d.MayBeAway:
-		return "Up to " + messagesAre(d.OutOfReach.Records) + " out of reach."
-	case d.OutOfReach != api.Bound{}:
+	case isCounted(d.Unavailable) && !d.MaybeUnavailable:
+		return "Up to " + messagesAre(d.Unavailable.Records) + " out of reach."
+	case d.Unavailable != api.Bound{}:
 		return "Some messages are out of reach."
-	case d.MayBeAway:
+	case d.MaybeUnavailable:
 		return "Some messages may be out of reach."
 	}
 	return ""

@@ -78,7 +78,7 @@ func sketch(v *View) string {
 		}
 	}
 	way := ""
-	for _, s := range []Stage{v.Way.Devices, v.Way.In, v.Way.Gateways, v.Way.Out, v.Way.Upstream} {
+	for _, s := range []Stage{v.Pipeline.Devices, v.Pipeline.In, v.Pipeline.Gateways, v.Pipeline.Out, v.Pipeline.Upstream} {
 		way += map[api.Severity]string{"": ".", api.Info: "-", api.Warn: "!", api.Failing: "x"}[s.Severity]
 	}
 	return strings.Join(append(all, way), "; ")
@@ -125,7 +125,7 @@ func TestSummary(t *testing.T) {
 			"Devices are refused. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add USER; !...."},
 		"about gateways that do not exist": {func(s site) { s.warn(api.DiskSlow, about("x", "y"), 1) },
 			"A card needs seconds for a flush (g1). Nothing is lost.", "warning DISK_SLOW; g1 warning; ..!.."},
-		"silent":  {func(s site) { s[2].State = Silent }, "g3 does not report. The state is not fully known.", "error GATEWAY_UNRESPONSIVE; g3 error; ..x.."},
+		"silent":  {func(s site) { s[2].State = Unresponsive }, "g3 does not report. The state is not fully known.", "error GATEWAY_UNRESPONSIVE; g3 error; ..x.."},
 		"refused": {func(s site) { s.reject("valve") }, "valve-3 is refused. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add valve; !...."},
 		"refused, with a script for a name": {func(s site) { s.reject("$(reboot)") },
 			"valve-3 is refused. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add USER; !...."},
@@ -168,8 +168,8 @@ func TestSummaryCountsCopies(t *testing.T) {
 		{func(s site) { s[1].Report = nil }, counts{UnderReplicated: 1}, counts{}, "All is well. Some replicas are not in sync yet."},
 		{func(s site) { s.kill(); s.reject("") }, counts{FewCopies: 30}, counts{}, "g3 is down, and valve-3 is refused. Nothing is lost."},
 		{site.cut, counts{FewCopies: 200, OneCopy: 200}, counts{FewCopies: 9, OneCopy: 9}, "The centre can't be reached. 209 messages have only one copy."},
-		{site.kill, counts{OutOfReach: api.Bound{Records: 200}}, counts{OutOfReach: api.Bound{Records: 200}}, "g3 is down. Up to 200 messages are out of reach."},
-		{site.kill, counts{FewCopies: 50, OneCopy: 50, MayBeAway: true}, counts{}, "g3 is down. Some messages may be out of reach. 50 messages have only one copy."},
+		{site.kill, counts{Unavailable: api.Bound{Records: 200}}, counts{Unavailable: api.Bound{Records: 200}}, "g3 is down. Up to 200 messages are out of reach."},
+		{site.kill, counts{FewCopies: 50, OneCopy: 50, MaybeUnavailable: true}, counts{}, "g3 is down. Some messages may be out of reach. 50 messages have only one copy."},
 		{func(s site) { s.warn(api.PartitionLeaderless, own, 1, 2, 3) }, counts{MaybeLost: api.Bound{Records: 200}}, counts{},
 			"A partition has no leader. Up to 200 messages may be lost."},
 		{func(s site) { s.warn(api.RecordsDiscarded, own, 1, 2, 3) }, counts{MaybeLost: api.Bound{Records: 200, Unknown: true}}, counts{},
@@ -195,8 +195,8 @@ func TestEachWarningAtANeighbor(t *testing.T) {
 		s.warn(w.Code, own, 2)
 		v := NewView(start, "a", s)
 		p := v.Problems[0]
-		if v.Summary.IsWell || v.Summary.Severity != w.Severity || len(v.Summary.Text) > 90 || !strings.Contains(fmt.Sprint(p.Headline, p.Facts), "g2") {
-			t.Errorf("%s: got %+v, with the facts %q", w.Code, v.Summary, p.Facts)
+		if v.Summary.Healthy || v.Summary.Severity != w.Severity || len(v.Summary.Text) > 90 || !strings.Contains(fmt.Sprint(p.Headline, p.Details), "g2") {
+			t.Errorf("%s: got %+v, with the facts %q", w.Code, v.Summary, p.Details)
 		}
 	}
 }
@@ -225,8 +225,8 @@ func TestFacts(t *testing.T) {
 		r.Warnings = []api.ActiveWarning{{Warning: api.PartitionLeaderless.Warning(), Since: r.Time.Add(-time.Duration(i) * time.Hour), Detail: detail}}
 	}
 	p := NewView(start, "a", s).Problems[0]
-	if want := []string{"g1, g2: the retained messages, mqtt/1", "g3: the users"}; !slices.Equal(p.Facts, want) || p.Seconds != 7200 {
-		t.Errorf("got %q for %g s, want %q for two hours", p.Facts, p.Seconds, want)
+	if want := []string{"g1, g2: the retained messages, mqtt/1", "g3: the users"}; !slices.Equal(p.Details, want) || p.Seconds != 7200 {
+		t.Errorf("got %q for %g s, want %q for two hours", p.Details, p.Seconds, want)
 	}
 }
 
@@ -234,9 +234,9 @@ func TestFacts(t *testing.T) {
 func TestForgedWords(t *testing.T) {
 	for _, code := range []api.Code{api.DiskWorn, "UNKNOWN"} {
 		s := newTestSite("a")
-		s[0].Report.Warnings = []api.ActiveWarning{{Warning: api.Warning{Code: code, Title: "evil", Advice: "Run: `evil`."}}}
+		s[0].Report.Warnings = []api.ActiveWarning{{Warning: api.Warning{Code: code, Title: "evil", Hint: "Run: `evil`."}}}
 		v := NewView(start, "a", s)
-		if p := v.Problems[0]; v.Summary.IsWell || strings.Contains(v.Summary.Text+p.Headline+p.Advice+p.Command, "evil") {
+		if p := v.Problems[0]; v.Summary.Healthy || strings.Contains(v.Summary.Text+p.Headline+p.Hint+p.Command, "evil") {
 			t.Errorf("got %+v, %+v", v.Summary, p)
 		}
 	}
@@ -261,7 +261,7 @@ func TestEmptySeconds(t *testing.T) {
 		"uplink down": {gateway("h", Alive, status.UplinkDown, api.UplinkDown), -1, 20, 10},
 		"paused":      {gateway("h", Alive, status.UplinkUp, api.DrainPaused), -1, -1, 10},
 		"stopped":     {gateway("h", Alive, status.UplinkUp, api.DrainStopped), -1, -1, 10},
-		"silent":      {gateway("h", Silent, status.UplinkUp), -1, 20, 5},
+		"silent":      {gateway("h", Unresponsive, status.UplinkUp), -1, 20, 5},
 		"dead":        {gateway("h", Dead, status.UplinkUp), -1, 10, 5},
 	} {
 		v := NewView(start, "a", []Gateway{up, test.other})

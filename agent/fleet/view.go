@@ -18,7 +18,7 @@ type View struct {
 	Gateway    string      `json:"gateway,omitempty"`     // the gateway that has made the view; "" at the centre
 	ReportedBy string      `json:"reported_by,omitempty"` // the possible authors of the reports; only at the centre
 	Summary    api.Summary `json:"summary"`
-	Way        Way         `json:"pipeline"`
+	Pipeline   Pipeline    `json:"pipeline"`
 	Total      Sums        `json:"total"`
 	Problems   []Problem   `json:"problems"`             // most urgent first
 	Sites      []Site      `json:"sites"`                // those with problems first, then by name
@@ -47,10 +47,10 @@ type Sums struct {
 
 // States of a Gateway. At the centre they follow from the reports, on a site from gossip.
 const (
-	Alive  = "alive"
-	Silent = "unresponsive" // its report is missing, or much older than it announced
-	Dead   = "dead"         // other gateways of its site can't reach it
-	Left   = "left"         // has stopped, and announced that
+	Alive        = "alive"
+	Unresponsive = "unresponsive" // its report is missing, or much older than it announced
+	Dead         = "dead"         // other gateways of its site can't reach it
+	Left         = "left"         // has stopped, and announced that
 )
 
 // Gateway is the latest report of one gateway.
@@ -68,9 +68,9 @@ type Gateway struct {
 }
 
 // conditions has the values of Gateway.Condition.
-var conditions = []string{Dead, Silent, string(api.Failing), string(api.Warn), Left, Alive}
+var conditions = []string{Dead, Unresponsive, string(api.Failing), string(api.Warn), Left, Alive}
 
-var stateTexts = map[string]string{Alive: "ok", Dead: "down", Left: "stopped", Silent: "unknown"}
+var stateTexts = map[string]string{Alive: "ok", Dead: "down", Left: "stopped", Unresponsive: "unknown"}
 
 // NewView returns the view of these gateways, which it sorts and keeps. site is their site, or "" for a view of all sites. more has
 // problems that are not in the reports.
@@ -100,7 +100,7 @@ func NewView(now time.Time, site string, gateways []Gateway, more ...Problem) Vi
 	for i := range all {
 		s.describe(&all[i])
 	}
-	v.Problems, v.Summary, v.Way = all, s.summary(all), s.way(all)
+	v.Problems, v.Summary, v.Pipeline = all, s.summary(all), s.way(all)
 	if gateways == nil {
 		v.Gateways = []Gateway{}
 	}

@@ -9,8 +9,8 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// Way is the way of the messages from the devices to the centre, for people.
-type Way struct {
+// Pipeline is the way of the messages from the devices to the centre, for people.
+type Pipeline struct {
 	Devices  Stage `json:"devices"`
 	In       Stage `json:"in"`
 	Gateways Stage `json:"gateways"`
@@ -30,9 +30,9 @@ type Stage struct {
 
 var upstreamNames = map[string]string{"kafka": "Kafka", "mqtt": "MQTT broker"}
 
-func (s scope) way(problems []Problem) Way {
+func (s scope) way(problems []Problem) Pipeline {
 	sums := &s.sums
-	w := Way{
+	w := Pipeline{
 		Devices:  Stage{human.Plural(sums.Devices, "device"), "connected", worstOf(problems, api.IntakeCodes)},
 		In:       Stage{Text: human.Rate(sums.Rates.Received) + "/s", Severity: worstOf(problems, api.RejectionCodes)},
 		Gateways: Stage{Text: human.Plural(sums.Gateways, "gateway"), Note: human.Count(sums.Backlog.Records) + " waiting"},

@@ -30,7 +30,7 @@ func (r *Reporter) inspectBoard(ctx context.Context) error {
 		journal = written
 		if report.Supply != nil {
 			wasUnderVoltage = wasUnderVoltage || report.Supply.UnderVoltage
-			report.Supply.UnderVoltageOnce = wasUnderVoltage
+			report.Supply.UnderVoltageSinceStart = wasUnderVoltage
 		}
 		r.lastBoard.Store(&api.Board{Report: *report, DataOn: dataDisk, PowerFail: powerFail})
 		if retry.Sleep(ctx, time.Minute) != nil {

@@ -69,7 +69,7 @@ func addDevice(l *api.DeviceList, d *api.Device, filter string) {
 	}
 	l.Total++
 	if d.IsAway() {
-		l.Away++
+		l.Offline++
 	}
 	l.Devices = append(l.Devices, *d)
 	if len(l.Devices) == 2*api.MaxDevices { // so that a list of 10,000 devices needs little memory

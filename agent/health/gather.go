@@ -56,7 +56,7 @@ func (r *Reporter) Status() *api.Document {
 	d.CountLost()
 	d.Traffic, d.AuditError = r.traffic.update(now, d), r.cfg.AuditError()
 	d.Board = r.describeBoard()
-	d.Settings, d.Downlink = r.cfg.Settings(), r.cfg.Downlink()
+	d.SiteConfig, d.Downlink = r.cfg.Settings(), r.cfg.Downlink()
 	r.warn(d)
 	d.Complete()
 	d.LastReports = r.Reports.lastOfAbsent(d.Site)
@@ -73,7 +73,7 @@ func (r *Reporter) storageStatus() api.Storage {
 	r.forecaster.observe(time.Now(), usage)
 	s.CapacityBytes, s.BacklogBytes, s.AddedBytes = usage.CapacityBytes, usage.BacklogBytes, usage.AddedBytes
 	s.DailyWriteBudget, s.WriteBudgetReason = r.cfg.WriteBudget, r.cfg.WriteBudgetReason
-	s.WriteAllowance, s.WaitsForBudget = r.cfg.Budget.Status()
+	s.WriteAllowance, s.WriteBudgetThrottled = r.cfg.Budget.Status()
 	s.FreeBytes, _ = vfs.OS.Free(r.config.Gateway.Data) // 0 if it is not known
 	return s
 }
@@ -85,7 +85,7 @@ func (r *Reporter) mqttStatus(servers *Servers) api.MQTT {
 	for i, addr := range server.Addrs() {
 		out.Listeners = append(out.Listeners, api.Listener{Address: addr.String(), Anonymous: r.config.MQTT.Listeners[i].Anonymous, Clients: clients[addr.String()]})
 	}
-	out.Clients, out.Problems, out.RejectedKept = int64(server.Connections()), server.Problems(), servers.RejectedKept
+	out.Clients, out.Problems, out.RejectedStored = int64(server.Connections()), server.Problems(), servers.RejectedKept
 	if r.config.Kafka.Address != "" {
 		out.Problems = append(out.Problems, r.cfg.Kafka.Warnings()...)
 	}
@@ -93,7 +93,7 @@ func (r *Reporter) mqttStatus(servers *Servers) api.MQTT {
 		out.Problems = append(out.Problems, servers.Login.Problems(r.config.Status.HTTP, time.Now())...)
 	}
 	for prefix, sum := range map[string]*int64{
-		"cistern_mqtt_received_total": &out.Received, "cistern_mqtt_acked_total": &out.Confirmed, "cistern_mqtt_rejected_total": &out.Rejected,
+		"cistern_mqtt_received_total": &out.Received, "cistern_mqtt_acked_total": &out.Acked, "cistern_mqtt_rejected_total": &out.Rejected,
 		"cistern_mqtt_qos0_dropped_total": &out.Lost, mqtt.ConnectsRejected: &out.ConnectsRejected,
 	} {
 		for _, name := range r.cfg.Metrics.ListMetricNames() { // there is one for each label value

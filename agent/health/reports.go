@@ -157,8 +157,8 @@ func signsOf(d *api.Document) string {
 			signs.WriteString("waits ")
 		}
 	}
-	if d.Settings != nil {
-		fmt.Fprint(&signs, d.Settings.Changes)
+	if d.SiteConfig != nil {
+		fmt.Fprint(&signs, d.SiteConfig.Changes)
 	}
 	if d.Uplink.State == status.UplinkUp {
 		signs.WriteString(status.UplinkUp + d.Gateway.ID)

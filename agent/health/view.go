@@ -29,7 +29,7 @@ func (r *Reports) View(ctx context.Context, _ string) (fleet.View, error) {
 	reported := r.fleet.Gateways(now, self.Site)
 	for i := range reported {
 		if g := &reported[i]; g.SeenSeconds > silentAfter.Seconds() {
-			g.State = fleet.Silent
+			g.State = fleet.Unresponsive
 		}
 	}
 	members, formed := []api.Member{{Name: self.Name, Self: true}}, false

@@ -26,7 +26,7 @@ func (r *Reporter) warn(d *api.Document) {
 	if r.cfg.LastUpdate != nil {
 		warn.OfUpdate(h, r.cfg.LastUpdate())
 	}
-	warn.OfSettings(h, d.Settings)
+	warn.OfSettings(h, d.SiteConfig)
 	warn.OfDownlink(h, d)
 	warn.OfDevices(h, &d.MQTT)
 	d.Health = h.Active()

@@ -35,7 +35,7 @@ func (s *Settings) observe(ctx context.Context, site *configdata.Site, d *config
 	} else {
 		flow = s.gateway.Observe(ctx)
 	}
-	flow.ChangesACL = slices.ContainsFunc(siteconfig.ChangedOptions(cmp.Or(site.Confirmed, site.Inherited), d), affectsACL)
+	flow.ChangesACL = slices.ContainsFunc(siteconfig.ChangedOptions(cmp.Or(site.Committed, site.Inherited), d), affectsACL)
 	return flow, nil
 }
 

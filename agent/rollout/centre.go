@@ -55,9 +55,9 @@ func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error)
 	}
 	rejected := s.rejected()
 	switch last := max(site.NextRevision()-1, rejected.Change.Revision); {
-	case site.Confirmed.Has(&o.Change):
+	case site.Committed.Has(&o.Change):
 		record.Result = audit.Repeated
-		return json.Marshal(configdata.Outcome{Revision: o.Revision, State: configdata.Kept})
+		return json.Marshal(configdata.Outcome{Revision: o.Revision, State: configdata.Committed})
 	case site.Proposed.Has(&o.Change):
 		record.Result = audit.Repeated
 		return json.Marshal(site.Outcome())
@@ -79,7 +79,7 @@ func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error)
 		value, _ := json.Marshal(rejection{o.Change, err.Error()}) // it has only strings and numbers
 		return nil, errors.Join(err, s.table.Put(ctx, keyRejected, value))
 	}
-	record.Details = change{d.Revision, siteconfig.ChangedOptions(site.Confirmed, d), o.Force}
+	record.Details = change{d.Revision, siteconfig.ChangedOptions(site.Committed, d), o.Force}
 	if err := s.putBaseline(ctx, site, d.Revision, before); err != nil {
 		return nil, err
 	}
@@ -88,7 +88,7 @@ func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error)
 	}
 	record.Result = audit.OK
 	s.gateway.Logger.Info("a change of the site's settings has come through the centre", "revision", d.Revision)
-	return json.Marshal(configdata.Outcome{Revision: d.Revision, State: configdata.OnTrial})
+	return json.Marshal(configdata.Outcome{Revision: d.Revision, State: configdata.RollingOut})
 }
 
 // open returns an order and its operator, if that has signed it for this site.
@@ -129,7 +129,7 @@ func (s *Settings) derive(site *configdata.Site, o *siteconfig.Order) (*configda
 	if site.Inherited != nil && o.Whole == nil {
 		return nil, errors.New("a gateway has a site config from before the site, which this change would drop: send all settings with `cistern config apply`")
 	}
-	from := site.Confirmed
+	from := site.Committed
 	switch p := site.Pending(); {
 	case p != nil && p.Derived == nil && s.isOnTrial(site, p):
 		return nil, fmt.Errorf("revision %d of an operator on site is on trial: send it again", p.Revision)
@@ -140,7 +140,7 @@ func (s *Settings) derive(site *configdata.Site, o *siteconfig.Order) (*configda
 	if err != nil {
 		return nil, err
 	}
-	d.Complete(site.Proposed, site.Confirmed)
+	d.Complete(site.Proposed, site.Committed)
 	if s.verify(d) != nil {
 		return nil, errors.New("the site's present settings lack the signature of an operator: send all settings with `cistern config apply`")
 	}

@@ -93,9 +93,9 @@ func (s *remoteSite) judgeAfter(phase configdata.Phase) string {
 
 func (s *remoteSite) keep(o *siteconfig.Order) {
 	s.t.Helper()
-	s.take(o, configdata.OnTrial)
+	s.take(o, configdata.RollingOut)
 	s.status.Downlink = &status.Downlink{Reading: true}
-	if got := s.judgeAfter(configdata.Running); got != configdata.Kept {
+	if got := s.judgeAfter(configdata.Running); got != configdata.Committed {
 		s.t.Fatalf("the change is %s", got)
 	}
 }
@@ -121,7 +121,7 @@ func TestForgedOrdersChangeNothing(t *testing.T) {
 	if p := s.content().Proposed; p != nil {
 		t.Fatalf("got the proposal %+v", p)
 	}
-	s.take(o, configdata.OnTrial)
+	s.take(o, configdata.RollingOut)
 }
 
 func TestRepeatedOrdersChangeNothing(t *testing.T) {
@@ -129,18 +129,18 @@ func TestRepeatedOrdersChangeNothing(t *testing.T) {
 	s := newRemoteSite(t)
 	kept, failed, rejected := s.order(1, "log.level", "warn"), s.order(2, "log.format", "json"), s.order(3, "log.colour", "red")
 	s.keep(kept)
-	s.take(failed, configdata.OnTrial)
-	s.take(failed, configdata.OnTrial)
+	s.take(failed, configdata.RollingOut)
+	s.take(failed, configdata.RollingOut)
 	s.judgeAfter(configdata.Rejected)
-	s.take(failed, configdata.TakenBack)
+	s.take(failed, configdata.RolledBack)
 	s.take(rejected, "unknown key")
 	s.take(rejected, "unknown key")
 	s.take(s.order(3, "log.level", "error"), "it is an old order")
 	s.keep(s.order(4, "log.level", "debug"))
-	s.take(kept, configdata.Kept)
+	s.take(kept, configdata.Committed)
 	s.take(failed, "it is an old order")
-	if site := s.content(); site.Pending() != nil || site.Confirmed.Text != "[log]\nlevel = 'debug'\n" {
-		t.Errorf("got %+v and %+v", site.Confirmed, site.Pending())
+	if site := s.content(); site.Pending() != nil || site.Committed.Text != "[log]\nlevel = 'debug'\n" {
+		t.Errorf("got %+v and %+v", site.Committed, site.Pending())
 	}
 }
 
@@ -154,17 +154,17 @@ func TestSiteConfirmsOnlyWhatWorks(t *testing.T) {
 	}
 	good := state(true, status.StateIdle)
 	s.status = good
-	s.take(s.order(0, "log.level", "warn"), configdata.OnTrial)
-	if got := s.judgeAfter(configdata.Starting); got != configdata.OnTrial {
+	s.take(s.order(0, "log.level", "warn"), configdata.RollingOut)
+	if got := s.judgeAfter(configdata.Starting); got != configdata.RollingOut {
 		t.Errorf("before the gateway runs it, the change is %s", got)
 	}
 	for _, s.status = range []*api.Document{state(false, status.StateIdle), state(true, status.StateStopped)} {
-		if got := s.judgeAfter(configdata.Running); got != configdata.OnTrial {
+		if got := s.judgeAfter(configdata.Running); got != configdata.RollingOut {
 			t.Errorf("with %+v the change is %s", s.status, got)
 		}
 	}
 	s.status = good
-	if got := s.judgeAfter(configdata.Running); got != configdata.Kept {
+	if got := s.judgeAfter(configdata.Running); got != configdata.Committed {
 		t.Errorf("the change is %s", got)
 	}
 	if got := s.audited; len(got) != 2 || !strings.HasPrefix(got[0].Who, "operator anna ") || got[1].Action != "config.commit" {
@@ -183,7 +183,7 @@ func TestSecretsAreNotReadableAtTheUpstream(t *testing.T) {
 	}
 	s.keep(o)
 	s.keep(s.order(1, "log.level", "warn"))
-	if got := s.content().Confirmed.Files["users"].Content; !bytes.Equal(got, secret) {
+	if got := s.content().Committed.Files["users"].Content; !bytes.Equal(got, secret) {
 		t.Errorf("after another change the site has the file %q", got)
 	}
 }
@@ -200,7 +200,7 @@ func TestStolenGatewayCannotBendAChange(t *testing.T) {
 	old, base := signed(1, true, ""), signed(2, true, "[mqtt]\nkeep_alive_max = '1h'\n")
 	await.NoError(t, s.put(ctx, keyConfirmed, base))
 	s.keep(s.order(1, "log.format", "json"))
-	confirmed := s.content().Confirmed
+	confirmed := s.content().Committed
 
 	o := s.order(2, "log.level", "warn")
 	s.seal(o, s.anna, s.siteKey)
@@ -232,15 +232,15 @@ func TestStolenGatewayCannotBendAChange(t *testing.T) {
 			await.NoError(t, err)
 			await.NoError(t, s.table.Put(ctx, key, value))
 		}
-		if site := s.content(); site.Pending() != nil || site.Confirmed.Revision != confirmed.Revision {
-			t.Fatalf("%s: got %+v and %+v", name, site.Confirmed, site.Pending())
+		if site := s.content(); site.Pending() != nil || site.Committed.Revision != confirmed.Revision {
+			t.Fatalf("%s: got %+v and %+v", name, site.Committed, site.Pending())
 		}
 	}
 
 	whole := s.order(3, "log.level", "warn")
 	await.NoError(t, whole.Replace("f", "log.level = 'error'"))
 	s.keep(whole)
-	if d := s.content().Confirmed; d.Text != "[log]\nlevel = 'error'\n" || len(d.Derived.Changes) != 1 {
+	if d := s.content().Committed; d.Text != "[log]\nlevel = 'error'\n" || len(d.Derived.Changes) != 1 {
 		t.Errorf("after `config apply` the site has %+v", d)
 	}
 }

@@ -115,14 +115,14 @@ func (s *Settings) site() (site *configdata.Site, ok bool) {
 		}
 		slices.Sort(site.Alive)
 	}
-	site.Confirmed, site.Proposed = s.document(keyConfirmed), s.document(keyProposed)
-	if own := s.dir.State().Current; site.Confirmed == nil && own != nil && own.Site == site.ID {
-		site.Confirmed = own // its signature became invalid when an operator was removed from the configuration
+	site.Committed, site.Proposed = s.document(keyConfirmed), s.document(keyProposed)
+	if own := s.dir.State().Current; site.Committed == nil && own != nil && own.Site == site.ID {
+		site.Committed = own // its signature became invalid when an operator was removed from the configuration
 	}
-	if own := s.dir.State().Current; site.Confirmed == nil && own != nil && own.Text != "" {
+	if own := s.dir.State().Current; site.Committed == nil && own != nil && own.Text != "" {
 		site.Inherited = own.WithoutContent()
 	}
-	if p := site.Proposed; p.IsNewer(site.Confirmed) && !p.Continues(site.Confirmed) {
+	if p := site.Proposed; p.IsNewer(site.Committed) && !p.Continues(site.Committed) {
 		site.Proposed = nil
 	}
 	if value, ok := s.table.Get(keyCanceled); ok {
@@ -232,7 +232,7 @@ func (s *Settings) step(ctx context.Context) (idle bool, err error) {
 	state = s.dir.State()
 	reported := s.report(ctx, site.ReportOf(&state, s.missing())) == nil
 	o := site.Outcome()
-	judged := o == nil || o.State != configdata.OnTrial
+	judged := o == nil || o.State != configdata.RollingOut
 	return reported && judged && state.Trial == nil && site.Next(&state) == nil && len(s.altered) == 0, nil
 }
 
@@ -257,7 +257,7 @@ func (s *Settings) followTrial(site *configdata.Site, state *configdata.State) e
 		s.altered, s.accepted = slices.Concat(slices.Collect(maps.Keys(siteconfig.Streams(state.Current))), slices.Collect(maps.Keys(siteconfig.Streams(trial)))), time.Now()
 		s.altering.Store(true)
 		s.gateway.Logger.Info("the site's settings are confirmed", "revision", trial.Revision)
-		return s.dir.Accept(site.Confirmed)
+		return s.dir.Accept(site.Committed)
 	case site.IsCanceled(trial):
 		return s.reject(trial, cmp.Or(site.Canceled.Reason, "the change was cancelled"))
 	case time.Since(s.began) < trial.Trial:
@@ -442,7 +442,7 @@ func (s *Settings) Describe() *api.SettingsState {
 	}
 	state := s.dir.State()
 	d := state.InEffect()
-	out := &api.SettingsState{Trial: state.Trial != nil, Rejected: state.Rejected, Ignored: s.dir.Ignored()}
+	out := &api.SettingsState{RollingOut: state.Trial != nil, Rejected: state.Rejected, Ignored: s.dir.Ignored()}
 	if outcomes := s.outcomes.Load(); outcomes != nil {
 		out.Changes = *outcomes
 	}
@@ -476,8 +476,8 @@ func (s *Settings) get(context.Context) (*configdata.Site, error) {
 	if !ok {
 		return nil, errNotInTouch
 	}
-	if site.Confirmed != nil {
-		site.Confirmed = site.Confirmed.WithoutContent()
+	if site.Committed != nil {
+		site.Committed = site.Committed.WithoutContent()
 	}
 	if site.Proposed != nil {
 		site.Proposed = site.Proposed.WithoutContent()
@@ -514,7 +514,7 @@ func (s *Settings) propose(ctx context.Context, d *configdata.Document, force bo
 	if err != nil {
 		return err
 	}
-	audit.SetDetails(ctx, change{d.Revision, siteconfig.ChangedOptions(cmp.Or(site.Confirmed, site.Inherited), d), force})
+	audit.SetDetails(ctx, change{d.Revision, siteconfig.ChangedOptions(cmp.Or(site.Committed, site.Inherited), d), force})
 	if next := site.NextRevision(); d.Revision != next {
 		return fmt.Errorf("%w: the next revision is %d, not %d", errOtherSettings, next, d.Revision)
 	}
@@ -629,7 +629,7 @@ func (s *Settings) cancel(ctx context.Context, c configdata.Cancellation) error 
 	if err != nil {
 		return err
 	}
-	if site.Proposed == nil || site.Proposed.Revision != c.Revision || site.Confirmed != nil && site.Confirmed.Revision >= c.Revision {
+	if site.Proposed == nil || site.Proposed.Revision != c.Revision || site.Committed != nil && site.Committed.Revision >= c.Revision {
 		return fmt.Errorf("revision %d is not on trial", c.Revision)
 	}
 	value, err := json.Marshal(c)

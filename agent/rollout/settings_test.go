@@ -62,10 +62,10 @@ func TestOnlyOperatorsChangeSettings(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if site.Confirmed == nil {
+		if site.Committed == nil {
 			return 0
 		}
-		return site.Confirmed.Revision
+		return site.Committed.Revision
 	}
 
 	if err := s.propose(await.Context(t), document(1, false, "log.level = 'warn'", false), true); !errors.Is(err, operator.ErrSignature) || !strings.Contains(err.Error(), "--operator-key") {

@@ -36,12 +36,12 @@ func (s *Site) Elect(ctx context.Context, o api.ElectOrder) (api.ElectResponse, 
 		return api.ElectResponse{}, fmt.Errorf("%s has every acknowledged record of %s, and is about to lead it", image.NameOf(change.Resume.Node), id)
 	case hasEligible:
 	case o.Unclean && len(unfenced(p.ISR, image)) == 0:
-		return s.electUnclean(ctx, id, image, to, o.Try)
+		return s.electUnclean(ctx, id, image, to, o.DryRun)
 	default:
 		change.Elect = &metadata.Elect{Partition: id, Node: to, PartitionEpoch: p.PartitionEpoch, Unclean: o.Unclean}
 	}
 	response := api.ElectResponse{Leader: o.To}
-	if o.Try {
+	if o.DryRun {
 		if after, r := controller.Apply(image, image.Index+1, change); r.Err() == nil { // Apply does not modify image
 			response.Leader = after.NameOf(after.Partition(id).Leader)
 		}
@@ -79,12 +79,12 @@ func (s *Site) electUnclean(ctx context.Context, id metadata.PartitionID, image 
 	if self, _ := s.Replicas.Self(); to == self && s.store.Log(id) != nil && len(candidates) == 0 {
 		ends[self] = metadata.LogEnd{Offset: s.store.Log(id).EndOffset()} // from an earlier replica
 	}
-	response.GivenUp = "every record that only " + lastComplete(p, image) + " had"
+	response.Discarded = "every record that only " + lastComplete(p, image) + " had"
 	if end, ok := ends[to]; ok {
-		response.GivenUp = fmt.Sprintf("every record from offset %d on that only %s had", end.Offset, lastComplete(p, image))
+		response.Discarded = fmt.Sprintf("every record from offset %d on that only %s had", end.Offset, lastComplete(p, image))
 	}
 	if image.IsOrphaned(image.CompleteLogs(p)) && image.Streams[id.Stream].Config.Drains() {
-		response.GivenUp += ", but only on site: upstream still gets them from an orphaned log"
+		response.Discarded += ", but only on site: upstream still gets them from an orphaned log"
 	}
 	if dryRun {
 		return response, nil

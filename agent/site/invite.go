@@ -17,7 +17,7 @@ func (s *Site) invite(_ context.Context, o api.Invitation) (api.Invitation, erro
 	if s.removal.isRemoved() {
 		return api.Invitation{}, errors.New("this gateway was removed from the site: ask another one")
 	}
-	code, err := s.invitations.Open(o.Valid)
+	code, err := s.invitations.Open(o.TTL)
 	return api.Invitation{Code: code.Text()}, err
 }
 

@@ -48,7 +48,7 @@ func (s *Partitions) describeParked(d *api.Document, parked []forward.PartitionS
 			if p.Partition.Stream != d.Streams[i].Name {
 				continue
 			}
-			one := api.Parked{Records: p.Parked, Bytes: s.parkedBytes(&p), Held: p.Held, OldestSeconds: -1, Reason: parkedReason(&p, image, d.Site)}
+			one := api.Parked{Records: p.Parked, Bytes: s.parkedBytes(&p), Unacked: p.Held, OldestSeconds: -1, Reason: parkedReason(&p, image, d.Site)}
 			if p.Parked+p.Held > 0 {
 				one.OldestSeconds = time.Since(p.Since).Seconds()
 			}
@@ -181,7 +181,7 @@ func (s *Partitions) describeView(p *api.Partition, v *replica.View, image *meta
 		r.Role = v.Role.String()
 	}
 	r.MaybeAcked, r.Diverged = v.MaybeAcked, v.Diverged
-	r.Truncated, r.FetchError, r.Starved, r.Stopped = v.Truncated, v.FetchError, (*api.Starved)(v.Starved), v.Broken
+	r.Truncated, r.FetchError, r.MissingRecords, r.Stopped = v.Truncated, v.FetchError, (*api.Starved)(v.Starved), v.Broken
 	for _, f := range v.Followers {
 		one := api.Follower{Name: image.NameOf(f.Node), Lag: f.Lag, CaughtUp: -1}
 		if f.Incarnation != 0 && f.Incarnation < image.Incarnation(f.Node) { // it has restarted, perhaps with an empty disk

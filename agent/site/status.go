@@ -19,7 +19,7 @@ func (s *Site) Describe(d *api.Document, addStreams func(*api.Document)) {
 	addStreams(d)
 	image := s.Image()
 	d.Site = s.status(image)
-	d.Site.HealthScore, d.Site.NameConflict, d.Site.OtherKey = s.Gossip.HealthScore(), s.nameConflict(), s.Gossip.KeyMismatches()
+	d.Site.HealthScore, d.Site.NameConflict, d.Site.KeyMismatch = s.Gossip.HealthScore(), s.nameConflict(), s.Gossip.KeyMismatches()
 	d.Site.ConfigDiffs, d.Site.ReplicaStats, d.Site.ReplicaError = []string{}, api.ReplicaStats(s.Replicas.Stats()), s.ReplicaError()
 	if !s.cfg.Changing() {
 		d.Site.ConfigDiffs = s.configDiffs()
@@ -58,7 +58,7 @@ func (s *Site) repairing(image *metadata.Image) []api.Repairing {
 			continue // the first attempt is under way
 		}
 		m := api.Repairing{Stream: r.Partition.Stream, Partition: r.Partition.Partition, First: r.First, Last: r.Last,
-			Seconds: s.Replicas.Since(r.Since).Seconds(), Awaits: image.NamesOf(r.Awaits), Unproven: image.NamesOf(r.Unproven), Reason: human.OneLine(r.Reason)}
+			Seconds: s.Replicas.Since(r.Since).Seconds(), Awaits: image.NamesOf(r.Awaits), Unverified: image.NamesOf(r.Unproven), Reason: human.OneLine(r.Reason)}
 		all = append(all, m)
 	}
 	slices.SortFunc(all, func(a, b api.Repairing) int {
@@ -134,13 +134,13 @@ func metaStatus(m *gossip.Meta) api.Meta {
 		Version:      m.Version,
 		Formed:       m.SiteID,
 		Uplink:       m.Uplink,
-		FlashFree:    m.DiskFree,
-		FlashFailed:  m.DiskFailed,
+		DiskFree:     m.DiskFree,
+		DiskFailed:   m.DiskFailed,
 		FlushSeconds: m.FlushSeconds,
 		DrainStopped: m.DrainStopped,
 		HasDLQ:       m.HasDeadLetters,
 		Keys:         m.Keys,
-		Unreached:    api.Names(m.Unreachable),
+		Unreachable:  api.Names(m.Unreachable),
 		LosesLarge:   api.Names(m.DropsLargePackets),
 	}
 }

@@ -70,8 +70,8 @@ const (
 // PauseDrain carries out status.PauseDrain. The cursor of a partition has the state, so it stays paused when another
 // gateway takes over its drain.
 func (o *Upstream) PauseDrain(ctx context.Context, order api.PauseOrder) (response api.PauseResponse, err error) {
-	order.Here = order.Here || o.cfg.Alone
-	if o.Drain == nil && order.Here {
+	order.Local = order.Local || o.cfg.Alone
+	if o.Drain == nil && order.Local {
 		return response, api.ErrNoUplink
 	}
 	left, err := o.drainedPartitions(order.Stream, order.Partition)
@@ -79,7 +79,7 @@ func (o *Upstream) PauseDrain(ctx context.Context, order api.PauseOrder) (respon
 		return response, err
 	}
 	tries := pauseTries
-	if order.Here {
+	if order.Local {
 		tries = 1
 	}
 	hasUplink := func(d api.DrainedAt) bool { return d.Error != api.ErrNoUplink.Error() }
@@ -88,7 +88,7 @@ func (o *Upstream) PauseDrain(ctx context.Context, order api.PauseOrder) (respon
 			break
 		}
 		done, failed := o.pauseOnce(ctx, order, left)
-		response.Done, response.Elsewhere = append(response.Done, done...), failed
+		response.Done, response.Failed = append(response.Done, done...), failed
 		left = slices.DeleteFunc(left, func(p metadata.PartitionID) bool { return slices.Contains(done, p.String()) })
 		if !slices.ContainsFunc(failed, hasUplink) {
 			break // another attempt can't do more
@@ -100,7 +100,7 @@ func (o *Upstream) PauseDrain(ctx context.Context, order api.PauseOrder) (respon
 			break
 		}
 	}
-	if len(response.Done) == 0 && len(response.Elsewhere) > 0 && !slices.ContainsFunc(response.Elsewhere, hasUplink) {
+	if len(response.Done) == 0 && len(response.Failed) > 0 && !slices.ContainsFunc(response.Failed, hasUplink) {
 		return response, api.ErrNoUplink
 	}
 	slices.Sort(response.Done)
@@ -110,7 +110,7 @@ func (o *Upstream) PauseDrain(ctx context.Context, order api.PauseOrder) (respon
 // pauseOnce tries once to pause or resume partitions, also at the other gateways of the site.
 func (o *Upstream) pauseOnce(ctx context.Context, order api.PauseOrder, all []metadata.PartitionID) (done []string, failed []api.DrainedAt) {
 	done, failed = o.pauseHere(ctx, all, order.On)
-	if !order.Here {
+	if !order.Local {
 		var others []string
 		others, failed = o.pauseElsewhere(ctx, order, failed)
 		done = append(done, others...)
@@ -212,7 +212,7 @@ func (o *Upstream) SkipDrain(ctx context.Context, order api.SkipOrder) (api.Skip
 	if to > log.HighWatermark() {
 		return api.SkipResponse{}, fmt.Errorf("%s is confirmed up to offset %d; later records can't be skipped yet", p, log.HighWatermark()-1)
 	}
-	skipped, err := o.Drain.Skip(ctx, p, to, order.Reason, order.Try)
+	skipped, err := o.Drain.Skip(ctx, p, to, order.Reason, order.DryRun)
 	if err != nil {
 		return api.SkipResponse{}, err
 	}
@@ -232,7 +232,7 @@ func (o *Upstream) pauseElsewhere(ctx context.Context, order api.PauseOrder, lef
 			gateways = append(gateways, p.Gateway)
 		}
 	}
-	order.Here = true
+	order.Local = true
 	for _, r := range api.Ask(o.site, gateways, func(c *api.Client) (api.PauseResponse, error) { return api.PauseDrain.Send(ctx, c, order) }) {
 		for i := range left {
 			p := &left[i]
@@ -242,7 +242,7 @@ func (o *Upstream) pauseElsewhere(ctx context.Context, order api.PauseOrder, lef
 			if r.Err != nil {
 				p.Error = r.Err.Error()
 			}
-			for _, failed := range r.Response.Elsewhere {
+			for _, failed := range r.Response.Failed {
 				if failed.Partition == p.Partition {
 					p.Error = failed.Error
 				}

@@ -57,14 +57,14 @@ func TestSkipOrders(t *testing.T) {
 	for i := range 5 {
 		a.append(t, p, batch.Record{Timestamp: 1_700_000_000_000 + int64(i)*1000})
 	}
-	order := api.SkipOrder{Stream: "mqtt", Partition: 1, To: 3, Try: true, Reason: "a test"}
+	order := api.SkipOrder{Stream: "mqtt", Partition: 1, To: 3, DryRun: true, Reason: "a test"}
 	want := api.SkipResponse{First: 0, Next: 3, Records: 3, FirstTime: time.UnixMilli(1_700_000_000_000).UTC(), LastTime: time.UnixMilli(1_700_000_002_000).UTC()}
 	for range 2 { // a trial changes nothing
 		if got, err := a.SkipDrain(t.Context(), order); err != nil || got != want {
 			t.Errorf("trial: got %+v, %v; want %+v", got, err, want)
 		}
 	}
-	order.Try = false
+	order.DryRun = false
 	if got, err := a.SkipDrain(t.Context(), order); err != nil || got != want {
 		t.Errorf("got %+v, %v; want %+v", got, err, want)
 	}

@@ -128,8 +128,8 @@ mode = "at_least_once"
 	}
 	s := a.limiter.Status()
 	want := status.Pacing{
-		Open: true, Schedule: []string{"00:00-12:00", "12:00-24:00"}, BytesToday: 20, DailyBytes: 1 << 20, BytesPerSecond: 20_000, Unanswered: 20,
-		Classes: []status.PacingClass{{Lane: "alarm", Weight: 8, Unanswered: 10, Sent: 10}, {Lane: "normal", Weight: 1, Unanswered: 10, Sent: 10}},
+		Open: true, Schedule: []string{"00:00-12:00", "12:00-24:00"}, BytesToday: 20, DailyBytes: 1 << 20, BytesPerSecond: 20_000, InFlight: 20,
+		Classes: []status.PacingClass{{Lane: "alarm", Weight: 8, InFlight: 10, Sent: 10}, {Lane: "normal", Weight: 1, InFlight: 10, Sent: 10}},
 	}
 	if !reflect.DeepEqual(s, want) {
 		t.Errorf("\n got %+v\nwant %+v", s, want)

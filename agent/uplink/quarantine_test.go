@@ -247,7 +247,7 @@ func TestCommandsWithClosedDLQ(t *testing.T) {
 	a := openWith(t, c)
 	for _, closed := range []bool{true, false} {
 		_, retryErr := a.RetryDrain(t.Context(), api.RetryOrder{Partition: api.AllPartitions})
-		_, skipErr := a.SkipDrain(t.Context(), api.SkipOrder{Stream: metadata.DLQStream, Try: true})
+		_, skipErr := a.SkipDrain(t.Context(), api.SkipOrder{Stream: metadata.DLQStream, DryRun: true})
 		tailErr := a.TailDLQ(t.Context(), api.TailQuery{Stream: metadata.DLQStream, Filter: "#"}, nil)
 		if (retryErr != nil) != closed || (skipErr != nil) != closed || (tailErr != nil) != closed || (a.status().DLQ != nil) != closed {
 			t.Errorf("closed %v: got %v; %v; %v; and the status %+v", closed, retryErr, skipErr, tailErr, a.status().DLQ)

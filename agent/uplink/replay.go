@@ -211,14 +211,14 @@ func (o *Upstream) replayAll(ctx context.Context, r api.ReplayRequest, plan *rep
 			mu.Lock()
 			defer mu.Unlock()
 			parts[i] = p.Progress
-			if p.Waiting != "" && !o.cfg.Alone {
-				parts[i].Waiting = fmt.Sprintf("at %s: %s", gateways[i], p.Waiting)
+			if p.WaitReason != "" && !o.cfg.Alone {
+				parts[i].WaitReason = fmt.Sprintf("at %s: %s", gateways[i], p.WaitReason)
 			}
 		})
 		mu.Lock()
 		defer mu.Unlock()
 		p := &parts[i]
-		if p.Searching, p.Waiting = false, ""; err != nil && ctx.Err() == nil {
+		if p.Searching, p.WaitReason = false, ""; err != nil && ctx.Err() == nil {
 			p.Problems = append(p.Problems, fmt.Sprintf("gateway %s has not finished its partitions: %v", gateways[i], err))
 		}
 	}

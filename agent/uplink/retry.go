@@ -166,7 +166,7 @@ func (o *Upstream) retryCursor(s *rejectedSet, id metadata.PartitionID) []byte {
 // RetryDrain carries out status.RetryDrain. On a site it asks the other gateways with quarantined records, too.
 func (o *Upstream) RetryDrain(ctx context.Context, order api.RetryOrder) (response api.RetryResponse, err error) {
 	var others []string
-	if !o.cfg.Alone && !order.Here {
+	if !o.cfg.Alone && !order.Local {
 		others = o.site.WithDLQ()
 	}
 	if o.Drain == nil && len(others) == 0 {
@@ -177,11 +177,11 @@ func (o *Upstream) RetryDrain(ctx context.Context, order api.RetryOrder) (respon
 			return response, err
 		}
 	}
-	order.Here = true
+	order.Local = true
 	for _, r := range api.Ask(o.site, others, func(c *api.Client) (api.RetryResponse, error) { return api.RetryDrain.Send(ctx, c, order) }) {
 		response.Done = append(response.Done, r.Response.Done...)
 		if r.Err != nil {
-			response.Elsewhere = append(response.Elsewhere, fmt.Sprintf("%s (%v)", r.Gateway, r.Err))
+			response.Failed = append(response.Failed, fmt.Sprintf("%s (%v)", r.Gateway, r.Err))
 		}
 	}
 	return response, nil
@@ -226,7 +226,7 @@ func (o *Upstream) skipDeadLettered(order *api.SkipOrder) (api.SkipResponse, err
 	if err := q.checkOpen(); err != nil {
 		return api.SkipResponse{}, err
 	}
-	if order.Try {
+	if order.DryRun {
 		records, err := q.discard(0, true)
 		return api.SkipResponse{Next: records, Records: records}, err
 	}

@@ -379,7 +379,7 @@ func TestSkipEndsRetry(t *testing.T) {
 			time.Sleep(time.Minute)
 			key := drain.StateKey(a.dlq.retryLog(a.dlq.sentSets()[0]).id)
 			for _, try := range []bool{true, false} {
-				if got, err := a.SkipDrain(t.Context(), api.SkipOrder{Stream: metadata.DLQStream, To: 1, Try: try}); got.Records != 1 || err != nil {
+				if got, err := a.SkipDrain(t.Context(), api.SkipOrder{Stream: metadata.DLQStream, To: 1, DryRun: try}); got.Records != 1 || err != nil {
 					t.Fatalf("paused %v, try %v: got %d deleted records, %v; want 1", paused, try, got.Records, err)
 				}
 			}

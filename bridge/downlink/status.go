@@ -39,7 +39,7 @@ func (d *Downlink) Status() *status.Downlink {
 	defer d.mu.Unlock()
 	s.Reading = d.reading
 	s.AwaitsTime = source == NoTime && time.Since(d.timeWantedAt) < time.Minute
-	s.HasNamesake = time.Since(d.namesakeAt) < time.Hour
+	s.NameConflict = time.Since(d.namesakeAt) < time.Hour
 	if d.err != nil {
 		s.Error, s.FailingSeconds = d.err.Error(), time.Since(d.failingSince).Seconds()
 	}

@@ -131,7 +131,7 @@ func (c *conn) confirm(a Ack) {
 		}
 		return
 	case !a.Reason.Failed():
-		c.s.count.confirmed.Inc()
+		c.s.count.acked.Inc()
 	}
 	if c.ended.Load() {
 		return

@@ -77,7 +77,7 @@ func BenchmarkLive(b *testing.B) {
 			slices.Sort(times)
 			b.ReportMetric(float64(times[len(times)/2].Microseconds())/1000, "median-ms")
 			b.ReportMetric(float64(times[len(times)*99/100].Microseconds())/1000, "p99-ms")
-			b.ReportMetric(float64(g.count.confirmed.Get())/b.Elapsed().Seconds(), "ingest/s")
+			b.ReportMetric(float64(g.count.acked.Get())/b.Elapsed().Seconds(), "ingest/s")
 		})
 	}
 }

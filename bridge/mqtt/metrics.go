@@ -25,9 +25,9 @@ type counters struct {
 	packetsOut      *metrics.Counter
 	bytesIn         *metrics.Counter
 	bytesOut        *metrics.Counter
-	confirmed       *metrics.Counter
+	acked           *metrics.Counter
 	rejected        *metrics.Counter
-	returned        *metrics.Counter
+	loopedBack      *metrics.Counter
 	deferred        *metrics.Counter
 	dropped         *metrics.Counter
 	unstored        *metrics.Counter
@@ -54,9 +54,9 @@ func newCounters(set *metrics.Set) *counters {
 		packetsOut:      count("packets_sent_total", "Packets of all types to clients."),
 		bytesIn:         count("network_received_bytes_total", "Bytes from clients, without TLS."),
 		bytesOut:        count("network_sent_bytes_total", "Bytes to clients, without TLS."),
-		confirmed:       count("acked_total", "QoS 1 and 2 messages that were stored and confirmed."),
+		acked:           count("acked_total", "QoS 1 and 2 messages that were stored and confirmed."),
 		rejected:        count("rejected_total", "Messages that can never be stored."),
-		returned:        count("looped_back_total", "The site's own records that a client brought back, and that were not stored again."),
+		loopedBack:      count("looped_back_total", "The site's own records that a client brought back, and that were not stored again."),
 		deferred:        count("deferred_total", "QoS 1 and 2 messages that could not be stored at that moment. The device sends them again."),
 		dropped:         count("qos0_dropped_total", "QoS 0 messages that could not be stored at that moment, and never reach the upstream."),
 		unstored:        count("unstored_total", "Messages that a full disk rejected, and that were offered to connected subscribers without being stored."),

@@ -60,7 +60,7 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 		return nil
 	}
 	if c.s.config.Origin.IsOwn(p) {
-		c.s.count.returned.Inc()
+		c.s.count.loopedBack.Inc()
 		c.settle(p, seq, packet.Success)
 		return nil
 	}

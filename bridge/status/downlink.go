@@ -14,7 +14,7 @@ type Downlink struct {
 	Error          string  `json:"error,omitempty"` // why it does not read, although it is its turn
 	FailingSeconds float64 `json:"failing_seconds,omitempty"`
 	AwaitsTime     bool    `json:"awaits_time,omitempty"`   // a command waits, since the time is not known
-	HasNamesake    bool    `json:"name_conflict,omitempty"` // another site with this name has read the commands in the last hour
+	NameConflict   bool    `json:"name_conflict,omitempty"` // another site with this name has read the commands in the last hour
 	Stalled        string  `json:"stalled,omitempty"`       // the write that has been waiting longest, if any
 	StalledSeconds float64 `json:"stalled_seconds,omitempty"`
 }

@@ -33,7 +33,7 @@ type SourceStatus struct {
 	Received        int64  `json:"received"`
 	Committed       int64  `json:"messages"`
 	SkippedRetained int64  `json:"skipped_retained"` // sent by the broker after SUBSCRIBE, with a value that the site has
-	Returned        int64  `json:"looped_back"`      // the site's own records, which are not stored again
+	LoopedBack      int64  `json:"looped_back"`      // the site's own records, which are not stored again
 	Rejected        int64  `json:"rejected"`         // acknowledged messages that can't become a record
 	DroppedQoS0     int64  `json:"dropped_qos0"`     // QoS 0 messages that the gateway has refused
 	LastRejected    string `json:"last_rejected,omitempty"`

@@ -22,9 +22,9 @@ type Progress struct {
 	// PossibleDuplicates is set if records were sent again without proof that the upstream lacked them.
 	PossibleDuplicates bool `json:"possible_duplicates"`
 
-	Searching bool     `json:"searching,omitempty"`   // Records is not final yet
-	Waiting   string   `json:"wait_reason,omitempty"` // why it makes no progress, for people
-	Problems  []string `json:"problems,omitempty"`    // why records were not sent, for people; empty: all were, so far
+	Searching  bool     `json:"searching,omitempty"`   // Records is not final yet
+	WaitReason string   `json:"wait_reason,omitempty"` // why it makes no progress, for people
+	Problems   []string `json:"problems,omitempty"`    // why records were not sent, for people; empty: all were, so far
 }
 
 // Add adds the progress of another part of the same replay.
@@ -40,7 +40,7 @@ func (p *Progress) Add(o Progress) {
 	p.Restamped += o.Restamped
 	p.PossibleDuplicates = p.PossibleDuplicates || o.PossibleDuplicates
 	p.Searching = p.Searching || o.Searching
-	p.Waiting = cmp.Or(p.Waiting, o.Waiting)
+	p.WaitReason = cmp.Or(p.WaitReason, o.WaitReason)
 	p.Problems = append(p.Problems, o.Problems...)
 }
 

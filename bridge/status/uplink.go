@@ -25,9 +25,9 @@ type Uplink struct {
 	// Bottleneck is a sentence for people that says what limits the throughput and how to raise it. It is empty unless
 	// the sink itself knows the limit.
 	Bottleneck string `json:"bottleneck,omitempty"`
-	// Repeated counts the records that were sent again although an MQTT broker may already have had them. Reordered counts
+	// Resent counts the records that were sent again although an MQTT broker may already have had them. Reordered counts
 	// those that it accepted ahead of an earlier record of the same topic. Both count from the start of the sink.
-	Repeated  int64 `json:"records_resent,omitempty"`
+	Resent    int64 `json:"records_resent,omitempty"`
 	Reordered int64 `json:"records_reordered,omitempty"`
 	// Expired counts the records that a bridge has not sent, since their message expiry interval was over.
 	Expired int64 `json:"records_expired,omitempty"`
@@ -103,7 +103,7 @@ type Pacing struct {
 	DailyBytes     int64         `json:"daily_bytes,omitempty"`      // the daily budget; 0: no limit
 	BytesPerSecond int64         `json:"bytes_per_second,omitempty"` // the current cap; 0: none
 	Ramping        bool          `json:"ramping,omitempty"`          // the cap rises after an outage
-	Unanswered     int64         `json:"in_flight_bytes"`
+	InFlight       int64         `json:"in_flight_bytes"`
 	MaxBackfill    int64         `json:"max_backfill_in_flight_bytes,omitempty"` // with LiveFirst, the limit of the backlog in flight; 0: one batch
 	Classes        []PacingClass `json:"classes,omitempty"`
 }
@@ -118,10 +118,10 @@ func (s *Pacing) IsSpent() bool { return s.DailyBytes > 0 && s.BytesToday >= s.D
 
 // PacingClass is the state of one class.
 type PacingClass struct {
-	Lane       string  `json:"lane"`
-	Backfill   bool    `json:"backfill,omitempty"`
-	Weight     float64 `json:"weight"`
-	Waiting    int64   `json:"queued_bytes"`
-	Unanswered int64   `json:"in_flight_bytes"`
-	Sent       int64   `json:"sent_bytes"` // by this process
+	Lane     string  `json:"lane"`
+	Backfill bool    `json:"backfill,omitempty"`
+	Weight   float64 `json:"weight"`
+	Queued   int64   `json:"queued_bytes"`
+	InFlight int64   `json:"in_flight_bytes"`
+	Sent     int64   `json:"sent_bytes"` // by this process
 }

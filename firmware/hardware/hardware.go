@@ -24,8 +24,8 @@ type Temperature struct {
 
 // Supply is the state of a Raspberry Pi's supply voltage.
 type Supply struct {
-	UnderVoltage     bool `json:"under_voltage"`
-	UnderVoltageOnce bool `json:"under_voltage_since_start"` // since the agent was started
+	UnderVoltage           bool `json:"under_voltage"`
+	UnderVoltageSinceStart bool `json:"under_voltage_since_start"` // since the agent was started
 }
 
 // Disk is a block device, usually the card.

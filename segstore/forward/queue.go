@@ -54,13 +54,13 @@ type Queue struct {
 // Counts holds a queue's counters since it was created. `cistern status --json` shows their sum over all
 // partitions.
 type Counts struct {
-	Parked     int64 `json:"batches_parked"`
-	Acked      int64 `json:"records_acked"`      // acknowledged because they were parked
-	HandedOver int64 `json:"batches_handed_off"` // sent from the parked log to the leader
-	Resent     int64 `json:"batches_resent"`
-	Renewed    int64 `json:"producers_renewed"` // new producer IDs issued because a leader forgot the old one
-	Rejected   int64 `json:"batches_rejected"`  // completed with an error
-	Lost       int64 `json:"records_lost"`      // parked records that the disk has lost
+	Parked    int64 `json:"batches_parked"`
+	Acked     int64 `json:"records_acked"`      // acknowledged because they were parked
+	HandedOff int64 `json:"batches_handed_off"` // sent from the parked log to the leader
+	Resent    int64 `json:"batches_resent"`
+	Renewed   int64 `json:"producers_renewed"` // new producer IDs issued because a leader forgot the old one
+	Rejected  int64 `json:"batches_rejected"`  // completed with an error
+	Lost      int64 `json:"records_lost"`      // parked records that the disk has lost
 }
 
 // Effects lists actions that the caller must carry out immediately, in field order. The slices are valid

@@ -27,7 +27,7 @@ func TestExactlyOnceInOrder(t *testing.T) {
 			all = add(all, add(m.counts, m.q.Counts()))
 		})
 	}
-	if all.Parked == 0 || all.HandedOver == 0 || all.Resent == 0 || all.Renewed == 0 || all.Acked == 0 || all.Rejected == 0 {
+	if all.Parked == 0 || all.HandedOff == 0 || all.Resent == 0 || all.Renewed == 0 || all.Acked == 0 || all.Rejected == 0 {
 		t.Errorf("a count is 0, so the test has not covered everything: %+v", all)
 	}
 	t.Logf("%+v", all)

@@ -56,7 +56,7 @@ func (q *Queue) handleAccepted(a *Attempt, offset int64) {
 		}
 		switch {
 		case first.next > 0: // read back from the parked log
-			q.counts.HandedOver++
+			q.counts.HandedOff++
 			q.pos, q.effects.Moved = first.next, true
 		case first == it:
 			q.complete(it, offset, nil)

@@ -199,7 +199,7 @@ func (r *route) logChanges() {
 		if hasParked {
 			log.Warn("forward: parking records because the leader did not respond in time", "partition", r.id, "reason", r.q.lastErr)
 		} else {
-			log.Info("forward: the leader has all parked records", "partition", r.id, "batches", c.HandedOver)
+			log.Info("forward: the leader has all parked records", "partition", r.id, "batches", c.HandedOff)
 		}
 	}
 	r.lastCounts = c

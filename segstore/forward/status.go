@@ -65,7 +65,7 @@ func (q *Queue) status(now time.Time) PartitionStatus {
 func (c *Counts) Add(d Counts) {
 	c.Parked += d.Parked
 	c.Acked += d.Acked
-	c.HandedOver += d.HandedOver
+	c.HandedOff += d.HandedOff
 	c.Resent += d.Resent
 	c.Renewed += d.Renewed
 	c.Rejected += d.Rejected

@@ -19,7 +19,7 @@ func SiteDocument() *api.Document {
 			},
 		}},
 		Site: &api.Site{
-			Name: "plant-7", ID: "x", Formed: true, HealthScore: 2, Parking: api.ParkingStats{HandedOver: 9},
+			Name: "plant-7", ID: "x", Formed: true, HealthScore: 2, Parking: api.ParkingStats{HandedOff: 9},
 			ReplicaStats: api.ReplicaStats{Elections: 5, ISRChanges: 3, Repaired: 12, Scrubbed: 9999},
 			Members:      []api.Member{{Name: "a", ID: 1, Self: true, State: api.MemberAlive}, {Name: "b", ID: 2, State: api.MemberAlive}, {Name: "c", ID: 3, State: api.MemberDead, Fenced: true}},
 			Quorum:       api.Quorum{Leader: "a", Term: 7, Voters: []string{"a", "b", "c"}, HasQuorum: true},

@@ -86,9 +86,9 @@ type Outcome struct {
 
 // Values of Outcome.State.
 const (
-	OnTrial    = "rolling out"
-	Kept       = "committed"
-	TakenBack  = "rolled back"
+	RollingOut = "rolling out"
+	Committed  = "committed"
+	RolledBack = "rolled back"
 	NotAllowed = "rejected"
 )
 

@@ -28,7 +28,7 @@ type Report struct {
 // Site is the content of the site's table.
 type Site struct {
 	ID        string    `json:"id,omitempty"` // "" for a gateway on its own
-	Confirmed *Document `json:"committed,omitempty"`
+	Committed *Document `json:"committed,omitempty"`
 	Proposed  *Document `json:"proposed,omitempty"` // newer than Confirmed, or nil
 	// Inherited is the site config that the answering gateway has from before its site, which has none yet. The first change starts
 	// from it, since that change replaces it.
@@ -48,8 +48,8 @@ type Cancellation struct {
 
 // Next returns the document that a gateway with this state has to run next, or nil.
 func (s *Site) Next(of *State) *Document {
-	if s.Confirmed.IsNewer(of.Current) && !of.Rejected.isFinal(s.Confirmed) {
-		return s.Confirmed
+	if s.Committed.IsNewer(of.Current) && !of.Rejected.isFinal(s.Committed) {
+		return s.Committed
 	}
 	if p := s.Pending(); p.IsNewer(of.Current) && !of.Rejected.isFinal(p) {
 		return p
@@ -59,7 +59,7 @@ func (s *Site) Next(of *State) *Document {
 
 // Pending returns the proposed document, unless it is confirmed or cancelled. Then it returns nil.
 func (s *Site) Pending() *Document {
-	if p := s.Proposed; p.IsNewer(s.Confirmed) && s.Canceled.Revision != p.Revision {
+	if p := s.Proposed; p.IsNewer(s.Committed) && s.Canceled.Revision != p.Revision {
 		return p
 	}
 	return nil
@@ -71,11 +71,11 @@ func (s *Site) Outcome() *Outcome {
 	case p == nil || p.Derived == nil:
 		return nil
 	case s.IsConfirmed(p):
-		return &Outcome{Revision: p.Revision, State: Kept}
+		return &Outcome{Revision: p.Revision, State: Committed}
 	case s.Pending() != nil:
-		return &Outcome{Revision: p.Revision, State: OnTrial}
+		return &Outcome{Revision: p.Revision, State: RollingOut}
 	}
-	return &Outcome{s.Proposed.Revision, TakenBack, s.Canceled.Reason}
+	return &Outcome{s.Proposed.Revision, RolledBack, s.Canceled.Reason}
 }
 
 // isFinal reports whether the gateway does not try a document again. It tries a confirmed one several times, since
@@ -89,13 +89,13 @@ func (r *Rejection) isFinal(d *Document) bool {
 
 // IsConfirmed reports whether the document that a gateway has on trial is confirmed.
 func (s *Site) IsConfirmed(trial *Document) bool {
-	c := s.Confirmed
+	c := s.Committed
 	return c != nil && c.Site == trial.Site && c.Revision == trial.Revision && c.HasSameSettings(trial)
 }
 
 // IsCanceled reports whether a gateway has to end its trial of a document: it was cancelled, or replaced by another one.
 func (s *Site) IsCanceled(trial *Document) bool {
-	if s.Confirmed != nil && s.Confirmed.Site == trial.Site && s.Confirmed.Revision >= trial.Revision {
+	if s.Committed != nil && s.Committed.Site == trial.Site && s.Committed.Revision >= trial.Revision {
 		return !s.IsConfirmed(trial)
 	}
 	return s.Canceled.Revision == trial.Revision || s.Proposed != nil && s.Proposed.Revision > trial.Revision
@@ -146,7 +146,7 @@ func (s *Site) Missing(revision int64) (names []string) {
 // NextRevision returns the revision for the next document. It is never used twice, also not after a failed trial.
 func (s *Site) NextRevision() int64 {
 	var last int64
-	for _, d := range []*Document{s.Confirmed, s.Proposed} {
+	for _, d := range []*Document{s.Committed, s.Proposed} {
 		if d != nil {
 			last = max(last, d.Revision)
 		}

@@ -147,7 +147,7 @@ func (s *simulated) step(name string) bool {
 			state.Trial = d
 			s.starts = append(s.starts, name)
 		}
-	} else if c := s.Confirmed; c != nil && c.Revision == state.Trial.Revision && !s.broken[name] {
+	} else if c := s.Committed; c != nil && c.Revision == state.Trial.Revision && !s.broken[name] {
 		*state = configdata.State{Current: c}
 	} else if s.IsCanceled(state.Trial) {
 		reject(state, "cancelled")
@@ -196,7 +196,7 @@ func TestOneGatewayAfterTheOther(t *testing.T) {
 	if s.Proposed.Revision != 2 || !slices.Equal(s.starts, []string{"a", "c"}) || len(s.Missing(2)) > 0 {
 		t.Errorf("second revision %d: started %v, missing %v; want both", s.Proposed.Revision, s.starts, s.Missing(2))
 	}
-	s.Confirmed = &configdata.Document{Revision: 2, Confirmed: true}
+	s.Committed = &configdata.Document{Revision: 2, Confirmed: true}
 	s.settle(t)
 	s.Alive = []string{"a", "b", "c"} // b returns
 	s.settle(t)
@@ -210,7 +210,7 @@ func TestOneGatewayAfterTheOther(t *testing.T) {
 // While a gateway that was off starts with confirmed settings, no other one does.
 func TestLateGatewaysTakeTurns(t *testing.T) {
 	s := newSimulated("a", "b", "c")
-	s.Confirmed = &configdata.Document{Revision: 4, Confirmed: true}
+	s.Committed = &configdata.Document{Revision: 4, Confirmed: true}
 	s.broken["b"] = true
 	s.settle(t)
 	if !slices.Equal(s.starts, []string{"a", "b"}) {
@@ -318,7 +318,7 @@ func TestValidateDocument(t *testing.T) {
 func TestConfirmedIsOther(t *testing.T) {
 	trial := &configdata.Document{Revision: 3, Text: "a = 1"}
 	for text, same := range map[string]bool{"a = 1": true, "a = 2": false} {
-		s := configdata.Site{Confirmed: &configdata.Document{Revision: 3, Text: text, Confirmed: true}}
+		s := configdata.Site{Committed: &configdata.Document{Revision: 3, Text: text, Confirmed: true}}
 		if s.IsConfirmed(trial) != same || s.IsCanceled(trial) == same {
 			t.Errorf("%s: got confirmed %t, cancelled %t", text, s.IsConfirmed(trial), s.IsCanceled(trial))
 		}
@@ -398,7 +398,7 @@ func TestDamagedState(t *testing.T) {
 		t.Errorf("got level %s, want the settings from before the damage", c.Log.Level)
 	}
 	state := f.State()
-	if next := (&configdata.Site{Confirmed: confirmed}).Next(&state); next != confirmed {
+	if next := (&configdata.Site{Committed: confirmed}).Next(&state); next != confirmed {
 		t.Errorf("got next %+v, want the settings of the site", next)
 	}
 	if _, err := f.Begin(document(t, edit(t, "log.level = 'error'"), 2)); err != nil {
@@ -422,8 +422,8 @@ func TestDamagedState(t *testing.T) {
 // A gateway that has given up a committed document tries it once more after each start, except for the restart of the rollback.
 func TestRetryAfterRepair(t *testing.T) {
 	base, dir := loadEmpty(t), t.TempDir()
-	site := &configdata.Site{Confirmed: document(t, edit(t, "uplink.bytes_per_second = '64KiB'"), 1)}
-	site.Confirmed.Confirmed = true
+	site := &configdata.Site{Committed: document(t, edit(t, "uplink.bytes_per_second = '64KiB'"), 1)}
+	site.Committed.Confirmed = true
 	f, _ := start(t, dir, base)
 	restart := func(wantRetry bool) {
 		t.Helper()
@@ -434,14 +434,14 @@ func TestRetryAfterRepair(t *testing.T) {
 		}
 	}
 	for range configdata.MaxTries {
-		_, err := f.Reject(site.Confirmed, "RATE is not set")
+		_, err := f.Reject(site.Committed, "RATE is not set")
 		await.NoError(t, err)
 	}
 	restart(true)
-	_, err := f.Begin(site.Confirmed)
+	_, err := f.Begin(site.Committed)
 	await.NoError(t, err)
 	restart(false)
-	_, err = f.Reject(site.Confirmed, "the port is taken")
+	_, err = f.Reject(site.Committed, "the port is taken")
 	await.NoError(t, err)
 	restart(false)
 	restart(true)

@@ -24,10 +24,10 @@ func Durability(d *api.Document) api.Durability {
 	}
 	mayHaveParked := d.Site.MayPark && len(d.Site.Dead()) > 0
 	mayHaveContinued := d.Site.HasNoQuorum() && !d.Site.IsMajorityInTouch() // the metadata here may be out of date
-	x.MayBeAway = mayHaveParked || mayHaveContinued
+	x.MaybeUnavailable = mayHaveParked || mayHaveContinued
 	for _, m := range d.Site.Members {
 		if m.Unreplicated > 0 && !isInTouch(d.Site, m.Name) {
-			addBound(&x.OutOfReach, m.Unreplicated)
+			addBound(&x.Unavailable, m.Unreplicated)
 		}
 	}
 	if q := d.DLQ; q != nil && len(d.Site.Members) > 1 {
@@ -82,7 +82,7 @@ func countCopies(d *api.Document, x *api.Durability, s *api.Stream, p *api.Parti
 	switch {
 	case p.WantedCopies == 0, isOrphan && p.Backlog.Records == 0: // the site does not have the partition, or it is drained
 	case len(inTouch) == 0:
-		bound, known := &x.OutOfReach, int64(0)
+		bound, known := &x.Unavailable, int64(0)
 		if len(complete) == 0 {
 			bound = &x.MaybeLost
 		}

@@ -49,16 +49,16 @@ func TestDurability(t *testing.T) {
 		"a dead gateway may have parked records": {func(d *api.Document, _ *api.Partition) {
 			kill(d, "c")
 			d.Site.MayPark = true
-		}, api.Durability{FewCopies: 100, MayBeAway: true}},
+		}, api.Durability{FewCopies: 100, MaybeUnavailable: true}},
 		"the last in-sync replica is dead": {func(d *api.Document, p *api.Partition) {
 			kill(d, "c")
 			p.Leader, p.ISR = "", []string{"c"}
-		}, api.Durability{OutOfReach: api.Bound{Unknown: true}}},
+		}, api.Durability{Unavailable: api.Bound{Unknown: true}}},
 		"an orphan before it is copied": {func(d *api.Document, p *api.Partition) { orphan(d, p, "a") }, api.Durability{FewCopies: 100, OneCopy: 100}},
 		"its gateway is dead": {func(d *api.Document, p *api.Partition) {
 			orphan(d, p, "c")
 			kill(d, "c")
-		}, api.Durability{OutOfReach: api.Bound{Records: 100}}},
+		}, api.Durability{Unavailable: api.Bound{Records: 100}}},
 		"its disk was replaced": {func(d *api.Document, p *api.Partition) {
 			orphan(d, p, "c")
 			p.Leader, p.ISR = "", nil
@@ -67,7 +67,7 @@ func TestDurability(t *testing.T) {
 		"dead-lettered on a dead gateway": {func(d *api.Document, _ *api.Partition) {
 			kill(d, "c")
 			d.Site.Member("c").Unreplicated = 5
-		}, api.Durability{FewCopies: 100, OutOfReach: api.Bound{Records: 5}}},
+		}, api.Durability{FewCopies: 100, Unavailable: api.Bound{Records: 5}}},
 		"a replica has diverged": {func(_ *api.Document, p *api.Partition) { p.Leader, p.ISR, p.Diverged = "b", []string{"b", "c"}, 40 },
 			api.Durability{FewCopies: 40, OneCopy: 40, UnderReplicated: 1}},
 		"the same records lost on two disks": {func(d *api.Document, _ *api.Partition) {

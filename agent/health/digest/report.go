@@ -26,9 +26,9 @@ func NewReport(d *api.Document, next time.Duration) *api.Report {
 	addStreams(r, d)
 	r.Durability = Durability(d)
 	r.Left = d.Site.Names(func(m *api.Member) bool { return m.State == api.MemberLeft })
-	r.Away = d.Site.Names((*api.Member).IsDead)
+	r.Unreachable = d.Site.Names((*api.Member).IsDead)
 	addBoard(r, d.Board)
-	for _, o := range cmp.Or(d.Settings, new(api.SettingsState)).Changes {
+	for _, o := range cmp.Or(d.SiteConfig, new(api.SettingsState)).Changes {
 		o.Reason = human.Shorten(o.Reason, api.MaxReportDetail)
 		r.Changes = append(r.Changes, o)
 	}
@@ -134,7 +134,7 @@ func addBoard(r *api.Report, b *api.Board) {
 	}
 	for i := range b.Disks {
 		if used := b.Disks[i].LifeUsed(); b.Disks[i].Device == b.DataOn && used > 0 {
-			r.CardLifeUsed = new(float64(used))
+			r.DiskLifeUsed = new(float64(used))
 		}
 	}
 	if len(b.Temperatures) > 0 {

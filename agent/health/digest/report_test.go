@@ -100,7 +100,7 @@ func TestLastReport(t *testing.T) {
 
 // Records that wait in memory are not confirmed, so a report has neither their number nor their age.
 func TestReportOfUnackedRecords(t *testing.T) {
-	r := NewReport(&api.Document{Streams: []api.Stream{{Name: "mqtt", Parked: &api.Parked{Held: 20, OldestSeconds: 13}}}}, time.Minute)
+	r := NewReport(&api.Document{Streams: []api.Stream{{Name: "mqtt", Parked: &api.Parked{Unacked: 20, OldestSeconds: 13}}}}, time.Minute)
 	if want := (api.Backlog{OldestSeconds: -1}); r.Backlog != want {
 		t.Errorf("got the backlog %+v, want %+v", r.Backlog, want)
 	}

@@ -11,7 +11,7 @@ import (
 
 // OfBoard sets and clears the warnings about the board.
 func OfBoard(h *Health, d *api.Document) {
-	h.Update(api.WriteBudgetExhausted, d.Storage.WaitsForBudget, "%s a day, %s", human.Bytes(d.Storage.DailyWriteBudget), d.Storage.WriteBudgetReason)
+	h.Update(api.WriteBudgetExhausted, d.Storage.WriteBudgetThrottled, "%s a day, %s", human.Bytes(d.Storage.DailyWriteBudget), d.Storage.WriteBudgetReason)
 	b := d.Board
 	if b == nil {
 		return
@@ -39,7 +39,7 @@ func OfBoard(h *Health, d *api.Document) {
 	h.Update(api.DiskWritesHigh, busy != "", "%s", busy)
 	supply := cmp.Or(b.Supply, new(hardware.Supply))
 	h.Update(api.UnderVoltage, supply.UnderVoltage, "now")
-	h.Update(api.UnderVoltageOnce, supply.UnderVoltageOnce && !supply.UnderVoltage, "since the gateway was started")
+	h.Update(api.UnderVoltageOnce, supply.UnderVoltageSinceStart && !supply.UnderVoltage, "since the gateway was started")
 	h.Update(api.BoardHot, b.Hottest() >= tooHot, "%.0f °C", b.Hottest())
 	h.Update(api.BoardHardwareFailed, len(b.Problems) > 0, "%s", human.Names(b.Problems))
 }

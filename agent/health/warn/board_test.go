@@ -36,8 +36,8 @@ func TestBoardWarnings(t *testing.T) {
 		"no spare blocks": {card(hardware.Disk{PreEOL: hardware.PreEOLUrgent, LifeA: 80}), api.DiskFailing, "spare blocks: urgent"},
 		"write-protected": {card(hardware.Disk{Kind: hardware.SD, WriteProtected: true}), api.DiskFailing, "refuses writes"},
 		"hot":             {report(hardware.Report{Temperatures: []hardware.Temperature{{Celsius: 40}, {Celsius: 81.4}}}), api.BoardHot, "81 °C"},
-		"voltage now":     {report(hardware.Report{Supply: &hardware.Supply{UnderVoltage: true, UnderVoltageOnce: true}}), api.UnderVoltage, "now"},
-		"voltage once":    {report(hardware.Report{Supply: &hardware.Supply{UnderVoltageOnce: true}}), api.UnderVoltageOnce, "since"},
+		"voltage now":     {report(hardware.Report{Supply: &hardware.Supply{UnderVoltage: true, UnderVoltageSinceStart: true}}), api.UnderVoltage, "now"},
+		"voltage once":    {report(hardware.Report{Supply: &hardware.Supply{UnderVoltageSinceStart: true}}), api.UnderVoltageOnce, "since"},
 		"failed part":     {&api.Board{Problems: []string{"led: no such file"}}, api.BoardHardwareFailed, "led: no such file"},
 
 		"at the budget":  {b: written(24*hours, 8<<30)},
@@ -90,7 +90,7 @@ func TestWriteBudgetWarnings(t *testing.T) {
 		disk := hardware.Disk{Device: "mmcblk0", Recent: &hardware.Written{Seconds: 86400, Bytes: (test.journal + test.others) << 30, Journal: test.journal << 30}}
 		var h Health
 		OfBoard(&h, &api.Document{Board: &api.Board{Report: hardware.Report{Disks: []hardware.Disk{disk}}, DataOn: disk.Device},
-			Storage: api.Storage{DailyWriteBudget: 8 << 30, WriteAllowance: test.allowance << 30, WaitsForBudget: test.waits}})
+			Storage: api.Storage{DailyWriteBudget: 8 << 30, WriteAllowance: test.allowance << 30, WriteBudgetThrottled: test.waits}})
 		var got api.Code
 		for _, a := range h.Active() {
 			got += a.Code

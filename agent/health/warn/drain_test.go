@@ -196,8 +196,8 @@ func TestUplinkDownDetail(t *testing.T) {
 	for kind, want := range map[string]string{"kafka": "[uplink.kafka]: refused", "mqtt": "[uplink.mqtt]: refused"} {
 		var h Health
 		new(Warner).Warn(&h, &api.Document{Uplink: status.Uplink{State: "down", Kind: kind, LastError: "refused"}})
-		if a := h.Active()[0]; a.Detail != want || strings.Contains(a.Advice, "[uplink.kafka]") {
-			t.Errorf("got detail %q, advice %q; want detail %q", a.Detail, a.Advice, want)
+		if a := h.Active()[0]; a.Detail != want || strings.Contains(a.Hint, "[uplink.kafka]") {
+			t.Errorf("got detail %q, advice %q; want detail %q", a.Detail, a.Hint, want)
 		}
 	}
 }

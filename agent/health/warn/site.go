@@ -27,7 +27,7 @@ func warnOfSite(h *Health, d *api.Document) {
 	dead := s.Dead()
 	h.Update(api.GatewayDown, len(dead) > 0, "%s", human.Names(dead))
 	h.Update(api.GatewayRemoved, s.Quorum.Removed, "")
-	h.Update(api.SiteKeyMismatch, len(s.OtherKey) > 0, "at %s", human.Names(s.OtherKey))
+	h.Update(api.SiteKeyMismatch, len(s.KeyMismatch) > 0, "at %s", human.Names(s.KeyMismatch))
 	h.Update(api.MDNSFailing, s.NoMDNS != "", "%s", s.NoMDNS)
 	h.Update(api.SiteConflict, s.Conflict != "", "%s", s.Conflict)
 	stranded := strandedTexts(d)
@@ -73,8 +73,8 @@ func warnOfParked(h *Health, d *api.Document) {
 		case p == nil:
 		case p.Records > 0:
 			parked = append(parked, parkedText(p, s.Name, p.Records))
-		case p.Held > 0 && p.OldestSeconds >= unackedAfter.Seconds():
-			unacked = append(unacked, parkedText(p, s.Name, p.Held))
+		case p.Unacked > 0 && p.OldestSeconds >= unackedAfter.Seconds():
+			unacked = append(unacked, parkedText(p, s.Name, p.Unacked))
 		}
 	}
 	h.Update(api.RecordsParked, len(parked) > 0, "%s", strings.Join(parked, "; "))
@@ -106,7 +106,7 @@ func warnOfPartitions(h *Health, d *api.Document) {
 		if p.Stopped != "" {
 			stopped = append(stopped, name+": "+p.Stopped)
 		}
-		if s := p.Starved; s != nil {
+		if s := p.MissingRecords; s != nil {
 			starved = append(starved, fmt.Sprintf("%s offsets %d to %d", name, s.First, s.Last))
 		}
 		if p.Leader == "" && p.Awaits != "" {
@@ -233,7 +233,7 @@ func warnOfLinks(h *Health, s *api.Site, self string) {
 			slow = append(slow, fmt.Sprintf("the round trip from %s to %s takes %.1f s", self, m.Name, m.RoundTripSeconds))
 		}
 		for _, to := range s.Members {
-			isBroken, losesLarge := slices.Contains(m.Unreached.List(), to.Name), slices.Contains(m.LosesLarge.List(), to.Name)
+			isBroken, losesLarge := slices.Contains(m.Unreachable.List(), to.Name), slices.Contains(m.LosesLarge.List(), to.Name)
 			link := fmt.Sprintf("from %s to %s (%s)", m.Name, to.Name, to.Address)
 			switch {
 			case !to.IsPresent():
@@ -277,8 +277,8 @@ func hint(m *api.Repairing, s *api.Site) string {
 	if len(alive) > 0 {
 		all = append(all, "waiting for "+strings.Join(alive, " or ")+", which is up but has not sent them ("+m.Reason+")")
 	}
-	if len(m.Unproven) > 0 {
-		all = append(all, "let "+strings.Join(m.Unproven, " or ")+" lead (`cistern site evacuate` with this gateway's name): this gateway can't prove that their records are the same")
+	if len(m.Unverified) > 0 {
+		all = append(all, "let "+strings.Join(m.Unverified, " or ")+" lead (`cistern site evacuate` with this gateway's name): this gateway can't prove that their records are the same")
 	}
 	if len(all) == 0 {
 		return m.Reason + ": replace the card, or make room"

@@ -57,8 +57,8 @@ func TestSiteWarnings(t *testing.T) {
 			d.Site.ReplaceSeconds, d.Site.Members[2].Since = 900, now.Add(-time.Minute)
 		}, []api.Code{api.UnderReplicated}, "1 on c, which other gateways take over in 14m"},
 		{"all in sync", func(d *api.Document) { d.Streams[0].Partitions[0].UnderReplicated = false }, nil, ""},
-		{"starved replica", func(d *api.Document) { d.Streams[0].Partitions[0].Starved = &api.Starved{First: 70, Last: 79} }, []api.Code{api.ReplicaMissingRecords}, "mqtt/0 offsets 70 to 79"},
-		{"starved replica goes on", func(d *api.Document) { d.Streams[0].Partitions[0].Starved = nil }, nil, ""},
+		{"starved replica", func(d *api.Document) { d.Streams[0].Partitions[0].MissingRecords = &api.Starved{First: 70, Last: 79} }, []api.Code{api.ReplicaMissingRecords}, "mqtt/0 offsets 70 to 79"},
+		{"starved replica goes on", func(d *api.Document) { d.Streams[0].Partitions[0].MissingRecords = nil }, nil, ""},
 		{"stopped replica", func(d *api.Document) { d.Streams[0].Partitions[0].Stopped = "the leader's epoch fell" }, []api.Code{api.ReplicaStopped}, "mqtt/0: the leader's epoch fell"},
 		{"replica can't be kept", func(d *api.Document) {
 			d.Streams[0].Partitions[0].Stopped = ""
@@ -70,9 +70,9 @@ func TestSiteWarnings(t *testing.T) {
 			d.Site.Repairing = []api.Repairing{{Stream: "mqtt", First: 20, Last: 29, Awaits: []string{"b", "c"}, Reason: "no answer"}}
 		}, []api.Code{api.RepairPending}, "mqtt/0 offsets 20 to 29: bring c back; `cistern site remove NAME` if one is gone for good; waiting for b, which is up but has not sent them (no answer)"},
 		{"all restored", func(d *api.Document) { d.Site.Repairing = nil }, nil, ""},
-		{"parked records", func(d *api.Document) { d.Streams[0].Parked = &api.Parked{Records: 5, Held: 2, OldestSeconds: 60} }, []api.Code{api.RecordsParked}, "5 records of mqtt"},
+		{"parked records", func(d *api.Document) { d.Streams[0].Parked = &api.Parked{Records: 5, Unacked: 2, OldestSeconds: 60} }, []api.Code{api.RecordsParked}, "5 records of mqtt"},
 		{"messages that wait for an election", func(d *api.Document) {
-			d.Streams[0].Parked = &api.Parked{Held: 2, OldestSeconds: unackedAfter.Seconds() - 1, Reason: "mqtt/0 has no leader"}
+			d.Streams[0].Parked = &api.Parked{Unacked: 2, OldestSeconds: unackedAfter.Seconds() - 1, Reason: "mqtt/0 has no leader"}
 		}, nil, ""},
 		{"messages without a confirmation", func(d *api.Document) { d.Streams[0].Parked.OldestSeconds++ }, []api.Code{api.MessagesUnacked}, "2 records of mqtt: mqtt/0 has no leader"},
 		{"all confirmed", func(d *api.Document) { d.Streams[0].Parked = &api.Parked{OldestSeconds: -1} }, nil, ""},
@@ -141,9 +141,9 @@ func TestSiteWarnings(t *testing.T) {
 		{"this gateway not registered", func(d *api.Document) { d.Site.WaitsFor = "open TCP" }, []api.Code{api.GatewayUnregistered}, "open TCP"},
 		{"this gateway can't join its site", func(d *api.Document) { d.Site.Formed = false }, nil, ""},
 		{"this gateway can't join its site for long", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.SiteForming}, "open TCP"},
-		{"other site key", func(d *api.Document) { d.Site.WaitsFor, d.Site.OtherKey = "", []string{"10.0.0.9:7610"} }, []api.Code{api.SiteForming, api.SiteKeyMismatch}, "2 gateways in touch"},
+		{"other site key", func(d *api.Document) { d.Site.WaitsFor, d.Site.KeyMismatch = "", []string{"10.0.0.9:7610"} }, []api.Code{api.SiteForming, api.SiteKeyMismatch}, "2 gateways in touch"},
 		{"version too old, within the grace period", func(d *api.Document) {
-			d.Site.Members[1].ID, d.Site.Formed, d.Site.OtherKey = 2, true, nil
+			d.Site.Members[1].ID, d.Site.Formed, d.Site.KeyMismatch = 2, true, nil
 			d.Site.Behind = "at change 7"
 		}, nil, ""},
 		{"version too old", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.GatewayBehind}, "the other gateways have a newer version, install it here: at change 7"},
@@ -221,8 +221,8 @@ func TestRepairingTexts(t *testing.T) {
 		want string
 	}{
 		{"gateways not in touch", api.Repairing{Awaits: []string{"b", "c"}, Reason: "r"}, "bring b or c back"},
-		{"records that may differ", api.Repairing{Unproven: []string{"b", "c"}, Reason: "r"}, "let b or c lead (`cistern site evacuate`"},
-		{"both", api.Repairing{Awaits: []string{"b"}, Unproven: []string{"c"}, Reason: "r"}, "bring b back; `cistern site remove NAME` if one is gone for good; let c lead"},
+		{"records that may differ", api.Repairing{Unverified: []string{"b", "c"}, Reason: "r"}, "let b or c lead (`cistern site evacuate`"},
+		{"both", api.Repairing{Awaits: []string{"b"}, Unverified: []string{"c"}, Reason: "r"}, "bring b back; `cistern site remove NAME` if one is gone for good; let c lead"},
 		{"no gateway can help", api.Repairing{Reason: "patches are full"}, "patches are full: replace the card"},
 	} {
 		c.m.Stream, c.m.First, c.m.Last = "mqtt", 20, 29
@@ -252,11 +252,11 @@ func TestLinkWarnings(t *testing.T) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
-	a.Unreached, dead.Unreached, dead.UDPBlocked, b.RoundTripSeconds = "c", "a", true, 0.5
+	a.Unreachable, dead.Unreachable, dead.UDPBlocked, b.RoundTripSeconds = "c", "a", true, 0.5
 	check(nil)
-	a.Unreached, a.LosesLarge, b.LosesLarge = "b,c", "b", "a"
+	a.Unreachable, a.LosesLarge, b.LosesLarge = "b,c", "b", "a"
 	check(map[api.Code]string{api.LinkBroken: "from a to b (b:7611): large packets vanish", api.LargePacketsLost: "from b to a (a:7611)"})
-	a.Unreached, a.LosesLarge, b.LosesLarge, b.UDPBlocked, b.RoundTripSeconds = "", "", "", true, 1.02
+	a.Unreachable, a.LosesLarge, b.LosesLarge, b.UDPBlocked, b.RoundTripSeconds = "", "", "", true, 1.02
 	check(map[api.Code]string{api.UDPBlocked: "between a and b", api.LinkSlow: "the round trip from a to b takes 1.0 s"})
 }
 

@@ -52,10 +52,10 @@ func OfSettings(h *Health, s *api.SettingsState) {
 	s = cmp.Or(s, new(api.SettingsState))
 	r := cmp.Or(s.Rejected, new(configdata.Rejection))
 	h.Update(api.SiteConfigRejected, r.Confirmed, "revision %d: %s", r.Revision, r.Reason)
-	h.Update(api.SiteConfigRolledBack, r.Revision > 0 && !r.Confirmed && !s.Trial, "revision %d: %s", r.Revision, r.Reason)
+	h.Update(api.SiteConfigRolledBack, r.Revision > 0 && !r.Confirmed && !s.RollingOut, "revision %d: %s", r.Revision, r.Reason)
 	h.Update(api.SiteConfigInherited, s.Inherited, "revision %d", s.Revision)
 	h.Update(api.OptionsIgnored, len(s.Ignored) > 0, "%s", human.Names(s.Ignored))
-	h.Update(api.SiteConfigRollingOut, s.Trial, "revision %d", s.Revision)
+	h.Update(api.SiteConfigRollingOut, s.RollingOut, "revision %d", s.Revision)
 }
 
 // Times of the warnings about the downlink, in seconds.
@@ -75,7 +75,7 @@ func OfDownlink(h *Health, d *api.Document) {
 	h.Update(api.CommandsNotRead, s.FailingSeconds >= commandsFailingAfter && d.Uplink.State == status.UplinkUp, "%s", s.Error)
 	h.Update(api.CommandsStalled, s.StalledSeconds >= commandsFailingAfter, "%s", s.Stalled)
 	h.Update(api.CommandsAwaitTime, s.AwaitsTime, "the clock is %s, and neither Kafka nor another gateway has reported the time", d.Gateway.Clock)
-	h.Update(api.CommandsShared, s.HasNamesake, "a gateway that is not part of this site reads the commands for %q too", d.Gateway.Site)
+	h.Update(api.CommandsShared, s.NameConflict, "a gateway that is not part of this site reads the commands for %q too", d.Gateway.Site)
 	warnOfEvent(api.CommandsMissing, s.LastGap, commandsMissingFor, "")
 	warnOfEvent(api.CommandsHeldBack, s.LastHeldBack, commandsMissingFor, "")
 	warnOfEvent(api.CommandsRejected, s.LastRejection, commandsFailedFor, human.Plural(s.Rejected, "command")+" so far; the last one, to ")

@@ -15,7 +15,7 @@ import (
 const (
 	Unset    = "unset"    // it shows a time before this program existed
 	Unsynced = "unsynced" // no time service has confirmed it, and no battery
-	Kept     = "rtc"      // a clock with a battery, or the host of a virtual machine, has the same time
+	RTC      = "rtc"      // a clock with a battery, or the host of a virtual machine, has the same time
 	Synced   = "synced"   // a time service has confirmed it
 )
 
@@ -27,7 +27,7 @@ const firstYear = 2024
 type Source struct {
 	Now    func() time.Time
 	Synced func() bool              // by a time service
-	Kept   func(now time.Time) bool // a clock that runs while the computer is off has the same time; may be nil
+	RTC    func(now time.Time) bool // a clock that runs while the computer is off has the same time; may be nil
 	Uptime func() time.Duration     // since boot
 	Boot   string                   // name of this boot
 }
@@ -68,8 +68,8 @@ func (c *Clock) Check() string {
 		state = Unset
 	case before == Synced || c.source.Synced():
 		state = Synced
-	case before == Kept || c.source.Kept != nil && c.source.Kept(at.wall):
-		state = Kept
+	case before == RTC || c.source.RTC != nil && c.source.RTC(at.wall):
+		state = RTC
 	}
 	c.at.Store(at)
 	c.state.Store(state)
@@ -79,7 +79,7 @@ func (c *Clock) Check() string {
 // IsTrusted reports whether the wall clock is right.
 func (c *Clock) IsTrusted() bool {
 	state := c.state.Load()
-	return state == Synced || state == Kept
+	return state == Synced || state == RTC
 }
 
 // IsSynced reports whether a time service has confirmed the wall clock.

@@ -13,7 +13,7 @@ func TestClock(t *testing.T) {
 	var synced, kept bool
 	c := New(Source{
 		Now: func() time.Time { return now }, Uptime: func() time.Duration { return time.Minute },
-		Synced: func() bool { return synced }, Kept: func(time.Time) bool { return kept },
+		Synced: func() bool { return synced }, RTC: func(time.Time) bool { return kept },
 	})
 	boot, noon := time.Unix(300, 0), time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 	for _, step := range []struct {
@@ -26,14 +26,14 @@ func TestClock(t *testing.T) {
 		{"a wrong time service", boot, true, false, Unset},
 		{"an empty battery", boot, false, true, Unset},
 		{"set by hand", noon, false, false, Unsynced},
-		{"a battery has the same time", noon, false, true, Kept},
-		{"weeks later", noon.Add(1000 * time.Hour), false, false, Kept},
+		{"a battery has the same time", noon, false, true, RTC},
+		{"weeks later", noon.Add(1000 * time.Hour), false, false, RTC},
 		{"NTP", noon, true, true, Synced},
 		{"hours offline", noon.Add(12 * time.Hour), false, true, Synced},
 		{"set back", boot, true, true, Unset},
 	} {
 		now, synced, kept = step.now, step.synced, step.kept
-		if got := c.Check(); got != step.want || c.IsTrusted() != (got == Synced || got == Kept) {
+		if got := c.Check(); got != step.want || c.IsTrusted() != (got == Synced || got == RTC) {
 			t.Errorf("%s: got %s (trusted: %v), want %s", step.name, got, c.IsTrusted(), step.want)
 		}
 	}

@@ -14,7 +14,7 @@ func Machine() Source {
 	s := Source{
 		Now:    time.Now,
 		Synced: func() bool { return kernelSynced() || serviceSynced("/") },
-		Kept:   func(now time.Time) bool { return hostKeepsTime("/") || batteryAgrees("/", now) },
+		RTC:    func(now time.Time) bool { return hostKeepsTime("/") || batteryAgrees("/", now) },
 	}
 	s.Boot, s.Uptime = machineBoot()
 	return s

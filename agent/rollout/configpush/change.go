@@ -61,7 +61,7 @@ func Begin(ctx context.Context, client *api.Client, o Options) (ch *Change, err 
 
 // Committed returns the site config that is in effect. It is never nil.
 func (ch *Change) Committed() *configdata.Document {
-	return cmp.Or(ch.Site.Confirmed, ch.Site.Inherited, new(configdata.Document))
+	return cmp.Or(ch.Site.Committed, ch.Site.Inherited, new(configdata.Document))
 }
 
 // NeedsReview reports whether d has options that key has not signed. A change signs the whole site config, so the operator

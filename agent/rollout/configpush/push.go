@@ -86,7 +86,7 @@ func (t *push) takeBack(ctx context.Context, reason error) error {
 
 // isInEffect reports whether the site has confirmed the document, and prints that.
 func (t *push) isInEffect(site *configdata.Site) bool {
-	if site.Confirmed == nil || site.Confirmed.Revision != t.document.Revision {
+	if site.Committed == nil || site.Committed.Revision != t.document.Revision {
 		return false
 	}
 	t.logf("revision %d is in effect on %s", t.document.Revision, human.Plural(len(site.Alive), "gateway"))

@@ -42,8 +42,8 @@ func (f *fakeSettings) Confirm(_ context.Context, d configdata.Document) error {
 }
 
 func (f *fakeSettings) Cancel(_ context.Context, c configdata.Cancellation) error {
-	f.site.Confirmed = f.confirmed
-	if f.site.Confirmed != nil {
+	f.site.Committed = f.confirmed
+	if f.site.Committed != nil {
 		return errors.New("not on trial")
 	}
 	f.site.Canceled = c

@@ -192,8 +192,8 @@ const (
 
 // HasSiteConfig reports whether a gateway runs with a revision of the site's settings or a later one, or has refused it.
 func HasSiteConfig(d *api.Document, revision int64) bool {
-	s := cmp.Or(d.Settings, new(api.SettingsState))
-	return s.Revision >= revision && !s.Trial || s.Rejected != nil
+	s := cmp.Or(d.SiteConfig, new(api.SettingsState))
+	return s.Revision >= revision && !s.RollingOut || s.Rejected != nil
 }
 
 // CountInSync returns the numbers of a gateway's replicas that are in sync, and that are not. has is without tables,

@@ -247,8 +247,8 @@ func (s *simulation) audit() (repeated, reordered int64) {
 		}
 	}
 	u := s.uplink()
-	if u.Repeated < repeated {
-		s.t.Errorf("%d records were repeated, the status has %d", repeated, u.Repeated)
+	if u.Resent < repeated {
+		s.t.Errorf("%d records were repeated, the status has %d", repeated, u.Resent)
 	}
 	if u.Reordered < reordered {
 		s.t.Errorf("%d records were reordered, the status has %d", reordered, u.Reordered)

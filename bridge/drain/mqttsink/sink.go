@@ -282,7 +282,7 @@ func (s *Sink) Uplink() status.Uplink {
 		u.Drops = s.unsubscribed.String()
 	}
 	u.Expired = s.expired.Load()
-	u.Bottleneck, u.Repeated, u.Reordered = s.bottleneck(time.Now()), s.repeated.Load(), s.reordered.Load()
+	u.Bottleneck, u.Resent, u.Reordered = s.bottleneck(time.Now()), s.repeated.Load(), s.reordered.Load()
 	return u
 }
 

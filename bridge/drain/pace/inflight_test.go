@@ -100,7 +100,7 @@ func TestSlowLinkLargeBatches(t *testing.T) {
 		most := int64(0)
 		for range 1800 {
 			time.Sleep(time.Second)
-			most = max(most, lim.Status().Unanswered)
+			most = max(most, lim.Status().InFlight)
 		}
 		for range 5 {
 			<-done
@@ -135,7 +135,7 @@ func TestLost(t *testing.T) {
 		time.Sleep(time.Microsecond)
 		p.Lost()
 		p.Done()
-		if s := lim.Status(); s.MaxBackfill != 0 || s.Unanswered != 0 {
+		if s := lim.Status(); s.MaxBackfill != 0 || s.InFlight != 0 {
 			t.Errorf("unexpected status %+v", s)
 		}
 		lim.Reserve(Class{"normal", true}, 1<<20)

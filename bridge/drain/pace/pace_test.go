@@ -159,7 +159,7 @@ func TestCancel(t *testing.T) {
 		second.Cancel()
 		second.Cancel()
 		second.Done()
-		if s := lim.Status(); s.Classes[0].Waiting != 500 || s.Unanswered != 10_000 || s.BytesToday != 10_000 {
+		if s := lim.Status(); s.Classes[0].Queued != 500 || s.InFlight != 10_000 || s.BytesToday != 10_000 {
 			t.Errorf("unexpected status %+v", s)
 		}
 		start := time.Now()
@@ -170,7 +170,7 @@ func TestCancel(t *testing.T) {
 		}
 		third.Done()
 		third.Cancel()
-		if s := lim.Status(); s.Classes[0].Waiting != 0 || s.Unanswered != 0 || s.BytesToday != 500 || s.Classes[0].Sent != 500 {
+		if s := lim.Status(); s.Classes[0].Queued != 0 || s.InFlight != 0 || s.BytesToday != 500 || s.Classes[0].Sent != 500 {
 			t.Errorf("unexpected status %+v", s)
 		}
 	})

@@ -27,7 +27,7 @@ func (l *Limiter) Status() status.Pacing {
 		Open: l.isOpen(now), ClockUnset: !l.day.clockSet,
 		BytesToday: l.day.state.Used, DailyBytes: l.cfg.DailyBytes,
 		BytesPerSecond: l.rate(), Ramping: l.ramp.rate > 0,
-		Unanswered: l.inflight.bytes,
+		InFlight: l.inflight.bytes,
 	}
 	for _, w := range l.cfg.Schedule {
 		s.Schedule = append(s.Schedule, w.String())
@@ -40,7 +40,7 @@ func (l *Limiter) Status() status.Pacing {
 	}
 	for _, c := range l.classList {
 		s.Classes = append(s.Classes, status.PacingClass{
-			Lane: c.Lane, Backfill: c.Backfill, Weight: c.weight, Waiting: c.queuedBytes, Unanswered: c.inFlight, Sent: c.sent,
+			Lane: c.Lane, Backfill: c.Backfill, Weight: c.weight, Queued: c.queuedBytes, InFlight: c.inFlight, Sent: c.sent,
 		})
 	}
 	return s

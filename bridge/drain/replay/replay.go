@@ -184,7 +184,7 @@ func (r *Replay) search(ctx context.Context) (views []*view, err error) {
 			err := s.advance()
 			p := s.progress()
 			if p.Searching = true; err != nil {
-				p.Waiting = fmt.Sprintf("%s can't be read: %v", s.Partition(), err)
+				p.WaitReason = fmt.Sprintf("%s can't be read: %v", s.Partition(), err)
 			}
 			if publish(p); err != nil && retry.Sleep(ctx, pollInterval) != nil {
 				return nil, ctx.Err()
@@ -254,7 +254,7 @@ func (r *Replay) progressOf(s *status.PartitionStatus, uplink *status.Uplink) st
 		PossibleDuplicates: r.inDoubt.Load() || s.Resent > 0 && r.sink.atLeastOnce.Load(),
 	}
 	if s.Lag > 0 {
-		p.Waiting = waitReason(s, uplink)
+		p.WaitReason = waitReason(s, uplink)
 	}
 	if p.Rejected > 0 {
 		reason, _ := r.rejections.first.Load(s.Partition)

@@ -139,7 +139,7 @@ func TestExactlyOnceThroughFailures(t *testing.T) {
 		r.paused.Store(true)
 		replay, wait := r.start(t.Context())
 		time.Sleep(time.Minute)
-		if p := replay.Progress(); p.Sent > 0 || !strings.Contains(p.Waiting, "paused") {
+		if p := replay.Progress(); p.Sent > 0 || !strings.Contains(p.WaitReason, "paused") {
 			t.Errorf("while the partition is paused: got %+v, want it to wait", p)
 		}
 		r.paused.Store(false)
@@ -149,7 +149,7 @@ func TestExactlyOnceThroughFailures(t *testing.T) {
 			r.network.LoseResponse()
 		}
 		r.down.Store(true)
-		r.until("it waits for the uplink", func() bool { return strings.Contains(replay.Progress().Waiting, "the uplink is down") })
+		r.until("it waits for the uplink", func() bool { return strings.Contains(replay.Progress().WaitReason, "the uplink is down") })
 		time.Sleep(10 * time.Minute)
 		r.down.Store(false)
 		await.NoError(t, wait())

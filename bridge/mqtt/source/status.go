@@ -37,7 +37,7 @@ func (s *Source) Status() status.SourceStatus {
 	st.Received = s.state.received.Load()
 	st.Committed = s.state.committed.Load()
 	st.SkippedRetained = s.state.skipped.Load()
-	st.Returned, st.Loop = s.state.returned.Load(), s.loopWarning(client.Protocol(st.Protocol), s.state.isFromUpstream)
+	st.LoopedBack, st.Loop = s.state.returned.Load(), s.loopWarning(client.Protocol(st.Protocol), s.state.isFromUpstream)
 	st.Rejected = s.state.rejected.Load()
 	st.DroppedQoS0 = s.state.dropped.Load()
 	return st

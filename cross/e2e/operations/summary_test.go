@@ -39,7 +39,7 @@ func (g *gateway) noteErasure() {
 // the last copy of a lost record. Orphaned logs don't count until the site has adopted them: only their own gateway knows of them.
 func (o *oracle) checkSummary(disk string, d *api.Document, lost []record) error {
 	text := d.Summary.Text
-	claimsSafety := d.Summary.IsWell || strings.Contains(text, "Nothing is lost") || strings.Contains(text, "safe")
+	claimsSafety := d.Summary.Healthy || strings.Contains(text, "Nothing is lost") || strings.Contains(text, "safe")
 	if !claimsSafety || d.Site == nil {
 		return nil
 	}

@@ -48,9 +48,9 @@ func TestLeaderAloneConfirmsNothing(t *testing.T) {
 	must(t, alone.Start(ctx))
 	awaitConfirmed(t, s, 100)
 	n := elections(t, s) - before
-	t.Logf("%d records above the high watermark, %d more in memory; %d elections", unacked, now.Site.Parked.Held, n)
-	if n == 0 || dropped(t, s) == 0 || unacked+now.Site.Parked.Held == 0 {
-		t.Errorf("got %d elections, %d dropped frames and %d unconfirmed records, want some of each", n, dropped(t, s), unacked+now.Site.Parked.Held)
+	t.Logf("%d records above the high watermark, %d more in memory; %d elections", unacked, now.Site.Parked.Unacked, n)
+	if n == 0 || dropped(t, s) == 0 || unacked+now.Site.Parked.Unacked == 0 {
+		t.Errorf("got %d elections, %d dropped frames and %d unconfirmed records, want some of each", n, dropped(t, s), unacked+now.Site.Parked.Unacked)
 	}
 	finishAndCheck(t, s, f)
 }

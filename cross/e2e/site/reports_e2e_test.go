@@ -138,7 +138,7 @@ func TestFleetAtTheUpstream(t *testing.T) {
 
 	p := servePage(t, upstream)
 	await.True(t, func() bool { return len(p.states()) == simulated+5 }, "all gateways")
-	p.awaitState(fmt.Sprintf("plant-%d/gateway-%d", (simulated-1)/3, (simulated-1)%3+1), fleet.Silent)
+	p.awaitState(fmt.Sprintf("plant-%d/gateway-%d", (simulated-1)/3, (simulated-1)%3+1), fleet.Unresponsive)
 
 	start := time.Now()
 	out, err := s.Gateway.Run("fleet") // with the [uplink.kafka] of this gateway
@@ -164,7 +164,7 @@ func TestFleetAtTheUpstream(t *testing.T) {
 	s.Gateways[2].Kill()
 	dead := p.awaitState("default/gateway-3", fleet.Dead)
 	pumphouse.Kill()
-	silent := p.awaitState("pumphouse/rig", fleet.Silent)
+	silent := p.awaitState("pumphouse/rig", fleet.Unresponsive)
 	must(t, s.Gateways[2].Start(t.Context()))
 	alive := p.awaitState("default/gateway-3", fleet.Alive)
 

@@ -43,7 +43,7 @@ func (s *settingsSite) awaitRevision(revision int64, gateways ...*Gateway) {
 	for _, g := range gateways {
 		await.True(s, func() bool {
 			d, err := g.Status(s.Context())
-			return err == nil && d.Settings != nil && d.Settings.Revision == revision && !d.Settings.Trial
+			return err == nil && d.SiteConfig != nil && d.SiteConfig.Revision == revision && !d.SiteConfig.RollingOut
 		}, "%s to have revision %d", g.Gateway.Name, revision)
 	}
 }
@@ -159,7 +159,7 @@ func TestSettingsThroughUpstream(t *testing.T) {
 		t.Helper()
 		await.True(t, func() bool {
 			o = s.settings(a).Outcome()
-			return o != nil && o.Revision == revision && o.State != configdata.OnTrial
+			return o != nil && o.Revision == revision && o.State != configdata.RollingOut
 		}, "the end of the trial")
 		if o.State != state {
 			t.Fatalf("got %+v, want %s", o, state)
@@ -167,10 +167,10 @@ func TestSettingsThroughUpstream(t *testing.T) {
 		return o
 	}
 	first := set("uplink.bytes_per_second=1MiB")
-	awaitOutcome(first, configdata.Kept)
+	awaitOutcome(first, configdata.Committed)
 	s.awaitRevision(first, s.Gateways...)
 
-	o := awaitOutcome(set("uplink.kafka.brokers=[127.0.0.1:1]", "--timeout", "30s"), configdata.TakenBack)
+	o := awaitOutcome(set("uplink.kafka.brokers=[127.0.0.1:1]", "--timeout", "30s"), configdata.RolledBack)
 	if !strings.Contains(o.Reason, "the upstream is reached by 0 gateways") {
 		t.Errorf("the reason is %q", o.Reason)
 	}
@@ -178,9 +178,9 @@ func TestSettingsThroughUpstream(t *testing.T) {
 
 	set("uplink.bytes_per_second=2MiB")
 	last := set("stream.mqtt.min_insync=2") // it joins the trial
-	awaitOutcome(last, configdata.Kept)
+	awaitOutcome(last, configdata.Committed)
 	s.awaitRevision(last, s.Gateways...)
-	if text := s.settings(a).Confirmed.Text; !strings.Contains(text, "2MiB") || strings.Contains(text, "brokers") {
+	if text := s.settings(a).Committed.Text; !strings.Contains(text, "2MiB") || strings.Contains(text, "brokers") {
 		t.Errorf("the site has the settings\n%s", text)
 	}
 	must(t, f.Stop())

@@ -71,7 +71,7 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 		Time: now, Clock: "synced", NextSeconds: 60, Started: p.started.Add(-76 * time.Hour),
 		Backlog: b, Streams: []api.ReportStream{{Name: "mqtt", Backlog: b}, {Name: "alarms", Backlog: alarms}},
 		Rates: api.Rates{Received: 4.2 + float64(n%7)/10, Drained: 42, DrainedBytes: 8900}, Uplink: status.UplinkUp, Upstream: "kafka", Devices: int64(37 + n%7),
-		Leads: 4, FreeBytes: 21 << 30, CardLifeUsed: &life, Celsius: &celsius, Warnings: []api.ActiveWarning{},
+		Leads: 4, FreeBytes: 21 << 30, DiskLifeUsed: &life, Celsius: &celsius, Warnings: []api.ActiveWarning{},
 		Forecast: api.Forecast{State: api.ForecastSteady, Seconds: int64(425+n%90) * 24 * 3600},
 	}
 	warn := func(c api.Code, detail string) {
@@ -90,7 +90,7 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 		warn(api.DevicesRejected, `valve-3 (user "valve-3", 10.0.0.217): wrong password, 12 times`)
 		r.Warnings[len(r.Warnings)-1].Subject = api.Subject{Device: "valve-3", User: "valve-3"}
 	case n%71 == 16:
-		g.State, g.SeenSeconds = fleet.Silent, 5200
+		g.State, g.SeenSeconds = fleet.Unresponsive, 5200
 	case n%53 == 20:
 		warn(api.UplinkDown, "uplink.kafka: dial tcp 203.0.113.9:9093: i/o timeout")
 		r.Uplink, r.Rates.Drained, r.Forecast.State = status.UplinkDown, 0, api.ForecastFilling

@@ -106,7 +106,7 @@ func (v *View) Drained() bool {
 			return false // records above the high watermark are about to be confirmed
 		}
 	}
-	return v.Backlog() == 0 && v.Parked.Records+v.Parked.Held == 0
+	return v.Backlog() == 0 && v.Parked.Records+v.Parked.Unacked == 0
 }
 
 // AwaitView returns the first view for which wanted returns true. progress, if not nil,
