@@ -22,8 +22,8 @@ func TestNamesakes(t *testing.T) {
 		dead, living *api.Report
 		want         []string
 	}{
-		"two IDs": {namesake("01", 1), namesake("02", 1), []string{"a/pi@01 silent", "a/pi@02 alive"}},
-		"one ID":  {namesake("01", 1), namesake("01", 2), []string{"a/pi@01 (Jan 1 00:00:01) silent", "a/pi@01 (Jan 1 00:00:02) alive"}},
+		"two IDs": {namesake("01", 1), namesake("02", 1), []string{"a/pi@01 unresponsive", "a/pi@02 alive"}},
+		"one ID":  {namesake("01", 1), namesake("01", 2), []string{"a/pi@01 (Jan 1 00:00:01) unresponsive", "a/pi@01 (Jan 1 00:00:02) alive"}},
 	} {
 		var f Fleet
 		for i, r := range []*api.Report{c.living, c.dead, c.living} {

@@ -244,13 +244,13 @@ func TestArrivalTimes(t *testing.T) {
 		return got
 	}
 	old := slices.Concat(appended(t, report("a", "g", 0), 0, there.Add(-time.Hour)), appended(t, report("a", "h", 0), 5, there))
-	if got, want := read(old), []string{"a/g silent", "a/h silent", "GATEWAY_UNRESPONSIVE", "CLOCK_AHEAD"}; !slices.Equal(got, want) {
+	if got, want := read(old), []string{"a/g unresponsive", "a/h unresponsive", "GATEWAY_UNRESPONSIVE", "CLOCK_AHEAD"}; !slices.Equal(got, want) {
 		t.Errorf("old reports: got %q, want %q", got, want)
 	}
 	damaged := appended(t, report("a", "x", 0), 6, there)
 	damaged[len(damaged)-1]++
 	next := slices.Concat(damaged, appended(t, report("a", "i", 0), 7, there), damaged[:20])
-	if got, want := read(next), []string{"a/g silent", "a/h alive", "a/i alive", "GATEWAY_UNRESPONSIVE", "REPORT_INVALID"}; !slices.Equal(got, want) {
+	if got, want := read(next), []string{"a/g unresponsive", "a/h alive", "a/i alive", "GATEWAY_UNRESPONSIVE", "REPORT_INVALID"}; !slices.Equal(got, want) {
 		t.Errorf("a new report: got %q, want %q", got, want)
 	}
 	if next := r.partitions[0].next; next != 8 {
@@ -277,7 +277,7 @@ func TestCreateTime(t *testing.T) {
 	if _, got := c.load(r); got[0] != "a/g alive" {
 		t.Errorf("from the past, but new: got %q", got)
 	}
-	if _, got := c.load(c.reader(kafka.Config{})); got[0] != "a/g silent" {
+	if _, got := c.load(c.reader(kafka.Config{})); got[0] != "a/g unresponsive" {
 		t.Errorf("from the past: got %q", got)
 	}
 }

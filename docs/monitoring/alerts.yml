@@ -50,28 +50,28 @@ groups:
   # One rule for each warning of a gateway, with its cure. Made from agent/api/warnings.go.
   - name: cistern-warnings
     rules:
-      - alert: CisternStoreLatched
+      - alert: CisternStoreFailed
         expr: cistern_warning{code="STORE_FAILED"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: a write to the card has failed"
           description: "Replace the card if this lasts or comes again; the kernel's log has the errors. No record is confirmed until the end of the journal can be read back, which the gateway tries every few seconds. `cistern status` has the details."
-      - alert: CisternDiskFullRefusing
+      - alert: CisternDiskFull
         expr: cistern_warning{code="DISK_FULL"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the card is full"
           description: "Bring the uplink back, or raise max_bytes in [storage] if the card has room; devices send their messages again. Leave the card in: it has the waiting records. `cistern status` has the details."
-      - alert: CisternMessagesUnconfirmed
+      - alert: CisternMessagesUnacked
         expr: cistern_warning{code="MESSAGES_UNACKED"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: devices get no confirmation"
           description: "Bring back the gateways that are named, or correct the reason. Until then the messages wait in memory, and devices send them again. `cistern status` has the details."
-      - alert: CisternPartitionUnopened
+      - alert: CisternPartitionOpenFailed
         expr: cistern_warning{code="PARTITION_OPEN_FAILED"} == 1
         for: 5m
         labels: {severity: critical}
@@ -99,7 +99,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: a partition has no leader"
           description: "Bring back the gateway or disk that is named: it may have records that no other gateway has. If it is gone for good, or its log was orphaned, run: `cistern partitions elect --unclean`. `cistern status` has the details."
-      - alert: CisternMendingWaits
+      - alert: CisternRepairPending
         expr: cistern_warning{code="REPAIR_PENDING"} == 1
         for: 5m
         labels: {severity: critical}
@@ -155,7 +155,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the data folder is in a container"
           description: "It is deleted with the container: start that with a volume, such as `-v cistern:/data`. Remove this container only when `cistern status` shows that no records are waiting. `cistern status` has the details."
-      - alert: CisternGatewayDead
+      - alert: CisternGatewayDown
         expr: cistern_warning{code="GATEWAY_DOWN"} == 1
         for: 15m
         labels: {severity: warning}
@@ -176,21 +176,21 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: large packets vanish between gateways"
           description: "Correct the MTU of the tunnel or router between them, and let ICMP pass. Until then the gateways send small packets, which is slower. `cistern status` has the details."
-      - alert: CisternAddressVacant
+      - alert: CisternVipUnassigned
         expr: cistern_warning{code="VIP_UNASSIGNED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: no gateway holds the site's address"
           description: "Correct the reason that is named. The address needs more than half of the voters, in touch by UDP, and no other machine may have it. `cistern status` has the details."
-      - alert: CisternAddressConflict
+      - alert: CisternVipConflict
         expr: cistern_warning{code="VIP_CONFLICT"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: another machine uses the site's virtual IP"
           description: "Find the machine with this hardware address, and turn it off or give it another IP address. Until then devices may send their messages to it instead of the site. `cistern status` has the details."
-      - alert: CisternAddressUnusable
+      - alert: CisternVipUnusable
         expr: cistern_warning{code="VIP_UNUSABLE"} == 1
         for: 15m
         labels: {severity: warning}
@@ -211,7 +211,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: UDP does not pass between gateways"
           description: "Allow UDP to the port of gossip in [site], in both directions. Until then the gateways use TCP instead, which takes more packets and notices a failure later. `cistern status` has the details."
-      - alert: CisternCardFailing
+      - alert: CisternDiskFailing
         expr: cistern_warning{code="DISK_FAILING"} == 1
         for: 15m
         labels: {severity: warning}
@@ -225,7 +225,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the disk fails to read records"
           description: "Check the disk's contacts and power; readers wait and retry. If a sector stays bad, copy the disk with ddrescue, or drain without its records: `cistern drain skip STREAM/PARTITION --to OFFSET`. `cistern status` has the details."
-      - alert: CisternRecordsGivenUp
+      - alert: CisternRecordsDiscarded
         expr: cistern_warning{code="RECORDS_DISCARDED"} == 1
         for: 15m
         labels: {severity: warning}
@@ -239,7 +239,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: a card lost confirmed records"
           description: "No other gateway has these records; replace the disk, which may lose more. This warning stays until you dismiss it: `cistern dismiss`. `cistern status` has the details."
-      - alert: CisternRecordsMended
+      - alert: CisternRecordsRepaired
         expr: cistern_warning{code="RECORDS_REPAIRED"} == 1
         for: 15m
         labels: {severity: warning}
@@ -302,7 +302,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: records may have arrived twice or out of order"
           description: "Tell the consumers of these streams, if that matters to them; docs/guarantees.md has the causes. This warning stays until you dismiss it: `cistern dismiss`. `cistern status` has the details."
-      - alert: CisternQuarantined
+      - alert: CisternDeadLetters
         expr: cistern_warning{code="DEAD_LETTERS"} == 1
         for: 15m
         labels: {severity: warning}
@@ -330,7 +330,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: a gateway's data about the site is out of date"
           description: "Correct the reason that is named. Until then this gateway does not count towards the site's majority. `cistern status` has the details."
-      - alert: CisternSiteKeyDiffers
+      - alert: CisternSiteKeyMismatch
         expr: cistern_warning{code="SITE_KEY_MISMATCH"} == 1
         for: 15m
         labels: {severity: warning}
@@ -344,14 +344,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: two sites have the same key"
           description: "Move the gateways of one site to the other: stop them, run `cistern site remove` on each, and start them. Or give one site a key of its own. `cistern status` has the details."
-      - alert: CisternRecordsStranded
+      - alert: CisternOrphansUndrained
         expr: cistern_warning{code="ORPHANS_UNDRAINED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: records of an earlier site have no uplink to the centre"
           description: "Configure an [uplink] here, or move the records into the site: `cistern export --move --stream NAME --out DIR` with the long name that is shown, then `cistern import DIR`. `cistern status` has the details."
-      - alert: CisternCardSlow
+      - alert: CisternDiskSlow
         expr: cistern_warning{code="DISK_SLOW"} == 1
         for: 15m
         labels: {severity: warning}
@@ -400,28 +400,28 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: a replica has stopped"
           description: "Restart this gateway. If the replica stops again, move the data folder away and start: the gateway fetches its replicas from the others. `cistern status` has the details."
-      - alert: CisternReplicaStarved
+      - alert: CisternReplicaMissingRecords
         expr: cistern_warning{code="REPLICA_MISSING_RECORDS"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: no gateway has the records that a replica needs"
           description: "Bring an uplink back: the replica goes on when the drain has passed these offsets. Skipping them also skips all earlier records: `cistern drain skip STREAM/PARTITION --to OFFSET`. `cistern status` has the details."
-      - alert: CisternConfigDiffers
+      - alert: CisternConfigMismatch
         expr: cistern_warning{code="CONFIG_MISMATCH"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a gateway's streams differ from the site's"
           description: "Until they agree, it deletes records only if both allow it. Correct the gateway's file and restart it, or change the site's options: `cistern config set stream.NAME.OPTION=VALUE`. `cistern status` has the details."
-      - alert: CisternSettingsRefused
+      - alert: CisternSiteConfigRejected
         expr: cistern_warning{code="SITE_CONFIG_REJECTED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a gateway can't use the site's settings"
           description: "Correct the reason with `cistern config set`, or in this gateway's file or environment and restart it. Until then it runs with its former settings and ACL. `cistern status` has the details."
-      - alert: CisternSettingsInherited
+      - alert: CisternSiteConfigInherited
         expr: cistern_warning{code="SITE_CONFIG_INHERITED"} == 1
         for: 15m
         labels: {severity: warning}
@@ -463,14 +463,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the board's supply voltage is too low"
           description: "Use a power supply made for this board and a short cable, and unplug USB devices that need much power. A card that is written at low voltage can lose its data. `cistern status` has the details."
-      - alert: CisternCardWorn
+      - alert: CisternDiskWorn
         expr: cistern_warning{code="DISK_WORN"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the card is almost worn out"
           description: "Order a new one, an industrial one if this one was not; a longer commit_window makes it last. docs/limits.md shows how long cards last. `cistern status` has the details."
-      - alert: CisternCardWritesHigh
+      - alert: CisternDiskWritesHigh
         expr: cistern_warning{code="DISK_WRITES_HIGH"} == 1
         for: 15m
         labels: {severity: warning}
@@ -484,7 +484,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the board is too hot"
           description: "Give it air or a heat sink, or move it out of the sun. A hot board is slower, and its flash ages faster. `cistern status` has the details."
-      - alert: CisternBoardPart
+      - alert: CisternBoardHardwareFailed
         expr: cistern_warning{code="BOARD_HARDWARE_FAILED"} == 1
         for: 15m
         labels: {severity: warning}
@@ -505,7 +505,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the backlog keeps growing"
           description: "Records arrive faster than they are sent: remove the bottleneck that is named, or publish less. Otherwise they arrive later and later, until the disk is full. `cistern status` has the details."
-      - alert: CisternDailyBytesSpent
+      - alert: CisternDailyBytesExhausted
         expr: cistern_warning{code="DAILY_BYTES_EXHAUSTED"} == 1
         for: 15m
         labels: {severity: warning}
@@ -526,14 +526,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the drain is paused"
           description: "Records are waiting on flash. To send them: `cistern drain resume`. `cistern status` has the details."
-      - alert: CisternDevicesRefused
+      - alert: CisternDevicesRejected
         expr: cistern_warning{code="DEVICES_REJECTED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: devices are refused"
           description: "Correct the device's login or TLS settings; the warning ends when it connects, or after ten minutes. If its password is lost, a new one locks out all that use the old one: `cistern user add USER`. `cistern status` has the details."
-      - alert: CisternAccessEnded
+      - alert: CisternAccessRevoked
         expr: cistern_warning{code="ACCESS_REVOKED"} == 1
         for: 15m
         labels: {severity: warning}
@@ -561,7 +561,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: devices can't connect: a limit is reached"
           description: "Correct the reason that is named. If an address is named, check what runs there. `cistern status` has the details."
-      - alert: CisternShareUsedUp
+      - alert: CisternQuotaExceeded
         expr: cistern_warning{code="QUOTA_EXCEEDED"} == 1
         for: 15m
         labels: {severity: warning}
@@ -575,49 +575,49 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: two devices have the same client id"
           description: "Give each device a client id of its own, or they disconnect each other or miss commands. If a device has changed its user, run `cistern devices forget ID`. `cistern status` has the details."
-      - alert: CisternSessionsNotKept
+      - alert: CisternSessionsNotStored
         expr: cistern_warning{code="SESSIONS_NOT_STORED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: sessions of devices are not kept"
           description: "These devices may miss messages while they are away: bring missing gateways back. If there are too many sessions, let clients that use a new id at each start connect with clean start. `cistern status` has the details."
-      - alert: CisternRetainedNotKept
+      - alert: CisternRetainedNotStored
         expr: cistern_warning{code="RETAINED_NOT_STORED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: there is no room for retained messages"
           description: "Delete retained messages that nobody needs (`mosquitto_pub -r -n -t TOPIC`), and let the device publish again. The warning ends a day after the last message without room. `cistern status` has the details."
-      - alert: CisternMessagesRefused
+      - alert: CisternMessagesRejected
         expr: cistern_warning{code="MESSAGES_REJECTED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: messages of devices are refused"
           description: "Correct the reason that is named; other messages are stored. To see the latest refused messages: `cistern tail --stream cistern.refused --from beginning`. `cistern status` has the details."
-      - alert: CisternSubscriptionsRefused
+      - alert: CisternSubscriptionsRejected
         expr: cistern_warning{code="SUBSCRIPTIONS_REJECTED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: subscriptions of devices are refused"
           description: "Allow the device to read these topics in the file of access rules, which is read again within seconds. Or correct its subscription. `cistern status` has the details."
-      - alert: CisternKafkaRequestRefused
+      - alert: CisternKafkaRequestRejected
         expr: cistern_warning{code="KAFKA_REQUEST_REJECTED"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a Kafka client sends an unsupported request"
           description: "Set the client to Kafka 2.8: in Telegraf kafka_version = \"2.8.0\". If the request is not supported in any version, switch off the feature that sends it. `cistern status` has the details."
-      - alert: CisternFileWrong
+      - alert: CisternFileInvalid
         expr: cistern_warning{code="FILE_INVALID"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a file of rules, certificates or passwords has errors"
           description: "Correct the file, which is read again within seconds. Until then the last valid ACL, certificate or password stays in use. `cistern status` has the details."
-      - alert: CisternCertificateExpires
+      - alert: CisternCertificateExpiring
         expr: cistern_warning{code="CERTIFICATE_EXPIRING"} == 1
         for: 15m
         labels: {severity: warning}
@@ -715,7 +715,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the clock was never set"
           description: "Check with `timedatectl` that a time service runs; a clock with a battery helps, too. When the clock is set, records that are still here get their right times. `cistern status` has the details."
-      - alert: CisternClockWrong
+      - alert: CisternClockSkew
         expr: cistern_warning{code="CLOCK_SKEW"} == 1
         for: 15m
         labels: {severity: warning}
@@ -736,7 +736,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: large packets vanish on the way to the centre"
           description: "Lower the MTU of the modem's interface, or use `sysctl net.ipv4.tcp_mtu_probing=1`. Until then the gateway sends small packets, and tests large ones once a day. `cistern status` has the details."
-      - alert: CisternUpdateRolledBack
+      - alert: CisternUpgradeRolledBack
         expr: cistern_warning{code="UPGRADE_ROLLED_BACK"} == 1
         for: 15m
         labels: {severity: warning}
