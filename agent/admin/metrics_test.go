@@ -14,7 +14,7 @@ func TestBoardMetrics(t *testing.T) {
 	d := &api.Document{Board: &api.Board{
 		Report: hardware.Report{
 			Temperatures: []hardware.Temperature{{Zone: "thermal_zone0", Type: "cpu-thermal", Celsius: 48.5}},
-			Supply:       &hardware.Supply{UnderVoltageOnce: true},
+			Supply:       &hardware.Supply{UnderVoltageSinceStart: true},
 			Disks: []hardware.Disk{
 				{Device: "mmcblk0", Kind: hardware.EMMC, CID: "150100", LifeA: 10, LifeB: 20, PreEOL: hardware.PreEOLNormal, BytesWritten: 512, WrittenTotal: 4096,
 					Recent: &hardware.Written{Seconds: 12 * 3600, Bytes: 1000}},
@@ -29,7 +29,7 @@ func TestBoardMetrics(t *testing.T) {
 		`cistern_disk_written_since_boot_bytes{device="mmcblk0",id="cid-150100",kind="eMMC"} 512`,
 		`cistern_disk_written_since_boot_bytes{device="vda",id="",kind="other"} 0`,
 		`cistern_disk_daily_written_bytes{device="mmcblk0",id="cid-150100",kind="eMMC"} 2000`,
-		`cistern_disk_life_used_ratio{device="mmcblk0",id="cid-150100",kind="eMMC"} 20`,
+		`cistern_disk_life_used_ratio{device="mmcblk0",id="cid-150100",kind="eMMC"} 0.2`,
 		`cistern_disk_pre_eol{device="mmcblk0",id="cid-150100",kind="eMMC"} 1`,
 		`cistern_board_temperature_celsius{zone="thermal_zone0",type="cpu-thermal"} 48.5`,
 		`cistern_board_under_voltage 0`, `cistern_board_under_voltage_since_start 1`, `cistern_board_problems 1`,
@@ -42,7 +42,7 @@ func TestBoardMetrics(t *testing.T) {
 			t.Errorf("a gateway without a board has the metric %s", want)
 		}
 	}
-	for _, unwanted := range []string{`written_bytes_total{device="vda"`, `per_day_bytes{device="vda"`, `life_used_percent{device="vda"`, `pre_eol{device="vda"`} {
+	for _, unwanted := range []string{`written_bytes_total{device="vda"`, `daily_written_bytes{device="vda"`, `life_used_ratio{device="vda"`, `pre_eol{device="vda"`} {
 		if strings.Contains(out, unwanted) {
 			t.Errorf("vda does not report this value, but the metrics have %s", unwanted)
 		}
@@ -67,7 +67,7 @@ func expectMetrics(t *testing.T, metrics string, lines ...string) {
 
 func TestSiteMetrics(t *testing.T) {
 	d := apitest.SiteDocument()
-	d.Streams[0].Parked = &api.Parked{Records: 30, Bytes: 300, Held: 7, OldestSeconds: 1.5, Reason: ""}
+	d.Streams[0].Parked = &api.Parked{Records: 30, Bytes: 300, Unacked: 7, OldestSeconds: 1.5, Reason: ""}
 	expectMetrics(t, metricsOf(t, d),
 		`cistern_site_members{state="alive"} 2`, `cistern_site_members{state="dead"} 1`, `cistern_site_members{state="suspect"} 0`,
 		`cistern_site_quorum 1`, `cistern_site_quorum_term 7`, `cistern_site_fenced 0`, `cistern_gossip_health_score 2`,
@@ -89,8 +89,8 @@ func TestDrainMetrics(t *testing.T) {
 	expectMetrics(t, out,
 		`cistern_drain_flow_records{stream="mqtt",partition="0",flow="backfill"} 40`,
 		`cistern_drain_flow_records{stream="mqtt",partition="0",flow="live"} 10`,
-		`cistern_records_skipped_total{stream="mqtt",partition="0"} 3`,
-		`cistern_records_missed_total{stream="mqtt",partition="0"} 2`,
+		`cistern_records_discarded_total{stream="mqtt",partition="0",reason="skipped_by_operator"} 3`,
+		`cistern_records_discarded_total{stream="mqtt",partition="0",reason="missed_by_drain"} 2`,
 		`cistern_drain_paused{stream="mqtt",partition="0"} 0`,
 		`cistern_drain_assigned{stream="mqtt",partition="1"} 0`,
 		`cistern_uplink_mode{kind="kafka",mode="sequence"} 1`,

@@ -17,7 +17,7 @@ are away and have a session, and those that are refused, with the reason.
 
     $ cistern devices press-7
     $ cistern devices 10.0.0.17
-    $ cistern devices --json | jq '.devices[] | select(.refused)'
+    $ cistern devices --json | jq '.devices[] | select(.rejected)'
 
 FILTER is a part of the client id, the user, the address or the reason.
 --node NAME lists only the devices of one gateway.
@@ -89,8 +89,8 @@ func showDevices(b *strings.Builder, list *api.DeviceList, wide bool) {
 	if more := list.Total - len(list.Devices); more > 0 {
 		writeLine(b, "and %s; a filter finds them", human.Plural(int64(more), "more device"))
 	}
-	if len(list.Unasked) > 0 {
-		writeLine(b, "no answer from %s: devices there are not listed", strings.Join(list.Unasked, ", "))
+	if len(list.Unreachable) > 0 {
+		writeLine(b, "no answer from %s: devices there are not listed", strings.Join(list.Unreachable, ", "))
 	}
 }
 

@@ -9,13 +9,13 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// Way is the way of the messages from the devices to the centre, for people.
-type Way struct {
+// Pipeline is the way of the messages from the devices to the centre, for people.
+type Pipeline struct {
 	Devices  Stage `json:"devices"`
 	In       Stage `json:"in"`
 	Gateways Stage `json:"gateways"`
 	Out      Stage `json:"out"`
-	Upstream Stage `json:"centre"`
+	Upstream Stage `json:"upstream"`
 
 	// Buffer is the most urgent forecast of the gateways, such as "could buffer about 14 months"; "" if none has a time.
 	Buffer string `json:"buffer,omitempty"`
@@ -30,9 +30,9 @@ type Stage struct {
 
 var upstreamNames = map[string]string{"kafka": "Kafka", "mqtt": "MQTT broker"}
 
-func (s scope) way(problems []Problem) Way {
+func (s scope) way(problems []Problem) Pipeline {
 	sums := &s.sums
-	w := Way{
+	w := Pipeline{
 		Devices:  Stage{human.Plural(sums.Devices, "device"), "connected", worstOf(problems, api.IntakeCodes)},
 		In:       Stage{Text: human.Rate(sums.Rates.Received) + "/s", Severity: worstOf(problems, api.RejectionCodes)},
 		Gateways: Stage{Text: human.Plural(sums.Gateways, "gateway"), Note: human.Count(sums.Backlog.Records) + " waiting"},
