@@ -6,40 +6,41 @@ import (
 	"net/netip"
 )
 
-// Authenticator checks passwords. Many connections call it at once, so it has to limit its use of processor time.
+// Authenticator checks passwords. Many connections call it concurrently, so it must limit its CPU usage.
 type Authenticator interface {
-	// Authenticate returns nil if the password is right, and ErrBadCredentials if the user is unknown or the password
-	// is wrong. Any other error means that the password could not be checked now. ctx ends when the client has waited
-	// for too long.
+	// Authenticate returns nil if the password is correct, and [ErrBadCredentials] if the user is unknown or
+	// the password is wrong. Any other error means that the password cannot be checked at the moment. ctx is
+	// canceled when the client has waited too long.
 	Authenticate(ctx context.Context, from netip.Addr, user string, password []byte) error
 	// Has reports whether the user exists.
 	Has(user string) bool
-	// Problem returns an error if the users can't be read, or only some of them.
+	// Problem returns an error if some or all of the users cannot be read.
 	Problem() error
 }
 
-// ErrBadCredentials is the error of an Authenticator for an unknown user or a wrong password.
+// ErrBadCredentials is returned by an [Authenticator] if the user is unknown or the password is wrong.
 var ErrBadCredentials = errors.New("unknown user or wrong password")
 
 // Access decides which topics clients may use.
 type Access interface {
-	// Permissions returns the rights of a client. user is "" if the client has no user name.
+	// Permissions returns the permissions of a client. user is "" if the client has no user name.
 	Permissions(user, client string) Permissions
-	// Problem returns an error if some rules can't be used.
+	// Problem returns an error if some of the ACL rules cannot be used.
 	Problem() error
 }
 
-// Permissions are the topics that a client may use. When the rules change, the rights change, too. The methods are called for
-// each message, from several goroutines, and must not block.
+// Permissions describes the topics that a client may use. It reflects later changes to the ACL. Its methods
+// are called for every message, from multiple goroutines, and must not block.
 type Permissions interface {
 	MayPublish(topic string) bool
-	// MaySubscribe returns false if the client may receive no topic that matches the filter.
+	// MaySubscribe returns false if the client may not receive any topic that matches the filter.
 	MaySubscribe(filter string) bool
 	MayReceive(topic string) bool
-	// MayReceiveAll returns true only if the client may receive each topic that matches the filter, and none of except.
+	// MayReceiveAll returns true only if the client may receive every topic that matches filter, not counting
+	// topics that match a filter in except.
 	MayReceiveAll(filter string, except ...string) bool
-	// MayPublishAll returns true only if the client may publish to each topic that matches the filter.
+	// MayPublishAll returns true only if the client may publish to every topic that matches the filter.
 	MayPublishAll(filter string) bool
-	// IsEmpty reports whether the client may use no topic at all.
+	// IsEmpty reports whether the client has no access to any topic.
 	IsEmpty() bool
 }

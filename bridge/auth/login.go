@@ -7,43 +7,45 @@ import (
 	"cistern/bridge/auth/certs"
 )
 
-// Account is the state of a user name. The zero value is that of a name that never was a user.
+// Account is the state of a user name. The zero value describes a name that has never been a user.
 type Account struct {
-	Password uint64 // changes when the password is set; 0 if the name is no user
-	Removed  bool   // the operator has removed the user, so its certificate is refused, too
+	Password uint64 // changes whenever the password is set; 0 if there is no such user
+	Removed  bool   // an operator removed the user, so its certificate is rejected too
 }
 
-// Accounts returns the current Account of a name. It may be nil.
+// Accounts returns the current [Account] for a user name. A nil Accounts is allowed.
 type Accounts func(user string) Account
 
-// Login has the proofs with which an MQTT or Kafka client has logged in. It is not safe for concurrent use.
+// Login records how an MQTT or Kafka client authenticated. It is not safe for concurrent use.
 type Login struct {
-	Peer *certs.Peer // nil without encryption
+	Peer *certs.Peer // nil without TLS
 
-	user        string // "" unless a password or a certificate proves it
+	user        string // "" unless authenticated by password or certificate
 	hasPassword bool
 	password    uint64 // Account.Password
 }
 
-// LoginInterval is the time between checks of the logins of open connections.
+// LoginInterval is how often servers check that the credentials of open connections are still valid.
 const LoginInterval = time.Second
 
 // ErrUserRemoved is returned by [Login.Check] if the user no longer exists.
 var ErrUserRemoved = errors.New("its user was removed")
 
-var errNewPassword = errors.New("the password of its user was changed")
+var errNewPassword = errors.New("its user's password was changed")
 
-// UseCertificate notes that the client's certificate names the user.
+// UseCertificate records that the client authenticated as user with a certificate.
 func (l *Login) UseCertificate(user string) { l.user = user }
 
-// UsePassword notes the user's current password. Call it before the password is checked, which may take a minute.
+// UsePassword records which password the user currently has. Call it before verifying the password, because
+// verification can take a minute and the password may change in the meantime.
 func (l *Login) UsePassword(accounts Accounts, user string) {
 	if accounts != nil {
 		l.user, l.hasPassword, l.password = user, true, accounts(user).Password
 	}
 }
 
-// Check returns an error if the user, the password or the certificate of the login is no longer valid.
+// Check returns an error if the user, password or certificate is no longer valid. It returns [ErrUserRemoved]
+// if the user was removed.
 func (l *Login) Check(accounts Accounts) error {
 	if l.Peer != nil {
 		if wrong, ok := errors.AsType[*certs.ClientError](l.Peer.Check()); ok {

@@ -5,14 +5,15 @@ import (
 	"crypto/sha512"
 )
 
-// SCRAMKeys are the values with which a server checks logins by SCRAM-SHA-512. They are not enough to log in.
+// SCRAMKeys holds the values that a server needs to authenticate a client with SCRAM-SHA-512 (RFC 5802). They
+// are not sufficient to authenticate as that client.
 type SCRAMKeys struct {
 	Salt                 []byte
 	Iterations           int
-	StoredKey, ServerKey []byte // nil if the user does not exist, or can't log in by SCRAM
+	StoredKey, ServerKey []byte // nil if the user does not exist or cannot use SCRAM
 }
 
-// SCRAMKeysOf returns the keys for a SaltedPassword.
+// SCRAMKeysOf derives the StoredKey and ServerKey from a SaltedPassword (RFC 5802, section 3).
 func SCRAMKeysOf(salted []byte) (storedKey, serverKey []byte) {
 	stored := sha512.Sum512(HMACSHA512(salted, "Client Key"))
 	return stored[:], HMACSHA512(salted, "Server Key")

@@ -16,11 +16,11 @@ import (
 	"cistern/bridge/problem"
 )
 
-// expiryWarning is the remaining time from which on a certificate is reported. For short-lived certificates it is a sixth of
-// their lifetime, if that is less.
+// expiryWarning is how long before its expiry a certificate is reported as expiring. For short-lived
+// certificates, a sixth of their lifetime is used if that is shorter.
 const expiryWarning = 30 * 24 * time.Hour
 
-// CertificateProblems returns the problems of a listener's certificate.
+// CertificateProblems returns any problems with a listener's certificate.
 func CertificateProblems(address string, keeper *certs.Keeper, now time.Time) (list []problem.Problem) {
 	add := func(kind, reason string, args ...any) {
 		list = append(list, problem.Problem{Kind: kind, Reason: fmt.Sprintf(reason, args...)})
@@ -43,7 +43,7 @@ func CertificateProblems(address string, keeper *certs.Keeper, now time.Time) (l
 	return list
 }
 
-// HandshakeProblem returns the reason for a failed TLS handshake, or "" if the network has failed.
+// HandshakeProblem explains why a TLS handshake failed. It returns "" if the cause was a network error.
 func HandshakeProblem(err error, keeper *certs.Keeper) string {
 	var header tls.RecordHeaderError
 	var client *certs.ClientError
@@ -63,8 +63,8 @@ func HandshakeProblem(err error, keeper *certs.Keeper) string {
 	case errors.As(err, &network) && network.Op == "remote error":
 		reason = alertText(network.Err, cert)
 	case strings.Contains(err.Error(), "bad record MAC"):
-		// OpenSSL refuses a certificate with an unencrypted alert, also in TLS 1.3. Go reports that as a damaged record,
-		// without the code of the alert.
+		// OpenSSL rejects a certificate with an unencrypted alert, even in TLS 1.3. Go reports that as a
+		// corrupt record and drops the alert code.
 		reason = certificateRejected(cert)
 	case errors.As(err, &network) && network.Op != "local error", errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 		return ""
@@ -80,20 +80,21 @@ func HandshakeProblem(err error, keeper *certs.Keeper) string {
 	return reason
 }
 
-// plainProtocol returns the name of the unencrypted protocol that begins with the byte first, or "".
+// plainProtocol guesses the name of an unencrypted protocol from its first byte. It returns "" if the byte is
+// not recognized.
 func plainProtocol(first byte) string {
 	switch first {
 	case byte(packet.TypeConnect) << 4:
 		return "MQTT"
 	case 'G', 'P', 'H', 'O': // GET, POST, PUT, HEAD, OPTIONS
 		return "HTTP or WebSocket"
-	case 0: // the size of a request
+	case 0: // the high byte of the request size
 		return "Kafka"
 	}
 	return ""
 }
 
-// clientCertificateProblem returns the reason why a client certificate is refused.
+// clientCertificateProblem explains why a client certificate was rejected.
 func clientCertificateProblem(e *certs.ClientError) string {
 	name := e.Certificate.Subject
 	var invalid x509.CertificateInvalidError
@@ -107,7 +108,7 @@ func clientCertificateProblem(e *certs.ClientError) string {
 	return fmt.Sprintf("its certificate (%s): %s", name, strings.TrimPrefix(e.Err.Error(), "x509: "))
 }
 
-// Alerts with which clients refuse a certificate (RFC 8446, 6.2).
+// TLS alerts that clients send when they abort a handshake (RFC 8446, section 6.2).
 const (
 	alertBadCertificate     = 42
 	alertCertificateExpired = 45
@@ -116,7 +117,8 @@ const (
 	alertProtocolVersion    = 70
 )
 
-// alertText returns the reason for a TLS alert from a client. The type of alert is a number, and not exported by crypto/tls.
+// alertText explains a TLS alert received from a client. The alert has an integer type that crypto/tls does
+// not export.
 func alertText(alert error, cert *x509.Certificate) string {
 	code := uint64(0)
 	if v := reflect.ValueOf(alert); v.CanUint() {
@@ -128,21 +130,21 @@ func alertText(alert error, cert *x509.Certificate) string {
 	case alertBadCertificate, alertCertificateUnknown:
 		return certificateRejected(cert)
 	case alertUnknownCA:
-		return fmt.Sprintf("it does not trust this listener's certificate: give the device the certificate of the authority %q", cert.Issuer)
+		return fmt.Sprintf("it does not trust this listener's certificate: give the device the certificate of the CA %q", cert.Issuer)
 	case alertProtocolVersion:
 		return "it accepts neither TLS 1.2 nor 1.3"
 	}
-	return "it ends the TLS handshake: " + strings.TrimPrefix(alert.Error(), "tls: ")
+	return "it aborted the TLS handshake: " + strings.TrimPrefix(alert.Error(), "tls: ")
 }
 
-// certificateRejected returns the possible reasons why a client refuses cert.
+// certificateRejected lists the possible reasons why a client rejected cert.
 func certificateRejected(cert *x509.Certificate) string {
 	names := strings.Join(cert.DNSNames, ", ")
 	for _, ip := range cert.IPAddresses {
 		names += " " + ip.String()
 	}
-	return fmt.Sprintf("it refuses this listener's certificate, which is %s: the device's clock may be wrong, it may not know the authority %q, "+
-		"or it connects to a name that is not in the certificate (%s)", validity(cert), cert.Issuer, strings.TrimSpace(names))
+	return fmt.Sprintf("it rejected this listener's certificate, which is %s: the device's clock may be wrong, it may not know the CA %q, "+
+		"or it may be connecting to a name that is not in the certificate (%s)", validity(cert), cert.Issuer, strings.TrimSpace(names))
 }
 
 func validity(cert *x509.Certificate) string {

@@ -15,35 +15,36 @@ import (
 	"cistern/segstore/table"
 )
 
-// claims has the claims of this gateway's connections, and the notes that are not in the table yet.
+// claims holds the claims of this gateway's connections, and the notices that have not been written to the
+// table yet.
 type claims struct {
-	process string        // random; it makes the names of claims unique
-	work    chan struct{} // has a value when there are notes to write
+	process string        // random ID that makes claim names unique
+	work    chan struct{} // signaled when there are notices to write
 
-	mu        sync.Mutex // locked after a connection's lock
+	mu        sync.Mutex // acquired after a connection's lock
 	count     uint64
 	live      map[int64][]*claim    // by offset
 	unwritten map[string]*noteWrite // by key
 }
 
-// noteWrite is the next value of a note.
+// noteWrite is a queued write of a notice.
 type noteWrite struct {
-	value []byte // nil deletes it
-	first bool   // no value of the note has been sent to the table
+	value []byte // nil deletes the notice
+	first bool   // no value for this notice has been sent to the table yet
 }
 
 func newClaims() *claims {
 	return &claims{process: rand.Text()[:10], work: make(chan struct{}, 1), live: map[int64][]*claim{}, unwritten: map[string]*noteWrite{}}
 }
 
-// claim is one connection's claim on a command. It implements mqtt.CommandClaim.
+// claim is one connection's claim on a command. It implements [mqtt.CommandClaim].
 type claim struct {
 	gate   *gate
 	topic  string
 	offset int64
-	key    string // of its note; never used again, so that a late deletion can't hit a newer claim
+	key    string // key of its notice; never reused, so a late deletion cannot remove a newer claim
 	by     receiver
-	free   bool // the command is a state, so only the outcome gets a note
+	free   bool // the command describes a state, so only its outcome is written to the table
 
 	state claimState // guarded by claims.mu
 }
@@ -53,11 +54,11 @@ type claimState byte
 const (
 	claimUnused claimState = iota
 	claimSent
-	claimEnded   // with an outcome
-	claimRevoked // without having been used
+	claimEnded   // ended with an outcome
+	claimRevoked // ended without being used
 )
 
-// newClaim writes a claim. The gate may use it as soon as isVisible.
+// newClaim creates a claim and queues it for writing. The gate may use it as soon as isVisible returns true.
 func (g *gate) newClaim(topic string, offset int64, by receiver, free bool) *claim {
 	all := g.d.claims
 	all.mu.Lock()
@@ -72,7 +73,8 @@ func (g *gate) newClaim(topic string, offset int64, by receiver, free bool) *cla
 	return c
 }
 
-// isVisible reports whether this gateway's table has the claim, and so everything that the ledger wrote before it.
+// isVisible reports whether the claim has reached this gateway's copy of the table, and with it everything
+// that the ledger wrote earlier.
 func (c *claim) isVisible() bool {
 	_, ok := c.gate.d.c.Table.Get(c.key)
 	return ok || c.free
@@ -85,7 +87,7 @@ func (c *claim) isSent() bool {
 	return c.state == claimSent
 }
 
-// Begin implements mqtt.CommandClaim.
+// Begin implements [mqtt.CommandClaim].
 func (c *claim) Begin() bool {
 	all := c.gate.d.claims
 	all.mu.Lock()
@@ -96,31 +98,32 @@ func (c *claim) Begin() bool {
 	return c.state != claimRevoked
 }
 
-// Acknowledged implements mqtt.CommandClaim.
+// Acknowledged implements [mqtt.CommandClaim].
 func (c *claim) Acknowledged(reason packet.Reason) {
 	switch rival, hasRival := c.gate.Rival(c.topic); {
 	case hasRival:
-		c.end(noteUnproven, fmt.Sprintf("the client that has responded may not be the device, since user %q has its client id too. "+
-			"Give each device an id of its own, or name its user after its id. Or stop the other client, and run `cistern devices forget ID`", rival))
+		c.end(noteUnproven, fmt.Sprintf("the client that responded may not be the device, since user %q uses the same client ID. "+
+			"Give each device its own ID, or name its user after its ID. Or stop the other client, and run `cistern devices forget ID`", rival))
 	case reason.Failed():
-		c.end(noteDeclined, fmt.Sprintf("the device has responded with %q", reason.String()))
+		c.end(noteDeclined, fmt.Sprintf("the device responded with %q", reason.String()))
 	default:
 		c.end(noteAcknowledged, "")
 	}
 }
 
-// SentAtQoS0 implements mqtt.CommandClaim.
+// SentAtQoS0 implements [mqtt.CommandClaim].
 func (c *claim) SentAtQoS0() {
 	c.end(noteSentAtQoS0, "it was sent with QoS 0, which has no acknowledgment: use QoS 1 for the command and the subscription")
 }
 
-// TooLarge implements mqtt.CommandClaim.
+// TooLarge implements [mqtt.CommandClaim].
 func (c *claim) TooLarge() { c.end(noteDeclined, "it is larger than the device's Maximum Packet Size") }
 
-// Release implements mqtt.CommandClaim.
+// Release implements [mqtt.CommandClaim].
 func (c *claim) Release() { c.end(noteAbandoned, "") }
 
-// end replaces the claim by its outcome. A claim that was never used is deleted instead.
+// end replaces the claim's notice with its outcome. If the claim was never used, the notice is deleted
+// instead.
 func (c *claim) end(kind noteKind, reason string) {
 	if c.gate.claims[c.offset] == c {
 		delete(c.gate.claims, c.offset)
@@ -139,7 +142,7 @@ func (c *claim) end(kind noteKind, reason string) {
 	}
 }
 
-// revoke ends an unused claim. mu is held.
+// revoke cancels an unused claim. mu must be held.
 func (all *claims) revoke(c *claim) {
 	c.state = claimRevoked
 	all.forget(c)
@@ -148,7 +151,7 @@ func (all *claims) revoke(c *claim) {
 	}
 }
 
-// forget removes a claim from live. mu is held.
+// forget removes a claim from the live claims. mu must be held.
 func (all *claims) forget(c *claim) {
 	all.live[c.offset] = slices.DeleteFunc(all.live[c.offset], func(other *claim) bool { return other == c })
 	if len(all.live[c.offset]) == 0 {
@@ -156,8 +159,9 @@ func (all *claims) forget(c *claim) {
 	}
 }
 
-// noteEntry handles a change of a command's entry, which may be nil. A claim on a withdrawn command is deleted at once, also if
-// the command is stuck in a queue. Otherwise its state would be unknown, although it was never sent.
+// noteEntry handles a change to a command's entry, which may be nil. Unused claims on a withdrawn command are
+// deleted immediately, even if the command is stuck in a queue. Otherwise its state would become unknown
+// although it was never sent.
 func (all *claims) noteEntry(offset int64, e *entry) {
 	all.resume(offset)
 	if e == nil || e.Withdrawn == "" {
@@ -172,7 +176,7 @@ func (all *claims) noteEntry(offset int64, e *entry) {
 	}
 }
 
-// resume wakes the gates that may be waiting for a change of a command.
+// resume wakes the gates that may be waiting for a command to change.
 func (all *claims) resume(offset int64) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -183,7 +187,7 @@ func (all *claims) resume(offset int64) {
 	}
 }
 
-// put queues a new value of a note, or its deletion for nil. mu is held.
+// put queues a new value for a notice, or its deletion if n is nil. mu must be held.
 func (all *claims) put(key string, n *note) {
 	queued := all.unwritten[key]
 	switch {
@@ -197,14 +201,15 @@ func (all *claims) put(key string, n *note) {
 	retry.Wake(all.work)
 }
 
-// putNote is put for a note that is not a claim.
+// putNote locks mu and calls put. It is used for notices other than claims.
 func (all *claims) putNote(key string, n *note) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	all.put(key, n)
 }
 
-// isWithdrawn reports whether a command has a note of the kind noteWithdrawn, and whether that is in the table yet.
+// isWithdrawn reports whether a command has a noteWithdrawn notice, and whether that notice has reached the
+// table yet.
 func (d *Downlink) isWithdrawn(offset int64) (noted, written bool) {
 	key := noteKey(offset, withdrawnName)
 	d.claims.mu.Lock()
@@ -215,13 +220,14 @@ func (d *Downlink) isWithdrawn(offset int64) (noted, written bool) {
 }
 
 const (
-	// changesPerWrite limits the changes of the table that are written at a time.
+	// changesPerWrite is the maximum number of table changes in one write.
 	changesPerWrite = 1024
-	// lastNotesTimeout is the time for the notes that are left when the gateway stops.
+	// lastNotesTimeout is how long a gateway that is shutting down keeps trying to write its remaining
+	// notices.
 	lastNotesTimeout = time.Second
 )
 
-// writeNotes writes this gateway's notes to the table, until ctx ends.
+// writeNotes writes this gateway's notices to the table until ctx is canceled.
 func (d *Downlink) writeNotes(ctx context.Context) {
 	writing, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
@@ -235,16 +241,16 @@ func (d *Downlink) writeNotes(ctx context.Context) {
 			return
 		case len(due) == 0:
 			d.stalls.clear(stalledNotes)
-			_ = retry.Await(ctx, d.claims.work) // after ctx, the loop checks once more
+			_ = retry.Await(ctx, d.claims.work) // if ctx is canceled, the loop checks once more
 		case d.putNotes(writing, due) == nil:
 			pause.Reset()
 		default:
-			_ = pause.Sleep(writing) // ends early only with the loop
+			_ = pause.Sleep(writing) // an error also ends the loop
 		}
 	}
 }
 
-// due returns the next notes to write.
+// due returns the next batch of notices to write.
 func (all *claims) due() map[string]*noteWrite {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -258,8 +264,9 @@ func (all *claims) due() map[string]*noteWrite {
 	return due
 }
 
-// putNotes writes notes, and returns the last error. Those that fail stay in the queue. It has no timeout: while the table has no
-// leader, each new attempt would only add to the records that wait in memory.
+// putNotes writes notices to the table and returns the last error. Notices that fail stay queued. There is no
+// timeout, because while the table has no leader, every retry would only add to the records waiting in
+// memory.
 func (d *Downlink) putNotes(ctx context.Context, due map[string]*noteWrite) (err error) {
 	var changes []table.Change
 	for _, key := range slices.Sorted(maps.Keys(due)) {
@@ -284,12 +291,14 @@ func (d *Downlink) putNotes(ctx context.Context, due map[string]*noteWrite) (err
 	return err
 }
 
-// awaitedAfter is the time after which a gateway reports that a connected addressee has yet to get to a command. The ledger can't
-// see subscribers without a session, and would reject the command. Most are claimed long before.
+// awaitedAfter is how long a gateway waits before it reports that a connected addressee has not reached a
+// command yet. Without this report the ledger would reject the command, since it cannot see subscribers that
+// have no session. Most commands are claimed much sooner.
 const awaitedAfter = time.Second
 
-// noteAwaited keeps the notes of the kind noteAwaited for this gateway's subscribers, until ctx ends. A later subscription doesn't
-// get a command, so each one is checked once, and again only while it has a note.
+// noteAwaited maintains the notices that say that one of this gateway's subscribers is awaiting a command,
+// until ctx is canceled. A command is not delivered to subscriptions made after it arrived, so each command
+// is checked once, and then again only while it has such a notice.
 func (d *Downlink) noteAwaited(ctx context.Context, s Subscribers) {
 	moved, unwatch := d.index.moved.Watch()
 	defer unwatch()
@@ -301,7 +310,7 @@ func (d *Downlink) noteAwaited(ctx context.Context, s Subscribers) {
 			}
 		}
 		if len(noted) == 0 {
-			_ = retry.Await(ctx, moved) // ends early only with ctx
+			_ = retry.Await(ctx, moved) // fails only if ctx is canceled
 			continue
 		}
 		if retry.Sleep(ctx, awaitedAfter) != nil {
@@ -329,7 +338,8 @@ func (d *Downlink) noteAwaited(ctx context.Context, s Subscribers) {
 	}
 }
 
-// hasRoomForNotes reports whether the table can take new notes, and still has room for their outcomes and for the ledger.
+// hasRoomForNotes reports whether the table can accept new notices and still have space for their outcomes
+// and for the ledger.
 func (d *Downlink) hasRoomForNotes() bool {
 	used, limit := d.c.Table.Usage()
 	return used < limit-limit/8

@@ -12,30 +12,30 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// TimeSource says how a gateway knows the time. A higher one is better.
+// TimeSource identifies where a gateway gets the time from. Higher values are more trustworthy.
 type TimeSource byte
 
-// The sources. The upstream's clock is the best, since it gives commands their timestamps.
+// The time sources. The upstream's clock ranks highest because commands get their timestamps from it.
 const (
-	NoTime       TimeSource = iota // the wall clock may be wrong by any amount
-	CommandTime                    // the timestamp of a command that has arrived while the site was waiting for one
-	BatteryClock                   // a wall clock that runs while the gateway is off
-	SyncedClock                    // a wall clock that a time service has confirmed
-	UpstreamTime                   // the upstream has reported its time
+	NoTime       TimeSource = iota // the wall clock may be arbitrarily wrong
+	CommandTime                    // the timestamp of a command that arrived while the site was polling
+	BatteryClock                   // a wall clock that keeps running while the gateway is off
+	SyncedClock                    // a wall clock that is synchronized with a time service
+	UpstreamTime                   // the time reported by the upstream
 )
 
-// clock is the time that this gateway has learned from another gateway, or from a command.
+// clock holds the time that this gateway has learned from another gateway or from a command.
 type clock struct {
-	work chan struct{} // has a value when the table has a new question or response
+	work chan struct{} // signaled when the table has a new time query or response
 
 	mu          sync.Mutex
 	source      TimeSource
-	time        time.Time     // at learnedAt
-	learnedAt   time.Time     // by the monotonic clock
-	uncertainty time.Duration // the time may be ahead by this much, which makes commands expire early rather than late
+	time        time.Time     // the time as of learnedAt
+	learnedAt   time.Time     // on the monotonic clock
+	uncertainty time.Duration // time may be ahead by this much, so commands expire early rather than late
 }
 
-// now returns the time by which commands expire. With NoTime it is that of the wall clock.
+// now returns the time that is used to expire commands. If the source is [NoTime], it is the wall clock time.
 func (d *Downlink) now() (time.Time, TimeSource) {
 	now, source := d.c.Now()
 	c := &d.clock
@@ -47,11 +47,11 @@ func (d *Downlink) now() (time.Time, TimeSource) {
 	return now, source
 }
 
-// learn sets the time, unless a better source has set it.
+// learn sets the time, unless it was already set from a better source.
 func (c *clock) learn(source TimeSource, now time.Time, uncertainty time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	// A sender whose clock is behind must not make the commands of others last longer.
+	// A sender whose clock is behind must not extend the lifetime of other senders' commands.
 	earliest := c.time.Add(time.Since(c.learnedAt) - c.uncertainty)
 	isStepBack := source == CommandTime && c.source == CommandTime && now.Before(earliest)
 	if source >= c.source && !isStepBack {
@@ -59,38 +59,39 @@ func (c *clock) learn(source TimeSource, now time.Time, uncertainty time.Duratio
 	}
 }
 
-// Gateways share the time through the table. A stored time would be worthless after a power cut, so a gateway writes a question
-// with a random number, and any gateway with a better source responds with that number. The response is then no older than the
-// question. A question stays until some gateway can respond, and is asked again if that took long.
+// Gateways share the time through the table. A stored time would be worthless after a power failure, so a
+// gateway writes a query with a random nonce, and any gateway with a better source responds with the same
+// nonce. This proves that the response is no older than the query. A query stays in the table until some
+// gateway can respond, and is repeated if the response took too long.
 const (
 	timePrefix     = "t/"
-	questionPrefix = timePrefix + "q/" // the name of the gateway that asks
-	responsePrefix = timePrefix + "r/" // the same
+	questionPrefix = timePrefix + "q/" // followed by the name of the querying gateway
+	responsePrefix = timePrefix + "r/" // likewise
 
-	// maxUncertainty is the longest time from a question to a response that is used. Above goodUncertainty, a gateway asks up to
-	// maxQuestions times.
+	// maxUncertainty is the longest round trip for which a response is still used. If the round trip exceeds
+	// goodUncertainty, a gateway sends up to maxQuestions queries.
 	maxUncertainty  = 10 * time.Second
 	goodUncertainty = time.Second
 	maxQuestions    = 3
-	// relearnInterval keeps the drift of a learned time below a second or two.
+	// relearnInterval is how often a learned time is refreshed, which keeps its drift below a second or two.
 	relearnInterval = 6 * time.Hour
 )
 
-// timeMessage is a question or a response.
+// timeMessage is a time query or a response to one.
 type timeMessage struct {
 	Number uint64
-	Source TimeSource // of the response; in a question, the one that a response has to beat
-	Time   int64      `msgpack:",omitempty"` // of a response, in ms since 1970
+	Source TimeSource // in a response, its source; in a query, the source that a response must beat
+	Time   int64      `msgpack:",omitempty"` // in a response, Unix milliseconds
 }
 
-// question is this gateway's last question.
+// question is this gateway's most recent time query.
 type question struct {
 	timeMessage
-	askedAt  time.Time // zero if it has to be asked again
-	attempts int       // responses in a row that took long
+	askedAt  time.Time // zero if the query must be sent again
+	attempts int       // consecutive slow responses
 }
 
-// shareTime asks the other gateways for the time, and responds to them, until ctx ends.
+// shareTime queries the other gateways for the time and responds to their queries, until ctx is canceled.
 func (d *Downlink) shareTime(ctx context.Context) {
 	var q question
 	for ctx.Err() == nil {
@@ -130,7 +131,8 @@ func (d *Downlink) readResponse(q *question) {
 	}
 }
 
-// ask writes a question, unless no gateway can know the time better, or the last question still stands.
+// ask writes a time query, unless no gateway can have a better source or the previous query is still
+// outstanding.
 func (d *Downlink) ask(ctx context.Context, q *question) {
 	_, toBeat := d.c.Now()
 	d.clock.mu.Lock()
@@ -149,7 +151,7 @@ func (d *Downlink) ask(ctx context.Context, q *question) {
 	}
 }
 
-// respond responds to the questions of other gateways with a worse source.
+// respond responds to the queries of other gateways that have a worse time source.
 func (d *Downlink) respond(ctx context.Context) {
 	for key := range d.c.Table.Range(questionPrefix) {
 		asker := strings.TrimPrefix(key, questionPrefix)
@@ -159,7 +161,7 @@ func (d *Downlink) respond(ctx context.Context) {
 		open := ok && last.Number != q.Number
 		if open && asker != d.c.Gateway && source > q.Source {
 			r := timeMessage{Number: q.Number, Source: source, Time: now.UnixMilli()}
-			_ = d.c.Table.Put(ctx, responsePrefix+asker, encode(&r)) // after an error, the question is still open
+			_ = d.c.Table.Put(ctx, responsePrefix+asker, encode(&r)) // on error, the query stays open
 		}
 	}
 }

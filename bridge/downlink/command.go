@@ -16,29 +16,31 @@ import (
 	"cistern/segstore/batch"
 )
 
-// DefaultExpiry is the expiry of a command that has none, and is not retained.
+// DefaultExpiry is the expiry of a command that specifies none and is not retained.
 const DefaultExpiry = 24 * time.Hour
 
-// Command is a record upstream. Its key, or its header mqtt.topic, is the MQTT topic. docs/commands.md has the other headers.
+// Command is a record read from the upstream. Its MQTT topic is the record key or the mqtt.topic header. The
+// other headers are described in docs/commands.md.
 type Command struct {
-	batch.Record // without Offset and Timestamp
+	batch.Record // Offset and Timestamp are not used
 	Origin       Origin
 
-	// NotBefore is a time at which the upstream did not have the command yet, by this gateway's monotonic clock. It is zero if the
-	// command was there when the Source connected.
+	// NotBefore is a time, on this gateway's monotonic clock, at which the upstream did not have the command
+	// yet. It is zero if the command was already there when the [Source] connected.
 	NotBefore time.Time
-	// Invalid is the reason why the Source rejects the command, or nil.
+	// Invalid is the reason why the Source rejected the command, or nil.
 	Invalid error
 }
 
-// Origin is the position of a command upstream.
+// Origin is the upstream position of a command.
 type Origin struct {
 	Partition int32
-	Next      int64  // the offset behind the command
-	Time      int64  // its timestamp, in ms since 1970
-	Sum       uint64 // identifies its content, see SumOf; 0 if Next follows no known command
+	Next      int64  // the offset after the command
+	Time      int64  // the command's timestamp, in Unix milliseconds
+	Sum       uint64 // checksum of the command, see SumOf; 0 if no known command precedes Next
 
-	// Unproven is the offset below which the site may have had commands on a disk that is gone. It is 0 from there on.
+	// Unproven is the offset below which commands are in doubt, because the site may already have stored them
+	// on a disk that it has since lost. It is 0 once the position reaches that offset.
 	Unproven int64 `msgpack:",omitempty"`
 }
 
@@ -52,7 +54,8 @@ func (o Origin) header() batch.RecordHeader {
 	return batch.RecordHeader{Key: record.HeaderCommandPosition, Value: value}
 }
 
-// originOf returns the origin of a record of the commands stream. ok is false for a record that the downlink has not written.
+// originOf returns the origin of a record in the commands stream. ok is false if the record was not written
+// by the downlink.
 func originOf(r *batch.Record) (o Origin, ok bool) {
 	text, _ := header(r, record.HeaderCommandPosition)
 	n, _ := fmt.Sscanf(text, originFormat+"/%d", &o.Partition, &o.Next, &o.Time, &o.Sum, &o.Unproven)
@@ -69,7 +72,7 @@ func SumOf(r *batch.Record) uint64 {
 	return max(1, h.Sum64())
 }
 
-// header returns the value of the first header with this name.
+// header returns the value of the first header with the given name.
 func header(r *batch.Record, name string) (value string, ok bool) {
 	i := slices.IndexFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == name })
 	if i < 0 {
@@ -82,54 +85,56 @@ func textHeader(name, value string) batch.RecordHeader {
 	return batch.RecordHeader{Key: name, Value: []byte(value)}
 }
 
-// RequestPrefix begins the topics of commands for the gateways themselves: see Config.Response.
+// RequestPrefix is the topic prefix of admin requests, which are commands for the gateways themselves; see
+// Config.Response.
 const RequestPrefix = "$cistern/"
 
-// Keys of the other records that subscribers don't get. The value is the reason.
+// Keys of control records, which are not delivered to subscribers. The record value is the reason. These
+// strings are part of the on-disk format.
 const (
 	keyRejected = "$refused/"   // followed by the command's topic
-	keyExpired  = "$expired/"   // the same
-	keyHeldBack = "$held-back/" // the same
-	keyGap      = "$gap"        // the upstream has lost or deleted commands
-	keyUnproven = "$unproven"   // the site has passed over commands that it may have had before
-	keyRestored = "$restored"   // the same, because its disk is an old image
-	keySkipped  = "$skipped"    // only moves the position
+	keyExpired  = "$expired/"   // likewise
+	keyHeldBack = "$held-back/" // likewise
+	keyGap      = "$gap"        // the upstream lost or deleted commands
+	keyUnproven = "$unproven"   // the site skipped commands that it may have received before
+	keyRestored = "$restored"   // likewise, because its disk was restored from an old image
+	keySkipped  = "$skipped"    // only advances the position
 )
 
-// Limits of a command.
+// Limits on a command.
 const (
-	maxIDBytes      = 200                              // of the header cistern.receipt
-	maxDeviceBytes  = 256                              // of the header cistern.device, as of a client id
-	maxQuotedBytes  = 200                              // of a topic in receipts and in the status
-	MaxTopicBytes   = 1024                             // the table has the topic of each command
-	MaxCommandBytes = metadata.MaxBatchBytes - 128<<10 // of the record
+	maxIDBytes      = 200                              // the cistern.receipt header
+	maxDeviceBytes  = 256                              // the cistern.device header; same limit as for a client ID
+	maxQuotedBytes  = 200                              // a topic quoted in receipts and in the status
+	MaxTopicBytes   = 1024                             // the table stores the topic of every command
+	MaxCommandBytes = metadata.MaxBatchBytes - 128<<10 // the whole record
 )
 
-// id returns the id of a command: that of its sender, or else its position upstream. wantsReceipts is false if it has no header
-// cistern.receipt.
+// id returns the command's ID, which is chosen by the sender or else derived from the upstream position.
+// wantsReceipts is false if the command has no cistern.receipt header.
 func (c *Command) id() (id string, wantsReceipts bool) {
 	id, wantsReceipts = header(&c.Record, record.HeaderReceipt)
 	if id == "" || !isText(id, maxIDBytes) {
-		id = fmt.Sprintf("%d-%d-%d", c.Origin.Partition, c.Origin.Next-1, c.Origin.Time) // offsets repeat in a new topic
+		id = fmt.Sprintf("%d-%d-%d", c.Origin.Partition, c.Origin.Next-1, c.Origin.Time) // offsets repeat if the topic is recreated
 	}
 	return id, wantsReceipts
 }
 
-// isText reports whether s can be a string of an MQTT packet, and is short enough.
+// isText reports whether s is a valid MQTT string of at most maxBytes bytes.
 func isText(s string, maxBytes int) bool {
 	return len(s) <= maxBytes && utf8.ValidString(s) && !strings.Contains(s, "\x00")
 }
 
-// parsed is a command that may be delivered.
+// parsed is a command that has passed validation.
 type parsed struct {
-	headers   []batch.RecordHeader // for the record on site, without the expiry
-	seen      []string             // the names of its reserved headers
+	headers   []batch.RecordHeader // headers for the stored record, except for the expiry
+	seen      []string             // names of the reserved headers seen so far
 	retain    bool
 	expiry    time.Duration
 	hasExpiry bool
 }
 
-// parse checks a command, and gives it the default expiry. The error is the reason to reject it.
+// parse validates a command and applies the default expiry. An error is the reason for rejecting the command.
 func (c *Command) parse(config *Config) (p parsed, err error) {
 	topic := record.TopicOf(&c.Record)
 	site, hasSite := header(&c.Record, record.HeaderSite)
@@ -140,16 +145,16 @@ func (c *Command) parse(config *Config) (p parsed, err error) {
 	case !hasSite && config.Shared:
 		return p, fmt.Errorf("it names no site, and several sites may read its Kafka topic: set the header %s", record.HeaderSite)
 	case hasSite && site != config.Site:
-		return p, fmt.Errorf("it is for the site %.50q, but in the Kafka topic of %q", site, config.Site)
+		return p, fmt.Errorf("it is for the site %.50q, but was sent to the Kafka topic of %q", site, config.Site)
 	case topic == "":
 		return p, errors.New("it has no topic: set its key, or the header mqtt.topic")
 	case !record.IsTopic(topic) || len(topic) > MaxTopicBytes:
 		return p, fmt.Errorf("its topic is not valid: it must be text of at most %d bytes, without + and #", MaxTopicBytes)
 	case size > MaxCommandBytes:
-		return p, fmt.Errorf("it has %s bytes, at most %s are allowed", human.Count(size), human.Count(MaxCommandBytes))
+		return p, fmt.Errorf("it has %s bytes, but at most %s are allowed", human.Count(size), human.Count(MaxCommandBytes))
 	case isRequest:
 	case topic[0] == '$':
-		return p, errors.New("topics that begin with $ are the gateway's")
+		return p, errors.New("topics that begin with $ are reserved for the gateway")
 	case !config.Allows(topic):
 		return p, errors.New(notAllowed)
 	}
@@ -159,13 +164,14 @@ func (c *Command) parse(config *Config) (p parsed, err error) {
 			return p, fmt.Errorf("its header %.50q is %.50q: %w", h.Key, h.Value, err)
 		}
 	}
-	if !p.hasExpiry && !p.retain && !isRequest { // a request has a signed time, and must work at a site without a clock
+	if !p.hasExpiry && !p.retain && !isRequest { // an admin request carries a signed time, and must work at a site without a clock
 		p.expiry, p.hasExpiry = DefaultExpiry, true
 	}
 	return p, nil
 }
 
-// add adds a header of the command. An unknown one with a reserved name is an error: a misspelled expiry must not be ignored.
+// add validates and adds one of the command's headers. An unknown header with a reserved name is an error, so
+// that a misspelled expiry is not silently ignored.
 func (p *parsed) add(h batch.RecordHeader) error {
 	if record.IsReserved(h.Key) {
 		if slices.Contains(p.seen, h.Key) {
@@ -183,7 +189,7 @@ func (p *parsed) add(h batch.RecordHeader) error {
 		return nil
 	case record.HeaderDevice:
 		if value == "" || !isText(value, maxDeviceBytes) {
-			return fmt.Errorf("it must be a client id of 1 to %d bytes", maxDeviceBytes)
+			return fmt.Errorf("it must be a client ID of 1 to %d bytes", maxDeviceBytes)
 		}
 	case record.HeaderExpiry:
 		seconds, err := strconv.ParseUint(value, 10, 32)
@@ -207,17 +213,18 @@ func (p *parsed) add(h batch.RecordHeader) error {
 		p.retain, h.Value = true, []byte("1")
 	default:
 		if record.IsReserved(strings.ToLower(h.Key)) && record.PropertyFor(h.Key) == 0 {
-			return errors.New("a command has no such header; docs/commands.md lists them, all in lower case")
+			return errors.New("commands have no such header; docs/commands.md lists the valid ones, which are all lowercase")
 		}
 	}
 	p.headers = append(p.headers, h)
 	return nil
 }
 
-// clockTolerance is how far the timestamp of a command may be ahead of the site's time, and still count.
+// clockTolerance is how far a command's timestamp may be ahead of the site's time and still be trusted.
 const clockTolerance = time.Minute
 
-// age returns how long ago a command was sent. The error is the reason to reject a command whose age can't be known.
+// age returns how long ago a command was sent. If that cannot be determined, the error is the reason for
+// rejecting the command.
 func (c *Command) age(now time.Time) (time.Duration, error) {
 	age := now.Sub(time.UnixMilli(c.Origin.Time))
 	switch {
@@ -230,7 +237,8 @@ func (c *Command) age(now time.Time) (time.Duration, error) {
 		"or set message.timestamp.type=LogAppendTime for the Kafka topic", human.Age(-age))
 }
 
-// quoted returns a topic for receipts and the status. The topic of a rejected command may have any bytes.
+// quoted sanitizes a topic for use in receipts and the status. The topic of a rejected command may contain
+// arbitrary bytes.
 func quoted(topic string) string { return shortened(topic, maxQuotedBytes) }
 
 func shortened(text string, maxBytes int) string {

@@ -22,58 +22,62 @@ var (
 	receiptsPartition = metadata.PartitionID{Stream: metadata.ReceiptsStream}
 )
 
-// Config of a Downlink.
+// Config configures a [Downlink].
 type Config struct {
-	Site    string                  // its name
-	Gateway string                  // the name of this one; "" for a standalone gateway
-	Allows  func(topic string) bool // reports whether commands may have an MQTT topic
+	Site    string                  // the site's name
+	Gateway string                  // this gateway's name; "" for a standalone gateway
+	Allows  func(topic string) bool // reports whether commands are allowed on an MQTT topic
 
-	Source Source // nil if no commands are read; those on site are still delivered
-	// Shared means that other sites read the same topic upstream, so that each command has to name its site.
+	Source Source // nil if no commands are read; stored ones are still delivered
+	// Shared means that other sites read the same upstream topic, so every command must name its site.
 	Shared bool
-	// MayRead reports whether it is this gateway's turn to read, and its uplink may be used.
+	// MayRead reports whether this gateway is the one that should read commands and is allowed to use its
+	// uplink.
 	MayRead func() bool
 
 	Store *segstore.Store // this gateway's replicas
 	Logs  func(metadata.PartitionID) (fanout.Log, error)
-	// Partitions returns the partitions in which local messages on a topic may be, the likeliest first.
+	// Partitions returns the partitions that may hold local messages on a topic, most likely first.
 	Partitions func(topic string) []metadata.PartitionID
 	Leader     interface{ Deliver([]*replica.Append) } // appends commands
 	Records    table.Records                           // appends receipts
 	Table      *table.Table                            // see TableName
 
-	// PinBytes is how many bytes of commands may follow a pending one before the store is free to delete it.
+	// PinBytes is how many bytes of commands may follow a pending command before the store may delete it.
 	PinBytes int64
 
-	// Now returns the time as this gateway knows it by itself. It must not block.
+	// Now returns the time according to this gateway's own sources. It must not block.
 	Now func() (time.Time, TimeSource)
-	// AskTime asks the upstream for its time, which Now then has soon. It must not block, and may be nil.
+	// AskTime asks the upstream for its time, which Now returns shortly afterward. It must not block, and may
+	// be nil.
 	AskTime func()
-	// ClockMark appends the header cistern.clock of a receipt: see message.Form.
+	// ClockMark appends the value of a receipt's cistern.clock header to dst; see [batch.AppendClockMark].
 	ClockMark func(dst []byte, now time.Time) []byte
 
-	// Response carries out a command whose topic begins with RequestPrefix. It has to check who sent it: Allows does not apply. The
-	// answer is JSON, and goes into the receipt. After a crash it may be called again for the same command. If it is nil, such
-	// commands are rejected.
+	// Response executes an admin request, which is a command whose topic starts with RequestPrefix. It must
+	// authenticate the sender, because Allows does not apply. The response is JSON and is included in the
+	// receipt. After a crash, it may be called again for the same request. If it is nil, admin requests are
+	// rejected.
 	Response func(ctx context.Context, topic string, payload []byte) (response []byte, err error)
 
 	Logger *slog.Logger
 }
 
-// replicatedLog is a log of Config.Logs that has replicas on other gateways. *sitelog.Log implements it, and describes the methods.
+// replicatedLog is a log from Config.Logs that has replicas on other gateways. *sitelog.Log implements it and
+// documents the methods.
 type replicatedLog interface {
 	AckedBelow() int64
 	EndsBefore(ctx context.Context, offset int64) bool
 	Verify() <-chan struct{}
 }
 
-// Subscribers finds the addressees of commands. *mqtt.Server implements it.
+// Subscribers finds the addressees of commands. [*mqtt.Server] implements it.
 type Subscribers interface {
 	IsAwaitedHere(*mqtt.PendingCommand) bool
 	FindSessions(context.Context) (func(*mqtt.PendingCommand) bool, error)
 }
 
-// Downlink is the downlink at one gateway. It implements mqtt.Commands.
+// Downlink is one gateway's part of the downlink. It implements [mqtt.Commands].
 type Downlink struct {
 	c           Config
 	started     time.Time
@@ -81,20 +85,21 @@ type Downlink struct {
 	claims      *claims
 	clock       clock
 	stalls      stalls
-	ledgerWork  chan struct{} // has a value when the ledger has to take a step
+	ledgerWork  chan struct{} // signaled when the ledger has work to do
 	limiter     *retry.LogLimiter
 	timeWaited  time.Duration         // see Inbox.AwaitTime
-	diskChecked atomic.Pointer[int64] // the end of the commands stream when the source had first found its position; nil before
+	diskChecked atomic.Pointer[int64] // end of the commands stream when the source first found its position; nil until then
 
 	mu           sync.Mutex
 	reading      bool
-	err          error     // why it does not read, although it is this gateway's turn
-	failingSince time.Time // zero without err
+	err          error     // why reading is failing while this gateway is the reader
+	failingSince time.Time // zero if err is nil
 	timeWantedAt time.Time // when a command last had to wait for the time
 	namesakeAt   time.Time // see Inbox.NoteNamesake
 }
 
-// New returns a Downlink, and pins the pending commands in the store. Run and Read have to run.
+// New returns a Downlink and pins the pending commands in the store. The caller must run both [Downlink.Run]
+// and [Downlink.Read].
 func New(c Config) *Downlink {
 	d := &Downlink{c: c, started: time.Now(), claims: newClaims(), ledgerWork: make(chan struct{}, 1), limiter: retry.NewLogLimiter(c.Logger)}
 	d.index.topics, d.index.byTopic = map[int64]string{}, map[string][]*entry{}
@@ -103,8 +108,8 @@ func New(c Config) *Downlink {
 	return d
 }
 
-// Run tracks the deliveries of commands, and keeps the ledger when that is this gateway's turn. It returns nil when ctx has ended,
-// which should be after the subscribers have left.
+// Run tracks command deliveries, and runs the ledger whenever this gateway leads the table. It returns nil
+// when ctx is canceled, which should happen only after the subscribers have disconnected.
 func (d *Downlink) Run(ctx context.Context, s Subscribers) error {
 	var running sync.WaitGroup
 	running.Go(func() { d.followTable(ctx) })
@@ -127,11 +132,13 @@ func (d *Downlink) Run(ctx context.Context, s Subscribers) error {
 	return nil
 }
 
-// diskCheckTime limits the wait of awaitsDiskCheck. It is below stallTime, so that no local message overtakes a command meanwhile.
+// diskCheckTime is the longest that commands wait for the disk check; see awaitsDiskCheck. It is shorter than
+// stallTime, so that no local message overtakes a command in the meantime.
 const diskCheckTime = 4 * time.Second
 
-// awaitsDiskCheck reports whether a standalone gateway has just started, and has yet to learn from the upstream whether its disk is
-// an old image. Devices reconnect faster than that. On a site, the other replicas correct a restored disk.
+// awaitsDiskCheck reports whether a standalone gateway has just started and has not yet learned from the
+// upstream whether its disk was restored from an old image. Devices reconnect before that check completes. In
+// a multi-node site, the other replicas correct a restored disk.
 func (d *Downlink) awaitsDiskCheck() bool {
 	isStandaloneReader := d.c.Gateway == "" && d.c.Source != nil
 	if !isStandaloneReader || time.Since(d.started) >= diskCheckTime {
@@ -141,13 +148,14 @@ func (d *Downlink) awaitsDiskCheck() bool {
 	return end == nil || d.index.end() < *end
 }
 
-// pinInterval is the time after which a new replica of the commands stream is pinned.
+// pinInterval is the longest that a new replica of the commands stream stays unpinned.
 const pinInterval = 5 * time.Second
 
-// checkInterval is how often the downlink checks Config.MayRead, and whether the time is known.
+// checkInterval is how often the downlink checks Config.MayRead and whether the time is known.
 const checkInterval = time.Second
 
-// Read reads commands whenever this gateway may, until ctx ends.
+// Read reads commands whenever Config.MayRead allows it. It retries after errors and returns nil when ctx is
+// canceled.
 func (d *Downlink) Read(ctx context.Context) error {
 	if d.c.Source == nil {
 		<-ctx.Done()
@@ -156,12 +164,12 @@ func (d *Downlink) Read(ctx context.Context) error {
 		if d.c.MayRead() {
 			d.readTurn(ctx)
 		}
-		_ = retry.Sleep(ctx, retry.UntilNext(checkInterval)) // ends early only with ctx
+		_ = retry.Sleep(ctx, retry.UntilNext(checkInterval)) // fails only if ctx is canceled
 	}
 	return nil
 }
 
-// readTurn reads until ctx ends or this gateway may not read any more.
+// readTurn reads until ctx is canceled or this gateway is no longer allowed to read.
 func (d *Downlink) readTurn(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	var reader sync.WaitGroup
@@ -175,7 +183,8 @@ func (d *Downlink) readTurn(ctx context.Context) {
 	d.reading, d.err, d.failingSince = false, nil, time.Time{}
 }
 
-// Pauses between two attempts. Each attempt to read costs a new connection, so a lasting fault must not repeat it often.
+// Bounds of the retry backoff. Every attempt to read opens a new connection, so a persistent failure must not
+// be retried often.
 const (
 	minPause = 100 * time.Millisecond
 	maxPause = time.Minute
@@ -199,7 +208,8 @@ func (d *Downlink) readAgainAndAgain(ctx context.Context) {
 	}
 }
 
-// readOnce reads until an error. storing means that the site has got commands meanwhile, or that the upstream was not asked.
+// readOnce reads until an error occurs. The first result is true if the site received commands in the
+// meantime or the upstream was never contacted, in which case there is no need to back off further.
 func (d *Downlink) readOnce(ctx context.Context) (storing bool, err error) {
 	if err := d.c.Table.Create(ctx); err != nil {
 		return true, err
@@ -213,7 +223,7 @@ func (d *Downlink) readOnce(ctx context.Context) (storing bool, err error) {
 	return in.end > end || errors.Is(err, replica.ErrOffsetOutOfRange), err
 }
 
-// setReading notes that the source waits for commands, or has failed with err.
+// setReading records that the source is polling for commands or, if err is not nil, that it has failed.
 func (d *Downlink) setReading(err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -222,7 +232,7 @@ func (d *Downlink) setReading(err error) {
 		d.failingSince = time.Time{}
 		d.c.Logger.Info("downlink: this gateway reads the commands")
 	case err != nil && (d.err == nil || d.err.Error() != err.Error()):
-		d.c.Logger.Info("downlink: commands are not read, trying again", "error", err)
+		d.c.Logger.Info("downlink: can't read commands, retrying", "error", err)
 	}
 	if err != nil && d.failingSince.IsZero() {
 		d.failingSince = time.Now()

@@ -11,62 +11,70 @@ import (
 	"cistern/bridge/record"
 )
 
-// gate decides which commands one connection gets, and when. It implements mqtt.CommandGate; the connection's lock guards it.
+// gate decides which commands a connection receives, and when. It implements [mqtt.CommandGate] and is
+// guarded by the connection's lock.
 //
-// A subscriber reads the commands stream and the partitions of local messages independently. The gate merges them, for each
-// topic, by making one side wait:
+// A subscriber reads the commands stream independently of the partitions that hold local messages. The gate
+// merges the two for each topic by making one side wait:
 //
 //   - A command waits until the subscriber has reached its barrier in the other partitions.
-//   - A local message waits while a command on its topic is ahead of the subscriber, with a barrier at or below the message.
+//   - A local message waits while the subscriber has yet to reach a command on the same topic whose barrier
+//     is at or below the message.
 //
-// These never wait for each other, since barriers only grow along the commands stream. Shared subscriptions are not ordered.
+// The two sides cannot deadlock, because barriers only increase along the commands stream. Shared
+// subscriptions are not ordered.
 type gate struct {
 	mqtt.CommandSubscriber
 	d      *Downlink
 	alarm  alarm
 	claims map[int64]*claim // by offset
 
-	commands stall // of the subscriber in the commands stream
-	messages stall // in a partition for which a command waits
-	retained stall // of a retained command for a new subscription
-	repeats  stall // since the first repeat had to wait; all other messages wait with them
+	commands stall // the subscriber's progress in the commands stream
+	messages stall // its progress in the partitions that a command is waiting for
+	retained stall // a retained command for a new subscription
+	repeats  stall // since the first redelivery had to wait; redeliveries block all other messages
 
 	dropped []droppedCommand
 
-	// Commands below these offsets are never delivered, since newer messages have overtaken them: on one topic, and on all.
+	// Commands below these offsets are never delivered, because newer messages have overtaken them. The first
+	// field is per topic, and the second applies to all topics.
 	overtaken    map[string]int64
 	allOvertaken int64
-	passed       int64 // the highest of these offsets
-	// newerFrom has, by topic, the first command that is newer than a local message which this connection has got.
+	passed       int64 // the highest per-topic offset so far
+	// newerFrom maps each topic to the first command that is newer than a local message that this connection
+	// has received.
 	newerFrom map[string]int64
 
 	newest newestMessages
 }
 
 const (
-	// stallTime is how long a message waits for a command that makes no progress, and the other way around. An election takes less.
+	// stallTime is how long a message waits for a command that is making no progress, and vice versa. It is
+	// longer than an election takes.
 	stallTime = 5 * time.Second
-	// maxStallTime is how long the message waits if the table can't record that it overtakes the command.
+	// maxStallTime is how long a message waits if the table cannot record that it is overtaking the command.
 	maxStallTime = 30 * time.Second
-	// retainedStallTime is stallTime for a retained command, which holds up all messages of a new subscription.
+	// retainedStallTime replaces stallTime for a retained command, which blocks all messages of a new
+	// subscription.
 	retainedStallTime = 2 * time.Second
-	// claimsAhead is the number of commands on a topic that are claimed at a time, so that a burst doesn't take a commit for each.
+	// claimsAhead is how many commands on a topic are claimed at once, so that a burst does not need one
+	// commit per command.
 	claimsAhead = 64
 )
 
-// Allows implements mqtt.Commands.
+// Allows implements [mqtt.Commands].
 func (d *Downlink) Allows(topic string) bool { return d.c.Allows(topic) }
 
-// isForbidden reports whether allow in [downlink] has changed, and no longer covers a stored command. A gateway without [downlink]
-// relies on the one that has read the command.
+// isForbidden reports whether the allow option in [downlink] has changed and no longer covers a stored
+// command. A gateway without a [downlink] section trusts the gateway that read the command.
 func (d *Downlink) isForbidden(topic string) bool { return d.c.Source != nil && !d.c.Allows(topic) }
 
-// NewGate implements mqtt.Commands.
+// NewGate implements [mqtt.Commands].
 func (d *Downlink) NewGate(s mqtt.CommandSubscriber) mqtt.CommandGate {
 	return &gate{CommandSubscriber: s, d: d, alarm: alarm{ring: s.Resume}}
 }
 
-// Admit implements mqtt.CommandGate.
+// Admit implements [mqtt.CommandGate].
 func (g *gate) Admit(m *record.Message, d fanout.Delivery) mqtt.Admission {
 	if d.Retained && g.newest.supersedes(m) {
 		return mqtt.Admission{}
@@ -74,7 +82,8 @@ func (g *gate) Admit(m *record.Message, d fanout.Delivery) mqtt.Admission {
 	return g.noteAdmitted(g.admit(m, d), d)
 }
 
-// noteAdmitted notes the message of an admission, unless it is a retained one. It returns a.
+// noteAdmitted records the admitted message as the newest on its topic, unless it is a retained message. It
+// returns a.
 func (g *gate) noteAdmitted(a mqtt.Admission, d fanout.Delivery) mqtt.Admission {
 	if a.Message != nil && !d.Retained {
 		g.newest.note(a.Message)
@@ -100,7 +109,8 @@ func (g *gate) admit(m *record.Message, d fanout.Delivery) mqtt.Admission {
 	return mqtt.Admission{Message: m}
 }
 
-// AdmitRepeat implements mqtt.CommandGate. Repeats are sent in their original order, before all other messages.
+// AdmitRepeat implements [mqtt.CommandGate]. Redeliveries are sent in their original order, before all other
+// messages.
 func (g *gate) AdmitRepeat(m *record.Message, d fanout.Delivery) mqtt.Admission {
 	return g.noteAdmitted(g.admitRepeat(m, d), d)
 }
@@ -127,14 +137,15 @@ func (g *gate) admitRepeat(m *record.Message, d fanout.Delivery) mqtt.Admission 
 	return g.skip(m)
 }
 
-// droppedCommand is an unacknowledged command that could not be repeated in time.
+// droppedCommand is an unacknowledged command that could not be redelivered in time.
 type droppedCommand struct {
 	topic  string
 	offset int64
 }
 
-// followsDropped reports whether a local message has to wait until the table says that a dropped command is withdrawn. Otherwise
-// another gateway could still repeat the command, from an older state of the session.
+// followsDropped reports whether a local message must wait until the table shows that a dropped command has
+// been withdrawn. Until then, another gateway could still redeliver the command from an older copy of the
+// session.
 func (g *gate) followsDropped(m *record.Message) (waited time.Duration, mustWait bool) {
 	if len(g.dropped) == 0 {
 		return 0, false
@@ -148,13 +159,14 @@ func (g *gate) followsDropped(m *record.Message) (waited time.Duration, mustWait
 	return waited - stallTime, isOnTopic && hasRecord(m)
 }
 
-// hasRecord reports whether a message is in a log. One that is not may never be offered again, so it can't wait for long.
+// hasRecord reports whether a message is stored in a log. A message that is not may never be offered again,
+// so it cannot wait for long.
 func hasRecord(m *record.Message) bool { return m.Partition.Stream != "" }
 
-// NoteFull implements mqtt.CommandGate.
+// NoteFull implements [mqtt.CommandGate].
 func (g *gate) NoteFull() { g.commands, g.messages, g.retained = stall{}, stall{}, stall{} }
 
-// Close implements mqtt.CommandGate.
+// Close implements [mqtt.CommandGate].
 func (g *gate) Close() {
 	g.alarm.close()
 	for _, c := range g.claims {
@@ -162,7 +174,7 @@ func (g *gate) Close() {
 	}
 }
 
-// admitCommand decides on a command from the stream.
+// admitCommand decides whether to deliver a command from the commands stream.
 func (g *gate) admitCommand(m *record.Message, d fanout.Delivery, ordered bool) mqtt.Admission {
 	isAddressee := mqtt.IsAddressee(m.Command.Device, g.Client, d.Exact)
 	if d.Exact && !isAddressee {
@@ -180,10 +192,10 @@ func (g *gate) admitCommand(m *record.Message, d fanout.Delivery, ordered bool) 
 		return g.drop(m, d, heldUp)
 	}
 
-	awaitsDiskCheck := g.d.awaitsDiskCheck() // before the entry, which the check may withdraw
+	awaitsDiskCheck := g.d.awaitsDiskCheck() // read before the entry, which the check may withdraw
 
-	// The order of these three reads matters: see "One state" in the package's comment. The ledger deletes a note only after it
-	// has changed the entry.
+	// The order of these three reads matters; see "Command states" in the package documentation. The ledger
+	// deletes a notice only after it has updated the entry.
 	c := g.claims[m.Offset]
 	claimed := c != nil && c.isVisible()
 	noted, written := g.d.isWithdrawn(m.Offset)
@@ -193,7 +205,7 @@ func (g *gate) admitCommand(m *record.Message, d fanout.Delivery, ordered bool) 
 	switch {
 	case written, e != nil && e.Withdrawn != "":
 		return g.skip(m)
-	case noted: // skipping it now would let the newer message through
+	case noted: // skipping it before the withdrawal is written would let the newer message through
 		return g.wait(g.commands.at(m.Offset))
 	}
 	needsClaim := isAddressee && mayBeOpen(e, booked)
@@ -209,12 +221,12 @@ func (g *gate) admitCommand(m *record.Message, d fanout.Delivery, ordered bool) 
 	local, known := g.withLocalExpiry(m)
 	switch {
 	case !known && !needsClaim && m.Offset < g.passed:
-		return g.skip(m) // so that the session is saved behind the overtaken copies, of which only this gate knows
+		return g.skip(m) // moves the saved session past the overtaken copies, which only this gate knows about
 	case !known:
 		g.d.noteTimeWanted()
 		return g.wait(g.commands.at(m.Offset))
 	case local.Expired(time.Now()):
-		if needsClaim { // the ledger's clock may be a little behind, and it would then miss the addressee
+		if needsClaim { // the ledger's clock may lag slightly, in which case it would conclude that there is no addressee
 			g.d.claims.putNote(noteKey(m.Offset, withdrawnName), &note{Kind: noteWithdrawn, State: Expired, Reason: expiryPassed})
 		}
 		return g.skip(m)
@@ -236,29 +248,33 @@ func (g *gate) admitCommand(m *record.Message, d fanout.Delivery, ordered bool) 
 	return mqtt.Admission{Message: local}
 }
 
-// diskCheckPause makes a gate check ten times a second whether the disk check has ended.
+// diskCheckPause, when passed to wait, makes a gate poll for the end of the disk check ten times a second.
 const diskCheckPause = 400 * time.Millisecond
 
-// claimPause makes a gate check rarely while it waits for a claim, since the table wakes it.
+// claimPause, when passed to wait, makes a gate poll only rarely while it waits for a claim, since the table
+// wakes it anyway.
 const claimPause = 500 * time.Millisecond
 
-// getsSettled reports whether an addressee gets a command that has its final state. e is nil if that is forgotten.
+// getsSettled reports whether an addressee should receive a command that already has a final state. e is nil
+// if the entry has been evicted.
 func (g *gate) getsSettled(m *record.Message, e *entry, by receiver) bool {
 	switch {
 	case e == nil:
 		return false
 	case e.By.is(by):
-		// The session is older than the acknowledgment. If it has just repeated an older message, since this gateway did not know
-		// of the acknowledgment yet, the device must not end on that message.
+		// The session predates the acknowledgment. If it has just redelivered an older message because this
+		// gateway did not know about the acknowledgment yet, that message must not be the last one that the
+		// device receives.
 		later, _ := g.d.index.from(m.Topic, m.Offset+1, math.MaxInt)
 		last := !slices.ContainsFunc(later, func(e *entry) bool { return e.isDeliveredTo(by) })
 		followsOlder := g.hasGotOlder(m.Topic, m.Offset) || g.newest.isLocalBefore(m)
 		return e.State == Delivered && last && followsOlder
 	}
-	return e.Device == "" || e.By.Client == by.Client // another subscriber of exactly this topic, or another user with this id
+	return e.Device == "" || e.By.Client == by.Client // another subscriber to exactly this topic, or another user with the same client ID
 }
 
-// admitRetained decides on a retained command for a new subscription. It is delivered whatever its state, as MQTT requires.
+// admitRetained decides whether to deliver a retained command to a new subscription. As MQTT requires, it is
+// delivered regardless of its state.
 func (g *gate) admitRetained(m *record.Message, d fanout.Delivery) mqtt.Admission {
 	if g.d.awaitsDiskCheck() {
 		return g.wait(diskCheckPause)
@@ -293,7 +309,7 @@ func (g *gate) admitRetained(m *record.Message, d fanout.Delivery) mqtt.Admissio
 	case c != nil && c.free, claimed && booked:
 		g.retained = stall{}
 		return mqtt.Admission{Message: local, Claim: c}
-	case m.IsState(): // the table has no room for its outcome
+	case m.IsState(): // the table has no space for its outcome
 		return mqtt.Admission{Message: local}
 	case waited < retainedStallTime:
 		return g.wait(waited)
@@ -302,16 +318,17 @@ func (g *gate) admitRetained(m *record.Message, d fanout.Delivery) mqtt.Admissio
 	return g.skip(m)
 }
 
-// admitMessage decides on a local message on a topic that commands may have. p is the subscriber's progress in the commands stream.
+// admitMessage decides whether to deliver a local message on a topic that allows commands. p is the
+// subscriber's progress in the commands stream.
 func (g *gate) admitMessage(m *record.Message, d fanout.Delivery, p fanout.Progress) mqtt.Admission {
 	if hasRecord(m) && g.awaitsVerification(p.Log) {
 		return mqtt.Admission{MustWait: true}
 	}
 	next, end := p.Next, p.End
-	if p.Log != nil { // a verification may have ended since
+	if p.Log != nil { // a verification may have completed since p was read
 		end = p.Log.HighWatermark()
 	}
-	if log := g.d.c.Store.Log(commandsPartition); log != nil { // it has records before it knows that they are committed
+	if log := g.d.c.Store.Log(commandsPartition); log != nil { // the local replica has records before it knows that they are committed
 		end = max(end, log.EndOffset())
 	}
 	from := max(next, g.allOvertaken, g.overtaken[m.Topic])
@@ -322,7 +339,8 @@ func (g *gate) admitMessage(m *record.Message, d fanout.Delivery, p fanout.Progr
 			older = append(older, e)
 		}
 	}
-	// A command whose entry has not arrived here may be older too. Its sender may have its receipt already.
+	// A command whose entry has not reached this gateway may also be older, and its sender may already have a
+	// receipt.
 	hasUnbooked := max(from, booked) < end
 	if len(older) > 0 || hasUnbooked {
 		waited := g.commands.at(next)
@@ -345,8 +363,9 @@ func (g *gate) admitMessage(m *record.Message, d fanout.Delivery, p fanout.Progr
 	return g.admitOlder(m, d, entries)
 }
 
-// awaitsVerification reports whether this gateway first has to ask the others for the end of the commands stream. It may be
-// catching up after a pause, and have a local message before the commands that precede it. The subscriber is resumed then.
+// awaitsVerification reports whether this gateway must first ask the others for the end of the commands
+// stream. If it is catching up after a pause, it may have a local message but not yet the commands that
+// precede it. The subscriber is resumed when the verification completes.
 func (g *gate) awaitsVerification(log fanout.Log) bool {
 	replicated, ok := log.(replicatedLog)
 	if !ok {
@@ -364,7 +383,8 @@ func (g *gate) awaitsVerification(log fanout.Log) bool {
 	return true
 }
 
-// precedes reports whether the site accepted a command before a local message. A message without a record was published just now.
+// precedes reports whether the site accepted a command before a local message. A message without a record has
+// only just been published.
 func precedes(e *entry, m *record.Message) bool {
 	if !hasRecord(m) {
 		return true
@@ -373,8 +393,9 @@ func precedes(e *entry, m *record.Message) bool {
 	return ok && barrier <= m.Offset
 }
 
-// admitOlder admits a local message, unless the client has already acknowledged a newer one of these commands. That happens when a
-// session continues from an earlier state after a crash. The command is not repeated, so the older message would be the last one.
+// admitOlder admits a local message unless the client has already acknowledged a newer command among the
+// given ones. That happens when a session resumes from an earlier state after a crash. The command is not
+// redelivered, so the older message would be the last one that the device receives.
 func (g *gate) admitOlder(m *record.Message, d fanout.Delivery, commands []*entry) mqtt.Admission {
 	first := int64(math.MaxInt64)
 	for _, e := range commands {
@@ -397,14 +418,15 @@ func (g *gate) admitOlder(m *record.Message, d fanout.Delivery, commands []*entr
 	return mqtt.Admission{Message: m}
 }
 
-// hasGotOlder reports whether this connection has got a local message that is older than the command with a topic and an offset.
+// hasGotOlder reports whether this connection has received a local message that is older than the command at
+// the given topic and offset.
 func (g *gate) hasGotOlder(topic string, offset int64) bool {
 	from, ok := g.newerFrom[topic]
 	return ok && from <= offset
 }
 
-// withdraw reports that a message is about to overtake the commands for this client. It returns true once that is in the table, so
-// that no other gateway delivers them.
+// withdraw withdraws this client's commands that a message is about to overtake. It returns true once the
+// withdrawals are in the table, which keeps other gateways from delivering the commands.
 func (g *gate) withdraw(older []*entry, d fanout.Delivery) (written bool) {
 	written = true
 	for _, e := range older {
@@ -420,7 +442,7 @@ func (g *gate) withdraw(older []*entry, d fanout.Delivery) (written bool) {
 	return written
 }
 
-// overtake lets a message pass older commands on its topic, which this connection will then never get.
+// overtake lets a message overtake older commands on its topic. This connection will never receive them.
 func (g *gate) overtake(older []*entry) {
 	for _, e := range older {
 		if g.overtaken == nil {
@@ -434,15 +456,16 @@ func (g *gate) isOvertakenHere(m *record.Message) bool {
 	return m.Offset < max(g.allOvertaken, g.overtaken[m.Topic])
 }
 
-// Reasons for reject.
+// Reasons for rejecting a command.
 const (
-	heldUp           = "it was held up, and a newer message on its topic has reached the device first"
-	notRepeated      = "it could not be repeated when the device came back"
-	notAllowed       = "its topic matches no filter of allow in [downlink]"
-	successorDeleted = "a newer message on its topic was deleted before the device came back, so the device would have ended on the older one"
+	heldUp           = "it was held up, and a newer message on its topic reached the device first"
+	notRepeated      = "it could not be redelivered when the device reconnected"
+	notAllowed       = "its topic matches no filter of the allow option in [downlink]"
+	successorDeleted = "a newer message on its topic was deleted before the device reconnected, so the device would have been left with the older one"
 )
 
-// hasLostSuccessor reports whether the subscriber can't get the local message that follows a command: see successor.go.
+// hasLostSuccessor reports whether the local message that follows a command is no longer available to the
+// subscriber; see successor.go.
 func (g *gate) hasLostSuccessor(e *entry) bool {
 	for _, at := range record.ParseBarrier(e.Successor) {
 		if p, reads := g.Progress(at.Partition); reads && at.Offset < p.Start {
@@ -452,8 +475,9 @@ func (g *gate) hasLostSuccessor(e *entry) bool {
 	return false
 }
 
-// hasGotNewer reports whether the client got a newer message than a command on an earlier connection. A gateway that is cut off from
-// the commands stream doesn't know of the commands that it lacks, so it can't make messages wait for them.
+// hasGotNewer reports whether the client received a message newer than the command on an earlier connection.
+// This can happen because a gateway that is cut off from the commands stream does not know which commands it
+// is missing, and so cannot make messages wait for them.
 func (g *gate) hasGotNewer(e *entry, by receiver) bool {
 	for _, at := range record.ParseBarrier(e.Successor) {
 		if p, reads := g.Progress(at.Partition); reads && at.Offset < p.Next {
@@ -464,7 +488,7 @@ func (g *gate) hasGotNewer(e *entry, by receiver) bool {
 	return slices.ContainsFunc(later, func(newer *entry) bool { return newer.isDeliveredTo(by) })
 }
 
-// drop skips a command, and withdraws it if that is up to this client.
+// drop skips a command, and also withdraws it if this client is entitled to reject it.
 func (g *gate) drop(m *record.Message, d fanout.Delivery, reason string) mqtt.Admission {
 	if mayBeOpen(g.lookUp(m.Offset)) && g.mayReject(m.Topic, m.Command.Device, d) {
 		g.reject(m.Offset, reason)
@@ -472,14 +496,15 @@ func (g *gate) drop(m *record.Message, d fanout.Delivery, reason string) mqtt.Ad
 	return g.skip(m)
 }
 
-// reject withdraws a command. The note outlasts the connection, whose session may not be saved behind the command.
+// reject withdraws a command. The notice outlives the connection, whose session may never be saved at a
+// position past the command.
 func (g *gate) reject(offset int64, reason string) {
 	g.release(offset)
 	g.d.claims.putNote(noteKey(offset, withdrawnName), &note{Kind: noteWithdrawn, State: Rejected, Reason: reason})
 }
 
-// hasReached reports whether the subscriber was offered all local messages below a barrier. Otherwise it returns for how long it
-// has made no progress.
+// hasReached reports whether the subscriber has been offered all local messages below a barrier. If not, it
+// also returns how long the subscriber has made no progress.
 func (g *gate) hasReached(barrier record.Barrier) (waited time.Duration, ok bool) {
 	var missing int64
 	isLive := true
@@ -496,12 +521,13 @@ func (g *gate) hasReached(barrier record.Barrier) (waited time.Duration, ok bool
 	if waited == 0 {
 		g.commands = stall{}
 	}
-	// A subscriber that is behind has to catch up, however long that takes. One that is at the end of the partitions may wait for
-	// records that an unclean election has removed.
+	// A subscriber that is lagging must catch up, however long that takes. One that is at the end of its
+	// partitions may be waiting for records that an unclean election removed.
 	return waited, isLive && waited >= stallTime
 }
 
-// mayReject reports whether this client is certainly an addressee of a command. Otherwise it must not keep that from the others.
+// mayReject reports whether this client is definitely an addressee of a command. Any other client must not
+// keep the command from reaching the addressees.
 func (g *gate) mayReject(topic, device string, d fanout.Delivery) bool {
 	if !mqtt.IsAddressee(device, g.Client, d.Exact) {
 		return false
@@ -518,7 +544,8 @@ func (g *gate) receiver(d fanout.Delivery) receiver {
 	return r
 }
 
-// lookUp returns a command's entry. It is nil if the ledger has not booked the command yet, or has forgotten it.
+// lookUp returns a command's entry, or nil if the ledger has not registered the command yet or has evicted
+// it.
 func (g *gate) lookUp(offset int64) (e *entry, booked bool) {
 	if e = g.d.entry(offset); e != nil {
 		return e, true
@@ -526,14 +553,14 @@ func (g *gate) lookUp(offset int64) (e *entry, booked bool) {
 	if c, _ := g.d.checkpoint(); offset >= c.Next {
 		return nil, false
 	}
-	return g.d.entry(offset), true // it may have arrived with the checkpoint
+	return g.d.entry(offset), true // the entry may have arrived with the checkpoint
 }
 
-// mayBeOpen reports whether the result of lookUp is a command that is open, or has no entry yet.
+// mayBeOpen reports whether the result of lookUp describes a command that is open or has no entry yet.
 func mayBeOpen(e *entry, booked bool) bool { return !booked || e != nil && e.isOpen() }
 
-// withLocalExpiry returns a command with its expiry by this gateway's monotonic clock. known is false if it has an expiry, and
-// the site doesn't know the time.
+// withLocalExpiry returns the command with its expiry converted to this gateway's monotonic clock. known is
+// false if the command has an expiry but the site does not know the time.
 func (g *gate) withLocalExpiry(m *record.Message) (local *record.Message, known bool) {
 	if m.Expires.IsZero() {
 		return m, true
@@ -543,7 +570,7 @@ func (g *gate) withLocalExpiry(m *record.Message) (local *record.Message, known 
 	return m.WithExpires(time.Now().Add(rest)), source != NoTime
 }
 
-// claim claims a command, and the next ones on its topic. It returns nil while the table has no room.
+// claim claims a command and the next few on its topic. It returns nil if the table has no space.
 func (g *gate) claim(m *record.Message, d fanout.Delivery, by receiver) *claim {
 	if !g.d.hasRoomForNotes() {
 		return nil
@@ -563,7 +590,7 @@ func (g *gate) claim(m *record.Message, d fanout.Delivery, by receiver) *claim {
 	return g.newClaim(m.Topic, m.Offset, by, m.IsState())
 }
 
-// release gives up the claim on a command, unless it has been used.
+// release releases the claim on a command, unless the command has been sent.
 func (g *gate) release(offset int64) {
 	if c := g.claims[offset]; c != nil && !c.isSent() {
 		c.Release()
@@ -575,19 +602,20 @@ func (g *gate) skip(m *record.Message) mqtt.Admission {
 	return mqtt.Admission{}
 }
 
-// wait has the message offered again: the sooner, the shorter it has waited. Each offer reads its batch from the log.
+// wait arranges for the message to be offered again. The delay grows with the time already waited, because
+// every offer reads the message's batch from the log.
 func (g *gate) wait(waited time.Duration) mqtt.Admission {
 	g.alarm.set(min(max(waited/4, 5*time.Millisecond), 2*time.Second))
 	return mqtt.Admission{MustWait: true}
 }
 
-// stall measures for how long a position has not changed.
+// stall measures how long a position has stayed the same.
 type stall struct {
 	position int64
 	since    time.Time
 }
 
-// at notes the current position, and returns 0 if it is a new one.
+// at records the current position and returns how long it has been unchanged, or 0 if it is new.
 func (s *stall) at(position int64) time.Duration {
 	if s.since.IsZero() || s.position != position {
 		*s = stall{position, time.Now()}
@@ -596,15 +624,15 @@ func (s *stall) at(position int64) time.Duration {
 	return max(1, time.Since(s.since))
 }
 
-// alarm resumes a subscriber that waits. Any goroutine may use it.
+// alarm resumes a waiting subscriber. It is safe for concurrent use.
 type alarm struct {
 	mu    sync.Mutex
 	ring  func() // nil after close
 	timer *time.Timer
-	due   time.Time // zero unless it is set
+	due   time.Time // zero unless the alarm is set
 }
 
-// set makes the alarm ring after a pause at the latest.
+// set makes the alarm ring within the given delay. It never postpones an earlier deadline.
 func (a *alarm) set(pause time.Duration) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

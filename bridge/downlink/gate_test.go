@@ -11,14 +11,15 @@ import (
 	"cistern/bridge/record"
 )
 
-// A standalone gateway holds its stored commands until it knows whether its disk is an old image, or has no uplink.
+// A standalone gateway holds its stored commands until it knows whether its disk was restored from an old
+// image, or until the check times out because there is no uplink.
 func TestStoredCommandsWaitForTheDiskCheck(t *testing.T) {
 	for name, end := range map[string]func(*Downlink){
 		"without an uplink": func(*Downlink) { time.Sleep(diskCheckTime) },
 		"with an old image": func(d *Downlink) {
 			(&Inbox{d: d, end: 2}).Connected()
 			if !d.awaitsDiskCheck() {
-				t.Error("the wait ends before the ledger has read the result of the check")
+				t.Error("the wait ended before the ledger read the result of the check")
 			}
 			d.index.next = 2
 		},
@@ -32,10 +33,10 @@ func TestStoredCommandsWaitForTheDiskCheck(t *testing.T) {
 				return g.Admit(&record.Message{Topic: "valve/set", Command: &record.Command{}}, fanout.Delivery{Retained: true})
 			}
 			if !admit().MustWait {
-				t.Errorf("%s: a retained command doesn't wait", name)
+				t.Errorf("%s: a retained command did not wait", name)
 			}
 			if end(d); admit().MustWait {
-				t.Errorf("%s: a retained command still waits", name)
+				t.Errorf("%s: a retained command is still waiting", name)
 			}
 		})
 	}

@@ -18,31 +18,32 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Source reads the commands upstream.
+// Source reads commands from the upstream.
 type Source interface {
-	// Read adds commands to the inbox until ctx ends or an error occurs. It begins behind the commands that the inbox has. After an
-	// error, also one of the inbox, it is called again with a new inbox.
+	// Read adds commands to the inbox until ctx is canceled or an error occurs. It starts after the last
+	// commands that the inbox has. After any error, including one returned by the inbox, it is called again
+	// with a new inbox.
 	Read(ctx context.Context, in *Inbox) error
 }
 
-// Inbox is the end of the commands stream, as one reader knows it. It is for one goroutine. After an error it can't be used: another
-// reader may have moved the end.
+// Inbox appends to the commands stream on behalf of one reader. It is not safe for concurrent use. It must
+// not be used after an error, because another reader may have moved the end of the stream.
 type Inbox struct {
 	d       *Downlink
 	log     fanout.Log
-	end     int64 // of the stream, without the commands in open
+	end     int64 // end of the stream, excluding the commands in open
 	last    map[int32]Origin
 	open    *batch.Builder
-	skipped map[int32]Origin // positions that no record has yet
+	skipped map[int32]Origin // positions that are not stored in any record yet
 
-	watermarks map[metadata.PartitionID]*int64 // for the barriers of the open batch; -1 for a partition that can't be read
-	unreadable sync.Map                        // keys: the partitions that could not be opened for the last barrier
+	watermarks map[metadata.PartitionID]*int64 // cached for the barriers of the open batch; -1 if the partition is unreadable
+	unreadable sync.Map                        // set of partitions that could not be opened for the last barrier
 }
 
-// errBehind means that this gateway can't know the position upstream yet.
+// errBehind means that this gateway cannot determine the upstream position yet.
 var errBehind = errors.New("this gateway has not caught up with the site's commands")
 
-// newInbox finds the positions upstream: those of the checkpoint, and then those of the later records.
+// newInbox recovers the upstream positions from the checkpoint and the records that follow it.
 func (d *Downlink) newInbox() (*Inbox, error) {
 	log, err := d.c.Logs(commandsPartition)
 	if err != nil {
@@ -60,7 +61,7 @@ func (d *Downlink) newInbox() (*Inbox, error) {
 	return in, in.eachOrigin(c.Next, func(o Origin, _ int64) { in.last[o.Partition] = o })
 }
 
-// eachOrigin calls f for the records from an offset to the end.
+// eachOrigin calls f with the origin of each record from the given offset to the end of the stream.
 func (in *Inbox) eachOrigin(from int64, f func(o Origin, offset int64)) (err error) {
 	for from < in.end && err == nil {
 		from, err = scan(in.log, from, func(r *batch.Record) bool {
@@ -73,22 +74,24 @@ func (in *Inbox) eachOrigin(from int64, f func(o Origin, offset int64)) (err err
 	return err
 }
 
-// Last returns the origin of the last command from a partition. ok is false if the site has never read from it.
+// Last returns the origin of the last command from an upstream partition. ok is false if the site has never
+// read from that partition.
 func (in *Inbox) Last(partition int32) (o Origin, ok bool) {
 	o, ok = in.last[partition]
 	return o, ok
 }
 
-// MaxHistory is the number of commands that History remembers.
+// MaxHistory is the maximum number of commands in a [History].
 const MaxHistory = 10_000
 
-// History has the latest commands from one partition upstream.
+// History describes the most recent commands from one upstream partition.
 type History struct {
-	Later  map[uint64]int64 // by Origin.Sum: the number of commands that the site has read after this one
-	Oldest int64            // the lowest Origin.Time among them
+	Later  map[uint64]int64 // maps Origin.Sum to the number of commands that the site read after that one
+	Oldest int64            // the lowest Origin.Time among these commands
 }
 
-// History reads the latest commands from a partition. It is for an upstream whose offsets can't be trusted.
+// History reads the most recent commands that the site has stored from a partition. It is used when the
+// upstream's offsets cannot be trusted. Errors come from reading the commands stream.
 func (in *Inbox) History(partition int32) (History, error) {
 	h := History{Later: map[uint64]int64{}}
 	add := func(o Origin, offset int64) {
@@ -105,27 +108,32 @@ func (in *Inbox) History(partition int32) (History, error) {
 	return h, in.eachOrigin(from, add)
 }
 
-// Connected reports that the source has reached the upstream, and waits for commands.
+// Connected reports that the source has connected to the upstream and is polling for commands.
 func (in *Inbox) Connected() {
 	end := in.end
 	in.d.diskChecked.CompareAndSwap(nil, &end)
 	in.d.setReading(nil)
 }
 
-// NoteNamesake reports that another site with the same name reads the same commands.
+// NoteNamesake reports that another site with the same name is reading the same commands.
 func (in *Inbox) NoteNamesake() {
 	in.d.mu.Lock()
 	defer in.d.mu.Unlock()
 	in.d.namesakeAt = time.Now()
 }
 
-// IsForSite reports whether a record upstream concerns this site. In a topic of the site's own, all do.
+// IsForSite reports whether an upstream record concerns this site. If the site has its own topic, every
+// record does.
 func (in *Inbox) IsForSite(r *batch.Record) bool {
 	site, hasSite := header(r, record.HeaderSite)
 	return !in.d.c.Shared || !hasSite || site == in.d.c.Site
 }
 
-// Add adds a command, and copies it. Commit stores it, unless Add has done so. Add may wait for the time: see AwaitTime.
+// Add adds a copy of a command to the inbox. The command is stored by the next [Inbox.Commit], or earlier if
+// the batch fills up. Add may block until the time is known; see [Inbox.AwaitTime].
+//
+// An invalid or expired command is not an error: it is stored as a control record. Add returns the same
+// errors as Commit.
 func (in *Inbox) Add(ctx context.Context, c *Command) error {
 	if !in.IsForSite(&c.Record) {
 		in.Skip(c.Origin)
@@ -147,7 +155,7 @@ func (in *Inbox) Add(ctx context.Context, c *Command) error {
 	case err != nil:
 		return err
 	case isUnproven && !in.isSentSinceStart(c, now, source):
-		return addFinal(keyHeldBack, "the site has held it back, since it can't prove that it is new: it has a new or restored disk, or was off for "+
+		return addFinal(keyHeldBack, "the site held it back, since it can't prove that it is new: it has a new or restored disk, or was off for "+
 			"longer than Kafka keeps its position. Check the device before you send it again")
 	case invalid != nil:
 		return addFinal(keyRejected, invalid.Error())
@@ -162,7 +170,8 @@ func (in *Inbox) Add(ctx context.Context, c *Command) error {
 		if age >= p.expiry {
 			return addFinal(keyExpired, fmt.Sprintf("it reached the site %s too late, by its timestamp", human.Age(max(time.Second, age-p.expiry))))
 		}
-		// MQTT counts in seconds. So the record's time is up to a second earlier, and the end is exact.
+		// MQTT expiry has a resolution of one second. The record is backdated by up to a second so that it
+		// expires at exactly the right time.
 		rest := p.expiry - age
 		seconds := (rest + time.Second - 1) / time.Second
 		now = now.Add(rest - seconds*time.Second)
@@ -172,7 +181,8 @@ func (in *Inbox) Add(ctx context.Context, c *Command) error {
 	return in.add(ctx, &batch.Record{Timestamp: now.UnixMilli(), Key: []byte(topic), Value: c.Value, Headers: append(headers, receipt...)}, origin)
 }
 
-// timeFor returns the site's time for a command. With needed it learns the time from the command, or waits for it.
+// timeFor returns the site's time for a command. It learns the time from the command where it can, and
+// otherwise waits for the time if needed is true.
 func (in *Inbox) timeFor(ctx context.Context, c *Command, needed bool) (time.Time, TimeSource, error) {
 	if needed && c.NotBefore.IsZero() {
 		return in.AwaitTime(ctx)
@@ -185,27 +195,31 @@ func (in *Inbox) timeFor(ctx context.Context, c *Command, needed bool) (time.Tim
 	return now, source, nil
 }
 
-// isSentSinceStart reports whether a command is younger than this process. Then no previous disk of the site can have had it.
+// isSentSinceStart reports whether a command was sent after this process started, in which case it cannot
+// have been on a previous disk of the site.
 func (in *Inbox) isSentSinceStart(c *Command, now time.Time, source TimeSource) bool {
 	age, err := c.age(now)
 	return source != NoTime && err == nil && age < time.Since(in.d.started)
 }
 
-// OldestRelevant returns the time before which a command upstream is of no use to a site without a position: it is older than this
-// process, and than the default expiry. ok is false if the time is not known. It may wait like AwaitTime.
+// OldestRelevant returns the time before which upstream commands are of no use to a site that has no
+// position, because they are older than both this process and the default expiry. ok is false if the time is
+// unknown. It may block like [Inbox.AwaitTime], and returns the same errors.
 func (in *Inbox) OldestRelevant(ctx context.Context) (t time.Time, ok bool, err error) {
 	now, source, err := in.AwaitTime(ctx)
 	return now.Add(-max(DefaultExpiry, time.Since(in.d.started))), source != NoTime, err
 }
 
-// How long a process waits in all for a better TimeSource, when it finds commands waiting upstream. The upstream usually reports its
-// time within a second of the connection, and a battery clock may be wrong.
+// Limits on the total time that a process waits for a better [TimeSource] when it finds a backlog of commands
+// upstream. The upstream usually reports its time within a second of connecting, and a battery-backed clock
+// may be wrong.
 const (
 	noTimeWait  = time.Minute
 	batteryWait = 3 * time.Second
 )
 
-// AwaitTime returns the site's time. If the source is poor, it first stores the commands that were added, and waits for a better one.
+// AwaitTime returns the site's time. If the time source is unreliable, it first stores the commands added so
+// far and waits for a better source. It returns the context's error or an error from [Inbox.Commit].
 func (in *Inbox) AwaitTime(ctx context.Context) (time.Time, TimeSource, error) {
 	const pause = 100 * time.Millisecond
 	for ; ; in.d.timeWaited += pause {
@@ -224,14 +238,15 @@ func (in *Inbox) AwaitTime(ctx context.Context) (time.Time, TimeSource, error) {
 	}
 }
 
-// maxBarrier limits the partitions of a barrier, which the table has for each command.
+// maxBarrier is the maximum number of partitions in a barrier. The table stores a barrier for every command.
 const maxBarrier = 128
 
-// barrier returns the barrier of a command that is accepted now. It lacks the partitions that can't be read.
+// barrier returns the barrier for a command that is being accepted now. It omits partitions that cannot be
+// read.
 func (in *Inbox) barrier(topic string) (b record.Barrier) {
 	ids := slices.DeleteFunc(in.d.c.Partitions(topic), func(p metadata.PartitionID) bool { return p == commandsPartition })
 	ids = ids[:min(len(ids), maxBarrier)]
-	var refreshing sync.WaitGroup // in parallel, since each takes a round trip, or seconds without a leader
+	var refreshing sync.WaitGroup // in parallel, since each takes a round trip, or seconds if it has no leader
 	for _, id := range ids {
 		if in.watermarks[id] != nil {
 			continue
@@ -253,11 +268,11 @@ func (in *Inbox) barrier(topic string) (b record.Barrier) {
 	return b
 }
 
-// watermarkTimeout limits the wait for a partition whose leader changes.
+// watermarkTimeout is how long to wait for a partition whose leader is changing.
 const watermarkTimeout = 5 * time.Second
 
-// awaitLog opens a partition, and tries again for watermarkTimeout. It waits only once in an outage, so that the later commands
-// don't expire behind a partition that stays offline.
+// awaitLog opens a partition, retrying for up to watermarkTimeout. It waits only once per outage, so that
+// later commands do not expire because a partition stays offline.
 func (in *Inbox) awaitLog(id metadata.PartitionID) (fanout.Log, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), watermarkTimeout)
 	defer cancel()
@@ -274,15 +289,16 @@ func (in *Inbox) awaitLog(id metadata.PartitionID) (fanout.Log, error) {
 	}
 }
 
-// currentWatermark returns a high watermark beyond all records that were acknowledged before the call, unless the partition has no
-// working leader for watermarkTimeout.
+// currentWatermark returns a high watermark that covers all records acknowledged before the call, unless the
+// partition has no working leader for watermarkTimeout.
 func currentWatermark(log fanout.Log) int64 {
 	if lagging, ok := log.(fanout.Refresher); ok {
 		if done := lagging.Refresh(); done != nil {
 			<-done
 		}
 	}
-	// A leader that has died may have acknowledged records which the other replicas have, and don't know to be committed.
+	// A failed leader may have acknowledged records that the other replicas have but do not yet know to be
+	// committed.
 	if replicated, ok := log.(replicatedLog); ok {
 		ctx, cancel := context.WithTimeout(context.Background(), watermarkTimeout)
 		defer cancel()
@@ -293,7 +309,8 @@ func currentWatermark(log fanout.Log) int64 {
 	return log.HighWatermark()
 }
 
-// following returns the origin of the next record of a partition, with the Unproven of the previous one.
+// following returns o, the origin of a partition's next record, with the in-doubt offset carried over from
+// the previous record.
 func (in *Inbox) following(o Origin) Origin {
 	if unproven := in.last[o.Partition].Unproven; unproven > o.Next {
 		o.Unproven = unproven
@@ -301,19 +318,21 @@ func (in *Inbox) following(o Origin) Origin {
 	return o
 }
 
-// Skip moves the position behind a record that is no command for this site.
+// Skip advances the position past a record that is not a command for this site.
 func (in *Inbox) Skip(o Origin) { in.MoveTo(in.following(o)) }
 
-// MoveTo sets the position in a partition, without a word to the operator.
+// MoveTo sets the position in a partition without notifying the operator.
 func (in *Inbox) MoveTo(o Origin) { in.last[o.Partition], in.skipped[o.Partition] = o, o }
 
-// AddGap moves the position to o, since the upstream has lost or deleted commands. The text is for the operator.
+// AddGap moves the position to o because the upstream has lost or deleted commands. text is shown to the
+// operator. It returns the same errors as [Inbox.Commit].
 func (in *Inbox) AddGap(ctx context.Context, o Origin, text string) error {
 	return in.addNote(ctx, keyGap, text, o, nil)
 }
 
-// PassOver moves the position to o, past commands that a previous disk of the site may have had. The text is for the operator.
-// restored means that the site's state is that of an old image, so that its pending commands may have been delivered too.
+// PassOver moves the position to o, skipping commands that may have been on a previous disk of the site. text
+// is shown to the operator. restored means that the site was restored from an old image, so its pending
+// commands may have been delivered too. It returns the same errors as [Inbox.Commit].
 func (in *Inbox) PassOver(ctx context.Context, o Origin, text string, restored bool) error {
 	key := keyUnproven
 	if restored {
@@ -322,7 +341,7 @@ func (in *Inbox) PassOver(ctx context.Context, o Origin, text string, restored b
 	return in.addNote(ctx, key, text, o, nil)
 }
 
-// addNote adds a record that subscribers don't get.
+// addNote adds a control record, which is not delivered to subscribers.
 func (in *Inbox) addNote(ctx context.Context, key, text string, o Origin, headers []batch.RecordHeader) error {
 	now, _ := in.d.now()
 	return in.add(ctx, &batch.Record{Timestamp: now.UnixMilli(), Key: []byte(key), Value: []byte(text), Headers: headers}, o)
@@ -341,7 +360,11 @@ func (in *Inbox) add(ctx context.Context, r *batch.Record, o Origin) error {
 	return err
 }
 
-// Commit stores the commands that were added, and returns when they are committed.
+// Commit stores the commands added so far and waits until they are committed.
+//
+// It returns [replica.ErrOffsetOutOfRange] if another reader has appended to the stream, and
+// [replica.ErrUnreachable] if the leader does not respond in time. It also fails if ctx is canceled, the
+// leader rejects the batch, or the ledger does not process the previous commands in time.
 func (in *Inbox) Commit(ctx context.Context) error {
 	for _, o := range in.skipped {
 		if err := in.addNote(ctx, keySkipped, "", o, nil); err != nil {
@@ -354,10 +377,11 @@ func (in *Inbox) Commit(ctx context.Context) error {
 	return in.append(ctx)
 }
 
-// appendTimeout limits the wait for the leader. A batch that arrives later does no harm, since it is conditional.
+// appendTimeout is how long to wait for the leader. A batch that arrives later is harmless, since the append
+// is conditional.
 const appendTimeout = 30 * time.Second
 
-// append appends the open batch at the end of the stream.
+// append appends the open batch to the stream.
 func (in *Inbox) append(ctx context.Context) error {
 	if err := in.awaitLedger(ctx); err != nil {
 		return err
@@ -386,8 +410,8 @@ func (in *Inbox) append(ctx context.Context) error {
 	return nil
 }
 
-// awaitLedger waits until all stored commands have their entries. The store can't delete a record before that, so a reader that
-// ran ahead of the ledger could fill the disk.
+// awaitLedger waits until every stored command has an entry. The store cannot delete a record until then, so
+// a reader that ran ahead of the ledger could fill the disk.
 func (in *Inbox) awaitLedger(ctx context.Context) error {
 	moved, unwatch := in.d.index.moved.Watch()
 	defer unwatch()

@@ -14,7 +14,8 @@ import (
 	"cistern/segstore/replica/sitelog"
 )
 
-// A site waits for a better time only once, so that the commands behind the first one aren't held up again.
+// A site waits for a better time source only once, so that the commands after the first are not delayed
+// again.
 func TestWaitForTheTimeEnds(t *testing.T) {
 	for source, want := range map[TimeSource]time.Duration{NoTime: noTimeWait, BatteryClock: batteryWait, SyncedClock: 0} {
 		synctest.Test(t, func(t *testing.T) {
@@ -31,7 +32,7 @@ func TestWaitForTheTimeEnds(t *testing.T) {
 
 var _ replicatedLog = (*sitelog.Log)(nil)
 
-// laggingLog is a replica with a record that is known to be committed only from some time on.
+// laggingLog is a replica with a record that is not known to be committed until a given time.
 type laggingLog struct {
 	fanout.Log
 	replicatedLog
@@ -47,17 +48,17 @@ func (l laggingLog) HighWatermark() int64 {
 	return 8
 }
 
-// A command that arrives during a change of leaders is still ordered among the local messages. A partition that stays offline
-// holds up only the first command.
+// A command that arrives during a leader change is still ordered relative to the local messages. A partition
+// that stays offline delays only the first command.
 func TestBarrierWaitsForPartition(t *testing.T) {
 	const never = time.Hour
 	for name, test := range map[string]struct {
 		opensAfter, commitsAfter time.Duration
 		want                     string
 	}{
-		"no answer yet": {opensAfter: 2 * time.Second, want: "control/0:8"},
-		"no leader yet": {commitsAfter: 2 * time.Second, want: "control/0:8"},
-		"stays offline": {opensAfter: never},
+		"no response yet": {opensAfter: 2 * time.Second, want: "control/0:8"},
+		"no leader yet":   {commitsAfter: 2 * time.Second, want: "control/0:8"},
+		"stays offline":   {opensAfter: never},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
@@ -89,10 +90,10 @@ func TestAgeOfCommand(t *testing.T) {
 			want            time.Duration
 			wantErr         string
 		}{
-			"from its timestamp":        {sent: now.Add(-time.Hour), notBefore: now, want: time.Hour},
-			"sender slightly ahead":     {sent: now.Add(time.Second)},
-			"sender ahead, seen arrive": {sent: now.Add(time.Hour), notBefore: now.Add(-time.Second), want: time.Second},
-			"sender ahead, was waiting": {sent: now.Add(time.Hour), wantErr: "its age is unknown"},
+			"from its timestamp":                  {sent: now.Add(-time.Hour), notBefore: now, want: time.Hour},
+			"sender slightly ahead":               {sent: now.Add(time.Second)},
+			"sender ahead, arrived while polling": {sent: now.Add(time.Hour), notBefore: now.Add(-time.Second), want: time.Second},
+			"sender ahead, from the backlog":      {sent: now.Add(time.Hour), wantErr: "its age is unknown"},
 		} {
 			c := Command{Origin: Origin{Time: test.sent.UnixMilli()}, NotBefore: test.notBefore}
 			got, err := c.age(now)
@@ -103,7 +104,8 @@ func TestAgeOfCommand(t *testing.T) {
 	})
 }
 
-// The timestamps of commands are the worst source of the time, and never turn it back by more than its uncertainty.
+// Command timestamps are the least trusted time source, and never move the time back by more than its
+// uncertainty.
 func TestTimeFromCommands(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		own, right := NoTime, time.Now().Add(time.Hour)
@@ -116,7 +118,7 @@ func TestTimeFromCommands(t *testing.T) {
 		}
 		d.clock.learn(CommandTime, right.Add(time.Minute), time.Minute)
 		d.clock.learn(CommandTime, right, 0)
-		expect("a more exact command", right, CommandTime)
+		expect("a more precise command", right, CommandTime)
 		d.clock.learn(CommandTime, right.Add(-24*time.Hour), 0)
 		expect("a sender whose clock is behind", right, CommandTime)
 		own = SyncedClock

@@ -11,8 +11,8 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// index has the table's entries by topic, so that a gate can find the commands around a local message. It lags behind the table
-// by a moment.
+// index organizes the table's entries by topic, so that a gate can find the commands before and after a local
+// message. It lags slightly behind the table.
 type index struct {
 	moved retry.Watchers // woken when there is a new checkpoint
 
@@ -21,11 +21,12 @@ type index struct {
 	unpinned int64 // checkpoint.Unpinned
 	stale    int64 // checkpoint.Stale
 	topics   map[int64]string
-	byTopic  map[string][]*entry // sorted by offset; the entries never change
-	fresh    []int64             // open commands that noteAwaited has not seen yet
+	byTopic  map[string][]*entry // sorted by offset; the entries are immutable
+	fresh    []int64             // open commands that takeFresh has not returned yet
 }
 
-// followTable keeps the index up to date, and wakes whoever waits for a change of the table, until ctx ends.
+// followTable keeps the index up to date and wakes the goroutines that are waiting for table changes, until
+// ctx is canceled.
 func (d *Downlink) followTable(ctx context.Context) {
 	for key := range d.c.Table.Changes(ctx) {
 		if offset, ok := offsetOf(key, entryPrefix); ok {
@@ -46,7 +47,8 @@ func (d *Downlink) followTable(ctx context.Context) {
 	}
 }
 
-// followCheckpoint moves the index to the table's checkpoint. Table.Changes has no order, so it reads the new entries itself.
+// followCheckpoint advances the index to the table's checkpoint. It reads the new entries itself, because
+// Table.Changes yields keys in no particular order.
 func (d *Downlink) followCheckpoint() {
 	c, err := d.checkpoint()
 	if err != nil {
@@ -70,7 +72,8 @@ func (d *Downlink) followCheckpoint() {
 	d.index.moved.Wake()
 }
 
-// pin keeps the records of pending commands in this gateway's replica, and those that have no entry yet.
+// pin keeps this gateway's replica from deleting the records of commands that are pending or have no entry
+// yet.
 func (d *Downlink) pin() {
 	log := d.c.Store.Log(commandsPartition)
 	if log == nil || d.c.Source == nil && !d.c.Table.Exists() {
@@ -81,7 +84,7 @@ func (d *Downlink) pin() {
 	log.Pin(d.index.unpinned)
 }
 
-// set replaces the entry with an offset. e is nil if there is none.
+// set replaces the entry at offset, or removes it if e is nil.
 func (x *index) set(offset int64, e *entry) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -110,27 +113,27 @@ func (x *index) set(offset int64, e *entry) {
 	}
 }
 
-// firstFrom returns the index of the first entry with at least this offset.
+// firstFrom returns the index of the first entry at or above offset.
 func firstFrom(sorted []*entry, offset int64) int {
 	i, _ := slices.BinarySearchFunc(sorted, offset, func(e *entry, offset int64) int { return cmp.Compare(e.offset, offset) })
 	return i
 }
 
-// end returns the offset below which all commands have their entries.
+// end returns the offset below which every command has an entry.
 func (x *index) end() int64 {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
 	return x.next
 }
 
-// isStale reports whether a retained command is from an old image of the disk.
+// isStale reports whether a retained command comes from a restored disk image.
 func (x *index) isStale(offset int64) bool {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
 	return offset < x.stale
 }
 
-// from returns at most n commands on a topic, from an offset on, and the result of end.
+// from returns up to n commands on a topic, starting at offset, along with the result of end.
 func (x *index) from(topic string, offset int64, n int) (entries []*entry, end int64) {
 	x.mu.RLock()
 	defer x.mu.RUnlock()

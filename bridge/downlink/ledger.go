@@ -26,43 +26,46 @@ import (
 	"cistern/segstore/table"
 )
 
-// The ledger moves each command through these steps. Each arrow is a write of the table.
+// The ledger moves each command through the following steps. Each arrow is a write to the table.
 //
 //	record ─▶ pending ─┬─────────────────────────────▶ delivered, or the outcome of its only addressee ─┐
-//	                   └─▶ withdrawn ─▶ delivered, unknown, expired or rejected ────────────────────────┴─▶ reported ─▶ forgotten
+//	                   └─▶ withdrawn ─▶ delivered, unknown, expired or rejected ────────────────────────┴─▶ reported ─▶ evicted
 //
-// A command is withdrawn when it expires, has no addressee, is overtaken or replaced, or when its record is gone.
+// A command is withdrawn when it expires, has no addressee, or is overtaken or replaced, or when its record
+// is deleted.
 
 const (
-	// ackGrace is how long an acknowledgment may take after the command was withdrawn.
+	// ackGrace is how long the ledger waits for an acknowledgment after a command is withdrawn.
 	ackGrace = 2 * time.Second
-	// addresseeGrace is how long the gateways have to claim a command, or to note that it is awaited: see awaitedAfter.
+	// addresseeGrace is how long the gateways have to claim a command or report that it is awaited; see
+	// awaitedAfter.
 	addresseeGrace = 4 * time.Second
-	// sessionlessTime is how long these notes count, once the earlier commands on the topic are acknowledged. The gateway that wrote
-	// them may have died.
+	// sessionlessTime is how long those notices remain valid once the earlier commands on the topic are
+	// acknowledged. The limit is needed because the gateway that wrote them may have failed.
 	sessionlessTime = 2 * time.Minute
 	// recheckInterval is how often the ledger checks that a pending command still has its addressee and its record.
 	recheckInterval = 30 * time.Second
-	// responseTimeout limits Config.Response.
+	// responseTimeout is the timeout for Config.Response.
 	responseTimeout = 15 * time.Second
 )
 
-// Room in the table. The rest of it is for notes.
+// Space budgets within the table. The remainder is for notices.
 const (
-	crowdedBytes = 3 << 20 // of active entries; above this, a topic gets no more than crowdedTopic pending commands
-	fullBytes    = 4 << 20 // above this, no topic gets any
+	crowdedBytes = 3 << 20 // of active entries; above this, each topic is limited to crowdedTopic pending commands
+	fullBytes    = 4 << 20 // above this, no new pending commands are accepted
 	stoppedBytes = fullBytes + 512<<10
-	historyBytes = 2 << 20   // of the other entries; the oldest are forgotten
-	spareBytes   = 512 << 10 // for finishing commands, which frees room
+	historyBytes = 2 << 20   // of inactive entries; the oldest are evicted
+	spareBytes   = 512 << 10 // reserved for finishing commands, which frees space
 	crowdedTopic = 16
-	// progressTime is how long after an acknowledgment a command waits for room, rather than being rejected.
+	// progressTime is how long after the last acknowledgment a new command waits for space instead of being
+	// rejected.
 	progressTime = 5 * time.Second
 
 	maxResponseBytes = 16 << 10
 	maxReasonBytes   = 1 << 10
 )
 
-// keepLedger keeps the ledger whenever this gateway leads the table, until ctx ends.
+// keepLedger runs the ledger whenever this gateway leads the table, until ctx is canceled.
 func (d *Downlink) keepLedger(ctx context.Context, s Subscribers) {
 	changed, unwatch := d.c.Table.WatchLead()
 	defer unwatch()
@@ -70,7 +73,7 @@ func (d *Downlink) keepLedger(ctx context.Context, s Subscribers) {
 		epoch, leads := d.c.Table.Lead()
 		if !leads || !d.c.Table.Exists() {
 			d.stalls.clear(stalledLedger)
-			_ = retry.Await(ctx, changed) // ends early only with ctx
+			_ = retry.Await(ctx, changed) // fails only if ctx is canceled
 			continue
 		}
 		l := &ledger{d: d, subscribers: s, epoch: epoch, leadChanged: changed, topics: map[string]*topicLoad{}, results: make(chan func(), backgroundTasks)}
@@ -82,10 +85,11 @@ func (d *Downlink) keepLedger(ctx context.Context, s Subscribers) {
 	}
 }
 
-// backgroundTasks is the number of goroutines that may send to ledger.results at a time.
+// backgroundTasks is the maximum number of goroutines that can send to ledger.results at the same time.
 const backgroundTasks = 3
 
-// ledger is the ledger in one leader epoch of the table. After an error it can't be used, since its state is ahead of the table.
+// ledger tracks the states of commands during one leader epoch of the table. It must not be used after an
+// error, because its in-memory state may be ahead of the table.
 type ledger struct {
 	d           *Downlink
 	subscribers Subscribers
@@ -95,48 +99,49 @@ type ledger struct {
 
 	checkpoint
 	entries                   []*tracked            // sorted by offset
-	topics                    map[string]*topicLoad // of the pending commands
+	topics                    map[string]*topicLoad // for topics with pending commands
 	activeBytes, historyBytes int
-	ackedAt                   time.Time // of the last command on any topic
+	ackedAt                   time.Time // time of the last acknowledgment on any topic
 
-	// Receipts, answers and searches are made in the background, so that neither a full disk nor a slow request holds up commands.
+	// Receipts, admin requests and searches are handled in the background, so that neither a full disk nor a
+	// slow request delays commands.
 	running               sync.WaitGroup
-	results               chan func() // applies the result of one of them
+	results               chan func() // each function applies the result of a background task
 	reporting, responding bool
 	searching             bool
 	searchedAt            time.Time
 	searchedTo            map[metadata.PartitionID]int64
 
-	// Of the current step.
+	// State of the current step.
 	changes      map[string][]byte // nil deletes a key
-	changed      bool              // the checkpoint has to be written
-	room         int               // in the table; without any, no command is booked or withdrawn
-	pause        time.Duration     // until the next step is due
+	changed      bool              // the checkpoint needs to be written
+	room         int               // free bytes in the table; with none, no command is registered or withdrawn
+	pause        time.Duration     // time until the next step is due
 	willDeliver  func(*mqtt.PendingCommand) bool
 	sessionsFail bool
 }
 
-// tracked is an entry with what the ledger keeps about it in memory.
+// tracked is an entry together with the ledger's in-memory state for it.
 type tracked struct {
 	entry
-	size      int       // in the table
-	wasActive bool      // size counts in activeBytes
-	since     time.Time // when it was booked or withdrawn, or when this ledger began
+	size      int       // bytes used in the table
+	wasActive bool      // size is counted in activeBytes
+	since     time.Time // when it was registered or withdrawn, or when this ledger started
 	checkedAt time.Time // when a session was last found for it
 }
 
-// isActive reports whether the ledger still has something to do for the command.
+// isActive reports whether the ledger still has work to do for the command.
 func (e *entry) isActive() bool { return e.State == Pending || e.needsReceipt() }
 
 // topicLoad describes the pending commands on a topic.
 type topicLoad struct {
 	pending      int
-	acked        int64 // the offset of the last one that was acknowledged
+	acked        int64 // offset of the last acknowledged command
 	ackedAt      time.Time
 	lastRetained int64 // the offset of the newest retained command
 }
 
-// errNotLeading ends a ledger's run.
+// errNotLeading stops a ledger whose leader epoch has ended.
 var errNotLeading = errors.New("this gateway no longer leads the table")
 
 func (l *ledger) leads() bool {
@@ -185,7 +190,8 @@ func (l *ledger) run(ctx context.Context) error {
 	return nil
 }
 
-// open reads the table. A receipt must not report a state that a truncation can still remove.
+// open loads the table. It first waits until the table is committed, because a receipt must not report a
+// state that a truncation could still undo.
 func (l *ledger) open(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, appendTimeout)
 	defer cancel()
@@ -211,7 +217,7 @@ func (l *ledger) open(ctx context.Context) (err error) {
 	}
 	for key, value := range l.d.c.Table.Range(legacyPrefix) {
 		var ticket struct{ ID, Topic string }
-		_ = msgpack.Unmarshal(value, &ticket) // without an id there is no receipt
+		_ = msgpack.Unmarshal(value, &ticket) // without an ID, no receipt is sent
 		offset, _ := offsetOf(key, legacyPrefix)
 		l.changes[key] = nil
 		l.addFinal(offset, ticket.ID, ticket.Topic, Unknown, legacyReason)
@@ -219,7 +225,7 @@ func (l *ledger) open(ctx context.Context) (err error) {
 	return nil
 }
 
-const legacyReason = "an earlier version has stored it, which does not track deliveries; the device may still get it"
+const legacyReason = "it was stored by an earlier version, which does not track deliveries; the device may still receive it"
 
 // await waits until ok returns true.
 func (l *ledger) await(ctx context.Context, ok func() bool) error {
@@ -234,7 +240,7 @@ func (l *ledger) await(ctx context.Context, ok func() bool) error {
 	return nil
 }
 
-// step changes the entries as far as the notes, the time and new records require.
+// step updates the entries in response to notices, the passage of time and new records.
 func (l *ledger) step(ctx context.Context) error {
 	l.pause, l.willDeliver, l.sessionsFail = recheckInterval, nil, false
 	used, limit := l.d.c.Table.Usage()
@@ -261,7 +267,8 @@ func (l *ledger) step(ctx context.Context) error {
 	return err
 }
 
-// write writes the changes, and returns when this gateway's table has them. So the next step sees every note that precedes them.
+// write writes the changes and waits until they appear in this gateway's copy of the table. This ensures that
+// the next step sees every notice that precedes them.
 func (l *ledger) write(ctx context.Context) error {
 	l.Step++
 	l.Counts.Pending, l.Unpinned = 0, l.Next
@@ -274,7 +281,7 @@ func (l *ledger) write(ctx context.Context) error {
 		}
 	}
 	var changes []table.Change
-	for _, key := range slices.Sorted(maps.Keys(l.changes)) { // entries come before the notes that they replace
+	for _, key := range slices.Sorted(maps.Keys(l.changes)) { // entries sort before the notices that they replace
 		changes = append(changes, table.Change{Key: key, Value: l.changes[key]})
 	}
 	l.changes, l.changed = map[string][]byte{}, false
@@ -288,15 +295,15 @@ func (l *ledger) write(ctx context.Context) error {
 	})
 }
 
-// wakeAfter makes sure that the next step comes within some time.
+// wakeAfter ensures that the next step runs within d.
 func (l *ledger) wakeAfter(d time.Duration) { l.pause = min(l.pause, max(d, time.Millisecond)) }
 
-// notes is the summary of the notes about one command.
+// notes summarizes the notices for one command.
 type notes struct {
 	keys         []string
-	abandoned    []string // the keys of these notes
+	abandoned    []string // keys of the noteAbandoned notices
 	acknowledged *note
-	weak         *note // noteSentAtQoS0 or noteUnproven, or else noteDeclined: the outcome unless another addressee acknowledges
+	weak         *note // noteSentAtQoS0 or noteUnproven, or else noteDeclined; the outcome unless another addressee acknowledges
 	claimed      bool
 	awaited      bool
 	withdrawn    *note
@@ -304,7 +311,8 @@ type notes struct {
 
 var noNotes notes
 
-// isExpected reports whether a connection is on its way to deliver the command, unless its gateway has died.
+// isExpected reports whether a connection is about to deliver the command, assuming that its gateway is still
+// running.
 func (n *notes) isExpected() bool { return n.claimed || n.awaited }
 
 func (l *ledger) readNotes() map[int64]*notes {
@@ -316,7 +324,7 @@ func (l *ledger) readNotes() map[int64]*notes {
 		}
 		n, one := all[offset], &note{}
 		n.keys = append(n.keys, key)
-		_ = msgpack.Unmarshal(value, one) // a damaged note counts as a claim
+		_ = msgpack.Unmarshal(value, one) // a corrupt notice counts as a claim
 		switch one.Kind {
 		case noteAcknowledged:
 			n.acknowledged = cmp.Or(n.acknowledged, one)
@@ -345,7 +353,7 @@ func (l *ledger) deleteNotes(keys []string) {
 
 const expiryPassed = "its expiry has passed"
 
-// advance takes the next step of a pending command, if one is due.
+// advance moves a pending command to its next step, if one is due.
 func (l *ledger) advance(ctx context.Context, e *tracked, n *notes) {
 	if len(n.abandoned) > 0 {
 		e.MayBeSent, e.checkedAt = true, time.Time{}
@@ -371,8 +379,8 @@ func (l *ledger) advance(ctx context.Context, e *tracked, n *notes) {
 	case n.withdrawn != nil:
 		l.withdraw(e, n.withdrawn.State, n.withdrawn.Reason)
 	case e.offset < l.log.StartOffset() && !e.Retain:
-		l.noteGap(fmt.Sprintf("a pending command on %q was deleted, since more than %s of newer commands have followed it", quoted(e.Topic), human.Bytes(l.d.c.PinBytes)))
-		l.withdraw(e, Rejected, "the site has deleted it to make room for newer commands")
+		l.noteGap(fmt.Sprintf("a pending command on %q was deleted, since more than %s of newer commands followed it", quoted(e.Topic), human.Bytes(l.d.c.PinBytes)))
+		l.withdraw(e, Rejected, "the site deleted it to free space for newer commands")
 	case e.isRequest():
 	case n.isExpected() && l.waited(e) < sessionlessTime:
 		e.checkedAt = time.Time{}
@@ -386,7 +394,8 @@ func (l *ledger) advance(ctx context.Context, e *tracked, n *notes) {
 	}
 }
 
-// waited returns for how long a pending command has waited, without the time behind earlier ones that its device was working on.
+// waited returns how long a pending command has been waiting, excluding the time that its device spent on
+// earlier commands.
 func (l *ledger) waited(e *tracked) time.Duration {
 	if load := l.topics[e.Topic]; load.acked < e.offset && load.ackedAt.After(e.since) {
 		e.since = load.ackedAt
@@ -394,7 +403,8 @@ func (l *ledger) waited(e *tracked) time.Duration {
 	return time.Since(e.since)
 }
 
-// checkAddressee ends a command that no connection is about to deliver, unless a session keeps it.
+// checkAddressee withdraws or finishes a command that no connection is about to deliver, unless a session
+// holds it.
 func (l *ledger) checkAddressee(ctx context.Context, e *tracked, n *notes) {
 	mayHaveOthers := n.weak == nil || n.weak.Kind == noteUnproven
 	if rest := addresseeGrace - time.Since(e.since); rest > 0 && mayHaveOthers {
@@ -403,11 +413,11 @@ func (l *ledger) checkAddressee(ctx context.Context, e *tracked, n *notes) {
 	}
 	if e.Retain && n.weak == nil {
 		if e.Replaced || e.offset < l.topics[e.Topic].lastRetained {
-			l.withdraw(e, Rejected, "a newer retained message has replaced it")
+			l.withdraw(e, Rejected, "a newer retained message replaced it")
 			return
 		}
 		if !e.Empty {
-			return // it waits for a subscriber
+			return // keep waiting for a subscriber
 		}
 	}
 	if time.Since(e.checkedAt) < recheckInterval && n.weak == nil {
@@ -427,22 +437,23 @@ func (l *ledger) checkAddressee(ctx context.Context, e *tracked, n *notes) {
 	case n.isExpected():
 		l.withdraw(e, Rejected, fmt.Sprintf("no session keeps it, and no gateway has reported on it for %s", human.Age(sessionlessTime)))
 	case e.MayBeSent:
-		l.withdraw(e, Rejected, "its connection has ended, and no session keeps the command")
+		l.withdraw(e, Rejected, "its connection was closed, and no session keeps the command")
 	case e.Empty:
-		l.withdraw(e, Rejected, "it has deleted the topic's retained message, and no addressee was subscribed")
+		l.withdraw(e, Rejected, "it deleted the topic's retained message, and no addressee was subscribed")
 	case e.Device != "":
 		l.withdraw(e, Rejected, fmt.Sprintf("the client %q was not connected with a subscription to the topic, and has no session that keeps the command. "+
-			"Check the client id, the topic and the ACL. A device that may be offline needs a persistent session and QoS 1", e.Device))
+			"Check the client ID, the topic and the ACL. A device that may be offline needs a persistent session and QoS 1", e.Device))
 	default:
 		l.withdraw(e, Rejected, "no client was subscribed to exactly this topic when it arrived, neither connected nor with a persistent session and QoS 1. "+
-			"Check the topic. A client with a wildcard may have got a copy, but counts only if the command names it as the device")
+			"Check the topic. A client with a wildcard may have received a copy, but counts only if the command names it as the device")
 	}
 }
 
-// sessionsTimeout limits the wait for the table of sessions.
+// sessionsTimeout is how long to wait for the sessions table.
 const sessionsTimeout = 200 * time.Millisecond
 
-// isKeptBySession reports whether a stored session will deliver a command. ok is false if this gateway doesn't have the sessions now.
+// isKeptBySession reports whether a stored session will deliver a command. ok is false if the sessions are
+// currently unavailable on this gateway.
 func (l *ledger) isKeptBySession(ctx context.Context, p *mqtt.PendingCommand) (kept, ok bool) {
 	if l.willDeliver == nil && !l.sessionsFail {
 		ctx, cancel := context.WithTimeout(ctx, sessionsTimeout)
@@ -454,7 +465,8 @@ func (l *ledger) isKeptBySession(ctx context.Context, p *mqtt.PendingCommand) (k
 	return !l.sessionsFail && l.willDeliver(p), !l.sessionsFail
 }
 
-// withdraw ends the deliveries of a command. state is its final state if it turns out that it was never sent.
+// withdraw stops further deliveries of a command. state becomes its final state if it turns out never to have
+// been sent.
 func (l *ledger) withdraw(e *tracked, state State, reason string) {
 	if l.room > 0 {
 		e.Withdrawn, e.Reason, e.since = state, reason, time.Now()
@@ -462,7 +474,8 @@ func (l *ledger) withdraw(e *tracked, state State, reason string) {
 	}
 }
 
-// settleWithdrawn gives a withdrawn command its final state. It needs notes that were read after the withdrawal was written.
+// settleWithdrawn gives a withdrawn command its final state. The notices must have been read after the
+// withdrawal was written.
 func (l *ledger) settleWithdrawn(e *tracked, n *notes) {
 	if _, isUnwritten := l.changes[entryKey(e.offset)]; isUnwritten {
 		return
@@ -481,7 +494,7 @@ func (l *ledger) settleWithdrawn(e *tracked, n *notes) {
 	}
 }
 
-// finishWeak ends a command that was sent, without proof that its addressee has accepted it.
+// finishWeak finishes a command that was sent without proof that its addressee accepted it.
 func (l *ledger) finishWeak(e *tracked, n *notes) {
 	switch {
 	case n.weak.Kind == noteSentAtQoS0:
@@ -492,7 +505,7 @@ func (l *ledger) finishWeak(e *tracked, n *notes) {
 		l.finish(e, Unknown, n.weak.Reason)
 	case e.Retain:
 		e.By = n.weak.By
-		l.finish(e, Unknown, n.weak.Reason+"; it is retained, so the device gets it again when it subscribes")
+		l.finish(e, Unknown, n.weak.Reason+"; it is retained, so the device receives it again when it subscribes")
 	case n.claimed || e.MayBeSent:
 		e.By = n.weak.By
 		l.finish(e, Unknown, n.weak.Reason+", and another attempt to deliver it was not acknowledged")
@@ -501,26 +514,27 @@ func (l *ledger) finishWeak(e *tracked, n *notes) {
 	}
 }
 
-// finishBy ends a command with the outcome in a note.
+// finishBy finishes a command with the outcome reported in a notice.
 func (l *ledger) finishBy(e *tracked, state State, n *note) {
 	e.By, e.At = n.By, n.At
 	l.finish(e, state, n.Reason)
 }
 
-// finish gives a command its final state, and tells the operator unless it was delivered.
+// finish gives a command its final state and notifies the operator unless it was delivered.
 func (l *ledger) finish(e *tracked, state State, reason string) {
 	l.finishQuietly(e, state, reason)
 	switch event := l.newEvent(fmt.Sprintf("%q: %s", quoted(e.Topic), e.Reason)); state {
 	case Rejected:
 		l.LastRejection = event
-		l.d.limiter.Warn("downlink: a command is rejected", "topic", quoted(e.Topic), "reason", e.Reason)
+		l.d.limiter.Warn("downlink: a command was rejected", "topic", quoted(e.Topic), "reason", e.Reason)
 	case Expired, Unknown:
 		l.LastFailure = event
 		l.d.limiter.Warn("downlink: a command is not known to be delivered", "topic", quoted(e.Topic), "state", state, "reason", e.Reason)
 	}
 }
 
-// finishQuietly is finish for a state that is no fault.
+// finishQuietly is like finish, but does not notify the operator. It is for outcomes that do not indicate a
+// problem.
 func (l *ledger) finishQuietly(e *tracked, state State, reason string) {
 	if load := l.topics[e.Topic]; e.State == Pending {
 		load.pending--
@@ -530,7 +544,7 @@ func (l *ledger) finishQuietly(e *tracked, state State, reason string) {
 	}
 	now, _ := l.d.now()
 	e.State, e.Reason = state, shortened(reason, maxReasonBytes)
-	e.At = max(cmp.Or(e.At, now.UnixMilli()), e.StoredAt) // the clocks of the gateways differ a little
+	e.At = max(cmp.Or(e.At, now.UnixMilli()), e.StoredAt) // the gateways' clocks differ slightly
 	if state != Delivered || !e.isRequest() {
 		countFinal(&l.Counts, state)
 	}
@@ -548,8 +562,8 @@ func (l *ledger) noteGap(text string) {
 	l.d.limiter.Warn("downlink: commands may be missing", "reason", text)
 }
 
-// withdrawAll withdraws the open commands from one offset to another, about which nothing can be known any more. It
-// returns false if the table has no room for that now.
+// withdrawAll withdraws the open commands in the offset range [from, to), whose outcome can no longer be
+// determined. It returns false if the table currently has no space for that.
 func (l *ledger) withdrawAll(from, to int64, reason string) bool {
 	for _, e := range l.entries {
 		if e.isOpen() && from <= e.offset && e.offset < to {
@@ -559,19 +573,20 @@ func (l *ledger) withdrawAll(from, to int64, reason string) bool {
 	return l.room > 0
 }
 
-// checkBounds moves the ledger's offset into the log. No gateway reads commands while it is outside.
+// checkBounds moves the ledger's offset back within the bounds of the log. No gateway reads commands while it
+// is out of bounds.
 func (l *ledger) checkBounds(ctx context.Context) {
 	switch start, end := l.log.StartOffset(), l.survivingEnd(ctx); {
 	case l.Next < start:
-		l.noteGap(fmt.Sprintf("retention has deleted %s before the site could deliver them", human.Plural(start-l.Next, "command")))
+		l.noteGap(fmt.Sprintf("retention deleted %s before the site could deliver them", human.Plural(start-l.Next, "command")))
 		l.Next = start
 	case l.Next > end:
-		l.withdrawAll(end, l.Next, "the site has lost it with the gateways that had it")
+		l.withdrawAll(end, l.Next, "the site lost it along with the gateways that stored it")
 		lost := l.entries[l.indexOf(end):]
 		if slices.ContainsFunc(lost, func(e *tracked) bool { return e.isActive() }) {
-			return // new commands will get their offsets, so their receipts come first
+			return // new commands will reuse these offsets, so the receipts must be written first
 		}
-		l.noteGap(fmt.Sprintf("the site has lost %s with the gateways that had them; they are not read again", human.Plural(l.Next-end, "command")))
+		l.noteGap(fmt.Sprintf("the site lost %s along with the gateways that stored them; they will not be read again", human.Plural(l.Next-end, "command")))
 		l.forget(func(e *tracked) bool { return e.offset >= end })
 		for key := range l.d.c.Table.Range(notePrefix) {
 			if offset, _ := offsetOf(key, notePrefix); offset >= end {
@@ -582,8 +597,8 @@ func (l *ledger) checkBounds(ctx context.Context) {
 	}
 }
 
-// survivingEnd returns the offset from which the booked records are certainly lost, or l.Next. The high watermark at this gateway may
-// be lower than that, and the commands in between must keep their states.
+// survivingEnd returns the offset from which registered records are definitely lost, or l.Next if none are.
+// This gateway's high watermark may be lower than that, and the commands in between must keep their states.
 func (l *ledger) survivingEnd(ctx context.Context) int64 {
 	known := min(l.log.HighWatermark(), l.Next)
 	replicated, ok := l.log.(replicatedLog)
@@ -596,7 +611,8 @@ func (l *ledger) survivingEnd(ctx context.Context) int64 {
 	return known + int64(sort.Search(int(l.Next-known), func(i int) bool { return replicated.EndsBefore(ctx, known+int64(i)+1) }))
 }
 
-// book makes the entry for a record of the commands stream. It returns false if that has to wait.
+// book creates the entry for a record in the commands stream. It returns false if the record must be retried
+// later.
 func (l *ledger) book(r *batch.Record) bool {
 	origin, ok := originOf(r)
 	if !ok {
@@ -608,10 +624,10 @@ func (l *ledger) book(r *batch.Record) bool {
 	key, text := string(r.Key), string(r.Value)
 	id, _ := header(r, record.HeaderReceipt)
 	switch {
-	case key == keySkipped, l.find(r.Offset) != nil: // a write has failed between the entry and the checkpoint
+	case key == keySkipped, l.find(r.Offset) != nil: // a write failed between the entry and the checkpoint
 	case key == keyGap:
 		l.noteGap(text)
-	case key == keyRestored && !l.withdrawAll(0, r.Offset, "the site's disk is an old image, or another site has its name; so it may have been delivered since"):
+	case key == keyRestored && !l.withdrawAll(0, r.Offset, "the site's disk was restored from an old image, or another site has the same name, so it may have been delivered since"):
 		return false
 	case key == keyRestored, key == keyUnproven:
 		if key == keyRestored {
@@ -638,7 +654,8 @@ func (l *ledger) book(r *batch.Record) bool {
 	return true
 }
 
-// bookCommand makes the entry of a command that may be delivered. It returns false if that has to wait for room.
+// bookCommand creates the entry for a deliverable command. It returns false if the command must wait for
+// space in the table.
 func (l *ledger) bookCommand(r *batch.Record, id string) bool {
 	m := record.FromRecord(commandsPartition, r, string(r.Key))
 	e := &entry{offset: r.Offset, ID: id, Topic: m.Topic, QoS: m.QoS, Retain: m.Retain, Empty: m.Retain && len(m.Payload) == 0, BytesThen: l.Bytes, State: Pending}
@@ -646,7 +663,7 @@ func (l *ledger) bookCommand(r *batch.Record, id string) bool {
 		e.Expires = m.Expires.UnixMilli()
 	}
 	if e.isRequest() {
-		e.MayBeSent, e.Retain = true, false // a ledger may fail while it carries the request out
+		e.MayBeSent, e.Retain = true, false // a ledger may fail while it is executing the request
 		l.save(l.track(e))
 		return true
 	}
@@ -666,10 +683,10 @@ func (l *ledger) bookCommand(r *batch.Record, id string) bool {
 			return false
 		}
 		state := Rejected
-		if e.isState() { // it is the topic's retained message all the same
+		if e.isState() { // it still becomes the topic's retained message
 			state = Unknown
 		}
-		l.addFinal(r.Offset, id, e.Topic, state, fmt.Sprintf("the site has no room for more pending commands; %s are on this topic", human.Count(load.pending)))
+		l.addFinal(r.Offset, id, e.Topic, state, fmt.Sprintf("the site has no space for more pending commands; %s are on this topic", human.Count(load.pending)))
 		return true
 	}
 	now, _ := l.d.now()
@@ -679,14 +696,14 @@ func (l *ledger) bookCommand(r *batch.Record, id string) bool {
 	return true
 }
 
-// addFinal adds the entry of a command that was never pending.
+// addFinal adds an entry for a command that was never pending.
 func (l *ledger) addFinal(offset int64, id, topic string, state State, reason string) {
 	if l.find(offset) == nil {
 		l.finish(l.track(&entry{offset: offset, ID: id, Topic: topic, Withdrawn: state}), state, reason)
 	}
 }
 
-// track adds an entry to the ledger's memory.
+// track adds an entry to the ledger's in-memory state.
 func (l *ledger) track(e *entry) *tracked {
 	t := &tracked{entry: *e, since: time.Now()}
 	l.entries = slices.Insert(l.entries, l.indexOf(e.offset), t)
@@ -704,13 +721,13 @@ func (l *ledger) track(e *entry) *tracked {
 	return t
 }
 
-// indexOf returns the index of the first entry with at least this offset.
+// indexOf returns the index of the first entry at or above offset.
 func (l *ledger) indexOf(offset int64) int {
 	i, _ := slices.BinarySearchFunc(l.entries, offset, func(e *tracked, offset int64) int { return cmp.Compare(e.offset, offset) })
 	return i
 }
 
-// find returns the entry with an offset, or nil.
+// find returns the entry at offset, or nil.
 func (l *ledger) find(offset int64) *tracked {
 	if i := l.indexOf(offset); i < len(l.entries) && l.entries[i].offset == offset {
 		return l.entries[i]
@@ -725,7 +742,7 @@ func (l *ledger) save(e *tracked) {
 	l.resize(e, table.SizeOf(key, l.changes[key]))
 }
 
-// resize counts an entry with a new size, as active or as history.
+// resize updates an entry's size and counts it toward either the active or the history bytes.
 func (l *ledger) resize(e *tracked, size int) {
 	count := func(n int) {
 		if e.wasActive {
@@ -740,14 +757,15 @@ func (l *ledger) resize(e *tracked, size int) {
 	count(e.size)
 }
 
-// forgetOldest keeps the history within its limit. The history tells a session that is behind which commands it has already had.
+// forgetOldest keeps the history within its size limit. The history tells a lagging session which commands it
+// has already received.
 func (l *ledger) forgetOldest() {
 	if l.historyBytes > historyBytes {
 		l.forget(func(e *tracked) bool { return !e.isActive() && l.historyBytes > historyBytes-historyBytes/32 })
 	}
 }
 
-// forget deletes the entries, oldest first, for which should returns true. They must not be pending.
+// forget deletes the entries that match the predicate, oldest first. They must not be pending.
 func (l *ledger) forget(should func(*tracked) bool) {
 	kept := l.entries[:0]
 	for _, e := range l.entries {
@@ -762,7 +780,7 @@ func (l *ledger) forget(should func(*tracked) bool) {
 	l.entries = kept
 }
 
-// startResponse begins to carry out the oldest request for the gateways, unless one is under way.
+// startResponse starts executing the oldest admin request, unless one is already running.
 func (l *ledger) startResponse(ctx context.Context) {
 	i := slices.IndexFunc(l.entries, func(e *tracked) bool { return e.isOpen() && e.isRequest() })
 	if l.responding || i < 0 {
@@ -773,12 +791,12 @@ func (l *ledger) startResponse(ctx context.Context) {
 	l.running.Go(func() {
 		m, err := fanout.Find(l.log, commandsPartition, offset)
 		if err != nil {
-			_ = retry.Sleep(ctx, checkInterval) // ends early only with the ledger
+			_ = retry.Sleep(ctx, checkInterval) // fails only if the ledger is stopping
 			l.results <- func() { l.responding = false }
 			return
 		}
 		response, err := l.d.answer(ctx, m)
-		if ctx.Err() != nil { // the next ledger calls Answer again
+		if ctx.Err() != nil { // the next ledger executes the request again
 			return
 		}
 		l.results <- func() {
@@ -795,13 +813,13 @@ func (l *ledger) startResponse(ctx context.Context) {
 	})
 }
 
-// answer calls Config.Response. m is nil if the request's record is lost.
+// answer calls Config.Response. m is nil if the request's record has been lost.
 func (d *Downlink) answer(ctx context.Context, m *record.Message) ([]byte, error) {
 	switch {
 	case m == nil:
 		return nil, errors.New("the site has lost it")
 	case d.c.Response == nil:
-		return nil, errors.New("the gateway that tracks commands takes no such requests")
+		return nil, errors.New("the gateway that tracks commands does not accept admin requests")
 	}
 	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
 	defer cancel()

@@ -5,14 +5,16 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// A device that resumes its session and subscribes again gets its backlog and the retained messages side by side. So a retained
-// "run" could follow the newer "stop" from the backlog. A gate drops such a retained message, and likewise a command
-// that its gateway has received late.
+// A device that resumes its session and subscribes again receives its backlog interleaved with the retained
+// messages. A retained "run" could therefore arrive after a newer "stop" from the backlog. The gate drops
+// such a retained message, as well as a command that reached its gateway late.
 
-// maxNewestTopics limits newestMessages. A device has a few topics; only an observer gets to this.
+// maxNewestTopics is the maximum number of topics in newestMessages. A device uses only a few; only an
+// observer reaches the limit.
 const maxNewestTopics = 256
 
-// newestMessages has the place of the last message that a connection has got on each topic. The zero value is empty.
+// newestMessages tracks the position of the last message that a connection received on each topic. The zero
+// value is empty.
 type newestMessages struct {
 	byTopic map[string]place
 }
@@ -21,7 +23,7 @@ type newestMessages struct {
 type place struct {
 	partition metadata.PartitionID // zero for a message without a record
 	offset    int64
-	barrier   record.Barrier // of a command
+	barrier   record.Barrier // set only for a command
 }
 
 func (n *newestMessages) note(m *record.Message) {
@@ -40,8 +42,8 @@ func (n *newestMessages) note(m *record.Message) {
 	n.byTopic[m.Topic] = p
 }
 
-// supersedes reports whether the connection has got a message that is newer than m. Two local messages are left to
-// MQTT's rules.
+// supersedes reports whether the connection has received a message that is newer than m. The order of two
+// local messages is left to MQTT's rules.
 func (n *newestMessages) supersedes(m *record.Message) bool {
 	got, ok := n.byTopic[m.Topic]
 	switch {
@@ -57,7 +59,8 @@ func (n *newestMessages) supersedes(m *record.Message) bool {
 	return ok && barrier <= got.offset
 }
 
-// isLocalBefore reports whether the connection's last message on a command's topic is an older local one.
+// isLocalBefore reports whether the connection's last message on a command's topic is a local message older
+// than the command.
 func (n *newestMessages) isLocalBefore(command *record.Message) bool {
 	got := n.byTopic[command.Topic]
 	barrier, ok := command.Command.After.In(got.partition)

@@ -11,31 +11,33 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Receipt is a delivery receipt: the value of a record of metadata.ReceiptsStream, as JSON. A command that the site accepts gets
-// one with the state Pending, and each command gets one with a final state. Fields are added, never renamed.
+// Receipt is a delivery receipt, which is stored as the JSON value of a record in [metadata.ReceiptsStream].
+// A command gets a [Pending] receipt if the site accepts it, and always gets a receipt with its final state.
+// Fields may be added but are never renamed.
 type Receipt struct {
-	ID       string          `json:"id"` // the command's header cistern.receipt
+	ID       string          `json:"id"` // the command's cistern.receipt header
 	Site     string          `json:"site"`
 	Topic    string          `json:"topic"`
 	State    State           `json:"state"`
-	Client   string          `json:"client,omitempty"` // the client id of the device that the state comes from; "" if it comes from the site
-	User     string          `json:"user,omitempty"`   // the device's user; "" unless a password or a certificate has proven it
+	Client   string          `json:"client,omitempty"` // client ID of the device that determined the state; "" if the site did
+	User     string          `json:"user,omitempty"`   // the device's user; "" unless authenticated by password or certificate
 	Reason   string          `json:"reason,omitempty"`
 	Response json.RawMessage `json:"answer,omitempty"` // see Config.Response
 	Time     time.Time       `json:"time"`
-	Offset   int64           `json:"offset"` // of the command in metadata.CommandsStream
+	Offset   int64           `json:"offset"` // the command's offset in metadata.CommandsStream
 }
 
-// ReceiptKey returns the key of the receipts of a command.
+// ReceiptKey returns the record key for a command's receipts.
 func ReceiptKey(site, id string) string { return metadata.ReceiptsStream + "/" + site + "/" + id }
 
-// needsReceipt reports whether the sender wants a receipt for the command's state, and that is not written yet.
+// needsReceipt reports whether the sender wants a receipt for the command's current state and it has not been
+// written yet.
 func (e *entry) needsReceipt() bool {
 	silent := e.State == Pending && e.StoredAt == 0
 	return e.ID != "" && e.Reported != e.State && !silent
 }
 
-// dueReceipts returns the receipts that are not written yet.
+// dueReceipts returns the receipts that have not been written yet.
 func (e *entry) dueReceipts(site string) (due []Receipt) {
 	r := Receipt{ID: e.ID, Site: site, Topic: quoted(e.Topic), Offset: e.offset}
 	if e.StoredAt != 0 && e.Reported == "" {
@@ -50,7 +52,8 @@ func (e *entry) dueReceipts(site string) (due []Receipt) {
 	return due
 }
 
-// startReceipts begins to write the receipts that are due, unless some are being written. All entries must be in the table.
+// startReceipts starts writing the receipts that are due, unless a write is already in progress. All entries
+// must already be in the table.
 func (l *ledger) startReceipts(ctx context.Context) {
 	if l.reporting {
 		return
@@ -83,7 +86,7 @@ func (l *ledger) startReceipts(ctx context.Context) {
 	})
 }
 
-// noteReported stores up to which state the receipts of commands are written.
+// noteReported records, for each command, the last state whose receipt has been written.
 func (l *ledger) noteReported(reported map[*tracked]State) {
 	l.reporting = false
 	for e, state := range reported {
@@ -95,7 +98,8 @@ func (l *ledger) noteReported(reported map[*tracked]State) {
 	}
 }
 
-// appendReceipts returns when all receipts are committed. After an error some may be stored.
+// appendReceipts appends receipts and waits until all of them are committed. After an error, some may have
+// been stored.
 func (d *Downlink) appendReceipts(ctx context.Context, receipts []Receipt) error {
 	done := make(completion, len(receipts))
 	for _, x := range receipts {
@@ -126,7 +130,7 @@ func (d *Downlink) appendReceipts(ctx context.Context, receipts []Receipt) error
 	return nil
 }
 
-// completion gets the result of each receipt. It implements ingest.Completion.
+// completion receives the result of each receipt's append. It implements ingest.Completion.
 type completion chan error
 
 func (c completion) Complete(_ uint64, _ int64, err error) bool {

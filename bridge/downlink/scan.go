@@ -8,11 +8,13 @@ import (
 	"cistern/segstore/batch"
 )
 
-// stepBytes is the size of a batch of commands, and of one read. A single record may be larger.
+// stepBytes is the size limit for a batch of commands and for a single read. An individual record may exceed
+// it.
 const stepBytes = 64 << 10
 
-// scan reads once from a log, and calls f for the records from an offset on. It returns the offset at which to go on: that of the
-// record for which f has returned false, if any. Records that are deleted or lost for good are skipped.
+// scan performs one read from a log and calls f for each record at or above from. It returns the offset to
+// continue at, which is that of the current record if f returns false. Records that have been deleted or
+// permanently lost are skipped.
 func scan(log fanout.Log, from int64, f func(*batch.Record) bool) (next int64, err error) {
 	if from >= log.HighWatermark() {
 		return from, nil

@@ -13,22 +13,22 @@ import (
 	"cistern/bridge/status"
 )
 
-// TableName and TableBytes are the name and the size of Config.Table.
+// TableName and TableBytes are the name and size limit of Config.Table.
 const (
 	TableName  = "downlink"
 	TableBytes = 8 << 20
 )
 
-// State is the state of a command. All but Pending are final.
+// State is the state of a command. Every state except [Pending] is final.
 type State string
 
-// The states.
+// The states of a command.
 const (
-	Pending   State = "pending"   // the site has it on disk, and its addressee has not acknowledged it yet
-	Delivered State = "delivered" // the addressee has acknowledged it, or the site has carried it out
-	Expired   State = "expired"   // it was never sent to the addressee, and its time is over
-	Rejected  State = "rejected"  // the site will never send it, or the addressee has responded with an error
-	Unknown   State = "unknown"   // the addressee may have got it, and the site will not send it again
+	Pending   State = "pending"   // stored on disk, but not yet acknowledged by the addressee
+	Delivered State = "delivered" // acknowledged by the addressee, or executed by the site
+	Expired   State = "expired"   // expired without ever being sent to the addressee
+	Rejected  State = "rejected"  // the site will never send it, or the addressee responded with an error
+	Unknown   State = "unknown"   // the addressee may have received it, and the site will not send it again
 )
 
 // IsFinal reports whether s is one of the final states.
@@ -36,12 +36,13 @@ func (s State) IsFinal() bool {
 	return slices.Contains([]State{Delivered, Expired, Rejected, Unknown}, s)
 }
 
-// Keys of the table. An offset is that of the command in its stream, in hex digits that sort.
+// Table keys. An offset is the command's offset in its stream, in fixed-width hex so that keys sort in offset
+// order.
 const (
 	checkpointKey = "checkpoint"
 	entryPrefix   = "c/" // offset
 	notePrefix    = "n/" // offset/name
-	legacyPrefix  = "w/" // offset; earlier versions wrote the ID and Topic of an entry there
+	legacyPrefix  = "w/" // offset; earlier versions stored an entry's ID and Topic here
 	offsetDigits  = 12
 )
 
@@ -61,20 +62,21 @@ func offsetOf(key, prefix string) (offset int64, ok bool) {
 	return offset, err == nil
 }
 
-// encode returns the msgpack of a value of the table.
+// encode encodes a table value as msgpack.
 func encode(v any) []byte {
-	b, _ := msgpack.Marshal(v) // the types have only strings and numbers
+	b, _ := msgpack.Marshal(v) // cannot fail: the types contain only strings and numbers
 	return b
 }
 
-// checkpoint is the state of the ledger, apart from the entries. It is the last change of each write. The field names are stored.
+// checkpoint is the ledger's state apart from the entries. It is the last change in every write. The encoded
+// field names are part of the on-disk format.
 type checkpoint struct {
-	Step     uint64           // counts the writes
-	Next     int64            `msgpack:"Orders"` // the records of the commands stream below this offset have their entries
-	Bytes    int64            // the size of these records
+	Step     uint64           // number of writes so far
+	Next     int64            `msgpack:"Orders"` // all records in the commands stream below this offset have been registered
+	Bytes    int64            // total size of those records
 	Unpinned int64            // retention may delete the records below this offset
-	Stale    int64            // retained commands below this offset are from an old image of the disk, and are not served
-	Last     map[int32]Origin // by partition upstream, since retention deletes the records that had them
+	Stale    int64            // retained commands below this offset come from a restored disk image and are not served
+	Last     map[int32]Origin // by upstream partition; kept here because retention deletes the records that carry them
 	Counts   status.Counts
 
 	LastRejection *status.Event `msgpack:"LastRefusal"`
@@ -97,41 +99,44 @@ func (d *Downlink) checkpoint() (checkpoint, error) {
 	return c, nil
 }
 
-// entry is a command in the table. Times are in ms since 1970, by Downlink.now.
+// entry is a command's row in the table. Times are Unix milliseconds according to Downlink.now.
 type entry struct {
 	ID        string `msgpack:"i,omitempty"` // for receipts; "" if the sender wants none
 	Topic     string `msgpack:"t"`
-	Device    string `msgpack:"d,omitempty"`  // see message.Command
-	After     string `msgpack:"b,omitempty"`  // its message.Barrier
-	QoS       byte   `msgpack:"q,omitempty"`  // of the command; the subscription may lower it
-	Retain    bool   `msgpack:"r,omitempty"`  // a later subscriber may get it too
-	Expires   int64  `msgpack:"e,omitempty"`  // 0: never
-	StoredAt  int64  `msgpack:"s,omitempty"`  // 0 if it has never been pending for a device
-	BytesThen int64  `msgpack:"bt,omitempty"` // checkpoint.Bytes before its record
+	Device    string `msgpack:"d,omitempty"`  // see record.Command
+	After     string `msgpack:"b,omitempty"`  // the command's record.Barrier
+	QoS       byte   `msgpack:"q,omitempty"`  // the subscription may downgrade it
+	Retain    bool   `msgpack:"r,omitempty"`  // later subscribers may receive it too
+	Expires   int64  `msgpack:"e,omitempty"`  // 0 if it never expires
+	StoredAt  int64  `msgpack:"s,omitempty"`  // 0 if it was never pending for a device
+	BytesThen int64  `msgpack:"bt,omitempty"` // checkpoint.Bytes just before its record
 
 	State    State    `msgpack:"st"`
 	At       int64    `msgpack:"a,omitempty"` // when it reached its final state
 	Reason   string   `msgpack:"re,omitempty"`
-	By       receiver `msgpack:"by,omitempty"` // the client that its final state is about, if any
+	By       receiver `msgpack:"by,omitempty"` // the client that determined the final state, if any
 	Response []byte   `msgpack:"an,omitempty"` // see Config.Response
 
-	// Withdrawn is set when no one may get the command any more. It is the final state if no one has got it.
+	// Withdrawn is set once the command may no longer be sent to anyone. It becomes the final state if no one
+	// has received the command.
 	Withdrawn State `msgpack:"w,omitempty"`
-	// Successor is the position of the first local message on its topic that is newer, as a message.Barrier: see successor.go.
+	// Successor is the position of the first newer local message on the command's topic, encoded as a
+	// [record.Barrier]; see successor.go.
 	Successor string `msgpack:"su,omitempty"`
-	// Replaced is set when a local retained message has replaced a retained command, and Empty if it only deletes such a message.
+	// Replaced is set when a local retained message has replaced a retained command. Empty is set if the
+	// command only deletes a retained message.
 	Replaced bool `msgpack:"rl,omitempty"`
 	Empty    bool `msgpack:"em,omitempty"`
-	// MayBeSent is set when a connection has ended without acknowledging the command.
+	// MayBeSent is set when a connection closes without acknowledging the command.
 	MayBeSent bool `msgpack:"m,omitempty"`
-	// Reported is the last state whose receipt is in the receipts stream.
+	// Reported is the last state whose receipt has been written to the receipts stream.
 	Reported State `msgpack:"rp,omitempty"`
 
 	offset  int64
 	barrier record.Barrier
 }
 
-// decodeEntry returns nil if value is empty or damaged.
+// decodeEntry decodes an entry. It returns nil if value is empty or corrupt.
 func decodeEntry(offset int64, value []byte) *entry {
 	e := &entry{offset: offset}
 	if len(value) == 0 || msgpack.Unmarshal(value, e) != nil {
@@ -140,7 +145,7 @@ func decodeEntry(offset int64, value []byte) *entry {
 	return e
 }
 
-// entry returns a command's entry as this gateway's table has it now, or nil.
+// entry returns a command's current entry from this gateway's copy of the table, or nil.
 func (d *Downlink) entry(offset int64) *entry {
 	value, _ := d.c.Table.Get(entryKey(offset))
 	return decodeEntry(offset, value)
@@ -151,11 +156,12 @@ func (e *entry) isOpen() bool { return e.State == Pending && e.Withdrawn == "" }
 
 func (e *entry) isDeliveredTo(r receiver) bool { return e.State == Delivered && e.By.is(r) }
 
-// isState is message.Message.IsState. Such a command is sent without a claim, since a subscriber must get retained messages even
-// if the site has no majority. So the site can never promise that it was not delivered.
+// isState is the equivalent of [record.Message.IsState]. Such a command is sent without a claim, because
+// subscribers must receive retained messages even when the site has no majority. The site can therefore never
+// guarantee that it was not delivered.
 func (e *entry) isState() bool { return e.Retain && e.Expires == 0 }
 
-// isRequest reports whether the command is for the gateways: see Config.Response.
+// isRequest reports whether the command is an admin request for the gateways; see Config.Response.
 func (e *entry) isRequest() bool { return strings.HasPrefix(e.Topic, RequestPrefix) }
 
 func (e *entry) pendingCommand() *mqtt.PendingCommand {
@@ -166,40 +172,42 @@ func (e *entry) pendingCommand() *mqtt.PendingCommand {
 type receiver struct {
 	Client string `msgpack:"c,omitempty"`
 	User   string `msgpack:"u,omitempty"` // see mqtt.CommandSubscriber
-	Group  string `msgpack:"g,omitempty"` // the shared subscription, if it got the command through one
+	Group  string `msgpack:"g,omitempty"` // the shared subscription that the command was delivered through, if any
 }
 
 // IsZero lets msgpack omit an empty receiver.
 func (r receiver) IsZero() bool { return r == receiver{} }
 
-// is reports whether two receivers are one client, or members of one shared subscription.
+// is reports whether two receivers are the same client or members of the same shared subscription.
 func (r receiver) is(other receiver) bool {
 	sameClient := r.Client != "" && r.Client == other.Client && r.User == other.User
 	return sameClient || r.Group != "" && r.Group == other.Group
 }
 
-// note is what a gateway tells the ledger about a command. The ledger deletes it when it has become part of the entry.
+// note is a gateway's report to the ledger about a command. The ledger deletes it after merging it into the
+// entry.
 type note struct {
 	Kind   noteKind `msgpack:"k"`
 	By     receiver `msgpack:"by,omitempty"`
 	State  State    `msgpack:"s,omitempty"` // for entry.Withdrawn
 	Reason string   `msgpack:"r,omitempty"`
-	At     int64    `msgpack:"a,omitempty"` // in ms since 1970
+	At     int64    `msgpack:"a,omitempty"` // Unix milliseconds
 }
 
 type noteKind byte
 
-// The kinds of notes. The first six are the steps of one claim, and replace each other.
+// The kinds of notice. The first six are stages of a single claim and overwrite each other.
 const (
-	noteClaimed      noteKind = iota + 1 // the gateway may have sent the command, and waits for the acknowledgment
-	noteAcknowledged                     // by PUBACK or PUBREC
-	noteDeclined                         // by a reason code, or by the client's Maximum Packet Size
+	noteClaimed      noteKind = iota + 1 // the gateway may have sent the command and is waiting for the acknowledgment
+	noteAcknowledged                     // acknowledged with PUBACK or PUBREC
+	noteDeclined                         // declined with a reason code, or larger than the client's Maximum Packet Size
 	noteSentAtQoS0                       // there will be no acknowledgment
-	noteUnproven                         // it was acknowledged by a client whose id another user has too
-	noteAbandoned                        // it was sent, and the connection has ended without an acknowledgment
-	noteAwaited                          // a connected addressee has not got to the command yet
-	noteWithdrawn                        // an addressee will never get the command, so the ledger has to withdraw it
+	noteUnproven                         // acknowledged by a client whose ID is also used by another user
+	noteAbandoned                        // sent, but the connection closed without an acknowledgment
+	noteAwaited                          // a connected addressee has not reached the command yet
+	noteWithdrawn                        // an addressee will never receive the command, so the ledger must withdraw it
 )
 
-// withdrawnName is the name of every note of the kind noteWithdrawn, so that a gateway can look it up.
+// withdrawnName is the name of every noteWithdrawn notice. It is fixed so that any gateway can look the
+// notice up.
 const withdrawnName = "withdrawn"

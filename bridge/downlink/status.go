@@ -7,7 +7,7 @@ import (
 	"cistern/bridge/status"
 )
 
-// countFinal adds a command with a final state to c.
+// countFinal increments the counter in c for a final state.
 func countFinal(c *status.Counts, final State) {
 	switch final {
 	case Delivered:
@@ -46,21 +46,21 @@ func (d *Downlink) Status() *status.Downlink {
 	return s
 }
 
-// noteTimeWanted is called when a command has to wait for the time.
+// noteTimeWanted records that a command is waiting for the time to become known.
 func (d *Downlink) noteTimeWanted() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.timeWantedAt = time.Now()
 }
 
-// The writes that can stall, as Status.Stalled names them.
+// The writes that can stall, as reported in [status.Downlink.Stalled].
 const (
 	stalledNotes    = "this gateway can't record deliveries"
 	stalledLedger   = "the states of commands can't be stored"
 	stalledReceipts = "delivery receipts can't be stored"
 )
 
-// stalls has the writes that have begun, and not succeeded yet.
+// stalls tracks the writes that have started but not yet succeeded.
 type stalls struct {
 	mu  sync.Mutex
 	all map[string]stalledWrite
@@ -68,10 +68,10 @@ type stalls struct {
 
 type stalledWrite struct {
 	since time.Time
-	err   error // of the last attempt, or nil
+	err   error // error from the last attempt, or nil
 }
 
-// set notes that a write begins, or has failed with err.
+// set records that a write has started or, if err is not nil, that it has failed.
 func (s *stalls) set(what string, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -91,7 +91,7 @@ func (s *stalls) clear(what string) {
 	delete(s.all, what)
 }
 
-// longest describes the write that has been waiting longest, unless that is a matter of moments.
+// longest describes the write that has been stalled the longest. It ignores stalls of a second or less.
 func (s *stalls) longest() (text string, seconds float64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

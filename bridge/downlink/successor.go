@@ -9,23 +9,25 @@ import (
 	"cistern/segstore/batch"
 )
 
-// The store keeps a pending command when the disk fills up, but not the local messages that follow it. A device would then get
-// "run" without the "stop" that came later. So the ledger reads the partitions of pending commands, and notes the first newer
-// message on the topic of each: its successor. A gate doesn't deliver a command whose successor is deleted.
+// When the disk fills up, the store retains a pending command but not the local messages that follow it. A
+// device could then receive "run" without the later "stop". To prevent this, the ledger scans the partitions
+// in the barriers of pending commands and records each command's successor, which is the first newer message
+// on its topic. A gate does not deliver a command whose successor has been deleted.
 //
 // The same search finds the local retained message that replaces a retained command.
 
 const (
-	// searchInterval is the pause between two searches. A command that is delivered at once costs none.
+	// searchInterval is the delay between searches. A command that is delivered promptly never causes a
+	// search.
 	searchInterval = time.Second
-	// maxSearchBack limits the records of a partition that a search reads. Otherwise a new ledger would read again all records since
-	// the oldest pending command.
+	// maxSearchBack is the maximum number of records that a search reads from a partition. Without it, a new
+	// ledger would reread every record since the oldest pending command.
 	maxSearchBack = 100_000
 )
 
-// search looks for the successors of some commands.
+// search looks for the successors of a set of commands.
 type search struct {
-	from    map[metadata.PartitionID]int64 // and after the search, where the next one begins
+	from    map[metadata.PartitionID]int64 // where to start; afterward, where the next search starts
 	byTopic map[string][]searched
 	found   map[*tracked]record.Position
 
@@ -33,13 +35,14 @@ type search struct {
 	replaced []*tracked
 }
 
-// searched is a command that the search is for. The search must not use its entry, which the ledger changes meanwhile.
+// searched is a command included in a search. The search must not access its entry, which the ledger modifies
+// concurrently.
 type searched struct {
 	entry   *tracked
 	barrier record.Barrier
 }
 
-// startSearch begins a search, unless one is under way or no command needs it.
+// startSearch starts a search, unless one is already running or no command needs it.
 func (l *ledger) startSearch(ctx context.Context) {
 	if l.searching {
 		return
@@ -52,7 +55,7 @@ func (l *ledger) startSearch(ctx context.Context) {
 		}
 		if rest := searchInterval - min(time.Since(l.searchedAt), time.Since(e.since)); rest > 0 {
 			l.wakeAfter(rest)
-			break // the later entries are younger
+			break // the remaining entries are newer
 		}
 		s.add(e, l.searchedTo)
 	}
@@ -88,7 +91,7 @@ func (e *entry) needsSearch() bool {
 	return e.isOpen() && e.After != "" && unresolved
 }
 
-// add adds a command to the search. searchedTo has the offsets at which the previous search has ended.
+// add adds a command to the search. searchedTo holds the offsets where the previous search stopped.
 func (s *search) add(e *tracked, searchedTo map[metadata.PartitionID]int64) {
 	isNew := e.barrier == nil
 	if isNew {
@@ -110,7 +113,7 @@ func (s *search) add(e *tracked, searchedTo map[metadata.PartitionID]int64) {
 	}
 }
 
-// read searches one partition up to its end. After an error, the next search continues there.
+// read searches one partition to its end. After an error, the next search resumes where this one stopped.
 func (s *search) read(ctx context.Context, d *Downlink, p metadata.PartitionID) {
 	log, err := d.c.Logs(p)
 	if err != nil {
@@ -126,7 +129,8 @@ func (s *search) read(ctx context.Context, d *Downlink, p metadata.PartitionID) 
 	}
 }
 
-// visit makes a record the successor of the commands on its topic that precede it. Sessions don't keep messages at QoS 0 anyway.
+// visit makes a record the successor of the commands that precede it on its topic. QoS 0 messages are
+// ignored, since sessions do not keep them anyway.
 func (s *search) visit(p metadata.PartitionID, r *batch.Record) {
 	topic := record.UnsafeString(record.TopicBytes(r))
 	if c, ok := s.retained[topic]; ok && c.isReplacedBy(p, r) {

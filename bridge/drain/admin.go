@@ -11,16 +11,18 @@ import (
 type Order uint8
 
 const (
-	// OrderStrict sends a partition's records in the order of their offsets.
+	// OrderStrict sends a partition's records in offset order.
 	OrderStrict Order = iota
-	// OrderLiveFirst sends new records at once, and the backlog of an outage beside them. Each of the two
-	// flows is in order.
+	// OrderLiveFirst sends new records immediately, and the backlog from an outage concurrently. Records are
+	// ordered within each flow, but not between the two.
 	OrderLiveFirst
 )
 
-// Pause pauses the drain of a partition, or resumes it if paused is false. The state is stored with the cursor, so
-// it is still valid after a restart, and for the next gateway that drains the partition. If it can't be stored,
-// Pause returns an error and changes nothing.
+// Pause pauses draining of a partition, or resumes it if paused is false. The flag is stored with the cursor,
+// so it survives a restart and applies to the next gateway that drains the partition.
+//
+// Pause changes nothing if it fails. It returns an error if this drainer does not have the partition,
+// ctx.Err() if ctx is canceled before the flows have stopped, or a wrapped error from State.PutSync.
 func (d *Drainer) Pause(ctx context.Context, p metadata.PartitionID, paused bool) error {
 	part, err := d.find(p)
 	if err != nil {
@@ -33,7 +35,7 @@ func (d *Drainer) Pause(ctx context.Context, p metadata.PartitionID, paused bool
 			return func() { part.paused = was }
 		})
 		if err == nil {
-			part.logger.Info("drain paused or resumed by hand", "paused", paused)
+			part.logger.Info("drain paused or resumed by an operator", "paused", paused)
 		}
 		return err
 	})
@@ -52,11 +54,12 @@ func (d *Drainer) find(p metadata.PartitionID) (*partition, error) {
 // Skipped is the result of Skip.
 type Skipped struct {
 	First   int64 `json:"first_offset"`
-	Next    int64 `json:"next_offset"` // behind the last
+	Next    int64 `json:"next_offset"` // offset after the last skipped record
 	Records int64 `json:"records"`
 }
 
-// Undrained returns the ranges of a partition's records below offset to that are still to be sent, in order.
+// Undrained returns the ranges of a partition's records below offset to that have yet to be sent, in offset
+// order. It fails only if this drainer does not have the partition.
 func (d *Drainer) Undrained(p metadata.PartitionID, to int64) ([]Range, error) {
 	part, err := d.find(p)
 	if err != nil {
@@ -66,8 +69,8 @@ func (d *Drainer) Undrained(p metadata.PartitionID, to int64) ([]Range, error) {
 	return unsent, nil
 }
 
-// undrained implements Undrained. inDoubt reports whether the centre may already have the first records of a
-// range.
+// undrained implements [Drainer.Undrained]. inDoubt reports whether the upstream may already have the first
+// records of any range.
 func (p *partition) undrained(to int64) (unsent []Range, inDoubt bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -80,8 +83,10 @@ func (p *partition) undrained(to int64) (unsent []Range, inDoubt bool) {
 	return unsent, inDoubt
 }
 
-// Move is Skip for records that reach the centre another way, such as an export. unsent are the ranges that the
-// drain has not sent. inDoubt reports whether the centre may already have the first records of one.
+// Move is like [Drainer.Skip], but for records that reach the upstream by other means, such as an export. It
+// returns the ranges that the drain had not sent, and whether the upstream may already have the first records
+// of any of them. In addition to the errors of Skip, it returns an error if it could not skip all the way to
+// offset to.
 func (d *Drainer) Move(ctx context.Context, p metadata.PartitionID, to int64, reason string) (unsent []Range, inDoubt bool, err error) {
 	s, err := d.skip(ctx, p, to, reason, false, func(part *partition) { unsent, inDoubt = part.undrained(to) })
 	if err == nil && s.Next < to {
@@ -90,14 +95,17 @@ func (d *Drainer) Move(ctx context.Context, p metadata.PartitionID, to int64, re
 	return unsent, inDoubt, err
 }
 
-// Skip gives up a partition's committed records below offset to. They are not sent, and count as skipped.
-// Records in flight may still arrive. With try, Skip only returns the result and changes nothing. It returns an
-// error if the new cursor can't be stored.
+// Skip discards a partition's committed records below offset to. They are counted as skipped and never sent,
+// although records that are already in flight may still arrive. If dryRun is true, Skip only computes the
+// result and changes nothing.
+//
+// It returns an error if this drainer does not have the partition or to is negative, ctx.Err() if ctx is
+// canceled before the flows have stopped, or a wrapped error from State.PutSync.
 func (d *Drainer) Skip(ctx context.Context, p metadata.PartitionID, to int64, reason string, try bool) (Skipped, error) {
 	return d.skip(ctx, p, to, reason, try, func(*partition) {})
 }
 
-// skip implements Skip and Move. It calls before when all flows have stopped.
+// skip implements Skip and Move. It calls before once all flows have stopped.
 func (d *Drainer) skip(ctx context.Context, p metadata.PartitionID, to int64, reason string, try bool, before func(*partition)) (Skipped, error) {
 	part, err := d.find(p)
 	if err != nil {
@@ -119,12 +127,12 @@ func (d *Drainer) skip(ctx context.Context, p metadata.PartitionID, to int64, re
 		return err
 	})
 	if err == nil && s.Records > 0 {
-		part.logger.Error("records skipped by hand: they are not drained", "first", s.First, "last", s.Next-1, "records", s.Records, "why", reason)
+		part.logger.Error("records skipped by an operator: they will not be drained", "first", s.First, "last", s.Next-1, "records", s.Records, "reason", reason)
 	}
 	return s, err
 }
 
-// previewSkip returns the result of skipping to an offset. The caller holds p.mu.
+// previewSkip returns what skipping to offset to would do. The caller holds p.mu.
 func (p *partition) previewSkip(to int64) Skipped {
 	s := Skipped{First: p.lowest(), Next: max(to, p.lowest())}
 	for _, f := range append(p.older[:len(p.older):len(p.older)], p.live) {
@@ -133,9 +141,9 @@ func (p *partition) previewSkip(to int64) Skipped {
 	return s
 }
 
-// skip gives up all records below an offset. No flow may run. It removes the ranges below the offset, and sets
-// Cursor.Skip of the flow that contains it. That flow's position moves in the next attempt, after the sink has
-// looked up which records have arrived.
+// skip discards all records below offset to. The flows must be stopped. It removes the ranges that end at or
+// before that offset, and sets Cursor.Skip on the flow that contains it. That flow's position does not move
+// until its next attempt has looked up which records have arrived.
 func (p *partition) skip(to int64) (s Skipped, err error) {
 	var containing *flow
 	err = p.put(func() (undo func()) {
@@ -179,8 +187,8 @@ func (p *partition) skip(to int64) (s Skipped, err error) {
 	return s, nil
 }
 
-// finishSkip moves the cursor behind the skipped records, after the sink has looked the position up. It subtracts
-// records that have arrived from the skipped ones.
+// finishSkip advances the cursor past the skipped records once the lookup has established the position.
+// Records that turn out to have arrived are subtracted from the skipped count.
 func (f *flow) finishSkip() error {
 	skip := f.cursor.Skip
 	sent := min(f.cursor.Position, skip) - min(f.skipFrom, skip)

@@ -8,8 +8,9 @@ import (
 	"cistern/gossip/base/invariant"
 )
 
-// TestAssertions: without its fork, a leader with a short log makes the next one send records again. Both assertions fail. The
-// other tests show that they hold after losses, skips and unclean elections: a violation is a panic there.
+// TestAssertions removes the fork from a checkpoint, so that a leader with a short log causes the next leader
+// to resend records, and checks that both assertions fire. The other tests, in which a violation panics, show
+// that the assertions hold after data loss, skips and unclean elections.
 func TestAssertions(t *testing.T) {
 	for _, isLazy := range []bool{false, true} {
 		var failed []invariant.Rule
@@ -21,7 +22,7 @@ func TestAssertions(t *testing.T) {
 			first := b.state.Get(StateKey(testPartition))
 			b.drainAll()
 			b.stop()
-			if isLazy { // only the centre knows how far the drain has come
+			if isLazy { // only the upstream knows how far the drain got
 				b.state.Put(StateKey(testPartition), first)
 				sink.at = 60
 			}
@@ -36,7 +37,7 @@ func TestAssertions(t *testing.T) {
 		})
 		restore()
 		if want := []invariant.Rule{invariant.Cursor, invariant.OneProducer}; !slices.Equal(failed, want) {
-			t.Errorf("lazy cursor: %v: the assertions %v have failed, want %v", isLazy, failed, want)
+			t.Errorf("lazy cursor: %v: assertions %v failed, want %v", isLazy, failed, want)
 		}
 	}
 }

@@ -7,41 +7,43 @@ import (
 	"cistern/bridge/status"
 )
 
-// A backlog is a sawtooth: it rises while a batch lingers or is in flight, and drops with the acknowledgment. On a slow
-// link one tooth takes minutes. So only the lows show whether the drain keeps up. A partition is falling behind if the lowest
-// backlog has risen from each span of time to the next, trendSpans times in a row. A burst or an outage is a single
-// rise.
+// The backlog follows a sawtooth pattern: it rises while a batch lingers or is in flight, and drops when the
+// batch is acknowledged. On a slow link a single tooth can take minutes, so only the low points show whether
+// the drain is keeping up. A partition is falling behind if its minimum backlog has risen from one time span
+// to the next trendSpans times in a row. A burst or an outage causes only a single rise.
 
 const trendSpans = 5
 
-// trendScales are the lengths of a span. The shortest reports an overload in 25 to 60 s. The others find growth that
-// is smaller than the noise, and recurring bursts that are never worked off: these need a span as long as their period.
+// trendScales are the span lengths that are tracked. The shortest detects an overload within 25 to 60
+// seconds. The longer ones detect growth that is smaller than the noise, and recurring bursts that are never
+// fully drained, which need a span as long as their period.
 var trendScales = [...]time.Duration{5 * time.Second, 10 * time.Second, 20 * time.Second, time.Minute, 10 * time.Minute}
 
-// The records in flight grow with the rate of arrivals, which is no fault. So a backlog is measured in seconds of arrivals.
+// The number of records in flight naturally grows with the arrival rate, so these backlog thresholds are
+// expressed in seconds' worth of arrivals.
 const (
-	minFirstRise = 2 * time.Second // after the first rise
-	minLastRise  = 5 * time.Second // after the last one
+	minFirstRise = 2 * time.Second // minimum backlog after the first rise
+	minLastRise  = 5 * time.Second // minimum backlog after the last rise
 )
 
 // activity is what a flow spends its time on.
 type activity uint8
 
 const (
-	idle        activity = iota // no record is due
-	awaitingAck                 // or memory, which acknowledgments release
-	paced                       // the limiter holds the next batch back
+	idle        activity = iota // there is nothing to send
+	awaitingAck                 // or waiting for memory, which acknowledgments release
+	paced                       // the limiter is holding back the next batch
 	preparing                   // reading, merging and compressing records, or saving the cursor
-	retrying                    // between two attempts, or opening a sender
+	retrying                    // between attempts, or opening a sender
 	activities
 )
 
-// totals are the counters of a partition's flows at one moment.
+// totals is a snapshot of the counters of a partition's flows.
 type totals struct {
 	at             time.Time // monotonic
 	acked, arrived int64     // records
 	spent          [activities]time.Duration
-	recordSeconds  float64 // the integral of the number of records in flight
+	recordSeconds  float64 // records in flight, integrated over time
 }
 
 // low is a low point of the backlog.
@@ -50,14 +52,14 @@ type low struct {
 	backlog int64
 }
 
-// trend has the lows of the latest spans of one scale.
+// trend holds the low points of the most recent spans at one scale.
 type trend struct {
-	lows    []low     // oldest first, at most trendSpans+1; the last span is still running
-	begun   time.Time // of the running span
+	lows    []low     // oldest first, at most trendSpans+1; the last belongs to the current span
+	begun   time.Time // start of the current span
 	growing bool
 }
 
-// add adds a low. A span ends only with the first low after it, so none is empty.
+// add records a low point. A span does not end until the next low point arrives, so no span is empty.
 func (t *trend) add(l low, span time.Duration) {
 	switch n := len(t.lows); {
 	case n == 0 || l.at.Sub(t.begun) >= span:
@@ -68,7 +70,8 @@ func (t *trend) add(l low, span time.Duration) {
 	t.growing = t.hasRisen() || t.growing && t.staysHigh()
 }
 
-// hasRisen reports whether each low is higher than the one before, and more than records in flight explain.
+// hasRisen reports whether each low point is higher than the previous one, and the backlog is larger than
+// records in flight can account for.
 func (t *trend) hasRisen() bool {
 	if len(t.lows) <= trendSpans {
 		return false
@@ -83,13 +86,14 @@ func (t *trend) hasRisen() bool {
 	return float64(first.backlog) >= perSecond*minFirstRise.Seconds() && float64(last.backlog) >= perSecond*minLastRise.Seconds()
 }
 
-// staysHigh reports whether the backlog is above its low of two spans ago. So one span without growth ends no warning.
+// staysHigh reports whether the backlog is above its low point of two spans ago, so that a single span
+// without growth does not clear the warning.
 func (t *trend) staysHigh() bool { return t.lows[trendSpans].backlog > t.lows[trendSpans-2].backlog }
 
-// between returns the means between two moments.
+// between returns the average rates and time fractions between two snapshots.
 func between(from, to *totals) *status.Behind {
 	seconds := to.at.Sub(from.at).Seconds()
-	var all time.Duration // more than that if several flows run
+	var all time.Duration // exceeds the elapsed time if several flows are running
 	for a := range activities {
 		all += to.spent[a] - from.spent[a]
 	}
@@ -105,18 +109,18 @@ func between(from, to *totals) *status.Behind {
 	}
 }
 
-// growth finds out whether the backlog of a partition keeps growing.
+// growth detects whether a partition's backlog keeps growing.
 type growth struct {
 	totals
 	trends  [len(trendScales)]trend
 	latest  low
-	sampled totals // at the last call of sample
+	sampled totals // as of the last call to sample
 
 	failure  string
 	failedAt time.Time
 }
 
-// addLow adds a low. underway is the part of the backlog that does not count.
+// addLow records a low point. underway is the part of the backlog to exclude from it.
 func (g *growth) addLow(now time.Time, backlog, underway int64) {
 	g.at, g.arrived = now, g.acked+backlog
 	g.latest = low{g.totals, backlog - underway}
@@ -125,9 +129,9 @@ func (g *growth) addLow(now time.Time, backlog, underway int64) {
 	}
 }
 
-// sample stands in for an acknowledgment that is slow to come. The underway records have waited for it for so long, and so
-// the drain is at most as fast as their number in that time. If records arrive faster, the next low will be higher than
-// the backlog without them is now.
+// sample estimates a low point when an acknowledgment is slow to arrive. The underway records have been
+// waiting for the duration waited, so the drain's throughput is at most underway/waited. If records are
+// arriving faster than that, the next low point will be higher than the current backlog minus those records.
 func (g *growth) sample(now time.Time, backlog, underway int64, waited time.Duration) {
 	previous := g.sampled
 	g.sampled = totals{at: now, arrived: g.acked + backlog}
@@ -140,11 +144,11 @@ func (g *growth) sample(now time.Time, backlog, underway int64, waited time.Dura
 	}
 }
 
-// behind returns nil unless the backlog keeps growing.
+// behind returns the measurements for the status if the backlog keeps growing, and nil otherwise.
 func (g *growth) behind() *status.Behind {
 	for i := range g.trends {
 		if t := &g.trends[i]; t.growing {
-			from := &t.lows[1].totals // the first low may be from before a long idle time
+			from := &t.lows[1].totals // the first low point may predate a long idle period
 			b := between(from, &g.latest.totals)
 			if g.failedAt.After(from.at) {
 				b.Failure = g.failure
@@ -155,17 +159,18 @@ func (g *growth) behind() *status.Behind {
 	return nil
 }
 
-// minOutage is how long the uplink has to be down to explain the growth of a backlog. Shorter breaks count as retries.
+// minOutage is how long the uplink must be down for an outage to explain backlog growth. Shorter
+// interruptions count as retries.
 const minOutage = 5 * time.Second
 
-// work is what a flow is doing. partition.mu guards it.
+// work describes what a flow is currently doing. It is guarded by partition.mu.
 type work struct {
 	activity  activity
-	accounted time.Time // up to which its time is in the partition's totals; zero: the flow does not run
-	position  int64     // up to which its records are
+	accounted time.Time // time up to which the partition's totals include this flow; zero if it is not running
+	position  int64     // offset up to which the totals include its records
 	inFlight  int64     // records
-	underway  int64     // records of the batch that will be acknowledged next
-	since     time.Time // from which the underway records wait for an acknowledgment
+	underway  int64     // records in the batch that will be acknowledged next
+	since     time.Time // when the underway records started waiting for an acknowledgment
 }
 
 // account adds the flow's time up to now to the partition's totals. The caller holds f.mu.
@@ -180,7 +185,7 @@ func (f *flow) account(now time.Time) {
 	f.growth.recordSeconds += float64(w.inFlight) * elapsed.Seconds()
 }
 
-// noteRetrying notes that the flow runs, but has no attempt.
+// noteRetrying records that the flow is running but has no active attempt.
 func (f *flow) noteRetrying() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -189,7 +194,7 @@ func (f *flow) noteRetrying() {
 	f.work = work{activity: retrying, accounted: now, position: f.cursor.Position}
 }
 
-// noteStopped notes that the flow no longer runs.
+// noteStopped records that the flow has stopped running.
 func (f *flow) noteStopped() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -197,7 +202,7 @@ func (f *flow) noteStopped() {
 	f.work = work{}
 }
 
-// notePreparing notes that the attempt begins to make and send batches.
+// notePreparing records that the attempt has started building and sending batches.
 func (a *attempt) notePreparing() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -205,8 +210,8 @@ func (a *attempt) notePreparing() {
 	a.work.activity = preparing
 }
 
-// noteWaiting notes what the attempt waits for. After an acknowledgment it adds a low of the backlog, so the flow's view
-// must be up to date.
+// noteWaiting records what the attempt is waiting for. After an acknowledgment it also records a low point of
+// the backlog, so the flow's view must be up to date.
 func (a *attempt) noteWaiting() {
 	next := work{activity: a.waitsFor(), position: a.cursor.Position}
 	for i := range a.flights {
@@ -245,8 +250,9 @@ func (a *attempt) waitsFor() activity {
 	return idle
 }
 
-// measure brings the totals up to date. It returns the backlog of all flows below the high watermark hw, their underway records,
-// and how long these have waited since the last acknowledgment. The caller holds p.mu.
+// measure brings the totals up to date. It returns the backlog of all flows below the high watermark hw, the
+// number of their underway records, and how long those have been waiting since the last acknowledgment. The
+// caller holds p.mu.
 func (p *partition) measure(now time.Time, hw int64) (backlog, underway int64, waited time.Duration) {
 	var since time.Time
 	for _, f := range append(slices.Clone(p.older), p.live) {
@@ -260,8 +266,9 @@ func (p *partition) measure(now time.Time, hw int64) (backlog, underway int64, w
 	return backlog, underway, now.Sub(since)
 }
 
-// SampleBacklogs has to be called every few seconds for PartitionStatus.Behind. uplink is the state as the status shows it:
-// the caller may know of an outage that the sink has not noticed yet.
+// SampleBacklogs must be called every few seconds to keep PartitionStatus.Behind up to date. uplink is the
+// state shown in the status. The caller passes it in because it may know of an outage that the sink has not
+// noticed yet.
 func (d *Drainer) SampleBacklogs(uplink status.Uplink) {
 	limiter := d.cfg.Limiter.Status()
 	held := !limiter.Open || limiter.Ramping
@@ -274,7 +281,8 @@ func (d *Drainer) SampleBacklogs(uplink status.Uplink) {
 	}
 }
 
-// sampleBacklog forgets growth that has another explanation. held is true if the limiter holds all records back on purpose.
+// sampleBacklog samples the partition's backlog, and discards growth that has another explanation. held is
+// true if the limiter is deliberately holding back all records.
 func (p *partition) sampleBacklog(held, isOutage bool) {
 	hw := p.log.HighWatermark()
 	p.mu.Lock()
@@ -285,7 +293,8 @@ func (p *partition) sampleBacklog(held, isOutage bool) {
 	case held || p.paused || backlog == 0:
 		clear(p.growth.trends[:])
 	case isOutage:
-		// On the longer scales it is a single rise, unless outages recur. Growth that was found before it goes on.
+		// At the longer scales an outage is only a single rise, unless it recurs. Growth that was detected
+		// before the outage is still reported.
 		if !p.growth.trends[0].growing {
 			p.growth.trends[0] = trend{}
 		}

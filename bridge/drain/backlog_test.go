@@ -15,15 +15,15 @@ import (
 	"cistern/bridge/status"
 )
 
-// load is a workload and a link. Times are seconds from the start.
+// load describes a workload and a link. Times are in seconds from the start.
 type load struct {
 	backlog   int             // records at the start
 	in        func(s int) int // records per second, a multiple of 10
-	out       func(s int) int // records per second that the link carries; 0: it is silent
-	roundTrip time.Duration   // 0: 100 ms
-	batch     int             // Traits.PreferredBytes; 0: no merging, so a batch has the records of 100 ms
-	fails     bool            // every second batch
-	read      time.Duration   // the time of each read of the log
+	out       func(s int) int // records per second that the link carries; 0 means it is down
+	roundTrip time.Duration   // defaults to 100 ms
+	batch     int             // Traits.PreferredBytes; 0 disables merging, so each batch holds 100 ms of records
+	fails     bool            // every second batch fails
+	read      time.Duration   // duration of each log read
 	config    Config          // of the drain
 	limit     int64           // bytes per second
 	at        map[int]func(*testDrain)
@@ -31,7 +31,7 @@ type load struct {
 
 func steady(n int) func(int) int { return func(int) int { return n } }
 
-// during returns inside from one second up to another, and otherwise outside.
+// during returns a rate that is inside between the seconds from and to, and outside at all other times.
 func during(from, to, inside, outside int) func(int) int {
 	return func(s int) int {
 		if from <= s && s < to {
@@ -68,7 +68,7 @@ func (l slowLog) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 
 func baseOffset(b []byte) int64 { return int64(binary.BigEndian.Uint64(b)) }
 
-// run runs the load in virtual time. It returns PartitionStatus.Behind of each second.
+// run runs the load in virtual time and returns PartitionStatus.Behind for each second.
 func (l load) run(t *testing.T, seconds int) (all []*status.Behind) {
 	const step, valueBytes = 100 * time.Millisecond, 20
 	log, sink := newFakeLog(t, 0, 0), &fakeSink{traits: Traits{PreferredBytes: l.batch}}
@@ -88,7 +88,7 @@ func (l load) run(t *testing.T, seconds int) (all []*status.Behind) {
 	}
 	d := startDrainOf(t, slowLog{log, l.read}, newFakeState(nil), Session{}, l.config)
 
-	var queue []*sentBatch // for the link
+	var queue []*sentBatch // batches waiting for the link
 	carried, responded, silentSince := 0.0, 0, time.Time{}
 	for s := range seconds {
 		if event := l.at[s]; event != nil {
@@ -163,8 +163,8 @@ func TestFallingBehind(t *testing.T) {
 	awaiting := func(b *status.Behind) float64 { return b.AwaitingAck }
 	for name, test := range map[string]struct {
 		load
-		within int                          // seconds; from then on the warning has to stay
-		share  func(*status.Behind) float64 // has to be the largest part of the time
+		within int                          // seconds by which the warning must appear and stay
+		share  func(*status.Behind) float64 // the activity that must take the largest fraction of the time
 	}{
 		"window":                   {load{in: steady(100), out: steady(1e5), roundTrip: time.Second}, 30, awaiting},
 		"bandwidth":                {load{in: steady(100), out: steady(50), batch: large}, 60, awaiting},
@@ -189,7 +189,7 @@ func TestFallingBehind(t *testing.T) {
 				}
 			}
 			if b := all[test.within]; test.share(b) < 0.5 || b.InPerSecond <= b.OutPerSecond {
-				t.Errorf("got %+v; want more in than out, and another cause", *b)
+				t.Errorf("got %+v; want more in than out, and a different main cause", *b)
 			}
 		})
 	}
@@ -212,7 +212,7 @@ func TestBehindHasTheMeasurements(t *testing.T) {
 	})
 }
 
-// The warning ends when the backlog shrinks, long before it is gone.
+// The warning clears as soon as the backlog shrinks, long before it is gone.
 func TestFallingBehindEnds(t *testing.T) {
 	runInBubble(t, "less load", func(t *testing.T) {
 		all := load{in: during(0, 60, 100, 40), out: steady(50)}.run(t, 120)

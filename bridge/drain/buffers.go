@@ -8,28 +8,28 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// budget limits the memory of all read buffers. Tickets are granted in the order of requests, so that
-// partitions take turns. Ranges can't use the reserve, so that new records never wait for the memory of a
-// backlog.
+// budget limits the total memory of all read buffers. Tickets are granted in request order, so that
+// partitions take turns. Ranges can't use the reserve, so new records never have to wait for memory that a
+// backlog is holding.
 type budget struct {
 	mu       sync.Mutex
 	max      int
 	reserve  int // the part of max that only live flows may use
 	used     int
-	waiting  []*ticket // for the live flows
+	waiting  []*ticket // queued requests of live flows
 	backfill []*ticket
 }
 
-// ticket is a request for memory. granted is closed when the owner may use size bytes.
+// ticket is a request for memory. granted is closed once the owner may use size bytes.
 type ticket struct {
 	budget  *budget
 	granted chan struct{}
 	flow    Flow
 	size    int  // guarded by budget.mu
-	done    bool // released
+	done    bool // the ticket has been released
 }
 
-// request returns a ticket for n bytes. n must not exceed the budget without its reserve.
+// request returns a ticket for n bytes. n must not exceed the budget minus its reserve.
 func (b *budget) request(flow Flow, n int) *ticket {
 	t := &ticket{budget: b, flow: flow, granted: make(chan struct{}), size: n}
 	b.mu.Lock()
@@ -40,8 +40,8 @@ func (b *budget) request(flow Flow, n int) *ticket {
 	return t
 }
 
-// take returns a granted ticket for n bytes that are in use already. If that exceeds the budget, no other ticket
-// is granted until enough memory is released.
+// take returns a granted ticket for n bytes that are already in use. If that exceeds the budget, no further
+// tickets are granted until enough memory has been released.
 func (b *budget) take(n int) *ticket {
 	t := &ticket{budget: b, granted: make(chan struct{}), size: n}
 	close(t.granted)
@@ -65,7 +65,7 @@ func (b *budget) queue(flow Flow) *[]*ticket {
 	return &b.waiting
 }
 
-// grant grants the tickets that there is room for. The caller holds b.mu.
+// grant grants as many queued tickets as the budget allows. The caller holds b.mu.
 func (b *budget) grant() {
 	b.grantUpTo(&b.waiting, b.max)
 	if len(b.waiting) == 0 {
@@ -94,7 +94,7 @@ func (t *ticket) keep(n int) {
 	t.budget.grant()
 }
 
-// release returns the memory, or withdraws the request. It may be called more than once.
+// release returns the memory to the budget, or withdraws the request if it is still queued. It is idempotent.
 func (t *ticket) release() {
 	b := t.budget
 	b.mu.Lock()
@@ -119,31 +119,33 @@ func (b *budget) inUse() int {
 	return b.used
 }
 
-// Limits of reading.
+// Buffer sizes.
 const (
-	// BufferBytesDefault is the default of Config.BufferBytes.
+	// BufferBytesDefault is the default for Config.BufferBytes.
 	BufferBytesDefault = 8 << 20
-	// MinBufferBytes is the size of the largest batch. With a smaller budget it could not be read.
+	// MinBufferBytes is the size of the largest batch, which could not be read with a smaller budget.
 	MinBufferBytes = metadata.MaxBatchBytes
-	// ChunkBytes is the size of one read of a log. A chunk has several reads if their batches are merged.
+	// ChunkBytes is the size of a single read from a log. A chunk spans several reads when their batches are
+	// merged.
 	ChunkBytes = 128 << 10
 )
 
-// chunk is a buffer with the stored batches of one read, or with a new piece. Its memory is released when no
-// batch of it is in flight or left to send. The flow's goroutine owns the chunk. A sender reads the batches that it
-// sends, and rewrites their headers.
+// chunk is a buffer that holds either stored batches read from the log or a newly built outgoing batch. Its
+// memory is released once none of its batches is in flight or left to send. The flow's goroutine owns the
+// chunk, but a sender reads the batches it sends and rewrites their headers.
 type chunk struct {
 	buf      []byte
-	rest     []byte // batches that were not sent yet
+	rest     []byte // batches not yet sent
 	inFlight int    // batches in flight
 	ticket   *ticket
 	pool     *bufferPool
 
-	next int64 // the offset behind it
-	end  int64 // the high watermark before it was read
+	next int64 // offset after the chunk's last record
+	end  int64 // the high watermark just before the chunk was read
 }
 
-// newChunk returns a chunk that owns buf and a granted ticket. It reduces the ticket to the size of buf.
+// newChunk returns a chunk that takes ownership of buf and the granted ticket t. It shrinks the ticket to the
+// size of buf.
 func newChunk(buf []byte, t *ticket, pool *bufferPool) *chunk {
 	buf = pool.fit(buf)
 	t.keep(cap(buf))
@@ -153,7 +155,7 @@ func newChunk(buf []byte, t *ticket, pool *bufferPool) *chunk {
 // isPartlySent reports whether some of the chunk's batches were sent.
 func (c *chunk) isPartlySent() bool { return len(c.rest) < len(c.buf) }
 
-// releaseUnused releases the memory if no batch of it is in flight or left to send.
+// releaseUnused releases the chunk's memory if none of its batches is in flight or left to send.
 func (c *chunk) releaseUnused() {
 	if c.inFlight == 0 && len(c.rest) == 0 && c.buf != nil {
 		c.pool.put(c.buf)
@@ -162,13 +164,14 @@ func (c *chunk) releaseUnused() {
 	}
 }
 
-// abandon releases the ticket. The buffer is not used again, since a sender may still read it.
+// abandon releases the ticket but does not recycle the buffer, because a sender may still be reading it.
 func (c *chunk) abandon() {
 	c.buf, c.rest = nil, nil
 	c.ticket.release()
 }
 
-// bufferClasses is the number of buffer sizes. Each is twice the previous one. The largest fits every batch.
+// bufferClasses is the number of buffer size classes. Each is twice as large as the previous one, and the
+// largest can hold any batch.
 const bufferClasses = 4
 
 // bufferPool reuses buffers. Without it, allocating a buffer for a large batch costs more than sending the batch.
@@ -182,7 +185,8 @@ func (p *bufferPool) capacity(class int) int {
 
 func (p *bufferPool) get() []byte { return p.fitting(0) }
 
-// fitting returns an empty buffer with a capacity of n, or of the largest class if n is larger.
+// fitting returns an empty buffer with a capacity of at least n, or one of the largest class if n exceeds
+// that.
 func (p *bufferPool) fitting(n int) []byte {
 	class := 0
 	for class < bufferClasses-1 && p.capacity(class) < n {
@@ -210,7 +214,7 @@ func (p *bufferPool) put(b []byte) {
 	}
 }
 
-// enlarge moves b to a buffer of the largest class, unless its own is as large.
+// enlarge moves b to a buffer of the largest class, unless it is already that large.
 func (p *bufferPool) enlarge(b []byte) []byte {
 	if cap(b) >= metadata.MaxBatchBytes {
 		return b
@@ -220,8 +224,8 @@ func (p *bufferPool) enlarge(b []byte) []byte {
 	return large
 }
 
-// fit copies b to a smaller buffer if it fills less than a quarter of its own. Otherwise many partitions
-// with few records each would use up the budget.
+// fit copies b to a smaller buffer if it uses less than a quarter of its capacity. Otherwise, many partitions
+// with only a few records each would exhaust the budget.
 func (p *bufferPool) fit(b []byte) []byte {
 	if p.class(b) < 0 || len(b) > cap(b)/4 {
 		return b
@@ -231,10 +235,10 @@ func (p *bufferPool) fit(b []byte) []byte {
 	return small
 }
 
-// useUp removes the stored batches that p has used up from the chunk.
+// useUp removes the stored batches that p has consumed from the chunk.
 func (a *attempt) useUp(p *readyPiece) {
 	if a.chunk == nil {
-		return // p is merged, and did not keep it
+		return // p is a merged batch, so the chunk has already been dropped
 	}
 	a.chunk.rest = a.chunk.rest[p.used:]
 	if len(a.chunk.rest) == 0 {
@@ -242,14 +246,14 @@ func (a *attempt) useUp(p *readyPiece) {
 	}
 }
 
-// drop discards the records that were read and not sent.
+// drop discards the records that have been read but not sent.
 func (a *attempt) drop() {
 	a.request.cancel()
 	a.discardPiece()
 	a.dropChunk()
 }
 
-// dropChunk discards the rest of the chunk. Its memory is released when no piece in flight needs it.
+// dropChunk discards the rest of the chunk. Its memory is released once no batch in flight refers to it.
 func (a *attempt) dropChunk() {
 	if a.chunk != nil {
 		a.chunk.rest = nil

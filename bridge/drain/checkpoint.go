@@ -10,54 +10,59 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Versions of a stored record. Others are refused: without all their fields, records could be sent twice.
+// Checkpoint format versions. Any other version is rejected, because ignoring some of its fields could cause
+// records to be sent twice.
 const (
 	recordVersion       = 3
-	legacyRecordVersion = 2 // is still read: see legacyRanges
+	legacyRecordVersion = 2 // still readable; see legacyRanges
 )
 
-// Limits of the ranges in a partition's record.
+// Limits on the number of ranges in a checkpoint.
 const (
-	// MaxFlows is the number of ranges to drain from which on a live flow is not split any more.
+	// MaxFlows is the number of undrained ranges at which the live flow is no longer split.
 	MaxFlows = 8
-	// MaxDrained is the largest number of drained ranges. Further ones are merged.
+	// MaxDrained is the maximum number of drained ranges. Beyond it, ranges are merged.
 	MaxDrained = 24
-	// maxRanges is the largest number of ranges that new tenures may leave to drain, and of all ranges together.
+	// maxRanges limits both the undrained ranges that new producer sessions may leave behind and the total
+	// number of ranges.
 	maxRanges = MaxFlows + MaxDrained
 )
 
-// checkpoint is the stored state of a partition's drain. It has all flows, so that one write can split a flow.
+// checkpoint is the persistent state of a partition's drain. It contains all flows, so that a flow can be
+// split with a single write.
 type checkpoint struct {
 	Version uint8   `msgpack:"v"`
 	Seeds   seeds   `msgpack:",inline"`
 	Paused  bool    `msgpack:"paused,omitempty"`
 	Counts  Tallies `msgpack:"n"`
-	// Times is stored for the status: after a restart the centre may be down.
+	// Times is stored so that the status can show it after a restart, even if the upstream is down.
 	Times status.Times `msgpack:"times,omitempty"`
 
 	Live  flowRecord   `msgpack:"live"`
-	Older []flowRecord `msgpack:"-"` // ranges, oldest first
-	// Drained are the ranges that the centre has acknowledged, oldest first. They are sent again if the centre
-	// has lost them.
+	Older []flowRecord `msgpack:"-"` // undrained ranges, oldest first
+	// Drained holds the ranges that the upstream has acknowledged, oldest first. They are resent if the
+	// upstream loses them.
 	Drained []flowRecord `msgpack:"-"`
-	// Fork is the beginning of the live flow's tenure; nil: it can't be undone.
+	// Fork describes the start of the live flow's producer session. It is nil if the session can't be undone.
 	Fork  *fork `msgpack:"fork,omitempty"`
 	Proof proof `msgpack:"proof,omitempty"`
-	// Doubted is the part of the log that upstream may have without recognizing it; nil: there is none.
+	// Doubted is the part of the log that the upstream may already have but could not deduplicate, or nil.
 	Doubted *doubted `msgpack:"doubted,omitempty"`
 }
 
-// flowRecord is one flow with the offsets [From, End). End is 0 for the live flow, which has no end.
+// flowRecord is the persistent state of a flow that covers the offsets [From, End). End is 0 for the live
+// flow, which is unbounded.
 type flowRecord struct {
 	From   int64 `msgpack:"from"`
 	End    int64 `msgpack:"end,omitempty"`
 	Cursor `msgpack:",inline"`
 }
 
-// firstSent returns the first offset that the flow has sent, or will send, with its present producer id and target.
+// firstSent returns the first offset that the flow has sent, or will send, under its current producer ID and
+// target.
 func (f *flowRecord) firstSent() int64 { return max(f.From, f.Base, f.First) }
 
-// hasAcked reports whether upstream has acknowledged any of those records.
+// hasAcked reports whether the upstream has acknowledged any record under the current producer ID and target.
 func (f *flowRecord) hasAcked() bool { return f.IsOpened() && f.Position > f.firstSent() }
 
 // hasOffsetsOf reports whether two ranges have the same bounds.
@@ -79,13 +84,13 @@ func (t *Tally) add(o Tally, sign int64) {
 	t.Records += sign * o.Records
 }
 
-// Tallies count the records that did not go to the centre as they were stored.
+// Tallies counts the records that did not reach the upstream exactly as they were stored.
 type Tallies struct {
 	Gaps         Tally `msgpack:"gaps"` // deleted or lost before they were sent
-	DeadLettered Tally `msgpack:"quar"` // refused by the centre, or damaged
+	DeadLettered Tally `msgpack:"quar"` // rejected by the upstream, or damaged
 	Skipped      Tally `msgpack:"skip"` // skipped by an operator
-	Restamped    Tally `msgpack:"time"` // sent with other timestamps
-	Abandoned    Tally `msgpack:"aban"` // at the centre, but not in the log any more
+	Restamped    Tally `msgpack:"time"` // sent with a different timestamp
+	Abandoned    Tally `msgpack:"aban"` // present upstream, but no longer in the log
 }
 
 func (t *Tallies) add(o Tallies, sign int64) {
@@ -96,7 +101,7 @@ func (t *Tallies) add(o Tallies, sign int64) {
 	t.Abandoned.add(o.Abandoned, sign)
 }
 
-// StateKey returns the key of a partition's record in State.
+// StateKey returns the key under which a partition's checkpoint is stored in [State].
 func StateKey(p metadata.PartitionID) string {
 	return fmt.Sprintf("drain/%s/%d", p.Stream, p.Partition)
 }
@@ -105,8 +110,7 @@ func newRecord(start int64) checkpoint {
 	return checkpoint{Version: recordVersion, Live: flowRecord{From: start, Cursor: NewCursor(start)}}
 }
 
-// validate returns an error if the record is invalid. Flows must be in the order of their offsets, and must not
-// overlap.
+// validate returns an error if the checkpoint is invalid. Flows must be in offset order and must not overlap.
 func (r *checkpoint) validate() error {
 	behind := int64(0)
 	for _, f := range r.Older {
@@ -114,36 +118,38 @@ func (r *checkpoint) validate() error {
 			return err
 		}
 		if f.From < behind || f.From > f.End || f.reached() > f.End {
-			return fmt.Errorf("stored cursor is invalid: a range from %d to %d has position %d, and the range before ends at %d", f.From, f.End, f.Position, behind)
+			return fmt.Errorf("stored cursor is invalid: a range from %d to %d has position %d, and the previous range ends at %d", f.From, f.End, f.Position, behind)
 		}
 		behind = f.End
 	}
 	return r.Live.validate()
 }
 
-// DecodeCursor reads the live flow's cursor from a stored record.
+// DecodeCursor returns the live flow's cursor from an encoded checkpoint. It returns an error if the
+// checkpoint is malformed or has an unsupported version.
 func DecodeCursor(stored []byte) (Cursor, error) {
 	r, err := decodeRecord(stored)
 	return r.Live.Cursor, err
 }
 
-// IsPaused reports whether a partition with this stored record is paused. Without a record it is not.
+// IsPaused reports whether an encoded checkpoint marks its partition as paused. A partition without a
+// checkpoint is not paused.
 func IsPaused(stored []byte) bool {
-	if !bytes.Contains(stored, []byte("paused")) { // the status checks thousands of records
+	if !bytes.Contains(stored, []byte("paused")) { // fast path: the status checks thousands of checkpoints
 		return false
 	}
 	r, err := decodeRecord(stored)
 	return err == nil && r.Paused
 }
 
-// EncodeCursor returns the stored record of a partition whose only flow has this cursor.
+// EncodeCursor returns the encoded checkpoint of a partition whose only flow has the cursor c.
 func EncodeCursor(c Cursor) []byte {
 	r := newRecord(c.Base)
 	r.Live.Cursor = c
 	return r.encode()
 }
 
-// errState is the error of a failed write of the cursor. No record is sent until a write succeeds.
+// errState wraps the error from a failed cursor write. No records are sent until a write succeeds.
 var errState = errors.New("the cursor can't be saved")
 
 // saveSync makes the flow's cursor durable, and adds counted to the partition's counts in the same write.
@@ -160,8 +166,9 @@ func (f *flow) saveSync(counted Tallies) error {
 	return err
 }
 
-// put changes the record, and makes it durable. If the write fails, it calls undo. Both change and undo run with p.saving
-// and p.mu held. The write holds only p.saving, so that the status does not wait for flash.
+// put applies change to the checkpoint and makes the result durable. If the write fails, it calls the undo
+// function that change returned. Both run with p.saving and p.mu held. Only p.saving is held during the
+// write, so that status requests don't wait for the disk.
 func (p *partition) put(change func() (undo func())) error {
 	p.saving.Lock()
 	defer p.saving.Unlock()
@@ -182,8 +189,8 @@ func (p *partition) put(change func() (undo func())) error {
 	return nil
 }
 
-// saveLazily stores the cursor without a sync. If a crash loses it, the search at the centre begins further
-// back.
+// saveLazily stores the cursor without syncing. If a crash loses the write, the next lookup simply starts
+// further back.
 func (f *flow) saveLazily() {
 	f.saving.Lock()
 	defer f.saving.Unlock()
@@ -196,31 +203,32 @@ func (f *flow) saveLazily() {
 	f.d.cfg.State.Put(StateKey(f.id), b)
 }
 
-// isStored reports whether the last PutSync has succeeded. Otherwise the stored record may be the new or the
-// old one.
+// isStored reports whether the last PutSync succeeded. If it failed, the stored checkpoint may be either the
+// new or the old one.
 func (p *partition) isStored() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return !p.putFailed
 }
 
-// DrainedOffset returns the drained offset of a stored record. All records of the log below it are at the centre
-// or given up.
+// DrainedOffset returns the offset below which, according to an encoded checkpoint, every record in log has
+// either reached the upstream or been discarded. It returns an error if the checkpoint is malformed or has an
+// unsupported version.
 func DrainedOffset(stored []byte, log Log) (int64, error) {
 	r, err := decodeRecord(stored)
 	if err != nil {
 		return 0, err
 	}
 	r.undoSession(log)
-	lowest := min(r.Live.reached(), r.endOf(log)) // an election may have replaced the records behind
+	lowest := min(r.Live.reached(), r.endOf(log)) // an election may have replaced the later records
 	for _, f := range r.Older {
 		lowest = min(lowest, f.reached())
 	}
 	return lowest, nil
 }
 
-// Backlog returns the number of records below end that a stored record has neither drained nor given up. It returns an
-// error if the record can't be decoded.
+// Backlog returns the number of records below end that, according to an encoded checkpoint, have been neither
+// drained nor discarded. It returns an error if the checkpoint is malformed or has an unsupported version.
 func Backlog(stored []byte, end int64) (int64, error) {
 	r, err := decodeRecord(stored)
 	if err != nil {

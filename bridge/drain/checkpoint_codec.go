@@ -10,14 +10,15 @@ import (
 	"cistern/segstore"
 )
 
-// storedRecord is a record as it is stored. It is written every second, so its ranges are compact.
+// storedRecord is the on-disk form of a checkpoint. It is written every second, so its ranges are encoded
+// compactly.
 type storedRecord struct {
 	checkpoint `msgpack:",inline"`
 	Pending    []storedRange `msgpack:"todo,omitempty"` // Older
 	Done       []storedRange `msgpack:"done,omitempty"` // Drained
 }
 
-// storedRange is the stored form of a range. Its offsets count from From.
+// storedRange is the on-disk form of a range. End, Position and Base are relative to From.
 type storedRange struct {
 	_msgpack                         struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
 	From, End, Position, Base        int64
@@ -27,10 +28,10 @@ type storedRange struct {
 	UpstreamOffset, Horizon, AckedAt int64
 	ProducerEpoch                    int16
 	LogEpoch                         int32
-	Target                           *Target // nil: that of the next younger range, or of the live flow
+	Target                           *Target // nil if it equals that of the next newer range, or of the live flow
 }
 
-// packRanges returns the stored form of ranges. live is the target of the live flow.
+// packRanges converts ranges to their on-disk form. live is the live flow's target.
 func packRanges(ranges []flowRecord, live Target) []storedRange {
 	all := make([]storedRange, len(ranges))
 	younger := live
@@ -61,8 +62,9 @@ func unpackRanges(stored []storedRange, live Target) (all []flowRecord) {
 	return all
 }
 
-// encode returns the stored form. If that is too large, it leaves out the fork, and then the oldest drained ranges: the drain would
-// stop if the record were rejected. That takes many targets with long names.
+// encode returns the on-disk form of the checkpoint. If that is too large, it drops first the fork and then
+// the oldest drained ranges, because a rejected write would stop the drain. This only happens with many
+// targets that have long names.
 func (r *checkpoint) encode() []byte {
 	s := storedRecord{checkpoint: *r, Pending: packRanges(r.Older, r.Live.Target), Done: packRanges(r.Drained, r.Live.Target)}
 	for {
@@ -93,7 +95,7 @@ func decodeRecord(b []byte) (checkpoint, error) {
 		return checkpoint{}, fmt.Errorf("stored cursor can't be read: %w", err)
 	}
 	if v.Version != recordVersion && v.Version != legacyRecordVersion {
-		return checkpoint{}, fmt.Errorf("stored cursor has version %d, this program knows only %d and %d: drain with the version of Cistern that wrote it",
+		return checkpoint{}, fmt.Errorf("stored cursor has version %d, but this binary supports only %d and %d: drain with the version of Cistern that wrote it",
 			v.Version, legacyRecordVersion, recordVersion)
 	}
 	var s struct {
@@ -111,7 +113,7 @@ func decodeRecord(b []byte) (checkpoint, error) {
 	return r, r.validate()
 }
 
-// legacyRanges has the ranges of a record with legacyRecordVersion.
+// legacyRanges holds the ranges of a checkpoint in the legacyRecordVersion format.
 type legacyRanges struct {
 	LegacyOlder   []flowRecord `msgpack:"older"`
 	LegacyDrained []struct {
@@ -129,7 +131,7 @@ func (l *legacyRanges) unpackDrained(live Target) []flowRecord {
 	var all []storedRange
 	for _, d := range l.LegacyDrained {
 		all = append(all, storedRange{From: d.From, End: d.End - d.From, Position: d.End - d.From, Base: d.Base - d.From, Fresh: d.Fresh, Anchored: d.Anchored,
-			Merged:   d.From < d.Base, // or it follows a gap: that was not stored
+			Merged:   d.From < d.Base, // or the range follows a gap, which this format did not record
 			Producer: d.Producer, Seed: d.Seed, UpstreamOffset: d.UpstreamOffset, AckedAt: d.AckedAt, ProducerEpoch: d.ProducerEpoch, LogEpoch: d.LogEpoch, Target: d.Target})
 	}
 	return unpackRanges(all, live)

@@ -11,71 +11,75 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Cursor is the position of a flow, and its identity at the centre: Target, Producer, ProducerEpoch, Base and
-// LogEpoch. The identity and InDoubt are durable before the first batch is sent. Position is saved lazily.
+// Cursor holds a flow's position and its upstream identity, which consists of Target, Producer,
+// ProducerEpoch, Base and LogEpoch. The identity and InDoubt are made durable before the first batch is sent,
+// whereas Position is saved lazily.
 type Cursor struct {
-	// Position is the offset behind the last record that the centre has acknowledged. While InDoubt is set,
-	// the centre may have later records too.
+	// Position is the offset after the last record that the upstream has acknowledged. While InDoubt is set,
+	// the upstream may have later records as well.
 	Position int64 `msgpack:"pos"`
 	InDoubt  bool  `msgpack:"doubt"`
 
 	// Base is the offset of sequence number 0.
 	Base int64 `msgpack:"base"`
-	// First is the first offset that the flow sent to the target, if that is not Base.
+	// First is the first offset that the flow sent to the target, or 0 if that is Base.
 	First int64 `msgpack:"first,omitempty"`
-	// Target is the flow's topic and partition at the centre. While Fresh is set, the flow was not opened yet,
-	// and Target is that of the previous flow.
+	// Target is the flow's upstream topic and partition. Fresh is set until the flow is first opened, and
+	// until then Target is inherited from the previous flow.
 	Target Target `msgpack:"to"`
 	Fresh  bool   `msgpack:"new,omitempty"`
-	// Producer is the flow's producer id at the target. It is derived from Seed, which is random for each
-	// flow. So two gateways never send different records with the same producer id, and copies of a card
-	// send the same records with the same id.
+	// Producer is the flow's producer ID at the target. It is derived from Seed, which is random for each
+	// flow. As a result, two gateways never send different records under the same producer ID, and copies of
+	// a disk send the same records under the same ID.
 	Producer int64 `msgpack:"pid"`
 	Seed     int64 `msgpack:"seed"`
-	// ProducerEpoch is the producer epoch in the flow's batches. -1 is Kafka's value for batches without sequence
-	// numbers: the flow is sent at least once.
+	// ProducerEpoch is the producer epoch in the flow's batches. As in Kafka, -1 marks batches without
+	// sequence numbers, in which case delivery is at-least-once.
 	ProducerEpoch int16 `msgpack:"epoch"`
-	// Named is the Seed in the ids of the flow's records, if Seed has changed since; see FlowName.
+	// Named is the original Seed, which record IDs keep using after Seed has changed. See FlowName.
 	Named int64 `msgpack:"named,omitempty"`
-	// UpstreamOffset is the target's offset behind the flow's last acknowledged batch. Before the first one, it is
-	// the target's end offset when the flow was opened. A search for the flow's batches begins there.
-	// Anchored: the batch before UpstreamOffset belongs to the flow. If it is gone, the centre has lost records.
+	// UpstreamOffset is the offset in the target after the flow's last acknowledged batch or, until there is
+	// one, the target's end offset when the flow was opened. Scans for the flow's batches start there.
+	//
+	// Anchored is true if the batch just before UpstreamOffset belongs to this flow. If that batch
+	// disappears, the upstream has lost records.
 	UpstreamOffset int64 `msgpack:"up"`
 	Anchored       bool  `msgpack:"anc,omitempty"`
-	// Horizon is set if upstream has named the position, but not the offset of the last batch. That batch is below this
-	// upstream offset.
+	// Horizon is an upstream offset that the flow's last batch is known to lie below. It is set when the
+	// upstream has reported the position but not the offset of that batch.
 	Horizon int64 `msgpack:"hor,omitempty"`
-	// Merged: the range also has older records, whose producer ids are no longer stored; see record.remember.
+	// Merged is true if the range also covers older records whose producer IDs are no longer stored. See
+	// checkpoint.remember.
 	Merged bool `msgpack:"merged,omitempty"`
-	// AckedAt is the time of the last acknowledgement, or of opening the flow, in ms since 1970. The centre
-	// knew the producer then.
+	// AckedAt is the time of the last acknowledgment, or of opening the flow, in Unix milliseconds. The
+	// upstream knew the producer at that time.
 	AckedAt int64 `msgpack:"acked"`
-	// LogEpoch is the highest leader epoch of the flow's records; -1: not known. Records of later epochs
-	// belong to another flow.
+	// LogEpoch is the highest leader epoch among the flow's records, or -1 if unknown. Records from later
+	// epochs belong to another flow.
 	LogEpoch int32 `msgpack:"le"`
-	// Skip is the offset up to which an operator skips records; 0: none are skipped. It takes effect after
-	// Position was looked up.
+	// Skip is the offset to which an operator has asked to skip, or 0. It takes effect once Position has been
+	// looked up.
 	Skip int64 `msgpack:"skip,omitempty"`
 }
 
-// Target is a flow's topic and partition at the centre. The word has no other meaning in the drain: the far end as a whole
-// is the centre, and the line to it is the uplink.
+// Target is a flow's upstream topic and partition. This package uses the word only in that sense: the remote
+// system as a whole is the upstream, and the connection to it is the uplink.
 type Target struct {
 	Cluster   string   `msgpack:"c"`
 	Topic     string   `msgpack:"t"`
-	TopicID   [16]byte `msgpack:"id"` // zero: the cluster does not report it
+	TopicID   [16]byte `msgpack:"id"` // zero if the cluster does not report topic IDs
 	Partition int32    `msgpack:"p"`
 }
 
 // String returns "topic/partition".
 func (t Target) String() string { return fmt.Sprintf("%s/%d", t.Topic, t.Partition) }
 
-// IsElsewhere reports whether o is another cluster or topic. The partitions may differ, if the topic was
-// created again with fewer of them.
+// IsElsewhere reports whether o has a different cluster or topic name. It ignores the partition, which can
+// change when a topic is recreated with fewer partitions.
 func (t Target) IsElsewhere(o Target) bool { return t.Cluster != o.Cluster || t.Topic != o.Topic }
 
-// isSame reports whether o has the same topic and partition. A topic that was deleted and created again is another one, if
-// the cluster reports topic ids.
+// isSame reports whether o is the same topic and partition. A topic that was deleted and recreated counts as
+// different, provided that the cluster reports topic IDs.
 func (t Target) isSame(o Target) bool {
 	var none [16]byte
 	if t.TopicID == none || o.TopicID == none {
@@ -84,40 +88,41 @@ func (t Target) isSame(o Target) bool {
 	return t == o
 }
 
-// isRecreatedAs reports whether o is in a topic that has replaced t's topic.
+// isRecreatedAs reports whether o belongs to a topic of the same name that has replaced t's topic.
 func (t Target) isRecreatedAs(o Target) bool { return !t.IsElsewhere(o) && !t.isSame(o) }
 
-// noProducerEpoch is Cursor.ProducerEpoch of a flow without sequence numbers, as in Kafka's batches.
+// noProducerEpoch is the Cursor.ProducerEpoch of a flow without sequence numbers. Kafka uses the same value.
 const noProducerEpoch = -1
 
 func (c *Cursor) isUnnumbered() bool { return c.ProducerEpoch == noProducerEpoch }
 
-// NewCursor returns the cursor of a new flow that begins at an offset.
+// NewCursor returns the cursor for a new flow that starts at offset start.
 func NewCursor(start int64) Cursor {
 	var b [8]byte
-	_, _ = rand.Read(b[:]) // never fails; it waits until the kernel has entropy, which math/rand does not
+	_, _ = rand.Read(b[:]) // never fails; unlike math/rand, it waits until the kernel has entropy
 	c := Cursor{Position: start, Base: start, Fresh: true, Seed: producerOf(b[:]), LogEpoch: -1}
 	c.Producer = c.Seed
 	return c
 }
 
-// next returns the cursor of a new flow of the same partition. It keeps the target: the records go to the same
-// partition of the topic even if partitions were added to it.
+// next returns the cursor for a new flow of the same partition. It keeps the target, so that records continue
+// to go to the same upstream partition even if the topic has gained partitions.
 func (c *Cursor) next(start int64) Cursor {
 	n := NewCursor(start)
 	n.Target, n.LogEpoch = c.Target, c.LogEpoch
 	return n
 }
 
-// producerOf returns a producer id from 2^52 to 2^53-1. Kafka assigns ids from 0 on, so they don't collide.
-// JSON numbers are exact up to this size.
+// producerOf maps b to a producer ID in [2^52, 2^53). Kafka assigns IDs counting up from 0, so the two don't
+// collide, and values of this size are still exact as JSON numbers.
 func producerOf(b []byte) int64 { return 1<<52 | int64(binary.BigEndian.Uint64(b)>>12) }
 
-// IsUnacknowledged reports whether the target has not acknowledged any record of the flow.
+// IsUnacknowledged reports whether the target has yet to acknowledge any of the flow's records.
 func (c *Cursor) IsUnacknowledged() bool { return c.Position <= max(c.Base, c.First) }
 
-// rewind moves the cursor back to an offset, after the target has lost all of the flow's records. It now ends at upstreamEnd.
-// The records keep their sequence numbers, which all copies of the log use.
+// rewind moves the cursor back to offset to after the target, which now ends at upstreamEnd, has lost all of
+// the flow's records. The records keep their sequence numbers, because every copy of the log uses the same
+// ones.
 func (c *Cursor) rewind(to, upstreamEnd int64) {
 	c.Position, c.First = to, 0
 	if to != c.Base {
@@ -126,10 +131,10 @@ func (c *Cursor) rewind(to, upstreamEnd int64) {
 	c.UpstreamOffset, c.Anchored, c.Horizon = upstreamEnd, false, 0
 }
 
-// IsOpened reports whether the flow was ever opened at a centre.
+// IsOpened reports whether the flow has ever been opened at an upstream.
 func (c *Cursor) IsOpened() bool { return !c.Fresh }
 
-// Begin sets the flow's target, which ends at upstreamOffset. Sequence numbers begin at 0.
+// Begin points the flow at a target whose end offset is upstreamOffset. Sequence numbers start at 0.
 func (c *Cursor) Begin(now time.Time, to Target, upstreamOffset int64) {
 	if c.Position != c.Base {
 		c.Seed, c.Base = c.derive("from", c.Position), c.Position
@@ -137,8 +142,9 @@ func (c *Cursor) Begin(now time.Time, to Target, upstreamOffset int64) {
 	c.MoveTo(now, to, upstreamOffset)
 }
 
-// MoveTo is Begin for a flow that goes on at another centre. Records keep their sequence numbers. Another
-// gateway with the same records may begin at a lower offset there, and must send them with the same numbers.
+// MoveTo is like Begin, but for a flow that continues at a different upstream. Records keep their sequence
+// numbers, because another gateway with the same records may start from a lower offset there and must number
+// them the same way.
 func (c *Cursor) MoveTo(now time.Time, to Target, upstreamOffset int64) {
 	c.Seed, c.First = cmp.Or(c.Seed, c.Producer), 0
 	if c.Position != c.Base {
@@ -149,32 +155,32 @@ func (c *Cursor) MoveTo(now time.Time, to Target, upstreamOffset int64) {
 	c.UpstreamOffset, c.Anchored, c.Horizon, c.InDoubt = upstreamOffset, false, 0, false
 }
 
-// BeginAssigned is Begin with a producer id that the centre has assigned.
+// BeginAssigned is like Begin, but uses a producer ID assigned by the upstream.
 func (c *Cursor) BeginAssigned(now time.Time, to Target, producer int64, epoch int16, upstreamOffset int64) {
 	c.Begin(now, to, upstreamOffset)
 	c.Producer, c.ProducerEpoch = producer, epoch
 }
 
-// FlowName returns the prefix of the flow's record ids; see message.HeaderID. It does not change when records are
-// left out: later records may have arrived already, and must keep their ids.
+// FlowName returns the prefix of the flow's record IDs (see record.HeaderID). It does not change when
+// records are omitted, because later records may already have arrived and must keep their IDs.
 func (c *Cursor) FlowName(site string, p metadata.PartitionID) string {
 	return fmt.Sprintf("%s/%s/%d/%x", site, metadata.Origin(p.Stream), p.Partition, cmp.Or(c.Named, c.Seed))
 }
 
-// derive returns a producer id that is a hash of reason and the flow's seed.
+// derive returns a producer ID computed by hashing reason and the flow's seed.
 func (c *Cursor) derive(reason ...any) int64 {
 	id := sha256.Sum256(fmt.Append(nil, append(reason, c.Seed)...))
 	return producerOf(id[:])
 }
 
-// sequenceMask is Kafka's highest sequence number. The next one is 0.
+// sequenceMask is Kafka's highest sequence number, after which sequence numbers wrap to 0.
 const sequenceMask = 1<<31 - 1
 
 // Sequence returns the sequence number of an offset.
 func (c *Cursor) Sequence(offset int64) int32 { return int32((offset - c.Base) & sequenceMask) }
 
-// OffsetOf returns the offset of a sequence number. Each number repeats after 2^31 offsets. OffsetOf returns the
-// offset nearest to Position.
+// OffsetOf returns the offset that has the given sequence number. Sequence numbers repeat every 2^31 offsets,
+// so it returns the match closest to Position.
 func (c *Cursor) OffsetOf(sequence int32) int64 {
 	distance := (int64(sequence) - int64(c.Sequence(c.Position))) & sequenceMask
 	if distance >= 1<<30 {
@@ -183,8 +189,8 @@ func (c *Cursor) OffsetOf(sequence int32) int64 {
 	return c.Position + distance
 }
 
-// behind returns the cursor that begins at offset to, after the records before it were left out. It has another
-// producer id, and its sequence numbers begin at 0.
+// behind returns the cursor that resumes at offset to after the preceding records have been omitted. It has a
+// new producer ID, and its sequence numbers restart at 0.
 func (c *Cursor) behind(to int64) Cursor {
 	after := c.next(to)
 	after.Seed, after.Named = c.derive("skip", to), cmp.Or(c.Named, c.Seed)
@@ -205,11 +211,11 @@ func (c *Cursor) identity() identity {
 	return identity{c.Target, c.Producer, c.ProducerEpoch, c.Base, c.LogEpoch}
 }
 
-// reached returns the offset behind the last record that is acknowledged or skipped.
+// reached returns the offset after the last record that was acknowledged or skipped.
 func (c *Cursor) reached() int64 { return max(c.Position, c.Skip) }
 
-// validate returns an error if the cursor is invalid. Base may be above Position before the flow was opened: Begin
-// corrects it.
+// validate returns an error if the cursor is invalid. Base may exceed Position until the flow is opened, at
+// which point Begin corrects it.
 func (c *Cursor) validate() error {
 	badPosition := c.Position < 0 || c.Base > c.Position && c.IsOpened()
 	if badPosition || c.hasFieldOutOfRange() {

@@ -26,7 +26,7 @@ func TestCursorSequence(t *testing.T) {
 		1000:              0,
 		1001:              1,
 		1000 + 1<<31 - 1:  math.MaxInt32,
-		1000 + 1<<31:      0, // Kafka's sequence numbers go on at 0
+		1000 + 1<<31:      0, // Kafka's sequence numbers wrap to 0
 		1000 + 3<<31 + 17: 17,
 	} {
 		if got := c.Sequence(offset); got != want {
@@ -41,7 +41,8 @@ func TestCursorSequence(t *testing.T) {
 	}
 }
 
-// After the centre has lost a flow's records, its position may lie before its base. Such a cursor can be stored.
+// After the upstream has lost a flow's records, the position may lie before the base. Such a cursor can still
+// be stored.
 func TestCursorBeforeItsBase(t *testing.T) {
 	c := NewCursor(0)
 	c = c.behind(80)
@@ -53,8 +54,8 @@ func TestCursorBeforeItsBase(t *testing.T) {
 	}
 }
 
-// TestCursorSkip: behind skipped records the sequence numbers begin at 0, with another producer id. Two gateways that
-// skip the same records get the same id.
+// TestCursorSkip checks that sequence numbers restart at 0 under a new producer ID after skipped records, and
+// that two gateways that skip the same records derive the same ID.
 func TestCursorSkip(t *testing.T) {
 	c := NewCursor(0)
 	c.Begin(time.Unix(1, 0), Target{Topic: "t"}, 0)
@@ -63,14 +64,14 @@ func TestCursorSkip(t *testing.T) {
 	id, name := c.Producer, c.FlowName("site", metadata.PartitionID{Stream: "s"})
 	c, other, further = c.behind(80), other.behind(80), further.behind(90)
 	if c.Position != 80 || c.Sequence(80) != 0 || c.IsOpened() || c.Target.Topic != "t" || c.Producer == id {
-		t.Errorf("got the cursor %+v, want position 80 and another producer id", c)
+		t.Errorf("got the cursor %+v, want position 80 and a new producer ID", c)
 	}
 	if other != c || further.Producer == c.Producer {
 		t.Errorf("two gateways: got %+v and %+v, want the same; after more skipped records: %+v", c, other, further)
 	}
 	for c = c.behind(100); c.Position < 200; c = c.behind(c.Position + 50) {
 		if got := c.FlowName("site", metadata.PartitionID{Stream: "s"}); got != name {
-			t.Errorf("flow name behind the gap: got %s, want %s", got, name)
+			t.Errorf("flow name after the gap: got %s, want %s", got, name)
 		}
 	}
 }
@@ -84,7 +85,7 @@ func TestRecordEncoding(t *testing.T) {
 		t.Errorf("one flow: got %+v, %v; want %+v", got, err, r)
 	}
 	if n := len(r.encode()); n > 320 {
-		t.Errorf("a record with one flow has %d bytes, want at most 320", n)
+		t.Errorf("a checkpoint with one flow has %d bytes, want at most 320", n)
 	}
 	for range MaxFlows {
 		older := r.Live
@@ -107,7 +108,7 @@ func TestRecordEncoding(t *testing.T) {
 	}
 }
 
-// A record of the previous format is read with all its ranges.
+// A checkpoint in the previous format is decoded with all of its ranges.
 func TestLegacyRecord(t *testing.T) {
 	stored, err := os.ReadFile("testdata/record-v2.msgpack")
 	if err != nil {
@@ -126,7 +127,8 @@ func TestLegacyRecord(t *testing.T) {
 	}
 }
 
-// TestRecordFits: the largest record fits into a gateway's state and into a site's metadata, with all its ranges.
+// TestRecordFits checks that the largest possible checkpoint, with all of its ranges, fits in both a
+// gateway's state and a site's metadata.
 func TestRecordFits(t *testing.T) {
 	const most = 1 << 61
 	c := Cursor{
@@ -141,7 +143,7 @@ func TestRecordFits(t *testing.T) {
 	r.Fork, r.Proof = &fork{At: most, Flows: r.Drained}, proof{From: most, To: most, Epoch: math.MaxInt32, Producer: most}
 	b := r.encode()
 	if len(b) > segstore.MaxStateValue || len(b) > controller.MaxCursorBytes {
-		t.Errorf("the largest record has %d bytes, the limits are %d and %d", len(b), segstore.MaxStateValue, controller.MaxCursorBytes)
+		t.Errorf("the largest checkpoint has %d bytes, the limits are %d and %d", len(b), segstore.MaxStateValue, controller.MaxCursorBytes)
 	}
 	var stored storedRecord
 	if err := msgpack.Unmarshal(b, &stored); err != nil || len(stored.Done) != MaxDrained {
@@ -190,7 +192,7 @@ func TestBudget(t *testing.T) {
 	}
 }
 
-// TestBudgetReserve: live flows get memory even if ranges use all of theirs.
+// TestBudgetReserve checks that live flows get memory even when ranges have used up their part of the budget.
 func TestBudgetReserve(t *testing.T) {
 	b := budget{max: 100, reserve: 40}
 	first, second := b.request(Backfill, 40), b.request(Backfill, 40)
@@ -242,8 +244,9 @@ func TestMeter(t *testing.T) {
 	}
 }
 
-// TestSkipBeforeElection: an operator skips records while the uplink is down, and an unclean election gives
-// some of them up. The next tenure can read the stored record, and sends the records in their place.
+// TestSkipBeforeElection has an operator skip records while the uplink is down, after which an unclean
+// election discards some of them. The next session must be able to decode the checkpoint, and sends the
+// records that replace them.
 func TestSkipBeforeElection(t *testing.T) {
 	log := newFakeLog(t, 0, 9)
 	r := newRecord(0)
@@ -252,12 +255,12 @@ func TestSkipBeforeElection(t *testing.T) {
 	r.begin(Session{Epoch: 1}, log)
 	got, err := decodeRecord(r.encode())
 	if err != nil || len(got.Older) != 1 || got.Older[0].Skip != 30 || got.Live.Position != 30 || got.Live.Skip != 0 {
-		t.Errorf("got the record %+v, %v; want a range that skips to 30", got, err)
+		t.Errorf("got checkpoint %+v, %v; want a range that skips to 30", got, err)
 	}
 }
 
-// TestLostRangeIsValid: the centre has lost a range. An operator has skipped records behind it, and retention has freed them
-// while the drain asked the centre. The stored cursor stays within the range.
+// TestLostRangeIsValid checks that the stored cursor stays within a range that the upstream has lost, when an
+// operator has skipped past the range and retention deleted those records during the lookup.
 func TestLostRangeIsValid(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 20, 9), nil)
@@ -269,17 +272,18 @@ func TestLostRangeIsValid(t *testing.T) {
 			t.Fatal(err)
 		}
 		if r := b.state.record(t); len(r.Older) != 1 || r.Older[0].Skip != 10 || r.Older[0].Position != 10 {
-			t.Errorf("got the record %+v, want one range with skip and position 10", r)
+			t.Errorf("got checkpoint %+v, want one range with skip and position 10", r)
 		}
 	})
 }
 
-// The position that the centre reports is saved, although no record follows. Former replicas free their logs up to it.
+// The position that the upstream reports is saved even if no more records follow, because previous replicas
+// free their logs up to it.
 func TestCorrectedPositionIsSaved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 1), nil)
 		b.sink.setPosition(10)
-		fail(b.sink.take(), errors.New("the answer is lost"))
+		fail(b.sink.take(), errors.New("response lost"))
 		time.Sleep(MaxBackoff)
 		if got := b.state.cursor(t).Position; got != 10 {
 			t.Errorf("the stored position is %d, want 10", got)
@@ -287,9 +291,10 @@ func TestCorrectedPositionIsSaved(t *testing.T) {
 	})
 }
 
-// TestDrainedOffset: the drained offset is the lowest of all flows. An invalid record is an error.
+// TestDrainedOffset checks that the drained offset is the lowest of all flows, and that an invalid checkpoint
+// is an error.
 func TestDrainedOffset(t *testing.T) {
-	log := newFakeLog(t, 100, 90) // up to 1000, of epoch 0
+	log := newFakeLog(t, 100, 90) // offsets up to 1000, in epoch 0
 	r := newRecord(100)
 	r.Live.Position, r.Live.LogEpoch = 900, 0
 	if at, err := DrainedOffset(r.encode(), log); err != nil || at != 900 {
@@ -308,7 +313,7 @@ func TestDrainedOffset(t *testing.T) {
 		t.Errorf("two flows: got offset %d, %v; want 300", at, err)
 	}
 	if _, err := DrainedOffset([]byte("x"), log); err == nil {
-		t.Error("an invalid record: got no error")
+		t.Error("invalid checkpoint: got no error")
 	}
 }
 
@@ -319,9 +324,9 @@ func TestSameTarget(t *testing.T) {
 	withoutID.TopicID = [16]byte{}
 	other.Partition = 1
 	if !a.isSame(a) || !a.isSame(withoutID) {
-		t.Error("the same topic, with or without a known id: got false, want true")
+		t.Error("the same topic, with or without a known ID: got false, want true")
 	}
 	if a.isSame(recreated) || a.isSame(other) {
-		t.Error("another topic id or partition: got true, want false")
+		t.Error("different topic ID or partition: got true, want false")
 	}
 }

@@ -1,49 +1,54 @@
-// Package drain sends a partition's records to the centre: all records below the high watermark, exactly
-// once and in order.
+// Package drain sends a partition's records to the upstream. Every record below the high watermark is
+// delivered exactly once, in order per partition.
 //
-// A [Drainer] sends records in flows. Each flow has a producer id, and numbers its records from a base
-// offset. The centre uses both to recognise records that are sent again. They are stored in the flow's
-// [Cursor]. Each [Session] of a log has its own flow.
+// A [Drainer] sends records in flows. Each flow has a producer ID and numbers its records starting from a
+// base offset. The upstream uses the ID and the sequence number to deduplicate records that are resent. Both
+// the ID and the base offset are stored in the flow's [Cursor]. Each [Session] of a log has its own flow.
 //
 // # State machine
 //
-// A flow runs one attempt after another. An attempt opens a [Sender], looks up the flow's position, and sends batches
-// until one fails. The [ErrorKind] of the failure decides how the next attempt begins. The states, the transitions and the
-// failure handling are all in statemachine.go, which reads top to bottom. Start there.
+// A flow runs one attempt after another. An attempt opens a [Sender], looks up the flow's position, and sends
+// batches until one fails. The failure's [ErrorKind] determines how the next attempt starts. The states,
+// transitions and failure handling are all in statemachine.go, which is meant to be read top to bottom. Start
+// there.
 //
 // # Lookups
 //
-// Each attempt begins by finding out which records upstream has. A record is present, absent or unknown. The cursor
-// passes only present records, and unknown ones are reported before they are sent again. Read lookup.go for the
-// evidence, scan.go for the search in upstream's log, and locate.go for what a flow does with the result.
+// Each attempt starts by finding out which records the upstream already has. A record is present, absent or
+// unknown. The cursor advances only past present records, and unknown ones are reported as possible
+// duplicates before they are resent. See lookup.go for how the evidence is weighed, scan.go for how the
+// upstream log is searched, and locate.go for what a flow does with the result.
 //
-// # Pieces
+// # Outgoing batches
 //
-// A piece is a batch as it is sent. Small stored batches that are waiting are merged into one piece, and
-// large ones are sent unchanged: see merge.go. Package shape builds the merged pieces, and those that
-// upstream or the configuration needs in another form. A piece may have only some records of a stored
-// batch, so a cursor's position may lie inside of a stored batch. The sequence number of a record does not
-// depend on the piece. A piece is sent when the limiter is open (see package pace).
+// The batches that are sent need not match the batches that are stored. Small stored batches in the backlog
+// are merged into one outgoing batch, while large ones are sent unchanged (see merge.go). Package rebatch
+// builds the merged batches, and rewrites any batch that the upstream or the configuration requires in a
+// different form. An outgoing batch may contain only part of a stored batch, so a cursor can point into the
+// middle of one. A record's sequence number does not depend on how it is batched. Batches are sent only while
+// the rate limiter is open (see package pace).
 //
 // # Flows
 //
-// A partition has one live flow, which sends new records. Ranges are flows with an end: the rest of a
-// former tenure, or under [OrderLiveFirst] the backlog of an outage. Each flow has its own [Cursor] and its
-// own attempts. The cursors of a partition are stored as one record.
+// A partition has one live flow, which sends new records, and may have several ranges. A range is a flow with
+// an end offset. It covers the remainder of a previous producer session or, with [OrderLiveFirst], the
+// backlog from an outage. Each flow has its own [Cursor] and runs its own attempts. All of a partition's
+// cursors are stored together in one checkpoint.
 //
-// Some records can't be sent: retention has deleted them, flash has lost them, the centre refuses them, or
-// an operator skips them. The flow goes on behind such a gap under another producer id, which is durable
-// before the first batch is sent. Each gap is counted and logged.
+// Some records can't be sent, because retention deleted them, the disk lost them, the upstream rejects them,
+// or an operator skipped them. The flow continues after such a gap under a new producer ID, which is made
+// durable before the first batch is sent. Every gap is counted and logged.
 //
 // # Goroutines
 //
-// Run starts one goroutine for each partition, and one for the sink. Under OrderLiveFirst each partition
-// has a second one for its ranges. A flow's goroutine owns its cursor and its attempt. The partition's
-// lock guards the stored record and the status. The sink reports results through a buffered channel that
-// is never full.
+// [Drainer.Run] starts one goroutine per partition and one for the sink. With OrderLiveFirst, each partition
+// has a second goroutine for its ranges. A flow's goroutine owns the flow's cursor and current attempt. The
+// partition's lock guards the checkpoint and the status. The sink reports results through a buffered channel
+// that never fills up.
 //
-// One budget bounds the read buffers of all partitions. Live flows get memory first, then ranges, each in
-// the order of their requests. So partitions take turns, and a backlog does not need more memory.
+// A single memory budget bounds the read buffers of all partitions. Live flows are served before ranges, and
+// requests of the same kind are served first come, first served. Partitions therefore take turns, and memory
+// use does not grow with the backlog.
 //
-// DESIGN.md explains the decisions and their costs.
+// DESIGN.md explains the design decisions and their trade-offs.
 package drain

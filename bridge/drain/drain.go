@@ -16,56 +16,60 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Config of a Drainer.
+// Config configures a [Drainer].
 type Config struct {
 	Sink  Sink
 	State State
 	DLQ   DLQ
 
-	// CutOff reports whether this gateway has lost the connection to its site, so that another one may send the same records.
-	// It may be nil.
+	// CutOff reports whether this gateway has lost contact with its site, in which case another gateway may
+	// be sending the same records. It may be nil.
 	CutOff func() bool
 
-	// AwaitsOlder reports whether the site is draining older records of a partition's stream, perhaps at another gateway. In
-	// strict order the partition waits for them. It is called before each batch, and may be nil.
+	// AwaitsOlder reports whether the site is draining older records of a partition's stream, possibly on
+	// another gateway. In strict order, the partition waits for them. It is called before each batch and may
+	// be nil.
 	AwaitsOlder func(metadata.PartitionID) bool
 
-	Repairer    Repairer // nil: there are no other replicas, and records that flash lost are gaps
-	BufferBytes int      // limit of all read buffers together; 0: BufferBytesDefault
+	Repairer    Repairer // nil if there are no other replicas, in which case records lost on disk become gaps
+	BufferBytes int      // limit on the total size of all read buffers; 0 means BufferBytesDefault
 
-	Order   Order                      // the zero value is strict
-	Limiter *pace.Limiter              // limits the rate; nil: no limit
-	Shaper  *rebatch.Shaper            // makes the pieces; nil: one that corrects no times
-	Site    string                     // for the ids of records, see Traits.Identified
-	LaneOf  func(stream string) string // the stream's lane at the Limiter; nil: all streams share one
+	Order   Order                      // the zero value is OrderStrict
+	Limiter *pace.Limiter              // rate limiter; nil means no limit
+	Shaper  *rebatch.Shaper            // builds outgoing batches; if nil, timestamps are not corrected
+	Site    string                     // used in record IDs; see Traits.Identified
+	LaneOf  func(stream string) string // returns a stream's lane in the Limiter; if nil, all streams share one lane
 
-	// CodecOf returns the codec of a stream, for its small batches: see batch.SmallBytes. nil: they are sent as they are stored.
+	// CodecOf returns the codec with which to compress a stream's small batches (see batch.SmallBytes). If it
+	// is nil, they are sent as stored.
 	CodecOf func(stream string) metadata.Codec
 
-	// Linger is the longest time for which new records wait for others to be merged with. With 0, only records
-	// that are waiting anyway are merged.
+	// Linger is the maximum time that new records wait for more records to be merged with. If it is 0, only
+	// records that are already in the backlog are merged.
 	Linger time.Duration
 
-	// Envelope sends each value in JSON with its topic, time and site: see shape.Options.
+	// Envelope wraps each value in a JSON object with its topic, time and site. See rebatch.Options.
 	Envelope bool
 
-	// OnRestamped is called after records have arrived without their own timestamps: see AddRestamped. It may be nil.
+	// OnRestamped is called after records have been delivered without their original timestamps. See
+	// AddRestamped. It may be nil.
 	OnRestamped func(p metadata.PartitionID, records int64)
-	// IsReplay: the records have been sent before. If the topic replaces timestamps, all of them count as retimed, and
-	// not only those that are delayed by shape.DelayedAfter.
+	// IsReplay indicates that the records have been sent before. If the topic overwrites timestamps, all of
+	// them then count as restamped, not just those delayed by more than rebatch.DelayedAfter.
 	IsReplay bool
 
-	// OnCursor is called when a partition's cursor has moved. All records below offset are at the centre or
-	// given up, so retention may delete them. Calls come from the partition's goroutines, one at a time. They
-	// must not block.
+	// OnCursor is called when a partition's cursor has moved. Every record below offset has reached the
+	// upstream or been discarded, so retention may delete it. Calls are made from the partition's goroutines,
+	// one at a time, and must not block.
 	OnCursor func(p metadata.PartitionID, offset int64)
 
-	// OnUnproven is called before records are sent that may arrive twice, or after newer ones: see AddUnproven. The flow waits
-	// for it. The same records may be reported again. It may be nil.
+	// OnUnproven is called before sending records that may arrive twice, or after newer records. See
+	// AddUnproven. The flow blocks until it returns, and may report the same records more than once. It may
+	// be nil.
 	OnUnproven func(status.Unproven)
 
-	Logger *slog.Logger     // nil: slog.Default
-	Now    func() time.Time // nil: time.Now
+	Logger *slog.Logger     // defaults to slog.Default()
+	Now    func() time.Time // defaults to time.Now
 }
 
 func (c Config) withDefaults() Config {
@@ -106,22 +110,22 @@ type Drainer struct {
 	budget budget
 	pool   bufferPool
 	meter  meter
-	jitter func(*retry.Backoff) time.Duration // returns the next pause; the model replaces it to be repeatable
+	jitter func(*retry.Backoff) time.Duration // returns the next backoff delay; the model test replaces it to be deterministic
 
 	mu         sync.Mutex
 	partitions map[metadata.PartitionID]*partition
-	order      []*partition     // as they were added
-	start      func(*partition) // starts a partition that is added; nil: Run has not begun, or has ended
+	order      []*partition     // in the order they were added
+	start      func(*partition) // starts a newly added partition; nil unless Run is active
 	retryNow   chan struct{}    // closed and replaced by RetryNow
-	olderDone  chan struct{}    // closed and replaced when a log that was set aside has no more records to send
+	olderDone  chan struct{}    // closed and replaced when an orphaned log has nothing left to send
 
-	requestedChecks int64         // number of calls of requestCheck
-	reported        int64         // requestedChecks at the last notification of the attempts
+	requestedChecks int64         // number of calls to requestCheck
+	reported        int64         // value of requestedChecks when attempts were last notified
 	checkDue        chan struct{} // closed and replaced when attempts are notified
 	reportedAt      time.Time
 }
 
-// New returns a drainer. Run starts it.
+// New returns a drainer. Call [Drainer.Run] to start it.
 func New(cfg Config) *Drainer {
 	cfg = cfg.withDefaults()
 	return &Drainer{
@@ -135,8 +139,9 @@ func New(cfg Config) *Drainer {
 	}
 }
 
-// Add adds a partition, before Run or during it. It returns an error if the stored cursor can't be decoded:
-// without the cursor, records would be sent twice.
+// Add adds a partition. It may be called before or during Run. It returns an error if the partition has
+// already been added, or if its checkpoint can't be decoded, since draining without the cursor would send
+// records twice.
 func (d *Drainer) Add(log Log, session Session) error {
 	p, err := newPartition(d, log, session)
 	if err != nil {
@@ -155,8 +160,8 @@ func (d *Drainer) Add(log Log, session Session) error {
 	return nil
 }
 
-// Remove stops the drain of a partition, for example because another gateway takes over. ended is closed when
-// all answers have arrived or StopGrace has passed, and the cursor is saved.
+// Remove stops draining a partition, for example because another gateway is taking over. The returned channel
+// is closed once all responses have arrived or StopGrace has elapsed, and the cursor has been saved.
 func (d *Drainer) Remove(id metadata.PartitionID) (ended <-chan struct{}) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -174,8 +179,9 @@ func (d *Drainer) Remove(id metadata.PartitionID) (ended <-chan struct{}) {
 	return ended
 }
 
-// Run drains until ctx ends. Then the partitions stop first: they wait for answers, StopGrace at most, and
-// save their cursors. The sink stops last.
+// Run drains until ctx is canceled. The partitions stop first, waiting up to StopGrace for responses and
+// saving their cursors, and the sink stops last. Run returns nil after cancellation. If Sink.Run fails before
+// that, Run stops the partitions and returns the wrapped error.
 func (d *Drainer) Run(ctx context.Context) error {
 	sinkCtx, stopSink := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopSink()
@@ -207,8 +213,8 @@ func (d *Drainer) Run(ctx context.Context) error {
 	return nil
 }
 
-// startAll calls start for all partitions, and has Add call it for later ones. With nil no partition starts
-// any more.
+// startAll calls start for every partition, and arranges for Add to call it for partitions that are added
+// later. If start is nil, no more partitions are started.
 func (d *Drainer) startAll(start func(*partition)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -221,8 +227,8 @@ func (d *Drainer) startAll(start func(*partition)) {
 	}
 }
 
-// Cursor returns the first offset of a partition that is not known to be at the centre. ok is false if the
-// drainer does not have the partition.
+// Cursor returns the first offset of a partition that is not known to have reached the upstream. ok is false
+// if the drainer does not have the partition.
 func (d *Drainer) Cursor(p metadata.PartitionID) (offset int64, ok bool) {
 	d.mu.Lock()
 	part := d.partitions[p]
@@ -233,7 +239,7 @@ func (d *Drainer) Cursor(p metadata.PartitionID) (offset int64, ok bool) {
 	return part.position(), true
 }
 
-// RetryNow ends all back-offs, so that the next attempts begin now.
+// RetryNow cuts all backoffs short, so that the next attempts start immediately.
 func (d *Drainer) RetryNow() {
 	d.mu.Lock()
 	close(d.retryNow)
@@ -248,16 +254,16 @@ func (d *Drainer) retrySignal() <-chan struct{} {
 	return d.retryNow
 }
 
-// uplinkInterval is how often the uplink is checked, and the shortest time between two notifications of
+// uplinkInterval is how often the uplink is polled. It is also the minimum time between two notifications to
 // the attempts.
 const uplinkInterval = 5 * time.Second
 
-// watchUplink calls requestCheck each time the uplink comes up again: during the outage the centre may have
-// been restored from a backup.
+// watchUplink calls requestCheck whenever the uplink comes back up, because the upstream may have been
+// restored from a backup during the outage.
 func (d *Drainer) watchUplink(ctx context.Context) {
 	tick := retry.NewTicker(uplinkInterval)
 	defer tick.Stop()
-	ups := int64(1) // the first attempts check the centre anyway
+	ups := int64(1) // the first attempts check the upstream anyway
 	for {
 		if n := d.cfg.Sink.Uplink().Ups; n > ups {
 			ups = n
@@ -272,8 +278,8 @@ func (d *Drainer) watchUplink(ctx context.Context) {
 	}
 }
 
-// requestCheck has all attempts check whether the centre still has their records. If one attempt finds
-// lost records, other partitions have probably lost some too. An idle one would not notice.
+// requestCheck asks every attempt to check that the upstream still has its records. If one partition has lost
+// records upstream, others probably have too, and an idle one would never notice.
 func (d *Drainer) requestCheck() {
 	d.mu.Lock()
 	d.requestedChecks++
@@ -281,8 +287,8 @@ func (d *Drainer) requestCheck() {
 	d.notifyAttempts()
 }
 
-// notifyAttempts ends all attempts if requestCheck was called since the last notification. It does so at most
-// once in uplinkInterval. Otherwise a later call by watchUplink notifies them.
+// notifyAttempts ends all attempts if requestCheck has been called since the last notification. It does so at
+// most once per uplinkInterval, leaving anything more to a later call from watchUplink.
 func (d *Drainer) notifyAttempts() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -294,8 +300,8 @@ func (d *Drainer) notifyAttempts() {
 	}
 }
 
-// currentCheck returns requestedChecks, and a channel that is closed when attempts have to check
-// the centre again.
+// currentCheck returns requestedChecks, and a channel that is closed when attempts must check the upstream
+// again.
 func (d *Drainer) currentCheck() (n int64, next <-chan struct{}) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

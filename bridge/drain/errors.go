@@ -13,17 +13,17 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// ErrorKind is a kind of failure. It determines how the drain continues.
+// ErrorKind classifies a failure and determines how the drain proceeds.
 type ErrorKind uint8
 
 const (
-	Retry     ErrorKind = iota // the batch may be taken later
-	Misplaced                  // the centre expects another sequence number
-	Forgotten                  // the centre does not know the producer any more
-	Rejected                   // the centre will never take this batch
-	Corrupt                    // the centre reports that the bytes are damaged
-	Denied                     // an operator has to change something
-	Recode                     // the centre does not read the batch's codec: Sender.Traits has other codecs now
+	Retry     ErrorKind = iota // the batch may be accepted later
+	Misplaced                  // the upstream expects a different sequence number
+	Forgotten                  // the upstream no longer knows the producer
+	Rejected                   // the upstream will never accept this batch
+	Corrupt                    // the upstream reports that the batch is damaged
+	Denied                     // an operator must intervene
+	Recode                     // the upstream does not support the batch's codec; Sender.Traits now lists others
 )
 
 var errorKindNames = [...]string{"retry", "misplaced", "forgotten", "refused", "corrupt", "denied", "recode"}
@@ -36,15 +36,18 @@ func (k ErrorKind) String() string {
 	return "unknown"
 }
 
-// Error is a failure with its kind.
+// Error is a failure annotated with its [ErrorKind].
 type Error struct {
 	Kind   ErrorKind
-	Reason string // short and stable, such as the name of Kafka's error
-	// Records are the offsets of the refused records, if the centre reports them; zero: the whole batch.
+	Reason string // short, stable identifier, such as the name of a Kafka error code
+	// Records holds the offsets of the rejected records, if the upstream reports them. The zero value means
+	// the whole batch.
 	Records Range
-	// TimeLimits are upstream's limits, if it has rejected timestamps and reports them; otherwise nil.
+	// TimeLimits holds the upstream's timestamp limits if it rejected a timestamp and reported them.
+	// Otherwise it is nil.
 	TimeLimits *TimeLimits
-	// Own: the reason is a record's own size, topic or content. Other records may be fine. See MaxRejectedRun.
+	// Own is true if the failure is due to a record's own size, topic or content, so that other records may
+	// well be accepted. See MaxRejectedRun.
 	Own bool
 	Err error
 }
@@ -52,10 +55,10 @@ type Error struct {
 func (e *Error) Error() string { return e.Err.Error() }
 func (e *Error) Unwrap() error { return e.Err }
 
-// PartialError is the failure of a batch whose first records upstream has acknowledged. Only a sender with
-// Traits.Unbatched returns it, and Err is of kind Retry.
+// PartialError reports that a batch failed after the upstream had acknowledged its first records. Only
+// senders with Traits.Unbatched return it, and Err is always of kind [Retry].
 type PartialError struct {
-	Next int64 // offset of the first record that was not acknowledged; it is in the batch
+	Next int64 // offset of the first unacknowledged record; always within the batch
 	Err  error
 }
 
@@ -77,8 +80,8 @@ func reasonOf(err error) string {
 	return KindOf(err).String()
 }
 
-// reasonText returns the text of an error for the status. If a certificate is the cause, it begins with the
-// solution.
+// reasonText formats an error for the status. For certificate errors, the text starts with a hint on how to
+// fix the problem.
 func reasonText(err error) string {
 	if err == nil {
 		return ""
@@ -89,41 +92,42 @@ func reasonText(err error) string {
 	return human.OneLine(err.Error())
 }
 
-// CertificateHint describes a certificate's fault and how to correct it. It returns "" for other errors.
+// CertificateHint describes what is wrong with a certificate and how to fix it. It returns "" for other
+// errors.
 func CertificateHint(err error) string {
 	if e, ok := errors.AsType[x509.HostnameError](err); ok {
 		return nameHint(e)
 	}
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
-		return "the centre's certificate is signed by an authority that this gateway does not know: write the authority's certificate, or this one if it is signed by itself, to a file, and name that as ca_file in the uplink's tls section"
+		return "the upstream's certificate is signed by a CA that this gateway does not know: save the CA certificate (or the certificate itself, if it is self-signed) to a file, and set that as ca_file in the uplink's tls section"
 	}
 	if e, ok := errors.AsType[x509.CertificateInvalidError](err); ok && e.Reason == x509.Expired {
-		return fmt.Sprintf("the centre's certificate is valid from %s to %s, and this gateway's clock shows %s: correct the clock, or renew the certificate",
+		return fmt.Sprintf("the upstream's certificate is valid from %s to %s, but this gateway's clock shows %s: correct the clock, or renew the certificate",
 			e.Cert.NotBefore.Format(time.DateOnly), e.Cert.NotAfter.Format(time.DateOnly), time.Now().UTC().Format(time.DateTime))
 	}
 	if _, ok := errors.AsType[tls.RecordHeaderError](err); ok {
-		return "the centre does not use TLS at this port: use its port for TLS, or turn TLS off"
+		return "the upstream does not use TLS on this port: use its TLS port, or turn TLS off"
 	}
 	if strings.Contains(err.Error(), "remote error: tls: ") {
-		return "the centre refuses the TLS connection: check cert_file and key_file in the uplink's tls section"
+		return "the upstream rejected the TLS connection: check cert_file and key_file in the uplink's tls section"
 	}
 	return ""
 }
 
-// nameHint is CertificateHint for a certificate that lacks the dialed name or address.
+// nameHint implements CertificateHint for a certificate that does not cover the dialed name or address.
 func nameHint(e x509.HostnameError) string {
 	names := slices.Clone(e.Certificate.DNSNames)
 	for _, ip := range e.Certificate.IPAddresses {
 		names = append(names, ip.String())
 	}
 	if len(names) > 0 {
-		return fmt.Sprintf("the centre's certificate is for %s, not for %s: use a name that it has in the address, or as server_name in the uplink's tls section",
+		return fmt.Sprintf("the upstream's certificate is for %s, not for %s: use one of its names in the address, or as server_name in the uplink's tls section",
 			strings.Join(names, ", "), e.Host)
 	}
 	kind := "DNS:"
 	if net.ParseIP(e.Host) != nil {
 		kind = "IP:"
 	}
-	return fmt.Sprintf("the centre's certificate has no subjectAltName, so it is for no host; make one that has: "+
+	return fmt.Sprintf("the upstream's certificate has no subjectAltName, so it is not valid for any host; create one that has it: "+
 		"`openssl req -x509 -newkey rsa:2048 -nodes -days 3650 -subj /CN=%s -addext subjectAltName=%s%s -keyout key.pem -out certificate.pem`", e.Host, kind, e.Host)
 }

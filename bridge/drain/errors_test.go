@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestCertificateWithoutName: many tutorials create certificates without a subjectAltName. The reason has the command for a
-// valid one.
+// TestCertificateWithoutName checks that the hint for a certificate without a subjectAltName, as many
+// tutorials produce, includes the command to create a valid one.
 func TestCertificateWithoutName(t *testing.T) {
 	for host, want := range map[string]string{
 		"broker.plant.local": "-addext subjectAltName=DNS:broker.plant.local ",

@@ -13,8 +13,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// printSink is a [drain.Sink], and its own [drain.Sender], that prints records. It has no sequence numbers, so delivery is
-// at-least-once. Package kafkasink has an exactly-once sink.
+// printSink is a [drain.Sink] that prints records, and acts as its own [drain.Sender]. It has no sequence
+// numbers, so delivery is at-least-once. See package kafkasink for an exactly-once sink.
 type printSink struct{}
 
 func (s printSink) Open(ctx context.Context, p metadata.PartitionID, _ *drain.Cursor, o drain.Opening) (drain.Sender, error) {
@@ -58,7 +58,7 @@ func Example() {
 	drainer := drain.New(drain.Config{
 		Sink:  printSink{},
 		State: store.State(), // keeps the cursor across restarts
-		// A sink that can reject records also needs a Quarantine.
+		// A sink that can reject records also needs a DLQ.
 		OnCursor: func(_ metadata.PartitionID, offset int64) {
 			if offset == partition.HighWatermark() {
 				fmt.Println("drained up to offset", offset)
@@ -78,7 +78,7 @@ func Example() {
 	// drained up to offset 2
 }
 
-// storeWithRecords creates a store in dir, and returns it with a log that has a record for each value.
+// storeWithRecords creates a store in dir and returns it along with a log that contains one record per value.
 func storeWithRecords(dir string, values ...string) (*segstore.Store, *segstore.Log) {
 	store, err := segstore.Open(segstore.Config{Dir: dir, MaxBytes: 64 << 20})
 	if err != nil {

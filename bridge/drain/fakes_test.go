@@ -21,10 +21,10 @@ import (
 	"cistern/segstore/batch"
 )
 
-// fakeLog is a Log in memory. Most of its batches have ten records.
+// fakeLog is an in-memory Log. Most of its batches have ten records.
 type fakeLog struct {
 	codec   metadata.Codec
-	stream  string // "" for that of testPartition
+	stream  string // defaults to testPartition's stream
 	mu      sync.Mutex
 	watch   []chan struct{}
 	batches [][]byte
@@ -49,7 +49,7 @@ var incompressible = func() []byte {
 	return b
 }()
 
-// grow appends batches of ten records and moves the high watermark over them.
+// grow appends batches of ten records and advances the high watermark past them.
 func (l *fakeLog) grow(t *testing.T, batches int) {
 	t.Helper()
 	l.mu.Lock()
@@ -60,7 +60,7 @@ func (l *fakeLog) grow(t *testing.T, batches int) {
 	l.notify()
 }
 
-// append appends a batch of records whose values have these sizes, and moves the high watermark over it.
+// append appends a batch of records with the given value sizes and advances the high watermark past it.
 func (l *fakeLog) append(t *testing.T, sizes ...int) {
 	t.Helper()
 	l.mu.Lock()
@@ -69,7 +69,7 @@ func (l *fakeLog) append(t *testing.T, sizes ...int) {
 	l.notify()
 }
 
-// add is append without a notification. The caller holds l.mu.
+// add is like append, but does not notify watchers. The caller holds l.mu.
 func (l *fakeLog) add(t *testing.T, sizes ...int) {
 	t.Helper()
 	at := int64(0)
@@ -91,7 +91,7 @@ func (l *fakeLog) add(t *testing.T, sizes ...int) {
 	l.hw += int64(len(sizes))
 }
 
-// notify sends a value to all channels of Watch. The caller holds l.mu.
+// notify signals all watchers. The caller holds l.mu.
 func (l *fakeLog) notify() {
 	for _, w := range l.watch {
 		retry.Wake(w)
@@ -146,7 +146,7 @@ type fakeState struct {
 	err error // returned by PutSync
 }
 
-// newFakeState returns a state with the stored record of testPartition, which may be nil.
+// newFakeState returns a state that holds stored, which may be nil, as testPartition's checkpoint.
 func newFakeState(stored []byte) *fakeState {
 	return &fakeState{values: map[string][]byte{StateKey(testPartition): stored}}
 }
@@ -185,30 +185,30 @@ func (f *fakeState) record(t *testing.T) checkpoint {
 // cursor returns the stored cursor of the live flow.
 func (f *fakeState) cursor(t *testing.T) Cursor { t.Helper(); return f.record(t).Live.Cursor }
 
-// noDLQ is a Quarantine for tests without refused records.
+// noDLQ is a DLQ for tests that expect no rejected records.
 type noDLQ struct{}
 
-func (noDLQ) Add(Poison) error { return errors.New("this test expects no quarantined batch") }
+func (noDLQ) Add(Poison) error { return errors.New("this test expects no dead letters") }
 
-// fakeSink is a Sink that leaves all answers to the test.
+// fakeSink is a Sink whose responses are controlled by the test.
 type fakeSink struct {
 	sent      []*sentBatch
 	opened    []Opening
 	traits    Traits
-	producers []int64 // in the order of their first use
-	ownIDs    bool    // batches show the real producer id; otherwise its number in producers, from 1 on
+	producers []int64 // in order of first use
+	ownIDs    bool    // batches carry the real producer ID rather than its 1-based index in producers
 
 	mu     sync.Mutex
 	fail   error           // returned by Open
-	at     int64           // the position that the next Open finds; 0: that of the cursor
-	listed []ProducerState // with that position, until a batch is sent
-	ups    int64           // number of times that the uplink came up
-	lost   byte            // number of times that the centre has lost all records
+	at     int64           // the position that the next Open finds; 0 means the cursor's
+	listed []ProducerState // producers listed with that position, until a batch is sent
+	ups    int64           // number of times the uplink has come up
+	lost   byte            // number of times the upstream has lost all records
 
-	cluster string // suffix of the cluster's id
+	cluster string // suffix of the cluster ID
 }
 
-// loseAll makes the centre lose all records.
+// loseAll makes the upstream lose all records.
 func (s *fakeSink) loseAll() { s.mu.Lock(); defer s.mu.Unlock(); s.lost++ }
 
 // reconnect simulates a short outage of the uplink.
@@ -246,8 +246,8 @@ func (s *fakeSink) Uplink() status.Uplink {
 func (s *fakeSink) RetryNow()      {}
 func (s *fakeSink) Target() string { return "t/0" }
 
-// Traits prefers batches of one byte unless the test sets another size. Then every stored batch is large enough to be a
-// piece of its own, and a few of them fill the window.
+// Traits prefers one-byte batches unless the test sets another size. That way no stored batches are merged,
+// and a few of them are enough to fill the window.
 func (s *fakeSink) Traits() Traits {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -281,7 +281,7 @@ func (s *fakeSink) Open(ctx context.Context, _ metadata.PartitionID, c *Cursor, 
 	return &fakeSender{s, opening.Flow, s.idOf(c.Producer)}, nil
 }
 
-// idOf returns the id that the batches of a producer show.
+// idOf returns the ID that a producer's batches carry.
 func (s *fakeSink) idOf(producer int64) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -294,7 +294,8 @@ func (s *fakeSink) idOf(producer int64) int64 {
 	return int64(slices.Index(s.producers, producer)) + 1
 }
 
-// fakeReader is the Reader of a fakeSink. Its partition seems empty, and all acknowledgments have offset 0. So it shows no loss.
+// fakeReader is a fakeSink's Reader. Its partition looks empty and all acknowledgments have offset 0, so it
+// never indicates data loss.
 type fakeReader struct{ listed []ProducerState }
 
 func (r fakeReader) Producers(context.Context) ([]ProducerState, error)  { return r.listed, nil }
@@ -353,7 +354,7 @@ func startDrain(t *testing.T, log *fakeLog, state *fakeState) *testDrain {
 	return startDrainWith(t, log, state, Session{}, Config{})
 }
 
-// startDrainWith is startDrain with a tenure and more settings.
+// startDrainWith is like startDrain, but takes a producer session and a config.
 func startDrainWith(t *testing.T, log *fakeLog, state *fakeState, session Session, c Config) *testDrain {
 	t.Helper()
 	b := startDrainOf(t, log, cmp.Or(state, newFakeState(nil)), session, c)
@@ -414,7 +415,7 @@ func (td *testDrain) respondAll() (all []*sentBatch) {
 	return all
 }
 
-// fail answers batches with an error.
+// fail responds to batches with an error.
 func fail(sent []*sentBatch, err error) {
 	for _, s := range sent {
 		s.done(-1, err)
@@ -426,7 +427,7 @@ func runInBubble(t *testing.T, name string, test func(*testing.T)) {
 	t.Run(name, func(t *testing.T) { synctest.Test(t, test) })
 }
 
-// nightLimiter returns a limiter that opens in two hours of virtual time, and its clock.
+// nightLimiter returns a limiter that opens after two hours of virtual time, along with its clock.
 func nightLimiter(t *testing.T) (*pace.Limiter, func() time.Time) {
 	window, err := pace.ParseWindow("02:00-05:00")
 	if err != nil {
@@ -450,7 +451,7 @@ func (l *fakeLog) EndOffsetForEpoch(epoch int32) (int32, int64) {
 	return found, end
 }
 
-// The types of segstore implement the interfaces.
+// The segstore types must implement the interfaces.
 var (
 	_ Log   = (*segstore.Log)(nil)
 	_ State = (*segstore.State)(nil)

@@ -8,28 +8,29 @@ import (
 	"cistern/bridge/status"
 )
 
-// Names of fallbacks. docs/hosted.md has a row for each.
+// Fallback names. docs/hosted.md describes each one.
 const (
 	NoCompression   = "no-compression"    // a topic rejects compressed batches
 	NoLeases        = "no-leases"         // old records are sent without a lease
 	NoLookups       = "no-lookups"        // the gateway can't read a topic to find out which records have arrived
-	NoCommandOffset = "no-command-offset" // the position in the topic of commands is stored only on site
-	NoTopicConfig   = "no-topic-config"   // the brokers lack DescribeConfigs
-	NoTopicIDs      = "no-topic-ids"      // the brokers don't report topic ids
-	NoClusterID     = "no-cluster-id"     // the brokers don't report a cluster id
-	TopicSettings   = "topic-settings"    // a topic was created without some of its settings
+	NoCommandOffset = "no-command-offset" // the position in the command topic is stored only at the site
+	NoTopicConfig   = "no-topic-config"   // the brokers don't support DescribeConfigs
+	NoTopicIDs      = "no-topic-ids"      // the brokers don't report topic IDs
+	NoClusterID     = "no-cluster-id"     // the brokers don't report a cluster ID
+	TopicSettings   = "topic-settings"    // a topic was created without some of its config
 	NoRetain        = "no-retain"         // an MQTT broker rejects retained messages
-	OneConnection   = "one-connection"    // an MQTT broker allows no second connection for reports
+	OneConnection   = "one-connection"    // an MQTT broker does not allow a second connection for reports
 )
 
-// Fallbacks has the fallbacks that a sink has had to use. The zero value is ready, and allows concurrent calls.
+// Fallbacks tracks the fallbacks that a sink has had to use. The zero value is ready to use, and its methods
+// are safe for concurrent use.
 type Fallbacks struct {
 	mu  sync.Mutex
 	all map[string]status.Fallback
 }
 
-// Set adds a fallback, or replaces the one with the same name and subject, such as a topic. It reports whether
-// the fallback is new.
+// Set adds a fallback, replacing any with the same name and subject (a topic, for example). It reports
+// whether the fallback is new.
 func (f *Fallbacks) Set(name, subject, detail string) (isNew bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -42,7 +43,7 @@ func (f *Fallbacks) Set(name, subject, detail string) (isNew bool) {
 	return !known
 }
 
-// Clear removes a fallback, since the feature works again.
+// Clear removes a fallback once the feature works again.
 func (f *Fallbacks) Clear(name, subject string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

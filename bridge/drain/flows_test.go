@@ -16,8 +16,8 @@ import (
 
 var liveFirst = Config{Order: OrderLiveFirst}
 
-// TestLiveFirst: the backlog of an outage becomes a range beside the live flow, with one write. The range is removed when it
-// is drained.
+// TestLiveFirst checks that a single write turns the backlog from an outage into a range alongside the live
+// flow, and that the range is removed once it is drained.
 func TestLiveFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 20)
@@ -28,7 +28,7 @@ func TestLiveFirst(t *testing.T) {
 		wantBases(t, "of the live flow", ofFlow(Live, first))
 		r := b.state.record(t)
 		if len(r.Older) != 1 || r.Older[0].End != 200 || b.sink.idOf(r.Older[0].Producer) != 1 || r.Live.From != 200 || r.Live.IsOpened() {
-			t.Fatalf("got the record %+v, want a range up to 200 beside the live flow", r)
+			t.Fatalf("got checkpoint %+v, want a range up to 200 alongside the live flow", r)
 		}
 		log.grow(t, 2)
 		second := b.sink.take()
@@ -58,7 +58,7 @@ func TestLiveFirst(t *testing.T) {
 	})
 }
 
-// TestNoSplit: a flow is not split if its records are new, or in strict order.
+// TestNoSplit checks that a flow is not split if its records are new or the order is strict.
 func TestNoSplit(t *testing.T) {
 	for name, c := range map[string]Config{"new records": liveFirst, "strict order": {}} {
 		runInBubble(t, name, func(t *testing.T) {
@@ -73,15 +73,15 @@ func TestNoSplit(t *testing.T) {
 	}
 }
 
-// TestFlowsMax: each outage adds a range, up to MaxFlows. Then new records wait for the backlog, and the status shows the
-// reason.
+// TestFlowsMax checks that each outage adds a range, up to MaxFlows. After that, new records wait for the
+// backlog and the status explains why.
 func TestFlowsMax(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 1)
 		b := startDrainWith(t, log, nil, Session{}, liveFirst)
 		for range 3 * MaxFlows {
 			log.grow(t, 1) // old records
-			fail(ofFlow(Live, b.sink.take()), errors.New("uplink is gone"))
+			fail(ofFlow(Live, b.sink.take()), errors.New("uplink is down"))
 			time.Sleep(MaxBackoff)
 		}
 		s := b.Status().Partitions[0]
@@ -103,7 +103,7 @@ func TestFlowsMax(t *testing.T) {
 	})
 }
 
-// TestLiveDelay: while a backlog drains at a low rate, new records are sent within a second.
+// TestLiveDelay checks that new records are sent within a second while a backlog drains at a low rate.
 func TestLiveDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 4000)
@@ -133,9 +133,9 @@ func TestLiveDelay(t *testing.T) {
 			time.Sleep(50 * time.Millisecond)
 		}
 		if worst > time.Second || len(since) > 1 {
-			t.Errorf("new batches waited for up to %v, want at most 1s; %d still wait", worst, len(since))
+			t.Errorf("new batches waited for up to %v, want at most 1s; %d are still waiting", worst, len(since))
 		}
-		if backlog < 200 { // in 30 s at 20 batches a second, 30 of them new
+		if backlog < 200 { // 30 s at 20 batches per second, 30 of which are new
 			t.Errorf("%d batches of the backlog were sent, want at least 200", backlog)
 		}
 		if got := b.Status().Uplink.Pacing.BytesPerSecond; got != int64(20*size) {
@@ -144,7 +144,7 @@ func TestLiveDelay(t *testing.T) {
 	})
 }
 
-// TestWindowOfSender: the sender's traits set the number of batches in flight.
+// TestWindowOfSender checks that the sender's traits determine the number of batches in flight.
 func TestWindowOfSender(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrainWith(t, newFakeLog(t, 0, 20), nil, Session{}, Config{Sink: &fakeSink{traits: Traits{Window: 7}}})
@@ -155,7 +155,7 @@ func TestWindowOfSender(t *testing.T) {
 	})
 }
 
-// TestPause: a pause is shown in the status, survives a restart, and can be ended.
+// TestPause checks that a pause appears in the status, survives a restart, and can be lifted.
 func TestPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 20)
@@ -189,7 +189,8 @@ func TestPause(t *testing.T) {
 	})
 }
 
-// TestSkip: records from the cursor up to an offset are skipped. Records in flight may still arrive.
+// TestSkip checks that records from the cursor up to an offset are skipped, although those in flight may
+// still arrive.
 func TestSkip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 20), nil)
@@ -213,7 +214,7 @@ func TestSkip(t *testing.T) {
 			t.Fatalf("got %+v, want %+v", s, want)
 		}
 		again := b.sink.take()
-		wantBases(t, "behind the skipped records", again, 155)
+		wantBases(t, "after the skipped records", again, 155)
 		if again[0].sequence != 0 || again[0].id == 1 {
 			t.Errorf("got sequence number %d of producer %d, want 0 of another producer", again[0].sequence, again[0].id)
 		}
@@ -225,11 +226,11 @@ func TestSkip(t *testing.T) {
 	})
 }
 
-// TestSkipInDoubt: records that are at the centre don't count as skipped. Their sequence numbers are used again only when
-// late requests can't arrive any more.
+// TestSkipInDoubt checks that records which have reached the upstream don't count as skipped, and that their
+// sequence numbers are reused only once late requests can no longer arrive.
 func TestSkipInDoubt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := startDrainWith(t, newFakeLog(t, 0, 20), nil, Session{}, Config{Sink: &fakeSink{fail: errors.New("uplink is gone")}})
+		b := startDrainWith(t, newFakeLog(t, 0, 20), nil, Session{}, Config{Sink: &fakeSink{fail: errors.New("uplink is down")}})
 		b.stop()
 		c := NewCursor(0)
 		c.BeginAssigned(time.Now(), Target{Cluster: "c", Topic: "t"}, 1, 0, 0)
@@ -253,11 +254,11 @@ func TestSkipInDoubt(t *testing.T) {
 		wantBases(t, "while earlier requests may still arrive", again.sink.take())
 		again.state.setError(errors.New("fenced"))
 		time.Sleep(QuietTime + MaxBackoff)
-		wantBases(t, "while the new producer id can't be stored", again.sink.take())
+		wantBases(t, "while the new producer ID can't be stored", again.sink.take())
 		again.state.setError(nil)
 		time.Sleep(MaxBackoff)
 		sent := again.sink.take()
-		wantBases(t, "when no earlier request can arrive any more", sent, 100)
+		wantBases(t, "once earlier requests can no longer arrive", sent, 100)
 		if sent[0].sequence != 0 || sent[0].id == 1 {
 			t.Errorf("got sequence number %d of producer %d, want 0 of another producer", sent[0].sequence, sent[0].id)
 		}
@@ -267,7 +268,7 @@ func TestSkipInDoubt(t *testing.T) {
 	})
 }
 
-// TestSkipRanges: ranges below the offset are removed.
+// TestSkipRanges checks that ranges below the offset are removed.
 func TestSkipRanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 20)
@@ -287,14 +288,14 @@ func TestSkipRanges(t *testing.T) {
 		if s, want := <-skipped, (Skipped{First: 10, Next: 230, Records: 210}); s != want {
 			t.Errorf("got %+v, want %+v", s, want)
 		}
-		wantBases(t, "behind the skipped records", b.sink.take(), 230)
+		wantBases(t, "after the skipped records", b.sink.take(), 230)
 		if s := b.Status().Partitions[0]; len(s.Flows) != 1 || s.Cursor != 230 {
 			t.Errorf("unexpected status %+v", s)
 		}
 	})
 }
 
-// TestStatusText: the kind of a flow is a word in JSON.
+// TestStatusText checks that a flow's kind is encoded as a string in JSON.
 func TestStatusText(t *testing.T) {
 	b, err := json.Marshal(status.FlowStatus{Kind: Backfill, To: 5})
 	if err != nil || !strings.Contains(string(b), `"kind":"backfill"`) {
@@ -306,7 +307,8 @@ func TestStatusText(t *testing.T) {
 	}
 }
 
-// TestLimiterOutage: a limiter that was closed for hours leaves a backlog, like an outage of the uplink.
+// TestLimiterOutage checks that a limiter that was closed for hours leaves a backlog, just as an uplink
+// outage does.
 func TestLimiterOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &fakeLog{fresh: true}
@@ -327,8 +329,8 @@ func TestLimiterOutage(t *testing.T) {
 	})
 }
 
-// TestMove: under OrderLiveFirst the records to move may be more than one range. Records that arrive before the flows have
-// stopped are not in the result.
+// TestMove checks that with OrderLiveFirst the moved records can span several ranges, and that records which
+// arrive before the flows have stopped are excluded from the result.
 func TestMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 20)
@@ -354,14 +356,15 @@ func TestMove(t *testing.T) {
 		if unsent, want := <-moved, []Range{{From: 10, To: 200}, {From: 210, To: 230}}; !slices.Equal(unsent, want) {
 			t.Errorf("Move: got ranges %v, want %v", unsent, want)
 		}
-		wantBases(t, "behind the moved records", b.respondAll(), 230, 240)
+		wantBases(t, "after the moved records", b.respondAll(), 230, 240)
 		if unsent, _, err := b.Move(t.Context(), testPartition, 230, "again"); err != nil || unsent != nil {
 			t.Errorf("second Move: got ranges %v, %v; want none", unsent, err)
 		}
 	})
 }
 
-// TestLimiterOutageWithoutQuorum: committed records are sent after a limiter outage, even if later ones are never committed.
+// TestLimiterOutageWithoutQuorum checks that committed records are sent after a limiter outage, even if later
+// ones are never committed.
 func TestLimiterOutageWithoutQuorum(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &fakeLog{fresh: true}
@@ -377,7 +380,7 @@ func TestLimiterOutageWithoutQuorum(t *testing.T) {
 	})
 }
 
-// TestRemoveStopsAtOnce: after Remove no batch is sent, even while answers are still to come.
+// TestRemoveStopsAtOnce checks that no batch is sent after Remove, even while responses are outstanding.
 func TestRemoveStopsAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 100), nil)

@@ -5,24 +5,27 @@ import (
 	"slices"
 )
 
-// fork is the offset at which the live flow's tenure began. A later leader may have records of earlier tenures behind it: the
-// tenure's leader had lost the end of its log, or its card was restored from an older image. These records keep the producer
-// ids of their own tenures, since the centre may have them. So the fork has the state that begin needs to undo the tenure.
+// fork marks the offset at which the live flow's producer session started. A later leader may have records
+// from earlier sessions beyond that offset, if the session's leader had lost the end of its log or its disk
+// had been restored from an older image. Those records must keep the producer IDs of their own sessions,
+// because the upstream may already have them. The fork therefore holds the state that checkpoint.begin needs
+// to undo the session.
 //
-//	offsets        0                At
-//	tenure's leader  ├── id 1 ────────┤ id 2: no record
-//	next leader    ├── id 1 ────────┴───────┤ id 3
+//	offsets           0                At
+//	session's leader  ├── ID 1 ────────┤ ID 2: no records
+//	next leader       ├── ID 1 ────────┴───────┤ ID 3
 type fork struct {
 	At int64 `msgpack:"at"`
-	// Flows are the flows that reached beyond At, oldest first. The last one was the live flow. It is empty if the flow
-	// before At only has to be continued.
+	// Flows holds the flows that extended beyond At, oldest first. The last one was the live flow. Flows is
+	// empty if undoing the session only requires continuing the flow that ends at At.
 	Flows     []flowRecord `msgpack:"flows,omitempty"`
 	Seeds     seeds        `msgpack:",inline"`
-	Abandoned Tally        `msgpack:"aban,omitempty"` // the count without Flows
+	Abandoned Tally        `msgpack:"aban,omitempty"` // the abandoned count, excluding Flows
 }
 
-// forkOf returns the fork of a tenure that has just begun. former is the record before, and end the offset behind the last
-// record of its live flow's tenure. forkOf returns nil if the live flow also has records of other tenures.
+// forkOf returns the fork for a producer session that has just started. previous is the checkpoint before the
+// session, and end is the offset after the last record of the previous live flow's session. It returns nil if
+// the new live flow also covers records from other sessions.
 func (r *checkpoint) forkOf(previous *checkpoint, end int64, log Log) *fork {
 	k := &fork{At: r.Live.From, Seeds: previous.Seeds, Abandoned: r.Counts.Abandoned}
 	if _, earlier := log.EndOffsetForEpoch(r.Live.LogEpoch - 1); earlier > k.At {
@@ -38,7 +41,7 @@ func (r *checkpoint) forkOf(previous *checkpoint, end int64, log Log) *fork {
 	return k
 }
 
-// isUnused reports whether the live flow's tenure has a fork, and has neither sent nor given up a record.
+// isUnused reports whether the live flow's session has a fork and has not yet sent or discarded any record.
 func (r *checkpoint) isUnused() bool {
 	beginsAtFork := r.Fork != nil && r.Live.From == r.Fork.At
 	return beginsAtFork && r.Live.reached() == r.Fork.At && !r.Live.InDoubt
@@ -51,8 +54,9 @@ func (r *checkpoint) ranges() []flowRecord {
 	return all
 }
 
-// undoSession makes the flow before the fork the live one again, if log has records of earlier tenures behind the fork. It also
-// does so if log ends before the fork of an unused tenure, since the record has room for only one fork.
+// undoSession makes the flow before the fork the live flow again if log has records from earlier sessions
+// beyond the fork. It does the same if log ends before the fork of an unused session, because a checkpoint
+// can hold only one fork.
 func (r *checkpoint) undoSession(log Log) {
 	k := r.Fork
 	if k == nil {
@@ -69,9 +73,9 @@ func (r *checkpoint) undoSession(log Log) {
 	for _, generation := range r.Seeds.later() {
 		u.Seeds.learn(generation.Since, generation.Seed)
 	}
-	u.removeMissing(k.At, 0) // the tenure's own records
+	u.removeMissing(k.At, 0) // the session's own records
 	if k.hasOtherProducer(u.ranges()) {
-		rest := k.Flows[0] // log may have only a part of it
+		rest := k.Flows[0] // log may contain only part of it
 		u.Doubted = u.Doubted.with(&doubted{From: k.At, To: max(cmp.Or(rest.End, earlier), rest.Position), Doubt: DoubtUnknown})
 	}
 	flows := k.join(u.ranges(), r.Live.Target)
@@ -80,14 +84,15 @@ func (r *checkpoint) undoSession(log Log) {
 		if f.Position >= f.End {
 			u.remember(f)
 		} else if !u.add(f) {
-			return // too many ranges: the tenure keeps the records
+			return // too many ranges, so the records stay with this session
 		}
 	}
 	*r = u
 }
 
-// hasOtherProducer reports whether the flow that was cut at the fork has got a new producer id for its front part since. After
-// the join, no lookup finds what it has sent behind the fork with the old one.
+// hasOtherProducer reports whether the flow that was cut at the fork has since switched to a new producer ID
+// for the part before the fork. Once the parts are joined, no lookup can find what it sent beyond the fork
+// under the old ID.
 func (f *fork) hasOtherProducer(below []flowRecord) bool {
 	if len(below) == 0 || len(f.Flows) == 0 {
 		return false
@@ -99,8 +104,8 @@ func (f *fork) hasOtherProducer(below []flowRecord) bool {
 	return cut && hasSentBehind && replaced
 }
 
-// join returns the ranges below the fork and the flows behind it. The last one has no end. A flow that was cut at the fork
-// is whole again, with the progress of both parts.
+// join returns the ranges below the fork followed by the flows beyond it, the last of which is unbounded. A
+// flow that was cut at the fork is reassembled, and keeps the progress of both parts.
 func (f *fork) join(below []flowRecord, to Target) []flowRecord {
 	behind, n := slices.Clone(f.Flows), len(below)-1
 	cut := len(behind) == 0 || behind[0].From < f.At
@@ -122,7 +127,8 @@ func (f *fork) join(below []flowRecord, to Target) []flowRecord {
 	return append(below, behind...)
 }
 
-// withProven returns the fork with f, a range for which the centre has records behind the end.
+// withProven returns the fork updated with the cursor of a range for which the upstream has records beyond
+// the range's end.
 func (f *fork) withProven(record flowRecord) *fork {
 	if f == nil || record.End != f.At {
 		return f

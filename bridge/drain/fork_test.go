@@ -15,20 +15,20 @@ func (l *fakeLog) prefix(batches int) *fakeLog {
 	return &fakeLog{batches: l.batches[:batches:batches], hw: int64(batches) * 10}
 }
 
-// TestShortLeader: gateways that lack the end of the log lead for a moment. The next leader has all records, and sends none
-// of them again.
+// TestShortLeader lets gateways that are missing the end of the log lead briefly. The next leader has all
+// records, and must not resend any of them.
 func TestShortLeader(t *testing.T) {
 	for name, c := range map[string]struct {
-		short  []int // batches of each gateway that leads for a moment
-		isLazy bool  // the stored cursor is behind the centre
+		short  []int // number of batches on each gateway that leads briefly
+		isLazy bool  // the stored cursor lags behind the upstream
 	}{
-		"within the last tenure":   {short: []int{8}},
-		"at the start of a tenure": {short: []int{6}},
-		"two tenures are missing":  {short: []int{2}},
-		"empty log":                {short: []int{0}},
-		"the same gateway twice":   {short: []int{4, 4}},
-		"shorter, then longer":     {short: []int{7, 1, 5}},
-		"the centre has the proof": {short: []int{8}, isLazy: true},
+		"within the last session":   {short: []int{8}},
+		"at the start of a session": {short: []int{6}},
+		"two sessions are missing":  {short: []int{2}},
+		"empty log":                 {short: []int{0}},
+		"the same gateway twice":    {short: []int{4, 4}},
+		"shorter, then longer":      {short: []int{7, 1, 5}},
+		"only the upstream knows":   {short: []int{8}, isLazy: true},
 	} {
 		runInBubble(t, name, func(t *testing.T) {
 			whole, sink := newFakeLog(t, 0, 0), &fakeSink{ownIDs: true}
@@ -60,8 +60,9 @@ func TestShortLeader(t *testing.T) {
 	}
 }
 
-// TestReplacedSession: a leader with a short log has stored and drained other records. A replica with the former records sends
-// these under the id of their own tenure, whether it is elected or has set its log aside.
+// TestReplacedSession has a leader with a short log store and drain different records. A replica that still
+// has the original records must send them under the ID of their own session, whether it is elected or its log
+// is orphaned.
 func TestReplacedSession(t *testing.T) {
 	for _, session := range []Session{{Epoch: 2, Seed: 7}, {Epoch: EpochForeign}} {
 		synctest.Test(t, func(t *testing.T) {
@@ -87,8 +88,8 @@ func TestReplacedSession(t *testing.T) {
 	}
 }
 
-// TestForkAfterNewProducerID: a leader with a short log replaces the producer id of the flow that it has cut. The next leader has
-// all records, and reports those that were sent behind the cut with the old id.
+// TestForkAfterNewProducerID has a leader with a short log change the producer ID of the flow that it cut.
+// The next leader has all records, and must report those that were sent beyond the cut under the old ID.
 func TestForkAfterNewProducerID(t *testing.T) {
 	for _, replaced := range []bool{false, true} {
 		whole := newFakeLog(t, 0, 6)
@@ -105,7 +106,7 @@ func TestForkAfterNewProducerID(t *testing.T) {
 		}
 		r.begin(Session{Epoch: 2, Seed: 7}, whole)
 		if !reflect.DeepEqual(r.Doubted, want) {
-			t.Errorf("id replaced: %v: got the doubted part %+v, want %+v", replaced, r.Doubted, want)
+			t.Errorf("ID replaced: %v: got possible duplicates %+v, want %+v", replaced, r.Doubted, want)
 		}
 	}
 }

@@ -11,195 +11,212 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Log is one partition's log. *segstore.Log implements it.
+// Log is the log of one partition. It is implemented by *segstore.Log.
 type Log interface {
 	Partition() metadata.PartitionID
 	StartOffset() int64
 	HighWatermark() int64
-	// EndOffset returns the log end offset. Records from the high watermark on are not committed yet.
+	// EndOffset returns the log end offset. Records at or above the high watermark are not committed yet.
 	EndOffset() int64
-	// EndOffsetForEpoch returns the largest leader epoch of the log's records that is not above epoch, and
-	// the offset after the last record of it. It returns -1, -1 if there is none.
+	// EndOffsetForEpoch returns the highest leader epoch in the log that does not exceed epoch, and the
+	// offset after that epoch's last record. It returns -1, -1 if there is no such epoch.
 	EndOffsetForEpoch(epoch int32) (int32, int64)
-	// Read appends stored batches to buf, from the one that contains offset up to the high watermark. It
-	// reads at least one batch if there is one, even if that is larger than maxSize. It returns a
-	// *segstore.CorruptError if flash has lost the records.
+	// Read appends stored batches to buf, starting with the one that contains offset and stopping at the high
+	// watermark. It returns at least one batch if any is available, even if that exceeds maxSize. It returns
+	// [segstore.ErrOffsetOutOfRange] if retention has deleted the offset, a [*segstore.CorruptError] if the
+	// disk has lost the records, and a [*segstore.UnreadableError] if the disk fails to read them.
 	Read(offset int64, buf []byte, maxSize int) ([]byte, error)
-	// Watch returns a channel that gets a value each time the high watermark has moved, and a function
-	// that ends the watch.
+	// Watch returns a channel that is signaled whenever the high watermark moves, and a function that cancels
+	// the watch.
 	Watch() (moved <-chan struct{}, cancel func())
 }
 
-// State stores cursors. A crash may undo a Put, but not a PutSync: the value is durable when PutSync
-// returns.
+// State stores checkpoints. A Put may be lost in a crash, whereas the value of a PutSync is durable once the
+// call returns nil.
 type State interface {
 	Get(key string) []byte
 	Put(key string, value []byte)
 	PutSync(key string, value []byte) error
 }
 
-// DLQ stores batches that the centre refuses for good.
+// DLQ is the dead-letter queue, which stores batches that the upstream rejects permanently.
 type DLQ interface {
-	// Add makes the batch durable. After a crash the same batch may be added again. After an error the
-	// partition's drain stops, since the records would be lost if it went on.
+	// Add stores the batch durably. The same batch may be added again after a crash. If Add fails, the
+	// partition stops draining, because continuing would lose the records.
 	Add(Poison) error
 }
 
-// Poison is a batch of records that the centre refuses for good, or a stored batch that is damaged.
+// Poison is a batch of records that the upstream rejects permanently, or a stored batch that is damaged.
 type Poison struct {
 	Partition   metadata.PartitionID
-	FirstOffset int64 // a damaged batch may begin with records before it, which are at the centre
+	FirstOffset int64 // a damaged batch may also contain earlier records, which have been delivered
 	LastOffset  int64
-	Reason      string // the name of Kafka's error, or DAMAGED_ON_FLASH
-	Detail      string // the error, for people
+	Reason      string // the name of the Kafka error code, or DAMAGED_ON_FLASH
+	Detail      string // human-readable error message
 	Time        time.Time
 	Batch       []byte // the records as they were stored; only valid during Add
 }
 
-// Sink sends batches to one kind of centre: Kafka or MQTT. Package kafkasink is the reference.
+// Sink sends batches to one kind of upstream, such as Kafka or an MQTT broker. Package kafkasink is the
+// reference implementation.
 type Sink interface {
-	// Run keeps the connection to the centre alive until ctx ends. Senders work only while it runs. It has
-	// reported all results when it returns.
+	// Run maintains the connection to the upstream until ctx is canceled. Senders work only while it is
+	// running. By the time it returns, the result of every batch has been reported.
 	Run(ctx context.Context) error
-	// Open returns a sender for a flow of the partition. It waits while the uplink is down. It finds the target, and calls
-	// Opening.Locate, which sets the cursor. The sink itself only reads the cursor.
+	// Open returns a sender for one of the partition's flows, blocking while the uplink is down. It resolves
+	// the target and calls [Opening.Locate], which updates the cursor. The sink itself only reads the cursor.
+	// Use [KindOf] to classify the error.
 	Open(ctx context.Context, p metadata.PartitionID, c *Cursor, opening Opening) (Sender, error)
 	// Uplink returns the state of the connection.
 	Uplink() status.Uplink
-	// RetryNow ends a back-off: the sink tries to connect now.
+	// RetryNow cuts a backoff short, so that the sink tries to connect immediately.
 	RetryNow()
 }
 
-// Poster sends single values to the centre, beside the records. All sinks of this module implement it.
+// Poster sends individual values to the upstream, outside the flow of records. All sinks in this module
+// implement it.
 type Poster interface {
-	// Post sends the latest value of a key, and waits until it has arrived. An empty value removes the key. The
-	// value does not wait for records, and may arrive twice. It is lost if Post returns an error.
+	// Post sends the latest value for a key and waits until it has been delivered. An empty value deletes the
+	// key. The value does not queue behind records, and may be delivered twice. If Post returns an error, the
+	// value is dropped.
 	//
-	// In Kafka, stream is the name of the topic, whatever the sink's template for topics is.
+	// For Kafka, stream is used as the topic name, regardless of the sink's topic template.
 	Post(ctx context.Context, stream, key string, value []byte) error
 }
 
-// Opening has the options of Sink.Open.
+// Opening holds the options for Sink.Open.
 type Opening struct {
-	// Flow is the kind of the flow. The live flow and a range have separate senders.
+	// Flow is the kind of flow. The live flow and the ranges use separate senders.
 	Flow Flow
-	// Old: the next records are so old that the centre may not recognise them if they are sent again: see
-	// Traits.Remembers. Only one gateway at a time may send such records. Open waits for its turn.
+	// Old is true if the next records are so old that the upstream may not deduplicate them when they are
+	// resent (see Traits.Remembers). Only one gateway at a time may send such records, so Open waits for its
+	// turn.
 	Old bool
-	// Waiter is called when Open waits for another gateway. It is set if Old is.
+	// Waiter is notified when Open has to wait for another gateway. It is set whenever Old is.
 	Waiter Waiter
-	// First: the cursor may have been written by another gateway, whose metadata was newer than this one's.
+	// First is true if the cursor may have been written by another gateway, whose metadata was newer than
+	// this gateway's.
 	First bool
-	// Locate looks up which records upstream has, and sets the cursor's target, producer id and position. The sink calls it
-	// after it has connected, so that upstream can't be replaced unnoticed before the first batch. It calls it again if it
-	// has taken over a lease. Open returns its errors, wrapped or not.
+	// Locate looks up which records the upstream has, and sets the cursor's target, producer ID and position.
+	// The sink calls it after connecting, so that the upstream can't be replaced unnoticed before the first
+	// batch, and again after taking over a lease. Open must return its errors, and may wrap them.
 	Locate func(context.Context, Upstream) error
 }
 
-// Upstream describes the target of a flow for Opening.Locate.
+// Upstream describes a flow's target to [Opening.Locate].
 type Upstream struct {
 	Target Target
-	// Unnumbered: batches are sent without sequence numbers. Only then may Reader be nil.
+	// Unnumbered is true if batches are sent without sequence numbers. Reader may be nil only in that case.
 	Unnumbered bool
 	Reader     Reader
-	// Remembers is the age of a producer's last record up to which upstream certainly knows the producer.
+	// Remembers is how long after the timestamp of a producer's last record the upstream is guaranteed to
+	// still know the producer.
 	Remembers time.Duration
-	// ClockAhead is as in Traits.
+	// ClockAhead is the same as Traits.ClockAhead.
 	ClockAhead time.Duration
-	// Lease is the entry of the flow's previous lease, if the sink has just taken that over.
+	// Lease is the entry of the flow's previous lease if the sink has just taken it over, and nil otherwise.
 	Lease *lease.Entry
 }
 
-// ErrUnavailable is returned by a Reader if upstream lacks a request or denies it. The lookup continues without it.
+// ErrUnavailable is returned by a [Reader] if the upstream does not support or does not permit a request. The
+// lookup continues without the result.
 var ErrUnavailable = errors.New("not available upstream")
 
-// Reader reads the leader of a Kafka partition for a lookup. Any error but ErrUnavailable ends the attempt.
+// Reader queries the leader of a Kafka partition on behalf of a lookup. Any error other than [ErrUnavailable]
+// ends the attempt.
 type Reader interface {
-	// Producers returns the producers that the leader knows (KIP-664). They include batches that are not replicated yet.
+	// Producers returns the producers known to the leader (KIP-664). Their state reflects batches that have
+	// not been replicated yet.
 	Producers(ctx context.Context) ([]ProducerState, error)
-	// Offset returns a bound of the log.
+	// Offset returns one of the log's bounds.
 	Offset(ctx context.Context, which Bound) (int64, error)
-	// OffsetForTime returns the first offset whose record has at least this timestamp, in ms since 1970, or math.MaxInt64 if
-	// there is none. It is unavailable if the topic replaces timestamps.
+	// OffsetForTime returns the offset of the first record whose timestamp is at least the given one, in Unix
+	// milliseconds, or math.MaxInt64 if there is none. It returns ErrUnavailable if the topic overwrites
+	// timestamps.
 	OffsetForTime(ctx context.Context, timestamp int64) (int64, error)
-	// Headers returns the headers of committed batches, from the one that contains offset on. It reads about maxBytes of
-	// batches, but at least one. It may return none. bytes is what it has received.
+	// Headers returns the headers of committed batches, starting with the one that contains offset. It
+	// fetches about maxBytes, and at least one whole batch, but the result may be empty. bytes is the amount
+	// of data received.
 	Headers(ctx context.Context, offset int64, maxBytes int) (headers []batch.Header, bytes int, err error)
-	// Record returns the committed record at an offset. It is unavailable if upstream has none there that can be decoded.
+	// Record returns the committed record at offset. It returns ErrUnavailable if there is no decodable
+	// record there.
 	Record(ctx context.Context, offset int64) (batch.Record, error)
-	// Lease returns the entry of a producer's lease without taking it, or lease.None if it has none or that is unavailable.
+	// Lease returns the entry of a producer's lease without acquiring it. It returns lease.None if there is
+	// no lease or it can't be read.
 	Lease(ctx context.Context, producer int64) (lease.Entry, error)
-	// NewProducer returns a producer id and epoch that upstream has assigned.
+	// NewProducer asks the upstream to assign a producer ID and epoch.
 	NewProducer(ctx context.Context) (id int64, epoch int16, err error)
 }
 
-// Bound names an offset of an upstream log.
+// Bound identifies a boundary offset of an upstream log.
 type Bound uint8
 
 // Values of Bound.
 const (
-	LogStart      Bound = iota // the first offset that is not deleted
-	HighWatermark              // behind the last committed record
-	LogEnd                     // behind the leader's last record
+	LogStart      Bound = iota // the first offset that has not been deleted
+	HighWatermark              // the offset after the last committed record
+	LogEnd                     // the offset after the leader's last record
 )
 
-// ProducerState is a producer as the leader of an upstream partition knows it.
+// ProducerState is the state that the leader of an upstream partition keeps for a producer.
 type ProducerState struct {
 	ID            int64
 	Epoch         int16
-	LastSequence  int32 // -1 if it has written no record
-	LastTimestamp int64 // of its last batch, in ms since 1970; -1: not known
+	LastSequence  int32 // -1 if it has not written any records
+	LastTimestamp int64 // timestamp of its last batch in Unix milliseconds; -1 if unknown
 }
 
-// Waiter shows in the status why Sink.Open waits.
+// Waiter is told why Sink.Open is waiting, so that the status can show the reason.
 type Waiter interface{ Wait(reason string) }
 
-// Sender sends the batches of one flow. Only one goroutine may use it.
+// Sender sends the batches of one flow. It is not safe for concurrent use.
 type Sender interface {
-	// Send begins to send b, a batch with the header h. sequence is the sequence number of its first
-	// record. The sender owns b until it calls done.
+	// Send starts sending the batch b, whose header is h and whose first record has the given sequence
+	// number. The sender owns b until it calls done.
 	//
-	// done is called once for each batch, in the order of Send, from any goroutine. It must not block. err is
-	// nil or has a kind (see KindOf). upstreamOffset is the offset behind the batch at the centre, or -1 if
-	// the centre does not report it.
+	// done is called exactly once per batch, in the order of the Send calls, from any goroutine. It must not
+	// block. A non-nil err can be classified with [KindOf]. upstreamOffset is the upstream offset after the
+	// batch, or -1 if the upstream does not report it.
 	Send(b []byte, h *batch.Header, sequence int32, done func(upstreamOffset int64, err error))
-	// Close withdraws the batches that were not sent yet. done is still called for them.
+	// Close cancels the batches that have not been transmitted yet. done is still called for them.
 	Close()
 	// Target returns the name of the sender's topic or broker for the status.
 	Target() string
-	// Traits returns the centre's requirements for batches. They change with the centre's settings, and
-	// the sink learns from refusals: so they are read again after each failure, and from time to time.
+	// Traits returns the upstream's requirements for batches. They change with the upstream's config and as
+	// the sink learns from rejections, so the drain rereads them after every failure and periodically.
 	Traits() Traits
 }
 
-// Traits are the centre's requirements for batches.
+// Traits describes the upstream's requirements for batches.
 type Traits struct {
-	// Window is the largest number of batches in flight; 0: MaxInFlight.
+	// Window is the maximum number of batches in flight. 0 means MaxInFlight.
 	Window int
-	// Serial: the sender lets a batch take effect only after the one before it was acknowledged. It completes one
-	// batch per round trip, whatever the window.
+	// Serial is true if the sender lets a batch take effect only after the previous one has been
+	// acknowledged. It then completes one batch per round trip, regardless of Window.
 	Serial bool
-	// Unbatched: upstream takes single records. Merged batches are not compressed, and save no bytes on the uplink.
-	// A batch may fail with a PartialError. A clean stop calls Sender.Close early, and again when the attempt ends.
+	// Unbatched is true if the upstream accepts only individual records. Merged batches are then left
+	// uncompressed and save no bytes on the uplink, and a batch may fail with a [PartialError]. A clean stop
+	// calls Sender.Close early, and again when the attempt ends.
 	Unbatched bool
-	// PreferredBytes is the size of a merged batch, as it is sent, that suits the uplink now; 0: as large as possible.
-	// Unlike MaxBytes it is only a goal, and never splits a stored batch.
+	// PreferredBytes is the size on the wire of a merged batch that currently suits the uplink best. 0 means
+	// as large as possible. Unlike MaxBytes it is only a goal, and never causes a stored batch to be split.
 	PreferredBytes int
-	// Identified: each record needs a header with its id, since the centre does not recognise records that
-	// are sent again.
+	// Identified is true if each record needs a header with its ID, because the upstream does not deduplicate
+	// records that are resent.
 	Identified bool
-	// MaxBytes is the size limit of a batch as it is sent; 0: not known.
+	// MaxBytes is the maximum size of a batch on the wire, or 0 if unknown.
 	MaxBytes int
-	// Codecs are the codecs that the centre reads, the best first; nil: all, as far as is known.
+	// Codecs lists the codecs that the upstream supports, best first. nil means that no restriction is known.
 	Codecs []metadata.Codec
-	// Times describes how the centre treats the timestamps of records.
+	// Times describes how the upstream treats record timestamps.
 	Times status.Times
-	// ClockAhead is the gateway's time minus the centre's; 0: not known. Limits of times count from the centre's time.
+	// ClockAhead is the gateway's time minus the upstream's, or 0 if unknown. Timestamp limits are relative
+	// to the upstream's clock.
 	ClockAhead time.Duration
-	// Remembers is how long the centre recognises records that a producer sends again, counted from the
-	// timestamp of the producer's last record. Older records need a sender that was opened with Opening.Old.
-	// 0: the age of records does not matter.
+	// Remembers is how long the upstream deduplicates records that a producer resends, measured from the
+	// timestamp of the producer's last record. Older records need a sender opened with [Opening.Old]. 0 means
+	// that record age does not matter.
 	Remembers time.Duration
-	// Unnumbered: sequence numbers may be used again at once. The centre has none.
+	// Unnumbered is true if the upstream has no sequence numbers, so that they can be reused immediately.
 	Unnumbered bool
 }

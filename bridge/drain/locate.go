@@ -10,9 +10,11 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// This file has what a flow does with the result of a lookup: it begins at a target, continues there, or sends records again.
+// This file applies the result of a lookup to a flow, which then starts at a target, resumes there, or
+// resends records.
 
-// locate implements Opening.Locate. If it returns an error, the cursor has no result of an unfinished lookup.
+// locate implements [Opening.Locate]. If it returns an error, the cursor is unaffected by any lookup that did
+// not finish.
 func (f *flow) locate(ctx context.Context, up Upstream) error {
 	l := &lookup{partition: f.partition, up: up}
 	if f.cursor.IsOpened() && f.cursor.Target.isRecreatedAs(up.Target) {
@@ -33,7 +35,7 @@ func (f *flow) locate(ctx context.Context, up Upstream) error {
 	return f.checkDrained(ctx, l, found.intactBelow)
 }
 
-// asRange returns the flow with its present cursor.
+// asRange returns the flow's bounds and current cursor.
 func (f *flow) asRange() flowRecord { return flowRecord{From: f.from, End: f.end, Cursor: f.cursor} }
 
 // continueNumbered sets the cursor for an upstream that checks sequence numbers.
@@ -68,12 +70,12 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (finding, error)
 		f.reportLost(found.Position, r.Position)
 		f.goBack(found.Cursor)
 		f.sent = found.Position
-		return found, errCheckUpstream // older logs have to be checked first
+		return found, errCheckUpstream // older logs must be checked first
 	}
 	first := f.senders.lookedUp != found.Producer
 	if first && found.unknown && l.isBlind() {
-		// Upstream recognizes a repeated batch only if it has the same boundaries. Those of the previous process are not known,
-		// but they are those of the stored batches if the records had trickled in.
+		// The upstream recognizes a resent batch only if it has the same boundaries. We don't know which ones
+		// the previous process used, but if the records trickled in, they match those of the stored batches.
 		f.sizing.unmerged = MaxInFlight
 	}
 	f.senders.lookedUp = found.Producer
@@ -82,34 +84,37 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (finding, error)
 		f.senders.wasUnknown, f.senders.unknownEnd = true, d.end
 	}
 	if found.Position > r.Position {
-		f.saveLazily() // no record may follow, and previous replicas free their logs by the stored cursor
+		f.saveLazily() // there may be no more records, and previous replicas free their logs based on the stored cursor
 	}
 	return found, f.handleRejection(ctx, l, found)
 }
 
-// goBack sets the cursor before records that upstream has lost, and keeps retention from freeing them.
+// goBack moves the cursor back before records that the upstream has lost, and stops retention from deleting
+// them.
 func (f *flow) goBack(c Cursor) {
 	f.begin(c)
 	f.publish()
 }
 
-// otherSenders is what a flow knows of others that may have sent its records. They can have only the records that were in the log
-// when the drainer started.
+// otherSenders tracks what a flow knows about other processes that may have sent its records. They can only
+// have records that were already in the log when this drainer started.
 type otherSenders struct {
-	// predecessor is the producer id with which the previous drainer had batches in doubt; 0: none.
+	// predecessor is the producer ID under which the previous drainer had batches in doubt, or 0.
 	predecessor int64
-	// hasNoCopy: no copy of this disk has sent records behind the cursor. Until that is shown, the disk may have been restored
-	// from an image, and its cursor says nothing about what the original did later.
+	// hasNoCopy is true once it is known that no copy of this disk has sent records beyond the cursor. Until
+	// then, the disk may have been restored from an image, whose cursor says nothing about what the original
+	// sent afterward.
 	hasNoCopy  bool
-	lookedUp   int64 // the producer id of the last finished lookup
-	acked      int64 // the producer id of the last acknowledgment
-	wasUnknown bool  // a lookup has left records unknown
-	unknownEnd int64 // the offset behind those of the last lookup; 0: it has left none
+	lookedUp   int64 // producer ID of the last completed lookup
+	acked      int64 // producer ID of the last acknowledgment
+	wasUnknown bool  // some lookup has classified records as unknown
+	unknownEnd int64 // end of the unknown records from the last lookup; 0 if there were none
 }
 
 func (d *Drainer) isCutOff() bool { return d.cfg.CutOff != nil && d.cfg.CutOff() }
 
-// doubt returns the records that may be upstream with a producer id, and without this flow's knowledge.
+// doubt returns the records that may have reached the upstream under the given producer ID without this
+// flow's knowledge.
 func (f *flow) doubt(producer int64, up Upstream) doubt {
 	mayHaveCopy := !f.senders.hasNoCopy && !f.isNewestCopy.Load()
 	first := producer != f.senders.lookedUp
@@ -129,9 +134,10 @@ func (f *flow) doubt(producer int64, up Upstream) doubt {
 	return d
 }
 
-// reportUnopened reports the inherited records of the later flows, after a lookup has left it unknown how far a copy of this disk
-// has come. That can't wait for their own lookups: after a restart, this flow's repeated batches look like the only ones, and the
-// disk like the newest copy.
+// reportUnopened reports the inherited records of later flows as possible duplicates, after a lookup could
+// not determine how far a copy of this disk got. This can't wait for those flows' own lookups: after a
+// restart, the batches that this flow resent would look like the only ones, and this disk like the newest
+// copy.
 func (f *flow) reportUnopened() {
 	var unknown []Range
 	f.mu.Lock()
@@ -147,7 +153,8 @@ func (f *flow) reportUnopened() {
 	}
 }
 
-// noteAcked notes that upstream has acknowledged a record. If it was absent before, no copy of this disk has come further.
+// noteAcked updates the flow after an acknowledgment. If the acknowledged record was absent before, no copy
+// of this disk can have gotten further.
 func (f *flow) noteAcked() {
 	f.rejection, f.senders.acked = rejection{}, f.cursor.Producer
 	if f.senders.wasUnknown {
@@ -158,12 +165,12 @@ func (f *flow) noteAcked() {
 		f.isNewestCopy.Store(true)
 	}
 	if f.session.Alone {
-		f.senders.predecessor = 0 // on a site it may still be running
+		f.senders.predecessor = 0 // in a site, the predecessor may still be running
 	}
 }
 
-// continueUnnumbered sets the cursor for an upstream without sequence numbers. If the flow has used them until now, it first
-// tries to look up the batches in doubt.
+// continueUnnumbered sets the cursor for an upstream without sequence numbers. If the flow has been using
+// sequence numbers until now, it first tries to look up the batches in doubt.
 func (f *flow) continueUnnumbered(ctx context.Context, l *lookup) error {
 	sameTarget := f.cursor.IsOpened() && f.cursor.Target.isSame(l.up.Target)
 	if sameTarget && !f.cursor.isUnnumbered() && l.up.Reader != nil {
@@ -186,7 +193,8 @@ func (f *flow) continueUnnumbered(ctx context.Context, l *lookup) error {
 	return nil
 }
 
-// setCursor continues the flow with another producer id or target. What it has sent so far becomes a drained range.
+// setCursor continues the flow under a different producer ID or target. The records it has sent so far become
+// a drained range.
 func (f *flow) setCursor(c Cursor) {
 	before := f.cursor
 	f.cursor = c
@@ -202,8 +210,8 @@ func (f *flow) setCursor(c Cursor) {
 	f.rememberSent(before)
 }
 
-// rememberSent adds the records that were sent under the previous producer id or target to the drained ranges. before
-// is the cursor with that producer id and target.
+// rememberSent adds the records sent under the previous producer ID or target to the drained ranges. before
+// is the cursor that had that ID and target.
 func (f *flow) rememberSent(before Cursor) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -212,12 +220,13 @@ func (f *flow) rememberSent(before Cursor) {
 		r.remember(flowRecord{From: f.from, End: before.Position, Cursor: before})
 		f.drained = r.Drained
 	}
-	f.from = min(before.Position, f.cursor.Position) // another gateway may have sent the records between both positions
+	f.from = min(before.Position, f.cursor.Position) // another gateway may have sent the records between the two positions
 	f.stored.From = f.from
 }
 
-// leaveDeletedTopic moves the flow to a topic that has replaced a deleted one of the same name. Its records are sent again.
-// But a Produce request has no topic id, so its last batches may have reached the new topic. The flow continues behind those.
+// leaveDeletedTopic moves the flow to a topic that has replaced a deleted one of the same name, and resends
+// its records. Because a Produce request carries no topic ID, the flow's last batches may already have
+// reached the new topic. In that case it continues after them.
 func (f *flow) leaveDeletedTopic(ctx context.Context, l *lookup) error {
 	r := f.asRange()
 	s, err := l.scanNewTopic(ctx, &r)
@@ -248,7 +257,7 @@ func (f *flow) leaveDeletedTopic(ctx context.Context, l *lookup) error {
 	return errOlder
 }
 
-// scanNewTopic returns what a recreated topic has of a range that was sent to its predecessor.
+// scanNewTopic scans a recreated topic for the records of a range that was sent to the deleted one.
 func (l *lookup) scanNewTopic(ctx context.Context, r *flowRecord) (scan, error) {
 	if l.up.Unnumbered || r.isUnnumbered() {
 		return scan{}, nil
@@ -262,17 +271,18 @@ func (l *lookup) scanNewTopic(ctx context.Context, r *flowRecord) (scan, error) 
 	return l.scan(ctx, &r.Cursor, l.start, l.end, math.MaxInt64)
 }
 
-// fromStart returns a range that begins again with its first stored record, and is not opened yet.
+// fromStart returns r reset to an unopened range that starts at its first stored record.
 func (p *partition) fromStart(r flowRecord) flowRecord {
 	r.Position = min(max(r.From, p.log.StartOffset()), r.End)
 	r.Fresh, r.InDoubt, r.Anchored, r.Horizon = true, false, false, 0
 	return r
 }
 
-// checkDrained looks up the drained ranges before the flow sends, and returns errOlder if upstream has lost some. intactBelow is
-// that of the flow's own lookup.
+// checkDrained looks up the drained ranges before the flow sends anything, and returns errOlder if the
+// upstream has lost any of them. intactBelow comes from the flow's own lookup.
 //
-// A range needs no lookup if upstream still has a newer record that it stored later. So this usually takes no request.
+// A range needs no lookup if the upstream still has a record that it stored later, so this usually makes no
+// requests.
 func (f *flow) checkDrained(ctx context.Context, l *lookup, intactBelow int64) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -287,7 +297,7 @@ func (f *flow) checkDrained(ctx context.Context, l *lookup, intactBelow int64) e
 	drained := f.drained
 	f.mu.Unlock()
 	var lost []flowRecord
-	var intact int64 // by the ranges behind r
+	var intact int64 // intactBelow as established by the ranges after r
 	for _, r := range slices.Backward(drained) {
 		if r.End <= f.from {
 			intact = max(intact, intactBelow)
@@ -302,7 +312,7 @@ func (f *flow) checkDrained(ctx context.Context, l *lookup, intactBelow int64) e
 			if err != nil {
 				return err
 			}
-			if s.isFound() || l.isPartial(s) { // they are sent again, and the older ones behind them
+			if s.isFound() || l.isPartial(s) { // they will be resent, and the older ranges after them
 				f.reportUnproven(max(drained[0].From, f.log.StartOffset()), r.End, DoubtRecreated)
 			}
 			lost = append(lost, f.fromStart(r))
@@ -327,7 +337,8 @@ func (f *flow) checkDrained(ctx context.Context, l *lookup, intactBelow int64) e
 	return nil
 }
 
-// updateDrained stores the anchor that a search has found for a drained range, so that the next lookup needs none.
+// updateDrained stores the anchor that a scan has found for a drained range, so that the next lookup need not
+// scan again.
 func (p *partition) updateDrained(r flowRecord, c Cursor) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -337,7 +348,8 @@ func (p *partition) updateDrained(r flowRecord, c Cursor) {
 	}
 }
 
-// keepFrom keeps retention from freeing the records from an offset on: upstream has lost them, and they have no flow yet.
+// keepFrom stops retention from deleting the records at or above offset, which the upstream has lost and no
+// flow covers yet.
 func (p *partition) keepFrom(offset int64) {
 	p.mu.Lock()
 	p.lostFrom = offset
@@ -345,19 +357,19 @@ func (p *partition) keepFrom(offset int64) {
 	p.notifyCursor()
 }
 
-// sendAgain makes flows of lost ranges, which are given the newest first. The same write stores the cursor of f, and makes f begin
-// at from, since stored ranges must not overlap.
+// sendAgain creates flows to resend the lost ranges, which must be ordered newest first. The same write
+// stores f's cursor and moves f's start to from, because stored ranges must not overlap.
 func (f *flow) sendAgain(lost []flowRecord, from int64) error {
-	f.keepFrom(lost[len(lost)-1].Position) // the write may take long, or fail
+	f.keepFrom(lost[len(lost)-1].Position) // the write may be slow, or fail
 	var flows []*flow
 	for _, r := range lost {
-		r.Skip = min(r.Skip, r.End) // an operator may have skipped records behind the range too
+		r.Skip = min(r.Skip, r.End) // an operator may have skipped past the end of the range
 		f.reportLost(r.Position, r.End)
 		if r.Position < r.End && f.hasSentBehind(r, lost) {
 			f.reportUnproven(r.Position, r.End, DoubtResent)
 		}
 		again := newFlow(f.partition, Backfill, r)
-		again.senders.hasNoCopy = r.IsOpened() // it was just looked up with this producer id
+		again.senders.hasNoCopy = r.IsOpened() // it was just looked up under this producer ID
 		flows = append(flows, again)
 	}
 	err := f.put(func() (undo func()) {
@@ -377,8 +389,8 @@ func (f *flow) sendAgain(lost []flowRecord, from int64) error {
 	return nil
 }
 
-// hasSentBehind reports whether upstream has newer records than those of r, which it has lost. That happens when a
-// replica takes over that still has r, after retention had freed it on the previous drainer.
+// hasSentBehind reports whether the upstream has records newer than those of r, which it has lost. This
+// happens when a replica that still has r takes over after retention had deleted r on the previous drainer.
 func (f *flow) hasSentBehind(r flowRecord, lost []flowRecord) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -395,7 +407,8 @@ func (f *flow) hasSentBehind(r flowRecord, lost []flowRecord) bool {
 	})
 }
 
-// reportLost logs that upstream has lost the acknowledged records [first, next), and has the other partitions checked.
+// reportLost logs that the upstream has lost the acknowledged records [first, next), and triggers a check of
+// the other partitions.
 func (p *partition) reportLost(first, next int64) {
 	p.dropProof()
 	if first >= next {
@@ -404,23 +417,24 @@ func (p *partition) reportLost(first, next int64) {
 	p.d.requestCheck()
 	switch from, end := max(first, p.log.StartOffset()), p.log.EndOffset(); {
 	case from >= end:
-	case p.isOrphanedReplica(): // the site has most of them too, and each log sends them again from its own start
+	case p.isOrphanedReplica(): // the site has most of them too, and each log resends from its own start
 		p.reportUnproven(from, end, DoubtOrphaned)
-	case metadata.IsOrphan(p.id.Stream): // other logs have the newer records, and did not wait for these
+	case metadata.IsOrphan(p.id.Stream): // other logs hold the newer records and did not wait for these
 		p.reportUnproven(from, end, DoubtResent)
 	}
-	p.logger.Error("the centre lost records that it had acknowledged; sending those again that are still on flash", "first", first, "next", next)
+	p.logger.Error("the upstream lost records that it had acknowledged; resending those that are still on disk", "first", first, "next", next)
 }
 
-// isOrphanedReplica reports whether the log is orphaned, and a site has drained it before.
+// isOrphanedReplica reports whether the log is orphaned and was previously drained by a site.
 func (p *partition) isOrphanedReplica() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return metadata.IsOrphan(p.id.Stream) && p.seeds.Seed != 0
 }
 
-// reportMovedOrphan reports the rest of an orphaned replica when the flow continues at another cluster or topic, or at a recreated
-// one. Other copies continue there from their own positions, and may have to take other producer ids.
+// reportMovedOrphan reports the rest of an orphaned replica as possible duplicates when its flow moves to a
+// different cluster or topic, or to a recreated one. Other copies of the log resume there from their own
+// positions, and may have to use different producer IDs.
 func (f *flow) reportMovedOrphan() {
 	if end := f.log.EndOffset(); f.isOrphanedReplica() && f.cursor.Position < end {
 		f.reportUnproven(f.cursor.Position, end, DoubtOrphaned)

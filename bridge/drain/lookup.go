@@ -15,69 +15,75 @@ import (
 	"cistern/segstore/batch"
 )
 
-// A lookup finds out which records of a flow upstream has. Every attempt begins with one. A record is
+// A lookup determines which of a flow's records the upstream has. Every attempt starts with one. A record is
 //
-//   - present if upstream has acknowledged it and shows no sign of a loss, or if it serves the record now;
-//   - absent if upstream has shown that it does not have the record;
+//   - present if the upstream acknowledged it and shows no sign of data loss, or if the upstream serves it
+//     now;
+//   - absent if there is evidence that the upstream does not have it;
 //   - unknown otherwise.
 //
-// The cursor passes only present records. All others are sent, and the unknown ones are reported first. Records arrive in the
-// order of their sequence numbers, and a restore removes the end of a log. So the flow's last batch upstream decides for
-// all of its records. "Lookups" in DESIGN.md has the reasons.
+// The cursor advances only past present records. All others are sent, and unknown ones are first reported as
+// possible duplicates. Records arrive in sequence number order, and restoring a backup only removes the end
+// of a log, so finding the flow's last batch upstream settles the question for all of its records. See
+// "Lookups" in DESIGN.md for the reasoning.
 //
-// A lookup caches what it has read, and is used for one call of Opening.Locate.
+// A lookup caches what it reads, and is used for a single call to [Opening.Locate].
 type lookup struct {
 	*partition
 	up Upstream
 
 	producers []ProducerState
-	hasListed bool // Reader.Producers was called
-	canList   bool // and is available
+	hasListed bool // Reader.Producers has been called
+	canList   bool // Reader.Producers is available
 
-	start, end int64 // upstream's log start offset and high watermark: see readBounds
+	start, end int64 // the upstream's log start offset and high watermark; see readBounds
 	hasBounds  bool
 
 	cannotRead   bool  // Reader.Headers is unavailable
-	cannotScan   bool  // that, or upstream has served a batch of the flow without its producer id
-	servesIDs    bool  // a scan has passed a batch with a producer id
-	hasAnonymous bool  // a scan has passed one without
-	short        bool  // upstream's sequence check protects the records in doubt, so a long scan is not worth its bytes
+	cannotScan   bool  // cannotRead, or the upstream served one of the flow's batches without its producer ID
+	servesIDs    bool  // a scan has seen a batch with a producer ID
+	hasAnonymous bool  // a scan has seen a batch without one
+	short        bool  // the upstream's sequence check protects the records in doubt, so a long scan isn't worth it
 	hasReported  bool  // reportUnknown has reported records
-	fetchBytes   int   // the size of the next read
-	read         int64 // bytes so far
+	fetchBytes   int   // size of the next fetch
+	read         int64 // bytes fetched so far
 }
 
-// unknownOffset stands for an upstream offset behind all others. A flow that is about to begin has it as Cursor.UpstreamOffset.
+// unknownOffset is an upstream offset greater than any real one. A flow that is about to start uses it as its
+// Cursor.UpstreamOffset.
 const unknownOffset = math.MaxInt64
 
-// doubt describes the records behind a cursor that may be upstream without an acknowledgment.
+// doubt describes the records beyond a cursor that may have reached the upstream without being acknowledged.
 type doubt struct {
-	end int64 // the offset behind them
-	// isAnywhere: another gateway may have sent them before this one opened the flow, and so before Cursor.UpstreamOffset.
+	end int64 // exclusive end offset
+	// isAnywhere is true if another gateway may have sent the records before this one opened the flow, so
+	// that they could lie below Cursor.UpstreamOffset.
 	isAnywhere bool
-	// isCertain: upstream or a lease has shown that somebody has sent records.
+	// isCertain is true if the upstream or a lease has shown that someone did send records.
 	isCertain bool
-	// mayHaveCopy: the disk may be from an image whose original has come further.
+	// mayHaveCopy is true if the disk may have been restored from an image whose original got further.
 	mayHaveCopy bool
 }
 
 // finding is the result of a lookup for one flow.
 type finding struct {
-	flowRecord      // with the cursor behind the present records
-	listed     bool // upstream knows the producer
-	// unknown: the records from the cursor on are unknown as far as they were acknowledged or in doubt. Otherwise they are absent.
+	flowRecord      // its cursor points just past the present records
+	listed     bool // the upstream knows the producer
+	// unknown is true if the records from the cursor onward are unknown, to the extent that they were
+	// acknowledged or in doubt. Otherwise they are absent.
 	unknown bool
-	// intactBelow is an upstream offset below which upstream has lost nothing; 0: none is known.
+	// intactBelow is an upstream offset below which the upstream has lost nothing, or 0 if none is known.
 	intactBelow int64
 }
 
-// find looks up a flow that was opened at the lookup's target. It reports unknown records. If upstream has lost acknowledged
-// records, the cursor of the result is before them.
+// find looks up a flow that was opened at the lookup's target, and reports any unknown records. If the
+// upstream has lost acknowledged records, the resulting cursor points before them.
 func (l *lookup) find(ctx context.Context, r flowRecord, d doubt) (finding, error) {
 	f := finding{flowRecord: r}
 	producer, listed, err := l.producerOf(ctx, &r.Cursor)
 	if listed && r.OffsetOf(producer.LastSequence)+1 < r.Position {
-		// After a reported duplicate, the producer's last batch may not be its highest one. The list then proves no loss.
+		// After a reported duplicate, the producer's last batch may not be its highest, so the list alone
+		// does not prove data loss.
 		var kept bool
 		kept, err = l.keepsAnchor(ctx, &r)
 		listed = !kept
@@ -98,7 +104,8 @@ func (l *lookup) find(ctx context.Context, r flowRecord, d doubt) (finding, erro
 	return f, err
 }
 
-// producerOf returns upstream's state of a flow's producer. listed is false if it has none, or does not tell.
+// producerOf returns the upstream's state for a flow's producer. listed is false if the upstream has no such
+// state or does not list it.
 func (l *lookup) producerOf(ctx context.Context, c *Cursor) (p ProducerState, listed bool, err error) {
 	if !l.hasListed {
 		l.producers, err = l.up.Reader.Producers(ctx)
@@ -115,8 +122,9 @@ func (l *lookup) producerOf(ctx context.Context, c *Cursor) (p ProducerState, li
 	return p, false, nil
 }
 
-// followProducer moves the cursor behind the producer's last sequence number. The leader also counts batches that no follower
-// has yet, and that its successor would lack. So the cursor moves only when the high watermark has passed them.
+// followProducer moves the cursor past the producer's last sequence number. The leader's producer state
+// includes batches that no follower has yet and that a new leader would lack, so the cursor moves only once
+// the high watermark has passed them.
 func (l *lookup) followProducer(ctx context.Context, f *finding, p ProducerState) error {
 	f.listed = true
 	position := f.OffsetOf(p.LastSequence) + 1
@@ -131,24 +139,25 @@ func (l *lookup) followProducer(ctx context.Context, f *finding, p ProducerState
 		return err
 	}
 	if l.end == unknownOffset {
-		return fmt.Errorf("can't find out whether the last records in %s are replicated: upstream does not report its offsets", l.up.Target)
+		return fmt.Errorf("can't determine whether the last records in %s are replicated: the upstream does not report its offsets", l.up.Target)
 	}
-	if position < f.Position || f.UpstreamOffset > l.end { // the next batches may get lower offsets than earlier ones had
+	if position < f.Position || f.UpstreamOffset > l.end { // new batches may get lower offsets than earlier ones had
 		f.UpstreamOffset = l.end
 	}
 	f.Position, f.Anchored, f.Horizon = position, false, l.end
 	return nil
 }
 
-// Limits of the wait for upstream's replicas.
+// Timing of the wait for the upstream's replicas.
 const (
 	replicationTimeout  = 10 * time.Second
 	minReplicationPause = 20 * time.Millisecond
 	maxReplicationPause = 500 * time.Millisecond
 )
 
-// readBounds sets start and end. It waits until upstream has committed all batches that its leader has now, so that each of
-// them lies below end. If upstream does not report its offsets, end is unknownOffset.
+// readBounds sets l.start and l.end. It waits until the upstream has committed every batch that its leader
+// currently has, so that all of them lie below l.end. If the upstream does not report offsets, l.end is
+// unknownOffset.
 func (l *lookup) readBounds(ctx context.Context) error {
 	if l.hasBounds {
 		return nil
@@ -183,7 +192,8 @@ func (l *lookup) readBounds(ctx context.Context) error {
 	return err
 }
 
-// search is find for a producer that upstream does not list. It reads the upstream partition where that is needed.
+// search implements find for a producer that the upstream does not list. It scans the upstream partition only
+// if necessary.
 func (l *lookup) search(ctx context.Context, f *finding, d doubt) error {
 	hasLease, err := l.followLease(ctx, f, d)
 	if err != nil {
@@ -205,8 +215,9 @@ func (l *lookup) search(ctx context.Context, f *finding, d doubt) error {
 	return l.searchInDoubt(ctx, f, d, hasLease)
 }
 
-// followLease moves the cursor to the position in the flow's lease, if upstream still has the records. Only old records are sent
-// under a lease, and upstream forgets their producer at once. It reports whether there is a lease.
+// followLease moves the cursor to the position recorded in the flow's lease, provided that the upstream still
+// has those records. Leases are used only for old records, whose producer the upstream expires immediately.
+// It reports whether a lease exists.
 func (l *lookup) followLease(ctx context.Context, f *finding, d doubt) (hasLease bool, err error) {
 	if f.Position >= d.end {
 		return false, nil
@@ -234,9 +245,10 @@ func (l *lookup) leaseOf(ctx context.Context, producer int64) (lease.Entry, erro
 	return l.up.Reader.Lease(ctx, producer)
 }
 
-// hasLastAcked reports whether a flow's acknowledged records count as present without a search. They do if upstream serves the
-// last batch at its offset. They also do if the gateway may not look, or upstream's retention has passed that offset: to send
-// them again would then be the rule, not the exception.
+// hasLastAcked reports whether a flow's acknowledged records can be considered present without a search. That
+// is the case if the upstream serves the last batch at its expected offset. It is also the case if the
+// gateway is unable to check, or if upstream retention has passed that offset, because resending would
+// otherwise become the rule rather than the exception.
 func (l *lookup) hasLastAcked(ctx context.Context, r *flowRecord) (bool, error) {
 	if !r.hasAcked() {
 		return true, nil
@@ -247,7 +259,7 @@ func (l *lookup) hasLastAcked(ctx context.Context, r *flowRecord) (bool, error) 
 	switch {
 	case l.end < r.UpstreamOffset:
 		return false, nil
-	case r.UpstreamOffset < l.start: // upstream's retention has deleted it
+	case r.UpstreamOffset < l.start: // deleted by upstream retention
 		return true, nil
 	case !r.Anchored:
 		return l.isBlind(), nil
@@ -262,8 +274,9 @@ func (l *lookup) hasLastAcked(ctx context.Context, r *flowRecord) (bool, error) 
 	return s.next >= r.Position || r.UpstreamOffset == l.start || l.cannotScan, err
 }
 
-// hasRecordAt reports whether a stored record may be the one at an upstream offset, judging by their content. Some brokers serve
-// batches without producer ids, so only that tells whether another producer has taken its place.
+// hasRecordAt reports whether the stored record at offset could be the one at upstreamOffset, judging by
+// content. Some brokers serve batches without producer IDs, so this is the only way to tell whether another
+// producer's record has taken its place.
 func (l *lookup) hasRecordAt(ctx context.Context, offset, upstreamOffset int64) (bool, error) {
 	own, ok := l.recordAt(ctx, offset)
 	if !ok {
@@ -273,11 +286,12 @@ func (l *lookup) hasRecordAt(ctx context.Context, offset, upstreamOffset int64) 
 	if errors.Is(err, ErrUnavailable) {
 		return !l.canList, nil
 	}
-	isAlike := bytes.Equal(own.Value, served.Value) || own.Timestamp == served.Timestamp || l.d.cfg.Envelope // either may have been changed
+	isAlike := bytes.Equal(own.Value, served.Value) || own.Timestamp == served.Timestamp || l.d.cfg.Envelope // the drain may have rewritten either one
 	return err == nil && isAlike && bytes.Equal(own.Key, served.Key), err
 }
 
-// keepsAnchor reports whether upstream serves the last acknowledged batch at its offset, or its retention has passed that.
+// keepsAnchor reports whether the upstream still serves the last acknowledged batch at its offset, or has
+// deleted it through retention.
 func (l *lookup) keepsAnchor(ctx context.Context, r *flowRecord) (bool, error) {
 	if err := l.readBounds(ctx); err != nil || !r.Anchored || l.end < r.UpstreamOffset {
 		return false, err
@@ -286,10 +300,12 @@ func (l *lookup) keepsAnchor(ctx context.Context, r *flowRecord) (bool, error) {
 	return s.next >= r.Position || r.UpstreamOffset <= l.start, err
 }
 
-// isBlind reports whether upstream lacks a means to tell the flow's batches from others, or denies its use.
+// isBlind reports whether the lookup has no way to tell the flow's batches from others, because the upstream
+// lacks or denies the necessary requests.
 func (l *lookup) isBlind() bool { return !l.canList || l.cannotScan }
 
-// moveToEnd lets later searches for a flow without present records begin at upstream's end.
+// moveToEnd makes later scans for a flow with no present records start at the current end of the upstream
+// log.
 func (l *lookup) moveToEnd(ctx context.Context, f *finding) (err error) {
 	if !f.hasAcked() {
 		f.UpstreamOffset, err = l.highWatermark(ctx)
@@ -297,7 +313,7 @@ func (l *lookup) moveToEnd(ctx context.Context, f *finding) (err error) {
 	return err
 }
 
-// highWatermark returns an upstream offset before all batches that are not committed yet.
+// highWatermark returns an upstream offset that precedes every batch that is not yet committed.
 func (l *lookup) highWatermark(ctx context.Context) (int64, error) {
 	if l.hasBounds && l.end != unknownOffset {
 		return l.end, nil
@@ -309,7 +325,7 @@ func (l *lookup) highWatermark(ctx context.Context) (int64, error) {
 	return offset, err
 }
 
-// searchInDoubt searches for the records behind the cursor, whose acknowledged records are present.
+// searchInDoubt searches for records beyond the cursor of a flow whose acknowledged records are present.
 func (l *lookup) searchInDoubt(ctx context.Context, f *finding, d doubt, hasLease bool) error {
 	first, hasFirst := l.recordAt(ctx, max(f.Position, l.log.StartOffset()))
 	if err := ctx.Err(); err != nil {
@@ -346,32 +362,33 @@ func (l *lookup) searchInDoubt(ctx context.Context, f *finding, d doubt, hasLeas
 		return l.moveToEnd(ctx, f)
 	}
 	if isRecent && l.isBlind() {
-		return nil // upstream still knows the producer, and rejects or ignores what it has: see flow.replaceProducer
+		return nil // the upstream still knows the producer and will reject or ignore duplicates; see flow.replaceProducer
 	}
 	l.reportUnknown(f, d.end)
 	return nil
 }
 
-// isRecent reports whether upstream should still know a producer that has sent a record with this timestamp.
+// isRecent reports whether the upstream should still know a producer that sent a record with this timestamp.
 func (l *lookup) isRecent(timestamp int64) bool {
 	return l.upstreamTime().Sub(time.UnixMilli(timestamp)).Abs() < l.up.Remembers
 }
 
-// upstreamTime returns the present time of upstream's clock, as far as that is known.
+// upstreamTime returns the best estimate of the current time on the upstream's clock.
 func (l *lookup) upstreamTime() time.Time { return l.d.cfg.Now().Add(-l.up.ClockAhead) }
 
-// remembersSince reports whether upstream lists a producer whose last record is at least as old as a timestamp. Brokers forget
-// producers by that age. So it would also list a producer of newer records.
+// remembersSince reports whether the upstream lists a producer whose last record is no newer than timestamp.
+// Brokers expire producers by the age of that record, so any producer of newer records would be listed too.
 func (l *lookup) remembersSince(timestamp int64) bool {
 	return slices.ContainsFunc(l.producers, func(p ProducerState) bool { return 0 < p.LastTimestamp && p.LastTimestamp <= timestamp })
 }
 
-// searchAfterLoss searches for the last batch of a flow whose last acknowledged one is not where it was, or has no known offset.
+// searchAfterLoss searches for a flow's last batch when the last acknowledged one is no longer at its offset,
+// or its offset is unknown.
 func (l *lookup) searchAfterLoss(ctx context.Context, f *finding, d doubt) error {
 	until, pivot := max(f.Position, d.end), min(f.UpstreamOffset, l.end)
 	var before, after scan
 	var err error
-	isBefore := f.Anchored || f.Horizon == f.UpstreamOffset // where its batches were, and so where the budget is spent first
+	isBefore := f.Anchored || f.Horizon == f.UpstreamOffset // spend the scan budget first where the batches used to be
 	if isBefore {
 		before, err = l.scanBackward(ctx, &f.flowRecord, pivot)
 	}
@@ -397,14 +414,15 @@ func (l *lookup) searchAfterLoss(ctx context.Context, f *finding, d doubt) error
 	return nil
 }
 
-// firstStored returns the first offset that a flow has sent with its producer id, and that the log still has. It is not behind the
-// cursor.
+// firstStored returns the first offset that a flow sent under its producer ID and that is still in the log.
+// The result is never beyond the cursor.
 func (l *lookup) firstStored(r *flowRecord) int64 {
 	return min(max(r.firstSent(), l.log.StartOffset()), r.Position)
 }
 
-// includeMerged handles a loss in a range that was merged with older ones (see record.remember). Their producer ids are not
-// stored any more, so they are absent only if upstream has no batch of any producer in their place. All are sent again.
+// includeMerged handles data loss in a range that was merged with older ones (see checkpoint.remember). The
+// older producer IDs are no longer stored, so their records count as absent only if the upstream has no batch
+// from any producer in their place. Either way, all of them are resent.
 func (l *lookup) includeMerged(ctx context.Context, f *finding) error {
 	from := max(f.From, l.log.StartOffset())
 	if !f.Merged || from >= f.Base {
@@ -426,18 +444,19 @@ func (l *lookup) includeMerged(ctx context.Context, f *finding) error {
 	return nil
 }
 
-// reportUnknown reports the records from the cursor up to an offset.
+// reportUnknown reports the records from the cursor up to end as possible duplicates.
 func (l *lookup) reportUnknown(f *finding, end int64) {
 	first, end := max(f.reached(), l.log.StartOffset()), min(end, f.End, l.log.EndOffset())
 	if first < end {
-		l.logger.Info("can't find out whether upstream has these records: sending them again", "target", l.up.Target.String(), "first", first, "last", end-1)
+		l.logger.Info("can't determine whether the upstream has these records: resending them", "target", l.up.Target.String(), "first", first, "last", end-1)
 		l.reportUnproven(first, end, DoubtUnknown)
 		l.hasReported = true
 	}
 }
 
-// recordAt returns a stored record, with its corrected timestamp. It waits until the record is committed, since a new leader learns the high
-// watermark a moment after its election. ok is false if the record can't be read, or ctx has ended.
+// recordAt returns the stored record at offset, with its timestamp corrected. It waits until the record is
+// committed, because a new leader learns the high watermark only shortly after its election. ok is false if
+// the record can't be read or ctx is canceled.
 func (l *lookup) recordAt(ctx context.Context, offset int64) (r batch.Record, ok bool) {
 	if offset < l.log.StartOffset() || offset >= l.log.EndOffset() {
 		return r, false

@@ -10,10 +10,11 @@ import (
 	"cistern/bridge/status"
 )
 
-// These tests tell stories with the model's broker. The model itself checks that nothing is lost, and that duplicates are reported.
-// They also check what the model can't: that the ordinary cases are exact, cheap and free of false alarms.
+// These tests run scripted scenarios against the model's broker. The model already checks that nothing is
+// lost and that duplicates are reported. The scenarios add what it can't check: that common cases are exact,
+// cheap and free of false alarms.
 
-// story is a simulation whose steps a test chooses.
+// story is a simulation whose steps are scripted by a test.
 type story struct{ *simulation }
 
 func newStory(t *testing.T, alone bool) story {
@@ -25,14 +26,14 @@ func newStory(t *testing.T, alone bool) story {
 	return story{s}
 }
 
-// inEachSite runs a story for a standalone gateway and for a site.
+// inEachSite runs a scenario once for a standalone gateway and once for a site.
 func inEachSite(t *testing.T, name string, tell func(*testing.T, story)) {
 	for kind, alone := range map[string]bool{"standalone": true, "site": false} {
 		runInBubble(t, kind+", "+name, func(t *testing.T) { tell(t, newStory(t, alone)) })
 	}
 }
 
-// boot stops the running gateway, and starts one with a new tenure.
+// boot stops the running gateway and starts one with a new producer session.
 func (s story) boot() {
 	if n := s.current(); n != nil {
 		s.end(n, false)
@@ -49,7 +50,7 @@ func (s story) publish(records int) {
 	s.settle()
 }
 
-// drain publishes records, and has them acknowledged.
+// drain publishes records and waits until they are acknowledged.
 func (s story) drain(records int) {
 	s.publish(records)
 	for s.deliver() > 0 {
@@ -64,7 +65,7 @@ func (s story) setUplink(up bool) {
 	s.onBroker((*broker).disconnect)
 }
 
-// othersWrite appends batches of other sites.
+// othersWrite appends batches from other sites.
 func (s story) othersWrite(bytes int) {
 	s.onBroker(func(br *broker) {
 		for ; bytes > 0; bytes -= 1 << 20 {
@@ -74,20 +75,20 @@ func (s story) othersWrite(bytes int) {
 	s.sleep(time.Second)
 }
 
-// backup returns a function that restores the broker to its present state.
+// backup returns a function that restores the broker to its current state.
 func (s story) backup() (restore func()) {
 	end := s.broker.end
 	return func() { s.onBroker(func(br *broker) { br.truncate(end) }) }
 }
 
-// dayOff stops the gateway until the broker has forgotten its producers.
+// dayOff stops the gateway until the broker has expired its producers.
 func (s story) dayOff() {
 	s.end(s.current(), false)
 	s.sleep(25 * time.Hour)
 	s.stepExpire()
 }
 
-// finish drains the rest, and checks how many records have arrived twice, and how many were reported.
+// finish drains the remaining records, then checks how many arrived twice and how many were reported.
 func (s story) finish(duplicates, reported int) {
 	s.t.Helper()
 	err := s.drainRemaining()
@@ -107,7 +108,7 @@ const (
 	beyondBudget = 2 * MaxScanBytes
 )
 
-// On a large and busy topic, restarts, crashes and outages of less than a day cost no scan and no report.
+// On a large, busy topic, restarts, crashes and outages shorter than a day cause no scans and no reports.
 func TestOrdinaryLookupsReadNothing(t *testing.T) {
 	inEachSite(t, "", func(t *testing.T, s story) {
 		s.othersWrite(beyondBudget)
@@ -131,8 +132,8 @@ func TestOrdinaryLookupsReadNothing(t *testing.T) {
 	})
 }
 
-// A vehicle is offline for days, and restarts meanwhile. Its topic is large, but its own. What it sends of its backlog does not
-// keep it from proving that the rest is absent.
+// A vehicle is offline for days and restarts several times meanwhile. Its topic is large, but not shared. The
+// part of the backlog that it has already sent must not keep it from proving that the rest is absent.
 func TestOldBacklogOfManyStartsIsNotReported(t *testing.T) {
 	inEachSite(t, "", func(t *testing.T, s story) {
 		s.othersWrite(beyondBudget)
@@ -149,8 +150,8 @@ func TestOldBacklogOfManyStartsIsNotReported(t *testing.T) {
 	})
 }
 
-// A gateway has sent far more than its stored cursor shows, and crashes. The broker lists no producers. The scan reads the gateway's
-// own batches to their end.
+// A gateway crashes after sending far more than its stored cursor shows, and the broker lists no producers.
+// The scan must read all of the gateway's own batches.
 func TestOwnBatchesDoNotSpendTheBudget(t *testing.T) {
 	inEachSite(t, "", func(t *testing.T, s story) {
 		s.broker.dialect.listsNothing, s.broker.inflation = true, MaxScanBytes
@@ -165,11 +166,11 @@ func TestOwnBatchesDoNotSpendTheBudget(t *testing.T) {
 	})
 }
 
-// The response to a batch is lost, and the gateway returns when the broker has forgotten its producer.
+// The response to a batch is lost, and the gateway comes back only after the broker has expired its producer.
 func TestBatchInFlightBeforeLongOutage(t *testing.T) {
 	for _, c := range []struct {
 		arrives             bool
-		before, after       int // bytes of other sites between the last acknowledgment and that batch, and behind it
+		before, after       int // bytes from other sites between the last acknowledgment and that batch, and after it
 		duplicates, reports int
 	}{
 		{arrives: true, after: beyondBudget},
@@ -194,12 +195,12 @@ func TestBatchInFlightBeforeLongOutage(t *testing.T) {
 	}
 }
 
-// A disk is restored from an image with a backlog, which the original has drained a day ago.
+// A disk is restored from an image with a backlog that the original drained a day ago.
 func TestImageRestoredAfterProducersExpired(t *testing.T) {
 	for _, c := range []struct {
 		wasOnline             bool // before the image
-		before, during, after int  // bytes of other sites before the records were made, during the outage, and after it
-		laterStarts           int  // of the original during the outage
+		before, during, after int  // bytes from other sites before the records were written, during the outage, and after it
+		laterStarts           int  // restarts of the original during the outage
 		duplicates, reports   int
 	}{
 		{},
@@ -238,7 +239,8 @@ func TestImageRestoredAfterProducersExpired(t *testing.T) {
 	}
 }
 
-// A restored image has a backlog of two tenures, which it can't find. It crashes after it has sent a part of the first one again.
+// A restored image has a backlog from two sessions, which it can't find upstream. It crashes after resending
+// part of the first.
 func TestImageCrashesWhileSendingAgain(t *testing.T) {
 	inEachSite(t, "", func(t *testing.T, s story) {
 		s.plan.window = 1
@@ -268,12 +270,13 @@ func TestImageCrashesWhileSendingAgain(t *testing.T) {
 	})
 }
 
-// Upstream is restored from a backup. The gateway has had more tenures since than it keeps producer ids of.
+// The upstream is restored from a backup. Since then, the gateway has had more sessions than it keeps
+// producer IDs for.
 func TestUpstreamRestoredAfterManySessions(t *testing.T) {
 	for _, c := range []struct {
-		before, after       int  // tenures before and after the backup, besides the first
+		before, after       int  // sessions before and after the backup, not counting the first
 		crashes             bool // so that the next gateway gets the position from the broker
-		others              int  // bytes of other sites before the backup
+		others              int  // bytes from other sites before the backup
 		duplicates, reports int
 	}{
 		{after: 2, crashes: true, others: beyondBudget},
@@ -304,7 +307,8 @@ func TestUpstreamRestoredAfterManySessions(t *testing.T) {
 	}
 }
 
-// The backup is so old that the broker has forgotten the producer. The gateway has to search for its last record there.
+// The backup is so old that the broker has expired the producer, so the gateway has to scan for its last
+// record.
 func TestUpstreamRestoredFromOldBackup(t *testing.T) {
 	for _, c := range []struct{ others, duplicates, reports int }{
 		{others: withinBudget},
@@ -325,8 +329,8 @@ func TestUpstreamRestoredFromOldBackup(t *testing.T) {
 	}
 }
 
-// After a restore, a producer without an id has refilled the partition. The gateway notices that whatever the broker lacks, and
-// reports records only if it can't recognize its batches.
+// After a restore, a producer without an ID has refilled the partition. The gateway must notice no matter
+// which features the broker lacks, and reports records only if it can't identify its own batches.
 func TestUpstreamRestoredAtLimitedBroker(t *testing.T) {
 	for _, c := range []struct {
 		dialect
@@ -351,7 +355,8 @@ func TestUpstreamRestoredAtLimitedBroker(t *testing.T) {
 	}
 }
 
-// A broker without DescribeProducers checks the sequence numbers of recent records. So a restart is not worth a long scan.
+// A broker without DescribeProducers still checks the sequence numbers of recent records, so a restart is not
+// worth a long scan.
 func TestRecentRecordsGetShortScan(t *testing.T) {
 	inEachSite(t, "", func(t *testing.T, s story) {
 		s.broker.dialect.cannotList = true
@@ -367,7 +372,7 @@ func TestRecentRecordsGetShortScan(t *testing.T) {
 	})
 }
 
-// On a metered link a scan waits for the schedule, and leaves most of the daily budget to the records.
+// On a metered link, a scan waits for the schedule and leaves most of the daily budget for records.
 func TestScanKeepsToLimiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const daily = 16 << 20
@@ -381,7 +386,7 @@ func TestScanKeepsToLimiter(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		now := func() time.Time { return time.Now().UTC().AddDate(30, 0, 0) } // a clock that is set
+		now := func() time.Time { return time.Now().UTC().AddDate(30, 0, 0) } // a clock that has been set
 		s.limiter = pace.New(pace.Config{DailyBytes: daily, Schedule: []pace.Window{window}, Now: now, Uplink: func() (time.Time, bool) { return time.Now(), true }})
 		defer s.limiter.Close()
 		s.setUplink(true)
@@ -401,7 +406,7 @@ func TestScanKeepsToLimiter(t *testing.T) {
 	})
 }
 
-// After a restore, compaction has removed what another site wrote in the place of the last acknowledged batch.
+// After a restore, compaction has removed what another site wrote in place of the last acknowledged batch.
 func TestUpstreamRestoredAndCompacted(t *testing.T) {
 	inEachSite(t, "", func(t *testing.T, s story) {
 		s.boot()

@@ -9,61 +9,66 @@ import (
 	"cistern/segstore/batch"
 )
 
-// This file decides how many stored batches become one piece, and when a piece leaves that could take more.
-// "Merging" in DESIGN.md has the reasons.
+// This file decides how many stored batches are merged into one outgoing batch, and when to send a batch that
+// is not yet full. See "Merging" in DESIGN.md for the reasoning.
 
 const (
-	// LargeBytes is the size before compression from which a stored batch is sent unchanged.
+	// LargeBytes is the uncompressed size at or above which a stored batch is sent unchanged.
 	LargeBytes = 128 << 10
-	// MaxPartialInFlight is the number of pieces in flight from which only full ones follow. More small pieces would
-	// cost a request each, and hardly lower the worst latency: that is the wait for one acknowledgement.
+	// MaxPartialInFlight is the number of batches in flight beyond which only full batches are sent. More
+	// small batches would each cost a request while barely improving worst-case latency, which is the wait
+	// for one acknowledgment.
 	MaxPartialInFlight = 2
 
-	// cappedRoundTrip is the longest round trip at which a flow still reaches a rate cap. The pieces in flight share the
-	// bytes that the cap allows in that time. Each leaves as one burst, so a longer time would make the rate less even.
+	// cappedRoundTrip is the longest round trip at which a flow can still reach a rate limit. The batches in
+	// flight share the bytes that the limit allows in that time. Each batch is sent as one burst, so a longer
+	// time would make the rate less even.
 	cappedRoundTrip = time.Second
 
-	// assumedRatio is the compression ratio until a flow has measured one.
+	// assumedRatio is the compression ratio that a flow assumes until it has measured one.
 	assumedRatio = 4
-	// minSampleBytes is the size before compression from which an unmerged batch shows the compression ratio.
+	// minSampleBytes is the minimum uncompressed size at which an unmerged batch is used to measure the
+	// compression ratio.
 	minSampleBytes = 4 << 10
-	// restartBytes is the size before compression of the first piece behind a rejected record.
+	// restartBytes is the uncompressed size of the first batch after a rejected record.
 	restartBytes = 4 << 10
-	// marginShare: pieces stay 1/marginShare below a size limit, since the compression ratio varies.
+	// marginShare keeps batches 1/marginShare below a size limit, because the compression ratio varies.
 	marginShare = 8
 )
 
-// sizing is what a flow has learned about the size of its pieces.
+// sizing holds what a flow has learned about how to size its batches.
 type sizing struct {
-	ratio    float64 // size before compression divided by the size after it; 0: not measured
-	ramp     int     // limit before compression since a record was rejected; 0: none
-	unmerged int     // the number of next pieces that have only one stored batch
+	ratio    float64 // uncompressed size divided by compressed size; 0 until measured
+	ramp     int     // uncompressed size limit while ramping up after a rejected record; 0 means none
+	unmerged int     // number of upcoming batches that must not be merged
 }
 
-// measure takes the compression ratio of a piece, unless it is a small stored batch: merged ones compress far better.
+// measure records the compression ratio of an outgoing batch. It ignores small unmerged batches, because
+// merged ones compress far better.
 func (s *sizing) measure(piece []byte, merged bool) {
 	if size := batch.HeaderLen + batch.SectionSize(piece); merged || size >= minSampleBytes {
 		s.ratio = float64(size) / float64(len(piece))
 	}
 }
 
-// restart makes the next pieces small. Rejected records often come in groups, and each costs the upload of its piece.
+// restart makes the next batches small. Rejected records often come in groups, and each one wastes the upload
+// of a whole batch.
 func (s *sizing) restart() { s.ramp = restartBytes }
 
-// noteAcked doubles the limit that restart has set.
+// noteAcked doubles the limit set by sizing.restart.
 func (s *sizing) noteAcked() {
 	if s.ramp *= 2; s.ramp >= rebatch.MaxMergedBytes {
 		s.ramp = 0
 	}
 }
 
-// merge returns the limits for merging the next piece. maxBytes is upstream's limit for a batch, or 0.
+// merge returns the limits for merging the next batch. maxBytes is the upstream's batch size limit, or 0.
 func (a *attempt) merge(maxBytes int) rebatch.Merge {
 	m := rebatch.Merge{Bytes: rebatch.MaxMergedBytes, LargeBytes: LargeBytes}
 	perRoundTrip := time.Duration(MaxInFlight)
 	if a.traits.Serial {
 		perRoundTrip = 1
-		m.LargeBytes = 0 // with one batch per round trip, LargeBytes is not enough to fill a link
+		m.LargeBytes = 0 // at one batch per round trip, LargeBytes is too small to saturate a link
 	}
 	ratio := cmp.Or(a.sizing.ratio, assumedRatio)
 	if a.traits.Unbatched {
@@ -80,7 +85,7 @@ func (a *attempt) merge(maxBytes int) rebatch.Merge {
 	return m
 }
 
-// mayLeavePartial reports whether a piece may leave now that could take more records.
+// mayLeavePartial reports whether a batch that is not full may be sent now.
 func (a *attempt) mayLeavePartial() bool {
 	switch {
 	case time.Now().Before(a.lingerUntil):
@@ -93,8 +98,9 @@ func (a *attempt) mayLeavePartial() bool {
 	return len(a.flights) < MaxPartialInFlight
 }
 
-// accumulate reports whether a piece that is not full has to wait for more records, and begins that wait. span has its
-// batches, which reach the end of the log. The wait holds no memory: the log is read again.
+// accumulate reports whether a batch that is not full must wait for more records, and if so starts the wait.
+// span describes its stored batches, which extend to the end of the log. No memory is held while waiting, so
+// the log is read again afterward.
 func (a *attempt) accumulate(span rebatch.Span, m rebatch.Merge) bool {
 	if linger := a.d.cfg.Linger; linger > 0 && a.lingerUntil.IsZero() {
 		a.lingerUntil = time.Now().Add(linger)
@@ -111,12 +117,13 @@ func (a *attempt) accumulate(span rebatch.Span, m rebatch.Merge) bool {
 	return true
 }
 
-// isAccumulating reports whether the wait that accumulate has begun goes on.
+// isAccumulating reports whether the wait started by accumulate is still in progress.
 func (a *attempt) isAccumulating() bool {
 	return a.highWatermark() < a.fullAt && !a.mayLeavePartial()
 }
 
-// noteSent ends the wait for p. If p is full, the records behind it may have waited as well, and keep their deadline.
+// noteSent ends the wait for more records once p has been sent. If p was full, the records after it may have
+// been lingering too, so they keep their deadline.
 func (a *attempt) noteSent(p *readyPiece) {
 	a.fullAt = 0
 	a.sizing.unmerged = max(0, a.sizing.unmerged-1)
@@ -125,17 +132,17 @@ func (a *attempt) noteSent(p *readyPiece) {
 	}
 }
 
-// cuts has the pieces of a flow that were sent and not acknowledged, oldest first. The next attempt cuts them in the
-// same places, because a broker recognizes a repeated batch only if it has the same first and last sequence number.
-// That matters if the gateway may not look up its position.
+// cuts holds the boundaries of a flow's unacknowledged batches, oldest first. The next attempt reuses them,
+// because a broker recognizes a resent batch only if its first and last sequence numbers match. This matters
+// when the gateway is not permitted to look up its position.
 type cuts []cut
 
 type cut struct {
-	end   int64 // the offset behind the piece
+	end   int64 // offset after the batch's last record
 	merge rebatch.Merge
 }
 
-// containing returns the piece that has an offset. Earlier offsets count as part of the first one.
+// containing returns the batch that contains offset. Offsets before the first batch count as part of it.
 func (c cuts) containing(offset int64) (cut, bool) {
 	for _, piece := range c {
 		if piece.end > offset {
@@ -145,14 +152,14 @@ func (c cuts) containing(offset int64) (cut, bool) {
 	return cut{}, false
 }
 
-// add adds a piece, unless its records were sent before.
+// add records a batch, unless its records have been sent before.
 func (c *cuts) add(end int64, m rebatch.Merge) {
 	if _, sent := c.containing(end - 1); !sent {
 		*c = append(*c, cut{end, m})
 	}
 }
 
-// dropBelow removes the pieces that end at offset or before.
+// dropBelow removes the batches that end at or before offset.
 func (c *cuts) dropBelow(offset int64) {
 	*c = slices.DeleteFunc(*c, func(piece cut) bool { return piece.end <= offset })
 }

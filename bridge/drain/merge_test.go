@@ -10,7 +10,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// wantPieces checks the offsets at which pieces begin and end.
+// wantPieces checks the offsets at which the sent batches start and end.
 func wantPieces(t *testing.T, when string, sent []*sentBatch, want ...Range) {
 	t.Helper()
 	var got []Range
@@ -18,11 +18,12 @@ func wantPieces(t *testing.T, when string, sent []*sentBatch, want ...Range) {
 		got = append(got, Range{From: s.base, To: s.next})
 	}
 	if !slices.Equal(got, want) {
-		t.Fatalf("%s: got pieces %v, want %v", when, got, want)
+		t.Fatalf("%s: got batches %v, want %v", when, got, want)
 	}
 }
 
-// Records leave at once while few pieces are in flight. Later ones accumulate until the next acknowledgement.
+// Records are sent immediately while few batches are in flight. Later ones accumulate until the next
+// acknowledgment.
 func TestRecordsAccumulateBehindPiecesInFlight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 1)
@@ -44,14 +45,14 @@ func TestRecordsAccumulateBehindPiecesInFlight(t *testing.T) {
 			full = b.sink.take()
 		}
 		if len(full) != 1 || full[0].next-full[0].base < 10 {
-			t.Errorf("got pieces from %v, want one of at least 10 records: a full piece does not wait", bases(full))
+			t.Errorf("got batches from %v, want one of at least 10 records: a full batch does not wait", bases(full))
 		}
 		b.respond(append(inFlight, full...))
 		b.respondAll()
 	})
 }
 
-// A failed piece is sent again with the same records, although more are waiting by then.
+// A failed batch is resent with the same records, even though more have arrived in the meantime.
 func TestRepeatedPiecesKeepTheirBoundaries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 3)
@@ -64,7 +65,7 @@ func TestRepeatedPiecesKeepTheirBoundaries(t *testing.T) {
 	})
 }
 
-// segmentedLog returns at most three batches for each read, as the journal does at the end of a segment.
+// segmentedLog returns at most three batches per read, as the journal does at the end of a segment.
 type segmentedLog struct{ *fakeLog }
 
 func (l segmentedLog) Read(offset int64, buf []byte, maxBytes int) ([]byte, error) {
@@ -84,7 +85,8 @@ func TestPieceSpansSeveralReads(t *testing.T) {
 	})
 }
 
-// A piece needs the sender for old records if its first stored batch is old, however new its last one is.
+// A merged batch needs the sender for old records if its first stored batch is old, no matter how new the
+// last one is.
 func TestPieceWithOldAndNewRecordsIsOld(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &fakeLog{fresh: true}
@@ -96,13 +98,14 @@ func TestPieceWithOldAndNewRecordsIsOld(t *testing.T) {
 		sent := b.sink.take()
 		wantPieces(t, "at the start", sent, Range{From: 0, To: 20})
 		if last := sink.opened[len(sink.opened)-1]; !last.Old {
-			t.Errorf("the piece was sent after opening %+v, want a sender for old records", last)
+			t.Errorf("the batch was sent after opening %+v, want a sender for old records", last)
 		}
 		b.respond(sent)
 	})
 }
 
-// Records linger only once. Otherwise old ones would never leave: their sender is given up while they wait again.
+// Records linger only once. Otherwise old records would never be sent, because their sender would be closed
+// while they linger again.
 func TestOldRecordsLeaveAfterLongLinger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const linger = 10 * OldLinger

@@ -13,61 +13,62 @@ import (
 	"cistern/segstore/batch"
 )
 
-// broker simulates the leader of a Kafka partition. It checks sequence numbers.
+// broker simulates the leader of a Kafka partition, including its sequence number checks.
 type broker struct {
 	logf    func(format string, args ...any)
 	dialect dialect
 
 	mu  sync.Mutex
 	log []brokerBatch
-	// The batches below start are deleted, but stay in log for the checks. Those from hw on are not replicated yet.
+	// Batches below start have been deleted, but stay in log for the final checks. Those at or above hw are
+	// not replicated yet.
 	start, hw, end int64
 	lagging        bool // the followers don't fetch, so hw does not move
 	ids            map[int64]*producer
-	lastID         int64     // the last producer id that the broker has assigned
-	topics         int       // number of times that the topic was created again
-	starts         int       // number of times that all connections were closed
-	offlineUntil   time.Time // the end of an outage of the uplink
+	lastID         int64     // the last producer ID that the broker assigned
+	topics         int       // number of times the topic was recreated
+	starts         int       // number of times all connections were closed
+	offlineUntil   time.Time // when the uplink outage ends
 	senders        []*modelSender
-	completions    []func()            // responses that have reached a gateway: see simulation.settle
-	poison         map[recordID]string // the reason for which a record is refused
-	violations     []string            // errors of the drain that the broker has found
-	reject         int                 // number of next senders that fail to open
-	busy           int                 // number of next batches that get a temporary error
+	completions    []func()            // responses that have reached a gateway; see simulation.settle
+	poison         map[recordID]string // why a record is rejected
+	violations     []string            // drain bugs that the broker has detected
+	reject         int                 // number of upcoming senders that fail to open
+	busy           int                 // number of upcoming batches that get a retriable error
 	brokerLimits   brokerLimits
-	inflation      int // bytes by which each batch of the gateways seems larger
+	inflation      int // extra bytes that each gateway batch appears to have
 	fetched        int // bytes that lookups have read
 
-	producerTTL time.Duration          // a producer expires when its last record has this age
+	producerTTL time.Duration          // a producer expires when its last record reaches this age
 	entries     map[string]lease.Entry // leases by flow
 }
 
-// dialect has the ways in which a broker differs from Apache Kafka 4.2 with all permissions.
+// dialect describes how a broker differs from Apache Kafka 4.2 with full permissions.
 type dialect struct {
-	listsNothing   bool // DescribeProducers has only transactional producers
-	cannotList     bool // it lacks DescribeProducers
-	dropsIDs       bool // fetched batches have no producer id
-	deniesRead     bool // the gateway lacks READ
+	listsNothing   bool // DescribeProducers lists only transactional producers
+	cannotList     bool // DescribeProducers is not supported
+	dropsIDs       bool // fetched batches have no producer ID
+	deniesRead     bool // the gateway lacks the READ permission
 	hidesLogEnd    bool // ListOffsets always returns the high watermark
-	rejectsUnknown bool // an unknown producer has to begin with sequence number 0
-	emptyNeedsZero bool // the same, but only in a topic that never had a record
+	rejectsUnknown bool // an unknown producer must start at sequence number 0
+	emptyNeedsZero bool // likewise, but only in a topic that has never had a record
 }
 
 // isBlind reports whether a lookup may be unable to tell the flow's batches from others.
 func (d dialect) isBlind() bool { return d.cannotList || d.dropsIDs || d.deniesRead }
 
-// brokerBatch is a batch at the broker.
+// brokerBatch is a batch stored by the broker.
 type brokerBatch struct {
-	id        int64      // -1: none
-	first     int32      // sequence
-	records   []recordID // nil for a batch of another site
+	id        int64      // producer ID; -1 if there is none
+	first     int32      // first sequence number
+	records   []recordID // nil for a batch from another site
 	base, end int64      // its offsets
 	bytes     int
 	timestamp int64 // the highest one
 	compacted bool  // no longer served
 }
 
-// producer is the broker's state of a producer id.
+// producer is the broker's state for a producer ID.
 type producer struct {
 	next   int32
 	recent []brokerBatch // the last MaxInFlight batches
@@ -134,14 +135,14 @@ func (br *broker) take(id int64, r *request) (int64, error) {
 	return br.append(a, int64(len(a.records))).end, nil
 }
 
-// expire forgets producers by the age of their last record, as Kafka does every 10 minutes, also while
-// they send.
+// expire expires producers by the age of their last record. Kafka does this every 10 minutes, even while they
+// are sending.
 func (br *broker) expire() {
 	br.forget(func(p *producer) bool { return time.Since(time.UnixMilli(p.latest)) >= br.producerTTL })
 }
 
-// forget removes producers. A broker that hides its log end keeps those with unreplicated batches: no request would show these
-// batches (upstream-forgot-producer in docs/guarantees.md).
+// forget removes producers. A broker that hides its log end keeps those with unreplicated batches, because no
+// request could reveal these batches (upstream-forgot-producer in docs/guarantees.md).
 func (br *broker) forget(isOver func(*producer) bool) {
 	maps.DeleteFunc(br.ids, func(_ int64, p *producer) bool {
 		hidden := br.dialect.hidesLogEnd && p.recent[len(p.recent)-1].end > br.hw
@@ -158,8 +159,8 @@ func (br *broker) disconnect() {
 	br.starts++
 }
 
-// truncate restarts the broker with its batches below an offset, and with the producers of these. That is what a restore
-// from a backup does, or the election of a follower.
+// truncate restarts the broker with only the batches below offset to, and their producers. This simulates
+// both a restore from a backup and the election of a follower.
 func (br *broker) truncate(to int64) {
 	br.disconnect()
 	br.log = slices.DeleteFunc(br.log, func(a brokerBatch) bool { return a.end > to })
@@ -175,7 +176,7 @@ func (br *broker) target() Target {
 	return Target{Cluster: "c", Topic: "t", TopicID: [16]byte{1, byte(br.topics)}}
 }
 
-// producers is DescribeProducers.
+// producers simulates DescribeProducers.
 func (br *broker) producers() (all []ProducerState, err error) {
 	if br.dialect.cannotList || br.dialect.deniesRead {
 		return nil, ErrUnavailable
@@ -189,7 +190,7 @@ func (br *broker) producers() (all []ProducerState, err error) {
 	return all, nil
 }
 
-// offset is ListOffsets for a bound.
+// offset simulates ListOffsets for a bound.
 func (br *broker) offset(which Bound) int64 {
 	switch {
 	case which == LogStart:
@@ -200,12 +201,12 @@ func (br *broker) offset(which Bound) int64 {
 	return br.hw
 }
 
-// readable returns the batches that a consumer gets from an offset on.
+// readable returns the batches that a consumer would receive starting at offset from.
 func (br *broker) readable(from int64) []brokerBatch {
 	return slices.DeleteFunc(slices.Clone(br.log), func(a brokerBatch) bool { return a.end <= max(from, br.start) || a.end > br.hw || a.compacted })
 }
 
-// offsetForTime is ListOffsets for a timestamp.
+// offsetForTime simulates ListOffsets for a timestamp.
 func (br *broker) offsetForTime(timestamp int64) int64 {
 	for _, a := range br.readable(0) {
 		if a.timestamp >= timestamp {
@@ -215,7 +216,7 @@ func (br *broker) offsetForTime(timestamp int64) int64 {
 	return math.MaxInt64
 }
 
-// fetch is Fetch.
+// fetch simulates Fetch.
 func (br *broker) fetch(offset int64, maxBytes int) (headers []batch.Header, err error) {
 	if br.dialect.deniesRead {
 		return nil, ErrUnavailable

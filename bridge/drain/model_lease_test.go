@@ -9,18 +9,18 @@ import (
 	"cistern/bridge/drain/lease"
 )
 
-// lease waits for the lease of a flow, and has the cursor located again, as kafkasink does.
+// lease waits for a flow's lease and then repeats the lookup, as kafkasink does.
 func (s *modelSink) lease(ctx context.Context, w *modelSender, c *Cursor, opening Opening, up Upstream) error {
 	producer := c.Producer
 	flow := fmt.Sprint(producer)
-	taken, found, err := s.leases.Acquire(ctx, flow, modelRegister{s, flow}, s.background, func() { opening.Waiter.Wait("another gateway drains these records") })
+	taken, found, err := s.leases.Acquire(ctx, flow, modelRegister{s, flow}, s.background, func() { opening.Waiter.Wait("another gateway is draining these records") })
 	if err != nil {
 		return err
 	}
 	if found != nil && *found != lease.None {
 		up.Lease = found
 		if err = s.locate(ctx, c, opening, up); err == nil && c.Producer != producer {
-			err = errors.New("the producer id has changed")
+			err = errors.New("the producer ID has changed")
 		}
 	}
 	if found != nil && err == nil {
@@ -86,7 +86,7 @@ func (r modelRegister) Write(_ context.Context, e lease.Entry) error {
 	return nil
 }
 
-// stepExpire: the broker forgets expired producers.
+// stepExpire makes the broker drop expired producers.
 func (s *simulation) stepExpire() {
 	s.broker.mu.Lock()
 	defer s.broker.mu.Unlock()

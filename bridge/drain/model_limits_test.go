@@ -12,14 +12,14 @@ import (
 	"cistern/segstore/batch"
 )
 
-// brokerLimits are the limits of the simulated broker for batches.
+// brokerLimits holds the simulated broker's limits on batches.
 type brokerLimits struct {
-	bytes            int           // size limit of a batch; 0: none
-	age              time.Duration // age limit of a record; 0: none
-	reported         bool          // the traits have both limits
-	uncompressedOnly bool          // compressed batches are refused
-	codecRejected    bool          // a compressed batch was refused, so the traits have the codecs
-	reportsOffset    bool          // a refusal has the offset of the record
+	bytes            int           // batch size limit; 0 means none
+	age              time.Duration // record age limit; 0 means none
+	reported         bool          // the traits include both limits
+	uncompressedOnly bool          // compressed batches are rejected
+	codecRejected    bool          // a compressed batch has been rejected, so the traits list the codecs
+	reportsOffset    bool          // a rejection includes the record's offset
 	stored           map[recordID]int64
 }
 
@@ -38,14 +38,14 @@ func (b *brokerLimits) traits() (traits Traits) {
 	if b.reported {
 		traits.MaxBytes, traits.Times.MaxAge = b.bytes, b.age
 	}
-	traits.Codecs = []metadata.Codec{metadata.CodecSnappy, metadata.CodecNone} // the pools of others can't be used in another bubble
+	traits.Codecs = []metadata.Codec{metadata.CodecSnappy, metadata.CodecNone} // the pools of other codecs can't be shared between synctest bubbles
 	if b.codecRejected {
 		traits.Codecs = []metadata.Codec{metadata.CodecNone}
 	}
 	return traits
 }
 
-// prepareRecords stores the times of the next records, and selects some that the broker will refuse.
+// prepareRecords stores the timestamps of the next records, and picks some for the broker to reject.
 func (s *simulation) prepareRecords(records int, at int64) {
 	s.broker.mu.Lock()
 	defer s.broker.mu.Unlock()
@@ -59,7 +59,8 @@ func (s *simulation) prepareRecords(records int, at int64) {
 	}
 }
 
-// check returns the records of a batch, or the error with which it is refused. The caller holds br.mu.
+// check returns the records in a batch, or the error with which the batch is rejected. The caller holds
+// br.mu.
 func (br *broker) check(b []byte, h *batch.Header) (all []recordID, err error) {
 	reject := func(reason string) error {
 		return &Error{Kind: Rejected, Reason: reason, Own: true, Err: errors.New(reason)}

@@ -14,7 +14,8 @@ import (
 	"cistern/segstore/replica/repair"
 )
 
-// recordID identifies a record. After an unclean election the log uses offsets again, so it gets a new history number.
+// recordID identifies a record. The log reuses offsets after an unclean election, so each election starts a
+// new history number.
 type recordID struct {
 	history int32
 	offset  int64
@@ -36,7 +37,7 @@ type siteLog struct {
 	hw, end int64
 	epoch   int32
 	history int32
-	deleted *logBatch // the last batch before start, whose epoch the log still knows; nil: none
+	deleted *logBatch // the last batch before start, whose epoch the log still knows; may be nil
 	views   []*view
 }
 
@@ -46,9 +47,9 @@ type logBatch struct {
 	first, next int64
 	epoch       int32
 	history     int32
-	lost        bool // flash has lost it
+	lost        bool // the disk has lost it
 	onReplica   bool // another replica has it
-	unreachable int  // number of failing calls of Repair until that replica answers
+	unreachable int  // number of Repair calls that fail before that replica responds
 }
 
 // append adds a batch that is not committed yet.
@@ -71,7 +72,7 @@ func (s *siteLog) append(t *testing.T, records int, timestamp int64) {
 	s.end = next
 }
 
-// confirm moves the high watermark to the end of the log.
+// confirm advances the high watermark to the end of the log.
 func (s *siteLog) confirm() {
 	s.mu.Lock()
 	s.hw = s.end
@@ -79,7 +80,7 @@ func (s *siteLog) confirm() {
 	s.notify()
 }
 
-// notify wakes the flows, one at a time: see simulation.settle.
+// notify wakes the flows one at a time. See simulation.settle.
 func (s *siteLog) notify() {
 	s.mu.Lock()
 	var all []chan struct{}
@@ -93,7 +94,8 @@ func (s *siteLog) notify() {
 	}
 }
 
-// truncate simulates an unclean election. It truncates the log to the last batch boundary up to an offset.
+// truncate simulates an unclean election by truncating the log to the last batch boundary at or below offset
+// to.
 func (s *siteLog) truncate(to int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -117,12 +119,12 @@ func (s *siteLog) drop(below int64) (gone []logBatch) {
 	return gone
 }
 
-// view is a gateway's view of a siteLog. The high watermark of a new leader may be too low at first. That of a former leader
-// does not move any more.
+// view is a gateway's view of a siteLog. A new leader's high watermark may be too low at first, and a
+// previous leader's no longer advances.
 type view struct {
 	*siteLog
-	moved    []chan struct{} // the channels of Watch
-	maxHw    int64           // limit of the high watermark; -1: none; guarded by siteLog.mu
+	moved    []chan struct{} // channels returned by Watch
+	maxHw    int64           // cap on the high watermark, or -1; guarded by siteLog.mu
 	hidesEnd bool            // mutant: EndOffset returns the high watermark
 }
 
@@ -186,7 +188,7 @@ func (v *view) EndOffsetForEpoch(epoch int32) (int32, int64) {
 	return found, end
 }
 
-var errLostOnFlash = errors.New("lost on flash")
+var errLostOnFlash = errors.New("lost on disk")
 
 func (v *view) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 	v.mu.Lock()
@@ -213,7 +215,7 @@ func (v *view) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 	return buf, nil
 }
 
-// Repair implements Repairer. Another replica may have the batch, and become reachable later.
+// Repair implements Repairer. Another replica may have the batch but become reachable only later.
 func (v *view) Repair(_ metadata.PartitionID, first, _ int64) repair.State {
 	v.mu.Lock()
 	defer v.mu.Unlock()

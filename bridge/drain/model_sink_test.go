@@ -15,19 +15,20 @@ import (
 	"cistern/segstore/batch"
 )
 
-// modelSink is a gateway's Sink. It does what kafkasink does, so the lookups are the real ones.
+// modelSink is a simulated gateway's Sink. It behaves like kafkasink, so the model exercises the real lookup
+// code.
 type modelSink struct {
 	c              *broker
-	number         int // of the gateway
+	number         int // the gateway's number
 	dead           bool
 	window         int
 	preferredBytes int
 	mutants        mutants
-	onOpen         func() // called when an attempt has begun
+	onOpen         func() // called when an attempt starts
 
 	leases   lease.Leases
 	renewals sync.WaitGroup
-	running  context.Context // of Run
+	running  context.Context // the context passed to Run
 }
 
 var errCut = errors.New("connection lost")
@@ -43,7 +44,8 @@ func (s *modelSink) Run(ctx context.Context) error {
 func (s *modelSink) Uplink() status.Uplink { return status.Uplink{State: status.UplinkUp} }
 func (s *modelSink) RetryNow()             {}
 
-// The goroutines of a gateway pause for different times before they call the broker, so that they do it in a fixed order.
+// A gateway's goroutines sleep for different durations before calling the broker, which makes the order of
+// their calls deterministic.
 const (
 	livePause     = 101 * time.Nanosecond
 	backfillPause = 137 * time.Nanosecond
@@ -78,7 +80,7 @@ func (s *modelSink) Open(ctx context.Context, _ metadata.PartitionID, c *Cursor,
 	return w, nil
 }
 
-// connect returns a sender with a new connection, or an error if the next one has to fail.
+// connect returns a sender with a new connection, or an error if the next sender is meant to fail.
 func (s *modelSink) connect(opening Opening) (*modelSender, Upstream, error) {
 	s.c.mu.Lock()
 	defer s.c.mu.Unlock()
@@ -100,7 +102,7 @@ func (s *modelSink) locate(ctx context.Context, c *Cursor, opening Opening, up U
 	return err
 }
 
-// modelReader implements Reader on the connection of a sender.
+// modelReader implements Reader on a sender's connection.
 type modelReader struct{ *modelSender }
 
 // ask returns the result of a request, or errCut if the connection is closed.
@@ -160,17 +162,17 @@ type modelSender struct {
 	gateway *modelSink
 	start   int // broker.starts when it connected
 	id      int64
-	old     bool // opened with Opening.Old
+	old     bool // opened with [Opening.Old]
 	queue   []*request
-	held    []*request   // not written yet: see isSerial
-	lease   *lease.Lease // nil: not needed
+	held    []*request   // not written yet; see isSerial
+	lease   *lease.Lease // nil if no lease is needed
 	broken  bool
-	closed  time.Time // when Close was called; zero: it is open
+	closed  time.Time // when Close was called; zero while open
 }
 
 type request struct {
 	b              []byte
-	next           int64 // the offset behind the batch
+	next           int64 // the offset after the batch
 	sequence       int32
 	sent           time.Time
 	done           func(int64, error)
@@ -218,10 +220,11 @@ func (m *modelSender) Send(b []byte, h *batch.Header, sequence int32, done func(
 
 func (m *modelSender) hasLostLease() bool { return m.lease != nil && !m.lease.IsValid() }
 
-// isSerial reports whether a request leaves only after the one before it was acknowledged, as in kafkasink.
+// isSerial reports whether a request is sent only after the previous one has been acknowledged, as in
+// kafkasink.
 func (m *modelSender) isSerial() bool { return m.old && !m.gateway.mutants.notSerial }
 
-// write puts a request on its way to the broker.
+// write sends a request toward the broker.
 func (m *modelSender) write(r *request) {
 	if m.lease != nil {
 		r.done = m.withLease(r.next, r.done)
@@ -230,7 +233,7 @@ func (m *modelSender) write(r *request) {
 	m.queue = append(m.queue, r)
 }
 
-// release writes the next held request, after the response to the one before.
+// release writes the next held request once the previous one has its response.
 func (m *modelSender) release(previous error) {
 	mayWrite := m.closed.IsZero() && !m.gateway.dead && !m.hasLostLease()
 	if previous != nil || !mayWrite {
@@ -267,7 +270,7 @@ func resultOf(err error) string {
 	return reasonOf(err)
 }
 
-// deliverResponse delivers the oldest answer of a sender. A batch is acknowledged only when it is replicated.
+// deliverResponse delivers a sender's oldest response. A batch is acknowledged only once it is replicated.
 func (m *modelSender) deliverResponse() bool {
 	if len(m.queue) == 0 || !m.queue[0].reached || m.queue[0].upstreamOffset > m.c.hw {
 		return false
@@ -285,7 +288,7 @@ func (m *modelSender) complete(r *request, upstreamOffset int64, err error) {
 	m.c.completions = append(m.c.completions, func() { r.done(upstreamOffset, err) })
 }
 
-// cut breaks a sender. All requests fail without an answer.
+// cut breaks a sender's connection. All of its requests fail without a response.
 func (m *modelSender) cut() {
 	m.broken = true
 	for _, r := range slices.Concat(m.queue, m.held) {
@@ -294,7 +297,7 @@ func (m *modelSender) cut() {
 	m.queue, m.held = nil, nil
 }
 
-// maxLinger is the time for which requests of a closed sender may still arrive.
+// maxLinger is how long the requests of a closed sender may still arrive.
 const maxLinger = QuietTime - time.Second
 
 // removeIdleSenders removes closed senders without requests, and breaks senders with requests older than maxLinger.

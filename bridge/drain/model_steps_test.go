@@ -35,13 +35,13 @@ func newSimulation(t *testing.T, seed uint64, m mutants) *simulation {
 		w.broker.brokerLimits.age, w.broker.dialect = 0, dialect{}
 	}
 	if m.earlySplit {
-		w.order, w.plan = OrderLiveFirst, plan{window: w.plan.window} // the former drainer goes on after a takeover
+		w.order, w.plan = OrderLiveFirst, plan{window: w.plan.window} // the previous drainer keeps running after a takeover
 	}
 	return w
 }
 
-// newPlan chooses the kinds of events, and the broker. It leaves out only combinations that docs/guarantees.md names as
-// undetectable.
+// newPlan chooses the kinds of events and the broker's behavior. It excludes only the combinations that
+// docs/guarantees.md lists as undetectable.
 func newPlan(rng *rand.Rand) (p plan, d dialect) {
 	oneIn := func(n int) bool { return rng.IntN(n) == 0 }
 	p = plan{
@@ -75,10 +75,10 @@ func newPlan(rng *rand.Rand) (p plan, d dialect) {
 	if p.losses { // upstream-lost-records
 		p.expiry = false
 	}
-	if d.rejectsUnknown || d.emptyNeedsZero { // disk-rolled-back: the original has changed its producer id
+	if d.rejectsUnknown || d.emptyNeedsZero { // disk-rolled-back: the original has changed its producer ID
 		p.images = false
 	}
-	if p.images { // disk-rolled-back: Kafka has deleted what the original has sent, or forgets producers early
+	if p.images { // disk-rolled-back: Kafka has deleted what the original sent, or expires producers early
 		p.expiry = false
 	}
 	return p, d
@@ -103,12 +103,12 @@ type step struct {
 
 var steps = []step{
 	{"records", 12, (*simulation).stepAppend},
-	{"confirm", 10, func(w *simulation) { w.log.confirm() }},
+	{"commit", 10, func(w *simulation) { w.log.confirm() }},
 	{"deliver", 30, func(w *simulation) { w.deliver() }},
 	{"one request arrives", 12, func(w *simulation) { w.onSender(func(s *modelSender) { s.deliverRequest() }) }},
-	{"one request is answered", 12, func(w *simulation) { w.onSender(func(s *modelSender) { s.deliverRequest(); s.deliverResponse() }) }},
+	{"one request gets its response", 12, func(w *simulation) { w.onSender(func(s *modelSender) { s.deliverRequest(); s.deliverResponse() }) }},
 	{"connections break", 6, (*simulation).stepCut},
-	{"some seconds", 10, func(w *simulation) { w.sleep(time.Duration(w.rng.IntN(3000)) * time.Millisecond) }},
+	{"a few seconds pass", 10, func(w *simulation) { w.sleep(time.Duration(w.rng.IntN(3000)) * time.Millisecond) }},
 	{"the high watermark is up to date", 6, func(w *simulation) {
 		if n := w.current(); n != nil {
 			n.view.limit(-1)
@@ -121,10 +121,10 @@ var steps = []step{
 	{"takeover", 3, (*simulation).stepTakeover},
 	{"the broker restarts", 2, (*simulation).stepForget},
 	{"producers expire", 8, (*simulation).stepExpire},
-	{"a batch is refused temporarily", 2, func(w *simulation) { w.onSender(func(*modelSender) { w.broker.busy = 1 + w.rng.IntN(2) }) }},
-	{"a batch of old records is rejected with others behind it", 2, (*simulation).stepRejectOld},
-	{"a former leader's batch arrives late", 2, (*simulation).stepLateBatch},
-	{"half a minute", 4, func(w *simulation) {
+	{"a batch is rejected temporarily", 2, func(w *simulation) { w.onSender(func(*modelSender) { w.broker.busy = 1 + w.rng.IntN(2) }) }},
+	{"a batch of old records is rejected with others in flight after it", 2, (*simulation).stepRejectOld},
+	{"a previous leader's batch arrives late", 2, (*simulation).stepLateBatch},
+	{"half a minute passes", 4, func(w *simulation) {
 		if w.plan.backlogs {
 			w.sleep(time.Duration(w.rng.IntN(60)) * time.Second)
 		}
@@ -136,20 +136,20 @@ var steps = []step{
 	{"the followers catch up", 6, (*simulation).stepCatchUp},
 	{"a follower takes over", 2, func(w *simulation) { w.onBroker(func(br *broker) { br.truncate(br.hw) }) }},
 	{"a leader dies before it has replicated a batch", 1, (*simulation).stepUnreplicated},
-	{"upstream's retention", 2, (*simulation).stepUpstreamRetention},
+	{"upstream retention", 2, (*simulation).stepUpstreamRetention},
 	{"retention", 3, (*simulation).stepRetention},
-	{"flash loses a batch", 1, (*simulation).stepFlash},
-	{"flash loses a batch that a replica has", 2, (*simulation).stepFlashReplica},
+	{"the disk loses a batch", 1, (*simulation).stepFlash},
+	{"the disk loses a batch that a replica has", 2, (*simulation).stepFlashReplica},
 	{"unclean election", 2, (*simulation).stepUnclean},
-	{"a gateway with a short log leads for a moment", 3, (*simulation).stepShortLeader},
+	{"a gateway with a short log leads briefly", 3, (*simulation).stepShortLeader},
 	{"pause", 1, (*simulation).stepPause},
 	{"skip", 2, (*simulation).stepSkip},
 	{"an image is taken", 2, (*simulation).stepImage},
 	{"the image is restored", 2, (*simulation).stepRestoreImage},
 	{"an image with a backlog is restored a day later", 1, (*simulation).stepOldImage},
 	{"many restarts", 1, (*simulation).stepRestarts},
-	{"the centre is restored from a backup", 1, func(w *simulation) { w.lose(false) }},
-	{"the topic is created again", 1, func(w *simulation) { w.lose(true) }},
+	{"the upstream is restored from a backup", 1, func(w *simulation) { w.lose(false) }},
+	{"the topic is recreated", 1, func(w *simulation) { w.lose(true) }},
 }
 
 func (s *simulation) run() error {
@@ -189,8 +189,8 @@ func (s *simulation) reject(senders int) {
 	s.broker.reject = senders
 }
 
-// fail makes the next senders fail to open, and the next synced writes fail. If stored is set, the failed writes are
-// stored all the same.
+// fail makes the next senders fail to open and the next synced writes fail. If stored is true, the failed
+// writes take effect anyway.
 func (s *simulation) fail(senders, writes int, stored bool) {
 	s.reject(senders)
 	s.siteState.mu.Lock()
@@ -204,7 +204,7 @@ func (s *simulation) logf(format string, args ...any) {
 	fmt.Fprintf(io.MultiWriter(s, s.trace), "-- %s: "+format+"\n", append([]any{time.Now().Format(time.StampNano)}, args...)...)
 }
 
-// restart starts the next gateway. Unsynced writes of the state may be lost.
+// restart starts the next gateway. Unsynced state writes may be lost.
 func (s *simulation) restart() {
 	if s.rng.IntN(2) == 0 {
 		s.siteState.mu.Lock()
@@ -241,8 +241,8 @@ func (s *simulation) trickle(age time.Duration) {
 	s.settle()
 }
 
-// stepRejectOld rejects one of several outstanding batches at a broker that has forgotten their producer. It would
-// accept any sequence number then. Single steps hardly ever get there.
+// stepRejectOld rejects one of several outstanding batches at a broker that has expired their producer, and
+// would therefore accept any sequence number. Random single steps almost never reach this state.
 func (s *simulation) stepRejectOld() {
 	const age = 30 * time.Hour
 	if !s.plan.backlogs {
@@ -259,7 +259,7 @@ func (s *simulation) stepRejectOld() {
 	s.deliver()
 }
 
-// stepLateBatch delivers a former leader's first batch after its successor has looked up the position. The
+// stepLateBatch delivers a previous leader's first batch after its successor has looked up the position. The
 // successor has merged the same records with later ones.
 func (s *simulation) stepLateBatch() {
 	previous := s.current()
@@ -298,7 +298,8 @@ func (s *simulation) stepCut() {
 	s.cutAfter(s.gateways[s.rng.IntN(len(s.gateways))], func() int { return s.rng.IntN(4) })
 }
 
-// cutAfter breaks all connections of a gateway. arrived returns the number of requests of one that reach the broker.
+// cutAfter breaks all of a gateway's connections. For each one, arrived returns how many requests still reach
+// the broker.
 func (s *simulation) cutAfter(n *simGateway, arrived func() int) {
 	defer s.settle()
 	s.broker.mu.Lock()
@@ -329,7 +330,7 @@ func (s *simulation) stepStop() {
 	}
 }
 
-// stepTakeover lets another gateway take over. The former leader keeps running, since it has not noticed yet.
+// stepTakeover lets another gateway take over. The previous leader has not noticed yet, and keeps running.
 func (s *simulation) stepTakeover() {
 	n := s.current()
 	if n == nil || len(s.gateways) > 2 || s.plan.alone {
@@ -346,7 +347,7 @@ func (s *simulation) stepTakeover() {
 	s.restart()
 }
 
-// stepSilence stops all gateways for a day, so that the broker forgets the producers.
+// stepSilence stops all gateways for a day, so that the broker expires their producers.
 func (s *simulation) stepSilence() {
 	s.endAll()
 	s.stepOthers()
@@ -354,8 +355,9 @@ func (s *simulation) stepSilence() {
 	s.stepExpire()
 }
 
-// stepOutage cuts the uplink of the running gateways, with some requests in flight, until the broker has forgotten their producers.
-// It does so only if that takes a minute: the timers of a day would take most of the model's time.
+// stepOutage cuts the uplink of the running gateways, with some requests in flight, until the broker has
+// expired their producers. It runs only if that takes a minute, because a day's worth of timers would
+// dominate the model's run time.
 func (s *simulation) stepOutage() {
 	if s.broker.producerTTL > time.Minute {
 		return
@@ -371,8 +373,8 @@ func (s *simulation) stepOutage() {
 	s.sleep(s.broker.producerTTL + time.Second)
 }
 
-// stepForget restarts the broker. With amnesia it forgets all producers, which Kafka does only if its producer.id.expiration.ms is
-// lower than the gateway thinks.
+// stepForget restarts the broker. If the plan includes early expiry, the broker forgets all producers, which
+// Kafka does only if its producer.id.expiration.ms is lower than the gateway assumes.
 func (s *simulation) stepForget() {
 	s.onBroker(func(br *broker) {
 		if br.disconnect(); s.plan.amnesia {
@@ -381,7 +383,7 @@ func (s *simulation) stepForget() {
 	})
 }
 
-// stepOthers appends batches of other sites: a few bytes, or more than a scan may read.
+// stepOthers appends batches from other sites: either a few bytes, or more than a scan may read.
 func (s *simulation) stepOthers() {
 	if !s.plan.shared {
 		return
@@ -422,8 +424,8 @@ func (s *simulation) stepUpstreamRetention() {
 	})
 }
 
-// stepOldImage takes an image with a backlog, drains some or all of it, and restores the image when the broker has forgotten
-// its producers.
+// stepOldImage takes a disk image with a backlog, drains some or all of it, and restores the image once the
+// broker has expired its producers.
 func (s *simulation) stepOldImage() {
 	if !s.plan.images {
 		return
@@ -439,7 +441,8 @@ func (s *simulation) stepOldImage() {
 	s.stepRestoreImage()
 }
 
-// stepRestarts leaves more drained ranges than the record has room for, in some of the runs in which upstream loses records.
+// stepRestarts creates more drained ranges than a checkpoint can hold. It does so in some of the runs in
+// which the upstream loses records.
 func (s *simulation) stepRestarts() {
 	if !s.plan.losses || s.rng.IntN(4) > 0 {
 		return
@@ -467,8 +470,8 @@ func (s *simulation) stepRetention() {
 	}
 }
 
-// giveUp adds records to those that may be missing at the centre. It also drops the card's image, which may still have
-// them: see DESIGN.md, known limits.
+// giveUp marks records as allowed to be missing upstream. It also drops the disk image, which may still
+// contain them (see "Known limits" in DESIGN.md).
 func (s *simulation) giveUp(k logBatch) {
 	s.image = image{}
 	for o := k.first; o < k.next; o++ {
@@ -488,7 +491,7 @@ func (s *simulation) stepFlash() {
 	}
 }
 
-// stepFlashReplica: flash loses a batch that another replica has.
+// stepFlashReplica makes the disk lose a batch that another replica has.
 func (s *simulation) stepFlashReplica() {
 	s.log.mu.Lock()
 	defer s.log.mu.Unlock()
@@ -499,7 +502,7 @@ func (s *simulation) stepFlashReplica() {
 	}
 }
 
-// stepUnclean is an unclean election: the new leader's log is shorter.
+// stepUnclean simulates an unclean election, in which the new leader has a shorter log.
 func (s *simulation) stepUnclean() {
 	if !s.plan.elections || s.log.hw == s.log.start {
 		return
@@ -520,7 +523,8 @@ func (s *simulation) stepUnclean() {
 	}
 }
 
-// stepShortLeader: after a power cut, gateways lead whose cards have lost the end of the log. They append nothing.
+// stepShortLeader simulates a power cut, after which gateways whose disks have lost the end of the log become
+// leader. They append nothing.
 func (s *simulation) stepShortLeader() {
 	if s.plan.alone {
 		return
@@ -568,7 +572,7 @@ func (s *simulation) stepSkip() {
 	}
 }
 
-// stepImage takes an image of the card, or of all cards of a site.
+// stepImage takes an image of the disk, or of all disks in a site.
 func (s *simulation) stepImage() {
 	if !s.plan.images {
 		return
@@ -577,16 +581,17 @@ func (s *simulation) stepImage() {
 	defer s.log.mu.Unlock()
 	s.siteState.mu.Lock()
 	defer s.siteState.mu.Unlock()
-	if s.siteState.disowned { // disk-rolled-back: the original continues with other producer ids than the image has
+	if s.siteState.disowned { // disk-rolled-back: the original continues with different producer IDs than the image has
 		return
 	}
 	if s.siteState.lazy != nil {
-		s.siteState.durable, s.siteState.lazy = s.siteState.lazy, nil // an image also has the unsynced writes
+		s.siteState.durable, s.siteState.lazy = s.siteState.lazy, nil // an image also captures unsynced writes
 	}
 	s.image = image{slices.Clone(s.log.batches), s.log.start, s.log.hw, s.log.end, s.log.epoch, s.siteState.durable, s.order}
 }
 
-// stepRestoreImage restores the card from the image. Records that were stored since and not drained are lost.
+// stepRestoreImage restores the disk from the image. Records that were stored after the image was taken and
+// not drained are lost.
 func (s *simulation) stepRestoreImage() {
 	if !s.plan.images || s.image.record == nil {
 		return
@@ -602,11 +607,11 @@ func (s *simulation) stepRestoreImage() {
 	s.siteState.durable, s.siteState.lazy = i.record, nil
 	s.siteState.mu.Unlock()
 	s.order = i.order
-	s.seed++  // the site begins a new era
+	s.seed++  // the site starts a new cluster generation
 	s.start() // before new records are stored
 }
 
-// lose makes the centre lose acknowledged records.
+// lose makes the upstream lose acknowledged records.
 func (s *simulation) lose(newTopic bool) {
 	if !s.plan.losses {
 		return

@@ -24,20 +24,20 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// mutants has known errors for TestMutants. The model has to find each of them.
+// mutants selects deliberate bugs for TestMutants. The model must detect each of them.
 type mutants struct {
 	unsyncedPutSync bool // PutSync is not durable
 	noLookup        bool // the position is not looked up after a failure
-	sameProducerID  bool // a new tenure keeps the producer id
+	sameProducerID  bool // a new session keeps the producer ID
 	earlySplit      bool // a split does not wait for the log end offset
 	noRepairing     bool // lost records are not restored from other replicas
 	noLease         bool // old records are sent without a lease
-	notSerial       bool // a sender for old records sends batches behind a rejected one
-	silentResend    bool // unknown records are sent again without a report
+	notSerial       bool // a sender for old records keeps sending after a rejected batch
+	silentResend    bool // unknown records are resent without being reported
 	trustsDuplicate bool // a batch counts as stored if the broker has its first record
 }
 
-// simulation is a site with its gateways, and a centre. Its steps are random events and failures.
+// simulation models a site, its gateways and an upstream. Its steps are random events and failures.
 type simulation struct {
 	t         *testing.T
 	rng       *rand.Rand
@@ -45,19 +45,19 @@ type simulation struct {
 	log       *siteLog
 	broker    *broker
 	siteState *siteState
-	gateways  []*simGateway // running gateways: the last one drains; the others have not noticed yet that it took over
-	image     image         // older image of the card, see stepImage
-	seed      int64         // Tenure.Seed of the site's log
+	gateways  []*simGateway // running gateways; the last one drains, and the others have not noticed that it took over
+	image     image         // an older image of the disk; see stepImage
+	seed      int64         // [Session.Seed] of the site's log
 	number    uint64        // the random seed of the test
 
 	order   Order
-	limiter *pace.Limiter // of the next gateways; nil: none
+	limiter *pace.Limiter // for gateways started from now on; may be nil
 	plan    plan
-	missing map[recordID]bool // records that may be missing at the centre
-	started int               // number of gateways so far
+	missing map[recordID]bool // records that are allowed to be missing upstream
+	started int               // number of gateways started so far
 
 	traceMu    sync.Mutex
-	trace      hash.Hash         // of all steps, lookups and requests, with their times
+	trace      hash.Hash         // hash of all steps, lookups and requests, with their times
 	reported   map[recordID]bool // records that a gateway has reported as possible duplicates
 	duplicates int               // number of records that have arrived more than once
 	unknown    int               // number of reports with DoubtUnknown
@@ -67,23 +67,23 @@ type simulation struct {
 type plan struct {
 	window    int
 	linger    time.Duration
-	retention bool // deletes records that are not drained
-	poison    bool // the centre refuses some records
+	retention bool // retention deletes undrained records
+	poison    bool // the upstream rejects some records
 	elections bool // unclean elections
-	orders    bool // the order changes at starts
+	orders    bool // Config.Order changes across restarts
 	skips     bool
-	copies    bool // flash loses records that other replicas have
+	copies    bool // the disk loses records that other replicas have
 	alone     bool // there is only one gateway
-	images    bool // cards are restored from an older image
-	losses    bool // the centre loses acknowledged records
-	backlogs  bool // records are days old, and the centre forgets their producers
-	lags      bool // the centre's followers fall behind
+	images    bool // disks are restored from an older image
+	losses    bool // the upstream loses acknowledged records
+	backlogs  bool // records are days old, and the upstream expires their producers
+	lags      bool // the upstream's followers fall behind
 	shared    bool // other sites write to the partition
-	amnesia   bool // the centre forgets all producers when it restarts
-	expiry    bool // the centre deletes its oldest records
+	amnesia   bool // the upstream forgets all producers when it restarts
+	expiry    bool // the upstream deletes its oldest records
 }
 
-// image is an older state of a card.
+// image is a snapshot of a disk.
 type image struct {
 	batches        []logBatch
 	start, hw, end int64
@@ -92,8 +92,8 @@ type image struct {
 	order          Order
 }
 
-// isOvertakenBy reports whether a stored record has a live_first split within the image's records. The image can't derive the
-// producer id of those behind it (disk-rolled-back in docs/guarantees.md).
+// isOvertakenBy reports whether a checkpoint has a live_first split within the image's records. The image
+// can't derive the producer ID of the records after the split (disk-rolled-back in docs/guarantees.md).
 func (i *image) isOvertakenBy(stored []byte) bool {
 	before, err := decodeRecord(i.record)
 	if err != nil {
@@ -104,31 +104,31 @@ func (i *image) isOvertakenBy(stored []byte) bool {
 	return isSplit && r.Live.From < i.end
 }
 
-// siteState has the stored cursor of the site.
+// siteState holds the site's stored checkpoint.
 type siteState struct {
 	mu            sync.Mutex
 	durable       []byte
 	lazy          []byte
-	failing       int       // number of next moments at which synced writes fail
-	failedAt      time.Time // the last of them
-	beforeFailure [2][]byte // durable and lazy at that moment
-	stored        bool      // failed writes are stored all the same
-	disowned      bool      // the last synced write is stored, but its gateway thinks that it has failed
+	failing       int       // number of upcoming instants at which synced writes fail
+	failedAt      time.Time // the most recent such instant
+	beforeFailure [2][]byte // durable and lazy as of that instant
+	stored        bool      // failed writes take effect anyway
+	disowned      bool      // the last synced write took effect, but its gateway believes that it failed
 	crash         crashPoint
 	first         int64 // first offset of the drain
 }
 
-// crashPoint is a write at which a gateway crashes. Later writes of it have no effect.
+// crashPoint is the write at which a gateway crashes. Its later writes have no effect.
 type crashPoint struct {
-	at     int  // number of the write; 0: none
+	at     int  // number of the write; 0 means never
 	after  bool // the write is stored before the crash
-	writes int  // number of writes until now
+	writes int  // number of writes so far
 	hit    bool // the gateway has crashed
 	over   bool // another gateway has taken over
 }
 
-// countWrite counts a write. dead reports whether the gateway has crashed, at this write or before. counts reports
-// whether the write is stored. The caller holds s.mu.
+// countWrite counts a write. dead reports whether the gateway has crashed, at this write or earlier, and
+// counts whether the write takes effect. The caller holds s.mu.
 func (s *siteState) countWrite() (dead, counts bool) {
 	c := &s.crash
 	c.writes++
@@ -140,7 +140,7 @@ func (s *siteState) countWrite() (dead, counts bool) {
 	return true, first && c.after
 }
 
-// crashed reports whether the gateway has crashed. After a crash it returns true only once.
+// crashed reports whether the gateway has crashed. It returns true only once per crash.
 func (s *siteState) crashed() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -160,12 +160,12 @@ type simGateway struct {
 	stop    context.CancelFunc
 	done    chan struct{}
 	mu      sync.Mutex
-	fenced  bool // the site refuses its writes
+	fenced  bool // the site rejects its writes
 
-	released atomic.Int64 // the offset of the last call of Config.OnCursor
+	released atomic.Int64 // offset passed to the last Config.OnCursor call
 }
 
-// checkReleased checks that retention can't free records that the gateway is about to send again.
+// checkReleased checks that retention can't delete records that the gateway is about to resend.
 func (g *simGateway) checkReleased() {
 	if cursor, _ := g.drainer.Cursor(testPartition); g.released.Load() > cursor {
 		g.w.t.Errorf("seed %d: the released offset is %d, the cursor %d", g.w.number, g.released.Load(), cursor)
@@ -195,7 +195,7 @@ func (g *simGateway) Put(_ string, b []byte) {
 	}
 }
 
-var errWriteRejected = errors.New("the write was refused")
+var errWriteRejected = errors.New("the write was rejected")
 
 func (g *simGateway) PutSync(_ string, b []byte) error {
 	if g.isFenced() {
@@ -208,7 +208,7 @@ func (g *simGateway) PutSync(_ string, b []byte) error {
 	if !counts {
 		return errWriteRejected
 	}
-	if time.Now().Equal(s.failedAt) { // two flows write at one moment, in any order: neither write is stored
+	if time.Now().Equal(s.failedAt) { // two flows write at the same instant, in either order, so neither write is stored
 		s.durable, s.lazy = s.beforeFailure[0], s.beforeFailure[1]
 		return errWriteRejected
 	}
@@ -239,19 +239,19 @@ func (g *simGateway) PutSync(_ string, b []byte) error {
 	return nil
 }
 
-// Add implements Quarantine.
+// Add implements DLQ.
 func (g *simGateway) Add(p Poison) error {
 	g.w.broker.mu.Lock()
 	defer g.w.broker.mu.Unlock()
 	for rec := range records(p.Batch) {
 		if g.w.broker.poison[rec] == "" {
-			g.w.broker.violations = append(g.w.broker.violations, fmt.Sprintf("record %+v was quarantined, but the centre accepts it", rec))
+			g.w.broker.violations = append(g.w.broker.violations, fmt.Sprintf("record %+v was dead-lettered, but the upstream accepts it", rec))
 		}
 	}
 	return nil
 }
 
-// start starts a gateway. At random, its high watermark is too low at first.
+// start starts a gateway, whose high watermark may randomly be too low at first.
 func (s *simulation) start() {
 	s.log.mu.Lock()
 	limit := int64(-1)
@@ -265,10 +265,10 @@ func (s *simulation) start() {
 	s.startWithLimit(limit)
 }
 
-// startWithLimit starts a gateway with a limit for its high watermark; -1: none.
+// startWithLimit starts a gateway whose high watermark is capped at limit, or uncapped if that is -1.
 func (s *simulation) startWithLimit(limit int64) {
 	s.log.mu.Lock()
-	if s.plan.alone || s.rng.IntN(4) > 0 && !s.mutants.earlySplit { // otherwise the drain moves within a tenure
+	if s.plan.alone || s.rng.IntN(4) > 0 && !s.mutants.earlySplit { // otherwise the drain moves within a session
 		s.log.epoch++
 	}
 	session := Session{Epoch: s.log.epoch, Alone: s.plan.alone}
@@ -292,7 +292,8 @@ func (s *simulation) startWithLimit(limit int64) {
 	cfg.OnCursor = func(_ metadata.PartitionID, offset int64) { n.released.Store(offset) }
 	n.sink.onOpen = n.checkReleased
 	cfg.Linger, cfg.Limiter = s.plan.linger, s.limiter
-	// Gateways cut their batches differently: some merge none, some a few, and some all that are waiting.
+	// Gateways batch differently: some never merge, some merge a few batches, and some merge the whole
+	// backlog.
 	n.sink.preferredBytes = []int{1, 100, 250, 600, 0}[s.rng.IntN(5)]
 	n.drainer = New(cfg)
 	jitter := s.rng.Uint64()
@@ -326,7 +327,7 @@ func (g *simGateway) noteUnproven(u status.Unproven) {
 	if u.Doubt == DoubtUnknown {
 		s.unknown++
 	}
-	if u.Doubt == DoubtResent || s.mutants.silentResend { // DoubtResent is about their order
+	if u.Doubt == DoubtResent || s.mutants.silentResend { // DoubtResent is about ordering, not duplicates
 		return
 	}
 	g.view.mu.Lock()
@@ -341,16 +342,16 @@ func (g *simGateway) noteUnproven(u status.Unproven) {
 // settleTime is the time that a gateway needs to react to an event.
 const settleTime = time.Microsecond
 
-// pass lets time pass, and returns when all goroutines wait.
+// pass advances virtual time and returns once all goroutines are blocked.
 func pass(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
 
-// settle hands the responses to the gateways that have reached them, and returns when they have reacted.
+// settle hands the gateways the responses that have reached them, and returns once they have reacted.
 //
-// A seed always has the same outcome because goroutines get their events one at a time, each at another moment. So they don't
-// run at once, and neither do the timers that they set.
+// A seed always produces the same outcome because goroutines receive their events one at a time, each at a
+// different instant. They therefore never run concurrently, and neither do the timers that they set.
 func (s *simulation) settle() {
 	for {
 		pass(settleTime)
@@ -366,7 +367,7 @@ func (s *simulation) settle() {
 	}
 }
 
-// sleep lets time pass. No request or response arrives meanwhile.
+// sleep advances virtual time without delivering any requests or responses.
 func (s *simulation) sleep(d time.Duration) {
 	pass(d)
 	s.settle()
@@ -399,7 +400,7 @@ func (s *simulation) Write(b []byte) (int, error) {
 
 var _ io.Writer = (*simulation)(nil)
 
-// current returns the gateway that drains, or nil.
+// current returns the gateway that is draining, or nil.
 func (s *simulation) current() *simGateway {
 	if len(s.gateways) == 0 || s.gateways[len(s.gateways)-1].isFenced() {
 		return nil
@@ -418,7 +419,7 @@ func (s *simulation) busySenders() (busy []*modelSender) {
 	return busy
 }
 
-// check checks that the centre has all records once, and those of each producer in order.
+// check checks that the upstream has every record exactly once, and each producer's records in order.
 func (s *simulation) check() error {
 	s.broker.mu.Lock()
 	defer s.broker.mu.Unlock()
@@ -464,8 +465,8 @@ func (s *simulation) mayBeUnknown() bool {
 	return s.plan.shared || s.plan.expiry || s.broker.dialect.isBlind()
 }
 
-// checkStrict checks more if there were no elections, images and losses: the order across flows, and the counts of missing
-// records.
+// checkStrict runs the additional checks that hold when there were no elections, image restores or upstream
+// losses: ordering across flows, and the counts of missing records.
 func (s *simulation) checkStrict(seen map[recordID]int) error {
 	if s.plan.elections || s.plan.images || s.plan.losses {
 		return nil
@@ -487,10 +488,10 @@ func (s *simulation) checkStrict(seen map[recordID]int) error {
 		return err
 	}
 	n := r.Counts
-	// The drain begins at the log's start offset at the first write of the cursor.
+	// The drain starts at the offset where the log started when the cursor was first written.
 	missing, counted := s.log.hw-s.siteState.first-int64(len(seen)), n.Gaps.Records+n.DeadLettered.Records
 	mayMissListed := s.broker.dialect.hidesLogEnd && s.plan.retention                                  // upstream-lost-records
-	isTooLow, isTooHigh := counted < missing && !mayMissListed, counted > missing && !s.mayBeUnknown() // unknown records count as missing if they are deleted here
+	isTooLow, isTooHigh := counted < missing && !mayMissListed, counted > missing && !s.mayBeUnknown() // unknown records count as missing if they are deleted locally
 	if !s.plan.skips && (isTooLow || isTooHigh) {
 		return fmt.Errorf("%d records did not arrive, but the counts are %+v", missing, n)
 	}
@@ -499,9 +500,9 @@ func (s *simulation) checkStrict(seen map[recordID]int) error {
 
 func first(r []recordID) []recordID { return r[:min(len(r), 5)] }
 
-// TestModel runs drainers with random events and failures. CISTERN_DRAIN_SEEDS is the number of random seeds, such as
-// "1000", a range, such as "1000-2000", or a single one, such as "=17". With CISTERN_DRAIN_TWICE each seed runs twice, and has
-// to do the same.
+// TestModel runs drainers through random events and failures. CISTERN_DRAIN_SEEDS selects the random seeds: a
+// count such as "1000", a range such as "1000-2000", or a single seed such as "=17". If CISTERN_DRAIN_TWICE
+// is set, each seed runs twice and must behave identically.
 func TestModel(t *testing.T) {
 	from, to := modelSeeds(t)
 	var withReports, withDuplicates int
@@ -542,13 +543,13 @@ func modelSeeds(t *testing.T) (from, to int) {
 	return from, to
 }
 
-// TestMutants: the model finds known errors.
+// TestMutants checks that the model detects deliberately introduced bugs.
 func TestMutants(t *testing.T) {
-	defer invariant.Catch(func(invariant.Rule, string) {})() // the model has to find them at the centre
+	defer invariant.Catch(func(invariant.Rule, string) {})() // the model must detect them from what the upstream received
 	for name, m := range map[string]mutants{
 		"PutSync is not durable":                              {unsyncedPutSync: true},
 		"position not read after a failure":                   {noLookup: true},
-		"a new tenure keeps the producer id":                  {sameProducerID: true},
+		"a new session keeps the producer ID":                 {sameProducerID: true},
 		"a split does not wait for the end offset":            {earlySplit: true},
 		"lost records are not restored":                       {noRepairing: true},
 		"old records are sent without a lease":                {noLease: true},
@@ -563,17 +564,17 @@ func TestMutants(t *testing.T) {
 					return
 				}
 			}
-			t.Fatal("no seed has found this error")
+			t.Fatal("no seed detected this bug")
 		})
 	}
 }
 
-// model runs a seed. Each has a bubble of its own, so that it always begins at the same time.
+// model runs one seed. Each seed gets its own synctest bubble, so that it always starts at the same time.
 func model(t *testing.T, seed int, m mutants) (s *simulation, err error) {
 	synctest.Test(t, func(t *testing.T) {
 		s = newSimulation(t, uint64(seed), m)
 		s.logf("plan %+v, broker %+v, producers expire after %s, order %d", s.plan, s.broker.dialect, s.broker.producerTTL, s.order)
-		if m == (mutants{}) { // a panic would end the other seeds too
+		if m == (mutants{}) { // a panic would abort the other seeds too
 			defer invariant.Catch(func(_ invariant.Rule, text string) { t.Errorf("seed %d: %s", seed, text) })()
 		}
 		err = s.run()
@@ -581,7 +582,7 @@ func model(t *testing.T, seed int, m mutants) (s *simulation, err error) {
 	return s, err
 }
 
-// drainRemaining ends all failures, and drains the remaining records.
+// drainRemaining clears all failures and drains the remaining records.
 func (s *simulation) drainRemaining() error {
 	s.fail(0, 0, false)
 	s.stepCatchUp()
@@ -623,7 +624,7 @@ func (s *simulation) drainRemaining() error {
 	return fmt.Errorf("not drained: %+v", n.drainer.Status().Partitions[0])
 }
 
-// deliver delivers all requests in flight and their answers. It returns the number of answers.
+// deliver delivers all requests in flight and their responses. It returns the number of responses.
 func (s *simulation) deliver() (moved int) {
 	s.settle()
 	s.broker.mu.Lock()

@@ -8,16 +8,16 @@ import (
 	"cistern/bridge/status"
 )
 
-// OldLinger is how long a flow keeps a sender for old records while it has none to send.
+// OldLinger is how long a flow keeps its sender for old records once it has no more old records to send.
 const OldLinger = time.Second
 
-// errAge ends an attempt because the next records need a sender with another value of Opening.Old.
-var errAge = errors.New("the age of the records needs another sender")
+// errAge ends an attempt because the next records need a sender with a different value of [Opening.Old].
+var errAge = errors.New("records of this age need a different sender")
 
-// aging decides which records need a sender that was opened with Opening.Old.
+// aging decides which records need a sender opened with [Opening.Old].
 type aging struct {
 	remembers time.Duration // Traits.Remembers
-	old       bool          // the sender was opened with Opening.Old
+	old       bool          // the current sender was opened with [Opening.Old]
 	lastOld   time.Time     // when the flow last had an old record to send
 	timer     *time.Timer   // ends the wait for old records
 }
@@ -30,9 +30,9 @@ func newAging(t Traits, old bool) aging {
 	return a
 }
 
-// isOld reports whether a batch needs a sender for old records. latest is the time of its latest record. The flow keeps
-// such a sender until records are half as old, so that a slow drain does not change senders all the time. A time in the
-// future counts as old, since the clock may be wrong.
+// isOld reports whether a batch whose newest record has the timestamp latest needs a sender for old records.
+// A flow that already has such a sender keeps it until records are half that age, so that a slow drain does
+// not keep switching senders. Timestamps far in the future also count as old, because the clock may be wrong.
 func (a *aging) isOld(latest int64, now time.Time) bool {
 	limit := a.remembers
 	if a.old {
@@ -41,11 +41,11 @@ func (a *aging) isOld(latest int64, now time.Time) bool {
 	return limit > 0 && now.Sub(time.UnixMilli(latest)).Abs() > limit
 }
 
-// checkSenderAge reports whether the sender is right for the age of the next piece. If not, it returns errAge as soon as no
-// piece is in flight.
+// checkSenderAge reports whether the current sender suits the age of the next batch. If it does not, it
+// returns errAge as soon as no batches are in flight.
 //
-// A piece counts as old if any of its stored batches is. Another gateway may cut its piece behind that batch, and the
-// broker may then forget the producer before this piece arrives.
+// An outgoing batch counts as old if any of the stored batches in it is old. Another gateway may end its own
+// batch right after that stored batch, and the broker could then expire the producer before this one arrives.
 func (a *attempt) checkSenderAge() (bool, error) {
 	aging := &a.aging
 	now := a.upstreamTime()
@@ -63,8 +63,8 @@ func (a *attempt) checkSenderAge() (bool, error) {
 	return false, errAge
 }
 
-// mustLeaveOldSender reports whether the flow has had no old records for OldLinger. Then it gives up the sender, since
-// another gateway may wait for it.
+// mustLeaveOldSender reports whether the flow has had no old records for OldLinger. It must then close the
+// sender, because another gateway may be waiting for its turn.
 func (a *attempt) mustLeaveOldSender() bool {
 	aging := &a.aging
 	if !aging.old || a.ready != nil || len(a.flights) > 0 {
@@ -81,7 +81,7 @@ func (a *attempt) mustLeaveOldSender() bool {
 // Wait implements Waiter.
 func (f *flow) Wait(reason string) { f.setState(status.StateWaiting, reason) }
 
-// Mark returns the flow's position for its lease at the centre.
+// Mark returns the flow's position in the form that its upstream lease stores.
 func (c *Cursor) Mark() lease.Mark {
 	return lease.Mark{Position: c.Position, UpstreamOffset: c.UpstreamOffset, Anchored: c.Anchored}
 }

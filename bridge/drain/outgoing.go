@@ -12,39 +12,39 @@ import (
 	"cistern/segstore/batch"
 )
 
-// readyPiece is the next piece to send.
+// readyPiece is an outgoing batch that has been built and is ready to send.
 type readyPiece struct {
 	bytes      []byte
-	header     batch.Header  // of bytes
-	stored     batch.Header  // of the first stored batch that it is made of
-	oldest     int64         // the lowest MaxTimestamp of its stored batches, as they are sent
-	merge      rebatch.Merge // that it was made with
-	full       bool          // it could not have taken more records
-	used       int           // number of bytes of the chunk that no later piece needs
+	header     batch.Header  // header of bytes
+	stored     batch.Header  // header of the first stored batch it was built from
+	oldest     int64         // lowest MaxTimestamp of its stored batches, as sent
+	merge      rebatch.Merge // the limits it was built with
+	full       bool          // it had no space for more records
+	used       int           // bytes of the chunk that no later batch needs
 	stamps     rebatch.TimeStats
-	stampedAt  int64         // the timestamp of its retimed records
-	madeAt     time.Time     // by Config.Now
-	clockAhead time.Duration // Traits.ClockAhead when it was made
-	memory     *chunk        // the memory that bytes is a part of
+	stampedAt  int64         // the timestamp given to its restamped records
+	madeAt     time.Time     // according to Config.Now
+	clockAhead time.Duration // Traits.ClockAhead when it was built
+	memory     *chunk        // the chunk that holds bytes
 }
 
-// lateAfter is how long a piece may wait before its timestamps are checked again.
+// lateAfter is how long a built batch may wait before its timestamps are checked again.
 const lateAfter = time.Second
 
-// isLate reports whether the next piece has to be made again: while it waited, its new timestamps have become old, or one of
-// its records has passed the age limit.
+// isLate reports whether the next batch must be rebuilt because, while it waited, its new timestamps went
+// stale or one of its records passed the age limit.
 func (a *attempt) isLate() bool {
 	p := a.ready
 	return a.d.cfg.Now().Sub(p.madeAt) > lateAfter && (p.stamps.Restamped > 0 || p.stamps.Earliest < a.keptTimes().Oldest)
 }
 
-// keptTimes returns the timestamps that records keep now.
+// keptTimes returns the range of timestamps that can currently be sent unchanged.
 func (a *attempt) keptTimes() rebatch.Times { return a.timeLimits.kept(a.upstreamTime(), &a.traits) }
 
-// errReadAgain has prepare read the log again.
+// errReadAgain tells prepare to read the log again.
 var errReadAgain = errors.New("the log has to be read again")
 
-// prepare makes the next piece. It returns false if there is no record to send yet.
+// prepare builds the next outgoing batch. It returns false if there is nothing to send yet.
 func (a *attempt) prepare() (bool, error) {
 	for {
 		ok, err := a.tryPrepare()
@@ -64,18 +64,18 @@ func (a *attempt) tryPrepare() (bool, error) {
 		return false, nil
 	}
 	if len(a.flights) > 0 && (err != nil || h.BaseOffset > a.next) {
-		return false, nil // try again when no piece is in flight
+		return false, nil // try again once no batches are in flight
 	}
 	if err != nil || !ok {
 		return false, err
 	}
 	if h.BaseOffset > a.next {
-		return false, a.omitMissing(h.BaseOffset, "they are missing in the log")
+		return false, a.omitMissing(h.BaseOffset, "they are missing from the log")
 	}
 	return a.shape(&h)
 }
 
-// options returns the options for the next piece.
+// options returns the options for building the next batch.
 func (a *attempt) options() rebatch.Options {
 	o := a.bounds()
 	o.Flow, o.Identified, o.Envelope = a.name, a.traits.Identified, a.d.cfg.Envelope
@@ -85,8 +85,8 @@ func (a *attempt) options() rebatch.Options {
 	return o
 }
 
-// bounds returns the options that decide where the next piece begins and ends. It ends with the flow, before the
-// suspects, behind them, and where it ended when it was last sent.
+// bounds returns the options that determine where the next batch starts and ends. A batch never crosses the
+// end of the flow or either boundary of the suspect records, and a resent batch ends where it did before.
 func (a *attempt) bounds() rebatch.Options {
 	o := rebatch.Options{From: a.next, MaxBytes: lower(a.traits.MaxBytes, a.limits.size())}
 	end := a.end
@@ -107,10 +107,10 @@ func (a *attempt) bounds() rebatch.Options {
 	return o
 }
 
-// shape makes a piece of the batches that were read. h is the header of the first one.
+// shape builds an outgoing batch from the stored batches in the chunk. h is the header of the first one.
 func (a *attempt) shape(h *batch.Header) (bool, error) {
 	if len(a.flights) > 0 && a.d.budget.exceeded() {
-		return false, nil // the size of a piece is known only when it is made
+		return false, nil // the size of a batch is not known until it has been built
 	}
 	a.setTimes(a.traits.Times)
 	c := a.chunk
@@ -118,10 +118,10 @@ func (a *attempt) shape(h *batch.Header) (bool, error) {
 	span := o.Span(run)
 	full := span.Full
 	if !full && c.isPartlySent() && c.next < a.highWatermark() {
-		a.drop() // the next read returns the rest together with the records behind it
+		a.drop() // the next read returns the rest together with the records after it
 		return false, errReadAgain
 	}
-	full = full || c.next < c.end // the log had more than the chunk could take
+	full = full || c.next < c.end // the log had more than would fit in the chunk
 	if !full && a.accumulate(span, o.Merge) {
 		return false, nil
 	}
@@ -135,22 +135,22 @@ func (a *attempt) shape(h *batch.Header) (bool, error) {
 		a.ready.memory = a.accountFor(piece.Bytes)
 	}
 	if a.ready.oldest, err = checkPiece(&piece, run, &o); err != nil {
-		return false, &Error{Kind: Denied, Err: fmt.Errorf("making a batch of the records from offset %d on: %w", a.next, err)}
+		return false, &Error{Kind: Denied, Err: fmt.Errorf("building a batch from the records at offset %d: %w", a.next, err)}
 	}
 	merged := piece.Header.NextOffset() > h.NextOffset()
 	a.sizing.measure(piece.Bytes, merged)
 	if merged {
-		a.dropChunk() // it is many times as large as the piece, which may have to wait
+		a.dropChunk() // the chunk is many times larger than the batch, which may have to wait
 	}
 	return true, nil
 }
 
-// build makes a piece of the batches at the start of run.
+// build builds an outgoing batch from the stored batches at the start of run.
 func (a *attempt) build(run []byte, o rebatch.Options) (rebatch.OutBatch, error) {
 	scratch := a.d.pool.get()
 	piece, err := a.d.cfg.Shaper.Next(run, scratch, o)
 	if err == nil && piece.Header.Count == 1 && o.MaxBytes != a.traits.MaxBytes {
-		// The limit is a guess. It must not cost a record the headers that have no room below it.
+		// The learned limit is only a guess, so a single record must not lose headers to fit under it.
 		o.MaxRecords, o.MaxBytes = 1, a.traits.MaxBytes
 		piece, err = a.d.cfg.Shaper.Next(run, scratch, o)
 	}
@@ -163,11 +163,12 @@ func (a *attempt) build(run []byte, o rebatch.Options) (rebatch.OutBatch, error)
 	return piece, err
 }
 
-// upstreamTime returns the present time of the centre, as far as the last traits have it.
+// upstreamTime returns the upstream's current time, as estimated from the most recent traits.
 func (a *attempt) upstreamTime() time.Time { return a.d.cfg.Now().Add(-a.traits.ClockAhead) }
 
-// checkPiece returns an error if a piece lacks records of run, or if Used does not match its end. Otherwise an error in
-// package shape could lose records. oldest is the lowest MaxTimestamp of the piece's stored batches, as they are sent.
+// checkPiece returns an error if an outgoing batch is missing records from run, or if its Used field does not
+// match where it ends. Without this check, a bug in package rebatch could lose records. oldest is the lowest
+// MaxTimestamp of the stored batches it contains, as sent.
 func checkPiece(p *rebatch.OutBatch, run []byte, o *rebatch.Options) (oldest int64, err error) {
 	from, used, end := o.From, 0, p.Header.NextOffset()
 	oldest = math.MaxInt64
@@ -190,12 +191,13 @@ func checkPiece(p *rebatch.OutBatch, run []byte, o *rebatch.Options) (oldest int
 	return oldest, nil
 }
 
-// accountFor counts the memory of a new piece. The budget may be exceeded by one piece for each flow.
+// accountFor charges the memory of a newly built batch to the budget. Each flow may exceed the budget by one
+// batch.
 func (a *attempt) accountFor(b []byte) *chunk {
 	return &chunk{buf: b, ticket: a.d.budget.take(cap(b)), pool: &a.d.pool}
 }
 
-// discardPiece drops a piece that was made and not sent.
+// discardPiece drops a batch that was built but not sent.
 func (a *attempt) discardPiece() {
 	if p := a.ready; p != nil && p.memory != a.chunk {
 		p.memory.releaseUnused()
@@ -203,25 +205,26 @@ func (a *attempt) discardPiece() {
 	a.ready = nil
 }
 
-// handleDamage quarantines a stored batch that can't be decoded. It waits until no piece is in flight.
+// handleDamage dead-letters a stored batch that can't be decoded. It does nothing until no batches are in
+// flight.
 func (a *attempt) handleDamage(err error) (bool, error) {
 	if len(a.flights) > 0 {
 		return false, nil
 	}
 	if _, ok := errors.AsType[*rebatch.DamageError](err); !ok {
-		return false, &Error{Kind: Denied, Err: fmt.Errorf("making a batch of the one at offset %d: %w", a.next, err)}
+		return false, &Error{Kind: Denied, Err: fmt.Errorf("building a batch from the stored batch at offset %d: %w", a.next, err)}
 	}
 	return false, a.dlqBatch(err)
 }
 
-// passRequest is a flow's request to the limiter for its next piece.
+// passRequest is a flow's request to the rate limiter for its next batch.
 type passRequest struct {
-	pass  *pace.Reservation // nil: not requested
-	asked time.Time         // when the pass was requested
+	pass  *pace.Reservation // nil until requested
+	asked time.Time         // when the reservation was requested
 }
 
-// granted returns a channel that is closed when the piece may leave. It returns nil if the piece may leave now, or
-// if no pass was requested.
+// granted returns a channel that is closed when the batch may be sent. It returns nil if the batch may be
+// sent now, or if there is no reservation.
 func (r *passRequest) granted() <-chan struct{} {
 	if r.pass == nil || r.open() {
 		return nil
@@ -231,7 +234,7 @@ func (r *passRequest) granted() <-chan struct{} {
 
 func (r *passRequest) open() bool { return retry.IsReady(r.pass.Granted()) }
 
-// use returns the pass for the piece that leaves now. The next piece needs another one.
+// use hands over the reservation to the batch that is being sent. The next batch needs a new one.
 func (r *passRequest) use() *pace.Reservation {
 	p := r.pass
 	r.pass = nil
@@ -245,7 +248,8 @@ func (r *passRequest) cancel() {
 	}
 }
 
-// mayPass reports whether the next piece may leave. Without a pass, it requests one from the limiter.
+// mayPass reports whether the limiter allows the next batch to be sent. It requests a reservation if there is
+// none yet.
 func (a *attempt) mayPass() bool {
 	if a.d.cfg.Limiter == nil {
 		return true

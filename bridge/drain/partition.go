@@ -13,59 +13,62 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// partition drains one log in one or more flows. It owns their stored record and their status.
+// partition drains one log using one or more flows. It owns their checkpoint and their status.
 //
-// The order of its locks is admin or checking, then saving or notifying, then mu.
+// The lock order is admin or checking, then saving or notifying, then mu.
 type partition struct {
-	// Constant.
+	// Immutable.
 	d       *Drainer
 	log     Log
 	id      metadata.PartitionID
 	session Session
-	doubted *doubted // the record's
-	// inheritedEnd is the log end offset when the partition was added. Another process may have sent the records below it.
+	doubted *doubted // from the checkpoint
+	// inheritedEnd is the log end offset at the time the partition was added. Another process may have sent
+	// the records below it.
 	inheritedEnd int64
 	logger       *slog.Logger
 	ended        chan struct{} // closed when run has returned
-	more         chan struct{} // gets a value when a range was added
+	more         chan struct{} // signaled when a range is added
 
-	cancel context.CancelFunc // nil: not started; guarded by Drainer.mu
-	outer  context.Context    // the context of run, which an interruption does not end; run sets it before a flow starts
+	cancel context.CancelFunc // nil until started; guarded by Drainer.mu
+	outer  context.Context    // run's context, which admin requests don't cancel; set before any flow starts
 
 	// These have their own locks.
 	limits     limits
 	timeLimits timeLimits
-	resent     atomic.Int64 // batches sent again, since Run
+	resent     atomic.Int64 // batches resent since Run started
 	meter      meter
 	scanned    scanBudget
-	// isNewestCopy is otherSenders.hasNoCopy for all flows. In strict order it follows from that of the oldest one.
+	// isNewestCopy is otherSenders.hasNoCopy for all flows at once. In strict order, it follows from the
+	// oldest flow's value.
 	isNewestCopy atomic.Bool
-	// hasRunAhead: the stored record has an opened flow behind an undrained one, so the order was not always strict.
+	// hasRunAhead is true if the loaded checkpoint has an opened flow after an undrained one, which means
+	// that the order has not always been strict.
 	hasRunAhead bool
 
-	admin    chan struct{} // a lock for Pause and Skip
-	checking chan struct{} // a lock for checkDrained
+	admin    chan struct{} // semaphore that serializes Pause and Skip
+	checking chan struct{} // semaphore that serializes checkDrained
 
-	// saving is held while the record is written, so that an older one never overwrites a newer one.
+	// saving is held while the checkpoint is written, so that an older version never overwrites a newer one.
 	saving    sync.Mutex
 	notifying sync.Mutex // held around OnCursor
 
-	mu        sync.Mutex // guards the fields below, and view and stored of all flows
+	mu        sync.Mutex // guards the fields below, and the view and stored fields of all flows
 	turn      *turn
-	hold      chan struct{} // not nil: no flow may run until it is closed
+	hold      chan struct{} // if not nil, no flow may run until it is closed
 	paused    bool
 	counts    Tallies
-	seeds     seeds        // the record's
-	live      *flow        // the record's Live
+	seeds     seeds        // part of the checkpoint
+	live      *flow        // checkpoint.Live
 	older     []*flow      // ranges, oldest first
-	drained   []flowRecord // the record's Drained
-	fork      *fork        // the record's
-	proof     proof        // the record's
-	lostFrom  int64        // the first offset that the centre has lost, until its range is stored; else math.MaxInt64
-	checked   int64        // Drainer.requestedChecks at the last check of the centre; -1: not checked yet
-	putFailed bool         // the last PutSync failed: the stored record may be the old or the new one
-	notified  int64        // the offset of the last call of OnCursor
-	times     status.Times // the record's
+	drained   []flowRecord // checkpoint.Drained
+	fork      *fork        // part of the checkpoint
+	proof     proof        // part of the checkpoint
+	lostFrom  int64        // first offset lost upstream, until its range is stored; otherwise math.MaxInt64
+	checked   int64        // Drainer.requestedChecks at the last upstream check; -1 before the first
+	putFailed bool         // the last PutSync failed, so the stored checkpoint may be old or new
+	notified  int64        // offset passed to the last OnCursor call
+	times     status.Times // part of the checkpoint
 	running   bool
 	growth    growth
 }
@@ -88,7 +91,8 @@ func newPartition(d *Drainer, log Log, session Session) (*partition, error) {
 
 		inheritedEnd: log.EndOffset(),
 	}
-	// Dead-lettered records are old and get a new seed for each retry. To search for them would often cause a false alarm.
+	// Dead-lettered records are old and get a new seed on every retry, so searching for them would often
+	// raise a false alarm.
 	p.isNewestCopy.Store(session.Private || metadata.IsRetry(id.Stream))
 	if err := p.load(); err != nil {
 		return nil, fmt.Errorf("drain %s: %w", id, err)
@@ -119,13 +123,13 @@ func (p *partition) load() error {
 		f.assertCursor()
 		p.hasRunAhead = p.hasRunAhead || i > 0 && f.cursor.IsOpened()
 	}
-	if begun { // also for an empty log: the next tenure needs the seed of this one
+	if begun { // even for an empty log, because the next session needs this one's seed
 		p.d.cfg.State.Put(StateKey(p.id), p.record().encode())
 	}
 	return nil
 }
 
-// record returns the record to store. The caller holds p.mu.
+// record returns the partition's current checkpoint. The caller holds p.mu.
 func (p *partition) record() *checkpoint {
 	r := &checkpoint{Version: recordVersion, Seeds: p.seeds, Paused: p.paused, Counts: p.counts, Live: p.live.stored, Drained: p.drained, Times: p.times, Fork: p.fork, Proof: p.proof, Doubted: p.doubted}
 	for _, f := range p.older {
@@ -134,7 +138,8 @@ func (p *partition) record() *checkpoint {
 	return r
 }
 
-// lowest returns the lowest offset that is neither at the centre nor given up. The caller holds p.mu.
+// lowest returns the lowest offset that has neither reached the upstream nor been discarded. The caller holds
+// p.mu.
 func (p *partition) lowest() int64 {
 	if len(p.older) > 0 {
 		return min(p.lostFrom, p.older[0].view.Position)
@@ -173,8 +178,8 @@ func (p *partition) oldest() *flow {
 	return p.older[0]
 }
 
-// moveToDrained moves a range to the drained ones. A crash may undo that. Then the next attempt finds all of its
-// records at the centre, and retires it again.
+// moveToDrained moves a range to the drained list. The write is not synced. If a crash loses it, the next
+// attempt finds all of the range's records upstream and moves it again.
 func (p *partition) moveToDrained(f *flow) {
 	p.saving.Lock()
 	p.mu.Lock()
@@ -222,7 +227,8 @@ func (p *partition) withFlowsStopped(ctx context.Context, change func() error) e
 	return change()
 }
 
-// notifyOlderLog ends the waiting of newer logs if p, which was set aside, has no more records to send.
+// notifyOlderLog wakes the newer logs that are waiting for the orphaned log p, once it has nothing left to
+// send.
 func (d *Drainer) notifyOlderLog(p *partition) {
 	if requestedChecks, _ := d.currentCheck(); p.isDue(requestedChecks) {
 		return
@@ -233,7 +239,7 @@ func (d *Drainer) notifyOlderLog(p *partition) {
 	d.olderDone = make(chan struct{})
 }
 
-// isOlderLogDue reports whether an older log of the partition has records to send, or to send again.
+// isOlderLogDue reports whether an older log of the partition has records to send or resend.
 func (d *Drainer) isOlderLogDue(id metadata.PartitionID) bool {
 	d.mu.Lock()
 	order, requestedChecks := slices.Clone(d.order), d.requestedChecks
@@ -246,15 +252,17 @@ func isOlder(o, p metadata.PartitionID) bool {
 	return o.Partition == p.Partition && IsOlderStream(o.Stream, p.Stream)
 }
 
-// IsOlderStream reports whether older is an orphaned stream with the same origin as newer, which is in use or was orphaned later. The
-// names of orphaned streams sort by age. Quarantined records that are sent again don't count.
+// IsOlderStream reports whether older is an orphaned stream that has the same origin as newer and predates
+// it. newer may be in use or orphaned itself, since the names of orphaned streams sort by age. Streams of
+// retried dead letters don't count as older.
 func IsOlderStream(older, newer string) bool {
 	isOrphan := metadata.IsOrphan(older) && !metadata.IsRetry(older)
 	isEarlier := !metadata.IsOrphan(newer) || older < newer
 	return isOrphan && isEarlier && metadata.Origin(older) == metadata.Origin(newer)
 }
 
-// isDue reports whether the partition can send records now, or has to check whether the centre has lost some.
+// isDue reports whether the partition can send records now, or needs to check whether the upstream has lost
+// any.
 func (p *partition) isDue(requestedChecks int64) bool {
 	s := p.status(p.d.cfg.Now())
 	p.mu.Lock()

@@ -12,11 +12,12 @@ import (
 	"cistern/segstore/batch"
 )
 
-// damagedOnFlash is the reason of batches whose stored bytes fail their checks.
+// damagedOnFlash is the dead-letter reason for batches whose stored bytes fail verification. The value is
+// stored in the dead-letter queue.
 const damagedOnFlash = "DAMAGED_ON_FLASH"
 
-// nextStored returns the header of the stored batch that has the next record, or of the first one behind
-// that record. ok is false if there is none at the moment.
+// nextStored returns the header of the stored batch that contains the next record or, if that record is
+// missing, of the first batch after it. ok is false if there is currently no such batch.
 func (a *attempt) nextStored() (h batch.Header, ok bool, err error) {
 	if a.next >= a.end {
 		return h, false, nil
@@ -36,7 +37,7 @@ func (a *attempt) nextStored() (h batch.Header, ok bool, err error) {
 	return h, err == nil, err
 }
 
-// read reads the next chunk. It returns false if there is no record to read yet, or no memory for it.
+// read reads the next chunk. It returns false if there are no records to read yet, or no memory for them.
 func (a *attempt) read() (bool, error) {
 	for {
 		start, hw := a.log.StartOffset(), a.highWatermark()
@@ -70,7 +71,7 @@ func (a *attempt) read() (bool, error) {
 		a.d.pool.put(buf)
 		recordsMissing := err == nil && whole > 0 && !later
 		if recordsMissing && len(a.flights) == 0 {
-			err = a.omitMissing(a.end, "they are missing in the log")
+			err = a.omitMissing(a.end, "they are missing from the log")
 			return false, err
 		}
 		if err == nil {
@@ -84,14 +85,16 @@ func (a *attempt) read() (bool, error) {
 
 // Limits of readRun.
 const (
-	// readHeadroom is left free in a buffer, since a read of the journal also takes the bytes between the batches.
+	// readHeadroom is the space left free in a buffer, because a journal read also includes the bytes between
+	// batches.
 	readHeadroom = 32 << 10
-	// minReadBytes is the smallest read that is added to a run.
+	// minReadBytes is the smallest read that is worth appending to a run.
 	minReadBytes = 4 << 10
 )
 
-// readRun reads batches from a.next on, until they fill a piece or reach the offset hw. That takes several reads if they
-// are small: a read ends with its segment of the journal, which may hold only a thousand readings.
+// readRun reads stored batches starting at a.next until they fill an outgoing batch or reach offset hw. Small
+// batches take several reads, because a read stops at the end of a journal segment, which may hold only a
+// thousand sensor readings.
 func (a *attempt) readRun(hw int64) ([]byte, error) {
 	o := a.bounds()
 	run, err := a.readInto(a.d.pool.fitting(a.lastReadSize), a.next, ChunkBytes-readHeadroom)
@@ -106,14 +109,15 @@ func (a *attempt) readRun(hw int64) ([]byte, error) {
 		before := len(run)
 		missing := max(o.Merge.Bytes-span.Bytes, minReadBytes)
 		if run, err = a.readInto(a.d.pool.enlarge(run), next, min(missing, room, ChunkBytes)); err != nil {
-			return run[:before], nil // the error is handled when these records are the next ones
+			return run[:before], nil // the error is handled once these records are next
 		}
 		added = run[before:]
 	}
 	return run, err
 }
 
-// readInto appends batches to a buffer of the pool. It returns the buffer to the pool if the log has replaced it.
+// readInto appends batches to a pooled buffer. If the log reallocates the buffer, the original is returned to
+// the pool.
 func (a *attempt) readInto(buf []byte, offset int64, maxBytes int) ([]byte, error) {
 	out, err := a.log.Read(offset, buf, maxBytes)
 	if cap(out) != cap(buf) {
@@ -122,8 +126,9 @@ func (a *attempt) readInto(buf []byte, offset int64, maxBytes int) ([]byte, erro
 	return out, err
 }
 
-// ownBatches returns the batches of buf that belong to the flow. They end at offset end, or before the first batch of a
-// later tenure, which another gateway sends. later reports whether there is such a batch.
+// ownBatches returns the batches in buf that belong to the flow. They stop at the flow's end offset or at the
+// first batch of a later producer session, which another gateway is responsible for. later reports whether
+// there is such a batch.
 func (a *attempt) ownBatches(buf []byte) (own []byte, later bool) {
 	for rest := buf; len(rest) > 0; {
 		h, err := batch.ParseHeader(rest)
@@ -140,10 +145,10 @@ func (a *attempt) ownBatches(buf []byte) (own []byte, later bool) {
 	return buf, false
 }
 
-// handleReadError returns nil if the log is to be read again.
+// handleReadError handles a failed read. It returns nil if the read should be retried.
 func (a *attempt) handleReadError(err error) error {
 	if errors.Is(err, segstore.ErrOffsetOutOfRange) && a.log.StartOffset() > a.next && len(a.flights) == 0 {
-		return nil // retention was faster: read finds the gap
+		return nil // retention got there first; read will find the gap
 	}
 	if unreadable, ok := errors.AsType[*segstore.UnreadableError](err); ok {
 		return a.awaitDisk(unreadable)
@@ -163,8 +168,8 @@ func (a *attempt) handleReadError(err error) error {
 	return a.omitMissing(min(lost.LastOffset+1, a.end), err.Error())
 }
 
-// readBatch reads the batch that has an offset, and returns the offset at which the next one begins. That
-// is taken from the next batch, since the header may be damaged.
+// readBatch reads the batch that contains offset, and returns it with the base offset of the next batch. That
+// offset is taken from the next batch's header, because this one's may be damaged.
 func (a *attempt) readBatch(offset int64) (raw []byte, next int64, err error) {
 	run, err := a.log.Read(offset, nil, 2*metadata.MaxLargeBatchBytes)
 	if err != nil {
@@ -180,13 +185,13 @@ func (a *attempt) readBatch(offset int64) (raw []byte, next int64, err error) {
 	}
 	following, err := batch.ParseHeader(rest)
 	if err != nil || following.BaseOffset <= offset {
-		return nil, 0, fmt.Errorf("the batch at offset %d is damaged, and the beginning of the next one can't be found", offset)
+		return nil, 0, fmt.Errorf("the batch at offset %d is damaged, and the start of the next one can't be found", offset)
 	}
 	return raw, following.BaseOffset, nil
 }
 
-// endOfLast returns the offset behind a batch if the next one can't be read. Either it is the last one, or flash has
-// lost the next.
+// endOfLast returns the offset after a batch whose successor can't be read, either because there is none or
+// because the disk has lost it.
 func (a *attempt) endOfLast(raw []byte, offset int64) (int64, error) {
 	if h, err := batch.Verify(raw); err == nil {
 		return h.NextOffset(), nil

@@ -10,31 +10,32 @@ import (
 	"cistern/segstore/replica/repair"
 )
 
-// RepairInterval is the interval at which a flow that waits for lost records checks whether they are restored.
+// RepairInterval is how often a flow that is waiting for lost records checks whether they have been restored.
 const RepairInterval = time.Second
 
-// Repairer restores records that flash lost here from another replica of the partition. *repair.Repairer
-// implements it.
+// Repairer restores records that the local disk has lost from another replica of the partition. It is
+// implemented by *repair.Repairer.
 type Repairer interface {
-	// Repair begins to restore a range, if it has not begun yet, and returns the state. It does not block.
+	// Repair starts restoring a range, unless that is already in progress, and returns the state of the
+	// repair. It does not block.
 	Repair(p metadata.PartitionID, first, last int64) repair.State
-	// WatchRepairs returns a channel that gets a value each time a range was restored, or no replica had it.
-	// cancel ends the watch.
+	// WatchRepairs returns a channel that is signaled whenever a range has been restored or turns out not to
+	// exist on any replica, and a function that cancels the watch.
 	WatchRepairs() (ended <-chan struct{}, cancel func())
 }
 
-// errRepairing has the attempt wait until the next records are restored.
-var errRepairing = errors.New("records that flash lost are fetched from another replica")
+// errRepairing tells the attempt to wait until the next records have been restored.
+var errRepairing = errors.New("records lost on disk are being fetched from another replica")
 
-// repairing is an attempt's wait for records that flash lost here. A waiting attempt holds no memory, and does
-// not read flash.
+// repairing is the state of an attempt's wait for records that the local disk has lost. While it waits, the
+// attempt holds no memory and does not read from the disk.
 type repairing struct {
-	ended  <-chan struct{} // nil: there is no Repairer
+	ended  <-chan struct{} // nil if there is no Repairer
 	cancel func()
-	until  time.Time // the next attempt to read the log
+	until  time.Time // when to try reading the log again
 	timer  *time.Timer
-	reason string // why the attempt waits; "": it does not
-	first  int64  // first and last offset of the range that was restored last
+	reason string // why the attempt is waiting; empty if it is not
+	first  int64  // first and last offset of the most recently restored range
 	last   int64
 }
 
@@ -49,11 +50,11 @@ func newRepairing(m Repairer) repairing {
 
 func (m *repairing) isWaiting() bool { return time.Now().Before(m.until) }
 
-// retry ends the wait, since the records may be restored.
+// retry ends the wait, because the records may have been restored.
 func (m *repairing) retry() { m.until = time.Time{} }
 
-// repair has the Repairer restore a range that flash lost. It returns nil if the range can be read now, errRepairing
-// if the attempt has to wait, and lost if no replica has the records.
+// repair asks the Repairer to restore a range that the disk has lost. It returns nil if the range can now be
+// read, errRepairing if the attempt must wait, and lost if no replica has the records.
 func (a *attempt) repair(lost *segstore.CorruptError) error {
 	if a.d.cfg.Repairer == nil || metadata.IsGatewayLocal(a.id.Stream) { // such a log has no replicas
 		return lost
@@ -69,16 +70,17 @@ func (a *attempt) repair(lost *segstore.CorruptError) error {
 		w.reason, w.first, w.last = "", lost.FirstOffset, lost.LastOffset
 		return nil
 	}
-	return a.awaitRecords(fmt.Sprintf("flash lost records %d to %d here; waiting until another replica restores them", lost.FirstOffset, lost.LastOffset))
+	return a.awaitRecords(fmt.Sprintf("the local disk lost records %d to %d; waiting for another replica to restore them", lost.FirstOffset, lost.LastOffset))
 }
 
-// awaitDisk waits for records that the disk fails to read. They are never skipped, except by an operator. On a site, the
-// Repairer fetches them by itself.
+// awaitDisk waits for records that the disk fails to read. Only an operator can skip them. In a site, the
+// Repairer fetches them automatically.
 func (a *attempt) awaitDisk(u *segstore.UnreadableError) error {
 	return a.awaitRecords(fmt.Sprintf("the disk can't read records %d to %d; retrying: %v", u.FirstOffset, u.LastOffset, u.Cause))
 }
 
-// awaitRecords has the attempt read again after RepairInterval or the next repair. It returns errRepairing.
+// awaitRecords makes the attempt read again after RepairInterval, or when the next repair finishes. It
+// returns errRepairing.
 func (a *attempt) awaitRecords(reason string) error {
 	w := &a.repairing
 	w.reason = reason

@@ -16,12 +16,12 @@ import (
 	"cistern/segstore/replica/repair"
 )
 
-// damagedLog is a log whose flash has lost batches. It is also their Repairer.
+// damagedLog is a log whose disk has lost batches. It also acts as their Repairer.
 type damagedLog struct {
 	*fakeLog
 	mu    sync.Mutex
 	lost  map[int64]repair.State // state of each lost batch by base offset
-	asked int                    // calls of Repair
+	asked int                    // number of calls to Repair
 	reads int                    // attempts to read a lost batch
 	ended chan struct{}
 
@@ -51,7 +51,7 @@ func (d *damagedLog) Read(offset int64, buf []byte, maxSize int) ([]byte, error)
 			if d.unreadable {
 				return buf, &segstore.UnreadableError{FirstOffset: h.BaseOffset, LastOffset: h.LastOffset(), Cause: syscall.EIO}
 			}
-			return buf, &segstore.CorruptError{FirstOffset: h.BaseOffset, LastOffset: h.LastOffset(), Cause: errors.New("lost on flash")}
+			return buf, &segstore.CorruptError{FirstOffset: h.BaseOffset, LastOffset: h.LastOffset(), Cause: errors.New("lost on disk")}
 		}
 		buf, rest = append(buf, rest[:h.Size()]...), rest[h.Size():]
 	}
@@ -83,8 +83,8 @@ func startDamagedDrain(t *testing.T, r *damagedLog, m Repairer) *testDrain {
 	return startDrainOf(t, r, newFakeState(nil), Session{}, Config{Repairer: m})
 }
 
-// TestRepair: the flow waits for records that flash lost, and goes on in order when they are restored. While it waits, it
-// holds no memory and does not read flash.
+// TestRepair checks that a flow waits for records that the disk has lost, and continues in order once they
+// are restored. While waiting, it must hold no memory and not read from the disk.
 func TestRepair(t *testing.T) {
 	for name, notify := range map[string]bool{"notified": true, "polled": false} {
 		runInBubble(t, name, func(t *testing.T) {
@@ -95,7 +95,7 @@ func TestRepair(t *testing.T) {
 			if s.State != status.StateRepairing || !strings.Contains(s.Reason, "records 20 to 29") || s.Missed != 0 {
 				t.Fatalf("got state %q, reason %q and %d missed records, want %q and none", s.State, s.Reason, s.Missed, status.StateRepairing)
 			}
-			r.grow(t, 1) // new records are no reason to read again
+			r.grow(t, 1) // new records must not trigger another read
 			synctest.Wait()
 			if used := b.Status().BufferBytes; used != 0 || r.reads != 1 {
 				t.Errorf("while it waits: %d bytes in use and %d reads, want 0 and 1", used, r.reads)
@@ -105,9 +105,9 @@ func TestRepair(t *testing.T) {
 			if !notify {
 				time.Sleep(RepairInterval)
 			}
-			wantBases(t, "mended", b.respondAll(), 20, 30, 40, 50, 60)
+			wantBases(t, "after the repair", b.respondAll(), 20, 30, 40, 50, 60)
 			if waited := time.Since(before); notify && waited > 0 {
-				t.Errorf("the flow went on after %s, want at once", waited)
+				t.Errorf("the flow resumed after %s, want immediately", waited)
 			}
 			if s := b.Status().Partitions[0]; s.State != status.StateIdle || s.Missed != 0 || s.Cursor != 70 {
 				t.Errorf("unexpected status %+v", s)
@@ -116,7 +116,7 @@ func TestRepair(t *testing.T) {
 	}
 }
 
-// An orphaned log has replicas from its adoption on. Its drain must not give up records that these can restore.
+// An orphaned log has replicas once it is adopted. Its drain must not discard records that they can restore.
 func TestRepairOfOrphanedLogs(t *testing.T) {
 	for stream, want := range map[string][]int64{metadata.OrphanName(1, "s"): {0, 20, 30}, metadata.AdoptedName(1, 2, "s"): {0}} {
 		runInBubble(t, stream, func(t *testing.T) {
@@ -129,7 +129,7 @@ func TestRepairOfOrphanedLogs(t *testing.T) {
 	}
 }
 
-// TestRepairNowhere: lost records that no replica has are a gap. So are all lost records without a Repairer.
+// TestRepairNowhere checks that lost records become a gap if no replica has them, or if there is no Repairer.
 func TestRepairNowhere(t *testing.T) {
 	for name, hasRepairer := range map[string]bool{"no replica has them": true, "no Repairer": false} {
 		runInBubble(t, name, func(t *testing.T) {
@@ -158,7 +158,8 @@ func TestRepairNowhere(t *testing.T) {
 	}
 }
 
-// TestRepairFails: a range was restored, but can't be read. The flow does not give it up, and tries again after a pause.
+// TestRepairFails checks that if a range was restored but still can't be read, the flow retries after a delay
+// instead of discarding it.
 func TestRepairFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newDamagedLog(newFakeLog(t, 0, 3), repair.Underway, 10)
@@ -173,7 +174,7 @@ func TestRepairFails(t *testing.T) {
 			t.Errorf("unexpected status %+v", s)
 		}
 		r.setStates(repair.Repaired, true)
-		wantBases(t, "behind", b.respondAll(), 10, 20)
+		wantBases(t, "once readable", b.respondAll(), 10, 20)
 	})
 }
 
@@ -182,8 +183,8 @@ type falseRepairer struct{ *damagedLog }
 
 func (falseRepairer) Repair(metadata.PartitionID, int64, int64) repair.State { return repair.Repaired }
 
-// TestRepairSkip: an operator can pause a flow that waits for lost records, and skip them. The flow still waits for the next
-// lost range.
+// TestRepairSkip checks that an operator can pause a flow that is waiting for lost records, and skip them.
+// The flow still waits for the next lost range.
 func TestRepairSkip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newDamagedLog(newFakeLog(t, 0, 8), repair.Underway, 20, 60)
@@ -207,7 +208,8 @@ func TestRepairSkip(t *testing.T) {
 	})
 }
 
-// TestRepairStop: a drain that waits for lost records stops at once, and saves its position.
+// TestRepairStop checks that a drain that is waiting for lost records stops immediately and saves its
+// position.
 func TestRepairStop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newDamagedLog(newFakeLog(t, 0, 3), repair.Underway, 10)
@@ -224,7 +226,7 @@ func TestRepairStop(t *testing.T) {
 	})
 }
 
-// The flow waits for records that the disk fails to read, until it reads them or an operator skips them.
+// The flow waits for records that the disk fails to read, until a read succeeds or an operator skips them.
 func TestUnreadableRecords(t *testing.T) {
 	for name, want := range map[string][]int64{"disk recovers": {20, 30, 40, 50}, "operator skips": {30, 40, 50}} {
 		runInBubble(t, name, func(t *testing.T) {

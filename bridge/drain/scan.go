@@ -11,34 +11,38 @@ import (
 	"cistern/segstore/batch"
 )
 
-// A scan reads the batches of all producers of the upstream partition, over the uplink. These limits hold for all scans of a
-// partition together, and count only the batches of others. What lies beyond them is unknown.
+// A scan fetches the batches of every producer in the upstream partition over the uplink. These limits apply
+// to all of a partition's scans combined, and count only other producers' batches. Records that a scan can't
+// reach within them are unknown.
 const (
-	// MaxScanBytes and MaxScanTime are the budget for each ScanPeriod. The time is the limit on slow links.
+	// MaxScanBytes and MaxScanTime are the budget per ScanPeriod. On slow links, time runs out first.
 	MaxScanBytes = 32 << 20
 	MaxScanTime  = time.Minute
 	ScanPeriod   = time.Hour
-	// dailyShare: scans stop when they have read 1/dailyShare of what is left of the uplink's daily budget.
+	// dailyShare stops scans once they have read 1/dailyShare of the uplink's remaining daily budget.
 	dailyShare = 4
-	// shortScanBytes limits a scan that only saves sending records again: see lookup.short.
+	// shortScanBytes limits a scan whose only benefit is to avoid resending records. See lookup.short.
 	shortScanBytes = 1 << 20
 )
 
-// Sizes of the reads of a scan.
+// Fetch sizes and retries for a scan.
 const (
-	// The size doubles from minFetchBytes to maxFetchBytes while a read takes less than fetchQuick.
+	// The fetch size doubles from minFetchBytes up to maxFetchBytes as long as each fetch takes less than
+	// fetchQuick.
 	minFetchBytes = 16 << 10
 	maxFetchBytes = 1 << 20
 	fetchQuick    = 2 * time.Second
-	// An empty read is repeated maxEmptyFetches times, since a broker responds so to a client that is over its quota.
+	// An empty fetch is tried up to maxEmptyFetches times, because that is how a broker responds to a client
+	// that is over its quota.
 	maxEmptyFetches = 3
 	emptyFetchPause = time.Second
-	// minBackwardSpan is the number of offsets in the second step of a backward scan. The first has one, and later ones double.
+	// minBackwardSpan is the number of offsets covered by the second step of a backward scan. The first step
+	// covers one offset, and later steps double in size.
 	minBackwardSpan = 1024
 )
 
-// scanBudget is what a partition's scans have spent in the current period. It outlasts attempts: a scan that a flaky link
-// keeps interrupting has to end, too.
+// scanBudget tracks what a partition's scans have used in the current period. It outlives attempts, so that a
+// scan that a flaky link keeps interrupting still comes to an end.
 type scanBudget struct {
 	mu    sync.Mutex
 	since time.Time
@@ -46,7 +50,7 @@ type scanBudget struct {
 	time  time.Duration
 }
 
-// isSpent reports whether scans have used their time, or maxBytes.
+// isSpent reports whether scans have used up MaxScanTime or maxBytes.
 func (b *scanBudget) isSpent(maxBytes int64) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -57,9 +61,10 @@ func (b *scanBudget) isSpent(maxBytes int64) bool {
 }
 
 // errPaced ends an attempt whose lookup needs a scan while the limiter is closed.
-var errPaced = errors.New("a scan waits for the limiter")
+var errPaced = errors.New("a scan is waiting for the limiter")
 
-// mayScan reports whether the budget allows another read. It returns errPaced if the limiter is closed before a lookup's first one.
+// mayScan reports whether the budget allows another fetch. It returns errPaced if the limiter is closed
+// before the lookup's first fetch.
 func (l *lookup) mayScan() (bool, error) {
 	limiter, maxBytes := l.d.cfg.Limiter.Status(), int64(MaxScanBytes)
 	if !limiter.Open && l.read == 0 {
@@ -72,7 +77,8 @@ func (l *lookup) mayScan() (bool, error) {
 	return !shortDone && !l.scanned.isSpent(maxBytes), nil
 }
 
-// spend charges a read, except for the batches of the flow with cursor c. To read those costs no more than to send them again.
+// spend charges a fetch to the budget. The batches of the flow with cursor c are exempt, because reading them
+// costs no more than resending them.
 func (b *scanBudget) spend(c *Cursor, headers []batch.Header, all int, took time.Duration) {
 	own := 0
 	for i := range headers {
@@ -86,30 +92,31 @@ func (b *scanBudget) spend(c *Cursor, headers []batch.Header, all int, took time
 	b.time += took - time.Duration(float64(took)*float64(own)/float64(max(all, 1)))
 }
 
-// hasSent reports whether a batch upstream has the cursor's producer.
+// hasSent reports whether an upstream batch was written by the cursor's producer.
 func (c *Cursor) hasSent(h *batch.Header) bool {
 	return h.Producer.ID == c.Producer && h.Producer.Epoch == c.ProducerEpoch
 }
 
-// scan is what a part of the upstream partition has of a flow. The zero value is that of an empty part.
+// scan describes which of a flow's records were found in a section of the upstream partition. The zero value
+// describes an empty section.
 type scan struct {
-	first, next int64 // offsets in the local log: of the first record that was found, and behind the last one; next is 0 if none was
-	end         int64 // the upstream offset behind the last one
-	// These are about the part behind the last batch that was found.
+	first, next int64 // local offsets of the first record found and after the last one; next is 0 if none was found
+	end         int64 // upstream offset after the last record found
+	// The remaining fields describe the part of the section after the last batch found.
 	hasGaps      bool // some of it was not read
-	hasAnonymous bool // it has a batch without a producer id
+	hasAnonymous bool // it contains a batch without a producer ID
 }
 
 func (s scan) isFound() bool { return s.next > 0 }
 
-// isPartial reports whether a scan may have missed later batches of its flow. A batch without a producer id may be one of them,
-// unless upstream has shown that it keeps these ids.
+// isPartial reports whether a scan may have missed later batches of its flow. A batch without a producer ID
+// could be one of them, unless the upstream is known to preserve producer IDs.
 func (l *lookup) isPartial(s scan) bool {
 	keepsIDs := l.canList || l.servesIDs
 	return s.hasGaps || s.hasAnonymous && !keepsIDs
 }
 
-// followedBy returns the scan of two neighboring parts.
+// followedBy combines s with the result for the section that immediately follows it.
 func (s scan) followedBy(later scan) scan {
 	if later.next >= max(s.next, 1) {
 		return later
@@ -118,12 +125,12 @@ func (s scan) followedBy(later scan) scan {
 	return s
 }
 
-// moveCursor sets a cursor behind the last record that was found.
+// moveCursor moves c past the last record found.
 func (s scan) moveCursor(c *Cursor) {
 	c.Position, c.UpstreamOffset, c.Anchored, c.Horizon = s.next, s.end, true, 0
 }
 
-// add notes a batch of the flow with cursor c. With nil it only notes that there is one.
+// add records a batch of the flow with cursor c. If c is nil, it only records that a batch was found.
 func (s *scan) add(c *Cursor, h *batch.Header) {
 	if c == nil {
 		s.next = math.MaxInt64
@@ -133,14 +140,14 @@ func (s *scan) add(c *Cursor, h *batch.Header) {
 	if !s.isFound() {
 		s.first = first
 	}
-	if next := first + int64(h.LastOffsetDelta) + 1; next >= s.next { // compaction lowers the count, but not the delta
+	if next := first + int64(h.LastOffsetDelta) + 1; next >= s.next { // compaction lowers the record count, but not the offset delta
 		s.next, s.end, s.hasGaps, s.hasAnonymous = next, h.NextOffset(), false, false
 	}
 }
 
-// scan reads the batches at the upstream offsets [from, to), until it has found a flow's records up to the local offset until. If c
-// is nil, it stops at the first batch that has any producer id. A single offset is read even if the budget is spent. The caller
-// has called readBounds.
+// scan reads the batches at upstream offsets [from, to), stopping early once it has found the flow's records
+// up to the local offset until. If c is nil, it stops at the first batch that has any producer ID. A scan of
+// a single offset runs even if the budget is exhausted. The caller must have called readBounds.
 func (l *lookup) scan(ctx context.Context, c *Cursor, from, to, until int64) (s scan, err error) {
 	isSingle := to-from == 1
 	if to == unknownOffset {
@@ -172,8 +179,9 @@ func (l *lookup) scan(ctx context.Context, c *Cursor, from, to, until int64) (s 
 	return s, nil
 }
 
-// fetch returns the headers of upstream's batches from an offset on, and charges the budget. With isSingle it needs only the first
-// one. It returns none if upstream serves none, or the budget is spent.
+// fetch returns the headers of the upstream's batches starting at offset, and charges them to the budget. If
+// single is true, only the first header is needed. The result is empty if the upstream serves nothing or the
+// budget is exhausted.
 func (l *lookup) fetch(ctx context.Context, c *Cursor, offset int64, isSingle bool) (headers []batch.Header, err error) {
 	size := max(l.fetchBytes, minFetchBytes)
 	mayRead := !l.cannotScan
@@ -211,8 +219,8 @@ func (l *lookup) fetch(ctx context.Context, c *Cursor, offset int64, isSingle bo
 	return headers, err
 }
 
-// scanBackward returns the last batches of a flow before an upstream offset. It reads back to where the first of its stored records
-// could be.
+// scanBackward finds a flow's last batches before the upstream offset to. It reads backward as far as the
+// earliest offset at which the flow's first stored record could be.
 func (l *lookup) scanBackward(ctx context.Context, r *flowRecord, to int64) (s scan, err error) {
 	floor, cut, err := l.floorOf(ctx, max(r.firstSent(), l.log.StartOffset()))
 	for span := int64(1); err == nil && to > floor && !s.isFound(); span = min(max(2*span, minBackwardSpan), to) {
@@ -225,11 +233,12 @@ func (l *lookup) scanBackward(ctx context.Context, r *flowRecord, to int64) (s s
 	return s, err
 }
 
-// maxClockSkew is the difference between the clocks of a site's gateways that is normal.
+// maxClockSkew is the clock difference that is considered normal between the gateways of a site.
 const maxClockSkew = time.Minute
 
-// floorOf returns an upstream offset before which a stored record can't be, nor any that was sent after it. That follows from the
-// record's timestamp. cut reports that it could have been in the part that upstream's retention has deleted.
+// floorOf uses the timestamp of the stored record at offset to find a lower bound on the upstream offset of
+// that record and of any sent after it. truncated reports whether the record could have been in the part of
+// the log that upstream retention has deleted.
 func (l *lookup) floorOf(ctx context.Context, offset int64) (floor int64, cut bool, err error) {
 	if offset >= l.log.EndOffset() {
 		return l.end, false, nil

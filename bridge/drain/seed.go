@@ -6,18 +6,19 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// seeds has the numbers that all replicas of a log share; see Tenure.Seed. The seed changes with each era of
-// the quorum (see metadata.BeginGeneration). The seeds of several eras are stored until the drain begins its next tenure.
+// seeds holds the seeds that all replicas of a log share (see [Session.Seed]). The seed changes with each
+// cluster generation (see metadata.BeginGeneration), so the seeds of several generations are kept until the
+// drain starts its next producer session.
 type seeds struct {
 	Seed int64 `msgpack:"seed,omitempty"`
-	// Next is the seed from the leader epoch Since on; 0: Seed is valid for all epochs.
+	// Next is the seed from leader epoch Since onward. If it is 0, Seed applies to all epochs.
 	Next  int64 `msgpack:"next,omitempty"`
 	Since int32 `msgpack:"since,omitempty"`
-	// Between has the eras after that of Seed and before that of Next, oldest first.
+	// Between holds the generations between that of Seed and that of Next, oldest first.
 	Between []generationSeed `msgpack:"eras,omitempty"`
 }
 
-// generationSeed is a seed with the first leader epoch for which it is valid.
+// generationSeed is a seed and the first leader epoch to which it applies.
 type generationSeed struct {
 	_msgpack struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
 	Seed     int64
@@ -27,7 +28,7 @@ type generationSeed struct {
 // maxGenerationsBetween limits seeds.Between.
 const maxGenerationsBetween = 6
 
-// later returns the eras after that of Seed, oldest first.
+// later returns the generations after that of Seed, oldest first.
 func (s *seeds) later() []generationSeed {
 	if s.Next == 0 {
 		return nil
@@ -45,8 +46,8 @@ func (s *seeds) at(epoch int32) int64 {
 	return s.Seed
 }
 
-// learn stores the log's seed in a leader epoch. The seed is valid since the beginning of the era, when all
-// epochs rose by metadata.EpochGap.
+// learn records the log's seed for a leader epoch. The seed applies from the start of that epoch's
+// generation, when all epochs were raised by metadata.EpochGap.
 func (s *seeds) learn(epoch int32, seed int64) {
 	switch {
 	case seed == 0:
@@ -65,8 +66,9 @@ func seedOf(log int64, epoch int32, begin int64) int64 {
 	return c.derive(epoch, begin)
 }
 
-// LearnSeed adds the log's seed in a leader epoch to a stored record. stored is empty if the log was never
-// drained. A record that can't be decoded is returned without a change, and Add reports the error.
+// LearnSeed returns the encoded checkpoint stored with the log's seed for a leader epoch added to it. stored
+// is empty if the log has never been drained. A checkpoint that can't be decoded is returned unchanged,
+// leaving [Drainer.Add] to report the error.
 func LearnSeed(stored []byte, epoch int32, seed int64) []byte {
 	r := newRecord(0)
 	if len(stored) > 0 {
@@ -76,15 +78,15 @@ func LearnSeed(stored []byte, epoch int32, seed int64) []byte {
 		}
 	}
 	r.Seeds.learn(epoch, seed)
-	if r.Live.LogEpoch < 0 && r.Live.Fresh { // not random: repeated calls return the same bytes, which are written once
+	if r.Live.LogEpoch < 0 && r.Live.Fresh { // deterministic, so repeated calls return the same bytes and cause only one write
 		r.Live.Seed = seedOf(r.Seeds.Seed, 0, 0)
 		r.Live.Producer = r.Live.Seed
 	}
 	return r.encode()
 }
 
-// Undrained returns the record of a log that begins at start and was never drained. It keeps the seeds of
-// a stored record, and returns nil if there are none.
+// Undrained returns the encoded checkpoint of a log that starts at offset start and has never been drained.
+// It carries over the seeds from stored, and returns nil if there are none.
 func Undrained(stored []byte, start int64) []byte {
 	old, err := decodeRecord(stored)
 	if len(stored) == 0 || err != nil || old.Seeds.Seed == 0 {

@@ -8,47 +8,46 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Session is a period in which one gateway leads a partition's log. Each tenure has its own flow and producer
-// id. Otherwise new records could get sequence numbers that are in use already, after a card was copied or
-// restored from an older image, or after a site has lost records:
+// Session is a period during which one gateway leads a partition's log. Each session has its own flow and
+// producer ID. Otherwise, new records could be given sequence numbers that are already in use after a disk
+// has been cloned or restored from an older image, or after a site has lost records:
 //
 //	offsets   0          a              b
 //	          ├──────────┼──────────────┼────────▶
-//	          │ id 1     │ id 2         │ id 3
-//	          └ drained ─┴ a range ─────┴ the live flow of this tenure
+//	          │ ID 1     │ ID 2         │ ID 3
+//	          └ drained ─┴ a range ─────┴ the live flow of this session
 //
-// If two gateways have the same range, both send it with the same producer id and sequence numbers, and the
-// centre stores it once.
+// If two gateways have the same range, both send it with the same producer ID and sequence numbers, and the
+// upstream stores it once.
 type Session struct {
-	// Epoch is the log's leader epoch, or EpochForeign. Records of later epochs belong to later
-	// tenures.
+	// Epoch is the log's leader epoch, or EpochForeign. Records from later epochs belong to later sessions.
 	Epoch int32
-	// Alone: the log has no other replicas. Then each start of the process begins a new tenure, whatever the
-	// epoch is, since the card may be a copy or an older image.
+	// Alone is true if the log has no other replicas. Every process start then opens a new session regardless
+	// of the epoch, because the disk may be a clone or an older image.
 	Alone bool
-	// Seed is a number that all replicas of the log share; 0: there are no other replicas. The producer id of
-	// each leader epoch is derived from it. So a gateway that has left its site sends the records on its card
-	// with the same producer ids as the site.
+	// Seed is a number shared by all replicas of the log, or 0 if there are no other replicas. The producer
+	// ID for each leader epoch is derived from it, so a gateway that has left its site sends the records on
+	// its disk under the same producer IDs as the site.
 	Seed int64
-	// Dir is the ID of the data folder, used if Seed is 0. Copies of a card have the same ID.
+	// Dir is the ID of the data directory, which is used if Seed is 0. Copies of a disk have the same ID.
 	Dir string
-	// Private: this process has made up the cursor's seed, and the cursor does not outlive it. So nobody else can have sent records
-	// with its producer ids, and lookups don't search for them.
+	// Private is true if this process generated the cursor's seed and the cursor will not outlive the
+	// process. No one else can have sent records under its producer IDs, so lookups don't search for any.
 	Private bool
 	// Acked is the offset below which the records of an orphaned log are known to have been acknowledged by its previous site.
 	Acked int64
 }
 
 const (
-	// EpochForeign is the epoch of a log that was set aside. No tenure follows its last one.
+	// EpochForeign is the epoch of an orphaned log. Its session is the log's last.
 	EpochForeign = math.MaxInt32
-	// EpochStored begins no tenure. It is for a drainer that only reads or changes the stored record, and does
-	// not run.
+	// EpochStored does not start a session. It is for a drainer that is never run, and only reads or modifies
+	// the checkpoint.
 	EpochStored = -1
 )
 
-// begin starts a new live flow for the tenure, and reports whether it did. Within a tenure the flow stays the
-// same, even if the drain moves to another gateway.
+// begin starts a new live flow for the session t, and reports whether it did. The flow stays the same
+// throughout a session, even if the drain moves to another gateway.
 func (r *checkpoint) begin(t Session, log Log) bool {
 	isPartialCopy := t.Epoch == EpochForeign && r.Live.From > log.EndOffset() // of an orphaned log whose original is lost
 	sameSession := r.Live.LogEpoch == t.Epoch && !t.Alone && !isPartialCopy
@@ -69,18 +68,18 @@ func (r *checkpoint) begin(t Session, log Log) bool {
 		at = log.HighWatermark()
 	}
 	if t.Alone {
-		r.Proof.To = min(r.Proof.To, at) // new records may get the epoch and offsets of lost ones
+		r.Proof.To = min(r.Proof.To, at) // new records may reuse the epoch and offsets of lost ones
 	}
 	r.removeMissing(at, log.StartOffset())
 	if log.EndOffset() == 0 {
-		r.Counts = previous.Counts // the log is new: its former records were set aside, not lost
+		r.Counts = previous.Counts // the log is new: its previous records were orphaned, not lost
 	}
 	if old := r.Live; old.From < at {
-		old.End, old.Skip = at, min(old.Skip, at) // from at on the log may have other records now
+		old.End, old.Skip = at, min(old.Skip, at) // the log may now have different records from this offset onward
 		if old.Position >= at {
 			r.remember(old)
 		} else if !r.add(old) {
-			r.Live.LogEpoch = t.Epoch // no room for another range: keep the flow
+			r.Live.LogEpoch = t.Epoch // too many ranges, so keep the existing flow
 			return true
 		}
 	}
@@ -89,18 +88,20 @@ func (r *checkpoint) begin(t Session, log Log) bool {
 	if r.Seeds.Seed != 0 {
 		r.splitByEpoch(t.Epoch, log)
 	}
-	r.Seeds = seeds{Seed: r.Seeds.at(t.Epoch)} // the records of earlier epochs have their flows
+	r.Seeds = seeds{Seed: r.Seeds.at(t.Epoch)} // records from earlier epochs now have their own flows
 	if !t.Alone && t.Epoch != EpochForeign {
 		r.Fork = r.forkOf(&previous, at, log)
 	}
 	return true
 }
 
-// lacksProducer reports whether the log's records have no producer id yet: no tenure has begun since they were stored.
+// lacksProducer reports whether the log's records have no producer ID yet, because no session has started
+// since they were stored.
 func (r *checkpoint) lacksProducer() bool { return r.Live.LogEpoch < 0 && !r.Live.IsOpened() }
 
-// assignProducer gives records without a producer id one, and returns false if there are none. The id
-// depends on the last batch. So copies of a card get the same id, unless records were added since.
+// assignProducer assigns a producer ID to records that have none, and returns false if there are no such
+// records. The ID depends on the last batch, so copies of a disk get the same ID unless records have been
+// added since the copy was made.
 func (r *checkpoint) assignProducer(dir string, log Log) bool {
 	p, begin, end := log.Partition(), max(r.Live.Position, log.StartOffset()), log.HighWatermark()
 	if begin >= end {
@@ -120,8 +121,8 @@ func (r *checkpoint) assignProducer(dir string, log Log) bool {
 	return true
 }
 
-// splitByEpoch splits the new live flow by leader epochs. The records of earlier epochs become ranges, and the
-// live flow keeps the tenure's records.
+// splitByEpoch splits the new live flow at leader epoch boundaries. Records from earlier epochs become
+// ranges, and the live flow keeps those of the current session.
 func (r *checkpoint) splitByEpoch(session int32, log Log) {
 	from := r.Live.From
 	older := r.Older
@@ -134,7 +135,7 @@ func (r *checkpoint) splitByEpoch(session int32, log Log) {
 			flow.End = 0
 			r.Live = flow
 		} else if flow.From < flow.End && !r.add(flow) {
-			r.Older = older // too many ranges: keep one flow for all records
+			r.Older = older // too many ranges, so use one flow for all records
 			r.Live = flowRecord{From: from, Cursor: r.Live.next(from)}
 			return
 		}
@@ -145,10 +146,10 @@ func (r *checkpoint) splitByEpoch(session int32, log Log) {
 	}
 }
 
-// endOf returns the offset behind the last record that the log has of the live flow's tenure.
+// endOf returns the offset after the last record in log that belongs to the live flow's session.
 func (r *checkpoint) endOf(log Log) int64 {
 	switch {
-	case r.Live.LogEpoch < 0 && r.Live.IsOpened(): // the epoch of the sent records is not known
+	case r.Live.LogEpoch < 0 && r.Live.IsOpened(): // the epoch of the sent records is unknown
 		return log.EndOffset()
 	case r.Live.LogEpoch < 0:
 		return r.Live.Position // nothing was sent
@@ -157,9 +158,9 @@ func (r *checkpoint) endOf(log Log) int64 {
 	return end
 }
 
-// removeMissing removes offsets that the log does not have any more. Records from end on were truncated after an
-// election, or lost by flash. If they are at the centre, they count as abandoned. Records below start were
-// deleted by retention.
+// removeMissing removes the offsets that are no longer in the log. Records at or above end were truncated
+// after an election or lost on disk, and count as abandoned if the upstream has them. Records below start
+// were deleted by retention.
 func (r *checkpoint) removeMissing(end, start int64) {
 	for _, f := range append(r.Older[:len(r.Older):len(r.Older)], r.Live) {
 		if n := f.Position - max(end, f.From); n > 0 && f.IsOpened() {
@@ -187,8 +188,9 @@ func (r *checkpoint) removeMissing(end, start int64) {
 	r.Drained = slices.DeleteFunc(shorten(r.Drained), func(f flowRecord) bool { return f.End < start }) // a fork may continue one that ends there
 }
 
-// add adds a range that is not drained yet, and returns false if there is no room. To make room it merges
-// the two newest neighbours that were never sent. That changes their producer id, and older disk images are least likely to have them.
+// add adds an undrained range, and returns false if there are too many. To make space, it merges the two
+// newest adjacent ranges that have never been sent. Merging changes their producer ID, and the newest ranges
+// are the least likely to exist on older disk images.
 func (r *checkpoint) add(f flowRecord) bool {
 	all := slices.Clone(r.Older)
 	at, _ := slices.BinarySearchFunc(all, f, flowRecord.compare)
@@ -207,8 +209,8 @@ func (r *checkpoint) add(f flowRecord) bool {
 	return true
 }
 
-// remember adds a range to the drained ones. If there are too many, it merges two neighbors, and only the newer one keeps its
-// producer id. If no two can be merged, it drops the oldest range.
+// remember adds a range to the drained list. If the list gets too long, it merges two neighbors, of which
+// only the newer keeps its producer ID. If no two can be merged, it drops the oldest range.
 func (r *checkpoint) remember(f flowRecord) {
 	if f.From >= f.End {
 		return
@@ -226,8 +228,8 @@ func (r *checkpoint) remember(f flowRecord) {
 	r.Drained = all
 }
 
-// smallestPair returns the index of the first of two drained neighbors that can be merged, or -1. It chooses those with the fewest
-// records, since all of them are sent again if upstream loses any.
+// smallestPair returns the index of the first of two neighboring drained ranges that can be merged, or -1. It
+// picks the pair with the fewest records, because all of them are resent if the upstream loses any.
 func (r *checkpoint) smallestPair(drained []flowRecord) int {
 	best, fewest := -1, int64(math.MaxInt64)
 	for i := range len(drained) - 1 {

@@ -12,7 +12,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// replaceEnd truncates the log to an offset, and appends other batches in a new epoch.
+// replaceEnd truncates the log to offset to and appends different batches in a new epoch.
 func (l *fakeLog) replaceEnd(t *testing.T, to int64, batches int) {
 	l.mu.Lock()
 	l.batches = l.batches[:(to-l.start)/10]
@@ -22,7 +22,7 @@ func (l *fakeLog) replaceEnd(t *testing.T, to int64, batches int) {
 	l.grow(t, batches)
 }
 
-// drainAll acknowledges all batches, and returns their producer ids by base offset.
+// drainAll acknowledges all batches and returns their producer IDs by base offset.
 func (td *testDrain) drainAll() map[int64]int64 {
 	seen := map[int64]int64{}
 	for _, s := range td.respondAll() {
@@ -31,18 +31,18 @@ func (td *testDrain) drainAll() map[int64]int64 {
 	return seen
 }
 
-// TestSessions: a tenure ends with the gateway's process, or with its leadership. Older records keep their producer id, and new
-// ones get another id.
+// TestSessions checks that a producer session ends with the gateway's process or its leadership. Older
+// records keep their producer ID, and new ones get a different ID.
 func TestSessions(t *testing.T) {
 	for name, sessions := range map[string][2]Session{
-		"single gateway": {{Alone: true}, {Epoch: 1, Alone: true}},
-		"site":           {{Epoch: 0}, {Epoch: 1}},
+		"standalone gateway": {{Alone: true}, {Epoch: 1, Alone: true}},
+		"site":               {{Epoch: 0}, {Epoch: 1}},
 	} {
 		runInBubble(t, name, func(t *testing.T) {
 			log := newFakeLog(t, 0, 6)
 			b := startDrainWith(t, log, nil, sessions[0], Config{})
 			b.respond(b.sink.take())
-			wantBases(t, "without an answer", b.sink.take(), 10, 20, 30, 40, 50)
+			wantBases(t, "without a response", b.sink.take(), 10, 20, 30, 40, 50)
 			b.stop()
 			again := startDrainWith(t, log, b.state, sessions[1], Config{Sink: b.sink})
 			log.epoch = 1
@@ -57,7 +57,7 @@ func TestSessions(t *testing.T) {
 	}
 }
 
-// TestSameSession: a drain that moves to another gateway within a tenure keeps its producer id.
+// TestSameSession checks that a drain that moves to another gateway within a session keeps its producer ID.
 func TestSameSession(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 6)
@@ -73,7 +73,7 @@ func TestSameSession(t *testing.T) {
 	})
 }
 
-// TestLaterSession: a gateway does not send records of later tenures than its own.
+// TestLaterSession checks that a gateway does not send records from sessions later than its own.
 func TestLaterSession(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 2)
@@ -81,7 +81,7 @@ func TestLaterSession(t *testing.T) {
 		log.grow(t, 3)
 		b := startDrain(t, log, nil)
 		if seen := b.drainAll(); len(seen) != 2 {
-			t.Errorf("got producers by offset %v, want only the two batches of this tenure", seen)
+			t.Errorf("got producers by offset %v, want only the two batches of this session", seen)
 		}
 		if s := b.Status().Partitions[0]; s.Missed != 0 || s.Cursor != 20 {
 			t.Errorf("unexpected status %+v", s)
@@ -89,8 +89,8 @@ func TestLaterSession(t *testing.T) {
 	})
 }
 
-// TestUnclean: the centre has records that the site lost in an unclean election. They stay there. The site's new records at
-// these offsets are sent with a new producer id.
+// TestUnclean covers an upstream that has records which the site lost in an unclean election. Those records
+// stay upstream, and the site's new records at the same offsets are sent under a new producer ID.
 func TestUnclean(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 6)
@@ -111,8 +111,8 @@ func TestUnclean(t *testing.T) {
 	})
 }
 
-// TestUncleanFlows: an unclean election truncates the log within a range. The rest of the range stays. All records behind it
-// get a new producer id.
+// TestUncleanFlows has an unclean election truncate the log in the middle of a range. What is left of the
+// range is kept, and all later records get a new producer ID.
 func TestUncleanFlows(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 20)
@@ -137,21 +137,21 @@ func TestUncleanFlows(t *testing.T) {
 	})
 }
 
-// TestForeign: a gateway that has left its site sends the records on its card with the same producer ids as the site,
-// even if the site had not begun to drain them.
+// TestForeign checks that a gateway that has left its site sends the records on its disk under the same
+// producer IDs as the site, even if the site had not started to drain them.
 func TestForeign(t *testing.T) {
 	for _, c := range []struct {
 		name                   string
-		drained, newGeneration bool // some records are drained; then the site has begun a new era (see metadata.BeginGeneration)
-		later                  bool // the gateway leaves in the new era, with newer records
-	}{{name: "not drained"}, {name: "drained in part", drained: true}, {name: "not drained, new era", newGeneration: true},
-		{name: "records of two eras", newGeneration: true, later: true}, {name: "drained in part, records of two eras", drained: true, newGeneration: true, later: true}} {
+		drained, newGeneration bool // some records are drained; the site then starts a new generation (see metadata.BeginGeneration)
+		later                  bool // the gateway leaves during the new generation, with newer records
+	}{{name: "not drained"}, {name: "partly drained", drained: true}, {name: "not drained, new generation", newGeneration: true},
+		{name: "records from two generations", newGeneration: true, later: true}, {name: "partly drained, records from two generations", drained: true, newGeneration: true, later: true}} {
 		runInBubble(t, c.name, func(t *testing.T) {
 			log := newFakeLog(t, 0, 0)
 			state := newFakeState(nil)
 			sink := &fakeSink{}
 			if !c.drained {
-				sink.fail = errors.New("uplink is gone")
+				sink.fail = errors.New("uplink is down")
 			}
 			b := startDrainWith(t, log, state, Session{Seed: 7}, Config{Sink: sink})
 			log.grow(t, 3)
@@ -173,7 +173,7 @@ func TestForeign(t *testing.T) {
 				log.epoch += metadata.EpochGap
 				session = Session{Epoch: log.epoch, Seed: 9}
 			}
-			if c.later { // records of two leaders, before the drain has begun a tenure
+			if c.later { // records from two leaders, before the drain has started a session
 				leftState.Put(StateKey(testPartition), LearnSeed(leftState.Get(StateKey(testPartition)), log.epoch, 9))
 				log.grow(t, 3)
 				log.epoch++
@@ -189,8 +189,8 @@ func TestForeign(t *testing.T) {
 	}
 }
 
-// TestForeignFirstSession: a gateway has left its site before the first drain, and the site has begun a new era since. Both
-// send the same records with the same producer ids.
+// TestForeignFirstSession has a gateway leave its site before anything was drained, after which the site
+// starts a new generation. Both must send the same records under the same producer IDs.
 func TestForeignFirstSession(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 3)
@@ -209,8 +209,8 @@ func TestForeignFirstSession(t *testing.T) {
 	})
 }
 
-// TestCopiedBacklog: a log has records, and no stored cursor. Copies of its card send them with the same producer ids,
-// unless records were added before the first tenure.
+// TestCopiedBacklog starts with a log that has records but no stored cursor. Copies of its disk must send
+// them under the same producer IDs, unless records were added before the first session.
 func TestCopiedBacklog(t *testing.T) {
 	for name, differ := range map[string]bool{"no records added": false, "records added": true} {
 		runInBubble(t, name, func(t *testing.T) {
@@ -239,8 +239,8 @@ func TestCopiedBacklog(t *testing.T) {
 	}
 }
 
-// TestResendOfManySessions: the centre has lost the records of many tenures. Copies of a card send them again with the same
-// producer ids, even if one of them has begun more tenures since.
+// TestResendOfManySessions has the upstream lose the records of many sessions. Copies of a disk must resend
+// them under the same producer IDs, even if one of the copies has started more sessions since.
 func TestResendOfManySessions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const common = MaxFlows + 4
@@ -275,7 +275,7 @@ func TestResendOfManySessions(t *testing.T) {
 	})
 }
 
-// foreignLog is a log of testPartition that the gateway has set aside.
+// foreignLog is an orphaned log of testPartition.
 type foreignLog struct {
 	*fakeLog
 	digits string
@@ -285,21 +285,21 @@ func (f foreignLog) Partition() metadata.PartitionID {
 	return metadata.PartitionID{Stream: metadata.OrphanPrefix + f.digits + "." + testPartition.Stream}
 }
 
-// TestForeignFirst: logs that were set aside are sent before newer records, the oldest log first. That
-// also holds when the centre has lost all records, and they are sent again.
+// TestForeignFirst checks that orphaned logs are sent before newer records, oldest log first. The same order
+// applies when the upstream has lost all records and they are resent.
 func TestForeignFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		oldest, old, log := newFakeLog(t, 2000, 3), newFakeLog(t, 1000, 7), newFakeLog(t, 0, 3)
-		sink := &fakeSink{fail: errors.New("uplink is gone")}
+		sink := &fakeSink{fail: errors.New("uplink is down")}
 		b := startDrainWith(t, log, nil, Session{}, Config{Sink: sink})
-		<-b.Remove(testPartition) // as at a start, all logs are added before the first one drains
+		<-b.Remove(testPartition) // as at startup, all logs are added before any of them drains
 		foreign := Session{Epoch: EpochForeign}
 		if err := errors.Join(b.Add(foreignLog{old, "00000005"}, foreign), b.Add(foreignLog{oldest, "00000001"}, foreign), b.Add(log, Session{})); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Minute)
 		want := []int64{2000, 2010, 2020, 1000, 1010, 1020, 1030, 1040, 1050, 1060, 0, 10, 20}
-		for _, when := range []string{"after an outage", "after the centre has lost all records"} {
+		for _, when := range []string{"after an outage", "after the upstream has lost all records"} {
 			sink.setError(nil)
 			var order []int64
 			for range 60 {
@@ -319,8 +319,8 @@ func TestForeignFirst(t *testing.T) {
 	})
 }
 
-// TestManyForeignLogs: a gateway that has often changed its site drains new records at once after a restart. Each of its
-// older logs first checks whether the centre still has its records.
+// TestManyForeignLogs checks that a gateway that has changed sites many times drains new records promptly
+// after a restart, even though each of its older logs first checks that the upstream still has its records.
 func TestManyForeignLogs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log, sink := newFakeLog(t, 0, 1), &fakeSink{}
@@ -352,7 +352,8 @@ func TestManyForeignLogs(t *testing.T) {
 	})
 }
 
-// TestUplinkAgain: after each outage of the uplink, attempts check whether the centre still has their records.
+// TestUplinkAgain checks that after every uplink outage, attempts verify that the upstream still has their
+// records.
 func TestUplinkAgain(t *testing.T) {
 	for _, after := range []time.Duration{time.Second, time.Minute} {
 		synctest.Test(t, func(t *testing.T) {
@@ -367,13 +368,14 @@ func TestUplinkAgain(t *testing.T) {
 	}
 }
 
-// lossyDLQ is a Quarantine. When a batch is added, the centre loses all records.
+// lossyDLQ is a DLQ that makes the upstream lose all records whenever a batch is added.
 type lossyDLQ struct{ *fakeSink }
 
 func (l lossyDLQ) Add(Poison) error { l.loseAll(); return nil }
 
-// TestLostBeforeGap: the centre loses all records while a batch is quarantined. The flow behind the gap has sent no records
-// yet, so it can't show the loss. The records before the gap are sent again all the same.
+// TestLostBeforeGap has the upstream lose all records while a batch is being dead-lettered. The flow after
+// the gap has not sent anything yet, so it can't detect the loss, but the records before the gap must still
+// be resent.
 func TestLostBeforeGap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sink := &fakeSink{}
@@ -383,7 +385,7 @@ func TestLostBeforeGap(t *testing.T) {
 			time.Sleep(time.Second)
 			for _, s := range sink.take() {
 				if s.base == 10 {
-					s.done(-1, &Error{Kind: Rejected, Records: Range{From: s.base, To: s.next}, Err: errors.New("refused")})
+					s.done(-1, &Error{Kind: Rejected, Records: Range{From: s.base, To: s.next}, Err: errors.New("rejected")})
 					continue
 				}
 				taken = append(taken, s.base)
@@ -396,12 +398,12 @@ func TestLostBeforeGap(t *testing.T) {
 	})
 }
 
-// TestOfflineStarts: many starts without an uplink leave maxRanges ranges at most.
+// TestOfflineStarts checks that many restarts without an uplink leave at most maxRanges ranges.
 func TestOfflineStarts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 0)
 		state := newFakeState(nil)
-		sink := &fakeSink{fail: errors.New("uplink is gone")}
+		sink := &fakeSink{fail: errors.New("uplink is down")}
 		for range 5 * MaxFlows {
 			b := startDrainWith(t, log, state, Session{Alone: true}, Config{Sink: sink})
 			log.grow(t, 1)
@@ -409,7 +411,7 @@ func TestOfflineStarts(t *testing.T) {
 			b.stop()
 		}
 		if r := state.record(t); len(r.Older) > maxRanges || r.Older[0].From != 0 {
-			t.Fatalf("got the record %+v, want at most %d ranges from offset 0 on", r, maxRanges)
+			t.Fatalf("got checkpoint %+v, want at most %d ranges from offset 0 on", r, maxRanges)
 		}
 		sink.setError(nil)
 		b := startDrainWith(t, log, state, Session{Alone: true}, Config{Sink: sink})
@@ -419,8 +421,8 @@ func TestOfflineStarts(t *testing.T) {
 	})
 }
 
-// TestLogBeginsAnew: all replicas have set a log aside. The drain of the new empty log begins at 0, and no records count as
-// abandoned.
+// TestLogBeginsAnew has all replicas orphan a log. The drain of the new, empty log must start at 0, with no
+// records counted as abandoned.
 func TestLogBeginsAnew(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 6)
@@ -435,7 +437,7 @@ func TestLogBeginsAnew(t *testing.T) {
 		log.grow(t, 3)
 		after := again.drainAll()
 		if len(after) != 3 || after[0] == before[0] {
-			t.Errorf("got producers %v, want three batches with another producer than in %v", after, before)
+			t.Errorf("got producers %v, want three batches with a producer that is not in %v", after, before)
 		}
 		if s := again.Status().Partitions[0]; s.Abandoned != 0 {
 			t.Errorf("unexpected status %+v", s)

@@ -6,20 +6,20 @@ import (
 )
 
 const (
-	// A learned size limit grows by 1/limitGrowth with each accepted batch that is larger than half of it. So it
-	// doubles within about 350 batches. The limit may be too low, if a batch was refused for another reason, or if
-	// the centre accepts larger ones now.
+	// A learned size limit grows by 1/limitGrowth with each accepted batch that is more than half the limit,
+	// so it doubles in about 350 batches. It has to grow because it may be too low: the batch may have been
+	// rejected for another reason, or the upstream may accept larger batches by now.
 	limitGrowth = 512
-	// A refusal that contradicts limits.taken reduces it by 1/takenShare.
+	// A rejection that contradicts sizeLimit.accepted reduces it by 1/takenShare.
 	takenShare = 8
 )
 
-// limits has the centre's size limit, which is learned from refusals, since Traits may lack it. All flows of a
-// partition share it.
+// limits tracks the upstream's batch size limit. The limit is learned from rejections, because Traits may not
+// report it. All flows of a partition share it.
 type limits struct {
 	mu    sync.Mutex
-	bytes int // size limit of a batch; 0: not known, as in the next field
-	taken int // size of the largest accepted batch
+	bytes int // batch size limit; 0 if unknown
+	taken int // size of the largest accepted batch; 0 if there is none
 }
 
 // lower returns the lower of two limits. 0 means no limit.
@@ -30,10 +30,10 @@ func lower[T cmp.Ordered](a, b T) T {
 	return max(a, b)
 }
 
-// rejectSize updates the size limit after a batch of n bytes was refused as too large. The new limit is n/2, so
-// it is at least half of the real one. rejectSize returns false if the size can't be the reason: a batch of half
-// the size was refused as well, or one of this size was accepted before. In the second case it lowers taken, since
-// the centre's limit may have changed.
+// rejectSize updates the limit after a batch of n bytes was rejected as too large. The new limit is n/2,
+// which is at least half the real one. It returns false if size can't be the reason, either because a batch
+// of half the size was rejected too or because one of this size was accepted earlier. In the latter case it
+// lowers sizeLimit.accepted, since the upstream's limit may have changed.
 func (l *limits) rejectSize(n int) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -65,7 +65,7 @@ func (l *limits) size() int {
 	return l.bytes
 }
 
-// Kafka's names for refusals that a limit may explain.
+// Kafka error codes that a size or timestamp limit may explain.
 const (
 	invalidTimestamp   = "INVALID_TIMESTAMP"
 	messageTooLarge    = "MESSAGE_TOO_LARGE"
@@ -74,17 +74,17 @@ const (
 
 func isTooLarge(reason string) bool { return reason == messageTooLarge || reason == recordListTooLarge }
 
-// learnLimit returns errRejected if a limit of the centre explains why it refused a piece: the next pieces
-// will keep the limit. It returns nil if a record of the piece is the reason. named: the centre has
-// reported which one.
+// learnLimit returns errRejected if one of the upstream's limits explains why it rejected f, in which case
+// later batches will respect that limit. It returns nil if a record in f is to blame. named is true if the
+// upstream has identified that record.
 func (a *attempt) learnLimit(f *flight, e *Error, named bool) error {
 	batchTooLarge := isTooLarge(e.Reason) && !named && f.records() > 1
 	switch {
 	case batchTooLarge && a.limits.rejectSize(f.bytes):
-		a.logger.Info("the centre refuses a batch for its size: smaller ones follow", "bytes", f.bytes, "error", e)
+		a.logger.Info("the upstream rejected a batch as too large: sending smaller ones", "bytes", f.bytes, "error", e)
 		return errRejected
 	case e.Reason == invalidTimestamp:
-		a.sizing.restart() // a small piece shows the limit more exactly
+		a.sizing.restart() // a small batch locates the limit more precisely
 		return a.learnTimes(f, e)
 	}
 	return nil

@@ -9,31 +9,32 @@ import (
 	"cistern/segstore/batch"
 )
 
-// When a flow is split.
+// Thresholds for splitting the live flow.
 const (
-	// LiveAfter is the age from which on undrained records are a backlog.
+	// LiveAfter is the age at which undrained records count as a backlog.
 	LiveAfter = 500 * time.Millisecond
-	// LimiterOutage is how long the limiter has to be closed to count as an outage.
+	// LimiterOutage is how long the limiter must be closed for that to count as an outage.
 	LimiterOutage = time.Minute
 )
 
-// errBehind ends an attempt of the live flow that begins with a backlog. Then run calls split.
-var errBehind = errors.New("new records go beside a backlog")
+// errBehind ends an attempt of the live flow that starts with a backlog. flow.run then splits the flow.
+var errBehind = errors.New("the backlog must be split from the live flow")
 
 // splitting is the state of checkBacklog.
 type splitting struct {
-	checked bool // the decision is made
+	checked bool // the decision has been made
 	begun   time.Time
-	end     int64  // the log end offset at begun
+	end     int64  // the log end offset when the check started
 	note    string // why the flow was not split, for the status
 }
 
-// checkBacklog decides whether to split the live flow, so that new records don't wait for a backlog. It is
-// called before the first piece of an attempt. It returns errBehind to split, and false if it can't decide yet.
+// checkBacklog decides whether to split the live flow so that new records don't have to wait for a backlog.
+// It makes that decision before an attempt's first batch. It returns errBehind to request a split, and false
+// if it can't decide yet.
 //
-// The new live flow begins at the log end offset of the attempt's start, once all records below are committed.
-// The gateway that drained before may still send records, but only below that offset. So no record is sent
-// with both producer ids.
+// The new live flow starts at the log end offset as of the start of the attempt, once all records below that
+// offset are committed. The gateway that drained the partition before may still be sending, but only records
+// below that offset, so no record is sent under both producer IDs.
 func (a *attempt) checkBacklog() (bool, error) {
 	sp := &a.split
 	waitedForLimiter := a.request.pass != nil && len(a.flights) == 0
@@ -58,16 +59,17 @@ func (a *attempt) checkBacklog() (bool, error) {
 		return true, nil
 	}
 	if a.ranges() >= MaxFlows {
-		sp.note = fmt.Sprintf("%d ranges of older records are left: new records wait for the backlog until one of them is drained", MaxFlows)
-		a.logger.Warn("new records wait for a backlog", "reason", sp.note)
+		sp.note = fmt.Sprintf("%d ranges of older records remain: new records wait for the backlog until one of them is drained", MaxFlows)
+		a.logger.Warn("new records are waiting for a backlog", "reason", sp.note)
 		return true, nil
 	}
 	a.splitAt = sp.end
 	return false, errBehind
 }
 
-// isBacklog reports whether the next stored batch, with header h, is older than LiveAfter. If its timestamps
-// are wrong, isBacklog reports whether the log has more records than fit the piece.
+// isBacklog reports whether the next stored batch, whose header is h, is older than LiveAfter. If its
+// timestamps are unreliable, it instead reports whether the log has more records than fit in one outgoing
+// batch.
 func (a *attempt) isBacklog(h *batch.Header) bool {
 	age := a.d.cfg.Now().Sub(time.UnixMilli(h.MaxTimestamp))
 	if h.ClockUnset() || age < 0 {
@@ -82,14 +84,14 @@ func (p *partition) ranges() int {
 	return len(p.older)
 }
 
-// split splits the live flow at splitAt. The records below become a range that keeps the producer id. The live
-// flow goes on behind them with a new one. One write stores both.
+// split splits the live flow at splitAt. The records below that offset become a range that keeps the producer
+// ID, and the live flow continues from there under a new one. Both are stored in a single write.
 func (f *flow) split() error {
 	at := f.splitAt
 	next := f.cursor.next(at)
 	older := newFlow(f.partition, Backfill, flowRecord{From: f.from, End: at, Cursor: f.cursor})
 	older.senders, older.sent = f.senders, f.sent
-	older.durable, older.storedInDoubt = older.cursor.identity(), older.cursor.InDoubt // valid after put
+	older.durable, older.storedInDoubt = older.cursor.identity(), older.cursor.InDoubt // true once put has succeeded
 	err := f.put(func() (undo func()) {
 		was := f.stored
 		f.stored = flowRecord{From: at, Cursor: next}
@@ -107,7 +109,7 @@ func (f *flow) split() error {
 	f.mu.Unlock()
 	f.begin(next)
 	f.backoff.Reset()
-	f.logger.Info("new records are drained beside a backlog", "first", f.cursor.Position, "next", at)
+	f.logger.Info("draining new records concurrently with a backlog", "first", f.cursor.Position, "next", at)
 	retry.Wake(f.more)
 	return nil
 }

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// TestCrashAtEveryWrite crashes a drainer before or after each of its state writes, while flows are split and ranges are
-// drained. A new drainer sends the rest.
+// TestCrashAtEveryWrite crashes a drainer before or after each of its state writes, while flows are being
+// split and ranges drained. A new drainer then sends the rest.
 func TestCrashAtEveryWrite(t *testing.T) {
 	for _, after := range []bool{false, true} {
 		for _, lazyLost := range []bool{false, true} {
@@ -26,7 +26,7 @@ func TestCrashAtEveryWrite(t *testing.T) {
 	}
 }
 
-// crashAtWrite crashes the drainer at a write, and reports whether there were that many writes.
+// crashAtWrite crashes the drainer at the given write, and reports whether there were that many writes.
 func crashAtWrite(t *testing.T, at int, after, lazyLost bool) bool {
 	w := newSimulation(t, 0, mutants{})
 	w.rng, w.plan, w.order = rand.New(rand.NewPCG(1, 1)), plan{}, OrderLiveFirst

@@ -17,134 +17,140 @@ import (
 	"cistern/segstore/batch"
 )
 
-// This file is the drain's state machine. It is three nested loops:
+// This file contains the drain's state machine, which consists of three nested loops:
 //
-//	partition.run   runs the flows of one log, and stops them for admin requests
-//	  flow.run      runs attempts for one range of offsets, and backs off between them
-//	    attempt.run sends batches through one Sender, until the first failure
+//	partition.run    runs the flows of one log, and stops them for admin requests
+//	  flow.run       runs attempts for one range of offsets, and backs off between them
+//	    attempt.run  sends batches through one Sender until the first failure
 //
-// Delivery is exactly-once because a flow is an idempotent producer (KIP-98) whose sequence numbers follow from the
-// records' offsets. Three rules keep it so across failures and crashes:
+// Delivery is exactly-once because each flow is an idempotent producer (KIP-98) whose sequence numbers are
+// derived from record offsets. Three rules preserve that guarantee across failures and crashes:
 //
-//   - The flow's producer ID and its InDoubt flag are durable before a batch is sent: attempt.commit.
-//   - Every attempt begins with a lookup of the records that upstream already has: see lookup.go and locate.go.
-//   - Records are skipped only under a new producer ID, after late requests can no longer arrive: flow.omitRecords.
+//   - The flow's producer ID and InDoubt flag are durable before any batch is sent (attempt.commit).
+//   - Every attempt starts by looking up which records the upstream already has (lookup.go, locate.go).
+//   - A flow omits records only by switching to a new producer ID, and only once no request with the old ID
+//     can still arrive (flow.omitRecords).
 //
 // An attempt goes through these phases:
 //
-//	              ┌────────────── back-off, jitter ◀───────────────┐
-//	              ▼                                                │
-//	┌──────── connecting ────────┐   Sink.Open finds the leader;   │
-//	│ waits for the uplink, the  │   a lookup sets the cursor      │
-//	│ topic, a leader            │                                 │
-//	└─────────────┬──────────────┘                                 │
-//	              │ sender open; "in doubt" made durable (PutSync) │
-//	              ▼                                                │
-//	         ┌─ probing ─┐  one batch in flight, until the first   │
-//	         │ window 1  │  answer: a broker that has forgotten    │
-//	         └─────┬─────┘  the producer must not see two at once  │
-//	               │ acknowledged                                  │
-//	               ▼                                               │
-//	         ┌─ flowing ─┐  as many as the sender allows, cursor   │
-//	         │ window 5  │  saved lazily (Put)                     │
-//	         └─────┬─────┘                                         │
-//	               │ first failure: wait for the answers that are  │
-//	               │ still due. The next attempt begins with the   │
-//	               │ oldest record that was not acknowledged       │
-//	               ▼                                               │
-//	       the kind of the failure                                 │
-//	         Retry      not now ──────────────────────────────────▶┤
-//	         Misplaced  the centre expects another sequence        │
-//	                    number. If two lookups don't explain it,   │
-//	                    take another producer id; then stop ──────▶┤
-//	         Forgotten  the producer id has expired: take          │
-//	                    another one ──────────────────────────────▶┤
-//	         Denied     an operator is needed: report it, and ask  │
-//	                    every 10 seconds ─────────────────────────▶┘
-//	         Recode     go on at once, in another codec
-//	         Refused    go on at once, with smaller pieces, until a
-//	                    record is refused alone: quarantine it, and
-//	                    go on behind it
-//	         Corrupt    verify the stored bytes. Damaged: quarantine
-//	                    the batch. Good: the network has damaged
-//	                    it, Retry
+//	      ┌────────────────────────── next attempt ◀──────────────────────────┐
+//	      ▼                                                                   │
+//	┌────────────┐  Sink.Open waits for the uplink, the topic and its         │
+//	│ connecting │  leader. A lookup then sets the cursor.                    │
+//	└─────┬──────┘                                                            │
+//	      │ the sender is open, and InDoubt is durable (PutSync)              │
+//	      ▼                                                                   │
+//	┌────────────┐  Only one batch is in flight. A broker that has expired    │
+//	│  probing   │  the producer accepts any sequence number, so it must      │
+//	└─────┬──────┘  not be sent two batches at once.                          │
+//	      │ first acknowledgment                                              │
+//	      ▼                                                                   │
+//	┌────────────┐  The window opens to the sender's limit, five batches by   │
+//	│  flowing   │  default. The cursor is saved lazily (Put).                │
+//	└─────┬──────┘                                                            │
+//	      │ first failure                                                     │
+//	      ▼                                                                   │
+//	┌────────────┐  The attempt waits for the outstanding responses. The      │
+//	│   failed   │  next one resumes at the oldest unacknowledged record.     │
+//	└─────┬──────┘                                                            │
+//	      └───────────────────────────────────────────────────────────────────┘
 //
-// The status reports a state for each flow. These are the transitions:
+// The ErrorKind of the failure determines what happens before the next attempt:
 //
-//	to state     when                                                    set by
-//	waiting      older logs or another gateway must go first             flow.awaitOlderLogs, flow.Wait
-//	connecting   an attempt begins                                       flow.run
+//	Retry            Back off, with jitter.
+//	OutOfSequence    Back off. If two lookups in a row don't explain the error, switch to a new
+//	                 producer ID. If it persists even then, report the flow as stopped.
+//	UnknownProducer  Back off, and switch to a new producer ID.
+//	Denied           Report that an operator is needed, and retry every 10 seconds.
+//	Recode           Retry immediately with another codec.
+//	Rejected         Retry immediately with smaller batches until a single record is rejected.
+//	                 Dead-letter that record, and continue after it.
+//	Corrupt          Verify the stored batch. If it is damaged, dead-letter it. Otherwise it was
+//	                 damaged in transit, so proceed as for Retry.
+//
+// Each flow also reports a state in the status (status.StateWaiting and so on). The transitions are:
+//
+//	state        entered when                                            set by
+//	waiting      an older log or another gateway must go first           flow.awaitOlderLogs, flow.Wait
+//	connecting   an attempt starts                                       flow.run
 //	draining     batches are in flight, or there is a backlog            attempt.showState
 //	paced        the rate limiter holds back the next batch              attempt.showState, flow.awaitLimiter
-//	mending      the next records are being repaired                     attempt.showState
+//	repairing    the next records are being repaired                     attempt.showState
 //	idle         there is nothing to send                                attempt.showState, flow.awaitFirst
 //	retrying     an attempt has failed, and the next one may succeed     flow.planRetry
 //	stopped      an attempt has failed, and an operator must intervene   flow.planRetry
 //
-// No state is final: a stopped flow keeps trying, at longer intervals. partition.stateOf overrides the flow's own state if
-// the partition is paused or off, or if an older flow must finish first.
+// No state is terminal: even a stopped flow keeps retrying, only at longer intervals. partition.stateOf
+// overrides the flow's own state when the partition is paused or not running, or when an older flow must
+// finish first.
 //
-// Outgoing batches are built in read.go, merge.go and outgoing.go. The stored state is in checkpoint.go.
+// Outgoing batches are built in read.go, merge.go and outgoing.go. The persistent state is defined in
+// checkpoint.go.
 
 // ---- States and timing ----
 //
-// The states are the State constants of package status. The state is only reported. What a flow does next depends on the error that ends its attempt.
+// States exist only for reporting, and never drive control flow. What a flow does next is determined by the
+// error that ended its last attempt.
 
 var (
-	// errDrained ends a range: all of it is at the centre.
+	// errDrained ends a range whose records have all reached the upstream.
 	errDrained = errors.New("drained")
-	// errOlder ends an attempt because lost records have to be sent again first.
-	errOlder = errors.New("records are sent again")
-	// errOmitted ends an attempt because records were left out. The next attempt has another producer id.
-	errOmitted = errors.New("records were left out")
-	// errRejected ends an attempt because the centre refused a piece. The next one makes other pieces.
-	errRejected = errors.New("the centre refused a batch")
-	// errCheckUpstream ends an attempt because the centre may have lost records.
-	errCheckUpstream = errors.New("the centre may have lost records")
+	// errOlder ends an attempt because older records, which the upstream has lost, must be resent first.
+	errOlder = errors.New("older records must be resent first")
+	// errOmitted ends an attempt after records were omitted. The next attempt uses a new producer ID.
+	errOmitted = errors.New("records were omitted")
+	// errRejected ends an attempt after the upstream rejected a batch. The next attempt builds its batches
+	// differently.
+	errRejected = errors.New("the upstream rejected a batch")
+	// errCheckUpstream ends an attempt to force a new lookup, because the upstream may have lost records.
+	errCheckUpstream = errors.New("the upstream may have lost records")
 )
 
-// Limits of an attempt.
+// Limits and timeouts of an attempt.
 const (
-	// MaxInFlight is the largest number of batches in flight for each flow. A Kafka broker remembers only
-	// the last five batches of a producer, and would store an older one again.
+	// MaxInFlight is the maximum number of batches in flight per flow. A Kafka broker remembers only a
+	// producer's last five batches, so it could not deduplicate a retry of an older one.
 	MaxInFlight = 5
-	// SaveInterval and SaveEvery are how often a cursor is saved. After a crash the records behind the saved
-	// cursor are searched at the centre.
+	// SaveInterval and SaveEvery control how often the cursor is saved. After a crash, the records past the
+	// saved cursor have to be looked up upstream.
 	SaveInterval = time.Second
 	SaveEvery    = 64 // batches
-	// SettleAfter is the idle time after which Cursor.InDoubt is cleared. To set it again costs a synced
-	// write when the next record arrives.
+	// SettleAfter is how long a flow must be idle before Cursor.InDoubt is cleared. Setting the flag again
+	// costs a synced write when the next record arrives.
 	SettleAfter = 10 * time.Minute
-	// MaxSilence is the idle time after which the next batch needs a new attempt, since upstream may have forgotten the
-	// producer. Kafka does after a day. A lower Traits.Remembers replaces it.
+	// MaxSilence is how long a flow may be idle before its next batch requires a new attempt, because the
+	// upstream may have expired the producer. Kafka does so after a day. Traits.Remembers overrides this
+	// limit if it is set.
 	MaxSilence = 12 * time.Hour
-	// OldAfter is the age of a record from which on the centre may have forgotten the producer
-	// that sent it: Kafka counts a day from the time of the producer's last record.
+	// OldAfter is the record age beyond which the upstream may have expired the producer that sent the
+	// record. Kafka expires a producer one day after the timestamp of its last record.
 	OldAfter = 12 * time.Hour
-	// StopGrace is how long a clean stop waits for the answers to batches in flight.
+	// StopGrace is how long a clean shutdown waits for responses to the batches in flight.
 	StopGrace = 2 * time.Second
-	// QuietTime is how long a request without an answer may take to reach the centre.
+	// QuietTime is how long a request that got no response may still take to reach the upstream.
 	QuietTime = 10 * time.Second
-	// MaxRejectedRun is how many records are quarantined in a row without a pause. More refusals suggest that
-	// the topic is set up wrong. Then only one record is quarantined in each DeniedRetry, and from RejectedRunLong
-	// records on in each RejectedRetry. Refusals with Error.Own don't count.
+	// MaxRejectedRun is the number of consecutive records that are dead-lettered without delay. A longer run
+	// suggests that the topic is misconfigured, so the flow slows down to one record per DeniedRetry, and
+	// after RejectedRunLong records to one per RejectedRetry. Rejections with Error.Own set are not counted.
 	MaxRejectedRun  = 16
 	RejectedRunLong = 48
 )
 
-// Delays before the next attempt. They are short, since an attempt costs only one small request.
+// Delays between attempts. They are short because an attempt costs only one small request.
 const (
 	MinBackoff = 100 * time.Millisecond
 	MaxBackoff = 5 * time.Second
-	// DeniedRetry is the delay if an operator is needed.
+	// DeniedRetry is the delay after a failure that needs an operator.
 	DeniedRetry = 10 * time.Second
-	// RejectedRetry is the delay if a topic has refused all records for minutes.
+	// RejectedRetry is the delay once a topic has been rejecting every record for minutes.
 	RejectedRetry = time.Minute
-	// StoppedRetry is the delay if the centre refuses a sequence number that seems to be correct.
+	// StoppedRetry is the delay when the upstream keeps rejecting a sequence number that appears to be
+	// correct.
 	StoppedRetry = 5 * time.Minute
 )
 
-// setState sets the state and its reason. It logs a repeated reason only after records were sent.
+// setState sets the flow's state and the reason for it. The same reason is not logged twice unless the flow
+// has recovered in between.
 func (f *flow) setState(state, reason string) {
 	f.mu.Lock()
 	if f.view.State != state {
@@ -165,16 +171,17 @@ func (f *flow) setState(state, reason string) {
 	case state == status.StateStopped:
 		f.logger.Error("drain stopped", "flow", f.kind, "reason", reason)
 	case state == status.StateRetrying:
-		f.logger.Info("drain tries again", "flow", f.kind, "reason", reason)
+		f.logger.Info("drain is retrying", "flow", f.kind, "reason", reason)
 	case state == status.StateWaiting:
-		f.logger.Info("drain waits", "flow", f.kind, "reason", reason)
+		f.logger.Info("drain is waiting", "flow", f.kind, "reason", reason)
 	default:
-		f.logger.Warn("drain waits", "flow", f.kind, "reason", reason)
+		f.logger.Warn("drain is waiting", "flow", f.kind, "reason", reason)
 	}
 	f.logged = reason
 }
 
-// stateOf returns the state of f, the i-th flow in the order of offsets. The caller holds p.mu.
+// stateOf returns the state to report for f, which is the partition's i-th flow in offset order. The caller
+// holds p.mu.
 func (p *partition) stateOf(f *flow, i int) string {
 	switch {
 	case p.paused:
@@ -193,7 +200,8 @@ func (p *partition) stateOf(f *flow, i int) string {
 //
 // A partition has one live flow, and may have older ranges to backfill.
 
-// run drains until ctx ends. Pause and Skip interrupt it.
+// run drains the partition until ctx is canceled. Pause and Skip interrupt the flows, and run restarts them
+// afterward.
 func (p *partition) run(ctx context.Context) {
 	p.outer = ctx
 	p.setRunning(true)
@@ -229,7 +237,7 @@ func (p *partition) run(ctx context.Context) {
 	}
 }
 
-// turn is one run of the flows, until an interruption.
+// turn controls one uninterrupted run of a partition's flows.
 type turn struct {
 	stop  context.CancelFunc
 	ended chan struct{}
@@ -246,13 +254,13 @@ func (p *partition) setRunning(on bool) {
 	p.mu.Unlock()
 }
 
-// drain runs the flows until ctx ends. In strict order one flow runs at a time, in the order of offsets. Under
-// OrderLiveFirst the live flow runs beside the ranges.
+// drain runs the flows until ctx is canceled. In strict order they run one at a time, in offset order. With
+// OrderLiveFirst, the live flow runs concurrently with the ranges.
 func (p *partition) drain(ctx context.Context) {
 	if p.isStrict() {
 		for ctx.Err() == nil {
 			p.backfill(ctx, false)
-			p.live.run(ctx) // until there is a range to send again
+			p.live.run(ctx) // returns when there is a range to resend
 		}
 		return
 	}
@@ -266,8 +274,8 @@ func (p *partition) drain(ctx context.Context) {
 
 func (p *partition) isStrict() bool { return p.d.cfg.Order != OrderLiveFirst }
 
-// backfill drains the ranges, oldest first. It returns when there are none left. With stay it waits for new
-// ones until ctx ends.
+// backfill drains the ranges, oldest first, and returns when none are left. If wait is true, it instead waits
+// for new ranges until ctx is canceled.
 func (p *partition) backfill(ctx context.Context, stay bool) {
 	for ctx.Err() == nil {
 		f := p.oldest()
@@ -289,50 +297,56 @@ func (p *partition) backfill(ctx context.Context, stay bool) {
 
 // ---- Flow: the main loop ----
 //
-// Each iteration is one attempt. Some errors start the next attempt at once, and all others go through planRetry.
+// Each iteration is one attempt. A few errors start the next attempt immediately. All others go through
+// planRetry and a delay.
 
-// flow sends a range of a partition's records in order, under its own producer id.
+// flow sends a range of a partition's records in order, under its own producer ID.
 //
-// A flow has one owner at a time: the goroutine that creates it, then the one that calls run, and between two runs an order
-// within partition.withFlowsStopped. Only the owner calls the methods of the flow and of its attempt. It holds no lock then,
-// except for store. Other goroutines read only the constant fields and those under partition.mu.
+// A flow has one owner at a time: first the goroutine that creates it, then the one that calls run, and
+// between runs an admin request inside partition.withFlowsStopped. Only the owner may call methods on the
+// flow and its attempt, and it does so without holding a lock (store is the exception). Other goroutines may
+// read only the immutable fields and those guarded by partition.mu.
 type flow struct {
-	// Constant once the partition is loaded.
+	// Immutable once the partition is loaded.
 	*partition
 	kind Flow
-	end  int64 // offset behind the last record; math.MaxInt64 for the live flow
+	end  int64 // exclusive end offset; math.MaxInt64 for the live flow
 
-	// The owner's position. Invariant: a piece is sent only while durable is the cursor's identity, and storedInDoubt is
-	// set (see attempt.commit). So after a crash the stored cursor finds all batches that were in flight.
+	// The flow's position, accessed only by the owner.
+	//
+	// Invariant: a batch is sent only while durable equals the cursor's identity and storedInDoubt is true
+	// (see attempt.commit). After a crash, the stored cursor is therefore enough to find every batch that was
+	// in flight.
 	from          int64 // first offset
 	cursor        Cursor
-	durable       identity // the identity that PutSync last stored
+	durable       identity // the identity most recently stored with PutSync
 	storedInDoubt bool     // InDoubt of the stored cursor
-	sent          int64    // offset behind all records that this process has sent or found at the centre; -1: not known yet
-	skipFrom      int64    // Position at the last Skip
-	splitAt       int64    // first offset of the new live flow, see split
+	sent          int64    // end of the records that this process has sent or found upstream; -1 until known
+	skipFrom      int64    // cursor position at the time of the last Skip
+	splitAt       int64    // first offset of the new live flow; see flow.split
 
-	// The owner's plan for the next attempt.
-	first       bool // see Opening.First
+	// State that carries over to the next attempt, accessed only by the owner.
+	first       bool // see [Opening.First]
 	senders     otherSenders
-	old         bool // the next records need a sender for old ones: see Opening.Old
+	old         bool // the next records need a sender opened with [Opening.Old]
 	backoff     retry.Backoff
 	rejection   rejection
-	suspects    Range // records of which the centre refuses at least one: see handleRejection
+	suspects    Range // contains at least one rejected record; see attempt.handleRejection
 	rejectedRun rejectedRun
 	sizing      sizing
 	unacked     cuts
-	lingerUntil time.Time // the end of Config.Linger for the oldest waiting record, also in later attempts; zero: none has waited
-	lateUntil   time.Time // until then requests without an answer may still arrive
-	logged      string    // the last reason in the log
+	lingerUntil time.Time // when Config.Linger expires for the oldest pending record; zero if none is lingering
+	lateUntil   time.Time // requests that got no response may still arrive until this time
+	logged      string    // the reason that was logged last
 
-	// partition.mu guards these copies for other goroutines. They lag behind cursor until the owner calls show and store.
+	// Copies for other goroutines, guarded by partition.mu. They lag behind cursor until the owner calls
+	// flow.show and flow.store.
 	view   flowView   // for the status
-	stored flowRecord // for the partition's stored record, which any of its flows may write
-	work   work       // for the partition's growth
+	stored flowRecord // for the partition's checkpoint, which any of its flows may write
+	work   work       // for tracking backlog growth
 }
 
-// newFlow returns a flow that goes on from a stored record.
+// newFlow returns a flow that resumes from the stored state r.
 func newFlow(p *partition, kind Flow, r flowRecord) *flow {
 	f := &flow{
 		partition: p,
@@ -347,7 +361,7 @@ func newFlow(p *partition, kind Flow, r flowRecord) *flow {
 	f.begin(r.Cursor)
 	if f.cursor.InDoubt {
 		f.senders.predecessor = f.cursor.Producer
-		f.expectLateRequests() // requests of the gateway that drained before
+		f.expectLateRequests() // from the gateway that drained the partition before
 	}
 	f.view.State, f.view.since = status.StateConnecting, p.d.cfg.Now()
 	if f.cursor.Target.Topic != "" {
@@ -356,7 +370,7 @@ func newFlow(p *partition, kind Flow, r flowRecord) *flow {
 	return f
 }
 
-// begin sets the cursor, and resets the state that belongs to the old one.
+// begin installs a new cursor and resets the state that belonged to the previous one.
 func (f *flow) begin(c Cursor) {
 	f.cursor, f.skipFrom = c, c.Position
 	f.durable, f.storedInDoubt = identity{}, false
@@ -364,11 +378,11 @@ func (f *flow) begin(c Cursor) {
 	f.show()
 }
 
-// highWatermark returns the offset behind the last record that the flow may send now.
+// highWatermark returns the offset below which the flow may currently send records.
 func (f *flow) highWatermark() int64 { return min(f.log.HighWatermark(), f.end) }
 
-// run runs attempts until ctx ends, older records have to be sent first, or the flow is drained. It returns
-// true only if the flow is drained.
+// run runs attempts until the flow is drained, older records must be sent first, or ctx is canceled. It
+// reports whether the flow is drained.
 func (f *flow) run(ctx context.Context) bool {
 	f.awaitFirst(ctx)
 	defer f.noteStopped()
@@ -408,8 +422,9 @@ func (f *flow) run(ctx context.Context) bool {
 	return false
 }
 
-// awaitFirst waits for the log's first record. Without it, opening a sender would create topics for streams
-// that are never used. Then awaitFirst stores the producer id, so that a copy of the card has the same one.
+// awaitFirst waits until the log has a record, because opening a sender any earlier would create topics for
+// streams that are never used. It then saves the cursor, so that a copy of the disk will use the same
+// producer ID.
 func (f *flow) awaitFirst(ctx context.Context) {
 	moved, cancel := f.log.Watch()
 	defer cancel()
@@ -426,11 +441,11 @@ func (f *flow) awaitFirst(ctx context.Context) {
 	}
 }
 
-// olderLogsInterval is how often awaitOlderLogs checks whether an older log can't be drained now.
+// olderLogsInterval is how often awaitOlderLogs polls, in case an older log has become impossible to drain.
 const olderLogsInterval = time.Second
 
-// awaitOlderLogs waits in strict order until the partition's older logs are drained. These are orphaned logs,
-// here or at another gateway. It does not wait for a log that can't be drained now.
+// awaitOlderLogs waits, in strict order only, until the partition's older logs are drained. Those are
+// orphaned logs on this gateway or another. It does not wait for a log that currently can't be drained.
 func (f *flow) awaitOlderLogs(ctx context.Context) {
 	for f.isStrict() {
 		f.d.mu.Lock()
@@ -440,7 +455,7 @@ func (f *flow) awaitOlderLogs(ctx context.Context) {
 		case f.d.isOlderLogDue(f.id):
 			f.setState(status.StateWaiting, "")
 		case f.d.cfg.AwaitsOlder(f.id):
-			f.setState(status.StateWaiting, "the site drains older, orphaned records of this stream first")
+			f.setState(status.StateWaiting, "the site is draining older, orphaned records of this stream first")
 		default:
 			return
 		}
@@ -462,14 +477,14 @@ func (f *flow) awaitLimiter(ctx context.Context) {
 	}
 }
 
-// attempt opens a sender, and sends records until something fails.
+// attempt opens a sender and sends records until something fails.
 func (f *flow) attempt(ctx context.Context) error {
 	opening := Opening{Flow: f.kind, First: f.first, Locate: f.locate}
 	if f.old {
 		opening.Old, opening.Waiter = true, f
 	}
 	if f.isStrict() {
-		opening.Flow = Live // one flow runs at a time, and all use the same connection
+		opening.Flow = Live // flows run one at a time, so they all share one connection
 	}
 	before := f.cursor
 	requestedChecks, checkDue := f.d.currentCheck()
@@ -493,11 +508,11 @@ func (f *flow) attempt(ctx context.Context) error {
 	return s.run(ctx)
 }
 
-// checkPosition checks the position that the sink has found. It returns an error if the attempt can't begin
-// there.
+// checkPosition validates the position found by the lookup and applies a pending skip. before is the cursor
+// as it was before the lookup. An error means that the attempt can't start at this position.
 func (f *flow) checkPosition(before Cursor) error {
 	if f.cursor.Position != before.Position {
-		f.logger.Info("position corrected: the centre has another one", "flow", f.kind, "from", before.Position, "to", f.cursor.Position)
+		f.logger.Info("position corrected to match the upstream", "flow", f.kind, "from", before.Position, "to", f.cursor.Position)
 	}
 	f.sent = max(f.sent, f.cursor.Position)
 	if f.cursor.Skip > 0 {
@@ -506,7 +521,7 @@ func (f *flow) checkPosition(before Cursor) error {
 		}
 	}
 	if n := f.cursor.Position - f.end; n > 0 {
-		f.logger.Warn("the centre has records that are missing in this log: the card was restored from an older image, or flash lost the end of the log", "first", f.end, "records", n)
+		f.logger.Warn("the upstream has records that are missing from this log: the disk was restored from an older image, or it lost the end of the log", "first", f.end, "records", n)
 		f.mu.Lock()
 		f.counts.Abandoned.add(oneRange(n), 1)
 		f.fork = f.fork.withProven(f.asRange()) // another replica may have them
@@ -520,12 +535,12 @@ func (f *flow) checkPosition(before Cursor) error {
 	return nil
 }
 
-// planRetry prepares the next attempt after a failure, and returns the delay before it.
+// planRetry records a failed attempt and returns how long to wait before the next one.
 func (f *flow) planRetry(err error) time.Duration {
 	switch kind := KindOf(err); {
 	case kind == Misplaced || kind == Forgotten:
 		if f.rejection.add(f.cursor.Position, kind); f.rejection.isFinal() {
-			f.setState(status.StateStopped, fmt.Sprintf("the centre refuses the sequence number at offset %d again, although the position is correct; another gateway may use the same producer id, for example one with a copied card: %v", f.cursor.Position, err))
+			f.setState(status.StateStopped, fmt.Sprintf("the upstream keeps rejecting the sequence number at offset %d although the position is correct; another gateway may be using the same producer ID, for example one with a cloned disk: %v", f.cursor.Position, err))
 			return StoppedRetry
 		}
 		f.setState(status.StateRetrying, reasonText(err))
@@ -539,6 +554,7 @@ func (f *flow) planRetry(err error) time.Duration {
 	}
 }
 
+// pause waits for d, or until RetryNow is called or ctx is canceled.
 func (f *flow) pause(ctx context.Context, retryNow <-chan struct{}, d time.Duration) {
 	select {
 	case <-ctx.Done():
@@ -550,59 +566,60 @@ func (f *flow) pause(ctx context.Context, retryNow <-chan struct{}, d time.Durat
 
 // ---- Attempt: the event loop ----
 //
-// The attempt fills its window, then waits for a response, new records, memory or a timer.
+// An attempt fills its window, then waits for a response, new records, memory or a timer.
 
-// attempt sends the records of a flow through one sender, until something fails. Then the flow begins the next attempt.
-// All fields belong to the flow's owner. The sender's goroutines only write to the channel results.
+// attempt sends a flow's records through a single sender until something fails, at which point the flow
+// starts a new attempt. Only the flow's owner accesses its fields. The sender's goroutines do nothing but
+// write to the responses channel.
 type attempt struct {
 	*flow
 	sender       Sender
-	traits       Traits       // of the sender, when the last piece was made
-	name         string       // of the flow, in the ids of records
-	next         int64        // first offset that was not sent in this attempt
-	sentBefore   int64        // flow.sent when the attempt began
-	hasAck       bool         // a batch was acknowledged in this attempt: the whole window may be used
+	traits       Traits       // the sender's traits when the last batch was built
+	name         string       // the flow's name, used in record IDs
+	next         int64        // first offset not yet sent in this attempt
+	sentBefore   int64        // flow.sent at the start of the attempt
+	hasAck       bool         // this attempt has had an acknowledgment, so the full window is open
 	hasReported  bool         // see reportDoubted
-	flights      []flight     // pieces in flight, oldest first
-	results      chan outcome // has room for every flight
-	chunk        *chunk       // read, not all sent; nil: none
-	ticket       *ticket      // memory for the next chunk; nil: not requested
-	lastReadSize int          // estimate for the next read
-	ready        *readyPiece  // the next piece; nil: not made yet
+	flights      []flight     // oldest first
+	results      chan outcome // buffered to hold a response for every batch in flight
+	chunk        *chunk       // read but not yet completely sent; may be nil
+	ticket       *ticket      // memory for the next chunk; nil until requested
+	lastReadSize int          // size estimate for the next read
+	ready        *readyPiece  // the next batch to send; nil until it is built
 	request      passRequest
-	fullAt       int64 // the high watermark at which the piece that waits for more records is probably full; 0: none waits
+	fullAt       int64 // high watermark at which the accumulating batch should be full; 0 if there is none
 	repairing    repairing
 	split        splitting
 	aging        aging
 	timer        *time.Timer // see onTimer
-	wake         *time.Timer // makes run try to send again
+	wake         *time.Timer // wakes run so that it tries to send again
 	unsaved      int         // batches acknowledged since the last save
 
-	checkDue <-chan struct{} // closed when the centre may have lost records
-	mustEnd  bool            // the attempt has to end, so that the next one checks the centre
+	checkDue <-chan struct{} // closed when the upstream may have lost records
+	mustEnd  bool            // the attempt must end so that the next one checks the upstream
 }
 
-// flight is a piece in flight.
+// flight is a batch that has been sent and is awaiting its response.
 type flight struct {
 	header     batch.Header
 	bytes      int
-	alone      bool // nothing else was in flight when it was sent
+	alone      bool // no other batch was in flight when this one was sent
 	sentAt     time.Time
 	stamps     rebatch.TimeStats
-	stampedAt  int64         // as in readyPiece
-	clockAhead time.Duration // as in readyPiece
+	stampedAt  int64         // see readyPiece
+	clockAhead time.Duration // see readyPiece
 	memory     *chunk
-	pass       *pace.Reservation // nil: no limiter
+	pass       *pace.Reservation // nil if there is no limiter
 }
 
 func (f *flight) first() int64 { return f.header.BaseOffset }
 
-// next returns the offset behind the piece.
+// next returns the offset after the batch's last record.
 func (f *flight) next() int64 { return f.header.NextOffset() }
 
 func (f *flight) records() int64 { return f.next() - f.first() }
 
-// outcome is the answer to the oldest flight.
+// outcome is the sender's response to the oldest batch in flight.
 type outcome struct {
 	upstreamOffset int64
 	err            error
@@ -629,6 +646,7 @@ func newAttempt(f *flow, sender Sender) *attempt {
 	return s
 }
 
+// run is the attempt's event loop. It always returns an error, which tells flow.run what to do next.
 func (a *attempt) run(ctx context.Context) error {
 	moved, cancel := a.log.Watch()
 	defer cancel()
@@ -648,7 +666,7 @@ func (a *attempt) run(ctx context.Context) error {
 		}
 		if a.mustLeaveOldSender() {
 			if a.unsaved > 0 {
-				a.save() // no acknowledgment may follow
+				a.save() // there may be no further acknowledgment to trigger a save
 			}
 			return errAge
 		}
@@ -681,8 +699,8 @@ func (a *attempt) run(ctx context.Context) error {
 	}
 }
 
-// awaitPosition waits until the high watermark has reached the position. A new leader learns the high watermark a moment
-// after its election.
+// awaitPosition waits until the high watermark has reached the cursor. It can be lower because a new leader
+// learns the high watermark only shortly after its election.
 func (a *attempt) awaitPosition(ctx context.Context, moved <-chan struct{}) error {
 	for a.next > a.log.HighWatermark() {
 		a.setState(status.StateIdle, "")
@@ -695,6 +713,7 @@ func (a *attempt) awaitPosition(ctx context.Context, moved <-chan struct{}) erro
 	return nil
 }
 
+// showState publishes the flow's current state and position.
 func (a *attempt) showState() {
 	switch {
 	case len(a.flights) > 0:
@@ -711,8 +730,8 @@ func (a *attempt) showState() {
 	a.publish()
 }
 
-// memory returns a channel that is closed when the memory for the next chunk is granted. It returns nil if the attempt does
-// not wait for memory.
+// memory returns a channel that is closed when the memory for the next chunk is granted, or nil if the
+// attempt is not waiting for memory.
 func (a *attempt) memory() <-chan struct{} {
 	if a.ticket == nil || a.ticket.isGranted() {
 		return nil
@@ -722,10 +741,12 @@ func (a *attempt) memory() <-chan struct{} {
 
 // ---- Attempt: sending ----
 //
-// A batch is sent once it has passed all checks in fill. A check that ends the attempt first waits for the batches in flight.
+// A batch is sent once it has passed every check in fill. A check that needs to end the attempt first waits
+// until no batches are in flight.
 
-// window returns how many pieces may be in flight. It is 1 while the flow searches for a refused record, since the next
-// piece depends on the last answer. It is also 1 before the first acknowledgement, if the centre checks sequence numbers.
+// window returns how many batches may be in flight. While the flow is searching for a rejected record, the
+// window is 1 because each batch depends on the previous response. It is also 1 until the first
+// acknowledgment if the upstream checks sequence numbers.
 func (a *attempt) window() int {
 	if (a.hasAck || a.traits.Unnumbered) && a.cursor.Position >= a.suspects.To {
 		return cap(a.results)
@@ -733,8 +754,8 @@ func (a *attempt) window() int {
 	return 1
 }
 
-// fill sends pieces until the window is full or there is no record to send. It returns an error only if no piece is in
-// flight.
+// fill sends batches until the window is full or there is nothing more to send. It returns an error only when
+// no batches are in flight.
 func (a *attempt) fill() error {
 	for len(a.flights) < a.window() && !a.mustEnd {
 		if a.ready == nil {
@@ -766,8 +787,9 @@ func (a *attempt) fill() error {
 	return nil
 }
 
-// checkOlderLogs reports whether the next piece may be sent. If the site has older records to send first, it ends the attempt as
-// soon as no piece is in flight. An orphaned log may include records of this flow, so the next attempt looks up its position.
+// checkOlderLogs reports whether the next batch may be sent. If the site has older records that must go
+// first, it ends the attempt as soon as no batches are in flight. A new lookup is needed afterward, because
+// an orphaned log may include some of this flow's records.
 func (a *attempt) checkOlderLogs() (bool, error) {
 	switch {
 	case !a.isStrict() || !a.d.cfg.AwaitsOlder(a.id):
@@ -778,8 +800,8 @@ func (a *attempt) checkOlderLogs() (bool, error) {
 	return false, errCheckUpstream
 }
 
-// commit makes the flow's identity and InDoubt durable before a piece is sent. It returns false if it has to wait until no
-// piece is in flight.
+// commit ensures that the flow's identity and InDoubt flag are durable before a batch is sent. It returns
+// false if it first has to wait for the batches in flight.
 func (a *attempt) commit() (bool, error) {
 	if len(a.flights) == 0 && a.isSilent() {
 		return false, errCheckUpstream
@@ -792,7 +814,7 @@ func (a *attempt) commit() (bool, error) {
 	if len(a.flights) > 0 {
 		return false, nil
 	}
-	a.cursor.LogEpoch = max(a.cursor.LogEpoch, a.ready.stored.LeaderEpoch) // it rises after a failed write
+	a.cursor.LogEpoch = max(a.cursor.LogEpoch, a.ready.stored.LeaderEpoch) // can be higher after a failed write
 	err := a.saveSync(Tallies{})
 	return err == nil, err
 }
@@ -802,13 +824,14 @@ func (a *attempt) cursorDurable() bool {
 	return a.storedInDoubt && a.durable == a.cursor.identity() && a.isStored()
 }
 
-// isSilent reports whether the attempt has sent nothing for so long that the centre may have forgotten the
-// producer. It would then accept a batch behind one that it has rejected.
+// isSilent reports whether the attempt has been idle for so long that the upstream may have expired the
+// producer. The upstream could then accept a batch that follows one it has rejected.
 func (a *attempt) isSilent() bool {
 	last := time.UnixMilli(a.cursor.AckedAt)
 	return a.hasAck && a.d.cfg.Now().Sub(last) > cmp.Or(a.traits.Remembers, MaxSilence)
 }
 
+// send hands the prepared batch to the sender and tracks it as in flight.
 func (a *attempt) send() {
 	p := a.ready
 	a.ready = nil
@@ -840,15 +863,16 @@ func (a *attempt) send() {
 
 // ---- Attempt: acknowledgments ----
 //
-// Responses arrive in the order of the batches. Each acknowledgment advances the cursor, which is saved lazily.
+// Responses arrive in the order in which the batches were sent. Each acknowledgment advances the cursor,
+// which is saved lazily.
 
-// handleResponse handles the answer to the oldest flight.
+// handleResponse handles the response to the oldest batch in flight.
 func (a *attempt) handleResponse(ctx context.Context, o outcome) error {
 	f := a.pop(o)
 	if o.err != nil {
 		a.acknowledgePart(f, o.err)
 		if a.traits.Unbatched && a.unsaved > 0 {
-			a.save() // the gateway may stop before the uplink is back, and can't ask upstream for its position then
+			a.save() // the gateway may stop before the uplink is back, and this upstream can't be asked for the position
 		}
 		return a.handleFailure(ctx, f, o.err)
 	}
@@ -856,7 +880,8 @@ func (a *attempt) handleResponse(ctx context.Context, o outcome) error {
 	return nil
 }
 
-// pop removes the oldest flight, whose answer is o, and returns its memory and its pass at the limiter.
+// pop removes and returns the oldest batch in flight, whose response is o. It releases the batch's memory and
+// its limiter reservation.
 func (a *attempt) pop(o outcome) flight {
 	f := a.flights[0]
 	a.flights = a.flights[1:]
@@ -872,7 +897,7 @@ func (a *attempt) pop(o outcome) flight {
 	return f
 }
 
-// acknowledge moves the cursor behind a piece that has arrived.
+// acknowledge advances the cursor past a batch that the upstream has acknowledged.
 func (a *attempt) acknowledge(f flight, upstreamOffset int64) {
 	now := a.d.cfg.Now()
 	a.cursor.Position = f.next()
@@ -899,7 +924,8 @@ func (a *attempt) acknowledge(f flight, upstreamOffset int64) {
 	}
 }
 
-// acknowledgePart moves the cursor behind those records of a failed piece that have arrived, if the sender names any.
+// acknowledgePart advances the cursor past the acknowledged prefix of a failed batch, if the sender reported
+// one with a [PartialError].
 func (a *attempt) acknowledgePart(f flight, failure error) {
 	part, ok := errors.AsType[*PartialError](failure)
 	if !ok {
@@ -911,15 +937,15 @@ func (a *attempt) acknowledgePart(f flight, failure error) {
 	a.acknowledge(f, -1)
 }
 
-// save saves the position lazily, and sets the timer that clears InDoubt.
+// save saves the position lazily and arms the timer that clears InDoubt.
 func (a *attempt) save() {
 	a.saveLazily()
 	a.unsaved = 0
 	a.timer.Reset(SettleAfter)
 }
 
-// onTimer is called SaveInterval after the first unsaved acknowledgement, and SettleAfter after the last
-// save.
+// onTimer runs SaveInterval after the first unsaved acknowledgment, to save the cursor, and SettleAfter after
+// the last save, to clear InDoubt.
 func (a *attempt) onTimer() {
 	switch {
 	case a.unsaved > 0:
@@ -935,24 +961,25 @@ func (a *attempt) idleInDoubt() bool {
 	return len(a.flights) == 0 && a.cursor.InDoubt && a.next == a.cursor.Position
 }
 
-// isCertain reports whether the centre can't have records from the position on. Two kinds of requests have to be
-// excluded:
+// isCertain reports whether the upstream is known to have no records at or after the cursor. That requires
+// ruling out two kinds of requests:
 //
-//   - Requests of earlier attempts. They have arrived if this attempt has an acknowledgement, since the broker
-//     takes batches in order.
-//   - Requests of a gateway that has not noticed yet that this one has taken over. They only have records below
-//     the log end offset of this attempt's start.
+//   - Requests from earlier attempts. Once this attempt has had an acknowledgment, they have all arrived,
+//     because the broker accepts batches in order.
+//   - Requests from a gateway that has not yet noticed that this one has taken over. They can only contain
+//     records below the log end offset at the start of this attempt.
 func (a *attempt) isCertain() bool { return a.hasAck && a.cursor.Position >= a.split.end }
 
 // ---- Attempt: stopping ----
 //
-// A clean stop clears InDoubt if no request can still be on its way.
+// A clean stop clears InDoubt, provided that no request can still be in transit.
 
-// finish ends an attempt cleanly: it waits for the answers to pieces in flight, and saves the cursor. When the
-// drain stops, it waits for StopGrace at most.
+// finish ends the attempt cleanly by waiting for the responses to the batches in flight and then saving the
+// cursor. If the partition is shutting down, rather than being interrupted by an admin request, it waits for
+// at most StopGrace.
 func (a *attempt) finish() {
 	if a.traits.Unbatched {
-		a.sender.Close() // its pieces may take minutes: wait only for the records that have left
+		a.sender.Close() // whole batches can take minutes, so wait only for the records already transmitted
 	}
 	grace := time.NewTimer(StopGrace)
 	defer grace.Stop()
@@ -983,7 +1010,8 @@ func (a *attempt) finish() {
 	a.saveAtStop(a.isCertain())
 }
 
-// saveAtStop saves the cursor. clean means that all records that were sent have arrived: it clears InDoubt.
+// saveAtStop saves the cursor durably. If clean is true, every record that was sent has been acknowledged,
+// and InDoubt is cleared.
 func (a *attempt) saveAtStop(clean bool) {
 	if clean {
 		a.cursor.InDoubt = false
@@ -994,17 +1022,18 @@ func (a *attempt) saveAtStop(clean bool) {
 	}
 	err := a.saveSync(Tallies{})
 	if err != nil {
-		a.cursor.InDoubt = true // as in the stored cursor
+		a.cursor.InDoubt = true // to match the stored cursor
 	}
 	switch {
 	case errors.Is(err, metadata.ErrFencedLeaderEpoch):
 		a.logger.Info("cursor not saved at stop: another gateway drains the partition now", "error", err)
 	case err != nil:
-		a.logger.Error("cursor not saved at stop: the next start reads the position at the centre", "error", err)
+		a.logger.Error("cursor not saved at stop: the position will be looked up upstream at the next start", "error", err)
 	}
 }
 
-// close releases all memory. Buffers of pieces in flight are not used again, since the sender may still read them.
+// close stops the attempt's timers and releases its memory. The buffers of batches in flight are not reused,
+// because the sender may still be reading them.
 func (a *attempt) close() {
 	a.timer.Stop()
 	a.wake.Stop()
@@ -1025,10 +1054,10 @@ func (a *attempt) close() {
 
 // ---- Failures ----
 //
-// The first failed batch ends the attempt. handleFailure deals with errors that the content of a batch has caused.
+// The first failed batch ends the attempt. Failures caused by the contents of a batch are handled here.
 
-// handleFailure ends the attempt after the first piece that failed. It waits for the answers that are
-// due. The next attempt sends f and all later pieces again, and the broker recognises those that it has.
+// handleFailure ends the attempt after batch f has failed. It first waits for the outstanding responses. The
+// next attempt resends f and all later batches, and the broker deduplicates any that it already has.
 func (a *attempt) handleFailure(ctx context.Context, f flight, failure error) error {
 	a.resent.Add(int64(len(a.flights)) + 1)
 	if KindOf(failure) == Retry {
@@ -1045,7 +1074,7 @@ func (a *attempt) handleFailure(ctx context.Context, f flight, failure error) er
 	}
 	switch KindOf(failure) {
 	case Rejected:
-		a.unacked, a.sent = nil, max(a.sentBefore, a.cursor.Position) // the broker has none of these pieces
+		a.unacked, a.sent = nil, max(a.sentBefore, a.cursor.Position) // the broker has stored none of these batches
 		return a.handleRejection(f, failure)
 	case Recode:
 		return a.changeCodec(f, failure)
@@ -1055,19 +1084,19 @@ func (a *attempt) handleFailure(ctx context.Context, f flight, failure error) er
 	return failure
 }
 
-// changeCodec returns errRejected if the centre does not read the piece's codec, but others. The next attempt uses one
-// of them.
+// changeCodec returns errRejected if the upstream supports other codecs than that of f, so that the next
+// attempt uses one of them. Otherwise the failure needs an operator.
 func (a *attempt) changeCodec(f flight, failure error) error {
 	codec, reads := f.header.Codec(), a.sender.Traits().Codecs
 	if codec != metadata.CodecNone && len(reads) > 0 && !slices.Contains(reads, codec) {
-		a.logger.Info("the centre does not read a codec: batches are sent in another one", "codec", codec, "error", failure)
+		a.logger.Info("the upstream does not support this codec: switching to another", "codec", codec, "error", failure)
 		return errRejected
 	}
 	return &Error{Kind: Denied, Reason: reasonOf(failure), Err: failure}
 }
 
-// verifyStored verifies the stored batch after the centre has reported a damaged piece. If the stored checksum is
-// wrong, the batch is quarantined. Otherwise the network has damaged it, and it is sent again.
+// verifyStored checks the stored batch after the upstream has reported f as corrupt. If the stored checksum
+// is wrong, the batch is dead-lettered. Otherwise it was damaged in transit and will be resent.
 func (a *attempt) verifyStored(f flight, failure error) error {
 	raw, _, err := a.readBatch(f.first())
 	if err != nil {
@@ -1076,37 +1105,37 @@ func (a *attempt) verifyStored(f flight, failure error) error {
 	if _, err := batch.Verify(raw); err != nil {
 		return a.dlqBatch(err)
 	}
-	return fmt.Errorf("the centre reports that the batch at offset %d is damaged, but it is good here: a proxy or a broken network card changes data: %w", f.first(), failure)
+	return fmt.Errorf("the upstream reports that the batch at offset %d is damaged, but the local copy is intact: a proxy or a faulty network card is corrupting data: %w", f.first(), failure)
 }
 
-// handleRejection searches for the refused record of a piece: the next attempt sends the records in smaller
-// pieces. A record that is refused alone is quarantined.
+// handleRejection narrows down which record of f the upstream rejected, by having the next attempt send the
+// records in smaller batches. Once the rejected record has been isolated, it is dead-lettered.
 func (a *attempt) handleRejection(f flight, failure error) error {
 	e, _ := errors.AsType[*Error](failure)
 	piece := Range{From: f.first(), To: f.next()}
 	suspects := Range{From: max(e.Records.From, piece.From), To: min(e.Records.To, piece.To)}
-	named := suspects.From < suspects.To && e.Reason != invalidTimestamp // these get another time in a smaller piece
+	named := suspects.From < suspects.To && e.Reason != invalidTimestamp // bad timestamps are restamped instead
 	if err := a.learnLimit(&f, e, named); err != nil {
 		return err
 	}
 	switch {
 	case named && suspects != piece:
-		a.rejectedRun = rejectedRun{named: suspects} // the centre has no objection to the other records
+		a.rejectedRun = rejectedRun{named: suspects} // the upstream did not object to the other records
 	case !named || !a.mayDLQ(e, piece):
 		suspects = piece
 		suspects.From += f.records() / 2
 	}
 	a.suspects = suspects
 	if !f.alone || suspects != piece {
-		a.logger.Info("the centre refuses a batch: searching for the refused records", "first", f.first(), "last", f.next()-1, "error", failure)
+		a.logger.Info("the upstream rejected a batch: searching for the offending records", "first", f.first(), "last", f.next()-1, "error", failure)
 		return errRejected
 	}
-	if e.Reason == invalidTimestamp { // the drain has chosen the time, so the record is not the reason
+	if e.Reason == invalidTimestamp { // the drain chose this timestamp, so the record is not at fault
 		return &Error{Kind: Denied, Reason: e.Reason, Err: failure}
 	}
 	if !a.mayDLQ(e, piece) && !a.rejectedRun.hasPaused {
 		a.rejectedRun.hasPaused = true
-		return &Error{Kind: Denied, Err: fmt.Errorf("%d records in a row were refused and quarantined, so the topic seems to be set up wrong; one more is quarantined every %s: %w",
+		return &Error{Kind: Denied, Err: fmt.Errorf("%d records in a row were rejected and dead-lettered, so the topic is probably misconfigured; dead-lettering one more every %s: %w",
 			a.rejectedRun.records, a.rejectedRun.pause(), failure)}
 	}
 	a.sizing.restart()
@@ -1117,11 +1146,12 @@ func (a *attempt) handleRejection(f flight, failure error) error {
 	return err
 }
 
-// rejectedRun counts the records that were quarantined since the last acknowledgement, unless Error.Own was set.
+// rejectedRun counts the records dead-lettered since the last acknowledgment, excluding rejections with
+// Error.Own set.
 type rejectedRun struct {
 	records   int64
-	named     Range // the centre has named these records, and not the others of their piece
-	hasPaused bool  // since the last record was quarantined
+	named     Range // records that the upstream singled out from the rest of their batch
+	hasPaused bool  // the flow has backed off since it last dead-lettered a record
 }
 
 // pause returns the delay before the next attempt of a flow that needs an operator.
@@ -1132,8 +1162,8 @@ func (r *rejectedRun) pause() time.Duration {
 	return DeniedRetry
 }
 
-// mayDLQ reports whether refused records may be quarantined without a pause. Records that an operator sends
-// again were there before.
+// mayDLQ reports whether the rejected records r may be dead-lettered without backing off first. Records that
+// an operator is retrying always may, since they came from the dead-letter queue.
 func (a *attempt) mayDLQ(e *Error, r Range) bool {
 	if e.Own || metadata.IsRetry(a.id.Stream) {
 		return true
@@ -1145,8 +1175,8 @@ func (a *attempt) mayDLQ(e *Error, r Range) bool {
 	return a.rejectedRun.records+r.To-r.From <= MaxRejectedRun
 }
 
-// countRejection adds quarantined records to the run. In a run the next record is probably refused too, so it is sent
-// alone: that saves the search.
+// countRejection adds dead-lettered records to the current run. During a run the next record is likely to be
+// rejected too, so it is sent in a batch of its own, which avoids another search.
 func (a *attempt) countRejection(records int64) {
 	a.rejectedRun.records += records
 	a.rejectedRun.hasPaused = false
@@ -1157,15 +1187,15 @@ func (a *attempt) countRejection(records int64) {
 
 // ---- Failures: rejected sequence numbers ----
 //
-// planRetry counts Misplaced and Forgotten errors. If the next attempt's lookup does not explain them, handleRejection
-// changes the producer ID.
+// planRetry counts [Misplaced] and [Forgotten] errors. If the next attempt's lookup does not explain them,
+// flow.handleRejection switches to a new producer ID.
 
-// rejection has the sequence numbers that upstream has rejected since the last acknowledgment.
+// rejection tracks the sequence number errors that the upstream has returned since the last acknowledgment.
 type rejection struct {
-	position int64 // of the cursor
-	count    int   // at that position
+	position int64 // cursor position at the last error
+	count    int   // number of errors at that position
 	kind     ErrorKind
-	pending  bool // the last one is not handled yet
+	pending  bool // the last error has not been handled yet
 }
 
 func (r *rejection) add(position int64, kind ErrorKind) {
@@ -1175,8 +1205,8 @@ func (r *rejection) add(position int64, kind ErrorKind) {
 	*r = rejection{position: position, count: r.count + 1, kind: kind, pending: true}
 }
 
-// newProducerAt returns the count at which the flow takes a new producer id. A single rejection of the kind Misplaced may come
-// from a race with another drainer.
+// newProducerAt returns the error count at which the flow switches to a new producer ID. A single [Misplaced]
+// error is tolerated, because it can result from a race with another drainer.
 func (r *rejection) newProducerAt() int {
 	if r.kind == Forgotten {
 		return 1
@@ -1184,11 +1214,11 @@ func (r *rejection) newProducerAt() int {
 	return 2
 }
 
-// isFinal reports whether neither a lookup nor a new producer id has helped.
+// isFinal reports whether the errors have outlasted both a lookup and a new producer ID.
 func (r *rejection) isFinal() bool { return r.count > r.newProducerAt() }
 
-// handleRejection gives the flow another producer id if upstream has rejected a sequence number, and the lookup has not
-// explained why.
+// handleRejection switches the flow to a new producer ID if the upstream has rejected a sequence number and
+// the lookup did not explain why.
 func (f *flow) handleRejection(ctx context.Context, l *lookup, found finding) error {
 	r, c := &f.rejection, f.cursor
 	unexplained := r.pending && r.position == c.Position && !found.listed
@@ -1206,8 +1236,9 @@ func (f *flow) handleRejection(ctx context.Context, l *lookup, found finding) er
 	return nil
 }
 
-// replaceProducer continues the flow with a producer id from upstream. Upstream can't recognize repeated records then. So those
-// are reported that the lookup may have missed.
+// replaceProducer continues the flow under a producer ID assigned by the upstream. The upstream can't
+// deduplicate across producer IDs, so any records that the lookup may have missed are reported as possible
+// duplicates.
 func (f *flow) replaceProducer(ctx context.Context, l *lookup, found finding) error {
 	known := f.rejection.kind != Forgotten
 	if known {
@@ -1223,8 +1254,9 @@ func (f *flow) replaceProducer(ctx context.Context, l *lookup, found finding) er
 	if err != nil {
 		return err
 	}
-	// A broker that knows the producer rejects its next sequence number only if it has lost records, or another drainer has sent
-	// further ones. If the gateway can't look, it does not know which of its records are left.
+	// A broker that knows the producer rejects its next sequence number only if it has lost records or
+	// another drainer has sent more. If the gateway can't read the topic, it can't tell which of its records
+	// survived.
 	isOnlySender := f.senders.acked == f.cursor.Producer && !f.d.isCutOff()
 	unexpected := known && isOnlySender && l.isRecent(f.cursor.AckedAt-l.up.ClockAhead.Milliseconds())
 	mayHaveLost := unexpected && l.cannotRead
@@ -1233,38 +1265,38 @@ func (f *flow) replaceProducer(ctx context.Context, l *lookup, found finding) er
 		f.reportLost(found.Position, f.cursor.Position)
 		f.cursor = found.Cursor
 	}
-	mayHaveMissed := known && l.hasAnonymous // upstream may drop producer ids
+	mayHaveMissed := known && l.hasAnonymous // the upstream may strip producer IDs
 	if found.unknown || mayHaveLost || mayHaveMissed {
 		l.reportUnknown(&found, f.end)
 	}
 	c := f.cursor
 	c.BeginAssigned(f.d.cfg.Now(), c.Target, id, epoch, end)
 	f.setCursor(c)
-	f.logger.Info("new producer id, since upstream rejects the sequence numbers of the previous one", "target", c.Target.String(), "producer", id, "position", c.Position)
+	f.logger.Info("switched to a new producer ID because the upstream rejects the previous one's sequence numbers", "target", c.Target.String(), "producer", id, "position", c.Position)
 	return nil
 }
 
 // ---- Failures: skipping records ----
 //
-// Records that upstream will never accept go to the dead-letter queue, and those that the log has lost are counted as a gap.
-// Either way the flow continues after them under a new producer ID.
+// Records that the upstream will never accept go to the dead-letter queue, and records that the log has lost
+// are counted as a gap. Either way, the flow continues after them under a new producer ID.
 
-// dlqRecords quarantines the records of a piece, up to the end of the first stored batch. They are as they
-// were stored, without the changes that were made for the centre.
+// dlqRecords dead-letters the records of f, up to the end of the first stored batch that f was built from.
+// The records are written as they were stored, without the changes made for the upstream.
 func (a *attempt) dlqRecords(f *flight, cause error) error {
 	raw, _, err := a.readBatch(f.first())
 	if err != nil {
 		return &Error{Kind: Denied, Err: err}
 	}
-	var plain *rebatch.Shaper // nil: it does not change the records
+	var plain *rebatch.Shaper // a nil Shaper leaves the records unchanged
 	rejected, err := plain.Next(raw, nil, rebatch.Options{From: f.first(), MaxRecords: int32(f.records())})
 	if err != nil {
-		return &Error{Kind: Denied, Err: fmt.Errorf("taking refused records out of their batch: %w", err)}
+		return &Error{Kind: Denied, Err: fmt.Errorf("extracting rejected records from their batch: %w", err)}
 	}
 	return a.dlq(rejected.Bytes, rejected.Header.NextOffset(), reasonOf(cause), cause)
 }
 
-// dlqBatch quarantines the stored batch at the cursor.
+// dlqBatch dead-letters the stored batch at the cursor.
 func (a *attempt) dlqBatch(cause error) error {
 	raw, next, err := a.readBatch(a.cursor.Position)
 	if err != nil {
@@ -1273,9 +1305,9 @@ func (a *attempt) dlqBatch(cause error) error {
 	return a.dlq(raw, next, damagedOnFlash, cause)
 }
 
-// dlq quarantines b, which has the records from the cursor up to next, and moves the cursor behind
-// them. Both are durable before later records are sent. After a crash in between, the same batch is
-// quarantined once more.
+// dlq writes b, which holds the records from the cursor up to next, to the dead-letter queue and advances the
+// cursor past them. Both steps are durable before any later record is sent. A crash between the two causes
+// the same batch to be dead-lettered again.
 func (a *attempt) dlq(b []byte, next int64, reason string, cause error) error {
 	if err := a.checkLateRequests(); err != nil {
 		return err
@@ -1291,20 +1323,20 @@ func (a *attempt) dlq(b []byte, next int64, reason string, cause error) error {
 		Batch:       b,
 	})
 	if err != nil {
-		return &Error{Kind: Denied, Err: fmt.Errorf("the records at offsets %d to %d are refused (%s) and can't be quarantined: %w", first, next-1, reason, err)}
+		return &Error{Kind: Denied, Err: fmt.Errorf("the records at offsets %d to %d were rejected (%s) and can't be dead-lettered: %w", first, next-1, reason, err)}
 	}
 	after := a.cursor
-	for offset := first + 1; offset <= next; offset++ { // another gateway may quarantine them one by one
+	for offset := first + 1; offset <= next; offset++ { // derive the same ID as a gateway that dead-letters them one by one
 		after = after.behind(offset)
 	}
 	if err := a.omitRecords(after, Tallies{DeadLettered: oneRange(next - first)}); err != nil {
 		return err
 	}
-	a.logger.Error("records quarantined: the centre will never take them", "first", first, "last", next-1, "reason", reason, "error", cause)
+	a.logger.Error("records dead-lettered: the upstream will never accept them", "first", first, "last", next-1, "reason", reason, "error", cause)
 	return errOmitted
 }
 
-// omitMissing moves the cursor behind records that the log does not have any more.
+// omitMissing advances the cursor to offset to, past records that are no longer in the log.
 func (a *attempt) omitMissing(to int64, reason string) error {
 	if err := a.checkLateRequests(); err != nil {
 		return err
@@ -1317,10 +1349,11 @@ func (a *attempt) omitMissing(to int64, reason string) error {
 	return errOmitted
 }
 
-// omitRecords moves the cursor behind records that are not sent, and makes it durable. If that fails, the flow does
-// not change. No piece may be in flight. After omitRecords the flow needs a new sender.
+// omitRecords durably replaces the cursor with after, which lies past records that will not be sent. If the
+// write fails, the flow is left unchanged. No batches may be in flight, and the flow needs a new sender
+// afterward.
 func (f *flow) omitRecords(after Cursor, counted Tallies) error {
-	if end := f.senders.unknownEnd; after.Position < end { // upstream will not recognize them with the next producer id
+	if end := f.senders.unknownEnd; after.Position < end { // the upstream can't deduplicate these under the new producer ID
 		f.reportUnproven(after.Position, end, DoubtUnknown)
 	}
 	before := f.cursor
@@ -1340,19 +1373,20 @@ func (f *flow) omitRecords(after Cursor, counted Tallies) error {
 	return err
 }
 
-// expectLateRequests notes that requests without an answer may still arrive at the centre.
+// expectLateRequests records that requests which got no response may still reach the upstream.
 func (f *flow) expectLateRequests() { f.lateUntil = time.Now().Add(QuietTime) }
 
-// checkLateRequests returns an error while requests without an answer may still arrive. Until then their sequence
-// numbers can't be used for other records.
+// checkLateRequests returns an error while requests that got no response may still arrive. Until then, their
+// sequence numbers must not be reused for other records.
 func (f *flow) checkLateRequests() error {
 	if time.Now().Before(f.lateUntil) {
-		return fmt.Errorf("waiting %[2]s before the producer id changes at offset %[1]d, since requests without a response may still arrive", f.cursor.Position, QuietTime)
+		return fmt.Errorf("waiting %[2]s before the producer ID changes at offset %[1]d, since requests without a response may still arrive", f.cursor.Position, QuietTime)
 	}
 	return nil
 }
 
-// checkLateRequests calls the flow's method, unless sequence numbers may be used again at once.
+// checkLateRequests is like flow.checkLateRequests, but never waits for an upstream that has no sequence
+// numbers.
 func (a *attempt) checkLateRequests() error {
 	if a.traits.Unnumbered {
 		return nil

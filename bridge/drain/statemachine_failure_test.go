@@ -19,7 +19,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// fakeDLQ is a Quarantine in memory.
+// fakeDLQ is an in-memory DLQ.
 type fakeDLQ struct {
 	mu      sync.Mutex
 	batches []Poison
@@ -33,7 +33,7 @@ func (q *fakeDLQ) Add(p Poison) error {
 	return nil
 }
 
-// offsets returns the offsets of the quarantined records, and checks those of each batch.
+// offsets returns the offsets of the dead-lettered records, and checks them against the bounds of each batch.
 func (q *fakeDLQ) offsets(t *testing.T) (all []int64) {
 	t.Helper()
 	for _, p := range q.batches {
@@ -41,14 +41,14 @@ func (q *fakeDLQ) offsets(t *testing.T) (all []int64) {
 			all = append(all, r.Offset)
 		}
 		if p.LastOffset != all[len(all)-1] || p.FirstOffset != all[len(all)-int(p.LastOffset-p.FirstOffset)-1] {
-			t.Errorf("quarantined batch: got records %v, want %d to %d", all, p.FirstOffset, p.LastOffset)
+			t.Errorf("dead-lettered batch: got records %v, want %d to %d", all, p.FirstOffset, p.LastOffset)
 		}
 	}
 	return all
 }
 
-// inBubble runs a test in a synctest bubble. Before, it empties the pools of compressors. They have channels, which can't be
-// used in another bubble.
+// inBubble runs a test in a synctest bubble. It first empties the compressor pools, because compressors hold
+// channels that can't be used in another bubble.
 func inBubble(t *testing.T, test func(*testing.T)) {
 	t.Helper()
 	runtime.GC()
@@ -81,8 +81,8 @@ func mergingSink(bytes int) *fakeSink { return &fakeSink{traits: Traits{Preferre
 // delivery is the result of deliver.
 type delivery struct {
 	records  []batch.Record // accepted, in order
-	rejected int            // number of refused pieces
-	largest  int            // size of the largest accepted piece
+	rejected int            // number of rejected batches
+	largest  int            // size of the largest accepted batch
 }
 
 func (d *delivery) offsets() (all []int64) {
@@ -92,11 +92,11 @@ func (d *delivery) offsets() (all []int64) {
 	return all
 }
 
-// deliver drains the log to a centre that takes a piece unless refuse returns an error. It checks
-// sequence numbers.
+// deliver drains the log to an upstream that checks sequence numbers and accepts every batch for which reject
+// returns nil.
 func (td *testDrain) deliver(t *testing.T, reject func(piece []byte) error) (d delivery) {
 	t.Helper()
-	sequences := map[int64]int32{} // next sequence number by producer id
+	sequences := map[int64]int32{} // next sequence number by producer ID
 	for idle, before := 0, int64(0); idle < 3; idle++ {
 		if at, _ := td.Cursor(testPartition); at != before {
 			idle, before = 0, at
@@ -132,7 +132,8 @@ func numbers(from, to int64, without ...int64) (all []int64) {
 	return all
 }
 
-// rejectAny refuses pieces with any of the poison records. If named, the error has the offset of the first one.
+// rejectAny rejects batches that contain any of the poison records. If named is true, the error includes the
+// offset of the first one.
 func rejectAny(t *testing.T, named bool, poison []int64) func([]byte) error {
 	return func(piece []byte) error {
 		for _, r := range recordsOf(t, piece) {
@@ -149,8 +150,8 @@ func rejectAny(t *testing.T, named bool, poison []int64) func([]byte) error {
 	}
 }
 
-// TestRejectedRecords: only records that are refused alone are quarantined, as they were stored. All others arrive once, in
-// order.
+// TestRejectedRecords checks that only records that are rejected on their own are dead-lettered, exactly as
+// they were stored. All others must arrive exactly once and in order.
 func TestRejectedRecords(t *testing.T) {
 	all := numbers(0, 300)
 	for name, poison := range map[string][]int64{
@@ -169,13 +170,13 @@ func TestRejectedRecords(t *testing.T) {
 						b := startDrainWith(t, newFakeLog(t, 0, 30), nil, Session{}, c)
 						d := b.deliver(t, rejectAny(t, named, poison))
 						if got := q.offsets(t); !slices.Equal(got, poison) {
-							t.Errorf("quarantined: got records %v, want %v", got, poison)
+							t.Errorf("dead-lettered: got records %v, want %v", got, poison)
 						}
 						if got := d.offsets(); !slices.Equal(got, numbers(0, 300, poison...)) {
 							t.Errorf("arrived: got records %v, want all except %v", got, poison)
 						}
 						if most := 14 * len(poison); d.rejected > most || named && d.rejected > 2*len(poison)+1 {
-							t.Errorf("%d pieces were refused because of %d records, want fewer", d.rejected, len(poison))
+							t.Errorf("%d batches were rejected because of %d records, want fewer", d.rejected, len(poison))
 						}
 						if s := b.Status().Partitions[0]; s.DeadLettered != int64(len(poison)) || s.Missed != 0 || s.Cursor != 300 {
 							t.Errorf("unexpected status %+v", s)
@@ -187,7 +188,7 @@ func TestRejectedRecords(t *testing.T) {
 	}
 }
 
-// TestRejectedRange: a range of records that the centre names is quarantined as one batch.
+// TestRejectedRange checks that a range of records identified by the upstream is dead-lettered as one batch.
 func TestRejectedRange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := &fakeDLQ{}
@@ -201,7 +202,7 @@ func TestRejectedRange(t *testing.T) {
 			return nil
 		})
 		if len(q.batches) != 1 || q.batches[0].FirstOffset != 13 || q.batches[0].LastOffset != 17 || d.rejected != 2 {
-			t.Errorf("%d refusals, want 2; quarantined: %+v, want records 13 to 17", d.rejected, q.batches)
+			t.Errorf("%d rejections, want 2; dead-lettered: %+v, want records 13 to 17", d.rejected, q.batches)
 		}
 		if got := d.offsets(); !slices.Equal(got, numbers(0, 30, 13, 14, 15, 16, 17)) {
 			t.Errorf("arrived: got records %v, want all except 13 to 17", got)
@@ -218,8 +219,8 @@ func newLogOf(t *testing.T, batches, records, size int) *fakeLog {
 	return log
 }
 
-// TestTooLarge: batches above the topic's size limit are split. A known limit causes no refusals, and an unknown one only a
-// few. A single record above the limit does not change that.
+// TestTooLarge checks that batches above the topic's size limit are split. A known limit causes no rejections
+// and an unknown one only a few, even if a single record exceeds the limit.
 func TestTooLarge(t *testing.T) {
 	const limit = 20_000
 	for name, known := range map[string]int{"known": limit, "not known": 0} {
@@ -240,25 +241,25 @@ func TestTooLarge(t *testing.T) {
 				t.Errorf("%d records arrived, want 4999", len(got))
 			}
 			if got := q.offsets(t); !slices.Equal(got, []int64{4500}) {
-				t.Errorf("quarantined: got records %v, want 4500", got)
+				t.Errorf("dead-lettered: got records %v, want 4500", got)
 			}
 			if most := map[int]int{limit: 2, 0: 7}[known]; d.rejected > most || d.largest < limit/2 {
-				t.Errorf("%d pieces were refused, want at most %d; the largest accepted one had %d bytes, want at least %d", d.rejected, most, d.largest, limit/2)
+				t.Errorf("%d batches were rejected, want at most %d; the largest accepted one had %d bytes, want at least %d", d.rejected, most, d.largest, limit/2)
 			}
 		})
 	}
 }
 
-// TestSizeGrows: a learned size limit grows again, since the topic's limit may have changed.
+// TestSizeGrows checks that a learned size limit grows again, since the topic's limit may have changed.
 func TestSizeGrows(t *testing.T) {
 	l := &limits{}
 	for n := 1 << 20; n > 1000; n /= 2 {
 		if !l.rejectSize(n) {
-			t.Fatalf("a refusal of %d bytes does not change the limit", n)
+			t.Fatalf("a rejection of %d bytes did not change the limit", n)
 		}
 	}
 	if l.rejectSize(900) && l.rejectSize(1000) {
-		t.Error("a refusal of a size above the limit has changed the limit")
+		t.Error("a rejection of a size above the limit changed the limit")
 	}
 	for range 6000 {
 		l.takeSize(l.size())
@@ -268,41 +269,43 @@ func TestSizeGrows(t *testing.T) {
 	}
 }
 
-// checkTimes checks the times of the records at the centre, and returns the number of records with a time header.
+// checkTimes checks the timestamps of the delivered records, and returns the number of records with a time
+// header.
 func (d *delivery) checkTimes(t *testing.T, own map[int64]int64) (replaced int) {
 	t.Helper()
 	for _, r := range d.records {
 		i := slices.IndexFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == record.HeaderTime })
 		if i < 0 && r.Timestamp != own[r.Offset] {
-			t.Fatalf("record %d has time %d, its own was %d", r.Offset, r.Timestamp, own[r.Offset])
+			t.Fatalf("record %d has time %d, originally %d", r.Offset, r.Timestamp, own[r.Offset])
 		}
 		if i >= 0 {
 			replaced++
 			if got := string(r.Headers[i].Value); got != strconv.FormatInt(own[r.Offset], 10) {
-				t.Fatalf("record %d has time %s in its header, its own was %d", r.Offset, got, own[r.Offset])
+				t.Fatalf("record %d has time %s in its header, originally %d", r.Offset, got, own[r.Offset])
 			}
 		}
 	}
 	return replaced
 }
 
-// TestTimes: no record loses its time. If the centre would replace the timestamp, or refuse or delete the record because of
-// it, the time is in a header. Other records stay as they are.
+// TestTimes checks that no record loses its timestamp. If the upstream would overwrite the timestamp, or
+// reject or delete the record because of it, the timestamp is preserved in a header. Other records are left
+// unchanged.
 func TestTimes(t *testing.T) {
 	const day = 24 * time.Hour
 	for name, c := range map[string]struct {
 		traits      status.Times
-		rejects     time.Duration // age from which on records are refused
-		ahead       time.Duration // error of the clock when the records were stored; the centre refuses times in the future
+		rejects     time.Duration // age at which records are rejected
+		ahead       time.Duration // clock error when the records were stored; the upstream rejects future timestamps
 		least, most int           // number of records with the header
 		rejections  int
 	}{
-		"unchanged":                       {},
-		"replaced":                        {traits: status.Times{Replaced: true}, least: 480, most: 480},
-		"deleted by age":                  {traits: status.Times{MaxAge: 7 * day}, least: 310, most: 330},
-		"refused by age":                  {rejects: 7 * day, least: 310, most: 370, rejections: 10},
-		"refused by age, limit known":     {traits: status.Times{MaxAge: 7 * day}, rejects: 7 * day, least: 310, most: 330},
-		"refused for times in the future": {ahead: 30 * day, least: 480, most: 480, rejections: 5},
+		"unchanged":                      {},
+		"replaced":                       {traits: status.Times{Replaced: true}, least: 480, most: 480},
+		"deleted by age":                 {traits: status.Times{MaxAge: 7 * day}, least: 310, most: 330},
+		"rejected by age":                {rejects: 7 * day, least: 310, most: 370, rejections: 10},
+		"rejected by age, limit known":   {traits: status.Times{MaxAge: 7 * day}, rejects: 7 * day, least: 310, most: 330},
+		"rejected for future timestamps": {ahead: 30 * day, least: 480, most: 480, rejections: 5},
 	} {
 		for _, merged := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s, merged %v", name, merged), func(t *testing.T) {
@@ -334,7 +337,7 @@ func TestTimes(t *testing.T) {
 						t.Fatalf("%d records arrived, want 480", len(got))
 					}
 					if n := d.checkTimes(t, own); n < c.least || n > c.most || d.rejected > c.rejections {
-						t.Errorf("%d records have a header, want %d to %d; %d pieces were refused, want at most %d", n, c.least, c.most, d.rejected, c.rejections)
+						t.Errorf("%d records have a header, want %d to %d; %d batches were rejected, want at most %d", n, c.least, c.most, d.rejected, c.rejections)
 					}
 				})
 			})
@@ -342,9 +345,10 @@ func TestTimes(t *testing.T) {
 	}
 }
 
-// TestUnsetClock: records that were stored before the clock was set are sent with corrected times, if these are known.
+// TestUnsetClock checks that records stored before the clock was set are sent with corrected timestamps, if
+// the correction is known.
 func TestUnsetClock(t *testing.T) {
-	for name, known := range map[string]bool{"time of the boot known": true, "not known": false} {
+	for name, known := range map[string]bool{"boot time known": true, "not known": false} {
 		runInBubble(t, name, func(t *testing.T) {
 			booted := time.Now().UnixMilli()
 			time.Sleep(time.Hour)
@@ -370,7 +374,7 @@ func TestUnsetClock(t *testing.T) {
 	}
 }
 
-// TestTimeAtLimiter: a piece with new timestamps gets newer ones after it has waited at the limiter.
+// TestTimeAtLimiter checks that a restamped batch is restamped again after waiting for the limiter.
 func TestTimeAtLimiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := Config{Sink: &fakeSink{traits: Traits{Times: status.Times{MaxAge: time.Minute}}}}
@@ -384,13 +388,13 @@ func TestTimeAtLimiter(t *testing.T) {
 			return nil
 		})
 		if d.rejected > 0 || len(d.records) != 30 {
-			t.Errorf("%d pieces were refused, want 0; %d records arrived, want 30", d.rejected, len(d.records))
+			t.Errorf("%d batches were rejected, want 0; %d records arrived, want 30", d.rejected, len(d.records))
 		}
 	})
 }
 
-// TestRejectedNewTime: a record is refused for its time, even with a new one. It waits, since the drain has chosen
-// that time.
+// TestRejectedNewTime checks that a record whose timestamp is rejected even after restamping waits instead of
+// being dead-lettered, because the drain chose that timestamp.
 func TestRejectedNewTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := &fakeDLQ{}
@@ -402,7 +406,7 @@ func TestRejectedNewTime(t *testing.T) {
 			return nil
 		})
 		if len(q.batches) > 0 || !slices.Equal(d.offsets(), numbers(0, 15)) {
-			t.Fatalf("%d quarantined batches, want none; arrived: got records %v, want those before 15", len(q.batches), d.offsets())
+			t.Fatalf("%d dead-lettered batches, want none; arrived: got records %v, want those before 15", len(q.batches), d.offsets())
 		}
 		if d = b.deliver(t, func([]byte) error { return nil }); !slices.Equal(d.offsets(), numbers(15, 30)) {
 			t.Errorf("arrived later: got records %v, want 15 to 29", d.offsets())
@@ -410,8 +414,9 @@ func TestRejectedNewTime(t *testing.T) {
 	})
 }
 
-// TestRecode: the centre does not read the codec of the stored batches. They are sent in another codec from the sender's
-// traits. If the traits name no other codec, the drain stops, and no record is lost.
+// TestRecode checks that if the upstream does not support the codec of the stored batches, they are sent with
+// another codec from the sender's traits. If the traits list no other codec, the drain stops without losing
+// records.
 func TestRecode(t *testing.T) {
 	for name, codecs := range map[string][]metadata.Codec{"other codec known": {metadata.CodecNone}, "no codec known": nil} {
 		runInBubble(t, name, func(t *testing.T) {
@@ -427,7 +432,7 @@ func TestRecode(t *testing.T) {
 			})
 			s := b.Status().Partitions[0]
 			if codecs != nil && (d.rejected != 1 || !slices.Equal(d.offsets(), numbers(0, 300))) {
-				t.Errorf("%d refusals, want 1; %d records arrived, want 300", d.rejected, len(d.records))
+				t.Errorf("%d rejections, want 1; %d records arrived, want 300", d.rejected, len(d.records))
 			}
 			if codecs == nil && (s.Flows[0].FailedAt.IsZero() || s.Cursor > 0 || s.DeadLettered > 0) {
 				t.Errorf("unexpected status %+v", s)
@@ -436,8 +441,8 @@ func TestRecode(t *testing.T) {
 	}
 }
 
-// TestRejectedRun: if a topic refuses all records, only one batch is quarantined in each DeniedRetry after the first
-// MaxRejectedRun.
+// TestRejectedRun checks that if a topic rejects every record, only one batch per DeniedRetry is
+// dead-lettered after the first MaxRejectedRun.
 func TestRejectedRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := &fakeDLQ{}
@@ -450,7 +455,7 @@ func TestRejectedRun(t *testing.T) {
 		for more := range 5 {
 			reject()
 			if s := b.Status().Partitions[0]; len(q.batches) != MaxRejectedRun+more || s.State != status.StateStopped {
-				t.Fatalf("%d quarantined batches, want %d; status %+v", len(q.batches), MaxRejectedRun+more, s)
+				t.Fatalf("%d dead-lettered batches, want %d; status %+v", len(q.batches), MaxRejectedRun+more, s)
 			}
 			time.Sleep(DeniedRetry)
 		}
@@ -461,13 +466,14 @@ func TestRejectedRun(t *testing.T) {
 	})
 }
 
-// TestRejectedForAnHour: a topic that refuses all records costs few requests and few quarantined records, also if the
-// centre names the records. Bad records that it names among good ones cause no pause.
+// TestRejectedForAnHour checks that a topic that rejects every record costs few requests and few dead
+// letters, even if the upstream identifies the records. Bad records that it identifies among good ones cause
+// no delay.
 func TestRejectedForAnHour(t *testing.T) {
 	for name, c := range map[string]struct {
 		bad         Range
 		named       bool
-		least, most int // quarantined records
+		least, most int // dead-lettered records
 	}{
 		"all":                 {Range{From: 0, To: 3000}, false, RejectedRunLong, 110},
 		"all, named":          {Range{From: 0, To: 3000}, true, RejectedRunLong, 110},
@@ -495,7 +501,7 @@ func TestRejectedForAnHour(t *testing.T) {
 			}
 			kept := q.offsets(t)
 			if len(kept) < c.least || len(kept) > c.most || all.rejected >= 300 {
-				t.Errorf("%d records are quarantined, want %d to %d; %d requests were refused, want fewer than 300", len(kept), c.least, c.most, all.rejected)
+				t.Errorf("%d records were dead-lettered, want %d to %d; %d requests were rejected, want fewer than 300", len(kept), c.least, c.most, all.rejected)
 			}
 			if !slices.Equal(all.offsets(), numbers(0, 3000, kept...)) {
 				t.Errorf("%d records arrived, want the other %d in order", len(all.records), 3000-len(kept))
@@ -504,7 +510,8 @@ func TestRejectedForAnHour(t *testing.T) {
 	}
 }
 
-// TestDamagedPiece: the centre reports a damaged piece. Only a stored batch with a wrong checksum is quarantined.
+// TestDamagedPiece checks that when the upstream reports a damaged batch, only a stored batch with a wrong
+// checksum is dead-lettered.
 func TestDamagedPiece(t *testing.T) {
 	for _, merged := range []bool{false, true} {
 		inBubble(t, func(t *testing.T) {
@@ -523,19 +530,20 @@ func TestDamagedPiece(t *testing.T) {
 				return nil
 			})
 			if len(q.batches) != 1 || q.batches[0].FirstOffset != 120 || q.batches[0].LastOffset != 129 || q.batches[0].Reason != damagedOnFlash || len(d.records) != 290 {
-				t.Errorf("%d records arrived, want 290; quarantined: %+v, want records 120 to 129", len(d.records), q.batches)
+				t.Errorf("%d records arrived, want 290; dead-lettered: %+v, want records 120 to 129", len(d.records), q.batches)
 			}
 		})
 	}
 }
 
-// TestLinger: a few new records wait for more to be merged with, and hold no memory. Enough records for a batch don't wait.
+// TestLinger checks that a few new records wait for more to be merged with, holding no memory meanwhile, and
+// that a full batch does not wait.
 func TestLinger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &fakeLog{fresh: true}
 		log.grow(t, 1)
 		b := startDrainWith(t, log, nil, Session{}, Config{Sink: mergingSink(1 << 10), Linger: 5 * time.Second})
-		wantBases(t, "at once", b.sink.take())
+		wantBases(t, "immediately", b.sink.take())
 		time.Sleep(time.Second)
 		log.grow(t, 2)
 		wantBases(t, "while it waits", b.sink.take())
@@ -546,7 +554,7 @@ func TestLinger(t *testing.T) {
 		sent := b.sink.take()
 		wantBases(t, "after the wait", sent, 0)
 		if sent[0].next != 30 {
-			t.Errorf("the piece ends at %d, want 30", sent[0].next)
+			t.Errorf("the batch ends at %d, want 30", sent[0].next)
 		}
 		b.respond(sent)
 		log.grow(t, 100)
@@ -558,7 +566,8 @@ func TestLinger(t *testing.T) {
 	})
 }
 
-// TestLingerWhileReading: a record that arrives while the log is read does not end the wait for more.
+// TestLingerWhileReading checks that a record that arrives while the log is being read does not end the wait
+// for more.
 func TestLingerWhileReading(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &fakeLog{fresh: true}
@@ -570,13 +579,13 @@ func TestLingerWhileReading(t *testing.T) {
 		sent := b.sink.take()
 		wantBases(t, "after the wait", sent, 0)
 		if sent[0].next != 11 {
-			t.Errorf("the piece ends at %d, want 11", sent[0].next)
+			t.Errorf("the batch ends at %d, want 11", sent[0].next)
 		}
 		b.respond(sent)
 	})
 }
 
-// TestShapedMemory: the budget includes the memory of pieces, and gets it back.
+// TestShapedMemory checks that the memory of rebuilt batches is charged to the budget and then released.
 func TestShapedMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrainWith(t, newFakeLog(t, 0, 300), nil, Session{}, Config{Sink: mergingSink(1 << 10)})
@@ -592,14 +601,15 @@ func TestShapedMemory(t *testing.T) {
 	})
 }
 
-// TestFullDLQ: a refused record that can't be quarantined is not given up. The partition stops with the reason.
+// TestFullDLQ checks that a rejected record that can't be dead-lettered is not discarded. Instead, the
+// partition stops and reports the reason.
 func TestFullDLQ(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 3), nil) // with noDLQ
 		for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
 			fail(sent, refusal("INVALID_RECORD"))
 		}
-		if s := b.Status().Partitions[0]; s.State != status.StateStopped || !strings.Contains(s.Reason, "expects no quarantined batch") {
+		if s := b.Status().Partitions[0]; s.State != status.StateStopped || !strings.Contains(s.Reason, "expects no dead letters") {
 			t.Errorf("unexpected status %+v", s)
 		}
 		if d := b.deliver(t, func([]byte) error { return nil }); !slices.Equal(d.offsets(), numbers(0, 30)) {

@@ -11,8 +11,8 @@ import (
 	"cistern/bridge/status"
 )
 
-// TestWindow: one batch is in flight until the first answer, then five. After a failure no batch is sent until all answers
-// have arrived.
+// TestWindow checks that one batch is in flight until the first response, and five after that. After a
+// failure, nothing is sent until all responses have arrived.
 func TestWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 20), nil)
@@ -20,22 +20,22 @@ func TestWindow(t *testing.T) {
 		wantBases(t, "at first", first, 0)
 		b.respond(first)
 		five := b.sink.take()
-		wantBases(t, "after an answer", five, 10, 20, 30, 40, 50)
+		wantBases(t, "after a response", five, 10, 20, 30, 40, 50)
 		b.respond(five[:1])
 		wantBases(t, "one more", b.sink.take(), 60)
 		five[1].done(-1, errors.New("later"))
-		wantBases(t, "while answers are due", b.sink.take())
+		wantBases(t, "while responses are outstanding", b.sink.take())
 		fail(five[2:], errors.New("later"))
-		time.Sleep(MaxBackoff) // the answer for 60 is still due
-		wantBases(t, "while an answer is due", b.sink.take())
+		time.Sleep(MaxBackoff) // the response for 60 is still outstanding
+		wantBases(t, "while a response is outstanding", b.sink.take())
 		if c, _ := b.Cursor(testPartition); c != 20 {
 			t.Errorf("cursor %d, want 20", c)
 		}
 	})
 }
 
-// TestRewind: after a failure all batches from the oldest unacknowledged one on are sent again. The sink reads the
-// position first.
+// TestRewind checks that after a failure the position is looked up, and all batches from the oldest
+// unacknowledged one onward are resent.
 func TestRewind(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 20), nil)
@@ -45,14 +45,14 @@ func TestRewind(t *testing.T) {
 		again := b.sink.take()
 		wantBases(t, "after a failure", again, 10)
 		b.respond(again)
-		wantBases(t, "after the next answer", b.sink.take(), 20, 30, 40, 50, 60)
+		wantBases(t, "after the next response", b.sink.take(), 20, 30, 40, 50, 60)
 		if n := len(b.sink.opened); n != 2 {
 			t.Errorf("got %d senders, want 2", n)
 		}
 	})
 }
 
-// TestSequenceWraps: after 2^31-1 the sequence numbers go on at 0.
+// TestSequenceWraps checks that sequence numbers wrap to 0 after 2^31-1.
 func TestSequenceWraps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const pos = 1<<31 - 15
@@ -72,8 +72,8 @@ func TestSequenceWraps(t *testing.T) {
 	})
 }
 
-// TestSaves: the cursor is synced before the first batch, and saved lazily while records are sent. InDoubt is cleared after
-// SettleAfter.
+// TestSaves checks that the cursor is synced before the first batch and saved lazily while records are being
+// sent, and that InDoubt is cleared after SettleAfter.
 func TestSaves(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 1), nil)
@@ -108,7 +108,8 @@ func TestSaves(t *testing.T) {
 	})
 }
 
-// TestStop: a stop waits for answers, up to StopGrace. Without all answers InDoubt stays set.
+// TestStop checks that a stop waits up to StopGrace for responses, and that InDoubt stays set if any are
+// missing.
 func TestStop(t *testing.T) {
 	for name, responded := range map[string]bool{"clean": true, "unanswered": false} {
 		runInBubble(t, name, func(t *testing.T) {
@@ -129,13 +130,13 @@ func TestStop(t *testing.T) {
 				t.Errorf("saved cursor: got %+v, want %+v", c, want)
 			}
 			if responded && took != 0 || !responded && took != StopGrace {
-				t.Errorf("the stop took %v, want %v without an answer, otherwise 0", took, StopGrace)
+				t.Errorf("the stop took %v, want %v without a response, otherwise 0", took, StopGrace)
 			}
 		})
 	}
 }
 
-// TestUnwritableState: no batch is sent while the cursor can't be stored.
+// TestUnwritableState checks that no batch is sent while the cursor can't be stored.
 func TestUnwritableState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		state := &fakeState{values: map[string][]byte{}, err: errors.New("read-only")}
@@ -151,7 +152,7 @@ func TestUnwritableState(t *testing.T) {
 	})
 }
 
-// TestHighWatermark: records above the high watermark are not sent.
+// TestHighWatermark checks that records above the high watermark are not sent.
 func TestHighWatermark(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 3)
@@ -170,7 +171,8 @@ func TestHighWatermark(t *testing.T) {
 	})
 }
 
-// TestNewLeader: the high watermark of a new leader may be lower than the position that its predecessor has drained to.
+// TestNewLeader covers a new leader whose high watermark is below the position that its predecessor drained
+// to.
 func TestNewLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 3)
@@ -187,7 +189,8 @@ func TestNewLeader(t *testing.T) {
 	})
 }
 
-// TestRemove: after Remove no batch is sent, and the cursor is saved. The partition can be added again.
+// TestRemove checks that after Remove no batch is sent, the cursor is saved, and the partition can be added
+// again.
 func TestRemove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 3), nil)
@@ -210,8 +213,8 @@ func TestRemove(t *testing.T) {
 	})
 }
 
-// TestLogTruncated: the log ends before the cursor, since flash lost its end or the card was restored from an older
-// image. New records get another producer id.
+// TestLogTruncated checks that new records get a new producer ID if the log ends before the cursor, because
+// the disk lost the end of the log or was restored from an older image.
 func TestLogTruncated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		session := Session{Alone: true}
@@ -228,7 +231,7 @@ func TestLogTruncated(t *testing.T) {
 	})
 }
 
-// The topic is created again between a range and the live flow, whose cursor has no target yet.
+// The topic is recreated between a range and the live flow, whose cursor has no target yet.
 func TestTopicCreatedAgainBetweenFlows(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 1)
@@ -242,7 +245,7 @@ func TestTopicCreatedAgainBetweenFlows(t *testing.T) {
 	})
 }
 
-// Two clusters in a row refuse the same position once each. The partition does not stop.
+// Two successive clusters each reject the same position once. The partition must not stop.
 func TestRejectionOfPreviousTargetIsForgotten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 1), nil)
@@ -262,7 +265,7 @@ func TestRejectionOfPreviousTargetIsForgotten(t *testing.T) {
 	})
 }
 
-// TestRetryNow: RetryNow ends a long back-off.
+// TestRetryNow checks that RetryNow cuts a long backoff short.
 func TestRetryNow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 3), nil)
@@ -277,13 +280,14 @@ func TestRetryNow(t *testing.T) {
 			b.RetryNow()
 			synctest.Wait()
 			if time.Since(start) != 0 || len(b.sink.sent) != 1 {
-				t.Fatalf("after RetryNow: batches %v were sent after %v, want one at once", bases(b.sink.sent), time.Since(start))
+				t.Fatalf("after RetryNow: batches %v were sent after %v, want one immediately", bases(b.sink.sent), time.Since(start))
 			}
 		}
 	})
 }
 
-// TestAddRejects: Add returns an error if the stored record can't be decoded, or has another version.
+// TestAddRejects checks that Add returns an error if the checkpoint can't be decoded or has an unsupported
+// version.
 func TestAddRejects(t *testing.T) {
 	newer := newRecord(0)
 	newer.Version = recordVersion + 1

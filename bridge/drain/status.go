@@ -9,11 +9,12 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// assumedRate is the rate that is assumed for a link that was not measured, in bytes per second.
+// assumedRate is the rate, in bytes per second, assumed for a link that has not been measured.
 const assumedRate = 2 << 10
 
-// TransferTime returns how long a request may travel. TCP can't see its progress behind a proxy, or behind a middlebox that
-// acknowledges packets itself. bytesPerSecond is a rate that the link has recently reached; 0: not known.
+// TransferTime returns how long a request of the given size may take to transmit. An estimate is needed
+// because TCP can't observe progress beyond a proxy, or a middlebox that acknowledges packets itself.
+// bytesPerSecond is a rate that the link has recently achieved, or 0 if unknown.
 func TransferTime(bytes int, bytesPerSecond float64) time.Duration {
 	return time.Duration(float64(bytes) / cmp.Or(bytesPerSecond, assumedRate) * float64(time.Second))
 }
@@ -43,7 +44,7 @@ func (d *Drainer) Status() Status {
 	return s
 }
 
-// severity orders states: a partition has the worst of its flows' states.
+// severity ranks the states. A partition reports the most severe state of any of its flows.
 var severity = map[string]int{
 	status.StateOff: 0, status.StateIdle: 1, status.StateWaiting: 2, status.StateDraining: 3, status.StatePaced: 4, status.StateConnecting: 5, status.StateRetrying: 6, status.StateRepairing: 7, status.StateStopped: 8,
 }
@@ -57,7 +58,7 @@ func (p *partition) status(now time.Time) status.PartitionStatus {
 		Restamped: p.counts.Restamped.Records, Abandoned: p.counts.Abandoned.Records, Resent: p.resent.Load(), Throughput: p.meter.read(now),
 		ProducerID: p.live.view.producer, Times: p.times, Behind: p.growth.behind()}
 	if metadata.IsOrphan(p.id.Stream) {
-		s.Abandoned = 0 // its site has gone on with the same producer id
+		s.Abandoned = 0 // its site has continued under the same producer ID
 	}
 	for i, f := range append(slices.Clone(p.older), p.live) {
 		v := f.view.FlowStatus
@@ -112,7 +113,7 @@ func (f *flow) show() {
 // flowView is the part of a flow that the status shows.
 type flowView struct {
 	status.FlowStatus
-	failure  string // Reason of FailedAt
+	failure  string // the reason for the failure at FailedAt
 	since    time.Time
 	target   string
 	producer int64

@@ -7,18 +7,18 @@ import (
 	"cistern/bridge/status"
 )
 
-// A rate is the average over the last rateSpans whole spans. It is steady even if a slow link sends only one large
-// batch every few seconds.
+// Rates are averaged over the last rateSpans complete spans, so they stay steady even if a slow link sends
+// only one large batch every few seconds.
 const (
 	rateSpan  = 3 // seconds
 	rateSpans = 10
 )
 
-// meter counts sent records and bytes, in total and per span of time.
+// meter counts the records and bytes sent, both in total and per time span.
 type meter struct {
 	mu    sync.Mutex
 	total status.Throughput
-	spans [rateSpans + 1]span // the running one included
+	spans [rateSpans + 1]span // includes the current, incomplete span
 }
 
 type span struct{ at, records, bytes int64 }

@@ -14,21 +14,22 @@ import (
 )
 
 const (
-	// A limit that is guessed from a rejected record is 1/guessShare closer to the present time than that record. Otherwise
-	// each record of a backlog would cost a rejection.
+	// A limit guessed from a rejected record is set 1/guessShare closer to the present than that record.
+	// Otherwise every record in a backlog would cost a rejection.
 	guessShare = 8
-	// A timestamp that differs from the present time by less than minAge can't be the reason for a rejection.
+	// A timestamp within minAge of the current time can't be the reason for a rejection.
 	minAge = time.Second
-	// Learned limits end after relearnAfter, since the settings behind them may change unnoticed.
+	// Learned limits expire after relearnAfter, because the upstream config behind them may change unnoticed.
 	relearnAfter = time.Hour
-	// Learned limits end when the estimate of upstream's time changes by clockTolerance.
+	// Learned limits are dropped when the estimate of the upstream's time changes by clockTolerance.
 	clockTolerance = time.Minute
 )
 
-// TimeLimits are the distances from upstream's present time beyond which it rejects a timestamp. 0 means no limit.
+// TimeLimits specifies how far a timestamp may lie before (Age) or after (Ahead) the upstream's current time
+// without being rejected. 0 means no limit.
 type TimeLimits struct{ Age, Ahead time.Duration }
 
-// timeLimits has the limits for timestamps that are learned from rejections. All flows of a partition share them.
+// timeLimits holds the timestamp limits learned from rejections. All flows of a partition share them.
 type timeLimits struct {
 	mu sync.Mutex
 	learnedTimes
@@ -36,25 +37,25 @@ type timeLimits struct {
 
 type learnedTimes struct {
 	TimeLimits
-	inspect bool // shape.Times.Inspect: a batch header did not explain a rejection
+	inspect bool // a batch header did not explain a rejection; see rebatch.Times.Inspect
 
-	// The circumstances of the last rejection.
-	at         time.Time // zero: nothing is learned
+	// The conditions at the time of the last rejection.
+	at         time.Time // zero if nothing has been learned
 	settings   TimeLimits
 	clockAhead time.Duration
 }
 
-// timeRejection describes a piece that was rejected for its timestamps.
+// timeRejection describes a batch that was rejected because of its timestamps.
 type timeRejection struct {
-	age, ahead time.Duration // of its earliest and its latest record
-	exact      bool          // as in shape.Stamps; if not, a record may be older than age
-	transit    time.Duration // since it was sent
+	age, ahead time.Duration // of its earliest and latest record, respectively
+	exact      bool          // see rebatch.TimeStats; if false, a record may be older than age
+	transit    time.Duration // time since the batch was sent
 	reported   *TimeLimits   // Error.TimeLimits
 }
 
 func limitsOf(t status.Times) TimeLimits { return TimeLimits{Age: t.MaxAge, Ahead: t.MaxAhead} }
 
-// kept returns the timestamps that records keep. now is upstream's time.
+// kept returns the range of timestamps that can be sent unchanged. now is the upstream's time.
 func (l *timeLimits) kept(now time.Time, traits *Traits) rebatch.Times {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -69,14 +70,16 @@ func (l *timeLimits) kept(now time.Time, traits *Traits) rebatch.Times {
 	return t
 }
 
-// dropOutdated forgets the limits if the topic's settings or upstream's time have changed. The caller holds l.mu.
+// dropOutdated forgets the limits if the topic's config or the upstream's clock has changed. The caller holds
+// l.mu.
 func (l *timeLimits) dropOutdated(traits *Traits) {
 	if l.settings != limitsOf(traits.Times) || (l.clockAhead-traits.ClockAhead).Abs() >= clockTolerance {
 		l.learnedTimes = learnedTimes{}
 	}
 }
 
-// learn updates the limits after a rejection. It reports whether the piece will be made differently now.
+// learn updates the limits after a rejection. It reports whether the batch will be built differently as a
+// result.
 func (l *timeLimits) learn(r timeRejection, traits *Traits) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -101,13 +104,15 @@ func (l *timeLimits) learn(r timeRejection, traits *Traits) bool {
 	return true
 }
 
-// withMargin lowers an age limit by the time that records need to reach upstream. Those at the limit would pass it on their way.
+// withMargin lowers an age limit by the time that records take to reach the upstream. Records right at the
+// limit would otherwise exceed it in transit.
 func (r *timeRejection) withMargin(limit time.Duration) time.Duration {
 	return limit - min(2*r.transit+lateAfter, limit/2)
 }
 
-// guess derives a limit from the rejected piece alone. It returns false if neither its earliest nor its latest record can be the
-// reason, or if both can: smaller pieces will tell. The caller holds l.mu.
+// guess derives a limit from the rejected batch alone. It returns false if neither its earliest nor its
+// latest record can be the reason, or if both can, in which case smaller batches will tell. The caller holds
+// l.mu.
 func (l *timeLimits) guess(r timeRejection) bool {
 	mayBeOld, mayBeNew := r.age >= minAge, r.ahead >= minAge
 	switch {
@@ -121,15 +126,15 @@ func (l *timeLimits) guess(r timeRejection) bool {
 	return true
 }
 
-// forget removes the limits. They were learned with a wrong estimate of upstream's time.
+// forget clears the limits. It is called when they were learned from a wrong estimate of the upstream's time.
 func (l *timeLimits) forget() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.learnedTimes = learnedTimes{}
 }
 
-// noteAcked removes limits that are older than relearnAfter. They last until a piece has arrived, however long that waits at
-// the limiter.
+// noteAcked clears limits that are older than relearnAfter. Doing so only on an acknowledgment keeps them in
+// force until a batch gets through, however long it waits for the limiter.
 func (l *timeLimits) noteAcked() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -138,15 +143,15 @@ func (l *timeLimits) noteAcked() {
 	}
 }
 
-// learnTimes is learnLimit for a piece that was refused for its timestamps.
+// learnTimes implements learnLimit for a batch that was rejected because of its timestamps.
 func (a *attempt) learnTimes(f *flight, e *Error) error {
-	a.traits = a.sender.Traits() // the sink may have learned the centre's time from the refusal
+	a.traits = a.sender.Traits() // the sink may have learned the upstream's time from the rejection
 	now := a.upstreamTime()
 	earliest, restamped := f.stamps.Earliest, f.stamps.Restamped > 0
 	hasMoved := (a.traits.ClockAhead - f.clockAhead).Abs() >= minAge
 	if hasMoved {
 		a.timeLimits.forget()
-		if restamped { // with a time that has turned out wrong
+		if restamped { // with a time that turned out to be wrong
 			earliest = min(earliest, f.stampedAt)
 		}
 	}
@@ -158,26 +163,26 @@ func (a *attempt) learnTimes(f *flight, e *Error) error {
 		reported: e.TimeLimits,
 	}, &a.traits)
 	switch {
-	case hasMoved && (restamped || f.clockAhead != 0): // with a back-off, since the sink may guess the time
+	case hasMoved && (restamped || f.clockAhead != 0): // back off, because the sink may only be guessing the time
 		return e.Err
 	case learned:
-		a.logger.Info("upstream rejects the timestamps of some records: sending those with its time, and their own in a header", "first", f.first(), "last", f.next()-1, "error", e)
+		a.logger.Info("the upstream rejects the timestamps of some records: restamping them with its time, and keeping the original in a header", "first", f.first(), "last", f.next()-1, "error", e)
 		return errRejected
 	case restamped && f.stampedAt < a.keptTimes().Oldest:
-		return fmt.Errorf("records become too old for the centre while they are on their way: %w", e.Err)
+		return fmt.Errorf("records become too old for the upstream while in transit: %w", e.Err)
 	}
 	return nil
 }
 
-// countRestamped counts the records of an acknowledged piece that have lost their timestamps.
+// countRestamped counts the records in an acknowledged batch that lost their original timestamps.
 func (a *attempt) countRestamped(f *flight) {
 	records := int64(f.stamps.Restamped)
 	if delayed := a.delayedRecords(f); delayed > records {
-		if times := a.sender.Traits().Times; times.Replaced && times.Setting != "" { // the response may have changed them
+		if times := a.sender.Traits().Times; times.Replaced && times.Setting != "" { // the response may have changed the traits
 			records = delayed
 		}
 	}
-	if records = min(records, f.records()); records == 0 { // f may be a part of a piece
+	if records = min(records, f.records()); records == 0 { // f may be only the acknowledged part of a batch
 		return
 	}
 	a.mu.Lock()
@@ -188,9 +193,10 @@ func (a *attempt) countRestamped(f *flight) {
 	}
 }
 
-// delayedRecords returns the number of records in a piece for which the time of arrival is no substitute for their own.
+// delayedRecords returns the number of records in a batch whose arrival time is too late to stand in for
+// their original timestamp.
 func (a *attempt) delayedRecords(f *flight) int64 {
-	hasWaited := f.header.MaxTimestamp < a.upstreamTime().Add(-rebatch.DelayedAfter).UnixMilli() // perhaps after it was made
+	hasWaited := f.header.MaxTimestamp < a.upstreamTime().Add(-rebatch.DelayedAfter).UnixMilli() // possibly after it was built
 	if hasWaited || a.d.cfg.IsReplay {
 		return f.records()
 	}
@@ -198,15 +204,17 @@ func (a *attempt) delayedRecords(f *flight) int64 {
 }
 
 const (
+	// restampedKey is a state key, and part of the on-disk format.
 	restampedKey = "retimed"
-	// maxRestampedStreams keeps the value below segstore.MaxStateValue with the longest stream names.
+	// maxRestampedStreams keeps the value below segstore.MaxStateValue even with the longest stream names.
 	maxRestampedStreams = 20
 )
 
-// restampedMu serializes changes of the counts, which are read, changed and written.
+// restampedMu serializes read-modify-write updates of the counts.
 var restampedMu sync.Mutex
 
-// LoadRestamped returns the counts in a gateway's own state. Counts that can't be decoded are zero.
+// LoadRestamped returns the counts of restamped records from a gateway's local state. It returns zero counts
+// if they can't be decoded.
 func LoadRestamped(state State) (r status.Restamped) {
 	if err := msgpack.Unmarshal(state.Get(restampedKey), &r); err != nil {
 		return status.Restamped{}
@@ -214,8 +222,9 @@ func LoadRestamped(state State) (r status.Restamped) {
 	return r
 }
 
-// AddRestamped adds to the counts in a gateway's own state. Only the first addition is synced, so that a long backlog costs no
-// extra writes: after a crash the counts may be too low, but not zero. The error is that of State.PutSync.
+// AddRestamped adds to the counts of restamped records in a gateway's local state. Only the first addition is
+// synced, so that a long backlog costs no extra writes. After a crash the counts may therefore be too low,
+// but not zero. It returns any error from State.PutSync.
 func AddRestamped(state State, p metadata.PartitionID, records int64) error {
 	restampedMu.Lock()
 	defer restampedMu.Unlock()
@@ -230,7 +239,7 @@ func AddRestamped(state State, p metadata.PartitionID, records int64) error {
 	}
 	b, err := msgpack.Marshal(r)
 	if err != nil {
-		return fmt.Errorf("encoding the retimed records: %w", err)
+		return fmt.Errorf("encoding the restamped record counts: %w", err)
 	}
 	if first {
 		return state.PutSync(restampedKey, b)
@@ -239,7 +248,7 @@ func AddRestamped(state State, p metadata.PartitionID, records int64) error {
 	return nil
 }
 
-// DismissRestamped resets the counts in a gateway's own state. The error is that of State.PutSync.
+// DismissRestamped resets the counts in a gateway's local state. It returns any error from State.PutSync.
 func DismissRestamped(state State) error {
 	restampedMu.Lock()
 	defer restampedMu.Unlock()

@@ -13,20 +13,23 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Values of Doubt. They are stored, and part of the status.
+// The reasons why records may be duplicated or reordered. The values are stored on disk and appear in the
+// status.
 const (
-	// DoubtUnknown: a lookup could not find out whether upstream has the records, so they were sent again.
+	// DoubtUnknown means that a lookup could not determine whether the upstream has the records, so they were
+	// resent.
 	DoubtUnknown status.Doubt = "unknown"
-	// DoubtOrphaned: the records are at the end of an orphaned replica. Its previous site may have stored them again at
-	// other offsets, or may drain them with another producer id.
+	// DoubtOrphaned means that the records are at the end of an orphaned replica. Its previous site may have
+	// stored them again at different offsets, or may drain them under a different producer ID.
 	DoubtOrphaned status.Doubt = "orphaned"
-	// DoubtParked: the records were parked when the gateway changed its site or name. A leader of the previous site may
-	// already have them, from this disk or from a copy of it.
+	// DoubtParked means that the records were parked when the gateway changed its site or name. A leader in
+	// the previous site may already have received them, from this disk or a copy of it.
 	DoubtParked status.Doubt = "parked"
-	// DoubtResent: upstream had lost the records, and already had newer ones when they were sent again.
+	// DoubtResent means that the upstream lost the records, and already had newer ones by the time they were
+	// resent.
 	DoubtResent status.Doubt = "resent"
-	// DoubtRecreated: batches for a deleted topic have reached its successor. Records that are sent again there have another
-	// producer id.
+	// DoubtRecreated means that batches meant for a deleted topic reached the topic that replaced it. Records
+	// resent to the new topic have a different producer ID.
 	DoubtRecreated status.Doubt = "topic_recreated"
 )
 
@@ -35,21 +38,23 @@ func isLike(u, o status.Unproven) bool {
 	return u.Stream == o.Stream && u.Partition == o.Partition && u.Doubt == o.Doubt
 }
 
-// touches reports whether two ranges are alike, and have no record between them.
+// touches reports whether two ranges are of the same kind and either overlap or are adjacent.
 func touches(u, o status.Unproven) bool {
 	return isLike(u, o) && u.First <= o.Last+1 && o.First <= u.Last+1
 }
 
 const (
+	// unprovenKey is a state key, and part of the on-disk format.
 	unprovenKey = "unproven"
-	// maxUnproven keeps the list below segstore.MaxStateValue with the longest stream names.
+	// maxUnproven keeps the list below segstore.MaxStateValue even with the longest stream names.
 	maxUnproven = 20
 )
 
-// unprovenMu serializes changes of the list, which is read, changed and written.
+// unprovenMu serializes read-modify-write updates of the list.
 var unprovenMu sync.Mutex
 
-// LoadUnproven returns the list in a gateway's own state. A list that can't be decoded counts as empty.
+// LoadUnproven returns the list of possible duplicates from a gateway's local state. A list that can't be
+// decoded is treated as empty.
 func LoadUnproven(state State) (l status.UnprovenList) {
 	if err := msgpack.Unmarshal(state.Get(unprovenKey), &l); err != nil {
 		return status.UnprovenList{}
@@ -57,15 +62,15 @@ func LoadUnproven(state State) (l status.UnprovenList) {
 	return l
 }
 
-// AddUnproven adds a range to the list in a gateway's own state, and returns when that is durable. The error is that of
-// State.PutSync.
+// AddUnproven durably adds a range to the list of possible duplicates in a gateway's local state. It returns
+// any error from State.PutSync.
 func AddUnproven(state State, u status.Unproven) error {
 	unprovenMu.Lock()
 	defer unprovenMu.Unlock()
 	l := LoadUnproven(state)
 	i := slices.IndexFunc(l.Ranges, func(o status.Unproven) bool { return touches(u, o) })
 	if i < 0 && len(l.Ranges) >= maxUnproven {
-		i = slices.IndexFunc(l.Ranges, func(o status.Unproven) bool { return isLike(u, o) }) // rather count the records between two ranges than lose the offsets of one
+		i = slices.IndexFunc(l.Ranges, func(o status.Unproven) bool { return isLike(u, o) }) // better to include the records between two ranges than to lose the offsets of one
 	}
 	if i >= 0 {
 		known := l.Ranges[i]
@@ -79,12 +84,13 @@ func AddUnproven(state State, u status.Unproven) error {
 	}
 	b, err := msgpack.Marshal(l)
 	if err != nil {
-		return fmt.Errorf("encoding the unproven records: %w", err)
+		return fmt.Errorf("encoding the list of possible duplicates: %w", err)
 	}
 	return state.PutSync(unprovenKey, b)
 }
 
-// DismissUnproven empties the list in a gateway's own state. The error is that of State.PutSync.
+// DismissUnproven clears the list of possible duplicates in a gateway's local state. It returns any error
+// from State.PutSync.
 func DismissUnproven(state State) error {
 	unprovenMu.Lock()
 	defer unprovenMu.Unlock()
@@ -94,16 +100,17 @@ func DismissUnproven(state State) error {
 	return state.PutSync(unprovenKey, nil)
 }
 
-// doubted is a part of the log that may be upstream with other producer ids or sequence numbers: another gateway may send an
-// orphaned log's records, or a flow has replaced its id (see fork.hasOtherProducer). Upstream does not recognize such records,
-// so not finding them there proves nothing.
+// doubted is a part of the log that may have reached the upstream under different producer IDs or sequence
+// numbers, because another gateway may be sending an orphaned log's records or a flow has changed its ID (see
+// fork.hasOtherProducer). The upstream can't deduplicate such records, and failing to find them there proves
+// nothing.
 type doubted struct {
 	From  int64        `msgpack:"from"`
 	To    int64        `msgpack:"to"`
 	Doubt status.Doubt `msgpack:"why"`
 }
 
-// with returns a part that covers both, with the cause of the later one. Either may be nil.
+// with returns a range that covers both d and later, and has the reason of later. Either may be nil.
 func (d *doubted) with(later *doubted) *doubted {
 	if d == nil || later == nil {
 		return cmp.Or(later, d)
@@ -111,10 +118,12 @@ func (d *doubted) with(later *doubted) *doubted {
 	return &doubted{From: min(d.From, later.From), To: max(d.To, later.To), Doubt: later.Doubt}
 }
 
-// doubtsOf returns the doubted part of a log that has just been orphaned, or nil if it has none. acked is Tenure.Acked.
+// doubtsOf returns the part of a newly orphaned log that may be duplicated, or nil if there is none. acked is
+// [Session.Acked].
 //
-// The previous site has the acknowledged records at the same offsets. It sends them with the same producer ids if its cursor
-// already had their tenure; the ids of later tenures are derived on both sides, from seeds that may differ.
+// The previous site has the acknowledged records at the same offsets. It sends them under the same producer
+// IDs if its cursor already included their session. The IDs of later sessions are derived separately on each
+// side, from seeds that may differ.
 func (r *checkpoint) doubtsOf(log Log, acked int64) *doubted {
 	d := &doubted{To: log.EndOffset()}
 	switch {
@@ -123,7 +132,7 @@ func (r *checkpoint) doubtsOf(log Log, acked int64) *doubted {
 	case r.Seeds.Seed != 0:
 		d.From, d.Doubt = max(log.StartOffset(), min(acked, r.endOf(log))), DoubtOrphaned
 	default:
-		return nil // a standalone gateway's log: copies of its disk use the same ids
+		return nil // a standalone gateway's log; copies of its disk use the same IDs
 	}
 	if d.From >= d.To {
 		return nil
@@ -131,8 +140,8 @@ func (r *checkpoint) doubtsOf(log Log, acked int64) *doubted {
 	return d
 }
 
-// reportDoubted reports the rest of the doubted records before the first of them is sent. Those that the flow has found
-// upstream are not sent, and so are not reported.
+// reportDoubted reports the remaining possible duplicates just before the first of them is sent. Records that
+// the flow has found upstream are not sent, and therefore not reported.
 func (a *attempt) reportDoubted(first, next int64) {
 	d := a.doubted
 	if d == nil || a.hasReported {

@@ -13,17 +13,18 @@ import (
 	"cistern/segstore"
 )
 
-// An orphaned log reports the records that its former site may send under other ids, unless upstream has them under its own. The
-// log has the offsets 0 to 39 in epoch 0 and 40 to 59 in epoch 1, and the offsets below 10 are drained.
+// An orphaned log reports the records that its previous site may send under different IDs, unless the
+// upstream already has them under the log's own ID. The log has offsets 0 to 39 in epoch 0 and 40 to 59 in
+// epoch 1, and offsets below 10 are drained.
 func TestOrphanReportsUnprovenRecords(t *testing.T) {
 	for name, c := range map[string]struct {
-		previous Session // the last one that the cursor knows
+		previous Session // the last session that the cursor knows about
 		acked    int64
 		want     []Range
 	}{
 		"all acknowledged":      {Session{Epoch: 1, Seed: 7}, 60, nil},
 		"unacknowledged end":    {Session{Epoch: 1, Seed: 7}, 50, []Range{{From: 50, To: 60}}},
-		"tenure not in cursor":  {Session{Epoch: 0, Seed: 7}, 60, []Range{{From: 40, To: 60}}},
+		"session not in cursor": {Session{Epoch: 0, Seed: 7}, 60, []Range{{From: 40, To: 60}}},
 		"partly drained before": {Session{Epoch: 1, Seed: 7}, 0, []Range{{From: 10, To: 60}}},
 		"standalone gateway":    {Session{Epoch: 1, Alone: true}, 0, nil},
 	} {
@@ -54,7 +55,8 @@ func TestOrphanReportsUnprovenRecords(t *testing.T) {
 	}
 }
 
-// Other logs do not wait for an orphaned log that was drained. If upstream loses its records, they may arrive after newer ones.
+// Other logs do not wait for an orphaned log that has been drained. If the upstream loses its records, they
+// may therefore arrive after newer ones.
 func TestResentOrphanIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log, reports := newFakeLog(t, 0, 3), make(chan status.Unproven, 10)
@@ -73,7 +75,7 @@ func TestResentOrphanIsReported(t *testing.T) {
 	})
 }
 
-// The copies of an orphaned replica may continue at another cluster with different producer ids.
+// Copies of an orphaned replica may continue at another cluster under different producer IDs.
 func TestOrphanAtAnotherClusterIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log, reports := newFakeLog(t, 0, 3), make(chan status.Unproven, 10)
@@ -95,7 +97,7 @@ func TestOrphanAtAnotherClusterIsReported(t *testing.T) {
 	})
 }
 
-// The list counts each record once, fits into the state with the longest names, and forgets no count.
+// The list counts each record once, fits in the state even with the longest names, and never loses a count.
 func TestUnprovenList(t *testing.T) {
 	state := newFakeState(nil)
 	const logs, first = 3 * maxUnproven, 1 << 60

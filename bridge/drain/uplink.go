@@ -11,29 +11,29 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// UplinkState is the state of a Sink's connection to the centre. While it is connected, UplinkState also
-// holds a T: the connection, or the cluster's metadata.
+// UplinkState tracks the state of a [Sink]'s connection to the upstream. While the uplink is up, it also
+// holds a value of type T, such as the connection or the cluster's metadata.
 //
-// Sink.Run updates the uplink with Become and Up, and checks the centre again after Wake. Sink.Open waits for the
-// current T (Await) or for a newer one (Refresh). UplinkState logs when the connection goes up or down, but not each
-// attempt.
+// Sink.Run updates the state with [UplinkState.Become] and [UplinkState.Up], and checks the upstream again
+// whenever the Wake channel is signaled. Sink.Open waits for the current value with Await, or for a newer one
+// with Refresh. UplinkState logs when the connection goes up or down, but not every connection attempt.
 //
-// Init comes first. After it all methods may be called from any goroutine.
+// Init must be called first. After that, all methods are safe for concurrent use.
 type UplinkState[T any] struct {
 	now    func() time.Time
 	logger *slog.Logger
-	wake   chan struct{} // gets a value after RetryNow
+	wake   chan struct{} // signaled by RetryNow
 
 	mu        sync.Mutex
 	state     status.Uplink
 	use       T             // valid while the uplink is up
-	logged    string        // the last state in the log: up or down
-	responses uint64        // number of calls of Up
+	logged    string        // the state that was logged last: up or down
+	responses uint64        // number of calls to Up
 	changed   chan struct{} // closed and replaced on every change
 }
 
-// Init initialises the uplink with state off. u has the fields that are known without a connection, such as
-// Brokers.
+// Init initializes the uplink in the off state. u provides the fields that are known without a connection,
+// such as Brokers.
 func (s *UplinkState[T]) Init(now func() time.Time, logger *slog.Logger, u status.Uplink) {
 	s.now, s.logger, s.state = now, logger, u
 	s.state.State, s.state.Since = status.UplinkOff, now()
@@ -49,7 +49,7 @@ func (s *UplinkState[T]) Status() status.Uplink {
 	return u
 }
 
-// Become sets a state other than up, and removes the T. err is the reason, or nil.
+// Become sets any state other than up, and clears the held value. err is the reason, and may be nil.
 func (s *UplinkState[T]) Become(state string, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -65,8 +65,9 @@ func (s *UplinkState[T]) Become(state string, err error) {
 	s.enter(state)
 }
 
-// Up sets the state to up after an answer of the centre, and stores the T for Await. learn updates the status. log
-// has more keys and values for the log line, which is written only if the uplink was not up.
+// Up marks the uplink as up after a response from the upstream, and stores conn for Await. It calls update to
+// fill in the status. log holds additional key-value pairs for the log line, which is written only if the
+// uplink was not already up.
 func (s *UplinkState[T]) Up(use T, learn func(*status.Uplink), log ...any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -100,23 +101,25 @@ func (s *UplinkState[T]) Responded() {
 	s.state.LastResponse = s.now()
 }
 
-// RetryNow asks Sink.Run to check the centre now. Several calls may count as one.
+// RetryNow asks Sink.Run to check the upstream immediately. Multiple calls may be coalesced.
 func (s *UplinkState[T]) RetryNow() { retry.Wake(s.wake) }
 
-// Wake returns a channel that gets a value after RetryNow. Only Sink.Run reads it.
+// Wake returns a channel that is signaled by RetryNow. Only Sink.Run may receive from it.
 func (s *UplinkState[T]) Wake() <-chan struct{} { return s.wake }
 
-// Current returns the T without waiting. up is false if there is none.
+// Current returns the held value without waiting. up is false if there is none.
 func (s *UplinkState[T]) Current() (use T, up bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.use, s.state.State == status.UplinkUp
 }
 
-// Await waits until the uplink is up, and returns the T. It returns an error only when ctx ends.
+// Await waits until the uplink is up and returns the held value. It returns ctx.Err() if ctx is canceled
+// first.
 func (s *UplinkState[T]) Await(ctx context.Context) (T, error) { return s.await(ctx, 0) }
 
-// Refresh calls RetryNow, and waits for a T that is newer than the current one.
+// Refresh calls RetryNow and waits for a value newer than the current one. It returns ctx.Err() if ctx is
+// canceled first.
 func (s *UplinkState[T]) Refresh(ctx context.Context) (T, error) {
 	s.mu.Lock()
 	before := s.responses
@@ -125,7 +128,7 @@ func (s *UplinkState[T]) Refresh(ctx context.Context) (T, error) {
 	return s.await(ctx, before)
 }
 
-// await waits until the uplink is up and has had more answers than before.
+// await waits until the uplink is up and its response count exceeds before.
 func (s *UplinkState[T]) await(ctx context.Context, before uint64) (T, error) {
 	for {
 		s.mu.Lock()

@@ -13,14 +13,14 @@ import (
 	"cistern/bridge/status"
 )
 
-// newTestUplink returns an UplinkState with state off, and its log.
+// newTestUplink returns an UplinkState in the off state, and its log output.
 func newTestUplink() (*UplinkState[string], *bytes.Buffer) {
 	l, logged := &UplinkState[string]{}, &bytes.Buffer{}
 	l.Init(time.Now, slog.New(slog.NewTextHandler(logged, nil)), status.Uplink{Brokers: []string{"seed"}})
 	return l, logged
 }
 
-// TestUplinkStateAwait: Await waits while the uplink is not up, and then returns the current T.
+// TestUplinkStateAwait checks that Await blocks until the uplink is up, and then returns the current value.
 func TestUplinkStateAwait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, _ := newTestUplink()
@@ -58,7 +58,7 @@ func TestUplinkStateAwait(t *testing.T) {
 		}
 		l.Up("second", func(*status.Uplink) {})
 		if use := <-got; use != "second" {
-			t.Errorf("got %q, want the new T", use)
+			t.Errorf("got %q, want the new value", use)
 		}
 		l.Become(status.UplinkOff, nil)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -69,7 +69,8 @@ func TestUplinkStateAwait(t *testing.T) {
 	})
 }
 
-// TestUplinkStateRefresh: one check serves all concurrent calls of Refresh. None of them returns the old T.
+// TestUplinkStateRefresh checks that one upstream check serves all concurrent calls to Refresh, and that none
+// of them returns the old value.
 func TestUplinkStateRefresh(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, _ := newTestUplink()
@@ -94,7 +95,7 @@ func TestUplinkStateRefresh(t *testing.T) {
 		l.Become(status.UplinkDown, nil)
 		synctest.Wait()
 		if len(got) > 0 {
-			t.Errorf("got %q without an answer", <-got)
+			t.Errorf("got %q without a response", <-got)
 		}
 		l.Up("new", func(*status.Uplink) {})
 		for range cap(got) {
@@ -105,7 +106,8 @@ func TestUplinkStateRefresh(t *testing.T) {
 	})
 }
 
-// TestUplinkStateStatus: the status has the time and reason of the last change, and the log has each change once.
+// TestUplinkStateStatus checks that the status has the time and reason of the last change, and that each
+// change is logged once.
 func TestUplinkStateStatus(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, logged := newTestUplink()
@@ -117,7 +119,7 @@ func TestUplinkStateStatus(t *testing.T) {
 			l.Become(status.UplinkConnecting, nil)
 		}
 		if s := l.Status(); s.LastError != "no route" || !s.LastErrorAt.Equal(began.Add(3*time.Second)) || !s.LastResponse.IsZero() {
-			t.Errorf("while it fails: got %+v, want the last error, its time, and no answer", s)
+			t.Errorf("while it fails: got %+v, want the last error, its time, and no response", s)
 		}
 		for range 3 {
 			time.Sleep(time.Second)
@@ -125,7 +127,7 @@ func TestUplinkStateStatus(t *testing.T) {
 		}
 		s := l.Status()
 		if s.State != status.UplinkUp || !s.Since.Equal(began.Add(4*time.Second)) || !s.LastResponse.Equal(began.Add(6*time.Second)) || s.ClusterID != "c" {
-			t.Errorf("up: got %+v, want the time of the change and of the last answer, and the cluster", s)
+			t.Errorf("up: got %+v, want the time of the change and of the last response, and the cluster", s)
 		}
 		s.Brokers[0] = "x"
 		if got := l.Status().Brokers[0]; got != "a" {
@@ -133,7 +135,7 @@ func TestUplinkStateStatus(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		if l.Responded(); !l.Status().LastResponse.Equal(began.Add(7 * time.Second)) {
-			t.Errorf("got last answer at %v, want %v", l.Status().LastResponse, began.Add(7*time.Second))
+			t.Errorf("got last response at %v, want %v", l.Status().LastResponse, began.Add(7*time.Second))
 		}
 		l.Become(status.UplinkOff, nil)
 		log := logged.String()

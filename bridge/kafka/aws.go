@@ -9,9 +9,9 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/aws"
 )
 
-// sendSignature logs in at Amazon MSK by AWS_MSK_IAM: with a request that is signed by AWS Signature Version 4. The signature
-// has the time of this machine, and the region in the broker's host name or in AWS_REGION. credentials is the text of a
-// credentials file.
+// sendSignature authenticates to Amazon MSK with AWS_MSK_IAM by sending a request signed with AWS Signature
+// Version 4. The signature includes this host's time and the region, which comes from the broker's host name
+// or from AWS_REGION. credentials is the content of an AWS credentials file.
 func (s *SASL) sendSignature(ctx context.Context, c *Conn, credentials string) error {
 	auth, err := parseAWSCredentials(credentials)
 	if err != nil {
@@ -20,7 +20,7 @@ func (s *SASL) sendSignature(ctx context.Context, c *Conn, credentials string) e
 	auth.UserAgent = "cistern"
 	session, message, err := auth.AsManagedStreamingIAMMechanism().Authenticate(ctx, c.addr)
 	if err != nil {
-		return fmt.Errorf("%w: %w: use the address that AWS gives, or set AWS_REGION in the environment", ErrAuth, err)
+		return fmt.Errorf("%w: %w: use the address provided by AWS, or set AWS_REGION in the environment", ErrAuth, err)
 	}
 	response, err := s.exchange(ctx, c, message)
 	if err != nil {
@@ -32,8 +32,9 @@ func (s *SASL) sendSignature(ctx context.Context, c *Conn, credentials string) e
 	return nil
 }
 
-// parseAWSCredentials reads a file in the format of ~/.aws/credentials, which the tools that rotate temporary credentials
-// write. It returns the profile "default", or the only one. Errors contain nothing of the text.
+// parseAWSCredentials parses a file in the format of ~/.aws/credentials, which is what tools that rotate
+// temporary credentials write. It returns the "default" profile, or the only profile if there is just one.
+// Its errors never quote the file's content.
 func parseAWSCredentials(text string) (aws.Auth, error) {
 	const usual = "default"
 	profiles, name := map[string]aws.Auth{}, usual
@@ -73,8 +74,8 @@ func parseAWSCredentials(text string) (aws.Auth, error) {
 	return auth, nil
 }
 
-// awsReason returns the start of MSK's message about a rejected login, such as "Access denied" or "Signature expired". The
-// rest may quote the signed request, with the session token.
+// awsReason returns the beginning of MSK's authentication failure message, such as "Access denied" or
+// "Signature expired". It drops the rest, which may quote the signed request and its session token.
 func awsReason(message string) string {
 	message, _, _ = strings.Cut(message, "\n")
 	if i := strings.Index(strings.ToLower(message), "x-amz-"); i >= 0 {

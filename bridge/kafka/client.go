@@ -16,21 +16,22 @@ import (
 	"cistern/gossip/transport/rpc"
 )
 
-// Client sends requests to one cluster. Its methods may be called from any goroutine, and never retry.
+// Client sends requests to one cluster. It is safe for concurrent use and never retries. The package
+// documentation lists the request errors that its methods have in common.
 type Client struct {
 	cfg Config
 
 	mu         sync.Mutex
-	brokers    map[int32]string        // node id to address, from the last metadata
+	brokers    map[int32]string        // node ID to address, from the latest metadata
 	control    map[string]*controlConn // by address
-	controller int32                   // node id
+	controller int32                   // node ID
 	closed     bool
 }
 
-// controlConn is the shared connection to one address, for all requests but large Produce requests.
+// controlConn is the shared connection to one address. It carries everything except large Produce requests.
 type controlConn = rpc.Redialer[*Conn]
 
-// New returns a client. Nothing is dialed before the first request.
+// New returns a client. It does not connect until the first request.
 func New(cfg Config) *Client {
 	return &Client{
 		cfg:     cfg.withDefaults(),
@@ -39,7 +40,7 @@ func New(cfg Config) *Client {
 	}
 }
 
-// Close closes the control connections. Callers of Connect close theirs.
+// Close closes the control connections. Connections returned by Connect must be closed by their callers.
 func (c *Client) Close() {
 	c.mu.Lock()
 	c.closed = true
@@ -51,8 +52,12 @@ func (c *Client) Close() {
 	}
 }
 
-// Connect opens a connection to a broker for requests that must not queue behind others. The caller closes
-// it. The kernel then drops all unsent bytes, instead of sending them for minutes.
+// Connect opens a dedicated connection to a broker, for requests that must not queue behind others. The
+// caller must close it. Closing makes the kernel discard any unsent bytes rather than keep sending them for
+// minutes.
+//
+// It returns [ErrUnknownBroker] if node is not in the latest metadata, [ErrAuth], [ErrTLS], [ErrNoTLS] or
+// [ErrTooOld] if the handshake fails, or a network error.
 func (c *Client) Connect(ctx context.Context, node int32) (*Conn, error) {
 	addr, err := c.address(node)
 	if err != nil {
@@ -69,12 +74,13 @@ func (c *Client) Connect(ctx context.Context, node int32) (*Conn, error) {
 	return conn, err
 }
 
-// dropUnsent makes a close of the connection drop its unsent bytes.
+// dropUnsent configures nc to discard its unsent bytes when it is closed.
 func dropUnsent(nc net.Conn) error {
 	return withTCP(nc, func(c *net.TCPConn) error { return c.SetLinger(0) })
 }
 
-// StopKeepAlive ends TCP's probes of an idle connection. They only cost bytes if a request with a timeout is always pending.
+// StopKeepAlive turns off TCP keep-alive probes, which are a waste of bandwidth if a request with a timeout
+// is always pending. Errors come from the operating system.
 func (c *Conn) StopKeepAlive() error {
 	return withTCP(c.nc, func(c *net.TCPConn) error { return c.SetKeepAlive(false) })
 }
@@ -103,9 +109,10 @@ func (c *Client) address(node int32) (string, error) {
 	return addr, nil
 }
 
-// dial opens a connection that is ready for requests, within DialTimeout: TCP, TLS, versions, SASL.
+// dial opens a connection that is ready for requests. The TCP connect, TLS handshake, version negotiation and
+// SASL exchange must together finish within DialTimeout.
 func (c *Client) dial(ctx context.Context, node int32, addr string) (*Conn, error) {
-	secret, err := c.cfg.SASL.secret(ctx) // a request for a token has its own timeout
+	secret, err := c.cfg.SASL.secret(ctx) // a token request has its own timeout
 	if err != nil {
 		return nil, err
 	}
@@ -127,7 +134,7 @@ func (c *Client) dial(ctx context.Context, node int32, addr string) (*Conn, erro
 	return conn, nil
 }
 
-// startTLS returns nc itself if the cluster is configured without TLS.
+// startTLS performs the TLS handshake. It returns nc unchanged if TLS is not configured.
 func (c *Client) startTLS(ctx context.Context, nc net.Conn, addr string) (net.Conn, error) {
 	if c.cfg.TLS == nil {
 		return nc, nil
@@ -174,7 +181,7 @@ func (c *Client) handshake(ctx context.Context, conn *Conn, secret string) error
 	return nil
 }
 
-// connTo returns the control connection to addr, and dials if there is none.
+// connTo returns the control connection to addr, dialing it if necessary.
 func (c *Client) connTo(ctx context.Context, node int32, addr string) (*Conn, error) {
 	s, err := c.controlConn(addr)
 	if err != nil {
@@ -211,8 +218,8 @@ func request[R kmsg.Response](ctx context.Context, c *Client, node int32, req km
 	return do[R](ctx, conn, req)
 }
 
-// requestAny sends req to one broker after the other, in the order of addresses, until one responds. The error is
-// ErrNoBroker if none does, or ErrTooOld if a broker lacks the request.
+// requestAny tries req on each broker returned by c.addresses until one responds. It returns ErrNoBroker if
+// none does, or ErrTooOld if a broker does not support the request.
 func requestAny[R kmsg.Response](ctx context.Context, c *Client, req kmsg.Request) (R, error) {
 	var zero R
 	var failures []error
@@ -237,12 +244,12 @@ type nodeAddress struct {
 	addr string
 }
 
-// maxBrokersTried is the number of brokers that are tried before the bootstrap addresses.
+// maxBrokersTried is the number of known brokers to try before falling back to the bootstrap addresses.
 const maxBrokersTried = 3
 
-// addresses returns addresses in the order in which to try them: some brokers from the metadata, then the
-// bootstrap addresses, each in random order. Addresses whose last dial failed come last, since a dial
-// may take DialTimeout. A cluster can list addresses that are unreachable from here.
+// addresses returns the addresses to try, in order: a few brokers from the metadata, then the bootstrap
+// addresses, each group shuffled. Addresses whose last dial failed go to the end, because a cluster can
+// advertise addresses that are unreachable from here and each attempt may take the full DialTimeout.
 func (c *Client) addresses() []nodeAddress {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -87,7 +87,7 @@ func TestClientUnreachableBroker(t *testing.T) {
 	}
 }
 
-// The broker accepts connections, but never sends a response.
+// The broker accepts connections but never responds.
 func TestClientDialTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dial := func(context.Context, string, string) (net.Conn, error) {
@@ -204,7 +204,8 @@ func TestReadTopicConfig(t *testing.T) {
 	}
 }
 
-// Hosted services offer few and old versions. Reading works with the oldest ones that have record batches.
+// Hosted services offer only a few old versions. Reading works with the oldest versions that support record
+// batches.
 func TestReadWithOldVersions(t *testing.T) {
 	for _, fetch := range []int16{4, 5, 6} {
 		versions := kversion.Stable()

@@ -9,28 +9,28 @@ import (
 	"time"
 )
 
-// Limits of the client. Sizes are checked before memory is allocated.
+// Client limits. Sizes are checked before memory is allocated.
 const (
-	DialTimeoutDefault    = 10 * time.Second // TCP, TLS, versions and SASL together
-	RequestTimeoutDefault = 30 * time.Second // from the write of a request to its response
+	DialTimeoutDefault    = 10 * time.Second // covers TCP, TLS, version negotiation and SASL
+	RequestTimeoutDefault = 30 * time.Second // from writing a request to receiving its response
 
-	MaxBrokers    = 4096    // of a cluster
-	MaxPartitions = 100_000 // of a topic
+	MaxBrokers    = 4096    // per cluster
+	MaxPartitions = 100_000 // per topic
 
-	// MaxResponseBytes bounds all responses but those to Fetch and Produce. A decoded response can take many times its
-	// encoded size, and small gateways have little memory.
+	// MaxResponseBytes limits the size of all responses except Fetch and Produce. A decoded response can take
+	// many times its encoded size, and small gateways have little memory.
 	MaxResponseBytes = 1 << 20
 	// MaxFetchBytes is the max_bytes of a Fetch request. Brokers may exceed it by one batch.
 	MaxFetchBytes = 1 << 20
-	// MaxFetchResponseBytes bounds the responses to Fetch.
+	// MaxFetchResponseBytes limits the size of a Fetch response.
 	MaxFetchResponseBytes = 16 << 20
 
-	// MaxThrottle bounds the throttle time of a broker. Kafka computes quotas over seconds, so a longer
-	// time is a mistake, and must not stop an uplink.
+	// MaxThrottle caps the throttle time that a broker can impose. Kafka computes quotas over a window of
+	// seconds, so a longer time is an error and must not be allowed to stall the uplink.
 	MaxThrottle = 30 * time.Second
 )
 
-// Config has the addresses of a cluster and the settings of its connections. agent/config checks the values.
+// Config holds a cluster's addresses and connection options. The values are validated by agent/config.
 type Config struct {
 	Brokers  []string // bootstrap addresses, host:port
 	ClientID string
@@ -41,7 +41,7 @@ type Config struct {
 	DialTimeout    time.Duration // DialTimeoutDefault if 0
 	RequestTimeout time.Duration // RequestTimeoutDefault if 0
 
-	// Dial opens the TCP connection. If nil, a net.Dialer does.
+	// Dial opens the TCP connection. If it is nil, a net.Dialer is used.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
@@ -55,10 +55,11 @@ func (c *Config) withDefaults() Config {
 	return d
 }
 
-// UsesIAM reports whether the connections log in by AWSMSKIAM.
+// UsesIAM reports whether connections authenticate with [AWSMSKIAM].
 func (c *Config) UsesIAM() bool { return c.SASL != nil && c.SASL.Mechanism == AWSMSKIAM }
 
-// PermissionFix returns the fix for a missing permission: aclFix, unless the cluster ignores Kafka's ACLs.
+// PermissionFix returns the hint to show for a missing permission. That is aclFix, unless the cluster uses
+// IAM and so ignores Kafka ACLs.
 func (c *Config) PermissionFix(aclFix string) string {
 	if c.UsesIAM() {
 		return "allow it in the IAM policy, as in docs/hosted.md"
@@ -66,10 +67,11 @@ func (c *Config) PermissionFix(aclFix string) string {
 	return aclFix
 }
 
-// IAMLoginFix is the fix for a login by AWSMSKIAM that the cluster rejects.
-const IAMLoginFix = "renew credentials_file, allow kafka-cluster:Connect in the IAM policy, or set this machine's clock"
+// IAMLoginFix is the hint to show when the cluster rejects [AWSMSKIAM] authentication.
+const IAMLoginFix = "renew credentials_file, allow kafka-cluster:Connect in the IAM policy, or set this host's clock"
 
-// Principal returns the user of the connections: a text for messages, and the principal for kafka-acls.
+// Principal returns the identity that connections authenticate as, both as text for messages and as a
+// principal for kafka-acls.
 func (c *Config) Principal() (text, principal string) {
 	switch {
 	case c.SASL != nil && c.SASL.Mechanism == OAuthBearer:

@@ -13,8 +13,8 @@ import (
 	"cistern/gossip/transport/rpc"
 )
 
-// Conn is a connection to a broker, with any number of requests in flight. The broker answers them in order.
-// All methods may be called from any goroutine.
+// Conn is a connection to a broker. Any number of requests can be in flight, and the broker responds to them
+// in order. It is safe for concurrent use.
 type Conn struct {
 	*rpc.Conn[kmsg.Response]
 
@@ -24,15 +24,16 @@ type Conn struct {
 	timeout   time.Duration
 	formatter *kmsg.RequestFormatter
 	versions  versions
-	throttled atomic.Pointer[time.Time] // end of the last throttle time; nil: there was none
+	throttled atomic.Pointer[time.Time] // end of the most recent throttle period, or nil if never throttled
 
-	// For a SASL session that the broker ends after some time. expiring and turn are nil for others, and don't change after the dial.
+	// These fields are used only if the broker limits the lifetime of the SASL session. Otherwise the first
+	// two are nil. Neither of those changes after the dial.
 	expiring *SASL
-	turn     chan struct{} // holds a value while a request is written, or the session is renewed; guards renewAt
-	renewAt  time.Time     // shortly before the end of the session; zero: never
+	turn     chan struct{} // semaphore held while writing a request or renewing the session; guards renewAt
+	renewAt  time.Time     // shortly before the session expires; zero means never
 
-	prefix  [8]byte // the reader's: size and correlation id of a response
-	scratch []byte  // the reader's: see readBuffer
+	prefix  [8]byte // size and correlation ID of a response; used only by the reader
+	scratch []byte  // see readBuffer; used only by the reader
 }
 
 func newConn(nc net.Conn, node int32, addr string, cfg *Config) *Conn {
@@ -42,8 +43,7 @@ func newConn(nc net.Conn, node int32, addr string, cfg *Config) *Conn {
 	return c
 }
 
-// Version returns the version of a request on this connection,
-// or -1 if the broker does not support the request.
+// Version returns the negotiated version of a request, or -1 if the broker does not support it.
 func (c *Conn) Version(key kmsg.Key) int16 {
 	if version, ok := c.versions[key]; ok {
 		return version
@@ -51,13 +51,14 @@ func (c *Conn) Version(key kmsg.Key) int16 {
 	return -1
 }
 
-// Throttled returns the rest of the broker's throttle time. Until it has passed, the broker reads no further
-// request from this connection.
+// Throttled returns the remaining throttle time. The broker reads no more requests from this connection until
+// it has elapsed.
 func (c *Conn) Throttled() time.Duration {
 	return max(0, time.Until(c.ThrottledUntil()))
 }
 
-// ThrottledUntil returns the end of the broker's last throttle time (KIP-219), or the zero time if there was none.
+// ThrottledUntil returns the end of the most recent throttle period (KIP-219), or the zero time if the
+// connection has never been throttled.
 func (c *Conn) ThrottledUntil() time.Time {
 	if until := c.throttled.Load(); until != nil {
 		return *until
@@ -72,26 +73,33 @@ func (c *Conn) name() string {
 	return fmt.Sprintf("%d (%s)", c.node, c.addr)
 }
 
-// Start sends req, and returns when it is written. Then req and all memory it refers to may be reused.
+// Start sends req and returns once it has been written. After that, req and any memory that it refers to may
+// be reused.
 //
-// done is called once, with the response or the error that ended the
-// connection. Calls come from the connection's reader, in the order of Start,
-// and must not block. If Start returns an error, done is never called.
+// done is called exactly once, with either the response or the error that closed the connection. The calls
+// are made from the connection's reader goroutine, in the order of Start, and must not block.
+//
+// Start returns [ErrTooOld] if the broker does not support the request, or the error that closed the
+// connection, such as [ErrClosed], [ErrTimeout] or [ErrProtocol]. If it returns an error, done is never
+// called.
 func (c *Conn) Start(req kmsg.Request, done func(kmsg.Response, error)) error {
 	return c.start(context.Background(), req, SendOptions{}, done)
 }
 
-// SendOptions say how a request is sent. The zero value suits most requests.
+// SendOptions controls how a request is sent. The zero value is right for most requests.
 type SendOptions struct {
-	// ExtraTime is added to the request timeout, for the write and again for the response.
+	// ExtraTime extends the request timeout, both for the write and for the response.
 	ExtraTime time.Duration
-	// WriteBy: if the request is not written by then, the connection ends. Zero sets no such limit.
+	// WriteBy is a deadline for writing the request. If it is missed, the connection is closed. Zero means no
+	// deadline.
 	WriteBy time.Time
-	// BeforeLastByte holds back the end of the request: see [rpc.Call]. A broker handles only whole requests.
+	// BeforeLastByte holds back the last byte of the request until it returns (see [rpc.Call]). A broker acts
+	// only on complete requests.
 	BeforeLastByte func() error
 }
 
-// start is Start with options. It first renews a SASL session that is about to end; ctx limits only that.
+// start is like Start but takes options. If the SASL session is about to expire, it renews the session first.
+// ctx applies only to that renewal.
 func (c *Conn) start(ctx context.Context, req kmsg.Request, o SendOptions, done func(kmsg.Response, error)) error {
 	key := kmsg.Key(req.Key())
 	if c.expiring == nil || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate {
@@ -106,20 +114,20 @@ func (c *Conn) start(ctx context.Context, req kmsg.Request, o SendOptions, done 
 	if !c.renewAt.IsZero() && !time.Now().Before(c.renewAt) {
 		if err := c.reauthenticate(ctx); err != nil {
 			c.Close()
-			// Not ErrAuth: a new connection may work, as after a change of the principal.
+			// Don't wrap ErrAuth: a new connection may succeed, for example if the principal has changed.
 			return fmt.Errorf("broker %s: renewing the SASL session: %v", c.name(), err) //nolint:errorlint // see above
 		}
 	}
 	return c.write(req, o, done)
 }
 
-// reauthenticate renews the SASL session with the present credentials (KIP-368). Otherwise the broker would close the
-// connection at the next request, and leave the batches in flight in doubt. The caller holds c.turn, since the broker
-// accepts no other request meanwhile.
+// reauthenticate renews the SASL session with the current credentials (KIP-368). Without this, the broker
+// would close the connection on the next request and leave the in-flight batches in doubt. The caller must
+// hold the connection's write semaphore, because the broker accepts no other request during the exchange.
 func (c *Conn) reauthenticate(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	go func() { // a request for a token must not outlast the connection
+	go func() { // a token request must not outlive the connection
 		select {
 		case <-c.Done():
 			cancel()
@@ -157,10 +165,11 @@ func (c *Conn) write(req kmsg.Request, o SendOptions, done func(kmsg.Response, e
 	})
 }
 
-// Do sends req when the broker's throttle time is over, and waits for the response. If ctx ends first, the
-// response is dropped on arrival. The connection can still be used then, unless ctx ended during the write.
+// Do waits out any throttle time, sends req and waits for the response. It returns the same errors as
+// [Conn.Start], or ctx.Err() if ctx is canceled first. In that case the response is discarded when it
+// arrives, and the connection remains usable unless the cancellation interrupted the write.
 func (c *Conn) Do(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
-	var wait time.Duration // for which the broker holds the request
+	var wait time.Duration // how long the broker may hold the request
 	if fetch, ok := req.(*kmsg.FetchRequest); ok {
 		wait = time.Duration(fetch.MaxWaitMillis) * time.Millisecond
 	}
@@ -174,7 +183,7 @@ func (c *Conn) Do(ctx context.Context, req kmsg.Request) (kmsg.Response, error) 
 	})
 }
 
-// do is Do with a typed response.
+// do is like Do but returns a typed response.
 func do[R kmsg.Response](ctx context.Context, c *Conn, req kmsg.Request) (R, error) {
 	var zero R
 	resp, err := c.Do(ctx, req)
@@ -183,7 +192,7 @@ func do[R kmsg.Response](ctx context.Context, c *Conn, req kmsg.Request) (R, err
 	}
 	r, ok := resp.(R)
 	if !ok {
-		return zero, fmt.Errorf("broker %s: %w: answer of type %T", c.name(), ErrProtocol, resp)
+		return zero, fmt.Errorf("broker %s: %w: response of type %T", c.name(), ErrProtocol, resp)
 	}
 	return r, nil
 }

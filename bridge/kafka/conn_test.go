@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// testBroker is the other end of a Conn. It reads requests, and writes any bytes as responses.
+// testBroker is the other end of a Conn. It reads requests and writes arbitrary bytes in response.
 type testBroker struct {
 	t  *testing.T
 	nc net.Conn
@@ -43,14 +43,14 @@ func (b *testBroker) request() int32 {
 	return int32(binary.BigEndian.Uint32(head[8:]))
 }
 
-// respond sends a response. It ignores write errors: some tests close the connection.
+// respond sends a response. It ignores write errors, because some tests close the connection.
 func (b *testBroker) respond(id int32, body []byte) {
 	out := binary.BigEndian.AppendUint32(nil, uint32(4+len(body)))
 	out = binary.BigEndian.AppendUint32(out, uint32(id))
 	b.nc.Write(append(out, body...))
 }
 
-// metadata returns an encoded response to Metadata with this cluster id and throttle time in ms.
+// metadata returns an encoded Metadata response with the given cluster ID and throttle time in ms.
 func metadata(cluster string, throttle int32) []byte {
 	resp := kmsg.NewPtrMetadataResponse()
 	resp.Version, resp.ClusterID, resp.ThrottleMillis = 9, &cluster, throttle
@@ -63,7 +63,7 @@ func TestConnKeepsOrder(t *testing.T) {
 		const n = 5
 		go func() {
 			var ids []int32
-			for range n { // all of them before the first answer
+			for range n { // read every request before sending the first response
 				ids = append(ids, b.request())
 			}
 			for i, id := range ids {
@@ -92,24 +92,24 @@ func TestConnKeepsOrder(t *testing.T) {
 	})
 }
 
-// A malformed or missing response ends the connection.
-// done is then called for each pending request, in order.
+// A malformed or missing response closes the connection, and done is then called for each pending request in
+// order.
 func TestBadResponseEndsConn(t *testing.T) {
 	tests := map[string]struct {
 		response func(b *testBroker, id int32)
 		want     error
 		text     string
 	}{
-		"another correlation id": {func(b *testBroker, id int32) { b.respond(id+1, metadata("x", 0)) }, ErrProtocol, "response with correlation id 2, want 1 (Metadata)"},
+		"wrong correlation id": {func(b *testBroker, id int32) { b.respond(id+1, metadata("x", 0)) }, ErrProtocol, "response with correlation id 2, want 1 (Metadata)"},
 		"too large": {func(b *testBroker, id int32) {
 			b.nc.Write([]byte{0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 1})
 		}, ErrProtocol, "at most 1048576 are accepted"},
 		"too small":      {func(b *testBroker, id int32) { b.nc.Write([]byte{0, 0, 0, 3, 0, 0, 0, 1}) }, ErrProtocol, "-1 bytes"},
-		"cut short":      {func(b *testBroker, id int32) { b.respond(id, metadata("cluster", 0)[:9]) }, ErrProtocol, "Metadata"},
+		"truncated":      {func(b *testBroker, id int32) { b.respond(id, metadata("cluster", 0)[:9]) }, ErrProtocol, "Metadata"},
 		"malformed tags": {func(b *testBroker, id int32) { b.respond(id, []byte{5, 1, 0x80}) }, ErrProtocol, "tags"},
 		"closed":         {func(b *testBroker, id int32) { b.nc.Close() }, io.ErrUnexpectedEOF, "broker 1 (broker:9092)"},
 		"TLS port":       {func(b *testBroker, id int32) { b.nc.Write([]byte{21, 3, 3, 0, 2, 2, 80}); b.nc.Close() }, ErrTLS, "this port requires TLS"},
-		"silence":        {func(b *testBroker, id int32) {}, ErrTimeout, "no answer in time"},
+		"silence":        {func(b *testBroker, id int32) {}, ErrTimeout, "no response in time"},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -140,9 +140,9 @@ func TestBadResponseEndsConn(t *testing.T) {
 				if len(failed) != 2 || failed[0] != 0 {
 					t.Errorf("done was called for requests %v, want 0 and 1", failed)
 				}
-				done := func(kmsg.Response, error) { t.Error("done was called after the end of the connection") }
+				done := func(kmsg.Response, error) { t.Error("done was called after the connection closed") }
 				if err := c.Start(kmsg.NewPtrMetadataRequest(), done); !errors.Is(err, tt.want) {
-					t.Errorf("Start after the end of the connection: got %v, want %v", err, tt.want)
+					t.Errorf("Start after the connection closed: got %v, want %v", err, tt.want)
 				}
 			})
 		})
@@ -208,7 +208,7 @@ func TestDoWaitsForThrottleTime(t *testing.T) {
 func TestContextEndsDo(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, b := dialBroker(t)
-		go b.request() // without a response
+		go b.request() // never respond
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, err := c.Do(ctx, kmsg.NewPtrMetadataRequest()); !errors.Is(err, context.DeadlineExceeded) {
@@ -263,7 +263,7 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// afterTags returns the bytes behind the tagged fields at the start of b.
+// afterTags returns the bytes that follow the tagged fields at the start of b.
 func afterTags(b []byte) ([]byte, error) {
 	s := scanner{b: b, flexible: true, maxElements: maxResponseElements}
 	s.skipTags()

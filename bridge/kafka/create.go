@@ -12,22 +12,22 @@ import (
 )
 
 const (
-	// createTimeout is the controller's time limit for creating a topic.
+	// createTimeout is the time that the controller is given to create a topic.
 	createTimeout = 15 * time.Second
-	// clusterDefault stands for the cluster's default number of partitions or replicas.
+	// clusterDefault requests the cluster's default partition count or replication factor.
 	clusterDefault = -1
 	// createWithDefaults is the first version of CreateTopics that accepts clusterDefault (KIP-464).
 	createWithDefaults = 4
-	// usualReplicas is the replication factor on a cluster that can't apply its own default.
+	// usualReplicas is the replication factor to use on a cluster that can't apply its own default.
 	usualReplicas = 3
 )
 
-// Setting is an entry of a topic's configuration, such as retention.ms.
+// Setting is a topic configuration entry, such as retention.ms.
 type Setting struct{ Name, Value string }
 
 func (s Setting) String() string { return s.Name + "=" + s.Value }
 
-// Preferred returns the first value of each name in settings.
+// Preferred returns the first entry for each name in settings.
 func Preferred(settings []Setting) (first []Setting) {
 	for _, s := range settings {
 		if !hasSetting(first, s.Name) {
@@ -40,26 +40,29 @@ func Preferred(settings []Setting) (first []Setting) {
 // NewTopic describes a topic for [Client.CreateTopic].
 type NewTopic struct {
 	Name string
-	// Partitions is the number of partitions. If it is 0, the topic gets the cluster's default, but at least MinPartitions.
+	// Partitions is the number of partitions. If it is 0, the topic is created with the cluster's default or
+	// MinPartitions, whichever is larger.
 	Partitions, MinPartitions int32
-	// Settings are all optional, since each hosted cluster rejects different ones. A name may occur several
-	// times: the topic gets the first value that the cluster accepts.
+	// Settings are applied on a best-effort basis, because every hosted service rejects different ones. A
+	// name may appear more than once, in which case the first value that the cluster accepts is used.
 	Settings []Setting
-	// DryRun creates nothing: the cluster only checks the request. Without CreateTopics, the error is then ErrTooOld.
+	// DryRun makes the cluster validate the request without creating anything. It fails with ErrTooOld if the
+	// cluster does not support CreateTopics.
 	DryRun bool
 }
 
-// Rejected returns the preferred settings of t that are not among those that [Client.CreateTopic] has applied.
+// Rejected returns the preferred settings of t that are missing from applied, the result of
+// [Client.CreateTopic].
 func (t NewTopic) Rejected(applied []Setting) []Setting {
 	return slices.DeleteFunc(Preferred(t.Settings), func(s Setting) bool { return slices.Contains(applied, s) })
 }
 
-// CreateTopic creates a topic with the cluster's default replication factor, and with those of t.Settings that the
-// cluster accepts. It returns the settings that the topic got. A cluster without the CreateTopics request is
-// asked to create the topic automatically, with its own defaults for everything.
+// CreateTopic creates a topic with the cluster's default replication factor and as many of t.Settings as the
+// cluster accepts. It returns the settings that were applied. If the cluster does not support CreateTopics,
+// it falls back to automatic topic creation, which uses the cluster's defaults for everything.
 //
-// The error is kerr.TopicAlreadyExists if the topic exists, and [ErrTooOld] if the cluster can create it in neither way.
-// A rejection by the cluster is a *[Rejection] if it has a message.
+// It returns [kerr.TopicAlreadyExists] if the topic exists, and [ErrTooOld] if the cluster supports neither
+// method. If the cluster rejects the request with a message, the error is a [*Rejection].
 func (c *Client) CreateTopic(ctx context.Context, t NewTopic) (applied []Setting, err error) {
 	versions, err := c.Versions(ctx)
 	if err != nil {
@@ -89,7 +92,8 @@ func (c *Client) CreateTopic(ctx context.Context, t NewTopic) (applied []Setting
 	return applied, nil
 }
 
-// shapeOf returns the request for a topic without its settings. version is that of CreateTopics.
+// shapeOf builds the CreateTopics entry for t, without its settings. version is the negotiated version of
+// CreateTopics.
 func (c *Client) shapeOf(ctx context.Context, t NewTopic, version int16) (kmsg.CreateTopicsRequestTopic, error) {
 	shape := kmsg.NewCreateTopicsRequestTopic()
 	shape.Topic, shape.NumPartitions, shape.ReplicationFactor = t.Name, clusterDefault, clusterDefault
@@ -105,7 +109,7 @@ func (c *Client) shapeOf(ctx context.Context, t NewTopic, version int16) (kmsg.C
 		shape.NumPartitions = t.Partitions
 	case t.MinPartitions > 1:
 		byDefault, err := c.createTopic(ctx, shape, nil, true)
-		if err != nil && !mayRejectSetting(err) { // a policy may reject the default, and accept the minimum
+		if err != nil && !mayRejectSetting(err) { // a policy may reject the default but accept the minimum
 			return shape, err
 		}
 		shape.NumPartitions = max(byDefault, t.MinPartitions)
@@ -113,8 +117,8 @@ func (c *Client) shapeOf(ctx context.Context, t NewTopic, version int16) (kmsg.C
 	return shape, nil
 }
 
-// acceptedSettings returns the settings that the cluster accepts together. It tries them one by one, without creating
-// the topic: the message of a rejection is free text, and need not name the setting.
+// acceptedSettings returns the settings that the cluster accepts in combination. It adds them one at a time
+// in validate-only requests, because a rejection message is free text and may not name the offending setting.
 func (c *Client) acceptedSettings(ctx context.Context, shape kmsg.CreateTopicsRequestTopic, wanted []Setting) (accepted []Setting, err error) {
 	for _, s := range wanted {
 		if hasSetting(accepted, s.Name) {
@@ -135,8 +139,9 @@ func hasSetting(settings []Setting, name string) bool {
 	return slices.ContainsFunc(settings, func(s Setting) bool { return s.Name == name })
 }
 
-// mayRejectSetting reports whether a topic's settings may be the cause of err. Kafka responds with INVALID_CONFIG or
-// POLICY_VIOLATION, other brokers with any code. So only codes with another clear meaning are ruled out.
+// mayRejectSetting reports whether err could have been caused by a topic setting. Kafka responds with
+// INVALID_CONFIG or POLICY_VIOLATION, but other brokers may use any code, so only codes that clearly mean
+// something else are ruled out.
 func mayRejectSetting(err error) bool {
 	code, ok := errors.AsType[*kerr.Error](err)
 	if !ok || code.Retriable {
@@ -146,8 +151,8 @@ func mayRejectSetting(err error) bool {
 		kerr.InvalidTopicException, kerr.InvalidPartitions, kerr.InvalidReplicationFactor}, code)
 }
 
-// createTopic sends one CreateTopics request. With validateOnly the cluster only checks that it could create the topic.
-// partitions is -1 if the cluster does not report the number.
+// createTopic sends one CreateTopics request. If validateOnly is set, the cluster only checks that it could
+// create the topic. partitions is -1 if the cluster does not report the count.
 func (c *Client) createTopic(ctx context.Context, t kmsg.CreateTopicsRequestTopic, settings []Setting, validateOnly bool) (partitions int32, err error) {
 	for _, s := range settings {
 		t.Configs = append(t.Configs, kmsg.CreateTopicsRequestTopicConfig{Name: s.Name, Value: &s.Value})
@@ -172,7 +177,8 @@ func (c *Client) createTopic(ctx context.Context, t kmsg.CreateTopicsRequestTopi
 	return -1, missing("CreateTopics", t.Topic, -1)
 }
 
-// autoCreate requests the metadata of a topic in the way that creates it if auto.create.topics.enable is set.
+// autoCreate sends a Metadata request that creates the topic if the cluster has auto.create.topics.enable
+// set.
 func (c *Client) autoCreate(ctx context.Context, name string) error {
 	cluster, err := c.metadata(ctx, []string{name}, true)
 	if err != nil {
@@ -181,7 +187,7 @@ func (c *Client) autoCreate(ctx context.Context, name string) error {
 	switch err := cluster.Topics[name].Err; {
 	case errors.Is(err, kerr.UnknownTopicOrPartition):
 		return fmt.Errorf("creating topic %q: %w: CreateTopics", name, ErrTooOld)
-	case errors.Is(err, kerr.LeaderNotAvailable): // it is being created
+	case errors.Is(err, kerr.LeaderNotAvailable): // the topic is being created
 		return nil
 	default:
 		return err

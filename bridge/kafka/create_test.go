@@ -11,14 +11,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 )
 
-// upToVersion returns the option for brokers that support a request only up to a version, or not at all if it is -1.
+// upToVersion returns an option that caps the brokers' version of a request. A version of -1 disables the
+// request.
 func upToVersion(key kmsg.Key, version int16) kfake.Opt {
 	versions := kversion.Stable()
 	versions.SetMaxKeyVersion(key.Int16(), version)
 	return kfake.MaxVersions(versions)
 }
 
-// rejectTopics makes a cluster respond with an error to each CreateTopics request whose topic violates a policy.
+// rejectTopics makes the cluster fail every CreateTopics request whose topic violates a policy.
 func rejectTopics(cluster *kfake.Cluster, with *kerr.Error, violates func(kmsg.CreateTopicsRequestTopic) bool) {
 	cluster.ControlKey(kmsg.CreateTopics.Int16(), func(r kmsg.Request) (kmsg.Response, error, bool) {
 		cluster.KeepControl()

@@ -1,30 +1,43 @@
-// Package kafka implements the Kafka protocol: a [Client] with the requests that the drain needs, and a
-// [Server], for replication (package peer) and for clients on site (package broker).
+// Package kafka implements the Kafka wire protocol. It provides a [Client] for the requests that the drain
+// needs, and a [Server] that is used for replication (package peer) and for local Kafka clients (package
+// broker).
 //
-// Other Kafka clients don't fit, since the drain needs two things of a client. Stored batches are sent byte
-// for byte, under a producer id and sequence number of the caller's choice. And up to five batches of a
-// partition are in flight on one connection, in a known order. So a [Conn] is a plain pipeline, on package rpc:
+// The drain has two requirements that existing Kafka clients don't meet. It sends stored batches byte for
+// byte, with a producer ID and sequence number that it chooses itself. It also keeps up to five batches per
+// partition in flight on one connection, in a known order. A [Conn] is therefore a simple pipeline, built on
+// package rpc:
 //
 //	         Start ──▶ encode ──▶ write ──▶ │ broker
 //	caller     │          (one lock: order of Start = order on the wire)
-//	           └──▶ pending: FIFO of {correlation id, deadline, size limit}
+//	           └──▶ pending: FIFO of {correlation ID, deadline, size limit}
 //	                   ▲
 //	reader ────────────┘ ◀── size checked before allocation ◀── │ broker
 //	   └──▶ done(response, err), exactly once, in the order of Start
 //
-// A missing response ends the connection after the request timeout. So does a response that is out of order,
-// too large or malformed. All pending requests fail then.
+// The connection is closed if a response does not arrive within the request timeout, or if it is out of
+// order, too large or malformed. All pending requests then fail.
 //
-// A [Client] finds the brokers of a cluster, and keeps one control connection to each broker that it uses.
-// [Client.Connect] opens further connections, for Produce. The client uses the request versions of Kafka 2.8,
-// which all later releases up to 4.x support, or older ones if a broker offers only those. A request that the
-// broker lacks fails with [ErrTooOld]; other requests still work.
+// A [Client] discovers the brokers of a cluster and keeps one control connection to each broker that it uses.
+// [Client.Connect] opens additional connections for Produce. The client uses the request versions of Kafka
+// 2.8, which all later releases up to 4.x support, and falls back to older versions if a broker offers only
+// those.
 //
-// A [Server] reads the requests of a connection one after the other. Its handlers may respond in any order;
-// the responses leave in the order of the requests. A connection with too many pending requests or bytes is
-// not read until some are answered. Sizes and counts in a request are checked before memory is allocated for
-// them: see [Route] and scanner. A malformed request ends its connection.
+// A [Server] reads each connection's requests sequentially. Handlers may respond in any order, but responses
+// are written in request order. The server stops reading from a connection that has too many pending requests
+// or bytes until some of them complete. It validates the sizes and counts in a request before allocating
+// memory for them (see [Route] and scanner), and closes the connection if a request is malformed.
 //
-// Nothing in this package retries. Only the dial of a control connection outlasts its call.
-// Calls take a context, and return soon after it ends.
+// Nothing in this package retries. Calls take a context and return promptly once it is canceled. The only
+// work that can outlive a call is dialing a control connection.
+//
+// # Request errors
+//
+// In addition to the errors that it documents, any [Client] method that sends a request can return an error
+// that wraps one of the following:
+//   - [ErrNoBroker] if the request could go to any broker and none responded.
+//   - [ErrUnknownBroker] if the request is for a broker that is not in the latest metadata.
+//   - [ErrAuth], [ErrTLS] or [ErrNoTLS] if the connection could not be set up.
+//   - [ErrTooOld] if the broker does not support the request. Other requests still work.
+//   - [ErrTimeout], [ErrProtocol], [ErrClosed], a network error or the context's error.
+//   - A [*kerr.Error] if the response contains an error code.
 package kafka

@@ -9,35 +9,35 @@ import (
 	"cistern/gossip/transport/rpc"
 )
 
-// Errors of connections. An error code in a broker's response becomes a *kerr.Error instead: see [Code].
+// Connection errors. An error code in a broker's response is returned as a *kerr.Error instead (see [Code]).
 var (
-	// ErrTooOld: the broker lacks a request, or the version of it, that is needed.
-	ErrTooOld = errors.New("the broker lacks a request that is needed, and that Kafka 2.8 or newer has")
-	// ErrVersions: a peer and this gateway support no common version of a request.
+	// ErrTooOld means that the broker does not support a required request or request version.
+	ErrTooOld = errors.New("the broker lacks a required request that Kafka 2.8 and newer support")
+	// ErrVersions means that a peer and this gateway have no version of a request in common.
 	ErrVersions = errors.New("no common version")
-	// ErrAuth: the broker refused the user or certificate of
-	// the gateway, or its own certificate is not trusted.
+	// ErrAuth means that the broker rejected the gateway's credentials or certificate, or that the broker's
+	// own certificate is not trusted.
 	ErrAuth = errors.New("authentication failed")
-	// ErrTLS: the broker requires TLS, and the client does not use it.
+	// ErrTLS means that the broker requires TLS but the client is not using it.
 	ErrTLS = errors.New("this port requires TLS")
-	// ErrNoTLS: the broker does not answer a TLS handshake.
-	ErrNoTLS = errors.New("this port seems to be without TLS")
+	// ErrNoTLS means that the broker did not respond to the TLS handshake.
+	ErrNoTLS = errors.New("this port does not appear to use TLS")
 
-	// ErrClosed: this gateway closed the connection.
+	// ErrClosed means that this gateway closed the connection.
 	ErrClosed = rpc.ErrClosed
-	// ErrTimeout: the broker did not answer in time.
+	// ErrTimeout means that the broker did not respond in time.
 	ErrTimeout = rpc.ErrTimeout
-	// ErrProtocol: the other side sent a malformed or unexpected message.
+	// ErrProtocol means that the other side sent a malformed or unexpected message.
 	ErrProtocol = errors.New("protocol error")
 
-	// ErrNoBroker: none of the known addresses responded.
+	// ErrNoBroker means that none of the known addresses responded.
 	ErrNoBroker = errors.New("no broker can be reached")
-	// ErrUnknownBroker: the last metadata has no broker with this node id.
+	// ErrUnknownBroker means that the latest metadata has no broker with the given node ID.
 	ErrUnknownBroker = errors.New("unknown broker")
 )
 
-// codeError returns the error for an error code, nil for 0. format and args describe the request. errors.Is
-// finds the values of kerr in the result.
+// codeError converts a Kafka error code to an error, or to nil if the code is 0. format and args describe the
+// request. The result wraps the matching kerr value, so it works with errors.Is.
 func codeError(code int16, format string, args ...any) error {
 	if code == 0 {
 		return nil
@@ -45,17 +45,17 @@ func codeError(code int16, format string, args ...any) error {
 	return fmt.Errorf("%s: %w", fmt.Sprintf(format, args...), kafkaError(code))
 }
 
-// kafkaError returns the error for a code other than 0. For
-// a code that kerr does not have, the name has the number.
+// kafkaError returns the error for a nonzero code. If kerr does not know the code, the error's name includes
+// the number.
 func kafkaError(code int16) error {
 	err := kerr.ErrorForCode(code)
 	if err == error(kerr.UnknownServerError) && code != kerr.UnknownServerError.Code {
-		return &kerr.Error{Message: fmt.Sprintf("ERROR_%d", code), Code: code, Description: "This gateway does not know the error."}
+		return &kerr.Error{Message: fmt.Sprintf("ERROR_%d", code), Code: code, Description: "This gateway does not recognize the error code."}
 	}
 	return err
 }
 
-// Code returns the name of the Kafka error in err, or "" if err is of another kind.
+// Code returns the name of the Kafka error that err wraps, or "" if there is none.
 func Code(err error) string {
 	if ke, ok := errors.AsType[*kerr.Error](err); ok {
 		return ke.Message
@@ -63,7 +63,7 @@ func Code(err error) string {
 	return ""
 }
 
-// Rejection is a Kafka error with the broker's message about it.
+// Rejection is a Kafka error together with the message that the broker sent with it.
 type Rejection struct {
 	Err     error
 	Message string

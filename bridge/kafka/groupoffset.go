@@ -13,11 +13,13 @@ type GroupOffset struct {
 	Node      int32 // the group's coordinator
 	Topic     string
 	Partition int32
-	Offset    int64  // -1 if the group has committed none
-	Metadata  string // any text of the committer's, at most 4096 bytes on Kafka
+	Offset    int64  // -1 if the group has not committed an offset
+	Metadata  string // arbitrary text stored with the offset; Kafka allows up to 4096 bytes
 }
 
-// Coordinator returns the node id of a consumer group's coordinator.
+// Coordinator returns the node ID of a consumer group's coordinator. Besides the usual request errors (see
+// the package documentation), it can return [kerr.CoordinatorNotAvailable] or
+// [kerr.GroupAuthorizationFailed].
 func (c *Client) Coordinator(ctx context.Context, group string) (node int32, err error) {
 	req := kmsg.NewPtrFindCoordinatorRequest()
 	req.CoordinatorKey = group
@@ -28,7 +30,8 @@ func (c *Client) Coordinator(ctx context.Context, group string) (node int32, err
 	return resp.NodeID, codeError(resp.ErrorCode, "coordinator of %q", group)
 }
 
-// Commit commits an offset of a group without members.
+// Commit commits an offset for a group that has no members. Besides the usual request errors, it returns
+// [kerr.NotCoordinator] if o.Node is not the group's coordinator.
 func (c *Client) Commit(ctx context.Context, o GroupOffset) error {
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group, req.Generation = o.Group, -1
@@ -49,8 +52,8 @@ func (c *Client) Commit(ctx context.Context, o GroupOffset) error {
 	return missing("OffsetCommit", o.Topic, o.Partition)
 }
 
-// Committed returns the committed offset of a group. The error may be kerr.GroupIDNotFound if the group
-// has committed nothing.
+// Committed returns a group's committed offset. Besides the usual request errors, it may return
+// [kerr.GroupIDNotFound] if the group has never committed.
 func (c *Client) Committed(ctx context.Context, node int32, group, topic string, partition int32) (GroupOffset, error) {
 	o := GroupOffset{Group: group, Node: node, Topic: topic, Partition: partition, Offset: -1}
 	req := kmsg.NewPtrOffsetFetchRequest()

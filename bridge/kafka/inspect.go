@@ -11,8 +11,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Probe connects to the broker at addr, which is host:port, and requests the list of brokers from it. roundTrip is the time
-// of the faster of two such requests. The errors are those of a dial, such as [ErrAuth], [ErrTLS] and [ErrNoTLS].
+// Probe connects to the broker at addr (host:port) and asks it for the list of brokers. It sends the request
+// twice, and roundTrip is the latency of the faster one. It returns connection errors such as [ErrAuth],
+// [ErrTLS] and [ErrNoTLS].
 func (c *Client) Probe(ctx context.Context, addr string) (cluster *Cluster, roundTrip time.Duration, err error) {
 	conn, err := c.connTo(ctx, -1, addr)
 	if err != nil {
@@ -22,7 +23,7 @@ func (c *Client) Probe(ctx context.Context, addr string) (cluster *Cluster, roun
 	roundTrip = math.MaxInt64
 	for range 2 {
 		req := kmsg.NewPtrMetadataRequest()
-		req.Topics = []kmsg.MetadataRequestTopic{} // nil would be all
+		req.Topics = []kmsg.MetadataRequestTopic{} // nil would request all topics
 		began := time.Now()
 		if resp, err = do[*kmsg.MetadataResponse](ctx, conn, req); err != nil {
 			return nil, 0, err
@@ -33,29 +34,32 @@ func (c *Client) Probe(ctx context.Context, addr string) (cluster *Cluster, roun
 	return cluster, roundTrip, err
 }
 
-// Operations has a bit for each kmsg.ACLOperation that the client may perform on a resource (KIP-430).
+// Operations is a bit set of the kmsg.ACLOperation values that the client may perform on a resource
+// (KIP-430).
 type Operations int32
 
-// Allows reports whether an operation is allowed. The result is valid only if o is known.
+// Allows reports whether op is allowed. The result is meaningful only if [Operations.IsKnown] is true.
 func (o Operations) Allows(op kmsg.ACLOperation) bool { return o&(1<<op) != 0 }
 
-// IsKnown reports whether the broker has listed the operations. One that describes a topic and lists them always includes
-// DESCRIBE. Metadata has them from version 8 on.
+// IsKnown reports whether the broker listed the authorized operations, which Metadata supports from version
+// 8. If a broker describes a topic and lists them, the list always includes DESCRIBE.
 func (o Operations) IsKnown() bool { return o.Allows(kmsg.ACLOperationDescribe) }
 
-// TopicDetails is a topic with the client's permissions and the state of its replicas.
+// TopicDetails describes a topic, the client's permissions on it and the state of its replicas.
 type TopicDetails struct {
 	Topic
 	Operations Operations
-	// Replicas and InSync are the lowest numbers of any partition, or 0 without partitions.
+	// Replicas and InSync are the minimum counts across all partitions, or 0 if there are no partitions.
 	Replicas, InSync int
 }
 
-// metadataWithoutCreation is the first version of Metadata in which a client can ask for a topic without creating it.
+// metadataWithoutCreation is the first version of Metadata that lets a client ask for a topic without
+// creating it.
 const metadataWithoutCreation = 4
 
-// DescribeTopic returns the details of a topic, and does not create it. Its error is that of the request: the topic's own,
-// such as kerr.UnknownTopicOrPartition, is in Topic.Err.
+// DescribeTopic returns the details of a topic without creating it. err is set only if the request fails (see
+// the package documentation). An error about the topic itself, such as [kerr.UnknownTopicOrPartition], is
+// reported in Topic.Err.
 func (c *Client) DescribeTopic(ctx context.Context, name string) (d TopicDetails, err error) {
 	versions, err := c.Versions(ctx)
 	if err != nil {
@@ -64,7 +68,7 @@ func (c *Client) DescribeTopic(ctx context.Context, name string) (d TopicDetails
 	req := kmsg.NewPtrMetadataRequest()
 	req.AllowAutoTopicCreation, req.IncludeTopicAuthorizedOperations = false, true
 	mayCreate := versions[kmsg.Metadata] < metadataWithoutCreation
-	if !mayCreate { // otherwise all topics are requested
+	if !mayCreate { // otherwise request all topics
 		req.Topics = []kmsg.MetadataRequestTopic{{Topic: &name}}
 	}
 	resp, err := requestAny[*kmsg.MetadataResponse](ctx, c, req)
@@ -92,12 +96,14 @@ func (c *Client) DescribeTopic(ctx context.Context, name string) (d TopicDetails
 	return d, missing("Metadata", name, -1)
 }
 
-// CheckGroup returns kerr.GroupAuthorizationFailed if the client may not commit offsets of a consumer group, and nil if it
-// may. After any other error that is not known.
+// CheckGroup checks whether the client may commit offsets for a consumer group. It returns nil if it may and
+// [kerr.GroupAuthorizationFailed] if it may not. Any other error means that the check was inconclusive.
 //
-// It changes nothing. Even FindCoordinator would create the cluster's topic for offsets, so CheckGroup asks any broker: Kafka
-// authorizes a request before it looks for the group. The heartbeat of a member that does not exist needs READ, as a commit does.
-// Other brokers may authorize it only for a group that exists, so DescribeGroups comes first.
+// The check has no side effects. It asks an arbitrary broker, because even FindCoordinator would create the
+// cluster's offsets topic. This works because Kafka authorizes a request before it looks up the group. The
+// probe is a heartbeat from a nonexistent member, which needs READ permission just as a commit does. Other
+// broker implementations may authorize a heartbeat only if the group exists, so DescribeGroups is tried
+// first.
 func (c *Client) CheckGroup(ctx context.Context, group string) error {
 	describe := kmsg.NewPtrDescribeGroupsRequest()
 	describe.Groups = []string{group}

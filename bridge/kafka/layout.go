@@ -2,22 +2,22 @@ package kafka
 
 import "github.com/twmb/franz-go/pkg/kmsg"
 
-// field is a part of an encoded message, as far as the scanner has to know it.
+// field describes one field of an encoded message, in as much detail as the scanner needs.
 type field struct {
 	kind     fieldKind
-	size     int // in bytes, of kindFixed
+	size     int // size in bytes, for kindFixed
 	versions VersionRange
-	fields   []field // of each element of an array
+	fields   []field // for arrays, the fields of each element
 }
 
 type fieldKind uint8
 
 const (
-	kindFixed   fieldKind = iota // numbers, booleans and ids
-	kindString                   // may be null
-	kindBytes                    // may be null
+	kindFixed   fieldKind = iota // numbers, booleans and IDs
+	kindString                   // nullable
+	kindBytes                    // nullable
 	kindValues                   // an array of numbers or strings
-	kindStructs                  // an array of structures, which end with tagged fields
+	kindStructs                  // an array of structs, each ending in tagged fields
 )
 
 var (
@@ -33,23 +33,23 @@ func values(f field) field { return field{kind: kindValues, fields: []field{f}, 
 
 func structs(f ...field) field { return field{kind: kindStructs, fields: f, versions: allVersions} }
 
-// topics returns an array of topics, each with an array of partitions that have these fields.
+// topics returns an array of topics, each containing an array of partitions with the given fields.
 func topics(partition ...field) field { return structs(str, structs(partition...)) }
 
-// since returns f as a field that a version has added.
+// since returns a copy of f that is present only in the given version and later.
 func (f field) since(version int16) field {
 	f.versions.Min = version
 	return f
 }
 
-// until returns f as a field that the versions after this one lack.
+// until returns a copy of f that is present only in the given version and earlier.
 func (f field) until(version int16) field {
 	f.versions.Max = version
 	return f
 }
 
-// layout has the fields of a message up to the version last, in the order of Kafka's protocol guide.
-// TestLayouts compares each layout with kmsg.
+// layout lists the fields of a message for all versions up to last, in the order given in Kafka's protocol
+// guide. TestLayouts checks each layout against kmsg.
 type layout struct {
 	last   int16
 	fields []field
@@ -57,10 +57,10 @@ type layout struct {
 
 func upTo(last int16, fields ...field) layout { return layout{last, fields} }
 
-// topicNumbers is an array of topics, each with the numbers of partitions.
+// topicNumbers is an array of topics, each with a list of partition numbers.
 var topicNumbers = structs(str, values(fixed(4)))
 
-// requestLayouts has the requests that a Server can have routes for.
+// requestLayouts holds the layout of every request that a Server can route.
 var requestLayouts = map[kmsg.Key]layout{
 	kmsg.Produce: upTo(10, str.since(3), fixed(2+4), topics(fixed(4), blob)),
 	kmsg.Fetch: upTo(12, fixed(4+4+4), fixed(4).since(3), fixed(1).since(4), fixed(4+4).since(7),
@@ -92,7 +92,7 @@ var requestLayouts = map[kmsg.Key]layout{
 	kmsg.DeleteGroups:   upTo(2, values(str)),
 }
 
-// responseLayouts has the responses that may be larger than MaxResponseBytes.
+// responseLayouts holds the layouts of the responses that may exceed MaxResponseBytes.
 var responseLayouts = map[kmsg.Key]layout{
 	kmsg.Produce: upTo(10, topics(fixed(4+2+8), fixed(8).since(2), fixed(8).since(5), structs(fixed(4), str).since(8), str.since(8)), fixed(4).since(1)),
 	kmsg.Fetch: upTo(12, fixed(4).since(1), fixed(2+4).since(7),

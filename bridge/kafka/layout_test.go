@@ -17,7 +17,7 @@ type message interface {
 	ReadFrom([]byte) error
 }
 
-// messages returns an empty message of each version of each layout, always in the same order.
+// messages returns an empty message for every version of every layout, in a stable order.
 func messages() (all []message) {
 	for key := range kmsg.Key(kmsg.MaxKey + 1) {
 		add := func(layouts map[kmsg.Key]layout, new func() message) {
@@ -34,7 +34,7 @@ func messages() (all []message) {
 	return all
 }
 
-// check checks the encoding of m. maxElements is only for requests.
+// check validates the encoding of m. maxElements applies only to requests.
 func check(m message, body []byte, maxElements int) error {
 	if req, ok := m.(kmsg.Request); ok {
 		_, err := CheckRequest(req, body, maxElements)
@@ -43,7 +43,8 @@ func check(m message, body []byte, maxElements int) error {
 	return checkResponse(m.(kmsg.Response), body)
 }
 
-// filled returns the encoding of m with all fields set: each array has n elements, and each structure a tagged field.
+// filled returns the encoding of m with every field set. Each array has n elements and each struct has a
+// tagged field.
 func filled(m message, n int) []byte {
 	var fill func(v reflect.Value)
 	fill = func(v reflect.Value) {
@@ -74,7 +75,7 @@ func filled(m message, n int) []byte {
 	return m.AppendTo(nil)
 }
 
-// allocated returns the bytes that decoding body allocates.
+// allocated returns the number of bytes allocated by decoding body.
 func allocated(m message, body []byte) uint64 {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -83,7 +84,7 @@ func allocated(m message, body []byte) uint64 {
 	return after.TotalAlloc - before.TotalAlloc
 }
 
-// Each layout ends where the encoding of kmsg ends, in each version.
+// In every version, each layout consumes exactly the bytes that kmsg encodes.
 func TestLayouts(t *testing.T) {
 	for n := range 3 {
 		for _, m := range messages() {
@@ -95,13 +96,13 @@ func TestLayouts(t *testing.T) {
 				t.Errorf("%T %+[1]v was accepted without its last byte", m)
 			}
 			if req, ok := m.(kmsg.Request); ok && (check(m, append(body, 0, 0, 0), 100) == nil) != (req.Key() == int16(kmsg.Metadata)) {
-				t.Errorf("%T %+[1]v: only Metadata may have bytes behind it", m)
+				t.Errorf("%T %+[1]v: only Metadata may have trailing bytes", m)
 			}
 		}
 	}
 }
 
-// A request with more elements than allowed is refused. Tagged fields count.
+// A request with too many elements is rejected. Tagged fields count as elements.
 func TestElementsMax(t *testing.T) {
 	for _, m := range messages() {
 		if req, ok := m.(kmsg.Request); ok && len(filled(m, 10)) > len(filled(m, 9)) && req.Key() != int16(kmsg.SASLAuthenticate) {
@@ -117,7 +118,7 @@ func TestElementsMax(t *testing.T) {
 	}
 }
 
-// Wherever a message announces a large number, it is refused, or decoding it takes little memory.
+// A large count or length at any position in a message is either rejected or cheap to decode.
 func TestAnnouncedNumbers(t *testing.T) {
 	for _, m := range messages() {
 		valid := filled(m, 1)
@@ -132,7 +133,8 @@ func TestAnnouncedNumbers(t *testing.T) {
 	}
 }
 
-// kmsg can't encode a longer string. Otherwise a member's protocol type would spoil ListGroups for all clients.
+// kmsg can't encode a string this long. If it were accepted, one member's protocol type would break
+// ListGroups for all clients.
 func TestLongString(t *testing.T) {
 	req := &kmsg.DeleteGroupsRequest{Version: 2}
 	body := slices.Concat([]byte{2, 0x81, 0x80, 0x02}, []byte(strings.Repeat("g", 1<<15)), []byte{0})
@@ -141,7 +143,8 @@ func TestLongString(t *testing.T) {
 	}
 }
 
-// Tagged fields within a tagged field count by their bytes. So a long one passes, if there is room.
+// A tagged field that can contain nested tags is counted by its size, so a long one passes only if the limit
+// allows it.
 func TestTagsInTag(t *testing.T) {
 	req := &kmsg.FetchRequest{Version: 12}
 	for key := range uint32(100) {
@@ -150,14 +153,15 @@ func TestTagsInTag(t *testing.T) {
 	if err := check(req, req.AppendTo(nil), 100); err == nil || !strings.Contains(err.Error(), "too many elements") {
 		t.Errorf("got %v, want too many elements", err)
 	}
-	// Some brokers name the new leaders of partitions like this.
-	resp := &kmsg.FetchResponse{Version: 12, Brokers: slices.Repeat([]kmsg.FetchResponseBroker{{Host: "kafka-1.centre.example.com"}}, 50)}
+	// Some brokers announce new partition leaders this way.
+	resp := &kmsg.FetchResponse{Version: 12, Brokers: slices.Repeat([]kmsg.FetchResponseBroker{{Host: "kafka-1.upstream.example.com"}}, 50)}
 	if err := checkResponse(resp, resp.AppendTo(nil)); err != nil {
 		t.Errorf("a response with 50 brokers: %v", err)
 	}
 }
 
-// TestAmplification has the reason for the scanner. It fails when kmsg is so frugal that a limit of bytes might do.
+// TestAmplification demonstrates why the scanner is needed. It fails if kmsg becomes frugal enough that a
+// size limit might suffice.
 func TestAmplification(t *testing.T) {
 	const count = 10_000
 	tagged := kmsg.ProduceRequestTopic{}
@@ -166,14 +170,14 @@ func TestAmplification(t *testing.T) {
 		body := (&kmsg.ProduceRequest{Version: 9, Topics: slices.Repeat([]kmsg.ProduceRequestTopic{topic}, count)}).AppendTo(nil)
 		req := &kmsg.ProduceRequest{Version: 9}
 		times := allocated(req, body) / uint64(len(body))
-		t.Logf("%s: kmsg allocates %d times their bytes", name, times)
+		t.Logf("%s: kmsg allocates %d times their size", name, times)
 		if times < 4 || check(req, body, count-1) == nil {
-			t.Errorf("%s take %d times their bytes; want more than 4, and a refusal", name, times)
+			t.Errorf("%s take %d times their size; want more than 4, and a rejection", name, times)
 		}
 	}
 }
 
-// FuzzCheck checks that a message that has passed the check takes little memory besides its strings.
+// FuzzCheck verifies that a message that passes the check needs little memory beyond its strings.
 func FuzzCheck(f *testing.F) {
 	for i, m := range messages() {
 		f.Add(uint16(i), filled(m, 1))
@@ -185,7 +189,7 @@ func FuzzCheck(f *testing.F) {
 			return
 		}
 		times := uint64(2)
-		if _, ok := m.(kmsg.Response); ok { // they may have maxResponseElements elements
+		if _, ok := m.(kmsg.Response); ok { // responses may have up to maxResponseElements elements
 			times = 300
 		}
 		if n := allocated(m, body); n > 1<<20+times*uint64(len(body)) {

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// frame returns an encoded request with this body.
+// frame returns an encoded request with the given body.
 func frame(key, version int16, body ...byte) []byte {
 	b := binary.BigEndian.AppendUint32(nil, uint32(8+len(body)))
 	b = binary.BigEndian.AppendUint16(b, uint16(key))
@@ -18,7 +18,7 @@ func frame(key, version int16, body ...byte) []byte {
 	return append(append(b, 0, 0, 0, 1), body...)
 }
 
-// countingServer returns a server with routes for Produce and Fetch that count the handled requests.
+// countingServer returns a server whose Produce and Fetch routes count the requests that they handle.
 func countingServer(handled *int) *Server {
 	s := NewServer(ampleLimits)
 	count := func(_ context.Context, _ *ServerConn, _ kmsg.Request, respond func(kmsg.Response)) {
@@ -42,12 +42,12 @@ func TestMalformedRequestEndsConn(t *testing.T) {
 		"too large":             append([]byte{0x7f, 0xff, 0xff, 0xff}, frame(0, 9)[4:]...),
 		"ApiVersions too large": append([]byte{0, 1, 0, 0}, frame(18, 3)[4:]...),
 		"too small":             {0, 0, 0, 7, 0, 0, 0, 9, 0, 0, 0, 1},
-		"client id cut short":   frame(0, 9, 0, 9, 'c'),
+		"truncated client id":   frame(0, 9, 0, 9, 'c'),
 		"header tags":           frame(0, 9, 0, 1, 'c', 0xff, 0xff, 0xff, 0xff, 0x0f),
 		"too many topics":       frame(0, 9, produce(0xff, 0xff, 0xff, 0x07)...),
 		"too many partitions":   frame(0, 9, produce(2, 2, 's', 0xff, 0xff, 0xff, 0x07)...),
 		"partitions, version 8": frame(0, 8, 0, 1, 'c', 0xff, 0xff, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 1, 's', 0x7f, 0xff, 0xff, 0xff),
-		"records cut short":     frame(0, 9, produce(2, 2, 's', 2, 0, 0, 0, 0, 9, 1)...),
+		"truncated records":     frame(0, 9, produce(2, 2, 's', 2, 0, 0, 0, 0, 9, 1)...),
 		"too many tags":         frame(0, 9, produce(1, 0xff, 0xff, 0xff, 0xff, 0x0f)...),
 		"trailing bytes":        frame(0, 9, produce(1, 0, 0)...),
 		"empty":                 frame(0, 9, with()...),
@@ -60,7 +60,7 @@ func TestMalformedRequestEndsConn(t *testing.T) {
 				nc := serve(t, countingServer(&handled)).dial()
 				go nc.Write(bytes)
 				if n, err := nc.Read(make([]byte, 1)); err != io.EOF {
-					t.Errorf("got %d bytes, %v; want the end of the connection", n, err)
+					t.Errorf("got %d bytes, %v; want the connection closed", n, err)
 				}
 				if handled != 0 {
 					t.Error("the request reached the handler")
@@ -70,7 +70,7 @@ func TestMalformedRequestEndsConn(t *testing.T) {
 	}
 }
 
-// FuzzServer checks that no bytes from a client make the server panic or hang.
+// FuzzServer checks that no input from a client can make the server panic or hang.
 func FuzzServer(f *testing.F) {
 	f.Add(frame(18, 0))
 	f.Add(append(frame(0, 9, 0, 1, 'c', 0, 0, 0, 1, 0, 0, 0, 0, 1, 0), frame(18, 3, 0, 1, 'c', 0)...))

@@ -14,9 +14,9 @@ import (
 // Cluster is the response to a Metadata request.
 type Cluster struct {
 	ID         string
-	Controller int32 // node id; -1: no controller
+	Controller int32 // node ID, or -1 if there is no controller
 	Brokers    []Broker
-	Topics     map[string]Topic // the requested ones, by name
+	Topics     map[string]Topic // the requested topics, by name
 }
 
 // Broker is one member of a cluster.
@@ -30,23 +30,26 @@ type Topic struct {
 	Name       string
 	ID         [16]byte         // zero if the broker does not report it
 	Err        error            // e.g. kerr.UnknownTopicOrPartition
-	Partitions []TopicPartition // by number
+	Partitions []TopicPartition // indexed by partition number
 }
 
-// Led reports whether the topic has partitions, and each of them a leader.
+// Led reports whether the topic has partitions and all of them have a leader.
 func (t Topic) Led() bool {
 	return t.Err == nil && len(t.Partitions) > 0 && !slices.ContainsFunc(t.Partitions, func(p TopicPartition) bool { return p.Leader < 0 })
 }
 
 // TopicPartition is one partition of a topic.
 type TopicPartition struct {
-	Leader int32 // node id; -1: no leader
-	Epoch  int32 // of the leader
+	Leader int32 // node ID, or -1 if there is no leader
+	Epoch  int32 // leader epoch
 	Err    error
 }
 
-// Metadata requests the metadata of the cluster and of the named topics from any broker. The client then uses
-// the addresses in it. A missing topic is not created.
+// Metadata fetches metadata for the cluster and the named topics from any broker, and updates the client's
+// broker addresses from it. It does not create missing topics.
+//
+// It returns [ErrNoBroker] if no broker responds, and [ErrProtocol] if the metadata is invalid or exceeds
+// [MaxBrokers] or [MaxPartitions]. Per-topic errors are reported in Topic.Err.
 func (c *Client) Metadata(ctx context.Context, topics ...string) (*Cluster, error) {
 	return c.metadata(ctx, topics, false)
 }
@@ -54,7 +57,7 @@ func (c *Client) Metadata(ctx context.Context, topics ...string) (*Cluster, erro
 func (c *Client) metadata(ctx context.Context, topics []string, autoCreate bool) (*Cluster, error) {
 	req := kmsg.NewPtrMetadataRequest()
 	req.AllowAutoTopicCreation = autoCreate
-	req.Topics = []kmsg.MetadataRequestTopic{} // empty: no topics; nil would be all
+	req.Topics = []kmsg.MetadataRequestTopic{} // empty means no topics, nil would mean all
 	for _, name := range topics {
 		req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &name})
 	}
@@ -81,9 +84,9 @@ func (c *Client) setBrokers(cluster *Cluster) {
 	c.brokers = brokers
 	c.controller = cluster.Controller
 	for addr, s := range c.control {
-		if !slices.Contains(keep, addr) { // so that the number of connections is bounded
+		if !slices.Contains(keep, addr) { // keep the number of connections bounded
 			delete(c.control, addr)
-			go s.Close() // it may block for a TLS alert
+			go s.Close() // Close may block while sending a TLS alert
 		}
 	}
 }

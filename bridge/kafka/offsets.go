@@ -9,31 +9,34 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Timestamps of a ListOffsets request that stand for an end of the log.
+// Special timestamps in a ListOffsets request, which select either end of the log.
 const (
 	Latest   int64 = -1 // the high watermark
 	Earliest int64 = -2 // the log start offset
 )
 
-// Replica ids in ListOffsets requests of consumers.
+// Replica IDs that consumers use in ListOffsets requests.
 const (
 	consumerID          int32 = -1
-	debuggingConsumerID int32 = -2 // gets the log end offset instead of the high watermark
+	debuggingConsumerID int32 = -2 // requests the log end offset instead of the high watermark
 )
 
-// Offset returns the high watermark (Latest) or the log start offset (Earliest) of a partition.
+// Offset returns the high watermark ([Latest]) or the log start offset ([Earliest]) of a partition. It
+// returns the usual request errors (see the package documentation), including [kerr.NotLeaderForPartition] if
+// the leader has changed.
 func (c *Client) Offset(ctx context.Context, leader int32, topic string, partition int32, timestamp int64) (int64, error) {
 	return c.listOffset(ctx, leader, topic, partition, timestamp, consumerID)
 }
 
-// LogEnd returns the log end offset of a partition's leader.
-// Consumers can read records only up to the high watermark.
+// LogEnd returns the log end offset of a partition's leader. This can be beyond the high watermark, which is
+// as far as consumers can read. It returns the same errors as [Client.Offset].
 func (c *Client) LogEnd(ctx context.Context, leader int32, topic string, partition int32) (int64, error) {
 	return c.listOffset(ctx, leader, topic, partition, Latest, debuggingConsumerID)
 }
 
-// OffsetForTime returns the first offset of a partition whose record has at least this timestamp, in ms since 1970. It returns
-// math.MaxInt64 if no committed record has, and ErrTooOld if the broker has only version 0 of ListOffsets.
+// OffsetForTime returns the offset of the first record whose timestamp is at least the given one, in Unix
+// milliseconds, or math.MaxInt64 if there is no such committed record. It returns the same errors as
+// [Client.Offset], and [ErrTooOld] if the broker supports only version 0 of ListOffsets.
 func (c *Client) OffsetForTime(ctx context.Context, leader int32, topic string, partition int32, timestamp int64) (int64, error) {
 	return c.listOffset(ctx, leader, topic, partition, max(timestamp, 0), consumerID)
 }
@@ -58,7 +61,7 @@ func (c *Client) listOffset(ctx context.Context, leader int32, topic string, par
 			}
 			switch {
 			case resp.Version == 0 && timestamp >= 0:
-				return 0, fmt.Errorf("%w: ListOffsets 0 does not find records by their time", ErrTooOld)
+				return 0, fmt.Errorf("%w: ListOffsets 0 cannot look up records by timestamp", ErrTooOld)
 			case resp.Version == 0 && len(p.OldStyleOffsets) > 0:
 				p.Offset = p.OldStyleOffsets[0]
 			case p.Offset < 0 && timestamp >= 0:
@@ -73,18 +76,21 @@ func (c *Client) listOffset(ctx context.Context, leader int32, topic string, par
 	return 0, missing("ListOffsets", topic, partition)
 }
 
-// Fetched is a part of a partition's log.
+// Fetched holds the batches fetched from one partition.
 type Fetched struct {
 	Batches       []byte // the last one may be incomplete
 	HighWatermark int64
 
 	// Only Poll sets these.
 	Partition int32
-	Aborted   []kmsg.FetchResponseTopicPartitionAbortedTransaction // the transactions in Batches that readers have to skip
+	Aborted   []kmsg.FetchResponseTopicPartitionAbortedTransaction // transactions in Batches that readers must skip
 }
 
-// Fetch returns batches from offset up to the high watermark, at most maxBytes bytes. A first batch that is
-// larger is returned whole. Fetch does not wait for new records.
+// Fetch returns up to maxBytes of batches, from offset to the high watermark. The first batch is returned
+// whole even if it is larger. Fetch does not wait for new records.
+//
+// Besides the usual request errors (see the package documentation), it returns [kerr.OffsetOutOfRange] if
+// offset is not in the log.
 func (c *Client) Fetch(ctx context.Context, leader int32, topic string, partition int32, offset int64, maxBytes int32) (Fetched, error) {
 	req := kmsg.NewPtrFetchRequest()
 	req.MaxWaitMillis, req.MinBytes, req.MaxBytes = 0, 0, min(maxBytes, MaxFetchBytes)
@@ -113,17 +119,22 @@ func (c *Client) Fetch(ctx context.Context, leader int32, topic string, partitio
 	return Fetched{}, missing("Fetch", topic, partition)
 }
 
-// readCommitted is the isolation level at which a Fetch ends before the first open transaction.
+// readCommitted is the isolation level at which a Fetch stops before the first open transaction.
 const readCommitted = 1
 
-// Poll returns batches from these offsets of a topic's partitions, as Fetch does, but none of open transactions. If there are
-// none, the broker waits for them. Other requests on the connection wait as long. HighWatermark is the last stable offset.
+// Poll fetches batches from several partitions of a topic, starting at the given offsets. Unlike
+// [Client.Fetch], it stops before any open transaction, and HighWatermark in the results is the last stable
+// offset. If no batches are available, the broker holds the request for up to wait, which also delays other
+// requests on the connection.
+//
+// It returns the errors of [Conn.Do], or a [*kerr.Error] such as [kerr.OffsetOutOfRange] if any partition
+// fails.
 func (c *Conn) Poll(ctx context.Context, topic string, offsets map[int32]int64, wait time.Duration, maxBytes int32) ([]Fetched, error) {
 	req := kmsg.NewPtrFetchRequest()
 	req.MaxWaitMillis, req.MinBytes, req.MaxBytes = int32(wait.Milliseconds()), 1, min(maxBytes, MaxFetchBytes)
 	req.SessionEpoch, req.IsolationLevel = -1, readCommitted
 	t := kmsg.FetchRequestTopic{Topic: topic}
-	for partition, offset := range offsets { // in a random order, so that a busy partition does not starve the others
+	for partition, offset := range offsets { // random map order keeps a busy partition from starving the others
 		p := kmsg.NewFetchRequestTopicPartition()
 		p.Partition, p.FetchOffset, p.PartitionMaxBytes = partition, offset, req.MaxBytes
 		t.Partitions = append(t.Partitions, p)

@@ -8,16 +8,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// VersionRange is a range of versions of a request, from Min to Max inclusive.
+// VersionRange is an inclusive range of request versions.
 type VersionRange struct{ Min, Max int16 }
 
 func (v VersionRange) has(version int16) bool { return v.Min <= version && version <= v.Max }
 
-// Open returns a Conn on the established connection nc, for users that don't reach
-// their brokers through a Client. requests has the supported versions of each request
-// that is needed. If the other side lacks one of them, Open fails with ErrVersions.
-// Without requests, none are checked, and each is sent in the version that the caller has set.
-// Of cfg it uses ClientID, DialTimeout and RequestTimeout. nc is closed on failure.
+// Open wraps the established connection nc in a [Conn], for callers that don't reach their brokers through a
+// [Client]. It uses only ClientID, DialTimeout and RequestTimeout from cfg.
+//
+// requests lists the supported versions of each request that the caller needs. If it is empty, no versions
+// are negotiated and each request is sent with the version that the caller set on it.
+//
+// Open returns [ErrVersions] if there is no common version of some request, or an error from [Conn.Do]. It
+// closes nc on failure.
 func Open(ctx context.Context, nc net.Conn, node int32, addr string, cfg Config, requests map[kmsg.Key]VersionRange) (*Conn, error) {
 	d := cfg.withDefaults()
 	ctx, cancel := context.WithTimeout(ctx, d.DialTimeout)
@@ -36,7 +39,7 @@ func Open(ctx context.Context, nc net.Conn, node int32, addr string, cfg Config,
 	return conn, nil
 }
 
-// negotiateAll returns the common version of every request, or an error if there is none for one of them.
+// negotiateAll returns the highest common version of each request. It fails if any request has none.
 func negotiateAll(ctx context.Context, c *Conn, requests map[kmsg.Key]VersionRange) (versions, error) {
 	offered, err := requestVersions(ctx, c)
 	if err != nil {

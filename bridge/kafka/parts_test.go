@@ -13,7 +13,7 @@ import (
 	"cistern/bridge/netutil/progress/slowlink"
 )
 
-// partedResponse is a Fetch response in parts. Its records are larger than one write.
+// partedResponse is a Fetch response in several parts. Its records are too large for a single write.
 type partedResponse struct {
 	kmsg.FetchResponse
 	parts    net.Buffers
@@ -31,8 +31,8 @@ func newPartedResponse() *partedResponse {
 	return r
 }
 
-// A PartedResponse leaves between other responses, and is released when it has been written. If the connection ends,
-// those that were not written are released too.
+// A PartedResponse is sent in order among other responses and is released once it has been written. If the
+// connection closes, unwritten responses are released too.
 func TestPartedResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := NewServer(ampleLimits)
@@ -58,7 +58,7 @@ func TestPartedResponses(t *testing.T) {
 		for i := range int32(4) {
 			id, body := readResponse(t, nc)
 			if i%2 == 0 && (len(body) == 0 || !bytes.Equal(body[1:], want)) || id != i { // body[0]: the header has no tagged fields
-				t.Fatalf("response %d has %d bytes for request %d, want %d equal ones", i, len(body), id, 1+len(want))
+				t.Fatalf("response %d has %d bytes for request %d, want %d matching bytes", i, len(body), id, 1+len(want))
 			}
 		}
 		synctest.Wait()
@@ -71,13 +71,14 @@ func TestPartedResponses(t *testing.T) {
 		synctest.Wait()
 		for i, r := range all {
 			if r.released != 1 || len(all) != 5 {
-				t.Errorf("after the connection: response %d of %d was released %d times, want 1", i, len(all), r.released)
+				t.Errorf("after closing the connection: response %d of %d was released %d times, want 1", i, len(all), r.released)
 			}
 		}
 	})
 }
 
-// A client that reads slowly keeps its connection. One that does not read loses it after ServerWriteTimeout.
+// A client that reads slowly stays connected. One that stops reading is disconnected after
+// ServerWriteTimeout.
 func TestSlowReaders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := NewServer(ampleLimits)
@@ -102,7 +103,8 @@ func TestSlowReaders(t *testing.T) {
 	})
 }
 
-// A large request takes minutes on a slow link, and arrives. A client that stops in the middle loses its connection.
+// A large request gets through even if it takes minutes on a slow link. A client that stalls partway is
+// disconnected.
 func TestSlowRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := NewServer(ampleLimits)

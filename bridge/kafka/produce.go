@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// acksAll makes a broker respond when all in-sync replicas have the records.
+// acksAll makes a broker respond only once all in-sync replicas have the records.
 const acksAll = -1
 
 // Batch is an encoded record batch for a partition.
@@ -21,19 +21,21 @@ type Batch struct {
 	Bytes     []byte
 }
 
-// Produced is the result of one batch.
+// Produced is the result of producing one batch.
 type Produced struct {
-	BaseOffset    int64     // at the centre, -1 if unknown
-	LogAppendTime int64     // the time of arrival that replaced the records' times, in ms since 1970; 0 if they were kept
-	Err           error     // nil if the batch is stored
-	Invalid       []int32   // indexes in the batch of the records that caused Err, nil if unknown
-	Accepted      TimeRange // if Err is about timestamps, the ones that the broker accepts; zero if unknown
+	BaseOffset    int64     // upstream offset, or -1 if unknown
+	LogAppendTime int64     // arrival time that replaced the record timestamps, in Unix ms; 0 if they were preserved
+	Err           error     // nil if the batch was stored
+	Invalid       []int32   // indexes of the records that caused Err, or nil if unknown
+	Accepted      TimeRange // for a timestamp error, the range that the broker accepts; zero if unknown
 }
 
-// TimeRange is a range of timestamps, in ms since 1970, as a broker reports it. From and To may have overflowed.
+// TimeRange is a range of timestamps in Unix milliseconds, as reported by a broker. From and To may have
+// overflowed.
 type TimeRange struct{ From, To int64 }
 
-// acceptedTimes returns the range in Kafka's message about a refused timestamp, or zero for other messages.
+// acceptedTimes parses the valid range from Kafka's error message for a rejected timestamp. It returns the
+// zero range for any other message.
 func acceptedTimes(message *string) (r TimeRange) {
 	if message == nil {
 		return r
@@ -45,10 +47,12 @@ func acceptedTimes(message *string) (r TimeRange) {
 	return r
 }
 
-// recordErrorBytes is the room in a Produce response for the message about one refused record.
+// recordErrorBytes is the space allowed in a Produce response for the error message about one rejected
+// record.
 const recordErrorBytes = 256
 
-// maxErrorBytes returns the room for a message about each record of a request. Kafka sends them without a limit.
+// maxErrorBytes returns the response space needed if every record in req gets its own error message. Kafka
+// does not limit how many it sends.
 func maxErrorBytes(req *kmsg.ProduceRequest) int {
 	var records int64
 	for _, t := range req.Topics {
@@ -61,11 +65,11 @@ func maxErrorBytes(req *kmsg.ProduceRequest) int {
 	return int(min(records*recordErrorBytes, MaxFetchResponseBytes))
 }
 
-// Produce sends batches in one request, at most one for each partition, and returns when it is written. Then
-// the batches' Bytes may be reused.
+// Produce sends batches in a single request, at most one per partition, and returns once the request has been
+// written. After that, the batches' Bytes may be reused. It returns the same errors as [Conn.Start].
 //
-// done is called once, as described for [Conn.Start]. It gets a result for each batch, in their order, or an
-// error. After an error, each batch may or may not be stored.
+// done is called exactly once, as described for [Conn.Start], with either one result per batch, in order, or
+// an error. After an error, it is unknown which batches were stored.
 func (c *Conn) Produce(batches []Batch, o SendOptions, done func([]Produced, error)) error {
 	return c.produce(context.Background(), batches, o, done)
 }
@@ -89,8 +93,9 @@ func (c *Conn) produce(ctx context.Context, batches []Batch, o SendOptions, done
 	})
 }
 
-// Produce sends a small batch to the leader of its partition, and waits for the result. It uses the connection for
-// requests other than Produce, so the batch does not queue behind large ones.
+// Produce sends a small batch to its partition's leader and waits for the result. It uses the control
+// connection, so the batch does not queue behind large ones. The result's Err is one of the usual request
+// errors (see the package documentation).
 func (c *Client) Produce(ctx context.Context, leader int32, b Batch) Produced {
 	addr, err := c.address(leader)
 	if err != nil {
@@ -112,7 +117,7 @@ type topicPartition struct {
 	partition int32
 }
 
-// topicOf returns the topic in the request, and adds it if it is missing.
+// topicOf returns the entry for the named topic in req, adding one if necessary.
 func topicOf(req *kmsg.ProduceRequest, name string) *kmsg.ProduceRequestTopic {
 	for i := range req.Topics {
 		if req.Topics[i].Topic == name {
@@ -123,7 +128,7 @@ func topicOf(req *kmsg.ProduceRequest, name string) *kmsg.ProduceRequestTopic {
 	return &req.Topics[len(req.Topics)-1]
 }
 
-// readProduced returns the results of a response in the order of targets.
+// readProduced extracts the results from resp, in the order of targets.
 func (c *Conn) readProduced(resp *kmsg.ProduceResponse, targets []topicPartition) []Produced {
 	partitions := make(map[topicPartition]*kmsg.ProduceResponseTopicPartition, len(targets))
 	for i := range resp.Topics {
@@ -153,8 +158,8 @@ func (c *Conn) readProduced(resp *kmsg.ProduceResponse, targets []topicPartition
 	return results
 }
 
-// produceError returns the error of a partition, with the
-// broker's message: it names the record and the reason.
+// produceError returns a partition's error along with the broker's message, which identifies the record and
+// the reason.
 func (c *Conn) produceError(p *kmsg.ProduceResponseTopicPartition, to topicPartition) error {
 	err := fmt.Errorf("producing to %s/%d at broker %s: %w", to.topic, to.partition, c.name(), kafkaError(p.ErrorCode))
 	if p.ErrorMessage != nil && *p.ErrorMessage != "" {

@@ -10,7 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// InitProducerID returns a new producer id from the cluster.
+// InitProducerID obtains a new producer ID from the cluster. It returns [ErrTooOld] if the broker does not
+// support version 3 of InitProducerId (KIP-360), or another of the usual request errors.
 func (c *Client) InitProducerID(ctx context.Context) (id int64, epoch int16, err error) {
 	req := kmsg.NewPtrInitProducerIDRequest()
 	req.ProducerID, req.ProducerEpoch = -1, -1
@@ -27,16 +28,19 @@ func (c *Client) InitProducerID(ctx context.Context) (id int64, epoch int16, err
 	return resp.ProducerID, resp.ProducerEpoch, nil
 }
 
-// ProducerState is a producer as a partition's leader knows it.
+// ProducerState is a partition leader's view of a producer.
 type ProducerState struct {
 	ID            int64
 	Epoch         int32
-	LastSequence  int32 // -1 if the producer has written no record
-	LastTimestamp int64 // of its last batch, in ms since 1970; -1: not known
+	LastSequence  int32 // -1 if the producer has not written any records
+	LastTimestamp int64 // timestamp of its last batch in Unix ms, or -1 if unknown
 }
 
-// Producers returns the producers that a partition's leader knows. Kafka and Redpanda list all that have not
-// expired. The user needs the right READ on the topic.
+// Producers returns the producers known to a partition's leader (KIP-664). Kafka and Redpanda list every
+// producer that has not expired.
+//
+// Besides the usual request errors, it returns [kerr.TopicAuthorizationFailed] if the user lacks READ
+// permission on the topic, and [ErrTooOld] if the broker does not support DescribeProducers.
 func (c *Client) Producers(ctx context.Context, leader int32, topic string, partition int32) ([]ProducerState, error) {
 	req := kmsg.NewPtrDescribeProducersRequest()
 	req.Topics = []kmsg.DescribeProducersRequestTopic{{Topic: topic, Partitions: []int32{partition}}}
@@ -62,10 +66,11 @@ func (c *Client) Producers(ctx context.Context, leader int32, topic string, part
 	return nil, missing("DescribeProducers", topic, partition)
 }
 
-// ProducerExpiration returns the time after a producer's last record at which a broker forgets the producer.
-// It is 0 if the broker does not report its settings.
+// ProducerExpiration returns how long a broker remembers a producer after its last record, or 0 if the broker
+// does not report its configuration. It returns an error only if the request as a whole fails (see the
+// package documentation).
 func (c *Client) ProducerExpiration(ctx context.Context, node int32) (time.Duration, error) {
-	const setting, older = "producer.id.expiration.ms", "transactional.id.expiration.ms" // older: before Kafka 3.4
+	const setting, older = "producer.id.expiration.ms", "transactional.id.expiration.ms" // the latter applies before Kafka 3.4
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	r := kmsg.NewDescribeConfigsRequestResource()
 	r.ResourceType, r.ResourceName = kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(node))
@@ -86,7 +91,7 @@ func (c *Client) ProducerExpiration(ctx context.Context, node int32) (time.Durat
 	return cmp.Or(values[setting], values[older]), nil
 }
 
-// missing returns the error for a response without the requested partition.
+// missing returns the error for a response that omits the requested partition.
 func missing(request, topic string, partition int32) error {
 	return fmt.Errorf("%w: the response to %s lacks %s/%d", ErrProtocol, request, topic, partition)
 }

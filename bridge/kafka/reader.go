@@ -14,12 +14,13 @@ import (
 	"cistern/gossip/transport/rpc"
 )
 
-// A broker answers a client without TLS with an alert, if its port requires TLS: type 21, version 3.x, 2 bytes.
+// If a port requires TLS, the broker responds to a plaintext client with a TLS alert: record type 21, version
+// 3.x, and a 2-byte payload.
 const tlsAlertBytes = 7
 
 var tlsAlert = []byte{21, 3}
 
-// read reads the response to the oldest request. It is the connection's rpc.ReadFunc.
+// read reads the response to the oldest pending request. It is the connection's rpc.ReadFunc.
 func (c *Conn) read(in *bufio.Reader, oldest func() (rpc.Call[kmsg.Response], bool)) (uint32, kmsg.Response, error) {
 	if n, err := io.ReadFull(in, c.prefix[:]); err != nil {
 		if n == tlsAlertBytes && bytes.HasPrefix(c.prefix[:], tlsAlert) {
@@ -48,8 +49,8 @@ func (c *Conn) read(in *bufio.Reader, oldest func() (rpc.Call[kmsg.Response], bo
 	return id, call.Response, nil
 }
 
-// readBuffer returns memory for a response. Responses to Produce share scratch: they are frequent, and a
-// decoded one does not refer to it.
+// readBuffer returns a buffer for a response. Produce responses reuse scratch, because they are frequent and
+// their decoded form does not refer to the buffer.
 func readBuffer(scratch *[]byte, size int, key kmsg.Key) []byte {
 	const maxScratch = 16 << 10
 	if key != kmsg.Produce || size > maxScratch {
@@ -68,7 +69,7 @@ func decode(resp kmsg.Response, body []byte) error {
 	s := scanner{b: body, flexible: resp.IsFlexible(), maxElements: maxResponseElements}
 	s.skipTags()
 	if s.err != nil {
-		return fmt.Errorf("tags of the header: %w", s.err)
+		return fmt.Errorf("header tags: %w", s.err)
 	}
 	if err := checkResponse(resp, s.b); err != nil {
 		return err

@@ -19,7 +19,7 @@ import (
 	"cistern/gossip/base/quota"
 )
 
-// TestHalfSentRequests: clients that stop in the middle of requests keep no others from being served.
+// Clients that stall in the middle of a request don't prevent others from being served.
 func TestHalfSentRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 2 << 20
@@ -41,7 +41,7 @@ func TestHalfSentRequests(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		synctest.Wait() // one of them holds all memory for large requests
+		synctest.Wait() // one of them now holds all the memory for large requests
 		for _, test := range []struct {
 			bytes   int
 			maxWait time.Duration
@@ -58,7 +58,8 @@ func TestHalfSentRequests(t *testing.T) {
 	})
 }
 
-// One holder asks for large responses, and reads none. The memory stays within its limit, and 50 others get their answers.
+// One principal requests large responses and never reads them. Memory stays within the limit, and 50 other
+// principals still get their responses.
 func TestUnreadResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const poolBytes, greedyConns, responseBytes = 1 << 20, 20, 100 << 10
@@ -89,7 +90,7 @@ func TestUnreadResponses(t *testing.T) {
 		for i := range 50 {
 			began := time.Now()
 			_, err := open(t, ln, kmsg.Produce).Do(await.Context(t), &kmsg.ProduceRequest{})
-			synctest.Wait() // connections that were ended have released their memory
+			synctest.Wait() // let the evicted connections release their memory
 			if used := cfg.Pending.Used(); err != nil || time.Since(began) > time.Second || used > 2*poolBytes {
 				t.Fatalf("client %d: %v after %s, with %d bytes in use", i, err, time.Since(began), used)
 			}
@@ -97,8 +98,8 @@ func TestUnreadResponses(t *testing.T) {
 	})
 }
 
-// One holder sends small requests with many elements, on many connections at once. Their decoded forms stay within the limit,
-// and another holder gets its answer.
+// One principal sends small requests with many elements on many connections at once. The decoded requests
+// stay within the memory limit, and another principal still gets its response.
 func TestTinyElements(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const poolBytes, greedyConns, elements = 1 << 20, 50, 2000
@@ -108,7 +109,7 @@ func TestTinyElements(t *testing.T) {
 			conn.Holder.User = fmt.Sprint(max(conn.Number(), greedyConns))
 			return nil
 		}
-		var decoded atomic.Int64 // elements of the requests that wait in the handler
+		var decoded atomic.Int64 // elements in the requests that are blocked in the handler
 		r := route(kmsg.Produce, func(ctx context.Context, conn *ServerConn, req kmsg.Request, respond func(kmsg.Response)) {
 			n := int64(len(req.(*kmsg.ProduceRequest).Topics))
 			if n == 0 {
@@ -123,7 +124,7 @@ func TestTinyElements(t *testing.T) {
 		ln := serve(t, s)
 		request := kmsg.NewRequestFormatter().AppendRequest(nil, &kmsg.ProduceRequest{Version: 9, Topics: make([]kmsg.ProduceRequestTopic, elements)}, 1)
 		var conns []net.Conn
-		for range greedyConns { // each gets room for the bytes of its request
+		for range greedyConns { // each connection acquires memory for its encoded request
 			nc := ln.dial()
 			defer nc.Close()
 			go nc.Write(request[:headLen])
@@ -139,7 +140,7 @@ func TestTinyElements(t *testing.T) {
 		}
 		began := time.Now()
 		if _, err := open(t, ln, kmsg.Produce).Do(await.Context(t), &kmsg.ProduceRequest{}); err != nil || time.Since(began) > time.Second {
-			t.Errorf("another holder: %v after %s", err, time.Since(began))
+			t.Errorf("another principal: %v after %s", err, time.Since(began))
 		}
 	})
 }

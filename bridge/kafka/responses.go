@@ -15,18 +15,19 @@ import (
 )
 
 const (
-	// writeBatchBytes is the size from which the writer sends the responses it has encoded.
+	// writeBatchBytes is the amount of encoded responses at which the writer flushes its buffer.
 	writeBatchBytes = 64 << 10
-	// writePartBytes is the size of the largest write.
+	// writePartBytes is the maximum size of a single write.
 	writePartBytes = 256 << 10
 )
 
-// PartedResponse is a response that is written without copying its records to a buffer.
+// PartedResponse is a response that is written in parts, so that its records need not be copied into a
+// buffer.
 type PartedResponse interface {
 	kmsg.Response
 	// Parts returns the encoded response.
 	Parts() net.Buffers
-	// Release is called once: when the response has been written, or the connection has ended.
+	// Release is called exactly once, after the response has been written or the connection has closed.
 	Release()
 }
 
@@ -36,7 +37,7 @@ func release(resp kmsg.Response) {
 	}
 }
 
-// encodedResponse is a response whose size is known.
+// encodedResponse is a response that has already been encoded, so its size is known.
 type encodedResponse struct {
 	kmsg.Response
 	bytes []byte
@@ -44,8 +45,9 @@ type encodedResponse struct {
 
 func (r *encodedResponse) AppendTo(dst []byte) []byte { return append(dst, r.bytes...) }
 
-// encode encodes a response, and makes its size that of pending: a small request may have a large response, which the client
-// need not read. It does nothing if pending is nil, or the response has memory of its own.
+// encode encodes resp and resizes the pending lease to match, because a small request can produce a large
+// response that the client may never read. It returns resp unchanged if pending is nil or the response
+// accounts for its own memory.
 func (s *Server) encode(resp kmsg.Response, version int16, pending *quota.Lease) kmsg.Response {
 	if _, parted := resp.(PartedResponse); parted || resp == nil || pending == nil {
 		return resp
@@ -56,31 +58,32 @@ func (s *Server) encode(resp kmsg.Response, version int16, pending *quota.Lease)
 	return r
 }
 
-// resize sets the memory of a pending request. Far above the limit, connections of the holder with the most end.
+// resize updates the memory charged for a pending request. If that takes the pool far over its limit,
+// connections of the principal that uses the most are closed.
 func (s *Server) resize(pending *quota.Lease, bytes int64) {
 	pending.Resize(pendingOverhead + bytes)
 	s.cfg.Pending.Trim()
 }
 
-// responseQueue passes responses from a connection's handlers to its writer.
-// It has one entry for each request, in the order of the requests. Entries are numbered from 0.
+// responseQueue passes responses from a connection's handlers to its writer. It holds one entry per request,
+// in request order. Entries are numbered from 0.
 type responseQueue struct {
 	maxEntries, maxBytes int
 
 	mu      sync.Mutex
-	space   sync.Cond // signalled when an entry was removed, or the queue is closed
-	ready   sync.Cond // signalled when entries[0] has its response, or the queue is closed
+	space   sync.Cond // signaled when an entry is removed or the queue is closed
+	ready   sync.Cond // signaled when entries[0] gets its response or the queue is closed
 	entries []queuedResponse
 	first   uint64    // number of entries[0]
-	bytes   int       // of the requests in entries
-	writing int       // responses that the writer is sending
+	bytes   int       // total size of the requests in entries
+	writing int       // number of responses that the writer is sending
 	written time.Time // when the writer last finished
 	closed  bool
 }
 
 type queuedResponse struct {
 	correlation int32
-	bytes       int // of the request
+	bytes       int // size of the request
 	done        bool
 	resp        kmsg.Response // nil if the request gets no response
 	pending     *quota.Lease  // may be nil
@@ -110,15 +113,15 @@ func (q *responseQueue) close() {
 	}
 }
 
-// isIdle reports whether no request is pending, and no response was written within d.
+// isIdle reports whether no request is pending and no response has been written within the last d.
 func (q *responseQueue) isIdle(d time.Duration) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return len(q.entries) == 0 && q.writing == 0 && time.Since(q.written) >= d
 }
 
-// push adds an entry for a request, and returns its number. It waits until the limits of the queue allow
-// this; an empty queue takes a request of any size. ok is false if the connection has ended.
+// push adds an entry for a request and returns its number. It blocks while the queue is full, although an
+// empty queue accepts a request of any size. ok is false if the connection has closed.
 func (q *responseQueue) push(correlation int32, bytes int) (number uint64, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -133,7 +136,8 @@ func (q *responseQueue) push(correlation int32, bytes int) (number uint64, ok bo
 	return q.first + uint64(len(q.entries)) - 1, true
 }
 
-// hold releases use when the response of an entry is written. If the connection has ended, it does so now, and returns false.
+// hold attaches a lease to an entry, to be released once the response has been written. If the connection has
+// already closed, it releases the lease immediately and returns false.
 func (q *responseQueue) hold(number uint64, use *quota.Lease) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -145,8 +149,8 @@ func (q *responseQueue) hold(number uint64, use *quota.Lease) bool {
 	return true
 }
 
-// respond sets the response of an entry, and the response's version. It does nothing if the entry has a
-// response already, or the connection has ended.
+// respond stores resp as an entry's response and sets its version. The response is dropped if the entry
+// already has one or the connection has closed.
 func (q *responseQueue) respond(number uint64, version int16, resp kmsg.Response) {
 	if !q.set(number, version, resp) {
 		release(resp)
@@ -170,9 +174,9 @@ func (q *responseQueue) set(number uint64, version int16, resp kmsg.Response) bo
 	return true
 }
 
-// take waits until the first entry has its response. It then moves the responses
-// that may be sent to dst, at most max. A call also reports that the responses
-// of the previous call are written. ok is false if the connection has ended.
+// take waits until the first entry has a response, then moves up to max responses that are ready to send into
+// dst. Calling it also signals that the responses from the previous call have been written. ok is false if
+// the connection has closed.
 func (q *responseQueue) take(dst []queuedResponse, max int) (responses []queuedResponse, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -192,8 +196,8 @@ func (q *responseQueue) take(dst []queuedResponse, max int) (responses []queuedR
 	return dst, !q.closed
 }
 
-// write sends responses until the connection ends. All that are ready leave in one write, so that many
-// small ones cost one system call and one TLS record.
+// write sends responses until the connection closes. It coalesces all ready responses into one write, so that
+// many small ones cost a single system call and TLS record.
 func (c *ServerConn) write() {
 	defer c.end()
 	var batch []queuedResponse
@@ -225,7 +229,8 @@ func (c *ServerConn) write() {
 	}
 }
 
-// writeResponse encodes a response behind buf, and sends both if there is enough to send, or it is the last.
+// writeResponse appends an encoded response to buf, and flushes buf if it is large enough or this is the last
+// response.
 func (c *ServerConn) writeResponse(buf []byte, r *queuedResponse, last bool) ([]byte, error) {
 	if parted, ok := r.resp.(PartedResponse); ok {
 		parts := parted.Parts()
@@ -244,7 +249,7 @@ func (c *ServerConn) writeResponse(buf []byte, r *queuedResponse, last bool) ([]
 	return buf[:0], c.send(net.Buffers{buf})
 }
 
-// send writes parts, in pieces of writePartBytes, and waits as long as the client makes progress.
+// send writes parts in chunks of writePartBytes. It keeps waiting as long as the client makes progress.
 func (c *ServerConn) send(parts net.Buffers) error {
 	one := make(net.Buffers, 0, len(parts))
 	for len(parts) > 0 {
@@ -256,10 +261,10 @@ func (c *ServerConn) send(parts net.Buffers) error {
 				parts = parts[1:]
 			}
 		}
-		if size == 0 { // no response was due
+		if size == 0 { // nothing to send
 			continue
 		}
-		write := one // WriteTo changes it
+		write := one // WriteTo modifies its receiver
 		err := progress.Watch(c.nc, ServerWriteTimeout, func() error {
 			_, err := write.WriteTo(c.nc)
 			return err
@@ -271,8 +276,8 @@ func (c *ServerConn) send(parts net.Buffers) error {
 	return nil
 }
 
-// appendResponse encodes one frame. The header of an ApiVersions response never has tagged fields, so that
-// a client can read it whatever version it requested.
+// appendResponse encodes one frame. The header of an ApiVersions response never has tagged fields, so that a
+// client can parse it regardless of the version that it requested.
 func appendResponse(dst []byte, correlation int32, resp kmsg.Response) []byte {
 	if resp == nil {
 		return dst
@@ -283,25 +288,25 @@ func appendResponse(dst []byte, correlation int32, resp kmsg.Response) []byte {
 	return dst
 }
 
-// appendHead appends the size and the header of a frame whose response has size bytes.
+// appendHead appends the length prefix and header for a response of size bytes.
 func appendHead(dst []byte, correlation int32, resp kmsg.Response, size int) []byte {
 	tags := 0
 	if resp.IsFlexible() && kmsg.Key(resp.Key()) != kmsg.ApiVersions {
-		tags = 1 // their number: none
+		tags = 1 // one byte for the tagged field count, which is zero
 	}
 	dst = binary.BigEndian.AppendUint32(dst, uint32(4+tags+size))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(correlation))
 	return append(dst, make([]byte, tags)...)
 }
 
-// recordBytes returns the approximate length of a Fetch response, 0 for others. With it the write buffer
-// grows once for each response.
+// recordBytes returns the approximate size of a Fetch response, or 0 for any other type. It lets the write
+// buffer grow just once per response.
 func recordBytes(resp kmsg.Response) int {
 	fetch, ok := resp.(*kmsg.FetchResponse)
 	if !ok {
 		return 0
 	}
-	const overhead = 128 // of a partition, without its records
+	const overhead = 128 // per partition, excluding its records
 	n := 0
 	for i := range fetch.Topics {
 		for j := range fetch.Topics[i].Partitions {

@@ -25,20 +25,21 @@ const (
 	AWSMSKIAM   = "AWS_MSK_IAM"
 )
 
-// Limits of SCRAM.
+// SCRAM limits.
 const (
-	maxScramSteps      = 4       // messages to the broker; two are needed
-	maxScramIterations = 1 << 18 // 16 times the limit of Kafka; more would keep a small processor busy for minutes
+	maxScramSteps      = 4       // messages sent to the broker; two are normally enough
+	maxScramIterations = 1 << 18 // 16 times Kafka's limit; more would keep a small CPU busy for minutes
 )
 
-// SASL has the gateway's login at the cluster.
+// SASL holds the credentials that the gateway uses to authenticate to the cluster.
 type SASL struct {
 	Mechanism string // one of Plain, ScramSHA256, ScramSHA512, OAuthBearer, AWSMSKIAM
 	User      string // not used by OAuthBearer and AWSMSKIAM
-	// Secret returns the password, the token for OAuthBearer, or the text of an AWS credentials file for AWSMSKIAM. It is
-	// called for each connection, and when its session is renewed. nil: an empty one.
+	// Secret returns the password, the token for OAuthBearer, or the content of an AWS credentials file for
+	// AWSMSKIAM. It is called for each new connection and each session renewal. If it is nil, the secret is
+	// empty.
 	Secret     func(context.Context) (string, error)
-	Extensions []string // of OAuthBearer, each "name=value"
+	Extensions []string // for OAuthBearer, each in the form "name=value"
 }
 
 // secret calls Secret. s may be nil.
@@ -49,18 +50,18 @@ func (s *SASL) secret(ctx context.Context) (string, error) {
 	return s.Secret(ctx)
 }
 
-// String returns the user and the mechanism.
+// String describes the user and the mechanism.
 func (s *SASL) String() string {
 	switch s.Mechanism {
 	case OAuthBearer:
-		return "a token by " + s.Mechanism
+		return "a token via " + s.Mechanism
 	case AWSMSKIAM:
-		return "an access key by " + s.Mechanism
+		return "an access key via " + s.Mechanism
 	}
-	return fmt.Sprintf("user %q by %s", s.User, s.Mechanism)
+	return fmt.Sprintf("user %q via %s", s.User, s.Mechanism)
 }
 
-// authenticate logs in on a connection. Its errors never contain the secret.
+// authenticate runs the SASL exchange on c. Its errors never contain the secret.
 func (s *SASL) authenticate(ctx context.Context, c *Conn, secret string) error {
 	if err := s.handshake(ctx, c); err != nil {
 		return err
@@ -77,7 +78,8 @@ func (s *SASL) authenticate(ctx context.Context, c *Conn, secret string) error {
 	return s.scram(ctx, c, secret)
 }
 
-// sendToken logs in by OAUTHBEARER (RFC 7628). A broker that refuses the token answers with the reason.
+// sendToken authenticates with OAUTHBEARER (RFC 7628). If the broker rejects the token, its response contains
+// the reason.
 func (s *SASL) sendToken(ctx context.Context, c *Conn, token string) error {
 	fields := append([]string{"n,,", "auth=Bearer " + strings.TrimSpace(token)}, s.Extensions...)
 	reason, err := s.exchange(ctx, c, []byte(strings.Join(fields, "\x01")+"\x01\x01"))
@@ -95,7 +97,7 @@ func (s *SASL) handshake(ctx context.Context, c *Conn) error {
 		return err
 	}
 	if resp.ErrorCode == kerr.IllegalSaslState.Code && len(resp.SupportedMechanisms) == 0 {
-		return fmt.Errorf("%w: this port of the broker takes no user: leave out [uplink.kafka.sasl], or use a port with SASL", ErrAuth)
+		return fmt.Errorf("%w: this broker port does not use SASL: remove [uplink.kafka.sasl], or use a port with SASL", ErrAuth)
 	}
 	if resp.ErrorCode != 0 {
 		return fmt.Errorf("%w: the broker supports the SASL mechanisms %s, but not %s: set another mechanism", ErrAuth,
@@ -104,7 +106,8 @@ func (s *SASL) handshake(ctx context.Context, c *Conn) error {
 	return nil
 }
 
-// scram logs in by SCRAM (RFC 5802). Like Kafka, it uses user and password without SASLprep.
+// scram authenticates with SCRAM (RFC 5802). Like Kafka, it does not apply SASLprep to the user name or
+// password.
 func (s *SASL) scram(ctx context.Context, c *Conn, password string) error {
 	mechanism := scram.Auth{User: s.User, Pass: password}.AsSha256Mechanism()
 	if s.Mechanism == ScramSHA512 {
@@ -131,15 +134,15 @@ func (s *SASL) scram(ctx context.Context, c *Conn, password string) error {
 		}
 		message = next
 	}
-	return fmt.Errorf("%w: %s takes too many messages", ErrAuth, s.Mechanism)
+	return fmt.Errorf("%w: %s needs too many messages", ErrAuth, s.Mechanism)
 }
 
-// checkIterations returns an error if a challenge wants more than maxScramIterations iterations.
+// checkIterations returns an error if a challenge asks for more than maxScramIterations iterations.
 func checkIterations(challenge []byte) error {
 	for field := range bytes.SplitSeq(challenge, []byte(",")) {
 		text, ok := bytes.CutPrefix(field, []byte("i="))
 		if n, err := strconv.Atoi(string(text)); ok && err == nil && n > maxScramIterations {
-			return fmt.Errorf("%w: the broker wants %d iterations of SCRAM, at most %d are accepted", ErrAuth, n, maxScramIterations)
+			return fmt.Errorf("%w: the broker asks for %d SCRAM iterations, at most %d are accepted", ErrAuth, n, maxScramIterations)
 		}
 	}
 	return nil
@@ -149,7 +152,7 @@ func (s *SASL) exchange(ctx context.Context, c *Conn, message []byte) ([]byte, e
 	req := kmsg.NewPtrSASLAuthenticateRequest()
 	req.SASLAuthBytes = message
 	resp, err := do[*kmsg.SASLAuthenticateResponse](ctx, c, req)
-	if errors.Is(err, io.ErrUnexpectedEOF) { // some brokers close the connection to refuse a user
+	if errors.Is(err, io.ErrUnexpectedEOF) { // some brokers reject a user by closing the connection
 		return nil, fmt.Errorf("%w: %s: %w", ErrAuth, s, err)
 	}
 	if err != nil {

@@ -35,7 +35,7 @@ func TestCheckIterations(t *testing.T) {
 	}
 }
 
-// Kafka answers SASLHandshake with ILLEGAL_SASL_STATE on a listener without SASL.
+// On a listener without SASL, Kafka responds to SASLHandshake with ILLEGAL_SASL_STATE.
 func TestUserOnListenerWithoutSASL(t *testing.T) {
 	c, cluster := newClient(t)
 	c.cfg.SASL = &SASL{Mechanism: Plain, User: "gateway"}
@@ -45,12 +45,12 @@ func TestUserOnListenerWithoutSASL(t *testing.T) {
 		resp.ErrorCode = kerr.IllegalSaslState.Code
 		return resp, nil, true
 	})
-	if _, err := c.Metadata(t.Context()); !errors.Is(err, ErrAuth) || !strings.Contains(err.Error(), "takes no user") {
-		t.Errorf("got %v, want ErrAuth with advice", err)
+	if _, err := c.Metadata(t.Context()); !errors.Is(err, ErrAuth) || !strings.Contains(err.Error(), "does not use SASL") {
+		t.Errorf("got %v, want ErrAuth with a hint", err)
 	}
 }
 
-// A session is renewed on its connection, with the present secret, and between two other requests.
+// A session is renewed on the same connection, with the current secret, between two other requests.
 func TestSessionIsRenewed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const lifetime = time.Minute
@@ -106,7 +106,7 @@ func TestSessionIsRenewed(t *testing.T) {
 
 		time.Sleep(lifetime)
 		if err := request(); err == nil || errors.Is(err, ErrAuth) {
-			t.Errorf("a rejected renewal: got %v, want the error of a lost connection", err)
+			t.Errorf("a rejected renewal: got %v, want a lost connection error", err)
 		}
 		synctest.Wait()
 		await.NoError(t, request())

@@ -10,30 +10,34 @@ import (
 )
 
 const (
-	// maxResponseElements bounds the array elements and tagged fields of a response that has a layout.
+	// maxResponseElements limits the number of array elements and tagged fields in a response that has a
+	// layout.
 	maxResponseElements = 1 << 16
-	// kmsg decodes the content of the tagged fields with keys up to maxKnownTag, and the tagged fields within them. In one
-	// that is longer than smallTagBytes, like a list of brokers, each byte counts as an element.
+	// kmsg decodes the content of tagged fields with keys up to maxKnownTag, including any tagged fields
+	// nested in them. If such a field is longer than smallTagBytes, as a list of brokers can be, each of its
+	// bytes counts as an element.
 	maxKnownTag   = 2
 	smallTagBytes = 64
 )
 
 var errTruncated = errors.New("truncated")
 
-// CheckRequest returns the number of array elements and tagged fields in a request. It fails if they are more than
-// maxElements, or if body is not an encoded request of the type and version of req.
+// CheckRequest returns the number of array elements and tagged fields in a request. It returns an error if
+// there are more than maxElements, or if body is not a valid encoding for the type and version of req. The
+// errors are descriptive only and wrap no sentinel.
 func CheckRequest(req kmsg.Request, body []byte, maxElements int) (elements int, err error) {
 	key := kmsg.Key(req.Key())
 	s := scanner{b: body, version: req.GetVersion(), flexible: req.IsFlexible(), maxElements: maxElements}
 	s.skipStruct(requestLayouts[key].fields)
-	// librdkafka 2.16 sends three more bytes if it asks for the metadata of all topics. Apache Kafka ignores them.
+	// librdkafka 2.16 sends three extra bytes when it requests metadata for all topics. Apache Kafka ignores
+	// them.
 	if len(s.b) > 0 && key != kmsg.Metadata {
-		return 0, fmt.Errorf("%d bytes too many", len(s.b))
+		return 0, fmt.Errorf("%d trailing bytes", len(s.b))
 	}
 	return s.elements, s.err
 }
 
-// checkResponse is CheckRequest for responses. Those without a layout pass.
+// checkResponse is like CheckRequest but for responses. Responses that have no layout always pass.
 func checkResponse(resp kmsg.Response, body []byte) error {
 	l, ok := responseLayouts[kmsg.Key(resp.Key())]
 	if !ok {
@@ -44,15 +48,15 @@ func checkResponse(resp kmsg.Response, body []byte) error {
 	return s.err
 }
 
-// scanner counts the array elements and tagged fields of a message before kmsg decodes it. A limit of bytes can't
-// replace that: kmsg allocates 80 times the bytes of a message with tiny elements (TestAmplification), and a Produce
-// request with records may have 32 MiB.
+// scanner counts the array elements and tagged fields in a message before kmsg decodes it. A size limit alone
+// would not be enough: for a message made of tiny elements, kmsg allocates 80 times the encoded size (see
+// TestAmplification), and a Produce request can legitimately be 32 MiB.
 //
-// After the first error the methods do nothing, and err has it.
+// The first error is stored in err, and all methods are no-ops after that.
 type scanner struct {
 	b           []byte
 	version     int16
-	flexible    bool // the message has compact lengths and tagged fields
+	flexible    bool // whether the message uses compact lengths and tagged fields
 	maxElements int
 	elements    int
 	err         error
@@ -64,8 +68,8 @@ func (s *scanner) fail(err error) {
 	}
 }
 
-// skipHeader skips the rest of a request's header, and returns the
-// client id in it. The length of the client id is never compact.
+// skipHeader skips the rest of a request header and returns the client ID from it. The client ID never uses a
+// compact length.
 func (s *scanner) skipHeader() (clientID []byte) {
 	flexible := s.flexible
 	s.flexible = false
@@ -89,7 +93,7 @@ func (s *scanner) skipFields(fields []field) {
 		case f.kind == kindBytes:
 			s.skip(s.length(4))
 		case f.kind == kindString:
-			// kmsg encodes no response with a longer string, also if it is for another client.
+			// kmsg can't encode a longer string, and this one could end up in a response to another client.
 			if n := len(s.skip(s.length(2))); n > math.MaxInt16 {
 				s.fail(fmt.Errorf("a string of %d bytes, at most %d are accepted", n, math.MaxInt16))
 			}
@@ -116,7 +120,7 @@ func (s *scanner) skipTags() {
 	}
 }
 
-// count counts n more elements, and returns n.
+// count adds n to the element count and returns n.
 func (s *scanner) count(n int64) int64 {
 	if n > int64(s.maxElements-s.elements) {
 		s.fail(fmt.Errorf("too many elements, at most %d are accepted", s.maxElements))
@@ -147,7 +151,7 @@ func (s *scanner) uvarint() int64 {
 	return int64(v)
 }
 
-// length reads a length: a compact one, or an integer of size bytes. It is 0 for null.
+// length reads a length, which is either compact or an integer of size bytes. It returns 0 for null.
 func (s *scanner) length(size int64) int64 {
 	if s.flexible {
 		return max(0, s.uvarint()-1)

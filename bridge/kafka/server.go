@@ -16,78 +16,81 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Limits of a server.
+// Server limits.
 const (
-	ServerIdleTimeout  = 5 * time.Minute  // without a new or pending request, before the connection is closed
-	ServerFrameTimeout = 30 * time.Second // an incomplete request has to grow by progress.MinBytes within this time
-	ServerWriteTimeout = 30 * time.Second // a client that receives no byte of its responses for so long counts as gone
+	ServerIdleTimeout  = 5 * time.Minute  // a connection with no new or pending request is closed after this long
+	ServerFrameTimeout = 30 * time.Second // a partial request must grow by progress.MinBytes within this time
+	ServerWriteTimeout = 30 * time.Second // a client that accepts no response bytes for this long is disconnected
 
-	// MaxRequestBytes bounds requests whose Route sets no MaxBytes.
+	// MaxRequestBytes is the default for Route.MaxBytes.
 	MaxRequestBytes = 64 << 10
-	// MaxRequestElements bounds requests whose Route sets no MaxElements.
+	// MaxRequestElements is the default for Route.MaxElements.
 	MaxRequestElements = 16
 )
 
-// ServerConfig has the limits of a [Server]. A connection at MaxPending
-// or MaxPendingBytes is not read until a request is answered.
+// ServerConfig holds the limits and hooks of a [Server]. When a connection reaches MaxPending or
+// MaxPendingBytes, the server stops reading from it until a request completes.
 type ServerConfig struct {
-	MaxConns        int // further connections are closed at once
-	MaxPending      int // unanswered requests of a connection
-	MaxPendingBytes int // bytes of the unanswered requests of a connection
+	MaxConns        int // additional connections are closed immediately
+	MaxPending      int // pending requests per connection
+	MaxPendingBytes int // total size of the pending requests per connection
 	Logger          *slog.Logger
 
-	// Pending, if not nil, limits the memory of the requests of all connections until their responses are written. A
-	// connection is not read while there is no room for its request.
+	// Pending, if not nil, limits the memory used by requests on all connections until their responses have
+	// been written. The server stops reading from a connection while there is no memory for its next request.
 	Pending *quota.Pool
 
-	// Opened, if not nil, is called for each connection before its first request. If it returns nil, the connection is
-	// closed. Otherwise the function that it returns is called when the connection has ended, with the cause.
+	// Opened, if not nil, is called for each connection before its first request. If it returns nil, the
+	// connection is closed. Otherwise the returned function is called with the reason once the connection has
+	// closed.
 	Opened func(conn *ServerConn) (closed func(error))
-	// Admit, if not nil, is called for each request before its body is read. size is that of the body. Admit may block until
-	// ctx ends, with the connection. If it returns an error, the connection is closed.
+	// Admit, if not nil, is called for each request before its body, of size bytes, is read. It may block
+	// until ctx is canceled, which happens when the connection closes. If it returns an error, the connection
+	// is closed.
 	Admit func(ctx context.Context, conn *ServerConn, key kmsg.Key, size int64) error
 }
 
-// Handler handles one request. Calls come from the connection's reader, in the
-// order of the requests, and must not block: slow work is done in [ServerConn.Go].
-// ctx ends with the connection. The handler may keep req and its bytes.
+// Handler handles one request. Handlers are called from the connection's reader goroutine, in request order,
+// and must not block. Use [ServerConn.Go] for slow work. ctx is canceled when the connection closes. The
+// handler may retain req and its bytes.
 //
-// The handler calls respond once, from any goroutine. respond does not block, and does nothing once the
-// connection has ended. respond(nil) sends no response, as Produce with acks=0 needs it.
+// The handler must call respond once, from any goroutine. respond never blocks, and is a no-op after the
+// connection has closed. respond(nil) sends no response, which is what Produce with acks=0 requires.
 type Handler func(ctx context.Context, conn *ServerConn, req kmsg.Request, respond func(kmsg.Response))
 
-// Route is a request type that a server supports.
+// Route describes a request type that a server supports.
 type Route struct {
-	// New returns an empty request. With a kmsg.Key instead,
-	// the linker would add all messages of kmsg to the program.
+	// New returns an empty request. Identifying the request by kmsg.Key instead would link every kmsg message
+	// type into the binary.
 	New      func() kmsg.Request
 	Versions VersionRange
-	MaxBytes int // size of a request, MaxRequestBytes if 0
-	// MaxElements bounds the array elements and tagged fields of a request together, and so the memory of its decoded
-	// form. MaxRequestElements if 0.
+	MaxBytes int // maximum request size; MaxRequestBytes if 0
+	// MaxElements limits the total number of array elements and tagged fields in a request, and therefore its
+	// decoded size. It defaults to MaxRequestElements.
 	MaxElements int
 
-	// Memory, if not nil, limits the bytes of the route's requests on all connections. A connection is not read while
-	// there is no room for its request. When the handler no longer needs the request, it releases
-	// [ServerConn.RequestMemory].
+	// Memory, if not nil, limits the total size of this route's requests across all connections. The server
+	// stops reading from a connection while there is no memory for its next request. The handler must release
+	// [ServerConn.RequestMemory] once it no longer needs the request.
 	Memory *RequestMemory
 
 	Serve Handler
 }
 
-// Server answers Kafka requests. It answers ApiVersions itself, and others through its routes.
+// Server serves Kafka requests. It handles ApiVersions itself and dispatches everything else to its routes.
 type Server struct {
 	cfg     ServerConfig
 	routes  map[kmsg.Key]Route
-	limiter *retry.LogLimiter // of warnings that clients can cause
+	limiter *retry.LogLimiter // for warnings that clients can trigger
 }
 
-// NewServer returns a server without routes.
+// NewServer returns a server with no routes.
 func NewServer(cfg ServerConfig) *Server {
 	return &Server{cfg: cfg, routes: map[kmsg.Key]Route{}, limiter: retry.NewLogLimiter(cfg.Logger)}
 }
 
-// Handle adds a route. It must not be called after Serve. It panics for versions that requestLayouts lacks.
+// Handle registers a route. It must not be called after Serve. It panics if requestLayouts does not cover the
+// route's versions.
 func (s *Server) Handle(r Route) {
 	if r.New == nil || r.Serve == nil {
 		panic("kafka: route without a request or a handler")
@@ -101,18 +104,19 @@ func (s *Server) Handle(r Route) {
 	s.routes[key] = r
 }
 
-// Serve accepts connections from ln and answers their requests, until ctx ends or ln fails. It closes ln, and
-// returns when all connections and all goroutines of handlers have ended.
+// Serve accepts connections from ln and serves their requests until ctx is canceled or ln fails. It closes
+// ln, and waits for all connections and handler goroutines to finish. It returns nil if ctx was canceled, and
+// the listener's error otherwise.
 func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	closeListener := sync.OnceFunc(func() { ln.Close() }) // the second call waits until the socket is closed
+	closeListener := sync.OnceFunc(func() { ln.Close() }) // a second call blocks until the socket is closed
 	defer closeListener()
 	context.AfterFunc(ctx, closeListener)
 	var conns sync.WaitGroup
 	defer conns.Wait()
 	defer cancel()
-	slots := make(chan struct{}, s.cfg.MaxConns) // one taken by each connection
+	slots := make(chan struct{}, s.cfg.MaxConns) // semaphore with one slot per connection
 	accepted := uint64(0)
 	warn := func(err error) { s.limiter.Warn("cannot accept a connection", "listener", ln.Addr(), "error", err) }
 	for {
@@ -138,8 +142,8 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	}
 }
 
-// apiVersions returns the response to an ApiVersions request. For an unsupported version of the request, it
-// is a version 0 response with the error code (KIP-511).
+// apiVersions returns the response to an ApiVersions request. If the request's version is not supported, it
+// returns a version 0 response with an error code (KIP-511).
 func (s *Server) apiVersions(version int16) *kmsg.ApiVersionsResponse {
 	resp := kmsg.NewPtrApiVersionsResponse()
 	resp.Version = version

@@ -18,7 +18,7 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// pipeListener is a listener in memory, for tests in a synctest bubble.
+// pipeListener is an in-memory listener for tests that run in a synctest bubble.
 type pipeListener struct {
 	conns  chan net.Conn
 	closed chan struct{}
@@ -52,7 +52,7 @@ var (
 	ampleLimits = ServerConfig{MaxConns: 64, MaxPending: 64, MaxPendingBytes: 4 << 20, Logger: noLog}
 )
 
-// serve runs s until the end of the test, and returns its listener.
+// serve runs s until the test ends and returns its listener.
 func serve(t testing.TB, s *Server) *pipeListener {
 	ctx, cancel := context.WithCancel(context.Background())
 	ln, done := newPipeListener(), make(chan error)
@@ -68,7 +68,7 @@ func serve(t testing.TB, s *Server) *pipeListener {
 
 var fetchAndProduce = map[kmsg.Key]VersionRange{kmsg.Fetch: {12, 12}, kmsg.Produce: {9, 9}}
 
-// open returns a connection to the server of ln, for one request type.
+// open connects to the server on ln and negotiates a single request type.
 func open(t testing.TB, ln *pipeListener, key kmsg.Key) *Conn {
 	c, err := Open(context.Background(), ln.dial(), 7, "server", Config{ClientID: "test"}, map[kmsg.Key]VersionRange{key: fetchAndProduce[key]})
 	if err != nil {
@@ -153,7 +153,7 @@ func readResponse(t *testing.T, nc net.Conn) (correlation int32, body []byte) {
 	return int32(binary.BigEndian.Uint32(head[4:])), body
 }
 
-// Unsupported versions of ApiVersions get a response in version 0 (KIP-511).
+// An unsupported version of ApiVersions gets a version 0 response (KIP-511).
 func TestServerApiVersions(t *testing.T) {
 	for version, want := range map[int16]struct {
 		version, code int16
@@ -176,7 +176,7 @@ func TestServerApiVersions(t *testing.T) {
 	}
 }
 
-// At the limit of pending requests or bytes, a connection is not read until a request is answered.
+// A connection at its limit of pending requests or bytes is not read until a request completes.
 func TestServerBackPressure(t *testing.T) {
 	for name, cfg := range map[string]ServerConfig{
 		"requests": {MaxConns: 1, MaxPending: 2, MaxPendingBytes: 4 << 20, Logger: noLog},
@@ -228,7 +228,7 @@ func TestServerClosesIdleConns(t *testing.T) {
 			t.Errorf("response after %v, want %v", time.Since(start), 3*idle)
 		}
 		if _, err := nc.Read(make([]byte, 1)); err != io.EOF {
-			t.Errorf("got %v, want the end of the connection", err)
+			t.Errorf("got %v, want the connection closed", err)
 		}
 		if d := time.Since(start); d > 5*idle {
 			t.Errorf("closed after %v, want at most %v", d, 5*idle)
@@ -236,7 +236,7 @@ func TestServerClosesIdleConns(t *testing.T) {
 		partial := ln.dial()
 		go partial.Write([]byte{0, 0})
 		if _, err := partial.Read(make([]byte, 1)); err != io.EOF {
-			t.Errorf("got %v, want the end of the connection", err)
+			t.Errorf("got %v, want the connection closed", err)
 		}
 	})
 }
@@ -248,7 +248,7 @@ func TestServerClosesConnsAboveConnsMax(t *testing.T) {
 		synctest.Wait()
 		second := ln.dial()
 		if _, err := second.Read(make([]byte, 1)); err != io.EOF {
-			t.Errorf("second connection: got %v, want its end", err)
+			t.Errorf("second connection: got %v, want it closed", err)
 		}
 		first.Close()
 		synctest.Wait()
@@ -261,7 +261,7 @@ func TestServerClosesConnsAboveConnsMax(t *testing.T) {
 	})
 }
 
-// Serve returns after the goroutines of its handlers. A later response has no effect.
+// Serve waits for handler goroutines before it returns. A late response is ignored.
 func TestServeWaitsForHandlers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := NewServer(ampleLimits)
@@ -279,16 +279,16 @@ func TestServeWaitsForHandlers(t *testing.T) {
 		synctest.Wait()
 		cancel()
 		if err := <-done; err != nil || !ended {
-			t.Errorf("Serve returned %v, its handler had ended: %t; want nil, true", err, ended)
+			t.Errorf("Serve returned %v, its handler had finished: %t; want nil, true", err, ended)
 		}
 		late(kmsg.NewPtrFetchResponse())
 		if _, err := nc.Read(make([]byte, 1)); err != io.EOF {
-			t.Errorf("got %v, want the end of the connection", err)
+			t.Errorf("got %v, want the connection closed", err)
 		}
 	})
 }
 
-// Serve retries after temporary errors of Accept.
+// Serve retries after temporary Accept errors.
 func TestServeEndsWithClosedListener(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ln := &failingListener{errs: []error{errors.New("too many open files"), errors.New("too many open files"), net.ErrClosed}}
@@ -299,7 +299,7 @@ func TestServeEndsWithClosedListener(t *testing.T) {
 	})
 }
 
-// failingListener returns errs from Accept, one after the other.
+// failingListener returns each of errs from Accept in turn.
 type failingListener struct{ errs []error }
 
 func (f *failingListener) Accept() (net.Conn, error) {

@@ -20,82 +20,86 @@ import (
 	"cistern/gossip/base/quota"
 )
 
-// apiVersionsRange has the supported versions of the ApiVersions request.
+// apiVersionsRange is the range of supported ApiVersions versions.
 var apiVersionsRange = VersionRange{0, 3}
 
 const (
 	codeUnsupportedVersion = 35
 
-	// headLen is the length of the fixed part of a request: size, key, version, correlation id.
+	// headLen is the length of the fixed part of a request: size, key, version and correlation ID.
 	headLen = 4 + 2 + 2 + 4
-	// readBufferBytes is the size of a connection's read buffer. The rest of a larger request is read without it.
+	// readBufferBytes is the size of a connection's read buffer. The remainder of a larger request bypasses
+	// the buffer.
 	readBufferBytes = 4 << 10
-	// bodyBytesFirst is the memory that a request gets before its bytes arrive.
+	// bodyBytesFirst is the most memory that is allocated for a request before its bytes arrive.
 	bodyBytesFirst = 1 << 20
-	// maxClientID bounds the client id. The rest of a longer one is cut off.
+	// maxClientID is the length to which client IDs are truncated.
 	maxClientID = 255
-	// pendingOverhead is the memory of a pending request besides its bytes and its decoded form.
+	// pendingOverhead is the memory charged for a pending request in addition to its encoded and decoded
+	// forms.
 	pendingOverhead = 2 << 10
-	// elementBytes is the memory of an element of a decoded request, with its element in the response.
+	// elementBytes is the memory charged for one element of a decoded request and its counterpart in the
+	// response.
 	elementBytes = 128
-	// maxApiVersionsBytes bounds an ApiVersions request.
+	// maxApiVersionsBytes limits the size of an ApiVersions request.
 	maxApiVersionsBytes = 1 << 10
 )
 
-// ServerConn is a client's connection to a [Server]. It has a reader and a writer:
+// ServerConn is a client's connection to a [Server]. It is served by a reader and a writer goroutine:
 //
 //	client ──▶ reader ──▶ check, decode ──▶ handler ──▶ respond, in any order
 //	             └──▶ responseQueue, in the order of the requests ◀──┘
 //	client ◀──────────── writer: all responses that are ready, in one write
 type ServerConn struct {
-	// State is the handlers' state of this connection. Only a Handler may use it, before it returns.
+	// State holds per-connection state for the handlers. It may be used only during a Handler call.
 	State any
 
-	// Holder is charged for the memory of the next requests. Only ServerConfig.Admit may set it.
+	// Holder is charged for the memory of subsequent requests. Only ServerConfig.Admit may set it.
 	Holder quota.Principal
 
-	// Raw, if not nil, answers the next messages in place of requests. Before each message and answer is only its size. After
-	// SaslHandshake version 0, clients log in with such messages. Only a Handler and Raw may set it, before they return. Raw
-	// may block. An error closes the connection.
+	// Raw, if not nil, handles incoming messages instead of the routes. These messages and their responses
+	// have a length prefix but no request header. Clients authenticate this way after version 0 of
+	// SaslHandshake. Raw may be set only during a call to a Handler or to Raw itself. It may block, and if it
+	// returns an error the connection is closed.
 	Raw func(ctx context.Context, message []byte) (response []byte, err error)
 
 	server *Server
-	number uint64 // in the order of Accept, from 1
+	number uint64 // position in accept order, starting at 1
 	nc     net.Conn
 	in     *bufio.Reader
 	log    *slog.Logger
 	ctx    context.Context
 	end    context.CancelFunc
-	work   sync.WaitGroup // the writer, and goroutines of handlers
-	client string         // client id of the last request; used only by the reader
-	memory *quota.Lease   // of the last request, in Route.Memory; used only by the reader
-	size   int            // of the request that is being served
+	work   sync.WaitGroup // the writer and handler goroutines
+	client string         // client ID of the latest request; used only by the reader
+	memory *quota.Lease   // the latest request's lease on Route.Memory; used only by the reader
+	size   int            // size of the request being served
 
 	responses responseQueue
 }
 
-// NetConn returns the network connection, for its addresses and
-// certificates. Callers must not read, write or set deadlines.
+// NetConn returns the underlying connection, for access to its addresses and certificates. Callers must not
+// read from it, write to it or set its deadlines.
 func (c *ServerConn) NetConn() net.Conn { return c.nc }
 
-// Number returns the connection's number. Of two connections,
-// the server accepted the one with the lower number first.
+// Number returns the connection's sequence number. Connections that were accepted earlier have lower numbers.
 func (c *ServerConn) Number() uint64 { return c.number }
 
 // End closes the connection. Pending requests get no response.
 func (c *ServerConn) End() { c.end() }
 
-// ClientID returns the client id in the last request. Only a Handler may call it, before it returns, and the function that
-// ServerConfig.Opened returns.
+// ClientID returns the client ID from the latest request. It may be called only during a Handler call, or
+// from the function returned by [ServerConfig.Opened].
 func (c *ServerConn) ClientID() string { return c.client }
 
-// RequestMemory returns the request's part of Route.Memory. Only a Handler may call it, before it returns.
+// RequestMemory returns the current request's lease on Route.Memory. It may be called only during a Handler
+// call.
 func (c *ServerConn) RequestMemory() *quota.Lease { return c.memory }
 
-// RequestBytes returns the size of the request. Call it before the handler returns.
+// RequestBytes returns the size of the current request. It must be called before the handler returns.
 func (c *ServerConn) RequestBytes() int { return c.size }
 
-// Go runs f in a goroutine that Serve waits for. Only a Handler may call it, before it returns.
+// Go runs f in a goroutine that Serve waits for. It may be called only during a Handler call.
 func (c *ServerConn) Go(f func()) { c.work.Go(f) }
 
 func (s *Server) serveConn(ctx context.Context, nc net.Conn, number uint64) {
@@ -118,18 +122,18 @@ func (s *Server) serveConn(ctx context.Context, nc net.Conn, number uint64) {
 	cancel()
 	c.work.Wait()
 	stop()
-	c.responses.close() // stop may have kept the function from running
+	c.responses.close() // stop may have prevented the AfterFunc from running
 	nc.Close()
 	closed(err)
 	switch {
 	case errors.Is(err, ErrProtocol):
 		s.limiter.Warn("connection closed: bad request", "peer", nc.RemoteAddr(), "client", c.client, "error", err)
 	case err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, net.ErrClosed):
-		c.log.Debug("connection ended", "client", c.client, "error", err)
+		c.log.Debug("connection closed", "client", c.client, "error", err)
 	}
 }
 
-// read reads requests and calls their handlers, until the connection ends.
+// read reads requests and calls their handlers until the connection closes.
 func (c *ServerConn) read() error {
 	for {
 		if c.Raw != nil {
@@ -158,7 +162,7 @@ func (c *ServerConn) read() error {
 				return err
 			}
 		}
-		c.in.Discard(headLen) // can't fail: the buffer has these bytes
+		c.in.Discard(headLen) // can't fail, because the bytes are buffered
 		var ok bool
 		if r.number, ok = c.responses.push(r.correlation, int(size)); !ok {
 			return net.ErrClosed
@@ -172,7 +176,8 @@ func (c *ServerConn) read() error {
 	}
 }
 
-// acquirePending waits for room in ServerConfig.Pending. The responseQueue releases it. ok is false if the connection has ended.
+// acquirePending waits for memory in ServerConfig.Pending and hands the lease to the responseQueue, which
+// releases it. ok is false if the connection has closed.
 func (c *ServerConn) acquirePending(route Route, number uint64, size int64) (use *quota.Lease, ok bool) {
 	pool := c.server.cfg.Pending
 	if pool == nil {
@@ -180,13 +185,14 @@ func (c *ServerConn) acquirePending(route Route, number uint64, size int64) (use
 	}
 	need := pendingOverhead + 2*size
 	if route.Memory != nil {
-		need = 0 // until it has a response
+		need = 0 // nothing is charged until there is a response
 	}
 	use, err := pool.Acquire(c.ctx, c.Holder, need, c.End)
 	return use, err == nil && c.responses.hold(number, use)
 }
 
-// readRequest reads the rest of a request, and calls its handler. After an error the handler was not called.
+// readRequest reads the rest of a request and calls its handler. If it returns an error, the handler was not
+// called.
 func (c *ServerConn) readRequest(route Route, r requestHead, size int64) (err error) {
 	c.memory = nil
 	if route.Memory != nil {
@@ -196,10 +202,10 @@ func (c *ServerConn) readRequest(route Route, r requestHead, size int64) (err er
 	}
 	body, err := c.body(int(size), c.memory)
 	if c.memory != nil {
-		c.memory.Keep() // from now on the end of the connection does not free it
+		c.memory.Keep() // from here on, closing the connection would not free this memory
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		c.server.limiter.Warn("connection closed: it has stopped in the middle of a request", "peer", c.nc.RemoteAddr(), "client", c.client)
+		c.server.limiter.Warn("connection closed: client stalled in the middle of a request", "peer", c.nc.RemoteAddr(), "client", c.client)
 	}
 	if err == nil {
 		if err = c.serve(route, r, body); err != nil && !errors.Is(err, net.ErrClosed) {
@@ -212,10 +218,11 @@ func (c *ServerConn) readRequest(route Route, r requestHead, size int64) (err er
 	return err
 }
 
-// maxRawBytes bounds a message for Raw.
+// maxRawBytes limits the size of a message passed to Raw.
 const maxRawBytes = 4 << 10
 
-// respondRaw reads a message for Raw, and writes the answer. No request is pending: its response would come first.
+// respondRaw reads one message, passes it to Raw and writes the response. It assumes that no request is
+// pending, since that request's response would have to go first.
 func (c *ServerConn) respondRaw() error {
 	c.nc.SetReadDeadline(time.Now().Add(ServerFrameTimeout))
 	size := make([]byte, 4)
@@ -242,12 +249,12 @@ type requestHead struct {
 	key         kmsg.Key
 	version     int16
 	correlation int32
-	number      uint64       // in the responseQueue
-	pending     *quota.Lease // in ServerConfig.Pending; nil without it
+	number      uint64       // entry number in the responseQueue
+	pending     *quota.Lease // lease on ServerConfig.Pending, or nil if that is not set
 }
 
-// head waits for the fixed part of the next request, and leaves it in the buffer. The connection may be idle
-// for ServerIdleTimeout after the last response: a client in a long poll sends nothing before it.
+// head waits for the fixed part of the next request and returns it without consuming it. ServerIdleTimeout
+// counts from the last response, because a client in a long poll sends nothing until then.
 func (c *ServerConn) head() ([]byte, error) {
 	for {
 		c.nc.SetReadDeadline(time.Now().Add(ServerIdleTimeout))
@@ -262,8 +269,8 @@ func (c *ServerConn) head() ([]byte, error) {
 	}
 }
 
-// body returns the rest of a request, in new memory: decoded records refer to it. It allocates memory for a large
-// request while the bytes arrive. use may be nil.
+// body reads the rest of a request into a new buffer, because the decoded records will refer to it. For a
+// large request, the buffer grows as the bytes arrive. The lease may be nil.
 func (c *ServerConn) body(size int, use *quota.Lease) ([]byte, error) {
 	if size > c.in.Buffered() {
 		c.nc.SetReadDeadline(time.Now().Add(ServerFrameTimeout))
@@ -278,12 +285,12 @@ func (c *ServerConn) body(size int, use *quota.Lease) ([]byte, error) {
 	}
 }
 
-// arrivals reads from a connection, and notes the progress of a request: for its deadline after each progress.MinBytes, and
-// for its memory after each arrivalBytes.
+// arrivals reads from a connection and tracks a request's progress. It extends the read deadline after every
+// progress.MinBytes, and touches the memory lease after every arrivalBytes.
 type arrivals struct {
 	from  *ServerConn
 	use   *quota.Lease // may be nil
-	bytes int          // so far
+	bytes int          // total read so far
 }
 
 func (a *arrivals) Read(b []byte) (int, error) {
@@ -298,23 +305,25 @@ func (a *arrivals) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// UnsupportedError ends a connection after a request whose type or version has no route. It wraps ErrProtocol.
+// UnsupportedError is the error that closes a connection when there is no route for a request's type or
+// version. It wraps [ErrProtocol].
 type UnsupportedError struct {
 	Key       kmsg.Key
 	Version   int16
-	Supported *VersionRange // nil if no version is
+	Supported *VersionRange // nil if no version is supported
 }
 
 func (e *UnsupportedError) Error() string {
 	if e.Supported == nil {
 		return fmt.Sprintf("request type %d (%s) is not supported", e.Key, e.Key.Name())
 	}
-	return fmt.Sprintf("%s version %d, supported are %d to %d", e.Key.Name(), e.Version, e.Supported.Min, e.Supported.Max)
+	return fmt.Sprintf("%s version %d, supported versions are %d to %d", e.Key.Name(), e.Version, e.Supported.Min, e.Supported.Max)
 }
 
 func (e *UnsupportedError) Unwrap() error { return ErrProtocol }
 
-// peekClient sets the client id from a request that is not read, if its bytes have arrived.
+// peekClient sets the client ID from a request that won't be read, provided that enough of it is already
+// buffered.
 func (c *ServerConn) peekClient() {
 	b, _ := c.in.Peek(c.in.Buffered())
 	s := scanner{b: b[headLen:]}
@@ -345,7 +354,8 @@ func (s *Server) route(r requestHead, size int64) (Route, error) {
 func (c *ServerConn) serve(route Route, r requestHead, body []byte) error {
 	c.size = len(body)
 	if r.key == kmsg.ApiVersions {
-		// The body is not decoded: it does not change the response, and the version may be unsupported.
+		// There is no need to decode the body: it doesn't affect the response, and its version may be
+		// unsupported.
 		resp := c.server.apiVersions(r.version)
 		c.responses.respond(r.number, resp.Version, resp)
 		return nil
@@ -363,7 +373,7 @@ func (c *ServerConn) serve(route Route, r requestHead, body []byte) error {
 	}
 	if decoded := int64(elements) * elementBytes; r.pending != nil && decoded > 2*int64(len(body)) {
 		c.server.resize(r.pending, decoded)
-		if c.ctx.Err() != nil { // this connection has given way
+		if c.ctx.Err() != nil { // resize evicted this connection
 			return net.ErrClosed
 		}
 	}
@@ -376,7 +386,7 @@ func (c *ServerConn) serve(route Route, r requestHead, body []byte) error {
 	return nil
 }
 
-// setClient sets the client id. It allocates only if the id has changed.
+// setClient sets the client ID. It allocates only if the ID has changed.
 func (c *ServerConn) setClient(id []byte) {
 	id = id[:min(len(id), maxClientID)]
 	if string(id) != c.client {

@@ -15,13 +15,14 @@ import (
 )
 
 const (
-	// maxTokenReuse is how long further connections use a token. It is short, so a revoked token needs no other care.
+	// maxTokenReuse is how long a token is reused for new connections. It is short enough that revoked tokens
+	// need no special handling.
 	maxTokenReuse = time.Minute
-	// maxTokenResponseBytes is the size limit of a token endpoint's answer.
+	// maxTokenResponseBytes limits the size of a token endpoint's response.
 	maxTokenResponseBytes = 256 << 10
 )
 
-// TokenEndpoint gets tokens for OAUTHBEARER by OAuth's client credentials grant (RFC 6749, section 4.4).
+// TokenEndpoint obtains OAUTHBEARER tokens with the OAuth client credentials grant (RFC 6749, section 4.4).
 type TokenEndpoint struct {
 	URL      string
 	ClientID string
@@ -32,11 +33,11 @@ type TokenEndpoint struct {
 
 	mu    sync.Mutex // held during a request
 	token string
-	until time.Time // the end of the token's reuse
+	until time.Time // when to stop reusing token
 }
 
-// Token returns a token for a new connection. Its errors contain neither secret nor token, and don't wrap their causes,
-// since callers would take these for faults of a broker.
+// Token returns a token for a new connection. Its errors contain neither the secret nor the token. They
+// deliberately wrap nothing, because callers would mistake the underlying errors for broker failures.
 func (e *TokenEndpoint) Token(ctx context.Context) (string, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -46,14 +47,14 @@ func (e *TokenEndpoint) Token(ctx context.Context) (string, error) {
 	}
 	token, lifetime, err := e.request(ctx)
 	if err != nil {
-		endpoint, _, _ := strings.Cut(e.URL, "?") // a query may have a key
+		endpoint, _, _ := strings.Cut(e.URL, "?") // the query string may contain a secret key
 		return "", fmt.Errorf("no token from %s: check token_url, user, password_file, scope and ca_file in [uplink.kafka.sasl] (%v)", endpoint, err)
 	}
 	e.token, e.until = token, now.Add(min(lifetime/2, maxTokenReuse))
 	return token, nil
 }
 
-// request requests a new token. lifetime is 0 if the endpoint does not report it.
+// request fetches a new token. lifetime is 0 if the endpoint does not report one.
 func (e *TokenEndpoint) request(ctx context.Context) (token string, lifetime time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, RequestTimeoutDefault)
 	defer cancel()
@@ -67,7 +68,7 @@ func (e *TokenEndpoint) request(ctx context.Context) (token string, lifetime tim
 	}
 	req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	req.SetBasicAuth(url.QueryEscape(e.ClientID), url.QueryEscape(e.Secret()))
-	// A Transport follows no redirects, so the secret goes only to URL.
+	// A bare Transport does not follow redirects, so the secret is sent only to e.URL.
 	transport := &http.Transport{DialContext: e.Dial, TLSClientConfig: e.TLS(), TLSHandshakeTimeout: RequestTimeoutDefault, DisableKeepAlives: true}
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
@@ -79,9 +80,9 @@ func (e *TokenEndpoint) request(ctx context.Context) (token string, lifetime tim
 		Seconds json.Number `json:"expires_in"` // some endpoints send a string
 		Error   string      `json:"error"`
 	}
-	_ = json.NewDecoder(io.LimitReader(resp.Body, maxTokenResponseBytes)).Decode(&response) // after an error there is no token
+	_ = json.NewDecoder(io.LimitReader(resp.Body, maxTokenResponseBytes)).Decode(&response) // a decoding error is handled as a missing token
 	if resp.StatusCode != http.StatusOK || response.Token == "" {
-		return "", 0, fmt.Errorf("it answers %.100q", strings.TrimSpace(resp.Status+" "+response.Error))
+		return "", 0, fmt.Errorf("it responded with %.100q", strings.TrimSpace(resp.Status+" "+response.Error))
 	}
 	lifetime, _ = time.ParseDuration(response.Seconds.String() + "s")
 	return response.Token, lifetime, nil

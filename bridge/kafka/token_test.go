@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// The error is shown in the log, in the status and in reports.
+// The error appears in the log, the status and reports, so it must not include the URL's query string.
 func TestTokenErrorHasNoQuery(t *testing.T) {
 	e := TokenEndpoint{
 		URL:    "https://login.example.com/token?key=hidden",

@@ -11,21 +11,22 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// TopicConfig has the settings of a topic that limit its
-// records. A setting that the broker does not report is zero.
+// TopicConfig holds the topic settings that restrict which records a topic accepts and keeps. Settings that
+// the broker does not report are zero.
 type TopicConfig struct {
 	MaxBatchBytes int64         // the lower of max.message.bytes and segment.bytes
-	LogAppendTime bool          // message.timestamp.type: the broker replaces the records' times by the time of arrival
-	MaxAge        time.Duration // older records are refused, or soon deleted by retention.ms; 0 for no limit
-	AgeSetting    string        // the name of the setting in MaxAge
-	MaxAhead      time.Duration // records further in the future are refused; 0 for no limit
-	AheadSetting  string        // the name of the setting in MaxAhead
+	LogAppendTime bool          // message.timestamp.type: the broker overwrites record timestamps with the arrival time
+	MaxAge        time.Duration // older records are rejected, or soon deleted by retention.ms; 0 for no limit
+	AgeSetting    string        // name of the setting that determines MaxAge
+	MaxAhead      time.Duration // records further in the future are rejected; 0 for no limit
+	AheadSetting  string        // name of the setting that determines MaxAhead
 	Compacts      bool          // cleanup.policy includes compact
 	MinInSync     int           // min.insync.replicas
 }
 
-// TopicConfigs returns the settings of topics, by name. A topic is missing if the broker does not report its
-// settings: the user needs the right DESCRIBE_CONFIGS, which producers often lack.
+// TopicConfigs returns the settings of the given topics, keyed by name. A topic is omitted if the broker does
+// not report its settings. That takes the DESCRIBE_CONFIGS permission, which producers often lack. An error
+// is returned only if the request as a whole fails (see the package documentation).
 func (c *Client) TopicConfigs(ctx context.Context, topics ...string) (map[string]TopicConfig, error) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	for _, topic := range topics {
@@ -37,7 +38,7 @@ func (c *Client) TopicConfigs(ctx context.Context, topics ...string) (map[string
 	}
 	resp, err := requestAny[*kmsg.DescribeConfigsResponse](ctx, c, req)
 	if err != nil {
-		return nil, fmt.Errorf("settings of topics: %w", err)
+		return nil, fmt.Errorf("describing topic configs: %w", err)
 	}
 	configs := map[string]TopicConfig{}
 	for _, r := range resp.Resources {
@@ -58,8 +59,8 @@ func readTopicConfig(entries []kmsg.DescribeConfigsResponseResourceConfig) Topic
 	return ParseTopicConfig(values)
 }
 
-// ParseTopicConfig returns the limits that follow from a topic's settings, which are given by name. It ignores values that
-// it can't parse.
+// ParseTopicConfig derives a topic's limits from its settings, keyed by name. It ignores values that it can't
+// parse.
 func ParseTopicConfig(values map[string]string) TopicConfig {
 	c := TopicConfig{LogAppendTime: values["message.timestamp.type"] == "LogAppendTime"}
 	c.Compacts = strings.Contains(values["cleanup.policy"], "compact")
@@ -69,8 +70,8 @@ func ParseTopicConfig(values map[string]string) TopicConfig {
 			c.MaxBatchBytes = n
 		}
 	}
-	ages := []string{"message.timestamp.before.max.ms", "message.timestamp.difference.max.ms"} // since Kafka 3.6, and until 3.9
-	if strings.Contains(values["cleanup.policy"], "delete") {                                  // compaction alone deletes no old records
+	ages := []string{"message.timestamp.before.max.ms", "message.timestamp.difference.max.ms"} // since Kafka 3.6 and until 3.9, respectively
+	if strings.Contains(values["cleanup.policy"], "delete") {                                  // compaction alone does not delete records by age
 		ages = append(ages, "retention.ms")
 	}
 	c.MaxAge, c.AgeSetting = lowestLimit(values, ages...)
@@ -78,7 +79,8 @@ func ParseTopicConfig(values map[string]string) TopicConfig {
 	return c
 }
 
-// lowestLimit returns the lowest of some settings in milliseconds, and its name. It returns 0 if none is a limit.
+// lowestLimit returns the smallest of the named millisecond settings, along with its name. It returns 0 if
+// none of them sets a limit.
 func lowestLimit(values map[string]string, names ...string) (limit time.Duration, setting string) {
 	for _, name := range names {
 		if d := duration(values[name]); d > 0 && (limit == 0 || d < limit) {
@@ -88,7 +90,8 @@ func lowestLimit(values map[string]string, names ...string) (limit time.Duration
 	return limit, setting
 }
 
-// duration parses milliseconds. It returns 0 if value is no number, is negative, or exceeds a Duration.
+// duration parses a number of milliseconds. It returns 0 if value is not a number, is negative or overflows a
+// Duration.
 func duration(value string) time.Duration {
 	const maxMs = int64(1<<63-1) / int64(time.Millisecond)
 	ms, err := strconv.ParseInt(value, 10, 64)

@@ -11,13 +11,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// supported has the versions of each request that the client supports. The highest are those of Kafka 2.8.
-// The lowest is the first one that has what is needed, since hosted services offer few and old versions:
-//   - Produce 3, Fetch 4: record batches of the present format; zstd from Produce 7 and Fetch 10 on
-//   - Metadata 1: a request for no topics; before 4 a broker may create a topic that is only asked for
-//   - OffsetCommit 1, OffsetFetch 1: offsets that are stored in Kafka
-//   - CreateTopics 1: validate_only
-//   - InitProducerID 3: a producer can go on after its records expired (KIP-360)
+// supported lists the request versions that the client supports. The maximums are those of Kafka 2.8. Hosted
+// services offer only a few old versions, so each minimum is the first version with the features that the
+// client needs:
+//   - Produce 3, Fetch 4: the current record batch format. zstd needs Produce 7 and Fetch 10.
+//   - Metadata 1: requesting no topics. Before version 4, merely asking for a topic may create it.
+//   - OffsetCommit 1, OffsetFetch 1: offsets stored in Kafka.
+//   - CreateTopics 1: validate_only.
+//   - InitProducerID 3: a producer can continue after its records have expired (KIP-360).
 var supported = map[kmsg.Key]VersionRange{
 	kmsg.Produce:           {3, 9},
 	kmsg.Fetch:             {4, 12},
@@ -37,11 +38,10 @@ var supported = map[kmsg.Key]VersionRange{
 	kmsg.DescribeProducers: {0, 0},
 }
 
-// required are the requests that every mode of draining needs.
-// [Client.Versions] shows whether the brokers have others.
+// required lists the requests that every drain mode needs. Use [Client.Versions] to check for the others.
 var required = []kmsg.Key{kmsg.Produce, kmsg.Metadata}
 
-// versions has the version of each request on a connection. It is not changed after the dial.
+// versions holds the negotiated version of each request on a connection. It is immutable after the dial.
 type versions map[kmsg.Key]int16
 
 func (v versions) of(req kmsg.Request) (int16, error) {
@@ -56,8 +56,9 @@ func (v versions) of(req kmsg.Request) (int16, error) {
 	return version, nil
 }
 
-// Versions returns the version of each request that both the client and a broker support. It uses the first
-// reachable broker, in the order of addresses.
+// Versions returns the highest version of each request that both the client and the first reachable broker
+// support. If it can't connect to any broker, it returns [ErrNoBroker] joined with the error from each
+// attempt.
 func (c *Client) Versions(ctx context.Context) (map[kmsg.Key]int16, error) {
 	var failures []error
 	for _, a := range c.addresses() {
@@ -82,9 +83,9 @@ func negotiate(ctx context.Context, c *Conn) (versions, error) {
 	return chooseVersions(offered)
 }
 
-// requestVersions returns the versions that the other side supports. If it does not support the version of
-// the ApiVersions request, it answers in version 0 (KIP-511), and the request is sent again in version 0.
-// So the error for a broker that is too old is clear.
+// requestVersions returns the versions that the other side supports. A broker that does not support our
+// version of ApiVersions responds with version 0 (KIP-511), and the request is then repeated with version 0.
+// That way a broker that is too old produces a clear error.
 func requestVersions(ctx context.Context, c *Conn) ([]kmsg.ApiVersionsResponseApiKey, error) {
 	for _, version := range []int16{supported[kmsg.ApiVersions].Max, supported[kmsg.ApiVersions].Min} {
 		c.versions = versions{kmsg.ApiVersions: version}
@@ -114,7 +115,7 @@ func chooseVersions(offered []kmsg.ApiVersionsResponseApiKey) (versions, error) 
 				ErrTooOld, key.Name(), supported[key].Min, supported[key].Max)
 		}
 	}
-	// Some brokers don't list the SASL requests, but accept them.
+	// Some brokers accept the SASL requests without advertising them.
 	for _, key := range []kmsg.Key{kmsg.SASLHandshake, kmsg.SASLAuthenticate} {
 		if _, ok := v[key]; !ok {
 			v[key] = supported[key].Min
@@ -135,7 +136,8 @@ func common(offered []kmsg.ApiVersionsResponseApiKey, supported map[kmsg.Key]Ver
 	return v
 }
 
-// readApiVersions decodes a response to ApiVersions. If its error is UNSUPPORTED_VERSION, it is of version 0.
+// readApiVersions decodes an ApiVersions response. A response with the error UNSUPPORTED_VERSION is always
+// version 0.
 func readApiVersions(resp *kmsg.ApiVersionsResponse, body []byte) error {
 	if len(body) >= 2 && int16(binary.BigEndian.Uint16(body)) == kerr.UnsupportedVersion.Code {
 		resp.Version = 0

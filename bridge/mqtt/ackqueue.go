@@ -2,23 +2,25 @@ package mqtt
 
 import "cistern/bridge/mqtt/packet"
 
-// AckQueue sorts the acks for one client in the order of its PUBLISHes. Partitions may commit in another order. An entry is
-// settled when its answer is known. It is removed when it and all earlier entries are settled. AckQueue has no lock. It is a
-// ring buffer that grows as needed.
+// AckQueue keeps one client's acks in the order of its PUBLISH packets, since partitions may commit in a
+// different order. An entry is settled once its result is known, and can be removed once all earlier entries
+// are settled too.
+//
+// AckQueue is a ring buffer that grows as needed. It is not safe for concurrent use.
 type AckQueue struct {
 	ring []Ack
 	head uint64 // seq of the oldest entry
 	tail uint64 // seq of the next entry
 }
 
-// Ack is the answer to one PUBLISH.
+// Ack is the response to one PUBLISH.
 type Ack struct {
 	PacketID uint16
 	QoS      byte
 	Reason   packet.Reason
 
-	// Deferred means that the message can't be stored now. It gets no ack, and the client has to send it again. If
-	// MayBeStored is set, its record may still be committed.
+	// Deferred means that the message cannot be stored right now. It is not acknowledged, and the client must
+	// resend it. If MayBeStored is also set, its record may still be committed.
 	Deferred, MayBeStored bool
 
 	settled bool
@@ -40,7 +42,7 @@ func (q *AckQueue) Push(id uint16, qos byte) uint64 {
 	return seq
 }
 
-// Settle sets the answer of the entry seq. It ignores unknown and removed entries.
+// Settle sets the result of entry seq. It ignores unknown and removed entries.
 func (q *AckQueue) Settle(seq uint64, reason packet.Reason) {
 	if seq-q.head >= q.tail-q.head {
 		return
@@ -49,7 +51,7 @@ func (q *AckQueue) Settle(seq uint64, reason packet.Reason) {
 	a.settled, a.Reason = true, reason
 }
 
-// DeferAck settles the entry of a message that can't be stored now.
+// DeferAck settles the entry of a message that cannot be stored right now.
 func (q *AckQueue) DeferAck(seq uint64, reason packet.Reason, mayBeStored bool) {
 	q.Settle(seq, reason)
 	if seq-q.head < q.tail-q.head {
@@ -66,12 +68,12 @@ func (q *AckQueue) Pop() (Ack, bool) {
 	a := *q.at(q.head)
 	q.head++
 	if q.head == q.tail && len(q.ring) > minAckRing {
-		q.ring = nil // an idle client needs no memory
+		q.ring = nil // don't hold memory for an idle client
 	}
 	return a, true
 }
 
-// Waiting reports whether a PUBLISH with this packet id is unsettled.
+// Waiting reports whether there is an unsettled PUBLISH with the given packet ID.
 func (q *AckQueue) Waiting(id uint16) bool {
 	for seq := q.head; seq != q.tail; seq++ {
 		if a := q.at(seq); a.PacketID == id && !a.settled {
@@ -81,7 +83,7 @@ func (q *AckQueue) Waiting(id uint16) bool {
 	return false
 }
 
-// at returns the entry seq. The length of the ring is a power of two.
+// at returns entry seq. It relies on the ring's length being a power of two.
 func (q *AckQueue) at(seq uint64) *Ack { return &q.ring[seq&uint64(len(q.ring)-1)] }
 
 func (q *AckQueue) grow() {

@@ -7,7 +7,8 @@ import (
 	"cistern/bridge/mqtt/packet"
 )
 
-// Entries are settled in a random order. Pop returns each of them once, in the order of Push.
+// Entries are settled in random order. Pop must return each one exactly once, in the order in which they were
+// pushed.
 func TestAckQueueKeepsOrder(t *testing.T) {
 	for seed := range uint64(200) {
 		rng := rand.New(rand.NewPCG(seed, 1))
@@ -32,7 +33,7 @@ func TestAckQueueKeepsOrder(t *testing.T) {
 				a, ok := q.Pop()
 				reason, due := settled[popped]
 				if ok != due {
-					t.Fatalf("seed %d: Pop returns %v for entry %d, want %v", seed, ok, popped, due)
+					t.Fatalf("seed %d: Pop returned %v for entry %d, want %v", seed, ok, popped, due)
 				}
 				if !ok {
 					break

@@ -13,9 +13,11 @@ import (
 	"cistern/gossip/base/quota"
 )
 
-// Clients share the limits for connections and memory. At a limit the holder with the most gives way: see package share.
+// The limits on connections and memory are shared by all clients. When one is reached, the principal that
+// uses the most is throttled or evicted; see package quota.
 
-// Principal implements fanout.Client. Before the login the holder is the address. Any goroutine may call it.
+// Principal implements fanout.Client. Until the client has authenticated, its principal is its address. It
+// may be called from any goroutine.
 func (c *conn) Principal() quota.Principal {
 	if c.isClient.Load() {
 		return c.holder
@@ -23,7 +25,7 @@ func (c *conn) Principal() quota.Principal {
 	return quota.PrincipalFor("", addressOf(c.net.RemoteAddr()))
 }
 
-// admit starts to serve a new connection, and returns false if the server stops.
+// admit starts serving a new connection. It returns false if the server is shutting down.
 func (s *Server) admit(nc net.Conn, l *listener) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -39,10 +41,11 @@ func (s *Server) admit(nc net.Conn, l *listener) bool {
 	return true
 }
 
-// admitClient counts c for its holder, after the login. It returns an error if c has to give way.
+// admitClient charges an authenticated connection to its principal. It returns an error if the connection
+// limit leaves no slot for c.
 func (s *Server) admitClient(c *conn) error {
 	user := ""
-	if c.certified || s.config.Auth != nil { // without users, a client may send any name
+	if c.certified || s.config.Auth != nil { // with no users configured, a client can claim any name
 		user = c.verifiedUser()
 	}
 	c.holder = quota.PrincipalFor(user, addressOf(c.net.RemoteAddr()))
@@ -58,7 +61,8 @@ func (s *Server) admitClient(c *conn) error {
 	return &packet.Error{Reason: packet.QuotaExceeded, Detail: c.connectionsReached()}
 }
 
-// endSurplus ends a connection whose holder has the most of them. Any goroutine may call it.
+// endSurplus evicts a connection of the principal that has the most connections. It may be called from any
+// goroutine.
 func (c *conn) endSurplus() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -68,14 +72,14 @@ func (c *conn) endSurplus() {
 		return
 	}
 	c.s.count.connectsRejected(rejectedPending).Inc()
-	c.killLocked(packet.QuotaExceeded, "its address has the most connections that have not logged in")
+	c.killLocked(packet.QuotaExceeded, "its address has the most connections that are not authenticated")
 }
 
 func (c *conn) connectionsReached() string {
 	return c.s.connectionLimit(&c.listener.config) + " is reached, and this user or address has the most"
 }
 
-// connectionLimit returns the option that limits the connections of a listener, with its value.
+// connectionLimit describes the option that limits the listener's connections, including its value.
 func (s *Server) connectionLimit(l *Listener) string {
 	if l.MaxConnections > 0 {
 		return fmt.Sprintf("max_connections = %d of the listener %s", l.MaxConnections, l.Address)
@@ -90,10 +94,11 @@ func (s *Server) connectionsOf(l *listener) *admission.Table {
 
 // Memory
 
-// budget is the memory of one connection. It implements packet.Awaiter.
+// budget accounts for the memory of one connection. It implements packet.Awaiter.
 type budget conn
 
-// Await reserves n bytes. If there is no memory, it ends another connection, and waits for its memory.
+// Await reserves n bytes. If memory is exhausted, it evicts another connection and waits for that
+// connection's memory to be released.
 func (b *budget) Await(n int) bool {
 	c := (*conn)(b)
 	var tooLong <-chan time.Time
@@ -108,7 +113,7 @@ func (b *budget) Await(n int) bool {
 		c.s.makeRoom(c, n)
 		select {
 		case <-freed:
-		case <-time.After(stalledAfter): // perhaps others have stalled by now
+		case <-time.After(stalledAfter): // other connections may have stalled by now
 		case <-tooLong:
 			return false
 		case <-c.ctx.Done():
@@ -118,11 +123,11 @@ func (b *budget) Await(n int) bool {
 	return true
 }
 
-// IsScarce reports whether half of the memory is in use. Without this limit, the read buffers of busy clients would take all
-// memory, and the next packet would end one of their connections.
+// IsScarce reports whether at least half of the memory is in use. Without this check, the read buffers of
+// busy clients would use up all memory, and the next packet would get one of them evicted.
 func (b *budget) IsScarce() bool { return b.s.memory.used.Load() >= b.s.memory.left()/2 }
 
-// Reserve reserves n bytes. It returns false if there is no memory.
+// Reserve reserves n bytes. It returns false if there is not enough memory.
 func (b *budget) Reserve(n int) bool {
 	c := (*conn)(b)
 	if !c.s.memory.Reserve(n) {
@@ -141,16 +146,17 @@ func (b *budget) Release(n int) {
 }
 
 const (
-	roomWait     = 10 * time.Second       // how long a client waits for memory; the server does not read from it during this time
-	stalledAfter = 500 * time.Millisecond // a packet is stalled if no bytes arrive for so long; then its connection may be closed for others of the same holder
+	roomWait     = 10 * time.Second       // how long a client waits for memory; the server does not read from it in the meantime
+	stalledAfter = 500 * time.Millisecond // a packet that receives no bytes for this long is stalled, and may be evicted even for its own principal
 )
 
-// searchPause is the pause after a search of makeRoom, in multiples of the time that the search took. A search goes through all
-// connections, and thousands of clients may need memory at the same time.
+// searchPause is the delay after an eviction scan, as a multiple of the time that the scan took. A scan
+// visits every connection, and thousands of clients may need memory at the same time.
 const searchPause = 10
 
-// makeRoom ends connections to free n bytes for a packet of c. Of the holder with the most, the largest stalled packet gives
-// way first. A packet that still arrives gives way only to other holders.
+// makeRoom evicts connections to free n bytes for a packet from c. It picks the principal that uses the most
+// memory, and starts with its largest stalled packet. A packet that is still arriving is evicted only in
+// favor of another principal.
 func (s *Server) makeRoom(c *conn, n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -166,10 +172,10 @@ func (s *Server) makeRoom(c *conn, n int) {
 			continue
 		}
 		if o.ended.Load() {
-			return // its memory will be free soon
+			return // its memory is about to be released
 		}
 		silence := began.Sub(time.Unix(0, o.grownAt.Load()))
-		rank := size>>12<<32 + min(silence.Milliseconds(), math.MaxInt32) // of equal sizes the oldest
+		rank := size>>12<<32 + min(silence.Milliseconds(), math.MaxInt32) // oldest first among equal sizes
 		if silence < stalledAfter {
 			rank += math.MinInt64
 		}

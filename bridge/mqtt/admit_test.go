@@ -21,7 +21,7 @@ type fromAddress struct {
 
 func (f fromAddress) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.ParseIP(f.address), Port: 1} }
 
-// dialFrom connects from an address, and sends nothing.
+// dialFrom opens a connection from the given address without sending anything.
 func (g *gateway) dialFrom(address string) *client {
 	clientEnd, serverEnd := net.Pipe()
 	g.t.Cleanup(func() { clientEnd.Close() })
@@ -29,7 +29,7 @@ func (g *gateway) dialFrom(address string) *client {
 	return &client{t: g.t, nc: clientEnd, in: packet.NewReader(clientEnd, packet.MaxRemainingLength, nil), v: packet.V5}
 }
 
-// isClosed reports whether the server has closed the connection. It must have sent nothing.
+// isClosed reports whether the server has closed the connection. The server must not have sent anything.
 func (c *client) isClosed() bool {
 	synctest.Wait()
 	c.nc.SetReadDeadline(time.Now().Add(time.Millisecond))
@@ -40,7 +40,7 @@ func (c *client) isClosed() bool {
 // anyUser is an Authenticator that accepts every password.
 type anyUser struct{ fakeUsers }
 
-// Has is true for the names that tests use for users, and never for client ids.
+// Has returns true for the user names that the tests use, and never for client IDs.
 func (anyUser) Has(user string) bool { return slices.Contains([]string{"adam", "eve", "nobody"}, user) }
 
 func (anyUser) Authenticate(context.Context, netip.Addr, string, []byte) error { return nil }
@@ -50,8 +50,8 @@ func asUser(user string) func(*packet.Connect) {
 	return func(p *packet.Connect) { p.HasUserName, p.UserName = true, []byte(user) }
 }
 
-// One address has too many connections without a CONNECT. The oldest of them are closed. Devices can still connect, from this
-// address and from others.
+// When one address has too many connections without a CONNECT, the oldest ones are closed. Devices can still
+// connect, both from that address and from others.
 func TestTooManyPendingConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, inMemory, func(c *setup) { c.Limits.Connections = 20 })
@@ -92,15 +92,15 @@ func TestTooManyClients(t *testing.T) {
 			many[3-i].expectEnd(packet.QuotaExceeded)
 		}
 		many[0].ping()
-		for _, user := range []string{"many", "few"} { // both have two connections, which is all that is allowed
+		for _, user := range []string{"many", "few"} { // each has two connections, the most allowed
 			g.dialFrom("192.0.2.1").expectConnack(packet.QuotaExceeded, "new", asUser(user))
 		}
 		g.dialFrom("192.0.2.1").expectConnack(packet.Success, "many-0", asUser("many"))
 	})
 }
 
-// Clients of one user send incomplete messages, until no memory is left. Their connections are closed, and other clients can
-// still publish.
+// One user's clients send incomplete messages until memory is exhausted. Their connections are closed, and
+// other clients can still publish.
 func TestStalledMessagesFreeMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := autoCommit(start(t, inMemory, func(c *setup) { c.Limits.MemoryBytes, c.Auth = 1<<20, anyUser{} }))
@@ -124,11 +124,12 @@ func TestStalledMessagesFreeMemory(t *testing.T) {
 			c.publishAcked("b", 1, withPayload(make([]byte, 20<<10)))
 		}
 		old.publishAcked("b", 1, withPayload(make([]byte, 2<<10)))
-		all[0].expectEnd(packet.QuotaExceeded) // it was stalled for the longest time
+		all[0].expectEnd(packet.QuotaExceeded) // it has been stalled the longest
 	})
 }
 
-// Busy clients get larger read buffers than their messages need. These must not take the memory that others need.
+// Busy clients get larger read buffers than their messages need. Those buffers must not use up memory that
+// other clients need.
 func TestBusyClientsLeaveMemoryForOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := autoCommit(start(t, inMemory, func(c *setup) { c.Limits.MemoryBytes = 256 << 10 }))
@@ -139,7 +140,7 @@ func TestBusyClientsLeaveMemoryForOthers(t *testing.T) {
 			burst = p.AppendTo(burst, packet.V5)
 		}
 		var all []*client
-		for i := range 64 { // their largest buffers would be four times the memory
+		for i := range 64 { // at full size, their buffers would need four times the memory
 			c := g.connect(packet.V5, fmt.Sprint("busy-", i))
 			go c.nc.Write(burst)
 			for range messages {
@@ -153,7 +154,7 @@ func TestBusyClientsLeaveMemoryForOthers(t *testing.T) {
 	})
 }
 
-// The server may end a connection while its client logs in. The race detector checks the locks.
+// The server may end a connection while its client is authenticating. This test relies on the race detector.
 func TestEndDuringLogin(t *testing.T) {
 	s := New(Config{Auth: anyUser{}})
 	clientEnd, serverEnd := net.Pipe()
@@ -171,8 +172,8 @@ func TestEndDuringLogin(t *testing.T) {
 	<-done
 }
 
-// Many clients wait for memory. Their searches for a connection to close must not use all processor time:
-// after each search there is a pause.
+// When many clients are waiting for memory, their scans for a connection to evict must not monopolize the
+// CPU, so each scan is followed by a backoff.
 func TestManyClientsWithoutMemory(t *testing.T) {
 	g := start(t, inMemory)
 	clientEnd, serverEnd := net.Pipe()
@@ -180,12 +181,12 @@ func TestManyClientsWithoutMemory(t *testing.T) {
 	c := newConn(g.Server, serverEnd, anonymousListener)
 	g.makeRoom(c, 1)
 	if g.nextSearch.IsZero() {
-		t.Error("no pause after a search, want one")
+		t.Error("no backoff after a scan, want one")
 	}
 	pauseEnd := time.Now().Add(time.Hour)
 	g.nextSearch = pauseEnd
 	g.makeRoom(c, 1)
 	if g.nextSearch != pauseEnd {
-		t.Error("makeRoom searched all connections during the pause")
+		t.Error("scanned all connections during the backoff")
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"cistern/bridge/record"
 )
 
-// clientLimits are the limits that a client has set in its CONNECT.
+// clientLimits holds the limits that a client declared in its CONNECT.
 type clientLimits struct {
 	receiveMaximum int // unacknowledged QoS 1 and 2 deliveries
 	packetBytes    int
@@ -13,8 +13,8 @@ type clientLimits struct {
 	problems       bool // the client wants Reason Strings in acks
 }
 
-// receiveMaximumOut is the largest number of unacknowledged deliveries to a client, and the default for clients without a
-// Receive Maximum, like those of MQTT 3.1.1.
+// receiveMaximumOut is the maximum number of unacknowledged deliveries to a client. It is also the default
+// for clients that send no Receive Maximum, such as MQTT 3.1.1 clients.
 const receiveMaximumOut = 64
 
 func (l *clientLimits) set(p *packet.Properties) {
@@ -26,8 +26,8 @@ func (l *clientLimits) set(p *packet.Properties) {
 	}
 }
 
-// respondWithReason queues a packet with a Reason String. The string is omitted if the packet would be too large for the
-// client. write appends the packet, with the properties props. mu is held.
+// respondWithReason queues a packet with a Reason String, which is omitted if it would make the packet too
+// large for the client. write must append the packet, whose properties are props. mu must be held.
 func (c *conn) respondWithReason(props *packet.Properties, reason string, write func([]byte) []byte) {
 	b := c.output.open()
 	before := len(b.b)

@@ -22,8 +22,9 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// loadEnv has the parameters of the load generator: "address clients inflight messages". The load generator runs in its own
-// process, so that the benchmark measures only the CPU time of the server.
+// loadEnv names the environment variable with the load generator's parameters: "address clients inflight
+// messages". The generator runs in a separate process, so that the benchmark measures only the server's CPU
+// time.
 const loadEnv = "CISTERN_MQTT_LOAD"
 
 const loadPayload = 256
@@ -52,8 +53,8 @@ func generateLoad() int {
 	return 0
 }
 
-// loadClient publishes messages and reads their acks. inflight is the largest number of unacknowledged messages. If messages
-// is 0, it stays connected until standard input ends.
+// loadClient publishes messages and reads their acks. inflight is the maximum number of unacknowledged
+// messages. If messages is 0, it stays connected until standard input is closed.
 func loadClient(addr string, i, inflight, messages int) error {
 	nc, err := net.Dial("tcp", addr)
 	if err != nil {
@@ -104,7 +105,8 @@ func startLoad(b testing.TB, g *gateway, clients, inflight, messages int) *exec.
 	return cmd
 }
 
-// intervalAppender is an Appender that commits at intervals, or at once if interval is 0. It stores nothing.
+// intervalAppender is an Appender that commits periodically, or immediately if interval is 0. It stores
+// nothing.
 type intervalAppender struct {
 	interval time.Duration
 	mu       sync.Mutex
@@ -192,7 +194,7 @@ func BenchmarkIngest(b *testing.B) {
 	}
 }
 
-// BenchmarkIdleConnections measures the memory for each idle connection.
+// BenchmarkIdleConnections measures the memory used per idle connection.
 func BenchmarkIdleConnections(b *testing.B) {
 	const clients = 2000
 	for range b.N {
@@ -224,7 +226,7 @@ func BenchmarkIdleConnections(b *testing.B) {
 	}
 }
 
-// freeMemory returns unused memory to the system.
+// freeMemory returns unused memory to the operating system.
 func freeMemory() {
 	time.Sleep(1500 * time.Millisecond) // buffers shrink after a second
 	debug.FreeOSMemory()

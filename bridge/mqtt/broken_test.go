@@ -50,11 +50,11 @@ func TestLargestPacket(t *testing.T) {
 	g := autoCommit(start(t))
 	c := g.connect(packet.V311, "dev")
 	c.publishAcked("a", 1, withPayload(make([]byte, MaxPacketBytes-10)))
-	c.publishAcked("a", 2, withPayload(make([]byte, MaxPacketBytes-9))) // it is refused, and confirmed, so that it is not repeated
+	c.publishAcked("a", 2, withPayload(make([]byte, MaxPacketBytes-9))) // rejected but acknowledged, so that it is not resent
 	g.expectRecords(1)
 }
 
-// If a client sends pings and never reads the answers, its connection is closed.
+// A client that sends pings and never reads the responses is disconnected.
 func TestClientThatNeverReads(t *testing.T) {
 	g := start(t, func(c *setup) { c.Limits.OutputBytes = 2048 })
 	c := g.connect(packet.V311, "dev")
@@ -77,7 +77,7 @@ func TestClientThatNeverReads(t *testing.T) {
 	}
 }
 
-// A client uses one packet id for several messages at once. Each message is confirmed.
+// A client uses the same packet ID for several messages in flight. Each message is acknowledged.
 func TestPacketIDReuse(t *testing.T) {
 	g := start(t)
 	c := g.connect(packet.V311, "dev")
@@ -90,7 +90,8 @@ func TestPacketIDReuse(t *testing.T) {
 	}
 }
 
-// A client sends QoS 2 messages, and no PUBREL. Its connection is closed when the memory for packet ids is used up.
+// A client sends QoS 2 messages but never a PUBREL. It is disconnected when the memory for packet IDs is
+// exhausted.
 func TestQoS2WithoutPubrelIsBounded(t *testing.T) {
 	g := autoCommit(start(t, func(c *setup) { c.Limits.MemoryBytes = 64 << 10 }))
 	c := g.connect(packet.V311, "dev")
@@ -120,7 +121,7 @@ func TestQoS2WithoutPubrelIsBounded(t *testing.T) {
 	}
 }
 
-// Clients send packets with random damage, and disconnect. The server still accepts other clients.
+// Clients send randomly corrupted packets and disconnect. The server still accepts other clients.
 func TestDamagedPackets(t *testing.T) {
 	g := autoCommit(start(t))
 	for seed := range uint64(60) {
@@ -152,14 +153,15 @@ func TestDamagedPackets(t *testing.T) {
 	c.ping()
 }
 
-// Topic aliases and subscriptions use the shared memory. When a client leaves, all of its memory is released.
+// Topic aliases and subscriptions count toward the shared memory limit. When a client disconnects, all of its
+// memory is released.
 func TestMemoryBudget(t *testing.T) {
 	g := start(t, func(c *setup) { c.Limits.MemoryBytes = 1 << 20 })
 	c := g.connect(packet.V5, "aliases")
 	for n := uint32(1); n <= 32; n++ {
 		p := packet.Publish{Topic: []byte(strings.Repeat("x", 60_000)), Payload: []byte("x")}
 		p.Properties.SetNumber(packet.TopicAlias, n)
-		c.nc.Write(p.AppendTo(nil, c.v)) // fails if the connection is closed before
+		c.nc.Write(p.AppendTo(nil, c.v)) // fails if the connection is closed first
 	}
 	c.expectEnd(packet.QuotaExceeded)
 	if left := g.memory.used.Load() + g.memory.lasting.used.Load(); left != 0 {
@@ -183,7 +185,7 @@ func TestMemoryBudget(t *testing.T) {
 	}
 }
 
-// Subscriptions can't use all of the shared memory, so that clients can still publish.
+// Subscriptions cannot use up all of the shared memory, so clients can still publish.
 func TestSubscriptionsLeaveMemory(t *testing.T) {
 	g := start(t, func(c *setup) { c.Limits.MemoryBytes = 1 << 20 })
 	c := g.connect(packet.V5, "filters")

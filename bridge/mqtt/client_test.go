@@ -18,8 +18,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// TestMain checks that all goroutines have ended after the tests. In a process with loadEnv, it runs the load generator of the
-// benchmarks instead.
+// TestMain checks for leaked goroutines after the tests. If loadEnv is set, it runs the benchmarks' load
+// generator instead.
 func TestMain(m *testing.M) {
 	if os.Getenv(loadEnv) != "" {
 		os.Exit(generateLoad())
@@ -27,11 +27,12 @@ func TestMain(m *testing.M) {
 	leaktest.Main(m)
 }
 
-// noTimeouts are limits that never end a connection on a slow computer. Tests of a limit change it.
+// noTimeouts are limits that never close a connection, even on a slow host. A test of a particular limit
+// overrides it.
 var noTimeouts = Limits{ConnectTime: time.Hour, PacketTime: time.Hour, WriteTime: time.Hour, LingerTime: time.Hour, StopTime: time.Hour, ResendTime: time.Hour,
 	TakeoverPause: time.Nanosecond}
 
-// inMemory removes the listeners, for tests in a synctest bubble. Connections are pipes then.
+// inMemory removes the listeners, for tests in a synctest bubble. Connections then use pipes.
 func inMemory(c *setup) { c.Listeners = nil }
 
 // gateway is a running server with its store.
@@ -39,7 +40,7 @@ type gateway struct {
 	*Server
 	t     testing.TB
 	store *store
-	addr  string // of its listener; "" with inMemory
+	addr  string // listener address; "" with inMemory
 	stop  func()
 }
 
@@ -106,10 +107,10 @@ type client struct {
 	in *packet.Reader
 	v  packet.Version
 
-	received []string // messages that arrived before an expected packet, see messages
+	received []string // messages that arrived before an expected packet; see messages
 }
 
-// dial opens a connection, and sends nothing.
+// dial opens a connection without sending anything.
 func (g *gateway) dial(v packet.Version) *client {
 	g.t.Helper()
 	nc := g.open()
@@ -176,7 +177,7 @@ func (c *client) write(b []byte) {
 	c.check(err)
 }
 
-// next reads the next packet. If the server neither sends one nor closes the connection, it ends the test.
+// next reads the next packet. It fails the test if the server neither sends one nor closes the connection.
 func (c *client) next() (packet.Header, []byte, error) {
 	c.t.Helper()
 	c.nc.SetReadDeadline(time.Now().Add(await.Limit))
@@ -207,7 +208,7 @@ func (c *client) expectAck(t packet.Type) packet.Ack {
 	return p
 }
 
-// expectAckOf expects a success for the packet id.
+// expectAckOf expects a successful ack for the packet ID.
 func (c *client) expectAckOf(t packet.Type, id uint16) {
 	c.t.Helper()
 	if ack := c.expectAck(t); ack.PacketID != id || ack.Reason != packet.Success {
@@ -220,7 +221,8 @@ func (c *client) sendAck(t packet.Type, id uint16) {
 	c.write(packet.AppendAck(nil, c.v, t, id, packet.Success))
 }
 
-// expectDelivery returns the next PUBLISH, and does not acknowledge it. Its fields are valid until the next packet is read.
+// expectDelivery returns the next PUBLISH without acknowledging it. Its fields are valid until the next
+// packet is read.
 func (c *client) expectDelivery() packet.Publish {
 	c.t.Helper()
 	h, body, err := c.next()
@@ -232,7 +234,7 @@ func (c *client) expectDelivery() packet.Publish {
 	return p
 }
 
-// expectPublish returns the next PUBLISH, and acknowledges it at QoS 1.
+// expectPublish returns the next PUBLISH, and acknowledges it if its QoS is 1.
 func (c *client) expectPublish() packet.Publish {
 	c.t.Helper()
 	p := c.expectDelivery()
@@ -244,15 +246,16 @@ func (c *client) expectPublish() packet.Publish {
 	return p
 }
 
-// expectTopic is expectPublish, and checks the topic.
+// expectTopic is like expectPublish, but also checks the topic.
 func (c *client) expectTopic(want string) {
 	c.t.Helper()
 	if p := c.expectPublish(); string(p.Topic) != want {
-		c.t.Fatalf("got the topic %q, want %q", p.Topic, want)
+		c.t.Fatalf("got topic %q, want %q", p.Topic, want)
 	}
 }
 
-// expectEnd checks that the server closes the connection. MQTT 5 clients must get a DISCONNECT with the reason want before.
+// expectEnd checks that the server closes the connection. An MQTT 5 client must first receive a DISCONNECT
+// with reason want.
 func (c *client) expectEnd(want packet.Reason) {
 	c.t.Helper()
 	if c.v == packet.V5 && !mustReconnect(want) {
@@ -265,7 +268,8 @@ func (c *client) expectEnd(want packet.Reason) {
 	c.expectClosed()
 }
 
-// expectEndAfter is expectEnd, which must take exactly this time. It is for synctest bubbles.
+// expectEndAfter is like expectEnd, but also checks exactly how long it takes. It must run in a synctest
+// bubble.
 func (c *client) expectEndAfter(want packet.Reason, after time.Duration) {
 	c.t.Helper()
 	began := time.Now()
@@ -284,8 +288,8 @@ func (c *client) expectClosed() {
 	}
 }
 
-// ping sends a PINGREQ, and expects the PINGRESP as the next packet. Then the server has handled all earlier packets, and
-// has sent no others.
+// ping sends a PINGREQ and expects a PINGRESP as the next packet. That proves that the server has handled all
+// earlier packets and has sent nothing else.
 func (c *client) ping() {
 	c.t.Helper()
 	c.write(packet.AppendPingreq(nil))
@@ -324,7 +328,7 @@ func (c *client) sendSubscribe(o packet.Options, filters ...string) {
 	c.write(p.AppendTo(nil, c.v))
 }
 
-// unsubscribe returns the UNSUBACK.
+// unsubscribe unsubscribes from the filters and returns the UNSUBACK.
 func (c *client) unsubscribe(filters ...string) packet.Suback {
 	c.t.Helper()
 	p := packet.Unsubscribe{PacketID: 1}
@@ -335,14 +339,14 @@ func (c *client) unsubscribe(filters ...string) packet.Suback {
 	return c.expectSuback(packet.TypeUnsuback)
 }
 
-// expectSuback returns the next packet, which is a SUBACK or UNSUBACK.
+// expectSuback returns the next packet, which must be a SUBACK or UNSUBACK.
 func (c *client) expectSuback(t packet.Type) (ack packet.Suback) {
 	c.t.Helper()
 	c.check(ack.Decode(c.v, c.expect(t)))
 	return ack
 }
 
-// keepSession requests a session that stays after the connection.
+// keepSession requests a session that outlives the connection.
 func keepSession(p *packet.Connect) {
 	p.CleanStart = false
 	if p.Version == packet.V5 {
@@ -350,7 +354,7 @@ func keepSession(p *packet.Connect) {
 	}
 }
 
-// resume connects, and continues the session if there is one.
+// resume connects and resumes the session, if there is one.
 func (g *gateway) resume(v packet.Version, id string, change ...func(*packet.Connect)) (c *client, present bool) {
 	g.t.Helper()
 	c = g.dial(v)
@@ -372,7 +376,7 @@ func (c *client) leave(p packet.Disconnect) {
 	}
 }
 
-// autoCommit makes the store commit all records at once.
+// autoCommit makes the store commit every record immediately.
 func autoCommit(g *gateway) *gateway {
 	g.store.auto.Store(true)
 	return g
@@ -380,7 +384,7 @@ func autoCommit(g *gateway) *gateway {
 
 var versions = []packet.Version{packet.V311, packet.V5}
 
-// forVersions runs a test for each of versions.
+// forVersions runs a test for each protocol version in versions.
 func forVersions(t *testing.T, test func(*testing.T, packet.Version)) {
 	for _, v := range versions {
 		t.Run(v.String(), func(t *testing.T) { test(t, v) })
@@ -397,7 +401,7 @@ func (g *gateway) awaitConnections(n int) {
 	await.True(g.t, func() bool { return g.Connections() == n }, "%d connections", n)
 }
 
-// expectRecords returns the committed records of the stream mqtt. There must be n.
+// expectRecords returns the committed records of the "mqtt" stream, and checks that there are n of them.
 func (g *gateway) expectRecords(n int) []batch.Record {
 	g.t.Helper()
 	all := g.store.records("mqtt")
@@ -407,5 +411,5 @@ func (g *gateway) expectRecords(n int) []batch.Record {
 	return all
 }
 
-// anonymousListener is the listener of connections that a test makes without one.
+// anonymousListener stands in for the listener of connections that a test creates directly.
 var anonymousListener = &listener{anonymous: true}

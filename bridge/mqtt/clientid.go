@@ -16,21 +16,21 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Client ids are scoped by user. Connections, sessions and wills are found by a session key, and two users with one id have
-// two keys. So neither can end, read or block the session of the other.
+// Client IDs are scoped by user. Connections, sessions and wills are looked up by session key, and two users
+// with the same ID get different keys, so neither can end, read or block the other's session.
 //
-// The key of a new session follows from the id and the user alone. It does not depend on who came first, since gateways could
-// not agree on that without a delay for each CONNECT, and not at all while one is cut off. A session keeps its key for life,
-// also when another user adopts it.
+// The key of a new session depends only on the ID and the user, not on who connected first. Gateways could
+// not agree on who was first without delaying every CONNECT, and could not agree at all during a network
+// partition. A session keeps its key for life, even when another user adopts it.
 //
-// Commands may name a device by its client id alone. For that, an id also has one owner: see rivalFor.
+// A command may address a device by client ID alone, so each ID also has a single owner; see rivalFor.
 
-// maxKeyAttempts limits how often a CONNECT chooses a session key. It chooses again only if another user has adopted the
-// session at the same moment.
+// maxKeyAttempts limits how many times a CONNECT chooses a session key. It has to choose again only if
+// another user adopted the session at the same moment.
 const maxKeyAttempts = 3
 
-// takeSession makes c the only connection with its session key, and returns its session, or nil if that is new. The error is
-// a *packet.Error.
+// takeSession makes c the only connection with its session key, and returns the stored session, or nil if the
+// session is new. Any error is a *packet.Error.
 func (c *conn) takeSession(ctx context.Context, p *packet.Connect) (s *session.State, err error) {
 	var lost []session.KeyUse
 	for range maxKeyAttempts {
@@ -51,28 +51,29 @@ func (c *conn) takeSession(ctx context.Context, p *packet.Connect) (s *session.S
 	return nil, &packet.Error{Reason: packet.ServerBusy, Detail: err.Error()}
 }
 
-// trySession is one attempt of takeSession. lost has the keys that earlier attempts have found in use.
+// trySession makes a single attempt for takeSession. lost lists the keys that earlier attempts found to be in
+// use.
 func (c *conn) trySession(ctx context.Context, p *packet.Connect, lost []session.KeyUse) (*session.State, error) {
 	stored, err := c.s.sessions.Keys(ctx, c.client)
 	if err != nil {
-		return nil, fmt.Errorf("its session can't be found: %w", err)
+		return nil, fmt.Errorf("its session can't be loaded: %w", err)
 	}
 	key := c.chooseKey(slices.Concat(lost, c.connectedKeys(), stored))
 	if err := c.s.claimID(ctx, c, key); err != nil {
 		return nil, err
 	}
-	if err := c.checkLogin(); err != nil { // watchLogins may have run while c waited for its key
+	if err := c.checkLogin(); err != nil { // watchLogins may have run while c was waiting for its key
 		return nil, &packet.Error{Reason: packet.NotAuthorized, Detail: err.Error()}
 	}
 	s, err := c.openSession(ctx, p)
 	if err != nil {
-		return nil, fmt.Errorf("its session can't be found: %w", err)
+		return nil, fmt.Errorf("its session can't be loaded: %w", err)
 	}
 	return s, nil
 }
 
-// connectedKeys returns the connections to this gateway that c may replace, or must avoid. The store does not know those
-// that have neither a session nor a will.
+// connectedKeys returns the keys of the local connections that c may replace or must avoid. The session store
+// does not know about connections that have neither a session nor a will.
 func (c *conn) connectedKeys() (uses []session.KeyUse) {
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
@@ -84,13 +85,14 @@ func (c *conn) connectedKeys() (uses []session.KeyUse) {
 	return uses
 }
 
-// keyUse describes the connection under its session key. Server.mu is held.
+// keyUse describes the connection's use of its session key. Server.mu must be held.
 func (c *conn) keyUse() session.KeyUse {
 	return session.KeyUse{Key: c.sessionKey, Owner: c.owner(), Connected: true}
 }
 
-// chooseKey returns the session key for the client: that of its own session, else that of a session that it may adopt, else
-// a free one. uses are the keys of its client id. If a key occurs twice, the first one counts.
+// chooseKey returns the session key for the client. It prefers the client's own session, then a session that
+// the client may adopt, and finally an unused key. uses lists the existing keys for the client ID; if a key
+// appears twice, the first entry wins.
 func (c *conn) chooseKey(uses []session.KeyUse) string {
 	byKey := map[string]session.KeyUse{}
 	for _, u := range slices.Backward(uses) {
@@ -117,16 +119,17 @@ func (c *conn) chooseKey(uses []session.KeyUse) string {
 	if c.holder.User == "" && free(c.client) {
 		return c.client
 	}
-	for !free(scoped) { // another user has adopted the session while this one was removed
+	for !free(scoped) { // another user adopted the session while this user did not exist
 		scoped = session.Key(scoped, "")
 	}
 	return scoped
 }
 
-// mayUseSession reports whether the client may continue or replace what another connection has under a session key.
+// mayUseSession reports whether the client may resume or replace the session or connection that u describes.
 func (c *conn) mayUseSession(u session.KeyUse) bool { return c.isSameUser(u.Owner) || c.mayAdopt(u) }
 
-// isSameUser reports whether o is the user of the client. All clients without a verified user count as one user.
+// isSameUser reports whether o is the client's user. All clients without a verified user count as the same
+// user.
 func (c *conn) isSameUser(o session.Owner) bool {
 	if c.holder.User != "" {
 		return o.User == c.holder.User
@@ -134,32 +137,32 @@ func (c *conn) isSameUser(o session.Owner) bool {
 	return c.s.isAnonymous(o)
 }
 
-// mayAdopt reports whether the client may continue the session of another user. So a device keeps its session when the operator
-// gives it its first user, or replaces its user.
+// mayAdopt reports whether the client may resume another user's session. This lets a device keep its session
+// when the operator first assigns it a user, or replaces its user.
 func (c *conn) mayAdopt(u session.KeyUse) bool {
 	switch {
 	case c.hasNoPermissions():
 		return false
 	case !c.s.isAnonymous(u.Owner):
 		return c.s.isGone(u.Owner)
-	case u.Address == "" && !u.Connected: // its client had a name that nothing proved
+	case u.Address == "" && !u.Connected: // its client had an unverified name
 		return true
 	}
 	return u.Address == quota.PrincipalFor("", addressOf(c.net.RemoteAddr())).Address
 }
 
-// isAnonymous reports whether o has no user, or only a name that nothing proves.
+// isAnonymous reports whether o has no user name, or only an unverified one.
 func (s *Server) isAnonymous(o session.Owner) bool {
 	return !o.Certified && (o.User == "" || s.config.Auth == nil)
 }
 
-// isGone reports whether the user of o can no longer log in.
+// isGone reports whether o's user can no longer authenticate.
 func (s *Server) isGone(o session.Owner) bool {
 	if s.isRemoved(o) {
 		return true
 	}
-	// On a site, a user that is unknown here may be in the password file of another gateway. That does not apply to a name from
-	// before the site had users.
+	// In a multi-node site, a user that is unknown here may be in another gateway's password file, unless the
+	// name dates from before the site had any users.
 	mayBeElsewhere := s.config.WasAway != nil && o.Principal().User != ""
 	if o.Certified || mayBeElsewhere {
 		return false
@@ -167,21 +170,24 @@ func (s *Server) isGone(o session.Owner) bool {
 	return s.config.Auth != nil && !s.config.Auth.Has(o.User)
 }
 
-// Owners of client ids
+// Client ID ownership
 
-// rivalFor returns a user that keeps a client from counting as the device with its client id, for commands on a topic. The client
-// gets these commands all the same, since it may be the real device; only its acknowledgment proves nothing. rivalFor does not
-// block; any goroutine may call it, also with conn.mu or the fan-out's lock held.
+// rivalFor returns the user, if any, whose competing claim to the client ID makes it uncertain that the
+// client is the device addressed by commands on topic. The client still receives those commands, because it
+// may be the real device, but its acknowledgment proves nothing.
 //
-// A rival has at least as good a claim to the id, still exists, and may receive the topic. So a user without permission for the
-// topic has no effect on its commands.
+// A rival is a user that has an equal or better claim to the ID, still exists, and may receive the topic. A
+// user without permission for the topic therefore has no effect on its commands.
+//
+// rivalFor does not block. It may be called from any goroutine, even with conn.mu or the fan-out lock held.
 func (s *Server) rivalFor(o session.Owner, client, topic string) (user string, ok bool) {
 	rival, ok := s.findRival(o, client, func(r auth.Permissions) bool { return r.MayReceive(topic) })
 	return rival.User, ok
 }
 
-// findRival returns another user that has at least as good a claim to a client id as o, and whose permissions are sufficient. The
-// best claim is that of the user whose name is the id, the next is that of the id's owner in the registry, and the last is a session.
+// findRival returns another user that has sufficient permissions and at least as strong a claim to the client
+// ID as o. The strongest claim is that of the user whose name equals the ID, followed by the ID's registered
+// owner, and then by any user that has a session with the ID.
 func (s *Server) findRival(o session.Owner, client string, suffices func(auth.Permissions) bool) (rival session.Owner, ok bool) {
 	user := o.Principal().User
 	if s.isAnonymous(o) {
@@ -207,7 +213,7 @@ func (s *Server) findRival(o session.Owner, client string, suffices func(auth.Pe
 	return rival, false
 }
 
-// idOwner returns the owner of a client id in the registry.
+// idOwner returns the registered owner of a client ID.
 func (s *Server) idOwner(client string) (o session.Owner, ok bool) {
 	if s.registry == nil {
 		return o, false
@@ -215,20 +221,21 @@ func (s *Server) idOwner(client string) (o session.Owner, ok bool) {
 	return s.registry.IDOwner(client)
 }
 
-// counts reports whether o is a verified user that still exists, and whose permissions with a client id are sufficient.
+// counts reports whether o is a verified user that still exists and has sufficient permissions under the
+// given client ID.
 func (s *Server) counts(o session.Owner, client string, suffices func(auth.Permissions) bool) bool {
 	if s.isAnonymous(o) || s.isGone(o) {
 		return false
 	}
 	r := s.permissionsOf(o, client)
-	_, unknown := r.(noPermissions) // the ACL of another gateway's listener, which may allow anything
+	_, unknown := r.(noPermissions) // the ACL belongs to another gateway's listener, and could allow anything
 	return r == nil || unknown || suffices(r)
 }
 
 func hasAnyRight(r auth.Permissions) bool { return !r.IsEmpty() }
 
-// registerID makes the client's user the owner of its client id, or keeps it so. If another user has the id, it reports that.
-// Any goroutine may call it after the login.
+// registerID registers the client's user as the owner of its client ID, or renews the registration. If
+// another user holds the ID, it reports a problem. After authentication it may be called from any goroutine.
 func (c *conn) registerID() {
 	if c.hasAssignedID || c.hasNoPermissions() {
 		return
@@ -246,7 +253,8 @@ func (c *conn) registerID() {
 	}
 }
 
-// reportSecondUser reports that two users have the client id of c. second is "" for a client without a verified user.
+// reportSecondUser reports that two users are using c's client ID. second is "" for a client without a
+// verified user.
 func (c *conn) reportSecondUser(owner, second string) {
 	other := "a client without a user"
 	if second != "" {
@@ -259,11 +267,11 @@ func (c *conn) reportSecondUser(owner, second string) {
 	c.report(problem.Problem{Kind: problem.ClientIDShared, Reason: reason})
 }
 
-// registerInterval is the time between calls of registerID for open connections, so that neither the owner of an id nor the
-// problem of a shared one expires while they last.
+// registerInterval is how often registerID is called for open connections, so that neither an ID's ownership
+// nor a report of a shared ID expires while the connection lasts.
 const registerInterval = problemExpiry / 2
 
-// renewIDs calls registerID for all connections in each registerInterval, until ctx ends.
+// renewIDs calls registerID for every connection once per registerInterval, until ctx is canceled.
 func (s *Server) renewIDs(ctx context.Context) {
 	tick := time.NewTicker(registerInterval)
 	defer tick.Stop()
@@ -283,14 +291,16 @@ func (s *Server) connectedClients() []*conn {
 	return slices.Collect(maps.Values(s.clients))
 }
 
-// Forget frees a client id at all gateways: it ends the sessions and connections of all users with that id, drops their wills,
-// and forgets its owner. A connection to another gateway stays if it has neither a session nor a will. The error may be
-// session.ErrUnknownClient.
+// Forget frees a client ID on all gateways. It ends every user's session and connection with that ID,
+// discards their wills, and clears the ID's owner. A connection to another gateway stays open if it has
+// neither a session nor a will.
+//
+// It returns [session.ErrUnknownClient] if the ID is not in use, or ctx's error if ctx is canceled first.
 func (s *Server) Forget(ctx context.Context, client string) error {
 	conns := slices.DeleteFunc(s.connectedClients(), func(c *conn) bool { return c.client != client })
 	for _, c := range conns {
 		c.revoked.Store(true)
-		c.end(packet.AdministrativeAction, "the operator has run `cistern devices forget`")
+		c.end(packet.AdministrativeAction, "the operator ran `cistern devices forget`")
 	}
 	for _, c := range conns {
 		if err := retry.Await(ctx, c.idReleased()); err != nil {

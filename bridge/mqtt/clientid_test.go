@@ -35,7 +35,8 @@ func (u *userList) Authenticate(_ context.Context, _ netip.Addr, user string, _ 
 	return nil
 }
 
-// withUsers gives the gateway the users, with any password, the access rules of the type rules, and a registry.
+// withUsers configures the gateway with the given users, who may use any password, and with userACL and a
+// registry.
 func withUsers(users *userList, names ...string) func(*setup) {
 	for _, name := range names {
 		users.Store(name, true)
@@ -43,7 +44,7 @@ func withUsers(users *userList, names ...string) func(*setup) {
 	return func(c *setup) { c.Auth, c.Access, c.Sessions = users, rules{}, &registry{} }
 }
 
-// registry is a Store in memory that has the owners of client ids.
+// registry is an in-memory Store that tracks the owners of client IDs.
 type registry struct {
 	session.Memory
 	owners sync.Map
@@ -91,8 +92,8 @@ func TestChooseKey(t *testing.T) {
 		"a new user":                        {client: adam, want: key("adam")},
 		"a new anonymous client":            {client: anonymous, want: "plc"},
 		"session from an earlier version":   {client: adam, uses: uses{away("plc", adam)}, want: "plc"},
-		"that of another user":              {client: eve, uses: uses{away("plc", adam)}, want: key("eve")},
-		"anonymous beside a user":           {client: anonymous, uses: uses{away("plc", adam)}, want: key("")},
+		"session of another user":           {client: eve, uses: uses{away("plc", adam)}, want: key("eve")},
+		"anonymous alongside a user":        {client: anonymous, uses: uses{away("plc", adam)}, want: key("")},
 		"anonymous keeps its key":           {client: anonymous, uses: uses{away(key(""), anonymous)}, want: key("")},
 		"own session before adoption":       {client: adam, uses: uses{away("plc", anonymous), away(key("adam"), adam)}, want: key("adam")},
 		"adopts an anonymous session":       {client: adam, uses: uses{away("plc", anonymous)}, want: "plc"},
@@ -103,11 +104,11 @@ func TestChooseKey(t *testing.T) {
 		"keeps an adopted session":          {client: adam, uses: uses{away("plc", anonymous), away(key("gone"), adam)}, want: key("gone")},
 		"user of another gateway's file":    {client: adam, uses: uses{away(key("gone"), gone)}, want: key("adam"), isSite: true},
 		"its key was adopted":               {client: adam, uses: uses{away(key("adam"), eve)}, want: session.Key(key("adam"), "")},
-		"the first use of a key counts":     {client: adam, uses: uses{online("plc", eve), away("plc", anonymous)}, want: key("adam")},
-		"no adoption without rights":        {client: nobody, uses: uses{away("plc", anonymous)}, want: key("nobody")},
+		"the first use of a key wins":       {client: adam, uses: uses{online("plc", eve), away("plc", anonymous)}, want: key("adam")},
+		"no adoption without permissions":   {client: nobody, uses: uses{away("plc", anonymous)}, want: key("nobody")},
 		"a certificate needs no account":    {client: eve, uses: uses{away("plc", press)}, want: key("eve")},
 		"certificate, no users":             {client: press, uses: uses{away("plc", press)}, want: "plc", noUsers: true},
-		"anonymous beside a certificate":    {client: anonymous, uses: uses{away("plc", press)}, want: key(""), noUsers: true},
+		"anonymous alongside a certificate": {client: anonymous, uses: uses{away("plc", press)}, want: key(""), noUsers: true},
 		"names prove nothing without users": {client: anonymous, uses: uses{online("plc", eve)}, want: "plc", noUsers: true},
 	} {
 		pipe, _ := net.Pipe()
@@ -119,12 +120,13 @@ func TestChooseKey(t *testing.T) {
 			c.s.config.WasAway = func(time.Time) bool { return false }
 		}
 		if got := c.chooseKey(tc.uses); got != tc.want {
-			t.Errorf("%s: got the key %q, want %q", name, got, tc.want)
+			t.Errorf("%s: got key %q, want %q", name, got, tc.want)
 		}
 	}
 }
 
-// A device keeps its session when it gets its first user, or when its user is replaced. Nobody else gets the session.
+// A device keeps its session when it is first assigned a user, or when its user is replaced. Nobody else gets
+// the session.
 func TestWhoContinuesASession(t *testing.T) {
 	for _, tc := range []struct {
 		owner, next, client string
@@ -150,7 +152,7 @@ func TestWhoContinuesASession(t *testing.T) {
 				t.Errorf("%+v, disconnected %v: got session present %v", tc, isAway, present)
 			}
 			if reported := len(g.Problems()) > 0; reported == tc.continues {
-				t.Errorf("%+v, disconnected %v: got the problems %+v", tc, isAway, g.Problems())
+				t.Errorf("%+v, disconnected %v: got problems %+v", tc, isAway, g.Problems())
 			}
 			if !tc.continues && !isAway {
 				owner.ping()
@@ -158,7 +160,7 @@ func TestWhoContinuesASession(t *testing.T) {
 			next.leave(packet.Disconnect{})
 			next, present = g.resume(packet.V5, tc.client, withLogin(tc.next, ""))
 			if !present {
-				t.Errorf("%+v, disconnected %v: the second user has lost its session", tc, isAway)
+				t.Errorf("%+v, disconnected %v: the second user lost its session", tc, isAway)
 			}
 			owner.nc.Close()
 			next.nc.Close()
@@ -167,8 +169,8 @@ func TestWhoContinuesASession(t *testing.T) {
 	}
 }
 
-// Whatever another user does with the id of a device, and whoever came first, the device keeps its connection, its session and
-// its will, and the other user gets nothing of them.
+// No matter what another user does with a device's ID, or who connected first, the device keeps its
+// connection, session and will, and the other user gets access to none of them.
 func TestTwoUsersWithOneClientID(t *testing.T) {
 	for _, id := range []string{"valve", "eve", "adam"} {
 		for _, first := range []bool{true, false} {
@@ -192,7 +194,7 @@ func TestTwoUsersWithOneClientID(t *testing.T) {
 					panel.subscribeAll(1, "adam/state")
 					device, present := g.resume(packet.V311, id, asUser("adam"), withWill("adam/state", "offline", 1, false))
 					if present {
-						t.Error("the device has the session of eve")
+						t.Error("the device has eve's session")
 					}
 					device.subscribeAll(1, "adam/set")
 					squat()
@@ -208,7 +210,7 @@ func TestTwoUsersWithOneClientID(t *testing.T) {
 						return p.Kind == problem.ClientIDShared && p.Client == id && strings.Contains(p.Reason, `"adam"`) && strings.Contains(p.Reason, `"eve"`)
 					}
 					if !slices.ContainsFunc(g.Problems(), namesBoth) {
-						t.Errorf("got the problems %+v, want one that names both users", g.Problems())
+						t.Errorf("got problems %+v, want one that names both users", g.Problems())
 					}
 				}, withUsers(&userList{}, "adam", "eve"), func(c *setup) { c.Sessions = sessions })
 			})
@@ -230,7 +232,7 @@ func TestLosingAnAdoptionGivesANewSession(t *testing.T) {
 		first.leave(packet.Disconnect{})
 		second, present := g.resume(packet.V5, "plc", asUser("eve"))
 		if present {
-			t.Error("eve has the session of adam")
+			t.Error("eve has adam's session")
 		}
 		g.resume(packet.V5, "plc", asUser("eve"))
 		second.expectEnd(packet.SessionTakenOver)
@@ -259,7 +261,7 @@ func TestRivalsForAnID(t *testing.T) {
 		}
 		want("never used", "valve", "all/set", "", "adam", "eve")
 		use("valve", "nobody", "adam", "eve")
-		want("the first user with a right", "valve", "all/set", "adam")
+		want("the first user with permissions", "valve", "all/set", "adam")
 		want("the owner may not receive the topic", "valve", "eve/set", "", "adam", "eve")
 		use("eve", "adam")
 		want("the user with that name has never connected", "eve", "all/set", "eve")
@@ -272,7 +274,7 @@ func TestRivalsForAnID(t *testing.T) {
 	}, withUsers(users, "adam", "eve", "gone", "nobody"))
 }
 
-// Connections may stay open for months without a message. An assigned id is never registered.
+// Connections may stay open for months without sending a message. An assigned ID is never registered.
 func TestOpenConnectionsKeepTheirIDs(t *testing.T) {
 	sessions := &registry{}
 	runInBubble(t, func(g *gateway) {
@@ -285,7 +287,7 @@ func TestOpenConnectionsKeepTheirIDs(t *testing.T) {
 		}
 		g.expectProblem(problem.Problem{Kind: problem.ClientIDShared, Client: "valve", User: "eve"})
 		if err := g.Forget(context.Background(), "valve"); err != nil || len(g.Problems()) > 0 {
-			t.Errorf("after Forget: got the error %v and the problems %+v, want none", err, g.Problems())
+			t.Errorf("after Forget: got error %v and problems %+v, want none", err, g.Problems())
 		}
 	}, withUsers(&userList{}, "adam", "eve"), func(c *setup) { c.Sessions = sessions })
 }

@@ -14,39 +14,42 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// A command from upstream is a record of metadata.CommandsStream, which subscribers read like any other. Package downlink decides
-// who gets it and when, through a CommandGate for each subscriber. This file has what only a connection can do: report what
-// became of a delivery, and keep an expired command from arriving.
+// A command from the upstream is a record in metadata.CommandsStream, which subscribers read like any other
+// record. Package downlink decides who receives it and when, through one CommandGate per subscriber. This
+// file contains the parts that only a connection can do: reporting the outcome of a delivery, and preventing
+// an expired command from arriving.
 
-// Commands is the part of the gateway that tracks commands from upstream.
+// Commands is the component of the gateway that tracks commands from the upstream.
 type Commands interface {
-	// Allows reports whether commands may have a topic. It is called for each delivery, and must not block.
+	// Allows reports whether commands may use the topic. It is called for every delivery and must not block.
 	Allows(topic string) bool
 	// NewGate returns the gate for one connection. It must not block.
 	NewGate(CommandSubscriber) CommandGate
 }
 
-// CommandSubscriber is a connection, as its CommandGate sees it.
+// CommandSubscriber describes a connection to its CommandGate.
 type CommandSubscriber struct {
 	Client string
-	User   string // "" unless a password or a certificate has proven it
+	User   string // "" unless verified by a password or certificate
 
-	// Rival returns another user that has a claim to the client's id, for commands on a topic. If there is one, the site can't tell
-	// whether this client is the device with that id.
+	// Rival returns another user that has a claim to the client's ID for commands on the topic. If there is
+	// one, the site cannot tell whether this client is really the device with that ID.
 	Rival func(topic string) (user string, ok bool)
-	// Progress and Resume are those of the connection's fanout.Reader.
+	// Progress and Resume are the methods of the connection's fanout.Reader.
 	Progress func(metadata.PartitionID) (fanout.Progress, bool)
 	Resume   func()
 }
 
-// CommandGate decides on the commands for one connection, and on the other messages with their topics. Its methods and those of
-// its claims are called with the connection's lock held, and must not block.
+// CommandGate controls the delivery of commands, and of other messages on command topics, to one connection.
+// Its methods and those of its claims are called with the connection's lock held, and must not block.
 type CommandGate interface {
-	// Admit is called within fanout.Subscriber.Deliver. If the message has to wait, the gate calls Resume later.
+	// Admit is called from fanout.Subscriber.Deliver. If the message must wait, the gate calls Resume later.
 	Admit(m *record.Message, d fanout.Delivery) Admission
-	// AdmitRepeat is Admit for a delivery that an earlier connection has not acknowledged. If that has to wait, call it again.
+	// AdmitRepeat is like Admit, for a delivery that an earlier connection left unacknowledged. If the
+	// delivery must wait, the caller has to retry.
 	AdmitRepeat(m *record.Message, d fanout.Delivery) Admission
-	// NoteFull reports that the subscriber has no room, so that it is the reason why messages wait.
+	// NoteFull tells the gate that the subscriber's queue is full, so the subscriber itself is why messages
+	// are waiting.
 	NoteFull()
 	// Close releases all claims.
 	Close()
@@ -55,42 +58,45 @@ type CommandGate interface {
 // Admission is the decision of a CommandGate.
 type Admission struct {
 	MustWait bool
-	Message  *record.Message // to deliver, with its expiry by this gateway's clock; nil if the subscriber doesn't get it
-	Claim    CommandClaim    // nil unless the delivery decides the state of a command
+	Message  *record.Message // what to deliver, with its expiry on this gateway's clock; nil to skip the subscriber
+	Claim    CommandClaim    // nil unless the delivery determines the state of a command
 }
 
-// CommandClaim is the right to send a command to its addressee. After Begin, the caller must call one of the other methods.
+// CommandClaim grants the right to send a command to its addressee. After Begin, the caller must call one of
+// the other methods.
 type CommandClaim interface {
-	// Begin is called right before the PUBLISH is written. It returns false if the command may no longer be sent.
+	// Begin is called just before the PUBLISH is written. It returns false if the command must no longer be
+	// sent.
 	Begin() bool
 	// Acknowledged reports the client's PUBACK or PUBREC.
 	Acknowledged(packet.Reason)
 	// SentAtQoS0 reports that there will be no acknowledgment.
 	SentAtQoS0()
-	// TooLarge reports that nothing was written, because of the client's Maximum Packet Size.
+	// TooLarge reports that the command was not written because it exceeds the client's Maximum Packet Size.
 	TooLarge()
-	// Release gives the claim up.
+	// Release gives up the claim.
 	Release()
 }
 
-// commandDeliveries is the state of one connection's commands. conn.mu guards it.
+// commandDeliveries holds the state of one connection's commands. It is guarded by conn.mu.
 type commandDeliveries struct {
 	gate CommandGate
-	sent []*outgoingCommand // not acknowledged yet; at QoS 0, while they may be in a buffer
+	sent []*outgoingCommand // unacknowledged commands, and QoS 0 commands that may still be buffered
 
-	timer     *time.Timer // for checkCommands; nil while no command may be in a buffer
+	timer     *time.Timer // runs checkCommands; nil while no command can be buffered
 	closed    bool
 	nextCheck time.Time
 }
 
-// outgoingCommand is a command on its way to a device that may act on it.
+// outgoingCommand is a command that is being sent to a device that may act on it.
 type outgoingCommand struct {
-	claim    CommandClaim // nil if another client has settled the command
-	expires  time.Time    // zero if it never expires, or has left the buffers of this gateway
+	claim    CommandClaim // nil if another client has already settled the command
+	expires  time.Time    // zero if it never expires, or has left this gateway's buffers
 	packetID uint16
 }
 
-// admit asks the gate about a message, unless that has nothing to do with commands. mu is held.
+// admit asks the gate whether to deliver m. Messages unrelated to commands are always admitted. mu must be
+// held.
 func (c *conn) admit(m *record.Message, delivery fanout.Delivery) Admission {
 	gate := c.gateFor(m)
 	isInLog := m.Partition.Stream != ""
@@ -98,13 +104,13 @@ func (c *conn) admit(m *record.Message, delivery fanout.Delivery) Admission {
 	switch {
 	case gate == nil:
 		return Admission{Message: m}
-	case len(c.deliveries.unsent) > 0 && canWait: // the gate must see messages in the order in which they are sent; see resend
+	case len(c.deliveries.unsent) > 0 && canWait: // the gate must see messages in send order; see resend
 		return Admission{MustWait: true}
 	}
 	return gate.Admit(m, delivery)
 }
 
-// gateFor returns the connection's gate, or nil if the message doesn't have to pass it. mu is held.
+// gateFor returns the connection's gate, or nil if m does not have to pass through it. mu must be held.
 func (c *conn) gateFor(m *record.Message) CommandGate {
 	all, d := c.s.config.Commands, c.deliveries
 	if all == nil || m.Command == nil && !all.Allows(m.Topic) {
@@ -118,8 +124,8 @@ func (c *conn) gateFor(m *record.Message) CommandGate {
 	return d.commands.gate
 }
 
-// outgoing returns the command of an admitted message. It returns nil for other messages and for the copy of an observer, whose
-// connection must not end because of a command for someone else.
+// outgoing returns the command in an admitted message. It returns nil for ordinary messages, and also for an
+// observer's copy, because an observer must not be disconnected over a command meant for someone else.
 func (a *Admission) outgoing(delivery fanout.Delivery) *outgoingCommand {
 	if a.Message.Command == nil || a.Claim == nil && !delivery.Exact {
 		return nil
@@ -127,18 +133,18 @@ func (a *Admission) outgoing(delivery fanout.Delivery) *outgoingCommand {
 	return &outgoingCommand{claim: a.Claim, expires: a.Message.Expires}
 }
 
-// hasClaim reports whether the delivery decides the state of a command. o may be nil.
+// hasClaim reports whether the delivery determines the state of a command. o may be nil.
 func (o *outgoingCommand) hasClaim() bool { return o != nil && o.claim != nil }
 
-// release is called for a delivery that is not sent after all. o may be nil.
+// release gives up the claim of a delivery that will not be sent after all. o may be nil.
 func (o *outgoingCommand) release() {
 	if o.hasClaim() {
 		o.claim.Release()
 	}
 }
 
-// writeDelivery is writePublish for a delivery that may be a command. It also returns false if the command has expired or was
-// withdrawn since it was admitted. mu is held.
+// writeDelivery is like writePublish, for a delivery that may be a command. It also returns false if the
+// command has expired or been withdrawn since it was admitted. mu must be held.
 func (c *conn) writeDelivery(q queued, id uint16, isDup bool) bool {
 	o := q.command
 	if o == nil {
@@ -166,7 +172,8 @@ func (c *conn) writeDelivery(q queued, id uint16, isDup bool) bool {
 	return written
 }
 
-// commandAcked handles the first acknowledgment of a delivery, which may be a command. mu is held.
+// commandAcked handles the first acknowledgment of a delivery, in case that delivery is a command. mu must be
+// held.
 func (c *conn) commandAcked(id uint16, reason packet.Reason) {
 	all := c.deliveries.commands
 	if all == nil {
@@ -185,14 +192,16 @@ func (c *conn) commandAcked(id uint16, reason packet.Reason) {
 	}
 }
 
-// TCP retransmits for many minutes, also after the socket was closed or the process has died. A device whose WiFi comes back
-// would then get a command long after its expiry. So while a command may be in a buffer of this gateway, the socket discards its
-// unsent bytes when it is closed, and it is closed when the command expires.
+// TCP keeps retransmitting for many minutes, even after the socket is closed or the process has died. A
+// device whose Wi-Fi comes back could then receive a command long after it expired. To prevent that, while a
+// command may still be in one of this gateway's buffers, the socket is set to discard unsent bytes on close,
+// and it is closed when the command expires.
 
 // commandCheckInterval is how often a connection checks whether its commands have left its buffers.
 const commandCheckInterval = 250 * time.Millisecond
 
-// watchCommands makes sure that checkCommands runs by the time that a command expires, unless that is zero. mu is held.
+// watchCommands ensures that checkCommands runs no later than expires. It does nothing if expires is zero. mu
+// must be held.
 func (c *conn) watchCommands(expires time.Time) {
 	if expires.IsZero() {
 		return
@@ -209,7 +218,7 @@ func (c *conn) watchCommands(expires time.Time) {
 	}
 }
 
-// stopWatching is called when no command is in a buffer. mu is held.
+// stopWatching undoes watchCommands once no command is buffered. mu must be held.
 func (c *conn) stopWatching() {
 	if all := c.deliveries.commands; all.timer != nil {
 		all.timer.Stop()
@@ -218,10 +227,10 @@ func (c *conn) stopWatching() {
 	}
 }
 
-// isFlushed reports whether the client's system has received all bytes for it. mu is held.
+// isFlushed reports whether the client's TCP stack has received all of its output. mu must be held.
 func (c *conn) isFlushed() bool { return c.unwritten() == 0 && progress.Of(c.net).Pending == 0 }
 
-// checkCommands resets the connection if an expired command may still be in its buffers. A timer calls it.
+// checkCommands resets the connection if an expired command may still be buffered. It runs on a timer.
 func (c *conn) checkCommands(all *commandDeliveries) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -246,11 +255,11 @@ func (c *conn) checkCommands(all *commandDeliveries) {
 	case time.Now().Before(first):
 		c.watchCommands(first)
 	default:
-		c.killLocked(packet.KeepAliveTimeout, "a command has expired on its way to the client, whose network does not respond")
+		c.killLocked(packet.KeepAliveTimeout, "a command expired in transit because the client's network is unresponsive")
 	}
 }
 
-// closeCommands is called when the subscriptions have ended. mu is held.
+// closeCommands closes the gate after the subscriptions have ended. mu must be held.
 func (c *conn) closeCommands() {
 	all := c.deliveries.commands
 	if all == nil {
@@ -264,8 +273,8 @@ func (c *conn) closeCommands() {
 	all.closed = true
 }
 
-// admitRepeat is admit for a delivery of an earlier connection. It waits for the gate. m may be nil. mu is held, and released while
-// it waits.
+// admitRepeat is like admit, for a delivery left over from an earlier connection, but it blocks until the
+// gate has decided. m may be nil. mu must be held, and is released while waiting.
 func (c *conn) admitRepeat(m *record.Message, delivery fanout.Delivery) Admission {
 	pause := retry.Backoff{Min: 5 * time.Millisecond, Max: 250 * time.Millisecond}
 	for m != nil && !c.ended.Load() {
@@ -277,25 +286,27 @@ func (c *conn) admitRepeat(m *record.Message, delivery fanout.Delivery) Admissio
 			return a
 		}
 		c.mu.Unlock()
-		_ = pause.Sleep(c.ctx) // ends early only with the connection
+		_ = pause.Sleep(c.ctx) // returns early only if the connection has ended
 		c.mu.Lock()
 	}
 	return Admission{}
 }
 
-// PendingCommand is a command that looks for its addressee.
+// PendingCommand is a command whose addressee has yet to be found.
 type PendingCommand struct {
 	Topic  string
-	Device string // see message.Command
+	Device string // see record.Command
 	QoS    byte
 	Offset int64 // in metadata.CommandsStream
 
-	// A client that doesn't count, since it has had the command; both may be "".
+	// ExceptClient and ExceptUser identify a client to ignore because it has already received the command.
+	// Both may be "".
 	ExceptClient, ExceptUser string
 }
 
-// IsAddressee reports whether a command for a device, or for none, is addressed to a client with a matching subscription.
-// exact means that its filter is the command's topic.
+// IsAddressee reports whether a client with a matching subscription is the addressee of a command. device is
+// the device that the command names, or "" if it names none. exact means that the subscription's filter
+// equals the command's topic.
 func IsAddressee(device, client string, exact bool) bool {
 	if device != "" {
 		return client == device
@@ -303,7 +314,7 @@ func IsAddressee(device, client string, exact bool) bool {
 	return exact
 }
 
-// isFor reports whether the command is for a client with a matching subscription.
+// isFor reports whether p is addressed to the given client, which has a matching subscription.
 func (s *Server) isFor(p *PendingCommand, o session.Owner, client string, exact bool) bool {
 	excepted := client == p.ExceptClient && o.User == p.ExceptUser
 	if excepted || !IsAddressee(p.Device, client, exact) {
@@ -315,7 +326,8 @@ func (s *Server) isFor(p *PendingCommand, o session.Owner, client string, exact 
 
 var commandsPartition = metadata.PartitionID{Stream: metadata.CommandsStream}
 
-// IsAwaitedHere reports whether an addressee of a command is connected to this gateway, and has yet to be offered it.
+// IsAwaitedHere reports whether an addressee of p is connected to this gateway and has not been offered the
+// command yet.
 func (s *Server) IsAwaitedHere(p *PendingCommand) bool {
 	return s.fanout.IsAwaited(p.Topic, commandsPartition, p.Offset, func(subscriber fanout.Subscriber, exact bool) bool {
 		c, ok := subscriber.(*conn)
@@ -323,8 +335,9 @@ func (s *Server) IsAwaitedHere(p *PendingCommand) bool {
 	})
 }
 
-// FindSessions reads the stored sessions of the site. The function reports whether one of them belongs to an addressee of a
-// command, and will deliver it. The error is that of ctx, if this gateway has not caught up with the sessions by then.
+// FindSessions reads the site's stored sessions. The returned function reports whether one of them belongs to
+// an addressee of a command and will deliver it. FindSessions returns ctx's error if ctx is canceled before
+// this gateway has caught up with the sessions.
 func (s *Server) FindSessions(ctx context.Context) (func(*PendingCommand) bool, error) {
 	byClient, byFilter := map[string][]*session.Stored{}, map[string][]*session.Stored{}
 	if store, ok := s.sessions.(*session.Durable); ok {
@@ -350,13 +363,14 @@ func (s *Server) FindSessions(ctx context.Context) (func(*PendingCommand) bool, 
 	}, nil
 }
 
-// willDeliver reports whether a stored session keeps a command for its addressee.
+// willDeliver reports whether the stored session belongs to an addressee of p and will deliver p when it is
+// resumed.
 func (s *Server) willDeliver(one *session.Stored, p *PendingCommand) bool {
 	unacked := slices.ContainsFunc(one.State.Unacked, func(u session.Delivery) bool { return u.Partition == commandsPartition && u.Offset == p.Offset })
 	isAhead := unacked || one.State.Positions[commandsPartition] <= p.Offset
 	for _, sub := range one.State.Subscriptions {
 		filter := topicFilter(sub.Filter)
-		shared := filter != sub.Filter // its position is not in the session
+		shared := filter != sub.Filter // the session does not hold the position of a shared subscription
 		queued := s.config.QueueQoS0 || min(p.QoS, sub.Options.QoS()) > 0
 		kept := queued && (isAhead || shared)
 		if kept && packet.Match(filter, p.Topic) && s.isFor(p, one.Owner, one.Client, filter == p.Topic) {

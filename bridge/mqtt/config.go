@@ -22,97 +22,105 @@ import (
 
 // Appender stores records.
 type Appender interface {
-	// Append copies r, to store it in the partition p. It may wait for room until ctx is done. If ctx is done already,
-	// it returns an error instead of waiting (QoS 0). If Append returns nil and c is not nil, c.Complete(seq, ...) is
-	// called exactly once, perhaps before Append returns.
+	// Append copies r and queues it for partition p. If there is no buffer space, it may block until ctx is
+	// done. If ctx is already done, as it is for QoS 0, it returns an error instead of blocking. If Append
+	// returns nil and c is not nil, c.Complete(seq, ...) is called exactly once, possibly before Append
+	// returns.
 	Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error
 }
 
-// Listener is the configuration of one listener. The tags of Listener, Route and Limits are keys of the configuration
-// file. The package agent/config has checked the values.
+// Listener is the configuration of one listener. The struct tags of Listener, Route and Limits are the option
+// names in the config file. The values are validated by package agent/config.
 type Listener struct {
 	Address string `toml:"address"` // host:port
 
-	// Anonymous allows clients without a user name. They are also allowed on a loopback address if Config.Auth is nil, unless
-	// Passwords is RejectPasswords.
+	// Anonymous allows clients without a user name. Such clients are also allowed on a loopback address if
+	// Config.Auth is nil, unless Passwords is RejectPasswords.
 	Anonymous bool `toml:"anonymous"`
-	// Passwords says what the listener does with a client that sends a user name. "" is VerifyPasswords.
+	// Passwords selects how the listener treats a client that sends a user name. The default is
+	// VerifyPasswords.
 	Passwords string `toml:"passwords"`
 
-	ACLFile string `toml:"acl_file"` // key of Config.ListenerAccess, which then replaces Config.Access; "" for none
-	SkipACL bool   `toml:"skip_acl"` // clients may use every topic
+	ACLFile string `toml:"acl_file"` // key in Config.ListenerAccess of an ACL that overrides Config.Access; "" for none
+	SkipACL bool   `toml:"skip_acl"` // clients may use any topic
 
-	// UserAsClientID replaces the client id of each client by its user name, so that a user has one connection. Clients without a
-	// user name are rejected.
+	// UserAsClientID replaces each client's ID with its user name, which limits every user to one connection.
+	// Clients without a user name are rejected.
 	UserAsClientID  bool   `toml:"user_as_client_id"`
-	RequireClientID bool   `toml:"require_client_id"` // clients with an empty client id are rejected
-	ClientIDPrefix  string `toml:"client_id_prefix"`  // clients whose id does not begin with it are rejected
+	RequireClientID bool   `toml:"require_client_id"` // reject clients with an empty client ID
+	ClientIDPrefix  string `toml:"client_id_prefix"`  // reject clients whose ID lacks this prefix
 
-	// MaxConnections gives the listener a limit of its own, instead of a share of Limits.Connections. 0 for none.
+	// MaxConnections, if nonzero, gives the listener its own connection limit instead of sharing
+	// Limits.Connections.
 	MaxConnections int `toml:"max_connections"`
 
-	certs.Server // encryption
+	certs.Server // TLS options
 
-	WebSocket bool     `toml:"websocket"` // MQTT in WebSocket messages
-	Origins   []string `toml:"origins"`   // of web pages that may connect, besides those of the gateway's own host; "*" for all
+	WebSocket bool     `toml:"websocket"` // MQTT over WebSocket
+	Origins   []string `toml:"origins"`   // web origins that may connect, in addition to the gateway's own host; "*" for any
 }
 
-// Values of Listener.Passwords. None of them affects a client whose certificate names its user.
+// Values for Listener.Passwords. None of them affects a client whose user comes from its certificate.
 const (
-	VerifyPasswords = "verify" // Config.Auth checks the password; without Auth every name is accepted
-	IgnorePasswords = "ignore" // every name is accepted, but does not make the client that user
-	RejectPasswords = "reject" // nobody can log in with a name and a password
+	VerifyPasswords = "verify" // Config.Auth checks the password; without Auth, any name is accepted
+	IgnorePasswords = "ignore" // any name is accepted, but does not authenticate the client as that user
+	RejectPasswords = "reject" // authentication by name and password is disabled
 )
 
 // Config is the configuration of a Server.
 type Config struct {
 	Listeners []Listener
-	Auth      auth.Authenticator // nil without users
-	Accounts  auth.Accounts      // also of users with a certificate, which need no Auth
-	// Revision returns a number that increases when Accounts or Access may have changed. It may be nil.
+	Auth      auth.Authenticator // nil if no users are configured
+	Accounts  auth.Accounts      // also covers certificate users, which do not need Auth
+	// Revision returns a number that increases whenever Accounts or Access may have changed. It may be nil.
 	Revision func() uint64
-	// Router is called for each CONNECT. A connection uses the same Router until it ends, so that all its records of a
-	// key go to one partition.
+	// Router is called for each CONNECT. A connection keeps the same Router for its lifetime, so that all of
+	// its records with a given key go to the same partition.
 	Router   func() *Router
 	Appender Appender
-	// Rejected stores messages that can't be stored in their own stream, in partition 0 of metadata.RejectedStream. If
-	// it is nil, they are only counted.
+	// Rejected stores messages that cannot be stored in their own stream. They go to partition 0 of
+	// metadata.RejectedStream. If Rejected is nil, they are only counted.
 	Rejected Appender
-	Logs     func(metadata.PartitionID) (fanout.Log, error) // nil if SUBSCRIBE is refused
-	Retained fanout.Retained                                // nil without retained messages
-	Version  string                                         // of the program, for $SYS
-	Shares   fanout.Site                                    // nil if only clients of this gateway share subscriptions
-	Sessions session.Store                                  // nil if sessions end with this process
-	Access   auth.Access                                    // nil if every client may use every topic
-	// LateAuth is for a server without Auth, whose listeners need no user. It returns nil until there are users. From then on
-	// a client that sends a name needs its password, or it would get that user's permissions. LateAuth may be nil.
+	Logs     func(metadata.PartitionID) (fanout.Log, error) // nil to reject every SUBSCRIBE
+	Retained fanout.Retained                                // nil to disable retained messages
+	Version  string                                         // software version, published under $SYS
+	Shares   fanout.Site                                    // nil if shared subscriptions are local to this gateway
+	Sessions session.Store                                  // nil if sessions do not outlive the process
+	Access   auth.Access                                    // nil if every client may use any topic
+	// LateAuth is for a server that has no Auth and whose listeners do not require a user. It returns nil
+	// until the first user is created. From then on, a client that sends a user name must also send the
+	// password, or it would gain that user's permissions. LateAuth may be nil.
 	LateAuth func() auth.Authenticator
-	// ListenerAccess has the ACL of each Listener.ACLFile.
+	// ListenerAccess maps each Listener.ACLFile to its ACL.
 	ListenerAccess map[string]auth.Access
 
-	Commands Commands // nil if records of metadata.CommandsStream are like all others
+	Commands Commands // nil to treat records in metadata.CommandsStream like any others
 
-	Flash *quota.Disk // shares the room for the backlog; nil if each client may fill it
+	Flash *quota.Disk // divides the backlog's disk space among clients; nil if any client may fill it
 
-	// These are for a full disk, see unstored.go. Each may be nil.
-	MayBeFull func() bool                     // reports whether a disk of the site is nearly full; it is called for each message
+	// These hooks are used when the disk is full; see unstored.go. Any of them may be nil.
+	MayBeFull func() bool                     // reports whether any disk in the site is nearly full; called for every message
 	Full      func(metadata.PartitionID) bool // reports whether a partition rejects records with ingest.ErrFull
-	Retain    func(record.Unstored)           // keeps a rejected message that has the retain flag
-	Relay     func([]record.Unstored)         // passes rejected messages to Server.DeliverUnstored at the other gateways
+	Retain    func(record.Unstored)           // retains a rejected message that has the retain flag
+	Relay     func([]record.Unstored)         // passes rejected messages to Server.DeliverUnstored on the other gateways
 
-	// Origin recognises the site's own records if a client brings them back. They are confirmed, and not stored.
+	// Origin recognizes the site's own records when a client loops them back. They are acknowledged but not
+	// stored.
 	Origin record.Origin
-	// LoopOf returns the URL of a source that would read again the messages that a bridge gets for filter, or "". notice
-	// is the topic of the bridge's state, or "". LoopOf may be nil.
+	// LoopOf returns the URL of a source that would re-ingest the messages that a bridge receives for filter,
+	// or "" if there is none. notificationTopic is the topic on which the bridge reports its state, or "".
+	// LoopOf may be nil.
 	LoopOf func(ctx context.Context, bridge netip.Addr, notice, filter string) string
 
-	// WasAway reports whether this gateway has been out of touch with its site after a time. Available reports whether a
-	// partition has the leader and the replicas to confirm records. Both are nil on a site of one.
+	// WasAway reports whether this gateway has been disconnected from its site at any point since the given
+	// time. Available reports whether a partition has the leader and replicas that it needs to acknowledge
+	// records. Both are nil on a standalone gateway.
 	WasAway   func(since time.Time) bool
 	Available func(metadata.PartitionID) bool
 
-	// VirtualIP is the address that moves between the gateways of the site, or zero. TrackVirtual is called when a client has
-	// logged in through it, and when that connection has closed. port is the listener's. TrackVirtual must not block.
+	// VirtualIP is the site's virtual IP, or the zero value if it has none. TrackVirtual is called when a
+	// client has authenticated through the virtual IP, and again when that connection closes. port is the
+	// listener's port. TrackVirtual must not block.
 	VirtualIP    netip.Addr
 	TrackVirtual func(client netip.AddrPort, port uint16, open bool)
 
@@ -123,59 +131,61 @@ type Config struct {
 	Metrics *metrics.Set // nil for a new set
 	Logger  *slog.Logger // nil for slog.Default()
 
-	// Connections has topics that begin with ConnectionPrefix, each with a function that returns its retained value: the state of a bridge, or ""
-	// if that is unknown. The functions must not block.
+	// Connections maps topics under ConnectionPrefix to functions that return their retained values. A value
+	// is the state of a bridge, or "" if the state is unknown. The functions must not block.
 	Connections map[string]func() string
 }
 
-// MaxPacketBytes is the default of Limits.PacketBytes, and its largest value. The record of such a packet fits
-// metadata.MaxLargeBatchBytes, with the longest topic as its key and in a header.
+// MaxPacketBytes is both the default and the upper bound for Limits.PacketBytes. The record for a packet of
+// this size fits in metadata.MaxLargeBatchBytes, even with the longest possible topic in both its key and a
+// header.
 const MaxPacketBytes = 3_000_000
 
-// Limits of all servers.
+// Limits that are not configurable.
 const (
 	maxConnectBytes = 16 << 10 // size of a CONNECT
 	maxTopicAliases = 32       // per MQTT 5 client
-	maxQueueBytes   = 1 << 20  // of unsent deliveries for one subscriber
+	maxQueueBytes   = 1 << 20  // unsent deliveries per subscriber
 )
 
-// Limits bound the memory and the work that clients can cause. Zero means the default, see withDefaults.
+// Limits bounds the memory and CPU time that clients can consume. A zero value selects the default; see
+// withDefaults.
 type Limits struct {
-	Connections  int           `toml:"max_connections"` // of clients; as many again may be logging in
+	Connections  int           `toml:"max_connections"` // authenticated clients; the same number may be waiting to authenticate
 	FailureRate  int           // failed connections per second from one address (IPv6: /64)
-	FailureBurst int           // failed connections at once, above FailureRate
+	FailureBurst int           // failed connections allowed in a burst, on top of FailureRate
 	ConnectTime  time.Duration // from accept to the end of the CONNECT
-	KeepAlive    time.Duration `toml:"max_keep_alive"` // longest keep alive of MQTT 5 clients (Server Keep Alive); 0 for no limit
-	PacketTime   time.Duration // an incomplete packet has to grow by progress.MinBytes within this time
-	PacketBytes  int           `toml:"max_packet_bytes"`  // size of any packet but CONNECT
-	PayloadBytes int           `toml:"max_payload_bytes"` // size of the payload of a PUBLISH or a will; 0 if only PacketBytes limits it
-	WriteTime    time.Duration // a client that receives no byte of its output for so long counts as gone
-	LingerTime   time.Duration // before a connection is closed, its input is read until the client is silent for so long
+	KeepAlive    time.Duration `toml:"max_keep_alive"` // maximum keep alive for MQTT 5 clients (Server Keep Alive); 0 for no limit
+	PacketTime   time.Duration // an incomplete packet must grow by progress.MinBytes within this time
+	PacketBytes  int           `toml:"max_packet_bytes"`  // maximum size of any packet except CONNECT
+	PayloadBytes int           `toml:"max_payload_bytes"` // maximum payload size of a PUBLISH or will; 0 if only PacketBytes applies
+	WriteTime    time.Duration // a client that accepts no output for this long is considered dead
+	LingerTime   time.Duration // before closing a connection, drain its input until it is quiet for this long
 
-	// ReceiveMaximum is the number of PUBLISHes of one client that may wait for their commit. If a client sends more,
-	// the server reads them later. The number limits the throughput of a client: 256 PUBLISHes in a commit time of
-	// 20 ms are 12,800 per second.
+	// ReceiveMaximum is the number of PUBLISH packets per client that may be waiting for their commit. If a
+	// client sends more, the server reads them later. It caps a client's throughput: 256 messages per 20 ms
+	// commit is 12,800 messages per second.
 	ReceiveMaximum int `toml:"receive_maximum"`
 
-	// SessionExpiry is how long the session of an MQTT 3 client stays without a connection; 0 for ever. The session.Store
-	// needs the same value.
+	// SessionExpiry is how long an MQTT 3 session is kept after its client disconnects; 0 means forever. The
+	// session.Store must be configured with the same value.
 	SessionExpiry time.Duration `toml:"session_expiry"`
 
-	OutputBytes   int // size of unsent acks and answers for one client
-	Subscriptions int // per client; Home Assistant has two for each entity
-	QueueMessages int // unsent deliveries for one subscriber
+	OutputBytes   int // unsent acks and other responses per client
+	Subscriptions int // per client; Home Assistant uses two per entity
+	QueueMessages int // unsent deliveries per subscriber
 
-	// MemoryBytes bounds read buffers, delivery queues, subscriptions and topic aliases of all clients together. When it
-	// is used up, the holder with the most gives way.
+	// MemoryBytes bounds the total size of all clients' read buffers, delivery queues, subscriptions and
+	// topic aliases. When it is exhausted, the principal that uses the most is throttled or evicted.
 	MemoryBytes int
 
-	StopTime   time.Duration // how long a stopping server waits for the remaining acks
-	ResendTime time.Duration // from a message that can't be stored now to the end of its connection
+	StopTime   time.Duration // how long shutdown waits for outstanding acks
+	ResendTime time.Duration // from deferring a message to closing its connection
 
-	TakeoverPause time.Duration // between connections to this gateway; see session.TakeoverDelay
+	TakeoverPause time.Duration // between takeovers of a client ID on this gateway; see session.TakeoverDelay
 }
 
-// withDefaults returns l with defaults instead of zeros.
+// withDefaults returns l with its zero values replaced by the defaults.
 func (l Limits) withDefaults() Limits {
 	return Limits{
 		Connections:    cmp.Or(l.Connections, 12_000),

@@ -10,8 +10,8 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// enqueue adds a QoS 1 or 2 PUBLISH to the ack queue, and waits for room in the window before. isNew is false if the PUBLISH
-// repeats an unfinished one.
+// enqueue waits for space in the receive window, and then adds a QoS 1 or 2 PUBLISH to the ack queue. isNew
+// is false if the PUBLISH duplicates one that is still in flight.
 func (c *conn) enqueue(p *packet.Publish) (seq uint64, isNew bool, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -30,8 +30,9 @@ func (c *conn) enqueue(p *packet.Publish) (seq uint64, isNew bool, err error) {
 	return c.acks.Push(p.PacketID, p.QoS), true, nil
 }
 
-// isDuplicate reports whether a PUBLISH is a repetition: of a QoS 2 message without PUBREL, or of a QoS 1 message that waits
-// for its commit. At QoS 1 the repetition needs the DUP flag. mu is held.
+// isDuplicate reports whether p is a retransmission, either of a QoS 2 message that has not been released, or
+// of a QoS 1 message that is waiting for its commit. At QoS 1, only a packet with the DUP flag counts. mu
+// must be held.
 func (c *conn) isDuplicate(p *packet.Publish) bool {
 	if p.QoS == 1 {
 		return p.Dup && c.acks.Waiting(p.PacketID)
@@ -40,20 +41,22 @@ func (c *conn) isDuplicate(p *packet.Publish) bool {
 	if !known || x.content != contentOf(p.Topic, p.Payload) {
 		return false
 	}
-	if x.stored { // its PUBREC may be lost
+	if x.stored { // the PUBREC may have been lost
 		c.ack(packet.TypePubrec, p.PacketID, packet.Success)
 	}
 	return true
 }
 
-// awaitWindow waits until fewer messages than the Receive Maximum are uncommitted. After an outage, some MQTT 5 clients ignore
-// that limit and send their whole queue. They stay connected, since they would send everything again. mu is held.
+// awaitWindow waits until the number of uncommitted messages is below the Receive Maximum. After an outage,
+// some MQTT 5 clients ignore that limit and send their entire queue. They are not disconnected, because they
+// would only send everything again. mu must be held.
 func (c *conn) awaitWindow() error {
 	c.awaitAcks(func() bool { return c.acks.Len() >= c.s.limits.ReceiveMaximum && c.checkStop() == nil })
 	return c.checkStop()
 }
 
-// Complete implements ingest.Completion. The Appender calls it. It never blocks, since that would delay other clients' acks.
+// Complete implements ingest.Completion. It is called by the Appender and never blocks, since that would
+// delay other clients' acks.
 func (c *conn) Complete(seq uint64, _ int64, err error) (flush bool) {
 	if err != nil {
 		c.s.noteError(err)
@@ -67,7 +70,7 @@ func (c *conn) Complete(seq uint64, _ int64, err error) (flush bool) {
 	return c.complete(seq, packet.Success)
 }
 
-// complete settles an entry when its record is stored. The Appender calls it.
+// complete settles an entry whose record has been stored. It is called by the Appender.
 func (c *conn) complete(seq uint64, reason packet.Reason) (flush bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -76,7 +79,7 @@ func (c *conn) complete(seq uint64, reason packet.Reason) (flush bool) {
 	return c.needsFlush()
 }
 
-// needsFlush reports whether Flush has to be called. mu is held.
+// needsFlush reports whether the Appender must call Flush. mu must be held.
 func (c *conn) needsFlush() bool {
 	if c.output.size() == 0 || c.output.writing || c.flushDue {
 		return false
@@ -85,7 +88,7 @@ func (c *conn) needsFlush() bool {
 	return true
 }
 
-// Flush implements ingest.Completion. The Appender calls it.
+// Flush implements ingest.Completion. It is called by the Appender.
 func (c *conn) Flush() {
 	c.mu.Lock()
 	c.flushDue = false
@@ -93,7 +96,8 @@ func (c *conn) Flush() {
 	c.mu.Unlock()
 }
 
-// settle settles the entry of a PUBLISH that waits for no commit. A QoS 0 message has no entry.
+// settle settles the entry of a PUBLISH that does not wait for a commit. It does nothing for QoS 0, which has
+// no entry.
 func (c *conn) settle(p *packet.Publish, seq uint64, reason packet.Reason) {
 	if p.QoS == 0 {
 		return
@@ -104,7 +108,7 @@ func (c *conn) settle(p *packet.Publish, seq uint64, reason packet.Reason) {
 	c.queueAcks()
 }
 
-// queueAcks queues the acks of all PUBLISHes that are settled, in their order. mu is held.
+// queueAcks queues the acks for the settled entries at the head of the ack queue, in order. mu must be held.
 func (c *conn) queueAcks() {
 	for {
 		a, ok := c.acks.Pop()
@@ -118,7 +122,8 @@ func (c *conn) queueAcks() {
 	}
 }
 
-// confirm answers one PUBLISH. MQTT 3.1.1 has no reason codes, so a refused message is confirmed like others. mu is held.
+// confirm responds to one PUBLISH. MQTT 3.1.1 has no reason codes, so there a rejected message is
+// acknowledged like any other. mu must be held.
 func (c *conn) confirm(a Ack) {
 	if a.QoS == 2 {
 		c.incoming.confirm(a, c.version)
@@ -126,7 +131,7 @@ func (c *conn) confirm(a Ack) {
 	switch {
 	case a.Deferred:
 		c.s.count.deferred.Inc()
-		if a.MayBeStored { // later records of its partition may be committed, so the client has to send it again soon
+		if a.MayBeStored { // later records in its partition may be committed, so the client must resend it soon
 			c.endLocked(a.Reason, sendAgain)
 		}
 		return
@@ -143,12 +148,13 @@ func (c *conn) confirm(a Ack) {
 	c.ack(t, a.PacketID, a.Reason)
 }
 
-// sendAgain is the reason for the end of a connection with postponed messages.
-const sendAgain = "messages can't be stored now, and have to be sent again"
+// sendAgain is the reason given for closing a connection that has deferred messages.
+const sendAgain = "messages can't be stored right now and must be resent"
 
-// deferAck handles a message that can't be stored now. It gets no ack, and after Limits.ResendTime the connection ends, so that
-// the client sends the message again. Until then, messages for other partitions are stored. Later messages for the same
-// partition are postponed, too, to keep their order.
+// deferAck handles a message that cannot be stored right now. The message is not acknowledged, and the
+// connection is closed after Limits.ResendTime so that the client resends it. Until then, messages for other
+// partitions are still stored, while later messages for the same partition are deferred too, to preserve
+// their order.
 func (c *conn) deferAck(d *destination, seq uint64, err error) {
 	first := c.waitError(d.partition) == nil
 	if first {
@@ -167,13 +173,14 @@ func (c *conn) deferAck(d *destination, seq uint64, err error) {
 	c.queueAcks()
 }
 
-// postponement is a partition with postponed messages of a client, and the error of the first one.
+// postponement records that a client has deferred messages for a partition, and why the first one was
+// deferred.
 type postponement struct {
 	partition metadata.PartitionID
 	err       error
 }
 
-// waitError returns the error of an earlier message for the partition that was postponed, or nil.
+// waitError returns the error that caused an earlier message for the partition to be deferred, or nil.
 func (c *conn) waitError(p metadata.PartitionID) error {
 	for _, x := range c.deferred {
 		if x.partition == p {
@@ -183,9 +190,10 @@ func (c *conn) waitError(p metadata.PartitionID) error {
 	return nil
 }
 
-// resendIfDue ends a connection with postponed messages, so that its client sends them again. While the disk is full that is in
-// vain, and may be for weeks. So a client stays connected until there is room if the site depends on that: if it subscribes, has a
-// will, or publishes at QoS 0 or to a local stream. A timer calls it.
+// resendIfDue closes a connection that has deferred messages, so that the client resends them. That is
+// pointless while the disk is full, which can last for weeks. A client that the site depends on therefore
+// stays connected until there is space again. That is any client that subscribes, has a will, or publishes at
+// QoS 0 or to a local stream. resendIfDue runs on a timer.
 func (c *conn) resendIfDue(reason packet.Reason) {
 	c.mu.Lock()
 	deferred := c.deferred
@@ -201,7 +209,7 @@ func (c *conn) resendIfDue(reason packet.Reason) {
 	}
 }
 
-// mayRetry reports whether postponed messages might be stored now.
+// mayRetry reports whether the deferred messages might be accepted now.
 func (c *conn) mayRetry(p postponement) bool {
 	if !errors.Is(p.err, ingest.ErrFull) {
 		return true
@@ -210,11 +218,11 @@ func (c *conn) mayRetry(p postponement) bool {
 	return !full && !c.s.config.Flash.Rejects(c.holder, c.client)
 }
 
-// commitWait limits the time in which an ending connection or a SUBSCRIBE waits for the commit of the client's records.
+// commitWait is how long a closing connection or a SUBSCRIBE waits for the client's records to be committed.
 const commitWait = time.Second
 
-// awaitAcks sends the acks that are ready, and waits as long as pending returns true. Only the serving goroutine calls it.
-// mu is held, and released during the wait.
+// awaitAcks sends the acks that are ready, and blocks for as long as pending returns true. Only the serving
+// goroutine may call it. mu must be held, and is released while waiting.
 func (c *conn) awaitAcks(pending func() bool) {
 	for pending() {
 		c.flush()
@@ -224,7 +232,7 @@ func (c *conn) awaitAcks(pending func() bool) {
 	c.awaitsAcks = false
 }
 
-// awaitAcksBriefly is awaitAcks for commitWait at most. mu is held.
+// awaitAcksBriefly is like awaitAcks, but gives up after commitWait. mu must be held.
 func (c *conn) awaitAcksBriefly(pending func() bool) {
 	late := false
 	timer := time.AfterFunc(commitWait, func() {

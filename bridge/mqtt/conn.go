@@ -22,103 +22,105 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// conn is the connection of one client. Its size is most of the memory of an idle client, so small fields stand together.
+// conn is one client's connection. It accounts for most of an idle client's memory, so small fields are
+// grouped to avoid padding.
 //
-// One goroutine at a time serves a conn: a worker in serve, or idle.run for a ping. An idle conn has none. A method runs on
-// this serving goroutine and without mu, unless its comment names another goroutine or says "mu is held".
+// A conn is served by one goroutine at a time: a worker running serve, or idle.run for a ping. An idle conn
+// has no goroutine. Methods run on the serving goroutine without mu, unless their comments name another
+// goroutine or say that mu must be held.
 //
-// Server.mu, loginMu and the lock of the fan-out are taken before mu, never after it. No goroutine waits for the network or
-// for flash while it holds mu, since Complete must not block.
+// Server.mu, loginMu and the fan-out lock are acquired before mu, never after it. Nothing may wait for the
+// network or the disk while holding mu, because Complete must not block.
 type conn struct {
-	// Constant from newConn on.
+	// Set by newConn and never changed.
 	s        *Server
 	net      net.Conn
 	socket   syscall.RawConn // the TCP connection; nil for a pipe, which never becomes idle
 	listener *listener
-	slot     *admission.Conn // its place among the connections, see admit.go
-	copies   int             // of the output while it is written, see copiesOf
+	slot     *admission.Conn // its entry in the connection table; see admit.go
+	copies   int             // copies of the output that exist during a write; see copiesOf
 	isPlain  bool            // net is the TCP connection itself, without TLS or WebSocket
 
-	// Set by the serving goroutine during the login, and constant after it.
+	// Set by the serving goroutine while it handles the CONNECT, and constant afterward.
 	version       packet.Version
-	isBridge      bool             // a Mosquitto bridge with MQTT 3.1 or 3.1.1
-	certified     bool             // user is from the certificate
-	unverified    bool             // user is only what the client claims, see listener.ignoresPasswords
+	isBridge      bool             // a Mosquitto bridge using MQTT 3.1 or 3.1.1
+	certified     bool             // user comes from the certificate
+	unverified    bool             // user is merely claimed by the client; see listener.ignoresPasswords
 	isNew         bool             // the client asked for a new session
-	hasAssignedID bool             // the server has made up the client id, so it is used only once
-	isVirtual     bool             // the client has logged in through Config.VirtualIP, see virtual.go
-	notice        string           // the topic on which a Mosquitto bridge reports its state, else ""
-	client        string           // set with mu held, since endLocked logs it
-	user          string           // the same; as the client sent it, or from its certificate
-	sessionKey    string           // the client id, scoped by user: see clientid.go. Never shown or in a record; set with Server.mu held
+	hasAssignedID bool             // the server generated the client ID, so it is used only once
+	isVirtual     bool             // the client connected through Config.VirtualIP; see virtualip.go
+	notice        string           // the topic on which a Mosquitto bridge reports its state, or ""
+	client        string           // set with mu held, because endLocked logs it
+	user          string           // also set with mu held; from the CONNECT or the certificate
+	sessionKey    string           // client ID scoped by user (see clientid.go); never displayed or put in a record; set with Server.mu held
 	holder        quota.Principal  // set before isClient
-	permissions   auth.Permissions // nil if the client may use every topic
-	keepAlive     time.Duration    // 1.5 times the keep alive; 0 without one
+	permissions   auth.Permissions // nil if the client may use any topic
+	keepAlive     time.Duration    // 1.5 times the keep alive; 0 if there is none
 	router        *Router          // nil before the CONNACK
 	clientLimits  clientLimits     // set with mu held
-	ctx           context.Context  // ends with the connection; replaced once with mu held, see renewContext
+	ctx           context.Context  // canceled when the connection ends; replaced once with mu held, see renewContext
 	cancel        context.CancelFunc
 
-	// Only the serving goroutine uses these fields. Devices reads the atomic fields of activity.
+	// Used only by the serving goroutine, except that Devices reads the atomic fields of activity.
 	in              *packet.Reader
 	clock           readClock
 	activity        activity
-	scratch         *scratch // nil while no packet is handled
+	scratch         *scratch // nil unless a packet is being handled
 	routed          destinations
-	deferred        []postponement  // see postpone; changed with mu held, since resendTimer reads it
+	deferred        []postponement  // see deferAck; modified with mu held, because resendTimer reads it
 	reader          *fanout.Reader  // nil without subscriptions
 	unsaved         map[string]bool // filters of subscriptions that could not be saved with the session
-	found           *session.State  // the session from earlier connections while it is restored, or nil
-	replacedAddress string          // of the connection from which c took over the client id
-	aliases         []string        // MQTT 5 topic aliases; index alias-1
+	found           *session.State  // the stored session while it is being restored, otherwise nil
+	replacedAddress string          // address of the connection from which c took over the client ID
+	aliases         []string        // MQTT 5 topic aliases, indexed by alias-1
 	aliasBytes      int             // size of aliases, reserved from Server.memory
-	expiry          uint32          // see session.Client; an MQTT 5 client may change it with its DISCONNECT
-	reliableCount   uint32          // of its messages at QoS 1 and 2, which a later one at QoS 0 must not overtake
-	noLocal         bool            // a subscription has No Local, so records need the client id
-	hasNoRoom       bool            // the store had no room for the session that the client asked for
+	expiry          uint32          // see session.Client; an MQTT 5 client may change it in its DISCONNECT
+	reliableCount   uint32          // number of QoS 1 and 2 messages, which a later QoS 0 message must not overtake
+	noLocal         bool            // a subscription has No Local set, so records must carry the client ID
+	hasNoRoom       bool            // the store had no space for the session that the client requested
 
-	// mu guards the fields up to deliveries. Acks enter the output in the order of their PUBLISHes. At most one goroutine,
-	// the writer, writes the output, and output.writing is set until it is done.
+	// mu guards the fields from here through deliveries. Acks are added to the output in PUBLISH order. Only
+	// one goroutine at a time, the writer, writes the output; output.writing is set until it is done.
 	mu           sync.Mutex
-	changed      sync.Cond // signalled when the window has room, output was written, or the connection has ended
-	awaitsAcks   bool      // the serving goroutine waits in awaitAcks
-	flushDue     bool      // Complete has returned true, and Flush was not called yet
-	paused       bool      // deliveries wait for a SUBACK, or for the next connection
-	restored     bool      // the session is complete: see state
-	needsSession bool      // the client has asked for a session, and got none since it had no rights
-	silent       bool      // the client gets no DISCONNECT: it has no CONNACK yet, has left, or is unreachable
+	changed      sync.Cond // signaled when the window opens, output is written, or the connection ends
+	awaitsAcks   bool      // the serving goroutine is blocked in awaitAcks
+	flushDue     bool      // Complete has returned true, and Flush has not been called yet
+	paused       bool      // deliveries are waiting for a SUBACK or for the next connection
+	restored     bool      // the session has been fully restored; see state
+	needsSession bool      // the client requested a session, but was denied one because it had no permissions
+	silent       bool      // send no DISCONNECT: the client has no CONNACK yet, has disconnected, or is unreachable
 	closed       bool      // no more output is written
 	reason       packet.Reason
 	why          string // explains reason; both are constant once ended is set
 	acks         AckQueue
-	resendTimer  *time.Timer // ends the connection after a message was postponed; nil until then
+	resendTimer  *time.Timer // closes the connection after a message is deferred; nil until then
 	retaining    int         // see expectRetained
 	watching     *watchList  // nil until the disk is nearly full; only the serving goroutine sets it
 	incoming     incoming    // QoS 2 messages from the client
 	output       output
 	deliveries   *deliveries // nil without subscriptions, and after closeSession
 
-	// Other locks guard these fields.
+	// Guarded by the lock named in each comment.
 	loginMu    sync.Mutex
-	login      auth.Login    // loginMu, as soon as c has its client id
+	login      auth.Login    // loginMu, once c has its client ID
 	released   chan struct{} // Server.mu; see idReleased
 	descriptor int32         // idle.mu
 
-	// Any goroutine reads these fields. A flag is never cleared.
-	isClient       atomic.Bool          // the client has logged in, so its names and holder are constant
-	ended          atomic.Bool          // set with mu held, see end.go
+	// Readable from any goroutine. Once set, a flag is never cleared.
+	isClient       atomic.Bool          // the client has authenticated, so its names and principal no longer change
+	ended          atomic.Bool          // set with mu held; see end.go
 	closing        atomic.Bool          // see Server.DisconnectClients
 	neededOnSite   atomic.Bool          // see resendIfDue
 	stalled        atomic.Bool          // see numbered.Withdraws
-	revoked        atomic.Bool          // the login is no longer valid, or the client was forgotten: its will is dropped
-	successor      atomic.Pointer[conn] // the connection that took over the client id
-	keepsIDUntil   atomic.Int64         // in ns since Server.began; 0 unless c has taken its id from an open connection, see keepID
-	pieceWrittenAt atomic.Int64         // when a piece of a large message was written, since Server.began; see noteProgress
+	revoked        atomic.Bool          // its credentials are no longer valid, or it was forgotten; its will is discarded
+	successor      atomic.Pointer[conn] // the connection that took over the client ID
+	keepsIDUntil   atomic.Int64         // ns since Server.began; 0 unless c took its ID from an open connection, see keepID
+	pieceWrittenAt atomic.Int64         // when a chunk of a large message was last written, since Server.began; see noteProgress
 	bytes          atomic.Int64         // reserved from Server.memory
-	grownAt        atomic.Int64         // Unix time in ns of the last increase of bytes
+	grownAt        atomic.Int64         // when bytes last increased, in Unix ns
 }
 
-// scratch is memory for the decoding of packets. Idle connections have none.
+// scratch is working memory for decoding packets. Idle connections have none.
 type scratch struct {
 	publish packet.Publish
 	mapper  record.Mapper
@@ -140,8 +142,8 @@ func newConn(s *Server, nc net.Conn, l *listener) *conn {
 	return c
 }
 
-// renewContext replaces the context after the login. The old context had child contexts, and therefore uses several times as
-// much memory.
+// renewContext replaces the context after authentication. The old context has had children, which makes it
+// several times larger than a fresh one.
 func (c *conn) renewContext() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -151,31 +153,33 @@ func (c *conn) renewContext() {
 	}
 }
 
-// readClock has the times from which the deadline of a read follows.
+// readClock holds the times that determine the read deadline.
 type readClock struct {
-	lastRead     time.Time     // when the last bytes were read, or reading began again after a wait
+	lastRead     time.Time     // when bytes were last read, or reading resumed after a wait
 	lastProgress time.Duration // since Server.began, like largeAt; see noteProgress
-	largeAt      time.Duration // when a piece of a large message was written; 0 if noteProgress has seen that it has arrived
-	packetSince  time.Time     // time of the last progress of an incomplete packet; zero without such a packet
-	packetBytes  int           // bytes that were read since then
-	armed        time.Time     // the deadline that is set, or zero
-	handshakeEnd time.Time     // deadline of the CONNECT; zero after it
-	idleAt       time.Time     // c becomes idle if no bytes arrive before; zero if it can't
-	reads        uint8         // since the last pause, see busyReads
+	largeAt      time.Duration // when a chunk of a large message was written; 0 once noteProgress has seen it arrive
+	packetSince  time.Time     // when the incomplete packet last made progress; zero if there is none
+	packetBytes  int           // bytes read since then
+	armed        time.Time     // the deadline currently set, or zero
+	handshakeEnd time.Time     // deadline for the CONNECT; zero afterward
+	idleAt       time.Time     // when c goes idle if no bytes arrive; zero if it cannot go idle
+	reads        uint8         // since the last pause; see busyReads
 	isOverdue    bool          // see checkNotMoved
-	wasBehind    bool          // at the last call of noteProgress, many bytes were on their way to the client
-	fired        bool          // the deadline has passed; reads fail until another one is set
+	wasBehind    bool          // many bytes were in flight to the client when noteProgress last ran
+	fired        bool          // the deadline has passed; reads fail until a new one is set
 }
 
-// A connection becomes idle as soon as its packets are handled. But after busyReads reads without a pause of idleAfter, it
-// keeps its goroutine and its buffer until such a pause. That takes 10 KiB, and saves a fifth of the time for each read.
+// A connection normally goes idle as soon as its packets have been handled. After busyReads reads with no
+// pause as long as idleAfter, it keeps its goroutine and buffer until such a pause occurs. That costs 10 KiB
+// and makes each read 20% cheaper.
 const (
 	idleAfter = 500 * time.Millisecond
 	busyReads = 16
 )
 
-// noteOverdue sets isOverdue if no bytes were read for longer than the keep alive, or while this gateway was away from its
-// site. Then the client may have connected to another gateway.
+// noteOverdue marks the connection as overdue if nothing was read for longer than the keep alive, or while
+// this gateway was disconnected from its site. In either case the client may have connected to another
+// gateway.
 func (c *conn) noteOverdue(now time.Time) {
 	silence, wasAway := now.Sub(c.clock.lastRead), c.s.config.WasAway
 	if c.keepAlive > 0 && silence >= c.keepAlive || silence >= settleTime && wasAway != nil && !c.clock.lastRead.IsZero() && wasAway(c.clock.lastRead) {
@@ -183,7 +187,7 @@ func (c *conn) noteOverdue(now time.Time) {
 	}
 }
 
-// received is called when n bytes were read.
+// received records that n bytes were read.
 func (r *readClock) received(now time.Time, n int) {
 	if now.Sub(r.lastRead) >= idleAfter {
 		r.reads = 0
@@ -200,12 +204,13 @@ func (r *readClock) received(now time.Time, n int) {
 	}
 }
 
-// noteProgress is called when the keep alive is over. It sets lastProgress if a transfer keeps the client from sending a
-// packet: many clients send no PINGREQ while they read a large message, or wait for the PINGRESP behind it. A few small
-// messages don't count, since the system of a client that hangs acknowledges them, too.
+// noteProgress is called when the keep alive expires. It advances lastProgress if a transfer is preventing
+// the client from sending a packet: many clients send no PINGREQ while reading a large message, or are
+// waiting for a PINGRESP that is queued behind it. A few small messages do not count as progress, because the
+// TCP stack of a hung client acknowledges those too.
 //
-// A large packet in either direction may pause for Limits.WriteTime, also with a shorter keep alive: it fills the queues of
-// a slow link, and TCP waits for seconds after a loss.
+// A large packet in either direction may stall for Limits.WriteTime, even if the keep alive is shorter. Such
+// a packet fills the queues of a slow link, and TCP backs off for seconds after a loss.
 func (c *conn) noteProgress(now time.Time) {
 	k, tcp := &c.clock, progress.Of(c.net)
 	if at := c.pieceWrittenAt.Swap(0); at != 0 {
@@ -223,7 +228,7 @@ func (c *conn) noteProgress(now time.Time) {
 	if (sendsLarge || isBehind || k.wasBehind) && tcp.SentAt.After(last) {
 		last = tcp.SentAt
 	}
-	if encryptedOf(c.net) != nil && tcp.ReceivedAt.After(last) { // reads return only whole TLS records
+	if encryptedOf(c.net) != nil && tcp.ReceivedAt.After(last) { // reads return only complete TLS records
 		last = tcp.ReceivedAt
 	}
 	if sendsLarge && tcp.Pending > 0 || c.in.Buffered() >= progress.MinBytes {
@@ -235,7 +240,7 @@ func (c *conn) noteProgress(now time.Time) {
 	k.lastProgress, k.wasBehind = last.Sub(c.s.began), isBehind
 }
 
-// keepAliveEnd returns the time at which the client counts as gone, if it has a keep alive.
+// keepAliveEnd returns the time at which a client with a keep alive is considered dead.
 func (c *conn) keepAliveEnd() time.Time {
 	if k := &c.clock; k.lastProgress > max(0, k.lastRead.Sub(c.s.began)) {
 		return c.s.began.Add(k.lastProgress + c.keepAlive)
@@ -243,26 +248,26 @@ func (c *conn) keepAliveEnd() time.Time {
 	return c.clock.lastRead.Add(c.keepAlive)
 }
 
-// restartKeepAlive begins the keep alive again if serve has not read for some time, since messages waited for memory or for
-// room in the window.
+// restartKeepAlive restarts the keep alive period if serve has not been reading for a while because messages
+// were waiting for memory or for space in the window.
 func (r *readClock) restartKeepAlive(now time.Time) {
 	if now.Sub(r.lastRead) > minUnread {
 		r.lastRead = now
 	}
 }
 
-// minUnread is the shortest time without reading after which restartKeepAlive has an effect.
+// minUnread is the shortest gap in reading for which restartKeepAlive has an effect.
 const minUnread = 100 * time.Millisecond
 
-// source reads from the network for the packet.Reader. It changes the read deadline only if an earlier one is needed. If the
-// deadline fires too early, it is set again. So no timer is set for each read.
+// source reads from the network on behalf of the packet.Reader. To avoid setting a timer on every read, it
+// changes the read deadline only when an earlier one is needed, and sets it again if it fires too early.
 type source conn
 
 func (s *source) Read(p []byte) (int, error) {
 	c := (*conn)(s)
 	k := &c.clock
 	if wanted := c.deadline(); k.fired || !wanted.IsZero() && (k.armed.IsZero() || wanted.Before(k.armed)) {
-		c.net.SetReadDeadline(wanted) // the zero time clears one that has fired
+		c.net.SetReadDeadline(wanted) // the zero time clears an expired deadline
 		k.armed, k.fired = wanted, false
 	}
 	if c.checkStop() != nil { // wake was called before the deadline was set
@@ -306,12 +311,12 @@ func (c *conn) deadline() time.Time {
 	return first
 }
 
-// incompletePacket is the reason if the rest of a packet does not arrive. A lost network causes that once, a faulty device
-// each time.
+// incompletePacket is the reason given when the rest of a packet does not arrive. A network failure causes
+// this once; a faulty device causes it every time.
 const incompletePacket = "the end of a packet is missing: its length is wrong, or the network loses large packets (MTU)"
 
-// checkDeadline is called when a read has reached its deadline. If it returns nil, serve continues. After errIdle, c belongs
-// to another goroutine.
+// checkDeadline is called when a read times out. If it returns nil, serve continues. If it returns errIdle, c
+// now belongs to another goroutine.
 func (c *conn) checkDeadline(now time.Time) error {
 	k := &c.clock
 	k.fired = true
@@ -324,7 +329,7 @@ func (c *conn) checkDeadline(now time.Time) error {
 	}
 	switch {
 	case !k.handshakeEnd.IsZero():
-		return &packet.Error{Reason: packet.MaximumConnectTime, Detail: "it sends no CONNECT"}
+		return &packet.Error{Reason: packet.MaximumConnectTime, Detail: "it sent no CONNECT"}
 	case c.keepAlive > 0 && !now.Before(c.keepAliveEnd()):
 		if !k.packetSince.IsZero() {
 			return &packet.Error{Reason: packet.KeepAliveTimeout, Detail: incompletePacket}

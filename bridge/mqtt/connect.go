@@ -15,17 +15,18 @@ import (
 	"cistern/gossip/base/quota"
 )
 
-// maxClientID is the largest size of a client id. MQTT 3.1.1 requires at least 23 bytes.
+// maxClientID is the maximum length of a client ID. MQTT 3.1.1 requires servers to accept at least 23 bytes.
 const maxClientID = 256
 
-// maxUserName is the largest size of a user name. Devices for some cloud services put parameters into it.
+// maxUserName is the maximum length of a user name. Devices built for some cloud services put parameters in
+// it.
 const maxUserName = 1024
 
-// loginTime limits the time from a CONNECT to its answer. Most devices wait for less.
+// loginTime limits the time from a CONNECT to its CONNACK. Most devices give up sooner.
 const loginTime = time.Minute
 
-// connect reads and answers the CONNECT. After a success, c is the only connection with its session key. connect returns the
-// session to restore, or nil if the session is new.
+// connect reads the CONNECT and responds to it. On success, c is the only connection with its session key.
+// connect returns the session to restore, or nil if the session is new.
 func (c *conn) connect() (*session.State, error) {
 	p, err := c.readConnect()
 	if err != nil {
@@ -43,7 +44,7 @@ func (c *conn) connect() (*session.State, error) {
 		c.reject(err)
 		return nil, err
 	}
-	c.registerID() // before its session exists, which could make it the owner of an id that is not registered
+	c.registerID() // before the session exists, which could make it the owner of an unregistered ID
 	s, err := c.takeSession(ctx, p)
 	if err != nil {
 		c.reject(err)
@@ -53,8 +54,8 @@ func (c *conn) connect() (*session.State, error) {
 	return s, nil
 }
 
-// foreign has the texts for other protocols that devices use by mistake. The key is their first byte, decoded as the header of
-// an MQTT packet.
+// foreign holds the error messages for other protocols that devices use by mistake. The key is the protocol's
+// first byte, decoded as an MQTT packet header.
 var foreign = map[packet.Header]string{
 	{Type: 0x1, Flags: 0x6}: "it speaks TLS, but this listener has no encryption (cert_file)",
 	{Type: 0x4, Flags: 0x7}: "it speaks HTTP or WebSocket, but this listener expects MQTT over TCP (websocket)",
@@ -86,7 +87,7 @@ func (c *conn) readConnect() (*packet.Connect, error) {
 	return p, err
 }
 
-// identify checks the user of the client. It assigns a client id if the CONNECT has none.
+// identify authenticates the client, and assigns it a client ID if the CONNECT has none.
 func (c *conn) identify(ctx context.Context, p *packet.Connect) error {
 	if p.Properties.Has(packet.AuthenticationMethod) {
 		return &packet.Error{Reason: packet.BadAuthenticationMethod, Detail: "enhanced authentication is not supported"}
@@ -97,7 +98,7 @@ func (c *conn) identify(ctx context.Context, p *packet.Connect) error {
 	case len(p.UserName) > maxUserName:
 		return &packet.Error{Reason: packet.BadUserNameOrPassword, Detail: "the user name is too long"}
 	case len(p.ClientID) == 0 && p.Version != packet.V5 && !p.CleanStart:
-		return &packet.Error{Reason: packet.ClientIdentifierNotValid, Detail: "an empty client id needs a clean session"}
+		return &packet.Error{Reason: packet.ClientIdentifierNotValid, Detail: "an empty client id requires a clean session"}
 	}
 	c.setNames(string(p.ClientID), string(p.UserName))
 	if err := c.listener.config.checkClientID(c.client); err != nil {
@@ -126,22 +127,22 @@ func (c *conn) identify(ctx context.Context, p *packet.Connect) error {
 	return nil
 }
 
-// AssignedIDPrefix begins the client ids that the server assigns to clients that send an empty one.
+// AssignedIDPrefix is the prefix of the client IDs that the server assigns to clients that send an empty one.
 const AssignedIDPrefix = "auto-"
 
-// checkClientID returns an error if the listener does not allow the client id of a CONNECT.
+// checkClientID returns an error if the listener does not allow the client ID from a CONNECT.
 func (l *Listener) checkClientID(id string) error {
 	if id == "" && l.RequireClientID {
 		return &packet.Error{Reason: packet.ClientIdentifierNotValid, Detail: "no client id, and this listener needs one (require_client_id)"}
 	}
 	if !strings.HasPrefix(cmp.Or(id, AssignedIDPrefix), l.ClientIDPrefix) {
-		return &packet.Error{Reason: packet.NotAuthorized, Detail: "its client id does not begin with client_id_prefix of this listener"}
+		return &packet.Error{Reason: packet.NotAuthorized, Detail: "its client id does not start with this listener's client_id_prefix"}
 	}
 	return nil
 }
 
-// setNames sets the client id and the user name during the login. It locks the connection, since another goroutine may end it
-// at the same time and log the names.
+// setNames sets the client ID and user name during authentication. It locks mu, because another goroutine may
+// concurrently end the connection and log the names.
 func (c *conn) setNames(client, user string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -175,7 +176,7 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 		authenticator = c.s.config.LateAuth()
 	}
 	if authenticator == nil {
-		return nil // without users every name is accepted
+		return nil // with no users configured, any name is accepted
 	}
 	c.login.UsePassword(c.s.config.Accounts, string(p.UserName))
 	err = authenticator.Authenticate(ctx, quota.Network(addressOf(c.net.RemoteAddr())), string(p.UserName), p.Password)
@@ -188,7 +189,7 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 	return &packet.Error{Reason: packet.ServerBusy, Detail: err.Error()}
 }
 
-// connected sends a successful CONNACK, and prepares c for packets.
+// connected sends a successful CONNACK and prepares c to receive further packets.
 func (c *conn) connected(p *packet.Connect, present bool) {
 	c.in.SetSizeMax(c.s.limits.PacketBytes)
 	c.router, c.isNew = c.s.config.Router(), p.CleanStart
@@ -218,8 +219,8 @@ func (c *conn) connected(p *packet.Connect, present bool) {
 	c.flush()
 }
 
-// keepAliveOf returns the keep alive of the connection: the one in the CONNECT, or the server's limit if that is shorter.
-// Only MQTT 5 clients can be sent another keep alive than their own.
+// keepAliveOf returns the connection's keep alive: the one in the CONNECT, or the server's limit if that is
+// shorter. Only MQTT 5 lets the server override the client's value.
 func (c *conn) keepAliveOf(p *packet.Connect) time.Duration {
 	own, limit := time.Duration(p.KeepAlive)*time.Second, c.s.limits.KeepAlive
 	if p.Version == packet.V5 && limit > 0 && (own == 0 || own > limit) {
@@ -228,14 +229,15 @@ func (c *conn) keepAliveOf(p *packet.Connect) time.Duration {
 	return own
 }
 
-// addLimits adds the limits of the server to the CONNACK of an MQTT 5 client. Properties with default values are omitted, like
-// those for QoS 2, wildcards and retained messages.
+// addLimits adds the server's limits to an MQTT 5 CONNACK. It omits properties that have their default
+// values, such as those for QoS 2, wildcards and retained messages.
 func (c *conn) addLimits(props *packet.Properties) {
 	limits := &c.s.limits
 	props.SetNumber(packet.ReceiveMaximum, uint32(limits.ReceiveMaximum))
 	props.SetNumber(packet.MaximumPacketSize, uint32(limits.PacketBytes))
-	// A client with a session repeats messages at its next connection. Eclipse paho for Java repeats them with the topic
-	// aliases of the former connection, without a topic. So clients with a session get no aliases.
+	// A client with a session resends messages when it reconnects. Eclipse Paho for Java resends them with
+	// the previous connection's topic aliases and no topic, so clients with a session are not allowed any
+	// aliases.
 	if c.expiry == 0 {
 		props.SetNumber(packet.TopicAliasMaximum, maxTopicAliases)
 	}
@@ -244,7 +246,7 @@ func (c *conn) addLimits(props *packet.Properties) {
 	}
 }
 
-// isBroken reports whether a packet was refused because it violates the standard.
+// isBroken reports whether r rejects a packet for violating the MQTT specification.
 func isBroken(r packet.Reason) bool {
 	switch r {
 	case packet.MalformedPacket, packet.ProtocolError, packet.PacketTooLarge, packet.TopicNameInvalid:
@@ -253,8 +255,8 @@ func isBroken(r packet.Reason) bool {
 	return false
 }
 
-// reject answers a CONNECT that is not accepted. There is no answer if the version is unknown, or if the CONNECT of an MQTT
-// 3 client is malformed.
+// reject responds to a CONNECT that was not accepted. It sends nothing if the protocol version is unknown, or
+// if an MQTT 3 CONNECT is malformed.
 func (c *conn) reject(err error) {
 	c.reportRejectedConnect(err)
 	var wrong *packet.Error

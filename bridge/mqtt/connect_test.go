@@ -52,7 +52,7 @@ func TestRejectedConnects(t *testing.T) {
 		name   string
 		v      packet.Version
 		change func(*packet.Connect)
-		want   packet.Reason // 3.1.1: the return code
+		want   packet.Reason // the return code in MQTT 3.1.1
 	}{
 		{"3.1.1 empty id without clean session", packet.V311, func(p *packet.Connect) { p.ClientID, p.CleanStart = nil, false }, 2},
 		{"3.1.1 id too long", packet.V311, func(p *packet.Connect) { p.ClientID = bytes.Repeat([]byte("x"), 257) }, 2},
@@ -70,7 +70,7 @@ func TestRejectedConnects(t *testing.T) {
 	}
 }
 
-// fakeUsers is an Authenticator with the user eve. If busy is set, it can't check passwords.
+// fakeUsers is an Authenticator whose only user is eve. If busy is set, it cannot check passwords.
 type fakeUsers struct{ busy bool }
 
 func (u fakeUsers) Problem() error { return nil }
@@ -80,7 +80,7 @@ func (u fakeUsers) Has(user string) bool { return user == "eve" }
 func (u fakeUsers) Authenticate(_ context.Context, _ netip.Addr, user string, password []byte) error {
 	switch {
 	case u.busy:
-		return errors.New("too many logins")
+		return errors.New("too many authentication attempts")
 	case user == "eve" && string(password) == "secret":
 		return nil
 	}
@@ -128,7 +128,8 @@ func TestUsers(t *testing.T) {
 	}
 }
 
-// If a CONNECT is not complete after ConnectTime, the connection is closed, also if bytes still arrive. That is reported.
+// A connection whose CONNECT is incomplete after ConnectTime is closed and reported, even if bytes are still
+// arriving.
 func TestConnectDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const connectTime = 5 * time.Second
@@ -151,11 +152,11 @@ func TestConnectDeadline(t *testing.T) {
 			}
 		}
 		sending.Wait()
-		g.expectProblem(problem.Problem{Kind: problem.DevicesRejected, Count: 2, Reason: "it sends no CONNECT"})
+		g.expectProblem(problem.Problem{Kind: problem.DevicesRejected, Count: 2, Reason: "it sent no CONNECT"})
 	})
 }
 
-// A client without keep alive may be idle forever. ConnectTime no longer applies after the CONNECT.
+// A client without a keep alive may stay idle forever. ConnectTime no longer applies after the CONNECT.
 func TestIdleWithoutKeepAlive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := start(t, inMemory).connect(packet.V311, "dev")
@@ -179,7 +180,7 @@ func TestKeepAlive(t *testing.T) {
 	})
 }
 
-// While the window is full, the server does not read. This time does not count for the keep alive.
+// The server does not read while the window is full. That time does not count toward the keep alive.
 func TestKeepAliveWhileWindowIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, inMemory, func(c *setup) { c.Limits.ReceiveMaximum = 1 })
@@ -198,10 +199,10 @@ func TestKeepAliveWhileWindowIsFull(t *testing.T) {
 	})
 }
 
-// failingListener is a listener without file descriptors for the first calls of Accept.
+// failingListener is a listener whose first few calls to Accept fail for lack of file descriptors.
 type failingListener struct {
 	net.Listener
-	left int // number of calls that fail
+	left int // number of calls that will still fail
 }
 
 func (f *failingListener) Accept() (net.Conn, error) {
@@ -241,15 +242,16 @@ func TestListenNamesUsedAddress(t *testing.T) {
 	defer ln.Close()
 	s := New(Config{Listeners: []Listener{{Address: "127.0.0.1:0"}, {Address: ln.Addr().String()}}, Appender: newStore()})
 	if err := s.Listen(); err == nil || !strings.Contains(err.Error(), ln.Addr().String()) {
-		t.Errorf("got %v, want an error with the used address", err)
+		t.Errorf("got %v, want an error that names the address in use", err)
 	}
 	if len(s.Addrs()) != 0 {
 		t.Error("the other listener is still open")
 	}
 }
 
-// After a stop or DisconnectClients, a connection ends when its client has the acks, or after StopTime without commits. There
-// is no DISCONNECT, see mustReconnect. After DisconnectClients, the client continues its session at the same gateway.
+// After shutdown or DisconnectClients, a connection is closed once its client has its acks, or after StopTime
+// if nothing is committed. No DISCONNECT is sent; see mustReconnect. After DisconnectClients, the client can
+// resume its session on the same gateway.
 func TestStopWaitsForAcks(t *testing.T) {
 	const stopTime = 5 * time.Second
 	forVersions(t, func(t *testing.T, v packet.Version) {
@@ -259,7 +261,7 @@ func TestStopWaitsForAcks(t *testing.T) {
 				c, _ := g.resume(v, "dev")
 				g.dial(v) // sends no CONNECT
 				c.publish("a", 1, 1)
-				c.publish("a", 1, 2) // waits for room in the window
+				c.publish("a", 1, 2) // waits for space in the window
 				synctest.Wait()
 				if tc.stops {
 					go g.stop()
@@ -274,7 +276,7 @@ func TestStopWaitsForAcks(t *testing.T) {
 					wait = 0
 				}
 				c.expectEndAfter(packet.ServerShuttingDown, wait)
-				g.store.commit(-1) // must not panic after the end of the connection
+				g.store.commit(-1) // must not panic after the connection is closed
 				if !tc.stops {
 					c, present := g.resume(v, "dev")
 					c.ping()

@@ -11,28 +11,29 @@ import (
 	"cistern/bridge/record"
 )
 
-// deliveries has the unsent and unacknowledged messages for one subscriber. conn.mu guards it; reader is constant.
+// deliveries holds the unsent and unacknowledged messages for one subscriber. It is guarded by conn.mu,
+// except for reader, which never changes.
 type deliveries struct {
 	reader   *fanout.Reader
 	queue    []queued
-	first    [1]queued          // the array of a short queue, so that a subscriber that keeps up needs no allocation
+	first    [1]queued          // backs a short queue, so that a subscriber that keeps up causes no allocation
 	bytes    int                // size of the messages in queue
-	own      int                // memory of queue, without the messages that it shares
-	reserved int                // from memory.queues, see reserve
-	isBehind bool               // Deliver has refused a message, so the reader has to be resumed
-	resumeAt int                // the length of queue at which it is resumed
-	shared   map[uint16]queued  // the deliveries in unacked that belong to shared subscriptions, by packet id
-	unacked  []session.Delivery // QoS 1 and 2 deliveries, in the order of their PUBLISHes
-	old      map[uint16]bool    // packet ids of retained messages and repetitions in unacked; the reader may be behind them
-	unsent   []session.Delivery // unacknowledged deliveries of earlier connections that are not sent again yet, see resend
+	own      int                // memory used by queue, excluding messages shared with other queues
+	reserved int                // from memory.queues; see reserve
+	isBehind bool               // Deliver has rejected a message, so the reader must be resumed
+	resumeAt int                // the queue length at which to resume it
+	shared   map[uint16]queued  // the deliveries in unacked that belong to shared subscriptions, by packet ID
+	unacked  []session.Delivery // QoS 1 and 2 deliveries, in send order
+	old      map[uint16]bool    // packet IDs of retained and redelivered messages in unacked; the reader may be behind them
+	unsent   []session.Delivery // unacknowledged deliveries from earlier connections that have yet to be resent; see resend
 	lastID   uint16
 
-	hasSession bool // the session stays after the connection
+	hasSession bool // the session outlives the connection
 	held       held
 
-	commands *commandDeliveries // nil before the first message on a topic that commands may have
+	commands *commandDeliveries // nil until the first message on a command topic
 
-	aliases    map[string]uint32 // topic aliases towards the client
+	aliases    map[string]uint32 // outgoing topic aliases
 	aliasBytes int               // size of aliases, reserved from memory.queues
 }
 
@@ -41,14 +42,14 @@ type queued struct {
 	message  *record.Message // only a stub if large is set
 	delivery fanout.Delivery
 	large    *largePacket     // nil if the message is copied to the output
-	command  *outgoingCommand // nil for other messages, and for the copies of observers
-	isCommon bool             // the message is counted once for all queues that have it
+	command  *outgoingCommand // nil for ordinary messages and for observers' copies
+	isCommon bool             // the message is accounted for once across all queues that hold it
 }
 
-// queuedBytes is the size of a queued, with the spare capacity of its queue.
+// queuedBytes is the size of a queued value, including its share of the queue's spare capacity.
 const queuedBytes = 96
 
-// ownBytes returns the memory of q that is counted for its subscriber.
+// ownBytes returns the part of q's memory that is charged to its subscriber.
 func (q *queued) ownBytes() int {
 	switch {
 	case q.large != nil:
@@ -59,9 +60,10 @@ func (q *queued) ownBytes() int {
 	return q.message.Size
 }
 
-// Deliver implements fanout.Subscriber. It queues m, unless the queue is full. Any goroutine may call it.
+// Deliver implements fanout.Subscriber. It queues m unless the queue is full. It may be called from any
+// goroutine.
 func (c *conn) Deliver(m *record.Message, delivery fanout.Delivery) (taken bool) {
-	if delivery.Share == nil && !c.mayReceive(m.Topic) { // for shared subscriptions, Fits has checked it
+	if delivery.Share == nil && !c.mayReceive(m.Topic) { // Fits has already checked this for shared subscriptions
 		return true
 	}
 	c.mu.Lock()
@@ -97,7 +99,7 @@ func (c *conn) Deliver(m *record.Message, delivery fanout.Delivery) (taken bool)
 	return true
 }
 
-// noteFull is called when Deliver has no room for a message.
+// noteFull records that Deliver had no space for a message.
 func (d *deliveries) noteFull() {
 	d.isBehind, d.resumeAt = true, len(d.queue)/2
 	if d.commands != nil {
@@ -105,10 +107,10 @@ func (d *deliveries) noteFull() {
 	}
 }
 
-// newQueued reserves the memory for a delivery. If the subscriber has nothing to send, it fails only for a message without a
-// record. mu is held.
+// newQueued reserves the memory for a delivery. If the subscriber has no pending output, it can fail only for
+// a message that has no record. mu must be held.
 func (c *conn) newQueued(m *record.Message, delivery fanout.Delivery) (q queued, ok bool) {
-	q = queued{message: m, delivery: delivery, isCommon: len(c.deliveries.queue) > 0} // the first one usually leaves at once
+	q = queued{message: m, delivery: delivery, isCommon: len(c.deliveries.queue) > 0} // the first one is usually sent immediately
 	if m.Size <= maxCopiedBytes && c.reserve(q.ownBytes()) && (!q.isCommon || c.s.holdCommon(m)) {
 		return q, true
 	}
@@ -122,8 +124,8 @@ func (c *conn) newQueued(m *record.Message, delivery fanout.Delivery) (q queued,
 	return queued{message: p.stub, delivery: delivery, large: p}, true
 }
 
-// holdCommon counts one more queue with m. The first queue reserves the memory for m. Without memory it returns false.
-// One goroutine offers a message to all subscribers.
+// holdCommon records that one more queue holds m. The first queue reserves m's memory, and holdCommon returns
+// false if that fails. A message is offered to all subscribers by a single goroutine.
 func (s *Server) holdCommon(m *record.Message) bool {
 	if m.Queues.Add(1) > 1 || s.memory.queues.Reserve(m.Size) {
 		return true
@@ -132,19 +134,20 @@ func (s *Server) holdCommon(m *record.Message) bool {
 	return false
 }
 
-// releaseCommon is called when q leaves its queue.
+// releaseCommon undoes holdCommon when q leaves its queue.
 func (s *Server) releaseCommon(q *queued) {
 	if q.isCommon && q.message.Queues.Add(-1) == 0 {
 		s.memory.queues.Release(q.message.Size)
 	}
 }
 
-// freeBytes is the size of queue and output for which a subscriber reserves no memory. So its deliveries go on when slow
-// subscribers have used up memory.queues. Memory is reserved in steps of this size.
+// freeBytes is how much a subscriber may have in its queue and output without reserving memory. It keeps
+// deliveries flowing when slow subscribers have exhausted memory.queues. Beyond that, memory is reserved in
+// steps of this size.
 const freeBytes = 4 << 10
 
-// reserve adjusts the reserved memory to the size of queue and output, with room for more bytes. It returns false if there is
-// no memory for them. mu is held.
+// reserve adjusts the reserved memory to cover the queue and the output, plus more additional bytes. It
+// returns false if there is not enough memory. mu must be held.
 func (c *conn) reserve(more int) bool {
 	d := c.deliveries
 	size := d.own + c.output.ownBytes() + d.held.ownBytes() + more
@@ -159,7 +162,7 @@ func (c *conn) reserve(more int) bool {
 	return true
 }
 
-// releaseDeliveries frees the memory of the deliveries when the subscriptions have ended. mu is held.
+// releaseDeliveries frees the deliveries' memory after the subscriptions have ended. mu must be held.
 func (c *conn) releaseDeliveries() {
 	c.closeCommands()
 	d := c.deliveries
@@ -171,7 +174,7 @@ func (c *conn) releaseDeliveries() {
 	c.deliveries = nil
 }
 
-// refill is called when the output or the client's window has more room. mu is held.
+// refill is called when space frees up in the output or in the client's window. mu must be held.
 func (c *conn) refill() {
 	if c.deliveries == nil {
 		return
@@ -183,8 +186,8 @@ func (c *conn) refill() {
 	}
 }
 
-// fillOutput moves deliveries from the queue to the output, while there is room in the output and in the client's window.
-// Messages of all QoS keep their order. mu is held.
+// fillOutput moves deliveries from the queue to the output for as long as both the output and the client's
+// window have space. Messages stay in order across QoS levels. mu must be held.
 func (c *conn) fillOutput() {
 	d := c.deliveries
 	if d == nil || c.ended.Load() || c.paused || len(d.unsent) > 0 {
@@ -206,7 +209,7 @@ func (c *conn) fillOutput() {
 		if !hasMemory && q.message.Size > freeBytes {
 			q.large = c.newLargePacket(q.message, q.delivery)
 		}
-		if c.mayReceive(q.message.Topic) { // the rules may have changed while the message was queued
+		if c.mayReceive(q.message.Topic) { // the ACL may have changed while the message was queued
 			d.keepShared(q, c.send(q))
 		} else {
 			c.withhold(q)
@@ -224,7 +227,8 @@ func (c *conn) fillOutput() {
 	}
 }
 
-// withhold drops a delivery that the client may not receive. Another member of a shared subscription gets it. mu is held.
+// withhold drops a delivery that the client is not allowed to receive. For a shared subscription, the message
+// goes to another member. mu must be held.
 func (c *conn) withhold(q queued) {
 	c.s.large.release(q.large)
 	q.command.release()
@@ -233,12 +237,12 @@ func (c *conn) withhold(q queued) {
 	}
 }
 
-// send appends the PUBLISH of a queued message to the output. It returns the packet id, or 0 if there will be no
-// acknowledgement. mu is held.
+// send appends the PUBLISH for a queued message to the output. It returns the packet ID, or 0 if no
+// acknowledgment is expected. mu must be held.
 func (c *conn) send(q queued) (id uint16) {
 	m := q.message
 	if q.delivery.QoS > 0 {
-		id = c.deliveries.nextID() // also for an expired message, as Mosquitto's test suite expects
+		id = c.deliveries.nextID() // even for an expired message, as Mosquitto's test suite expects
 	}
 	if m.Expired(time.Now()) {
 		c.s.large.release(q.large)
@@ -256,7 +260,8 @@ func (c *conn) send(q queued) (id uint16) {
 	return id
 }
 
-// addUnacked stores a delivery until it is acknowledged. old is true for retained messages and repetitions.
+// addUnacked tracks a delivery until it is acknowledged. outOfOrder is true for retained and redelivered
+// messages.
 func (d *deliveries) addUnacked(u session.Delivery, old bool) {
 	d.unacked = append(d.unacked, u)
 	if old {
@@ -267,12 +272,12 @@ func (d *deliveries) addUnacked(u session.Delivery, old bool) {
 	}
 }
 
-// publishFlags are the parts of a PUBLISH that differ between subscribers.
+// publishFlags holds the parts of a PUBLISH that differ between subscribers.
 type publishFlags struct {
 	qos         byte
 	retain, dup bool
 	packetID    uint16
-	ids         []uint32 // of subscriptions
+	ids         []uint32 // subscription identifiers
 }
 
 // publish returns the packet for m.
@@ -283,7 +288,8 @@ func (f *publishFlags) publish(m *record.Message) packet.Publish {
 	return p
 }
 
-// writePublish appends the PUBLISH for q to the output. It returns false if the packet is too large for the client. mu is held.
+// writePublish appends the PUBLISH for q to the output. It returns false if the packet is too large for the
+// client. mu must be held.
 func (c *conn) writePublish(q queued, id uint16, isDup bool) bool {
 	m, flags := q.message, publishFlags{q.delivery.QoS, q.delivery.Retain, isDup, id, q.delivery.IDs}
 	if l := q.large; l != nil {
@@ -318,10 +324,11 @@ func (c *conn) writePublish(q queued, id uint16, isDup bool) bool {
 	return true
 }
 
-// aliasBytes is the largest size that a topic alias adds to a packet.
+// aliasBytes is the most that a topic alias adds to the size of a packet.
 const aliasBytes = 4
 
-// addAlias gives the topic of p an alias, up to the client's Topic Alias Maximum. Aliases are never reassigned. mu is held.
+// addAlias assigns an alias to p's topic, unless the client's Topic Alias Maximum has been reached. Aliases
+// are never reassigned. mu must be held.
 func (c *conn) addAlias(p *packet.Publish, topic string) {
 	d := c.deliveries
 	if len(d.aliases) >= c.clientLimits.aliases || !c.s.memory.queues.Reserve(len(topic)) {
@@ -336,7 +343,8 @@ func (c *conn) addAlias(p *packet.Publish, topic string) {
 	p.Properties.SetNumber(packet.TopicAlias, alias)
 }
 
-// nextID returns an unused packet id. There always is one, since the window is far smaller than the number of ids.
+// nextID returns an unused packet ID. There is always one, because the window is far smaller than the ID
+// space.
 func (d *deliveries) nextID() uint16 {
 	for {
 		d.lastID++
@@ -346,14 +354,14 @@ func (d *deliveries) nextID() uint16 {
 	}
 }
 
-// find returns the index of a packet id in unacked, or -1.
+// find returns the index of a packet ID in unacked, or -1.
 func (d *deliveries) find(id uint16) int {
 	return slices.IndexFunc(d.unacked, func(u session.Delivery) bool { return u.PacketID == id })
 }
 
-// receivedBefore handles a PUBREC for a delivery of an earlier connection that is not sent again yet. It returns false if
-// there is no such delivery. Some clients send the PUBREC only at their next connection. If they got the PUBLISH again after
-// the PUBREL, they would take it for a new message.
+// receivedBefore handles a PUBREC for a delivery from an earlier connection that has not been resent yet. It
+// returns false if there is no such delivery. Some clients send the PUBREC only after reconnecting. If they
+// then received the PUBLISH again after the PUBREL, they would treat it as a new message.
 func (c *conn) receivedBefore(p *packet.Ack) bool {
 	d := c.deliveries
 	if d == nil {
@@ -366,7 +374,7 @@ func (c *conn) receivedBefore(p *packet.Ack) bool {
 	return i >= 0
 }
 
-// acked handles a client's acknowledgement of a delivery.
+// acked handles a client's acknowledgment of a delivery.
 func (c *conn) acked(t packet.Type, body []byte) error {
 	var p packet.Ack
 	if err := p.Decode(c.version, body); err != nil {
@@ -394,7 +402,7 @@ func (c *conn) acked(t packet.Type, body []byte) error {
 		case !u.Received:
 			u.Received = true
 			c.queuePubrel(p.PacketID)
-		case !d.held.active: // otherwise the first PUBREL may wait for the session to be saved
+		case !d.held.active: // otherwise the first PUBREL may still be waiting for the session to be saved
 			c.ack(packet.TypePubrel, p.PacketID, packet.Success)
 		}
 		return nil

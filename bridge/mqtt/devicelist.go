@@ -10,10 +10,11 @@ import (
 	"cistern/bridge/status"
 )
 
-// activity has the numbers of a connection that Devices reads. Only the goroutine that has the connection changes them. It
-// updates the atomic ones once for all packets of a read, since thousands of messages a second are counted.
+// activity holds the per-connection statistics that Devices reports. Only the serving goroutine modifies
+// them. It updates the atomic fields once per read rather than once per packet, because there may be
+// thousands of messages a second.
 type activity struct {
-	count    int64  // PUBLISHes from the client
+	count    int64  // PUBLISH packets from the client
 	levels   uint32 // bit n is set if a PUBLISH had QoS n
 	nextMark mark   // the next value of rateSince
 
@@ -23,7 +24,7 @@ type activity struct {
 	rateSince  atomic.Uint64 // the encoded mark from which the rate is measured
 }
 
-// mark is a number of messages at a time.
+// mark is a message count at a point in time.
 type mark struct {
 	at       uint32 // seconds since Server.began
 	messages uint32 // the low bits of activity.count
@@ -31,11 +32,11 @@ type mark struct {
 
 func (m mark) encode() uint64 { return uint64(m.at)<<32 | uint64(m.messages) }
 
-// rateInterval is the time between two marks. So the rate is the mean over one to two intervals, or over a longer time if
-// the client is silent.
+// rateInterval is the time between two marks. The rate is therefore averaged over one to two intervals, or
+// longer if the client is quiet.
 const rateInterval = 30 * time.Second
 
-// update is called when the packets of a read are handled. now is the time since Server.began.
+// update is called after the packets of a read have been handled. now is the time since Server.began.
 func (a *activity) update(now time.Duration) {
 	a.levelsSeen.Store(a.levels)
 	a.messages.Store(a.count)
@@ -46,20 +47,20 @@ func (a *activity) update(now time.Duration) {
 	}
 }
 
-// begin is called for a new connection.
+// begin initializes a for a new connection.
 func (a *activity) begin(now time.Duration) {
 	a.nextMark.at = uint32(now / time.Second)
 	a.rateSince.Store(a.nextMark.encode())
 }
 
-// rate returns the messages a second.
+// rate returns the number of messages per second.
 func (a *activity) rate(now time.Duration) float64 {
 	since, messages := a.rateSince.Load(), uint32(a.messages.Load())
 	seconds := now.Seconds() - float64(since>>32)
 	return float64(messages-uint32(since)) / math.Max(1, seconds)
 }
 
-// qos returns the QoS levels of the client's messages, ascending.
+// qos returns the QoS levels that the client has published at, in ascending order.
 func (a *activity) qos() (all []int) {
 	for level := range 3 {
 		if a.levelsSeen.Load()&(1<<level) != 0 {
@@ -69,8 +70,9 @@ func (a *activity) qos() (all []int) {
 	return all
 }
 
-// Devices returns the clients that are connected to this gateway, and those that have a session and are connected to no
-// gateway of the site. They are in no order. A client that connects meanwhile may be returned twice.
+// Devices returns, in no particular order, the clients that are connected to this gateway, and those that
+// have a session but are not connected to any gateway in the site. A client that connects during the
+// iteration may appear twice.
 func (s *Server) Devices() iter.Seq[status.Device] {
 	return func(yield func(status.Device) bool) {
 		connected, now := s.connectedClients(), time.Now()
@@ -93,7 +95,7 @@ func (s *Server) Devices() iter.Seq[status.Device] {
 	}
 }
 
-// device returns the entry for Devices. Any goroutine may call it after the login.
+// device returns c's entry for Devices. After authentication it may be called from any goroutine.
 func (c *conn) device(now time.Time) status.Device {
 	elapsed := now.Sub(c.s.began)
 	return status.Device{Client: c.client, User: c.user, Address: c.address(), Connected: true, Messages: c.activity.messages.Load(),

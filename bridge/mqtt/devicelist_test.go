@@ -11,7 +11,7 @@ import (
 	"cistern/bridge/status"
 )
 
-// The list has the time of a client's last packet, the number of its messages, and their rate.
+// The device list shows the time of a client's last packet, its message count, and its message rate.
 func TestDevices(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, inMemory)
@@ -29,7 +29,7 @@ func TestDevices(t *testing.T) {
 			}
 			d := all[0]
 			if d.Client != "press-7" || d.User != "hall-1" || !d.Connected || d.Messages != messages {
-				t.Errorf("got %+v, want press-7 of the user hall-1, connected, with %d messages", d, messages)
+				t.Errorf("got %+v, want press-7 of user hall-1, connected, with %d messages", d, messages)
 			}
 			if math.Abs(d.Rate-rate) > max(rate/20, 0.01) {
 				t.Errorf("after %d messages: got a rate of %.3f, want about %.3f", messages, d.Rate, rate)
@@ -56,7 +56,7 @@ func TestDevices(t *testing.T) {
 		c.publish("a", 2, 1)
 		synctest.Wait()
 		if got := slices.Collect(g.Devices())[0].QoS; !slices.Equal(got, []int{0, 2}) {
-			t.Errorf("got the QoS levels %v, want 0 and 2", got)
+			t.Errorf("got QoS levels %v, want 0 and 2", got)
 		}
 		c.nc.Close()
 	})

@@ -12,8 +12,8 @@ import (
 	"cistern/bridge/record"
 )
 
-// These tests send the same packets as common MQTT devices and programs, with the same options and timing. They follow their
-// source code.
+// These tests send the same packets as popular MQTT devices and applications, with the same options and
+// timing. They are based on those projects' source code.
 
 // runInBubble runs a test with a gateway in a synctest bubble.
 func runInBubble(t *testing.T, test func(g *gateway), change ...func(*setup)) {
@@ -44,13 +44,13 @@ func (c *client) send(topic, payload string, retain bool) {
 // subscribeAll subscribes to filters with a QoS. Messages that arrive before the SUBACK are returned by messages.
 func (c *client) subscribeAll(qos byte, filters ...string) {
 	c.t.Helper()
-	synctest.Wait() // for messages that were sent before
+	synctest.Wait() // for messages that were sent earlier
 	c.sendSubscribe(packet.Options(qos), filters...)
 	c.collect(packet.TypeSuback)
 }
 
-// messages returns the received messages in alphabetical order, as "topic payload", or "retained topic payload" with the
-// retain flag.
+// messages returns the received messages in alphabetical order, formatted as "topic payload", or as "retained
+// topic payload" if the retain flag is set.
 func (c *client) messages() []string {
 	c.t.Helper()
 	for before := -1; before < len(c.received); { // until no more messages arrive
@@ -65,7 +65,7 @@ func (c *client) messages() []string {
 	return all
 }
 
-// collect collects messages until a packet of the type until arrives.
+// collect gathers messages until a packet of type until arrives.
 func (c *client) collect(until packet.Type) {
 	c.t.Helper()
 	for {
@@ -96,14 +96,14 @@ func (c *client) expectMessages(want ...string) {
 	}
 }
 
-// cut ends the connection without DISCONNECT.
+// cut drops the connection without a DISCONNECT.
 func (c *client) cut() {
 	c.nc.Close()
 	synctest.Wait()
 }
 
-// Zigbee2MQTT publishes its state and its devices as retained messages. After it has connected again, it expects its own
-// bridge/info within two seconds. Otherwise it publishes everything again.
+// Zigbee2MQTT publishes its state and its devices as retained messages. After reconnecting, it expects to
+// receive its own bridge/info within two seconds, and otherwise republishes everything.
 func TestZigbee2MQTT(t *testing.T) {
 	runInBubble(t, func(g *gateway) {
 		connect := func() *client {
@@ -131,7 +131,7 @@ func TestZigbee2MQTT(t *testing.T) {
 	})
 }
 
-// Tasmota has a retained will, sends an empty command to itself, and can publish to topics of AWS.
+// Tasmota has a retained will, sends an empty command to itself, and can publish to AWS topics.
 func TestTasmota(t *testing.T) {
 	runInBubble(t, func(g *gateway) {
 		control := g.connect(packet.V311, "control")
@@ -157,8 +157,8 @@ func TestTasmota(t *testing.T) {
 	})
 }
 
-// ESPHome continues its session. Its log lines are retained messages. It receives commands at QoS 0, so a missed command is
-// not repeated when it connects again.
+// ESPHome resumes its session, and publishes its log lines as retained messages. It subscribes to commands at
+// QoS 0, so a missed command is not delivered when it reconnects.
 func TestESPHome(t *testing.T) {
 	runInBubble(t, func(g *gateway) {
 		connect := func() *client {
@@ -188,8 +188,8 @@ func TestESPHome(t *testing.T) {
 	})
 }
 
-// Shelly devices of the first generation answer the command announce. Devices of the second generation send answers to the
-// topic in the request.
+// First-generation Shelly devices respond to the "announce" command. Second-generation devices send their
+// responses to the topic named in the request.
 func TestShelly(t *testing.T) {
 	runInBubble(t, func(g *gateway) {
 		first := g.connect(packet.V311, "shelly1-A1B2C3", withWill("shellies/shelly1-A1B2C3/online", "false", 0, true), withKeepAlive(60))
@@ -216,8 +216,8 @@ func TestShelly(t *testing.T) {
 	})
 }
 
-// Home Assistant subscribes to the topics of all entities in one packet, and waits ten seconds for the SUBACK. After each
-// start it expects all retained messages.
+// Home Assistant subscribes to the topics of all entities in one packet, and waits ten seconds for the
+// SUBACK. It expects all retained messages every time it starts.
 func TestHomeAssistant(t *testing.T) {
 	const entities = 1000
 	runInBubble(t, func(g *gateway) {
@@ -251,12 +251,12 @@ func TestHomeAssistant(t *testing.T) {
 				case kind.Type == packet.TypeSuback:
 					suback = true
 					if slices.ContainsFunc(body[2:], func(code byte) bool { return code != 0 }) {
-						t.Fatalf("subscriptions are refused: % x", body[2:])
+						t.Fatalf("subscriptions were rejected: % x", body[2:])
 					}
 				}
 			}
 			if took := time.Since(began); took > 10*time.Second {
-				t.Errorf("the answer took %s, want at most 10s", took)
+				t.Errorf("the SUBACK took %s, want at most 10s", took)
 			}
 			assistant.send("homeassistant/status", "online", false)
 			devices.expectMessages("homeassistant/status online")
@@ -266,8 +266,8 @@ func TestHomeAssistant(t *testing.T) {
 	})
 }
 
-// A Sparkplug host application gets the birth, data and death messages of an edge node in their order. An edge node gets the
-// state of its host application.
+// A Sparkplug host application receives an edge node's birth, data and death messages in order. An edge node
+// receives the state of its host application.
 func TestSparkplug(t *testing.T) {
 	const state = "spBv1.0/STATE/scada"
 	runInBubble(t, func(g *gateway) {
@@ -309,7 +309,8 @@ func TestSparkplug(t *testing.T) {
 	}, func(c *setup) { c.Routes = []record.Route{{Filter: "spBv1.0/#", Stream: "mqtt", Key: "{sparkplug}"}} })
 }
 
-// Node-RED connects without a client id. It publishes messages when it connects and when it disconnects, and has a will.
+// Node-RED connects without a client ID. It publishes messages when it connects and when it disconnects, and
+// has a will.
 func TestNodeRED(t *testing.T) {
 	for _, v := range versions {
 		runInBubble(t, func(g *gateway) {
@@ -334,7 +335,8 @@ func TestNodeRED(t *testing.T) {
 	}
 }
 
-// A Mosquitto bridge has a will and publishes notices under $SYS. These are confirmed, and its other messages are stored.
+// A Mosquitto bridge has a will and publishes notifications under $SYS. Those are acknowledged, and its other
+// messages are stored.
 func TestMosquittoBridge(t *testing.T) {
 	const notice = "$SYS/broker/connection/site.gateway/state"
 	runInBubble(t, func(g *gateway) {
@@ -368,7 +370,7 @@ func TestChirpStack(t *testing.T) {
 		all := append(servers[0].messages(), servers[1].messages()...)
 		slices.Sort(all)
 		if n := len(slices.Compact(slices.Clone(all))); len(all) != 20 || n != 20 {
-			t.Errorf("got %d messages, %d different ones, want 20: %q", len(all), n, all)
+			t.Errorf("got %d messages, %d distinct, want 20: %q", len(all), n, all)
 		}
 		servers[1].send("eu868/gateway/0016c001f153a14c/command/down", "ack", false)
 		forwarder.expectMessages("eu868/gateway/0016c001f153a14c/command/down ack")

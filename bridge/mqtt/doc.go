@@ -1,62 +1,68 @@
-// Package mqtt is the gateway's MQTT server, for the versions 3.1, 3.1.1 and 5.0. Devices publish their messages here.
+// Package mqtt implements the gateway's MQTT broker, to which devices publish their messages. It supports
+// MQTT 3.1, 3.1.1 and 5.0, and makes one central guarantee:
 //
-//	A PUBACK (QoS 1) or PUBREC (QoS 2) leaves after the record is committed, never before.
+//	A PUBACK (QoS 1) or PUBREC (QoS 2) is sent only after the record has been committed.
 //
-// Begin with [Server], then read conn.serve, which handles the packets of one client.
+// Start reading at [Server], then go on to conn.serve, which handles the packets of one client.
 //
-// # The way of a message
+// # Life of a message
 //
-// The connection's goroutine reads a PUBLISH, finds its [record.Route], makes a record, adds an entry to the client's [AckQueue],
-// and passes the record to the [Appender], which copies it and returns. When the record is committed, the Appender calls
-// Complete for it. After all records of a commit it calls Flush once. So the acks of a commit leave in one write, in the
-// order of the client's PUBLISHes.
+// The connection's goroutine reads a PUBLISH, looks up its [record.Route], builds a record, adds an entry to
+// the client's [AckQueue], and hands the record to the [Appender], which copies it and returns. Once the
+// record is committed, the Appender calls Complete for it, and after the last record of a commit it calls
+// Flush once. The acks of a commit are therefore sent in a single write, in the order in which the client
+// published.
 //
-// A message that can never be stored is stored in another stream with the reason, and then confirmed: see refuse.go. A
-// message that can't be stored now gets no ack. Its connection ends soon, so that the client sends it again: see
-// conn.deferAck. If the reason is a full disk, subscribers get the message all the same: see unstored.go.
+// A message that can never be stored in its own stream is written to a separate stream along with the reason,
+// and is then acknowledged; see reject.go. A message that cannot be stored right now is not acknowledged, and
+// its connection is closed shortly afterward so that the client resends it; see conn.deferAck. If the cause
+// is a full disk, subscribers still receive the message; see unstored.go.
 //
-// A QoS 2 message of a client with a session is stored once, also if the client continues at another gateway: see
-// incoming.go. Such a client also gets each QoS 2 message once: see outgoing.go.
+// For a client with a session, QoS 2 is exactly-once in both directions, even if the client resumes on
+// another gateway; see incoming.go and outgoing.go.
 //
-// # Access
+// # Access control
 //
-// A listener can use TLS and WebSocket: see listener.open. The user of a client comes from its password or its
-// certificate. [auth.Access] decides which topics the user may publish to and receive. Client ids are scoped by user, so no
-// user can end, read or block the session of another: see clientid.go. A connection ends when
-// its user, password or certificate is no longer valid: see [auth.Login].
+// A listener can use TLS and WebSocket; see listener.open. A client authenticates with a password or a
+// certificate, and [auth.Access] determines which topics its user may publish to and receive. Client IDs are
+// scoped by user, so no user can end, read or block another user's session; see clientid.go. A connection is
+// closed when its user, password or certificate stops being valid; see [auth.Login].
 //
 // # Problems
 //
-// A small table for the gateway's status lists refused clients and refused messages: see [problem.Problem].
+// Rejected clients and rejected messages are tracked in a small table that appears in the gateway's status;
+// see [problem.Problem].
 //
 // # Goroutines
 //
-//	accept      one for each listener; it continues after errors of Accept
-//	workers     a few for all connections with new bytes: read, decode and append; one more for each busy or slow client
-//	idle        one for all idle connections: answers their pings
-//	writers     as many as processors, while there is output
-//	write       one for each client that reads slowly
-//	tail        one for each partition that has subscribers
+//	accept      one per listener; keeps running when Accept fails
+//	workers     a few that read, decode and append for all connections, plus one per busy or slow client
+//	idle        one for all idle connections; responds to their pings
+//	writers     up to one per CPU, while there is output
+//	write       one per client that reads slowly
+//	tail        one per partition that has subscribers
 //
-// The type conn says which goroutine or lock owns each field. end.go has the steps in which a connection ends.
+// The conn type documents which goroutine or lock owns each field. end.go describes how a connection is torn
+// down.
 //
 // # Subscribers
 //
-// Subscribers get committed records: see the package fanout. A slow subscriber reads records from flash later, and does
-// not delay publishers. A session that continues gets its unfinished deliveries first. Subscribers share large messages: see
-// large.go. Timeouts count from the last progress: see conn.noteProgress and the package progress.
+// Subscribers receive committed records; see package fanout. A slow subscriber catches up from disk and does
+// not delay publishers. A resumed session receives its unfinished deliveries first. Large messages are shared
+// between subscribers; see large.go. Timeouts are measured from the most recent progress; see
+// conn.noteProgress and package progress.
 //
 // # Limits
 //
-// [Limits] bounds the memory of each client. It also bounds the memory of all clients together for read buffers, delivery
-// queues, subscriptions and topic aliases. An idle connection has neither buffers nor a goroutine, and the poller of the Go
-// runtime does not know it: see tcp_linux.go.
+// [Limits] bounds the memory of each client, as well as the total that all clients use for read buffers,
+// delivery queues, subscriptions and topic aliases. An idle connection has no buffers and no goroutine, and
+// is not registered with the Go runtime's poller; see tcp_linux.go.
 //
-// When all clients together reach a limit, the server closes a connection of the user that has the most. Connections
-// that have not logged in are counted by address: see admit.go.
+// When a shared limit is reached, the server closes a connection of the user that is using the most.
+// Unauthenticated connections are counted by address; see admit.go.
 //
-// # Elsewhere
+// # See also
 //
-// Shared subscriptions: see the package fanout. Retained messages: see the package retained. Topics under $SYS: see
-// systopics.go. Commands from upstream: see commands.go and the package downlink.
+// Shared subscriptions are implemented in package fanout, and retained messages in package retained. For the
+// $SYS topics, see systopics.go. For commands from the upstream, see commands.go and package downlink.
 package mqtt

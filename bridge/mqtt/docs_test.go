@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// STANDARD.md names tests for the statements of the standard. Each of these tests must exist, and each statement has one row.
+// STANDARD.md maps the normative statements of the MQTT specification to tests. Every test that it names must
+// exist, and each statement must have exactly one row.
 func TestStatementsHaveTests(t *testing.T) {
 	tests := map[string]bool{}
 	err := fs.WalkDir(os.DirFS("."), ".", func(path string, _ fs.DirEntry, err error) error {

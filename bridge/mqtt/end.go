@@ -14,47 +14,50 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// A connection ends in two phases.
+// A connection is torn down in two phases.
 //
-// First, serve gets an error: from a packet, from the network, or from checkStop. Any goroutine can cause the latter:
+// First, serve gets an error from a packet, from the network, or from checkStop. Any goroutine can make
+// checkStop fail:
 //
 //	end, endLocked   set the reason and wake serve; no further acks or deliveries are queued
 //	killLocked       also closes the socket, so the client gets no DISCONNECT
 //	Server.stop, Server.DisconnectClients
-//	                 wake serve without a reason, so the client still gets its acks
+//	                 wake serve without setting a reason, so the client still gets its acks
 //
-// Then the serving goroutine calls finish, once. Its steps have this order:
+// Then the serving goroutine calls finish exactly once, which runs these steps in order:
 //
-//	1  awaitLastAcks      waits for commits, so that the client need not repeat their messages
-//	2  findDisconnect     after a takeover, an unread DISCONNECT still drops the will
-//	3  setEndReason       calls endLocked, unless a reason is set
-//	4  registerUnsettled  before 6, so that the client's next connection finds the records without a result
-//	5  closeSession       ends the subscriptions, and passes session and will to the store
+//	1  awaitLastAcks      waits for commits, so that the client does not have to resend those messages
+//	2  findDisconnect     after a takeover, an unread DISCONNECT still discards the will
+//	3  setEndReason       calls endLocked, unless a reason is already set
+//	4  registerUnsettled  before 6, so that the client's next connection sees the pending records
+//	5  closeSession       ends the subscriptions, and hands the session and will to the store
 //	6  Server.releaseID   after 5, so that the client's next connection finds the session
-//	7  close              after 6, since a slow client may take long to read the DISCONNECT
-//	8  Server.forget      frees the place among the connections
-//	9  settleUnsettled    waits for the records of step 4
+//	7  close              after 6, because a slow client may take a long time to read the DISCONNECT
+//	8  Server.removeConn  frees the connection's slot
+//	9  settleUnsettled    waits for the records from step 4
 //
-// A connection without a successful CONNECT has no session. For it, refuse sends the reason, and serve takes steps 6 to 8.
+// A connection whose CONNECT failed has no session. In that case reject sends the reason, and serve runs
+// steps 6 to 8.
 
-// Errors that end serve, besides *packet.Error.
+// Errors that stop serve, in addition to *packet.Error.
 var (
 	errEnded    = errors.New("the connection was ended") // see conn.end
-	errStopping = errors.New("the server stops, or disconnects its clients")
-	errLeft     = errors.New("the client has sent DISCONNECT")
-	errLeftWill = errors.New("the client has sent DISCONNECT with the will message")
-	errIdle     = errors.New("the connection is idle") // it continues in another goroutine, see idle and queueSubscribe
+	errStopping = errors.New("the server is shutting down or disconnecting its clients")
+	errLeft     = errors.New("the client sent DISCONNECT")
+	errLeftWill = errors.New("the client sent DISCONNECT with will message")
+	errIdle     = errors.New("the connection is idle") // it resumes on another goroutine; see idle and queueSubscribe
 )
 
-// end ends the connection without blocking. serve then stops reading, sends the reason and closes the connection. If end is
-// called again, the first reason stays. Any goroutine may call it.
+// end starts tearing down the connection, without blocking. serve then stops reading, sends the reason and
+// closes the connection. If end is called more than once, the first reason wins. It may be called from any
+// goroutine.
 func (c *conn) end(r packet.Reason, reason string) {
 	c.mu.Lock()
 	c.endLocked(r, reason)
 	c.mu.Unlock()
 }
 
-// endLocked is end while mu is held.
+// endLocked is like end, but mu must be held.
 func (c *conn) endLocked(r packet.Reason, reason string) {
 	if c.ended.Load() {
 		return
@@ -64,33 +67,35 @@ func (c *conn) endLocked(r packet.Reason, reason string) {
 	c.changed.Broadcast()
 	c.cancel()
 	c.wake()
-	c.net.SetWriteDeadline(time.Now().Add(c.s.limits.WriteTime)) // from now on, progress does not keep the connection
+	c.net.SetWriteDeadline(time.Now().Add(c.s.limits.WriteTime)) // from now on, progress does not extend the deadline
 	if r.Failed() && r != packet.ServerShuttingDown {
-		c.s.limiter.Warn("mqtt: client disconnected: "+r.String(), "client", c.client, "user", displayName(c.user), "remote", c.net.RemoteAddr().String(), "why", reason)
+		c.s.limiter.Warn("mqtt: client disconnected: "+r.String(), "client", c.client, "user", displayName(c.user), "remote", c.net.RemoteAddr().String(), "reason", reason)
 	}
 }
 
-// killLocked closes the connection at once, without a DISCONNECT. mu is held.
+// killLocked closes the connection immediately, without a DISCONNECT. mu must be held.
 func (c *conn) killLocked(r packet.Reason, reason string) {
 	c.endLocked(r, reason)
 	c.silent = true
 	c.net.Close()
 }
 
-// wake makes serve call checkStop, also if c is idle or waits for the network. Any goroutine may call it to stop c.
+// wake makes serve call checkStop, even if c is idle or blocked on the network. Any goroutine may call it to
+// stop c.
 func (c *conn) wake() {
 	c.net.SetReadDeadline(time.Unix(1, 0))
 	c.s.idle.wake(c)
 }
 
-// stopWaiting makes the goroutines that wait on changed check whether the server stops. Any goroutine may call it.
+// stopWaiting wakes the goroutines waiting on changed, so that they notice a shutdown. It may be called from
+// any goroutine.
 func (c *conn) stopWaiting() {
 	c.mu.Lock()
 	c.changed.Broadcast()
 	c.mu.Unlock()
 }
 
-// checkStop returns an error if the connection should end. Any goroutine may call it.
+// checkStop returns an error if the connection should be closed. It may be called from any goroutine.
 func (c *conn) checkStop() error {
 	if c.ended.Load() {
 		return errEnded
@@ -101,7 +106,7 @@ func (c *conn) checkStop() error {
 	return nil
 }
 
-// finish takes the steps at the top of this file. err is the error that has ended serve.
+// finish runs the steps listed at the top of this file. err is the error that stopped serve.
 func (c *conn) finish(err error) {
 	c.freeScratch()
 	c.awaitLastAcks(err)
@@ -112,7 +117,7 @@ func (c *conn) finish(err error) {
 	c.s.releaseID(c)
 	c.s.count.disconnects(c.reason).Inc()
 	successor := c.successor.Load()
-	isOther := c.reason == packet.SessionTakenOver && !hasLeft(c.net) // the successor may be another device
+	isOther := c.reason == packet.SessionTakenOver && !hasLeft(c.net) // the successor may be a different device
 	closed := c.close()
 	if isOther && (closed || successor != nil && c.hasReturned(successor)) {
 		c.reportSharedID(successor)
@@ -123,14 +128,15 @@ func (c *conn) finish(err error) {
 	}
 }
 
-// awaitLastAcks waits for the commit of the client's records. So the client gets their acks, or the session contains their
-// packet ids, and they are not stored again. A server that stops waits for Limits.StopTime. Otherwise the limit is
-// commitWait, and only an invalid packet or unanswered QoS 2 messages cause a wait.
+// awaitLastAcks waits for the client's records to be committed, so that they are not stored a second time:
+// either the client gets their acks, or the session holds their packet IDs. During shutdown it waits for up
+// to Limits.StopTime. Otherwise it waits for up to commitWait, and only after an invalid packet or if there
+// are unacknowledged QoS 2 messages.
 func (c *conn) awaitLastAcks(err error) {
 	stopping := errors.Is(err, errStopping)
 	if stopping {
 		c.finishDeliveries()
-		timer := time.AfterFunc(c.s.limits.StopTime, func() { c.end(packet.ServerShuttingDown, "the gateway stops") })
+		timer := time.AfterFunc(c.s.limits.StopTime, func() { c.end(packet.ServerShuttingDown, "the gateway is shutting down") })
 		defer timer.Stop()
 	}
 	c.mu.Lock()
@@ -144,9 +150,9 @@ func (c *conn) awaitLastAcks(err error) {
 	}
 }
 
-// finishDeliveries completes the QoS 2 deliveries that have begun, for commitWait at most, before the server stops. Some
-// libraries pass a repeated PUBLISH to their program although they know its packet id. Packets other than
-// acknowledgements are dropped without an answer, so the client sends them again.
+// finishDeliveries spends up to commitWait completing the QoS 2 deliveries that are in flight at shutdown.
+// Some client libraries pass a redelivered PUBLISH to the application even though they know its packet ID.
+// Packets other than acknowledgments are dropped without a response, so the client will resend them.
 func (c *conn) finishDeliveries() {
 	if !c.awaitsPubcomp() {
 		return
@@ -158,13 +164,14 @@ func (c *conn) finishDeliveries() {
 		if err == nil && (h.Type == packet.TypePuback || h.Type == packet.TypePubrec || h.Type == packet.TypePubcomp) {
 			err = c.acked(h.Type, body)
 		}
-		if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) { // wake sets a deadline, too
+		if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) { // wake also sets a deadline
 			return
 		}
 	}
 }
 
-// awaitsPubcomp stops new deliveries to a client with a session, and reports whether one at QoS 2 is unfinished.
+// awaitsPubcomp pauses new deliveries to a client with a session, and reports whether a QoS 2 delivery is
+// still in flight.
 func (c *conn) awaitsPubcomp() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -177,9 +184,9 @@ func (c *conn) awaitsPubcomp() bool {
 	return slices.ContainsFunc(d.unacked, func(u session.Delivery) bool { return u.QoS == 2 })
 }
 
-// findDisconnect searches the unread bytes of a connection for a DISCONNECT, after its client has connected again. On a busy
-// gateway, the new CONNECT may be handled before the DISCONNECT. If the DISCONNECT was ignored, the client's will would be
-// published, and its session would stay. findDisconnect returns err if there is no DISCONNECT.
+// findDisconnect looks for a DISCONNECT in the unread input of a connection whose client has reconnected. On
+// a busy gateway, the new CONNECT may be handled before the old DISCONNECT. Ignoring the DISCONNECT would
+// publish the client's will and keep its session. findDisconnect returns err if there is no DISCONNECT.
 func (c *conn) findDisconnect(err error) error {
 	if !errors.Is(err, errEnded) || c.successor.Load() == nil || !c.isPlain {
 		return err
@@ -199,11 +206,11 @@ func (c *conn) findDisconnect(err error) error {
 	}
 }
 
-// maxUnreadBytes limits the bytes that findDisconnect reads from the socket, since a client may send faster than it reads.
-// The limit is larger than the receive buffers of Linux by default.
+// maxUnreadBytes limits how much findDisconnect reads from the socket, because a client may send faster than
+// it can read. The limit exceeds Linux's default receive buffer size.
 const maxUnreadBytes = 8 << 20
 
-// unreadBytes reads the bytes that have arrived on a connection, and does not wait for more.
+// unreadBytes reads the bytes that have already arrived on a connection, without waiting for more.
 type unreadBytes conn
 
 // Read implements io.Reader.
@@ -215,7 +222,7 @@ func (u *unreadBytes) Read(p []byte) (n int, err error) {
 	return n, nil
 }
 
-// setEndReason sets the reason for the DISCONNECT from the error that ended serve.
+// setEndReason derives the DISCONNECT reason from the error that stopped serve.
 func (c *conn) setEndReason(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -223,23 +230,23 @@ func (c *conn) setEndReason(err error) {
 	case broken:
 		c.endLocked(wrong.Reason, wrong.Detail)
 	case errors.Is(err, errStopping):
-		c.endLocked(packet.ServerShuttingDown, "the gateway stops")
+		c.endLocked(packet.ServerShuttingDown, "the gateway is shutting down")
 	case errors.Is(err, errEnded):
-	default: // DISCONNECT, EOF, a broken connection
+	default: // DISCONNECT, EOF or a broken connection
 		c.endLocked(packet.Success, "")
 		c.silent = true
 	}
 }
 
-// unsettledConn is a connection that has ended before the commit of its QoS 2 messages. The client's next connection waits for
-// the results, since only messages that are not committed may be stored again.
+// unsettledConn is a connection that ended before its QoS 2 messages were committed. The client's next
+// connection waits for the results, because a message may be stored again only if it was not committed.
 type unsettledConn struct {
 	conn    *conn
-	settled chan struct{} // closed when the results of all records are known, or the server stops
+	settled chan struct{} // closed when all records have a result, or the server shuts down
 }
 
-// registerUnsettled makes the client's next connection wait for the results of the records of c. It returns nil if there is
-// no need to wait.
+// registerUnsettled makes the client's next connection wait for the results of c's records. It returns nil if
+// there is nothing to wait for.
 func (c *conn) registerUnsettled() *unsettledConn {
 	c.mu.Lock()
 	open := c.expiry != 0 && c.acks.Len() > 0 && c.incoming.hasUnacked()
@@ -254,7 +261,7 @@ func (c *conn) registerUnsettled() *unsettledConn {
 	return u
 }
 
-// settleUnsettled waits for the results of the records of c, and then lets the client's next connection continue.
+// settleUnsettled waits for the results of c's records, and then lets the client's next connection proceed.
 func (c *conn) settleUnsettled(u *unsettledConn) {
 	s := c.s
 	c.mu.Lock()
@@ -269,7 +276,8 @@ func (c *conn) settleUnsettled(u *unsettledConn) {
 	}
 }
 
-// closeSession ends the subscriptions, and passes the session to the store. err is the reason for the end of the connection.
+// closeSession ends the subscriptions and hands the session to the store. err is the reason that the
+// connection ended.
 func (c *conn) closeSession(err error) {
 	end := session.End{Expiry: c.expiry, Will: !errors.Is(err, errLeft) && !c.revoked.Load(), Stopped: errors.Is(err, errStopping), TakenOver: c.successor.Load() != nil}
 	if c.expiry != 0 {
@@ -297,18 +305,19 @@ func (c *conn) closeSession(err error) {
 	c.s.sessions.Close(c.sessionKey, end)
 }
 
-// maxLinger limits the time in which the input of a closing connection is read, in multiples of Limits.LingerTime. Before the
-// login, the limit is 1.
+// maxLinger limits how long the input of a closing connection is drained, as a multiple of Limits.LingerTime.
+// Before authentication, the limit is 1.
 const maxLinger = 5
 
-// mustReconnect reports whether a client should connect again soon, after its connection has ended for reason r. It gets no
-// DISCONNECT then: in MQTT 5, mosquitto_sub and mosquitto_pub 2.0.11 (Debian 12) never connect again after a DISCONNECT.
+// mustReconnect reports whether a client should reconnect soon after its connection is closed for reason r.
+// Such a client is not sent a DISCONNECT, because in MQTT 5 mode, mosquitto_sub and mosquitto_pub 2.0.11
+// (Debian 12) never reconnect after one.
 func mustReconnect(r packet.Reason) bool {
 	return r == packet.ServerShuttingDown || r == packet.ServerBusy || r == packet.QuotaExceeded
 }
 
-// close writes the last answers and closes the connection. Before that it releases the reserved memory, since the client
-// may read slowly. It reports whether the client has closed its side, too.
+// close writes the remaining responses and closes the connection. It releases the reserved memory first,
+// because the client may be slow to read. It reports whether the client also closed its side.
 func (c *conn) close() bool {
 	c.in.Close()
 	c.aliases = nil
@@ -343,9 +352,9 @@ func (c *conn) close() bool {
 	return closed
 }
 
-// linger closes the sending side of a connection, and discards input until the client has closed its side, or has been
-// silent for a pause, or maxPauses pauses are over. If the connection was closed with unread input, it would be reset, and
-// the client would lose the last acks. linger reports whether the client has closed its side.
+// linger half-closes the connection, and then discards input until the client closes its side, sends nothing
+// for one quiet period, or maxPeriods such periods have passed. Closing with unread input would reset the
+// connection, and the client would lose its last acks. linger reports whether the client closed its side.
 func linger(nc net.Conn, pause time.Duration, maxPauses int) bool {
 	half, ok := nc.(interface{ CloseWrite() error })
 	if !ok || half.CloseWrite() != nil {
@@ -355,7 +364,7 @@ func linger(nc net.Conn, pause time.Duration, maxPauses int) bool {
 	return err == nil
 }
 
-// lingerReader is a connection whose reads fail after a pause without bytes, and after the end.
+// lingerReader is a connection whose reads fail after a quiet period with no input, or once end has passed.
 type lingerReader struct {
 	net.Conn
 	pause time.Duration
@@ -371,7 +380,7 @@ func (l lingerReader) Read(b []byte) (int, error) {
 	return l.Conn.Read(b)
 }
 
-// forget removes a connection that is closed.
+// forget removes a closed connection from the server.
 func (s *Server) forget(c *conn) {
 	c.slot.Remove()
 	s.mu.Lock()

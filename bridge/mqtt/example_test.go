@@ -15,7 +15,8 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// printAppender is an [mqtt.Appender] that prints records instead of storing them. A gateway uses package ingest.
+// printAppender is an [mqtt.Appender] that prints records instead of storing them. A real gateway uses
+// package ingest.
 type printAppender struct{}
 
 func (printAppender) Append(_ context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
@@ -27,7 +28,7 @@ func (printAppender) Append(_ context.Context, p metadata.PartitionID, r *batch.
 	return nil
 }
 
-// This example starts a server, and publishes a message with QoS 1. A route turns the message into a record.
+// This example starts a server and publishes a QoS 1 message, which a route turns into a record.
 func Example() {
 	routes := []record.Route{{Filter: "plant/#", Stream: "sensors", Key: "{2}", Acks: metadata.AcksAll}}
 	onePartition := func(string) int32 { return 1 }

@@ -9,7 +9,7 @@ import (
 	"cistern/bridge/problem"
 )
 
-// fileProblems returns the problems of the access rules and of the listeners' certificates.
+// fileProblems returns any problems with the ACL files and the listeners' certificates.
 func (s *Server) fileProblems(now time.Time) (list []problem.Problem) {
 	acls := []auth.Access{s.config.Access}
 	for _, path := range slices.Sorted(maps.Keys(s.config.ListenerAccess)) {

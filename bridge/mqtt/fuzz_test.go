@@ -10,7 +10,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// FuzzServer sends arbitrary bytes after a CONNECT. The server must close the connection, and still answer another client.
+// FuzzServer sends arbitrary bytes after a CONNECT. The server must close the connection and still respond to
+// another client.
 func FuzzServer(f *testing.F) {
 	var input []byte
 	for i, v := range versions {

@@ -7,11 +7,13 @@ import (
 	"golang.org/x/crypto/cryptobyte"
 )
 
-// helloReader is the connection below TLS. It reads along the ClientHello to learn how large a record the client can receive.
+// helloReader is the connection underneath TLS. It inspects the ClientHello to learn the largest record that
+// the client can receive.
 //
-// A microcontroller with a small TLS buffer says so with max_fragment_length (RFC 6066, section 4) or record_size_limit (RFC 8449).
-// crypto/tls ignores both, and does not show their values. So the server can't confirm the extension, but it can keep to the limit,
-// which is all that BearSSL needs. The limit applies to application data: crypto/tls writes the handshake by itself.
+// A microcontroller with a small TLS buffer announces it with max_fragment_length (RFC 6066, section 4) or
+// record_size_limit (RFC 8449). crypto/tls ignores both and does not expose their values. The server
+// therefore cannot acknowledge the extension, but it can respect the limit, which is all that BearSSL needs.
+// The limit applies only to application data, since crypto/tls writes the handshake itself.
 type helloReader struct {
 	net.Conn
 	seen        []byte // the first bytes of the connection, until the ClientHello is complete
@@ -19,7 +21,8 @@ type helloReader struct {
 	recordLimit atomic.Uint32 // in bytes of plaintext; 0 for none
 }
 
-// maxHelloSize limits the bytes that a helloReader keeps. The hello of a client with a small buffer is far smaller.
+// maxHelloSize limits how many bytes a helloReader buffers. A client with a small buffer sends a much smaller
+// hello.
 const maxHelloSize = 4 << 10
 
 func (h *helloReader) Read(p []byte) (int, error) {
@@ -38,8 +41,8 @@ func (h *helloReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// firstHandshakeMessage returns the body of the first message in a sequence of TLS records (RFC 8446, sections 4 and 5.1).
-// It may span several of them.
+// firstHandshakeMessage returns the body of the first message in a sequence of TLS records (RFC 8446,
+// sections 4 and 5.1). The message may span several records.
 func firstHandshakeMessage(records cryptobyte.String) (body cryptobyte.String, complete bool) {
 	const typeAndVersion, messageType = 3, 1
 	var joined []byte
@@ -52,7 +55,8 @@ func firstHandshakeMessage(records cryptobyte.String) (body cryptobyte.String, c
 	return body, complete
 }
 
-// recordLimit returns the largest plaintext of a record that a ClientHello asks for, or 0 if there is no limit below that of TLS.
+// recordLimit returns the maximum plaintext size per record that a ClientHello requests, or 0 if it sets no
+// limit below the TLS maximum.
 func recordLimit(hello cryptobyte.String) (limit uint32) {
 	const (
 		maxFragmentLength = 1
@@ -67,11 +71,11 @@ func recordLimit(hello cryptobyte.String) (limit uint32) {
 		var code uint8
 		var size uint16
 		switch {
-		case kind == recordSizeLimit && data.ReadUint16(&size): // it overrides the older extension
+		case kind == recordSizeLimit && data.ReadUint16(&size): // overrides the older extension
 			if size >= maxPlaintext {
 				return 0
 			}
-			return uint32(max(size, minSizeLimit)) - 1 // TLS 1.3 counts the byte with the record's type
+			return uint32(max(size, minSizeLimit)) - 1 // TLS 1.3 counts the content type byte
 		case kind == maxFragmentLength && data.ReadUint8(&code):
 			if 1 <= code && code <= 4 {
 				limit = 256 << code

@@ -19,7 +19,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// helloWith returns a ClientHello with these extensions, in records of at most size bytes.
+// helloWith returns a ClientHello with the given extensions, split into records of at most size bytes.
 func helloWith(extensions []byte, size int) []byte {
 	var message, records cryptobyte.Builder
 	message.AddUint8(1)
@@ -35,7 +35,7 @@ func helloWith(extensions []byte, size int) []byte {
 	return records.BytesOrPanic()
 }
 
-// readerConn is a connection that only reads.
+// readerConn is a read-only connection.
 type readerConn struct {
 	net.Conn
 	r io.Reader
@@ -50,7 +50,7 @@ func readHello(t *testing.T, input []byte) uint32 {
 		t.Errorf("read %x, want %x", got, input)
 	}
 	if len(h.seen) >= maxHelloSize {
-		t.Errorf("it keeps %d bytes", len(h.seen))
+		t.Errorf("%d bytes are still buffered", len(h.seen))
 	}
 	return h.recordLimit.Load()
 }
@@ -80,19 +80,20 @@ func TestRecordLimitOfAHello(t *testing.T) {
 	}
 }
 
-// mfl1K is the extension max_fragment_length for 1024 bytes.
+// mfl1K is a max_fragment_length extension that requests 1024 bytes.
 const mfl1K = "\x00\x01\x00\x01\x02"
 
 func FuzzHello(f *testing.F) {
 	f.Add(helloWith([]byte(mfl1K), 20))
 	f.Fuzz(func(t *testing.T, input []byte) {
 		if limit := readHello(t, input); limit != 0 && limit < 63 {
-			t.Errorf("got the limit %d", limit)
+			t.Errorf("got limit %d", limit)
 		}
 	})
 }
 
-// recordMeter is a proxy for one TLS 1.2 connection. It measures the largest record with application data from the server.
+// recordMeter is a proxy for one TLS 1.2 connection. It measures the largest application data record that the
+// server sends.
 func recordMeter(t *testing.T, server string) (address string, largest *atomic.Int64) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	await.NoError(t, err)
@@ -123,9 +124,9 @@ func recordMeter(t *testing.T, server string) (address string, largest *atomic.I
 	return ln.Addr().String(), largest
 }
 
-// pipeConn is a connection through the standard input and output of a process.
+// pipeConn is a connection over the standard input and output of a process.
 type pipeConn struct {
-	net.Conn // for the methods that a client does not need to work
+	net.Conn // supplies the methods that the client does not rely on
 	in       io.Writer
 	out      io.Reader
 }
@@ -133,10 +134,11 @@ type pipeConn struct {
 func (c pipeConn) Read(p []byte) (int, error)  { return c.out.Read(p) }
 func (c pipeConn) Write(p []byte) (int, error) { return c.in.Write(p) }
 
-// A client that asks for small records gets them, for bursts and for large messages. Other clients still get large ones.
+// A client that requests small records gets them, both for bursts and for large messages. Other clients still
+// get large records.
 func TestSmallTLSRecords(t *testing.T) {
 	if _, err := exec.LookPath("openssl"); err != nil {
-		t.Skip("openssl is not installed") // crypto/tls can't ask for small records
+		t.Skip("openssl is not installed") // crypto/tls cannot request small records
 	}
 	a := certstest.New(t, "authority")
 	g := autoCommit(startTLS(t, a))

@@ -13,36 +13,37 @@ import (
 	"cistern/bridge/mqtt/packet"
 )
 
-// idle has the connections of silent clients. They have neither a goroutine nor a buffer. One goroutine waits for all of them
-// with epoll. A connection gets a goroutine again when bytes have arrived, when its deadline has passed, or when it has to end.
+// idle holds the connections of clients that are not sending anything. They have neither a goroutine nor a
+// buffer; a single goroutine waits for all of them with epoll. A connection gets a goroutine again when bytes
+// arrive, its deadline passes, or it has to be closed.
 type idle struct {
 	began time.Time
-	epoll *os.File      // nil without listeners; then connections don't become idle
-	fd    int           // of epoll
-	ended chan struct{} // closed when run has ended
+	epoll *os.File      // nil if there are no listeners, in which case connections never go idle
+	fd    int           // epoll's descriptor
+	ended chan struct{} // closed when run returns
 
 	mu    sync.Mutex
 	conns []idleConn    // by descriptor
-	next  time.Duration // time of the next expire, since began; 0 if none is planned
+	next  time.Duration // when expire runs next, since startTime; 0 if it is not scheduled
 	timer *time.Timer   // calls expire; nil until the first deadline
 }
 
 type idleConn struct {
 	conn     *conn         // nil if no idle connection has this descriptor
-	deadline time.Duration // since began; 0 for none
+	deadline time.Duration // since idle.began; 0 for none
 }
 
-// expiryPause is the least time between two searches for passed deadlines.
+// expiryPause is the minimum time between two scans for expired deadlines.
 const expiryPause = 50 * time.Millisecond
 
-// open creates the epoll instance. Then call run.
+// open creates the epoll instance. It must be called before run.
 func (i *idle) open() error {
 	i.began = time.Now()
 	fd, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
 	if err != nil {
 		return fmt.Errorf("mqtt: epoll: %w", err)
 	}
-	if err := unix.SetNonblock(fd, true); err != nil { // so that the Go runtime waits for it
+	if err := unix.SetNonblock(fd, true); err != nil { // so that the Go runtime polls it
 		unix.Close(fd)
 		return fmt.Errorf("mqtt: epoll: %w", err)
 	}
@@ -50,7 +51,7 @@ func (i *idle) open() error {
 	return nil
 }
 
-// close ends run. The caller has ended all connections.
+// close stops run. All connections must already be closed.
 func (i *idle) close() {
 	if i.epoll != nil {
 		i.epoll.Close()
@@ -58,10 +59,10 @@ func (i *idle) close() {
 	}
 }
 
-// System calls that never wait are made with RawSyscall below. For other system calls the Go runtime starts its monitor thread,
-// which uses several times as much processor time as a ping.
+// The code below uses RawSyscall for system calls that never block. A regular system call wakes the Go
+// runtime's monitor thread, which costs several times as much CPU time as handling a ping.
 
-// run waits for events of the idle connections until close is called.
+// run waits for events on the idle connections until close is called.
 func (i *idle) run() {
 	defer close(i.ended)
 	raw, err := i.epoll.SyscallConn()
@@ -84,8 +85,9 @@ func (i *idle) run() {
 	})
 }
 
-// resume passes each connection with bytes to read to the workers. It answers a PINGREQ itself, and the connection stays idle:
-// with thousands of clients, a thread woken for each ping would use most of the processor time.
+// resume hands each readable connection to the workers. It responds to a PINGREQ itself and leaves that
+// connection idle, because with thousands of clients, waking a thread for every ping would dominate CPU
+// usage.
 func (i *idle) resume(events []unix.EpollEvent, s *socketWriter) {
 	for _, e := range events {
 		i.mu.Lock()
@@ -97,7 +99,7 @@ func (i *idle) resume(events []unix.EpollEvent, s *socketWriter) {
 	}
 }
 
-// respondPing answers a PINGREQ. It returns false if other bytes have arrived. c belongs to the caller.
+// respondPing responds to a PINGREQ. It returns false if anything else has arrived. The caller must own c.
 func (c *conn) respondPing(s *socketWriter) bool {
 	var b [3]byte
 	if !c.isPlain || c.router == nil || !c.read(b[:], unix.MSG_PEEK, len(pingreq)) || string(b[:2]) != pingreq {
@@ -122,8 +124,8 @@ func (c *conn) respondPing(s *socketWriter) bool {
 	return true
 }
 
-// isLate reports whether bytes have arrived that were not read yet, because the gateway is overloaded, for instance after a
-// power cut. They count as read now.
+// isLate reports whether bytes have arrived that the gateway has been too overloaded to read, for example
+// after a power failure. If so, they count as having been read now.
 func (c *conn) isLate(now time.Time) bool {
 	var b [1]byte
 	if c.socket == nil || !c.read(b[:], unix.MSG_PEEK, len(b)) {
@@ -143,7 +145,7 @@ func (c *conn) isLate(now time.Time) bool {
 
 const pingreq = "\xc0\x00"
 
-// read reads into b with recvfrom, and reports whether it got want bytes. It never waits.
+// read reads into b with recvfrom, and reports whether it got want bytes. It never blocks.
 func (c *conn) read(b []byte, flags, want int) bool {
 	isThere := false
 	_ = c.socket.Control(func(fd uintptr) {
@@ -153,8 +155,8 @@ func (c *conn) read(b []byte, flags, want int) bool {
 	return isThere
 }
 
-// add makes c idle. It returns false if c can't be idle now. If it returns true, c belongs to another goroutine, which may run
-// already.
+// add makes c idle. It returns false if c cannot go idle right now. If it returns true, c belongs to another
+// goroutine, which may already be running.
 func (i *idle) add(c *conn, deadline time.Time) (added bool) {
 	if c.socket == nil || i.epoll == nil {
 		return false
@@ -166,7 +168,7 @@ func (i *idle) add(c *conn, deadline time.Time) (added bool) {
 	if t := tcpOf(c.net); t != nil {
 		t.detach(i.fd)
 	}
-	// During Control the descriptor can't be closed, and so not be used for another connection.
+	// The descriptor cannot be closed during Control, so it cannot be reused for another connection.
 	err := c.socket.Control(func(descriptor uintptr) {
 		fd := int(descriptor)
 		i.put(fd, idleConn{c, at})
@@ -174,12 +176,12 @@ func (i *idle) add(c *conn, deadline time.Time) (added bool) {
 			added = true
 			return
 		}
-		added = !i.remove(c) // if remove returns false, another goroutine has c
+		added = !i.remove(c) // if remove returns false, another goroutine owns c
 	})
 	return added && err == nil
 }
 
-// watch requests one epoll event for the time when fd can be read.
+// watch requests a one-shot epoll event for when fd becomes readable.
 func (i *idle) watch(fd int) error {
 	e := unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLRDHUP | unix.EPOLLONESHOT, Fd: int32(fd)}
 	err := unix.EpollCtl(i.fd, unix.EPOLL_CTL_MOD, fd, &e)
@@ -200,7 +202,7 @@ func (i *idle) put(fd int, e idleConn) {
 	i.schedule(e.deadline)
 }
 
-// take removes and returns the idle connection with a descriptor, or nil. mu is held.
+// take removes and returns the idle connection with descriptor fd, or nil. mu must be held.
 func (i *idle) take(fd int) *conn {
 	if fd >= len(i.conns) {
 		return nil
@@ -210,7 +212,7 @@ func (i *idle) take(fd int) *conn {
 	return c
 }
 
-// remove removes c from the idle connections, and reports whether it was one.
+// remove removes c from the idle connections, and reports whether it was idle.
 func (i *idle) remove(c *conn) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -229,7 +231,7 @@ func (i *idle) wake(c *conn) {
 	}
 }
 
-// schedule sets the timer for a deadline. mu is held.
+// schedule arms the timer for a deadline. mu must be held.
 func (i *idle) schedule(at time.Duration) {
 	if at == 0 || i.next != 0 && i.next <= at {
 		return

@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// The server needs epoll. Other systems only use this package to check a configuration.
+// idle is a stub. The server requires epoll, so other operating systems use this package only to validate a
+// config.
 type idle struct{}
 
 func (*idle) open() error               { return errors.ErrUnsupported }

@@ -28,7 +28,8 @@ func (g *gateway) idleCount() (n int) {
 	return n
 }
 
-// Silent connections have no goroutine, before and after the login. They are served again when bytes arrive.
+// Quiet connections have no goroutine, either before or after authentication. They are served again when
+// bytes arrive.
 func TestIdleConnections(t *testing.T) {
 	g := autoCommit(start(t))
 	before := runtime.NumGoroutine()
@@ -46,7 +47,7 @@ func TestIdleConnections(t *testing.T) {
 		}
 	}
 	c := clients[0]
-	c.write(append(packet.AppendPingreq(nil), packet.AppendPingreq(nil)...)) // two pings at once
+	c.write(append(packet.AppendPingreq(nil), packet.AppendPingreq(nil)...)) // two pings in one write
 	c.expect(packet.TypePingresp)
 	c.expect(packet.TypePingresp)
 	c.write(packet.AppendPingreq(nil)[:1]) // half a ping
@@ -58,7 +59,7 @@ func TestIdleConnections(t *testing.T) {
 	for _, c := range append(clients, silent...) {
 		c.nc.Close()
 	}
-	await.True(t, func() bool { return g.idleCount() == 0 && g.Connections() == 0 }, "the end of all connections")
+	await.True(t, func() bool { return g.idleCount() == 0 && g.Connections() == 0 }, "all connections to close")
 }
 
 // tcpPair returns both ends of a TCP connection.
@@ -80,7 +81,7 @@ func tcpPair(t *testing.T) (clientEnd, serverEnd net.Conn) {
 	return clientEnd, serverEnd
 }
 
-// An overloaded gateway reads after the deadline. The connection stays open if bytes have arrived.
+// An overloaded gateway may read after the deadline. The connection stays open if bytes have arrived.
 func TestBytesReadLate(t *testing.T) {
 	g := start(t)
 	clientEnd, serverEnd := tcpPair(t)
@@ -98,12 +99,12 @@ func TestBytesReadLate(t *testing.T) {
 	}
 }
 
-// The bytes of a TLS handshake have arrived before the deadline, and are read after it. The handshake succeeds. After a read
-// timeout, a handshake can't continue, and the connection ends.
+// A TLS handshake succeeds if its bytes arrive before the deadline but are read after it. After a read
+// timeout, however, the handshake cannot continue and the connection is closed.
 func TestLateHandshake(t *testing.T) {
 	a := certstest.New(t, "authority")
 	g := startTLS(t, a)
-	g.dial(packet.V5).secure(&tls.Config{RootCAs: a.Pool}).sendConnect("first") // so the server runs
+	g.dial(packet.V5).secure(&tls.Config{RootCAs: a.Pool}).sendConnect("first") // ensures that the server is running
 	dialTLS := func() (*client, *conn) {
 		clientEnd, serverEnd := tcpPair(t)
 		c := newConn(g.Server, g.listeners[0].open(serverEnd), anonymousListener)
@@ -115,7 +116,7 @@ func TestLateHandshake(t *testing.T) {
 	}
 	dev, c := dialTLS()
 	if _, _, err := c.in.Next(); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("the handshake fails with %v, want a timeout", err)
+		t.Errorf("the handshake failed with %v, want a timeout", err)
 	}
 	if c.checkDeadline(time.Now()) == nil {
 		t.Error("no error after a failed handshake")

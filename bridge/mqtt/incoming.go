@@ -16,20 +16,23 @@ import (
 	"cistern/segstore/batch"
 )
 
-// A QoS 2 message is stored once, also if its gateway fails before the PUBREC and the client continues at another gateway.
+// A QoS 2 message is stored exactly once, even if its gateway fails before sending the PUBREC and the client
+// resumes on another gateway.
 //
-// The record contains the packet id, so both are committed together. It also contains a number, since the client uses the
-// packet id again after a PUBREL. Before the PUBREL is answered, the session is saved without the packet id. So after a
-// crash, the client has not released the messages with higher numbers than the one in the saved session. Their packet ids
-// are read from the log.
+// The record contains the packet ID, so the two are committed atomically. It also contains a message number,
+// because the client reuses packet IDs after a PUBREL. Before the server responds to a PUBREL, it saves the
+// session without that packet ID. After a crash, any message with a higher number than the one in the saved
+// session has therefore not been released, and its packet ID can be recovered by searching the log.
 //
-// No record may reach the log after this search. So the first gateway withdraws the records that it could not send in time,
-// see numbered, and checks that the client is still its own before it takes late messages, see checkNotMoved.
+// No record may reach the log after that search. To ensure this, the first gateway withdraws the records that
+// it could not send in time (see qos2Completion), and verifies that it still owns the client before it
+// accepts late messages (see checkNotMoved).
 
 // numbered is the Completion for the QoS 2 messages of a client with a session.
 type numbered struct{ *conn }
 
-// Withdraws implements ingest.Withdrawer. A withdrawn message ends the connection, and the client repeats it.
+// Withdraws implements ingest.Withdrawer. Withdrawing a message closes the connection, and the client resends
+// it.
 func (n numbered) Withdraws(stalled bool) bool {
 	if stalled {
 		n.stalled.Store(true)
@@ -39,20 +42,21 @@ func (n numbered) Withdraws(stalled bool) bool {
 
 // incoming is the state of a client's QoS 2 messages.
 type incoming struct {
-	// conn.mu guards these fields. The serving goroutine alone changes room, next and searchStarts, and may read them without it.
-	ids          map[uint16]exchange // by packet id, from PUBLISH to PUBREL
-	room         int                 // number of packet ids for which memory is reserved
+	// These fields are guarded by conn.mu. Only the serving goroutine modifies reservedIDs, next and
+	// searchStarts, so it may read them without the lock.
+	ids          map[uint16]exchange // by packet ID, from PUBLISH to PUBREL
+	room         int                 // number of packet IDs for which memory is reserved
 	next         uint32              // number of the next message
-	confirmed    uint32              // number of the first message that is not answered
-	mayBeStored  bool                // unanswered messages may be stored, after a failed commit or an interrupted search
-	searchStarts searchStarts        // for the records of unanswered messages
-	hasExceeded  bool                // the client has exceeded the Receive Maximum: see finishReleases
+	confirmed    uint32              // number of the first unacknowledged message
+	mayBeStored  bool                // unacknowledged messages may be in the log, after a failed commit or an interrupted search
+	searchStarts searchStarts        // for the records of unacknowledged messages
+	hasExceeded  bool                // the client has exceeded the Receive Maximum; see finishReleases
 
 	// Only the serving goroutine uses these fields.
-	nextStarts  searchStarts // replaces searchStarts when all messages before the number nextFrom are answered
+	nextStarts  searchStarts // replaces searchStarts once all messages numbered below nextFrom are acknowledged
 	nextFrom    uint32
-	released    []uint16      // packet ids of unanswered PUBRELs
-	saveRetryAt time.Duration // since Server.began; after an error, the session is not saved before it
+	released    []uint16      // packet IDs of PUBRELs that are waiting for their PUBCOMP
+	saveRetryAt time.Duration // since Server.began; after an error, no save is attempted before this time
 }
 
 // exchange is a QoS 2 message that the client has not released.
@@ -61,33 +65,34 @@ type exchange struct {
 	stored  bool   // the record is committed
 }
 
-// searchStarts has the offsets from which the log is searched for packet ids after a crash.
+// searchStarts holds the offsets at which the search for packet IDs starts after a crash.
 type searchStarts map[metadata.PartitionID]int64
 
 const (
-	idsFree         = 1024 // packet ids of one client for which no memory is reserved
+	idsFree         = 1024 // packet IDs per client that need no memory reservation
 	idsStep         = 1024
 	idBytes         = 16
-	maxSearchStarts = 256 // partitions of one client; messages in other partitions may be stored twice after a crash
+	maxSearchStarts = 256 // partitions per client; messages in further partitions may be stored twice after a crash
 
-	saveTime  = 2 * time.Second  // timeout for saving the session; after it, PUBCOMP is sent anyway
-	saveRetry = 30 * time.Second // pause after an error
+	saveTime  = 2 * time.Second  // for saving the session; when it expires, PUBCOMP is sent anyway
+	saveRetry = 30 * time.Second // backoff after a failed save
 
-	// settleTime is the time in which records of a failed gateway reach the other replicas.
+	// settleTime is the time allowed for a failed gateway's records to reach the other replicas.
 	settleTime = time.Second
-	// recoverTime limits the search for packet ids. Messages that were not found by then may be stored twice.
+	// recoverTime limits the search for packet IDs. Messages that have not been found by then may be stored
+	// twice.
 	recoverTime = 20 * time.Second
 )
 
 func (in *incoming) startAt(number uint32) { in.next, in.confirmed = number, number }
 
-// hasUnacked reports whether there may be records with packet ids that are not in the session.
+// hasUnacked reports whether there may be records whose packet IDs are not in the session.
 func (in *incoming) hasUnacked() bool { return in.mayBeStored || in.next != in.confirmed }
 
 // bytes returns the size of the reserved memory.
 func (in *incoming) bytes() int { return in.room * idBytes }
 
-// beginExchange adds a new message. After the call, its number is next-1. mu is held.
+// beginExchange registers a new message, whose number is next-1 after the call. mu must be held.
 func (c *conn) beginExchange(p *packet.Publish) error {
 	in := &c.incoming
 	if len(in.ids) >= idsFree+in.room {
@@ -107,7 +112,7 @@ func (c *conn) beginExchange(p *packet.Publish) error {
 	return nil
 }
 
-// confirm is called when a message is answered. conn.mu is held.
+// confirm records the result of a message. conn.mu must be held.
 func (in *incoming) confirm(a Ack, v packet.Version) {
 	if a.Deferred || a.Reason.Failed() && v == packet.V5 {
 		delete(in.ids, a.PacketID)
@@ -120,9 +125,9 @@ func (in *incoming) confirm(a Ack, v packet.Version) {
 	}
 }
 
-// pubrel ends a QoS 2 exchange. An unknown packet id is answered, too, so that the client can end the exchange. If the client
-// continues a session, the PUBCOMP may have been lost, and the answer is a success. With the reason 0x92, MQTT.js would report
-// a stored message as lost.
+// pubrel handles a PUBREL, which ends a QoS 2 exchange. An unknown packet ID gets a PUBCOMP too, so that the
+// client can finish the exchange. In a resumed session that PUBCOMP reports success, because the original one
+// may have been lost, and reason code 0x92 would make MQTT.js report a stored message as lost.
 func (c *conn) pubrel(body []byte) error {
 	var p packet.Ack
 	if err := p.Decode(c.version, body); err != nil {
@@ -148,12 +153,12 @@ func (c *conn) pubrel(body []byte) error {
 	return nil
 }
 
-// finishReleases answers the PUBRELs. Before that it saves the session, if the client has one. Otherwise, after a crash, a new
-// message with the same packet id could be taken for the old one, and be lost.
+// finishReleases responds to the pending PUBRELs. If the client has a session, it is saved first. Otherwise,
+// after a crash, a new message with the same packet ID could be mistaken for the old one and be lost.
 //
-// The standard requires the server to disconnect clients that exceed the Receive Maximum. This is done when all their
-// messages are finished, so that none is lost or repeated. Clients that continue a session stay connected, since they may
-// send a queue from an outage.
+// The specification requires the server to disconnect a client that exceeds the Receive Maximum. That happens
+// only once all of the client's messages are complete, so that none is lost or duplicated. Clients that
+// resume a session stay connected, because they may be sending a backlog from an outage.
 func (c *conn) finishReleases() {
 	in := &c.incoming
 	if len(in.released) == 0 {
@@ -174,20 +179,22 @@ func (c *conn) finishReleases() {
 	}
 }
 
-// saveSession saves the session. If that fails, the connection continues. If this gateway then fails, a message may be stored
-// twice, or a new message with the content and packet id of an old one may be taken for a repetition.
+// saveSession saves the session. The connection stays open if that fails. Should this gateway then crash, a
+// message may be stored twice, or a new message with the same content and packet ID as an old one may be
+// mistaken for a duplicate.
 func (c *conn) saveSession() {
 	if time.Since(c.s.began) < c.incoming.saveRetryAt {
 		return
 	}
 	if err := c.saveWithin(saveTime); err != nil {
 		c.incoming.saveRetryAt = time.Since(c.s.began) + saveRetry
-		c.s.limiter.Warn("mqtt: a session is not saved, so QoS 2 messages may be stored twice if this gateway fails", "client", c.client, "error", err)
+		c.s.limiter.Warn("mqtt: failed to save a session; QoS 2 messages may be stored twice if this gateway fails", "client", c.client, "error", err)
 	}
 }
 
-// checkNotMoved returns an error if the client may have connected to another gateway. If a gateway has hung, or its cable was out,
-// it may read messages that the client has sent again to another gateway. They would be stored twice.
+// checkNotMoved returns an error if the client may have connected to another gateway. After hanging or being
+// unplugged, a gateway may read messages that the client has already resent to another gateway, and they
+// would be stored twice.
 func (c *conn) checkNotMoved() error {
 	if !c.clock.isOverdue || c.expiry == 0 {
 		return nil
@@ -199,8 +206,8 @@ func (c *conn) checkNotMoved() error {
 	return nil
 }
 
-// addSearchStart saves the end of the partition in the session, before the first QoS 2 message is appended to it. After a
-// crash, the search for stored messages begins there.
+// addSearchStart saves the partition's high watermark in the session before the first QoS 2 message is
+// appended to it. After a crash, the search for stored messages starts there.
 func (c *conn) addSearchStart(d *destination) {
 	in := &c.incoming
 	if _, known := in.searchStarts[d.partition]; known || d.route == nil || len(in.searchStarts) >= maxSearchStarts {
@@ -222,7 +229,8 @@ func (c *conn) addSearchStart(d *destination) {
 	c.saveSession()
 }
 
-// advanceSearchStarts moves the search starts towards the ends of the logs, so that a search after a crash is short.
+// advanceSearchStarts moves the search starts toward the ends of the logs, to keep the search after a crash
+// short.
 func (c *conn) advanceSearchStarts() {
 	in := &c.incoming
 	c.mu.Lock()
@@ -253,7 +261,7 @@ func (s *Server) highWatermark(p metadata.PartitionID) (offset int64, ok bool) {
 	return log.HighWatermark(), true
 }
 
-// save adds the state of the QoS 2 messages to the session. conn.mu is held.
+// save adds the state of the QoS 2 messages to the session. conn.mu must be held.
 func (in *incoming) save(s *session.State) {
 	for id, x := range in.ids {
 		if x.stored {
@@ -263,7 +271,7 @@ func (in *incoming) save(s *session.State) {
 	s.Number, s.Published, s.Interrupted = in.confirmed, maps.Clone(in.searchStarts), in.hasUnacked()
 }
 
-// restoreIncoming continues with the QoS 2 messages of a session.
+// restoreIncoming restores the state of the QoS 2 messages from a session.
 func (c *conn) restoreIncoming(s *session.State) {
 	in := &c.incoming
 	c.mu.Lock()
@@ -280,7 +288,7 @@ func (c *conn) restoreIncoming(s *session.State) {
 	c.mu.Unlock()
 	if s.Interrupted && len(s.Published) > 0 {
 		c.recoverIDs(s)
-		if c.checkStop() != nil { // the search was interrupted, and the next connection repeats it
+		if c.checkStop() != nil { // the search was interrupted; the next connection will repeat it
 			c.mu.Lock()
 			in.confirmed, in.mayBeStored = s.Number, true
 			c.mu.Unlock()
@@ -298,17 +306,17 @@ func (c *conn) awaitUnsettled(ctx context.Context) {
 	}
 }
 
-// recoverIDs searches the logs for packet ids that are missing in the saved session.
+// recoverIDs searches the logs for packet IDs that are missing from the saved session.
 func (c *conn) recoverIDs(s *session.State) {
 	ctx, cancel := context.WithTimeout(c.ctx, recoverTime)
 	defer cancel()
 	c.awaitUnsettled(ctx)
-	// A gateway that can save the session is in touch with its site, and finds all records.
+	// A gateway that can save the session is connected to its site, and will find every record.
 	if err := c.s.sessions.Save(ctx, c.sessionKey, func() *session.State { return s }); err != nil && !session.IsNoSpace(err) {
-		c.end(packet.ServerBusy, "its QoS 2 messages can't be searched now: "+err.Error())
+		c.end(packet.ServerBusy, "its QoS 2 messages can't be recovered right now: "+err.Error())
 		return
 	}
-	_ = retry.Sleep(ctx, settleTime) // scan reports the end of ctx
+	_ = retry.Sleep(ctx, settleTime) // scan reports a canceled ctx
 	in := &c.incoming
 	for p, from := range s.Published {
 		c.s.awaitCommitted(ctx, p)
@@ -328,13 +336,13 @@ func (c *conn) recoverIDs(s *session.State) {
 			}
 		})
 		if err != nil {
-			c.s.limiter.Warn("mqtt: the search for QoS 2 messages of a failed gateway has failed, so they may be stored twice", incident.Duplicates.Attr(), "client", c.client, "partition", p.String(), "error", err)
+			c.s.limiter.Warn("mqtt: could not search for a failed gateway's QoS 2 messages; they may be stored twice", incident.Duplicates.Attr(), "client", c.client, "partition", p.String(), "error", err)
 		}
 	}
 }
 
-// awaitCommitted waits until the current records of a partition are committed. After a failure of a gateway, this takes
-// until the site has removed it from the in-sync replicas, and the partition has a leader.
+// awaitCommitted waits until the records currently in a partition are committed. After a gateway failure,
+// that requires the site to remove the gateway from the ISR, and the partition to have a leader.
 func (s *Server) awaitCommitted(ctx context.Context, p metadata.PartitionID) {
 	for s.config.Available != nil && !s.config.Available(p) && retry.Sleep(ctx, settleTime) == nil {
 	}
@@ -361,9 +369,9 @@ func contentOf(topic, payload []byte) uint32 {
 	return crc32.Update(crc32.Checksum(topic, castagnoli), castagnoli, payload)
 }
 
-const scanBytes = 64 << 10 // size of a read; a batch may be larger
+const scanBytes = 64 << 10 // read size; a batch may be larger
 
-// scan calls visit for the committed records of a partition, beginning with the offset from.
+// scan calls visit for each committed record of a partition, starting at offset from.
 func (s *Server) scan(ctx context.Context, p metadata.PartitionID, from int64, visit func(*batch.Record)) error {
 	log, err := s.config.Logs(p)
 	if err != nil {
@@ -384,7 +392,8 @@ func (s *Server) scan(ctx context.Context, p metadata.PartitionID, from int64, v
 	return nil
 }
 
-// visitBatches calls visit for each record with the offset next or a higher one. It returns the offset after the last record.
+// visitBatches calls visit for each record at or after offset next. It returns the offset after the last
+// record.
 func visitBatches(batches []byte, next int64, visit func(*batch.Record)) (int64, error) {
 	for len(batches) > 0 {
 		one, rest, err := batch.Next(batches)
@@ -399,7 +408,7 @@ func visitBatches(batches []byte, next int64, visit func(*batch.Record)) (int64,
 				visit(&r)
 			}
 		}
-		header, _ := batch.ParseHeader(one) // Records has checked it
+		header, _ := batch.ParseHeader(one) // Records has already validated it
 		next, batches = header.NextOffset(), rest
 	}
 	return next, nil

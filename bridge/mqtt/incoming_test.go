@@ -20,15 +20,16 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// siteSessions are the sessions of a site. They stay when a gateway fails.
+// siteSessions holds the sessions of a site, which survive the failure of a gateway.
 type siteSessions struct {
 	mu     sync.Mutex
-	states map[string]*session.State // by client id
+	states map[string]*session.State // by client ID
 	open   map[string]bool
 	saves  int
 }
 
-// gatewaySessions are the Store and the Appender of a gateway. When hasFailed is set, they store nothing more.
+// gatewaySessions is the Store and the Appender of one gateway. Once it is marked as failed, it stores
+// nothing more.
 type gatewaySessions struct {
 	*siteSessions
 	logs      *store
@@ -95,17 +96,17 @@ func copyState(s *session.State) *session.State {
 	return &c
 }
 
-// publisher is a client with a session that sends QoS 2 messages. After a failure of its gateway it connects to another one,
-// and repeats unfinished messages, as the standard requires.
+// publisher is a client with a session that sends QoS 2 messages. When its gateway fails, it connects to
+// another one and resends its unfinished messages, as the specification requires.
 type publisher struct {
 	*client
 	t        *testing.T
 	rng      *rand.Rand
 	maxIds   uint16
 	same     bool // all messages have the same payload
-	setsDup  bool // repeated messages have DUP
+	setsDup  bool // set DUP on resent messages
 	sent     int
-	inFlight []sentMessage // unfinished messages, in the order of their PUBLISHes
+	inFlight []sentMessage // unfinished messages, in publish order
 }
 
 type sentMessage struct {
@@ -114,10 +115,10 @@ type sentMessage struct {
 	received bool // PUBREC has arrived
 }
 
-// publishNew publishes a message, if there is a free packet id.
+// publishNew publishes a message if a packet ID is free.
 func (p *publisher) publishNew() {
 	id := uint16(0)
-	for i := range p.maxIds { // the lowest free one, as some clients do
+	for i := range p.maxIds { // use the lowest free ID, as some clients do
 		if !slices.ContainsFunc(p.inFlight, func(f sentMessage) bool { return f.id == i+1 }) {
 			id = i + 1
 			break
@@ -158,7 +159,7 @@ func (p *publisher) handleResponses() {
 		i := slices.IndexFunc(p.inFlight, func(f sentMessage) bool { return f.id == ack.PacketID })
 		switch {
 		case i < 0:
-			p.t.Fatalf("%s for the unknown packet %d", h.Type, ack.PacketID)
+			p.t.Fatalf("%s for unknown packet %d", h.Type, ack.PacketID)
 		case h.Type == packet.TypePubrec && !ack.Reason.Failed():
 			p.inFlight[i].received = true
 			p.send(&p.inFlight[i], false)
@@ -170,8 +171,9 @@ func (p *publisher) handleResponses() {
 	}
 }
 
-// A gateway fails, or the connection breaks, at a random time between PUBLISH and PUBCOMP. Each QoS 2 message is stored
-// once. The client uses packet ids again at once, also for messages with the same payload.
+// A gateway fails, or the connection breaks, at a random point between PUBLISH and PUBCOMP. Each QoS 2
+// message is stored exactly once. The client reuses packet IDs immediately, even for messages with the same
+// payload.
 func TestQoS2OnceAcrossGateways(t *testing.T) {
 	seeds := 300
 	if testing.Short() {
@@ -262,15 +264,15 @@ func runQoS2Client(t *testing.T, seed uint64) {
 	}
 }
 
-// dropWaiting drops the uncommitted records, like a failure of the gateway.
+// dropWaiting discards the uncommitted records, as a gateway failure would.
 func (s *store) dropWaiting() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.waiting = nil
 }
 
-// A client has not received the PUBCOMP, and repeats the PUBREL when it continues its session. The answer is a success,
-// since the message is stored. In a new session, the packet id is unknown.
+// A client that missed the PUBCOMP resends the PUBREL when it resumes its session. The response reports
+// success, because the message is stored. In a new session, the packet ID is unknown.
 func TestRepeatedPubrel(t *testing.T) {
 	for _, v := range versions {
 		for _, isNew := range []bool{true, false} {
@@ -287,7 +289,7 @@ func TestRepeatedPubrel(t *testing.T) {
 	}
 }
 
-// Records of two former connections of a client are not committed. The server can still stop.
+// The server can shut down even though records from two of a client's previous connections are uncommitted.
 func TestStopWithUnackedRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, inMemory, func(c *setup) { c.Logs = nil })
@@ -302,7 +304,7 @@ func TestStopWithUnackedRecords(t *testing.T) {
 	})
 }
 
-// The records of a client's QoS 2 messages are withdrawn when one is stalled, or when the connection has ended.
+// A client's QoS 2 records are withdrawn when one of them stalls, or when the connection has ended.
 func TestQoS2RecordsAreWithdrawn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, inMemory)
@@ -318,20 +320,20 @@ func TestQoS2RecordsAreWithdrawn(t *testing.T) {
 			t.Error("a message at QoS 1 or without a session can be withdrawn")
 		}
 		if w := publish(stalled, 2); w.Withdraws(false) || !w.Withdraws(true) || !w.Withdraws(false) {
-			t.Error("want records to be withdrawn from the first stalled one on")
+			t.Error("want records to be withdrawn starting with the first stalled one")
 		}
 		gone, _ := g.resume(packet.V311, "gone")
 		w := publish(gone, 2)
 		gone.nc.Close()
 		time.Sleep(2 * commitWait)
 		if !w.Withdraws(false) {
-			t.Error("the record of a connection that has ended is not withdrawn")
+			t.Error("the record of a closed connection was not withdrawn")
 		}
 	})
 }
 
-// A gateway does not take repeated QoS 2 messages while its search could miss their records: while it can't reach its site,
-// or their partition has no leader.
+// A gateway does not accept resent QoS 2 messages while its search could miss their records, that is, while
+// it cannot reach its site or their partition has no leader.
 func TestSearchWaitsForSite(t *testing.T) {
 	for _, cutOff := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
@@ -351,7 +353,7 @@ func TestSearchWaitsForSite(t *testing.T) {
 			c.publish("a", 2, 1)
 			c.expectAck(packet.TypePubrec)
 			if early := time.Until(leaderAt); early > 0 {
-				t.Errorf("the message was taken %s before the partition had a leader", early)
+				t.Errorf("the message was accepted %s before the partition had a leader", early)
 			}
 		})
 	}

@@ -14,33 +14,35 @@ import (
 	"cistern/segstore"
 )
 
-// A large message is not copied to the output of its subscribers. They share it in a cache, and each copies only the piece
-// that it writes next. If the cache is full, it drops the message that was used least recently, also in the middle of a
-// packet: the next piece is read from the log again. So a slow subscriber can't keep memory from others, and none has to be
-// disconnected. The price is more reads while subscribers are at more different messages than the cache holds.
+// A large message is not copied to each subscriber's output. Subscribers share it through a cache, and each
+// one copies only the chunk that it is about to write. When the cache is full, it drops the least recently
+// used message, even in the middle of a packet; the next chunk is then reread from the log. A slow subscriber
+// therefore cannot withhold memory from the others, and nobody has to be disconnected. The cost is extra
+// reads when subscribers are working on more distinct messages than the cache can hold.
 
 const (
 	maxCopiedBytes = 16 << 10 // larger messages are always sent from the cache
 	pieceBytes     = 4 << 10
 )
 
-// largeCache has the large messages that are on their way to subscribers.
+// largeCache holds the large messages that are being sent to subscribers.
 type largeCache struct {
-	memory *quarter // for content that can be read again
-	pinned *quarter // for content without a record
+	memory *quarter // for content that can be reread
+	pinned *quarter // for content that has no record
 
-	mu     sync.Mutex // locked after conn.mu
+	mu     sync.Mutex // acquired after conn.mu
 	all    map[largeKey]*largeMessage
-	loaded list.List // of *largeMessage with content that can be read again; the first was used last
+	loaded list.List // *largeMessage entries whose content can be reread, most recently used first
 }
 
-// largeKey identifies a message. After an unclean election an offset may have another record, so time and size are included.
+// largeKey identifies a message. It includes the time and size, because an offset may hold a different record
+// after an unclean leader election.
 type largeKey struct {
 	partition metadata.PartitionID
 	offset    int64
 	time      int64 // in ms
 	size      int
-	unstored  *record.Message // set if there is no record yet, see fanout.Fanout.PublishEarly
+	unstored  *record.Message // set if there is no record yet; see fanout.Fanout.PublishEarly
 }
 
 func keyOf(m *record.Message) largeKey {
@@ -50,27 +52,27 @@ func keyOf(m *record.Message) largeKey {
 	return largeKey{partition: m.Partition, offset: m.Offset, time: m.Time.UnixMilli(), size: len(m.Payload)}
 }
 
-// largeMessage is an entry of the cache.
+// largeMessage is a cache entry.
 type largeMessage struct {
 	key     largeKey
-	stub    *record.Message // without payload and properties
-	loading sync.Mutex      // held while the content is read again
+	stub    *record.Message // the message without its payload and properties
+	loading sync.Mutex      // held while the content is being reread
 
 	// largeCache.mu guards the fields below.
-	packets  int           // largePackets that refer to it
+	packets  int           // number of packets that refer to it
 	content  *content      // nil if it was dropped
 	reserved int           // bytes of memory
 	element  *list.Element // in largeCache.loaded, or nil
 }
 
-// content is a message whose user properties are encoded, so that a piece of them can be copied.
+// content is a message whose user properties are already encoded, so that they can be copied in chunks.
 type content struct {
 	record.Message
 	users []byte
 }
 
-// acquire returns the entry for m and its content. The caller has to call release. acquire returns nil if m has no record, and
-// there is no memory for it.
+// acquire returns the entry for m and its content. The caller must call release. acquire returns nil if m has
+// no record and there is no memory for it.
 func (lc *largeCache) acquire(m *record.Message) (*largeMessage, *content) {
 	lc.mu.Lock()
 	defer lc.mu.Unlock()
@@ -87,7 +89,7 @@ func (lc *largeCache) acquire(m *record.Message) (*largeMessage, *content) {
 	return l, l.content
 }
 
-// load sets the content of l to m, and drops other content until there is room. mu is held.
+// load sets l's content to m, dropping other content until it fits. mu must be held.
 func (lc *largeCache) load(l *largeMessage, m *record.Message) bool {
 	c := &content{Message: record.Message{Topic: m.Topic, Payload: m.Payload, Expires: m.Expires, Properties: m.Properties}}
 	c.users = c.Properties.CutUserProperties()
@@ -101,7 +103,7 @@ func (lc *largeCache) load(l *largeMessage, m *record.Message) bool {
 	}
 	for !lc.memory.Reserve(size) {
 		last := lc.loaded.Back()
-		if last == nil { // one message may exceed the limit, so that deliveries go on
+		if last == nil { // allow one message to exceed the limit, so that deliveries make progress
 			size = 0
 			break
 		}
@@ -111,7 +113,7 @@ func (lc *largeCache) load(l *largeMessage, m *record.Message) bool {
 	return true
 }
 
-// drop frees the content of l. mu is held.
+// drop frees l's content. mu must be held.
 func (lc *largeCache) drop(l *largeMessage) {
 	if l.element != nil {
 		lc.loaded.Remove(l.element)
@@ -122,7 +124,7 @@ func (lc *largeCache) drop(l *largeMessage) {
 	l.content, l.reserved, l.element = nil, 0, nil
 }
 
-// release is called when a packet is written, or will never be. p may be nil.
+// release is called when a packet has been written or abandoned. p may be nil.
 func (lc *largeCache) release(p *largePacket) {
 	if p == nil {
 		return
@@ -151,7 +153,7 @@ func (lc *largeCache) use(l *largeMessage, m *record.Message) *content {
 
 var errMessageGone = &packet.Error{Reason: packet.UnspecifiedError, Detail: "a large message was deleted or replaced before the client had read it"}
 
-// contentOf returns the content of l. If it was dropped, contentOf reads it from the log or from the retained messages.
+// contentOf returns l's content. If it was dropped, it is reread from the log or from the retained messages.
 func (s *Server) contentOf(l *largeMessage) (*content, error) {
 	l.loading.Lock()
 	defer l.loading.Unlock()
@@ -176,10 +178,11 @@ type largePacket struct {
 	*largeMessage
 	publishFlags
 	size int // of the packet
-	at   int // its place in buffer.b
+	at   int // its position in buffer.b
 }
 
-// newLargePacket returns the packet for m, or nil without memory. The caller has to call largeCache.release. mu is held.
+// newLargePacket returns the packet for m, or nil if there is no memory. The caller must call
+// largeCache.release. mu must be held.
 func (c *conn) newLargePacket(m *record.Message, delivery fanout.Delivery) *largePacket {
 	l, content := c.s.large.acquire(m)
 	if l == nil {
@@ -190,7 +193,8 @@ func (c *conn) newLargePacket(m *record.Message, delivery fanout.Delivery) *larg
 	return &largePacket{largeMessage: l, size: p.Size(c.version)}
 }
 
-// writeLarge writes a packet in pieces. While it waits for the client, it refers to one piece only. The writer calls it.
+// writeLarge writes a packet in chunks, so that it holds only one chunk while it waits for the client. It
+// runs on the writer.
 func (c *conn) writeLarge(p *largePacket) error {
 	piece := buffers.Get().(*buffer)
 	defer piece.free()
@@ -200,7 +204,7 @@ func (c *conn) writeLarge(p *largePacket) error {
 			return err
 		}
 		piece.b = p.appendPiece(piece.b[:0], content, c.version, sent)
-		if len(piece.b) == 0 { // another record with the same key
+		if len(piece.b) == 0 { // a different record with the same key
 			return errMessageGone
 		}
 		if err := c.writeAll(piece.b); err != nil {
@@ -211,7 +215,7 @@ func (c *conn) writeLarge(p *largePacket) error {
 	return nil
 }
 
-// awaitContent returns the content of l. While the log can't be read, it waits. The writer calls it.
+// awaitContent returns l's content, retrying while the log is unreadable. It runs on the writer.
 func (c *conn) awaitContent(l *largeMessage) (*content, error) {
 	pause := retry.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
 	for end := time.Now().Add(c.s.limits.WriteTime); ; {
@@ -222,13 +226,14 @@ func (c *conn) awaitContent(l *largeMessage) (*content, error) {
 		case errors.Is(err, errMessageGone):
 			c.s.count.deliveryMissed.Inc()
 			return nil, err
-		case time.Now().After(end) || pause.Sleep(c.ctx) != nil: // acks wait behind the packet
-			return nil, &packet.Error{Reason: packet.ServerBusy, Detail: "a large message can't be read again now: " + err.Error()}
+		case time.Now().After(end) || pause.Sleep(c.ctx) != nil: // acks are queued behind the packet
+			return nil, &packet.Error{Reason: packet.ServerBusy, Detail: "a large message can't be reread right now: " + err.Error()}
 		}
 	}
 }
 
-// appendPiece appends up to pieceBytes of the packet to the empty dst, beginning with the byte from.
+// appendPiece appends up to pieceBytes of the packet, starting at byte offset from, to dst, which must be
+// empty.
 func (p *largePacket) appendPiece(dst []byte, c *content, v packet.Version, from int) []byte {
 	parts := [3][]byte{2: c.Payload}
 	if v == packet.V5 {

@@ -8,20 +8,21 @@ import (
 	"cistern/gossip/base/quota"
 )
 
-// lastingMemory is the memory for data that clients may keep for years: subscriptions, and packet ids of QoS 2 messages.
-// Its limit is three quarters of all memory, so that clients can always publish.
+// lastingMemory accounts for data that clients may hold for years: subscriptions and the packet IDs of QoS 2
+// messages. It is limited to three quarters of all memory, so that clients can always publish.
 type lastingMemory struct {
-	used atomic.Int64 // changed with mu held
+	used atomic.Int64 // modified with mu held
 
-	mu    sync.Mutex // no other lock is taken under it, except that of the problems
+	mu    sync.Mutex // no other lock is acquired while it is held, except problemTable.mu
 	limit quota.Limit
 	held  map[*conn]int64
 }
 
-// lastingBudget is the lastingMemory of one connection. It implements packet.Budget.
+// lastingBudget is one connection's view of lastingMemory. It implements packet.Budget.
 type lastingBudget conn
 
-// Reserve reserves n bytes. At the limit it ends connections of the holder with the most, or returns false.
+// Reserve reserves n bytes. At the limit, it either evicts connections of the principal that uses the most,
+// or returns false.
 func (b *lastingBudget) Reserve(n int) bool {
 	c, m, size := (*conn)(b), &b.s.memory.lasting, int64(n)
 	m.mu.Lock()
@@ -47,7 +48,7 @@ func (b *lastingBudget) Release(n int) {
 }
 
 func (m *lastingMemory) release(c *conn, size int64) {
-	size = min(size, m.held[c]) // the memory of a connection that gave way was released then
+	size = min(size, m.held[c]) // an evicted connection's memory was released at eviction
 	m.used.Add(-size)
 	m.held[c] -= size
 	if m.held[c] == 0 {
@@ -63,23 +64,24 @@ func (m *lastingMemory) claims(yield func(quota.Claim) bool) {
 	}
 }
 
-// rankBytes is the step of the ranks. A holder's largest connection gives way first, but equal devices do not end each other.
+// rankBytes is the granularity of eviction ranks. A principal's largest connection is evicted first, but
+// similar devices do not evict each other.
 const rankBytes = 64 << 10
 
 func (m *lastingMemory) claim(c *conn, size int64) quota.Claim {
 	return quota.Claim{Principal: c.Principal(), Name: c.client, Size: size, Rank: size / rankBytes, Evict: func() {
 		m.release(c, size)
-		go c.Evict("subscriptions") // in a goroutine, since the caller may hold the lock of another connection
+		go c.Evict("subscriptions") // asynchronously, because the caller may hold another connection's lock
 	}}
 }
 
-// SessionKey implements fanout.Client. Any goroutine may call it after the login.
+// SessionKey implements fanout.Client. After authentication it may be called from any goroutine.
 func (c *conn) SessionKey() string { return c.sessionKey }
 
-// Memory implements fanout.Client. Any goroutine may call it.
+// Memory implements fanout.Client. It may be called from any goroutine.
 func (c *conn) Memory() packet.Budget { return (*lastingBudget)(c) }
 
-// Evict implements fanout.Client. Any goroutine may call it.
+// Evict implements fanout.Client. It may be called from any goroutine.
 func (c *conn) Evict(thing string) {
-	c.end(packet.QuotaExceeded, "there is no room for more "+thing+", and this user or address has the most")
+	c.end(packet.QuotaExceeded, "there is no space for more "+thing+", and this user or address has the most")
 }

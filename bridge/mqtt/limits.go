@@ -5,27 +5,27 @@ import (
 	"sync/atomic"
 )
 
-// memory is the memory limit of all clients together.
+// memory enforces the memory limit that all clients share.
 type memory struct {
 	max     int64
-	used    atomic.Int64 // without lasting
+	used    atomic.Int64 // excluding longLived
 	lasting lastingMemory
-	queues  quarter // for the queues, outputs and topic aliases of subscribers
+	queues  quarter // for subscribers' queues, outputs and topic aliases
 	large   quarter // for Server.large
 
-	waiting atomic.Bool // a client waits for memory
+	waiting atomic.Bool // a client is waiting for memory
 	mu      sync.Mutex
-	room    chan struct{} // closed by the next Release; nil if no client waits
+	room    chan struct{} // closed by the next Release; nil if no client is waiting
 }
 
-// Reserve reserves n bytes. It returns false if that would exceed the limit. A negative n always succeeds. The
-// excess of the quarters does not count, since slow subscribers could keep it for long.
+// Reserve reserves n bytes. It returns false if that would exceed the limit. A negative n always succeeds.
+// Any excess in the quarters is not counted, because slow subscribers could hold it for a long time.
 func (m *memory) Reserve(n int) bool {
 	return m.reserve(n, m.left()+m.queues.excess()+m.large.excess())
 }
 
-// quarter is a quarter of the memory that lasting data leaves, for messages on their way to subscribers. There are two, so half
-// is left for packets from clients.
+// quarter is a budget for messages being sent to subscribers. It covers a quarter of the memory that is not
+// used by long-lived data. There are two of them, which leaves half for incoming packets.
 type quarter struct {
 	of   *memory
 	used atomic.Int64
@@ -46,13 +46,15 @@ func (q *quarter) Release(n int) {
 	q.of.Release(n)
 }
 
-// excess returns the bytes above the limit. There are some if lasting data has grown since they were reserved.
+// excess returns the number of bytes over the limit. It is nonzero if long-lived data has grown since they
+// were reserved.
 func (q *quarter) excess() int64 { return max(0, q.used.Load()-q.of.left()/4) }
 
-// left returns the memory that lasting data leaves.
+// left returns the amount of memory that is not used by long-lived data.
 func (m *memory) left() int64 { return m.max - m.lasting.used.Load() }
 
-// fanoutMemory is the memory for QoS 0 messages that wait for their commit. It leaves a quarter for packets from clients.
+// fanoutMemory is the budget for QoS 0 messages that are waiting for their commit. It leaves a quarter for
+// incoming packets.
 type fanoutMemory memory
 
 // Reserve implements packet.Budget.
@@ -79,7 +81,7 @@ func (m *memory) Release(n int) {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		m.waiting.Store(false)
-		if m.room != nil { // nil if another Release has closed it
+		if m.room != nil { // nil if another Release has already closed it
 			close(m.room)
 			m.room = nil
 		}

@@ -22,7 +22,7 @@ func TestConcurrentRelease(t *testing.T) {
 	m := &memory{}
 	for n := range int64(100) {
 		room := m.freed()
-		m.mu.Lock() // so that both calls of Release see the waiting client
+		m.mu.Lock() // so that both Release calls see the waiting client
 		var releasing sync.WaitGroup
 		for range 2 {
 			releasing.Go(func() { m.Release(1) })

@@ -13,7 +13,7 @@ type halfPipe struct{ net.Conn }
 
 func (halfPipe) CloseWrite() error { return nil }
 
-// The input of a closing connection is read until the client is silent, or the limit is reached.
+// The input of a closing connection is drained until the client goes quiet or the time limit is reached.
 func TestLinger(t *testing.T) {
 	const silence, pause = time.Second, 750 * time.Millisecond
 	for _, c := range []struct {
@@ -25,8 +25,8 @@ func TestLinger(t *testing.T) {
 		{"silent", 0, maxLinger, silence},
 		{"sends for a while", 4, maxLinger, 4*pause + silence},
 		{"sends forever", 1000, maxLinger, maxLinger * silence},
-		{"silent before the login", 0, 1, silence},
-		{"sends before the login", 1000, 1, silence},
+		{"silent before authentication", 0, 1, silence},
+		{"sends before authentication", 1000, 1, silence},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -15,15 +15,17 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// tcpKeepAlive is the interval of TCP keep-alive probes. They detect lost clients that use no MQTT keep alive. The interval
-// is short enough for NAT routers that drop idle connections after some minutes, and long enough for metered networks.
+// tcpKeepAlive is the interval between TCP keep-alive probes, which detect dead clients that use no MQTT keep
+// alive. It is short enough for NAT routers that drop idle connections after a few minutes, and long enough
+// for metered networks.
 const tcpKeepAlive = 2 * time.Minute
 
-// Loopback reports whether only this machine can reach the listener.
+// Loopback reports whether the listener is reachable only from this host.
 func (l Listener) Loopback() bool { return admission.IsLoopback(l.Address) }
 
-// Network returns the network of the listener for net.Listen. With "tcp", 0.0.0.0 would also accept IPv6 clients, which a firewall
-// for IPv4 does not stop, and [::] would also accept IPv4 clients. Only an address without a host stands for both.
+// Network returns the network to pass to net.Listen. With plain "tcp", 0.0.0.0 would also accept IPv6
+// clients, bypassing an IPv4 firewall, and [::] would also accept IPv4 clients. Only an address without a
+// host listens on both.
 func (l Listener) Network() string {
 	switch host, _, _ := net.SplitHostPort(l.Address); host {
 	case "0.0.0.0":
@@ -34,7 +36,8 @@ func (l Listener) Network() string {
 	return "tcp"
 }
 
-// Listen opens all listeners. If one fails, it closes the others and returns the error.
+// Listen opens all listeners. If one fails, it closes the others and returns an error that wraps the network
+// error.
 func (s *Server) Listen() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -62,10 +65,11 @@ type listener struct {
 	config      Listener
 	anonymous   bool             // clients need no user name
 	connections *admission.Table // nil without MaxConnections
-	certs       *certs.Keeper    // nil without encryption
+	certs       *certs.Keeper    // nil without TLS
 	tls         *tls.Config
 
-	// ignoresPasswords is true if the listener accepts every user name, although such a name may be that of a real user.
+	// ignoresPasswords is true if the listener accepts any user name unverified, even though it may belong to
+	// a real user.
 	ignoresPasswords bool
 }
 
@@ -77,7 +81,8 @@ func (s *Server) listen(l Listener) (*listener, error) {
 	}
 	bound := &listener{Listener: ln, config: l, anonymous: s.allowsAnonymous(l, ln.Addr()), ignoresPasswords: s.ignoresPasswords(l)}
 	if host, _, _ := net.SplitHostPort(l.Address); host == "localhost" {
-		// Go listens on 127.0.0.1 only, but some clients try nothing but ::1. An error means that there is no IPv6.
+		// Go listens only on 127.0.0.1, but some clients try only ::1. An error means that IPv6 is
+		// unavailable.
 		_, port, _ := net.SplitHostPort(ln.Addr().String())
 		bound.second, _ = config.Listen(context.Background(), "tcp6", net.JoinHostPort("::1", port))
 	}
@@ -99,19 +104,21 @@ func (l *listener) Close() error {
 	return l.Listener.Close()
 }
 
-// allowsAnonymous reports whether clients need no user name. bound is the address of the open listener.
+// allowsAnonymous reports whether clients may connect without a user name. bound is the address of the open
+// listener.
 func (s *Server) allowsAnonymous(l Listener, bound net.Addr) bool {
 	localWithoutUsers := s.config.Auth == nil && addressOf(bound).IsLoopback()
 	return l.Anonymous || localWithoutUsers && l.Passwords != RejectPasswords
 }
 
-// ignoresPasswords returns listener.ignoresPasswords. Without Auth, the only real users are those that certificates name.
+// ignoresPasswords computes listener.ignoresPasswords. Without Auth, the only real users are those named by
+// certificates.
 func (s *Server) ignoresPasswords(l Listener) bool {
 	hasCertificateUsers := slices.ContainsFunc(s.config.Listeners, func(l Listener) bool { return l.CAFile != "" && l.CertificateUser != certs.NoUser })
 	return l.Passwords == IgnorePasswords || s.config.Auth == nil && hasCertificateUsers
 }
 
-// Addrs returns the addresses of the open listeners, in the order of the configuration.
+// Addrs returns the addresses of the open listeners, in the order of Config.Listeners.
 func (s *Server) Addrs() []net.Addr {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -122,7 +129,7 @@ func (s *Server) Addrs() []net.Addr {
 	return addrs
 }
 
-// ClientsByListener returns the number of connected clients by the addresses that Addrs returns.
+// ClientsByListener returns the number of connected clients for each of the addresses that Addrs returns.
 func (s *Server) ClientsByListener() map[string]int64 {
 	counts := map[*listener]int64{}
 	for _, c := range s.connectedClients() {
@@ -135,8 +142,8 @@ func (s *Server) ClientsByListener() map[string]int64 {
 	return byAddress
 }
 
-// accept accepts connections until the listener is closed. It continues after all errors: if there are no descriptors left,
-// there will be some when clients disconnect.
+// accept accepts connections until the listener is closed. It keeps going after any error: if the process is
+// out of file descriptors, some will be freed as clients disconnect.
 func (s *Server) accept(ctx context.Context, l *listener, socket net.Listener) {
 	for {
 		nc, err := retry.Accept(ctx, socket.Accept, func(err error) {
@@ -151,15 +158,15 @@ func (s *Server) accept(ctx context.Context, l *listener, socket net.Listener) {
 	}
 }
 
-// ServeConn serves a connection that was made without a listener, such as a pipe in a simulation. It does not block. The client
-// needs no user name.
+// ServeConn serves a connection that did not come from a listener, such as a pipe in a simulation. It does
+// not block. The client may be anonymous.
 func (s *Server) ServeConn(nc net.Conn) { s.handleConn(nc, &listener{anonymous: true}) }
 
-// handleConn starts to serve a new connection, or closes it if a limit is reached.
+// handleConn starts serving a new connection, or closes it if a limit has been reached.
 func (s *Server) handleConn(nc net.Conn, l *listener) {
 	if !s.failures.Allows(addressOf(nc.RemoteAddr()), time.Now()) {
 		s.count.connectsRejected(rejectedFailures).Inc()
-		s.problems.add(problem.Problem{Kind: problem.DevicesLimited, Address: addressText(nc), Reason: fmt.Sprintf("more than %d connections a second fail", s.limits.FailureRate)})
+		s.problems.add(problem.Problem{Kind: problem.DevicesLimited, Address: addressText(nc), Reason: fmt.Sprintf("more than %d failed connections per second", s.limits.FailureRate)})
 		nc.Close()
 		return
 	}

@@ -13,13 +13,13 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// on returns g with connections to its listener number i.
+// on returns a copy of g that connects to listener i.
 func (g gateway) on(i int) *gateway {
 	g.addr = g.Addrs()[i].String()
 	return &g
 }
 
-// withListeners replaces the listeners by these, each on a free port. adam is the only user.
+// withListeners replaces the listeners with the given ones, each on a free port. adam is the only user.
 func withListeners(all ...Listener) func(*setup) {
 	return func(c *setup) {
 		users := &userList{}
@@ -73,12 +73,13 @@ func TestWhoGetsIntoAListener(t *testing.T) {
 	}
 }
 
-// ownRules is the ACL of a listener: each name may use the topics below own/NAME.
+// ownRules is a listener's ACL that lets each name use the topics below own/NAME.
 type ownRules struct{ rules }
 
 func (ownRules) Permissions(user, _ string) auth.Permissions { return userPermissions{"own/" + user} }
 
-// Messages and wills are subject to the ACL of the client's listener. A name without a password gets nothing from the server's ACL.
+// Messages and wills are subject to the ACL of the client's listener. An unverified name gets no permissions
+// from the server's ACL.
 func TestACLOfAListener(t *testing.T) {
 	topics := []string{"adam/x", "own/adam/x", "/x"} // the last one is for clients without a name
 	for _, test := range []struct {
@@ -105,21 +106,22 @@ func TestACLOfAListener(t *testing.T) {
 		for _, topic := range topics {
 			done := make(chan error, 1)
 			g.PublishWill("c", owner, &session.Will{Message: packet.Publish{Topic: []byte(topic)}}, func(err error) { done <- err })
-			await.NoError(t, await.Value(t, done, "the end of the will"))
+			await.NoError(t, await.Value(t, done, "the will's result"))
 		}
 		var wills []string
 		for _, r := range g.expectRecords(2 * len(published))[len(published):] {
 			wills = append(wills, string(r.Key))
 		}
 		if got, gotWills := strings.Join(published, " "), strings.Join(wills, " "); got != test.allowed || gotWills != test.allowed {
-			t.Errorf("%+v: got the messages %q and the wills %q, want %q", test.listener, got, gotWills, test.allowed)
+			t.Errorf("%+v: got messages %q and wills %q, want %q", test.listener, got, gotWills, test.allowed)
 		}
 		c.nc.Close()
 		g.stop()
 	}
 }
 
-// Another gateway publishes the will of a client whose gateway has failed. It may have the listener's ACL elsewhere, or not at all.
+// When a client's gateway fails, another gateway publishes its will. That gateway may have the listener's ACL
+// at a different path, or not at all.
 func TestACLOfAnotherGatewaysListener(t *testing.T) {
 	s := New(Config{ListenerAccess: map[string]auth.Access{"/here/own": ownRules{}, "/a/twice": ownRules{}, "/b/twice": ownRules{}}})
 	for path, want := range map[string]bool{"/there/own": true, "/a/twice": true, "/there/twice": false, "/there/other": false} {
@@ -140,7 +142,7 @@ func TestUnverifiedNameGetsNoSessionOfTheUser(t *testing.T) {
 			}
 			impostor, present := g.on(1).resume(packet.V5, id, withLogin("adam", ""))
 			if present {
-				t.Errorf("%s, away %v: the impostor has the user's session", id, isAway)
+				t.Errorf("%s, offline %v: the impostor has the user's session", id, isAway)
 			}
 			if !isAway {
 				owner.ping()
@@ -148,7 +150,7 @@ func TestUnverifiedNameGetsNoSessionOfTheUser(t *testing.T) {
 			impostor.nc.Close()
 			again, present := g.resume(packet.V5, id, withLogin("adam", ""))
 			if !present {
-				t.Errorf("%s, away %v: the user has lost its session", id, isAway)
+				t.Errorf("%s, offline %v: the user lost its session", id, isAway)
 			}
 			owner.nc.Close()
 			again.nc.Close()
@@ -203,7 +205,7 @@ func TestVersionsOfIP(t *testing.T) {
 	}
 	g := start(t, func(c *setup) { c.Listeners[0].Address = "localhost:0" })
 	g.connect(packet.V5, "by IPv4")
-	if second := g.listeners[0].second; second != nil { // the machine has IPv6
+	if second := g.listeners[0].second; second != nil { // the host has IPv6
 		g.addr = second.Addr().String()
 		g.connect(packet.V5, "by IPv6")
 	}

@@ -10,7 +10,8 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// watchLogins checks the connected clients after each change of users, access rules or certificates, until ctx ends.
+// watchLogins rechecks the connected clients whenever users, ACLs or certificates change, until ctx is
+// canceled.
 func (s *Server) watchLogins(ctx context.Context) {
 	tick := retry.NewTicker(auth.LoginInterval)
 	defer tick.Stop()
@@ -28,7 +29,7 @@ func (s *Server) watchLogins(ctx context.Context) {
 	}
 }
 
-// revision returns a number that increases when users, access rules or certificates may have changed.
+// revision returns a number that increases whenever users, ACLs or certificates may have changed.
 func (s *Server) revision() (sum uint64) {
 	if s.config.Revision != nil {
 		sum = s.config.Revision()
@@ -41,20 +42,22 @@ func (s *Server) revision() (sum uint64) {
 	return sum
 }
 
-// checkLogin ends the connection without its will if the login is no longer valid, and returns why. Any goroutine may call it.
+// checkLogin closes the connection and discards its will if its credentials are no longer valid, and returns
+// the reason. It may be called from any goroutine.
 func (c *conn) checkLogin() error {
 	c.loginMu.Lock()
 	defer c.loginMu.Unlock()
 	err := c.login.Check(c.s.config.Accounts)
 	if err != nil && !c.revoked.Swap(true) {
-		c.report(problem.Problem{Kind: problem.AccessRevoked, Reason: "disconnected, since " + err.Error()})
+		c.report(problem.Problem{Kind: problem.AccessRevoked, Reason: "disconnected because " + err.Error()})
 		c.end(packet.NotAuthorized, err.Error())
 	}
 	return err
 }
 
-// checkPermissions reports subscriptions for which the client has lost the right. A client that got no session since it had no
-// right is disconnected when it has one, so that it gets the session at its next connection. watchLogins calls it.
+// checkPermissions reports subscriptions that the client no longer has permission for. A client that was
+// denied a session because it had no permissions is disconnected once it gains some, so that it gets a
+// session when it reconnects. It is called by watchLogins.
 func (c *conn) checkPermissions() {
 	if c.permissions == nil {
 		return
@@ -63,7 +66,7 @@ func (c *conn) checkPermissions() {
 	d, needsSession := c.deliveries, c.needsSession
 	c.mu.Unlock()
 	if needsSession && !c.permissions.IsEmpty() {
-		c.end(packet.ServerBusy, "it has got access rights, and needs a session now")
+		c.end(packet.ServerBusy, "it was granted permissions and now needs a session")
 	}
 	if d == nil {
 		return
@@ -76,13 +79,14 @@ func (c *conn) checkPermissions() {
 	}
 }
 
-// mayReceive reports whether the access rules allow the client to receive a topic now. Any goroutine may call it.
+// mayReceive reports whether the ACL currently allows the client to receive topic. It may be called from any
+// goroutine.
 func (c *conn) mayReceive(topic string) bool {
 	return c.permissions == nil || c.permissions.MayReceive(topic)
 }
 
-// isRemoved reports whether the owner of a session or a will was removed. On a site, a user that is unknown here may be new, or be
-// valid only at another gateway.
+// isRemoved reports whether the owner of a session or will has been removed. In a multi-node site, a user
+// that is unknown here may be new, or may be valid only on another gateway.
 func (s *Server) isRemoved(o session.Owner) bool {
 	if o.User == "" || s.config.Accounts == nil {
 		return false

@@ -17,7 +17,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// directory has users and their rights, which can change. At first each name is a user with all rights.
+// directory holds users and their permissions, both of which can change. Initially, every name is a user with
+// full permissions.
 type directory struct {
 	accounts, denied sync.Map // by user
 	revision         atomic.Uint64
@@ -60,7 +61,8 @@ func (a allOrNothing) IsEmpty() bool {
 	return denied == true
 }
 
-// When a user or its password goes, its connections end without their wills. Other devices notice nothing.
+// When a user or its password is removed, its connections are closed without publishing their wills. Other
+// devices are unaffected.
 func TestConnectionEndsWithItsLogin(t *testing.T) {
 	for _, next := range []auth.Account{{}, {Removed: true}, {Password: 2}} {
 		for _, v := range []packet.Version{packet.V311, packet.V5} {
@@ -73,19 +75,20 @@ func TestConnectionEndsWithItsLogin(t *testing.T) {
 				stolen.expectEnd(packet.NotAuthorized)
 				other.ping()
 				g.expectProblem(problem.Problem{Kind: problem.AccessRevoked, User: "eve"})
-				if next.Password == 0 { // a will that has waited for its delay
+				if next.Password == 0 { // a will that has waited out its delay
 					g.PublishWill("away", session.Owner{User: "eve"}, &session.Will{Message: packet.Publish{Topic: []byte("valve/open")}}, func(error) {})
 				}
 				synctest.Wait()
 				if n := len(g.store.records(metadata.DefaultStream)); n > 0 {
-					t.Errorf("%+v: %d wills are published", next, n)
+					t.Errorf("%+v: %d wills were published", next, n)
 				}
 			})
 		}
 	}
 }
 
-// A certificate is no login after its revocation, or the removal of its user. Its name need not be a user.
+// A certificate stops being a valid credential when it is revoked or its user is removed. Its name does not
+// have to be a configured user.
 func TestConnectionEndsWithItsCertificate(t *testing.T) {
 	t.Parallel()
 	a, d := certstest.New(t, "authority"), &directory{}
@@ -112,8 +115,8 @@ func TestConnectionEndsWithItsCertificate(t *testing.T) {
 	clients["other"].ping()
 }
 
-// A client that has lost a right gets neither its queued messages, nor the unacknowledged ones of its session. The session
-// stays, since the rules may be wrong for a moment.
+// A client that has lost a permission receives neither its queued messages nor the unacknowledged ones in its
+// session. The session is kept, because the ACL may be wrong only briefly.
 func TestLostRightEndsDeliveries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &directory{}
@@ -131,7 +134,7 @@ func TestLostRightEndsDeliveries(t *testing.T) {
 		c.sendAck(packet.TypePuback, id)
 		c.ping()
 		if !slices.ContainsFunc(g.Problems(), func(p problem.Problem) bool { return p.Kind == problem.SubscriptionsRejected && p.Client == "dev" }) {
-			t.Errorf("got %+v, want the subscription without a right", g.Problems())
+			t.Errorf("got %+v, want the subscription that lacks permission", g.Problems())
 		}
 		c.leave(packet.Disconnect{})
 		c, present := g.resume(packet.V5, "dev", asUser("eve"))
@@ -143,7 +146,7 @@ func TestLostRightEndsDeliveries(t *testing.T) {
 	})
 }
 
-// A client without rights gets no session. When it has rights, it connects again for one.
+// A client without permissions gets no session. Once it is granted some, it reconnects to get one.
 func TestNoSessionWithoutPermissions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &directory{}

@@ -11,7 +11,7 @@ import (
 	"cistern/gossip/base/metric"
 )
 
-// counters has the metrics of the server.
+// counters holds the server's metrics.
 type counters struct {
 	set *metrics.Set
 
@@ -46,30 +46,30 @@ func newCounters(set *metrics.Set) *counters {
 	c := &counters{
 		set:             set,
 		connects:        count("connects_total", "Accepted CONNECT packets."),
-		acceptErrors:    count("accept_errors_total", "Connections that the system could not accept, for example because too many files are open."),
-		takeovers:       count("takeovers_total", "Connections that ended because another one used their client id."),
+		acceptErrors:    count("accept_errors_total", "Connections that could not be accepted, for example because too many files are open."),
+		takeovers:       count("takeovers_total", "Connections closed because another connection took over their client ID."),
 		receivedBytes:   count("received_bytes_total", "Payload bytes of received PUBLISH packets."),
 		packetsIn:       count("packets_received_total", "Packets of all types from clients."),
 		packetsOut:      count("packets_sent_total", "Packets of all types to clients."),
-		bytesIn:         count("network_received_bytes_total", "Bytes from clients, without TLS."),
-		bytesOut:        count("network_sent_bytes_total", "Bytes to clients, without TLS."),
-		confirmed:       count("confirmed_total", "QoS 1 and 2 messages that were stored and confirmed."),
-		rejected:        count("refused_total", "Messages that can never be stored."),
-		returned:        count("returned_total", "The site's own records that a client brought back, and that were not stored again."),
-		deferred:        count("postponed_total", "QoS 1 and 2 messages that could not be stored at that moment. The device sends them again."),
-		dropped:         count("qos0_dropped_total", "QoS 0 messages that could not be stored at that moment, and never reach the upstream."),
-		unstored:        count("unstored_total", "Messages that a full disk rejected, and that were offered to connected subscribers without being stored."),
-		duplicates:      count("duplicates_total", "Repeated PUBLISH packets that were not stored again."),
-		reservedNames:   count("reserved_properties_total", "User properties that were not stored, since their names begin with mqtt. or cistern."),
+		bytesIn:         count("network_received_bytes_total", "Bytes received from clients, excluding TLS overhead."),
+		bytesOut:        count("network_sent_bytes_total", "Bytes sent to clients, excluding TLS overhead."),
+		confirmed:       count("confirmed_total", "QoS 1 and 2 messages that were stored and acknowledged."),
+		rejected:        count("refused_total", "Messages that were rejected because they can never be stored."),
+		returned:        count("returned_total", "The site's own records that a client looped back and that were not stored again."),
+		deferred:        count("postponed_total", "QoS 1 and 2 messages that were deferred because they could not be stored at the time. The device resends them."),
+		dropped:         count("qos0_dropped_total", "QoS 0 messages that could not be stored at the time and never reach the upstream."),
+		unstored:        count("unstored_total", "Messages that were rejected because the disk was full and were offered to connected subscribers without being stored."),
+		duplicates:      count("duplicates_total", "Duplicate PUBLISH packets that were not stored again."),
+		reservedNames:   count("reserved_properties_total", "User properties that were not stored because their names start with mqtt. or cistern."),
 		delivered:       count("delivered_total", "PUBLISH packets sent to subscribers."),
 		deliveryDropped: count("delivery_dropped_total", "Messages that were too large for a subscriber."),
-		shortages:       metric.Counter(set, "cistern_quota_exceeded_total", "Times that a shared limit was reached, and the user or address with the most gave way."),
+		shortages:       metric.Counter(set, "cistern_quota_exceeded_total", "Number of times that a shared limit was reached and the user or address using the most was throttled or evicted."),
 		deliveryMissed:  fanout.MissedCounter(set),
 	}
 	for qos := range c.received {
 		c.received[qos] = count("received_total", "Received PUBLISH packets by QoS.", "qos", strconv.Itoa(qos))
 	}
-	// From the start on, so that the first refusal is an increase.
+	// Create these series up front, so that the first rejection shows up as an increase.
 	c.disconnects(packet.Success)
 	for _, reason := range []string{rejectedLimit, rejectedFailures, rejectedPending, packet.BadUserNameOrPassword.String(), packet.NotAuthorized.String()} {
 		c.connectsRejected(reason)
@@ -77,22 +77,23 @@ func newCounters(set *metrics.Set) *counters {
 	return c
 }
 
-// disconnects returns the counter of ended connections with that reason.
+// disconnects returns the counter of connections closed for reason r.
 func (c *counters) disconnects(r packet.Reason) *metrics.Counter {
-	return metric.Counter(c.set, "cistern_mqtt_disconnects_total", "Connections that ended, by their reason in MQTT.", "reason", r.String())
+	return metric.Counter(c.set, "cistern_mqtt_disconnects_total", "Closed connections, by MQTT reason code.", "reason", r.String())
 }
 
-// ConnectsRejected is the metric for refused connections. Its label reason is a reason of MQTT, or one of the limits below.
+// ConnectsRejected is the name of the metric that counts rejected connections. Its "reason" label is either
+// an MQTT reason code or one of the limits below.
 const ConnectsRejected = "cistern_mqtt_connects_rejected_total"
 
-// Limits in the label reason of ConnectsRejected.
+// Values of the "reason" label of ConnectsRejected that stand for limits.
 const (
 	rejectedLimit    = "max_connections"
-	rejectedFailures = "failure rate"  // too many failed logins from that address
-	rejectedPending  = "not logged in" // too many connections that have not logged in
+	rejectedFailures = "failure rate"  // too many failed connections from the address
+	rejectedPending  = "not logged in" // too many unauthenticated connections
 )
 
-// connectsRejected returns the counter of refused connections with that reason.
+// connectsRejected returns the counter of connections rejected for the given reason.
 func (c *counters) connectsRejected(reason string) *metrics.Counter {
-	return metric.Counter(c.set, ConnectsRejected, "Refused connections, by a reason of MQTT or a limit of the gateway.", "reason", reason)
+	return metric.Counter(c.set, ConnectsRejected, "Rejected connections, by MQTT reason code or gateway limit.", "reason", reason)
 }

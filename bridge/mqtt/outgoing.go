@@ -8,20 +8,22 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// A client with a session gets a QoS 2 message once, also if its gateway fails and it continues at another one.
+// A client with a session receives a QoS 2 message exactly once, even if its gateway fails and it resumes on
+// another one.
 //
-// The session is saved before the PUBLISH leaves: so the next gateway repeats the message with the same packet id, and the
-// client recognises it. The session is saved again before the PUBREL leaves, since the client forgets the packet id then.
-// One save serves all packets that wait. Deliveries behind them wait too, to keep their order. Answers don't wait.
+// The session is saved before the PUBLISH is sent, so that the next gateway redelivers the message with the
+// same packet ID and the client recognizes it. The session is saved again before the PUBREL is sent, because
+// the client then forgets the packet ID. A single save covers all waiting packets. Deliveries queued behind
+// them wait too, to preserve order, but responses do not.
 
-// held has the packets for a subscriber that wait until its session is saved.
+// held contains the packets for a subscriber that are held back until its session is saved.
 type held struct {
 	output
-	needsSave bool // output has a QoS 2 packet
-	active    bool // sendHeld runs
+	needsSave bool // output contains a QoS 2 packet
+	active    bool // sendHeld is running
 }
 
-// openDelivery returns the buffer for the next PUBLISH or PUBREL. mu is held.
+// openDelivery returns the buffer for the next PUBLISH or PUBREL. mu must be held.
 func (c *conn) openDelivery(qos byte) *buffer {
 	d := c.deliveries
 	if qos == 2 && d.hasSession {
@@ -38,24 +40,24 @@ func (c *conn) openDelivery(qos byte) *buffer {
 	return c.output.open()
 }
 
-// queuePubrel queues the PUBREL of a delivery. mu is held.
+// queuePubrel queues the PUBREL for a delivery. mu must be held.
 func (c *conn) queuePubrel(id uint16) {
 	b := c.openDelivery(2)
 	b.b = packet.AppendAck(b.b, c.version, packet.TypePubrel, id, packet.Success)
 }
 
-// isOutputFull reports whether further deliveries have to wait. mu is held.
+// isOutputFull reports whether further deliveries must wait. mu must be held.
 func (c *conn) isOutputFull() bool { return c.unwritten() >= deliverHigh }
 
-// unwritten returns the size of the packets that are not written yet. mu is held.
+// unwritten returns the size of the packets that have not been written yet. mu must be held.
 func (c *conn) unwritten() int { return c.output.total() + c.deliveries.held.total() }
 
-// sendHeld saves the session and sends the held packets, until there are none. If the connection ends before, the next one
-// repeats them. It has a goroutine of its own.
+// sendHeld saves the session and sends the held packets until none are left. If the connection ends first,
+// the next connection redelivers them. It runs on its own goroutine.
 func (c *conn) sendHeld(h *held) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for !c.restored && !c.ended.Load() { // an incomplete session can't be saved
+	for !c.restored && !c.ended.Load() { // a partially restored session must not be saved
 		c.changed.Wait()
 	}
 	for h.size() > 0 && !c.ended.Load() {
@@ -77,8 +79,9 @@ func (c *conn) sendHeld(h *held) {
 	h.active = false
 }
 
-// saveDeliveries returns when the session is saved, or the connection has ended. A session for which there is no room
-// does not delay its deliveries: the gateway's status names it. sendHeld calls it.
+// saveDeliveries blocks until the session is saved or the connection has ended. If there is no space for the
+// session, its deliveries go ahead anyway, and the gateway's status reports the session. It is called by
+// sendHeld.
 func (c *conn) saveDeliveries() {
 	for {
 		err := c.s.sessions.Save(c.ctx, c.sessionKey, c.state)

@@ -15,14 +15,14 @@ import (
 	"cistern/segstore/batch"
 )
 
-// receiver is a subscriber that follows the rules of QoS 2.
+// receiver is a subscriber that follows the QoS 2 protocol.
 type receiver struct {
 	*client
-	pending  map[uint16]bool // packet ids without a PUBREL
-	payloads []string        // that it has passed on
+	pending  map[uint16]bool // packet IDs that are waiting for a PUBREL
+	payloads []string        // payloads passed on to the application
 }
 
-// handle reads and answers at most n packets.
+// handle reads and responds to at most n packets.
 func (r *receiver) handle(n int) {
 	for range n {
 		r.nc.SetReadDeadline(time.Now().Add(2 * time.Second))
@@ -46,12 +46,12 @@ func (r *receiver) handle(n int) {
 			response = packet.AppendAck(nil, r.v, packet.TypePubrec, p.PacketID, packet.Success)
 		}
 		r.nc.SetWriteDeadline(time.Now().Add(time.Second))
-		r.nc.Write(response) // fails if the gateway stops
+		r.nc.Write(response) // fails if the gateway is shutting down
 	}
 }
 
-// A gateway fails at a random time between PUBLISH and PUBCOMP. Its subscriber continues at another one, and gets each QoS 2
-// message once and in order.
+// A gateway fails at a random point between PUBLISH and PUBCOMP. Its subscriber resumes on another gateway,
+// and receives each QoS 2 message exactly once and in order.
 func TestQoS2DeliveredOnceAcrossGateways(t *testing.T) {
 	for seed := range uint64(60) {
 		synctest.Test(t, func(t *testing.T) { runQoS2Subscriber(t, seed) })
@@ -77,7 +77,7 @@ func runQoS2Subscriber(t *testing.T, seed uint64) {
 			site.mu.Lock()
 			sessions.hasFailed = true
 			site.mu.Unlock()
-			r.handle(rng.IntN(4)) // the gateway can't reach its site, but still its client
+			r.handle(rng.IntN(4)) // the gateway can still reach its client, but not its site
 			r.nc.Close()
 			connect()
 		case 1, 2, 3:
@@ -94,7 +94,8 @@ func runQoS2Subscriber(t *testing.T, seed uint64) {
 	}
 }
 
-// A server that stops completes the QoS 2 deliveries that have begun. So the next gateway repeats none.
+// During shutdown, the server completes the QoS 2 deliveries that are in flight, so the next gateway
+// redelivers none of them.
 func TestStopCompletesQoS2Deliveries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := &siteSessions{states: map[string]*session.State{}, open: map[string]bool{}}
@@ -112,12 +113,12 @@ func TestStopCompletesQoS2Deliveries(t *testing.T) {
 		r.handle(3)
 		stopping.Wait()
 		if left := site.states["valve"].Unacked; len(r.payloads) != 1 || len(left) > 0 {
-			t.Errorf("got %d messages, and the session has the deliveries %+v; want 1 and none", len(r.payloads), left)
+			t.Errorf("got %d messages, and the session has deliveries %+v; want 1 and none", len(r.payloads), left)
 		}
 	})
 }
 
-// Deliveries at QoS 1, and those to a client without a session, save no session.
+// QoS 1 deliveries, and deliveries to a client without a session, do not cause a session to be saved.
 func TestOnlyQoS2DeliveriesAreSaved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := &siteSessions{states: map[string]*session.State{}, open: map[string]bool{}}

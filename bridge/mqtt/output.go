@@ -10,24 +10,25 @@ import (
 	"cistern/bridge/record"
 )
 
-// output has the unsent bytes for one client. conn.mu guards it. The writer reads taken without the lock.
+// output holds the unsent bytes for one client. It is guarded by conn.mu, except that the writer reads taken
+// without the lock.
 type output struct {
-	buf       *buffer // nil if it is empty
-	taken     *buffer // the buffer that is being written, or nil; it does not change
-	responses int     // size of acks and answers in buf; bounded by Limits.OutputBytes
-	writing   bool    // a goroutine writes to the client
+	buf       *buffer // nil if the output is empty
+	taken     *buffer // the buffer being written, or nil; its contents do not change
+	responses int     // size of the acks and other responses in buf; bounded by Limits.OutputBytes
+	writing   bool    // a goroutine is writing to the client
 }
 
-// buffer comes from a pool, since idle clients need none.
+// buffer holds outgoing packets. Buffers are pooled, because idle clients do not need one.
 type buffer struct {
 	b          []byte
-	large      []*largePacket // they are written between the bytes of b
+	large      []*largePacket // interleaved with the bytes of b when written
 	largeBytes int            // size of large
 }
 
 const (
 	bufferKept  = 8 << 10  // larger buffers are not returned to the pool
-	deliverHigh = 32 << 10 // no deliveries are added to an output of this size
+	deliverHigh = 32 << 10 // no deliveries are added once the output reaches this size
 )
 
 var buffers = sync.Pool{New: func() any { return &buffer{b: make([]byte, 0, 256)} }}
@@ -46,7 +47,7 @@ func (b *buffer) addLarge(p *largePacket) {
 	b.largeBytes += p.size
 }
 
-// moveFrom appends the packets of other, which loses its large ones.
+// moveFrom appends other's packets to b, taking ownership of the large ones.
 func (b *buffer) moveFrom(other *buffer) {
 	from := 0
 	for _, p := range other.large {
@@ -64,7 +65,7 @@ func (b *buffer) size() int {
 	return len(b.b) + b.largeBytes
 }
 
-// ownBytes returns the memory that b takes beside Server.large. b may be nil.
+// ownBytes returns the memory that b uses outside of Server.large. b may be nil.
 func (b *buffer) ownBytes() int {
 	if b == nil {
 		return 0
@@ -72,7 +73,8 @@ func (b *buffer) ownBytes() int {
 	return len(b.b) + len(b.large)*record.Overhead
 }
 
-// size returns the number of bytes that wait to be taken. total and ownBytes include the taken ones.
+// size returns the number of bytes waiting to be taken. total and ownBytes also count the buffer being
+// written.
 func (o *output) size() int     { return o.buf.size() }
 func (o *output) total() int    { return o.buf.size() + o.taken.size() }
 func (o *output) ownBytes() int { return o.buf.ownBytes() + o.taken.ownBytes() }
@@ -85,8 +87,8 @@ func (o *output) open() *buffer {
 	return o.buf
 }
 
-// respondLocked queues an answer. write appends it to a buffer. If the client does not read its answers, the connection is
-// closed. mu is held.
+// respondLocked queues a response, which write appends to a buffer. If the client is not reading its
+// responses, the connection is closed. mu must be held.
 func (c *conn) respondLocked(write func([]byte) []byte) {
 	if c.ended.Load() && c.silent {
 		return
@@ -97,7 +99,7 @@ func (c *conn) respondLocked(write func([]byte) []byte) {
 	c.countResponse(len(b.b) - before)
 }
 
-// ack queues a PUBACK, PUBREC, PUBREL or PUBCOMP, without the allocation of a closure. mu is held.
+// ack queues a PUBACK, PUBREC, PUBREL or PUBCOMP without allocating a closure. mu must be held.
 func (c *conn) ack(t packet.Type, id uint16, r packet.Reason) {
 	b := c.output.open()
 	before := len(b.b)
@@ -105,20 +107,21 @@ func (c *conn) ack(t packet.Type, id uint16, r packet.Reason) {
 	c.countResponse(len(b.b) - before)
 }
 
-// countResponse is called after an answer of n bytes was queued. It closes the connection if a limit is exceeded. mu is held.
+// countResponse accounts for a queued response of n bytes, and closes the connection if a limit is exceeded.
+// mu must be held.
 func (c *conn) countResponse(n int) {
 	if n > c.clientLimits.packetBytes {
-		c.killLocked(packet.PacketTooLarge, "its Maximum Packet Size is too small for an answer")
+		c.killLocked(packet.PacketTooLarge, "its Maximum Packet Size is too small for a response")
 		return
 	}
 	c.s.count.packetsOut.Inc()
 	c.output.responses += n
 	if c.output.responses > c.s.limits.OutputBytes {
-		c.killLocked(packet.QuotaExceeded, "it does not read the answers to its packets")
+		c.killLocked(packet.QuotaExceeded, "it is not reading the responses to its packets")
 	}
 }
 
-// flush starts to write the output, unless that is under way. mu is held.
+// flush starts writing the output, unless a write is already in progress. mu must be held.
 func (c *conn) flush() {
 	if c.output.size() > 0 && !c.output.writing && !c.closed {
 		c.output.writing = true
@@ -126,13 +129,13 @@ func (c *conn) flush() {
 	}
 }
 
-// take removes and returns the buffer, or nil. The caller has to call freeTaken. mu is held.
+// take removes and returns the buffer, or nil. The caller must call freeTaken. mu must be held.
 func (o *output) take() *buffer {
 	o.taken, o.buf, o.responses = o.buf, nil, 0
 	return o.taken
 }
 
-// freeTaken frees the buffer that take has returned. mu is held.
+// freeTaken frees the buffer that take returned. mu must be held.
 func (c *conn) freeTaken(o *output) {
 	if o.taken == nil {
 		return
@@ -144,8 +147,8 @@ func (c *conn) freeTaken(o *output) {
 	o.taken = nil
 }
 
-// write writes the taken buffer b from the byte sent on, and then the output, until it is empty. It is the writer of a
-// client that reads slowly, on a worker.
+// write writes the taken buffer b, starting at offset sent, and then keeps writing until the output is empty.
+// It runs on a worker, as the writer for a slow client.
 func (c *conn) write(b *buffer, sent int) {
 	for {
 		err := c.writeBuffer(b, sent)
@@ -164,7 +167,7 @@ func (c *conn) write(b *buffer, sent int) {
 	}
 }
 
-// writeBuffer writes b from the byte sent on. The writer calls it.
+// writeBuffer writes b, starting at offset sent. It runs on the writer.
 func (c *conn) writeBuffer(b *buffer, sent int) error {
 	for _, p := range b.large {
 		if err := c.writeAll(b.b[sent:p.at]); err != nil {
@@ -178,7 +181,7 @@ func (c *conn) writeBuffer(b *buffer, sent int) error {
 	return c.writeAll(b.b[sent:])
 }
 
-// writeAll writes b, and waits as long as the client makes progress. The writer calls it.
+// writeAll writes b, blocking for as long as the client makes progress. It runs on the writer.
 func (c *conn) writeAll(b []byte) error {
 	if len(b) == 0 {
 		return nil
@@ -188,7 +191,7 @@ func (c *conn) writeAll(b []byte) error {
 	return err
 }
 
-// written is called when writing has ended. mu is held.
+// written is called when the writer is done. mu must be held.
 func (c *conn) written(err error) {
 	if err != nil {
 		c.killLocked(c.writeFailure(err))
@@ -199,18 +202,18 @@ func (c *conn) written(err error) {
 	c.changed.Broadcast()
 }
 
-// writeFailure returns the reason for the end of a connection whose output can't be written. The writer calls it.
+// writeFailure returns the reason for closing a connection after a write error. It runs on the writer.
 func (c *conn) writeFailure(err error) (r packet.Reason, reason string) {
 	switch wrong, broken := errors.AsType[*packet.Error](err); {
 	case errors.Is(err, progress.ErrStalled):
-		return packet.KeepAliveTimeout, fmt.Sprintf("it has received no byte for %s: it does not read, or its network has failed", c.s.limits.WriteTime)
+		return packet.KeepAliveTimeout, fmt.Sprintf("it has received nothing for %s: it is not reading, or its network has failed", c.s.limits.WriteTime)
 	case broken:
 		return wrong.Reason, wrong.Detail
 	}
-	return packet.Success, "" // the client has left
+	return packet.Success, "" // the client has disconnected
 }
 
-// flushAndWait writes the output, and waits until it is empty. mu is held.
+// flushAndWait writes the output and waits until it is empty. mu must be held.
 func (c *conn) flushAndWait() {
 	c.flush()
 	for c.output.writing {

@@ -10,8 +10,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// A gateway has hung for longer than the keep alive, and the client has connected to another one. The gateway refuses QoS 2
-// messages that it reads now.
+// A gateway hangs for longer than the keep alive, and the client connects to another one. The first gateway
+// rejects the QoS 2 messages that it reads afterward.
 func TestOverdueMessages(t *testing.T) {
 	now := time.Now()
 	for _, tc := range []struct {
@@ -24,7 +24,7 @@ func TestOverdueMessages(t *testing.T) {
 	}{
 		{"in time", &failingSessions{}, 3600, time.Minute - 1, true, false},
 		{"late", &failingSessions{}, 3600, time.Minute, false, false},
-		{"after the gateway was away", &failingSessions{}, 3600, settleTime, false, true},
+		{"after the gateway was disconnected", &failingSessions{}, 3600, settleTime, false, true},
 		{"late, but still connected here", &session.Memory{}, 3600, time.Minute, true, false},
 		{"late, without a session", &failingSessions{}, 0, time.Minute, true, false},
 	} {
@@ -43,7 +43,7 @@ func TestOverdueMessages(t *testing.T) {
 	}
 }
 
-// A ping is read late. The QoS 2 messages behind it count as late, too.
+// When a ping is read late, the QoS 2 messages behind it count as late too.
 func TestOverduePing(t *testing.T) {
 	g := start(t)
 	client := g.connect(packet.V311, "valve", withKeepAlive(60))
@@ -65,7 +65,7 @@ func TestOverduePing(t *testing.T) {
 	client.ping()
 	whileIdle(func() {
 		if !c.clock.isOverdue {
-			t.Error("isOverdue is false after a late ping")
+			t.Error("the connection is not overdue after a late ping")
 		}
 	})
 }

@@ -10,10 +10,10 @@ import (
 	"cistern/bridge/problem"
 )
 
-// errDenied is the error of a PUBLISH that the access rules forbid.
+// errDenied is the error for a PUBLISH that the ACL forbids.
 var errDenied = errors.New(problem.ACLReason + "do not allow it to publish to this topic")
 
-// owner returns the user and address of the client. Any goroutine may call it after the login.
+// owner returns the client's user and address. After authentication it may be called from any goroutine.
 func (c *conn) owner() session.Owner {
 	o := session.Owner{User: c.verifiedUser(), Certified: c.certified, Address: c.holder.Address, ACL: c.listener.config.ACLFile}
 	if c.unverified {
@@ -25,7 +25,8 @@ func (c *conn) owner() session.Owner {
 	return o
 }
 
-// verifiedUser returns the user name, or "" if the client only claims it. Sessions, client ids and quotas belong to this name.
+// verifiedUser returns the user name, or "" if it is unverified. Sessions, client IDs and quotas are tied to
+// this name.
 func (c *conn) verifiedUser() string {
 	if c.unverified {
 		return ""
@@ -33,10 +34,10 @@ func (c *conn) verifiedUser() string {
 	return c.user
 }
 
-// permissionsOf returns the permissions of a client, or nil if it may use every topic.
+// permissionsOf returns a client's permissions, or nil if it may use any topic.
 //
-// A name that the client only claims counts in the listener's own ACL, whose author knows that the listener checks no passwords.
-// It never counts in the server's ACL, which has the permissions of the real users.
+// An unverified name is honored in the listener's own ACL, whose author knows that the listener does not
+// check passwords. It is never honored in the server's ACL, which holds the permissions of real users.
 func (s *Server) permissionsOf(o session.Owner, client string) auth.Permissions {
 	switch {
 	case o.ACL == session.NoACL, o.ACL == "" && s.config.Access == nil:
@@ -50,8 +51,8 @@ func (s *Server) permissionsOf(o session.Owner, client string) auth.Permissions 
 	return noPermissions{}
 }
 
-// listenerAccess returns the ACL in a file, or nil if no listener has it. The path may come from a session of another gateway,
-// which has the same file in another directory.
+// listenerAccess returns the ACL loaded from path, or nil if no listener uses that file. The path may come
+// from a session written by another gateway, which keeps the same file in a different directory.
 func (s *Server) listenerAccess(path string) (found auth.Access) {
 	if a, ok := s.config.ListenerAccess[path]; ok {
 		return a
@@ -68,7 +69,7 @@ func (s *Server) listenerAccess(path string) (found auth.Access) {
 	return found
 }
 
-// noPermissions allows no topic.
+// noPermissions denies every topic.
 type noPermissions struct{}
 
 func (noPermissions) MayPublish(string) bool               { return false }
@@ -78,5 +79,5 @@ func (noPermissions) MayReceiveAll(string, ...string) bool { return false }
 func (noPermissions) MayPublishAll(string) bool            { return false }
 func (noPermissions) IsEmpty() bool                        { return true }
 
-// hasNoPermissions reports whether the client may use no topic at all.
+// hasNoPermissions reports whether the client is denied every topic.
 func (c *conn) hasNoPermissions() bool { return c.permissions != nil && c.permissions.IsEmpty() }

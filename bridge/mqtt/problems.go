@@ -14,20 +14,20 @@ import (
 )
 
 const (
-	problemExpiry      = 10 * time.Minute // without repetition
+	problemExpiry      = 10 * time.Minute // since the last occurrence
 	problemsPerKind    = 16
-	problemsPerAddress = 8  // of one kind
-	maxName            = 64 // characters of a client id, a user name or a topic
+	problemsPerAddress = 8  // per kind
+	maxName            = 64 // characters in a client ID, user name or topic
 
-	minRepetitions  = 3               // from this count on, an uncertain problem is listed
-	uncertainExpiry = 2 * time.Minute // without repetition, for uncertain problems
+	minRepetitions  = 3               // an uncertain problem is listed once it has occurred this often
+	uncertainExpiry = 2 * time.Minute // like problemExpiry, for uncertain problems
 
-	// busyTime is the time after which a busy server is a problem. After a start it has to check the passwords of all
-	// devices.
+	// busyTime is how long the server must be busy before that is reported as a problem. After startup, it
+	// has to check every device's password.
 	busyTime = 30 * time.Second
 )
 
-// problemTable has the problems of the last minutes.
+// problemTable holds the problems from the last few minutes.
 type problemTable struct {
 	mu  sync.Mutex
 	all map[problemKey]*problem.Problem
@@ -35,7 +35,7 @@ type problemTable struct {
 
 type problemKey struct{ kind, client, user, address, limit string }
 
-// add adds t, or counts it if it is known.
+// add adds t, or increments its count if it is already known.
 func (p *problemTable) add(t problem.Problem) {
 	t.Client, t.User, t.Topic = displayName(t.Client), displayName(t.User), displayName(t.Topic)
 	p.mu.Lock()
@@ -51,8 +51,8 @@ func (p *problemTable) add(t problem.Problem) {
 	e.Topic, e.Reason, e.Last = t.Topic, t.Reason, now
 }
 
-// entry returns the entry for t. If there are too many devices with problems, further devices of an address share an entry,
-// and then all further devices.
+// entry returns the entry for t. When too many devices have problems, additional devices at the same address
+// share one entry, and eventually all additional devices do.
 func (p *problemTable) entry(t *problem.Problem) *problem.Problem {
 	key := problemKey{kind: t.Kind, client: t.Client, user: t.User, address: t.Address, limit: t.Limit}
 	if t.Kind == problem.DevicesLimited {
@@ -90,7 +90,8 @@ func (p *problemTable) expire(now time.Time) {
 	})
 }
 
-// isCertain reports whether p has another cause than a lost network, or many devices that connect at the same time.
+// isCertain reports whether p cannot be explained by a network failure, or by many devices connecting at the
+// same time.
 func isCertain(p *problem.Problem) bool {
 	if p.Kind == problem.DevicesRejected && p.Uncertain {
 		return p.Last.Sub(p.First) >= busyTime
@@ -98,8 +99,8 @@ func isCertain(p *problem.Problem) bool {
 	return !p.Uncertain || p.Client != "" && p.Count >= minRepetitions
 }
 
-// connected removes the entries of a refused device that has now connected. Some devices have no client id, or a new one for
-// each connection. They are recognised by their user.
+// connected removes the entries of a previously rejected device that has now connected. Devices that have no
+// client ID, or use a new one for each connection, are recognized by their user.
 func (p *problemTable) connected(client, user, address string) {
 	client, user = displayName(client), displayName(user)
 	p.mu.Lock()
@@ -111,7 +112,7 @@ func (p *problemTable) connected(client, user, address string) {
 	})
 }
 
-// remove removes the problems of a kind for a client id.
+// remove removes the problems of the given kind for a client ID.
 func (p *problemTable) remove(kind, client string) {
 	client = displayName(client)
 	p.mu.Lock()
@@ -119,7 +120,7 @@ func (p *problemTable) remove(kind, client string) {
 	maps.DeleteFunc(p.all, func(k problemKey, _ *problem.Problem) bool { return k.kind == kind && k.client == client })
 }
 
-// list returns copies of the problems. The most frequent one comes first.
+// list returns copies of the problems, most frequent first.
 func (p *problemTable) list() []problem.Problem {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -136,7 +137,7 @@ func (p *problemTable) list() []problem.Problem {
 	return list
 }
 
-// displayName returns the first maxName characters of a name from a device, without control characters.
+// displayName truncates a device-supplied name to maxName characters, and replaces unprintable characters.
 func displayName[T string | []byte](name T) string {
 	var b strings.Builder
 	n := 0

@@ -15,7 +15,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// wantProblem waits until the server has a problem, and returns it. There must be only one.
+// wantProblem waits for the server to report a problem, and returns it. There must be exactly one.
 func (g *gateway) wantProblem() problem.Problem {
 	g.t.Helper()
 	await.True(g.t, func() bool { return len(g.Problems()) > 0 }, "a problem")
@@ -26,8 +26,8 @@ func (g *gateway) wantProblem() problem.Problem {
 	return all[0]
 }
 
-// expectProblem compares the only problem with the fields of want that are set. A Reason that begins with "... " is a part of
-// the text.
+// expectProblem compares the only problem with the nonzero fields of want. A Reason that starts with "... "
+// matches as a substring.
 func (g *gateway) expectProblem(want problem.Problem) {
 	g.t.Helper()
 	got := g.wantProblem()
@@ -78,7 +78,7 @@ func TestRejectedDevicesAreReported(t *testing.T) {
 	}
 }
 
-// A device was refused, and then connects successfully. Its problem is removed.
+// When a rejected device later connects successfully, its problem is cleared.
 func TestConnectRemovesProblem(t *testing.T) {
 	g := start(t, func(c *setup) { c.Auth = fakeUsers{} })
 	for range 3 {
@@ -89,7 +89,7 @@ func TestConnectRemovesProblem(t *testing.T) {
 	}
 	g.connect(packet.V5, "press-7", withLogin("eve", "secret"))
 	g.expectNoProblem()
-	// Devices without a client id, or with a new one for each connection, are recognised by their user.
+	// Devices that have no client ID, or use a new one for each connection, are recognized by their user.
 	g.dial(packet.V5).sendConnect("", withLogin("eve", "wrong"))
 	g.dial(packet.V5).sendConnect("js-4711", withLogin("eve", "wrong"))
 	await.True(t, func() bool { return len(g.Problems()) == 2 }, "both problems")
@@ -97,7 +97,8 @@ func TestConnectRemovesProblem(t *testing.T) {
 	g.expectNoProblem()
 }
 
-// After a start all devices connect at once, and the server is busy. That is reported only after busyTime.
+// After startup, all devices connect at the same time and the server is busy. That is reported only after
+// busyTime.
 func TestBusyServerIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, inMemory, func(c *setup) { c.Auth = fakeUsers{busy: true} })
@@ -109,7 +110,7 @@ func TestBusyServerIsReported(t *testing.T) {
 		}
 		g.dial(packet.V311).sendConnect("press-7", asUser("eve"))
 		synctest.Wait()
-		g.expectProblem(problem.Problem{Kind: problem.DevicesRejected, Client: "press-7", Reason: "too many logins"})
+		g.expectProblem(problem.Problem{Kind: problem.DevicesRejected, Client: "press-7", Reason: "too many authentication attempts"})
 		time.Sleep(uncertainExpiry + time.Second)
 		g.expectNoProblem()
 	})
@@ -130,15 +131,15 @@ func TestRejectedMessagesAreReported(t *testing.T) {
 				g := start(t)
 				c := g.connect(v, "logger", func(p *packet.Connect) { p.HasUserName, p.UserName = true, []byte("adam") })
 				p := packet.Publish{Topic: []byte(test.topic), QoS: 1, PacketID: 1, Payload: make([]byte, test.bytes)}
-				c.nc.Write(p.AppendTo(nil, c.v)) // fails if the connection is closed before
+				c.nc.Write(p.AppendTo(nil, c.v)) // fails if the connection is closed first
 				g.expectProblem(problem.Problem{Kind: problem.MessagesRejected, Client: "logger", User: "adam", Topic: test.topic, Count: 1, Reason: "... " + test.reason})
 			})
 		}
 	}
 }
 
-// An incomplete packet ends its connection after PacketTime. This is reported only after repetitions, since a lost network
-// causes it once.
+// An incomplete packet closes its connection after PacketTime. This is reported only if it recurs, because a
+// network failure can cause it once.
 func TestIncompletePackets(t *testing.T) {
 	for _, keepAlive := range []uint16{60, 0} {
 		synctest.Test(t, func(t *testing.T) {
@@ -175,11 +176,11 @@ func TestReachedLimitsAreReported(t *testing.T) {
 			g.open().Close()
 			return len(g.Problems()) > 0
 		}, "the failure limit")
-		g.expectProblem(problem.Problem{Kind: problem.DevicesLimited, Address: "127.0.0.1", Reason: "more than 1 connections a second fail"})
+		g.expectProblem(problem.Problem{Kind: problem.DevicesLimited, Address: "127.0.0.1", Reason: "more than 1 failed connections per second"})
 	})
 }
 
-// Two devices with the same client id end each other's connections, and connect again.
+// Two devices with the same client ID keep disconnecting each other and reconnecting.
 func TestSharedClientID(t *testing.T) {
 	g := start(t)
 	old := g.connect(packet.V5, "ESP8266Client")
@@ -194,7 +195,8 @@ func TestSharedClientID(t *testing.T) {
 	g.expectProblem(problem.Problem{Kind: problem.ClientIDShared, Client: "ESP8266Client", Count: minRepetitions, Reason: "two devices at 127.0.0.1"})
 }
 
-// Two devices with the same client id are slow to close their ended connections. They are recognised by their addresses.
+// Two devices with the same client ID are slow to close their connections after a takeover. They are
+// recognized by their addresses.
 func TestSharedClientIDOfSlowDevices(t *testing.T) {
 	g := start(t, func(c *setup) { c.Limits.LingerTime = time.Millisecond })
 	for i := range 2 + minRepetitions {
@@ -210,7 +212,8 @@ func TestSharedClientIDOfSlowDevices(t *testing.T) {
 	g.expectProblem(problem.Problem{Kind: problem.ClientIDShared, Reason: "devices at 127.0.0.1 and 127.0.0.2"})
 }
 
-// A device connects again while the server still has its old connection. This must not be reported as a shared client id.
+// A device reconnects while the server still has its old connection. This must not be reported as a shared
+// client ID.
 func TestReconnectIsNotSharedClientID(t *testing.T) {
 	for name, lose := range map[string]func(c *client){
 		"lost network": func(*client) {},
@@ -236,8 +239,8 @@ func TestReconnectIsNotSharedClientID(t *testing.T) {
 	}
 }
 
-// An attacker uses many client ids. The table stays small, has an entry with the attacker's address, and has room for other
-// devices.
+// An attacker uses many client IDs. The table stays small, contains an entry with the attacker's address, and
+// still has space for other devices.
 func TestProblemsAreBounded(t *testing.T) {
 	s := &problemTable{all: map[problemKey]*problem.Problem{}}
 	for i := range 1000 {
@@ -251,7 +254,7 @@ func TestProblemsAreBounded(t *testing.T) {
 	if !slices.ContainsFunc(list, func(x problem.Problem) bool { return x.Client == "press-7" && x.Count == 1 }) {
 		t.Errorf("press-7 is missing: %+v", list)
 	}
-	for i := range 1000 { // a switch was restarted, and all devices connect again
+	for i := range 1000 { // a switch was rebooted, and all devices reconnect
 		s.add(problem.Problem{Kind: problem.ClientIDShared, Client: fmt.Sprint("press-", i), Uncertain: true})
 	}
 	for i := range 1000 {
@@ -283,7 +286,7 @@ func TestProblemsExpire(t *testing.T) {
 		if list := s.list(); len(list) != 1 || list[0].Client != "b" {
 			t.Errorf("got %+v, want only client b", list)
 		}
-		for range 10 { // network failures, some minutes apart
+		for range 10 { // network failures a few minutes apart
 			s.add(problem.Problem{Kind: problem.ClientIDShared, Client: "c", Uncertain: true})
 			time.Sleep(uncertainExpiry + time.Second)
 		}

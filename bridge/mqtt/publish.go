@@ -12,14 +12,15 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// noWait is a context that is done. With it, an Appender returns an error instead of waiting for room.
+// noWait is an already canceled context. It makes an Appender return an error instead of waiting for buffer
+// space.
 var noWait = func() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	return ctx
 }()
 
-// publish handles a PUBLISH. An error ends the connection.
+// publish handles a PUBLISH. An error closes the connection.
 func (c *conn) publish(h packet.Header, body []byte) error {
 	if c.scratch == nil {
 		c.scratch = c.s.scratch.Get().(*scratch)
@@ -73,7 +74,7 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 	return nil
 }
 
-// decode decodes a PUBLISH, and returns an error if it violates the standard.
+// decode decodes a PUBLISH, and returns an error if it violates the specification.
 func (c *conn) decode(p *packet.Publish, h packet.Header, body []byte) error {
 	err := p.Decode(c.version, h.Flags, body)
 	switch {
@@ -87,7 +88,7 @@ func (c *conn) decode(p *packet.Publish, h packet.Header, body []byte) error {
 	return c.resolveAlias(p)
 }
 
-// resolveAlias sets the topic of p from its topic alias, or stores a new alias.
+// resolveAlias sets p's topic from its topic alias, or records a new alias.
 func (c *conn) resolveAlias(p *packet.Publish) error {
 	if !p.Properties.Has(packet.TopicAlias) {
 		return nil
@@ -106,7 +107,8 @@ func (c *conn) resolveAlias(p *packet.Publish) error {
 	return nil
 }
 
-// setAlias stores an alias. If the topic is invalid, its PUBLISH is refused, and the alias is removed.
+// setAlias records an alias. If the topic is invalid, the alias is removed instead, and the PUBLISH will be
+// rejected.
 func (c *conn) setAlias(alias int, topic []byte) error {
 	for len(c.aliases) < alias {
 		c.aliases = append(c.aliases, "")
@@ -127,11 +129,13 @@ func (c *conn) setAlias(alias int, topic []byte) error {
 	return nil
 }
 
-// awaitedBytes is the payload size from which a QoS 0 message waits for memory, as other messages do. A few pictures fill the
-// memory for records until their commit, and the next picture would be dropped.
+// awaitedBytes is the payload size at which a QoS 0 message waits for memory, like QoS 1 and 2 messages do. A
+// few images are enough to fill the memory for uncommitted records, and the next one would otherwise be
+// dropped.
 const awaitedBytes = 256 << 10
 
-// appendUnacked appends a QoS 0 message. If it can't be stored now, it never is, and that is counted.
+// appendUnacked appends a QoS 0 message. If the message cannot be stored right now, it is dropped and
+// counted.
 func (c *conn) appendUnacked(d *destination, p *packet.Publish) {
 	done := ingest.Completion((*unacked)(c.s))
 	if p.Retain {
@@ -155,9 +159,9 @@ func (c *conn) appendUnacked(d *destination, p *packet.Publish) {
 	}
 }
 
-// append passes a QoS 1 or 2 message to the Appender. The result is the answer of the entry seq in the ack queue.
+// append passes a QoS 1 or 2 message to the Appender. The result settles entry seq in the ack queue.
 func (c *conn) append(d *destination, p *packet.Publish, seq uint64) {
-	if err := c.waitError(d.partition); err != nil && (p.QoS == 2 || !errors.Is(err, ingest.ErrFull)) { // otherwise subscribers get it now
+	if err := c.waitError(d.partition); err != nil && (p.QoS == 2 || !errors.Is(err, ingest.ErrFull)) { // otherwise, subscribers still receive it now
 		c.deferAck(d, seq, err)
 		return
 	}
@@ -181,7 +185,7 @@ func (c *conn) append(d *destination, p *packet.Publish, seq uint64) {
 	}
 }
 
-// appendTo makes a record of p, and passes it to the Appender.
+// appendTo converts p to a record and passes it to the Appender.
 func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, done ingest.Completion, seq uint64) error {
 	if d.route == nil {
 		return d.rejection()
@@ -220,7 +224,8 @@ func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, 
 	return err
 }
 
-// store passes the record of p to the Appender, unless an earlier message waits, or the client has used up its share of the disk.
+// store passes p's record to the Appender, unless an earlier message was deferred or the client has exhausted
+// its disk quota.
 func (c *conn) store(ctx context.Context, d *destination, p *packet.Publish, r *batch.Record, done ingest.Completion, seq uint64) error {
 	if err := c.waitError(d.partition); err != nil && p.QoS > 0 {
 		return err

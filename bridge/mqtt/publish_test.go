@@ -27,7 +27,7 @@ func TestPubackOnlyAfterCommit(t *testing.T) {
 		g.store.commit(1)
 		c.expectAckOf(packet.TypePuback, 7)
 		if got := g.store.records("mqtt"); len(got) != 1 || string(got[0].Key) != "plant/temp" || string(got[0].Value) != "x" {
-			t.Errorf("got %+v, want one record with the key plant/temp", got)
+			t.Errorf("got %+v, want one record with key plant/temp", got)
 		}
 	})
 }
@@ -51,20 +51,20 @@ func TestQoS2(t *testing.T) {
 		c := g.connect(v, "dev")
 		c.publish("a", 2, 5)
 		g.store.await(1)
-		c.publish("a", 2, 5, func(p *packet.Publish) { p.Dup = true }) // repeated before the commit
+		c.publish("a", 2, 5, func(p *packet.Publish) { p.Dup = true }) // resent before the commit
 		c.ping()
 		g.store.commit(-1)
 		c.expectAckOf(packet.TypePubrec, 5)
 		c.publish("a", 2, 5, func(p *packet.Publish) { p.Dup = true }) // PUBREC was lost
 		c.expectAck(packet.TypePubrec)
-		for range 2 { // the second PUBREL is sent since the PUBCOMP was lost
+		for range 2 { // the second PUBREL simulates a lost PUBCOMP
 			c.sendAck(packet.TypePubrel, 5)
 			if ack := c.expectAck(packet.TypePubcomp); ack.PacketID != 5 {
 				t.Errorf("got packet id %d, want 5", ack.PacketID)
 			}
 		}
 		g.expectRecords(1)
-		c.publish("a", 2, 5) // a new message with the same packet id
+		c.publish("a", 2, 5) // a new message with the same packet ID
 		g.store.commitNext(1)
 		c.expectAck(packet.TypePubrec)
 		g.expectRecords(2)
@@ -91,7 +91,7 @@ func TestPubrelBeforePubrecIsRejected(t *testing.T) {
 	c.expectEnd(packet.ProtocolError)
 }
 
-// Records are committed in a random order. The acks have the order of the PUBLISHes.
+// Records are committed in random order, but the acks are sent in publish order.
 func TestAckOrder(t *testing.T) {
 	for seed := range uint64(12) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
@@ -135,7 +135,8 @@ func TestAcksNone(t *testing.T) {
 	c.ping() // no second PUBACK
 }
 
-// A client sends more messages than the Receive Maximum. The server reads the rest after the commit of the first ones.
+// A client sends more messages than the Receive Maximum. The server reads the rest after the first ones are
+// committed.
 func TestReceiveMaximum(t *testing.T) {
 	forVersions(t, func(t *testing.T, v packet.Version) {
 		g := start(t, func(c *setup) { c.Limits.ReceiveMaximum = 4 })
@@ -160,9 +161,9 @@ func TestReceiveMaximum(t *testing.T) {
 	})
 }
 
-// An MQTT 5 client exceeds the Receive Maximum. The standard requires the server to disconnect it, and the server does so
-// after all its messages are finished. A client that continues a session stays connected, since it may send a queue from an
-// outage.
+// An MQTT 5 client exceeds the Receive Maximum. The specification requires the server to disconnect it, which
+// the server does once all of its messages are complete. A client that resumes a session stays connected,
+// because it may be sending a backlog from an outage.
 func TestReceiveMaximumExceeded(t *testing.T) {
 	for _, isNew := range []bool{true, false} {
 		t.Run(fmt.Sprint("clean start ", isNew), func(t *testing.T) {
@@ -205,7 +206,7 @@ func TestTopicAliases(t *testing.T) {
 		keys = append(keys, string(r.Key))
 	}
 	if got := strings.Join(keys, " "); got != "first first second second" {
-		t.Errorf("got the keys %s, want first first second second", got)
+		t.Errorf("got keys %s, want first first second second", got)
 	}
 	c.publish("", 1, 5, withAlias(4))
 	c.expectEnd(packet.ProtocolError)
@@ -279,7 +280,7 @@ func TestHeaders(t *testing.T) {
 	}
 }
 
-// The way of a PUBLISH from the network to the Appender needs no allocation.
+// A PUBLISH travels from the network to the Appender without any allocation.
 func TestPublishAllocatesNothing(t *testing.T) {
 	g := start(t, func(c *setup) { c.Appender = &intervalAppender{}; c.Site = "north" })
 	c := newConn(g.Server, g.dial(packet.V5).nc, anonymousListener)
@@ -301,7 +302,8 @@ func TestPublishAllocatesNothing(t *testing.T) {
 	}
 }
 
-// A QoS 0 message may be delivered before its commit, but never ahead of an earlier message of its publisher.
+// A QoS 0 message may be delivered before its commit, but never ahead of an earlier message from the same
+// publisher.
 func TestQoS0DoesNotOvertake(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, inMemory)

@@ -22,12 +22,13 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// TestTimedRandomClients runs twelve goroutines that share four client ids. They send random packets, also invalid ones.
-// Commits are late or fail. Each acknowledged QoS 1 and 2 message must be stored, and each QoS 2 message only once. A
-// subscriber with many broken connections must get all of them. The server must stop in time, and release all memory.
+// TestTimedRandomClients runs twelve goroutines that share four client IDs and send random packets, including
+// invalid ones, while commits are delayed or fail. Every acknowledged QoS 1 and 2 message must be stored, and
+// every QoS 2 message only once. A subscriber whose connection keeps breaking must receive all of them. The
+// server must shut down in time and release all memory.
 //
-// The environment variable CISTERN_SEEDS sets the number of seeds. CISTERN_SEED runs a single seed: the name of a failed
-// subtest.
+// The environment variable CISTERN_SEEDS sets the number of seeds. CISTERN_SEED runs a single seed, which is
+// the name of a failed subtest.
 func TestTimedRandomClients(t *testing.T) {
 	first, seeds := uint64(0), uint64(100)
 	if n, err := strconv.ParseUint(os.Getenv("CISTERN_SEEDS"), 10, 64); err == nil {
@@ -69,7 +70,7 @@ func runRandomClients(t *testing.T, seed uint64) {
 	useClients(1, 100)
 	stopSubscriber()
 	sub.check(devices)
-	useClients(2, 10) // so that the server stops while messages wait for their commit
+	useClients(2, 10) // so that the server shuts down with uncommitted messages
 
 	began := time.Now()
 	g.stop()
@@ -95,10 +96,10 @@ func runRandomClients(t *testing.T, seed uint64) {
 				acked++
 			}
 			if m.acked && stored[m.payload]+rejected[m.payload] == 0 {
-				t.Errorf("the message %s was acknowledged, and is not stored", m.payload)
+				t.Errorf("message %s was acknowledged but not stored", m.payload)
 			}
 			if m.qos == 2 && stored[m.payload] > 1 {
-				t.Errorf("the message %s is stored %d times", m.payload, stored[m.payload])
+				t.Errorf("message %s was stored %d times", m.payload, stored[m.payload])
 			}
 		}
 	}
@@ -107,8 +108,8 @@ func runRandomClients(t *testing.T, seed uint64) {
 	}
 }
 
-// commitRandomly commits records late and in their order, until stop is called. Some commits fail. Their records may still
-// be in the log.
+// commitRandomly commits records in order, after random delays, until stop is called. Some commits fail, and
+// their records may still end up in the log.
 func (s *store) commitRandomly(rng *rand.Rand, maxPause time.Duration) (stop func()) {
 	rejections := rand.New(rand.NewPCG(rng.Uint64(), 0))
 	s.checkRecord = func(metadata.PartitionID, *batch.Record) error {
@@ -141,32 +142,32 @@ func (s *store) commitRandomly(rng *rand.Rand, maxPause time.Duration) (stop fun
 	}
 }
 
-// randomDevice is a device with one client id. It may have several connections, since it connects again before the server
-// has closed the earlier ones.
+// randomDevice is a device with one client ID. It may have several connections, because it reconnects before
+// the server has closed the earlier ones.
 type randomDevice struct {
 	g          *gateway
 	user, id   string
-	connecting chan struct{} // has an element until the CONNECT is answered
+	connecting chan struct{} // holds an element until the CONNACK arrives
 	readers    sync.WaitGroup
 
 	mu           sync.Mutex
-	current      *randomConn               // the newest connection; only this one begins QoS 1 and 2 messages
-	open         map[uint16]*randomMessage // unfinished messages, by packet id; the device has to repeat them
+	current      *randomConn               // the newest connection; only this one starts QoS 1 and 2 messages
+	open         map[uint16]*randomMessage // unfinished messages that the device must resend, by packet ID
 	all          []*randomMessage
-	lastID       uint16 // of a QoS 1 message
-	shortSession bool   // the session ends soon after the connection, so the device repeats no messages
+	lastID       uint16 // packet ID of the last QoS 1 message
+	shortSession bool   // the session expires soon after the connection ends, so the device resends nothing
 }
 
 type randomMessage struct {
 	id             uint16
 	qos            byte
 	topic, payload string
-	acked          bool        // a PUBACK or PUBREC without an error has arrived
+	acked          bool        // a successful PUBACK or PUBREC has arrived
 	received       bool        // a PUBREC has arrived
-	released       *randomConn // the connection that has sent the PUBREL
+	released       *randomConn // the connection that sent the PUBREL
 }
 
-// randomConn is a connection of a device. The device's mutex guards the fields below gone.
+// randomConn is one of a device's connections. The fields after done are guarded by the device's mutex.
 type randomConn struct {
 	d       *randomDevice
 	nc      net.Conn
@@ -176,13 +177,13 @@ type randomConn struct {
 	connack chan packet.Connack
 	gone    chan struct{} // closed when the connection has ended
 
-	sent    map[uint16]*randomMessage // by packet id
+	sent    map[uint16]*randomMessage // by packet ID
 	aliases [4]string
-	late    [][]byte // acknowledgements to send later
+	late    [][]byte // acknowledgments to send later
 	silent  bool     // the device sends no more packets
 }
 
-// run connects and does random steps. Several goroutines call it at the same time.
+// run connects and performs random steps. Several goroutines call it concurrently.
 func (d *randomDevice) run(rng *rand.Rand, steps int) {
 	var c *randomConn
 	for range steps {
@@ -245,7 +246,7 @@ func (d *randomDevice) connect(rng *rand.Rand) *randomConn {
 	}
 }
 
-// resume repeats unfinished messages, if the server still has the session.
+// resume resends unfinished messages if the server still has the session.
 func (c *randomConn) resume(present bool) {
 	c.d.mu.Lock()
 	defer c.d.mu.Unlock()
@@ -337,7 +338,7 @@ func (c *randomConn) respond(t packet.Type, id uint16) {
 	}
 }
 
-// acked handles the server's answer to a message.
+// acked handles the server's response to a message.
 func (c *randomConn) acked(m *randomMessage, t packet.Type, r packet.Reason) {
 	m.acked = m.acked || !r.Failed()
 	switch {
@@ -372,7 +373,7 @@ func (c *randomConn) send(b []byte) {
 	}
 }
 
-// topic returns a random topic. The access rules forbid some.
+// topic returns a random topic. The ACL forbids some of them.
 func (d *randomDevice) topic(rng *rand.Rand) string {
 	user := d.user
 	if rng.IntN(10) == 0 {
@@ -381,7 +382,7 @@ func (d *randomDevice) topic(rng *rand.Rand) string {
 	return fmt.Sprint(user, "/", rng.IntN(4))
 }
 
-// step does a random step. It returns false after the last step of the connection.
+// step performs a random step. It returns false after the connection's last step.
 func (c *randomConn) step(rng *rand.Rand) bool {
 	select {
 	case <-c.gone:
@@ -431,7 +432,7 @@ func (c *randomConn) publishNew(rng *rand.Rand) {
 	case 1:
 		d.lastID++
 		m.id = 1000 + d.lastID
-	case 2: // the lowest free packet id, so that packet ids are reused soon
+	case 2: // the lowest free packet ID, so that IDs are reused quickly
 		for m.id = 1; d.open[m.id] != nil; m.id++ {
 		}
 	}
@@ -461,14 +462,14 @@ func (c *randomConn) publish(m *randomMessage, p packet.Publish) {
 	c.send(p.AppendTo(nil, c.v))
 }
 
-// repeat repeats some unfinished messages.
+// repeat resends some of the unfinished messages.
 func (c *randomConn) repeat(rng *rand.Rand) {
 	for _, m := range c.d.all {
 		switch {
 		case c.d.current != c || c.d.open[m.id] != m || rng.IntN(2) == 0:
 		case m.received:
 			c.release(m)
-		case m.qos == 1 || c.v != packet.V5: // after a refusal, an MQTT 5 client may use the packet id again
+		case m.qos == 1 || c.v != packet.V5: // after a rejection, an MQTT 5 client may reuse the packet ID
 			c.publish(m, packet.Publish{Dup: true})
 		}
 	}
@@ -490,7 +491,8 @@ func (c *randomConn) subscribe(rng *rand.Rand) {
 	c.send(p.AppendTo(nil, c.v))
 }
 
-// leave ends the connection with a DISCONNECT, half a packet or a broken packet, or leaves it open and silent.
+// leave ends the connection with a DISCONNECT, half a packet or an invalid packet, or leaves it open and
+// unresponsive.
 func (c *randomConn) leave(rng *rand.Rand) {
 	half := (&packet.Publish{Topic: []byte("all/half"), Payload: make([]byte, 100)}).AppendTo(nil, c.v)[:1+rng.IntN(100)]
 	disconnect := packet.Disconnect{}
@@ -516,14 +518,14 @@ func (c *randomConn) leave(rng *rand.Rand) {
 	}
 }
 
-// randomSubscriber is a client that follows the standard. Its connections often break.
+// randomSubscriber is a client that follows the specification, but whose connections often break.
 type randomSubscriber struct {
 	g        *gateway
 	got      map[string]int  // number of deliveries by payload
-	received map[uint16]bool // packet ids of QoS 2 messages without PUBREL
+	received map[uint16]bool // packet IDs of QoS 2 messages that are waiting for a PUBREL
 }
 
-// run receives messages until stop is called, and then the remaining ones.
+// run receives messages until stop is called, and then drains the remaining ones.
 func (s *randomSubscriber) run(rng *rand.Rand) (stop func()) {
 	ended, done := make(chan struct{}), make(chan struct{})
 	go func() {
@@ -531,7 +533,7 @@ func (s *randomSubscriber) run(rng *rand.Rand) (stop func()) {
 		for {
 			select {
 			case <-ended:
-				for !s.receive(func() bool { return true }) { // it may be closed when there is no memory
+				for !s.receive(func() bool { return true }) { // it may be evicted when memory runs out
 					time.Sleep(time.Second)
 				}
 				return
@@ -552,8 +554,8 @@ func (s *randomSubscriber) subscribe() {
 	c.nc.Close()
 }
 
-// receive connects and receives messages, until continues returns false or no message has arrived for a minute. In the
-// second case it returns true.
+// receive connects and receives messages until continues returns false or no message has arrived for a
+// minute. It returns true in the latter case.
 func (s *randomSubscriber) receive(continues func() bool) (silent bool) {
 	nc := s.g.open()
 	defer nc.Close()
@@ -598,7 +600,8 @@ func (s *randomSubscriber) receive(continues func() bool) (silent bool) {
 	return false
 }
 
-// check reports stored messages that the subscriber did not get, and QoS 2 messages that it got twice.
+// check reports stored messages that the subscriber did not receive, and QoS 2 messages that it received
+// twice.
 func (s *randomSubscriber) check(devices []*randomDevice) {
 	stored := map[string]int{}
 	for _, r := range s.g.store.records(metadata.DefaultStream) {
@@ -608,7 +611,7 @@ func (s *randomSubscriber) check(devices []*randomDevice) {
 		d.mu.Lock()
 		for _, m := range d.all {
 			if n, got := stored[m.payload], s.got[m.payload]; m.qos > 0 && strings.HasPrefix(m.topic, "all/") && (got < n || got > n && m.qos == 2) {
-				s.g.t.Errorf("the subscriber got the message %.20s of QoS %d %d times, and it is stored %d times", m.payload, m.qos, got, n)
+				s.g.t.Errorf("the subscriber received message %.20s with QoS %d %d times, and it is stored %d times", m.payload, m.qos, got, n)
 			}
 		}
 		d.mu.Unlock()

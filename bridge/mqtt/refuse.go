@@ -20,17 +20,19 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// Some messages can never be stored in their stream: they are too large, their topic is invalid or has no route, or the
-// client has no right to it. In MQTT 3.1.1 a server can't refuse a message. Without an ack, the client would repeat it
-// forever, before all others. So refused messages are stored in the stream metadata.RejectedStream with the reason, and then
-// confirmed. MQTT 5 clients get a reason code, and don't repeat the message.
+// Some messages can never be stored in their stream: they are too large, their topic is invalid or has no
+// route, or the client lacks permission for it. MQTT 3.1.1 gives the server no way to reject a message, and
+// without an ack the client would resend it forever, ahead of all its other messages. Rejected messages are
+// therefore stored in metadata.RejectedStream along with the reason, and then acknowledged. MQTT 5 clients
+// receive a reason code and do not resend the message.
 
 var (
 	errUnrouted = errors.New("no route for this topic")
 	errReserved = errors.New("topics that start with $ or " + metadata.AuditStream + "/ are reserved for the broker")
-	// errNotice is for notices of a Mosquitto bridge about itself. They are confirmed, and not stored.
-	errNotice     = errors.New("a notice of a bridge")
-	errFlashShare = fmt.Errorf("%w for this client: it has taken more than is left for all others", ingest.ErrFull)
+	// errNotice marks a Mosquitto bridge's notifications about its own state. They are acknowledged but not
+	// stored.
+	errNotice     = errors.New("a bridge notification")
+	errFlashShare = fmt.Errorf("%w for this client: it has used more than is left for all others", ingest.ErrFull)
 	// errPayloadTooLarge is for a payload above Limits.PayloadBytes.
 	errPayloadTooLarge = &packet.Error{Reason: packet.PacketTooLarge, Detail: "its payload is larger than max_payload_bytes in [mqtt]"}
 )
@@ -46,14 +48,15 @@ func (d *destination) rejection() error {
 	return errUnrouted
 }
 
-// isNotice reports whether a Mosquitto bridge reports its state on this topic.
+// isNotice reports whether topic is one on which a Mosquitto bridge reports its state.
 func isNotice(topic string) bool {
 	client, ok := strings.CutPrefix(topic, "$SYS/broker/connection/")
 	return ok && strings.HasSuffix(client, "/state")
 }
 
-// rejectLoop ends the connection of a bridge that subscribes to topics which the gateway reads from the bridge's broker. Each
-// message would circle, and nothing marks it. Without the bridge, the source stores each message of that broker once.
+// rejectLoop disconnects a bridge that subscribes to topics that the gateway also reads from the bridge's
+// broker. Every message would loop forever, with nothing to mark it as a copy. Without the bridge, the source
+// stores each of that broker's messages once.
 func (c *conn) rejectLoop(p *packet.Subscribe) error {
 	if c.s.config.LoopOf == nil || !c.isBridge && c.notice == "" {
 		return nil
@@ -65,7 +68,7 @@ func (c *conn) rejectLoop(p *packet.Subscribe) error {
 		if url == "" {
 			continue
 		}
-		if c.removeSubscription(filter) { // or the session would deliver after each CONNECT
+		if c.removeSubscription(filter) { // otherwise the session would resume delivering after every CONNECT
 			c.saveSubscriptions()
 		}
 		reason := fmt.Sprintf("it subscribes to %q, and [[mqtt.source]] reads such topics from its broker, %s", displayName(filter), url)
@@ -76,14 +79,15 @@ func (c *conn) rejectLoop(p *packet.Subscribe) error {
 	return nil
 }
 
-// isFinal reports whether a message can never be stored. Other errors are temporary, like full flash or too few in-sync
-// replicas.
+// isFinal reports whether err means that a message can never be stored. Other errors, such as a full disk or
+// too few in-sync replicas, are temporary.
 func isFinal(err error) bool {
 	final := []error{errUnrouted, errReserved, errNotice, errDenied, ingest.ErrTooLarge}
 	return slices.ContainsFunc(final, func(f error) bool { return errors.Is(err, f) })
 }
 
-// rejectionReason returns the reason code for an MQTT 5 client. PUBACK and PUBREC allow only some.
+// rejectionReason returns the reason code for an MQTT 5 client. PUBACK and PUBREC allow only a subset of the
+// codes.
 func rejectionReason(err error) packet.Reason {
 	switch wrong, broken := errors.AsType[*packet.Error](err); {
 	case errors.Is(err, errNotice):
@@ -98,7 +102,7 @@ func rejectionReason(err error) packet.Reason {
 	return packet.ImplementationSpecificError
 }
 
-// deferReason returns the reason for the end of a connection with postponed messages.
+// deferReason returns the reason code for closing a connection that has deferred messages.
 func deferReason(err error) packet.Reason {
 	if errors.Is(err, ingest.ErrFull) {
 		return packet.QuotaExceeded
@@ -106,8 +110,8 @@ func deferReason(err error) packet.Reason {
 	return packet.ServerBusy
 }
 
-// rejectMessage stores a refused message in metadata.RejectedStream and confirms it. size is the size of the whole payload.
-// seq is the entry in the ack queue; QoS 0 messages have none.
+// rejectMessage stores a rejected message in metadata.RejectedStream and acknowledges it. size is the size of
+// the full payload. seq is the message's entry in the ack queue; QoS 0 messages have none.
 func (c *conn) rejectMessage(p *packet.Publish, why error, size int, seq uint64) {
 	reason := rejectionReason(why)
 	if errors.Is(why, errNotice) {
@@ -117,7 +121,7 @@ func (c *conn) rejectMessage(p *packet.Publish, why error, size int, seq uint64)
 	c.s.count.rejected.Inc()
 	c.reportRejectedMessage(p.Topic, why)
 	from := record.Rejection{Reason: reasonText(why), Client: c.client, User: c.user, Address: c.address(), Size: size}
-	if len(p.Payload) > metadata.MaxBatchBytes { // only the stored part counts for the holder
+	if len(p.Payload) > metadata.MaxBatchBytes { // only the stored part is charged to the principal
 		p.Payload = p.Payload[:packet.TruncatedSize]
 	}
 	if !c.s.mayKeepRejected(c.holder, p) {
@@ -130,15 +134,15 @@ func (c *conn) rejectMessage(p *packet.Publish, why error, size int, seq uint64)
 	}
 	err := c.s.storeRejected(c.ctx, c.router, p, &from, &rejected{c, reason}, seq)
 	switch {
-	case err == nil: // refused.Complete confirms it
-	case errors.Is(err, ingest.ErrUnknownPartition): // there is no stream for refused messages
+	case err == nil: // the Completion acknowledges it
+	case errors.Is(err, ingest.ErrUnknownPartition): // there is no stream for rejected messages
 		c.settle(p, seq, reason)
 	default:
 		c.deferAck(&destination{topic: string(p.Topic), partition: rejectedPartition}, seq, err)
 	}
 }
 
-// rejected is the Completion for a refused message. It confirms the message when it is stored.
+// rejected is the Completion for a rejected message. It acknowledges the message once it is stored.
 type rejected struct {
 	*conn
 	reason packet.Reason
@@ -154,21 +158,22 @@ func (r *rejected) Complete(seq uint64, offset int64, err error) (flush bool) {
 
 var rejectedPartition = metadata.PartitionID{Stream: metadata.RejectedStream}
 
-// A holder's refused messages are stored up to maxRejectedBytes in each rejectedInterval, and then only counted. Their stream
-// keeps about as much, so more would only replace those of other holders, and wear the card out.
+// Up to maxRejectedBytes of a principal's rejected messages are stored per rejectedInterval, and the rest are
+// only counted. The stream retains about that much, so storing more would only push out other principals'
+// messages and wear out the flash.
 const (
 	maxRejectedBytes = 4 << 20
 	rejectedInterval = time.Minute
 )
 
-// rejectedBytes has the size of the refused messages in the current rejectedInterval.
+// rejectedBytes tracks the size of the rejected messages in the current rejectedInterval.
 type rejectedBytes struct {
 	mu       sync.Mutex
 	since    time.Time
 	byHolder map[quota.Principal]int
 }
 
-// mayKeepRejected counts a refused message, and reports whether it is to be stored.
+// mayKeepRejected charges a rejected message to its principal, and reports whether it should be stored.
 func (s *Server) mayKeepRejected(h quota.Principal, p *packet.Publish) bool {
 	r, size := &s.rejectedBytes, p.Size(packet.V5)+record.Overhead
 	r.mu.Lock()
@@ -183,7 +188,7 @@ func (s *Server) mayKeepRejected(h quota.Principal, p *packet.Publish) bool {
 	return true
 }
 
-// storeRejected stores a refused message with the reason. If the message is too large, it stores the first part.
+// storeRejected stores a rejected message along with the reason. A message that is too large is truncated.
 func (s *Server) storeRejected(ctx context.Context, router *Router, p *packet.Publish, reason *record.Rejection, done ingest.Completion, seq uint64) error {
 	if s.config.Rejected == nil {
 		return ingest.ErrUnknownPartition
@@ -197,12 +202,12 @@ func (s *Server) storeRejected(ctx context.Context, router *Router, p *packet.Pu
 		err = appendRecord(m.ToRecord(&firstPart, &form, time.Now()))
 	}
 	if err != nil {
-		s.limiter.Warn("mqtt: a refused message is not stored", "client", reason.Client, "topic", displayName(p.Topic), "reason", reason.Reason, "error", err)
+		s.limiter.Warn("mqtt: failed to store a rejected message", "client", reason.Client, "topic", displayName(p.Topic), "reason", reason.Reason, "error", err)
 	}
 	return err
 }
 
-// rejectWill stores a will message that can never be stored in its own stream.
+// rejectWill handles a will that can never be stored in its own stream, by storing it as a rejected message.
 func (s *Server) rejectWill(client string, o session.Owner, w *session.Will, why error) {
 	if errors.Is(why, errNotice) {
 		return
@@ -215,12 +220,13 @@ func (s *Server) rejectWill(client string, o session.Owner, w *session.Will, why
 	}
 }
 
-// tooLarge returns the error for a too large packet.
+// tooLarge returns the error for an oversized packet.
 func (c *conn) tooLarge(h packet.Header) error {
 	return &packet.Error{Reason: packet.PacketTooLarge, Detail: fmt.Sprintf("a packet of %d bytes, the limit is %d", h.Length, c.s.limits.PacketBytes)}
 }
 
-// reasonText returns the text of an error, with the name of the setting for too large packets.
+// reasonText returns the text of err. For an oversized packet, it adds the name of the option that sets the
+// limit.
 func reasonText(err error) string {
 	wrong, broken := errors.AsType[*packet.Error](err)
 	switch {

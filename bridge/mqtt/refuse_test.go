@@ -18,15 +18,15 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// keepRejected makes the server store refused messages.
+// keepRejected makes the server store rejected messages.
 func keepRejected(c *setup) { c.Rejected = c.Appender }
 
-// wantRejected checks that n refused messages are stored, and returns them.
+// wantRejected checks that n rejected messages are stored, and returns them.
 func (g *gateway) wantRejected(t *testing.T, n int) []batch.Record {
 	t.Helper()
 	kept := g.store.records(metadata.RejectedStream)
 	if len(kept) != n {
-		t.Fatalf("%d refused messages are stored, want %d: %+v", len(kept), n, kept)
+		t.Fatalf("%d rejected messages are stored, want %d: %+v", len(kept), n, kept)
 	}
 	return kept
 }
@@ -40,7 +40,7 @@ func header(r *batch.Record, name string) string {
 	return ""
 }
 
-// noSecrets are access rules that forbid publishing to plant/secret.
+// noSecrets is an ACL that forbids publishing to plant/secret.
 type noSecrets struct{}
 
 func (noSecrets) Permissions(string, string) auth.Permissions { return noSecrets{} }
@@ -54,8 +54,8 @@ func (noSecrets) MayPublishAll(string) bool                   { return true }
 
 func withDup(p *packet.Publish) { p.Dup = true }
 
-// A message can't be stored in its stream. It is stored as refused, with the reason, and answered. The messages before and
-// after it are stored once.
+// A message that cannot be stored in its stream is stored as rejected, along with the reason, and is
+// acknowledged. The messages before and after it are stored exactly once.
 func TestRejectedMessageDoesNotBlockOthers(t *testing.T) {
 	large := func(p *packet.Publish) { p.Payload = []byte(strings.Repeat("x", MaxPacketBytes)) }
 	for _, tc := range []struct {
@@ -65,7 +65,7 @@ func TestRejectedMessageDoesNotBlockOthers(t *testing.T) {
 		code        packet.Reason
 	}{
 		{"reserved topic", "$aws/things/x", func(*packet.Publish) {}, "start with $", packet.NotAuthorized},
-		{"no right", "plant/secret", func(*packet.Publish) {}, "access rules", packet.NotAuthorized},
+		{"no permission", "plant/secret", func(*packet.Publish) {}, "allow it to publish", packet.NotAuthorized},
 		{"no route", "elsewhere/x", func(*packet.Publish) {}, "no route", packet.TopicNameInvalid},
 		{"record too large", "plant/large", func(p *packet.Publish) { p.Payload = []byte(strings.Repeat("y", 1000)) }, "too large", packet.QuotaExceeded},
 		{"packet too large", "plant/picture", func(p *packet.Publish) { large(p); p.Dup = true }, "max_packet_bytes", packet.QuotaExceeded},
@@ -76,7 +76,7 @@ func TestRejectedMessageDoesNotBlockOthers(t *testing.T) {
 			for qos := range byte(3) {
 				t.Run(fmt.Sprint(tc.name, " ", v, " QoS ", qos), func(t *testing.T) {
 					if qos == 0 && (v == packet.V5 || tc.name == "wildcard" || tc.name == "not UTF-8") {
-						return // the connection ends, see TestRepeatedBrokenPublish
+						return // the connection is closed; see TestRepeatedBrokenPublish
 					}
 					g := start(t, keepRejected, func(c *setup) {
 						c.Routes, c.Access = []record.Route{{Filter: "plant/#", Stream: "mqtt", Acks: metadata.AcksAll}}, noSecrets{}
@@ -122,8 +122,8 @@ func TestRejectedMessageDoesNotBlockOthers(t *testing.T) {
 	}
 }
 
-// An invalid PUBLISH ends the connection. If it is repeated, it is refused instead, and the messages behind it are stored.
-// Without the DUP flag, it counts as a repetition from the third time on.
+// An invalid PUBLISH closes the connection. If it is resent, it is rejected instead, and the messages behind
+// it are stored. Without the DUP flag, it counts as a repeat from the third attempt on.
 func TestRepeatedBrokenPublish(t *testing.T) {
 	for _, tc := range []struct {
 		name string
@@ -146,7 +146,7 @@ func TestRepeatedBrokenPublish(t *testing.T) {
 					c := g.connect(tc.v, "dev")
 					p := packet.Publish{Topic: []byte("a"), QoS: 1, PacketID: 1, Payload: []byte("x")}
 					tc.send(&p)
-					go c.nc.Write(p.AppendTo(nil, tc.v)) // fails if the connection is closed before
+					go c.nc.Write(p.AppendTo(nil, tc.v)) // fails if the connection is closed first
 					c.expectEnd(tc.want)
 					c.nc.Close()
 				}
@@ -163,7 +163,8 @@ func TestRepeatedBrokenPublish(t *testing.T) {
 	}
 }
 
-// A flood of refused messages is counted, and not all stored. Those of another holder are.
+// In a flood of rejected messages, all are counted but only some are stored. Another principal's rejected
+// messages are still stored.
 func TestRejectedMessagesAreLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := autoCommit(start(t, inMemory, keepRejected))
@@ -179,12 +180,13 @@ func TestRejectedMessagesAreLimited(t *testing.T) {
 		greedy, other := kept("192.0.2.1", 20), kept("192.0.2.2", 1)
 		time.Sleep(rejectedInterval)
 		if later := kept("192.0.2.1", 1); greedy != 8 || other != 1 || later != 1 || g.count.rejected.Get() != 22 {
-			t.Errorf("kept are %d, %d of another holder and %d later, of %d; want 8, 1, 1, 22", greedy, other, later, g.count.rejected.Get())
+			t.Errorf("stored %d, %d from another principal and %d later, out of %d; want 8, 1, 1, 22", greedy, other, later, g.count.rejected.Get())
 		}
 	})
 }
 
-// A too large PUBLISH uses a topic alias, or sets one. It is stored as refused, with its topic. Later messages can use the alias.
+// An oversized PUBLISH uses or sets a topic alias. It is stored as rejected, with its topic, and later
+// messages can use the alias.
 func TestAliasOfTooLargePublish(t *testing.T) {
 	for topic, want := range map[string]string{"": "small", "large": "large"} {
 		g := autoCommit(start(t, keepRejected))
@@ -193,7 +195,7 @@ func TestAliasOfTooLargePublish(t *testing.T) {
 		c.publishAcked(topic, 1, withAlias(1), withDup, withPayload(make([]byte, MaxPacketBytes)))
 		c.publishAcked("", 2, withAlias(1))
 		if rejected, later := g.wantRejected(t, 1)[0].Key, g.expectRecords(2)[1].Key; string(rejected) != want || string(later) != want {
-			t.Errorf("got the keys %q and %q, want %q", rejected, later, want)
+			t.Errorf("got keys %q and %q, want %q", rejected, later, want)
 		}
 	}
 }
@@ -202,7 +204,8 @@ func withAlias(n uint32) func(*packet.Publish) {
 	return func(p *packet.Publish) { p.Properties.SetNumber(packet.TopicAlias, n) }
 }
 
-// An alias is set again, to an invalid topic. A later message with the alias is refused, and not stored with the former topic.
+// An alias is reassigned to an invalid topic. A later message with that alias is rejected rather than stored
+// under the previous topic.
 func TestAliasOfInvalidTopic(t *testing.T) {
 	for _, topic := range []string{"a/#", "a\xff"} {
 		g := autoCommit(start(t, keepRejected))
@@ -217,7 +220,7 @@ func TestAliasOfInvalidTopic(t *testing.T) {
 	}
 }
 
-// Invalid PUBLISHes with different payloads do not count as repetitions.
+// Invalid PUBLISH packets with different payloads do not count as repeats.
 func TestDifferentBrokenPublishes(t *testing.T) {
 	g := start(t, keepRejected)
 	for i := range 2 * maxRepeats {
@@ -229,7 +232,7 @@ func TestDifferentBrokenPublishes(t *testing.T) {
 	g.wantRejected(t, 0)
 }
 
-// The number of entries for invalid PUBLISHes is bounded.
+// The number of entries for invalid PUBLISH packets is bounded.
 func TestBrokenPublishesAreBounded(t *testing.T) {
 	var b brokenPublishes
 	for i := range 10 * maxBroken {
@@ -240,7 +243,8 @@ func TestBrokenPublishesAreBounded(t *testing.T) {
 	}
 }
 
-// A Mosquitto bridge publishes notices about itself for other brokers. They are confirmed, and not stored.
+// A Mosquitto bridge publishes notifications about its state for other brokers. They are acknowledged but not
+// stored.
 func TestBridgeNotices(t *testing.T) {
 	const topic = "$SYS/broker/connection/plant.gateway/state"
 	g := autoCommit(start(t, keepRejected))
@@ -263,7 +267,7 @@ func TestRejectedWillIsStored(t *testing.T) {
 	g := start(t, keepRejected)
 	g.PublishWill("press-7", session.Owner{User: "adam"}, &session.Will{Message: packet.Publish{Topic: []byte("$aws/gone"), Payload: []byte("x"), QoS: 1}}, func(err error) {
 		if err != nil {
-			t.Errorf("got %v, want no error, since the will is stored as refused", err)
+			t.Errorf("got %v, want no error, since the will is stored as rejected", err)
 		}
 	})
 	g.store.commit(-1)
@@ -272,12 +276,13 @@ func TestRejectedWillIsStored(t *testing.T) {
 		t.Errorf("stored with reason %q, client %q; want its will: ..., press-7", reason, client)
 	}
 	if got := g.wantProblem(); got.Client != "press-7" {
-		t.Errorf("got %+v, want a problem of press-7", got)
+		t.Errorf("got %+v, want a problem for press-7", got)
 	}
 }
 
-// A message can't be stored now, and is not confirmed. Later messages for the same partition are postponed, too. Messages
-// for other partitions are stored. Then the connection ends, and the client repeats the postponed messages.
+// A message that cannot be stored right now is not acknowledged. Later messages for the same partition are
+// deferred too, while messages for other partitions are stored. The connection is then closed, and the client
+// resends the deferred messages.
 func TestDeferredMessages(t *testing.T) {
 	for _, rejection := range []error{ingest.ErrFull, ingest.ErrUnavailable, ingest.ErrUnknownPartition} {
 		for _, v := range versions {
@@ -327,7 +332,7 @@ func TestDeferredMessages(t *testing.T) {
 	}
 }
 
-// A commit fails. Its record and the later ones are not confirmed.
+// When a commit fails, neither its record nor any later one is acknowledged.
 func TestFailedCommit(t *testing.T) {
 	forVersions(t, func(t *testing.T, v packet.Version) {
 		g := start(t, keepRejected)
@@ -352,7 +357,7 @@ func TestAcksBeforeBrokenPacket(t *testing.T) {
 		g := start(t, inMemory)
 		c := g.connect(packet.V311, "dev")
 		c.publish("a", 1, 1)
-		c.write([]byte{0, 0}) // packet type 0
+		c.write([]byte{0, 0}) // packet type 0 is invalid
 		synctest.Wait()
 		g.store.commit(-1)
 		c.expectAck(packet.TypePuback)
@@ -360,7 +365,7 @@ func TestAcksBeforeBrokenPacket(t *testing.T) {
 	})
 }
 
-// fullAppender is an Appender without room.
+// fullAppender is an Appender that has no buffer space.
 type fullAppender struct{ t *testing.T }
 
 func (a fullAppender) Append(ctx context.Context, _ metadata.PartitionID, _ *batch.Record, _ ingest.Completion, _ uint64) error {
@@ -370,8 +375,8 @@ func (a fullAppender) Append(ctx context.Context, _ metadata.PartitionID, _ *bat
 	return context.Canceled
 }
 
-// There is no room for a will. PublishWill returns an error at once, since waiting would delay all sessions. The will is
-// published later.
+// When there is no buffer space for a will, PublishWill returns an error immediately, because waiting would
+// delay all sessions. The will is published later.
 func TestWillDoesNotWaitForRoom(t *testing.T) {
 	g := start(t, func(c *setup) { c.Appender = fullAppender{t} })
 	var response error

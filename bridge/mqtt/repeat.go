@@ -9,28 +9,29 @@ import (
 	"cistern/bridge/mqtt/packet"
 )
 
-// The standard requires the server to close the connection after an invalid PUBLISH. A client with a session then connects,
-// and sends the same PUBLISH again before all others. So when an invalid PUBLISH is repeated, the connection stays open, and
-// the message is refused like others that can't be stored.
+// The specification requires the server to close the connection after an invalid PUBLISH. A client with a
+// session then reconnects and resends the same PUBLISH ahead of all its other messages. To break that loop, a
+// repeated invalid PUBLISH leaves the connection open, and is rejected like any other message that cannot be
+// stored.
 
 const (
-	maxRepeats    = 3               // a PUBLISH without DUP counts as a repetition from the third time on; some libraries never set DUP
-	repeatsWithin = 2 * time.Minute // between two repetitions
-	maxBroken     = 256             // entries for all clients
+	maxRepeats    = 3               // without DUP, which some libraries never set, the third identical PUBLISH counts as a repeat
+	repeatsWithin = 2 * time.Minute // maximum time between two repeats
+	maxBroken     = 256             // entries across all clients
 )
 
-// brokenPublishes has the recent PUBLISHes that violated the standard.
+// brokenPublishes tracks recent PUBLISH packets that violated the specification.
 type brokenPublishes struct {
 	mu  sync.Mutex
 	all map[brokenPublish]*repeats
 }
 
-// brokenPublish identifies a PUBLISH.
+// brokenPublish identifies an invalid PUBLISH.
 type brokenPublish struct {
 	session string // conn.sessionKey
 	flags   byte
 	length  int
-	content uint32 // checksum without the packet id, which may change in the repetition; 0 if unknown
+	content uint32 // excludes the packet ID, which may change when resent; 0 if unknown
 }
 
 type repeats struct {
@@ -38,7 +39,7 @@ type repeats struct {
 	last  time.Time
 }
 
-// isRepeat adds a PUBLISH, and reports whether it is a repetition.
+// isRepeat records a PUBLISH and reports whether it is a repeat.
 func (b *brokenPublishes) isRepeat(sessionKey string, h packet.Header, content uint32) bool {
 	if h.Flags&packet.FlagDup != 0 {
 		return true
@@ -58,7 +59,7 @@ func (b *brokenPublishes) isRepeat(sessionKey string, h packet.Header, content u
 	return r.count >= maxRepeats
 }
 
-// makeRoom removes old entries, or all if none is old.
+// makeRoom frees space in a full table by removing the expired entries, or all entries if none has expired.
 func (b *brokenPublishes) makeRoom(now time.Time) {
 	if b.all == nil {
 		b.all = map[brokenPublish]*repeats{}
@@ -72,8 +73,8 @@ func (b *brokenPublishes) makeRoom(now time.Time) {
 	}
 }
 
-// isTolerated reports whether an invalid PUBLISH is refused without closing the connection. If so, p has its topic, packet id
-// and payload.
+// isTolerated reports whether an invalid PUBLISH should be rejected without closing the connection. If so, p
+// contains its topic, packet ID and payload.
 func (c *conn) isTolerated(err error, p *packet.Publish, h packet.Header, body []byte) bool {
 	if err == packet.ErrNoMemory { // it may be accepted later
 		return false
@@ -88,8 +89,9 @@ func (c *conn) isTolerated(err error, p *packet.Publish, h packet.Header, body [
 	return h.Truncated || c.s.broken.isRepeat(c.sessionKey, h, contentOf(p.Topic, rest))
 }
 
-// isCut reports whether a too large packet is read to its end and then refused. Otherwise the connection is closed. That
-// happens the first time to MQTT 5 clients, since they know the Maximum Packet Size.
+// isCut reports whether an oversized packet should be read to its end and then rejected. Otherwise the
+// connection is closed, which is what happens to an MQTT 5 client the first time, since it knows the Maximum
+// Packet Size.
 func (c *conn) isCut(h packet.Header, err error) bool {
 	var wrong *packet.Error
 	if c.version == 0 || h.Type != packet.TypePublish || !errors.As(err, &wrong) || wrong.Reason != packet.PacketTooLarge {

@@ -11,7 +11,8 @@ import (
 	"cistern/gossip/base/quota"
 )
 
-// Problems returns the reasons why devices or their messages are refused now. The most frequent reason comes first.
+// Problems returns the reasons why devices or their messages are currently being rejected, most frequent
+// first.
 func (s *Server) Problems() []problem.Problem {
 	list := s.problems.list()
 	if s.config.Auth != nil {
@@ -22,50 +23,50 @@ func (s *Server) Problems() []problem.Problem {
 	return append(list, s.fileProblems(time.Now())...)
 }
 
-// Report adds a problem that another part has found, such as one of a Kafka client.
+// Report records a problem that another component has found, such as a problem with a Kafka client.
 func (s *Server) Report(p problem.Problem) {
 	if p.Kind == problem.QuotaExceeded {
 		s.count.shortages.Inc()
-		s.limiter.Warn("mqtt: a limit is reached, and the user or address with the most gives way", "user", displayName(p.User), "address", p.Address, "why", p.Reason)
+		s.limiter.Warn("mqtt: limit reached; throttling or evicting the user or address that uses the most", "user", displayName(p.User), "address", p.Address, "reason", p.Reason)
 	}
 	s.problems.add(p)
 }
 
 func (s *Server) reportShortage(shortage quota.Shortage) { s.Report(problem.ShareProblem(shortage)) }
 
-// Recovered removes the problems of a refused client that has now logged in.
+// Recovered clears the problems of a previously rejected client that has now authenticated.
 func (s *Server) Recovered(client, user, address string) { s.problems.connected(client, user, address) }
 
-// address returns the IP address of the client. Any goroutine may call it after the login.
+// address returns the client's IP address. After authentication it may be called from any goroutine.
 func (c *conn) address() string { return addressText(c.net) }
 
-// report adds a problem of the client. Any goroutine may call it.
+// report records a problem with the client. It may be called from any goroutine.
 func (c *conn) report(t problem.Problem) {
 	t.Client, t.User, t.Address = c.client, c.user, c.address()
 	c.s.problems.add(t)
 }
 
 func (s *Server) reportNoMemory() {
-	s.problems.add(problem.Problem{Kind: problem.DevicesLimited, Reason: fmt.Sprintf("unfinished messages of all devices use all of their %d MiB of memory", s.limits.MemoryBytes>>20)})
+	s.problems.add(problem.Problem{Kind: problem.DevicesLimited, Reason: fmt.Sprintf("unfinished messages from all devices have used up their %d MiB of memory", s.limits.MemoryBytes>>20)})
 }
 
-// reportRejectedConnect counts and reports a refused CONNECT.
+// reportRejectedConnect counts and reports a rejected CONNECT.
 func (c *conn) reportRejectedConnect(err error) {
 	var wrong *packet.Error
 	if !errors.As(err, &wrong) {
-		return // the client left, or the server stops
+		return // the client disconnected, or the server is shutting down
 	}
 	c.s.count.connectsRejected(wrong.Reason.String()).Inc()
 	switch {
 	case wrong == packet.ErrNoMemory:
 		c.s.reportNoMemory()
-	case wrong.Reason == packet.QuotaExceeded: // admitClient has reported it
+	case wrong.Reason == packet.QuotaExceeded: // already reported by admitClient
 	default:
 		c.report(problem.Problem{Kind: problem.DevicesRejected, Reason: wrong.Detail, Uncertain: wrong.Reason == packet.ServerBusy})
 	}
 }
 
-// countFailure counts a connection that ended before a successful CONNECT, except for reasons of the server.
+// countFailure counts a connection that ended before a successful CONNECT, unless the server was the cause.
 func (s *Server) countFailure(c *conn, err error) {
 	switch wrong, broken := errors.AsType[*packet.Error](err); {
 	case broken && (wrong.Reason == packet.ServerBusy || wrong.Reason == packet.QuotaExceeded):
@@ -75,7 +76,7 @@ func (s *Server) countFailure(c *conn, err error) {
 	}
 }
 
-// reportPacket reports a packet that ended the connection.
+// reportPacket reports a packet that caused the connection to be closed.
 func (c *conn) reportPacket(err error, h packet.Header, body []byte) {
 	var wrong *packet.Error
 	switch {
@@ -83,7 +84,7 @@ func (c *conn) reportPacket(err error, h packet.Header, body []byte) {
 		c.report(problem.Problem{Kind: problem.MessagesRejected, Reason: incompletePacket, Uncertain: true})
 		return
 	case wrong == nil, wrong.Reason == packet.KeepAliveTimeout:
-		return // the client left, or lost its network
+		return // the client disconnected or lost its network
 	case wrong == packet.ErrNoMemory:
 		c.s.reportNoMemory()
 		return
@@ -95,7 +96,8 @@ func (c *conn) reportPacket(err error, h packet.Header, body []byte) {
 	c.report(problem.Problem{Kind: problem.MessagesRejected, Topic: topic, Reason: reasonText(wrong)})
 }
 
-// logUnstored logs a message that can't be stored now. The status has its own warning for the reason. Any goroutine may call it.
+// logUnstored logs a message that cannot be stored right now. The status has a separate warning for the
+// cause. It may be called from any goroutine.
 func (c *conn) logUnstored(topic string, err error) {
 	c.s.limiter.Warn("mqtt: message not stored", "client", c.client, "topic", displayName(topic), "error", err)
 }
@@ -103,12 +105,12 @@ func (c *conn) logUnstored(topic string, err error) {
 // reportRejectedMessage logs and reports a message that can never be stored.
 func (c *conn) reportRejectedMessage(topic []byte, err error) {
 	reason := reasonText(err)
-	c.s.limiter.Warn("mqtt: message refused", "client", c.client, "topic", displayName(topic), "reason", reason)
+	c.s.limiter.Warn("mqtt: message rejected", "client", c.client, "topic", displayName(topic), "reason", reason)
 	c.report(problem.Problem{Kind: problem.MessagesRejected, Topic: displayName(topic), Reason: reason})
 }
 
-// reportSharedID reports that the devices of c and its successor use the same client id. successor is nil if it is a
-// connection to another gateway.
+// reportSharedID reports that the devices behind c and its successor use the same client ID. successor is nil
+// if that connection is to another gateway.
 func (c *conn) reportSharedID(successor *conn) {
 	a, b := c.origin(), "another gateway"
 	if successor != nil {
@@ -121,7 +123,7 @@ func (c *conn) reportSharedID(successor *conn) {
 	c.s.problems.add(problem.Problem{Kind: problem.ClientIDShared, Client: c.client, Reason: reason, Uncertain: true})
 }
 
-// origin returns the address and the user of a client. Any goroutine may call it after the login.
+// origin describes the client by address and user. After authentication it may be called from any goroutine.
 func (c *conn) origin() string {
 	if c.user == "" {
 		return c.address()

@@ -19,7 +19,7 @@ import (
 	"cistern/segstore"
 )
 
-// lastClientSessions is a Store that keeps the last client.
+// lastClientSessions is a Store that remembers the most recent client.
 type lastClientSessions struct {
 	session.Store
 	mu   sync.Mutex
@@ -33,8 +33,8 @@ func (s *lastClientSessions) Open(ctx context.Context, c *session.Client) (*sess
 	return s.Store.Open(ctx, c)
 }
 
-// A session may be saved while it is restored, or while its client disconnects. It must contain all subscriptions then.
-// Restoring may take seconds if partitions are on other gateways.
+// A session may be saved while it is being restored, or while its client is disconnecting, and must contain
+// all subscriptions in both cases. Restoring can take seconds if the partitions are on other gateways.
 func TestSavedSessionIsComplete(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sessions := &lastClientSessions{Store: &session.Memory{}}
@@ -45,10 +45,10 @@ func TestSavedSessionIsComplete(t *testing.T) {
 				sessions.mu.Lock()
 				defer sessions.mu.Unlock()
 				if s := sessions.last.State(); s != nil && len(s.Subscriptions) == 0 && calls > 0 {
-					t.Error("the session is saved without its subscription")
+					t.Error("the session was saved without its subscription")
 				}
 				if sessions.last.Idle() && calls > 0 {
-					t.Error("IsIdle is true before the subscription is restored")
+					t.Error("the session is idle before the subscription is restored")
 				}
 				calls++
 				return logs.Logs(p)
@@ -63,16 +63,16 @@ func TestSavedSessionIsComplete(t *testing.T) {
 			c.nc.Close()
 			synctest.Wait()
 			if s := sessions.last.State(); s != nil {
-				t.Errorf("after the disconnect, State returns %+v, want nil", s)
+				t.Errorf("after the disconnect, State returned %+v, want nil", s)
 			}
 		}
 		if calls != 3 {
-			t.Errorf("%d calls of Logs, want 3", calls)
+			t.Errorf("%d calls to Logs, want 3", calls)
 		}
 	})
 }
 
-// partlyRead is a log whose records below an offset can't be read while isBroken is set.
+// partlyRead is a log whose records below a given offset are unreadable while it is marked as broken.
 type partlyRead struct {
 	fanout.Log
 	below  int64
@@ -86,7 +86,8 @@ func (p partlyRead) Read(offset int64, buf []byte, maxSize int) ([]byte, error) 
 	return p.Log.Read(offset, buf, maxSize)
 }
 
-// A client connects again while the log can't be read. It gets the unfinished delivery when the log can be read.
+// A client reconnects while the log is unreadable. It receives the unfinished delivery once the log is
+// readable again.
 func TestUnfinishedDeliveryWaitsForLog(t *testing.T) {
 	for range 50 {
 		synctest.Test(t, func(t *testing.T) {
@@ -109,7 +110,7 @@ func TestUnfinishedDeliveryWaitsForLog(t *testing.T) {
 	}
 }
 
-// The stream of an unfinished delivery was deleted. The client gets the other messages.
+// If the stream of an unfinished delivery has been deleted, the client still receives the other messages.
 func TestUnfinishedDeliveryOfDeletedStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var deleted atomic.Bool
@@ -139,7 +140,8 @@ func TestUnfinishedDeliveryOfDeletedStream(t *testing.T) {
 	})
 }
 
-// A client has missed records. It gets a retained message that is newer. It still gets the missed records later.
+// A client that has missed records receives a newer retained message. It must still receive the missed
+// records later.
 func TestRetainedMessageKeepsPosition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var broken atomic.Bool
@@ -168,7 +170,7 @@ func TestRetainedMessageKeepsPosition(t *testing.T) {
 		sub.nc.Close()
 		synctest.Wait()
 		broken.Store(false)
-		for range 2 { // each time, the retained message is repeated first
+		for range 2 { // each time, the retained message is redelivered first
 			sub, _ = g.resume(packet.V311, "sub")
 			sub.expectDelivery()
 			if p := sub.expectDelivery(); string(p.Topic) != "a" {
@@ -180,7 +182,8 @@ func TestRetainedMessageKeepsPosition(t *testing.T) {
 	})
 }
 
-// There is no memory for all subscriptions of a session. The connection is closed, and the session stays.
+// If there is not enough memory for all of a session's subscriptions, the connection is closed and the
+// session is kept.
 func TestNoMemoryForSession(t *testing.T) {
 	g := autoCommit(start(t))
 	long := strings.Repeat("x", 4096)
@@ -199,19 +202,19 @@ func TestNoMemoryForSession(t *testing.T) {
 	sub.nc.Close()
 	g.awaitConnections(0)
 	if n := g.fanout.Subscriptions(); n != 0 {
-		t.Fatalf("%d subscriptions after the end of the connection, want 0", n)
+		t.Fatalf("%d subscriptions after the connection was closed, want 0", n)
 	}
 	setMax(g.limits.MemoryBytes)
 	sub, present := g.resume(packet.V311, "sub")
 	sub.publish(long, 0, 0)
 	if p := sub.expectPublish(); !present || string(p.Topic) != long {
-		t.Errorf("session present: %v, a message of %d bytes of topic; want true, %d", present, len(p.Topic), len(long))
+		t.Errorf("session present: %v, topic length %d; want true, %d", present, len(p.Topic), len(long))
 	}
 }
 
-// A client disconnects before its unfinished deliveries are repeated. They are repeated at the next connection.
+// A client disconnects before its unfinished deliveries are resent. They are resent on the next connection.
 func TestDisconnectBeforeUnfinishedDeliveries(t *testing.T) {
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that the goroutine of resend runs last
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that the resend goroutine runs last
 	g := autoCommit(start(t))
 	sub, _ := g.resume(packet.V311, "sub")
 	sub.subscribe("a", 1)

@@ -10,7 +10,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// rules are access rules. Each user may use the topics below its name, and receive messages below "all".
+// rules is an ACL that lets each user use the topics below its own name, and receive messages below "all".
 type rules struct{}
 
 type userPermissions struct{ user string }
@@ -33,7 +33,7 @@ func (r userPermissions) MaySubscribe(filter string) bool {
 	return filter == "#" || r.MayReceive(filter)
 }
 
-// The access rules apply to the messages, the will and the subscriptions of a client, and to messages for it.
+// The ACL applies to a client's messages, will and subscriptions, and to the messages delivered to it.
 func TestAccessRules(t *testing.T) {
 	for _, v := range []packet.Version{packet.V311, packet.V5} {
 		for qos := range byte(3) {
@@ -42,7 +42,7 @@ func TestAccessRules(t *testing.T) {
 				p.HasWill, p.Will.Topic, p.Will.Payload = true, []byte("adam/door"), []byte("open")
 			})
 			if got := adam.subscribe("eve/#", packet.Options(qos)); got != packet.NotAuthorized && (v == packet.V5 || got != packet.UnspecifiedError) {
-				t.Errorf("%s: got %s for a forbidden subscription, want a refusal", v, got)
+				t.Errorf("%s: got %s for a forbidden subscription, want a rejection", v, got)
 			}
 			g.expectProblem(problem.Problem{Kind: problem.SubscriptionsRejected, Client: "a", Topic: "eve/#"})
 			if got := adam.subscribe("#", packet.Options(qos)); got.Failed() {
@@ -60,7 +60,7 @@ func TestAccessRules(t *testing.T) {
 			}
 			publish(eve, "adam/door", 1, packet.NotAuthorized)
 			publish(eve, "eve/secret", 2, packet.Success)
-			eve.nc.Close()                                                               // its will is refused, too
+			eve.nc.Close()                                                               // its will is rejected too
 			g.publishAs("all", func(p *packet.Publish) { p.Topic = []byte("all/news") }) // the last message
 			if got := adam.expectPublish(); string(got.Topic) != "all/news" {
 				t.Errorf("%s, QoS %d: adam got %s, want all/news", v, qos, got.Topic)

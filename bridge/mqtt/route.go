@@ -9,12 +9,12 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// DefaultRoutes returns a route for all topics to the default stream.
+// DefaultRoutes returns a single route that sends all topics to the default stream.
 func DefaultRoutes() []record.Route {
 	return []record.Route{{Filter: "#", Stream: metadata.DefaultStream, Acks: metadata.AcksAll}}
 }
 
-// route is a Route that was checked.
+// route is a validated and compiled record.Route.
 type route struct {
 	record.Route
 	key        []keyPart
@@ -22,11 +22,11 @@ type route struct {
 	partitions int32
 }
 
-// keyPart is a part of a key template.
+// keyPart is one element of a key template.
 type keyPart struct {
 	kind  keyKind
 	text  string // for keyText
-	level int    // for keyLevel, from 1
+	level int    // for keyLevel; 1-based
 }
 
 type keyKind byte
@@ -39,10 +39,11 @@ const (
 	keyLevel
 )
 
-// maxTopicLevels is the largest level in a key template, and the largest number of levels in a topic filter.
+// maxTopicLevels is the highest level that a key template may refer to, and the maximum number of levels in a
+// topic filter.
 const maxTopicLevels = 200
 
-// compileRoutes checks routes. partitions returns the number of partitions of a stream.
+// compileRoutes validates and compiles routes. partitions returns a stream's partition count.
 func compileRoutes(routes []record.Route, partitions func(string) int32) ([]*route, error) {
 	if len(routes) == 0 {
 		routes = DefaultRoutes()
@@ -107,12 +108,12 @@ func namedPart(name string) (keyPart, error) {
 	}
 	level, err := strconv.Atoi(name)
 	if err != nil || level < 1 || level > maxTopicLevels {
-		return keyPart{}, fmt.Errorf("{%s} is unknown: allowed are {topic}, {clientid}, {sparkplug} and {1} to {%d}", name, maxTopicLevels)
+		return keyPart{}, fmt.Errorf("{%s} is unknown: use {topic}, {clientid}, {sparkplug} or {1} to {%d}", name, maxTopicLevels)
 	}
 	return keyPart{kind: keyLevel, level: level}, nil
 }
 
-// partition returns the partition for records with a key.
+// partition returns the partition for records with the given key.
 func (r *route) partition(key []byte) metadata.PartitionID {
 	p := metadata.PartitionID{Stream: r.Stream}
 	if n := len(r.Partitions); n > 0 {
@@ -123,7 +124,8 @@ func (r *route) partition(key []byte) metadata.PartitionID {
 	return p
 }
 
-// topicDecidesPartition reports whether all records of a topic are in one partition, whoever has written them.
+// topicDecidesPartition reports whether all records for a topic land in the same partition, regardless of who
+// wrote them.
 func (r *route) topicDecidesPartition() bool {
 	return r.keyIsTopic && len(r.Partitions) == 0 && !r.HasKafkaProducers
 }
@@ -147,9 +149,10 @@ func (r *route) appendKey(dst []byte, topic, client string) []byte {
 	return dst
 }
 
-// appendNode appends GROUP/NODE for the Sparkplug topics spBv1.0/GROUP/TYPE/NODE and spBv1.0/GROUP/TYPE/NODE/DEVICE. So the
-// birth, data and death messages of an edge node and its devices have one key, and keep their order. Other topics, like the
-// state of a host, are appended whole.
+// appendNode appends GROUP/NODE for the Sparkplug topics spBv1.0/GROUP/TYPE/NODE and
+// spBv1.0/GROUP/TYPE/NODE/DEVICE. This gives the birth, data and death messages of an edge node and its
+// devices the same key, which keeps them in order. Other topics, such as a host's state, are appended in
+// full.
 func appendNode(dst []byte, topic string) []byte {
 	node := topicLevel(topic, 4)
 	if node == "" {

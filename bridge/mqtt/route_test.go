@@ -38,7 +38,7 @@ func TestRoutes(t *testing.T) {
 		{Filter: "plant/#", Stream: "plant"},
 	})
 	var cache destinations
-	for range 2 { // the second time, the destinations are in the cache
+	for range 2 { // the second pass hits the cache
 		for _, tc := range []struct{ topic, stream, key string }{
 			{"spBv1.0/g/NDATA/node", "sparkplug", "g/node"},
 			{"spBv1.0/g/DDATA/node/dev", "sparkplug", "g/node"},
@@ -71,8 +71,8 @@ func TestDefaultRoute(t *testing.T) {
 	}
 }
 
-// Keys are distributed over the partitions of the route, or over all partitions of the stream. Half of the topics are not in
-// the cache.
+// Keys are distributed across the route's partitions, or across all partitions of the stream. Half of the
+// topics are not in the cache.
 func TestPartitionsOfRoute(t *testing.T) {
 	for _, configured := range [][]int32{nil, {2}, {0, 3}} {
 		router := newTestRouter(t, []record.Route{{Filter: "#", Stream: "mqtt", Partitions: configured}})
@@ -96,8 +96,8 @@ func TestPartitionsOfRoute(t *testing.T) {
 	}
 }
 
-// The routes change while a client is connected. Its topics keep their partitions, also topics that are no longer in the
-// cache. A new connection uses the new partitions.
+// When the routes change while a client is connected, its topics keep their partitions, even topics that are
+// no longer cached. A new connection uses the new partitions.
 func TestConnectionKeepsPartitions(t *testing.T) {
 	var current atomic.Pointer[Router]
 	use := func(p int32) {
@@ -139,7 +139,7 @@ func TestTopicLevel(t *testing.T) {
 func TestInvalidRoutes(t *testing.T) {
 	for name, tc := range map[string]struct {
 		route record.Route
-		want  string // part of the error
+		want  string // substring of the error
 	}{
 		"no stream":    {record.Route{Filter: "#", Stream: "absent"}, "does not exist"},
 		"open brace":   {record.Route{Filter: "#", Stream: "s", Key: "a{topic"}, "without a }"},

@@ -12,20 +12,20 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Router chooses the partition for a message, and makes its record. It is used for messages from clients and from external
-// brokers. A Router never changes, and is safe for concurrent use.
+// Router chooses the partition for a message and builds its record. It handles messages from both clients and
+// external brokers. A Router is immutable and safe for concurrent use.
 type Router struct {
 	routes    []*route
 	site      []byte
 	clockMark func(dst []byte, now time.Time) []byte
 }
 
-// NewRouter checks the routes and returns a Router. Without routes it uses DefaultRoutes. partitions returns the number of
-// partitions of a stream, or 0 if the stream does not exist. site is the value of the header cistern.site. If it is "",
-// records have no such header.
+// NewRouter validates the routes and returns a Router. If routes is empty, it uses [DefaultRoutes]. It
+// returns an error if a route names an unknown stream or has an invalid key template.
 //
-// clockMark is called for each record. It appends the value of the header cistern.clock, or nothing if the clock is right.
-// It may be nil.
+// partitions returns a stream's partition count, or 0 if the stream does not exist. site is the value of the
+// cistern.site header, which is omitted if site is "". clockMark is called for each record to append the
+// value of the cistern.clock header, or nothing if the clock is correct. It may be nil.
 func NewRouter(routes []record.Route, partitions func(stream string) int32, site string, clockMark func(dst []byte, now time.Time) []byte) (*Router, error) {
 	compiled, err := compileRoutes(routes, partitions)
 	if err != nil {
@@ -34,8 +34,11 @@ func NewRouter(routes []record.Route, partitions func(stream string) int32, site
 	return &Router{routes: compiled, site: []byte(site), clockMark: clockMark}, nil
 }
 
-// Map fills record with a message from an external broker, and returns its partition. record refers to p. The
-// publisher is unknown, so {clientid} in a key is empty.
+// Map fills rec with a message from an external broker and returns its partition. rec shares memory with p.
+// The publisher is unknown, so {clientid} in a key expands to the empty string.
+//
+// Map returns an error if the topic is empty, is reserved or matches no route. Retrying does not help in any
+// of these cases.
 func (r *Router) Map(p *packet.Publish, rec *batch.Record) (metadata.PartitionID, error) {
 	if len(p.Topic) == 0 {
 		return metadata.PartitionID{}, errUnrouted
@@ -51,7 +54,8 @@ func (r *Router) Map(p *packet.Publish, rec *batch.Record) (metadata.PartitionID
 	return d.partition, nil
 }
 
-// PartitionOf returns the partition for messages to a topic whose publisher is unknown, or the zero value if it has no route.
+// PartitionOf returns the partition for messages to topic from an unknown publisher, or the zero value if the
+// topic has no route.
 func (r *Router) PartitionOf(topic string) metadata.PartitionID {
 	if topic == "" {
 		return metadata.PartitionID{}
@@ -59,8 +63,8 @@ func (r *Router) PartitionOf(topic string) metadata.PartitionID {
 	return r.resolve(topic, "").partition
 }
 
-// form returns the key and the headers for records with a destination. If client is not "", there is a header with the
-// client id.
+// form returns the key and headers for records sent to d. If client is not "", the client ID is included as a
+// header.
 func (r *Router) form(d *destination, client string) record.Options {
 	f := record.Options{Key: d.key, Client: client, Tombstone: d.route.Tombstone, Site: r.site, ClockMark: r.clockMark}
 	if !d.route.keyIsTopic || !d.route.OmitsTopic {
@@ -69,7 +73,7 @@ func (r *Router) form(d *destination, client string) record.Options {
 	return f
 }
 
-// destination is the partition and the key for messages with a topic.
+// destination is the partition and key for the messages on one topic.
 type destination struct {
 	topic     string
 	route     *route // nil if the topic has no route
@@ -92,8 +96,9 @@ func (r *Router) resolve(topic, client string) destination {
 	return d
 }
 
-// isReserved reports whether clients must not publish to a topic, which must not be empty. At an MQTT upstream, only the topic
-// tells an audit record from the message of a device.
+// isReserved reports whether clients are forbidden to publish to topic, which must not be empty. Audit topics
+// are reserved because on an MQTT upstream, only the topic distinguishes an audit record from a device's
+// message.
 func isReserved(topic string) bool {
 	return topic[0] == '$' || strings.HasPrefix(topic, metadata.AuditStream+"/")
 }
@@ -103,7 +108,7 @@ func (r *Router) Partitions(filter string) (ids []metadata.PartitionID) {
 	if filter[0] == '$' {
 		return nil
 	}
-	if packet.ValidTopic(filter) { // the filter is a topic
+	if packet.ValidTopic(filter) { // the filter has no wildcards
 		if d := r.resolve(filter, ""); d.route != nil && d.route.topicDecidesPartition() {
 			return r.withCommands(d.partition)
 		}
@@ -122,7 +127,8 @@ func (r *Router) Partitions(filter string) (ids []metadata.PartitionID) {
 	return ids
 }
 
-// withCommands returns a topic's partition, and that of the commands if a route names their stream. A command may have any topic.
+// withCommands returns a topic's partition p, plus the commands partition if a route names the commands
+// stream, since a command can have any topic.
 func (r *Router) withCommands(p metadata.PartitionID) []metadata.PartitionID {
 	if slices.ContainsFunc(r.routes, func(r *route) bool { return r.Stream == metadata.CommandsStream }) {
 		return []metadata.PartitionID{p, commandsPartition}
@@ -130,17 +136,17 @@ func (r *Router) withCommands(p metadata.PartitionID) []metadata.PartitionID {
 	return []metadata.PartitionID{p}
 }
 
-// destinations is a direct-mapped cache for the destinations of a client's topics. With it, publishing to a known topic
-// needs no search for a route and no allocation.
+// destinations is a direct-mapped cache of the destinations of a client's topics. It lets the client publish
+// to a known topic without a route lookup or an allocation.
 type destinations struct {
 	slots []destination
-	long  *destination // of the last topic that is too long for the cache
+	long  *destination // for the most recent topic that was too long to cache
 }
 
 const (
 	minDestinations     = 1   // most devices have one topic
 	maxDestinations     = 32  // slots per client
-	maxDestinationTopic = 512 // size of a topic in the cache
+	maxDestinationTopic = 512 // maximum length of a cached topic
 )
 
 // find returns the destination for a topic. It is valid until the next call.

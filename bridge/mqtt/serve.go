@@ -8,13 +8,13 @@ import (
 	"cistern/bridge/mqtt/packet"
 )
 
-// serve handles the packets of the client, on a worker. It returns when the connection has ended or is
-// idle. When more bytes arrive on an idle connection, serve is called again.
+// serve handles the client's packets on a worker. It returns when the connection has ended or gone idle, and
+// is called again when more bytes arrive on an idle connection.
 func (c *conn) serve() {
 	c.clock.idleAt = time.Now().Add(idleAfter)
 	if c.router == nil { // before CONNECT
 		if now := time.Now(); !now.Before(c.clock.handshakeEnd) && c.isLate(now) {
-			c.clock.handshakeEnd = now.Add(c.s.limits.ConnectTime) // a TLS handshake can't continue after a deadline
+			c.clock.handshakeEnd = now.Add(c.s.limits.ConnectTime) // a TLS handshake cannot recover from an expired deadline
 		}
 		s, err := c.connect()
 		if err != nil {
@@ -35,14 +35,14 @@ func (c *conn) serve() {
 	c.receiveAndFinish()
 }
 
-// receiveAndFinish calls receive, and then finish unless c continues in another goroutine.
+// receiveAndFinish calls receive, and then finish unless c has been handed to another goroutine.
 func (c *conn) receiveAndFinish() {
 	if err := c.receive(); !errors.Is(err, errIdle) {
 		c.finish(err)
 	}
 }
 
-// receive handles packets until the connection ends or is idle.
+// receive handles packets until the connection ends or goes idle.
 func (c *conn) receive() error {
 	for {
 		h, body, err := c.next()
@@ -66,11 +66,12 @@ func (c *conn) receive() error {
 	}
 }
 
-// subscribePause is workers.pause for SUBSCRIBEs.
+// subscribePause is the workers.pause for SUBSCRIBE packets.
 const subscribePause = 5 * time.Millisecond
 
-// queueSubscribe handles a SUBSCRIBE on other workers, and then serves c again. From now on c belongs to them. All
-// subscriptions need the lock of the fan-out, and after a power cut thousands of clients wait for it.
+// queueSubscribe hands c to a separate worker pool, which handles the SUBSCRIBE and then resumes serving c.
+// The caller must not use c afterward. The pool is separate because every subscription needs the fan-out
+// lock, and thousands of clients contend for it after a power failure.
 func (c *conn) queueSubscribe(h packet.Header, body []byte) {
 	c.s.subscribing.Go(func() {
 		if err := c.handle(h, body); err != nil {
@@ -87,8 +88,8 @@ func (c *conn) queueSubscribe(h packet.Header, body []byte) {
 	})
 }
 
-// prepareRead is called before serve waits for the network. It sends the answers to the handled packets, and
-// frees the scratch memory.
+// prepareRead is called before serve waits for the network. It sends the responses to the packets handled so
+// far, and frees the scratch memory.
 func (c *conn) prepareRead() {
 	c.freeScratch()
 	c.finishReleases()
@@ -191,7 +192,7 @@ func (c *conn) disconnected(body []byte) error {
 		expiry = 0
 	}
 	if c.expiry == 0 && expiry != 0 {
-		return &packet.Error{Reason: packet.ProtocolError, Detail: "a DISCONNECT with a session expiry, although the CONNECT asked for no session"}
+		return &packet.Error{Reason: packet.ProtocolError, Detail: "a DISCONNECT with a session expiry, although the CONNECT did not request a session"}
 	}
 	c.expiry = expiry
 	if p.Reason != packet.Success {

@@ -19,7 +19,8 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Server is an MQTT server. Listen opens the listeners. Run serves clients until its context ends.
+// Server is an MQTT server. [Server.Listen] opens its listeners, and [Server.Run] serves clients until its
+// context is canceled.
 type Server struct {
 	config        Config
 	limits        Limits
@@ -38,7 +39,7 @@ type Server struct {
 	fanout        *fanout.Fanout
 	sysTopics     *sysTopics
 	sessions      session.Store
-	registry      session.Registry // sessions, or nil if they are only in memory
+	registry      session.Registry // same as sessions, or nil if they are kept only in memory
 	scratch       sync.Pool        // *scratch
 	idle          idle
 	writers       writers
@@ -49,13 +50,13 @@ type Server struct {
 	listeners  []*listener
 	conns      map[*conn]struct{}
 	clients    map[string]*conn            // by session key
-	maxClients int                         // the most that were connected at once
+	maxClients int                         // peak number of connected clients
 	unsettled  map[string][]*unsettledConn // by session key
-	packets    quota.Limit                 // memory for packets from clients
-	nextSearch time.Time                   // makeRoom does nothing before this time
-	stopping   atomic.Bool                 // no new connections, no new messages; set with mu held
+	packets    quota.Limit                 // memory for incoming packets
+	nextSearch time.Time                   // no eviction scan runs before this time
+	stopping   atomic.Bool                 // accept no new connections or messages; set with mu held
 	serving    sync.WaitGroup              // serve and write goroutines
-	connected  sync.WaitGroup              // conns, also idle ones
+	connected  sync.WaitGroup              // conns, including idle ones
 }
 
 // New returns a Server. Call Run to start it.
@@ -97,15 +98,18 @@ func New(config Config) *Server {
 	return s
 }
 
-// Connections returns the number of connections that are open.
+// Connections returns the number of open connections.
 func (s *Server) Connections() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.conns)
 }
 
-// Run serves clients until ctx ends. Then it accepts no new connections or messages, waits for the remaining acks for
-// Limits.StopTime at most, and returns when all goroutines of the server have ended.
+// Run serves clients until ctx is canceled. It then stops accepting connections and messages, waits up to
+// Limits.StopTime for outstanding acks, and returns nil once all of the server's goroutines have exited.
+//
+// Run returns an error only if it cannot start: either [Server.Listen] fails or epoll cannot be set up. On
+// systems other than Linux, the latter is reported as [errors.ErrUnsupported].
 func (s *Server) Run(ctx context.Context) error {
 	if err := s.Listen(); err != nil {
 		return err
@@ -138,8 +142,8 @@ func (s *Server) Run(ctx context.Context) error {
 	return nil
 }
 
-// stop closes the listeners and waits for the end of all connections. A connection ends when its client has the remaining
-// acks, see end.go.
+// stop closes the listeners and waits for all connections to close. Each one closes once its client has been
+// sent the outstanding acks; see end.go.
 func (s *Server) stop() {
 	s.mu.Lock()
 	s.stopping.Store(true)
@@ -163,8 +167,9 @@ func (s *Server) stop() {
 	timer.Stop()
 }
 
-// DisconnectClients disconnects all clients, for example since this gateway is about to be switched off. Each client gets the remaining acks
-// before its connection is closed, and its session is saved for other gateways. Clients may connect to this gateway again.
+// DisconnectClients disconnects all clients, for example because this gateway is about to be powered off.
+// Each client receives its outstanding acks before its connection is closed, and its session is saved for
+// other gateways. Clients may still reconnect to this gateway.
 func (s *Server) DisconnectClients() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -175,11 +180,11 @@ func (s *Server) DisconnectClients() {
 	}
 }
 
-// endAll ends the connections that still wait for acks.
+// endAll ends the connections that are still waiting for acks.
 func (s *Server) endAll() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for c := range s.conns {
-		c.end(packet.ServerShuttingDown, "the gateway stops")
+		c.end(packet.ServerShuttingDown, "the gateway is shutting down")
 	}
 }

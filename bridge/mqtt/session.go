@@ -45,7 +45,7 @@ func (c *conn) openSession(ctx context.Context, p *packet.Connect) (*session.Sta
 	return s, nil
 }
 
-// isSessionIdle implements session.Client.Idle. The session store calls it.
+// isSessionIdle implements session.Client.Idle. It is called by the session store.
 func (c *conn) isSessionIdle() bool {
 	c.mu.Lock()
 	d := c.deliveries
@@ -54,8 +54,8 @@ func (c *conn) isSessionIdle() bool {
 	return idle && (d == nil || d.reader.IsLive())
 }
 
-// expiryOf returns the time in seconds from the end of the connection to the end of the session. In MQTT 3 a session ends with
-// its connection, or after Limits.SessionExpiry.
+// expiryOf returns how many seconds the session outlives the connection. In MQTT 3, a session either ends
+// with its connection or expires after Limits.SessionExpiry.
 func expiryOf(p *packet.Connect) uint32 {
 	switch {
 	case p.Version == packet.V5:
@@ -66,7 +66,7 @@ func expiryOf(p *packet.Connect) uint32 {
 	return session.Forever
 }
 
-// maxExpiry stands for an MQTT 5 session that never ends. It is 136 years.
+// maxExpiry represents an MQTT 5 session that never expires. It amounts to 136 years.
 const maxExpiry = session.Forever - 1
 
 // willOf copies the will of a CONNECT.
@@ -81,8 +81,8 @@ func willOf(p *packet.Connect) *session.Will {
 	return w
 }
 
-// restore continues a session. The client gets the deliveries again that it has not acknowledged, and then the records that
-// it has missed.
+// restore resumes a session. The client first receives its unacknowledged deliveries again, and then the
+// records that it has missed.
 func (c *conn) restore(s *session.State) error {
 	c.found = s
 	if err := c.restoreState(s); err != nil {
@@ -124,13 +124,13 @@ func (c *conn) restoreState(s *session.State) error {
 	return nil
 }
 
-// resend repeats the PUBLISH or PUBREL of each unfinished delivery of earlier connections, within the client's window. New
-// deliveries wait until it is done. It has a goroutine of its own.
+// resend resends the PUBLISH or PUBREL of every delivery that earlier connections left unfinished, staying
+// within the client's window. New deliveries wait until it is done. It runs on its own goroutine.
 func (c *conn) resend(subscriptions []packet.Subscription) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	d := c.deliveries
-	if d == nil { // the client has already left
+	if d == nil { // the client has already disconnected
 		return
 	}
 	for len(d.unsent) > 0 {
@@ -147,7 +147,7 @@ func (c *conn) resend(subscriptions []packet.Subscription) {
 		if c.ended.Load() {
 			return
 		}
-		next = d.unsent[0] // its PUBREC may have arrived, see acked
+		next = d.unsent[0] // its PUBREC may have arrived; see receivedBefore
 		d.unsent = d.unsent[1:]
 		c.repeat(next, a, delivery)
 	}
@@ -158,13 +158,14 @@ func (c *conn) resend(subscriptions []packet.Subscription) {
 	c.flush()
 }
 
-// canRepeat reports whether there is room in the output and in memory for a delivery. mu is held.
+// canRepeat reports whether there is enough output space and memory for another delivery. mu must be held.
 func (c *conn) canRepeat() bool {
 	return c.unwritten() == 0 || !c.isOutputFull() && c.reserve(freeBytes)
 }
 
-// readAgain returns the message of a delivery. It returns nil if only the PUBREL is due, or if the record or its stream is
-// deleted, or if the client has lost the right to its topic. While the log can't be read, it waits. resend calls it.
+// readAgain returns the message for a delivery, retrying while the log is unreadable. It returns nil if only
+// the PUBREL remains to be sent, if the record or its stream has been deleted, or if the client has lost
+// permission for the topic. It is called by resend.
 func (c *conn) readAgain(d session.Delivery) *record.Message {
 	if d.Received {
 		return nil
@@ -181,7 +182,7 @@ func (c *conn) readAgain(d session.Delivery) *record.Message {
 	}
 }
 
-// repeat sends a delivery again, as far as it was admitted. mu is held.
+// repeat resends a delivery, to the extent that it was admitted. mu must be held.
 func (c *conn) repeat(d session.Delivery, a Admission, delivery fanout.Delivery) {
 	switch {
 	case d.Received:
@@ -195,13 +196,14 @@ func (c *conn) repeat(d session.Delivery, a Admission, delivery fanout.Delivery)
 		return
 	default:
 		c.s.count.deliveryMissed.Inc()
-		d.Received = true // the client may know the packet id, and would take the next message with it for a repetition
+		d.Received = true // the client may know the packet ID, and would treat the next message with it as a duplicate
 		c.queuePubrel(d.PacketID)
 	}
 	c.deliveries.addUnacked(d, true)
 }
 
-// writeRepeat appends the PUBLISH of a repeated delivery to the output, and reports whether it could. mu is held.
+// writeRepeat appends the PUBLISH for a redelivery to the output, and reports whether it succeeded. mu must
+// be held.
 func (c *conn) writeRepeat(id uint16, a Admission, delivery fanout.Delivery) bool {
 	q := queued{message: a.Message, delivery: delivery, command: a.outgoing(delivery)}
 	if a.Message.Size > freeBytes {
@@ -210,7 +212,7 @@ func (c *conn) writeRepeat(id uint16, a Admission, delivery fanout.Delivery) boo
 	return c.writeDelivery(q, id, true)
 }
 
-// repeatedDelivery returns the options of an unacknowledged delivery of m, which may be nil.
+// repeatedDelivery returns the options for redelivering m, which may be nil.
 func repeatedDelivery(d session.Delivery, m *record.Message, subscriptions []packet.Subscription) fanout.Delivery {
 	delivery := fanout.Delivery{QoS: d.QoS, Retain: d.Retain}
 	if m == nil {
@@ -225,8 +227,9 @@ func repeatedDelivery(d session.Delivery, m *record.Message, subscriptions []pac
 	return delivery
 }
 
-// state returns the current session, or nil before it is restored and after the client has left. The positions are read first.
-// If a message is delivered at the same time, it is repeated after a crash, and not lost. Any goroutine may call it.
+// state returns a snapshot of the session, or nil before it has been restored and after the client has
+// disconnected. The positions are read first, so that a message delivered concurrently is redelivered after a
+// crash rather than lost. It may be called from any goroutine.
 func (c *conn) state() *session.State {
 	s := &session.State{}
 	c.mu.Lock()
@@ -249,7 +252,7 @@ func (c *conn) state() *session.State {
 		return s
 	}
 	s.Unacked = slices.Concat(d.ownUnacked(), d.unsent)
-	for _, u := range d.unacked { // for those that were sent after the call of Positions
+	for _, u := range d.unacked { // account for those sent after the call to Positions
 		if at, ok := s.Positions[u.Partition]; ok && !d.old[u.PacketID] && d.shared[u.PacketID].message == nil {
 			s.Positions[u.Partition] = max(at, u.Offset+1)
 		}
@@ -262,47 +265,49 @@ func (c *conn) state() *session.State {
 	return s
 }
 
-// lowerPosition lowers the position in a partition to a message that was queued and not sent.
+// lowerPosition rewinds the position in m's partition to m, which was queued but not sent.
 func lowerPosition(positions map[metadata.PartitionID]int64, m *record.Message) {
 	if at, ok := positions[m.Partition]; ok {
 		positions[m.Partition] = min(at, m.Offset)
 	}
 }
 
-// subscribeTime limits the time in which a SUBSCRIBE waits for its session to be saved. It is enough for an election, and for
-// a new site to create its table of sessions. Many programs ignore a SUBACK with an error.
+// subscribeTime limits how long a SUBSCRIBE waits for its session to be saved. It is long enough for a leader
+// election, or for a new site to create its session table. Many applications ignore an error in a SUBACK.
 const subscribeTime = 8 * time.Second
 
-var errNoRoom = errors.New("there is no room for the session")
+var errNoRoom = errors.New("there is no space for the session")
 
-// saveSubscriptions saves the session, and returns when it is on flash. A session that ends with the connection is not saved.
+// saveSubscriptions saves the session and returns once it is on disk. A session that ends with the connection
+// is not saved.
 func (c *conn) saveSubscriptions() error {
 	switch {
-	case c.hasNoRoom && c.version != packet.V5: // only the CONNACK of MQTT 5 has the expiry
+	case c.hasNoRoom && c.version != packet.V5: // only an MQTT 5 CONNACK carries the expiry
 		return errNoRoom
 	case c.expiry == 0:
 		return nil
 	}
 	timeout := subscribeTime
-	if time.Since(c.s.began) < c.incoming.saveRetryAt { // a client may send hundreds of SUBSCRIBEs
+	if time.Since(c.s.began) < c.incoming.saveRetryAt { // a client may send hundreds of SUBSCRIBE packets
 		timeout = saveTime
 	}
 	err := c.saveWithin(timeout)
 	if err != nil {
 		c.incoming.saveRetryAt = time.Since(c.s.began) + saveRetry
-		c.s.limiter.Warn("mqtt: the subscriptions of a session are not saved", "client", c.client, "error", err)
+		c.s.limiter.Warn("mqtt: failed to save a session's subscriptions", "client", c.client, "error", err)
 	}
 	return err
 }
 
-// saveWithin saves the session, and returns when it is on flash or the timeout is over.
+// saveWithin saves the session, and returns once it is on disk or the timeout expires.
 func (c *conn) saveWithin(timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(c.ctx, timeout)
 	defer cancel()
 	return c.s.sessions.Save(ctx, c.sessionKey, c.state)
 }
 
-// LivePositions returns offsets. Subscribers that are not behind have received all records below them.
+// LivePositions returns, for each partition, the offset below which caught-up subscribers have received every
+// record.
 func (s *Server) LivePositions() map[metadata.PartitionID]int64 { return s.fanout.Positions() }
 
 // PublishWill implements session.Publish.
@@ -336,12 +341,12 @@ func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, do
 		s.rejectWill(client, o, w, err)
 		err = nil
 	default:
-		s.limiter.Warn("mqtt: a will is not stored yet", "client", client, "topic", displayName(w.Message.Topic), "error", err)
+		s.limiter.Warn("mqtt: could not store a will yet", "client", client, "topic", displayName(w.Message.Topic), "error", err)
 	}
 	done(err)
 }
 
-// willStored is the Completion for the record of a will. It is called with the result.
+// willStored is the Completion for a will's record. It is called with the result.
 type willStored func(error)
 
 // Complete implements ingest.Completion.

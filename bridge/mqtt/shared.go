@@ -12,8 +12,9 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Fits implements fanout.Subscriber. It reports whether the client may receive the message, and accepts packets that are
-// large enough for it. If not, a message of a shared subscription goes to another client. Any goroutine may call it.
+// Fits implements fanout.Subscriber. It reports whether the client may receive the message and accepts
+// packets of its size. If not, a message for a shared subscription goes to another member. It may be called
+// from any goroutine.
 func (c *conn) Fits(m *record.Message, delivery fanout.Delivery) bool {
 	if !c.mayReceive(m.Topic) {
 		return false
@@ -29,20 +30,22 @@ func (c *conn) Fits(m *record.Message, delivery fanout.Delivery) bool {
 	return p.Size(c.version) <= c.clientLimits.packetBytes
 }
 
-// MayReceiveAll reports whether the client may receive every topic that matches a filter. The fan-out calls it.
+// MayReceiveAll reports whether the client may receive every topic that matches filter. It is called by the
+// fan-out.
 func (c *conn) MayReceiveAll(filter string) bool {
 	return c.permissions == nil || c.permissions.MayReceiveAll(filter)
 }
 
-// ReportBlockedShare reports that the client gets nothing more from a shared subscription for now. The fan-out calls it. The
-// problem counts only when it is repeated, since the member may be just moving to another gateway.
+// ReportBlockedShare is called by the fan-out when a shared subscription cannot currently deliver anything
+// more to the client. The problem is listed only if it recurs, because the missing member may just be moving
+// to another gateway.
 func (c *conn) ReportBlockedShare(name string) {
 	c.report(problem.Problem{Kind: problem.SubscriptionsRejected, Topic: name, Uncertain: true, Reason: "it may not receive the next message of a shared subscription, " +
-		"which waits for a member that is away: give clients with different permissions different group names"})
+		"which is waiting for a member that is offline: give clients with different permissions different group names"})
 }
 
-// keepShared stores a delivery of a shared subscription until the client acknowledges it. id is 0 if there will be no
-// acknowledgement.
+// keepShared tracks a delivery from a shared subscription until the client acknowledges it. id is 0 if no
+// acknowledgment is expected.
 func (d *deliveries) keepShared(q queued, id uint16) {
 	if q.delivery.Share == nil {
 		return
@@ -54,7 +57,7 @@ func (d *deliveries) keepShared(q queued, id uint16) {
 	if d.shared == nil {
 		d.shared = map[uint16]queued{}
 	}
-	place := &record.Message{Partition: q.message.Partition, Offset: q.message.Offset} // the payload is not kept
+	place := &record.Message{Partition: q.message.Partition, Offset: q.message.Offset} // don't keep the payload
 	d.shared[id] = queued{message: place, delivery: q.delivery}
 }
 
@@ -66,7 +69,7 @@ func (d *deliveries) endShared(id uint16) {
 	}
 }
 
-// ownUnacked returns the unacknowledged deliveries that stay in the session.
+// ownUnacked returns the unacknowledged deliveries that belong in the session.
 func (d *deliveries) ownUnacked() []session.Delivery {
 	if len(d.shared) == 0 {
 		return d.unacked
@@ -74,8 +77,9 @@ func (d *deliveries) ownUnacked() []session.Delivery {
 	return slices.DeleteFunc(slices.Clone(d.unacked), func(u session.Delivery) bool { return u.QoS == 1 && d.shared[u.PacketID].message != nil })
 }
 
-// returnShared returns unacknowledged messages of shared subscriptions, so that other clients get them. QoS 2 deliveries
-// that have begun stay in the session, since no other client may get them.
+// returnShared hands unacknowledged messages back to their shared subscriptions, so that other members
+// receive them. QoS 2 deliveries that are already in flight stay in the session, because they must not go to
+// any other client.
 func (d *deliveries) returnShared() {
 	for _, q := range d.queue {
 		if q.delivery.Share != nil {
@@ -93,7 +97,7 @@ func (d *deliveries) returnShared() {
 	}
 }
 
-// topicFilter returns the filter of a subscription without the prefix $share/GROUP.
+// topicFilter returns a subscription's filter without its $share/GROUP prefix.
 func topicFilter(filter string) string { return cmp.Or(fanout.SharedFilter(filter), filter) }
 
 // partitions returns the partitions that a subscription reads.

@@ -10,8 +10,8 @@ import (
 	"cistern/bridge/problem"
 )
 
-// Each message of a shared subscription goes to one client. If the client disconnects without an acknowledgement, the
-// message goes to another client.
+// Each message of a shared subscription goes to one client. If that client disconnects without acknowledging
+// it, the message goes to another client.
 func TestSharedSubscription(t *testing.T) {
 	forVersions(t, func(t *testing.T, v packet.Version) {
 		g := autoCommit(start(t))
@@ -47,7 +47,8 @@ func TestSharedSubscription(t *testing.T) {
 	})
 }
 
-// The messages for a worker that is away wait for it, although another member is connected that may not read them.
+// Messages for an offline worker wait for it, even though another member, which may not read them, is
+// connected.
 func TestSharedMessagesWaitForAMemberThatMayReadThem(t *testing.T) {
 	runInBubble(t, func(g *gateway) {
 		const filter = "$share/workers/#"
@@ -85,8 +86,8 @@ func TestSharedFilters(t *testing.T) {
 	}
 }
 
-// Each client of a group gets messages with its own QoS. One client refuses a message. Another one disconnects during a QoS
-// 2 delivery. No other client gets these two messages.
+// Each member of a group receives messages at its own QoS. One member rejects a message, and another
+// disconnects during a QoS 2 delivery. Neither message goes to any other member.
 func TestSharedQoS(t *testing.T) {
 	g := autoCommit(start(t))
 	pub, low, high := g.connect(packet.V5, "pub"), g.connect(packet.V5, "low"), g.connect(packet.V5, "high")
@@ -112,7 +113,8 @@ func TestSharedQoS(t *testing.T) {
 	low.ping()
 }
 
-// The access rules change between the choice of a client and the delivery. The message of a shared subscription is not lost.
+// The ACL changes between choosing a member and delivering to it. The shared subscription's message is not
+// lost.
 func TestSharedWhileRulesChange(t *testing.T) {
 	g := autoCommit(start(t, func(c *setup) { c.Access = &changingRules{} }))
 	c := g.connect(packet.V5, "c")
@@ -121,7 +123,7 @@ func TestSharedWhileRulesChange(t *testing.T) {
 	c.expectTopic("a")
 }
 
-// changingRules are access rules. They forbid the second check of a message, and allow all others.
+// changingRules is an ACL that fails the second permission check for a message and passes all others.
 type changingRules struct{ checks atomic.Int32 }
 
 func (r *changingRules) Permissions(string, string) auth.Permissions { return r }

@@ -24,7 +24,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// transports returns a listener of each kind, by name. They are for dialOver.
+// transports returns one listener of each kind, by name, for use with dialOver.
 func transports(t *testing.T) map[string]*listener {
 	var files certs.Server
 	files.CertFile, files.KeyFile = certstest.New(t, "authority").Issue("gateway")
@@ -61,11 +61,11 @@ func (g *gateway) dialOver(l *listener, rate int) *client {
 	return c
 }
 
-// webSocketClient is the client's side of a WebSocket connection, for frames below 64 KiB.
+// webSocketClient is the client side of a WebSocket connection. It supports frames smaller than 64 KiB.
 type webSocketClient struct {
 	net.Conn
 	in   *bufio.Reader
-	left int // of the current frame
+	left int // bytes remaining in the current frame
 }
 
 func (w *webSocketClient) Write(b []byte) (int, error) {
@@ -101,7 +101,7 @@ func (w *webSocketClient) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// noise returns bytes that differ for each seed, and at each place.
+// noise returns bytes that vary with both the seed and the position.
 func noise(seed, size int) []byte {
 	b := make([]byte, size)
 	rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8)}).Read(b)
@@ -112,7 +112,8 @@ func withPayload(b []byte) func(*packet.Publish) { return func(p *packet.Publish
 
 func defaultTimeouts(c *setup) { c.Limits.PacketTime, c.Limits.WriteTime = 0, 0 }
 
-// A large message takes minutes in each direction, which is longer than all timeouts. The client sends no PINGREQ meanwhile.
+// A large message takes minutes in each direction, which exceeds every timeout. The client sends no PINGREQ
+// in the meantime.
 func TestSlowLink(t *testing.T) {
 	for name, l := range transports(t) {
 		t.Run(name, func(t *testing.T) {
@@ -128,13 +129,14 @@ func TestSlowLink(t *testing.T) {
 					t.Fatalf("got %s of %d bytes, %v, want the photo", h.Type, len(body), err)
 				}
 				c.ping()
-				c.expectEnd(packet.KeepAliveTimeout) // the keep alive still holds
+				c.expectEnd(packet.KeepAliveTimeout) // the keep alive still applies
 			}, defaultTimeouts)
 		})
 	}
 }
 
-// A client stops in the middle of a large message. Its connection ends after WriteTime, with a line in the log.
+// A client stops reading in the middle of a large message. Its connection is closed after WriteTime, and the
+// reason is logged.
 func TestStalledSubscriberEnds(t *testing.T) {
 	for name, l := range transports(t) {
 		t.Run(name, func(t *testing.T) {
@@ -149,7 +151,7 @@ func TestStalledSubscriberEnds(t *testing.T) {
 				time.Sleep(g.limits.WriteTime - time.Second)
 				before := g.Connections()
 				time.Sleep(2 * time.Second)
-				if after := g.Connections(); before != 2 || after != 1 || !strings.Contains(log.String(), "it has received no byte for 30s") {
+				if after := g.Connections(); before != 2 || after != 1 || !strings.Contains(log.String(), "it has received nothing for 30s") {
 					t.Errorf("%d connections before WriteTime and %d after it, want 2 and 1, and a reason in the log:\n%s", before, after, &log)
 				}
 			}, defaultTimeouts, func(c *setup) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
@@ -157,7 +159,8 @@ func TestStalledSubscriberEnds(t *testing.T) {
 	}
 }
 
-// An upload pauses for longer than the keep alive, as TCP does after a loss. It may do so for WriteTime.
+// An upload stalls for longer than the keep alive, as TCP does after a loss. That is allowed for up to
+// WriteTime.
 func TestUploadPauses(t *testing.T) {
 	runInBubble(t, func(g *gateway) {
 		c := g.connect(packet.V5, "camera", withKeepAlive(2))
@@ -170,7 +173,7 @@ func TestUploadPauses(t *testing.T) {
 	}, defaultTimeouts)
 }
 
-// The length of a packet is wrong, and the client goes on with its pings. They are no progress.
+// A packet has the wrong length, and the client keeps sending pings. They do not count as progress.
 func TestTrickleIsNoProgress(t *testing.T) {
 	runInBubble(t, func(g *gateway) {
 		c := g.connect(packet.V311, "dev", withKeepAlive(10))
@@ -184,11 +187,12 @@ func TestTrickleIsNoProgress(t *testing.T) {
 	}, defaultTimeouts, func(c *setup) { c.Limits.LingerTime = time.Second })
 }
 
-// crowd is a case of TestSlowSubscribersShareMemory: the messages of the slow subscribers.
+// crowd is a test case for TestSlowSubscribersShareMemory. It describes the messages for the slow
+// subscribers.
 type crowd struct {
 	transport    string
 	qos          byte
-	count, size  int    // of the messages for each subscriber
+	count, size  int    // number and size of the messages per subscriber
 	isCommon     bool   // all subscribers get the same messages
 	inProperties bool   // the bytes are in user properties
 	source       string // "live", "retained", "backlog", "repeated" or "shared"
@@ -248,14 +252,14 @@ func (c crowd) join(g *gateway, l *listener, isBack bool) (all []*client) {
 	return all
 }
 
-// stall returns the subscribers, with all their messages under way.
+// stall returns the subscribers, with all of their messages in flight.
 func (c crowd) stall(g *gateway, l *listener) []*client {
 	if c.source == "retained" {
 		c.publish(g)
 		return c.join(g, l, false)
 	}
 	all := c.join(g, l, false)
-	time.Sleep(time.Minute) // shared subscriptions begin
+	time.Sleep(time.Minute) // wait for the shared subscriptions to start
 	if c.source != "backlog" {
 		c.publish(g)
 	}
@@ -294,7 +298,7 @@ func (c crowd) expect(client *client, subscriber int) {
 	}
 }
 
-// heapBesideLog returns the size of the live heap without the records of the test's store.
+// heapBesideLog returns the size of the live heap, excluding the records in the test's store.
 func (g *gateway) heapBesideLog() int {
 	runtime.GC()
 	runtime.GC() // empties the pools
@@ -312,8 +316,9 @@ func (g *gateway) heapBesideLog() int {
 	return size
 }
 
-// Subscribers stop reading, with many times more bytes under way than there is memory. The server stays within its limit.
-// Other devices publish and get small and large messages without delay. Later the slow subscribers get every byte.
+// Subscribers stop reading while far more data is in flight than fits in memory. The server stays within its
+// limit, and other devices publish and receive small and large messages without delay. The slow subscribers
+// eventually receive every byte.
 func TestSlowSubscribersShareMemory(t *testing.T) {
 	const connectionBytes = 40 << 10 // for both ends
 	memoryBytes, subscribers := 2<<20, 100
@@ -340,7 +345,7 @@ func TestSlowSubscribersShareMemory(t *testing.T) {
 				slow := k.stall(g, listeners[k.transport])
 				time.Sleep(time.Minute)
 				if grown, limit := g.heapBesideLog()-before, memoryBytes+subscribers*connectionBytes; grown > limit {
-					t.Errorf("the heap has grown by %d bytes, want at most %d", grown, limit)
+					t.Errorf("the heap grew by %d bytes, want at most %d", grown, limit)
 				}
 				expectOthersUndisturbed(g, subscribers/2)
 				for i, c := range slow {
@@ -356,7 +361,7 @@ func TestSlowSubscribersShareMemory(t *testing.T) {
 	}
 }
 
-// expectOthersUndisturbed checks that devices get each other's messages, and that no time passes meanwhile.
+// expectOthersUndisturbed checks that devices receive each other's messages without any time passing.
 func expectOthersUndisturbed(g *gateway, devices int) {
 	began, desk := time.Now(), g.connect(packet.V311, "desk")
 	desk.subscribe("device/#", 1)
@@ -373,12 +378,12 @@ func expectOthersUndisturbed(g *gateway, devices int) {
 	}
 	desk.cut()
 	if took := time.Since(began); took > 0 {
-		g.t.Errorf("the other devices have waited for %s", took)
+		g.t.Errorf("the other devices waited for %s", took)
 	}
 }
 
-// A message is dropped from the cache in the middle of its packet, and its log can't be read. The packet is continued if the
-// log is back within WriteTime. Otherwise the connection ends.
+// A message is dropped from the cache in the middle of its packet while its log is unreadable. The packet is
+// completed if the log recovers within WriteTime. Otherwise the connection is closed.
 func TestLargeMessageWhileLogIsUnreadable(t *testing.T) {
 	for outage, arrives := range map[time.Duration]bool{10 * time.Second: true, time.Minute: false} {
 		runInBubble(t, func(g *gateway) {

@@ -14,7 +14,8 @@ import (
 	"cistern/bridge/mqtt/session"
 )
 
-// Tests for statements of the standard. STANDARD.md has the statements for each test.
+// These tests cover normative statements of the MQTT specification. STANDARD.md lists the statements for each
+// test.
 
 func TestMQTT31(t *testing.T) {
 	g := autoCommit(start(t))
@@ -35,7 +36,8 @@ func TestMQTT31(t *testing.T) {
 	c.expectClosed()
 }
 
-// A Mosquitto bridge must not get its own messages. It gets others with their retain flag.
+// A Mosquitto bridge must not receive its own messages. It receives other messages with their retain flag
+// intact.
 func TestBridge(t *testing.T) {
 	for _, v := range []packet.Version{packet.V31, packet.V311} {
 		t.Run(v.String(), func(t *testing.T) {
@@ -57,7 +59,7 @@ func TestTopicAliasesTowardsClients(t *testing.T) {
 		sub := g.connect(packet.V5, "sub", withNumber(packet.TopicAliasMaximum, maximum))
 		sub.subscribe("#", 0)
 		topics := map[uint32]string{} // by alias
-		known := map[string]bool{}    // topics that have been sent before
+		known := map[string]bool{}    // topics that have already been sent
 		for _, topic := range []string{"a", "b", "a", "c", "b", "a"} {
 			sub.publish(topic, 0, 0)
 			p := sub.expectDelivery()
@@ -74,7 +76,7 @@ func TestTopicAliasesTowardsClients(t *testing.T) {
 			// With two aliases, the third topic c gets none.
 			wantTopic := topic == "c" || maximum == 0 || !known[topic]
 			if hasTopic := len(p.Topic) > 0; hasTopic != wantTopic {
-				t.Errorf("maximum %d: a delivery has the topic %q: %t, want %t", maximum, topic, hasTopic, wantTopic)
+				t.Errorf("maximum %d: a delivery has topic %q: %t, want %t", maximum, topic, hasTopic, wantTopic)
 			}
 			known[topic] = true
 		}
@@ -155,7 +157,7 @@ func TestWills(t *testing.T) {
 				t.Errorf("got %s, retain %t, %+v", p.Payload, p.Retain, p.Properties)
 			}
 			if took := time.Since(before); took != after {
-				t.Errorf("the will of %s came after %s, want %s", id, took, after)
+				t.Errorf("the will of %s arrived after %s, want %s", id, took, after)
 			}
 		}
 		g.connect(packet.V5, "without will", withDelayedWill(0)).leave(packet.Disconnect{})
@@ -185,7 +187,7 @@ func TestMaximumPacketSizeOfClient(t *testing.T) {
 	g := autoCommit(start(t))
 	long := func(p *packet.Connect) { p.ClientID = bytes.Repeat([]byte("x"), maxClientID+1) }
 	if ack := g.dial(packet.V5).sendConnect("", long); len(ack.Properties.Field(packet.ReasonString)) == 0 {
-		t.Error("no Reason String for a refused client")
+		t.Error("no Reason String for a rejected client")
 	}
 	if ack := g.dial(packet.V5).sendConnect("", long, withNumber(packet.MaximumPacketSize, 20)); ack.Properties.Has(packet.ReasonString) {
 		t.Error("a Reason String for a client with a small Maximum Packet Size")
@@ -199,7 +201,7 @@ func TestMaximumPacketSizeOfClient(t *testing.T) {
 	c.expectClosed() // its SUBACK would be too large
 }
 
-// failingSessions is a Store that can't save sessions. They are only in memory.
+// failingSessions is a Store that cannot save sessions, and keeps them only in memory.
 type failingSessions struct {
 	session.Memory
 	hasNoRoom bool // sessions end with their connection
@@ -217,10 +219,11 @@ func (s *failingSessions) Open(ctx context.Context, c *session.Client) (*session
 }
 
 func (*failingSessions) Save(context.Context, string, func() *session.State) error {
-	return errors.New("no room")
+	return errors.New("no space")
 }
 
-// A subscription that can't be saved works, but gets an error: also the second time, and at the client's next connection.
+// A subscription that cannot be saved works, but is reported as failed. The same goes for a second attempt,
+// and for the client's next connection.
 func TestUnsavedSubscription(t *testing.T) {
 	g := autoCommit(start(t, func(c *setup) { c.Sessions = &failingSessions{} }))
 	for _, problems := range []uint32{0, 1} {
@@ -238,7 +241,8 @@ func TestUnsavedSubscription(t *testing.T) {
 	}
 }
 
-// Without room for its session, a client can connect. MQTT 5 reports that in the CONNACK, MQTT 3.1.1 in the SUBACK.
+// A client can connect even if there is no space for its session. MQTT 5 reports that in the CONNACK, and
+// MQTT 3.1.1 in the SUBACK.
 func TestSessionWithoutRoom(t *testing.T) {
 	g := start(t, func(c *setup) { c.Sessions = &failingSessions{hasNoRoom: true} })
 	old, _ := g.resume(packet.V311, "old")
@@ -248,15 +252,15 @@ func TestSessionWithoutRoom(t *testing.T) {
 		t.Errorf("got %s, session expiry %d; want success, 0", ack.Reason, expiry)
 	}
 	if r3, r5 := old.subscribe("a", 1), c.subscribe("a", 1); !r3.Failed() || r5.Failed() {
-		t.Errorf("got the SUBACKs %s and %s, want an error only in MQTT 3.1.1", r3, r5)
+		t.Errorf("got SUBACKs %s and %s, want an error only in MQTT 3.1.1", r3, r5)
 	}
 	var p packet.Disconnect
-	p.Properties.SetNumber(packet.SessionExpiryInterval, 3600) // allowed, since CONNECT asked for a session
+	p.Properties.SetNumber(packet.SessionExpiryInterval, 3600) // allowed, since the CONNECT requested a session
 	c.write(p.AppendTo(nil, packet.V5))
 	c.expectClosed()
 }
 
-// blockedSessions is a Store. Save sends to saving, and returns after the test has sent to saved.
+// blockedSessions is a Store whose Save sends on saving, and then blocks until the test sends on saved.
 type blockedSessions struct {
 	session.Memory
 	saving, saved chan struct{}
@@ -282,12 +286,12 @@ func TestSubackAfterSave(t *testing.T) {
 		}
 		s.saved <- struct{}{}
 		c.expect(packet.TypeSuback)
-		c.subscribe("a", 1) // not saved again, since nothing changes
+		c.subscribe("a", 1) // not saved again, since nothing changed
 	})
 }
 
-// A client connects again with unfinished deliveries. They are repeated in their order, with DUP and the same packet ids,
-// before new messages, and within the client's Receive Maximum.
+// A client reconnects with unfinished deliveries. They are resent in order, with DUP and the same packet IDs,
+// ahead of new messages and within the client's Receive Maximum.
 func TestUnfinishedDeliveriesAreRepeated(t *testing.T) {
 	forVersions(t, func(t *testing.T, v packet.Version) {
 		g := autoCommit(start(t))
@@ -362,7 +366,7 @@ func TestUnfinishedDeliveriesAreRepeated(t *testing.T) {
 	})
 }
 
-// A client acknowledges a QoS 2 delivery only at its next connection. The message is not repeated.
+// A client acknowledges a QoS 2 delivery only after reconnecting. The message is not redelivered.
 func TestLatePubrec(t *testing.T) {
 	g := autoCommit(start(t))
 	c, _ := g.resume(packet.V5, "sub")
@@ -393,7 +397,7 @@ func TestResponsesToDeliveries(t *testing.T) {
 	pub.publish("a", 2, 1)
 	pub.publish("b", 2, 2)
 	p := c.expectDelivery()
-	c.write(packet.AppendAck(nil, packet.V5, packet.TypePubrec, p.PacketID, packet.QuotaExceeded)) // refused, which ends the delivery
+	c.write(packet.AppendAck(nil, packet.V5, packet.TypePubrec, p.PacketID, packet.QuotaExceeded)) // rejected, which ends the delivery
 	p = c.expectDelivery()
 	if string(p.Topic) != "b" {
 		t.Errorf("got %s, want b", p.Topic)
@@ -435,7 +439,8 @@ func TestTopicsAreNotChanged(t *testing.T) {
 	}
 }
 
-// A client publishes a retained QoS 0 message, and then subscribes to its topic. It gets the message as a retained one.
+// A client publishes a retained QoS 0 message and then subscribes to its topic. It receives the message as a
+// retained message.
 func TestSubscribeAfterOwnRetainedMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // in a bubble, since SUBSCRIBE waits only for commitWait
 		g := start(t, inMemory, withRetained)
@@ -477,8 +482,8 @@ func TestRetainHandling(t *testing.T) {
 	expect(ifNew, true)
 }
 
-// A delivery has the identifiers of all matching subscriptions. It does not have the publisher's DUP flag. Expired messages
-// are not delivered.
+// A delivery carries the identifiers of all matching subscriptions, but not the publisher's DUP flag. Expired
+// messages are not delivered.
 func TestForwarding(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := autoCommit(start(t, inMemory))
@@ -514,7 +519,7 @@ func TestForwarding(t *testing.T) {
 	})
 }
 
-// A message expires between its delivery and the ack. The delivery is still repeated and finished.
+// A message expires between its delivery and the ack. The delivery is still resent and completed.
 func TestExpiredMessageIsFinished(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := autoCommit(start(t, inMemory))
@@ -549,8 +554,8 @@ func TestPublishAfterRejectedConnect(t *testing.T) {
 	}
 }
 
-// A client disconnects and connects again at once. The gateway reads the CONNECT before the DISCONNECT. The will is not
-// published.
+// A client disconnects and immediately reconnects, and the gateway reads the CONNECT before the DISCONNECT.
+// The will is not published.
 func TestDisconnectReadAfterReconnect(t *testing.T) {
 	g := autoCommit(start(t, func(c *setup) { c.Limits.ReceiveMaximum = 1 }))
 	sub := g.connect(packet.V5, "sub")

@@ -15,22 +15,23 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// store is an Appender with logs in memory. Records are committed by the method commit, or at once if auto is set.
+// store is an Appender with in-memory logs. Records are committed by calling commit, or immediately if auto
+// is set.
 type store struct {
 	mu           sync.Mutex
 	logs         map[metadata.PartitionID]*memoryLog
 	waiting      []uncommitted
-	arrived      chan struct{} // has an element for each appended record, see await
+	arrived      chan struct{} // gets one element per appended record; see await
 	auto         atomic.Bool
-	appendError  error                                           // the error of Append
-	checkRecord  func(metadata.PartitionID, *batch.Record) error // returns the error of Append for a record; may be nil
-	commitError  error                                           // the error of each commit
-	storesFailed bool                                            // failed commits append the records to the log
+	appendError  error                                           // returned by Append
+	checkRecord  func(metadata.PartitionID, *batch.Record) error // returns Append's error for a record; may be nil
+	commitError  error                                           // the result of every commit
+	storesFailed bool                                            // failed commits still append their records to the log
 
 	committing sync.Mutex // one commit at a time, as in a real journal
 }
 
-// uncommitted is a record that was appended, and is not committed yet.
+// uncommitted is a record that has been appended but not yet committed.
 type uncommitted struct {
 	partition metadata.PartitionID
 	record    batch.Record
@@ -75,7 +76,7 @@ func copyRecord(r *batch.Record) batch.Record {
 	return c
 }
 
-// await waits until n more records were appended.
+// await waits until n more records have been appended.
 func (s *store) await(n int) {
 	for range n {
 		<-s.arrived
@@ -96,13 +97,13 @@ func (s *store) commit(n int) {
 	s.finish(records)
 }
 
-// commitNext waits until n more records were appended, and commits all.
+// commitNext waits until n more records have been appended, and then commits everything.
 func (s *store) commitNext(n int) {
 	s.await(n)
 	s.commit(-1)
 }
 
-// commitShuffled commits all records in a random order, in several commits.
+// commitShuffled commits all records in random order, over several commits.
 func (s *store) commitShuffled(rng *rand.Rand) {
 	s.mu.Lock()
 	all := s.waiting
@@ -155,14 +156,14 @@ func (s *store) records(stream string) []batch.Record {
 	return append([]batch.Record(nil), l.records...)
 }
 
-// memoryLog is the log of a partition. Each record is a batch.
+// memoryLog is the log of a partition. Each record is its own batch.
 type memoryLog struct {
 	mu        sync.Mutex
 	records   []batch.Record
 	batches   [][]byte
 	watchers  map[chan struct{}]bool
-	readError error // the error of Read
-	pending   int   // records at the end, above the high watermark
+	readError error // returned by Read
+	pending   int   // number of trailing records above the high watermark
 }
 
 func (l *memoryLog) append(r batch.Record) int64 {
@@ -184,7 +185,7 @@ func (l *memoryLog) append(r batch.Record) int64 {
 	return offset
 }
 
-// notify notifies the watchers. The mutex is held.
+// notify wakes the watchers. The mutex must be held.
 func (l *memoryLog) notify() {
 	for w := range l.watchers {
 		retry.Wake(w)
@@ -205,7 +206,7 @@ func (l *memoryLog) EndOffset() int64 {
 	return int64(len(l.records))
 }
 
-// commitLate is like commit, but moves the high watermark of p only after a while.
+// commitLate is like commit, but advances p's high watermark only after a delay.
 func (s *store) commitLate(p metadata.PartitionID, n int, after time.Duration) {
 	l := s.log(p)
 	before := l.EndOffset()

@@ -11,7 +11,7 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// subscribe handles a SUBSCRIBE. The SUBACK has a reason for each filter.
+// subscribe handles a SUBSCRIBE. The SUBACK carries a reason code for each filter.
 func (c *conn) subscribe(body []byte) error {
 	var p packet.Subscribe
 	if err := p.Decode(c.version, body); err != nil {
@@ -24,11 +24,11 @@ func (c *conn) subscribe(body []byte) error {
 	c.mu.Lock()
 	c.paused = true
 	c.mu.Unlock()
-	changed := map[int]string{} // new subscriptions: the filters, by their index in the packet
+	changed := map[int]string{} // filters of new subscriptions, by their index in the packet
 	ack := packet.Suback{PacketID: p.PacketID}
 	id := p.Properties.Number(packet.SubscriptionIdentifier, 0)
 	for filter, options := range p.Filters() {
-		if err := c.checkStop(); err != nil { // each filter may take seconds while a partition can't be read
+		if err := c.checkStop(); err != nil { // each filter can take seconds while a partition is unreadable
 			return err
 		}
 		if c.isBridge {
@@ -36,7 +36,7 @@ func (c *conn) subscribe(body []byte) error {
 		}
 		sub := packet.Subscription{Filter: string(filter), Options: options, ID: id}
 		reason, saved := packet.QuotaExceeded, false
-		if len(ack.Reasons) < c.s.limits.Subscriptions { // so that a packet with many filters does not take long
+		if len(ack.Reasons) < c.s.limits.Subscriptions { // bounds the time spent on a packet with many filters
 			saved = c.reader != nil && c.reader.Find(sub.Filter) == sub && !c.unsaved[sub.Filter]
 			reason = c.subscribeOne(sub)
 		}
@@ -51,7 +51,7 @@ func (c *conn) subscribe(body []byte) error {
 	}
 	reason := ""
 	if len(changed) > 0 && c.saveSubscriptions() != nil {
-		reason = "the subscription is valid for this connection, but can't be saved with the session now"
+		reason = "the subscription is valid for this connection, but can't be saved with the session right now"
 		for i, filter := range changed {
 			ack.Reasons[i] = byte(packet.UnspecifiedError)
 			c.noteUnsaved(filter)
@@ -64,7 +64,7 @@ func (c *conn) subscribe(body []byte) error {
 // retaining is the Completion for a client's retained QoS 0 messages.
 type retaining conn
 
-// expectRetained counts a retained QoS 0 message of the client until its record is committed.
+// expectRetained counts a retained QoS 0 message from the client as pending until its record is committed.
 func (c *conn) expectRetained() ingest.Completion {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -87,8 +87,8 @@ func (r *retaining) Complete(seq uint64, offset int64, err error) (flush bool) {
 // Flush implements ingest.Completion.
 func (r *retaining) Flush() {}
 
-// awaitPublished waits for the commit of the messages that the client has published before its SUBSCRIBE. Otherwise the new
-// subscription would get all of them, and not only the retained ones.
+// awaitPublished waits for the messages that the client published before its SUBSCRIBE to be committed.
+// Otherwise the new subscription would receive all of them, rather than only the retained ones.
 func (c *conn) awaitPublished() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -113,7 +113,7 @@ func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {
 		return packet.QuotaExceeded
 	}
 	switch err := c.reader.Subscribe(s, c.partitions(filter)); {
-	case errors.Is(err, packet.ErrNoMemory): // the shortage is reported
+	case errors.Is(err, packet.ErrNoMemory): // already reported
 		return packet.QuotaExceeded
 	case errors.Is(err, fanout.ErrShapes):
 		c.report(problem.Problem{Kind: problem.SubscriptionsRejected, Topic: filter, Reason: err.Error()})
@@ -126,7 +126,8 @@ func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {
 	return packet.Reason(s.Options.QoS())
 }
 
-// expectDeliveries creates the reader and the queue for deliveries. positions are those of a restored session, or nil.
+// expectDeliveries creates the reader and the delivery queue. positions comes from a restored session, and is
+// otherwise nil.
 func (c *conn) expectDeliveries(positions map[metadata.PartitionID]int64) {
 	if c.reader != nil {
 		return
@@ -138,7 +139,7 @@ func (c *conn) expectDeliveries(positions map[metadata.PartitionID]int64) {
 	c.deliveries = &deliveries{reader: c.reader, hasSession: c.expiry != 0}
 }
 
-// unsubscribe handles an UNSUBSCRIBE. The UNSUBACK has a reason for each filter.
+// unsubscribe handles an UNSUBSCRIBE. The UNSUBACK carries a reason code for each filter.
 func (c *conn) unsubscribe(body []byte) error {
 	var p packet.Unsubscribe
 	if err := p.Decode(c.version, body); err != nil {

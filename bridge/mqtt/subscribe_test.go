@@ -49,7 +49,8 @@ func TestSubscribersGetCommittedRecordsOnly(t *testing.T) {
 	})
 }
 
-// Filters beyond the limit are refused, also if they are equal. So a SUBSCRIBE can't keep the server busy.
+// Filters beyond the limit are rejected even if they are identical, so that a SUBSCRIBE cannot keep the
+// server busy.
 func TestSubackReasons(t *testing.T) {
 	g := start(t, func(c *setup) { c.Limits.Subscriptions = 3 })
 	for v, want := range map[packet.Version]string{packet.V311: "\x02\x02\x02\x80\x80", packet.V5: "\x02\x02\x02\x97\x97"} {
@@ -151,7 +152,8 @@ func TestSubscriberWindow(t *testing.T) {
 	}
 }
 
-// The client and the server use the same packet id for different messages. The delivery with id 1 is never acknowledged.
+// The client and the server use the same packet ID for different messages. The delivery with ID 1 is never
+// acknowledged.
 func TestSamePacketIDInBothDirections(t *testing.T) {
 	c := autoCommit(start(t)).connect(packet.V311, "dev")
 	c.subscribe("#", 1)
@@ -161,7 +163,7 @@ func TestSamePacketIDInBothDirections(t *testing.T) {
 	}
 }
 
-// expectPubackAndDelivery expects these two packets in any order.
+// expectPubackAndDelivery expects a PUBACK and a PUBLISH, in either order.
 func (c *client) expectPubackAndDelivery() {
 	c.t.Helper()
 	got := map[packet.Type]bool{}
@@ -175,7 +177,7 @@ func (c *client) expectPubackAndDelivery() {
 	}
 }
 
-// A subscriber reads slowly. It still gets every message, and the publisher gets its acks at once.
+// A slow subscriber still receives every message, and the publisher gets its acks immediately.
 func TestSlowSubscribers(t *testing.T) {
 	const messages = 40
 	for qos := range packet.Options(2) {
@@ -198,7 +200,7 @@ func TestSlowSubscribers(t *testing.T) {
 	}
 }
 
-// Subscribers wait while a log can't be read. They miss only corrupt records.
+// Subscribers wait while a log is unreadable. They miss only corrupt records.
 func TestUnreadableRecords(t *testing.T) {
 	g := start(t)
 	c := g.connect(packet.V311, "dev")

@@ -18,13 +18,14 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Topics under $SYS/broker have the same names and meanings as in Mosquitto, for programs that monitor a broker. Their
-// values are those of this gateway. They are not stored, and match only filters that begin with $SYS.
+// The topics under $SYS/broker have the same names and meanings as in Mosquitto, for the benefit of broker
+// monitoring tools. Their values describe this gateway only. They are not stored, and match only filters that
+// start with $SYS.
 const (
 	sysPrefix   = "$SYS/broker/"
-	sysInterval = 15 * time.Second // between messages
+	sysInterval = 15 * time.Second // between updates
 
-	// ConnectionPrefix begins the topics of Config.Connections.
+	// ConnectionPrefix is the prefix of the topics in Config.Connections.
 	ConnectionPrefix = sysPrefix + "connection/"
 	// connectionInterval is how often their states are checked.
 	connectionInterval = 250 * time.Millisecond
@@ -33,13 +34,14 @@ const (
 // sysTopics publishes the topics under $SYS.
 type sysTopics struct {
 	s      *Server
-	topics map[string]func() string // functions that return the current value, by topic without sysPrefix
-	last   map[string]string        // the last published values; only run uses it
+	topics map[string]func() string // returns the current value, by topic without sysPrefix
+	last   map[string]string        // the most recently published values; used only by run
 
 	mu    sync.Mutex
 	loads []*load
-	// states has the published values of Config.Connections. A new subscriber gets these: it would never hear of the end of a state
-	// that came and went between two checks.
+	// states holds the published values of Config.Connections. New subscribers get these rather than the live
+	// values. Otherwise they could see a state that came and went between two checks, and never learn that it
+	// had ended.
 	states map[string]string
 }
 
@@ -93,14 +95,14 @@ func (t *sysTopics) addCounts() {
 	}
 }
 
-// clientCounts returns the number of connected clients, and its maximum since the start.
+// clientCounts returns the number of connected clients, and the peak since startup.
 func (s *Server) clientCounts() (now, maximum int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.clients), s.maxClients
 }
 
-// publishes returns the number of PUBLISHes from clients.
+// publishes returns the number of PUBLISH packets received from clients.
 func (c *counters) publishes() (sum uint64) {
 	for _, received := range c.received {
 		sum += received.Get()
@@ -108,7 +110,7 @@ func (c *counters) publishes() (sum uint64) {
 	return sum
 }
 
-// load has the increase of a counter per minute, as moving averages.
+// load holds moving averages of a counter's increase per minute.
 type load struct {
 	count     func() uint64
 	last      uint64 // count at the last update
@@ -140,7 +142,7 @@ func (t *sysTopics) addLoads() {
 	}
 }
 
-// update adds the last sysInterval to the averages.
+// update folds the most recent sysInterval into the averages.
 func (l *load) update() {
 	now := l.count()
 	rate := float64(now-l.last) * float64(time.Minute/sysInterval)
@@ -151,7 +153,7 @@ func (l *load) update() {
 	}
 }
 
-// run publishes changed values to their subscribers until ctx ends.
+// run publishes changed values to their subscribers until ctx is canceled.
 func (t *sysTopics) run(ctx context.Context) {
 	tick := time.NewTicker(sysInterval)
 	defer tick.Stop()
@@ -173,7 +175,8 @@ func (t *sysTopics) run(ctx context.Context) {
 	}
 }
 
-// watchConnection publishes each change of a topic of Config.Connections until ctx ends. Monitors want that sooner than sysInterval.
+// watchConnection publishes every change to a topic in Config.Connections until ctx is canceled. Monitoring
+// tools need these changes sooner than sysInterval.
 func (t *sysTopics) watchConnection(ctx context.Context, topic string, state func() string) {
 	for last := ""; ctx.Err() == nil; _ = retry.Sleep(ctx, retry.UntilNext(connectionInterval)) {
 		if now := state(); now != last {
@@ -198,7 +201,7 @@ func (s *Server) retained() fanout.Retained {
 	return retainedAndSys{s.config.Retained, s.sysTopics}
 }
 
-// retainedAndSys adds the topics under $SYS to the retained messages, with their current values.
+// retainedAndSys adds the current values of the $SYS topics to the retained messages.
 type retainedAndSys struct {
 	fanout.Retained
 	sysTopics *sysTopics

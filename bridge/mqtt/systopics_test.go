@@ -9,7 +9,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 )
 
-// A new subscription gets all topics under $SYS as retained messages. Then it gets changed values every 15 seconds.
+// A new subscription receives all $SYS topics as retained messages, and then changed values every 15 seconds.
 func TestSystemTopics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := autoCommit(start(t, inMemory, withRetained, func(c *setup) { c.Version = "1.2.3" }))

@@ -15,9 +15,10 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// claimID makes c the connection of a session key. If another connection has the key, claimID ends it first, and waits
-// until it accepts no more messages. So the messages of a client never come from two connections at once. The error is a
-// *session.OwnerError if c may not end that connection.
+// claimID makes c the connection for a session key. If another connection holds the key, claimID ends it and
+// waits until it has stopped accepting messages, so that a client's messages never arrive over two
+// connections at the same time. It returns a *session.OwnerError if c is not allowed to replace that
+// connection.
 func (s *Server) claimID(ctx context.Context, c *conn, key string) error {
 	for {
 		s.mu.Lock()
@@ -25,7 +26,7 @@ func (s *Server) claimID(ctx context.Context, c *conn, key string) error {
 		old := s.clients[c.sessionKey]
 		if old == nil {
 			s.clients[c.sessionKey] = c
-			c.released = nil // an earlier attempt may have released another key
+			c.released = nil // an earlier attempt may have released a different key
 			s.maxClients = max(s.maxClients, len(s.clients))
 			s.mu.Unlock()
 			return nil
@@ -37,22 +38,23 @@ func (s *Server) claimID(ctx context.Context, c *conn, key string) error {
 		}
 		c.takeOver(ctx, old)
 		if err := retry.Await(ctx, old.idReleased()); err != nil {
-			return fmt.Errorf("mqtt: client %q: its other connection did not end in time: %w", c.client, err)
+			return fmt.Errorf("mqtt: client %q: its other connection did not close in time: %w", c.client, err)
 		}
-		if old.successor.Load() != c { // the client has connected once more: c is outdated, and could end the session of the newest connection
-			return fmt.Errorf("mqtt: client %q has connected again meanwhile", c.client)
+		if old.successor.Load() != c { // the client has reconnected again: c is stale, and could end the newest connection's session
+			return fmt.Errorf("mqtt: client %q has reconnected in the meantime", c.client)
 		}
 	}
 }
 
-// takeOver ends the connection old, which has the client id of c. While old keeps the id, takeOver waits.
+// takeOver ends the connection old, which has c's client ID. It first waits for as long as old is entitled to
+// keep the ID.
 func (c *conn) takeOver(ctx context.Context, old *conn) {
 	c.replacedAddress = old.address()
 	old.successor.Store(c)
 	if pause := time.Duration(old.keepsIDUntil.Load()) - time.Since(c.s.began); pause > 0 {
 		select {
 		case <-time.After(pause):
-		case <-old.idReleased(): // its client has closed it
+		case <-old.idReleased(): // its client closed it
 			return
 		case <-ctx.Done():
 			old.successor.CompareAndSwap(c, nil)
@@ -66,12 +68,12 @@ func (c *conn) takeOver(ctx context.Context, old *conn) {
 	old.end(packet.SessionTakenOver, "another connection uses this client id")
 }
 
-// keepID lets the next connection with the client id of c wait: see session.TakeoverDelay.
+// keepID makes the next connection with c's client ID wait; see session.TakeoverDelay.
 func (c *conn) keepID() {
 	c.keepsIDUntil.Store(int64(time.Since(c.s.began) + c.s.limits.TakeoverPause))
 }
 
-// releaseID frees the session key of c for another connection. c accepts no more messages.
+// releaseID frees c's session key for another connection. c must have stopped accepting messages.
 func (s *Server) releaseID(c *conn) {
 	s.mu.Lock()
 	if s.clients[c.sessionKey] == c {
@@ -84,7 +86,8 @@ func (s *Server) releaseID(c *conn) {
 	s.mu.Unlock()
 }
 
-// idReleased returns a channel, made on demand, that is closed when c accepts no more messages. Any goroutine may call it.
+// idReleased returns a lazily created channel that is closed once c has stopped accepting messages. It may be
+// called from any goroutine.
 func (c *conn) idReleased() <-chan struct{} {
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
@@ -100,21 +103,22 @@ var closedChannel = func() chan struct{} {
 	return c
 }()
 
-// hasReturned reports whether two addresses use the client id in turn: the successor of c has the same address as the
-// predecessor, and c has another one.
+// hasReturned reports whether two addresses are taking turns with the client ID: c's successor has the same
+// address as its predecessor, and c has a different one.
 func (c *conn) hasReturned(successor *conn) bool {
 	return successor.address() == c.replacedAddress && c.address() != c.replacedAddress
 }
 
-// hasLeft reports whether the client has closed its side of the connection. A device that connects again has done so before.
-// If two devices have the same client id, the other one closes its connection only after the server has.
+// hasLeft reports whether the client has closed its side of the connection. A reconnecting device has already
+// done so. When two devices share a client ID, the displaced one closes its connection only after the server
+// does.
 func hasLeft(nc net.Conn) bool {
 	socket, _ := progress.Socket(nc)
 	if socket == nil {
 		return false
 	}
 	left := false
-	socket.Control(func(fd uintptr) { // reads only bytes that have arrived
+	socket.Control(func(fd uintptr) { // reads only bytes that have already arrived
 		b := make([]byte, 4<<10)
 		for range hasLeftBytesMax / len(b) {
 			if n, err := sys.Read(fd, b); n <= 0 {
@@ -126,5 +130,5 @@ func hasLeft(nc net.Conn) bool {
 	return left
 }
 
-// hasLeftBytesMax is the number of unread bytes after which hasLeft stops searching for the end.
+// hasLeftBytesMax is how many unread bytes hasLeft skips before it stops looking for EOF.
 const hasLeftBytesMax = 1 << 20

@@ -29,7 +29,8 @@ func TestTakeOver(t *testing.T) {
 	})
 }
 
-// A client connects again while its old connection sends faster than the server reads. The old connection must end.
+// A client reconnects while its old connection is sending faster than the server can read. The old connection
+// must be closed.
 func TestTakeOverFromFloodingClient(t *testing.T) {
 	g := start(t, func(c *setup) { c.Limits.LingerTime = 1 })
 	old := g.connect(packet.V311, "dev")
@@ -49,12 +50,13 @@ func TestTakeOverFromFloodingClient(t *testing.T) {
 		hasEnded <- false
 	}()
 	g.connect(packet.V311, "dev")
-	if !await.Value(t, hasEnded, "the end of the old connection") {
+	if !await.Value(t, hasEnded, "the old connection to close") {
 		t.Errorf("the old connection is open after %d MiB", maxBytes>>20)
 	}
 }
 
-// While a partition can't be read, a SUBSCRIBE with many filters takes minutes. The client can connect again during this time.
+// While a partition is unreadable, a SUBSCRIBE with many filters takes minutes. The client can reconnect
+// during that time.
 func TestTakeOverDuringSubscribe(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, inMemory, withRetained)
@@ -72,8 +74,8 @@ func TestTakeOverDuringSubscribe(t *testing.T) {
 	})
 }
 
-// A client gets no CONNACK, and connects again many times. Only the last connection is accepted. An earlier one, with a
-// clean session, would end the session.
+// A client gets no CONNACK and reconnects many times. Only the last connection is accepted, because an
+// earlier one with a clean session would end the session.
 func TestLastOfManyConnectionsStays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, inMemory)
@@ -93,7 +95,8 @@ func TestLastOfManyConnectionsStays(t *testing.T) {
 	})
 }
 
-// Two devices with one client id connect again as soon as they are disconnected. Each keeps the id for a second.
+// Two devices with the same client ID reconnect as soon as they are disconnected. Each keeps the ID for a
+// second.
 func TestSharedClientIDIsSlowedDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, inMemory, func(c *setup) { c.Limits.TakeoverPause = 0 })

@@ -17,19 +17,21 @@ import (
 	"cistern/bridge/netutil/progress"
 )
 
-// tcpConn is a TCP connection that only has a descriptor until a Read or Write has to wait. Then it passes the descriptor to
-// the poller of the Go runtime, until detach. A net.TCPConn is always known to that poller, which takes 800 bytes.
+// tcpConn is a TCP connection that is just a file descriptor until a Read or Write has to block. It then
+// registers the descriptor with the Go runtime's poller, until detach is called. A net.TCPConn, by contrast,
+// is always registered, which costs 800 bytes.
 type tcpConn struct {
 	remote netip.AddrPort
-	writes atomic.Int32 // calls of Write that use file
+	writes atomic.Int32 // number of Write calls using file
 
-	mu                sync.RWMutex // locked for reading while fd is used
+	mu                sync.RWMutex // read-locked while fd is in use
 	fd                int          // -1 after Close
-	file              *os.File     // owns fd; nil while the poller does not know it
-	readEnd, writeEnd time.Time    // the deadlines
+	file              *os.File     // owns fd; nil while fd is not registered with the poller
+	readEnd, writeEnd time.Time    // zero for no deadline
 }
 
-// newTCPConn returns a tcpConn and closes nc. If that is not possible, for instance without a free descriptor, it returns nc.
+// newTCPConn converts nc to a tcpConn and closes nc. If that fails, for example because no descriptor is
+// free, it returns nc.
 func newTCPConn(nc net.Conn) net.Conn {
 	tcp, ok := nc.(*net.TCPConn)
 	if !ok {
@@ -49,7 +51,7 @@ func newTCPConn(nc net.Conn) net.Conn {
 	return &tcpConn{remote: remote.AddrPort(), fd: fd}
 }
 
-// tcpOf returns the tcpConn below TLS and WebSocket, or nil.
+// tcpOf returns the tcpConn underneath any TLS and WebSocket layers, or nil.
 func tcpOf(nc net.Conn) *tcpConn {
 	if upper, ok := nc.(interface{ NetConn() net.Conn }); ok {
 		return tcpOf(upper.NetConn())
@@ -58,7 +60,7 @@ func tcpOf(nc net.Conn) *tcpConn {
 	return t
 }
 
-// attach returns the file with which a call can wait. After Close it returns nil, whose methods fail.
+// attach returns a file on which calls can block. After Close it returns a nil file, whose methods fail.
 func (t *tcpConn) attach() *os.File {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -70,8 +72,9 @@ func (t *tcpConn) attach() *os.File {
 	return t.file
 }
 
-// detach takes the connection from the poller, unless a Write waits. No Read may run. An os.File can't give up its descriptor,
-// so the connection gets a new one, and the old one is removed from the epoll instance.
+// detach unregisters the connection from the poller, unless a Write is blocked. No Read may be in progress.
+// An os.File cannot give up its descriptor, so the connection gets a duplicate, and the old descriptor is
+// removed from the epoll instance.
 func (t *tcpConn) detach(epoll int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -82,13 +85,13 @@ func (t *tcpConn) detach(epoll int) {
 	if err != nil {
 		return
 	}
-	_ = unix.EpollCtl(epoll, unix.EPOLL_CTL_DEL, t.fd, nil) // fails if the connection has not been idle yet
+	_ = unix.EpollCtl(epoll, unix.EPOLL_CTL_DEL, t.fd, nil) // fails if the connection has never been idle
 	t.file.Close()
 	t.fd, t.file = fd, nil
 }
 
-// try makes a system call that does not wait, unless the poller has the connection. If the caller has to continue with the
-// file, try returns EAGAIN.
+// try makes a nonblocking system call, unless the connection is registered with the poller. It returns EAGAIN
+// if the caller must continue with the file.
 func (t *tcpConn) try(call func(int, []byte) (int, error), b []byte, deadline *time.Time) (n int, file *os.File, err error) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -133,7 +136,7 @@ func (t *tcpConn) Write(b []byte) (int, error) {
 	return n, netError("write", err)
 }
 
-// netError returns err as the package net would, or nil.
+// netError wraps err the way package net would. It returns nil if err is nil.
 func netError(op string, err error) error {
 	if err == nil {
 		return nil
@@ -161,7 +164,7 @@ func (t *tcpConn) Close() error {
 	return unix.Close(fd)
 }
 
-// CloseWrite closes the sending side.
+// CloseWrite shuts down the sending side of the connection.
 func (t *tcpConn) CloseWrite() error {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -194,7 +197,8 @@ func (t *tcpConn) SetWriteDeadline(end time.Time) error {
 
 func (t *tcpConn) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(t.remote) }
 
-// LocalAddr asks the kernel, since the address is rarely needed. After Close it returns an empty address.
+// LocalAddr queries the kernel each time, because the address is rarely needed. After Close it returns an
+// empty address.
 func (t *tcpConn) LocalAddr() net.Addr {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -225,11 +229,12 @@ func (t *rawTCP) Control(f func(fd uintptr)) error {
 func (*rawTCP) Read(func(uintptr) bool) error  { return errors.ErrUnsupported }
 func (*rawTCP) Write(func(uintptr) bool) error { return errors.ErrUnsupported }
 
-// maxUnsentBytes limits the bytes that wait in the kernel for a slow client. By default they are up to 4 MiB for each, which no
-// limit of the server counts, and which delay its acks. Bytes that are on their way are not limited.
+// maxUnsentBytes limits how much unsent data the kernel buffers for a slow client. The default is up to 4 MiB
+// per client, which is not covered by any of the server's limits, and delays the client's acks. Bytes already
+// in flight are not limited.
 const maxUnsentBytes = 64 << 10
 
-// limitUnsent applies maxUnsentBytes. Errors are ignored: the connection works without the limit.
+// limitUnsent applies maxUnsentBytes. Errors are ignored, since the connection also works without the limit.
 func limitUnsent(nc net.Conn) {
 	if socket, _ := progress.Socket(nc); socket != nil {
 		_ = socket.Control(func(fd uintptr) {
@@ -238,8 +243,8 @@ func limitUnsent(nc net.Conn) {
 	}
 }
 
-// discardOnClose sets whether closing the socket resets the connection and discards its unsent bytes, also if the process dies.
-// Errors are ignored: the socket is closed already.
+// discardOnClose sets whether closing the socket resets the connection and discards unsent bytes. This also
+// applies if the process dies. Errors are ignored, since they mean that the socket is already closed.
 func discardOnClose(nc net.Conn, discards bool) {
 	var linger unix.Linger
 	if discards {
@@ -250,8 +255,8 @@ func discardOnClose(nc net.Conn, discards bool) {
 	}
 }
 
-// writeTo uses RawSyscall, so the Go scheduler does not see the system call, which never waits. Otherwise, for thousands of
-// calls per second, the scheduler would often start other threads.
+// writeTo uses RawSyscall to hide the system call, which never blocks, from the Go scheduler. At thousands of
+// calls per second, the scheduler would otherwise keep starting other threads.
 func (s *socketWriter) writeTo(fd uintptr) {
 	for {
 		n, _, err := syscall.RawSyscall(syscall.SYS_WRITE, fd, uintptr(unsafe.Pointer(&s.b[0])), uintptr(len(s.b)))

@@ -11,7 +11,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// A tcpConn behaves like a net.TCPConn, with and without the poller, and after it has left the poller.
+// A tcpConn behaves like a net.TCPConn before, during and after its registration with the poller.
 func TestTCPConn(t *testing.T) {
 	for name, prepare := range map[string]func(*tcpConn){
 		"new":      func(*tcpConn) {},
@@ -36,7 +36,7 @@ func TestTCPConn(t *testing.T) {
 			c.SetReadDeadline(time.Time{})
 			expectRead(nil)
 
-			const size = 16 << 20 // more than the buffers of the system
+			const size = 16 << 20 // more than the kernel buffers hold
 			written := make(chan error, 1)
 			go func() {
 				_, err := c.Write(make([]byte, size))
@@ -46,7 +46,7 @@ func TestTCPConn(t *testing.T) {
 			c.attach()
 			c.detach(-1)
 			if n, err := io.Copy(io.Discard, client); n != size || err != nil || <-written != nil {
-				t.Errorf("the client has read %d bytes (%v), want %d", n, err, size)
+				t.Errorf("the client read %d bytes (%v), want %d", n, err, size)
 			}
 
 			client.Close()

@@ -16,9 +16,10 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// Tests with paho and the tools of Mosquitto.
+// Interoperability tests with Paho and the Mosquitto command-line clients.
 
-// Paho sends messages of each QoS, and of the sizes at which a WebSocket frame changes its form. It uses gorilla/websocket.
+// Paho, which uses gorilla/websocket, sends messages at every QoS and at the sizes where the WebSocket frame
+// format changes.
 func TestPaho(t *testing.T) {
 	a := certstest.New(t, "authority")
 	for scheme, g := range map[string]*gateway{"tcp": start(t), "ws": start(t, overWebSocket), "wss": startTLS(t, a, overWebSocket)} {
@@ -27,7 +28,7 @@ func TestPaho(t *testing.T) {
 			SetConnectTimeout(await.Limit).SetKeepAlive(0).SetTLSConfig(&tls.Config{RootCAs: a.Pool}).SetWill("gone", "x", 1, true))
 		wait := func(token paho.Token) {
 			t.Helper()
-			await.Value(t, token.Done(), "the answer to paho")
+			await.Value(t, token.Done(), "the response to Paho")
 			if err := token.Error(); err != nil {
 				t.Fatal(scheme, err)
 			}
@@ -72,7 +73,7 @@ func TestMosquittoClients(t *testing.T) {
 				if report, err := exec.Command("mosquitto_pub", args...).CombinedOutput(); err != nil {
 					t.Fatalf("mosquitto_pub -q %s: %v: %s", qos, err, report)
 				}
-				g.store.await(1) // QoS 0: mosquitto_pub ends before its message is read
+				g.store.await(1) // at QoS 0, mosquitto_pub exits before its message is read
 			}
 			args := append(common, "-t", "plant/retained", "-q", "1", "-r", "-m", "kept", "--will-topic", "gone", "--will-payload", "x", "--will-retain")
 			if report, err := exec.Command("mosquitto_pub", args...).CombinedOutput(); err != nil {

@@ -11,7 +11,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 )
 
-// open adds TLS and WebSocket to a connection, if the listener uses them.
+// open wraps a connection in TLS and WebSocket, if the listener uses them.
 func (l *listener) open(nc net.Conn) net.Conn {
 	nc = newTCPConn(nc)
 	limitUnsent(nc)
@@ -26,7 +26,7 @@ func (l *listener) open(nc net.Conn) net.Conn {
 	return nc
 }
 
-// copiesOf returns how often the bytes of a write are in memory. TLS and WebSocket each make a copy.
+// copiesOf returns how many copies of the data are in memory during a write. TLS and WebSocket each add one.
 func copiesOf(nc net.Conn) int {
 	if upper, ok := nc.(interface{ NetConn() net.Conn }); ok {
 		return 1 + copiesOf(upper.NetConn())
@@ -34,19 +34,19 @@ func copiesOf(nc net.Conn) int {
 	return 1
 }
 
-// encrypted is a connection with TLS. The first Read makes the handshake, with the deadline of the CONNECT.
+// encrypted is a TLS connection. The first Read performs the handshake, under the deadline for the CONNECT.
 type encrypted struct {
 	*tls.Conn
 	below  helloReader
 	certs  *certs.Keeper
 	peer   certs.Peer
 	ready  bool // the handshake is done
-	failed bool // the handshake has failed, perhaps because of a read deadline; nothing more can be read
+	failed bool // the handshake failed, possibly on a read deadline; nothing more can be read
 }
 
 func (e *encrypted) Read(p []byte) (int, error) {
 	if !e.ready {
-		e.SetWriteDeadline(time.Now().Add(loginTime)) // the deadline of the caller is for reads only
+		e.SetWriteDeadline(time.Now().Add(loginTime)) // the caller's deadline covers only reads
 		if err := e.Handshake(); err != nil {
 			e.failed = true
 			return 0, handshakeError(err, e.certs)
@@ -75,10 +75,10 @@ func (e *encrypted) Write(p []byte) (n int, err error) {
 // NetConn returns the TCP connection.
 func (e *encrypted) NetConn() net.Conn { return e.below.Conn }
 
-// Close closes the TCP connection, and never waits for the client. CloseWrite has already sent the TLS alert.
+// Close closes the TCP connection without waiting for the client. CloseWrite has already sent the TLS alert.
 func (e *encrypted) Close() error { return e.NetConn().Close() }
 
-// encryptedOf returns the TLS connection of a client, or nil if the client has no encryption.
+// encryptedOf returns a client's TLS connection, or nil if the client does not use TLS.
 func encryptedOf(nc net.Conn) *encrypted {
 	if w, ok := nc.(*webSocket); ok {
 		nc = w.Conn
@@ -87,7 +87,8 @@ func encryptedOf(nc net.Conn) *encrypted {
 	return e
 }
 
-// readCertificate adds the client's certificate to its login. It returns the user name in the certificate, or "".
+// readCertificate adds the client's certificate to its credentials. It returns the user name in the
+// certificate, or "".
 func (c *conn) readCertificate() (user string, err error) {
 	e := encryptedOf(c.net)
 	if e == nil {

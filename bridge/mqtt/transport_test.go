@@ -21,7 +21,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// startTLS starts a server with a certificate from a.
+// startTLS starts a server with a certificate issued by a.
 func startTLS(t *testing.T, a *certstest.CA, change ...func(*setup)) *gateway {
 	return start(t, append([]func(*setup){func(c *setup) {
 		l := &c.Listeners[0]
@@ -63,7 +63,7 @@ func TestTLS(t *testing.T) {
 		}
 	}
 
-	// New connections use a new certificate. Open connections stay.
+	// New connections use the new certificate. Existing connections stay open.
 	a.Issue("gateway")
 	renewed := certstest.Load(t, g.listeners[0].config.CertFile, g.listeners[0].config.KeyFile).Leaf
 	await.True(t, func() bool {
@@ -76,8 +76,8 @@ func TestTLS(t *testing.T) {
 	c.expectClosed()
 }
 
-// plainAlerts is a connection to a server. It replaces everything after the ClientHello by the unencrypted alert "unknown
-// CA". OpenSSL sends that alert when it refuses a certificate in TLS 1.3.
+// plainAlerts is a client connection that replaces everything after the ClientHello with an unencrypted
+// "unknown CA" alert. OpenSSL sends that alert when it rejects a certificate in TLS 1.3.
 type plainAlerts struct{ net.Conn }
 
 func (p *plainAlerts) Write(b []byte) (int, error) {
@@ -108,19 +108,19 @@ func TestTLSFailuresAreReported(t *testing.T) {
 	}{
 		"clock in the past":   {noChange, &tls.Config{RootCAs: a.Pool, Time: at(1970)}, "the device's clock may be wrong"},
 		"clock in the future": {noChange, &tls.Config{RootCAs: a.Pool, Time: at(2100)}, "the device's clock may be wrong"},
-		"unknown authority":   {noChange, &tls.Config{}, `it may not know the authority "CN=authority"`},
+		"unknown CA":          {noChange, &tls.Config{}, `it may not know the CA "CN=authority"`},
 		"another name":        {noChange, &tls.Config{RootCAs: a.Pool, ServerName: "gateway.example"}, "a name that is not in the certificate (localhost 127.0.0.1)"},
 		"old TLS":             {noChange, &tls.Config{RootCAs: a.Pool, MinVersion: tls.VersionTLS10, MaxVersion: tls.VersionTLS11}, "does not support TLS 1.2 or 1.3"},
 		"old cipher suites": {noChange, &tls.Config{RootCAs: a.Pool, MaxVersion: tls.VersionTLS12, CipherSuites: []uint16{tls.TLS_RSA_WITH_AES_128_CBC_SHA}},
 			`ECDSA certificate: for an old device, set cipher_suites = ["default", "legacy"]`},
-		"no client certificate":       {needsCertificate, &tls.Config{RootCAs: a.Pool}, "it has no client certificate"},
-		"client of another authority": {needsCertificate, &tls.Config{RootCAs: a.Pool, Certificates: issued(other, "press-7")}, `its certificate (CN=press-7) is signed by "CN=other authority"`},
-		"expired client certificate":  {needsCertificate, &tls.Config{RootCAs: a.Pool, Certificates: issued(a, "press-8", func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) })}, "was valid until"},
-		"client without a name":       {needsCertificate, &tls.Config{RootCAs: a.Pool, Certificates: issued(a, "press-9", func(c *x509.Certificate) { c.Subject.CommonName = "" })}, "has no user name"},
+		"no client certificate":      {needsCertificate, &tls.Config{RootCAs: a.Pool}, "it has no client certificate"},
+		"client of another CA":       {needsCertificate, &tls.Config{RootCAs: a.Pool, Certificates: issued(other, "press-7")}, `its certificate (CN=press-7) is signed by "CN=other authority"`},
+		"expired client certificate": {needsCertificate, &tls.Config{RootCAs: a.Pool, Certificates: issued(a, "press-8", func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) })}, "was valid until"},
+		"client without a name":      {needsCertificate, &tls.Config{RootCAs: a.Pool, Certificates: issued(a, "press-9", func(c *x509.Certificate) { c.Subject.CommonName = "" })}, "has no user name"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := startTLS(t, a, tc.change)
-			if len(tc.config.Certificates) > 0 { // otherwise Go does not send certificates of unknown authorities
+			if len(tc.config.Certificates) > 0 { // otherwise Go does not send certificates from unknown CAs
 				tc.config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &tc.config.Certificates[0], nil }
 			}
 			c := g.dial(packet.V5).secure(tc.config)
@@ -135,9 +135,9 @@ func TestTLSFailuresAreReported(t *testing.T) {
 		c := g.dial(packet.V5)
 		c.nc = &plainAlerts{c.nc}
 		if err := c.secure(&tls.Config{}).nc.(*tls.Conn).Handshake(); err == nil {
-			t.Fatal("the client trusts an unknown authority")
+			t.Fatal("the client trusts an unknown CA")
 		}
-		g.expectProblem(problem.Problem{Kind: problem.DevicesRejected, Reason: "... it refuses this listener's certificate"})
+		g.expectProblem(problem.Problem{Kind: problem.DevicesRejected, Reason: "... it rejected this listener's certificate"})
 		c.nc.Close()
 	})
 	for sent, reason := range map[string]string{
@@ -155,10 +155,10 @@ func TestTLSFailuresAreReported(t *testing.T) {
 	}
 }
 
-// The certificate of a client has its user name. No password is needed.
+// A client's certificate supplies its user name, so no password is needed.
 func TestCertificateUser(t *testing.T) {
 	a := certstest.New(t, "authority")
-	cert, key := a.Issue("press-7", func(c *x509.Certificate) { c.NotBefore = time.Now().Add(24 * time.Hour) }) // not valid yet, since the gateway may have no correct time
+	cert, key := a.Issue("press-7", func(c *x509.Certificate) { c.NotBefore = time.Now().Add(24 * time.Hour) }) // not valid yet, since the gateway's clock may be wrong
 	device := &tls.Config{RootCAs: a.Pool, Certificates: []tls.Certificate{certstest.Load(t, cert, key)}}
 	for _, tc := range []struct {
 		field  string
@@ -204,10 +204,11 @@ func TestCertificateProblems(t *testing.T) {
 	if err := os.WriteFile(g.listeners[0].config.CertFile, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	g.expectProblem(problem.Problem{Kind: problem.FileInvalid, Reason: "... stays in force"})
+	g.expectProblem(problem.Problem{Kind: problem.FileInvalid, Reason: "... stays in use"})
 }
 
-// A device does not read. The server must be able to close the connection without waiting, since it holds a lock then.
+// The server must be able to close the connection of a device that is not reading without blocking, because
+// it holds a lock at that point.
 func TestCloseOfEncryptedConnectionNeverWaits(t *testing.T) {
 	a := certstest.New(t, "authority")
 	g := startTLS(t, a)
@@ -236,7 +237,7 @@ func TestCloseOfEncryptedConnectionNeverWaits(t *testing.T) {
 	await.Value(t, closed, "Close")
 }
 
-// A device begins a TLS handshake, and does not read the answer. The handshake ends with a timeout.
+// A device starts a TLS handshake and never reads the response. The handshake times out.
 func TestHandshakeTimeout(t *testing.T) {
 	cert, key := certstest.New(t, "authority").Issue("gateway")
 	synctest.Test(t, func(t *testing.T) {
@@ -247,13 +248,13 @@ func TestHandshakeTimeout(t *testing.T) {
 		device := blockedReader{clientEnd, make(chan struct{})}
 		go tls.Client(device, &tls.Config{ServerName: "localhost"}).Handshake()
 		if _, err := l.open(serverEnd).Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("the handshake fails with %v, want a timeout", err)
+			t.Errorf("the handshake failed with %v, want a timeout", err)
 		}
 		close(device.released)
 	})
 }
 
-// blockedReader is a connection. Read blocks until released is closed.
+// blockedReader is a connection whose Read blocks until released is closed.
 type blockedReader struct {
 	net.Conn
 	released chan struct{}

@@ -15,27 +15,29 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// Local publish/subscribe must not depend on the backlog. So when a full disk rejects a message, the connected subscribers of all
-// gateways still get it, at QoS 0, and it is still retained. Its publisher gets no ack. A QoS 0 message is lost to the upstream.
-// One at QoS 1 is stored when its publisher repeats it, and subscribers then get it a second time, which QoS 1 allows. A QoS 2
-// message must not be duplicated, so it has to wait.
+// Local publish/subscribe must keep working regardless of the backlog. When a message is rejected because the
+// disk is full, it is therefore still delivered at QoS 0 to the connected subscribers on all gateways, and it
+// is still retained. Its publisher gets no ack. A QoS 0 message never reaches the upstream. A QoS 1 message
+// is stored when its publisher resends it, and subscribers then receive it a second time, which QoS 1 allows.
+// A QoS 2 message must not be duplicated, so it has to wait.
 //
 //	conn ─▶ Appender ─ErrFull─▶ unstored.queue ─▶ fan-out here, Config.Retain, Config.Relay ─▶ fan-out at other gateways
 
-// unstored has the state of the server for messages that a full disk has rejected.
+// unstored holds the server's state for messages that were rejected because the disk is full.
 type unstored struct {
 	lastFull atomic.Int64 // when the disk last rejected a record, since Server.began; 0 if it never has
 
 	mu      sync.Mutex
-	queue   []record.Unstored // their size is reserved from memory.queues
-	running bool              // the goroutine runUnstored
+	queue   []record.Unstored // their memory is reserved from memory.queues
+	running bool              // runUnstored is running
 	shown   shownMessages
 }
 
-// watchAfterFull is how long after a rejection the server expects more: see Server.mayBeFull.
+// watchAfterFull is how long the server expects further rejections after one; see Server.mayBeFull.
 const watchAfterFull = 10 * time.Minute
 
-// mayBeFull reports whether a leader may reject the next records. Only then is a copy of each one worth its cost: see watchList.
+// mayBeFull reports whether a leader might reject upcoming records. Only then is it worth keeping a copy of
+// each one; see watchList.
 func (s *Server) mayBeFull() bool {
 	if last := time.Duration(s.unstored.lastFull.Load()); last != 0 && time.Since(s.began)-last < watchAfterFull {
 		return true
@@ -43,7 +45,7 @@ func (s *Server) mayBeFull() bool {
 	return s.config.MayBeFull != nil && s.config.MayBeFull()
 }
 
-// noteError notes whether an error of the Appender means that a disk is full, and returns that.
+// noteError reports whether an error from the Appender means that a disk is full, and if so records the time.
 func (s *Server) noteError(err error) (full bool) {
 	if full = errors.Is(err, ingest.ErrFull); full {
 		s.unstored.lastFull.Store(int64(time.Since(s.began)) + 1)
@@ -53,13 +55,14 @@ func (s *Server) noteError(err error) (full bool) {
 
 // liveCopy is a message that may have to be delivered without its record.
 type liveCopy struct {
-	message     *record.Message // its size is reserved from memory.queues
+	message     *record.Message // its memory is reserved from memory.queues
 	partition   metadata.PartitionID
-	sent        *repeatable // nil if the message is never repeated
-	wasAppended bool        // see message.Unstored.MayBeStored
+	sent        *repeatable // nil if the message is never resent
+	wasAppended bool        // see record.Unstored.MayBeStored
 }
 
-// newLiveCopy returns nil if subscribers must not get the record, or if there is no memory for it.
+// newLiveCopy returns a live copy of r. It returns nil if subscribers must not receive the record, or if
+// there is no memory for it.
 func (s *Server) newLiveCopy(d *destination, r *batch.Record, sent *repeatable) *liveCopy {
 	if record.IsCopy(r) {
 		return nil
@@ -71,7 +74,8 @@ func (s *Server) newLiveCopy(d *destination, r *batch.Record, sent *repeatable) 
 	return &liveCopy{message: m, partition: d.partition, sent: sent}
 }
 
-// publishUnstored queues a message for the subscribers, unless they have it already. l may be nil. It never blocks.
+// publishUnstored queues a message for the subscribers, unless they have already received it. l may be nil.
+// It never blocks.
 func (s *Server) publishUnstored(l *liveCopy) {
 	if l == nil {
 		return
@@ -91,7 +95,8 @@ func (s *Server) publishUnstored(l *liveCopy) {
 	}
 }
 
-// runUnstored delivers the queue until it is empty. It has a goroutine of its own, since it may have to wait for other gateways.
+// runUnstored delivers queued messages until the queue is empty. It runs on its own goroutine, because it may
+// have to wait for other gateways.
 func (s *Server) runUnstored() {
 	for all := s.unstored.take(); len(all) > 0; all = s.unstored.take() {
 		ends := map[metadata.PartitionID]int64{}
@@ -121,7 +126,7 @@ func (u *unstored) take() (all []record.Unstored) {
 	return all
 }
 
-// endOf returns the offset after the acknowledged records of a partition, or 0 if that is not known.
+// endOf returns the offset that follows the acknowledged records of a partition, or 0 if it is unknown.
 func (s *Server) endOf(p metadata.PartitionID) int64 {
 	if s.config.Logs == nil {
 		return 0
@@ -138,36 +143,38 @@ func (s *Server) endOf(p metadata.PartitionID) int64 {
 	return log.HighWatermark()
 }
 
-// PublishUnstored delivers a QoS 0 message from another broker, whose record a full disk has rejected, to the subscribers of the
-// site. It copies r, and never blocks.
+// PublishUnstored delivers a QoS 0 message from another broker to the site's subscribers, after its record
+// was rejected because the disk is full. It copies r and never blocks.
 func (s *Server) PublishUnstored(p metadata.PartitionID, r *batch.Record) {
 	s.publishUnstored(s.newLiveCopy(&destination{topic: record.TopicOf(r), partition: p}, r, nil))
 }
 
-// DeliverUnstored offers a message that another gateway could not store to the subscribers here. It never blocks.
+// DeliverUnstored offers a message that another gateway could not store to this gateway's subscribers. It
+// never blocks.
 func (s *Server) DeliverUnstored(u record.Unstored) { s.fanout.PublishUnstored(u) }
 
-// repeatable identifies a message that its sender repeats until it is stored. Wills have the packet id 0.
+// repeatable identifies a message that its sender resends until it is stored. Wills use packet ID 0.
 type repeatable struct {
 	client, user string
 	packetID     uint16
 }
 
-// shownMessages remembers the unstored messages that subscribers have got, so that a device that repeats a command every few
-// seconds does not have it executed each time. It has two generations of hashes, and forgets the older one from time to time.
+// shownMessages remembers the unstored messages that subscribers have received, so that a command that a
+// device resends every few seconds is not executed every time. It keeps two generations of hashes, and
+// periodically drops the older one.
 type shownMessages struct {
-	current, previous map[uint64]uint64 // the content by repeatable
-	since             time.Time         // of current
+	current, previous map[uint64]uint64 // content hash, by hash of the publishID
+	since             time.Time         // when current was created
 }
 
 const (
-	maxShown      = 1 << 15 // entries of a generation
+	maxShown      = 1 << 15 // entries per generation
 	shownLifetime = time.Hour
 )
 
 var shownSeed = maphash.MakeSeed()
 
-// add reports whether m repeats the last message with its packet id.
+// add records m, and reports whether it is identical to the previous message with the same packet ID.
 func (s *shownMessages) add(sent repeatable, m *record.Message) (repeated bool) {
 	if len(s.current) >= maxShown || s.current == nil || time.Since(s.since) >= shownLifetime {
 		s.current, s.previous, s.since = map[uint64]uint64{}, s.current, time.Now()
@@ -182,7 +189,8 @@ func (s *shownMessages) add(sent repeatable, m *record.Message) (repeated bool) 
 	return ok && last == content
 }
 
-// forgetWill is called when a client connects with a will, which is a new message even if it equals the last one.
+// forgetWill is called when a client connects with a will. That will is a new message, even if it is
+// identical to the previous one.
 func (s *Server) forgetWill(client, user string) {
 	u := &s.unstored
 	u.mu.Lock()
@@ -192,13 +200,14 @@ func (s *Server) forgetWill(client, user string) {
 	delete(u.shown.previous, key)
 }
 
-// watchList has the records of a client that their leaders may still reject, or be unable to replicate. conn.mu guards it.
+// watchList holds a client's records that their leaders may still reject or be unable to replicate. It is
+// guarded by conn.mu.
 type watchList struct {
 	records []*watched  // oldest first
-	timer   *time.Timer // calls checkWatched; nil unless it is set
+	timer   *time.Timer // runs checkWatched; nil unless armed
 }
 
-// watched is the Completion for a record in a watchList. It wraps the usual one, which may be nil.
+// watched is the Completion for a record in a watchList. It wraps the regular Completion, which may be nil.
 type watched struct {
 	c    *conn
 	live *liveCopy
@@ -234,7 +243,8 @@ func (w *watched) Complete(seq uint64, offset int64, err error) (flush bool) {
 // Flush implements ingest.Completion.
 func (w *watched) Flush() { w.next.Flush() }
 
-// end removes w from its list, unless that has happened already. If full, the subscribers get its live copy.
+// end removes w from its list, if it is still there. If full is true, its live copy is delivered to the
+// subscribers.
 func (w *watched) end(full bool) {
 	c := w.c
 	c.mu.Lock()
@@ -243,7 +253,7 @@ func (w *watched) end(full bool) {
 	switch i := slices.Index(list.records, w); {
 	case i < 0:
 		return
-	case i == 0: // the usual case, which needs no copy
+	case i == 0: // the common case, which needs no copying
 		list.records[0], list.records = nil, list.records[1:]
 	default:
 		list.records = slices.Delete(list.records, i, i+1)
@@ -258,7 +268,8 @@ func (w *watched) end(full bool) {
 	}
 }
 
-// checkWatched delivers the live copies of records that are stuck because followers are full. A timer calls it.
+// checkWatched delivers the live copies of records that are stuck because the followers' disks are full. It
+// runs on a timer.
 func (c *conn) checkWatched() {
 	c.endWatched(func(p metadata.PartitionID) bool { return c.s.config.Full != nil && c.s.config.Full(p) })
 	c.mu.Lock()
@@ -270,7 +281,8 @@ func (c *conn) checkWatched() {
 	c.watching.timer.Reset(commitWait)
 }
 
-// endWatched delivers the live copies of the records of some partitions. Any goroutine may call it.
+// endWatched delivers the live copies of the records in partitions for which full returns true. It may be
+// called from any goroutine.
 func (c *conn) endWatched(full func(metadata.PartitionID) bool) {
 	c.mu.Lock()
 	all := slices.Clone(c.watching.records)
@@ -282,8 +294,8 @@ func (c *conn) endWatched(full func(metadata.PartitionID) bool) {
 	}
 }
 
-// awaitWatched is called before an unstored message, which must not overtake the client's earlier records of its partition. It waits
-// for their results. If these don't come, it delivers their live copies.
+// awaitWatched keeps an unstored message from overtaking the client's earlier records in the same partition.
+// It waits for their results, and delivers their live copies if the results do not arrive in time.
 func (c *conn) awaitWatched(p metadata.PartitionID) {
 	if c.watching == nil {
 		return

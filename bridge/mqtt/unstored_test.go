@@ -16,7 +16,8 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// fullGateway is a gateway whose stream "mqtt" can be made full. Topics below local/ have a stream that never is.
+// fullGateway is a gateway whose "mqtt" stream can be made full. Topics below local/ go to a stream that
+// never fills up.
 type fullGateway struct {
 	*gateway
 	full  atomic.Bool
@@ -46,7 +47,8 @@ func payload(text string) func(*packet.Publish) {
 	return func(p *packet.Publish) { p.Payload = []byte(text) }
 }
 
-// wantOnly checks that the client gets these messages, as "payload QoS", and no other packet.
+// wantOnly checks that the client receives exactly these messages, formatted as "payload QoS", and no other
+// packet.
 func (c *client) wantOnly(want ...string) {
 	c.t.Helper()
 	var got []string
@@ -61,7 +63,8 @@ func (c *client) wantOnly(want ...string) {
 	c.ping()
 }
 
-// Subscribers get each QoS 0 message once and in order while the disk fills and empties, however the rejection is reported.
+// Subscribers receive each QoS 0 message exactly once and in order while the disk fills up and empties, no
+// matter how the rejection is reported.
 func TestQoS0WhileTheDiskFills(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := startFull(t)
@@ -71,7 +74,7 @@ func TestQoS0WhileTheDiskFills(t *testing.T) {
 			synctest.Wait()
 		}
 		g.full.Store(true)
-		send("1") // the subscriber is new, and gets no messages early yet
+		send("1") // the subscriber is new, so it gets no early delivery yet
 		g.panel.wantOnly("1 0")
 
 		g.full.Store(false)
@@ -97,13 +100,13 @@ func TestQoS0WhileTheDiskFills(t *testing.T) {
 		send("7") // now the subscriber gets it early
 		g.panel.wantOnly("5 0", "6 0", "7 0")
 		if got := g.count.dropped.Get(); got != 4 {
-			t.Errorf("%d messages count as dropped, want 4", got)
+			t.Errorf("%d messages were counted as dropped, want 4", got)
 		}
 	})
 }
 
-// A record can be stuck at its leader because the followers are full. Subscribers get it in time and in order, and not again when it
-// is committed.
+// A record can get stuck on its leader because the followers are full. Subscribers receive it promptly and in
+// order, and do not receive it again when it is committed.
 func TestQoS0StuckBehindFullFollowers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := startFull(t)
@@ -125,7 +128,8 @@ func TestQoS0StuckBehindFullFollowers(t *testing.T) {
 	})
 }
 
-// A QoS 1 message is delivered but not acknowledged. Repeating it does not deliver it again until it is stored.
+// A QoS 1 message is delivered but not acknowledged. Resending it does not cause another delivery until it is
+// stored.
 func TestQoS1WhileTheDiskIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := startFull(t)
@@ -154,7 +158,8 @@ func TestQoS1WhileTheDiskIsFull(t *testing.T) {
 	})
 }
 
-// A device that takes part in local control stays connected while its readings wait, and is made to repeat them when there is room.
+// A device that takes part in local control stays connected while its readings are deferred, and is made to
+// resend them once there is space.
 func TestControllerStaysConnectedWhileTheDiskIsFull(t *testing.T) {
 	for name, connect := range map[string]func(*fullGateway) *client{
 		"subscriber": func(g *fullGateway) *client {
@@ -194,7 +199,7 @@ func TestControllerStaysConnectedWhileTheDiskIsFull(t *testing.T) {
 	}
 }
 
-// Each loss of a connection is announced once, although its will is tried again and again.
+// Each lost connection is announced once, even though storing its will is retried repeatedly.
 func TestWillWhileTheDiskIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := startFull(t)
@@ -212,7 +217,8 @@ func TestWillWhileTheDiskIsFull(t *testing.T) {
 	})
 }
 
-// A relayed message waits for the records before it, but not for ever. The other gateways and the index get the same place.
+// A relayed message waits for the records that precede it, but not forever. The other gateways and the
+// retained index are given the same position.
 func TestUnstoredMessageKeepsItsPlace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var passed []int64
@@ -238,7 +244,7 @@ func TestUnstoredMessageKeepsItsPlace(t *testing.T) {
 		c.publish("t", 0, 0, func(p *packet.Publish) { p.Retain = true })
 		g.panel.wantOnly("x 0")
 		if !slices.Equal(passed, []int64{2, 2}) {
-			t.Errorf("Retain and Relay got the offsets %v, want 2 and 2", passed)
+			t.Errorf("Retain and Relay got offsets %v, want 2 and 2", passed)
 		}
 	})
 }

@@ -6,12 +6,14 @@ import (
 	"time"
 )
 
-// virtualKeepAlive is the Server Keep Alive (MQTT 5, section 3.2.2.3.14) for clients of the virtual IP. When the address moves,
-// the new holder resets their connections. If a firewall drops that reset, an idle client notices the move only by its next ping.
+// virtualKeepAlive is the Server Keep Alive (MQTT 5, section 3.2.2.3.14) for clients of the virtual IP. When
+// the address moves, its new owner resets their connections. If a firewall drops that reset, an idle client
+// notices the move only at its next ping.
 const virtualKeepAlive = 15 * time.Second
 
-// requestedKeepAlive returns the keep-alive that an MQTT 5 client is told to use. enforced is the one by which the server
-// disconnects it, or 0. That one stays longer, since some libraries ignore Server Keep Alive.
+// requestedKeepAlive returns the keep alive that an MQTT 5 client is told to use. enforced is the keep alive
+// that the server actually enforces, or 0. It remains longer, because some libraries ignore Server Keep
+// Alive.
 func (c *conn) requestedKeepAlive(enforced time.Duration) time.Duration {
 	configured := c.s.limits.KeepAlive > 0
 	if !c.isVirtual || configured {
@@ -23,7 +25,8 @@ func (c *conn) requestedKeepAlive(enforced time.Duration) time.Duration {
 	return min(enforced, virtualKeepAlive)
 }
 
-// trackIfVirtual is called after the login, so that unauthenticated clients cause no traffic between gateways.
+// trackIfVirtual starts tracking c if it came in through the virtual IP. It is called after authentication,
+// so that unauthenticated clients cause no traffic between gateways.
 func (c *conn) trackIfVirtual() {
 	virtual := c.s.config.VirtualIP
 	if c.isVirtual = virtual.IsValid() && addressOf(c.net.LocalAddr()) == virtual; c.isVirtual {
@@ -39,7 +42,7 @@ func (c *conn) untrack() {
 }
 
 func (c *conn) track(open bool) {
-	remote, listener := c.net.RemoteAddr().(*net.TCPAddr), c.listener.Addr().(*net.TCPAddr) // only TCP has the virtual IP
+	remote, listener := c.net.RemoteAddr().(*net.TCPAddr), c.listener.Addr().(*net.TCPAddr) // the virtual IP is only used with TCP
 	client := netip.AddrPortFrom(addressOf(remote).WithZone(""), uint16(remote.Port))
 	c.s.config.TrackVirtual(client, uint16(listener.Port), open)
 }

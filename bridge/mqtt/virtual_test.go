@@ -74,7 +74,7 @@ func TestConnectionsToVirtualIPAreTracked(t *testing.T) {
 		c.VirtualIP = netip.MustParseAddr("127.0.0.1")
 		c.TrackVirtual = func(client netip.AddrPort, port uint16, open bool) { events <- event{client, port, open} }
 	})
-	g.dial(packet.V311).nc.Close() // it never logs in
+	g.dial(packet.V311).nc.Close() // it never authenticates
 	c := g.connect(packet.V311, "dev")
 	client, port := netip.MustParseAddrPort(c.nc.LocalAddr().String()), netip.MustParseAddrPort(g.addr).Port()
 	c.nc.Close()

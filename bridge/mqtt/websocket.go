@@ -20,21 +20,21 @@ import (
 	"cistern/bridge/netutil/progress"
 )
 
-// webSocket carries MQTT in the binary messages of a WebSocket connection (RFC 6455). The first Read makes the
-// handshake.
+// webSocket carries MQTT in the binary messages of a WebSocket connection (RFC 6455). The first Read performs
+// the handshake.
 //
-// gorilla/websocket is not used, since its connections can't be read after a read deadline, and each has buffers of 8 KiB.
-// This type decodes frames in the caller's buffer.
+// We don't use gorilla/websocket, because its connections cannot be read after a read deadline has expired,
+// and each one has 8 KiB of buffers. This type decodes frames in place in the caller's buffer.
 type webSocket struct {
 	net.Conn // carries the frames
 	listener *Listener
 	ready    bool // the handshake is done
 
-	head    []byte // the first bytes of the frame header that is being read
+	head    []byte // the part of the current frame header read so far
 	frame   frame
 	control []byte // payload of a control frame
 	started bool   // the current message has more frames
-	err     error  // result of all further reads
+	err     error  // returned by all further reads
 }
 
 // frame is the header of a frame.
@@ -43,10 +43,10 @@ type frame struct {
 	final  bool
 	mask   [4]byte
 	left   int64 // remaining payload bytes
-	pos    int   // index in mask, modulo 4
+	pos    int   // index into mask, modulo 4
 }
 
-// Opcodes of frames.
+// Frame opcodes.
 const (
 	opContinuation = 0
 	opBinary       = 2
@@ -56,9 +56,9 @@ const (
 )
 
 const (
-	maxUpgradeBytes = 8 << 10          // of the HTTP request
-	maxControlBytes = 125              // of a control frame's payload
-	pongTime        = 30 * time.Second // the default of Limits.WriteTime
+	maxUpgradeBytes = 8 << 10          // size of the HTTP request
+	maxControlBytes = 125              // size of a control frame's payload
+	pongTime        = 30 * time.Second // same as the default of Limits.WriteTime
 )
 
 // NetConn returns the connection that carries the frames.
@@ -81,7 +81,8 @@ func (w *webSocket) Read(p []byte) (int, error) {
 	return 0, w.err
 }
 
-// decode replaces the frames in b by their payload, the MQTT bytes, and returns its size.
+// decode replaces the frames in b with their payload, which is the MQTT byte stream, and returns the
+// payload's size.
 func (w *webSocket) decode(b []byte) (n int, err error) {
 	out := b
 	for len(b) > 0 && err == nil {
@@ -110,7 +111,7 @@ func (w *webSocket) decode(b []byte) (n int, err error) {
 	return n, err
 }
 
-// headSize returns the size of the header that begins with head.
+// headSize returns the size of the frame header that starts with the given bytes.
 func headSize(head []byte) int {
 	if len(head) < 2 {
 		return 2
@@ -128,7 +129,7 @@ func headSize(head []byte) int {
 	return size
 }
 
-// begin begins a frame. Its header is complete.
+// begin starts a new frame once its header is complete.
 func (w *webSocket) begin() error {
 	h := w.head
 	f := frame{opcode: h[0] & 0xf, final: h[0]&0x80 != 0, left: int64(h[1] & 0x7f)}
@@ -153,7 +154,7 @@ func (w *webSocket) begin() error {
 	case f.opcode != opBinary && f.opcode != opContinuation:
 		wrong = "a message that is not binary"
 	case (f.opcode == opContinuation) != w.started:
-		wrong = "frames in a wrong order"
+		wrong = "frames in the wrong order"
 	default:
 		w.started = !f.final
 	}
@@ -187,7 +188,7 @@ func (w *webSocket) respond() error {
 			return &packet.Error{Reason: packet.KeepAliveTimeout, Detail: "WebSocket: " + err.Error()}
 		}
 		if err != nil {
-			return io.EOF // not the timeout error, since the connection continues after a read timeout
+			return io.EOF // not the timeout error, because the connection survives a read timeout
 		}
 	case opClose:
 		w.Conn.SetWriteDeadline(time.Now().Add(pongTime))
@@ -204,7 +205,7 @@ func (w *webSocket) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// write sends one frame in one call, so that frames of several goroutines don't mix.
+// write sends a frame in a single Write call, so that frames from different goroutines are not interleaved.
 func (w *webSocket) write(opcode byte, payload []byte) error {
 	b := buffers.Get().(*buffer)
 	defer b.free()
@@ -222,7 +223,7 @@ func (w *webSocket) write(opcode byte, payload []byte) error {
 	return err
 }
 
-// CloseWrite sends a close frame, and closes the sending side.
+// CloseWrite sends a close frame and shuts down the sending side.
 func (w *webSocket) CloseWrite() error {
 	const normal = 1000
 	if err := w.write(opClose, binary.BigEndian.AppendUint16(nil, normal)); err != nil {
@@ -235,7 +236,7 @@ func (w *webSocket) CloseWrite() error {
 	return half.CloseWrite()
 }
 
-// upgrade makes the WebSocket handshake.
+// upgrade performs the WebSocket handshake.
 func (w *webSocket) upgrade() error {
 	in := bufio.NewReaderSize(io.LimitReader(w.Conn, maxUpgradeBytes), 1024)
 	first, err := in.Peek(1)
@@ -276,7 +277,8 @@ func (w *webSocket) upgrade() error {
 // tlsHandshake is the first byte of a TLS connection.
 const tlsHandshake = 0x16
 
-// checkRequest checks a WebSocket request. It returns a status and a reason if the request is refused, and "" otherwise.
+// checkRequest validates a WebSocket upgrade request. It returns an HTTP status and a reason if the request
+// is rejected, and an empty reason otherwise.
 func (w *webSocket) checkRequest(r *http.Request) (status int, rejection string) {
 	key, err := base64.StdEncoding.DecodeString(r.Header.Get("Sec-WebSocket-Key"))
 	switch {
@@ -285,15 +287,15 @@ func (w *webSocket) checkRequest(r *http.Request) (status int, rejection string)
 	case r.Method != http.MethodGet || r.Header.Get("Sec-WebSocket-Version") != "13" || err != nil || len(key) != 16:
 		return http.StatusBadRequest, "its WebSocket request is not valid for version 13"
 	case !w.allows(r):
-		return http.StatusForbidden, fmt.Sprintf("web pages of %.100q may not connect: to allow them, add that to origins in [[mqtt.listener]]", r.Header.Get("Origin"))
+		return http.StatusForbidden, fmt.Sprintf("web pages from %.100q may not connect: to allow them, add that to origins in [[mqtt.listener]]", r.Header.Get("Origin"))
 	case subprotocol(r) == "" && r.Header.Get("Sec-WebSocket-Protocol") != "":
 		return http.StatusBadRequest, fmt.Sprintf("it offers the WebSocket subprotocol %.100q instead of mqtt", r.Header.Get("Sec-WebSocket-Protocol"))
 	}
 	return 0, ""
 }
 
-// allows reports whether a request is allowed for its web page. Only browsers send an Origin header; other requests are
-// allowed.
+// allows reports whether the request's origin may connect. Only browsers send an Origin header; requests
+// without one are allowed.
 func (w *webSocket) allows(r *http.Request) bool {
 	origin, origins := r.Header.Get("Origin"), w.listener.Origins
 	if origin == "" || slices.Contains(origins, "*") || slices.ContainsFunc(origins, func(o string) bool { return strings.EqualFold(o, origin) }) {
@@ -307,7 +309,7 @@ func (w *webSocket) allows(r *http.Request) bool {
 	return err == nil && hereErr == nil && page.Hostname() != "" && strings.EqualFold(page.Hostname(), here.Hostname())
 }
 
-// subprotocol returns the offered subprotocol for MQTT, or "". Old libraries use mqttv3.1.
+// subprotocol returns the MQTT subprotocol that the client offers, or "". Old libraries use mqttv3.1.
 func subprotocol(r *http.Request) string {
 	for _, name := range []string{"mqtt", "mqttv3.1"} {
 		if hasToken(r, "Sec-WebSocket-Protocol", name) {
@@ -317,7 +319,7 @@ func subprotocol(r *http.Request) string {
 	return ""
 }
 
-// hasToken reports whether a comma-separated header contains a word.
+// hasToken reports whether a comma-separated header contains the given token.
 func hasToken(r *http.Request, header, word string) bool {
 	for _, line := range r.Header.Values(header) {
 		for token := range strings.SplitSeq(line, ",") {

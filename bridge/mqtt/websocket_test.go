@@ -17,7 +17,7 @@ import (
 
 func overWebSocket(c *setup) { c.Listeners[0].WebSocket = true }
 
-// clientFrame returns a frame with a mask, as clients send it.
+// clientFrame returns a masked frame, as a client would send it.
 func clientFrame(head byte, payload []byte) []byte {
 	b := []byte{head, 0x80 | byte(min(len(payload), 126))}
 	if len(payload) >= 126 {
@@ -31,7 +31,7 @@ func clientFrame(head byte, payload []byte) []byte {
 	return b
 }
 
-// Frames are decoded, whatever the number of bytes in each read.
+// Frames are decoded correctly no matter how many bytes each read returns.
 func TestWebSocketFrames(t *testing.T) {
 	long := bytes.Repeat([]byte("x"), 300)
 	good := bytes.Join([][]byte{clientFrame(0x82, []byte("one")), clientFrame(0x02, []byte("tw")), clientFrame(0x89, []byte("ping")), clientFrame(0x80, []byte("o")), clientFrame(0x82, nil),
@@ -40,17 +40,17 @@ func TestWebSocketFrames(t *testing.T) {
 		sent, want, response string
 		err                  string
 	}{
-		"good":                             {string(good), "onetwo" + string(long), "\x8a\x04ping", ""},
-		"close":                            {string(clientFrame(0x82, []byte("a"))) + string(clientFrame(0x88, []byte("\x03\xe8bye"))), "a", "\x88\x02\x03\xe8", "EOF"},
-		"text":                             {string(clientFrame(0x81, []byte("a"))), "", "", "not binary"},
-		"no mask":                          {"\x82\x01a", "", "", "without a mask"},
-		"reserved":                         {string(clientFrame(0xc2, []byte("a"))), "", "", "reserved"},
-		"large ping":                       {string(clientFrame(0x89, long)), "", "", "control frame"},
-		"ping in parts":                    {string(clientFrame(0x09, nil)), "", "", "control frame"},
-		"unknown":                          {string(clientFrame(0x83, nil)), "", "", "not binary"},
-		"continuation without a beginning": {string(clientFrame(0x80, nil)), "", "", "wrong order"},
-		"two beginnings":                   {string(clientFrame(0x02, nil)) + string(clientFrame(0x82, nil)), "", "", "wrong order"},
-		"2^63 bytes":                       {"\x82\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01\x02\x03\x04", "", "", "2^63"},
+		"good":                               {string(good), "onetwo" + string(long), "\x8a\x04ping", ""},
+		"close":                              {string(clientFrame(0x82, []byte("a"))) + string(clientFrame(0x88, []byte("\x03\xe8bye"))), "a", "\x88\x02\x03\xe8", "EOF"},
+		"text":                               {string(clientFrame(0x81, []byte("a"))), "", "", "not binary"},
+		"no mask":                            {"\x82\x01a", "", "", "without a mask"},
+		"reserved":                           {string(clientFrame(0xc2, []byte("a"))), "", "", "reserved"},
+		"large ping":                         {string(clientFrame(0x89, long)), "", "", "control frame"},
+		"fragmented ping":                    {string(clientFrame(0x09, nil)), "", "", "control frame"},
+		"unknown":                            {string(clientFrame(0x83, nil)), "", "", "not binary"},
+		"continuation without a first frame": {string(clientFrame(0x80, nil)), "", "", "wrong order"},
+		"two first frames":                   {string(clientFrame(0x02, nil)) + string(clientFrame(0x82, nil)), "", "", "wrong order"},
+		"2^63 bytes":                         {"\x82\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01\x02\x03\x04", "", "", "2^63"},
 	} {
 		for _, step := range []int{1, 2, 7, 1000} {
 			nc := &fakeConn{in: []byte(tc.sent), step: step}
@@ -61,7 +61,7 @@ func TestWebSocketFrames(t *testing.T) {
 			}
 			expected := err == nil && (tc.err == "" || tc.err == "EOF") || err != nil && tc.err != "" && strings.Contains(err.Error(), tc.err)
 			if string(got) != tc.want || nc.out.String() != tc.response || !expected {
-				t.Errorf("%s, %d bytes at a time: got %.20q, answer %q, %v; want %.20q, %q, %s", name, step, got, nc.out.String(), err, tc.want, tc.response, tc.err)
+				t.Errorf("%s, %d bytes at a time: got %.20q, response %q, %v; want %.20q, %q, %s", name, step, got, nc.out.String(), err, tc.want, tc.response, tc.err)
 			}
 		}
 	}
@@ -69,7 +69,7 @@ func TestWebSocketFrames(t *testing.T) {
 
 var errNoData = errors.New("no data")
 
-// fakeConn is a connection. Read returns the next bytes of in, step at most. Write writes to out.
+// fakeConn is a connection whose Read returns up to step bytes from in, and whose Write writes to out.
 type fakeConn struct {
 	net.TCPConn
 	in   []byte
@@ -88,13 +88,13 @@ func (f *fakeConn) Read(p []byte) (int, error) {
 
 func (f *fakeConn) Write(p []byte) (int, error) { return f.out.Write(p) }
 
-// unwritable is a connection to a client that reads no answers.
+// unwritable is a connection to a client that never reads.
 type unwritable struct{ *fakeConn }
 
 func (unwritable) Write([]byte) (int, error) { return 0, os.ErrDeadlineExceeded }
 
-// A client sends WebSocket pings, and reads no answers. Read must return EOF, not the timeout error, after which it would be
-// called again.
+// A client sends WebSocket pings and never reads the responses. Read must return EOF rather than the timeout
+// error, which would cause it to be called again.
 func TestWebSocketPongTimeout(t *testing.T) {
 	w := &webSocket{Conn: unwritable{&fakeConn{in: clientFrame(0x89, []byte("ping")), step: 100}}, ready: true}
 	if _, err := w.Read(make([]byte, 100)); !errors.Is(err, io.EOF) {
@@ -110,21 +110,21 @@ func TestWebSocketRequests(t *testing.T) {
 		status int
 		reason string
 	}{
-		"good":                   {upgrade + "Sec-WebSocket-Protocol: other, mqtt\r\n", 101, ""},
-		"old subprotocol":        {upgrade + "Sec-WebSocket-Protocol: mqttv3.1\r\n", 101, ""},
-		"no subprotocol":         {upgrade, 101, ""},
-		"other subprotocol":      {upgrade + "Sec-WebSocket-Protocol: chat\r\n", 400, `it offers the WebSocket subprotocol "chat" instead of mqtt`},
-		"page of this host":      {strings.Replace(upgrade, "gateway", "127.0.0.1", 1) + "Origin: http://127.0.0.1:8080\r\n", 101, ""},
-		"DNS rebinding":          {upgrade + "Origin: http://gateway:9001\r\n", 403, "add that to origins"},
-		"allowed page":           {upgrade + "Origin: https://panel.example\r\n", 101, ""},
-		"other page":             {upgrade + "Origin: https://evil.example\r\n", 403, `web pages of "https://evil.example" may not connect`},
-		"page without host":      {upgrade + "Origin: null\r\n", 403, "may not connect"},
-		"plain HTTP":             {"GET / HTTP/1.1\r\nHost: gateway\r\n", 426, "it speaks HTTP"},
-		"old version":            {strings.Replace(upgrade, "13", "8", 1), 400, "not valid for version 13"},
-		"MQTT":                   {"\x10\x0d\x00\x04MQTT\x04\x02", 0, "it speaks MQTT over TCP, but this listener expects WebSocket"},
-		"TLS":                    {"\x16\x03\x01\x02\x00", 0, "it speaks TLS"},
-		"endless":                {upgrade + "X: " + strings.Repeat("x", maxUpgradeBytes), 400, "its HTTP request can't be read"},
-		"MQTT before the answer": {upgrade + "\r\n\x82\x80", 400, "its HTTP request can't be read"},
+		"good":                     {upgrade + "Sec-WebSocket-Protocol: other, mqtt\r\n", 101, ""},
+		"old subprotocol":          {upgrade + "Sec-WebSocket-Protocol: mqttv3.1\r\n", 101, ""},
+		"no subprotocol":           {upgrade, 101, ""},
+		"other subprotocol":        {upgrade + "Sec-WebSocket-Protocol: chat\r\n", 400, `it offers the WebSocket subprotocol "chat" instead of mqtt`},
+		"origin on this host":      {strings.Replace(upgrade, "gateway", "127.0.0.1", 1) + "Origin: http://127.0.0.1:8080\r\n", 101, ""},
+		"DNS rebinding":            {upgrade + "Origin: http://gateway:9001\r\n", 403, "add that to origins"},
+		"allowed origin":           {upgrade + "Origin: https://panel.example\r\n", 101, ""},
+		"other origin":             {upgrade + "Origin: https://evil.example\r\n", 403, `web pages from "https://evil.example" may not connect`},
+		"origin without host":      {upgrade + "Origin: null\r\n", 403, "may not connect"},
+		"plain HTTP":               {"GET / HTTP/1.1\r\nHost: gateway\r\n", 426, "it speaks HTTP"},
+		"old version":              {strings.Replace(upgrade, "13", "8", 1), 400, "not valid for version 13"},
+		"MQTT":                     {"\x10\x0d\x00\x04MQTT\x04\x02", 0, "it speaks MQTT over TCP, but this listener expects WebSocket"},
+		"TLS":                      {"\x16\x03\x01\x02\x00", 0, "it speaks TLS"},
+		"endless":                  {upgrade + "X: " + strings.Repeat("x", maxUpgradeBytes), 400, "its HTTP request can't be read"},
+		"MQTT before the response": {upgrade + "\r\n\x82\x80", 400, "its HTTP request can't be read"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := start(t, overWebSocket, func(c *setup) { c.Listeners[0].Origins = []string{"https://panel.example"} })

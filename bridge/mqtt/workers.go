@@ -5,27 +5,29 @@ import (
 	"time"
 )
 
-// workers run the tasks of connections in the order of their arrival, on few goroutines. With a goroutine for each task,
-// 10,000 clients that send at once would have 10,000 stacks, which all wait for a processor.
+// workers runs connection tasks in FIFO order on a small number of goroutines. With one goroutine per task,
+// 10,000 clients sending at the same time would need 10,000 stacks, all waiting for a CPU.
 //
-// A task may block for any time. While tasks are queued, spare workers are ready to run, and the Go scheduler gives them the
-// processor of a blocked one. So a slow client delays no other, and no timeout is needed to detect it.
+// A task may block indefinitely. While tasks are queued, spare workers are kept runnable, and the Go
+// scheduler gives them the CPU when a task blocks. A slow client therefore delays no other client, and no
+// timeout is needed to detect it.
 type workers struct {
 	running *sync.WaitGroup
 
-	// pause delays spare workers while maxSpares tasks run. It is for tasks that contend for one lock: they block too, but more
-	// workers would only wait for it as well. If all tasks block for long, maxSpares of them begin in each pause.
+	// pause delays spare workers while maxSpares tasks are running. It is meant for tasks that contend for a
+	// single lock: they block too, but extra workers would only wait for the same lock. If all tasks block
+	// for a long time, maxSpares more are started after each delay.
 	pause time.Duration
 
 	mu     sync.Mutex
 	queue  []func()
-	spares int  // goroutines that were started, and have not run yet
-	busy   int  // tasks that run
-	newest uint // number of the last worker that has begun to run
+	spares int  // goroutines that have been started but have not run yet
+	busy   int  // number of running tasks
+	newest uint // sequence number of the worker that started running most recently
 }
 
-// maxSpares is the number of tasks that begin in one round of the scheduler, also if all of them block. It is also the
-// number of workers that continue with another task.
+// maxSpares is the number of tasks that start in one scheduler round, even if all of them block. It is also
+// the number of workers that go on to another task.
 const maxSpares = 16
 
 // Go queues a task. It never blocks.
@@ -36,7 +38,7 @@ func (w *workers) Go(task func()) {
 	w.addSpare()
 }
 
-// addSpare starts a worker if one is needed. mu is held.
+// addSpare starts a worker if one is needed. mu must be held.
 func (w *workers) addSpare() {
 	if w.spares < min(len(w.queue), maxSpares) {
 		w.spares++

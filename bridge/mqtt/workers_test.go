@@ -19,7 +19,7 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// A task does not wait for the blocked tasks before it, except for the pauses.
+// A task does not wait for blocked tasks ahead of it, apart from the configured delay.
 func TestBlockedTasks(t *testing.T) {
 	const blocked = 50 * maxSpares
 	for _, pause := range []time.Duration{0, subscribePause} {
@@ -32,13 +32,13 @@ func TestBlockedTasks(t *testing.T) {
 			w.Go(func() { close(last) })
 			w.running.Wait()
 			if took, most := time.Since(began), (blocked/maxSpares+1)*pause; took > most {
-				t.Errorf("pause %s: the last task began after %s, want at most %s", pause, took, most)
+				t.Errorf("delay %s: the last task started after %s, want at most %s", pause, took, most)
 			}
 		})
 	}
 }
 
-// Tasks that wait for one lock don't get a goroutine each.
+// Tasks that contend for one lock do not each get a goroutine.
 func TestContendingTasks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := workers{running: new(sync.WaitGroup), pause: subscribePause}
@@ -56,12 +56,12 @@ func TestContendingTasks(t *testing.T) {
 		}
 		w.running.Wait()
 		if most > 4*maxSpares {
-			t.Errorf("%d tasks at once, want at most %d", most, 4*maxSpares)
+			t.Errorf("%d concurrent tasks, want at most %d", most, 4*maxSpares)
 		}
 	})
 }
 
-// goroutineCounter is an Appender that notes the largest number of goroutines.
+// goroutineCounter is an Appender that records the peak number of goroutines.
 type goroutineCounter struct {
 	intervalAppender
 	most atomic.Int64
@@ -72,10 +72,11 @@ func (g *goroutineCounter) Append(ctx context.Context, p metadata.PartitionID, r
 	return g.intervalAppender.Append(ctx, p, r, c, seq)
 }
 
-// All clients send at the same moment, several times. They need few goroutines, and afterwards the poller of the runtime knows
-// none of them. Clients that have sent half a packet delay no other.
+// All clients send at the same moment, several times over. That takes only a few goroutines, and afterward
+// none of the connections is registered with the runtime's poller. Clients that have sent half a packet do
+// not delay the others.
 func TestAllSendAtOnce(t *testing.T) {
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that the system can't stop a thread that has a lock while others run
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that the OS cannot suspend a thread that holds a lock while others run
 	const n, slow = 400, 2 * maxSpares
 	counter := new(goroutineCounter)
 	g := start(t, func(c *setup) { c.Appender = counter })
@@ -88,8 +89,8 @@ func TestAllSendAtOnce(t *testing.T) {
 	}
 	quiet := func() bool { return g.idleCount() == n }
 	await.True(t, quiet, "idle connections")
-	// If the runtime preempts a task that has a lock, others block and get goroutines of their own. That happens in few rounds, and
-	// by chance. So the best round counts.
+	// If the runtime preempts a task that holds a lock, other tasks block and get their own goroutines. That
+	// happens at random in a few rounds, so only the best round counts.
 	before, more := runtime.NumGoroutine(), n
 	for range 3 {
 		g.idle.mu.Lock()
@@ -109,7 +110,7 @@ func TestAllSendAtOnce(t *testing.T) {
 	g.mu.Lock()
 	for id, c := range g.clients {
 		if _, file, _ := tcpOf(c.net).try(unix.Write, nil, new(time.Time)); file != nil {
-			t.Errorf("the poller knows the idle connection of %s", id)
+			t.Errorf("the idle connection of %s is still registered with the poller", id)
 		}
 	}
 	g.mu.Unlock()

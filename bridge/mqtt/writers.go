@@ -6,15 +6,16 @@ import (
 	"syscall"
 )
 
-// writers are a few goroutines that write the output of all clients. That takes less time than a goroutine for each client.
-// A client that reads slowly gets its own goroutine, so that it does not delay the others.
+// writers is a small pool of goroutines that write the output of all clients, which is cheaper than one
+// goroutine per client. A client that reads slowly gets its own goroutine, so that it does not delay the
+// others.
 type writers struct {
 	mu      sync.Mutex
 	waiting []*conn
 	running int
 }
 
-// clientsAtOnce is the number of clients that a writer takes from the queue at once.
+// clientsAtOnce is the number of clients that a writer takes from the queue at a time.
 const clientsAtOnce = 32
 
 // add queues c for a writer.
@@ -28,7 +29,7 @@ func (w *writers) add(c *conn) {
 	}
 }
 
-// next takes clients from the queue. If it returns none, the writer has to end.
+// next takes a batch of clients from the queue. If it returns none, the writer must exit.
 func (w *writers) next(all []*conn) []*conn {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -59,7 +60,8 @@ func (w *writers) run() {
 	}
 }
 
-// writeAtOnce writes as much as possible without waiting. If bytes remain, a worker writes them. The writer calls it.
+// writeAtOnce writes as much as it can without blocking, and leaves the rest to a worker. It runs on the
+// writer.
 func (c *conn) writeAtOnce(s *socketWriter) {
 	c.mu.Lock()
 	b := c.output.take()
@@ -71,7 +73,7 @@ func (c *conn) writeAtOnce(s *socketWriter) {
 			c.s.count.bytesOut.Add(n)
 		}
 		if n < b.size() {
-			sent := n // the closure would move n to the heap
+			sent := n // capturing n would move it to the heap
 			c.s.workers.Go(func() { c.write(b, sent) })
 			return
 		}
@@ -81,13 +83,13 @@ func (c *conn) writeAtOnce(s *socketWriter) {
 	c.freeTaken(&c.output)
 	c.refill()
 	if c.output.size() > 0 {
-		c.s.writers.add(c) // behind the other clients
+		c.s.writers.add(c) // go to the back of the queue
 		return
 	}
 	c.written(nil)
 }
 
-// socketWriter writes to sockets without waiting. It is reused, so that writes need no allocation.
+// socketWriter writes to sockets without blocking. It is reused so that writes do not allocate.
 type socketWriter struct {
 	b     []byte
 	n     int
@@ -100,7 +102,8 @@ func newSocketWriter() *socketWriter {
 	return s
 }
 
-// writeSome writes b, and returns the number of written bytes. It ignores errors, since the next write returns them.
+// writeSome writes as much of b as it can, and returns the number of bytes written. It ignores errors, since
+// the next write will return them.
 func (s *socketWriter) writeSome(socket syscall.RawConn, b []byte) int {
 	s.b, s.n = b, 0
 	_ = socket.Control(s.write)

@@ -1,5 +1,6 @@
-// Package problem describes why clients can't connect, or why their requests are rejected. The MQTT server, the Kafka
-// server and the admin API report problems in this form, and the gateway's status shows them as warnings.
+// Package problem describes why clients cannot connect or why their requests are rejected. The MQTT server,
+// the Kafka server and the admin API all report problems in this form, and the gateway's status shows them as
+// warnings.
 package problem
 
 import (
@@ -9,24 +10,24 @@ import (
 	"cistern/gossip/base/quota"
 )
 
-// Problem is a reason why a device can't connect, or why its messages are not stored. Client, User and Address are empty if
-// they are unknown, or if the entry is for several devices.
+// Problem is a reason why a device cannot connect or why its messages are not being stored. Client, User and
+// Address are empty if they are unknown, or if the entry covers several devices.
 type Problem struct {
 	Kind    string    `json:"kind"`
 	Client  string    `json:"client_id,omitempty"`
 	User    string    `json:"user,omitempty"`
 	Address string    `json:"address,omitempty"`
-	Topic   string    `json:"topic,omitempty"` // of the last refused message
+	Topic   string    `json:"topic,omitempty"` // topic of the last rejected message
 	Reason  string    `json:"reason"`
 	Count   int64     `json:"count,omitempty"`
 	First   time.Time `json:"first,omitzero"`
 	Last    time.Time `json:"last,omitzero"`
 
-	Limit     string `json:"-"` // of a QuotaExceeded: each limit has its own entry
-	Uncertain bool   `json:"-"` // a lost network or a start of the server may be the cause, so the problem is listed only after repetitions
+	Limit     string `json:"-"` // for QuotaExceeded, which limit was hit; each limit has its own entry
+	Uncertain bool   `json:"-"` // may be due to a network outage or a server restart, so it is listed only if it recurs
 }
 
-// The kinds of Problem. Each is the code of a warning.
+// Values for Problem.Kind. Each is also a warning code.
 const (
 	DevicesRejected  = "DEVICES_REJECTED"
 	AccessRevoked    = "ACCESS_REVOKED"
@@ -39,18 +40,19 @@ const (
 	BridgeLoop            = "BRIDGE_LOOP"
 	KafkaRequestRejected  = "KAFKA_REQUEST_REJECTED"
 
-	FileInvalid         = "FILE_INVALID"         // the access rules or a certificate can't be used, or only in part
-	CertificateExpiring = "CERTIFICATE_EXPIRING" // it expires soon
-	CertificateUnusable = "CERTIFICATE_UNUSABLE" // a listener has no certificate, or an expired one
+	FileInvalid         = "FILE_INVALID"         // the ACL or a certificate is partly or entirely unusable
+	CertificateExpiring = "CERTIFICATE_EXPIRING" // a certificate expires soon
+	CertificateUnusable = "CERTIFICATE_UNUSABLE" // a listener's certificate is missing or has expired
 )
 
-// ACLReason begins the reason of each problem that an ACL has caused.
+// ACLReason is the prefix of the reason for every problem caused by an ACL. [Problem.IsDenial] matches on it.
 const ACLReason = "the access rules "
 
-// IsDenial reports whether an ACL has denied the message or subscription.
+// IsDenial reports whether the message or subscription was denied by an ACL.
 func (p *Problem) IsDenial() bool { return strings.Contains(p.Reason, ACLReason) }
 
-// ShareProblem returns the problem of a holder that has given way.
+// ShareProblem returns the problem to report for a principal that was throttled or evicted for exceeding its
+// quota.
 func ShareProblem(s quota.Shortage) Problem {
 	return Problem{Kind: QuotaExceeded, User: s.Principal.User, Address: s.Principal.Address, Reason: s.String(), Limit: s.Resource}
 }

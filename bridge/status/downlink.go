@@ -1,41 +1,41 @@
 package status
 
-// Downlink is the state of the downlink, as `cistern status --json` shows it.
+// Downlink is the state of the downlink, as shown by `cistern status --json`.
 type Downlink struct {
-	// Of the site.
+	// Site-wide state.
 	Counts
 	LastRejection *Event `json:"last_rejection,omitempty"`
-	LastFailure   *Event `json:"last_failure,omitempty"`   // a command has expired, or was sent and not acknowledged
-	LastHeldBack  *Event `json:"last_held_back,omitempty"` // the site could not prove that commands are new
+	LastFailure   *Event `json:"last_failure,omitempty"`   // a command expired, or was sent but not acknowledged
+	LastHeldBack  *Event `json:"last_held_back,omitempty"` // the site could not prove that some commands were new
 	LastGap       *Event `json:"last_gap,omitempty"`
 
-	// Of this gateway.
+	// State of this gateway.
 	Reading        bool    `json:"reading"`
-	Error          string  `json:"error,omitempty"` // why it does not read, although it is its turn
+	Error          string  `json:"error,omitempty"` // why it is not reading even though it is its turn
 	FailingSeconds float64 `json:"failing_seconds,omitempty"`
-	AwaitsTime     bool    `json:"awaits_time,omitempty"`  // a command waits, since the time is not known
-	HasNamesake    bool    `json:"has_namesake,omitempty"` // another site with this name has read the commands in the last hour
+	AwaitsTime     bool    `json:"awaits_time,omitempty"`  // a command is blocked because the current time is unknown
+	HasNamesake    bool    `json:"has_namesake,omitempty"` // another site with the same name read commands in the last hour
 	Stalled        string  `json:"stalled,omitempty"`      // the write that has been waiting longest, if any
 	StalledSeconds float64 `json:"stalled_seconds,omitempty"`
 }
 
-// Counts are numbers of commands, since the site has read its first one.
+// Counts holds the number of commands in each state since the site read its first command.
 type Counts struct {
-	Stored  int64 `json:"stored"`                    // accepted for a device, whatever became of them
-	Pending int64 `json:"pending" msgpack:"Waiting"` // now
+	Stored  int64 `json:"stored"`                    // accepted for a device, regardless of the outcome
+	Pending int64 `json:"pending" msgpack:"Waiting"` // currently pending
 
-	// By final state, including the commands that were not accepted.
+	// Counts by final state, including commands that were not accepted.
 	Delivered int64 `json:"delivered"`
 	Expired   int64 `json:"expired"`
 	Rejected  int64 `json:"rejected" msgpack:"Refused"`
 	Unknown   int64 `json:"unknown"`
 
-	HeldBack int64 `json:"held_back"` // those of Unknown that the site could not prove to be new
+	HeldBack int64 `json:"held_back"` // the subset of Unknown that the site could not prove to be new
 }
 
-// Event is something that the operator should know of.
+// Event is a downlink event that the operator should know about.
 type Event struct {
 	Text       string  `json:"text"`
-	At         int64   `json:"-"` // ms since 1970
+	At         int64   `json:"-"` // Unix time in milliseconds
 	AgeSeconds float64 `json:"age_seconds" msgpack:"-"`
 }

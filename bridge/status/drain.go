@@ -6,72 +6,72 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// PartitionStatus is the state of one partition's drain, as `cistern status --json` shows it. State, Reason and
-// Since are those of the flow with the worst state.
+// PartitionStatus is the state of one partition's drain, as shown by `cistern status --json`. State, Reason
+// and Since come from the flow that is in the worst state.
 type PartitionStatus struct {
 	Partition metadata.PartitionID `json:"-"`
-	Cursor    int64                `json:"drained_offset"`   // the first offset that is not at the centre; -1: not drained here
-	Target    string               `json:"target,omitempty"` // topic or subject, and partition if there are any
+	Cursor    int64                `json:"drained_offset"`   // first offset that is not yet upstream; -1 if not drained by this gateway
+	Target    string               `json:"target,omitempty"` // topic or subject, plus the partition if there is one
 	State     string               `json:"drain,omitempty"`
 	Reason    string               `json:"error,omitempty"`
 	Since     time.Time            `json:"drain_since,omitzero"`
 	Paused    bool                 `json:"drain_paused,omitempty"`
-	Flows     []FlowStatus         `json:"drain_flows,omitempty"` // in the order of offsets, the live one last
-	Lag       int64                `json:"-"`                     // records that all flows have left to send
+	Flows     []FlowStatus         `json:"drain_flows,omitempty"` // in offset order, with the live flow last
+	Lag       int64                `json:"-"`                     // records still to be sent, across all flows
 
-	DeadLettered int64 `json:"records_quarantined"`         // refused by the centre, or damaged
+	DeadLettered int64 `json:"records_quarantined"`         // rejected by the upstream, or damaged
 	Missed       int64 `json:"records_missed,omitempty"`    // deleted or lost before they were sent
 	Skipped      int64 `json:"records_skipped,omitempty"`   // skipped by an operator
-	Restamped    int64 `json:"records_retimed,omitempty"`   // have new timestamps upstream, and their own in a header
-	Abandoned    int64 `json:"records_abandoned,omitempty"` // at the centre, but lost here, for example by an unclean election
-	Resent       int64 `json:"batches_resent,omitempty"`    // since Run
+	Restamped    int64 `json:"records_retimed,omitempty"`   // given a new timestamp upstream, with the original in a header
+	Abandoned    int64 `json:"records_abandoned,omitempty"` // stored upstream but lost locally, for example in an unclean election
+	Resent       int64 `json:"batches_resent,omitempty"`    // since the drain started
 
 	Behind *Behind `json:"falling_behind,omitempty"` // nil unless the backlog keeps growing
 
-	// Times has the last known settings of the centre.
+	// Times is the upstream's last known timestamp policy.
 	Times Times `json:"-"`
 
 	Throughput
 
-	ProducerID int64 `json:"-"` // of the live flow
+	ProducerID int64 `json:"-"` // used by the live flow
 }
 
 // States of a partition's drain.
 const (
 	StateOff        = "off"        // not running
-	StateConnecting = "connecting" // waits for uplink, topic, position
+	StateConnecting = "connecting" // waiting for the uplink, the topic or the position
 	StateDraining   = "draining"
-	StateIdle       = "idle"     // everything is at the centre
-	StateRetrying   = "retrying" // after the failure in Reason
-	StateStopped    = "stopped"  // needs an operator, for the cause in Reason
-	StatePaced      = "paced"    // waits at the limiter: rate, hours, daily budget
-	StateWaiting    = "waiting"  // for an older flow, or for the other gateway in Reason
+	StateIdle       = "idle"     // all records are upstream
+	StateRetrying   = "retrying" // backing off after the failure in Reason
+	StateStopped    = "stopped"  // needs operator action; see Reason
+	StatePaced      = "paced"    // held back by the rate limit, the schedule or the daily budget
+	StateWaiting    = "waiting"  // waiting for an older flow, or for the gateway named in Reason
 	StatePaused     = "paused"   // see drain.Drainer.Pause
-	StateRepairing  = "mending"  // flash lost the next records, and another replica may have them
+	StateRepairing  = "mending"  // the disk lost the next records, but another replica may have them
 )
 
 // FlowStatus is the state of a flow.
 type FlowStatus struct {
 	Kind     Flow   `json:"kind"`
 	Position int64  `json:"position"`
-	To       int64  `json:"end"`     // offset behind the last record; -1: the flow has no end
-	Lag      int64  `json:"records"` // left to send
+	To       int64  `json:"end"`     // offset after the last record; -1 if the flow is unbounded
+	Lag      int64  `json:"records"` // records still to be sent
 	State    string `json:"state"`
 	Reason   string `json:"reason,omitempty"`
-	// InDoubt: the centre may already have records from Position on.
+	// InDoubt is set if the upstream may already have records at or after Position.
 	InDoubt bool `json:"in_doubt,omitempty"`
-	// FailedAt is the time of the last failure; zero: records have arrived since. While it is set, Reason has
-	// the failure, even during the next attempt.
+	// FailedAt is the time of the last failure, or zero if records have been delivered since. While it is
+	// set, Reason describes the failure, even during the next attempt.
 	FailedAt time.Time `json:"failed_at,omitzero"`
 }
 
-// Flow is the kind of a flow: live or backfill.
+// Flow is the kind of a flow: live, backfill or replay.
 type Flow uint8
 
 const (
 	Live     Flow = iota // new records
-	Backfill             // a range: the backlog of an outage, or the rest of a former tenure
-	Replay               // only in an Opening: a flow of package replay, whose offsets are not those of the partition
+	Backfill             // a bounded range: the backlog from an outage, or the rest of a previous producer session
+	Replay               // used only in an Opening, by package replay; its offsets are not the partition's
 )
 
 // String returns "live", "backfill" or "replay".
@@ -97,53 +97,56 @@ func (f *Flow) UnmarshalText(b []byte) error {
 	return nil
 }
 
-// Behind describes a partition whose backlog keeps growing. All values are means of the time in which it did.
+// Behind describes a partition whose backlog keeps growing. All values are averages over the period of
+// growth.
 type Behind struct {
-	InPerSecond  float64 `json:"in_per_second"`  // records that were added to the backlog
-	OutPerSecond float64 `json:"out_per_second"` // records that the upstream acknowledged
+	InPerSecond  float64 `json:"in_per_second"`  // records added to the backlog
+	OutPerSecond float64 `json:"out_per_second"` // records acknowledged by the upstream
 	InFlight     float64 `json:"in_flight"`      // records
 
-	// The shares of the drain's time, from 0 to 1. The rest was idle.
+	// Fractions of the drain's time, from 0 to 1. It was idle for the remainder.
 	AwaitingAck float64 `json:"awaiting_ack"`
 	Paced       float64 `json:"paced"`     // held back by the limiter
 	Preparing   float64 `json:"preparing"` // reading, merging and compressing records, and saving the cursor
-	Retrying    float64 `json:"retrying"`  // between two attempts, or looking up the position
+	Retrying    float64 `json:"retrying"`  // backing off between attempts, or looking up the position
 
-	Failure string `json:"failure,omitempty"` // the last one in that time
+	Failure string `json:"failure,omitempty"` // the last failure during that period
 }
 
-// Times describes how the centre treats the timestamps of records. If the centre would replace a
-// timestamp, or refuse or delete the record because of it, the record has its own time in the header
-// message.HeaderTime.
+// Times describes how the upstream treats record timestamps. If the upstream would overwrite a record's
+// timestamp, or would reject or delete the record because of it, the original time is sent in the
+// record.HeaderTime header.
 type Times struct {
-	// Replaced: the centre sets each timestamp to the time of arrival.
+	// Replaced is set if the upstream overwrites every timestamp with the time of arrival.
 	Replaced bool `msgpack:"r,omitempty"`
-	// MaxAge is the age from which on the centre refuses a record, or deletes it soon after its arrival;
-	// 0: no limit is known.
+	// MaxAge is the age at which the upstream rejects a record or deletes it soon after it arrives. It is 0
+	// if no limit is known.
 	MaxAge time.Duration `msgpack:"a,omitempty"`
-	// MaxAhead is how far in the future a timestamp may be; 0: no limit is known. The drain applies such a limit only
-	// after a rejection, since its own clock may be behind.
+	// MaxAhead is how far in the future a timestamp may be, or 0 if no limit is known. The drain applies this
+	// limit only after a rejection, since its own clock may be behind.
 	MaxAhead time.Duration `msgpack:"-"`
-	// Setting is the name of the centre's setting behind Replaced or MaxAge, such as retention.ms. The
-	// status shows how to change it.
+	// Setting names the upstream option responsible for Replaced or MaxAge, such as retention.ms. The status
+	// uses it to suggest a fix.
 	Setting string `msgpack:"s,omitempty"`
 }
 
-// Restamped counts the records that have lost their timestamps upstream, since an operator last dismissed that.
+// Restamped counts the records that were given a new timestamp upstream since an operator last dismissed the
+// warning.
 type Restamped struct {
 	Records int64 `json:"records" msgpack:"n"`
-	// Streams has the numbers of the first 20 streams that were affected.
+	// Streams holds the counts for the first 20 affected streams.
 	Streams map[string]int64 `json:"streams" msgpack:"s"`
 }
 
-// UnprovenList is what a gateway has sent without proof since an operator last dismissed it.
+// UnprovenList lists the ranges that a gateway has sent without an exactly-once guarantee since an operator
+// last dismissed the warning.
 type UnprovenList struct {
-	Ranges []Unproven `json:"ranges" msgpack:"r"` // the newest last
-	// Unlisted is the number of records in older ranges, for which the list has no room.
+	Ranges []Unproven `json:"ranges" msgpack:"r"` // newest last
+	// Unlisted is the number of records in older ranges that no longer fit in the list.
 	Unlisted int64 `json:"records_unlisted,omitempty" msgpack:"u,omitempty"`
 }
 
-// Records returns how many records may be affected at most.
+// Records returns an upper bound on the number of affected records.
 func (l UnprovenList) Records() int64 {
 	n := l.Unlisted
 	for _, u := range l.Ranges {
@@ -152,9 +155,9 @@ func (l UnprovenList) Records() int64 {
 	return n
 }
 
-// Unproven is a range of records that may arrive upstream twice, or after newer ones.
+// Unproven is a range of records that may arrive upstream twice or out of order.
 type Unproven struct {
-	Stream    string `json:"stream" msgpack:"s"` // the log's name at that time; see metadata.Origin
+	Stream    string `json:"stream" msgpack:"s"` // the log's name at the time; see metadata.Origin
 	Partition int32  `json:"partition" msgpack:"p"`
 	First     int64  `json:"first" msgpack:"f"` // offsets in that log, both inclusive
 	Last      int64  `json:"last" msgpack:"l"`
@@ -164,10 +167,11 @@ type Unproven struct {
 // Records returns the number of records in the range.
 func (u Unproven) Records() int64 { return u.Last + 1 - u.First }
 
-// Doubt is the reason why records were sent without proof that they arrive exactly once and in order. Package drain has the values.
+// Doubt is the reason why records were sent without a guarantee that they arrive exactly once and in order.
+// The values are defined in package drain.
 type Doubt string
 
-// Range is a range of offsets: From to To-1.
+// Range is the half-open offset range [From, To).
 type Range struct {
 	From int64 `json:"from"`
 	To   int64 `json:"to"`

@@ -4,48 +4,49 @@ import (
 	"time"
 )
 
-// Device is an MQTT client that is connected to this gateway, or that has a session and is away.
+// Device is an MQTT client that is connected to this gateway, or that is offline but has a session.
 type Device struct {
 	Client    string    `json:"client"`
 	User      string    `json:"user,omitempty"`
 	Address   string    `json:"address,omitempty"`
 	Connected bool      `json:"connected"`
-	Seen      time.Time `json:"seen,omitzero"` // last packet, or end of the last connection; zero if that is not known
+	Seen      time.Time `json:"seen,omitzero"` // time of the last packet or disconnect; zero if unknown
 	Messages  int64     `json:"messages"`      // received on this connection
-	QoS       []int     `json:"qos,omitempty"` // levels of these messages, ascending
-	Rate      float64   `json:"rate"`          // messages a second, over about the last minute
+	QoS       []int     `json:"qos,omitempty"` // QoS levels of those messages, ascending
+	Rate      float64   `json:"rate"`          // messages per second over roughly the last minute
 }
 
-// SourceStatus is the status of a source in `cistern status --json`. The counters begin at the start of the process.
+// SourceStatus is the state of an MQTT source, as shown by `cistern status --json`. The counters are reset
+// when the process starts.
 type SourceStatus struct {
 	URL            string         `json:"url"`
 	Connected      bool           `json:"connected"`
 	ConnectedSince time.Time      `json:"connected_since,omitzero"`
-	Protocol       string         `json:"protocol,omitempty"` // of the last connection
-	SessionPresent bool           `json:"session_present"`    // the broker had kept the session when the gateway connected
-	SessionsLost   int64          `json:"sessions_lost"`      // sessions that the broker has lost, with their queued messages
+	Protocol       string         `json:"protocol,omitempty"` // used by the last connection
+	SessionPresent bool           `json:"session_present"`    // the broker still had the session when the gateway connected
+	SessionsLost   int64          `json:"sessions_lost"`      // sessions that the broker lost, along with their queued messages
 	Subscriptions  []Subscription `json:"subscriptions"`
 
-	Error     string `json:"error,omitempty"` // LastError while not connected, else Waiting
-	LastError string `json:"-"`               // not cleared
-	Waiting   string `json:"-"`               // the reason if the gateway can't store messages now
+	Error     string `json:"error,omitempty"` // LastError while disconnected, otherwise Waiting
+	LastError string `json:"-"`               // never cleared
+	Waiting   string `json:"-"`               // why the gateway cannot store messages right now, if it cannot
 
 	Received        int64  `json:"received"`
 	Committed       int64  `json:"messages"`
-	SkippedRetained int64  `json:"skipped_retained"` // sent by the broker after SUBSCRIBE, with a value that the site has
+	SkippedRetained int64  `json:"skipped_retained"` // retained messages sent after SUBSCRIBE whose value the site already has
 	Returned        int64  `json:"returned"`         // the site's own records, which are not stored again
-	Rejected        int64  `json:"rejected"`         // acknowledged messages that can't become a record
-	DroppedQoS0     int64  `json:"dropped_qos0"`     // QoS 0 messages that the gateway has refused
+	Rejected        int64  `json:"rejected"`         // messages that were acknowledged but cannot be stored as records
+	DroppedQoS0     int64  `json:"dropped_qos0"`     // QoS 0 messages that the gateway rejected
 	LastRejected    string `json:"last_rejected,omitempty"`
 	InWindow        int    `json:"in_window"` // unacknowledged messages
 
-	Loop string `json:"loop,omitempty"` // set if the site's own records may come back without being recognised
+	Loop string `json:"loop,omitempty"` // set if the site's own records could come back unrecognized
 }
 
-// Subscription is a topic filter with the broker's answer.
+// Subscription is one of a source's topic filters, with the broker's response to it.
 type Subscription struct {
 	Filter  string `json:"filter"`
 	Granted bool   `json:"granted"`
 	QoS     byte   `json:"qos"`             // the granted QoS
-	Error   string `json:"error,omitempty"` // set if the filter was refused, or granted only with QoS 0
+	Error   string `json:"error,omitempty"` // set if the filter was rejected or granted only QoS 0
 }

@@ -5,26 +5,26 @@ import (
 	"time"
 )
 
-// Progress is the state of a replay. Its counts are records. When a replay has finished, Records is the sum of Sent, Rejected
-// and Missing.
+// Progress is the state of a replay. All counts are in records. When a replay has finished, Records is the
+// sum of Sent, Rejected and Missing.
 type Progress struct {
-	Records  int64 `json:"records"`  // to replay; it rises during the search
+	Records  int64 `json:"records"`  // total to replay; grows while the search is running
 	Sent     int64 `json:"sent"`     // acknowledged by the upstream
-	Rejected int64 `json:"rejected"` // by the upstream
-	Missing  int64 `json:"missing"`  // deleted or lost between the search and their turn
+	Rejected int64 `json:"rejected"` // rejected by the upstream
+	Missing  int64 `json:"missing"`  // deleted or lost after they were found but before they were sent
 
-	Unreadable int64 `json:"unreadable"` // could not be searched, and may be in the range
-	Backlog    int64 `json:"backlog"`    // in the range, and left to the live drain
-	Undated    int64 `json:"undated"`    // passed over by their timestamp, which is from a clock that was not set
-	Orphaned   int64 `json:"orphaned"`   // of Records, from orphaned logs. Several of these may have the same records
-	Restamped  int64 `json:"retimed"`    // of Sent, with a new timestamp since the topic would not keep the original
+	Unreadable int64 `json:"unreadable"` // could not be searched, so they may be in the range
+	Backlog    int64 `json:"backlog"`    // in the range, but left for the live drain to send
+	Undated    int64 `json:"undated"`    // skipped based on a timestamp from a clock that was not set
+	Orphaned   int64 `json:"orphaned"`   // the subset of Records from orphaned logs, which may overlap
+	Restamped  int64 `json:"retimed"`    // the subset of Sent that got a new timestamp because the topic would not keep the original
 
-	// PossibleDuplicates is set if records were sent again without proof that the upstream lacked them.
+	// PossibleDuplicates is set if records were resent without proof that the upstream did not have them.
 	PossibleDuplicates bool `json:"possible_duplicates"`
 
 	Searching bool     `json:"searching,omitempty"` // Records is not final yet
-	Waiting   string   `json:"waiting,omitempty"`   // why it makes no progress, for people
-	Problems  []string `json:"problems,omitempty"`  // why records were not sent, for people; empty: all were, so far
+	Waiting   string   `json:"waiting,omitempty"`   // human-readable reason why it is not making progress
+	Problems  []string `json:"problems,omitempty"`  // human-readable reasons why records were not sent, if any
 }
 
 // Add adds the progress of another part of the same replay.
@@ -44,24 +44,25 @@ func (p *Progress) Add(o Progress) {
 	p.Problems = append(p.Problems, o.Problems...)
 }
 
-// Stored describes the time range that a log, or several, can replay. A time is zero if there is no such record, or if it
-// can't be read or has no valid time.
+// Stored describes the time range that can be replayed from one or more logs. A time is zero if there is no
+// such record, or if the record is unreadable or has no valid timestamp.
 type Stored struct {
 	HasRecords bool `json:"has_records"`
 
-	Oldest time.Time `json:"oldest,omitzero"` // of the first record
-	Newest time.Time `json:"newest,omitzero"` // of the last batch
-	// CompleteFrom is the time from which on no record was deleted; zero: none ever was.
+	Oldest time.Time `json:"oldest,omitzero"` // time of the first record
+	Newest time.Time `json:"newest,omitzero"` // time of the last batch
+	// CompleteFrom is the time since which no record has been deleted. It is zero if none has ever been
+	// deleted.
 	CompleteFrom time.Time `json:"complete_from,omitzero"`
 }
 
-// Add adds another log.
+// Add merges the range of another log into s.
 func (s *Stored) Add(o Stored) {
 	s.HasRecords = s.HasRecords || o.HasRecords
 	s.Oldest, s.Newest, s.CompleteFrom = earlier(s.Oldest, o.Oldest), later(s.Newest, o.Newest), later(s.CompleteFrom, o.CompleteFrom)
 }
 
-// earlier returns the earlier of two times, ignoring a zero one.
+// earlier returns the earlier of two times, ignoring zero values.
 func earlier(a, b time.Time) time.Time {
 	if a.IsZero() || !b.IsZero() && b.Before(a) {
 		return b

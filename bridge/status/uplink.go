@@ -6,47 +6,52 @@ import (
 	"time"
 )
 
-// Uplink is the state of the connection to the centre, as `cistern status --json` shows it.
+// Uplink is the state of the connection to the upstream, as shown by `cistern status --json`.
 type Uplink struct {
 	Kind      string    `json:"kind,omitempty"` // kafka or mqtt; set by the agent
 	State     string    `json:"state"`
-	Since     time.Time `json:"since,omitzero"` // of State
+	Since     time.Time `json:"since,omitzero"` // when State was entered
 	LastError string    `json:"error,omitempty"`
 	Brokers   []string  `json:"brokers,omitempty"`
 	ClusterID string    `json:"cluster_id,omitempty"`
-	// Mode is the sink's method against duplicates, and ModeReason the reason for its choice. Both are empty if
-	// the sink has only one method, or has not chosen yet.
+	// Mode is the method that the sink uses to prevent duplicates, and ModeReason is why it was chosen. Both
+	// are empty if the sink has only one method or has not chosen yet.
 	Mode       string `json:"mode,omitempty"`
 	ModeReason string `json:"mode_why,omitempty"`
-	// TooOld names the requests that the brokers lack for exactly once. It is empty if at_least_once is configured.
+	// TooOld names the requests that exactly-once delivery needs but the brokers do not support. It is empty
+	// if at_least_once is configured.
 	TooOld string `json:"too_old,omitempty"`
-	// Drops describes the acknowledged records that the centre does not keep, as far as is known.
+	// Drops describes any records that the upstream is known to acknowledge without keeping them.
 	Drops string `json:"drops,omitempty"`
-	// Bottleneck is a sentence for people that says what limits the throughput and how to raise it. It is empty unless
-	// the sink itself knows the limit.
+	// Bottleneck is a human-readable sentence that says what limits throughput and how to raise it. It is
+	// empty unless the sink itself knows the limit.
 	Bottleneck string `json:"bottleneck,omitempty"`
-	// Repeated counts the records that were sent again although an MQTT broker may already have had them. Reordered counts
-	// those that it accepted ahead of an earlier record of the same topic. Both count from the start of the sink.
+	// Repeated counts the records that were resent even though an MQTT broker may already have had them.
+	// Reordered counts those that the broker accepted ahead of an earlier record on the same topic. Both
+	// count from when the sink started.
 	Repeated  int64 `json:"records_repeated,omitempty"`
 	Reordered int64 `json:"records_reordered,omitempty"`
-	// Expired counts the records that a bridge has not sent, since their message expiry interval was over.
+	// Expired counts the records that an MQTT bridge did not send because their message expiry interval had
+	// elapsed.
 	Expired int64 `json:"records_expired,omitempty"`
-	// ClockAheadSeconds is the gateway's time minus the centre's; 0: not known.
+	// ClockAheadSeconds is the gateway's time minus the upstream's, or 0 if unknown.
 	ClockAheadSeconds int64 `json:"clock_ahead_seconds,omitempty"`
-	// Fallbacks are in use because the upstream lacks features.
+	// Fallbacks lists the fallbacks in use because the upstream lacks some feature.
 	Fallbacks []Fallback `json:"fallbacks,omitempty"`
-	// Created are the topics that this process has created.
+	// Created lists the topics that this process has created.
 	Created []string `json:"topics_created,omitempty"`
 
-	// RoundTripSeconds is the time that a small request takes, also through a proxy; 0: not known. Set by the agent.
+	// RoundTripSeconds is the latency of a small request, including any proxy, or 0 if unknown. It is set by
+	// the agent.
 	RoundTripSeconds float64 `json:"round_trip_seconds,omitempty"`
-	// SaturatedBytesPerSecond is the rate of a link on which bytes have queued for about 20 s; 0: they have not. Set by the agent.
+	// SaturatedBytesPerSecond is the throughput of a link that has had data queued for about 20 seconds, or 0
+	// if the link is not saturated. It is set by the agent.
 	SaturatedBytesPerSecond float64 `json:"saturated_bytes_per_second,omitempty"`
 
 	Throughput
-	Pacing *Pacing `json:"pacing,omitempty"` // nil: records leave as fast as they can
+	Pacing *Pacing `json:"pacing,omitempty"` // nil if records are sent as fast as possible
 
-	Ups          int64     `json:"-"` // how often the connection has come up
+	Ups          int64     `json:"-"` // number of times the connection has come up
 	LastResponse time.Time `json:"-"`
 	LastErrorAt  time.Time `json:"-"`
 	Awaited      Awaited   `json:"-"`
@@ -56,13 +61,14 @@ type Uplink struct {
 const (
 	UplinkNone       = "none"       // not configured
 	UplinkOff        = "off"        // not running
-	UplinkStandby    = "standby"    // not connected, since another gateway of the site has the one client id of a bridge
+	UplinkStandby    = "standby"    // not connected, because another gateway in the site is using the bridge's only client ID
 	UplinkConnecting = "connecting" // the first attempt, or a check after a failure
-	UplinkUp         = "up"         // a request was answered recently
-	UplinkDown       = "down"       // the last attempt failed, or the upstream is silent
+	UplinkUp         = "up"         // a request got a response recently
+	UplinkDown       = "down"       // the last attempt failed, or the upstream is unresponsive
 )
 
-// FallbackNames returns the names of the uplink's fallbacks as a list for people, or "" if there are none.
+// FallbackNames returns the names of the uplink's fallbacks as a comma-separated list, or "" if there are
+// none.
 func (u *Uplink) FallbackNames() string {
 	var names []string
 	for _, f := range u.Fallbacks {
@@ -72,13 +78,15 @@ func (u *Uplink) FallbackNames() string {
 	return strings.Join(slices.Compact(names), ", ")
 }
 
-// Fallback is a weaker way of working that the gateway uses because the upstream lacks a feature, or denies it.
+// Fallback is a degraded mode that the gateway uses because the upstream lacks a feature or denies access to
+// it.
 type Fallback struct {
 	Name   string `json:"name"`   // one of the constants in package drain
-	Detail string `json:"detail"` // for people: the cause and its effect
+	Detail string `json:"detail"` // human-readable cause and effect
 }
 
-// Throughput has the records and bytes that were sent since Run, and their rates in the last 30 seconds.
+// Throughput holds the records and bytes sent since the drain started, and their rates over the last 30
+// seconds.
 type Throughput struct {
 	Records          int64   `json:"records_drained"`
 	Bytes            int64   `json:"bytes_drained"`
@@ -86,29 +94,30 @@ type Throughput struct {
 	BytesPerSecond   float64 `json:"bytes_per_second"`
 }
 
-// Awaited describes the next response that a sink expects to its records. It is zero while none are in flight.
+// Awaited describes the next response that a sink expects for the records it has sent. It is zero while none
+// are in flight.
 type Awaited struct {
-	Since    time.Time     // from when the response could have come, on an infinitely fast link
-	Transfer time.Duration // that the request may need to reach the upstream: see drain.TransferTime
+	Since    time.Time     // earliest time the response could have arrived over an infinitely fast link
+	Transfer time.Duration // how long the request may take to reach the upstream; see drain.TransferTime
 }
 
 // Pacing is the state of a pace.Limiter.
 type Pacing struct {
 	Open           bool          `json:"open"`
 	Reason         string        `json:"why,omitempty"`              // pace.ClosedSchedule, ClosedBudget or ClosedRamp
-	Until          time.Time     `json:"until,omitzero"`             // wall clock; zero: open, or not known
-	ClockUnset     bool          `json:"clock_unset,omitempty"`      // the schedule is ignored, and a day is 24 hours of running
-	Schedule       []string      `json:"schedule,omitempty"`         // windows of local time
-	BytesToday     int64         `json:"bytes_today"`                // counted for the daily budget
-	DailyBytes     int64         `json:"daily_bytes,omitempty"`      // the daily budget; 0: no limit
-	BytesPerSecond int64         `json:"bytes_per_second,omitempty"` // the current cap; 0: none
-	Ramping        bool          `json:"ramping,omitempty"`          // the cap rises after an outage
+	Until          time.Time     `json:"until,omitzero"`             // wall-clock time; zero if open or unknown
+	ClockUnset     bool          `json:"clock_unset,omitempty"`      // the schedule is ignored, and a day is 24 hours of uptime
+	Schedule       []string      `json:"schedule,omitempty"`         // windows in local time
+	BytesToday     int64         `json:"bytes_today"`                // counted against the daily budget
+	DailyBytes     int64         `json:"daily_bytes,omitempty"`      // the daily budget; 0 means unlimited
+	BytesPerSecond int64         `json:"bytes_per_second,omitempty"` // the current rate cap; 0 means none
+	Ramping        bool          `json:"ramping,omitempty"`          // the cap is ramping up after an outage
 	Unanswered     int64         `json:"unanswered_bytes"`
-	MaxBackfill    int64         `json:"backfill_unanswered_max,omitempty"` // with LiveFirst, the limit of the backlog in flight; 0: one batch
+	MaxBackfill    int64         `json:"backfill_unanswered_max,omitempty"` // with LiveFirst, the limit on backfill in flight; 0 means one batch
 	Classes        []PacingClass `json:"classes,omitempty"`
 }
 
-// Limits reports whether the limiter is closed, or has a cap, a daily budget or a schedule.
+// Limits reports whether the limiter is closed or has a rate cap, a daily budget or a schedule.
 func (s *Pacing) Limits() bool {
 	return !s.Open || s.BytesPerSecond > 0 || s.DailyBytes > 0 || len(s.Schedule) > 0
 }
@@ -116,12 +125,12 @@ func (s *Pacing) Limits() bool {
 // IsSpent reports whether the daily budget is used up.
 func (s *Pacing) IsSpent() bool { return s.DailyBytes > 0 && s.BytesToday >= s.DailyBytes }
 
-// PacingClass is the state of one class.
+// PacingClass is the state of one of the limiter's traffic classes.
 type PacingClass struct {
 	Lane       string  `json:"lane"`
 	Backfill   bool    `json:"backfill,omitempty"`
 	Weight     float64 `json:"weight"`
 	Waiting    int64   `json:"waiting_bytes"`
 	Unanswered int64   `json:"unanswered_bytes"`
-	Sent       int64   `json:"sent_bytes"` // by this process
+	Sent       int64   `json:"sent_bytes"` // since this process started
 }

@@ -1,5 +1,6 @@
-// Package transfer has the messages in which records are exported from a gateway, and imported into another one. Package export
-// implements both sides. The messages are declared here so that clients of the admin API don't have to link the store.
+// Package transfer defines the messages used to export records from one gateway and import them into another.
+// Package export implements both sides. The messages live in a separate package so that clients of the admin
+// API do not have to link the store.
 package transfer
 
 import (
@@ -7,22 +8,23 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Query selects records to export.
+// Query selects the records to export.
 type Query struct {
-	Stream string `json:"stream"` // "" for every stream
-	From   int64  `json:"from"`   // offset, or export.Undrained
-	To     int64  `json:"to"`     // the last offset plus 1; 0 for the high watermark
-	Move   bool   `json:"move"`   // the drain shall skip the records
+	Stream string `json:"stream"` // "" selects all streams
+	From   int64  `json:"from"`   // an offset, or export.Undrained
+	To     int64  `json:"to"`     // exclusive end offset; 0 means the high watermark
+	Move   bool   `json:"move"`   // make the drain skip the exported records
 }
 
-// Fragment is a part of a partition: complete batches, or a range that can't be read.
+// Fragment is a piece of a partition being exported. It holds either whole batches or a range that cannot be
+// read.
 type Fragment struct {
 	Origin      Origin
 	Partition   metadata.PartitionID
-	First, Next int64 // offsets First to Next-1
+	First, Next int64 // the offset range [First, Next)
 	Records     int64
 	Batches     []byte
-	Lost        string // why the range can't be read; "" if it can
+	Lost        string // why the range cannot be read, or "" if it can
 	SiteOnly    bool   // the stream is not drained
 }
 
@@ -30,12 +32,12 @@ type Fragment struct {
 type Origin struct {
 	Site    string `json:"site"`
 	Gateway string `json:"gateway"`
-	Store   string `json:"store,omitempty"` // the id of its data folder
+	Store   string `json:"store,omitempty"` // ID of its data directory
 }
 
-// MoveRequest makes the drain skip the exported records of a partition: all below offset To.
+// MoveRequest makes the drain skip a partition's exported records, that is, all records below offset To.
 type MoveRequest struct {
-	Store     string               `json:"store"`  // ID of the data folder
+	Store     string               `json:"store"`  // ID of the data directory
 	Export    string               `json:"export"` // ID of the export
 	Partition metadata.PartitionID `json:"partition"`
 	To        int64                `json:"to"`
@@ -43,21 +45,21 @@ type MoveRequest struct {
 
 // MoveResult is the result of a MoveRequest.
 type MoveResult struct {
-	Skipped []status.Range `json:"left"`     // records that the drain skips
-	InDoubt bool           `json:"in_doubt"` // the first of them may be at the centre
+	Skipped []status.Range `json:"left"`     // the ranges that the drain skips
+	InDoubt bool           `json:"in_doubt"` // the first of those records may already be upstream
 }
 
-// Chunk is a part of a partition in an export.
+// Chunk is a piece of an exported partition that is being imported.
 type Chunk struct {
-	Export    string // the export's id
+	Export    string // ID of the export
 	Origin    Origin
 	Partition metadata.PartitionID
-	From      int64  // records below this offset were imported before
-	Drained   []Span // records that are not imported
-	Batches   []byte // the last one may be incomplete
+	From      int64  // records below this offset have already been imported
+	Drained   []Span // ranges to leave out of the import
+	Batches   []byte // the last batch may be incomplete
 }
 
-// Span is a range of offsets.
+// Span is an inclusive range of offsets.
 type Span struct {
 	FirstOffset int64  `json:"first_offset"`
 	LastOffset  int64  `json:"last_offset"`
@@ -69,5 +71,5 @@ type ImportResult struct {
 	Bytes   int64 `json:"bytes"`       // size of the complete batches
 	Next    int64 `json:"next_offset"` // the last offset plus 1
 	Records int64 `json:"records"`     // number of new records
-	Before  int64 `json:"before"`      // number of records that were imported before
+	Before  int64 `json:"before"`      // number of records that had already been imported
 }

@@ -1,9 +1,10 @@
-// Package hardware has the plain data types that describe a board's sensors and disks. Package board reads the values. They are
-// declared here so that clients of the admin API don't have to link the GPIO drivers.
+// Package hardware defines the plain data types that describe a board's sensors and disks. Package board
+// reads the values. The types live in a separate package so that clients of the admin API do not have to link
+// the GPIO drivers.
 package hardware
 
-// Report is the state of a board. Values that the board does not report are left out.
-// Scripts read its JSON, also as a part of the gateway's status.
+// Report is the state of a board. Values that the board does not report are omitted. Its JSON encoding is
+// read by scripts, both directly and as part of the gateway's status.
 type Report struct {
 	Model        string        `json:"model,omitempty"`
 	Serial       string        `json:"serial,omitempty"`
@@ -12,42 +13,43 @@ type Report struct {
 	Disks        []Disk        `json:"disks"`
 
 	BootID string  `json:"-"`
-	Uptime float64 `json:"-"` // seconds since boot; setting the clock does not change it
+	Uptime float64 `json:"-"` // seconds since boot; unaffected by clock changes
 }
 
-// Temperature is one sensor.
+// Temperature is the reading of one temperature sensor.
 type Temperature struct {
-	Zone    string  `json:"zone"` // thermal_zone0
-	Type    string  `json:"type"` // cpu-thermal
+	Zone    string  `json:"zone"` // for example "thermal_zone0"
+	Type    string  `json:"type"` // for example "cpu-thermal"
 	Celsius float64 `json:"celsius"`
 }
 
 // Supply is the state of a Raspberry Pi's supply voltage.
 type Supply struct {
 	UnderVoltage     bool `json:"under_voltage"`
-	UnderVoltageOnce bool `json:"under_voltage_once"` // since the agent was started
+	UnderVoltageOnce bool `json:"under_voltage_once"` // undervoltage has occurred since the agent started
 }
 
-// Disk is a block device, usually the card.
+// Disk is a block device, usually an SD card.
 type Disk struct {
-	Device string `json:"device"` // mmcblk0, nvme0n1
+	Device string `json:"device"` // for example "mmcblk0" or "nvme0n1"
 	Kind   string `json:"kind"`
 	Bytes  int64  `json:"bytes"`
-	Stick  bool   `json:"usb_stick,omitempty"` // removable and on USB: a stick, or a card in a reader
-	CID    string `json:"cid,omitempty"`       // the card's identification register
+	Stick  bool   `json:"usb_stick,omitempty"` // removable USB device: a stick, or an SD card in a reader
+	CID    string `json:"cid,omitempty"`       // the SD or eMMC card identification register
 	Name   string `json:"name,omitempty"`
 	Serial string `json:"serial,omitempty"`
-	// LifeA and LifeB are how much of its life an eMMC has used, for its two kinds of
-	// memory, rounded up to tens. 110 is more than its life; 0 is unknown.
+	// LifeA and LifeB are the percentage of an eMMC's lifetime that has been used, for each of its two memory
+	// types, rounded up to a multiple of 10. A value of 110 means that the lifetime has been exceeded, and 0
+	// means unknown.
 	LifeA  int    `json:"life_used_a_percent,omitempty"`
 	LifeB  int    `json:"life_used_b_percent,omitempty"`
 	PreEOL string `json:"pre_eol,omitempty"`
-	// WriteProtected: the kernel refuses writes. The card's lock is on, or the card is
-	// worn out and has become read-only.
+	// WriteProtected is set if the kernel rejects writes, either because the SD card's lock switch is on or
+	// because the card has worn out and become read-only.
 	WriteProtected bool  `json:"write_protected,omitempty"`
 	BytesWritten   int64 `json:"bytes_written_since_boot"`
-	// WrittenTotal is the total, and Recent has the bytes of the last one to two days of
-	// running. board.Wear.Count sets both.
+	// WrittenTotal is the total number of bytes written, and Recent covers the last one to two days of
+	// uptime. Both are set by board.Wear.Count.
 	WrittenTotal int64    `json:"bytes_written_counted,omitempty"`
 	Recent       *Written `json:"written_lately,omitempty"`
 }
@@ -59,15 +61,15 @@ const (
 	Other = "other" // USB, NVMe, SATA, virtio
 )
 
-// Use of an eMMC's spare blocks (pre_eol_info).
+// Values for Disk.PreEOL, which reports how many of an eMMC's spare blocks are in use (pre_eol_info).
 const (
 	PreEOLNormal  = "normal"
-	PreEOLWarning = "warning" // 80 % are used
-	PreEOLUrgent  = "urgent"  // 90 % are used
+	PreEOLWarning = "warning" // 80% used
+	PreEOLUrgent  = "urgent"  // 90% used
 )
 
-// ID returns a name that never changes, for the records of its wear. It is "" if the disk
-// has neither a CID nor a serial number.
+// ID returns a stable identifier under which the disk's wear is recorded. It returns "" if the disk has
+// neither a CID nor a serial number.
 func (d *Disk) ID() string {
 	switch {
 	case d.CID != "":
@@ -78,20 +80,20 @@ func (d *Disk) ID() string {
 	return ""
 }
 
-// IsLowEndurance reports whether the disk is flash of little endurance: an SD card, an eMMC or a USB stick.
+// IsLowEndurance reports whether the disk is low-endurance flash: an SD card, an eMMC or a USB stick.
 func (d *Disk) IsLowEndurance() bool { return d.Kind == SD || d.Kind == EMMC || d.Stick }
 
 // LifeUsed returns the greater of LifeA and LifeB.
 func (d *Disk) LifeUsed() int { return max(d.LifeA, d.LifeB) }
 
-// Written is how much was written to a disk.
+// Written is the amount of data written to a disk over a period of time.
 type Written struct {
-	Seconds float64 `json:"seconds"` // of running
+	Seconds float64 `json:"seconds"` // length of the period, in uptime
 	Bytes   int64   `json:"bytes"`
-	Journal int64   `json:"journal_bytes"` // the journal's part of Bytes
+	Journal int64   `json:"journal_bytes"` // the portion of Bytes written by the journal
 }
 
-// PerDay returns the bytes per day at this rate, and -1 while it is unknown.
+// PerDay extrapolates the write rate to bytes per day. It returns -1 if there is not enough data yet.
 func (w *Written) PerDay() float64 {
 	if w == nil || w.Seconds < minProject {
 		return -1
@@ -101,7 +103,7 @@ func (w *Written) PerDay() float64 {
 
 const (
 	daySeconds = 24 * 60 * 60
-	// minProject is how long a disk must be counted before PerDay is known. An import, or
-	// the first replicas of a new gateway, should cause no warning.
+	// minProject is how long writes must be measured before PerDay returns an estimate. This keeps an import,
+	// or the initial replication to a new gateway, from triggering a warning.
 	minProject = daySeconds / 4
 )

@@ -10,17 +10,17 @@ import (
 	"cistern/segstore"
 )
 
-// checkpoint is the state of a replica that is stored beside its log. It is written together with the
-// next commit, so after a crash it may be old. Then the high watermark is lower than it was, and the
-// producers of later batches are read from the log.
+// checkpoint is the replica state that is persisted alongside the log. It is written with the next journal
+// commit, so it may be out of date after a crash. In that case the high watermark starts out lower than it
+// was, and the producers of later batches are read back from the log.
 type checkpoint struct {
 	HighWatermark int64
-	producers     []byte // nil if the checkpoint was never stored
+	producers     []byte // nil if no checkpoint has been stored yet
 }
 
 const (
 	checkpointVersion  = 1
-	checkpointHeader   = 9 // bytes: version, high watermark
+	checkpointHeader   = 9 // size in bytes of the version and the high watermark
 	checkpointInterval = time.Second
 )
 
@@ -46,16 +46,16 @@ func (c checkpoint) encode() []byte {
 	return append(b, c.producers...)
 }
 
-// StoredHighWatermark returns the high watermark in a log's checkpoint, or 0 if it has none that can be read. The true one
-// was at least as high.
+// StoredHighWatermark returns the high watermark from a log's checkpoint, or 0 if there is no readable
+// checkpoint. The result is a lower bound on the actual high watermark.
 func StoredHighWatermark(s *segstore.Store, id metadata.PartitionID) int64 {
 	c, _ := loadCheckpoint(s.State(), id)
 	return c.HighWatermark
 }
 
-// Unclean returns the partitions that lost confirmed records on this gateway's flash: their log is
-// damaged, or ends below the stored high watermark. See MayLackEnd for what the gateway must report when it
-// registers.
+// Unclean returns the partitions for which this gateway's disk has lost committed records, meaning that the
+// log is damaged or ends below the stored high watermark. See [MayLackEnd] for which of them the gateway must
+// report when it registers.
 func Unclean(s *segstore.Store) []metadata.PartitionID {
 	lost := s.Unclean()
 	for _, log := range s.Logs() {
@@ -66,9 +66,9 @@ func Unclean(s *segstore.Store) []metadata.PartitionID {
 	return lost
 }
 
-// MayLackEnd reports whether a partition from [Unclean] may have lost records without a trace, at the end of its log. The
-// gateway must then leave its ISRs. Otherwise the log only has known gaps, like those that the scrub finds: the replica
-// repairs them from the others, and may lead meanwhile.
+// MayLackEnd reports whether a partition returned by [Unclean] may have lost records from the end of its log
+// without a trace. If so, the gateway must leave the ISR. Otherwise the log only has known gaps, like those
+// found by the scrubber. The replica repairs these from the other replicas and may lead in the meantime.
 func MayLackEnd(s *segstore.Store, id metadata.PartitionID) bool {
 	log := s.Log(id)
 	return log == nil || !log.HasOnlyPackDamage() || endsEarly(s, log)

@@ -9,16 +9,17 @@ import (
 	"cistern/segstore"
 )
 
-// retainedSite is a site of one gateway. Retention has freed a batch that its producer sends again.
+// retainedSite is a one-gateway site in which retention has deleted a batch that its producer is about to
+// resend.
 type retainedSite struct {
 	*fakeSite
 	g       *fakeGateway
 	p       metadata.PartitionID
 	retried []byte
-	busy    fakeProducer // of the later batches
+	busy    fakeProducer // produces the later batches
 }
 
-// newRetainedSite returns before the first checkpointInterval is over.
+// newRetainedSite returns before the first checkpointInterval has elapsed.
 func newRetainedSite(t *testing.T) *retainedSite {
 	site := &retainedSite{fakeSite: newFakeSiteWithSegments(t, segstore.MinSegmentBytes, 1, 1, 1), p: metadata.PartitionID{Stream: "r"}, busy: fakeProducer{id: 2}}
 	c := metadata.DefaultStreamConfig(site.p.Stream)
@@ -33,13 +34,14 @@ func newRetainedSite(t *testing.T) *retainedSite {
 	log.Release(log.EndOffset())
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := site.g.store.Run(ended); err != nil || log.StartOffset() == 0 { // one round of retention
-		t.Fatalf("retention has freed no record: %v", err)
+	if err := site.g.store.Run(ended); err != nil || log.StartOffset() == 0 { // one retention pass
+		t.Fatalf("retention deleted no records: %v", err)
 	}
 	return site
 }
 
-// wantNoDuplicate restarts the gateway with a checkpoint, and sends the freed batch again.
+// wantNoDuplicate restarts the gateway with the given checkpoint, resends the deleted batch and checks that
+// it is not stored again.
 func (site *retainedSite) wantNoDuplicate(checkpoint []byte) {
 	site.t.Helper()
 	site.g.stopProcess()
@@ -56,7 +58,8 @@ func (site *retainedSite) wantNoDuplicate(checkpoint []byte) {
 	}
 }
 
-// Retention frees a batch right after its confirmation, and the gateway crashes. The next process recognises a retry.
+// Retention deletes a batch right after it is acknowledged, and then the gateway crashes. After the restart,
+// a retry must still be recognized.
 func TestCheckpointHasFreedBatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newRetainedSite(t)
@@ -68,8 +71,8 @@ func TestCheckpointHasFreedBatches(t *testing.T) {
 	})
 }
 
-// All known batches of one producer were unconfirmed when the checkpoint was stored. The next process still knows the
-// other producers, whose batches the log no longer has.
+// All known batches of one producer were uncommitted when the checkpoint was stored. After a restart the
+// table must still contain the other producers, whose batches are no longer in the log.
 func TestIncompleteCheckpointKeepsOtherProducers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newRetainedSite(t)
@@ -79,7 +82,7 @@ func TestIncompleteCheckpointKeepsOtherProducers(t *testing.T) {
 		l.mu.Unlock()
 		table.Rollback(table.End() - ProducerWindow)
 		if !table.IsIncomplete() {
-			t.Fatal("the table is complete")
+			t.Fatal("the table is complete, want it incomplete")
 		}
 		site.wantNoDuplicate(checkpoint{HighWatermark: table.End(), producers: table.Encode()}.encode())
 		if err := site.g.deliver(site.busy.batch(t, 1), site.p); err != nil {

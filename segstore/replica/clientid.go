@@ -6,19 +6,21 @@ import (
 	"math/rand/v2"
 )
 
-// The producer id of a Kafka client does not reach the log. The gateway that takes the client's batch replaces it
-// ([ClientProducerID]):
+// A Kafka client's producer ID is never written to the log as is. The gateway that accepts the batch replaces
+// it with an ID of the following form (see [ClientProducerID]):
 //
-//	bit 62    0. Ids of gateways have it set, and no epoch: each process has its own id
-//	16 bits   a hash of the client's user, never 0
-//	38 bits   the random number in the client's id
-//	8 bits    the client's producer epoch. Its higher bits are added to the number
+//	bit 62    0; set only in gateway IDs, which need no epoch because every process has its own ID
+//	16 bits   a hash of the client's user name, never 0
+//	38 bits   the random number from the client's ID
+//	8 bits    the client's producer epoch; any higher bits are added to the random number
 //
-// So a user who sends the id of another user writes as a producer of its own, at every gateway and without any state.
-// The price: one pair of users in 65,535 has the same hash. More bits for it would let two producers of one user get the
-// same number, and the second one's first batch would count as repeated.
+// A user who sends another user's ID therefore writes as a separate producer. This works on every gateway
+// without any shared state. The trade-off is that one in 65,535 pairs of users has the same hash. A longer
+// hash would leave fewer random bits, so two producers of the same user could draw the same number, and the
+// second one's first batch would be mistaken for a duplicate.
 //
-// Clients begin a new epoch with sequence 0 after some errors, so each epoch is a producer of its own in the table.
+// After some errors, clients start a new epoch at sequence 0, so the producer table treats each epoch as a
+// separate producer.
 const (
 	clientEpochBits  = 8
 	clientEpochMask  = 1<<clientEpochBits - 1
@@ -28,18 +30,18 @@ const (
 	clientUserHashes = 1<<16 - 1
 	gatewayIDBit     = 1 << 62
 
-	// clientIDShift is the position of the number in the id that the client has.
+	// clientIDShift is the bit position of the random number in the ID that is given to the client.
 	clientIDShift = 16
 )
 
-// NewClientID returns a random producer id for a Kafka client.
+// NewClientID returns a random producer ID for a Kafka client.
 func NewClientID() int64 { return (1 + rand.Int64N(clientNumberMask)) << clientIDShift }
 
-// IsClientID reports whether a gateway can have given id to a client.
+// IsClientID reports whether id could have been returned by [NewClientID].
 func IsClientID(id int64) bool { return id > 0 && id < gatewayIDBit && id%(1<<clientIDShift) == 0 }
 
-// ClientProducerID returns the producer id under which the batches of a client's epoch are stored. user is "" for clients
-// without one. epoch is not negative.
+// ClientProducerID returns the producer ID under which a client's batches from the given epoch are stored.
+// user is empty for anonymous clients. epoch must not be negative.
 func ClientProducerID(user string, id int64, epoch int16) int64 {
 	sum := sha256.Sum256([]byte(user))
 	hash := 1 + int64(binary.BigEndian.Uint32(sum[:])%clientUserHashes)
@@ -47,15 +49,16 @@ func ClientProducerID(user string, id int64, epoch int16) int64 {
 	return hash<<clientUserShift | numbered&(1<<clientUserShift-1)
 }
 
-// clientOf returns the id and the epoch that the client of a stored producer id has. From epoch 256 on both differ.
+// clientOf converts a stored producer ID back to the client's ID and epoch. For epochs of 256 and above, both
+// results differ from what the client sent.
 func clientOf(stored int64) (id int64, epoch int16) {
 	return (stored >> clientEpochBits & clientNumberMask) << clientIDShift, int16(stored & clientEpochMask)
 }
 
-// isClient reports whether a stored producer id is that of a Kafka client.
+// isClient reports whether a stored producer ID belongs to a Kafka client.
 func isClient(id int64) bool { return id >= 1<<clientIDShift && id < gatewayIDBit }
 
-// isNewerEpoch reports whether id and other are of one client, and other has the newer epoch.
+// isNewerEpoch reports whether id and other belong to the same client and other has the newer epoch.
 func isNewerEpoch(id, other int64) bool {
 	return id>>clientEpochBits == other>>clientEpochBits && id < other && isClient(id)
 }

@@ -8,7 +8,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// A Kafka client begins a new epoch with sequence 0. Late batches of its former epoch are refused.
+// A Kafka client starts a new epoch at sequence 0. Late batches from its previous epoch are rejected.
 func TestClientEpochs(t *testing.T) {
 	id := NewClientID()
 	p := NewProducers()
@@ -27,10 +27,10 @@ func TestClientEpochs(t *testing.T) {
 		want      error
 	}{
 		{"next batch", 1, 10, false, nil},
-		{"repeated batch", 1, 0, true, nil},
+		{"duplicate batch", 1, 0, true, nil},
 		{"gap", 1, 20, false, ErrOutOfOrderSequence},
-		{"next batch of the former epoch", 0, 20, false, ErrProducerFenced},
-		{"repeated batch of the former epoch", 0, 10, false, ErrProducerFenced},
+		{"next batch from the previous epoch", 0, 20, false, ErrProducerFenced},
+		{"duplicate batch from the previous epoch", 0, 10, false, ErrProducerFenced},
 		{"next epoch", 2, 0, false, nil},
 		{"next epoch with a gap", 2, 10, false, ErrUnknownProducer},
 	} {
@@ -41,11 +41,11 @@ func TestClientEpochs(t *testing.T) {
 	}
 	p.Rollback(20) // the new epoch's batch was not written
 	if err := p.checkSequence(header(ClientProducerID("mes", id, 0), 20, 10)); err != nil {
-		t.Errorf("next batch of the former epoch after a rollback: %v, want no error", err)
+		t.Errorf("next batch from the previous epoch after a rollback: %v, want no error", err)
 	}
 }
 
-// Clients evict only clients, and gateways only gateways. A stored table has the gateways first.
+// Clients evict only clients, and gateways evict only gateways. Gateways come first in a stored table.
 func TestClientsNeverEvictGateways(t *testing.T) {
 	p, end := NewProducers(), int64(0)
 	observe := func(id int64) {
@@ -76,7 +76,7 @@ func TestClientsNeverEvictGateways(t *testing.T) {
 	p.Insert(header(ClientProducerID("mes", NewClientID(), 0), 0, 1), 0) // it would have been evicted since
 	p.Insert(header(gatewayIDBit|1000, 0, 1), end)
 	if len(p.byID) != MaxProducers+MaxClientProducers || p.byID[gatewayIDBit|1000] == nil || p.byID[gatewayIDBit] != nil {
-		t.Fatal("Insert has evicted another producer than the oldest gateway")
+		t.Fatal("Insert evicted a producer other than the oldest gateway")
 	}
 }
 
@@ -84,23 +84,24 @@ func TestClientIDs(t *testing.T) {
 	for range 1000 {
 		id := NewClientID()
 		if !IsClientID(id) || !isClient(ClientProducerID("mes", id, 0)) || !isClient(ClientProducerID("mes", id, 1<<15-1)) {
-			t.Fatalf("%x is not the id of a client", id)
+			t.Fatalf("%x is not a client ID", id)
 		}
 	}
 	for _, id := range []int64{batch.NoProducer.ID, 0, 1, 1<<16 | 1, gatewayIDBit, gatewayIDBit | 1<<16} {
 		if IsClientID(id) {
-			t.Errorf("%x is the id of a client", id)
+			t.Errorf("%x is a client ID", id)
 		}
 	}
 }
 
-// A user who sends the id of another user, in any epoch, neither repeats nor fences that user's batches.
+// A user who sends another user's producer ID, in any epoch, can neither duplicate nor fence that user's
+// batches.
 func TestClientIDOfAnotherUser(t *testing.T) {
 	id, p := NewClientID(), NewProducers()
 	own := ClientProducerID("mes", id, 0)
 	p.Observe(header(own, 0, 1), 0)
 	for _, epoch := range []int16{0, 1, 255, 256, 1<<15 - 1} {
-		for _, sent := range []int64{id, own &^ (1<<clientIDShift - 1)} { // readers see the stored id
+		for _, sent := range []int64{id, own &^ (1<<clientIDShift - 1)} { // readers can see the stored ID
 			p.Observe(header(ClientProducerID("press-7", sent, epoch), 1, 1), p.End())
 		}
 	}
@@ -108,11 +109,12 @@ func TestClientIDOfAnotherUser(t *testing.T) {
 		t.Errorf("the owner's next batch: %v, want no error", err)
 	}
 	if got, epoch := clientOf(ClientProducerID("mes", id, 3)); got != id || epoch != 3 {
-		t.Errorf("the stored id is described as %d in epoch %d, want %d in epoch 3", got, epoch, id)
+		t.Errorf("the stored ID is reported as %d in epoch %d, want %d in epoch 3", got, epoch, id)
 	}
 }
 
-// A user with ever new producers evicts only its own. The repeated batches of 50 others are recognised, also after a restart.
+// A user who keeps creating producers evicts only their own. Duplicates from 50 other users are still
+// recognized, even after a restart.
 func TestGreedyUserEvictsOwnProducers(t *testing.T) {
 	p := NewProducers()
 	var others []int64
@@ -129,7 +131,7 @@ func TestGreedyUserEvictsOwnProducers(t *testing.T) {
 	}
 	for i, id := range others {
 		if h := header(id, 0, 1); !isDuplicate(p.checkSequence(h)) || !isDuplicate(stored.checkSequence(h)) {
-			t.Fatalf("the repeated batch of device %d would be stored again", i)
+			t.Fatalf("a duplicate batch from device %d would be stored again", i)
 		}
 	}
 }

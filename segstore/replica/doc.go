@@ -1,8 +1,7 @@
-// Package replica keeps the replicas of a partition equal, and decides when a
-// record is confirmed.
+// Package replica keeps the replicas of a partition identical and decides when a record is committed.
 //
-// One gateway leads a partition, the others follow. The site's quorum
-// (gossip/quorum) decides which gateway leads; this package carries that out.
+// One gateway leads each partition and the others follow it. The site's quorum (gossip/quorum) chooses the
+// leader, and this package acts on its decisions.
 //
 //	forward ──Produce──▶ leader ◀──Fetch── follower ──▶ its log
 //	                       │  ▲
@@ -10,53 +9,52 @@
 //	                       ▼  │
 //	                      quorum
 //
-// A follower fetches the records after its synced end, appends the same bytes,
-// syncs, and fetches again. The request is also the acknowledgement: a follower
-// that requests offset 8 has 0 to 7 on flash.
+// A follower fetches the records after its synced end, appends the same bytes, syncs them and fetches again.
+// Each request doubles as an acknowledgment: a follower that asks for offset 8 has offsets 0 to 7 on disk.
 //
 //	leader    0 1 2 3 4 5 6 7 8 9          written, 0 to 7 synced
 //	follower  0 1 2 3 4 5                  synced
 //	follower  0 1 2 3 4 5 6 7              synced
 //	                      ▲
-//	                      └ high watermark: the lowest synced end of all in sync.
-//	                        Records below it are confirmed, readable and drained.
-//	                        Records above it may still be cut off.
+//	                      └ high watermark: the lowest synced end of any in-sync replica.
+//	                        Records below it are committed and can be read and drained.
+//	                        Records above it may still be truncated.
 //
-// A record is confirmed when all in-sync replicas (the ISR) have it. A follower
-// that lags leaves the ISR, so that one bad card does not stop the partition. It
-// joins again when it has caught up. The leader requests these changes, and the
-// quorum grants them. Until the leader knows the answer, it waits for the
-// replicas of both the old and the requested ISR.
+// A record is committed once all in-sync replicas (the ISR) have it. A follower that lags is removed from the
+// ISR, so that one bad disk cannot stall the partition, and rejoins when it has caught up. The leader requests
+// these changes and the quorum approves them. Until the leader knows the outcome, it waits for the members of
+// both the old and the requested ISR.
 //
-// Every change of leader begins an epoch. Each batch carries the epoch in which it
-// was written, so offset and epoch identify a batch for ever. Logs that have
-// diverged agree again after leader and follower have compared where epochs end:
+// Every leader change starts a new epoch. Each batch carries the epoch in which it was written, so an offset
+// and an epoch together identify a batch uniquely. Logs that have diverged are reconciled by comparing where
+// their epochs end:
 //
 //	new leader   0 1 2 3│4 5 6│7           epochs 1, 2 and 4
-//	old leader   0 1 2 3│4 5 6│7 8         epochs 1, 2 and 3: 7 and 8 were never confirmed
+//	old leader   0 1 2 3│4 5 6│7 8         epochs 1, 2 and 3: 7 and 8 were never committed
 //	                          ▲
 //	                          └ epoch 2 ends here in both: truncate to 7, continue in epoch 4
 //
-// The parts:
+// # Organization
 //
-//   - [Partition] is the protocol, without goroutine, clock, socket or file. The
-//     simulator in cross/sim runs the same code. All of it is in protocol.go,
-//     which reads top to bottom. Start there.
-//   - [Producers] detects batches that were sent twice. It survives a change of
-//     leader, since followers learn it from the batches that they fetch.
-//   - [Manager] connects partitions with the journal, the other gateways and the
-//     quorum. It has one fetcher for each leader that it follows. The records of
-//     one answer are written in one commit. fetchsession.go keeps the requests short, and
-//     groupcommit.go is the leader's group commit.
-//   - [Peers] and [Service] are the requests between gateways.
+//   - [Partition] implements the protocol as a state machine with no goroutines, clock or I/O, which lets the
+//     simulator in cross/sim run the same code. Start with protocol.go, which contains the whole protocol and
+//     is meant to be read from top to bottom.
+//   - [Producers] detects duplicate batches. Its state survives a leader change because followers build it
+//     from the batches they fetch.
+//   - [Manager] connects the partitions to the journal, the other gateways and the quorum. It runs one fetcher
+//     per leader and writes all records from one response in a single commit. fetchsession.go keeps fetch
+//     requests small, and groupcommit.go implements the leader's group commit.
+//   - [Peers] and [Service] are the client and server sides of the requests between gateways.
 //
-// Two jobs have packages of their own. Imports go one way:
+// Two related tasks live in subpackages, which depend on each other as follows:
 //
 //	sitelog ──▶ replica ──▶ repair
 //
-// Package repair fetches records that flash lost here from another replica; repair.go answers its requests. Package
-// sitelog has the committed records for subscribers at any gateway; read.go answers its requests.
+// Package repair fetches records that the local disk has lost from another replica; its requests are served
+// by repair.go. Package sitelog makes committed records available to subscribers on any gateway; its requests
+// are served by read.go.
 //
-// DESIGN.md has the decisions and their costs. [Rules] lists the known faults of
+// DESIGN.md explains the design decisions and their trade-offs. [Rules] lists known bugs in replicated logs,
+// each with a switch that disables the rule preventing it.
 // replicated logs, each with a switch for the rule that prevents it.
 package replica

@@ -9,7 +9,8 @@ import (
 	"cistern/segstore/replica"
 )
 
-// offsetLog is a [replica.Log] that only tracks its end. All its records are synced, and belong to leader epoch 0.
+// offsetLog is a [replica.Log] that only tracks its end offset. All its records are synced and belong to
+// leader epoch 0.
 type offsetLog struct{ end int64 }
 
 func (l *offsetLog) StartOffset() int64    { return 0 }
@@ -35,7 +36,7 @@ func Example() {
 	const (
 		leaderID, followerID metadata.NodeID = 1, 2
 
-		incarnation = 1 // of both gateways
+		incarnation = 1 // for both gateways
 		minInsync   = 2
 		now         = 0
 	)

@@ -22,18 +22,19 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// fakeSite is a site in one process. Its gateways have real managers and stores. Controller and network are fakes.
+// fakeSite is an in-process site. Its gateways have real managers and stores, but the controller and the
+// network are fake.
 type fakeSite struct {
 	t testing.TB
 
 	mu           sync.Mutex
 	image        *metadata.Image
-	gateways     []*fakeGateway // by node ID - 1
-	noRecalls    bool           // Recall requests get no answer
-	segmentBytes int64          // 0: the default
+	gateways     []*fakeGateway // indexed by node ID - 1
+	noRecalls    bool           // repair fetches get no response
+	segmentBytes int64          // 0 means the default
 
-	listed    atomic.Int64 // partitions in all Fetch requests
-	loseEvery atomic.Int64 // one of so many answers to Fetch is lost; 0: none
+	listed    atomic.Int64 // total number of partitions listed in Fetch requests
+	loseEvery atomic.Int64 // drop every nth Fetch response; 0 drops none
 	responses atomic.Int64
 }
 
@@ -46,8 +47,8 @@ type fakeGateway struct {
 	m     *Manager
 	stop  func()
 	dead  bool
-	// incarnationsLost is added to the store's incarnation. A store from an older image of the card has a lower one
-	// than the site knows.
+	// incarnationsLost is added to the store's incarnation. A store restored from an older disk image has a
+	// lower incarnation than the one the site knows.
 	incarnationsLost uint64
 }
 
@@ -75,7 +76,7 @@ func newFakeSiteWithSegments(t testing.TB, segmentBytes int64, gateways, partiti
 	return site
 }
 
-// newFilledSite returns a site whose gateways have confirmed batches of ten records in testPartition.
+// newFilledSite returns a site with committed batches of ten records each in testPartition.
 func newFilledSite(t testing.TB, gateways, partitions, minInsync, batches int) (site *fakeSite, sent [][]byte) {
 	site = newFakeSite(t, gateways, partitions, minInsync)
 	sent = site.fill(&fakeProducer{id: 1<<40 + 7}, batches)
@@ -91,13 +92,13 @@ var roles = map[string]func(*fakeSite) *fakeGateway{
 
 func (site *fakeSite) follower() *fakeGateway { return site.others(site.leader(testPartition))[0] }
 
-// inBubble runs a test with a fake clock, which moves only when all goroutines wait. So a slow machine causes no
-// timeouts.
+// inBubble runs a test with a fake clock that advances only when all goroutines are blocked, so a slow host
+// cannot cause timeouts.
 func inBubble(test func(*testing.T)) func(*testing.T) {
 	return func(t *testing.T) { synctest.Test(t, test) }
 }
 
-// propose applies a change, and passes the new metadata to all running gateways.
+// propose applies a change and passes the new metadata to all running gateways.
 func (site *fakeSite) propose(c metadata.Change) metadata.Result {
 	site.mu.Lock()
 	image, r := controller.Apply(site.image, site.image.Index+1, c)
@@ -117,7 +118,7 @@ func (site *fakeSite) propose(c metadata.Change) metadata.Result {
 	return r
 }
 
-// change applies a change, and fails if the controller refuses it.
+// change applies a change and fails the test if the controller rejects it.
 func (site *fakeSite) change(c metadata.Change) {
 	site.t.Helper()
 	if r := site.propose(c); r.Err() != nil {
@@ -174,14 +175,14 @@ func (g *fakeGateway) start() {
 	}
 }
 
-// startEmpty starts a gateway with an empty card.
+// startEmpty starts a gateway with an empty disk.
 func (g *fakeGateway) startEmpty() {
 	g.site.t.Helper()
 	g.dir = g.site.t.TempDir()
 	g.start()
 }
 
-// kill stops a gateway. The controller learns it from fence.
+// kill stops a gateway. The controller does not notice until fence is called.
 func (g *fakeGateway) kill() {
 	g.stopProcess()
 	g.store.Close()
@@ -207,7 +208,7 @@ func (site *fakeSite) fence(g *fakeGateway) {
 	site.change(metadata.Change{Fence: &metadata.Fence{Node: g.node, Incarnation: incarnation}})
 }
 
-// leader returns the gateway that leads p, nil if p has no leader.
+// leader returns the gateway that leads p, or nil if p has no leader.
 func (site *fakeSite) leader(p metadata.PartitionID) *fakeGateway {
 	site.mu.Lock()
 	defer site.mu.Unlock()
@@ -217,7 +218,7 @@ func (site *fakeSite) leader(p metadata.PartitionID) *fakeGateway {
 	return nil
 }
 
-// others returns all gateways but g.
+// others returns all gateways except g.
 func (site *fakeSite) others(g *fakeGateway) (all []*fakeGateway) {
 	for _, o := range site.gateways {
 		if o != g {
@@ -227,7 +228,7 @@ func (site *fakeSite) others(g *fakeGateway) (all []*fakeGateway) {
 	return all
 }
 
-// fakeController applies changes at once.
+// fakeController applies changes immediately.
 type fakeController struct{ site *fakeSite }
 
 func (c fakeController) Propose(_ context.Context, change metadata.Change) (metadata.Result, error) {
@@ -242,7 +243,7 @@ type fakePeers struct {
 
 var errNoConnection = errors.New("no connection")
 
-// manager returns a gateway's manager, nil if one of both gateways is dead.
+// manager returns a gateway's manager, or nil if either gateway is down.
 func (p fakePeers) manager(n metadata.NodeID) *Manager {
 	p.site.mu.Lock()
 	defer p.site.mu.Unlock()
@@ -286,7 +287,7 @@ func (p fakePeers) Recall(_ context.Context, to metadata.Member, r *RecallReques
 }
 
 func (fakePeers) Read(context.Context, metadata.Member, *ReadRequest) (*ReadResponse, error) {
-	return nil, errNoConnection // package sitelog tests it
+	return nil, errNoConnection // tested in package sitelog
 }
 
 func (p fakePeers) Produce(to metadata.Member, batches []*Append) {
@@ -305,7 +306,7 @@ func (site *fakeSite) setNoRecalls(on bool) {
 	site.noRecalls = on
 }
 
-// fakeProducer makes batches with consecutive sequence numbers.
+// fakeProducer creates batches with consecutive sequence numbers.
 type fakeProducer struct {
 	id   int64
 	next int32
@@ -326,24 +327,24 @@ func (f *fakeProducer) batch(t testing.TB, records int) []byte {
 	return one
 }
 
-// deliver sends one batch from a gateway, and returns the result.
+// deliver sends one batch from a gateway and returns the result.
 func (g *fakeGateway) deliver(one []byte, p metadata.PartitionID) error {
 	done := make(chan *Append, 1)
 	g.m.Deliver([]*Append{{Partition: p, Batch: one, Acks: metadata.AcksAll, Done: func(a *Append) { done <- a }}})
-	return await.Value(g.site.t, done, "an answer to a batch").Err
+	return await.Value(g.site.t, done, "a response to a batch").Err
 }
 
-// produce sends one batch from each running gateway in turn, until it is confirmed.
+// produce sends a batch from each running gateway in turn until it is acknowledged.
 func (site *fakeSite) produce(one []byte, p metadata.PartitionID) {
 	site.t.Helper()
 	i := -1
 	await.True(site.t, func() bool {
 		i = (i + 1) % len(site.gateways)
 		return !site.gateways[i].dead && site.gateways[i].deliver(one, p) == nil
-	}, "a batch of %s to be confirmed", p)
+	}, "a batch of %s to be acknowledged", p)
 }
 
-// fill stores batches of ten records in testPartition, and returns them.
+// fill stores batches of ten records each in testPartition and returns them.
 func (site *fakeSite) fill(d *fakeProducer, batches int) (all [][]byte) {
 	for range batches {
 		one := d.batch(site.t, 10)
@@ -353,7 +354,8 @@ func (site *fakeSite) fill(d *fakeProducer, batches int) (all [][]byte) {
 	return all
 }
 
-// awaitEqualLogs waits until the logs of all running gateways are confirmed up to end, and compares their bytes.
+// awaitEqualLogs waits until the logs of all running gateways are committed up to end, and then compares
+// their bytes.
 func (site *fakeSite) awaitEqualLogs(p metadata.PartitionID, end int64) {
 	site.t.Helper()
 	var first []byte
@@ -387,7 +389,7 @@ func (site *fakeSite) awaitInSync(g *fakeGateway) {
 	await.True(site.t, func() bool { return site.isInSync(g) }, "gateway %d to be in sync", g.node)
 }
 
-// readLog returns all confirmed batches of a log.
+// readLog returns all committed batches in a log.
 func readLog(t testing.TB, log *segstore.Log) (all []byte) {
 	for at := log.StartOffset(); at < log.HighWatermark(); {
 		var err error
@@ -410,7 +412,7 @@ func must(h batch.Header, err error) batch.Header {
 	return h
 }
 
-// readAll returns all confirmed batches of testPartition.
+// readAll returns all committed batches in testPartition.
 func (g *fakeGateway) readAll() []byte { return readLog(g.site.t, g.store.Log(testPartition)) }
 
 func (g *fakeGateway) wantLog(want []byte) {
@@ -420,7 +422,7 @@ func (g *fakeGateway) wantLog(want []byte) {
 	}
 }
 
-// damage flips a bit of each batch on the gateway's flash.
+// damage flips a bit in each of the given batches on the gateway's disk.
 func (g *fakeGateway) damage(batches ...[]byte) {
 	t := g.site.t
 	t.Helper()
@@ -428,7 +430,7 @@ func (g *fakeGateway) damage(batches ...[]byte) {
 	for _, one := range batches {
 		found := 0
 		for _, path := range files {
-			b, _ := os.ReadFile(path) // a file that can't be read is not counted
+			b, _ := os.ReadFile(path) // unreadable files are not counted
 			if i := bytes.Index(b, one[batch.HeaderLen:]); i >= 0 {
 				f, err := os.OpenFile(path, os.O_WRONLY, 0)
 				if err == nil {

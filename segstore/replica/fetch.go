@@ -11,13 +11,13 @@ import (
 	"cistern/segstore/batch"
 )
 
-// poll notes the changes of the replicas in a session.
+// poll tracks which of the replicas in a fetch session have changed.
 type poll struct {
-	wake  chan struct{} // gets a value when dirty has changed
+	wake  chan struct{} // signaled when a partition is added to dirty
 	ended chan struct{}
 
 	mu      sync.Mutex
-	watched map[*local]struct{}               // nil after end
+	watched map[*local]struct{}               // nil once end has been called
 	dirty   map[metadata.PartitionID]struct{} // changed partitions
 }
 
@@ -25,7 +25,7 @@ func newPoll() *poll {
 	return &poll{wake: make(chan struct{}, 1), ended: make(chan struct{}), watched: map[*local]struct{}{}}
 }
 
-// watch makes a replica report its changes, until end.
+// watch subscribes to a replica's changes until end is called.
 func (p *poll) watch(l *local) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -36,7 +36,7 @@ func (p *poll) watch(l *local) {
 	}
 }
 
-// end ends the watches and the open request. It may be called twice.
+// end cancels all subscriptions and the request in progress. It is safe to call more than once.
 func (p *poll) end() {
 	p.mu.Lock()
 	watched := p.watched
@@ -67,20 +67,22 @@ func (p *poll) markDirty(id metadata.PartitionID) {
 func (p *poll) takeDirty() map[metadata.PartitionID]struct{} {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	retry.IsReady(p.wake) // takes the signal for these partitions
+	retry.IsReady(p.wake) // consume the wakeup for these partitions
 	dirty := p.dirty
 	p.dirty = nil
 	return dirty
 }
 
-// wake marks this partition as changed in all sessions; l.mu is held.
+// wake marks this partition as changed in every session that includes it. l.mu must be held.
 func (l *local) wake() {
 	for p := range l.polls {
 		p.markDirty(l.id)
 	}
 }
 
-// Fetch answers a follower's request as soon as it has records or other changes for it.
+// Fetch serves a follower's fetch request. It returns as soon as there are records or other changes to
+// report, or when the request's MaxWait has elapsed. Errors are reported per partition; see
+// [Partition.Fetch].
 func (m *Manager) Fetch(ctx context.Context, r *FetchRequest) *FetchResponse {
 	a := &FetchResponse{}
 	if !m.isRunning() {
@@ -89,7 +91,7 @@ func (m *Manager) Fetch(ctx context.Context, r *FetchRequest) *FetchResponse {
 		}
 		return a
 	}
-	left := min(r.MaxBytes, MaxFetchBytes) // bytes of records that still fit
+	left := min(r.MaxBytes, MaxFetchBytes) // bytes of records that still fit in the response
 	check := func(fp FetchPartition, expired bool) (FetchedPartition, urgency) {
 		l := m.local(fp.Partition)
 		if l == nil {
@@ -101,7 +103,7 @@ func (m *Manager) Fetch(ctx context.Context, r *FetchRequest) *FetchResponse {
 		switch {
 		case followerMustAct || changed && fp.HasSubscribers:
 			return response, atOnce
-		case changed || expired && left > 0: // an answer of an earlier session may have been lost
+		case changed || expired && left > 0: // a response in an earlier session may have been lost
 			return response, soon
 		case left <= 0:
 			return response, deferred
@@ -112,18 +114,18 @@ func (m *Manager) Fetch(ctx context.Context, r *FetchRequest) *FetchResponse {
 	return a
 }
 
-// fetch returns the leader's answer to one follower. changed reports whether the high watermark or the
-// released offset has changed since the last answer to the follower.
+// fetch builds the leader's response for one partition. changed reports whether the high watermark or the
+// released offset has changed since the last response to this follower.
 func (l *local) fetch(r *FetchRequest, fp *FetchPartition, maxSize int) (response FetchedPartition, changed bool) {
 	l.mu.Lock()
 	l.endQuiet()
 	response, read, e := l.p.Fetch(l.m.now(), r.Node, r.Incarnation, fp)
-	if response.Err == nil && response.Diverging == nil { // both logs agree, so its released offset counts
+	if response.Err == nil && response.Diverging == nil { // the logs match, so the follower's released offset is meaningful
 		l.learnReleased(r.Node, fp.Released)
 	}
 	response.Released = l.log.Released()
 	changed = response.Err == nil && (l.p.HasNewHighWatermark(r.Node) || l.releasedSent[r.Node] != response.Released)
-	if read && maxSize <= 0 { // an answer without records would mean that the follower has them all
+	if read && maxSize <= 0 { // a response without records would tell the follower that it has caught up
 		read, changed = false, false
 	}
 	if read {
@@ -153,16 +155,16 @@ func (l *local) fetch(r *FetchRequest, fp *FetchPartition, maxSize int) (respons
 	return response, changed
 }
 
-// read returns batches from offset on, with those that are being written. One read of the log
-// returns either synced or unsynced batches. A follower that lags needs both, or it would never
-// catch up under load.
+// read returns the batches starting at offset, including those that are still being written. A single log
+// read returns either synced or unsynced batches, but a lagging follower needs both or it would never catch
+// up under load.
 func (l *local) read(offset int64, maxSize int) ([]byte, error) {
 	records, err := l.log.ReadUnsynced(offset, nil, maxSize)
 	if err != nil || len(records) == 0 || len(records) >= maxSize {
 		return records, err
 	}
 	next := batch.EndOffset(records)
-	if next == 0 || next >= l.log.UnsyncedOffset() { // 0: the follower reports the malformed batch
+	if next == 0 || next >= l.log.UnsyncedOffset() { // 0 means a malformed batch, which the follower will report
 		return records, nil
 	}
 	if more, err := l.log.ReadUnsynced(next, records, maxSize-len(records)); err == nil {
@@ -171,7 +173,7 @@ func (l *local) read(offset int64, maxSize int) ([]byte, error) {
 	return records, nil
 }
 
-// readRejection returns the error to send if a log can't be read.
+// readRejection translates an error from reading the log into one that can be sent to another gateway.
 func readRejection(err error) error {
 	switch _, lost := errors.AsType[*segstore.CorruptError](err); {
 	case lost:

@@ -13,13 +13,13 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// fakeFlash is a file system that can delay syncs and fail.
+// fakeFlash is a file system that can delay syncs and inject errors.
 type fakeFlash struct {
 	vfs.FS
-	blockSyncs  atomic.Bool   // syncs wait for unblock
+	blockSyncs  atomic.Bool   // syncs block until unblock is closed
 	unblock     chan struct{} // closed by the test
-	full        atomic.Bool   // files can't be created
-	badSegments atomic.Bool   // reads of segments fail
+	full        atomic.Bool   // creating a file fails
+	badSegments atomic.Bool   // segment reads fail
 	badWrites   atomic.Bool   // writes fail
 	beforeRead  atomic.Pointer[func() error]
 }
@@ -59,7 +59,7 @@ func (f fakeFile) WriteAt(b []byte, at int64) (int, error) {
 	return f.File.WriteAt(b, at)
 }
 
-var errFull = errors.New("no room")
+var errFull = errors.New("no space left")
 
 func (flash *fakeFlash) Create(name string) (vfs.File, error) {
 	if flash.full.Load() {
@@ -75,8 +75,8 @@ func (f fakeFile) Sync() error {
 	return f.File.Sync()
 }
 
-// A follower that lags gets synced and unsynced batches in one answer. Otherwise it would stay one commit behind under
-// load.
+// A lagging follower gets both synced and unsynced batches in one response. Otherwise it would always be one
+// commit behind under load.
 func TestFetchReturnsSyncedAndUnsyncedBatches(t *testing.T) {
 	flash := &fakeFlash{FS: vfs.OS, unblock: make(chan struct{})}
 	store, err := segstore.Open(segstore.Config{Dir: t.TempDir(), FS: flash, MaxBytes: 64 << 20})
@@ -109,7 +109,7 @@ func TestFetchReturnsSyncedAndUnsyncedBatches(t *testing.T) {
 	}{
 		{0, 1 << 20, 7}, // synced and unsynced
 		{3, 1 << 20, 7}, // only unsynced
-		{0, 1, 2},       // one batch, whatever its size
+		{0, 1, 2},       // one batch, even though it exceeds the limit
 	} {
 		records, err := l.read(c.offset, c.size)
 		if err != nil {
@@ -124,7 +124,7 @@ func TestFetchReturnsSyncedAndUnsyncedBatches(t *testing.T) {
 	<-done
 }
 
-// endOf returns the offset after the last batch. It fails if there is a gap between batches.
+// endOf returns the offset after the last batch. It fails the test if there is a gap between batches.
 func endOf(t *testing.T, records []byte) int64 {
 	t.Helper()
 	next := int64(-1)
@@ -138,7 +138,7 @@ func endOf(t *testing.T, records []byte) int64 {
 			t.Fatal(err)
 		}
 		if next >= 0 && h.BaseOffset != next {
-			t.Fatalf("a batch begins at %d, want %d", h.BaseOffset, next)
+			t.Fatalf("a batch starts at %d, want %d", h.BaseOffset, next)
 		}
 		next, records = h.NextOffset(), rest
 	}

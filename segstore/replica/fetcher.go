@@ -14,45 +14,45 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Back-off of a fetcher while its leader does not answer. A change of metadata ends it.
+// Backoff limits for a fetcher whose leader is not responding. A metadata change cuts the backoff short.
 const (
 	minFetchRetry = 20 * time.Millisecond
 	maxFetchRetry = time.Second
 )
 
-// fetcher fetches from one gateway the records of all partitions that it leads and this gateway
-// follows. The records of one answer become one commit for each lane. The next request
-// acknowledges them.
+// fetcher replicates all partitions that this gateway follows from one leader. The records in each response
+// are written in one commit per lane, and are acknowledged by the next request.
 type fetcher struct {
 	m        *Manager
 	leader   metadata.NodeID
-	wake     chan struct{}                           // gets a value when metadata has changed
-	rejected map[metadata.PartitionID]*rejectedFetch // partitions that the leader refused, with their back-off
-	lastErr  error                                   // the error of the last request
+	wake     chan struct{}                           // signaled when the metadata changes
+	rejected map[metadata.PartitionID]*rejectedFetch // partitions that are backing off after an error
+	lastErr  error                                   // result of the last request
 
 	session     FetchSessionHandler
-	incarnation uint64                 // of this gateway, in the session
-	outside     []metadata.PartitionID // partitions that an answer has taken out of the session
+	incarnation uint64                 // this gateway's incarnation in the current session
+	outside     []metadata.PartitionID // partitions that a response has removed from the session
 
 	mu        sync.Mutex
-	reason    string                                  // why the leader does not answer, "" if it does
-	cancel    context.CancelFunc                      // ends the wait for an answer; nil: no request is open
-	positions map[metadata.PartitionID]FetchPartition // the last ones of all partitions that follow this leader; only run changes them
+	reason    string                                  // why the leader is not responding, or "" if it is
+	cancel    context.CancelFunc                      // cancels the request in flight; nil if there is none
+	positions map[metadata.PartitionID]FetchPartition // last requested position of each partition; modified only by run
 }
 
-// rejectedFetch is the back-off of one partition that the leader refuses. The other partitions are
-// fetched meanwhile.
+// rejectedFetch is the backoff state of a partition for which the leader returned an error. The other
+// partitions continue to be fetched in the meantime.
 type rejectedFetch struct {
 	until   time.Duration
 	backoff retry.Backoff
-	logged  bool // a warning was logged
+	logged  bool // a warning has been logged
 }
 
 func newFetcher(m *Manager, leader metadata.NodeID) *fetcher {
 	return &fetcher{m: m, leader: leader, wake: make(chan struct{}, 1), rejected: map[metadata.PartitionID]*rejectedFetch{}, positions: map[metadata.PartitionID]FetchPartition{}}
 }
 
-// interrupt ends the current wait, also for an answer: the next request may have other partitions.
+// interrupt wakes the fetcher and cancels any request in flight, because the set of partitions to fetch may
+// have changed.
 func (f *fetcher) interrupt() {
 	retry.Wake(f.wake)
 	f.mu.Lock()
@@ -85,7 +85,7 @@ func (f *fetcher) run(ctx context.Context) {
 	}
 }
 
-// sleep waits for d, or until metadata changes: then another gateway may lead.
+// sleep waits for d or until the metadata changes, since there may then be a new leader.
 func (f *fetcher) sleep(ctx context.Context, d time.Duration) {
 	select {
 	case <-ctx.Done():
@@ -95,7 +95,7 @@ func (f *fetcher) sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// noteResponse notes whether the leader answers, and logs when that changes.
+// noteResponse records whether the leader responded, and logs a message when that changes.
 func (f *fetcher) noteResponse(err error) {
 	if (err == nil) == (f.lastErr == nil) {
 		return
@@ -104,23 +104,24 @@ func (f *fetcher) noteResponse(err error) {
 	reason := ""
 	if err != nil {
 		reason = err.Error()
-		f.m.log.Warn("a leader does not answer; trying again", "leader", f.m.Image().NameOf(f.leader), "error", err)
+		f.m.log.Warn("leader is not responding; retrying", "leader", f.m.Image().NameOf(f.leader), "error", err)
 	} else {
-		f.m.log.Info("the leader answers again", "leader", f.m.Image().NameOf(f.leader))
+		f.m.log.Info("leader is responding again", "leader", f.m.Image().NameOf(f.leader))
 	}
 	f.mu.Lock()
 	f.reason = reason
 	f.mu.Unlock()
 }
 
-// failure returns why the leader does not answer, "" if it does.
+// failure returns the reason why the leader is not responding, or "" if it is.
 func (f *fetcher) failure() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.reason
 }
 
-// request returns the next request. The first one of a session has the end of each log that follows this leader.
+// request builds the next fetch request. The first request of a session lists every partition that is
+// followed from this leader.
 func (f *fetcher) request() *FetchRequest {
 	self, incarnation := f.m.Self()
 	if incarnation != f.incarnation {
@@ -153,7 +154,7 @@ func (f *fetcher) request() *FetchRequest {
 	return r
 }
 
-// due returns the replicas that may have to be in the next request.
+// due returns the replicas to consider for the next request.
 func (f *fetcher) due(s FetchSession) (due []*local) {
 	outside := f.outside
 	f.outside = nil
@@ -168,7 +169,7 @@ func (f *fetcher) due(s FetchSession) (due []*local) {
 	return due
 }
 
-// hasRequested reports whether p is in the session or waits for its back-off, with the same leader epoch.
+// hasRequested reports whether p is already in the session, or is backing off, with the same leader epoch.
 func (f *fetcher) hasRequested(p FetchPartition) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -176,11 +177,10 @@ func (f *fetcher) hasRequested(p FetchPartition) bool {
 	return ok && last.LeaderEpoch == p.LeaderEpoch
 }
 
-// noteResult starts or extends the back-off of a partition after an error, and ends it after a
-// success.
+// noteResult starts or extends a partition's backoff after an error, and clears it after a success.
 func (f *fetcher) noteResult(p metadata.PartitionID, err error) {
 	l := f.m.local(p)
-	if l == nil { // its log was orphaned meanwhile
+	if l == nil { // the log has been orphaned in the meantime
 		return
 	}
 	if err == nil {
@@ -201,12 +201,12 @@ func (f *fetcher) noteResult(p metadata.PartitionID, err error) {
 	if 2*pause > maxFetchRetry && !rejected.logged {
 		rejected.logged = true
 		l.setFetchError(err.Error())
-		f.m.log.Warn("a partition can't be fetched from its leader; trying again", "leader", f.m.Image().NameOf(f.leader), "error", err)
+		f.m.log.Warn("cannot fetch a partition from its leader; retrying", "leader", f.m.Image().NameOf(f.leader), "error", err)
 	}
 }
 
-// round sends one request and handles the answer. changed reports that metadata changed before the
-// answer came.
+// round sends one request and handles the response. changed reports whether the metadata changed before the
+// response arrived.
 func (f *fetcher) round(ctx context.Context, r *FetchRequest) (changed bool, err error) {
 	to, ok := f.m.Image().Members[f.leader]
 	if !ok {
@@ -232,29 +232,29 @@ func (f *fetcher) round(ctx context.Context, r *FetchRequest) (changed bool, err
 	return false, nil
 }
 
-// setCancel sets the function that ends the wait for an answer. A goroutine for each wait would have to
-// grow a new stack every time.
+// setCancel sets the function that interrupt uses to cancel the request in flight. This avoids starting a
+// goroutine per request, which would have to grow a new stack every time.
 func (f *fetcher) setCancel(cancel context.CancelFunc) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.cancel = cancel
 }
 
-// pendingFetch is one partition's part of an answer while the journal writes it.
+// pendingFetch is one partition's part of a response while the journal is writing it.
 type pendingFetch struct {
 	l       *local
 	step    FollowerStep
 	entries int
 }
 
-// laneCommit has the records of one answer that go to the same lane.
+// laneCommit holds the records from one response that belong to the same lane.
 type laneCommit struct {
 	group segstore.Group
 	parts []pendingFetch
 }
 
-// handleResponse applies an answer, and returns when its records are on flash. If one partition
-// fails, the error is logged, and the others are still written.
+// handleResponse applies a response and returns once its records are on disk. If one partition fails, the
+// error is logged and the others are still written.
 func (f *fetcher) handleResponse(a *FetchResponse) {
 	commits := map[*rounds]*laneCommit{}
 	for i := range a.Partitions {
@@ -268,10 +268,10 @@ func (f *fetcher) handleResponse(a *FetchResponse) {
 		c, entries, err := l.fetched(p, response)
 		if err != nil {
 			f.noteResult(l.id, err)
-			f.m.log.Debug("a partition was not fetched", "leader", f.m.Image().NameOf(f.leader), "error", err)
+			f.m.log.Debug("failed to fetch a partition", "leader", f.m.Image().NameOf(f.leader), "error", err)
 			continue
 		}
-		if len(entries) == 0 { // otherwise the commit has the result
+		if len(entries) == 0 { // otherwise the result is recorded after the commit
 			f.noteResult(l.id, nil)
 			l.fetchWritten(c, nil)
 			continue
@@ -288,7 +288,7 @@ func (f *fetcher) handleResponse(a *FetchResponse) {
 	f.commit(commits)
 }
 
-// commit submits the commits of all lanes at the same time, and waits for them.
+// commit submits the commits for all lanes concurrently and waits for them to finish.
 func (f *fetcher) commit(commits map[*rounds]*laneCommit) {
 	done := make(chan *laneCommit, len(commits))
 	for rounds, b := range commits {
@@ -303,14 +303,14 @@ func (f *fetcher) commit(commits map[*rounds]*laneCommit) {
 			err := c.l.fetchWritten(c, b.group.Entries[at:at+c.entries])
 			f.noteResult(c.l.id, err)
 			if err != nil {
-				f.m.log.Debug("a batch from the leader was not appended", "leader", f.m.Image().NameOf(f.leader), "error", err)
+				f.m.log.Debug("failed to append a batch from the leader", "leader", f.m.Image().NameOf(f.leader), "error", err)
 			}
 			at += c.entries
 		}
 	}
 }
 
-// fetched turns a leader's answer into journal entries.
+// fetched converts the leader's response into journal entries.
 func (l *local) fetched(requested FetchPartition, response *FetchedPartition) (pendingFetch, []segstore.Entry, error) {
 	l.mu.Lock()
 	step := l.p.Fetched(l.m.now(), requested, response)
@@ -321,13 +321,13 @@ func (l *local) fetched(requested FetchPartition, response *FetchedPartition) (p
 	case step.Err != nil:
 		return c, nil, fmt.Errorf("%s: %w", l.id, step.Err)
 	case len(step.Records) > 0 && !l.m.takeRoom(l.id, step.Records):
-		l.fetchWritten(c, nil) // the released offset may make room
+		l.fetchWritten(c, nil) // learning the released offset may free up space
 		return c, nil, fmt.Errorf("%s: %w", l.id, errNoRoomForOrphans)
 	case step.Truncate:
-		l.m.log.Warn("log truncated: the leader has other records at these offsets", "partition", l.id, "to", step.Offset, "records", l.log.EndOffset()-step.Offset, "epoch", step.LeaderEpoch)
+		l.m.log.Warn("log truncated: the leader has different records at these offsets", "partition", l.id, "to", step.Offset, "records", l.log.EndOffset()-step.Offset, "epoch", step.LeaderEpoch)
 		return c, []segstore.Entry{{Log: l.log, Truncate: true, Offset: step.Offset, Admit: l.admitCut(&c.step)}}, nil
 	case step.Restart:
-		l.m.log.Warn("log restarted: the leader no longer has the next records", "partition", l.id, "at", step.Offset, "end", l.log.EndOffset())
+		l.m.log.Warn("log reset: the leader no longer has the next records", "partition", l.id, "at", step.Offset, "end", l.log.EndOffset())
 		return c, []segstore.Entry{{Log: l.log, Reset: true, Offset: step.Offset, Admit: l.admitCut(&c.step)}}, nil
 	}
 	entries, err := l.fetchedEntries(step)
@@ -342,7 +342,7 @@ func (l *local) admitCut(step *FollowerStep) func(*batch.Header, int64) (int32, 
 	}
 }
 
-// fetchedEntries returns the leader's batches as journal entries.
+// fetchedEntries verifies the fetched batches and wraps them in journal entries.
 func (l *local) fetchedEntries(step FollowerStep) (entries []segstore.Entry, err error) {
 	for rest := step.Records; len(rest) > 0; {
 		one, more, err := batch.Next(rest)
@@ -362,9 +362,9 @@ func (l *local) fetchedEntries(step FollowerStep) (entries []segstore.Entry, err
 	return entries, nil
 }
 
-// fetchWritten is called when the journal has written or refused the entries. It moves the high
-// watermark. A refused entry is no failure of the journal: this gateway may have become the leader
-// before the entry was placed.
+// fetchWritten is called when the journal has written or rejected the entries, and advances the high
+// watermark. A rejected entry does not mean that the journal has failed: this gateway may have become the
+// leader before the entry was appended.
 func (l *local) fetchWritten(c pendingFetch, entries []segstore.Entry) (failure error) {
 	for i := range entries {
 		if err := entries[i].Err; err != nil && failure == nil {
@@ -379,14 +379,14 @@ func (l *local) fetchWritten(c pendingFetch, entries []segstore.Entry) (failure 
 	case failure != nil:
 		e = l.p.NotAppended(l.m.now())
 	case c.step.Truncate:
-		e = l.p.Truncated(l.log.EndOffset()) // the end may be below Offset, at the start of a batch
+		e = l.p.Truncated(l.log.EndOffset()) // this can be below Offset, because only whole batches are removed
 	case c.step.Restart:
 		e = l.p.Restarted(c.step.Offset)
 	case len(entries) > 0:
 		e = l.p.Synced(l.m.now())
 	}
 	l.unsaved = l.unsaved || len(entries) > 0
-	if c.step.Agrees && c.step.LeaderEpoch == l.p.LeaderEpoch() { // also after a failure: a full flash needs it to make room
+	if c.step.Agrees && c.step.LeaderEpoch == l.p.LeaderEpoch() { // even after a failure, since a full disk needs it to free space
 		l.learnReleased(l.p.Leader(), c.step.Released)
 	}
 	l.finish(e)

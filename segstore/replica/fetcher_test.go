@@ -11,7 +11,8 @@ import (
 	"cistern/segstore"
 )
 
-// Records from the former leader arrive when this gateway leads. They are refused, and this gateway still leads.
+// Records from the previous leader arrive after this gateway has become the leader. They are rejected, and it
+// remains the leader.
 func TestLateRecordsDoNotEndLeadership(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 2)
@@ -19,7 +20,7 @@ func TestLateRecordsDoNotEndLeadership(t *testing.T) {
 		l := leader.m.local(testPartition)
 		late := []segstore.Entry{{Log: l.log, Verbatim: true, Err: fmt.Errorf("late: %w", ErrFencedLeaderEpoch)}}
 		if err := l.fetchWritten(pendingFetch{l: l}, late); err == nil {
-			t.Fatal("the refusal is not returned")
+			t.Fatal("got no error, want the rejection")
 		}
 		if _, role := leader.m.RoleOf(testPartition); role != RoleLeader {
 			t.Fatalf("role after late records: %v, want leader", role)
@@ -28,7 +29,7 @@ func TestLateRecordsDoNotEndLeadership(t *testing.T) {
 	})
 }
 
-// A follower whose journal refuses the leader's records backs off, and reports the reason.
+// A follower whose journal rejects the leader's records backs off and reports the reason.
 func TestFollowerReportsRejectedRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 2)
@@ -39,7 +40,7 @@ func TestFollowerReportsRejectedRecords(t *testing.T) {
 		site.fill(producer, 1)
 		await.True(t, func() bool { return strings.Contains(reason(), syscall.EIO.Error()) }, "the follower to report its disk's error")
 		if fetches := site.listed.Load(); fetches > 100 {
-			t.Errorf("%d fetches until then", fetches)
+			t.Errorf("%d fetches so far, want the follower to back off", fetches)
 		}
 	})
 }

@@ -10,27 +10,30 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// FetchSession is a request's place in a fetch session (KIP-227). In a session the answering gateway remembers the position in
-// each partition, so a record costs the same however many partitions are quiet.
+// FetchSession identifies a request within a fetch session (KIP-227). The serving gateway remembers the
+// position in each of the session's partitions, so the cost of replicating a record does not depend on the
+// number of idle partitions.
 //
-// The zero value begins a session: the request has all partitions. An answer takes its partitions out of the session. The
-// next request has only the partitions to put back, with their new positions.
+// The zero value starts a new session, and that request lists all partitions. Every partition that appears in
+// a response is removed from the session. The next request lists only the partitions to add back, with their
+// new positions.
 type FetchSession struct {
-	ID    int32 // from the last answer
+	ID    int32 // from the last response
 	Epoch int32 // the number of earlier requests in the session
 }
 
-// NoFetchSession is the FetchSession of a request that has no successor.
+// NoFetchSession marks a one-off request that does not start a session.
 var NoFetchSession = FetchSession{Epoch: -1}
 
-// FetchSessionHandler is the requesting side of the sessions with one gateway. A session ends after MaxFetchWait, or when an answer
-// is lost. So a change that no event reports, like that of the released offset, arrives that much later at most.
+// FetchSessionHandler is the client side of the fetch sessions with one gateway. A session ends after
+// MaxFetchWait or when a response is lost. This bounds the delay for changes that trigger no event, such as a
+// new released offset.
 type FetchSessionHandler struct {
 	next FetchSession
 	ends time.Duration
 }
 
-// Begin returns the FetchSession and the MaxWait of the next request.
+// Begin returns the session and the MaxWait to use for the next request.
 func (f *FetchSessionHandler) Begin(now time.Duration) (s FetchSession, maxWait time.Duration) {
 	if f.next.ID == 0 || f.ends-now < watermarkDelay {
 		f.next, f.ends = FetchSession{}, now+MaxFetchWait
@@ -38,32 +41,33 @@ func (f *FetchSessionHandler) Begin(now time.Duration) (s FetchSession, maxWait 
 	return f.next, f.ends - now
 }
 
-// Responded notes the session id of an answer. With 0 the next request begins a session.
+// Responded records the session ID from a response. If it is 0, the next request starts a new session.
 func (f *FetchSessionHandler) Responded(id int32) {
 	f.next = FetchSession{ID: id, Epoch: f.next.Epoch + 1}
 }
 
-// Reset makes the next request begin a session.
+// Reset makes the next request start a new session.
 func (f *FetchSessionHandler) Reset() { f.Responded(0) }
 
-// position is the part of a request for one partition.
+// position is the per-partition part of a request.
 type position interface{ partition() metadata.PartitionID }
 
-// session is the answering side of a session.
+// session is the server side of a fetch session.
 type session[P position] struct {
 	*poll
-	next      FetchSession               // of the next request; NoFetchSession while one is open. sessions.mu guards it.
-	positions map[metadata.PartitionID]P // used by the open request only
+	next      FetchSession               // expected in the next request; NoFetchSession during a request. Guarded by sessions.mu.
+	positions map[metadata.PartitionID]P // accessed only by the request in progress
 }
 
-// sessions has the newest session of each other gateway.
+// sessions holds the latest session of each remote gateway.
 type sessions[P position] struct {
 	mu     sync.Mutex
 	byNode map[metadata.NodeID]*session[P]
 }
 
-// serve answers a request from a gateway, as soon as check has reported a change. It returns the id for the next request. If
-// the session is not known, the id is 0 and there are no answers.
+// serve handles a request from another gateway and returns as soon as check reports a change. id is the
+// session ID for the next request. If the request's session is unknown, serve returns no responses and an ID
+// of 0.
 func serve[P position, A any](ctx context.Context, m *Manager, all *sessions[P], from metadata.NodeID, at FetchSession, positions []P,
 	maxWait time.Duration, check checkFunc[P, A]) (responses []A, id int32) {
 	s, id := all.take(from, at)
@@ -90,7 +94,8 @@ func serve[P position, A any](ctx context.Context, m *Manager, all *sessions[P],
 	return responses, id
 }
 
-// take returns the session of a request, or nil if it is not known. A new session ends the gateway's last one.
+// take returns the session that a request belongs to, or nil if it is unknown. Starting a new session ends
+// the gateway's previous one.
 func (ss *sessions[P]) take(from metadata.NodeID, at FetchSession) (s *session[P], id int32) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
@@ -113,33 +118,34 @@ func (ss *sessions[P]) take(from metadata.NodeID, at FetchSession) (s *session[P
 	return s, 1 + rand.Int32N(math.MaxInt32)
 }
 
-// urgency is how soon a partition's answer should be sent.
+// urgency says how soon a partition's response should be sent.
 type urgency int
 
 const (
-	unchanged urgency = iota // there is no answer
-	deferred                 // the answer has no room: the partition is checked again at the next request
-	soon                     // with the next records, or after watermarkDelay
+	unchanged urgency = iota // there is nothing to send
+	deferred                 // the response is full; check the partition again on the next request
+	soon                     // send along with the next records, or after watermarkDelay
 	atOnce
 )
 
-// watermarkDelay is how long a new high watermark waits for records, to be sent in the same answer, unless
-// subscribers wait for it.
+// watermarkDelay is how long a new high watermark is held back in the hope of sending it in the same response
+// as new records. It does not apply if subscribers are waiting for the high watermark.
 const watermarkDelay = 20 * time.Millisecond
 
-// checkFunc returns the answer for one partition. expired means that the request's MaxWait is over.
+// checkFunc returns the response for one partition. expired is true if the request's MaxWait has elapsed.
 type checkFunc[P position, A any] func(p P, expired bool) (A, urgency)
 
-// pendingResponse collects the answer to one request.
+// pendingResponse accumulates the response to one request.
 type pendingResponse[P position, A any] struct {
 	*session[P]
 	check    checkFunc[P, A]
 	urgent   []A
-	delayed  map[metadata.PartitionID]A // a later answer replaces it
+	delayed  map[metadata.PartitionID]A // a later response for the same partition replaces the entry
 	deferred []metadata.PartitionID
 }
 
-// await checks changed partitions until the answer is urgent, or watermarkDelay or maxWait is over.
+// await checks partitions as they change, until one of them is urgent or watermarkDelay or maxWait has
+// elapsed.
 func (a *pendingResponse[P, A]) await(ctx context.Context, stopped <-chan struct{}, maxWait time.Duration) {
 	if a.checkDirty(); len(a.urgent) > 0 {
 		return
@@ -164,10 +170,11 @@ func (a *pendingResponse[P, A]) await(ctx context.Context, stopped <-chan struct
 		}
 		return
 	}
-	a.checkDirty() // the first partition of a commit has woken this goroutine, and the others belong into the same answer
+	a.checkDirty() // the first partition of a commit woke us; include the others in the same response
 }
 
-// checkDirty checks the changed partitions. Their order is random, so all get their share of the answer's bytes.
+// checkDirty checks the partitions that have changed. The order is random, so that none of them is starved
+// when the response fills up.
 func (a *pendingResponse[P, A]) checkDirty() {
 	for id := range a.takeDirty() {
 		if p, ok := a.positions[id]; ok {
@@ -199,7 +206,7 @@ func (a *pendingResponse[P, A]) add(p P, expired bool) {
 	}
 }
 
-// finish returns the answers, and takes their partitions out of the session.
+// finish returns the responses and removes their partitions from the session.
 func (a *pendingResponse[P, A]) finish() []A {
 	for _, id := range a.deferred {
 		a.markDirty(id)

@@ -12,7 +12,7 @@ func partitionOf(n int) metadata.PartitionID {
 	return metadata.PartitionID{Stream: "s", Partition: int32(n)}
 }
 
-// Followers list only the partition of a record in their requests.
+// After a record is produced, followers list only that record's partition in their requests.
 func TestRecordDoesNotPayForQuietPartitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const records = 20
@@ -23,17 +23,17 @@ func TestRecordDoesNotPayForQuietPartitions(t *testing.T) {
 			site.produce(d.batch(t, 1), testPartition)
 			time.Sleep(2 * watermarkDelay)
 		}
-		// Two followers confirm the record and its high watermark.
+		// Each of the two followers acknowledges the record and then the new high watermark.
 		if listed := site.listed.Load() - before; listed > 4*records {
 			t.Errorf("the requests for %d records listed %d partitions, want at most %d", records, listed, 4*records)
 		}
 	})
 }
 
-// No partition drops out of its session: each record is confirmed long before the session ends.
+// No partition drops out of its session, so every record is acknowledged long before the session ends.
 func TestSessionsKeepAllPartitions(t *testing.T) {
 	for name, disturb := range map[string]func(site *fakeSite, step int){
-		"lost answers":           func(site *fakeSite, _ int) { site.loseEvery.Store(7) },
+		"lost responses":         func(site *fakeSite, _ int) { site.loseEvery.Store(7) },
 		"pauses across sessions": func(_ *fakeSite, step int) { time.Sleep(time.Duration(step) * 97 * time.Millisecond) },
 		"forgotten sessions": func(site *fakeSite, step int) {
 			all := &site.gateways[step%3].m.fetches
@@ -60,7 +60,8 @@ func TestSessionsKeepAllPartitions(t *testing.T) {
 	}
 }
 
-// Partitions for which an answer has no room come with the next answers, although the requests don't list them.
+// Partitions that do not fit in a response are included in later responses, even though the requests do not
+// list them again.
 func TestFullResponsePostponesPartitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const partitions = 12
@@ -80,18 +81,19 @@ func TestFullResponsePostponesPartitions(t *testing.T) {
 		for began, left := time.Now(), len(r.Partitions); left > 0; left-- {
 			a := leader.m.Fetch(t.Context(), r)
 			if len(a.Partitions) != 1 || len(a.Partitions[0].Records) == 0 || time.Since(began) > 0 {
-				t.Fatalf("with %d partitions left, got %+v after %s; want the records of one at once", left, a, time.Since(began))
+				t.Fatalf("with %d partitions left, got %+v after %s; want the records of one immediately", left, a, time.Since(began))
 			}
 			r.Session, r.Partitions = FetchSession{ID: a.SessionID, Epoch: r.Session.Epoch + 1}, nil
 		}
 		r.Session.Epoch--
 		if a := leader.m.Fetch(t.Context(), r); a.SessionID != 0 || len(a.Partitions) > 0 {
-			t.Errorf("a repeated request got %+v, want an empty answer without a session", a)
+			t.Errorf("a repeated request got %+v, want an empty response without a session", a)
 		}
 	})
 }
 
-// A quiet partition gets no ticks. Its follower still has all of MaxReplicaLag for the next record, and no more.
+// A quiescent partition gets no ticks. Its follower must still be given exactly MaxReplicaLag to fetch the
+// next record.
 func TestLagCountsFromTheEndOfQuiet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 2)
@@ -101,7 +103,7 @@ func TestLagCountsFromTheEndOfQuiet(t *testing.T) {
 		site.others(leader)[0].kill()
 		time.Sleep(MaxFetchWait - time.Second)
 		if !leader.m.local(testPartition).quiet.Load() {
-			t.Error("the partition is not quiet")
+			t.Error("the partition is not quiescent")
 		}
 		began := time.Now()
 		site.fill(d, 1)
@@ -111,7 +113,8 @@ func TestLagCountsFromTheEndOfQuiet(t *testing.T) {
 	})
 }
 
-// A round that waits for a dead follower delays the batches of other partitions once, by maxRoundWait.
+// A group commit that is waiting for a dead follower delays other partitions' batches only once, by
+// maxRoundWait.
 func TestStalledRoundDelaysOthersOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 2)

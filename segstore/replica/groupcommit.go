@@ -8,36 +8,37 @@ import (
 	"cistern/segstore"
 )
 
-// Limits of rounds.
+// Group commit limits.
 const (
-	maxRoundWait  = 20 * time.Millisecond  // from a round's start; after that nothing waits for it
-	minRoundDelay = 2 * time.Millisecond   // for an answer to reach its device, and for the next record to come back
-	roundBytes    = 16 << 10               // batches of this size are worth a commit of their own, and do not wait
+	maxRoundWait  = 20 * time.Millisecond  // measured from the start of a group commit; nothing waits for it longer than this
+	minRoundDelay = 2 * time.Millisecond   // time for an ack to reach a device and for its next record to arrive
+	roundBytes    = 16 << 10               // this much data justifies a commit of its own and does not wait
 	roundsPause   = 100 * time.Millisecond // see noteFollowing
 )
 
-// rounds is the leader's group commit for one lane. A round is a commit here, its fetch, and a commit at each follower. It
-// ends when its batches are answered.
+// rounds implements the leader's group commit for one lane. A group commit consists of a journal commit on
+// the leader, a fetch, and a journal commit on each follower. It ends when all of its batches have completed.
 //
-// Batches that arrive during a round wait for its end. That costs no time: the followers would not fetch them before. Then
-// they wait for the next batches of the gateways that were just answered. So all gateways share a round, and each does
-// not pay for three flushes of its own.
+// Batches that arrive during a group commit wait for it to end. This adds no latency, because the followers
+// would not fetch them any sooner. They then wait briefly for the next batches from the gateways that have
+// just been acknowledged. As a result all gateways share one group commit, instead of each paying for three
+// flushes of its own.
 type rounds struct {
 	store *segstore.Store
 
 	mu          sync.Mutex
 	queued      []*leaderGroup
-	bytes       int  // of queued
-	isUrgent    bool // a queued batch must not wait
-	submitting  bool // a goroutine is in Store.Submit; it also submits the groups queued meanwhile, in order
+	bytes       int  // total size of the queued batches
+	isUrgent    bool // one of the queued batches must not wait
+	submitting  bool // a goroutine is in Store.Submit and will also submit, in order, the groups queued meanwhile
 	timer       *time.Timer
 	pausedUntil time.Time // see noteFollowing
 
-	began      time.Time // of the last round
-	groups     int       // in the last round
-	unanswered int       // batches of that round
+	began      time.Time // start of the last group commit
+	groups     int       // number of groups in it
+	unanswered int       // number of its batches that have not completed
 	delay      segstore.CommitDelay
-	delayedAt  int // length of queued when the delay began; 0: it has not
+	delayedAt  int // len(queued) when the delay started, or 0 if it has not started
 }
 
 func newRounds(store *segstore.Store) *rounds {
@@ -50,7 +51,7 @@ func newRounds(store *segstore.Store) *rounds {
 	return r
 }
 
-// submit passes a group to the journal, at once or with the next round.
+// submit passes a group to the journal, either immediately or as part of the next group commit.
 func (r *rounds) submit(g *leaderGroup) {
 	r.mu.Lock()
 	r.queued = append(r.queued, g)
@@ -62,12 +63,13 @@ func (r *rounds) submit(g *leaderGroup) {
 	r.flush()
 }
 
-// bypassesGroupCommit reports whether a batch goes to the journal at once: it does not wait for followers, or it has a
-// commit delay of its own.
+// bypassesGroupCommit reports whether a batch goes straight to the journal, because it does not wait for
+// followers or has a commit delay of its own.
 func bypassesGroupCommit(a *Append) bool { return a.Acks != metadata.AcksAll || a.Delay > 0 }
 
-// noteFollowing is called when the lane writes records from another leader. A slow card is then busy with these commits,
-// and a batch that waited for a round would wait for one of them too. So batches don't wait for a while.
+// noteFollowing is called when the lane writes records fetched from another leader. These commits keep a slow
+// disk busy, so a batch that waited for a group commit would then have to wait for one of them as well. Group
+// commit is therefore suspended for a while.
 func (r *rounds) noteFollowing(flushTime time.Duration) {
 	if flushTime > minRoundDelay {
 		r.mu.Lock()
@@ -76,7 +78,7 @@ func (r *rounds) noteFollowing(flushTime time.Duration) {
 	}
 }
 
-// responded is called for each batch of a round.
+// responded is called when a batch of the current group commit has completed.
 func (r *rounds) responded() {
 	r.mu.Lock()
 	if r.unanswered--; r.unanswered > 0 {
@@ -88,7 +90,7 @@ func (r *rounds) responded() {
 	r.flush()
 }
 
-// flush submits the queued groups if they are due, and unlocks r.mu.
+// flush submits the queued groups if they are due. It must be called with the mutex held, and releases it.
 func (r *rounds) flush() {
 	defer r.mu.Unlock()
 	for len(r.queued) > 0 && !r.submitting {
@@ -99,14 +101,14 @@ func (r *rounds) flush() {
 		}
 		g := r.take(now)
 		r.submitting = true
-		r.mu.Unlock() // a closed store answers at once
+		r.mu.Unlock() // a closed store calls Done synchronously
 		r.store.Submit(&g.group)
 		r.mu.Lock()
 		r.submitting = false
 	}
 }
 
-// wait returns how long the queued groups wait.
+// wait returns how much longer the queued groups should wait.
 func (r *rounds) wait(now time.Time) time.Duration {
 	switch {
 	case r.isUrgent:
@@ -121,7 +123,8 @@ func (r *rounds) wait(now time.Time) time.Duration {
 	return wait
 }
 
-// take makes one group of the queued ones. It begins a round unless it is urgent, or the last round is overdue.
+// take merges the queued groups into one and returns it. This starts a new group commit, unless the group is
+// urgent or the previous group commit is overdue.
 func (r *rounds) take(now time.Time) *leaderGroup {
 	r.timer.Stop()
 	g := r.queued[0]

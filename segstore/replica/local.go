@@ -16,53 +16,54 @@ import (
 	"cistern/segstore/replica/repair"
 )
 
-// local is this gateway's replica of one partition: the protocol, the log, and the appends that
-// wait for a confirmation.
+// local is this gateway's replica of one partition. It ties together the protocol state machine, the log, and
+// the appends that are waiting to be committed.
 type local struct {
 	m      *Manager
 	id     metadata.PartitionID
 	log    *segstore.Log
-	rounds *rounds // of its lane
+	rounds *rounds // shared by all replicas in the lane
 
-	quiet         atomic.Bool  // tick has nothing to do; changed under mu
-	divergedSince atomic.Int64 // the time.Duration since which fetches fail with ErrDiverged; 0: they don't
+	quiet         atomic.Bool  // tick has nothing to do; written only with mu held
+	divergedSince atomic.Int64 // time.Duration at which fetches started failing with ErrDiverged, or 0
 
 	mu                 sync.Mutex
 	p                  *Partition
-	members            map[metadata.NodeID]metadata.Member // of the last image that was applied
-	waiting            []waiting                           // appends, ordered by end
-	polls              map[*poll]struct{}                  // of the sessions that include this partition
-	releasedSent       map[metadata.NodeID]int64           // the released offset that each follower was sent last
-	drainer            metadata.NodeID                     // from the site's metadata: see releasedSource
+	members            map[metadata.NodeID]metadata.Member // from the last applied image
+	waiting            []waiting                           // sorted by end offset
+	polls              map[*poll]struct{}                  // one for each session that includes this partition
+	releasedSent       map[metadata.NodeID]int64           // the released offset last sent to each follower
+	drainer            metadata.NodeID                     // from the site's metadata; see releasedSource
 	saved              time.Duration                       // when the checkpoint was last stored
-	savedHW            int64                               // high watermark of the last checkpoint that this process stored
+	savedHW            int64                               // high watermark in the last checkpoint stored by this process
 	unsaved            bool
-	broken             bool          // the partition has stopped, and an error was logged
-	closed             bool          // the log was set aside: its checkpoint is not stored any more
-	left               bool          // the site has no replica here any more
-	truncating         bool          // truncateTail is truncating the log
-	restoringProducers bool          // restoreProducers is running
-	fetchError         string        // why this follower has got no records from its leader for a second or longer
-	mustRepair         bool          // it may lack records, and RepairAll has not started yet
-	repairUntil        time.Duration // no fetches before this time, while RepairAll is running
-	starved            Starved       // the last records that a follower waited for and no replica has
-	starvedAt          time.Duration // when the follower last requested them
+	broken             bool          // the partition has stopped and the error has been logged
+	closed             bool          // the log has been orphaned, so its checkpoint is no longer stored
+	left               bool          // the replica is no longer assigned to this gateway
+	truncating         bool          // truncateTail is in progress
+	restoringProducers bool          // restoreProducers is in progress
+	fetchError         string        // why this follower has been unable to fetch for a second or more
+	mustRepair         bool          // records may be missing and RepairAll has not been started yet
+	repairUntil        time.Duration // fetching is suspended until this time while RepairAll runs
+	starved            Starved       // the last unrecoverable range that a follower was waiting for
+	starvedAt          time.Duration // when the follower last requested that range
 }
 
-// waiting is an append that is on flash here, and not yet on all in-sync replicas.
+// waiting is an append that is on the leader's disk but has not yet reached all in-sync replicas.
 type waiting struct {
 	a    *Append
 	base int64
 	end  int64
 }
 
-// isSameBatch reports whether w waits for the batch at these offsets. Old duplicates have no base, and may share an end.
+// isSameBatch reports whether w is waiting for the batch at the given offsets. Duplicates of old batches have
+// no base offset and may share an end offset, so they never match.
 func (w waiting) isSameBatch(base, end int64) bool {
 	return base >= 0 && w.base == base && w.end == end
 }
 
-// newLocal opens a replica. It loads the stored high watermark and producers, and reads the batches
-// after them from the log.
+// newLocal opens a replica. It loads the high watermark and producer table from the checkpoint, and replays
+// any later batches from the log.
 func newLocal(m *Manager, id metadata.PartitionID, log *segstore.Log) (*local, error) {
 	c, _ := m.cfg.Store.Stream(id.Stream)
 	l := &local{m: m, id: id, log: log, rounds: m.rounds[c.Lane], polls: map[*poll]struct{}{}, releasedSent: map[metadata.NodeID]int64{}}
@@ -93,8 +94,9 @@ func (l *local) registered(incarnation uint64) {
 	l.p.Registered(incarnation)
 }
 
-// apply applies the site's state of this partition. If state is nil, the site has no replica here.
-// It reports whether role, leader or epoch changed: fetchers then need a new request.
+// apply applies the partition's state from the site's metadata. A nil state means that no replica is assigned
+// to this gateway. It reports whether the role, leader or epoch changed, in which case the fetchers must send
+// new requests.
 func (l *local) apply(state *metadata.PartitionState, image *metadata.Image, minInsync int) (changed bool) {
 	l.mu.Lock()
 	l.endQuiet()
@@ -105,12 +107,12 @@ func (l *local) apply(state *metadata.PartitionState, image *metadata.Image, min
 	drainer, _, _ := image.Drainer(l.id)
 	l.setDrainer(drainer)
 	if changed = role != l.p.Role() || leader != l.p.Leader() || epoch != l.p.LeaderEpoch(); changed {
-		l.divergedSince.Store(0) // the next leader may have the records
+		l.divergedSince.Store(0) // the new leader may have the records
 		level := slog.LevelInfo
 		if l.m.cfg.Alone {
 			level = slog.LevelDebug
 		}
-		l.m.log.Log(context.Background(), level, "partition has another leader, epoch or role", "partition", l.id, "role", l.p.Role(), "leader", image.NameOf(l.p.Leader()), "epoch", l.p.LeaderEpoch(), "end", l.log.EndOffset())
+		l.m.log.Log(context.Background(), level, "partition leader, epoch or role changed", "partition", l.id, "role", l.p.Role(), "leader", image.NameOf(l.p.Leader()), "epoch", l.p.LeaderEpoch(), "end", l.log.EndOffset())
 		if l.p.Role() == RoleLeader {
 			l.m.counts.elections.Add(1)
 		}
@@ -120,7 +122,7 @@ func (l *local) apply(state *metadata.PartitionState, image *metadata.Image, min
 	return changed
 }
 
-// isFenced implements Options.Fenced. l.mu is held.
+// isFenced implements Options.Fenced. l.mu must be held.
 func (l *local) isFenced(n metadata.NodeID) bool { return l.members[n].Fenced }
 
 func (l *local) setFetchError(reason string) {
@@ -129,7 +131,7 @@ func (l *local) setFetchError(reason string) {
 	l.fetchError = reason
 }
 
-// admit is called by the lane right before it places a batch.
+// admit is called by the lane just before it appends a batch.
 func (l *local) admit(h *batch.Header, base int64, acks metadata.Acks) (int32, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -137,22 +139,21 @@ func (l *local) admit(h *batch.Header, base int64, acks metadata.Acks) (int32, e
 	return l.p.Admit(h, base, acks)
 }
 
-// placed is called by the lane right before it writes batches: followers may fetch them from now
-// on.
+// placed is called by the lane just before it writes batches. From that point on, followers can fetch them.
 func (l *local) placed() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.wake()
 }
 
-// appended is called when the journal has written or refused a batch that this gateway leads.
+// appended is called on the leader when the journal has written or rejected a batch.
 func (l *local) appended(a *Append, e *segstore.Entry) {
 	dup, repeated := errors.AsType[*DuplicateError](e.Err)
 	switch {
 	case e.Err == nil:
 		h, _ := batch.ParseHeader(e.Batch)
 		l.wait(a, e.BaseOffset, e.BaseOffset+int64(h.LastOffsetDelta)+1)
-	case repeated && dup.End > l.log.UnsyncedOffset(): // its first copy was in the same commit, which has failed
+	case repeated && dup.End > l.log.UnsyncedOffset(): // the original was part of the same commit, which failed
 		a.fail(ErrJournal)
 	case repeated:
 		l.wait(a, dup.Base, dup.End)
@@ -164,11 +165,11 @@ func (l *local) appended(a *Append, e *segstore.Entry) {
 	}
 }
 
-// wait answers an append once the high watermark has reached its end. The leader epoch does not
-// matter then: every later leader has the same bytes below the high watermark.
+// wait completes an append once the high watermark has reached its end. The leader epoch no longer matters at
+// that point, because every later leader has the same bytes below the high watermark.
 //
-// An append never waits for replicas that are gone, since a Kafka client gets no later response meanwhile. And only the
-// latest retry of a batch waits, so retries don't pile up.
+// An append never waits for replicas that are down, since that would hold up all later responses to a Kafka
+// client. Only the most recent retry of a batch is kept waiting, so retries do not pile up.
 func (l *local) wait(a *Append, base, end int64) {
 	l.mu.Lock()
 	switch {
@@ -182,7 +183,7 @@ func (l *local) wait(a *Append, base, end int64) {
 		l.mu.Unlock()
 		a.fail(ErrNotEnoughReplicasAfterAppend)
 	default:
-		i := len(l.waiting) // a duplicate may end before appends that came earlier
+		i := len(l.waiting) // a duplicate may end before appends that arrived earlier
 		for i > 0 && l.waiting[i-1].end > end {
 			i--
 		}
@@ -198,20 +199,21 @@ func (l *local) wait(a *Append, base, end int64) {
 	}
 }
 
-// synced is called when the log's synced end has moved.
+// synced is called when the log's synced end has advanced.
 func (l *local) synced() {
 	l.mu.Lock()
 	l.unsaved = true
 	l.finish(l.p.Synced(l.m.now()))
 }
 
-// failed is called when placed batches could not be written.
+// failed is called when admitted batches could not be written.
 func (l *local) failed() {
 	l.mu.Lock()
 	l.finish(l.p.Failed(l.m.now()))
 }
 
-// tick makes the regular checks. A quiet replica needs none, so a gateway pays only for the partitions that are in use.
+// tick runs the periodic checks. A quiescent replica skips them, so a gateway pays only for partitions that
+// are in use.
 func (l *local) tick() {
 	if l.quiet.Load() {
 		return
@@ -227,7 +229,7 @@ func (l *local) tick() {
 	l.mu.Lock()
 	l.quiet.Store(!l.unsaved && l.p.isQuiet(l.m.now()) && !l.hasTailToTruncate())
 	l.mu.Unlock()
-	// A follower is in no session if its journal was still writing when it got its role.
+	// A replica that became a follower while its journal was still writing is not in any fetch session yet.
 	if leader, p, ok := l.nextFetch(); ok {
 		if f := l.m.fetcher(leader); !f.hasRequested(p) {
 			f.interrupt()
@@ -235,11 +237,12 @@ func (l *local) tick() {
 	}
 }
 
-// hasTailToTruncate reports whether the replica was removed from this gateway, and its log still has records above the
-// high watermark. l.mu is held.
+// hasTailToTruncate reports whether the replica has been removed from this gateway while its log still has
+// records above the high watermark. l.mu must be held.
 func (l *local) hasTailToTruncate() bool { return l.left && l.p.HighWatermark() < l.log.EndOffset() }
 
-// endQuiet is called at each event. It has to come first if the event may put a follower behind. l.mu is held.
+// endQuiet is called on every event. If the event can cause a follower to fall behind, it must be called
+// before the event is applied. l.mu must be held.
 func (l *local) endQuiet() {
 	if l.quiet.Swap(false) {
 		l.p.noteCaughtUp(l.m.now())
@@ -252,8 +255,8 @@ func (l *local) altered(a *metadata.AlterPartition, r metadata.Result, err error
 	l.finish(l.p.Altered(l.m.now(), a, r, err))
 }
 
-// finish carries out the protocol's effects, and unlocks l.mu. Appends are answered after that,
-// since their Done may call this package again.
+// finish carries out the protocol's effects. It must be called with l.mu held, and releases it. Appends are
+// completed after unlocking, because their Done callbacks may call back into this package.
 func (l *local) finish(e Effects) {
 	l.endQuiet()
 	var done, failed []waiting
@@ -272,7 +275,7 @@ func (l *local) finish(e Effects) {
 	if e.Broken != "" && !l.broken {
 		l.broken = true
 		l.m.counts.broken.Add(1)
-		l.m.log.Error("partition stopped: the site's state contradicts the log; the replica here neither leads nor follows until the gateway is restarted", "partition", l.id, "reason", e.Broken)
+		l.m.log.Error("partition stopped: the site's state contradicts the log; this replica will neither lead nor follow until the gateway is restarted", "partition", l.id, "reason", e.Broken)
 	}
 	var reason error
 	switch {
@@ -304,7 +307,8 @@ func (l *local) finish(e Effects) {
 	}
 }
 
-// nextFetch returns this replica's next request to its leader. ok is false if there is none now.
+// nextFetch returns this replica's leader and the next request to send to it. The last result is false if
+// there is nothing to send right now.
 func (l *local) nextFetch() (metadata.NodeID, FetchPartition, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -314,15 +318,15 @@ func (l *local) nextFetch() (metadata.NodeID, FetchPartition, bool) {
 	}
 	leader, r, ok := l.p.NextFetch()
 	if !ok && l.p.Role() == RoleFollower {
-		l.endQuiet() // tick has to add it to a session later
+		l.endQuiet() // tick must add it to a session later
 	}
 	if !l.p.caughtUp {
-		r.HighWatermark = -1 // so the leader answers, even if it has no records
+		r.HighWatermark = -1 // makes the leader respond even if it has no records
 	}
 	return leader, r, ok
 }
 
-// save stores the checkpoint. It reaches flash with the next commit.
+// save stores the checkpoint, which reaches the disk with the next commit.
 func (l *local) save() {
 	if l.closed {
 		return
@@ -331,8 +335,8 @@ func (l *local) save() {
 	checkpoint{HighWatermark: l.savedHW, producers: l.p.Producers().Encode()}.put(l.m.cfg.Store.State(), l.id)
 }
 
-// saveBelow stores the checkpoint if the last one lacks batches below start. Retention is about to free these batches, so
-// the next process can't read their producers from the log.
+// saveBelow stores the checkpoint unless the last one already covers the batches below start. Retention is
+// about to delete those batches, so after a restart their producers could not be recovered from the log.
 func (l *local) saveBelow(start int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -341,7 +345,8 @@ func (l *local) saveBelow(start int64) {
 	}
 }
 
-// close fails the appends that still wait: it is unknown whether they will be confirmed.
+// close stores the checkpoint and fails all pending appends, since it is unknown whether they will be
+// committed.
 func (l *local) close() {
 	l.mu.Lock()
 	l.save()

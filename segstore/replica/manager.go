@@ -20,75 +20,76 @@ import (
 	"cistern/segstore/replica/repair"
 )
 
-// Limits and defaults of a Manager.
+// Limits and defaults for a [Manager].
 const (
 	ReplicaLagMaxDefault = 2 * time.Second
 	MaxFetchWait         = 5 * time.Second // how long a leader may hold an idle follower's request
-	MaxFetchBytes        = 4 << 20         // size of the records in one answer
-	maxAlters            = 32              // open requests for ISR changes
+	MaxFetchBytes        = 4 << 20         // maximum size of the records in one response
+	maxAlters            = 32              // maximum number of ISR change requests in flight
 	alterTimeout         = 5 * time.Second
 	tickInterval         = 250 * time.Millisecond
 )
 
-// Controller decides on ISR changes and elections. gossip/quorum's Quorum implements it.
+// Controller decides on ISR changes and elections. It is implemented by Quorum in package gossip/quorum.
 type Controller interface {
 	Propose(ctx context.Context, c metadata.Change) (metadata.Result, error)
 }
 
-// Config of a Manager.
+// Config configures a [Manager].
 type Config struct {
 	Store      *segstore.Store
 	Peers      Peers
 	Controller Controller
-	// MinInsync returns how many replicas must be in sync, from a stream's settings and the number
-	// of its replicas.
+	// MinInsync returns how many replicas must be in sync, given a stream's config and its number of
+	// replicas.
 	MinInsync func(c metadata.StreamConfig, replicas int) int
-	// Settings returns the settings with which this gateway stores a stream, from those of the site. nil: the same.
+	// Settings maps a stream's site-wide config to the one this gateway stores the stream with. If it is nil,
+	// the site-wide config is used unchanged.
 	Settings      func(metadata.StreamConfig) metadata.StreamConfig
 	MaxReplicaLag time.Duration
 	Slow          func(metadata.NodeID) bool // see Options
 	Unreached     func(metadata.NodeID) bool // see Options
-	ScrubEvery    time.Duration              // how long a scrub of all replicas takes; 0: no scrubbing
-	// Alone is set on a site of one, where no follower can ever have a batch. Its logs are not replicated, it ignores
-	// MinInsync, and it needs no Peers.
+	ScrubEvery    time.Duration              // how long one scrub of all replicas takes; 0 disables scrubbing
+	// Alone is set on a standalone gateway, which can never have followers. Its logs are not replicated,
+	// MinInsync is ignored, and Peers may be nil.
 	Alone  bool
 	Logger *slog.Logger
 }
 
-// Manager runs the protocol for every partition that has a replica on this gateway. It connects the
-// pure [Partition] with the journal, the other gateways and the controller.
+// Manager runs the replication protocol for every partition that has a replica on this gateway. It connects
+// the [Partition] state machines to the journal, the other gateways and the controller.
 //
-// Locks are taken in this order: applying, Manager.mu, local.mu, the log's own. While Manager.mu or
-// local.mu is held, no change is proposed and no append is answered.
+// The lock order is applying, Manager.mu, localReplica.mu, and then the log's own locks. Changes are never
+// proposed, and appends never completed, while Manager.mu or localReplica.mu is held.
 type Manager struct {
 	cfg     Config
 	log     *slog.Logger
 	start   time.Time
-	alters  chan struct{} // semaphore for open ISR changes
-	stopped chan struct{} // closed when Run ends
-	busy    chan struct{} // gets a value when a replica is no longer quiet
+	alters  chan struct{} // semaphore that limits ISR changes in flight
+	stopped chan struct{} // closed when Run stops
+	busy    chan struct{} // signaled when a replica stops being quiescent
 
 	rounds  map[string]*rounds       // by lane
-	fetches sessions[FetchPartition] // of followers
-	reads   sessions[ReadFrom]       // of gateways with subscribers
+	fetches sessions[FetchPartition] // sessions of followers
+	reads   sessions[ReadFrom]       // sessions of gateways with subscribers
 
-	applying sync.Mutex        // serialises Apply
-	applied  *metadata.Image   // the last one, unless it has to be applied again
-	checked  map[string]uint64 // stream ids that checkStream has checked, by name
+	applying sync.Mutex        // serializes Apply
+	applied  *metadata.Image   // the last applied image, or nil if it must be applied again
+	checked  map[string]uint64 // stream IDs already verified by checkStream, by name
 
 	mu          sync.RWMutex
-	self        metadata.NodeID // NoNode before Registered
+	self        metadata.NodeID // NoNode until Registered is called
 	incarnation uint64
 	image       *metadata.Image
 	locals      map[metadata.PartitionID]*local
 	fetchers    map[metadata.NodeID]*fetcher
-	running     context.Context // the context of Run; nil: not running
+	running     context.Context // the context passed to Run, or nil if not running
 	watchers    retry.Watchers
 	wg          sync.WaitGroup
 
 	room      orphanRoom
-	fullUntil atomic.Int64 // a time.Duration: see IsUnfitToLead
-	gaveUpAt  atomic.Int64 // time of the last request for another leader, as a time.Duration
+	fullUntil atomic.Int64 // a time.Duration; see IsUnfitToLead
+	gaveUpAt  atomic.Int64 // when this gateway last requested another leader, as a time.Duration
 
 	repairer *repair.Repairer
 	readers  atomic.Pointer[Readers]
@@ -97,7 +98,7 @@ type Manager struct {
 
 var _ Service = (*Manager)(nil)
 
-// NewManager returns a manager without partitions. They come with Apply.
+// NewManager returns a manager with no partitions. They are added by [Manager.Apply].
 func NewManager(cfg Config) *Manager {
 	cfg.MaxReplicaLag = cmp.Or(cfg.MaxReplicaLag, ReplicaLagMaxDefault)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
@@ -122,16 +123,16 @@ func NewManager(cfg Config) *Manager {
 	return m
 }
 
-// SetReaders sets the readers of this gateway.
+// SetReaders registers the readers on this gateway.
 func (m *Manager) SetReaders(r Readers) { m.readers.Store(&r) }
 
 func (m *Manager) currentReaders() Readers { return *m.readers.Load() }
 
-// now returns the time on the protocol's clock: monotonic, since the manager was created.
+// now returns the protocol's notion of time, which is the monotonic time since the manager was created.
 func (m *Manager) now() time.Duration { return time.Since(m.start) }
 
-// Run runs the fetchers, the repairer and the scrubber, and the protocol's regular checks, until ctx
-// ends.
+// Run runs the fetchers, the repairer, the scrubber and the protocol's periodic checks until ctx is canceled.
+// It always returns nil.
 func (m *Manager) Run(ctx context.Context) error {
 	m.mu.Lock()
 	m.running = ctx
@@ -142,7 +143,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	m.wg.Go(func() { m.repairer.Scrub(ctx, m.cfg.ScrubEvery) })
 	m.mu.Unlock()
 	for retry.Sleep(ctx, retry.UntilNext(tickInterval)) == nil {
-		maySleep := m.cfg.Alone // the readers of other sites need their updates
+		maySleep := m.cfg.Alone // in a replicated site, readers need their periodic updates
 		for _, l := range m.all() {
 			l.tick()
 			if l.hasDivergedFor(divergedWait) {
@@ -162,8 +163,8 @@ func (m *Manager) Run(ctx context.Context) error {
 	return nil
 }
 
-// stop ends the fetchers, and fails the appends that still wait: it is unknown whether they will be
-// confirmed.
+// stop waits for the fetchers to exit and fails all pending appends, since it is unknown whether they will be
+// committed.
 func (m *Manager) stop() {
 	m.mu.Lock()
 	m.running = nil
@@ -187,8 +188,9 @@ func (m *Manager) all() []*local {
 	return slices.AppendSeq(make([]*local, 0, len(m.locals)), maps.Values(m.locals))
 }
 
-// Registered sets this gateway's node id and incarnation, as the controller gave them. Before that
-// the manager neither leads nor follows.
+// Registered sets the node ID and incarnation that the controller assigned to this gateway. Until it is
+// called, the manager neither leads nor follows. It applies the current image again and returns any error
+// from [Manager.Apply].
 func (m *Manager) Registered(self metadata.NodeID, incarnation uint64) error {
 	m.mu.Lock()
 	m.self, m.incarnation = self, incarnation
@@ -203,16 +205,19 @@ func (m *Manager) Registered(self metadata.NodeID, incarnation uint64) error {
 	return m.Apply(image)
 }
 
-// Self returns the node id and incarnation that Registered set last.
+// Self returns the node ID and incarnation from the last call to Registered.
 func (m *Manager) Self() (metadata.NodeID, uint64) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return m.self, m.incarnation
 }
 
-// Apply applies the site's metadata, which may change the roles of partitions here. It ignores
-// images older than the last. An error names a partition that can't be opened here; the others are
-// applied.
+// Apply applies a metadata image, which may change the roles of local replicas. Images older than the current
+// one are ignored.
+//
+// If a replica cannot be opened or a stream cannot be updated, Apply still applies the other partitions and
+// returns the first error. Errors come from the store or the file system; an invalid checkpoint is reported
+// as [segstore.ErrFormat].
 func (m *Manager) Apply(image *metadata.Image) error {
 	m.applying.Lock()
 	defer m.applying.Unlock()
@@ -246,7 +251,7 @@ func (m *Manager) Apply(image *metadata.Image) error {
 	return err
 }
 
-// applyPartitions applies the state of all partitions, and returns the first error.
+// applyPartitions applies the state of every partition and returns the first error.
 func (m *Manager) applyPartitions(image *metadata.Image, self metadata.NodeID) (failure error) {
 	moved := false
 	for name, s := range image.Streams {
@@ -255,7 +260,7 @@ func (m *Manager) applyPartitions(image *metadata.Image, self metadata.NodeID) (
 			continue
 		}
 		failure = cmp.Or(failure, m.orphanPreviousReplicas(s, self))
-		failure = cmp.Or(failure, m.updateStream(s)) // after an error, roles still change
+		failure = cmp.Or(failure, m.updateStream(s)) // roles must change even if this fails
 		for n := range s.Partitions {
 			id := metadata.PartitionID{Stream: name, Partition: int32(n)}
 			changed, err := m.applyPartition(id, s, image)
@@ -274,11 +279,10 @@ func (m *Manager) applyPartitions(image *metadata.Image, self metadata.NodeID) (
 	return failure
 }
 
-// Watch returns a channel that gets a value after each Apply, and a function
-// that ends the subscription.
+// Watch returns a channel that is signaled after each Apply, and a function that cancels the subscription.
 func (m *Manager) Watch() (<-chan struct{}, func()) { return m.watchers.Watch() }
 
-// updateStream gives the store the present settings of a stream that has replicas here.
+// updateStream passes a stream's current config to the store, if the store has that stream.
 func (m *Manager) updateStream(s *metadata.StreamState) error {
 	c := m.cfg.Settings(s.Config)
 	if known, ok := m.cfg.Store.Stream(c.Name); !ok || known == c {
@@ -287,8 +291,8 @@ func (m *Manager) updateStream(s *metadata.StreamState) error {
 	return m.cfg.Store.PutStream(c)
 }
 
-// applyPartition applies one partition's state. It opens the replica if the site has placed one
-// here, and reports whether role, leader or epoch changed.
+// applyPartition applies one partition's state, first opening the replica if it is newly assigned to this
+// gateway. It reports whether the role, leader or epoch changed.
 func (m *Manager) applyPartition(id metadata.PartitionID, s *metadata.StreamState, image *metadata.Image) (changed bool, err error) {
 	state := &s.Partitions[id.Partition]
 	l := m.local(id)
@@ -297,7 +301,7 @@ func (m *Manager) applyPartition(id metadata.PartitionID, s *metadata.StreamStat
 		return false, nil
 	case l == nil:
 		if l, err = m.addLocal(id, s); err != nil {
-			return false, fmt.Errorf("the replica of partition %s can't be opened: %w", id, err)
+			return false, fmt.Errorf("cannot open the replica of partition %s: %w", id, err)
 		}
 	case !isReplica:
 		return l.apply(nil, image, 0), nil
@@ -311,7 +315,7 @@ func (m *Manager) addLocal(id metadata.PartitionID, s *metadata.StreamState) (*l
 		return nil, err
 	}
 	stream, state := binary.BigEndian.AppendUint64(nil, s.ID), m.cfg.Store.State()
-	if !m.cfg.Alone && !bytes.Equal(state.Get(streamKey(id)), stream) { // a site of one never deletes a stream
+	if !m.cfg.Alone && !bytes.Equal(state.Get(streamKey(id)), stream) { // a standalone gateway never deletes a stream
 		if err := state.PutSync(streamKey(id), stream); err != nil {
 			return nil, err
 		}
@@ -326,8 +330,8 @@ func (m *Manager) addLocal(id metadata.PartitionID, s *metadata.StreamState) (*l
 	return l, nil
 }
 
-// followLeaders starts a fetcher for each gateway that leads a partition followed here, and makes
-// all fetchers send new requests.
+// followLeaders starts a fetcher for every leader that this gateway follows, and makes all fetchers send new
+// requests.
 func (m *Manager) followLeaders() {
 	for _, l := range m.all() {
 		if leader, _, ok := l.nextFetch(); ok {
@@ -337,12 +341,12 @@ func (m *Manager) followLeaders() {
 	m.mu.RLock()
 	fetchers := slices.Collect(maps.Values(m.fetchers))
 	m.mu.RUnlock()
-	for _, f := range fetchers { // without m.mu: a fetcher may need it while it holds its own lock
+	for _, f := range fetchers { // without holding m.mu, which a fetcher may need while it holds its own lock
 		f.interrupt()
 	}
 }
 
-// fetcher returns the fetcher for this leader, and starts one if there is none.
+// fetcher returns the fetcher for the given leader, starting one if necessary.
 func (m *Manager) fetcher(leader metadata.NodeID) *fetcher {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -362,14 +366,15 @@ func (m *Manager) startFetcher(f *fetcher) {
 	m.wg.Go(func() { f.run(ctx) })
 }
 
-// Image returns the metadata applied last. Do not change it.
+// Image returns the most recently applied metadata. The caller must not modify it.
 func (m *Manager) Image() *metadata.Image {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return m.image
 }
 
-// Others returns the gateways with the other replicas of a partition, those in sync first.
+// Others returns the other gateways that have a replica of p, in-sync replicas first. known is false if this
+// gateway does not know the partition or has not registered yet.
 func (m *Manager) Others(p metadata.PartitionID) (nodes []metadata.NodeID, known bool) {
 	m.mu.RLock()
 	image, self := m.image, m.self
@@ -392,7 +397,7 @@ func (m *Manager) local(id metadata.PartitionID) *local {
 	return m.locals[id]
 }
 
-// propose sends an ISR change to the controller, and passes the answer to the partition.
+// propose sends an ISR change to the controller and passes the response to the partition.
 func (m *Manager) propose(l *local, a *metadata.AlterPartition) {
 	m.Go(func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, alterTimeout)
@@ -410,8 +415,8 @@ func (m *Manager) propose(l *local, a *metadata.AlterPartition) {
 	})
 }
 
-// handOver requests another leader from the controller, once. Partition.Tick repeats the request until
-// there is one.
+// handOver sends a single election request to the controller. Partition.Tick repeats the request until there
+// is a new leader.
 func (m *Manager) handOver(e *metadata.Elect) {
 	m.gaveUpAt.Store(int64(m.now()))
 	m.Go(func(ctx context.Context) {
@@ -422,16 +427,17 @@ func (m *Manager) handOver(e *metadata.Elect) {
 			err = r.Err()
 		}
 		if err != nil && !errors.Is(err, metadata.ErrInvalidUpdateVersion) {
-			m.log.Warn("this gateway can't lead a partition, and no other leader was elected", "partition", e.Partition, "error", err)
+			m.log.Warn("this gateway cannot lead a partition, and no other leader was elected", "partition", e.Partition, "error", err)
 		}
 	})
 }
 
-// IsUnfitToLead reports whether other gateways should lead in this one's place: its disk stalls, fails or is full, or it
-// GaveUpLead. The controller has to act on that, since a gateway with a failed disk may be unable to resign. Call it several
-// times a second.
+// IsUnfitToLead reports whether other gateways should lead instead of this one, because its disk is stalling,
+// failing or full, or because GaveUpLead is true. The controller must act on this itself, since a gateway
+// with a failed disk may be unable to resign. It should be called several times per second.
 //
-// A disk counts as full for rebalanceAfter. Otherwise leaders would chase the last free segment when all disks are nearly full.
+// Once a disk has been full, it counts as full for rebalanceAfter. Otherwise leadership would chase the last
+// free segment around the site when all disks are nearly full.
 func (m *Manager) IsUnfitToLead(rebalanceAfter time.Duration) bool {
 	if m.cfg.Store.IsFull() {
 		m.fullUntil.Store(int64(m.now() + rebalanceAfter))
@@ -440,16 +446,17 @@ func (m *Manager) IsUnfitToLead(rebalanceAfter time.Duration) bool {
 	return m.cfg.Store.FlushStalls() || wasFull || m.GaveUpLead(rebalanceAfter)
 }
 
-// GaveUpLead reports whether this gateway was unable to lead a partition during the last rebalanceAfter. The controller
-// has to know it, or it would elect a preferred leader again at once. Requests soon after the start don't count: they are
-// normal after a power cut, and the controller waits then anyway.
+// GaveUpLead reports whether this gateway asked to be replaced as a leader within the last rebalanceAfter.
+// The controller needs to know this, or it would immediately re-elect the preferred leader. Requests made
+// shortly after startup are ignored: they are normal after a power failure, and the controller waits during
+// that time anyway.
 func (m *Manager) GaveUpLead(rebalanceAfter time.Duration) bool {
 	at := time.Duration(m.gaveUpAt.Load())
 	return at > rebalanceAfter && m.now()-at < rebalanceAfter
 }
 
-// Go runs fn in a goroutine that Run waits for. It returns false if the manager does not
-// run.
+// Go runs fn in a goroutine that Run waits for. If the manager is not running, it does nothing and returns
+// false.
 func (m *Manager) Go(fn func(context.Context)) bool {
 	m.mu.RLock()
 	defer m.mu.RUnlock()

@@ -37,7 +37,7 @@ func TestReplicasAreEqual(t *testing.T) {
 	})
 }
 
-// The leader is killed while batches are unconfirmed. They are sent again, and each is stored once.
+// The leader is killed while batches are unacknowledged. They are resent, and each is stored exactly once.
 func TestFailoverStoresBatchesOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 2)
@@ -70,15 +70,15 @@ func TestFailoverStoresBatchesOnce(t *testing.T) {
 					site.produce(one, testPartition)
 				}
 			}
-			site.produce(batches[len(batches)-1], testPartition) // a retry of a confirmed batch
+			site.produce(batches[len(batches)-1], testPartition) // retry an acknowledged batch
 			old.start()
 			site.awaitEqualLogs(testPartition, int64(round+1)*30)
 		}
 	})
 }
 
-// A gateway loses leadership while its journal syncs. It can't fetch before it knows its synced end. It follows after
-// the sync, although the metadata does not change any more.
+// A gateway loses leadership while its journal is syncing, and cannot fetch until it knows its synced end. It
+// must start following after the sync, even though there is no further metadata change.
 func TestPreviousLeaderFollowsAfterSlowSync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 2)
@@ -101,7 +101,7 @@ func TestPreviousLeaderFollowsAfterSlowSync(t *testing.T) {
 	})
 }
 
-// After a restart a gateway still recognises repeated batches.
+// A gateway still recognizes duplicate batches after a restart.
 func TestRestartKeepsProducers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 1, 1, 1)
@@ -128,7 +128,8 @@ func TestRestartKeepsProducers(t *testing.T) {
 	})
 }
 
-// Fewer replicas than min_insync are in sync. Batches are refused until the other gateways are back.
+// While fewer than min_insync replicas are in sync, batches are rejected. They are accepted again once the
+// other gateways are back.
 func TestTooFewReplicasInSync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 2)
@@ -154,8 +155,9 @@ func TestTooFewReplicasInSync(t *testing.T) {
 	})
 }
 
-// Followers stop while a batch waits for them. It fails as soon as they are late, also if they stay in the ISR, and so does each
-// retry. When they are back, the batch is acknowledged and stored once.
+// The followers stop while a batch is waiting for them. The batch and every retry fail as soon as the
+// followers lag, even if they remain in the ISR. Once they are back, the batch is acknowledged and stored
+// exactly once.
 func TestAppendsDoNotWaitForMissingReplicas(t *testing.T) {
 	for _, c := range []struct{ minInsync, stopped int }{{3, 1}, {2, 2}} {
 		synctest.Test(t, func(t *testing.T) {
@@ -173,7 +175,7 @@ func TestAppendsDoNotWaitForMissingReplicas(t *testing.T) {
 			}
 			time.Sleep(ReplicaLagMaxDefault / 4)
 			if waiting := cap(results) - len(results); waiting != 1 {
-				t.Errorf("%+v: %d copies of a batch wait, want 1", c, waiting)
+				t.Errorf("%+v: %d copies of a batch are pending, want 1", c, waiting)
 			}
 			var last error
 			for range cap(results) {
@@ -213,7 +215,7 @@ func BenchmarkManagerAppend(b *testing.B) {
 	}
 }
 
-// A follower reports why it gets no records while its leader does not answer.
+// While its leader is not responding, a follower reports why it gets no records.
 func TestFollowerReportsSilentLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 2, 1, 1)
@@ -226,13 +228,13 @@ func TestFollowerReportsSilentLeader(t *testing.T) {
 			t.Errorf("reason of an in-sync follower: %q, want none", got)
 		}
 		lead.kill()
-		await.True(t, func() bool { return reason() == errNoConnection.Error() }, "the follower to report that its leader does not answer")
+		await.True(t, func() bool { return reason() == errNoConnection.Error() }, "the follower to report that its leader is not responding")
 		lead.start()
 		await.True(t, func() bool { return reason() == "" }, "the follower to get records again")
 	})
 }
 
-// The settings of a stream change. Each gateway with a replica uses them at once.
+// When a stream's config changes, every gateway with a replica applies it immediately.
 func TestChangedStreamSettings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 1)
@@ -241,14 +243,14 @@ func TestChangedStreamSettings(t *testing.T) {
 		site.change(metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: true}})
 		for _, g := range site.gateways {
 			if got, _ := g.store.Stream("s"); got != c {
-				t.Errorf("gateway %d has the settings %+v, want %+v", g.node, got, c)
+				t.Errorf("gateway %d has config %+v, want %+v", g.node, got, c)
 			}
 		}
 	})
 }
 
-// A change of leader interrupts all fetchers. A fetcher may be building a request, and wait for goroutines that need the
-// manager's lock. So the lock must be free.
+// A leader change interrupts all fetchers. A fetcher that is building a request may be waiting for goroutines
+// that need the manager's lock, so that lock must not be held.
 func TestInterruptWithoutManagerLock(t *testing.T) {
 	m := NewManager(Config{})
 	f := m.fetcher(2)
@@ -265,13 +267,13 @@ func TestInterruptWithoutManagerLock(t *testing.T) {
 	running.Wait()
 }
 
-// A gateway can't store the new settings of a stream. It still follows the new leader.
+// A gateway that cannot store a stream's new config still follows the new leader.
 func TestRoleChangesDespiteInvalidSettings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 1)
 		g := site.leader(testPartition)
 		own, _ := g.store.Stream("s")
-		own.Partitions++ // so that the site's settings have too few
+		own.Partitions++ // so that the site's config has too few
 		if err := g.store.PutStream(own); err != nil {
 			t.Fatal(err)
 		}
@@ -283,7 +285,7 @@ func TestRoleChangesDespiteInvalidSettings(t *testing.T) {
 		p := image.Partition(testPartition)
 		p.Leader, p.LeaderEpoch, p.PartitionEpoch = p.ISR[1], p.LeaderEpoch+1, p.PartitionEpoch+1
 		if err := g.m.Apply(image); err == nil {
-			t.Error("Apply accepted the settings")
+			t.Error("Apply accepted the invalid config")
 		}
 		if _, role := g.m.RoleOf(testPartition); role != RoleFollower {
 			t.Errorf("role %v, want follower", role)
@@ -291,7 +293,8 @@ func TestRoleChangesDespiteInvalidSettings(t *testing.T) {
 	})
 }
 
-// After a restart of the whole site, the leader is unsure, and does not drain, until all in-sync followers are back.
+// After the whole site restarts, the leader is recovering and does not drain until all in-sync followers are
+// back.
 func TestLeaderIsUnsureAfterRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 2)
@@ -300,20 +303,21 @@ func TestLeaderIsUnsureAfterRestart(t *testing.T) {
 			g.kill()
 		}
 		for started := 1; started <= 3; started++ {
-			g := site.leader(testPartition) // its registration makes another one the leader
+			g := site.leader(testPartition) // its registration makes a different gateway the leader
 			if !g.dead {
 				g = site.gateways[slices.IndexFunc(site.gateways, func(g *fakeGateway) bool { return g.dead })]
 			}
 			g.start()
 			time.Sleep(2 * time.Second)
 			if _, drains := site.leader(testPartition).m.Drains(testPartition); started > 1 && drains != (started == 3) {
-				t.Errorf("%d gateways run: the leader drains: %v", started, drains)
+				t.Errorf("with %d gateways running, the leader drains: %v", started, drains)
 			}
 		}
 	})
 }
 
-// A gateway with an empty card begins at the leader's log start. When it leads, it still recognises the retry of a batch before that.
+// A gateway with an empty disk starts at the leader's start offset. Once it leads, it must still recognize a
+// retry of an earlier batch.
 func TestRestartedLogKnowsEarlierProducers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSiteWithSegments(t, segstore.MinSegmentBytes, 3, 1, 2)
@@ -337,7 +341,7 @@ func TestRestartedLogKnowsEarlierProducers(t *testing.T) {
 		g := site.others(leader)[0]
 		g.fail()
 		g.startEmpty()
-		await.True(t, func() bool { state := site.state(p); return state.InISR(g.node) }, "the new card to be in sync")
+		await.True(t, func() bool { state := site.state(p); return state.InISR(g.node) }, "the new disk to be in sync")
 		site.change(metadata.Change{Elect: &metadata.Elect{Partition: p, Node: g.node, PartitionEpoch: site.state(p).PartitionEpoch}})
 		site.produce(retried, p)
 		if end := g.store.Log(p).EndOffset(); end != 41 {

@@ -9,7 +9,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Gateways of a manualSite.
+// The gateways in a manualSite.
 const (
 	A metadata.NodeID = iota + 1
 	B
@@ -20,26 +20,26 @@ var allGateways = []metadata.NodeID{A, B, C}
 
 var testPartition = metadata.PartitionID{Stream: "s"}
 
-// manualSite has three gateways with replicas of one partition. It runs [Partition] step by step: tests call a
-// method for each request, answer and sync.
+// manualSite is a site with three gateways that each have a replica of one partition. It drives [Partition]
+// step by step: tests call a method for every request, response and sync.
 type manualSite struct {
 	t            *testing.T
-	without      Rules // switched off
+	without      Rules // rules that are disabled
 	now          time.Duration
 	state        metadata.PartitionState
 	incarnations map[metadata.NodeID]uint64
 	minInsync    int
-	unsure       bool // gateways that start may lack confirmed records: see Partition.unsure
+	unsure       bool // gateways start in recovery; see Partition.unsure
 	gateways     map[metadata.NodeID]*manualGateway
 }
 
 type manualGateway struct {
 	*Partition
 	log             *memLog
-	storedHW        int64                    // the high watermark on flash
-	requestedISR    *metadata.AlterPartition // the last request to the controller
-	requestedLeader *metadata.Elect          // the last request to the controller
-	appended        int32                    // records
+	storedHW        int64                    // the high watermark on disk
+	requestedISR    *metadata.AlterPartition // the last ISR change sent to the controller
+	requestedLeader *metadata.Elect          // the last election request sent to the controller
+	appended        int32                    // number of records
 }
 
 func newManualSite(t *testing.T, without Rules) *manualSite {
@@ -52,7 +52,7 @@ func newManualSite(t *testing.T, without Rules) *manualSite {
 	return site
 }
 
-// start starts a new process with the log and the high watermark on flash.
+// start starts a new process from the log and high watermark on disk.
 func (site *manualSite) start(n metadata.NodeID) {
 	g := site.gateways[n]
 	site.incarnations[n]++
@@ -62,14 +62,14 @@ func (site *manualSite) start(n metadata.NodeID) {
 	g.requestedISR = nil
 }
 
-// cutPower removes unsynced records, and starts a new process.
+// cutPower discards unsynced records and starts a new process.
 func (site *manualSite) cutPower(n metadata.NodeID) {
 	g := site.gateways[n]
 	g.log.cut(g.log.synced)
 	site.start(n)
 }
 
-// elect sets leader and ISR, and notifies some of the gateways.
+// elect sets the leader and the ISR, and notifies the given gateways.
 func (site *manualSite) elect(leader metadata.NodeID, isr []metadata.NodeID, notified ...metadata.NodeID) {
 	if leader != site.state.Leader {
 		site.state.LeaderEpoch++
@@ -79,7 +79,7 @@ func (site *manualSite) elect(leader metadata.NodeID, isr []metadata.NodeID, not
 	site.notify(notified...)
 }
 
-// notify sends the partition's state to gateways.
+// notify sends the partition's state to the given gateways.
 func (site *manualSite) notify(nodes ...metadata.NodeID) {
 	for _, n := range nodes {
 		site.handleEffects(n, site.gateways[n].ApplyImage(site.now, &site.state, func(m metadata.NodeID) uint64 { return site.incarnations[m] }, site.minInsync))
@@ -98,7 +98,7 @@ func (site *manualSite) handleEffects(n metadata.NodeID, fx Effects) {
 	}
 }
 
-// append places one record at leader n, and does not sync it.
+// append appends one record on leader n without syncing it.
 func (site *manualSite) append(n metadata.NodeID) {
 	site.t.Helper()
 	if err := site.tryAppend(n, metadata.AcksAll, noProducer); err != nil {
@@ -106,7 +106,7 @@ func (site *manualSite) append(n metadata.NodeID) {
 	}
 }
 
-// write appends records at leader n, and syncs them.
+// write appends records on leader n and syncs them.
 func (site *manualSite) write(n metadata.NodeID, records int) {
 	site.t.Helper()
 	for range records {
@@ -115,7 +115,7 @@ func (site *manualSite) write(n metadata.NodeID, records int) {
 	site.sync(n)
 }
 
-// replicate writes records at a leader, and lets followers fetch them.
+// replicate writes records on a leader and has the followers fetch them.
 func (site *manualSite) replicate(records int, leader metadata.NodeID, followers ...metadata.NodeID) {
 	site.t.Helper()
 	site.write(leader, records)
@@ -159,7 +159,7 @@ func (site *manualSite) request(n metadata.NodeID) FetchPartition {
 	return r
 }
 
-// respond returns the leader's answer to follower n.
+// respond returns the leader's response to follower n.
 func (site *manualSite) respond(leader, n metadata.NodeID, r FetchPartition) FetchedPartition {
 	g := site.gateways[leader]
 	a, read, fx := g.Fetch(site.now, n, site.incarnations[n], &r)
@@ -170,7 +170,7 @@ func (site *manualSite) respond(leader, n metadata.NodeID, r FetchPartition) Fet
 	return a
 }
 
-// handleResponse has follower n handle an answer to request r, and carries out the resulting step.
+// handleResponse has follower n handle the response to request r, and applies the resulting step.
 func (site *manualSite) handleResponse(n metadata.NodeID, r FetchPartition, a FetchedPartition) FollowerStep {
 	g := site.gateways[n]
 	s := g.Fetched(site.now, r, &a)
@@ -179,7 +179,7 @@ func (site *manualSite) handleResponse(n metadata.NodeID, r FetchPartition, a Fe
 	return s
 }
 
-// carryOut changes the log as the step requires, and syncs it.
+// carryOut applies a step to the log and syncs it.
 func (site *manualSite) carryOut(n metadata.NodeID, s *FollowerStep) {
 	g := site.gateways[n]
 	switch {
@@ -200,7 +200,7 @@ func (site *manualSite) carryOut(n metadata.NodeID, s *FollowerStep) {
 	}
 }
 
-// place appends the fetched records of a step, and does not sync them.
+// place appends a step's fetched records without syncing them.
 func (site *manualSite) place(n metadata.NodeID, s *FollowerStep) {
 	g := site.gateways[n]
 	for rest := s.Records; len(rest) > 0; {
@@ -218,17 +218,17 @@ func (site *manualSite) place(n metadata.NodeID, s *FollowerStep) {
 	}
 }
 
-// fetch sends one Fetch request, and handles the answer.
+// fetch sends one Fetch request and handles the response.
 func (site *manualSite) fetch(leader, n metadata.NodeID) FollowerStep {
 	site.t.Helper()
 	r := site.request(n)
 	return site.handleResponse(n, r, site.respond(leader, n, r))
 }
 
-// follow has followers fetch until they have the leader's log and high watermark.
+// follow has the followers fetch until they have the leader's log and high watermark.
 func (site *manualSite) follow(leader metadata.NodeID, nodes ...metadata.NodeID) {
 	site.t.Helper()
-	for range 2 { // the second time for the high watermark
+	for range 2 { // the second pass delivers the high watermark
 		for _, n := range nodes {
 			for range 20 {
 				if s := site.fetch(leader, n); !s.Truncate && !s.Restart && s.Records == nil {
@@ -239,7 +239,7 @@ func (site *manualSite) follow(leader metadata.NodeID, nodes ...metadata.NodeID)
 	}
 }
 
-// grant grants the ISR that leader n requests, and returns the controller's answer.
+// grant accepts the ISR change that leader n requested and returns the controller's response.
 func (site *manualSite) grant(n metadata.NodeID) metadata.Result {
 	site.t.Helper()
 	g := site.gateways[n]
@@ -247,7 +247,7 @@ func (site *manualSite) grant(n metadata.NodeID) metadata.Result {
 		site.handleEffects(n, g.Tick(site.now))
 	}
 	if g.requestedISR == nil {
-		site.t.Fatalf("gateway %d requests no other ISR", n)
+		site.t.Fatalf("gateway %d has not requested an ISR change", n)
 	}
 	site.state.ISR = slices.Clone(g.requestedISR.ISR)
 	site.state.PartitionEpoch++
@@ -279,8 +279,8 @@ func (site *manualSite) storeHighWatermark(n metadata.NodeID) {
 	site.gateways[n].storedHW = site.gateways[n].HighWatermark()
 }
 
-// testRule runs a scenario with all rules, where it must return "", and without one rule, where it must return
-// the fault that the rule prevents.
+// testRule runs a scenario twice. With all rules enabled it must return "". With the given rule disabled it
+// must return a description of the fault that the rule prevents.
 func testRule(t *testing.T, rule Rules, scenario func(site *manualSite) (fault string)) {
 	t.Helper()
 	if fault := scenario(newManualSite(t, 0)); fault != "" {

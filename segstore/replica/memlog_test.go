@@ -7,13 +7,13 @@ import (
 	"cistern/segstore/batch"
 )
 
-// memLog is a Log in memory. Tests call sync.
+// memLog is an in-memory Log that is synced only when the test calls sync.
 type memLog struct {
 	batches []batch.Header
 	bytes   [][]byte
 	start   int64
 	synced  int64
-	stale   int64 // end reported by a sync that began before a truncation; -1: none
+	stale   int64 // end offset reported by a sync that started before a truncation, or -1
 }
 
 func newMemLog() *memLog { return &memLog{stale: -1} }
@@ -56,7 +56,7 @@ func (l *memLog) place(b []byte, epoch int32) {
 
 func (l *memLog) sync() { l.synced = l.UnsyncedOffset() }
 
-// cut removes batches that end behind to, synced or not.
+// cut removes the batches that end after to, whether or not they are synced.
 func (l *memLog) cut(to int64) {
 	for len(l.batches) > 0 && l.UnsyncedOffset() > to {
 		l.batches, l.bytes = l.batches[:len(l.batches)-1], l.bytes[:len(l.bytes)-1]
@@ -66,7 +66,7 @@ func (l *memLog) cut(to int64) {
 
 func (l *memLog) restart(at int64) { *l = memLog{start: at, synced: at, stale: -1} }
 
-// expire removes batches that end at to or before.
+// expire removes the batches that end at or before to.
 func (l *memLog) expire(to int64) {
 	for len(l.batches) > 0 && l.batches[0].NextOffset() <= to {
 		l.batches, l.bytes = l.batches[1:], l.bytes[1:]
@@ -83,7 +83,7 @@ func (l *memLog) read(from int64) (out []byte) {
 	return out
 }
 
-// String returns offsets and epochs, with a mark at the synced end: "0@1 1@1 | 2@3".
+// String lists offsets and epochs with a bar at the synced end, as in "0@1 1@1 | 2@3".
 func (l *memLog) String() (s string) {
 	for _, h := range l.batches {
 		s += fmt.Sprintf("%d@%d ", h.BaseOffset, h.LeaderEpoch)

@@ -14,32 +14,34 @@ import (
 	"cistern/segstore/batch"
 )
 
-// divergedWait is how long a replica waits for a leader that has all of its confirmed records. Another
-// election may bring one.
+// divergedWait is how long a diverged replica waits before its log is orphaned. Another election may produce
+// a leader that has all of its acknowledged records.
 const divergedWait = 10 * time.Second
 
-// A follower stops copying an adopted stream while its backlog takes more than maxAdoptedFill of the disk's capacity. Otherwise
-// gateways that join with full disks would fill each other's, and the site would reject new records.
+// A follower stops copying an adopted stream while its backlog exceeds maxAdoptedFill of the disk's capacity.
+// Otherwise gateways that join with full disks would fill up each other's disks, and the site would reject
+// new records.
 const (
 	maxAdoptedFill = 0.75
-	noRoomRetry    = 30 * time.Second // each attempt fetches up to MaxFetchBytes in vain
+	noRoomRetry    = 30 * time.Second // each attempt wastes a fetch of up to MaxFetchBytes
 	roomCheckAge   = 2 * time.Second  // see segstore.Store.Usage
 )
 
-var errNoRoomForOrphans = errors.New("the disk has no room for a copy of these orphaned records: restore the uplink, or raise max_bytes in [storage]")
+var errNoRoomForOrphans = errors.New("the disk has no space for a copy of these orphaned records: restore the uplink, or raise max_bytes in [storage]")
 
-// orphanRoom tracks how much more of adopted streams a follower may store.
+// orphanRoom tracks how much more data from adopted streams a follower may store.
 type orphanRoom struct {
 	mu         sync.Mutex
 	validUntil time.Duration
-	bytes      int64 // what was left at the last call of usage, less what was taken since
+	bytes      int64 // space available at the last usage check, minus what has been reserved since
 }
 
-// take reports whether there is room for size more bytes, and counts them. A copy can fill a small disk faster than usage gets old.
+// take reserves size bytes and reports whether there was any space left. Reservations are tracked because
+// copying can fill a small disk before the next usage check.
 func (r *orphanRoom) take(size int64, now time.Duration, usage func() segstore.Usage) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if now >= r.validUntil || size > r.bytes { // records usually take less space than their size
+	if now >= r.validUntil || size > r.bytes { // records usually take up less space on disk than their size
 		u := usage()
 		r.bytes, r.validUntil = int64(maxAdoptedFill*float64(u.CapacityBytes))-u.BacklogBytes, now+roomCheckAge
 	}
@@ -50,17 +52,17 @@ func (r *orphanRoom) take(size int64, now time.Duration, usage func() segstore.U
 	return true
 }
 
-// takeRoom reports whether this follower may store these records of a partition.
+// takeRoom reports whether this follower may store the given records, and reserves space for them if they
+// belong to an adopted stream.
 func (m *Manager) takeRoom(id metadata.PartitionID, records []byte) bool {
 	return !metadata.IsAdopted(id.Stream) || m.room.take(int64(len(records)), m.now(), m.cfg.Store.Usage)
 }
 
-// streamKey is the key under which the store keeps the site's id of a log's stream.
+// streamKey returns the state key that holds the site-wide ID of the stream that a log belongs to.
 func streamKey(id metadata.PartitionID) string { return "stream/" + id.String() }
 
-// checkStream checks that the logs under a stream's name belong to the site's stream with this id.
-// If the site has deleted that stream and created another of the same name, the old logs are set
-// aside.
+// checkStream verifies that the logs stored under a stream's name belong to the stream with the given ID. If
+// the stream has been deleted and recreated with the same name, the old logs are orphaned.
 func (m *Manager) checkStream(name string, id uint64) error {
 	if m.checked[name] == id {
 		return nil
@@ -80,8 +82,9 @@ func (m *Manager) checkStream(name string, id uint64) error {
 	return nil
 }
 
-// FreeName frees the name of a stream for new, empty logs. A stream without records is
-// removed. One with records, or with losses that the operator has yet to see, is set aside, under the name that FreeName returns.
+// FreeName makes a stream's name available for new, empty logs. A stream without records is removed. A stream
+// that has records, or losses that the operator has not seen yet, is orphaned, and its new name is returned.
+// Errors come from [segstore.Store.Remove] and [segstore.Store.OrphanStream].
 func FreeName(store *segstore.Store, stream string) (aside string, err error) {
 	if store.HasNewLosses(stream) {
 		return store.OrphanStream(stream)
@@ -92,9 +95,13 @@ func FreeName(store *segstore.Store, stream string) (aside string, err error) {
 	return "", err
 }
 
-// TruncateUnacked truncates the replicas in a store to their stored high watermarks. It is for a gateway that was
-// removed from a site with all confirmed records, and no Manager may run. The site has the records behind the high
-// watermark, perhaps at other offsets, or has never confirmed them. Streams without acks=all keep all records.
+// TruncateUnacked truncates every replica in a store to its stored high watermark. It is meant for a gateway
+// that has been removed from a site that has all of its committed records. Records above the high watermark
+// either exist in the site, possibly at other offsets, or were never acknowledged. Streams that do not use
+// acks=all keep all their records.
+//
+// No [Manager] may be running on the store. It returns [segstore.ErrFormat] if a checkpoint is invalid, or an
+// error from [segstore.Store.Commit].
 func TruncateUnacked(store *segstore.Store) error {
 	for _, log := range store.Logs() {
 		id := log.Partition()
@@ -109,25 +116,26 @@ func TruncateUnacked(store *segstore.Store) error {
 			continue
 		}
 		if _, err := store.Commit(segstore.Entry{Log: log, Truncate: true, Offset: to}); err != nil {
-			return fmt.Errorf("removing the unconfirmed end of %s: %w", id, err)
+			return fmt.Errorf("removing the unacknowledged tail of %s: %w", id, err)
 		}
 	}
 	return nil
 }
 
-// setAside closes a stream's replicas here, and frees the stream's name.
+// setAside closes the local replicas of a stream and frees its name.
 func (m *Manager) setAside(name string) error {
 	m.closeStream(name)
 	aside, err := FreeName(m.cfg.Store, name)
 	if err != nil || aside == "" {
 		return err
 	}
-	m.log.Warn("the site has a new stream of this name: the records of the old one are kept under another name, and drained from there", "stream", name, "kept_as", aside)
+	m.log.Warn("the stream was recreated: its old records are orphaned, and will be drained under another name", "stream", name, "kept_as", aside)
 	m.exposeOrphans(aside)
 	return nil
 }
 
-// exposeOrphans lets readers have all records of an orphaned stream. It has no leader that would move its high watermarks.
+// exposeOrphans makes all records of an orphaned stream readable, since it has no leader to advance its high
+// watermarks.
 func (m *Manager) exposeOrphans(stream string) {
 	for _, log := range m.cfg.Store.Logs() {
 		if log.Partition().Stream == stream {
@@ -136,7 +144,7 @@ func (m *Manager) exposeOrphans(stream string) {
 	}
 }
 
-// closeStream closes a stream's replicas here, until Apply opens its logs again.
+// closeStream closes the local replicas of a stream until Apply reopens them.
 func (m *Manager) closeStream(stream string) {
 	for _, l := range m.all() {
 		if l.id.Stream == stream {
@@ -156,27 +164,30 @@ func (m *Manager) closeLocal(l *local) {
 	l.apply(nil, m.Image(), 0)
 }
 
-// orphanDiverged orphans the logs of a stream's replicas that have diverged from their leaders, so that their records are drained.
-// These replicas continue with empty logs; the other replicas of this gateway are not affected.
+// orphanDiverged orphans the logs of those replicas of a stream that have diverged from their leaders, so
+// that their records still get drained. The replicas continue with empty logs. Other replicas on this gateway
+// are unaffected.
 func (m *Manager) orphanDiverged(stream string) {
 	m.applying.Lock()
 	var partitions []int32
 	for _, l := range m.all() {
-		// Partitions usually diverge together. One orphaned stream for each would multiply the number of logs.
+		// Partitions usually diverge together. Creating an orphaned stream for each of them would multiply
+		// the number of logs.
 		if l.id.Stream == stream && l.hasDivergedFor(divergedWait/2) {
 			partitions = append(partitions, l.id.Partition)
 		}
 	}
 	if err := m.orphan(stream, partitions); err != nil {
-		m.log.Error("diverged replicas can't be orphaned, and stay out of sync; trying again", "error", err)
+		m.log.Error("cannot orphan diverged replicas, so they remain out of sync; retrying", "error", err)
 	}
 	m.applied = nil
 	m.applying.Unlock()
-	_ = m.Apply(m.Image()) // the caller's next Apply reports an error
+	_ = m.Apply(m.Image()) // any error is reported by the caller's next Apply
 }
 
-// orphanPreviousReplicas orphans the logs of a stream that predate an unclean election, and are no replicas any more: other gateways
-// took their place while this one was away. No leader will ever compare them with its own.
+// orphanPreviousReplicas orphans those logs of a stream that predate an unclean election and are no longer
+// replicas, because other gateways replaced this one while it was offline. No leader will ever compare these
+// logs with its own.
 func (m *Manager) orphanPreviousReplicas(s *metadata.StreamState, self metadata.NodeID) error {
 	var partitions []int32
 	for n := range s.Partitions {
@@ -192,7 +203,7 @@ func (m *Manager) orphanPreviousReplicas(s *metadata.StreamState, self metadata.
 	return m.orphan(s.Config.Name, partitions)
 }
 
-// orphan closes the replicas of these partitions, and orphans their logs. m.applying is held.
+// orphan closes the replicas of the given partitions and orphans their logs. m.applying must be held.
 func (m *Manager) orphan(stream string, partitions []int32) error {
 	if len(partitions) == 0 {
 		return nil
@@ -208,19 +219,21 @@ func (m *Manager) orphan(stream string, partitions []int32) error {
 		return err
 	}
 	m.exposeOrphans(name)
-	m.log.Warn("the site may lack acknowledged records that are here: these logs are orphaned, and will be drained", "stream", stream, "partitions", partitions, "kept_as", name)
+	m.log.Warn("this gateway may have acknowledged records that the site lacks: the logs are orphaned and will be drained", "stream", stream, "partitions", partitions, "kept_as", name)
 	return nil
 }
 
-// hasDivergedFor reports whether the leader has lacked records of this log for d.
+// hasDivergedFor reports whether fetches have been failing with ErrDiverged for at least d.
 func (l *local) hasDivergedFor(d time.Duration) bool {
 	since := time.Duration(l.divergedSince.Load())
 	return since > 0 && l.m.now()-since >= d
 }
 
-// RemoveDeleted removes the logs of an adopted stream if the site has deleted it, which it does only when all its records are drained.
-// It returns false if the site has the stream, or has never had it. The caller must have applied metadata that include
-// this process's registration.
+// RemoveDeleted removes the logs of an adopted stream that the site has deleted, which happens only after all
+// its records have been drained. It returns false if the site still has the stream or never had it. The
+// caller must have applied a metadata image that includes this process's registration.
+//
+// Errors come from [segstore.Store.Commit] and [segstore.Store.Remove].
 func (m *Manager) RemoveDeleted(stream string) (bool, error) {
 	m.applying.Lock()
 	defer m.applying.Unlock()
@@ -245,14 +258,14 @@ func (m *Manager) RemoveDeleted(stream string) (bool, error) {
 			return true, fmt.Errorf("empty stream %q: %w", stream, err)
 		}
 	}
-	if m.cfg.Store.HasNewLosses(stream) { // its empty logs keep the counts until they are dismissed
+	if m.cfg.Store.HasNewLosses(stream) { // the empty logs retain the loss counts until these are dismissed
 		return true, nil
 	}
 	return true, m.cfg.Store.Remove(stream)
 }
 
-// noteDiverged notes since when the leader's answers fail with ErrDiverged. err is nil for a good
-// answer. l.mu is held.
+// noteDiverged records when fetches started failing with ErrDiverged. Any other result, including nil, clears
+// that time. l.mu must be held.
 func (l *local) noteDiverged(err error) {
 	if errors.Is(err, ErrDiverged) {
 		l.divergedSince.CompareAndSwap(0, int64(l.m.now()))
@@ -261,8 +274,8 @@ func (l *local) noteDiverged(err error) {
 	}
 }
 
-// truncateTail truncates a log to its high watermark when the site has no replica here any more. The
-// high watermark does not move then, and retention frees nothing above it.
+// truncateTail truncates the log to its high watermark once the replica is no longer assigned to this
+// gateway. The high watermark will never advance again, and retention does not delete anything above it.
 func (l *local) truncateTail() {
 	l.mu.Lock()
 	hw := l.p.HighWatermark()

@@ -17,8 +17,8 @@ import (
 	"cistern/segstore"
 )
 
-// A replica moves to another gateway under load. The log that stays behind may end with unconfirmed records. Its records
-// expire like all others.
+// A replica moves to another gateway under load. The log left behind may end with uncommitted records, but
+// all of its records must still expire.
 func TestRetentionAfterReplicaMoved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSiteWithSegments(t, segstore.MinSegmentBytes, 4, 1, 2)
@@ -34,7 +34,7 @@ func TestRetentionAfterReplicaMoved(t *testing.T) {
 		load.Go(func() {
 			for !stop.Load() {
 				site.produce(d.batch(t, 10), moves)
-				time.Sleep(time.Millisecond) // otherwise the fake clock does not move
+				time.Sleep(time.Millisecond) // otherwise the fake clock never advances
 			}
 		})
 		site.change(metadata.Change{Reassign: &metadata.Reassign{Partition: moves, PartitionEpoch: -1, Replicas: []metadata.NodeID{before.Replicas[0], before.Replicas[1], added}}})
@@ -67,8 +67,8 @@ func TestRetentionAfterReplicaMoved(t *testing.T) {
 	})
 }
 
-// A leader reads its whole log again to find the batches of a producer. Meanwhile it serves all other producers. It
-// refuses batches of that producer until it knows which ones it has.
+// While a leader rereads its whole log to find one producer's batches, it keeps serving all other producers.
+// It rejects batches from that producer until it knows which ones it already has.
 func TestRelearningBlocksOneProducer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 1, 2, 1)
@@ -85,14 +85,14 @@ func TestRelearningBlocksOneProducer(t *testing.T) {
 		l.mu.Unlock()
 		await.Value(t, reads, "a read of the log")
 		if err := g.deliver(e.batch(t, 1), other); err != nil {
-			t.Errorf("batch of another partition: %v", err)
+			t.Errorf("batch for another partition: %v", err)
 		}
 		f := &fakeProducer{id: 7}
 		if err := g.deliver(f.batch(t, 1), testPartition); err != nil {
-			t.Errorf("batch of another producer: %v", err)
+			t.Errorf("batch from another producer: %v", err)
 		}
 		if err := g.deliver(sent[29], testPartition); !errors.Is(err, ErrNoLeader) {
-			t.Errorf("batch that the log may have already: %v, want ErrNoLeader", err)
+			t.Errorf("batch that the log may already have: %v, want ErrNoLeader", err)
 		}
 		g.flash.beforeRead.Store(nil)
 		close(unblock)
@@ -102,10 +102,10 @@ func TestRelearningBlocksOneProducer(t *testing.T) {
 	})
 }
 
-// A stream is deleted, and created again. Its old records are kept under another name, and the new logs begin empty. That
-// also holds for a gateway that was off.
+// A stream is deleted and recreated. Its old records are kept under another name and the new logs start
+// empty, even on a gateway that was offline at the time.
 func TestRecreatedStream(t *testing.T) {
-	for name, isOff := range map[string]bool{"gateway runs": false, "gateway is off": true} {
+	for name, isOff := range map[string]bool{"gateway is online": false, "gateway is offline": true} {
 		t.Run(name, inBubble(func(t *testing.T) {
 			site, _ := newFilledSite(t, 2, 2, 1, 3)
 			g := site.follower()
@@ -149,7 +149,7 @@ func TestRecreatedStream(t *testing.T) {
 	}
 }
 
-// The leader can't read its flash any more. Its followers stay in sync, and one of them becomes the leader.
+// The leader can no longer read from its disk. Its followers stay in sync, and one of them takes over.
 func TestUnreadableLeaderIsReplaced(t *testing.T) {
 	for name, read := range map[string]func() error{
 		"reads fail":     func() error { return errors.New("input/output error") },
@@ -170,7 +170,7 @@ func testUnreadableLeader(t *testing.T, read func() error) {
 		site.produce(d.batch(t, 10), testPartition)
 		s := site.state(testPartition)
 		if len(s.ISR) == 1 {
-			t.Fatalf("only gateway %d is in sync, want another one, too", s.ISR[0])
+			t.Fatalf("only gateway %d is in sync, want at least two", s.ISR[0])
 		}
 		return s.Leader != lead.node
 	}, "another leader")
@@ -179,14 +179,14 @@ func testUnreadableLeader(t *testing.T, read func() error) {
 	site.produce(d.batch(t, 10), testPartition)
 }
 
-// newSiteWithOlderCards returns a site of three gateways that are off. Two cards were restored from older images, and lack
-// the last 20 of 50 confirmed records. The third one has all.
+// newSiteWithOlderCards returns a site of three stopped gateways. Two of the disks were restored from older
+// images and are missing the last 20 of 50 committed records. The third has all of them.
 func newSiteWithOlderCards(t *testing.T) (site *fakeSite, whole *fakeGateway) {
 	site = newFakeSite(t, 3, 1, 2)
 	d := &fakeProducer{id: 1<<40 + 7}
 	site.fill(d, 3)
 	site.awaitEqualLogs(testPartition, 30)
-	images := map[*fakeGateway]string{} // folders
+	images := map[*fakeGateway]string{} // directories
 	whole = site.follower()
 	for _, g := range site.others(whole) {
 		g.kill()
@@ -208,7 +208,7 @@ func newSiteWithOlderCards(t *testing.T) (site *fakeSite, whole *fakeGateway) {
 	return site, whole
 }
 
-// Two of three cards were restored from older images. The confirmed records on the third one are kept.
+// Two of three disks are restored from older images. The committed records on the third must survive.
 func TestCardsFromOlderImages(t *testing.T) {
 	t.Run("all gateways start", inBubble(func(t *testing.T) {
 		site, whole := newSiteWithOlderCards(t)
@@ -235,7 +235,7 @@ func TestCardsFromOlderImages(t *testing.T) {
 	}))
 }
 
-// readOrphan returns the batches of the orphaned log of a partition, or nil if there is none.
+// readOrphan returns the batches in a partition's orphaned log, or nil if there is none.
 func (g *fakeGateway) readOrphan(id metadata.PartitionID) []byte {
 	for _, l := range g.store.Logs() {
 		p := l.Partition()
@@ -246,8 +246,9 @@ func (g *fakeGateway) readOrphan(id metadata.PartitionID) []byte {
 	return nil
 }
 
-// A replica returns after an unclean election, with acknowledged records that the new leader lacks. They are kept, even
-// though its stored high watermark does not show that they were acknowledged, and though another partition has no other replica.
+// A replica returns after an unclean election with acknowledged records that the new leader lacks. They must
+// be kept, even though its stored high watermark does not show that they were acknowledged, and even though
+// another partition has no other replica.
 func TestAcknowledgedTailSurvivesUncleanElection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 2, 2, 1)
@@ -278,7 +279,7 @@ func TestAcknowledgedTailSurvivesUncleanElection(t *testing.T) {
 	})
 }
 
-// The same, but another gateway has taken the place of the replica by the time it returns.
+// Like the previous test, but another gateway has replaced the replica by the time it returns.
 func TestTailOfPreviousReplicaSurvivesUncleanElection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 2, 1, 1)
@@ -300,7 +301,7 @@ func TestTailOfPreviousReplicaSurvivesUncleanElection(t *testing.T) {
 	})
 }
 
-// forgetCheckpoint makes the stored high watermark of a stopped gateway as old as it can be after a crash.
+// forgetCheckpoint makes a stopped gateway's stored high watermark as stale as it can be after a crash.
 func (g *fakeGateway) forgetCheckpoint(id metadata.PartitionID) {
 	store, err := segstore.Open(g.storeConfig())
 	if err != nil {
@@ -312,7 +313,8 @@ func (g *fakeGateway) forgetCheckpoint(id metadata.PartitionID) {
 	}
 }
 
-// A follower copies an adopted stream up to three quarters of its capacity, however fast the records come and however well they compress.
+// A follower copies an adopted stream up to three quarters of its capacity, no matter how fast the records
+// arrive or how well they compress.
 func TestRoomForOrphans(t *testing.T) {
 	const capacity, fetch = 64 << 20, 1 << 20
 	for _, compression := range []int64{1, 10} {

@@ -10,8 +10,9 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Deliver sends batches to the leaders of their partitions, on this gateway or others. It does not
-// block; batches of one partition keep their order.
+// Deliver sends batches to the leaders of their partitions, which may be this gateway or others. It does not
+// block, and it preserves the order of batches within a partition. A batch fails with [ErrNoLeader] if its
+// partition has no known leader. See [Manager.Produce] and [Peers] for the other errors.
 func (m *Manager) Deliver(batches []*Append) {
 	here := make([]*Append, 0, 8)
 	var away map[metadata.NodeID][]*Append
@@ -20,7 +21,7 @@ func (m *Manager) Deliver(batches []*Append) {
 	m.mu.RUnlock()
 	for _, a := range batches {
 		switch p := image.Partition(a.Partition); {
-		case p == nil || p.Leader == metadata.NoNode: // p is nil if the metadata here is old
+		case p == nil || p.Leader == metadata.NoNode: // p is nil if the local metadata is out of date
 			a.fail(ErrNoLeader)
 		case p.Leader == self:
 			here = append(here, a)
@@ -37,10 +38,12 @@ func (m *Manager) Deliver(batches []*Append) {
 	}
 }
 
-// Produce appends batches to the partitions that this gateway leads. Other gateways call it through
-// Service.
+// Produce appends batches to partitions that this gateway leads. Other gateways call it through [Service].
+//
+// A batch can fail with any of the errors from [Partition.Admit], with [ErrNotEnoughReplicasAfterAppend], or
+// with [ErrFull], [ErrTooLarge], [ErrCorrupt] or [ErrJournal] if the journal rejects it.
 func (m *Manager) Produce(batches []*Append) {
-	groups := make([]*leaderGroup, 0, 4) // one for each lane
+	groups := make([]*leaderGroup, 0, 4) // one per lane
 	for _, a := range batches {
 		l := m.local(a.Partition)
 		if l == nil {
@@ -54,7 +57,7 @@ func (m *Manager) Produce(batches []*Append) {
 		groups[i].add(l, a)
 	}
 	for _, g := range groups {
-		if m.cfg.Alone { // no follower has to be waited for
+		if m.cfg.Alone { // there are no followers to wait for
 			g.group.Done = g.done
 			m.cfg.Store.Submit(&g.group)
 			continue
@@ -63,14 +66,14 @@ func (m *Manager) Produce(batches []*Append) {
 	}
 }
 
-// leaderGroup is a group of batches that the journal writes for partitions led here.
+// leaderGroup is a group of batches that the journal writes together, for partitions that this gateway leads.
 type leaderGroup struct {
 	rounds  *rounds
 	group   segstore.Group
 	locals  []*local
 	appends []*Append
 
-	// The first memory of the three lists. Most groups have one batch.
+	// Initial backing arrays for the three slices. Most groups have only one batch.
 	entry  [1]segstore.Entry
 	local  [1]*local
 	append [1]*Append
@@ -103,8 +106,8 @@ func (g *leaderGroup) merge(more *leaderGroup) {
 	g.locals, g.appends = append(g.locals, more.locals...), append(g.appends, more.appends...)
 }
 
-// done is called when the group is on flash here. The high watermark moves first, so a batch that needs no follower does
-// not wait.
+// done is called when the group is on the local disk. It advances the high watermark first, so that a batch
+// that needs no followers completes immediately.
 func (g *leaderGroup) done(*segstore.Group) {
 	for i, l := range g.locals {
 		if i == 0 || g.locals[i-1] != l {
@@ -116,7 +119,7 @@ func (g *leaderGroup) done(*segstore.Group) {
 	}
 }
 
-// respond sets the result of an append, and calls Done.
+// respond sets the result of an append and calls Done.
 func (a *Append) respond(base int64, err error) {
 	round := a.round
 	a.BaseOffset, a.Err, a.round = base, err, nil
@@ -128,7 +131,7 @@ func (a *Append) respond(base int64, err error) {
 
 func (a *Append) fail(err error) { a.respond(-1, fmt.Errorf("%s: %w", a.Partition, err)) }
 
-// rejection translates the journal's errors into those that other gateways know.
+// rejection translates an error from the journal into one that can be sent to another gateway.
 func rejection(err error) error {
 	switch {
 	case errors.Is(err, segstore.ErrFull):

@@ -12,54 +12,55 @@ import (
 )
 
 const (
-	// MaxProducers is the number of gateways' producers in the table of a partition. Each
-	// process of a gateway is one, and a site has 64 gateways at most. Clients never evict gateways: a batch
-	// of MQTT records could be stored twice.
+	// MaxProducers is the maximum number of gateway producers in a partition's table. Each gateway process is
+	// one producer, and a site has at most 64 gateways. Clients never evict gateways, because that could
+	// cause a batch of MQTT records to be stored twice.
 	MaxProducers = 64
-	// MaxClientProducers is the number of Kafka clients' producers in the table of a partition. See byRank.
+	// MaxClientProducers is the maximum number of Kafka client producers in a partition's table. See byRank
+	// for the eviction order.
 	MaxClientProducers = 256
-	// producersPerRank is the number of a user's producers that have the same rank. Producers never expire, so without it
-	// a user's second producer would give way to each user that wrote once, long ago.
+	// producersPerRank is how many of a user's producers share the same rank. Producers never expire, so
+	// without it a user's second producer would be evicted in favor of any user that wrote once, long ago.
 	producersPerRank = 4
-	// ProducerWindow is the number of batches in the table for each producer. A gateway has at most
-	// five unconfirmed ones, so at least one of six is confirmed and can't be cut off.
+	// ProducerWindow is the number of batches that the table remembers per producer. A gateway has at most
+	// five unacknowledged batches, so at least one of the six is committed and cannot be truncated.
 	ProducerWindow = 6
 
 	sequenceMask = 1<<31 - 1 // sequences wrap to 0 after 2^31-1
 )
 
-// Producers detects batches that were appended before. It has the last few batches of each
-// producer, so that truncated batches can be removed from it.
+// Producers is the table that detects duplicate batches from idempotent producers (KIP-98). It remembers the
+// last few batches of each producer, so that it can be rolled back when batches are truncated.
 type Producers struct {
 	byID  map[int64]*producer
-	end   int64 // all batches below were observed
-	epoch int32 // of a stored table: the epoch of the log's last record before end
-	empty bool  // some producer may have no known batches: see IsIncomplete
+	end   int64 // all batches below this offset have been observed
+	epoch int32 // in a stored table, the epoch of the last record before end
+	empty bool  // some producer may have no known batches; see IsIncomplete
 }
 
-// producer is one process of one gateway, or one epoch of a Kafka client.
+// producer is the state for one gateway process, or for one epoch of a Kafka client.
 type producer struct {
 	window [ProducerWindow]sent // oldest first
 	n      int
-	more   bool // it had older batches
+	more   bool // it has batches older than those in window
 }
 
-// sent is one batch: its last record's sequence, and the offset after it.
+// sent describes one batch by its record count, its last sequence number and its end offset.
 type sent struct {
 	records int32
 	last    int32
 	end     int64
 }
 
-// DuplicateError means that the log has a batch already. The batch is confirmed once the high
-// watermark has reached End.
+// DuplicateError means that the log already contains a batch. The batch is committed once the high watermark
+// has reached End.
 type DuplicateError struct {
-	Base int64 // the batch's offset, -1 if it is not known any more
+	Base int64 // the batch's base offset, or -1 if it is no longer known
 	End  int64
 }
 
 func (e *DuplicateError) Error() string {
-	return fmt.Sprintf("the batch was appended before, it ends at %d", e.End)
+	return fmt.Sprintf("the batch was already appended and ends at offset %d", e.End)
 }
 
 func isDuplicate(err error) bool {
@@ -70,12 +71,12 @@ func isDuplicate(err error) bool {
 // NewProducers returns an empty table.
 func NewProducers() *Producers { return &Producers{byID: map[int64]*producer{}} }
 
-// End returns the offset below which all batches were observed. After a restart the log is read
-// from there on.
+// End returns the offset below which all batches have been observed. After a restart, the log is replayed
+// from this offset.
 func (ps *Producers) End() int64 { return ps.end }
 
-// checkSequence returns an error if a batch must not be appended: a *DuplicateError, a gap in the sequence
-// or an unknown producer. Batches without a producer pass.
+// checkSequence returns an error if a batch must not be appended, for example because it is a duplicate,
+// leaves a gap in the sequence, or comes from an unknown producer. Batches without a producer ID always pass.
 func (ps *Producers) checkSequence(h *batch.Header) error {
 	if h.Producer.ID < 0 {
 		return nil
@@ -90,7 +91,7 @@ func (ps *Producers) checkSequence(h *batch.Header) error {
 	case p != nil && p.n == 0:
 		return fmt.Errorf("producer %d: its earlier batches are being read from the log: %w", h.Producer.ID, ErrNoLeader)
 	case p == nil:
-		return fmt.Errorf("producer %d begins with sequence %d: %w", h.Producer.ID, first, ErrUnknownProducer)
+		return fmt.Errorf("producer %d starts at sequence %d: %w", h.Producer.ID, first, ErrUnknownProducer)
 	}
 	next := after(p.window[p.n-1].last)
 	switch {
@@ -99,18 +100,19 @@ func (ps *Producers) checkSequence(h *batch.Header) error {
 	case before(last, next):
 		return p.duplicate(first, last)
 	}
-	return fmt.Errorf("producer %d: sequence %d, %d expected: %w", h.Producer.ID, first, next, ErrOutOfOrderSequence)
+	return fmt.Errorf("producer %d: got sequence %d, expected %d: %w", h.Producer.ID, first, next, ErrOutOfOrderSequence)
 }
 
-// checkBase returns ErrOffsetOutOfRange for a batch of batch.Conditional that is not meant for the offset base.
+// checkBase returns ErrOffsetOutOfRange if h is a batch.Conditional batch that expects an offset other than
+// base.
 func checkBase(h *batch.Header, base int64) error {
 	if h.Producer == batch.Conditional && h.BaseOffset != base {
-		return fmt.Errorf("the batch is for offset %d, the log ends at %d: %w", h.BaseOffset, base, ErrOffsetOutOfRange)
+		return fmt.Errorf("the batch is for offset %d, but the log ends at %d: %w", h.BaseOffset, base, ErrOffsetOutOfRange)
 	}
 	return nil
 }
 
-// hasNewerEpoch reports whether a Kafka client has begun a newer epoch.
+// hasNewerEpoch reports whether the Kafka client with this producer ID has started a newer epoch.
 func (ps *Producers) hasNewerEpoch(id int64) bool {
 	for other := range ps.byID {
 		if isNewerEpoch(id, other) {
@@ -120,8 +122,9 @@ func (ps *Producers) hasNewerEpoch(id int64) bool {
 	return false
 }
 
-// duplicate returns the batch that ends with last, or the first known one after it: once that is
-// confirmed, so are all before it.
+// duplicate returns a DuplicateError for the batch with the given sequence range. If that exact batch is not
+// in the window, the error refers to the first known batch that ends at or after it. Once that one is
+// committed, so is everything before it.
 func (p *producer) duplicate(first, last int32) error {
 	for _, s := range p.window[:p.n] {
 		switch {
@@ -131,10 +134,10 @@ func (p *producer) duplicate(first, last int32) error {
 			return &DuplicateError{Base: -1, End: s.end}
 		}
 	}
-	return nil // not reached: last is before the window's end
+	return nil // unreachable, because last is never beyond the window
 }
 
-// Observe adds a batch that is placed at base. It ignores batches below End.
+// Observe records a batch that is appended at offset base. Batches below End are ignored.
 func (ps *Producers) Observe(h *batch.Header, base int64) {
 	end := base + int64(h.LastOffsetDelta) + 1
 	if end <= ps.end {
@@ -158,8 +161,9 @@ func (ps *Producers) Observe(h *batch.Header, base int64) {
 	p.n++
 }
 
-// Insert adds a batch at base that could not be read when later ones were observed. It is sorted by
-// offset among the known batches of its producer, so the producer's last sequence never goes back.
+// Insert records a batch at offset base that was unreadable when later batches were observed. The batch is
+// inserted among its producer's known batches in offset order, so the producer's last sequence number never
+// decreases.
 func (ps *Producers) Insert(h *batch.Header, base int64) {
 	if h.Producer.ID < 0 {
 		ps.end = max(ps.end, base+int64(h.LastOffsetDelta)+1)
@@ -172,7 +176,7 @@ func (ps *Producers) Insert(h *batch.Header, base int64) {
 		p = &producer{}
 		ps.byID[h.Producer.ID] = p
 	} else if p.n == 0 {
-		return // its later batches are not known
+		return // the producer's later batches are unknown
 	}
 	ps.end = max(ps.end, s.end)
 	p.insert(s)
@@ -186,7 +190,7 @@ func (p *producer) insert(s sent) {
 	}
 	switch {
 	case i > 0 && p.window[i-1].end == s.end:
-		return // known
+		return // already known
 	case p.n < ProducerWindow:
 		copy(p.window[i+1:p.n+1], p.window[i:p.n])
 		p.window[i] = s
@@ -199,7 +203,7 @@ func (p *producer) insert(s sent) {
 	p.more = true
 }
 
-// evict removes the producers of the last rank that exceed the limit of clients, or that of gateways.
+// evict removes the lowest-ranked client or gateway producers until their number is within the limit.
 func (ps *Producers) evict(clients bool) {
 	limit := MaxProducers
 	if clients {
@@ -214,9 +218,10 @@ func (ps *Producers) evict(clients bool) {
 	}
 }
 
-// byRank returns the ids of clients or of gateways, those to keep first. The latest producers of each user come before the
-// older ones of any user, so the user with the most gives way. All replicas have to evict the same producers, also after
-// a restart: the order follows from the ids and offsets alone.
+// byRank returns the IDs of either the client or the gateway producers, starting with those most worth
+// keeping. Every user's latest producers rank above any user's older ones, so the user with the most
+// producers is evicted first. The order depends only on IDs and offsets, because all replicas must evict the
+// same producers, even after a restart.
 func (ps *Producers) byRank(clients bool) []int64 {
 	ids := ps.byRecency(clients)
 	if !clients {
@@ -231,7 +236,8 @@ func (ps *Producers) byRank(clients bool) []int64 {
 	return ids
 }
 
-// byRecency returns the ids of clients or of gateways, the one that appended last first.
+// byRecency returns the IDs of either the client or the gateway producers, starting with the one that
+// appended most recently.
 func (ps *Producers) byRecency(clients bool) []int64 {
 	ids := make([]int64, 0, len(ps.byID))
 	for id := range ps.byID {
@@ -252,8 +258,9 @@ func (p *producer) lastEnd() int64 {
 	return p.window[p.n-1].end
 }
 
-// Rollback removes batches from offset to on. The table becomes incomplete if it then has no batch of a
-// producer, but the log has older ones: a retry of that producer looks like a new batch.
+// Rollback removes the batches at or after offset to. If that removes all known batches of a producer that
+// has older ones in the log, the table becomes incomplete, because a retry from that producer would look like
+// a new batch.
 func (ps *Producers) Rollback(to int64) {
 	ps.end = min(ps.end, to)
 	for id, p := range ps.byID {
@@ -267,10 +274,10 @@ func (ps *Producers) Rollback(to int64) {
 	}
 }
 
-// IsIncomplete reports whether all known batches of a producer were truncated, and it had older ones. Its
-// batches are refused until Restore gets a table made from the whole log.
+// IsIncomplete reports whether some producer has had all of its known batches truncated but has older ones in
+// the log. That producer's batches are rejected until [Producers.Restore] is called.
 func (ps *Producers) IsIncomplete() bool {
-	if !ps.empty { // a fast path: a leader calls this at every step
+	if !ps.empty { // fast path: the leader calls this on every event
 		return false
 	}
 	for _, p := range ps.byID {
@@ -281,7 +288,7 @@ func (ps *Producers) IsIncomplete() bool {
 	return false
 }
 
-// Restore ends IsIncomplete: whole is a table made from the whole log.
+// Restore completes an incomplete table from whole, which must have been built from the whole log.
 func (ps *Producers) Restore(whole *Producers) {
 	for id, p := range ps.byID {
 		if p.n > 0 {
@@ -296,7 +303,7 @@ func (ps *Producers) Restore(whole *Producers) {
 	ps.empty = false
 }
 
-// upTo returns the table as it was when the log ended at offset.
+// upTo returns a copy of the table as it was when the log ended at offset.
 func (ps *Producers) upTo(offset int64) *Producers {
 	c := &Producers{byID: make(map[int64]*producer, len(ps.byID)), end: ps.end, empty: ps.empty}
 	for id, p := range ps.byID {
@@ -307,22 +314,22 @@ func (ps *Producers) upTo(offset int64) *Producers {
 	return c
 }
 
-// below returns a table of the producers that have known batches below offset.
+// below is like upTo, but omits producers that have no known batches below offset.
 func (ps *Producers) below(offset int64) *Producers {
 	c := ps.upTo(offset)
 	c.Restore(NewProducers())
 	return c
 }
 
-// Align empties a stored table that does not match the log. After an unclean election the log may
-// have other records, and all have to be observed again.
+// Align clears a stored table that does not match the log. After an unclean election the log may contain
+// different records, in which case all of them must be observed again.
 func (ps *Producers) Align(log Log) {
 	if !ps.Matches(log) {
 		*ps = *NewProducers()
 	}
 }
 
-// Matches reports whether a stored table was made from the records that the log has now.
+// Matches reports whether a stored table was built from the records that are now in the log.
 func (ps *Producers) Matches(log Log) bool {
 	epoch, end := log.EndOffsetForEpoch(ps.epoch)
 	return ps.end <= log.StartOffset() || epoch == ps.epoch && end >= ps.end
@@ -334,20 +341,20 @@ func lastSequence(h *batch.Header) int32 {
 
 func after(sequence int32) int32 { return int32((int64(sequence) + 1) & sequenceMask) }
 
-// before compares two sequences that may have wrapped.
+// before reports whether sequence number a precedes b, allowing for wraparound.
 func before(a, b int32) bool {
 	d := (int64(b) - int64(a)) & sequenceMask
 	return d != 0 && d < 1<<30
 }
 
-// ActiveProducer is a producer whose repeated batches a partition recognises.
+// ActiveProducer describes a producer whose duplicates a partition can detect.
 type ActiveProducer struct {
 	ID           int64
 	Epoch        int16
 	LastSequence int32
 }
 
-// active returns the producers in the table, sorted.
+// active returns the producers in the table, sorted by stored ID.
 func (ps *Producers) active() (all []ActiveProducer) {
 	for _, id := range slices.Sorted(maps.Keys(ps.byID)) {
 		p := ps.byID[id]

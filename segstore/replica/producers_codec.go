@@ -7,32 +7,35 @@ import (
 	"math"
 )
 
-// MaxProducersBytes limits an encoded table, so that it fits the padding of a commit. See Encode for the producers that are kept.
+// MaxProducersBytes limits the size of an encoded table so that it fits in the padding of a commit. See
+// [Producers.Encode] for which producers are kept.
 const MaxProducersBytes = 1900
 
-// fullWindows is the number of producers that are stored with all their known batches, however many others there are.
+// fullWindows is the number of producers that are always stored with all their known batches, no matter how
+// many others there are.
 const fullWindows = 8
 
 const producersVersion = 1
 
 var errProducers = errors.New("producers: malformed table")
 
-// Encode returns the table as bytes:
+// Encode serializes the table in the following format:
 //
 //	1       version
-//	varint  end
-//	varint  epoch that the log had there + 1
+//	varint  end offset
+//	varint  epoch of the log at that offset, plus 1
 //	        for each producer, by rank:
-//	8         id
-//	1         batches known, +0x80 when there were older ones
-//	          for each, newest first:
-//	varint      end of the one after it (of the table, for the newest) - its end
-//	varint      its last sequence (newest), or the difference from the next one's
-//	varint      records
+//	8         ID
+//	1         number of batches, plus 0x80 if there were older ones
+//	          for each batch, newest first:
+//	varint      distance from its end to the next batch's end (for the newest, the table's end)
+//	varint      distance from its last sequence to the next batch's (for the newest, 0), mod 2^31
+//	varint      number of records
 //
-// Producers never expire, and each start of a gateway leaves one behind, so a table soon has more than fit. Gateways and
-// clients then take turns, each kind by rank. The newest batch of a producer is enough to recognize all its retries: earlier
-// ones only give a retry its offset, and save reading the log after an unclean election. They get the space that is left.
+// Producers never expire and every gateway restart leaves one behind, so a table soon has more producers than
+// fit. Gateways and clients are therefore written alternately, each in rank order. A producer's newest batch
+// is enough to recognize all of its retries. Older batches only serve to report a retry's offset and to avoid
+// reading the log after an unclean election, so they get whatever space is left.
 func (ps *Producers) Encode() []byte {
 	b := binary.AppendUvarint([]byte{producersVersion}, uint64(ps.end))
 	b = binary.AppendUvarint(b, uint64(ps.epoch+1))
@@ -58,7 +61,7 @@ func (ps *Producers) Encode() []byte {
 	return b
 }
 
-// alternate returns a[0], b[0], a[1], b[1] and so on, and then the rest of the longer list.
+// alternate interleaves a and b, and then appends the remainder of the longer slice.
 func alternate(a, b []int64) []int64 {
 	all, n := make([]int64, 0, len(a)+len(b)), min(len(a), len(b))
 	for i := range n {
@@ -67,7 +70,7 @@ func alternate(a, b []int64) []int64 {
 	return append(append(all, a[n:]...), b[n:]...)
 }
 
-// encode returns the producer with at most that many of its newest batches.
+// encode serializes the producer with at most the given number of its newest batches.
 func (p *producer) encode(id, end int64, batches int) []byte {
 	b := binary.BigEndian.AppendUint64(nil, uint64(id))
 	batches = min(batches, p.n)
@@ -87,7 +90,8 @@ func (p *producer) encode(id, end int64, batches int) []byte {
 	return b
 }
 
-// DecodeProducers is the inverse of Encode.
+// DecodeProducers is the inverse of [Producers.Encode]. It returns an error if b is malformed or has an
+// unknown version.
 func DecodeProducers(b []byte) (*Producers, error) {
 	if len(b) == 0 || b[0] != producersVersion {
 		return nil, fmt.Errorf("%w: version", errProducers)
@@ -111,7 +115,7 @@ type decoder struct {
 	err error
 }
 
-// offset reads a varint of at most limit.
+// offset reads a varint that must not exceed limit.
 func (d *decoder) offset(limit int64) int64 {
 	v, n := binary.Uvarint(d.b)
 	if n <= 0 || v > uint64(limit) {

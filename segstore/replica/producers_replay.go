@@ -13,17 +13,19 @@ import (
 )
 
 const (
-	replayBytes = 1 << 20 // in one read
-	// replayTailBytes limits the part of a log that a site of one reads at its start. Version 0.9 stored the table of
-	// producers only a second after a batch of a Kafka client, so a whole backlog may be behind it.
+	replayBytes = 1 << 20 // maximum size of one read
+	// replayTailBytes limits how much of a log a standalone gateway replays at startup. Version 0.9 stored
+	// the producer table only after a batch from a Kafka client (one second later), so an entire backlog may
+	// follow the checkpoint.
 	replayTailBytes = 16 << 20
-	// replayPatience is how long a partition takes no records while the disk fails to read the producers of its last batches.
-	// A bad sector must not stop it for good. The records themselves are not given up.
+	// replayPatience is how long a partition rejects records while the disk fails to read its latest batches
+	// for the producer table. A bad sector must not stop the partition forever. The unreadable records
+	// themselves are not discarded.
 	replayPatience = 30 * time.Second
 )
 
-// replay restores the table of producers from the stored one and all later batches. Batches that
-// flash lost are added when they are repaired.
+// replay rebuilds the producer table from the stored table and all later batches. Batches that the disk has
+// lost are added once they are repaired.
 func (l *local) replay(stored []byte) error {
 	known := NewProducers()
 	if len(stored) > 0 {
@@ -55,8 +57,9 @@ func (l *local) replay(stored []byte) error {
 	return err
 }
 
-// replayIncomplete reads the log up to the end of a stored table, if the table has a producer without known batches. The
-// other producers stay, since retention may have freed their batches.
+// replayIncomplete completes a stored table that has a producer with no known batches, by reading the log up
+// to the table's end. The other producers are left as they are, since retention may have deleted their
+// batches.
 func (l *local) replayIncomplete(known *Producers) error {
 	if !known.IsIncomplete() {
 		return nil
@@ -71,8 +74,8 @@ func (l *local) replayIncomplete(known *Producers) error {
 	return err
 }
 
-// restoreProducers reads the whole log again after all known batches of a producer were truncated. It holds no lock
-// while it reads, since that may take long.
+// restoreProducers rereads the whole log after all known batches of a producer have been truncated. This can
+// take a long time, so it reads without holding the lock.
 func (l *local) restoreProducers(ctx context.Context) {
 	l.mu.Lock()
 	epoch := l.p.LeaderEpoch()
@@ -85,7 +88,7 @@ func (l *local) restoreProducers(ctx context.Context) {
 		return l.log.UnsyncedOffset()
 	}, func(h *batch.Header) { all.Observe(h, h.BaseOffset) })
 	if err != nil {
-		l.m.log.Error("the log can't be read to find the batches of its producers: some producers continue with new ids, and a late retry may be appended twice", incident.Duplicates.Attr(), "partition", l.id, "error", err)
+		l.m.log.Error("cannot read the log to rebuild the producer table: some producers will continue with new IDs, and a late retry may be appended twice", incident.Duplicates.Attr(), "partition", l.id, "error", err)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -95,8 +98,7 @@ func (l *local) restoreProducers(ctx context.Context) {
 	}
 }
 
-// replayPatches adds batches from patches to a stored table: the patches may be newer than the
-// table.
+// replayPatches adds the batches in patches to a stored table, since a patch may be newer than the table.
 func (l *local) replayPatches(known *Producers) error {
 	for at := l.log.StartOffset(); ; {
 		first, last, ok := l.log.Patched(at)
@@ -115,8 +117,8 @@ func (l *local) replayPatches(known *Producers) error {
 	}
 }
 
-// addRepaired adds repaired batches to the table of producers: those with offsets from first to next-1. If the
-// log was truncated meanwhile, it adds only the batches that the log still has.
+// addRepaired adds the repaired batches in the offset range [first, next) to the producer table. If the log
+// has been truncated in the meantime, only the remaining batches are added.
 func (l *local) addRepaired(first, next int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -128,29 +130,29 @@ func (l *local) addRepaired(first, next int64) {
 		}
 	})
 	if err != nil {
-		l.m.log.Warn("mended records can't be read to find the batches of their producers: a late retry may be refused, or appended twice", incident.Duplicates.Attr(),
+		l.m.log.Warn("cannot read repaired records to update the producer table: a late retry may be rejected or appended twice", incident.Duplicates.Attr(),
 			"partition", l.id, "first", first, "last", next-1, "error", err)
 	}
 }
 
-// eachBatch calls fn for each readable batch from offset at to end. It may include some batches
-// after end.
+// eachBatch calls fn for every readable batch from offset at up to end. It may also visit some batches beyond
+// end.
 func (l *local) eachBatch(at int64, end func() int64, fn func(*batch.Header)) error {
 	var buf []byte
 	for at < end() {
 		var err error
 		if buf, err = l.log.ReadUnsynced(at, buf[:0], replayBytes); err != nil {
 			if c := (*segstore.CorruptError)(nil); errors.As(err, &c) {
-				at = c.LastOffset + 1 // the next reader of these records logs the loss
+				at = c.LastOffset + 1 // the next reader of these records will log the loss
 				continue
 			}
 			if u, ok := errors.AsType[*segstore.UnreadableError](err); ok && u.Lasted >= replayPatience {
-				l.m.log.Warn("records can't be read to find their producers: a late retry of them may be stored twice", incident.Duplicates.Attr(), "error", err)
+				l.m.log.Warn("cannot read records to rebuild the producer table: a late retry may be stored twice", incident.Duplicates.Attr(), "error", err)
 				at = u.LastOffset + 1
 				continue
 			}
 			if start := l.log.StartOffset(); errors.Is(err, segstore.ErrOffsetOutOfRange) && start > at {
-				at = start // retention has freed the batch meanwhile
+				at = start // retention has deleted the batch in the meantime
 				continue
 			}
 			return fmt.Errorf("read producers of %s: %w", l.id, err)
@@ -170,8 +172,11 @@ func (l *local) eachBatch(at int64, end func() int64, fn func(*batch.Header)) er
 	return nil
 }
 
-// Batches returns a function that reports whether the replica of a partition in a store has a
-// batch. Batches are compared by producer and sequence. No Manager may use the store.
+// Batches returns a function that reports whether the store's replica of a partition contains a given batch.
+// Batches are identified by producer ID and sequence number. The store must not be in use by a [Manager].
+//
+// It returns an error if the checkpoint is invalid, such as [segstore.ErrFormat], or if the log cannot be
+// read.
 func Batches(store *segstore.Store, id metadata.PartitionID) (has func(h *batch.Header) bool, err error) {
 	l, known := &local{id: id, log: store.Log(id)}, NewProducers()
 	has = func(h *batch.Header) bool { return isDuplicate(known.checkSequence(h)) }

@@ -25,7 +25,7 @@ func TestProducersDetectDuplicates(t *testing.T) {
 		name     string
 		h        *batch.Header
 		want     error
-		base, at int64 // of a duplicate
+		base, at int64 // expected for a duplicate
 	}{
 		{"next batch", header(7, 80, 5), nil, 0, 0},
 		{"last batch", header(7, 70, 10), &DuplicateError{}, 70, 80},
@@ -59,7 +59,7 @@ func TestProducerSequencesWrap(t *testing.T) {
 	}
 	var dup *DuplicateError
 	if err := p.checkSequence(header(7, math.MaxInt32-4, 10)); !errors.As(err, &dup) || dup.Base != 0 {
-		t.Errorf("repeated batch: %v, want a duplicate at offset 0", err)
+		t.Errorf("retry: %v, want a duplicate at offset 0", err)
 	}
 	if err := p.checkSequence(header(7, 4, 1)); !errors.As(err, &dup) {
 		t.Errorf("last record of the batch: %v, want a duplicate", err)
@@ -69,7 +69,7 @@ func TestProducerSequencesWrap(t *testing.T) {
 	}
 }
 
-// After a rollback the table equals one made from the shorter log.
+// After a rollback, the table equals one built from the shorter log.
 func TestProducersRollback(t *testing.T) {
 	for cut := range int64(40) {
 		p, want := NewProducers(), NewProducers()
@@ -85,15 +85,15 @@ func TestProducersRollback(t *testing.T) {
 			for s := range int32(14) {
 				got, exp := p.checkSequence(header(id, s, 2)), want.checkSequence(header(id, s, 2))
 				if (got == nil) != (exp == nil) {
-					t.Fatalf("cut at %d, producer %d, sequence %d: %v, want %v", cut, id, s, got, exp)
+					t.Fatalf("rollback to %d, producer %d, sequence %d: %v, want %v", cut, id, s, got, exp)
 				}
 			}
 		}
 	}
 }
 
-// A rollback removes all known batches of a producer that had older ones. All its batches are refused then, also one
-// with sequence 0.
+// A rollback removes all known batches of a producer that has older ones. All of its batches are then
+// rejected, even one with sequence 0.
 func TestProducersRollbackBeyondTheWindow(t *testing.T) {
 	p := NewProducers()
 	for i := range int32(10) {
@@ -120,7 +120,7 @@ func TestProducersAreBounded(t *testing.T) {
 		p.Observe(header(i, 0, 1), i+1)
 	}
 	if len(p.byID) != MaxProducers || p.byID[1000] != nil || p.byID[0] == nil {
-		t.Fatalf("%d producers, want %d without number 1000, which appended first", len(p.byID), MaxProducers)
+		t.Fatalf("%d producers, want %d without producer 1000, which appended first", len(p.byID), MaxProducers)
 	}
 }
 
@@ -136,11 +136,11 @@ func TestProducersCodec(t *testing.T) {
 		t.Fatalf("decoded %d bytes, error %v:\n%v, want\n%v", len(b), err, got.normal(), p.normal())
 	}
 	for i := range b {
-		DecodeProducers(b[:i]) // an error or a shorter table, never a panic
+		DecodeProducers(b[:i]) // may return an error or a shorter table, but must not panic
 	}
 }
 
-// normal returns the known batches of each producer, in a form that can be compared.
+// normal returns each producer's known batches in a comparable form.
 func (ps *Producers) normal() map[int64][]sent {
 	m := map[int64][]sent{-1: {{end: ps.end}}}
 	for id, p := range ps.byID {
@@ -152,7 +152,8 @@ func (ps *Producers) normal() map[int64][]sent {
 	return m
 }
 
-// A full table does not fit into MaxProducersBytes. The producers that appended last are stored.
+// A full table does not fit in MaxProducersBytes, so only the producers that appended most recently are
+// stored.
 func TestProducersEncodeIsBounded(t *testing.T) {
 	p := NewProducers()
 	base := int64(0)
@@ -171,8 +172,8 @@ func TestProducersEncodeIsBounded(t *testing.T) {
 	}
 }
 
-// However many producers of either kind a table has collected, the 30 latest of each kind are in its checkpoint, and all
-// their retries are recognized.
+// No matter how many producers a table has accumulated, the latest 30 of each kind are in its checkpoint and
+// all their retries are recognized.
 func TestCheckpointKeepsLatestProducersOfBothKinds(t *testing.T) {
 	const latest = 30
 	for _, perRound := range []struct{ gateways, clients int }{{1, 1}, {1, 10}, {10, 1}, {1, 0}, {0, 1}} {
@@ -207,7 +208,7 @@ func TestCheckpointKeepsLatestProducersOfBothKinds(t *testing.T) {
 					}
 				}
 			}
-			ps = stored // a restart
+			ps = stored // simulates a restart
 		}
 	}
 }
@@ -234,8 +235,8 @@ func FuzzDecodeProducers(f *testing.F) {
 	})
 }
 
-// B stores its table of producers. Then its last record is replaced by another one, and B restarts. The table must
-// match the log.
+// B stores its producer table, its last record is replaced by a different one, and then it restarts. The
+// table must match the log.
 func TestStoredProducersAfterTruncation(t *testing.T) {
 	site := newManualSite(t, 0)
 	send := func(n metadata.NodeID, id int64) {
@@ -246,7 +247,7 @@ func TestStoredProducersAfterTruncation(t *testing.T) {
 	}
 	site.elect(B, allGateways, allGateways...)
 	site.replicate(1, B, A, C)
-	send(B, 7) // only at B
+	send(B, 7) // only on B
 	stored := site.gateways[B].Producers().Encode()
 	site.elect(A, allGateways, allGateways...)
 	send(A, 8)
@@ -261,14 +262,14 @@ func TestStoredProducersAfterTruncation(t *testing.T) {
 	}
 	var dup *DuplicateError
 	if err := known.checkSequence(header(8, 0, 1)); !errors.As(err, &dup) {
-		t.Errorf("repeated batch of producer 8: %v, want a duplicate", err)
+		t.Errorf("retry from producer 8: %v, want a duplicate", err)
 	}
 	if err := known.checkSequence(header(7, 0, 1)); err != nil {
-		t.Errorf("retry of a truncated batch of producer 7: %v, want no error", err)
+		t.Errorf("retry of a truncated batch from producer 7: %v, want no error", err)
 	}
 }
 
-// An unclean election replaces confirmed records. Align empties the stored table of producers.
+// After an unclean election has replaced committed records, the stored producer table is discarded.
 func TestStoredProducersAfterUncleanElection(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.elect(B, []metadata.NodeID{B, A}, allGateways...)
@@ -292,12 +293,12 @@ func TestStoredProducersAfterUncleanElection(t *testing.T) {
 	site.gateways[B].hw = 0 // its stored high watermark is older than its table
 	site.follow(C, B)
 	if stored.Align(site.gateways[B].log); stored.End() != 0 || len(stored.byID) != 0 {
-		t.Fatal("the table has producers of replaced records")
+		t.Fatal("the table still has the producers of replaced records")
 	}
 }
 
-// Batches that could not be read are inserted later, in any order. The table equals one made from all batches in order,
-// and the last sequence of a producer never goes back.
+// Batches that were unreadable are inserted later, in any order. The result equals a table built from all
+// batches in order, and a producer's last sequence number never decreases.
 func TestProducersInsert(t *testing.T) {
 	for seed := range uint64(200) {
 		r := rand.New(rand.NewPCG(seed, 1))
@@ -306,7 +307,7 @@ func TestProducersInsert(t *testing.T) {
 		var all []*batch.Header
 		next := map[int64]int32{}
 		for i := range 60 {
-			id := int64(r.IntN(5)) - 1 // -1: no producer
+			id := int64(r.IntN(5)) - 1 // -1 means no producer
 			all = append(all, header(id, next[id], 2))
 			next[id] += 2
 			want.Observe(all[i], int64(2*i))
@@ -342,8 +343,8 @@ func TestProducersInsert(t *testing.T) {
 	}
 }
 
-// Insert ignores a batch if its producer would have been evicted since, or if later batches of its producer are
-// unknown: it would count as the last one.
+// Insert ignores a batch if its producer would have been evicted by now. It also ignores one whose producer's
+// later batches are unknown, because it would be mistaken for the last one.
 func TestProducersInsertIgnoresOldBatches(t *testing.T) {
 	p := NewProducers()
 	for i := range int64(MaxProducers) {
@@ -364,6 +365,6 @@ func TestProducersInsertIgnoresOldBatches(t *testing.T) {
 	p.Rollback(3)
 	p.Insert(header(7, 1, 1), 1)
 	if err := p.checkSequence(header(7, 2, 1)); !errors.Is(err, ErrNoLeader) {
-		t.Errorf("repeated batch: %v, want ErrNoLeader", err)
+		t.Errorf("retry: %v, want ErrNoLeader", err)
 	}
 }

@@ -13,93 +13,113 @@ import (
 	"cistern/segstore/batch"
 )
 
-// This file is the replication protocol of one partition on one gateway. It follows Kafka's protocol, but a replica
-// acknowledges only what it has synced to disk. [Partition] is a pure state machine. The caller passes in the time and
-// each event, and carries out the returned [Effects].
+// This file implements the replication protocol for one partition on one gateway. It follows Kafka's
+// protocol, except that a replica acknowledges only what it has synced to disk. [Partition] is a pure state
+// machine: the caller passes in each event along with the current time, and carries out the returned
+// [Effects].
 //
-// Offsets. On every replica,
+// # Offsets
 //
-//	log start ≤ high watermark ≤ synced end ≤ placed end
+// Every replica maintains the invariant
 //
-// Records between the synced and the placed end have their offsets, but may not survive a power failure yet. Records
-// below the high watermark are committed: producers get their acknowledgments, and readers can see them.
+//	log start ≤ high watermark ≤ synced end ≤ unsynced end
 //
-// Roles. The controller assigns the leader and the in-sync replicas (ISR). Each change of leader increments the leader
-// epoch, and each change of the ISR increments the partition epoch. Fetch requests and responses carry the leader epoch,
-// and are rejected in any other (KIP-320). A restarted gateway is a new incarnation, and the leader discards what the
-// previous one reported (KIP-380, KIP-903). Epochs and incarnations do all the fencing; safety never depends on a clock.
+// Records between the synced end and the unsynced end have been assigned offsets but may not survive a power
+// failure. Records below the high watermark are committed: they are acknowledged to producers and visible to
+// readers.
 //
-// Replication. A record is committed in four steps:
+// # Roles
 //
-//  1. The leader checks the producer's sequence number (KIP-98), stamps the batch with its epoch and appends it: Admit.
-//  2. A follower requests the records after its synced end: NextFetch. The leader serves them while it is still syncing
-//     them itself: Fetch.
-//  3. The follower appends the same bytes and syncs them: Fetched, AdmitFetched. Its next request acknowledges them.
-//  4. The leader raises the high watermark to the lowest synced end in the ISR: advance. The high watermark stays put while
-//     the ISR is smaller than min_insync (KIP-966). Followers learn it from the fetch responses.
+// The controller assigns the leader and the set of in-sync replicas (ISR). Every leader change increments the
+// leader epoch, and every ISR change increments the partition epoch. Fetch requests and responses carry the
+// leader epoch and are rejected if it does not match the receiver's (KIP-320). A gateway that restarts
+// becomes a new incarnation, and the leader discards whatever the previous incarnation reported (KIP-380,
+// KIP-903). All fencing is done with epochs and incarnations, so safety never depends on a clock.
 //
-// ISR changes. The leader asks the controller to remove followers that lag, and to add those that have caught up:
-// wantedISR. Until it knows the outcome, the high watermark waits for both the current and the requested ISR (KIP-497).
+// # Replication
 //
-// Truncation. After an election, a follower may have uncommitted records that the new leader lacks. It finds them by
-// leader epoch, never by its own high watermark (KIP-101). Each fetch request carries the follower's end offset and last
-// epoch. If the leader's log differs, the response says where that epoch ends there (KIP-595): compare. The follower
-// truncates and asks again until the logs agree (KIP-279): cutDiverging. It never truncates records that may have been
-// acknowledged, and reports ErrDiverged instead: checkCut.
+// A record is committed in four steps:
 //
-// Recovery. A disk may lose writes that it has reported as synced. So a leader that has just started appends nothing until
-// each in-sync follower has fetched or left the ISR, and hands over to one with a more complete log: mustWait, hasMore.
-// A leader whose journal fails resigns.
+//  1. The leader checks the producer's sequence number (KIP-98), stamps the batch with its leader epoch and
+//     appends it (Admit).
+//  2. A follower requests the records after its synced end (NextFetch). The leader serves them without
+//     waiting for its own sync to finish (Fetch).
+//  3. The follower appends the same bytes and syncs them (Fetched, AdmitFetched). Its next request serves as
+//     the acknowledgment.
+//  4. The leader raises the high watermark to the lowest synced end in the ISR (advanceHighWatermark), unless
+//     the ISR is smaller than min_insync (KIP-966). Followers learn the new value from fetch responses.
 //
-// The sections below follow this order. A condition p.without(...) is false in production: the simulator uses it to switch
-// a rule off, and to show which failure the rule prevents. See [Rules].
+// # ISR changes
+//
+// The leader asks the controller to remove followers that lag and to add those that have caught up
+// (wantedISR). Until the leader knows the outcome, the high watermark waits for the members of both the
+// current and the requested ISR (KIP-497).
+//
+// # Truncation
+//
+// After an election, a follower may have uncommitted records that the new leader lacks. It identifies them by
+// leader epoch, never by its own high watermark (KIP-101). Every fetch request carries the follower's end
+// offset and last epoch. If the leader's log differs (checkDivergence), the response says where that epoch
+// ends on the leader (KIP-595). The follower then truncates (cutDiverging) and fetches again, repeating until
+// the logs match (KIP-279). It never truncates records that may have been acknowledged, and reports
+// ErrDiverged instead (checkCut).
+//
+// # Recovery
+//
+// A disk can lose writes that it reported as synced. A leader that has just started therefore appends nothing
+// until every in-sync follower has either fetched or left the ISR (mustWait), and it hands leadership over to
+// a follower that turns out to have a more complete log (hasMore). A leader whose journal fails resigns.
+//
+// The rest of the file follows the same order. Calls to p.without always return false in production. The
+// simulator uses them to disable individual safety rules and demonstrate the failure that each one prevents;
+// see [Rules].
 
 // ---- State ----
 //
-// The caller holds one lock around every call of a Partition.
+// A Partition does no locking of its own. The caller serializes all calls with a single lock.
 
-// Partition is the protocol of one partition on one gateway. It decides which batches are appended,
-// fetched, confirmed and cut off. It has no goroutine, clock, socket or file. The caller holds a
-// lock around each call, and carries out the Effects.
+// Partition is the replication state machine for one partition on one gateway. It decides which batches are
+// appended, fetched, committed and truncated. It starts no goroutines, reads no clock and performs no I/O.
+// The caller must hold a lock during each call and carry out the returned [Effects].
 type Partition struct {
 	id          metadata.PartitionID
 	log         Log
 	opt         Options
-	incarnation uint64 // of this process, 0 before Registered
+	incarnation uint64 // this process's incarnation; 0 until Registered is called
 
 	role         Role
-	known        bool                    // state is set
-	state        metadata.PartitionState // the last one from the site
+	known        bool                    // whether state is valid
+	state        metadata.PartitionState // the latest state received from the controller
 	incarnations map[metadata.NodeID]uint64
 	minInsync    int
-	epoch        int32 // the epoch in which role began, -1: none
-	resigned     int32 // this gateway does not lead in epochs up to this one
+	epoch        int32 // the leader epoch in which role was assumed, or -1
+	resigned     int32 // this gateway must not lead in this or any earlier epoch
 	electAfter   time.Duration
-	unsure       bool // the log may lack confirmed records since the process began: see hasMore
+	unsure       bool // the log may have lost committed records before this process started; see hasMore
 	hw           int64
 	broken       string
 	producers    *Producers
 
-	truncating bool  // a truncation or restart is placed and not yet synced
-	truncateTo int64 // the synced end is at most this until then
+	truncating bool  // a truncation or reset has been admitted but not yet synced
+	truncateTo int64 // upper bound on the synced end while truncating is set
 
-	untruncated      *untruncated // nil once the last truncation is known to be on flash
-	restartProducers []byte       // the encoded table of producers after the restart that is placed
+	untruncated      *untruncated // nil once the last truncation is known to be on disk
+	restartProducers []byte       // the encoded producer table to install when the pending reset completes
 
-	leadState   // while role is RoleLeader
-	followState // while role is RoleFollower
+	leadState   // valid while role is RoleLeader
+	followState // valid while role is RoleFollower
 }
 
-// Role is the role of a gateway for a partition.
+// Role is the part that a gateway plays in replicating a partition.
 type Role uint8
 
 const (
-	RoleIdle     Role = iota // has no replica, or no leader to follow
-	RoleFollower             // fetches the leader's log
+	RoleIdle     Role = iota // has no replica, or has no leader to follow
+	RoleFollower             // replicates the leader's log
 	RoleLeader
 )
 
-// String returns the name that logs and the command line show.
+// String returns the name of the role as it appears in logs and in the CLI.
 func (r Role) String() string {
 	switch r {
 	case RoleFollower:
@@ -110,74 +130,75 @@ func (r Role) String() string {
 	return "idle"
 }
 
-// leadState is the state of a leader. Each epoch starts with an empty one.
+// leadState is the state that only a leader keeps. It is reset at the start of every epoch.
 type leadState struct {
-	epochStart int64 // the log's end when the epoch began
-	prevEpoch  int32 // the epoch of the log's last record then, -1: it was empty
+	epochStart int64 // the log's end offset at the start of the epoch
+	prevEpoch  int32 // the epoch of the last record at that time, or -1 if the log was empty
 	followers  map[metadata.NodeID]*follower
 	alter      alter
-	lagging    int // members of the ISR that are late: see lacksReplicas
+	lagging    int // number of ISR members that are lagging; see lacksReplicas
 
-	admittedBefore int64 // offset behind the last batch that was admitted before the epoch began
+	admittedBefore int64 // end offset of the last batch admitted before this epoch
 }
 
-// follower is a replica as its leader sees it, in this epoch.
+// follower is the leader's view of one follower's progress in the current epoch.
 type follower struct {
-	incarnation  uint64        // of its last request, 0 if there was none
-	end          int64         // end of its synced log, which equals the leader's up to there; -1: not known
-	lastFetch    time.Duration // when its last request came
-	lastFetchEnd int64         // the end of the leader's log then
-	caughtUp     time.Duration // when it was last known to be at the leader's end
-	sentHW       int64         // the last high watermark that it was sent
-	serving      Serving       // of its last request
+	incarnation  uint64        // incarnation in its last request, or 0 if it has not sent one
+	end          int64         // its synced end, up to which its log matches the leader's; -1 if unknown
+	lastFetch    time.Duration // when its last request arrived
+	lastFetchEnd int64         // the leader's end offset at that time
+	caughtUp     time.Duration // when it was last known to have reached the leader's end
+	sentHW       int64         // the last high watermark sent to it
+	serving      Serving       // state of the log read for its last request
 }
 
-// followState is the state of a follower. Each epoch starts with an empty one.
+// followState is the state that only a follower keeps. It is reset at the start of every epoch.
 type followState struct {
-	bound       int64 // the leader's high watermark, from an answer that proved that both logs agree
-	truncations int   // truncations and restarts in this epoch
-	caughtUp    bool  // an answer has shown that the log had all records of the leader
+	bound       int64 // the leader's high watermark, taken only from responses that showed the logs to match
+	truncations int   // number of truncations and resets in this epoch
+	caughtUp    bool  // a response has shown that this log had all of the leader's records
 }
 
-// Log is the part of a log that a Partition reads. *segstore.Log implements it.
+// Log is the read-only view of a log that a [Partition] needs. It is implemented by *segstore.Log.
 type Log interface {
 	StartOffset() int64
-	EndOffset() int64      // synced: all below survives a power cut
-	UnsyncedOffset() int64 // the end with batches that are not synced yet
-	LastEpoch() int32      // of the last placed batch; -1: no batch
-	// EndOffsetForEpoch returns the largest epoch in the log that is not above the given one, and
-	// the offset after its last record; -1, -1 if there is none. Placed batches count.
+	EndOffset() int64      // the synced end; all records below it survive a power failure
+	UnsyncedOffset() int64 // the end offset including batches that are not synced yet
+	LastEpoch() int32      // epoch of the last batch, synced or not; -1 if there is none
+	// EndOffsetForEpoch returns the largest epoch in the log that is less than or equal to the given one, and
+	// the offset after that epoch's last record. It returns -1, -1 if there is no such epoch. Unsynced
+	// batches are included.
 	EndOffsetForEpoch(epoch int32) (int32, int64)
 }
 
-// Options of a Partition.
+// Options configures a [Partition].
 type Options struct {
 	Self          metadata.NodeID
-	MaxReplicaLag time.Duration // how long a follower may be behind; 0: ReplicaLagMaxDefault
-	// Slow reports whether a gateway's card takes seconds for each flush; nil: none does.
+	MaxReplicaLag time.Duration // how long a follower may lag; 0 means ReplicaLagMaxDefault
+	// Slow, if non-nil, reports whether a gateway's disk takes seconds per flush.
 	Slow func(metadata.NodeID) bool
-	// Fenced reports whether the site has fenced a gateway; nil: none is.
+	// Fenced, if non-nil, reports whether the controller has fenced a gateway.
 	Fenced func(metadata.NodeID) bool
-	// Unreached reports whether this gateway can't connect to another one that is alive; nil: it can.
+	// Unreached, if non-nil, reports whether a gateway is alive but cannot be reached from this one.
 	Unreached func(metadata.NodeID) bool
-	// Alone: see Config.
+	// Alone is set on a standalone gateway; see [Config].
 	Alone bool
-	// Without switches rules off, so that the simulator can show that each is needed.
-	// It is 0 in production.
+	// Without disables safety rules so that the simulator can show that each of them is necessary. It is 0 in
+	// production.
 	Without Rules
 }
 
-// Effects are the actions that the caller has to take after a call.
+// Effects lists the actions that the caller must take after a call to a [Partition].
 type Effects struct {
-	HighWatermark int64                    // the present one
-	Moved         bool                     // the high watermark has moved: set it in the log, and answer the appends below
-	Alter         *metadata.AlterPartition // send it to the controller once, and pass the answer to Altered
-	Elect         *metadata.Elect          // send it to the controller once; the answer is not needed. Another replica should lead.
-	Resigned      bool                     // this gateway has stopped leading: fail the waiting appends with ErrNotLeader
-	Broken        string                   // an invariant does not hold: the partition has stopped for good
+	HighWatermark int64                    // the current high watermark
+	Moved         bool                     // set HighWatermark on the log and acknowledge the appends below it
+	Alter         *metadata.AlterPartition // send this to the controller once and pass the response to Altered
+	Elect         *metadata.Elect          // send this to the controller once to request another leader; the response is not needed
+	Resigned      bool                     // this gateway is no longer the leader: fail pending appends with ErrNotLeader
+	Broken        string                   // if non-empty, an invariant was violated and the partition has stopped permanently
 }
 
-// NewPartition returns the protocol for a log and its stored high watermark.
+// NewPartition returns the state machine for a log whose stored high watermark is hw.
 func NewPartition(id metadata.PartitionID, log Log, hw int64, o Options) *Partition {
 	o.MaxReplicaLag = cmp.Or(o.MaxReplicaLag, ReplicaLagMaxDefault)
 	p := &Partition{id: id, log: log, opt: o, epoch: -1, resigned: -1, unsure: true, producers: NewProducers(),
@@ -186,9 +207,9 @@ func NewPartition(id metadata.PartitionID, log Log, hw int64, o Options) *Partit
 	return p
 }
 
-// syncedEnd returns the end of the part of the log that survives a power cut. While a cut is being
-// written, that is at most the cut: a sync that began before it does not cover batches placed after
-// it.
+// syncedEnd returns the end of the part of the log that would survive a power failure. While a truncation is
+// being written, this is capped at the truncation point, because a sync that started before the truncation
+// does not cover batches appended after it.
 func (p *Partition) syncedEnd() int64 {
 	switch {
 	case p.without(WithoutSyncedEnd):
@@ -201,14 +222,15 @@ func (p *Partition) syncedEnd() int64 {
 
 // ---- Role changes ----
 //
-// The partition's state arrives in a metadata image, or in the response to an ISR change. takeRole derives the role from it.
+// A new partition state arrives either in a metadata image or in the response to an ISR change. In both
+// cases, takeRole derives the role from it.
 
-// Registered sets the incarnation that the controller gave to this process. The partition does not
-// lead before.
+// Registered sets the incarnation that the controller assigned to this process. The partition does not become
+// leader until it has been called.
 func (p *Partition) Registered(incarnation uint64) { p.incarnation = incarnation }
 
-// ApplyImage applies the site's state of this partition. If state is nil, the site has no replica here.
-// A state older than the known one is ignored.
+// ApplyImage applies the partition's state from a metadata image. A nil state means that no replica is
+// assigned to this gateway. A state older than the current one is ignored.
 func (p *Partition) ApplyImage(now time.Duration, state *metadata.PartitionState, incarnation func(metadata.NodeID) uint64, minInsync int) Effects {
 	if state == nil {
 		p.known, p.state = false, metadata.PartitionState{}
@@ -228,21 +250,21 @@ func (p *Partition) ApplyImage(now time.Duration, state *metadata.PartitionState
 	return p.takeRole(now)
 }
 
-// noteIncarnation notes a gateway's incarnation, which never goes back. A new incarnation may have
-// lost records that the one before had on flash.
+// noteIncarnation records a gateway's incarnation, which only ever increases. A new incarnation may have lost
+// records that its predecessor had on disk.
 func (p *Partition) noteIncarnation(n metadata.NodeID, incarnation uint64) {
 	if incarnation > p.incarnations[n] {
 		p.incarnations[n] = incarnation
 	}
 }
 
-// adopt replaces the partition's state, unless the new one is older.
+// adopt replaces the partition's state if the given one is newer.
 func (p *Partition) adopt(state *metadata.PartitionState) {
 	switch {
 	case p.known && state.PartitionEpoch < p.state.PartitionEpoch:
 		return
 	case p.known && state.LeaderEpoch < p.state.LeaderEpoch:
-		p.markBroken("the leader epoch went back from %d to %d", p.state.LeaderEpoch, state.LeaderEpoch)
+		p.markBroken("the leader epoch moved backward from %d to %d", p.state.LeaderEpoch, state.LeaderEpoch)
 		return
 	case p.known && state.PartitionEpoch == p.state.PartitionEpoch:
 		return
@@ -251,7 +273,7 @@ func (p *Partition) adopt(state *metadata.PartitionState) {
 	p.clearAlter()
 }
 
-// takeRole takes the role that the partition's state gives to this gateway.
+// takeRole switches to the role that the partition's state assigns to this gateway.
 func (p *Partition) takeRole(now time.Duration) Effects {
 	var fx Effects
 	role, epoch := p.nextRole(), p.state.LeaderEpoch
@@ -272,6 +294,7 @@ func (p *Partition) takeRole(now time.Duration) Effects {
 	return p.act(now, fx)
 }
 
+// nextRole returns the role that this gateway should have in the current state.
 func (p *Partition) nextRole() Role {
 	s := &p.state
 	switch {
@@ -285,25 +308,24 @@ func (p *Partition) nextRole() Role {
 	case s.LeaderEpoch <= p.resigned || p.incarnation == 0:
 		return RoleIdle
 	case p.incarnations[p.opt.Self] != p.incarnation && !p.without(WithoutIncarnation):
-		return RoleIdle // the state names another incarnation of this gateway as leader
+		return RoleIdle // the leader named in the state is a different incarnation of this gateway
 	}
 	return RoleLeader
 }
 
-// lead starts an epoch as leader.
+// lead starts a new epoch as the leader.
 func (p *Partition) lead(now time.Duration) {
 	if last := p.log.LastEpoch(); last >= p.epoch {
-		p.markBroken("it should lead in epoch %d, but the log has records of epoch %d", p.epoch, last)
+		p.markBroken("elected leader in epoch %d, but the log already has records from epoch %d", p.epoch, last)
 	}
-	p.unsure = p.unsure && p.epoch > 0 // nothing was confirmed before the first epoch
+	p.unsure = p.unsure && p.epoch > 0 // nothing can have been committed before the first epoch
 	p.leadState = leadState{epochStart: p.log.UnsyncedOffset(), prevEpoch: p.log.LastEpoch(), followers: map[metadata.NodeID]*follower{}}
 	p.admittedBefore = p.producers.End()
 	p.updateFollowers(now)
 }
 
-// updateFollowers brings the followers in line with the partition's state. New ones get
-// MaxReplicaLag to catch up. The log end of a follower with a new incarnation is unknown until its
-// next request.
+// updateFollowers reconciles the set of followers with the partition's state. A new follower is given
+// MaxReplicaLag to catch up. If a follower has restarted, its end offset is unknown until its next request.
 func (p *Partition) updateFollowers(now time.Duration) {
 	for n := range p.followers {
 		if !p.state.IsReplica(n) && !p.state.InISR(n) {
@@ -324,12 +346,12 @@ func (p *Partition) updateFollowers(now time.Duration) {
 	}
 }
 
-// follow begins an epoch.
+// follow starts a new epoch as a follower.
 func (p *Partition) follow() { p.followState = followState{} }
 
-// hasEarlierEpochs reports whether the log is known to have all records of the epochs before this one. A follower may
-// still have to fetch some, and an unsure leader may lack some. A new leader's journal may also have admitted a batch or
-// a truncation that the log does not show yet.
+// hasEarlierEpochs reports whether the log is known to contain all records from earlier epochs. A follower
+// may still have to fetch some of them, and a recovering leader may have lost some. A new leader's journal
+// may also have admitted a batch or a truncation that is not yet visible in the log.
 func (p *Partition) hasEarlierEpochs() bool {
 	if p.role == RoleLeader {
 		return !p.mustWait() && !p.truncating && p.log.UnsyncedOffset() >= min(p.admittedBefore, p.producers.End())
@@ -344,14 +366,15 @@ func (p *Partition) hasEarlierEpochs() bool {
 	return endsInThisEpoch && p.log.EndOffset() == p.log.UnsyncedOffset()
 }
 
-// HasReplica reports whether the site has a replica on this gateway.
+// HasReplica reports whether a replica of the partition is assigned to this gateway.
 func (p *Partition) HasReplica() bool { return p.known }
 
-// AdmitLeave is called right before the log is truncated to its high watermark because the site has
-// no replica here any more.
+// AdmitLeave is called by the journal just before it truncates a replica that is no longer assigned to this
+// gateway to its high watermark. It returns [ErrFencedLeaderEpoch] if the replica has been assigned to this
+// gateway again in the meantime.
 func (p *Partition) AdmitLeave() error {
 	if p.known {
-		return fmt.Errorf("%s: the site has a replica here again: %w", p.id, ErrFencedLeaderEpoch)
+		return fmt.Errorf("%s: the replica is assigned to this gateway again: %w", p.id, ErrFencedLeaderEpoch)
 	}
 	p.rollbackForTruncation(p.hw)
 	return nil
@@ -359,13 +382,14 @@ func (p *Partition) AdmitLeave() error {
 
 // ---- Events for every role ----
 //
-// Most events end in act, which turns the new state into Effects.
+// Most event handlers finish by calling computeEffects, which derives the Effects from the new state.
 
-// Synced is called when the log's synced end has moved.
+// Synced is called when the log's synced end has advanced.
 func (p *Partition) Synced(now time.Duration) Effects { return p.act(now, Effects{}) }
 
-// Failed is called when placed batches or truncations could not be written. A leader resigns: followers
-// may have the batches already, and the same offsets must not get other batches in the same epoch.
+// Failed is called when admitted batches or truncations could not be written. A leader resigns, because
+// followers may already have fetched those batches, and an offset must never be reused for a different batch
+// within the same epoch.
 func (p *Partition) Failed(now time.Duration) Effects {
 	p.truncating = false
 	p.undoFailedTruncation()
@@ -376,15 +400,15 @@ func (p *Partition) Failed(now time.Duration) Effects {
 	return p.Resign(now)
 }
 
-// NotAppended is called when the journal refused batches or a truncation from a leader before it placed
-// them: they came late, or are invalid. Batches placed before them stay in the log.
+// NotAppended is called when the journal has rejected fetched batches or a truncation without applying them,
+// because they were stale or invalid. Batches that were appended earlier remain in the log.
 func (p *Partition) NotAppended(now time.Duration) Effects {
 	p.truncating = false
 	return p.act(now, Effects{})
 }
 
-// Tick is called a few times per MaxReplicaLag: it shrinks the ISR, requests another leader if
-// this gateway can't lead, and repeats requests that got no answer.
+// Tick must be called a few times per MaxReplicaLag. It shrinks the ISR, requests a new leader if this
+// gateway is unable to lead, and retries requests that got no response.
 func (p *Partition) Tick(now time.Duration) Effects {
 	p.noteCaughtUp(now)
 	fx := p.act(now, Effects{})
@@ -394,7 +418,8 @@ func (p *Partition) Tick(now time.Duration) Effects {
 	return fx
 }
 
-// isQuiet reports whether Tick would only call noteCaughtUp, until another method is called.
+// isQuiet reports whether Tick has nothing to do except call noteCaughtUp. If so, that remains true until
+// some other method is called.
 func (p *Partition) isQuiet(now time.Duration) bool {
 	if p.role != RoleLeader {
 		return p.state.Leader != p.opt.Self
@@ -412,8 +437,8 @@ func (p *Partition) isQuiet(now time.Duration) bool {
 	return p.alter.request == nil && !p.unsure
 }
 
-// act is called at the end of most calls. It moves the high watermark as far as possible. A leader
-// also requests another ISR if that is due.
+// act is the last step of most event handlers. It advances the high watermark as far as possible and, on a
+// leader, requests an ISR change if one is needed.
 func (p *Partition) act(now time.Duration, fx Effects) Effects {
 	fx = p.updateWatermark(fx)
 	if p.role == RoleLeader {
@@ -423,8 +448,8 @@ func (p *Partition) act(now time.Duration, fx Effects) Effects {
 	return fx
 }
 
-// markBroken stops the partition until the process is restarted: after a broken invariant it could
-// lose records.
+// markBroken stops the partition until the process restarts. Continuing after an invariant has been violated
+// could lose records.
 func (p *Partition) markBroken(format string, args ...any) {
 	if p.broken == "" && !p.without(WithoutAssertions) {
 		p.broken = fmt.Sprintf("%s: %s", p.id, fmt.Sprintf(format, args...))
@@ -433,11 +458,17 @@ func (p *Partition) markBroken(format string, args ...any) {
 
 // ---- Leader: appending ----
 //
-// The journal serializes appends, so the checks that depend on their order run in its callback.
+// The journal serializes appends, so all checks that depend on their order run in its callback.
 
-// Admit is called by the journal right before it places a leader's batch at base. It returns the
-// epoch to stamp into the batch, or an error if the batch is refused. A [DuplicateError] means that
-// the log has the batch already.
+// Admit is called by the journal just before it appends a produced batch at offset base. It returns the
+// leader epoch to stamp into the batch, or one of the following errors to reject it:
+//   - [ErrNotLeader] if this gateway is not the leader.
+//   - [ErrNoLeader] if the leader cannot accept the batch yet, for example because it is recovering.
+//   - [ErrNotEnoughReplicas] if acks is AcksAll and fewer than min_insync replicas are in sync.
+//   - [*DuplicateError] if the log already contains the batch.
+//   - [ErrOutOfOrderSequence], [ErrUnknownProducer] or [ErrProducerFenced] if the batch fails the idempotent
+//     producer checks (KIP-98).
+//   - [ErrOffsetOutOfRange] if a conditional batch expects an offset other than base.
 func (p *Partition) Admit(h *batch.Header, base int64, acks metadata.Acks) (epoch int32, err error) {
 	if p.role != RoleLeader {
 		return 0, fmt.Errorf("%s: %w", p.id, ErrNotLeader)
@@ -450,9 +481,10 @@ func (p *Partition) Admit(h *batch.Header, base int64, acks metadata.Acks) (epoc
 		err = cmp.Or(checkBase(h, base), p.producers.checkSequence(h))
 	}
 	if isGap := errors.Is(err, ErrOutOfOrderSequence) || errors.Is(err, ErrUnknownProducer); isGap && p.followerMayDiffer() {
-		err = fmt.Errorf("an in-sync replica may have more batches of producer %d: %w", h.Producer.ID, ErrNoLeader)
+		err = fmt.Errorf("an in-sync replica may have more batches from producer %d: %w", h.Producer.ID, ErrNoLeader)
 	}
-	// The batches that follow a refused one get the same error. A gap in the sequence would be a fatal error for some clients.
+	// Once a batch has been rejected for lack of replicas, the batches after it must get the same error.
+	// Reporting the resulting sequence gap instead would be fatal for some clients.
 	if acks == metadata.AcksAll && p.lacksReplicas() && !isDuplicate(err) {
 		err = fmt.Errorf("%d of %d in sync: %w", len(p.state.ISR)-p.lagging, p.minInsync, ErrNotEnoughReplicas)
 	}
@@ -463,13 +495,13 @@ func (p *Partition) Admit(h *batch.Header, base int64, acks metadata.Acks) (epoc
 	return p.epoch, nil
 }
 
-// lacksReplicas reports whether this leader can't acknowledge records until replicas come back. Late followers do not count,
-// although they may stay in the ISR: see keepsSuccessors.
+// lacksReplicas reports whether this is a leader with too few in-sync replicas to acknowledge records.
+// Lagging followers do not count, even if they are kept in the ISR; see keepsSuccessors.
 func (p *Partition) lacksReplicas() bool {
 	return p.role == RoleLeader && len(p.state.ISR)-p.lagging < p.minInsync
 }
 
-// countLagging updates leadState.lagging.
+// countLagging recounts the ISR members that are lagging.
 func (p *Partition) countLagging(now time.Duration) {
 	p.lagging = 0
 	for _, n := range p.state.ISR {
@@ -481,10 +513,16 @@ func (p *Partition) countLagging(now time.Duration) {
 
 // ---- Leader: serving fetch requests ----
 //
-// A request acknowledges the follower's log up to its offset, but only if that log is a prefix of the leader's.
+// A fetch request acknowledges all records below its offset, provided that the follower's log is a prefix of
+// the leader's.
 
-// Fetch answers a follower's request for the next records. If read is true, the caller adds records
-// from r.Offset on to the answer.
+// Fetch handles a follower's fetch request. If read is true, the caller must add the records starting at the
+// requested offset to the response.
+//
+// The response's Err is [ErrNotLeader] if this gateway is not the leader or should not be, [ErrNoLeader] if
+// it is still recovering, [ErrFencedLeaderEpoch] or [ErrUnknownLeaderEpoch] if the request's epoch is older
+// or newer than the leader's (KIP-320), [ErrUnknownPartition] if node is not a replica, [ErrStaleIncarnation]
+// if incarnation is not the node's current one, and [ErrOffsetOutOfRange] if the follower must reset its log.
 func (p *Partition) Fetch(now time.Duration, node metadata.NodeID, incarnation uint64, r *FetchPartition) (a FetchedPartition, read bool, fx Effects) {
 	a = FetchedPartition{Partition: p.id, LeaderEpoch: p.epoch, HighWatermark: p.hw, LogStart: p.log.StartOffset()}
 	if a.Err = p.reject(node, incarnation, r); a.Err != nil {
@@ -495,8 +533,9 @@ func (p *Partition) Fetch(now time.Duration, node metadata.NodeID, incarnation u
 		*f = follower{incarnation: incarnation, end: -1, caughtUp: f.caughtUp}
 	}
 	if p.hasMore(node, r) {
-		a.Err = fmt.Errorf("%w any more: this log lacks records that yours has", ErrNotLeader)
-		// A follower that can't be reached would get the leadership and lose it again. It leaves the ISR like a silent one.
+		a.Err = fmt.Errorf("%w anymore: the follower has records that this log lacks", ErrNotLeader)
+		// An unreachable follower would be elected only to lose leadership again. Instead, let it drop out of
+		// the ISR as if it had stopped fetching.
 		if p.opt.Unreached == nil || !p.opt.Unreached(node) {
 			f.caughtUp, fx.Elect = now, p.electOther(now, node)
 		}
@@ -514,13 +553,13 @@ func (p *Partition) Fetch(now time.Duration, node metadata.NodeID, incarnation u
 		return a, false, p.act(now, fx)
 	}
 	p.noteFetch(now, f, r.Offset)
-	f.sentHW = r.HighWatermark // an answer may have been lost
+	f.sentHW = r.HighWatermark // an earlier response may have been lost
 	fx = p.act(now, fx)
 	a.HighWatermark = p.hw
 	return a, r.Offset < p.log.UnsyncedOffset(), fx
 }
 
-// reject returns an error if a request can't be answered in this role and epoch.
+// reject returns an error if a fetch request cannot be served in the current role and epoch.
 func (p *Partition) reject(node metadata.NodeID, incarnation uint64, r *FetchPartition) error {
 	_, known := p.followers[node]
 	switch {
@@ -538,8 +577,8 @@ func (p *Partition) reject(node metadata.NodeID, incarnation uint64, r *FetchPar
 	return nil
 }
 
-// compare checks whether the follower's log is the beginning of this one. ErrOffsetOutOfRange makes
-// the follower restart at this log's start.
+// compare checks whether the follower's log is a prefix of this one, and returns the point of divergence if
+// it is not. It returns ErrOffsetOutOfRange if the follower must reset its log to this log's start offset.
 func (p *Partition) compare(r *FetchPartition) (*Divergence, error) {
 	start, end := p.log.StartOffset(), p.log.UnsyncedOffset()
 	if r.Offset < start {
@@ -553,7 +592,7 @@ func (p *Partition) compare(r *FetchPartition) (*Divergence, error) {
 	}
 	epoch, end := p.log.EndOffsetForEpoch(r.LastEpoch)
 	switch {
-	case epoch < 0: // older than all records here
+	case epoch < 0: // the follower's last epoch predates every record in this log
 		return nil, ErrOffsetOutOfRange
 	case epoch != r.LastEpoch || end < r.Offset:
 		return &Divergence{Epoch: epoch, EndOffset: end}, nil
@@ -561,8 +600,8 @@ func (p *Partition) compare(r *FetchPartition) (*Divergence, error) {
 	return nil, nil
 }
 
-// noteFetch notes that a follower has all records below end on flash, and when it was last known to
-// be caught up.
+// noteFetch records that a follower has synced all records below end, and updates the time at which it was
+// last known to be caught up.
 func (p *Partition) noteFetch(now time.Duration, f *follower, end int64) {
 	placed := p.log.UnsyncedOffset()
 	switch {
@@ -574,12 +613,12 @@ func (p *Partition) noteFetch(now time.Duration, f *follower, end int64) {
 	if end > f.end && f.serving == Unreadable {
 		f.serving = Served
 	}
-	// Requests may come late or twice. Within one incarnation and epoch a follower's end never
-	// goes back.
+	// Requests can be delayed or duplicated, but within one incarnation and epoch a follower's end offset
+	// never decreases.
 	f.end, f.lastFetch, f.lastFetchEnd = max(f.end, end), now, placed
 }
 
-// noteCaughtUp notes that followers with nothing to fetch do not lag.
+// noteCaughtUp marks every follower that has nothing left to fetch as caught up at the given time.
 func (p *Partition) noteCaughtUp(now time.Duration) {
 	for _, f := range p.followers {
 		if f.end >= p.log.UnsyncedOffset() {
@@ -588,14 +627,14 @@ func (p *Partition) noteCaughtUp(now time.Duration) {
 	}
 }
 
-// HasNewHighWatermark reports whether the high watermark has moved since it was last sent to the
+// HasNewHighWatermark reports whether the high watermark has advanced since it was last sent to the given
 // follower.
 func (p *Partition) HasNewHighWatermark(node metadata.NodeID) bool {
 	f := p.followers[node]
 	return f != nil && f.sentHW < p.hw
 }
 
-// SentHighWatermark notes that hw is sent to the follower.
+// SentHighWatermark records that hw has been sent to the given follower.
 func (p *Partition) SentHighWatermark(node metadata.NodeID, hw int64) {
 	if f := p.followers[node]; f != nil {
 		f.sentHW = max(f.sentHW, hw)
@@ -604,9 +643,11 @@ func (p *Partition) SentHighWatermark(node metadata.NodeID, hw int64) {
 
 // ---- High watermark ----
 //
-// The leader computes it from the ISR. A follower takes the leader's, up to its own synced end.
+// The leader computes the high watermark from the ISR. A follower uses the leader's value, capped at its own
+// synced end.
 
-// updateWatermark moves the high watermark, and stops a partition that is broken.
+// updateWatermark advances the high watermark and reports it in fx. It also stops the partition if an
+// invariant has been violated.
 func (p *Partition) updateWatermark(fx Effects) Effects {
 	before := p.hw
 	p.advance()
@@ -623,7 +664,7 @@ func (p *Partition) updateWatermark(fx Effects) Effects {
 	return fx
 }
 
-// advance moves the high watermark as far as the role's rule allows.
+// advance raises the high watermark as far as the current role allows.
 func (p *Partition) advance() {
 	switch p.role {
 	case RoleLeader:
@@ -646,12 +687,12 @@ func (p *Partition) advance() {
 	}
 }
 
-// watermark is the commit rule: it returns the new high watermark; now is the present one.
+// watermark implements the commit rule. Given the current high watermark, it returns the new one.
 //
-// ends are the synced log ends of all replicas that may be in sync, the leader's included; -1 is an
-// unknown end. isr is the size of the ISR that the controller has confirmed. The new high watermark
-// is the lowest end. It does not move with fewer than minInsync replicas in sync: one power cut
-// could take away records that readers have seen (KIP-966).
+// ends holds the synced end of every replica that may be in sync, including the leader, with -1 for an
+// unknown end. isr is the size of the ISR that the controller has committed. The new high watermark is the
+// lowest of the ends. It does not advance while fewer than minInsync replicas are in sync, because a single
+// power failure could then lose records that readers have already seen (KIP-966).
 func watermark(now int64, ends []int64, isr, minInsync int) int64 {
 	if isr < minInsync || len(ends) == 0 {
 		return now
@@ -659,7 +700,8 @@ func watermark(now int64, ends []int64, isr, minInsync int) int64 {
 	return max(now, slices.Min(ends))
 }
 
-// maximalISR returns all replicas that may be in sync: the confirmed ISR and the requested one.
+// maximalISR returns every replica that may be in sync, which is the union of the committed ISR and the
+// requested one (KIP-497).
 func (p *Partition) maximalISR() []metadata.NodeID {
 	isr := p.state.ISR
 	if p.alter.request == nil || p.without(WithoutUnion) {
@@ -673,8 +715,8 @@ func (p *Partition) maximalISR() []metadata.NodeID {
 	return isr
 }
 
-// assertReplicated counts the replicas that have reported the records below the high watermark as synced. It does not
-// use the ISR, so it checks the commit rule.
+// assertReplicated asserts that at least minInsync replicas have reported the records below the high
+// watermark as synced. It does not consult the ISR, which makes it an independent check of the commit rule.
 func (p *Partition) assertReplicated() {
 	synced := 0
 	if p.log.EndOffset() >= p.hw {
@@ -686,39 +728,41 @@ func (p *Partition) assertReplicated() {
 		}
 	}
 	if synced < p.minInsync && !p.without(WithoutAssertions) {
-		invariant.Replicated.Violated("%s: records below offset %d are confirmed on %d replicas, min_insync is %d", p.id, p.hw, synced, p.minInsync)
+		invariant.Replicated.Violated("%s: records below offset %d were committed on %d replicas, but min_insync is %d", p.id, p.hw, synced, p.minInsync)
 	}
 }
 
-// ResetHighWatermark sets the high watermark to the log's start. It is called if an unclean election
-// has replaced the records for which the high watermark was stored. Then it is not known which of the
-// new records are confirmed. The in-sync replicas raise the high watermark again.
+// ResetHighWatermark moves the high watermark back to the log's start offset. It is called when an unclean
+// election has replaced the records that the stored high watermark referred to, so that it is unknown which
+// of the new records are committed. Normal replication then raises it again.
 func (p *Partition) ResetHighWatermark() { p.hw = p.log.StartOffset() }
 
 // ---- Leader: ISR changes ----
 //
-// The leader proposes and the controller decides. At most one request is pending.
+// The leader proposes changes and the controller decides on them. At most one request is pending at a time.
 
-// Back-off of ISR changes that were refused or got no answer.
+// Backoff limits and timeout for ISR change requests that are rejected or get no response.
 const (
 	minAlterRetry        = 100 * time.Millisecond
 	maxAlterRetry        = 5 * time.Second
-	alterResponseTimeout = 10 * time.Second // after which a request counts as unanswered
+	alterResponseTimeout = 10 * time.Second // after this, the response is presumed lost
 )
 
-// alter is a leader's request for another ISR, until the controller's answer is known. The
-// controller may grant a request whose answer got lost. So the replicas that it names count as in
-// sync (KIP-497) until the partition epoch has moved, or the request was refused. A refusal is also
-// final for earlier requests with the same content, since epochs and incarnations only rise.
+// alter tracks a leader's ISR change request until its outcome is known.
+//
+// The controller may have accepted a request even though its response was lost. The replicas named in the
+// request therefore count as in sync until the partition epoch advances or the request is rejected (KIP-497).
+// A rejection also settles all earlier attempts with the same content, because epochs and incarnations only
+// increase.
 type alter struct {
-	request  *metadata.AlterPartition // nil: no request
-	inFlight bool                     // sent, and an answer is expected
+	request  *metadata.AlterPartition // nil if no request is pending
+	inFlight bool                     // the request was sent and a response is expected
 	sent     time.Duration
 	backoff  retry.Backoff
-	retryAt  time.Duration // the next request is not sent before
+	retryAt  time.Duration // earliest time to send the next request
 }
 
-// nextAlter returns the request to send now, or nil.
+// nextAlter returns the ISR change request to send now, or nil if there is none.
 func (p *Partition) nextAlter(now time.Duration) *metadata.AlterPartition {
 	a := &p.alter
 	if a.inFlight && now-a.sent > alterResponseTimeout {
@@ -738,8 +782,8 @@ func (p *Partition) nextAlter(now time.Duration) *metadata.AlterPartition {
 	return a.request
 }
 
-// wantedISR returns the replicas that should be in sync. Members leave if they have lagged for too
-// long or have lost confirmed records. Replicas that have caught up join.
+// wantedISR returns the replicas that should be in the ISR. Members are removed if they have lagged for too
+// long or have lost committed records, and replicas that have caught up are added.
 func (p *Partition) wantedISR(now time.Duration) []metadata.NodeID {
 	var isr, joining []metadata.NodeID
 	for _, n := range p.state.Replicas {
@@ -759,7 +803,8 @@ func (p *Partition) wantedISR(now time.Duration) []metadata.NodeID {
 	return append(isr, joining...)
 }
 
-// staysInSync reports whether a follower in the ISR may remain there. Lag that the leader has caused does not count.
+// staysInSync reports whether a member of the ISR may remain in it. Lag caused by the leader is not held
+// against the follower.
 func (p *Partition) staysInSync(now time.Duration, f *follower) bool {
 	if p.lost(f) {
 		return false
@@ -767,10 +812,10 @@ func (p *Partition) staysInSync(now time.Duration, f *follower) bool {
 	return !p.late(now, f) || p.waitsForRead(now, f)
 }
 
-// lost reports whether a follower lacks records that it had confirmed.
+// lost reports whether a follower is missing records that it had previously acknowledged.
 func (p *Partition) lost(f *follower) bool { return f.end >= 0 && f.end < p.hw }
 
-// late reports whether a follower has been behind for too long.
+// late reports whether a follower has been behind the leader for longer than allowed.
 func (p *Partition) late(now time.Duration, f *follower) bool {
 	maxLag := p.opt.MaxReplicaLag
 	if p.unsure && p.hasNoFetches() && !p.without(WithoutSuccession) {
@@ -779,9 +824,9 @@ func (p *Partition) late(now time.Duration, f *follower) bool {
 	return f.end < p.log.UnsyncedOffset() && now-f.caughtUp > maxLag
 }
 
-// mayJoin reports whether a follower may join the ISR. Its end must have reached the high watermark
-// and the start of the epoch: a new leader's high watermark may be older than the last confirmed
-// record, but its log had all confirmed records when the epoch began.
+// mayJoin reports whether a follower may join the ISR. It must have reached both the high watermark and the
+// start of the epoch. The high watermark alone is not enough, because on a new leader it may trail the last
+// committed record, whereas the leader's log contained all committed records when the epoch started.
 func (p *Partition) mayJoin(now time.Duration, n metadata.NodeID, f *follower) bool {
 	from := max(p.hw, p.epochStart)
 	if p.without(WithoutEpochStart) {
@@ -791,9 +836,12 @@ func (p *Partition) mayJoin(now time.Duration, n metadata.NodeID, f *follower) b
 	return caughtUp && f.incarnation == p.incarnations[n] && !p.staysOut(n)
 }
 
-// staysOut reports whether a follower is better left out of sync. A fenced one may still fetch, but the controller would reject
-// the whole request, and so the other followers too. One with a slow card stays out if there are enough others: on a quiet
-// partition it would catch up after each record, join, and delay the next one.
+// staysOut reports whether a follower should be kept out of the ISR even if it has caught up.
+//
+// A fenced follower may still be fetching, but including it would make the controller reject the whole
+// request, which would keep other followers out as well. A follower with a slow disk is kept out as long as
+// there are enough others. On a low-traffic partition it would otherwise catch up after every record, rejoin,
+// and delay the next one.
 func (p *Partition) staysOut(n metadata.NodeID) bool {
 	if p.opt.Fenced != nil && p.opt.Fenced(n) {
 		return true
@@ -801,11 +849,13 @@ func (p *Partition) staysOut(n metadata.NodeID) bool {
 	return len(p.state.ISR) >= max(p.minInsync, 2) && p.opt.Slow != nil && p.opt.Slow(n)
 }
 
-// keepsSuccessors reports whether late followers stay in the ISR if it would fall below min_insync without them. No record
-// is confirmed either way. But the fault may be in this leader's network, and only an in-sync replica can replace it.
-// That needs min_insync replicas besides this one.
+// keepsSuccessors reports whether lagging followers should be kept in the ISR when removing them would shrink
+// it below min_insync. No records can be committed either way, but the fault may lie with this leader's own
+// network, and only an in-sync replica can take over from it. This helps only if there are at least
+// min_insync replicas besides the leader.
 //
-// An unsure leader lets no replica catch up while it waits. So it gives up the silent followers if another one asks.
+// The exception is a recovering leader, which lets no replica catch up while it waits for the ISR. It drops
+// the unresponsive members as soon as a replica outside the ISR tries to fetch.
 func (p *Partition) keepsSuccessors() bool {
 	for n, f := range p.followers {
 		if f.incarnation != 0 && !p.state.InISR(n) && p.mustWait() {
@@ -815,6 +865,7 @@ func (p *Partition) keepsSuccessors() bool {
 	return len(p.state.Replicas) > p.minInsync && !p.without(WithoutSuccessors)
 }
 
+// newAlter builds a request to change the ISR to isr.
 func (p *Partition) newAlter(isr []metadata.NodeID) *metadata.AlterPartition {
 	r := &metadata.AlterPartition{Partition: p.id, Leader: p.opt.Self, LeaderEpoch: p.epoch,
 		PartitionEpoch: p.state.PartitionEpoch, ISR: isr, Incarnations: make([]uint64, len(isr))}
@@ -832,18 +883,19 @@ func (p *Partition) newAlter(isr []metadata.NodeID) *metadata.AlterPartition {
 	return r
 }
 
-// Altered handles the controller's answer to a request from Effects. With an err it is unknown
-// whether the request was granted.
+// Altered handles the controller's response to the request in [Effects.Alter]. A non-nil err means that it is
+// unknown whether the request was accepted.
 func (p *Partition) Altered(now time.Duration, r *metadata.AlterPartition, response metadata.Result, err error) Effects {
 	a := &p.alter
 	current := p.role == RoleLeader && r.LeaderEpoch == p.epoch && r == a.request
 	if s := response.Partition; err == nil && s != nil && p.known {
 		if s.LeaderEpoch > p.state.LeaderEpoch {
-			// The answer has no incarnations, so it is unknown whether this process leads in the new
-			// epoch. The next image has them.
+			// The response carries no incarnations, so it does not say whether this process is the leader in
+			// the new epoch. Wait for the next metadata image, which does.
 			p.resigned, p.electAfter = max(p.resigned, p.state.LeaderEpoch), now+electRetry
 		} else {
-			// min_insync may have risen since the last image. The controller relies on it for the eligible replicas.
+			// min_insync may have been raised since the last image. The controller relies on the leader
+			// enforcing it when it tracks eligible leader replicas (KIP-966).
 			if s.PartitionEpoch > p.state.PartitionEpoch {
 				p.minInsync = max(p.minInsync, response.MinInsync)
 			}
@@ -854,7 +906,7 @@ func (p *Partition) Altered(now time.Duration, r *metadata.AlterPartition, respo
 		return p.takeRole(now)
 	}
 	a.inFlight = false
-	a.backoff.Min, a.backoff.Max = minAlterRetry, maxAlterRetry // set here, so that the zero alter is valid
+	a.backoff.Min, a.backoff.Max = minAlterRetry, maxAlterRetry // set here so that the zero value is usable
 	a.retryAt = now + a.backoff.NextExact()
 	if err == nil && response.Err() != nil {
 		a.request = nil
@@ -862,17 +914,17 @@ func (p *Partition) Altered(now time.Duration, r *metadata.AlterPartition, respo
 	return p.takeRole(now)
 }
 
-// clearAlter clears the request. The partition epoch has moved, so the request was granted, or never
-// will be.
+// clearAlter forgets the pending request. It is called when the partition epoch has advanced, at which point
+// the request either has been accepted or never will be.
 func (p *Partition) clearAlter() { p.alter = alter{} }
 
 // ---- Follower: fetching ----
 //
-// NextFetch makes a request, and Fetched turns the response into a step for the journal. The log may change while either is
-// pending, so the step is checked again when the journal applies it.
+// NextFetch builds a request, and Fetched turns the response into a step for the journal to apply. The log
+// can change while either of them is pending, so the step is validated again when the journal applies it.
 
-// NextFetch returns the next request to the leader. ok is false while there is no leader to follow,
-// or while placed batches are not synced yet.
+// NextFetch returns the next request to send to the leader. ok is false if there is no leader to follow, or
+// if the log has changes that are not synced yet.
 func (p *Partition) NextFetch() (leader metadata.NodeID, r FetchPartition, ok bool) {
 	end := p.log.EndOffset()
 	if p.without(WithoutSyncedEnd) {
@@ -888,26 +940,26 @@ func (p *Partition) NextFetch() (leader metadata.NodeID, r FetchPartition, ok bo
 	return p.state.Leader, r, true
 }
 
-// FollowerStep is the follower's next step after an answer: at most one of Truncate, Restart and
-// Records. Each goes through the journal, which calls AdmitTruncation or AdmitFetched right before it places
-// the entry.
+// FollowerStep tells a follower what to do with a fetch response. At most one of Truncate, Reset and Records
+// is set. All three are applied by the journal, which calls AdmitTruncation or AdmitFetched just before it
+// changes the log.
 type FollowerStep struct {
 	LeaderEpoch int32
-	Truncate    bool   // cut the log back to Offset; then call Truncated
-	Restart     bool   // empty the log, and continue at Offset; then call Restarted
-	Offset      int64  // of Truncate or Restart
-	Records     []byte // whole batches to append verbatim; then call Synced or Failed
-	Agrees      bool   // the log is the beginning of the leader's
-	Released    int64  // if Agrees: the leader's released offset
-	Err         error  // the leader refused, or its answer is invalid: fetch again later; or ErrDiverged
+	Truncate    bool   // truncate the log to Offset, then call TruncationSynced
+	Restart     bool   // empty the log and continue at Offset, then call ResetSynced
+	Offset      int64  // target of Truncate or Reset
+	Records     []byte // whole batches to append verbatim, then call Synced or Failed
+	Agrees      bool   // the log is a prefix of the leader's
+	Released    int64  // the leader's released offset; valid if LogsMatch is set
+	Err         error  // ErrDiverged, or else the fetch was rejected or the response is invalid: retry later
 	Effects
 
 	request   FetchPartition
-	producers []byte // for Restart: see FetchedPartition.Producers
+	producers []byte // used with Reset; see FetchedPartition.Producers
 }
 
-// Fetched handles the leader's answer to a request from NextFetch. The answer counts only in the
-// epoch of the request, and only while the log still has the end that the request named.
+// Fetched handles the leader's response to a request from NextFetch. The response is ignored unless both the
+// leader epoch and the end of the log are unchanged since the request was built.
 func (p *Partition) Fetched(now time.Duration, request FetchPartition, a *FetchedPartition) FollowerStep {
 	s := FollowerStep{LeaderEpoch: request.LeaderEpoch, request: request}
 	outOfRange := errors.Is(a.Err, ErrOffsetOutOfRange)
@@ -916,7 +968,7 @@ func (p *Partition) Fetched(now time.Duration, request FetchPartition, a *Fetche
 	case a.Err != nil && !outOfRange:
 		s.Err = a.Err
 	case a.LeaderEpoch != p.epoch && !p.without(WithoutEpochCheck):
-		s.Err = fmt.Errorf("%s: the answer has epoch %d, this is epoch %d: %w", p.id, a.LeaderEpoch, p.epoch, ErrFencedLeaderEpoch)
+		s.Err = fmt.Errorf("%s: the response is from epoch %d, but the current epoch is %d: %w", p.id, a.LeaderEpoch, p.epoch, ErrFencedLeaderEpoch)
 	case p.without(WithoutEpochTruncation) && p.truncations == 0 && p.hw < request.Offset:
 		p.setTruncation(&s, p.hw)
 	case outOfRange:
@@ -936,7 +988,7 @@ func (p *Partition) Fetched(now time.Duration, request FetchPartition, a *Fetche
 	return s
 }
 
-// isCurrent reports whether the log still has the end and the epoch of this request.
+// isCurrent reports whether the leader epoch and the end of the log are still the same as in request.
 func (p *Partition) isCurrent(request FetchPartition) bool {
 	if p.without(WithoutEpochTruncation | WithoutEpochWalk) {
 		request.LastEpoch = p.log.LastEpoch()
@@ -948,8 +1000,8 @@ func (p *Partition) isCurrent(request FetchPartition) bool {
 	return sameEnd && !p.truncating || p.without(WithoutPositionCheck)
 }
 
-// append accepts records that follow the log's end. An empty log restarts at the leader's log start
-// if the records begin elsewhere.
+// append makes s append the fetched records if they start at the end of the log. If they start elsewhere and
+// the log is empty, it makes s reset the log to the leader's start offset.
 func (p *Partition) append(s *FollowerStep, a *FetchedPartition) {
 	if len(a.Records) == 0 {
 		return
@@ -963,20 +1015,24 @@ func (p *Partition) append(s *FollowerStep, a *FetchedPartition) {
 	case p.log.StartOffset() == p.log.UnsyncedOffset():
 		p.restart(s, a.LogStart)
 	default:
-		s.Err = fmt.Errorf("%s: requested offset %d, the answer begins at %d: %w", p.id, s.request.Offset, h.BaseOffset, ErrOffsetOutOfRange)
+		s.Err = fmt.Errorf("%s: requested offset %d, but the response starts at %d: %w", p.id, s.request.Offset, h.BaseOffset, ErrOffsetOutOfRange)
 	}
 }
 
-// AdmitFetched is called by the journal right before it places a follower's batch at base. It returns
-// the batch's own epoch.
+// AdmitFetched is called by the journal just before it appends a fetched batch at offset base. It returns the
+// epoch that the batch already carries.
+//
+// It returns [ErrFencedLeaderEpoch] if this gateway is no longer a follower in leaderEpoch,
+// [ErrOffsetOutOfRange] if the batch does not start at base, and [ErrCorrupt] if the batch's epoch is newer
+// than the leader's or older than that of the last batch in the log.
 func (p *Partition) AdmitFetched(h *batch.Header, base int64, leaderEpoch int32) (epoch int32, err error) {
 	switch {
 	case p.role != RoleFollower || leaderEpoch != p.epoch && !p.without(WithoutEpochCheck):
-		return 0, fmt.Errorf("%s: a batch fetched in epoch %d, this is epoch %d: %w", p.id, leaderEpoch, p.epoch, ErrFencedLeaderEpoch)
+		return 0, fmt.Errorf("%s: the batch was fetched in epoch %d, but the current epoch is %d: %w", p.id, leaderEpoch, p.epoch, ErrFencedLeaderEpoch)
 	case h.BaseOffset != base:
-		return 0, fmt.Errorf("%s: the fetched batch begins at %d, the log ends at %d: %w", p.id, h.BaseOffset, base, ErrOffsetOutOfRange)
+		return 0, fmt.Errorf("%s: the fetched batch starts at %d, but the log ends at %d: %w", p.id, h.BaseOffset, base, ErrOffsetOutOfRange)
 	case h.LeaderEpoch > leaderEpoch && !p.without(WithoutEpochCheck) || h.LeaderEpoch < p.log.LastEpoch():
-		return 0, fmt.Errorf("%s: the fetched batch has epoch %d, the log's last epoch is %d, the leader's epoch %d: %w", p.id, h.LeaderEpoch, p.log.LastEpoch(), leaderEpoch, ErrCorrupt)
+		return 0, fmt.Errorf("%s: the fetched batch has epoch %d, but the log's last epoch is %d and the leader's is %d: %w", p.id, h.LeaderEpoch, p.log.LastEpoch(), leaderEpoch, ErrCorrupt)
 	}
 	p.rollback(base)
 	p.producers.Observe(h, base)
@@ -985,12 +1041,12 @@ func (p *Partition) AdmitFetched(h *batch.Header, base int64, leaderEpoch int32)
 
 // ---- Follower: truncation ----
 //
-// A follower truncates its log where it diverges from the leader's. If the two have no records in common, it resets its log to
-// the leader's log start.
+// A follower truncates its log at the point where it diverges from the leader's. If the two logs have no
+// records in common, the follower instead resets its log to the leader's start offset.
 
-// cutDiverging truncates the log to the largest offset up to which it may agree with the leader's.
-// That is the lower of both ends of the largest epoch that both logs have. The next request
-// compares the epoch before, until both agree (KIP-279).
+// cutDiverging makes s truncate the log to the highest offset up to which it can still match the leader's.
+// That is where the latest epoch common to both logs ends, in whichever log it ends first. If the logs still
+// differ, the next fetch compares an earlier epoch, and so on until they match (KIP-279).
 func (p *Partition) cutDiverging(s *FollowerStep, a *FetchedPartition) {
 	if p.without(WithoutEpochWalk) {
 		p.setTruncation(s, min(a.Diverging.EndOffset, s.request.Offset))
@@ -1010,7 +1066,7 @@ func (p *Partition) cutDiverging(s *FollowerStep, a *FetchedPartition) {
 	}
 }
 
-// setTruncation makes the step a truncation, unless that may remove acknowledged records.
+// setTruncation makes s a truncation, unless that could remove acknowledged records.
 func (p *Partition) setTruncation(s *FollowerStep, to int64) {
 	if s.Err = p.checkCut(to); s.Err == nil {
 		p.truncations++
@@ -1018,8 +1074,8 @@ func (p *Partition) setTruncation(s *FollowerStep, to int64) {
 	}
 }
 
-// restart makes the step a restart at the leader's log start, unless that may remove acknowledged records that the leader
-// never had. Log start and high watermark move there together (KAFKA-9491).
+// restart makes s a reset to the leader's start offset, unless that could remove acknowledged records that
+// the leader never had. The start offset and the high watermark move there together (KAFKA-9491).
 func (p *Partition) restart(s *FollowerStep, at int64) {
 	if s.Err = p.checkCut(at); s.Err == nil {
 		p.truncations++
@@ -1027,53 +1083,58 @@ func (p *Partition) restart(s *FollowerStep, at int64) {
 	}
 }
 
-// ErrDiverged means that a follower may have acknowledged records that its leader lacks. They are never truncated: the log is
-// orphaned instead, unless another leader has them.
+// ErrDiverged means that a follower holds records that may have been acknowledged but are missing from its
+// leader's log. Such records are never truncated. Unless a later leader turns out to have them, the log is
+// orphaned instead.
 var ErrDiverged = errors.New("this replica has records that its leader lacks")
 
-// checkCut returns ErrDiverged unless the log may be truncated to an offset, or restarted there.
+// checkCut returns ErrDiverged if it is unsafe to truncate or reset the log to the given offset.
 //
-// Records below the high watermark were acknowledged. Those above it may be too, since a follower learns it late and stores it
-// lazily. That is harmless as long as every leader has all acknowledged records, which an unclean election ends. So a log from
-// before such an election is never cut, not even at a log start beyond its end: the leader may have freed other records there.
+// Records below the high watermark have been acknowledged. Records above it may have been too, because a
+// follower learns the high watermark late and persists it lazily. This is harmless as long as every leader
+// has all acknowledged records, but an unclean election breaks that guarantee. A log that predates an unclean
+// election is therefore never truncated or reset. That applies even if the leader's start offset is beyond
+// the end of this log, since the records that the leader has deleted may have been different ones.
 func (p *Partition) checkCut(to int64) error {
 	switch {
 	case p.without(WithoutAssertions):
 		p.hw = min(p.hw, max(to, p.log.StartOffset()))
-	case p.log.StartOffset() == p.log.UnsyncedOffset(): // it has no records
+	case p.log.StartOffset() == p.log.UnsyncedOffset(): // the log is empty
 	case to < p.hw:
-		return fmt.Errorf("%w: all below %d was acknowledged, and the leader of epoch %d agrees up to %d only", ErrDiverged, p.hw, p.epoch, to)
+		return fmt.Errorf("%w: all records below %d were acknowledged, but the leader's log in epoch %d matches only up to %d", ErrDiverged, p.hw, p.epoch, to)
 	case PredatesUncleanElection(p.log, &p.state):
-		return fmt.Errorf("%w: its log ends in epoch %d, before the unclean election of epoch %d", ErrDiverged, p.log.LastEpoch(), p.state.UncleanEpoch)
+		return fmt.Errorf("%w: its log ends in epoch %d, before the unclean election in epoch %d", ErrDiverged, p.log.LastEpoch(), p.state.UncleanEpoch)
 	}
 	return nil
 }
 
-// PredatesUncleanElection reports whether a log has records, and none from the partition's last unclean election on. It may
-// then have acknowledged records that the site has continued without.
+// PredatesUncleanElection reports whether a log is non-empty and all of its records were written before the
+// partition's last unclean election. Such a log may hold acknowledged records that the rest of the site no
+// longer has.
 func PredatesUncleanElection(log Log, state *metadata.PartitionState) bool {
 	return log.StartOffset() < log.UnsyncedOffset() && log.LastEpoch() < state.UncleanEpoch
 }
 
-// AdmitTruncation is called right before the journal places a Truncate or Restart. It refuses the truncation if
-// the log has changed since the request: a late truncation would remove records that were confirmed since.
+// AdmitTruncation is called by the journal just before it applies a truncation or reset. It returns
+// [ErrFencedLeaderEpoch] if the role, the epoch or the log has changed since the fetch request, because a
+// stale truncation would remove records that have been acknowledged in the meantime.
 func (p *Partition) AdmitTruncation(s *FollowerStep) error {
 	if !p.without(WithoutTruncationCheck) && (p.role != RoleFollower || !p.isCurrent(s.request)) {
-		return fmt.Errorf("%s: the cut to %d, from epoch %d, comes too late: %w", p.id, s.Offset, s.LeaderEpoch, ErrFencedLeaderEpoch)
+		return fmt.Errorf("%s: the truncation to %d from epoch %d is stale: %w", p.id, s.Offset, s.LeaderEpoch, ErrFencedLeaderEpoch)
 	}
 	p.truncating, p.truncateTo, p.restartProducers = true, s.Offset, s.producers
 	p.rollbackForTruncation(s.Offset)
 	return nil
 }
 
-// Truncated is called when a Truncate is on flash.
+// Truncated is called once a truncation is on disk.
 func (p *Partition) Truncated(to int64) Effects {
 	p.truncating, p.untruncated = false, nil
 	p.rollback(to)
 	return p.updateWatermark(Effects{})
 }
 
-// Restarted is called when a Restart is on flash.
+// Restarted is called once a reset is on disk.
 func (p *Partition) Restarted(at int64) Effects {
 	p.truncating, p.untruncated = false, nil
 	p.producers = NewProducers()
@@ -1088,21 +1149,22 @@ func (p *Partition) Restarted(at int64) Effects {
 	return p.updateWatermark(fx)
 }
 
-// ---- Recovery after a start ----
+// ---- Recovery after startup ----
 //
-// Until a replica has compared its log with the others, it must assume that the disk has lost the end of it.
+// Until a replica has compared its log with the others, it must assume that the disk has lost the tail of
+// that log.
 
-// mustWait reports whether an unsure leader still waits for the first request of an in-sync follower,
-// which may have more records. Until then the leader appends no batch, since a record of its epoch would
-// count as proof that its log is complete. It also makes no follower truncate its log.
+// mustWait reports whether a recovering leader is still waiting for the first fetch from an in-sync follower,
+// which may have more records than it does. While it waits, the leader appends nothing, because a record in
+// the new epoch would be taken as proof that its log is complete. Nor does it tell any follower to truncate.
 func (p *Partition) mustWait() bool {
 	return p.unsure && !p.without(WithoutSuccession) && p.followerMayDiffer()
 }
 
-// hasMore reports whether an in-sync follower has a more complete log than this unsure leader had when
-// its epoch began. The leader's log has lost its end if the card reported a flush too early before a
-// power cut, or if the card was restored from an older image. The longer log may have records that were
-// never confirmed. They do no harm.
+// hasMore reports whether an in-sync follower has a more complete log than this recovering leader had at the
+// start of its epoch. The leader can be missing the tail of its log if its disk did not honor fsync before a
+// power failure, or if the disk was restored from an older image. The follower's extra records may never have
+// been committed, but keeping them does no harm.
 func (p *Partition) hasMore(node metadata.NodeID, r *FetchPartition) bool {
 	mayHaveMore := p.unsure && p.state.InISR(node) && r.LastEpoch < p.epoch
 	if !mayHaveMore || p.without(WithoutSuccession) {
@@ -1114,28 +1176,29 @@ func (p *Partition) hasMore(node metadata.NodeID, r *FetchPartition) bool {
 	return r.LastEpoch >= p.prevEpoch && r.Offset > p.epochStart
 }
 
-// followerMayDiffer reports whether an in-sync follower may still have batches that this leader lacks. They would be
-// confirmed if that follower led next. So until then, a gap in a producer's sequence does not prove that its batch can
-// get a new number.
+// followerMayDiffer reports whether an in-sync follower may still hold batches that this leader lacks. Those
+// batches would be committed if that follower became the next leader. Until this is ruled out, a gap in a
+// producer's sequence does not prove that the batch can safely be given a new sequence number.
 func (p *Partition) followerMayDiffer() bool {
 	return slices.ContainsFunc(p.state.ISR, func(n metadata.NodeID) bool { return n != p.opt.Self && !p.hasFetched(n) })
 }
 
-// hasNoFetches reports whether no in-sync follower has sent a request in this epoch.
+// hasNoFetches reports whether none of the in-sync followers has fetched in this epoch.
 func (p *Partition) hasNoFetches() bool { return !slices.ContainsFunc(p.state.ISR, p.hasFetched) }
 
+// hasFetched reports whether a follower's end offset is known from a fetch in this epoch.
 func (p *Partition) hasFetched(n metadata.NodeID) bool {
 	f := p.followers[n]
 	return f != nil && f.end >= 0
 }
 
 func (p *Partition) errStarting() error {
-	return fmt.Errorf("%s: the leader has just started and waits for the in-sync replicas: %w", p.id, ErrNoLeader)
+	return fmt.Errorf("%s: the leader has just started and is waiting for the in-sync replicas: %w", p.id, ErrNoLeader)
 }
 
-// clearUnsure clears unsure once the log is known to have all confirmed records. For a leader, that is
-// when every in-sync follower has sent a request. For a follower, it is when a record of the present
-// epoch is confirmed here, since all records confirmed earlier are before it.
+// clearUnsure ends recovery once the log is known to contain all committed records. A leader knows this when
+// every in-sync follower has fetched from it. A follower knows it when its high watermark has passed a record
+// from the current epoch, because all records committed earlier precede that one.
 func (p *Partition) clearUnsure() {
 	switch {
 	case !p.unsure:
@@ -1146,7 +1209,8 @@ func (p *Partition) clearUnsure() {
 	}
 }
 
-// epochBefore returns the epoch of the record before offset, -1 if the log does not have it.
+// epochBefore returns the epoch of the record just before offset, or -1 if the log does not contain that
+// record.
 func epochBefore(log Log, offset int64) int32 {
 	if offset <= log.StartOffset() {
 		return -1
@@ -1163,17 +1227,18 @@ func epochBefore(log Log, offset int64) int32 {
 
 // ---- Leader: handing over ----
 //
-// A leader that can't write or read its log asks the controller to elect another in-sync replica.
+// A leader that cannot write or read its log asks the controller to elect another in-sync replica.
 
 const (
-	// electRetry is how long to wait for another leader before the request is repeated.
+	// electRetry is how long to wait for a new leader before requesting an election again.
 	electRetry = 2 * time.Second
-	// unsureLagFactor multiplies MaxReplicaLag while no in-sync follower of an unsure leader has sent
-	// a request. They may have more records, and may still be starting.
+	// unsureLagFactor multiplies MaxReplicaLag until a recovering leader has heard from at least one in-sync
+	// follower. The followers may have more records than the leader, and may still be starting up.
 	unsureLagFactor = 5
 )
 
-// Resign ends leadership until the next epoch. A gateway resigns if its journal takes no batches.
+// Resign gives up leadership until the next epoch. A gateway resigns when its journal stops accepting
+// batches.
 func (p *Partition) Resign(now time.Duration) Effects {
 	fx := Effects{HighWatermark: p.hw, Broken: p.broken}
 	if p.role == RoleLeader {
@@ -1184,8 +1249,8 @@ func (p *Partition) Resign(now time.Duration) Effects {
 	return fx
 }
 
-// cantLead reports whether the site's leader is this gateway, but it can't lead: it has resigned,
-// or it can't read the records that an in-sync follower needs.
+// cantLead reports whether this gateway is the assigned leader but is unable to act as one, because it has
+// resigned or is broken, or because it cannot read the records that an in-sync follower needs.
 func (p *Partition) cantLead(now time.Duration) bool {
 	if !p.known || p.state.Leader != p.opt.Self {
 		return false
@@ -1201,8 +1266,8 @@ func (p *Partition) cantLead(now time.Duration) bool {
 	return false
 }
 
-// electOther returns a request for another leader: node, or with NoNode any in-sync replica.
-// It returns nil if no other is in sync, or if one was requested just now.
+// electOther returns a request to elect node, or any in-sync replica if node is NoNode. It returns nil if no
+// other replica is in sync, or if an election was requested within the last electRetry.
 func (p *Partition) electOther(now time.Duration, node metadata.NodeID) *metadata.Elect {
 	if now < p.electAfter || len(p.state.ISR) < 2 {
 		return nil
@@ -1211,24 +1276,24 @@ func (p *Partition) electOther(now time.Duration, node metadata.NodeID) *metadat
 	return &metadata.Elect{Partition: p.id, Node: node, PartitionEpoch: p.state.PartitionEpoch}
 }
 
-// Serving is the state of reading the records that a follower requested.
+// Serving is the state of the leader's log read on behalf of a follower.
 type Serving uint8
 
 const (
-	Served     Serving = iota // read, or none were requested
-	Reading                   // being read now
-	Unreadable                // not readable
+	Served     Serving = iota // the records were read, or there were none to read
+	Reading                   // the read has not returned yet
+	Unreadable                // the records could not be read
 )
 
-// Serve sets the state of reading records for a follower.
+// Serve records the state of the log read for the given follower.
 func (p *Partition) Serve(node metadata.NodeID, s Serving) {
 	if f := p.followers[node]; f != nil {
 		f.serving = s
 	}
 }
 
-// waitsForRead reports whether a follower waits for records that this leader can't read, or not in
-// time. The follower's lag is then the leader's fault.
+// waitsForRead reports whether a follower is waiting for records that this leader cannot read, or cannot read
+// fast enough. In that case the follower's lag is the leader's fault.
 func (p *Partition) waitsForRead(now time.Duration, f *follower) bool {
 	fetching := now-f.lastFetch <= max(p.opt.MaxReplicaLag, 2*maxFetchRetry)
 	waiting := f.serving == Reading || f.serving == Unreadable && fetching
@@ -1237,11 +1302,11 @@ func (p *Partition) waitsForRead(now time.Duration, f *follower) bool {
 
 // ---- Producer state ----
 //
-// The producer table (producers.go) must describe exactly the batches in the log, so it is rolled back with every failed
-// write and every truncation.
+// The producer table (see producers.go) must describe exactly the batches that are in the log, so it is
+// rolled back after every failed write and every truncation.
 
-// rollback removes batches from offset base on from the table of producers: they were not written,
-// or were cut off.
+// rollback removes the batches at or after offset base from the producer table, because they were never
+// written or have been truncated.
 func (p *Partition) rollback(base int64) {
 	p.undoFailedTruncation()
 	if !p.without(WithoutProducerRollback) && p.producers.End() > base {
@@ -1249,14 +1314,15 @@ func (p *Partition) rollback(base int64) {
 	}
 }
 
-// untruncated is the table of producers of a log that is about to be truncated, and the end of that log.
+// untruncated is a snapshot of the producer table and the end of the log, taken just before a truncation.
 type untruncated struct {
 	producers *Producers
 	end       int64
 	epoch     int32
 }
 
-// rollbackForTruncation is rollback for batches that are on flash. They stay there if the truncation can't be written.
+// rollbackForTruncation is like rollback, but for batches that are already on disk. Those remain in the log
+// if the truncation cannot be written, so it saves a snapshot to undo the rollback.
 func (p *Partition) rollbackForTruncation(to int64) {
 	p.undoFailedTruncation()
 	end := p.log.UnsyncedOffset()
@@ -1265,32 +1331,34 @@ func (p *Partition) rollbackForTruncation(to int64) {
 	p.untruncated = before
 }
 
-// undoFailedTruncation restores the table of producers if the log still ends as it did before its last truncation. Otherwise a
-// retry of one of its last batches would be appended again.
+// undoFailedTruncation restores the producer table if the last truncation did not take effect, that is, if
+// the log still ends where it did before. Otherwise a retry of one of the last batches would be appended a
+// second time.
 func (p *Partition) undoFailedTruncation() {
 	if u := p.untruncated; u != nil && u.end == p.log.UnsyncedOffset() && u.epoch == p.log.LastEpoch() {
 		p.producers, p.untruncated = u.producers, nil
 	}
 }
 
-// SetProducers sets the table of producers, which covers the log up to its end.
+// SetProducers installs a producer table, which must cover the log up to its end.
 func (p *Partition) SetProducers(t *Producers) { p.producers = t }
 
-// Recovered adds a batch to the table of producers that could not be read when the table was made.
-// While a cut is being written, batches behind it do not count any more.
+// Recovered adds a batch that was unreadable when the producer table was built. If a truncation is being
+// written, batches beyond the truncation point are ignored.
 func (p *Partition) Recovered(h *batch.Header) {
 	if !p.truncating || h.NextOffset() <= p.truncateTo {
 		p.producers.Insert(h, h.BaseOffset)
 	}
 }
 
-// HasIncompleteProducers reports whether this leader refuses the batches of some producer until RestoreProducers:
-// see [Producers.IsIncomplete].
+// HasIncompleteProducers reports whether this is a leader that rejects some producer's batches until
+// RestoreProducers is called. See [Producers.IsIncomplete].
 func (p *Partition) HasIncompleteProducers() bool {
 	return p.role == RoleLeader && p.producers.IsIncomplete()
 }
 
-// RestoreProducers adds producers from a table made from the whole log, if this gateway has led since epoch.
+// RestoreProducers completes the producer table from one that was built from the whole log. It does nothing
+// unless this gateway is still the leader in the given epoch.
 func (p *Partition) RestoreProducers(whole *Producers, epoch int32) {
 	if p.role == RoleLeader && p.epoch == epoch {
 		p.producers.Restore(whole)

@@ -8,8 +8,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// KIP-101, scenario 1: follower B restarts. Its high watermark is older than a confirmed record. It fetches once from
-// A, A fails, and B leads. B still has the record.
+// KIP-101, scenario 1: follower B restarts with a high watermark that trails a committed record. It fetches
+// once from A, then A fails and B becomes the leader. B must still have the record.
 func TestRestartKeepsConfirmedRecord(t *testing.T) {
 	testRule(t, WithoutEpochTruncation, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
@@ -18,7 +18,7 @@ func TestRestartKeepsConfirmedRecord(t *testing.T) {
 		site.write(A, 1)
 		site.fetch(A, B)
 		site.fetch(A, C)
-		site.respond(A, B, site.request(B)) // the answer gets lost
+		site.respond(A, B, site.request(B)) // the response is lost
 		site.respond(A, C, site.request(C))
 		if hw := site.gateways[A].HighWatermark(); hw != 2 {
 			return fmt.Sprintf("high watermark of A: %d, want 2: all replicas have both records", hw)
@@ -28,14 +28,14 @@ func TestRestartKeepsConfirmedRecord(t *testing.T) {
 		site.fetch(A, B)
 		site.elect(B, []metadata.NodeID{B, C}, B, C)
 		if end := site.gateways[B].log.UnsyncedOffset(); end != 2 {
-			return fmt.Sprintf("the log of the new leader B ends at %d, want 2: both records were confirmed", end)
+			return fmt.Sprintf("the log of the new leader B ends at %d, want 2: both records were committed", end)
 		}
 		return ""
 	})
 }
 
-// KIP-101, scenario 2: all gateways lose power, and only B has synced the last record. C leads with a shorter log.
-// The record was not confirmed, so it may be replaced.
+// KIP-101, scenario 2: all gateways lose power when only B has synced the last record, and C becomes the
+// leader with a shorter log. The record must not have been committed, because it can be replaced.
 func TestUnsyncedRecordIsNotConfirmed(t *testing.T) {
 	testRule(t, WithoutSyncedEnd, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
@@ -65,8 +65,8 @@ func TestUnsyncedRecordIsNotConfirmed(t *testing.T) {
 	})
 }
 
-// KIP-279: after two fast elections, the logs of B and C have different epochs. C leads, and B truncates its log until
-// both are equal.
+// KIP-279: after two elections in quick succession, the logs of B and C contain different epochs. C becomes
+// the leader, and B truncates its log until the two match.
 func TestLogsAgreeAfterFastElections(t *testing.T) {
 	testRule(t, WithoutEpochWalk, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
@@ -74,9 +74,9 @@ func TestLogsAgreeAfterFastElections(t *testing.T) {
 		site.write(A, 1)
 		site.fetch(A, B) // only B gets the second record of epoch 1
 		site.elect(C, allGateways, C)
-		site.write(C, 3) // offsets 1 to 3 in epoch 2, only at C
+		site.write(C, 3) // offsets 1 to 3 in epoch 2, only on C
 		site.elect(B, allGateways, B)
-		site.write(B, 1) // offset 2 in epoch 3, only at B
+		site.write(B, 1) // offset 2 in epoch 3, only on B
 		site.elect(C, allGateways, B, C)
 		site.replicate(1, C, B)
 		if !site.hasEqualLogs(B, C) {
@@ -86,8 +86,8 @@ func TestLogsAgreeAfterFastElections(t *testing.T) {
 	})
 }
 
-// KIP-320: leader A does not reach the controller, and continues in its epoch. B is in the next epoch already. A must
-// not count a request of B as an acknowledgement.
+// KIP-320: leader A cannot reach the controller and stays in its epoch, while B is already in the next one. A
+// must not count a request from B as an acknowledgment.
 func TestPreviousLeaderConfirmsNothing(t *testing.T) {
 	testRule(t, WithoutEpochCheck, func(site *manualSite) string {
 		site.elect(A, []metadata.NodeID{A, B}, allGateways...)
@@ -96,26 +96,26 @@ func TestPreviousLeaderConfirmsNothing(t *testing.T) {
 		site.elect(C, []metadata.NodeID{C}, B, C)
 		site.write(A, 1)
 		for range 2 {
-			r := site.request(B) // for leader C, but A gets it
+			r := site.request(B) // meant for leader C, but delivered to A
 			a := site.respond(A, B, r)
 			if site.without == 0 && a.Err != ErrUnknownLeaderEpoch {
-				return fmt.Sprintf("A has an older epoch, and answers %+v, want ErrUnknownLeaderEpoch", a)
+				return fmt.Sprintf("A is in an older epoch and responded with %+v, want ErrUnknownLeaderEpoch", a)
 			}
 			site.handleResponse(B, r, a)
 		}
 		if hw := site.gateways[A].HighWatermark(); hw != 1 {
-			return fmt.Sprintf("high watermark of the former leader A: %d, want 1", hw)
+			return fmt.Sprintf("high watermark of the previous leader A: %d, want 1", hw)
 		}
 		late := FetchPartition{Partition: testPartition, LeaderEpoch: 1, Offset: 1, LastEpoch: 1}
 		if a := site.respond(C, B, late); a.Err != ErrFencedLeaderEpoch {
-			return fmt.Sprintf("C answers a request of an older epoch with %+v, want ErrFencedLeaderEpoch", a)
+			return fmt.Sprintf("C responded to a request from an older epoch with %+v, want ErrFencedLeaderEpoch", a)
 		}
 		return ""
 	})
 }
 
-// Kip320.tla, rule 2: leader A answers that B's log diverges. When the answer arrives, C leads, and the records in
-// question are confirmed. B must not truncate them.
+// Kip320.tla, rule 2: leader A responds that B's log diverges. By the time the response arrives, C is the
+// leader and the records in question are committed. B must not truncate them.
 func TestLateResponseOfPreviousLeader(t *testing.T) {
 	testRule(t, WithoutEpochCheck, func(site *manualSite) string {
 		site.elect(B, allGateways, allGateways...)
@@ -135,17 +135,17 @@ func TestLateResponseOfPreviousLeader(t *testing.T) {
 		}
 		site.handleResponse(B, r, late)
 		if end := site.gateways[B].log.UnsyncedOffset(); end != 2 {
-			return fmt.Sprintf("B truncated its log to %d, want 2: both records were confirmed", end)
+			return fmt.Sprintf("B truncated its log to %d, want 2: both records were committed", end)
 		}
 		return ""
 	})
 }
 
-// KIP-966: all followers lag, and leader A is alone in the ISR. With min_insync 2 it confirms nothing, since one power
-// cut could lose the records.
+// KIP-966: all followers lag, leaving leader A as the only member of the ISR. With min_insync 2 it must
+// commit nothing, since a single power failure could lose the records.
 func TestLeaderAloneConfirmsNothing(t *testing.T) {
 	testRule(t, WithoutMinISRWatermark, func(site *manualSite) string {
-		site.state.Replicas = []metadata.NodeID{A, B} // with a third one, B would stay in the ISR: see keepsSuccessors
+		site.state.Replicas = []metadata.NodeID{A, B} // with a third replica, B would stay in the ISR; see keepsSuccessors
 		site.elect(A, site.state.Replicas, A, B)
 		site.replicate(1, A, B)
 		site.write(A, 1)
@@ -159,26 +159,27 @@ func TestLeaderAloneConfirmsNothing(t *testing.T) {
 			return fmt.Sprintf("high watermark of A: %d, want 1", hw)
 		}
 		if err := site.tryAppend(A, metadata.AcksAll, noProducer); !errors.Is(err, ErrNotEnoughReplicas) {
-			return fmt.Sprintf("append at A: %v, want ErrNotEnoughReplicas", err)
+			return fmt.Sprintf("append on A: %v, want ErrNotEnoughReplicas", err)
 		}
 		return ""
 	})
 }
 
-// The in-sync replicas are lost. C has fewer records than were acknowledged, and leads. B does not cut its log if it knows that its records
-// were acknowledged, or if they are older than an unclean election.
+// All in-sync replicas are lost, and C becomes the leader with fewer records than were acknowledged. B must
+// not truncate its log if it knows that its records were acknowledged, or if they predate an unclean
+// election.
 func TestAcknowledgedRecordsAreNeverCut(t *testing.T) {
 	for name, test := range map[string]struct {
 		isUnclean     bool
-		highWatermark int64 // of B
-		leaderStart   int64 // 0: the leader has freed no records
+		highWatermark int64 // B's
+		leaderStart   int64 // 0 if the leader has not deleted any records
 		diverges      bool
 	}{
-		"known as acknowledged":                   {highWatermark: 3, diverges: true},
-		"not acknowledged":                        {highWatermark: 1},
-		"unclean election, old high watermark":    {isUnclean: true, highWatermark: 1, diverges: true},
-		"unclean election, leader's log is later": {isUnclean: true, highWatermark: 1, leaderStart: 9, diverges: true},
-		"leader's log is later":                   {highWatermark: 3, leaderStart: 9},
+		"known to be acknowledged":                    {highWatermark: 3, diverges: true},
+		"not acknowledged":                            {highWatermark: 1},
+		"unclean election, old high watermark":        {isUnclean: true, highWatermark: 1, diverges: true},
+		"unclean election, leader's log starts later": {isUnclean: true, highWatermark: 1, leaderStart: 9, diverges: true},
+		"leader's log starts later":                   {highWatermark: 3, leaderStart: 9},
 	} {
 		site := newManualSite(t, 0)
 		site.elect(A, allGateways, allGateways...)
@@ -201,7 +202,7 @@ func TestAcknowledgedRecordsAreNeverCut(t *testing.T) {
 		}
 		s := site.gateways[B].Fetched(site.now, r, &a)
 		if diverges, cuts := errors.Is(s.Err, ErrDiverged), s.Truncate || s.Restart; diverges != test.diverges || cuts == test.diverges {
-			t.Errorf("%s: %+v, want ErrDiverged: %v, and a cut otherwise", name, s, test.diverges)
+			t.Errorf("%s: %+v, want ErrDiverged: %v, and a truncation or reset otherwise", name, s, test.diverges)
 		}
 	}
 }

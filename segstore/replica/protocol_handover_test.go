@@ -9,8 +9,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// The card of leader A reports flushes too early. All gateways lose power, and A loses a confirmed record. A leads
-// again, until the request of an in-sync follower shows that this follower has more records.
+// Leader A's disk does not honor fsync. All gateways lose power, and A loses a committed record. A becomes
+// the leader again, but hands over once a fetch shows that an in-sync follower has more records.
 func TestLeaderThatLostRecordsHandsOver(t *testing.T) {
 	testRule(t, WithoutSuccession, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
@@ -32,14 +32,14 @@ func TestLeaderThatLostRecordsHandsOver(t *testing.T) {
 			site.append(B)
 		}
 		if log := site.gateways[B].log; len(log.batches) < 3 || log.batches[2].LeaderEpoch != 1 {
-			return fmt.Sprintf("the confirmed record at offset 2 is lost: the log of B is %s", log)
+			return fmt.Sprintf("the committed record at offset 2 is lost: the log of B is %s", log)
 		}
 		return ""
 	})
 }
 
-// Leader A may lack records that in-sync replica B has. Until B has sent a request, A makes no other follower truncate
-// its log.
+// Leader A may be missing records that in-sync replica B has. Until B has fetched, A must not tell any other
+// follower to truncate.
 func TestUnsureLeaderTruncatesNoFollower(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.elect(A, allGateways, allGateways...)
@@ -50,14 +50,15 @@ func TestUnsureLeaderTruncatesNoFollower(t *testing.T) {
 	site.state.LeaderEpoch++
 	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
 	if a := site.respond(A, C, site.request(C)); !errors.Is(a.Err, ErrNoLeader) {
-		t.Errorf("answer to C: %+v, want ErrNoLeader", a)
+		t.Errorf("response to C: %+v, want ErrNoLeader", a)
 	}
 	if a := site.respond(A, B, site.request(B)); !errors.Is(a.Err, ErrNotLeader) || site.gateways[A].requestedLeader == nil || site.gateways[A].requestedLeader.Node != B {
-		t.Errorf("answer to B: %+v, want ErrNotLeader; A requests the leader %+v, want B", a, site.gateways[A].requestedLeader)
+		t.Errorf("response to B: %+v, want ErrNotLeader; A requests the leader %+v, want B", a, site.gateways[A].requestedLeader)
 	}
 }
 
-// Leader A can't read the records that its followers request. They stay in the ISR as long as they send requests.
+// Leader A cannot read the records that its followers request. They stay in the ISR as long as they keep
+// fetching.
 func TestUnreadableLeaderKeepsFollowersInSync(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.minInsync = 1
@@ -73,17 +74,17 @@ func TestUnreadableLeaderKeepsFollowersInSync(t *testing.T) {
 		site.handleEffects(A, site.gateways[A].Tick(site.now))
 	}
 	if g := site.gateways[A]; g.requestedISR != nil || g.requestedLeader == nil || g.requestedLeader.Node != metadata.NoNode {
-		t.Fatalf("A requests the ISR %+v and the leader %+v, want no other ISR and any other leader", g.requestedISR, g.requestedLeader)
+		t.Fatalf("A requests the ISR %+v and the leader %+v, want no ISR change and any other leader", g.requestedISR, g.requestedLeader)
 	}
-	site.now += 5 * ReplicaLagMaxDefault // without requests of B and C
+	site.now += 5 * ReplicaLagMaxDefault // B and C do not fetch during this time
 	site.handleEffects(A, site.gateways[A].Tick(site.now))
 	if g := site.gateways[A]; g.requestedISR == nil || len(g.requestedISR.ISR) != 1 {
-		t.Errorf("A requests the ISR %+v, want A alone", g.requestedISR)
+		t.Errorf("A requests the ISR %+v, want only A", g.requestedISR)
 	}
 }
 
-// No follower reaches leader A. They stay in the ISR, since one of them has to replace A. With enough replicas left, a
-// late one leaves.
+// No follower can reach leader A. They stay in the ISR, since one of them has to replace A. A lagging
+// follower is removed only if enough replicas remain.
 func TestLeaderThatIsCutOffKeepsSuccessors(t *testing.T) {
 	testRule(t, WithoutSuccessors, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
@@ -101,8 +102,8 @@ func TestLeaderThatIsCutOffKeepsSuccessors(t *testing.T) {
 	})
 }
 
-// B replaces A, which can still connect to B and has an unconfirmed record more. B does not give the leadership back, and
-// does not wait for A for ever: C has to catch up.
+// B replaces A, which can still connect to B and has one extra uncommitted record. B must not hand leadership
+// back, and must not wait for A forever, because C needs to catch up.
 func TestUnsureLeaderGoesOnWithoutUnreachedFollower(t *testing.T) {
 	site := newManualSite(t, 0)
 	b := site.gateways[B]
@@ -118,6 +119,6 @@ func TestUnsureLeaderGoesOnWithoutUnreachedFollower(t *testing.T) {
 		site.fetch(B, C)
 	}
 	if b.requestedLeader != nil || b.requestedISR == nil || !slices.Equal(b.requestedISR.ISR, []metadata.NodeID{B}) {
-		t.Errorf("B requests the leader %+v and the ISR %+v, want no other leader, and B alone", b.requestedLeader, b.requestedISR)
+		t.Errorf("B requests the leader %+v and the ISR %+v, want no election and only B", b.requestedLeader, b.requestedISR)
 	}
 }

@@ -12,8 +12,8 @@ import (
 
 var noProducer = batch.NoProducer
 
-// Kip320.tla, rule 4: the high watermark of new leader B is older than the last confirmed record. Follower C joins the
-// ISR only when it has all records from before the epoch.
+// Kip320.tla, rule 4: the high watermark of the new leader B trails the last committed record. Follower C may
+// join the ISR only when it has all records from earlier epochs.
 func TestFollowerJoinsAtEpochStart(t *testing.T) {
 	testRule(t, WithoutEpochStart, func(site *manualSite) string {
 		site.elect(A, []metadata.NodeID{A, B}, allGateways...)
@@ -26,24 +26,24 @@ func TestFollowerJoinsAtEpochStart(t *testing.T) {
 		site.elect(B, []metadata.NodeID{B}, B, C)
 		site.respond(B, C, site.request(C)) // C has nothing
 		if a := site.gateways[B].requestedISR; a != nil {
-			return fmt.Sprintf("B requests the ISR %v, but C lacks confirmed records", a.ISR)
+			return fmt.Sprintf("B requests the ISR %v, but C lacks committed records", a.ISR)
 		}
 		site.follow(B, C)
 		if a := site.gateways[B].requestedISR; a == nil || !slices.Contains(a.ISR, C) {
-			return "B does not request C in the ISR, but C has all records"
+			return "B does not add C to the ISR, although C has all records"
 		}
 		return ""
 	})
 }
 
-// KIP-497: the controller adds C to the ISR, and its answer to leader A is lost. A waits for C as well until it knows
-// the answer.
+// KIP-497: the controller adds C to the ISR, but its response to leader A is lost. Until A knows the outcome,
+// it must wait for C as well.
 func TestRequestedISRCounts(t *testing.T) {
 	testRule(t, WithoutUnion, func(site *manualSite) string {
 		site.elect(A, []metadata.NodeID{A, B}, allGateways...)
 		site.replicate(1, A, B, C)
 		site.grant(A) // {A B C}
-		site.handleEffects(A, site.gateways[A].Altered(site.now, site.gateways[A].requestedISR, metadata.Result{}, errors.New("no answer")))
+		site.handleEffects(A, site.gateways[A].Altered(site.now, site.gateways[A].requestedISR, metadata.Result{}, errors.New("no response")))
 		site.replicate(1, A, B)
 		if hw := site.gateways[A].HighWatermark(); hw != 1 {
 			return fmt.Sprintf("high watermark of A: %d, want 1: C may be in sync, and lacks the second record", hw)
@@ -52,7 +52,7 @@ func TestRequestedISRCounts(t *testing.T) {
 		site.gateways[A].requestedISR = nil
 		site.handleEffects(A, site.gateways[A].Tick(site.now))
 		if site.gateways[A].requestedISR == nil {
-			return "A does not repeat its request"
+			return "A does not retry its request"
 		}
 		site.notify(A)
 		site.follow(A, B, C)
@@ -63,8 +63,8 @@ func TestRequestedISRCounts(t *testing.T) {
 	})
 }
 
-// The controller refuses to add C to the ISR. Leader A no longer waits for C, and requests it again later. A late
-// answer to the first request does not end the second.
+// The controller rejects a request to add C to the ISR. Leader A stops waiting for C and tries again later. A
+// late response to the first request must not settle the second.
 func TestRejectedISRChange(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
@@ -76,7 +76,7 @@ func TestRejectedISRChange(t *testing.T) {
 	site.handleEffects(A, site.gateways[A].Altered(site.now, first, rejection, nil))
 	site.replicate(1, A, B)
 	if hw := site.gateways[A].HighWatermark(); hw != 2 {
-		t.Fatalf("after the refusal the high watermark of A is %d, want 2", hw)
+		t.Fatalf("after the rejection the high watermark of A is %d, want 2", hw)
 	}
 	site.follow(A, C)
 	site.now += minAlterRetry
@@ -88,12 +88,12 @@ func TestRejectedISRChange(t *testing.T) {
 	site.handleEffects(A, site.gateways[A].Altered(site.now, first, rejection, nil))
 	site.replicate(1, A, B)
 	if hw := site.gateways[A].HighWatermark(); hw != 2 {
-		t.Fatalf("before the second answer the high watermark of A is %d, want 2: C lacks the third record", hw)
+		t.Fatalf("before the second response the high watermark of A is %d, want 2: C lacks the third record", hw)
 	}
 }
 
-// Follower C has a slow card, and enough others are in sync. C stays out of the ISR, since each record would wait for
-// its card.
+// Follower C has a slow disk, and enough other replicas are in sync. C stays out of the ISR, since every
+// record would otherwise have to wait for its disk.
 func TestFollowerWithSlowCardStaysOutOfSync(t *testing.T) {
 	site := newManualSite(t, 0)
 	slow := true
@@ -106,11 +106,11 @@ func TestFollowerWithSlowCardStaysOutOfSync(t *testing.T) {
 	slow = false
 	site.handleEffects(A, site.gateways[A].Tick(site.now))
 	if a := site.gateways[A].requestedISR; a == nil || len(a.ISR) != 3 {
-		t.Errorf("when the card of C is fast again, A requests %+v, want all three gateways", a)
+		t.Errorf("when C's disk is fast again, A requests %+v, want all three gateways", a)
 	}
 }
 
-// Follower C is fenced, but still fetches. That must not keep B out of the ISR.
+// Follower C is fenced but keeps fetching. That must not keep B out of the ISR.
 func TestFencedFollowerKeepsNoOtherOut(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.gateways[A].opt.Fenced = func(n metadata.NodeID) bool { return n == C }
@@ -122,8 +122,8 @@ func TestFencedFollowerKeepsNoOtherOut(t *testing.T) {
 	}
 }
 
-// KIP-903: follower B catches up, and restarts with an empty card. Leader A must not request it in the ISR for the
-// records of its earlier incarnation.
+// KIP-903: follower B catches up and then restarts with an empty disk. Leader A must not add it to the ISR
+// based on what its previous incarnation had.
 func TestEmptyCardMustCatchUpAgain(t *testing.T) {
 	testRule(t, WithoutIncarnation, func(site *manualSite) string {
 		site.elect(A, []metadata.NodeID{A, C}, allGateways...)
@@ -141,14 +141,14 @@ func TestEmptyCardMustCatchUpAgain(t *testing.T) {
 			return fmt.Sprintf("A requests the ISR %v with the incarnations %v, but B is empty", a.ISR, a.Incarnations)
 		}
 		if a, _, _ := site.gateways[A].Fetch(site.now, B, site.incarnations[B]-1, &old); a.Err != ErrStaleIncarnation {
-			return fmt.Sprintf("A answers a request of B's earlier incarnation with %+v, want ErrStaleIncarnation", a)
+			return fmt.Sprintf("A responded to a request from B's previous incarnation with %+v, want ErrStaleIncarnation", a)
 		}
 		return ""
 	})
 }
 
-// A request for another ISR has the incarnation in which each follower caught up. So the controller can refuse it if
-// one has restarted.
+// An ISR change request names the incarnation in which each follower caught up, so that the controller can
+// reject it if a follower has restarted since.
 func TestISRRequestHasIncarnations(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.elect(A, []metadata.NodeID{A, C}, allGateways...)
@@ -159,8 +159,8 @@ func TestISRRequestHasIncarnations(t *testing.T) {
 	}
 }
 
-// KIP-380, KIP-570: leader A loses power and restarts before the controller notices. It must not lead in its old epoch:
-// B already has a record that A lost.
+// KIP-380, KIP-570: leader A loses power and restarts before the controller notices. It must not lead in its
+// old epoch, because B already has a record that A lost.
 func TestRestartedLeaderNeedsNewEpoch(t *testing.T) {
 	testRule(t, WithoutIncarnation, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
@@ -168,13 +168,13 @@ func TestRestartedLeaderNeedsNewEpoch(t *testing.T) {
 		site.append(A)
 		site.fetch(A, B) // B gets the second record, which A has not synced
 		site.cutPower(A)
-		site.incarnations[A]-- // the controller knows only the earlier incarnation
+		site.incarnations[A]-- // the controller only knows the previous incarnation
 		site.notify(A)
 		site.incarnations[A]++
 		if site.gateways[A].Role() == RoleLeader {
 			site.write(A, 1)
 		}
-		site.elect(A, allGateways) // the controller knows the new incarnation, and begins another epoch
+		site.elect(A, allGateways) // the controller learns of the new incarnation and starts a new epoch
 		site.state.LeaderEpoch++
 		site.notify(allGateways...)
 		site.replicate(1, A, B, C)
@@ -185,8 +185,8 @@ func TestRestartedLeaderNeedsNewEpoch(t *testing.T) {
 	})
 }
 
-// A gets an older state of the partition after a newer one, and ignores it. After a restart it does not lead before it
-// has registered.
+// A receives an older partition state after a newer one and ignores it. After a restart, it does not lead
+// until it has registered.
 func TestOlderStateIsIgnored(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.elect(A, allGateways)
@@ -200,11 +200,12 @@ func TestOlderStateIsIgnored(t *testing.T) {
 	site.gateways[A].Registered(0)
 	site.elect(A, allGateways, A)
 	if r := site.gateways[A].Role(); r == RoleLeader {
-		t.Fatal("A leads, but has not registered")
+		t.Fatal("A leads although it has not registered")
 	}
 }
 
-// The journal of leader A fails. A resigns, since the same offsets must not get other records in the same epoch.
+// Leader A's journal fails. A must resign, because offsets may not be reused for different records within an
+// epoch.
 func TestLeaderResignsAfterJournalFailure(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.elect(A, allGateways, allGateways...)
@@ -222,8 +223,8 @@ func TestLeaderResignsAfterJournalFailure(t *testing.T) {
 	site.append(A)
 }
 
-// KIP-966: min_insync rises to 2, and leader A learns that only from the controller's response to its ISR change. B is
-// eligible to lead from then on, so A must not acknowledge records without it.
+// KIP-966: min_insync is raised to 2, and leader A learns of this only from the response to its ISR change.
+// From then on B is an eligible leader replica, so A must not acknowledge records without it.
 func TestMinInsyncComesWithTheISR(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.minInsync = 1
@@ -236,6 +237,6 @@ func TestMinInsyncComesWithTheISR(t *testing.T) {
 	leader.Altered(site.now, leader.requestedISR, response, nil)
 	leader.ApplyImage(site.now, &oldImage, func(n metadata.NodeID) uint64 { return site.incarnations[n] }, 1)
 	if hw := leader.HighWatermark(); hw != 0 || len(response.Partition.ISR) != 1 {
-		t.Errorf("got the high watermark %d with the ISR %v, want 0 with A alone", hw, response.Partition.ISR)
+		t.Errorf("got the high watermark %d with the ISR %v, want 0 with only A", hw, response.Partition.ISR)
 	}
 }

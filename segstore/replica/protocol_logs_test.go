@@ -11,18 +11,18 @@ import (
 	"cistern/segstore/batch"
 )
 
-// diverge leaves B with a record that the new leader A does not have. A and C have confirmed two other records at its
-// offset.
+// diverge leaves B with a record that the new leader A does not have. A and C have committed two other
+// records starting at that offset.
 func diverge(site *manualSite) {
 	site.elect(B, allGateways, allGateways...)
 	site.replicate(1, B, A, C)
-	site.write(B, 1) // offset 1 in epoch 1, only at B
+	site.write(B, 1) // offset 1 in epoch 1, only on B
 	site.elect(A, []metadata.NodeID{A, C}, allGateways...)
-	site.replicate(2, A, C) // offsets 1 and 2 in epoch 2, at A and C
+	site.replicate(2, A, C) // offsets 1 and 2 in epoch 2, on A and C
 }
 
-// KAFKA-14704: an answer has a divergence and a higher high watermark. B must truncate its log before it moves its high
-// watermark.
+// KAFKA-14704: a response contains both a divergence and a higher high watermark. B must truncate its log
+// before it advances its high watermark.
 func TestTruncationBeforeHighWatermark(t *testing.T) {
 	testRule(t, WithoutTruncateFirst, func(site *manualSite) string {
 		diverge(site)
@@ -30,17 +30,17 @@ func TestTruncationBeforeHighWatermark(t *testing.T) {
 		a := site.respond(A, B, r)
 		s := site.gateways[B].Fetched(site.now, r, &a)
 		if !s.Truncate || s.Offset != 1 || a.HighWatermark != 3 {
-			return fmt.Sprintf("answer %+v, step %+v, want a truncation to 1", a, s)
+			return fmt.Sprintf("response %+v, step %+v, want a truncation to 1", a, s)
 		}
 		if hw := site.gateways[B].HighWatermark(); hw != 1 {
-			return fmt.Sprintf("high watermark of B: %d, want 1: the records above are truncated next", hw)
+			return fmt.Sprintf("high watermark of B: %d, want 1: the records above are about to be truncated", hw)
 		}
 		return ""
 	})
 }
 
-// B truncates its log, and then leads and appends. A sync that began before the truncation must not count for the new
-// record.
+// B truncates its log, becomes the leader and appends a record. A sync that started before the truncation
+// must not count for the new record.
 func TestSyncFromBeforeTruncation(t *testing.T) {
 	testRule(t, WithoutTruncationCheck, func(site *manualSite) string {
 		diverge(site)
@@ -52,7 +52,7 @@ func TestSyncFromBeforeTruncation(t *testing.T) {
 			return err.Error()
 		}
 		site.gateways[B].log.cut(s.Offset)
-		site.gateways[B].log.stale = 2 // until the truncation is on flash
+		site.gateways[B].log.stale = 2 // until the truncation is on disk
 		site.state.Unclean++
 		site.elect(B, []metadata.NodeID{B}, B)
 		site.append(B)
@@ -70,14 +70,15 @@ func TestSyncFromBeforeTruncation(t *testing.T) {
 	})
 }
 
-// A truncation waits in B's journal while B gets further records. It must be refused then.
+// A truncation is still queued in B's journal when B receives more records. The truncation must then be
+// rejected.
 func TestLateTruncationIsRejected(t *testing.T) {
 	testRule(t, WithoutTruncationCheck, func(site *manualSite) string {
 		diverge(site)
 		r := site.request(B)
 		a := site.respond(A, B, r)
 		late := site.gateways[B].Fetched(site.now, r, &a)
-		site.handleResponse(B, r, a) // the same truncation, carried out
+		site.handleResponse(B, r, a) // applies the same truncation
 		site.follow(A, B)
 		site.carryOut(B, &late)
 		if end := site.gateways[B].log.UnsyncedOffset(); end != 3 {
@@ -87,8 +88,8 @@ func TestLateTruncationIsRejected(t *testing.T) {
 	})
 }
 
-// KAFKA-9491, KAFKA-7414: retention has removed the next records of follower B from leader A. B restarts at A's log
-// start, and its high watermark moves there too.
+// KAFKA-9491, KAFKA-7414: retention on leader A has deleted the records that follower B needs next. B resets
+// its log to A's start offset and moves its high watermark there too.
 func TestFollowerBehindRetentionRestarts(t *testing.T) {
 	testRule(t, WithoutRestartTogether, func(site *manualSite) string {
 		site.elect(A, []metadata.NodeID{A, C}, allGateways...)
@@ -96,7 +97,7 @@ func TestFollowerBehindRetentionRestarts(t *testing.T) {
 		site.gateways[A].log.expire(3)
 		s := site.fetch(A, B)
 		if !s.Restart || s.Offset != 3 {
-			return fmt.Sprintf("step %+v, want a restart at 3", s)
+			return fmt.Sprintf("step %+v, want a reset to 3", s)
 		}
 		g := site.gateways[B]
 		if hw, start := g.HighWatermark(), g.log.StartOffset(); hw < start {
@@ -110,7 +111,7 @@ func TestFollowerBehindRetentionRestarts(t *testing.T) {
 	})
 }
 
-// The empty log of follower B begins behind the leader's end. It restarts at the leader's log start.
+// Follower B's empty log starts beyond the leader's end. B resets it to the leader's start offset.
 func TestEmptyLogBehindLeadersEndRestarts(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.elect(A, []metadata.NodeID{A, C}, allGateways...)
@@ -123,7 +124,7 @@ func TestEmptyLogBehindLeadersEndRestarts(t *testing.T) {
 	site.wantEqualLogs(A, B)
 }
 
-// Answers and requests arrive twice and late. The logs stay equal.
+// Requests and responses are duplicated and delayed. The logs must stay identical.
 func TestRepeatedRespondsAndRequests(t *testing.T) {
 	testRule(t, WithoutPositionCheck, func(site *manualSite) string {
 		diverge(site)
@@ -150,12 +151,12 @@ func TestRepeatedRespondsAndRequests(t *testing.T) {
 	})
 }
 
-// A new leader knows the batches of each producer. It does not know batches that were truncated.
+// A new leader knows every producer's batches, except for those that were truncated.
 func TestProducersAfterFailover(t *testing.T) {
 	send := func(site *manualSite, n metadata.NodeID, sequence int32) error {
 		return site.tryAppend(n, metadata.AcksAll, batch.Producer{ID: 1 << 62, Sequence: sequence})
 	}
-	t.Run("repeated batch", func(t *testing.T) {
+	t.Run("duplicate batch", func(t *testing.T) {
 		testRule(t, WithoutProducerCheck, func(site *manualSite) string {
 			site.elect(A, allGateways, allGateways...)
 			if err := send(site, A, 0); err != nil {
@@ -190,8 +191,8 @@ func TestProducersAfterFailover(t *testing.T) {
 	})
 }
 
-// A new epoch begins between Admit and the placement of a batch. The drain's tenure has to begin behind that batch, or
-// the next drainer would send it again with another producer id.
+// A new epoch starts after a batch is admitted but before it is appended. The drain's producer session must
+// start after that batch, or the next drainer would resend it under a different producer ID.
 func TestDrainWaitsForAdmittedBatch(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.elect(A, allGateways, allGateways...)
@@ -205,12 +206,13 @@ func TestDrainWaitsForAdmittedBatch(t *testing.T) {
 	}
 	g.log.place(b, epoch)
 	if !g.hasEarlierEpochs() {
-		t.Error("A may not drain after the batch was placed")
+		t.Error("A may not drain after the batch was appended")
 	}
 }
 
-// A has two batches that B lacks, and the first one is withdrawn. B must not report the gap while A may lead again: the
-// sender would give the second batch a new number, and A would confirm it twice.
+// A has two batches that B lacks, and the first of them is withdrawn. B must not report the sequence gap
+// while A could still become the leader again. The sender would renumber the second batch, and A would commit
+// it twice.
 func TestGapIsReportedAfterFollowersHaveTruncated(t *testing.T) {
 	site := newManualSite(t, 0)
 	send := func(n metadata.NodeID, sequence int32) error {
@@ -235,8 +237,8 @@ func TestGapIsReportedAfterFollowersHaveTruncated(t *testing.T) {
 	}
 }
 
-// The flash of follower B lost confirmed records. B notices it at its start, since its log ends below the stored high
-// watermark. Leader A notices it at the first request, and removes B from the ISR at once.
+// Follower B's disk has lost committed records. B notices at startup, because its log ends below the stored
+// high watermark. Leader A notices on the first fetch and immediately removes B from the ISR.
 func TestFollowerThatLostRecordsLeavesISR(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.elect(A, allGateways, allGateways...)
@@ -256,9 +258,10 @@ func TestFollowerThatLostRecordsLeavesISR(t *testing.T) {
 	site.wantEqualLogs(A, B, C)
 }
 
-// B's truncation can't be written, so its log keeps the batch. When B leads next, a retry of that batch is a duplicate.
+// B's truncation cannot be written, so the batch stays in its log. When B later becomes the leader, a retry
+// of that batch must be detected as a duplicate.
 func TestFailedTruncationKeepsProducers(t *testing.T) {
-	for _, reported := range []bool{true, false} { // B may lead before its fetcher has the result of the commit
+	for _, reported := range []bool{true, false} { // B may become the leader before its fetcher sees the result of the commit
 		site, producer := newManualSite(t, 0), batch.Producer{ID: 7}
 		site.elect(B, allGateways, allGateways...)
 		site.replicate(1, B, A, C)

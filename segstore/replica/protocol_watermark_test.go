@@ -12,7 +12,7 @@ func TestWatermark(t *testing.T) {
 	}{
 		{"one replica", 3, []int64{5}, 1, 1, 5},
 		{"lowest end of three", 3, []int64{9, 5, 7}, 3, 2, 5},
-		{"ends below the present one", 6, []int64{9, 5}, 2, 2, 6},
+		{"ends below the current high watermark", 6, []int64{9, 5}, 2, 2, 6},
 		{"unknown end", 3, []int64{9, -1}, 2, 2, 3},
 		{"too few in sync", 3, []int64{9}, 1, 2, 3},
 	} {

@@ -11,44 +11,47 @@ import (
 	"cistern/segstore/replica/repair"
 )
 
-// ReadRequest requests committed records for subscribers at another gateway.
+// ReadRequest asks for committed records on behalf of subscribers on another gateway.
 type ReadRequest struct {
-	Node       metadata.NodeID // of that gateway
+	Node       metadata.NodeID // the requesting gateway
 	Session    FetchSession
-	MaxWait    time.Duration // how long the gateway may wait for changes before it answers
-	MaxBytes   int           // of all records together; the first batch is sent whatever its size
+	MaxWait    time.Duration // how long the server may wait for changes before it responds
+	MaxBytes   int           // limit across all partitions; the first batch is sent even if it is larger
 	Partitions []ReadFrom
 }
 
-// ReadFrom is the part of a ReadRequest for one partition.
+// ReadFrom is the per-partition part of a [ReadRequest].
 type ReadFrom struct {
 	Partition     metadata.PartitionID
 	Offset        int64
-	HighWatermark int64 // the reader's, -1 if it knows none; a higher one is a change
-	MaxBytes      int   // of records; with 0 the answer has only the high watermark
+	HighWatermark int64 // the reader's high watermark, or -1 if unknown; a higher one counts as a change
+	MaxBytes      int   // limit for the records; 0 requests only the high watermark
 }
 
 func (f ReadFrom) partition() metadata.PartitionID { return f.Partition }
 
-// ReadResponse has the partitions of the session that have changed.
+// ReadResponse contains those partitions of the session that have changed.
 type ReadResponse struct {
 	SessionID  int32 // as in FetchResponse
 	Partitions []ReadResult
 }
 
-// ReadResult is the answer for one partition.
+// ReadResult is the response for one partition.
 type ReadResult struct {
 	Partition     metadata.PartitionID
-	Err           error // ErrCorrupt: no replica has the records from the offset up to Resume
+	Err           error // ErrCorrupt means that no replica has the records from the requested offset up to Resume
 	LogStart      int64
 	HighWatermark int64
 	Records       []byte // whole batches; the first contains the requested offset
 	Resume        int64  // set with ErrCorrupt
 
-	End metadata.LogEnd // see RecallResponse; a reader that knows no high watermark gets its Offset too
+	End metadata.LogEnd // see RecallResponse; only Offset is set, and only if the reader's high watermark is unknown
 }
 
-// Read answers from the replicas here, as soon as one of the partitions has changed.
+// Read serves a request from the local replicas. It returns as soon as one of the partitions has changed, or
+// when the request's MaxWait has elapsed. Errors are reported per partition: [ErrUnknownPartition] if there
+// is no usable local replica, and [ErrOffsetOutOfRange], [ErrCorrupt] or [ErrJournal] if the log cannot be
+// read.
 func (m *Manager) Read(ctx context.Context, r *ReadRequest) *ReadResponse {
 	a := &ReadResponse{}
 	if !m.isRunning() {
@@ -70,7 +73,7 @@ func (m *Manager) Read(ctx context.Context, r *ReadRequest) *ReadResponse {
 	return a
 }
 
-// readFrom returns the answer for one partition, with at most left bytes of records.
+// readFrom returns the response for one partition, limiting its records to the given number of bytes.
 func (m *Manager) readFrom(f *ReadFrom, left int) (x ReadResult, changed bool) {
 	x.Partition = f.Partition
 	l := m.local(f.Partition)
@@ -99,7 +102,8 @@ func (m *Manager) readFrom(f *ReadFrom, left int) (x ReadResult, changed bool) {
 	return x, true
 }
 
-// Readable returns the log of the replica here, nil if the site has none here that works.
+// Readable returns the log of the local replica and whether it is in sync. The log is nil if this gateway has
+// no working replica of the partition.
 func (m *Manager) Readable(id metadata.PartitionID) (log *segstore.Log, inSync bool) {
 	l := m.local(id)
 	if l == nil || !l.isReadable() {
@@ -108,24 +112,26 @@ func (m *Manager) Readable(id metadata.PartitionID) (log *segstore.Log, inSync b
 	return l.log, m.inSync(id)
 }
 
-// ReadCommitted reads a replica here for subscribers, behind commits. Records that flash lost are fetched from other replicas: a
-// *segstore.CorruptError means that none has them.
+// ReadCommitted reads from a local replica on behalf of subscribers, giving priority to commits. It returns
+// the same errors as [segstore.Log.Read], except that records lost by the disk are fetched from other
+// replicas, so a [*segstore.CorruptError] means that no replica has them.
 func (m *Manager) ReadCommitted(log *segstore.Log, offset int64, buf []byte, maxSize int) ([]byte, error) {
 	out, err := log.ReadPaced(offset, buf, maxSize)
 	if lost, ok := errors.AsType[*segstore.CorruptError](err); ok && m.repairer.Repair(log.Partition(), lost.FirstOffset, lost.LastOffset) != repair.Nowhere {
-		return out, fmt.Errorf("flash lost records here, and they are not restored yet: %v", err) // %v: it is no CorruptError
+		return out, fmt.Errorf("the local disk lost records that have not been repaired yet: %v", err) // %v so that the result is not a CorruptError
 	}
 	return out, err
 }
 
-// isReadable reports whether the site has a replica here that works.
+// isReadable reports whether the replica is assigned to this gateway and working.
 func (l *local) isReadable() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.p.HasReplica() && !l.closed && !l.broken
 }
 
-// inSync reports whether the site counts the replica here as in sync, since this process has registered.
+// inSync reports whether the local replica is in the ISR, according to metadata that includes this process's
+// registration.
 func (m *Manager) inSync(id metadata.PartitionID) bool {
 	m.mu.RLock()
 	defer m.mu.RUnlock()

@@ -5,13 +5,14 @@ import (
 	"cistern/segstore"
 )
 
-// The released offset has one owner: the gateway that the site's metadata names as the partition's drainer. The offset
-// falls if the centre has lost records. So it travels one way only, and each replica takes it from one source:
+// The released offset has a single owner: the gateway that the site's metadata names as the partition's
+// drainer. The offset moves backward if the upstream loses records. It therefore propagates in one direction
+// only, and each replica accepts it from exactly one source:
 //
-//	drain ──▶ drainer ──Fetch request──▶ leader ──Fetch answer──▶ other followers
+//	drain ──▶ drainer ──fetch request──▶ leader ──fetch response──▶ other followers
 
-// releasedSource returns the gateway whose released offset this replica takes; NoNode if the partition has no leader, or
-// no replica here. l.mu is held.
+// releasedSource returns the gateway from which this replica takes its released offset. It returns NoNode if
+// the partition has no leader or is not assigned to this gateway. l.mu must be held.
 func (l *local) releasedSource() metadata.NodeID {
 	switch self := l.p.opt.Self; {
 	case l.p.Leader() == metadata.NoNode:
@@ -22,7 +23,7 @@ func (l *local) releasedSource() metadata.NodeID {
 	return l.p.Leader()
 }
 
-// setDrainer notes the partition's drainer, from the site's metadata. l.mu is held.
+// setDrainer records the partition's drainer from the site's metadata. l.mu must be held.
 func (l *local) setDrainer(n metadata.NodeID) {
 	l.drainer = n
 	if l.releasedSource() != l.p.opt.Self {
@@ -30,7 +31,8 @@ func (l *local) setDrainer(n metadata.NodeID) {
 	}
 }
 
-// learnReleased takes the released offset that another gateway has sent, if that gateway is the source. l.mu is held.
+// learnReleased applies a released offset received from another gateway, if that gateway is this replica's
+// source. l.mu must be held.
 func (l *local) learnReleased(from metadata.NodeID, offset int64) {
 	if from == l.releasedSource() {
 		moveReleased(l.log, min(offset, l.log.EndOffset()))
@@ -42,8 +44,8 @@ func moveReleased(log *segstore.Log, offset int64) {
 	log.Release(offset)
 }
 
-// SetCursor sets the released offset of a log from a cursor of the drain. It does nothing while another gateway is the
-// source of that offset: this gateway's drain may not have stopped yet.
+// SetCursor sets a log's released offset from a drain cursor. It does nothing if another gateway is the
+// source of that offset, which can happen while the local drain is still stopping.
 func (m *Manager) SetCursor(log *segstore.Log, offset int64) {
 	l := m.local(log.Partition())
 	if l == nil {
@@ -60,8 +62,9 @@ func (m *Manager) SetCursor(log *segstore.Log, offset int64) {
 	}
 }
 
-// Drains reports whether the replica here is the drainer of p, and returns its leader epoch. It drains only when it has all
-// records of earlier epochs: the drain's tenure begins behind them, and other replicas must find the same offset.
+// Drains reports whether the local replica should drain p, and returns the leader epoch. The drainer starts
+// only once it has all records from earlier epochs, because its producer session starts right after them and
+// the other replicas must arrive at the same offset.
 func (m *Manager) Drains(p metadata.PartitionID) (epoch int32, ok bool) {
 	l := m.local(p)
 	if l == nil {

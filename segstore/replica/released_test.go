@@ -8,8 +8,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// The released offset of the drainer reaches all replicas, also when it falls because the centre has lost records. The drain of a
-// gateway that is not the drainer changes nothing.
+// The drainer's released offset reaches all replicas, even when it moves backward because the upstream has
+// lost records. A drain on any other gateway has no effect on it.
 func TestReleasedOffsetFollowsTheDrainer(t *testing.T) {
 	for name, pick := range roles {
 		t.Run(name, inBubble(func(t *testing.T) {
@@ -33,8 +33,8 @@ func TestReleasedOffsetFollowsTheDrainer(t *testing.T) {
 	}
 }
 
-// The drain begins its tenure behind the records of earlier epochs. So a follower drains only when it has them all, also if no
-// new record comes.
+// The drain starts its producer session after the records from earlier epochs. A follower therefore drains
+// only once it has all of them, and must get there even if no new record arrives.
 func TestFollowerDrainsWhenItHasEarlierEpochs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 2)
@@ -44,14 +44,14 @@ func TestFollowerDrainsWhenItHasEarlierEpochs(t *testing.T) {
 		previous := site.leader(testPartition)
 		next, drainer := site.others(previous)[0], site.others(previous)[1]
 		drainer.flash.blockSyncs.Store(true)
-		for range 2 { // the drainer is still writing the first batch when the second one comes
+		for range 2 { // the drainer is still writing the first batch when the second arrives
 			previous.m.Deliver([]*Append{{Partition: testPartition, Batch: d.batch(t, 10), Acks: metadata.AcksAll, Done: func(*Append) {}}})
 			time.Sleep(2 * maxRoundWait)
 		}
 		site.change(metadata.Change{Elect: &metadata.Elect{Partition: testPartition, Node: next.node, PartitionEpoch: site.state(testPartition).PartitionEpoch}})
 		site.change(metadata.Change{AssignDrain: &metadata.AssignDrain{Partition: testPartition, Node: drainer.node}})
 		if _, drains := drainer.m.Drains(testPartition); drains {
-			t.Error("the follower drains while it lacks records of the former epoch")
+			t.Error("the follower drains while it lacks records from the previous epoch")
 		}
 		close(drainer.flash.unblock)
 		time.Sleep(time.Second)

@@ -12,11 +12,12 @@ import (
 	"cistern/segstore/replica/repair"
 )
 
-// maxRepairWait is how long a replica fetches missing records before it follows its leader. Once in
-// sync, it would count as having them. But while it waits, new records have one replica fewer.
+// maxRepairWait is how long a replica spends fetching missing records before it starts following its leader.
+// Once it is in sync, it is assumed to have those records. Until then, however, new records have one replica
+// fewer.
 const maxRepairWait = 30 * time.Second
 
-// Repairer returns the repairer of the replicas here. Run runs it.
+// Repairer returns the repairer for the local replicas, which is started by [Manager.Run].
 func (m *Manager) Repairer() *repair.Repairer { return m.repairer }
 
 // repairSite implements repair.Site.
@@ -49,8 +50,8 @@ func (s repairSite) Repaired(p metadata.PartitionID, first, next int64) {
 	}
 }
 
-// startRepair starts to fetch the missing records of a replica that may lack some. If the manager has stopped, the next
-// process fetches them.
+// startRepair starts fetching missing records if the replica is marked as incomplete. If the manager has
+// already stopped, they are fetched after the next restart.
 func (l *local) startRepair() {
 	l.mu.Lock()
 	start := l.mustRepair
@@ -69,26 +70,27 @@ func (l *local) endRepair() {
 	l.repairUntil = 0
 }
 
-// RecallRequest requests records that flash lost on another gateway. Any replica may answer, leader or not.
+// RecallRequest asks for records that the requesting gateway's disk has lost. Any replica can serve it, not
+// just the leader.
 type RecallRequest struct {
 	Partition metadata.PartitionID
 	Offset    int64
-	MaxBytes  int // of records; the first batch is sent whatever its size
+	MaxBytes  int // limit for the records; the first batch is sent even if it is larger
 }
 
-// RecallResponse has the replica's records. ErrOffsetOutOfRange and ErrCorrupt mean that it does not
-// have the first one. After any other error it may have it.
+// RecallResponse contains the requested records. If Err is [ErrOffsetOutOfRange] or [ErrCorrupt], the replica
+// does not have the first record. After any other error it may still have it.
 type RecallResponse struct {
 	Err     error
 	Records []byte // whole batches; the first contains the requested offset
-	Resume  int64  // the next offset that it has, 0: none
+	Resume  int64  // the next offset that the replica has, or 0 if there is none
 
-	End metadata.LogEnd // of its synced log; only set if the requested offset is not below it
+	End metadata.LogEnd // the replica's synced end; set only if the requested offset is at or beyond it
 }
 
-// Recall returns synced records to a gateway that lost them. They need not be confirmed, and this
-// gateway need not lead: leader epoch and offset identify a batch for ever, and the other gateway
-// checks both.
+// Recall returns synced records to a gateway that has lost them. The records need not be committed and this
+// gateway need not be the leader, because a leader epoch and an offset identify a batch uniquely and the
+// requester checks both.
 func (m *Manager) Recall(r *RecallRequest) *RecallResponse {
 	l := m.local(r.Partition)
 	if l == nil { // this gateway may not know yet that it has a replica
@@ -110,8 +112,9 @@ func (m *Manager) Recall(r *RecallRequest) *RecallResponse {
 	return a
 }
 
-// LogEnd returns the end of the replica of a partition on a gateway, which may be this one. The error is ErrUnreachable if
-// the gateway does not respond, and ErrNoLeader if it has not opened its replica yet.
+// LogEnd returns the end of a partition's replica on the given gateway, which may be this one. It returns
+// [ErrUnreachable] if the gateway does not respond, and [ErrNoLeader] if the gateway has not opened its
+// replica yet.
 func (m *Manager) LogEnd(ctx context.Context, of metadata.NodeID, id metadata.PartitionID) (end metadata.LogEnd, err error) {
 	request := &RecallRequest{Partition: id, Offset: math.MaxInt64}
 	var response *RecallResponse
@@ -126,9 +129,9 @@ func (m *Manager) LogEnd(ctx context.Context, of metadata.NodeID, id metadata.Pa
 	return response.End, nil
 }
 
-// rejectRead answers a follower whose next records can't be read here. They are fetched from another
-// replica, and the follower repeats its request. If no replica has them, the answer is the same as from
-// a leader whose log begins behind them. So the follower restarts there, and does not wait for ever.
+// rejectRead fills in the response for a follower whose next records cannot be read. Normally the records are
+// repaired from another replica while the follower retries. If no replica has them, the leader responds as if
+// its log started after them, so that the follower resets to that offset instead of waiting forever.
 func (l *local) rejectRead(fp *FetchPartition, response *FetchedPartition, err error) {
 	response.Err = readRejection(err)
 	c := (*segstore.CorruptError)(nil)
@@ -142,26 +145,26 @@ func (l *local) rejectRead(fp *FetchPartition, response *FetchedPartition, err e
 	}
 }
 
-// mayRestart reports whether a follower may restart at next. It loses its records below next, and may
-// have the last replica of them. So it must have none, or all of them must be drained. They must also be
-// confirmed, since next becomes the follower's high watermark.
+// mayRestart reports whether a follower may reset its log to next. Doing so discards its records below next,
+// of which it may hold the last copy, so either its log must be empty or those records must have been
+// drained. They must also be committed, since next becomes the follower's high watermark.
 func (l *local) mayRestart(fp *FetchPartition, response *FetchedPartition, next int64) bool {
 	empty := fp.LastEpoch < 0
 	inRange := next > fp.Offset && next <= response.HighWatermark
 	return inRange && (empty || next <= l.log.Released())
 }
 
-// Starved is a range of records that no replica has. A follower waits in front of it.
+// Starved is a range of records that no replica has, and that a follower is blocked on.
 type Starved struct {
 	First int64 `json:"first"`
 	Last  int64 `json:"last"`
 }
 
-// starvedKept is how long after its last request a follower counts as waiting. It repeats the request
+// starvedKept is how long a follower is considered blocked after its last request. A blocked follower retries
 // within maxFetchRetry.
 const starvedKept = 10 * time.Second
 
-// starving returns the records in front of which a follower waits now, nil if none does; l.mu is
+// starving returns the range that a follower is currently blocked on, or nil if there is none. l.mu must be
 // held.
 func (l *local) starving() *Starved {
 	if l.starvedAt == 0 || l.m.now()-l.starvedAt > starvedKept {
@@ -171,7 +174,7 @@ func (l *local) starving() *Starved {
 	return &s
 }
 
-// noteStarved notes that a follower waits in front of lost records. It logs each range once.
+// noteStarved records that a follower is blocked on lost records. Each range is logged once.
 func (l *local) noteStarved(c *segstore.CorruptError) {
 	now := Starved{c.FirstOffset, c.LastOffset}
 	l.mu.Lock()
@@ -179,7 +182,7 @@ func (l *local) noteStarved(c *segstore.CorruptError) {
 	l.starved, l.starvedAt = now, l.m.now()
 	l.mu.Unlock()
 	if isNew {
-		l.m.log.Error("a follower needs records that flash lost here and no other replica has; it stays out of sync until all earlier records are confirmed and drained, and then continues behind the lost ones: check that an uplink works and enough gateways are in sync",
+		l.m.log.Error("a follower needs records that the local disk lost and no other replica has; it stays out of sync until all earlier records are committed and drained, and then skips the lost ones: check that an uplink is working and that enough gateways are in sync",
 			"partition", l.id, "first", c.FirstOffset, "last", c.LastOffset, "drained", l.log.Released())
 	}
 }

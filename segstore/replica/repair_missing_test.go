@@ -10,11 +10,11 @@ import (
 	"cistern/segstore/replica/repair"
 )
 
-// awaitBlocked waits until a gateway reports why its lost records are not restored.
+// awaitBlocked waits until a gateway reports why its lost records have not been repaired.
 func (g *fakeGateway) awaitBlocked() {
 	g.site.t.Helper()
 	await.True(g.site.t, func() bool { all := g.m.repairer.Pending(); return len(all) == 1 && all[0].Reason != "" },
-		"gateway %d to report why its lost records are not restored", g.node)
+		"gateway %d to report why its lost records are not repaired", g.node)
 }
 
 func (g *fakeGateway) awaitRepaired(records int64) {
@@ -22,7 +22,8 @@ func (g *fakeGateway) awaitRepaired(records int64) {
 	await.True(g.site.t, func() bool { return g.m.Stats().Repaired == records }, "gateway %d to repair %d records", g.node, records)
 }
 
-// restartDamaged restarts the leader or a follower. Its flash has lost two batches meanwhile, and Recall gets no answers.
+// restartDamaged restarts the leader or a follower with two batches missing from its disk. Repair fetches get
+// no response.
 func restartDamaged(t *testing.T, pick func(*fakeSite) *fakeGateway) (site *fakeSite, g *fakeGateway, want []byte) {
 	site, sent := newFilledSite(t, 3, 1, 2, 30)
 	site.setNoRecalls(true)
@@ -32,18 +33,18 @@ func restartDamaged(t *testing.T, pick func(*fakeSite) *fakeGateway) (site *fake
 	g.damage(sent[7], sent[20])
 	g.start()
 	if !repair.MayLackRecords(g.store.State(), testPartition) {
-		t.Fatal("the replica has no mark that it lacks records")
+		t.Fatal("the replica is not marked as missing records")
 	}
 	return site, g, want
 }
 
-// A gateway finds at its start that flash lost records. It fetches them first, and is in sync only then.
+// A gateway finds at startup that its disk has lost records. It must fetch them before it rejoins the ISR.
 func TestRepairAllBeforeInSync(t *testing.T) {
 	for name, pick := range roles {
 		t.Run(name, inBubble(func(t *testing.T) {
 			site, g, want := restartDamaged(t, pick)
 			g.awaitBlocked()
-			time.Sleep(3 * tickInterval) // enough to catch up
+			time.Sleep(3 * tickInterval) // enough time to catch up
 			if site.isInSync(g) {
 				t.Fatal("the replica is in sync, but lacks records")
 			}
@@ -53,13 +54,14 @@ func TestRepairAllBeforeInSync(t *testing.T) {
 			site.awaitEqualLogs(testPartition, 300)
 			g.wantLog(want)
 			if repair.MayLackRecords(g.store.State(), testPartition) {
-				t.Error("the mark of missing records is still set")
+				t.Error("the missing-records mark is still set")
 			}
 		}))
 	}
 }
 
-// A gateway restarts while it lacks records. It fetches them after the restart, before it follows.
+// A gateway restarts while it is still missing records. After the restart, it fetches them before following
+// its leader.
 func TestRepairAllContinuesAfterRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, g, want := restartDamaged(t, (*fakeSite).follower)
@@ -79,14 +81,15 @@ func TestRepairAllContinuesAfterRestart(t *testing.T) {
 	})
 }
 
-// The lost records can't be fetched for maxRepairWait. The replica follows its leader then, and fetches them later.
+// If the lost records cannot be fetched within maxRepairWait, the replica follows its leader anyway and
+// fetches them later.
 func TestReplicaFollowsAfterRepairWaitMax(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, g, want := restartDamaged(t, (*fakeSite).follower)
 		g.awaitBlocked()
 		site.awaitInSync(g)
 		if g.m.Stats().Repaired != 0 {
-			t.Fatal("records were repaired before repairWaitMax, want none")
+			t.Fatal("records were repaired before maxRepairWait, want none")
 		}
 		site.setNoRecalls(false)
 		g.awaitRepaired(20)
@@ -95,7 +98,7 @@ func TestReplicaFollowsAfterRepairWaitMax(t *testing.T) {
 	})
 }
 
-// No replica has some of the lost records. The replica does not wait for them.
+// Some of the lost records are not on any replica. The replica must not wait for them.
 func TestRepairAllWithoutUnavailableRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, sent := newFilledSite(t, 2, 1, 1, 30)
@@ -112,13 +115,13 @@ func TestRepairAllWithoutUnavailableRecords(t *testing.T) {
 	})
 }
 
-// A log without missing records gets no mark.
+// A log with no missing records is not marked.
 func TestMarkMissingOnlyInDamagedLogs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, _ := newFilledSite(t, 1, 1, 1, 3)
 		g := site.gateways[0]
 		if err := repair.MarkMissing(g.store, []metadata.PartitionID{testPartition}); err != nil || repair.MayLackRecords(g.store.State(), testPartition) {
-			t.Errorf("the log has a mark, or MarkMissing failed: %v", err)
+			t.Errorf("the log is marked, or MarkMissing failed: %v", err)
 		}
 	})
 }

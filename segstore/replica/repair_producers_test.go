@@ -7,8 +7,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// killWithCheckpoint kills a gateway, and replaces the checkpoint of its replica. After an empty one, the next process
-// reads the log from its start.
+// killWithCheckpoint kills a gateway and replaces its replica's checkpoint. With an empty checkpoint, the
+// next process replays the log from the start.
 func (g *fakeGateway) killWithCheckpoint(checkpoint []byte) {
 	g.stopProcess()
 	if err := g.store.State().PutSync(checkpointKey(testPartition), checkpoint); err != nil {
@@ -17,14 +17,14 @@ func (g *fakeGateway) killWithCheckpoint(checkpoint []byte) {
 	g.store.Close()
 }
 
-// damagedSite is a site of two gateways. One of them, g, has restarted, and lacks the last two batches of a producer.
-// Its log has later batches of another producer.
+// damagedSite is a two-gateway site in which gateway g has restarted and is missing one producer's last two
+// batches. Its log contains later batches from another producer.
 type damagedSite struct {
 	*fakeSite
 	g, other *fakeGateway
 	end      int64
-	lost     [][]byte     // the batches that flash lost
-	producer fakeProducer // that sent them
+	lost     [][]byte     // the batches that the disk lost
+	producer fakeProducer // the producer that sent them
 }
 
 func newDamagedSite(t *testing.T) *damagedSite {
@@ -47,7 +47,7 @@ func newDamagedSite(t *testing.T) *damagedSite {
 	return site
 }
 
-// makeLeader makes g the leader, and kills the other gateway.
+// makeLeader makes g the leader and kills the other gateway.
 func (site *damagedSite) makeLeader() {
 	site.t.Helper()
 	site.awaitInSync(site.g)
@@ -61,7 +61,7 @@ func (site *damagedSite) awaitLead() {
 	await.True(site.t, func() bool { return site.leader(testPartition) == site.g }, "gateway %d to lead", site.g.node)
 }
 
-// wantNoDuplicates sends the lost batches again. They must not be stored twice.
+// wantNoDuplicates resends the lost batches and checks that they are not stored twice.
 func (site *damagedSite) wantNoDuplicates() {
 	site.t.Helper()
 	for i := len(site.lost) - 1; i >= 0; i-- {
@@ -77,7 +77,7 @@ func (site *damagedSite) wantNoDuplicates() {
 	}
 }
 
-// Lost batches are repaired before the replica leads. It recognises retries of them.
+// Lost batches are repaired before the replica becomes the leader. It must recognize retries of them.
 func TestRepairedBatchesAreNotStoredTwice(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newDamagedSite(t)
@@ -87,7 +87,7 @@ func TestRepairedBatchesAreNotStoredTwice(t *testing.T) {
 	})
 }
 
-// Lost batches are repaired while the replica leads. It recognises retries of them.
+// Lost batches are repaired while the replica is the leader. It must recognize retries of them.
 func TestBatchesRepairedByLeaderAreNotStoredTwice(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newDamagedSite(t)
@@ -100,8 +100,8 @@ func TestBatchesRepairedByLeaderAreNotStoredTwice(t *testing.T) {
 	})
 }
 
-// Batches are repaired, and the process is killed before it has stored the new table of producers. The next process
-// recognises retries of the repaired batches.
+// Batches are repaired, but the process is killed before it stores the updated producer table. After the
+// restart, retries of the repaired batches must still be recognized.
 func TestRepairedBatchesAfterCrashAreNotStoredTwice(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newDamagedSite(t)
@@ -125,8 +125,8 @@ func TestRepairedBatchesAfterCrashAreNotStoredTwice(t *testing.T) {
 	})
 }
 
-// The log is truncated while lost batches are being repaired. Batches behind the cut are not added to the table of
-// producers.
+// The log is truncated while lost batches are being repaired. Batches beyond the truncation point must not be
+// added to the producer table.
 func TestRepairedBatchesBehindTruncation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 1, 1, 1)

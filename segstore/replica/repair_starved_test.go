@@ -9,7 +9,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// bounds returns the offsets of testPartition at a gateway.
+// bounds returns the start and end offsets of testPartition on a gateway.
 func (g *fakeGateway) bounds() (start, end int64) {
 	log := g.store.Log(testPartition)
 	return log.StartOffset(), log.EndOffset()
@@ -22,10 +22,10 @@ func (g *fakeGateway) wantBounds(start, end int64) {
 	}
 }
 
-// The leader lost the first records of its log, and no other replica has them. A follower with an empty card gets the
-// remaining ones.
+// The leader has lost the first records of its log, and no other replica has them. A follower with an empty
+// disk gets the remaining records.
 func TestFollowerStartsBehindLostRecords(t *testing.T) {
-	for name, restarted := range map[string]bool{"leader runs": false, "leader restarts": true} {
+	for name, restarted := range map[string]bool{"leader keeps running": false, "leader restarts": true} {
 		t.Run(name, inBubble(func(t *testing.T) {
 			site := newFakeSite(t, 2, 2, 1)
 			site.produce((&fakeProducer{id: 1<<40 + 9}).batch(t, 10), metadata.PartitionID{Stream: "s", Partition: 1})
@@ -55,8 +55,8 @@ func TestFollowerStartsBehindLostRecords(t *testing.T) {
 	}
 }
 
-// No replica has some records in the middle of the log. A follower with an empty card gets the records before them, and
-// waits until all of these are drained. Then it continues behind the lost records.
+// Some records in the middle of the log are not on any replica. A follower with an empty disk fetches the
+// records before them, waits until those have been drained, and then skips the lost ones.
 func TestFollowerWaitsForDrainBeforeLostRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, sent := newFilledSite(t, 2, 1, 1, 30)
@@ -68,8 +68,8 @@ func TestFollowerWaitsForDrainBeforeLostRecords(t *testing.T) {
 		await.True(t, func() bool {
 			s := lead.m.Views()[0].Starved
 			return s != nil && *s == Starved{70, 79}
-		}, "the leader to report that a follower waits")
-		time.Sleep(3 * tickInterval) // enough time for the follower to restart its log
+		}, "the leader to report that a follower is blocked")
+		time.Sleep(3 * tickInterval) // enough time for the follower to reset its log
 		if start, end := fresh.bounds(); start != 0 || end != 70 || site.isInSync(fresh) {
 			t.Fatalf("the follower has offsets %d to %d and is in sync: %v; want 0 to 69 and false", start, end-1, site.isInSync(fresh))
 		}
@@ -79,14 +79,14 @@ func TestFollowerWaitsForDrainBeforeLostRecords(t *testing.T) {
 		lead.store.Log(testPartition).Release(80)
 		await.True(t, func() bool { _, end := fresh.bounds(); return end == 200 }, "the follower to reach the next lost records")
 		if start, _ := fresh.bounds(); start != 80 {
-			t.Errorf("the follower's log begins at %d, want 80", start)
+			t.Errorf("the follower's log starts at %d, want 80", start)
 		}
 		lead.store.Log(testPartition).Release(210)
 		site.awaitInSync(fresh)
 		fresh.awaitEnd(testPartition, 300)
 		fresh.wantBounds(210, 300)
 		if start, _ := lead.bounds(); start != 0 {
-			t.Errorf("the leader's log begins at %d, want 0", start)
+			t.Errorf("the leader's log starts at %d, want 0", start)
 		}
 	})
 }

@@ -18,7 +18,7 @@ import (
 	"cistern/segstore/replica/repair"
 )
 
-// awaitRepair calls Repair until the range is no longer Underway, and returns the result.
+// awaitRepair calls Repair until the repair of the range is no longer in progress, and returns the result.
 func (g *fakeGateway) awaitRepair(first, last int64) (result repair.State) {
 	g.site.t.Helper()
 	await.True(g.site.t, func() bool {
@@ -35,8 +35,8 @@ func (g *fakeGateway) wantRepaired(records int64) {
 	}
 }
 
-// wantRead reads all confirmed batches like a drain: it waits until lost records are repaired. It compares them with want,
-// unless that is nil. wantLost is the number of records that no replica has.
+// wantRead reads all committed batches the way a drain does, waiting for lost records to be repaired. It
+// compares them with want unless that is nil. wantLost is the number of records that no replica has.
 func (g *fakeGateway) wantRead(want []byte, wantLost int64) {
 	all, lost := []byte(nil), int64(0)
 	t := g.site.t
@@ -70,18 +70,18 @@ func (g *fakeGateway) wantRead(want []byte, wantLost int64) {
 	}
 }
 
-// The flash of one gateway lost records. They are fetched from the other replicas, and stored.
+// One gateway's disk has lost records. They are fetched from the other replicas and stored.
 func TestLostRecordsAreRepaired(t *testing.T) {
 	for name, pick := range roles {
 		t.Run(name, inBubble(func(t *testing.T) {
 			site, sent := newFilledSite(t, 3, 1, 2, 40)
 			g := pick(site)
 			want := g.readAll()
-			g.damage(sent[1], sent[7], sent[8], sent[9], sent[25], sent[39]) // three in a row, and the last
+			g.damage(sent[1], sent[7], sent[8], sent[9], sent[25], sent[39]) // includes three in a row and the last batch
 			g.wantRead(want, 0)
 			g.wantRepaired(60)
 			if n := len(g.m.repairer.Pending()); n != 0 {
-				t.Errorf("%d ranges are not restored, want none", n)
+				t.Errorf("%d ranges are not repaired, want none", n)
 			}
 			// The records survive a restart without the other gateways.
 			g.kill()
@@ -97,8 +97,8 @@ func TestLostRecordsAreRepaired(t *testing.T) {
 	}
 }
 
-// Each replica lacks other records. The leader gets its lost records from both followers. Only the records that no
-// replica has are lost.
+// Each replica is missing different records. The leader repairs its own from both followers, so only the
+// records that no replica has are lost.
 func TestRepairFromSeveralReplicas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, sent := newFilledSite(t, 3, 1, 2, 20)
@@ -111,17 +111,18 @@ func TestRepairFromSeveralReplicas(t *testing.T) {
 		other.damage(sent[8]) // no replica has offsets 80 to 89
 		g.wantRead(nil, 10)
 		g.wantRepaired(50)
-		if got := g.awaitRepair(80, 109); got != repair.Repaired { // since a part of the range is restored
+		if got := g.awaitRepair(80, 109); got != repair.Repaired { // because part of the range is repaired
 			t.Errorf("offsets 80 to 109: %d, want Repaired", got)
 		}
 		if got := g.awaitRepair(80, 89); got != repair.Nowhere {
-			t.Errorf("offsets 80 to 89: %d, want Nowhere", got)
+			t.Errorf("offsets 80 to 89: %d, want Unrecoverable", got)
 		}
 	})
 }
 
-// The only other replica is unreachable. The leader reports that it waits for that gateway, and gives up no record. When
-// the gateway is back, the records are fetched at once, not after its 10 s without requests.
+// The only other replica is unreachable. The leader reports that it is waiting for that gateway and discards
+// nothing. When the gateway comes back, the records are fetched immediately rather than after the 10-second
+// backoff.
 func TestRepairWaitsForUnreachableReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, sent := newFilledSite(t, 2, 1, 1, 4)
@@ -145,7 +146,7 @@ func (site *fakeSite) awaitNeeds(g, other *fakeGateway, first int64) {
 	site.t.Helper()
 	await.True(site.t, func() bool {
 		if got := g.m.repairer.Repair(testPartition, first, first+9); got != repair.Underway {
-			site.t.Fatalf("Repair: %d, want Underway while the other replica does not answer", got)
+			site.t.Fatalf("Repair: %d, want InProgress while the other replica is not responding", got)
 		}
 		waits := g.m.repairer.Pending()
 		if len(waits) != 1 || len(waits[0].Awaits) != 1 {
@@ -158,21 +159,21 @@ func (site *fakeSite) awaitNeeds(g, other *fakeGateway, first int64) {
 	}, "gateway %d to report that it needs gateway %d", g.node, other.node)
 }
 
-// A partition has one replica. Its lost records are given up at once.
+// A partition has only one replica, so its lost records are discarded immediately.
 func TestRepairWithoutOtherReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, sent := newFilledSite(t, 1, 1, 1, 3)
 		g := site.gateways[0]
 		g.damage(sent[1])
 		if got := g.m.repairer.Repair(testPartition, 10, 19); got != repair.Nowhere {
-			t.Errorf("Repair: %d, want Nowhere", got)
+			t.Errorf("Repair: %d, want Unrecoverable", got)
 		}
 		g.wantRead(nil, 10)
 	})
 }
 
-// The leader lost records that a follower with an empty card needs. The leader gets them from the other follower, and
-// sends them.
+// The leader has lost records that a follower with an empty disk needs. It fetches them from the other
+// follower and passes them on.
 func TestEmptyFollowerGetsRepairedRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, sent := newFilledSite(t, 3, 1, 2, 30)
@@ -188,7 +189,7 @@ func TestEmptyFollowerGetsRepairedRecords(t *testing.T) {
 	})
 }
 
-// wrongPeers answers each Recall request with the same answer.
+// wrongPeers returns the same response to every repair fetch.
 type wrongPeers struct {
 	Peers
 	response *RecallResponse
@@ -198,8 +199,8 @@ func (p *wrongPeers) Recall(context.Context, metadata.Member, *RecallRequest) (*
 	return p.response, nil
 }
 
-// A replica sends records that can't be proved to be the lost ones. The status lists its gateway as unproven, not as
-// unreachable.
+// A replica sends records that cannot be verified as the lost ones. The status lists its gateway as
+// unverified rather than unreachable.
 func TestRepairReportsUnprovenRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, sent := newFilledSite(t, 2, 1, 1, 4)
@@ -209,7 +210,7 @@ func TestRepairReportsUnprovenRecords(t *testing.T) {
 		g.m.cfg.Peers = &wrongPeers{Peers: g.m.cfg.Peers, response: &RecallResponse{Records: bytes.Repeat([]byte{7}, 200)}}
 		s := g.awaitReason(10, 19)
 		if len(s.Awaits) != 0 || !slices.Equal(s.Unproven, []metadata.NodeID{other.node}) || !strings.Contains(s.Reason, "gateway g2") && !strings.Contains(s.Reason, "gateway g1") {
-			t.Errorf("status %+v, want gateway %d only as unproven, with its name in the reason", s, other.node)
+			t.Errorf("status %+v, want gateway %d only as unverified, with its name in the reason", s, other.node)
 		}
 		g.m.cfg.Peers = &wrongPeers{Peers: g.m.cfg.Peers, response: &RecallResponse{Err: ErrNoLeader}}
 		await.True(t, func() bool { s = g.awaitReason(10, 19); return len(s.Awaits) == 1 && len(s.Unproven) == 0 },
@@ -217,8 +218,8 @@ func TestRepairReportsUnprovenRecords(t *testing.T) {
 	})
 }
 
-// Flash is full, so fetched records can't be stored. They are read from memory, one piece at a time. When flash has room
-// again, they are stored.
+// The disk is full, so fetched records cannot be stored and are served from memory, one chunk at a time. They
+// are stored once there is free space again.
 func TestRepairWithFullFlash(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, sent := newFilledSite(t, 2, 1, 1, 12)
@@ -231,7 +232,7 @@ func TestRepairWithFullFlash(t *testing.T) {
 		if len(all) != 1 || len(all[0].Awaits)+len(all[0].Unproven) != 0 {
 			t.Fatalf("status %+v, want one range that needs no other gateway", all)
 		}
-		for _, part := range []string{errFull.Error(), "from memory", "replace the card, or make room"} {
+		for _, part := range []string{errFull.Error(), "from memory", "replace the disk, or free up space"} {
 			if !strings.Contains(all[0].Reason, part) {
 				t.Errorf("got reason %q, want %q in it", all[0].Reason, part)
 			}
@@ -245,8 +246,8 @@ func TestRepairWithFullFlash(t *testing.T) {
 	})
 }
 
-// Flash is full, and no replica has the first part of a lost range. That part is given up, and the rest is read from
-// memory.
+// The disk is full, and no replica has the first part of a lost range. That part is discarded, and the rest
+// is served from memory.
 func TestRepairPartOfRangeWithFullFlash(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, sent := newFilledSite(t, 2, 1, 1, 4)
@@ -258,12 +259,12 @@ func TestRepairPartOfRangeWithFullFlash(t *testing.T) {
 			t.Errorf("offsets 10 to 29: %d, in memory: %v; want Repaired and true", got, g.store.Log(testPartition).IsInMemory(20))
 		}
 		if got := g.m.repairer.Repair(testPartition, 10, 19); got != repair.Nowhere {
-			t.Errorf("offsets 10 to 19: %d, want Nowhere", got)
+			t.Errorf("offsets 10 to 19: %d, want Unrecoverable", got)
 		}
 	})
 }
 
-// Records that can still be read do not count as repaired.
+// Records that are still readable do not count as repaired.
 func TestRepairReadableRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, _ := newFilledSite(t, 2, 1, 1, 4)
@@ -274,23 +275,24 @@ func TestRepairReadableRecords(t *testing.T) {
 	})
 }
 
-// awaitReason waits until the status has the reason why a range is not restored.
+// awaitReason waits until the status says why a range has not been repaired.
 func (g *fakeGateway) awaitReason(first, last int64) (s repair.Status) {
 	g.site.t.Helper()
 	await.True(g.site.t, func() bool {
 		if got := g.m.repairer.Repair(testPartition, first, last); got != repair.Underway {
-			g.site.t.Fatalf("Repair: %d, want Underway", got)
+			g.site.t.Fatalf("Repair: %d, want InProgress", got)
 		}
 		all := g.m.repairer.Pending()
 		if len(all) == 1 {
 			s = all[0]
 		}
 		return s.Reason != ""
-	}, "the reason why offsets %d to %d are not restored", first, last)
+	}, "the reason why offsets %d to %d are not repaired", first, last)
 	return s
 }
 
-// Records that no replica has are no loss unless they were confirmed. Once they are, other replicas are asked again.
+// Records that no replica has do not count as lost unless they were committed. Once they are committed, the
+// other replicas are asked again.
 func TestUnackedRecordsAreNotLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 2)
@@ -306,14 +308,14 @@ func TestUnackedRecordsAreNotLost(t *testing.T) {
 		await.True(t, func() bool { return leader.store.Log(testPartition).EndOffset() == 20 }, "the leader's commit")
 		leader.damage(one)
 		if got := leader.awaitRepair(10, 19); got != repair.Nowhere {
-			t.Errorf("before the followers have the records: %d, want Nowhere", got)
+			t.Errorf("before the followers have the records: %d, want Unrecoverable", got)
 		}
 		for _, g := range site.others(leader) {
 			close(g.flash.unblock)
 		}
 		leader.awaitEnd(testPartition, 20)
 		if got := leader.awaitRepair(10, 19); got != repair.Repaired {
-			t.Errorf("after the confirmation: %d, want Repaired", got)
+			t.Errorf("after the records are committed: %d, want Repaired", got)
 		}
 		if lost := leader.store.Losses(); len(lost) > 0 {
 			t.Errorf("losses %+v, want none", lost)
@@ -321,7 +323,8 @@ func TestUnackedRecordsAreNotLost(t *testing.T) {
 	})
 }
 
-// Records that flash lost are found and repaired without a reader, on the leader and on followers. Later rounds find nothing.
+// The scrubber finds and repairs lost records without any reader, on both the leader and the followers. Later
+// passes find nothing.
 func TestScrubRepairsLostRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, sent := newFilledSite(t, 3, 3, 2, 40)
@@ -333,7 +336,7 @@ func TestScrubRepairsLostRecords(t *testing.T) {
 			g.m.Go(func(ctx context.Context) { g.m.repairer.Scrub(ctx, time.Millisecond) })
 			g.awaitRepaired(30)
 			scrubbed := g.m.Stats().Scrubbed
-			await.True(t, func() bool { return g.m.Stats().Scrubbed > scrubbed+2*int64(len(want)) }, "two more rounds")
+			await.True(t, func() bool { return g.m.Stats().Scrubbed > scrubbed+2*int64(len(want)) }, "two more passes")
 			if got, lost := g.readAll(), g.m.repairer.Pending(); !bytes.Equal(got, want) || len(lost) > 0 || g.m.Stats().Repaired != 30 {
 				t.Errorf("gateway %d has %d of %d bytes, the losses %v and %d repaired records; want none and 30", g.node, len(got), len(want), lost, g.m.Stats().Repaired)
 			}
@@ -341,8 +344,8 @@ func TestScrubRepairsLostRecords(t *testing.T) {
 	})
 }
 
-// Records that a disk fails to read are fetched from another replica, whoever has tried to read them. If there is none,
-// they are never given up.
+// Records that the disk fails to read are fetched from another replica, no matter who tried to read them. If
+// there is no other replica, they are never discarded.
 func TestUnreadableRecords(t *testing.T) {
 	for _, gateways := range []int{1, 2} {
 		synctest.Test(t, func(t *testing.T) {
@@ -366,7 +369,8 @@ func TestUnreadableRecords(t *testing.T) {
 	}
 }
 
-// A gateway that does not know the partition, or can't read now, does not report that it lacks the records.
+// A gateway that does not know the partition, or temporarily cannot read it, must not report that it lacks
+// the records.
 func TestRecallOfUnknownOrUnreadableLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, _ := newFilledSite(t, 1, 1, 1, 1)

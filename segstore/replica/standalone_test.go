@@ -17,7 +17,7 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// loneGateway is a site of one.
+// loneGateway is a standalone gateway.
 type loneGateway struct {
 	t      *testing.T
 	flash  *vfstest.PowerCut
@@ -38,7 +38,7 @@ func newLoneGateway(t *testing.T) *loneGateway {
 func (g *loneGateway) openStore() {
 	g.faults = vfstest.NewFaulty(g.flash)
 	store, err := segstore.Open(segstore.Config{Dir: "store", FS: g.faults, MaxBytes: 128 << 20,
-		Clock: segstore.Clock{Sleep: func(time.Duration) {}}}) // a store sleeps with a lock, which stops virtual time
+		Clock: segstore.Clock{Sleep: func(time.Duration) {}}}) // the store sleeps while holding a lock, which would stall virtual time
 	await.NoError(g.t, err)
 	g.store = store
 	await.NoError(g.t, g.store.PutStream(metadata.DefaultStreamConfig(testPartition.Stream)))
@@ -56,9 +56,9 @@ func (g *loneGateway) start() {
 	g.stop = func() { cancel(); running.Wait(); g.store.Close() }
 }
 
-// cutPower restarts the gateway after a power cut.
+// cutPower simulates a power failure and restarts the gateway.
 func (g *loneGateway) cutPower(seed uint64) {
-	g.flash.CutAfter(0) // first: a commit behind Crash would be confirmed and lost
+	g.flash.CutAfter(0) // must come first, or a commit after Crash would be acknowledged and then lost
 	after := g.flash.Crash(seed, vfstest.Tear{Unsynced: vfstest.Mixed})
 	g.stop()
 	g.flash = after
@@ -66,7 +66,7 @@ func (g *loneGateway) cutPower(seed uint64) {
 	g.start()
 }
 
-// deliver appends a batch, and returns the channel for its answer.
+// deliver appends a batch and returns a channel for its result.
 func (g *loneGateway) deliver(one []byte) <-chan *Append {
 	done := make(chan *Append, 1)
 	g.s.Deliver([]*Append{{Partition: testPartition, Batch: bytes.Clone(one), Acks: metadata.AcksAll, Done: func(a *Append) { done <- a }}})
@@ -74,11 +74,11 @@ func (g *loneGateway) deliver(one []byte) <-chan *Append {
 }
 
 func (g *loneGateway) deliverOne(one []byte) *Append {
-	return await.Value(g.t, g.deliver(one), "an answer to a batch")
+	return await.Value(g.t, g.deliver(one), "a response to a batch")
 }
 
-// The power of a site of one is cut while a client has up to five unanswered batches. The client sends them
-// again. The log has each record once, and in order.
+// A standalone gateway loses power while a client has up to five batches in flight. The client resends them,
+// and the log must contain every record exactly once, in order.
 func TestAloneStoresBatchesOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newLoneGateway(t)
@@ -98,7 +98,7 @@ func TestAloneStoresBatchesOnce(t *testing.T) {
 			for i, done := range responses {
 				a := g.deliverOne(batches[i])
 				if first := <-done; a.Err != nil || first.Err == nil && first.BaseOffset != a.BaseOffset {
-					t.Fatalf("round %d, batch %d: offset %d, error %v; the first answer was offset %d, error %v", round, i, a.BaseOffset, a.Err, first.BaseOffset, first.Err)
+					t.Fatalf("round %d, batch %d: offset %d, error %v; the first response was offset %d, error %v", round, i, a.BaseOffset, a.Err, first.BaseOffset, first.Err)
 				}
 			}
 		}
@@ -114,12 +114,13 @@ func TestAloneStoresBatchesOnce(t *testing.T) {
 			rest = rest[h.Size():]
 		}
 		if next != d.next {
-			t.Errorf("the log has %d records of the client, want %d", next, d.next)
+			t.Errorf("the log has %d records from the client, want %d", next, d.next)
 		}
 	})
 }
 
-// Two writers have the same end of the log. Only the batch of the first one is stored, also before its commit.
+// Two writers send conditional batches for the same end offset. Only the first is stored, even if it is not
+// committed yet when the second arrives.
 func TestAloneChecksConditionalBatches(t *testing.T) {
 	g := newLoneGateway(t)
 	b := batch.NewBuilder(metadata.CodecNone)
@@ -138,7 +139,8 @@ func TestAloneChecksConditionalBatches(t *testing.T) {
 	}
 }
 
-// After a client's last batch, others write more than is read after a start. The stored table of producers has the client.
+// After a client's last batch, other producers write more than is replayed at startup. The client must still
+// be in the stored producer table.
 func TestAloneStoresProducers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newLoneGateway(t)
@@ -151,7 +153,7 @@ func TestAloneStoresProducers(t *testing.T) {
 		g.fill(func(large []byte) error { return g.deliverOne(large).Err })
 		g.cutPower(0)
 		if a := g.deliverOne(last); a.Err != nil || a.BaseOffset != 0 {
-			t.Errorf("repeated batch: offset %d, error %v, want offset 0", a.BaseOffset, a.Err)
+			t.Errorf("duplicate batch: offset %d, error %v, want offset 0", a.BaseOffset, a.Err)
 		}
 		if a := g.deliverOne(d.batch(t, 1)); a.Err != nil {
 			t.Errorf("next batch: %v", a.Err)
@@ -163,7 +165,7 @@ func TestAloneStoresProducers(t *testing.T) {
 	})
 }
 
-// fill stores twice as much as is read after a start.
+// fill stores twice as much data as is replayed at startup.
 func (g *loneGateway) fill(store func(large []byte) error) {
 	builder := batch.NewBuilder(metadata.CodecNone)
 	_, appendErr := builder.Append(&batch.Record{Value: make([]byte, metadata.MaxBatchBytes/2)})
@@ -174,7 +176,8 @@ func (g *loneGateway) fill(store func(large []byte) error) {
 	}
 }
 
-// Version 0.9 wrote a backlog without a checkpoint. The start reads only its tail, and finds the client there.
+// Version 0.9 wrote a backlog without a checkpoint. Only its tail is replayed at startup, and the client is
+// found there.
 func TestAloneReadsTailOfOldBacklog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := &loneGateway{t: t, flash: vfstest.NewPowerCut()}
@@ -196,8 +199,8 @@ func TestAloneReadsTailOfOldBacklog(t *testing.T) {
 	})
 }
 
-// A commit fails with a client's batch and its retry, and records of devices get their offsets. Neither is confirmed, and
-// the next retry is no duplicate.
+// A commit that contains a client's batch and its retry fails, and their offsets are reused for device
+// records. Neither copy is acknowledged, and the next retry must not be treated as a duplicate.
 func TestAloneForgetsFailedBatch(t *testing.T) {
 	for _, acks := range []metadata.Acks{metadata.AcksAll, metadata.AcksLeader} {
 		synctest.Test(t, func(t *testing.T) {
@@ -211,7 +214,7 @@ func TestAloneForgetsFailedBatch(t *testing.T) {
 			}
 			g.faults.Inject(vfstest.Rule{Op: vfstest.OpSync, Path: "*.seg", Fail: 1})
 			g.s.Deliver([]*Append{attempt(), attempt()})
-			await.True(t, func() bool { return len(responses) > 0 && g.store.Log(testPartition).Condition() == segstore.Ready }, "the repair of the journal")
+			await.True(t, func() bool { return len(responses) > 0 && g.store.Log(testPartition).Condition() == segstore.Ready }, "the journal to recover")
 			g.deliverOne(device.batch(t, 5))
 			for range 2 {
 				if err := <-responses; !errors.Is(err, ErrJournal) {

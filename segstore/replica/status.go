@@ -12,25 +12,25 @@ import (
 type Status struct {
 	Role      Role
 	Leader    metadata.NodeID
-	Followers []FollowerStatus // only set by the leader
-	// MaybeAcked is the number of records above the high watermark that may have been acknowledged: a follower learns it late, and
-	// so does a new leader.
+	Followers []FollowerStatus // set only on the leader
+	// MaybeAcked is the number of records above the high watermark that may already have been acknowledged.
+	// Followers and new leaders learn the true high watermark with a delay.
 	MaybeAcked int64
-	Broken     string // why the partition has stopped, or ""
+	Broken     string // why the partition has stopped, or "" if it has not
 }
 
-// FollowerStatus is a follower's progress, as its leader knows it.
+// FollowerStatus is a follower's progress as seen by the leader.
 type FollowerStatus struct {
 	Node     metadata.NodeID
-	Lag      int64         // offsets behind the leader
-	CaughtUp time.Duration // when it was last known to be at the leader's end
+	Lag      int64         // number of offsets by which it trails the leader
+	CaughtUp time.Duration // when it was last known to have reached the leader's end
 
-	// Incarnation is that of the follower's process to which Lag applies, or 0 before its first request. The partition learns of a
-	// new one later than the gateway's metadata does.
+	// Incarnation identifies the follower process that Lag refers to. It is 0 until the follower's first
+	// request. The partition learns of a new incarnation later than the gateway's metadata does.
 	Incarnation uint64
 }
 
-// Status returns the present status.
+// Status returns the partition's current status.
 func (p *Partition) Status() Status {
 	s := Status{Role: p.role, Leader: p.Leader(), Broken: p.broken}
 	s.MaybeAcked = p.log.EndOffset() - p.hw
@@ -45,12 +45,12 @@ func (p *Partition) Status() Status {
 	return s
 }
 
-// Role, LeaderEpoch and HighWatermark return the present values.
+// Role, LeaderEpoch and HighWatermark return the partition's current values.
 func (p *Partition) Role() Role           { return p.role }
 func (p *Partition) LeaderEpoch() int32   { return p.epoch }
 func (p *Partition) HighWatermark() int64 { return p.hw }
 
-// Leader returns the present leader, metadata.NoNode if the partition has no leader.
+// Leader returns the current leader, or metadata.NoNode if the partition has none.
 func (p *Partition) Leader() metadata.NodeID {
 	if !p.known {
 		return metadata.NoNode
@@ -58,48 +58,48 @@ func (p *Partition) Leader() metadata.NodeID {
 	return p.state.Leader
 }
 
-// Producers returns a copy of the table of producers up to the high watermark, to be stored. Later
-// batches may still be cut off and replaced before the next copy is stored. After a restart they
-// are read from the log.
+// Producers returns a copy of the producer table up to the high watermark, for use in a checkpoint. Later
+// batches are left out because they could be truncated and replaced before the next checkpoint. After a
+// restart they are read back from the log.
 func (p *Partition) Producers() *Producers {
 	t := p.producers.upTo(p.hw)
 	t.epoch = epochBefore(p.log, t.end)
 	return t
 }
 
-// counts has the counters of Stats.
+// counts holds the counters that Stats reports.
 type counts struct {
 	alters    atomic.Int64
 	elections atomic.Int64
 	broken    atomic.Int64
 }
 
-// Stats are counters since the process started. `cistern status --json` shows them.
+// Stats holds counters since the process started, as shown by `cistern status --json`.
 type Stats struct {
 	ISRChanges int64 `json:"isr_changes"`        // requested by this gateway
 	Elections  int64 `json:"elections"`          // won by this gateway
-	Broken     int64 `json:"partitions_stopped"` // because an invariant did not hold
-	Repaired   int64 `json:"mended_records"`     // lost by flash here, and fetched from another replica
-	Scrubbed   int64 `json:"scrubbed_bytes"`     // of records read to check that flash still has them
+	Broken     int64 `json:"partitions_stopped"` // partitions stopped because an invariant was violated
+	Repaired   int64 `json:"mended_records"`     // records lost by the local disk and fetched from another replica
+	Scrubbed   int64 `json:"scrubbed_bytes"`     // bytes of records read to verify that they are still on disk
 }
 
-// Stats returns the current values.
+// Stats returns the current values of the counters.
 func (m *Manager) Stats() Stats {
 	repaired, scrubbed := m.repairer.Counts()
 	return Stats{ISRChanges: m.counts.alters.Load(), Elections: m.counts.elections.Load(), Broken: m.counts.broken.Load(), Repaired: repaired, Scrubbed: scrubbed}
 }
 
-// View is one partition's state at this gateway.
+// View is the state of one partition on this gateway.
 type View struct {
 	Partition metadata.PartitionID
 	Status
-	Truncated  int64    // records that truncations and restarts have removed
-	Diverged   int64    // undrained records of a log that is about to be orphaned: see ErrDiverged
-	Starved    *Starved // records that no replica has and that a follower waits for; nil: none
-	FetchError string   // why this follower gets no records from its leader, "" if it does
+	Truncated  int64    // number of records removed by truncations and resets
+	Diverged   int64    // number of undrained records in a log that is about to be orphaned; see ErrDiverged
+	Starved    *Starved // unrecoverable records that a follower is blocked on, or nil
+	FetchError string   // why this follower cannot fetch from its leader, or "" if it can
 }
 
-// Views returns the state of every partition kept here.
+// Views returns the state of every partition that has a replica on this gateway.
 func (m *Manager) Views() []View {
 	var out []View
 	for _, l := range m.all() {
@@ -126,7 +126,7 @@ func (m *Manager) Leads(p metadata.PartitionID) (epoch int32, ok bool) {
 	return epoch, role == RoleLeader
 }
 
-// Since returns how long ago a moment of the protocol's clock was.
+// Since returns the time elapsed since moment, which is a reading of the protocol's clock.
 func (m *Manager) Since(moment time.Duration) time.Duration { return m.now() - moment }
 
 // RoleOf returns this gateway's role for p, and the leader epoch.

@@ -1,5 +1,5 @@
-// Package acl decides which topics each client may use. The rules are in a [File] in the format
-// of Mosquitto's acl_file:
+// Package acl decides which topics each client may use. The rules are read from a [File] in the format of
+// Mosquitto's acl_file:
 //
 //	topic read $SYS/#          # clients without a user name
 //
@@ -7,17 +7,17 @@
 //	topic readwrite press/7/#
 //	topic deny press/7/lock
 //
-//	pattern write status/%c    # all clients; %c is the client id, %u the user name
+//	pattern write status/%c    # all clients; %c is the client ID, %u the user name
 //
-// The order of precedence is Mosquitto's. A deny among the rules of the client's user refuses the
-// topic. A deny among the patterns only overrides the other patterns. A topic that no rule allows
-// is refused.
+// Precedence is the same as in Mosquitto. A deny rule for the client's user always blocks the topic, whereas
+// a deny pattern only overrides other patterns. A topic that no rule allows is denied.
 //
-// The file is read again when it has changed, and the new rules apply at once to all connections.
+// The file is reloaded when it changes, and the new rules apply to all connections immediately.
 //
-// A file with an invalid line grants nothing, since one such line can change the meaning of all others: below a misspelled
-// "User admin", the admin's rules would go to the user above. The last valid rules stay in effect, further restricted by the deny
-// rules of the invalid file, and Problem reports the line.
+// A file with an invalid line grants nothing, because one such line can change the meaning of all the others.
+// After a misspelled "User admin", for example, the admin's rules would be assigned to the previous user.
+// Instead, the last valid rules stay in effect, further restricted by the deny rules of the invalid file, and
+// [File.Problem] reports the line.
 package acl
 
 import (
@@ -32,21 +32,21 @@ import (
 	"cistern/gossip/base/textfile"
 )
 
-// File implements auth.Access with a file of rules.
+// File implements [auth.Access] with an ACL file.
 type File struct {
 	path  string
 	rules atomic.Pointer[rules]
 
 	mu      sync.Mutex
 	watch   *textfile.Watch
-	loads   uint64 // successful readings of the file
-	valid   *rules // the last content without errors, or nil
+	loads   uint64 // number of times that the file was loaded
+	valid   *rules // the last valid rules, or nil
 	readErr error  // nil if the file could be read and is valid
 }
 
 var _ auth.Access = (*File)(nil)
 
-// Open reads a file of rules. Until it can be read and is valid, clients may use no topic.
+// Open reads an ACL file. All topics are denied until the file is readable and valid.
 func Open(path string) *File {
 	f := &File{path: path, watch: textfile.NewWatch(path)}
 	f.rules.Store(&rules{})
@@ -54,13 +54,13 @@ func Open(path string) *File {
 	return f
 }
 
-// Check returns an error that names the first invalid line in the text of a file, or nil.
+// Check validates the text of an ACL file. The error identifies the first invalid line.
 func Check(path string, text []byte) error {
 	_, err := parse(path, text)
 	return err
 }
 
-// refresh reads the file again if it has changed.
+// refresh reloads the file if it has changed.
 func (f *File) refresh() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -72,12 +72,12 @@ func (f *File) refresh() error {
 		}
 	}
 	if err != nil {
-		f.readErr = fmt.Errorf("acl_file: %w; until it can be read again, its last rules apply", err)
+		f.readErr = fmt.Errorf("acl_file: %w; until it can be read again, the previous rules stay in effect", err)
 	}
 	return f.readErr
 }
 
-// load puts the content of the file into effect, as far as it is valid. mu is held.
+// load applies the contents of the file, or only its deny rules if it is invalid. f.mu must be held.
 func (f *File) load(text []byte) error {
 	r, err := parse(f.path, text)
 	switch {
@@ -87,14 +87,15 @@ func (f *File) load(text []byte) error {
 		return fmt.Errorf("acl_file: %w", err)
 	default:
 		r = f.valid.withDenies(r)
-		err = fmt.Errorf("acl_file: %w; until the file is corrected, its last valid rules apply, and the gateway can't be restarted", err)
+		err = fmt.Errorf("acl_file: %w; until the file is corrected, the last valid rules stay in effect, and the gateway can't be restarted", err)
 	}
 	f.rules.Store(r)
 	f.loads++
 	return err
 }
 
-// Problem implements auth.Access.
+// Problem implements [auth.Access]. It returns an error from the file system, or one that identifies an
+// invalid line.
 func (f *File) Problem() error { return f.refresh() }
 
 // Revision returns a number that increases when the rules may have changed.
@@ -105,14 +106,15 @@ func (f *File) Revision() uint64 {
 	return f.loads
 }
 
-// Permissions implements auth.Access.
+// Permissions implements [auth.Access].
 func (f *File) Permissions(user, client string) auth.Permissions {
 	_ = f.refresh() // Problem reports the error
 	return &permissions{file: f, user: user, client: client}
 }
 
-// RulesOf returns the rules and patterns that apply to a user, as lines such as "write status/%c". %c is the client id. It
-// returns none if they allow no topic. hasOwn reports whether a rule below the user's name allows one.
+// RulesOf returns the rules and patterns that apply to a user, as lines such as "write status/%c", where %c
+// stands for the client ID. It returns no lines if they do not allow any topic. The second result reports
+// whether a rule in the user's own section allows a topic.
 func (f *File) RulesOf(user string) (lines []string, hasOwn bool) {
 	c := f.rules.Load().forClient(user, "%c")
 	hasOwn = grantsSome(c.own, c.own)
@@ -129,14 +131,14 @@ func (f *File) RulesOf(user string) (lines []string, hasOwn bool) {
 	return lines, hasOwn
 }
 
-// permissions has the rights of one client. It implements auth.Permissions.
+// permissions implements [auth.Permissions] for one client.
 type permissions struct {
 	file         *File
 	user, client string
 	rules        atomic.Pointer[clientRules]
 }
 
-// current returns the rules that apply to the client now.
+// current returns the rules that currently apply to the client.
 func (r *permissions) current() *clientRules {
 	rules := r.file.rules.Load()
 	c := r.rules.Load()
@@ -166,16 +168,16 @@ func (r *permissions) IsEmpty() bool {
 	return !grantsSome(c.own, c.own) && !grantsSome(c.patterns, c.own, c.patterns)
 }
 
-// grantsSome reports whether one of rules allows topics that no deny covers.
+// grantsSome reports whether any of the rules allows topics that are not covered by a deny rule.
 func grantsSome(rules []rule, denies ...[]rule) bool {
 	return slices.ContainsFunc(rules, func(r rule) bool { return r.access != deny && !isDenied(r.filter, denies) })
 }
 
 // clientRules are the rules that apply to one client.
 type clientRules struct {
-	file     *rules // from which they were taken
-	own      []rule // of the client's user; shared with other clients
-	patterns []rule // with the client's id and user in place of %c and %u
+	file     *rules // the rule set that these were derived from
+	own      []rule // the rules of the client's user; shared with other clients
+	patterns []rule // with %c and %u replaced by the client ID and user name
 	cache    []atomic.Pointer[decision]
 }
 
@@ -186,12 +188,12 @@ type decision struct {
 }
 
 const (
-	// cacheFrom is the number of rules from which decisions are cached. Fewer rules are faster to
-	// check again.
+	// cacheFrom is the minimum number of rules for which decisions are cached. With fewer, it is faster to
+	// evaluate them again.
 	cacheFrom  = 4
-	cacheSlots = 32 // cached topics of each client
-	// maxCacheTopic is the largest length of a cached topic, in bytes. Clients choose their topics,
-	// which may have 64 KiB each.
+	cacheSlots = 32 // cached topics per client
+	// maxCacheTopic is the maximum length of a cached topic, in bytes. Topics are chosen by clients and can
+	// be up to 64 KiB long.
 	maxCacheTopic = 512
 )
 
@@ -237,13 +239,14 @@ func match(rules []rule, topic string) (granted access, denied bool) {
 	return granted, false
 }
 
-// maySubscribe reports whether the client may receive some topic that matches a filter.
+// maySubscribe reports whether the client may receive at least one topic that matches filter.
 func (c *clientRules) maySubscribe(filter string) bool {
 	return mayRead(c.own, filter, c.own) || mayRead(c.patterns, filter, c.own, c.patterns)
 }
 
-// mayUseAll reports whether one rule allows access a to all topics that match filter, and no deny refuses some of them.
-// Topics that match a filter in except don't count. Several rules that allow all topics only together are not enough.
+// mayUseAll reports whether a single rule grants access a to all topics that match filter, and none of those
+// topics is denied. Topics that match a filter in except are ignored. Several rules that only cover the
+// filter in combination are not sufficient.
 func (c *clientRules) mayUseAll(a access, filter string, except []string) bool {
 	if deniesSome(c.own, filter, except) {
 		return false
@@ -262,8 +265,8 @@ func deniesSome(rules []rule, filter string, except []string) bool {
 	})
 }
 
-// mayRead reports whether a rule allows to read topics that match filter, and no deny covers the
-// rule or the filter.
+// mayRead reports whether some rule grants read access to topics that match filter, with neither the rule nor
+// the filter covered by a deny rule.
 func mayRead(rules []rule, filter string, denies ...[]rule) bool {
 	for _, r := range rules {
 		if r.access&read != 0 && overlaps(r.filter, filter) && !isDenied(r.filter, denies) && !isDenied(filter, denies) {
@@ -273,7 +276,7 @@ func mayRead(rules []rule, filter string, denies ...[]rule) bool {
 	return false
 }
 
-// isDenied reports whether a deny covers all topics that match filter.
+// isDenied reports whether a deny rule covers all topics that match filter.
 func isDenied(filter string, denies [][]rule) bool {
 	for _, rules := range denies {
 		for _, r := range rules {

@@ -21,7 +21,7 @@ func open(t testing.TB, text string) *File {
 	return Open(path)
 }
 
-// The cases with variants, and the order of precedence, are those of Mosquitto 2.0.11.
+// The cases with variants, and the order of precedence, match Mosquitto 2.0.11.
 func TestPermissions(t *testing.T) {
 	const file = `topic readwrite global/#
 topic deny      global/except
@@ -124,26 +124,26 @@ pattern read p/%u/#
 	}
 }
 
-// invalidLines has texts that follow a valid section of the user adam, and their errors.
+// invalidLines maps text that is appended to a valid section for the user adam to the expected error.
 var invalidLines = map[string]string{
 	"topic":                          "acl:3: the topic is missing",
 	"pattern":                        "acl:3: the topic is missing",
-	"topic raed b":                   `acl:3: "raed": allowed are read, write, readwrite and deny`,
-	"topic with spaces":              `acl:3: "with": allowed are`,
-	"topic Deny a/no":                `acl:3: "Deny": allowed are`,
-	"pattern rw b":                   `acl:3: "rw": allowed are`,
-	"topic read b/#/c":               `acl:3: "b/#/c" is no topic filter`,
-	"topic read b # comment":         `acl:3: "b # comment" is no topic filter`,
-	"pattern read b+":                `acl:3: "b+" is no topic filter`,
-	"tpic read b":                    `acl:3: "tpic": a line begins with`,
-	"Topic deny a/no":                `acl:3: "Topic": a line begins with`,
+	"topic raed b":                   `acl:3: "raed": expected read, write, readwrite or deny`,
+	"topic with spaces":              `acl:3: "with": expected read`,
+	"topic Deny a/no":                `acl:3: "Deny": expected read`,
+	"pattern rw b":                   `acl:3: "rw": expected read`,
+	"topic read b/#/c":               `acl:3: "b/#/c" is not a valid topic filter`,
+	"topic read b # comment":         `acl:3: "b # comment" is not a valid topic filter`,
+	"pattern read b+":                `acl:3: "b+" is not a valid topic filter`,
+	"tpic read b":                    `acl:3: "tpic": a line must start with`,
+	"Topic deny a/no":                `acl:3: "Topic": a line must start with`,
 	"user\ntopic #":                  "acl:3: the user name is missing",
-	"User admin\ntopic #":            `acl:3: "User": a line begins with`,
-	"usr admin\ntopic deny a/#":      `acl:3: "usr": a line begins with`,
-	"user:admin\ntopic #":            `acl:3: "user:admin": a line begins with`,
+	"User admin\ntopic #":            `acl:3: "User": a line must start with`,
+	"usr admin\ntopic deny a/#":      `acl:3: "usr": a line must start with`,
+	"user:admin\ntopic #":            `acl:3: "user:admin": a line must start with`,
 	"user\u00a0admin\ntopic #":       "acl:3: ",
 	"\ufeffuser admin\ntopic #":      "acl:3: ",
-	"topic b\npattern #\nx\ny\nuser": "acl:5: \"x\": a line begins with user, topic or pattern, in lower case; 3 lines are invalid",
+	"topic b\npattern #\nx\ny\nuser": "acl:5: \"x\": a line must start with user, topic or pattern, in lowercase; 3 lines are invalid",
 }
 
 const adamsSection = "user adam\ntopic readwrite a/#\n"
@@ -169,7 +169,7 @@ func TestInvalidFileGrantsNothing(t *testing.T) {
 	}
 }
 
-// replace replaces the text of a file, and returns its problem.
+// replace overwrites the ACL file with text and returns the resulting problem, if any.
 func replace(t *testing.T, f *File, text string) error {
 	t.Helper()
 	if err := os.WriteFile(f.path, []byte(text), 0o600); err != nil {
@@ -187,10 +187,10 @@ func TestInvalidChangeKeepsLastValidRules(t *testing.T) {
 			t.Errorf("%q: got %v, want %s", lines, err, want)
 		}
 		if !r.MayPublish("a/b") {
-			t.Errorf("%q: adam has lost a/b", lines)
+			t.Errorf("%q: adam lost access to a/b", lines)
 		}
 		if r.MayPublish("b") || r.MayReceive("b") {
-			t.Errorf("%q: adam has gained b", lines)
+			t.Errorf("%q: adam gained access to b", lines)
 		}
 		if err := replace(t, f, adamsSection+"topic b"); err != nil || !r.MayPublish("b") {
 			t.Errorf("%q: after the correction: got the problem %v, or no access to b", lines, err)
@@ -198,7 +198,7 @@ func TestInvalidChangeKeepsLastValidRules(t *testing.T) {
 	}
 }
 
-// Whoever adds a deny rule wants it at once, even if it or another line has a mistake.
+// A new deny rule must take effect immediately, even if it or another line contains a mistake.
 func TestDenyRulesOfAnInvalidChangeApply(t *testing.T) {
 	for _, lines := range []string{"topic deny a/no # secret", "topic deny a/no#", "topic deny a/no\nUser admin\ntopic #"} {
 		f := open(t, adamsSection)
@@ -212,7 +212,7 @@ func TestDenyRulesOfAnInvalidChangeApply(t *testing.T) {
 	}
 }
 
-// Changed rules apply to connected clients. If the file is removed, its last rules still apply.
+// Changes apply to connected clients. If the file is removed, the previous rules stay in effect.
 func TestFileChanges(t *testing.T) {
 	f := open(t, "topic a")
 	r := f.Permissions("", "c")
@@ -226,7 +226,7 @@ func TestFileChanges(t *testing.T) {
 		f.watch = textfile.NewWatch(f.path)
 		return f.Problem()
 	}
-	check("at first", true, false)
+	check("initially", true, false)
 	if err := os.WriteFile(f.path, []byte("topic b"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -243,7 +243,7 @@ func TestFileChanges(t *testing.T) {
 	check("after the removal", false, true)
 }
 
-// With many rules, decisions are cached. The cache does not change them.
+// Decisions are cached when there are many rules. The cache must not change the results.
 func TestCache(t *testing.T) {
 	var text strings.Builder
 	for i := range 500 {
@@ -259,13 +259,13 @@ func TestCache(t *testing.T) {
 	}
 }
 
-// Long topics are not cached, so that clients can't fill the memory.
+// Long topics are not cached, so that clients cannot exhaust memory.
 func TestLongTopicsAreNotCached(t *testing.T) {
 	r := open(t, "topic a/#\ntopic b\ntopic c\ntopic d").Permissions("", "c").(*permissions)
 	for i := range 100 {
 		for _, n := range []int{10, maxCacheTopic, maxCacheTopic + 1, 65_000} {
 			if topic := fmt.Sprintf("a/%0*d", n-2, i); !r.MayPublish(topic) {
-				t.Fatalf("%d bytes: refused", len(topic))
+				t.Fatalf("%d bytes: denied", len(topic))
 			}
 		}
 	}
@@ -287,7 +287,7 @@ func FuzzParse(f *testing.F) {
 	f.Add("user a\ntopic read b/#\npattern deny %c/%u\n", "c/+")
 	f.Fuzz(func(t *testing.T, text, name string) {
 		if name == "" {
-			t.Skip("each client has an id")
+			t.Skip("every client has an ID")
 		}
 		rules, _ := parse("f", []byte(text))
 		c := rules.forClient(name, name)

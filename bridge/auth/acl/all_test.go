@@ -56,8 +56,8 @@ topic deny secret/#
 	}
 }
 
-// Over small sets of topics, MayReceiveAll agrees with the rights to each topic: it never says yes if one is refused, and
-// with one rule that allows something it says no only if one is refused.
+// MayReceiveAll agrees with the per-topic permissions over small sets of topics. It never returns true if a
+// topic is denied. With a single allow rule, it returns false only if a topic is denied.
 func TestMayReceiveAllAgreesWithEachTopic(t *testing.T) {
 	names := func(levels []string, depth int) (all []string) {
 		last := []string{""}
@@ -76,7 +76,7 @@ func TestMayReceiveAllAgreesWithEachTopic(t *testing.T) {
 		}
 		return all
 	}
-	topics := names([]string{"a", "b", "$c", "other"}, 3) // a level more than the filters have
+	topics := names([]string{"a", "b", "$c", "other"}, 3) // one level deeper than the filters
 	filters := []string{"#"}
 	for _, f := range names([]string{"a", "b", "$c", "+"}, 2) {
 		filters = append(filters, f, f+"/#")
@@ -113,10 +113,10 @@ func TestMayReceiveAllAgreesWithEachTopic(t *testing.T) {
 			t.Fatalf("own %v, patterns %v: may receive all of %s without %v, but not %s", c.own, c.patterns, filter, except, rejected)
 		}
 		if !got && rejected == "" && reading == 1 && len(except) == 0 {
-			t.Fatalf("own %v, patterns %v: may not receive all of %s, but each topic", c.own, c.patterns, filter)
+			t.Fatalf("own %v, patterns %v: may not receive all of %s, but may receive each topic", c.own, c.patterns, filter)
 		}
 	}
 	if yes < 1000 || no < 1000 {
-		t.Errorf("%d times yes, %d times no: the sets prove little", yes, no)
+		t.Errorf("%d allowed, %d denied: too few of one kind for a meaningful test", yes, no)
 	}
 }

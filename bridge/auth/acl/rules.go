@@ -14,7 +14,7 @@ import (
 
 const maxFileBytes = 4 << 20
 
-// access is a set of permissions for a topic. The empty set is deny.
+// access is a set of permissions for a topic. The empty set means deny.
 type access byte
 
 const (
@@ -23,21 +23,21 @@ const (
 	write
 )
 
-// words are the kinds of access in a file.
+// words maps the access keywords of an ACL file to their values.
 var words = map[string]access{"read": read, "write": write, "readwrite": read | write, "deny": deny}
 
 type rule struct {
 	access access
-	filter string // in patterns with %c and %u
+	filter string // may contain %c and %u in a pattern
 }
 
-// rules are the content of a file. They never change.
+// rules is the parsed contents of an ACL file. It is immutable.
 type rules struct {
-	users    map[string][]rule // "": clients without a user name
+	users    map[string][]rule // the key "" is for clients without a user name
 	patterns []rule
 }
 
-// withDenies returns r with the deny rules of other added.
+// withDenies returns a copy of r with the deny rules of other added.
 func (r *rules) withDenies(other *rules) *rules {
 	denies := func(all []rule) []rule {
 		return slices.DeleteFunc(slices.Clone(all), func(r rule) bool { return r.access != deny })
@@ -49,17 +49,19 @@ func (r *rules) withDenies(other *rules) *rules {
 	return sum
 }
 
-// blanks separate words. Other white space of Unicode is part of a name or a topic, as in Mosquitto.
+// blanks are the characters that separate words. As in Mosquitto, other Unicode whitespace is part of a name
+// or topic.
 const blanks = " \t\r\n\v\f"
 
 // parser reads a file line by line.
 type parser struct {
 	rules
 	user    string
-	skipped bool // a line that may be a user line is invalid, so the rules below it belong to no user
+	skipped bool // an invalid line may have been meant as a user line, so the rules below it belong to no user
 }
 
-// parse returns the rules of a file. The error names the first invalid line; then only the deny rules may be used.
+// parse parses an ACL file. The error identifies the first invalid line. If there is an error, only the deny
+// rules of the result may be used.
 func parse(path string, text []byte) (*rules, error) {
 	p := parser{rules: rules{users: map[string][]rule{}}}
 	var first error
@@ -102,28 +104,28 @@ func (p *parser) add(line string) error {
 		return err
 	}
 	p.skipped = true
-	return fmt.Errorf("%.40q: a line begins with user, topic or pattern, in lower case", word)
+	return fmt.Errorf("%.40q: a line must start with user, topic or pattern, in lowercase", word)
 }
 
-// parseRule reads a line without its first word, topic or pattern. An invalid line gives an error
-// and no rule, unless it is a deny with an invalid topic. Then the rule denies more topics than the
-// line, since without a rule the client would have access that the operator wanted to refuse.
+// parseRule parses the rest of a line after "topic" or "pattern". For an invalid line it returns an error and
+// no rule. The exception is a deny rule with an invalid topic, for which it returns a broader deny rule along
+// with the error. Dropping that rule would give the client access that the operator meant to deny.
 func parseRule(text string) (r rule, err error) {
 	word, filter := cutWord(text)
 	switch a, known := words[word]; {
 	case word == "":
 		return r, errors.New("the topic is missing")
-	case filter == "": // the kind of access may be left out
+	case filter == "": // the access keyword is optional
 		r = rule{read | write, word}
 	case known:
 		r = rule{a, filter}
 	default:
-		return r, fmt.Errorf("%.40q: allowed are read, write, readwrite and deny; a topic with spaces needs one of them", word)
+		return r, fmt.Errorf("%.40q: expected read, write, readwrite or deny; a topic with spaces must be preceded by one of them", word)
 	}
 	if packet.ValidFilter(r.filter) {
 		return r, nil
 	}
-	err = fmt.Errorf("%.100q is no topic filter: + stands for one level, # for all the rest, each alone between slashes; a comment needs a line of its own", r.filter)
+	err = fmt.Errorf("%.100q is not a valid topic filter: + matches one level and # all remaining levels, and each must be a whole level; a comment must be on its own line", r.filter)
 	if r.access != deny {
 		return rule{}, err
 	}
@@ -131,7 +133,8 @@ func parseRule(text string) (r rule, err error) {
 	return r, err
 }
 
-// validPart returns a filter for all topics that begin with the valid levels of an invalid one.
+// validPart returns a filter that matches every topic starting with the valid leading levels of an invalid
+// filter.
 func validPart(filter string) string {
 	levels := strings.Split(filter, "/")
 	for i, level := range levels {
@@ -155,12 +158,12 @@ func cutWord(line string) (word, rest string) {
 // forClient returns the rules that apply to a client.
 func (r *rules) forClient(user, client string) *clientRules {
 	c := &clientRules{file: r, own: r.users[user]}
-	if len(r.patterns) > 0 && !strings.ContainsAny(user+client, "+#") { // such names would match topics of other clients
+	if len(r.patterns) > 0 && !strings.ContainsAny(user+client, "+#") { // names with wildcards would match other clients' topics
 		names := strings.NewReplacer("%c", client, "%u", user)
 		for _, p := range r.patterns {
 			byClient, byUser := strings.Contains(p.filter, "%c"), strings.Contains(p.filter, "%u")
-			// Clients choose their ids. With the id "a/b", a client would get access to topics
-			// below those of the client "a". Kafka clients have no id.
+			// Clients choose their own IDs. With the ID "a/b", a client would gain access to topics that
+			// belong to the client "a". Kafka clients have no ID.
 			if byUser && user == "" || byClient && p.access != deny && (client == "" || strings.Contains(client, "/")) {
 				continue
 			}
@@ -173,8 +176,8 @@ func (r *rules) forClient(user, client string) *clientRules {
 	return c
 }
 
-// overlaps reports whether some topic matches both filters. A wildcard at the start matches no
-// topic that starts with $.
+// overlaps reports whether some topic matches both filters. A leading wildcard does not match topics that
+// start with $.
 func overlaps(a, b string) bool {
 	return (a[0] == '$') == (b[0] == '$') && packet.Overlap(a, b)
 }
@@ -184,7 +187,7 @@ func covers(wide, narrow string) bool {
 	if (wide[0] == '$') != (narrow[0] == '$') {
 		return false
 	}
-	if wide == "+/#" { // the same as #
+	if wide == "+/#" { // equivalent to #
 		return true
 	}
 	for {

@@ -1,5 +1,5 @@
-// Package certs makes TLS configurations from certificate files, and reads passwords. It uses renewed files without a
-// restart. Client is for connections that the gateway opens, Server for those that it accepts.
+// Package certs builds TLS configurations from certificate files and reads password files. Renewed files are
+// picked up without a restart. [Client] configures outgoing connections and [Server] incoming ones.
 package certs
 
 import (
@@ -16,30 +16,30 @@ import (
 	"cistern/gossip/base/textfile"
 )
 
-// Client is the TLS configuration for connections that the gateway opens. The tags are the
-// keys in the configuration file.
+// Client is the TLS configuration for outgoing connections. The struct tags are the option names in the local
+// config.
 type Client struct {
 	Enabled    bool   `toml:"enabled"`
-	CAFile     string `toml:"ca_file"`     // PEM; "" for the system's roots
+	CAFile     string `toml:"ca_file"`     // PEM; "" for the system roots
 	CertFile   string `toml:"cert_file"`   // PEM, client certificate; "" for none
-	KeyFile    string `toml:"key_file"`    // PEM, key of CertFile
-	ServerName string `toml:"server_name"` // expected in the server's certificate; "" for the host name of the address
+	KeyFile    string `toml:"key_file"`    // PEM, private key for CertFile
+	ServerName string `toml:"server_name"` // expected in the server's certificate; "" for the host name in the address
 
-	MinVersion string `toml:"min_version"` // "1.3", or else TLS 1.2
-	// SkipHostnameCheck accepts a certificate for any name, if a trusted CA has signed it.
+	MinVersion string `toml:"min_version"` // "1.3"; any other value means TLS 1.2
+	// SkipHostnameCheck accepts a certificate for any name, as long as a trusted CA signed it.
 	SkipHostnameCheck bool `toml:"skip_hostname_check"`
 }
 
-// Login has the present TLS configuration and password for connections to one server. It reads their files again when
-// they have changed. While a file is missing or has errors, its former content stays in use.
+// Login holds the current TLS configuration and password for connections to one server. It reloads their
+// files when they change. While a file is missing or invalid, its previous contents stay in use.
 type Login struct {
 	tls      *textfile.Value[*tls.Config]
 	password *textfile.Value[string]
-	secrets  []string // paths; may be empty
+	secrets  []string // paths of the secret files; each may be ""
 }
 
-// Open reads the files of c, and the password or token in passwordFile; "" for none. It returns an error if one of them
-// can't be used.
+// Open reads the files named in c, and the password or token in passwordFile unless that is "". It returns an
+// error if a file is invalid. Other errors come from the file system.
 func (c Client) Open(passwordFile string) (*Login, error) {
 	if !c.Enabled {
 		c = Client{}
@@ -55,13 +55,14 @@ func (c Client) Open(passwordFile string) (*Login, error) {
 	return l, nil
 }
 
-// TLS returns the configuration for the next connection, or nil without TLS. The caller must not change it.
+// TLS returns the configuration for the next connection, or nil if TLS is disabled. The caller must not
+// modify it.
 func (l *Login) TLS() *tls.Config {
 	c, _ := l.tls.Get() // Problem returns the error
 	return c
 }
 
-// Password returns the password for the next connection, or "" without a file.
+// Password returns the password for the next connection, or "" if there is no password file.
 func (l *Login) Password() string {
 	password, _ := l.password.Get() // Problem returns the error
 	return password
@@ -73,10 +74,11 @@ func (l *Login) readError() error {
 	return cmp.Or(tlsErr, passwordErr)
 }
 
-// Problem returns an error if the gateway could not start with the present files.
+// Problem returns an error if the gateway would fail to start with the current files, because one is
+// unreadable or invalid, or because other users can read a secret.
 func (l *Login) Problem() error {
 	if err := l.readError(); err != nil {
-		return fmt.Errorf("%w; the content that was read before stays in use until the gateway is started again", err)
+		return fmt.Errorf("%w; the previous contents stay in use until the gateway is restarted", err)
 	}
 	for _, path := range l.secrets {
 		if info, err := os.Stat(path); err == nil && sys.IsExposed(info) {
@@ -86,11 +88,11 @@ func (l *Login) Problem() error {
 	return nil
 }
 
-// maxPasswordBytes is the largest size of a file with a password. Tokens have some kilobytes.
+// maxPasswordBytes is the maximum size of a password file. Tokens can be several kilobytes long.
 const maxPasswordBytes = 32 << 10
 
-// readPassword returns the password in a file, without line ends after it. A file that had a password and is empty now is
-// being written, or its writer has failed.
+// readPassword returns the password in a file, without trailing newlines. It is an error if a file that used
+// to hold a password is now empty: the file is still being written, or its writer failed.
 func readPassword(path, previous string) (string, error) {
 	if path == "" {
 		return "", nil
@@ -103,7 +105,8 @@ func readPassword(path, previous string) (string, error) {
 	return password, err
 }
 
-// Load reads the files once and returns the configuration, or nil if TLS is not enabled.
+// Load reads the files once and returns the configuration, or nil if TLS is disabled. It returns an error if
+// a file is invalid. Other errors come from the file system.
 func (c Client) Load() (*tls.Config, error) {
 	if !c.Enabled {
 		return nil, nil
@@ -130,16 +133,16 @@ func (c Client) Load() (*tls.Config, error) {
 		return nil, err
 	}
 	config.Certificates = []tls.Certificate{pair}
-	// Without this function, Go sends no certificate to a server that names other authorities.
+	// Without this callback, Go sends no certificate if the server asks for one from a different CA.
 	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
 	return config, nil
 }
 
-// CheckNameWith replaces the check of the server's name in config by expected. The chain of its certificate is verified as before,
-// and a failure is a *tls.CertificateVerificationError.
+// CheckNameWith replaces the server name check in config with expected. The certificate chain is still
+// verified. The handshake fails with a [*tls.CertificateVerificationError] if either check fails.
 func CheckNameWith(config *tls.Config, expected func(leaf *x509.Certificate) bool) {
 	roots, next := config.RootCAs, config.VerifyConnection
-	config.InsecureSkipVerify = true // package tls can't skip the name alone
+	config.InsecureSkipVerify = true // crypto/tls has no way to skip only the name check
 	config.VerifyConnection = func(s tls.ConnectionState) error {
 		leaf := s.PeerCertificates[0] // never empty on a client
 		_, err := leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: poolOf(s.PeerCertificates[1:])})

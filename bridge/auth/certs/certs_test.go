@@ -19,7 +19,8 @@ func write(t *testing.T, file, text string) {
 	}
 }
 
-// The next connection uses renewed files. A missing or incomplete file is reported, and its former content stays in use.
+// The next connection uses the renewed files. A missing or incomplete file is reported, and its previous
+// contents stay in use.
 func TestLoginIsReadAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := certstest.New(t, "ca")
@@ -45,7 +46,7 @@ func TestLoginIsReadAgain(t *testing.T) {
 					t.Errorf("got problem %v, want one with %s", err, file)
 				}
 				if !c.RootCAs.Equal(a.Pool) || !c.Certificates[0].Leaf.Equal(first.Certificates[0].Leaf) || login.Password() != "first" {
-					t.Errorf("the former content of %s is not in use", file)
+					t.Errorf("the previous contents of %s are not in use", file)
 				}
 			}
 			write(t, file, string(text))
@@ -67,7 +68,7 @@ func TestLoginIsReadAgain(t *testing.T) {
 
 		os.Chmod(password, 0o644)
 		if err := login.Problem(); err == nil || !strings.Contains(err.Error(), "chmod 600") {
-			t.Errorf("a password that others may read: got %v, want the command that corrects it", err)
+			t.Errorf("password file readable by others: got %v, want the command that fixes it", err)
 		}
 	})
 }
@@ -77,7 +78,7 @@ func TestPasswordFile(t *testing.T) {
 	for text, want := range map[string]string{" s3cret \r\n": " s3cret ", "\xff\xfea\x00b\x00\r\x00\n\x00": "ab", "": ""} {
 		write(t, file, text)
 		if login, err := (certs.Client{}).Open(file); err != nil || login.Password() != want {
-			t.Errorf("%q: got error %v, or another password than %q", text, err, want)
+			t.Errorf("%q: got error %v, or a password other than %q", text, err, want)
 		}
 	}
 	write(t, file, strings.Repeat("x", 40_000))

@@ -34,7 +34,7 @@ func TestCertificatesThatOpenSSLRejects(t *testing.T) {
 		}
 	}
 	if checkFitness(&x509.Certificate{PublicKey: &rsa.PublicKey{N: new(big.Int).Lsh(big.NewInt(1), 1023)}}) == nil {
-		t.Error("an RSA key with 1024 bits is accepted")
+		t.Error("a 1024-bit RSA key was accepted")
 	}
 }
 

@@ -5,14 +5,15 @@ import (
 	"sync"
 )
 
-// Logins has the files of all connections that a gateway opens: to the centre, its proxy and external brokers. The zero value is
-// ready, and allows concurrent calls.
+// Logins tracks the credentials for all of a gateway's outgoing connections: to the upstream, its proxy and
+// external brokers. The zero value is ready to use. It is safe for concurrent use.
 type Logins struct {
 	mu  sync.Mutex
 	all []*Login
 }
 
-// Open is Client.Open. It keeps the result for Problems.
+// Open is like [Client.Open] and returns the same errors, but also remembers the result for
+// [Logins.Problems].
 func (l *Logins) Open(files Client, passwordFile string) (*Login, error) {
 	login, err := files.Open(passwordFile)
 	if err != nil {
@@ -24,7 +25,7 @@ func (l *Logins) Open(files Client, passwordFile string) (*Login, error) {
 	return login, nil
 }
 
-// Problems returns an error for each login whose files have one now.
+// Problems returns the current [Login.Problem] of every member of the set that has one.
 func (l *Logins) Problems() (errs []error) {
 	l.mu.Lock()
 	all := slices.Clone(l.all)

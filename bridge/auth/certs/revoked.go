@@ -12,14 +12,16 @@ import (
 	"cistern/gossip/base/textfile"
 )
 
-// ErrRevoked is the error for a client certificate that is in crl_file, or whose authority is.
+// ErrRevoked means that a client certificate, or the CA that issued it, is listed in crl_file.
 var ErrRevoked = errors.New("it is revoked (crl_file)")
 
-// ErrNoRevocationList is the error for a client certificate whose issuer has no list in crl_file. It may be revoked, for all
-// that the gateway knows. OpenSSL, and so Mosquitto, rejects it too.
-var ErrNoRevocationList = errors.New("crl_file has no list of its issuer: add one, even if it is empty")
+// ErrNoRevocationList means that crl_file contains no list from the issuer of a client certificate, so the
+// gateway cannot tell whether the certificate is revoked. OpenSSL, and therefore Mosquitto, rejects such
+// certificates too.
+var ErrNoRevocationList = errors.New("crl_file has no list from its issuer: add one, even if it is empty")
 
-// revocations has the revoked certificates, and an entry without a serial number for each issuer that has a list.
+// revocations is the set of revoked certificates. It also has an entry without a serial number for each
+// issuer that has a list.
 type revocations map[revocation]bool
 
 type revocation struct{ issuer, serial string }
@@ -28,8 +30,9 @@ func (r revocations) has(c *x509.Certificate) bool {
 	return len(r) > 0 && r[revocation{c.Issuer.String(), c.SerialNumber.String()}]
 }
 
-// readRevocations reads a file of revocation lists in PEM. One of authorities must have signed each list. The dates of a
-// list are ignored: the clock may be wrong, and an old list is no reason to refuse all devices.
+// readRevocations reads a PEM file of certificate revocation lists (CRLs), each of which must be signed by
+// one of cas. The dates of a list are ignored, because the clock may be wrong and an outdated list is no
+// reason to reject every device.
 func readRevocations(file string, cas []*x509.Certificate) (revocations, error) {
 	text, err := textfile.Read(file, maxFileBytes)
 	if err != nil {
@@ -42,8 +45,8 @@ func readRevocations(file string, cas []*x509.Certificate) (revocations, error) 
 	return all, nil
 }
 
-// CheckRevocations returns an error if a listener with these authorities could not use the text of a file as its CRLFile.
-// expiry is when the first of its lists is due to be replaced, or zero.
+// CheckRevocations returns an error if a listener that trusts cas could not use text as its CRLFile. expiry
+// is the earliest time at which one of the lists is due to be replaced, or zero if there is none.
 func CheckRevocations(file string, text []byte, cas []*x509.Certificate) (expiry time.Time, err error) {
 	_, expiry, err = parseRevocations(file, text, cas)
 	return expiry, err
@@ -54,7 +57,7 @@ func parseRevocations(file string, text []byte, cas []*x509.Certificate) (all re
 	if len(lists) == 0 {
 		return nil, expiry, fmt.Errorf("%s has no PEM revocation list; `openssl crl -inform DER -in FILE` converts one from DER", file)
 	}
-	// pem.Decode skips a damaged block, whose certificates would be valid again.
+	// pem.Decode silently skips a corrupt block, which would make the certificates listed in it valid again.
 	if begun := max(bytes.Count(text, []byte("-BEGIN X509 CRL")), bytes.Count(text, []byte("-END X509 CRL"))); begun != len(lists) {
 		return nil, expiry, fmt.Errorf("%s: only %d of its %d revocation lists can be read: replace the damaged ones", file, len(lists), begun)
 	}
@@ -71,9 +74,9 @@ func parseRevocations(file string, text []byte, cas []*x509.Certificate) (all re
 	return all, expiry, nil
 }
 
-// add adds the certificates of one list, and returns the time of its next update.
+// add adds the certificates in one CRL and returns the time of its next update.
 func (r revocations) add(der []byte, cas []*x509.Certificate) (nextUpdate time.Time, err error) {
-	//lint:ignore SA1019 ParseRevocationList refuses version 1, which `openssl ca -gencrl` writes by default
+	//lint:ignore SA1019 ParseRevocationList rejects version 1, which `openssl ca -gencrl` writes by default
 	list, err := x509.ParseDERCRL(der)
 	if err != nil {
 		return nextUpdate, err
@@ -83,7 +86,7 @@ func (r revocations) add(der []byte, cas []*x509.Certificate) (nextUpdate time.T
 		return a.CheckCRLSignature(list) == nil
 	})
 	if i < 0 {
-		return nextUpdate, fmt.Errorf("the list of %q is not signed by an authority in ca_file: add that authority's certificate there", list.TBSCertList.Issuer)
+		return nextUpdate, fmt.Errorf("the list of %q is not signed by a CA in ca_file: add that CA's certificate there", list.TBSCertList.Issuer)
 	}
 	issuer := cas[i].Subject.String()
 	r[revocation{issuer: issuer}] = true
@@ -93,7 +96,7 @@ func (r revocations) add(der []byte, cas []*x509.Certificate) (nextUpdate time.T
 	return list.TBSCertList.NextUpdate, nil
 }
 
-// pemBlocks returns the content of the PEM blocks of one type.
+// pemBlocks returns the contents of all PEM blocks of the given type.
 func pemBlocks(text []byte, kind string) (all [][]byte) {
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		if block.Type == kind {
@@ -103,9 +106,9 @@ func pemBlocks(text []byte, kind string) (all [][]byte) {
 	return all
 }
 
-// trust decides which client certificates are accepted. It never changes.
+// trust decides which client certificates are accepted. It is immutable.
 type trust struct {
-	roots   *x509.CertPool // the authorities that are not revoked
+	roots   *x509.CertPool // the CAs that are not revoked
 	revoked revocations
 }
 
@@ -119,19 +122,20 @@ func (s *Server) readTrust() (t trust, err error) {
 	return t, err
 }
 
-// Peer is the certificate of an open connection. It is not safe for concurrent use.
+// Peer holds the client certificate of an open connection. It is not safe for concurrent use.
 type Peer struct {
-	Chain []*x509.Certificate // set it after the handshake; empty without a certificate
+	Chain []*x509.Certificate // set by the caller after the handshake; empty without a certificate
 
 	keeper *Keeper
-	roots  *x509.CertPool // against which Chain was verified, or older ones
+	roots  *x509.CertPool // the roots that Chain was verified against, or older ones
 }
 
 // NewPeer returns the Peer for a new connection. Call it before the handshake.
 func (k *Keeper) NewPeer() Peer { return Peer{keeper: k, roots: k.currentTrust().roots} }
 
-// Check returns a *ClientError if the certificate was revoked since the handshake, or its authority was removed. It checks
-// signatures only after a change of the authorities.
+// Check returns a [*ClientError] if the certificate has been revoked or its CA removed since the handshake.
+// The error may wrap [ErrRevoked] or [ErrNoRevocationList]. Signatures are verified again only if the CAs
+// have changed.
 func (p *Peer) Check() error {
 	if len(p.Chain) == 0 {
 		return nil

@@ -15,15 +15,15 @@ import (
 	"cistern/bridge/auth/certs/certstest"
 )
 
-// handshake connects a client. It returns the server's side.
+// handshake connects a client and returns the server's side of the connection.
 func handshake(k *certs.Keeper, listener, client *tls.Config) (peer certs.Peer, resumed bool, err error) {
 	a, near := net.Pipe()
 	far, b := net.Pipe()
-	go io.Copy(near, far) // as buffers, since both sides write at once
+	go io.Copy(near, far) // provides buffering, since both sides write at the same time
 	go io.Copy(far, near)
 	defer near.Close()
 	defer far.Close()
-	go tls.Client(a, client).Read(make([]byte, 1)) // it reads the session ticket, too
+	go tls.Client(a, client).Read(make([]byte, 1)) // also reads the session ticket
 	peer = k.NewPeer()
 	server := tls.Server(b, listener)
 	err = server.Handshake()
@@ -33,7 +33,8 @@ func handshake(k *certs.Keeper, listener, client *tls.Config) (peer certs.Peer, 
 	return peer, state.DidResume, err
 }
 
-// A revoked certificate is refused in open, new and resumed connections. Others stay valid until their authority is removed.
+// A revoked certificate is rejected on open, new and resumed connections. Other certificates stay valid until
+// their CA is removed.
 func TestRevocation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := certstest.New(t, "authority")
@@ -68,7 +69,7 @@ func TestRevocation(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		if other.Check() == nil {
-			t.Error("a connection stays without its authority")
+			t.Error("a connection is still valid after its CA was removed")
 		}
 	})
 }
@@ -77,8 +78,8 @@ func TestRevocationFiles(t *testing.T) {
 	a := certstest.New(t, "authority")
 	cert, key := a.Issue("gateway")
 	for _, c := range []struct{ ca, list, want string }{
-		{"testdata/ca.pem", "testdata/crl-v1.pem", ""}, // of `openssl ca -gencrl`
-		{a.File, certstest.New(t, "authority").Revoke(), "not signed by an authority in ca_file"},
+		{"testdata/ca.pem", "testdata/crl-v1.pem", ""}, // written by `openssl ca -gencrl`
+		{a.File, certstest.New(t, "authority").Revoke(), "not signed by a CA in ca_file"},
 		{a.File, a.File, "no PEM revocation list"},
 	} {
 		_, err := certs.Server{CertFile: cert, KeyFile: key, CAFile: c.ca, CRLFile: c.list}.Open().Certificate()
@@ -88,7 +89,8 @@ func TestRevocationFiles(t *testing.T) {
 	}
 }
 
-// If one of several lists is damaged or missing, the certificates that it has revoked must not become valid.
+// If one of several lists is corrupt or missing, the certificates that it revoked must not become valid
+// again.
 func TestIncompleteRevocations(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b, dir := certstest.New(t, "a"), certstest.New(t, "b"), t.TempDir()

@@ -11,22 +11,23 @@ import (
 	"cistern/gossip/base/textfile"
 )
 
-// Server is the TLS configuration for connections that the gateway accepts. The tags are the keys
-// in the configuration file.
+// Server is the TLS configuration for incoming connections. The struct tags are the option names in the local
+// config.
 type Server struct {
-	CertFile string `toml:"cert_file"` // PEM, followed by the certificates of its authorities; "" for no encryption
+	CertFile string `toml:"cert_file"` // PEM, followed by its CA certificates; "" to disable TLS
 	KeyFile  string `toml:"key_file"`  // PEM
-	CAFile   string `toml:"ca_file"`   // PEM, the authorities of client certificates; "" if clients need none
-	CRLFile  string `toml:"crl_file"`  // PEM, their lists of revoked certificates; "" for none
+	CAFile   string `toml:"ca_file"`   // PEM, the CAs for client certificates; "" if clients need none
+	CRLFile  string `toml:"crl_file"`  // PEM, the revocation lists of those CAs; "" for none
 
-	// ChainFile has CA certificates in PEM. If CertFile has only one certificate, those that have issued it are sent with it.
+	// ChainFile contains CA certificates in PEM format. If CertFile holds a single certificate, its issuers
+	// from this file are sent along with it.
 	ChainFile string `toml:"chain_file"`
 
 	Versions     []string `toml:"tls_versions"`  // "1.2" and "1.3"; empty for both
-	CipherSuites []string `toml:"cipher_suites"` // of TLS 1.2, see Suites; empty for DefaultSuites
+	CipherSuites []string `toml:"cipher_suites"` // for TLS 1.2, see Suites; empty for DefaultSuites
 
-	ClientCertificate string `toml:"client_certificate"` // Required or Optional, if there is a CAFile
-	CertificateUser   string `toml:"certificate_user"`   // the certificate field with the user name, such as CommonName
+	ClientCertificate string `toml:"client_certificate"` // Required or Optional; applies only with a CAFile
+	CertificateUser   string `toml:"certificate_user"`   // the certificate field that holds the user name, such as CommonName
 }
 
 // Values of client_certificate in [[mqtt.listener]] and [kafka].
@@ -42,18 +43,18 @@ const (
 	Email      = "email"
 	URI        = "uri"
 	Subject    = "subject" // the whole distinguished name, see subjectName
-	NoUser     = "none"    // the client logs in with a password, too
+	NoUser     = "none"    // the client also authenticates with a password
 )
 
 const maxFileBytes = 1 << 20
 
-// NeedsCertificate reports whether every client needs a certificate with its user name.
+// NeedsCertificate reports whether every client must present a certificate that contains its user name.
 func (s Server) NeedsCertificate() bool {
 	return s.CAFile != "" && s.ClientCertificate != Optional && s.CertificateUser != NoUser
 }
 
-// User returns the user name in a client's certificate. It returns "" if there is no certificate,
-// or if CertificateUser is NoUser.
+// User returns the user name in a client's certificate. It returns "" if there is no certificate or
+// CertificateUser is [NoUser], and an error if the certificate lacks the configured field.
 func (s *Server) User(c *tls.ConnectionState) (string, error) {
 	if len(c.PeerCertificates) == 0 || s.CertificateUser == NoUser {
 		return "", nil
@@ -79,29 +80,29 @@ func (s *Server) User(c *tls.ConnectionState) (string, error) {
 	return names[0], nil
 }
 
-// Keeper has the current certificate of a listener. It reads the files again when they have
-// changed. If the new ones have errors, the former certificate stays in force.
+// Keeper holds the current certificate of a listener and reloads its files when they change. If the new files
+// are invalid, the previous certificate stays in use.
 type Keeper struct {
 	files Server
 	value *textfile.Value[loaded]
 }
 
-// loaded is the content of a listener's files.
+// loaded is the parsed contents of a listener's files.
 type loaded struct {
 	config *tls.Config // nil until the files have been read successfully
 	leaf   *x509.Certificate
-	trust  trust  // of config
-	loads  uint64 // successful readings of the files
+	trust  trust  // used by config
+	loads  uint64 // number of successful loads
 }
 
-// Open reads the files and returns a Keeper for them.
+// Open reads the files and returns a [Keeper] for them. Errors are reported by [Keeper.Certificate].
 func (s Server) Open() *Keeper {
 	k := &Keeper{files: s, value: textfile.NewValue(s.load, s.CertFile, s.KeyFile, s.CAFile, s.CRLFile, s.ChainFile)}
 	_, _ = k.value.Get() // Certificate returns the error
 	return k
 }
 
-// Config returns the listener's configuration. Each new connection gets the current certificate.
+// Config returns the listener's TLS configuration. Each new connection uses the current certificate.
 func (k *Keeper) Config() *tls.Config {
 	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
 		l, err := k.value.Get()
@@ -112,17 +113,18 @@ func (k *Keeper) Config() *tls.Config {
 	}}
 }
 
-// Certificate returns the certificate in use, or nil if no file could be loaded. The error is that of the
-// current files; the certificate may come from former ones.
+// Certificate returns the certificate in use, or nil if none has been loaded yet. The error means that the
+// current files are unreadable or invalid, in which case the certificate may come from an earlier version of
+// them.
 func (k *Keeper) Certificate() (*x509.Certificate, error) {
 	l, err := k.value.Get()
 	if err != nil && l.leaf != nil {
-		err = fmt.Errorf("%w; the certificate that was read before stays in force until the gateway is started again", err)
+		err = fmt.Errorf("%w; the previous certificate stays in use until the gateway is restarted", err)
 	}
 	return l.leaf, err
 }
 
-// Revision returns a number that increases when the result of Peer.Check may have changed.
+// Revision returns a number that increases whenever the result of [Peer.Check] may have changed.
 func (k *Keeper) Revision() uint64 {
 	l, _ := k.value.Get()
 	return l.loads
@@ -133,10 +135,10 @@ func (k *Keeper) currentTrust() trust {
 	return l.trust
 }
 
-// User calls Server.User.
+// User is like [Server.User] and returns the same errors.
 func (k *Keeper) User(c *tls.ConnectionState) (string, error) { return k.files.User(c) }
 
-// load reads the files. former is their last content without errors.
+// load reads the files. previous is the result of the last successful load.
 func (s Server) load(previous loaded) (loaded, error) {
 	pair, err := readPair(s.CertFile, s.KeyFile)
 	if err != nil {
@@ -159,7 +161,7 @@ func (s Server) load(previous loaded) (loaded, error) {
 	if l.trust.roots.Equal(previous.trust.roots) {
 		l.trust.roots = previous.trust.roots // Peer.Check compares the pointers
 	}
-	c.ClientCAs, c.ClientAuth = l.trust.roots, tls.RequireAnyClientCert // verify checks it
+	c.ClientCAs, c.ClientAuth = l.trust.roots, tls.RequireAnyClientCert // verified by VerifyConnection below
 	if s.ClientCertificate == Optional {
 		c.ClientAuth = tls.RequestClientCert
 	}
@@ -168,7 +170,7 @@ func (s Server) load(previous loaded) (loaded, error) {
 	return l, nil
 }
 
-// addChain adds the issuers in ChainFile to a certificate that came without them.
+// addChain appends the issuers from ChainFile to a certificate that has no chain of its own.
 func (s *Server) addChain(pair *tls.Certificate) error {
 	if s.ChainFile == "" {
 		return nil
@@ -183,8 +185,8 @@ func (s *Server) addChain(pair *tls.Certificate) error {
 	return nil
 }
 
-// Intermediates returns the certificates among candidates that lead from leaf towards a root, in the order of a TLS handshake.
-// It leaves out a self-signed root, which a client has to know anyway.
+// Intermediates returns the certificates among candidates that lead from leaf toward a root, in TLS handshake
+// order. It omits a self-signed root, which the client must already have.
 func Intermediates(leaf *x509.Certificate, candidates []*x509.Certificate) (chain []*x509.Certificate) {
 	for issuer := Issuer(leaf, candidates); issuer != nil && !IsRoot(issuer); issuer = Issuer(issuer, candidates) {
 		if slices.Contains(chain, issuer) { // two CAs have signed each other
@@ -195,8 +197,9 @@ func Intermediates(leaf *x509.Certificate, candidates []*x509.Certificate) (chai
 	return chain
 }
 
-// Issuer returns the certificate among candidates that has issued c, or nil. Of several, it returns the one that expires last.
-// Like OpenSSL, it compares names and key ids, and leaves signatures to whoever verifies the chain.
+// Issuer returns the certificate among candidates that issued c, or nil. If there are several, it returns the
+// one that expires last. Like OpenSSL, it compares only names and key IDs; signatures are checked when the
+// chain is verified.
 func Issuer(c *x509.Certificate, candidates []*x509.Certificate) (found *x509.Certificate) {
 	for _, candidate := range candidates {
 		if hasIssued(candidate, c) && (found == nil || candidate.NotAfter.After(found.NotAfter)) {
@@ -217,7 +220,7 @@ func hasIssued(issuer, c *x509.Certificate) bool {
 	return !hasKeyIDs || bytes.Equal(issuer.SubjectKeyId, c.AuthorityKeyId)
 }
 
-// ParseCertificates returns the certificates in a PEM text. It skips those that it can't parse.
+// ParseCertificates returns the certificates in PEM-encoded text, skipping any that it cannot parse.
 func ParseCertificates(text []byte) (all []*x509.Certificate) {
 	for _, der := range pemBlocks(text, "CERTIFICATE") {
 		if c, err := x509.ParseCertificate(der); err == nil {
@@ -229,7 +232,8 @@ func ParseCertificates(text []byte) (all []*x509.Certificate) {
 
 func readCAs(file string) ([]*x509.Certificate, error) { return readCertificates("ca_file", file) }
 
-// readCertificates reads the file that an option names.
+// readCertificates reads the certificates in file. option is the name of the config option, for error
+// messages.
 func readCertificates(option, file string) ([]*x509.Certificate, error) {
 	text, err := textfile.Read(file, maxFileBytes)
 	if err != nil {
@@ -250,7 +254,7 @@ func poolOf(all []*x509.Certificate) *x509.CertPool {
 	return pool
 }
 
-// ClientError is the error for a refused client certificate.
+// ClientError reports that a client certificate was rejected.
 type ClientError struct {
 	Certificate *x509.Certificate
 	Err         error
@@ -259,8 +263,8 @@ type ClientError struct {
 func (e *ClientError) Error() string { return e.Err.Error() }
 func (e *ClientError) Unwrap() error { return e.Err }
 
-// verify checks a client's certificate, if there is one. It accepts certificates that are not valid
-// yet, since the clock of a gateway without a time service may show 1970.
+// verify checks a client's certificate, if there is one. It accepts certificates that are not yet valid,
+// because the clock of a gateway without time synchronization may be set to 1970.
 func (t trust) verify(chain []*x509.Certificate) error {
 	if len(chain) == 0 {
 		return nil

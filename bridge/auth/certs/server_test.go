@@ -14,8 +14,8 @@ import (
 	"cistern/bridge/auth/certs/certstest"
 )
 
-// The next connection uses the certificate in new files. If they have errors, the former one stays
-// in force.
+// The next connection uses the certificate from the new files. If they are invalid, the previous certificate
+// stays in use.
 func TestKeeperUsesNewFiles(t *testing.T) {
 	a := certstest.New(t, "authority")
 	synctest.Test(t, func(t *testing.T) {
@@ -24,7 +24,7 @@ func TestKeeperUsesNewFiles(t *testing.T) {
 		k := files.Open()
 		check := func(name string, want *x509.Certificate, wantErr string) {
 			t.Helper()
-			time.Sleep(time.Second) // the Keeper checks the files once a second
+			time.Sleep(time.Second) // the files are checked once a second
 			c, err := k.Config().GetConfigForClient(nil)
 			if err != nil || c.Certificates[0].Leaf.SerialNumber.Cmp(want.SerialNumber) != 0 {
 				t.Errorf("%s: wrong certificate, %v", name, err)
@@ -34,7 +34,7 @@ func TestKeeperUsesNewFiles(t *testing.T) {
 			}
 		}
 		first := certstest.Load(t, files.CertFile, files.KeyFile).Leaf
-		check("at first", first, "")
+		check("initially", first, "")
 		a.Issue("gateway")
 		second := certstest.Load(t, files.CertFile, files.KeyFile).Leaf
 		check("renewed", second, "")
@@ -42,7 +42,7 @@ func TestKeeperUsesNewFiles(t *testing.T) {
 			if err := os.WriteFile(files.CertFile, []byte(broken), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			check("half written", second, "stays in force")
+			check("half written", second, "stays in use")
 		}
 		if err := os.Remove(files.CertFile); err != nil {
 			t.Fatal(err)

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// attributeNames has OpenSSL's short names for the attributes of a distinguished name.
+// attributeNames maps the attribute OIDs of a distinguished name to OpenSSL's short names.
 var attributeNames = map[string]string{
 	"2.5.4.3": "CN", "2.5.4.4": "SN", "2.5.4.5": "serialNumber", "2.5.4.6": "C", "2.5.4.7": "L", "2.5.4.8": "ST", "2.5.4.9": "street",
 	"2.5.4.10": "O", "2.5.4.11": "OU", "2.5.4.12": "title", "2.5.4.13": "description", "2.5.4.15": "businessCategory",
@@ -18,9 +18,10 @@ var attributeNames = map[string]string{
 	"0.9.2342.19200300.100.1.1": "UID", "0.9.2342.19200300.100.1.25": "DC",
 }
 
-// subjectName returns the subject of a certificate as `openssl x509 -subject -nameopt RFC2253` prints it, such as
-// "CN=press-7,O=Acme,C=DE". That is the user name of Mosquitto's use_subject_as_username, which pkix.Name.String is not: it reorders
-// the attributes, and has other names for some. The result is "" if the subject has an attribute that is not in attributeNames.
+// subjectName returns the subject of a certificate as printed by `openssl x509 -subject -nameopt RFC2253`,
+// such as "CN=press-7,O=Acme,C=DE". This is the user name that Mosquitto's use_subject_as_username produces.
+// pkix.Name.String cannot be used, because it reorders the attributes and names some of them differently. The
+// result is "" if the subject has an attribute that is not in attributeNames.
 func subjectName(c *x509.Certificate) string {
 	var sequence pkix.RDNSequence
 	if _, err := asn1.Unmarshal(c.RawSubject, &sequence); err != nil {

@@ -8,13 +8,14 @@ import (
 	"strings"
 )
 
-// The groups of cipher suites in Server.CipherSuites.
+// Cipher suite groups that can be used in Server.CipherSuites.
 const (
 	DefaultSuites = "default" // ECDHE with AES-GCM, ChaCha20, or AES-CBC with SHA-1, as in crypto/tls
 	LegacySuites  = "legacy"  // RSA key exchange, which has no forward secrecy, and AES-CBC with SHA-256
 )
 
-// suiteGroups has all cipher suites of TLS 1.2 that a listener can have. crypto/tls also has RC4 and 3DES, which are broken.
+// suiteGroups lists all TLS 1.2 cipher suites that a listener can enable. It omits RC4 and 3DES, which
+// crypto/tls supports but which are broken.
 var suiteGroups = map[string][]uint16{
 	DefaultSuites: {
 		tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, tls.TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
@@ -30,8 +31,8 @@ var suiteGroups = map[string][]uint16{
 	},
 }
 
-// Suites returns the cipher suites that names stand for: groups, and IANA names such as TLS_RSA_WITH_AES_128_CBC_SHA. No names
-// stand for DefaultSuites. It returns an error for a name that is neither.
+// Suites resolves names to cipher suite IDs. Each name is a group or an IANA name such as
+// TLS_RSA_WITH_AES_128_CBC_SHA. An empty list means [DefaultSuites]. It returns an error for an unknown name.
 func Suites(names []string) (ids []uint16, err error) {
 	if len(names) == 0 {
 		names = []string{DefaultSuites}
@@ -44,14 +45,15 @@ func Suites(names []string) (ids []uint16, err error) {
 		}
 		i := slices.IndexFunc(all, func(id uint16) bool { return tls.CipherSuiteName(id) == name })
 		if i < 0 {
-			return nil, fmt.Errorf("%q is not %q, %q, or the IANA name of a supported cipher suite of TLS 1.2", name, DefaultSuites, LegacySuites)
+			return nil, fmt.Errorf("%q is not %q, %q, or the IANA name of a supported TLS 1.2 cipher suite", name, DefaultSuites, LegacySuites)
 		}
 		ids = append(ids, all[i])
 	}
 	return ids, nil
 }
 
-// SuiteNames is the inverse of Suites. It names a group if ids has all its suites, and leaves out suites that are in no group.
+// SuiteNames is the inverse of [Suites]. It uses a group's name if ids contains all of its suites, and omits
+// suites that are in no group.
 func SuiteNames(ids []uint16) (names []string) {
 	for _, group := range []string{DefaultSuites, LegacySuites} {
 		var members []string
@@ -68,19 +70,19 @@ func SuiteNames(ids []uint16) (names []string) {
 	return names
 }
 
-// SuiteFits reports whether a cipher suite of TLS 1.2 works with the key of a server's certificate.
+// SuiteFits reports whether a TLS 1.2 cipher suite can be used with the key in a server's certificate.
 func SuiteFits(id uint16, cert *x509.Certificate) bool {
 	return strings.Contains(tls.CipherSuiteName(id), "_RSA_") == (cert.PublicKeyAlgorithm == x509.RSA)
 }
 
-// The values in Server.Versions.
+// Values of Server.Versions.
 const (
 	TLS12 = "1.2"
 	TLS13 = "1.3"
 )
 
-// VersionRange returns the lowest and the highest version for tls.Config. No names stand for TLS12 and TLS13. It returns an error
-// for any other name.
+// VersionRange returns the minimum and maximum version for a [tls.Config]. An empty list means both [TLS12]
+// and [TLS13]. It returns an error for any other name.
 func VersionRange(names []string) (low, high uint16, err error) {
 	low, high = tls.VersionTLS12, tls.VersionTLS13
 	for _, name := range names {
@@ -109,7 +111,7 @@ func (s *Server) setProtocol(c *tls.Config) (err error) {
 	return nil
 }
 
-// Versions returns the versions of TLS that the listener allows.
+// Versions returns the TLS versions that the listener allows.
 func (k *Keeper) Versions() []string {
 	if len(k.files.Versions) == 0 {
 		return []string{TLS12, TLS13}
@@ -117,14 +119,15 @@ func (k *Keeper) Versions() []string {
 	return k.files.Versions
 }
 
-// CipherProblem says what to do about a client that has none of the listener's cipher suites. cert is the listener's certificate.
+// CipherProblem explains that a client supports none of the listener's cipher suites, and suggests a fix.
+// cert is the listener's certificate.
 func (k *Keeper) CipherProblem(cert *x509.Certificate) string {
 	problem := fmt.Sprintf("it has no cipher suite that this listener allows with its %s certificate", cert.PublicKeyAlgorithm)
 	allowed, _ := Suites(k.files.CipherSuites)
 	if !slices.Equal(SuiteNames(allowed), []string{DefaultSuites, LegacySuites}) {
 		problem += `: for an old device, set cipher_suites = ["default", "legacy"] in the listener`
 	} else {
-		problem += ", although cipher_suites has all that the gateway supports"
+		problem += ", although cipher_suites includes every suite that the gateway supports"
 	}
 	if cert.PublicKeyAlgorithm != x509.RSA {
 		problem += "; many old devices also need an RSA certificate"

@@ -41,13 +41,13 @@ func TestVersionsAndCipherSuites(t *testing.T) {
 			var got []string
 			for name, client := range clients {
 				client = client.Clone()
-				client.InsecureSkipVerify = true // the clock of the bubble is wrong
+				client.InsecureSkipVerify = true // the synctest bubble has a fake clock
 				if _, _, err := handshake(k, k.Config(), client); err == nil {
 					got = append(got, name)
 				}
 			}
 			if slices.Sort(got); strings.Join(got, " ") != test.want {
-				t.Errorf("%+v: these clients got in: %q", test, got)
+				t.Errorf("%+v: these clients connected: %q", test, got)
 			}
 		})
 	}
@@ -58,7 +58,8 @@ func TestVersionsAndCipherSuites(t *testing.T) {
 	}
 }
 
-// A client that knows only the root connects, also after a renewal by another intermediate CA.
+// A client that trusts only the root can connect, even after the certificate is renewed by a different
+// intermediate CA.
 func TestChainFile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		root, dir := certstest.New(t, "root"), t.TempDir()
@@ -90,7 +91,7 @@ func TestChainFile(t *testing.T) {
 	})
 }
 
-// join writes the content of some files to one, and returns it.
+// join concatenates files into the file named to, and returns the combined contents.
 func join(t *testing.T, to string, files ...string) (text []byte) {
 	for _, file := range files {
 		part, err := os.ReadFile(file)

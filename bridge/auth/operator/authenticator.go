@@ -14,25 +14,30 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// ErrNoKey is the error of Admit for a client that only has the site's key.
-var ErrNoKey = errors.New("only an operator may do this, and the site's key is not enough: " + WhereIsKey)
+// ErrNoKey is returned by [Authenticator.Admit] if the client has only the site key.
+var ErrNoKey = errors.New("only an operator may do this, and the site key is not enough: " + WhereIsKey)
 
-// WhereIsKey tells a user without the right operator's key how to get it. A new key would not help: gateways don't know it.
-const WhereIsKey = "name an operator's key with --operator-key. The first one is ~/.config/cistern/operator.key " +
-	"of the user who ran `cistern site init` or `cistern card new`, on that machine"
+// WhereIsKey is a hint that tells the user where to find the right operator key. Generating a new key would
+// not help, because the gateways would not know it.
+const WhereIsKey = "pass an operator key with --operator-key. The first one is ~/.config/cistern/operator.key " +
+	"of the user who ran `cistern site init` or `cistern card new`, on that host"
 
 // Authenticator decides who may operate this gateway through its site port.
 //
-// A gateway without operators in its configuration takes the first operator's key that it sees, and keeps it in a file.
-// So a gateway that was configured before there were operators can still be operated.
+// If the local config lists no operators, the gateway trusts the first operator key that it sees and saves it
+// to a file (trust on first use). This keeps gateways manageable that were configured before operators were
+// introduced.
 type Authenticator struct {
-	Keys PublicKeys // of the configuration
-	File string     // for the first key; only used without Keys
+	Keys PublicKeys // from the local config
+	File string     // stores the first key; used only if Keys is empty
 
 	mu sync.Mutex
 }
 
-// Admit returns the operator at the other side of a connection, or an error with its cure.
+// Admit returns the public key of the operator at the other end of a connection.
+//
+// It returns [ErrNoKey] if the client presented no operator key, and an error with a hint if the key is
+// unknown. Other errors come from reading or writing File.
 func (a *Authenticator) Admit(c tls.ConnectionState) (PublicKey, error) {
 	if sitekey.PeerName(c) != operatorName {
 		return PublicKey{}, ErrNoKey
@@ -49,11 +54,11 @@ func (a *Authenticator) Admit(c tls.ConnectionState) (PublicKey, error) {
 		}
 		labels = append(labels, p.Label())
 	}
-	return PublicKey{}, fmt.Errorf("the operator's key %s is not one of this gateway's (%s): %s. Or add yours to operators in [site] of each gateway",
+	return PublicKey{}, fmt.Errorf("operator key %s is not one of this gateway's (%s): %s. Or add yours to operators in [site] on each gateway",
 		client.ID(), strings.Join(labels, ", "), WhereIsKey)
 }
 
-// known returns the keys that may operate. If there are none, it stores first.
+// known returns the trusted operator keys. If there are none yet, it saves and trusts first.
 func (a *Authenticator) known(first PublicKey) (PublicKeys, error) {
 	if len(a.Keys) > 0 {
 		return a.Keys, nil
@@ -66,12 +71,13 @@ func (a *Authenticator) known(first PublicKey) (PublicKeys, error) {
 		err = atomicfile.WriteBytes(a.File, text)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("the first operator's key can't be kept: %w", err)
+		return nil, fmt.Errorf("can't save the first operator key: %w", err)
 	}
 	return ParseAll([]string{string(text)})
 }
 
-// Identify names the client at the other side of a connection, for the audit log. Unlike Admit, it never stores a key.
+// Identify describes the client at the other end of a connection, for the audit log. Unlike
+// [Authenticator.Admit], it never saves a key.
 func (a *Authenticator) Identify(c tls.ConnectionState) string {
 	switch name := sitekey.PeerName(c); name {
 	case guestName:
@@ -82,7 +88,7 @@ func (a *Authenticator) Identify(c tls.ConnectionState) string {
 	}
 	client, known := PublicKey{key: [ed25519.PublicKeySize]byte(sitekey.PeerKey(c))}, a.Keys
 	if len(known) == 0 {
-		text, _ := os.ReadFile(a.File) // without it, no key is known
+		text, _ := os.ReadFile(a.File) // if the file cannot be read, no key is known
 		known, _ = ParseAll([]string{string(text)})
 	}
 	for _, p := range known {

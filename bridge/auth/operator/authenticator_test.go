@@ -14,7 +14,8 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// connect returns the state of a gateway's TLS connection, whose client has a certificate with this name and key.
+// connect returns the gateway's side of a TLS connection whose client presents a certificate with the given
+// name and key.
 func connect(t *testing.T, name string, own ed25519.PrivateKey) tls.ConnectionState {
 	t.Helper()
 	site, err := sitekey.Generate()

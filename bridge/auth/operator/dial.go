@@ -5,14 +5,15 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// Names in the certificates of commands. A gateway can't have them by chance.
+// Names in the certificates that CLI commands present. They cannot collide with a gateway's name by accident.
 const (
 	operatorName = "operator.cistern.internal"
 	guestName    = "command.cistern.internal"
 )
 
-// NewDialer returns a dialer for site ports, with the keys of the site, the newest first. On each connection it proves to have
-// the operator's key. If k is nil, it only has the site's key.
+// NewDialer returns a dialer for site ports. siteKeys must be ordered newest first. On every connection, the
+// dialer proves possession of the operator key k, or only of the site key if k is nil. Errors come from
+// [transport.NewDialer] or [transport.NewDialerWithKey].
 func NewDialer(k *Key, siteKeys []sitekey.Key) (*transport.Dialer, error) {
 	if k == nil {
 		return transport.NewDialer(siteKeys[0], guestName, siteKeys[1:]...)

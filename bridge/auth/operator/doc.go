@@ -1,16 +1,17 @@
 // Package operator authenticates the operators of a site.
 //
-// The site key lies on every card, so the thief of a card has it. It only lets a gateway take part in the site. An
-// operator's [Key] lies on no card. Gateways have the public keys of their operators in the configuration:
+// The site key is stored on every gateway's disk, so anyone who steals a disk has it. It therefore only
+// allows a gateway to take part in the site. An operator's [Key] is never stored on a gateway. Gateways list
+// the public keys of their operators in the local config:
 //
-//	operators in [site] ─▶ PublicKeys ─┬─ Authenticator  orders through the site port
-//	                                   └─ Open           rows of tables, such as users
+//	operators in [site] ─▶ PublicKeys ─┬─ Authenticator  admin requests on the site port
+//	                                   └─ Open           table rows, such as users
 //
-// The client of a connection has the public key in its certificate. TLS signs the handshake with it. So a gateway that poses
-// as another one can't pass the proof on.
+// A client presents its public key in its certificate, and TLS signs the handshake with the matching private
+// key. A gateway that impersonates another one therefore cannot relay the proof.
 //
-// A row is valid for one key of one table of one site. Its revision is the time of the change, so an old row does not replace
-// a newer one: see [PublicKeys.Choose].
+// A signed row is valid for one key in one table of one site. Its revision is the time of the change, so an
+// old row cannot replace a newer one; see [PublicKeys.MayReplace].
 //
 // All signatures are Ed25519 with a context (RFC 8032), so a signature for one purpose is never valid for another.
 package operator

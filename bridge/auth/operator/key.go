@@ -17,16 +17,17 @@ var (
 	publicFormat  = keyfile.Format{Name: "public key of an operator", Prefix: "cistern-operator-1:", Bytes: ed25519.PublicKeySize}
 )
 
-// maxNameBytes limits the name of an operator.
+// maxNameBytes is the maximum length of an operator's name.
 const maxNameBytes = 64
 
-// Key is the secret key of an operator. fmt and JSON print a placeholder instead of it; only Save writes it.
+// Key is an operator's private key. It is redacted in fmt and JSON output; only [Key.Save] writes it out.
 type Key struct {
 	private ed25519.PrivateKey
 	name    string
 }
 
-// Generate returns a new key. The name tells operators apart in logs. It may be empty.
+// Generate returns a new key. The name identifies the operator in logs and may be empty. Generate returns an
+// error if the name is too long or contains spaces or unprintable characters.
 func Generate(name string) (*Key, error) {
 	if err := checkName(name); err != nil {
 		return nil, err
@@ -37,12 +38,13 @@ func Generate(name string) (*Key, error) {
 
 func checkName(name string) error {
 	if len(name) > maxNameBytes || strings.ContainsFunc(name, func(r rune) bool { return unicode.IsSpace(r) || !unicode.IsPrint(r) }) {
-		return fmt.Errorf("the operator's name %q: at most %d bytes are allowed, and no spaces", name, maxNameBytes)
+		return fmt.Errorf("operator name %q: must be at most %d bytes long and contain no spaces", name, maxNameBytes)
 	}
 	return nil
 }
 
-// Load reads a key file. It refuses files that other users can read.
+// Load reads a key file. It returns an error if the file is malformed or other users can read it. Other
+// errors, such as [fs.ErrNotExist], come from the file system.
 func Load(path string) (*Key, error) {
 	text, err := privateFormat.Read(path)
 	if err != nil {
@@ -56,15 +58,16 @@ func Load(path string) (*Key, error) {
 	return &Key{ed25519.NewKeyFromSeed(seed), name}, checkName(name)
 }
 
-// Save writes the key to a new file with mode 0600, atomically. It does not overwrite a file.
+// Save atomically writes the key to a new file with mode 0600. It returns [fs.ErrExist] if the file already
+// exists. Other errors come from the file system.
 func (k *Key) Save(path string) error {
 	return privateFormat.Create(path, strings.TrimSpace(privateFormat.Encode(k.private.Seed())+" "+k.name)+"\n")
 }
 
-// Format prints a placeholder, for every verb of fmt.
+// Format implements [fmt.Formatter]. It prints a placeholder for every verb.
 func (*Key) Format(s fmt.State, _ rune) { fmt.Fprint(s, "[operator's key]") }
 
-// MarshalText returns a placeholder, for JSON logs.
+// MarshalText returns a placeholder, which keeps the key out of JSON logs. It never fails.
 func (*Key) MarshalText() ([]byte, error) { return []byte("[operator's key]"), nil }
 
 // Public returns the public key.
@@ -72,11 +75,12 @@ func (k *Key) Public() PublicKey {
 	return PublicKey{[ed25519.PublicKeySize]byte(k.private.Public().(ed25519.PublicKey)), k.name}
 }
 
-// Sign signs a message. The context names the purpose, and has to be the same in Verify.
+// Sign signs a message. The context identifies the purpose of the signature, and the same context must be
+// passed to [PublicKeys.Verify].
 func (k *Key) Sign(context string, message []byte) (signature string) {
 	s, err := k.private.Sign(nil, message, &ed25519.Options{Context: context})
 	if err != nil {
-		panic("operator: " + err.Error()) // not reached: contexts are constants with less than 256 bytes
+		panic("operator: " + err.Error()) // unreachable: contexts are constants shorter than 256 bytes
 	}
 	return k.Public().ID() + "." + base64.RawURLEncoding.EncodeToString(s)
 }
@@ -84,10 +88,11 @@ func (k *Key) Sign(context string, message []byte) (signature string) {
 // PublicKey is the public key of an operator.
 type PublicKey struct {
 	key  [ed25519.PublicKeySize]byte
-	Name string // of the operator; may be empty
+	Name string // the operator's name; may be empty
 }
 
-// ParsePublic reads a public key as String returns it.
+// ParsePublic parses a public key in the format of [PublicKey.String]. It returns an error if the line is
+// malformed or holds a private key.
 func ParsePublic(line string) (PublicKey, error) {
 	line, name, _ := strings.Cut(strings.TrimSpace(line), " ")
 	if strings.HasPrefix(line, privateFormat.Prefix) {
@@ -100,24 +105,24 @@ func ParsePublic(line string) (PublicKey, error) {
 	return PublicKey{[ed25519.PublicKeySize]byte(b), name}, checkName(name)
 }
 
-// String returns the public key as a line for operators in [site].
+// String returns the public key in the format of the operators option in [site].
 func (p PublicKey) String() string {
 	return strings.TrimSpace(publicFormat.Encode(p.key[:]) + " " + p.Name)
 }
 
-// idBytes is the length of the part of a public key that its ID has.
+// idBytes is the number of leading bytes of a public key that make up its ID.
 const idBytes = 6
 
-// ID returns a short name of the key, for logs and signatures.
+// ID returns a short identifier for the key, for use in logs and signatures.
 func (p PublicKey) ID() string { return base64.RawURLEncoding.EncodeToString(p.key[:idBytes]) }
 
 // Label returns the operator's name and the key's ID, for logs and errors.
 func (p PublicKey) Label() string { return strings.TrimSpace(p.Name + " " + p.ID()) }
 
-// PublicKeys are the keys of all operators of a site.
+// PublicKeys holds the public keys of all of a site's operators.
 type PublicKeys []PublicKey
 
-// ParseAll reads the public keys of a configuration.
+// ParseAll parses the public keys from a local config. It returns the first error from [ParsePublic].
 func ParseAll(lines []string) (all PublicKeys, err error) {
 	for _, line := range lines {
 		p, err := ParsePublic(line)
@@ -129,10 +134,10 @@ func ParseAll(lines []string) (all PublicKeys, err error) {
 	return all, nil
 }
 
-// ErrSignature means that no operator of the configuration has made a signature.
+// ErrSignature means that a signature is missing or was not made by a configured operator.
 var ErrSignature = errors.New("not signed by an operator of this site")
 
-// Verify returns the public key that matches a signature, or ErrSignature.
+// Verify returns the public key that made a signature. It returns [ErrSignature] if none of the keys did.
 func (k PublicKeys) Verify(context string, message []byte, signature string) (PublicKey, error) {
 	id, coded, _ := strings.Cut(signature, ".")
 	s, err := base64.RawURLEncoding.DecodeString(coded)

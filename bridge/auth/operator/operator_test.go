@@ -27,7 +27,7 @@ func TestSaveAndLoad(t *testing.T) {
 		await.NoError(t, k.Save(path))
 		got, err := Load(path)
 		if err != nil || got.Public() != k.Public() || got.Public().Name != name {
-			t.Errorf("Load returned another key, or an error: %v", err)
+			t.Errorf("Load returned a different key, or an error: %v", err)
 		}
 		if st, _ := os.Stat(path); st.Mode().Perm() != 0o600 {
 			t.Errorf("mode %04o, want 0600", st.Mode().Perm())
@@ -57,7 +57,7 @@ func TestKeyIsNotPrinted(t *testing.T) {
 	out := fmt.Sprintf("%v %x %s %d %#v %+v %s", k, k, k, k, k, struct{ Key *Key }{k}, j)
 	for _, secret := range []string{fmt.Sprintf("%x", k.private[:8]), strings.Trim(fmt.Sprint(k.private[:4]), "[]"), privateFormat.Prefix} {
 		if strings.Contains(out, secret) {
-			t.Errorf("the output has the secret %q: %s", secret, out)
+			t.Errorf("the output contains the secret %q: %s", secret, out)
 		}
 	}
 }
@@ -69,14 +69,14 @@ func TestSign(t *testing.T) {
 		context, message, signature string
 		want                        string // name of the operator; "" for ErrSignature
 	}{
-		"first key":       {"c", "m", a.Sign("c", []byte("m")), "a"},
-		"second key":      {"c", "m", b.Sign("c", []byte("m")), "b"},
-		"removed key":     {"c", "m", removed.Sign("c", []byte("m")), ""},
-		"other message":   {"c", "n", a.Sign("c", []byte("m")), ""},
-		"other context":   {"d", "m", a.Sign("c", []byte("m")), ""},
-		"no signature":    {"c", "m", "", ""},
-		"cut signature":   {"c", "m", a.Sign("c", []byte("m"))[:20], ""},
-		"only the key ID": {"c", "m", a.Public().ID() + ".", ""},
+		"first key":           {"c", "m", a.Sign("c", []byte("m")), "a"},
+		"second key":          {"c", "m", b.Sign("c", []byte("m")), "b"},
+		"removed key":         {"c", "m", removed.Sign("c", []byte("m")), ""},
+		"other message":       {"c", "n", a.Sign("c", []byte("m")), ""},
+		"other context":       {"d", "m", a.Sign("c", []byte("m")), ""},
+		"no signature":        {"c", "m", "", ""},
+		"truncated signature": {"c", "m", a.Sign("c", []byte("m"))[:20], ""},
+		"only the key ID":     {"c", "m", a.Public().ID() + ".", ""},
 	} {
 		by, err := all.Verify(test.context, []byte(test.message), test.signature)
 		if by.Name != test.want || (err != nil) != (test.want == "") || err != nil && !errors.Is(err, ErrSignature) {
@@ -115,7 +115,7 @@ func TestRows(t *testing.T) {
 		}
 	}
 	if string(Value([]byte("hash"))) != "hash" || Revision([]byte("hash")) != 0 {
-		t.Error("a value without signature has to stay as it is, with revision 0")
+		t.Error("an unsigned value must be returned unchanged, with revision 0")
 	}
 }
 
@@ -129,19 +129,19 @@ func TestMayReplace(t *testing.T) {
 		old, new string
 		want     bool
 	}{
-		"first value":                  {"", "x", true},
-		"newer revision":               {seal(k, 1, "a"), seal(k, 2, "b"), true},
-		"older revision":               {seal(k, 2, "b"), seal(k, 1, "a"), false},
-		"other value, same revision":   {seal(k, 2, "b"), seal(k, 2, "a"), false},
-		"the same again":               {seal(k, 2, "b"), seal(k, 2, "b"), true},
-		"unsigned for signed":          {seal(k, 2, "b"), "x", false},
-		"unsigned deletion of signed":  {seal(k, 2, "b"), "", false},
-		"unknown operator":             {seal(k, 2, "b"), seal(other, 3, "x"), false},
-		"signed deletion":              {seal(k, 2, "b"), seal(k, 3, ""), true},
-		"older value after a deletion": {seal(k, 3, ""), seal(k, 2, "b"), false},
-		"signed for unsigned":          {"x", seal(k, 1, "a"), true},
-		"signed for a false revision":  {seal(other, 9, "x"), seal(k, 1, "a"), true},
-		"unsigned for unsigned":        {"x", "y", true},
+		"first value":                   {"", "x", true},
+		"newer revision":                {seal(k, 1, "a"), seal(k, 2, "b"), true},
+		"older revision":                {seal(k, 2, "b"), seal(k, 1, "a"), false},
+		"other value, same revision":    {seal(k, 2, "b"), seal(k, 2, "a"), false},
+		"the same again":                {seal(k, 2, "b"), seal(k, 2, "b"), true},
+		"unsigned over signed":          {seal(k, 2, "b"), "x", false},
+		"unsigned deletion of signed":   {seal(k, 2, "b"), "", false},
+		"unknown operator":              {seal(k, 2, "b"), seal(other, 3, "x"), false},
+		"signed deletion":               {seal(k, 2, "b"), seal(k, 3, ""), true},
+		"older value after a deletion":  {seal(k, 3, ""), seal(k, 2, "b"), false},
+		"signed over unsigned":          {"x", seal(k, 1, "a"), true},
+		"signed over a forged revision": {seal(other, 9, "x"), seal(k, 1, "a"), true},
+		"unsigned over unsigned":        {"x", "y", true},
 	} {
 		if got := (PublicKeys{k.Public()}).MayReplace(place, []byte(test.old), []byte(test.new)); got != test.want {
 			t.Errorf("%s: got %t, want %t", name, got, test.want)

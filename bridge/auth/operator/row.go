@@ -8,44 +8,46 @@ import (
 	"time"
 )
 
-// Row is a value of a table, with its place.
+// Row is a table value together with its location.
 type Row struct {
-	Table    string // without prefix, such as "users"
-	Site     string // the name of the site, as in the configuration
+	Table    string // without its prefix, such as "users"
+	Site     string // the site name from the local config
 	Key      string
-	Revision uint64 // of the key's value: higher than that of the previous one
-	Value    []byte // an empty one deletes the key
+	Revision uint64 // must be higher than that of the key's previous value
+	Value    []byte // an empty value deletes the key
 }
 
 const (
 	rowContext = "cistern row 1"
-	// rowPrefix begins a signed value. The revision, the signature, a line break and the value follow.
+	// rowPrefix starts a signed value. It is followed by the revision, the signature, a newline and the
+	// value.
 	rowPrefix = "cistern-signed-1 "
 )
 
-// message returns the signed bytes.
+// message returns the bytes that the signature covers.
 func (r *Row) message() []byte {
 	return append(fmt.Appendf(nil, "%q %q %q %d\n", r.Table, r.Site, r.Key, r.Revision), r.Value...)
 }
 
-// Seal returns the row's value with its revision and a signature, as it is stored in the table.
+// Seal signs a row and returns its stored form, which consists of the revision, the signature and the value.
 func (k *Key) Seal(r Row) []byte {
 	return append(fmt.Appendf(nil, "%s%d %s\n", rowPrefix, r.Revision, k.Sign(rowContext, r.message())), r.Value...)
 }
 
-// maxClockError is the largest accepted difference between the clocks of two operators' machines.
+// maxClockError is the maximum accepted clock skew between two operators' workstations.
 const maxClockError = 24 * time.Hour
 
-// CheckRevision returns an error for a revision that a gateway can't have at this time. Revisions are Unix seconds, or count
-// from 1. A false gateway could name the highest one, and the next change would be the last that is possible.
+// CheckRevision returns an error if a revision reported by a gateway is too far in the future. Revisions are
+// either Unix seconds or count up from 1. Without this check, a malicious gateway could report a revision
+// near the maximum, and the next change would be the last one possible.
 func CheckRevision(revision uint64, now time.Time) error {
 	if limit := now.Add(maxClockError).Unix(); limit < 0 || revision > uint64(limit) {
-		return fmt.Errorf("the gateway returns revision %d, which is in the future: correct the clock of this machine, or use a gateway that you trust", revision)
+		return fmt.Errorf("the gateway returned revision %d, which is in the future: correct this host's clock, or use a gateway that you trust", revision)
 	}
 	return nil
 }
 
-// split returns the parts of a sealed value. If it is not signed, ok is false and value is all of it.
+// split splits a sealed value into its parts. If it is not signed, ok is false and value is the whole input.
 func split(sealed []byte) (revision uint64, signature string, value []byte, ok bool) {
 	head, value, found := bytes.Cut(sealed, []byte("\n"))
 	text, signed := strings.CutPrefix(string(head), rowPrefix)
@@ -57,20 +59,21 @@ func split(sealed []byte) (revision uint64, signature string, value []byte, ok b
 	return revision, signature, value, true
 }
 
-// Value returns a table's value without its signature, which is not checked.
+// Value returns a stored value without its signature. It does not verify the signature.
 func Value(sealed []byte) []byte {
 	_, _, value, _ := split(sealed)
 	return value
 }
 
-// Revision returns the revision of a signed value, or 0.
+// Revision returns the revision of a signed value, or 0 if the value is not signed.
 func Revision(sealed []byte) uint64 {
 	revision, _, _, _ := split(sealed)
 	return revision
 }
 
-// Open checks a table's value. place has the Table, Site and Key at which it was found. Open returns the row and its
-// operator, or ErrSignature.
+// Open verifies a stored value and returns the row and the operator who signed it. The first argument gives
+// the Table, Site and Key where the value was found. Open returns [ErrSignature] if the value has no valid
+// signature.
 func (k PublicKeys) Open(place Row, sealed []byte) (Row, PublicKey, error) {
 	revision, signature, value, ok := split(sealed)
 	if !ok {
@@ -84,10 +87,11 @@ func (k PublicKeys) Open(place Row, sealed []byte) (Row, PublicKey, error) {
 	return place, by, nil
 }
 
-// MayReplace reports whether a table's value may be replaced by a new one. place is as for Open. A signed row is only replaced by
-// a signed row with a higher revision. So a change needs an operator's key, and older rows can't be restored.
+// MayReplace reports whether a stored value may be replaced by a new one. The first argument is the same as
+// for [PublicKeys.Open]. A signed row can only be replaced by a signed row with a higher revision, so every
+// change requires an operator key and old rows cannot be replayed.
 //
-// A key's first value is not checked here, to save time at the start. Readers check each value with Open.
+// To keep startup fast, the first value of a key is not verified here. Readers verify every value with Open.
 func (k PublicKeys) MayReplace(place Row, old, new []byte) bool {
 	if len(k) == 0 || len(old) == 0 || bytes.Equal(old, new) {
 		return true

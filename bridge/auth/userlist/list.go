@@ -1,5 +1,6 @@
-// Package userlist has the users of a site as the admin API lists and changes them, and signs changes with an operator's key. Package
-// users has the store itself, which clients don't have to link.
+// Package userlist defines the types that the admin API uses to list and change a site's users, and signs
+// changes with an operator key. The store itself is in package users, so that API clients do not have to link
+// it.
 package userlist
 
 import (
@@ -11,9 +12,9 @@ import (
 	"cistern/bridge/auth/operator"
 )
 
-// List has the users of a users.Store, as the admin API returns them.
+// List is the contents of a user store, as returned by the admin API.
 type List struct {
-	Site           string  `json:"site"`            // its name, for signatures
+	Site           string  `json:"site"`            // the site name, which signatures cover
 	NeedsSignature bool    `json:"needs_signature"` // the site has operators
 	Users          []Entry `json:"users"`           // sorted by name
 }
@@ -22,16 +23,16 @@ type List struct {
 type Entry struct {
 	Name        string `json:"name"`
 	Removed     bool   `json:"removed,omitempty"`
-	Ignored     bool   `json:"ignored,omitempty"`      // it has no valid signature, and can't log in
-	IsInFile    bool   `json:"in_file,omitempty"`      // the gateway's password file has a password for it
-	FollowsFile bool   `json:"follows_file,omitempty"` // changes of that file apply to it
-	Revision    uint64 `json:"revision,omitempty"`     // of its signature; 0 without a valid one
+	Ignored     bool   `json:"ignored,omitempty"`      // the user has no valid signature and cannot authenticate
+	IsInFile    bool   `json:"in_file,omitempty"`      // the gateway's password file has a password for the user
+	FollowsFile bool   `json:"follows_file,omitempty"` // changes to that file apply to the user
+	Revision    uint64 `json:"revision,omitempty"`     // revision of the signature; 0 if there is no valid one
 
-	Hash string `json:"hash,omitempty"` // as users.Directory.Get returns it
-	Row  string `json:"row,omitempty"`  // the value in the table, with its signature
+	Hash string `json:"hash,omitempty"` // as returned by users.Directory.Get
+	Row  string `json:"row,omitempty"`  // the value in the table, including its signature
 }
 
-// Find returns the entry with a name, or a zero one.
+// Find returns the entry with the given name, or the zero Entry if there is none.
 func (l *List) Find(name string) Entry {
 	i, ok := slices.BinarySearchFunc(l.Users, name, func(e Entry, name string) int { return strings.Compare(e.Name, name) })
 	if !ok {
@@ -40,10 +41,12 @@ func (l *List) Find(name string) Entry {
 	return l.Users[i]
 }
 
-// Change returns the change that gives a user a hash, which may be Removed. It signs the change with k unless that is nil. readAt
-// is the time at which l was read, so that a later change of another operator has a higher revision.
+// Change returns a change that sets a user's hash, which may be [Removed]. The change is signed with k unless
+// k is nil. readAt is the time when l was read. Using it as the revision ensures that a later change by
+// another operator has a higher one.
 //
-// It returns an error if the user's revision is in the future, unless l has the Row and k has signed that.
+// It returns the error from [operator.CheckRevision] if the user's current revision is in the future, unless
+// l includes the user's Row and k signed it.
 func (l *List) Change(name, hash string, k *operator.Key, readAt time.Time) (Change, error) {
 	if k == nil {
 		return Change{name, hash}, nil
@@ -62,7 +65,7 @@ func (l *List) Change(name, hash string, k *operator.Key, readAt time.Time) (Cha
 	return Change{name, string(k.Seal(row))}, nil
 }
 
-// IsSignedBy reports whether e has a Row with the signature of k, and that has the entry's revision.
+// IsSignedBy reports whether e.Row was signed by k and carries the revision e.Revision.
 func (l *List) IsSignedBy(e Entry, k *operator.Key) bool {
 	row, _, err := operator.PublicKeys{k.Public()}.Open(operator.Row{Table: Table, Site: l.Site, Key: e.Name}, []byte(e.Row))
 	return err == nil && row.Revision == e.Revision
@@ -71,7 +74,8 @@ func (l *List) IsSignedBy(e Entry, k *operator.Key) bool {
 // Change sets the password of a user, or removes the user.
 type Change struct {
 	Name string `json:"name"`
-	// Value is a hash in the format of a password file, or Removed. On a site with operators it has to be signed: see List.Change.
+	// Value is a hash in password file format, or Removed. If the site has operators, it must be signed; see
+	// [List.Change].
 	Value string `json:"value"`
 }
 
@@ -80,9 +84,9 @@ func (c Change) IsRemoval() bool {
 	return cmp.Or(string(operator.Value([]byte(c.Value))), Removed) == Removed
 }
 
-// Table is the name of the table with the users.
+// Table is the name of the users table.
 const Table = "users"
 
-// Removed stands for the hash of a removed user. The name is kept, since a certificate with that name has to be refused,
-// while certificates with unknown names are accepted.
+// Removed takes the place of a removed user's hash. The name stays in the table because a certificate with
+// that name must be rejected, whereas certificates with unknown names are accepted.
 const Removed = "removed"

@@ -10,31 +10,31 @@ import (
 	"time"
 )
 
-// proof is a keyed hash of a password and its stored hash: see Verifier.proof.
+// proof is a keyed hash of a password and its stored hash, computed by [Verifier.proof].
 type proof [sha256.Size]byte
 
-// origin is the client address and the user name that came with a password. The user is "" in
-// counts of an address.
+// origin is the client address and user name that a password came from. The user is "" in keys that count
+// failures per address.
 type origin struct {
 	address netip.Addr
 	user    string
 }
 
-// attemptQueue is the queue of passwords for the slow check. A password that many devices share is
-// checked once. Origins with the fewest wrong passwords are first, so that devices don't wait for
-// guesses of others.
+// attemptQueue schedules the slow password checks. A password that many devices share is checked only once.
+// Origins with the fewest failed attempts go first, so that devices do not wait behind someone else's
+// guesses.
 type attemptQueue struct {
 	mu      sync.Mutex
 	waiting []*attempt         // oldest first
-	pending map[proof]*attempt // waiting or running
-	running int                // number of checks that run
+	pending map[proof]*attempt // queued or running
+	running int                // number of running checks
 	onBusy  func(bool)         // see Verifier.OnBusy; may be nil
 	busy    bool
-	right   map[proof]struct{} // remembered results
+	right   map[proof]struct{} // cached results
 	wrong   map[proof]struct{}
 
-	failed   map[origin]int // number of wrong passwords, by address and user, and by address alone
-	failedAt time.Time      // time of the first wrong password in failed
+	failed   map[origin]int // failed attempts per address and user, and per address
+	failedAt time.Time      // time of the first failure counted in failed
 }
 
 // attempt is one password in the queue.
@@ -42,24 +42,24 @@ type attempt struct {
 	proof   proof
 	from    origin
 	matches func() bool // the slow check
-	waiters int         // calls of do that wait for the result
+	waiters int         // number of calls to do that are waiting for the result
 	started bool
 	done    chan struct{}
-	ok      bool // result; valid when done is closed
+	ok      bool // the result; valid once done is closed
 }
 
 const (
-	maxWrong     = 1024             // wrong passwords that are remembered, since devices send theirs again
-	maxFailed    = 4096             // origins that are remembered
-	failedMemory = 10 * time.Minute // after that the counts begin at 0
+	maxWrong     = 1024             // cached wrong passwords; devices keep retrying with theirs
+	maxFailed    = 4096             // origins whose failures are counted
+	failedMemory = 10 * time.Minute // the counts are reset after this time
 )
 
 func newAttemptQueue() *attemptQueue {
 	return &attemptQueue{pending: map[proof]*attempt{}, right: map[proof]struct{}{}, wrong: map[proof]struct{}{}, failed: map[origin]int{}}
 }
 
-// do reports whether the password in c is right. It uses a remembered result, or waits for a slow
-// check. If ctx ends first, do returns errBusy.
+// do reports whether the password in c is correct. It returns a cached result or waits for a slow check. It
+// returns errBusy if ctx is canceled first.
 func (q *attemptQueue) do(ctx context.Context, c *attempt) (ok bool, err error) {
 	q.mu.Lock()
 	if _, ok := q.right[c.proof]; ok {
@@ -89,7 +89,7 @@ func (q *attemptQueue) do(ctx context.Context, c *attempt) (ok bool, err error) 
 	}
 }
 
-// leave removes a check from the queue if no other call waits for it.
+// leave removes a check from the queue unless it has started or another caller is waiting for it.
 func (q *attemptQueue) leave(c *attempt) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -102,8 +102,8 @@ func (q *attemptQueue) leave(c *attempt) {
 	}
 }
 
-// start begins as many checks as may run now. One processor is left to the journal, if there are
-// several. mu is held.
+// start starts as many checks as are allowed to run. If there are several CPUs, it leaves one free for the
+// journal. q.mu must be held.
 func (q *attemptQueue) start() {
 	if time.Since(q.failedAt) > failedMemory {
 		clear(q.failed)
@@ -123,8 +123,8 @@ func (q *attemptQueue) start() {
 	}
 }
 
-// next removes the next check from the queue and returns it. If its address has sent wrong
-// passwords, next returns nil while another check runs.
+// next removes the next check from the queue and returns it. If that check's address has failed attempts,
+// next returns nil as long as another check is running.
 func (q *attemptQueue) next() *attempt {
 	best, least := -1, [2]int{}
 	for i, c := range q.waiting {
@@ -141,7 +141,7 @@ func (q *attemptQueue) next() *attempt {
 	return c
 }
 
-// run does the slow check of c, stores its result, and starts further checks.
+// run performs the slow check for c, caches the result and starts the next checks.
 func (q *attemptQueue) run(c *attempt) {
 	c.ok = c.matches()
 	q.mu.Lock()
@@ -158,7 +158,7 @@ func (q *attemptQueue) run(c *attempt) {
 	q.start()
 }
 
-// countFailure counts a wrong password.
+// countFailure records a failed attempt.
 func (q *attemptQueue) countFailure(from origin) {
 	if len(q.failed) >= maxFailed || time.Since(q.failedAt) > failedMemory {
 		clear(q.failed)
@@ -168,7 +168,7 @@ func (q *attemptQueue) countFailure(from origin) {
 	q.failed[origin{address: from.address}]++
 }
 
-// remember adds p to all. At the limit it deletes the others first.
+// remember adds p to a cache, which it clears first if it has reached the limit.
 func remember(all map[proof]struct{}, p proof, limit int) {
 	if len(all) >= limit {
 		clear(all)

@@ -14,7 +14,7 @@ var (
 	there = netip.MustParseAddr("192.0.2.2")
 )
 
-// slowResult returns a check that takes a second and has the result ok.
+// slowResult returns a check that takes a second and returns ok.
 func slowResult(ok bool) func() bool {
 	return func() bool {
 		time.Sleep(time.Second)
@@ -22,19 +22,19 @@ func slowResult(ok bool) func() bool {
 	}
 }
 
-// newCheck returns a check of password n.
+// newCheck returns an attempt for password number n.
 func newCheck(from origin, n int, matches func() bool) *attempt {
 	return &attempt{proof: proofNumber(n), from: from, matches: matches}
 }
 
-// proofNumber returns a different proof for each n.
+// proofNumber returns a distinct digest for each n.
 func proofNumber(n int) (p proof) {
 	copy(p[:], fmt.Sprint(n))
 	return p
 }
 
-// A device does not wait for the guesses of another user, neither from another address nor from its
-// own.
+// A device does not wait behind guesses at another user's password, whether they come from another address or
+// its own.
 func TestGuessesComeLast(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := newAttemptQueue()
@@ -49,18 +49,18 @@ func TestGuessesComeLast(t *testing.T) {
 				t.Errorf("%+v: got %t, %v after %s; want true within 2 s", from, ok, err, took)
 			}
 		}
-		time.Sleep(1000 * time.Second) // until all checks have ended
+		time.Sleep(1000 * time.Second) // until all checks have finished
 	})
 }
 
-// The count of wrong passwords begins at 0 after failedMemory, even without further ones.
+// The failure counts are reset after failedMemory, even if there are no further failures.
 func TestFailuresAreForgotten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := newAttemptQueue()
 		_, _ = q.do(t.Context(), newCheck(origin{here, "adam"}, 1, slowResult(false)))
 		time.Sleep(failedMemory + time.Second)
 		synctest.Wait()
-		q.running = 1000 // the next ones wait
+		q.running = 1000 // makes the next checks wait
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		for i, from := range []netip.Addr{here, there} {
@@ -68,12 +68,12 @@ func TestFailuresAreForgotten(t *testing.T) {
 			synctest.Wait()
 		}
 		if c := q.next(); c.from.address != here {
-			t.Errorf("first check: got the one of %s, want %s, which came first", c.from.address, here)
+			t.Errorf("first check: got the one from %s, want %s, which came first", c.from.address, here)
 		}
 	})
 }
 
-// Devices that share a password need one check, and its result is remembered.
+// Devices that share a password need only one check, and its result is cached.
 func TestOneCheckForAll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := newAttemptQueue()
@@ -93,7 +93,7 @@ func TestOneCheckForAll(t *testing.T) {
 		_, _ = q.do(t.Context(), newCheck(origin{here, "all"}, 1, nil))
 		_, _ = q.do(t.Context(), newCheck(origin{here, "all"}, 2, slowResult(false)))
 		if ok, _ := q.do(t.Context(), newCheck(origin{here, "all"}, 2, nil)); ok {
-			t.Error("remembered wrong password: got true, want false")
+			t.Error("cached wrong password: got true, want false")
 		}
 		if took := time.Since(began); took != 2*time.Second {
 			t.Errorf("took %s, want 2s", took)
@@ -114,7 +114,7 @@ func TestCanceledCheckIsRemoved(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		if len(q.waiting)+len(q.pending)+q.running != 0 {
-			t.Errorf("got %+v after all checks ended, want an empty queue", q)
+			t.Errorf("got %+v after all checks finished, want an empty queue", q)
 		}
 	})
 }

@@ -28,10 +28,10 @@ const (
 	maxPassword  = 1024
 )
 
-// MaxFileBytes is the largest size of a password file.
+// MaxFileBytes is the maximum size of a password file.
 const MaxFileBytes = 8 << 20
 
-// File is the content of a password file.
+// File is the parsed contents of a password file.
 type File struct {
 	path     string
 	users    map[string]hash
@@ -39,14 +39,15 @@ type File struct {
 	badLines []line
 }
 
-// line is a line with an error. Edit keeps its text, unless it changes or removes the user.
+// line is an invalid line. [Edit] preserves its text unless the edit changes or removes that user.
 type line struct {
-	user, text string // text is "" if the only error is an earlier line of the same user
+	user, text string // text is "" if the line is only a duplicate of an earlier one for the same user
 	err        error
 }
 
-// Open reads a password file. If it does not exist, the result has no users. Wrong lines are
-// ignored; see Problem.
+// Open reads a password file. A missing file is treated as empty. Invalid lines are ignored and reported by
+// [File.Problem]. Open returns an error if the file is larger than [MaxFileBytes]. Other errors come from the
+// file system.
 func Open(path string) (*File, error) {
 	text, err := textfile.Read(path, MaxFileBytes)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -55,7 +56,7 @@ func Open(path string) (*File, error) {
 	return Parse(path, text), nil
 }
 
-// Parse is Open for the text of a file. path is used in errors.
+// Parse is like [Open], but takes the text of the file. path is used in error messages.
 func Parse(path string, text []byte) *File {
 	f := &File{path: path, users: map[string]hash{}, removed: map[string]bool{}}
 	n := 0
@@ -76,8 +77,8 @@ func Parse(path string, text []byte) *File {
 	return f
 }
 
-// add adds the user of a line to f. If there are several lines of one user, the last one counts, as in
-// Mosquitto 2.0: people append a line to change a password.
+// add parses a line and adds its user to f. If a user has several lines, the last one wins, as in Mosquitto
+// 2.0, because people append a line to change a password.
 func (f *File) add(text string) (l line) {
 	l.text = text
 	name, rest, found := strings.Cut(text, ":")
@@ -90,7 +91,7 @@ func (f *File) add(text string) (l line) {
 		return l
 	}
 	l.user = name
-	text, _, _ = strings.Cut(rest, ":") // Mosquitto ignores further fields, too
+	text, _, _ = strings.Cut(rest, ":") // Mosquitto also ignores additional fields
 	if strings.HasPrefix(rest[len(text):], scramPrefix) {
 		text = rest
 	}
@@ -100,7 +101,7 @@ func (f *File) add(text string) (l line) {
 		return l
 	}
 	if _, twice := f.users[name]; twice {
-		l.text, l.err = "", fmt.Errorf("%q has several lines; the last one counts", name)
+		l.text, l.err = "", fmt.Errorf("%q has several lines; the last one is used", name)
 	} else if len(f.users) >= maxUsers {
 		l.err = fmt.Errorf("%q is one user too many; at most %d are allowed", name, maxUsers)
 		return l
@@ -109,7 +110,7 @@ func (f *File) add(text string) (l line) {
 	return l
 }
 
-// Problem returns an error that names the first wrong line, and the number of wrong lines. It is
+// Problem returns an error that identifies the first invalid line and gives the number of invalid lines, or
 // nil if there are none.
 func (f *File) Problem() error {
 	switch n := len(f.badLines); n {
@@ -118,18 +119,18 @@ func (f *File) Problem() error {
 	case 1:
 		return f.badLines[0].err
 	default:
-		return fmt.Errorf("%w; %d lines are wrong", f.badLines[0].err, n)
+		return fmt.Errorf("%w; %d lines are invalid", f.badLines[0].err, n)
 	}
 }
 
-// Names returns all users, sorted.
+// Names returns the names of all users, sorted.
 func (f *File) Names() []string {
 	names := slices.AppendSeq(make([]string, 0, len(f.users)), maps.Keys(f.users))
 	slices.Sort(names)
 	return names
 }
 
-// Get returns the hash of a user's password, Removed, or "" for an unknown name.
+// Get returns a user's password hash, [userlist.Removed] for a removed user, or "" for an unknown name.
 func (f *File) Get(name string) (hash string) {
 	if h, ok := f.users[name]; ok {
 		return h.text
@@ -152,7 +153,7 @@ func (f *File) Hashes() map[string]string {
 	return all
 }
 
-// Set adds a user, or changes its password.
+// Set adds a user or changes its password. It returns the errors of [Hash] and [File.SetHash].
 func (f *File) Set(name, password string) error {
 	text, err := Hash(password, false)
 	if err != nil {
@@ -161,7 +162,8 @@ func (f *File) Set(name, password string) error {
 	return f.SetHash(name, text)
 }
 
-// SetHash is like Set, but takes the hash of the password, or Removed.
+// SetHash is like [File.Set], but takes a password hash or [userlist.Removed]. It returns an error if the
+// name or hash is invalid, or if the file already has the maximum number of users.
 func (f *File) SetHash(name, text string) error {
 	if err := ValidateName(name); err != nil {
 		return err
@@ -172,7 +174,7 @@ func (f *File) SetHash(name, text string) error {
 		return nil
 	}
 	if _, known := f.users[name]; !known && len(f.users) >= maxUsers {
-		return fmt.Errorf("%s has %d users; more are not allowed", f.path, len(f.users))
+		return fmt.Errorf("%s already has the maximum of %d users", f.path, len(f.users))
 	}
 	h, err := parseHash(text)
 	if err != nil {
@@ -183,20 +185,20 @@ func (f *File) SetHash(name, text string) error {
 	return nil
 }
 
-// forget deletes the ignored lines of a user.
+// forget deletes a user's invalid lines and reports whether there were any.
 func (f *File) forget(name string) (found bool) {
 	n := len(f.badLines)
 	f.badLines = slices.DeleteFunc(f.badLines, func(l line) bool { return l.user == name })
 	return len(f.badLines) < n
 }
 
-// removedPrefix begins the line of a removed user in a file. Mosquitto takes it for a comment.
+// removedPrefix starts the line of a removed user. Mosquitto treats such a line as a comment.
 const removedPrefix = "#" + userlist.Removed + ":"
 
-// ErrNoUser is returned by Remove for an unknown user.
+// ErrNoUser is returned by [File.Remove] for an unknown user.
 var ErrNoUser = errors.New("no such user")
 
-// Remove deletes a user.
+// Remove removes a user. It returns [ErrNoUser] if the file has no such user.
 func (f *File) Remove(name string) error {
 	if _, known := f.users[name]; !f.forget(name) && !known {
 		return fmt.Errorf("%w: %q in %s", ErrNoUser, name, f.path)
@@ -208,18 +210,18 @@ func (f *File) Remove(name string) error {
 func ValidateName(name string) error {
 	switch {
 	case name == "" || len(name) > maxNameBytes:
-		return fmt.Errorf("a user name needs 1 to %d bytes", maxNameBytes)
+		return fmt.Errorf("a user name must be 1 to %d bytes long", maxNameBytes)
 	case !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool {
 		return r == ':' || unicode.IsControl(r)
 	}) || name[0] == '#' || strings.TrimSpace(name) != name:
-		return fmt.Errorf("the user name %q: no control characters or : are allowed, no # at the start, and no space at either end", name)
+		return fmt.Errorf("the user name %q: must not contain control characters or :, start with #, or start or end with a space", name)
 	}
 	return nil
 }
 
-// Edit calls change with the content of a password file, and replaces the file by the result. It
-// creates the file if there is none. A lock on the folder keeps two concurrent edits from
-// overwriting each other.
+// Edit reads a password file, calls change on it and replaces the file with the result. It creates the file
+// if necessary. It locks the directory so that concurrent edits do not overwrite each other. Errors come from
+// change, [Open] or the file system.
 func Edit(path string, change func(*File) error) error {
 	dir, err := os.Open(filepath.Dir(path))
 	if err != nil {
@@ -239,7 +241,7 @@ func Edit(path string, change func(*File) error) error {
 	return atomicfile.WriteBytes(path, f.Text())
 }
 
-// Text returns the content of the file, sorted by name.
+// Text returns the contents of the file, sorted by name.
 func (f *File) Text() []byte {
 	var text bytes.Buffer
 	for _, name := range f.Names() {

@@ -18,33 +18,34 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// Limits for hashes that other programs have made, since each check takes memory and CPU time.
+// Limits on hashes created by other tools, since every check costs memory and CPU time.
 const (
 	maxIterations = 10_000_000
 	maxSaltBytes  = 64
-	maxArgonKiB   = 64 << 10 // of memory for one check; mosquitto_passwd takes 46 MiB
+	maxArgonKiB   = 64 << 10 // memory per check; mosquitto_passwd uses 46 MiB
 	maxArgonTime  = 16       // passes over that memory
 	maxArgonLanes = 16
-	minArgonBytes = 16 // of the hash
+	minArgonBytes = 16 // hash length
 	maxArgonBytes = 64
-	saltBytes     = 12 // of new hashes, as in mosquitto_passwd 2.0
+	saltBytes     = 12 // for new hashes, as in mosquitto_passwd 2.0
 	hashBytes     = sha512.Size
 )
 
-// iterations is the number for new hashes. A check then takes 10 ms on a PC, and half a second on
-// the smallest 32-bit board. Tests use fewer.
+// iterations is the PBKDF2 iteration count for new hashes. A check takes 10 ms on a PC and half a second on
+// the smallest 32-bit board. Tests lower it.
 var iterations = 20_000
 
-// hash is the hash of a password.
+// hash is a parsed password hash.
 type hash struct {
 	text       string // as in a password file
 	sum        []byte
-	iterations int                          // of a $7$ hash
-	key        func(password []byte) []byte // computes sum, slowly
+	iterations int                          // only for $7$ hashes
+	key        func(password []byte) []byte // the slow key derivation that yields sum
 }
 
-// Hash returns the hash of a password in the format of a password file. If the password is random,
-// its check is fast: it can't be guessed anyway. Otherwise the keys for SCRAM follow the hash.
+// Hash hashes a password in password file format. A random password cannot be guessed, so it gets a hash that
+// is fast to check. Any other password gets a slow hash, followed by its SCRAM keys. Hash returns an error if
+// the password is empty or too long.
 func Hash(password string, isRandom bool) (string, error) {
 	if isRandom {
 		h, err := newHash(password, 1)
@@ -71,7 +72,7 @@ func Validate(name, hash string) error {
 // newHash returns the hash of a password with a new salt.
 func newHash(password string, iterations int) (hash, error) {
 	if n := len(password); n < minPassword || n > maxPassword {
-		return hash{}, fmt.Errorf("the password has %d bytes; allowed are %d to %d", n, minPassword, maxPassword)
+		return hash{}, fmt.Errorf("the password is %d bytes long; it must be %d to %d", n, minPassword, maxPassword)
 	}
 	salt := make([]byte, saltBytes)
 	rand.Read(salt)
@@ -82,14 +83,14 @@ func newHash(password string, iterations int) (hash, error) {
 	return h, nil
 }
 
-// matches reports whether password is the right one. It is slow.
+// matches reports whether password is correct. It is slow.
 func (h hash) matches(password []byte) bool {
 	return subtle.ConstantTimeCompare(h.key(password), h.sum) == 1
 }
 
 func pbkdf2Hash(iterations int, salt []byte) hash {
 	return hash{iterations: iterations, key: func(password []byte) []byte {
-		sum, _ := pbkdf2.Key(sha512.New, string(password), salt, iterations, hashBytes) // fails for wrong parameters only
+		sum, _ := pbkdf2.Key(sha512.New, string(password), salt, iterations, hashBytes) // fails only for invalid parameters
 		return sum
 	}}
 }
@@ -97,11 +98,11 @@ func pbkdf2Hash(iterations int, salt []byte) hash {
 var (
 	errFormat = errors.New("is not a known hash: expected $7$iterations$salt$hash, $6$salt$hash or $argon2id$...; " +
 		"`mosquitto_passwd -U FILE` hashes the plain-text passwords of a file")
-	errCostly = errors.New("takes too much computing for each check: make the hash with `cistern user add`")
+	errCostly = errors.New("is too expensive to check: create the hash with `cistern user add`")
 )
 
-// parseHash parses a hash of `cistern user add` or any version of mosquitto_passwd. Its errors
-// don't contain the text, which may be a plain-text password.
+// parseHash parses a hash created by `cistern user add` or any version of mosquitto_passwd. Its errors never
+// include text, which may be a plaintext password.
 func parseHash(text string) (h hash, err error) {
 	fields := strings.Split(withoutSCRAM(text), "$")
 	if len(fields) < 4 || fields[0] != "" {
@@ -139,7 +140,7 @@ func parseHash(text string) (h hash, err error) {
 	return h, nil
 }
 
-// argonMu limits the memory of argon2id to that of one check.
+// argonMu serializes argon2id checks to limit their memory usage.
 var argonMu sync.Mutex
 
 // argonHash parses the parameters of an argon2id hash, such as m=47104,t=1,p=1.
@@ -149,7 +150,7 @@ func argonHash(parameters string, salt []byte, size int) (hash, error) {
 		return hash{}, errFormat
 	}
 	if kib > maxArgonKiB {
-		return hash{}, fmt.Errorf("takes %s of memory for each check, and at most %s are allowed: make the hash with `cistern user add`",
+		return hash{}, fmt.Errorf("takes %s of memory for each check, and at most %s are allowed: create the hash with `cistern user add`",
 			human.Bytes(int64(kib)<<10), human.Bytes(int64(maxArgonKiB)<<10))
 	}
 	if passes > maxArgonTime || lanes > maxArgonLanes {
@@ -163,7 +164,7 @@ func argonHash(parameters string, salt []byte, size int) (hash, error) {
 	}}, nil
 }
 
-// decode reads base64 with or without padding: argon2id has none.
+// decode decodes base64 with or without padding, since argon2id hashes are unpadded.
 func decode(s string) ([]byte, error) {
 	return base64.RawStdEncoding.DecodeString(strings.TrimRight(s, "="))
 }

@@ -24,7 +24,7 @@ import (
 	"cistern/segstore/table"
 )
 
-// importedPrefix begins the value of a row that comes from a password file.
+// importedPrefix starts the value of a row that was imported from a password file.
 const importedPrefix = "file:"
 
 func isImported(row []byte) bool { return bytes.HasPrefix(row, []byte(importedPrefix)) }
@@ -36,39 +36,40 @@ const (
 )
 
 const (
-	// importInterval is the time between two looks at the password file. A file that has lost users must also stay the same for this
-	// long: an editor may have written only half of it.
+	// importInterval is how often the password file is checked. If users have disappeared from the file, it
+	// must also stay unchanged for this long, because an editor may have written only half of it.
 	importInterval = time.Second
 	importTimeout  = 30 * time.Second
-	// conflictTime is how long Problem reports a change of the file that had no effect.
+	// conflictTime is how long [Store.Problem] reports a change to the file that had no effect.
 	conflictTime = time.Hour
 )
 
-// snapshot is the content of the password file at its last import.
+// snapshot is the contents of the password file when it was last imported.
 type snapshot struct {
-	SiteID string            `json:"site_id"` // whose table has it
-	Hashes map[string]string `json:"hashes"`  // by name; Removed for the users that the file has had before
+	SiteID string            `json:"site_id"` // the site whose table it was imported into
+	Hashes map[string]string `json:"hashes"`  // by name; userlist.Removed for users that used to be in the file
 }
 
-// inputs are the users that a Store has from other places than its table. Store.mu guards them, and their maps never change.
+// inputs holds the users that a [Store] gets from sources other than its table. Store.mu guards the fields.
+// The maps are replaced, never modified.
 type inputs struct {
 	carried  map[string]string // hashes from carriedFile that are not in the table yet
 	imported *snapshot         // nil before the first import
 
-	read     *File             // the last content of the password file
-	readAt   time.Time         // since when it has that content
-	hashes   map[string]string // of the last content that was accepted
-	accepted *File             // that content
+	read     *File             // the most recently read contents of the password file
+	readAt   time.Time         // when those contents were first seen
+	hashes   map[string]string // the hashes in the last accepted contents
+	accepted *File             // the last accepted contents
 
-	conflicts   []string // users whose lines have changed without effect
+	conflicts   []string // users whose lines changed without effect
 	conflictsAt time.Time
 }
 
-// Carry saves the users of a standalone gateway whose logs are about to be orphaned, because it joins a site. The Store then adds
-// those that the site does not have.
+// Carry saves the users of a standalone gateway that is joining a site, before its logs are orphaned. The
+// [Store] later adds those that the site does not already have. Errors come from the file system.
 func Carry(store *segstore.Store, data string) error {
 	path, rows := filepath.Join(data, carriedFile), map[string]string{}
-	_ = readJSON(path, &rows) // it exists only if an earlier start was interrupted
+	_ = readJSON(path, &rows) // exists only if an earlier startup was interrupted
 	for name, row := range table.New(table.Config{Name: userlist.Table, Store: store, MaxBytes: tableBytes, Choose: chooseRow(nil, "")}).Range("") {
 		rows[name] = string(row)
 	}
@@ -106,14 +107,14 @@ func (s *Store) openInputs() (err error) {
 	s.carried = map[string]string{}
 	for name, row := range rows {
 		hash, wasImported := strings.CutPrefix(row, importedPrefix)
-		if !wasImported || s.hashes[name] == "" { // otherwise it is imported again
+		if !wasImported || s.hashes[name] == "" { // otherwise it will be imported again
 			s.carried[name] = hash
 		}
 	}
 	return nil
 }
 
-// refresh takes a new content of the password file. mu is held.
+// refresh picks up changes to the password file. s.mu must be held.
 func (s *Store) refresh() {
 	if s.file == nil {
 		return
@@ -150,7 +151,8 @@ func hasLostUsers(before, after *File) bool {
 	return false
 }
 
-// lastImport returns the hashes that this gateway has imported into the table of its present site, or nil. mu is held.
+// lastImport returns the hashes that this gateway last imported into its current site's table, or nil. s.mu
+// must be held.
 func (s *Store) lastImport() map[string]string {
 	if s.imported == nil || s.imported.SiteID != s.config.SiteID() {
 		return nil
@@ -158,7 +160,8 @@ func (s *Store) lastImport() map[string]string {
 	return s.imported.Hashes
 }
 
-// lines returns the hashes in the password file by name. Without a file, it returns those of the last one. mu is held.
+// lines returns the hashes in the password file, by name. If no file is configured, it returns those of the
+// last import. s.mu must be held.
 func (s *Store) lines() map[string]string {
 	if s.file == nil {
 		return s.lastImport()
@@ -166,9 +169,10 @@ func (s *Store) lines() map[string]string {
 	return s.hashes
 }
 
-// nextRow returns the value that this gateway has yet to write for a user, or "". row is the present one. mu is held.
+// nextRow returns the value that this gateway still has to write for a user, or "" if there is none. row is
+// the current value. s.mu must be held.
 //
-// The first import only adds users: the file of a new gateway may be older than the table.
+// The first import only adds users, because a new gateway's file may be older than the table.
 func (s *Store) nextRow(name string, row []byte) string {
 	if len(row) == 0 && s.carried[name] != "" {
 		return s.carried[name]
@@ -182,8 +186,8 @@ func (s *Store) nextRow(name string, row []byte) string {
 	return importedPrefix + line
 }
 
-// Run imports the password file whenever it changes, and counts the changes of the table, until ctx ends. Call it when the gateway
-// knows its site.
+// Run imports the password file whenever it changes and advances [Store.Revision] when the table changes.
+// Call it once the gateway knows its site. It retries failed imports and returns nil when ctx is canceled.
 func (s *Store) Run(ctx context.Context) error {
 	var counting sync.WaitGroup
 	defer counting.Wait()
@@ -192,7 +196,7 @@ func (s *Store) Run(ctx context.Context) error {
 			s.revision.Add(1)
 		}
 	})
-	var done *File // the content that was imported last
+	var done *File // the most recently imported contents
 	for failing := false; ; {
 		s.mu.Lock()
 		s.refresh()
@@ -203,7 +207,7 @@ func (s *Store) Run(ctx context.Context) error {
 			if err == nil {
 				done = content
 			} else if !failing && ctx.Err() == nil {
-				s.config.Logger.Warn("some users of this gateway are not in the user store yet; until then they can only log in here", "error", err)
+				s.config.Logger.Warn("some of this gateway's users are not in the user store yet; until they are, they can only authenticate here", "error", err)
 			}
 			failing = err != nil
 		} else if s.file == nil {
@@ -254,7 +258,8 @@ func (s *Store) importInputs(ctx context.Context) error {
 	return nil
 }
 
-// plan returns the rows to write, and the users whose lines have changed although the file does not control them. mu is held.
+// plan returns the rows to write, and the users whose lines changed even though the file no longer controls
+// them. s.mu must be held.
 func (s *Store) plan() (rows []table.Change, conflicts []string) {
 	lines, last := s.lines(), s.lastImport()
 	names := slices.Concat(slices.Collect(maps.Keys(lines)), slices.Collect(maps.Keys(s.carried)))
@@ -284,7 +289,8 @@ func (s *Store) report(rows []table.Change) {
 	s.config.OnImport(set, removed)
 }
 
-// Problem implements Directory. It reports errors in the password file, and recent changes of it that had no effect.
+// Problem implements [Directory]. It reports errors in the password file, and recent changes to it that had
+// no effect.
 func (s *Store) Problem() error {
 	if s.file == nil {
 		return nil
@@ -299,7 +305,7 @@ func (s *Store) Problem() error {
 	}
 	for _, name := range s.conflicts {
 		if row, _ := s.table.Get(name); s.resolve(name, row) != s.hashes[name] {
-			return fmt.Errorf("%s: the change for the user %q has no effect, because `cistern user` has changed or removed this user before: repeat the change with that command",
+			return fmt.Errorf("%s: the change for the user %q has no effect, because `cistern user` previously changed or removed this user: repeat the change with that command",
 				s.config.PasswordFile, name)
 		}
 	}

@@ -21,15 +21,15 @@ func TestRevisionOfChange(t *testing.T) {
 	}
 	for name, test := range map[string]struct {
 		old  userlist.Entry
-		want uint64 // 0: an error
+		want uint64 // 0 if an error is expected
 	}{
 		"new":                            {userlist.Entry{}, 1000},
 		"without signature":              {userlist.Entry{Name: "u", Row: "hash"}, 1000},
 		"revision of an earlier version": {signed(other, 7), 1000},
 		"changed in the same second":     {signed(other, 1000), 1001},
 		"clock is behind that of others": {signed(other, 5000), 5001},
-		"false revision":                 {signed(other, 1000+86401), 0},
-		"false revision of an own row":   {userlist.Entry{Name: "u", Revision: 1 << 40, Row: signed(own, 7).Row}, 0},
+		"forged revision":                {signed(other, 1000+86401), 0},
+		"forged revision of own row":     {userlist.Entry{Name: "u", Revision: 1 << 40, Row: signed(own, 7).Row}, 0},
 		"highest revision":               {signed(other, math.MaxUint64), 0},
 		"own clock was wrong before":     {signed(own, 1<<40), 1<<40 + 1},
 	} {

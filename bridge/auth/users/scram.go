@@ -11,36 +11,37 @@ import (
 	"cistern/bridge/auth"
 )
 
-// scramPrefix follows the $7$ hash of a password that has keys for SCRAM-SHA-512. The StoredKey, a $ and the ServerKey of
-// RFC 5802 follow it. Neither is enough to log in. SCRAM never uses the $7$ hash: it would be the SaltedPassword, which is.
+// scramPrefix separates a $7$ hash from the password's SCRAM-SHA-512 keys. It is followed by the StoredKey, a
+// $ and the ServerKey of RFC 5802, neither of which is sufficient to authenticate. SCRAM never reuses the $7$
+// hash, because that would make the hash the SaltedPassword, which is sufficient.
 const scramPrefix = ":$scram$"
 
-// minScramIterations is the lowest number of iterations that clients accept.
+// minScramIterations is the lowest iteration count that clients accept.
 const minScramIterations = 4096
 
-// withoutSCRAM returns a result of Hash without its keys for SCRAM.
+// withoutSCRAM strips the SCRAM keys from a result of [Hash].
 func withoutSCRAM(hash string) string {
 	hash, _, _ = strings.Cut(hash, scramPrefix)
 	return hash
 }
 
-// scramSalt returns the salt and the iterations for the SCRAM keys of a hash. The salt follows from the $7$ hash, so the keys
-// become invalid if an editor replaces only that.
+// scramSalt returns the salt and iteration count for the SCRAM keys of a hash. The salt is derived from the
+// $7$ hash, so the keys become invalid if someone edits the file and replaces only the hash.
 func (h hash) scramSalt() (salt []byte, count int) {
 	sum := sha256.Sum256([]byte(scramPrefix + withoutSCRAM(h.text)))
 	return sum[:saltBytes], max(h.iterations, minScramIterations)
 }
 
-// scramText returns the SCRAM keys of a password, as they follow its hash h.
+// scramText returns the SCRAM keys of a password, encoded for appending to its hash h.
 func (h hash) scramText(password string) string {
 	salt, count := h.scramSalt()
-	salted, _ := pbkdf2.Key(sha512.New, password, salt, count, hashBytes) // fails for wrong parameters only
+	salted, _ := pbkdf2.Key(sha512.New, password, salt, count, hashBytes) // fails only for invalid parameters
 	stored, server := auth.SCRAMKeysOf(salted)
 	return scramPrefix + base64.StdEncoding.EncodeToString(stored) + "$" + base64.StdEncoding.EncodeToString(server)
 }
 
-// SCRAM implements broker.Authenticator. If the user is unknown or has no keys for SCRAM, salt and iterations are invented,
-// so that the answer does not show whether the user exists.
+// SCRAM returns a user's SCRAM keys, for the Kafka server. If the user is unknown or has no SCRAM keys, it
+// returns a fake salt and iteration count, so that the response does not reveal whether the user exists.
 func (v *Verifier) SCRAM(user string) auth.SCRAMKeys {
 	v.awaitCaughtUp()
 	h, _ := v.lookup(user)
@@ -57,8 +58,8 @@ func (v *Verifier) SCRAM(user string) auth.SCRAMKeys {
 	return auth.SCRAMKeys{Salt: m.Sum(nil)[:saltBytes], Iterations: iterations}
 }
 
-// saltKey returns the key for the salts of users without SCRAM. Another key would show which salts are made up, so it is the
-// same after a restart, and on all gateways of a site.
+// saltKey returns the key from which fake salts are derived. It should be the same across restarts and on all
+// gateways of a site, because a salt that changes would be recognizable as fake.
 func (v *Verifier) saltKey() []byte {
 	if v.SaltKey != nil {
 		return v.SaltKey

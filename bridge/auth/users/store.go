@@ -21,32 +21,33 @@ import (
 	"cistern/segstore/table"
 )
 
-// tableBytes is the size of the table. It is enough for 12,000 signed users with keys for SCRAM.
+// tableBytes is the size limit of the table, which is enough for 12,000 signed users with SCRAM keys.
 const tableBytes = 6 << 20
 
-// unsignedFile is in the data directory of a gateway with operators. It has the users that the gateway knew before it had them.
-// These stay valid, so that devices are not locked out.
+// unsignedFile is a file in the data directory of a gateway that has operators. It lists the users that the
+// gateway knew before operators were configured. They remain valid, so that devices are not locked out.
 const unsignedFile = "users-without-signature"
 
-// Config of a Store.
+// Config configures a [Store].
 type Config struct {
 	Data         string              // the data directory
 	PasswordFile string              // "" for none
-	Site         string              // the name of the site, which signatures cover
-	Operators    operator.PublicKeys // none if rows need no signature
+	Site         string              // the site name, which signatures cover
+	Operators    operator.PublicKeys // empty if rows need no signature
 
 	SiteID        func() string // "" on a standalone gateway
-	CheckMajority func() error  // returns an error if the site can't store changes now
+	CheckMajority func() error  // returns an error if the site cannot currently store changes
 
-	// OnImport is called with the names of users that were imported from PasswordFile, and of those that it has removed.
+	// OnImport is called with the names of the users that an import of PasswordFile has set and removed.
 	OnImport func(set, removed []string)
 	Logger   *slog.Logger
 }
 
-// Store has the users of a site or of a standalone gateway. It implements Directory, and allows concurrent calls.
+// Store holds the users of a site or a standalone gateway. It implements [Directory] and is safe for
+// concurrent use.
 //
-// The value of a row is a hash, or Removed. It may be signed, in which case an empty hash stands for Removed: see operator.Row.
-// Or it may begin with importedPrefix.
+// The value of a row is a hash or [userlist.Removed]. It may be signed (see [operator.Row]), in which case an
+// empty hash means that the user was removed. Alternatively, it may start with importedPrefix.
 type Store struct {
 	config   Config
 	table    *table.Table
@@ -59,18 +60,20 @@ type Store struct {
 	inputs
 }
 
-// checkedRow is the result of the check of a row's signature.
+// checkedRow caches the result of verifying a row's signature.
 type checkedRow struct {
 	value []byte
 	valid bool
 }
 
-// OpenStore opens the table of users with open, and reads the password file. The table has to run for the store to be up to date.
-// The error is fs.ErrNotExist if the password file is missing.
+// OpenStore opens the users table by calling open, and reads the password file. The caller must run the table
+// to keep the store up to date.
+//
+// It returns [fs.ErrNotExist] if the password file is missing. Other errors come from the file system.
 func OpenStore(c Config, open func(table.Config) *table.Table) (*Store, error) {
 	s := &Store{config: c, checked: map[string]checkedRow{}}
 	s.table = open(table.Config{Name: userlist.Table, MaxBytes: tableBytes, Choose: chooseRow(c.Operators, c.Site)})
-	_ = os.Remove(s.path("passwords")) // earlier versions have cached proofs of passwords there
+	_ = os.Remove(s.path("passwords")) // earlier versions cached password digests in this file
 	if err := s.openInputs(); err != nil {
 		return nil, err
 	}
@@ -79,7 +82,7 @@ func OpenStore(c Config, open func(table.Config) *table.Table) (*Store, error) {
 
 func (s *Store) path(name string) string { return filepath.Join(s.config.Data, name) }
 
-// chooseRow returns the table.Config.Choose of the table.
+// chooseRow returns the Choose function for the table's [table.Config].
 func chooseRow(operators operator.PublicKeys, site string) func(name string, old, new []byte) table.Choice {
 	return func(name string, old, new []byte) table.Choice {
 		if len(old) > 0 && !isImported(old) && isImported(new) {
@@ -92,8 +95,8 @@ func chooseRow(operators operator.PublicKeys, site string) func(name string, old
 	}
 }
 
-// openUnsigned reads unsignedFile. It writes the file at the first start with operators, and adds the users that the gateway has
-// brought along.
+// openUnsigned reads unsignedFile. It creates the file on the first start with operators, and adds any users
+// that the gateway carried over when it joined the site.
 func (s *Store) openUnsigned() (err error) {
 	path := s.path(unsignedFile)
 	if len(s.config.Operators) == 0 {
@@ -123,8 +126,8 @@ func (s *Store) openUnsigned() (err error) {
 	return err
 }
 
-// Get implements Directory. A change of the password file applies even before it is in the table, so devices can log in while
-// the site has no majority or the disk is full.
+// Get implements [Directory]. A change to the password file takes effect even before it reaches the table, so
+// that devices can authenticate while the site has no majority or the disk is full.
 func (s *Store) Get(name string) (hash string) {
 	row, _ := s.table.Get(name)
 	s.mu.Lock()
@@ -133,7 +136,8 @@ func (s *Store) Get(name string) (hash string) {
 	return s.resolve(name, row)
 }
 
-// resolve returns the result of Get for a name and its row, which is empty if there is none. mu is held.
+// resolve returns the result of Get for a name and its row, which is empty if there is none. s.mu must be
+// held.
 func (s *Store) resolve(name string, row []byte) (hash string) {
 	if next := s.nextRow(name, row); next != "" {
 		return strings.TrimPrefix(next, importedPrefix)
@@ -142,7 +146,7 @@ func (s *Store) resolve(name string, row []byte) (hash string) {
 	case len(row) == 0:
 		return ""
 	case isImported(row) && len(s.config.Operators) > 0:
-		return s.lines()[name] // any gateway may have written the row
+		return s.lines()[name] // any gateway could have written the row, so trust only the local file
 	case isImported(row):
 		return string(row[len(importedPrefix):])
 	case s.isValid(name, row):
@@ -151,10 +155,11 @@ func (s *Store) resolve(name string, row []byte) (hash string) {
 	return ""
 }
 
-// hashOf returns the hash in a row that is not imported, or Removed.
+// hashOf returns the hash in a row that was not imported, or [userlist.Removed].
 func hashOf(row []byte) string { return cmp.Or(string(operator.Value(row)), userlist.Removed) }
 
-// isValid reports whether a row that is not imported has an operator's signature, or needs none. mu is held.
+// isValid reports whether a row that was not imported is signed by an operator or needs no signature. s.mu
+// must be held.
 func (s *Store) isValid(name string, row []byte) bool {
 	if len(s.config.Operators) == 0 {
 		return true
@@ -179,15 +184,18 @@ func (s *Store) IsEmpty() bool {
 	return !s.table.Exists() && len(s.hashes)+len(s.carried) == 0
 }
 
-// AwaitCaughtUp waits until a gateway that has just started has all changes that its site has made. The error is that of ctx.
+// AwaitCaughtUp waits until a gateway that has just started has received all of its site's changes. It
+// returns the context's error if ctx is canceled first.
 func (s *Store) AwaitCaughtUp(ctx context.Context) error { return s.table.AwaitCaughtUp(ctx) }
 
-// Revision returns a number that grows with each change of the users, while Run runs.
+// Revision returns a number that increases with every change to the users, as long as [Store.Run] is running.
 func (s *Store) Revision() uint64 { return s.revision.Load() }
 
-// Put makes changes, and returns when they are durable. If one of them is invalid, it makes none. It returns
-// operator.ErrSignature if a signature is missing, table.ErrFull, or the error of Config.CheckMajority. After an error of ctx, some
-// of the changes may still be made.
+// Put applies changes and waits until they are durable. If any change is invalid, none is applied.
+//
+// It returns [operator.ErrSignature] if a required signature is missing or invalid, [table.ErrFull] if the
+// table is full, or the error from Config.CheckMajority. After a context error, some of the changes may still
+// be applied.
 func (s *Store) Put(ctx context.Context, changes ...userlist.Change) error {
 	rows := make([]table.Change, len(changes))
 	for i, c := range changes {
@@ -231,12 +239,13 @@ func (s *Store) validate(c userlist.Change) error {
 	}
 	old, _ := s.table.Get(c.Name)
 	if _, _, err := s.config.Operators.Open(s.place(c.Name), old); err == nil && row.Revision <= operator.Revision(old) {
-		return fmt.Errorf("user %q was changed meanwhile; try again", c.Name)
+		return fmt.Errorf("user %q was changed concurrently; try again", c.Name)
 	}
 	return nil
 }
 
-// List returns all users, including removed ones. Without withHashes, Entry.Hash and Entry.Row are empty.
+// List returns all users, including removed ones. If withHashes is false, Entry.Hash and Entry.Row are left
+// empty.
 func (s *Store) List(withHashes bool) *userlist.List {
 	rows := maps.Collect(s.table.Range(""))
 	s.mu.Lock()
@@ -255,7 +264,8 @@ func (s *Store) List(withHashes bool) *userlist.List {
 	return l
 }
 
-// entry holds mu for one user only: checking all signatures takes seconds on a small board, and logins would wait.
+// entry returns the list entry for one user. It locks s.mu per user, because verifying all signatures takes
+// seconds on a small board and would block authentication.
 func (s *Store) entry(name string, row []byte) userlist.Entry {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -273,11 +283,13 @@ func (s *Store) entry(name string, row []byte) userlist.Entry {
 	return e
 }
 
-// maxChecks limits the signatures that one call of Unsigned checks. A small board needs milliseconds for each.
+// maxChecks is the maximum number of signatures that one call to Unsigned verifies. Each takes milliseconds
+// on a small board.
 const maxChecks = 50
 
-// Unsigned returns the names of users without an operator's signature: old ones, which are still valid at this gateway, and
-// ignored ones. It leaves out those that the gateway has in its password file. After the start it takes several calls to find all.
+// Unsigned returns the names of users that have no operator signature: old ones, which are still valid on
+// this gateway, and ignored ones. It omits users that are in the gateway's password file. After startup, it
+// takes several calls to find them all.
 func (s *Store) Unsigned() (old, ignored []string) {
 	if len(s.config.Operators) == 0 {
 		return nil, nil
@@ -293,7 +305,7 @@ func (s *Store) Unsigned() (old, ignored []string) {
 			}
 		}
 		switch e := s.entry(name, row); {
-		case e.Ignored && e.Removed: // it can't log in either way
+		case e.Ignored && e.Removed: // cannot authenticate either way
 		case e.Ignored, isImported(row) && e.Row != importedPrefix+e.Hash:
 			ignored = append(ignored, name)
 		case e.Revision == 0 && !e.FollowsFile:

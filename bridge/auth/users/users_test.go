@@ -21,7 +21,7 @@ import (
 
 func init() { iterations = 10 }
 
-// newFile makes a password file with these users.
+// newFile creates a password file with the given users.
 func newFile(t *testing.T, nameAndPassword ...string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "users")
@@ -48,7 +48,7 @@ func TestFile(t *testing.T) {
 	}
 	text, _ := os.ReadFile(path)
 	if strings.Contains(string(text), "pw 1") {
-		t.Fatal("the file has the plain-text password")
+		t.Fatal("the file contains the plain-text password")
 	}
 	f, err := Open(path)
 	if err != nil || !slices.Equal(f.Names(), []string{"adam", "zoe"}) {
@@ -82,7 +82,7 @@ func TestFile(t *testing.T) {
 	}
 }
 
-// write makes a password file with this text.
+// write creates a password file with the given text.
 func write(t *testing.T, text string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "users")
@@ -90,7 +90,7 @@ func write(t *testing.T, text string) string {
 	return path
 }
 
-// Wrong lines are ignored and named by Problem. The other lines count.
+// Invalid lines are ignored and reported by Problem. The remaining lines are used.
 func TestBadLines(t *testing.T) {
 	hashed := func(password string) string {
 		h, err := newHash(password, iterations)
@@ -106,16 +106,16 @@ func TestBadLines(t *testing.T) {
 		good + "\n# note\nadam:plain":                               "mosquitto_passwd -U FILE",
 		good + "adam:$6$abc$def":                                    "is not a known hash",
 		good + "adam:$7$0" + salt + sum:                             "is not a known hash",
-		good + "adam:$7$99999999" + salt + sum:                      "too much computing",
+		good + "adam:$7$99999999" + salt + sum:                      "too expensive",
 		good + "adam:$argon2id$v=19$m=1$a$b":                        "is not a known hash",
 		good + "adam:$argon2id$v=16$m=8,t=1,p=1" + salt + sum:       "is not a known hash",
 		good + "adam:$argon2id$v=19$m=8,t=0,p=1" + salt + sum:       "is not a known hash",
-		good + "adam:$argon2id$v=19$m=8,t=99,p=1" + salt + sum:      "too much computing",
+		good + "adam:$argon2id$v=19$m=8,t=99,p=1" + salt + sum:      "too expensive",
 		good + "adam:$argon2id$v=19$m=4194304,t=1,p=1" + salt + sum: "takes 4.0G of memory for each check, and at most 64M are allowed",
 		good + strings.Repeat("x", 100_000):                         "users:2: expected name:hash",
 		good + "\xe4dam:" + hashed("y"):                             "users:2: the user name",
-		old + good:                                                  `users:2: "eve" has several lines; the last one counts`,
-		"adam\n" + good + "zoe":                                     "users:1: expected name:hash; 2 lines are wrong",
+		old + good:                                                  `users:2: "eve" has several lines; the last one is used`,
+		"adam\n" + good + "zoe":                                     "users:1: expected name:hash; 2 lines are invalid",
 		good:                                                        "",
 		"\ufeff" + strings.ReplaceAll(good, "\n", "\t\r\n\r\n"):     "",
 		" eve : " + hashed("x") + ":further":                        "",
@@ -135,7 +135,7 @@ func TestBadLines(t *testing.T) {
 	}
 }
 
-// Edit keeps wrong lines, except those of a user that it changes or removes.
+// Edit preserves invalid lines, except those of a user that it changes or removes.
 func TestEditKeepsBadLines(t *testing.T) {
 	path := write(t, "adam:$6$abc$def\nhalf\nzoe:$6$abc$def\n")
 	edit(t, path, func(f *File) error { return errors.Join(f.Set("adam", "new"), f.Remove("zoe")) })
@@ -151,7 +151,7 @@ func TestVerifier(t *testing.T) {
 	check := func(user, password string) error {
 		return v.Authenticate(t.Context(), netip.Addr{}, user, []byte(password))
 	}
-	for range 2 { // the second time from memory
+	for range 2 { // the second result comes from the cache
 		if err := check("adam", "right"); err != nil {
 			t.Errorf("right password: %v", err)
 		}
@@ -162,10 +162,10 @@ func TestVerifier(t *testing.T) {
 		}
 	}
 
-	// A remembered password needs no slow check. The check of an unknown one waits until ctx ends.
+	// A cached password needs no slow check. The check of an uncached one waits until ctx is canceled.
 	v.checks.running = 1000
 	if err := check("adam", "right"); err != nil {
-		t.Errorf("remembered password: %v", err)
+		t.Errorf("cached password: %v", err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -181,9 +181,9 @@ func TestVerifierSeesChanges(t *testing.T) {
 	edit(t, path, func(f *File) error {
 		return errors.Join(f.Set("adam", "new"), f.Remove("eve"))
 	})
-	later := time.Now().Add(time.Minute) // for file systems with coarse times
+	later := time.Now().Add(time.Minute) // for file systems with coarse timestamps
 	await.NoError(t, os.Chtimes(path, later, later))
-	v.Directory.(*WatchedFile).watch = textfile.NewWatch(path) // checks the file at once
+	v.Directory.(*WatchedFile).watch = textfile.NewWatch(path) // checks the file immediately
 	for user, password := range map[string]string{"adam": "old", "eve": "pw"} {
 		if err := v.Authenticate(t.Context(), netip.Addr{}, user, []byte(password)); !errors.Is(err, auth.ErrBadCredentials) {
 			t.Errorf("%s with %s: got %v, want ErrBadCredentials", user, password, err)
@@ -193,7 +193,7 @@ func TestVerifierSeesChanges(t *testing.T) {
 		t.Errorf("new password: %v", err)
 	}
 
-	// While the file can't be read, the users that it had can connect.
+	// While the file is unreadable, the users that it contained can still connect.
 	await.NoError(t, os.Remove(path))
 	v.Directory.(*WatchedFile).watch = textfile.NewWatch(path)
 	if err := v.Authenticate(t.Context(), netip.Addr{}, "adam", []byte("new")); err != nil {
@@ -224,8 +224,8 @@ func TestConcurrentEdits(t *testing.T) {
 	}
 }
 
-// Hashes of Mosquitto 1.6 and 2.1 work. The latter were made with the reference implementation of
-// argon2.
+// Hashes from Mosquitto 1.6 and 2.1 are supported. The latter were generated with the Argon2 reference
+// implementation.
 func TestOtherHashes(t *testing.T) {
 	f, err := Watch("testdata/mosquitto_1.6_and_2.1")
 	v := NewVerifier(f)
@@ -242,7 +242,7 @@ func TestOtherHashes(t *testing.T) {
 	}
 }
 
-// A file of mosquitto_passwd 2.0.11 works unchanged.
+// A file written by mosquitto_passwd 2.0.11 works unchanged.
 func TestMosquittoPasswd(t *testing.T) {
 	v := verifierOf(t, "testdata/mosquitto_passwd")
 	if err := v.Problem(); err != nil {
@@ -274,7 +274,8 @@ func verifierOf(t *testing.T, path string) *Verifier {
 	return NewVerifier(f)
 }
 
-// A removed user differs from a name that never was a user, also after further edits of the file, until it is added again.
+// A removed user stays distinct from a name that was never a user, even after further edits, until it is
+// added again.
 func TestRemovedUsers(t *testing.T) {
 	path := newFile(t, "gone", "a", "back", "b")
 	edit(t, path, func(f *File) error { return errors.Join(f.Remove("gone"), f.Remove("back")) })
@@ -288,7 +289,8 @@ func TestRemovedUsers(t *testing.T) {
 	}
 }
 
-// SCRAM needs the password. No stored hash is its SaltedPassword, so hashes without keys of their own have no SCRAM.
+// SCRAM requires the password. No stored hash can serve as the SaltedPassword, so a hash without its own
+// SCRAM keys does not support SCRAM.
 func TestSCRAMKeys(t *testing.T) {
 	hash, _ := Hash("secret", false)
 	other, _ := Hash("other", false)
@@ -302,10 +304,10 @@ func TestSCRAMKeys(t *testing.T) {
 		}
 		salted, _ := pbkdf2.Key(sha512.New, "secret", keys.Salt, keys.Iterations, sha512.Size)
 		if logsIn(salted) != want || len(keys.Salt) != saltBytes {
-			t.Errorf("%s: got %+v, want a login with the password: %v", user, keys, want)
+			t.Errorf("%s: got %+v, want the password to authenticate: %v", user, keys, want)
 		}
 		if logsIn(stored.sum) || logsIn(keys.StoredKey) || logsIn(keys.ServerKey) {
-			t.Errorf("%s: a stored value is a login", user)
+			t.Errorf("%s: a stored value is sufficient to authenticate", user)
 		}
 	}
 }

@@ -15,27 +15,28 @@ import (
 	"cistern/bridge/auth/userlist"
 )
 
-// maxProofs is the number of passwords that are remembered.
+// maxProofs is the maximum number of correct passwords that are cached.
 const maxProofs = 2 * maxUsers
 
-// Directory has users: a Store, or a WatchedFile. It must allow concurrent calls.
+// Directory is a source of users, such as a [Store] or a [WatchedFile]. It must be safe for concurrent use.
 type Directory interface {
-	// Get returns the hash of a user's password in the format of a password file, Removed, or "" for an unknown name.
+	// Get returns a user's password hash in password file format, [userlist.Removed] for a removed user, or
+	// "" for an unknown name.
 	Get(name string) (hash string)
 	// Problem returns an error if some users can't be read.
 	Problem() error
 }
 
-// Verifier checks the passwords of the users in a Directory. It implements auth.Authenticator.
+// Verifier checks the passwords of the users in a [Directory]. It implements [auth.Authenticator].
 type Verifier struct {
 	Directory
-	SaltKey []byte // see SCRAM; nil for a random one
-	// CaughtUp is closed when Directory is up to date. Logins wait for it: a gateway that has just started may not know yet that
-	// a user was removed. It may be nil.
+	SaltKey []byte // key for fake SCRAM salts; nil for a random key
+	// CaughtUp is closed once Directory is up to date. Authentication waits for it, because a gateway that
+	// has just started may not know yet that a user was removed. It may be nil.
 	CaughtUp <-chan struct{}
 
 	checks *attemptQueue
-	key    [32]byte // of proofs; random for each process
+	key    [32]byte // HMAC key for password digests; random per process
 }
 
 // NewVerifier returns a Verifier for the users in d.
@@ -45,24 +46,25 @@ func NewVerifier(d Directory) *Verifier {
 	return v
 }
 
-// OnBusy has f called with true when slow checks begin, and with false when the last one has ended. f must not block. Call OnBusy
-// before the first use.
+// OnBusy registers f to be called with true when slow checks start and with false when the last one finishes.
+// f must not block. OnBusy must be called before the Verifier is used.
 func (v *Verifier) OnBusy(f func(busy bool)) { v.checks.onBusy = f }
 
 var _ auth.Authenticator = (*Verifier)(nil)
 
-// decoy is checked for unknown users, so that the response time does not show whether one exists.
+// decoy is the hash that is checked for unknown users, so that the response time does not reveal whether a
+// user exists.
 var decoy = sync.OnceValue(func() hash { h, _ := newHash("decoy", iterations); return h })
 
 var errBusy = errors.New("too many passwords are waiting to be checked")
 
-// Has implements auth.Authenticator.
+// Has implements [auth.Authenticator].
 func (v *Verifier) Has(user string) bool {
 	_, known := v.lookup(user)
 	return known
 }
 
-// Account implements auth.Accounts.
+// Account implements [auth.Accounts].
 func (v *Verifier) Account(user string) auth.Account {
 	v.awaitCaughtUp()
 	text := v.Get(user)
@@ -74,7 +76,8 @@ func (v *Verifier) Account(user string) auth.Account {
 
 var passwordSeed = maphash.MakeSeed()
 
-// Authenticate implements auth.Authenticator.
+// Authenticate implements [auth.Authenticator]. It returns [auth.ErrBadCredentials] if the user is unknown or
+// the password is wrong, and a different error if ctx is canceled before the check finishes.
 func (v *Verifier) Authenticate(ctx context.Context, from netip.Addr, user string, password []byte) error {
 	v.awaitCaughtUp()
 	h, known := v.lookup(user)
@@ -97,7 +100,8 @@ func (v *Verifier) awaitCaughtUp() {
 	}
 }
 
-// proof returns a keyed hash of a password and its stored hash. It is kept instead of the password.
+// proof returns a keyed hash of a password and its stored hash. The caches hold this value instead of the
+// password.
 func (v *Verifier) proof(h hash, password []byte) (sum proof) {
 	m := hmac.New(sha256.New, v.key[:])
 	fmt.Fprintf(m, "%s:", h.text)

@@ -10,13 +10,14 @@ import (
 	"cistern/bridge/auth/userlist"
 )
 
-// oneUser is a Directory in which every name has this hash.
+// oneUser is a Directory in which every name has the same hash.
 type oneUser struct{ hash string }
 
 func (d *oneUser) Get(string) string { return d.hash }
 func (d *oneUser) Problem() error    { return nil }
 
-// A user who was removed while the gateway was off can't log in before the gateway has heard of that.
+// A user who was removed while the gateway was offline cannot authenticate while the gateway is still
+// catching up.
 func TestLoginWaitsForMissedChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		hash, _ := Hash("secret", true)

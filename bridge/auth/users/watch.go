@@ -7,25 +7,26 @@ import (
 	"cistern/gossip/base/textfile"
 )
 
-// WatchedFile is a password file that is read again when it has changed. It implements Directory.
+// WatchedFile is a password file that is reloaded when it changes. It implements [Directory].
 type WatchedFile struct {
 	path string
 
 	mu      sync.Mutex
 	file    *File
 	watch   *textfile.Watch
-	readErr error // while it is set, file keeps the last content
+	readErr error // while set, file keeps its last contents
 }
 
-// Watch reads a password file. The error is fs.ErrNotExist if there is none.
+// Watch reads a password file. It returns [fs.ErrNotExist] if the file does not exist, and otherwise the
+// errors of [Open].
 func Watch(path string) (*WatchedFile, error) {
 	w := &WatchedFile{path: path, file: &File{}, watch: textfile.NewWatch(path)}
 	_, err := w.current()
 	return w, err
 }
 
-// current returns the last content that could be read, and why the file can't be read now. The content is the same pointer
-// until the file is read again, which happens at most once a second.
+// current returns the last contents that could be read, along with an error if the file is currently
+// unreadable. It returns the same pointer until the file is reloaded, which happens at most once a second.
 func (w *WatchedFile) current() (*File, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -42,17 +43,17 @@ func (w *WatchedFile) current() (*File, error) {
 	return w.file, w.readErr
 }
 
-// Get implements Directory.
+// Get implements [Directory].
 func (w *WatchedFile) Get(name string) (hash string) {
 	f, _ := w.current() // Problem reports the error
 	return f.Get(name)
 }
 
-// Problem implements Directory.
+// Problem implements [Directory]. It returns an error from the file system, or that of [File.Problem].
 func (w *WatchedFile) Problem() error {
 	f, err := w.current()
 	if err != nil {
-		return fmt.Errorf("%w; until it can be read again, its last content applies", err)
+		return fmt.Errorf("%w; until it can be read again, its previous contents stay in use", err)
 	}
 	return f.Problem()
 }

@@ -1,26 +1,29 @@
-// Package kafkasource reads commands from a topic of a Kafka cluster. Begin with [Source].
+// Package kafkasource reads commands from a Kafka topic. Start with [Source].
 //
-// One long poll for each leader waits for the commands of all its partitions. Its responses replace the probes of the drain, so an
-// idle downlink adds almost no bytes. Records of aborted transactions are no commands.
+// The source keeps one long poll open per leader, covering all of that leader's partitions. The responses
+// take the place of the drain's probes, so an idle downlink adds almost no traffic. Records from aborted
+// transactions are ignored.
 //
-// # Where reading begins
+// # Where reading starts
 //
-// Behind the last command that the site has. Each connection first reads that command again, and compares its checksum. If it
-// differs or is missing, the upstream went back to a backup, or the topic is a new one. Then the source reads the partition from its
-// start, and goes on at the first record that the site does not know: see finder.
+// Reading starts after the last command that the site has stored. On every connection, the source first
+// rereads that command and compares its checksum. If the command differs or is missing, the upstream was
+// restored from a backup or the topic was recreated. The source then scans the partition from the start and
+// resumes at the first record that the site does not know (see finder).
 //
-// # Proof that a command is new
+// # Proving that a command is new
 //
-// The site's disk may be empty, or an old image. So the source also commits its position to a consumer group, after the commands
-// are stored, and compares the two when it finds commands waiting:
+// The site's disk may be empty or restored from an old image. The source therefore also commits its position
+// to a consumer group after storing the commands, and compares the two positions when it finds a backlog of
+// commands:
 //
-//	own position   offset of the group    the waiting commands are
-//	known          not beyond it          new
-//	known          beyond it              unproven: the disk was restored. Those below the offset are passed over
-//	known          expired                unproven: the site was off for long, or the disk was restored
-//	none           any                    unproven, since the last commit may have failed. Those below the offset are passed over
+//	local position   group offset    the backlog is
+//	known            not beyond it   new
+//	known            beyond it       in doubt: the disk was restored. Commands below the offset are skipped
+//	known            expired         in doubt: the site was offline for a long time, or the disk was restored
+//	none             any             in doubt: the last commit may have failed. Commands below the offset are skipped
 //
-// The inbox holds an unproven command back, unless it is younger than the process. The offset is committed again every few minutes,
-// so that it doesn't expire while the site is connected. At a cluster without consumer groups, a site trusts its own position: see
-// drain.NoCommandOffset.
+// The inbox holds back a command that is in doubt, unless it was sent after the process started. The offset
+// is recommitted every few minutes so that it does not expire while the site is connected. If the cluster
+// does not support consumer groups, the site trusts its local position; see [drain.NoCommandOffset].
 package kafkasource

@@ -12,15 +12,15 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// finder finds the offset at which the site goes on in one partition.
+// finder determines the offset at which the site resumes reading a partition.
 type finder struct {
 	*session
 	conn              *kafka.Conn
 	leader, partition int32
 }
 
-// find returns the offset, and the end of the partition. If the offset is not that behind the site's last command, it adds the reason
-// to the inbox.
+// find returns the offset to resume at and the end offset of the partition. If reading does not resume right
+// after the site's last command, find adds the reason to the inbox.
 func (f *finder) find(ctx context.Context) (offset, end int64, err error) {
 	start, err := f.Client.Offset(ctx, f.leader, f.Topic, f.partition, kafka.Earliest)
 	if err != nil {
@@ -38,11 +38,11 @@ func (f *finder) find(ctx context.Context) (offset, end int64, err error) {
 	return last.Next, end, err
 }
 
-// findLast moves the position if the partition doesn't have the site's last command at its offset.
+// findLast moves the position if the site's last command is no longer at its offset in the partition.
 func (f *finder) findLast(ctx context.Context, start, end int64, last downlink.Origin) error {
 	switch {
 	case last.Next < start:
-		text := fmt.Sprintf("Kafka has deleted up to %s of %s/%d before the site could read them: raise the topic's retention",
+		text := fmt.Sprintf("Kafka deleted up to %s of %s/%d before the site could read them: raise the topic's retention",
 			human.Plural(start-last.Next, "command"), f.Topic, f.partition)
 		return f.in.AddGap(ctx, downlink.Origin{Partition: f.partition, Next: start, Unproven: last.Unproven}, text)
 	case last.Next == start && (start > 0 || last.Sum == 0): // retention has deleted the last command
@@ -55,7 +55,7 @@ func (f *finder) findLast(ctx context.Context, start, end int64, last downlink.O
 	return f.findUnknown(ctx, start, end, last)
 }
 
-// findFirst sets the position of a site that has never read the partition, or has lost all its disks.
+// findFirst sets the position for a site that has never read the partition or has lost all of its disks.
 func (f *finder) findFirst(ctx context.Context, start, end int64) error {
 	at := downlink.Origin{Partition: f.partition, Next: start}
 	if start == end {
@@ -76,12 +76,13 @@ func (f *finder) findFirst(ctx context.Context, start, end int64) error {
 		f.in.MoveTo(at)
 		return nil
 	}
-	text := fmt.Sprintf("the site is new or has a new disk, and passes over %s of %s/%d; those that were pending on a previous disk get no final receipt",
+	text := fmt.Sprintf("the site is new or has a new disk, and skips %s of %s/%d; those that were pending on a previous disk get no final receipt",
 		human.Plural(at.Next-start, "earlier record"), f.Topic, f.partition)
 	return f.in.PassOver(ctx, at, text, false)
 }
 
-// firstRelevant returns the offset of the first record that is recent enough to deserve a receipt, or 0 if that can't be found out.
+// firstRelevant returns the offset of the first record that is recent enough to warrant a receipt, or 0 if
+// that cannot be determined.
 func (f *finder) firstRelevant(ctx context.Context, end int64) (int64, error) {
 	oldest, ok, err := f.in.OldestRelevant(ctx)
 	if !ok || err != nil {
@@ -94,7 +95,8 @@ func (f *finder) firstRelevant(ctx context.Context, end int64) (int64, error) {
 	return min(offset, end), err
 }
 
-// compareWithGroup checks that the site's position is not that of an old image, if commands are waiting behind it.
+// compareWithGroup checks that the site's position does not come from an old disk image. It does so only if
+// there is a backlog after that position.
 func (f *finder) compareWithGroup(ctx context.Context, start, end int64) error {
 	at, _ := f.in.Last(f.partition)
 	if at.Next >= end {
@@ -105,7 +107,7 @@ func (f *finder) compareWithGroup(ctx context.Context, start, end int64) error {
 	case err != nil:
 		return err
 	case committed > at.Next:
-		text := fmt.Sprintf("the site has read %s/%d up to offset %d before, but its disk is at offset %d, as if restored from an image: it passes over %s",
+		text := fmt.Sprintf("the site has read %s/%d up to offset %d before, but its disk is at offset %d, as if restored from an image: it skips %s",
 			f.Topic, f.partition, committed, at.Next, human.Plural(committed-at.Next, "record"))
 		return f.in.PassOver(ctx, downlink.Origin{Partition: f.partition, Next: committed, Unproven: end}, text, true)
 	case missing && at.Unproven < end:
@@ -115,8 +117,8 @@ func (f *finder) compareWithGroup(ctx context.Context, start, end int64) error {
 	return nil
 }
 
-// committed returns the offset of the site's group, or -1 if there is none for this partition. missing is true if the group works,
-// and has no offset at all.
+// committed returns the committed offset of the site's consumer group, or -1 if there is none that is valid
+// for this partition. missing is true if the group is usable but has no offset at all.
 func (f *finder) committed(ctx context.Context, start, end int64) (offset int64, missing bool, err error) {
 	node, err := f.coordinator(ctx, coordinatorTimeout)
 	lacksCoordinator := errors.Is(err, kerr.CoordinatorNotAvailable) && ctx.Err() == nil
@@ -132,7 +134,7 @@ func (f *finder) committed(ctx context.Context, start, end int64) (offset int64,
 		return -1, false, nil
 	case err != nil:
 		return -1, false, err // the group may have an offset
-	case found.Offset > end: // of a previous topic
+	case found.Offset > end: // the offset belongs to an earlier topic with the same name
 		return -1, false, nil
 	case found.Offset <= start:
 		return found.Offset, false, nil
@@ -143,12 +145,13 @@ func (f *finder) committed(ctx context.Context, start, end int64) (offset int64,
 	return found.Offset, false, nil
 }
 
-// isUnsupported reports whether the cluster has rejected a request for good.
+// isUnsupported reports whether the cluster rejected a request permanently.
 func isUnsupported(err error) bool {
 	return kafka.Code(err) != "" && !kerr.IsRetriable(err) || errors.Is(err, kafka.ErrTooOld)
 }
 
-// hasRecord reports whether the record before an offset has a checksum, unless that is 0.
+// hasRecord reports whether the record just before offset next has the checksum sum. A sum of 0 always
+// matches.
 func (f *finder) hasRecord(ctx context.Context, next int64, sum uint64) (same bool, err error) {
 	if sum == 0 {
 		return true, nil
@@ -160,10 +163,12 @@ func (f *finder) hasRecord(ctx context.Context, next int64, sum uint64) (same bo
 	return same, err
 }
 
-// findUnknown moves the position to the first command that the site does not know, in a partition that has changed.
+// findUnknown handles a partition whose contents have changed, by moving the position to the first command
+// that the site does not know.
 //
-// A backup has the first commands of the partition, and new ones follow. So reading goes on behind the run of commands that the
-// site knows. If it knows none, all commands that are older than those it remembers count as known.
+// A partition restored from a backup starts with old commands, which are followed by new ones, so reading
+// resumes after the run of commands that the site recognizes. If it recognizes none, all commands older than
+// its history are treated as known.
 func (f *finder) findUnknown(ctx context.Context, start, end int64, last downlink.Origin) error {
 	history, err := f.in.History(f.partition)
 	if err != nil {
@@ -190,12 +195,13 @@ func (f *finder) findUnknown(ctx context.Context, start, end int64, last downlin
 	if err != nil {
 		return err
 	}
-	text := fmt.Sprintf("%s/%d is not as the site has read it, perhaps from a backup: the site goes on at offset %d instead of %d, and repeats no command",
+	text := fmt.Sprintf("%s/%d differs from what the site read before, perhaps because it was restored from a backup: the site resumes at offset %d instead of %d, and repeats no command",
 		f.Topic, f.partition, at.Next, last.Next)
 	return f.in.AddGap(ctx, at, text)
 }
 
-// each calls visit for the records between two offsets, until it returns false. It ends early at an open transaction.
+// each calls visit for each record in the offset range [from, to) until visit returns false. It stops early
+// at an open transaction.
 func (f *finder) each(ctx context.Context, from, to int64, maxBytes int32, visit func(o *downlink.Command, isCommand bool) bool) error {
 	for before := int64(-1); before < from && from < to; {
 		before = from

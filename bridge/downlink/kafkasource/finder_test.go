@@ -17,7 +17,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// A site waits for the offset of its group, but not for ever.
+// A site waits for its group's offset, but not forever.
 func TestOffsetWithoutGroup(t *testing.T) {
 	const start, committed, end = 2, 5, 9
 	for name, test := range map[string]struct {

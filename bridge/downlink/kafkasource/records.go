@@ -12,8 +12,9 @@ import (
 	"cistern/segstore/batch"
 )
 
-// records yields the fetched records from an offset on. isCommand is false for offsets that only move the position: aborted
-// transactions, their markers, and records that compaction has removed. A batch that can't be read yields one invalid command.
+// records yields the fetched records at or above from. isCommand is false for offsets that only advance the
+// position: aborted transactions, transaction markers and records removed by compaction. An unreadable batch
+// yields a single invalid command.
 func records(f *kafka.Fetched, from int64) iter.Seq2[*downlink.Command, bool] {
 	return func(yield func(o *downlink.Command, isCommand bool) bool) {
 		aborted := slices.Clone(f.Aborted)
@@ -51,7 +52,8 @@ func records(f *kafka.Fetched, from int64) iter.Seq2[*downlink.Command, bool] {
 	}
 }
 
-// checkAborted reports whether a batch belongs to one of the aborted transactions. It removes a transaction at its marker.
+// checkAborted reports whether a batch belongs to one of the aborted transactions. It removes the transaction
+// from the list when it reaches its marker.
 func checkAborted(aborted *[]kmsg.FetchResponseTopicPartitionAbortedTransaction, h *batch.Header) bool {
 	i := slices.IndexFunc(*aborted, func(t kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
 		return h.Transactional() && t.ProducerID == h.Producer.ID && t.FirstOffset <= h.LastOffset()

@@ -20,39 +20,43 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Source reads the commands of one site. It implements downlink.Source.
+// Source reads the commands for one site. It implements [downlink.Source].
 type Source struct {
 	Client *kafka.Client
-	Login  kafka.Config // of Client, for advice
+	Login  kafka.Config // the config of Client, used for hints in errors
 	Topic  string
-	Group  string // consumer group, with a copy of the site's position
-	// SiteID returns a word that all gateways of this site have, and no other site, not even one with the same name.
+	Group  string // consumer group that holds a copy of the site's position
+	// SiteID returns an ID that all gateways of this site share, and that differs from that of any other
+	// site, even one with the same name.
 	SiteID func() string
-	// CreateTopic creates a missing topic. It is nil if that is not allowed.
+	// CreateTopic creates the topic if it is missing. It is nil if topic creation is not allowed.
 	CreateTopic func(context.Context, kafka.NewTopic) error
-	Fallbacks   *drain.Fallbacks // gets drain.NoCommandOffset while the group can't be used
+	Fallbacks   *drain.Fallbacks // drain.NoCommandOffset is set while the group is unusable
 
-	Wait      time.Duration // of a long poll
-	Responded func()        // called after each one
+	Wait      time.Duration // maximum wait of a long poll
+	Responded func()        // called after each poll response
 	Logger    *slog.Logger
 }
 
 const (
-	// MaxPartitions limits the partitions of the topic. The site's checkpoint has a position for each.
+	// MaxPartitions is the maximum number of partitions in the topic. The site's checkpoint stores a position
+	// for each.
 	MaxPartitions = 256
-	// pollBytes is the size of an answer. It has to arrive within the request timeout, also on a slow uplink.
+	// pollBytes is the size limit for a fetch response, which must arrive within the request timeout even on
+	// a slow uplink.
 	pollBytes = 32 << 10
-	// metadataInterval is how often the source checks whether the topic has more partitions.
+	// metadataInterval is how often the source checks whether partitions have been added to the topic.
 	metadataInterval = 10 * time.Minute
-	// groupTimeout limits a commit of the group's offset. The next commands wait for it.
+	// groupTimeout is the timeout for committing the group's offset. Subsequent commands wait for the commit.
 	groupTimeout = 3 * time.Second
-	// coordinatorTimeout is how long a site that finds commands waiting waits for the coordinator of its group. An election is
-	// shorter, but some clusters never have a coordinator.
+	// coordinatorTimeout is how long a site that finds a backlog of commands waits for its group coordinator.
+	// It is longer than an election takes, but some clusters never have a coordinator.
 	coordinatorTimeout = 30 * time.Second
 )
 
-// topicSettings are those of a topic that the source creates. Commands have to outlast weeks without an uplink. Their expiry counts
-// from their arrival, since the clock of a sender may be wrong. Hosted clusters limit the retention, some to 7 days.
+// topicSettings is the configuration of a topic that the source creates. Commands must survive weeks without
+// an uplink, but hosted clusters limit retention, some to 7 days. Expiry is measured from a command's
+// arrival, because the sender's clock may be wrong.
 var topicSettings = []kafka.Setting{
 	{Name: "retention.ms", Value: "7776000000"}, // 90 days
 	{Name: "retention.ms", Value: "2592000000"}, // 30 days
@@ -60,29 +64,33 @@ var topicSettings = []kafka.Setting{
 	{Name: "message.timestamp.type", Value: "LogAppendTime"},
 }
 
-// NewTopic returns a topic for commands as the source creates it.
+// NewTopic returns the specification that the source uses to create a commands topic.
 func NewTopic(name string) kafka.NewTopic {
 	return kafka.NewTopic{Name: name, Partitions: 1, Settings: topicSettings}
 }
 
-// session is one call of Read.
+// session is the state of one call to Read.
 type session struct {
 	*Source
-	// turn has a value while a goroutine uses the other fields. It is not a mutex, since it is held during requests, and
-	// the virtual time of a simulation stands still at a mutex.
+	// turn is a semaphore that guards the other fields. It is not a mutex because it is held during requests,
+	// and a simulation's virtual time does not advance while a goroutine is blocked on a mutex.
 	turn chan struct{}
 	in   *downlink.Inbox
-	// stored has the positions that the site has stored, and uncommitted those of them that the group doesn't have yet.
+	// stored holds the positions that the site has stored. uncommitted is the subset that has not been
+	// committed to the group yet.
 	stored, uncommitted map[int32]downlink.Origin
-	// known has the site's commands from partitions that have changed. A mirror may still be adding them.
+	// known holds the site's history for partitions whose contents have changed. A mirror may still be
+	// appending those commands.
 	known map[int32]downlink.History
-	// groupFails is set if the last request for the site's group has failed.
+	// groupFails is set if the last request for the site's group failed.
 	groupFails bool
-	// ownIn has the partitions in which this session has committed, so that their offsets must be its own.
+	// ownIn is the set of partitions for which this session has committed an offset. Any offset found there
+	// later must be its own.
 	ownIn map[int32]bool
 }
 
-// Read implements downlink.Source.
+// Read implements [downlink.Source]. Errors come from the inbox, the network or the cluster, and include a
+// hint if the topic is missing or access is denied.
 func (s *Source) Read(ctx context.Context, in *downlink.Inbox) error {
 	return s.advise(s.newSession(in).run(ctx))
 }
@@ -110,7 +118,7 @@ func (s *session) run(ctx context.Context) error {
 				return err
 			}
 			defer conn.Close()
-			_ = conn.StopKeepAlive() // it only saves bytes
+			_ = conn.StopKeepAlive() // best effort: this only saves traffic
 			conns[p.Leader], positions[p.Leader] = conn, map[int32]*position{}
 		}
 		f := finder{session: s, conn: conns[p.Leader], leader: p.Leader, partition: int32(i)}
@@ -137,7 +145,7 @@ func (s *session) run(ctx context.Context) error {
 	return polls.Wait()
 }
 
-// openTopic returns the topic's metadata. It creates a missing topic if that is allowed.
+// openTopic returns the topic's metadata. If the topic is missing, it creates it when that is allowed.
 func (s *Source) openTopic(ctx context.Context) (kafka.Topic, error) {
 	cluster, err := s.Client.Metadata(ctx, s.Topic)
 	if err != nil {
@@ -148,20 +156,21 @@ func (s *Source) openTopic(ctx context.Context) (kafka.Topic, error) {
 	case errors.Is(topic.Err, kerr.UnknownTopicOrPartition) && s.CreateTopic != nil:
 		err := s.CreateTopic(ctx, NewTopic(s.Topic))
 		if err != nil && !errors.Is(err, kerr.TopicAlreadyExists) {
-			return topic, fmt.Errorf("%w; %v", topic.Err, err) //nolint:errorlint // the advice is for the missing topic
+			return topic, fmt.Errorf("%w; %v", topic.Err, err) //nolint:errorlint // the hint is for the missing topic
 		}
 		return topic, fmt.Errorf("topic %q is being created", s.Topic)
 	case topic.Err != nil:
 		return topic, topic.Err
 	case len(topic.Partitions) > MaxPartitions:
-		return topic, fmt.Errorf("topic %q has %d partitions, at most %d are allowed: one is enough", s.Topic, len(topic.Partitions), MaxPartitions)
+		return topic, fmt.Errorf("topic %q has %d partitions, but at most %d are allowed: one is enough", s.Topic, len(topic.Partitions), MaxPartitions)
 	case !topic.Led():
 		return topic, fmt.Errorf("topic %q: %w", s.Topic, kerr.LeaderNotAvailable)
 	}
 	return topic, nil
 }
 
-// watchTopic returns an error when the topic is another one, or has other partitions. It also renews the offsets of the group.
+// watchTopic returns an error when the topic is recreated or its partition count changes. It also
+// periodically recommits the group's offsets.
 func (s *session) watchTopic(ctx context.Context, was kafka.Topic) error {
 	for retry.Sleep(ctx, metadataInterval) == nil {
 		topic, err := s.openTopic(ctx)
@@ -176,10 +185,10 @@ func (s *session) watchTopic(ctx context.Context, was kafka.Topic) error {
 	return ctx.Err()
 }
 
-// position is where a session reads in a partition.
+// position is a session's read position in a partition.
 type position struct {
 	next int64
-	// The records from the offset end on were not there at the time endAt.
+	// The records at and above offset end did not exist yet at time endAt.
 	end   int64
 	endAt time.Time
 }
@@ -198,7 +207,7 @@ func (s *session) poll(ctx context.Context, conn *kafka.Conn, positions map[int3
 		}
 		s.Responded()
 		for _, at := range positions {
-			if at.next == at.end { // the broker would have responded as soon as there was a record
+			if at.next == at.end { // the broker would have responded as soon as a record arrived
 				at.endAt = at.endAt.Add(time.Since(began))
 			}
 		}
@@ -206,7 +215,7 @@ func (s *session) poll(ctx context.Context, conn *kafka.Conn, positions map[int3
 			err = s.store(ctx, fetched, positions)
 		} else {
 			noteEnds(fetched, positions, time.Now())
-			// Some services respond at once, or limit the wait to a fraction of a second.
+			// Some services respond immediately or limit the wait to a fraction of a second.
 			err = retry.Sleep(ctx, time.Second-time.Since(began))
 		}
 		if err != nil {
@@ -215,7 +224,7 @@ func (s *session) poll(ctx context.Context, conn *kafka.Conn, positions map[int3
 	}
 }
 
-// noteEnds notes which partitions were read to their end, by a response that came at a time.
+// noteEnds records which partitions were read to their end by a response that arrived at time t.
 func noteEnds(fetched []kafka.Fetched, positions map[int32]*position, t time.Time) {
 	for _, f := range fetched {
 		if at := positions[f.Partition]; at.next >= f.HighWatermark {
@@ -224,7 +233,7 @@ func noteEnds(fetched []kafka.Fetched, positions map[int32]*position, t time.Tim
 	}
 }
 
-// store stores fetched commands, and moves the positions behind them.
+// store stores the fetched commands and advances the positions past them.
 func (s *session) store(ctx context.Context, fetched []kafka.Fetched, positions map[int32]*position) error {
 	defer noteEnds(fetched, positions, time.Now())
 	defer s.takeTurn()()
@@ -263,7 +272,8 @@ func (s *session) commitAll(ctx context.Context) {
 	s.commitGroup(ctx)
 }
 
-// retryCommits repeats the commits that have failed, until ctx ends. The first group of a cluster has no coordinator for a while.
+// retryCommits retries failed commits until ctx is canceled. The first group in a cluster has no coordinator
+// for a while.
 func (s *session) retryCommits(ctx context.Context) error {
 	for pause := (retry.Backoff{Min: groupTimeout, Max: metadataInterval}); pause.Sleep(ctx) == nil; {
 		endTurn := s.takeTurn()
@@ -276,7 +286,8 @@ func (s *session) retryCommits(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// commitGroup commits the positions in uncommitted to the site's consumer group. Reading does not depend on it. The caller has its turn.
+// commitGroup commits the uncommitted positions to the site's consumer group. Reading continues even if it
+// fails. The caller must hold the session's semaphore.
 func (s *session) commitGroup(ctx context.Context) {
 	if len(s.uncommitted) == 0 {
 		return
@@ -297,8 +308,9 @@ func (s *session) commitGroup(ctx context.Context) {
 	}
 }
 
-// commit commits one position. If another site has committed since this one, it reports that: both have the same name, and get the
-// same commands. At the first commit, that can't be told from a site with a new disk.
+// commit commits one position. If another site has committed since this one last did, the two have the same
+// name and receive the same commands, and commit reports that to the inbox. On the first commit, this case is
+// indistinguishable from a site with a new disk.
 func (s *session) commit(ctx context.Context, node int32, at downlink.Origin, partition int32) error {
 	own := offsetMetadata{sum: at.Sum, site: s.SiteID()}
 	if s.ownIn[partition] {
@@ -314,13 +326,13 @@ func (s *session) commit(ctx context.Context, node int32, at downlink.Origin, pa
 
 // offsetMetadata is the metadata of a committed offset.
 type offsetMetadata struct {
-	sum  uint64 // of the record before the offset, so that an offset from a previous topic is recognized; 0 if unknown
+	sum  uint64 // checksum of the record before the offset, to detect an offset from an earlier topic; 0 if unknown
 	site string // see Source.SiteID; "" if unknown
 }
 
 func (m offsetMetadata) String() string { return strconv.FormatUint(m.sum, 16) + " " + m.site }
 
-// parseMetadata returns the zero value for metadata of another format.
+// parseMetadata parses offset metadata. It returns the zero value if text has a different format.
 func parseMetadata(text string) offsetMetadata {
 	digits, site, _ := strings.Cut(text, " ")
 	sum, err := strconv.ParseUint(digits, 16, 64)
@@ -330,8 +342,9 @@ func parseMetadata(text string) offsetMetadata {
 	return offsetMetadata{sum, site}
 }
 
-// coordinator returns the coordinator of the site's group. It waits up to patience for one, since a cluster elects coordinators
-// when its first group is used. It does not wait again after a failure: that would delay each command.
+// coordinator returns the coordinator of the site's group. It waits up to the given timeout for one, because
+// a cluster elects coordinators only when its first group is used. It does not wait again after a failure,
+// since that would delay every command.
 func (s *session) coordinator(ctx context.Context, patience time.Duration) (node int32, err error) {
 	for end := time.Now().Add(patience); ; {
 		node, err = s.Client.Coordinator(ctx, s.Group)
@@ -342,7 +355,7 @@ func (s *session) coordinator(ctx context.Context, patience time.Duration) (node
 	}
 }
 
-// noteGroup notes the result of a request for the site's group.
+// noteGroup records the result of a request for the site's group.
 func (s *session) noteGroup(err error) {
 	s.groupFails = err != nil
 	if err == nil {
@@ -355,7 +368,7 @@ func (s *session) noteGroup(err error) {
 	}
 }
 
-// advise adds a hint to errors that the upstream's operator has to correct.
+// advise adds a hint to errors that the operator of the upstream must fix.
 func (s *Source) advise(err error) error {
 	user, principal := s.Login.Principal()
 	server := " --bootstrap-server " + s.Login.Brokers[0]
@@ -367,9 +380,9 @@ func (s *Source) advise(err error) error {
 		return fmt.Errorf("the Kafka cluster has no topic %q (%w): `kafka-topics.sh%s --create --topic %s --partitions 1 --config %s`",
 			s.Topic, err, server, s.Topic, topicSettings[0])
 	case errors.Is(err, kerr.TopicAuthorizationFailed):
-		return fmt.Errorf("no right to read topic %q upstream for %s: %s", s.Topic, user, allow("--topic "+s.Topic))
+		return fmt.Errorf("no permission to read topic %q upstream for %s: %s", s.Topic, user, allow("--topic "+s.Topic))
 	case errors.Is(err, kerr.GroupAuthorizationFailed):
-		return fmt.Errorf("no right to group %q upstream for %s: %s", s.Group, user, allow("--group "+s.Group))
+		return fmt.Errorf("no permission to use group %q upstream for %s: %s", s.Group, user, allow("--group "+s.Group))
 	}
 	return err
 }

@@ -28,7 +28,8 @@ const (
 	bootAt         = int64(1_700_000_000_000)
 )
 
-// testServer serves the logs of one store. They are replicated: tests move the high watermark.
+// testServer serves the logs of one store. The logs are replicated, so tests advance the high watermark
+// themselves.
 type testServer struct {
 	*Server
 	t     *testing.T
@@ -38,14 +39,14 @@ type testServer struct {
 	stop  func()
 }
 
-// testLog is a log that may have lost records, and whose end may be known.
+// testLog is a log that can simulate lost records and a known end.
 type testLog struct {
 	*segstore.Log
 	mu                  sync.Mutex
 	lostFirst, lostNext int64
-	isPast              int64 // no gateway has records from here on; 0: not known
+	isPast              int64 // no gateway has records from this offset on; 0 if unknown
 	reads               atomic.Int32
-	asked               chan int64 // offsets behind the high watermark for which readers wait
+	asked               chan int64 // offsets past the high watermark that readers are waiting for
 }
 
 // lose makes the records from first to next-1 unreadable.
@@ -117,7 +118,7 @@ func newTestServer(t *testing.T) *testServer {
 		Self:     func() metadata.NodeID { return 1 },
 		Logs: func(p metadata.PartitionID) (Log, error) {
 			if p.Partition >= testPartitions {
-				return nil, errors.New("no gateway answers")
+				return nil, errors.New("no gateway responds")
 			}
 			return s.logs[p.Partition], nil
 		},
@@ -133,7 +134,7 @@ func newTestServer(t *testing.T) *testServer {
 	return s
 }
 
-// run runs a server until the end of the test, or until stop is called.
+// run runs a server until the test ends or stop is called.
 func run(t *testing.T, s *Server) (stop func()) {
 	t.Helper()
 	if err := s.Listen(); err != nil {
@@ -152,7 +153,7 @@ func run(t *testing.T, s *Server) (stop func()) {
 	return stop
 }
 
-// newKafkaClient returns a client that is closed at the end of the test.
+// newKafkaClient returns a client that is closed when the test ends.
 func newKafkaClient(t *testing.T, address string, options ...kgo.Opt) *kgo.Client {
 	t.Helper()
 	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(address))...)
@@ -163,7 +164,7 @@ func newKafkaClient(t *testing.T, address string, options ...kgo.Opt) *kgo.Clien
 	return client
 }
 
-// append appends a batch of n records with a time, and values of size bytes. They are not committed yet.
+// append appends an uncommitted batch of n records with the given timestamp and values of size bytes.
 func (s *testServer) append(partition, n, size int, time int64) {
 	s.t.Helper()
 	var records []batch.Record
@@ -174,7 +175,7 @@ func (s *testServer) append(partition, n, size int, time int64) {
 	s.appendBatch(partition, batch.NewBuilder(metadata.CodecNone), records...)
 }
 
-// appendBatch adds records to b, and appends its batch.
+// appendBatch adds records to b and appends the resulting batch.
 func (s *testServer) appendBatch(partition int, b *batch.Builder, records ...batch.Record) {
 	s.t.Helper()
 	for _, r := range records {
@@ -220,7 +221,7 @@ func request[R kmsg.Response](t *testing.T, conn *kafka.Conn, req kmsg.Request) 
 	return resp.(R)
 }
 
-// fetchFrom returns a request for one partition.
+// fetchFrom returns a Fetch request for one partition.
 func fetchFrom(partition int32, offset int64) *kmsg.FetchRequest {
 	req := kmsg.NewPtrFetchRequest()
 	req.Version, req.ReplicaID, req.MaxWaitMillis, req.MinBytes, req.MaxBytes = 12, -1, 0, 1, 50<<20
@@ -237,7 +238,8 @@ func addPartition(req *kmsg.FetchRequest, partition int32, offset int64) {
 	req.Topics[0].Partitions = append(req.Topics[0].Partitions, p)
 }
 
-// describe returns the partitions of a response as "partition:first-next", with the offsets of their batches.
+// describe summarizes each partition in a response as "partition:first-next", using the offsets of its
+// batches.
 func describe(resp *kmsg.FetchResponse) (all []string) {
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {

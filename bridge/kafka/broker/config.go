@@ -5,19 +5,20 @@ import (
 	"cistern/bridge/netutil/admission"
 )
 
-// Listener is the configuration of the address for Kafka clients. The tags are the keys in the configuration file. The
-// package agent/config has checked the values.
+// Listener configures the listener for Kafka clients. The struct tags are the option names in the local
+// config. The values are validated by agent/config.
 type Listener struct {
-	Address   string `toml:"listen"`    // host:port; "" for none
-	Advertise string `toml:"advertise"` // host or host:port for clients on other machines; "" for the address of this gateway
+	Address   string `toml:"listen"`    // host:port; "" disables the listener
+	Advertise string `toml:"advertise"` // host or host:port advertised to remote clients; "" for this gateway's address
 
-	// Anonymous allows clients without a user name. They are also allowed on a loopback address if there are no users.
+	// Anonymous allows clients to connect without a user name. That is also allowed on a loopback address if
+	// no users are defined.
 	Anonymous bool `toml:"anonymous"`
 
-	certs.Server // encryption
+	certs.Server // TLS options
 
-	ClientBytesPerSecond int64 `toml:"client_bytes_per_second"` // of each user, in each direction; 0 for no limit
+	ClientBytesPerSecond int64 `toml:"client_bytes_per_second"` // per user and direction; 0 for no limit
 }
 
-// Loopback reports whether only this machine can reach the listener.
+// Loopback reports whether the listener is reachable only from this host.
 func (l *Listener) Loopback() bool { return admission.IsLoopback(l.Address) }

@@ -20,27 +20,31 @@ import (
 	"cistern/segstore/table"
 )
 
-// Protocol is the name of this server's protocol at the site port. Other gateways forward requests of their clients to it.
+// Protocol is the name under which this server is registered on the site port. Other gateways use it to
+// forward their clients' requests.
 const Protocol = "cistern-broker"
 
-// OffsetsTable is the name of the table with the offsets of consumer groups. Its leader coordinates all groups.
+// OffsetsTable is the name of the table that stores consumer group offsets. Its leader coordinates all
+// groups.
 const OffsetsTable = "offsets"
 
 var offsetsPartition = metadata.PartitionID{Stream: metadata.TablePrefix + OffsetsTable}
 
 const (
-	// forwardTimeout limits a request to the coordinator. A member may wait for others as long as their rebalance timeout,
-	// which is 5 minutes by default. Most clients end the connection earlier.
+	// forwardTimeout is the timeout for a request forwarded to the coordinator. A member may have to wait for
+	// the others for their whole rebalance timeout, which is 5 minutes by default. Most clients disconnect
+	// before this expires.
 	forwardTimeout = 30 * time.Minute
-	createTimeout  = 5 * time.Second // for the table with the offsets
+	createTimeout  = 5 * time.Second // for creating the offsets table
 )
 
-// findCoordinator answers with the coordinator of all groups, or with this gateway if the client can't reach that.
+// findCoordinator responds with the coordinator of all groups, or with this gateway if the client can't reach
+// the coordinator.
 func (s *Server) findCoordinator(ctx context.Context, c *client, req *kmsg.FindCoordinatorRequest, respond func(kmsg.Response)) {
 	resp := req.ResponseKind().(*kmsg.FindCoordinatorResponse)
 	resp.NodeID, resp.Port = -1, -1
-	if req.CoordinatorType != 0 { // librdkafka repeats the request after most other errors
-		resp.ErrorCode, resp.ErrorMessage = kerr.ClusterAuthorizationFailed.Code, new("gateways have no transactions")
+	if req.CoordinatorType != 0 { // librdkafka would retry after most other error codes
+		resp.ErrorCode, resp.ErrorMessage = kerr.ClusterAuthorizationFailed.Code, new("gateways do not support transactions")
 		respond(resp)
 		return
 	}
@@ -63,15 +67,15 @@ func (s *Server) findCoordinator(ctx context.Context, c *client, req *kmsg.FindC
 	})
 }
 
-// serveGroup answers a request of a consumer group, or forwards it to the coordinator.
+// serveGroup handles a consumer group request, or forwards it to the coordinator.
 func (s *Server) serveGroup(ctx context.Context, c *client, req kmsg.Request, respond func(kmsg.Response)) {
 	if !c.isPeer {
 		switch r := req.(type) {
 		case *kmsg.OffsetCommitRequest:
 			respond = s.filterCommit(c, r, respond)
 		case *kmsg.JoinGroupRequest:
-			if c.permissions() != nil && len(s.visibleStreams(c, s.cfg.Image())) == 0 { // it could only take names from other users
-				s.report(c, problem.SubscriptionsRejected, c.Holder.User, "a Kafka client joins a consumer group, and may read no stream")
+			if c.permissions() != nil && len(s.visibleStreams(c, s.cfg.Image())) == 0 { // all it could do is take group names away from other users
+				s.report(c, problem.SubscriptionsRejected, c.Holder.User, "a Kafka client tried to join a consumer group but may not read any stream")
 				respond(group.Rejection(r, kerr.GroupAuthorizationFailed.Code))
 				return
 			}
@@ -81,11 +85,11 @@ func (s *Server) serveGroup(ctx context.Context, c *client, req kmsg.Request, re
 	serveHere := func() { s.cfg.Groups.Serve(ctx, from, req, respond) }
 	coordinator, isOther := s.otherCoordinator()
 	if !isOther || c.isPeer {
-		// Holders take turns, which they would not at the coordinator's mutex. A connection that has given way does not wait
-		// for its turn: the memory of its request is no longer counted.
+		// The pool makes principals take turns, which the coordinator's mutex would not. An evicted
+		// connection stops waiting for its turn, because its request's memory is no longer accounted for.
 		if slot, err := s.checks.Acquire(ctx, c.Holder, 1, nil); err == nil {
 			defer slot.Release()
-			serveHere() // it refuses the request if this gateway does not coordinate
+			serveHere() // rejects the request if this gateway is not the coordinator
 		}
 		return
 	}
@@ -97,7 +101,7 @@ func (s *Server) serveGroup(ctx context.Context, c *client, req kmsg.Request, re
 	c.forward.forward(ctx, c, from, coordinator, req, respond, serveHere)
 }
 
-// groupClient returns the sender of a request for the coordinator.
+// groupClient describes the sender of a request to the coordinator.
 func (s *Server) groupClient(c *client) group.Client {
 	if c.forwardedFor != nil {
 		return *c.forwardedFor
@@ -109,22 +113,23 @@ func (s *Server) groupClient(c *client) group.Client {
 	return from
 }
 
-// authenticateOrIntroduce handles SaslAuthenticate. From another gateway the request is an introduction: it has the group.Client
-// whose requests follow.
+// authenticateOrIntroduce handles SaslAuthenticate. When it comes from another gateway, the request instead
+// carries the group.Client on whose behalf the following requests are sent.
 func (s *Server) authenticateOrIntroduce(ctx context.Context, c *client, req *kmsg.SASLAuthenticateRequest, respond func(kmsg.Response)) {
 	if !c.isPeer {
 		s.saslAuthenticate(ctx, c, req, respond)
 		return
 	}
 	first := c.forwardedFor == nil
-	c.forwardedFor = new(group.Client) // after an error, requests that were read already have no rights
+	c.forwardedFor = new(group.Client) // if decoding fails, requests that were already read get no permissions
 	if msgpack.Unmarshal(req.SASLAuthBytes, c.forwardedFor) != nil || first && !s.countPeer(ctx, c, c.forwardedFor.Holder) {
 		c.End()
 	}
 	respond(req.ResponseKind())
 }
 
-// countPeer counts a connection of another gateway for the holder of its client. It returns false if that has to give way.
+// countPeer charges a connection from another gateway to the principal of the client behind it. It returns
+// false if that principal is over its quota.
 func (s *Server) countPeer(ctx context.Context, c *client, h quota.Principal) bool {
 	address, _ := netip.ParseAddr(h.Address)
 	slot := s.peers.Add(address, c.End)
@@ -132,7 +137,8 @@ func (s *Server) countPeer(ctx context.Context, c *client, h quota.Principal) bo
 	return slot.Authenticate(h.User, false)
 }
 
-// otherCoordinator returns the gateway that coordinates the groups, unless it is this one or unknown.
+// otherCoordinator returns the gateway that coordinates the groups. isOther is false if that is this gateway
+// or is unknown.
 func (s *Server) otherCoordinator() (m metadata.Member, isOther bool) {
 	image := s.cfg.Image()
 	p := image.Partition(offsetsPartition)
@@ -143,21 +149,21 @@ func (s *Server) otherCoordinator() (m metadata.Member, isOther bool) {
 	return m, isOther && !m.Fenced
 }
 
-// forwarder has a client's connection to the coordinator. The client's requests need one of their own, since
-// a member may wait for minutes for the answer to JoinGroup, and answers come in the order of the requests.
+// forwarder holds one client's connection to the coordinator. Each client needs its own, because responses
+// arrive in request order and a JoinGroup response can take minutes.
 type forwarder struct {
 	server *Server
-	sent   chan struct{} // closed when the last request was sent; only the client's reader uses it
+	sent   chan struct{} // closed once the latest request has been sent; used only by the client's reader
 
 	redialer rpc.Redialer[*kafka.Conn]
 
-	// Requests use these fields one after the other:
-	conn *kafka.Conn     // the last one; nil before the first
-	to   metadata.Member // of conn
-	from *group.Client   // as introduced on conn; nil before
+	// The remaining fields are used by one request at a time.
+	conn *kafka.Conn     // the latest connection, or nil before the first
+	to   metadata.Member // the gateway that conn leads to
+	from *group.Client   // the client last announced on conn, or nil
 }
 
-// forward sends a request to the coordinator, after all earlier ones. If that fails, it calls refuse.
+// forward sends a request to the coordinator after all earlier ones. It calls reject if that fails.
 func (f *forwarder) forward(ctx context.Context, c *client, from group.Client, to metadata.Member, req kmsg.Request, respond func(kmsg.Response), reject func()) {
 	earlier, sent := f.sent, make(chan struct{})
 	f.sent = sent
@@ -180,7 +186,8 @@ func (f *forwarder) forward(ctx context.Context, c *client, from group.Client, t
 	})
 }
 
-// connect returns the connection to the coordinator, or opens another one if it has ended or the coordinator has changed.
+// connect returns the connection to the coordinator, reconnecting if it was closed or the coordinator has
+// changed.
 func (f *forwarder) connect(ctx context.Context, to metadata.Member, from group.Client) (*kafka.Conn, error) {
 	if f.conn != nil && (f.to.ID != to.ID || f.to.Incarnation != to.Incarnation) {
 		f.conn.Close()
@@ -199,14 +206,15 @@ func (f *forwarder) connect(ctx context.Context, to metadata.Member, from group.
 
 // dial connects to the server of another gateway.
 func (s *Server) dial(ctx context.Context, to metadata.Member, cfg kafka.Config) (*kafka.Conn, error) {
-	nc, err := transport.DialGateway(ctx, s.cfg.Dial, to.Name, to.Address, Protocol) // within port.HandshakeTimeout
+	nc, err := transport.DialGateway(ctx, s.cfg.Dial, to.Name, to.Address, Protocol) // bounded by transport.HandshakeTimeout
 	if err != nil {
 		return nil, err
 	}
 	return kafka.Open(ctx, nc, int32(to.ID), to.Address, cfg, nil)
 }
 
-// introduce sends the client's user and rights to the coordinator, unless it has them. See authenticateOrIntroduce.
+// introduce sends the client's user and permissions to the coordinator, unless it already has them. See
+// authenticateOrIntroduce.
 func (f *forwarder) introduce(from group.Client) (err error) {
 	if f.from != nil && *f.from == from {
 		return nil
@@ -231,7 +239,7 @@ func hostOf(a net.Addr) string {
 
 var _ Offsets = (*table.Table)(nil)
 
-// Offsets creates the table with the offsets of consumer groups.
+// Offsets creates the table that stores consumer group offsets.
 type Offsets interface {
 	Create(ctx context.Context) error
 }

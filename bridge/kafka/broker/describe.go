@@ -11,7 +11,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// describeCluster answers with the gateways that the client can reach.
+// describeCluster responds with the gateways that the client can reach.
 func (s *Server) describeCluster(_ context.Context, c *client, req *kmsg.DescribeClusterRequest, respond func(kmsg.Response)) {
 	image := s.cfg.Image()
 	v := s.view(c, image)
@@ -23,7 +23,8 @@ func (s *Server) describeCluster(_ context.Context, c *client, req *kmsg.Describ
 	respond(resp)
 }
 
-// describeConfigs answers with the settings of streams. Gateways have none that Kafka knows.
+// describeConfigs responds with stream settings. Gateways have no settings that correspond to Kafka's broker
+// configs.
 func (s *Server) describeConfigs(_ context.Context, c *client, req *kmsg.DescribeConfigsRequest, respond func(kmsg.Response)) {
 	image := s.cfg.Image()
 	resp := req.ResponseKind().(*kmsg.DescribeConfigsResponse)
@@ -66,7 +67,7 @@ func describeConfig(image *metadata.Image, q *kmsg.DescribeConfigsRequestResourc
 	return r
 }
 
-// describeLogDirs answers with the sizes of the replicas on this gateway.
+// describeLogDirs responds with the sizes of the replicas on this gateway.
 func (s *Server) describeLogDirs(_ context.Context, c *client, req *kmsg.DescribeLogDirsRequest, respond func(kmsg.Response)) {
 	dir := kmsg.NewDescribeLogDirsResponseDir()
 	dir.Dir = s.cfg.Dir
@@ -88,14 +89,15 @@ func (s *Server) describeLogDirs(_ context.Context, c *client, req *kmsg.Describ
 	respond(resp)
 }
 
-// isRequested reports whether a request includes a partition. Without topics it includes all.
+// isRequested reports whether req covers a partition. A nil topic list covers all partitions.
 func isRequested(req *kmsg.DescribeLogDirsRequest, topic string, partition int32) bool {
 	return req.Topics == nil || slices.ContainsFunc(req.Topics, func(t kmsg.DescribeLogDirsRequestTopic) bool {
 		return t.Topic == topic && slices.Contains(t.Partitions, partition)
 	})
 }
 
-// describeProducers answers with the producers whose repeated batches are recognised. Any replica knows them.
+// describeProducers responds with the producers whose duplicate batches are detected. Any replica has this
+// information.
 func (s *Server) describeProducers(_ context.Context, c *client, req *kmsg.DescribeProducersRequest, respond func(kmsg.Response)) {
 	image := s.cfg.Image()
 	resp := req.ResponseKind().(*kmsg.DescribeProducersResponse)

@@ -1,21 +1,23 @@
-// Package broker serves the Kafka protocol to clients on site: kcat, client libraries, Connect, MirrorMaker. A topic
-// is a stream. Begin with [Server].
+// Package broker serves the Kafka protocol to local clients such as kcat, client libraries, Kafka Connect and
+// MirrorMaker. Each stream appears as a Kafka topic. Start reading at [Server].
 //
-//	client ──▶ kafka.Server ──▶ fetch ─────▶ sitelog.Log: committed records, from here or from another gateway
+//	client ──▶ kafka.Server ──▶ fetch ─────▶ sitelog.Log: committed records, local or from another gateway
 //	                        ├─▶ produce ───▶ the partition's leader, as for MQTT
 //	                        ├─▶ metadata, … metadata.Image
-//	                        └─▶ groups ────▶ group.Coordinator, here or at another gateway
+//	                        └─▶ groups ────▶ group.Coordinator, local or on another gateway
 //
-// # Any gateway serves every request
+// # Any gateway can serve any request
 //
-// Metadata responses name the leaders of the partitions, as in Kafka, so that most requests need no hop. But a client
-// may be able to reach one gateway only: through a tunnel, a forwarded port, or because the others have no address
-// for clients. So each gateway answers requests for all partitions and groups. For partitions whose leader has no
-// address that the client can use, a gateway names itself.
+// As in Kafka, Metadata responses name each partition's leader, so most requests need no extra hop. However,
+// a client may be able to reach only one gateway, because it connects through a tunnel or a forwarded port,
+// or because the other gateways have no client address. Every gateway therefore serves requests for all
+// partitions and groups, and advertises itself as the leader of any partition whose real leader has no
+// address that the client can use.
 //
-// # Records are checked, not sent from the file
+// # Records are verified before they are sent
 //
-// Each batch is read into memory, and its checksum is checked before it leaves. So a reader never gets a bit that has changed on
-// flash, but the copy of another replica. Price: two copies and a CRC of each byte, where Apache Kafka calls sendfile.
-// Readers that keep all processors busy are slower than with Kafka. A single one gets its next records read ahead.
+// Each batch is read into memory and its checksum is verified before it is sent. If a batch is corrupt on
+// disk, the consumer receives another replica's copy instead. This costs two copies and a CRC pass over every
+// byte, where Apache Kafka uses sendfile, so consumers that saturate all CPUs are slower than with Kafka. A
+// single consumer benefits from read-ahead.
 package broker

@@ -17,7 +17,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// TestDocumentedRequests: REQUESTS.md lists the requests that the server offers, with their versions.
+// TestDocumentedRequests checks that REQUESTS.md lists exactly the requests and versions that the server
+// offers.
 func TestDocumentedRequests(t *testing.T) {
 	s := New(Config{Listener: Listener{Address: "127.0.0.1:0"}, Image: metadata.NewImage, Self: func() metadata.NodeID { return 1 }, Logger: slog.New(slog.DiscardHandler)})
 	if err := s.Listen(); err != nil {

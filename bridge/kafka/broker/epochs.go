@@ -11,14 +11,15 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// epochWait is how long the leaders may take to answer a forwarded OffsetForLeaderEpoch request.
+// epochWait is the timeout for forwarding an OffsetForLeaderEpoch request to the leaders.
 const epochWait = 10 * time.Second
 
-// maxAsking limits the requests that wait for other leaders. Each takes a connection there.
+// maxAsking limits the number of concurrent requests forwarded to other leaders. Each one uses a connection
+// on the leader.
 const maxAsking = 32
 
-// offsetForLeaderEpoch answers with the ends of leader epochs. With them a client notices that an unclean election has
-// removed records that it had read (KIP-320).
+// offsetForLeaderEpoch responds with the end offsets of leader epochs. A client uses them to detect that an
+// unclean election truncated records that it had already read (KIP-320).
 func (s *Server) offsetForLeaderEpoch(ctx context.Context, c *client, req *kmsg.OffsetForLeaderEpochRequest, respond func(kmsg.Response)) {
 	c.Go(func() {
 		ctx, cancel := context.WithTimeout(ctx, epochWait)
@@ -37,8 +38,8 @@ func (s *Server) offsetForLeaderEpoch(ctx context.Context, c *client, req *kmsg.
 	})
 }
 
-// endOfEpoch answers from the replica here if that is in sync, or else forwards the request to the leader. The high
-// watermark here would not do: it may be lower than the client's position.
+// endOfEpoch uses the local replica if it is in sync, and otherwise forwards the request to the leader. The
+// local high watermark is no substitute, because it may be below the client's position.
 func (s *Server) endOfEpoch(ctx context.Context, c *client, image *metadata.Image, id metadata.PartitionID, q *kmsg.OffsetForLeaderEpochRequestTopicPartition) kmsg.OffsetForLeaderEpochResponseTopicPartition {
 	p := kmsg.NewOffsetForLeaderEpochResponseTopicPartition()
 	p.Partition = q.Partition
@@ -67,7 +68,8 @@ func (s *Server) endOfEpoch(ctx context.Context, c *client, image *metadata.Imag
 	return p
 }
 
-// askLeader sends a request to the leader of a partition. It returns nil if that does not answer, or is this gateway.
+// askLeader forwards a request to a partition's leader. It returns nil if the leader does not respond or is
+// this gateway.
 func (s *Server) askLeader(ctx context.Context, c *client, image *metadata.Image, id metadata.PartitionID, req kmsg.Request) kmsg.Response {
 	leader, ok := image.Members[image.Partition(id).Leader]
 	if !ok || c.isPeer || leader.ID == s.cfg.Self() {

@@ -11,7 +11,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// newTestPair returns the leader of partition 0, and the gateway that leads it in the next epoch.
+// newTestPair returns the current leader of partition 0 and its leader in the next epoch.
 func newTestPair(t *testing.T) (old, next *testServer) {
 	old, next = newTestServer(t), newTestServer(t)
 	for _, s := range []*testServer{old, next} {
@@ -29,7 +29,7 @@ func newTestConsumer(t *testing.T, s *testServer) *kgo.Client {
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{testStream: {0: kgo.NewOffset().AtStart()}}))
 }
 
-// readTo reads records until offset last, and returns their offsets.
+// readTo consumes records up to offset last and returns their offsets.
 func readTo(t *testing.T, client *kgo.Client, last int64) (offsets []int64, dataLoss bool) {
 	t.Helper()
 	for len(offsets) == 0 || offsets[len(offsets)-1] < last {
@@ -54,7 +54,8 @@ func wantOffsets(t *testing.T, got []int64, first, last int64) {
 	}
 }
 
-// A consumer continues at the new leader, whose high watermark is lower at first, and gets each record once.
+// A consumer moves to the new leader, whose high watermark is initially lower, and receives each record
+// exactly once.
 func TestConsumerFollowsLeader(t *testing.T) {
 	t.Parallel()
 	old, next := newTestPair(t)
@@ -76,11 +77,12 @@ func TestConsumerFollowsLeader(t *testing.T) {
 	next.commit(0)
 	got, dataLoss := readTo(t, client, 14)
 	if wantOffsets(t, got, 10, 14); dataLoss {
-		t.Error("the consumer found that records are missing")
+		t.Error("the consumer reported data loss")
 	}
 }
 
-// After an unclean election a consumer notices that the new leader lacks records that it has read.
+// After an unclean election, a consumer notices that the new leader is missing records that it has already
+// read.
 func TestConsumerNoticesUncleanElection(t *testing.T) {
 	t.Parallel()
 	old, next := newTestPair(t)

@@ -17,20 +17,21 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Limits of Fetch requests.
+// Limits on Fetch requests.
 const (
 	maxFetchPartitions = 4096
 	maxFetchRequest    = maxFetchPartitions*(metadata.MaxStreamNameBytes+64) + 1<<10 // bytes
 	maxFetchWait       = 30 * time.Second
-	endWait            = time.Second // for other gateways' answers about the end of a log
+	endWait            = time.Second // timeout for asking other gateways where a log ends
 )
 
-// fetch answers with committed records, from the replica here or from another gateway. It waits until there are enough.
+// fetch responds with committed records from the local replica or another gateway, waiting until enough are
+// available.
 func (s *Server) fetch(ctx context.Context, c *client, req *kmsg.FetchRequest, respond func(kmsg.Response)) {
 	earlier, written := c.fetched, make(chan struct{})
 	c.fetched = written
 	c.Go(func() {
-		if earlier != nil { // so a client has one response in memory
+		if earlier != nil { // keep at most one response per client in memory
 			<-earlier
 		}
 		resp := s.respondFetch(ctx, c, s.holderOf(c), req, func() { c.fetchedAt = time.Now(); close(written) })
@@ -41,7 +42,8 @@ func (s *Server) fetch(ctx context.Context, c *client, req *kmsg.FetchRequest, r
 	})
 }
 
-// respondFetch returns the response to a request. It calls written when the response has left, or the connection has ended.
+// respondFetch builds the response to req. written is called once the response has been sent or the
+// connection has closed.
 func (s *Server) respondFetch(ctx context.Context, c *client, h quota.Principal, req *kmsg.FetchRequest, written func()) *fetchResponse {
 	resp := &fetchResponse{FetchResponse: kmsg.NewFetchResponse(), committed: req.IsolationLevel == 1, release: written}
 	partitions, code := c.fetchSession.update(req)
@@ -56,7 +58,7 @@ func (s *Server) respondFetch(ctx context.Context, c *client, h quota.Principal,
 	if c.ahead == nil || !f.adopt(<-c.ahead) {
 		f.run(ctx, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, maxFetchWait))
 	}
-	writing := make(chan struct{}) // closed when this response has its turn, so that the next read does not delay it
+	writing := make(chan struct{}) // closed when this response gets its turn to write, so that read-ahead doesn't delay it
 	if f.full && !f.failed && isQuick && s.memory.pool.Used() <= maxAheadBytes {
 		next, offer := f.next(), make(chan *fetch)
 		c.ahead = offer
@@ -75,7 +77,7 @@ func (s *Server) respondFetch(ctx context.Context, c *client, h quota.Principal,
 		c.fetchSession.rotate()
 	}
 	if slices.ContainsFunc(f.all, func(p *fetched) bool { return p.code == kerr.UnknownTopicOrPartition.Code }) {
-		c.fetchSession, resp.SessionID = fetchSession{}, 0 // a session keeps no names that a client has made up
+		c.fetchSession, resp.SessionID = fetchSession{}, 0 // don't let a client fill a session with made-up names
 	}
 	if resp.records = f.records; f.records != nil {
 		resp.startWrite = func() (end func()) { defer close(writing); return s.turns.take(f.holder) }
@@ -84,24 +86,24 @@ func (s *Server) respondFetch(ctx context.Context, c *client, h quota.Principal,
 	return resp
 }
 
-// fetch is a Fetch request that is being answered.
+// fetch holds the state of a Fetch request in progress.
 type fetch struct {
 	server             *Server
 	client             *client
 	holder             quota.Principal
 	all                []*fetched
 	minBytes, maxBytes int
-	version            int16 // of the request
+	version            int16 // request version
 
-	records []byte       // of all partitions; nil before the first read
-	memory  *quota.Lease // of records
-	left    int          // room in records
-	bytes   int          // of records
-	full    bool         // some partition has records that don't fit
+	records []byte       // for all partitions; nil before the first read
+	memory  *quota.Lease // lease for records
+	left    int          // space remaining in records
+	bytes   int          // total size of the records read
+	full    bool         // some partition has more records than fit
 	failed  bool         // some partition has an error
 }
 
-// fetched is the response for one partition.
+// fetched is one partition's part of a Fetch response.
 type fetched struct {
 	*fetchPartition
 	log                  Log // nil after an error
@@ -110,18 +112,19 @@ type fetched struct {
 
 	next    int64 // offset of the next record to read
 	records []span
-	bytes   int // of records
+	bytes   int // total size of records
 }
 
-// span is a part of fetch.records.
+// span is a byte range in fetch.records.
 type span struct{ from, to int }
 
-// hasChanged reports whether an incremental response has the partition.
+// hasChanged reports whether the partition must be included in an incremental response.
 func (f *fetched) hasChanged() bool {
 	return f.bytes > 0 || f.code != 0 || f.start != f.sentStart || f.highWatermark != f.sentHighWatermark
 }
 
-// maxOpenings is the number of logs that one request opens at once. Those of other gateways may take some seconds.
+// maxOpenings is the number of logs that one request opens concurrently. Opening a log on another gateway can
+// take seconds.
 const maxOpenings = 64
 
 func newOpenings() *errgroup.Group {
@@ -130,7 +133,7 @@ func newOpenings() *errgroup.Group {
 	return g
 }
 
-// open finds the logs.
+// open opens the log of each partition.
 func (f *fetch) open(partitions []*fetchPartition) {
 	image := f.server.cfg.Image()
 	openings := newOpenings()
@@ -147,8 +150,8 @@ func (f *fetch) open(partitions []*fetchPartition) {
 	_ = openings.Wait()
 }
 
-// checkEpoch returns an error code if a stream does not exist, or the client knows another leader epoch than this gateway
-// (KIP-320). epoch is -1 if the client knows none.
+// checkEpoch returns an error code if the stream does not exist or the client's leader epoch differs from
+// this gateway's (KIP-320). epoch is -1 if the client does not know it.
 func checkEpoch(image *metadata.Image, id metadata.PartitionID, epoch int32) int16 {
 	state := image.Partition(id)
 	switch {
@@ -162,8 +165,8 @@ func checkEpoch(image *metadata.Image, id metadata.PartitionID, epoch int32) int
 	return 0
 }
 
-// openLog returns the log of a partition, or an error code. Clients repeat a request after NOT_LEADER_OR_FOLLOWER. Not all
-// do so after other codes.
+// openLog returns a partition's log or an error code. Transient failures are reported as
+// NOT_LEADER_OR_FOLLOWER, which all clients retry. That is not true of other codes.
 func (s *Server) openLog(c *client, id metadata.PartitionID) (Log, int16) {
 	if !s.mayRead(c, id.Stream) {
 		return nil, kerr.TopicAuthorizationFailed.Code
@@ -173,13 +176,13 @@ func (s *Server) openLog(c *client, id metadata.PartitionID) (Log, int16) {
 	case errors.Is(err, segstore.ErrUnknownStream):
 		return nil, kerr.UnknownTopicOrPartition.Code
 	case err != nil:
-		s.cfg.Logger.Debug("kafka: no gateway has the log now", "partition", id, "error", err)
+		s.cfg.Logger.Debug("kafka: the log is not available on any gateway", "partition", id, "error", err)
 		return nil, kerr.NotLeaderForPartition.Code
 	}
 	return log, 0
 }
 
-// run reads records until there are enough, or the time is over.
+// run reads records until there are enough or wait has elapsed.
 func (f *fetch) run(ctx context.Context, wait time.Duration) {
 	if f.read(ctx); f.isDone() {
 		return
@@ -221,11 +224,12 @@ func (f *fetch) read(ctx context.Context) {
 // readNext reads the next records of a partition. It returns true if it should be called again.
 func (f *fetch) readNext(ctx context.Context, p *fetched) bool {
 	p.highWatermark, p.start = p.log.HighWatermark(), p.log.StartOffset()
-	// A client may know of records that this gateway does not know to be committed. It gets them when it does.
+	// A client may know about records that this gateway does not yet know are committed. It receives them
+	// once the local high watermark catches up.
 	if p.next >= p.highWatermark && p.next >= p.start {
 		return false
 	}
-	if !f.server.mayRead(f.client, p.id.Stream) { // the rules may have changed while the request waited
+	if !f.server.mayRead(f.client, p.id.Stream) { // the ACL may have changed while the request was waiting
 		p.fail(kerr.TopicAuthorizationFailed)
 		return false
 	}
@@ -234,7 +238,7 @@ func (f *fetch) readNext(ctx context.Context, p *fetched) bool {
 		for _, x := range f.all {
 			size = min(size+min(x.maxBytes, maxResponseBytes), f.maxBytes, maxResponseBytes)
 		}
-		f.records, f.memory = f.server.memory.take(ctx, f.holder, size/3*4, f.client.End) // Read needs some room for other partitions' batches
+		f.records, f.memory = f.server.memory.take(ctx, f.holder, size/3*4, f.client.End) // Read needs extra space for other partitions' batches
 		if f.records == nil {
 			return false
 		}
@@ -251,7 +255,7 @@ func (f *fetch) readNext(ctx context.Context, p *fetched) bool {
 	f.memory.Resize(int64(cap(f.records)))
 	lost, isLost := errors.AsType[*segstore.CorruptError](err)
 	switch {
-	case isLost: // other gateways have looked for the records, and logged it
+	case isLost: // other gateways have already searched for the records and logged the loss
 		f.records = batch.AppendEmpty(f.records, p.next, max(p.next, min(lost.LastOffset, p.highWatermark-1)))
 	case errors.Is(err, segstore.ErrOffsetOutOfRange):
 		if p.start = p.log.StartOffset(); p.next < p.start {
@@ -259,7 +263,7 @@ func (f *fetch) readNext(ctx context.Context, p *fetched) bool {
 		}
 		return false
 	case err != nil:
-		f.server.cfg.Logger.Debug("kafka: records can't be read now", "partition", p.id, "offset", p.next, "error", err)
+		f.server.cfg.Logger.Debug("kafka: records are temporarily unreadable", "partition", p.id, "offset", p.next, "error", err)
 		p.fail(kerr.NotLeaderForPartition)
 		return false
 	}
@@ -280,8 +284,8 @@ func (f *fetch) readNext(ctx context.Context, p *fetched) bool {
 	return false
 }
 
-// convert changes the batches in f.records[from:] to a form that the client reads, and moves p.next behind them. It returns
-// false if a batch can't be decoded.
+// convert rewrites the batches in f.records[from:] in a format that the client understands, and advances
+// p.next past them. It returns false if a batch can't be decoded.
 func (f *fetch) convert(p *fetched, from, room int) bool {
 	first, batches := p.next, f.records[from:]
 	p.next = f.server.correct(batches, first)
@@ -302,8 +306,8 @@ func (f *fetch) convert(p *fetched, from, room int) bool {
 
 func (f *fetched) fail(err *kerr.Error) { f.code, f.log = err.Code, nil }
 
-// correct corrects the times of records that were stored before the clock was set, as the drain does. It returns the
-// offset behind the batches.
+// correct fixes the timestamps of records that were stored before the clock was set, just as the drain does.
+// It returns the offset that follows the batches.
 func (s *Server) correct(batches []byte, next int64) int64 {
 	for len(batches) > 0 {
 		h, err := batch.ParseHeader(batches)
@@ -318,10 +322,12 @@ func (s *Server) correct(batches []byte, next int64) int64 {
 	return next
 }
 
-// fetchZstdVersion is the first version of Fetch whose clients read zstd (KIP-110). kafka-python uses an older one.
+// fetchZstdVersion is the first version of Fetch that supports zstd (KIP-110). kafka-python uses an older
+// one.
 const fetchZstdVersion = 10
 
-// replaceZstd returns batches with gzip instead of zstd. It keeps batches that can't be decoded: the client will notice.
+// replaceZstd recompresses zstd batches with gzip. Batches that can't be decoded are passed through for the
+// client to detect.
 func (s *Server) replaceZstd(batches []byte) (out []byte) {
 	for len(batches) > 0 {
 		one, rest, err := batch.Next(batches)
@@ -339,8 +345,9 @@ func (s *Server) replaceZstd(batches []byte) (out []byte) {
 	return out
 }
 
-// checkEnds refuses offsets behind the end of a log, so that the client notices that records are missing after an unclean
-// election. A client may be ahead of this gateway: if it is not certain that no replica has the records, it waits.
+// checkEnds rejects offsets beyond the end of a log, so that the client notices when an unclean election has
+// lost records. A client may simply be ahead of this gateway, so it is left waiting unless it is certain that
+// no replica has the records.
 func (f *fetch) checkEnds(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, endWait)
 	defer cancel()

@@ -15,7 +15,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// A consumer gets all committed records of all partitions, each in order, and new ones as soon as they are committed.
+// A consumer receives every committed record, in order per partition, and new records as soon as they are
+// committed.
 func TestConsumer(t *testing.T) {
 	t.Parallel()
 	s := newTestServer(t)
@@ -51,7 +52,8 @@ func TestConsumer(t *testing.T) {
 	read(testPartitions*batches*records + 1)
 }
 
-// A response never has records above the high watermark. A long poll ends when it moves.
+// A response never contains records above the high watermark. A long poll returns when the high watermark
+// moves.
 func TestHighWatermark(t *testing.T) {
 	t.Parallel()
 	s := newTestServer(t)
@@ -82,7 +84,7 @@ func TestHighWatermark(t *testing.T) {
 	}
 }
 
-// A long poll waits for min_bytes of all partitions together.
+// A long poll waits until min_bytes are available across all partitions.
 func TestMinBytes(t *testing.T) {
 	t.Parallel()
 	s := newTestServer(t)
@@ -105,7 +107,7 @@ func TestMinBytes(t *testing.T) {
 	}
 }
 
-// Limits hold between batches, but the first batch is sent whatever its size.
+// Size limits apply at batch boundaries, and the first batch is sent regardless of its size.
 func TestMaxBytes(t *testing.T) {
 	t.Parallel()
 	s := newTestServer(t)
@@ -139,7 +141,7 @@ func TestMaxBytes(t *testing.T) {
 	}
 }
 
-// Readers continue behind records that flash lost. They also do so at the end of the log.
+// Consumers skip over records that were lost on disk, even at the end of the log.
 func TestLostRecords(t *testing.T) {
 	t.Parallel()
 	s := newTestServer(t)
@@ -150,7 +152,7 @@ func TestLostRecords(t *testing.T) {
 	conn := s.connect()
 	for _, test := range []struct {
 		first, next, offset int64
-		want                []int64 // of the batches
+		want                []int64 // batch offsets
 	}{
 		{0, 4, 0, []int64{0, 4, 6, 8}},
 		{4, 8, 0, []int64{0, 2, 4, 8}},
@@ -174,7 +176,8 @@ func TestLostRecords(t *testing.T) {
 	}
 }
 
-// Requests with a wrong partition, offset or epoch get an error. A client that is ahead of this gateway waits.
+// A request with an invalid partition, offset or epoch fails. A client that is merely ahead of this gateway
+// waits.
 func TestFetchErrors(t *testing.T) {
 	t.Parallel()
 	s := newTestServer(t)
@@ -191,17 +194,17 @@ func TestFetchErrors(t *testing.T) {
 		epoch     int32
 		want      int16
 	}{
-		"records":                   {testStream, 0, 0, testEpoch, 0},
-		"ahead":                     {testStream, 0, 100, testEpoch, 0},
-		"behind the end":            {testStream, 1, 100, testEpoch, kerr.OffsetOutOfRange.Code},
-		"negative offset":           {testStream, 0, -1, -1, kerr.OffsetOutOfRange.Code},
-		"no epoch":                  {testStream, 0, 0, -1, 0},
-		"old epoch":                 {testStream, 0, 0, testEpoch - 1, kerr.FencedLeaderEpoch.Code},
-		"newer epoch":               {testStream, 0, 0, testEpoch + 1, kerr.UnknownLeaderEpoch.Code},
-		"no such stream":            {"unknown", 0, 0, -1, kerr.UnknownTopicOrPartition.Code},
-		"no such partition":         {testStream, testPartitions, 0, -1, kerr.UnknownTopicOrPartition.Code},
-		"internal stream":           {"cistern.x", 0, 0, -1, kerr.UnknownTopicOrPartition.Code},
-		"no gateway has it for now": {"other", testPartitions, 0, -1, kerr.NotLeaderForPartition.Code},
+		"records":                 {testStream, 0, 0, testEpoch, 0},
+		"ahead":                   {testStream, 0, 100, testEpoch, 0},
+		"past the end":            {testStream, 1, 100, testEpoch, kerr.OffsetOutOfRange.Code},
+		"negative offset":         {testStream, 0, -1, -1, kerr.OffsetOutOfRange.Code},
+		"no epoch":                {testStream, 0, 0, -1, 0},
+		"old epoch":               {testStream, 0, 0, testEpoch - 1, kerr.FencedLeaderEpoch.Code},
+		"newer epoch":             {testStream, 0, 0, testEpoch + 1, kerr.UnknownLeaderEpoch.Code},
+		"no such stream":          {"unknown", 0, 0, -1, kerr.UnknownTopicOrPartition.Code},
+		"no such partition":       {testStream, testPartitions, 0, -1, kerr.UnknownTopicOrPartition.Code},
+		"internal stream":         {"cistern.x", 0, 0, -1, kerr.UnknownTopicOrPartition.Code},
+		"temporarily unavailable": {"other", testPartitions, 0, -1, kerr.NotLeaderForPartition.Code},
 	} {
 		req := fetchFrom(test.partition, test.offset)
 		req.Topics[0].Topic = test.stream
@@ -212,7 +215,8 @@ func TestFetchErrors(t *testing.T) {
 	}
 }
 
-// The times of records that were stored before the clock was set are corrected, as on the way to the centre.
+// Records that were stored before the clock was set get corrected timestamps, just as they do when drained
+// upstream.
 func TestCorrectedTimes(t *testing.T) {
 	t.Parallel()
 	s := newTestServer(t)
@@ -232,7 +236,7 @@ func TestCorrectedTimes(t *testing.T) {
 	}
 }
 
-// The response has the same bytes as that of kmsg, in each version.
+// In every version, the response is encoded byte for byte as kmsg would encode it.
 func TestFetchResponseEncoding(t *testing.T) {
 	t.Parallel()
 	small, large := bytes.Repeat([]byte("s"), 10), bytes.Repeat([]byte("l"), maxCopiedBytes+1)
@@ -267,12 +271,12 @@ func TestFetchResponseEncoding(t *testing.T) {
 		ours.SetVersion(version)
 		want.SetVersion(version)
 		if got := ours.AppendTo(nil); !bytes.Equal(got, want.AppendTo(nil)) {
-			t.Errorf("version %d: %d bytes differ from the %d of kmsg", version, len(got), len(want.AppendTo(nil)))
+			t.Errorf("version %d: our %d bytes differ from kmsg's %d", version, len(got), len(want.AppendTo(nil)))
 		}
 	}
 }
 
-// Clients that may not read zstd get gzip, with the same records and offsets.
+// Clients that may not support zstd receive gzip, with the same records and offsets.
 func TestReplacedZstd(t *testing.T) {
 	t.Parallel()
 	s := newTestServer(t)

@@ -8,23 +8,24 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// fetchResponse is a Fetch response of version 2 to 12. The records are written to the connection from the buffer into
-// which they were read. kmsg would copy them.
+// fetchResponse is a Fetch response for versions 2 to 12. Unlike kmsg, which would copy the records, it
+// writes them to the connection directly from the buffer that they were read into.
 type fetchResponse struct {
-	kmsg.FetchResponse // without topics
+	kmsg.FetchResponse // Topics is unused
 	partitions         []*fetched
-	records            []byte // of all partitions
-	committed          bool   // the request has the isolation level read_committed
+	records            []byte // for all partitions
+	committed          bool   // whether the isolation level is read_committed
 	release            func()
 
-	startWrite func() (end func()) // called before the response is written; nil without records
+	startWrite func() (end func()) // called before the response is written; nil if there are no records
 	endWrite   func()              // nil before the write
 }
 
-// maxCopiedBytes is the size up to which records are copied: a small copy costs less than another part.
+// maxCopiedBytes is the size up to which records are copied anyway, because a small copy is cheaper than an
+// extra part.
 const maxCopiedBytes = 4 << 10
 
-var errNotEncoded = errors.New("a fetchResponse is only encoded, in parts")
+var errNotEncoded = errors.New("a fetchResponse cannot be decoded")
 
 // AppendTo and ReadFrom implement kmsg.Response.
 func (r *fetchResponse) AppendTo(dst []byte) []byte {
@@ -84,7 +85,7 @@ type fetchEncoder struct {
 	version    int16
 	isFlexible bool
 	b          []byte
-	sent       int // the part of b that is in parts
+	sent       int // length of the prefix of b that is already in parts
 	parts      net.Buffers
 }
 
@@ -108,7 +109,7 @@ func (e *fetchEncoder) partition(p *fetched, r *fetchResponse) {
 	if e.version >= 11 {
 		e.int32(-1) // preferred read replica: none
 	}
-	e.length(p.bytes, 4) // librdkafka refuses null
+	e.length(p.bytes, 4) // librdkafka rejects null
 	for _, s := range p.records {
 		if records := r.records[s.from:s.to]; len(records) <= maxCopiedBytes {
 			e.b = append(e.b, records...)
@@ -124,7 +125,8 @@ func (e *fetchEncoder) int16(v int16) { e.b = binary.BigEndian.AppendUint16(e.b,
 func (e *fetchEncoder) int32(v int32) { e.b = binary.BigEndian.AppendUint32(e.b, uint32(v)) }
 func (e *fetchEncoder) int64(v int64) { e.b = binary.BigEndian.AppendUint64(e.b, uint64(v)) }
 
-// length encodes the length of a string, an array or records; -1 is null. size is that of the field in inflexible versions.
+// length encodes the length of a string, array or record set, with -1 meaning null. size is the width of the
+// field in non-flexible versions.
 func (e *fetchEncoder) length(n, size int) {
 	switch {
 	case e.isFlexible:
@@ -136,7 +138,7 @@ func (e *fetchEncoder) length(n, size int) {
 	}
 }
 
-// tags encodes that there are no tagged fields.
+// tags encodes an empty set of tagged fields.
 func (e *fetchEncoder) tags() {
 	if e.isFlexible {
 		e.b = append(e.b, 0)

@@ -11,34 +11,35 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// fetchSession has the partitions that a client fetches, so that it need not send them with each request (KIP-227). A
-// connection has at most one session, which ends with it. So other clients never displace it.
+// fetchSession remembers the partitions that a client is fetching, so that it need not list them in every
+// request (KIP-227). A connection has at most one session, which lasts only as long as the connection, so
+// other clients can never evict it.
 type fetchSession struct {
-	id         int32 // 0: there is no session
-	epoch      int32 // of the next request
+	id         int32 // 0 if there is no session
+	epoch      int32 // expected epoch of the next request
 	partitions map[metadata.PartitionID]*fetchPartition
-	order      []*fetchPartition // those that got records last are at the end, so that all get their share
+	order      []*fetchPartition // most recently served last, so that no partition starves
 }
 
-// Epochs of Fetch requests with all partitions.
+// Session epochs that mark a full Fetch request.
 const (
-	epochNone  = -1 // without a session
-	epochFirst = 0  // for a new session
+	epochNone  = -1 // don't use a session
+	epochFirst = 0  // start a new session
 )
 
 // fetchPartition is a partition in a Fetch request.
 type fetchPartition struct {
 	id       metadata.PartitionID
 	offset   int64
-	epoch    int32 // of the leader, as the client knows it; -1: unknown
+	epoch    int32 // leader epoch according to the client, or -1 if unknown
 	maxBytes int
 
-	// Of the last response of the session.
-	sentStart, sentHighWatermark int64 // -1: the next response has the partition
+	// What the session's previous response contained.
+	sentStart, sentHighWatermark int64 // -1 forces the partition into the next response
 	gotRecords                   bool
 }
 
-// update returns the partitions that a request fetches. code is an error code for the whole request.
+// update applies req to the session and returns the partitions to fetch. code is the top-level error code.
 func (f *fetchSession) update(req *kmsg.FetchRequest) (partitions []*fetchPartition, code int16) {
 	switch {
 	case req.SessionEpoch == epochNone || req.SessionEpoch == epochFirst:
@@ -96,7 +97,7 @@ func (f *fetchSession) forget(topics []kmsg.FetchRequestForgottenTopic) {
 	f.order = slices.DeleteFunc(f.order, func(p *fetchPartition) bool { return f.partitions[p.id] == nil })
 }
 
-// rotate moves the partitions that got records to the end of the order.
+// rotate moves the partitions that were just served to the back.
 func (f *fetchSession) rotate() {
 	slices.SortStableFunc(f.order, func(a, b *fetchPartition) int {
 		switch {

@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// The responses of a session have only the partitions that have changed.
+// Incremental responses contain only the partitions that have changed.
 func TestFetchSession(t *testing.T) {
 	t.Parallel()
 	s := newTestServer(t)
@@ -80,7 +80,7 @@ func TestFetchSession(t *testing.T) {
 	}
 }
 
-// With a small max_bytes, all partitions of a session get their turn.
+// Even with a small max_bytes, every partition in a session gets its turn.
 func TestFetchSessionIsFair(t *testing.T) {
 	t.Parallel()
 	s := newTestServer(t)
@@ -106,11 +106,11 @@ func TestFetchSessionIsFair(t *testing.T) {
 		req.SessionID, req.Topics = resp.SessionID, nil
 	}
 	if got[0] != 2 || got[1] != 2 || got[2] != 2 {
-		t.Errorf("records came %v times from each partition, want 2", got)
+		t.Errorf("partitions were served %v times, want 2 each", got)
 	}
 }
 
-// A session does not grow beyond the limit of a request.
+// A session can't grow beyond the partition limit of a single request.
 func TestFetchSessionLimit(t *testing.T) {
 	t.Parallel()
 	req := &kmsg.FetchRequest{Topics: []kmsg.FetchRequestTopic{{Topic: testStream}}}

@@ -9,7 +9,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// librdkafka continues behind lost records, also if none follow.
+// librdkafka skips over lost records, even if none follow them.
 func TestKcatSkipsLostRecords(t *testing.T) {
 	t.Parallel()
 	kcat, err := exec.LookPath("kcat")
@@ -39,7 +39,7 @@ func TestKcatSkipsLostRecords(t *testing.T) {
 	}
 }
 
-// librdkafka logs in over TLS, with the options in docs/kafka.md.
+// librdkafka authenticates over TLS with the options from docs/kafka.md.
 func TestKcatLogsIn(t *testing.T) {
 	t.Parallel()
 	kcat, err := exec.LookPath("kcat")

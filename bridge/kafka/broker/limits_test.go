@@ -11,7 +11,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Names that a client repeats or makes up take no memory: neither in a response nor in its fetch session.
+// Names that a client repeats or makes up use no memory, either in the response or in its fetch session.
 func TestMadeUpNames(t *testing.T) {
 	t.Parallel()
 	conn := newTestServer(t).connect()
@@ -27,7 +27,7 @@ func TestMadeUpNames(t *testing.T) {
 	}
 }
 
-// Kafka clients leave partitions for the site's tables and configured streams.
+// Kafka clients can't use up the partitions needed for the site's tables and configured streams.
 func TestCreatedTopicsLeaveRoom(t *testing.T) {
 	image := metadata.NewImage()
 	image.Streams["greedy"] = &metadata.StreamState{Partitions: make([]metadata.PartitionState, controller.MaxPartitions/2)}

@@ -15,13 +15,14 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Times in ListOffsets requests that stand for an offset.
+// Special timestamps in a ListOffsets request, which select either end of the log.
 const (
 	timeLatest   = -1
 	timeEarliest = -2
 )
 
-// listOffsets answers with the first and last offsets of partitions, or with the first record since some time.
+// listOffsets responds with each partition's first or last offset, or with the first record at or after a
+// timestamp.
 func (s *Server) listOffsets(ctx context.Context, c *client, req *kmsg.ListOffsetsRequest, respond func(kmsg.Response)) {
 	c.Go(func() {
 		ctx, cancel := context.WithTimeout(ctx, maxSearchTime)
@@ -29,7 +30,7 @@ func (s *Server) listOffsets(ctx context.Context, c *client, req *kmsg.ListOffse
 		image := s.cfg.Image()
 		resp := req.ResponseKind().(*kmsg.ListOffsetsResponse)
 		openings := newOpenings()
-		if hasTime(req) { // a search may wait for long, and each goroutine takes memory
+		if hasTime(req) { // a search may wait a long time, and each goroutine uses memory
 			openings.SetLimit(maxSearches)
 		}
 		for i := range req.Topics {
@@ -48,7 +49,7 @@ func (s *Server) listOffsets(ctx context.Context, c *client, req *kmsg.ListOffse
 	})
 }
 
-// hasTime reports whether a request searches for a time.
+// hasTime reports whether req includes a lookup by timestamp.
 func hasTime(req *kmsg.ListOffsetsRequest) bool {
 	return slices.ContainsFunc(req.Topics, func(t kmsg.ListOffsetsRequestTopic) bool {
 		return slices.ContainsFunc(t.Partitions, func(p kmsg.ListOffsetsRequestTopicPartition) bool {
@@ -78,15 +79,15 @@ func (s *Server) listOffset(ctx context.Context, c *client, image *metadata.Imag
 	return p
 }
 
-// Limits of searches for a time.
+// Limits on timestamp searches.
 const (
-	maxSearches   = 4        // at once
-	searchBytes   = 64 << 10 // of one read
+	maxSearches   = 4        // concurrent searches
+	searchBytes   = 64 << 10 // per read
 	maxSearchTime = time.Minute
 )
 
-// findTime answers with the first record of this time or a later one. The leader answers if this gateway has no in-sync
-// replica.
+// findTime looks up the first record at or after the requested timestamp. It asks the leader if this gateway
+// has no in-sync replica.
 func (s *Server) findTime(ctx context.Context, c *client, image *metadata.Image, id metadata.PartitionID, log Log, q *kmsg.ListOffsetsRequestTopicPartition) kmsg.ListOffsetsResponseTopicPartition {
 	p := kmsg.NewListOffsetsResponseTopicPartition()
 	p.Partition = q.Partition
@@ -94,7 +95,7 @@ func (s *Server) findTime(ctx context.Context, c *client, image *metadata.Image,
 	if p.Offset, p.Timestamp, err = s.searchTime(ctx, s.holderOf(c), log, max(0, q.Timestamp)); err == nil {
 		return p
 	}
-	s.cfg.Logger.Debug("kafka: no offset was found here for a time", "partition", id, "error", err)
+	s.cfg.Logger.Debug("kafka: local timestamp lookup failed", "partition", id, "error", err)
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.Version = 6
 	req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: id.Stream, Partitions: []kmsg.ListOffsetsRequestTopicPartition{*q}})
@@ -106,10 +107,10 @@ func (s *Server) findTime(ctx context.Context, c *client, image *metadata.Image,
 	return p
 }
 
-var errNotInSync = errors.New("no in-sync replica is here")
+var errNotInSync = errors.New("this gateway has no in-sync replica")
 
-// searchTime returns the offset and time of the first record with this time or a later one. If all records are older, it
-// returns -1, -1.
+// searchTime returns the offset and timestamp of the first record at or after time, or -1, -1 if all records
+// are older.
 func (s *Server) searchTime(ctx context.Context, h quota.Principal, log Log, time int64) (offset, found int64, err error) {
 	slot, err := s.searches.Acquire(ctx, h, 1, nil)
 	if err != nil {
@@ -137,7 +138,7 @@ func (s *Server) searchTime(ctx context.Context, h quota.Principal, log Log, tim
 			continue
 		case err != nil:
 			return -1, -1, err
-		case len(buf) == 0: // an unclean election has removed the last records
+		case len(buf) == 0: // an unclean election truncated the last records
 			return -1, -1, nil
 		}
 		next = s.correct(buf, at)
@@ -149,8 +150,8 @@ func (s *Server) searchTime(ctx context.Context, h quota.Principal, log Log, tim
 	return -1, -1, ctx.Err()
 }
 
-// firstSince returns the offset and time of the first record in batches that has this time or a later one, and the offset
-// `from` or a higher one. If batches has no such record, it returns -1, -1.
+// firstSince returns the offset and timestamp of the first record in batches that is at or after both the
+// offset from and the timestamp time. It returns -1, -1 if there is none.
 func firstSince(batches []byte, from, time int64) (offset, found int64, err error) {
 	for len(batches) > 0 {
 		one, rest, err := batch.Next(batches)

@@ -12,13 +12,13 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// otherLog is a log of another gateway.
+// otherLog is a log that lives on another gateway.
 type otherLog struct{ *testLog }
 
 func (otherLog) EndOffsetForEpoch(int32) (int32, int64, bool)       { return -1, -1, false }
 func (otherLog) OffsetForTime(int64, int64) (offset int64, ok bool) { return -1, false }
 
-// A gateway without an in-sync replica forwards searches by time and by epoch to the leader.
+// A gateway without an in-sync replica forwards timestamp and epoch lookups to the leader.
 func TestOffsetsFromLeader(t *testing.T) {
 	t.Parallel()
 	leader := newTestServer(t)
@@ -60,16 +60,16 @@ func TestOffsetsFromLeader(t *testing.T) {
 	}
 }
 
-// A search by time finds the first record, also if records came late with their old times.
+// A timestamp lookup finds the first matching record, even if some records arrived late with old timestamps.
 func TestListOffsets(t *testing.T) {
 	t.Parallel()
 	s := newTestServer(t)
 	const batches = 300
 	for i := range batches {
-		s.append(0, 2, 10, 1000+int64(i)) // batch i has the offsets 2i and 2i+1
+		s.append(0, 2, 10, 1000+int64(i)) // batch i has offsets 2i and 2i+1
 	}
 	for i := range batches / 2 {
-		s.append(0, 2, 10, 1000+int64(i)) // parked: the times of the first half again
+		s.append(0, 2, 10, 1000+int64(i)) // parked records repeat the timestamps of the first half
 	}
 	s.commit(0)
 	s.append(0, 2, 10, 5000) // not committed
@@ -102,7 +102,8 @@ func TestListOffsets(t *testing.T) {
 	}
 }
 
-// The end of an epoch may be above the high watermark here: a client may have read up to there at another gateway.
+// An epoch may end above the local high watermark, because a client may have read that far from another
+// gateway.
 func TestOffsetForLeaderEpoch(t *testing.T) {
 	t.Parallel()
 	s := newTestServer(t)

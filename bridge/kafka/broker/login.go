@@ -26,61 +26,61 @@ import (
 	"cistern/gossip/transport"
 )
 
-// Limits before the login.
+// Limits on unauthenticated clients.
 const (
-	maxUnauthenticated = 128              // connections of clients that have not logged in
-	loginTime          = time.Minute      // from the start of a connection to the end of the login
-	maxSaslBytes       = 4 << 10          // size of a request before the login
-	failureRate        = 5                // failed logins per second from one address (IPv6: /64)
-	failureBurst       = 100              // failed logins at once
-	failureLinger      = 2 * time.Second  // a refused client has this time to read the reason
-	passwordTime       = 50 * time.Second // for the check of a password, which waits for others
+	maxUnauthenticated = 128              // connections that have not authenticated yet
+	loginTime          = time.Minute      // from accepting a connection to completing authentication
+	maxSaslBytes       = 4 << 10          // size of a request before authentication
+	failureRate        = 5                // failed attempts per second from one address (or IPv6 /64)
+	failureBurst       = 100              // failed attempts in a burst
+	failureLinger      = 2 * time.Second  // time for a rejected client to read the reason
+	passwordTime       = 50 * time.Second // timeout for a password check, which queues behind others
 )
 
-// Authenticator has the users of the gateway, which are those of MQTT clients.
+// Authenticator authenticates the gateway's users. Kafka and MQTT clients share the same users.
 type Authenticator interface {
 	auth.Authenticator
-	// SCRAM returns the keys of a user. An unknown user has a salt and iterations, too.
+	// SCRAM returns a user's SCRAM keys. It returns a salt and an iteration count even for an unknown user.
 	SCRAM(user string) auth.SCRAMKeys
 }
 
-// Problems collects the reasons why clients are refused, for the operator.
+// Problems collects the reasons why clients were rejected, to show to the operator.
 type Problems interface {
 	Report(problem.Problem)
-	// Recovered removes the problems of a client that has now logged in.
+	// Recovered clears the problems of a client that has since authenticated.
 	Recovered(client, user, address string)
 }
 
-// identity is the user of a connection.
+// identity is the user that a connection is authenticated as.
 type identity struct {
-	user        string           // "" without a name
+	user        string           // "" if anonymous
 	permissions auth.Permissions // nil if every client may use every topic
-	certified   bool             // the name is that in the client's certificate
+	certified   bool             // whether the name comes from the client's certificate
 }
 
-// login is the state of a client's login.
+// login holds a client's authentication state.
 type login struct {
-	who       atomic.Pointer[identity] // nil before the login
+	who       atomic.Pointer[identity] // nil until authenticated
 	slot      *admission.Conn
-	mechanism string         // after SaslHandshake
-	scram     *scramExchange // after the first message of SCRAM
-	busy      atomic.Bool    // a message is being checked, or was wrong
+	mechanism string         // set by SaslHandshake
+	scram     *scramExchange // set by the first SCRAM message
+	busy      atomic.Bool    // set while a message is being checked, and stays set if it fails
 
-	given  auth.Login // during the login
-	mu     sync.Mutex // guards proofs
-	proofs auth.Login // after the login
+	given  auth.Login // credentials presented so far
+	mu     sync.Mutex // guards the next field
+	proofs auth.Login // credentials that were accepted
 }
 
-// opened counts a new connection. It returns nil if its address is refused.
+// opened registers a new connection. It returns nil if the client's address is blocked.
 func (s *Server) opened(conn *kafka.ServerConn) (closed func(error)) {
 	c := &client{ServerConn: conn, isPeer: transport.PeerName(conn.NetConn()) != ""}
 	conn.State = c
-	if c.isPeer { // it has the site's key
+	if c.isPeer { // a peer has proven that it holds the site key
 		c.login.who.Store(&identity{})
 		return func(error) {}
 	}
 	if !s.failures.Allows(c.address(), time.Now()) {
-		s.report(c, problem.DevicesLimited, "", fmt.Sprintf("more than %d logins of Kafka clients a second fail", failureRate))
+		s.report(c, problem.DevicesLimited, "", fmt.Sprintf("Kafka clients are failing to authenticate more than %d times per second", failureRate))
 		return nil
 	}
 	slot := s.table.Add(c.address(), conn.End)
@@ -101,7 +101,7 @@ func (s *Server) opened(conn *kafka.ServerConn) (closed func(error)) {
 		slot.Remove()
 		unsupported, ok := errors.AsType[*kafka.UnsupportedError](err)
 		switch {
-		case ok && (c.hasRequest || unsupported.Supported != nil && c.ClientID() != ""): // bytes of another protocol have no client id
+		case ok && (c.hasRequest || unsupported.Supported != nil && c.ClientID() != ""): // traffic in another protocol has no client ID
 			s.reportUnsupported(c, unsupported)
 		case !c.hasRequest:
 			s.reportUnauthenticated(c, err)
@@ -109,7 +109,8 @@ func (s *Server) opened(conn *kafka.ServerConn) (closed func(error)) {
 	}
 }
 
-// reportUnsupported reports a request that has ended its connection. The client only sees EOF.
+// reportUnsupported reports an unsupported request that caused its connection to be closed. The client sees
+// only EOF.
 func (s *Server) reportUnsupported(c *client, err *kafka.UnsupportedError) {
 	s.count.rejected.Inc()
 	if s.cfg.Problems != nil {
@@ -117,7 +118,8 @@ func (s *Server) reportUnsupported(c *client, err *kafka.UnsupportedError) {
 	}
 }
 
-// reportUnauthenticated reports a connection that has ended before its first request, unless the client or the network ended it.
+// reportUnauthenticated reports a connection that closed before its first request, unless the client or the
+// network closed it.
 func (s *Server) reportUnauthenticated(c *client, err error) {
 	reason := ""
 	switch {
@@ -129,11 +131,12 @@ func (s *Server) reportUnauthenticated(c *client, err error) {
 		reason = auth.HandshakeProblem(err, s.certs)
 	}
 	if reason != "" {
-		s.report(c, problem.DevicesRejected, "", "at the port for Kafka clients: "+reason)
+		s.report(c, problem.DevicesRejected, "", "on the Kafka listener: "+reason)
 	}
 }
 
-// admit refuses all requests before the login but those for it. After the login it applies the user's quota.
+// admit rejects everything except authentication requests until the client has authenticated. After that it
+// applies the user's quota.
 func (s *Server) admit(ctx context.Context, conn *kafka.ServerConn, key kmsg.Key, size int64) error {
 	c := conn.State.(*client)
 	if !c.hasRequest && !c.isPeer {
@@ -152,11 +155,12 @@ func (s *Server) admit(ctx context.Context, conn *kafka.ServerConn, key kmsg.Key
 		return nil
 	}
 	s.failures.Add(c.address(), time.Now())
-	s.report(c, problem.DevicesRejected, "", "a Kafka client does not log in, and this listener needs a user (security.protocol=SASL_PLAINTEXT, or SASL_SSL with TLS)")
-	return fmt.Errorf("%w: %s before the login", kafka.ErrProtocol, key.Name())
+	s.report(c, problem.DevicesRejected, "", "a Kafka client did not authenticate, but this listener requires a user (security.protocol=SASL_PLAINTEXT, or SASL_SSL with TLS)")
+	return fmt.Errorf("%w: %s before authentication", kafka.ErrProtocol, key.Name())
 }
 
-// identify logs a client in that needs no password: it has a certificate, or needs no user.
+// identify authenticates a client that needs no password, because it has a certificate or anonymous access is
+// allowed.
 func (s *Server) identify(c *client) error {
 	if encrypted, ok := c.NetConn().(*tls.Conn); ok {
 		state := encrypted.ConnectionState()
@@ -182,7 +186,7 @@ func (s *Server) identify(c *client) error {
 	return nil
 }
 
-// logIn sets the user of a connection.
+// logIn marks a connection as authenticated by user.
 func (s *Server) logIn(c *client, user string, certified bool) {
 	who := &identity{user: user, certified: certified}
 	if s.cfg.Access != nil {
@@ -198,7 +202,8 @@ func (s *Server) logIn(c *client, user string, certified bool) {
 	}
 }
 
-// accept makes the proofs that the client has given so far its login. It returns an error if they are no longer valid.
+// accept commits the credentials that the client has presented so far. It returns an error if they are no
+// longer valid.
 func (l *login) accept(accounts auth.Accounts) error {
 	l.mu.Lock()
 	l.proofs = l.given
@@ -213,7 +218,7 @@ func (l *login) checkValid(accounts auth.Accounts) error {
 	return l.proofs.Check(accounts)
 }
 
-// watchLogins ends connections whose login is no longer valid, until ctx ends.
+// watchLogins closes connections whose credentials are no longer valid. It runs until ctx is canceled.
 func (s *Server) watchLogins(ctx context.Context) {
 	tick := retry.NewTicker(auth.LoginInterval)
 	defer tick.Stop()
@@ -226,15 +231,16 @@ func (s *Server) watchLogins(ctx context.Context) {
 			}
 			if err := c.login.checkValid(s.cfg.Accounts); err != nil {
 				s.logins.Delete(c)
-				s.report(c, problem.AccessRevoked, who.user, "a Kafka client is disconnected, since "+err.Error())
-				s.cfg.Logger.Warn("kafka: client disconnected", "user", who.user, "remote", c.address(), "why", err)
+				s.report(c, problem.AccessRevoked, who.user, "a Kafka client was disconnected because "+err.Error())
+				s.cfg.Logger.Warn("kafka: client disconnected", "user", who.user, "remote", c.address(), "reason", err)
 				c.End()
 			}
 		}
 	}
 }
 
-// mechanisms returns the SASL mechanisms. Without users every name is accepted, which SCRAM can't do.
+// mechanisms returns the supported SASL mechanisms. If no users are defined, any name is accepted, which is
+// not possible with SCRAM.
 func (s *Server) mechanisms() []string {
 	if s.cfg.Auth == nil {
 		return []string{kafka.Plain}
@@ -250,7 +256,7 @@ func (s *Server) saslHandshake(_ context.Context, c *client, req *kmsg.SASLHands
 		resp.ErrorCode = kerr.IllegalSaslState.Code
 	case !slices.Contains(s.mechanisms(), req.Mechanism):
 		resp.ErrorCode, resp.SupportedMechanisms = kerr.UnsupportedSaslMechanism.Code, s.mechanisms()
-		s.report(c, problem.DevicesRejected, "", fmt.Sprintf("a Kafka client wants the SASL mechanism %.20q; it can use %s", req.Mechanism, strings.Join(s.mechanisms(), " or ")))
+		s.report(c, problem.DevicesRejected, "", fmt.Sprintf("a Kafka client requested the SASL mechanism %.20q; it can use %s", req.Mechanism, strings.Join(s.mechanisms(), " or ")))
 	default:
 		resp.SupportedMechanisms = s.mechanisms()
 		c.login.mechanism = req.Mechanism
@@ -270,7 +276,7 @@ func (s *Server) saslHandshake(_ context.Context, c *client, req *kmsg.SASLHands
 func (s *Server) saslAuthenticate(ctx context.Context, c *client, req *kmsg.SASLAuthenticateRequest, respond func(kmsg.Response)) {
 	resp := req.ResponseKind().(*kmsg.SASLAuthenticateResponse)
 	if c.login.mechanism == "" || !c.login.busy.CompareAndSwap(false, true) {
-		resp.ErrorCode, resp.ErrorMessage = kerr.IllegalSaslState.Code, new("SaslHandshake comes first, and one message at a time")
+		resp.ErrorCode, resp.ErrorMessage = kerr.IllegalSaslState.Code, new("send SaslHandshake first, then one message at a time")
 		respond(resp)
 		return
 	}
@@ -285,15 +291,16 @@ func (s *Server) saslAuthenticate(ctx context.Context, c *client, req *kmsg.SASL
 			return
 		}
 		resp.SASLAuthBytes = response
-		c.login.busy.Store(done) // a client logs in once
+		c.login.busy.Store(done) // a client can authenticate only once
 		respond(resp)
 	})
 }
 
-// errBadLogin does not tell strangers which users exist.
+// errBadLogin is deliberately vague, so that unauthenticated clients can't find out which users exist.
 var errBadLogin = errors.New("unknown user or wrong password")
 
-// authenticate answers one SASL message. It may block until a password is checked. After the last message isDone is true.
+// authenticate handles one SASL message, and may block while a password is checked. done is true after the
+// final message.
 func (s *Server) authenticate(ctx context.Context, c *client, message []byte) (response []byte, done bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, passwordTime)
 	defer cancel()
@@ -308,7 +315,7 @@ func (s *Server) authenticate(ctx context.Context, c *client, message []byte) (r
 		}
 		reason = ". If the password is right, use PLAIN: SCRAM needs its own keys, which `cistern user add` stores when the password is set again, without --generate"
 	}
-	if err == nil && done && c.login.accept(s.cfg.Accounts) != nil { // the user has changed during the login
+	if err == nil && done && c.login.accept(s.cfg.Accounts) != nil { // the user was modified during authentication
 		err = errBadLogin
 	}
 	if err == nil && done {
@@ -320,16 +327,17 @@ func (s *Server) authenticate(ctx context.Context, c *client, message []byte) (r
 	s.failures.Add(c.address(), time.Now())
 	s.report(c, problem.DevicesRejected, user, "a Kafka client: "+err.Error()+reason)
 	if errors.Is(err, auth.ErrBadCredentials) {
-		err = errBadLogin // without the name of the password file
+		err = errBadLogin // don't reveal the name of the password file
 	}
 	return nil, false, err
 }
 
-// checkPlain checks the message of PLAIN: authorization identity, user and password, separated by zero bytes.
+// checkPlain verifies a PLAIN message, which consists of the authorization identity, user and password,
+// separated by zero bytes (RFC 4616).
 func (s *Server) checkPlain(ctx context.Context, c *client, message []byte) (user string, err error) {
 	fields := bytes.Split(message, []byte{0})
 	if len(fields) != 3 || len(fields[1]) == 0 || len(fields[0]) > 0 && !bytes.Equal(fields[0], fields[1]) {
-		return "", errors.New("malformed message of SASL PLAIN")
+		return "", errors.New("malformed SASL PLAIN message")
 	}
 	user = string(fields[1])
 	var authenticator auth.Authenticator
@@ -345,7 +353,7 @@ func (s *Server) checkPlain(ctx context.Context, c *client, message []byte) (use
 	return user, authenticator.Authenticate(ctx, c.address(), user, fields[2])
 }
 
-// exchange answers a message of SCRAM.
+// exchange handles one SCRAM message.
 func (s *Server) exchange(c *client, message []byte) (response []byte, done bool, err error) {
 	l := &c.login
 	if l.scram == nil {
@@ -363,7 +371,7 @@ func (s *Server) exchange(c *client, message []byte) (response []byte, done bool
 	return response, ok, err
 }
 
-// Warnings returns the problems of the listener's certificate.
+// Warnings returns any problems with the listener's certificate.
 func (s *Server) Warnings() []problem.Problem {
 	if s.certs == nil {
 		return nil
@@ -371,7 +379,7 @@ func (s *Server) Warnings() []problem.Problem {
 	return auth.CertificateProblems(s.cfg.Listener.Address, s.certs, time.Now())
 }
 
-// report counts a refused client, and reports it to the operator.
+// report counts a rejected client and reports it to the operator.
 func (s *Server) report(c *client, kind, user, reason string) {
 	s.count.rejected.Inc()
 	if s.cfg.Problems != nil {
@@ -379,19 +387,20 @@ func (s *Server) report(c *client, kind, user, reason string) {
 	}
 }
 
-// reportShortage is the share.Limit.Report of all limits of the server.
+// reportShortage is the quota.Limit.Report callback for all of the server's limits.
 func (s *Server) reportShortage(shortage quota.Shortage) {
 	if s.cfg.Problems != nil {
 		s.cfg.Problems.Report(problem.ShareProblem(shortage))
 	}
 }
 
-// holderOf returns the holder of a client.
+// holderOf returns the principal that a client's usage is charged to.
 func (s *Server) holderOf(c *client) quota.Principal {
 	return quota.PrincipalFor(s.provenUser(c), c.address())
 }
 
-// provenUser returns the user of a client, or "". Without users, a name proves nothing unless it is in a certificate.
+// provenUser returns the client's verified user name, or "". If no users are defined, a name is trusted only
+// if it comes from a certificate.
 func (s *Server) provenUser(c *client) string {
 	if who := c.login.who.Load(); who != nil && (who.certified || s.cfg.Auth != nil) {
 		return who.user

@@ -36,7 +36,7 @@ import (
 	"cistern/segstore/replica"
 )
 
-// passwords are users, by name. It implements Authenticator.
+// passwords maps user names to passwords. It implements Authenticator.
 type passwords map[string]string
 
 func (p passwords) Authenticate(_ context.Context, _ netip.Addr, user string, password []byte) error {
@@ -58,7 +58,7 @@ func (p passwords) SCRAM(user string) auth.SCRAMKeys {
 	return keys
 }
 
-// problems collects what operators see.
+// problems collects the problems reported to the operator.
 type problems struct {
 	mu  sync.Mutex
 	all []problem.Problem
@@ -116,16 +116,16 @@ func TestLogin(t *testing.T) {
 		mechanism sasl.Mechanism
 		want      error
 	}{
-		"PLAIN":                     {plain.Auth{User: "adam", Pass: "apple"}.AsMechanism(), nil},
-		"PLAIN, wrong password":     {plain.Auth{User: "adam", Pass: "pear"}.AsMechanism(), kerr.SaslAuthenticationFailed},
-		"PLAIN, unknown user":       {plain.Auth{User: "eve", Pass: "x"}.AsMechanism(), kerr.SaslAuthenticationFailed},
-		"PLAIN for another user":    {plain.Auth{Zid: "eve", User: "adam", Pass: "apple"}.AsMechanism(), kerr.SaslAuthenticationFailed},
-		"SCRAM":                     {asSCRAM("adam", "apple"), nil},
-		"SCRAM, name with , and =":  {asSCRAM("a,b=c", "comma"), nil},
-		"SCRAM, wrong password":     {asSCRAM("adam", "pear"), kerr.SaslAuthenticationFailed},
-		"SCRAM, unknown user":       {asSCRAM("eve", "apple"), kerr.SaslAuthenticationFailed},
-		"a mechanism that is weak":  {scram.Auth{User: "adam", Pass: "apple"}.AsSha256Mechanism(), kerr.UnsupportedSaslMechanism},
-		"no login, although needed": {nil, io.EOF},
+		"PLAIN":                    {plain.Auth{User: "adam", Pass: "apple"}.AsMechanism(), nil},
+		"PLAIN, wrong password":    {plain.Auth{User: "adam", Pass: "pear"}.AsMechanism(), kerr.SaslAuthenticationFailed},
+		"PLAIN, unknown user":      {plain.Auth{User: "eve", Pass: "x"}.AsMechanism(), kerr.SaslAuthenticationFailed},
+		"PLAIN for another user":   {plain.Auth{Zid: "eve", User: "adam", Pass: "apple"}.AsMechanism(), kerr.SaslAuthenticationFailed},
+		"SCRAM":                    {asSCRAM("adam", "apple"), nil},
+		"SCRAM, name with , and =": {asSCRAM("a,b=c", "comma"), nil},
+		"SCRAM, wrong password":    {asSCRAM("adam", "pear"), kerr.SaslAuthenticationFailed},
+		"SCRAM, unknown user":      {asSCRAM("eve", "apple"), kerr.SaslAuthenticationFailed},
+		"weak mechanism":           {scram.Auth{User: "adam", Pass: "apple"}.AsSha256Mechanism(), kerr.UnsupportedSaslMechanism},
+		"no authentication":        {nil, io.EOF},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var options []kgo.Opt
@@ -142,11 +142,11 @@ func TestLogin(t *testing.T) {
 		})
 	}
 	if !seen.has(problem.DevicesRejected) {
-		t.Error("the operator does not see the refused clients")
+		t.Error("the rejected clients were not reported")
 	}
 }
 
-// Old clients repeat their nonce in the last message. A nonce of another login is refused.
+// Old clients repeat their nonce in the final message. A nonce from another exchange is rejected.
 func TestSCRAMNonce(t *testing.T) {
 	users := passwords{"adam": "apple"}
 	salted, _ := pbkdf2.Key(sha512.New, "apple", users.SCRAM("adam").Salt, 4096, sha512.Size)
@@ -167,7 +167,7 @@ func TestSCRAMNonce(t *testing.T) {
 	}
 }
 
-// Without users every client on this machine may connect, also with a name.
+// If no users are defined, any local client may connect, with or without a name.
 func TestLoginWithoutUsers(t *testing.T) {
 	_, address := serve(t, Config{})
 	for _, options := range [][]kgo.Opt{nil, {kgo.SASL(plain.Auth{User: "any", Pass: "x"}.AsMechanism())}} {
@@ -177,7 +177,7 @@ func TestLoginWithoutUsers(t *testing.T) {
 	}
 }
 
-// A client certificate has the name of its user, who needs no password.
+// A client certificate identifies the user, so no password is needed.
 func TestLoginWithCertificate(t *testing.T) {
 	a := certstest.New(t, "authority")
 	c := Config{Auth: passwords{}, Access: ownStream{}, Routes: streamRoutes}
@@ -198,7 +198,7 @@ func TestLoginWithCertificate(t *testing.T) {
 	}
 }
 
-// ownStream are access rules: each user may use the topics below its name.
+// ownStream is an ACL that lets each user access the topics under its own name.
 type ownStream struct{ user string }
 
 func (ownStream) Permissions(user, _ string) auth.Permissions { return ownStream{user} }
@@ -216,7 +216,8 @@ func streamRoutes() []record.Route {
 	return []record.Route{{Filter: "plant/#", Stream: "plant"}, {Filter: "#", Stream: "secret"}}
 }
 
-// Clients see the streams that they may read, and their producers. Only users who may publish everything create some.
+// Clients see the streams that they may read, and those streams' producers. Only users who may publish to
+// every topic can create streams.
 func TestPermissions(t *testing.T) {
 	_, address := serve(t, Config{Auth: passwords{"plant": "p", "root": "p", "eve": "p"}, Access: ownStream{}, Routes: streamRoutes})
 	for user, want := range map[string][]string{"plant": {"plant"}, "root": {"plant", "secret"}, "eve": nil} {
@@ -241,14 +242,14 @@ func TestPermissions(t *testing.T) {
 	}
 }
 
-// allButSecret has the right to all topics but secret/#.
+// allButSecret permits every topic except secret/#.
 type allButSecret struct{ auth.Permissions }
 
 func (allButSecret) MayReceiveAll(_ string, except ...string) bool {
 	return slices.Contains(except, "secret/#")
 }
 
-// A reader of a stream needs no permission for the topics that an earlier route takes.
+// Reading a stream does not require permission for topics that an earlier route sends elsewhere.
 func TestPermissionsBehindEarlierRoute(t *testing.T) {
 	secret, rest := record.Route{Filter: "secret/#", Stream: "secret"}, record.Route{Filter: "#", Stream: "rest"}
 	if !mayReceiveRouted(allButSecret{}, []record.Route{secret, rest}, "rest") {
@@ -259,15 +260,15 @@ func TestPermissionsBehindEarlierRoute(t *testing.T) {
 	}
 }
 
-// An order may have any topic, whatever the routes are.
+// A command can have any topic, regardless of the routes.
 func TestPermissionsToOrders(t *testing.T) {
 	routes := []record.Route{{Filter: "secret/#", Stream: "secret"}, {Filter: "#", Stream: metadata.CommandsStream}}
 	if mayReceiveRouted(allButSecret{}, routes, metadata.CommandsStream) {
-		t.Error("a user without the right to secret/# may read the orders")
+		t.Error("a user without permission for secret/# may read the commands")
 	}
 }
 
-// raw is a connection of a client that keeps to no rules.
+// raw is a client connection that is free to violate the protocol.
 type raw struct {
 	t *testing.T
 	net.Conn
@@ -310,7 +311,7 @@ func handshake(version int16) *kmsg.SASLHandshakeRequest {
 	return req
 }
 
-// kafka-python 2.0 sends SASL messages without a request around them.
+// kafka-python 2.0 sends SASL messages without wrapping them in requests.
 func TestLoginWithRawMessages(t *testing.T) {
 	_, address := serve(t, Config{Auth: passwords{"adam": "a"}})
 	message := func(text string) []byte {
@@ -321,7 +322,7 @@ func TestLoginWithRawMessages(t *testing.T) {
 		r := dialRaw(t, address)
 		r.send(handshake(0))
 		if r.frame() == nil {
-			t.Fatal("no answer to SaslHandshake")
+			t.Fatal("no response to SaslHandshake")
 		}
 		if _, err := r.Write(message(text)); err != nil {
 			t.Fatal(err)
@@ -329,7 +330,7 @@ func TestLoginWithRawMessages(t *testing.T) {
 		response := r.frame()
 		if !isRight {
 			if response != nil {
-				t.Errorf("%q: got an answer, want the end of the connection", text)
+				t.Errorf("%q: got a response, want the connection closed", text)
 			}
 			continue
 		}
@@ -338,12 +339,12 @@ func TestLoginWithRawMessages(t *testing.T) {
 		}
 		r.send(metadataRequest)
 		if !bytes.Contains(r.frame(), []byte("plant")) {
-			t.Error("no topics after the login")
+			t.Error("no topics after authentication")
 		}
 	}
 }
 
-// The operator sees connections of programs that use another protocol.
+// Connections from applications that speak another protocol are reported to the operator.
 func TestUnauthenticated(t *testing.T) {
 	a := certstest.New(t, "authority")
 	var encrypted Listener
@@ -369,12 +370,12 @@ func TestUnauthenticated(t *testing.T) {
 	}
 }
 
-// Requests in the wrong order are refused.
+// Requests sent in the wrong order are rejected.
 func TestLoginInWrongOrder(t *testing.T) {
 	_, address := serve(t, Config{Auth: passwords{"adam": "a"}})
 	authenticate := kmsg.NewPtrSASLAuthenticateRequest()
 	authenticate.SASLAuthBytes = []byte("\x00adam\x00a")
-	code := func(b []byte) int16 { return int16(binary.BigEndian.Uint16(b[4:])) } // behind the correlation id
+	code := func(b []byte) int16 { return int16(binary.BigEndian.Uint16(b[4:])) } // follows the correlation ID
 	r := dialRaw(t, address)
 	r.send(authenticate)
 	if got := code(r.frame()); got != kerr.IllegalSaslState.Code {
@@ -388,11 +389,11 @@ func TestLoginInWrongOrder(t *testing.T) {
 	}
 	r.send(authenticate)
 	if got := code(r.frame()); got != 0 {
-		t.Errorf("right password: code %d", got)
+		t.Errorf("correct password: code %d", got)
 	}
 	r.send(authenticate)
 	if got := code(r.frame()); got != kerr.IllegalSaslState.Code {
-		t.Errorf("second login: code %d", got)
+		t.Errorf("second authentication: code %d", got)
 	}
 
 	large := dialRaw(t, address)
@@ -401,11 +402,11 @@ func TestLoginInWrongOrder(t *testing.T) {
 	authenticate.SASLAuthBytes = make([]byte, maxSaslBytes)
 	large.send(authenticate)
 	if large.frame() != nil {
-		t.Error("a large request before the login was answered")
+		t.Error("a large request was served before authentication")
 	}
 }
 
-// Silent connections and wrong passwords of one address keep no client of another one out.
+// Idle connections and wrong passwords from one address don't lock out clients at another.
 func TestFloods(t *testing.T) {
 	seen := &problems{}
 	_, address := serve(t, Config{Auth: passwords{"adam": "a"}, Problems: seen})
@@ -418,7 +419,7 @@ func TestFloods(t *testing.T) {
 		return kgo.Dialer((&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(ip)}}).DialContext)
 	}
 	if _, err := topics(t, address, login, from("127.0.0.2")); err != nil {
-		t.Errorf("beside silent connections: %v", err)
+		t.Errorf("during a flood of idle connections: %v", err)
 	}
 	for range failureBurst + 10 {
 		r := dialRaw(t, address)
@@ -429,6 +430,6 @@ func TestFloods(t *testing.T) {
 		t.Errorf("an address with %d failures can still connect", failureBurst)
 	}
 	if _, err := topics(t, address, login, from("127.0.0.2")); err != nil {
-		t.Errorf("beside an address with many failures: %v", err)
+		t.Errorf("while another address has many failures: %v", err)
 	}
 }

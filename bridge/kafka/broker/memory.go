@@ -10,32 +10,35 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Limits of the records in Fetch responses that clients have not taken yet.
+// Limits on the records in Fetch responses that clients have not read yet.
 const (
-	maxRecordsBytes  = 32 << 20 // of all responses together; the last batch of a response may exceed it
-	maxResponseBytes = 4 << 20  // of one response
+	maxRecordsBytes  = 32 << 20 // across all responses; the last batch of a response may exceed it
+	maxResponseBytes = 4 << 20  // per response
 	minResponseBytes = maxRecordsBytes / 2 / maxConns
 
-	// readTime is how long a client may take to read a response while others of its holder wait for the memory.
+	// readTime is how long a client may take to read a response while other clients of the same principal are
+	// waiting for memory.
 	readTime = 5 * time.Second
 )
 
-// recordMemory lends buffers to Fetch responses. The first half of maxRecordsBytes is shared: each response gets at most
-// a quarter of the rest. The other half is enough for minResponseBytes for each connection. But a response has at least one
-// batch, which may be larger. So if all memory is used, connections of the holder with the most are ended.
+// recordMemory lends buffers to Fetch responses. The first half of maxRecordsBytes is shared, and each
+// response gets at most a quarter of what remains of it. The second half is enough to give every connection
+// minResponseBytes. However, a response always contains at least one batch, which can be larger than that. If
+// memory runs out as a result, connections of the principal that uses the most are closed.
 type recordMemory struct {
 	pool *quota.Pool
-	idle [responseClasses]sync.Pool // of *[]byte: buffers of minResponseBytes, twice that, and so on
+	idle [responseClasses]sync.Pool // *[]byte buffers by size class: minResponseBytes, twice that, and so on
 }
 
 const responseClasses = 8
 
 func newRecordMemory(report func(quota.Shortage)) *recordMemory {
-	return &recordMemory{pool: quota.NewPool("memory for Fetch responses that are not read", maxRecordsBytes, readTime, report)}
+	return &recordMemory{pool: quota.NewPool("memory for unread Fetch responses", maxRecordsBytes, readTime, report)}
 }
 
-// take returns an empty buffer for up to size bytes. It waits while responses with very large batches use all memory, and
-// returns nil if ctx ends. end ends the client's connection. The caller resizes the use after each read.
+// take returns an empty buffer for up to size bytes. It blocks while responses with very large batches are
+// using all the memory, and returns nil if ctx is canceled. The callback closes the client's connection if it
+// is evicted. The caller must resize the lease after each read.
 func (m *recordMemory) take(ctx context.Context, h quota.Principal, size int, end func()) ([]byte, *quota.Lease) {
 	part := max(minResponseBytes, min(maxResponseBytes, (maxRecordsBytes/2-int(m.pool.Used()))/4))
 	class := 0
@@ -43,7 +46,7 @@ func (m *recordMemory) take(ctx context.Context, h quota.Principal, size int, en
 		class++
 	}
 	need := int64(classBytes(class))
-	if m.pool.Used()+need > maxRecordsBytes { // otherwise the room of one large batch would go to many, which then grow
+	if m.pool.Used()+need > maxRecordsBytes { // otherwise the space freed by one large batch would go to many responses, which would then all grow
 		need = max(need, metadata.MaxLargeBatchBytes)
 	}
 	use, err := m.pool.Acquire(ctx, h, need, end)
@@ -58,7 +61,7 @@ func (m *recordMemory) take(ctx context.Context, h quota.Principal, size int, en
 
 func classBytes(class int) int { return minResponseBytes << class }
 
-// give returns a buffer.
+// give returns a buffer to the pool and releases its lease.
 func (m *recordMemory) give(b []byte, use *quota.Lease) {
 	if class := bits.Len(uint(cap(b)/minResponseBytes)) - 1; class < responseClasses && cap(b) == classBytes(class) {
 		m.idle[class].Put(&b)

@@ -9,7 +9,7 @@ import (
 	"cistern/gossip/base/quota"
 )
 
-// Clients that don't read their responses get smaller and smaller shares. They never block the others.
+// Clients that don't read their responses get smaller and smaller buffers, and never block the others.
 func TestRecordMemoryIsShared(t *testing.T) {
 	m := newRecordMemory(nil)
 	taken := map[*quota.Lease][]byte{}
@@ -31,7 +31,7 @@ func TestRecordMemoryIsShared(t *testing.T) {
 	}
 }
 
-// If very large batches use all memory, further responses wait.
+// If very large batches use all the memory, further responses wait.
 func TestRecordMemoryIsLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newRecordMemory(nil)
@@ -40,7 +40,7 @@ func TestRecordMemoryIsLimited(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		if b, _ := m.take(ctx, quota.Principal{}, 1, nil); b != nil {
-			t.Error("a client whose connection has ended got memory")
+			t.Error("a client whose connection was closed got memory")
 		}
 		got := make(chan []byte, 1)
 		go func() { b, _ := m.take(t.Context(), quota.Principal{}, 1, nil); got <- b }()
@@ -54,7 +54,7 @@ func TestRecordMemoryIsLimited(t *testing.T) {
 	})
 }
 
-// If clients don't read very large batches, their connections are ended, and others get their records.
+// Clients that don't read their very large batches are disconnected, so that others get their records.
 func TestRecordMemoryEndsSlowClients(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newRecordMemory(nil)
@@ -70,7 +70,7 @@ func TestRecordMemoryEndsSlowClients(t *testing.T) {
 		}
 		start := time.Now()
 		if b, _ := m.take(t.Context(), quota.Principal{}, 1, nil); b == nil || len(slow) != 1 || slow[0] != 0 {
-			t.Errorf("got %d bytes after the connections %v have ended, want some after that of the first", cap(b), slow)
+			t.Errorf("got %d bytes after evicting connections %v, want some bytes after evicting the first", cap(b), slow)
 		}
 		if d := time.Since(start); d != readTime {
 			t.Errorf("waited %v, want %v", d, readTime)

@@ -9,19 +9,20 @@ import (
 	"cistern/segstore/batch"
 )
 
-// fetchBatchVersion is the first version of Fetch whose clients read record batches. Telegraf uses version 3 by default.
+// fetchBatchVersion is the first version of Fetch that supports record batches. Telegraf uses version 3 by
+// default.
 const fetchBatchVersion = 4
 
-// Positions in a message: offset, size, CRC, and the fields that the CRC covers.
+// Byte positions in a message, which consists of the offset, size, CRC and the fields covered by the CRC.
 const (
 	messageSizeAt  = 8
 	messageCRCAt   = 12
 	messageMagicAt = 16
 )
 
-// messageSet returns the records of batches from the offset first on, as uncompressed messages of magic 1. That format has no
-// headers. The set ends with the message that reaches maxSize bytes. next is the offset from which to go on. After an error,
-// the set has the records before it.
+// messageSet down-converts the records in batches, starting at offset first, to uncompressed magic 1
+// messages. That format has no headers. It stops after the message that brings the set to maxSize bytes, and
+// next is the offset to continue from. On error, set holds the records converted so far.
 func messageSet(batches []byte, first int64, maxSize int) (set []byte, next int64, err error) {
 	for next = first; len(batches) > 0; {
 		var one []byte
@@ -40,8 +41,8 @@ func messageSet(batches []byte, first int64, maxSize int) (set []byte, next int6
 				return set, next, nil
 			}
 		}
-		h, _ := batch.ParseHeader(one)   // Records has checked it
-		next = max(next, h.NextOffset()) // a batch for lost records is empty
+		h, _ := batch.ParseHeader(one)   // already validated by Records
+		next = max(next, h.NextOffset()) // the placeholder batch for lost records is empty
 	}
 	return set, next, nil
 }

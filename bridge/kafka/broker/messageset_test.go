@@ -14,7 +14,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// A client with an old Fetch reads from the middle of a batch, in responses that are smaller than a batch, and past lost records.
+// A client that uses an old Fetch version can start in the middle of a batch, get responses smaller than a
+// batch, and skip lost records.
 func TestOldFetch(t *testing.T) {
 	s := newTestServer(t)
 	for range 3 {
@@ -49,12 +50,13 @@ func TestOldFetch(t *testing.T) {
 	}
 }
 
-// A request that ends its connection is reported with its client, also if it is the first one.
+// An unsupported request is reported along with its client ID, even if it is the first request on the
+// connection.
 func TestUnsupportedRequestIsReported(t *testing.T) {
 	for reason, requests := range map[string][]kmsg.Request{
-		"Fetch version 1, supported are 2 to 12":          {&kmsg.FetchRequest{Version: 1}},
-		"Metadata version 12, supported are 0 to 11":      {&kmsg.MetadataRequest{Version: 12}},
-		"request type 20 (DeleteTopics) is not supported": {&kmsg.ApiVersionsRequest{}, &kmsg.DeleteTopicsRequest{}},
+		"Fetch version 1, supported versions are 2 to 12":     {&kmsg.FetchRequest{Version: 1}},
+		"Metadata version 12, supported versions are 0 to 11": {&kmsg.MetadataRequest{Version: 12}},
+		"request type 20 (DeleteTopics) is not supported":     {&kmsg.ApiVersionsRequest{}, &kmsg.DeleteTopicsRequest{}},
 	} {
 		seen := &problems{}
 		_, address := serve(t, Config{Problems: seen})

@@ -16,10 +16,10 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// maxTopics bounds the topics of a request.
+// maxTopics limits the number of topics in a request.
 const maxTopics = metadata.MaxStreams
 
-// metadata answers with the gateways, streams and leaders of the site.
+// metadata responds with the site's gateways, streams and leaders.
 func (s *Server) metadata(_ context.Context, c *client, req *kmsg.MetadataRequest, respond func(kmsg.Response)) {
 	image := s.cfg.Image()
 	v := s.view(c, image)
@@ -31,15 +31,15 @@ func (s *Server) metadata(_ context.Context, c *client, req *kmsg.MetadataReques
 	respond(resp)
 }
 
-// requestedTopics returns the names in a request, or all streams if it asks for all: with null, and in version 0 with
-// an empty list.
+// requestedTopics returns the topic names in req. A null list, or an empty list in version 0, selects every
+// stream that the client may read.
 func (s *Server) requestedTopics(c *client, req *kmsg.MetadataRequest, image *metadata.Image) (names []string) {
 	if req.Topics == nil || req.Version == 0 && len(req.Topics) == 0 {
 		return s.visibleStreams(c, image)
 	}
 	for _, t := range req.Topics {
 		if t.Topic == nil {
-			names = append(names, "") // requested by its id, which needs a later version
+			names = append(names, "") // requested by topic ID, which needs a later version
 			continue
 		}
 		names = append(names, *t.Topic)
@@ -47,7 +47,7 @@ func (s *Server) requestedTopics(c *client, req *kmsg.MetadataRequest, image *me
 	return group.Distinct(names)
 }
 
-// visibleStreams returns the names of the streams that the client may read, sorted.
+// visibleStreams returns the sorted names of the streams that the client may read.
 func (s *Server) visibleStreams(c *client, image *metadata.Image) (names []string) {
 	for name := range image.Streams {
 		if s.mayRead(c, name) {
@@ -58,10 +58,10 @@ func (s *Server) visibleStreams(c *client, image *metadata.Image) (names []strin
 	return names
 }
 
-// view is the site as one client can reach it.
+// view is the part of the site that one client can reach.
 type view struct {
 	self      metadata.NodeID
-	addresses map[metadata.NodeID]address // of the gateways that the client can reach
+	addresses map[metadata.NodeID]address // the gateways that the client can reach
 }
 
 type address struct {
@@ -69,8 +69,8 @@ type address struct {
 	port int32
 }
 
-// view returns the site for a client. A client on a loopback address may be at the other end of a tunnel. So its view has only
-// this gateway, unless the whole site runs on one computer.
+// view returns a client's view of the site. A client on a loopback address may be at the far end of a tunnel,
+// so it sees only this gateway, unless the whole site runs on one host.
 func (s *Server) view(c *client, image *metadata.Image) *view {
 	v := &view{self: s.cfg.Self(), addresses: map[metadata.NodeID]address{}}
 	local := admission.IsLoopback(c.NetConn().LocalAddr().String())
@@ -86,7 +86,7 @@ func (s *Server) view(c *client, image *metadata.Image) *view {
 	return v
 }
 
-// brokers returns the gateways for a Metadata response.
+// brokers returns the broker list for a Metadata response.
 func (v *view) brokers(image *metadata.Image) (all []kmsg.MetadataResponseBroker) {
 	for _, id := range slices.Sorted(maps.Keys(v.addresses)) {
 		b := kmsg.MetadataResponseBroker{NodeID: int32(id), Host: v.addresses[id].host, Port: v.addresses[id].port}
@@ -98,7 +98,7 @@ func (v *view) brokers(image *metadata.Image) (all []kmsg.MetadataResponseBroker
 	return all
 }
 
-// leader returns the gateway to which the client sends requests for a partition.
+// leader returns the gateway that the client should send a partition's requests to.
 func (v *view) leader(p *metadata.PartitionState) metadata.NodeID {
 	if _, ok := v.addresses[p.Leader]; ok {
 		return p.Leader
@@ -106,7 +106,7 @@ func (v *view) leader(p *metadata.PartitionState) metadata.NodeID {
 	return v.self
 }
 
-// topic returns a stream for a Metadata response. stream is nil if the site has no stream of this name.
+// topic returns the Metadata entry for a stream. stream is nil if the site has no stream with that name.
 func (v *view) topic(name string, stream *metadata.StreamState) kmsg.MetadataResponseTopic {
 	t := kmsg.NewMetadataResponseTopic()
 	t.Topic = &name
@@ -132,8 +132,8 @@ func nodeIDs(nodes []metadata.NodeID) []int32 {
 	return ids
 }
 
-// AdvertisedAddress returns the address of a listener for clients on other machines, for metadata.Member. site is the
-// gateway's address for other gateways.
+// AdvertisedAddress returns the address at which remote clients reach the listener, for use in
+// metadata.Member. site is the address at which other gateways reach this one.
 func (l Listener) AdvertisedAddress(site string) string {
 	host, port, err := net.SplitHostPort(l.Address)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"cistern/gossip/base/metric"
 )
 
-// counters has the metrics of the server.
+// counters holds the server's metrics.
 type counters struct {
 	set *metrics.Set
 
@@ -24,19 +24,19 @@ func newCounters(set *metrics.Set) counters {
 	count := func(name, help string) *metrics.Counter { return metric.Counter(set, "cistern_kafka_"+name, help) }
 	c := counters{
 		set:           set,
-		connects:      count("connects_total", "Kafka clients that have logged in, or need no login."),
-		rejected:      count("connects_refused_total", "Kafka clients that were refused, for any reason."),
+		connects:      count("connects_total", "Kafka clients that authenticated or were allowed anonymously."),
+		rejected:      count("connects_refused_total", "Kafka clients that were rejected, for any reason."),
 		receivedBytes: count("received_bytes_total", "Bytes of requests from Kafka clients."),
-		fetchedBytes:  count("fetched_bytes_total", "Bytes of records for Kafka clients."),
+		fetchedBytes:  count("fetched_bytes_total", "Bytes of records sent to Kafka clients."),
 	}
 	c.requests(kmsg.Produce)
 	c.requests(kmsg.Fetch)
 	return c
 }
 
-// requests returns the counter of requests of that type.
+// requests returns the counter for the given request type.
 func (c *counters) requests(key kmsg.Key) *metrics.Counter {
-	return metric.Counter(c.set, "cistern_kafka_requests_total", "Requests of Kafka clients by type.", "request", key.Name())
+	return metric.Counter(c.set, "cistern_kafka_requests_total", "Requests from Kafka clients by type.", "request", key.Name())
 }
 
 // request counts a request.

@@ -15,31 +15,32 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Limits of producing.
+// Limits on Produce requests.
 const (
-	// maxProduceBytes limits the Produce requests of all clients that are in memory, and so the size of one. franz-go
-	// puts a batch for each partition into one request, of up to 1 MB each.
+	// maxProduceBytes limits the total size of the Produce requests in memory, and therefore also the size of
+	// a single one. franz-go packs one batch per partition, of up to 1 MB each, into a single request.
 	maxProduceBytes      = 32 << 20
-	maxProducePartitions = metadata.MaxPartitions // of one request
+	maxProducePartitions = metadata.MaxPartitions // per request
 )
 
-// Leader sends finished batches to the leaders of their partitions. forward.Forwarder implements it.
+// Leader sends complete batches to the leaders of their partitions. It is implemented by forward.Forwarder.
 type Leader interface {
-	// Deliver does not wait for the leader. Each Append is answered once. Batches of one partition keep their order.
-	// Each gets at least the acks of its stream, so a client's record survives the same failures as an MQTT message.
+	// Deliver returns without waiting for the leader. Each Append completes exactly once, and batches stay in
+	// order within a partition. Each batch gets at least its stream's acks setting, so a Kafka client's
+	// record survives the same failures as an MQTT message.
 	Deliver(batches []*replica.Append)
 }
 
-// produceRoute returns the route for Produce. Versions below 3 have old record formats, and are refused. They are offered
-// because librdkafka below 2.11 sends uncompressed batches otherwise.
+// produceRoute returns the route for Produce. Versions below 3 use the old record formats and are rejected.
+// They are advertised anyway, because librdkafka before 2.11 would otherwise send uncompressed batches.
 func (s *Server) produceRoute() kafka.Route {
 	r := route(kmsg.NewPtrProduceRequest, 0, 9, 2*maxProducePartitions, s.produce)
 	r.MaxBytes, r.Memory = maxProduceBytes, kafka.NewRequestMemory("memory for Produce requests", maxProduceBytes, s.reportShortage)
 	return r
 }
 
-// produce checks the batches of a request, and sends them to their leaders. The checks run on the connection's reader, so that
-// batches keep their order.
+// produce validates the batches in a request and sends them to their leaders. Validation runs on the
+// connection's reader goroutine so that the batches stay in order.
 func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest, respond func(kmsg.Response)) {
 	p := &pendingProduce{client: c, acks: req.Acks, respond: respond, release: c.RequestMemory().Release}
 	p.resp = req.ResponseKind().(*kmsg.ProduceResponse)
@@ -56,7 +57,7 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 			response, records := &out.Partitions[j], in.Partitions[j].Records
 			response.Default()
 			response.Partition, response.BaseOffset = in.Partitions[j].Partition, -1
-			response.LogStartOffset = 0 // with -1, Java clients wait for a better answer to UNKNOWN_PRODUCER_ID
+			response.LogStartOffset = 0 // with -1, Java clients that get UNKNOWN_PRODUCER_ID wait for a more definite response
 			id := metadata.PartitionID{Stream: in.Topic, Partition: response.Partition}
 			err := checkTarget(req, image, id)
 			if err == nil {
@@ -65,13 +66,13 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 				slot.Release()
 			}
 			if err == nil && drains(image, in.Topic) && !s.takeFlash(c, len(records)) {
-				err = reject(kerr.KafkaStorageError, "flash is nearly full, and this client has taken more than is left for all others")
+				err = reject(kerr.KafkaStorageError, "the disk is nearly full, and this client has used more space than is left for all others")
 			}
 			if err != nil {
 				p.fail(response, err)
 				continue
 			}
-			response.ErrorCode = kerr.RequestTimedOut.Code // until the batch is done
+			response.ErrorCode = kerr.RequestTimedOut.Code // until the batch completes
 			batches = append(batches, &replica.Append{Partition: id, Batch: records, Acks: metadata.Acks(req.Acks), Done: func(a *replica.Append) { p.done(a, response) }})
 		}
 	}
@@ -84,10 +85,10 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 	s.cfg.Leader.Deliver(batches)
 }
 
-// drains reports whether a stream's records add to the backlog. Those of other streams have reserved room.
+// drains reports whether a stream's records add to the backlog. Other streams have reserved space.
 func drains(image *metadata.Image, stream string) bool { return image.Streams[stream].Config.Drains() }
 
-// takeFlash counts bytes for the client's share of flash, and returns false if they are refused.
+// takeFlash charges bytes to the client's disk quota. It returns false if the write must be rejected.
 func (s *Server) takeFlash(c *client, bytes int) bool {
 	return s.cfg.Flash.Take(c.Holder, "kafka@"+c.address().String(), bytes)
 }
@@ -107,25 +108,26 @@ func checkTarget(req *kmsg.ProduceRequest, image *metadata.Image, id metadata.Pa
 	return nil
 }
 
-// pendingProduce is a Produce request whose batches are being stored. It is answered once: when all batches are done, or
-// at its timeout. Its memory is in use until all are done.
+// pendingProduce is a Produce request whose batches are being stored. It responds exactly once, either when
+// all batches have completed or when the request times out. Its memory stays in use until all batches have
+// completed.
 type pendingProduce struct {
 	client  *client
 	acks    int16
 	respond func(kmsg.Response)
-	release func() // the memory
+	release func() // releases the request's memory
 
 	mu      sync.Mutex
-	resp    *kmsg.ProduceResponse // nil after the answer
-	failed  bool                  // a batch was refused
-	waiting int                   // number of batches that are not done
+	resp    *kmsg.ProduceResponse // nil once the response has been sent
+	failed  bool                  // whether any batch failed
+	waiting int                   // number of batches still in flight
 	timer   *time.Timer
 }
 
-// fail sets the error of a batch. The mutex is held, or no batch was sent yet.
+// fail records a batch's error. p.mu must be held unless no batch has been sent yet.
 func (p *pendingProduce) fail(response *kmsg.ProduceResponseTopicPartition, err error) {
 	code, text := errcode.Of(err), err.Error()
-	if errors.Is(err, replica.ErrFull) { // clients try again after this code, as devices do
+	if errors.Is(err, replica.ErrFull) { // clients retry on this code, just as MQTT devices do
 		code = kerr.KafkaStorageError.Code
 	}
 	if rejection, ok := errors.AsType[*kafka.Rejection](err); ok {
@@ -143,7 +145,8 @@ func (p *pendingProduce) respondAfter(d time.Duration) {
 	p.timer = time.AfterFunc(d, p.answer)
 }
 
-// done sets the result of a batch. The last batch sends the response, unless it was sent already.
+// done records a batch's result. The last batch to complete sends the response, unless it has already been
+// sent.
 func (p *pendingProduce) done(a *replica.Append, response *kmsg.ProduceResponseTopicPartition) {
 	p.mu.Lock()
 	switch {
@@ -162,8 +165,8 @@ func (p *pendingProduce) done(a *replica.Append, response *kmsg.ProduceResponseT
 	}
 }
 
-// answer sends the response, unless it was sent already. Requests with acks=0 have none: after an error the connection is
-// closed, so that the client notices it.
+// answer sends the response unless it has already been sent. A request with acks=0 has no response, so on
+// error the connection is closed to let the client know.
 func (p *pendingProduce) answer() {
 	p.mu.Lock()
 	resp, failed := p.resp, p.failed
@@ -185,7 +188,7 @@ func (p *pendingProduce) answer() {
 	}
 }
 
-// initProducerID assigns producer ids. A client that asks for another epoch gets another id, as from Kafka.
+// initProducerID assigns a producer ID. As in Kafka, a client that asks for an epoch bump receives a new ID.
 func (s *Server) initProducerID(_ context.Context, _ *client, req *kmsg.InitProducerIDRequest, respond func(kmsg.Response)) {
 	resp := kmsg.NewPtrInitProducerIDResponse()
 	if req.TransactionalID != nil {

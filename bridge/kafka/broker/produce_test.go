@@ -29,13 +29,13 @@ import (
 
 const produceStream = "orders"
 
-// produceGateway is a site of one, with a stream of two partitions.
+// produceGateway is a standalone gateway with one stream of two partitions.
 type produceGateway struct {
 	*Server
 	store *segstore.Store
 }
 
-// newProduceGateway starts a gateway. If leader is not nil, it takes the batches instead of the store.
+// newProduceGateway starts a gateway. If leader is not nil, batches go to it instead of the store.
 func newProduceGateway(t *testing.T, leader Leader) *produceGateway {
 	store, err := segstore.Open(segstore.Config{Dir: "store", FS: vfstest.NewPowerCut(), MaxBytes: 64 << 20})
 	if err != nil {
@@ -92,7 +92,7 @@ func (g *produceGateway) values(t *testing.T, partition int32) (values []string)
 	return values
 }
 
-// cutConn closes itself when a number of bytes were read and written.
+// cutConn closes itself after a given number of bytes have been read and written.
 type cutConn struct {
 	net.Conn
 	left atomic.Int64
@@ -107,7 +107,7 @@ func (c *cutConn) count(n int, err error) (int, error) {
 
 func (c *cutConn) Read(b []byte) (int, error) { return c.count(c.Conn.Read(b)) }
 
-// Write sends only the first bytes of b if the connection is to be cut there.
+// Write sends only a prefix of b if the cut falls within it.
 func (c *cutConn) Write(b []byte) (int, error) {
 	if left := c.left.Load(); left < int64(len(b)) {
 		n, _ := c.Conn.Write(b[:max(0, left)])
@@ -117,8 +117,8 @@ func (c *cutConn) Write(b []byte) (int, error) {
 	return c.count(c.Conn.Write(b))
 }
 
-// The connections of a client with idempotence are cut at random points. The log has each record once, and in order, with
-// every codec.
+// An idempotent producer's connections are cut at random points. With every codec, each record ends up in the
+// log exactly once and in order.
 func TestCutConnections(t *testing.T) {
 	t.Parallel()
 	const records, cuts = 3000, 40
@@ -139,7 +139,7 @@ func TestCutConnections(t *testing.T) {
 					dials++
 					c := &cutConn{Conn: nc}
 					c.left.Store(math.MaxInt64)
-					if dials < cuts { // on a slow computer, the client may need a whole connection for its first unanswered batch
+					if dials < cuts { // on a slow host, the client may use up a whole connection on its first unacknowledged batch
 						c.left.Store(500 + rng.Int64N(5000))
 					}
 					return c, nil
@@ -159,7 +159,7 @@ func TestCutConnections(t *testing.T) {
 				values := g.values(t, p)
 				for n, value := range values {
 					if want := fmt.Sprintf(" %d", 2*n+int(p)); !strings.HasSuffix(value, want) {
-						t.Fatalf("partition %d, offset %d: %q, want the end%s", p, n, value, want)
+						t.Fatalf("partition %d, offset %d: %q, want the suffix%s", p, n, value, want)
 					}
 				}
 				if len(values) != records/2 {
@@ -173,13 +173,13 @@ func TestCutConnections(t *testing.T) {
 	}
 }
 
-// fakeLeader answers each batch with err, or never if err is errSilent.
+// fakeLeader completes each batch with err. If err is errSilent, it never completes them.
 type fakeLeader struct {
 	err  error
 	acks chan metadata.Acks
 }
 
-var errSilent = errors.New("no answer")
+var errSilent = errors.New("no response")
 
 func (l *fakeLeader) Deliver(batches []*replica.Append) {
 	for _, a := range batches {
@@ -191,7 +191,8 @@ func (l *fakeLeader) Deliver(batches []*replica.Append) {
 	}
 }
 
-// request sends a request on a new connection, and returns the response. It is nil if the connection is closed instead.
+// request sends a request on a new connection and returns the response, or nil if the connection is closed
+// instead.
 func (g *produceGateway) request(t *testing.T, req kmsg.Request) kmsg.Response {
 	t.Helper()
 	r := dialRaw(t, g.Addr().String())
@@ -200,7 +201,7 @@ func (g *produceGateway) request(t *testing.T, req kmsg.Request) kmsg.Response {
 	if body == nil {
 		return nil
 	}
-	body = body[4:] // the correlation id
+	body = body[4:] // skip the correlation ID
 	if req.IsFlexible() {
 		body = body[1:] // no tags
 	}
@@ -220,7 +221,7 @@ func TestProduceResponses(t *testing.T) {
 		version int16
 		acks    int16
 		change  func(*kmsg.ProduceRequest)
-		sent    metadata.Acks // to the leader; 5: nothing
+		sent    metadata.Acks // acks sent to the leader; 5 if nothing is sent
 		want    *kerr.Error
 	}{
 		{"acks=all", nil, 9, -1, nil, metadata.AcksAll, nil},
@@ -232,7 +233,7 @@ func TestProduceResponses(t *testing.T) {
 		{"unknown stream", nil, 9, -1, func(r *kmsg.ProduceRequest) { r.Topics[0].Topic = "x" }, 5, kerr.UnknownTopicOrPartition},
 		{"unknown partition", nil, 9, -1, func(r *kmsg.ProduceRequest) { r.Topics[0].Partitions[0].Partition = 2 }, 5, kerr.UnknownTopicOrPartition},
 		{"table", nil, 9, -1, func(r *kmsg.ProduceRequest) { r.Topics[0].Topic = metadata.TablePrefix + "users" }, 5, kerr.InvalidTopicException},
-		{"orders", nil, 9, -1, func(r *kmsg.ProduceRequest) { r.Topics[0].Topic = metadata.CommandsStream }, 5, kerr.InvalidTopicException},
+		{"commands stream", nil, 9, -1, func(r *kmsg.ProduceRequest) { r.Topics[0].Topic = metadata.CommandsStream }, 5, kerr.InvalidTopicException},
 		{"receipts", nil, 9, -1, func(r *kmsg.ProduceRequest) { r.Topics[0].Topic = metadata.ReceiptsStream }, 5, kerr.InvalidTopicException},
 		{"full", replica.ErrFull, 9, -1, nil, metadata.AcksAll, kerr.KafkaStorageError},
 		{"too few replicas", replica.ErrNotEnoughReplicas, 9, -1, nil, metadata.AcksAll, kerr.NotEnoughReplicas},
@@ -266,7 +267,7 @@ func TestProduceResponses(t *testing.T) {
 	}
 }
 
-// A request with acks=0 has no response. After an error the connection is closed.
+// A request with acks=0 gets no response. On error, the connection is closed.
 func TestProduceWithoutAcks(t *testing.T) {
 	t.Parallel()
 	g := newProduceGateway(t, nil)
@@ -292,7 +293,7 @@ func TestInitProducerID(t *testing.T) {
 	req.Version = 4
 	resp := g.request(t, req).(*kmsg.InitProducerIDResponse)
 	if resp.ErrorCode != 0 || !replica.IsClientID(resp.ProducerID) || resp.ProducerEpoch != 0 {
-		t.Errorf("got %+v, want the id of a client, and epoch 0", resp)
+		t.Errorf("got %+v, want a client producer ID and epoch 0", resp)
 	}
 	req.TransactionalID = &transaction
 	if resp := g.request(t, req).(*kmsg.InitProducerIDResponse); resp.ErrorCode != kerr.TransactionalIDAuthorizationFailed.Code {
@@ -301,6 +302,6 @@ func TestInitProducerID(t *testing.T) {
 	find := kmsg.NewPtrFindCoordinatorRequest()
 	find.Version, find.CoordinatorType = 3, 1
 	if resp := g.request(t, find).(*kmsg.FindCoordinatorResponse); resp.ErrorCode != kerr.ClusterAuthorizationFailed.Code {
-		t.Errorf("coordinator of transactions: %v, want CLUSTER_AUTHORIZATION_FAILED", kerr.ErrorForCode(resp.ErrorCode))
+		t.Errorf("transaction coordinator: %v, want CLUSTER_AUTHORIZATION_FAILED", kerr.ErrorForCode(resp.ErrorCode))
 	}
 }

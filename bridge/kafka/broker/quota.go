@@ -14,29 +14,31 @@ import (
 )
 
 const (
-	quotaBurst  = time.Second      // a user may use the bytes of so long a time at once
-	maxThrottle = 30 * time.Second // longest pause of a connection. After it the next request is throttled again
-	maxQuotas   = 1024             // users with a quota in memory; those that are within it are removed first
+	quotaBurst  = time.Second      // a user may burst this much time's worth of bytes
+	maxThrottle = 30 * time.Second // longest delay for a connection; if still over quota, the next request is throttled again
+	maxQuotas   = 1024             // users tracked in memory; those within their quota are evicted first
 )
 
-// quotas limits the bytes per second of each user, see Listener.ClientBytesPerSecond. As in Kafka (KIP-219), a client that is
-// over its quota gets its answer at once, with the time for which its connection is not read.
+// quotas limits each user's bytes per second (see Listener.ClientBytesPerSecond). As in Kafka (KIP-219), a
+// client that exceeds its quota gets its response immediately, along with a throttle time during which its
+// connection is not read.
 //
-// It is no rate.Limiter, which never grants more than its burst: one request may be larger than that, and has to leave a debt.
+// rate.Limiter is not suitable, because it never grants more than its burst size. A single request can be
+// larger than that, and has to be allowed to run up a debt.
 type quotas struct {
-	perSecond int64 // 0: no limit
+	perSecond int64 // 0 for no limit
 
 	mu     sync.Mutex
-	paidAt map[quotaKey]time.Time // when the bytes so far are within the quota
+	paidAt map[quotaKey]time.Time // when the bytes charged so far will be paid off
 }
 
 type quotaKey struct {
 	user    string
-	address netip.Addr // without a user
-	isFetch bool       // bytes to the client
+	address netip.Addr // set only for anonymous clients
+	isFetch bool       // true for bytes sent to the client
 }
 
-// charge counts n bytes, and returns the time until they are within the quota.
+// charge records n bytes and returns how long it will take until usage is back within the quota.
 func (q *quotas) charge(key quotaKey, n int64, now time.Time) time.Duration {
 	if q.perSecond == 0 || n <= 0 {
 		return 0
@@ -58,10 +60,10 @@ func (q *quotas) charge(key quotaKey, n int64, now time.Time) time.Duration {
 	return min(max(0, paidAt.Sub(now)), maxThrottle)
 }
 
-// throttle is the pause of a connection whose user is over its quota.
-type throttle struct{ until atomic.Pointer[time.Time] } // nil: none so far
+// throttle tracks the delay imposed on a connection whose user is over quota.
+type throttle struct{ until atomic.Pointer[time.Time] } // nil if never throttled
 
-// charge counts n bytes for the client's user. If that is over its quota, the connection pauses.
+// charge records n bytes for the client's user, and throttles the connection if the user is over quota.
 func (s *Server) charge(c *client, isFetch bool, n int64) {
 	key := quotaKey{user: c.login.who.Load().user, isFetch: isFetch}
 	if key.user == "" {
@@ -73,7 +75,7 @@ func (s *Server) charge(c *client, isFetch bool, n int64) {
 	}
 }
 
-// left returns the rest of the pause.
+// left returns the remaining throttle time.
 func (t *throttle) left() time.Duration {
 	if until := t.until.Load(); until != nil {
 		return max(0, time.Until(*until))
@@ -81,10 +83,10 @@ func (t *throttle) left() time.Duration {
 	return 0
 }
 
-// millis returns the rest of the pause for a response.
+// millis returns the remaining throttle time in milliseconds, for use in a response.
 func (t *throttle) millis() int32 { return int32(t.left().Milliseconds()) }
 
-// wait waits for the end of the pause.
+// wait blocks until the throttle time has elapsed.
 func (t *throttle) wait(ctx context.Context) {
 	for d := t.left(); d > 0 && ctx.Err() == nil; d = t.left() {
 		_ = retry.Sleep(ctx, d)

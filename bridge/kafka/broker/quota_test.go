@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// A user gets its bytes per second on average, whatever the size of its requests, and costs others nothing.
+// A user gets its configured rate on average, regardless of request size, and other users are unaffected.
 func TestQuota(t *testing.T) {
 	for _, size := range []int64{100, 5000, 100_000} {
 		q := quotas{perSecond: 10_000}
@@ -40,7 +40,7 @@ func TestQuotasAreBounded(t *testing.T) {
 	}
 }
 
-// The next request of a throttled client is read when its pause is over. The response has the length of the pause.
+// The response carries the throttle time, and the client's next request is not read until that has elapsed.
 func TestThrottle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &Server{quotas: quotas{perSecond: 1000}}

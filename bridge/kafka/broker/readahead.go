@@ -8,17 +8,18 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// A client that catches up asks for the records behind those that it has just got. They are read and checked while the
-// response before them is written, and while the client decodes it. Price: a second buffer for such a client.
+// A client that is catching up will next ask for the records that follow the ones it just received. Those are
+// read and verified while the previous response is being written and decoded, at the cost of a second buffer
+// for that client.
 const (
-	aheadTime     = 250 * time.Millisecond // records wait this long for their request; slower clients get none
-	maxAheadBytes = maxRecordsBytes / 2    // nothing is read ahead while responses use more memory
+	aheadTime     = 250 * time.Millisecond // how long prefetched records are kept; slower clients get no read-ahead
+	maxAheadBytes = maxRecordsBytes / 2    // read-ahead is disabled while responses use more memory than this
 )
 
 // next returns the fetch that the client is expected to send after f.
 func (f *fetch) next() *fetch {
 	a := &fetch{server: f.server, client: f.client, holder: f.holder, maxBytes: f.maxBytes, version: f.version}
-	var served []*fetched // come last, as in a session
+	var served []*fetched // these go last, as in a fetch session
 	for _, p := range f.all {
 		x := &fetched{fetchPartition: &fetchPartition{id: p.id, offset: p.next, maxBytes: p.maxBytes}, log: p.log, next: p.next}
 		if p.bytes > 0 {
@@ -31,7 +32,8 @@ func (f *fetch) next() *fetch {
 	return a
 }
 
-// readAhead reads the records of f when start is closed, and offers f to the client's next request. It closes offer at the end.
+// readAhead waits until start is closed, reads the records for f, and offers f to the client's next request.
+// It closes offer before returning.
 func (f *fetch) readAhead(ctx context.Context, start <-chan struct{}, offer chan<- *fetch) {
 	defer close(offer)
 	if retry.Await(ctx, start) != nil {
@@ -49,8 +51,8 @@ func (f *fetch) readAhead(ctx context.Context, start <-chan struct{}, offer chan
 	f.server.memory.give(f.records, f.memory)
 }
 
-// adopt makes the records that were read ahead those of f, if the client has asked for all of them, and may have them.
-// Otherwise it frees them, and returns false. a may be nil.
+// adopt takes over the records that were read ahead into a, provided that the client asked for all of them
+// and is allowed to read them. Otherwise it frees them and returns false. a may be nil.
 func (f *fetch) adopt(a *fetch) bool {
 	if a == nil {
 		return false

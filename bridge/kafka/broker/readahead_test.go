@@ -11,8 +11,8 @@ import (
 	"cistern/bridge/kafka"
 )
 
-// A client that catches up gets records that were read before its request. Any other request gets the same response as
-// without them, and their memory is freed.
+// A client that is catching up receives records that were read ahead of its request. Any other request gets
+// the same response as it would without read-ahead, and the prefetched records are freed.
 func TestReadAhead(t *testing.T) {
 	s := newTestServer(t)
 	for partition := range 2 {
@@ -39,7 +39,7 @@ func TestReadAhead(t *testing.T) {
 		"too late":          func(*kmsg.FetchRequest, *part) { time.Sleep(2 * aheadTime) },
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			// answer returns the encoded response, and whether the log was read for it.
+			// The helper returns the encoded response and whether the log had to be read for it.
 			response := func(c *client, req *kmsg.FetchRequest) (encoded []byte, wasRead bool) {
 				before := s.logs[0].reads.Load()
 				resp := s.respondFetch(t.Context(), c, c.Holder, req, func() { c.fetchedAt = time.Now() })
@@ -67,7 +67,7 @@ func TestReadAhead(t *testing.T) {
 				t.Errorf("%s: they were not read ahead", name)
 			}
 			if time.Sleep(2 * aheadTime); s.memory.pool.Used() != 0 {
-				t.Errorf("%s: %d bytes stay in use", name, s.memory.pool.Used())
+				t.Errorf("%s: %d bytes are still in use", name, s.memory.pool.Used())
 			}
 		})
 	}

@@ -21,24 +21,24 @@ import (
 const (
 	recordsVersion = 3               // the first version of Produce with record batches
 	zstdVersion    = 7               // the first version of Produce with zstd
-	maxTimestamp   = 253402300799999 // ms since 1970: the end of the year 9999
+	maxTimestamp   = 253402300799999 // end of the year 9999, in Unix ms
 )
 
-// publisher has the rights of a client.
+// publisher reports which topics a client may publish to.
 type publisher interface {
 	MayPublish(topic string) bool
 }
 
-// batchCheck checks the batches of one Produce request.
+// batchCheck validates the batches of one Produce request.
 type batchCheck struct {
 	version     int16
-	permissions publisher      // nil: it may publish to every topic
-	routes      []record.Route // nil without rights
-	user        string         // "" without one
+	permissions publisher      // nil if the client may publish to every topic
+	routes      []record.Route // nil if permissions is nil
+	user        string         // "" if anonymous
 	site        string         // Config.Site
 
-	allowed string      // the last topic that rights have allowed
-	routed  routedTopic // the last one that checkStream has allowed
+	allowed string      // the topic that checkTopic last allowed
+	routed  routedTopic // the pair that checkStream last allowed
 }
 
 type routedTopic struct{ stream, topic string }
@@ -47,9 +47,10 @@ func reject(code *kerr.Error, format string, args ...any) error {
 	return &kafka.Rejection{Err: code, Message: fmt.Sprintf(format, args...)}
 }
 
-// validate returns an error if a batch must not be stored. Brokers of Kafka check the same: an invalid batch would be
-// refused by the centre later, and block all batches behind it. check then writes the producer id for the leader into the
-// header, and the latest timestamp, which some clients don't set.
+// validate returns an error if a batch must not be stored. It applies the same checks as a Kafka broker,
+// because the upstream would otherwise reject the batch later and block every batch behind it. If the batch
+// is valid, validate rewrites its header with the producer ID that the leader will use and the maximum
+// timestamp, which some clients don't set.
 func (c *batchCheck) validate(stream string, b []byte) error {
 	switch {
 	case c.version < recordsVersion:
@@ -101,10 +102,10 @@ func (c *batchCheck) checkHeader(h *batch.Header) error {
 	return nil
 }
 
-// sections has buffers for decompressed records.
+// sections is a pool of buffers for decompressed records.
 var sections = sync.Pool{New: func() any { return new([]byte) }}
 
-// checkRecords decodes the records, and returns the latest timestamp.
+// checkRecords decodes and validates the records, and returns their maximum timestamp.
 func (c *batchCheck) checkRecords(stream string, h *batch.Header, b []byte) (latest int64, err error) {
 	latest = h.BaseTimestamp
 	buf := sections.Get().(*[]byte)
@@ -118,7 +119,7 @@ func (c *batchCheck) checkRecords(stream string, h *batch.Header, b []byte) (lat
 		case r.Timestamp < -1 || r.Timestamp > maxTimestamp:
 			return 0, reject(kerr.InvalidTimestamp, "the timestamp of record %d is %d", r.Offset-h.BaseOffset, r.Timestamp)
 		case record.IsNumbered(&r):
-			return 0, reject(kerr.InvalidRecord, "record %d has the headers mqtt.client and mqtt.id: they mark messages that an MQTT client has published, which it may send again", r.Offset-h.BaseOffset)
+			return 0, reject(kerr.InvalidRecord, "record %d has the headers mqtt.client and mqtt.id: they are reserved for messages that an MQTT client published and may resend", r.Offset-h.BaseOffset)
 		}
 		latest = max(latest, r.Timestamp)
 		if err := c.checkNames(stream, &r); err != nil {
@@ -128,17 +129,18 @@ func (c *batchCheck) checkRecords(stream string, h *batch.Header, b []byte) (lat
 	return latest, nil
 }
 
-// checkNames returns an error if a record claims to be from another publisher. Readers take the key for its topic, or the
-// first header mqtt.topic, or the last one. So the client needs the right to each of them.
+// checkNames returns an error if a record impersonates another publisher. A reader may take the record's
+// topic from its key or from its first or last mqtt.topic header, so the client needs permission for all of
+// them.
 func (c *batchCheck) checkNames(stream string, r *batch.Record) error {
 	if record.IsRetained(r) && bytes.HasPrefix(record.TopicBytes(r), []byte("$")) {
-		return reject(kerr.InvalidRecord, "only gateways retain messages whose topic begins with $")
+		return reject(kerr.InvalidRecord, "only gateways retain messages whose topic starts with $")
 	}
 	hasTopic := false
 	for i := range r.Headers {
 		h := &r.Headers[i]
 		if record.IsGatewayHeader(h, c.site) && (c.permissions == nil || !c.permissions.MayPublish(mirrorTopic)) {
-			return reject(kerr.InvalidRecord, "only gateways set the header %.64q: leave it out, or allow the user `topic write %s` in acl_file", h.Key, mirrorTopic)
+			return reject(kerr.InvalidRecord, "only gateways set the header %.64q: omit it, or grant the user `topic write %s` in acl_file", h.Key, mirrorTopic)
 		}
 		if h.Key != record.HeaderTopic {
 			continue
@@ -157,9 +159,10 @@ func (c *batchCheck) checkNames(stream string, r *batch.Record) error {
 	return nil
 }
 
-// checkStream returns an error unless the client may write a record with a topic into a stream: the routes send the topic there,
-// or the client may publish to the name of the stream. Otherwise the right to one topic would let it fill any stream, such as
-// one with a higher priority or another destination.
+// checkStream returns an error unless the client may write a record with the given topic to stream. It may if
+// the routes send the topic to that stream, or if it may publish to the stream's name. Without this check,
+// permission for one topic would let a client fill any stream, including one with a higher priority or a
+// different destination.
 func (c *batchCheck) checkStream(stream string, topic []byte) error {
 	if c.permissions == nil || stream == c.routed.stream && string(topic) == c.routed.topic {
 		return nil
@@ -168,13 +171,14 @@ func (c *batchCheck) checkStream(stream string, topic []byte) error {
 	i := slices.IndexFunc(c.routes, func(r record.Route) bool { return packet.Match(r.Filter, name) })
 	routed := i >= 0 && c.routes[i].Stream == stream
 	if !routed && !c.permissions.MayPublish(stream) {
-		return reject(kerr.TopicAuthorizationFailed, "no route sends %.200q to the stream %q: write to the stream of its route, or allow the user `topic write %s` in acl_file", name, stream, stream)
+		return reject(kerr.TopicAuthorizationFailed, "no route sends %.200q to the stream %q: write to the stream that it is routed to, or grant the user `topic write %s` in acl_file", name, stream, stream)
 	}
 	c.routed = routedTopic{stream, name}
 	return nil
 }
 
-// checkTopic returns an error unless the client may publish to a topic. An empty one counts as the name of the stream.
+// checkTopic returns an error unless the client may publish to topic. An empty topic is treated as the
+// stream's name.
 func (c *batchCheck) checkTopic(stream string, topic []byte) error {
 	if c.permissions == nil || len(topic) > 0 && string(topic) == c.allowed {
 		return nil
@@ -187,7 +191,7 @@ func (c *batchCheck) checkTopic(stream string, topic []byte) error {
 	return nil
 }
 
-// number writes the producer id under which a batch is stored, and its latest timestamp.
+// number rewrites a batch's header with its maximum timestamp and the producer ID under which it is stored.
 func (c *batchCheck) number(b []byte, p batch.Producer, latest int64) error {
 	if p.ID < 0 {
 		p = batch.NoProducer

@@ -17,7 +17,7 @@ import (
 	"cistern/segstore/replica"
 )
 
-// testClient is a producer id as clients get it.
+// testClient is a producer ID of the kind assigned to clients.
 const testClient = 7 << 16
 
 func makeBatch(t testing.TB, codec metadata.Codec, p batch.Producer, records ...*batch.Record) []byte {
@@ -43,7 +43,7 @@ func newRecord(key, value string, headers ...string) *batch.Record {
 	return r
 }
 
-// set changes a field in the header of a batch, and corrects the CRC.
+// set changes a field in a batch header and updates the CRC.
 func set[T int16 | int32 | int64](t testing.TB, b []byte, pos int, value T) []byte {
 	t.Helper()
 	if _, err := binary.Encode(b[pos:], binary.BigEndian, value); err != nil {
@@ -53,7 +53,7 @@ func set[T int16 | int32 | int64](t testing.TB, b []byte, pos int, value T) []by
 	return b
 }
 
-// Positions of fields in the header of a batch.
+// Byte positions of fields in a batch header.
 const (
 	posLength, posAttributes, posLastOffsetDelta, posBaseTimestamp, posMaxTimestamp, posProducerEpoch, posSequence, posCount = 8, 21, 23, 27, 35, 51, 53, 57
 )
@@ -62,8 +62,8 @@ type topicPermissions string
 
 func (r topicPermissions) MayPublish(topic string) bool { return strings.HasPrefix(topic, string(r)) }
 
-// Batches that the centre would refuse, that readers can't decode, or that a client must not write, are refused with the
-// same errors as by Kafka.
+// A batch that the upstream would reject, that consumers can't decode or that the client may not write is
+// rejected with the same error as in Kafka.
 func TestInvalidBatches(t *testing.T) {
 	numbered := batch.Producer{ID: testClient, Epoch: 1, Sequence: 5}
 	valid := func() []byte {
@@ -73,7 +73,7 @@ func TestInvalidBatches(t *testing.T) {
 	routes := []record.Route{{Filter: "press/camera", Stream: "pictures"}, {Filter: "press/#", Stream: "orders"}, {Filter: "t", Stream: "orders"}, {Filter: "#", Stream: "mqtt"}}
 	for _, c := range []struct {
 		name        string
-		version     int16 // of the request; 0: 9
+		version     int16 // request version; 0 means 9
 		permissions publisher
 		batch       []byte
 		want        *kerr.Error
@@ -82,9 +82,9 @@ func TestInvalidBatches(t *testing.T) {
 		{"old record format", 2, nil, valid(), kerr.UnsupportedForMessageFormat},
 		{"no batch", 0, nil, nil, kerr.InvalidRecord},
 		{"two batches", 0, nil, append(valid(), valid()...), kerr.InvalidRecord},
-		{"cut short", 0, nil, valid()[:70], kerr.InvalidRecord},
+		{"truncated", 0, nil, valid()[:70], kerr.InvalidRecord},
 		{"too large", 0, nil, make([]byte, metadata.MaxClientBatchBytes+1), kerr.MessageTooLarge},
-		{"changed bit", 0, nil, func() []byte { b := valid(); b[80] ^= 1; return b }(), kerr.CorruptMessage},
+		{"flipped bit", 0, nil, func() []byte { b := valid(); b[80] ^= 1; return b }(), kerr.CorruptMessage},
 		{"transactional", 0, nil, set[int16](t, valid(), posAttributes, 1<<4), kerr.InvalidRecord},
 		{"control batch", 0, nil, set[int16](t, valid(), posAttributes, 1<<5), kerr.InvalidRecord},
 		{"LogAppendTime", 0, nil, set[int16](t, valid(), posAttributes, 1<<3), kerr.InvalidTimestamp},
@@ -127,7 +127,7 @@ func TestInvalidBatches(t *testing.T) {
 		{"topic of the default stream", 0, topicPermissions("cam/"), one(newRecord("cam/1", "1")), kerr.TopicAuthorizationFailed},
 		{"header with the topic of another stream", 0, topicPermissions("press/"), one(newRecord("press/7", "1", "mqtt.topic", "press/camera")), kerr.TopicAuthorizationFailed},
 		{"the header decides the stream", 0, topicPermissions("press/"), one(newRecord("press/camera", "1", "mqtt.topic", "press/7")), nil},
-		{"any topic, with the right to the stream's name", 0, topicPermissions("o"), one(newRecord("oven/7", "1")), nil},
+		{"any topic, with permission for the stream's name", 0, topicPermissions("o"), one(newRecord("oven/7", "1")), nil},
 		{"one of two keys", 0, topicPermissions("press/"), makeBatch(t, metadata.CodecNone, batch.NoProducer, newRecord("press/7", "1"), newRecord("oven", "1")), kerr.TopicAuthorizationFailed},
 	} {
 		check := batchCheck{version: c.version, permissions: c.permissions, routes: routes, site: "plant"}
@@ -141,7 +141,7 @@ func TestInvalidBatches(t *testing.T) {
 	}
 }
 
-// makeLarge returns a small batch with a records section of more than 4 MB uncompressed.
+// makeLarge returns a small batch whose records decompress to more than 4 MB.
 func makeLarge(t *testing.T) []byte {
 	section := bytes.NewBuffer(makeBatch(t, metadata.CodecNone, batch.NoProducer, newRecord("k", "1"))[:batch.HeaderLen])
 	w := gzip.NewWriter(section)
@@ -156,7 +156,8 @@ func makeLarge(t *testing.T) []byte {
 	return set(t, b, posAttributes, int16(metadata.CodecGzip))
 }
 
-// A valid batch is stored under a producer id that has the epoch, with the latest timestamp, and with valid CRC.
+// A valid batch is stored with a producer ID that incorporates the epoch, with its maximum timestamp and with
+// a valid CRC.
 func TestCheckedBatch(t *testing.T) {
 	for codec := metadata.CodecNone; codec <= metadata.CodecZstd; codec++ {
 		late := newRecord("k", strings.Repeat("a", 1000))

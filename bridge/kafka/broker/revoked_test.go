@@ -21,7 +21,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// A connection ends when its user, its password or its certificate goes. Those of other users stay.
+// A connection is closed when its user, password or certificate is revoked. Other users stay connected.
 func TestConnectionEndsWithItsLogin(t *testing.T) {
 	t.Parallel()
 	var accounts sync.Map
@@ -55,16 +55,16 @@ func TestConnectionEndsWithItsLogin(t *testing.T) {
 	accounts.Store("removed", auth.Account{Removed: true})
 	accounts.Store("plain", auth.Account{})
 	accounts.Store("scram", auth.Account{Password: 2})
-	await.True(t, func() bool { return s.Clients() == 1 }, "the end of all connections but one")
+	await.True(t, func() bool { return s.Clients() == 1 }, "all connections but one to close")
 	if _, err := topics(t, address, with(removed)); err == nil {
 		t.Error("the certificate of a removed user is accepted")
 	}
 	if !seen.has(problem.AccessRevoked) {
-		t.Error("the operator does not see the ended connections")
+		t.Error("the closed connections were not reported")
 	}
 }
 
-// lostRight allows a client to read once.
+// lostRight grants read permission only the first time it is checked.
 type lostRight struct {
 	ownStream
 	checks *atomic.Int32
@@ -72,7 +72,8 @@ type lostRight struct {
 
 func (r lostRight) MayReceiveAll(string, ...string) bool { return r.checks.Add(1) == 1 }
 
-// A Fetch request may wait for half a minute. It gets no records if the right was lost meanwhile.
+// A Fetch request can wait for half a minute. It gets no records if the permission is revoked in the
+// meantime.
 func TestWaitingFetchLosesRight(t *testing.T) {
 	t.Parallel()
 	s := newTestServer(t)
@@ -86,6 +87,6 @@ func TestWaitingFetchLosesRight(t *testing.T) {
 	s.commit(0)
 	f.read(t.Context())
 	if p := f.all[0]; p.code != kerr.TopicAuthorizationFailed.Code || p.bytes > 0 {
-		t.Errorf("got code %d and %d bytes, want a refusal", p.code, p.bytes)
+		t.Errorf("got code %d and %d bytes, want a rejection", p.code, p.bytes)
 	}
 }

@@ -13,20 +13,25 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// The access rules are about MQTT topics, and a stream has the records of many. A client may read a stream if it may
-// receive each topic that a route sends there. Topics that an earlier route sends to another stream don't count.
-// A client may write a topic into the stream of its route, and into each stream to whose name it may publish.
-// A client may create streams if it may publish to every topic.
+// The ACL is written in terms of MQTT topics, but a stream holds records from many topics. It applies to
+// Kafka clients as follows:
+//   - A client may read a stream if it may receive every topic that is routed there. Topics that an earlier
+//     route sends to another stream don't count.
+//   - A client may write a topic to the stream that it is routed to, and to any stream whose name it may
+//     publish to.
+//   - A client may create streams if it may publish to every topic.
 //
-// Metadata also describes streams that the client may not read, if it names them: producers need that.
+// Metadata also describes streams that the client may not read if it asks for them by name, because producers
+// need that.
 
-// Rights of Kafka clients, as topics in the access rules. The filter # does not grant them. Only access rules do.
+// Pseudo-topics that represent Kafka permissions in the ACL. They must be granted explicitly by an ACL rule,
+// and the filter # does not match them.
 const (
-	mirrorTopic = "$kafka/mirror" // write: copy records with the headers that gateways have set
-	groupsTopic = "$kafka/groups" // read: see the consumer groups of all users; write: change and delete them
+	mirrorTopic = "$kafka/mirror" // write: copy records along with the headers set by gateways
+	groupsTopic = "$kafka/groups" // read: see every user's consumer groups; write: modify and delete them
 )
 
-// permissions returns the rights of the client's user, or nil if it may use every topic.
+// permissions returns the permissions of the client's user, or nil if it may use every topic.
 func (c *client) permissions() auth.Permissions { return c.login.who.Load().permissions }
 
 // mayCreate reports whether the client may create streams.
@@ -35,7 +40,7 @@ func (s *Server) mayCreate(c *client) bool {
 	return permissions == nil || permissions.MayPublishAll("#")
 }
 
-// readable has the streams for which mayRead was called within the last second.
+// readable caches the results of mayRead for one second.
 type readable struct {
 	mu          sync.Mutex
 	since       time.Time
@@ -43,10 +48,10 @@ type readable struct {
 	streams     map[string]bool
 }
 
-// permissionsAge is the time after which a client's right to a stream is checked again.
+// permissionsAge is how long a client's read permission for a stream is cached.
 const permissionsAge = time.Second
 
-// mayRead reports whether the client may read a stream. It may be called from any goroutine.
+// mayRead reports whether the client may read a stream. It is safe for concurrent use.
 func (s *Server) mayRead(c *client, stream string) bool {
 	if metadata.IsReserved(stream) {
 		return false
@@ -69,12 +74,12 @@ func (s *Server) mayRead(c *client, stream string) bool {
 	return may
 }
 
-// mayReceiveRouted reports whether rights include each topic that the routes send to a stream.
+// mayReceiveRouted reports whether permissions cover every topic that is routed to stream.
 func mayReceiveRouted(permissions auth.Permissions, routes []record.Route, stream string) bool {
-	if metadata.IsDownlink(stream) { // their records may be about any topic
+	if metadata.IsDownlink(stream) { // downlink records can have any topic
 		return permissions.MayReceiveAll("#")
 	}
-	var earlier []string // filters of topics that go to other streams
+	var earlier []string // filters for topics that are routed to other streams
 	routed := false
 	for _, r := range routes {
 		if r.Stream != stream {
@@ -89,8 +94,8 @@ func mayReceiveRouted(permissions auth.Permissions, routes []record.Route, strea
 	return routed || permissions.MayReceiveAll("#") // without a route, all records come from Kafka clients
 }
 
-// MayReadMore reports whether a user may read a stream that another user may not. "" stands for clients without a user.
-// It implements group.Config.MayReadMore.
+// MayReadMore reports whether user may read some stream that other may not. An empty name means anonymous
+// clients. It implements group.Config.MayReadMore.
 func (s *Server) MayReadMore(user, other string) bool {
 	if s.cfg.Access == nil {
 		return false
@@ -104,8 +109,8 @@ func (s *Server) MayReadMore(user, other string) bool {
 	return false
 }
 
-// filterCommit removes the partitions from a commit of offsets that do not exist or that the client may not read. It returns
-// a respond that adds their errors to the answer.
+// filterCommit removes from an OffsetCommit request the partitions that don't exist or that the client may
+// not read. It returns a wrapper around respond that adds their errors to the response.
 func (s *Server) filterCommit(c *client, req *kmsg.OffsetCommitRequest, respond func(kmsg.Response)) func(kmsg.Response) {
 	image := s.cfg.Image()
 	var rejected []kmsg.OffsetCommitResponseTopic
@@ -143,7 +148,7 @@ func (s *Server) filterCommit(c *client, req *kmsg.OffsetCommitRequest, respond 
 	}
 }
 
-// addCommitErrors adds partitions to a response, which lists each topic once.
+// addCommitErrors merges the rejected partitions into resp, so that each topic is listed only once.
 func addCommitErrors(resp *kmsg.OffsetCommitResponse, rejected kmsg.OffsetCommitResponseTopic) {
 	for i := range resp.Topics {
 		if t := &resp.Topics[i]; t.Topic == rejected.Topic {

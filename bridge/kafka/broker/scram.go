@@ -14,19 +14,19 @@ import (
 
 var errSCRAM = errors.New("malformed SCRAM message")
 
-// scramExchange is the server's side of a login by SCRAM-SHA-512 (RFC 5802), without channel binding:
+// scramExchange is the server side of SCRAM-SHA-512 authentication (RFC 5802), without channel binding:
 //
-//	client: n,,n=user,r=nonce    server: r=nonce and more,s=salt,i=iterations
+//	client: n,,n=user,r=nonce    server: r=extended nonce,s=salt,i=iterations
 //	client: c=biws,r=…,p=proof   server: v=signature
 type scramExchange struct {
 	user     string
-	header   string // GS2 header of the first message
-	nonce    string // of client and server
-	messages string // the first messages of client and server
+	header   string // GS2 header from the first message
+	nonce    string // combined client and server nonce
+	messages string // the client's and the server's first messages
 	keys     auth.SCRAMKeys
 }
 
-// first reads the client's first message, and returns the answer. keysOf returns the keys of a user.
+// first handles the client's first message and returns the response. keysOf looks up a user's keys.
 func (s *scramExchange) first(message []byte, keysOf func(user string) auth.SCRAMKeys) ([]byte, error) {
 	parts := strings.SplitN(string(message), ",", 3) // channel binding, authorization identity, the rest
 	if len(parts) < 3 || parts[0] != "n" && parts[0] != "y" {
@@ -50,12 +50,12 @@ func (s *scramExchange) first(message []byte, keysOf func(user string) auth.SCRA
 	return []byte(response), nil
 }
 
-// final reads the client's last message, and returns the answer. ok is false if the proof is wrong.
+// final handles the client's final message and returns the response. ok is false if the proof is wrong.
 func (s *scramExchange) final(message []byte) (response []byte, ok bool, err error) {
 	text, proofText, found := strings.Cut(string(message), ",p=")
 	proof, proofErr := base64.StdEncoding.DecodeString(proofText)
 	nonce, bound := strings.CutPrefix(text, "c="+base64.StdEncoding.EncodeToString([]byte(s.header))+",r=")
-	// librdkafka before 2.6.1, which Debian 12 has, sends the client's part of the nonce twice.
+	// librdkafka before 2.6.1, as shipped in Debian 12, sends the client's part of the nonce twice.
 	if !found || proofErr != nil || len(proof) != sha512.Size || !bound || !strings.HasSuffix(nonce, s.nonce) {
 		return nil, false, errSCRAM
 	}
@@ -63,7 +63,7 @@ func (s *scramExchange) final(message []byte) (response []byte, ok bool, err err
 		return nil, false, nil
 	}
 	signed := s.messages + "," + text
-	subtle.XORBytes(proof, proof, auth.HMACSHA512(s.keys.StoredKey, signed)) // a right proof becomes the ClientKey
+	subtle.XORBytes(proof, proof, auth.HMACSHA512(s.keys.StoredKey, signed)) // a valid proof yields the ClientKey
 	storedKey := sha512.Sum512(proof)
 	if subtle.ConstantTimeCompare(storedKey[:], s.keys.StoredKey) != 1 {
 		return nil, false, nil

@@ -25,80 +25,89 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Limits of a server.
+// Server limits.
 const (
-	maxConns           = 512      // of clients
-	maxPending         = 64       // unanswered requests of a client
-	maxPendingBytes    = 4 << 20  // of the unanswered requests of a client
-	maxAllPendingBytes = 16 << 20 // of the requests and responses of all clients, without records
-	maxChecks          = 2        // batches or requests of groups that are handled at once. A batch takes up to 4 MB uncompressed
-	maxAdminBytes      = 64 << 10 // size of a request that has no records
-	maxElements        = 16 << 10 // of all arrays in such a request
+	maxConns           = 512      // client connections
+	maxPending         = 64       // pending requests per client
+	maxPendingBytes    = 4 << 20  // total size of one client's pending requests
+	maxAllPendingBytes = 16 << 20 // requests and responses of all clients, excluding records
+	maxChecks          = 2        // batches or group requests handled concurrently; a batch can be 4 MB uncompressed
+	maxAdminBytes      = 64 << 10 // size of a request that carries no records
+	maxElements        = 16 << 10 // total array elements in such a request
 )
 
-// Config of a Server.
+// Config configures a [Server].
 type Config struct {
 	Listener Listener
-	Site     string // its name, as in the header cistern.site
-	// VIP is the address that moves between the gateways, or zero. A client that connects to it gets this gateway's own.
+	Site     string // site name, as in the cistern.site header
+	// VIP is the site's virtual IP, or zero if it has none. A client that connects to it is given this
+	// gateway's own address.
 	VIP netip.Addr
 
 	// Image returns the site's metadata.
 	Image func() *metadata.Image
 	Self  func() metadata.NodeID // 0 until the site has registered this gateway
 
-	// Logs returns the committed records of a partition, from here or from another gateway.
+	// Logs returns a partition's committed records, from the local replica or another gateway.
 	Logs func(metadata.PartitionID) (Log, error)
-	// Idle reports whether the gateway has stored nothing lately, so that readers may use all processors. It may be nil.
+	// Idle reports whether the gateway has stored nothing recently, in which case consumers may use all CPUs.
+	// It may be nil.
 	Idle func() bool
-	// Shaper corrects the times of records that were stored before the clock was set. nil: they stay as they are.
+	// Shaper fixes the timestamps of records that were stored before the clock was set. If it is nil, they
+	// are left unchanged.
 	Shaper *rebatch.Shaper
 
-	Leader Leader      // takes the batches of clients
-	Flash  *quota.Disk // nil if each client may fill the flash
-	// Producers returns the producers of a partition, if this gateway has a replica.
+	Leader Leader      // receives the batches that clients produce
+	Flash  *quota.Disk // nil if any client may fill the disk
+	// Producers returns a partition's producers. ok is false if this gateway has no replica.
 	Producers func(metadata.PartitionID) (all []replica.ActiveProducer, ok bool)
 
-	// CreateStream creates a stream, and returns when this gateway knows it. user is "" unless the client has authenticated.
+	// CreateStream creates a stream and returns once it is visible on this gateway. user is "" unless the
+	// client has authenticated.
 	CreateStream func(ctx context.Context, c metadata.StreamConfig, user string, from netip.Addr) error
-	Dir          string                                            // with the records, for output
-	Size         func(metadata.PartitionID) (bytes int64, ok bool) // of a replica on this gateway
+	Dir          string                                            // directory that holds the records, for display
+	Size         func(metadata.PartitionID) (bytes int64, ok bool) // size of a local replica
 
-	// Consumer groups. Dial connects to another gateway's server, see Protocol.
+	// Consumer groups. Dial connects to another gateway's server (see Protocol).
 	Groups  *group.Coordinator
 	Offsets Offsets
 	Dial    func(ctx context.Context, address, protocol string) (net.Conn, error)
 
-	// Users and access rules, which are those of MQTT clients.
-	Auth     Authenticator             // nil without users
+	// Users and ACL, shared with MQTT clients.
+	Auth     Authenticator             // nil if no users are defined
 	LateAuth func() auth.Authenticator // see mqtt.Config.LateAuth
-	Accounts auth.Accounts             // also of users with a certificate, which need no Auth
+	Accounts auth.Accounts             // includes certificate users, who need no Auth
 	Access   auth.Access               // nil if every client may use every topic
-	Routes   func() []record.Route     // from MQTT topics to streams; only used with Access
+	Routes   func() []record.Route     // map MQTT topics to streams; used only with Access
 	Problems Problems                  // may be nil
 
 	Metrics *metrics.Set // nil for a new set
 	Logger  *slog.Logger
 }
 
-// Log has the committed records of a partition.
+// Log provides the committed records of a partition.
 type Log interface {
-	// StartOffset is the offset of the oldest record.
+	// StartOffset returns the offset of the oldest record.
 	StartOffset() int64
-	// HighWatermark is the offset after the last committed record that this gateway knows of.
+	// HighWatermark returns the offset after the last record that this gateway knows to be committed.
 	HighWatermark() int64
-	// Read appends whole record batches to buf, the first of which contains offset, up to maxSize bytes but at least one. A
-	// *segstore.CorruptError means that no replica has the records. After any other error, they may be read later.
+	// Read appends whole record batches to buf, starting with the one that contains offset. It appends at
+	// most maxSize bytes, but always at least one batch. It returns a [*segstore.CorruptError] if no replica
+	// has the records. After any other error, a later read may succeed.
 	Read(offset int64, buf []byte, maxSize int) ([]byte, error)
-	// Notify sends a value to ch when the high watermark has moved, until end is called. ch needs a buffer for one value.
+	// Notify sends a value on ch whenever the high watermark moves, until the returned function is called. ch
+	// must have a buffer of one.
 	Notify(ch chan struct{}) (end func())
-	// EndsBefore reports whether it is certain that no replica has the record before offset. It may ask other gateways.
+	// EndsBefore reports whether it is certain that no replica has the record before offset. It may query
+	// other gateways.
 	EndsBefore(ctx context.Context, offset int64) bool
-	// EndOffsetForEpoch returns the largest leader epoch of the log's records that is not above epoch, and the offset after
-	// the last record of it. If all epochs are above, it returns -1, -1. ok is false if this gateway may lack committed records.
+	// EndOffsetForEpoch returns the log's highest leader epoch that is at most epoch, and the offset after
+	// that epoch's last record. It returns -1, -1 if all epochs are higher. ok is false if this gateway may
+	// be missing committed records.
 	EndOffsetForEpoch(epoch int32) (last int32, end int64, ok bool)
-	// OffsetForTime returns the first offset, from `from` on, that may have a record of this time or a later one, or the
-	// high watermark. ok is false if this gateway may lack committed records.
+	// OffsetForTime returns the first offset, starting at from, that may hold a record with a timestamp of at
+	// least time, or the high watermark if there is none. ok is false if this gateway may be missing
+	// committed records.
 	OffsetForTime(from, time int64) (offset int64, ok bool)
 }
 
@@ -107,18 +116,18 @@ type Server struct {
 	cfg      Config
 	kafka    *kafka.Server
 	ln       net.Listener
-	certs    *certs.Keeper // nil without encryption
-	logins   sync.Map      // the keys are the *client of all connections, except those of other gateways
+	certs    *certs.Keeper // nil without TLS
+	logins   sync.Map      // set of *client for all connections except those from other gateways
 	table    *admission.Table
 	failures *admission.Failures
 	quotas   quotas
 	count    counters
 
 	checks   *quota.Pool      // see maxChecks
-	peers    *admission.Table // connections of other gateways for their clients
+	peers    *admission.Table // connections that other gateways opened on behalf of their clients
 	memory   *recordMemory
 	turns    turns
-	searches *quota.Pool // for a time
+	searches *quota.Pool // see maxSearches
 	asking   *quota.Pool // see maxAsking
 }
 
@@ -128,7 +137,7 @@ func New(cfg Config) *Server {
 	s.table = admission.NewTable(maxUnauthenticated, maxConns, "Kafka connections", fmt.Sprint("at most ", maxConns), s.reportShortage)
 	s.peers = admission.NewTable(2*maxConns, 2*maxConns, "Kafka connections from other gateways", fmt.Sprint("at most ", 2*maxConns), s.reportShortage)
 	s.kafka = kafka.NewServer(kafka.ServerConfig{
-		MaxConns:   2 * (maxConns + maxUnauthenticated), // more than the table allows, which ends others instead of new ones
+		MaxConns:   2 * (maxConns + maxUnauthenticated), // above the table's limit, so that it can evict existing connections to admit new ones
 		MaxPending: maxPending, MaxPendingBytes: maxPendingBytes, Logger: cfg.Logger, Opened: s.opened, Admit: s.admitHolder,
 		Pending: quota.NewPool("memory for Kafka requests and their responses", maxAllPendingBytes, maxFetchWait, s.reportShortage),
 	})
@@ -177,7 +186,7 @@ func (s *Server) addRoutes() {
 	}
 }
 
-// admitHolder is admit, and sets the holder for which the request is counted.
+// admitHolder calls admit and then sets the principal that the request is charged to.
 func (s *Server) admitHolder(ctx context.Context, conn *kafka.ServerConn, key kmsg.Key, size int64) error {
 	err := s.admit(ctx, conn, key, size)
 	if c := conn.State.(*client); c.forwardedFor != nil {
@@ -188,7 +197,7 @@ func (s *Server) admitHolder(ctx context.Context, conn *kafka.ServerConn, key km
 	return err
 }
 
-// Listen opens the listener.
+// Listen opens the listener. Errors come from [net.Listen].
 func (s *Server) Listen() error {
 	ln, err := net.Listen("tcp", s.cfg.Listener.Address)
 	if err == nil && s.cfg.Listener.CertFile != "" {
@@ -202,10 +211,11 @@ func (s *Server) Listen() error {
 // Addr returns the address of the open listener.
 func (s *Server) Addr() net.Addr { return s.ln.Addr() }
 
-// Clients returns the number of connections after the login.
+// Clients returns the number of authenticated connections.
 func (s *Server) Clients() int { return s.table.Clients() }
 
-// Run serves clients until ctx ends.
+// Run serves clients until ctx is canceled, and then returns nil. It returns an error only if the listener
+// fails.
 func (s *Server) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup
@@ -215,33 +225,35 @@ func (s *Server) Run(ctx context.Context) error {
 	return s.kafka.Serve(ctx, s.ln)
 }
 
-// ServePeers serves other gateways until ctx ends. ln is that of Protocol at the site port.
+// ServePeers is like [Server.Run] but serves other gateways. ln is the site port's listener for [Protocol].
 func (s *Server) ServePeers(ctx context.Context, ln net.Listener) error {
 	return s.kafka.Serve(ctx, ln)
 }
 
-// client is the state of one connection. Only its reader uses it, unless a field says otherwise.
+// client is the state of one connection. Unless noted otherwise, its fields are used only by the connection's
+// reader.
 type client struct {
 	*kafka.ServerConn
-	isPeer     bool       // it is another gateway, which forwards the requests of its clients
-	hasRequest bool       // it has sent a request
-	forward    *forwarder // to the coordinator of consumer groups; nil before the first request
+	isPeer     bool       // whether this is another gateway forwarding its clients' requests
+	hasRequest bool       // whether it has sent a request
+	forward    *forwarder // connection to the group coordinator; nil until first needed
 
-	forwardedFor *group.Client // the client of another gateway; nil until that has introduced it
+	forwardedFor *group.Client // the client behind a peer; nil until the peer has announced it
 
-	fetched chan struct{} // closed when the response to the last Fetch was written; nil before the first one
+	fetched chan struct{} // closed once the latest Fetch response is written; nil before the first Fetch
 
-	// Only used by the Fetch that is being answered.
+	// Used only by the Fetch in progress.
 	fetchSession fetchSession
 	fetchedAt    time.Time     // when the last response was written
-	ahead        <-chan *fetch // see readAhead; nil before the first one
+	ahead        <-chan *fetch // see readAhead; nil until first used
 
-	login    login    // used by any goroutine, see identity
-	readable readable // used by any goroutine
-	throttle throttle // used by any goroutine
+	login    login    // used from any goroutine; see identity
+	readable readable // used from any goroutine
+	throttle throttle // used from any goroutine
 }
 
-// route returns the route to a handler. new makes an empty request, maxElements is as in kafka.Route.
+// route builds a route for a typed handler. new creates an empty request, and maxElements is as in
+// kafka.Route.
 func route[R kmsg.Request](new func() R, min, max int16, maxElements int,
 	handle func(ctx context.Context, c *client, req R, respond func(kmsg.Response))) kafka.Route {
 	return kafka.Route{

@@ -15,10 +15,10 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// createTopicsTimeout limits a CreateTopics request, whatever its own timeout.
+// createTopicsTimeout limits a CreateTopics request, regardless of the timeout that the request specifies.
 const createTopicsTimeout = 30 * time.Second
 
-// topicConfig is a setting of a topic that a stream has as well.
+// topicConfig maps a Kafka topic setting to a stream's configuration.
 type topicConfig struct {
 	name string
 	doc  string
@@ -26,23 +26,24 @@ type topicConfig struct {
 	set  func(c *metadata.StreamConfig, value string) error
 }
 
-// topicConfigs are the settings of topics. Those without a counterpart in a stream can only be set to the value that they have.
+// topicConfigs lists the supported topic settings. Those with no stream equivalent can only be set to their
+// fixed value.
 var topicConfigs = []topicConfig{
 	{"cleanup.policy", "Old records are deleted.",
 		fixed("delete"), only("delete")},
 	{"compression.type", "Batches are stored as they were produced.",
 		fixed("producer"), only("producer")},
-	{"message.timestamp.type", "Records keep the time that their producer has set.",
+	{"message.timestamp.type", "Records keep the timestamp set by their producer.",
 		fixed("CreateTime"), only("CreateTime")},
-	{"max.message.bytes", "The size of the largest batch.",
+	{"max.message.bytes", "The maximum size of a batch.",
 		fixed(strconv.Itoa(metadata.MaxBatchBytes)), ignored},
-	{"min.insync.replicas", "How many gateways must have a record on flash before it is confirmed.",
+	{"min.insync.replicas", "How many gateways must have a record on disk before it is acknowledged.",
 		func(c *metadata.StreamConfig) string { return strconv.Itoa(c.MinInsync) },
 		func(c *metadata.StreamConfig, value string) (err error) {
 			c.MinInsync, err = strconv.Atoi(value)
 			return err
 		}},
-	{"retention.ms", "How long records are kept. Those that the centre does not have are kept for longer.",
+	{"retention.ms", "How long records are kept. Records not yet delivered upstream are kept longer.",
 		func(c *metadata.StreamConfig) string { return limitText(c.RetentionTime.Milliseconds()) },
 		func(c *metadata.StreamConfig, value string) error {
 			ms, err := parseLimit(value)
@@ -74,7 +75,7 @@ func only(allowed string) func(*metadata.StreamConfig, string) error {
 
 func ignored(*metadata.StreamConfig, string) error { return nil }
 
-// limitText returns a limit as Kafka writes it: -1 if there is none.
+// limitText formats a limit the way Kafka does, with -1 meaning no limit.
 func limitText(n int64) string {
 	if n == 0 {
 		n = -1
@@ -106,10 +107,10 @@ func (s *Server) createTopic(ctx context.Context, c *client, t *kmsg.CreateTopic
 	image := s.cfg.Image()
 	config, err := newStream(t, image)
 	if err == nil && image.Streams[t.Topic] != nil {
-		err = fmt.Errorf("%w: stream %q exists", kerr.TopicAlreadyExists, t.Topic)
+		err = fmt.Errorf("%w: stream %q already exists", kerr.TopicAlreadyExists, t.Topic)
 	}
 	if err == nil && !s.mayCreate(c) {
-		err = fmt.Errorf("%w: only users who may publish to all topics create streams", kerr.TopicAuthorizationFailed)
+		err = fmt.Errorf("%w: only users who may publish to all topics can create streams", kerr.TopicAuthorizationFailed)
 	}
 	if err == nil {
 		err = checkRoom(image, config.Partitions)
@@ -122,7 +123,7 @@ func (s *Server) createTopic(ctx context.Context, c *client, t *kmsg.CreateTopic
 		return r
 	}
 	if !validateOnly {
-		s.cfg.Logger.Info("a Kafka client has created a stream", "stream", t.Topic, "partitions", config.Partitions,
+		s.cfg.Logger.Info("a Kafka client created a stream", "stream", t.Topic, "partitions", config.Partitions,
 			"user", c.login.who.Load().user, "peer", c.NetConn().RemoteAddr())
 	}
 	r.NumPartitions, r.ReplicationFactor, r.Configs = config.Partitions, int16(max(1, config.Replicas)), nil
@@ -134,34 +135,35 @@ func (s *Server) createTopic(ctx context.Context, c *client, t *kmsg.CreateTopic
 	return r
 }
 
-// checkRoom returns an error if a new stream would take the last quarter of the site's streams or partitions. Streams can't be
-// deleted, and the site needs some for its tables and for the streams in the configuration.
+// checkRoom returns an error if a new stream would eat into the last quarter of the site's stream or
+// partition limit. Streams can't be deleted, and the site needs a reserve for its tables and configured
+// streams.
 func checkRoom(image *metadata.Image, partitions int32) error {
 	const maxStreams, maxPartitions = metadata.MaxStreams * 3 / 4, controller.MaxPartitions * 3 / 4
 	for _, stream := range image.Streams {
 		partitions += int32(len(stream.Partitions))
 	}
 	if len(image.Streams) >= maxStreams || partitions > maxPartitions {
-		return fmt.Errorf("%w: Kafka clients create streams until the site has %d, or %d partitions: add a [[stream]] to the configuration",
+		return fmt.Errorf("%w: Kafka clients can create streams only until the site has %d streams or %d partitions: add a [[stream]] to the configuration",
 			kerr.PolicyViolation, maxStreams, maxPartitions)
 	}
 	return nil
 }
 
-// newStream returns the configuration of a stream for a new topic.
+// newStream returns the stream configuration for a new topic.
 func newStream(t *kmsg.CreateTopicsRequestTopic, image *metadata.Image) (metadata.StreamConfig, error) {
 	c := metadata.DefaultStreamConfig(t.Topic)
 	if err := metadata.ValidateStreamName(t.Topic); err != nil || metadata.IsReserved(t.Topic) || metadata.IsDownlink(t.Topic) {
 		return c, errors.Join(kerr.InvalidTopicException, err)
 	}
 	if len(t.ReplicaAssignment) > 0 {
-		return c, fmt.Errorf("%w: the site places the replicas itself", kerr.InvalidReplicaAssignment)
+		return c, fmt.Errorf("%w: the site assigns replicas automatically", kerr.InvalidReplicaAssignment)
 	}
 	if t.NumPartitions != -1 {
 		c.Partitions = t.NumPartitions
 	}
 	if c.Partitions < 1 || c.Partitions > metadata.MaxPartitions {
-		return c, fmt.Errorf("%w: %d partitions, allowed are 1 to %d", kerr.InvalidPartitions, c.Partitions, metadata.MaxPartitions)
+		return c, fmt.Errorf("%w: %d partitions, must be 1 to %d", kerr.InvalidPartitions, c.Partitions, metadata.MaxPartitions)
 	}
 	if t.ReplicationFactor != -1 {
 		c.Replicas = int(t.ReplicationFactor)
@@ -184,7 +186,7 @@ func newStream(t *kmsg.CreateTopicsRequestTopic, image *metadata.Image) (metadat
 	return c, nil
 }
 
-// adminCode returns the code for the error of a request that changes the site.
+// adminCode returns the Kafka error code for a failed change to the site's metadata.
 func adminCode(err error) int16 {
 	if ke, ok := errors.AsType[*kerr.Error](err); ok {
 		return ke.Code
@@ -197,5 +199,5 @@ func adminCode(err error) int16 {
 	case errors.Is(err, context.DeadlineExceeded):
 		return kerr.RequestTimedOut.Code
 	}
-	return kerr.NotController.Code // the site has no majority now: clients try again
+	return kerr.NotController.Code // the site currently has no quorum, and clients retry on this code
 }

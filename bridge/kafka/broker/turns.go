@@ -9,12 +9,12 @@ import (
 	"cistern/gossip/base/quota"
 )
 
-// turnTime is the longest turn.
+// turnTime is the maximum length of a turn.
 const turnTime = 2 * time.Millisecond
 
-// turns limits how many Fetch responses are read from the log or written to clients at the same time. Otherwise hundreds of
-// consumers keep all processors busy, and each step towards a device's confirmation waits for them. They get half of the
-// processors, or all while the gateway stores nothing.
+// turns limits how many Fetch responses are being read from the log or written to clients at once. Without
+// it, hundreds of consumers could saturate all CPUs and delay every step on the way to a device's
+// acknowledgment. Consumers get half of the CPUs, or all of them while the gateway is not storing anything.
 type turns struct {
 	*quota.Pool
 	idle func() bool // see Config.Idle
@@ -24,16 +24,17 @@ func newTurns(idle func() bool) turns {
 	return turns{newSlots(max(2, runtime.GOMAXPROCS(0))), idle}
 }
 
-// newSlots returns a pool for n pieces of work at once.
+// newSlots returns a pool that allows n concurrent tasks.
 func newSlots(n int) *quota.Pool { return quota.NewPool("", int64(n), 0, nil) }
 
-// takeSlot waits for a slot of a pool whose uses are short.
+// takeSlot waits for a slot. It can't be canceled, so it is only for pools whose slots are held briefly.
 func takeSlot(slots *quota.Pool, h quota.Principal) *quota.Lease {
 	use, _ := slots.Acquire(context.Background(), h, 1, nil) // can't fail
 	return use
 }
 
-// take waits for a turn. It ends after turnTime at the latest, so a client that does not read delays nobody.
+// take waits for a turn. The turn expires after turnTime, so a client that stops reading can't hold up the
+// others.
 func (t turns) take(h quota.Principal) (end func()) {
 	slots := int64(2)
 	if t.idle != nil && t.idle() {

@@ -8,7 +8,7 @@ import (
 	"cistern/gossip/base/quota"
 )
 
-// A response waits for its turn, but not for a client that does not read.
+// A response waits for its turn, but is not held up by a client that stops reading.
 func TestTurnEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		all := turns{newSlots(1), func() bool { return true }}
@@ -16,9 +16,9 @@ func TestTurnEnds(t *testing.T) {
 		start := time.Now()
 		end := all.take(quota.Principal{})
 		if d := time.Since(start); d != turnTime {
-			t.Errorf("the second turn began after %v, want %v", d, turnTime)
+			t.Errorf("the second turn started after %v, want %v", d, turnTime)
 		}
-		endFirst() // has ended before: the second turn goes on
+		endFirst() // already expired, so the second turn is unaffected
 		if all.Used() != 1 {
 			t.Errorf("%d responses have a turn, want 1", all.Used())
 		}
@@ -28,7 +28,7 @@ func TestTurnEnds(t *testing.T) {
 	})
 }
 
-// Responses get half of the processors while the gateway stores records, and all of them otherwise.
+// Responses get half of the CPUs while the gateway is storing records, and all of them otherwise.
 func TestTurnsLeaveProcessorsToDevices(t *testing.T) {
 	for idle, want := range map[bool]int{false: 2, true: 4} {
 		synctest.Test(t, func(t *testing.T) {
@@ -37,7 +37,7 @@ func TestTurnsLeaveProcessorsToDevices(t *testing.T) {
 				got++
 			}
 			if got != want {
-				t.Errorf("idle %t: %d turns at once, want %d", idle, got, want)
+				t.Errorf("idle %t: %d concurrent turns, want %d", idle, got, want)
 			}
 		})
 	}

@@ -1,5 +1,5 @@
-// Package errcode maps the errors of package replica to Kafka's error codes, and back. Gateways send them to each other,
-// and to Kafka clients.
+// Package errcode translates between the errors of package replica and Kafka error codes, which gateways send
+// to each other and to Kafka clients.
 package errcode
 
 import (
@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-// codes has the code of each error. If an error wraps several of them, the first one counts.
+// codes maps each error to its code. If an error wraps several of them, the first match wins.
 var codes = []struct {
 	err  error
 	code *kerr.Error
@@ -34,7 +34,8 @@ var codes = []struct {
 	{replica.ErrUnreachable, kerr.RequestTimedOut},
 }
 
-// Of returns the code of err: 0 for nil, and UNKNOWN_SERVER_ERROR for errors of other packages.
+// Of returns the code for err. That is 0 for nil, and UNKNOWN_SERVER_ERROR for an error that is not from
+// package replica.
 func Of(err error) int16 {
 	if err == nil {
 		return 0
@@ -47,7 +48,7 @@ func Of(err error) int16 {
 	return kerr.UnknownServerError.Code
 }
 
-// Error returns the error of package replica with this code, or nil if there is none.
+// Error returns the error from package replica that has the given code, or nil if there is none.
 func Error(code int16) error {
 	for _, c := range codes {
 		if c.code.Code == code {

@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-// Each error has its own code, so that both directions match.
+// Each error has a distinct code, so the mapping round-trips.
 func TestCodesAreUnique(t *testing.T) {
 	for _, c := range codes {
 		if got := Error(Of(fmt.Errorf("stream s/0: %w", c.err))); got != c.err {

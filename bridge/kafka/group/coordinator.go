@@ -18,7 +18,7 @@ import (
 	"cistern/segstore/table"
 )
 
-// Table keeps offsets and groups. *table.Table implements it.
+// Table stores offsets and groups. It is implemented by *table.Table.
 type Table interface {
 	Lead() (epoch int32, leads bool)
 	WatchLead() (changed <-chan struct{}, end func())
@@ -28,55 +28,55 @@ type Table interface {
 	Write(ctx context.Context, epoch int32, delay time.Duration, changes []table.Change) error
 }
 
-// Users has the users of the gateway. *users.Verifier implements it.
+// Users provides the gateway's user accounts. It is implemented by *users.Verifier.
 type Users interface {
 	Account(user string) auth.Account
-	Problem() error // not nil if some users can't be read
+	Problem() error // non-nil if some users could not be loaded
 }
 
-// Config of a Coordinator.
+// Config configures a [Coordinator].
 type Config struct {
 	Table  Table
-	Users  Users // nil without users
+	Users  Users // nil if no users are defined
 	Logger *slog.Logger
 
-	// MayReadMore reports whether a user may read a stream that another user may not. It must not block, and is nil if all users
-	// may read everything.
+	// MayReadMore reports whether user may read some stream that other may not. It must not block. It is nil
+	// if all users may read everything.
 	MayReadMore func(user, other string) bool
 
-	Report func(problem.Problem) // to the operator; must not block, and may be nil
+	Report func(problem.Problem) // notifies the operator; must not block, and may be nil
 }
 
-// Coordinator answers the requests of consumer groups, if this gateway leads the table.
+// Coordinator serves consumer group requests while this gateway leads the table.
 type Coordinator struct {
 	table       Table
 	users       Users
 	mayReadMore func(user, other string) bool
 	report      func(problem.Problem)
 	log         *slog.Logger
-	limiter     *retry.LogLimiter // of warnings that clients can cause
+	limiter     *retry.LogLimiter // for warnings that clients can trigger
 
 	mu     sync.Mutex
-	epoch  int32             // of the table's leader, in which groups are valid; notLeading if this gateway does not coordinate
-	groups map[string]*group // by key, see keyOf
-	next   time.Time         // when Run checks the groups
+	epoch  int32             // the table's leader epoch for which groups is valid, or notLeading
+	groups map[string]*group // indexed by key; see keyOf
+	next   time.Time         // when Run will next check the groups
 	wake   chan struct{}     // wakes Run
 
-	made   int64 // number of groups so far
+	made   int64 // number of groups created so far
 	limits limits
 
-	writes  []*write // in order
-	writing bool     // a write is not confirmed yet
-	full    bool     // there was no room for the last write
+	writes  []*write // queued writes, oldest first
+	writing bool     // whether a write is awaiting acknowledgment
+	full    bool     // whether the last write failed for lack of space
 	queued  chan struct{}
-	age     uint64 // number of the last write: see offsetValue
+	age     uint64 // sequence number of the last write; see offsetValue
 
-	responses []func() // to be called when mu is released
+	responses []func() // called after mu is released
 }
 
 const notLeading = -1
 
-// New returns a Coordinator. It refuses requests until Run is called.
+// New returns a Coordinator. It rejects requests until Run is called.
 func New(cfg Config) *Coordinator {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Report == nil {
@@ -91,8 +91,8 @@ func New(cfg Config) *Coordinator {
 		wake: make(chan struct{}, 1), queued: make(chan struct{}, 1)}
 }
 
-// Run follows the leadership of the table, and ends sessions and rebalances when their time is over. It returns when ctx
-// ends. Members that wait for an answer get NOT_COORDINATOR then.
+// Run tracks the table's leadership and enforces session and rebalance timeouts. When ctx is canceled, it
+// responds to any waiting members with NOT_COORDINATOR and returns nil.
 func (c *Coordinator) Run(ctx context.Context) error {
 	changed, end := c.table.WatchLead()
 	defer end()
@@ -115,7 +115,8 @@ func (c *Coordinator) Run(ctx context.Context) error {
 	return nil
 }
 
-// followLead resigns if this gateway leads the table no longer, and reads the groups if it has begun to lead.
+// followLead resigns if this gateway no longer leads the table, and loads the groups if it has just become
+// the leader.
 func (c *Coordinator) followLead(ctx context.Context) {
 	epoch, leads := c.table.Lead()
 	c.mu.Lock()
@@ -133,14 +134,14 @@ func (c *Coordinator) followLead(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, checkInterval)
 	defer cancel()
 	if err := c.table.AwaitEnd(ctx); err != nil {
-		c.log.Debug("this gateway will coordinate consumer groups when all offsets are confirmed", "error", err)
+		c.log.Debug("this gateway will coordinate consumer groups once all offsets are acknowledged", "error", err)
 		retry.Wake(c.wake)
 		return
 	}
 	c.load(epoch)
 }
 
-// resign answers all members that wait, and forgets the groups.
+// resign fails all waiting requests and drops the groups from memory.
 func (c *Coordinator) resign() {
 	c.mu.Lock()
 	defer c.unlock()
@@ -158,12 +159,12 @@ func (c *Coordinator) resign() {
 	c.writes = nil
 }
 
-// advanceAll makes the changes of all groups that are due, and returns the time until the next ones.
+// advanceAll applies all state changes that are due, and returns the time until the next one.
 func (c *Coordinator) advanceAll() time.Duration {
 	c.mu.Lock()
 	defer c.unlock()
 	now := time.Now()
-	c.next = time.Time{} // schedule need not wake Run
+	c.next = time.Time{} // keeps schedule from waking Run
 	for _, g := range c.groups {
 		c.advance(g)
 	}
@@ -176,7 +177,7 @@ func (c *Coordinator) advanceAll() time.Duration {
 	return c.next.Sub(now)
 }
 
-// schedule makes Run check the groups at a time.
+// schedule makes Run check the groups no later than at.
 func (c *Coordinator) schedule(at time.Time) {
 	if at.Before(c.next) {
 		c.next = at
@@ -184,7 +185,7 @@ func (c *Coordinator) schedule(at time.Time) {
 	}
 }
 
-// unlock releases mu, and sends the answers that were collected meanwhile.
+// unlock releases mu and then sends the responses that were queued while it was held.
 func (c *Coordinator) unlock() {
 	responses := c.responses
 	c.responses = nil
@@ -194,8 +195,8 @@ func (c *Coordinator) unlock() {
 	}
 }
 
-// Serve handles a request of one of the types in [Routes]. It does not block, and calls respond once, from any goroutine.
-// ctx ends with the client's connection.
+// Serve handles a request of one of the types in [Routes]. It does not block, and respond is called exactly
+// once, from any goroutine. ctx must be canceled when the client's connection closes.
 func (c *Coordinator) Serve(ctx context.Context, from Client, req kmsg.Request, respond func(kmsg.Response)) {
 	epoch, leads := c.table.Lead()
 	c.mu.Lock()

@@ -10,7 +10,8 @@ import (
 	"cistern/segstore/table"
 )
 
-// Consumers that join together are in the first generation together. One that leaves or crashes causes a rebalance.
+// Consumers that join together all end up in the first generation. A consumer that leaves or crashes causes a
+// rebalance.
 func TestRebalance(t *testing.T) {
 	run(t, 1, table.Config{}, func(t *testing.T, s *testSite) {
 		c := s.coordinator()
@@ -42,7 +43,7 @@ func TestRebalance(t *testing.T) {
 		time.Sleep(6 * time.Second)
 		want(t, d.heartbeat(), nil, "heartbeat")
 		time.Sleep(6 * time.Second)
-		want(t, d.heartbeat(), kerr.RebalanceInProgress, "heartbeat after the session of another member")
+		want(t, d.heartbeat(), kerr.RebalanceInProgress, "heartbeat after another member's session expired")
 		want(t, a.heartbeat(), kerr.UnknownMemberID, "heartbeat after the session timeout")
 		joinAll(t, d)
 		if !d.leads || d.generation != 4 || len(d.members) != 1 {
@@ -54,7 +55,7 @@ func TestRebalance(t *testing.T) {
 	})
 }
 
-// After the coordinator has died, members go on in the same generation at another gateway.
+// After the coordinator fails, members continue in the same generation on another gateway.
 func TestFailover(t *testing.T) {
 	run(t, 3, table.Config{}, func(t *testing.T, s *testSite) {
 		c := s.coordinator()

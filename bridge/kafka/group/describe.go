@@ -31,7 +31,8 @@ func (c *Coordinator) describe(from Client, r *kmsg.DescribeGroupsRequest) kmsg.
 	return resp
 }
 
-// Distinct removes repeated names. Otherwise a small request could have a response of gigabytes.
+// Distinct removes duplicate names. Without it, a small request could produce a response of several
+// gigabytes.
 func Distinct(names []string) []string {
 	seen := map[string]bool{}
 	return slices.DeleteFunc(names, func(name string) bool {
@@ -41,7 +42,8 @@ func Distinct(names []string) []string {
 	})
 }
 
-// describe sets the fields of a group with members. Metadata and assignments are known only in a stable group.
+// describe fills in x for a group that has members. Metadata and assignments are available only while the
+// group is stable.
 func (g *group) describe(x *kmsg.DescribeGroupsResponseGroup) {
 	x.State, x.ProtocolType = string(g.state), g.protocolType
 	if g.state == stable {
@@ -121,10 +123,11 @@ func (c *Coordinator) deleteGroups(from Client, r *kmsg.DeleteGroupsRequest, res
 	})
 }
 
-// consumerProtocol is the protocol type of consumers. Others are those of Connect workers, for example.
+// consumerProtocol is the protocol type that consumers use. Other clients, such as Connect workers, use
+// different ones.
 const consumerProtocol = "consumer"
 
-// subscribes reports whether a member consumes a topic.
+// subscribes reports whether any member subscribes to topic.
 func (g *group) subscribes(topic string) bool {
 	return slices.ContainsFunc(g.members, func(m *member) bool {
 		return slices.ContainsFunc(m.protocols, func(p kmsg.JoinGroupRequestProtocol) bool {
@@ -133,8 +136,8 @@ func (g *group) subscribes(topic string) bool {
 	})
 }
 
-// subscription returns the topics in a consumer's metadata, sorted. kmsg does not decode them, since it allocates memory for
-// as many topics as the metadata announces.
+// subscription returns the sorted topics from a consumer's metadata. It avoids kmsg, which would allocate
+// memory for as many topics as the metadata claims to contain.
 func subscription(metadata []byte) (topics []string) {
 	if len(metadata) < 2+4 {
 		return nil

@@ -1,26 +1,28 @@
-// Package group coordinates consumer groups: members, rebalances and committed offsets, as Kafka 2.8 does. Begin with
-// [Coordinator].
+// Package group implements a consumer group coordinator that manages members, rebalances and committed
+// offsets the way Kafka 2.8 does. Start reading at [Coordinator].
 //
-// The gateway that leads the table of offsets coordinates all groups of the site. Other gateways answer
-// NOT_COORDINATOR. The table has the offset of each partition that a group committed, and the members and assignments of
-// each stable group:
+// The gateway that leads the offsets table coordinates all of the site's groups, and the other gateways
+// respond with NOT_COORDINATOR. The table stores each group's committed offsets, and the members and
+// assignments of each stable group:
 //
 //	offset/<length of the group's name>/<group>/<topic>/<partition>
 //	group/<group>
 //	owner/<group>
 //
-// Get and Range of the table answer OffsetFetch, so offsets need no other memory. A new leader of the table reads the groups
-// and continues them in the same generation. Their members notice nothing but a few refused requests. Rebalances that
-// were under way begin again.
+// OffsetFetch is served directly from the table, so offsets need no additional memory. When the table gets a
+// new leader, that gateway loads the groups and continues them in the same generation. Their members see only
+// a few rejected requests. Rebalances that were in progress start over.
 //
 // # Owners and limits
 //
-// A group belongs to the user who made it (owner.go). The owner's row is written with the group's other rows, and deleted with
-// the last of them. A user that may read more than the owner gets a separate group with the same name. So in the table and in
-// memory, <group> is a key, which may be the name, a zero byte and a user: see keyOf.
+// A group belongs to the user who created it (see owner.go). The owner row is written together with the
+// group's other rows, and deleted with the last of them. A user with more read access than the owner gets a
+// separate group under the same name. For that reason, <group> is a key rather than a name, both in the table
+// and in memory. It may consist of the name, a zero byte and the user (see keyOf).
 //
-// Each group counts for its owner at the limits that all share: groups, memory, waiting writes, and the table. The
-// coordinator is the table's only writer, and makes room itself (room.go): it deletes whole groups, the oldest first.
+// Each group is charged to its owner for the shared limits on groups, memory, queued writes and table size.
+// The coordinator is the table's only writer and frees space itself, by deleting whole groups, oldest first
+// (see evict.go).
 //
 // # States
 //
@@ -29,13 +31,16 @@
 //	                            ▲                             │                          │
 //	                            └──────── join, leave, session timeout of a member ──────┘
 //
-// A group without members is not in memory. The coordinator removes it from the table too, except for its offsets.
+// A group without members is dropped from memory. The coordinator also removes it from the table, but keeps
+// its offsets.
 //
 // # Writes
 //
-// One goroutine writes to the table. While it waits for the confirmation, further commits collect, and are written
-// together. An offset that has not changed is not written again. The write waits [WriteDelay] for a commit of the journal
-// that other records cause. So beside a steady flow of records, committing offsets needs no flushes of its own.
+// A single goroutine writes to the table. While it waits for an acknowledgment, further commits accumulate
+// and are then written together. Unchanged offsets are not rewritten. A write waits up to [WriteDelay] to
+// share a journal commit with other records, so while records are arriving steadily, committing offsets
+// causes no additional flushes.
 //
-// Each write is bound to the leader epoch in which its request came. So a former coordinator can't change anything.
+// Each write is bound to the leader epoch in which its request arrived, so a deposed coordinator can't change
+// anything.
 package group

@@ -13,7 +13,7 @@ import (
 	"cistern/gossip/base/quota"
 )
 
-// state is the state of a group, by Kafka's name.
+// state is a group's state, named as in Kafka.
 type state string
 
 const (
@@ -24,28 +24,28 @@ const (
 	dead                state = "Dead"
 )
 
-// group has the members of a group. It is in memory while it has members, or ids for new ones.
+// group is a consumer group. It stays in memory as long as it has members or pending member IDs.
 type group struct {
 	name       string
 	owner      owner
-	number     int64 // in the order in which groups were made
+	number     int64 // position in creation order
 	state      state
 	generation int32
-	since      time.Time // when the state began
+	since      time.Time // when the current state was entered
 
 	protocolType string
-	protocol     string // of the generation
-	leader       string // member id
+	protocol     string // protocol of the current generation
+	leader       string // member ID
 	members      []*member
-	pending      map[string]time.Time // ids given to new members that have not joined yet, with the end of pendingTimeout
+	pending      map[string]time.Time // IDs issued to new members that have not joined yet, and when they expire
 
-	earliest time.Time // of the end of PreparingRebalance
-	due      time.Time // when advance has to be called next
+	earliest time.Time // earliest time at which PreparingRebalance may end
+	due      time.Time // when advance must be called next
 	saving   int32     // the generation whose assignments were last written
-	stored   bool      // the table has the group
+	stored   bool      // whether the group is in the table
 }
 
-// member is a member of a group.
+// member is a member of a consumer group.
 type member struct {
 	id                 string
 	instance           *string // group.instance.id of a static member
@@ -54,16 +54,16 @@ type member struct {
 	rebalance          time.Duration
 	protocols          []kmsg.JoinGroupRequestProtocol // in the member's order of preference
 	assignment         []byte
-	expires            time.Time // end of the session, unless the member waits for an answer
-	knowsID            bool      // an answer with the member id was sent to the client
+	expires            time.Time // when the session expires, unless the member is waiting for a response
+	knowsID            bool      // whether the client has been told its member ID
 	joinWait, syncWait *waiter
 }
 
-// waiter is a JoinGroup or SyncGroup request that is not answered yet.
+// waiter is a JoinGroup or SyncGroup request that is waiting for its response.
 type waiter struct {
 	req      kmsg.Request
 	response func(kmsg.Response)
-	stop     func() bool // ends the watch on the client's connection
+	stop     func() bool // stops watching the client's connection
 }
 
 func (w *waiter) respond(r kmsg.Response) {
@@ -73,14 +73,14 @@ func (w *waiter) respond(r kmsg.Response) {
 
 func (m *member) isStatic() bool { return m.instance != nil }
 
-// touch begins the session timeout again.
+// touch resets the session timeout.
 func (m *member) touch() { m.expires = time.Now().Add(m.session) }
 
 func (m *member) isExpired(now time.Time) bool {
 	return m.joinWait == nil && m.syncWait == nil && !now.Before(m.expires)
 }
 
-// metadata returns the metadata for a protocol. ok is false if the member does not support it.
+// metadata returns the member's metadata for a protocol. ok is false if the member does not support it.
 func (m *member) metadata(protocol string) (metadata []byte, ok bool) {
 	for _, p := range m.protocols {
 		if p.Name == protocol {
@@ -90,7 +90,7 @@ func (m *member) metadata(protocol string) (metadata []byte, ok bool) {
 	return nil, false
 }
 
-// size returns the memory that the member needs, about.
+// size returns the member's approximate memory use.
 func (m *member) size() int { return memberOverhead + protocolBytes(m.protocols) + len(m.assignment) }
 
 func protocolBytes(protocols []kmsg.JoinGroupRequestProtocol) (n int) {
@@ -108,7 +108,7 @@ func (g *group) member(id string) *member {
 	return g.members[i]
 }
 
-// static returns the member with a group.instance.id.
+// static returns the member with the given group.instance.id, or nil.
 func (g *group) static(instance string) *member {
 	i := slices.IndexFunc(g.members, func(m *member) bool { return m.isStatic() && *m.instance == instance })
 	if i < 0 {
@@ -117,7 +117,7 @@ func (g *group) static(instance string) *member {
 	return g.members[i]
 }
 
-// find returns the member that sent a request, or the error code for it.
+// find returns the member that sent a request, or an error code.
 func (g *group) find(id string, instance *string) (*member, int16) {
 	if instance != nil {
 		if m := g.static(*instance); m != nil && m.id != id {
@@ -131,8 +131,8 @@ func (g *group) find(id string, instance *string) (*member, int16) {
 	return m, 0
 }
 
-// touch begins the session timeout of a member again. It returns an error code if the member is not in this generation, or the
-// group is in the state refused.
+// touch resets a member's session timeout. It returns an error code if the member is not in the current
+// generation, or if the group's state equals rejected.
 func (g *group) touch(id string, instance *string, generation int32, rejected state) int16 {
 	m, code := g.find(id, instance)
 	switch {
@@ -148,7 +148,8 @@ func (g *group) touch(id string, instance *string, generation int32, rejected st
 	return 0
 }
 
-// supports reports whether a member with these protocols can join: all other members support one of them.
+// supports reports whether a member with these protocols can join, which requires that all other members
+// support one of them.
 func (g *group) supports(protocolType string, protocols []kmsg.JoinGroupRequestProtocol, other *member) bool {
 	if protocolType == "" || len(protocols) == 0 {
 		return false
@@ -161,7 +162,7 @@ func (g *group) supports(protocolType string, protocols []kmsg.JoinGroupRequestP
 	})
 }
 
-// allSupport reports whether all members, except for one, support a protocol.
+// allSupport reports whether every member other than except supports protocol.
 func (g *group) allSupport(protocol string, except *member) bool {
 	return !slices.ContainsFunc(g.members, func(m *member) bool {
 		_, ok := m.metadata(protocol)
@@ -169,7 +170,8 @@ func (g *group) allSupport(protocol string, except *member) bool {
 	})
 }
 
-// selectProtocol returns the protocol for which most members vote. Each votes for the first in its list that all support.
+// selectProtocol returns the protocol with the most votes. Each member votes for the first protocol in its
+// list that all members support.
 func (g *group) selectProtocol() (best string) {
 	votes := map[string]int{}
 	for _, m := range g.members {
@@ -188,7 +190,7 @@ func (g *group) selectProtocol() (best string) {
 	return best
 }
 
-// rebalanceTimeout returns the longest one of the members.
+// rebalanceTimeout returns the longest rebalance timeout of any member.
 func (g *group) rebalanceTimeout() (longest time.Duration) {
 	for _, m := range g.members {
 		longest = max(longest, m.rebalance)
@@ -196,17 +198,17 @@ func (g *group) rebalanceTimeout() (longest time.Duration) {
 	return longest
 }
 
-// isSaving reports whether the leader has sent the assignments of this generation.
+// isSaving reports whether the leader has sent the assignments for this generation.
 func (g *group) isSaving() bool { return g.saving == g.generation }
 
 func (g *group) enter(s state) { g.state, g.since = s, time.Now() }
 
-// prepareRebalance begins a rebalance, unless one waits for members already.
+// prepareRebalance starts a rebalance, unless one is already waiting for members to join.
 func (c *Coordinator) prepareRebalance(g *group, reason string) {
 	if g.state == preparingRebalance {
 		return
 	}
-	c.log.Debug("consumer group begins a rebalance", "group", nameOf(g.name), "generation", g.generation, "reason", reason)
+	c.log.Debug("consumer group is starting a rebalance", "group", nameOf(g.name), "generation", g.generation, "reason", reason)
 	for _, m := range g.members {
 		if m.syncWait != nil {
 			c.respondWaiting(m, kerr.RebalanceInProgress.Code)
@@ -220,7 +222,7 @@ func (c *Coordinator) prepareRebalance(g *group, reason string) {
 	g.enter(preparingRebalance)
 }
 
-// respondWaiting answers the requests of a member that wait, with an error.
+// respondWaiting fails a member's waiting requests with the given code.
 func (c *Coordinator) respondWaiting(m *member, code int16) {
 	for _, w := range []**waiter{&m.joinWait, &m.syncWait} {
 		if *w != nil {
@@ -230,7 +232,7 @@ func (c *Coordinator) respondWaiting(m *member, code int16) {
 	}
 }
 
-// remove removes a member. The others rebalance.
+// remove removes a member and makes the others rebalance.
 func (c *Coordinator) remove(g *group, m *member, code int16, reason string) {
 	c.respondWaiting(m, code)
 	g.members = slices.DeleteFunc(g.members, func(other *member) bool { return other == m })
@@ -243,11 +245,11 @@ func (c *Coordinator) remove(g *group, m *member, code int16, reason string) {
 	c.prepareRebalance(g, reason)
 }
 
-// advance makes the changes of a group that are due now, and schedules the next ones. It is called after every request
-// that may have changed the group.
+// advance applies a group's state changes that are due, and schedules the next check. It is called after
+// every request that may have changed the group.
 func (c *Coordinator) advance(g *group) {
 	if c.groups[g.name] != g {
-		return // this gateway has resigned meanwhile
+		return // this gateway has since resigned
 	}
 	now := time.Now()
 	for _, m := range slices.Clone(g.members) {
@@ -271,10 +273,10 @@ func (c *Coordinator) advance(g *group) {
 	c.schedule(g.due)
 }
 
-// isLate reports whether the rebalance timeout is over.
+// isLate reports whether the rebalance timeout has expired.
 func (g *group) isLate(now time.Time) bool { return !now.Before(g.since.Add(g.rebalanceTimeout())) }
 
-// nextChange returns when advance has to be called next.
+// nextChange returns the time at which advance must be called next.
 func (g *group) nextChange(now time.Time) time.Time {
 	next := now.Add(MaxSessionTimeout)
 	sooner := func(t time.Time) {
@@ -303,8 +305,8 @@ func (g *group) allJoined() bool {
 	return !slices.ContainsFunc(g.members, func(m *member) bool { return m.joinWait == nil })
 }
 
-// removeUnsynced removes the members that have not sent SyncGroup within the rebalance timeout, and begins another
-// rebalance. Static members stay until their session ends.
+// removeUnsynced removes the members that did not send SyncGroup within the rebalance timeout, and starts
+// another rebalance. Static members stay until their session expires.
 func (c *Coordinator) removeUnsynced(g *group) {
 	unsynced := slices.DeleteFunc(slices.Clone(g.members), func(m *member) bool { return m.syncWait != nil || m.isStatic() })
 	for _, m := range unsynced {
@@ -314,8 +316,8 @@ func (c *Coordinator) removeUnsynced(g *group) {
 	c.prepareRebalance(g, "SyncGroup timeout")
 }
 
-// completeJoin begins the next generation, with the members that have joined. Static members stay without joining until
-// their session ends.
+// completeJoin starts the next generation with the members that have joined. Static members that have not
+// joined stay until their session expires.
 func (c *Coordinator) completeJoin(g *group) {
 	for _, m := range slices.Clone(g.members) {
 		if m.joinWait == nil && !m.isStatic() {
@@ -330,7 +332,7 @@ func (c *Coordinator) completeJoin(g *group) {
 	}
 	joined := slices.IndexFunc(g.members, func(m *member) bool { return m.joinWait != nil })
 	if joined < 0 {
-		g.since = time.Now() // wait again
+		g.since = time.Now() // keep waiting
 		return
 	}
 	if m := g.member(g.leader); m == nil || m.joinWait == nil {
@@ -349,7 +351,8 @@ func (c *Coordinator) completeJoin(g *group) {
 	}
 }
 
-// joined returns the answer to a member that is in the present generation. The leader gets the list of members.
+// joined builds the JoinGroup response for a member of the current generation. The leader also gets the
+// member list.
 func (g *group) joined(req *kmsg.JoinGroupRequest, m *member) *kmsg.JoinGroupResponse {
 	r := req.ResponseKind().(*kmsg.JoinGroupResponse)
 	r.Generation, r.ProtocolType, r.Protocol, r.LeaderID, r.MemberID = g.generation, new(g.protocolType), new(g.protocol), g.leader, m.id
@@ -364,7 +367,7 @@ func (g *group) joined(req *kmsg.JoinGroupRequest, m *member) *kmsg.JoinGroupRes
 	return r
 }
 
-// size returns the memory that the group's members need, about.
+// size returns the approximate memory use of the group's members.
 func (g *group) size() int {
 	n := len(g.pending) * memberOverhead
 	for _, m := range g.members {
@@ -373,8 +376,9 @@ func (g *group) size() int {
 	return n
 }
 
-// admit reports whether a limit has room for more of a group, which need not exist yet. size returns the part of the limit
-// that a group has. To make room, admit may dissolve the newest groups of the holder with the most, but never this one.
+// admit reports whether the named group, which need not exist yet, may use more units of the limit l. size
+// returns how much of the limit a group uses. To free space, admit may dissolve the newest groups of the
+// principal that uses the most, but never the named group.
 func (c *Coordinator) admit(l *quota.Limit, name string, o owner, more int, size func(*group) int) bool {
 	used := 0
 	for _, g := range c.groups {
@@ -392,12 +396,12 @@ func (c *Coordinator) admit(l *quota.Limit, name string, o owner, more int, size
 	})
 }
 
-// admitMemory is admit for more bytes of a group's members.
+// admitMemory reports whether the members of g may use more bytes of memory. See admit.
 func (c *Coordinator) admitMemory(g *group, more int) bool {
 	return c.admit(&c.limits.memory, g.name, g.owner, more, (*group).size)
 }
 
-// dissolve removes all members of a group. Its offsets stay.
+// dissolve removes all members of a group but keeps its offsets.
 func (c *Coordinator) dissolve(g *group) {
 	for _, m := range g.members {
 		c.respondWaiting(m, kerr.CoordinatorNotAvailable.Code)
@@ -407,10 +411,11 @@ func (c *Coordinator) dissolve(g *group) {
 	c.forget(g)
 }
 
-// await keeps a member's JoinGroup request until the rebalance ends. If the connection ends earlier, the client has to join
-// again within its session timeout. If it does not know its member id, it will join as another member.
+// await holds a member's JoinGroup request until the rebalance completes. If the connection closes first, the
+// client must rejoin within its session timeout. A client that does not know its member ID yet will rejoin as
+// a new member.
 func (c *Coordinator) await(ctx context.Context, g *group, m *member, req *kmsg.JoinGroupRequest, response func(kmsg.Response)) {
-	c.respondWaiting(m, kerr.RebalanceInProgress.Code) // an older request, whose connection has ended as a rule
+	c.respondWaiting(m, kerr.RebalanceInProgress.Code) // any earlier request, whose connection has usually closed
 	w := &waiter{req: req, response: response}
 	m.joinWait = w
 	w.stop = context.AfterFunc(ctx, func() {
@@ -422,7 +427,7 @@ func (c *Coordinator) await(ctx context.Context, g *group, m *member, req *kmsg.
 		c.respondWaiting(m, kerr.UnknownMemberID.Code)
 		m.touch()
 		if !m.knowsID {
-			c.remove(g, m, kerr.UnknownMemberID.Code, "connection ended")
+			c.remove(g, m, kerr.UnknownMemberID.Code, "connection closed")
 		}
 		c.advance(g)
 	})

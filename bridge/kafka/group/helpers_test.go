@@ -18,7 +18,7 @@ import (
 	"cistern/segstore/table/tabletest"
 )
 
-// testSite has a coordinator on each gateway.
+// testSite runs a coordinator on each gateway.
 type testSite struct {
 	*tabletest.Site
 	t            testing.TB
@@ -36,7 +36,7 @@ func init() {
 	}
 }
 
-// run runs a test on a site, with a fake clock.
+// run runs a test against a site with a fake clock.
 func run(t *testing.T, gateways int, c table.Config, test func(t *testing.T, s *testSite)) {
 	synctest.Test(t, func(t *testing.T) {
 		c.Name = "offsets"
@@ -76,7 +76,7 @@ func (s *testSite) stop(i int) {
 	}
 }
 
-// coordinator waits until a gateway other than except coordinates, and returns its coordinator.
+// coordinator waits until a gateway other than except is coordinating, and returns its coordinator.
 func (s *testSite) coordinator(except ...*Coordinator) *Coordinator {
 	s.t.Helper()
 	for range 1000 {
@@ -95,7 +95,7 @@ func (s *testSite) coordinator(except ...*Coordinator) *Coordinator {
 	return nil
 }
 
-// start sends a request, and returns a channel for the response.
+// start sends a request and returns a channel for the response.
 func start(c *Coordinator, req kmsg.Request) <-chan kmsg.Response {
 	return startAs(c, Client{ID: "test", Host: "/127.0.0.1"}, req)
 }
@@ -106,7 +106,7 @@ func startAs(c *Coordinator, from Client, req kmsg.Request) <-chan kmsg.Response
 	return response
 }
 
-// call sends a request, and waits for the response.
+// call sends a request and waits for the response.
 func call(c *Coordinator, req kmsg.Request) kmsg.Response { return wait(start(c, req), req) }
 
 func wait(response <-chan kmsg.Response, req kmsg.Request) kmsg.Response {
@@ -114,11 +114,11 @@ func wait(response <-chan kmsg.Response, req kmsg.Request) kmsg.Response {
 	case r := <-response:
 		return r
 	case <-time.After(24 * time.Hour):
-		panic(fmt.Sprintf("no answer to %T within a day", req))
+		panic(fmt.Sprintf("no response to %T within a day", req))
 	}
 }
 
-// consumer is a member of a group in a test.
+// consumer is a group member in a test.
 type consumer struct {
 	t          testing.TB
 	c          *Coordinator
@@ -131,7 +131,7 @@ type consumer struct {
 	id         string
 	generation int32
 	leads      bool
-	members    []string // ids, if it leads
+	members    []string // member IDs, if it is the leader
 	assignment string
 }
 
@@ -151,7 +151,7 @@ func (c *consumer) joinRequest() *kmsg.JoinGroupRequest {
 	return r
 }
 
-// join joins the group, and returns the error code.
+// join joins the group and returns the error code.
 func (c *consumer) join() int16 {
 	r := c.call(c.joinRequest()).(*kmsg.JoinGroupResponse)
 	if r.ErrorCode == kerr.MemberIDRequired.Code {
@@ -168,7 +168,7 @@ func (c *consumer) join() int16 {
 	return 0
 }
 
-// sync gets the assignment. The leader assigns "<generation>:<index>" to each member.
+// sync fetches the assignment. The leader assigns "<generation>:<index>" to each member.
 func (c *consumer) sync() int16 {
 	r := kmsg.NewPtrSyncGroupRequest()
 	r.Version, r.Group, r.MemberID, r.InstanceID, r.Generation = 5, c.group, c.id, c.instance, c.generation
@@ -211,7 +211,7 @@ func commit(c *Coordinator, group, id string, generation int32, topic string, pa
 	return call(c, r).(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode
 }
 
-// committed returns the offset that a group has committed; -1: no commit.
+// committed returns a group's committed offset, or -1 if there is none.
 func committed(t testing.TB, c *Coordinator, group, topic string, partition int32) int64 {
 	t.Helper()
 	offset, code := fetchOffset(c, group, topic, partition)
@@ -226,7 +226,7 @@ func fetchOffset(c *Coordinator, group, topic string, partition int32) (offset i
 	return resp.Topics[0].Partitions[0].Offset, resp.ErrorCode
 }
 
-// joinAll lets consumers join and sync at the same time.
+// joinAll makes the consumers join and sync concurrently.
 func joinAll(t testing.TB, all ...*consumer) {
 	t.Helper()
 	codes := make(chan int16, len(all))

@@ -11,10 +11,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// maxProtocols limits the protocols of one member. Clients have one for each assignment strategy.
+// maxProtocols limits the number of protocols per member. Clients send one for each assignment strategy.
 const maxProtocols = 32
 
-// minRebalanceTimeout replaces shorter rebalance timeouts of members.
+// minRebalanceTimeout is the lower bound for a member's rebalance timeout.
 const minRebalanceTimeout = time.Second
 
 func (c *Coordinator) join(ctx context.Context, from Client, r *kmsg.JoinGroupRequest, response func(kmsg.Response)) {
@@ -34,7 +34,7 @@ func (c *Coordinator) join(ctx context.Context, from Client, r *kmsg.JoinGroupRe
 	}
 }
 
-// groupToJoin returns the group for a JoinGroup request. For the first member it is a new one.
+// groupToJoin returns the group for a JoinGroup request, creating it for the first member.
 func (c *Coordinator) groupToJoin(from Client, r *kmsg.JoinGroupRequest) (*group, int16) {
 	session := milliseconds(r.SessionTimeoutMillis)
 	g := c.groups[r.Group]
@@ -61,8 +61,9 @@ func (c *Coordinator) groupToJoin(from Client, r *kmsg.JoinGroupRequest) (*group
 	return g, 0
 }
 
-// joinNew adds a member without an id, or replaces the static member with the same group.instance.id. From version 4 on,
-// dynamic members get an id first, and join with it. So a client that repeats its request does not become two members.
+// joinNew handles a member that has no ID yet. It adds the member, or replaces the static member with the
+// same group.instance.id. From version 4, a dynamic member is first issued an ID and must join again with it,
+// so that a retried request doesn't create a second member (KIP-394).
 func (c *Coordinator) joinNew(ctx context.Context, g *group, from Client, r *kmsg.JoinGroupRequest, response func(kmsg.Response)) int16 {
 	var old *member
 	if r.InstanceID != nil {
@@ -101,7 +102,8 @@ func newMemberID(from Client, instance *string) string {
 	return name[:min(len(name), MaxNameBytes)] + "-" + rand.Text()
 }
 
-// admitMember reports whether there is memory for the member of a request, in place of old, which may be nil.
+// admitMember reports whether there is enough memory for the member in r. old is the member that it replaces,
+// or nil.
 func (c *Coordinator) admitMember(g *group, old *member, r *kmsg.JoinGroupRequest) bool {
 	if old == nil {
 		return c.admitMemory(g, memberOverhead+protocolBytes(r.Protocols))
@@ -109,7 +111,7 @@ func (c *Coordinator) admitMember(g *group, old *member, r *kmsg.JoinGroupReques
 	return c.admitMemory(g, protocolBytes(r.Protocols)-protocolBytes(old.protocols))
 }
 
-// joinAgain handles a member that has an id.
+// joinAgain handles a member that already has an ID.
 func (c *Coordinator) joinAgain(ctx context.Context, g *group, from Client, r *kmsg.JoinGroupRequest, response func(kmsg.Response)) int16 {
 	if _, ok := g.pending[r.MemberID]; ok && r.InstanceID == nil {
 		if !g.supports(r.ProtocolType, r.Protocols, nil) {
@@ -134,7 +136,7 @@ func (c *Coordinator) joinAgain(ctx context.Context, g *group, from Client, r *k
 	})
 	if unchanged && (g.state == completingRebalance || g.state == stable && m.id != g.leader) {
 		m.touch()
-		response(g.joined(r, m)) // the client has missed the first answer
+		response(g.joined(r, m)) // the client missed the first response
 		return 0
 	}
 	if !c.admitMember(g, m, r) {
@@ -142,11 +144,11 @@ func (c *Coordinator) joinAgain(ctx context.Context, g *group, from Client, r *k
 	}
 	m.update(from, r)
 	c.await(ctx, g, m, r, response)
-	c.prepareRebalance(g, "member joined again with other metadata, or leads")
+	c.prepareRebalance(g, "member rejoined as the leader or with new metadata")
 	return 0
 }
 
-// add adds a member, and begins a rebalance.
+// add adds a member and starts a rebalance.
 func (c *Coordinator) add(ctx context.Context, g *group, id string, from Client, r *kmsg.JoinGroupRequest, response func(kmsg.Response)) *member {
 	m := &member{id: id, instance: r.InstanceID}
 	m.update(from, r)
@@ -163,7 +165,7 @@ func (c *Coordinator) add(ctx context.Context, g *group, id string, from Client,
 	return m
 }
 
-// update sets what the client has sent in its JoinGroup request.
+// update copies the member's parameters from its JoinGroup request.
 func (m *member) update(from Client, r *kmsg.JoinGroupRequest) {
 	m.client = from
 	m.session = milliseconds(r.SessionTimeoutMillis)
@@ -173,7 +175,7 @@ func (m *member) update(from Client, r *kmsg.JoinGroupRequest) {
 	}
 	m.protocols = make([]kmsg.JoinGroupRequestProtocol, len(r.Protocols))
 	for i, p := range r.Protocols {
-		p.Metadata = bytes.Clone(p.Metadata) // the request's buffer may be larger
+		p.Metadata = bytes.Clone(p.Metadata) // don't retain the request's larger buffer
 		m.protocols[i] = p
 	}
 	m.touch()
@@ -181,8 +183,9 @@ func (m *member) update(from Client, r *kmsg.JoinGroupRequest) {
 
 func milliseconds(n int32) time.Duration { return time.Duration(n) * time.Millisecond }
 
-// replaceStatic gives a static member a new id, since its client has restarted. The old client is fenced. In a stable
-// group the member keeps its assignment, without a rebalance, unless its topics or the protocol change.
+// replaceStatic gives a static member a new ID after its client has restarted, which fences the old client
+// (KIP-345). In a stable group, the member keeps its assignment without a rebalance, unless its topics or the
+// group's protocol change.
 func (c *Coordinator) replaceStatic(ctx context.Context, g *group, m *member, id string, from Client, r *kmsg.JoinGroupRequest, response func(kmsg.Response)) {
 	c.respondWaiting(m, kerr.FencedInstanceID.Code)
 	leader, before := g.leader, m.protocols
@@ -196,7 +199,8 @@ func (c *Coordinator) replaceStatic(ctx context.Context, g *group, m *member, id
 		c.prepareRebalance(g, "static member was replaced")
 		return
 	}
-	// The leader's own id in the answer would make the client assign partitions again. A stable group takes no assignment.
+	// Report the previous leader ID. Seeing its own would make the client compute a new assignment, which a
+	// stable group does not accept.
 	resp := g.joined(r, m)
 	resp.LeaderID = leader
 	generation := g.generation
@@ -209,8 +213,9 @@ func (c *Coordinator) replaceStatic(ctx context.Context, g *group, m *member, id
 	})
 }
 
-// sameSubscription reports whether a member has the same topics as before. Other parts of a consumer's metadata change with
-// every start. Metadata of another protocol type is compared as a whole.
+// sameSubscription reports whether a member subscribes to the same topics as before. The rest of a consumer's
+// metadata is ignored, because it changes on every start. For other protocol types, the whole metadata is
+// compared.
 func sameSubscription(g *group, before []kmsg.JoinGroupRequestProtocol, m *member) bool {
 	old, _ := (&member{protocols: before}).metadata(g.protocol)
 	now, _ := m.metadata(g.protocol)
@@ -246,14 +251,15 @@ func (c *Coordinator) sync(r *kmsg.SyncGroupRequest, response func(kmsg.Response
 		return
 	}
 	c.respondWaiting(m, kerr.RebalanceInProgress.Code)
-	// The request may be large, and the waiter outlives the connection. The answer needs only the version.
+	// Keep only the version, which is all that the response needs. The request may be large, and the waiter
+	// outlives the connection.
 	m.syncWait = &waiter{req: &kmsg.SyncGroupRequest{Version: r.Version}, response: response, stop: func() bool { return true }}
 	if m.id == g.leader && !g.isSaving() {
 		c.assign(g, r)
 	}
 }
 
-// assign takes the leader's assignments, and makes the group stable when they are saved.
+// assign applies the leader's assignments, and makes the group stable once they have been saved.
 func (c *Coordinator) assign(g *group, r *kmsg.SyncGroupRequest) {
 	for _, m := range g.members {
 		m.assignment = nil
@@ -269,7 +275,7 @@ func (c *Coordinator) assign(g *group, r *kmsg.SyncGroupRequest) {
 			continue
 		}
 		if len(a.MemberAssignment) > MaxAssignmentBytes || !hasRoom {
-			c.limiter.Warn("the assignment of a consumer group's member is too large", "group", nameOf(g.name), "bytes", len(a.MemberAssignment))
+			c.limiter.Warn("the assignment for a consumer group member is too large", "group", nameOf(g.name), "bytes", len(a.MemberAssignment))
 			c.remove(g, g.member(g.leader), kerr.InvalidRequest.Code, "assignment too large")
 			return
 		}
@@ -279,7 +285,7 @@ func (c *Coordinator) assign(g *group, r *kmsg.SyncGroupRequest) {
 	generation := g.generation
 	c.save(g, func(code int16) {
 		if g.state != completingRebalance || g.generation != generation {
-			return // the members were answered when another rebalance began
+			return // another rebalance has started and already responded to the members
 		}
 		if code != 0 {
 			c.prepareRebalance(g, "the assignments can't be saved")
@@ -298,7 +304,7 @@ func (c *Coordinator) assign(g *group, r *kmsg.SyncGroupRequest) {
 	})
 }
 
-// synced returns the assignment of a member.
+// synced builds the SyncGroup response with a member's assignment.
 func (g *group) synced(r *kmsg.SyncGroupRequest, m *member) *kmsg.SyncGroupResponse {
 	resp := r.ResponseKind().(*kmsg.SyncGroupResponse)
 	resp.ProtocolType, resp.Protocol, resp.MemberAssignment = new(g.protocolType), new(g.protocol), m.assignment
@@ -328,7 +334,8 @@ func (c *Coordinator) leave(r *kmsg.LeaveGroupRequest) kmsg.Response {
 	return resp
 }
 
-// removeLeaving removes a member that leaves. An administrator can remove a static member without its id.
+// removeLeaving removes a member that is leaving. An administrator can remove a static member without knowing
+// its member ID.
 func (c *Coordinator) removeLeaving(g *group, id string, instance *string) int16 {
 	if g == nil {
 		return kerr.UnknownMemberID.Code

@@ -19,22 +19,22 @@ func static(m *consumer, instance string) *consumer {
 	return m
 }
 
-// topics returns the metadata of a consumer: a version, topics, and data of its own.
+// topics returns consumer metadata, which consists of a version, the topics and user data.
 func topics(data string, names ...string) string {
 	m := kmsg.NewConsumerMemberMetadata()
 	m.Topics, m.UserData = names, []byte(data)
 	return string(m.AppendTo(nil))
 }
 
-// A restarted static member gets its old assignment, without a rebalance. The old client is fenced. If it subscribes to
-// other topics, the group rebalances.
+// A restarted static member gets its old assignment back without a rebalance, and the old client is fenced.
+// If the member subscribes to different topics, the group rebalances.
 func TestStaticMembers(t *testing.T) {
 	run(t, 1, table.Config{}, func(t *testing.T, s *testSite) {
 		c := s.coordinator()
 		a, b := static(newConsumer(t, c, "g"), "a"), static(newConsumer(t, c, "g"), "b")
 		a.metadata, b.metadata = topics("1", "s"), topics("1", "s")
 		joinAll(t, a, b)
-		for _, old := range []*consumer{a, b} { // one of them leads
+		for _, old := range []*consumer{a, b} { // one of them is the leader
 			again := static(newConsumer(t, c, "g"), *old.instance)
 			again.metadata = topics("2", "s")
 			want(t, again.join(), nil, "join of %s", *old.instance)
@@ -56,7 +56,7 @@ func TestStaticMembers(t *testing.T) {
 		if b.generation != 2 {
 			t.Errorf("got generation %d, want 2", b.generation)
 		}
-		r := kmsg.NewPtrLeaveGroupRequest() // by an administrator
+		r := kmsg.NewPtrLeaveGroupRequest() // sent by an administrator
 		r.Version, r.Group, r.Members = 4, "g", []kmsg.LeaveGroupRequestMember{{InstanceID: again.instance}, {InstanceID: b.instance}, {InstanceID: new(string)}}
 		left := call(c, r).(*kmsg.LeaveGroupResponse)
 		want(t, left.Members[0].ErrorCode, nil, "removing a")
@@ -65,7 +65,7 @@ func TestStaticMembers(t *testing.T) {
 	})
 }
 
-// All members use a protocol that all support, and that most prefer.
+// The group uses the protocol that all members support and most prefer.
 func TestProtocols(t *testing.T) {
 	run(t, 1, table.Config{}, func(t *testing.T, s *testSite) {
 		c := s.coordinator()
@@ -89,8 +89,8 @@ func TestProtocols(t *testing.T) {
 	})
 }
 
-// A client of an old version gets its member id only with the answer to JoinGroup. If its connection ends earlier, the member is
-// removed, and the rebalance does not wait for it.
+// An old client learns its member ID only from the JoinGroup response. If it disconnects before that, the
+// member is removed and the rebalance does not wait for it.
 func TestOldClients(t *testing.T) {
 	run(t, 1, table.Config{}, func(t *testing.T, s *testSite) {
 		c := s.coordinator()
@@ -112,7 +112,7 @@ func TestOldClients(t *testing.T) {
 	})
 }
 
-// Members that stop during a rebalance don't stop the group.
+// Members that stop during a rebalance don't block the group.
 func TestMembersStopDuringRebalance(t *testing.T) {
 	run(t, 1, table.Config{}, func(t *testing.T, s *testSite) {
 		c := s.coordinator()
@@ -127,18 +127,18 @@ func TestMembersStopDuringRebalance(t *testing.T) {
 		if a.leads {
 			a, b = b, a
 		}
-		// b leads and sends no SyncGroup.
+		// b is the leader and never sends SyncGroup.
 		begin := time.Now()
 		want(t, a.sync(), kerr.RebalanceInProgress, "sync without a leader")
 		if d := time.Since(begin); d != time.Minute {
-			t.Errorf("answered after %s, want the rebalance timeout of a minute", d)
+			t.Errorf("got a response after %s, want the rebalance timeout of a minute", d)
 		}
 		joinAll(t, a)
 		if !a.leads || len(a.members) != 1 {
 			t.Errorf("got %+v, want a leader without other members", a)
 		}
 		want(t, b.heartbeat(), kerr.UnknownMemberID, "heartbeat of the old leader")
-		// a sends heartbeats, but does not join.
+		// a sends heartbeats but does not join.
 		begin = time.Now()
 		b.id = ""
 		go func() { joined <- b.join() }()
@@ -161,23 +161,23 @@ func TestLimits(t *testing.T) {
 			"no group":           {func(r *kmsg.JoinGroupRequest) { r.Group = "" }, kerr.InvalidGroupID},
 			"long group":         {func(r *kmsg.JoinGroupRequest) { r.Group = strings.Repeat("g", MaxNameBytes+1) }, kerr.InvalidGroupID},
 			"unknown member":     {func(r *kmsg.JoinGroupRequest) { r.MemberID = "m" }, kerr.UnknownMemberID},
-			"too large metadata": {func(r *kmsg.JoinGroupRequest) { r.Protocols[0].Metadata = make([]byte, MaxMetadataBytes) }, kerr.InvalidRequest},
+			"metadata too large": {func(r *kmsg.JoinGroupRequest) { r.Protocols[0].Metadata = make([]byte, MaxMetadataBytes) }, kerr.InvalidRequest},
 		} {
 			r := newConsumer(t, c, "g").joinRequest()
 			x.change(r)
 			want(t, call(c, r).(*kmsg.JoinGroupResponse).ErrorCode, x.want, "%s", name)
 		}
 		if len(c.groups) != 0 {
-			t.Errorf("refused requests left %d groups", len(c.groups))
+			t.Errorf("rejected requests left %d groups", len(c.groups))
 		}
-		for i := range MaxGroups + MaxMembers { // ids for new members, which never come back
+		for i := range MaxGroups + MaxMembers { // issue IDs to new members that never come back
 			r := newConsumer(t, c, strings.Repeat("g", 1+i%200)).joinRequest()
 			if i >= MaxMembers {
 				r.Group = time.Duration(i).String()
 			}
 			call(c, r)
 		}
-		want(t, newConsumer(t, c, "new").join(), kerr.CoordinatorNotAvailable, "join above GroupsMax")
+		want(t, newConsumer(t, c, "new").join(), kerr.CoordinatorNotAvailable, "join above MaxGroups")
 		time.Sleep(pendingTimeout + time.Second)
 		joinAll(t, newConsumer(t, c, "new"))
 		if len(c.groups) != 1 {
@@ -186,18 +186,18 @@ func TestLimits(t *testing.T) {
 		for range MaxMembers - 1 {
 			call(c, newConsumer(t, c, "new").joinRequest())
 		}
-		want(t, newConsumer(t, c, "new").join(), kerr.GroupMaxSizeReached, "join above MembersMax")
+		want(t, newConsumer(t, c, "new").join(), kerr.GroupMaxSizeReached, "join above MaxMembers")
 	})
 }
 
-// fullTable is a table on full flash.
+// fullTable is a table on a full disk.
 type fullTable struct{ Table }
 
 func (fullTable) Write(context.Context, int32, time.Duration, []table.Change) error {
 	return segstore.ErrFull
 }
 
-// Consumers can read records while flash is full, but can't commit.
+// While the disk is full, consumers can read records but can't commit.
 func TestFullFlash(t *testing.T) {
 	run(t, 1, table.Config{}, func(t *testing.T, s *testSite) {
 		c := New(Config{Table: fullTable{s.Gateways[0].Table}, Logger: testLog})

@@ -15,8 +15,8 @@ import (
 
 const offsetPrefix = "offset/"
 
-// groupOffsets returns the prefix of the keys of a group's offsets. With the length of the name, the keys of a group whose name
-// has a slash are not those of another group.
+// groupOffsets returns the key prefix for a group's offsets. It includes the length of the name, so that a
+// name containing a slash can't collide with another group's keys.
 func groupOffsets(group string) string {
 	return fmt.Sprintf("%s%d/%s/", offsetPrefix, len(group), group)
 }
@@ -41,8 +41,9 @@ func parseOffsetKey(key string) (group, topic string, partition int32, ok bool) 
 	return group, rest[:slash], int32(p), err == nil
 }
 
-// The value of an offset has its age, the offset, the leader epoch, and the client's metadata. The age is the number of the write.
-// It shows which group committed longest ago. Not all gateways know the time.
+// A stored offset consists of its age, the offset itself, the leader epoch and the client's metadata. The age
+// is the sequence number of the write, and shows which group committed least recently. A timestamp would not
+// work, because not every gateway knows the time.
 const (
 	ageBytes        = 8
 	offsetHeadBytes = ageBytes + 8 + 4
@@ -86,7 +87,7 @@ func (c *Coordinator) commit(from Client, r *kmsg.OffsetCommitRequest, response 
 		}
 	}
 	o := c.ownerOf(r.Group)
-	if g := c.groups[r.Group]; g == nil && !from.MayChangeAll { // an operator may set offsets before a consumer's first start
+	if g := c.groups[r.Group]; g == nil && !from.MayChangeAll { // an operator may set offsets before a consumer first starts
 		o = c.claim(from, r.Group)
 	}
 	if len(changes) > 0 {
@@ -101,8 +102,8 @@ func (c *Coordinator) commit(from Client, r *kmsg.OffsetCommitRequest, response 
 	})
 }
 
-// checkCommit returns an error code unless the sender may commit: a member of the present generation, or any client if the
-// group has no members.
+// checkCommit returns an error code unless the sender may commit. Members of the current generation may, and
+// so may any client if the group has no members.
 func (c *Coordinator) checkCommit(r *kmsg.OffsetCommitRequest) int16 {
 	g := c.groups[r.Group]
 	switch {
@@ -117,7 +118,8 @@ func (c *Coordinator) checkCommit(r *kmsg.OffsetCommitRequest) int16 {
 	return g.touch(r.MemberID, r.InstanceID, r.Generation, completingRebalance)
 }
 
-// fetchAfterCommits answers with a group's offsets after the commits that came before. The answer counts in the queue.
+// fetchAfterCommits responds with a group's offsets once all earlier commits have been written. The size of
+// the response counts toward the queue limit.
 func (c *Coordinator) fetchAfterCommits(from Client, r *kmsg.OffsetFetchRequest, response func(kmsg.Response)) {
 	w := &write{holder: cmp.Or(c.ownerOf(r.Group).Holder, from.Holder), size: writeOverhead, done: func(code int16) {
 		if code != 0 {
@@ -171,7 +173,7 @@ func (c *Coordinator) fetchAll(group string, resp *kmsg.OffsetFetchResponse) {
 	}
 }
 
-// fetched returns a committed offset, or -1 if value is empty.
+// fetched builds the OffsetFetch entry for a stored offset. The offset is -1 if value is empty.
 func fetched(partition int32, value []byte) kmsg.OffsetFetchResponseTopicPartition {
 	p := kmsg.NewOffsetFetchResponseTopicPartition()
 	p.Partition, p.Offset, p.LeaderEpoch, p.Metadata = partition, -1, -1, new(string)

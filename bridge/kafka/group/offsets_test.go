@@ -45,14 +45,14 @@ func TestOffsetKey(t *testing.T) {
 	}
 }
 
-// Consumers without a group's protocol commit offsets, and administrators list and delete them.
+// Consumers can commit offsets without joining the group, and administrators can list and delete them.
 func TestSimpleConsumer(t *testing.T) {
 	run(t, 1, table.Config{}, func(t *testing.T, s *testSite) {
 		c := s.coordinator()
 		want(t, commit(c, "g", "", -1, "s", 3, 30), nil, "commit")
 		want(t, commit(c, "g", "", -1, "s", 3, 20), nil, "commit of a lower offset")
 		want(t, commit(c, "g", "", -1, "t", 0, 1), nil, "commit")
-		want(t, commit(c, "g", "", 4, "s", 3, 30), kerr.IllegalGeneration, "commit of a former member")
+		want(t, commit(c, "g", "", 4, "s", 3, 30), kerr.IllegalGeneration, "commit by a previous member")
 		want(t, commit(c, "", "", -1, "s", 3, 30), kerr.InvalidGroupID, "commit without a group")
 
 		fetch := kmsg.NewPtrOffsetFetchRequest()
@@ -64,7 +64,7 @@ func TestSimpleConsumer(t *testing.T) {
 		m := newConsumer(t, c, "g")
 		m.metadata = topics("", "s")
 		joinAll(t, m)
-		want(t, commit(c, "g", "", -1, "s", 3, 30), kerr.UnknownMemberID, "commit from outside of a group with members")
+		want(t, commit(c, "g", "", -1, "s", 3, 30), kerr.UnknownMemberID, "commit from outside a group with members")
 
 		forget := kmsg.NewPtrOffsetDeleteRequest()
 		forget.Group = "g"
@@ -121,7 +121,7 @@ func TestCommitManyPartitions(t *testing.T) {
 		r.Topics[0].Partitions[5].Metadata = &long
 		before := s.Gateways[0].Store.Stats().Commits
 		resp := call(c, r).(*kmsg.OffsetCommitResponse)
-		if n := s.Gateways[0].Store.Stats().Commits - before; n > 6 { // the batches need several segments of the test's size
+		if n := s.Gateways[0].Store.Stats().Commits - before; n > 6 { // at the test's segment size, the batches span several segments
 			t.Errorf("3000 offsets were written in %d commits", n)
 		}
 		want(t, resp.Topics[0].Partitions[2999].ErrorCode, nil, "partition 2999")
@@ -133,8 +133,8 @@ func TestCommitManyPartitions(t *testing.T) {
 	})
 }
 
-// When the table is full, the offsets of the group that committed longest ago are deleted. Those of a group with members are
-// kept.
+// When the table is full, the offsets of the group that committed least recently are deleted. Groups with
+// members keep theirs.
 func TestFullTable(t *testing.T) {
 	run(t, 1, table.Config{MaxBytes: 32 << 10}, func(t *testing.T, s *testSite) {
 		c := s.coordinator()
@@ -155,7 +155,7 @@ func TestFullTable(t *testing.T) {
 	})
 }
 
-// A former coordinator that is cut off from the site can't change offsets later.
+// A deposed coordinator that is cut off from the site can't change offsets later.
 func TestLateCommit(t *testing.T) {
 	run(t, 3, table.Config{}, func(t *testing.T, s *testSite) {
 		old := s.coordinator()
@@ -170,7 +170,7 @@ func TestLateCommit(t *testing.T) {
 		want(t, commit(now, "g", "", -1, "s", 0, 20), nil, "commit at the new coordinator")
 		s.Heal(s.Gateways[i])
 		if code := (<-late).(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode; code == 0 {
-			t.Error("the late commit was confirmed")
+			t.Error("the late commit was acknowledged")
 		}
 		time.Sleep(time.Minute)
 		if n := committed(t, now, "g", "s", 0); n != 20 {
@@ -179,7 +179,7 @@ func TestLateCommit(t *testing.T) {
 	})
 }
 
-// A consumer that commits after every record needs no flushes besides those of the records.
+// A consumer that commits after every record causes no flushes beyond those for the records.
 func TestCommitsShareFlushes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store, err := segstore.Open(segstore.Config{Dir: "store", FS: vfstest.NewPowerCut(), SegmentBytes: 4 << 20, MaxBytes: 64 << 20})
@@ -210,12 +210,12 @@ func TestCommitsShareFlushes(t *testing.T) {
 		for i := range int64(n) {
 			committed := make(chan int16, 1)
 			go func() { committed <- commit(c, "g", "", -1, "s", 0, i+1) }()
-			synctest.Wait() // until the offset waits for a commit of the journal
+			synctest.Wait() // until the offset is waiting for a journal commit
 			appendRecord(t, records)
 			want(t, <-committed, nil, "commit %d", i)
 		}
 		if flushes := store.Stats().Commits - before; flushes != n {
-			t.Errorf("%d flushes for %d records, one after the other, and as many commits of offsets", flushes, n)
+			t.Errorf("%d flushes for %d sequential records and as many offset commits", flushes, n)
 		}
 		before = store.Stats().Commits
 		for range n {
@@ -237,7 +237,7 @@ func TestCommitsShareFlushes(t *testing.T) {
 	})
 }
 
-// confirmation gets the answer to a record.
+// confirmation receives the result of appending a record.
 type confirmation chan error
 
 func (c confirmation) Complete(_ uint64, _ int64, err error) bool { c <- err; return false }

@@ -15,24 +15,24 @@ import (
 // Client is the sender of a request.
 type Client struct {
 	ID     string
-	Host   string // its address, for DescribeGroups
+	Host   string // client address, for DescribeGroups
 	Holder quota.Principal
 
-	// Rights to the groups of other users. They never include joining one.
+	// Permissions for other users' groups. Neither allows joining one.
 	MaySeeAll, MayChangeAll bool
 }
 
-// owner is the client that made a group. The zero value is no owner.
+// owner identifies the client that created a group. The zero value means no owner.
 type owner struct {
-	Holder quota.Principal // without a user, every client may use the group
-	// Listed says that Config.Users had the user. Otherwise the user has a certificate, or a password at another gateway,
-	// and its absence from Config.Users does not mean that it was removed.
+	Holder quota.Principal // if it has no user, any client may use the group
+	// Listed records whether the user was in Config.Users. If not, the user has a certificate or a password
+	// on another gateway, and being absent from Config.Users does not mean that it was removed.
 	Listed bool `msgpack:"IsListed"`
 }
 
 const ownerPrefix = "owner/"
 
-// change returns the change that stores o as the owner of a group.
+// change returns the table change that stores o as a group's owner.
 func (o owner) change(group string) table.Change {
 	x := table.Change{Key: ownerPrefix + group}
 	if o != (owner{}) {
@@ -41,7 +41,7 @@ func (o owner) change(group string) table.Change {
 	return x
 }
 
-// storedOwner returns the owner of a group in the table.
+// storedOwner returns a group's owner as recorded in the table.
 func (c *Coordinator) storedOwner(group string) (o owner) {
 	if value, ok := c.table.Get(ownerPrefix + group); ok && msgpack.Unmarshal(value, &o) != nil {
 		return owner{}
@@ -49,7 +49,7 @@ func (c *Coordinator) storedOwner(group string) (o owner) {
 	return o
 }
 
-// ownerOf returns the owner of a group. A group without members and offsets has none.
+// ownerOf returns a group's owner. A group that has neither members nor offsets has no owner.
 func (c *Coordinator) ownerOf(name string) owner {
 	if g := c.groups[name]; g != nil {
 		return g.owner
@@ -60,7 +60,7 @@ func (c *Coordinator) ownerOf(name string) owner {
 	return c.storedOwner(name)
 }
 
-// isVacant reports whether the next client that joins a group or commits for it becomes its owner, in place of o.
+// isVacant reports whether the next client to join or commit to a group replaces o as its owner.
 func (c *Coordinator) isVacant(name string, o owner) bool {
 	switch g := c.groups[name]; {
 	case o == owner{}:
@@ -75,7 +75,7 @@ func (c *Coordinator) isVacant(name string, o owner) bool {
 	return a.Removed || o.Listed && a.Password == 0 && c.users.Problem() == nil
 }
 
-// claim returns the owner of a group after a client has joined it or committed for it.
+// claim returns who owns a group after the given client has joined or committed to it.
 func (c *Coordinator) claim(from Client, name string) owner {
 	o := c.ownerOf(name)
 	if from.Holder.User != "" && from.Holder.User == o.Holder.User || !c.isVacant(name, o) {
@@ -83,13 +83,14 @@ func (c *Coordinator) claim(from Client, name string) owner {
 	}
 	if plain := nameOf(name); plain != name && o == (owner{}) {
 		c.report(problem.Problem{Kind: problem.SubscriptionsRejected, User: from.Holder.User, Address: from.Host, Reason: fmt.Sprintf(
-			"the consumer group %.64q belongs to the user %.64q, so this user got a separate group with that name: give one of them another group.id",
+			"the consumer group %.64q belongs to the user %.64q, so this user got a separate group with that name: give one of them a different group.id",
 			plain, c.ownerOf(plain).Holder.User)})
 	}
 	return owner{Holder: from.Holder, Listed: from.Holder.User != "" && c.users != nil && c.users.Account(from.Holder.User).Password != 0}
 }
 
-// mayUse reports whether a client may make a request for a group. hasRight says that it may do so for those of all users.
+// mayUse reports whether a client may make a request for a group. hasRight is true if it may do so for every
+// user's groups.
 func (c *Coordinator) mayUse(from Client, name string, hasRight bool) bool {
 	if hasRight {
 		return true
@@ -98,24 +99,26 @@ func (c *Coordinator) mayUse(from Client, name string, hasRight bool) bool {
 	return o.Holder.User == "" || o.Holder.User == from.Holder.User || c.isVacant(name, o)
 }
 
-// scopeSeparator joins a group's name and a user in the key of a separate group.
+// scopeSeparator separates the name from the user in the key of a per-user group.
 const scopeSeparator = "\x00"
 
-// nameOf returns the name by which clients know the group with a key.
+// nameOf returns the name that clients use for the group with the given key.
 func nameOf(key string) string {
 	name, _, _ := strings.Cut(key, scopeSeparator)
 	return name
 }
 
-// keyOf returns the key of the group that a client means by a name. Usually that is the name itself. hasRight is as in mayUse.
+// keyOf returns the key of the group that a client means by name. That is usually the name itself. hasRight
+// is as in mayUse.
 //
-// If the name belongs to a user that may not read all that the client may, the client gets a separate group under a key with its
-// own user. Otherwise a device with the right to one stream could take the names of the site's applications before their first
-// start. Other users are still rejected: they are probably consumers that are meant to share the work, and in separate groups each
-// would process every record.
+// If the name belongs to a user who can't read everything that the client can, the client gets a separate
+// group whose key includes its own user. Otherwise a device with access to a single stream could squat on the
+// group names of the site's applications before they first start. All other users are still rejected. They
+// are probably consumers that are meant to share the work, and in separate groups each of them would process
+// every record.
 func (c *Coordinator) keyOf(from Client, name string, hasRight bool) string {
 	if strings.Contains(name, scopeSeparator) {
-		return "" // no group has this key, and it is invalid for a new one
+		return "" // matches no group, and is invalid for a new one
 	}
 	separate := name + scopeSeparator + from.Holder.User
 	if c.groups[separate] != nil || c.storedOwner(separate) != (owner{}) {
@@ -127,7 +130,7 @@ func (c *Coordinator) keyOf(from Client, name string, hasRight bool) string {
 	return name
 }
 
-// authorize is mayUse, and reports a refusal to the operator.
+// authorize is like mayUse, but also reports a rejection to the operator.
 func (c *Coordinator) authorize(from Client, name string, hasRight bool) bool {
 	if c.mayUse(from, name, hasRight) {
 		return true
@@ -137,8 +140,8 @@ func (c *Coordinator) authorize(from Client, name string, hasRight bool) bool {
 	return false
 }
 
-// authorizeRequest is authorize for a request that names one group. It replaces the name in the request by the group's key.
-// The handlers of other requests do both for each group.
+// authorizeRequest authorizes a request that names a single group, and replaces the name in the request with
+// the group's key. For requests that name several groups, the handlers do this for each one.
 func (c *Coordinator) authorizeRequest(from Client, req kmsg.Request) bool {
 	authorize := func(name *string, hasRight bool) bool {
 		*name = c.keyOf(from, *name, hasRight)

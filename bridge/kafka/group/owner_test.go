@@ -15,7 +15,7 @@ import (
 	"cistern/segstore/table"
 )
 
-// testUsers has a password for each user, unless accounts has its name.
+// testUsers reports a password for every user that has no entry in accounts.
 type testUsers struct{ accounts sync.Map }
 
 func (*testUsers) Problem() error { return nil }
@@ -26,7 +26,7 @@ func (u *testUsers) Account(user string) auth.Account {
 	return auth.Account{Password: 1}
 }
 
-// as returns a consumer of a user, whose session does not end during a test.
+// as returns a consumer for the given user. Its session never expires during a test.
 func as(t *testing.T, c *Coordinator, user, group string) *consumer {
 	m := newConsumer(t, c, group)
 	m.from.Holder, m.session, m.generation = quota.Principal{User: user}, MaxSessionTimeout, -1
@@ -77,7 +77,8 @@ func (c *consumer) listed() int {
 	return len(c.call(&kmsg.ListGroupsRequest{}).(*kmsg.ListGroupsResponse).Groups)
 }
 
-// wantNoAccess sends each request for the owner's group as another user, who knows the owner's member id.
+// wantNoAccess sends every request type for the owner's group as another user who knows the owner's member
+// ID, and expects each to be rejected.
 func wantNoAccess(t *testing.T, owner *consumer, when string) {
 	t.Helper()
 	for _, h := range []quota.Principal{{User: "eve"}, {Address: "10.0.0.1"}} {
@@ -100,7 +101,7 @@ func wantNoAccess(t *testing.T, owner *consumer, when string) {
 	}
 }
 
-// A group belongs to its user: with members and without, and at the next coordinator.
+// A group belongs to its user whether or not it has members, and still does after the coordinator changes.
 func TestOwner(t *testing.T) {
 	run(t, 3, table.Config{}, func(t *testing.T, s *testSite) {
 		m := as(t, s.coordinator(), "historian", "g")
@@ -121,11 +122,11 @@ func TestOwner(t *testing.T) {
 	})
 }
 
-// onlyCameraReadsLess is Config.MayReadMore: all users may read everything, except "camera".
+// onlyCameraReadsLess implements Config.MayReadMore. Every user except "camera" may read everything.
 func onlyCameraReadsLess(user, other string) bool { return other == "camera" && user != other }
 
-// A user with one stream takes a name first. The application still gets a group with it, which the other user can't touch, and which
-// it keeps when the name is free again.
+// A user with access to one stream takes a name first. The application still gets a group with that name,
+// which the other user can't touch, and keeps it after the name becomes free.
 func TestNameTakenBeforeFirstUse(t *testing.T) {
 	for name, take := range map[string]func(*consumer) int16{
 		"by a commit": func(m *consumer) int16 { return m.store(1) },
@@ -163,14 +164,15 @@ func TestNameTakenBeforeFirstUse(t *testing.T) {
 	}
 }
 
-// The ownership ends with the last offset, or with the user. It begins when a user uses a group without an owner.
+// Ownership ends when the last offset or the user is removed. It starts when a user uses a group that has no
+// owner.
 func TestOwnerChanges(t *testing.T) {
 	for name, before := range map[string]func(*testSite, *consumer) int16{
 		"group deleted":  func(_ *testSite, m *consumer) int16 { return m.store(1) | m.deleteGroup() },
 		"offset deleted": func(_ *testSite, m *consumer) int16 { return m.store(1) | m.deleteOffset() },
 		"member left":    func(_ *testSite, m *consumer) int16 { return m.join() | m.sync() | m.leave() },
 		"user removed": func(s *testSite, m *consumer) int16 {
-			defer s.users.accounts.Store("former", auth.Account{})
+			defer s.users.accounts.Store("previous", auth.Account{})
 			return m.store(1)
 		},
 		"no user": func(_ *testSite, m *consumer) int16 {
@@ -185,7 +187,7 @@ func TestOwnerChanges(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			run(t, 1, table.Config{}, func(t *testing.T, s *testSite) {
 				c := s.coordinator()
-				want(t, before(s, as(t, c, "former", "g")), nil, "before")
+				want(t, before(s, as(t, c, "previous", "g")), nil, "before")
 				m := as(t, c, "historian", "g")
 				want(t, m.store(7), nil, "commit")
 				wantNoAccess(t, m, "afterwards")
@@ -198,7 +200,7 @@ func TestOwnerChanges(t *testing.T) {
 	}
 }
 
-// A user with a certificate is not in the list of users. It keeps its group until the operator removes it.
+// A certificate user is not in the user list, and keeps its group until the operator removes it.
 func TestOwnerWithCertificate(t *testing.T) {
 	run(t, 1, table.Config{}, func(t *testing.T, s *testSite) {
 		s.users.accounts.Store("certified", auth.Account{})
@@ -210,14 +212,14 @@ func TestOwnerWithCertificate(t *testing.T) {
 	})
 }
 
-// An operator's tool sees, resets and deletes the groups of all users. It neither joins nor takes them.
+// An operator's tool can see, reset and delete every user's groups, but can't join them or take them over.
 func TestOperator(t *testing.T) {
 	run(t, 1, table.Config{}, func(t *testing.T, s *testSite) {
 		m, operator := as(t, s.coordinator(), "historian", "g"), as(t, s.coordinator(), "operator", "g")
 		want(t, m.store(7), nil, "commit")
 		operator.from.MaySeeAll = true
 		operator.wantOffset(7)
-		want(t, operator.store(3), kerr.GroupAuthorizationFailed, "reset with the right to see")
+		want(t, operator.store(3), kerr.GroupAuthorizationFailed, "reset with read-only permission")
 		operator.from.MayChangeAll = true
 		want(t, operator.store(3), nil, "reset")
 		want(t, operator.join(), kerr.GroupAuthorizationFailed, "join")
@@ -227,7 +229,8 @@ func TestOperator(t *testing.T) {
 	})
 }
 
-// One user takes all of a limit. 50 others lose nothing and never wait for long, whether they came before it or come after it.
+// One user exhausts a limit. 50 other users lose nothing and never wait long, whether they arrive before or
+// after it.
 func TestGreedyUser(t *testing.T) {
 	large := strings.Repeat("m", MaxMetadataBytes-100)
 	for name, take := range map[string]func(t *testing.T, c *Coordinator){
@@ -257,7 +260,7 @@ func TestGreedyUser(t *testing.T) {
 				m.join()
 			}
 		},
-		"waiting commits": func(t *testing.T, c *Coordinator) {
+		"queued commits": func(t *testing.T, c *Coordinator) {
 			for i := range int64(1000) {
 				m := as(t, c, "greedy", "g")
 				startAs(c, m.from, m.commitRequest(i, 8, 4000))

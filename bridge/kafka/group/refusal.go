@@ -2,8 +2,8 @@ package group
 
 import "github.com/twmb/franz-go/pkg/kmsg"
 
-// Rejection returns a response with an error code, in each place where the request's version has one. With code 0, it is
-// the response without results.
+// Rejection builds a response to req with code in every error field that the request's version has. With code
+// 0, it returns a successful response without results.
 func Rejection(req kmsg.Request, code int16) kmsg.Response {
 	resp := req.ResponseKind()
 	switch resp := resp.(type) {
@@ -48,7 +48,7 @@ func rejectCommit(req *kmsg.OffsetCommitRequest, resp *kmsg.OffsetCommitResponse
 	}
 }
 
-// rejectFetch sets the code of each partition too: versions 0 and 1 have no other.
+// rejectFetch also sets the code on each partition, because versions 0 and 1 have no top-level error code.
 func rejectFetch(req *kmsg.OffsetFetchRequest, resp *kmsg.OffsetFetchResponse, code int16) {
 	resp.ErrorCode = code
 	for _, t := range req.Topics {

@@ -11,18 +11,19 @@ import (
 	"cistern/segstore/table"
 )
 
-// groupRows is the part of the table that one group has.
+// groupRows summarizes one group's rows in the table.
 type groupRows struct {
 	name   string
 	holder quota.Principal
-	keys   []table.Change // that delete the rows
+	keys   []table.Change // changes that delete the rows
 	size   int64
-	age    uint64 // the highest of its offsets
-	active bool   // it has members, or is being written
+	age    uint64 // highest age among its offsets
+	active bool   // whether it has members or is being written
 }
 
-// makeRoom deletes groups of the holder with the most, so that the full table has room for the changes of writer. The groups
-// that committed longest ago go first. Active groups go last, and only for another holder. It returns false if nothing was deleted.
+// makeRoom frees space in a full table for writer's changes, by deleting groups of the principal that uses
+// the most. The groups that committed least recently are deleted first. Active groups go last, and only for
+// the benefit of another principal. It returns false if nothing was deleted.
 func (c *Coordinator) makeRoom(ctx context.Context, epoch int32, writer quota.Principal, changes []table.Change) bool {
 	all, need := c.allRows(changes), c.growth(changes)
 	most := writer
@@ -30,7 +31,7 @@ func (c *Coordinator) makeRoom(ctx context.Context, epoch int32, writer quota.Pr
 	for _, g := range all {
 		claims = append(claims, quota.Claim{Principal: g.holder, Size: g.size, Evict: func() { most = g.holder }})
 	}
-	new(quota.Limit).Admit(quota.Claim{Principal: writer, Size: need, Rank: 1}, slices.Values(claims)) // only finds the holder
+	new(quota.Limit).Admit(quota.Claim{Principal: writer, Size: need, Rank: 1}, slices.Values(claims)) // only to find the largest principal
 
 	var deletions []table.Change
 	claims = claims[:0]
@@ -43,7 +44,7 @@ func (c *Coordinator) makeRoom(ctx context.Context, epoch int32, writer quota.Pr
 			rank += math.MinInt64 / 2
 		}
 		claims = append(claims, quota.Claim{Principal: most, Name: nameOf(g.name), Size: g.size, Rank: rank, Evict: func() {
-			c.limiter.Warn("the table of offsets is full: a group of the holder with the most is deleted", incident.StateLost.Attr(), "group", nameOf(g.name), "holder", most)
+			c.limiter.Warn("the offsets table is full: deleting a group of the principal that uses the most space", incident.StateLost.Attr(), "group", nameOf(g.name), "principal", most)
 			deletions = append(deletions, g.keys...)
 		}})
 	}
@@ -51,7 +52,7 @@ func (c *Coordinator) makeRoom(ctx context.Context, epoch int32, writer quota.Pr
 	return len(deletions) > 0 && c.table.Write(ctx, epoch, 0, deletions) == nil
 }
 
-// growth returns the bytes by which changes make the table larger.
+// growth returns the number of bytes by which changes would grow the table.
 func (c *Coordinator) growth(changes []table.Change) (n int64) {
 	for _, x := range changes {
 		if old, ok := c.table.Get(x.Key); ok {
@@ -63,7 +64,7 @@ func (c *Coordinator) growth(changes []table.Change) (n int64) {
 	return n
 }
 
-// allRows returns the rows of each group in the table. changes are being written.
+// allRows returns a summary of each group's rows in the table. changes are the ones currently being written.
 func (c *Coordinator) allRows(changes []table.Change) map[string]*groupRows {
 	all := map[string]*groupRows{}
 	for key, value := range c.table.Range("") {

@@ -6,10 +6,11 @@ import (
 	"cistern/bridge/kafka"
 )
 
-// maxRequestBytes limits requests with metadata or assignments of members.
+// maxRequestBytes limits the size of requests that carry metadata or assignments.
 const maxRequestBytes = 1 << 20
 
-// Routes returns the requests that a Coordinator serves. Serve is not set.
+// Routes returns the routes for the requests that a Coordinator serves. The caller must set their Serve
+// fields.
 func Routes() []kafka.Route {
 	return []kafka.Route{
 		{New: kmsg.JoinGroup.Request, Versions: kafka.VersionRange{Min: 0, Max: 7}, MaxBytes: 2 * MaxMetadataBytes, MaxElements: maxProtocols},

@@ -22,21 +22,24 @@ import (
 	"cistern/segstore/table"
 )
 
-// write is a change of the table that waits for the writer. Without changes, it waits for its holder's writes before it.
+// write is a set of table changes queued for the writer. A write without changes is a barrier that waits for
+// its principal's earlier writes.
 type write struct {
-	holder  quota.Principal // the owner of the group, so the writes of a group keep their order
-	size    int             // in memory, bytes
+	holder  quota.Principal // the group's owner, which keeps a group's writes in order
+	size    int             // memory use in bytes
 	changes []table.Change
 	done    func(code int16) // called with mu held
 	err     error            // set by the writer
 }
 
-// enqueue makes changes for an owner, and calls done when they are confirmed or have failed. mu is held.
+// enqueue queues changes on behalf of o, and calls done once they have been acknowledged or have failed. c.mu
+// must be held.
 func (c *Coordinator) enqueue(o owner, changes []table.Change, done func(code int16)) {
 	c.enqueueWrite(&write{holder: o.Holder, size: writeOverhead + changesSize(changes), changes: changes, done: done})
 }
 
-// enqueueWrite adds a write to the queue. If that is full, the newest writes of the holder with the most fail.
+// enqueueWrite adds a write to the queue. If the queue is full, the newest writes of the principal that uses
+// the most fail.
 func (c *Coordinator) enqueueWrite(w *write) {
 	if len(w.changes) == 0 && len(c.writes) == 0 && !c.writing {
 		w.done(0)
@@ -70,7 +73,7 @@ func (c *Coordinator) dequeue(writes []*write) {
 	}
 }
 
-// writeAll makes the queued changes until ctx ends.
+// writeAll applies queued writes until ctx is canceled.
 func (c *Coordinator) writeAll(ctx context.Context) {
 	for retry.Await(ctx, c.queued) == nil {
 		for ctx.Err() == nil && c.writeNext(ctx) {
@@ -78,8 +81,8 @@ func (c *Coordinator) writeAll(ctx context.Context) {
 	}
 }
 
-// takeWrites removes the next writes from the queue: the oldest one, and up to maxWriteBytes more. Holders take turns by their
-// bytes, so a long queue of one holder does not delay the others.
+// takeWrites dequeues the oldest write and up to maxWriteBytes of further ones. Principals take turns by
+// bytes queued, so one principal's long queue does not delay the others.
 func (c *Coordinator) takeWrites() []*write {
 	before, sums := make(map[*write]int, len(c.writes)), map[quota.Principal]int{}
 	for _, w := range c.writes {
@@ -95,7 +98,7 @@ func (c *Coordinator) takeWrites() []*write {
 	return writes[:n]
 }
 
-// writeNext makes the next writes. It returns false if there are none.
+// writeNext applies the next batch of writes. It returns false if the queue is empty.
 func (c *Coordinator) writeNext(ctx context.Context) bool {
 	c.mu.Lock()
 	writes, epoch, age := c.takeWrites(), c.epoch, c.age+1
@@ -129,8 +132,8 @@ func changesSize(changes []table.Change) (n int) {
 	return n
 }
 
-// store makes the changes of writes together, and sets their errors. If the table is full, each holder writes alone, so that
-// the holder who gives way is the only one to notice.
+// store applies writes in a single table write and sets their errors. If the table is full, it retries each
+// principal's writes separately, so that only the principal that is over quota is affected.
 func (c *Coordinator) store(ctx context.Context, epoch int32, age uint64, writes []*write) {
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
@@ -167,12 +170,12 @@ func (c *Coordinator) storeInFullTable(ctx context.Context, epoch int32, holder 
 	return nil
 }
 
-// isFull reports whether a write failed since the flash or the table is full.
+// isFull reports whether a write failed because the disk or the table is full.
 func isFull(err error) bool {
 	return errors.Is(err, segstore.ErrFull) || errors.Is(err, replica.ErrFull) || errors.Is(err, table.ErrFull)
 }
 
-// storeCode returns the error code for a write.
+// storeCode returns the Kafka error code for the result of a write.
 func (c *Coordinator) storeCode(err error) int16 {
 	switch {
 	case err == nil:
@@ -184,8 +187,8 @@ func (c *Coordinator) storeCode(err error) int16 {
 	return kerr.CoordinatorNotAvailable.Code
 }
 
-// merge returns the last change of each key. It deletes the owners of groups that have no other row afterwards. It leaves out
-// offsets and owners that the table has already.
+// merge combines writes into one change per key, with the last one winning. It deletes the owner of any group
+// that is left with no other rows, and omits offsets and owners that are already stored.
 func (c *Coordinator) merge(age uint64, writes []*write) (changes []table.Change) {
 	last := map[string][]byte{}
 	for _, w := range writes {
@@ -193,7 +196,7 @@ func (c *Coordinator) merge(age uint64, writes []*write) (changes []table.Change
 			last[x.Key] = x.Value
 		}
 	}
-	stays := map[string]bool{} // by group
+	stays := map[string]bool{} // by group, whether a row other than the owner is being written
 	for key, value := range last {
 		name := groupOf(key)
 		stays[name] = stays[name] || len(value) > 0 && key != ownerPrefix+name
@@ -203,7 +206,8 @@ func (c *Coordinator) merge(age uint64, writes []*write) (changes []table.Change
 			last[ownerPrefix+name] = nil
 		}
 	}
-	// An owner comes before its group's rows, since the first changes may be made without the last. So "owner/" is first.
+	// Only a prefix of the changes may be applied, so an owner must precede its group's other rows. Reverse
+	// order puts "owner/" first.
 	for _, key := range slices.Backward(slices.Sorted(maps.Keys(last))) {
 		if !c.isStored(age, key, last[key]) {
 			changes = append(changes, table.Change{Key: key, Value: last[key]})
@@ -212,7 +216,7 @@ func (c *Coordinator) merge(age uint64, writes []*write) (changes []table.Change
 	return changes
 }
 
-// groupOf returns the group of a key in the table.
+// groupOf returns the group that a table key belongs to.
 func groupOf(key string) string {
 	if name, _, _, ok := parseOffsetKey(key); ok {
 		return name
@@ -221,7 +225,8 @@ func groupOf(key string) string {
 	return name
 }
 
-// hasOtherRow reports whether the table has members or an offset of a group whose key is not in except.
+// hasOtherRow reports whether the table has a member or offset row for the group, ignoring the keys in
+// except.
 func (c *Coordinator) hasOtherRow(name string, except map[string][]byte) bool {
 	for key := range c.table.Range(groupOffsets(name)) {
 		if _, ok := except[key]; !ok {
@@ -233,7 +238,8 @@ func (c *Coordinator) hasOtherRow(name string, except map[string][]byte) bool {
 	return stored && !excepted
 }
 
-// isStored reports whether an offset or an owner need not be written. It sets the age of an offset.
+// isStored reports whether an offset or owner is already stored and need not be written. As a side effect, it
+// stamps an offset's value with age.
 func (c *Coordinator) isStored(age uint64, key string, value []byte) bool {
 	old, ok := c.table.Get(key)
 	switch {
@@ -246,7 +252,7 @@ func (c *Coordinator) isStored(age uint64, key string, value []byte) bool {
 	return ok && bytes.Equal(old[ageBytes:], value[ageBytes:]) && age-ageOf(old) < refreshAfter
 }
 
-// storedGroup is a stable group in the table, as msgpack.
+// storedGroup is the msgpack encoding of a stable group in the table.
 type storedGroup struct {
 	_msgpack     struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
 	Generation   int32
@@ -270,8 +276,9 @@ type storedMember struct {
 
 const groupPrefix = "group/"
 
-// save stores the members and assignments of a group's generation. A group that is too large is deleted from the table. Its
-// members have to rebalance after a change of the coordinator. The same is true if the flash is full: consumers can read on.
+// save stores the members and assignments of a group's current generation. A group that is too large is
+// deleted from the table instead, so its members will have to rebalance if the coordinator changes. A full
+// disk has the same effect and is not reported as an error, so that consumers can keep reading.
 func (c *Coordinator) save(g *group, done func(code int16)) {
 	s := storedGroup{Generation: g.generation, ProtocolType: g.protocolType, Protocol: g.protocol, Leader: g.leader}
 	for _, m := range g.members {
@@ -296,15 +303,16 @@ func (c *Coordinator) save(g *group, done func(code int16)) {
 	})
 }
 
-// forget deletes a group without members from the table.
+// forget deletes the row of a group that has no members left.
 func (c *Coordinator) forget(g *group) {
 	if g.stored {
 		g.stored = false
-		c.enqueue(g.owner, []table.Change{{Key: groupPrefix + g.name}}, func(int16) {}) // if it fails, the members expire at the next coordinator
+		c.enqueue(g.owner, []table.Change{{Key: groupPrefix + g.name}}, func(int16) {}) // if this fails, the members expire on the next coordinator
 	}
 }
 
-// load reads the stable groups, and begins to coordinate in a leader epoch. All sessions begin again.
+// load reads the stable groups from the table and starts coordinating in the given leader epoch. All session
+// timeouts are reset.
 func (c *Coordinator) load(epoch int32) {
 	groups, age := map[string]*group{}, uint64(0)
 	for _, value := range c.table.Range(offsetPrefix) {
@@ -313,7 +321,7 @@ func (c *Coordinator) load(epoch int32) {
 	for key, value := range c.table.Range(groupPrefix) {
 		var s storedGroup
 		if err := msgpack.Unmarshal(value, &s); err != nil {
-			c.log.Error("a consumer group can't be read, its members will join again", "key", key, "error", err)
+			c.log.Error("a consumer group can't be read, its members will rejoin", "key", key, "error", err)
 			continue
 		}
 		g := s.restore(key[len(groupPrefix):])

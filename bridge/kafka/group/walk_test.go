@@ -15,8 +15,8 @@ import (
 	"cistern/segstore/table"
 )
 
-// TestWalk lets consumers of a group join, commit, leave and crash at random, while gateways stop, lose power and take over from
-// each other. It checks what consumers rely on: see model.
+// TestWalk has the consumers of a group join, commit, leave and crash at random, while gateways stop, lose
+// power and take over from each other. It checks the guarantees that consumers rely on (see model).
 func TestWalk(t *testing.T) {
 	for seed := range uint64(8) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -52,7 +52,7 @@ func walk(t *testing.T, s *testSite, rng *rand.Rand) {
 			s.start(i)
 		case rng.IntN(3) == 0:
 			s.startAll()
-			for len(s.Image().Partition(s.Partition()).ISR) < len(s.Gateways) { // one may fail at a time
+			for len(s.Image().Partition(s.Partition()).ISR) < len(s.Gateways) { // only one gateway may fail at a time
 				s.Decide()
 				time.Sleep(time.Second)
 			}
@@ -60,7 +60,7 @@ func walk(t *testing.T, s *testSite, rng *rand.Rand) {
 			s.Crash(g, rng.Uint64())
 		default:
 			elect := metadata.Elect{Partition: s.Partition(), Node: metadata.NodeID(i + 1), PartitionEpoch: controller.AnyEpoch}
-			s.Propose(metadata.Change{Elect: &elect}) // refused if the gateway is out of sync
+			s.Propose(metadata.Change{Elect: &elect}) // rejected if the gateway is out of sync
 		}
 		s.coordinator()
 	}
@@ -69,7 +69,7 @@ func walk(t *testing.T, s *testSite, rng *rand.Rand) {
 	if m.commits < 100 || m.generations < 5 {
 		t.Error("too few commits or generations to find errors")
 	}
-	t.Logf("%d commits, %d refused, in %d generations", m.commits, m.rejected, m.generations)
+	t.Logf("%d commits, %d rejected, in %d generations", m.commits, m.rejected, m.generations)
 	s.startAll()
 }
 
@@ -91,22 +91,22 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// model knows the owner of each partition, and the confirmed offsets. It reports
-//   - a partition that two members of a generation have,
-//   - a confirmed commit that a member sent after another one had got its partition,
-//   - a new owner that begins below a confirmed offset.
+// model tracks each partition's owner and acknowledged offset. It fails the test if:
+//   - two members of the same generation own the same partition,
+//   - a member's commit is acknowledged although it was sent after another member took over the partition, or
+//   - a new owner starts below an acknowledged offset.
 type model struct {
 	t *testing.T
 
 	mu                sync.Mutex
-	owners            map[int32]string // member ids
+	owners            map[int32]string // member IDs
 	acked             map[int32]int64
-	assigned          map[string]string // member id by generation and partition, of the present members
+	assigned          map[string]string // member ID by generation and partition, for the current members
 	generations       int32
 	commits, rejected int
 }
 
-// consume is one life of a consumer, which leaves or crashes in the end.
+// consume runs one consumer until it leaves or crashes.
 func (m *model) consume(s *testSite, number int, rng *rand.Rand, stop <-chan struct{}) {
 	x := newConsumer(m.t, nil, "g")
 	if number == 0 {
@@ -144,7 +144,7 @@ func (m *model) rejoin(x *consumer) bool {
 	return code == 0
 }
 
-// own consumes the assigned partitions until the consumer has to join again, or for a random time.
+// own consumes the assigned partitions for a random time, or until the consumer has to rejoin.
 func (m *model) own(x *consumer, rng *rand.Rand, s *testSite) {
 	var generation int32
 	var index int
@@ -198,7 +198,7 @@ func (m *model) got(x *consumer, partition int32) {
 	m.assigned[key], m.owners[partition] = x.id, x.id
 }
 
-// fetch returns the position of a new owner, or -1 if the coordinator refuses to answer.
+// fetch returns a new owner's starting position, or -1 if the coordinator rejects the request.
 func (m *model) fetch(x *consumer, partition int32) int64 {
 	m.mu.Lock()
 	acked := m.acked[partition]
@@ -208,7 +208,7 @@ func (m *model) fetch(x *consumer, partition int32) int64 {
 		return -1
 	}
 	if offset = max(offset, 0); offset < acked {
-		m.t.Errorf("%s begins partition %d at %d, but %d is confirmed", x.id, partition, offset, acked)
+		m.t.Errorf("%s starts partition %d at %d, but %d was acknowledged", x.id, partition, offset, acked)
 	}
 	return offset
 }
@@ -226,7 +226,7 @@ func (m *model) commit(x *consumer, partition int32, offset int64) int16 {
 	}
 	m.commits++
 	if owner != x.id {
-		m.t.Errorf("%s committed partition %d in generation %d after %s had got it", x.id, partition, x.generation, owner)
+		m.t.Errorf("%s committed partition %d in generation %d after %s took it over", x.id, partition, x.generation, owner)
 	}
 	if offset < m.acked[partition] {
 		m.t.Errorf("%s set partition %d from %d back to %d", x.id, partition, m.acked[partition], offset)
@@ -235,7 +235,7 @@ func (m *model) commit(x *consumer, partition int32, offset int64) int16 {
 	return code
 }
 
-// find returns the gateway that coordinates the groups; nil: no gateway leads the table.
+// find returns the coordinator of the gateway that leads the table, or nil if there is none.
 func (s *testSite) find() *Coordinator {
 	s.mu.Lock()
 	all := slices.Clone(s.coordinators)

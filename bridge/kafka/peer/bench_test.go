@@ -13,7 +13,7 @@ import (
 
 const benchBatch = 16 << 10
 
-// startWithPorts starts two gateways with site ports. The remote one serves s.
+// startWithPorts starts two gateways with real site ports. The remote one serves s.
 func startWithPorts(b *testing.B, s replica.Service) (local *transport.Port, remote metadata.Member) {
 	key, err := sitekey.Generate()
 	if err != nil {
@@ -35,8 +35,8 @@ func startWithPorts(b *testing.B, s replica.Service) (local *transport.Port, rem
 	return local, metadata.Member{ID: 2, Name: "remote", Address: other.Addr().String(), Incarnation: 5}
 }
 
-// BenchmarkProduce sends 16 KiB batches over TLS on loopback, with 1 and with 64 batches under way.
-// The result includes the CPU time of both gateways.
+// BenchmarkProduce sends 16 KiB batches over TLS on loopback, with 1 and 64 batches in flight. The result
+// includes the CPU time of both gateways.
 func BenchmarkProduce(b *testing.B) {
 	for _, window := range []int{1, 64} {
 		b.Run(fmt.Sprint("window=", window), func(b *testing.B) {
@@ -71,7 +71,7 @@ func BenchmarkProduce(b *testing.B) {
 	}
 }
 
-// BenchmarkFetch fetches one 16 KiB batch with each request.
+// BenchmarkFetch fetches one 16 KiB batch per request.
 func BenchmarkFetch(b *testing.B) {
 	records := make([]byte, benchBatch)
 	local, remote := startWithPorts(b, &service{fetch: func(_ context.Context, r *replica.FetchRequest) *replica.FetchResponse {

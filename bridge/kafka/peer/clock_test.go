@@ -14,8 +14,7 @@ import (
 	"cistern/segstore/replica"
 )
 
-// TestDialBackoff: if a gateway refuses connections, the pause between dials grows up to
-// maxDialWait. Each batch gets an error.
+// While a gateway refuses connections, the backoff between dials grows to maxDialWait, and every batch fails.
 func TestDialBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var dials []time.Time
@@ -36,12 +35,12 @@ func TestDialBackoff(t *testing.T) {
 			t.Errorf("got %d dials in a minute and %d calls of OnReset, want the same number, 60 to 127", n, resets)
 		}
 		if d := dials[1].Sub(dials[0]); d < minDialWait/2 || d > minDialWait {
-			t.Errorf("pause before the second dial: got %v, want %v to %v", d, minDialWait/2, minDialWait)
+			t.Errorf("backoff before the second dial: got %v, want %v to %v", d, minDialWait/2, minDialWait)
 		}
 	})
 }
 
-// TestLateDial: a batch that has waited long for a connection is refused. The next one uses this connection.
+// A batch that had to wait a long time for a connection is rejected. The next batch uses that connection.
 func TestLateDial(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		to, _ := start(t, &Server{Service: &service{produce: confirm}, Logger: quiet}, 1)
@@ -57,8 +56,8 @@ func TestLateDial(t *testing.T) {
 	})
 }
 
-// TestIdleConnection: the connection for Produce is closed after idleAfter without a batch. That
-// does not call OnReset. The next batch opens a new connection.
+// The Produce connection is closed after idleAfter without a batch, and OnReset is not called. The next batch
+// opens a new connection.
 func TestIdleConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		to, _ := start(t, &Server{Service: &service{produce: confirm}}, 1)
@@ -83,8 +82,7 @@ func TestIdleConnection(t *testing.T) {
 	})
 }
 
-// TestResponseTimeout: if the leader does not answer, Fetch and Produce end with a timeout. OnReset
-// is not called.
+// If the leader does not respond, Fetch and Produce time out without calling OnReset.
 func TestResponseTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		to, _ := start(t, &Server{produceWait: time.Hour, Service: &service{

@@ -7,29 +7,29 @@ import (
 	"cistern/gossip/transport"
 )
 
-// fence accepts batches of a gateway only on its newest connection.
+// fence accepts a gateway's batches only on its newest connection.
 //
-// After a process was killed, its kernel may still deliver batches, for example when the network
-// works again. By then the gateway's next process may have sent newer ones. Storing the late
-// batches would put a device's messages out of order. They are refused; no process waits for
-// their answer.
+// After a process is killed, its kernel may still deliver batches, for example when the network recovers. By
+// then the gateway's next process may have sent newer ones, and storing the late batches would reorder a
+// device's messages. They are rejected instead, which is safe because no process is waiting for their
+// results.
 //
-// The newest connection is the one that was accepted last. Late packets can't open a connection,
-// since a handshake needs a running process.
+// The newest connection is the one that was accepted last. Delayed packets can't open a new connection,
+// because the handshake needs a running process.
 type fence struct {
 	mu     sync.Mutex
-	newest map[string]*kafka.ServerConn // by the gateway's name in its certificate
+	newest map[string]*kafka.ServerConn // by the gateway name in the peer's certificate
 }
 
-// run calls f and returns true, unless a newer connection of the same gateway has produced. Then it
-// returns false. It closes the older one of two connections. f must not block.
+// run calls f and returns true, unless the same gateway has already produced on a newer connection. Either
+// way, it closes the older of the two connections. f must not block.
 func (fe *fence) run(c *kafka.ServerConn, f func()) bool {
 	name := transport.PeerName(c.NetConn())
 	fe.mu.Lock()
 	defer fe.mu.Unlock()
 	last := fe.newest[name]
 	switch {
-	case name == "" || last == c: // the name is "" without a site port, in tests
+	case name == "" || last == c: // name is "" in tests that have no site port
 	case last == nil || last.Number() < c.Number():
 		if last != nil {
 			last.End()
@@ -43,7 +43,7 @@ func (fe *fence) run(c *kafka.ServerConn, f func()) bool {
 	return true
 }
 
-// end closes the connection on which a gateway has produced last.
+// end closes the connection that a gateway most recently produced on.
 func (fe *fence) end(name string) {
 	fe.mu.Lock()
 	defer fe.mu.Unlock()
@@ -52,8 +52,8 @@ func (fe *fence) end(name string) {
 	}
 }
 
-// remember stores c as the newest connection. At maxConns entries it deletes the others, most of
-// which belong to gateways that are gone.
+// remember records c as a gateway's newest connection. Once there are maxConns entries it drops all the
+// others, most of which belong to gateways that no longer exist.
 func (fe *fence) remember(name string, c *kafka.ServerConn) {
 	if fe.newest == nil || len(fe.newest) >= maxConns {
 		fe.newest = map[string]*kafka.ServerConn{}

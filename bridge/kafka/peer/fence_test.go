@@ -12,8 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// TestLateProduce: after a newer connection of the same gateway has produced, batches on older
-// connections are refused, even if they are the first on their connection.
+// Once a gateway has produced on a newer connection, batches on its older connections are rejected, even if
+// they are the first on their connection.
 func TestLateProduce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var mu sync.Mutex
@@ -31,7 +31,7 @@ func TestLateProduce(t *testing.T) {
 		if err := newest(2); err != nil {
 			t.Fatal(err)
 		}
-		for name, late := range map[string]func(int) error{"older connection": older, "older connection without a batch before": unused} {
+		for name, late := range map[string]func(int) error{"older connection": older, "older unused connection": unused} {
 			if err := late(3); err == nil {
 				t.Errorf("%s: the batch was accepted", name)
 			}
@@ -47,7 +47,7 @@ func TestLateProduce(t *testing.T) {
 	})
 }
 
-// TestProduceOfDeadGateway: batches that were on their way when their gateway was declared dead are refused.
+// Batches that were in transit when their gateway was declared dead are rejected.
 func TestProduceOfDeadGateway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &Server{Service: &service{produce: confirm}, Logger: quiet}
@@ -67,8 +67,7 @@ func TestProduceOfDeadGateway(t *testing.T) {
 	})
 }
 
-// produceTo opens a connection. It returns a function that produces batch n on it and waits for the
-// answer.
+// produceTo opens a connection and returns a function that produces batch n on it and waits for the response.
 func produceTo(t *testing.T, local dialer, remote metadata.Member) func(n int) error {
 	t.Helper()
 	nc, err := local(t.Context(), remote.Address, Protocol)

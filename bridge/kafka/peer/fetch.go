@@ -15,25 +15,26 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// fetchPool has the connections for Fetch to one gateway. Each Fetch under way uses one of them.
-// There is one pool for followers and one for subscribers, so that subscribers never delay a
-// follower.
+// fetchPool holds the Fetch connections to one gateway. Each Fetch in flight uses one of them. Followers and
+// subscribers have separate pools, so that subscribers never delay a follower.
 type fetchPool struct {
 	remote *remote
-	slots  chan struct{} // one element for each Fetch under way
+	slots  chan struct{} // semaphore with one slot per Fetch in flight
 	conns  []rpc.Redialer[*kafka.Conn]
 
 	mu   sync.Mutex
-	busy []bool // for each of conns
+	busy []bool // parallel to conns
 }
 
 func newFetchPool(r *remote, size int) *fetchPool {
 	return &fetchPool{remote: r, slots: make(chan struct{}, size), conns: make([]rpc.Redialer[*kafka.Conn], size), busy: make([]bool, size)}
 }
 
-// Fetch sends a follower's request to a leader and returns the answer. An error wraps
-// ErrUnreachable unless the request itself is wrong. When ctx ends, Fetch closes the connection, so
-// that the leader stops as well.
+// Fetch sends a follower's request to a leader and returns the response. If ctx is canceled, it closes the
+// connection so that the leader stops working on the request too.
+//
+// The error wraps [replica.ErrUnreachable], unless the request has more than [MaxPartitions] partitions.
+// Per-partition errors are reported in the response.
 func (p *Peers) Fetch(ctx context.Context, to metadata.Member, r *replica.FetchRequest) (*replica.FetchResponse, error) {
 	resp, err := p.fetch(ctx, to, followerPool, encodeFetchRequest(r))
 	if err != nil {
@@ -42,8 +43,9 @@ func (p *Peers) Fetch(ctx context.Context, to metadata.Member, r *replica.FetchR
 	return decodeFetchResponse(resp, to.Name), nil
 }
 
-// Recall fetches records that flash lost here from any other replica. If the answer lacks the partition, its error
-// shows that the gateway may still have the records.
+// Recall fetches records that were lost on the local disk from another replica. It returns the same errors as
+// [Peers.Fetch]. If the response omits the partition, the result's Err is set to an error that does not mean
+// lost records, because the other gateway may still have them.
 func (p *Peers) Recall(ctx context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallResponse, error) {
 	read := &replica.ReadRequest{Node: consumer, Session: replica.NoFetchSession, MaxBytes: r.MaxBytes,
 		Partitions: []replica.ReadFrom{{Partition: r.Partition, Offset: r.Offset, MaxBytes: r.MaxBytes}}}
@@ -54,10 +56,11 @@ func (p *Peers) Recall(ctx context.Context, to metadata.Member, r *replica.Recal
 	if x := decodeReadResponse(resp, to.Name).Partitions; len(x) == 1 && x[0].Partition == r.Partition {
 		return &replica.RecallResponse{Err: x[0].Err, Records: x[0].Records, Resume: x[0].Resume, End: x[0].End}, nil
 	}
-	return &replica.RecallResponse{Err: fmt.Errorf("gateway %s sent no answer for %s", to.Name, r.Partition)}, nil
+	return &replica.RecallResponse{Err: fmt.Errorf("gateway %s sent no response for %s", to.Name, r.Partition)}, nil
 }
 
-// Read fetches committed records for subscribers on this gateway.
+// Read fetches committed records for subscribers on this gateway. It returns the same errors as
+// [Peers.Fetch].
 func (p *Peers) Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadResponse, error) {
 	resp, err := p.fetch(ctx, to, subscriberPool, encodeReadRequest(r, readCommitted))
 	if err != nil {
@@ -121,12 +124,13 @@ func (p *fetchPool) fetch(ctx context.Context, req *kmsg.FetchRequest) (*kmsg.Fe
 	}
 	response, ok := resp.(*kmsg.FetchResponse)
 	if !ok || response.ErrorCode != 0 {
-		return nil, fmt.Errorf("%w: answer to Fetch of type %T", kafka.ErrProtocol, resp)
+		return nil, fmt.Errorf("%w: Fetch response of type %T", kafka.ErrProtocol, resp)
 	}
 	return response, nil
 }
 
-// lost logs and reports the loss of a connection, unless it was closed after a timeout (limited).
+// lost logs and reports a lost connection and returns err. If the request's context expired instead, it
+// returns the cause of that.
 func (p *fetchPool) lost(limited context.Context, err error) error {
 	if limited.Err() != nil {
 		return context.Cause(limited)
@@ -140,7 +144,8 @@ func (p *fetchPool) dial(ctx context.Context) (*kafka.Conn, error) {
 	return p.remote.dial(ctx, MaxFetchWait+transferTime(MaxFetchBytes+metadata.MaxLargeBatchBytes))
 }
 
-// acquire returns the index of the first free connection, so that the others are dialled only if needed. The caller has a slot.
+// acquire reserves the first free connection and returns its index, so that the others are dialed only when
+// needed. The caller must hold a slot.
 func (p *fetchPool) acquire() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()

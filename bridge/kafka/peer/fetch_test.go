@@ -21,7 +21,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// TestFetch: all fields of a request and of its answer arrive unchanged.
+// All fields of a request and its response arrive unchanged.
 func TestFetch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s0, s1, r0 := metadata.PartitionID{Stream: "s"}, metadata.PartitionID{Stream: "s", Partition: 1}, metadata.PartitionID{Stream: "r"}
@@ -45,14 +45,13 @@ func TestFetch(t *testing.T) {
 		for range 2 {
 			got, err := p.Fetch(context.Background(), remote, request)
 			if err != nil || !reflect.DeepEqual(got, want) {
-				t.Fatalf("got answer %+v, %v\nwant %+v", got, err, want)
+				t.Fatalf("got response %+v, %v\nwant %+v", got, err, want)
 			}
 		}
 	})
 }
 
-// TestLongPoll: a long poll delays neither Produce nor another Fetch. If it is cancelled, the
-// leader's Fetch ends as well.
+// A long poll delays neither Produce nor another Fetch. Canceling it also stops the Fetch on the leader.
 func TestLongPoll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		waiting, ended := make(chan struct{}), make(chan struct{})
@@ -84,14 +83,13 @@ func TestLongPoll(t *testing.T) {
 		}
 		cancel()
 		if err := <-fetched; !errors.Is(err, context.Canceled) || !errors.Is(err, replica.ErrUnreachable) {
-			t.Errorf("cancelled Fetch: got %v, want Canceled and ErrUnreachable", err)
+			t.Errorf("canceled Fetch: got %v, want Canceled and ErrUnreachable", err)
 		}
 		<-ended
 	})
 }
 
-// TestFetchFromRestartedLeader: if a leader stops during a Fetch, OnReset is called. The next Fetch
-// reaches its new incarnation.
+// If a leader stops during a Fetch, OnReset is called. The next Fetch reaches its new incarnation.
 func TestFetchFromRestartedLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		waiting := make(chan struct{})
@@ -110,13 +108,13 @@ func TestFetchFromRestartedLeader(t *testing.T) {
 		again, _ := start(t, &Server{Service: &service{fetch: func(context.Context, *replica.FetchRequest) *replica.FetchResponse {
 			return &replica.FetchResponse{}
 		}}}, 1)
-		if _, err := p.Fetch(context.Background(), again, r); err != nil { // it has another address
+		if _, err := p.Fetch(context.Background(), again, r); err != nil { // the new incarnation has a different address
 			t.Errorf("Fetch after the restart: %v", err)
 		}
 	})
 }
 
-// TestFetchPartitionLimit: too many partitions are an error, but not ErrUnreachable.
+// Requesting too many partitions is an error, but not ErrUnreachable.
 func TestFetchPartitionLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := startPeers(t, Config{})
@@ -127,7 +125,7 @@ func TestFetchPartitionLimit(t *testing.T) {
 	})
 }
 
-// FuzzFetchResponse: no answer of a leader causes a panic.
+// FuzzFetchResponse checks that no response from a leader can cause a panic.
 func FuzzFetchResponse(f *testing.F) {
 	resp := encodeFetchResponse(&replica.FetchResponse{Partitions: []replica.FetchedPartition{{Released: 5, Records: []byte("r"), Diverging: &replica.Divergence{}}}})
 	resp.Version = 12
@@ -140,7 +138,7 @@ func FuzzFetchResponse(f *testing.F) {
 	})
 }
 
-// respondWith answers an ApiVersions request, and then any request with body.
+// respondWith handles an ApiVersions request, and then responds to any request with body.
 func respondWith(nc net.Conn, body []byte) {
 	defer nc.Close()
 	supported := &kmsg.ApiVersionsResponse{Version: 3}
@@ -148,7 +146,7 @@ func respondWith(nc net.Conn, body []byte) {
 		supported.ApiKeys = append(supported.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: int16(key), MaxVersion: 20})
 	}
 	for _, response := range [][]byte{supported.AppendTo(nil), append([]byte{0}, body...)} {
-		var head [12]byte // of the request: size, key, version, correlation id
+		var head [12]byte // request size, key, version and correlation ID
 		if _, err := io.ReadFull(nc, head[:]); err != nil {
 			return
 		}
@@ -158,7 +156,7 @@ func respondWith(nc net.Conn, body []byte) {
 	}
 }
 
-// The largest request of a follower passes the check of the server.
+// The largest request that a follower can send passes the server's checks.
 func TestLargestFetchRequest(t *testing.T) {
 	r := &replica.FetchRequest{}
 	for i := range MaxPartitions {
@@ -173,7 +171,7 @@ func TestLargestFetchRequest(t *testing.T) {
 	}
 }
 
-// FuzzRequests: every request that passes the checks can be served, and gets one answer.
+// FuzzRequests checks that every request that passes validation can be served and gets exactly one response.
 func FuzzRequests(f *testing.F) {
 	req := encodeFetchRequest(&replica.FetchRequest{Partitions: []replica.FetchPartition{{}}})
 	req.Version = 12

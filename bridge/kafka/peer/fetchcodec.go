@@ -12,25 +12,25 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Tagged fields of a partition in a Fetch request or answer. A number has 8 bytes, big-endian, and is
-// left out if it is 0. Kafka's own tags in these structures are 0 to 2.
+// Custom tagged fields on a partition in a Fetch request or response. Numbers are encoded as 8 big-endian
+// bytes and omitted if they are 0. Kafka itself uses tags 0 to 2 in these structures.
 const (
-	drainedTag     = 0x6373 // offset below which every record is at the centre
-	resumeTag      = 0x6374 // if the replica lacks the requested records: the next offset that it has
-	subscribersTag = 0x6375 // 1 if subscribers read the follower's log
-	producersTag   = 0x6376 // bytes: see replica.FetchedPartition.Producers
+	drainedTag     = 0x6373 // offset below which every record has been delivered upstream
+	resumeTag      = 0x6374 // if the replica is missing the requested records, the next offset that it has
+	subscribersTag = 0x6375 // 1 if subscribers are reading the follower's log
+	producersTag   = 0x6376 // raw bytes; see replica.FetchedPartition.Producers
 	endOffsetTag   = 0x6377 // see replica.RecallResponse.End
 	endEpochTag    = 0x6378
 )
 
-// setOffset sets a tagged field, unless offset is 0.
+// setOffset sets a numeric tagged field, unless offset is 0.
 func setOffset(tags *kmsg.Tags, tag uint32, offset int64) {
 	if offset != 0 {
 		tags.Set(tag, binary.BigEndian.AppendUint64(nil, uint64(offset)))
 	}
 }
 
-// offsetOf returns a tagged field with a number, or 0 if it is missing.
+// offsetOf returns the value of a numeric tagged field, or 0 if it is missing.
 func offsetOf(tags *kmsg.Tags, tag uint32) int64 {
 	if b := bytesOf(tags, tag); len(b) == 8 {
 		return int64(binary.BigEndian.Uint64(b))
@@ -38,7 +38,7 @@ func offsetOf(tags *kmsg.Tags, tag uint32) int64 {
 	return 0
 }
 
-// bytesOf returns a tagged field, or nil if it is missing.
+// bytesOf returns the content of a tagged field, or nil if it is missing.
 func bytesOf(tags *kmsg.Tags, tag uint32) (b []byte) {
 	tags.Each(func(key uint32, value []byte) {
 		if key == tag {
@@ -48,7 +48,7 @@ func bytesOf(tags *kmsg.Tags, tag uint32) (b []byte) {
 	return b
 }
 
-// newFetch returns a Fetch request without partitions. Its replica id is consumer.
+// newFetch returns a Fetch request with no partitions and a consumer's replica ID.
 func newFetch(node metadata.NodeID, s replica.FetchSession, wait time.Duration, maxBytes int) *kmsg.FetchRequest {
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaState.ID, req.SessionID, req.SessionEpoch = int32(node), s.ID, s.Epoch
@@ -57,7 +57,7 @@ func newFetch(node metadata.NodeID, s replica.FetchSession, wait time.Duration, 
 	return req
 }
 
-// headOf returns the arguments of newFetch, within the limits.
+// headOf is the inverse of newFetch. It clamps the values to the limits.
 func headOf(req *kmsg.FetchRequest) (metadata.NodeID, replica.FetchSession, time.Duration, int) {
 	return metadata.NodeID(req.ReplicaState.ID), replica.FetchSession{ID: req.SessionID, Epoch: req.SessionEpoch},
 		max(0, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, MaxFetchWait)), int(max(0, min(req.MaxBytes, MaxFetchBytes)))
@@ -80,7 +80,8 @@ func encodeFetchRequest(r *replica.FetchRequest) *kmsg.FetchRequest {
 	return req
 }
 
-// addToRequest adds a partition to a Fetch request. Consecutive partitions of a stream share a topic.
+// addToRequest adds a partition to a Fetch request. Consecutive partitions of the same stream share a topic
+// entry.
 func addToRequest(req *kmsg.FetchRequest, stream string, p kmsg.FetchRequestTopicPartition) {
 	if n := len(req.Topics); n == 0 || req.Topics[n-1].Topic != stream {
 		req.Topics = append(req.Topics, kmsg.FetchRequestTopic{Topic: stream})
@@ -89,7 +90,7 @@ func addToRequest(req *kmsg.FetchRequest, stream string, p kmsg.FetchRequestTopi
 	t.Partitions = append(t.Partitions, p)
 }
 
-// addToRespond is addToRequest for the answer.
+// addToRespond is like addToRequest but for a response.
 func addToRespond(resp *kmsg.FetchResponse, stream string, p kmsg.FetchResponseTopicPartition) {
 	if n := len(resp.Topics); n == 0 || resp.Topics[n-1].Topic != stream {
 		resp.Topics = append(resp.Topics, kmsg.FetchResponseTopic{Topic: stream})
@@ -98,7 +99,7 @@ func addToRespond(resp *kmsg.FetchResponse, stream string, p kmsg.FetchResponseT
 	t.Partitions = append(t.Partitions, p)
 }
 
-// requestPartitions returns the partitions of a Fetch request.
+// requestPartitions iterates over the partitions of a Fetch request.
 func requestPartitions(req *kmsg.FetchRequest) iter.Seq2[metadata.PartitionID, *kmsg.FetchRequestTopicPartition] {
 	return func(yield func(metadata.PartitionID, *kmsg.FetchRequestTopicPartition) bool) {
 		for i := range req.Topics {
@@ -113,7 +114,7 @@ func requestPartitions(req *kmsg.FetchRequest) iter.Seq2[metadata.PartitionID, *
 	}
 }
 
-// respondPartitions returns the partitions of the answer to a Fetch.
+// respondPartitions iterates over the partitions of a Fetch response.
 func respondPartitions(resp *kmsg.FetchResponse) iter.Seq2[metadata.PartitionID, *kmsg.FetchResponseTopicPartition] {
 	return func(yield func(metadata.PartitionID, *kmsg.FetchResponseTopicPartition) bool) {
 		for i := range resp.Topics {
@@ -164,7 +165,7 @@ func encodeFetchedPartition(f *replica.FetchedPartition) kmsg.FetchResponseTopic
 	p := kmsg.NewFetchResponseTopicPartition()
 	p.Partition = f.Partition.Partition
 	p.ErrorCode = errcode.Of(f.Err)
-	p.HighWatermark, p.LastStableOffset = f.HighWatermark, f.HighWatermark // without transactions both are the same
+	p.HighWatermark, p.LastStableOffset = f.HighWatermark, f.HighWatermark // the same, since there are no transactions
 	p.LogStartOffset = f.LogStart
 	p.CurrentLeader.LeaderEpoch = f.LeaderEpoch
 	if d := f.Diverging; d != nil {
@@ -178,7 +179,8 @@ func encodeFetchedPartition(f *replica.FetchedPartition) kmsg.FetchResponseTopic
 	return p
 }
 
-// decodeFetchResponse decodes an answer. The follower checks its partitions and offsets.
+// decodeFetchResponse decodes a leader's response. Validating its partitions and offsets is up to the
+// follower.
 func decodeFetchResponse(resp *kmsg.FetchResponse, gateway string) *replica.FetchResponse {
 	a := &replica.FetchResponse{SessionID: resp.SessionID}
 	for id, p := range respondPartitions(resp) {

@@ -18,7 +18,7 @@ import (
 
 var quiet = slog.New(slog.DiscardHandler)
 
-// service is a replica.Service with functions of a test.
+// service is a replica.Service whose methods are supplied by the test.
 type service struct {
 	produce func([]*replica.Append)
 	fetch   func(context.Context, *replica.FetchRequest) *replica.FetchResponse
@@ -36,14 +36,14 @@ func (s *service) Read(ctx context.Context, r *replica.ReadRequest) *replica.Rea
 	return s.read(ctx, r)
 }
 
-// confirm answers every batch at once. The offset is the number in the batch.
+// confirm acknowledges every batch immediately, using the number in the batch as its offset.
 func confirm(batches []*replica.Append) {
 	for _, a := range batches {
 		finish(a, int64(number(a)), nil)
 	}
 }
 
-// number returns the number in a batch of answers.batch.
+// number returns the number in a batch that was created by responses.batch.
 func number(a *replica.Append) int {
 	n := 0
 	fmt.Sscan(string(a.Batch), &n)
@@ -65,7 +65,7 @@ func background(t testing.TB, f func(context.Context) error) (stop func()) {
 	return stop
 }
 
-// pipes is a listener in memory. Tests run in synctest bubbles, where real sockets can't be used.
+// pipes is an in-memory listener. The tests run in synctest bubbles, which can't use real sockets.
 type pipes struct {
 	address string
 	conns   chan net.Conn
@@ -127,8 +127,8 @@ func start(t testing.TB, s *Server, id metadata.NodeID) (to metadata.Member, sto
 // dialer is the type of Config.Dial.
 type dialer func(ctx context.Context, addr, protocol string) (net.Conn, error)
 
-// startTLS serves s as gateway remote, with the TLS of a site port. It returns the dialer of
-// gateway local.
+// startTLS serves s as the gateway "remote", with the same TLS setup as a site port. It returns the dialer
+// for the gateway "local".
 func startTLS(t testing.TB, s replica.Service) (local dialer, remote metadata.Member) {
 	return serveTLS(t, &Server{Service: s, Logger: quiet})
 }
@@ -159,7 +159,7 @@ func serveTLS(t testing.TB, s *Server) (local dialer, remote metadata.Member) {
 	return local, metadata.Member{ID: 2, Name: "remote", Address: ln.address, Incarnation: 5}
 }
 
-// startPeers returns running Peers. Every field of cfg may be zero.
+// startPeers returns a running Peers. Any field of cfg may be zero.
 func startPeers(t testing.TB, cfg Config) *Peers {
 	if cfg.Dial == nil {
 		cfg.Dial = dialPlain
@@ -170,7 +170,7 @@ func startPeers(t testing.TB, cfg Config) *Peers {
 	return p
 }
 
-// responses collects the answered batches. It fails the test if one is answered twice.
+// responses collects completed batches. It fails the test if one completes twice.
 type responses struct {
 	t     testing.TB
 	mu    sync.Mutex
@@ -182,7 +182,7 @@ func newResponses(t testing.TB) *responses {
 	return &responses{t: t, count: map[*replica.Append]int{}, all: make(chan *replica.Append, 100_000)}
 }
 
-// batch returns a batch with the content n. Its answer is collected.
+// batch returns a batch that contains n and is collected when it completes.
 func (as *responses) batch(stream string, partition int32, acks metadata.Acks, n int) *replica.Append {
 	return &replica.Append{
 		Partition: metadata.PartitionID{Stream: stream, Partition: partition},
@@ -193,21 +193,21 @@ func (as *responses) batch(stream string, partition int32, acks metadata.Acks, n
 			defer as.mu.Unlock()
 			as.count[a]++
 			if as.count[a] > 1 {
-				as.t.Errorf("batch %s of %v was answered %d times", a.Batch, a.Partition, as.count[a])
+				as.t.Errorf("batch %s of %v completed %d times", a.Batch, a.Partition, as.count[a])
 			}
 			as.all <- a
 		},
 	}
 }
 
-// produceOne sends a batch with the content n, and returns it with its answer.
+// produceOne sends a batch that contains n, and returns it once it has completed.
 func produceOne(t testing.TB, p *Peers, to metadata.Member, n int) *replica.Append {
 	o := &responses{t: t, count: map[*replica.Append]int{}, all: make(chan *replica.Append, 2)}
 	p.Produce(to, []*replica.Append{o.batch("s", 0, metadata.AcksAll, n)})
 	return <-o.all
 }
 
-// next waits for n answers.
+// next waits for n batches to complete.
 func (as *responses) next(n int) (got []*replica.Append) {
 	for range n {
 		got = append(got, <-as.all)

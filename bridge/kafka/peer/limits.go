@@ -6,53 +6,54 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Limits for connections between gateways. A receiver accepts more than a sender uses.
+// Limits on connections between gateways. The receiver's limits are higher than what a sender uses.
 const (
-	DialTimeout = 5 * time.Second       // for TCP, TLS and ApiVersions together
-	minDialWait = 50 * time.Millisecond // after a failed dial; see retry.Backoff
+	DialTimeout = 5 * time.Second       // covers TCP, TLS and ApiVersions
+	minDialWait = 50 * time.Millisecond // backoff after a failed dial; see retry.Backoff
 	maxDialWait = time.Second
 
-	// ProduceRequestBytes is the maximum size of the batches in one request. A larger batch
-	// has a request of its own.
+	// ProduceRequestBytes is the maximum total size of the batches in one request. A larger batch is sent in
+	// a request of its own.
 	ProduceRequestBytes = 256 << 10
 	// MaxProducePartitions is the maximum number of partitions in one Produce request.
 	MaxProducePartitions = 1024
-	RequestsInFlight     = 32      // unanswered Produce requests to one gateway
-	bytesInFlight        = 1 << 20 // size of their batches; the last request may exceed it
+	RequestsInFlight     = 32      // pending Produce requests per gateway
+	bytesInFlight        = 1 << 20 // total size of their batches; the last request may exceed it
 
-	// While the batches without a result exceed bytesInFlight, only partitions with fewer bytes than this among them may send.
-	// So a leader's slow disk holds back the sender, but a stuck partition does not hold back the others.
+	// partitionWindow applies once the batches awaiting a result exceed bytesInFlight. From then on, only
+	// partitions with fewer than this many bytes outstanding may send. A slow disk on the leader thus applies
+	// backpressure to the sender, while one stuck partition does not block the others.
 	partitionWindow = 64 << 10
 
-	// MaxQueue and MaxQueueBytes limit the batches that wait for one gateway. Further ones are
-	// refused at once.
+	// MaxQueue and MaxQueueBytes limit the batches queued for one gateway. Any more are rejected immediately.
 	MaxQueue      = 8192
 	MaxQueueBytes = 32 << 20
 
-	// resultWait is how long a response waits for further results, and so the most that one partition delays another.
+	// resultWait is how long a response waits for more results, and therefore the longest that one partition
+	// can delay another.
 	resultWait = 20 * time.Millisecond
 	// ProduceWait is the maximum time between a batch's arrival and its result.
 	ProduceWait = 10 * time.Second
-	idleAfter   = time.Minute // after the last request the connection for Produce is closed
+	idleAfter   = time.Minute // the Produce connection is closed after this long without a request
 
-	MaxPartitions = 4096             // in one Fetch
-	MaxFetchWait  = 10 * time.Second // longest poll
-	MaxFetchBytes = 8 << 20          // of records in one answer, plus one batch
-	MaxFetches    = 4                // at once to one gateway, for followers
-	MaxReads      = 4                // at once to one gateway, for subscribers
+	MaxPartitions = 4096             // per Fetch
+	MaxFetchWait  = 10 * time.Second // maximum long poll
+	MaxFetchBytes = 8 << 20          // records per response, plus one batch
+	MaxFetches    = 4                // concurrent follower fetches per gateway
+	MaxReads      = 4                // concurrent subscriber fetches per gateway
 
-	// Limits of a Server. A frame has names besides the records.
+	// Server limits. A frame needs space for stream names as well as records.
 	maxProduceFrame = metadata.MaxLargeBatchBytes + 512<<10
 	maxFetchFrame   = MaxPartitions*(metadata.MaxStreamNameBytes+64) + 1<<10
 	maxConns        = metadata.MaxMembers * (1 + MaxFetches + MaxReads)
 	maxPending      = 2 * RequestsInFlight
 	maxPendingBytes = 2 * (bytesInFlight + metadata.MaxLargeBatchBytes)
-	maxErrorText    = 512 // bytes of an error's text in an answer
+	maxErrorText    = 512 // bytes of error text in a response
 )
 
-// transferTime returns the time limit for sending that many bytes to another gateway. It allows for
-// a slow radio link, on which a shorter limit would end every attempt. A dead gateway is noticed
-// earlier by gossip, which leads to Peers.Drop.
+// transferTime returns the timeout for sending the given number of bytes to another gateway. It is generous
+// enough for a slow radio link, where a shorter timeout would make every attempt fail. Gossip detects a dead
+// gateway sooner, which results in a call to Peers.Drop.
 func transferTime(bytes int) time.Duration {
 	const (
 		margin  = 5 * time.Second

@@ -12,28 +12,28 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Protocol is the name of this protocol at the site port.
+// Protocol is the name under which this protocol is registered on the site port.
 const Protocol = "cistern-kafka"
 
-// Config is the configuration of Peers.
+// Config configures [Peers].
 type Config struct {
-	Name string // of this gateway, for the logs of the others
-	// Dial opens a TLS connection to the site port addr, for protocol.
+	Name string // this gateway's name, for the other gateways' logs
+	// Dial opens a TLS connection to the site port at addr for the given protocol.
 	Dial func(ctx context.Context, addr, protocol string) (net.Conn, error)
-	// OnReset is called when a gateway has closed or refused a connection, which suggests that it
-	// has stopped. It is not called after a timeout. It must not block, and may be nil.
+	// OnReset is called when a gateway closes or refuses a connection, which suggests that it has stopped. It
+	// is not called after a timeout. It must not block, and may be nil.
 	OnReset func(to metadata.Member, err error)
-	// CheckLarge returns an error if a gateway does not take a batch of this size, which is above
-	// metadata.MaxClientBatchBytes. It must not block, and may be nil.
+	// CheckLarge is called for batches larger than metadata.MaxClientBatchBytes, and returns an error if the
+	// gateway does not accept that size. It must not block, and may be nil.
 	CheckLarge func(gateway string, batchBytes int) error
 	Logger     *slog.Logger
 }
 
-// Peers has the connections to the other gateways. It can be used from New until Run ends, and
-// implements replica.Peers.
+// Peers manages the connections to the other gateways and implements [replica.Peers]. It is usable from New
+// until Run returns.
 type Peers struct {
 	cfg  Config
-	ctx  context.Context // ends with Run
+	ctx  context.Context // canceled when Run stops
 	end  context.CancelFunc
 	work sync.WaitGroup // goroutines of all remotes
 
@@ -45,15 +45,15 @@ var _ replica.Peers = (*Peers)(nil)
 
 var errStopped = errors.New("this gateway is stopping")
 
-// New returns Peers. It connects to a gateway only for the first call that needs it.
+// New returns a Peers. It connects to each gateway on first use.
 func New(cfg Config) *Peers {
 	p := &Peers{cfg: cfg, remotes: map[metadata.NodeID]*remote{}}
 	p.ctx, p.end = context.WithCancel(context.Background())
 	return p
 }
 
-// Run waits until ctx ends. It returns when every Append is answered and every
-// connection is closed.
+// Run blocks until ctx is canceled. It then waits until every Append has completed and every connection is
+// closed, and returns nil.
 func (p *Peers) Run(ctx context.Context) error {
 	<-ctx.Done()
 	p.mu.Lock()
@@ -66,7 +66,9 @@ func (p *Peers) Run(ctx context.Context) error {
 	return nil
 }
 
-// Produce queues batches for a leader, in order, and returns at once; see replica.Peers.
+// Produce queues batches for a leader, in order, and returns immediately (see [replica.Peers]). Each batch
+// completes with the leader's result, with [replica.ErrTooLarge] if the leader does not accept its size, or
+// with [replica.ErrUnreachable] if the outcome is unknown.
 func (p *Peers) Produce(to metadata.Member, batches []*replica.Append) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -78,8 +80,8 @@ func (p *Peers) Produce(to metadata.Member, batches []*replica.Append) {
 	r.sender.add(batches)
 }
 
-// Drop closes the connections to a gateway that is dead or was removed from the site. All its
-// requests are answered with ErrUnreachable at once. The next call connects again.
+// Drop closes the connections to a gateway that is down or has been removed from the site. All requests to it
+// fail immediately with [replica.ErrUnreachable]. The next call reconnects.
 func (p *Peers) Drop(id metadata.NodeID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -93,9 +95,9 @@ func (p *Peers) drop(id metadata.NodeID) {
 	}
 }
 
-// remote returns the connections to a gateway, or nil if Run has ended. If to has a newer
-// incarnation or address, it replaces the former connections. If to has an older incarnation, the
-// caller gets the current connections; the leader checks the request.
+// remote returns the connections to a gateway, or nil if Run has stopped. If to has a newer incarnation or a
+// new address, the previous connections are replaced. If it has an older incarnation, the caller gets the
+// current connections and the leader validates the request.
 func (p *Peers) remote(to metadata.Member) *remote {
 	if p.ctx.Err() != nil {
 		return nil
@@ -111,14 +113,14 @@ func (p *Peers) remote(to metadata.Member) *remote {
 	return r
 }
 
-// reject answers batches with err. They were not sent, or got no answer.
+// reject completes batches with err. It is for batches that were never sent or got no response.
 func reject(batches []*replica.Append, err error) {
 	for _, a := range batches {
 		finish(a, -1, err)
 	}
 }
 
-// finish sets the result of a and calls its Done.
+// finish sets the result of a and calls a.Done.
 func finish(a *replica.Append, base int64, err error) {
 	a.BaseOffset, a.Err = base, err
 	a.Done(a)

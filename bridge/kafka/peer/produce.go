@@ -13,22 +13,23 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// call is one Produce request under way. One without batches polls for results.
+// call is a Produce request in flight. A call without batches polls for results.
 type call struct {
 	sender  *sender
 	conn    *kafka.Conn
-	batches []*replica.Append // in the order of the request
-	bytes   int               // size of the batches
+	batches []*replica.Append // in request order
+	bytes   int               // total size of the batches
 }
 
-// sort sorts the batches by stream, as the request needs them. Each batch is of another partition.
+// sort groups the batches by stream, as the request format requires. Each batch belongs to a different
+// partition.
 func (c *call) sort() {
 	slices.SortStableFunc(c.batches, func(a, b *replica.Append) int {
 		return cmp.Compare(a.Partition.Stream, b.Partition.Stream)
 	})
 }
 
-// encoder makes Produce requests. It reuses the memory of a request after that was written.
+// encoder builds Produce requests. It reuses a request's memory once the request has been written.
 type encoder struct {
 	req        kmsg.ProduceRequest
 	partitions []kmsg.ProduceRequestTopicPartition
@@ -56,10 +57,10 @@ func (e *encoder) request(batches []*replica.Append) *kmsg.ProduceRequest {
 // release drops the references to the batches of the last request.
 func (e *encoder) release() { clear(e.partitions) }
 
-// responded passes each result of a response to the oldest sent batch of its partition.
+// responded matches each result in a response to the oldest outstanding batch of its partition.
 func (c *call) responded(resp kmsg.Response, err error) {
 	s := c.sender
-	defer s.ended(c) // after the results, or the sender would poll for them
+	defer s.ended(c) // only after the results are handled, or the sender would poll for them
 	if err != nil {
 		return
 	}
@@ -81,7 +82,7 @@ func (c *call) responded(resp kmsg.Response, err error) {
 
 var errStrayResult = errors.New("its response has a result for a batch that was not sent")
 
-// sentBatches has the batches that were sent on the present connection, and have no result yet.
+// sentBatches holds the batches that were sent on the current connection and have no result yet.
 type sentBatches struct {
 	byPartition map[metadata.PartitionID]sentList
 	count       int
@@ -103,7 +104,7 @@ func (s *sentBatches) add(a *replica.Append) {
 	s.bytes += len(a.Batch)
 }
 
-// take removes the oldest batch of a partition. It returns nil if there is none.
+// take removes and returns a partition's oldest batch, or nil if there is none.
 func (s *sentBatches) take(p metadata.PartitionID) *replica.Append {
 	l, ok := s.byPartition[p]
 	if !ok {
@@ -119,7 +120,7 @@ func (s *sentBatches) take(p metadata.PartitionID) *replica.Append {
 	return a
 }
 
-// removeAll returns all batches, in order for each partition.
+// removeAll removes and returns all batches, in order per partition.
 func (s *sentBatches) removeAll() (all []*replica.Append) {
 	for _, p := range slices.SortedFunc(maps.Keys(s.byPartition), metadata.PartitionID.Compare) {
 		all = append(all, s.byPartition[p].batches...)
@@ -128,7 +129,7 @@ func (s *sentBatches) removeAll() (all []*replica.Append) {
 	return all
 }
 
-// hasRoom reports whether another batch of a partition may be sent: see partitionWindow.
+// hasRoom reports whether another batch may be sent for a partition (see partitionWindow).
 func (s *sentBatches) hasRoom(p metadata.PartitionID) bool {
 	if s.count >= MaxQueue || s.bytes >= MaxQueueBytes {
 		return false

@@ -22,8 +22,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// TestProduce: batches of many partitions arrive in order for each partition, with their acks. Each
-// gets its own answer.
+// Batches for many partitions arrive in order per partition, with their acks setting. Each gets its own
+// result.
 func TestProduce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const partitions, each = 7, 40
@@ -62,10 +62,10 @@ func TestProduce(t *testing.T) {
 	})
 }
 
-// acksOf returns the acks of batch n. They change every five batches.
+// acksOf returns the acks setting for batch n. It changes every five batches.
 func acksOf(n int) metadata.Acks { return metadata.Acks(n/5%3 - 1) }
 
-// TestErrorCodes: every error of the leader arrives as the same error, with its text.
+// Every error on the leader reaches the sender as the same error, with its message.
 func TestErrorCodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		errs := []error{nil, errors.New("something else"), context.Canceled}
@@ -114,7 +114,7 @@ func TestErrorCodes(t *testing.T) {
 	})
 }
 
-// checkReceived checks that the error sent by gateway remote has arrived as got.
+// checkReceived checks that got matches the error that the gateway "remote" sent.
 func checkReceived(t *testing.T, sent, got error) {
 	t.Helper()
 	if sent == nil {
@@ -129,8 +129,8 @@ func checkReceived(t *testing.T, sent, got error) {
 	}
 }
 
-// TestLostConnection: if a gateway stops while batches are under way, each is answered once and
-// OnReset is called. Later batches reach the gateway's next incarnation.
+// If a gateway stops while batches are in flight, each of them completes exactly once and OnReset is called.
+// Later batches reach the gateway's next incarnation.
 func TestLostConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const n = 500
@@ -162,7 +162,7 @@ func TestLostConnection(t *testing.T) {
 		stop()
 		for i, a := range append(responded, o.next(n-5)...) {
 			if number(a) != i {
-				t.Fatalf("got answer %d for batch %s, want the order of the batches", i, a.Batch)
+				t.Fatalf("result %d is for batch %s, want results in batch order", i, a.Batch)
 			}
 			if want := i >= 5; errors.Is(a.Err, replica.ErrUnreachable) != want {
 				t.Errorf("batch %d: got %v, want ErrUnreachable: %t", i, a.Err, want)
@@ -174,18 +174,18 @@ func TestLostConnection(t *testing.T) {
 		again, _ := start(t, &Server{Service: &service{produce: confirm}}, 1)
 		again.Incarnation = 2
 		if a := produceOne(t, p, again, 77); a.Err != nil || a.BaseOffset != 77 {
-			t.Errorf("answer of the next incarnation: got offset %d, %v; want 77", a.BaseOffset, a.Err)
+			t.Errorf("result from the next incarnation: got offset %d, %v; want 77", a.BaseOffset, a.Err)
 		}
 		if a := produceOne(t, p, to, 78); a.Err != nil { // the caller still has the old incarnation
 			t.Errorf("Produce to the old incarnation: %v", a.Err)
 		}
-		for _, a := range kept { // late answers on a closed connection must do no harm
+		for _, a := range kept { // late results on a closed connection must be harmless
 			finish(a, 1, nil)
 		}
 	})
 }
 
-// TestRefusedDial: if no gateway listens, batches get ErrUnreachable and OnReset is called.
+// If no gateway is listening, batches fail with ErrUnreachable and OnReset is called.
 func TestRefusedDial(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		to, stop := start(t, &Server{Service: &service{}}, 1)
@@ -205,7 +205,7 @@ func TestRefusedDial(t *testing.T) {
 	})
 }
 
-// TestAddressOfAnotherGateway: batches are not sent if another gateway answers at the address.
+// Batches are not sent if a different gateway is listening on the address.
 func TestAddressOfAnotherGateway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		local, remote := startTLS(t, &service{produce: confirm})
@@ -217,8 +217,8 @@ func TestAddressOfAnotherGateway(t *testing.T) {
 	})
 }
 
-// TestBlockedGateway: a gateway that reads nothing delays neither the caller nor other gateways.
-// Batches above the queue's limit are refused.
+// A gateway that stops reading delays neither the caller nor other gateways. Batches beyond the queue limit
+// are rejected.
 func TestBlockedGateway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ln := listen()
@@ -246,7 +246,7 @@ func TestBlockedGateway(t *testing.T) {
 	})
 }
 
-// A batch is never confirmed by the answer for another partition.
+// A batch is never acknowledged by a result for another partition.
 func TestResponseForAnotherPartition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := responding(t, &kmsg.ProduceResponse{Version: 10, Topics: []kmsg.ProduceResponseTopic{
@@ -259,9 +259,8 @@ func TestResponseForAnotherPartition(t *testing.T) {
 	})
 }
 
-// TestResponsesInOrder: the leader finishes the batches in reverse order, and one of them never. That
-// one is answered after produceWait with an error. The others are answered in the order of the
-// requests.
+// The leader completes the batches in reverse order, and never completes one of them. That one fails after
+// produceWait. The results of the others arrive in request order.
 func TestResponsesInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const n, wait = 10, 200 * time.Millisecond
@@ -291,7 +290,7 @@ func TestResponsesInOrder(t *testing.T) {
 			a := o.next(1)[0]
 			if a.Partition.Partition == 1 {
 				if took := time.Since(began); took != wait {
-					t.Errorf("the unfinished batch was answered after %s, want %s", took, wait)
+					t.Errorf("the unfinished batch completed after %s, want %s", took, wait)
 				}
 				if !errors.Is(a.Err, replica.ErrUnreachable) {
 					t.Errorf("the unfinished batch: got %v, want ErrUnreachable", a.Err)
@@ -299,7 +298,7 @@ func TestResponsesInOrder(t *testing.T) {
 				continue
 			}
 			if a.Err != nil || number(a) != want {
-				t.Errorf("got the answer for batch %s, want %d; %v", a.Batch, want, a.Err)
+				t.Errorf("got the result for batch %s, want %d; %v", a.Batch, want, a.Err)
 			}
 			want++
 		}
@@ -307,14 +306,15 @@ func TestResponsesInOrder(t *testing.T) {
 		defer mu.Unlock()
 		for _, a := range held {
 			if a.Partition.Partition == 1 {
-				finish(a, 3, nil) // after the answer, which must do no harm
+				finish(a, 3, nil) // completing it after the response must be harmless
 			}
 		}
 	})
 }
 
-// TestStuckPartitionDelaysNoOther: the leader never finishes the batches of one partition, which are more than fit any window. Those
-// of another partition get their results after resultWait at most, whether or not they share a request with them.
+// The leader never completes the batches of one partition, and there are more of them than fit in any window.
+// Another partition's batches still get their results within resultWait, whether or not they share a request
+// with the stuck ones.
 func TestStuckPartitionDelaysNoOther(t *testing.T) {
 	for _, size := range []int{10, 100 << 10, 900 << 10} {
 		synctest.Test(t, func(t *testing.T) {
@@ -340,7 +340,7 @@ func TestStuckPartitionDelaysNoOther(t *testing.T) {
 					t.Fatalf("batch %d: offset %d, %v", i, got.BaseOffset, got.Err)
 				}
 				if took := time.Since(began); took > resultWait+flush {
-					t.Fatalf("batch %d beside stuck ones of %d bytes took %s, want at most %s", i, size, took, resultWait+flush)
+					t.Fatalf("batch %d alongside stuck ones of %d bytes took %s, want at most %s", i, size, took, resultWait+flush)
 				}
 			}
 			if got, limit := stuckBytes.Load(), int64(bytesInFlight+size); got > limit {
@@ -355,8 +355,8 @@ func TestStuckPartitionDelaysNoOther(t *testing.T) {
 	}
 }
 
-// TestResultsReachTheirBatches: batches finish after random delays, some after their timeout. Each gets its own result, in the order
-// of its partition.
+// Batches complete after random delays, some of them after their timeout. Each gets its own result, in order
+// per partition.
 func TestResultsReachTheirBatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const partitions, each, timeout = 2 * MaxProducePartitions, 4, time.Second
@@ -388,7 +388,7 @@ func TestResultsReachTheirBatches(t *testing.T) {
 	})
 }
 
-// TestBadBatches: invalid batches are refused, and others in the same call are not.
+// Invalid batches are rejected without affecting the others in the same call.
 func TestBadBatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		to, _ := start(t, &Server{Service: &service{produce: confirm}}, 1)
@@ -408,7 +408,7 @@ func TestBadBatches(t *testing.T) {
 	})
 }
 
-// TestLargeBatches: the largest batch reaches a leader, unless that leader would close the connection for it.
+// A batch of the maximum size reaches the leader, unless it would make that leader close the connection.
 func TestLargeBatches(t *testing.T) {
 	for rejection, want := range map[error]error{nil: nil, errors.New("small segments"): replica.ErrTooLarge} {
 		synctest.Test(t, func(t *testing.T) {
@@ -424,8 +424,7 @@ func TestLargeBatches(t *testing.T) {
 	}
 }
 
-// TestCallsAfterRun: when Run ends, all requests are answered with ErrUnreachable. So are later
-// ones.
+// When Run stops, all pending requests fail with ErrUnreachable, and so do later ones.
 func TestCallsAfterRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		to, _ := start(t, &Server{Service: &service{

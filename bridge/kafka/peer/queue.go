@@ -5,15 +5,15 @@ import (
 	"cistern/segstore/replica"
 )
 
-// queue has the batches that wait for one gateway: a FIFO for each partition.
+// queue holds the batches waiting to be sent to one gateway, in one FIFO per partition.
 type queue struct {
 	waiting map[metadata.PartitionID][]*replica.Append
-	turns   []metadata.PartitionID // partitions in waiting, the next one first
-	count   int                    // of all batches
-	bytes   int                    // size of all batches
+	turns   []metadata.PartitionID // partitions that have batches, in the order they will be served
+	count   int                    // total number of batches
+	bytes   int                    // total size of the batches
 }
 
-// add appends a to its partition. It returns false if there is no room.
+// add appends a to its partition's FIFO. It returns false if the queue is full.
 func (q *queue) add(a *replica.Append) bool {
 	if q.count >= MaxQueue || q.count > 0 && q.bytes+len(a.Batch) > MaxQueueBytes {
 		return false
@@ -31,9 +31,9 @@ func (q *queue) add(a *replica.Append) bool {
 	return true
 }
 
-// take moves the batches of the next request to dst: at most one of each partition, all with the
-// same acks, within the limits of a request. Partitions whose batch does not fit are first in the
-// next request, and so are those for which hasRoom is false.
+// take moves the batches for the next request to dst. It takes at most one per partition, all with the same
+// acks, and stays within the request limits. A partition that is skipped, because its batch does not fit or
+// hasRoom returns false, goes first next time.
 func (q *queue) take(dst []*replica.Append, hasRoom func(metadata.PartitionID) bool) []*replica.Append {
 	var skipped, again []metadata.PartitionID
 	bytes := 0
@@ -64,7 +64,7 @@ func (q *queue) take(dst []*replica.Append, hasRoom func(metadata.PartitionID) b
 	return dst
 }
 
-// removeAll empties the queue and returns its batches, in order for each partition.
+// removeAll empties the queue and returns its batches, in order per partition.
 func (q *queue) removeAll() []*replica.Append {
 	var all []*replica.Append
 	for _, p := range q.turns {
@@ -74,7 +74,7 @@ func (q *queue) removeAll() []*replica.Append {
 	return all
 }
 
-// requestAcks returns the acks to send. AcksNone becomes AcksLeader, see the package comment.
+// requestAcks returns the acks value to send. AcksNone becomes AcksLeader (see the package comment).
 func requestAcks(a metadata.Acks) metadata.Acks {
 	if a == metadata.AcksNone {
 		return metadata.AcksLeader

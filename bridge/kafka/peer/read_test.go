@@ -13,7 +13,7 @@ import (
 	"cistern/segstore/replica"
 )
 
-// All fields of a subscriber's request and of its answer arrive unchanged.
+// All fields of a subscriber's request and its response arrive unchanged.
 func TestRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var request *replica.ReadRequest

@@ -8,13 +8,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// consumer is the replica id in a Fetch that is not a follower's. Any replica answers (KIP-392).
+// consumer is the replica ID in a Fetch that does not come from a follower. Any replica can serve such a
+// request (KIP-392).
 const consumer = -1
 
 // Isolation levels in a consumer's Fetch.
 const (
-	readUncommitted = 0 // Peers.Recall
-	readCommitted   = 1 // Peers.Read
+	readUncommitted = 0 // used by [Peers.Recall]
+	readCommitted   = 1 // used by [Peers.Read]
 )
 
 func encodeReadRequest(r *replica.ReadRequest, isolation int8) *kmsg.FetchRequest {
@@ -57,7 +58,7 @@ func encodeReadResponse(a *replica.ReadResponse) *kmsg.FetchResponse {
 	return resp
 }
 
-// decodeReadResponse decodes the answer to a consumer's Fetch.
+// decodeReadResponse decodes the response to a consumer's Fetch.
 func decodeReadResponse(resp *kmsg.FetchResponse, gateway string) *replica.ReadResponse {
 	a := &replica.ReadResponse{SessionID: resp.SessionID}
 	for id, p := range respondPartitions(resp) {

@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// All fields of a request for lost records and of its answer arrive unchanged.
+// All fields of a request for lost records and its response arrive unchanged.
 func TestRecall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		id := metadata.PartitionID{Stream: "s", Partition: 3}
@@ -27,12 +27,12 @@ func TestRecall(t *testing.T) {
 		}}}, 2)
 		p := startPeers(t, Config{})
 		for name, want := range map[string]*replica.RecallResponse{
-			"records":        {Records: bytes.Repeat([]byte("x"), 1000)},
-			"damaged":        {Err: replica.ErrCorrupt, Resume: 30},
-			"expired":        {Err: replica.ErrOffsetOutOfRange, Resume: 1 << 40},
-			"not now":        {Err: replica.ErrNoLeader},
-			"no records":     {Err: replica.ErrOffsetOutOfRange, End: metadata.LogEnd{Epoch: -1}},
-			"behind the end": {Err: replica.ErrOffsetOutOfRange, End: metadata.LogEnd{Epoch: 7, Offset: 12}},
+			"records":      {Records: bytes.Repeat([]byte("x"), 1000)},
+			"damaged":      {Err: replica.ErrCorrupt, Resume: 30},
+			"expired":      {Err: replica.ErrOffsetOutOfRange, Resume: 1 << 40},
+			"not now":      {Err: replica.ErrNoLeader},
+			"no records":   {Err: replica.ErrOffsetOutOfRange, End: metadata.LogEnd{Epoch: -1}},
+			"past the end": {Err: replica.ErrOffsetOutOfRange, End: metadata.LogEnd{Epoch: 7, Offset: 12}},
 		} {
 			response = want
 			got, err := p.Recall(t.Context(), to, &replica.RecallRequest{Partition: id, Offset: 17, MaxBytes: 5000})
@@ -49,7 +49,8 @@ func TestRecall(t *testing.T) {
 	})
 }
 
-// An empty answer, or one for another partition, must not mean that the gateway lacks the records.
+// An empty response, or one for another partition, must not be taken to mean that the gateway lacks the
+// records.
 func TestRecallWithoutResponse(t *testing.T) {
 	for _, results := range [][]replica.ReadResult{nil, {{Partition: metadata.PartitionID{Stream: "other"}, Err: replica.ErrCorrupt}}} {
 		synctest.Test(t, func(t *testing.T) {
@@ -57,13 +58,14 @@ func TestRecallWithoutResponse(t *testing.T) {
 			resp.Version = 12
 			got, err := responding(t, resp).Recall(t.Context(), metadata.Member{}, &replica.RecallRequest{Partition: metadata.PartitionID{Stream: "s"}})
 			if err != nil || got.Err == nil || errors.Is(got.Err, replica.ErrOffsetOutOfRange) || errors.Is(got.Err, replica.ErrCorrupt) {
-				t.Errorf("got %+v and %v, want an answer whose error does not mean lost records", got, err)
+				t.Errorf("got %+v and %v, want a response whose error does not mean lost records", got, err)
 			}
 		})
 	}
 }
 
-// Version 0.9 recognises a Fetch for lost records by these fields. It would take any other one for a follower's.
+// Version 0.9 recognizes a Fetch for lost records by these fields, and would treat any other Fetch as a
+// follower's.
 func TestRecallForPreviousVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := kafka.NewServer(kafka.ServerConfig{MaxConns: 1, MaxPending: 1, Logger: quiet})
@@ -85,7 +87,7 @@ func TestRecallForPreviousVersion(t *testing.T) {
 	})
 }
 
-// responding returns Peers whose first request gets resp.
+// responding returns a Peers whose first request receives resp.
 func responding(t *testing.T, resp kmsg.Response) *Peers {
 	client, server := net.Pipe()
 	go respondWith(server, resp.AppendTo(nil))

@@ -9,8 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-// errorOf returns the error for the code in an answer, with the leader's text if it sent one. An
-// unknown code becomes ErrUnreachable, since the batch may or may not have been stored.
+// errorOf converts the error code in a response to an error, using the leader's message if it sent one. An
+// unknown code becomes ErrUnreachable, because the batch may or may not have been stored.
 func errorOf(code int16, gateway string, text *string) error {
 	if code == 0 {
 		return nil
@@ -26,10 +26,10 @@ func errorOf(code int16, gateway string, text *string) error {
 	return r
 }
 
-// rejection is an error that another gateway answered.
+// rejection is an error returned by another gateway.
 type rejection struct {
 	gateway string
-	text    string // from that gateway
+	text    string // that gateway's message
 	cause   error
 }
 
@@ -37,7 +37,7 @@ func (r *rejection) Error() string { return fmt.Sprintf("gateway %s: %s", r.gate
 
 func (r *rejection) Unwrap() error { return r.cause }
 
-// textOf returns the text of err, cut to maxErrorText.
+// textOf returns the message of err, truncated to maxErrorText bytes.
 func textOf(err error) *string {
 	text := err.Error()
 	return new(text[:min(len(text), maxErrorText)])

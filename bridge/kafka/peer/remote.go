@@ -16,14 +16,14 @@ import (
 	"cistern/gossip/transport"
 )
 
-// versions has the supported versions of each request. The gateways of a site are updated one after
-// the other, so the meaning of a version must never change: add another one instead.
+// versions lists the supported versions of each request. A site's gateways are upgraded one at a time, so the
+// meaning of a version must never change. Add a new version instead.
 var versions = map[kmsg.Key]kafka.VersionRange{
 	kmsg.Produce: {Min: 10, Max: 10},
 	kmsg.Fetch:   {Min: 12, Max: 12},
 }
 
-// remote has the connections to one incarnation of another gateway.
+// remote holds the connections to one incarnation of another gateway.
 type remote struct {
 	peers   *Peers
 	to      metadata.Member
@@ -31,12 +31,12 @@ type remote struct {
 	ctx     context.Context
 	end     context.CancelFunc
 	sender  sender
-	fetches *fetchPool // for followers, and for lost records
+	fetches *fetchPool // for followers and repairs
 	reads   *fetchPool // for subscribers
 
 	mu      sync.Mutex
 	backoff retry.Backoff
-	failed  int       // number of failed dials in a row
+	failed  int       // number of consecutive failed dials
 	next    time.Time // earliest time of the next dial
 }
 
@@ -49,15 +49,15 @@ func newRemote(p *Peers, to metadata.Member) *remote {
 	return r
 }
 
-// run sends batches until r.ctx ends, then closes all connections.
+// run sends batches until r.ctx is canceled, then closes all connections.
 func (r *remote) run() {
 	r.sender.run(r.ctx)
 	r.fetches.close()
 	r.reads.close()
 }
 
-// dial opens a connection with that request timeout. After a failure it waits first, so callers can
-// call it again at once.
+// dial opens a connection with the given request timeout. It backs off first if the previous dial failed, so
+// callers can retry immediately.
 func (r *remote) dial(ctx context.Context, timeout time.Duration) (*kafka.Conn, error) {
 	if err := r.pause(ctx); err != nil {
 		return nil, err
@@ -78,7 +78,7 @@ func (r *remote) open(ctx context.Context, timeout time.Duration) (*kafka.Conn, 
 		return nil, err
 	}
 	cfg := kafka.Config{ClientID: r.peers.cfg.Name, DialTimeout: DialTimeout, RequestTimeout: timeout}
-	return kafka.Open(ctx, nc, -1, r.to.Address, cfg, versions) // -1: no broker number in errors
+	return kafka.Open(ctx, nc, -1, r.to.Address, cfg, versions) // -1 keeps a broker ID out of error messages
 }
 
 // pause waits until the next dial is allowed.
@@ -89,13 +89,13 @@ func (r *remote) pause(ctx context.Context) error {
 	return retry.Sleep(ctx, wait)
 }
 
-// noteDial handles the result of a dial. It sets the time of the next one, and logs changes.
+// noteDial records the result of a dial. It schedules the next attempt and logs changes in reachability.
 func (r *remote) noteDial(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err == nil {
 		if r.failed > 0 {
-			r.log.Info("connected to a gateway again", "attempts", r.failed+1)
+			r.log.Info("reconnected to a gateway", "attempts", r.failed+1)
 		}
 		r.failed, r.next = 0, time.Time{}
 		r.backoff.Reset()
@@ -109,7 +109,7 @@ func (r *remote) noteDial(err error) {
 	r.reportReset(err)
 }
 
-// reportReset calls OnReset if the other gateway has closed or refused a connection.
+// reportReset calls OnReset if the other gateway closed or refused a connection.
 func (r *remote) reportReset(err error) {
 	if r.peers.cfg.OnReset != nil && r.ctx.Err() == nil && (retry.HungUp(err) || errors.Is(err, syscall.ECONNREFUSED)) {
 		r.peers.cfg.OnReset(r.to, err)

@@ -14,25 +14,26 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// results is the leader's side of a connection for Produce. It reports the result of each batch in the next response, whichever
-// request the batch came with. So a partition that waits for its followers holds back no response: see the package comment.
+// results is the leader's side of a Produce connection. It reports each batch's result in the next response,
+// regardless of which request the batch arrived in, so a partition that is waiting for its followers never
+// holds up a response. See the package comment.
 type results struct {
 	timeout time.Duration // see ProduceWait
 
 	mu      sync.Mutex
-	open    []*request                         // without a response, oldest first
-	pending map[metadata.PartitionID][]*result // unfinished, or behind an unfinished one; oldest first
-	ready   []*result                          // for the next response
-	due     bool                               // ready is overdue: the next request gets its response at once
-	gather  *time.Timer                        // runs while ready waits for more results; nil otherwise
+	open    []*request                         // requests that have no response yet, oldest first
+	pending map[metadata.PartitionID][]*result // unfinished, or queued behind an unfinished one; oldest first
+	ready   []*result                          // to be sent in the next response
+	due     bool                               // ready is overdue, so respond to the next request immediately
+	gather  *time.Timer                        // runs while ready is waiting for more results; nil otherwise
 }
 
-// request is a Produce request. One without batches is a poll.
+// request is a Produce request. A request without batches is a poll.
 type request struct {
 	respond func(kmsg.Response)
 	results []result
-	pending int         // results that are not ready
-	timer   *time.Timer // first for resultWait, then for the rest of the timeout; nil for a poll
+	pending int         // number of results that are not ready
+	timer   *time.Timer // fires after resultWait, then after the rest of the timeout; nil for a poll
 }
 
 // result is the outcome of one batch.
@@ -51,13 +52,13 @@ func newResults(timeout time.Duration) *results {
 	return &results{timeout: timeout, pending: map[metadata.PartitionID][]*result{}}
 }
 
-// add registers a request, and returns its valid batches for the caller to append.
+// add registers a request and returns its valid batches for the caller to append.
 func (rs *results) add(in *kmsg.ProduceRequest, respond func(kmsg.Response)) (batches []*replica.Append) {
 	req := &request{respond: respond}
 	for _, t := range in.Topics {
 		req.pending += len(t.Partitions)
 	}
-	req.results = make([]result, 0, req.pending) // never reallocated: there are pointers to its elements
+	req.results = make([]result, 0, req.pending) // must not be reallocated, because pointers to its elements are kept
 
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -96,8 +97,8 @@ func (rs *results) done(r *result, a *replica.Append) {
 	rs.finish(r, a.BaseOffset, 0, nil)
 }
 
-// finish sets a result, unless it has timed out. The results of a partition become ready in the order of its batches, since
-// that order is all that identifies them to the sender. mu is held.
+// finish sets a result, unless it has already timed out. A partition's results become ready in batch order,
+// because the sender has no other way to match them to their batches. rs.mu must be held.
 func (rs *results) finish(r *result, base int64, code int16, text *string) {
 	if r.finished {
 		return
@@ -128,7 +129,8 @@ func (rs *results) finish(r *result, base int64, code int16, text *string) {
 	}
 }
 
-// stopWaiting responds to a request whose batches take longer than resultWait, which frees its place in the sender's window.
+// stopWaiting responds to a request whose batches are taking longer than resultWait, which frees its slot in
+// the sender's window.
 func (rs *results) stopWaiting(req *request) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -139,7 +141,7 @@ func (rs *results) stopWaiting(req *request) {
 	}
 }
 
-// expire gives the unfinished batches of a request the result REQUEST_TIMED_OUT.
+// expire fails a request's unfinished batches with REQUEST_TIMED_OUT.
 func (rs *results) expire(req *request) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -148,14 +150,16 @@ func (rs *results) expire(req *request) {
 	}
 }
 
-// respondThrough responds to req if it is still open, and to the requests before it: responses keep their order. mu is held.
+// respondThrough responds to req if it is still open, and first to all earlier requests, since responses must
+// stay in order. rs.mu must be held.
 func (rs *results) respondThrough(req *request) {
 	for range slices.Index(rs.open, req) + 1 {
 		rs.respond()
 	}
 }
 
-// flush sends the ready results now, or with the response to the next request. mu is held.
+// flush sends the ready results now if a request is open, and otherwise marks them for the next one. rs.mu
+// must be held.
 func (rs *results) flush() {
 	for len(rs.ready) > 0 && len(rs.open) > 0 {
 		rs.respond()
@@ -163,7 +167,7 @@ func (rs *results) flush() {
 	rs.due = len(rs.ready) > 0
 }
 
-// respond sends ready results in the response to the oldest open request. mu is held.
+// respond sends the ready results in the response to the oldest open request. rs.mu must be held.
 func (rs *results) respond() {
 	resp := kmsg.NewPtrProduceResponse()
 	n := min(len(rs.ready), MaxProducePartitions)
@@ -184,7 +188,7 @@ func (rs *results) respond() {
 	rs.open = slices.Delete(rs.open, 0, 1)
 }
 
-// checkBatch returns an error code if a batch is invalid, else 0.
+// checkBatch returns an error code if a batch is invalid, and 0 otherwise.
 func checkBatch(acks int16, records []byte) (code int16, text *string) {
 	switch {
 	case acks != int16(metadata.AcksAll) && acks != int16(metadata.AcksLeader):

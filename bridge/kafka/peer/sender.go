@@ -16,29 +16,29 @@ import (
 
 var (
 	errQueueFull = errors.New("too many batches are waiting for it")
-	errDialLate  = errors.New("connecting to it has taken long")
+	errDialLate  = errors.New("connecting to it took too long")
 )
 
-// dialLate is the duration of a dial after which the queued batches are refused, although the connection works. Their
-// sender checks whether records are withdrawn, and sends them again.
+// dialLate is the dial duration above which queued batches are rejected even though the connection succeeded.
+// This makes the caller check whether any records were withdrawn in the meantime before it resends them.
 const dialLate = 2 * time.Second
 
-// sender sends batches to one gateway. It has a queue, and a goroutine with one connection.
+// sender sends batches to one gateway. It consists of a queue and a goroutine that owns one connection.
 type sender struct {
 	remote *remote
-	wake   chan struct{} // signals that a request may be possible; capacity 1
+	wake   chan struct{} // signals that it may be possible to send a request; capacity 1
 
 	mu       sync.Mutex
 	closed   bool
 	queue    queue
 	sent     sentBatches
-	stray    bool // the connection was closed for errStrayResult
+	stray    bool // whether the connection was closed because of errStrayResult
 	requests int  // number of requests in flight
-	bytes    int  // size of their batches
+	bytes    int  // total size of their batches
 }
 
-// add queues batches. If there is no room for one, it refuses that one and all after it. add calls
-// Done only in new goroutines, since the caller may hold locks.
+// add queues batches. If one does not fit, it is rejected along with all that follow it. add calls Done only
+// from new goroutines, because the caller may hold locks.
 func (s *sender) add(batches []*replica.Append) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -55,7 +55,7 @@ func (s *sender) add(batches []*replica.Append) {
 	retry.Wake(s.wake)
 }
 
-// checkSize returns an error if the leader would close the connection for a batch of this size.
+// checkSize returns an error if a batch of this size would make the leader close the connection.
 func (s *sender) checkSize(size int) error {
 	check := s.remote.peers.cfg.CheckLarge
 	switch {
@@ -67,7 +67,7 @@ func (s *sender) checkSize(size int) error {
 	return nil
 }
 
-// run sends batches until ctx ends. It connects only when a batch is queued.
+// run sends batches until ctx is canceled. It connects only when a batch is queued.
 func (s *sender) run(ctx context.Context) {
 	for s.await(ctx) {
 		began := time.Now()
@@ -81,7 +81,7 @@ func (s *sender) run(ctx context.Context) {
 		}
 		err = s.send(ctx, conn)
 		conn.Close()
-		<-conn.Done() // no further result arrives
+		<-conn.Done() // no more results can arrive after this
 		s.rejectSent(cmp.Or(err, conn.Err()))
 		if err != nil && ctx.Err() == nil {
 			s.remote.log.Warn("lost the connection to a gateway", "error", err)
@@ -94,7 +94,7 @@ func (s *sender) run(ctx context.Context) {
 	s.rejectQueued(context.Cause(ctx))
 }
 
-// await waits until a batch is queued. It returns false if ctx ends first.
+// await waits until a batch is queued. It returns false if ctx is canceled first.
 func (s *sender) await(ctx context.Context) bool {
 	for ctx.Err() == nil {
 		if s.hasBatches() {
@@ -111,9 +111,10 @@ func (s *sender) hasBatches() bool {
 	return s.queue.count > 0
 }
 
-// send sends batches on conn until conn or ctx ends. It returns nil after idleAfter without a batch.
+// send sends batches on conn until conn closes or ctx is canceled. It returns nil once the connection has
+// been idle for idleAfter.
 func (s *sender) send(ctx context.Context, conn *kafka.Conn) error {
-	stop := context.AfterFunc(ctx, conn.Close) // also ends a blocked write
+	stop := context.AfterFunc(ctx, conn.Close) // also interrupts a blocked write
 	defer stop()
 	idle := time.NewTimer(idleAfter)
 	defer idle.Stop()
@@ -170,7 +171,7 @@ func (s *sender) take(conn *kafka.Conn) *call {
 	return c
 }
 
-// takeSent returns the batch that the next result of a partition belongs to, or nil.
+// takeSent returns the batch that a partition's next result belongs to, or nil.
 func (s *sender) takeSent(p metadata.PartitionID) *replica.Append {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -180,7 +181,7 @@ func (s *sender) takeSent(p metadata.PartitionID) *replica.Append {
 	return s.sent.take(p)
 }
 
-// abandon ends a connection whose results don't match the sent batches.
+// abandon closes a connection whose results don't match the batches that were sent.
 func (s *sender) abandon(conn *kafka.Conn) {
 	s.mu.Lock()
 	s.stray = true
@@ -188,7 +189,7 @@ func (s *sender) abandon(conn *kafka.Conn) {
 	conn.Close()
 }
 
-// ended removes a request from those in flight.
+// ended removes a request from the in-flight counts.
 func (s *sender) ended(c *call) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -197,8 +198,8 @@ func (s *sender) ended(c *call) {
 	retry.Wake(s.wake)
 }
 
-// rejectSent rejects the batches that have no result at the end of a connection. The queued ones fail with them: on the next
-// connection they would be stored first.
+// rejectSent rejects the batches that have no result when a connection closes. The queued batches fail with
+// them, because they would otherwise overtake them on the next connection.
 func (s *sender) rejectSent(err error) {
 	s.mu.Lock()
 	batches := s.sent.removeAll()

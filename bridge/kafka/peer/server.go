@@ -14,25 +14,25 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Server serves a gateway's replica.Service to the other gateways.
+// Server exposes a gateway's [replica.Service] to the other gateways.
 type Server struct {
 	Service replica.Service
 	Logger  *slog.Logger
 
 	fence       fence
-	produceWait time.Duration // 0 means ProduceWait; tests set a shorter time
+	produceWait time.Duration // 0 means ProduceWait; tests set a shorter timeout
 }
 
-// Limits of the elements in a request: each partition and its stream. In Fetch also its three tagged fields, and
-// a forgotten partition.
+// Limits on the elements in a request. Each partition counts along with its stream, and in a Fetch also with
+// its three tagged fields and a forgotten partition.
 const (
 	maxProduceElements = 2 * MaxProducePartitions
 	maxFetchElements   = 8 * MaxPartitions
 )
 
-// Serve answers requests on the connections of ln until ctx ends or ln fails, then closes ln. ln
-// must only accept gateways of the site. Serve returns when no Fetch is under way; the service may
-// finish batches later.
+// Serve serves the connections from ln until ctx is canceled or ln fails, and then closes ln. ln must accept
+// only gateways of this site. Serve waits for any Fetch in flight, but the service may still complete batches
+// afterward. It returns nil if ctx was canceled, and the listener's error otherwise.
 func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	k := kafka.NewServer(kafka.ServerConfig{
 		MaxConns:        maxConns,
@@ -57,8 +57,9 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	return k.Serve(ctx, ln)
 }
 
-// Drop refuses the batches that are on their way from a gateway that was declared dead. TCP would deliver them when the
-// network works again. By then their devices may have repeated the messages at another gateway.
+// Drop rejects any batches still in transit from a gateway that has been declared dead. TCP would otherwise
+// deliver them when the network recovers, and by then their devices may have resent the messages to another
+// gateway.
 func (s *Server) Drop(gateway string) { s.fence.end(gateway) }
 
 func (s *Server) fetch(ctx context.Context, conn *kafka.ServerConn, req kmsg.Request, respond func(kmsg.Response)) {
@@ -73,13 +74,13 @@ func (s *Server) fetch(ctx context.Context, conn *kafka.ServerConn, req kmsg.Req
 		default:
 			resp = encodeReadResponse(s.recall(decodeReadRequest(fetch)))
 		}
-		if ctx.Err() == nil { // otherwise the connection has ended, or will end because this gateway stops
+		if ctx.Err() == nil { // otherwise the connection is closed, or about to be because this gateway is stopping
 			respond(resp)
 		}
 	})
 }
 
-// recall answers a Fetch for lost records, which has one partition.
+// recall handles a Fetch for lost records, which always names a single partition.
 func (s *Server) recall(r *replica.ReadRequest) *replica.ReadResponse {
 	if len(r.Partitions) != 1 {
 		return &replica.ReadResponse{}
@@ -99,6 +100,6 @@ func (s *Server) produce(_ context.Context, conn *kafka.ServerConn, req kmsg.Req
 	}
 	isNewest := s.fence.run(conn, func() { s.Service.Produce(batches) })
 	if !isNewest {
-		s.Logger.Info("refused late batches of a gateway's former process", "gateway", transport.PeerName(conn.NetConn()), "batches", len(batches))
+		s.Logger.Info("rejected late batches from a gateway's previous process", "gateway", transport.PeerName(conn.NetConn()), "batches", len(batches))
 	}
 }

@@ -1,13 +1,14 @@
-// Package repair restores records that flash lost on this gateway, from the other replicas of their partition.
+// Package repair restores records that this gateway's disk has lost, by fetching them from other replicas of
+// the same partition.
 //
 //	a reader ──┐
-//	Scrub ─────┼─ Repair(range) ─▶ Run ─ Recall ─▶ one replica after another ─▶ segstore.Log.Patch
+//	Scrub ─────┼─ Repair(range) ─▶ Run ─ RepairFetch ─▶ each replica in turn ─▶ segstore.Log.Patch
 //	RepairAll ─┘
 //
-// A reader that gets a *segstore.CorruptError calls [Repairer.Repair]. [Repairer.Scrub] finds losses before a reader
-// does, and [Repairer.RepairAll] fetches those that a start has found. Records count as [Nowhere] only when every other
-// replica has reported that it lacks them.
+// A reader that gets a *segstore.CorruptError calls [Repairer.Repair]. [Repairer.Scrub] finds losses before
+// any reader does, and [Repairer.RepairAll] repairs those found at startup. Records are declared [Nowhere]
+// only after every other replica has reported that it does not have them.
 //
-// The package knows the replicas only through [Site]. Decisions 15 to 20 of ../DESIGN.md are about it. Its tests with
-// whole gateways are in ../repair*_test.go. Status fields and metrics call repaired records "mended".
+// The package accesses replicas only through [Site]. See decisions 15 to 20 in ../DESIGN.md for the design,
+// and ../repair*_test.go for tests with complete gateways.
 package repair

@@ -10,24 +10,24 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Response is the answer of another replica to a request for records.
+// Response is another replica's response to a request for records.
 type Response struct {
 	Records []byte // whole batches; the first contains the requested offset
 	Lacks   bool   // the replica does not have the first record
-	Resume  int64  // with Lacks: the next offset that it has, 0: none
-	Err     error  // the replica can't answer now; it may have the records
+	Resume  int64  // if the record is missing, the next offset that the replica has; 0 if there is none
+	Err     error  // the replica cannot respond right now, but may have the records
 }
 
-// piece is the result of fetching records from one offset on.
+// piece is the result of one attempt to fetch records starting at a given offset.
 type piece struct {
-	readable int64 // records that can be read again
-	kept     int64 // of these, the ones that flash had lost
-	next     int64 // the offset behind them; if there are none, the next offset that some replica has
-	inMemory bool  // flash can't store them: they are read from memory
+	readable int64 // number of records that are readable again
+	kept     int64 // how many of those the disk had actually lost
+	next     int64 // the offset after them; if there are none, the next offset that some replica has
+	inMemory bool  // the records could not be written to disk and are served from memory
 	blocked
 }
 
-// fetchPiece requests records from offset at on from one replica after another.
+// fetchPiece asks each replica in turn for the records starting at offset at.
 func (r *Repairer) fetchPiece(ctx context.Context, id metadata.PartitionID, at, last int64) piece {
 	none := piece{next: last + 1}
 	nodes, known := r.cfg.Site.Others(id)
@@ -61,12 +61,12 @@ func (r *Repairer) fetchPiece(ctx context.Context, id metadata.PartitionID, at, 
 	return none
 }
 
-// patch stores records that a replica sent. It returns an error if they are not the lost ones. That
-// replica may have diverged, and will be truncated.
+// patch stores records received from another replica. It returns an error if they are not the records that
+// were lost, which can happen if that replica has diverged and has yet to be truncated.
 func (r *Repairer) patch(log *segstore.Log, sent []byte, at, last int64) (piece, error) {
 	raw, next := wanted(sent, at, last)
 	if len(raw) == 0 {
-		return piece{}, fmt.Errorf("it sent other records for offset %d: %w", at, segstore.ErrBatchMismatch)
+		return piece{}, fmt.Errorf("it sent different records for offset %d: %w", at, segstore.ErrBatchMismatch)
 	}
 	kept, err := log.Patch(raw)
 	switch {
@@ -75,16 +75,16 @@ func (r *Repairer) patch(log *segstore.Log, sent []byte, at, last int64) (piece,
 	case err != nil:
 		state, inMemory := "they were fetched", log.IsInMemory(at)
 		if inMemory {
-			state = "they are read from memory for now"
+			state = "they are served from memory for now"
 		}
-		return piece{inMemory: inMemory, blocked: blocked{err: fmt.Errorf("%s, and flash can't store them: replace the card, or make room: %w", state, err)}}, nil
+		return piece{inMemory: inMemory, blocked: blocked{err: fmt.Errorf("%s, but cannot be stored: replace the disk, or free up space: %w", state, err)}}, nil
 	}
 	r.cfg.Site.Repaired(log.Partition(), at, next)
 	return piece{readable: min(next, last+1) - at, kept: kept, next: next}, nil
 }
 
-// wanted returns the batches of an answer that have records from at to last, and the offset behind
-// them. Log.Patch verifies them.
+// wanted returns the batches in raw that contain records from at through last, and the offset after those
+// batches. Verifying them is left to Log.Patch.
 func wanted(raw []byte, at, last int64) (b []byte, next int64) {
 	for size := 0; ; {
 		h, one, _, err := batch.Cut(raw[size:])
@@ -95,14 +95,14 @@ func wanted(raw []byte, at, last int64) (b []byte, next int64) {
 	}
 }
 
-// recall requests records from a gateway, unless that gateway left a request unanswered during the last
-// silence. After an error it may have the records.
+// recall requests records from a gateway, unless that gateway has recently failed to respond. An error means
+// that the gateway may still have the records.
 func (r *Repairer) recall(ctx context.Context, n metadata.NodeID, id metadata.PartitionID, at int64) (Response, error) {
 	r.mu.Lock()
 	until := r.silent[n]
 	r.mu.Unlock()
 	if until > r.cfg.Now() {
-		return Response{}, errors.New("it did not answer a moment ago")
+		return Response{}, errors.New("it did not respond to a recent request")
 	}
 	a, err := r.cfg.Site.Recall(ctx, n, id, at, pieceBytes)
 	switch {
@@ -111,7 +111,7 @@ func (r *Repairer) recall(ctx context.Context, n metadata.NodeID, id metadata.Pa
 		r.silent[n] = r.cfg.Now() + silence
 		r.mu.Unlock()
 	case a.Err != nil:
-		err = fmt.Errorf("it can't answer now: %w", a.Err)
+		err = fmt.Errorf("it cannot serve the request right now: %w", a.Err)
 	}
 	return a, err
 }

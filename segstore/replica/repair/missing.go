@@ -11,36 +11,39 @@ import (
 	"cistern/segstore"
 )
 
-// holeRetry is how often RepairAll looks at a range again without an event.
+// holeRetry is how often RepairAll rechecks a range if no event wakes it.
 const holeRetry = time.Second
 
-// missingKey is the key of the mark of a replica that may lack records. The mark survives restarts
-// until all records that any replica has were fetched.
+// missingKey returns the state key that marks a replica as possibly missing records. The mark persists across
+// restarts until all records that any replica has have been fetched. The "heal/" prefix is part of the
+// on-disk format.
 func missingKey(id metadata.PartitionID) string { return "heal/" + id.String() }
 
-// MayLackRecords reports whether a replica has the mark of MarkMissing.
+// MayLackRecords reports whether a replica has been marked by [MarkMissing].
 func MayLackRecords(s *segstore.State, id metadata.PartitionID) bool {
 	return len(s.Get(missingKey(id))) > 0
 }
 
-// MarkMissing marks the replicas of these partitions that lack records. The records are fetched from other
-// replicas before the marked ones follow their leaders. Call it before the replicas are opened.
+// MarkMissing marks those of the given replicas that are missing records. A marked replica fetches the
+// records from other replicas before it follows its leader. MarkMissing must be called before the replicas
+// are opened. Errors come from [segstore.State.PutSync].
 func MarkMissing(store *segstore.Store, lost []metadata.PartitionID) error {
 	for _, id := range lost {
 		if log := store.Log(id); log != nil {
 			if _, _, ok, err := log.Hole(0); !ok && err == nil {
-				continue // it ends early, or has lost nothing
+				continue // the log has only lost its tail, or nothing at all
 			}
 		}
 		if err := store.State().PutSync(missingKey(id), []byte{1}); err != nil {
-			return fmt.Errorf("%s: mark the replica as lacking records: %w", id, err)
+			return fmt.Errorf("%s: mark the replica as missing records: %w", id, err)
 		}
 	}
 	return nil
 }
 
-// RepairAll fetches all missing records of a log that any replica has. Then it calls done, and removes the mark of
-// MarkMissing. Damaged batches that the start did not find are repaired when they are read.
+// RepairAll fetches all of a log's missing records that any other replica has. It then calls done and removes
+// the mark set by [MarkMissing]. Damaged batches that were not detected at startup are repaired when they are
+// read.
 func (r *Repairer) RepairAll(ctx context.Context, id metadata.PartitionID, log *segstore.Log, done func()) {
 	repaired, cancel := r.WatchRepairs()
 	defer cancel()
@@ -69,16 +72,16 @@ func (r *Repairer) RepairAll(ctx context.Context, id metadata.PartitionID, log *
 	}
 }
 
-// removeMark removes the mark of a replica, and logs the result of RepairAll.
+// removeMark removes a replica's mark and logs the result of RepairAll.
 func (r *Repairer) removeMark(id metadata.PartitionID, nowhere int64, failure error) {
 	if err := r.cfg.Store.State().PutSync(missingKey(id), nil); err != nil {
-		r.cfg.Logger.Warn("the mark of missing records was not removed; the next start searches for them again", "partition", id, "error", err)
+		r.cfg.Logger.Warn("cannot clear the missing-records mark; the log will be searched again at the next startup", "partition", id, "error", err)
 	}
 	switch {
 	case failure != nil:
-		r.cfg.Logger.Error("the log can't be searched for missing records; they are fetched when they are read", incident.TaskFailed.Attr(), "partition", id, "error", failure)
+		r.cfg.Logger.Error("cannot search the log for missing records; they will be fetched when they are read", incident.TaskFailed.Attr(), "partition", id, "error", failure)
 	case nowhere > 0:
-		r.cfg.Logger.Error("flash lost records here that no other replica has", "partition", id, "records", nowhere)
+		r.cfg.Logger.Error("the local disk lost records that no other replica has", "partition", id, "records", nowhere)
 	default:
 		r.cfg.Logger.Info("missing records were fetched from other replicas", "partition", id)
 	}

@@ -19,12 +19,12 @@ import (
 
 var partition = metadata.PartitionID{Stream: "s"}
 
-// fakeSite has one log here. All other replicas give the same answer.
+// fakeSite has one local log. All other replicas return the same response.
 type fakeSite struct {
 	log      *segstore.Log
-	stored   [][]byte // its batches, of ten records each
+	stored   [][]byte // the log's batches, ten records each
 	others   []metadata.NodeID
-	response *Response // nil: the others are unreachable
+	response *Response // nil if the other replicas are unreachable
 }
 
 func (s *fakeSite) Others(metadata.PartitionID) ([]metadata.NodeID, bool) { return s.others, true }
@@ -42,7 +42,8 @@ func (s *fakeSite) Recall(context.Context, metadata.NodeID, metadata.PartitionID
 	return *s.response, nil
 }
 
-// newRepairer returns a Repairer for a log of 20 batches, of which flash has lost the sixth and the twelfth.
+// newRepairer returns a Repairer for a log of 20 batches in which the sixth and the twelfth are damaged on
+// disk.
 func newRepairer(t *testing.T, others ...metadata.NodeID) (*Repairer, *fakeSite) {
 	must := func(_ any, err error) {
 		t.Helper()
@@ -78,17 +79,18 @@ func newRepairer(t *testing.T, others ...metadata.NodeID) (*Repairer, *fakeSite)
 	return New(Config{Store: store, Site: site, Now: func() time.Duration { return time.Since(began) }, Logger: slog.New(slog.DiscardHandler)}), site
 }
 
-// A replica answers with other bytes than the lost ones. They are refused, and the lost records are not given up.
+// A replica responds with bytes that differ from the lost ones. They are rejected, and the lost records are
+// not discarded.
 func TestRepairRejectsOtherRecords(t *testing.T) {
 	r, site := newRepairer(t, 2)
 	good := site.stored[5]
 	damaged, epoch := bytes.Clone(good), bytes.Clone(good)
 	damaged[len(damaged)-1] ^= 1
 	batch.Stamp(epoch, 50, site.log.Epoch()+1)
-	for name, raw := range map[string][]byte{"damaged": damaged, "another epoch": epoch, "random bytes": bytes.Repeat([]byte{7}, 200), "no records": nil} {
+	for name, raw := range map[string][]byte{"damaged": damaged, "wrong epoch": epoch, "random bytes": bytes.Repeat([]byte{7}, 200), "no records": nil} {
 		site.response = &Response{Records: raw}
 		if got := r.fetchPiece(t.Context(), partition, 50, 59); got.readable != 0 || got.err == nil {
-			t.Errorf("%s: got %+v, want no records and an error: without one the lost records are given up", name, got)
+			t.Errorf("%s: got %+v, want no records and an error: without one the lost records are discarded", name, got)
 		}
 	}
 	site.response = &Response{Records: good}
@@ -97,7 +99,8 @@ func TestRepairRejectsOtherRecords(t *testing.T) {
 	}
 }
 
-// Lost records can't be fetched: there is no other replica, or it is unreachable. The scrubber continues behind them.
+// Lost records cannot be fetched because there is no other replica or it is unreachable. The scrubber
+// continues past them.
 func TestScrubContinuesBehindLostRecords(t *testing.T) {
 	for _, others := range [][]metadata.NodeID{nil, {2}} {
 		synctest.Test(t, func(t *testing.T) {
@@ -109,7 +112,7 @@ func TestScrubContinuesBehindLostRecords(t *testing.T) {
 			}
 			time.Sleep(2 * resultKept)
 			if lost := r.Pending(); len(lost) != 2*len(others) {
-				t.Errorf("with the other replicas %v, these ranges are not restored: %v; want %d", others, lost, 2*len(others))
+				t.Errorf("with the other replicas %v, these ranges are not repaired: %v; want %d", others, lost, 2*len(others))
 			}
 			if _, read := r.Counts(); read < site.log.Bytes()*8/10 || read > site.log.Bytes() {
 				t.Errorf("read %d of %d bytes, want 80 to 100 %%", read, site.log.Bytes())
@@ -118,7 +121,7 @@ func TestScrubContinuesBehindLostRecords(t *testing.T) {
 	}
 }
 
-// The pauses depend on the size of the logs, so that each round takes the configured time.
+// The pauses scale with the size of the logs, so that each pass takes the configured time.
 func TestScrubPause(t *testing.T) {
 	r, site := newRepairer(t)
 	kept := site.log.Bytes()

@@ -15,39 +15,40 @@ import (
 	"cistern/segstore"
 )
 
-// State is the state of records that flash lost here.
+// State is the repair state of a range of records that the local disk has lost.
 type State uint8
 
 const (
-	Underway State = iota // they are being fetched, or a replica that may have them is unreachable: call Repair again
-	Repaired              // some can be read again
+	Underway State = iota // being fetched, or a replica that may have them is unreachable; call Repair again
+	Repaired              // at least some of them are readable again
 	Nowhere               // no other replica has them
 )
 
-// Limits of a Repairer.
+// Limits for a [Repairer].
 const (
-	maxLosses  = 1024             // lost ranges in memory; others are added when readers retry
-	pieceBytes = 256 << 10        // of records in one request
-	resultKept = time.Minute      // how long a result counts
-	storeRetry = 20 * time.Second // between attempts to store records that are read from memory
-	silence    = 10 * time.Second // how long a gateway that did not answer gets no requests, unless metadata changes
+	maxLosses  = 1024             // lost ranges tracked at once; others are added when readers retry
+	pieceBytes = 256 << 10        // maximum size of the records in one request
+	resultKept = time.Minute      // how long a result remains valid
+	storeRetry = 20 * time.Second // interval between attempts to store records that are served from memory
+	silence    = 10 * time.Second // how long an unresponsive gateway is skipped, unless the metadata changes
 )
 
-// backoff has the pauses between the attempts to fetch a range. Each loss has a copy.
+// backoff is the template for the delay between attempts to fetch a range. Each loss gets its own copy.
 var backoff = retry.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
 
-// Status is a range that flash lost here and that is not restored yet. If Awaits and Unproven are
-// empty, the cause is this gateway: its flash can't store the records, or it can't send requests.
+// Status describes a range that the local disk has lost and that has not been repaired yet. If it lists no
+// other gateways, the problem is on this gateway: its disk cannot store the records, or it cannot send
+// requests.
 type Status struct {
 	Partition   metadata.PartitionID
 	First, Last int64
-	Since       time.Duration     // on the clock of Config.Now
-	Awaits      []metadata.NodeID // gateways that may have the records, but are unreachable or not ready
-	Unproven    []metadata.NodeID // gateways that sent records which can't be proved to be the same
-	Reason      string            // why the records are not restored; "" during the first attempt
+	Since       time.Duration     // as reported by Config.Now
+	Awaits      []metadata.NodeID // gateways that may have the records but are unreachable or not ready
+	Unproven    []metadata.NodeID // gateways that sent records that could not be verified as the lost ones
+	Reason      string            // why the records have not been repaired; "" during the first attempt
 }
 
-// lossKey identifies a range by its first offset. The range may turn out shorter.
+// lossKey identifies a range by its first offset only, since the range may turn out to be shorter.
 type lossKey struct {
 	id    metadata.PartitionID
 	first int64
@@ -58,19 +59,21 @@ type loss struct {
 	lossKey
 	last          int64
 	since, needed time.Duration // when a reader first and last called Repair for it
-	due           time.Duration // when it is fetched next; never: not before the next call of Repair
+	due           time.Duration // time of the next fetch, or never if it must wait for another call to Repair
 	backoff       retry.Backoff
-	ended         time.Duration // when due became never
-	nowhere       int64         // no other replica has the records from first to nowhere-1
-	hw            int64         // the log's high watermark at since
+	ended         time.Duration // when due was set to never
+	nowhere       int64         // no other replica has the records from first up to this offset
+	hw            int64         // the log's high watermark when the loss was first reported
 	blocked
 }
 
-// isConfirmedSince reports whether records that no other replica had were confirmed later. Then others may have them now.
+// isConfirmedSince reports whether records that no other replica had have since been committed, in which case
+// other replicas may have them now.
 func (l *loss) isConfirmedSince(hw int64) bool { return l.nowhere > max(l.first, l.hw) && hw > l.hw }
 
-// nextFetch returns when the range is fetched next. One that is only in memory is tried again although no reader waits for it:
-// the disk may have recovered, and until then the range is reported.
+// nextFetch returns when the range should next be fetched. A range that is only in memory is retried even if
+// no reader is waiting for it, because the disk may have recovered and the range stays in the status until it
+// is stored.
 func (l *loss) nextFetch() time.Duration {
 	if l.due == never && l.err != nil {
 		return l.ended + storeRetry
@@ -80,8 +83,8 @@ func (l *loss) nextFetch() time.Duration {
 
 const never time.Duration = math.MaxInt64
 
-// blocked is the reason why records are not restored, or are only in memory. If err is nil, they are restored,
-// or no other replica has them.
+// blocked is the reason why records have not been repaired or are only in memory. If err is nil, the records
+// have been repaired or no other replica has them.
 type blocked struct {
 	await    []metadata.NodeID // see Status
 	unproven []metadata.NodeID
@@ -92,21 +95,21 @@ func (b *blocked) same(o blocked) bool {
 	return (b.err == nil) == (o.err == nil) && slices.Equal(b.await, o.await) && slices.Equal(b.unproven, o.unproven)
 }
 
-// Site has the replicas on this gateway and on the others. Package replica implements it.
+// Site provides access to the replicas on this and other gateways. It is implemented by package replica.
 type Site interface {
 	// Logs returns the logs of the replicas on this gateway.
 	Logs() map[metadata.PartitionID]*segstore.Log
-	// Others returns the gateways with the other replicas of a partition, the best first. known is false while this
-	// gateway does not know them.
+	// Others returns the other gateways that have a replica of p, in order of preference. known is false if
+	// this gateway does not know them yet.
 	Others(p metadata.PartitionID) (nodes []metadata.NodeID, known bool)
 	NameOf(n metadata.NodeID) string
-	// Recall requests records from a gateway. An error means that no answer came.
+	// Recall requests records from a gateway. An error means that no response was received.
 	Recall(ctx context.Context, from metadata.NodeID, p metadata.PartitionID, offset int64, maxBytes int) (Response, error)
-	// Repaired is called when the records from first to next-1 can be read again.
+	// Repaired is called when the records in the offset range [first, next) are readable again.
 	Repaired(p metadata.PartitionID, first, next int64)
 }
 
-// Config of a Repairer. All fields are required.
+// Config configures a [Repairer]. All fields are required.
 type Config struct {
 	Store  *segstore.Store
 	Site   Site
@@ -114,7 +117,7 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// Repairer fetches records that flash lost here from other replicas, one range after the other.
+// Repairer fetches records that the local disk has lost from other replicas, one range at a time.
 type Repairer struct {
 	cfg      Config
 	limiter  *retry.LogLimiter
@@ -122,20 +125,20 @@ type Repairer struct {
 	repaired atomic.Int64 // records
 	scrubbed atomic.Int64 // bytes
 
-	mu       sync.Mutex // guards the fields below, and those of each loss
+	mu       sync.Mutex // guards the fields below and those of each loss
 	losses   map[lossKey]*loss
-	silent   map[metadata.NodeID]time.Duration // gateways that did not answer, and until when they get no requests
+	silent   map[metadata.NodeID]time.Duration // unresponsive gateways, and the time until which they are skipped
 	watchers retry.Watchers
 }
 
-// New returns a Repairer. It fetches records while Run runs.
+// New returns a Repairer. It fetches records only while [Repairer.Run] is running.
 func New(cfg Config) *Repairer {
 	return &Repairer{cfg: cfg, limiter: retry.NewLogLimiter(cfg.Logger), wake: make(chan struct{}, 1), losses: map[lossKey]*loss{}, silent: map[metadata.NodeID]time.Duration{}}
 }
 
-// Repair starts to fetch records that flash lost here from another replica, and returns their state. It
-// does not block. Records count as Underway while a replica is unreachable, since it may be the only one
-// that has them.
+// Repair starts fetching a range of lost records from another replica and returns the range's state. It does
+// not block. The state remains [Underway] as long as any replica is unreachable, since that may be the only
+// one that has the records.
 func (r *Repairer) Repair(p metadata.PartitionID, first, last int64) State {
 	result := Nowhere
 	if others, known := r.cfg.Site.Others(p); !known || len(others) > 0 {
@@ -147,11 +150,11 @@ func (r *Repairer) Repair(p metadata.PartitionID, first, last int64) State {
 	return result
 }
 
-// WatchRepairs returns a channel that gets a value after records were repaired or found nowhere, and a
-// function that ends the subscription.
+// WatchRepairs returns a channel that is signaled when records have been repaired or found to be
+// unrecoverable, and a function that cancels the subscription.
 func (r *Repairer) WatchRepairs() (<-chan struct{}, func()) { return r.watchers.Watch() }
 
-// Pending returns the ranges that are not restored yet.
+// Pending returns the ranges that have not been repaired yet.
 func (r *Repairer) Pending() (out []Status) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -168,10 +171,10 @@ func (r *Repairer) Pending() (out []Status) {
 	return out
 }
 
-// Counts returns the number of repaired records, and the bytes that Scrub has read.
+// Counts returns the number of records repaired and the number of bytes that Scrub has read.
 func (r *Repairer) Counts() (repaired, scrubbed int64) { return r.repaired.Load(), r.scrubbed.Load() }
 
-// schedule makes a lost range due unless its result is known, and returns the state of the range.
+// schedule queues a lost range for fetching unless its result is already known, and returns its state.
 func (r *Repairer) schedule(k lossKey, last int64) State {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -200,7 +203,7 @@ func (r *Repairer) schedule(k lossKey, last int64) State {
 	case e.err == nil:
 		return Repaired
 	}
-	e.due = now // flash may have room again
+	e.due = now // the disk may have free space again
 	retry.Wake(r.wake)
 	if log != nil && log.IsInMemory(e.nowhere) {
 		return Repaired
@@ -208,7 +211,7 @@ func (r *Repairer) schedule(k lossKey, last int64) State {
 	return Underway
 }
 
-// MetadataChanged makes all waiting ranges due at once.
+// MetadataChanged makes all ranges that are backing off due immediately.
 func (r *Repairer) MetadataChanged() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -221,7 +224,7 @@ func (r *Repairer) MetadataChanged() {
 	retry.Wake(r.wake)
 }
 
-// Run fetches the ranges that are due, until ctx ends.
+// Run fetches ranges as they become due, until ctx is canceled.
 func (r *Repairer) Run(ctx context.Context) {
 	unreadable, cancel := r.cfg.Store.WatchUnreadable()
 	defer cancel()
@@ -245,8 +248,8 @@ func (r *Repairer) Run(ctx context.Context) {
 	}
 }
 
-// scheduleUnreadable fetches the records that the disk fails to read. If no other replica has them, they are not lost: the
-// disk may come back.
+// scheduleUnreadable queues the records that the disk is failing to read. Even if no other replica has them,
+// they are not declared lost, because the disk may recover.
 func (r *Repairer) scheduleUnreadable() {
 	for _, u := range r.cfg.Store.Unreadable() {
 		if others, _ := r.cfg.Site.Others(u.Partition); len(others) > 0 {
@@ -255,7 +258,7 @@ func (r *Repairer) scheduleUnreadable() {
 	}
 }
 
-// next returns the range that is due first, and the time until then.
+// next returns the range that is due first and the time until it is due.
 func (r *Repairer) next() (first *loss, wait time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -272,22 +275,22 @@ func (r *Repairer) next() (first *loss, wait time.Duration) {
 	return first, first.nextFetch() - now
 }
 
-// isOver reports whether a range need not be fetched any more. Records that are not released are fetched until the
-// log no longer has them. r.mu is held.
+// isOver reports whether a range no longer needs to be fetched. Records that have not been released are
+// retried for as long as they are in the log. r.mu must be held.
 func (r *Repairer) isOver(e *loss, now time.Duration) bool {
 	log := r.cfg.Store.Log(e.id)
 	return log == nil || e.last < log.StartOffset() || e.first >= log.EndOffset() ||
 		now-e.needed > resultKept && (e.nextFetch() == never || e.last < log.Released())
 }
 
-// fetch tries once to fetch a range, piece by piece. It continues behind records that no other
-// replica has, since another replica may have later ones.
+// fetch makes one attempt to fetch a range, chunk by chunk. It continues past records that no other replica
+// has, since later ones may still be available.
 func (r *Repairer) fetch(ctx context.Context, e *loss) {
 	r.mu.Lock()
 	last := e.last
 	r.mu.Unlock()
 	var all, got piece
-	at, nowhere := e.first, e.first // no other replica has the records before nowhere
+	at, nowhere := e.first, e.first // no other replica has the leading records up to this offset
 	for at <= last && ctx.Err() == nil {
 		if got = r.fetchPiece(ctx, e.id, at, last); got.err != nil {
 			break
@@ -303,8 +306,8 @@ func (r *Repairer) fetch(ctx context.Context, e *loss) {
 	}
 }
 
-// noteResult notes the result of a fetch up to last. If the fetch was blocked, that was at offset
-// got.next.
+// noteResult records the result of fetching a range up to last. If the fetch was blocked, got.next is the
+// offset at which it stopped.
 func (r *Repairer) noteResult(e *loss, last, nowhere int64, got piece) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -312,10 +315,10 @@ func (r *Repairer) noteResult(e *loss, last, nowhere int64, got piece) {
 	e.nowhere = nowhere
 	r.repaired.Add(got.kept)
 	if got.kept > 0 {
-		r.log(e, "flash lost records here, and they were fetched from another gateway", "records", got.kept)
+		r.log(e, "records lost by the local disk were fetched from another gateway", "records", got.kept)
 	}
 	rest := e
-	if got.readable > 0 && got.err != nil { // the rest becomes a separate loss
+	if got.readable > 0 && got.err != nil { // track the remainder as a separate loss
 		rest = &loss{lossKey: lossKey{e.id, got.next}, last: last, since: e.since, needed: now, backoff: backoff, nowhere: got.next}
 		r.losses[rest.lossKey] = rest
 	}
@@ -328,22 +331,23 @@ func (r *Repairer) noteResult(e *loss, last, nowhere int64, got piece) {
 	r.watchers.Wake()
 }
 
-// delay notes why a range is not restored, and when it is fetched again. readable is true if its records can
-// be read from memory meanwhile. r.mu is held.
+// delay records why a range has not been repaired and schedules the next attempt. readable is true if the
+// records can be served from memory in the meantime. r.mu must be held.
 func (r *Repairer) delay(e *loss, got piece) (readable bool) {
 	now := r.cfg.Now()
 	if !e.same(got.blocked) {
-		r.log(e, "flash lost records here, and they are not restored yet", "error", got.err)
+		r.log(e, "the local disk lost records that have not been repaired yet", "error", got.err)
 	}
 	e.blocked, e.due = got.blocked, now+e.backoff.NextExact()
-	if got.inMemory { // memory has only the last fetched piece of a log, so other ranges are forgotten
+	if got.inMemory { // only a log's last fetched chunk is kept in memory, so forget its other ranges
 		maps.DeleteFunc(r.losses, func(k lossKey, o *loss) bool { return o != e && k.id == e.id && o.due == never && o.err != nil })
 		e.due, e.ended = never, now
 	}
 	return got.inMemory
 }
 
-// log logs a loss through the limiter: a disk may have thousands, and the status lists them all.
+// log logs a loss with rate limiting. A disk can have thousands of losses, and the status lists them all
+// anyway.
 func (r *Repairer) log(e *loss, message string, attrs ...any) {
 	r.limiter.Warn(message, append(attrs, "partition", e.id, "first", e.first, "last", e.last)...)
 }

@@ -13,21 +13,21 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Limits of scrubbing.
+// Scrubbing limits.
 const (
-	scrubBytes    = 256 << 10 // read at a time
+	scrubBytes    = 256 << 10 // size of one read
 	minScrubPause = 20 * time.Millisecond
-	maxScrubPause = time.Hour // the logs may grow meanwhile
+	maxScrubPause = time.Hour // the logs may grow during a pause
 )
 
-// scrubber reads all replicas on this gateway, slowly and one after another, and then starts again.
-// Records that flash has lost are fetched while another replica still has them. Its position is not
-// stored: it starts at a random one. Recently written records may come from the kernel's cache; if
-// flash has lost them, the next round finds that.
+// scrubber slowly reads all replicas on this gateway, one after another, in an endless loop. This finds lost
+// records while another replica still has them. The scrubber's position is not persisted; it starts at a
+// random one. Recently written records may be served from the page cache, in which case a loss is detected on
+// the next pass.
 type scrubber struct {
 	*Repairer
 	roundTime time.Duration
-	at        place // the next place to read
+	at        place // the next position to read
 }
 
 // place is an offset in a replica.
@@ -36,7 +36,8 @@ type place struct {
 	offset int64
 }
 
-// Scrub reads all replicas on this gateway once in each roundTime, until ctx ends. With 0 it returns at once.
+// Scrub reads all replicas on this gateway once per roundTime until ctx is canceled. If roundTime is 0, it
+// returns immediately.
 func (r *Repairer) Scrub(ctx context.Context, roundTime time.Duration) {
 	if roundTime <= 0 {
 		return
@@ -52,7 +53,8 @@ func (r *Repairer) Scrub(ctx context.Context, roundTime time.Duration) {
 	}
 }
 
-// pause returns how long to wait after reading that many bytes, so that a round takes roundTime.
+// pause returns how long to wait after reading the given number of bytes, so that a full pass takes
+// roundTime.
 func (s *scrubber) pause(read int64) time.Duration {
 	var kept int64
 	for _, log := range s.cfg.Site.Logs() {
@@ -62,18 +64,19 @@ func (s *scrubber) pause(read int64) time.Duration {
 	return min(max(time.Duration(share*float64(s.roundTime)), minScrubPause), maxScrubPause)
 }
 
-// readNext reads the next piece, and returns its size.
+// readNext reads the next chunk and returns its size.
 func (s *scrubber) readNext() (read int64) {
 	for range s.ids() {
 		if s.at, read = s.read(s.at, scrubBytes); s.at.offset > 0 {
 			return read
 		}
 	}
-	return scrubBytes // all are empty
+	return scrubBytes // all logs are empty
 }
 
-// read reads up to maxSize bytes from p on, at least one batch, and calls Repair for lost records. It
-// returns the place behind them. At the end of a replica that is offset 0 of the next one.
+// read reads up to maxSize bytes starting at p, but at least one batch, and calls Repair for any lost
+// records. It returns the position after what it read. At the end of a replica, that is offset 0 of the next
+// one.
 func (s *scrubber) read(p place, maxSize int) (next place, read int64) {
 	log := s.cfg.Site.Logs()[p.id]
 	if log == nil || p.offset >= log.HighWatermark() {
@@ -88,18 +91,18 @@ func (s *scrubber) read(p place, maxSize int) (next place, read int64) {
 	case errors.As(err, &lost):
 		s.Repair(p.id, lost.FirstOffset, lost.LastOffset)
 		return place{p.id, lost.LastOffset + 1}, read
-	case errors.As(err, &unreadable): // the store keeps trying
+	case errors.As(err, &unreadable): // the store keeps retrying these
 		return place{p.id, unreadable.LastOffset + 1}, scrubBytes
-	case errors.Is(err, segstore.ErrOffsetOutOfRange): // it expired meanwhile
+	case errors.Is(err, segstore.ErrOffsetOutOfRange): // the record has expired in the meantime
 		return place{p.id, max(log.StartOffset(), 1)}, read
 	case err != nil: // not a damaged record
-		s.cfg.Logger.Warn("scrubbing a replica failed; the next round tries again", "partition", p.id, "offset", p.offset, "error", err)
+		s.cfg.Logger.Warn("scrubbing a replica failed; it will be retried on the next pass", "partition", p.id, "offset", p.offset, "error", err)
 		return s.after(p.id), read
 	}
 	return place{p.id, max(batch.EndOffset(raw), p.offset+1)}, read
 }
 
-// after returns the start of the next replica in order of names, and the first one after the last.
+// after returns the start of the next replica in name order, wrapping around after the last one.
 func (s *scrubber) after(id metadata.PartitionID) place {
 	ids := s.ids()
 	if len(ids) == 0 {
@@ -112,8 +115,8 @@ func (s *scrubber) after(id metadata.PartitionID) place {
 	return place{id: ids[i%len(ids)]}
 }
 
-// randomPlace returns a random place. A gateway that restarts every day would otherwise read the same
-// records each time.
+// randomPlace returns a random starting position. Without it, a gateway that restarts every day would always
+// read the same records.
 func (s *scrubber) randomPlace() place {
 	logs := s.cfg.Site.Logs()
 	if len(logs) == 0 {

@@ -1,9 +1,9 @@
-// Package sitelog lets subscribers at any gateway read the committed records of a partition, also at a gateway without
-// a replica.
+// Package sitelog lets subscribers on any gateway read the committed records of a partition, even if that
+// gateway has no replica of it.
 //
-//	subscriber ─▶ Log ─┬─ in sync here ─▶ the replica's segstore.Log
-//	                   └─ otherwise ───▶ Read request ─▶ replica.Manager.Read at another gateway
+//	subscriber ─▶ Log ─┬─ local replica in sync ─▶ its segstore.Log
+//	                   └─ otherwise ─▶ Read request ─▶ replica.Manager.Read on another gateway
 //
-// [Logs.Open] returns the [Log] of a partition. One goroutine for each other gateway polls the high watermarks of all
-// logs that are read from there, and prefetches their next records.
+// [Logs.Open] returns the [Log] for a partition. One goroutine per remote gateway polls the high watermarks
+// of all logs that are read from that gateway, and prefetches their next records.
 package sitelog

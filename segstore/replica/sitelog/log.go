@@ -14,37 +14,41 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Log has the committed records of one partition, for subscribers at any gateway of the site.
+// Log provides the committed records of one partition to subscribers on any gateway in the site.
 //
-// It reads the replica here while that is in sync, and otherwise fetches from another gateway, preferably
-// the leader. Offsets are the same everywhere, so replicas may move while subscribers read.
+// It reads from the local replica while that is in sync, and otherwise from another gateway, preferably the
+// leader. Offsets are the same on all replicas, so replicas can move while subscribers are reading.
 type Log struct {
 	cfg *Config
 	id  metadata.PartitionID
 
 	mu            sync.Mutex
-	log           *segstore.Log // the replica here, or nil
-	inSync        bool          // it is in sync, so no other gateway is polled
+	log           *segstore.Log // the local replica, or nil
+	inSync        bool          // the local replica is in sync, so no other gateway is polled
 	isHere        bool          // inSync, and log has all records below hw
-	start         int64         // from the last answer of another gateway
+	start         int64         // start offset from the last remote response
 	hw            int64
-	known         chan struct{} // closed when hw is known
-	prefetched    []byte        // records from answers that were not read yet
-	prefetchedEnd int64         // the offset behind them
+	known         chan struct{} // closed once hw is known
+	prefetched    []byte        // records that have been received but not read yet
+	prefetchedEnd int64         // the offset after those records
 	watchers      map[chan struct{}]func()
 	created       time.Time
 	used          time.Time                     // when it was last requested
-	avoided       map[metadata.NodeID]time.Time // gateways that did not answer, and until when they get no requests
+	avoided       map[metadata.NodeID]time.Time // unresponsive gateways, and the time until which they are skipped
 
-	refreshing  bool          // runRefreshes runs
-	nextRefresh chan struct{} // for the callers of Refresh whose request was not sent yet; nil if there are none
-	remoteEnd   int64         // the end of the replica that has answered the last Refresh
-	verifiedAt  time.Time     // when the last finished requests of Verify were sent
-	verifying   chan struct{} // closed when the open ones have finished; nil if none are open
+	refreshing  bool          // runRefreshes is running
+	nextRefresh chan struct{} // shared by callers of Refresh whose request has not been sent yet; nil if there are none
+	remoteEnd   int64         // end offset of the replica that responded to the last Refresh
+	verifiedAt  time.Time     // when the last completed Verify requests were sent
+	verifying   chan struct{} // closed when the Verify requests in flight complete; nil if there are none
 }
 
-// Open returns a partition's log as soon as its high watermark is known. Of the log's methods, only Read may wait.
-// After replica.ErrUnreachable, try again later.
+// Open returns a partition's log as soon as its high watermark is known. Of the log's methods, only Read may
+// block.
+//
+// It returns [segstore.ErrUnknownStream] if the partition does not exist. It returns [replica.ErrUnreachable]
+// if no gateway with a replica responds or if this gateway has no metadata yet, in which case the caller
+// should retry later.
 func (l *Logs) Open(id metadata.PartitionID) (*Log, error) {
 	log, err := l.log(id)
 	if err != nil || log.isKnown() {
@@ -66,8 +70,8 @@ func (l *Log) isKnown() bool {
 	return retry.IsReady(l.known)
 }
 
-// useStaleReplica takes the high watermark of a replica here that is not in sync, since no other gateway answers.
-// It returns false if there is no such replica.
+// useStaleReplica falls back to the high watermark of an out-of-sync local replica when no other gateway
+// responds. It returns false if there is no local replica.
 func (l *Log) useStaleReplica() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -77,7 +81,7 @@ func (l *Log) useStaleReplica() bool {
 	return l.log != nil
 }
 
-// setBounds sets the log's start and high watermark. mu is held.
+// setBounds sets the log's start offset and high watermark. l.mu must be held.
 func (l *Log) setBounds(start, hw int64) {
 	l.start, l.hw = start, max(l.hw, hw)
 	if !retry.IsReady(l.known) {
@@ -85,13 +89,13 @@ func (l *Log) setBounds(start, hw int64) {
 	}
 }
 
-// update notes whether this gateway has a replica, and whether it is in sync.
+// update rechecks whether this gateway has a replica and whether it is in sync.
 func (l *Log) update() {
 	log, inSync := l.cfg.Replicas.Readable(l.id)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if inSync && !l.inSync {
-		l.notify() // the replica's own high watermark counts from now on, and may be ahead
+		l.notify() // the local high watermark applies from now on, and it may be higher
 	}
 	l.inSync, l.isHere = inSync, l.isHere && inSync
 	if log == l.log {
@@ -105,7 +109,7 @@ func (l *Log) update() {
 	l.notify()
 }
 
-// watch makes the replica here send to ch when its high watermark moves. mu is held.
+// watch makes the local replica signal ch when its high watermark moves. l.mu must be held.
 func (l *Log) watch(ch chan struct{}) (unwatch func()) {
 	if l.log == nil {
 		return func() {}
@@ -113,20 +117,21 @@ func (l *Log) watch(ch chan struct{}) (unwatch func()) {
 	return l.log.Notify(ch)
 }
 
-// notify wakes the watchers. mu is held.
+// notify wakes all watchers. l.mu must be held.
 func (l *Log) notify() {
 	for ch := range l.watchers {
 		retry.Wake(ch)
 	}
 }
 
-// Watch returns a channel that gets a value after the high watermark moved, and a function that ends the subscription.
+// Watch returns a channel that is signaled when the high watermark moves, and a function that cancels the
+// subscription.
 func (l *Log) Watch() (<-chan struct{}, func()) {
 	ch := make(chan struct{}, 1)
 	return ch, l.Notify(ch)
 }
 
-// Notify is like Watch for an existing channel. The channel needs a buffer for one value.
+// Notify is like [Log.Watch] but uses an existing channel, which must have a buffer of one.
 func (l *Log) Notify(ch chan struct{}) (end func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -140,7 +145,7 @@ func (l *Log) Notify(ch chan struct{}) (end func()) {
 	}
 }
 
-// HighWatermark returns the offset behind the last committed record that this gateway knows of.
+// HighWatermark returns the offset after the last committed record that this gateway knows of.
 func (l *Log) HighWatermark() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -155,8 +160,8 @@ func (l *Log) HighWatermark() int64 {
 	return l.hw
 }
 
-// EndOffset returns the offset behind the last record of the replica here, committed or not, or the high watermark
-// if that is higher.
+// EndOffset returns the offset after the last record in the local replica, whether committed or not, or the
+// high watermark if that is higher.
 func (l *Log) EndOffset() int64 {
 	hw := l.HighWatermark()
 	l.mu.Lock()
@@ -167,9 +172,10 @@ func (l *Log) EndOffset() int64 {
 	return max(hw, l.log.EndOffset())
 }
 
-// EndsBefore reports whether it is certain that no replica has the record before offset. Then the log has become shorter
-// in an unclean election. Each in-sync replica has all committed records, but this gateway may not know the present ones.
-// So all other replicas in sync must report that they lack the record.
+// EndsBefore reports whether it is certain that no replica has the record just before offset, which means
+// that an unclean election has shortened the log. Every in-sync replica has all committed records, but this
+// gateway's view of the ISR may be out of date. All other in-sync replicas must therefore report that they do
+// not have the record.
 func (l *Log) EndsBefore(ctx context.Context, offset int64) bool {
 	l.mu.Lock()
 	log := l.log
@@ -191,7 +197,8 @@ func (l *Log) EndsBefore(ctx context.Context, offset int64) bool {
 	return true
 }
 
-// EndOffsetForEpoch is like segstore.Log.EndOffsetForEpoch. ok is false if there is no in-sync replica here.
+// EndOffsetForEpoch is like [segstore.Log.EndOffsetForEpoch]. ok is false unless the local replica is in
+// sync.
 func (l *Log) EndOffsetForEpoch(epoch int32) (last int32, end int64, ok bool) {
 	l.HighWatermark()
 	l.mu.Lock()
@@ -203,8 +210,8 @@ func (l *Log) EndOffsetForEpoch(epoch int32) (last int32, end int64, ok bool) {
 	return last, end, true
 }
 
-// OffsetForTime is like segstore.Log.OffsetForTime. ok is false if there is no in-sync replica here with all committed
-// records.
+// OffsetForTime is like [segstore.Log.OffsetForTime]. ok is false unless the local replica is in sync and has
+// all committed records.
 func (l *Log) OffsetForTime(from, time int64) (offset int64, ok bool) {
 	l.HighWatermark()
 	l.mu.Lock()
@@ -226,8 +233,11 @@ func (l *Log) StartOffset() int64 {
 	return l.start
 }
 
-// Read appends whole batches to buf, as segstore.Log.Read does. A *segstore.CorruptError means that no replica
-// has the records. After other errors they may be read later, unless they are below StartOffset.
+// Read appends whole batches to buf, like [segstore.Log.Read].
+//
+// It returns a [*segstore.CorruptError] if no replica has the records, and [segstore.ErrOffsetOutOfRange] if
+// offset is below the start offset. After any other error, such as [replica.ErrUnreachable], the caller
+// should retry later.
 func (l *Log) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 	l.mu.Lock()
 	log := l.log
@@ -245,7 +255,7 @@ func (l *Log) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 	return l.readRemote(offset, buf, maxSize)
 }
 
-// takePrefetched appends records from earlier answers, if the one at offset is among them. mu is held.
+// takePrefetched appends prefetched batches to buf if they include the record at offset. l.mu must be held.
 func (l *Log) takePrefetched(offset int64, buf []byte, maxSize int) (out []byte, ok bool) {
 	rest := l.prefetched
 	for len(rest) > 0 {

@@ -10,16 +10,21 @@ import (
 	"cistern/segstore/replica"
 )
 
-// refreshTimeout limits the request of a Refresh. It allows for a new connection over the slowest supported link.
+// refreshTimeout is the timeout for a Refresh request. It leaves time to open a new connection over the
+// slowest supported link.
 const refreshTimeout = 2 * time.Second
 
-// Refresh brings the high watermark up to date, like the ReadIndex of Raft (thesis, section 6.4). Followers learn the high
-// watermark after the producer has its acknowledgment, so without Refresh a client may not find what it has just written.
+// Refresh brings the high watermark up to date, like ReadIndex in Raft (thesis, section 6.4). Followers learn
+// the high watermark only after the producer has been acknowledged, so without Refresh a client might not be
+// able to read its own writes.
 //
-// Once the returned channel is closed, HighWatermark is beyond every record that was acknowledged with acks=all before the call.
-// The result is nil if that is already so. If the leader can't be reached, the high watermark is that of an in-sync follower, which
-// may be a moment behind. Without one it stays, since a stale read is better for devices than none, and the channel is closed
-// within four times refreshTimeout. Concurrent calls share a request.
+// Once the returned channel is closed, HighWatermark is beyond every record that was acknowledged with
+// acks=all before the call. Refresh returns nil if that is already the case. Concurrent calls share one
+// request.
+//
+// If the leader is unreachable, the high watermark is taken from an in-sync follower, which may be slightly
+// behind. If there is no such follower either, the high watermark is left unchanged, since a stale read is
+// better for devices than none at all. The channel is always closed within four times refreshTimeout.
 func (l *Log) Refresh() <-chan struct{} {
 	if l.isCurrent() || len(l.refreshSources()) == 0 {
 		return nil
@@ -36,8 +41,9 @@ func (l *Log) Refresh() <-chan struct{} {
 	return l.nextRefresh
 }
 
-// AckedBelow returns an offset behind all records that were acknowledged before the last Refresh. It is above the high watermark
-// while a new leader doesn't know yet which records are committed, and some of those may still be truncated.
+// AckedBelow returns an offset beyond all records that were acknowledged before the last Refresh. It exceeds
+// the high watermark while a new leader does not yet know which records are committed, and some of the
+// records in between may still be truncated.
 func (l *Log) AckedBelow() int64 {
 	end := l.EndOffset()
 	l.mu.Lock()
@@ -48,7 +54,8 @@ func (l *Log) AckedBelow() int64 {
 	return max(end, l.remoteEnd)
 }
 
-// isCurrent reports whether no record can be acknowledged beyond the high watermark: an in-sync replica has all of them.
+// isCurrent reports whether it is certain that no record beyond the high watermark has been acknowledged. An
+// in-sync local replica would have any such record.
 func (l *Log) isCurrent() bool {
 	hw := l.HighWatermark()
 	l.mu.Lock()
@@ -56,8 +63,8 @@ func (l *Log) isCurrent() bool {
 	return l.inSync && l.log.EndOffset() <= hw
 }
 
-// refreshSources returns the gateways that know the high watermark better than this one, and have not failed to respond: the
-// leader, or else the in-sync followers.
+// refreshSources returns the responsive gateways that may know a newer high watermark than this one. That is
+// the leader if possible, and otherwise the in-sync followers.
 func (l *Log) refreshSources() []metadata.NodeID {
 	state, sources := l.cfg.Replicas.Image().Partition(l.id), l.sources()
 	self, _ := l.cfg.Replicas.Self()
@@ -72,7 +79,8 @@ func (l *Log) refreshSources() []metadata.NodeID {
 	return slices.DeleteFunc(sources, func(n metadata.NodeID) bool { return !state.InISR(n) })
 }
 
-// runRefreshes sends one request after the other while callers wait. A caller can't use a request that was sent before its call.
+// runRefreshes sends one request after another as long as callers are waiting. A caller cannot share a
+// request that was sent before its call.
 func (l *Log) runRefreshes(ctx context.Context) {
 	for {
 		l.mu.Lock()
@@ -83,13 +91,14 @@ func (l *Log) runRefreshes(ctx context.Context) {
 			return
 		}
 		if !l.refreshFromAny(ctx, l.refreshSources()) {
-			l.refreshFromAny(ctx, l.refreshSources()) // now without the leader
+			l.refreshFromAny(ctx, l.refreshSources()) // the leader is skipped this time
 		}
 		close(done)
 	}
 }
 
-// refreshFromAny asks gateways in parallel. It returns when one has answered or ctx has ended, and reports whether that is so.
+// refreshFromAny queries the given gateways in parallel. It returns true as soon as one of them responds or
+// ctx is canceled, and false if all of them fail.
 func (l *Log) refreshFromAny(ctx context.Context, sources []metadata.NodeID) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -107,7 +116,7 @@ func (l *Log) refreshFromAny(ctx context.Context, sources []metadata.NodeID) boo
 	return ctx.Err() != nil
 }
 
-// refreshFrom takes the high watermark of another gateway, and reports whether that has answered.
+// refreshFrom fetches the high watermark from another gateway and reports whether it succeeded.
 func (l *Log) refreshFrom(ctx context.Context, n metadata.NodeID) bool {
 	ctx, cancel := context.WithTimeout(ctx, refreshTimeout)
 	defer cancel()
@@ -116,28 +125,31 @@ func (l *Log) refreshFrom(ctx context.Context, n metadata.NodeID) bool {
 	if err != nil || len(a.Partitions) != 1 || a.Partitions[0].Err != nil {
 		return false
 	}
-	l.HighWatermark() // takes that of the replica here, which may have moved meanwhile
+	l.HighWatermark() // picks up the local high watermark, which may have moved in the meantime
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.remoteEnd = a.Partitions[0].End.Offset
 	if hw := a.Partitions[0].HighWatermark; hw > l.hw {
-		l.hw, l.isHere = hw, false // until the replica here catches up, Read fetches the difference
+		l.hw, l.isHere = hw, false // Read fetches the difference remotely until the local replica catches up
 		l.notify()
 	}
 	return true
 }
 
 const (
-	// verifiedFor is how long a Verify counts. A site takes longer than this to go on without a gateway.
+	// verifiedFor is how long a verification remains valid. A site takes longer than this to fail over from a
+	// gateway.
 	verifiedFor = time.Second
-	// verifyTimeout is below verifiedFor, so that callers get on if no gateway answers.
+	// verifyTimeout is shorter than verifiedFor so that callers make progress even if no gateway responds.
 	verifyTimeout = verifiedFor / 2
 )
 
-// Verify is like Refresh, but doesn't rely on this gateway's metadata. A gateway that was frozen or cut off believes for a while
-// that its replicas are in sync, and they catch up one by one. So Verify takes the high watermark of any other in-sync replica.
+// Verify is like [Log.Refresh] but does not trust this gateway's metadata. A gateway that was frozen or
+// partitioned believes for a while that its replicas are still in sync, and they catch up one at a time.
+// Verify therefore gets the high watermark from any other in-sync replica.
 //
-// It returns nil if that was tried within verifiedFor. Otherwise the channel is closed within verifyTimeout; call Verify again then.
+// It returns nil if this was already attempted within the last verifiedFor. Otherwise it returns a channel
+// that is closed within verifyTimeout, after which the caller should call Verify again.
 func (l *Log) Verify() <-chan struct{} {
 	self, _ := l.cfg.Replicas.Self()
 	state := l.cfg.Replicas.Image().Partition(l.id)
@@ -147,7 +159,7 @@ func (l *Log) Verify() <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	age := time.Since(l.verifiedAt)
-	if age >= verifiedFor/2 && l.verifying == nil { // early, so that a steady flow of messages never waits
+	if age >= verifiedFor/2 && l.verifying == nil { // renew early, so that a steady flow of messages never has to wait
 		l.startVerifying(slices.DeleteFunc(slices.Clone(state.ISR), func(n metadata.NodeID) bool { return n == self }))
 	}
 	if age < verifiedFor {
@@ -156,9 +168,9 @@ func (l *Log) Verify() <-chan struct{} {
 	return l.verifying
 }
 
-// startVerifying sends the requests of Verify, unless the gateway is stopping. mu is held.
+// startVerifying sends the requests for Verify, unless the gateway is stopping. l.mu must be held.
 func (l *Log) startVerifying(sources []metadata.NodeID) {
-	began, done := time.Now(), make(chan struct{}) // the process may be frozen again before the answer
+	began, done := time.Now(), make(chan struct{}) // the process may freeze again before the response arrives
 	running := l.cfg.Replicas.Go(func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, verifyTimeout)
 		defer cancel()

@@ -15,7 +15,8 @@ func refresh(log *Log) {
 	}
 }
 
-// An acknowledged record can be read at once at the leader, at a follower, and at a gateway without a replica.
+// An acknowledged record can be read immediately on the leader, on a follower, and on a gateway without a
+// replica.
 func TestRefreshFindsAcknowledgedRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, p := newSite(t, 3, 1, 2)
@@ -40,7 +41,7 @@ func TestRefreshFindsAcknowledgedRecords(t *testing.T) {
 	})
 }
 
-// Subscribers don't wait for a leader that can't be reached.
+// Subscribers do not wait for an unreachable leader.
 func TestRefreshWithoutLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, p := newSite(t, 3, 1, 3)
@@ -51,7 +52,7 @@ func TestRefreshWithoutLeader(t *testing.T) {
 			log := site.open(n, p)
 			refresh(log)
 			if log.Refresh() != nil {
-				t.Errorf("gateway %d asks the silent leader again", n)
+				t.Errorf("gateway %d queries the unresponsive leader again", n)
 			}
 		}
 		if waited := time.Since(began); waited > 2*refreshTimeout {
@@ -60,7 +61,8 @@ func TestRefreshWithoutLeader(t *testing.T) {
 	})
 }
 
-// A gateway that has lost its link to the leader, and has no in-sync replica, learns the high watermark from a follower.
+// A gateway that has no in-sync replica and has lost its link to the leader learns the high watermark from a
+// follower.
 func TestRefreshFromFollowers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, p := newSite(t, 4, 1, 3)
@@ -74,7 +76,8 @@ func TestRefreshFromFollowers(t *testing.T) {
 	})
 }
 
-// Verify asks another gateway even if the replica here seems to be in sync, at most once in a while, and never waits for long.
+// Verify queries another gateway even if the local replica appears to be in sync. It does so only
+// occasionally, and never blocks for long.
 func TestVerify(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, p := newSite(t, 2, 1, 2)
@@ -94,12 +97,13 @@ func TestVerify(t *testing.T) {
 		began := time.Now()
 		<-log.Verify()
 		if waited := time.Since(began); waited != verifyTimeout || log.Verify() != nil {
-			t.Errorf("waited %s for a gateway that doesn't answer, want %s and no further wait", waited, verifyTimeout)
+			t.Errorf("waited %s for an unresponsive gateway, want %s and no further wait", waited, verifyTimeout)
 		}
 	})
 }
 
-// The leader is gone right after an acknowledgment, so the follower that answers doesn't know of it.
+// The leader fails right after acknowledging a record, so the follower that responds does not know that the
+// record is committed.
 func TestAckedBelowWithoutReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, p := newSite(t, 4, 1, 3)

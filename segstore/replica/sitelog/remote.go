@@ -18,19 +18,20 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Limits of reading from other gateways.
+// Limits for reading from other gateways.
 const (
-	openWait       = 5 * time.Second  // how long Open waits for the first answer of another gateway, once for each log
+	openWait       = 5 * time.Second  // how long Open waits for the first remote response, once per log
 	readWait       = 10 * time.Second // how long a read from other gateways may take
 	logKept        = 30 * time.Second // how long a log without watchers is kept up to date
-	sourceAvoid    = 10 * time.Second // how long a gateway that did not answer gets no requests, unless metadata changes
-	maxPrefetch    = 1 << 20          // bytes of prefetched records of all logs; one batch may exceed it
-	maxPrefetchLog = 64 << 10         // of one log
+	sourceAvoid    = 10 * time.Second // how long an unresponsive gateway is skipped, unless the metadata changes
+	maxPrefetch    = 1 << 20          // prefetched bytes across all logs; a single batch may exceed it
+	maxPrefetchLog = 64 << 10         // prefetched bytes per log
 )
 
 var errBehind = errors.New("its replica is behind")
 
-// Replicas are the replicas on this gateway, and its view of the site. *replica.Manager implements it.
+// Replicas provides the local replicas and this gateway's view of the site. It is implemented by
+// [replica.Manager].
 type Replicas interface {
 	Image() *metadata.Image
 	Self() (metadata.NodeID, uint64)
@@ -41,49 +42,50 @@ type Replicas interface {
 	Go(func(context.Context)) bool
 }
 
-// Peers is the part of replica.Peers that reads.
+// Peers is the subset of [replica.Peers] that is needed for reading.
 type Peers interface {
 	Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadResponse, error)
 	Recall(ctx context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallResponse, error)
 }
 
-// Config of Logs. All fields are required.
+// Config configures [Logs]. All fields are required.
 type Config struct {
 	Replicas Replicas
 	Peers    Peers
 	Logger   *slog.Logger
 }
 
-// Logs has the logs that subscribers here read. It polls another gateway for each log without an in-sync replica here.
-// Each of these gateways gets one session for all partitions.
+// Logs manages the logs that subscribers on this gateway read. For each log that has no in-sync local
+// replica, it polls another gateway. It uses one session per remote gateway for all partitions.
 type Logs struct {
 	cfg   Config
 	began time.Time
 
-	mu          sync.Mutex // it is taken before that of a Log
+	mu          sync.Mutex // acquired before Log.mu
 	logs        map[metadata.PartitionID]*Log
 	polls       map[metadata.NodeID]*sourcePoll
 	prefetching map[*Log]struct{} // logs that may have prefetched records
 }
 
-// sourcePoll is the session with one gateway.
+// sourcePoll is the state of the session with one remote gateway.
 type sourcePoll struct {
 	session replica.FetchSessionHandler
-	outside []*Log // logs that the last answer has taken out of the session
+	outside []*Log // logs that the last response removed from the session
 
-	// Logs.mu guards these fields:
+	// The following fields are guarded by Logs.mu.
 	logs   map[metadata.PartitionID]requestedLog
-	cancel context.CancelFunc // ends the open request
-	old    bool               // a log is missing in the session
+	cancel context.CancelFunc // cancels the request in flight
+	old    bool               // a log is missing from the session
 }
 
-// requestedLog is a log with the offset of its last request.
+// requestedLog is a log and the offset in its last request.
 type requestedLog struct {
 	*Log
 	offset int64
 }
 
-// New makes the logs of a gateway, and sets them as the readers of cfg.Replicas. They are kept up to date while that runs.
+// New creates a gateway's Logs and registers them as the readers of cfg.Replicas. They are kept up to date as
+// long as cfg.Replicas is running.
 func New(cfg Config) *Logs {
 	r := &Logs{cfg: cfg, began: time.Now(), logs: map[metadata.PartitionID]*Log{}, polls: map[metadata.NodeID]*sourcePoll{},
 		prefetching: map[*Log]struct{}{}}
@@ -94,7 +96,7 @@ func New(cfg Config) *Logs {
 func (l *Logs) log(id metadata.PartitionID) (*Log, error) {
 	switch image := l.cfg.Replicas.Image(); {
 	case image.Index == 0:
-		return nil, fmt.Errorf("%s: %w: this gateway has no metadata of its site yet", id, replica.ErrUnreachable)
+		return nil, fmt.Errorf("%s: %w: this gateway has no site metadata yet", id, replica.ErrUnreachable)
 	case image.Partition(id) == nil:
 		return nil, fmt.Errorf("%s: %w", id, segstore.ErrUnknownStream)
 	}
@@ -112,7 +114,7 @@ func (l *Logs) log(id metadata.PartitionID) (*Log, error) {
 	return log, nil
 }
 
-// HasWatchers reports whether subscribers here read a partition.
+// HasWatchers reports whether any subscriber on this gateway is reading the partition.
 func (l *Logs) HasWatchers(id metadata.PartitionID) bool {
 	l.mu.Lock()
 	log := l.logs[id]
@@ -125,7 +127,7 @@ func (l *Logs) HasWatchers(id metadata.PartitionID) bool {
 	return len(log.watchers) > 0
 }
 
-// MetadataChanged lets all gateways get requests again.
+// MetadataChanged clears the backoff of all unresponsive gateways and calls Update.
 func (l *Logs) MetadataChanged() {
 	l.mu.Lock()
 	for _, log := range l.logs {
@@ -137,15 +139,15 @@ func (l *Logs) MetadataChanged() {
 	l.Update()
 }
 
-// Update removes logs that have not been used for a while. For each of the others it makes sure that the right gateway
-// is polled.
+// Update removes logs that have not been used for a while, and ensures that each remaining log is polled from
+// the right gateway.
 func (l *Logs) Update() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	maps.DeleteFunc(l.logs, func(_ metadata.PartitionID, log *Log) bool { return log.isUnused() })
 	for _, log := range l.logs {
 		log.update()
-		log.HighWatermark() // ends the wait of Open if the replica here is in sync now
+		log.HighWatermark() // unblocks Open if the local replica is now in sync
 		n := log.source()
 		if n == metadata.NoNode {
 			continue
@@ -170,7 +172,7 @@ func (l *Log) isUnused() bool {
 	return len(l.watchers) == 0 && time.Since(l.used) > logKept
 }
 
-// source returns the gateway to poll, or NoNode if the replica here is in sync or no gateway answers.
+// source returns the gateway to poll, or NoNode if the local replica is in sync or no gateway is responding.
 func (l *Log) source() metadata.NodeID {
 	l.mu.Lock()
 	inSync := l.inSync
@@ -184,7 +186,8 @@ func (l *Log) source() metadata.NodeID {
 	return metadata.NoNode
 }
 
-// sources returns the gateways that have the records, the best first: the leader, then others in sync.
+// sources returns the gateways that have the records, in order of preference: the leader first, then the
+// other in-sync replicas.
 func (l *Log) sources() []metadata.NodeID {
 	image := l.cfg.Replicas.Image()
 	all, _ := l.cfg.Replicas.Others(l.id)
@@ -205,7 +208,7 @@ func (l *Log) avoid(n metadata.NodeID) {
 	l.avoided[n] = time.Now().Add(sourceAvoid)
 }
 
-// poll requests changes from a gateway, until no log needs them.
+// poll requests changes from a gateway until no log needs them anymore.
 func (l *Logs) poll(ctx context.Context, n metadata.NodeID, p *sourcePoll) {
 	for {
 		polling, cancel := context.WithCancel(ctx)
@@ -224,7 +227,7 @@ func (l *Logs) poll(ctx context.Context, n metadata.NodeID, p *sourcePoll) {
 			p.session.Reset()
 		default:
 			p.session.Reset()
-			l.cfg.Logger.Debug("a gateway does not send records to subscribers here; trying others", "gateway", l.cfg.Replicas.Image().NameOf(n), "error", err)
+			l.cfg.Logger.Debug("cannot read records for local subscribers from a gateway; trying others", "gateway", l.cfg.Replicas.Image().NameOf(n), "error", err)
 			for _, log := range p.logs {
 				log.avoid(n)
 			}
@@ -233,7 +236,7 @@ func (l *Logs) poll(ctx context.Context, n metadata.NodeID, p *sourcePoll) {
 	}
 }
 
-// request returns the next request to a gateway. It returns nil if the poll has ended.
+// request returns the next request for a gateway, or nil if there is nothing left to poll.
 func (l *Logs) request(n metadata.NodeID, p *sourcePoll, cancel context.CancelFunc) *replica.ReadRequest {
 	self, _ := l.cfg.Replicas.Self()
 	l.mu.Lock()
@@ -246,7 +249,7 @@ func (l *Logs) request(n metadata.NodeID, p *sourcePoll, cancel context.CancelFu
 	}
 	request := &replica.ReadRequest{Node: self, MaxBytes: l.prefetchRoom()}
 	request.Session, request.MaxWait = p.session.Begin(time.Since(l.began))
-	if self == metadata.NoNode { // the other gateway keeps sessions by node
+	if self == metadata.NoNode { // the other gateway identifies sessions by node ID
 		request.Session = replica.NoFetchSession
 	}
 	due := p.outside
@@ -270,7 +273,7 @@ func (l *Logs) request(n metadata.NodeID, p *sourcePoll, cancel context.CancelFu
 	return request
 }
 
-// prefetchRoom returns the bytes that may still be prefetched. l.mu is held.
+// prefetchRoom returns how many more bytes may be prefetched. l.mu must be held.
 func (l *Logs) prefetchRoom() int {
 	room := maxPrefetch
 	for log := range l.prefetching {
@@ -289,14 +292,14 @@ func (l *Log) prefetchedBytes() int {
 	return len(l.prefetched)
 }
 
-// next returns the log's part of the next request. The answer comes when the high watermark has moved, and has the
-// new records.
+// next returns the log's part of the next request. The response arrives once the high watermark has moved,
+// and contains the new records.
 func (l *Log) next() replica.ReadFrom {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	f := replica.ReadFrom{Partition: l.id, Offset: l.hw, HighWatermark: l.hw, MaxBytes: max(0, maxPrefetchLog-len(l.prefetched))}
 	if !retry.IsReady(l.known) {
-		f.HighWatermark, f.MaxBytes = -1, 0 // request the bounds at once
+		f.HighWatermark, f.MaxBytes = -1, 0 // get the bounds immediately
 	}
 	return f
 }
@@ -311,7 +314,7 @@ func (l *Logs) handleResponse(n metadata.NodeID, p *sourcePoll, a *replica.ReadR
 			continue
 		}
 		p.outside = append(p.outside, log.Log)
-		if x.Err == nil || errors.Is(x.Err, replica.ErrOffsetOutOfRange) || errors.Is(x.Err, replica.ErrCorrupt) { // readers continue behind lost records
+		if x.Err == nil || errors.Is(x.Err, replica.ErrOffsetOutOfRange) || errors.Is(x.Err, replica.ErrCorrupt) { // readers skip lost records
 			log.handleResult(x, log.offset)
 			continue
 		}
@@ -323,7 +326,8 @@ func (l *Logs) handleResponse(n metadata.NodeID, p *sourcePoll, a *replica.ReadR
 	}
 }
 
-// handleResult takes bounds and records from another gateway. offset is the requested one.
+// handleResult applies the bounds and records received from another gateway. offset is the offset that was
+// requested.
 func (l *Log) handleResult(x *replica.ReadResult, offset int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -350,7 +354,7 @@ func (l *Log) readRemote(offset int64, buf []byte, maxSize int) ([]byte, error) 
 	for _, n := range l.sources() {
 		a, err := l.cfg.Peers.Read(ctx, l.cfg.Replicas.Image().Members[n], request)
 		if err == nil && len(a.Partitions) != 1 {
-			err = errors.New("its answer lacks the partition")
+			err = errors.New("the partition is missing from its response")
 		}
 		if err != nil {
 			l.avoid(n)
@@ -374,7 +378,7 @@ func (l *Log) readRemote(offset int64, buf []byte, maxSize int) ([]byte, error) 
 		case errors.Is(x.Err, replica.ErrUnknownPartition):
 			l.avoid(n)
 		}
-		failed = fmt.Errorf("gateway %s does not have the records now: %w", l.cfg.Replicas.Image().NameOf(n), cmp.Or(x.Err, errBehind))
+		failed = fmt.Errorf("gateway %s does not have the records right now: %w", l.cfg.Replicas.Image().NameOf(n), cmp.Or(x.Err, errBehind))
 	}
 	return buf, failed
 }

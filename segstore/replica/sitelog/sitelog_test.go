@@ -21,21 +21,21 @@ import (
 	"cistern/segstore/table/tabletest"
 )
 
-// testSite is a site whose gateways have Logs. Their Read and Recall requests go through the testSite.
+// testSite is a site whose gateways have Logs. All requests between them are routed through the testSite.
 type testSite struct {
 	*tabletest.Site
 	t      *testing.T
-	next   int64        // the offset behind the last produced record
-	listed atomic.Int64 // partitions in all Read requests
+	next   int64        // the offset after the last produced record
+	listed atomic.Int64 // total number of partitions listed in Read requests
 
 	mu     sync.Mutex
 	logs   map[metadata.NodeID]*Logs
-	silent map[metadata.NodeID]bool // these gateways neither answer nor reach the others
+	silent map[metadata.NodeID]bool // these gateways can neither be reached nor reach others
 
-	hanging atomic.Int64 // a metadata.NodeID: its answers to Read never arrive
+	hanging atomic.Int64 // a metadata.NodeID whose Read responses never arrive
 }
 
-// newSite returns a site, and the first partition of its stream. Records expire after a second.
+// newSite returns a site and the first partition of its stream. Records expire after a second.
 func newSite(t *testing.T, gateways, partitions, replicas int) (*testSite, metadata.PartitionID) {
 	site := &testSite{Site: tabletest.New(t, gateways, table.Config{Name: "unused"}), t: t, logs: map[metadata.NodeID]*Logs{}, silent: map[metadata.NodeID]bool{}}
 	t.Cleanup(site.Close)
@@ -45,7 +45,7 @@ func newSite(t *testing.T, gateways, partitions, replicas int) (*testSite, metad
 	c := metadata.DefaultStreamConfig("s")
 	c.RetentionTime, c.Partitions, c.Replicas, c.MinInsync = time.Second, int32(partitions), replicas, 1
 	site.change(metadata.Change{PutStream: &metadata.PutStream{Config: c}})
-	synctest.Wait() // until all managers run
+	synctest.Wait() // until all managers are running
 	return site, metadata.PartitionID{Stream: "s"}
 }
 
@@ -110,17 +110,17 @@ func (site *testSite) produce(p metadata.PartitionID, records int) {
 		done := make(chan error, 1)
 		site.Gateways[site.nodes()[0]-1].Replicas.Deliver([]*replica.Append{{Partition: p, Batch: one, Acks: metadata.AcksAll, Done: func(a *replica.Append) { done <- a.Err }}})
 		return <-done == nil
-	}, "a batch to be confirmed")
+	}, "a batch to be acknowledged")
 	site.next += int64(records)
 }
 
-// testPeers sends the requests of one gateway.
+// testPeers sends requests on behalf of one gateway.
 type testPeers struct {
 	*testSite
 	from metadata.NodeID
 }
 
-// at returns the replicas of a gateway, or nil if it can't be reached.
+// at returns a gateway's replica manager, or nil if the gateway is unreachable.
 func (p testPeers) at(to metadata.Member) *replica.Manager {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -151,8 +151,8 @@ func (p testPeers) Recall(_ context.Context, to metadata.Member, r *replica.Reca
 	return nil, replica.ErrUnreachable
 }
 
-// subscriber reads a Log up to the high watermark, like bridge/mqtt/fanout. It reports an error unless it gets
-// each record once, in order.
+// subscriber reads a Log up to the high watermark, as bridge/mqtt/fanout does. It fails the test unless it
+// gets every record exactly once, in order.
 type subscriber struct {
 	t    *testing.T
 	log  *Log
@@ -188,7 +188,7 @@ func (s *subscriber) read() error {
 	next := s.next.Load()
 	raw, err := s.log.Read(next, nil, 100)
 	if lost := (*segstore.CorruptError)(nil); errors.As(err, &lost) || s.log.StartOffset() > next {
-		s.t.Errorf("records from offset %d on are lost: %v", next, err)
+		s.t.Errorf("records starting at offset %d are lost: %v", next, err)
 	}
 	if err != nil {
 		return err
@@ -216,8 +216,8 @@ func (s *subscriber) await(next int64) {
 	await.True(s.t, func() bool { return s.next.Load() == next }, "a subscriber to get all records below %d", next)
 }
 
-// A subscriber at each gateway gets every record once, in order, while replicas move to other gateways and while the
-// leader is killed.
+// A subscriber on each gateway gets every record exactly once, in order, while replicas move to other
+// gateways and the leader is killed.
 func TestSubscribersGetAllRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, p := newSite(t, 4, 1, 2)
@@ -230,7 +230,7 @@ func TestSubscribersGetAllRecords(t *testing.T) {
 		all := map[metadata.NodeID]*subscriber{}
 		for _, n := range site.nodes() {
 			if next := site.open(n, p).HighWatermark(); next > site.next || next < site.next-3 {
-				t.Errorf("gateway %d: a new subscriber begins at offset %d, want about %d", n, next, site.next)
+				t.Errorf("gateway %d: a new subscriber starts at offset %d, want about %d", n, next, site.next)
 			}
 			all[n] = site.subscribe(n, p)
 		}
@@ -242,7 +242,7 @@ func TestSubscribersGetAllRecords(t *testing.T) {
 			}
 		}
 		awaitAll()
-		for range 3 { // each round moves all replicas
+		for range 3 { // each iteration moves all replicas
 			for _, n := range site.state(p).Replicas {
 				added := n%4 + 1
 				for site.state(p).IsReplica(added) {
@@ -267,8 +267,8 @@ func TestSubscribersGetAllRecords(t *testing.T) {
 	})
 }
 
-// A subscriber reads from another gateway, which stops answering. The subscriber continues with the next one, before the
-// controller has noticed the failure.
+// A subscriber is reading from a remote gateway that stops responding. It switches to the next gateway before
+// the controller has noticed the failure.
 func TestSubscriberLeavesSilentGateway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, p := newSite(t, 3, 1, 2)
@@ -284,7 +284,7 @@ func TestSubscriberLeavesSilentGateway(t *testing.T) {
 	})
 }
 
-// Without subscribers, logs and open requests are removed after logKept.
+// Without subscribers, logs and requests in flight are cleaned up after logKept.
 func TestUnusedLogsAreRemoved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, p := newSite(t, 3, 1, 1)
@@ -295,15 +295,15 @@ func TestUnusedLogsAreRemoved(t *testing.T) {
 		for n, logs := range site.logs {
 			logs.mu.Lock()
 			if len(logs.logs)+len(logs.polls) > 0 {
-				t.Errorf("gateway %d has %d logs and %d open requests, want none", n, len(logs.logs), len(logs.polls))
+				t.Errorf("gateway %d has %d logs and %d requests in flight, want none", n, len(logs.logs), len(logs.polls))
 			}
 			logs.mu.Unlock()
 		}
 	})
 }
 
-// Subscribers at all gateways get a record as soon as it is confirmed. Gateways without a replica list only the partition
-// of the record in their requests.
+// Subscribers on all gateways get a record as soon as it is committed. Gateways without a replica list only
+// that record's partition in their requests.
 func TestSubscribersGetRecordsAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const partitions, records = 20, 20
@@ -316,7 +316,7 @@ func TestSubscribersGetRecordsAtOnce(t *testing.T) {
 				site.subscribe(n, metadata.PartitionID{Stream: p.Stream, Partition: 1 + quiet})
 			}
 		}
-		time.Sleep(replica.MaxFetchWait + time.Second) // the open requests of followers have HasSubscribers then
+		time.Sleep(replica.MaxFetchWait + time.Second) // by then the followers' pending requests have HasSubscribers set
 		before := site.listed.Load()
 		for range records {
 			site.produce(p, 1)
@@ -333,7 +333,8 @@ func TestSubscribersGetRecordsAtOnce(t *testing.T) {
 	})
 }
 
-// A gateway without a replica is cut off until records have expired. Its subscribers continue with the newer ones.
+// A gateway without a replica is disconnected until some records have expired. Its subscribers continue with
+// the newer ones.
 func TestSubscriberContinuesAfterRetention(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, p := newSite(t, 2, 1, 1)
@@ -363,7 +364,8 @@ func TestReadAboveHighWatermark(t *testing.T) {
 	})
 }
 
-// A reader behind the end of a log learns so only if all in-sync replicas say so: this gateway may lack records.
+// A reader is told that it is beyond the end of the log only if all in-sync replicas agree, since this
+// gateway may be missing records.
 func TestEndsBefore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, p := newSite(t, 4, 1, 3)
@@ -377,7 +379,7 @@ func TestEndsBefore(t *testing.T) {
 			for _, n := range site.nodes() {
 				log := site.open(n, p)
 				if last, behind := log.EndsBefore(t.Context(), 3), log.EndsBefore(t.Context(), 4); last || behind != othersResponse {
-					t.Errorf("others answer: %t; gateway %d reports %t for the last record and %t for the next", othersResponse, n, last, behind)
+					t.Errorf("others respond: %t; gateway %d reports %t for the last record and %t for the next", othersResponse, n, last, behind)
 				}
 			}
 		}
@@ -407,13 +409,13 @@ func TestOpenReturnsWhenTheReplicaHereIsInSync(t *testing.T) {
 		}()
 		synctest.Wait()
 		if len(opened) > 0 {
-			t.Fatal("Open has returned before the high watermark was known")
+			t.Fatal("Open returned before the high watermark was known")
 		}
 		replicas.registered.Store(true)
 		logs.MetadataChanged()
 		synctest.Wait()
 		if len(opened) == 0 {
-			t.Error("Open still waits, although the replica here is in sync")
+			t.Error("Open is still blocked although the local replica is in sync")
 		}
 		if err := <-opened; err != nil {
 			t.Error(err)
@@ -421,7 +423,8 @@ func TestOpenReturnsWhenTheReplicaHereIsInSync(t *testing.T) {
 	})
 }
 
-// The replica here gets the last record before it counts as in sync. No further record comes that would wake the subscriber.
+// The local replica receives the last record before it counts as in sync. The subscriber must wake up even
+// though no further record arrives.
 func TestSubscriberWakesWhenTheReplicaHereIsInSync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, p := newSite(t, 1, 1, 1)

@@ -1,4 +1,4 @@
-// Package certstest makes certificates for tests.
+// Package certstest creates certificates for tests.
 package certstest
 
 import (
@@ -24,14 +24,14 @@ import (
 // CA is a certificate authority. It writes certificates and keys to Dir.
 type CA struct {
 	Dir  string
-	File string // its own certificate
+	File string // path of the CA's own certificate
 	Pool *x509.CertPool
 
 	t    testing.TB
 	pair tls.Certificate
 }
 
-// New returns a new authority with that common name.
+// New returns a new root CA with the given common name.
 func New(t testing.TB, name string) *CA {
 	t.Helper()
 	a := &CA{Dir: t.TempDir(), Pool: x509.NewCertPool(), t: t}
@@ -42,7 +42,7 @@ func New(t testing.TB, name string) *CA {
 	return a
 }
 
-// Intermediate returns a new authority that a has signed. It has the Pool of a.
+// Intermediate returns a new CA signed by a. It shares a's Pool.
 func (a *CA) Intermediate(name string) *CA {
 	a.t.Helper()
 	file, key := a.Issue(name, makeCA)
@@ -53,8 +53,8 @@ func makeCA(c *x509.Certificate) {
 	c.IsCA, c.BasicConstraintsValid, c.KeyUsage = true, true, x509.KeyUsageCertSign|x509.KeyUsageCRLSign
 }
 
-// Issue writes a certificate for localhost and its key. Existing files of that name are replaced.
-// The certificate is valid for a year; change can set other fields.
+// Issue writes a certificate for localhost and its key, replacing any existing files with that name. The
+// certificate is valid for a year. The change functions can modify it before it is signed.
 func (a *CA) Issue(name string, change ...func(*x509.Certificate)) (certFile, keyFile string) {
 	a.t.Helper()
 	serial, serialErr := rand.Int(rand.Reader, big.NewInt(1<<62))
@@ -86,13 +86,14 @@ func (a *CA) Issue(name string, change ...func(*x509.Certificate)) (certFile, ke
 	return certFile, keyFile
 }
 
-// Revoke writes the authority's revocation list with these certificates, and returns its file. The list is out of date.
+// Revoke writes a revocation list that contains the given certificates and returns its path. The list is
+// already past its next update time.
 func (a *CA) Revoke(all ...tls.Certificate) (crlFile string) {
 	a.t.Helper()
 	return a.RevokeUntil(time.Unix(1, 0), all...)
 }
 
-// RevokeUntil is Revoke with the time of the list's next update.
+// RevokeUntil is like [CA.Revoke], but sets the time of the list's next update.
 func (a *CA) RevokeUntil(nextUpdate time.Time, all ...tls.Certificate) (crlFile string) {
 	a.t.Helper()
 	list := &x509.RevocationList{Number: big.NewInt(1), NextUpdate: nextUpdate}
