@@ -125,7 +125,7 @@ func (q *responseQueue) isIdle(d time.Duration) bool {
 func (q *responseQueue) push(correlation int32, bytes int) (number uint64, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for !q.closed && len(q.entries) > 0 && (len(q.entries) >= q.maxEntries || q.bytes+bytes > q.maxBytes) {
+	for !q.closed && !q.fits(bytes) {
 		q.space.Wait()
 	}
 	if q.closed {
@@ -134,6 +134,14 @@ func (q *responseQueue) push(correlation int32, bytes int) (number uint64, ok bo
 	q.entries = append(q.entries, queuedResponse{correlation: correlation, bytes: bytes})
 	q.bytes += bytes
 	return q.first + uint64(len(q.entries)) - 1, true
+}
+
+// fits reports whether the queue can accept a request of the given size. q.mu must be held.
+func (q *responseQueue) fits(bytes int) bool {
+	if len(q.entries) == 0 {
+		return true
+	}
+	return len(q.entries) < q.maxEntries && q.bytes+bytes <= q.maxBytes
 }
 
 // hold attaches a lease to an entry, to be released once the response has been written. If the connection has

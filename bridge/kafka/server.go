@@ -97,7 +97,8 @@ func (s *Server) Handle(r Route) {
 	}
 	req := r.New()
 	key := kmsg.Key(req.Key())
-	if l, ok := requestLayouts[key]; !ok || r.Versions.Min < 0 || r.Versions.Min > r.Versions.Max || r.Versions.Max > l.last {
+	validRange := 0 <= r.Versions.Min && r.Versions.Min <= r.Versions.Max
+	if l, ok := requestLayouts[key]; !ok || !validRange || r.Versions.Max > l.last {
 		panic(fmt.Sprintf("kafka: route for %s with versions %d to %d", key.Name(), r.Versions.Min, r.Versions.Max))
 	}
 	r.MaxBytes, r.MaxElements = cmp.Or(r.MaxBytes, MaxRequestBytes), cmp.Or(r.MaxElements, MaxRequestElements)

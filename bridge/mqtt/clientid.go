@@ -243,7 +243,8 @@ func (c *conn) registerID() {
 	s, user := c.s, c.holder.User
 	owner, hasOwner := s.idOwner(c.client)
 	taken := hasOwner && owner.User != user && s.counts(owner, c.client, hasAnyRight)
-	if mayOwn := !taken || user == c.client; mayOwn && user != "" && s.registry != nil {
+	mayOwn := !taken || user == c.client
+	if mayOwn && user != "" && s.registry != nil {
 		s.registry.ClaimID(c.client, c.owner(), owner.User)
 	}
 	if rival, ok := s.findRival(c.owner(), c.client, hasAnyRight); ok {

@@ -182,7 +182,12 @@ const (
 // gateway.
 func (c *conn) noteOverdue(now time.Time) {
 	silence, wasAway := now.Sub(c.clock.lastRead), c.s.config.WasAway
-	if c.keepAlive > 0 && silence >= c.keepAlive || silence >= settleTime && wasAway != nil && !c.clock.lastRead.IsZero() && wasAway(c.clock.lastRead) {
+	if c.keepAlive > 0 && silence >= c.keepAlive {
+		c.clock.isOverdue = true
+		return
+	}
+	longGap := silence >= settleTime && !c.clock.lastRead.IsZero()
+	if longGap && wasAway != nil && wasAway(c.clock.lastRead) {
 		c.clock.isOverdue = true
 	}
 }
@@ -225,7 +230,8 @@ func (c *conn) noteProgress(now time.Time) {
 	}
 	sendsLarge, isBehind := largeAt.After(k.lastRead.Add(-c.s.limits.WriteTime)), tcp.Pending > pieceBytes
 	last := k.lastRead
-	if (sendsLarge || isBehind || k.wasBehind) && tcp.SentAt.After(last) {
+	transferring := sendsLarge || isBehind || k.wasBehind
+	if transferring && tcp.SentAt.After(last) {
 		last = tcp.SentAt
 	}
 	if encryptedOf(c.net) != nil && tcp.ReceivedAt.After(last) { // reads return only complete TLS records
@@ -266,7 +272,9 @@ type source conn
 func (s *source) Read(p []byte) (int, error) {
 	c := (*conn)(s)
 	k := &c.clock
-	if wanted := c.deadline(); k.fired || !wanted.IsZero() && (k.armed.IsZero() || wanted.Before(k.armed)) {
+	wanted := c.deadline()
+	needsEarlier := !wanted.IsZero() && (k.armed.IsZero() || wanted.Before(k.armed))
+	if k.fired || needsEarlier {
 		c.net.SetReadDeadline(wanted) // the zero time clears an expired deadline
 		k.armed, k.fired = wanted, false
 	}

@@ -223,7 +223,8 @@ func (c *conn) connected(p *packet.Connect, present bool) {
 // shorter. Only MQTT 5 lets the server override the client's value.
 func (c *conn) keepAliveOf(p *packet.Connect) time.Duration {
 	own, limit := time.Duration(p.KeepAlive)*time.Second, c.s.limits.KeepAlive
-	if p.Version == packet.V5 && limit > 0 && (own == 0 || own > limit) {
+	exceedsLimit := limit > 0 && (own == 0 || own > limit)
+	if p.Version == packet.V5 && exceedsLimit {
 		return limit.Truncate(time.Second)
 	}
 	return own

@@ -111,7 +111,8 @@ func (d *deliveries) noteFull() {
 // a message that has no record. mu must be held.
 func (c *conn) newQueued(m *record.Message, delivery fanout.Delivery) (q queued, ok bool) {
 	q = queued{message: m, delivery: delivery, isCommon: len(c.deliveries.queue) > 0} // the first one is usually sent immediately
-	if m.Size <= maxCopiedBytes && c.reserve(q.ownBytes()) && (!q.isCommon || c.s.holdCommon(m)) {
+	canCopy := m.Size <= maxCopiedBytes && c.reserve(q.ownBytes())
+	if canCopy && (!q.isCommon || c.s.holdCommon(m)) {
 		return q, true
 	}
 	if m.Size <= freeBytes || !c.reserve(record.Overhead) {
@@ -190,7 +191,11 @@ func (c *conn) refill() {
 // window have space. Messages stay in order across QoS levels. mu must be held.
 func (c *conn) fillOutput() {
 	d := c.deliveries
-	if d == nil || c.ended.Load() || c.paused || len(d.unsent) > 0 {
+	if d == nil || c.ended.Load() {
+		return
+	}
+	resending := len(d.unsent) > 0
+	if c.paused || resending {
 		return
 	}
 	moved := 0

@@ -119,8 +119,11 @@ func (c *conn) finish(err error) {
 	successor := c.successor.Load()
 	isOther := c.reason == packet.SessionTakenOver && !hasLeft(c.net) // the successor may be a different device
 	closed := c.close()
-	if isOther && (closed || successor != nil && c.hasReturned(successor)) {
-		c.reportSharedID(successor)
+	if isOther {
+		sharesID := closed || successor != nil && c.hasReturned(successor)
+		if sharesID {
+			c.reportSharedID(successor)
+		}
 	}
 	c.s.forget(c)
 	if unsettled != nil {
@@ -161,7 +164,8 @@ func (c *conn) finishDeliveries() {
 	for end := time.Now().Add(commitWait); c.awaitsPubcomp() && time.Now().Before(end); {
 		c.net.SetReadDeadline(end)
 		h, body, err := in.Next()
-		if err == nil && (h.Type == packet.TypePuback || h.Type == packet.TypePubrec || h.Type == packet.TypePubcomp) {
+		isAck := h.Type == packet.TypePuback || h.Type == packet.TypePubrec || h.Type == packet.TypePubcomp
+		if err == nil && isAck {
 			err = c.acked(h.Type, body)
 		}
 		if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) { // wake also sets a deadline

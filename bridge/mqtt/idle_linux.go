@@ -101,8 +101,12 @@ func (i *idle) resume(events []unix.EpollEvent, s *socketWriter) {
 
 // respondPing responds to a PINGREQ. It returns false if anything else has arrived. The caller must own c.
 func (c *conn) respondPing(s *socketWriter) bool {
+	if !c.isPlain || c.router == nil {
+		return false
+	}
 	var b [3]byte
-	if !c.isPlain || c.router == nil || !c.read(b[:], unix.MSG_PEEK, len(pingreq)) || string(b[:2]) != pingreq {
+	onlyPing := c.read(b[:], unix.MSG_PEEK, len(pingreq)) && string(b[:2]) == pingreq
+	if !onlyPing {
 		return false
 	}
 	c.mu.Lock()

@@ -68,7 +68,8 @@ func (p *problemTable) entry(t *problem.Problem) *problem.Problem {
 		}
 	}
 	full := ofKind >= problemsPerKind
-	if p.all[key] == nil && (full || t.Address != "" && ofAddress >= problemsPerAddress) {
+	addressFull := t.Address != "" && ofAddress >= problemsPerAddress
+	if p.all[key] == nil && (full || addressFull) {
 		key = problemKey{kind: t.Kind, address: t.Address}
 	}
 	if p.all[key] == nil && full {
@@ -83,7 +84,9 @@ func (p *problemTable) entry(t *problem.Problem) *problem.Problem {
 func (p *problemTable) expire(now time.Time) {
 	maps.DeleteFunc(p.all, func(_ problemKey, t *problem.Problem) bool {
 		lasts := problemExpiry
-		if t.Kind == problem.DevicesRejected && t.Uncertain || t.Kind == problem.ClientIDShared && !isCertain(t) {
+		serverBusy := t.Kind == problem.DevicesRejected && t.Uncertain
+		maybeSharedID := t.Kind == problem.ClientIDShared && !isCertain(t)
+		if serverBusy || maybeSharedID {
 			lasts = uncertainExpiry
 		}
 		return now.Sub(t.Last) > lasts
@@ -106,9 +109,12 @@ func (p *problemTable) connected(client, user, address string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	maps.DeleteFunc(p.all, func(k problemKey, _ *problem.Problem) bool {
-		same := k.client == client || k.user == user && user != "" || k.client == "" && k.user == ""
+		sameUser := k.user == user && user != ""
+		unnamed := k.client == "" && k.user == ""
+		sameDevice := k.client == client || sameUser || unnamed
+		wasRejected := k.kind == problem.DevicesRejected && sameDevice
 		isBack := k.kind == problem.AccessRevoked && k.client == client && k.user == user // with the new password
-		return k.address == address && (k.kind == problem.DevicesRejected && same || isBack)
+		return k.address == address && (wasRejected || isBack)
 	})
 }
 

@@ -93,8 +93,12 @@ func (c *conn) isTolerated(err error, p *packet.Publish, h packet.Header, body [
 // connection is closed, which is what happens to an MQTT 5 client the first time, since it knows the Maximum
 // Packet Size.
 func (c *conn) isCut(h packet.Header, err error) bool {
+	if c.version == 0 || h.Type != packet.TypePublish {
+		return false
+	}
 	var wrong *packet.Error
-	if c.version == 0 || h.Type != packet.TypePublish || !errors.As(err, &wrong) || wrong.Reason != packet.PacketTooLarge {
+	oversized := errors.As(err, &wrong) && wrong.Reason == packet.PacketTooLarge
+	if !oversized {
 		return false
 	}
 	return c.version != packet.V5 || c.s.broken.isRepeat(c.sessionKey, h, 0)

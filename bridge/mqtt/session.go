@@ -49,9 +49,18 @@ func (c *conn) openSession(ctx context.Context, p *packet.Connect) (*session.Sta
 func (c *conn) isSessionIdle() bool {
 	c.mu.Lock()
 	d := c.deliveries
-	idle := c.restored && len(c.incoming.ids) == 0 && !c.incoming.hasUnacked() && (d == nil || len(d.unacked) == 0 && len(d.unsent) == 0 && len(d.queue) == 0 && !d.isBehind)
+	noIncoming := len(c.incoming.ids) == 0 && !c.incoming.hasUnacked()
+	noOutgoing := d == nil || d.isCaughtUp()
+	idle := c.restored && noIncoming && noOutgoing
 	c.mu.Unlock()
 	return idle && (d == nil || d.reader.IsLive())
+}
+
+// isCaughtUp reports whether the subscriber has accepted and acknowledged every message that it was offered.
+// conn.mu must be held.
+func (d *deliveries) isCaughtUp() bool {
+	pending := len(d.unacked) + len(d.unsent) + len(d.queue)
+	return pending == 0 && !d.isBehind
 }
 
 // expiryOf returns how many seconds the session outlives the connection. In MQTT 3, a session either ends

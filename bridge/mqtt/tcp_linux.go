@@ -115,7 +115,8 @@ func (t *tcpConn) Read(b []byte) (int, error) {
 		}
 		n, err = file.Read(b)
 	}
-	if n == 0 && len(b) > 0 && (err == nil || err == io.EOF) {
+	readNothing := n == 0 && len(b) > 0
+	if readNothing && (err == nil || err == io.EOF) {
 		return 0, io.EOF
 	}
 	return n, netError("read", err)

@@ -281,10 +281,11 @@ const tlsHandshake = 0x16
 // is rejected, and an empty reason otherwise.
 func (w *webSocket) checkRequest(r *http.Request) (status int, rejection string) {
 	key, err := base64.StdEncoding.DecodeString(r.Header.Get("Sec-WebSocket-Key"))
+	validKey := err == nil && len(key) == 16
 	switch {
 	case !hasToken(r, "Connection", "upgrade") || !hasToken(r, "Upgrade", "websocket"):
 		return http.StatusUpgradeRequired, "it speaks HTTP, but this listener expects MQTT over WebSocket"
-	case r.Method != http.MethodGet || r.Header.Get("Sec-WebSocket-Version") != "13" || err != nil || len(key) != 16:
+	case r.Method != http.MethodGet || r.Header.Get("Sec-WebSocket-Version") != "13" || !validKey:
 		return http.StatusBadRequest, "its WebSocket request is not valid for version 13"
 	case !w.allows(r):
 		return http.StatusForbidden, fmt.Sprintf("web pages from %.100q may not connect: to allow them, add that to origins in [[mqtt.listener]]", r.Header.Get("Origin"))
@@ -306,7 +307,10 @@ func (w *webSocket) allows(r *http.Request) bool {
 	}
 	page, err := url.Parse(origin)
 	here, hereErr := url.Parse("//" + r.Host)
-	return err == nil && hereErr == nil && page.Hostname() != "" && strings.EqualFold(page.Hostname(), here.Hostname())
+	if err != nil || hereErr != nil {
+		return false
+	}
+	return page.Hostname() != "" && strings.EqualFold(page.Hostname(), here.Hostname())
 }
 
 // subprotocol returns the MQTT subprotocol that the client offers, or "". Old libraries use mqttv3.1.

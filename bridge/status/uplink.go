@@ -119,7 +119,8 @@ type Pacing struct {
 
 // Limits reports whether the limiter is closed or has a rate cap, a daily budget or a schedule.
 func (s *Pacing) Limits() bool {
-	return !s.Open || s.BytesPerSecond > 0 || s.DailyBytes > 0 || len(s.Schedule) > 0
+	capped := s.BytesPerSecond > 0 || s.DailyBytes > 0
+	return !s.Open || capped || len(s.Schedule) > 0
 }
 
 // IsSpent reports whether the daily budget is used up.

@@ -269,7 +269,8 @@ func deniesSome(rules []rule, filter string, except []string) bool {
 // the filter covered by a deny rule.
 func mayRead(rules []rule, filter string, denies ...[]rule) bool {
 	for _, r := range rules {
-		if r.access&read != 0 && overlaps(r.filter, filter) && !isDenied(r.filter, denies) && !isDenied(filter, denies) {
+		grantsRead := r.access&read != 0 && overlaps(r.filter, filter)
+		if grantsRead && !isDenied(r.filter, denies) && !isDenied(filter, denies) {
 			return true
 		}
 	}

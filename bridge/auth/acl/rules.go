@@ -164,7 +164,10 @@ func (r *rules) forClient(user, client string) *clientRules {
 			byClient, byUser := strings.Contains(p.filter, "%c"), strings.Contains(p.filter, "%u")
 			// Clients choose their own IDs. With the ID "a/b", a client would gain access to topics that
 			// belong to the client "a". Kafka clients have no ID.
-			if byUser && user == "" || byClient && p.access != deny && (client == "" || strings.Contains(client, "/")) {
+			unusableID := client == "" || strings.Contains(client, "/")
+			grantsByClient := byClient && p.access != deny
+			missingUser := byUser && user == ""
+			if missingUser || grantsByClient && unusableID {
 				continue
 			}
 			c.patterns = append(c.patterns, rule{p.access, names.Replace(p.filter)})

@@ -129,7 +129,8 @@ func (q *attemptQueue) next() *attempt {
 	best, least := -1, [2]int{}
 	for i, c := range q.waiting {
 		n := [2]int{q.failed[c.from], q.failed[origin{address: c.from.address}]}
-		if best < 0 || n[0] < least[0] || n[0] == least[0] && n[1] < least[1] {
+		fewerFailures := n[0] < least[0] || n[0] == least[0] && n[1] < least[1]
+		if best < 0 || fewerFailures {
 			best, least = i, n
 		}
 	}

@@ -208,12 +208,12 @@ func (f *File) Remove(name string) error {
 
 // ValidateName returns an error if name is not allowed in a password file.
 func ValidateName(name string) error {
+	isForbidden := func(r rune) bool { return r == ':' || unicode.IsControl(r) }
 	switch {
 	case name == "" || len(name) > maxNameBytes:
 		return fmt.Errorf("a user name must be 1 to %d bytes long", maxNameBytes)
-	case !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool {
-		return r == ':' || unicode.IsControl(r)
-	}) || name[0] == '#' || strings.TrimSpace(name) != name:
+	case !utf8.ValidString(name), strings.ContainsFunc(name, isForbidden),
+		name[0] == '#', strings.TrimSpace(name) != name:
 		return fmt.Errorf("the user name %q: must not contain control characters or :, start with #, or start or end with a space", name)
 	}
 	return nil

@@ -110,7 +110,8 @@ func parseHash(text string) (h hash, err error) {
 	}
 	salt, saltErr := decode(fields[len(fields)-2])
 	sum, sumErr := decode(fields[len(fields)-1])
-	if saltErr != nil || sumErr != nil || len(salt) < 1 || len(salt) > maxSaltBytes {
+	validSalt := saltErr == nil && len(salt) >= 1 && len(salt) <= maxSaltBytes
+	if !validSalt || sumErr != nil {
 		return h, errFormat
 	}
 	isSHA512 := len(sum) == hashBytes
@@ -146,7 +147,11 @@ var argonMu sync.Mutex
 // argonHash parses the parameters of an argon2id hash, such as m=47104,t=1,p=1.
 func argonHash(parameters string, salt []byte, size int) (hash, error) {
 	var kib, passes, lanes uint32
-	if n, err := fmt.Sscanf(parameters, "m=%d,t=%d,p=%d", &kib, &passes, &lanes); n != 3 || err != nil || passes < 1 || lanes < 1 || size < minArgonBytes || size > maxArgonBytes {
+	if n, err := fmt.Sscanf(parameters, "m=%d,t=%d,p=%d", &kib, &passes, &lanes); n != 3 || err != nil {
+		return hash{}, errFormat
+	}
+	validSize := size >= minArgonBytes && size <= maxArgonBytes
+	if passes < 1 || lanes < 1 || !validSize {
 		return hash{}, errFormat
 	}
 	if kib > maxArgonKiB {

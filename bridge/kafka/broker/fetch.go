@@ -59,7 +59,8 @@ func (s *Server) respondFetch(ctx context.Context, c *client, h quota.Principal,
 		f.run(ctx, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, maxFetchWait))
 	}
 	writing := make(chan struct{}) // closed when this response gets its turn to write, so that read-ahead doesn't delay it
-	if f.full && !f.failed && isQuick && s.memory.pool.Used() <= maxAheadBytes {
+	hasMore := f.full && !f.failed
+	if hasMore && isQuick && s.memory.pool.Used() <= maxAheadBytes {
 		next, offer := f.next(), make(chan *fetch)
 		c.ahead = offer
 		c.Go(func() { next.readAhead(ctx, writing, offer) })
@@ -120,7 +121,8 @@ type span struct{ from, to int }
 
 // hasChanged reports whether the partition must be included in an incremental response.
 func (f *fetched) hasChanged() bool {
-	return f.bytes > 0 || f.code != 0 || f.start != f.sentStart || f.highWatermark != f.sentHighWatermark
+	boundsMoved := f.start != f.sentStart || f.highWatermark != f.sentHighWatermark
+	return f.bytes > 0 || f.code != 0 || boundsMoved
 }
 
 // maxOpenings is the number of logs that one request opens concurrently. Opening a log on another gateway can

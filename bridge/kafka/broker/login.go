@@ -101,12 +101,21 @@ func (s *Server) opened(conn *kafka.ServerConn) (closed func(error)) {
 		slot.Remove()
 		unsupported, ok := errors.AsType[*kafka.UnsupportedError](err)
 		switch {
-		case ok && (c.hasRequest || unsupported.Supported != nil && c.ClientID() != ""): // traffic in another protocol has no client ID
+		case ok && c.speaksKafka(unsupported):
 			s.reportUnsupported(c, unsupported)
 		case !c.hasRequest:
 			s.reportUnauthenticated(c, err)
 		}
 	}
+}
+
+// speaksKafka reports whether an unsupported request came from a Kafka client, as opposed to traffic in
+// another protocol, which has no client ID.
+func (c *client) speaksKafka(err *kafka.UnsupportedError) bool {
+	if c.hasRequest {
+		return true
+	}
+	return err.Supported != nil && c.ClientID() != ""
 }
 
 // reportUnsupported reports an unsupported request that caused its connection to be closed. The client sees
@@ -251,8 +260,9 @@ func (s *Server) mechanisms() []string {
 func (s *Server) saslHandshake(_ context.Context, c *client, req *kmsg.SASLHandshakeRequest, respond func(kmsg.Response)) {
 	resp := req.ResponseKind().(*kmsg.SASLHandshakeResponse)
 	who := c.login.who.Load()
+	identified := who != nil && (who.certified || who.user != "")
 	switch {
-	case c.isPeer || c.login.mechanism != "" || who != nil && (who.certified || who.user != ""):
+	case c.isPeer || c.login.mechanism != "" || identified:
 		resp.ErrorCode = kerr.IllegalSaslState.Code
 	case !slices.Contains(s.mechanisms(), req.Mechanism):
 		resp.ErrorCode, resp.SupportedMechanisms = kerr.UnsupportedSaslMechanism.Code, s.mechanisms()
@@ -336,7 +346,9 @@ func (s *Server) authenticate(ctx context.Context, c *client, message []byte) (r
 // separated by zero bytes (RFC 4616).
 func (s *Server) checkPlain(ctx context.Context, c *client, message []byte) (user string, err error) {
 	fields := bytes.Split(message, []byte{0})
-	if len(fields) != 3 || len(fields[1]) == 0 || len(fields[0]) > 0 && !bytes.Equal(fields[0], fields[1]) {
+	wellFormed := len(fields) == 3 && len(fields[1]) > 0
+	actsAsOther := wellFormed && len(fields[0]) > 0 && !bytes.Equal(fields[0], fields[1])
+	if !wellFormed || actsAsOther {
 		return "", errors.New("malformed SASL PLAIN message")
 	}
 	user = string(fields[1])

@@ -75,7 +75,13 @@ func (s *Server) view(c *client, image *metadata.Image) *view {
 	v := &view{self: s.cfg.Self(), addresses: map[metadata.NodeID]address{}}
 	local := admission.IsLoopback(c.NetConn().LocalAddr().String())
 	for id, m := range image.Members {
-		if a, ok := parseAddress(m.Kafka); ok && !m.Fenced && (admission.IsLoopback(m.Address) || !local && !admission.IsLoopback(m.Kafka)) {
+		a, ok := parseAddress(m.Kafka)
+		if !ok || m.Fenced {
+			continue
+		}
+		singleHost := admission.IsLoopback(m.Address)
+		routable := !local && !admission.IsLoopback(m.Kafka)
+		if singleHost || routable {
 			v.addresses[id] = a
 		}
 	}

@@ -61,11 +61,14 @@ func (f *fetch) adopt(a *fetch) bool {
 	for _, x := range a.all {
 		ahead[x.id] = x
 	}
-	fits := !a.failed && a.bytes > 0 && (a.full || a.bytes >= f.minBytes) &&
-		a.version == f.version && a.maxBytes == f.maxBytes && len(a.all) == len(f.all)
+	hasRecords := !a.failed && a.bytes > 0
+	enough := a.full || a.bytes >= f.minBytes
+	sameRequest := a.version == f.version && a.maxBytes == f.maxBytes && len(a.all) == len(f.all)
+	fits := hasRecords && enough && sameRequest
 	for _, p := range f.all {
 		x := ahead[p.id]
-		fits = fits && p.log != nil && x != nil && x.offset == p.offset && x.maxBytes == p.maxBytes
+		sameRange := x != nil && x.offset == p.offset && x.maxBytes == p.maxBytes
+		fits = fits && p.log != nil && sameRange
 	}
 	if !fits {
 		f.server.memory.give(a.records, a.memory)

@@ -35,7 +35,8 @@ func (s *scramExchange) first(message []byte, keysOf func(user string) auth.SCRA
 	bare := parts[2]
 	fields := strings.Split(bare, ",")
 	user, isUser := strings.CutPrefix(fields[0], "n=")
-	if len(fields) < 2 || !isUser || parts[1] != "" && parts[1] != "a="+user {
+	actsAsOther := parts[1] != "" && parts[1] != "a="+user
+	if len(fields) < 2 || !isUser || actsAsOther {
 		return nil, errSCRAM
 	}
 	nonce, isNonce := strings.CutPrefix(fields[1], "r=")
@@ -54,9 +55,11 @@ func (s *scramExchange) first(message []byte, keysOf func(user string) auth.SCRA
 func (s *scramExchange) final(message []byte) (response []byte, ok bool, err error) {
 	text, proofText, found := strings.Cut(string(message), ",p=")
 	proof, proofErr := base64.StdEncoding.DecodeString(proofText)
+	hasProof := found && proofErr == nil && len(proof) == sha512.Size
 	nonce, bound := strings.CutPrefix(text, "c="+base64.StdEncoding.EncodeToString([]byte(s.header))+",r=")
 	// librdkafka before 2.6.1, as shipped in Debian 12, sends the client's part of the nonce twice.
-	if !found || proofErr != nil || len(proof) != sha512.Size || !bound || !strings.HasSuffix(nonce, s.nonce) {
+	nonceMatches := bound && strings.HasSuffix(nonce, s.nonce)
+	if !hasProof || !nonceMatches {
 		return nil, false, errSCRAM
 	}
 	if s.keys.StoredKey == nil {

@@ -262,7 +262,7 @@ func (c *Coordinator) advance(g *group) {
 	if g.state == completingRebalance && g.isLate(now) && !g.isSaving() {
 		c.removeUnsynced(g)
 	}
-	if g.state == preparingRebalance && (g.isLate(now) || !now.Before(g.earliest) && len(g.pending) == 0 && g.allJoined()) {
+	if g.state == preparingRebalance && (g.isLate(now) || g.isJoinComplete(now)) {
 		c.completeJoin(g)
 	}
 	if len(g.members) == 0 && len(g.pending) == 0 {
@@ -299,6 +299,11 @@ func (g *group) nextChange(now time.Time) time.Time {
 		sooner(g.since.Add(g.rebalanceTimeout()))
 	}
 	return next
+}
+
+// isJoinComplete reports whether the initial delay has passed and there are no more members to wait for.
+func (g *group) isJoinComplete(now time.Time) bool {
+	return !now.Before(g.earliest) && len(g.pending) == 0 && g.allJoined()
 }
 
 func (g *group) allJoined() bool {

@@ -134,7 +134,8 @@ func (c *Coordinator) joinAgain(ctx context.Context, g *group, from Client, r *k
 	unchanged := slices.EqualFunc(m.protocols, r.Protocols, func(a, b kmsg.JoinGroupRequestProtocol) bool {
 		return a.Name == b.Name && bytes.Equal(a.Metadata, b.Metadata)
 	})
-	if unchanged && (g.state == completingRebalance || g.state == stable && m.id != g.leader) {
+	stableFollower := g.state == stable && m.id != g.leader
+	if unchanged && (g.state == completingRebalance || stableFollower) {
 		m.touch()
 		response(g.joined(r, m)) // the client missed the first response
 		return 0

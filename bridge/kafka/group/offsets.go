@@ -29,7 +29,8 @@ func parseOffsetKey(key string) (group, topic string, partition int32, ok bool) 
 	rest, isOffset := strings.CutPrefix(key, offsetPrefix)
 	digits, rest, _ := strings.Cut(rest, "/")
 	n, err := strconv.Atoi(digits)
-	if !isOffset || err != nil || n < 0 || n >= len(rest) {
+	validLength := err == nil && 0 <= n && n < len(rest)
+	if !isOffset || !validLength {
 		return "", "", 0, false
 	}
 	group, rest = rest[:n], rest[n+1:]

@@ -72,7 +72,11 @@ func (c *Coordinator) isVacant(name string, o owner) bool {
 		return o.Holder.User == "" || o.Listed
 	}
 	a := c.users.Account(o.Holder.User)
-	return a.Removed || o.Listed && a.Password == 0 && c.users.Problem() == nil
+	if a.Removed {
+		return true
+	}
+	unlisted := o.Listed && a.Password == 0
+	return unlisted && c.users.Problem() == nil
 }
 
 // claim returns who owns a group after the given client has joined or committed to it.

@@ -103,8 +103,12 @@ func (p *Peers) remote(to metadata.Member) *remote {
 		return nil
 	}
 	r := p.remotes[to.ID]
-	if r != nil && (r.to.Incarnation > to.Incarnation || r.to.Incarnation == to.Incarnation && r.to.Address == to.Address) {
-		return r
+	if r != nil {
+		outdated := to.Incarnation < r.to.Incarnation
+		same := to.Incarnation == r.to.Incarnation && to.Address == r.to.Address
+		if outdated || same {
+			return r
+		}
 	}
 	p.drop(to.ID)
 	r = newRemote(p, to)

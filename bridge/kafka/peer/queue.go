@@ -38,8 +38,11 @@ func (q *queue) take(dst []*replica.Append, hasRoom func(metadata.PartitionID) b
 	var skipped, again []metadata.PartitionID
 	bytes := 0
 	fits := func(a *replica.Append) bool {
-		return len(dst) == 0 || len(dst) < MaxProducePartitions &&
-			requestAcks(a.Acks) == requestAcks(dst[0].Acks) && bytes+len(a.Batch) <= ProduceRequestBytes
+		if len(dst) == 0 {
+			return true
+		}
+		sameAcks := requestAcks(a.Acks) == requestAcks(dst[0].Acks)
+		return sameAcks && len(dst) < MaxProducePartitions && bytes+len(a.Batch) <= ProduceRequestBytes
 	}
 	for _, p := range q.turns {
 		list := q.waiting[p]

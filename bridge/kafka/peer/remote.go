@@ -111,7 +111,10 @@ func (r *remote) noteDial(err error) {
 
 // reportReset calls OnReset if the other gateway closed or refused a connection.
 func (r *remote) reportReset(err error) {
-	if r.peers.cfg.OnReset != nil && r.ctx.Err() == nil && (retry.HungUp(err) || errors.Is(err, syscall.ECONNREFUSED)) {
+	if r.peers.cfg.OnReset == nil || r.ctx.Err() != nil {
+		return
+	}
+	if retry.HungUp(err) || errors.Is(err, syscall.ECONNREFUSED) {
 		r.peers.cfg.OnReset(r.to, err)
 	}
 }

@@ -88,7 +88,12 @@ func (r *Repairer) patch(log *segstore.Log, sent []byte, at, last int64) (piece,
 func wanted(raw []byte, at, last int64) (b []byte, next int64) {
 	for size := 0; ; {
 		h, one, _, err := batch.Cut(raw[size:])
-		if err != nil || h.BaseOffset > max(at, next) || h.BaseOffset > last || h.NextOffset() <= at {
+		if err != nil {
+			return raw[:size], next
+		}
+		leavesGap := h.BaseOffset > max(at, next)
+		outOfRange := h.BaseOffset > last || h.NextOffset() <= at
+		if leavesGap || outOfRange {
 			return raw[:size], next
 		}
 		size, next = size+len(one), h.NextOffset()

@@ -75,11 +75,23 @@ func (l *loss) isConfirmedSince(hw int64) bool { return l.nowhere > max(l.first,
 // no reader is waiting for it, because the disk may have recovered and the range stays in the status until it
 // is stored.
 func (l *loss) nextFetch() time.Duration {
-	if l.due == never && l.err != nil {
+	if l.isMemoryOnly() {
 		return l.ended + storeRetry
 	}
 	return l.due
 }
+
+// hasStaleResult reports whether the range has a result that cannot be reused for a request that extends to
+// last, given the log's current high watermark.
+func (l *loss) hasStaleResult(last, hw int64, now time.Duration) bool {
+	if l.due != never {
+		return false
+	}
+	return last > l.last || now-l.ended > resultKept || l.isConfirmedSince(hw)
+}
+
+// isMemoryOnly reports whether the range was fetched but could not be written to disk.
+func (l *loss) isMemoryOnly() bool { return l.due == never && l.err != nil }
 
 const never time.Duration = math.MaxInt64
 
@@ -189,7 +201,7 @@ func (r *Repairer) schedule(k lossKey, last int64) State {
 	if log != nil {
 		hw = log.HighWatermark()
 	}
-	if e == nil || e.due == never && (last > e.last || now-e.ended > resultKept || e.isConfirmedSince(hw)) {
+	if e == nil || e.hasStaleResult(last, hw, now) {
 		e = &loss{lossKey: k, last: last, since: now, due: now, backoff: backoff, nowhere: k.first, hw: hw}
 		r.losses[k] = e
 		retry.Wake(r.wake)
@@ -279,8 +291,14 @@ func (r *Repairer) next() (first *loss, wait time.Duration) {
 // retried for as long as they are in the log. r.mu must be held.
 func (r *Repairer) isOver(e *loss, now time.Duration) bool {
 	log := r.cfg.Store.Log(e.id)
-	return log == nil || e.last < log.StartOffset() || e.first >= log.EndOffset() ||
-		now-e.needed > resultKept && (e.nextFetch() == never || e.last < log.Released())
+	inLog := log != nil && e.last >= log.StartOffset() && e.first < log.EndOffset()
+	if !inLog {
+		return true
+	}
+	if recentlyNeeded := now-e.needed <= resultKept; recentlyNeeded {
+		return false
+	}
+	return e.nextFetch() == never || e.last < log.Released()
 }
 
 // fetch makes one attempt to fetch a range, chunk by chunk. It continues past records that no other replica
@@ -340,7 +358,7 @@ func (r *Repairer) delay(e *loss, got piece) (readable bool) {
 	}
 	e.blocked, e.due = got.blocked, now+e.backoff.NextExact()
 	if got.inMemory { // only a log's last fetched chunk is kept in memory, so forget its other ranges
-		maps.DeleteFunc(r.losses, func(k lossKey, o *loss) bool { return o != e && k.id == e.id && o.due == never && o.err != nil })
+		maps.DeleteFunc(r.losses, func(k lossKey, o *loss) bool { return o != e && k.id == e.id && o.isMemoryOnly() })
 		e.due, e.ended = never, now
 	}
 	return got.inMemory

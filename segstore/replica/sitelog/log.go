@@ -181,7 +181,12 @@ func (l *Log) EndsBefore(ctx context.Context, offset int64) bool {
 	log := l.log
 	l.mu.Unlock()
 	state := l.cfg.Replicas.Image().Partition(l.id)
-	if state == nil || log != nil && log.EndOffset() >= offset || log == nil && len(state.ISR) == 0 {
+	switch {
+	case state == nil:
+		return false
+	case log != nil && log.EndOffset() >= offset: // the local replica has the record
+		return false
+	case log == nil && len(state.ISR) == 0: // there is no replica to ask
 		return false
 	}
 	self, _ := l.cfg.Replicas.Self()
@@ -260,7 +265,12 @@ func (l *Log) takePrefetched(offset int64, buf []byte, maxSize int) (out []byte,
 	rest := l.prefetched
 	for len(rest) > 0 {
 		h, err := batch.ParseHeader(rest)
-		if err != nil || h.Size() > len(rest) || h.BaseOffset > offset && !ok || ok && h.Size() > maxSize {
+		if err != nil || h.Size() > len(rest) {
+			break
+		}
+		startsTooLate := !ok && h.BaseOffset > offset
+		full := ok && h.Size() > maxSize
+		if startsTooLate || full {
 			break
 		}
 		if h.NextOffset() > offset {
