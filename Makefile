@@ -60,7 +60,7 @@ RACE = CGO_ENABLED=1 $(GO) test -race -short -cpu 1
 REPETITIVE = TestNeverTwoOwners TestTooManyLargeMessages TestGreedyPublisher TestManyStateEntries TestGreedyClientLeavesSpace \
 	TestGreedyUserAtAnotherGateway TestUnwrittenSessionsAreLimited TestAccountsAreLimited TestLargestGroupOfAPrincipal TestMutants \
 	TestRepackingModel TestLostRegions TestDamagedFiles TestFreedSpaceIsUsed TestRandomChanges TestDrainersRandomly \
-	TestApplyDoesNotDependOnELR TestPartitionsAtAfterElections TestRejectedRecords TestKeepingUpIsNoWarning \
+	TestApplyDoesNotDependOnELR TestPartitionsAtAfterElections TestRejectedRecords TestNoWarningWhileKeepingUp \
 	TestUpstreamRestoredAfterManySessions TestPowerCutAtEveryOperationOfRepacking TestLocalReserve TestLocalReserveAfterLossOfSpace
 # With the race detector these are slow too. make test and race-all have them.
 SLOW_WITH_RACE = TestPowerCut.* TestPatchRepairs.* TestDecompressionLimit TestFallingBehind TestManyRescuedMessages \

@@ -53,7 +53,7 @@ type Agent struct {
 	today       func() time.Time // for the uplink's hours; nil except in tests
 	health      *warn.Health
 	metrics     *metrics.Set
-	logins      certs.Logins
+	logins      certs.CredentialSet
 	board       *board.Board
 	poweroff    func(context.Context) error // switches the computer off; nil if the gateway may not
 	heartbeat   process.Heartbeat

@@ -33,7 +33,7 @@ func newAgent(t *testing.T, toml string) *Agent {
 		t.Fatal(err)
 	}
 	c.Internal.MemoryLimit = 0 // it would apply to the whole test
-	c.MQTT.ConnectTime = await.Limit
+	c.MQTT.ConnectTimeout = await.Limit
 	if c.Gateway.Data, err = os.MkdirTemp("", "a"); err != nil {
 		t.Fatal(err)
 	}

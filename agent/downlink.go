@@ -22,9 +22,9 @@ func (a *Agent) openDownlink() (err error) {
 		Store: a.store, Logs: a.findLog, Partitions: a.partitionsOfTopic, Leader: a.site.Replicas, Records: a.ingest,
 		Table:    a.openTable(table.Config{Name: downlink.TableName, MaxBytes: downlink.TableBytes}),
 		PinBytes: min(a.store.Stats().MaxBytes/pinShare, maxPinBytes),
-		Now:      a.timeAndSource, ClockMark: a.clock.Mark, Response: a.respond, Logger: a.log,
+		Now:      a.timeAndSource, ClockMark: a.clock.Mark, HandleRequest: a.respond, Logger: a.log,
 	}
-	c.AskTime = func() { a.reporter.Reports.SendSoon() } // the response to a report has the time
+	c.RequestTime = func() { a.reporter.Reports.SendSoon() } // the response to a report has the time
 	if a.hasPeers() {
 		c.Gateway = a.config.Gateway.Name
 	}
@@ -85,7 +85,7 @@ func (a *Agent) reliableTime() (now time.Time, known bool) {
 	return now, source != downlink.NoTime
 }
 
-// respond implements downlink.Config.Response.
+// respond implements downlink.Config.HandleRequest.
 func (a *Agent) respond(ctx context.Context, topic string, payload []byte) ([]byte, error) {
 	if topic != downlink.RequestPrefix+siteconfig.OrderTopic || a.settings == nil {
 		return nil, errors.New("the gateway knows no such request")

@@ -81,10 +81,10 @@ func (a *Agent) awaitReading(t *testing.T) {
 	await.True(t, func() bool { return a.downlink.Status().Reading }, "the gateway to read commands")
 }
 
-func (a *Agent) awaitCounts(t *testing.T, want status.Counts) {
+func (a *Agent) awaitCounts(t *testing.T, want status.CommandCounts) {
 	t.Helper()
 	ctx := await.Context(t)
-	for got := a.downlink.Status().Counts; got != want; got = a.downlink.Status().Counts {
+	for got := a.downlink.Status().CommandCounts; got != want; got = a.downlink.Status().CommandCounts {
 		if ctx.Err() != nil {
 			t.Fatalf("got the counts %+v, want %+v", got, want)
 		}
@@ -318,7 +318,7 @@ func TestCommandsWaitForSiteAndDevice(t *testing.T) {
 	s.send(newCommand("press-7/set", "2"), newCommand("press-8/set", "other"), newCommand("press-7/set", "3", "mqtt.expiry=3600"))
 	a, stop = runWithClock(t, a.config, synced())
 	s.expect("3", "pending")
-	a.awaitCounts(t, status.Counts{Stored: 4, Pending: 3, Delivered: 1})
+	a.awaitCounts(t, status.CommandCounts{Stored: 4, Pending: 3, Delivered: 1})
 	stop()
 
 	a, _ = runWithClock(t, a.config, synced())
@@ -326,7 +326,7 @@ func TestCommandsWaitForSiteAndDevice(t *testing.T) {
 	s.send(newCommand("press-7/set", "4"))
 	p.expect("2", "3", "4")
 	s.expect("4", "delivered press-7")
-	a.awaitCounts(t, status.Counts{Stored: 5, Pending: 1, Delivered: 4})
+	a.awaitCounts(t, status.CommandCounts{Stored: 5, Pending: 1, Delivered: 4})
 }
 
 // Each invalid command gets its reason and reaches nobody, and the command behind them arrives.
@@ -366,7 +366,7 @@ func TestCommandsThatAreRejected(t *testing.T) {
 	for r, want := range reasons {
 		s.expect(string(r.Headers[len(r.Headers)-1].Value), want)
 	}
-	a.awaitCounts(t, status.Counts{Stored: 1, Delivered: 1, Rejected: 16, Expired: 2})
+	a.awaitCounts(t, status.CommandCounts{Stored: 1, Delivered: 1, Rejected: 16, Expired: 2})
 	a.awaitWarning(t, api.CommandsRejected)
 	a.awaitWarning(t, api.CommandsUndelivered)
 
@@ -932,7 +932,7 @@ func TestCommandsOnASite(t *testing.T) {
 		s.expect(p.id, "delivered "+p.id)
 	}
 	for _, g := range gateways {
-		g.awaitCounts(t, status.Counts{Stored: 2, Delivered: 2})
+		g.awaitCounts(t, status.CommandCounts{Stored: 2, Delivered: 2})
 	}
 }
 

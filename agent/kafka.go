@@ -50,7 +50,7 @@ func (a *Agent) openKafka() error {
 	if path := a.config.MQTT.ACLFile; path != "" {
 		c.Access = a.acls[path]
 	}
-	c.Routes, c.Problems, c.Metrics, c.Flash = a.routes, &a.mqtt, a.metrics, a.flashShares
+	c.Routes, c.Problems, c.Metrics, c.Disk = a.routes, &a.mqtt, a.metrics, a.flashShares
 	a.kafka.Server = broker.New(c)
 	return nil
 }

@@ -90,7 +90,7 @@ func (a *Agent) describeLogins(user string) *api.Logins {
 		if err := acl.Problem(); err != nil {
 			l.ACLProblem = err.Error()
 		}
-		l.Rules, l.HasOwnRules = acl.RulesOf(user)
+		l.Rules, l.HasOwnRules = acl.RulesFor(user)
 	}
 	add := func(address string, anonymous bool, s *certs.Server) {
 		if s.CAFile != "" {

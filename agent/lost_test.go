@@ -114,7 +114,7 @@ func TestDamagedJournal(t *testing.T) {
 			var d *api.Document
 			await.True(t, func() bool {
 				d = a.Status()
-				return len(d.Streams) > 0 && d.Streams[0].Partitions[0].State == status.StateIdle && d.Streams[0].Lost+d.Uplink.Records == records
+				return len(d.Streams) > 0 && d.Streams[0].Partitions[0].State == status.DrainIdle && d.Streams[0].Lost+d.Uplink.Records == records
 			}, "each record to be at the centre, or lost")
 			lost := d.Streams[0].Lost
 			warned := slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.RecordsLost })

@@ -30,7 +30,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 	c := mqtt.Config{
 		Listeners: slices.Clone(m.Listeners), ListenerAccess: map[string]auth.Access{}, Router: a.router, Limits: m.Limits,
 		Appender: a.ingest, Rejected: a.rejected, Logs: a.findLogWhenCaughtUp, Retained: a.retained, Shares: a.tables.shares, Version: a.version, Metrics: a.metrics, Logger: a.log,
-		Commands: a.downlink, Flash: a.flashShares, Origin: a.origin, LoopOf: a.loopOf, Revision: a.accessRevision, QueueQoS0: m.QueueQoS0,
+		Commands: a.downlink, DiskQuota: a.flashShares, Origin: a.origin, FindLoop: a.loopOf, Revision: a.accessRevision, QueueQoS0: m.QueueQoS0,
 	}
 	c.Retain = a.retained.RetainUnstored
 	c.Connections = a.connectionStates()
@@ -38,10 +38,10 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 	c.Full = func(p metadata.PartitionID) bool { return errors.Is(a.site.Forward.CheckWritable(p), ingest.ErrFull) }
 	c.Limits.MemoryBytes = process.DeviceMemory()
 	if a.hasPeers() {
-		c.WasAway, c.Available = a.site.WasAway, a.site.IsAvailable
+		c.WasDisconnected, c.Available = a.site.WasDisconnected, a.site.IsAvailable
 		c.Relay = a.relay.Send
 		c.VirtualIP = a.config.Site.VIP().Addr()
-		c.TrackVirtual = func(client netip.AddrPort, port uint16, open bool) {
+		c.TrackVIP = func(client netip.AddrPort, port uint16, open bool) {
 			a.site.VIP.Track(vip.Connection{Client: client, Port: port}, open)
 		}
 	}
@@ -174,4 +174,4 @@ func (m *mqttServer) Recovered(client, user, address string) {
 	}
 }
 
-func (m *mqttServer) reportShortage(s quota.Shortage) { m.Report(problem.ShareProblem(s)) }
+func (m *mqttServer) reportShortage(s quota.Shortage) { m.Report(problem.FromShortage(s)) }

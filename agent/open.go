@@ -53,7 +53,7 @@ func (a *Agent) openStore() error {
 // dataDir returns the data folder for package site. The journal is open.
 func (a *Agent) dataDir() *site.Dir {
 	return &site.Dir{Config: &a.config, Store: a.store, Logger: a.log,
-		SaveTables: func() error { return errors.Join(a.saveRetained(), users.Carry(a.store, a.config.Gateway.Data)) },
+		SaveTables: func() error { return errors.Join(a.saveRetained(), users.CarryOver(a.store, a.config.Gateway.Data)) },
 		SaveCursors: func(before, image *metadata.Image) error {
 			return uplink.SaveCursors(a.store, a.config.Gateway.Name, before, image)
 		}}

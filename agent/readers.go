@@ -82,7 +82,7 @@ func (a *Agent) runBridge(ctx context.Context) {
 	s.Wait()
 }
 
-// loopOf implements mqtt.Config.LoopOf. It does not matter which gateway of the site reads the source.
+// loopOf implements mqtt.Config.FindLoop. It does not matter which gateway of the site reads the source.
 func (a *Agent) loopOf(ctx context.Context, bridge netip.Addr, notice, filter string) string {
 	sources := a.config.MQTT.Sources
 	if m := &a.config.Uplink.MQTT; m.IsBridge() {
@@ -133,21 +133,21 @@ func (r *reader) read(ctx context.Context) error {
 }
 
 // status returns the state of the connection to the broker. While another gateway reads, it has only the URL.
-func (r *reader) status() status.SourceStatus {
+func (r *reader) status() status.MQTTSource {
 	if s := r.source.Load(); s != nil {
 		return s.Status()
 	}
-	return status.SourceStatus{URL: r.config.URL, Subscriptions: []status.Subscription{}}
+	return status.MQTTSource{URL: r.config.URL, Subscriptions: []status.SourceSubscription{}}
 }
 
 // sourceStatus returns the status of external brokers.
 func (a *Agent) sourceStatus() []api.Source {
 	out := []api.Source{}
 	for _, r := range a.readers {
-		out = append(out, api.Source{SourceStatus: r.status(), Reader: a.site.Reader(r.config.URL)})
+		out = append(out, api.Source{MQTTSource: r.status(), Reader: a.site.Reader(r.config.URL)})
 	}
 	if s := a.bridge.Load(); s != nil && a.upstream.HasBridgeID() {
-		out = append(out, api.Source{SourceStatus: s.Status()})
+		out = append(out, api.Source{MQTTSource: s.Status()})
 	}
 	return out
 }

@@ -88,8 +88,8 @@ func TestReplayOnSite(t *testing.T) {
 	}
 
 	got, err := g0.replay(t.Context(), api.ReplayRequest{Since: began.Add(time.Minute), Until: began.Add(4 * time.Minute)})
-	if want := (status.Progress{Records: 8, Sent: 8}); err != nil || !reflect.DeepEqual(got.Progress, want) {
-		t.Fatalf("replay: got %+v, %v; want %+v", got.Progress, err, want)
+	if want := (status.ReplayProgress{Records: 8, Sent: 8}); err != nil || !reflect.DeepEqual(got.ReplayProgress, want) {
+		t.Fatalf("replay: got %+v, %v; want %+v", got.ReplayProgress, err, want)
 	}
 	want, replayed := map[int32][]string{}, map[int32][]string{}
 	for _, r := range consume(t, broker, 24) {
@@ -121,9 +121,9 @@ func TestReplayOnSite(t *testing.T) {
 			interrupt()
 		}
 	})
-	wantProgress := status.Progress{Records: 16, Backlog: 1, WaitReason: got.WaitReason, Problems: []string{"gateway g1 has not finished its partitions: the gateway is stopping"}}
-	if err == nil || !reflect.DeepEqual(got.Progress, wantProgress) {
-		t.Errorf("interrupted replay: got %+v, %v; want %+v and an error", got.Progress, err, wantProgress)
+	wantProgress := status.ReplayProgress{Records: 16, Backlog: 1, WaitReason: got.WaitReason, Problems: []string{"gateway g1 has not finished its partitions: the gateway is stopping"}}
+	if err == nil || !reflect.DeepEqual(got.ReplayProgress, wantProgress) {
+		t.Errorf("interrupted replay: got %+v, %v; want %+v and an error", got.ReplayProgress, err, wantProgress)
 	}
 	g1.start(2)
 }

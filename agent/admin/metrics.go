@@ -38,7 +38,7 @@ func WriteMetrics(w io.Writer, d *api.Document, sets ...*metrics.Set) error {
 				e.backlog(p, labels)
 			}
 			if p.Cursor >= 0 {
-				e.drain(&p.PartitionStatus, labels)
+				e.drain(&p.PartitionDrain, labels)
 			}
 			if d.Site != nil {
 				e.replication(&p.Replication, labels)
@@ -168,7 +168,7 @@ func (e *exposition) backlog(p *api.Partition, labels []string) {
 }
 
 // drain adds the metrics of a partition that this gateway drains.
-func (e *exposition) drain(p *status.PartitionStatus, labels []string) {
+func (e *exposition) drain(p *status.PartitionDrain, labels []string) {
 	e.Add("cistern_drain_paused", "1 while the partition's drain is paused by an operator.", p.Paused, labels...)
 	e.Add("cistern_drain_falling_behind", "1 while the partition's backlog keeps growing although it is being drained.", p.Behind != nil, labels...)
 	e.discarded("skipped_by_operator", p.Skipped, labels)
@@ -179,11 +179,11 @@ func (e *exposition) drain(p *status.PartitionStatus, labels []string) {
 	if len(p.Flows) == 0 {
 		return
 	}
-	left := map[status.Flow]int64{} // sums, since there can be several backfills
+	left := map[status.FlowKind]int64{} // sums, since there can be several backfills
 	for _, f := range p.Flows {
 		left[f.Kind] += f.Lag
 	}
-	for _, kind := range []status.Flow{status.Live, status.Backfill} {
+	for _, kind := range []status.FlowKind{status.Live, status.Backfill} {
 		e.Add("cistern_drain_flow_records", "Records that a flow (live, backfill) has left to send.", left[kind], append(labels, "flow", kind.String())...)
 	}
 }

@@ -14,10 +14,10 @@ func TestBoardMetrics(t *testing.T) {
 	d := &api.Document{Board: &api.Board{
 		Report: hardware.Report{
 			Temperatures: []hardware.Temperature{{Zone: "thermal_zone0", Type: "cpu-thermal", Celsius: 48.5}},
-			Supply:       &hardware.Supply{UnderVoltageSinceStart: true},
+			Supply:       &hardware.PowerSupply{UnderVoltageSinceStart: true},
 			Disks: []hardware.Disk{
 				{Device: "mmcblk0", Kind: hardware.EMMC, CID: "150100", LifeA: 10, LifeB: 20, PreEOL: hardware.PreEOLNormal, BytesWritten: 512, WrittenTotal: 4096,
-					Recent: &hardware.Written{Seconds: 12 * 3600, Bytes: 1000}},
+					Recent: &hardware.WriteStats{Seconds: 12 * 3600, Bytes: 1000}},
 				{Device: "vda", Kind: hardware.Other},
 			},
 		},

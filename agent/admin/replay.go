@@ -12,7 +12,7 @@ import (
 )
 
 // ReplayFunc carries out a ReplayRequest, and calls report at least once in ReplayInterval, and before it returns. It returns an
-// error without a report if it can't begin. Records that were not sent are no error: see status.Progress.Problems.
+// error without a report if it can't begin. Records that were not sent are no error: see status.ReplayProgress.Problems.
 type ReplayFunc func(ctx context.Context, r api.ReplayRequest, report func(api.ReplayProgress)) error
 
 var errReplayStopped = errors.New("the gateway is stopping")

@@ -33,9 +33,9 @@ type Document struct {
 	SiteConfig *SettingsState   `json:"site_config,omitempty"` // nil if the site has no settings of its own
 	DLQ        *DLQ             `json:"dlq,omitempty"`         // nil if the quarantine is empty
 
-	Unproven status.UnprovenList `json:"possible_duplicates,omitzero"` // records that may have arrived twice, or after newer ones
+	Unproven status.InDoubtList `json:"possible_duplicates,omitzero"` // records that may have arrived twice, or after newer ones
 
-	Restamped status.Restamped `json:"timestamps_replaced,omitzero"` // records that have lost their timestamps upstream
+	Restamped status.RestampedCounts `json:"timestamps_replaced,omitzero"` // records that have lost their timestamps upstream
 
 	LastReports []*Report `json:"last_reports,omitempty"` // of the gateways that are dead or have left, if this one has them
 
@@ -93,7 +93,7 @@ type Partition struct {
 	LostUnknown    int64   `json:"lost_unknown_bytes,omitempty"` // size of a lost journal end, which may have had more records
 	InDLQ          int64   `json:"records_in_dlq"`               // in this gateway's quarantine now
 	Backlog        Backlog `json:"backlog"`
-	status.PartitionStatus
+	status.PartitionDrain
 	Replication
 
 	// Set by Document.Complete.
@@ -179,7 +179,7 @@ type Listener struct {
 
 // Source is an external MQTT broker from which the gateway reads.
 type Source struct {
-	status.SourceStatus
+	status.MQTTSource
 	Reader string `json:"reader,omitempty"` // the gateway of the site that reads it
 }
 

@@ -36,8 +36,8 @@ type ReplayableQuery struct {
 
 // Replayable is a partition that a gateway can replay.
 type Replayable struct {
-	Partition metadata.PartitionID `json:"partition"`
-	Stored    status.Stored        `json:"stored"`
+	Partition metadata.PartitionID   `json:"partition"`
+	Stored    status.ReplayableRange `json:"stored"`
 }
 
 // ReplayRequest sends stored records upstream again, from all gateways of the site. The replay ends with the connection.
@@ -55,7 +55,7 @@ type ReplayRequest struct {
 // ReplayProgress is the state of a replay, over all gateways that take part.
 type ReplayProgress struct {
 	ID string `json:"id"` // the value of the header cistern.replayed
-	status.Progress
+	status.ReplayProgress
 }
 
 // ReplayLine is one line of the response. Without the last one, the replay has not finished.

@@ -19,12 +19,12 @@ func (d *Document) Complete() {
 }
 
 // standstill has the states of a partition that is not drained now.
-var standstill = []string{status.StateOff, status.StateConnecting, status.StateRetrying, status.StateStopped, status.StatePaused, status.StateRepairing}
+var standstill = []string{status.DrainOff, status.DrainConnecting, status.DrainRetrying, status.DrainStopped, status.DrainPaused, status.DrainRepairing}
 
 // IsHalted reports whether the drain of a partition has stopped, or waits for the hours of the uplink's schedule.
 func (d *Document) IsHalted(p *Partition) bool {
 	pacing := d.Uplink.Pacing
-	return slices.Contains(standstill, p.State) || p.State == status.StatePaced && pacing != nil && !pacing.Open
+	return slices.Contains(standstill, p.State) || p.State == status.DrainPaced && pacing != nil && !pacing.Open
 }
 
 // TimeLeft returns the seconds until the present backlog is drained, or nil if that is unknown.
@@ -44,7 +44,7 @@ func partitionState(d *Document, s *Stream, p *Partition) string {
 	case d.Site != nil && p.Leader == "":
 		return "no leader"
 	case p.Paused:
-		return status.StatePaused
+		return status.DrainPaused
 	case d.Site != nil && p.Role == RoleFollower && p.State == "":
 		return "follows " + p.Leader
 	case d.Site != nil && p.Role == "":

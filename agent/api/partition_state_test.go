@@ -8,8 +8,8 @@ import (
 
 func TestSecondsLeft(t *testing.T) {
 	up, backlog := status.Uplink{State: "up"}, Backlog{Records: 3600, OldestSeconds: 7500}
-	for state, known := range map[string]bool{status.StateDraining: true, status.StatePaused: false, status.StateRetrying: false} {
-		p := Partition{Backlog: backlog, PartitionStatus: status.PartitionStatus{State: state}}
+	for state, known := range map[string]bool{status.DrainActive: true, status.DrainPaused: false, status.DrainRetrying: false} {
+		p := Partition{Backlog: backlog, PartitionDrain: status.PartitionDrain{State: state}}
 		p.RecordsPerSecond = 100
 		d := Document{Uplink: up, Streams: []Stream{{Partitions: []Partition{p}}}}
 		d.Complete()

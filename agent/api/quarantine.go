@@ -36,7 +36,7 @@ type Rejection struct {
 type Retry struct {
 	Partition string `json:"partition"`
 	Records   int64  `json:"records"` // left to send
-	State     string `json:"state"`   // as in status.PartitionStatus
+	State     string `json:"state"`   // as in status.PartitionDrain
 	Error     string `json:"error,omitempty"`
 }
 

@@ -272,7 +272,7 @@ type ReplicaStats struct {
 	Scrubbed   int64 `json:"scrubbed_bytes"`     // of records read to check that flash still has them
 }
 
-// Starved is a range of records that no replica has. A follower waits in front of it. It mirrors replica.Starved.
+// Starved is a range of records that no replica has. A follower waits in front of it. It mirrors replica.StarvedRange.
 type Starved struct {
 	First int64 `json:"first"`
 	Last  int64 `json:"last"`

@@ -13,13 +13,13 @@ import (
 func TestBoardLines(t *testing.T) {
 	disk := hardware.Disk{Device: "mmcblk0", Kind: hardware.EMMC, Name: "BJTD4R", Bytes: 32 << 30, CID: "15", LifeA: 20, LifeB: 10, BytesWritten: 1 << 30}
 	counted := disk
-	counted.WrittenTotal, counted.Recent = 9<<30, &hardware.Written{Seconds: 25 * 3600, Bytes: 5 << 30, Journal: 4 << 30}
+	counted.WrittenTotal, counted.Recent = 9<<30, &hardware.WriteStats{Seconds: 25 * 3600, Bytes: 5 << 30, Journal: 4 << 30}
 	protected := hardware.Disk{Device: "sda", Kind: hardware.Other, WriteProtected: true}
 	boardWith := func(device string, disks ...hardware.Disk) *api.Board {
 		return &api.Board{Report: hardware.Report{Disks: disks}, DataOn: device}
 	}
 	all := boardWith("mmcblk0", protected, disk)
-	all.Model, all.Temperatures, all.Supply = "Raspberry Pi CM4", []hardware.Temperature{{Celsius: 48.2}, {Celsius: 51}}, &hardware.Supply{UnderVoltage: true}
+	all.Model, all.Temperatures, all.Supply = "Raspberry Pi CM4", []hardware.Temperature{{Celsius: 48.2}, {Celsius: 51}}, &hardware.PowerSupply{UnderVoltage: true}
 	all.PowerFail = &api.PowerFail{At: time.Now().Add(-3 * time.Hour), Clean: true, CleanSeconds: 0.031}
 	for name, test := range map[string]struct {
 		b    *api.Board

@@ -47,18 +47,18 @@ func TestParseTime(t *testing.T) {
 // The command succeeds only if the gateway reports the end of a replay without a problem.
 func TestReplayResult(t *testing.T) {
 	for name, c := range map[string]struct {
-		progress status.Progress
+		progress status.ReplayProgress
 		err      error
 		complete bool
 		output   string
 	}{
-		"complete":    {status.Progress{Records: 5, Sent: 5, Backlog: 2}, nil, true, "replayed 5 records, with the header cistern.replayed=id\nleft to the drain: 2 records"},
-		"rejected":    {status.Progress{Records: 5, Sent: 4, Problems: []string{"too large"}}, nil, false, "failed: too large"},
-		"ended early": {status.Progress{Records: 5, Sent: 4}, errors.New("stopping"), false, "replayed 4 of 5 records"},
+		"complete":    {status.ReplayProgress{Records: 5, Sent: 5, Backlog: 2}, nil, true, "replayed 5 records, with the header cistern.replayed=id\nleft to the drain: 2 records"},
+		"rejected":    {status.ReplayProgress{Records: 5, Sent: 4, Problems: []string{"too large"}}, nil, false, "failed: too large"},
+		"ended early": {status.ReplayProgress{Records: 5, Sent: 4}, errors.New("stopping"), false, "replayed 4 of 5 records"},
 	} {
 		server := &admin.Server{Socket: filepath.Join(t.TempDir(), "s")}
 		server.Replay = func(_ context.Context, _ api.ReplayRequest, report func(api.ReplayProgress)) error {
-			report(api.ReplayProgress{ID: "id", Progress: c.progress})
+			report(api.ReplayProgress{ID: "id", ReplayProgress: c.progress})
 			return c.err
 		}
 		await.NoError(t, server.Listen())
@@ -78,7 +78,7 @@ func TestReplayResult(t *testing.T) {
 }
 
 func TestReplayMeter(t *testing.T) {
-	reports := []status.Progress{
+	reports := []status.ReplayProgress{
 		{Records: 10, Searching: true},
 		{Records: 400, WaitReason: "the uplink is down"},
 		{Records: 400, WaitReason: "the uplink is down"},
@@ -94,7 +94,7 @@ func TestReplayMeter(t *testing.T) {
 		var out strings.Builder
 		m := replayMeter{out: &out, terminal: terminal}
 		for i, p := range reports {
-			m.show(&api.ReplayProgress{Progress: p}, time.Unix(int64(5*i), 0))
+			m.show(&api.ReplayProgress{ReplayProgress: p}, time.Unix(int64(5*i), 0))
 		}
 		if got := strings.ReplaceAll(out.String(), "\x1b[K", ""); got != want {
 			t.Errorf("terminal %v:\ngot  %q\nwant %q", terminal, got, want)

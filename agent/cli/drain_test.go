@@ -19,11 +19,11 @@ import (
 // draining returns the status of a gateway that drains one of two partitions. Gateway b leads the
 // other, and gateway c drains it.
 func draining() *api.Document {
-	here := status.PartitionStatus{State: status.StateDraining, Throughput: status.Throughput{RecordsPerSecond: 100, BytesPerSecond: 10_000}}
+	here := status.PartitionDrain{State: status.DrainActive, Throughput: status.Throughput{RecordsPerSecond: 100, BytesPerSecond: 10_000}}
 	d := &api.Document{Site: &api.Site{}, Uplink: status.Uplink{State: status.UplinkUp, Throughput: here.Throughput},
 		Streams: []api.Stream{{Name: "mqtt", Partitions: []api.Partition{
-			{PartitionStatus: here, Replication: api.Replication{Role: api.RoleLeader, Leader: "a"}, Backlog: api.Backlog{Records: 9900, Bytes: 990_000, OldestSeconds: 90}},
-			{Partition: 1, PartitionStatus: status.PartitionStatus{Cursor: -1}, Replication: api.Replication{Role: api.RoleFollower, Leader: "b", Drainer: "c"}, Backlog: api.Backlog{Records: 7}},
+			{PartitionDrain: here, Replication: api.Replication{Role: api.RoleLeader, Leader: "a"}, Backlog: api.Backlog{Records: 9900, Bytes: 990_000, OldestSeconds: 90}},
+			{Partition: 1, PartitionDrain: status.PartitionDrain{Cursor: -1}, Replication: api.Replication{Role: api.RoleFollower, Leader: "b", Drainer: "c"}, Backlog: api.Backlog{Records: 7}},
 		}}}}
 	d.Complete()
 	return d
@@ -60,11 +60,11 @@ func TestDrainOutput(t *testing.T) {
 func TestTimeLeft(t *testing.T) {
 	d := draining()
 	p := &d.Streams[0].Partitions[0]
-	p.State = status.StatePaused
+	p.State = status.DrainPaused
 	if got, want := drainBacklogLine(d), "9,900 records, 967K; 100 records/s, 9.8K/s"; got != want {
 		t.Errorf("paused drain, with the mean rate of the last seconds: got %q, want %q", got, want)
 	}
-	p.State, p.Behind = status.StateDraining, &status.Behind{}
+	p.State, p.Behind = status.DrainActive, &status.BacklogGrowth{}
 	if got, want := drainBacklogLine(d), "9,900 records, 967K; 100 records/s, 9.8K/s"; got != want {
 		t.Errorf("growing backlog: got %q, want %q", got, want)
 	}

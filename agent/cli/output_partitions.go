@@ -145,7 +145,7 @@ func lagCell(p *partitionJSON) string {
 // unreportedReason returns the reason of a partition's state, or "" if a warning has it already.
 func unreportedReason(d *api.Document, p *partitionJSON) string {
 	hasReason := func(a api.ActiveWarning) bool {
-		return strings.Contains(a.Detail, p.Reason) || a.Code == api.UplinkDown && p.State == status.StateConnecting
+		return strings.Contains(a.Detail, p.Reason) || a.Code == api.UplinkDown && p.State == status.DrainConnecting
 	}
 	if slices.ContainsFunc(d.Health, hasReason) {
 		return ""

@@ -163,14 +163,14 @@ func (r *remote) explainUsers(err error) error {
 	case errors.Is(err, useradmin.ErrNoKey) && r.gateway == "":
 		return withHint(err, "run this command on the machine with your operator's key, with --gateway HOST --key-file site.key")
 	case errors.Is(err, useradmin.ErrNoKey):
-		return withHint(err, operator.WhereIsKey)
+		return withHint(err, operator.KeyHint)
 	}
 	return err
 }
 
 // noteFile prints a note if a user that was just changed is in the gateway's password file.
 func noteFile(w io.Writer, s *useradmin.Store, name string) {
-	if s.Find(name).IsInFile {
+	if s.Find(name).InFile {
 		writeLine(w, "The line for %s in the gateway's password_file has no effect any more. Delete it, so that it can't come back with a new site.", name)
 	}
 }

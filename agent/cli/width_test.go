@@ -38,7 +38,7 @@ func busySite() *api.Document {
 			Kind: "kafka", Mode: "sequence", ModeReason: "the brokers support idempotent producers",
 			Pacing: &status.Pacing{Reason: "outside the hours of the schedule", Until: time.Now().Add(time.Hour), Schedule: []string{"02:00-05:00"}, BytesPerSecond: 64 << 10, Ramping: true, DailyBytes: 10 << 20}},
 		MQTT: api.MQTT{Listeners: []api.Listener{{Address: "0.0.0.0:1883"}, {Address: "[::1]:1884"}}, Clients: 2000, Received: offset, Acked: offset, Rejected: 77},
-		Sources: []api.Source{{Reader: names[1], SourceStatus: status.SourceStatus{URL: "mqtt://broker.example.com:1883", Committed: offset, Rejected: 5, SessionsLost: 2,
+		Sources: []api.Source{{Reader: names[1], MQTTSource: status.MQTTSource{URL: "mqtt://broker.example.com:1883", Committed: offset, Rejected: 5, SessionsLost: 2,
 			Error: "dial tcp 10.0.0.17:1883: connect: no route to host"}}},
 		Site: &api.Site{Name: "plant-7", Formed: true, Quorum: api.Quorum{Term: 7, Voters: names[:3]}},
 	}
@@ -52,11 +52,11 @@ func busySite() *api.Document {
 	mqtt := api.Stream{Name: "mqtt", Backlog: api.Backlog{Records: offset, Bytes: 1 << 30, OldestSeconds: days}, InDLQ: 3600, Dropped: 3600, Lost: 3600}
 	for i := range 12 {
 		p := api.Partition{InDLQ: 3600, Partition: int32(i + 5), StartOffset: offset, HighWatermark: 2 * offset, EndOffset: 2 * offset, Dropped: 3600, Lost: 3600, LostUnknown: 1, Backlog: mqtt.Backlog}
-		p.PartitionStatus = status.PartitionStatus{Cursor: offset, Target: "plant-7.telemetry/12", Throughput: speed,
-			State: []string{status.StateConnecting, status.StateStopped, "", "", ""}[i%5], Reason: fmt.Sprintf("broker %d refuses the records: a long reason that does not fit in a table", i/6)}
+		p.PartitionDrain = status.PartitionDrain{Cursor: offset, Target: "plant-7.telemetry/12", Throughput: speed,
+			State: []string{status.DrainConnecting, status.DrainStopped, "", "", ""}[i%5], Reason: fmt.Sprintf("broker %d refuses the records: a long reason that does not fit in a table", i/6)}
 		p.Replication = api.Replication{Role: []string{api.RoleLeader, api.RoleLeader, api.RoleFollower, "", api.RoleLeader}[i%5], Leader: names[i%5], Drainer: names[i%2],
 			Replicas: names, ISR: names[:i%6], MinInsync: 2, UnderReplicated: true, Unclean: 1, Followers: []api.Follower{{Lag: offset}}}
-		p.Flows = []status.FlowStatus{{Kind: drain.Backfill, Position: offset, Lag: offset / 2, State: status.StateDraining}, {Lag: offset / 2, State: status.StateWaiting}}
+		p.Flows = []status.FlowStatus{{Kind: drain.Backfill, Position: offset, Lag: offset / 2, State: status.DrainActive}, {Lag: offset / 2, State: status.DrainWaiting}}
 		p.Skipped, p.Missed, p.Restamped, p.Abandoned = offset, offset, offset, offset
 		mqtt.Partitions = append(mqtt.Partitions, p)
 	}

@@ -62,11 +62,11 @@ func Explain(c *kafka.Config, topic string, err error) error {
 		hint = "gateways create it with their first report; if they may not create topics, do it with `" + kafkasink.CreatePostsCommand(server, topic) + "`"
 	case is(kerr.TopicAuthorizationFailed):
 		fault = fmt.Sprintf("no right to read topic %q at the centre for %s", topic, user)
-		hint = c.PermissionFix(fmt.Sprintf("allow it: `kafka-acls.sh --bootstrap-server %s --add --allow-principal %s --operation Read --topic %s`", server, principal, topic))
+		hint = c.PermissionHint(fmt.Sprintf("allow it: `kafka-acls.sh --bootstrap-server %s --add --allow-principal %s --operation Read --topic %s`", server, principal, topic))
 	case is(kerr.SaslAuthenticationFailed) && c.SASL != nil && c.SASL.Mechanism == kafka.OAuthBearer:
 		fault, hint = "the centre refuses the token", "renew token_file, or correct scope and extensions in [uplink.kafka.sasl]"
 	case is(kerr.SaslAuthenticationFailed) && c.UsesIAM():
-		fault, hint = "MSK rejects the AWS credentials", kafka.IAMLoginFix
+		fault, hint = "MSK rejects the AWS credentials", kafka.IAMAuthHint
 	case is(kerr.SaslAuthenticationFailed), is(kafka.ErrAuth) && is(io.ErrUnexpectedEOF):
 		fault = fmt.Sprintf("the centre refuses %s, or the password", user)
 		hint = "correct the user, the file with the password, and the mechanism"

@@ -64,7 +64,7 @@ type Config struct {
 	Site     Site // nil for a gateway on its own
 	Upstream Upstream
 	Poster   drain.Poster // nil without an uplink
-	Logins   *certs.Logins
+	Logins   *certs.CredentialSet
 	Retained *retained.Index
 	Kafka    *broker.Server  // may be nil without a listener for Kafka clients
 	Servers  func() *Servers // nil until devices can connect

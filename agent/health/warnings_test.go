@@ -29,10 +29,10 @@ func TestWarningsOfGateway(t *testing.T) {
 		"fallbacks":       {api.Document{Uplink: status.Uplink{State: status.UplinkUp, Fallbacks: []status.Fallback{{Name: drain.NoLeases}}}}, api.UpstreamLimited},
 		"centre drops":    {api.Document{Uplink: status.Uplink{State: status.UplinkUp, Drops: "3 records"}}, api.UpstreamMayDrop},
 		"clock not set":   {api.Document{Gateway: api.Gateway{Clock: clock.Unset}}, api.ClockUnset},
-		"broker down":     {api.Document{Sources: []api.Source{{SourceStatus: status.SourceStatus{Error: "refused"}}}}, api.SourceDown},
-		"topic refused":   {api.Document{Sources: []api.Source{{SourceStatus: status.SourceStatus{Connected: true, Subscriptions: []status.Subscription{{Error: "refused"}}}}}}, api.SourceDown},
+		"broker down":     {api.Document{Sources: []api.Source{{MQTTSource: status.MQTTSource{Error: "refused"}}}}, api.SourceDown},
+		"topic refused":   {api.Document{Sources: []api.Source{{MQTTSource: status.MQTTSource{Connected: true, Subscriptions: []status.SourceSubscription{{Error: "refused"}}}}}}, api.SourceDown},
 		"broker connects": {api.Document{Sources: []api.Source{{}}}, ""},
-		"flash full":      {api.Document{Sources: []api.Source{{SourceStatus: status.SourceStatus{Connected: true, Error: "flash is full"}}}}, ""},
+		"flash full":      {api.Document{Sources: []api.Source{{MQTTSource: status.MQTTSource{Connected: true, Error: "flash is full"}}}}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := config.Default()

@@ -152,13 +152,13 @@ func TestSiteConfirmsOnlyWhatWorks(t *testing.T) {
 		d.Downlink = &status.Downlink{Reading: reading}
 		return d
 	}
-	good := state(true, status.StateIdle)
+	good := state(true, status.DrainIdle)
 	s.status = good
 	s.take(s.order(0, "log.level", "warn"), configdata.RollingOut)
 	if got := s.judgeAfter(configdata.Starting); got != configdata.RollingOut {
 		t.Errorf("before the gateway runs it, the change is %s", got)
 	}
-	for _, s.status = range []*api.Document{state(false, status.StateIdle), state(true, status.StateStopped)} {
+	for _, s.status = range []*api.Document{state(false, status.DrainIdle), state(true, status.DrainStopped)} {
 		if got := s.judgeAfter(configdata.Running); got != configdata.RollingOut {
 			t.Errorf("with %+v the change is %s", s.status, got)
 		}

@@ -155,7 +155,7 @@ func (h *HealthCheck) missingUplink(now *api.Flow, site siteState) string {
 		return "no gateway reads commands from the upstream"
 	}
 	for _, p := range h.drainedBefore(site) {
-		if p.isStuck() || p.state == status.StateConnecting {
+		if p.isStuck() || p.state == status.DrainConnecting {
 			return strings.TrimSuffix(fmt.Sprintf("the drain of %s is %s: %s", p.id, p.state, p.reason), ": ")
 		}
 	}
@@ -200,7 +200,7 @@ func (h *HealthCheck) missingProgress(site siteState, linger time.Duration) stri
 		return ""
 	}
 	for _, p := range h.drainedBefore(site) {
-		sending := p.state == status.StateDraining || p.state == status.StateIdle
+		sending := p.state == status.DrainActive || p.state == status.DrainIdle
 		if sending && p.cursor < p.end && p.cursor <= h.start.partitions[p.id].cursor {
 			return fmt.Sprintf("no record of %s has reached the upstream since the change", p.id)
 		}
@@ -338,7 +338,7 @@ type partition struct {
 }
 
 func (p *partition) isStuck() bool {
-	return p.state == status.StateStopped || p.state == status.StateRetrying || p.state == status.StateOff
+	return p.state == status.DrainStopped || p.state == status.DrainRetrying || p.state == status.DrainOff
 }
 
 func (s siteState) partitions() map[metadata.PartitionID]partition {
@@ -351,11 +351,11 @@ func (s siteState) partitions() map[metadata.PartitionID]partition {
 			id := stream.ID(p)
 			one, ok := all[id]
 			if !ok {
-				one = partition{id: id, isOfClients: stream.IsOfClients(), isForUpstream: !stream.SiteOnly, state: status.StateOff}
+				one = partition{id: id, isOfClients: stream.IsOfClients(), isForUpstream: !stream.SiteOnly, state: status.DrainOff}
 			}
 			one.end = max(one.end, p.HighWatermark)
 			if d.Drains(p) {
-				one.cursor, one.state, one.reason = p.Cursor, cmp.Or(p.State, status.StateOff), p.Reason
+				one.cursor, one.state, one.reason = p.Cursor, cmp.Or(p.State, status.DrainOff), p.Reason
 			}
 			all[id] = one
 		}

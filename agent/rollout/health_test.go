@@ -14,18 +14,18 @@ import (
 
 // gatewayState returns the status of a standalone gateway with an uplink and one partition.
 func gatewayState(end, cursor int64, state string) *api.Document {
-	p := api.Partition{HighWatermark: end, PartitionStatus: status.PartitionStatus{Cursor: cursor, State: state}}
+	p := api.Partition{HighWatermark: end, PartitionDrain: status.PartitionDrain{Cursor: cursor, State: state}}
 	return &api.Document{Uplink: status.Uplink{State: status.UplinkUp}, Streams: []api.Stream{{Name: "mqtt", Partitions: []api.Partition{p}}}}
 }
 
 // busyGateway returns the status of a gateway through which one record a second flows, and which has everything else that can flow.
 func busyGateway(second int64) *api.Document {
-	d := gatewayState(second+1, second, status.StateDraining)
+	d := gatewayState(second+1, second, status.DrainActive)
 	d.Streams = append(d.Streams, api.Stream{Name: "local", SiteOnly: true, Partitions: []api.Partition{{}}})
 	d.Traffic = api.Traffic{Stored: api.Sporadic, Drained: api.Sporadic} // Observe finds that it is steady
 	d.MQTT.Listeners = []api.Listener{{Address: "[::]:1883", Clients: 5}, {Address: "[::]:8883", Clients: 2}}
 	d.MQTT.Problems = []problem.Problem{{Kind: problem.MessagesRejected, Client: "rogue-1", Topic: "secret"}}
-	d.Sources = []api.Source{{SourceStatus: status.SourceStatus{URL: "mqtt://a", Connected: true}}, {SourceStatus: status.SourceStatus{URL: "mqtt://dead"}}}
+	d.Sources = []api.Source{{MQTTSource: status.MQTTSource{URL: "mqtt://a", Connected: true}}, {MQTTSource: status.MQTTSource{URL: "mqtt://dead"}}}
 	d.Kafka = &api.Kafka{Clients: 1}
 	return d
 }
@@ -34,13 +34,13 @@ func busyGateway(second int64) *api.Document {
 func TestHealthCheck(t *testing.T) {
 	type change = func(d *api.Document, p *api.Partition)
 	freeze := func(_ *api.Document, p *api.Partition) {
-		p.HighWatermark, p.Cursor, p.State = 1, 1, status.StateIdle
+		p.HighWatermark, p.Cursor, p.State = 1, 1, status.DrainIdle
 	}
 	stop := func(_ *api.Document, p *api.Partition) {
-		p.Cursor, p.State, p.Reason = 0, status.StateStopped, "no topic"
+		p.Cursor, p.State, p.Reason = 0, status.DrainStopped, "no topic"
 	}
 	offline := func(d *api.Document, p *api.Partition) {
-		d.Uplink.State, p.Cursor, p.State = status.UplinkDown, 0, status.StateConnecting
+		d.Uplink.State, p.Cursor, p.State = status.UplinkDown, 0, status.DrainConnecting
 	}
 	deny := func(d *api.Document, _ *api.Partition) {
 		d.MQTT.Problems[0] = problem.Problem{Kind: problem.MessagesRejected, Client: "stranger", Topic: "other", Reason: "the access rules do not allow it"}
@@ -61,7 +61,7 @@ func TestHealthCheck(t *testing.T) {
 		"offline before":     {before: offline, after: offline},
 		"no acks":            {after: func(_ *api.Document, p *api.Partition) { p.Cursor = 0 }, want: "no record of mqtt/0 has reached"},
 		"long linger":        {after: func(_ *api.Document, p *api.Partition) { p.Cursor = 0 }, linger: 10 * time.Minute},
-		"paced":              {after: func(_ *api.Document, p *api.Partition) { p.Cursor, p.State = 0, status.StatePaced }},
+		"paced":              {after: func(_ *api.Document, p *api.Partition) { p.Cursor, p.State = 0, status.DrainPaced }},
 		"dead letters":       {after: func(d *api.Document, _ *api.Partition) { d.DLQ = &api.DLQ{Records: 1} }, want: "dead-letter queue"},
 		"nothing arrives":    {after: freeze, want: "no message has been stored"},
 		"one message before": {before: freeze, after: freeze},
@@ -74,7 +74,7 @@ func TestHealthCheck(t *testing.T) {
 			freeze(d, p)
 		}, want: "no message has gone to a stream that is drained"},
 		"new stream without a topic": {after: func(d *api.Document, _ *api.Partition) {
-			d.Streams = append(d.Streams, gatewayState(0, 0, status.StateStopped).Streams[0])
+			d.Streams = append(d.Streams, gatewayState(0, 0, status.DrainStopped).Streams[0])
 			d.Streams[2].Name = "new"
 		}, want: "the drain of new/0"},
 		"one listener is broken": {after: func(d *api.Document, _ *api.Partition) { d.MQTT.Listeners[1].Clients = 0 }, want: "port 8883"},

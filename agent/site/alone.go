@@ -28,7 +28,7 @@ func (s *Site) openAlone() error {
 		Apply:     s.applyToReplicas,
 	})
 	s.lastStop, s.removal = s.Quorum.Image(), &removal{}
-	s.openReplicas(replica.Config{Alone: true}, forward.Config{Standalone: true})
+	s.openReplicas(replica.Config{Standalone: true}, forward.Config{Standalone: true})
 	_ = s.Replicas.Registered(standalone.Node, standalone.Incarnation) // can't fail: it has no metadata yet
 	s.applyToReplicas(s.Quorum.Image())
 	return nil

@@ -38,8 +38,8 @@ func (s *Site) seesMajority() bool {
 	return 2*len(alive) > len(s.Image().Members)
 }
 
-// WasAway implements mqtt.Config.WasAway.
-func (s *Site) WasAway(since time.Time) bool { return s.contact.wasAway(since) }
+// WasDisconnected implements mqtt.Config.WasDisconnected.
+func (s *Site) WasDisconnected(since time.Time) bool { return s.contact.wasAway(since) }
 
 // Alive returns the names of the gateways that gossip calls alive or suspect, with this one.
 func (s *Site) Alive() (names []string) {

@@ -267,7 +267,7 @@ func (s *Site) register(ctx context.Context) error {
 
 // isUnclean returns metadata.Register.Unclean.
 func (s *Site) isUnclean() bool {
-	return slices.ContainsFunc(s.lost, func(id metadata.PartitionID) bool { return replica.MayLackEnd(s.store, id) })
+	return slices.ContainsFunc(s.lost, func(id metadata.PartitionID) bool { return replica.MayHaveLostTail(s.store, id) })
 }
 
 // isFirstRegistration reports whether the site has not registered this process yet.

@@ -137,7 +137,7 @@ func (f *Dir) setAside(keep func(metadata.StreamConfig) bool) error {
 		if metadata.IsGatewayLocal(c.Name) || keep(c) {
 			continue
 		}
-		aside, err := replica.FreeName(f.Store, c.Name)
+		aside, err := replica.FreeStreamName(f.Store, c.Name)
 		if err != nil {
 			return err
 		}
@@ -179,8 +179,8 @@ func (f *Dir) reportKeptParked() error {
 		if !kept || !c.Drains() || metadata.IsTable(p.Stream) {
 			continue
 		}
-		u := status.Unproven{Stream: p.Stream, Partition: p.Partition, First: log.Released(), Last: log.EndOffset() - 1, Doubt: drain.DoubtParked}
-		if err := drain.AddUnproven(f.Store.State(), u); err != nil {
+		u := status.InDoubtRange{Stream: p.Stream, Partition: p.Partition, First: log.Released(), Last: log.EndOffset() - 1, Doubt: drain.DoubtParked}
+		if err := drain.AddPossibleDuplicates(f.Store.State(), u); err != nil {
 			return err
 		}
 	}

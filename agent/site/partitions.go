@@ -123,7 +123,7 @@ func (s *Partitions) describePartitions(d *api.Document, image *metadata.Image) 
 				p.Drainer, p.DrainEpoch = image.NameOf(by), epoch
 			}
 			if p.State == "" && !stream.SiteOnly && drain.IsPaused(image.Drains[id].Cursor) { // at another gateway
-				p.State, p.Paused = status.StatePaused, true
+				p.State, p.Paused = status.DrainPaused, true
 			}
 			if v, ok := views[id]; ok {
 				s.describeView(p, &v, image)

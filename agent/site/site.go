@@ -175,7 +175,7 @@ func (s *Site) open() error {
 	s.VIP = vip.New(vip.Config{Name: s.name, Prefix: c.VIP(), Site: s, Transport: s.Gossip, Logger: s.log})
 	s.peers = peer.New(peer.Config{Name: s.name, Dial: s.Port.Dial, OnReset: s.checkPeer, CheckLarge: s.checkSegmentsOf, Logger: s.log})
 	s.openReplicas(
-		replica.Config{Peers: s.peers, MinInsync: controller.MinInsync, MaxReplicaLag: c.MaxReplicaLag, Slow: s.isSlow, Unreached: s.isUnreached, ScrubEvery: s.config.Internal.ScrubEvery},
+		replica.Config{Peers: s.peers, MinInsync: controller.MinInsync, MaxReplicaLag: c.MaxReplicaLag, Slow: s.isSlow, Unreachable: s.isUnreached, ScrubInterval: s.config.Internal.ScrubEvery},
 		forward.Config{MinInsync: s.minInsync, ParkAfter: s.config.Internal.ParkAfter, InheritedElsewhere: s.inheritedElsewhere, Full: s.isFull})
 	s.server = &peer.Server{Service: s.Replicas, Logger: s.log}
 	inherited := s.Forward.Inherited() // the others have to learn it together with this gateway's return
@@ -238,7 +238,7 @@ func (s *Site) allowsRareHeartbeats() bool { return s.config.Uplink.Order != con
 
 // openReplicas makes the parts that each record passes. r and f have the settings that concern other gateways.
 func (s *Site) openReplicas(r replica.Config, f forward.Config) {
-	r.Store, r.Controller, r.Settings, r.Logger = s.store, s.Quorum, s.SettingsHere, s.log
+	r.Store, r.Controller, r.EffectiveConfig, r.Logger = s.store, s.Quorum, s.SettingsHere, s.log
 	s.Replicas = replica.NewManager(r)
 	s.Logs = sitelog.New(sitelog.Config{Replicas: s.Replicas, Peers: r.Peers, Logger: s.log})
 	f.Store, f.Leader, f.Image, f.Changed, f.Logger = s.store, s.Replicas, s.Image, s.Replicas.Watch, s.log

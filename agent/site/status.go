@@ -58,7 +58,7 @@ func (s *Site) repairing(image *metadata.Image) []api.Repairing {
 			continue // the first attempt is under way
 		}
 		m := api.Repairing{Stream: r.Partition.Stream, Partition: r.Partition.Partition, First: r.First, Last: r.Last,
-			Seconds: s.Replicas.Since(r.Since).Seconds(), Awaits: image.NamesOf(r.Awaits), Unverified: image.NamesOf(r.Unproven), Reason: human.OneLine(r.Reason)}
+			Seconds: s.Replicas.Since(r.Since).Seconds(), Awaits: image.NamesOf(r.WaitingFor), Unverified: image.NamesOf(r.Unverified), Reason: human.OneLine(r.Reason)}
 		all = append(all, m)
 	}
 	slices.SortFunc(all, func(a, b api.Repairing) int {

@@ -99,10 +99,10 @@ func (c *Cursors) follow(image *metadata.Image, assigned map[metadata.PartitionI
 	}
 	c.mu.Unlock()
 	for _, log := range begun {
-		session := drain.Session{Epoch: assigned[log.Partition()].leader}
+		session := drain.ProducerSession{Epoch: assigned[log.Partition()].leader}
 		switch p := log.Partition(); {
 		case metadata.IsAdopted(p.Stream): // its records keep the producer ids of their origin
-			session.Epoch = drain.EpochForeign
+			session.Epoch = drain.EpochOrphaned
 		case !c.isOwn(p): // copies of a card would share a seed
 			session.Seed = logSeed(image, p)
 		}
@@ -134,7 +134,7 @@ func (c *Cursors) stop(p metadata.PartitionID, d *draining) {
 
 // begin begins a drain at the site's cursor. That may be lower than the released offset here, if the former drainer has found
 // that the centre lost records.
-func (c *Cursors) begin(log *segstore.Log, session drain.Session) {
+func (c *Cursors) begin(log *segstore.Log, session drain.ProducerSession) {
 	p := log.Partition()
 	if at, err := drain.DrainedOffset(c.Get(drain.StateKey(p)), log); err == nil {
 		c.cfg.Replicas.SetCursor(log, at)

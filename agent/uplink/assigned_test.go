@@ -29,7 +29,7 @@ func testFollowAssignments(t *testing.T, leader int32) {
 	store := newStore(t, vfstest.NewPowerCut(), partitions)
 	drainer := drain.New(drain.Config{State: store.State()})
 	c := NewCursors(CursorsConfig{Store: store, Replicas: replica.NewManager(replica.Config{Store: store}), Quorum: emptyQuorum{}, Remove: drainer.Remove,
-		Add: func(log drain.Log, session drain.Session) error { return drainer.Add(log, session) }})
+		Add: func(log drain.Log, session drain.ProducerSession) error { return drainer.Add(log, session) }})
 	image, now := metadata.NewImage(), time.Now()
 	all := func(d drainEpochs) map[metadata.PartitionID]drainEpochs {
 		assigned := map[metadata.PartitionID]drainEpochs{}

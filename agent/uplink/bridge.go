@@ -44,7 +44,7 @@ func (o *Upstream) bridgeRole() mqttsink.Role {
 	return mqttsink.Role{Standby: true}
 }
 
-// isReadBySource reports whether an [[mqtt.source]] subscribes to topics that the bridge sends to the same broker.
+// isReadBySource reports whether an [[mqtt.connReader]] subscribes to topics that the bridge sends to the same broker.
 func (o *Upstream) isReadBySource() bool {
 	m := &o.config.Uplink.MQTT
 	for _, s := range o.config.MQTT.Sources {

@@ -103,7 +103,7 @@ func (o *Upstream) streamsWithoutTopic(store *segstore.Store) (names []string) {
 
 // mayHaveBacklog reports whether a log has records that its cursor in the store has not passed, or that can't be told.
 func mayHaveBacklog(store *segstore.Store, log *segstore.Log) bool {
-	d, err := storedDrainer(log, store.State(), drain.Session{Epoch: drain.EpochStored})
+	d, err := storedDrainer(log, store.State(), drain.ProducerSession{Epoch: drain.EpochStored})
 	if err != nil {
 		return true
 	}

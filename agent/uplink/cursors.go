@@ -40,7 +40,7 @@ type CursorsConfig struct {
 	// Settings returns the settings with which this gateway stores a stream of the site.
 	Settings func(metadata.StreamConfig) metadata.StreamConfig
 	// Add and Remove are those of the drain.Drainer. Only Run calls them.
-	Add       func(drain.Log, drain.Session) error
+	Add       func(drain.Log, drain.ProducerSession) error
 	Remove    func(metadata.PartitionID) (ended <-chan struct{})
 	LiveFirst bool // the drain has drain.OrderLiveFirst
 	Alone     bool // on a site of one

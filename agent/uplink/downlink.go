@@ -19,8 +19,8 @@ func (o *Upstream) CommandSource() (downlink.Source, error) {
 		return nil, nil
 	}
 	c, err := o.kafkaConfig()
-	source := &kafkasource.Source{Client: sink.Client(), Login: c.Client, Topic: topic, Group: commandGroup(site), SiteID: o.siteID, Fallbacks: sink.Fallbacks(),
-		Wait: kafkasink.ProbeInterval - 2*time.Second, Responded: sink.RecordResponse, Logger: o.log}
+	source := &kafkasource.Source{Client: sink.Client(), ClientConfig: c.Client, Topic: topic, Group: commandGroup(site), SiteID: o.siteID, Fallbacks: sink.Fallbacks(),
+		Wait: kafkasink.ProbeInterval - 2*time.Second, OnResponse: sink.RecordResponse, Logger: o.log}
 	if c.CreateTopics {
 		source.CreateTopic = sink.CreateTopic
 	}
@@ -45,7 +45,7 @@ func (o *Upstream) MayReadCommands() bool {
 		return false
 	}
 	state, pacing := o.sink.Uplink().State, o.limiter.Status()
-	return state != status.UplinkDown && state != status.UplinkOff && !pacing.IsSpent()
+	return state != status.UplinkDown && state != status.UplinkOff && !pacing.IsBudgetSpent()
 }
 
 // UpstreamTime returns the time of the centre. ok is false if it has not reported its time to this process.

@@ -115,5 +115,5 @@ func (o *Upstream) drainerFor(log *segstore.Log, move bool) (*drain.Drainer, err
 	case move && !o.canMove(log):
 		return nil, fmt.Errorf("%s is not drained by this gateway: a move works only at the gateway that drains it", p)
 	}
-	return storedDrainer(log, o.Cursors, drain.Session{Epoch: drain.EpochStored})
+	return storedDrainer(log, o.Cursors, drain.ProducerSession{Epoch: drain.EpochStored})
 }

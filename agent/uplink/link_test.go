@@ -14,7 +14,7 @@ func TestMarkIfSilent(t *testing.T) {
 	now := time.Now()
 	ago := func(seconds time.Duration) time.Time { return now.Add(-seconds * time.Second) }
 	up := func(seconds time.Duration, bytes int) status.Uplink {
-		return status.Uplink{State: status.UplinkUp, Awaited: status.Awaited{Since: ago(seconds), Transfer: drain.TransferTime(bytes, 0)}}
+		return status.Uplink{State: status.UplinkUp, Awaited: status.PendingResponse{Since: ago(seconds), Transfer: drain.TransferTime(bytes, 0)}}
 	}
 	const drops, mute = "drops all packets", "does not respond"
 	for name, test := range map[string]struct {

@@ -13,7 +13,7 @@ import (
 )
 
 // openProxy returns the proxy of [uplink.proxy], or nil without a url.
-func openProxy(l *certs.Logins, p *config.Proxy) (*dialer.Proxy, error) {
+func openProxy(l *certs.CredentialSet, p *config.Proxy) (*dialer.Proxy, error) {
 	if p.URL == "" {
 		return nil, nil
 	}
@@ -27,7 +27,7 @@ func openProxy(l *certs.Logins, p *config.Proxy) (*dialer.Proxy, error) {
 // KafkaClient returns the settings of the connections to a central Kafka cluster, for a program other than the gateway.
 // name is part of the client id.
 func KafkaClient(u *config.Uplink, name string) (kafka.Config, error) {
-	l := new(certs.Logins)
+	l := new(certs.CredentialSet)
 	proxy, err := openProxy(l, &u.Proxy)
 	if err != nil {
 		return kafka.Config{}, err
@@ -36,7 +36,7 @@ func KafkaClient(u *config.Uplink, name string) (kafka.Config, error) {
 }
 
 // openKafka returns the settings of the connections to a central Kafka cluster. name is that of the gateway.
-func openKafka(l *certs.Logins, k *config.Kafka, name string, dial func(ctx context.Context, network, address string) (net.Conn, error)) (kafka.Config, error) {
+func openKafka(l *certs.CredentialSet, k *config.Kafka, name string, dial func(ctx context.Context, network, address string) (net.Conn, error)) (kafka.Config, error) {
 	c := kafka.Config{Brokers: k.Brokers, ClientID: "cistern-" + name, RequestTimeout: k.Timeout, Dial: dial}
 	s := &k.SASL
 	login, err := l.Open(k.TLS, cmp.Or(s.CredentialsFile, s.TokenFile, s.PasswordFile))

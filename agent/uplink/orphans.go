@@ -142,9 +142,9 @@ func (o *Orphans) updateOwn(ctx context.Context, c metadata.StreamConfig) error 
 }
 
 // session describes an orphaned log to the drain. No leader epoch follows its last one.
-func (o *Orphans) session(log *segstore.Log) drain.Session {
+func (o *Orphans) session(log *segstore.Log) drain.ProducerSession {
 	store := o.cfg.Store
-	return drain.Session{Epoch: drain.EpochForeign, Dir: fmt.Sprintf("%x", store.ID()), Acked: replica.StoredHighWatermark(store, log.Partition())}
+	return drain.ProducerSession{Epoch: drain.EpochOrphaned, StoreID: fmt.Sprintf("%x", store.ID()), Acked: replica.StoredHighWatermark(store, log.Partition())}
 }
 
 // stopDrains stops this gateway's drains of these logs, and waits until their cursors are saved.

@@ -35,7 +35,7 @@ type Config struct {
 	Origin     func() string                           // see message.Origin
 	InstanceID string                                  // of this data folder on this computer
 	Retained   Retained                                // not used before Start
-	Logins     *certs.Logins
+	Logins     *certs.CredentialSet
 	Now        func() time.Time // for the uplink's hours and daily bytes; nil: time.Now
 	Logger     *slog.Logger
 
@@ -167,7 +167,7 @@ func (o *Upstream) isForUpstream(log *segstore.Log) bool {
 }
 
 // addDrain adds a log to the drain. Before, it removes batches from the quarantine that the drain will send again.
-func (o *Upstream) addDrain(log drain.Log, session drain.Session) error {
+func (o *Upstream) addDrain(log drain.Log, session drain.ProducerSession) error {
 	if err := o.dlq.removeUnpassed(log, o.Cursors); err != nil {
 		o.log.Warn("a quarantined record may be sent twice", incident.Duplicates.Attr(), "partition", log.Partition(), "error", err)
 	}
@@ -185,7 +185,7 @@ func (o *Upstream) beginSessions(logs []*segstore.Log) error {
 		if stream := log.Partition().Stream; metadata.IsTable(stream) || metadata.IsGatewayLocal(stream) {
 			continue
 		}
-		session := drain.Session{Epoch: log.Epoch(), Alone: true, Dir: fmt.Sprintf("%x", o.store.ID())}
+		session := drain.ProducerSession{Epoch: log.Epoch(), Standalone: true, StoreID: fmt.Sprintf("%x", o.store.ID())}
 		if _, err := storedDrainer(log, o.Cursors, session); err != nil {
 			return err
 		}
@@ -200,8 +200,8 @@ func (o *Upstream) codecOf(stream string) metadata.Codec {
 
 // addUnproven stores records for the warning POSSIBLE_DUPLICATES. A failed write does not stop the drain: the status has them
 // until the next restart.
-func (o *Upstream) addUnproven(u status.Unproven) {
-	if err := drain.AddUnproven(o.store.State(), u); err != nil {
+func (o *Upstream) addUnproven(u status.InDoubtRange) {
+	if err := drain.AddPossibleDuplicates(o.store.State(), u); err != nil {
 		o.log.Warn("possible duplicates can't be stored", "stream", u.Stream, "partition", u.Partition, "first", u.First, "last", u.Last, "error", err)
 	}
 }
@@ -219,10 +219,10 @@ func (o *Upstream) drainConfig() drain.Config {
 		Shaper: rebatch.New(rebatch.Config{BootAt: o.cfg.BootAt, Logger: o.log}),
 		Linger: o.config.Uplink.Linger, Envelope: o.config.Uplink.Envelope, Site: o.config.Gateway.Site, Logger: o.log,
 		CutOff: o.Cursors.IsCutOff, AwaitsOlder: o.Orphans.AwaitsOlder, Repairer: o.cfg.Replicas.Repairer(),
-		LaneOf:      func(stream string) string { return o.cfg.Stream(metadata.Origin(stream)).Lane },
-		OnRestamped: o.addRestamped,
-		CodecOf:     o.codecOf,
-		OnUnproven:  o.addUnproven,
+		LaneFor:              func(stream string) string { return o.cfg.Stream(metadata.Origin(stream)).Lane },
+		OnRestamped:          o.addRestamped,
+		CodecFor:             o.codecOf,
+		OnPossibleDuplicates: o.addUnproven,
 		OnCursor: func(p metadata.PartitionID, offset int64) {
 			if metadata.IsRetry(p.Stream) {
 				o.dlq.wake()
@@ -266,7 +266,7 @@ func (o *Upstream) releaseDrained() error {
 			}
 			continue
 		}
-		d, err := storedDrainer(log, o.store.State(), drain.Session{Epoch: drain.EpochStored})
+		d, err := storedDrainer(log, o.store.State(), drain.ProducerSession{Epoch: drain.EpochStored})
 		if err != nil {
 			return err
 		}
@@ -289,7 +289,7 @@ func (o *Upstream) drainsHere(p metadata.PartitionID) bool {
 }
 
 // storedDrainer returns a drainer with the cursor of a partition in state. It sends nothing.
-func storedDrainer(log *segstore.Log, state drain.State, session drain.Session) (*drain.Drainer, error) {
+func storedDrainer(log *segstore.Log, state drain.State, session drain.ProducerSession) (*drain.Drainer, error) {
 	d := drain.New(drain.Config{State: state, Logger: slog.New(slog.DiscardHandler),
 		OnCursor: func(_ metadata.PartitionID, offset int64) { log.SetCursor(offset) }})
 	return d, d.Add(log, session)

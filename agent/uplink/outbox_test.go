@@ -61,7 +61,7 @@ func openWith(t *testing.T, c *config.Config) *gateway {
 		t.Fatal(err)
 	}
 	g := &gateway{records: ingest.New(ingest.Config{Store: store}), Upstream: New(Config{
-		File: c, Store: store, Journal: journal, Logins: new(certs.Logins), Logger: journal.Logger,
+		File: c, Store: store, Journal: journal, Logins: new(certs.CredentialSet), Logger: journal.Logger,
 		Stream: func(name string) metadata.StreamConfig { s, _ := c.Stream(name); return s },
 		Alone:  true, Site: s, Replicas: s.Replicas, Quorum: s.Quorum,
 		Origin: func() string { return "test" }, Now: func() time.Time { return today },
@@ -117,7 +117,7 @@ brokers = ["127.0.0.1:1"]
 mode = "at_least_once"
 `)
 	c := a.drainConfig()
-	if c.Order != drain.OrderLiveFirst || c.Site != "default" || c.Limiter == nil || c.LaneOf("alarms") != "alarm" || c.LaneOf("mqtt") != "normal" {
+	if c.Order != drain.OrderLiveFirst || c.Site != "default" || c.Limiter == nil || c.LaneFor("alarms") != "alarm" || c.LaneFor("mqtt") != "normal" {
 		t.Errorf("drain configuration: got %+v, want the settings of the uplink section", c)
 	}
 	if c.Linger != 2*time.Second {
@@ -146,7 +146,7 @@ func TestUplinkDefaults(t *testing.T) {
 	if c := a.drainConfig(); c.Order != drain.OrderStrict || c.Linger != 0 {
 		t.Errorf("drain configuration: got %+v, want strict order and no linger", c)
 	}
-	if s := a.limiter.Status(); s.Limits() {
+	if s := a.limiter.Status(); s.IsLimiting() {
 		t.Errorf("got limits %+v, want none", s)
 	}
 	k, err := a.kafkaConfig()

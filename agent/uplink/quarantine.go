@@ -107,7 +107,7 @@ func (q *dlq) close() error {
 }
 
 // Add implements drain.DLQ.
-func (q *dlq) Add(p drain.Poison) error {
+func (q *dlq) Add(p drain.DeadLetter) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.failure = q.open(); q.failure != nil {
@@ -234,7 +234,7 @@ func (q *dlq) removeUnpassed(log drain.Log, state drain.State) error {
 		return nil
 	}
 	d := drain.New(drain.Config{State: state, Logger: q.cfg.Logger})
-	if err := d.Add(log, drain.Session{Epoch: drain.EpochStored}); err != nil {
+	if err := d.Add(log, drain.ProducerSession{Epoch: drain.EpochStored}); err != nil {
 		return err
 	}
 	left, err := d.Undrained(log.Partition(), log.EndOffset())

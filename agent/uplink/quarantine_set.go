@@ -65,7 +65,7 @@ type rejectionNote struct {
 	CRC   uint32 `msgpack:"crc"`
 }
 
-func newRejectionNote(p *drain.Poison) *rejectionNote {
+func newRejectionNote(p *drain.DeadLetter) *rejectionNote {
 	return &rejectionNote{Rejection: api.Rejection{Reason: p.Reason, Detail: p.Detail, Records: p.LastOffset - p.FirstOffset + 1, Last: p.Time},
 		At: p.FirstOffset, Retry: metadata.IsRetry(p.Partition.Stream), CRC: crc32.ChecksumIEEE(p.Batch)}
 }

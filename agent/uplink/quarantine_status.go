@@ -29,7 +29,7 @@ func (q *dlq) partitions() map[metadata.PartitionID]int64 {
 
 // status describes the quarantined records. running are the drain's partitions. It returns nil if the quarantine is empty,
 // and has no problem.
-func (q *dlq) status(running []status.PartitionStatus) *api.DLQ {
+func (q *dlq) status(running []status.PartitionDrain) *api.DLQ {
 	if q == nil {
 		return nil
 	}
@@ -42,9 +42,9 @@ func (q *dlq) status(running []status.PartitionStatus) *api.DLQ {
 	for _, s := range q.sets() {
 		records := s.count()
 		if s.sent {
-			r := api.Retry{Partition: s.origin.String(), Records: records, State: status.StateWaiting}
+			r := api.Retry{Partition: s.origin.String(), Records: records, State: status.DrainWaiting}
 			id := q.retryLog(s).id
-			if i := slices.IndexFunc(running, func(p status.PartitionStatus) bool { return p.Partition == id }); i >= 0 {
+			if i := slices.IndexFunc(running, func(p status.PartitionDrain) bool { return p.Partition == id }); i >= 0 {
 				r.State, r.Error = running[i].State, running[i].Reason
 			}
 			out.Retries = append(out.Retries, r)
@@ -109,7 +109,7 @@ func (q *dlq) dismissLosses() error {
 // describeDLQ adds the quarantined records to the status, and the progress of those that are sent again.
 func (o *Upstream) describeDLQ(d *api.Document) {
 	here := o.dlq.partitions()
-	var running []status.PartitionStatus
+	var running []status.PartitionDrain
 	if o.Drain != nil && len(here) > 0 {
 		running = o.Drain.Status().Partitions
 	}

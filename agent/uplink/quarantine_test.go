@@ -24,15 +24,15 @@ import (
 )
 
 // damagedBatch returns a damaged batch that was refused.
-func damagedBatch(first, last int64, size int) drain.Poison {
-	return drain.Poison{
+func damagedBatch(first, last int64, size int) drain.DeadLetter {
+	return drain.DeadLetter{
 		Partition: metadata.PartitionID{Stream: "mqtt", Partition: 3}, FirstOffset: first, LastOffset: last,
 		Reason: "MESSAGE_TOO_LARGE", Detail: "the topic takes 1000 bytes", Time: time.Unix(1e9, 0), Batch: make([]byte, size),
 	}
 }
 
 // rejectedRecord returns a refused batch with one record.
-func rejectedRecord(t *testing.T, offset int64, bytes int) drain.Poison {
+func rejectedRecord(t *testing.T, offset int64, bytes int) drain.DeadLetter {
 	t.Helper()
 	b := batch.NewBuilder(metadata.CodecNone)
 	if _, err := b.Append(&batch.Record{Key: fmt.Append(nil, "device-", offset), Value: noise(bytes), Timestamp: 1e12 + offset}); err != nil {
@@ -73,7 +73,7 @@ func deadLettered(t *testing.T, from *dlq) (lines []string) {
 	return lines
 }
 
-func (q *dlq) mustAdd(t *testing.T, all ...drain.Poison) {
+func (q *dlq) mustAdd(t *testing.T, all ...drain.DeadLetter) {
 	t.Helper()
 	for _, p := range all {
 		if err := q.Add(p); err != nil {
@@ -171,7 +171,7 @@ func TestDLQStatus(t *testing.T) {
 		q.close()
 		q = dlqOn(t, vfs.OS, data, 0)
 	}
-	for _, p := range []drain.Poison{damaged, damaged, other} {
+	for _, p := range []drain.DeadLetter{damaged, damaged, other} {
 		if n, err := q.startRetry(p.Partition); n != 1 || err != nil {
 			t.Errorf("retry of %s: got %d records, %v; want 1", p.Partition, n, err)
 		}
@@ -213,7 +213,7 @@ func TestTailFollowsDLQ(t *testing.T) {
 			query := api.TailQuery{Stream: metadata.DLQStream, Filter: "#", Follow: true, Count: 2}
 			ended <- tailOf(q).Tail(t.Context(), query, func(r *api.TailRecord) error { got = append(got, r.Key); return nil })
 		}()
-		for _, p := range []drain.Poison{rejectedRecord(t, 1, 1), rejectedRecord(t, 2, 1)} {
+		for _, p := range []drain.DeadLetter{rejectedRecord(t, 1, 1), rejectedRecord(t, 2, 1)} {
 			time.Sleep(time.Second)
 			q.mustAdd(t, p)
 			if _, err := q.startRetry(p.Partition); err != nil {

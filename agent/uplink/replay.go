@@ -59,7 +59,7 @@ func (o *Upstream) Replay(ctx context.Context, r api.ReplayRequest, report func(
 // replayPlan is what the gateways of a site can replay.
 type replayPlan struct {
 	partitions map[string][]metadata.PartitionID // by gateway
-	stored     map[string]status.Stored          // by stream, with its orphaned logs
+	stored     map[string]status.ReplayableRange // by stream, with its orphaned logs
 }
 
 // planReplay asks all gateways for their partitions. It returns an error unless each partition has one that replays it.
@@ -71,7 +71,7 @@ func (o *Upstream) planReplay(ctx context.Context, stream string) (*replayPlan, 
 	if err != nil {
 		return nil, err
 	}
-	plan := &replayPlan{map[string][]metadata.PartitionID{}, map[string]status.Stored{}}
+	plan := &replayPlan{map[string][]metadata.PartitionID{}, map[string]status.ReplayableRange{}}
 	planned, failures := map[metadata.PartitionID]bool{}, map[string]error{}
 	for _, reply := range o.askReplayable(ctx, api.ReplayableQuery{Stream: stream}) {
 		failures[reply.Gateway] = reply.Err
@@ -153,7 +153,7 @@ func (o *Upstream) ListReplayable(ctx context.Context, q api.ReplayableQuery) (a
 
 // checkStored returns an error if records of the requested range may have been deleted.
 func (p *replayPlan) checkStored(r api.ReplayRequest) error {
-	var all status.Stored
+	var all status.ReplayableRange
 	for _, s := range p.stored {
 		all.Add(s)
 	}
@@ -192,11 +192,11 @@ func formatTime(t time.Time) string {
 }
 
 // replayAll has each gateway replay its partitions, and returns the sum of their results. If one fails, the others go on.
-func (o *Upstream) replayAll(ctx context.Context, r api.ReplayRequest, plan *replayPlan, report func(api.ReplayProgress)) status.Progress {
+func (o *Upstream) replayAll(ctx context.Context, r api.ReplayRequest, plan *replayPlan, report func(api.ReplayProgress)) status.ReplayProgress {
 	gateways := slices.Sorted(maps.Keys(plan.partitions))
 	var mu sync.Mutex
-	parts := slices.Repeat([]status.Progress{{Searching: true}}, len(gateways))
-	sum := func() (p status.Progress) {
+	parts := slices.Repeat([]status.ReplayProgress{{Searching: true}}, len(gateways))
+	sum := func() (p status.ReplayProgress) {
 		mu.Lock()
 		defer mu.Unlock()
 		for _, part := range parts {
@@ -210,7 +210,7 @@ func (o *Upstream) replayAll(ctx context.Context, r api.ReplayRequest, plan *rep
 		err := o.replayAt(ctx, gateways[i], part, func(p api.ReplayProgress) {
 			mu.Lock()
 			defer mu.Unlock()
-			parts[i] = p.Progress
+			parts[i] = p.ReplayProgress
 			if p.WaitReason != "" && !o.cfg.Alone {
 				parts[i].WaitReason = fmt.Sprintf("at %s: %s", gateways[i], p.WaitReason)
 			}
@@ -314,7 +314,7 @@ func (o *Upstream) replaySource(p metadata.PartitionID) (s replay.Source, err er
 		s.Target = live.Target
 	}
 	for _, live := range o.Drain.Status().Partitions {
-		if live.Partition == p && live.State == status.StateStopped {
+		if live.Partition == p && live.State == status.DrainStopped {
 			s.Stopped = live.Reason
 		}
 	}
@@ -323,7 +323,7 @@ func (o *Upstream) replaySource(p metadata.PartitionID) (s replay.Source, err er
 }
 
 // whileReporting calls run. It reports the progress before that, in each status.ReplayInterval, and afterwards.
-func whileReporting(id string, progress func() status.Progress, report func(api.ReplayProgress), run func()) {
+func whileReporting(id string, progress func() status.ReplayProgress, report func(api.ReplayProgress), run func()) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -332,14 +332,14 @@ func whileReporting(id string, progress func() status.Progress, report func(api.
 	tick := time.NewTicker(api.ReplayInterval)
 	defer tick.Stop()
 	for running := true; running; {
-		report(api.ReplayProgress{ID: id, Progress: progress()})
+		report(api.ReplayProgress{ID: id, ReplayProgress: progress()})
 		select {
 		case <-done:
 			running = false
 		case <-tick.C:
 		}
 	}
-	report(api.ReplayProgress{ID: id, Progress: progress()})
+	report(api.ReplayProgress{ID: id, ReplayProgress: progress()})
 }
 
 // replayLog reads as subscribers do: commits go first, and records that the disk has lost come from another replica.

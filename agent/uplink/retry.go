@@ -110,7 +110,7 @@ func (o *Upstream) advanceRetry(s *rejectedSet) error {
 		}
 	}
 	if !o.drainsHere(log.id) {
-		if err := o.addDrain(log, drain.Session{Epoch: drain.EpochForeign}); err != nil {
+		if err := o.addDrain(log, drain.ProducerSession{Epoch: drain.EpochOrphaned}); err != nil {
 			return err
 		}
 	}
@@ -150,7 +150,7 @@ func (o *Upstream) dropRetryCursor(log retryLog) error {
 // producer id only if they have the same records.
 func (o *Upstream) retryCursor(s *rejectedSet, id metadata.PartitionID) []byte {
 	c := drain.NewCursor(0)
-	c.LogEpoch = drain.EpochForeign
+	c.LogEpoch = drain.EpochOrphaned
 	if _, n := s.lastNote(); n != nil {
 		sum := sha256.Sum256(fmt.Append(nil, id, n.Next, n.CRC, n.Last.UnixNano()))
 		c.Seed = 1<<52 | int64(binary.BigEndian.Uint64(sum[:])>>12) // in the range of the drain's producer ids

@@ -66,7 +66,7 @@ func siteCursor(store *segstore.Store, image *metadata.Image, p metadata.Partiti
 	if cursor := image.Drains[p].Cursor; len(cursor) > 0 {
 		return cursor
 	}
-	return drain.Undrained(store.State().Get(drain.StateKey(p)), start)
+	return drain.ResetCheckpoint(store.State().Get(drain.StateKey(p)), start)
 }
 
 // isOfEarlierGeneration reports whether the site has no cursor of a partition, or one from before the site was formed again. Such a

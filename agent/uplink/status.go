@@ -20,14 +20,14 @@ func (o *Upstream) Describe(d *api.Document) {
 	for _, l := range o.dlq.losses() {
 		d.Storage.Lost = append(d.Storage.Lost, api.Loss(l))
 	}
-	d.Unproven = drain.LoadUnproven(o.store.State())
+	d.Unproven = drain.LoadPossibleDuplicates(o.store.State())
 	d.Restamped = drain.LoadRestamped(o.store.State())
 	o.describeDLQ(d)
 }
 
 // Dismiss dismisses the possible duplicates, the replaced timestamps, and the losses of the dead-letter queue.
 func (o *Upstream) Dismiss() error {
-	return errors.Join(drain.DismissUnproven(o.store.State()), drain.DismissRestamped(o.store.State()), o.dlq.dismissLosses())
+	return errors.Join(drain.DismissPossibleDuplicates(o.store.State()), drain.DismissRestamped(o.store.State()), o.dlq.dismissLosses())
 }
 
 // UplinkState returns drain.Uplink.State.
@@ -53,7 +53,7 @@ func (o *Upstream) LosesLarge() bool { return o.network.DropsLargePackets() }
 
 // uplinkStatus returns the status of the uplink, and of all streams.
 func (o *Upstream) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
-	out, drains := status.Uplink{State: status.UplinkNone}, map[metadata.PartitionID]status.PartitionStatus{}
+	out, drains := status.Uplink{State: status.UplinkNone}, map[metadata.PartitionID]status.PartitionDrain{}
 	if o.Drain != nil {
 		s := o.Drain.Status()
 		out = s.Uplink
@@ -98,14 +98,14 @@ func (o *Upstream) streams() (all []metadata.StreamConfig) {
 	return all
 }
 
-func (o *Upstream) streamStatus(c metadata.StreamConfig, drains map[metadata.PartitionID]status.PartitionStatus, now time.Time) api.Stream {
+func (o *Upstream) streamStatus(c metadata.StreamConfig, drains map[metadata.PartitionID]status.PartitionDrain, now time.Time) api.Stream {
 	out := api.Stream{Name: c.Name, Lane: c.Lane, SiteOnly: !c.Drains(), Backlog: api.Backlog{OldestSeconds: -1}, Partitions: []api.Partition{}}
 	for n := range c.Partitions {
 		id := metadata.PartitionID{Stream: c.Name, Partition: n}
-		p := api.Partition{Partition: n, Backlog: api.Backlog{OldestSeconds: -1}, PartitionStatus: status.PartitionStatus{Cursor: -1}}
+		p := api.Partition{Partition: n, Backlog: api.Backlog{OldestSeconds: -1}, PartitionDrain: status.PartitionDrain{Cursor: -1}}
 		if log := o.store.Log(id); log != nil {
 			if d, ok := drains[id]; ok {
-				p.PartitionStatus = d
+				p.PartitionDrain = d
 			}
 			p.StartOffset, p.HighWatermark, p.EndOffset = log.StartOffset(), log.HighWatermark(), log.EndOffset()
 			if o.site.IsOutside() {

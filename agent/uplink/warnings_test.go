@@ -193,7 +193,7 @@ func documentOf(s drain.Status, bytes int64) *api.Document {
 	d.Uplink.Kind = "kafka"
 	for _, p := range s.Partitions {
 		d.Streams = append(d.Streams, api.Stream{Name: p.Partition.Stream, Backlog: api.Backlog{Records: p.Lag, Bytes: bytes * p.Lag},
-			Partitions: []api.Partition{{Partition: p.Partition.Partition, PartitionStatus: p}}})
+			Partitions: []api.Partition{{Partition: p.Partition.Partition, PartitionDrain: p}}})
 	}
 	return d
 }

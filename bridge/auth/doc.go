@@ -1,6 +1,6 @@
 // Package auth defines authentication and authorization for all of a gateway's servers: MQTT, Kafka and the admin API.
 //
-// An [Authenticator] checks passwords, and [Access] returns the topic [Permissions] of a client. [Login]
+// An [Authenticator] checks passwords, and [Access] returns the topic [Permissions] of a client. [Credentials]
 // records how an open connection authenticated, so that a server can close the connection when its
 // credentials are revoked.
 //

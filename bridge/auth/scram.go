@@ -13,8 +13,8 @@ type SCRAMKeys struct {
 	StoredKey, ServerKey []byte // nil if the user does not exist or cannot use SCRAM
 }
 
-// SCRAMKeysOf derives the StoredKey and ServerKey from a SaltedPassword (RFC 5802, section 3).
-func SCRAMKeysOf(salted []byte) (storedKey, serverKey []byte) {
+// DeriveSCRAMKeys derives the StoredKey and ServerKey from a SaltedPassword (RFC 5802, section 3).
+func DeriveSCRAMKeys(salted []byte) (storedKey, serverKey []byte) {
 	stored := sha512.Sum512(HMACSHA512(salted, "Client Key"))
 	return stored[:], HMACSHA512(salted, "Server Key")
 }

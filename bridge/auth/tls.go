@@ -21,11 +21,11 @@ import (
 const expiryWarning = 30 * 24 * time.Hour
 
 // CertificateProblems returns any problems with a listener's certificate.
-func CertificateProblems(address string, keeper *certs.Keeper, now time.Time) (list []problem.Problem) {
+func CertificateProblems(address string, reloader *certs.Reloader, now time.Time) (list []problem.Problem) {
 	add := func(kind, reason string, args ...any) {
 		list = append(list, problem.Problem{Kind: kind, Reason: fmt.Sprintf(reason, args...)})
 	}
-	cert, err := keeper.Certificate()
+	cert, err := reloader.Certificate()
 	if cert == nil {
 		add(problem.CertificateUnusable, "the listener %s has no certificate: %s", address, err)
 		return list
@@ -33,30 +33,30 @@ func CertificateProblems(address string, keeper *certs.Keeper, now time.Time) (l
 	if err != nil {
 		add(problem.FileInvalid, "the listener %s: %s", address, err)
 	}
-	left, end := cert.NotAfter.Sub(now), cert.NotAfter.UTC().Format("2006-01-02 15:04")
+	remaining, end := cert.NotAfter.Sub(now), cert.NotAfter.UTC().Format("2006-01-02 15:04")
 	switch {
-	case left <= 0:
+	case remaining <= 0:
 		add(problem.CertificateUnusable, "the certificate of the listener %s was valid until %s", address, end)
-	case left < min(expiryWarning, cert.NotAfter.Sub(cert.NotBefore)/6):
+	case remaining < min(expiryWarning, cert.NotAfter.Sub(cert.NotBefore)/6):
 		add(problem.CertificateExpiring, "the certificate of the listener %s is valid until %s", address, end)
 	}
 	return list
 }
 
 // HandshakeProblem explains why a TLS handshake failed. It returns "" if the cause was a network error.
-func HandshakeProblem(err error, keeper *certs.Keeper) string {
+func HandshakeProblem(err error, reloader *certs.Reloader) string {
 	var header tls.RecordHeaderError
 	var client *certs.ClientError
 	var network *net.OpError
-	cert, certErr := keeper.Certificate()
+	cert, certErr := reloader.Certificate()
 	reason := ""
 	switch {
 	case cert == nil:
 		reason = "this listener has no certificate: " + certErr.Error()
 	case errors.As(err, &header):
 		reason = "it does not speak TLS, but this listener needs it"
-		if foreign := plainProtocol(header.RecordHeader[0]); foreign != "" {
-			reason = "it speaks " + foreign + " without encryption, but this listener needs TLS"
+		if protocol := plainProtocol(header.RecordHeader[0]); protocol != "" {
+			reason = "it speaks " + protocol + " without encryption, but this listener needs TLS"
 		}
 	case errors.As(err, &client):
 		reason = clientCertificateProblem(client)
@@ -69,9 +69,9 @@ func HandshakeProblem(err error, keeper *certs.Keeper) string {
 	case errors.As(err, &network) && network.Op != "local error", errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 		return ""
 	case strings.Contains(err.Error(), "unsupported versions"):
-		reason = "it does not support TLS " + strings.Join(keeper.Versions(), " or ") + ", which this listener needs"
+		reason = "it does not support TLS " + strings.Join(reloader.Versions(), " or ") + ", which this listener needs"
 	case strings.Contains(err.Error(), "no cipher suite"):
-		reason = keeper.CipherProblem(cert)
+		reason = reloader.CipherProblem(cert)
 	case strings.Contains(err.Error(), "didn't provide a certificate"):
 		reason = "it has no client certificate, but this listener needs one (client_certificate)"
 	default:

@@ -18,33 +18,33 @@ import (
 // claims holds the claims of this gateway's connections, and the notices that have not been written to the
 // table yet.
 type claims struct {
-	process string        // random ID that makes claim names unique
-	work    chan struct{} // signaled when there are notices to write
+	processID string        // random ID that makes claim names unique
+	work      chan struct{} // signaled when there are notices to write
 
 	mu        sync.Mutex // acquired after a connection's lock
 	count     uint64
-	live      map[int64][]*claim    // by offset
-	unwritten map[string]*noteWrite // by key
+	live      map[int64][]*claim      // by offset
+	unwritten map[string]*noticeWrite // by key
 }
 
-// noteWrite is a queued write of a notice.
-type noteWrite struct {
+// noticeWrite is a queued write of a notice.
+type noticeWrite struct {
 	value []byte // nil deletes the notice
 	first bool   // no value for this notice has been sent to the table yet
 }
 
 func newClaims() *claims {
-	return &claims{process: rand.Text()[:10], work: make(chan struct{}, 1), live: map[int64][]*claim{}, unwritten: map[string]*noteWrite{}}
+	return &claims{processID: rand.Text()[:10], work: make(chan struct{}, 1), live: map[int64][]*claim{}, unwritten: map[string]*noticeWrite{}}
 }
 
 // claim is one connection's claim on a command. It implements [mqtt.CommandClaim].
 type claim struct {
-	gate   *gate
-	topic  string
-	offset int64
-	key    string // key of its notice; never reused, so a late deletion cannot remove a newer claim
-	by     receiver
-	free   bool // the command describes a state, so only its outcome is written to the table
+	gate        *gate
+	topic       string
+	offset      int64
+	key         string // key of its notice; never reused, so a late deletion cannot remove a newer claim
+	by          receiver
+	outcomeOnly bool // the command describes a state, so only its outcome is written to the table
 
 	state claimState // guarded by claims.mu
 }
@@ -59,15 +59,15 @@ const (
 )
 
 // newClaim creates a claim and queues it for writing. The gate may use it as soon as isVisible returns true.
-func (g *gate) newClaim(topic string, offset int64, by receiver, free bool) *claim {
+func (g *gate) newClaim(topic string, offset int64, by receiver, outcomeOnly bool) *claim {
 	all := g.d.claims
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	all.count++
-	c := &claim{gate: g, topic: topic, offset: offset, key: noteKey(offset, all.process+strconv.FormatUint(all.count, 36)), by: by, free: free}
+	c := &claim{gate: g, topic: topic, offset: offset, key: noticeKey(offset, all.processID+strconv.FormatUint(all.count, 36)), by: by, outcomeOnly: outcomeOnly}
 	all.live[offset], g.claims[offset] = append(all.live[offset], c), c
-	if !free {
-		all.put(c.key, &note{Kind: noteClaimed, By: by})
+	if !outcomeOnly {
+		all.put(c.key, &notice{Kind: noticeClaimed, By: by})
 		all.unwritten[c.key].first = true
 	}
 	return c
@@ -77,7 +77,7 @@ func (g *gate) newClaim(topic string, offset int64, by receiver, free bool) *cla
 // that the ledger wrote earlier.
 func (c *claim) isVisible() bool {
 	_, ok := c.gate.d.c.Table.Get(c.key)
-	return ok || c.free
+	return ok || c.outcomeOnly
 }
 
 func (c *claim) isSent() bool {
@@ -102,29 +102,31 @@ func (c *claim) Begin() bool {
 func (c *claim) Acknowledged(reason packet.Reason) {
 	switch rival, hasRival := c.gate.Rival(c.topic); {
 	case hasRival:
-		c.end(noteUnproven, fmt.Sprintf("the client that responded may not be the device, since user %q uses the same client ID. "+
+		c.end(noticeAmbiguousAck, fmt.Sprintf("the client that responded may not be the device, since user %q uses the same client ID. "+
 			"Give each device its own ID, or name its user after its ID. Or stop the other client, and run `cistern devices forget ID`", rival))
 	case reason.Failed():
-		c.end(noteDeclined, fmt.Sprintf("the device responded with %q", reason.String()))
+		c.end(noticeDeclined, fmt.Sprintf("the device responded with %q", reason.String()))
 	default:
-		c.end(noteAcknowledged, "")
+		c.end(noticeAcked, "")
 	}
 }
 
 // SentAtQoS0 implements [mqtt.CommandClaim].
 func (c *claim) SentAtQoS0() {
-	c.end(noteSentAtQoS0, "it was sent with QoS 0, which has no acknowledgment: use QoS 1 for the command and the subscription")
+	c.end(noticeSentAtQoS0, "it was sent with QoS 0, which has no acknowledgment: use QoS 1 for the command and the subscription")
 }
 
 // TooLarge implements [mqtt.CommandClaim].
-func (c *claim) TooLarge() { c.end(noteDeclined, "it is larger than the device's Maximum Packet Size") }
+func (c *claim) TooLarge() {
+	c.end(noticeDeclined, "it is larger than the device's Maximum Packet Size")
+}
 
 // Release implements [mqtt.CommandClaim].
-func (c *claim) Release() { c.end(noteAbandoned, "") }
+func (c *claim) Release() { c.end(noticeAbandoned, "") }
 
 // end replaces the claim's notice with its outcome. If the claim was never used, the notice is deleted
 // instead.
-func (c *claim) end(kind noteKind, reason string) {
+func (c *claim) end(kind noticeKind, reason string) {
 	if c.gate.claims[c.offset] == c {
 		delete(c.gate.claims, c.offset)
 	}
@@ -137,32 +139,32 @@ func (c *claim) end(kind noteKind, reason string) {
 		all.revoke(c)
 	case claimSent:
 		c.state = claimEnded
-		all.forget(c)
-		all.put(c.key, &note{Kind: kind, By: c.by, Reason: reason, At: now.UnixMilli()})
+		all.remove(c)
+		all.put(c.key, &notice{Kind: kind, By: c.by, Reason: reason, At: now.UnixMilli()})
 	}
 }
 
 // revoke cancels an unused claim. mu must be held.
 func (all *claims) revoke(c *claim) {
 	c.state = claimRevoked
-	all.forget(c)
-	if !c.free {
+	all.remove(c)
+	if !c.outcomeOnly {
 		all.put(c.key, nil)
 	}
 }
 
-// forget removes a claim from the live claims. mu must be held.
-func (all *claims) forget(c *claim) {
+// remove removes a claim from the live claims. mu must be held.
+func (all *claims) remove(c *claim) {
 	all.live[c.offset] = slices.DeleteFunc(all.live[c.offset], func(other *claim) bool { return other == c })
 	if len(all.live[c.offset]) == 0 {
 		delete(all.live, c.offset)
 	}
 }
 
-// noteEntry handles a change to a command's entry, which may be nil. Unused claims on a withdrawn command are
+// entryChanged handles a change to a command's entry, which may be nil. Unused claims on a withdrawn command are
 // deleted immediately, even if the command is stuck in a queue. Otherwise its state would become unknown
 // although it was never sent.
-func (all *claims) noteEntry(offset int64, e *entry) {
+func (all *claims) entryChanged(offset int64, e *entry) {
 	all.resume(offset)
 	if e == nil || e.Withdrawn == "" {
 		return
@@ -170,7 +172,7 @@ func (all *claims) noteEntry(offset int64, e *entry) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	for _, c := range slices.Clone(all.live[offset]) {
-		if c.state == claimUnused && !c.free {
+		if c.state == claimUnused && !c.outcomeOnly {
 			all.revoke(c)
 		}
 	}
@@ -188,30 +190,30 @@ func (all *claims) resume(offset int64) {
 }
 
 // put queues a new value for a notice, or its deletion if n is nil. mu must be held.
-func (all *claims) put(key string, n *note) {
+func (all *claims) put(key string, n *notice) {
 	queued := all.unwritten[key]
 	switch {
 	case n != nil:
-		all.unwritten[key] = &noteWrite{value: encode(n)}
+		all.unwritten[key] = &noticeWrite{value: encode(n)}
 	case queued != nil && queued.first:
 		delete(all.unwritten, key)
 	default:
-		all.unwritten[key] = &noteWrite{}
+		all.unwritten[key] = &noticeWrite{}
 	}
 	retry.Wake(all.work)
 }
 
-// putNote locks mu and calls put. It is used for notices other than claims.
-func (all *claims) putNote(key string, n *note) {
+// putNotice locks mu and calls put. It is used for notices other than claims.
+func (all *claims) putNotice(key string, n *notice) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	all.put(key, n)
 }
 
-// isWithdrawn reports whether a command has a noteWithdrawn notice, and whether that notice has reached the
+// isWithdrawn reports whether a command has a noticeWithdrawn notice, and whether that notice has reached the
 // table yet.
-func (d *Downlink) isWithdrawn(offset int64) (noted, written bool) {
-	key := noteKey(offset, withdrawnName)
+func (d *Downlink) isWithdrawn(offset int64) (requested, written bool) {
+	key := noticeKey(offset, withdrawnName)
 	d.claims.mu.Lock()
 	_, queued := d.claims.unwritten[key]
 	d.claims.mu.Unlock()
@@ -222,17 +224,17 @@ func (d *Downlink) isWithdrawn(offset int64) (noted, written bool) {
 const (
 	// changesPerWrite is the maximum number of table changes in one write.
 	changesPerWrite = 1024
-	// lastNotesTimeout is how long a gateway that is shutting down keeps trying to write its remaining
+	// finalFlushTimeout is how long a gateway that is shutting down keeps trying to write its remaining
 	// notices.
-	lastNotesTimeout = time.Second
+	finalFlushTimeout = time.Second
 )
 
-// writeNotes writes this gateway's notices to the table until ctx is canceled.
-func (d *Downlink) writeNotes(ctx context.Context) {
+// writeNotices writes this gateway's notices to the table until ctx is canceled.
+func (d *Downlink) writeNotices(ctx context.Context) {
 	writing, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
-	context.AfterFunc(ctx, func() { time.AfterFunc(lastNotesTimeout, cancel) })
-	pause := retry.Backoff{Min: minPause, Max: time.Second}
+	context.AfterFunc(ctx, func() { time.AfterFunc(finalFlushTimeout, cancel) })
+	backoff := retry.Backoff{Min: minBackoff, Max: time.Second}
 	for writing.Err() == nil {
 		stopping := ctx.Err() != nil
 		due := d.claims.due()
@@ -240,21 +242,21 @@ func (d *Downlink) writeNotes(ctx context.Context) {
 		case len(due) == 0 && stopping:
 			return
 		case len(due) == 0:
-			d.stalls.clear(stalledNotes)
+			d.stalls.clear(stalledNotices)
 			_ = retry.Await(ctx, d.claims.work) // if ctx is canceled, the loop checks once more
-		case d.putNotes(writing, due) == nil:
-			pause.Reset()
+		case d.putNotices(writing, due) == nil:
+			backoff.Reset()
 		default:
-			_ = pause.Sleep(writing) // an error also ends the loop
+			_ = backoff.Sleep(writing) // an error also ends the loop
 		}
 	}
 }
 
 // due returns the next batch of notices to write.
-func (all *claims) due() map[string]*noteWrite {
+func (all *claims) due() map[string]*noticeWrite {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	due := map[string]*noteWrite{}
+	due := map[string]*noticeWrite{}
 	for key, w := range all.unwritten {
 		if len(due) == changesPerWrite {
 			break
@@ -264,15 +266,15 @@ func (all *claims) due() map[string]*noteWrite {
 	return due
 }
 
-// putNotes writes notices to the table and returns the last error. Notices that fail stay queued. There is no
+// putNotices writes notices to the table and returns the last error. Notices that fail stay queued. There is no
 // timeout, because while the table has no leader, every retry would only add to the records waiting in
 // memory.
-func (d *Downlink) putNotes(ctx context.Context, due map[string]*noteWrite) (err error) {
+func (d *Downlink) putNotices(ctx context.Context, due map[string]*noticeWrite) (err error) {
 	var changes []table.Change
 	for _, key := range slices.Sorted(maps.Keys(due)) {
 		changes = append(changes, table.Change{Key: key, Value: due[key].value})
 	}
-	d.stalls.set(stalledNotes, nil)
+	d.stalls.set(stalledNotices, nil)
 	d.c.Table.PutAll(ctx, changes)
 	d.claims.mu.Lock()
 	for _, c := range changes {
@@ -284,9 +286,9 @@ func (d *Downlink) putNotes(ctx context.Context, due map[string]*noteWrite) (err
 	}
 	d.claims.mu.Unlock()
 	if err != nil {
-		d.stalls.set(stalledNotes, err)
+		d.stalls.set(stalledNotices, err)
 	} else {
-		d.stalls.clear(stalledNotes)
+		d.stalls.clear(stalledNotices)
 	}
 	return err
 }
@@ -296,51 +298,51 @@ func (d *Downlink) putNotes(ctx context.Context, due map[string]*noteWrite) (err
 // have no session. Most commands are claimed much sooner.
 const awaitedAfter = time.Second
 
-// noteAwaited maintains the notices that say that one of this gateway's subscribers is awaiting a command,
+// reportAwaited maintains the notices that say that one of this gateway's subscribers is awaiting a command,
 // until ctx is canceled. A command is not delivered to subscriptions made after it arrived, so each command
 // is checked once, and then again only while it has such a notice.
-func (d *Downlink) noteAwaited(ctx context.Context, s Subscribers) {
+func (d *Downlink) reportAwaited(ctx context.Context, s Subscribers) {
 	moved, unwatch := d.index.moved.Watch()
 	defer unwatch()
-	name, noted := "awaited-"+d.claims.process, map[int64]bool{}
+	name, watched := "awaited-"+d.claims.processID, map[int64]bool{}
 	for ctx.Err() == nil {
 		for _, offset := range d.index.takeFresh() {
-			if _, known := noted[offset]; !known {
-				noted[offset] = false
+			if _, known := watched[offset]; !known {
+				watched[offset] = false
 			}
 		}
-		if len(noted) == 0 {
+		if len(watched) == 0 {
 			_ = retry.Await(ctx, moved) // fails only if ctx is canceled
 			continue
 		}
 		if retry.Sleep(ctx, awaitedAfter) != nil {
 			break
 		}
-		for offset, hasNote := range noted {
+		for offset, hasNotice := range watched {
 			e := d.entry(offset)
 			awaited := e != nil && e.isOpen() && s.IsAwaitedHere(e.pendingCommand())
 			switch {
-			case awaited && !hasNote && d.hasRoomForNotes():
-				d.claims.putNote(noteKey(offset, name), &note{Kind: noteAwaited})
-				noted[offset] = true
-			case !awaited && hasNote:
-				d.claims.putNote(noteKey(offset, name), nil)
+			case awaited && !hasNotice && d.hasSpaceForNotices():
+				d.claims.putNotice(noticeKey(offset, name), &notice{Kind: noticeAwaited})
+				watched[offset] = true
+			case !awaited && hasNotice:
+				d.claims.putNotice(noticeKey(offset, name), nil)
 			}
 			if !awaited {
-				delete(noted, offset)
+				delete(watched, offset)
 			}
 		}
 	}
-	for offset, hasNote := range noted {
-		if hasNote {
-			d.claims.putNote(noteKey(offset, name), nil)
+	for offset, hasNotice := range watched {
+		if hasNotice {
+			d.claims.putNotice(noticeKey(offset, name), nil)
 		}
 	}
 }
 
-// hasRoomForNotes reports whether the table can accept new notices and still have space for their outcomes
+// hasSpaceForNotices reports whether the table can accept new notices and still have space for their outcomes
 // and for the ledger.
-func (d *Downlink) hasRoomForNotes() bool {
+func (d *Downlink) hasSpaceForNotices() bool {
 	used, limit := d.c.Table.Usage()
 	return used < limit-limit/8
 }

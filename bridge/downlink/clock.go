@@ -65,40 +65,40 @@ func (c *clock) learn(source TimeSource, now time.Time, uncertainty time.Duratio
 // gateway can respond, and is repeated if the response took too long.
 const (
 	timePrefix     = "t/"
-	questionPrefix = timePrefix + "q/" // followed by the name of the querying gateway
+	queryPrefix    = timePrefix + "q/" // followed by the name of the querying gateway
 	responsePrefix = timePrefix + "r/" // likewise
 
 	// maxUncertainty is the longest round trip for which a response is still used. If the round trip exceeds
-	// goodUncertainty, a gateway sends up to maxQuestions queries.
+	// goodUncertainty, a gateway sends up to maxQueries queries.
 	maxUncertainty  = 10 * time.Second
 	goodUncertainty = time.Second
-	maxQuestions    = 3
-	// relearnInterval is how often a learned time is refreshed, which keeps its drift below a second or two.
-	relearnInterval = 6 * time.Hour
+	maxQueries      = 3
+	// timeRefreshInterval is how often a learned time is refreshed, which keeps its drift below a second or two.
+	timeRefreshInterval = 6 * time.Hour
 )
 
 // timeMessage is a time query or a response to one.
 type timeMessage struct {
-	Number uint64
+	Nonce  uint64     `msgpack:"Number"`
 	Source TimeSource // in a response, its source; in a query, the source that a response must beat
 	Time   int64      `msgpack:",omitempty"` // in a response, Unix milliseconds
 }
 
-// question is this gateway's most recent time query.
-type question struct {
+// timeQuery is this gateway's most recent time query.
+type timeQuery struct {
 	timeMessage
-	askedAt  time.Time // zero if the query must be sent again
+	sentAt   time.Time // zero if the query must be sent again
 	attempts int       // consecutive slow responses
 }
 
 // shareTime queries the other gateways for the time and responds to their queries, until ctx is canceled.
 func (d *Downlink) shareTime(ctx context.Context) {
-	var q question
+	var q timeQuery
 	for ctx.Err() == nil {
 		if d.c.Table.Exists() {
-			d.readResponse(&q)
-			d.respond(ctx)
-			d.ask(ctx, &q)
+			d.readTimeResponse(&q)
+			d.respondToTimeQueries(ctx)
+			d.queryTime(ctx, &q)
 		}
 		select {
 		case <-ctx.Done():
@@ -113,55 +113,55 @@ func (d *Downlink) timeMessage(key string) (m timeMessage, ok bool) {
 	return m, ok && msgpack.Unmarshal(value, &m) == nil
 }
 
-// readResponse learns the time from the response to q, if there is one.
-func (d *Downlink) readResponse(q *question) {
+// readTimeResponse learns the time from the response to q, if there is one.
+func (d *Downlink) readTimeResponse(q *timeQuery) {
 	r, ok := d.timeMessage(responsePrefix + d.c.Gateway)
-	if !ok || q.askedAt.IsZero() || r.Number != q.Number {
+	if !ok || q.sentAt.IsZero() || r.Nonce != q.Nonce {
 		return
 	}
-	elapsed := time.Since(q.askedAt)
-	q.askedAt = time.Time{}
+	elapsed := time.Since(q.sentAt)
+	q.sentAt = time.Time{}
 	q.attempts++
 	if elapsed <= maxUncertainty {
 		d.clock.learn(r.Source, time.UnixMilli(r.Time).Add(elapsed), elapsed)
 		retry.Wake(d.ledgerWork)
 	}
-	if elapsed <= goodUncertainty || elapsed <= maxUncertainty && q.attempts >= maxQuestions {
+	if elapsed <= goodUncertainty || elapsed <= maxUncertainty && q.attempts >= maxQueries {
 		q.attempts = 0
 	}
 }
 
-// ask writes a time query, unless no gateway can have a better source or the previous query is still
+// queryTime writes a time query, unless no gateway can have a better source or the previous query is still
 // outstanding.
-func (d *Downlink) ask(ctx context.Context, q *question) {
+func (d *Downlink) queryTime(ctx context.Context, q *timeQuery) {
 	_, toBeat := d.c.Now()
 	d.clock.mu.Lock()
-	learned, old := d.clock.source, time.Since(d.clock.learnedAt) > relearnInterval
+	learned, old := d.clock.source, time.Since(d.clock.learnedAt) > timeRefreshInterval
 	d.clock.mu.Unlock()
 	if learned > NoTime && (old || q.attempts > 0) {
 		learned--
 	}
 	toBeat = max(toBeat, learned)
-	if toBeat == UpstreamTime || !q.askedAt.IsZero() && q.Source == toBeat {
+	if toBeat == UpstreamTime || !q.sentAt.IsZero() && q.Source == toBeat {
 		return
 	}
-	q.timeMessage, q.askedAt = timeMessage{Number: rand.Uint64(), Source: toBeat}, time.Now()
-	if d.c.Table.Put(ctx, questionPrefix+d.c.Gateway, encode(&q.timeMessage)) != nil {
-		q.askedAt = time.Time{}
+	q.timeMessage, q.sentAt = timeMessage{Nonce: rand.Uint64(), Source: toBeat}, time.Now()
+	if d.c.Table.Put(ctx, queryPrefix+d.c.Gateway, encode(&q.timeMessage)) != nil {
+		q.sentAt = time.Time{}
 	}
 }
 
-// respond responds to the queries of other gateways that have a worse time source.
-func (d *Downlink) respond(ctx context.Context) {
-	for key := range d.c.Table.Range(questionPrefix) {
-		asker := strings.TrimPrefix(key, questionPrefix)
+// respondToTimeQueries responds to the queries of other gateways that have a worse time source.
+func (d *Downlink) respondToTimeQueries(ctx context.Context) {
+	for key := range d.c.Table.Range(queryPrefix) {
+		sender := strings.TrimPrefix(key, queryPrefix)
 		q, ok := d.timeMessage(key)
-		last, _ := d.timeMessage(responsePrefix + asker)
+		last, _ := d.timeMessage(responsePrefix + sender)
 		now, source := d.now()
-		open := ok && last.Number != q.Number
-		if open && asker != d.c.Gateway && source > q.Source {
-			r := timeMessage{Number: q.Number, Source: source, Time: now.UnixMilli()}
-			_ = d.c.Table.Put(ctx, responsePrefix+asker, encode(&r)) // on error, the query stays open
+		open := ok && last.Nonce != q.Nonce
+		if open && sender != d.c.Gateway && source > q.Source {
+			r := timeMessage{Nonce: q.Nonce, Source: source, Time: now.UnixMilli()}
+			_ = d.c.Table.Put(ctx, responsePrefix+sender, encode(&r)) // on error, the query stays open
 		}
 	}
 }

@@ -37,33 +37,33 @@ type Origin struct {
 	Partition int32
 	Next      int64  // the offset after the command
 	Time      int64  // the command's timestamp, in Unix milliseconds
-	Sum       uint64 // checksum of the command, see SumOf; 0 if no known command precedes Next
+	Sum       uint64 // checksum of the command, see Checksum; 0 if no known command precedes Next
 
-	// Unproven is the offset below which commands are in doubt, because the site may already have stored them
+	// InDoubtBelow is the offset below which commands are in doubt, because the site may already have stored them
 	// on a disk that it has since lost. It is 0 once the position reaches that offset.
-	Unproven int64 `msgpack:",omitempty"`
+	InDoubtBelow int64 `msgpack:"Unproven,omitempty"`
 }
 
 const originFormat = "%d/%d/%d/%x"
 
 func (o Origin) header() batch.RecordHeader {
 	value := fmt.Appendf(nil, originFormat, o.Partition, o.Next, o.Time, o.Sum)
-	if o.Unproven != 0 {
-		value = fmt.Appendf(value, "/%d", o.Unproven)
+	if o.InDoubtBelow != 0 {
+		value = fmt.Appendf(value, "/%d", o.InDoubtBelow)
 	}
 	return batch.RecordHeader{Key: record.HeaderPosition, Value: value}
 }
 
-// originOf returns the origin of a record in the commands stream. ok is false if the record was not written
+// parseOrigin returns the origin of a record in the commands stream. ok is false if the record was not written
 // by the downlink.
-func originOf(r *batch.Record) (o Origin, ok bool) {
+func parseOrigin(r *batch.Record) (o Origin, ok bool) {
 	text, _ := header(r, record.HeaderPosition)
-	n, _ := fmt.Sscanf(text, originFormat+"/%d", &o.Partition, &o.Next, &o.Time, &o.Sum, &o.Unproven)
+	n, _ := fmt.Sscanf(text, originFormat+"/%d", &o.Partition, &o.Next, &o.Time, &o.Sum, &o.InDoubtBelow)
 	return o, n >= 4
 }
 
-// SumOf returns a checksum of a record's timestamp, key, value and headers. It is never 0.
-func SumOf(r *batch.Record) uint64 {
+// Checksum returns a checksum of a record's timestamp, key, value and headers. It is never 0.
+func Checksum(r *batch.Record) uint64 {
 	h := fnv.New64a()
 	fmt.Fprintf(h, "%d %d %s %d %s", r.Timestamp, len(r.Key), r.Key, len(r.Value), r.Value)
 	for _, x := range r.Headers {
@@ -86,7 +86,7 @@ func textHeader(name, value string) batch.RecordHeader {
 }
 
 // RequestPrefix is the topic prefix of admin requests, which are commands for the gateways themselves; see
-// Config.Response.
+// Config.HandleRequest.
 const RequestPrefix = "$cistern/"
 
 // Keys of control records, which are not delivered to subscribers. The record value is the reason. These
@@ -96,18 +96,18 @@ const (
 	keyExpired  = "$expired/"   // likewise
 	keyHeldBack = "$held-back/" // likewise
 	keyGap      = "$gap"        // the upstream lost or deleted commands
-	keyUnproven = "$unproven"   // the site skipped commands that it may have received before
+	keyInDoubt  = "$unproven"   // the site skipped commands that it may have received before
 	keyRestored = "$restored"   // likewise, because its disk was restored from an old image
 	keySkipped  = "$skipped"    // only advances the position
 )
 
 // Limits on a command.
 const (
-	maxIDBytes      = 200                              // the cistern.receipt header
-	maxDeviceBytes  = 256                              // the cistern.device header; same limit as for a client ID
-	maxQuotedBytes  = 200                              // a topic quoted in receipts and in the status
-	MaxTopicBytes   = 1024                             // the table stores the topic of every command
-	MaxCommandBytes = metadata.MaxBatchBytes - 128<<10 // the whole record
+	maxIDBytes           = 200                              // the cistern.receipt header
+	maxDeviceBytes       = 256                              // the cistern.device header; same limit as for a client ID
+	maxDisplayTopicBytes = 200                              // a topic quoted in receipts and in the status
+	MaxTopicBytes        = 1024                             // the table stores the topic of every command
+	MaxCommandBytes      = metadata.MaxBatchBytes - 128<<10 // the whole record
 )
 
 // id returns the command's ID, which is chosen by the sender or else derived from the upstream position.
@@ -125,8 +125,8 @@ func isText(s string, maxBytes int) bool {
 	return len(s) <= maxBytes && utf8.ValidString(s) && !strings.Contains(s, "\x00")
 }
 
-// parsed is a command that has passed validation.
-type parsed struct {
+// parsedCommand is a command that has passed validation.
+type parsedCommand struct {
 	headers   []batch.RecordHeader // headers for the stored record, except for the expiry
 	seen      []string             // names of the reserved headers seen so far
 	retain    bool
@@ -135,10 +135,10 @@ type parsed struct {
 }
 
 // parse validates a command and applies the default expiry. An error is the reason for rejecting the command.
-func (c *Command) parse(config *Config) (p parsed, err error) {
+func (c *Command) parse(config *Config) (p parsedCommand, err error) {
 	topic := record.TopicOf(&c.Record)
 	site, hasSite := header(&c.Record, record.HeaderSite)
-	isRequest := strings.HasPrefix(topic, RequestPrefix) && config.Response != nil
+	isRequest := strings.HasPrefix(topic, RequestPrefix) && config.HandleRequest != nil
 	switch size := batch.SingleRecordSize(&c.Record); {
 	case c.Invalid != nil:
 		return p, c.Invalid
@@ -156,7 +156,7 @@ func (c *Command) parse(config *Config) (p parsed, err error) {
 	case topic[0] == '$':
 		return p, errors.New("topics that begin with $ are reserved for the gateway")
 	case !config.Allows(topic):
-		return p, errors.New(notAllowed)
+		return p, errors.New(reasonNotAllowed)
 	}
 	p.headers = []batch.RecordHeader{textHeader(record.HeaderTopic, topic)}
 	for _, h := range c.Headers {
@@ -172,7 +172,7 @@ func (c *Command) parse(config *Config) (p parsed, err error) {
 
 // add validates and adds one of the command's headers. An unknown header with a reserved name is an error, so
 // that a misspelled expiry is not silently ignored.
-func (p *parsed) add(h batch.RecordHeader) error {
+func (p *parsedCommand) add(h batch.RecordHeader) error {
 	if record.IsReserved(h.Key) {
 		if slices.Contains(p.seen, h.Key) {
 			return errors.New("the command has this header twice")
@@ -237,10 +237,10 @@ func (c *Command) age(now time.Time) (time.Duration, error) {
 		"or set message.timestamp.type=LogAppendTime for the Kafka topic", human.Age(-age))
 }
 
-// quoted sanitizes a topic for use in receipts and the status. The topic of a rejected command may contain
+// displayTopic sanitizes a topic for use in receipts and the status. The topic of a rejected command may contain
 // arbitrary bytes.
-func quoted(topic string) string { return shortened(topic, maxQuotedBytes) }
+func displayTopic(topic string) string { return truncate(topic, maxDisplayTopicBytes) }
 
-func shortened(text string, maxBytes int) string {
+func truncate(text string, maxBytes int) string {
 	return strings.ToValidUTF8(text[:min(len(text), maxBytes)], "?")
 }

@@ -65,8 +65,8 @@
 //     drained back upstream, blocked when the backlog fills the disk, and deleted to make space for other
 //     traffic.
 //   - A command that is waiting for the time or for its claim blocks newer messages on its topic for
-//     stallTime. After that the messages go first and the command is rejected. If the table cannot record the
-//     rejection, stored messages wait for up to maxStallTime and then go first anyway, because local control
+//     stallTimeout. After that the messages go first and the command is rejected. If the table cannot record the
+//     rejection, stored messages wait for up to maxStallTimeout and then go first anyway, because local control
 //     must not depend on the downlink.
 //   - A command without an addressee is rejected after a few seconds rather than kept for a later subscriber.
 //     This matches how MQTT treats messages, and a misspelled topic is noticed immediately. A device that may

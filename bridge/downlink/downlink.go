@@ -48,17 +48,17 @@ type Config struct {
 
 	// Now returns the time according to this gateway's own sources. It must not block.
 	Now func() (time.Time, TimeSource)
-	// AskTime asks the upstream for its time, which Now returns shortly afterward. It must not block, and may
+	// RequestTime asks the upstream for its time, which Now returns shortly afterward. It must not block, and may
 	// be nil.
-	AskTime func()
+	RequestTime func()
 	// ClockMark appends the value of a receipt's cistern.clock header to dst; see [batch.AppendClockMark].
 	ClockMark func(dst []byte, now time.Time) []byte
 
-	// Response executes an admin request, which is a command whose topic starts with RequestPrefix. It must
+	// HandleRequest executes an admin request, which is a command whose topic starts with RequestPrefix. It must
 	// authenticate the sender, because Allows does not apply. The response is JSON and is included in the
 	// receipt. After a crash, it may be called again for the same request. If it is nil, admin requests are
 	// rejected.
-	Response func(ctx context.Context, topic string, payload []byte) (response []byte, err error)
+	HandleRequest func(ctx context.Context, topic string, payload []byte) (response []byte, err error)
 
 	Logger *slog.Logger
 }
@@ -90,12 +90,12 @@ type Downlink struct {
 	timeWaited  time.Duration         // see Inbox.AwaitTime
 	diskChecked atomic.Pointer[int64] // end of the commands stream when the source first found its position; nil until then
 
-	mu           sync.Mutex
-	reading      bool
-	err          error     // why reading is failing while this gateway is the reader
-	failingSince time.Time // zero if err is nil
-	timeWantedAt time.Time // when a command last had to wait for the time
-	namesakeAt   time.Time // see Inbox.NoteNamesake
+	mu              sync.Mutex
+	reading         bool
+	err             error     // why reading is failing while this gateway is the reader
+	failingSince    time.Time // zero if err is nil
+	waitedForTimeAt time.Time // when a command last had to wait for the time
+	duplicateSiteAt time.Time // see Inbox.ReportDuplicateSite
 }
 
 // New returns a Downlink and pins the pending commands in the store. The caller must run both [Downlink.Run]
@@ -113,7 +113,7 @@ func New(c Config) *Downlink {
 func (d *Downlink) Run(ctx context.Context, s Subscribers) error {
 	var running sync.WaitGroup
 	running.Go(func() { d.followTable(ctx) })
-	running.Go(func() { d.keepLedger(ctx, s) })
+	running.Go(func() { d.runLedger(ctx, s) })
 	if d.c.Source != nil {
 		running.Go(func() {
 			for retry.Sleep(ctx, retry.UntilNext(pinInterval)) == nil {
@@ -125,23 +125,23 @@ func (d *Downlink) Run(ctx context.Context, s Subscribers) error {
 		running.Go(func() { d.shareTime(ctx) })
 	}
 	writing, stopWriting := context.WithCancel(context.WithoutCancel(ctx))
-	running.Go(func() { d.writeNotes(writing) })
-	d.noteAwaited(ctx, s)
+	running.Go(func() { d.writeNotices(writing) })
+	d.reportAwaited(ctx, s)
 	stopWriting()
 	running.Wait()
 	return nil
 }
 
-// diskCheckTime is the longest that commands wait for the disk check; see awaitsDiskCheck. It is shorter than
-// stallTime, so that no local message overtakes a command in the meantime.
-const diskCheckTime = 4 * time.Second
+// diskCheckTimeout is the longest that commands wait for the disk check; see awaitsDiskCheck. It is shorter than
+// stallTimeout, so that no local message overtakes a command in the meantime.
+const diskCheckTimeout = 4 * time.Second
 
 // awaitsDiskCheck reports whether a standalone gateway has just started and has not yet learned from the
 // upstream whether its disk was restored from an old image. Devices reconnect before that check completes. In
 // a multi-node site, the other replicas correct a restored disk.
 func (d *Downlink) awaitsDiskCheck() bool {
 	isStandaloneReader := d.c.Gateway == "" && d.c.Source != nil
-	if !isStandaloneReader || time.Since(d.started) >= diskCheckTime {
+	if !isStandaloneReader || time.Since(d.started) >= diskCheckTimeout {
 		return false
 	}
 	end := d.diskChecked.Load()
@@ -162,18 +162,18 @@ func (d *Downlink) Read(ctx context.Context) error {
 	}
 	for ctx.Err() == nil {
 		if d.c.MayRead() {
-			d.readTurn(ctx)
+			d.readWhileAllowed(ctx)
 		}
 		_ = retry.Sleep(ctx, retry.UntilNext(checkInterval)) // fails only if ctx is canceled
 	}
 	return nil
 }
 
-// readTurn reads until ctx is canceled or this gateway is no longer allowed to read.
-func (d *Downlink) readTurn(ctx context.Context) {
+// readWhileAllowed reads until ctx is canceled or this gateway is no longer allowed to read.
+func (d *Downlink) readWhileAllowed(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	var reader sync.WaitGroup
-	reader.Go(func() { d.readAgainAndAgain(ctx) })
+	reader.Go(func() { d.readWithRetry(ctx) })
 	for retry.Sleep(ctx, retry.UntilNext(checkInterval)) == nil && d.c.MayRead() {
 	}
 	cancel()
@@ -186,23 +186,23 @@ func (d *Downlink) readTurn(ctx context.Context) {
 // Bounds of the retry backoff. Every attempt to read opens a new connection, so a persistent failure must not
 // be retried often.
 const (
-	minPause = 100 * time.Millisecond
-	maxPause = time.Minute
+	minBackoff = 100 * time.Millisecond
+	maxBackoff = time.Minute
 )
 
-func (d *Downlink) readAgainAndAgain(ctx context.Context) {
-	pause := retry.Backoff{Min: minPause, Max: maxPause}
+func (d *Downlink) readWithRetry(ctx context.Context) {
+	backoff := retry.Backoff{Min: minBackoff, Max: maxBackoff}
 	for {
-		began := time.Now()
-		storing, err := d.readOnce(ctx)
+		start := time.Now()
+		resetBackoff, err := d.readOnce(ctx)
 		if ctx.Err() != nil {
 			return
 		}
-		if storing || time.Since(began) > maxPause {
-			pause.Reset()
+		if resetBackoff || time.Since(start) > maxBackoff {
+			backoff.Reset()
 		}
 		d.setReading(err)
-		if pause.Sleep(ctx) != nil {
+		if backoff.Sleep(ctx) != nil {
 			return
 		}
 	}
@@ -210,7 +210,7 @@ func (d *Downlink) readAgainAndAgain(ctx context.Context) {
 
 // readOnce reads until an error occurs. The first result is true if the site received commands in the
 // meantime or the upstream was never contacted, in which case there is no need to back off further.
-func (d *Downlink) readOnce(ctx context.Context) (storing bool, err error) {
+func (d *Downlink) readOnce(ctx context.Context) (resetBackoff bool, err error) {
 	if err := d.c.Table.Create(ctx); err != nil {
 		return true, err
 	}

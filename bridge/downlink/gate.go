@@ -29,10 +29,10 @@ type gate struct {
 	alarm  alarm
 	claims map[int64]*claim // by offset
 
-	commands stall // the subscriber's progress in the commands stream
-	messages stall // its progress in the partitions that a command is waiting for
-	retained stall // a retained command for a new subscription
-	repeats  stall // since the first redelivery had to wait; redeliveries block all other messages
+	commands     stall // the subscriber's progress in the commands stream
+	messages     stall // its progress in the partitions that a command is waiting for
+	retained     stall // a retained command for a new subscription
+	redeliveries stall // since the first redelivery had to wait; redeliveries block all other messages
 
 	dropped []droppedCommand
 
@@ -40,7 +40,7 @@ type gate struct {
 	// field is per topic, and the second applies to all topics.
 	overtaken    map[string]int64
 	allOvertaken int64
-	passed       int64 // the highest per-topic offset so far
+	maxOvertaken int64 // the highest per-topic offset so far
 	// newerFrom maps each topic to the first command that is newer than a local message that this connection
 	// has received.
 	newerFrom map[string]int64
@@ -49,14 +49,14 @@ type gate struct {
 }
 
 const (
-	// stallTime is how long a message waits for a command that is making no progress, and vice versa. It is
+	// stallTimeout is how long a message waits for a command that is making no progress, and vice versa. It is
 	// longer than an election takes.
-	stallTime = 5 * time.Second
-	// maxStallTime is how long a message waits if the table cannot record that it is overtaking the command.
-	maxStallTime = 30 * time.Second
-	// retainedStallTime replaces stallTime for a retained command, which blocks all messages of a new
+	stallTimeout = 5 * time.Second
+	// maxStallTimeout is how long a message waits if the table cannot record that it is overtaking the command.
+	maxStallTimeout = 30 * time.Second
+	// retainedStallTimeout replaces stallTimeout for a retained command, which blocks all messages of a new
 	// subscription.
-	retainedStallTime = 2 * time.Second
+	retainedStallTimeout = 2 * time.Second
 	// claimsAhead is how many commands on a topic are claimed at once, so that a burst does not need one
 	// commit per command.
 	claimsAhead = 64
@@ -79,14 +79,14 @@ func (g *gate) Admit(m *record.Message, d fanout.Delivery) mqtt.Admission {
 	if d.Retained && g.newest.supersedes(m) {
 		return mqtt.Admission{}
 	}
-	return g.noteAdmitted(g.admit(m, d), d)
+	return g.trackAdmitted(g.admit(m, d), d)
 }
 
-// noteAdmitted records the admitted message as the newest on its topic, unless it is a retained message. It
+// trackAdmitted records the admitted message as the newest on its topic, unless it is a retained message. It
 // returns a.
-func (g *gate) noteAdmitted(a mqtt.Admission, d fanout.Delivery) mqtt.Admission {
+func (g *gate) trackAdmitted(a mqtt.Admission, d fanout.Delivery) mqtt.Admission {
 	if a.Message != nil && !d.Retained {
-		g.newest.note(a.Message)
+		g.newest.update(a.Message)
 	}
 	return a
 }
@@ -109,10 +109,10 @@ func (g *gate) admit(m *record.Message, d fanout.Delivery) mqtt.Admission {
 	return mqtt.Admission{Message: m}
 }
 
-// AdmitRepeat implements [mqtt.CommandGate]. Redeliveries are sent in their original order, before all other
+// AdmitRedelivery implements [mqtt.CommandGate]. Redeliveries are sent in their original order, before all other
 // messages.
-func (g *gate) AdmitRepeat(m *record.Message, d fanout.Delivery) mqtt.Admission {
-	return g.noteAdmitted(g.admitRepeat(m, d), d)
+func (g *gate) AdmitRedelivery(m *record.Message, d fanout.Delivery) mqtt.Admission {
+	return g.trackAdmitted(g.admitRepeat(m, d), d)
 }
 
 func (g *gate) admitRepeat(m *record.Message, d fanout.Delivery) mqtt.Admission {
@@ -127,11 +127,11 @@ func (g *gate) admitRepeat(m *record.Message, d fanout.Delivery) mqtt.Admission 
 		return g.admitRetained(m, d)
 	}
 	a := g.admitCommand(m, d, false)
-	if !a.MustWait || g.repeats.at(0) < stallTime {
+	if !a.MustWait || g.redeliveries.at(0) < stallTimeout {
 		return a
 	}
 	if g.mayReject(m.Topic, m.Command.Device, d) {
-		g.reject(m.Offset, notRepeated)
+		g.reject(m.Offset, reasonNotRedelivered)
 		g.dropped = append(g.dropped, droppedCommand{m.Topic, m.Offset})
 	}
 	return g.skip(m)
@@ -150,21 +150,21 @@ func (g *gate) followsDropped(m *record.Message) (waited time.Duration, mustWait
 	if len(g.dropped) == 0 {
 		return 0, false
 	}
-	waited = g.repeats.at(0)
+	waited = g.redeliveries.at(0)
 	g.dropped = slices.DeleteFunc(g.dropped, func(c droppedCommand) bool {
-		noted, written := g.d.isWithdrawn(c.offset)
-		return written || !noted || waited >= maxStallTime
+		requested, written := g.d.isWithdrawn(c.offset)
+		return written || !requested || waited >= maxStallTimeout
 	})
 	isOnTopic := slices.ContainsFunc(g.dropped, func(c droppedCommand) bool { return c.topic == m.Topic })
-	return waited - stallTime, isOnTopic && hasRecord(m)
+	return waited - stallTimeout, isOnTopic && hasRecord(m)
 }
 
 // hasRecord reports whether a message is stored in a log. A message that is not may never be offered again,
 // so it cannot wait for long.
 func hasRecord(m *record.Message) bool { return m.Partition.Stream != "" }
 
-// NoteFull implements [mqtt.CommandGate].
-func (g *gate) NoteFull() { g.commands, g.messages, g.retained = stall{}, stall{}, stall{} }
+// MarkFull implements [mqtt.CommandGate].
+func (g *gate) MarkFull() { g.commands, g.messages, g.retained = stall{}, stall{}, stall{} }
 
 // Close implements [mqtt.CommandGate].
 func (g *gate) Close() {
@@ -181,7 +181,7 @@ func (g *gate) admitCommand(m *record.Message, d fanout.Delivery, ordered bool) 
 		return g.skip(m)
 	}
 	if g.d.isForbidden(m.Topic) {
-		return g.drop(m, d, notAllowed)
+		return g.drop(m, d, reasonNotAllowed)
 	}
 	if ordered {
 		if waited, ok := g.hasReached(m.Command.After); !ok {
@@ -189,7 +189,7 @@ func (g *gate) admitCommand(m *record.Message, d fanout.Delivery, ordered bool) 
 		}
 	}
 	if g.isOvertakenHere(m) || ordered && g.newest.supersedes(m) {
-		return g.drop(m, d, heldUp)
+		return g.drop(m, d, reasonOvertaken)
 	}
 
 	awaitsDiskCheck := g.d.awaitsDiskCheck() // read before the entry, which the check may withdraw
@@ -198,48 +198,48 @@ func (g *gate) admitCommand(m *record.Message, d fanout.Delivery, ordered bool) 
 	// deletes a notice only after it has updated the entry.
 	c := g.claims[m.Offset]
 	claimed := c != nil && c.isVisible()
-	noted, written := g.d.isWithdrawn(m.Offset)
-	e, booked := g.lookUp(m.Offset)
+	requested, written := g.d.isWithdrawn(m.Offset)
+	e, registered := g.lookup(m.Offset)
 
 	by := g.receiver(d)
 	switch {
 	case written, e != nil && e.Withdrawn != "":
 		return g.skip(m)
-	case noted: // skipping it before the withdrawal is written would let the newer message through
+	case requested: // skipping it before the withdrawal is written would let the newer message through
 		return g.wait(g.commands.at(m.Offset))
 	}
-	needsClaim := isAddressee && mayBeOpen(e, booked)
-	if isAddressee && !needsClaim && !g.getsSettled(m, e, by) {
+	needsClaim := isAddressee && mayBeOpen(e, registered)
+	if isAddressee && !needsClaim && !g.shouldDeliverSettled(m, e, by) {
 		return g.skip(m)
 	}
 	if ordered && e != nil && g.hasLostSuccessor(e) {
-		return g.drop(m, d, successorDeleted)
+		return g.drop(m, d, reasonSuccessorDeleted)
 	}
-	if ordered && e != nil && g.hasGotNewer(e, by) {
-		return g.drop(m, d, heldUp)
+	if ordered && e != nil && g.receivedNewer(e, by) {
+		return g.drop(m, d, reasonOvertaken)
 	}
 	local, known := g.withLocalExpiry(m)
 	switch {
-	case !known && !needsClaim && m.Offset < g.passed:
+	case !known && !needsClaim && m.Offset < g.maxOvertaken:
 		return g.skip(m) // moves the saved session past the overtaken copies, which only this gate knows about
 	case !known:
-		g.d.noteTimeWanted()
+		g.d.markWaitingForTime()
 		return g.wait(g.commands.at(m.Offset))
 	case local.Expired(time.Now()):
 		if needsClaim { // the ledger's clock may lag slightly, in which case it would conclude that there is no addressee
-			g.d.claims.putNote(noteKey(m.Offset, withdrawnName), &note{Kind: noteWithdrawn, State: Expired, Reason: expiryPassed})
+			g.d.claims.putNotice(noticeKey(m.Offset, withdrawnName), &notice{Kind: noticeWithdrawn, State: Expired, Reason: reasonExpired})
 		}
 		return g.skip(m)
 	case awaitsDiskCheck:
-		return g.wait(diskCheckPause)
+		return g.wait(diskCheckWait)
 	case needsClaim && c == nil:
 		c = g.claim(m, d, by)
-		claimed = c != nil && c.free
+		claimed = c != nil && c.outcomeOnly
 	}
 	switch {
-	case needsClaim && (!booked || !claimed):
-		return g.wait(max(g.commands.at(m.Offset), claimPause))
-	case !booked:
+	case needsClaim && (!registered || !claimed):
+		return g.wait(max(g.commands.at(m.Offset), claimWait))
+	case !registered:
 		return g.wait(g.commands.at(m.Offset))
 	case needsClaim:
 		return mqtt.Admission{Message: local, Claim: c}
@@ -248,16 +248,16 @@ func (g *gate) admitCommand(m *record.Message, d fanout.Delivery, ordered bool) 
 	return mqtt.Admission{Message: local}
 }
 
-// diskCheckPause, when passed to wait, makes a gate poll for the end of the disk check ten times a second.
-const diskCheckPause = 400 * time.Millisecond
+// diskCheckWait, when passed to wait, makes a gate poll for the end of the disk check ten times a second.
+const diskCheckWait = 400 * time.Millisecond
 
-// claimPause, when passed to wait, makes a gate poll only rarely while it waits for a claim, since the table
+// claimWait, when passed to wait, makes a gate poll only rarely while it waits for a claim, since the table
 // wakes it anyway.
-const claimPause = 500 * time.Millisecond
+const claimWait = 500 * time.Millisecond
 
-// getsSettled reports whether an addressee should receive a command that already has a final state. e is nil
+// shouldDeliverSettled reports whether an addressee should receive a command that already has a final state. e is nil
 // if the entry has been evicted.
-func (g *gate) getsSettled(m *record.Message, e *entry, by receiver) bool {
+func (g *gate) shouldDeliverSettled(m *record.Message, e *entry, by receiver) bool {
 	switch {
 	case e == nil:
 		return false
@@ -267,7 +267,7 @@ func (g *gate) getsSettled(m *record.Message, e *entry, by receiver) bool {
 		// device receives.
 		later, _ := g.d.index.from(m.Topic, m.Offset+1, math.MaxInt)
 		last := !slices.ContainsFunc(later, func(e *entry) bool { return e.isDeliveredTo(by) })
-		followsOlder := g.hasGotOlder(m.Topic, m.Offset) || g.newest.isLocalBefore(m)
+		followsOlder := g.receivedOlder(m.Topic, m.Offset) || g.newest.isLocalBefore(m)
 		return e.State == Delivered && last && followsOlder
 	}
 	return e.Device == "" || e.By.Client == by.Client // another subscriber to exactly this topic, or another user with the same client ID
@@ -277,7 +277,7 @@ func (g *gate) getsSettled(m *record.Message, e *entry, by receiver) bool {
 // delivered regardless of its state.
 func (g *gate) admitRetained(m *record.Message, d fanout.Delivery) mqtt.Admission {
 	if g.d.awaitsDiskCheck() {
-		return g.wait(diskCheckPause)
+		return g.wait(diskCheckWait)
 	}
 	if g.d.index.isStale(m.Offset) || g.d.isForbidden(m.Topic) {
 		return g.skip(m)
@@ -285,7 +285,7 @@ func (g *gate) admitRetained(m *record.Message, d fanout.Delivery) mqtt.Admissio
 	isAddressee := mqtt.IsAddressee(m.Command.Device, g.Client, d.Exact)
 	local, known := g.withLocalExpiry(m)
 	if !known {
-		g.d.noteTimeWanted()
+		g.d.markWaitingForTime()
 	}
 	isForAnother, mayBeExpired := d.Exact && !isAddressee, !known || local.Expired(time.Now())
 	if isForAnother || mayBeExpired {
@@ -293,11 +293,11 @@ func (g *gate) admitRetained(m *record.Message, d fanout.Delivery) mqtt.Admissio
 	}
 	c := g.claims[m.Offset]
 	claimed := c != nil && c.isVisible()
-	e, booked := g.lookUp(m.Offset)
+	e, registered := g.lookup(m.Offset)
 	if e != nil && e.Withdrawn != "" && !m.IsState() {
 		return g.skip(m)
 	}
-	pending := !booked || e != nil && e.State == Pending
+	pending := !registered || e != nil && e.State == Pending
 	if !isAddressee || !pending {
 		g.release(m.Offset)
 		return mqtt.Admission{Message: local}
@@ -306,12 +306,12 @@ func (g *gate) admitRetained(m *record.Message, d fanout.Delivery) mqtt.Admissio
 		c = g.claim(m, d, g.receiver(d))
 	}
 	switch waited := g.retained.at(m.Offset); {
-	case c != nil && c.free, claimed && booked:
+	case c != nil && c.outcomeOnly, claimed && registered:
 		g.retained = stall{}
 		return mqtt.Admission{Message: local, Claim: c}
 	case m.IsState(): // the table has no space for its outcome
 		return mqtt.Admission{Message: local}
-	case waited < retainedStallTime:
+	case waited < retainedStallTimeout:
 		return g.wait(waited)
 	}
 	g.retained = stall{}
@@ -332,7 +332,7 @@ func (g *gate) admitMessage(m *record.Message, d fanout.Delivery, p fanout.Progr
 		end = max(end, log.EndOffset())
 	}
 	from := max(next, g.allOvertaken, g.overtaken[m.Topic])
-	entries, booked := g.d.index.from(m.Topic, from, math.MaxInt)
+	entries, registered := g.d.index.from(m.Topic, from, math.MaxInt)
 	var older []*entry
 	for _, e := range entries {
 		if e.Withdrawn == "" && precedes(e, m) {
@@ -341,23 +341,23 @@ func (g *gate) admitMessage(m *record.Message, d fanout.Delivery, p fanout.Progr
 	}
 	// A command whose entry has not reached this gateway may also be older, and its sender may already have a
 	// receipt.
-	hasUnbooked := max(from, booked) < end
-	if len(older) > 0 || hasUnbooked {
+	hasUnregistered := max(from, registered) < end
+	if len(older) > 0 || hasUnregistered {
 		waited := g.commands.at(next)
-		if waited < stallTime {
+		if waited < stallTimeout {
 			return g.wait(waited)
 		}
-		canWait := hasRecord(m) && waited < maxStallTime
-		if recorded := g.withdraw(older, d) && !hasUnbooked; !recorded && canWait {
-			return g.wait(waited - stallTime)
+		canWait := hasRecord(m) && waited < maxStallTimeout
+		if recorded := g.withdraw(older, d) && !hasUnregistered; !recorded && canWait {
+			return g.wait(waited - stallTimeout)
 		}
-		if hasUnbooked {
+		if hasUnregistered {
 			g.allOvertaken = end
 		}
 		g.overtake(older)
 		g.alarm.set(0)
 	}
-	if next >= max(end, booked) {
+	if next >= max(end, registered) {
 		g.commands, g.overtaken = stall{}, nil
 	}
 	return g.admitOlder(m, d, entries)
@@ -375,7 +375,7 @@ func (g *gate) awaitsVerification(log fanout.Log) bool {
 	if done == nil {
 		return false
 	}
-	g.alarm.set(stallTime)
+	g.alarm.set(stallTimeout)
 	go func() {
 		<-done
 		g.alarm.ringIfSet()
@@ -402,14 +402,14 @@ func (g *gate) admitOlder(m *record.Message, d fanout.Delivery, commands []*entr
 		if barrier, ok := e.barrier.In(m.Partition); !ok || barrier <= m.Offset {
 			continue
 		}
-		if e.isDeliveredTo(g.receiver(d)) && !g.hasGotOlder(m.Topic, e.offset) {
+		if e.isDeliveredTo(g.receiver(d)) && !g.receivedOlder(m.Topic, e.offset) {
 			return mqtt.Admission{}
 		}
 		if mqtt.IsAddressee(e.Device, g.Client, d.Exact) {
 			first = min(first, e.offset)
 		}
 	}
-	if first < math.MaxInt64 && !g.hasGotOlder(m.Topic, first) {
+	if first < math.MaxInt64 && !g.receivedOlder(m.Topic, first) {
 		if g.newerFrom == nil {
 			g.newerFrom = map[string]int64{}
 		}
@@ -418,9 +418,9 @@ func (g *gate) admitOlder(m *record.Message, d fanout.Delivery, commands []*entr
 	return mqtt.Admission{Message: m}
 }
 
-// hasGotOlder reports whether this connection has received a local message that is older than the command at
+// receivedOlder reports whether this connection has received a local message that is older than the command at
 // the given topic and offset.
-func (g *gate) hasGotOlder(topic string, offset int64) bool {
+func (g *gate) receivedOlder(topic string, offset int64) bool {
 	from, ok := g.newerFrom[topic]
 	return ok && from <= offset
 }
@@ -433,9 +433,9 @@ func (g *gate) withdraw(older []*entry, d fanout.Delivery) (written bool) {
 		if !e.isOpen() || !g.mayReject(e.Topic, e.Device, d) {
 			continue
 		}
-		noted, isInTable := g.d.isWithdrawn(e.offset)
-		if !noted {
-			g.reject(e.offset, heldUp)
+		requested, isInTable := g.d.isWithdrawn(e.offset)
+		if !requested {
+			g.reject(e.offset, reasonOvertaken)
 		}
 		written = written && isInTable
 	}
@@ -448,7 +448,7 @@ func (g *gate) overtake(older []*entry) {
 		if g.overtaken == nil {
 			g.overtaken = map[string]int64{}
 		}
-		g.overtaken[e.Topic], g.passed = e.offset+1, max(g.passed, e.offset+1)
+		g.overtaken[e.Topic], g.maxOvertaken = e.offset+1, max(g.maxOvertaken, e.offset+1)
 	}
 }
 
@@ -458,10 +458,10 @@ func (g *gate) isOvertakenHere(m *record.Message) bool {
 
 // Reasons for rejecting a command.
 const (
-	heldUp           = "it was held up, and a newer message on its topic reached the device first"
-	notRepeated      = "it could not be redelivered when the device reconnected"
-	notAllowed       = "its topic matches no filter of the allow option in [downlink]"
-	successorDeleted = "a newer message on its topic was deleted before the device reconnected, so the device would have been left with the older one"
+	reasonOvertaken        = "it was held up, and a newer message on its topic reached the device first"
+	reasonNotRedelivered   = "it could not be redelivered when the device reconnected"
+	reasonNotAllowed       = "its topic matches no filter of the allow option in [downlink]"
+	reasonSuccessorDeleted = "a newer message on its topic was deleted before the device reconnected, so the device would have been left with the older one"
 )
 
 // hasLostSuccessor reports whether the local message that follows a command is no longer available to the
@@ -475,10 +475,10 @@ func (g *gate) hasLostSuccessor(e *entry) bool {
 	return false
 }
 
-// hasGotNewer reports whether the client received a message newer than the command on an earlier connection.
+// receivedNewer reports whether the client received a message newer than the command on an earlier connection.
 // This can happen because a gateway that is cut off from the commands stream does not know which commands it
 // is missing, and so cannot make messages wait for them.
-func (g *gate) hasGotNewer(e *entry, by receiver) bool {
+func (g *gate) receivedNewer(e *entry, by receiver) bool {
 	for _, at := range record.ParseBarrier(e.Successor) {
 		if p, reads := g.Progress(at.Partition); reads && at.Offset < p.Next {
 			return true
@@ -490,7 +490,7 @@ func (g *gate) hasGotNewer(e *entry, by receiver) bool {
 
 // drop skips a command, and also withdraws it if this client is entitled to reject it.
 func (g *gate) drop(m *record.Message, d fanout.Delivery, reason string) mqtt.Admission {
-	if mayBeOpen(g.lookUp(m.Offset)) && g.mayReject(m.Topic, m.Command.Device, d) {
+	if mayBeOpen(g.lookup(m.Offset)) && g.mayReject(m.Topic, m.Command.Device, d) {
 		g.reject(m.Offset, reason)
 	}
 	return g.skip(m)
@@ -500,7 +500,7 @@ func (g *gate) drop(m *record.Message, d fanout.Delivery, reason string) mqtt.Ad
 // position past the command.
 func (g *gate) reject(offset int64, reason string) {
 	g.release(offset)
-	g.d.claims.putNote(noteKey(offset, withdrawnName), &note{Kind: noteWithdrawn, State: Rejected, Reason: reason})
+	g.d.claims.putNotice(noticeKey(offset, withdrawnName), &notice{Kind: noticeWithdrawn, State: Rejected, Reason: reason})
 }
 
 // hasReached reports whether the subscriber has been offered all local messages below a barrier. If not, it
@@ -523,7 +523,7 @@ func (g *gate) hasReached(barrier record.Barrier) (waited time.Duration, ok bool
 	}
 	// A subscriber that is lagging must catch up, however long that takes. One that is at the end of its
 	// partitions may be waiting for records that an unclean election removed.
-	return waited, isLive && waited >= stallTime
+	return waited, isLive && waited >= stallTimeout
 }
 
 // mayReject reports whether this client is definitely an addressee of a command. Any other client must not
@@ -544,9 +544,9 @@ func (g *gate) receiver(d fanout.Delivery) receiver {
 	return r
 }
 
-// lookUp returns a command's entry, or nil if the ledger has not registered the command yet or has evicted
+// lookup returns a command's entry, or nil if the ledger has not registered the command yet or has evicted
 // it.
-func (g *gate) lookUp(offset int64) (e *entry, booked bool) {
+func (g *gate) lookup(offset int64) (e *entry, registered bool) {
 	if e = g.d.entry(offset); e != nil {
 		return e, true
 	}
@@ -556,8 +556,8 @@ func (g *gate) lookUp(offset int64) (e *entry, booked bool) {
 	return g.d.entry(offset), true // the entry may have arrived with the checkpoint
 }
 
-// mayBeOpen reports whether the result of lookUp describes a command that is open or has no entry yet.
-func mayBeOpen(e *entry, booked bool) bool { return !booked || e != nil && e.isOpen() }
+// mayBeOpen reports whether the result of lookup describes a command that is open or has no entry yet.
+func mayBeOpen(e *entry, registered bool) bool { return !registered || e != nil && e.isOpen() }
 
 // withLocalExpiry returns the command with its expiry converted to this gateway's monotonic clock. known is
 // false if the command has an expiry but the site does not know the time.
@@ -566,13 +566,13 @@ func (g *gate) withLocalExpiry(m *record.Message) (local *record.Message, known 
 		return m, true
 	}
 	now, source := g.d.now()
-	rest := min(m.Expires.Sub(now), m.Expires.Sub(m.Time))
-	return m.WithExpires(time.Now().Add(rest)), source != NoTime
+	remaining := min(m.Expires.Sub(now), m.Expires.Sub(m.Time))
+	return m.WithExpires(time.Now().Add(remaining)), source != NoTime
 }
 
 // claim claims a command and the next few on its topic. It returns nil if the table has no space.
 func (g *gate) claim(m *record.Message, d fanout.Delivery, by receiver) *claim {
-	if !g.d.hasRoomForNotes() {
+	if !g.d.hasSpaceForNotices() {
 		return nil
 	}
 	if g.claims == nil {
@@ -633,15 +633,15 @@ type alarm struct {
 }
 
 // set makes the alarm ring within the given delay. It never postpones an earlier deadline.
-func (a *alarm) set(pause time.Duration) {
+func (a *alarm) set(delay time.Duration) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	due := time.Now().Add(pause)
+	due := time.Now().Add(delay)
 	switch {
 	case a.timer == nil:
-		a.timer, a.due = time.AfterFunc(pause, a.ringIfSet), due
+		a.timer, a.due = time.AfterFunc(delay, a.ringIfSet), due
 	case a.due.IsZero() || due.Before(a.due):
-		a.timer.Reset(pause)
+		a.timer.Reset(delay)
 		a.due = due
 	}
 }

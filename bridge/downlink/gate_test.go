@@ -13,9 +13,9 @@ import (
 
 // A standalone gateway holds its stored commands until it knows whether its disk was restored from an old
 // image, or until the check times out because there is no uplink.
-func TestStoredCommandsWaitForTheDiskCheck(t *testing.T) {
+func TestStoredCommandsWaitForDiskCheck(t *testing.T) {
 	for name, end := range map[string]func(*Downlink){
-		"without an uplink": func(*Downlink) { time.Sleep(diskCheckTime) },
+		"without an uplink": func(*Downlink) { time.Sleep(diskCheckTimeout) },
 		"with an old image": func(d *Downlink) {
 			(&Inbox{d: d, end: 2}).Connected()
 			if !d.awaitsDiskCheck() {

@@ -65,7 +65,7 @@ func (d *Downlink) newInbox() (*Inbox, error) {
 func (in *Inbox) eachOrigin(from int64, f func(o Origin, offset int64)) (err error) {
 	for from < in.end && err == nil {
 		from, err = scan(in.log, from, func(r *batch.Record) bool {
-			if o, ok := originOf(r); ok && r.Offset < in.end {
+			if o, ok := parseOrigin(r); ok && r.Offset < in.end {
 				f(o, r.Offset)
 			}
 			return true
@@ -115,11 +115,11 @@ func (in *Inbox) Connected() {
 	in.d.setReading(nil)
 }
 
-// NoteNamesake reports that another site with the same name is reading the same commands.
-func (in *Inbox) NoteNamesake() {
+// ReportDuplicateSite reports that another site with the same name is reading the same commands.
+func (in *Inbox) ReportDuplicateSite() {
 	in.d.mu.Lock()
 	defer in.d.mu.Unlock()
-	in.d.namesakeAt = time.Now()
+	in.d.duplicateSiteAt = time.Now()
 }
 
 // IsForSite reports whether an upstream record concerns this site. If the site has its own topic, every
@@ -139,22 +139,24 @@ func (in *Inbox) Add(ctx context.Context, c *Command) error {
 		in.Skip(c.Origin)
 		return nil
 	}
-	isUnproven := c.Origin.Next <= in.last[c.Origin.Partition].Unproven
-	origin := in.following(c.Origin)
+	inDoubt := c.Origin.Next <= in.last[c.Origin.Partition].InDoubtBelow
+	origin := in.carryInDoubt(c.Origin)
 	topic := record.TopicOf(&c.Record)
 	id, wantsReceipts := c.id()
 	var receipt []batch.RecordHeader
 	if wantsReceipts {
 		receipt = append(receipt, textHeader(record.HeaderReceipt, id))
 	}
-	addFinal := func(key, reason string) error { return in.addNote(ctx, key+quoted(topic), reason, origin, receipt) }
+	addFinal := func(key, reason string) error {
+		return in.addControlRecord(ctx, key+displayTopic(topic), reason, origin, receipt)
+	}
 
 	p, invalid := c.parse(&in.d.c)
-	now, source, err := in.timeFor(ctx, c, isUnproven || invalid == nil && p.hasExpiry)
+	now, source, err := in.timeFor(ctx, c, inDoubt || invalid == nil && p.hasExpiry)
 	switch {
 	case err != nil:
 		return err
-	case isUnproven && !in.isSentSinceStart(c, now, source):
+	case inDoubt && !in.isSentSinceStart(c, now, source):
 		return addFinal(keyHeldBack, "the site held it back, since it can't prove that it is new: it has a new or restored disk, or was off for "+
 			"longer than Kafka keeps its position. Check the device before you send it again")
 	case invalid != nil:
@@ -172,9 +174,9 @@ func (in *Inbox) Add(ctx context.Context, c *Command) error {
 		}
 		// MQTT expiry has a resolution of one second. The record is backdated by up to a second so that it
 		// expires at exactly the right time.
-		rest := p.expiry - age
-		seconds := (rest + time.Second - 1) / time.Second
-		now = now.Add(rest - seconds*time.Second)
+		remaining := p.expiry - age
+		seconds := (remaining + time.Second - 1) / time.Second
+		now = now.Add(remaining - seconds*time.Second)
 		p.headers = append(p.headers, textHeader(record.HeaderExpiry, strconv.FormatInt(int64(seconds), 10)))
 	}
 	headers := append(p.headers, textHeader(record.HeaderCommand, id), textHeader(record.HeaderAfter, in.barrier(topic).String()))
@@ -221,18 +223,18 @@ const (
 // AwaitTime returns the site's time. If the time source is unreliable, it first stores the commands added so
 // far and waits for a better source. It returns the context's error or an error from [Inbox.Commit].
 func (in *Inbox) AwaitTime(ctx context.Context) (time.Time, TimeSource, error) {
-	const pause = 100 * time.Millisecond
-	for ; ; in.d.timeWaited += pause {
+	const pollInterval = 100 * time.Millisecond
+	for ; ; in.d.timeWaited += pollInterval {
 		now, source := in.d.now()
 		limit := map[TimeSource]time.Duration{NoTime: noTimeWait, BatteryClock: batteryWait}[source]
 		if in.d.timeWaited >= limit {
 			return now, source, nil
 		}
-		if in.d.timeWaited == 0 && in.d.c.AskTime != nil {
-			in.d.c.AskTime()
+		if in.d.timeWaited == 0 && in.d.c.RequestTime != nil {
+			in.d.c.RequestTime()
 		}
-		in.d.noteTimeWanted()
-		if err := errors.Join(in.Commit(ctx), retry.Sleep(ctx, pause)); err != nil {
+		in.d.markWaitingForTime()
+		if err := errors.Join(in.Commit(ctx), retry.Sleep(ctx, pollInterval)); err != nil {
 			return now, source, err
 		}
 	}
@@ -277,12 +279,12 @@ func (in *Inbox) awaitLog(id metadata.PartitionID) (fanout.Log, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), watermarkTimeout)
 	defer cancel()
 	_, hasWaited := in.unreadable.LoadAndDelete(id)
-	for pause := (retry.Backoff{Min: 10 * time.Millisecond, Max: 100 * time.Millisecond}); ; {
+	for backoff := (retry.Backoff{Min: 10 * time.Millisecond, Max: 100 * time.Millisecond}); ; {
 		log, err := in.d.c.Logs(id)
 		if !errors.Is(err, replica.ErrUnreachable) {
 			return log, err
 		}
-		if hasWaited || pause.Sleep(ctx) != nil {
+		if hasWaited || backoff.Sleep(ctx) != nil {
 			in.unreadable.Store(id, nil)
 			return nil, err
 		}
@@ -302,24 +304,24 @@ func currentWatermark(log fanout.Log) int64 {
 	if replicated, ok := log.(replicatedLog); ok {
 		ctx, cancel := context.WithTimeout(context.Background(), watermarkTimeout)
 		defer cancel()
-		end, pause := replicated.AckedBelow(), retry.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
-		for log.HighWatermark() < min(end, replicated.AckedBelow()) && pause.Sleep(ctx) == nil {
+		end, backoff := replicated.AckedBelow(), retry.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
+		for log.HighWatermark() < min(end, replicated.AckedBelow()) && backoff.Sleep(ctx) == nil {
 		}
 	}
 	return log.HighWatermark()
 }
 
-// following returns o, the origin of a partition's next record, with the in-doubt offset carried over from
+// carryInDoubt returns o, the origin of a partition's next record, with the in-doubt offset carried over from
 // the previous record.
-func (in *Inbox) following(o Origin) Origin {
-	if unproven := in.last[o.Partition].Unproven; unproven > o.Next {
-		o.Unproven = unproven
+func (in *Inbox) carryInDoubt(o Origin) Origin {
+	if inDoubtBelow := in.last[o.Partition].InDoubtBelow; inDoubtBelow > o.Next {
+		o.InDoubtBelow = inDoubtBelow
 	}
 	return o
 }
 
 // Skip advances the position past a record that is not a command for this site.
-func (in *Inbox) Skip(o Origin) { in.MoveTo(in.following(o)) }
+func (in *Inbox) Skip(o Origin) { in.MoveTo(in.carryInDoubt(o)) }
 
 // MoveTo sets the position in a partition without notifying the operator.
 func (in *Inbox) MoveTo(o Origin) { in.last[o.Partition], in.skipped[o.Partition] = o, o }
@@ -327,22 +329,22 @@ func (in *Inbox) MoveTo(o Origin) { in.last[o.Partition], in.skipped[o.Partition
 // AddGap moves the position to o because the upstream has lost or deleted commands. text is shown to the
 // operator. It returns the same errors as [Inbox.Commit].
 func (in *Inbox) AddGap(ctx context.Context, o Origin, text string) error {
-	return in.addNote(ctx, keyGap, text, o, nil)
+	return in.addControlRecord(ctx, keyGap, text, o, nil)
 }
 
-// PassOver moves the position to o, skipping commands that may have been on a previous disk of the site. text
+// SkipInDoubt moves the position to o, skipping commands that may have been on a previous disk of the site. text
 // is shown to the operator. restored means that the site was restored from an old image, so its pending
 // commands may have been delivered too. It returns the same errors as [Inbox.Commit].
-func (in *Inbox) PassOver(ctx context.Context, o Origin, text string, restored bool) error {
-	key := keyUnproven
+func (in *Inbox) SkipInDoubt(ctx context.Context, o Origin, text string, restored bool) error {
+	key := keyInDoubt
 	if restored {
 		key = keyRestored
 	}
-	return in.addNote(ctx, key, text, o, nil)
+	return in.addControlRecord(ctx, key, text, o, nil)
 }
 
-// addNote adds a control record, which is not delivered to subscribers.
-func (in *Inbox) addNote(ctx context.Context, key, text string, o Origin, headers []batch.RecordHeader) error {
+// addControlRecord adds a control record, which is not delivered to subscribers.
+func (in *Inbox) addControlRecord(ctx context.Context, key, text string, o Origin, headers []batch.RecordHeader) error {
 	now, _ := in.d.now()
 	return in.add(ctx, &batch.Record{Timestamp: now.UnixMilli(), Key: []byte(key), Value: []byte(text), Headers: headers}, o)
 }
@@ -367,7 +369,7 @@ func (in *Inbox) add(ctx context.Context, r *batch.Record, o Origin) error {
 // leader rejects the batch, or the ledger does not process the previous commands in time.
 func (in *Inbox) Commit(ctx context.Context) error {
 	for _, o := range in.skipped {
-		if err := in.addNote(ctx, keySkipped, "", o, nil); err != nil {
+		if err := in.addControlRecord(ctx, keySkipped, "", o, nil); err != nil {
 			return err
 		}
 	}

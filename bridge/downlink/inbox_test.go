@@ -16,14 +16,14 @@ import (
 
 // A site waits for a better time source only once, so that the commands after the first are not delayed
 // again.
-func TestWaitForTheTimeEnds(t *testing.T) {
+func TestAwaitTimeWaitsOnlyOnce(t *testing.T) {
 	for source, want := range map[TimeSource]time.Duration{NoTime: noTimeWait, BatteryClock: batteryWait, SyncedClock: 0} {
 		synctest.Test(t, func(t *testing.T) {
 			d := &Downlink{c: Config{Now: func() (time.Time, TimeSource) { return time.Now(), source }, Logger: slog.New(slog.DiscardHandler)}}
-			in, began := &Inbox{d: d, open: batch.NewBuilder(metadata.CodecNone)}, time.Now()
+			in, start := &Inbox{d: d, open: batch.NewBuilder(metadata.CodecNone)}, time.Now()
 			for range 2 {
-				if _, got, err := in.AwaitTime(t.Context()); got != source || err != nil || time.Since(began) != want {
-					t.Errorf("got the source %d and %v after %s, want %d after %s", got, err, time.Since(began), source, want)
+				if _, got, err := in.AwaitTime(t.Context()); got != source || err != nil || time.Since(start) != want {
+					t.Errorf("got the source %d and %v after %s, want %d after %s", got, err, time.Since(start), source, want)
 				}
 			}
 		})
@@ -61,28 +61,28 @@ func TestBarrierWaitsForPartition(t *testing.T) {
 		"stays offline":   {opensAfter: never},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			began := time.Now()
+			start := time.Now()
 			d := &Downlink{c: Config{
 				Partitions: func(string) []metadata.PartitionID { return []metadata.PartitionID{{Stream: "control"}} },
 				Logs: func(metadata.PartitionID) (fanout.Log, error) {
-					if time.Since(began) < test.opensAfter {
+					if time.Since(start) < test.opensAfter {
 						return nil, replica.ErrUnreachable
 					}
-					return laggingLog{committedAt: began.Add(test.commitsAfter)}, nil
+					return laggingLog{committedAt: start.Add(test.commitsAfter)}, nil
 				},
 			}}
 			in := &Inbox{d: d}
 			for range 3 {
 				in.watermarks = map[metadata.PartitionID]*int64{}
-				if got := in.barrier("press/set").String(); got != test.want || time.Since(began) > watermarkTimeout {
-					t.Errorf("%s: the barrier is %q after %s, want %q", name, got, time.Since(began), test.want)
+				if got := in.barrier("press/set").String(); got != test.want || time.Since(start) > watermarkTimeout {
+					t.Errorf("%s: the barrier is %q after %s, want %q", name, got, time.Since(start), test.want)
 				}
 			}
 		})
 	}
 }
 
-func TestAgeOfCommand(t *testing.T) {
+func TestCommandAge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := time.Now()
 		for name, test := range map[string]struct {
@@ -129,9 +129,9 @@ func TestTimeFromCommands(t *testing.T) {
 	})
 }
 
-func TestOriginSurvivesItsHeader(t *testing.T) {
-	for _, want := range []Origin{{Partition: 3, Next: 7, Time: -1, Sum: 0xabc}, {Next: 1, Unproven: 9}} {
-		if got, ok := originOf(&batch.Record{Headers: []batch.RecordHeader{want.header()}}); !ok || got != want {
+func TestOriginHeaderRoundTrip(t *testing.T) {
+	for _, want := range []Origin{{Partition: 3, Next: 7, Time: -1, Sum: 0xabc}, {Next: 1, InDoubtBelow: 9}} {
+		if got, ok := parseOrigin(&batch.Record{Headers: []batch.RecordHeader{want.header()}}); !ok || got != want {
 			t.Errorf("got %+v, %t; want %+v", got, ok, want)
 		}
 	}

@@ -29,12 +29,12 @@ type index struct {
 // ctx is canceled.
 func (d *Downlink) followTable(ctx context.Context) {
 	for key := range d.c.Table.Changes(ctx) {
-		if offset, ok := offsetOf(key, entryPrefix); ok {
+		if offset, ok := parseOffset(key, entryPrefix); ok {
 			e := d.entry(offset)
 			d.index.set(offset, e)
-			d.claims.noteEntry(offset, e)
+			d.claims.entryChanged(offset, e)
 		}
-		if offset, ok := offsetOf(key, notePrefix); ok {
+		if offset, ok := parseOffset(key, noticePrefix); ok {
 			d.claims.resume(offset)
 			retry.Wake(d.ledgerWork)
 		}
@@ -57,7 +57,7 @@ func (d *Downlink) followCheckpoint() {
 	const maxLookups = 4096 // beyond this, reading all entries is faster
 	if from := d.index.end(); c.Next-from > maxLookups {
 		for key, value := range d.c.Table.Range(entryPrefix) {
-			offset, _ := offsetOf(key, entryPrefix)
+			offset, _ := parseOffset(key, entryPrefix)
 			d.index.set(offset, decodeEntry(offset, value))
 		}
 	} else {
@@ -91,7 +91,7 @@ func (x *index) set(offset int64, e *entry) {
 	topic, known := x.topics[offset]
 	if known {
 		all := x.byTopic[topic]
-		i := firstFrom(all, offset)
+		i := lowerBound(all, offset)
 		if e != nil && e.Topic == topic && e.After == all[i].After {
 			e.barrier, all[i] = all[i].barrier, e
 			return
@@ -107,14 +107,14 @@ func (x *index) set(offset int64, e *entry) {
 	}
 	e.barrier = record.ParseBarrier(e.After)
 	all := x.byTopic[e.Topic]
-	x.topics[offset], x.byTopic[e.Topic] = e.Topic, slices.Insert(all, firstFrom(all, offset), e)
+	x.topics[offset], x.byTopic[e.Topic] = e.Topic, slices.Insert(all, lowerBound(all, offset), e)
 	if e.isOpen() && !e.Retain {
 		x.fresh = append(x.fresh, offset)
 	}
 }
 
-// firstFrom returns the index of the first entry at or above offset.
-func firstFrom(sorted []*entry, offset int64) int {
+// lowerBound returns the index of the first entry at or above offset.
+func lowerBound(sorted []*entry, offset int64) int {
 	i, _ := slices.BinarySearchFunc(sorted, offset, func(e *entry, offset int64) int { return cmp.Compare(e.offset, offset) })
 	return i
 }
@@ -138,7 +138,7 @@ func (x *index) from(topic string, offset int64, n int) (entries []*entry, end i
 	x.mu.RLock()
 	defer x.mu.RUnlock()
 	all := x.byTopic[topic]
-	all = all[firstFrom(all, offset):]
+	all = all[lowerBound(all, offset):]
 	return slices.Clone(all[:min(n, len(all))]), x.next
 }
 

@@ -40,33 +40,33 @@ const (
 	// addresseeGrace is how long the gateways have to claim a command or report that it is awaited; see
 	// awaitedAfter.
 	addresseeGrace = 4 * time.Second
-	// sessionlessTime is how long those notices remain valid once the earlier commands on the topic are
+	// sessionlessTimeout is how long those notices remain valid once the earlier commands on the topic are
 	// acknowledged. The limit is needed because the gateway that wrote them may have failed.
-	sessionlessTime = 2 * time.Minute
+	sessionlessTimeout = 2 * time.Minute
 	// recheckInterval is how often the ledger checks that a pending command still has its addressee and its record.
 	recheckInterval = 30 * time.Second
-	// responseTimeout is the timeout for Config.Response.
-	responseTimeout = 15 * time.Second
+	// requestTimeout is the timeout for Config.HandleRequest.
+	requestTimeout = 15 * time.Second
 )
 
 // Space budgets within the table. The remainder is for notices.
 const (
-	crowdedBytes = 3 << 20 // of active entries; above this, each topic is limited to crowdedTopic pending commands
-	fullBytes    = 4 << 20 // above this, no new pending commands are accepted
-	stoppedBytes = fullBytes + 512<<10
-	historyBytes = 2 << 20   // of inactive entries; the oldest are evicted
-	spareBytes   = 512 << 10 // reserved for finishing commands, which frees space
-	crowdedTopic = 16
-	// progressTime is how long after the last acknowledgment a new command waits for space instead of being
+	crowdedBytes          = 3 << 20 // of active entries; above this, each topic is limited to maxPendingWhenCrowded pending commands
+	fullBytes             = 4 << 20 // above this, no new pending commands are accepted
+	stoppedBytes          = fullBytes + 512<<10
+	historyBytes          = 2 << 20   // of inactive entries; the oldest are evicted
+	reservedBytes         = 512 << 10 // reserved for finishing commands, which frees space
+	maxPendingWhenCrowded = 16
+	// progressTimeout is how long after the last acknowledgment a new command waits for space instead of being
 	// rejected.
-	progressTime = 5 * time.Second
+	progressTimeout = 5 * time.Second
 
 	maxResponseBytes = 16 << 10
 	maxReasonBytes   = 1 << 10
 )
 
-// keepLedger runs the ledger whenever this gateway leads the table, until ctx is canceled.
-func (d *Downlink) keepLedger(ctx context.Context, s Subscribers) {
+// runLedger runs the ledger whenever this gateway leads the table, until ctx is canceled.
+func (d *Downlink) runLedger(ctx context.Context, s Subscribers) {
 	changed, unwatch := d.c.Table.WatchLead()
 	defer unwatch()
 	for ctx.Err() == nil {
@@ -98,31 +98,31 @@ type ledger struct {
 	log         fanout.Log
 
 	checkpoint
-	entries                   []*tracked            // sorted by offset
+	entries                   []*trackedEntry       // sorted by offset
 	topics                    map[string]*topicLoad // for topics with pending commands
 	activeBytes, historyBytes int
 	ackedAt                   time.Time // time of the last acknowledgment on any topic
 
 	// Receipts, admin requests and searches are handled in the background, so that neither a full disk nor a
 	// slow request delays commands.
-	running               sync.WaitGroup
-	results               chan func() // each function applies the result of a background task
-	reporting, responding bool
-	searching             bool
-	searchedAt            time.Time
-	searchedTo            map[metadata.PartitionID]int64
+	running                    sync.WaitGroup
+	results                    chan func() // each function applies the result of a background task
+	reporting, handlingRequest bool
+	searching                  bool
+	searchedAt                 time.Time
+	searchedTo                 map[metadata.PartitionID]int64
 
 	// State of the current step.
-	changes      map[string][]byte // nil deletes a key
-	changed      bool              // the checkpoint needs to be written
-	room         int               // free bytes in the table; with none, no command is registered or withdrawn
-	pause        time.Duration     // time until the next step is due
-	willDeliver  func(*mqtt.PendingCommand) bool
-	sessionsFail bool
+	changes             map[string][]byte // nil deletes a key
+	changed             bool              // the checkpoint needs to be written
+	freeBytes           int               // free bytes in the table; with none, no command is registered or withdrawn
+	nextStepIn          time.Duration     // time until the next step is due
+	willDeliver         func(*mqtt.PendingCommand) bool
+	sessionsUnavailable bool
 }
 
-// tracked is an entry together with the ledger's in-memory state for it.
-type tracked struct {
+// trackedEntry is an entry together with the ledger's in-memory state for it.
+type trackedEntry struct {
 	entry
 	size      int       // bytes used in the table
 	wasActive bool      // size is counted in activeBytes
@@ -171,10 +171,10 @@ func (l *ledger) run(ctx context.Context) error {
 		}
 		l.d.stalls.clear(stalledLedger)
 		l.startReceipts(ctx)
-		l.startResponse(ctx)
+		l.startRequest(ctx)
 		l.startSearch(ctx)
 		if hasChanges {
-			l.pause = 0
+			l.nextStepIn = 0
 		}
 		select {
 		case <-ctx.Done():
@@ -184,7 +184,7 @@ func (l *ledger) run(ctx context.Context) error {
 		case <-l.leadChanged:
 		case <-newRecords:
 		case <-l.d.ledgerWork:
-		case <-time.After(l.pause):
+		case <-time.After(l.nextStepIn):
 		}
 	}
 	return nil
@@ -208,7 +208,7 @@ func (l *ledger) open(ctx context.Context) (err error) {
 		return err
 	}
 	for key, value := range l.d.c.Table.Range(entryPrefix) {
-		offset, _ := offsetOf(key, entryPrefix)
+		offset, _ := parseOffset(key, entryPrefix)
 		if e := decodeEntry(offset, value); e != nil {
 			l.resize(l.track(e), table.SizeOf(key, value))
 		} else {
@@ -218,22 +218,22 @@ func (l *ledger) open(ctx context.Context) (err error) {
 	for key, value := range l.d.c.Table.Range(legacyPrefix) {
 		var ticket struct{ ID, Topic string }
 		_ = msgpack.Unmarshal(value, &ticket) // without an ID, no receipt is sent
-		offset, _ := offsetOf(key, legacyPrefix)
+		offset, _ := parseOffset(key, legacyPrefix)
 		l.changes[key] = nil
-		l.addFinal(offset, ticket.ID, ticket.Topic, Unknown, legacyReason)
+		l.addFinal(offset, ticket.ID, ticket.Topic, Unknown, reasonLegacy)
 	}
 	return nil
 }
 
-const legacyReason = "it was stored by an earlier version, which does not track deliveries; the device may still receive it"
+const reasonLegacy = "it was stored by an earlier version, which does not track deliveries; the device may still receive it"
 
 // await waits until ok returns true.
 func (l *ledger) await(ctx context.Context, ok func() bool) error {
-	for pause := (retry.Backoff{Min: time.Millisecond, Max: checkInterval}); !ok(); {
+	for backoff := (retry.Backoff{Min: time.Millisecond, Max: checkInterval}); !ok(); {
 		if !l.leads() {
 			return errNotLeading
 		}
-		if err := pause.Sleep(ctx); err != nil {
+		if err := backoff.Sleep(ctx); err != nil {
 			return err
 		}
 	}
@@ -242,28 +242,28 @@ func (l *ledger) await(ctx context.Context, ok func() bool) error {
 
 // step updates the entries in response to notices, the passage of time and new records.
 func (l *ledger) step(ctx context.Context) error {
-	l.pause, l.willDeliver, l.sessionsFail = recheckInterval, nil, false
+	l.nextStepIn, l.willDeliver, l.sessionsUnavailable = recheckInterval, nil, false
 	used, limit := l.d.c.Table.Usage()
-	l.room = limit - used - spareBytes
-	notes := l.readNotes()
+	l.freeBytes = limit - used - reservedBytes
+	notices := l.readNotices()
 	l.checkBounds(ctx)
 	for _, e := range l.entries {
 		if e.State == Pending && len(l.changes) < changesPerWrite {
-			l.advance(ctx, e, cmp.Or(notes[e.offset], &noNotes))
+			l.advance(ctx, e, cmp.Or(notices[e.offset], &noNotices))
 		}
 	}
-	for offset, n := range notes {
+	for offset, n := range notices {
 		e := l.find(offset)
 		settled := offset < l.Next && (e == nil || e.State != Pending)
 		if settled && len(l.changes) < 2*changesPerWrite {
-			l.deleteNotes(n.keys)
+			l.deleteNotices(n.keys)
 		}
 	}
-	next, err := scan(l.log, l.Next, l.book)
+	next, err := scan(l.log, l.Next, l.register)
 	if next != l.Next {
 		l.Next, l.changed = next, true
 	}
-	l.forgetOldest()
+	l.evictOldest()
 	return err
 }
 
@@ -276,7 +276,7 @@ func (l *ledger) write(ctx context.Context) error {
 		if e.State == Pending && !e.isRequest() {
 			l.Counts.Pending++
 		}
-		if e.State == Pending && l.Bytes-e.BytesThen <= l.d.c.PinBytes {
+		if e.State == Pending && l.Bytes-e.BytesBefore <= l.d.c.PinBytes {
 			l.Unpinned = min(l.Unpinned, e.offset)
 		}
 	}
@@ -296,47 +296,49 @@ func (l *ledger) write(ctx context.Context) error {
 }
 
 // wakeAfter ensures that the next step runs within d.
-func (l *ledger) wakeAfter(d time.Duration) { l.pause = min(l.pause, max(d, time.Millisecond)) }
-
-// notes summarizes the notices for one command.
-type notes struct {
-	keys         []string
-	abandoned    []string // keys of the noteAbandoned notices
-	acknowledged *note
-	weak         *note // noteSentAtQoS0 or noteUnproven, or else noteDeclined; the outcome unless another addressee acknowledges
-	claimed      bool
-	awaited      bool
-	withdrawn    *note
+func (l *ledger) wakeAfter(d time.Duration) {
+	l.nextStepIn = min(l.nextStepIn, max(d, time.Millisecond))
 }
 
-var noNotes notes
+// noticeSummary summarizes the notices for one command.
+type noticeSummary struct {
+	keys         []string
+	abandoned    []string // keys of the noticeAbandoned notices
+	acked        *notice
+	inconclusive *notice // noticeSentAtQoS0 or noticeAmbiguousAck, or else noticeDeclined; the outcome unless another addressee acknowledges
+	claimed      bool
+	awaited      bool
+	withdrawn    *notice
+}
+
+var noNotices noticeSummary
 
 // isExpected reports whether a connection is about to deliver the command, assuming that its gateway is still
 // running.
-func (n *notes) isExpected() bool { return n.claimed || n.awaited }
+func (n *noticeSummary) isExpected() bool { return n.claimed || n.awaited }
 
-func (l *ledger) readNotes() map[int64]*notes {
-	all := map[int64]*notes{}
-	for key, value := range l.d.c.Table.Range(notePrefix) {
-		offset, _ := offsetOf(key, notePrefix)
+func (l *ledger) readNotices() map[int64]*noticeSummary {
+	all := map[int64]*noticeSummary{}
+	for key, value := range l.d.c.Table.Range(noticePrefix) {
+		offset, _ := parseOffset(key, noticePrefix)
 		if all[offset] == nil {
-			all[offset] = &notes{}
+			all[offset] = &noticeSummary{}
 		}
-		n, one := all[offset], &note{}
+		n, one := all[offset], &notice{}
 		n.keys = append(n.keys, key)
 		_ = msgpack.Unmarshal(value, one) // a corrupt notice counts as a claim
 		switch one.Kind {
-		case noteAcknowledged:
-			n.acknowledged = cmp.Or(n.acknowledged, one)
-		case noteSentAtQoS0, noteUnproven:
-			n.weak = one
-		case noteDeclined:
-			n.weak = cmp.Or(n.weak, one)
-		case noteAbandoned:
+		case noticeAcked:
+			n.acked = cmp.Or(n.acked, one)
+		case noticeSentAtQoS0, noticeAmbiguousAck:
+			n.inconclusive = one
+		case noticeDeclined:
+			n.inconclusive = cmp.Or(n.inconclusive, one)
+		case noticeAbandoned:
 			n.abandoned = append(n.abandoned, key)
-		case noteAwaited:
+		case noticeAwaited:
 			n.awaited = true
-		case noteWithdrawn:
+		case noticeWithdrawn:
 			n.withdrawn = one
 		default:
 			n.claimed = true
@@ -345,25 +347,25 @@ func (l *ledger) readNotes() map[int64]*notes {
 	return all
 }
 
-func (l *ledger) deleteNotes(keys []string) {
+func (l *ledger) deleteNotices(keys []string) {
 	for _, key := range keys {
 		l.changes[key] = nil
 	}
 }
 
-const expiryPassed = "its expiry has passed"
+const reasonExpired = "its expiry has passed"
 
 // advance moves a pending command to its next step, if one is due.
-func (l *ledger) advance(ctx context.Context, e *tracked, n *notes) {
+func (l *ledger) advance(ctx context.Context, e *trackedEntry, n *noticeSummary) {
 	if len(n.abandoned) > 0 {
-		e.MayBeSent, e.checkedAt = true, time.Time{}
+		e.MaybeSent, e.checkedAt = true, time.Time{}
 		l.save(e)
-		l.deleteNotes(n.abandoned)
+		l.deleteNotices(n.abandoned)
 	}
-	if n.acknowledged != nil {
+	if n.acked != nil {
 		load := l.topics[e.Topic]
 		l.ackedAt, load.ackedAt, load.acked = time.Now(), time.Now(), e.offset
-		l.finishBy(e, Delivered, n.acknowledged)
+		l.finishBy(e, Delivered, n.acked)
 		return
 	}
 	if e.Withdrawn != "" {
@@ -371,18 +373,18 @@ func (l *ledger) advance(ctx context.Context, e *tracked, n *notes) {
 		return
 	}
 	now, source := l.d.now()
-	rest := time.UnixMilli(e.Expires).Sub(now)
+	remaining := time.UnixMilli(e.Expires).Sub(now)
 	hasExpiry := e.Expires != 0 && source != NoTime
 	switch {
-	case hasExpiry && rest <= 0:
-		l.withdraw(e, Expired, expiryPassed)
+	case hasExpiry && remaining <= 0:
+		l.withdraw(e, Expired, reasonExpired)
 	case n.withdrawn != nil:
 		l.withdraw(e, n.withdrawn.State, n.withdrawn.Reason)
 	case e.offset < l.log.StartOffset() && !e.Retain:
-		l.noteGap(fmt.Sprintf("a pending command on %q was deleted, since more than %s of newer commands followed it", quoted(e.Topic), human.Bytes(l.d.c.PinBytes)))
+		l.reportGap(fmt.Sprintf("a pending command on %q was deleted, since more than %s of newer commands followed it", displayTopic(e.Topic), human.Bytes(l.d.c.PinBytes)))
 		l.withdraw(e, Rejected, "the site deleted it to free space for newer commands")
 	case e.isRequest():
-	case n.isExpected() && l.waited(e) < sessionlessTime:
+	case n.isExpected() && l.waited(e) < sessionlessTimeout:
 		e.checkedAt = time.Time{}
 	default:
 		l.checkAddressee(ctx, e, n)
@@ -390,13 +392,13 @@ func (l *ledger) advance(ctx context.Context, e *tracked, n *notes) {
 	if e.Expires != 0 && source == NoTime {
 		l.wakeAfter(checkInterval)
 	} else if hasExpiry {
-		l.wakeAfter(rest)
+		l.wakeAfter(remaining)
 	}
 }
 
 // waited returns how long a pending command has been waiting, excluding the time that its device spent on
 // earlier commands.
-func (l *ledger) waited(e *tracked) time.Duration {
+func (l *ledger) waited(e *trackedEntry) time.Duration {
 	if load := l.topics[e.Topic]; load.acked < e.offset && load.ackedAt.After(e.since) {
 		e.since = load.ackedAt
 	}
@@ -405,13 +407,13 @@ func (l *ledger) waited(e *tracked) time.Duration {
 
 // checkAddressee withdraws or finishes a command that no connection is about to deliver, unless a session
 // holds it.
-func (l *ledger) checkAddressee(ctx context.Context, e *tracked, n *notes) {
-	mayHaveOthers := n.weak == nil || n.weak.Kind == noteUnproven
-	if rest := addresseeGrace - time.Since(e.since); rest > 0 && mayHaveOthers {
-		l.wakeAfter(rest)
+func (l *ledger) checkAddressee(ctx context.Context, e *trackedEntry, n *noticeSummary) {
+	mayHaveOthers := n.inconclusive == nil || n.inconclusive.Kind == noticeAmbiguousAck
+	if remaining := addresseeGrace - time.Since(e.since); remaining > 0 && mayHaveOthers {
+		l.wakeAfter(remaining)
 		return
 	}
-	if e.Retain && n.weak == nil {
+	if e.Retain && n.inconclusive == nil {
 		if e.Replaced || e.offset < l.topics[e.Topic].lastRetained {
 			l.withdraw(e, Rejected, "a newer retained message replaced it")
 			return
@@ -420,23 +422,23 @@ func (l *ledger) checkAddressee(ctx context.Context, e *tracked, n *notes) {
 			return // keep waiting for a subscriber
 		}
 	}
-	if time.Since(e.checkedAt) < recheckInterval && n.weak == nil {
+	if time.Since(e.checkedAt) < recheckInterval && n.inconclusive == nil {
 		return
 	}
 	p := e.pendingCommand()
-	if n.weak != nil {
-		p.ExceptClient, p.ExceptUser = n.weak.By.Client, n.weak.By.User
+	if n.inconclusive != nil {
+		p.ExceptClient, p.ExceptUser = n.inconclusive.By.Client, n.inconclusive.By.User
 	}
-	switch kept, ok := l.isKeptBySession(ctx, p); {
+	switch kept, ok := l.isHeldBySession(ctx, p); {
 	case !ok:
 		l.wakeAfter(checkInterval)
 	case kept:
 		e.checkedAt = time.Now()
-	case n.weak != nil:
-		l.finishWeak(e, n)
+	case n.inconclusive != nil:
+		l.finishInconclusive(e, n)
 	case n.isExpected():
-		l.withdraw(e, Rejected, fmt.Sprintf("no session keeps it, and no gateway has reported on it for %s", human.Age(sessionlessTime)))
-	case e.MayBeSent:
+		l.withdraw(e, Rejected, fmt.Sprintf("no session keeps it, and no gateway has reported on it for %s", human.Age(sessionlessTimeout)))
+	case e.MaybeSent:
 		l.withdraw(e, Rejected, "its connection was closed, and no session keeps the command")
 	case e.Empty:
 		l.withdraw(e, Rejected, "it deleted the topic's retained message, and no addressee was subscribed")
@@ -452,23 +454,23 @@ func (l *ledger) checkAddressee(ctx context.Context, e *tracked, n *notes) {
 // sessionsTimeout is how long to wait for the sessions table.
 const sessionsTimeout = 200 * time.Millisecond
 
-// isKeptBySession reports whether a stored session will deliver a command. ok is false if the sessions are
+// isHeldBySession reports whether a stored session will deliver a command. ok is false if the sessions are
 // currently unavailable on this gateway.
-func (l *ledger) isKeptBySession(ctx context.Context, p *mqtt.PendingCommand) (kept, ok bool) {
-	if l.willDeliver == nil && !l.sessionsFail {
+func (l *ledger) isHeldBySession(ctx context.Context, p *mqtt.PendingCommand) (kept, ok bool) {
+	if l.willDeliver == nil && !l.sessionsUnavailable {
 		ctx, cancel := context.WithTimeout(ctx, sessionsTimeout)
 		defer cancel()
 		var err error
 		l.willDeliver, err = l.subscribers.FindSessions(ctx)
-		l.sessionsFail = err != nil
+		l.sessionsUnavailable = err != nil
 	}
-	return !l.sessionsFail && l.willDeliver(p), !l.sessionsFail
+	return !l.sessionsUnavailable && l.willDeliver(p), !l.sessionsUnavailable
 }
 
 // withdraw stops further deliveries of a command. state becomes its final state if it turns out never to have
 // been sent.
-func (l *ledger) withdraw(e *tracked, state State, reason string) {
-	if l.room > 0 {
+func (l *ledger) withdraw(e *trackedEntry, state State, reason string) {
+	if l.freeBytes > 0 {
 		e.Withdrawn, e.Reason, e.since = state, reason, time.Now()
 		l.save(e)
 	}
@@ -476,16 +478,16 @@ func (l *ledger) withdraw(e *tracked, state State, reason string) {
 
 // settleWithdrawn gives a withdrawn command its final state. The notices must have been read after the
 // withdrawal was written.
-func (l *ledger) settleWithdrawn(e *tracked, n *notes) {
+func (l *ledger) settleWithdrawn(e *trackedEntry, n *noticeSummary) {
 	if _, isUnwritten := l.changes[entryKey(e.offset)]; isUnwritten {
 		return
 	}
-	switch rest := ackGrace - time.Since(e.since); {
-	case n.claimed && rest > 0:
-		l.wakeAfter(rest)
-	case n.weak != nil:
-		l.finishWeak(e, n)
-	case n.claimed || e.MayBeSent:
+	switch remaining := ackGrace - time.Since(e.since); {
+	case n.claimed && remaining > 0:
+		l.wakeAfter(remaining)
+	case n.inconclusive != nil:
+		l.finishInconclusive(e, n)
+	case n.claimed || e.MaybeSent:
 		l.finish(e, Unknown, "it was sent to the device, which has not acknowledged it: "+e.Reason)
 	case e.isState():
 		l.finishQuietly(e, Unknown, "no device has acknowledged it: "+e.Reason)
@@ -494,48 +496,48 @@ func (l *ledger) settleWithdrawn(e *tracked, n *notes) {
 	}
 }
 
-// finishWeak finishes a command that was sent without proof that its addressee accepted it.
-func (l *ledger) finishWeak(e *tracked, n *notes) {
+// finishInconclusive finishes a command that was sent without proof that its addressee accepted it.
+func (l *ledger) finishInconclusive(e *trackedEntry, n *noticeSummary) {
 	switch {
-	case n.weak.Kind == noteSentAtQoS0:
-		e.By = n.weak.By
-		l.finishQuietly(e, Unknown, n.weak.Reason)
-	case n.weak.Kind == noteUnproven:
-		e.By = n.weak.By
-		l.finish(e, Unknown, n.weak.Reason)
+	case n.inconclusive.Kind == noticeSentAtQoS0:
+		e.By = n.inconclusive.By
+		l.finishQuietly(e, Unknown, n.inconclusive.Reason)
+	case n.inconclusive.Kind == noticeAmbiguousAck:
+		e.By = n.inconclusive.By
+		l.finish(e, Unknown, n.inconclusive.Reason)
 	case e.Retain:
-		e.By = n.weak.By
-		l.finish(e, Unknown, n.weak.Reason+"; it is retained, so the device receives it again when it subscribes")
-	case n.claimed || e.MayBeSent:
-		e.By = n.weak.By
-		l.finish(e, Unknown, n.weak.Reason+", and another attempt to deliver it was not acknowledged")
+		e.By = n.inconclusive.By
+		l.finish(e, Unknown, n.inconclusive.Reason+"; it is retained, so the device receives it again when it subscribes")
+	case n.claimed || e.MaybeSent:
+		e.By = n.inconclusive.By
+		l.finish(e, Unknown, n.inconclusive.Reason+", and another attempt to deliver it was not acknowledged")
 	default:
-		l.finishBy(e, Rejected, n.weak)
+		l.finishBy(e, Rejected, n.inconclusive)
 	}
 }
 
 // finishBy finishes a command with the outcome reported in a notice.
-func (l *ledger) finishBy(e *tracked, state State, n *note) {
+func (l *ledger) finishBy(e *trackedEntry, state State, n *notice) {
 	e.By, e.At = n.By, n.At
 	l.finish(e, state, n.Reason)
 }
 
 // finish gives a command its final state and notifies the operator unless it was delivered.
-func (l *ledger) finish(e *tracked, state State, reason string) {
+func (l *ledger) finish(e *trackedEntry, state State, reason string) {
 	l.finishQuietly(e, state, reason)
-	switch event := l.newEvent(fmt.Sprintf("%q: %s", quoted(e.Topic), e.Reason)); state {
+	switch event := l.newEvent(fmt.Sprintf("%q: %s", displayTopic(e.Topic), e.Reason)); state {
 	case Rejected:
 		l.LastRejection = event
-		l.d.limiter.Warn("downlink: a command was rejected", "topic", quoted(e.Topic), "reason", e.Reason)
+		l.d.limiter.Warn("downlink: a command was rejected", "topic", displayTopic(e.Topic), "reason", e.Reason)
 	case Expired, Unknown:
 		l.LastFailure = event
-		l.d.limiter.Warn("downlink: a command is not known to be delivered", "topic", quoted(e.Topic), "state", state, "reason", e.Reason)
+		l.d.limiter.Warn("downlink: a command is not known to be delivered", "topic", displayTopic(e.Topic), "state", state, "reason", e.Reason)
 	}
 }
 
 // finishQuietly is like finish, but does not notify the operator. It is for outcomes that do not indicate a
 // problem.
-func (l *ledger) finishQuietly(e *tracked, state State, reason string) {
+func (l *ledger) finishQuietly(e *trackedEntry, state State, reason string) {
 	if load := l.topics[e.Topic]; e.State == Pending {
 		load.pending--
 		if load.pending == 0 {
@@ -543,7 +545,7 @@ func (l *ledger) finishQuietly(e *tracked, state State, reason string) {
 		}
 	}
 	now, _ := l.d.now()
-	e.State, e.Reason = state, shortened(reason, maxReasonBytes)
+	e.State, e.Reason = state, truncate(reason, maxReasonBytes)
 	e.At = max(cmp.Or(e.At, now.UnixMilli()), e.StoredAt) // the gateways' clocks differ slightly
 	if state != Delivered || !e.isRequest() {
 		countFinal(&l.Counts, state)
@@ -551,13 +553,13 @@ func (l *ledger) finishQuietly(e *tracked, state State, reason string) {
 	l.save(e)
 }
 
-func (l *ledger) newEvent(text string) *status.Event {
+func (l *ledger) newEvent(text string) *status.DownlinkEvent {
 	now, _ := l.d.now()
 	l.changed = true
-	return &status.Event{Text: human.OneLine(text), At: now.UnixMilli()}
+	return &status.DownlinkEvent{Text: human.OneLine(text), At: now.UnixMilli()}
 }
 
-func (l *ledger) noteGap(text string) {
+func (l *ledger) reportGap(text string) {
 	l.LastGap = l.newEvent(text)
 	l.d.limiter.Warn("downlink: commands may be missing", "reason", text)
 }
@@ -570,7 +572,7 @@ func (l *ledger) withdrawAll(from, to int64, reason string) bool {
 			l.withdraw(e, Unknown, reason)
 		}
 	}
-	return l.room > 0
+	return l.freeBytes > 0
 }
 
 // checkBounds moves the ledger's offset back within the bounds of the log. No gateway reads commands while it
@@ -578,18 +580,18 @@ func (l *ledger) withdrawAll(from, to int64, reason string) bool {
 func (l *ledger) checkBounds(ctx context.Context) {
 	switch start, end := l.log.StartOffset(), l.survivingEnd(ctx); {
 	case l.Next < start:
-		l.noteGap(fmt.Sprintf("retention deleted %s before the site could deliver them", human.Plural(start-l.Next, "command")))
+		l.reportGap(fmt.Sprintf("retention deleted %s before the site could deliver them", human.Plural(start-l.Next, "command")))
 		l.Next = start
 	case l.Next > end:
 		l.withdrawAll(end, l.Next, "the site lost it along with the gateways that stored it")
 		lost := l.entries[l.indexOf(end):]
-		if slices.ContainsFunc(lost, func(e *tracked) bool { return e.isActive() }) {
+		if slices.ContainsFunc(lost, func(e *trackedEntry) bool { return e.isActive() }) {
 			return // new commands will reuse these offsets, so the receipts must be written first
 		}
-		l.noteGap(fmt.Sprintf("the site lost %s along with the gateways that stored them; they will not be read again", human.Plural(l.Next-end, "command")))
-		l.forget(func(e *tracked) bool { return e.offset >= end })
-		for key := range l.d.c.Table.Range(notePrefix) {
-			if offset, _ := offsetOf(key, notePrefix); offset >= end {
+		l.reportGap(fmt.Sprintf("the site lost %s along with the gateways that stored them; they will not be read again", human.Plural(l.Next-end, "command")))
+		l.evict(func(e *trackedEntry) bool { return e.offset >= end })
+		for key := range l.d.c.Table.Range(noticePrefix) {
+			if offset, _ := parseOffset(key, noticePrefix); offset >= end {
 				l.changes[key] = nil
 			}
 		}
@@ -611,14 +613,14 @@ func (l *ledger) survivingEnd(ctx context.Context) int64 {
 	return known + int64(sort.Search(int(l.Next-known), func(i int) bool { return replicated.EndsBefore(ctx, known+int64(i)+1) }))
 }
 
-// book creates the entry for a record in the commands stream. It returns false if the record must be retried
+// register creates the entry for a record in the commands stream. It returns false if the record must be retried
 // later.
-func (l *ledger) book(r *batch.Record) bool {
-	origin, ok := originOf(r)
+func (l *ledger) register(r *batch.Record) bool {
+	origin, ok := parseOrigin(r)
 	if !ok {
 		return true
 	}
-	if len(l.changes) >= changesPerWrite || l.activeBytes >= stoppedBytes || l.room <= 0 {
+	if len(l.changes) >= changesPerWrite || l.activeBytes >= stoppedBytes || l.freeBytes <= 0 {
 		return false
 	}
 	key, text := string(r.Key), string(r.Value)
@@ -626,10 +628,10 @@ func (l *ledger) book(r *batch.Record) bool {
 	switch {
 	case key == keySkipped, l.find(r.Offset) != nil: // a write failed between the entry and the checkpoint
 	case key == keyGap:
-		l.noteGap(text)
+		l.reportGap(text)
 	case key == keyRestored && !l.withdrawAll(0, r.Offset, "the site's disk was restored from an old image, or another site has the same name, so it may have been delivered since"):
 		return false
-	case key == keyRestored, key == keyUnproven:
+	case key == keyRestored, key == keyInDoubt:
 		if key == keyRestored {
 			l.Stale = r.Offset
 		}
@@ -645,7 +647,7 @@ func (l *ledger) book(r *batch.Record) bool {
 		l.Counts.HeldBack++
 		l.LastHeldBack = l.newEvent(fmt.Sprintf("%s so far; the last one, to %q: %s", human.Plural(l.Counts.HeldBack, "command"), e.Topic, text))
 	default:
-		if !l.bookCommand(r, id) {
+		if !l.registerCommand(r, id) {
 			return false
 		}
 	}
@@ -654,32 +656,32 @@ func (l *ledger) book(r *batch.Record) bool {
 	return true
 }
 
-// bookCommand creates the entry for a deliverable command. It returns false if the command must wait for
+// registerCommand creates the entry for a deliverable command. It returns false if the command must wait for
 // space in the table.
-func (l *ledger) bookCommand(r *batch.Record, id string) bool {
+func (l *ledger) registerCommand(r *batch.Record, id string) bool {
 	m := record.FromRecord(commandsPartition, r, string(r.Key))
-	e := &entry{offset: r.Offset, ID: id, Topic: m.Topic, QoS: m.QoS, Retain: m.Retain, Empty: m.Retain && len(m.Payload) == 0, BytesThen: l.Bytes, State: Pending}
+	e := &entry{offset: r.Offset, ID: id, Topic: m.Topic, QoS: m.QoS, Retain: m.Retain, Empty: m.Retain && len(m.Payload) == 0, BytesBefore: l.Bytes, State: Pending}
 	if !m.Expires.IsZero() {
 		e.Expires = m.Expires.UnixMilli()
 	}
 	if e.isRequest() {
-		e.MayBeSent, e.Retain = true, false // a ledger may fail while it is executing the request
+		e.MaybeSent, e.Retain = true, false // a ledger may fail while it is executing the request
 		l.save(l.track(e))
 		return true
 	}
 	if m.Command == nil {
-		l.addFinal(r.Offset, id, quoted(m.Topic), Unknown, legacyReason)
+		l.addFinal(r.Offset, id, displayTopic(m.Topic), Unknown, reasonLegacy)
 		return true
 	}
 	load := cmp.Or(l.topics[e.Topic], &topicLoad{})
 	full := l.activeBytes >= fullBytes
-	if full || l.activeBytes >= crowdedBytes && load.pending >= crowdedTopic {
+	if full || l.activeBytes >= crowdedBytes && load.pending >= maxPendingWhenCrowded {
 		ackedAt := load.ackedAt
 		if full {
 			ackedAt = l.ackedAt
 		}
-		if rest := progressTime - time.Since(ackedAt); rest > 0 {
-			l.wakeAfter(rest)
+		if remaining := progressTimeout - time.Since(ackedAt); remaining > 0 {
+			l.wakeAfter(remaining)
 			return false
 		}
 		state := Rejected
@@ -704,8 +706,8 @@ func (l *ledger) addFinal(offset int64, id, topic string, state State, reason st
 }
 
 // track adds an entry to the ledger's in-memory state.
-func (l *ledger) track(e *entry) *tracked {
-	t := &tracked{entry: *e, since: time.Now()}
+func (l *ledger) track(e *entry) *trackedEntry {
+	t := &trackedEntry{entry: *e, since: time.Now()}
 	l.entries = slices.Insert(l.entries, l.indexOf(e.offset), t)
 	load := l.topics[e.Topic]
 	if load == nil && e.State == Pending {
@@ -723,12 +725,12 @@ func (l *ledger) track(e *entry) *tracked {
 
 // indexOf returns the index of the first entry at or above offset.
 func (l *ledger) indexOf(offset int64) int {
-	i, _ := slices.BinarySearchFunc(l.entries, offset, func(e *tracked, offset int64) int { return cmp.Compare(e.offset, offset) })
+	i, _ := slices.BinarySearchFunc(l.entries, offset, func(e *trackedEntry, offset int64) int { return cmp.Compare(e.offset, offset) })
 	return i
 }
 
 // find returns the entry at offset, or nil.
-func (l *ledger) find(offset int64) *tracked {
+func (l *ledger) find(offset int64) *trackedEntry {
 	if i := l.indexOf(offset); i < len(l.entries) && l.entries[i].offset == offset {
 		return l.entries[i]
 	}
@@ -736,14 +738,14 @@ func (l *ledger) find(offset int64) *tracked {
 }
 
 // save adds an entry to the changes of this step.
-func (l *ledger) save(e *tracked) {
+func (l *ledger) save(e *trackedEntry) {
 	key := entryKey(e.offset)
 	l.changes[key] = encode(&e.entry)
 	l.resize(e, table.SizeOf(key, l.changes[key]))
 }
 
 // resize updates an entry's size and counts it toward either the active or the history bytes.
-func (l *ledger) resize(e *tracked, size int) {
+func (l *ledger) resize(e *trackedEntry, size int) {
 	count := func(n int) {
 		if e.wasActive {
 			l.activeBytes += n
@@ -751,25 +753,25 @@ func (l *ledger) resize(e *tracked, size int) {
 			l.historyBytes += n
 		}
 	}
-	l.room -= max(0, size-e.size)
+	l.freeBytes -= max(0, size-e.size)
 	count(-e.size)
 	e.size, e.wasActive = size, e.isActive()
 	count(e.size)
 }
 
-// forgetOldest keeps the history within its size limit. The history tells a lagging session which commands it
+// evictOldest keeps the history within its size limit. The history tells a lagging session which commands it
 // has already received.
-func (l *ledger) forgetOldest() {
+func (l *ledger) evictOldest() {
 	if l.historyBytes > historyBytes {
-		l.forget(func(e *tracked) bool { return !e.isActive() && l.historyBytes > historyBytes-historyBytes/32 })
+		l.evict(func(e *trackedEntry) bool { return !e.isActive() && l.historyBytes > historyBytes-historyBytes/32 })
 	}
 }
 
-// forget deletes the entries that match the predicate, oldest first. They must not be pending.
-func (l *ledger) forget(should func(*tracked) bool) {
+// evict deletes the entries that match the predicate, oldest first. They must not be pending.
+func (l *ledger) evict(match func(*trackedEntry) bool) {
 	kept := l.entries[:0]
 	for _, e := range l.entries {
-		if should(e) {
+		if match(e) {
 			l.resize(e, 0)
 			l.changes[entryKey(e.offset)] = nil
 		} else {
@@ -780,27 +782,27 @@ func (l *ledger) forget(should func(*tracked) bool) {
 	l.entries = kept
 }
 
-// startResponse starts executing the oldest admin request, unless one is already running.
-func (l *ledger) startResponse(ctx context.Context) {
-	i := slices.IndexFunc(l.entries, func(e *tracked) bool { return e.isOpen() && e.isRequest() })
-	if l.responding || i < 0 {
+// startRequest starts executing the oldest admin request, unless one is already running.
+func (l *ledger) startRequest(ctx context.Context) {
+	i := slices.IndexFunc(l.entries, func(e *trackedEntry) bool { return e.isOpen() && e.isRequest() })
+	if l.handlingRequest || i < 0 {
 		return
 	}
 	e, offset := l.entries[i], l.entries[i].offset
-	l.responding = true
+	l.handlingRequest = true
 	l.running.Go(func() {
 		m, err := fanout.Find(l.log, commandsPartition, offset)
 		if err != nil {
 			_ = retry.Sleep(ctx, checkInterval) // fails only if the ledger is stopping
-			l.results <- func() { l.responding = false }
+			l.results <- func() { l.handlingRequest = false }
 			return
 		}
-		response, err := l.d.answer(ctx, m)
+		response, err := l.d.handleRequest(ctx, m)
 		if ctx.Err() != nil { // the next ledger executes the request again
 			return
 		}
 		l.results <- func() {
-			l.responding = false
+			l.handlingRequest = false
 			switch {
 			case e.State != Pending:
 			case err != nil:
@@ -813,17 +815,17 @@ func (l *ledger) startResponse(ctx context.Context) {
 	})
 }
 
-// answer calls Config.Response. m is nil if the request's record has been lost.
-func (d *Downlink) answer(ctx context.Context, m *record.Message) ([]byte, error) {
+// handleRequest calls Config.HandleRequest. m is nil if the request's record has been lost.
+func (d *Downlink) handleRequest(ctx context.Context, m *record.Message) ([]byte, error) {
 	switch {
 	case m == nil:
 		return nil, errors.New("the site has lost it")
-	case d.c.Response == nil:
+	case d.c.HandleRequest == nil:
 		return nil, errors.New("the gateway that tracks commands does not accept admin requests")
 	}
-	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	response, err := d.c.Response(ctx, m.Topic, m.Payload)
+	response, err := d.c.HandleRequest(ctx, m.Topic, m.Payload)
 	if !json.Valid(response) || len(response) > maxResponseBytes {
 		response = nil
 	}

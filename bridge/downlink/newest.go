@@ -16,26 +16,26 @@ const maxNewestTopics = 256
 // newestMessages tracks the position of the last message that a connection received on each topic. The zero
 // value is empty.
 type newestMessages struct {
-	byTopic map[string]place
+	byTopic map[string]messagePosition
 }
 
-// place is the position of a message among the commands and the local messages of its topic.
-type place struct {
+// messagePosition is the position of a message among the commands and the local messages of its topic.
+type messagePosition struct {
 	partition metadata.PartitionID // zero for a message without a record
 	offset    int64
 	barrier   record.Barrier // set only for a command
 }
 
-func (n *newestMessages) note(m *record.Message) {
+func (n *newestMessages) update(m *record.Message) {
 	_, known := n.byTopic[m.Topic]
-	hasRoom := len(n.byTopic) < maxNewestTopics && len(m.Topic) <= MaxTopicBytes
-	if !known && !hasRoom {
+	fits := len(n.byTopic) < maxNewestTopics && len(m.Topic) <= MaxTopicBytes
+	if !known && !fits {
 		return
 	}
 	if n.byTopic == nil {
-		n.byTopic = map[string]place{}
+		n.byTopic = map[string]messagePosition{}
 	}
-	p := place{partition: m.Partition, offset: m.Offset}
+	p := messagePosition{partition: m.Partition, offset: m.Offset}
 	if m.Command != nil {
 		p.barrier = m.Command.After
 	}

@@ -22,7 +22,7 @@ type Receipt struct {
 	Client   string          `json:"client,omitempty"` // client ID of the device that determined the state; "" if the site did
 	User     string          `json:"user,omitempty"`   // the device's user; "" unless authenticated by password or certificate
 	Reason   string          `json:"reason,omitempty"`
-	Response json.RawMessage `json:"response,omitempty"` // see Config.Response
+	Response json.RawMessage `json:"response,omitempty"` // see Config.HandleRequest
 	Time     time.Time       `json:"time"`
 	Offset   int64           `json:"offset"` // the command's offset in metadata.CommandsStream
 }
@@ -33,13 +33,13 @@ func ReceiptKey(site, id string) string { return metadata.ReceiptsStream + "/" +
 // needsReceipt reports whether the sender wants a receipt for the command's current state and it has not been
 // written yet.
 func (e *entry) needsReceipt() bool {
-	silent := e.State == Pending && e.StoredAt == 0
-	return e.ID != "" && e.Reported != e.State && !silent
+	neverStored := e.State == Pending && e.StoredAt == 0
+	return e.ID != "" && e.Reported != e.State && !neverStored
 }
 
 // dueReceipts returns the receipts that have not been written yet.
 func (e *entry) dueReceipts(site string) (due []Receipt) {
-	r := Receipt{ID: e.ID, Site: site, Topic: quoted(e.Topic), Offset: e.offset}
+	r := Receipt{ID: e.ID, Site: site, Topic: displayTopic(e.Topic), Offset: e.offset}
 	if e.StoredAt != 0 && e.Reported == "" {
 		r.State, r.Time = Pending, time.UnixMilli(e.StoredAt).UTC()
 		due = append(due, r)
@@ -59,7 +59,7 @@ func (l *ledger) startReceipts(ctx context.Context) {
 		return
 	}
 	var due []Receipt
-	reported := map[*tracked]State{}
+	reported := map[*trackedEntry]State{}
 	for _, e := range l.entries {
 		if e.needsReceipt() && len(reported) < changesPerWrite {
 			due, reported[e] = append(due, e.dueReceipts(l.d.c.Site)...), e.State
@@ -71,23 +71,23 @@ func (l *ledger) startReceipts(ctx context.Context) {
 	l.reporting = true
 	l.running.Go(func() {
 		l.d.stalls.set(stalledReceipts, nil)
-		for pause := (retry.Backoff{Min: minPause, Max: 5 * time.Second}); ; {
+		for backoff := (retry.Backoff{Min: minBackoff, Max: 5 * time.Second}); ; {
 			err := l.d.appendReceipts(ctx, due)
 			if err == nil {
 				break
 			}
 			l.d.stalls.set(stalledReceipts, err)
-			if pause.Sleep(ctx) != nil {
+			if backoff.Sleep(ctx) != nil {
 				return
 			}
 		}
 		l.d.stalls.clear(stalledReceipts)
-		l.results <- func() { l.noteReported(reported) }
+		l.results <- func() { l.markReported(reported) }
 	})
 }
 
-// noteReported records, for each command, the last state whose receipt has been written.
-func (l *ledger) noteReported(reported map[*tracked]State) {
+// markReported records, for each command, the last state whose receipt has been written.
+func (l *ledger) markReported(reported map[*trackedEntry]State) {
 	l.reporting = false
 	for e, state := range reported {
 		e.Reported = state

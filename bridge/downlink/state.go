@@ -41,19 +41,19 @@ func (s State) IsFinal() bool {
 const (
 	checkpointKey = "checkpoint"
 	entryPrefix   = "c/" // offset
-	notePrefix    = "n/" // offset/name
+	noticePrefix  = "n/" // offset/name
 	legacyPrefix  = "w/" // offset; earlier versions stored an entry's ID and Topic here
 	offsetDigits  = 12
 )
 
 func entryKey(offset int64) string { return fmt.Sprintf("%s%0*x", entryPrefix, offsetDigits, offset) }
 
-func noteKey(offset int64, name string) string {
-	return fmt.Sprintf("%s%0*x/%s", notePrefix, offsetDigits, offset, name)
+func noticeKey(offset int64, name string) string {
+	return fmt.Sprintf("%s%0*x/%s", noticePrefix, offsetDigits, offset, name)
 }
 
-// offsetOf returns the offset in a key. ok is false if the key has another prefix.
-func offsetOf(key, prefix string) (offset int64, ok bool) {
+// parseOffset returns the offset in a key. ok is false if the key has another prefix.
+func parseOffset(key, prefix string) (offset int64, ok bool) {
 	digits, ok := strings.CutPrefix(key, prefix)
 	if !ok || len(digits) < offsetDigits {
 		return 0, false
@@ -77,12 +77,12 @@ type checkpoint struct {
 	Unpinned int64            // retention may delete the records below this offset
 	Stale    int64            // retained commands below this offset come from a restored disk image and are not served
 	Last     map[int32]Origin // by upstream partition; kept here because retention deletes the records that carry them
-	Counts   status.Counts
+	Counts   status.CommandCounts
 
-	LastRejection *status.Event `msgpack:"LastRefusal"`
-	LastFailure   *status.Event
-	LastHeldBack  *status.Event
-	LastGap       *status.Event
+	LastRejection *status.DownlinkEvent `msgpack:"LastRefusal"`
+	LastFailure   *status.DownlinkEvent
+	LastHeldBack  *status.DownlinkEvent
+	LastGap       *status.DownlinkEvent
 }
 
 // checkpoint returns the latest checkpoint that this gateway has.
@@ -101,21 +101,21 @@ func (d *Downlink) checkpoint() (checkpoint, error) {
 
 // entry is a command's row in the table. Times are Unix milliseconds according to Downlink.now.
 type entry struct {
-	ID        string `msgpack:"i,omitempty"` // for receipts; "" if the sender wants none
-	Topic     string `msgpack:"t"`
-	Device    string `msgpack:"d,omitempty"`  // see record.Command
-	After     string `msgpack:"b,omitempty"`  // the command's record.Barrier
-	QoS       byte   `msgpack:"q,omitempty"`  // the subscription may downgrade it
-	Retain    bool   `msgpack:"r,omitempty"`  // later subscribers may receive it too
-	Expires   int64  `msgpack:"e,omitempty"`  // 0 if it never expires
-	StoredAt  int64  `msgpack:"s,omitempty"`  // 0 if it was never pending for a device
-	BytesThen int64  `msgpack:"bt,omitempty"` // checkpoint.Bytes just before its record
+	ID          string `msgpack:"i,omitempty"` // for receipts; "" if the sender wants none
+	Topic       string `msgpack:"t"`
+	Device      string `msgpack:"d,omitempty"`  // see record.Command
+	After       string `msgpack:"b,omitempty"`  // the command's record.Barrier
+	QoS         byte   `msgpack:"q,omitempty"`  // the subscription may downgrade it
+	Retain      bool   `msgpack:"r,omitempty"`  // later subscribers may receive it too
+	Expires     int64  `msgpack:"e,omitempty"`  // 0 if it never expires
+	StoredAt    int64  `msgpack:"s,omitempty"`  // 0 if it was never pending for a device
+	BytesBefore int64  `msgpack:"bt,omitempty"` // checkpoint.Bytes just before its record
 
 	State    State    `msgpack:"st"`
 	At       int64    `msgpack:"a,omitempty"` // when it reached its final state
 	Reason   string   `msgpack:"re,omitempty"`
 	By       receiver `msgpack:"by,omitempty"` // the client that determined the final state, if any
-	Response []byte   `msgpack:"an,omitempty"` // see Config.Response
+	Response []byte   `msgpack:"an,omitempty"` // see Config.HandleRequest
 
 	// Withdrawn is set once the command may no longer be sent to anyone. It becomes the final state if no one
 	// has received the command.
@@ -127,8 +127,8 @@ type entry struct {
 	// command only deletes a retained message.
 	Replaced bool `msgpack:"rl,omitempty"`
 	Empty    bool `msgpack:"em,omitempty"`
-	// MayBeSent is set when a connection closes without acknowledging the command.
-	MayBeSent bool `msgpack:"m,omitempty"`
+	// MaybeSent is set when a connection closes without acknowledging the command.
+	MaybeSent bool `msgpack:"m,omitempty"`
 	// Reported is the last state whose receipt has been written to the receipts stream.
 	Reported State `msgpack:"rp,omitempty"`
 
@@ -161,7 +161,7 @@ func (e *entry) isDeliveredTo(r receiver) bool { return e.State == Delivered && 
 // guarantee that it was not delivered.
 func (e *entry) isState() bool { return e.Retain && e.Expires == 0 }
 
-// isRequest reports whether the command is an admin request for the gateways; see Config.Response.
+// isRequest reports whether the command is an admin request for the gateways; see Config.HandleRequest.
 func (e *entry) isRequest() bool { return strings.HasPrefix(e.Topic, RequestPrefix) }
 
 func (e *entry) pendingCommand() *mqtt.PendingCommand {
@@ -184,30 +184,30 @@ func (r receiver) is(other receiver) bool {
 	return sameClient || r.Group != "" && r.Group == other.Group
 }
 
-// note is a gateway's report to the ledger about a command. The ledger deletes it after merging it into the
+// notice is a gateway's report to the ledger about a command. The ledger deletes it after merging it into the
 // entry.
-type note struct {
-	Kind   noteKind `msgpack:"k"`
-	By     receiver `msgpack:"by,omitempty"`
-	State  State    `msgpack:"s,omitempty"` // for entry.Withdrawn
-	Reason string   `msgpack:"r,omitempty"`
-	At     int64    `msgpack:"a,omitempty"` // Unix milliseconds
+type notice struct {
+	Kind   noticeKind `msgpack:"k"`
+	By     receiver   `msgpack:"by,omitempty"`
+	State  State      `msgpack:"s,omitempty"` // for entry.Withdrawn
+	Reason string     `msgpack:"r,omitempty"`
+	At     int64      `msgpack:"a,omitempty"` // Unix milliseconds
 }
 
-type noteKind byte
+type noticeKind byte
 
 // The kinds of notice. The first six are stages of a single claim and overwrite each other.
 const (
-	noteClaimed      noteKind = iota + 1 // the gateway may have sent the command and is waiting for the acknowledgment
-	noteAcknowledged                     // acknowledged with PUBACK or PUBREC
-	noteDeclined                         // declined with a reason code, or larger than the client's Maximum Packet Size
-	noteSentAtQoS0                       // there will be no acknowledgment
-	noteUnproven                         // acknowledged by a client whose ID is also used by another user
-	noteAbandoned                        // sent, but the connection closed without an acknowledgment
-	noteAwaited                          // a connected addressee has not reached the command yet
-	noteWithdrawn                        // an addressee will never receive the command, so the ledger must withdraw it
+	noticeClaimed      noticeKind = iota + 1 // the gateway may have sent the command and is waiting for the acknowledgment
+	noticeAcked                              // acknowledged with PUBACK or PUBREC
+	noticeDeclined                           // declined with a reason code, or larger than the client's Maximum Packet Size
+	noticeSentAtQoS0                         // there will be no acknowledgment
+	noticeAmbiguousAck                       // acknowledged by a client whose ID is also used by another user
+	noticeAbandoned                          // sent, but the connection closed without an acknowledgment
+	noticeAwaited                            // a connected addressee has not reached the command yet
+	noticeWithdrawn                          // an addressee will never receive the command, so the ledger must withdraw it
 )
 
-// withdrawnName is the name of every noteWithdrawn notice. It is fixed so that any gateway can look the
+// withdrawnName is the name of every noticeWithdrawn notice. It is fixed so that any gateway can look the
 // notice up.
 const withdrawnName = "withdrawn"

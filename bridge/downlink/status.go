@@ -8,7 +8,7 @@ import (
 )
 
 // countFinal increments the counter in c for a final state.
-func countFinal(c *status.Counts, final State) {
+func countFinal(c *status.CommandCounts, final State) {
 	switch final {
 	case Delivered:
 		c.Delivered++
@@ -27,9 +27,9 @@ func (d *Downlink) Status() *status.Downlink {
 		return nil
 	}
 	c, _ := d.checkpoint() // the reader reports the error
-	s := &status.Downlink{Counts: c.Counts, LastRejection: c.LastRejection, LastFailure: c.LastFailure, LastHeldBack: c.LastHeldBack, LastGap: c.LastGap}
+	s := &status.Downlink{CommandCounts: c.Counts, LastRejection: c.LastRejection, LastFailure: c.LastFailure, LastHeldBack: c.LastHeldBack, LastGap: c.LastGap}
 	now, source := d.now()
-	for _, e := range []*status.Event{s.LastRejection, s.LastFailure, s.LastHeldBack, s.LastGap} {
+	for _, e := range []*status.DownlinkEvent{s.LastRejection, s.LastFailure, s.LastHeldBack, s.LastGap} {
 		if e != nil {
 			e.AgeSeconds = now.Sub(time.UnixMilli(e.At)).Abs().Seconds()
 		}
@@ -38,24 +38,24 @@ func (d *Downlink) Status() *status.Downlink {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	s.Reading = d.reading
-	s.AwaitsTime = source == NoTime && time.Since(d.timeWantedAt) < time.Minute
-	s.NameConflict = time.Since(d.namesakeAt) < time.Hour
+	s.AwaitsTime = source == NoTime && time.Since(d.waitedForTimeAt) < time.Minute
+	s.NameConflict = time.Since(d.duplicateSiteAt) < time.Hour
 	if d.err != nil {
 		s.Error, s.FailingSeconds = d.err.Error(), time.Since(d.failingSince).Seconds()
 	}
 	return s
 }
 
-// noteTimeWanted records that a command is waiting for the time to become known.
-func (d *Downlink) noteTimeWanted() {
+// markWaitingForTime records that a command is waiting for the time to become known.
+func (d *Downlink) markWaitingForTime() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.timeWantedAt = time.Now()
+	d.waitedForTimeAt = time.Now()
 }
 
 // The writes that can stall, as reported in [status.Downlink.Stalled].
 const (
-	stalledNotes    = "this gateway can't record deliveries"
+	stalledNotices  = "this gateway can't record deliveries"
 	stalledLedger   = "the states of commands can't be stored"
 	stalledReceipts = "delivery receipts can't be stored"
 )

@@ -28,17 +28,17 @@ const (
 // search looks for the successors of a set of commands.
 type search struct {
 	from    map[metadata.PartitionID]int64 // where to start; afterward, where the next search starts
-	byTopic map[string][]searched
-	found   map[*tracked]record.Position
+	byTopic map[string][]searchTarget
+	found   map[*trackedEntry]record.Position
 
-	retained map[string]searched // the newest retained command of each topic
-	replaced []*tracked
+	retained map[string]searchTarget // the newest retained command of each topic
+	replaced []*trackedEntry
 }
 
-// searched is a command included in a search. The search must not access its entry, which the ledger modifies
+// searchTarget is a command included in a search. The search must not access its entry, which the ledger modifies
 // concurrently.
-type searched struct {
-	entry   *tracked
+type searchTarget struct {
+	entry   *trackedEntry
 	barrier record.Barrier
 }
 
@@ -47,14 +47,14 @@ func (l *ledger) startSearch(ctx context.Context) {
 	if l.searching {
 		return
 	}
-	s := &search{from: map[metadata.PartitionID]int64{}, byTopic: map[string][]searched{}, found: map[*tracked]record.Position{},
-		retained: map[string]searched{}}
+	s := &search{from: map[metadata.PartitionID]int64{}, byTopic: map[string][]searchTarget{}, found: map[*trackedEntry]record.Position{},
+		retained: map[string]searchTarget{}}
 	for _, e := range l.entries {
 		if !e.needsSearch() {
 			continue
 		}
-		if rest := searchInterval - min(time.Since(l.searchedAt), time.Since(e.since)); rest > 0 {
-			l.wakeAfter(rest)
+		if remaining := searchInterval - min(time.Since(l.searchedAt), time.Since(e.since)); remaining > 0 {
+			l.wakeAfter(remaining)
 			break // the remaining entries are newer
 		}
 		s.add(e, l.searchedTo)
@@ -92,16 +92,16 @@ func (e *entry) needsSearch() bool {
 }
 
 // add adds a command to the search. searchedTo holds the offsets where the previous search stopped.
-func (s *search) add(e *tracked, searchedTo map[metadata.PartitionID]int64) {
+func (s *search) add(e *trackedEntry, searchedTo map[metadata.PartitionID]int64) {
 	isNew := e.barrier == nil
 	if isNew {
 		e.barrier = record.ParseBarrier(e.After)
 	}
 	if e.Successor == "" {
-		s.byTopic[e.Topic] = append(s.byTopic[e.Topic], searched{e, e.barrier})
+		s.byTopic[e.Topic] = append(s.byTopic[e.Topic], searchTarget{e, e.barrier})
 	}
 	if e.Retain {
-		s.retained[e.Topic] = searched{e, e.barrier}
+		s.retained[e.Topic] = searchTarget{e, e.barrier}
 	}
 	for _, at := range e.barrier {
 		if !isNew {
@@ -154,7 +154,7 @@ func (s *search) visit(p metadata.PartitionID, r *batch.Record) {
 }
 
 // isReplacedBy reports whether a record on the topic of a retained command is a newer retained message.
-func (c searched) isReplacedBy(p metadata.PartitionID, r *batch.Record) bool {
+func (c searchTarget) isReplacedBy(p metadata.PartitionID, r *batch.Record) bool {
 	barrier, ok := c.barrier.In(p)
 	isNewer := ok && barrier <= r.Offset
 	return isNewer && record.IsRetained(r) && !record.IsCopy(r)

@@ -51,8 +51,8 @@ func (d *Drainer) find(p metadata.PartitionID) (*partition, error) {
 	return part, nil
 }
 
-// Skipped is the result of Skip.
-type Skipped struct {
+// SkipResult is the result of Skip.
+type SkipResult struct {
 	First   int64 `json:"first_offset"`
 	Next    int64 `json:"next_offset"` // offset after the last skipped record
 	Records int64 `json:"records"`
@@ -101,26 +101,26 @@ func (d *Drainer) Move(ctx context.Context, p metadata.PartitionID, to int64, re
 //
 // It returns an error if this drainer does not have the partition or to is negative, ctx.Err() if ctx is
 // canceled before the flows have stopped, or a wrapped error from State.PutSync.
-func (d *Drainer) Skip(ctx context.Context, p metadata.PartitionID, to int64, reason string, try bool) (Skipped, error) {
-	return d.skip(ctx, p, to, reason, try, func(*partition) {})
+func (d *Drainer) Skip(ctx context.Context, p metadata.PartitionID, to int64, reason string, dryRun bool) (SkipResult, error) {
+	return d.skip(ctx, p, to, reason, dryRun, func(*partition) {})
 }
 
 // skip implements Skip and Move. It calls before once all flows have stopped.
-func (d *Drainer) skip(ctx context.Context, p metadata.PartitionID, to int64, reason string, try bool, before func(*partition)) (Skipped, error) {
+func (d *Drainer) skip(ctx context.Context, p metadata.PartitionID, to int64, reason string, dryRun bool, before func(*partition)) (SkipResult, error) {
 	part, err := d.find(p)
 	if err != nil {
-		return Skipped{}, err
+		return SkipResult{}, err
 	}
 	if to < 0 {
-		return Skipped{}, fmt.Errorf("no such offset: %d", to)
+		return SkipResult{}, fmt.Errorf("no such offset: %d", to)
 	}
 	to = min(to, part.log.HighWatermark())
-	if try {
+	if dryRun {
 		part.mu.Lock()
 		defer part.mu.Unlock()
 		return part.previewSkip(to), nil
 	}
-	var s Skipped
+	var s SkipResult
 	err = part.withFlowsStopped(ctx, func() (err error) {
 		before(part)
 		s, err = part.skip(to)
@@ -133,8 +133,8 @@ func (d *Drainer) skip(ctx context.Context, p metadata.PartitionID, to int64, re
 }
 
 // previewSkip returns what skipping to offset to would do. The caller holds p.mu.
-func (p *partition) previewSkip(to int64) Skipped {
-	s := Skipped{First: p.lowest(), Next: max(to, p.lowest())}
+func (p *partition) previewSkip(to int64) SkipResult {
+	s := SkipResult{First: p.lowest(), Next: max(to, p.lowest())}
 	for _, f := range append(p.older[:len(p.older):len(p.older)], p.live) {
 		s.Records += max(0, min(to, f.end)-f.view.Position)
 	}
@@ -144,13 +144,13 @@ func (p *partition) previewSkip(to int64) Skipped {
 // skip discards all records below offset to. The flows must be stopped. It removes the ranges that end at or
 // before that offset, and sets Cursor.Skip on the flow that contains it. That flow's position does not move
 // until its next attempt has looked up which records have arrived.
-func (p *partition) skip(to int64) (s Skipped, err error) {
+func (p *partition) skip(to int64) (s SkipResult, err error) {
 	var containing *flow
 	err = p.put(func() (undo func()) {
 		s = p.previewSkip(to)
-		older, kept := p.older, []flowRecord{}
+		older, saved := p.older, []flowState{}
 		for _, f := range older {
-			kept = append(kept, f.stored)
+			saved = append(saved, f.stored)
 		}
 		live := p.live.stored
 		for len(p.older) > 0 && p.older[0].end <= to {
@@ -172,13 +172,13 @@ func (p *partition) skip(to int64) (s Skipped, err error) {
 		return func() {
 			p.older, p.live.stored = older, live
 			for i, f := range older {
-				f.stored = kept[i]
+				f.stored = saved[i]
 			}
 			p.counts.add(counted, -1)
 		}
 	})
 	if err != nil {
-		return Skipped{}, err
+		return SkipResult{}, err
 	}
 	containing.cursor.Skip = containing.stored.Skip
 	containing.skipFrom = containing.cursor.Position
@@ -204,7 +204,7 @@ func (f *flow) finishSkip() error {
 	if err := f.checkLateRequests(); err != nil {
 		return err
 	}
-	if err := f.omitRecords(f.cursor.behind(skip), counted); err != nil {
+	if err := f.omitRecords(f.cursor.skipTo(skip), counted); err != nil {
 		return err
 	}
 	return errOmitted

@@ -6,8 +6,8 @@ import (
 
 // These types are declared in package status, which clients of the admin API import.
 type (
-	Flow  = status.Flow
-	Range = status.Range
+	Flow  = status.FlowKind
+	Range = status.OffsetRange
 )
 
 // The kinds of [Flow].

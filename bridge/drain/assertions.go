@@ -2,10 +2,10 @@ package drain
 
 import "cistern/gossip/base/invariant"
 
-// proof is the most recent range of records that the upstream has acknowledged. It is stored alongside the
+// ackedRange is the most recent range of records that the upstream has acknowledged. It is stored alongside the
 // cursors but never influences a decision, which makes it an independent check on them (see package
 // invariant).
-type proof struct {
+type ackedRange struct {
 	_msgpack struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
 	From, To int64
 	Epoch    int32 // the highest leader epoch of the records
@@ -13,11 +13,11 @@ type proof struct {
 }
 
 // IsZero lets msgpack omit an empty range.
-func (p proof) IsZero() bool { return p == proof{} }
+func (p ackedRange) IsZero() bool { return p == ackedRange{} }
 
 // covers reports whether log contains any of the acknowledged records at an offset in [from, to). Two logs
 // that have a record of the same epoch at the same offset are identical up to that offset.
-func (p proof) covers(log Log, from, to int64) bool {
+func (p ackedRange) covers(log Log, from, to int64) bool {
 	from, to = max(from, p.From), min(to, p.To)
 	if from >= to {
 		return false
@@ -32,24 +32,24 @@ func (f *flow) store() {
 	c := &f.cursor
 	f.stored.Cursor = *c
 	f.stored.Position = min(c.Position, f.end) // the upstream may have more; see checkPosition
-	isNewer := c.LogEpoch > f.proof.Epoch || c.LogEpoch == f.proof.Epoch && c.Position > f.proof.To
-	if isNewer && c.IsOpened() && !c.IsUnacknowledged() {
-		f.proof = proof{From: max(f.from, c.Base, c.First), To: c.Position, Epoch: c.LogEpoch, Producer: c.Producer}
+	newer := c.LogEpoch > f.lastAcked.Epoch || c.LogEpoch == f.lastAcked.Epoch && c.Position > f.lastAcked.To
+	if newer && c.IsOpened() && !c.IsUnacknowledged() {
+		f.lastAcked = ackedRange{From: max(f.from, c.Base, c.First), To: c.Position, Epoch: c.LogEpoch, Producer: c.Producer}
 	}
 }
 
-// dropProof forgets the last acknowledged range. It is called when the upstream has lost records or has been
+// clearLastAcked forgets the last acknowledged range. It is called when the upstream has lost records or has been
 // replaced.
-func (p *partition) dropProof() {
+func (p *partition) clearLastAcked() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.proof = proof{}
+	p.lastAcked = ackedRange{}
 }
 
 // assertCursor checks that a flow does not start before the end of the last acknowledged range. The exception
 // is a flow in doubt that sent those records itself, since it looks up its position first.
 func (f *flow) assertCursor() {
-	c, k := &f.cursor, f.proof
+	c, k := &f.cursor, f.lastAcked
 	if !(c.InDoubt && c.Producer == k.Producer) && k.covers(f.log, c.reached(), f.end) {
 		invariant.Cursor.Violated("%s: a cursor is at offset %d, but the upstream has acknowledged offsets %d to %d", f.id, c.Position, k.From, k.To-1)
 	}
@@ -59,7 +59,7 @@ func (f *flow) assertCursor() {
 // different producer ID.
 func (f *flow) assertProducer(first, next int64) {
 	f.mu.Lock()
-	k := f.proof
+	k := f.lastAcked
 	f.mu.Unlock()
 	if f.cursor.Producer != k.Producer && k.covers(f.log, first, next) {
 		invariant.OneProducer.Violated("%s: offsets %d to %d are sent with producer ID %d, but the upstream has offsets %d to %d with %d",

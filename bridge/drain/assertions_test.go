@@ -12,32 +12,32 @@ import (
 // to resend records, and checks that both assertions fire. The other tests, in which a violation panics, show
 // that the assertions hold after data loss, skips and unclean elections.
 func TestAssertions(t *testing.T) {
-	for _, isLazy := range []bool{false, true} {
+	for _, lazy := range []bool{false, true} {
 		var failed []invariant.Rule
 		restore := invariant.Catch(func(r invariant.Rule, _ string) { failed = append(failed, r) })
 		synctest.Test(t, func(t *testing.T) {
 			whole, sink := newFakeLog(t, 0, 6), &fakeSink{ownIDs: true}
-			b := startDrainWith(t, whole, nil, Session{Seed: 7}, Config{Sink: sink})
+			b := startDrainWith(t, whole, nil, ProducerSession{Seed: 7}, Config{Sink: sink})
 			synctest.Wait()
 			first := b.state.Get(StateKey(testPartition))
 			b.drainAll()
 			b.stop()
-			if isLazy { // only the upstream knows how far the drain got
+			if lazy { // only the upstream knows how far the drain got
 				b.state.Put(StateKey(testPartition), first)
 				sink.at = 60
 			}
-			b = startDrainWith(t, whole.prefix(4), b.state, Session{Epoch: 1, Seed: 7}, Config{Sink: sink})
+			b = startDrainWith(t, whole.prefix(4), b.state, ProducerSession{Epoch: 1, Seed: 7}, Config{Sink: sink})
 			synctest.Wait()
 			b.stop()
-			r := b.state.record(t)
+			r := b.state.checkpoint(t)
 			r.Fork = nil
 			b.state.Put(StateKey(testPartition), r.encode())
-			startDrainWith(t, whole, b.state, Session{Epoch: 2, Seed: 7}, Config{Sink: sink})
+			startDrainWith(t, whole, b.state, ProducerSession{Epoch: 2, Seed: 7}, Config{Sink: sink})
 			synctest.Wait()
 		})
 		restore()
 		if want := []invariant.Rule{invariant.Cursor, invariant.OneProducer}; !slices.Equal(failed, want) {
-			t.Errorf("lazy cursor: %v: assertions %v failed, want %v", isLazy, failed, want)
+			t.Errorf("lazy cursor: %v: assertions %v failed, want %v", lazy, failed, want)
 		}
 	}
 }

@@ -46,24 +46,24 @@ type totals struct {
 	recordSeconds  float64 // records in flight, integrated over time
 }
 
-// low is a low point of the backlog.
-type low struct {
+// lowPoint is a low point of the backlog.
+type lowPoint struct {
 	totals
 	backlog int64
 }
 
 // trend holds the low points of the most recent spans at one scale.
 type trend struct {
-	lows    []low     // oldest first, at most trendSpans+1; the last belongs to the current span
-	begun   time.Time // start of the current span
-	growing bool
+	lows      []lowPoint // oldest first, at most trendSpans+1; the last belongs to the current span
+	spanStart time.Time  // start of the current span
+	growing   bool
 }
 
 // add records a low point. A span does not end until the next low point arrives, so no span is empty.
-func (t *trend) add(l low, span time.Duration) {
+func (t *trend) add(l lowPoint, span time.Duration) {
 	switch n := len(t.lows); {
-	case n == 0 || l.at.Sub(t.begun) >= span:
-		t.lows, t.begun = append(slices.Delete(t.lows, 0, max(0, n-trendSpans)), l), l.at
+	case n == 0 || l.at.Sub(t.spanStart) >= span:
+		t.lows, t.spanStart = append(slices.Delete(t.lows, 0, max(0, n-trendSpans)), l), l.at
 	case l.backlog < t.lows[n-1].backlog:
 		t.lows[n-1] = l
 	}
@@ -90,30 +90,30 @@ func (t *trend) hasRisen() bool {
 // without growth does not clear the warning.
 func (t *trend) staysHigh() bool { return t.lows[trendSpans].backlog > t.lows[trendSpans-2].backlog }
 
-// between returns the average rates and time fractions between two snapshots.
-func between(from, to *totals) *status.Behind {
+// averagesBetween returns the average rates and time fractions between two snapshots.
+func averagesBetween(from, to *totals) *status.BacklogGrowth {
 	seconds := to.at.Sub(from.at).Seconds()
 	var all time.Duration // exceeds the elapsed time if several flows are running
 	for a := range activities {
 		all += to.spent[a] - from.spent[a]
 	}
-	share := func(a activity) float64 { return float64(to.spent[a]-from.spent[a]) / float64(max(1, all)) }
-	return &status.Behind{
+	fraction := func(a activity) float64 { return float64(to.spent[a]-from.spent[a]) / float64(max(1, all)) }
+	return &status.BacklogGrowth{
 		InPerSecond:  float64(to.arrived-from.arrived) / seconds,
 		OutPerSecond: float64(to.acked-from.acked) / seconds,
 		InFlight:     (to.recordSeconds - from.recordSeconds) / seconds,
-		AwaitingAck:  share(awaitingAck),
-		Paced:        share(paced),
-		Preparing:    share(preparing),
-		Retrying:     share(retrying),
+		AwaitingAck:  fraction(awaitingAck),
+		Paced:        fraction(paced),
+		Preparing:    fraction(preparing),
+		Retrying:     fraction(retrying),
 	}
 }
 
-// growth detects whether a partition's backlog keeps growing.
-type growth struct {
+// growthTracker detects whether a partition's backlog keeps growing.
+type growthTracker struct {
 	totals
 	trends  [len(trendScales)]trend
-	latest  low
+	latest  lowPoint
 	sampled totals // as of the last call to sample
 
 	failure  string
@@ -121,9 +121,9 @@ type growth struct {
 }
 
 // addLow records a low point. underway is the part of the backlog to exclude from it.
-func (g *growth) addLow(now time.Time, backlog, underway int64) {
+func (g *growthTracker) addLow(now time.Time, backlog, underway int64) {
 	g.at, g.arrived = now, g.acked+backlog
-	g.latest = low{g.totals, backlog - underway}
+	g.latest = lowPoint{g.totals, backlog - underway}
 	for i, span := range trendScales {
 		g.trends[i].add(g.latest, span)
 	}
@@ -132,7 +132,7 @@ func (g *growth) addLow(now time.Time, backlog, underway int64) {
 // sample estimates a low point when an acknowledgment is slow to arrive. The underway records have been
 // waiting for the duration waited, so the drain's throughput is at most underway/waited. If records are
 // arriving faster than that, the next low point will be higher than the current backlog minus those records.
-func (g *growth) sample(now time.Time, backlog, underway int64, waited time.Duration) {
+func (g *growthTracker) sample(now time.Time, backlog, underway int64, waited time.Duration) {
 	previous := g.sampled
 	g.sampled = totals{at: now, arrived: g.acked + backlog}
 	if underway == 0 || previous.at.IsZero() || !now.After(previous.at) {
@@ -145,11 +145,11 @@ func (g *growth) sample(now time.Time, backlog, underway int64, waited time.Dura
 }
 
 // behind returns the measurements for the status if the backlog keeps growing, and nil otherwise.
-func (g *growth) behind() *status.Behind {
+func (g *growthTracker) behind() *status.BacklogGrowth {
 	for i := range g.trends {
 		if t := &g.trends[i]; t.growing {
 			from := &t.lows[1].totals // the first low point may predate a long idle period
-			b := between(from, &g.latest.totals)
+			b := averagesBetween(from, &g.latest.totals)
 			if g.failedAt.After(from.at) {
 				b.Failure = g.failure
 			}
@@ -185,8 +185,8 @@ func (f *flow) account(now time.Time) {
 	f.growth.recordSeconds += float64(w.inFlight) * elapsed.Seconds()
 }
 
-// noteRetrying records that the flow is running but has no active attempt.
-func (f *flow) noteRetrying() {
+// markRetrying records that the flow is running but has no active attempt.
+func (f *flow) markRetrying() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	now := time.Now()
@@ -194,31 +194,31 @@ func (f *flow) noteRetrying() {
 	f.work = work{activity: retrying, accounted: now, position: f.cursor.Position}
 }
 
-// noteStopped records that the flow has stopped running.
-func (f *flow) noteStopped() {
+// markStopped records that the flow has stopped running.
+func (f *flow) markStopped() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.account(time.Now())
 	f.work = work{}
 }
 
-// notePreparing records that the attempt has started building and sending batches.
-func (a *attempt) notePreparing() {
+// markPreparing records that the attempt has started building and sending batches.
+func (a *attempt) markPreparing() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.account(time.Now())
 	a.work.activity = preparing
 }
 
-// noteWaiting records what the attempt is waiting for. After an acknowledgment it also records a low point of
+// markWaiting records what the attempt is waiting for. After an acknowledgment it also records a low point of
 // the backlog, so the flow's view must be up to date.
-func (a *attempt) noteWaiting() {
+func (a *attempt) markWaiting() {
 	next := work{activity: a.waitsFor(), position: a.cursor.Position}
-	for i := range a.flights {
-		next.inFlight += a.flights[i].records()
+	for i := range a.inFlight {
+		next.inFlight += a.inFlight[i].records()
 	}
-	if len(a.flights) > 0 {
-		next.underway = a.flights[0].records()
+	if len(a.inFlight) > 0 {
+		next.underway = a.inFlight[0].records()
 	} else if a.ready != nil {
 		next.underway = a.ready.header.NextOffset() - a.ready.header.BaseOffset
 	}
@@ -242,9 +242,9 @@ func (a *attempt) noteWaiting() {
 
 func (a *attempt) waitsFor() activity {
 	switch {
-	case a.request.granted() != nil:
+	case a.pacing.granted() != nil:
 		return paced
-	case len(a.flights) > 0 || a.memory() != nil:
+	case len(a.inFlight) > 0 || a.memory() != nil:
 		return awaitingAck
 	}
 	return idle
@@ -266,24 +266,24 @@ func (p *partition) measure(now time.Time, hw int64) (backlog, underway int64, w
 	return backlog, underway, now.Sub(since)
 }
 
-// SampleBacklogs must be called every few seconds to keep PartitionStatus.Behind up to date. uplink is the
+// SampleBacklogs must be called every few seconds to keep PartitionDrain.Behind up to date. uplink is the
 // state shown in the status. The caller passes it in because it may know of an outage that the sink has not
 // noticed yet.
 func (d *Drainer) SampleBacklogs(uplink status.Uplink) {
 	limiter := d.cfg.Limiter.Status()
 	held := !limiter.Open || limiter.Ramping
-	isOutage := uplink.State != status.UplinkUp && d.cfg.Now().Sub(uplink.Since) >= minOutage
+	outage := uplink.State != status.UplinkUp && d.cfg.Now().Sub(uplink.Since) >= minOutage
 	d.mu.Lock()
-	all := slices.Clone(d.order)
+	all := slices.Clone(d.ordered)
 	d.mu.Unlock()
 	for _, p := range all {
-		p.sampleBacklog(held, isOutage)
+		p.sampleBacklog(held, outage)
 	}
 }
 
 // sampleBacklog samples the partition's backlog, and discards growth that has another explanation. held is
 // true if the limiter is deliberately holding back all records.
-func (p *partition) sampleBacklog(held, isOutage bool) {
+func (p *partition) sampleBacklog(held, outage bool) {
 	hw := p.log.HighWatermark()
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -292,7 +292,7 @@ func (p *partition) sampleBacklog(held, isOutage bool) {
 	switch {
 	case held || p.paused || backlog == 0:
 		clear(p.growth.trends[:])
-	case isOutage:
+	case outage:
 		// At the longer scales an outage is only a single rise, unless it recurs. Growth that was detected
 		// before the outage is still reported.
 		if !p.growth.trends[0].growing {

@@ -68,8 +68,8 @@ func (l slowLog) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 
 func baseOffset(b []byte) int64 { return int64(binary.BigEndian.Uint64(b)) }
 
-// run runs the load in virtual time and returns PartitionStatus.Behind for each second.
-func (l load) run(t *testing.T, seconds int) (all []*status.Behind) {
+// run runs the load in virtual time and returns PartitionDrain.Behind for each second.
+func (l load) run(t *testing.T, seconds int) (all []*status.BacklogGrowth) {
 	const step, valueBytes = 100 * time.Millisecond, 20
 	log, sink := newFakeLog(t, 0, 0), &fakeSink{traits: Traits{PreferredBytes: l.batch}}
 	log.fresh = true
@@ -86,10 +86,10 @@ func (l load) run(t *testing.T, seconds int) (all []*status.Behind) {
 		l.config.Limiter = pace.New(pace.Config{BytesPerSecond: l.limit})
 		t.Cleanup(l.config.Limiter.Close)
 	}
-	d := startDrainOf(t, slowLog{log, l.read}, newFakeState(nil), Session{}, l.config)
+	d := startDrainOf(t, slowLog{log, l.read}, newFakeState(nil), ProducerSession{}, l.config)
 
 	var queue []*sentBatch // batches waiting for the link
-	carried, responded, silentSince := 0.0, 0, time.Time{}
+	carried, responded, downSince := 0.0, 0, time.Time{}
 	for s := range seconds {
 		if event := l.at[s]; event != nil {
 			event(d)
@@ -113,12 +113,12 @@ func (l load) run(t *testing.T, seconds int) (all []*status.Behind) {
 			time.Sleep(step)
 		}
 		if l.out(s) > 0 {
-			silentSince = time.Now()
+			downSince = time.Now()
 		}
 		if s%5 == 4 {
 			uplink := status.Uplink{State: status.UplinkUp}
-			if time.Since(silentSince) >= 10*time.Second {
-				uplink = status.Uplink{State: status.UplinkDown, Since: silentSince}
+			if time.Since(downSince) >= 10*time.Second {
+				uplink = status.Uplink{State: status.UplinkDown, Since: downSince}
 			}
 			d.SampleBacklogs(uplink)
 		}
@@ -127,7 +127,7 @@ func (l load) run(t *testing.T, seconds int) (all []*status.Behind) {
 	return all
 }
 
-func TestKeepingUpIsNoWarning(t *testing.T) {
+func TestNoWarningWhileKeepingUp(t *testing.T) {
 	const large = 64 << 10
 	for name, l := range map[string]load{
 		"satellite link":                {in: steady(100), out: steady(1000), roundTrip: 600 * time.Millisecond, batch: large},
@@ -160,11 +160,11 @@ func TestKeepingUpIsNoWarning(t *testing.T) {
 
 func TestFallingBehind(t *testing.T) {
 	const large = 64 << 10
-	awaiting := func(b *status.Behind) float64 { return b.AwaitingAck }
+	awaiting := func(b *status.BacklogGrowth) float64 { return b.AwaitingAck }
 	for name, test := range map[string]struct {
 		load
-		within int                          // seconds by which the warning must appear and stay
-		share  func(*status.Behind) float64 // the activity that must take the largest fraction of the time
+		within   int                                 // seconds by which the warning must appear and stay
+		fraction func(*status.BacklogGrowth) float64 // the activity that must take the largest fraction of the time
 	}{
 		"window":                   {load{in: steady(100), out: steady(1e5), roundTrip: time.Second}, 30, awaiting},
 		"bandwidth":                {load{in: steady(100), out: steady(50), batch: large}, 60, awaiting},
@@ -175,8 +175,8 @@ func TestFallingBehind(t *testing.T) {
 		"recurring bursts":         {load{in: func(s int) int { return during(0, 5, 1000, 0)(s % 40) }, out: steady(80), batch: 4 << 10}, 330, awaiting},
 		"polling every 10 s":       {load{in: func(s int) int { return during(0, 1, 1000, 0)(s % 10) }, out: steady(30), batch: 2 << 10}, 70, awaiting},
 		"polling every 20 s":       {load{in: func(s int) int { return during(0, 1, 1000, 0)(s % 20) }, out: steady(30), batch: 2 << 10}, 130, awaiting},
-		"rate limit":               {load{in: steady(100), out: steady(1e5), limit: 1000}, 30, func(b *status.Behind) float64 { return b.Paced }},
-		"slow disk":                {load{in: steady(100), out: steady(1e5), read: 250 * time.Millisecond}, 35, func(b *status.Behind) float64 { return b.Preparing }},
+		"rate limit":               {load{in: steady(100), out: steady(1e5), limit: 1000}, 30, func(b *status.BacklogGrowth) float64 { return b.Paced }},
+		"slow disk":                {load{in: steady(100), out: steady(1e5), read: 250 * time.Millisecond}, 35, func(b *status.BacklogGrowth) float64 { return b.Preparing }},
 		"wrong clock": {load{in: steady(100), out: steady(50), config: Config{Now: func() time.Time {
 			return time.Now().AddDate(0, 0, -time.Now().Second()/7)
 		}}}, 30, awaiting},
@@ -188,14 +188,14 @@ func TestFallingBehind(t *testing.T) {
 					t.Fatalf("not falling behind after %d s", s)
 				}
 			}
-			if b := all[test.within]; test.share(b) < 0.5 || b.InPerSecond <= b.OutPerSecond {
+			if b := all[test.within]; test.fraction(b) < 0.5 || b.InPerSecond <= b.OutPerSecond {
 				t.Errorf("got %+v; want more in than out, and a different main cause", *b)
 			}
 		})
 	}
 }
 
-func TestBehindHasTheMeasurements(t *testing.T) {
+func TestFallingBehindMeasurements(t *testing.T) {
 	runInBubble(t, "window", func(t *testing.T) {
 		b := load{in: steady(100), out: steady(1e5), roundTrip: time.Second}.run(t, 40)[39]
 		for name, values := range map[string][2]float64{"in": {b.InPerSecond, 100}, "out": {b.OutPerSecond, 48}, "in flight": {b.InFlight, 50}} {
@@ -213,7 +213,7 @@ func TestBehindHasTheMeasurements(t *testing.T) {
 }
 
 // The warning clears as soon as the backlog shrinks, long before it is gone.
-func TestFallingBehindEnds(t *testing.T) {
+func TestFallingBehindClears(t *testing.T) {
 	runInBubble(t, "less load", func(t *testing.T) {
 		all := load{in: during(0, 60, 100, 40), out: steady(50)}.run(t, 120)
 		if all[59] == nil {

@@ -16,7 +16,7 @@ type budget struct {
 	max      int
 	reserve  int // the part of max that only live flows may use
 	used     int
-	waiting  []*ticket // queued requests of live flows
+	live     []*ticket // queued requests of live flows
 	backfill []*ticket
 }
 
@@ -40,9 +40,9 @@ func (b *budget) request(flow Flow, n int) *ticket {
 	return t
 }
 
-// take returns a granted ticket for n bytes that are already in use. If that exceeds the budget, no further
+// charge returns a granted ticket for n bytes that are already in use. If that exceeds the budget, no further
 // tickets are granted until enough memory has been released.
-func (b *budget) take(n int) *ticket {
+func (b *budget) charge(n int) *ticket {
 	t := &ticket{budget: b, granted: make(chan struct{}), size: n}
 	close(t.granted)
 	b.mu.Lock()
@@ -62,19 +62,19 @@ func (b *budget) queue(flow Flow) *[]*ticket {
 	if flow == Backfill {
 		return &b.backfill
 	}
-	return &b.waiting
+	return &b.live
 }
 
 // grant grants as many queued tickets as the budget allows. The caller holds b.mu.
 func (b *budget) grant() {
-	b.grantUpTo(&b.waiting, b.max)
-	if len(b.waiting) == 0 {
+	b.grantUpTo(&b.live, b.max)
+	if len(b.live) == 0 {
 		b.grantUpTo(&b.backfill, b.max-b.reserve)
 	}
 }
 
-func (b *budget) grantUpTo(queue *[]*ticket, most int) {
-	for w := *queue; len(w) > 0 && b.used+w[0].size <= most; w = *queue {
+func (b *budget) grantUpTo(queue *[]*ticket, limit int) {
+	for w := *queue; len(w) > 0 && b.used+w[0].size <= limit; w = *queue {
 		b.used += w[0].size
 		close(w[0].granted)
 		w[0] = nil
@@ -85,8 +85,8 @@ func (b *budget) grantUpTo(queue *[]*ticket, most int) {
 // isGranted reports whether the owner may use the bytes.
 func (t *ticket) isGranted() bool { return retry.IsReady(t.granted) }
 
-// keep reduces a granted ticket to n bytes.
-func (t *ticket) keep(n int) {
+// shrink reduces a granted ticket to n bytes.
+func (t *ticket) shrink(n int) {
 	t.budget.mu.Lock()
 	defer t.budget.mu.Unlock()
 	t.budget.used += n - t.size
@@ -121,8 +121,8 @@ func (b *budget) inUse() int {
 
 // Buffer sizes.
 const (
-	// BufferBytesDefault is the default for Config.BufferBytes.
-	BufferBytesDefault = 8 << 20
+	// DefaultBufferBytes is the default for Config.BufferBytes.
+	DefaultBufferBytes = 8 << 20
 	// MinBufferBytes is the size of the largest batch, which could not be read with a smaller budget.
 	MinBufferBytes = metadata.MaxBatchBytes
 	// ChunkBytes is the size of a single read from a log. A chunk spans several reads when their batches are
@@ -147,8 +147,8 @@ type chunk struct {
 // newChunk returns a chunk that takes ownership of buf and the granted ticket t. It shrinks the ticket to the
 // size of buf.
 func newChunk(buf []byte, t *ticket, pool *bufferPool) *chunk {
-	buf = pool.fit(buf)
-	t.keep(cap(buf))
+	buf = pool.shrink(buf)
+	t.shrink(cap(buf))
 	return &chunk{buf: buf, rest: buf, ticket: t, pool: pool}
 }
 
@@ -183,11 +183,11 @@ func (p *bufferPool) capacity(class int) int {
 	return min(ChunkBytes<<class, metadata.MaxBatchBytes)
 }
 
-func (p *bufferPool) get() []byte { return p.fitting(0) }
+func (p *bufferPool) get() []byte { return p.getAtLeast(0) }
 
-// fitting returns an empty buffer with a capacity of at least n, or one of the largest class if n exceeds
+// getAtLeast returns an empty buffer with a capacity of at least n, or one of the largest class if n exceeds
 // that.
-func (p *bufferPool) fitting(n int) []byte {
+func (p *bufferPool) getAtLeast(n int) []byte {
 	class := 0
 	for class < bufferClasses-1 && p.capacity(class) < n {
 		class++
@@ -214,19 +214,19 @@ func (p *bufferPool) put(b []byte) {
 	}
 }
 
-// enlarge moves b to a buffer of the largest class, unless it is already that large.
-func (p *bufferPool) enlarge(b []byte) []byte {
+// grow moves b to a buffer of the largest class, unless it is already that large.
+func (p *bufferPool) grow(b []byte) []byte {
 	if cap(b) >= metadata.MaxBatchBytes {
 		return b
 	}
-	large := append(p.fitting(metadata.MaxBatchBytes), b...)
+	large := append(p.getAtLeast(metadata.MaxBatchBytes), b...)
 	p.put(b)
 	return large
 }
 
-// fit copies b to a smaller buffer if it uses less than a quarter of its capacity. Otherwise, many partitions
+// shrink copies b to a smaller buffer if it uses less than a quarter of its capacity. Otherwise, many partitions
 // with only a few records each would exhaust the budget.
-func (p *bufferPool) fit(b []byte) []byte {
+func (p *bufferPool) shrink(b []byte) []byte {
 	if p.class(b) < 0 || len(b) > cap(b)/4 {
 		return b
 	}
@@ -235,8 +235,8 @@ func (p *bufferPool) fit(b []byte) []byte {
 	return small
 }
 
-// useUp removes the stored batches that p has consumed from the chunk.
-func (a *attempt) useUp(p *readyPiece) {
+// consume removes the stored batches that p has consumed from the chunk.
+func (a *attempt) consume(p *outBatch) {
 	if a.chunk == nil {
 		return // p is a merged batch, so the chunk has already been dropped
 	}
@@ -248,8 +248,8 @@ func (a *attempt) useUp(p *readyPiece) {
 
 // drop discards the records that have been read but not sent.
 func (a *attempt) drop() {
-	a.request.cancel()
-	a.discardPiece()
+	a.pacing.cancel()
+	a.discardReady()
 	a.dropChunk()
 }
 

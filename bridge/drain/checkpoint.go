@@ -13,8 +13,8 @@ import (
 // Checkpoint format versions. Any other version is rejected, because ignoring some of its fields could cause
 // records to be sent twice.
 const (
-	recordVersion       = 3
-	legacyRecordVersion = 2 // still readable; see legacyRanges
+	checkpointVersion       = 3
+	legacyCheckpointVersion = 2 // still readable; see legacyRanges
 )
 
 // Limits on the number of ranges in a checkpoint.
@@ -36,23 +36,23 @@ type checkpoint struct {
 	Paused  bool    `msgpack:"paused,omitempty"`
 	Counts  Tallies `msgpack:"n"`
 	// Times is stored so that the status can show it after a restart, even if the upstream is down.
-	Times status.Times `msgpack:"times,omitempty"`
+	Times status.TimestampPolicy `msgpack:"times,omitempty"`
 
-	Live  flowRecord   `msgpack:"live"`
-	Older []flowRecord `msgpack:"-"` // undrained ranges, oldest first
+	Live  flowState   `msgpack:"live"`
+	Older []flowState `msgpack:"-"` // undrained ranges, oldest first
 	// Drained holds the ranges that the upstream has acknowledged, oldest first. They are resent if the
 	// upstream loses them.
-	Drained []flowRecord `msgpack:"-"`
+	Drained []flowState `msgpack:"-"`
 	// Fork describes the start of the live flow's producer session. It is nil if the session can't be undone.
-	Fork  *fork `msgpack:"fork,omitempty"`
-	Proof proof `msgpack:"proof,omitempty"`
-	// Doubted is the part of the log that the upstream may already have but could not deduplicate, or nil.
-	Doubted *doubted `msgpack:"doubted,omitempty"`
+	Fork      *fork      `msgpack:"fork,omitempty"`
+	LastAcked ackedRange `msgpack:"proof,omitempty"`
+	// Duplicates is the part of the log that the upstream may already have but could not deduplicate, or nil.
+	Duplicates *duplicateRange `msgpack:"doubted,omitempty"`
 }
 
-// flowRecord is the persistent state of a flow that covers the offsets [From, End). End is 0 for the live
+// flowState is the persistent state of a flow that covers the offsets [From, End). End is 0 for the live
 // flow, which is unbounded.
-type flowRecord struct {
+type flowState struct {
 	From   int64 `msgpack:"from"`
 	End    int64 `msgpack:"end,omitempty"`
 	Cursor `msgpack:",inline"`
@@ -60,16 +60,16 @@ type flowRecord struct {
 
 // firstSent returns the first offset that the flow has sent, or will send, under its current producer ID and
 // target.
-func (f *flowRecord) firstSent() int64 { return max(f.From, f.Base, f.First) }
+func (f *flowState) firstSent() int64 { return max(f.From, f.Base, f.First) }
 
 // hasAcked reports whether the upstream has acknowledged any record under the current producer ID and target.
-func (f *flowRecord) hasAcked() bool { return f.IsOpened() && f.Position > f.firstSent() }
+func (f *flowState) hasAcked() bool { return f.IsOpened() && f.Position > f.firstSent() }
 
-// hasOffsetsOf reports whether two ranges have the same bounds.
-func (f flowRecord) hasOffsetsOf(o flowRecord) bool { return f.From == o.From && f.End == o.End }
+// sameOffsets reports whether two ranges have the same bounds.
+func (f flowState) sameOffsets(o flowState) bool { return f.From == o.From && f.End == o.End }
 
 // compare orders ranges by their offsets.
-func (f flowRecord) compare(o flowRecord) int { return cmp.Compare(f.From, o.From) }
+func (f flowState) compare(o flowState) int { return cmp.Compare(f.From, o.From) }
 
 // Tally counts ranges of records.
 type Tally struct {
@@ -106,21 +106,21 @@ func StateKey(p metadata.PartitionID) string {
 	return fmt.Sprintf("drain/%s/%d", p.Stream, p.Partition)
 }
 
-func newRecord(start int64) checkpoint {
-	return checkpoint{Version: recordVersion, Live: flowRecord{From: start, Cursor: NewCursor(start)}}
+func newCheckpoint(start int64) checkpoint {
+	return checkpoint{Version: checkpointVersion, Live: flowState{From: start, Cursor: NewCursor(start)}}
 }
 
 // validate returns an error if the checkpoint is invalid. Flows must be in offset order and must not overlap.
 func (r *checkpoint) validate() error {
-	behind := int64(0)
+	prevEnd := int64(0)
 	for _, f := range r.Older {
 		if err := f.validate(); err != nil {
 			return err
 		}
-		if f.From < behind || f.From > f.End || f.reached() > f.End {
-			return fmt.Errorf("stored cursor is invalid: a range from %d to %d has position %d, and the previous range ends at %d", f.From, f.End, f.Position, behind)
+		if f.From < prevEnd || f.From > f.End || f.reached() > f.End {
+			return fmt.Errorf("stored cursor is invalid: a range from %d to %d has position %d, and the previous range ends at %d", f.From, f.End, f.Position, prevEnd)
 		}
-		behind = f.End
+		prevEnd = f.End
 	}
 	return r.Live.validate()
 }
@@ -128,7 +128,7 @@ func (r *checkpoint) validate() error {
 // DecodeCursor returns the live flow's cursor from an encoded checkpoint. It returns an error if the
 // checkpoint is malformed or has an unsupported version.
 func DecodeCursor(stored []byte) (Cursor, error) {
-	r, err := decodeRecord(stored)
+	r, err := decodeCheckpoint(stored)
 	return r.Live.Cursor, err
 }
 
@@ -138,13 +138,13 @@ func IsPaused(stored []byte) bool {
 	if !bytes.Contains(stored, []byte("paused")) { // fast path: the status checks thousands of checkpoints
 		return false
 	}
-	r, err := decodeRecord(stored)
+	r, err := decodeCheckpoint(stored)
 	return err == nil && r.Paused
 }
 
 // EncodeCursor returns the encoded checkpoint of a partition whose only flow has the cursor c.
 func EncodeCursor(c Cursor) []byte {
-	r := newRecord(c.Base)
+	r := newCheckpoint(c.Base)
 	r.Live.Cursor = c
 	return r.encode()
 }
@@ -158,7 +158,7 @@ func (f *flow) saveSync(counted Tallies) error {
 		was := f.stored
 		f.store()
 		f.counts.add(counted, 1)
-		return func() { f.stored, f.proof = was, proof{}; f.counts.add(counted, -1) }
+		return func() { f.stored, f.lastAcked = was, ackedRange{}; f.counts.add(counted, -1) }
 	})
 	if err == nil {
 		f.durable, f.storedInDoubt = f.cursor.identity(), f.cursor.InDoubt
@@ -174,7 +174,7 @@ func (p *partition) put(change func() (undo func())) error {
 	defer p.saving.Unlock()
 	p.mu.Lock()
 	undo := change()
-	r := p.record()
+	r := p.checkpoint()
 	b := r.encode()
 	p.mu.Unlock()
 	p.assertValid(r)
@@ -196,7 +196,7 @@ func (f *flow) saveLazily() {
 	defer f.saving.Unlock()
 	f.mu.Lock()
 	f.store()
-	r := f.record()
+	r := f.checkpoint()
 	b := r.encode()
 	f.mu.Unlock()
 	f.assertValid(r)
@@ -215,12 +215,12 @@ func (p *partition) isStored() bool {
 // either reached the upstream or been discarded. It returns an error if the checkpoint is malformed or has an
 // unsupported version.
 func DrainedOffset(stored []byte, log Log) (int64, error) {
-	r, err := decodeRecord(stored)
+	r, err := decodeCheckpoint(stored)
 	if err != nil {
 		return 0, err
 	}
 	r.undoSession(log)
-	lowest := min(r.Live.reached(), r.endOf(log)) // an election may have replaced the later records
+	lowest := min(r.Live.reached(), r.sessionEnd(log)) // an election may have replaced the later records
 	for _, f := range r.Older {
 		lowest = min(lowest, f.reached())
 	}
@@ -230,7 +230,7 @@ func DrainedOffset(stored []byte, log Log) (int64, error) {
 // Backlog returns the number of records below end that, according to an encoded checkpoint, have been neither
 // drained nor discarded. It returns an error if the checkpoint is malformed or has an unsupported version.
 func Backlog(stored []byte, end int64) (int64, error) {
-	r, err := decodeRecord(stored)
+	r, err := decodeCheckpoint(stored)
 	if err != nil {
 		return 0, err
 	}

@@ -36,8 +36,8 @@ type Cursor struct {
 	// ProducerEpoch is the producer epoch in the flow's batches. As in Kafka, -1 marks batches without
 	// sequence numbers, in which case delivery is at-least-once.
 	ProducerEpoch int16 `msgpack:"epoch"`
-	// Named is the original Seed, which record IDs keep using after Seed has changed. See FlowName.
-	Named int64 `msgpack:"named,omitempty"`
+	// NameSeed is the original Seed, which record IDs keep using after Seed has changed. See FlowName.
+	NameSeed int64 `msgpack:"named,omitempty"`
 	// UpstreamOffset is the offset in the target after the flow's last acknowledged batch or, until there is
 	// one, the target's end offset when the flow was opened. Scans for the flow's batches start there.
 	//
@@ -49,7 +49,7 @@ type Cursor struct {
 	// upstream has reported the position but not the offset of that batch.
 	Horizon int64 `msgpack:"hor,omitempty"`
 	// Merged is true if the range also covers older records whose producer IDs are no longer stored. See
-	// checkpoint.remember.
+	// checkpoint.addDrained.
 	Merged bool `msgpack:"merged,omitempty"`
 	// AckedAt is the time of the last acknowledgment, or of opening the flow, in Unix milliseconds. The
 	// upstream knew the producer at that time.
@@ -74,9 +74,9 @@ type Target struct {
 // String returns "topic/partition".
 func (t Target) String() string { return fmt.Sprintf("%s/%d", t.Topic, t.Partition) }
 
-// IsElsewhere reports whether o has a different cluster or topic name. It ignores the partition, which can
+// IsDifferentTopic reports whether o has a different cluster or topic name. It ignores the partition, which can
 // change when a topic is recreated with fewer partitions.
-func (t Target) IsElsewhere(o Target) bool { return t.Cluster != o.Cluster || t.Topic != o.Topic }
+func (t Target) IsDifferentTopic(o Target) bool { return t.Cluster != o.Cluster || t.Topic != o.Topic }
 
 // isSame reports whether o is the same topic and partition. A topic that was deleted and recreated counts as
 // different, provided that the cluster reports topic IDs.
@@ -89,7 +89,7 @@ func (t Target) isSame(o Target) bool {
 }
 
 // isRecreatedAs reports whether o belongs to a topic of the same name that has replaced t's topic.
-func (t Target) isRecreatedAs(o Target) bool { return !t.IsElsewhere(o) && !t.isSame(o) }
+func (t Target) isRecreatedAs(o Target) bool { return !t.IsDifferentTopic(o) && !t.isSame(o) }
 
 // noProducerEpoch is the Cursor.ProducerEpoch of a flow without sequence numbers. Kafka uses the same value.
 const noProducerEpoch = -1
@@ -100,7 +100,7 @@ func (c *Cursor) isUnnumbered() bool { return c.ProducerEpoch == noProducerEpoch
 func NewCursor(start int64) Cursor {
 	var b [8]byte
 	_, _ = rand.Read(b[:]) // never fails; unlike math/rand, it waits until the kernel has entropy
-	c := Cursor{Position: start, Base: start, Fresh: true, Seed: producerOf(b[:]), LogEpoch: -1}
+	c := Cursor{Position: start, Base: start, Fresh: true, Seed: producerIDFrom(b[:]), LogEpoch: -1}
 	c.Producer = c.Seed
 	return c
 }
@@ -113,9 +113,9 @@ func (c *Cursor) next(start int64) Cursor {
 	return n
 }
 
-// producerOf maps b to a producer ID in [2^52, 2^53). Kafka assigns IDs counting up from 0, so the two don't
+// producerIDFrom maps b to a producer ID in [2^52, 2^53). Kafka assigns IDs counting up from 0, so the two don't
 // collide, and values of this size are still exact as JSON numbers.
-func producerOf(b []byte) int64 { return 1<<52 | int64(binary.BigEndian.Uint64(b)>>12) }
+func producerIDFrom(b []byte) int64 { return 1<<52 | int64(binary.BigEndian.Uint64(b)>>12) }
 
 // IsUnacknowledged reports whether the target has yet to acknowledge any of the flow's records.
 func (c *Cursor) IsUnacknowledged() bool { return c.Position <= max(c.Base, c.First) }
@@ -164,13 +164,13 @@ func (c *Cursor) BeginAssigned(now time.Time, to Target, producer int64, epoch i
 // FlowName returns the prefix of the flow's record IDs (see record.HeaderID). It does not change when
 // records are omitted, because later records may already have arrived and must keep their IDs.
 func (c *Cursor) FlowName(site string, p metadata.PartitionID) string {
-	return fmt.Sprintf("%s/%s/%d/%x", site, metadata.Origin(p.Stream), p.Partition, cmp.Or(c.Named, c.Seed))
+	return fmt.Sprintf("%s/%s/%d/%x", site, metadata.Origin(p.Stream), p.Partition, cmp.Or(c.NameSeed, c.Seed))
 }
 
 // derive returns a producer ID computed by hashing reason and the flow's seed.
 func (c *Cursor) derive(reason ...any) int64 {
 	id := sha256.Sum256(fmt.Append(nil, append(reason, c.Seed)...))
-	return producerOf(id[:])
+	return producerIDFrom(id[:])
 }
 
 // sequenceMask is Kafka's highest sequence number, after which sequence numbers wrap to 0.
@@ -189,11 +189,11 @@ func (c *Cursor) OffsetOf(sequence int32) int64 {
 	return c.Position + distance
 }
 
-// behind returns the cursor that resumes at offset to after the preceding records have been omitted. It has a
+// skipTo returns the cursor that resumes at offset to after the preceding records have been omitted. It has a
 // new producer ID, and its sequence numbers restart at 0.
-func (c *Cursor) behind(to int64) Cursor {
+func (c *Cursor) skipTo(to int64) Cursor {
 	after := c.next(to)
-	after.Seed, after.Named = c.derive("skip", to), cmp.Or(c.Named, c.Seed)
+	after.Seed, after.NameSeed = c.derive("skip", to), cmp.Or(c.NameSeed, c.Seed)
 	after.Producer = after.Seed
 	return after
 }

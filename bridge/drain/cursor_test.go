@@ -32,8 +32,8 @@ func TestCursorSequence(t *testing.T) {
 		if got := c.Sequence(offset); got != want {
 			t.Errorf("offset %d: got sequence number %d, want %d", offset, got, want)
 		}
-		for _, away := range []int64{0, 1, -1, 500, -500, 1<<30 - 1, -(1<<30 - 1)} {
-			c.Position = offset + away
+		for _, distance := range []int64{0, 1, -1, 500, -500, 1<<30 - 1, -(1<<30 - 1)} {
+			c.Position = offset + distance
 			if got := c.OffsetOf(want); got != offset {
 				t.Errorf("sequence number %d near offset %d: got offset %d, want %d", want, c.Position, got, offset)
 			}
@@ -45,10 +45,10 @@ func TestCursorSequence(t *testing.T) {
 // be stored.
 func TestCursorBeforeItsBase(t *testing.T) {
 	c := NewCursor(0)
-	c = c.behind(80)
+	c = c.skipTo(80)
 	c.Begin(time.Unix(1, 0), Target{Topic: "t"}, 0)
 	f := flow{partition: &partition{log: &fakeLog{}}}
-	again := f.fromStart(flowRecord{From: 50, End: 100, Cursor: c})
+	again := f.fromStart(flowState{From: 50, End: 100, Cursor: c})
 	if _, err := DecodeCursor(EncodeCursor(again.Cursor)); err != nil || again.Position != 50 {
 		t.Errorf("got position %d, %v; want 50", again.Position, err)
 	}
@@ -62,25 +62,25 @@ func TestCursorSkip(t *testing.T) {
 	c.Position = 50
 	other, further := c, c
 	id, name := c.Producer, c.FlowName("site", metadata.PartitionID{Stream: "s"})
-	c, other, further = c.behind(80), other.behind(80), further.behind(90)
+	c, other, further = c.skipTo(80), other.skipTo(80), further.skipTo(90)
 	if c.Position != 80 || c.Sequence(80) != 0 || c.IsOpened() || c.Target.Topic != "t" || c.Producer == id {
 		t.Errorf("got the cursor %+v, want position 80 and a new producer ID", c)
 	}
 	if other != c || further.Producer == c.Producer {
 		t.Errorf("two gateways: got %+v and %+v, want the same; after more skipped records: %+v", c, other, further)
 	}
-	for c = c.behind(100); c.Position < 200; c = c.behind(c.Position + 50) {
+	for c = c.skipTo(100); c.Position < 200; c = c.skipTo(c.Position + 50) {
 		if got := c.FlowName("site", metadata.PartitionID{Stream: "s"}); got != name {
 			t.Errorf("flow name after the gap: got %s, want %s", got, name)
 		}
 	}
 }
 
-func TestRecordEncoding(t *testing.T) {
-	r := newRecord(3)
+func TestCheckpointEncoding(t *testing.T) {
+	r := newCheckpoint(3)
 	r.Live.BeginAssigned(time.Unix(1, 0), Target{Cluster: "c", Topic: "t", TopicID: [16]byte{1, 2}, Partition: 4}, 5, 6, 7)
 	r.Live.Position, r.Live.InDoubt, r.Counts.Gaps, r.Counts.DeadLettered = 9, true, Tally{1, 2}, Tally{3, 4}
-	got, err := decodeRecord(r.encode())
+	got, err := decodeCheckpoint(r.encode())
 	if err != nil || !reflect.DeepEqual(got, r) {
 		t.Errorf("one flow: got %+v, %v; want %+v", got, err, r)
 	}
@@ -96,11 +96,11 @@ func TestRecordEncoding(t *testing.T) {
 		r.Live.Target = older.Target
 	}
 	r.Paused = true
-	if got, err = decodeRecord(r.encode()); err != nil || !reflect.DeepEqual(got, r) {
+	if got, err = decodeCheckpoint(r.encode()); err != nil || !reflect.DeepEqual(got, r) {
 		t.Errorf("all ranges: got %+v, %v; want %+v", got, err, r)
 	}
-	r.Older = []flowRecord{r.Older[1], r.Older[0]}
-	if _, err = decodeRecord(r.encode()); err == nil {
+	r.Older = []flowState{r.Older[1], r.Older[0]}
+	if _, err = decodeCheckpoint(r.encode()); err == nil {
 		t.Error("ranges in the wrong order: got no error")
 	}
 	if key := StateKey(metadata.PartitionID{Stream: "a.b", Partition: 12}); key != "drain/a.b/12" {
@@ -109,55 +109,55 @@ func TestRecordEncoding(t *testing.T) {
 }
 
 // A checkpoint in the previous format is decoded with all of its ranges.
-func TestLegacyRecord(t *testing.T) {
+func TestLegacyCheckpoint(t *testing.T) {
 	stored, err := os.ReadFile("testdata/record-v2.msgpack")
 	if err != nil {
 		t.Fatal(err)
 	}
 	to, deleted := Target{Cluster: "c", Topic: "t", TopicID: [16]byte{1}}, Target{Cluster: "c", Topic: "t", TopicID: [16]byte{2}}
-	want := checkpoint{Version: recordVersion,
-		Live:  flowRecord{From: 30, Cursor: Cursor{Position: 35, Base: 30, Target: to, Producer: 7, Seed: 8, InDoubt: true, LogEpoch: 3}},
-		Older: []flowRecord{{From: 20, End: 30, Cursor: Cursor{Position: 22, Base: 20, Target: to, Producer: 5, Seed: 6, LogEpoch: 2}}},
-		Drained: []flowRecord{{From: 5, End: 20,
+	want := checkpoint{Version: checkpointVersion,
+		Live:  flowState{From: 30, Cursor: Cursor{Position: 35, Base: 30, Target: to, Producer: 7, Seed: 8, InDoubt: true, LogEpoch: 3}},
+		Older: []flowState{{From: 20, End: 30, Cursor: Cursor{Position: 22, Base: 20, Target: to, Producer: 5, Seed: 6, LogEpoch: 2}}},
+		Drained: []flowState{{From: 5, End: 20,
 			Cursor: Cursor{Position: 20, Base: 10, Target: deleted, Producer: 3, Seed: 4, UpstreamOffset: 99, Anchored: true, Merged: true, AckedAt: 11, LogEpoch: 1}}}}
 	for _, b := range [][]byte{stored, want.encode()} {
-		if got, err := decodeRecord(b); err != nil || !reflect.DeepEqual(got, want) {
+		if got, err := decodeCheckpoint(b); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("got %+v, %v; want %+v", got, err, want)
 		}
 	}
 }
 
-// TestRecordFits checks that the largest possible checkpoint, with all of its ranges, fits in both a
+// TestCheckpointFits checks that the largest possible checkpoint, with all of its ranges, fits in both a
 // gateway's state and a site's metadata.
-func TestRecordFits(t *testing.T) {
+func TestCheckpointFits(t *testing.T) {
 	const most = 1 << 61
 	c := Cursor{
-		Position: 2 * most, InDoubt: true, Base: 2 * most, First: most, Producer: most, Seed: most, Named: most, ProducerEpoch: math.MaxInt16,
+		Position: 2 * most, InDoubt: true, Base: 2 * most, First: most, Producer: most, Seed: most, NameSeed: most, ProducerEpoch: math.MaxInt16,
 		UpstreamOffset: most, Horizon: most, AckedAt: most, LogEpoch: math.MaxInt32, Skip: most, Anchored: true, Fresh: true,
 		Target: Target{Cluster: strings.Repeat("c", 64), Topic: strings.Repeat("t", 249), Partition: math.MaxInt32},
 	}
 	tally := Tally{most, most}
-	r := checkpoint{Version: recordVersion, Paused: true, Counts: Tallies{tally, tally, tally, tally, tally},
-		Live: flowRecord{most, 2 * most, c}, Older: slices.Repeat([]flowRecord{{most, 2 * most, c}}, maxRanges),
-		Drained: slices.Repeat([]flowRecord{{most, 2 * most, c}}, MaxDrained)}
-	r.Fork, r.Proof = &fork{At: most, Flows: r.Drained}, proof{From: most, To: most, Epoch: math.MaxInt32, Producer: most}
+	r := checkpoint{Version: checkpointVersion, Paused: true, Counts: Tallies{tally, tally, tally, tally, tally},
+		Live: flowState{most, 2 * most, c}, Older: slices.Repeat([]flowState{{most, 2 * most, c}}, maxRanges),
+		Drained: slices.Repeat([]flowState{{most, 2 * most, c}}, MaxDrained)}
+	r.Fork, r.LastAcked = &fork{At: most, Flows: r.Drained}, ackedRange{From: most, To: most, Epoch: math.MaxInt32, Producer: most}
 	b := r.encode()
 	if len(b) > segstore.MaxStateValue || len(b) > controller.MaxCursorBytes {
 		t.Errorf("the largest checkpoint has %d bytes, the limits are %d and %d", len(b), segstore.MaxStateValue, controller.MaxCursorBytes)
 	}
-	var stored storedRecord
+	var stored storedCheckpoint
 	if err := msgpack.Unmarshal(b, &stored); err != nil || len(stored.Done) != MaxDrained {
 		t.Errorf("got %d drained ranges and error %v, want %d", len(stored.Done), err, MaxDrained)
 	}
 }
 
-func FuzzDecodeRecord(f *testing.F) {
-	r := newRecord(3)
+func FuzzDecodeCheckpoint(f *testing.F) {
+	r := newCheckpoint(3)
 	f.Add(r.encode())
 	f.Add([]byte{0x81, 0xa1, 'v', 1})
 	f.Add([]byte{0x81, 0xa1, 'v', 2})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		r, err := decodeRecord(b)
+		r, err := decodeCheckpoint(b)
 		if err != nil {
 			return
 		}
@@ -175,7 +175,7 @@ func TestBudget(t *testing.T) {
 	if !first.isGranted() || second.isGranted() || third.isGranted() {
 		t.Fatal("only the first ticket should be granted")
 	}
-	first.keep(30)
+	first.shrink(30)
 	if !second.isGranted() || !third.isGranted() || b.inUse() != 100 {
 		t.Fatalf("released memory should be granted to the next tickets: %d bytes in use, want 100", b.inUse())
 	}
@@ -208,7 +208,7 @@ func TestBudgetReserve(t *testing.T) {
 	if !next.isGranted() || second.isGranted() {
 		t.Fatal("a range got memory before a live flow")
 	}
-	made := b.take(30)
+	made := b.charge(30)
 	if !b.exceeded() || b.inUse() != 110 {
 		t.Fatalf("%d bytes in use, want 110: more than the budget", b.inUse())
 	}
@@ -249,11 +249,11 @@ func TestMeter(t *testing.T) {
 // records that replace them.
 func TestSkipBeforeElection(t *testing.T) {
 	log := newFakeLog(t, 0, 9)
-	r := newRecord(0)
+	r := newCheckpoint(0)
 	r.Live.LogEpoch, r.Live.Skip = 0, 50
 	log.replaceEnd(t, 30, 3)
-	r.begin(Session{Epoch: 1}, log)
-	got, err := decodeRecord(r.encode())
+	r.begin(ProducerSession{Epoch: 1}, log)
+	got, err := decodeCheckpoint(r.encode())
 	if err != nil || len(got.Older) != 1 || got.Older[0].Skip != 30 || got.Live.Position != 30 || got.Live.Skip != 0 {
 		t.Errorf("got checkpoint %+v, %v; want a range that skips to 30", got, err)
 	}
@@ -266,12 +266,12 @@ func TestLostRangeIsValid(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 20, 9), nil)
 		b.stop()
 		f := b.partitions[testPartition].live
-		lost := flowRecord{From: 0, End: 10, Cursor: NewCursor(0)}
+		lost := flowState{From: 0, End: 10, Cursor: NewCursor(0)}
 		lost.Skip = 50
-		if err := f.sendAgain([]flowRecord{f.fromStart(lost)}, f.from); err != nil {
+		if err := f.resend([]flowState{f.fromStart(lost)}, f.from); err != nil {
 			t.Fatal(err)
 		}
-		if r := b.state.record(t); len(r.Older) != 1 || r.Older[0].Skip != 10 || r.Older[0].Position != 10 {
+		if r := b.state.checkpoint(t); len(r.Older) != 1 || r.Older[0].Skip != 10 || r.Older[0].Position != 10 {
 			t.Errorf("got checkpoint %+v, want one range with skip and position 10", r)
 		}
 	})
@@ -295,7 +295,7 @@ func TestCorrectedPositionIsSaved(t *testing.T) {
 // is an error.
 func TestDrainedOffset(t *testing.T) {
 	log := newFakeLog(t, 100, 90) // offsets up to 1000, in epoch 0
-	r := newRecord(100)
+	r := newCheckpoint(100)
 	r.Live.Position, r.Live.LogEpoch = 900, 0
 	if at, err := DrainedOffset(r.encode(), log); err != nil || at != 900 {
 		t.Errorf("one flow: got offset %d, %v; want 900", at, err)
@@ -308,7 +308,7 @@ func TestDrainedOffset(t *testing.T) {
 	}
 	older := r.Live
 	older.From, older.End, older.Position, older.Skip = 100, 500, 200, 300
-	r.Older, r.Live.From = []flowRecord{older}, 500
+	r.Older, r.Live.From = []flowState{older}, 500
 	if at, err := DrainedOffset(r.encode(), log); err != nil || at != 300 {
 		t.Errorf("two flows: got offset %d, %v; want 300", at, err)
 	}

@@ -3,7 +3,7 @@
 //
 // A [Drainer] sends records in flows. Each flow has a producer ID and numbers its records starting from a
 // base offset. The upstream uses the ID and the sequence number to deduplicate records that are resent. Both
-// the ID and the base offset are stored in the flow's [Cursor]. Each [Session] of a log has its own flow.
+// the ID and the base offset are stored in the flow's [Cursor]. Each [ProducerSession] of a log has its own flow.
 //
 // # State machine
 //

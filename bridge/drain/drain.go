@@ -32,17 +32,17 @@ type Config struct {
 	AwaitsOlder func(metadata.PartitionID) bool
 
 	Repairer    Repairer // nil if there are no other replicas, in which case records lost on disk become gaps
-	BufferBytes int      // limit on the total size of all read buffers; 0 means BufferBytesDefault
+	BufferBytes int      // limit on the total size of all read buffers; 0 means DefaultBufferBytes
 
 	Order   Order                      // the zero value is OrderStrict
 	Limiter *pace.Limiter              // rate limiter; nil means no limit
 	Shaper  *rebatch.Shaper            // builds outgoing batches; if nil, timestamps are not corrected
 	Site    string                     // used in record IDs; see Traits.Identified
-	LaneOf  func(stream string) string // returns a stream's lane in the Limiter; if nil, all streams share one lane
+	LaneFor func(stream string) string // returns a stream's lane in the Limiter; if nil, all streams share one lane
 
-	// CodecOf returns the codec with which to compress a stream's small batches (see batch.SmallBytes). If it
+	// CodecFor returns the codec with which to compress a stream's small batches (see batch.SmallBytes). If it
 	// is nil, they are sent as stored.
-	CodecOf func(stream string) metadata.Codec
+	CodecFor func(stream string) metadata.Codec
 
 	// Linger is the maximum time that new records wait for more records to be merged with. If it is 0, only
 	// records that are already in the backlog are merged.
@@ -63,29 +63,29 @@ type Config struct {
 	// one at a time, and must not block.
 	OnCursor func(p metadata.PartitionID, offset int64)
 
-	// OnUnproven is called before sending records that may arrive twice, or after newer records. See
-	// AddUnproven. The flow blocks until it returns, and may report the same records more than once. It may
+	// OnPossibleDuplicates is called before sending records that may arrive twice, or after newer records. See
+	// AddPossibleDuplicates. The flow blocks until it returns, and may report the same records more than once. It may
 	// be nil.
-	OnUnproven func(status.Unproven)
+	OnPossibleDuplicates func(status.InDoubtRange)
 
 	Logger *slog.Logger     // defaults to slog.Default()
 	Now    func() time.Time // defaults to time.Now
 }
 
 func (c Config) withDefaults() Config {
-	c.BufferBytes = cmp.Or(c.BufferBytes, BufferBytesDefault)
+	c.BufferBytes = cmp.Or(c.BufferBytes, DefaultBufferBytes)
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	if c.Now == nil {
 		c.Now = time.Now
 	}
-	if c.LaneOf == nil {
-		c.LaneOf = func(string) string { return "" }
+	if c.LaneFor == nil {
+		c.LaneFor = func(string) string { return "" }
 	}
-	if c.CodecOf == nil {
-		c.CodecOf = func(string) metadata.Codec { return metadata.CodecNone }
+	if c.CodecFor == nil {
+		c.CodecFor = func(string) metadata.Codec { return metadata.CodecNone }
 	}
-	if c.OnUnproven == nil {
-		c.OnUnproven = func(status.Unproven) {}
+	if c.OnPossibleDuplicates == nil {
+		c.OnPossibleDuplicates = func(status.InDoubtRange) {}
 	}
 	if c.AwaitsOlder == nil {
 		c.AwaitsOlder = func(metadata.PartitionID) bool { return false }
@@ -114,15 +114,15 @@ type Drainer struct {
 
 	mu         sync.Mutex
 	partitions map[metadata.PartitionID]*partition
-	order      []*partition     // in the order they were added
+	ordered    []*partition     // in the order they were added
 	start      func(*partition) // starts a newly added partition; nil unless Run is active
 	retryNow   chan struct{}    // closed and replaced by RetryNow
 	olderDone  chan struct{}    // closed and replaced when an orphaned log has nothing left to send
 
 	requestedChecks int64         // number of calls to requestCheck
-	reported        int64         // value of requestedChecks when attempts were last notified
+	notifiedChecks  int64         // value of requestedChecks when attempts were last notified
 	checkDue        chan struct{} // closed and replaced when attempts are notified
-	reportedAt      time.Time
+	notifiedAt      time.Time
 }
 
 // New returns a drainer. Call [Drainer.Run] to start it.
@@ -142,7 +142,7 @@ func New(cfg Config) *Drainer {
 // Add adds a partition. It may be called before or during Run. It returns an error if the partition has
 // already been added, or if its checkpoint can't be decoded, since draining without the cursor would send
 // records twice.
-func (d *Drainer) Add(log Log, session Session) error {
+func (d *Drainer) Add(log Log, session ProducerSession) error {
 	p, err := newPartition(d, log, session)
 	if err != nil {
 		return err
@@ -153,7 +153,7 @@ func (d *Drainer) Add(log Log, session Session) error {
 		return fmt.Errorf("drain %s: added twice", p.id)
 	}
 	d.partitions[p.id] = p
-	d.order = append(d.order, p)
+	d.ordered = append(d.ordered, p)
 	if d.start != nil {
 		d.start(p)
 	}
@@ -175,7 +175,7 @@ func (d *Drainer) Remove(id metadata.PartitionID) (ended <-chan struct{}) {
 		ended = p.ended
 	}
 	delete(d.partitions, id)
-	d.order = slices.DeleteFunc(d.order, func(o *partition) bool { return o == p })
+	d.ordered = slices.DeleteFunc(d.ordered, func(o *partition) bool { return o == p })
 	return ended
 }
 
@@ -222,7 +222,7 @@ func (d *Drainer) startAll(start func(*partition)) {
 	if start == nil {
 		return
 	}
-	for _, p := range d.order {
+	for _, p := range d.ordered {
 		start(p)
 	}
 }
@@ -293,8 +293,8 @@ func (d *Drainer) notifyAttempts() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	now := d.cfg.Now()
-	if d.reported < d.requestedChecks && now.Sub(d.reportedAt).Abs() >= uplinkInterval {
-		d.reported, d.reportedAt = d.requestedChecks, now
+	if d.notifiedChecks < d.requestedChecks && now.Sub(d.notifiedAt).Abs() >= uplinkInterval {
+		d.notifiedChecks, d.notifiedAt = d.requestedChecks, now
 		close(d.checkDue)
 		d.checkDue = make(chan struct{})
 	}

@@ -18,59 +18,59 @@ import (
 const (
 	// DoubtUnknown means that a lookup could not determine whether the upstream has the records, so they were
 	// resent.
-	DoubtUnknown status.Doubt = "unknown"
+	DoubtUnknown status.DoubtReason = "unknown"
 	// DoubtOrphaned means that the records are at the end of an orphaned replica. Its previous site may have
 	// stored them again at different offsets, or may drain them under a different producer ID.
-	DoubtOrphaned status.Doubt = "orphaned"
+	DoubtOrphaned status.DoubtReason = "orphaned"
 	// DoubtParked means that the records were parked when the gateway changed its site or name. A leader in
 	// the previous site may already have received them, from this disk or a copy of it.
-	DoubtParked status.Doubt = "parked"
+	DoubtParked status.DoubtReason = "parked"
 	// DoubtResent means that the upstream lost the records, and already had newer ones by the time they were
 	// resent.
-	DoubtResent status.Doubt = "resent"
+	DoubtResent status.DoubtReason = "resent"
 	// DoubtRecreated means that batches meant for a deleted topic reached the topic that replaced it. Records
 	// resent to the new topic have a different producer ID.
-	DoubtRecreated status.Doubt = "topic_recreated"
+	DoubtRecreated status.DoubtReason = "topic_recreated"
 )
 
-// isLike reports whether two ranges differ only in their offsets.
-func isLike(u, o status.Unproven) bool {
+// sameKind reports whether two ranges differ only in their offsets.
+func sameKind(u, o status.InDoubtRange) bool {
 	return u.Stream == o.Stream && u.Partition == o.Partition && u.Doubt == o.Doubt
 }
 
-// touches reports whether two ranges are of the same kind and either overlap or are adjacent.
-func touches(u, o status.Unproven) bool {
-	return isLike(u, o) && u.First <= o.Last+1 && o.First <= u.Last+1
+// adjoins reports whether two ranges are of the same kind and either overlap or are adjacent.
+func adjoins(u, o status.InDoubtRange) bool {
+	return sameKind(u, o) && u.First <= o.Last+1 && o.First <= u.Last+1
 }
 
 const (
-	// unprovenKey is a state key, and part of the on-disk format.
-	unprovenKey = "unproven"
-	// maxUnproven keeps the list below segstore.MaxStateValue even with the longest stream names.
-	maxUnproven = 20
+	// duplicatesKey is a state key, and part of the on-disk format.
+	duplicatesKey = "unproven"
+	// maxDuplicateRanges keeps the list below segstore.MaxStateValue even with the longest stream names.
+	maxDuplicateRanges = 20
 )
 
-// unprovenMu serializes read-modify-write updates of the list.
-var unprovenMu sync.Mutex
+// duplicatesMu serializes read-modify-write updates of the list.
+var duplicatesMu sync.Mutex
 
-// LoadUnproven returns the list of possible duplicates from a gateway's local state. A list that can't be
+// LoadPossibleDuplicates returns the list of possible duplicates from a gateway's local state. A list that can't be
 // decoded is treated as empty.
-func LoadUnproven(state State) (l status.UnprovenList) {
-	if err := msgpack.Unmarshal(state.Get(unprovenKey), &l); err != nil {
-		return status.UnprovenList{}
+func LoadPossibleDuplicates(state State) (l status.InDoubtList) {
+	if err := msgpack.Unmarshal(state.Get(duplicatesKey), &l); err != nil {
+		return status.InDoubtList{}
 	}
 	return l
 }
 
-// AddUnproven durably adds a range to the list of possible duplicates in a gateway's local state. It returns
+// AddPossibleDuplicates durably adds a range to the list of possible duplicates in a gateway's local state. It returns
 // any error from State.PutSync.
-func AddUnproven(state State, u status.Unproven) error {
-	unprovenMu.Lock()
-	defer unprovenMu.Unlock()
-	l := LoadUnproven(state)
-	i := slices.IndexFunc(l.Ranges, func(o status.Unproven) bool { return touches(u, o) })
-	if i < 0 && len(l.Ranges) >= maxUnproven {
-		i = slices.IndexFunc(l.Ranges, func(o status.Unproven) bool { return isLike(u, o) }) // better to include the records between two ranges than to lose the offsets of one
+func AddPossibleDuplicates(state State, u status.InDoubtRange) error {
+	duplicatesMu.Lock()
+	defer duplicatesMu.Unlock()
+	l := LoadPossibleDuplicates(state)
+	i := slices.IndexFunc(l.Ranges, func(o status.InDoubtRange) bool { return adjoins(u, o) })
+	if i < 0 && len(l.Ranges) >= maxDuplicateRanges {
+		i = slices.IndexFunc(l.Ranges, func(o status.InDoubtRange) bool { return sameKind(u, o) }) // better to include the records between two ranges than to lose the offsets of one
 	}
 	if i >= 0 {
 		known := l.Ranges[i]
@@ -79,58 +79,58 @@ func AddUnproven(state State, u status.Unproven) error {
 		}
 		l.Ranges = slices.Delete(l.Ranges, i, i+1)
 	}
-	if l.Ranges = append(l.Ranges, u); len(l.Ranges) > maxUnproven {
+	if l.Ranges = append(l.Ranges, u); len(l.Ranges) > maxDuplicateRanges {
 		l.Unlisted, l.Ranges = l.Unlisted+l.Ranges[0].Records(), l.Ranges[1:]
 	}
 	b, err := msgpack.Marshal(l)
 	if err != nil {
 		return fmt.Errorf("encoding the list of possible duplicates: %w", err)
 	}
-	return state.PutSync(unprovenKey, b)
+	return state.PutSync(duplicatesKey, b)
 }
 
-// DismissUnproven clears the list of possible duplicates in a gateway's local state. It returns any error
+// DismissPossibleDuplicates clears the list of possible duplicates in a gateway's local state. It returns any error
 // from State.PutSync.
-func DismissUnproven(state State) error {
-	unprovenMu.Lock()
-	defer unprovenMu.Unlock()
-	if len(state.Get(unprovenKey)) == 0 {
+func DismissPossibleDuplicates(state State) error {
+	duplicatesMu.Lock()
+	defer duplicatesMu.Unlock()
+	if len(state.Get(duplicatesKey)) == 0 {
 		return nil
 	}
-	return state.PutSync(unprovenKey, nil)
+	return state.PutSync(duplicatesKey, nil)
 }
 
-// doubted is a part of the log that may have reached the upstream under different producer IDs or sequence
+// duplicateRange is a part of the log that may have reached the upstream under different producer IDs or sequence
 // numbers, because another gateway may be sending an orphaned log's records or a flow has changed its ID (see
 // fork.hasOtherProducer). The upstream can't deduplicate such records, and failing to find them there proves
 // nothing.
-type doubted struct {
-	From  int64        `msgpack:"from"`
-	To    int64        `msgpack:"to"`
-	Doubt status.Doubt `msgpack:"why"`
+type duplicateRange struct {
+	From  int64              `msgpack:"from"`
+	To    int64              `msgpack:"to"`
+	Doubt status.DoubtReason `msgpack:"why"`
 }
 
 // with returns a range that covers both d and later, and has the reason of later. Either may be nil.
-func (d *doubted) with(later *doubted) *doubted {
+func (d *duplicateRange) with(later *duplicateRange) *duplicateRange {
 	if d == nil || later == nil {
 		return cmp.Or(later, d)
 	}
-	return &doubted{From: min(d.From, later.From), To: max(d.To, later.To), Doubt: later.Doubt}
+	return &duplicateRange{From: min(d.From, later.From), To: max(d.To, later.To), Doubt: later.Doubt}
 }
 
-// doubtsOf returns the part of a newly orphaned log that may be duplicated, or nil if there is none. acked is
-// [Session.Acked].
+// orphanDuplicates returns the part of a newly orphaned log that may be duplicated, or nil if there is none. acked is
+// [ProducerSession.Acked].
 //
 // The previous site has the acknowledged records at the same offsets. It sends them under the same producer
 // IDs if its cursor already included their session. The IDs of later sessions are derived separately on each
 // side, from seeds that may differ.
-func (r *checkpoint) doubtsOf(log Log, acked int64) *doubted {
-	d := &doubted{To: log.EndOffset()}
+func (r *checkpoint) orphanDuplicates(log Log, acked int64) *duplicateRange {
+	d := &duplicateRange{To: log.EndOffset()}
 	switch {
 	case strings.Contains(log.Partition().Stream, metadata.ParkedPrefix):
 		d.From, d.Doubt = log.StartOffset(), DoubtParked
 	case r.Seeds.Seed != 0:
-		d.From, d.Doubt = max(log.StartOffset(), min(acked, r.endOf(log))), DoubtOrphaned
+		d.From, d.Doubt = max(log.StartOffset(), min(acked, r.sessionEnd(log))), DoubtOrphaned
 	default:
 		return nil // a standalone gateway's log; copies of its disk use the same IDs
 	}
@@ -140,19 +140,19 @@ func (r *checkpoint) doubtsOf(log Log, acked int64) *doubted {
 	return d
 }
 
-// reportDoubted reports the remaining possible duplicates just before the first of them is sent. Records that
+// reportDuplicateRange reports the remaining possible duplicates just before the first of them is sent. Records that
 // the flow has found upstream are not sent, and therefore not reported.
-func (a *attempt) reportDoubted(first, next int64) {
-	d := a.doubted
+func (a *attempt) reportDuplicateRange(first, next int64) {
+	d := a.duplicates
 	if d == nil || a.hasReported {
 		return
 	}
 	if first < d.To && d.From < next {
 		a.hasReported = true
-		a.reportUnproven(max(first, d.From), d.To, d.Doubt)
+		a.reportDuplicates(max(first, d.From), d.To, d.Doubt)
 	}
 }
 
-func (p *partition) reportUnproven(first, next int64, reason status.Doubt) {
-	p.d.cfg.OnUnproven(status.Unproven{Stream: p.id.Stream, Partition: p.id.Partition, First: first, Last: next - 1, Doubt: reason})
+func (p *partition) reportDuplicates(first, next int64, reason status.DoubtReason) {
+	p.d.cfg.OnPossibleDuplicates(status.InDoubtRange{Stream: p.id.Stream, Partition: p.id.Partition, First: first, Last: next - 1, Doubt: reason})
 }

@@ -17,13 +17,13 @@ import (
 type ErrorKind uint8
 
 const (
-	Retry     ErrorKind = iota // the batch may be accepted later
-	Misplaced                  // the upstream expects a different sequence number
-	Forgotten                  // the upstream no longer knows the producer
-	Rejected                   // the upstream will never accept this batch
-	Corrupt                    // the upstream reports that the batch is damaged
-	Denied                     // an operator must intervene
-	Recode                     // the upstream does not support the batch's codec; Sender.Traits now lists others
+	Retry           ErrorKind = iota // the batch may be accepted later
+	OutOfSequence                    // the upstream expects a different sequence number
+	UnknownProducer                  // the upstream no longer knows the producer
+	Rejected                         // the upstream will never accept this batch
+	Corrupt                          // the upstream reports that the batch is damaged
+	Denied                           // an operator must intervene
+	Recode                           // the upstream does not support the batch's codec; Sender.Traits now lists others
 )
 
 var errorKindNames = [...]string{"retry", "misplaced", "forgotten", "rejected", "corrupt", "denied", "recode"}
@@ -46,10 +46,10 @@ type Error struct {
 	// TimeLimits holds the upstream's timestamp limits if it rejected a timestamp and reported them.
 	// Otherwise it is nil.
 	TimeLimits *TimeLimits
-	// Own is true if the failure is due to a record's own size, topic or content, so that other records may
+	// RecordSpecific is true if the failure is due to a record's own size, topic or content, so that other records may
 	// well be accepted. See MaxRejectedRun.
-	Own bool
-	Err error
+	RecordSpecific bool
+	Err            error
 }
 
 func (e *Error) Error() string { return e.Err.Error() }

@@ -17,7 +17,7 @@ import (
 // numbers, so delivery is at-least-once. See package kafkasink for an exactly-once sink.
 type printSink struct{}
 
-func (s printSink) Open(ctx context.Context, p metadata.PartitionID, _ *drain.Cursor, o drain.Opening) (drain.Sender, error) {
+func (s printSink) Open(ctx context.Context, p metadata.PartitionID, _ *drain.Cursor, o drain.OpenOptions) (drain.Sender, error) {
 	upstream := drain.Upstream{Target: drain.Target{Topic: p.Stream}, Unnumbered: true}
 	if err := o.Locate(ctx, upstream); err != nil {
 		return nil, err
@@ -66,7 +66,7 @@ func Example() {
 			}
 		},
 	})
-	if err := drainer.Add(partition, drain.Session{Alone: true}); err != nil {
+	if err := drainer.Add(partition, drain.ProducerSession{Standalone: true}); err != nil {
 		log.Fatal(err)
 	}
 	if err := drainer.Run(ctx); err != nil {

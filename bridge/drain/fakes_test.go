@@ -171,11 +171,11 @@ func (f *fakeState) PutSync(key string, v []byte) error {
 	return nil
 }
 
-func (f *fakeState) record(t *testing.T) checkpoint {
+func (f *fakeState) checkpoint(t *testing.T) checkpoint {
 	t.Helper()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	r, err := decodeRecord(f.values[StateKey(testPartition)])
+	r, err := decodeCheckpoint(f.values[StateKey(testPartition)])
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -183,17 +183,17 @@ func (f *fakeState) record(t *testing.T) checkpoint {
 }
 
 // cursor returns the stored cursor of the live flow.
-func (f *fakeState) cursor(t *testing.T) Cursor { t.Helper(); return f.record(t).Live.Cursor }
+func (f *fakeState) cursor(t *testing.T) Cursor { t.Helper(); return f.checkpoint(t).Live.Cursor }
 
 // noDLQ is a DLQ for tests that expect no rejected records.
 type noDLQ struct{}
 
-func (noDLQ) Add(Poison) error { return errors.New("this test expects no dead letters") }
+func (noDLQ) Add(DeadLetter) error { return errors.New("this test expects no dead letters") }
 
 // fakeSink is a Sink whose responses are controlled by the test.
 type fakeSink struct {
 	sent      []*sentBatch
-	opened    []Opening
+	opened    []OpenOptions
 	traits    Traits
 	producers []int64 // in order of first use
 	ownIDs    bool    // batches carry the real producer ID rather than its 1-based index in producers
@@ -259,9 +259,9 @@ func (s *fakeSink) Traits() Traits {
 // setTraits changes the senders' traits.
 func (s *fakeSink) setTraits(t Traits) { s.mu.Lock(); defer s.mu.Unlock(); s.traits = t }
 func (s *fakeSink) Close()             {}
-func (s *fakeSink) Open(ctx context.Context, _ metadata.PartitionID, c *Cursor, opening Opening) (Sender, error) {
+func (s *fakeSink) Open(ctx context.Context, _ metadata.PartitionID, c *Cursor, opts OpenOptions) (Sender, error) {
 	s.mu.Lock()
-	s.opened = append(s.opened, opening)
+	s.opened = append(s.opened, opts)
 	err := s.fail
 	up := Upstream{Target: Target{Cluster: "c" + s.cluster, Topic: "t", TopicID: [16]byte{1, s.lost}}}
 	if next := *c; err == nil && s.at > 0 {
@@ -273,12 +273,12 @@ func (s *fakeSink) Open(ctx context.Context, _ metadata.PartitionID, c *Cursor, 
 	up.Reader = fakeReader{s.listed}
 	s.mu.Unlock()
 	if err == nil {
-		err = opening.Locate(ctx, up)
+		err = opts.Locate(ctx, up)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return &fakeSender{s, opening.Flow, s.idOf(c.Producer)}, nil
+	return &fakeSender{s, opts.Flow, s.idOf(c.Producer)}, nil
 }
 
 // idOf returns the ID that a producer's batches carry.
@@ -330,8 +330,8 @@ func (s *fakeSink) take() []*sentBatch {
 	return sent
 }
 
-// ofFlow returns the batches of one flow.
-func ofFlow(flow Flow, sent []*sentBatch) (own []*sentBatch) {
+// filterFlow returns the batches of one flow.
+func filterFlow(flow Flow, sent []*sentBatch) (own []*sentBatch) {
 	for _, s := range sent {
 		if s.flow == flow {
 			own = append(own, s)
@@ -351,18 +351,18 @@ type testDrain struct {
 
 func startDrain(t *testing.T, log *fakeLog, state *fakeState) *testDrain {
 	t.Helper()
-	return startDrainWith(t, log, state, Session{}, Config{})
+	return startDrainWith(t, log, state, ProducerSession{}, Config{})
 }
 
 // startDrainWith is like startDrain, but takes a producer session and a config.
-func startDrainWith(t *testing.T, log *fakeLog, state *fakeState, session Session, c Config) *testDrain {
+func startDrainWith(t *testing.T, log *fakeLog, state *fakeState, session ProducerSession, c Config) *testDrain {
 	t.Helper()
 	b := startDrainOf(t, log, cmp.Or(state, newFakeState(nil)), session, c)
 	b.log = log
 	return b
 }
 
-func startDrainOf(t *testing.T, log Log, state *fakeState, session Session, c Config) *testDrain {
+func startDrainOf(t *testing.T, log Log, state *fakeState, session ProducerSession, c Config) *testDrain {
 	t.Helper()
 	sink, ok := c.Sink.(*fakeSink)
 	if !ok {

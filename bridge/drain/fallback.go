@@ -31,7 +31,7 @@ type Fallbacks struct {
 
 // Set adds a fallback, replacing any with the same name and subject (a topic, for example). It reports
 // whether the fallback is new.
-func (f *Fallbacks) Set(name, subject, detail string) (isNew bool) {
+func (f *Fallbacks) Set(name, subject, detail string) (added bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.all == nil {

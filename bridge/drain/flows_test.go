@@ -22,17 +22,17 @@ func TestLiveFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 20)
 		log.fresh = true
-		b := startDrainWith(t, log, nil, Session{}, liveFirst)
+		b := startDrainWith(t, log, nil, ProducerSession{}, liveFirst)
 		first := b.sink.take()
-		wantBases(t, "of the backlog", ofFlow(Backfill, first), 0)
-		wantBases(t, "of the live flow", ofFlow(Live, first))
-		r := b.state.record(t)
+		wantBases(t, "of the backlog", filterFlow(Backfill, first), 0)
+		wantBases(t, "of the live flow", filterFlow(Live, first))
+		r := b.state.checkpoint(t)
 		if len(r.Older) != 1 || r.Older[0].End != 200 || b.sink.idOf(r.Older[0].Producer) != 1 || r.Live.From != 200 || r.Live.IsOpened() {
 			t.Fatalf("got checkpoint %+v, want a range up to 200 alongside the live flow", r)
 		}
 		log.grow(t, 2)
 		second := b.sink.take()
-		wantBases(t, "new records, while the backlog waits", ofFlow(Live, second), 200)
+		wantBases(t, "new records, while the backlog waits", filterFlow(Live, second), 200)
 		if s := second[0]; s.id != 2 || s.sequence != 0 {
 			t.Errorf("live flow: got producer %d and sequence number %d, want 2 and 0", s.id, s.sequence)
 		}
@@ -52,7 +52,7 @@ func TestLiveFirst(t *testing.T) {
 				t.Fatalf("backlog, offset %d: got producer %d and sequence number %d, want 1 and the offset", s.base, s.id, s.sequence)
 			}
 		}
-		if c, _ := b.Cursor(testPartition); c != 220 || len(b.Status().Partitions[0].Flows) != 1 || len(b.state.record(t).Older) != 0 {
+		if c, _ := b.Cursor(testPartition); c != 220 || len(b.Status().Partitions[0].Flows) != 1 || len(b.state.checkpoint(t).Older) != 0 {
 			t.Errorf("drained to %d, want 220; status %+v", c, b.Status().Partitions[0])
 		}
 	})
@@ -64,8 +64,8 @@ func TestNoSplit(t *testing.T) {
 		runInBubble(t, name, func(t *testing.T) {
 			log := &fakeLog{fresh: name == "new records"}
 			log.grow(t, 3)
-			b := startDrainWith(t, log, nil, Session{}, c)
-			wantBases(t, "at first", ofFlow(Live, b.sink.take()), 0)
+			b := startDrainWith(t, log, nil, ProducerSession{}, c)
+			wantBases(t, "at first", filterFlow(Live, b.sink.take()), 0)
 			if n := len(b.Status().Partitions[0].Flows); n != 1 {
 				t.Errorf("%d flows, want 1", n)
 			}
@@ -73,15 +73,15 @@ func TestNoSplit(t *testing.T) {
 	}
 }
 
-// TestFlowsMax checks that each outage adds a range, up to MaxFlows. After that, new records wait for the
+// TestMaxFlows checks that each outage adds a range, up to MaxFlows. After that, new records wait for the
 // backlog and the status explains why.
-func TestFlowsMax(t *testing.T) {
+func TestMaxFlows(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 1)
-		b := startDrainWith(t, log, nil, Session{}, liveFirst)
+		b := startDrainWith(t, log, nil, ProducerSession{}, liveFirst)
 		for range 3 * MaxFlows {
 			log.grow(t, 1) // old records
-			fail(ofFlow(Live, b.sink.take()), errors.New("uplink is down"))
+			fail(filterFlow(Live, b.sink.take()), errors.New("uplink is down"))
 			time.Sleep(MaxBackoff)
 		}
 		s := b.Status().Partitions[0]
@@ -111,7 +111,7 @@ func TestLiveDelay(t *testing.T) {
 		size := len(log.batches[0])
 		c := liveFirst
 		c.Limiter = pace.New(pace.Config{BytesPerSecond: int64(20 * size), LiveFirst: true})
-		b := startDrainWith(t, log, nil, Session{}, c)
+		b := startDrainWith(t, log, nil, ProducerSession{}, c)
 		defer c.Limiter.Close()
 		since := map[int64]time.Time{}
 		backlog, worst := 0, time.Duration(0)
@@ -144,10 +144,10 @@ func TestLiveDelay(t *testing.T) {
 	})
 }
 
-// TestWindowOfSender checks that the sender's traits determine the number of batches in flight.
-func TestWindowOfSender(t *testing.T) {
+// TestSenderWindow checks that the sender's traits determine the number of batches in flight.
+func TestSenderWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := startDrainWith(t, newFakeLog(t, 0, 20), nil, Session{}, Config{Sink: &fakeSink{traits: Traits{Window: 7}}})
+		b := startDrainWith(t, newFakeLog(t, 0, 20), nil, ProducerSession{}, Config{Sink: &fakeSink{traits: Traits{Window: 7}}})
 		b.respond(b.sink.take())
 		if n := len(b.sink.take()); n != 7 {
 			t.Errorf("%d batches in flight, want 7", n)
@@ -171,7 +171,7 @@ func TestPause(t *testing.T) {
 		log.grow(t, 1)
 		time.Sleep(time.Hour)
 		wantBases(t, "while paused", b.sink.take())
-		if s := b.Status().Partitions[0]; s.State != status.StatePaused || !s.Paused || s.Cursor != 10 {
+		if s := b.Status().Partitions[0]; s.State != status.DrainPaused || !s.Paused || s.Cursor != 10 {
 			t.Errorf("unexpected status %+v", s)
 		}
 		b.stop()
@@ -197,10 +197,10 @@ func TestSkip(t *testing.T) {
 		b.respond(b.sink.take())
 		sent := b.sink.take()
 		s, err := b.Skip(t.Context(), testPartition, 155, "a test", true)
-		if want := (Skipped{First: 10, Next: 155, Records: 145}); err != nil || s != want {
+		if want := (SkipResult{First: 10, Next: 155, Records: 145}); err != nil || s != want {
 			t.Fatalf("dry run: got %+v, %v; want %+v", s, err, want)
 		}
-		skipped := make(chan Skipped)
+		skipped := make(chan SkipResult)
 		go func() {
 			s, err := b.Skip(context.Background(), testPartition, 155, "a test", false)
 			if err != nil {
@@ -210,7 +210,7 @@ func TestSkip(t *testing.T) {
 		}()
 		synctest.Wait()
 		b.respond(sent) // records 10 to 59 have arrived
-		if s, want := <-skipped, (Skipped{First: 60, Next: 155, Records: 95}); s != want {
+		if s, want := <-skipped, (SkipResult{First: 60, Next: 155, Records: 95}); s != want {
 			t.Fatalf("got %+v, want %+v", s, want)
 		}
 		again := b.sink.take()
@@ -230,13 +230,13 @@ func TestSkip(t *testing.T) {
 // sequence numbers are reused only once late requests can no longer arrive.
 func TestSkipInDoubt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := startDrainWith(t, newFakeLog(t, 0, 20), nil, Session{}, Config{Sink: &fakeSink{fail: errors.New("uplink is down")}})
+		b := startDrainWith(t, newFakeLog(t, 0, 20), nil, ProducerSession{}, Config{Sink: &fakeSink{fail: errors.New("uplink is down")}})
 		b.stop()
 		c := NewCursor(0)
 		c.BeginAssigned(time.Now(), Target{Cluster: "c", Topic: "t"}, 1, 0, 0)
 		c.Position, c.InDoubt = 20, true
 		b.state.Put(StateKey(testPartition), EncodeCursor(c))
-		again := startDrainWith(t, b.log, b.state, Session{}, Config{Sink: b.sink})
+		again := startDrainWith(t, b.log, b.state, ProducerSession{}, Config{Sink: b.sink})
 		again.state.setError(errors.New("fenced"))
 		if _, err := again.Skip(t.Context(), testPartition, 100, "a test", false); err == nil {
 			t.Fatal("the cursor can't be stored: got no error")
@@ -273,11 +273,11 @@ func TestSkipRanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 20)
 		log.fresh = true
-		b := startDrainWith(t, log, nil, Session{}, liveFirst)
+		b := startDrainWith(t, log, nil, ProducerSession{}, liveFirst)
 		backlog := b.sink.take()
 		log.grow(t, 5)
 		live := b.sink.take()
-		skipped := make(chan Skipped)
+		skipped := make(chan SkipResult)
 		go func() {
 			s, _ := b.Skip(context.Background(), testPartition, 230, "a test", false)
 			skipped <- s
@@ -285,7 +285,7 @@ func TestSkipRanges(t *testing.T) {
 		synctest.Wait()
 		b.respond(live)
 		b.respond(backlog)
-		if s, want := <-skipped, (Skipped{First: 10, Next: 230, Records: 210}); s != want {
+		if s, want := <-skipped, (SkipResult{First: 10, Next: 230, Records: 210}); s != want {
 			t.Errorf("got %+v, want %+v", s, want)
 		}
 		wantBases(t, "after the skipped records", b.sink.take(), 230)
@@ -315,17 +315,17 @@ func TestLimiterOutage(t *testing.T) {
 		log.grow(t, 20)
 		c := liveFirst
 		c.Limiter, _ = nightLimiter(t)
-		b := startDrainWith(t, log, nil, Session{}, c)
+		b := startDrainWith(t, log, nil, ProducerSession{}, c)
 		time.Sleep(time.Hour)
 		wantBases(t, "outside the schedule", b.sink.take())
-		if s := b.Status(); s.Partitions[0].State != status.StatePaced || s.Uplink.Pacing.Open {
+		if s := b.Status(); s.Partitions[0].State != status.DrainPaced || s.Uplink.Pacing.Open {
 			t.Errorf("unexpected status %+v", s)
 		}
 		time.Sleep(time.Hour + time.Minute)
 		sent := b.sink.take()
-		wantBases(t, "of the backlog", ofFlow(Backfill, sent), 0)
+		wantBases(t, "of the backlog", filterFlow(Backfill, sent), 0)
 		log.grow(t, 1)
-		wantBases(t, "of the live flow", ofFlow(Live, b.sink.take()), 200)
+		wantBases(t, "of the live flow", filterFlow(Live, b.sink.take()), 200)
 	})
 }
 
@@ -335,7 +335,7 @@ func TestMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 20)
 		log.fresh = true
-		b := startDrainWith(t, log, nil, Session{}, liveFirst)
+		b := startDrainWith(t, log, nil, ProducerSession{}, liveFirst)
 		old := b.sink.take()
 		log.grow(t, 5)
 		live := b.sink.take()
@@ -371,7 +371,7 @@ func TestLimiterOutageWithoutQuorum(t *testing.T) {
 		log.grow(t, 1)
 		c := liveFirst
 		c.Limiter, _ = nightLimiter(t)
-		b := startDrainWith(t, log, nil, Session{}, c)
+		b := startDrainWith(t, log, nil, ProducerSession{}, c)
 		wantBases(t, "while the limiter is closed", b.sink.take())
 		log.grow(t, 1)
 		log.setHighWatermark(10) // the second batch is not committed
@@ -380,8 +380,8 @@ func TestLimiterOutageWithoutQuorum(t *testing.T) {
 	})
 }
 
-// TestRemoveStopsAtOnce checks that no batch is sent after Remove, even while responses are outstanding.
-func TestRemoveStopsAtOnce(t *testing.T) {
+// TestRemoveStopsImmediately checks that no batch is sent after Remove, even while responses are outstanding.
+func TestRemoveStopsImmediately(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 100), nil)
 		b.respond(b.sink.take())

@@ -18,15 +18,15 @@ type fork struct {
 	At int64 `msgpack:"at"`
 	// Flows holds the flows that extended beyond At, oldest first. The last one was the live flow. Flows is
 	// empty if undoing the session only requires continuing the flow that ends at At.
-	Flows     []flowRecord `msgpack:"flows,omitempty"`
-	Seeds     seeds        `msgpack:",inline"`
-	Abandoned Tally        `msgpack:"aban,omitempty"` // the abandoned count, excluding Flows
+	Flows     []flowState `msgpack:"flows,omitempty"`
+	Seeds     seeds       `msgpack:",inline"`
+	Abandoned Tally       `msgpack:"aban,omitempty"` // the abandoned count, excluding Flows
 }
 
-// forkOf returns the fork for a producer session that has just started. previous is the checkpoint before the
+// newFork returns the fork for a producer session that has just started. previous is the checkpoint before the
 // session, and end is the offset after the last record of the previous live flow's session. It returns nil if
 // the new live flow also covers records from other sessions.
-func (r *checkpoint) forkOf(previous *checkpoint, end int64, log Log) *fork {
+func (r *checkpoint) newFork(previous *checkpoint, end int64, log Log) *fork {
 	k := &fork{At: r.Live.From, Seeds: previous.Seeds, Abandoned: r.Counts.Abandoned}
 	if _, earlier := log.EndOffsetForEpoch(r.Live.LogEpoch - 1); earlier > k.At {
 		return nil
@@ -35,7 +35,7 @@ func (r *checkpoint) forkOf(previous *checkpoint, end int64, log Log) *fork {
 	case previous.isUnused() && previous.Fork.At == k.At:
 		return previous.Fork
 	case end == k.At && (previous.Live.From >= end || previous.Live.Position > end):
-		k.Flows = slices.DeleteFunc(previous.ranges(), func(f flowRecord) bool { return f.End <= end })
+		k.Flows = slices.DeleteFunc(previous.ranges(), func(f flowState) bool { return f.End <= end })
 		k.Flows, k.Abandoned = append(k.Flows, previous.Live), previous.Counts.Abandoned
 	}
 	return k
@@ -48,9 +48,9 @@ func (r *checkpoint) isUnused() bool {
 }
 
 // ranges returns the drained and undrained ranges, oldest first.
-func (r *checkpoint) ranges() []flowRecord {
+func (r *checkpoint) ranges() []flowState {
 	all := slices.Concat(r.Drained, r.Older)
-	slices.SortFunc(all, flowRecord.compare)
+	slices.SortFunc(all, flowState.compare)
 	return all
 }
 
@@ -63,8 +63,8 @@ func (r *checkpoint) undoSession(log Log) {
 		return
 	}
 	_, earlier := log.EndOffsetForEpoch(r.Live.LogEpoch - 1)
-	isShorter := max(r.endOf(log), log.StartOffset()) < k.At
-	if earlier <= k.At && !(isShorter && r.isUnused()) {
+	shorter := max(r.sessionEnd(log), log.StartOffset()) < k.At
+	if earlier <= k.At && !(shorter && r.isUnused()) {
 		return
 	}
 	u := *r
@@ -76,14 +76,14 @@ func (r *checkpoint) undoSession(log Log) {
 	u.removeMissing(k.At, 0) // the session's own records
 	if k.hasOtherProducer(u.ranges()) {
 		rest := k.Flows[0] // log may contain only part of it
-		u.Doubted = u.Doubted.with(&doubted{From: k.At, To: max(cmp.Or(rest.End, earlier), rest.Position), Doubt: DoubtUnknown})
+		u.Duplicates = u.Duplicates.with(&duplicateRange{From: k.At, To: max(cmp.Or(rest.End, earlier), rest.Position), Doubt: DoubtUnknown})
 	}
 	flows := k.join(u.ranges(), r.Live.Target)
 	u.Live, u.Older, u.Drained = flows[len(flows)-1], nil, nil
 	for _, f := range flows[:len(flows)-1] {
 		if f.Position >= f.End {
-			u.remember(f)
-		} else if !u.add(f) {
+			u.addDrained(f)
+		} else if !u.addRange(f) {
 			return // too many ranges, so the records stay with this session
 		}
 	}
@@ -93,27 +93,27 @@ func (r *checkpoint) undoSession(log Log) {
 // hasOtherProducer reports whether the flow that was cut at the fork has since switched to a new producer ID
 // for the part before the fork. Once the parts are joined, no lookup can find what it sent beyond the fork
 // under the old ID.
-func (f *fork) hasOtherProducer(below []flowRecord) bool {
+func (f *fork) hasOtherProducer(below []flowState) bool {
 	if len(below) == 0 || len(f.Flows) == 0 {
 		return false
 	}
 	front, rest := below[len(below)-1], f.Flows[0]
 	cut := rest.From < f.At && front.End == f.At
-	hasSentBehind := rest.Position > f.At || rest.InDoubt
+	sentBeyondFork := rest.Position > f.At || rest.InDoubt
 	replaced := front.Producer != rest.Producer && front.Target.isSame(rest.Target)
-	return cut && hasSentBehind && replaced
+	return cut && sentBeyondFork && replaced
 }
 
 // join returns the ranges below the fork followed by the flows beyond it, the last of which is unbounded. A
 // flow that was cut at the fork is reassembled, and keeps the progress of both parts.
-func (f *fork) join(below []flowRecord, to Target) []flowRecord {
-	behind, n := slices.Clone(f.Flows), len(below)-1
-	cut := len(behind) == 0 || behind[0].From < f.At
-	if len(behind) == 0 {
-		behind = []flowRecord{{From: f.At, Cursor: NewCursor(f.At)}}
-		behind[0].Target = to
+func (f *fork) join(below []flowState, to Target) []flowState {
+	above, n := slices.Clone(f.Flows), len(below)-1
+	cut := len(above) == 0 || above[0].From < f.At
+	if len(above) == 0 {
+		above = []flowState{{From: f.At, Cursor: NewCursor(f.At)}}
+		above[0].Target = to
 	}
-	rest := &behind[0]
+	rest := &above[0]
 	switch {
 	case cut && n >= 0 && below[n].End == f.At:
 		front := below[n]
@@ -124,13 +124,13 @@ func (f *fork) join(below []flowRecord, to Target) []flowRecord {
 	case rest.Position < f.At:
 		rest.Skip = max(rest.Skip, f.At) // an operator has skipped the range below the fork
 	}
-	return append(below, behind...)
+	return append(below, above...)
 }
 
-// withProven returns the fork updated with the cursor of a range for which the upstream has records beyond
+// withCursor returns the fork updated with the cursor of a range for which the upstream has records beyond
 // the range's end.
-func (f *fork) withProven(record flowRecord) *fork {
-	if f == nil || record.End != f.At {
+func (f *fork) withCursor(r flowState) *fork {
+	if f == nil || r.End != f.At {
 		return f
 	}
 	if hasFlowAfterFork := len(f.Flows) > 0 && f.Flows[0].From >= f.At; hasFlowAfterFork {
@@ -139,8 +139,8 @@ func (f *fork) withProven(record flowRecord) *fork {
 	with := *f
 	with.Flows = slices.Clone(f.Flows)
 	if len(with.Flows) == 0 {
-		with.Flows = []flowRecord{{From: record.From}}
+		with.Flows = []flowState{{From: r.From}}
 	}
-	with.Flows[0].Cursor = record.Cursor
+	with.Flows[0].Cursor = r.Cursor
 	return &with
 }

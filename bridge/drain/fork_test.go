@@ -19,8 +19,8 @@ func (l *fakeLog) prefix(batches int) *fakeLog {
 // records, and must not resend any of them.
 func TestShortLeader(t *testing.T) {
 	for name, c := range map[string]struct {
-		short  []int // number of batches on each gateway that leads briefly
-		isLazy bool  // the stored cursor lags behind the upstream
+		short []int // number of batches on each gateway that leads briefly
+		lazy  bool  // the stored cursor lags behind the upstream
 	}{
 		"within the last session":   {short: []int{8}},
 		"at the start of a session": {short: []int{6}},
@@ -28,23 +28,23 @@ func TestShortLeader(t *testing.T) {
 		"empty log":                 {short: []int{0}},
 		"the same gateway twice":    {short: []int{4, 4}},
 		"shorter, then longer":      {short: []int{7, 1, 5}},
-		"only the upstream knows":   {short: []int{8}, isLazy: true},
+		"only the upstream knows":   {short: []int{8}, lazy: true},
 	} {
 		runInBubble(t, name, func(t *testing.T) {
 			whole, sink := newFakeLog(t, 0, 0), &fakeSink{ownIDs: true}
 			state := newFakeState(nil)
 			for ; whole.epoch < 3; whole.epoch++ {
-				b := startDrainWith(t, whole, state, Session{Epoch: whole.epoch, Seed: 7}, Config{Sink: sink})
+				b := startDrainWith(t, whole, state, ProducerSession{Epoch: whole.epoch, Seed: 7}, Config{Sink: sink})
 				whole.grow(t, 3)
 				synctest.Wait()
 				before := maps.Clone(state.values)
 				b.drainAll()
 				b.stop()
-				if c.isLazy && whole.epoch == 2 {
+				if c.lazy && whole.epoch == 2 {
 					state.values, sink.at = before, 90
 				}
 			}
-			session := Session{Epoch: metadata.EpochGap, Seed: 9}
+			session := ProducerSession{Epoch: metadata.EpochGap, Seed: 9}
 			for _, batches := range c.short {
 				b := startDrainWith(t, whole.prefix(batches), state, session, Config{Sink: sink})
 				wantBases(t, "by a gateway with a short log", sink.take())
@@ -64,17 +64,17 @@ func TestShortLeader(t *testing.T) {
 // has the original records must send them under the ID of their own session, whether it is elected or its log
 // is orphaned.
 func TestReplacedSession(t *testing.T) {
-	for _, session := range []Session{{Epoch: 2, Seed: 7}, {Epoch: EpochForeign}} {
+	for _, session := range []ProducerSession{{Epoch: 2, Seed: 7}, {Epoch: EpochOrphaned}} {
 		synctest.Test(t, func(t *testing.T) {
 			whole, sink := newFakeLog(t, 0, 4), &fakeSink{ownIDs: true}
-			b := startDrainWith(t, whole, nil, Session{Seed: 7}, Config{Sink: sink})
+			b := startDrainWith(t, whole, nil, ProducerSession{Seed: 7}, Config{Sink: sink})
 			first := b.drainAll()[0]
 			b.stop()
 			short := whole.prefix(4)
 			whole.grow(t, 2)
 			short.epoch = 1
 			short.grow(t, 1)
-			b = startDrainWith(t, short, b.state, Session{Epoch: 1, Seed: 7}, Config{Sink: sink})
+			b = startDrainWith(t, short, b.state, ProducerSession{Epoch: 1, Seed: 7}, Config{Sink: sink})
 			b.drainAll()
 			b.stop()
 			if at, err := DrainedOffset(b.state.Get(StateKey(testPartition)), whole); at != 40 || err != nil {
@@ -93,20 +93,20 @@ func TestReplacedSession(t *testing.T) {
 func TestForkAfterNewProducerID(t *testing.T) {
 	for _, replaced := range []bool{false, true} {
 		whole := newFakeLog(t, 0, 6)
-		r := &checkpoint{Live: flowRecord{Cursor: NewCursor(0)}}
-		r.begin(Session{Seed: 7}, whole)
+		r := &checkpoint{Live: flowState{Cursor: NewCursor(0)}}
+		r.begin(ProducerSession{Seed: 7}, whole)
 		r.Live.Begin(time.Now(), Target{Topic: "t"}, 0)
 		r.Live.Position = 60
 
-		r.begin(Session{Epoch: 1, Seed: 7}, whole.prefix(4))
-		var want *doubted
+		r.begin(ProducerSession{Epoch: 1, Seed: 7}, whole.prefix(4))
+		var want *duplicateRange
 		if replaced {
 			r.Drained[0].Producer++
-			want = &doubted{From: 40, To: 60, Doubt: DoubtUnknown}
+			want = &duplicateRange{From: 40, To: 60, Doubt: DoubtUnknown}
 		}
-		r.begin(Session{Epoch: 2, Seed: 7}, whole)
-		if !reflect.DeepEqual(r.Doubted, want) {
-			t.Errorf("ID replaced: %v: got possible duplicates %+v, want %+v", replaced, r.Doubted, want)
+		r.begin(ProducerSession{Epoch: 2, Seed: 7}, whole)
+		if !reflect.DeepEqual(r.Duplicates, want) {
+			t.Errorf("ID replaced: %v: got possible duplicates %+v, want %+v", replaced, r.Duplicates, want)
 		}
 	}
 }

@@ -43,11 +43,11 @@ type State interface {
 type DLQ interface {
 	// Add stores the batch durably. The same batch may be added again after a crash. If Add fails, the
 	// partition stops draining, because continuing would lose the records.
-	Add(Poison) error
+	Add(DeadLetter) error
 }
 
-// Poison is a batch of records that the upstream rejects permanently, or a stored batch that is damaged.
-type Poison struct {
+// DeadLetter is a batch of records that the upstream rejects permanently, or a stored batch that is damaged.
+type DeadLetter struct {
 	Partition   metadata.PartitionID
 	FirstOffset int64 // a damaged batch may also contain earlier records, which have been delivered
 	LastOffset  int64
@@ -64,9 +64,9 @@ type Sink interface {
 	// running. By the time it returns, the result of every batch has been reported.
 	Run(ctx context.Context) error
 	// Open returns a sender for one of the partition's flows, blocking while the uplink is down. It resolves
-	// the target and calls [Opening.Locate], which updates the cursor. The sink itself only reads the cursor.
+	// the target and calls [OpenOptions.Locate], which updates the cursor. The sink itself only reads the cursor.
 	// Use [KindOf] to classify the error.
-	Open(ctx context.Context, p metadata.PartitionID, c *Cursor, opening Opening) (Sender, error)
+	Open(ctx context.Context, p metadata.PartitionID, c *Cursor, opts OpenOptions) (Sender, error)
 	// Uplink returns the state of the connection.
 	Uplink() status.Uplink
 	// RetryNow cuts a backoff short, so that the sink tries to connect immediately.
@@ -84,12 +84,12 @@ type Poster interface {
 	Post(ctx context.Context, stream, key string, value []byte) error
 }
 
-// Opening holds the options for Sink.Open.
-type Opening struct {
+// OpenOptions holds the options for Sink.Open.
+type OpenOptions struct {
 	// Flow is the kind of flow. The live flow and the ranges use separate senders.
 	Flow Flow
 	// Old is true if the next records are so old that the upstream may not deduplicate them when they are
-	// resent (see Traits.Remembers). Only one gateway at a time may send such records, so Open waits for its
+	// resent (see Traits.ProducerExpiry). Only one gateway at a time may send such records, so Open waits for its
 	// turn.
 	Old bool
 	// Waiter is notified when Open has to wait for another gateway. It is set whenever Old is.
@@ -103,15 +103,15 @@ type Opening struct {
 	Locate func(context.Context, Upstream) error
 }
 
-// Upstream describes a flow's target to [Opening.Locate].
+// Upstream describes a flow's target to [OpenOptions.Locate].
 type Upstream struct {
 	Target Target
 	// Unnumbered is true if batches are sent without sequence numbers. Reader may be nil only in that case.
 	Unnumbered bool
 	Reader     Reader
-	// Remembers is how long after the timestamp of a producer's last record the upstream is guaranteed to
+	// ProducerExpiry is how long after the timestamp of a producer's last record the upstream is guaranteed to
 	// still know the producer.
-	Remembers time.Duration
+	ProducerExpiry time.Duration
 	// ClockAhead is the same as Traits.ClockAhead.
 	ClockAhead time.Duration
 	// Lease is the entry of the flow's previous lease if the sink has just taken it over, and nil otherwise.
@@ -209,14 +209,14 @@ type Traits struct {
 	// Codecs lists the codecs that the upstream supports, best first. nil means that no restriction is known.
 	Codecs []metadata.Codec
 	// Times describes how the upstream treats record timestamps.
-	Times status.Times
+	Times status.TimestampPolicy
 	// ClockAhead is the gateway's time minus the upstream's, or 0 if unknown. Timestamp limits are relative
 	// to the upstream's clock.
 	ClockAhead time.Duration
-	// Remembers is how long the upstream deduplicates records that a producer resends, measured from the
-	// timestamp of the producer's last record. Older records need a sender opened with [Opening.Old]. 0 means
+	// ProducerExpiry is how long the upstream deduplicates records that a producer resends, measured from the
+	// timestamp of the producer's last record. Older records need a sender opened with [OpenOptions.Old]. 0 means
 	// that record age does not matter.
-	Remembers time.Duration
+	ProducerExpiry time.Duration
 	// Unnumbered is true if the upstream has no sequence numbers, so that they can be reused immediately.
 	Unnumbered bool
 }

@@ -13,7 +13,7 @@ import (
 // This file applies the result of a lookup to a flow, which then starts at a target, resumes there, or
 // resends records.
 
-// locate implements [Opening.Locate]. If it returns an error, the cursor is unaffected by any lookup that did
+// locate implements [OpenOptions.Locate]. If it returns an error, the cursor is unaffected by any lookup that did
 // not finish.
 func (f *flow) locate(ctx context.Context, up Upstream) error {
 	l := &lookup{partition: f.partition, up: up}
@@ -36,24 +36,24 @@ func (f *flow) locate(ctx context.Context, up Upstream) error {
 }
 
 // asRange returns the flow's bounds and current cursor.
-func (f *flow) asRange() flowRecord { return flowRecord{From: f.from, End: f.end, Cursor: f.cursor} }
+func (f *flow) asRange() flowState { return flowState{From: f.from, End: f.end, Cursor: f.cursor} }
 
 // continueNumbered sets the cursor for an upstream that checks sequence numbers.
-func (f *flow) continueNumbered(ctx context.Context, l *lookup) (finding, error) {
+func (f *flow) continueNumbered(ctx context.Context, l *lookup) (lookupResult, error) {
 	r, now := f.asRange(), f.d.cfg.Now()
-	isNew := true
+	newTarget := true
 	switch {
 	case !r.IsOpened() || r.isUnnumbered():
 		r.Begin(now, l.up.Target, unknownOffset)
-	case r.Target.IsElsewhere(l.up.Target):
+	case r.Target.IsDifferentTopic(l.up.Target):
 		r.MoveTo(now, l.up.Target, unknownOffset)
 	default:
-		isNew = false
+		newTarget = false
 	}
-	if isNew {
+	if newTarget {
 		r.From = r.Position
 	}
-	d := f.doubt(r.Producer, l.up)
+	d := f.doubtScope(r.Producer, l.up)
 	found, err := l.find(ctx, r, d)
 	if err != nil {
 		return found, err
@@ -61,19 +61,19 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (finding, error)
 	if l.hasReported && d.mayHaveCopy {
 		f.reportUnopened()
 	}
-	if isNew {
+	if newTarget {
 		f.setCursor(found.Cursor)
 	} else {
 		f.cursor = found.Cursor
 	}
 	if found.Position < r.Position {
 		f.reportLost(found.Position, r.Position)
-		f.goBack(found.Cursor)
+		f.rewindTo(found.Cursor)
 		f.sent = found.Position
 		return found, errCheckUpstream // older logs must be checked first
 	}
 	first := f.senders.lookedUp != found.Producer
-	if first && found.unknown && l.isBlind() {
+	if first && found.unknown && l.cannotIdentifyBatches() {
 		// The upstream recognizes a resent batch only if it has the same boundaries. We don't know which ones
 		// the previous process used, but if the records trickled in, they match those of the stored batches.
 		f.sizing.unmerged = MaxInFlight
@@ -86,12 +86,12 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (finding, error)
 	if found.Position > r.Position {
 		f.saveLazily() // there may be no more records, and previous replicas free their logs based on the stored cursor
 	}
-	return found, f.handleRejection(ctx, l, found)
+	return found, f.handleSequenceError(ctx, l, found)
 }
 
-// goBack moves the cursor back before records that the upstream has lost, and stops retention from deleting
+// rewindTo moves the cursor back before records that the upstream has lost, and stops retention from deleting
 // them.
-func (f *flow) goBack(c Cursor) {
+func (f *flow) rewindTo(c Cursor) {
 	f.begin(c)
 	f.publish()
 }
@@ -101,36 +101,36 @@ func (f *flow) goBack(c Cursor) {
 type otherSenders struct {
 	// predecessor is the producer ID under which the previous drainer had batches in doubt, or 0.
 	predecessor int64
-	// hasNoCopy is true once it is known that no copy of this disk has sent records beyond the cursor. Until
+	// noCopyAhead is true once it is known that no copy of this disk has sent records beyond the cursor. Until
 	// then, the disk may have been restored from an image, whose cursor says nothing about what the original
 	// sent afterward.
-	hasNoCopy  bool
-	lookedUp   int64 // producer ID of the last completed lookup
-	acked      int64 // producer ID of the last acknowledgment
-	wasUnknown bool  // some lookup has classified records as unknown
-	unknownEnd int64 // end of the unknown records from the last lookup; 0 if there were none
+	noCopyAhead bool
+	lookedUp    int64 // producer ID of the last completed lookup
+	acked       int64 // producer ID of the last acknowledgment
+	wasUnknown  bool  // some lookup has classified records as unknown
+	unknownEnd  int64 // end of the unknown records from the last lookup; 0 if there were none
 }
 
 func (d *Drainer) isCutOff() bool { return d.cfg.CutOff != nil && d.cfg.CutOff() }
 
-// doubt returns the records that may have reached the upstream under the given producer ID without this
+// doubtScope returns the records that may have reached the upstream under the given producer ID without this
 // flow's knowledge.
-func (f *flow) doubt(producer int64, up Upstream) doubt {
-	mayHaveCopy := !f.senders.hasNoCopy && !f.isNewestCopy.Load()
+func (f *flow) doubtScope(producer int64, up Upstream) doubtScope {
+	mayHaveCopy := !f.senders.noCopyAhead && !f.newestCopy.Load()
 	first := producer != f.senders.lookedUp
 	unsettled := mayHaveCopy && (first || f.senders.wasUnknown)
-	d := doubt{end: f.sent, isCertain: f.rejection.pending, mayHaveCopy: mayHaveCopy}
+	d := doubtScope{end: f.sent, knownSent: f.seqErrors.pending, mayHaveCopy: mayHaveCopy}
 	if unsettled || producer == f.senders.predecessor {
 		d.end = max(d.end, f.inheritedEnd)
 	}
 	if e := up.Lease; e != nil && (e.Holder != "" || e.Position > f.cursor.Position) {
-		d.isCertain = true
+		d.knownSent = true
 	}
-	if d.isCertain || f.d.isCutOff() {
+	if d.knownSent || f.d.isCutOff() {
 		d.end = f.log.EndOffset()
 	}
 	d.end = min(d.end, f.end)
-	d.isAnywhere = d.isCertain || mayHaveCopy && first
+	d.mayBeEarlier = d.knownSent || mayHaveCopy && first
 	return d
 }
 
@@ -149,22 +149,22 @@ func (f *flow) reportUnopened() {
 	}
 	f.mu.Unlock()
 	for _, r := range unknown {
-		f.reportUnproven(r.From, r.To, DoubtUnknown)
+		f.reportDuplicates(r.From, r.To, DoubtUnknown)
 	}
 }
 
-// noteAcked updates the flow after an acknowledgment. If the acknowledged record was absent before, no copy
+// onAck updates the flow after an acknowledgment. If the acknowledged record was absent before, no copy
 // of this disk can have gotten further.
-func (f *flow) noteAcked() {
-	f.rejection, f.senders.acked = rejection{}, f.cursor.Producer
+func (f *flow) onAck() {
+	f.seqErrors, f.senders.acked = sequenceErrors{}, f.cursor.Producer
 	if f.senders.wasUnknown {
 		return
 	}
-	f.senders.hasNoCopy = true
+	f.senders.noCopyAhead = true
 	if f.isStrict() && !f.hasRunAhead {
-		f.isNewestCopy.Store(true)
+		f.newestCopy.Store(true)
 	}
-	if f.session.Alone {
+	if f.session.Standalone {
 		f.senders.predecessor = 0 // in a site, the predecessor may still be running
 	}
 }
@@ -174,7 +174,7 @@ func (f *flow) noteAcked() {
 func (f *flow) continueUnnumbered(ctx context.Context, l *lookup) error {
 	sameTarget := f.cursor.IsOpened() && f.cursor.Target.isSame(l.up.Target)
 	if sameTarget && !f.cursor.isUnnumbered() && l.up.Reader != nil {
-		found, err := l.find(ctx, f.asRange(), f.doubt(f.cursor.Producer, l.up))
+		found, err := l.find(ctx, f.asRange(), f.doubtScope(f.cursor.Producer, l.up))
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
@@ -204,20 +204,20 @@ func (f *flow) setCursor(c Cursor) {
 	if before.Target != c.Target {
 		f.logger.Warn("the uplink leads to another cluster or topic", "target", c.Target.String(), "cluster", c.Target.Cluster,
 			"previous", before.Target.String(), "previous_cluster", before.Target.Cluster, "position", before.Position)
-		f.rejection = rejection{}
+		f.seqErrors = sequenceErrors{}
 		f.reportMovedOrphan()
 	}
-	f.rememberSent(before)
+	f.markSentDrained(before)
 }
 
-// rememberSent adds the records sent under the previous producer ID or target to the drained ranges. before
+// markSentDrained adds the records sent under the previous producer ID or target to the drained ranges. before
 // is the cursor that had that ID and target.
-func (f *flow) rememberSent(before Cursor) {
+func (f *flow) markSentDrained(before Cursor) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.from < before.Position {
-		r := f.record()
-		r.remember(flowRecord{From: f.from, End: before.Position, Cursor: before})
+		r := f.checkpoint()
+		r.addDrained(flowState{From: f.from, End: before.Position, Cursor: before})
 		f.drained = r.Drained
 	}
 	f.from = min(before.Position, f.cursor.Position) // another gateway may have sent the records between the two positions
@@ -236,49 +236,49 @@ func (f *flow) leaveDeletedTopic(ctx context.Context, l *lookup) error {
 	f.reportMovedOrphan()
 	front := f.fromStart(r)
 	if l.isPartial(s) {
-		l.reportUnknown(&finding{flowRecord: front}, max(r.Position, f.doubt(r.Producer, l.up).end))
+		l.reportUnknown(&lookupResult{flowState: front}, max(r.Position, f.doubtScope(r.Producer, l.up).end))
 	}
 	if !s.isFound() {
 		f.reportLost(front.Position, r.Position)
-		f.goBack(front.Cursor)
+		f.rewindTo(front.Cursor)
 		return errCheckUpstream
 	}
-	f.reportUnproven(s.first, s.next, DoubtRecreated)
-	f.dropProof()
+	f.reportDuplicates(s.first, s.next, DoubtRecreated)
+	f.clearLastAcked()
 	f.cursor.Target, f.cursor.First = l.up.Target, s.first
 	s.moveCursor(&f.cursor)
 	if front.End = min(s.first, f.end); front.Position >= front.End {
 		return nil
 	}
-	if err := f.sendAgain([]flowRecord{front}, front.End); err != nil {
+	if err := f.resend([]flowState{front}, front.End); err != nil {
 		f.cursor = r.Cursor
 		return err
 	}
-	return errOlder
+	return errResendOlder
 }
 
 // scanNewTopic scans a recreated topic for the records of a range that was sent to the deleted one.
-func (l *lookup) scanNewTopic(ctx context.Context, r *flowRecord) (scan, error) {
+func (l *lookup) scanNewTopic(ctx context.Context, r *flowState) (scanResult, error) {
 	if l.up.Unnumbered || r.isUnnumbered() {
-		return scan{}, nil
+		return scanResult{}, nil
 	}
-	if _, _, err := l.producerOf(ctx, &r.Cursor); err != nil { // the scan needs canList
-		return scan{}, err
+	if _, _, err := l.findProducer(ctx, &r.Cursor); err != nil { // the scan needs canList
+		return scanResult{}, err
 	}
 	if err := l.readBounds(ctx); err != nil {
-		return scan{}, err
+		return scanResult{}, err
 	}
 	return l.scan(ctx, &r.Cursor, l.start, l.end, math.MaxInt64)
 }
 
 // fromStart returns r reset to an unopened range that starts at its first stored record.
-func (p *partition) fromStart(r flowRecord) flowRecord {
+func (p *partition) fromStart(r flowState) flowState {
 	r.Position = min(max(r.From, p.log.StartOffset()), r.End)
 	r.Fresh, r.InDoubt, r.Anchored, r.Horizon = true, false, false, 0
 	return r
 }
 
-// checkDrained looks up the drained ranges before the flow sends anything, and returns errOlder if the
+// checkDrained looks up the drained ranges before the flow sends anything, and returns errResendOlder if the
 // upstream has lost any of them. intactBelow comes from the flow's own lookup.
 //
 // A range needs no lookup if the upstream still has a record that it stored later, so this usually makes no
@@ -296,13 +296,13 @@ func (f *flow) checkDrained(ctx context.Context, l *lookup, intactBelow int64) e
 	f.mu.Lock()
 	drained := f.drained
 	f.mu.Unlock()
-	var lost []flowRecord
+	var lost []flowState
 	var intact int64 // intactBelow as established by the ranges after r
 	for _, r := range slices.Backward(drained) {
 		if r.End <= f.from {
 			intact = max(intact, intactBelow)
 		}
-		if !r.IsOpened() || r.Target.IsElsewhere(l.up.Target) || r.End <= f.log.StartOffset() {
+		if !r.IsOpened() || r.Target.IsDifferentTopic(l.up.Target) || r.End <= f.log.StartOffset() {
 			continue
 		}
 		r.Position = r.End
@@ -313,63 +313,63 @@ func (f *flow) checkDrained(ctx context.Context, l *lookup, intactBelow int64) e
 				return err
 			}
 			if s.isFound() || l.isPartial(s) { // they will be resent, and the older ranges after them
-				f.reportUnproven(max(drained[0].From, f.log.StartOffset()), r.End, DoubtRecreated)
+				f.reportDuplicates(max(drained[0].From, f.log.StartOffset()), r.End, DoubtRecreated)
 			}
 			lost = append(lost, f.fromStart(r))
 		case l.up.Unnumbered || r.isUnnumbered():
 		case intact == 0 || max(r.UpstreamOffset, r.Horizon) > intact:
-			found, err := l.find(ctx, r, doubt{})
+			found, err := l.find(ctx, r, doubtScope{})
 			if err != nil {
 				return err
 			}
 			intact = max(intact, found.intactBelow)
 			if found.Position < r.End {
-				lost = append(lost, found.flowRecord)
+				lost = append(lost, found.flowState)
 			} else if found.Anchored && !r.Anchored {
 				f.updateDrained(r, found.Cursor)
 			}
 		}
 	}
 	if len(lost) > 0 {
-		return cmp.Or(f.sendAgain(lost, f.from), errOlder)
+		return cmp.Or(f.resend(lost, f.from), errResendOlder)
 	}
-	f.keepFrom(math.MaxInt64)
+	f.retainFrom(math.MaxInt64)
 	return nil
 }
 
 // updateDrained stores the anchor that a scan has found for a drained range, so that the next lookup need not
 // scan again.
-func (p *partition) updateDrained(r flowRecord, c Cursor) {
+func (p *partition) updateDrained(r flowState, c Cursor) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if i := slices.IndexFunc(p.drained, r.hasOffsetsOf); i >= 0 {
+	if i := slices.IndexFunc(p.drained, r.sameOffsets); i >= 0 {
 		p.drained = slices.Clone(p.drained)
 		p.drained[i].Cursor = c
 	}
 }
 
-// keepFrom stops retention from deleting the records at or above offset, which the upstream has lost and no
+// retainFrom stops retention from deleting the records at or above offset, which the upstream has lost and no
 // flow covers yet.
-func (p *partition) keepFrom(offset int64) {
+func (p *partition) retainFrom(offset int64) {
 	p.mu.Lock()
 	p.lostFrom = offset
 	p.mu.Unlock()
 	p.notifyCursor()
 }
 
-// sendAgain creates flows to resend the lost ranges, which must be ordered newest first. The same write
+// resend creates flows to resend the lost ranges, which must be ordered newest first. The same write
 // stores f's cursor and moves f's start to from, because stored ranges must not overlap.
-func (f *flow) sendAgain(lost []flowRecord, from int64) error {
-	f.keepFrom(lost[len(lost)-1].Position) // the write may be slow, or fail
+func (f *flow) resend(lost []flowState, from int64) error {
+	f.retainFrom(lost[len(lost)-1].Position) // the write may be slow, or fail
 	var flows []*flow
 	for _, r := range lost {
 		r.Skip = min(r.Skip, r.End) // an operator may have skipped past the end of the range
 		f.reportLost(r.Position, r.End)
-		if r.Position < r.End && f.hasSentBehind(r, lost) {
-			f.reportUnproven(r.Position, r.End, DoubtResent)
+		if r.Position < r.End && f.hasSentAfter(r, lost) {
+			f.reportDuplicates(r.Position, r.End, DoubtResent)
 		}
 		again := newFlow(f.partition, Backfill, r)
-		again.senders.hasNoCopy = r.IsOpened() // it was just looked up under this producer ID
+		again.senders.noCopyAhead = r.IsOpened() // it was just looked up under this producer ID
 		flows = append(flows, again)
 	}
 	err := f.put(func() (undo func()) {
@@ -378,20 +378,22 @@ func (f *flow) sendAgain(lost []flowRecord, from int64) error {
 		f.store()
 		f.older = append(slices.Clone(older), flows...)
 		slices.SortFunc(f.older, func(a, b *flow) int { return a.stored.compare(b.stored) })
-		f.drained = slices.DeleteFunc(slices.Clone(drained), func(r flowRecord) bool { return slices.ContainsFunc(lost, r.hasOffsetsOf) })
-		return func() { f.older, f.drained, f.from, f.stored, f.proof = older, drained, before, stored, proof{} }
+		f.drained = slices.DeleteFunc(slices.Clone(drained), func(r flowState) bool { return slices.ContainsFunc(lost, r.sameOffsets) })
+		return func() {
+			f.older, f.drained, f.from, f.stored, f.lastAcked = older, drained, before, stored, ackedRange{}
+		}
 	})
 	if err != nil {
 		return err
 	}
-	f.keepFrom(math.MaxInt64)
-	retry.Wake(f.more)
+	f.retainFrom(math.MaxInt64)
+	retry.Wake(f.rangeAdded)
 	return nil
 }
 
-// hasSentBehind reports whether the upstream has records newer than those of r, which it has lost. This
+// hasSentAfter reports whether the upstream has records newer than those of r, which it has lost. This
 // happens when a replica that still has r takes over after retention had deleted r on the previous drainer.
-func (f *flow) hasSentBehind(r flowRecord, lost []flowRecord) bool {
+func (f *flow) hasSentAfter(r flowState, lost []flowState) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	ranges := append(slices.Clone(f.drained), f.asRange())
@@ -400,17 +402,17 @@ func (f *flow) hasSentBehind(r flowRecord, lost []flowRecord) bool {
 			ranges = append(ranges, older.stored)
 		}
 	}
-	return slices.ContainsFunc(ranges, func(later flowRecord) bool {
-		lost := slices.ContainsFunc(lost, later.hasOffsetsOf)
-		isUpstream := !lost && later.hasAcked() && later.Target.isSame(f.cursor.Target)
-		return isUpstream && later.Position > r.End
+	return slices.ContainsFunc(ranges, func(later flowState) bool {
+		lost := slices.ContainsFunc(lost, later.sameOffsets)
+		delivered := !lost && later.hasAcked() && later.Target.isSame(f.cursor.Target)
+		return delivered && later.Position > r.End
 	})
 }
 
 // reportLost logs that the upstream has lost the acknowledged records [first, next), and triggers a check of
 // the other partitions.
 func (p *partition) reportLost(first, next int64) {
-	p.dropProof()
+	p.clearLastAcked()
 	if first >= next {
 		return
 	}
@@ -418,9 +420,9 @@ func (p *partition) reportLost(first, next int64) {
 	switch from, end := max(first, p.log.StartOffset()), p.log.EndOffset(); {
 	case from >= end:
 	case p.isOrphanedReplica(): // the site has most of them too, and each log resends from its own start
-		p.reportUnproven(from, end, DoubtOrphaned)
+		p.reportDuplicates(from, end, DoubtOrphaned)
 	case metadata.IsOrphan(p.id.Stream): // other logs hold the newer records and did not wait for these
-		p.reportUnproven(from, end, DoubtResent)
+		p.reportDuplicates(from, end, DoubtResent)
 	}
 	p.logger.Error("the upstream lost records that it had acknowledged; resending those that are still on disk", "first", first, "next", next)
 }
@@ -437,6 +439,6 @@ func (p *partition) isOrphanedReplica() bool {
 // positions, and may have to use different producer IDs.
 func (f *flow) reportMovedOrphan() {
 	if end := f.log.EndOffset(); f.isOrphanedReplica() && f.cursor.Position < end {
-		f.reportUnproven(f.cursor.Position, end, DoubtOrphaned)
+		f.reportDuplicates(f.cursor.Position, end, DoubtOrphaned)
 	}
 }

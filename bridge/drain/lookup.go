@@ -27,7 +27,7 @@ import (
 // of a log, so finding the flow's last batch upstream settles the question for all of its records. See
 // "Lookups" in DESIGN.md for the reasoning.
 //
-// A lookup caches what it reads, and is used for a single call to [Opening.Locate].
+// A lookup caches what it reads, and is used for a single call to [OpenOptions.Locate].
 type lookup struct {
 	*partition
 	up Upstream
@@ -53,22 +53,22 @@ type lookup struct {
 // Cursor.UpstreamOffset.
 const unknownOffset = math.MaxInt64
 
-// doubt describes the records beyond a cursor that may have reached the upstream without being acknowledged.
-type doubt struct {
+// doubtScope describes the records beyond a cursor that may have reached the upstream without being acknowledged.
+type doubtScope struct {
 	end int64 // exclusive end offset
-	// isAnywhere is true if another gateway may have sent the records before this one opened the flow, so
+	// mayBeEarlier is true if another gateway may have sent the records before this one opened the flow, so
 	// that they could lie below Cursor.UpstreamOffset.
-	isAnywhere bool
-	// isCertain is true if the upstream or a lease has shown that someone did send records.
-	isCertain bool
+	mayBeEarlier bool
+	// knownSent is true if the upstream or a lease has shown that someone did send records.
+	knownSent bool
 	// mayHaveCopy is true if the disk may have been restored from an image whose original got further.
 	mayHaveCopy bool
 }
 
-// finding is the result of a lookup for one flow.
-type finding struct {
-	flowRecord      // its cursor points just past the present records
-	listed     bool // the upstream knows the producer
+// lookupResult is the result of a lookup for one flow.
+type lookupResult struct {
+	flowState      // its cursor points just past the present records
+	listed    bool // the upstream knows the producer
 	// unknown is true if the records from the cursor onward are unknown, to the extent that they were
 	// acknowledged or in doubt. Otherwise they are absent.
 	unknown bool
@@ -78,15 +78,15 @@ type finding struct {
 
 // find looks up a flow that was opened at the lookup's target, and reports any unknown records. If the
 // upstream has lost acknowledged records, the resulting cursor points before them.
-func (l *lookup) find(ctx context.Context, r flowRecord, d doubt) (finding, error) {
-	f := finding{flowRecord: r}
-	producer, listed, err := l.producerOf(ctx, &r.Cursor)
+func (l *lookup) find(ctx context.Context, r flowState, d doubtScope) (lookupResult, error) {
+	f := lookupResult{flowState: r}
+	producer, listed, err := l.findProducer(ctx, &r.Cursor)
 	if listed && r.OffsetOf(producer.LastSequence)+1 < r.Position {
 		// After a reported duplicate, the producer's last batch may not be its highest, so the list alone
 		// does not prove data loss.
-		var kept bool
-		kept, err = l.keepsAnchor(ctx, &r)
-		listed = !kept
+		var anchored bool
+		anchored, err = l.hasAnchor(ctx, &r)
+		listed = !anchored
 	}
 	switch {
 	case err != nil:
@@ -104,9 +104,9 @@ func (l *lookup) find(ctx context.Context, r flowRecord, d doubt) (finding, erro
 	return f, err
 }
 
-// producerOf returns the upstream's state for a flow's producer. listed is false if the upstream has no such
+// findProducer returns the upstream's state for a flow's producer. listed is false if the upstream has no such
 // state or does not list it.
-func (l *lookup) producerOf(ctx context.Context, c *Cursor) (p ProducerState, listed bool, err error) {
+func (l *lookup) findProducer(ctx context.Context, c *Cursor) (p ProducerState, listed bool, err error) {
 	if !l.hasListed {
 		l.producers, err = l.up.Reader.Producers(ctx)
 		if err != nil && !errors.Is(err, ErrUnavailable) {
@@ -125,7 +125,7 @@ func (l *lookup) producerOf(ctx context.Context, c *Cursor) (p ProducerState, li
 // followProducer moves the cursor past the producer's last sequence number. The leader's producer state
 // includes batches that no follower has yet and that a new leader would lack, so the cursor moves only once
 // the high watermark has passed them.
-func (l *lookup) followProducer(ctx context.Context, f *finding, p ProducerState) error {
+func (l *lookup) followProducer(ctx context.Context, f *lookupResult, p ProducerState) error {
 	f.listed = true
 	position := f.OffsetOf(p.LastSequence) + 1
 	if position >= f.Position && f.hasAcked() {
@@ -150,9 +150,9 @@ func (l *lookup) followProducer(ctx context.Context, f *finding, p ProducerState
 
 // Timing of the wait for the upstream's replicas.
 const (
-	replicationTimeout  = 10 * time.Second
-	minReplicationPause = 20 * time.Millisecond
-	maxReplicationPause = 500 * time.Millisecond
+	replicationTimeout    = 10 * time.Second
+	minReplicationBackoff = 20 * time.Millisecond
+	maxReplicationBackoff = 500 * time.Millisecond
 )
 
 // readBounds sets l.start and l.end. It waits until the upstream has committed every batch that its leader
@@ -166,7 +166,7 @@ func (l *lookup) readBounds(ctx context.Context) error {
 	if err != nil && !errors.Is(err, ErrUnavailable) {
 		return err
 	}
-	pause := retry.Backoff{Min: minReplicationPause, Max: maxReplicationPause}
+	backoff := retry.Backoff{Min: minReplicationBackoff, Max: maxReplicationBackoff}
 	for deadline := time.Now().Add(replicationTimeout); ; {
 		l.end, err = l.up.Reader.Offset(ctx, HighWatermark)
 		if errors.Is(err, ErrUnavailable) {
@@ -183,7 +183,7 @@ func (l *lookup) readBounds(ctx context.Context) error {
 		if time.Now().After(deadline) {
 			return fmt.Errorf("the replicas of %s lag behind their leader: log end offset %d, high watermark %d", l.up.Target, logEnd, l.end)
 		}
-		if err := retry.Sleep(ctx, pause.NextExact()); err != nil {
+		if err := retry.Sleep(ctx, backoff.NextExact()); err != nil {
 			return err
 		}
 	}
@@ -194,16 +194,16 @@ func (l *lookup) readBounds(ctx context.Context) error {
 
 // search implements find for a producer that the upstream does not list. It scans the upstream partition only
 // if necessary.
-func (l *lookup) search(ctx context.Context, f *finding, d doubt) error {
+func (l *lookup) search(ctx context.Context, f *lookupResult, d doubtScope) error {
 	hasLease, err := l.followLease(ctx, f, d)
 	if err != nil {
 		return err
 	}
-	isIntact, err := l.hasLastAcked(ctx, &f.flowRecord)
+	intact, err := l.hasLastAcked(ctx, &f.flowState)
 	if err != nil {
 		return err
 	}
-	if !isIntact {
+	if !intact {
 		return l.searchAfterLoss(ctx, f, d)
 	}
 	if f.hasAcked() {
@@ -218,27 +218,27 @@ func (l *lookup) search(ctx context.Context, f *finding, d doubt) error {
 // followLease moves the cursor to the position recorded in the flow's lease, provided that the upstream still
 // has those records. Leases are used only for old records, whose producer the upstream expires immediately.
 // It reports whether a lease exists.
-func (l *lookup) followLease(ctx context.Context, f *finding, d doubt) (hasLease bool, err error) {
+func (l *lookup) followLease(ctx context.Context, f *lookupResult, d doubtScope) (hasLease bool, err error) {
 	if f.Position >= d.end {
 		return false, nil
 	}
-	entry, err := l.leaseOf(ctx, f.Producer)
+	entry, err := l.leaseFor(ctx, f.Producer)
 	if err != nil || entry == lease.None {
 		return false, err
 	}
 	if entry.Position <= f.Position {
 		return true, nil
 	}
-	ahead := f.flowRecord
+	ahead := f.flowState
 	ahead.Position, ahead.UpstreamOffset, ahead.Anchored = entry.Position, entry.UpstreamOffset, entry.Anchored
-	isIntact, err := l.hasLastAcked(ctx, &ahead)
-	if isIntact {
-		f.flowRecord = ahead
+	intact, err := l.hasLastAcked(ctx, &ahead)
+	if intact {
+		f.flowState = ahead
 	}
 	return true, err
 }
 
-func (l *lookup) leaseOf(ctx context.Context, producer int64) (lease.Entry, error) {
+func (l *lookup) leaseFor(ctx context.Context, producer int64) (lease.Entry, error) {
 	if l.up.Lease != nil {
 		return *l.up.Lease, nil
 	}
@@ -249,7 +249,7 @@ func (l *lookup) leaseOf(ctx context.Context, producer int64) (lease.Entry, erro
 // is the case if the upstream serves the last batch at its expected offset. It is also the case if the
 // gateway is unable to check, or if upstream retention has passed that offset, because resending would
 // otherwise become the rule rather than the exception.
-func (l *lookup) hasLastAcked(ctx context.Context, r *flowRecord) (bool, error) {
+func (l *lookup) hasLastAcked(ctx context.Context, r *flowState) (bool, error) {
 	if !r.hasAcked() {
 		return true, nil
 	}
@@ -262,7 +262,7 @@ func (l *lookup) hasLastAcked(ctx context.Context, r *flowRecord) (bool, error) 
 	case r.UpstreamOffset < l.start: // deleted by upstream retention
 		return true, nil
 	case !r.Anchored:
-		return l.isBlind(), nil
+		return l.cannotIdentifyBatches(), nil
 	}
 	s, err := l.scan(ctx, &r.Cursor, r.UpstreamOffset-1, r.UpstreamOffset, math.MaxInt64)
 	if err != nil {
@@ -286,13 +286,13 @@ func (l *lookup) hasRecordAt(ctx context.Context, offset, upstreamOffset int64) 
 	if errors.Is(err, ErrUnavailable) {
 		return !l.canList, nil
 	}
-	isAlike := bytes.Equal(own.Value, served.Value) || own.Timestamp == served.Timestamp || l.d.cfg.Envelope // the drain may have rewritten either one
-	return err == nil && isAlike && bytes.Equal(own.Key, served.Key), err
+	similar := bytes.Equal(own.Value, served.Value) || own.Timestamp == served.Timestamp || l.d.cfg.Envelope // the drain may have rewritten either one
+	return err == nil && similar && bytes.Equal(own.Key, served.Key), err
 }
 
-// keepsAnchor reports whether the upstream still serves the last acknowledged batch at its offset, or has
+// hasAnchor reports whether the upstream still serves the last acknowledged batch at its offset, or has
 // deleted it through retention.
-func (l *lookup) keepsAnchor(ctx context.Context, r *flowRecord) (bool, error) {
+func (l *lookup) hasAnchor(ctx context.Context, r *flowState) (bool, error) {
 	if err := l.readBounds(ctx); err != nil || !r.Anchored || l.end < r.UpstreamOffset {
 		return false, err
 	}
@@ -300,13 +300,13 @@ func (l *lookup) keepsAnchor(ctx context.Context, r *flowRecord) (bool, error) {
 	return s.next >= r.Position || r.UpstreamOffset <= l.start, err
 }
 
-// isBlind reports whether the lookup has no way to tell the flow's batches from others, because the upstream
+// cannotIdentifyBatches reports whether the lookup has no way to tell the flow's batches from others, because the upstream
 // lacks or denies the necessary requests.
-func (l *lookup) isBlind() bool { return !l.canList || l.cannotScan }
+func (l *lookup) cannotIdentifyBatches() bool { return !l.canList || l.cannotScan }
 
 // moveToEnd makes later scans for a flow with no present records start at the current end of the upstream
 // log.
-func (l *lookup) moveToEnd(ctx context.Context, f *finding) (err error) {
+func (l *lookup) moveToEnd(ctx context.Context, f *lookupResult) (err error) {
 	if !f.hasAcked() {
 		f.UpstreamOffset, err = l.highWatermark(ctx)
 	}
@@ -326,14 +326,14 @@ func (l *lookup) highWatermark(ctx context.Context) (int64, error) {
 }
 
 // searchInDoubt searches for records beyond the cursor of a flow whose acknowledged records are present.
-func (l *lookup) searchInDoubt(ctx context.Context, f *finding, d doubt, hasLease bool) error {
+func (l *lookup) searchInDoubt(ctx context.Context, f *lookupResult, d doubtScope, hasLease bool) error {
 	first, hasFirst := l.recordAt(ctx, max(f.Position, l.log.StartOffset()))
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	isRecent := hasFirst && !hasLease && l.isRecent(first.Timestamp)
-	isUnsent := !f.InDoubt && !d.isCertain // unless the disk was restored from an image
-	if isRecent && isUnsent && l.remembersSince(first.Timestamp) {
+	recent := hasFirst && !hasLease && l.isRecent(first.Timestamp)
+	unsent := !f.InDoubt && !d.knownSent // unless the disk was restored from an image
+	if recent && unsent && l.listsProducerAsOldAs(first.Timestamp) {
 		return l.moveToEnd(ctx, f)
 	}
 	if err := l.readBounds(ctx); err != nil {
@@ -341,14 +341,14 @@ func (l *lookup) searchInDoubt(ctx context.Context, f *finding, d doubt, hasLeas
 	}
 	f.UpstreamOffset = min(f.UpstreamOffset, l.end)
 	from := f.UpstreamOffset
-	if d.isAnywhere && !f.hasAcked() {
-		floor, _, err := l.floorOf(ctx, max(f.Position, l.log.StartOffset()))
+	if d.mayBeEarlier && !f.hasAcked() {
+		floor, _, err := l.scanFloor(ctx, max(f.Position, l.log.StartOffset()))
 		if err != nil {
 			return err
 		}
 		from = min(from, floor)
 	}
-	l.short = isRecent && l.isBlind() && !d.isCertain
+	l.short = recent && l.cannotIdentifyBatches() && !d.knownSent
 	s, err := l.scan(ctx, &f.Cursor, from, l.end, d.end)
 	l.short = false
 	if err != nil {
@@ -361,7 +361,7 @@ func (l *lookup) searchInDoubt(ctx context.Context, f *finding, d doubt, hasLeas
 	if !f.unknown {
 		return l.moveToEnd(ctx, f)
 	}
-	if isRecent && l.isBlind() {
+	if recent && l.cannotIdentifyBatches() {
 		return nil // the upstream still knows the producer and will reject or ignore duplicates; see flow.replaceProducer
 	}
 	l.reportUnknown(f, d.end)
@@ -370,33 +370,33 @@ func (l *lookup) searchInDoubt(ctx context.Context, f *finding, d doubt, hasLeas
 
 // isRecent reports whether the upstream should still know a producer that sent a record with this timestamp.
 func (l *lookup) isRecent(timestamp int64) bool {
-	return l.upstreamTime().Sub(time.UnixMilli(timestamp)).Abs() < l.up.Remembers
+	return l.upstreamTime().Sub(time.UnixMilli(timestamp)).Abs() < l.up.ProducerExpiry
 }
 
 // upstreamTime returns the best estimate of the current time on the upstream's clock.
 func (l *lookup) upstreamTime() time.Time { return l.d.cfg.Now().Add(-l.up.ClockAhead) }
 
-// remembersSince reports whether the upstream lists a producer whose last record is no newer than timestamp.
+// listsProducerAsOldAs reports whether the upstream lists a producer whose last record is no newer than timestamp.
 // Brokers expire producers by the age of that record, so any producer of newer records would be listed too.
-func (l *lookup) remembersSince(timestamp int64) bool {
+func (l *lookup) listsProducerAsOldAs(timestamp int64) bool {
 	return slices.ContainsFunc(l.producers, func(p ProducerState) bool { return 0 < p.LastTimestamp && p.LastTimestamp <= timestamp })
 }
 
 // searchAfterLoss searches for a flow's last batch when the last acknowledged one is no longer at its offset,
 // or its offset is unknown.
-func (l *lookup) searchAfterLoss(ctx context.Context, f *finding, d doubt) error {
+func (l *lookup) searchAfterLoss(ctx context.Context, f *lookupResult, d doubtScope) error {
 	until, pivot := max(f.Position, d.end), min(f.UpstreamOffset, l.end)
-	var before, after scan
+	var before, after scanResult
 	var err error
-	isBefore := f.Anchored || f.Horizon == f.UpstreamOffset // spend the scan budget first where the batches used to be
-	if isBefore {
-		before, err = l.scanBackward(ctx, &f.flowRecord, pivot)
+	backwardFirst := f.Anchored || f.Horizon == f.UpstreamOffset // spend the scan budget first where the batches used to be
+	if backwardFirst {
+		before, err = l.scanBackward(ctx, &f.flowState, pivot)
 	}
 	if err == nil && before.next < until {
 		after, err = l.scan(ctx, &f.Cursor, pivot, l.end, until)
 	}
-	if err == nil && !isBefore && !after.isFound() {
-		before, err = l.scanBackward(ctx, &f.flowRecord, pivot)
+	if err == nil && !backwardFirst && !after.isFound() {
+		before, err = l.scanBackward(ctx, &f.flowState, pivot)
 	}
 	if err != nil {
 		return err
@@ -406,7 +406,7 @@ func (l *lookup) searchAfterLoss(ctx context.Context, f *finding, d doubt) error
 		s.moveCursor(&f.Cursor)
 		f.intactBelow = f.UpstreamOffset
 	} else {
-		f.rewind(l.firstStored(&f.flowRecord), l.end)
+		f.rewind(l.firstStored(&f.flowState), l.end)
 	}
 	if f.unknown = l.isPartial(s) && f.Position < until; f.unknown {
 		l.reportUnknown(f, until)
@@ -416,19 +416,19 @@ func (l *lookup) searchAfterLoss(ctx context.Context, f *finding, d doubt) error
 
 // firstStored returns the first offset that a flow sent under its producer ID and that is still in the log.
 // The result is never beyond the cursor.
-func (l *lookup) firstStored(r *flowRecord) int64 {
+func (l *lookup) firstStored(r *flowState) int64 {
 	return min(max(r.firstSent(), l.log.StartOffset()), r.Position)
 }
 
-// includeMerged handles data loss in a range that was merged with older ones (see checkpoint.remember). The
+// includeMerged handles data loss in a range that was merged with older ones (see checkpoint.addDrained). The
 // older producer IDs are no longer stored, so their records count as absent only if the upstream has no batch
 // from any producer in their place. Either way, all of them are resent.
-func (l *lookup) includeMerged(ctx context.Context, f *finding) error {
+func (l *lookup) includeMerged(ctx context.Context, f *lookupResult) error {
 	from := max(f.From, l.log.StartOffset())
 	if !f.Merged || from >= f.Base {
 		return nil
 	}
-	floor, cut, err := l.floorOf(ctx, from)
+	floor, truncated, err := l.scanFloor(ctx, from)
 	if err != nil {
 		return err
 	}
@@ -437,19 +437,19 @@ func (l *lookup) includeMerged(ctx context.Context, f *finding) error {
 		return err
 	}
 	end := f.Position
-	f.flowRecord, f.intactBelow = l.fromStart(f.flowRecord), 0
-	if s.isFound() || l.isPartial(s) || cut {
+	f.flowState, f.intactBelow = l.fromStart(f.flowState), 0
+	if s.isFound() || l.isPartial(s) || truncated {
 		l.reportUnknown(f, end)
 	}
 	return nil
 }
 
 // reportUnknown reports the records from the cursor up to end as possible duplicates.
-func (l *lookup) reportUnknown(f *finding, end int64) {
+func (l *lookup) reportUnknown(f *lookupResult, end int64) {
 	first, end := max(f.reached(), l.log.StartOffset()), min(end, f.End, l.log.EndOffset())
 	if first < end {
 		l.logger.Info("can't determine whether the upstream has these records: resending them", "target", l.up.Target.String(), "first", first, "last", end-1)
-		l.reportUnproven(first, end, DoubtUnknown)
+		l.reportDuplicates(first, end, DoubtUnknown)
 		l.hasReported = true
 	}
 }

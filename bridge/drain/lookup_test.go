@@ -14,27 +14,27 @@ import (
 // lost and that duplicates are reported. The scenarios add what it can't check: that common cases are exact,
 // cheap and free of false alarms.
 
-// story is a simulation whose steps are scripted by a test.
-type story struct{ *simulation }
+// scenario is a simulation whose steps are scripted by a test.
+type scenario struct{ *simulation }
 
-func newStory(t *testing.T, alone bool) story {
+func newScenario(t *testing.T, standalone bool) scenario {
 	s := newSimulation(t, 0, mutants{})
-	s.plan, s.order = plan{alone: alone, shared: true, images: true, losses: true}, OrderStrict
-	s.broker.dialect, s.broker.producerTTL = dialect{}, 24*time.Hour
+	s.plan, s.order = plan{standalone: standalone, shared: true, images: true, losses: true}, OrderStrict
+	s.broker.quirks, s.broker.producerTTL = quirks{}, 24*time.Hour
 	s.broker.brokerLimits = brokerLimits{stored: map[recordID]int64{}}
 	t.Cleanup(s.endAll)
-	return story{s}
+	return scenario{s}
 }
 
-// inEachSite runs a scenario once for a standalone gateway and once for a site.
-func inEachSite(t *testing.T, name string, tell func(*testing.T, story)) {
-	for kind, alone := range map[string]bool{"standalone": true, "site": false} {
-		runInBubble(t, kind+", "+name, func(t *testing.T) { tell(t, newStory(t, alone)) })
+// forEachTopology runs a scenario once for a standalone gateway and once for a site.
+func forEachTopology(t *testing.T, name string, run func(*testing.T, scenario)) {
+	for kind, standalone := range map[string]bool{"standalone": true, "site": false} {
+		runInBubble(t, kind+", "+name, func(t *testing.T) { run(t, newScenario(t, standalone)) })
 	}
 }
 
 // boot stops the running gateway and starts one with a new producer session.
-func (s story) boot() {
+func (s scenario) boot() {
 	if n := s.current(); n != nil {
 		s.end(n, false)
 	}
@@ -43,21 +43,21 @@ func (s story) boot() {
 	s.startWithLimit(-1)
 }
 
-func (s story) publish(records int) {
+func (s scenario) publish(records int) {
 	s.prepareRecords(records, time.Now().UnixMilli())
 	s.log.append(s.t, records, time.Now().UnixMilli())
-	s.log.confirm()
+	s.log.commit()
 	s.settle()
 }
 
 // drain publishes records and waits until they are acknowledged.
-func (s story) drain(records int) {
+func (s scenario) drain(records int) {
 	s.publish(records)
 	for s.deliver() > 0 {
 	}
 }
 
-func (s story) setUplink(up bool) {
+func (s scenario) setUplink(up bool) {
 	s.reject(1 << 30)
 	if up {
 		s.reject(0)
@@ -66,7 +66,7 @@ func (s story) setUplink(up bool) {
 }
 
 // othersWrite appends batches from other sites.
-func (s story) othersWrite(bytes int) {
+func (s scenario) othersWrite(bytes int) {
 	s.onBroker(func(br *broker) {
 		for ; bytes > 0; bytes -= 1 << 20 {
 			br.append(brokerBatch{id: -1, bytes: 1 << 20, timestamp: time.Now().UnixMilli()}, 70_000)
@@ -76,20 +76,20 @@ func (s story) othersWrite(bytes int) {
 }
 
 // backup returns a function that restores the broker to its current state.
-func (s story) backup() (restore func()) {
+func (s scenario) backup() (restore func()) {
 	end := s.broker.end
 	return func() { s.onBroker(func(br *broker) { br.truncate(end) }) }
 }
 
-// dayOff stops the gateway until the broker has expired its producers.
-func (s story) dayOff() {
+// stopUntilExpired stops the gateway until the broker has expired its producers.
+func (s scenario) stopUntilExpired() {
 	s.end(s.current(), false)
 	s.sleep(25 * time.Hour)
 	s.stepExpire()
 }
 
 // finish drains the remaining records, then checks how many arrived twice and how many were reported.
-func (s story) finish(duplicates, reported int) {
+func (s scenario) finish(duplicates, reported int) {
 	s.t.Helper()
 	err := s.drainRemaining()
 	if err == nil {
@@ -110,7 +110,7 @@ const (
 
 // On a large, busy topic, restarts, crashes and outages shorter than a day cause no scans and no reports.
 func TestOrdinaryLookupsReadNothing(t *testing.T) {
-	inEachSite(t, "", func(t *testing.T, s story) {
+	forEachTopology(t, "", func(t *testing.T, s scenario) {
 		s.othersWrite(beyondBudget)
 		s.boot()
 		s.drain(10)
@@ -134,15 +134,15 @@ func TestOrdinaryLookupsReadNothing(t *testing.T) {
 
 // A vehicle is offline for days and restarts several times meanwhile. Its topic is large, but not shared. The
 // part of the backlog that it has already sent must not keep it from proving that the rest is absent.
-func TestOldBacklogOfManyStartsIsNotReported(t *testing.T) {
-	inEachSite(t, "", func(t *testing.T, s story) {
+func TestOldBacklogFromManyRestartsIsNotReported(t *testing.T) {
+	forEachTopology(t, "", func(t *testing.T, s scenario) {
 		s.othersWrite(beyondBudget)
 		s.broker.inflation = MaxScanBytes
 		s.setUplink(false)
 		for range 5 {
 			s.boot()
 			s.publish(10)
-			s.dayOff()
+			s.stopUntilExpired()
 		}
 		s.setUplink(true)
 		s.boot()
@@ -153,8 +153,8 @@ func TestOldBacklogOfManyStartsIsNotReported(t *testing.T) {
 // A gateway crashes after sending far more than its stored cursor shows, and the broker lists no producers.
 // The scan must read all of the gateway's own batches.
 func TestOwnBatchesDoNotSpendTheBudget(t *testing.T) {
-	inEachSite(t, "", func(t *testing.T, s story) {
-		s.broker.dialect.listsNothing, s.broker.inflation = true, MaxScanBytes
+	forEachTopology(t, "", func(t *testing.T, s scenario) {
+		s.broker.quirks.listsNothing, s.broker.inflation = true, MaxScanBytes
 		s.boot()
 		for range 10 {
 			s.drain(10)
@@ -179,7 +179,7 @@ func TestBatchInFlightBeforeLongOutage(t *testing.T) {
 		{arrives: true, before: withinBudget},
 		{arrives: true, before: beyondBudget, duplicates: 5, reports: 5},
 	} {
-		inEachSite(t, fmt.Sprintf("%+v", c), func(t *testing.T, s story) {
+		forEachTopology(t, fmt.Sprintf("%+v", c), func(t *testing.T, s scenario) {
 			s.boot()
 			s.drain(10)
 			s.othersWrite(c.before)
@@ -187,7 +187,7 @@ func TestBatchInFlightBeforeLongOutage(t *testing.T) {
 			s.reject(1 << 30)
 			s.cutAfter(s.current(), func() int { return map[bool]int{true: 1}[c.arrives] })
 			s.othersWrite(c.after)
-			s.dayOff()
+			s.stopUntilExpired()
 			s.boot()
 			s.publish(20)
 			s.finish(c.duplicates, c.reports)
@@ -210,7 +210,7 @@ func TestImageRestoredAfterProducersExpired(t *testing.T) {
 		{laterStarts: 2 * maxRanges},
 		{wasOnline: true, before: beyondBudget, after: withinBudget},
 	} {
-		inEachSite(t, fmt.Sprintf("%+v", c), func(t *testing.T, s story) {
+		forEachTopology(t, fmt.Sprintf("%+v", c), func(t *testing.T, s scenario) {
 			if c.wasOnline {
 				s.boot()
 				s.drain(10)
@@ -232,7 +232,7 @@ func TestImageRestoredAfterProducersExpired(t *testing.T) {
 			s.sleep(time.Minute)
 			s.drain(1)
 			s.othersWrite(c.after)
-			s.dayOff()
+			s.stopUntilExpired()
 			s.stepRestoreImage()
 			s.finish(c.duplicates, c.reports)
 		})
@@ -241,8 +241,8 @@ func TestImageRestoredAfterProducersExpired(t *testing.T) {
 
 // A restored image has a backlog from two sessions, which it can't find upstream. It crashes after resending
 // part of the first.
-func TestImageCrashesWhileSendingAgain(t *testing.T) {
-	inEachSite(t, "", func(t *testing.T, s story) {
+func TestImageCrashesWhileResending(t *testing.T) {
+	forEachTopology(t, "", func(t *testing.T, s scenario) {
 		s.plan.window = 1
 		s.setUplink(false)
 		for range 2 {
@@ -259,7 +259,7 @@ func TestImageCrashesWhileSendingAgain(t *testing.T) {
 		s.drain(1)
 		s.sleep(time.Minute)
 		s.drain(1)
-		s.dayOff()
+		s.stopUntilExpired()
 		s.stepRestoreImage()
 		for s.deliver() == 0 { // old records wait for their lease
 			s.sleep(time.Second)
@@ -285,7 +285,7 @@ func TestUpstreamRestoredAfterManySessions(t *testing.T) {
 		{before: MaxDrained, after: 2},
 		{before: 1, after: 2 * MaxDrained, duplicates: 10, reports: 30},
 	} {
-		inEachSite(t, fmt.Sprintf("%+v", c), func(t *testing.T, s story) {
+		forEachTopology(t, fmt.Sprintf("%+v", c), func(t *testing.T, s scenario) {
 			sessions := func(n int) {
 				for range n {
 					if c.crashes {
@@ -314,13 +314,13 @@ func TestUpstreamRestoredFromOldBackup(t *testing.T) {
 		{others: withinBudget},
 		{others: beyondBudget, duplicates: 100, reports: 110},
 	} {
-		inEachSite(t, fmt.Sprintf("%+v", c), func(t *testing.T, s story) {
+		forEachTopology(t, fmt.Sprintf("%+v", c), func(t *testing.T, s scenario) {
 			s.boot()
 			s.drain(100)
 			s.othersWrite(c.others)
 			restore := s.backup()
 			s.drain(10)
-			s.dayOff()
+			s.stopUntilExpired()
 			restore()
 			s.stepExpire()
 			s.boot()
@@ -333,16 +333,16 @@ func TestUpstreamRestoredFromOldBackup(t *testing.T) {
 // which features the broker lacks, and reports records only if it can't identify its own batches.
 func TestUpstreamRestoredAtLimitedBroker(t *testing.T) {
 	for _, c := range []struct {
-		dialect
+		quirks
 		duplicates, reports int
 	}{
-		{dialect: dialect{cannotList: true}},
-		{dialect: dialect{listsNothing: true}},
-		{dialect: dialect{cannotList: true, dropsIDs: true}, reports: 310}, // the broker happens to recognize the repeated batch
-		{dialect: dialect{deniesRead: true}, duplicates: 100, reports: 310},
+		{quirks: quirks{cannotList: true}},
+		{quirks: quirks{listsNothing: true}},
+		{quirks: quirks{cannotList: true, dropsIDs: true}, reports: 310}, // the broker happens to recognize the repeated batch
+		{quirks: quirks{deniesRead: true}, duplicates: 100, reports: 310},
 	} {
-		inEachSite(t, fmt.Sprintf("%+v", c), func(t *testing.T, s story) {
-			s.broker.dialect = c.dialect
+		forEachTopology(t, fmt.Sprintf("%+v", c), func(t *testing.T, s scenario) {
+			s.broker.quirks = c.quirks
 			s.boot()
 			s.drain(100)
 			restore := s.backup()
@@ -358,8 +358,8 @@ func TestUpstreamRestoredAtLimitedBroker(t *testing.T) {
 // A broker without DescribeProducers still checks the sequence numbers of recent records, so a restart is not
 // worth a long scan.
 func TestRecentRecordsGetShortScan(t *testing.T) {
-	inEachSite(t, "", func(t *testing.T, s story) {
-		s.broker.dialect.cannotList = true
+	forEachTopology(t, "", func(t *testing.T, s scenario) {
+		s.broker.quirks.cannotList = true
 		s.setUplink(false)
 		s.boot()
 		s.publish(100)
@@ -373,15 +373,15 @@ func TestRecentRecordsGetShortScan(t *testing.T) {
 }
 
 // On a metered link, a scan waits for the schedule and leaves most of the daily budget for records.
-func TestScanKeepsToLimiter(t *testing.T) {
+func TestScanRespectsLimiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const daily = 16 << 20
-		s := newStory(t, true)
+		s := newScenario(t, true)
 		s.setUplink(false)
 		s.boot()
 		s.publish(100)
 		s.othersWrite(beyondBudget)
-		s.dayOff()
+		s.stopUntilExpired()
 		window, err := pace.ParseWindow("03:00-05:00")
 		if err != nil {
 			t.Fatal(err)
@@ -395,8 +395,8 @@ func TestScanKeepsToLimiter(t *testing.T) {
 		s.broker.mu.Lock()
 		fetched := s.broker.fetched
 		s.broker.mu.Unlock()
-		if state := s.current().drainer.Status().Partitions[0].State; fetched > 0 || state != status.StatePaced {
-			t.Errorf("outside the schedule: got state %s after %d bytes, want %s and none", state, fetched, status.StatePaced)
+		if state := s.current().drainer.Status().Partitions[0].State; fetched > 0 || state != status.DrainPaced {
+			t.Errorf("outside the schedule: got state %s after %d bytes, want %s and none", state, fetched, status.DrainPaced)
 		}
 		s.sleep(time.Hour)
 		s.finish(0, 100)
@@ -408,12 +408,12 @@ func TestScanKeepsToLimiter(t *testing.T) {
 
 // After a restore, compaction has removed what another site wrote in place of the last acknowledged batch.
 func TestUpstreamRestoredAndCompacted(t *testing.T) {
-	inEachSite(t, "", func(t *testing.T, s story) {
+	forEachTopology(t, "", func(t *testing.T, s scenario) {
 		s.boot()
 		s.drain(100)
 		restore := s.backup()
 		s.drain(200)
-		s.dayOff()
+		s.stopUntilExpired()
 		restore()
 		s.stepExpire()
 		s.othersWrite(2 << 20)

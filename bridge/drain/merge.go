@@ -30,10 +30,10 @@ const (
 	// minSampleBytes is the minimum uncompressed size at which an unmerged batch is used to measure the
 	// compression ratio.
 	minSampleBytes = 4 << 10
-	// restartBytes is the uncompressed size of the first batch after a rejected record.
-	restartBytes = 4 << 10
-	// marginShare keeps batches 1/marginShare below a size limit, because the compression ratio varies.
-	marginShare = 8
+	// slowStartBytes is the uncompressed size of the first batch after a rejected record.
+	slowStartBytes = 4 << 10
+	// marginDivisor keeps batches 1/marginDivisor below a size limit, because the compression ratio varies.
+	marginDivisor = 8
 )
 
 // sizing holds what a flow has learned about how to size its batches.
@@ -45,18 +45,18 @@ type sizing struct {
 
 // measure records the compression ratio of an outgoing batch. It ignores small unmerged batches, because
 // merged ones compress far better.
-func (s *sizing) measure(piece []byte, merged bool) {
-	if size := batch.HeaderLen + batch.SectionSize(piece); merged || size >= minSampleBytes {
-		s.ratio = float64(size) / float64(len(piece))
+func (s *sizing) measure(out []byte, merged bool) {
+	if size := batch.HeaderLen + batch.SectionSize(out); merged || size >= minSampleBytes {
+		s.ratio = float64(size) / float64(len(out))
 	}
 }
 
-// restart makes the next batches small. Rejected records often come in groups, and each one wastes the upload
+// slowStart makes the next batches small. Rejected records often come in groups, and each one wastes the upload
 // of a whole batch.
-func (s *sizing) restart() { s.ramp = restartBytes }
+func (s *sizing) slowStart() { s.ramp = slowStartBytes }
 
-// noteAcked doubles the limit set by sizing.restart.
-func (s *sizing) noteAcked() {
+// onAck doubles the limit set by sizing.slowStart.
+func (s *sizing) onAck() {
 	if s.ramp *= 2; s.ramp >= rebatch.MaxMergedBytes {
 		s.ramp = 0
 	}
@@ -74,28 +74,28 @@ func (a *attempt) merge(maxBytes int) rebatch.Merge {
 	if a.traits.Unbatched {
 		ratio = 1
 	}
-	preferred := lower(a.traits.PreferredBytes, a.d.cfg.Limiter.PreferredBytes(cappedRoundTrip/perRoundTrip))
-	if sent := lower(preferred, maxBytes-maxBytes/marginShare); sent > 0 {
+	preferred := minLimit(a.traits.PreferredBytes, a.d.cfg.Limiter.PreferredBytes(cappedRoundTrip/perRoundTrip))
+	if sent := minLimit(preferred, maxBytes-maxBytes/marginDivisor); sent > 0 {
 		m.Bytes = int(min(float64(sent)*ratio, rebatch.MaxMergedBytes))
 	}
-	m.Bytes = lower(m.Bytes, a.sizing.ramp)
+	m.Bytes = minLimit(m.Bytes, a.sizing.ramp)
 	if a.sizing.unmerged > 0 {
 		m.Bytes = 1
 	}
 	return m
 }
 
-// mayLeavePartial reports whether a batch that is not full may be sent now.
-func (a *attempt) mayLeavePartial() bool {
+// maySendPartial reports whether a batch that is not full may be sent now.
+func (a *attempt) maySendPartial() bool {
 	switch {
 	case time.Now().Before(a.lingerUntil):
 		return false
 	case a.traits.Unbatched:
 		return true
 	case a.traits.Serial:
-		return len(a.flights) == 0
+		return len(a.inFlight) == 0
 	}
-	return len(a.flights) < MaxPartialInFlight
+	return len(a.inFlight) < MaxPartialInFlight
 }
 
 // accumulate reports whether a batch that is not full must wait for more records, and if so starts the wait.
@@ -105,7 +105,7 @@ func (a *attempt) accumulate(span rebatch.Span, m rebatch.Merge) bool {
 	if linger := a.d.cfg.Linger; linger > 0 && a.lingerUntil.IsZero() {
 		a.lingerUntil = time.Now().Add(linger)
 	}
-	if a.mayLeavePartial() {
+	if a.maySendPartial() {
 		return false
 	}
 	if rest := time.Until(a.lingerUntil); rest > 0 {
@@ -119,12 +119,12 @@ func (a *attempt) accumulate(span rebatch.Span, m rebatch.Merge) bool {
 
 // isAccumulating reports whether the wait started by accumulate is still in progress.
 func (a *attempt) isAccumulating() bool {
-	return a.highWatermark() < a.fullAt && !a.mayLeavePartial()
+	return a.highWatermark() < a.fullAt && !a.maySendPartial()
 }
 
-// noteSent ends the wait for more records once p has been sent. If p was full, the records after it may have
+// onSent ends the wait for more records once p has been sent. If p was full, the records after it may have
 // been lingering too, so they keep their deadline.
-func (a *attempt) noteSent(p *readyPiece) {
+func (a *attempt) onSent(p *outBatch) {
 	a.fullAt = 0
 	a.sizing.unmerged = max(0, a.sizing.unmerged-1)
 	if !p.full || a.next >= a.highWatermark() {
@@ -132,34 +132,34 @@ func (a *attempt) noteSent(p *readyPiece) {
 	}
 }
 
-// cuts holds the boundaries of a flow's unacknowledged batches, oldest first. The next attempt reuses them,
+// batchBoundaries holds the boundaries of a flow's unacknowledged batches, oldest first. The next attempt reuses them,
 // because a broker recognizes a resent batch only if its first and last sequence numbers match. This matters
 // when the gateway is not permitted to look up its position.
-type cuts []cut
+type batchBoundaries []batchBoundary
 
-type cut struct {
+type batchBoundary struct {
 	end   int64 // offset after the batch's last record
 	merge rebatch.Merge
 }
 
 // containing returns the batch that contains offset. Offsets before the first batch count as part of it.
-func (c cuts) containing(offset int64) (cut, bool) {
-	for _, piece := range c {
-		if piece.end > offset {
-			return piece, true
+func (c batchBoundaries) containing(offset int64) (batchBoundary, bool) {
+	for _, b := range c {
+		if b.end > offset {
+			return b, true
 		}
 	}
-	return cut{}, false
+	return batchBoundary{}, false
 }
 
 // add records a batch, unless its records have been sent before.
-func (c *cuts) add(end int64, m rebatch.Merge) {
+func (c *batchBoundaries) add(end int64, m rebatch.Merge) {
 	if _, sent := c.containing(end - 1); !sent {
-		*c = append(*c, cut{end, m})
+		*c = append(*c, batchBoundary{end, m})
 	}
 }
 
 // dropBelow removes the batches that end at or before offset.
-func (c *cuts) dropBelow(offset int64) {
-	*c = slices.DeleteFunc(*c, func(piece cut) bool { return piece.end <= offset })
+func (c *batchBoundaries) dropBelow(offset int64) {
+	*c = slices.DeleteFunc(*c, func(b batchBoundary) bool { return b.end <= offset })
 }

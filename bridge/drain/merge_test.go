@@ -10,8 +10,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// wantPieces checks the offsets at which the sent batches start and end.
-func wantPieces(t *testing.T, when string, sent []*sentBatch, want ...Range) {
+// wantRanges checks the offsets at which the sent batches start and end.
+func wantRanges(t *testing.T, when string, sent []*sentBatch, want ...Range) {
 	t.Helper()
 	var got []Range
 	for _, s := range sent {
@@ -24,20 +24,20 @@ func wantPieces(t *testing.T, when string, sent []*sentBatch, want ...Range) {
 
 // Records are sent immediately while few batches are in flight. Later ones accumulate until the next
 // acknowledgment.
-func TestRecordsAccumulateBehindPiecesInFlight(t *testing.T) {
+func TestRecordsAccumulateWhileBatchesInFlight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 1)
-		b := startDrainWith(t, log, nil, Session{}, Config{Sink: mergingSink(8 << 10)})
+		b := startDrainWith(t, log, nil, ProducerSession{}, Config{Sink: mergingSink(8 << 10)})
 		b.respondAll()
 		var inFlight []*sentBatch
 		for range 20 {
 			log.append(t, 100)
 			inFlight = append(inFlight, b.sink.take()...)
 		}
-		wantPieces(t, "without a response", inFlight, Range{From: 10, To: 11}, Range{From: 11, To: 12})
+		wantRanges(t, "without a response", inFlight, Range{From: 10, To: 11}, Range{From: 11, To: 12})
 		b.respond(inFlight[:1])
 		inFlight = append(inFlight[1:], b.sink.take()...)
-		wantPieces(t, "after a response", inFlight, Range{From: 11, To: 12}, Range{From: 12, To: 30})
+		wantRanges(t, "after a response", inFlight, Range{From: 11, To: 12}, Range{From: 12, To: 30})
 
 		var full []*sentBatch
 		for i := 0; i < 1000 && len(full) == 0; i++ {
@@ -53,15 +53,15 @@ func TestRecordsAccumulateBehindPiecesInFlight(t *testing.T) {
 }
 
 // A failed batch is resent with the same records, even though more have arrived in the meantime.
-func TestRepeatedPiecesKeepTheirBoundaries(t *testing.T) {
+func TestResentBatchesKeepTheirBoundaries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 3)
-		b := startDrainWith(t, log, nil, Session{}, Config{Sink: mergingSink(64 << 10)})
+		b := startDrainWith(t, log, nil, ProducerSession{}, Config{Sink: mergingSink(64 << 10)})
 		first := b.sink.take()
 		log.grow(t, 3)
 		fail(first, errCut)
 		time.Sleep(time.Minute)
-		wantPieces(t, "after the failure", b.respondAll(), Range{From: 0, To: 30}, Range{From: 30, To: 60})
+		wantRanges(t, "after the failure", b.respondAll(), Range{From: 0, To: 30}, Range{From: 30, To: 60})
 	})
 }
 
@@ -78,25 +78,25 @@ func (l segmentedLog) Read(offset int64, buf []byte, maxBytes int) ([]byte, erro
 	return buf, err
 }
 
-func TestPieceSpansSeveralReads(t *testing.T) {
+func TestOutBatchSpansSeveralReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := startDrainOf(t, segmentedLog{newFakeLog(t, 0, 50)}, newFakeState(nil), Session{}, Config{Sink: mergingSink(64 << 10)})
-		wantPieces(t, "of 17 reads", b.respondAll(), Range{From: 0, To: 500})
+		b := startDrainOf(t, segmentedLog{newFakeLog(t, 0, 50)}, newFakeState(nil), ProducerSession{}, Config{Sink: mergingSink(64 << 10)})
+		wantRanges(t, "of 17 reads", b.respondAll(), Range{From: 0, To: 500})
 	})
 }
 
 // A merged batch needs the sender for old records if its first stored batch is old, no matter how new the
 // last one is.
-func TestPieceWithOldAndNewRecordsIsOld(t *testing.T) {
+func TestOutBatchWithOldAndNewRecordsIsOld(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &fakeLog{fresh: true}
 		log.grow(t, 1)
 		time.Sleep(2 * OldAfter)
 		log.grow(t, 1)
-		sink := &fakeSink{traits: Traits{PreferredBytes: 64 << 10, Remembers: OldAfter}}
-		b := startDrainWith(t, log, nil, Session{}, Config{Sink: sink})
+		sink := &fakeSink{traits: Traits{PreferredBytes: 64 << 10, ProducerExpiry: OldAfter}}
+		b := startDrainWith(t, log, nil, ProducerSession{}, Config{Sink: sink})
 		sent := b.sink.take()
-		wantPieces(t, "at the start", sent, Range{From: 0, To: 20})
+		wantRanges(t, "at the start", sent, Range{From: 0, To: 20})
 		if last := sink.opened[len(sink.opened)-1]; !last.Old {
 			t.Errorf("the batch was sent after opening %+v, want a sender for old records", last)
 		}
@@ -106,13 +106,13 @@ func TestPieceWithOldAndNewRecordsIsOld(t *testing.T) {
 
 // Records linger only once. Otherwise old records would never be sent, because their sender would be closed
 // while they linger again.
-func TestOldRecordsLeaveAfterLongLinger(t *testing.T) {
+func TestOldRecordsAreSentAfterLongLinger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const linger = 10 * OldLinger
-		sink := &fakeSink{traits: Traits{PreferredBytes: 64 << 10, Remembers: OldAfter}}
-		b := startDrainWith(t, newFakeLog(t, 0, 2), nil, Session{}, Config{Sink: sink, Linger: linger})
+		sink := &fakeSink{traits: Traits{PreferredBytes: 64 << 10, ProducerExpiry: OldAfter}}
+		b := startDrainWith(t, newFakeLog(t, 0, 2), nil, ProducerSession{}, Config{Sink: sink, Linger: linger})
 		time.Sleep(linger + time.Second)
-		wantPieces(t, "after the wait", b.respondAll(), Range{From: 0, To: 20})
+		wantRanges(t, "after the wait", b.respondAll(), Range{From: 0, To: 20})
 	})
 }
 
@@ -120,9 +120,9 @@ func TestLoneSmallBatchIsCompressed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 0)
 		log.append(t, 200, 200, 200, 200, 200) // the same value five times
-		b := startDrainWith(t, log, nil, Session{}, Config{Sink: mergingSink(8 << 10), CodecOf: func(string) metadata.Codec { return metadata.CodecSnappy }})
+		b := startDrainWith(t, log, nil, ProducerSession{}, Config{Sink: mergingSink(8 << 10), CodecFor: func(string) metadata.Codec { return metadata.CodecSnappy }})
 		sent := b.sink.take()
-		wantPieces(t, "at the start", sent, Range{From: 0, To: 5})
+		wantRanges(t, "at the start", sent, Range{From: 0, To: 5})
 		if h, err := batch.ParseHeader(sent[0].b); err != nil || h.Codec() != metadata.CodecSnappy {
 			t.Errorf("got codec %s, want snappy; error: %v", h.Codec(), err)
 		}

@@ -15,8 +15,8 @@ import (
 
 // broker simulates the leader of a Kafka partition, including its sequence number checks.
 type broker struct {
-	logf    func(format string, args ...any)
-	dialect dialect
+	logf   func(format string, args ...any)
+	quirks quirks
 
 	mu  sync.Mutex
 	log []brokerBatch
@@ -43,8 +43,8 @@ type broker struct {
 	entries     map[string]lease.Entry // leases by flow
 }
 
-// dialect describes how a broker differs from Apache Kafka 4.2 with full permissions.
-type dialect struct {
+// quirks describes how a broker differs from Apache Kafka 4.2 with full permissions.
+type quirks struct {
 	listsNothing   bool // DescribeProducers lists only transactional producers
 	cannotList     bool // DescribeProducers is not supported
 	dropsIDs       bool // fetched batches have no producer ID
@@ -54,8 +54,8 @@ type dialect struct {
 	emptyNeedsZero bool // likewise, but only in a topic that has never had a record
 }
 
-// isBlind reports whether a lookup may be unable to tell the flow's batches from others.
-func (d dialect) isBlind() bool { return d.cannotList || d.dropsIDs || d.deniesRead }
+// hidesProducers reports whether a lookup may be unable to tell the flow's batches from others.
+func (d quirks) hidesProducers() bool { return d.cannotList || d.dropsIDs || d.deniesRead }
 
 // brokerBatch is a batch stored by the broker.
 type brokerBatch struct {
@@ -101,8 +101,8 @@ func (br *broker) remember(a brokerBatch) {
 	}
 }
 
-// take handles a produce request. The caller holds br.mu.
-func (br *broker) take(id int64, r *request) (int64, error) {
+// produce handles a produce request. The caller holds br.mu.
+func (br *broker) produce(id int64, r *request) (int64, error) {
 	h, err := batch.Verify(r.b)
 	if err != nil {
 		return -1, &Error{Kind: Corrupt, Err: err}
@@ -124,13 +124,13 @@ func (br *broker) take(id int64, r *request) (int64, error) {
 			}
 		}
 		want = p.next
-	case br.dialect.rejectsUnknown && a.first != 0:
-		return -1, &Error{Kind: Forgotten, Reason: "UNKNOWN_PRODUCER_ID", Err: fmt.Errorf("id %d is unknown", id)}
-	case br.dialect.emptyNeedsZero && br.end == 0:
+	case br.quirks.rejectsUnknown && a.first != 0:
+		return -1, &Error{Kind: UnknownProducer, Reason: "UNKNOWN_PRODUCER_ID", Err: fmt.Errorf("id %d is unknown", id)}
+	case br.quirks.emptyNeedsZero && br.end == 0:
 		want = 0
 	}
 	if a.first != want {
-		return -1, &Error{Kind: Misplaced, Reason: "OUT_OF_ORDER_SEQUENCE_NUMBER", Err: fmt.Errorf("id %d: sequence %d, want %d", id, a.first, want)}
+		return -1, &Error{Kind: OutOfSequence, Reason: "OUT_OF_ORDER_SEQUENCE_NUMBER", Err: fmt.Errorf("id %d: sequence %d, want %d", id, a.first, want)}
 	}
 	return br.append(a, int64(len(a.records))).end, nil
 }
@@ -145,7 +145,7 @@ func (br *broker) expire() {
 // request could reveal these batches (upstream-forgot-producer in docs/guarantees.md).
 func (br *broker) forget(isOver func(*producer) bool) {
 	maps.DeleteFunc(br.ids, func(_ int64, p *producer) bool {
-		hidden := br.dialect.hidesLogEnd && p.recent[len(p.recent)-1].end > br.hw
+		hidden := br.quirks.hidesLogEnd && p.recent[len(p.recent)-1].end > br.hw
 		return isOver(p) && !hidden
 	})
 }
@@ -178,10 +178,10 @@ func (br *broker) target() Target {
 
 // producers simulates DescribeProducers.
 func (br *broker) producers() (all []ProducerState, err error) {
-	if br.dialect.cannotList || br.dialect.deniesRead {
+	if br.quirks.cannotList || br.quirks.deniesRead {
 		return nil, ErrUnavailable
 	}
-	if br.dialect.listsNothing {
+	if br.quirks.listsNothing {
 		return nil, nil
 	}
 	for id, p := range br.ids {
@@ -195,7 +195,7 @@ func (br *broker) offset(which Bound) int64 {
 	switch {
 	case which == LogStart:
 		return br.start
-	case which == LogEnd && !br.dialect.hidesLogEnd:
+	case which == LogEnd && !br.quirks.hidesLogEnd:
 		return br.end
 	}
 	return br.hw
@@ -218,7 +218,7 @@ func (br *broker) offsetForTime(timestamp int64) int64 {
 
 // fetch simulates Fetch.
 func (br *broker) fetch(offset int64, maxBytes int) (headers []batch.Header, err error) {
-	if br.dialect.deniesRead {
+	if br.quirks.deniesRead {
 		return nil, ErrUnavailable
 	}
 	if offset < br.start {
@@ -230,7 +230,7 @@ func (br *broker) fetch(offset int64, maxBytes int) (headers []batch.Header, err
 		}
 		h := batch.Header{BaseOffset: a.base, LastOffsetDelta: int32(a.end - a.base - 1), Length: int32(a.bytes), MaxTimestamp: a.timestamp,
 			Producer: batch.Producer{ID: a.id, Sequence: a.first}}
-		if a.id < 0 || br.dialect.dropsIDs {
+		if a.id < 0 || br.quirks.dropsIDs {
 			h.Producer = batch.NoProducer
 		}
 		headers = append(headers, h)

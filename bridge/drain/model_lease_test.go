@@ -10,16 +10,16 @@ import (
 )
 
 // lease waits for a flow's lease and then repeats the lookup, as kafkasink does.
-func (s *modelSink) lease(ctx context.Context, w *modelSender, c *Cursor, opening Opening, up Upstream) error {
+func (s *modelSink) lease(ctx context.Context, w *modelSender, c *Cursor, opts OpenOptions, up Upstream) error {
 	producer := c.Producer
 	flow := fmt.Sprint(producer)
-	taken, found, err := s.leases.Acquire(ctx, flow, modelRegister{s, flow}, s.background, func() { opening.Waiter.Wait("another gateway is draining these records") })
+	taken, found, err := s.leases.Acquire(ctx, flow, modelRegister{s, flow}, s.background, func() { opts.Waiter.Wait("another gateway is draining these records") })
 	if err != nil {
 		return err
 	}
 	if found != nil && *found != lease.None {
 		up.Lease = found
-		if err = s.locate(ctx, c, opening, up); err == nil && c.Producer != producer {
+		if err = s.locate(ctx, c, opts, up); err == nil && c.Producer != producer {
 			err = errors.New("the producer ID has changed")
 		}
 	}
@@ -38,7 +38,7 @@ func (s *modelSink) background(run func(context.Context)) error {
 	s.c.mu.Lock()
 	ctx := s.running
 	s.c.mu.Unlock()
-	s.renewals.Go(func() { time.Sleep(renewalPause); run(ctx) })
+	s.renewals.Go(func() { time.Sleep(renewalDelay); run(ctx) })
 	return nil
 }
 

@@ -63,7 +63,7 @@ func (s *simulation) prepareRecords(records int, at int64) {
 // br.mu.
 func (br *broker) check(b []byte, h *batch.Header) (all []recordID, err error) {
 	reject := func(reason string) error {
-		return &Error{Kind: Rejected, Reason: reason, Own: true, Err: errors.New(reason)}
+		return &Error{Kind: Rejected, Reason: reason, RecordSpecific: true, Err: errors.New(reason)}
 	}
 	switch t := &br.brokerLimits; {
 	case t.uncompressedOnly && h.Codec() != metadata.CodecNone:

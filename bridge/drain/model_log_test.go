@@ -72,8 +72,8 @@ func (s *siteLog) append(t *testing.T, records int, timestamp int64) {
 	s.end = next
 }
 
-// confirm advances the high watermark to the end of the log.
-func (s *siteLog) confirm() {
+// commit advances the high watermark to the end of the log.
+func (s *siteLog) commit() {
 	s.mu.Lock()
 	s.hw = s.end
 	s.mu.Unlock()
@@ -90,7 +90,7 @@ func (s *siteLog) notify() {
 	s.mu.Unlock()
 	for _, w := range all {
 		retry.Wake(w)
-		pass(settleTime)
+		advance(settleTime)
 	}
 }
 
@@ -188,7 +188,7 @@ func (v *view) EndOffsetForEpoch(epoch int32) (int32, int64) {
 	return found, end
 }
 
-var errLostOnFlash = errors.New("lost on disk")
+var errLostOnDisk = errors.New("lost on disk")
 
 func (v *view) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 	v.mu.Lock()
@@ -205,7 +205,7 @@ func (v *view) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 			break
 		}
 		if k.lost {
-			return buf, &segstore.CorruptError{FirstOffset: k.first, LastOffset: k.next - 1, Cause: errLostOnFlash}
+			return buf, &segstore.CorruptError{FirstOffset: k.first, LastOffset: k.next - 1, Cause: errLostOnDisk}
 		}
 		if len(buf) > first && len(buf)-first+len(k.b) > maxSize {
 			break
@@ -224,10 +224,10 @@ func (v *view) Repair(_ metadata.PartitionID, first, _ int64) repair.State {
 	case i < 0 || !v.batches[i].lost:
 		return repair.Repaired
 	case !v.batches[i].onReplica:
-		return repair.Nowhere
+		return repair.Unrecoverable
 	case v.batches[i].unreachable > 0:
 		v.batches[i].unreachable--
-		return repair.Underway
+		return repair.InProgress
 	}
 	v.batches[i].lost = false
 	return repair.Repaired

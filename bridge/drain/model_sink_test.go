@@ -47,12 +47,12 @@ func (s *modelSink) RetryNow()             {}
 // A gateway's goroutines sleep for different durations before calling the broker, which makes the order of
 // their calls deterministic.
 const (
-	livePause     = 101 * time.Nanosecond
-	backfillPause = 137 * time.Nanosecond
-	renewalPause  = 7 * time.Nanosecond
+	liveDelay     = 101 * time.Nanosecond
+	backfillDelay = 137 * time.Nanosecond
+	renewalDelay  = 7 * time.Nanosecond
 )
 
-func (s *modelSink) Open(ctx context.Context, _ metadata.PartitionID, c *Cursor, opening Opening) (Sender, error) {
+func (s *modelSink) Open(ctx context.Context, _ metadata.PartitionID, c *Cursor, opts OpenOptions) (Sender, error) {
 	s.c.mu.Lock()
 	outage := time.Until(s.c.offlineUntil)
 	s.c.mu.Unlock()
@@ -61,14 +61,14 @@ func (s *modelSink) Open(ctx context.Context, _ metadata.PartitionID, c *Cursor,
 			return nil, err
 		}
 	}
-	time.Sleep(map[Flow]time.Duration{Live: livePause, Backfill: backfillPause}[opening.Flow])
+	time.Sleep(map[Flow]time.Duration{Live: liveDelay, Backfill: backfillDelay}[opts.Flow])
 	s.onOpen()
-	w, up, err := s.connect(opening)
+	w, up, err := s.connect(opts)
 	if err == nil && (!s.mutants.noLookup || !c.IsOpened()) {
-		err = s.locate(ctx, c, opening, up)
+		err = s.locate(ctx, c, opts, up)
 	}
-	if err == nil && opening.Old && !s.mutants.noLease {
-		err = s.lease(ctx, w, c, opening, up)
+	if err == nil && opts.Old && !s.mutants.noLease {
+		err = s.lease(ctx, w, c, opts, up)
 	}
 	if err != nil {
 		return nil, err
@@ -81,7 +81,7 @@ func (s *modelSink) Open(ctx context.Context, _ metadata.PartitionID, c *Cursor,
 }
 
 // connect returns a sender with a new connection, or an error if the next sender is meant to fail.
-func (s *modelSink) connect(opening Opening) (*modelSender, Upstream, error) {
+func (s *modelSink) connect(opts OpenOptions) (*modelSender, Upstream, error) {
 	s.c.mu.Lock()
 	defer s.c.mu.Unlock()
 	if s.dead || s.running == nil {
@@ -91,13 +91,13 @@ func (s *modelSink) connect(opening Opening) (*modelSender, Upstream, error) {
 		s.c.reject--
 		return nil, Upstream{}, errCut
 	}
-	w := &modelSender{c: s.c, gateway: s, start: s.c.starts, old: opening.Old}
-	return w, Upstream{Target: s.c.target(), Reader: modelReader{w}, Remembers: s.c.producerTTL / 2}, nil
+	w := &modelSender{c: s.c, gateway: s, start: s.c.starts, old: opts.Old}
+	return w, Upstream{Target: s.c.target(), Reader: modelReader{w}, ProducerExpiry: s.c.producerTTL / 2}, nil
 }
 
-func (s *modelSink) locate(ctx context.Context, c *Cursor, opening Opening, up Upstream) error {
+func (s *modelSink) locate(ctx context.Context, c *Cursor, opts OpenOptions, up Upstream) error {
 	before := c.Position
-	err := opening.Locate(ctx, up)
+	err := opts.Locate(ctx, up)
 	s.c.logf("g%d looks up: position %d (was %d), base %d, upstream offset %d, anchored %t: %v", s.number, c.Position, before, c.Base, c.UpstreamOffset, c.Anchored, err)
 	return err
 }
@@ -105,8 +105,8 @@ func (s *modelSink) locate(ctx context.Context, c *Cursor, opening Opening, up U
 // modelReader implements Reader on a sender's connection.
 type modelReader struct{ *modelSender }
 
-// ask returns the result of a request, or errCut if the connection is closed.
-func ask[T any](r modelReader, request func(*broker) (T, error)) (result T, err error) {
+// roundTrip returns the result of a request, or errCut if the connection is closed.
+func roundTrip[T any](r modelReader, request func(*broker) (T, error)) (result T, err error) {
 	r.c.mu.Lock()
 	defer r.c.mu.Unlock()
 	if r.gateway.dead || r.start != r.c.starts {
@@ -116,19 +116,19 @@ func ask[T any](r modelReader, request func(*broker) (T, error)) (result T, err 
 }
 
 func (r modelReader) Producers(context.Context) ([]ProducerState, error) {
-	return ask(r, (*broker).producers)
+	return roundTrip(r, (*broker).producers)
 }
 
 func (r modelReader) Offset(_ context.Context, which Bound) (int64, error) {
-	return ask(r, func(br *broker) (int64, error) { return br.offset(which), nil })
+	return roundTrip(r, func(br *broker) (int64, error) { return br.offset(which), nil })
 }
 
 func (r modelReader) OffsetForTime(_ context.Context, timestamp int64) (int64, error) {
-	return ask(r, func(br *broker) (int64, error) { return br.offsetForTime(timestamp), nil })
+	return roundTrip(r, func(br *broker) (int64, error) { return br.offsetForTime(timestamp), nil })
 }
 
 func (r modelReader) Headers(_ context.Context, offset int64, maxBytes int) (headers []batch.Header, bytes int, err error) {
-	headers, err = ask(r, func(br *broker) ([]batch.Header, error) { return br.fetch(offset, maxBytes) })
+	headers, err = roundTrip(r, func(br *broker) ([]batch.Header, error) { return br.fetch(offset, maxBytes) })
 	for _, h := range headers {
 		bytes += h.Size()
 	}
@@ -136,7 +136,7 @@ func (r modelReader) Headers(_ context.Context, offset int64, maxBytes int) (hea
 }
 
 func (r modelReader) Record(_ context.Context, offset int64) (batch.Record, error) {
-	return ask(r, func(br *broker) (batch.Record, error) {
+	return roundTrip(r, func(br *broker) (batch.Record, error) {
 		if offset < br.start {
 			return batch.Record{}, errors.New("OFFSET_OUT_OF_RANGE")
 		}
@@ -152,7 +152,7 @@ func (r modelReader) Lease(ctx context.Context, producer int64) (lease.Entry, er
 }
 
 func (r modelReader) NewProducer(context.Context) (int64, int16, error) {
-	id, err := ask(r, func(br *broker) (int64, error) { br.lastID++; return br.lastID, nil })
+	id, err := roundTrip(r, func(br *broker) (int64, error) { br.lastID++; return br.lastID, nil })
 	return id, 0, err
 }
 
@@ -162,7 +162,7 @@ type modelSender struct {
 	gateway *modelSink
 	start   int // broker.starts when it connected
 	id      int64
-	old     bool // opened with [Opening.Old]
+	old     bool // opened with [OpenOptions.Old]
 	queue   []*request
 	held    []*request   // not written yet; see isSerial
 	lease   *lease.Lease // nil if no lease is needed
@@ -187,7 +187,7 @@ func (m *modelSender) Traits() Traits {
 	m.c.mu.Lock()
 	defer m.c.mu.Unlock()
 	t := m.c.brokerLimits.traits()
-	t.Window, t.Remembers = m.gateway.window, m.c.producerTTL/2
+	t.Window, t.ProducerExpiry = m.gateway.window, m.c.producerTTL/2
 	t.Serial, t.PreferredBytes = m.old, m.gateway.preferredBytes
 	return t
 }
@@ -249,9 +249,9 @@ func (m *modelSender) deliverRequest() bool {
 	for _, r := range m.queue {
 		if !r.reached {
 			r.reached = true
-			r.upstreamOffset, r.err = m.c.take(m.id, r)
+			r.upstreamOffset, r.err = m.c.produce(m.id, r)
 			p := m.c.ids[m.id]
-			overlaps := p != nil && KindOf(r.err) == Misplaced && r.sequence < p.next
+			overlaps := p != nil && KindOf(r.err) == OutOfSequence && r.sequence < p.next
 			if overlaps && m.gateway.mutants.trustsDuplicate {
 				r.err = nil
 			}

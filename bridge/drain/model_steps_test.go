@@ -26,13 +26,13 @@ func newSimulation(t *testing.T, seed uint64, m mutants) *simulation {
 	w.broker = &broker{logf: w.logf, ids: map[int64]*producer{}, poison: map[recordID]string{}, producerTTL: 24 * time.Hour,
 		entries: map[string]lease.Entry{}, brokerLimits: newBrokerLimits(rng)}
 	w.order = Order(rng.IntN(2))
-	w.plan, w.broker.dialect = newPlan(rng)
+	w.plan, w.broker.quirks = newPlan(rng)
 	if rng.IntN(3) == 0 {
 		w.broker.producerTTL = time.Minute
 	}
 	if m.noLease || m.notSerial { // both only matter for backlogs
-		w.plan.backlogs, w.plan.images, w.plan.alone = true, false, false
-		w.broker.brokerLimits.age, w.broker.dialect = 0, dialect{}
+		w.plan.backlogs, w.plan.images, w.plan.standalone = true, false, false
+		w.broker.brokerLimits.age, w.broker.quirks = 0, quirks{}
 	}
 	if m.earlySplit {
 		w.order, w.plan = OrderLiveFirst, plan{window: w.plan.window} // the previous drainer keeps running after a takeover
@@ -42,18 +42,18 @@ func newSimulation(t *testing.T, seed uint64, m mutants) *simulation {
 
 // newPlan chooses the kinds of events and the broker's behavior. It excludes only the combinations that
 // docs/guarantees.md lists as undetectable.
-func newPlan(rng *rand.Rand) (p plan, d dialect) {
+func newPlan(rng *rand.Rand) (p plan, d quirks) {
 	oneIn := func(n int) bool { return rng.IntN(n) == 0 }
 	p = plan{
 		window:    []int{0, 0, 1, 3, 16}[rng.IntN(5)],
-		retention: oneIn(3), poison: oneIn(4), elections: oneIn(3), orders: oneIn(4), skips: oneIn(4), copies: oneIn(3),
-		alone: oneIn(3), images: oneIn(3), losses: oneIn(3), backlogs: oneIn(2),
-		lags: oneIn(2), shared: oneIn(2), amnesia: oneIn(2), expiry: oneIn(4),
+		retention: oneIn(3), poison: oneIn(4), elections: oneIn(3), changesOrder: oneIn(4), skips: oneIn(4), copies: oneIn(3),
+		standalone: oneIn(3), images: oneIn(3), losses: oneIn(3), backlogs: oneIn(2),
+		lags: oneIn(2), shared: oneIn(2), earlyExpiry: oneIn(2), expiry: oneIn(4),
 	}
 	if oneIn(4) {
 		p.linger = time.Duration(1+rng.IntN(2000)) * time.Millisecond
 	}
-	p.elections = p.elections && !p.alone
+	p.elections = p.elections && !p.standalone
 	switch rng.IntN(12) {
 	case 0, 1:
 		d.listsNothing = true
@@ -62,12 +62,12 @@ func newPlan(rng *rand.Rand) (p plan, d dialect) {
 	case 3:
 		d.deniesRead = true
 	case 4:
-		d.hidesLogEnd, d.rejectsUnknown = true, p.alone
+		d.hidesLogEnd, d.rejectsUnknown = true, p.standalone
 	case 5:
-		d.emptyNeedsZero = p.alone
+		d.emptyNeedsZero = p.standalone
 	}
-	if d.isBlind() { // upstream-forgot-producer
-		p.amnesia = false
+	if d.hidesProducers() { // upstream-forgot-producer
+		p.earlyExpiry = false
 	}
 	if d.deniesRead { // upstream-lost-records
 		p.losses = false
@@ -103,7 +103,7 @@ type step struct {
 
 var steps = []step{
 	{"records", 12, (*simulation).stepAppend},
-	{"commit", 10, func(w *simulation) { w.log.confirm() }},
+	{"commit", 10, func(w *simulation) { w.log.commit() }},
 	{"deliver", 30, func(w *simulation) { w.deliver() }},
 	{"one request arrives", 12, func(w *simulation) { w.onSender(func(s *modelSender) { s.deliverRequest() }) }},
 	{"one request gets its response", 12, func(w *simulation) { w.onSender(func(s *modelSender) { s.deliverRequest(); s.deliverResponse() }) }},
@@ -119,7 +119,7 @@ var steps = []step{
 	{"crash", 4, (*simulation).stepCrash},
 	{"stop", 2, (*simulation).stepStop},
 	{"takeover", 3, (*simulation).stepTakeover},
-	{"the broker restarts", 2, (*simulation).stepForget},
+	{"the broker restarts", 2, (*simulation).stepBrokerRestart},
 	{"producers expire", 8, (*simulation).stepExpire},
 	{"a batch is rejected temporarily", 2, func(w *simulation) { w.onSender(func(*modelSender) { w.broker.busy = 1 + w.rng.IntN(2) }) }},
 	{"a batch of old records is rejected with others in flight after it", 2, (*simulation).stepRejectOld},
@@ -129,7 +129,7 @@ var steps = []step{
 			w.sleep(time.Duration(w.rng.IntN(60)) * time.Second)
 		}
 	}},
-	{"a day without power", 1, (*simulation).stepSilence},
+	{"a day without power", 1, (*simulation).stepDayOffline},
 	{"an outage that outlasts the producers", 1, (*simulation).stepOutage},
 	{"other sites write", 8, (*simulation).stepOthers},
 	{"the followers fall behind", 3, func(w *simulation) { w.onBroker(func(br *broker) { br.lagging = w.plan.lags }) }},
@@ -138,8 +138,8 @@ var steps = []step{
 	{"a leader dies before it has replicated a batch", 1, (*simulation).stepUnreplicated},
 	{"upstream retention", 2, (*simulation).stepUpstreamRetention},
 	{"retention", 3, (*simulation).stepRetention},
-	{"the disk loses a batch", 1, (*simulation).stepFlash},
-	{"the disk loses a batch that a replica has", 2, (*simulation).stepFlashReplica},
+	{"the disk loses a batch", 1, (*simulation).stepDiskLoss},
+	{"the disk loses a batch that a replica has", 2, (*simulation).stepRepairableDiskLoss},
 	{"unclean election", 2, (*simulation).stepUnclean},
 	{"a gateway with a short log leads briefly", 3, (*simulation).stepShortLeader},
 	{"pause", 1, (*simulation).stepPause},
@@ -211,7 +211,7 @@ func (s *simulation) restart() {
 		s.siteState.lazy = nil
 		s.siteState.mu.Unlock()
 	}
-	if s.plan.orders {
+	if s.plan.changesOrder {
 		s.order = Order(s.rng.IntN(2))
 	}
 	s.start()
@@ -228,7 +228,7 @@ func (s *simulation) stepAppend() {
 		s.log.append(s.t, records, at)
 	}
 	if s.rng.IntN(3) > 0 {
-		s.log.confirm()
+		s.log.commit()
 	}
 }
 
@@ -237,7 +237,7 @@ func (s *simulation) trickle(age time.Duration) {
 	records, at := 1+s.rng.IntN(12), time.Now().Add(-age).UnixMilli()
 	s.prepareRecords(records, at)
 	s.log.append(s.t, records, at)
-	s.log.confirm()
+	s.log.commit()
 	s.settle()
 }
 
@@ -333,7 +333,7 @@ func (s *simulation) stepStop() {
 // stepTakeover lets another gateway take over. The previous leader has not noticed yet, and keeps running.
 func (s *simulation) stepTakeover() {
 	n := s.current()
-	if n == nil || len(s.gateways) > 2 || s.plan.alone {
+	if n == nil || len(s.gateways) > 2 || s.plan.standalone {
 		return
 	}
 	n.fence()
@@ -347,8 +347,8 @@ func (s *simulation) stepTakeover() {
 	s.restart()
 }
 
-// stepSilence stops all gateways for a day, so that the broker expires their producers.
-func (s *simulation) stepSilence() {
+// stepDayOffline stops all gateways for a day, so that the broker expires their producers.
+func (s *simulation) stepDayOffline() {
 	s.endAll()
 	s.stepOthers()
 	s.sleep(25 * time.Hour)
@@ -373,11 +373,11 @@ func (s *simulation) stepOutage() {
 	s.sleep(s.broker.producerTTL + time.Second)
 }
 
-// stepForget restarts the broker. If the plan includes early expiry, the broker forgets all producers, which
+// stepBrokerRestart restarts the broker. If the plan includes early expiry, the broker forgets all producers, which
 // Kafka does only if its producer.id.expiration.ms is lower than the gateway assumes.
-func (s *simulation) stepForget() {
+func (s *simulation) stepBrokerRestart() {
 	s.onBroker(func(br *broker) {
-		if br.disconnect(); s.plan.amnesia {
+		if br.disconnect(); s.plan.earlyExpiry {
 			br.forget(func(*producer) bool { return true })
 		}
 	})
@@ -437,7 +437,7 @@ func (s *simulation) stepOldImage() {
 		s.sleep(2 * time.Second)
 		s.deliver()
 	}
-	s.stepSilence()
+	s.stepDayOffline()
 	s.stepRestoreImage()
 }
 
@@ -466,33 +466,33 @@ func (s *simulation) stepRetention() {
 		return
 	}
 	for _, k := range s.log.drop(s.log.start + s.rng.Int64N(s.log.hw-s.log.start+1)) {
-		s.giveUp(k)
+		s.allowMissing(k)
 	}
 }
 
-// giveUp marks records as allowed to be missing upstream. It also drops the disk image, which may still
+// allowMissing marks records as allowed to be missing upstream. It also drops the disk image, which may still
 // contain them (see "Known limits" in DESIGN.md).
-func (s *simulation) giveUp(k logBatch) {
+func (s *simulation) allowMissing(k logBatch) {
 	s.image = image{}
 	for o := k.first; o < k.next; o++ {
 		s.missing[recordID{k.history, o}] = true
 	}
 }
 
-func (s *simulation) stepFlash() {
+func (s *simulation) stepDiskLoss() {
 	s.log.mu.Lock()
 	defer s.log.mu.Unlock()
 	if n := len(s.log.batches); s.plan.retention && n > 0 {
 		k := &s.log.batches[s.rng.IntN(n)]
 		if k.next <= s.log.hw {
 			k.lost = true
-			s.giveUp(*k)
+			s.allowMissing(*k)
 		}
 	}
 }
 
-// stepFlashReplica makes the disk lose a batch that another replica has.
-func (s *simulation) stepFlashReplica() {
+// stepRepairableDiskLoss makes the disk lose a batch that another replica has.
+func (s *simulation) stepRepairableDiskLoss() {
 	s.log.mu.Lock()
 	defer s.log.mu.Unlock()
 	if n := len(s.log.batches); s.plan.copies && n > 0 {
@@ -526,7 +526,7 @@ func (s *simulation) stepUnclean() {
 // stepShortLeader simulates a power cut, after which gateways whose disks have lost the end of the log become
 // leader. They append nothing.
 func (s *simulation) stepShortLeader() {
-	if s.plan.alone {
+	if s.plan.standalone {
 		return
 	}
 	s.endAll()
@@ -562,7 +562,7 @@ func (s *simulation) stepSkip() {
 	to := s.log.start + s.rng.Int64N(s.log.hw-s.log.start+1)
 	for _, k := range s.log.batches {
 		k.next = min(k.next, to)
-		s.giveUp(k) // the skip may be stored even if it fails
+		s.allowMissing(k) // the skip may be stored even if it fails
 	}
 	ctx, cancel := context.WithTimeout(s.t.Context(), 5*time.Second)
 	defer cancel()
@@ -593,7 +593,7 @@ func (s *simulation) stepImage() {
 // stepRestoreImage restores the disk from the image. Records that were stored after the image was taken and
 // not drained are lost.
 func (s *simulation) stepRestoreImage() {
-	if !s.plan.images || s.image.record == nil {
+	if !s.plan.images || s.image.checkpoint == nil {
 		return
 	}
 	s.endAll()
@@ -604,7 +604,7 @@ func (s *simulation) stepRestoreImage() {
 	s.log.history++
 	s.log.mu.Unlock()
 	s.siteState.mu.Lock()
-	s.siteState.durable, s.siteState.lazy = i.record, nil
+	s.siteState.durable, s.siteState.lazy = i.checkpoint, nil
 	s.siteState.mu.Unlock()
 	s.order = i.order
 	s.seed++  // the site starts a new cluster generation

@@ -30,7 +30,7 @@ type mutants struct {
 	noLookup        bool // the position is not looked up after a failure
 	sameProducerID  bool // a new session keeps the producer ID
 	earlySplit      bool // a split does not wait for the log end offset
-	noRepairing     bool // lost records are not restored from other replicas
+	noRepair        bool // lost records are not restored from other replicas
 	noLease         bool // old records are sent without a lease
 	notSerial       bool // a sender for old records keeps sending after a rejected batch
 	silentResend    bool // unknown records are resent without being reported
@@ -47,7 +47,7 @@ type simulation struct {
 	siteState *siteState
 	gateways  []*simGateway // running gateways; the last one drains, and the others have not noticed that it took over
 	image     image         // an older image of the disk; see stepImage
-	seed      int64         // [Session.Seed] of the site's log
+	seed      int64         // [ProducerSession.Seed] of the site's log
 	number    uint64        // the random seed of the test
 
 	order   Order
@@ -65,22 +65,22 @@ type simulation struct {
 
 // plan selects the kinds of events for a random seed.
 type plan struct {
-	window    int
-	linger    time.Duration
-	retention bool // retention deletes undrained records
-	poison    bool // the upstream rejects some records
-	elections bool // unclean elections
-	orders    bool // Config.Order changes across restarts
-	skips     bool
-	copies    bool // the disk loses records that other replicas have
-	alone     bool // there is only one gateway
-	images    bool // disks are restored from an older image
-	losses    bool // the upstream loses acknowledged records
-	backlogs  bool // records are days old, and the upstream expires their producers
-	lags      bool // the upstream's followers fall behind
-	shared    bool // other sites write to the partition
-	amnesia   bool // the upstream forgets all producers when it restarts
-	expiry    bool // the upstream deletes its oldest records
+	window       int
+	linger       time.Duration
+	retention    bool // retention deletes undrained records
+	poison       bool // the upstream rejects some records
+	elections    bool // unclean elections
+	changesOrder bool // Config.Order changes across restarts
+	skips        bool
+	copies       bool // the disk loses records that other replicas have
+	standalone   bool // there is only one gateway
+	images       bool // disks are restored from an older image
+	losses       bool // the upstream loses acknowledged records
+	backlogs     bool // records are days old, and the upstream expires their producers
+	lags         bool // the upstream's followers fall behind
+	shared       bool // other sites write to the partition
+	earlyExpiry  bool // the upstream forgets all producers when it restarts
+	expiry       bool // the upstream deletes its oldest records
 }
 
 // image is a snapshot of a disk.
@@ -88,20 +88,20 @@ type image struct {
 	batches        []logBatch
 	start, hw, end int64
 	epoch          int32
-	record         []byte
+	checkpoint     []byte
 	order          Order
 }
 
 // isOvertakenBy reports whether a checkpoint has a live_first split within the image's records. The image
 // can't derive the producer ID of the records after the split (disk-rolled-back in docs/guarantees.md).
 func (i *image) isOvertakenBy(stored []byte) bool {
-	before, err := decodeRecord(i.record)
+	before, err := decodeCheckpoint(i.checkpoint)
 	if err != nil {
 		return false
 	}
-	r, _ := decodeRecord(stored)
-	isSplit := r.Live.LogEpoch == before.Live.LogEpoch && r.Live.Named == 0 && r.Live.From > before.Live.From
-	return isSplit && r.Live.From < i.end
+	r, _ := decodeCheckpoint(stored)
+	split := r.Live.LogEpoch == before.Live.LogEpoch && r.Live.NameSeed == 0 && r.Live.From > before.Live.From
+	return split && r.Live.From < i.end
 }
 
 // siteState holds the site's stored checkpoint.
@@ -221,7 +221,7 @@ func (g *simGateway) PutSync(_ string, b []byte) error {
 	}
 	fails := failing || dead
 	s.disowned = fails
-	if r, err := decodeRecord(b); err == nil && s.durable == nil {
+	if r, err := decodeCheckpoint(b); err == nil && s.durable == nil {
 		s.first = append(append(r.Drained, r.Older...), r.Live)[0].From
 	}
 	if g.w.image.isOvertakenBy(b) {
@@ -240,7 +240,7 @@ func (g *simGateway) PutSync(_ string, b []byte) error {
 }
 
 // Add implements DLQ.
-func (g *simGateway) Add(p Poison) error {
+func (g *simGateway) Add(p DeadLetter) error {
 	g.w.broker.mu.Lock()
 	defer g.w.broker.mu.Unlock()
 	for rec := range records(p.Batch) {
@@ -268,25 +268,25 @@ func (s *simulation) start() {
 // startWithLimit starts a gateway whose high watermark is capped at limit, or uncapped if that is -1.
 func (s *simulation) startWithLimit(limit int64) {
 	s.log.mu.Lock()
-	if s.plan.alone || s.rng.IntN(4) > 0 && !s.mutants.earlySplit { // otherwise the drain moves within a session
+	if s.plan.standalone || s.rng.IntN(4) > 0 && !s.mutants.earlySplit { // otherwise the drain moves within a session
 		s.log.epoch++
 	}
-	session := Session{Epoch: s.log.epoch, Alone: s.plan.alone}
-	if !s.plan.alone {
+	session := ProducerSession{Epoch: s.log.epoch, Standalone: s.plan.standalone}
+	if !s.plan.standalone {
 		session.Seed = s.seed
 	}
 	s.log.mu.Unlock()
 	if s.mutants.sameProducerID {
-		session = Session{Epoch: EpochForeign}
+		session = ProducerSession{Epoch: EpochOrphaned}
 	}
 	s.started++
 	n := &simGateway{w: s, sink: &modelSink{c: s.broker, number: s.started, window: s.plan.window, mutants: s.mutants}, view: s.log.view(limit), done: make(chan struct{})}
 	n.view.hidesEnd = s.mutants.earlySplit
-	cfg := Config{Sink: n.sink, State: n, DLQ: n, Order: s.order, Logger: slog.New(slog.DiscardHandler), CutOff: n.isFenced, OnUnproven: n.noteUnproven}
+	cfg := Config{Sink: n.sink, State: n, DLQ: n, Order: s.order, Logger: slog.New(slog.DiscardHandler), CutOff: n.isFenced, OnPossibleDuplicates: n.onPossibleDuplicates}
 	if modelLog {
 		cfg.Logger = slog.New(slog.NewTextHandler(s, nil)).With("gateway", s.started)
 	}
-	if !s.mutants.noRepairing {
+	if !s.mutants.noRepair {
 		cfg.Repairer = n.view
 	}
 	cfg.OnCursor = func(_ metadata.PartitionID, offset int64) { n.released.Store(offset) }
@@ -306,7 +306,7 @@ func (s *simulation) startWithLimit(limit int64) {
 		s.t.Fatalf("seed %d: starting a gateway: %v", s.number, err)
 	}
 	if modelLog {
-		r := n.drainer.partitions[testPartition].record()
+		r := n.drainer.partitions[testPartition].checkpoint()
 		for _, f := range append(r.ranges(), r.Live) {
 			fmt.Fprintf(s, "   g%d, epoch %d: range %d to %d at %d, base %d, epoch %d, seed %x, fresh %t\n", s.started, session.Epoch, f.From, f.End, f.Position, f.Base, f.LogEpoch, f.Seed, f.Fresh)
 		}
@@ -318,8 +318,8 @@ func (s *simulation) startWithLimit(limit int64) {
 	s.settle()
 }
 
-// noteUnproven implements Config.OnUnproven.
-func (g *simGateway) noteUnproven(u status.Unproven) {
+// onPossibleDuplicates implements Config.OnPossibleDuplicates.
+func (g *simGateway) onPossibleDuplicates(u status.InDoubtRange) {
 	s := g.w
 	s.logf("g%d reports offsets %d to %d: %s", g.sink.number, u.First, u.Last, u.Doubt)
 	s.traceMu.Lock()
@@ -342,8 +342,8 @@ func (g *simGateway) noteUnproven(u status.Unproven) {
 // settleTime is the time that a gateway needs to react to an event.
 const settleTime = time.Microsecond
 
-// pass advances virtual time and returns once all goroutines are blocked.
-func pass(d time.Duration) {
+// advance advances virtual time and returns once all goroutines are blocked.
+func advance(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
@@ -354,7 +354,7 @@ func pass(d time.Duration) {
 // different instant. They therefore never run concurrently, and neither do the timers that they set.
 func (s *simulation) settle() {
 	for {
-		pass(settleTime)
+		advance(settleTime)
 		s.broker.mu.Lock()
 		if len(s.broker.completions) == 0 {
 			s.broker.mu.Unlock()
@@ -369,7 +369,7 @@ func (s *simulation) settle() {
 
 // sleep advances virtual time without delivering any requests or responses.
 func (s *simulation) sleep(d time.Duration) {
-	pass(d)
+	advance(d)
 	s.settle()
 }
 
@@ -462,7 +462,7 @@ func (s *simulation) check() error {
 
 // mayBeUnknown reports whether a lookup may be unable to read all that it needs.
 func (s *simulation) mayBeUnknown() bool {
-	return s.plan.shared || s.plan.expiry || s.broker.dialect.isBlind()
+	return s.plan.shared || s.plan.expiry || s.broker.quirks.hidesProducers()
 }
 
 // checkStrict runs the additional checks that hold when there were no elections, image restores or upstream
@@ -477,22 +477,22 @@ func (s *simulation) checkStrict(seen map[recordID]int) error {
 			if arrived[r] { // a reported duplicate
 				continue
 			}
-			if s.order == OrderStrict && !s.plan.orders && r.offset <= before {
+			if s.order == OrderStrict && !s.plan.changesOrder && r.offset <= before {
 				return fmt.Errorf("strict order: got offset %d after %d", r.offset, before)
 			}
 			before, arrived[r] = r.offset, true
 		}
 	}
-	r, err := decodeRecord(s.siteState.durable)
+	r, err := decodeCheckpoint(s.siteState.durable)
 	if err != nil {
 		return err
 	}
 	n := r.Counts
 	// The drain starts at the offset where the log started when the cursor was first written.
 	missing, counted := s.log.hw-s.siteState.first-int64(len(seen)), n.Gaps.Records+n.DeadLettered.Records
-	mayMissListed := s.broker.dialect.hidesLogEnd && s.plan.retention                                  // upstream-lost-records
-	isTooLow, isTooHigh := counted < missing && !mayMissListed, counted > missing && !s.mayBeUnknown() // unknown records count as missing if they are deleted locally
-	if !s.plan.skips && (isTooLow || isTooHigh) {
+	mayMissListed := s.broker.quirks.hidesLogEnd && s.plan.retention                               // upstream-lost-records
+	tooLow, tooHigh := counted < missing && !mayMissListed, counted > missing && !s.mayBeUnknown() // unknown records count as missing if they are deleted locally
+	if !s.plan.skips && (tooLow || tooHigh) {
 		return fmt.Errorf("%d records did not arrive, but the counts are %+v", missing, n)
 	}
 	return nil
@@ -551,7 +551,7 @@ func TestMutants(t *testing.T) {
 		"position not read after a failure":                   {noLookup: true},
 		"a new session keeps the producer ID":                 {sameProducerID: true},
 		"a split does not wait for the end offset":            {earlySplit: true},
-		"lost records are not restored":                       {noRepairing: true},
+		"lost records are not restored":                       {noRepair: true},
 		"old records are sent without a lease":                {noLease: true},
 		"old records follow a rejected batch":                 {notSerial: true},
 		"unknown records are not reported":                    {silentResend: true},
@@ -573,7 +573,7 @@ func TestMutants(t *testing.T) {
 func model(t *testing.T, seed int, m mutants) (s *simulation, err error) {
 	synctest.Test(t, func(t *testing.T) {
 		s = newSimulation(t, uint64(seed), m)
-		s.logf("plan %+v, broker %+v, producers expire after %s, order %d", s.plan, s.broker.dialect, s.broker.producerTTL, s.order)
+		s.logf("plan %+v, broker %+v, producers expire after %s, order %d", s.plan, s.broker.quirks, s.broker.producerTTL, s.order)
 		if m == (mutants{}) { // a panic would abort the other seeds too
 			defer invariant.Catch(func(_ invariant.Rule, text string) { t.Errorf("seed %d: %s", seed, text) })()
 		}
@@ -596,13 +596,13 @@ func (s *simulation) drainRemaining() error {
 	}
 	n := s.current()
 	n.view.limit(-1)
-	s.log.confirm()
-	resumed, isResumed := make(chan error, 1), make(chan struct{})
+	s.log.commit()
+	resumed, resumeDone := make(chan error, 1), make(chan struct{})
 	go func() {
-		defer close(isResumed)
+		defer close(resumeDone)
 		resumed <- n.drainer.Pause(context.Background(), testPartition, false)
 	}()
-	for !retry.IsReady(isResumed) {
+	for !retry.IsReady(resumeDone) {
 		s.deliver()
 	}
 	if err := <-resumed; err != nil {
@@ -615,7 +615,7 @@ func (s *simulation) drainRemaining() error {
 			}
 		}
 		p := n.drainer.Status().Partitions[0]
-		if p.Cursor == n.view.HighWatermark() && len(p.Flows) == 1 && p.State == status.StateIdle {
+		if p.Cursor == n.view.HighWatermark() && len(p.Flows) == 1 && p.State == status.DrainIdle {
 			s.end(n, false)
 			return nil
 		}

@@ -11,19 +11,19 @@ import (
 // OldLinger is how long a flow keeps its sender for old records once it has no more old records to send.
 const OldLinger = time.Second
 
-// errAge ends an attempt because the next records need a sender with a different value of [Opening.Old].
-var errAge = errors.New("records of this age need a different sender")
+// errSenderAge ends an attempt because the next records need a sender with a different value of [OpenOptions.Old].
+var errSenderAge = errors.New("records of this age need a different sender")
 
-// aging decides which records need a sender opened with [Opening.Old].
-type aging struct {
-	remembers time.Duration // Traits.Remembers
-	old       bool          // the current sender was opened with [Opening.Old]
-	lastOld   time.Time     // when the flow last had an old record to send
-	timer     *time.Timer   // ends the wait for old records
+// ageTracker decides which records need a sender opened with [OpenOptions.Old].
+type ageTracker struct {
+	producerExpiry time.Duration // Traits.ProducerExpiry
+	old            bool          // the current sender was opened with [OpenOptions.Old]
+	lastOld        time.Time     // when the flow last had an old record to send
+	timer          *time.Timer   // ends the wait for old records
 }
 
-func newAging(t Traits, old bool) aging {
-	a := aging{remembers: t.Remembers, old: old && t.Remembers > 0, lastOld: time.Now(), timer: time.NewTimer(OldLinger)}
+func newAgeTracker(t Traits, old bool) ageTracker {
+	a := ageTracker{producerExpiry: t.ProducerExpiry, old: old && t.ProducerExpiry > 0, lastOld: time.Now(), timer: time.NewTimer(OldLinger)}
 	if !a.old {
 		a.timer.Stop()
 	}
@@ -33,8 +33,8 @@ func newAging(t Traits, old bool) aging {
 // isOld reports whether a batch whose newest record has the timestamp latest needs a sender for old records.
 // A flow that already has such a sender keeps it until records are half that age, so that a slow drain does
 // not keep switching senders. Timestamps far in the future also count as old, because the clock may be wrong.
-func (a *aging) isOld(latest int64, now time.Time) bool {
-	limit := a.remembers
+func (a *ageTracker) isOld(latest int64, now time.Time) bool {
+	limit := a.producerExpiry
 	if a.old {
 		limit /= 2
 	}
@@ -42,7 +42,7 @@ func (a *aging) isOld(latest int64, now time.Time) bool {
 }
 
 // checkSenderAge reports whether the current sender suits the age of the next batch. If it does not, it
-// returns errAge as soon as no batches are in flight.
+// returns errSenderAge as soon as no batches are in flight.
 //
 // An outgoing batch counts as old if any of the stored batches in it is old. Another gateway may end its own
 // batch right after that stored batch, and the broker could then expire the producer before this one arrives.
@@ -56,18 +56,18 @@ func (a *attempt) checkSenderAge() (bool, error) {
 	if old == aging.old || aging.old && time.Since(aging.lastOld) < OldLinger {
 		return true, nil
 	}
-	if len(a.flights) > 0 {
+	if len(a.inFlight) > 0 {
 		return false, nil
 	}
 	a.old = old
-	return false, errAge
+	return false, errSenderAge
 }
 
-// mustLeaveOldSender reports whether the flow has had no old records for OldLinger. It must then close the
+// mustCloseOldSender reports whether the flow has had no old records for OldLinger. It must then close the
 // sender, because another gateway may be waiting for its turn.
-func (a *attempt) mustLeaveOldSender() bool {
+func (a *attempt) mustCloseOldSender() bool {
 	aging := &a.aging
-	if !aging.old || a.ready != nil || len(a.flights) > 0 {
+	if !aging.old || a.ready != nil || len(a.inFlight) > 0 {
 		return false
 	}
 	if rest := OldLinger - time.Since(aging.lastOld); rest > 0 {
@@ -79,7 +79,7 @@ func (a *attempt) mustLeaveOldSender() bool {
 }
 
 // Wait implements Waiter.
-func (f *flow) Wait(reason string) { f.setState(status.StateWaiting, reason) }
+func (f *flow) Wait(reason string) { f.setState(status.DrainWaiting, reason) }
 
 // Mark returns the flow's position in the form that its upstream lease stores.
 func (c *Cursor) Mark() lease.Mark {

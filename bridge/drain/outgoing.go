@@ -12,8 +12,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// readyPiece is an outgoing batch that has been built and is ready to send.
-type readyPiece struct {
+// outBatch is an outgoing batch that has been built and is ready to send.
+type outBatch struct {
 	bytes      []byte
 	header     batch.Header  // header of bytes
 	stored     batch.Header  // header of the first stored batch it was built from
@@ -21,9 +21,9 @@ type readyPiece struct {
 	merge      rebatch.Merge // the limits it was built with
 	full       bool          // it had no space for more records
 	used       int           // bytes of the chunk that no later batch needs
-	stamps     rebatch.TimeStats
+	timeStats  rebatch.TimeStats
 	stampedAt  int64         // the timestamp given to its restamped records
-	madeAt     time.Time     // according to Config.Now
+	builtAt    time.Time     // according to Config.Now
 	clockAhead time.Duration // Traits.ClockAhead when it was built
 	memory     *chunk        // the chunk that holds bytes
 }
@@ -35,11 +35,13 @@ const lateAfter = time.Second
 // stale or one of its records passed the age limit.
 func (a *attempt) isLate() bool {
 	p := a.ready
-	return a.d.cfg.Now().Sub(p.madeAt) > lateAfter && (p.stamps.Restamped > 0 || p.stamps.Earliest < a.keptTimes().Oldest)
+	return a.d.cfg.Now().Sub(p.builtAt) > lateAfter && (p.timeStats.Restamped > 0 || p.timeStats.Earliest < a.acceptedTimes().Oldest)
 }
 
-// keptTimes returns the range of timestamps that can currently be sent unchanged.
-func (a *attempt) keptTimes() rebatch.Times { return a.timeLimits.kept(a.upstreamTime(), &a.traits) }
+// acceptedTimes returns the range of timestamps that can currently be sent unchanged.
+func (a *attempt) acceptedTimes() rebatch.Times {
+	return a.timeLimits.accepted(a.upstreamTime(), &a.traits)
+}
 
 // errReadAgain tells prepare to read the log again.
 var errReadAgain = errors.New("the log has to be read again")
@@ -55,7 +57,7 @@ func (a *attempt) prepare() (bool, error) {
 }
 
 func (a *attempt) tryPrepare() (bool, error) {
-	if a.isAccumulating() || a.repairing.isWaiting() {
+	if a.isAccumulating() || a.repairWait.isWaiting() {
 		return false, nil
 	}
 	a.traits = a.sender.Traits()
@@ -63,7 +65,7 @@ func (a *attempt) tryPrepare() (bool, error) {
 	if err == errRepairing {
 		return false, nil
 	}
-	if len(a.flights) > 0 && (err != nil || h.BaseOffset > a.next) {
+	if len(a.inFlight) > 0 && (err != nil || h.BaseOffset > a.next) {
 		return false, nil // try again once no batches are in flight
 	}
 	if err != nil || !ok {
@@ -72,7 +74,7 @@ func (a *attempt) tryPrepare() (bool, error) {
 	if h.BaseOffset > a.next {
 		return false, a.omitMissing(h.BaseOffset, "they are missing from the log")
 	}
-	return a.shape(&h)
+	return a.buildFromChunk(&h)
 }
 
 // options returns the options for building the next batch.
@@ -80,15 +82,15 @@ func (a *attempt) options() rebatch.Options {
 	o := a.bounds()
 	o.Flow, o.Identified, o.Envelope = a.name, a.traits.Identified, a.d.cfg.Envelope
 	o.Codecs, o.Uncompressed = a.traits.Codecs, a.traits.Unbatched
-	o.StreamCodec = a.d.cfg.CodecOf(a.log.Partition().Stream)
-	o.OriginalTime, o.Times = a.traits.Times.Replaced, a.keptTimes()
+	o.StreamCodec = a.d.cfg.CodecFor(a.log.Partition().Stream)
+	o.OriginalTime, o.Times = a.traits.Times.Replaced, a.acceptedTimes()
 	return o
 }
 
 // bounds returns the options that determine where the next batch starts and ends. A batch never crosses the
 // end of the flow or either boundary of the suspect records, and a resent batch ends where it did before.
 func (a *attempt) bounds() rebatch.Options {
-	o := rebatch.Options{From: a.next, MaxBytes: lower(a.traits.MaxBytes, a.limits.size())}
+	o := rebatch.Options{From: a.next, MaxBytes: minLimit(a.traits.MaxBytes, a.sizeLimit.size())}
 	end := a.end
 	if sent, ok := a.unacked.containing(a.next); ok {
 		end, o.Merge = min(end, sent.end), sent.merge
@@ -107,9 +109,9 @@ func (a *attempt) bounds() rebatch.Options {
 	return o
 }
 
-// shape builds an outgoing batch from the stored batches in the chunk. h is the header of the first one.
-func (a *attempt) shape(h *batch.Header) (bool, error) {
-	if len(a.flights) > 0 && a.d.budget.exceeded() {
+// buildFromChunk builds an outgoing batch from the stored batches in the chunk. h is the header of the first one.
+func (a *attempt) buildFromChunk(h *batch.Header) (bool, error) {
+	if len(a.inFlight) > 0 && a.d.budget.exceeded() {
 		return false, nil // the size of a batch is not known until it has been built
 	}
 	a.setTimes(a.traits.Times)
@@ -125,20 +127,20 @@ func (a *attempt) shape(h *batch.Header) (bool, error) {
 	if !full && a.accumulate(span, o.Merge) {
 		return false, nil
 	}
-	piece, err := a.build(run, o)
+	out, err := a.build(run, o)
 	if err != nil {
 		return a.handleDamage(err)
 	}
-	a.ready = &readyPiece{bytes: piece.Bytes, header: piece.Header, stored: *h, merge: o.Merge, full: full, used: piece.Used,
-		stamps: piece.TimeStats, stampedAt: o.Times.Now, madeAt: a.d.cfg.Now(), clockAhead: a.traits.ClockAhead, memory: c}
-	if piece.Copied {
-		a.ready.memory = a.accountFor(piece.Bytes)
+	a.ready = &outBatch{bytes: out.Bytes, header: out.Header, stored: *h, merge: o.Merge, full: full, used: out.Used,
+		timeStats: out.TimeStats, stampedAt: o.Times.Now, builtAt: a.d.cfg.Now(), clockAhead: a.traits.ClockAhead, memory: c}
+	if out.Copied {
+		a.ready.memory = a.accountFor(out.Bytes)
 	}
-	if a.ready.oldest, err = checkPiece(&piece, run, &o); err != nil {
+	if a.ready.oldest, err = checkOutBatch(&out, run, &o); err != nil {
 		return false, &Error{Kind: Denied, Err: fmt.Errorf("building a batch from the records at offset %d: %w", a.next, err)}
 	}
-	merged := piece.Header.NextOffset() > h.NextOffset()
-	a.sizing.measure(piece.Bytes, merged)
+	merged := out.Header.NextOffset() > h.NextOffset()
+	a.sizing.measure(out.Bytes, merged)
 	if merged {
 		a.dropChunk() // the chunk is many times larger than the batch, which may have to wait
 	}
@@ -148,28 +150,28 @@ func (a *attempt) shape(h *batch.Header) (bool, error) {
 // build builds an outgoing batch from the stored batches at the start of run.
 func (a *attempt) build(run []byte, o rebatch.Options) (rebatch.OutBatch, error) {
 	scratch := a.d.pool.get()
-	piece, err := a.d.cfg.Shaper.Next(run, scratch, o)
-	if err == nil && piece.Header.Count == 1 && o.MaxBytes != a.traits.MaxBytes {
+	out, err := a.d.cfg.Shaper.Next(run, scratch, o)
+	if err == nil && out.Header.Count == 1 && o.MaxBytes != a.traits.MaxBytes {
 		// The learned limit is only a guess, so a single record must not lose headers to fit under it.
 		o.MaxRecords, o.MaxBytes = 1, a.traits.MaxBytes
-		piece, err = a.d.cfg.Shaper.Next(run, scratch, o)
+		out, err = a.d.cfg.Shaper.Next(run, scratch, o)
 	}
-	if err != nil || !piece.Copied || cap(piece.Bytes) != cap(scratch) {
+	if err != nil || !out.Copied || cap(out.Bytes) != cap(scratch) {
 		a.d.pool.put(scratch)
 	}
-	if piece.Copied {
-		piece.Bytes = a.d.pool.fit(piece.Bytes)
+	if out.Copied {
+		out.Bytes = a.d.pool.shrink(out.Bytes)
 	}
-	return piece, err
+	return out, err
 }
 
 // upstreamTime returns the upstream's current time, as estimated from the most recent traits.
 func (a *attempt) upstreamTime() time.Time { return a.d.cfg.Now().Add(-a.traits.ClockAhead) }
 
-// checkPiece returns an error if an outgoing batch is missing records from run, or if its Used field does not
+// checkOutBatch returns an error if an outgoing batch is missing records from run, or if its Used field does not
 // match where it ends. Without this check, a bug in package rebatch could lose records. oldest is the lowest
 // MaxTimestamp of the stored batches it contains, as sent.
-func checkPiece(p *rebatch.OutBatch, run []byte, o *rebatch.Options) (oldest int64, err error) {
+func checkOutBatch(p *rebatch.OutBatch, run []byte, o *rebatch.Options) (oldest int64, err error) {
 	from, used, end := o.From, 0, p.Header.NextOffset()
 	oldest = math.MaxInt64
 	for next := from; next < end; {
@@ -194,11 +196,11 @@ func checkPiece(p *rebatch.OutBatch, run []byte, o *rebatch.Options) (oldest int
 // accountFor charges the memory of a newly built batch to the budget. Each flow may exceed the budget by one
 // batch.
 func (a *attempt) accountFor(b []byte) *chunk {
-	return &chunk{buf: b, ticket: a.d.budget.take(cap(b)), pool: &a.d.pool}
+	return &chunk{buf: b, ticket: a.d.budget.charge(cap(b)), pool: &a.d.pool}
 }
 
-// discardPiece drops a batch that was built but not sent.
-func (a *attempt) discardPiece() {
+// discardReady drops a batch that was built but not sent.
+func (a *attempt) discardReady() {
 	if p := a.ready; p != nil && p.memory != a.chunk {
 		p.memory.releaseUnused()
 	}
@@ -208,55 +210,55 @@ func (a *attempt) discardPiece() {
 // handleDamage dead-letters a stored batch that can't be decoded. It does nothing until no batches are in
 // flight.
 func (a *attempt) handleDamage(err error) (bool, error) {
-	if len(a.flights) > 0 {
+	if len(a.inFlight) > 0 {
 		return false, nil
 	}
 	if _, ok := errors.AsType[*rebatch.DamageError](err); !ok {
 		return false, &Error{Kind: Denied, Err: fmt.Errorf("building a batch from the stored batch at offset %d: %w", a.next, err)}
 	}
-	return false, a.dlqBatch(err)
+	return false, a.deadLetterBatch(err)
 }
 
-// passRequest is a flow's request to the rate limiter for its next batch.
-type passRequest struct {
-	pass  *pace.Reservation // nil until requested
-	asked time.Time         // when the reservation was requested
+// limiterRequest is a flow's request to the rate limiter for its next batch.
+type limiterRequest struct {
+	reservation *pace.Reservation // nil until requested
+	requestedAt time.Time         // when the reservation was requested
 }
 
 // granted returns a channel that is closed when the batch may be sent. It returns nil if the batch may be
 // sent now, or if there is no reservation.
-func (r *passRequest) granted() <-chan struct{} {
-	if r.pass == nil || r.open() {
+func (r *limiterRequest) granted() <-chan struct{} {
+	if r.reservation == nil || r.isGranted() {
 		return nil
 	}
-	return r.pass.Granted()
+	return r.reservation.Granted()
 }
 
-func (r *passRequest) open() bool { return retry.IsReady(r.pass.Granted()) }
+func (r *limiterRequest) isGranted() bool { return retry.IsReady(r.reservation.Granted()) }
 
-// use hands over the reservation to the batch that is being sent. The next batch needs a new one.
-func (r *passRequest) use() *pace.Reservation {
-	p := r.pass
-	r.pass = nil
+// take hands over the reservation to the batch that is being sent. The next batch needs a new one.
+func (r *limiterRequest) take() *pace.Reservation {
+	p := r.reservation
+	r.reservation = nil
 	return p
 }
 
-func (r *passRequest) cancel() {
-	if r.pass != nil {
-		r.pass.Cancel()
-		r.pass = nil
+func (r *limiterRequest) cancel() {
+	if r.reservation != nil {
+		r.reservation.Cancel()
+		r.reservation = nil
 	}
 }
 
-// mayPass reports whether the limiter allows the next batch to be sent. It requests a reservation if there is
+// limiterAllows reports whether the limiter allows the next batch to be sent. It requests a reservation if there is
 // none yet.
-func (a *attempt) mayPass() bool {
+func (a *attempt) limiterAllows() bool {
 	if a.d.cfg.Limiter == nil {
 		return true
 	}
-	if a.request.pass == nil {
-		a.request.pass = a.d.cfg.Limiter.Reserve(pace.Class{Lane: a.d.cfg.LaneOf(a.id.Stream), Backfill: a.kind == Backfill}, len(a.ready.bytes))
-		a.request.asked = time.Now()
+	if a.pacing.reservation == nil {
+		a.pacing.reservation = a.d.cfg.Limiter.Reserve(pace.Class{Lane: a.d.cfg.LaneFor(a.id.Stream), Backfill: a.kind == Backfill}, len(a.ready.bytes))
+		a.pacing.requestedAt = time.Now()
 	}
-	return a.request.open()
+	return a.pacing.isGranted()
 }

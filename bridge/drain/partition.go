@@ -18,30 +18,30 @@ import (
 // The lock order is admin or checking, then saving or notifying, then mu.
 type partition struct {
 	// Immutable.
-	d       *Drainer
-	log     Log
-	id      metadata.PartitionID
-	session Session
-	doubted *doubted // from the checkpoint
+	d          *Drainer
+	log        Log
+	id         metadata.PartitionID
+	session    ProducerSession
+	duplicates *duplicateRange // from the checkpoint
 	// inheritedEnd is the log end offset at the time the partition was added. Another process may have sent
 	// the records below it.
 	inheritedEnd int64
 	logger       *slog.Logger
 	ended        chan struct{} // closed when run has returned
-	more         chan struct{} // signaled when a range is added
+	rangeAdded   chan struct{} // signaled when a range is added
 
 	cancel context.CancelFunc // nil until started; guarded by Drainer.mu
-	outer  context.Context    // run's context, which admin requests don't cancel; set before any flow starts
+	runCtx context.Context    // run's context, which admin requests don't cancel; set before any flow starts
 
 	// These have their own locks.
-	limits     limits
+	sizeLimit  sizeLimit
 	timeLimits timeLimits
 	resent     atomic.Int64 // batches resent since Run started
 	meter      meter
 	scanned    scanBudget
-	// isNewestCopy is otherSenders.hasNoCopy for all flows at once. In strict order, it follows from the
+	// newestCopy is otherSenders.noCopyAhead for all flows at once. In strict order, it follows from the
 	// oldest flow's value.
-	isNewestCopy atomic.Bool
+	newestCopy atomic.Bool
 	// hasRunAhead is true if the loaded checkpoint has an opened flow after an undrained one, which means
 	// that the order has not always been strict.
 	hasRunAhead bool
@@ -53,47 +53,47 @@ type partition struct {
 	saving    sync.Mutex
 	notifying sync.Mutex // held around OnCursor
 
-	mu        sync.Mutex // guards the fields below, and the view and stored fields of all flows
-	turn      *turn
-	hold      chan struct{} // if not nil, no flow may run until it is closed
-	paused    bool
-	counts    Tallies
-	seeds     seeds        // part of the checkpoint
-	live      *flow        // checkpoint.Live
-	older     []*flow      // ranges, oldest first
-	drained   []flowRecord // checkpoint.Drained
-	fork      *fork        // part of the checkpoint
-	proof     proof        // part of the checkpoint
-	lostFrom  int64        // first offset lost upstream, until its range is stored; otherwise math.MaxInt64
-	checked   int64        // Drainer.requestedChecks at the last upstream check; -1 before the first
-	putFailed bool         // the last PutSync failed, so the stored checkpoint may be old or new
-	notified  int64        // offset passed to the last OnCursor call
-	times     status.Times // part of the checkpoint
-	running   bool
-	growth    growth
+	mu         sync.Mutex // guards the fields below, and the view and stored fields of all flows
+	currentRun *runHandle
+	hold       chan struct{} // if not nil, no flow may run until it is closed
+	paused     bool
+	counts     Tallies
+	seeds      seeds                  // part of the checkpoint
+	live       *flow                  // checkpoint.Live
+	older      []*flow                // ranges, oldest first
+	drained    []flowState            // checkpoint.Drained
+	fork       *fork                  // part of the checkpoint
+	lastAcked  ackedRange             // part of the checkpoint
+	lostFrom   int64                  // first offset lost upstream, until its range is stored; otherwise math.MaxInt64
+	lastCheck  int64                  // Drainer.requestedChecks at the last upstream check; -1 before the first
+	putFailed  bool                   // the last PutSync failed, so the stored checkpoint may be old or new
+	notified   int64                  // offset passed to the last OnCursor call
+	times      status.TimestampPolicy // part of the checkpoint
+	running    bool
+	growth     growthTracker
 }
 
-func newPartition(d *Drainer, log Log, session Session) (*partition, error) {
+func newPartition(d *Drainer, log Log, session ProducerSession) (*partition, error) {
 	id := log.Partition()
 	p := &partition{
-		d:       d,
-		log:     log,
-		id:      id,
-		session: session,
-		logger:  d.cfg.Logger.With("partition", id.String()),
-		ended:   make(chan struct{}),
-		more:    make(chan struct{}, 1),
-		admin:   make(chan struct{}, 1),
+		d:          d,
+		log:        log,
+		id:         id,
+		session:    session,
+		logger:     d.cfg.Logger.With("partition", id.String()),
+		ended:      make(chan struct{}),
+		rangeAdded: make(chan struct{}, 1),
+		admin:      make(chan struct{}, 1),
 
-		checking: make(chan struct{}, 1),
-		lostFrom: math.MaxInt64,
-		checked:  -1,
+		checking:  make(chan struct{}, 1),
+		lostFrom:  math.MaxInt64,
+		lastCheck: -1,
 
 		inheritedEnd: log.EndOffset(),
 	}
 	// Dead-lettered records are old and get a new seed on every retry, so searching for them would often
 	// raise a false alarm.
-	p.isNewestCopy.Store(session.Private || metadata.IsRetry(id.Stream))
+	p.newestCopy.Store(session.Private || metadata.IsRetry(id.Stream))
 	if err := p.load(); err != nil {
 		return nil, fmt.Errorf("drain %s: %w", id, err)
 	}
@@ -102,20 +102,20 @@ func newPartition(d *Drainer, log Log, session Session) (*partition, error) {
 }
 
 func (p *partition) load() error {
-	r := newRecord(p.log.StartOffset())
+	r := newCheckpoint(p.log.StartOffset())
 	stored := p.d.cfg.State.Get(StateKey(p.id))
 	if stored != nil {
 		var err error
-		if r, err = decodeRecord(stored); err != nil {
+		if r, err = decodeCheckpoint(stored); err != nil {
 			return err
 		}
 	}
-	begun := r.begin(p.session, p.log)
+	started := r.begin(p.session, p.log)
 	p.paused, p.counts, p.seeds, p.drained = r.Paused, r.Counts, r.Seeds, r.Drained
-	p.times, p.fork, p.proof, p.doubted = r.Times, r.Fork, r.Proof, r.Doubted
+	p.times, p.fork, p.lastAcked, p.duplicates = r.Times, r.Fork, r.LastAcked, r.Duplicates
 	p.live = newFlow(p, Live, r.Live)
 	p.live.end = math.MaxInt64
-	p.live.show() // the status depends on end
+	p.live.updateView() // the status depends on end
 	for _, o := range r.Older {
 		p.older = append(p.older, newFlow(p, Backfill, o))
 	}
@@ -123,15 +123,15 @@ func (p *partition) load() error {
 		f.assertCursor()
 		p.hasRunAhead = p.hasRunAhead || i > 0 && f.cursor.IsOpened()
 	}
-	if begun { // even for an empty log, because the next session needs this one's seed
-		p.d.cfg.State.Put(StateKey(p.id), p.record().encode())
+	if started { // even for an empty log, because the next session needs this one's seed
+		p.d.cfg.State.Put(StateKey(p.id), p.checkpoint().encode())
 	}
 	return nil
 }
 
-// record returns the partition's current checkpoint. The caller holds p.mu.
-func (p *partition) record() *checkpoint {
-	r := &checkpoint{Version: recordVersion, Seeds: p.seeds, Paused: p.paused, Counts: p.counts, Live: p.live.stored, Drained: p.drained, Times: p.times, Fork: p.fork, Proof: p.proof, Doubted: p.doubted}
+// checkpoint returns the partition's current checkpoint. The caller holds p.mu.
+func (p *partition) checkpoint() *checkpoint {
+	r := &checkpoint{Version: checkpointVersion, Seeds: p.seeds, Paused: p.paused, Counts: p.counts, Live: p.live.stored, Drained: p.drained, Times: p.times, Fork: p.fork, LastAcked: p.lastAcked, Duplicates: p.duplicates}
 	for _, f := range p.older {
 		r.Older = append(r.Older, f.stored)
 	}
@@ -185,8 +185,8 @@ func (p *partition) moveToDrained(f *flow) {
 	p.mu.Lock()
 	f.store()
 	p.older = slices.DeleteFunc(slices.Clone(p.older), func(o *flow) bool { return o == f })
-	r := p.record()
-	r.remember(f.asRange())
+	r := p.checkpoint()
+	r.addDrained(f.asRange())
 	p.drained = r.Drained
 	b := r.encode()
 	p.mu.Unlock()
@@ -208,7 +208,7 @@ func (p *partition) withFlowsStopped(ctx context.Context, change func() error) e
 	hold := make(chan struct{})
 	p.mu.Lock()
 	p.hold = hold
-	t := p.turn
+	t := p.currentRun
 	p.mu.Unlock()
 	defer func() {
 		p.mu.Lock()
@@ -230,7 +230,7 @@ func (p *partition) withFlowsStopped(ctx context.Context, change func() error) e
 // notifyOlderLog wakes the newer logs that are waiting for the orphaned log p, once it has nothing left to
 // send.
 func (d *Drainer) notifyOlderLog(p *partition) {
-	if requestedChecks, _ := d.currentCheck(); p.isDue(requestedChecks) {
+	if requestedChecks, _ := d.currentCheck(); p.hasPendingWork(requestedChecks) {
 		return
 	}
 	d.mu.Lock()
@@ -239,12 +239,12 @@ func (d *Drainer) notifyOlderLog(p *partition) {
 	d.olderDone = make(chan struct{})
 }
 
-// isOlderLogDue reports whether an older log of the partition has records to send or resend.
-func (d *Drainer) isOlderLogDue(id metadata.PartitionID) bool {
+// hasPendingOlderLog reports whether an older log of the partition has records to send or resend.
+func (d *Drainer) hasPendingOlderLog(id metadata.PartitionID) bool {
 	d.mu.Lock()
-	order, requestedChecks := slices.Clone(d.order), d.requestedChecks
+	partitions, requestedChecks := slices.Clone(d.ordered), d.requestedChecks
 	d.mu.Unlock()
-	return slices.ContainsFunc(order, func(o *partition) bool { return isOlder(o.id, id) && o.isDue(requestedChecks) })
+	return slices.ContainsFunc(partitions, func(o *partition) bool { return isOlder(o.id, id) && o.hasPendingWork(requestedChecks) })
 }
 
 // isOlder reports whether o is an older log of partition p.
@@ -256,18 +256,18 @@ func isOlder(o, p metadata.PartitionID) bool {
 // it. newer may be in use or orphaned itself, since the names of orphaned streams sort by age. Streams of
 // retried dead letters don't count as older.
 func IsOlderStream(older, newer string) bool {
-	isOrphan := metadata.IsOrphan(older) && !metadata.IsRetry(older)
-	isEarlier := !metadata.IsOrphan(newer) || older < newer
-	return isOrphan && isEarlier && metadata.Origin(older) == metadata.Origin(newer)
+	orphaned := metadata.IsOrphan(older) && !metadata.IsRetry(older)
+	earlier := !metadata.IsOrphan(newer) || older < newer
+	return orphaned && earlier && metadata.Origin(older) == metadata.Origin(newer)
 }
 
-// isDue reports whether the partition can send records now, or needs to check whether the upstream has lost
+// hasPendingWork reports whether the partition can send records now, or needs to check whether the upstream has lost
 // any.
-func (p *partition) isDue(requestedChecks int64) bool {
+func (p *partition) hasPendingWork(requestedChecks int64) bool {
 	s := p.status(p.d.cfg.Now())
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	mustCheck := p.checked < requestedChecks && p.log.StartOffset() < p.log.HighWatermark()
+	mustCheck := p.lastCheck < requestedChecks && p.log.StartOffset() < p.log.HighWatermark()
 	hasWork := s.Lag > 0 || mustCheck
-	return hasWork && severity[s.State] < severity[status.StateStopped] && !s.Paused
+	return hasWork && severity[s.State] < severity[status.DrainStopped] && !s.Paused
 }

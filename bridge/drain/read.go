@@ -31,8 +31,8 @@ func (a *attempt) nextStored() (h batch.Header, ok bool, err error) {
 	if h, _, _, err = batch.Cut(a.chunk.rest); err == nil {
 		err = h.CheckProduced()
 	}
-	if err != nil && len(a.flights) == 0 {
-		err = a.dlqBatch(err)
+	if err != nil && len(a.inFlight) == 0 {
+		err = a.deadLetterBatch(err)
 	}
 	return h, err == nil, err
 }
@@ -41,7 +41,7 @@ func (a *attempt) nextStored() (h batch.Header, ok bool, err error) {
 func (a *attempt) read() (bool, error) {
 	for {
 		start, hw := a.log.StartOffset(), a.highWatermark()
-		if start > a.next && len(a.flights) == 0 {
+		if start > a.next && len(a.inFlight) == 0 {
 			if err := a.omitMissing(min(start, a.end), "retention has deleted them"); err != nil {
 				return false, err
 			}
@@ -65,12 +65,12 @@ func (a *attempt) read() (bool, error) {
 		if err == nil && len(buf) > 0 {
 			a.chunk = newChunk(buf, a.ticket, &a.d.pool)
 			a.chunk.next, a.chunk.end = cmp.Or(batch.EndOffset(a.chunk.buf), a.next), hw
-			a.ticket, a.repairing.reason = nil, ""
+			a.ticket, a.repairWait.reason = nil, ""
 			return true, nil
 		}
 		a.d.pool.put(buf)
 		recordsMissing := err == nil && whole > 0 && !later
-		if recordsMissing && len(a.flights) == 0 {
+		if recordsMissing && len(a.inFlight) == 0 {
 			err = a.omitMissing(a.end, "they are missing from the log")
 			return false, err
 		}
@@ -97,18 +97,18 @@ const (
 // thousand sensor readings.
 func (a *attempt) readRun(hw int64) ([]byte, error) {
 	o := a.bounds()
-	run, err := a.readInto(a.d.pool.fitting(a.lastReadSize), a.next, ChunkBytes-readHeadroom)
+	run, err := a.readInto(a.d.pool.getAtLeast(a.lastReadSize), a.next, ChunkBytes-readHeadroom)
 	var y retry.Yielder
 	for added := run; err == nil && len(added) > 0; {
 		y.Yield()
 		next, span := batch.EndOffset(added), o.Span(run)
-		room := metadata.MaxBatchBytes - readHeadroom - len(run)
-		if span.Full || next >= hw || room < minReadBytes {
+		space := metadata.MaxBatchBytes - readHeadroom - len(run)
+		if span.Full || next >= hw || space < minReadBytes {
 			break
 		}
 		before := len(run)
 		missing := max(o.Merge.Bytes-span.Bytes, minReadBytes)
-		if run, err = a.readInto(a.d.pool.enlarge(run), next, min(missing, room, ChunkBytes)); err != nil {
+		if run, err = a.readInto(a.d.pool.grow(run), next, min(missing, space, ChunkBytes)); err != nil {
 			return run[:before], nil // the error is handled once these records are next
 		}
 		added = run[before:]
@@ -147,7 +147,7 @@ func (a *attempt) ownBatches(buf []byte) (own []byte, later bool) {
 
 // handleReadError handles a failed read. It returns nil if the read should be retried.
 func (a *attempt) handleReadError(err error) error {
-	if errors.Is(err, segstore.ErrOffsetOutOfRange) && a.log.StartOffset() > a.next && len(a.flights) == 0 {
+	if errors.Is(err, segstore.ErrOffsetOutOfRange) && a.log.StartOffset() > a.next && len(a.inFlight) == 0 {
 		return nil // retention got there first; read will find the gap
 	}
 	if unreadable, ok := errors.AsType[*segstore.UnreadableError](err); ok {
@@ -159,7 +159,7 @@ func (a *attempt) handleReadError(err error) error {
 			return again
 		}
 	}
-	if !ok || len(a.flights) > 0 {
+	if !ok || len(a.inFlight) > 0 {
 		return fmt.Errorf("reading the log at offset %d: %w", a.next, err)
 	}
 	if lost.LastOffset < a.next || lost.LastOffset >= a.log.HighWatermark() {

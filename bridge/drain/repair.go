@@ -27,9 +27,9 @@ type Repairer interface {
 // errRepairing tells the attempt to wait until the next records have been restored.
 var errRepairing = errors.New("records lost on disk are being fetched from another replica")
 
-// repairing is the state of an attempt's wait for records that the local disk has lost. While it waits, the
+// repairWait is the state of an attempt's wait for records that the local disk has lost. While it waits, the
 // attempt holds no memory and does not read from the disk.
-type repairing struct {
+type repairWait struct {
 	ended  <-chan struct{} // nil if there is no Repairer
 	cancel func()
 	until  time.Time // when to try reading the log again
@@ -39,8 +39,8 @@ type repairing struct {
 	last   int64
 }
 
-func newRepairing(m Repairer) repairing {
-	w := repairing{cancel: func() {}, timer: time.NewTimer(time.Hour), first: -1}
+func newRepairWait(m Repairer) repairWait {
+	w := repairWait{cancel: func() {}, timer: time.NewTimer(time.Hour), first: -1}
 	w.timer.Stop()
 	if m != nil {
 		w.ended, w.cancel = m.WatchRepairs()
@@ -48,10 +48,10 @@ func newRepairing(m Repairer) repairing {
 	return w
 }
 
-func (m *repairing) isWaiting() bool { return time.Now().Before(m.until) }
+func (m *repairWait) isWaiting() bool { return time.Now().Before(m.until) }
 
 // retry ends the wait, because the records may have been restored.
-func (m *repairing) retry() { m.until = time.Time{} }
+func (m *repairWait) retry() { m.until = time.Time{} }
 
 // repair asks the Repairer to restore a range that the disk has lost. It returns nil if the range can now be
 // read, errRepairing if the attempt must wait, and lost if no replica has the records.
@@ -59,11 +59,11 @@ func (a *attempt) repair(lost *segstore.CorruptError) error {
 	if a.d.cfg.Repairer == nil || metadata.IsGatewayLocal(a.id.Stream) { // such a log has no replicas
 		return lost
 	}
-	w := &a.repairing
+	w := &a.repairWait
 	state := a.d.cfg.Repairer.Repair(a.id, lost.FirstOffset, lost.LastOffset)
 	again := lost.FirstOffset == w.first && lost.LastOffset == w.last
 	switch {
-	case state == repair.Nowhere:
+	case state == repair.Unrecoverable:
 		w.reason = ""
 		return lost
 	case state == repair.Repaired && !again:
@@ -82,7 +82,7 @@ func (a *attempt) awaitDisk(u *segstore.UnreadableError) error {
 // awaitRecords makes the attempt read again after RepairInterval, or when the next repair finishes. It
 // returns errRepairing.
 func (a *attempt) awaitRecords(reason string) error {
-	w := &a.repairing
+	w := &a.repairWait
 	w.reason = reason
 	w.until = time.Now().Add(RepairInterval)
 	w.timer.Reset(RepairInterval)

@@ -19,11 +19,11 @@ import (
 // damagedLog is a log whose disk has lost batches. It also acts as their Repairer.
 type damagedLog struct {
 	*fakeLog
-	mu    sync.Mutex
-	lost  map[int64]repair.State // state of each lost batch by base offset
-	asked int                    // number of calls to Repair
-	reads int                    // attempts to read a lost batch
-	ended chan struct{}
+	mu          sync.Mutex
+	lost        map[int64]repair.State // state of each lost batch by base offset
+	repairCalls int                    // number of calls to Repair
+	reads       int                    // attempts to read a lost batch
+	ended       chan struct{}
 
 	unreadable bool // the disk fails to read the batches, but has not lost them
 }
@@ -61,7 +61,7 @@ func (d *damagedLog) Read(offset int64, buf []byte, maxSize int) ([]byte, error)
 func (d *damagedLog) Repair(_ metadata.PartitionID, first, _ int64) repair.State {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.asked++
+	d.repairCalls++
 	return d.lost[first]
 }
 
@@ -80,7 +80,7 @@ func (d *damagedLog) setStates(state repair.State, notify bool) {
 }
 
 func startDamagedDrain(t *testing.T, r *damagedLog, m Repairer) *testDrain {
-	return startDrainOf(t, r, newFakeState(nil), Session{}, Config{Repairer: m})
+	return startDrainOf(t, r, newFakeState(nil), ProducerSession{}, Config{Repairer: m})
 }
 
 // TestRepair checks that a flow waits for records that the disk has lost, and continues in order once they
@@ -88,12 +88,12 @@ func startDamagedDrain(t *testing.T, r *damagedLog, m Repairer) *testDrain {
 func TestRepair(t *testing.T) {
 	for name, notify := range map[string]bool{"notified": true, "polled": false} {
 		runInBubble(t, name, func(t *testing.T) {
-			r := newDamagedLog(newFakeLog(t, 0, 6), repair.Underway, 20, 30)
+			r := newDamagedLog(newFakeLog(t, 0, 6), repair.InProgress, 20, 30)
 			b := startDamagedDrain(t, r, r)
 			wantBases(t, "before the lost records", b.respondAll(), 0, 10)
 			s := b.Status().Partitions[0]
-			if s.State != status.StateRepairing || !strings.Contains(s.Reason, "records 20 to 29") || s.Missed != 0 {
-				t.Fatalf("got state %q, reason %q and %d missed records, want %q and none", s.State, s.Reason, s.Missed, status.StateRepairing)
+			if s.State != status.DrainRepairing || !strings.Contains(s.Reason, "records 20 to 29") || s.Missed != 0 {
+				t.Fatalf("got state %q, reason %q and %d missed records, want %q and none", s.State, s.Reason, s.Missed, status.DrainRepairing)
 			}
 			r.grow(t, 1) // new records must not trigger another read
 			synctest.Wait()
@@ -109,7 +109,7 @@ func TestRepair(t *testing.T) {
 			if waited := time.Since(before); notify && waited > 0 {
 				t.Errorf("the flow resumed after %s, want immediately", waited)
 			}
-			if s := b.Status().Partitions[0]; s.State != status.StateIdle || s.Missed != 0 || s.Cursor != 70 {
+			if s := b.Status().Partitions[0]; s.State != status.DrainIdle || s.Missed != 0 || s.Cursor != 70 {
 				t.Errorf("unexpected status %+v", s)
 			}
 		})
@@ -122,23 +122,23 @@ func TestRepairOfOrphanedLogs(t *testing.T) {
 		runInBubble(t, stream, func(t *testing.T) {
 			log := newFakeLog(t, 0, 4)
 			log.stream = stream
-			r := newDamagedLog(log, repair.Underway, 10)
-			b := startDrainOf(t, r, newFakeState(nil), Session{Epoch: EpochForeign}, Config{Repairer: r})
+			r := newDamagedLog(log, repair.InProgress, 10)
+			b := startDrainOf(t, r, newFakeState(nil), ProducerSession{Epoch: EpochOrphaned}, Config{Repairer: r})
 			wantBases(t, "while the repair is under way", b.respondAll(), want...)
 		})
 	}
 }
 
-// TestRepairNowhere checks that lost records become a gap if no replica has them, or if there is no Repairer.
-func TestRepairNowhere(t *testing.T) {
+// TestRepairWithoutReplica checks that lost records become a gap if no replica has them, or if there is no Repairer.
+func TestRepairWithoutReplica(t *testing.T) {
 	for name, hasRepairer := range map[string]bool{"no replica has them": true, "no Repairer": false} {
 		runInBubble(t, name, func(t *testing.T) {
-			r := newDamagedLog(newFakeLog(t, 0, 4), repair.Underway, 10)
+			r := newDamagedLog(newFakeLog(t, 0, 4), repair.InProgress, 10)
 			var m Repairer
 			if hasRepairer {
 				m = r
 				defer func() {
-					if r.asked == 0 {
+					if r.repairCalls == 0 {
 						t.Error("Repair was not called")
 					}
 				}()
@@ -147,7 +147,7 @@ func TestRepairNowhere(t *testing.T) {
 			first := b.respondAll()
 			if hasRepairer {
 				wantBases(t, "at first", first, 0)
-				r.setStates(repair.Nowhere, true)
+				r.setStates(repair.Unrecoverable, true)
 				first = append(first, b.respondAll()...)
 			}
 			wantBases(t, "all", first, 0, 20, 30)
@@ -162,7 +162,7 @@ func TestRepairNowhere(t *testing.T) {
 // instead of discarding it.
 func TestRepairFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newDamagedLog(newFakeLog(t, 0, 3), repair.Underway, 10)
+		r := newDamagedLog(newFakeLog(t, 0, 3), repair.InProgress, 10)
 		b := startDamagedDrain(t, r, falseRepairer{r})
 		wantBases(t, "before", b.respondAll(), 0)
 		time.Sleep(10*RepairInterval + RepairInterval/2)
@@ -170,7 +170,7 @@ func TestRepairFails(t *testing.T) {
 		if r.reads > 15 {
 			t.Errorf("%d reads in ten seconds, want at most 15", r.reads)
 		}
-		if s := b.Status().Partitions[0]; s.State != status.StateRepairing || s.Missed != 0 {
+		if s := b.Status().Partitions[0]; s.State != status.DrainRepairing || s.Missed != 0 {
 			t.Errorf("unexpected status %+v", s)
 		}
 		r.setStates(repair.Repaired, true)
@@ -187,7 +187,7 @@ func (falseRepairer) Repair(metadata.PartitionID, int64, int64) repair.State { r
 // The flow still waits for the next lost range.
 func TestRepairSkip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newDamagedLog(newFakeLog(t, 0, 8), repair.Underway, 20, 60)
+		r := newDamagedLog(newFakeLog(t, 0, 8), repair.InProgress, 20, 60)
 		b := startDamagedDrain(t, r, r)
 		wantBases(t, "before the lost records", b.respondAll(), 0, 10)
 		if err := b.Pause(t.Context(), testPartition, true); err != nil {
@@ -202,7 +202,7 @@ func TestRepairSkip(t *testing.T) {
 			t.Fatalf("Skip: got %+v, %v; want 10 records", s, err)
 		}
 		wantBases(t, "skipped", b.respondAll(), 30, 40, 50)
-		if st := b.Status().Partitions[0]; st.State != status.StateRepairing || st.Skipped != 10 || st.Missed != 0 {
+		if st := b.Status().Partitions[0]; st.State != status.DrainRepairing || st.Skipped != 10 || st.Missed != 0 {
 			t.Errorf("unexpected status %+v", st)
 		}
 	})
@@ -212,7 +212,7 @@ func TestRepairSkip(t *testing.T) {
 // position.
 func TestRepairStop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newDamagedLog(newFakeLog(t, 0, 3), repair.Underway, 10)
+		r := newDamagedLog(newFakeLog(t, 0, 3), repair.InProgress, 10)
 		b := startDamagedDrain(t, r, r)
 		wantBases(t, "before", b.respondAll(), 0)
 		before := time.Now()
@@ -230,14 +230,14 @@ func TestRepairStop(t *testing.T) {
 func TestUnreadableRecords(t *testing.T) {
 	for name, want := range map[string][]int64{"disk recovers": {20, 30, 40, 50}, "operator skips": {30, 40, 50}} {
 		runInBubble(t, name, func(t *testing.T) {
-			r := newDamagedLog(newFakeLog(t, 0, 6), repair.Nowhere, 20)
+			r := newDamagedLog(newFakeLog(t, 0, 6), repair.Unrecoverable, 20)
 			r.unreadable = true
 			b := startDamagedDrain(t, r, r)
 			wantBases(t, "before the unreadable records", b.respondAll(), 0, 10)
 			time.Sleep(time.Hour)
 			wantBases(t, "an hour later", b.respondAll())
-			if s := b.Status().Partitions[0]; s.State != status.StateRepairing || !strings.Contains(s.Reason, "records 20 to 29") {
-				t.Fatalf("got state %q and reason %q, want %q and the offsets", s.State, s.Reason, status.StateRepairing)
+			if s := b.Status().Partitions[0]; s.State != status.DrainRepairing || !strings.Contains(s.Reason, "records 20 to 29") {
+				t.Fatalf("got state %q and reason %q, want %q and the offsets", s.State, s.Reason, status.DrainRepairing)
 			}
 			if name == "disk recovers" {
 				r.setStates(repair.Repaired, false)

@@ -19,8 +19,8 @@ const (
 	MaxScanBytes = 32 << 20
 	MaxScanTime  = time.Minute
 	ScanPeriod   = time.Hour
-	// dailyShare stops scans once they have read 1/dailyShare of the uplink's remaining daily budget.
-	dailyShare = 4
+	// dailyDivisor stops scans once they have read 1/dailyDivisor of the uplink's remaining daily budget.
+	dailyDivisor = 4
 	// shortScanBytes limits a scan whose only benefit is to avoid resending records. See lookup.short.
 	shortScanBytes = 1 << 20
 )
@@ -28,14 +28,14 @@ const (
 // Fetch sizes and retries for a scan.
 const (
 	// The fetch size doubles from minFetchBytes up to maxFetchBytes as long as each fetch takes less than
-	// fetchQuick.
+	// fastFetch.
 	minFetchBytes = 16 << 10
 	maxFetchBytes = 1 << 20
-	fetchQuick    = 2 * time.Second
+	fastFetch     = 2 * time.Second
 	// An empty fetch is tried up to maxEmptyFetches times, because that is how a broker responds to a client
 	// that is over its quota.
 	maxEmptyFetches = 3
-	emptyFetchPause = time.Second
+	emptyFetchDelay = time.Second
 	// minBackwardSpan is the number of offsets covered by the second step of a backward scan. The first step
 	// covers one offset, and later steps double in size.
 	minBackwardSpan = 1024
@@ -71,7 +71,7 @@ func (l *lookup) mayScan() (bool, error) {
 		return false, errPaced
 	}
 	if limiter.DailyBytes > 0 {
-		maxBytes = min(maxBytes, (limiter.DailyBytes-limiter.BytesToday)/dailyShare)
+		maxBytes = min(maxBytes, (limiter.DailyBytes-limiter.BytesToday)/dailyDivisor)
 	}
 	shortDone := l.short && l.read >= shortScanBytes
 	return !shortDone && !l.scanned.isSpent(maxBytes), nil
@@ -97,9 +97,9 @@ func (c *Cursor) hasSent(h *batch.Header) bool {
 	return h.Producer.ID == c.Producer && h.Producer.Epoch == c.ProducerEpoch
 }
 
-// scan describes which of a flow's records were found in a section of the upstream partition. The zero value
+// scanResult describes which of a flow's records were found in a section of the upstream partition. The zero value
 // describes an empty section.
-type scan struct {
+type scanResult struct {
 	first, next int64 // local offsets of the first record found and after the last one; next is 0 if none was found
 	end         int64 // upstream offset after the last record found
 	// The remaining fields describe the part of the section after the last batch found.
@@ -107,17 +107,17 @@ type scan struct {
 	hasAnonymous bool // it contains a batch without a producer ID
 }
 
-func (s scan) isFound() bool { return s.next > 0 }
+func (s scanResult) isFound() bool { return s.next > 0 }
 
 // isPartial reports whether a scan may have missed later batches of its flow. A batch without a producer ID
 // could be one of them, unless the upstream is known to preserve producer IDs.
-func (l *lookup) isPartial(s scan) bool {
+func (l *lookup) isPartial(s scanResult) bool {
 	keepsIDs := l.canList || l.servesIDs
 	return s.hasGaps || s.hasAnonymous && !keepsIDs
 }
 
 // followedBy combines s with the result for the section that immediately follows it.
-func (s scan) followedBy(later scan) scan {
+func (s scanResult) followedBy(later scanResult) scanResult {
 	if later.next >= max(s.next, 1) {
 		return later
 	}
@@ -126,12 +126,12 @@ func (s scan) followedBy(later scan) scan {
 }
 
 // moveCursor moves c past the last record found.
-func (s scan) moveCursor(c *Cursor) {
+func (s scanResult) moveCursor(c *Cursor) {
 	c.Position, c.UpstreamOffset, c.Anchored, c.Horizon = s.next, s.end, true, 0
 }
 
 // add records a batch of the flow with cursor c. If c is nil, it only records that a batch was found.
-func (s *scan) add(c *Cursor, h *batch.Header) {
+func (s *scanResult) add(c *Cursor, h *batch.Header) {
 	if c == nil {
 		s.next = math.MaxInt64
 		return
@@ -148,14 +148,14 @@ func (s *scan) add(c *Cursor, h *batch.Header) {
 // scan reads the batches at upstream offsets [from, to), stopping early once it has found the flow's records
 // up to the local offset until. If c is nil, it stops at the first batch that has any producer ID. A scan of
 // a single offset runs even if the budget is exhausted. The caller must have called readBounds.
-func (l *lookup) scan(ctx context.Context, c *Cursor, from, to, until int64) (s scan, err error) {
-	isSingle := to-from == 1
+func (l *lookup) scan(ctx context.Context, c *Cursor, from, to, until int64) (s scanResult, err error) {
+	single := to-from == 1
 	if to == unknownOffset {
-		return scan{hasGaps: true}, nil
+		return scanResult{hasGaps: true}, nil
 	}
 	s.hasGaps = from < min(l.start, to)
 	for from = max(from, l.start); from < to && !(s.isFound() && s.next >= until); {
-		headers, err := l.fetch(ctx, c, from, isSingle)
+		headers, err := l.fetch(ctx, c, from, single)
 		if err != nil {
 			return s, err
 		}
@@ -182,10 +182,10 @@ func (l *lookup) scan(ctx context.Context, c *Cursor, from, to, until int64) (s 
 // fetch returns the headers of the upstream's batches starting at offset, and charges them to the budget. If
 // single is true, only the first header is needed. The result is empty if the upstream serves nothing or the
 // budget is exhausted.
-func (l *lookup) fetch(ctx context.Context, c *Cursor, offset int64, isSingle bool) (headers []batch.Header, err error) {
+func (l *lookup) fetch(ctx context.Context, c *Cursor, offset int64, single bool) (headers []batch.Header, err error) {
 	size := max(l.fetchBytes, minFetchBytes)
 	mayRead := !l.cannotScan
-	if isSingle {
+	if single {
 		size = 1
 	} else if mayRead {
 		mayRead, err = l.mayScan()
@@ -194,13 +194,13 @@ func (l *lookup) fetch(ctx context.Context, c *Cursor, offset int64, isSingle bo
 		return nil, err
 	}
 	var bytes int
-	began := time.Now()
+	start := time.Now()
 	for tries := 1; ; tries++ {
 		headers, bytes, err = l.up.Reader.Headers(ctx, offset, size)
 		if err != nil || len(headers) > 0 || tries == maxEmptyFetches {
 			break
 		}
-		if err = retry.Sleep(ctx, emptyFetchPause); err != nil {
+		if err = retry.Sleep(ctx, emptyFetchDelay); err != nil {
 			break
 		}
 	}
@@ -208,11 +208,11 @@ func (l *lookup) fetch(ctx context.Context, c *Cursor, offset int64, isSingle bo
 		l.cannotRead, l.cannotScan = true, true
 		return nil, nil
 	}
-	if !isSingle {
-		took := time.Since(began)
+	if !single {
+		took := time.Since(start)
 		l.scanned.spend(c, headers, bytes, took)
 		l.read += int64(bytes)
-		if took < fetchQuick {
+		if took < fastFetch {
 			l.fetchBytes = min(2*size, maxFetchBytes)
 		}
 	}
@@ -221,32 +221,32 @@ func (l *lookup) fetch(ctx context.Context, c *Cursor, offset int64, isSingle bo
 
 // scanBackward finds a flow's last batches before the upstream offset to. It reads backward as far as the
 // earliest offset at which the flow's first stored record could be.
-func (l *lookup) scanBackward(ctx context.Context, r *flowRecord, to int64) (s scan, err error) {
-	floor, cut, err := l.floorOf(ctx, max(r.firstSent(), l.log.StartOffset()))
+func (l *lookup) scanBackward(ctx context.Context, r *flowState, to int64) (s scanResult, err error) {
+	floor, truncated, err := l.scanFloor(ctx, max(r.firstSent(), l.log.StartOffset()))
 	for span := int64(1); err == nil && to > floor && !s.isFound(); span = min(max(2*span, minBackwardSpan), to) {
-		var before scan
+		var before scanResult
 		from := max(floor, to-span)
 		before, err = l.scan(ctx, &r.Cursor, from, to, math.MaxInt64)
 		s, to = before.followedBy(s), from
 	}
-	s.hasGaps = s.hasGaps || cut && !s.isFound()
+	s.hasGaps = s.hasGaps || truncated && !s.isFound()
 	return s, err
 }
 
 // maxClockSkew is the clock difference that is considered normal between the gateways of a site.
 const maxClockSkew = time.Minute
 
-// floorOf uses the timestamp of the stored record at offset to find a lower bound on the upstream offset of
+// scanFloor uses the timestamp of the stored record at offset to find a lower bound on the upstream offset of
 // that record and of any sent after it. truncated reports whether the record could have been in the part of
 // the log that upstream retention has deleted.
-func (l *lookup) floorOf(ctx context.Context, offset int64) (floor int64, cut bool, err error) {
+func (l *lookup) scanFloor(ctx context.Context, offset int64) (floor int64, truncated bool, err error) {
 	if offset >= l.log.EndOffset() {
 		return l.end, false, nil
 	}
 	floor = l.start
 	r, ok := l.recordAt(ctx, offset)
-	isInFuture := r.Timestamp > l.upstreamTime().Add(maxClockSkew).UnixMilli() // it may have been sent with an earlier timestamp
-	if ok && r.Timestamp > 0 && !isInFuture {
+	inFuture := r.Timestamp > l.upstreamTime().Add(maxClockSkew).UnixMilli() // it may have been sent with an earlier timestamp
+	if ok && r.Timestamp > 0 && !inFuture {
 		switch at, err := l.up.Reader.OffsetForTime(ctx, r.Timestamp); {
 		case err == nil:
 			floor = max(floor, min(at, l.end))

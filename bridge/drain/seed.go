@@ -6,7 +6,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// seeds holds the seeds that all replicas of a log share (see [Session.Seed]). The seed changes with each
+// seeds holds the seeds that all replicas of a log share (see [ProducerSession.Seed]). The seed changes with each
 // cluster generation (see metadata.BeginGeneration), so the seeds of several generations are kept until the
 // drain starts its next producer session.
 type seeds struct {
@@ -60,8 +60,8 @@ func (s *seeds) learn(epoch int32, seed int64) {
 	}
 }
 
-// seedOf derives the seed of a flow from the log's seed, the flow's leader epoch and its first offset.
-func seedOf(log int64, epoch int32, begin int64) int64 {
+// deriveSeed derives the seed of a flow from the log's seed, the flow's leader epoch and its first offset.
+func deriveSeed(log int64, epoch int32, begin int64) int64 {
 	c := Cursor{Seed: log}
 	return c.derive(epoch, begin)
 }
@@ -70,29 +70,29 @@ func seedOf(log int64, epoch int32, begin int64) int64 {
 // is empty if the log has never been drained. A checkpoint that can't be decoded is returned unchanged,
 // leaving [Drainer.Add] to report the error.
 func LearnSeed(stored []byte, epoch int32, seed int64) []byte {
-	r := newRecord(0)
+	r := newCheckpoint(0)
 	if len(stored) > 0 {
 		var err error
-		if r, err = decodeRecord(stored); err != nil {
+		if r, err = decodeCheckpoint(stored); err != nil {
 			return stored
 		}
 	}
 	r.Seeds.learn(epoch, seed)
 	if r.Live.LogEpoch < 0 && r.Live.Fresh { // deterministic, so repeated calls return the same bytes and cause only one write
-		r.Live.Seed = seedOf(r.Seeds.Seed, 0, 0)
+		r.Live.Seed = deriveSeed(r.Seeds.Seed, 0, 0)
 		r.Live.Producer = r.Live.Seed
 	}
 	return r.encode()
 }
 
-// Undrained returns the encoded checkpoint of a log that starts at offset start and has never been drained.
+// ResetCheckpoint returns the encoded checkpoint of a log that starts at offset start and has never been drained.
 // It carries over the seeds from stored, and returns nil if there are none.
-func Undrained(stored []byte, start int64) []byte {
-	old, err := decodeRecord(stored)
+func ResetCheckpoint(stored []byte, start int64) []byte {
+	old, err := decodeCheckpoint(stored)
 	if len(stored) == 0 || err != nil || old.Seeds.Seed == 0 {
 		return nil
 	}
-	r := newRecord(start)
+	r := newCheckpoint(start)
 	r.Seeds = old.Seeds
 	return r.encode()
 }

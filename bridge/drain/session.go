@@ -8,7 +8,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Session is a period during which one gateway leads a partition's log. Each session has its own flow and
+// ProducerSession is a period during which one gateway leads a partition's log. Each session has its own flow and
 // producer ID. Otherwise, new records could be given sequence numbers that are already in use after a disk
 // has been cloned or restored from an older image, or after a site has lost records:
 //
@@ -19,18 +19,18 @@ import (
 //
 // If two gateways have the same range, both send it with the same producer ID and sequence numbers, and the
 // upstream stores it once.
-type Session struct {
-	// Epoch is the log's leader epoch, or EpochForeign. Records from later epochs belong to later sessions.
+type ProducerSession struct {
+	// Epoch is the log's leader epoch, or EpochOrphaned. Records from later epochs belong to later sessions.
 	Epoch int32
-	// Alone is true if the log has no other replicas. Every process start then opens a new session regardless
+	// Standalone is true if the log has no other replicas. Every process start then opens a new session regardless
 	// of the epoch, because the disk may be a clone or an older image.
-	Alone bool
+	Standalone bool
 	// Seed is a number shared by all replicas of the log, or 0 if there are no other replicas. The producer
 	// ID for each leader epoch is derived from it, so a gateway that has left its site sends the records on
 	// its disk under the same producer IDs as the site.
 	Seed int64
-	// Dir is the ID of the data directory, which is used if Seed is 0. Copies of a disk have the same ID.
-	Dir string
+	// StoreID is the ID of the data directory, which is used if Seed is 0. Copies of a disk have the same ID.
+	StoreID string
 	// Private is true if this process generated the cursor's seed and the cursor will not outlive the
 	// process. No one else can have sent records under its producer IDs, so lookups don't search for any.
 	Private bool
@@ -39,8 +39,8 @@ type Session struct {
 }
 
 const (
-	// EpochForeign is the epoch of an orphaned log. Its session is the log's last.
-	EpochForeign = math.MaxInt32
+	// EpochOrphaned is the epoch of an orphaned log. Its session is the log's last.
+	EpochOrphaned = math.MaxInt32
 	// EpochStored does not start a session. It is for a drainer that is never run, and only reads or modifies
 	// the checkpoint.
 	EpochStored = -1
@@ -48,27 +48,27 @@ const (
 
 // begin starts a new live flow for the session t, and reports whether it did. The flow stays the same
 // throughout a session, even if the drain moves to another gateway.
-func (r *checkpoint) begin(t Session, log Log) bool {
-	isPartialCopy := t.Epoch == EpochForeign && r.Live.From > log.EndOffset() // of an orphaned log whose original is lost
-	sameSession := r.Live.LogEpoch == t.Epoch && !t.Alone && !isPartialCopy
+func (r *checkpoint) begin(t ProducerSession, log Log) bool {
+	partialCopy := t.Epoch == EpochOrphaned && r.Live.From > log.EndOffset() // of an orphaned log whose original is lost
+	sameSession := r.Live.LogEpoch == t.Epoch && !t.Standalone && !partialCopy
 	if t.Epoch == EpochStored || sameSession {
 		return false
 	}
 	r.undoSession(log)
-	hasOrphanDoubts := r.Doubted != nil && r.Doubted.Doubt != DoubtUnknown
-	if t.Epoch == EpochForeign && !hasOrphanDoubts && !isPartialCopy {
-		r.Doubted = r.Doubted.with(r.doubtsOf(log, t.Acked))
+	hasOrphanDuplicates := r.Duplicates != nil && r.Duplicates.Doubt != DoubtUnknown
+	if t.Epoch == EpochOrphaned && !hasOrphanDuplicates && !partialCopy {
+		r.Duplicates = r.Duplicates.with(r.orphanDuplicates(log, t.Acked))
 	}
 	r.Seeds.learn(t.Epoch, t.Seed)
 	previous := *r
 	r.Fork = nil
-	at := max(r.endOf(log), log.StartOffset())
-	needsProducer := r.Seeds.Seed == 0 && t.Dir != "" && r.lacksProducer()
-	if needsProducer && r.assignProducer(t.Dir, log) {
+	at := max(r.sessionEnd(log), log.StartOffset())
+	needsProducer := r.Seeds.Seed == 0 && t.StoreID != "" && r.lacksProducer()
+	if needsProducer && r.assignProducer(t.StoreID, log) {
 		at = log.HighWatermark()
 	}
-	if t.Alone {
-		r.Proof.To = min(r.Proof.To, at) // new records may reuse the epoch and offsets of lost ones
+	if t.Standalone {
+		r.LastAcked.To = min(r.LastAcked.To, at) // new records may reuse the epoch and offsets of lost ones
 	}
 	r.removeMissing(at, log.StartOffset())
 	if log.EndOffset() == 0 {
@@ -77,20 +77,20 @@ func (r *checkpoint) begin(t Session, log Log) bool {
 	if old := r.Live; old.From < at {
 		old.End, old.Skip = at, min(old.Skip, at) // the log may now have different records from this offset onward
 		if old.Position >= at {
-			r.remember(old)
-		} else if !r.add(old) {
+			r.addDrained(old)
+		} else if !r.addRange(old) {
 			r.Live.LogEpoch = t.Epoch // too many ranges, so keep the existing flow
 			return true
 		}
 	}
-	r.Live = flowRecord{From: at, Cursor: r.Live.next(at)}
+	r.Live = flowState{From: at, Cursor: r.Live.next(at)}
 	r.Live.LogEpoch = t.Epoch
 	if r.Seeds.Seed != 0 {
 		r.splitByEpoch(t.Epoch, log)
 	}
 	r.Seeds = seeds{Seed: r.Seeds.at(t.Epoch)} // records from earlier epochs now have their own flows
-	if !t.Alone && t.Epoch != EpochForeign {
-		r.Fork = r.forkOf(&previous, at, log)
+	if !t.Standalone && t.Epoch != EpochOrphaned {
+		r.Fork = r.newFork(&previous, at, log)
 	}
 	return true
 }
@@ -102,7 +102,7 @@ func (r *checkpoint) lacksProducer() bool { return r.Live.LogEpoch < 0 && !r.Liv
 // assignProducer assigns a producer ID to records that have none, and returns false if there are no such
 // records. The ID depends on the last batch, so copies of a disk get the same ID unless records have been
 // added since the copy was made.
-func (r *checkpoint) assignProducer(dir string, log Log) bool {
+func (r *checkpoint) assignProducer(storeID string, log Log) bool {
 	p, begin, end := log.Partition(), max(r.Live.Position, log.StartOffset()), log.HighWatermark()
 	if begin >= end {
 		return false
@@ -116,7 +116,7 @@ func (r *checkpoint) assignProducer(dir string, log Log) bool {
 		return false
 	}
 	r.Live.Cursor = r.Live.next(begin)
-	r.Live.Seed = new(Cursor).derive(dir, metadata.Origin(p.Stream), p.Partition, begin, end, h.CRC)
+	r.Live.Seed = new(Cursor).derive(storeID, metadata.Origin(p.Stream), p.Partition, begin, end, h.CRC)
 	r.Live.Producer = r.Live.Seed
 	return true
 }
@@ -127,16 +127,16 @@ func (r *checkpoint) splitByEpoch(session int32, log Log) {
 	from := r.Live.From
 	older := r.Older
 	for end, epoch := log.EndOffset(), session; ; {
-		found, behind := log.EndOffsetForEpoch(epoch - 1)
-		begin := max(behind, from)
-		flow := flowRecord{From: begin, End: end, Cursor: r.Live.next(begin)}
-		flow.LogEpoch, flow.Seed = epoch, seedOf(r.Seeds.at(epoch), epoch, begin)
+		found, foundEnd := log.EndOffsetForEpoch(epoch - 1)
+		begin := max(foundEnd, from)
+		flow := flowState{From: begin, End: end, Cursor: r.Live.next(begin)}
+		flow.LogEpoch, flow.Seed = epoch, deriveSeed(r.Seeds.at(epoch), epoch, begin)
 		if flow.Producer = flow.Seed; epoch == session {
 			flow.End = 0
 			r.Live = flow
-		} else if flow.From < flow.End && !r.add(flow) {
+		} else if flow.From < flow.End && !r.addRange(flow) {
 			r.Older = older // too many ranges, so use one flow for all records
-			r.Live = flowRecord{From: from, Cursor: r.Live.next(from)}
+			r.Live = flowState{From: from, Cursor: r.Live.next(from)}
 			return
 		}
 		if found < 0 || begin == from {
@@ -146,8 +146,8 @@ func (r *checkpoint) splitByEpoch(session int32, log Log) {
 	}
 }
 
-// endOf returns the offset after the last record in log that belongs to the live flow's session.
-func (r *checkpoint) endOf(log Log) int64 {
+// sessionEnd returns the offset after the last record in log that belongs to the live flow's session.
+func (r *checkpoint) sessionEnd(log Log) int64 {
 	switch {
 	case r.Live.LogEpoch < 0 && r.Live.IsOpened(): // the epoch of the sent records is unknown
 		return log.EndOffset()
@@ -167,8 +167,8 @@ func (r *checkpoint) removeMissing(end, start int64) {
 			r.Counts.Abandoned.add(oneRange(n), 1)
 		}
 	}
-	shorten := func(ranges []flowRecord) []flowRecord {
-		var kept []flowRecord
+	shorten := func(ranges []flowState) []flowState {
+		var kept []flowState
 		for _, f := range ranges {
 			if f.End = min(f.End, end); f.From < f.End {
 				kept = append(kept, f)
@@ -182,18 +182,18 @@ func (r *checkpoint) removeMissing(end, start int64) {
 		if f.Skip = min(f.Skip, f.End); f.Position < f.End {
 			r.Older = append(r.Older, f)
 		} else {
-			r.remember(f)
+			r.addDrained(f)
 		}
 	}
-	r.Drained = slices.DeleteFunc(shorten(r.Drained), func(f flowRecord) bool { return f.End < start }) // a fork may continue one that ends there
+	r.Drained = slices.DeleteFunc(shorten(r.Drained), func(f flowState) bool { return f.End < start }) // a fork may continue one that ends there
 }
 
-// add adds an undrained range, and returns false if there are too many. To make space, it merges the two
+// addRange adds an undrained range, and returns false if there are too many. To make space, it merges the two
 // newest adjacent ranges that have never been sent. Merging changes their producer ID, and the newest ranges
 // are the least likely to exist on older disk images.
-func (r *checkpoint) add(f flowRecord) bool {
+func (r *checkpoint) addRange(f flowState) bool {
 	all := slices.Clone(r.Older)
-	at, _ := slices.BinarySearchFunc(all, f, flowRecord.compare)
+	at, _ := slices.BinarySearchFunc(all, f, flowState.compare)
 	all = slices.Insert(all, at, f)
 	for i := len(all) - 1; len(all) > maxRanges && i > 0; i-- {
 		if a, b := &all[i-1], &all[i]; !a.IsOpened() && !b.IsOpened() && a.End == b.From {
@@ -209,14 +209,14 @@ func (r *checkpoint) add(f flowRecord) bool {
 	return true
 }
 
-// remember adds a range to the drained list. If the list gets too long, it merges two neighbors, of which
+// addDrained adds a range to the drained list. If the list gets too long, it merges two neighbors, of which
 // only the newer keeps its producer ID. If no two can be merged, it drops the oldest range.
-func (r *checkpoint) remember(f flowRecord) {
+func (r *checkpoint) addDrained(f flowState) {
 	if f.From >= f.End {
 		return
 	}
 	f.Position, f.InDoubt, f.Skip, f.AckedAt = f.End, false, 0, 0
-	at, _ := slices.BinarySearchFunc(r.Drained, f, flowRecord.compare)
+	at, _ := slices.BinarySearchFunc(r.Drained, f, flowState.compare)
 	all := slices.Insert(slices.Clone(r.Drained), at, f)
 	for limit := max(1, min(MaxDrained, maxRanges-len(r.Older))); len(all) > limit; {
 		i := r.smallestPair(all)
@@ -230,14 +230,14 @@ func (r *checkpoint) remember(f flowRecord) {
 
 // smallestPair returns the index of the first of two neighboring drained ranges that can be merged, or -1. It
 // picks the pair with the fewest records, because all of them are resent if the upstream loses any.
-func (r *checkpoint) smallestPair(drained []flowRecord) int {
+func (r *checkpoint) smallestPair(drained []flowState) int {
 	best, fewest := -1, int64(math.MaxInt64)
 	for i := range len(drained) - 1 {
 		a, b := &drained[i], &drained[i+1]
-		isBetween := func(o flowRecord) bool { return a.From < o.From && o.From < b.From }
-		areNeighbors := !a.Target.IsElsewhere(b.Target) && !slices.ContainsFunc(r.Older, isBetween)
-		isLater := max(a.UpstreamOffset, a.Horizon) <= max(b.UpstreamOffset, b.Horizon) // so if b is intact, a is too
-		if records := b.End - a.From; areNeighbors && isLater && records < fewest {
+		isBetween := func(o flowState) bool { return a.From < o.From && o.From < b.From }
+		areNeighbors := !a.Target.IsDifferentTopic(b.Target) && !slices.ContainsFunc(r.Older, isBetween)
+		storedLater := max(a.UpstreamOffset, a.Horizon) <= max(b.UpstreamOffset, b.Horizon) // so if b is intact, a is too
+		if records := b.End - a.From; areNeighbors && storedLater && records < fewest {
 			best, fewest = i, records
 		}
 	}

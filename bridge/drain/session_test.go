@@ -34,8 +34,8 @@ func (td *testDrain) drainAll() map[int64]int64 {
 // TestSessions checks that a producer session ends with the gateway's process or its leadership. Older
 // records keep their producer ID, and new ones get a different ID.
 func TestSessions(t *testing.T) {
-	for name, sessions := range map[string][2]Session{
-		"standalone gateway": {{Alone: true}, {Epoch: 1, Alone: true}},
+	for name, sessions := range map[string][2]ProducerSession{
+		"standalone gateway": {{Standalone: true}, {Epoch: 1, Standalone: true}},
 		"site":               {{Epoch: 0}, {Epoch: 1}},
 	} {
 		runInBubble(t, name, func(t *testing.T) {
@@ -66,7 +66,7 @@ func TestSameSession(t *testing.T) {
 		b.sink.take()
 		b.stop()
 		log.grow(t, 1)
-		again := startDrainWith(t, log, b.state, Session{}, Config{Sink: b.sink})
+		again := startDrainWith(t, log, b.state, ProducerSession{}, Config{Sink: b.sink})
 		if seen := again.drainAll(); seen[10] != 1 || seen[60] != 1 {
 			t.Errorf("got producers by offset %v, want 1 for all", seen)
 		}
@@ -99,7 +99,7 @@ func TestUnclean(t *testing.T) {
 		b.respond(b.sink.take())
 		b.stop()
 		log.replaceEnd(t, 40, 5)
-		again := startDrainWith(t, log, b.state, Session{Epoch: 1}, Config{Sink: b.sink})
+		again := startDrainWith(t, log, b.state, ProducerSession{Epoch: 1}, Config{Sink: b.sink})
 		sent := again.sink.take()
 		wantBases(t, "after the election", sent, 40)
 		if s := sent[0]; s.id != 2 || s.sequence != 0 {
@@ -117,14 +117,14 @@ func TestUncleanFlows(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 20)
 		log.fresh = true
-		b := startDrainWith(t, log, nil, Session{}, liveFirst)
+		b := startDrainWith(t, log, nil, ProducerSession{}, liveFirst)
 		b.respond(b.sink.take())
 		b.sink.take()
 		log.grow(t, 2)
-		b.respond(ofFlow(Live, b.sink.take()))
+		b.respond(filterFlow(Live, b.sink.take()))
 		b.stop()
 		log.replaceEnd(t, 150, 10)
-		again := startDrainWith(t, log, b.state, Session{Epoch: 1}, Config{Order: OrderLiveFirst, Sink: b.sink})
+		again := startDrainWith(t, log, b.state, ProducerSession{Epoch: 1}, Config{Order: OrderLiveFirst, Sink: b.sink})
 		seen := again.drainAll()
 		for o := int64(10); o < 250; o += 10 {
 			if id := seen[o]; o < 150 && id != 1 || o >= 150 && id < 3 {
@@ -137,9 +137,9 @@ func TestUncleanFlows(t *testing.T) {
 	})
 }
 
-// TestForeign checks that a gateway that has left its site sends the records on its disk under the same
+// TestOrphanedLog checks that a gateway that has left its site sends the records on its disk under the same
 // producer IDs as the site, even if the site had not started to drain them.
-func TestForeign(t *testing.T) {
+func TestOrphanedLog(t *testing.T) {
 	for _, c := range []struct {
 		name                   string
 		drained, newGeneration bool // some records are drained; the site then starts a new generation (see metadata.BeginGeneration)
@@ -153,7 +153,7 @@ func TestForeign(t *testing.T) {
 			if !c.drained {
 				sink.fail = errors.New("uplink is down")
 			}
-			b := startDrainWith(t, log, state, Session{Seed: 7}, Config{Sink: sink})
+			b := startDrainWith(t, log, state, ProducerSession{Seed: 7}, Config{Sink: sink})
 			log.grow(t, 3)
 			if c.drained {
 				b.respond(sink.take())
@@ -168,10 +168,10 @@ func TestForeign(t *testing.T) {
 				log.grow(t, 3)
 			}
 			leftState := &fakeState{values: maps.Clone(state.values)}
-			session := Session{Epoch: 2, Seed: 7}
+			session := ProducerSession{Epoch: 2, Seed: 7}
 			if c.newGeneration {
 				log.epoch += metadata.EpochGap
-				session = Session{Epoch: log.epoch, Seed: 9}
+				session = ProducerSession{Epoch: log.epoch, Seed: 9}
 			}
 			if c.later { // records from two leaders, before the drain has started a session
 				leftState.Put(StateKey(testPartition), LearnSeed(leftState.Get(StateKey(testPartition)), log.epoch, 9))
@@ -181,7 +181,7 @@ func TestForeign(t *testing.T) {
 				session.Epoch = log.epoch
 			}
 			site := startDrainWith(t, log, state, session, Config{Sink: &fakeSink{ownIDs: true}})
-			left := startDrainWith(t, log, leftState, Session{Epoch: EpochForeign}, Config{Sink: &fakeSink{ownIDs: true}})
+			left := startDrainWith(t, log, leftState, ProducerSession{Epoch: EpochOrphaned}, Config{Sink: &fakeSink{ownIDs: true}})
 			if a, b := site.drainAll(), left.drainAll(); !maps.Equal(a, b) || len(a) < 8 {
 				t.Errorf("producers by offset: the site has %v, the gateway that left %v; want the same for at least 8 batches", a, b)
 			}
@@ -189,20 +189,20 @@ func TestForeign(t *testing.T) {
 	}
 }
 
-// TestForeignFirstSession has a gateway leave its site before anything was drained, after which the site
+// TestOrphanedLogFirstSession has a gateway leave its site before anything was drained, after which the site
 // starts a new generation. Both must send the same records under the same producer IDs.
-func TestForeignFirstSession(t *testing.T) {
+func TestOrphanedLogFirstSession(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 3)
 		log.epoch++
 		log.grow(t, 3)
 		saved := LearnSeed(nil, log.epoch, 7)
-		producersOf := func(stored []byte, session Session) map[int64]int64 {
+		producersOf := func(stored []byte, session ProducerSession) map[int64]int64 {
 			state := newFakeState(stored)
 			return startDrainWith(t, log, state, session, Config{Sink: &fakeSink{ownIDs: true}}).drainAll()
 		}
-		left := producersOf(saved, Session{Epoch: EpochForeign})
-		site := producersOf(Undrained(saved, 0), Session{Epoch: log.epoch + metadata.EpochGap, Seed: 9})
+		left := producersOf(saved, ProducerSession{Epoch: EpochOrphaned})
+		site := producersOf(ResetCheckpoint(saved, 0), ProducerSession{Epoch: log.epoch + metadata.EpochGap, Seed: 9})
 		if !maps.Equal(site, left) || len(left) != 6 {
 			t.Errorf("producers by offset: the site has %v, the gateway that left %v; want the same for 6 batches", site, left)
 		}
@@ -222,14 +222,14 @@ func TestCopiedBacklog(t *testing.T) {
 					log.grow(t, 1)
 					time.Sleep(time.Second)
 				}
-				b := startDrainWith(t, log, nil, Session{Alone: true, Dir: "f"}, Config{Sink: &fakeSink{ownIDs: true}})
+				b := startDrainWith(t, log, nil, ProducerSession{Standalone: true, StoreID: "f"}, Config{Sink: &fakeSink{ownIDs: true}})
 				log.grow(t, 1)
 				sent[i] = b.drainAll()
 			}
 			for offset, id := range sent[0] {
-				isCommon := !differ && offset < 30
-				if isCommon != (sent[1][offset] == id) {
-					t.Errorf("offset %d: got producers %d and %d, want the same: %v", offset, id, sent[1][offset], isCommon)
+				shared := !differ && offset < 30
+				if shared != (sent[1][offset] == id) {
+					t.Errorf("offset %d: got producers %d and %d, want the same: %v", offset, id, sent[1][offset], shared)
 				}
 			}
 			if len(sent[0]) < 4 {
@@ -251,7 +251,7 @@ func TestResendOfManySessions(t *testing.T) {
 			if session == common {
 				copied = &fakeState{values: maps.Clone(state.values)}
 			}
-			b := startDrainWith(t, log, state, Session{Alone: true}, Config{Sink: sink})
+			b := startDrainWith(t, log, state, ProducerSession{Standalone: true}, Config{Sink: sink})
 			log.grow(t, 1)
 			b.drainAll()
 			b.stop()
@@ -259,7 +259,7 @@ func TestResendOfManySessions(t *testing.T) {
 		sink.loseAll()
 		var sent [2]map[int64]int64
 		for i, s := range []*fakeState{state, copied} {
-			b := startDrainWith(t, log, s, Session{Alone: true}, Config{Sink: sink})
+			b := startDrainWith(t, log, s, ProducerSession{Standalone: true}, Config{Sink: sink})
 			sent[i] = b.drainAll()
 			for range 10 {
 				time.Sleep(uplinkInterval)
@@ -275,26 +275,26 @@ func TestResendOfManySessions(t *testing.T) {
 	})
 }
 
-// foreignLog is an orphaned log of testPartition.
-type foreignLog struct {
+// orphanedLog is an orphaned log of testPartition.
+type orphanedLog struct {
 	*fakeLog
 	digits string
 }
 
-func (f foreignLog) Partition() metadata.PartitionID {
+func (f orphanedLog) Partition() metadata.PartitionID {
 	return metadata.PartitionID{Stream: metadata.OrphanPrefix + f.digits + "." + testPartition.Stream}
 }
 
-// TestForeignFirst checks that orphaned logs are sent before newer records, oldest log first. The same order
+// TestOrphanedLogsDrainFirst checks that orphaned logs are sent before newer records, oldest log first. The same order
 // applies when the upstream has lost all records and they are resent.
-func TestForeignFirst(t *testing.T) {
+func TestOrphanedLogsDrainFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		oldest, old, log := newFakeLog(t, 2000, 3), newFakeLog(t, 1000, 7), newFakeLog(t, 0, 3)
 		sink := &fakeSink{fail: errors.New("uplink is down")}
-		b := startDrainWith(t, log, nil, Session{}, Config{Sink: sink})
+		b := startDrainWith(t, log, nil, ProducerSession{}, Config{Sink: sink})
 		<-b.Remove(testPartition) // as at startup, all logs are added before any of them drains
-		foreign := Session{Epoch: EpochForeign}
-		if err := errors.Join(b.Add(foreignLog{old, "00000005"}, foreign), b.Add(foreignLog{oldest, "00000001"}, foreign), b.Add(log, Session{})); err != nil {
+		orphan := ProducerSession{Epoch: EpochOrphaned}
+		if err := errors.Join(b.Add(orphanedLog{old, "00000005"}, orphan), b.Add(orphanedLog{oldest, "00000001"}, orphan), b.Add(log, ProducerSession{})); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Minute)
@@ -319,21 +319,21 @@ func TestForeignFirst(t *testing.T) {
 	})
 }
 
-// TestManyForeignLogs checks that a gateway that has changed sites many times drains new records promptly
+// TestManyOrphanedLogs checks that a gateway that has changed sites many times drains new records promptly
 // after a restart, even though each of its older logs first checks that the upstream still has its records.
-func TestManyForeignLogs(t *testing.T) {
+func TestManyOrphanedLogs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log, sink := newFakeLog(t, 0, 1), &fakeSink{}
-		b := startDrainWith(t, log, nil, Session{}, Config{Sink: sink})
+		b := startDrainWith(t, log, nil, ProducerSession{}, Config{Sink: sink})
 		<-b.Remove(testPartition)
 		add := func() {
 			t.Helper()
 			for n := range 20 {
-				if err := b.Add(foreignLog{newFakeLog(t, 0, 1), fmt.Sprintf("%08d", n)}, Session{Epoch: EpochForeign}); err != nil {
+				if err := b.Add(orphanedLog{newFakeLog(t, 0, 1), fmt.Sprintf("%08d", n)}, ProducerSession{Epoch: EpochOrphaned}); err != nil {
 					t.Fatal(err)
 				}
 			}
-			if err := b.Add(log, Session{}); err != nil {
+			if err := b.Add(log, ProducerSession{}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -352,9 +352,9 @@ func TestManyForeignLogs(t *testing.T) {
 	})
 }
 
-// TestUplinkAgain checks that after every uplink outage, attempts verify that the upstream still has their
+// TestCheckAfterReconnect checks that after every uplink outage, attempts verify that the upstream still has their
 // records.
-func TestUplinkAgain(t *testing.T) {
+func TestCheckAfterReconnect(t *testing.T) {
 	for _, after := range []time.Duration{time.Second, time.Minute} {
 		synctest.Test(t, func(t *testing.T) {
 			b := startDrain(t, newFakeLog(t, 0, 1), nil)
@@ -371,7 +371,7 @@ func TestUplinkAgain(t *testing.T) {
 // lossyDLQ is a DLQ that makes the upstream lose all records whenever a batch is added.
 type lossyDLQ struct{ *fakeSink }
 
-func (l lossyDLQ) Add(Poison) error { l.loseAll(); return nil }
+func (l lossyDLQ) Add(DeadLetter) error { l.loseAll(); return nil }
 
 // TestLostBeforeGap has the upstream lose all records while a batch is being dead-lettered. The flow after
 // the gap has not sent anything yet, so it can't detect the loss, but the records before the gap must still
@@ -379,7 +379,7 @@ func (l lossyDLQ) Add(Poison) error { l.loseAll(); return nil }
 func TestLostBeforeGap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sink := &fakeSink{}
-		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Session{}, Config{Sink: sink, DLQ: lossyDLQ{sink}})
+		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, ProducerSession{}, Config{Sink: sink, DLQ: lossyDLQ{sink}})
 		var taken []int64
 		for range 60 {
 			time.Sleep(time.Second)
@@ -405,32 +405,32 @@ func TestOfflineStarts(t *testing.T) {
 		state := newFakeState(nil)
 		sink := &fakeSink{fail: errors.New("uplink is down")}
 		for range 5 * MaxFlows {
-			b := startDrainWith(t, log, state, Session{Alone: true}, Config{Sink: sink})
+			b := startDrainWith(t, log, state, ProducerSession{Standalone: true}, Config{Sink: sink})
 			log.grow(t, 1)
 			synctest.Wait()
 			b.stop()
 		}
-		if r := state.record(t); len(r.Older) > maxRanges || r.Older[0].From != 0 {
+		if r := state.checkpoint(t); len(r.Older) > maxRanges || r.Older[0].From != 0 {
 			t.Fatalf("got checkpoint %+v, want at most %d ranges from offset 0 on", r, maxRanges)
 		}
 		sink.setError(nil)
-		b := startDrainWith(t, log, state, Session{Alone: true}, Config{Sink: sink})
+		b := startDrainWith(t, log, state, ProducerSession{Standalone: true}, Config{Sink: sink})
 		if seen := b.drainAll(); len(seen) != 5*MaxFlows {
 			t.Errorf("%d batches were sent, want %d", len(seen), 5*MaxFlows)
 		}
 	})
 }
 
-// TestLogBeginsAnew has all replicas orphan a log. The drain of the new, empty log must start at 0, with no
+// TestLogStartsOver has all replicas orphan a log. The drain of the new, empty log must start at 0, with no
 // records counted as abandoned.
-func TestLogBeginsAnew(t *testing.T) {
+func TestLogStartsOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 6)
-		b := startDrainWith(t, log, nil, Session{Seed: 7}, Config{Sink: &fakeSink{ownIDs: true}})
+		b := startDrainWith(t, log, nil, ProducerSession{Seed: 7}, Config{Sink: &fakeSink{ownIDs: true}})
 		before := b.drainAll()
 		b.stop()
 		log.replaceEnd(t, 0, 0)
-		again := startDrainWith(t, log, b.state, Session{Epoch: 1, Seed: 7}, Config{Sink: &fakeSink{ownIDs: true}})
+		again := startDrainWith(t, log, b.state, ProducerSession{Epoch: 1, Seed: 7}, Config{Sink: &fakeSink{ownIDs: true}})
 		if at, _ := again.Cursor(testPartition); at != 0 {
 			t.Errorf("got cursor %d, want 0", at)
 		}

@@ -10,20 +10,20 @@ const (
 	// so it doubles in about 350 batches. It has to grow because it may be too low: the batch may have been
 	// rejected for another reason, or the upstream may accept larger batches by now.
 	limitGrowth = 512
-	// A rejection that contradicts sizeLimit.accepted reduces it by 1/takenShare.
-	takenShare = 8
+	// A rejection that contradicts sizeLimit.accepted reduces it by 1/acceptedDivisor.
+	acceptedDivisor = 8
 )
 
-// limits tracks the upstream's batch size limit. The limit is learned from rejections, because Traits may not
+// sizeLimit tracks the upstream's batch size limit. The limit is learned from rejections, because Traits may not
 // report it. All flows of a partition share it.
-type limits struct {
-	mu    sync.Mutex
-	bytes int // batch size limit; 0 if unknown
-	taken int // size of the largest accepted batch; 0 if there is none
+type sizeLimit struct {
+	mu       sync.Mutex
+	bytes    int // batch size limit; 0 if unknown
+	accepted int // size of the largest accepted batch; 0 if there is none
 }
 
-// lower returns the lower of two limits. 0 means no limit.
-func lower[T cmp.Ordered](a, b T) T {
+// minLimit returns the lower of two limits. 0 means no limit.
+func minLimit[T cmp.Ordered](a, b T) T {
 	if lowest := min(a, b); lowest > *new(T) {
 		return lowest
 	}
@@ -34,11 +34,11 @@ func lower[T cmp.Ordered](a, b T) T {
 // which is at least half the real one. It returns false if size can't be the reason, either because a batch
 // of half the size was rejected too or because one of this size was accepted earlier. In the latter case it
 // lowers sizeLimit.accepted, since the upstream's limit may have changed.
-func (l *limits) rejectSize(n int) bool {
+func (l *sizeLimit) rejectSize(n int) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if n <= l.taken {
-		l.taken -= l.taken / takenShare
+	if n <= l.accepted {
+		l.accepted -= l.accepted / acceptedDivisor
 		return false
 	}
 	if l.bytes > 0 && n/2 >= l.bytes {
@@ -48,18 +48,18 @@ func (l *limits) rejectSize(n int) bool {
 	return true
 }
 
-// takeSize updates the size limit after a batch of n bytes was accepted.
-func (l *limits) takeSize(n int) {
+// acceptSize updates the size limit after a batch of n bytes was accepted.
+func (l *sizeLimit) acceptSize(n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.taken = max(l.taken, n)
+	l.accepted = max(l.accepted, n)
 	if l.bytes > 0 && n > l.bytes/2 {
 		l.bytes += l.bytes/limitGrowth + 1
 	}
 }
 
 // size returns the size limit of a batch, or 0 if none is known.
-func (l *limits) size() int {
+func (l *sizeLimit) size() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.bytes
@@ -77,14 +77,14 @@ func isTooLarge(reason string) bool { return reason == messageTooLarge || reason
 // learnLimit returns errRejected if one of the upstream's limits explains why it rejected f, in which case
 // later batches will respect that limit. It returns nil if a record in f is to blame. named is true if the
 // upstream has identified that record.
-func (a *attempt) learnLimit(f *flight, e *Error, named bool) error {
+func (a *attempt) learnLimit(f *inFlightBatch, e *Error, named bool) error {
 	batchTooLarge := isTooLarge(e.Reason) && !named && f.records() > 1
 	switch {
-	case batchTooLarge && a.limits.rejectSize(f.bytes):
+	case batchTooLarge && a.sizeLimit.rejectSize(f.bytes):
 		a.logger.Info("the upstream rejected a batch as too large: sending smaller ones", "bytes", f.bytes, "error", e)
 		return errRejected
 	case e.Reason == invalidTimestamp:
-		a.sizing.restart() // a small batch locates the limit more precisely
+		a.sizing.slowStart() // a small batch locates the limit more precisely
 		return a.learnTimes(f, e)
 	}
 	return nil

@@ -17,40 +17,40 @@ const (
 	LimiterOutage = time.Minute
 )
 
-// errBehind ends an attempt of the live flow that starts with a backlog. flow.run then splits the flow.
-var errBehind = errors.New("the backlog must be split from the live flow")
+// errSplit ends an attempt of the live flow that starts with a backlog. flow.run then splits the flow.
+var errSplit = errors.New("the backlog must be split from the live flow")
 
-// splitting is the state of checkBacklog.
-type splitting struct {
-	checked bool // the decision has been made
-	begun   time.Time
-	end     int64  // the log end offset when the check started
-	note    string // why the flow was not split, for the status
+// splitCheck is the state of checkBacklog.
+type splitCheck struct {
+	checked   bool // the decision has been made
+	startedAt time.Time
+	end       int64  // the log end offset when the check started
+	reason    string // why the flow was not split, for the status
 }
 
 // checkBacklog decides whether to split the live flow so that new records don't have to wait for a backlog.
-// It makes that decision before an attempt's first batch. It returns errBehind to request a split, and false
+// It makes that decision before an attempt's first batch. It returns errSplit to request a split, and false
 // if it can't decide yet.
 //
 // The new live flow starts at the log end offset as of the start of the attempt, once all records below that
 // offset are committed. The gateway that drained the partition before may still be sending, but only records
 // below that offset, so no record is sent under both producer IDs.
 func (a *attempt) checkBacklog() (bool, error) {
-	sp := &a.split
-	waitedForLimiter := a.request.pass != nil && len(a.flights) == 0
-	if waitedForLimiter && time.Since(a.request.asked) >= LimiterOutage && a.request.open() {
-		*sp = splitting{begun: time.Now(), end: a.log.EndOffset()}
-		a.request.asked = time.Now()
+	sp := &a.splitCheck
+	waitedForLimiter := a.pacing.reservation != nil && len(a.inFlight) == 0
+	if waitedForLimiter && time.Since(a.pacing.requestedAt) >= LimiterOutage && a.pacing.isGranted() {
+		*sp = splitCheck{startedAt: time.Now(), end: a.log.EndOffset()}
+		a.pacing.requestedAt = time.Now()
 	}
 	maySplit := !sp.checked && a.kind == Live && a.d.cfg.Order == OrderLiveFirst
-	if !maySplit || len(a.flights) > 0 {
+	if !maySplit || len(a.inFlight) > 0 {
 		return true, nil
 	}
 	if a.next >= sp.end || !a.isBacklog(&a.ready.stored) {
 		sp.checked = true
 		return true, nil
 	}
-	if a.log.HighWatermark() < sp.end && time.Since(sp.begun) < LiveAfter {
+	if a.log.HighWatermark() < sp.end && time.Since(sp.startedAt) < LiveAfter {
 		a.wake.Reset(LiveAfter) // check again even if the high watermark does not move
 		return false, nil
 	}
@@ -59,12 +59,12 @@ func (a *attempt) checkBacklog() (bool, error) {
 		return true, nil
 	}
 	if a.ranges() >= MaxFlows {
-		sp.note = fmt.Sprintf("%d ranges of older records remain: new records wait for the backlog until one of them is drained", MaxFlows)
-		a.logger.Warn("new records are waiting for a backlog", "reason", sp.note)
+		sp.reason = fmt.Sprintf("%d ranges of older records remain: new records wait for the backlog until one of them is drained", MaxFlows)
+		a.logger.Warn("new records are waiting for a backlog", "reason", sp.reason)
 		return true, nil
 	}
 	a.splitAt = sp.end
-	return false, errBehind
+	return false, errSplit
 }
 
 // isBacklog reports whether the next stored batch, whose header is h, is older than LiveAfter. If its
@@ -89,12 +89,12 @@ func (p *partition) ranges() int {
 func (f *flow) split() error {
 	at := f.splitAt
 	next := f.cursor.next(at)
-	older := newFlow(f.partition, Backfill, flowRecord{From: f.from, End: at, Cursor: f.cursor})
+	older := newFlow(f.partition, Backfill, flowState{From: f.from, End: at, Cursor: f.cursor})
 	older.senders, older.sent = f.senders, f.sent
 	older.durable, older.storedInDoubt = older.cursor.identity(), older.cursor.InDoubt // true once put has succeeded
 	err := f.put(func() (undo func()) {
 		was := f.stored
-		f.stored = flowRecord{From: at, Cursor: next}
+		f.stored = flowState{From: at, Cursor: next}
 		f.older = append(f.older, older)
 		return func() {
 			f.stored = was
@@ -110,6 +110,6 @@ func (f *flow) split() error {
 	f.begin(next)
 	f.backoff.Reset()
 	f.logger.Info("draining new records concurrently with a backlog", "first", f.cursor.Position, "next", at)
-	retry.Wake(f.more)
+	retry.Wake(f.rangeAdded)
 	return nil
 }

@@ -30,17 +30,17 @@ func TestCrashAtEveryWrite(t *testing.T) {
 func crashAtWrite(t *testing.T, at int, after, lazyLost bool) bool {
 	w := newSimulation(t, 0, mutants{})
 	w.rng, w.plan, w.order = rand.New(rand.NewPCG(1, 1)), plan{}, OrderLiveFirst
-	w.broker.dialect = dialect{}
+	w.broker.quirks = quirks{}
 	w.siteState.crash = crashPoint{at: at, after: after}
 	for range 8 {
 		w.log.append(t, 5, 1)
 	}
-	w.log.confirm()
+	w.log.commit()
 	w.startWithLimit(-1)
 	for round := range 12 {
 		w.onSender(func(s *modelSender) { s.deliverRequest(); s.deliverResponse() })
 		w.log.append(t, 3, time.Now().UnixMilli())
-		w.log.confirm()
+		w.log.commit()
 		if round%4 == 3 { // an outage
 			w.onBroker((*broker).disconnect)
 			w.sleep(MaxBackoff)

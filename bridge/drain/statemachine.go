@@ -26,7 +26,7 @@ import (
 // Delivery is exactly-once because each flow is an idempotent producer (KIP-98) whose sequence numbers are
 // derived from record offsets. Three rules preserve that guarantee across failures and crashes:
 //
-//   - The flow's producer ID and InDoubt flag are durable before any batch is sent (attempt.commit).
+//   - The flow's producer ID and InDoubt flag are durable before any batch is sent (attempt.ensureDurable).
 //   - Every attempt starts by looking up which records the upstream already has (lookup.go, locate.go).
 //   - A flow omits records only by switching to a new producer ID, and only once no request with the old ID
 //     can still arrive (flow.omitRecords).
@@ -68,19 +68,19 @@ import (
 //	Corrupt          Verify the stored batch. If it is damaged, dead-letter it. Otherwise it was
 //	                 damaged in transit, so proceed as for Retry.
 //
-// Each flow also reports a state in the status (status.StateWaiting and so on). The transitions are:
+// Each flow also reports a state in the status (status.DrainWaiting and so on). The transitions are:
 //
 //	state        entered when                                            set by
 //	waiting      an older log or another gateway must go first           flow.awaitOlderLogs, flow.Wait
 //	connecting   an attempt starts                                       flow.run
-//	draining     batches are in flight, or there is a backlog            attempt.showState
-//	paced        the rate limiter holds back the next batch              attempt.showState, flow.awaitLimiter
-//	repairing    the next records are being repaired                     attempt.showState
-//	idle         there is nothing to send                                attempt.showState, flow.awaitFirst
+//	draining     batches are in flight, or there is a backlog            attempt.publishState
+//	paced        the rate limiter holds back the next batch              attempt.publishState, flow.awaitLimiter
+//	repairing    the next records are being repaired                     attempt.publishState
+//	idle         there is nothing to send                                attempt.publishState, flow.awaitFirstRecord
 //	retrying     an attempt has failed, and the next one may succeed     flow.planRetry
 //	stopped      an attempt has failed, and an operator must intervene   flow.planRetry
 //
-// No state is terminal: even a stopped flow keeps retrying, only at longer intervals. partition.stateOf
+// No state is terminal: even a stopped flow keeps retrying, only at longer intervals. partition.reportedState
 // overrides the flow's own state when the partition is paused or not running, or when an older flow must
 // finish first.
 //
@@ -95,8 +95,8 @@ import (
 var (
 	// errDrained ends a range whose records have all reached the upstream.
 	errDrained = errors.New("drained")
-	// errOlder ends an attempt because older records, which the upstream has lost, must be resent first.
-	errOlder = errors.New("older records must be resent first")
+	// errResendOlder ends an attempt because older records, which the upstream has lost, must be resent first.
+	errResendOlder = errors.New("older records must be resent first")
 	// errOmitted ends an attempt after records were omitted. The next attempt uses a new producer ID.
 	errOmitted = errors.New("records were omitted")
 	// errRejected ends an attempt after the upstream rejected a batch. The next attempt builds its batches
@@ -118,10 +118,10 @@ const (
 	// SettleAfter is how long a flow must be idle before Cursor.InDoubt is cleared. Setting the flag again
 	// costs a synced write when the next record arrives.
 	SettleAfter = 10 * time.Minute
-	// MaxSilence is how long a flow may be idle before its next batch requires a new attempt, because the
-	// upstream may have expired the producer. Kafka does so after a day. Traits.Remembers overrides this
+	// MaxIdle is how long a flow may be idle before its next batch requires a new attempt, because the
+	// upstream may have expired the producer. Kafka does so after a day. Traits.ProducerExpiry overrides this
 	// limit if it is set.
-	MaxSilence = 12 * time.Hour
+	MaxIdle = 12 * time.Hour
 	// OldAfter is the record age beyond which the upstream may have expired the producer that sent the
 	// record. Kafka expires a producer one day after the timestamp of its last record.
 	OldAfter = 12 * time.Hour
@@ -131,9 +131,9 @@ const (
 	QuietTime = 10 * time.Second
 	// MaxRejectedRun is the number of consecutive records that are dead-lettered without delay. A longer run
 	// suggests that the topic is misconfigured, so the flow slows down to one record per DeniedRetry, and
-	// after RejectedRunLong records to one per RejectedRetry. Rejections with Error.Own set are not counted.
+	// after LongRejectedRun records to one per RejectedRetry. Rejections with Error.RecordSpecific set are not counted.
 	MaxRejectedRun  = 16
-	RejectedRunLong = 48
+	LongRejectedRun = 48
 )
 
 // Delays between attempts. They are short because an attempt costs only one small request.
@@ -157,22 +157,22 @@ func (f *flow) setState(state, reason string) {
 		f.view.since = f.d.cfg.Now()
 	}
 	f.view.State, f.view.Reason = state, reason
-	if state == status.StateRetrying || state == status.StateStopped {
+	if state == status.DrainRetrying || state == status.DrainStopped {
 		f.view.FailedAt, f.view.failure = f.d.cfg.Now(), reason
 		f.growth.failedAt, f.growth.failure = time.Now(), reason
 	}
 	f.mu.Unlock()
 	switch {
-	case state == status.StateDraining || state == status.StateIdle || state == status.StatePaced:
+	case state == status.DrainActive || state == status.DrainIdle || state == status.DrainPaced:
 		f.logged = ""
 		return
 	case reason == "" || reason == f.logged:
 		return
-	case state == status.StateStopped:
+	case state == status.DrainStopped:
 		f.logger.Error("drain stopped", "flow", f.kind, "reason", reason)
-	case state == status.StateRetrying:
+	case state == status.DrainRetrying:
 		f.logger.Info("drain is retrying", "flow", f.kind, "reason", reason)
-	case state == status.StateWaiting:
+	case state == status.DrainWaiting:
 		f.logger.Info("drain is waiting", "flow", f.kind, "reason", reason)
 	default:
 		f.logger.Warn("drain is waiting", "flow", f.kind, "reason", reason)
@@ -180,18 +180,18 @@ func (f *flow) setState(state, reason string) {
 	f.logged = reason
 }
 
-// stateOf returns the state to report for f, which is the partition's i-th flow in offset order. The caller
+// reportedState returns the state to report for f, which is the partition's i-th flow in offset order. The caller
 // holds p.mu.
-func (p *partition) stateOf(f *flow, i int) string {
+func (p *partition) reportedState(f *flow, i int) string {
 	switch {
 	case p.paused:
-		return status.StatePaused
+		return status.DrainPaused
 	case !p.running:
-		return status.StateOff
+		return status.DrainOff
 	case f.kind == Backfill && i > 0: // ranges run one at a time
-		return status.StateWaiting
+		return status.DrainWaiting
 	case f.kind == Live && i > 0 && p.isStrict(): // the live flow runs after the ranges
-		return status.StateWaiting
+		return status.DrainWaiting
 	}
 	return f.view.State
 }
@@ -203,17 +203,17 @@ func (p *partition) stateOf(f *flow, i int) string {
 // run drains the partition until ctx is canceled. Pause and Skip interrupt the flows, and run restarts them
 // afterward.
 func (p *partition) run(ctx context.Context) {
-	p.outer = ctx
+	p.runCtx = ctx
 	p.setRunning(true)
 	defer p.setRunning(false)
 	for ctx.Err() == nil {
 		p.mu.Lock()
 		hold := p.hold
-		var t *turn
-		var turnCtx context.Context
+		var t *runHandle
+		var flowCtx context.Context
 		if hold == nil {
-			turnCtx, t = newTurn(ctx)
-			p.turn = t
+			flowCtx, t = newRunHandle(ctx)
+			p.currentRun = t
 		}
 		paused := p.paused
 		p.mu.Unlock()
@@ -225,27 +225,27 @@ func (p *partition) run(ctx context.Context) {
 			}
 			continue
 		case paused:
-			<-turnCtx.Done()
+			<-flowCtx.Done()
 		default:
-			p.drain(turnCtx)
+			p.drain(flowCtx)
 		}
 		p.mu.Lock()
-		p.turn = nil
+		p.currentRun = nil
 		p.mu.Unlock()
 		t.stop()
 		close(t.ended)
 	}
 }
 
-// turn controls one uninterrupted run of a partition's flows.
-type turn struct {
+// runHandle controls one uninterrupted run of a partition's flows.
+type runHandle struct {
 	stop  context.CancelFunc
 	ended chan struct{}
 }
 
-func newTurn(ctx context.Context) (context.Context, *turn) {
+func newRunHandle(ctx context.Context) (context.Context, *runHandle) {
 	ctx, cancel := context.WithCancel(ctx)
-	return ctx, &turn{stop: cancel, ended: make(chan struct{})}
+	return ctx, &runHandle{stop: cancel, ended: make(chan struct{})}
 }
 
 func (p *partition) setRunning(on bool) {
@@ -276,7 +276,7 @@ func (p *partition) isStrict() bool { return p.d.cfg.Order != OrderLiveFirst }
 
 // backfill drains the ranges, oldest first, and returns when none are left. If wait is true, it instead waits
 // for new ranges until ctx is canceled.
-func (p *partition) backfill(ctx context.Context, stay bool) {
+func (p *partition) backfill(ctx context.Context, wait bool) {
 	for ctx.Err() == nil {
 		f := p.oldest()
 		switch {
@@ -284,11 +284,11 @@ func (p *partition) backfill(ctx context.Context, stay bool) {
 			if f.run(ctx) {
 				p.moveToDrained(f)
 			}
-		case !stay:
+		case !wait:
 			return
 		default:
 			select {
-			case <-p.more:
+			case <-p.rangeAdded:
 			case <-ctx.Done():
 			}
 		}
@@ -315,7 +315,7 @@ type flow struct {
 	// The flow's position, accessed only by the owner.
 	//
 	// Invariant: a batch is sent only while durable equals the cursor's identity and storedInDoubt is true
-	// (see attempt.commit). After a crash, the stored cursor is therefore enough to find every batch that was
+	// (see attempt.ensureDurable). After a crash, the stored cursor is therefore enough to find every batch that was
 	// in flight.
 	from          int64 // first offset
 	cursor        Cursor
@@ -326,28 +326,28 @@ type flow struct {
 	splitAt       int64    // first offset of the new live flow; see flow.split
 
 	// State that carries over to the next attempt, accessed only by the owner.
-	first       bool // see [Opening.First]
+	first       bool // see [OpenOptions.First]
 	senders     otherSenders
-	old         bool // the next records need a sender opened with [Opening.Old]
+	old         bool // the next records need a sender opened with [OpenOptions.Old]
 	backoff     retry.Backoff
-	rejection   rejection
+	seqErrors   sequenceErrors
 	suspects    Range // contains at least one rejected record; see attempt.handleRejection
 	rejectedRun rejectedRun
 	sizing      sizing
-	unacked     cuts
+	unacked     batchBoundaries
 	lingerUntil time.Time // when Config.Linger expires for the oldest pending record; zero if none is lingering
 	lateUntil   time.Time // requests that got no response may still arrive until this time
 	logged      string    // the reason that was logged last
 
 	// Copies for other goroutines, guarded by partition.mu. They lag behind cursor until the owner calls
-	// flow.show and flow.store.
-	view   flowView   // for the status
-	stored flowRecord // for the partition's checkpoint, which any of its flows may write
-	work   work       // for tracking backlog growth
+	// flow.updateView and flow.store.
+	view   flowView  // for the status
+	stored flowState // for the partition's checkpoint, which any of its flows may write
+	work   work      // for tracking backlog growth
 }
 
 // newFlow returns a flow that resumes from the stored state r.
-func newFlow(p *partition, kind Flow, r flowRecord) *flow {
+func newFlow(p *partition, kind Flow, r flowState) *flow {
 	f := &flow{
 		partition: p,
 		kind:      kind,
@@ -363,7 +363,7 @@ func newFlow(p *partition, kind Flow, r flowRecord) *flow {
 		f.senders.predecessor = f.cursor.Producer
 		f.expectLateRequests() // from the gateway that drained the partition before
 	}
-	f.view.State, f.view.since = status.StateConnecting, p.d.cfg.Now()
+	f.view.State, f.view.since = status.DrainConnecting, p.d.cfg.Now()
 	if f.cursor.Target.Topic != "" {
 		f.view.target = f.cursor.Target.String()
 	}
@@ -374,8 +374,8 @@ func newFlow(p *partition, kind Flow, r flowRecord) *flow {
 func (f *flow) begin(c Cursor) {
 	f.cursor, f.skipFrom = c, c.Position
 	f.durable, f.storedInDoubt = identity{}, false
-	f.rejection, f.suspects, f.rejectedRun, f.unacked = rejection{}, Range{}, rejectedRun{}, nil
-	f.show()
+	f.seqErrors, f.suspects, f.rejectedRun, f.unacked = sequenceErrors{}, Range{}, rejectedRun{}, nil
+	f.updateView()
 }
 
 // highWatermark returns the offset below which the flow may currently send records.
@@ -384,15 +384,15 @@ func (f *flow) highWatermark() int64 { return min(f.log.HighWatermark(), f.end) 
 // run runs attempts until the flow is drained, older records must be sent first, or ctx is canceled. It
 // reports whether the flow is drained.
 func (f *flow) run(ctx context.Context) bool {
-	f.awaitFirst(ctx)
-	defer f.noteStopped()
+	f.awaitFirstRecord(ctx)
+	defer f.markStopped()
 	for ctx.Err() == nil {
 		f.awaitOlderLogs(ctx)
 		retryNow := f.d.retrySignal()
-		f.setState(status.StateConnecting, "")
-		f.noteRetrying()
+		f.setState(status.DrainConnecting, "")
+		f.markRetrying()
 		err := f.attempt(ctx)
-		f.noteRetrying()
+		f.markRetrying()
 		if errors.Is(err, errDrained) {
 			f.publish()
 			return true
@@ -401,35 +401,35 @@ func (f *flow) run(ctx context.Context) bool {
 			break
 		}
 		switch {
-		case errors.Is(err, errOlder):
+		case errors.Is(err, errResendOlder):
 			return false
-		case errors.Is(err, errOmitted), errors.Is(err, errAge), errors.Is(err, errRejected):
+		case errors.Is(err, errOmitted), errors.Is(err, errSenderAge), errors.Is(err, errRejected):
 			continue
 		case errors.Is(err, errCheckUpstream):
 			continue
 		case errors.Is(err, errPaced):
 			f.awaitLimiter(ctx)
 			continue
-		case errors.Is(err, errBehind):
+		case errors.Is(err, errSplit):
 			if err = f.split(); err == nil {
 				continue
 			}
 		}
 		f.publish()
-		f.pause(ctx, retryNow, f.planRetry(err))
+		f.sleep(ctx, retryNow, f.planRetry(err))
 	}
 	f.first = true
 	return false
 }
 
-// awaitFirst waits until the log has a record, because opening a sender any earlier would create topics for
+// awaitFirstRecord waits until the log has a record, because opening a sender any earlier would create topics for
 // streams that are never used. It then saves the cursor, so that a copy of the disk will use the same
 // producer ID.
-func (f *flow) awaitFirst(ctx context.Context) {
+func (f *flow) awaitFirstRecord(ctx context.Context) {
 	moved, cancel := f.log.Watch()
 	defer cancel()
 	for f.log.HighWatermark() == 0 {
-		f.setState(status.StateIdle, "")
+		f.setState(status.DrainIdle, "")
 		select {
 		case <-ctx.Done():
 			return
@@ -452,10 +452,10 @@ func (f *flow) awaitOlderLogs(ctx context.Context) {
 		done := f.d.olderDone
 		f.d.mu.Unlock()
 		switch {
-		case f.d.isOlderLogDue(f.id):
-			f.setState(status.StateWaiting, "")
+		case f.d.hasPendingOlderLog(f.id):
+			f.setState(status.DrainWaiting, "")
 		case f.d.cfg.AwaitsOlder(f.id):
-			f.setState(status.StateWaiting, "the site is draining older, orphaned records of this stream first")
+			f.setState(status.DrainWaiting, "the site is draining older, orphaned records of this stream first")
 		default:
 			return
 		}
@@ -471,7 +471,7 @@ func (f *flow) awaitOlderLogs(ctx context.Context) {
 // awaitLimiter waits until the limiter is open.
 func (f *flow) awaitLimiter(ctx context.Context) {
 	const pollInterval = time.Second
-	f.setState(status.StatePaced, "")
+	f.setState(status.DrainPaced, "")
 	f.publish()
 	for !f.d.cfg.Limiter.Status().Open && retry.Sleep(ctx, pollInterval) == nil {
 	}
@@ -479,16 +479,16 @@ func (f *flow) awaitLimiter(ctx context.Context) {
 
 // attempt opens a sender and sends records until something fails.
 func (f *flow) attempt(ctx context.Context) error {
-	opening := Opening{Flow: f.kind, First: f.first, Locate: f.locate}
+	opts := OpenOptions{Flow: f.kind, First: f.first, Locate: f.locate}
 	if f.old {
-		opening.Old, opening.Waiter = true, f
+		opts.Old, opts.Waiter = true, f
 	}
 	if f.isStrict() {
-		opening.Flow = Live // flows run one at a time, so they all share one connection
+		opts.Flow = Live // flows run one at a time, so they all share one connection
 	}
 	before := f.cursor
 	requestedChecks, checkDue := f.d.currentCheck()
-	sender, err := f.d.cfg.Sink.Open(ctx, f.id, &f.cursor, opening)
+	sender, err := f.d.cfg.Sink.Open(ctx, f.id, &f.cursor, opts)
 	if err != nil {
 		return err
 	}
@@ -498,14 +498,14 @@ func (f *flow) attempt(ctx context.Context) error {
 	}
 	f.first = false
 	f.mu.Lock()
-	f.checked = requestedChecks
+	f.lastCheck = requestedChecks
 	f.view.target = sender.Target()
 	f.mu.Unlock()
 	f.publish()
-	s := newAttempt(f, sender)
-	s.checkDue = checkDue
-	defer s.close()
-	return s.run(ctx)
+	a := newAttempt(f, sender)
+	a.checkDue = checkDue
+	defer a.close()
+	return a.run(ctx)
 }
 
 // checkPosition validates the position found by the lookup and applies a pending skip. before is the cursor
@@ -524,7 +524,7 @@ func (f *flow) checkPosition(before Cursor) error {
 		f.logger.Warn("the upstream has records that are missing from this log: the disk was restored from an older image, or it lost the end of the log", "first", f.end, "records", n)
 		f.mu.Lock()
 		f.counts.Abandoned.add(oneRange(n), 1)
-		f.fork = f.fork.withProven(f.asRange()) // another replica may have them
+		f.fork = f.fork.withCursor(f.asRange()) // another replica may have them
 		f.store()
 		f.cursor.Position = f.end
 		f.mu.Unlock()
@@ -538,24 +538,24 @@ func (f *flow) checkPosition(before Cursor) error {
 // planRetry records a failed attempt and returns how long to wait before the next one.
 func (f *flow) planRetry(err error) time.Duration {
 	switch kind := KindOf(err); {
-	case kind == Misplaced || kind == Forgotten:
-		if f.rejection.add(f.cursor.Position, kind); f.rejection.isFinal() {
-			f.setState(status.StateStopped, fmt.Sprintf("the upstream keeps rejecting the sequence number at offset %d although the position is correct; another gateway may be using the same producer ID, for example one with a cloned disk: %v", f.cursor.Position, err))
+	case kind == OutOfSequence || kind == UnknownProducer:
+		if f.seqErrors.add(f.cursor.Position, kind); f.seqErrors.exhausted() {
+			f.setState(status.DrainStopped, fmt.Sprintf("the upstream keeps rejecting the sequence number at offset %d although the position is correct; another gateway may be using the same producer ID, for example one with a cloned disk: %v", f.cursor.Position, err))
 			return StoppedRetry
 		}
-		f.setState(status.StateRetrying, reasonText(err))
+		f.setState(status.DrainRetrying, reasonText(err))
 		return f.d.jitter(&f.backoff)
 	case kind == Denied:
-		f.setState(status.StateStopped, reasonText(err))
-		return f.rejectedRun.pause()
+		f.setState(status.DrainStopped, reasonText(err))
+		return f.rejectedRun.delay()
 	default:
-		f.setState(status.StateRetrying, reasonText(err))
+		f.setState(status.DrainRetrying, reasonText(err))
 		return f.d.jitter(&f.backoff)
 	}
 }
 
-// pause waits for d, or until RetryNow is called or ctx is canceled.
-func (f *flow) pause(ctx context.Context, retryNow <-chan struct{}, d time.Duration) {
+// sleep waits for d, or until RetryNow is called or ctx is canceled.
+func (f *flow) sleep(ctx context.Context, retryNow <-chan struct{}, d time.Duration) {
 	select {
 	case <-ctx.Done():
 	case <-retryNow:
@@ -574,23 +574,23 @@ func (f *flow) pause(ctx context.Context, retryNow <-chan struct{}, d time.Durat
 type attempt struct {
 	*flow
 	sender       Sender
-	traits       Traits       // the sender's traits when the last batch was built
-	name         string       // the flow's name, used in record IDs
-	next         int64        // first offset not yet sent in this attempt
-	sentBefore   int64        // flow.sent at the start of the attempt
-	hasAck       bool         // this attempt has had an acknowledgment, so the full window is open
-	hasReported  bool         // see reportDoubted
-	flights      []flight     // oldest first
-	results      chan outcome // buffered to hold a response for every batch in flight
-	chunk        *chunk       // read but not yet completely sent; may be nil
-	ticket       *ticket      // memory for the next chunk; nil until requested
-	lastReadSize int          // size estimate for the next read
-	ready        *readyPiece  // the next batch to send; nil until it is built
-	request      passRequest
+	traits       Traits          // the sender's traits when the last batch was built
+	name         string          // the flow's name, used in record IDs
+	next         int64           // first offset not yet sent in this attempt
+	sentBefore   int64           // flow.sent at the start of the attempt
+	hasAck       bool            // this attempt has had an acknowledgment, so the full window is open
+	hasReported  bool            // see reportDuplicateRange
+	inFlight     []inFlightBatch // oldest first
+	responses    chan response   // buffered to hold a response for every batch in flight
+	chunk        *chunk          // read but not yet completely sent; may be nil
+	ticket       *ticket         // memory for the next chunk; nil until requested
+	lastReadSize int             // size estimate for the next read
+	ready        *outBatch       // the next batch to send; nil until it is built
+	pacing       limiterRequest
 	fullAt       int64 // high watermark at which the accumulating batch should be full; 0 if there is none
-	repairing    repairing
-	split        splitting
-	aging        aging
+	repairWait   repairWait
+	splitCheck   splitCheck
+	aging        ageTracker
 	timer        *time.Timer // see onTimer
 	wake         *time.Timer // wakes run so that it tries to send again
 	unsaved      int         // batches acknowledged since the last save
@@ -599,34 +599,34 @@ type attempt struct {
 	mustEnd  bool            // the attempt must end so that the next one checks the upstream
 }
 
-// flight is a batch that has been sent and is awaiting its response.
-type flight struct {
-	header     batch.Header
-	bytes      int
-	alone      bool // no other batch was in flight when this one was sent
-	sentAt     time.Time
-	stamps     rebatch.TimeStats
-	stampedAt  int64         // see readyPiece
-	clockAhead time.Duration // see readyPiece
-	memory     *chunk
-	pass       *pace.Reservation // nil if there is no limiter
+// inFlightBatch is a batch that has been sent and is awaiting its response.
+type inFlightBatch struct {
+	header      batch.Header
+	bytes       int
+	isolated    bool // no other batch was in flight when this one was sent
+	sentAt      time.Time
+	timeStats   rebatch.TimeStats
+	stampedAt   int64         // see outBatch
+	clockAhead  time.Duration // see outBatch
+	memory      *chunk
+	reservation *pace.Reservation // nil if there is no limiter
 }
 
-func (f *flight) first() int64 { return f.header.BaseOffset }
+func (f *inFlightBatch) first() int64 { return f.header.BaseOffset }
 
 // next returns the offset after the batch's last record.
-func (f *flight) next() int64 { return f.header.NextOffset() }
+func (f *inFlightBatch) next() int64 { return f.header.NextOffset() }
 
-func (f *flight) records() int64 { return f.next() - f.first() }
+func (f *inFlightBatch) records() int64 { return f.next() - f.first() }
 
-// outcome is the sender's response to the oldest batch in flight.
-type outcome struct {
+// response is the sender's response to the oldest batch in flight.
+type response struct {
 	upstreamOffset int64
 	err            error
 }
 
 func newAttempt(f *flow, sender Sender) *attempt {
-	s := &attempt{
+	a := &attempt{
 		flow:       f,
 		sender:     sender,
 		traits:     sender.Traits(),
@@ -634,16 +634,16 @@ func newAttempt(f *flow, sender Sender) *attempt {
 		sentBefore: f.sent,
 		timer:      time.NewTimer(SaveInterval),
 		wake:       time.NewTimer(time.Hour),
-		split:      splitting{end: f.log.EndOffset(), begun: time.Now()},
+		splitCheck: splitCheck{end: f.log.EndOffset(), startedAt: time.Now()},
 
-		repairing: newRepairing(f.d.cfg.Repairer),
+		repairWait: newRepairWait(f.d.cfg.Repairer),
 	}
-	s.aging = newAging(s.traits, f.old)
-	s.name = f.cursor.FlowName(f.d.cfg.Site, f.id)
-	s.wake.Stop()
-	f.unacked.dropBelow(s.next)
-	s.results = make(chan outcome, cmp.Or(s.traits.Window, MaxInFlight))
-	return s
+	a.aging = newAgeTracker(a.traits, f.old)
+	a.name = f.cursor.FlowName(f.d.cfg.Site, f.id)
+	a.wake.Stop()
+	f.unacked.dropBelow(a.next)
+	a.responses = make(chan response, cmp.Or(a.traits.Window, MaxInFlight))
+	return a
 }
 
 // run is the attempt's event loop. It always returns an error, which tells flow.run what to do next.
@@ -654,30 +654,30 @@ func (a *attempt) run(ctx context.Context) error {
 		return err
 	}
 	for {
-		if a.mustEnd && len(a.flights) == 0 {
+		if a.mustEnd && len(a.inFlight) == 0 {
 			return errCheckUpstream
 		}
-		a.notePreparing()
+		a.markPreparing()
 		if err := a.fill(); err != nil {
 			return err
 		}
 		if a.cursor.Position >= a.end {
 			return errDrained
 		}
-		if a.mustLeaveOldSender() {
+		if a.mustCloseOldSender() {
 			if a.unsaved > 0 {
 				a.save() // there may be no further acknowledgment to trigger a save
 			}
-			return errAge
+			return errSenderAge
 		}
-		a.showState()
-		a.noteWaiting()
+		a.publishState()
+		a.markWaiting()
 		select {
 		case <-ctx.Done():
 			a.finish()
 			return ctx.Err()
-		case o := <-a.results:
-			if err := a.handleResponse(ctx, o); err != nil {
+		case resp := <-a.responses:
+			if err := a.handleResponse(ctx, resp); err != nil {
 				if ctx.Err() != nil {
 					a.saveAtStop(false)
 				}
@@ -685,12 +685,12 @@ func (a *attempt) run(ctx context.Context) error {
 			}
 		case <-moved:
 		case <-a.memory():
-		case <-a.request.granted():
+		case <-a.pacing.granted():
 		case <-a.wake.C:
 		case <-a.aging.timer.C:
-		case <-a.repairing.ended:
-			a.repairing.retry()
-		case <-a.repairing.timer.C:
+		case <-a.repairWait.ended:
+			a.repairWait.retry()
+		case <-a.repairWait.timer.C:
 		case <-a.timer.C:
 			a.onTimer()
 		case <-a.checkDue:
@@ -703,7 +703,7 @@ func (a *attempt) run(ctx context.Context) error {
 // learns the high watermark only shortly after its election.
 func (a *attempt) awaitPosition(ctx context.Context, moved <-chan struct{}) error {
 	for a.next > a.log.HighWatermark() {
-		a.setState(status.StateIdle, "")
+		a.setState(status.DrainIdle, "")
 		select {
 		case <-moved:
 		case <-ctx.Done():
@@ -713,19 +713,19 @@ func (a *attempt) awaitPosition(ctx context.Context, moved <-chan struct{}) erro
 	return nil
 }
 
-// showState publishes the flow's current state and position.
-func (a *attempt) showState() {
+// publishState publishes the flow's current state and position.
+func (a *attempt) publishState() {
 	switch {
-	case len(a.flights) > 0:
-		a.setState(status.StateDraining, a.split.note)
-	case a.request.granted() != nil:
-		a.setState(status.StatePaced, "")
-	case a.repairing.reason != "":
-		a.setState(status.StateRepairing, a.repairing.reason)
+	case len(a.inFlight) > 0:
+		a.setState(status.DrainActive, a.splitCheck.reason)
+	case a.pacing.granted() != nil:
+		a.setState(status.DrainPaced, "")
+	case a.repairWait.reason != "":
+		a.setState(status.DrainRepairing, a.repairWait.reason)
 	case a.next < a.highWatermark():
-		a.setState(status.StateDraining, a.split.note)
+		a.setState(status.DrainActive, a.splitCheck.reason)
 	default:
-		a.setState(status.StateIdle, "")
+		a.setState(status.DrainIdle, "")
 	}
 	a.publish()
 }
@@ -749,7 +749,7 @@ func (a *attempt) memory() <-chan struct{} {
 // acknowledgment if the upstream checks sequence numbers.
 func (a *attempt) window() int {
 	if (a.hasAck || a.traits.Unnumbered) && a.cursor.Position >= a.suspects.To {
-		return cap(a.results)
+		return cap(a.responses)
 	}
 	return 1
 }
@@ -757,7 +757,7 @@ func (a *attempt) window() int {
 // fill sends batches until the window is full or there is nothing more to send. It returns an error only when
 // no batches are in flight.
 func (a *attempt) fill() error {
-	for len(a.flights) < a.window() && !a.mustEnd {
+	for len(a.inFlight) < a.window() && !a.mustEnd {
 		if a.ready == nil {
 			if ok, err := a.prepare(); !ok || err != nil {
 				return err
@@ -772,14 +772,14 @@ func (a *attempt) fill() error {
 		if ok, err := a.checkBacklog(); !ok || err != nil {
 			return err
 		}
-		if !a.mayPass() {
+		if !a.limiterAllows() {
 			return nil
 		}
 		if a.isLate() {
-			a.discardPiece()
+			a.discardReady()
 			continue
 		}
-		if ok, err := a.commit(); !ok || err != nil {
+		if ok, err := a.ensureDurable(); !ok || err != nil {
 			return err
 		}
 		a.send()
@@ -794,16 +794,16 @@ func (a *attempt) checkOlderLogs() (bool, error) {
 	switch {
 	case !a.isStrict() || !a.d.cfg.AwaitsOlder(a.id):
 		return true, nil
-	case len(a.flights) > 0:
+	case len(a.inFlight) > 0:
 		return false, nil
 	}
 	return false, errCheckUpstream
 }
 
-// commit ensures that the flow's identity and InDoubt flag are durable before a batch is sent. It returns
+// ensureDurable ensures that the flow's identity and InDoubt flag are durable before a batch is sent. It returns
 // false if it first has to wait for the batches in flight.
-func (a *attempt) commit() (bool, error) {
-	if len(a.flights) == 0 && a.isSilent() {
+func (a *attempt) ensureDurable() (bool, error) {
+	if len(a.inFlight) == 0 && a.producerMayHaveExpired() {
 		return false, errCheckUpstream
 	}
 	a.cursor.InDoubt = true
@@ -811,7 +811,7 @@ func (a *attempt) commit() (bool, error) {
 	if epochCovered && a.cursorDurable() {
 		return true, nil
 	}
-	if len(a.flights) > 0 {
+	if len(a.inFlight) > 0 {
 		return false, nil
 	}
 	a.cursor.LogEpoch = max(a.cursor.LogEpoch, a.ready.stored.LeaderEpoch) // can be higher after a failed write
@@ -824,40 +824,40 @@ func (a *attempt) cursorDurable() bool {
 	return a.storedInDoubt && a.durable == a.cursor.identity() && a.isStored()
 }
 
-// isSilent reports whether the attempt has been idle for so long that the upstream may have expired the
+// producerMayHaveExpired reports whether the attempt has been idle for so long that the upstream may have expired the
 // producer. The upstream could then accept a batch that follows one it has rejected.
-func (a *attempt) isSilent() bool {
+func (a *attempt) producerMayHaveExpired() bool {
 	last := time.UnixMilli(a.cursor.AckedAt)
-	return a.hasAck && a.d.cfg.Now().Sub(last) > cmp.Or(a.traits.Remembers, MaxSilence)
+	return a.hasAck && a.d.cfg.Now().Sub(last) > cmp.Or(a.traits.ProducerExpiry, MaxIdle)
 }
 
 // send hands the prepared batch to the sender and tracks it as in flight.
 func (a *attempt) send() {
 	p := a.ready
 	a.ready = nil
-	f := flight{
-		header:     p.header,
-		bytes:      len(p.bytes),
-		alone:      len(a.flights) == 0,
-		sentAt:     time.Now(),
-		stamps:     p.stamps,
-		stampedAt:  p.stampedAt,
-		clockAhead: p.clockAhead,
-		memory:     p.memory,
-		pass:       a.request.use(),
+	f := inFlightBatch{
+		header:      p.header,
+		bytes:       len(p.bytes),
+		isolated:    len(a.inFlight) == 0,
+		sentAt:      time.Now(),
+		timeStats:   p.timeStats,
+		stampedAt:   p.stampedAt,
+		clockAhead:  p.clockAhead,
+		memory:      p.memory,
+		reservation: a.pacing.take(),
 	}
 	a.assertProducer(f.first(), f.next())
-	a.reportDoubted(f.first(), f.next())
-	a.flights = append(a.flights, f)
+	a.reportDuplicateRange(f.first(), f.next())
+	a.inFlight = append(a.inFlight, f)
 	f.memory.inFlight++
 	a.next = f.next()
 	a.sent = max(a.sent, a.next)
 	a.unacked.add(a.next, p.merge)
-	a.noteSent(p)
-	a.useUp(p)
-	results := a.results
+	a.onSent(p)
+	a.consume(p)
+	responses := a.responses
 	a.sender.Send(p.bytes, &p.header, a.cursor.Sequence(f.first()), func(upstreamOffset int64, err error) {
-		results <- outcome{upstreamOffset, err}
+		responses <- response{upstreamOffset, err}
 	})
 }
 
@@ -867,38 +867,38 @@ func (a *attempt) send() {
 // which is saved lazily.
 
 // handleResponse handles the response to the oldest batch in flight.
-func (a *attempt) handleResponse(ctx context.Context, o outcome) error {
-	f := a.pop(o)
-	if o.err != nil {
-		a.acknowledgePart(f, o.err)
+func (a *attempt) handleResponse(ctx context.Context, resp response) error {
+	f := a.pop(resp)
+	if resp.err != nil {
+		a.acknowledgePart(f, resp.err)
 		if a.traits.Unbatched && a.unsaved > 0 {
 			a.save() // the gateway may stop before the uplink is back, and this upstream can't be asked for the position
 		}
-		return a.handleFailure(ctx, f, o.err)
+		return a.handleFailure(ctx, f, resp.err)
 	}
-	a.acknowledge(f, o.upstreamOffset)
+	a.acknowledge(f, resp.upstreamOffset)
 	return nil
 }
 
 // pop removes and returns the oldest batch in flight, whose response is o. It releases the batch's memory and
 // its limiter reservation.
-func (a *attempt) pop(o outcome) flight {
-	f := a.flights[0]
-	a.flights = a.flights[1:]
+func (a *attempt) pop(resp response) inFlightBatch {
+	f := a.inFlight[0]
+	a.inFlight = a.inFlight[1:]
 	f.memory.inFlight--
 	f.memory.releaseUnused()
-	if f.pass != nil {
-		if o.err == nil || KindOf(o.err) != Retry {
-			f.pass.Done()
+	if f.reservation != nil {
+		if resp.err == nil || KindOf(resp.err) != Retry {
+			f.reservation.Done()
 		} else {
-			f.pass.Lost()
+			f.reservation.Lost()
 		}
 	}
 	return f
 }
 
 // acknowledge advances the cursor past a batch that the upstream has acknowledged.
-func (a *attempt) acknowledge(f flight, upstreamOffset int64) {
+func (a *attempt) acknowledge(f inFlightBatch, upstreamOffset int64) {
 	now := a.d.cfg.Now()
 	a.cursor.Position = f.next()
 	a.cursor.AckedAt = now.UnixMilli()
@@ -907,14 +907,14 @@ func (a *attempt) acknowledge(f flight, upstreamOffset int64) {
 	}
 	a.d.meter.add(now, f.records(), int64(f.bytes))
 	a.meter.add(now, f.records(), int64(f.bytes))
-	a.limits.takeSize(f.bytes)
-	a.timeLimits.noteAcked()
-	a.sizing.noteAcked()
+	a.sizeLimit.acceptSize(f.bytes)
+	a.timeLimits.onAck()
+	a.sizing.onAck()
 	a.unacked.dropBelow(f.next())
 	a.hasAck = true
 	a.backoff.Reset()
 	a.rejectedRun = rejectedRun{}
-	a.noteAcked()
+	a.onAck()
 	a.countRestamped(&f)
 	if a.unsaved == 0 {
 		a.timer.Reset(SaveInterval)
@@ -926,7 +926,7 @@ func (a *attempt) acknowledge(f flight, upstreamOffset int64) {
 
 // acknowledgePart advances the cursor past the acknowledged prefix of a failed batch, if the sender reported
 // one with a [PartialError].
-func (a *attempt) acknowledgePart(f flight, failure error) {
+func (a *attempt) acknowledgePart(f inFlightBatch, failure error) {
 	part, ok := errors.AsType[*PartialError](failure)
 	if !ok {
 		return
@@ -950,7 +950,7 @@ func (a *attempt) onTimer() {
 	switch {
 	case a.unsaved > 0:
 		a.save()
-	case a.idleInDoubt() && a.isCertain():
+	case a.idleInDoubt() && a.isPositionCertain():
 		a.cursor.InDoubt, a.storedInDoubt = false, false
 		a.saveLazily()
 	}
@@ -958,17 +958,17 @@ func (a *attempt) onTimer() {
 
 // idleInDoubt reports whether InDoubt is still set, although every batch of this attempt has been acknowledged.
 func (a *attempt) idleInDoubt() bool {
-	return len(a.flights) == 0 && a.cursor.InDoubt && a.next == a.cursor.Position
+	return len(a.inFlight) == 0 && a.cursor.InDoubt && a.next == a.cursor.Position
 }
 
-// isCertain reports whether the upstream is known to have no records at or after the cursor. That requires
+// isPositionCertain reports whether the upstream is known to have no records at or after the cursor. That requires
 // ruling out two kinds of requests:
 //
 //   - Requests from earlier attempts. Once this attempt has had an acknowledgment, they have all arrived,
 //     because the broker accepts batches in order.
 //   - Requests from a gateway that has not yet noticed that this one has taken over. They can only contain
 //     records below the log end offset at the start of this attempt.
-func (a *attempt) isCertain() bool { return a.hasAck && a.cursor.Position >= a.split.end }
+func (a *attempt) isPositionCertain() bool { return a.hasAck && a.cursor.Position >= a.splitCheck.end }
 
 // ---- Attempt: stopping ----
 //
@@ -983,31 +983,31 @@ func (a *attempt) finish() {
 	}
 	grace := time.NewTimer(StopGrace)
 	defer grace.Stop()
-	outer := a.outer.Done()
-	if a.outer.Err() == nil {
+	shutdown := a.runCtx.Done()
+	if a.runCtx.Err() == nil {
 		grace.Stop()
 	}
-	for len(a.flights) > 0 {
+	for len(a.inFlight) > 0 {
 		select {
-		case <-outer:
+		case <-shutdown:
 			grace.Reset(StopGrace)
-			outer = nil
-		case o := <-a.results:
-			f := a.pop(o)
-			if o.err != nil {
-				a.acknowledgePart(f, o.err)
+			shutdown = nil
+		case resp := <-a.responses:
+			f := a.pop(resp)
+			if resp.err != nil {
+				a.acknowledgePart(f, resp.err)
 				a.expectLateRequests()
 				a.saveAtStop(false)
 				return
 			}
-			a.acknowledge(f, o.upstreamOffset)
+			a.acknowledge(f, resp.upstreamOffset)
 		case <-grace.C:
 			a.expectLateRequests()
 			a.saveAtStop(false)
 			return
 		}
 	}
-	a.saveAtStop(a.isCertain())
+	a.saveAtStop(a.isPositionCertain())
 }
 
 // saveAtStop saves the cursor durably. If clean is true, every record that was sent has been acknowledged,
@@ -1038,13 +1038,13 @@ func (a *attempt) close() {
 	a.timer.Stop()
 	a.wake.Stop()
 	a.aging.timer.Stop()
-	a.repairing.timer.Stop()
-	a.repairing.cancel()
+	a.repairWait.timer.Stop()
+	a.repairWait.cancel()
 	a.drop()
-	for _, f := range a.flights {
+	for _, f := range a.inFlight {
 		f.memory.abandon()
-		if f.pass != nil {
-			f.pass.Lost()
+		if f.reservation != nil {
+			f.reservation.Lost()
 		}
 	}
 	if a.ticket != nil {
@@ -1058,16 +1058,16 @@ func (a *attempt) close() {
 
 // handleFailure ends the attempt after batch f has failed. It first waits for the outstanding responses. The
 // next attempt resends f and all later batches, and the broker deduplicates any that it already has.
-func (a *attempt) handleFailure(ctx context.Context, f flight, failure error) error {
-	a.resent.Add(int64(len(a.flights)) + 1)
+func (a *attempt) handleFailure(ctx context.Context, f inFlightBatch, failure error) error {
+	a.resent.Add(int64(len(a.inFlight)) + 1)
 	if KindOf(failure) == Retry {
 		a.expectLateRequests()
 	}
-	for len(a.flights) > 0 {
+	for len(a.inFlight) > 0 {
 		select {
-		case o := <-a.results:
-			a.pop(o)
-		case <-a.outer.Done():
+		case resp := <-a.responses:
+			a.pop(resp)
+		case <-a.runCtx.Done():
 			a.expectLateRequests()
 			return ctx.Err()
 		}
@@ -1086,9 +1086,9 @@ func (a *attempt) handleFailure(ctx context.Context, f flight, failure error) er
 
 // changeCodec returns errRejected if the upstream supports other codecs than that of f, so that the next
 // attempt uses one of them. Otherwise the failure needs an operator.
-func (a *attempt) changeCodec(f flight, failure error) error {
-	codec, reads := f.header.Codec(), a.sender.Traits().Codecs
-	if codec != metadata.CodecNone && len(reads) > 0 && !slices.Contains(reads, codec) {
+func (a *attempt) changeCodec(f inFlightBatch, failure error) error {
+	codec, supported := f.header.Codec(), a.sender.Traits().Codecs
+	if codec != metadata.CodecNone && len(supported) > 0 && !slices.Contains(supported, codec) {
 		a.logger.Info("the upstream does not support this codec: switching to another", "codec", codec, "error", failure)
 		return errRejected
 	}
@@ -1097,75 +1097,75 @@ func (a *attempt) changeCodec(f flight, failure error) error {
 
 // verifyStored checks the stored batch after the upstream has reported f as corrupt. If the stored checksum
 // is wrong, the batch is dead-lettered. Otherwise it was damaged in transit and will be resent.
-func (a *attempt) verifyStored(f flight, failure error) error {
+func (a *attempt) verifyStored(f inFlightBatch, failure error) error {
 	raw, _, err := a.readBatch(f.first())
 	if err != nil {
 		return &Error{Kind: Denied, Err: err}
 	}
 	if _, err := batch.Verify(raw); err != nil {
-		return a.dlqBatch(err)
+		return a.deadLetterBatch(err)
 	}
 	return fmt.Errorf("the upstream reports that the batch at offset %d is damaged, but the local copy is intact: a proxy or a faulty network card is corrupting data: %w", f.first(), failure)
 }
 
 // handleRejection narrows down which record of f the upstream rejected, by having the next attempt send the
 // records in smaller batches. Once the rejected record has been isolated, it is dead-lettered.
-func (a *attempt) handleRejection(f flight, failure error) error {
+func (a *attempt) handleRejection(f inFlightBatch, failure error) error {
 	e, _ := errors.AsType[*Error](failure)
-	piece := Range{From: f.first(), To: f.next()}
-	suspects := Range{From: max(e.Records.From, piece.From), To: min(e.Records.To, piece.To)}
+	sent := Range{From: f.first(), To: f.next()}
+	suspects := Range{From: max(e.Records.From, sent.From), To: min(e.Records.To, sent.To)}
 	named := suspects.From < suspects.To && e.Reason != invalidTimestamp // bad timestamps are restamped instead
 	if err := a.learnLimit(&f, e, named); err != nil {
 		return err
 	}
 	switch {
-	case named && suspects != piece:
+	case named && suspects != sent:
 		a.rejectedRun = rejectedRun{named: suspects} // the upstream did not object to the other records
-	case !named || !a.mayDLQ(e, piece):
-		suspects = piece
+	case !named || !a.mayDeadLetter(e, sent):
+		suspects = sent
 		suspects.From += f.records() / 2
 	}
 	a.suspects = suspects
-	if !f.alone || suspects != piece {
+	if !f.isolated || suspects != sent {
 		a.logger.Info("the upstream rejected a batch: searching for the offending records", "first", f.first(), "last", f.next()-1, "error", failure)
 		return errRejected
 	}
 	if e.Reason == invalidTimestamp { // the drain chose this timestamp, so the record is not at fault
 		return &Error{Kind: Denied, Reason: e.Reason, Err: failure}
 	}
-	if !a.mayDLQ(e, piece) && !a.rejectedRun.hasPaused {
-		a.rejectedRun.hasPaused = true
+	if !a.mayDeadLetter(e, sent) && !a.rejectedRun.backedOff {
+		a.rejectedRun.backedOff = true
 		return &Error{Kind: Denied, Err: fmt.Errorf("%d records in a row were rejected and dead-lettered, so the topic is probably misconfigured; dead-lettering one more every %s: %w",
-			a.rejectedRun.records, a.rejectedRun.pause(), failure)}
+			a.rejectedRun.records, a.rejectedRun.delay(), failure)}
 	}
-	a.sizing.restart()
-	err := a.dlqRecords(&f, failure)
-	if err == errOmitted && !e.Own {
-		a.countRejection(a.cursor.Position - piece.From)
+	a.sizing.slowStart()
+	err := a.deadLetterRecords(&f, failure)
+	if err == errOmitted && !e.RecordSpecific {
+		a.countRejection(a.cursor.Position - sent.From)
 	}
 	return err
 }
 
 // rejectedRun counts the records dead-lettered since the last acknowledgment, excluding rejections with
-// Error.Own set.
+// Error.RecordSpecific set.
 type rejectedRun struct {
 	records   int64
 	named     Range // records that the upstream singled out from the rest of their batch
-	hasPaused bool  // the flow has backed off since it last dead-lettered a record
+	backedOff bool  // the flow has backed off since it last dead-lettered a record
 }
 
-// pause returns the delay before the next attempt of a flow that needs an operator.
-func (r *rejectedRun) pause() time.Duration {
-	if r.records >= RejectedRunLong {
+// delay returns the delay before the next attempt of a flow that needs an operator.
+func (r *rejectedRun) delay() time.Duration {
+	if r.records >= LongRejectedRun {
 		return RejectedRetry
 	}
 	return DeniedRetry
 }
 
-// mayDLQ reports whether the rejected records r may be dead-lettered without backing off first. Records that
+// mayDeadLetter reports whether the rejected records r may be dead-lettered without backing off first. Records that
 // an operator is retrying always may, since they came from the dead-letter queue.
-func (a *attempt) mayDLQ(e *Error, r Range) bool {
-	if e.Own || metadata.IsRetry(a.id.Stream) {
+func (a *attempt) mayDeadLetter(e *Error, r Range) bool {
+	if e.RecordSpecific || metadata.IsRetry(a.id.Stream) {
 		return true
 	}
 	named := a.rejectedRun.named
@@ -1179,7 +1179,7 @@ func (a *attempt) mayDLQ(e *Error, r Range) bool {
 // rejected too, so it is sent in a batch of its own, which avoids another search.
 func (a *attempt) countRejection(records int64) {
 	a.rejectedRun.records += records
-	a.rejectedRun.hasPaused = false
+	a.rejectedRun.backedOff = false
 	if next := a.cursor.Position; a.rejectedRun.records > records && next >= a.suspects.To {
 		a.suspects = Range{From: next, To: next + 1}
 	}
@@ -1187,40 +1187,40 @@ func (a *attempt) countRejection(records int64) {
 
 // ---- Failures: rejected sequence numbers ----
 //
-// planRetry counts [Misplaced] and [Forgotten] errors. If the next attempt's lookup does not explain them,
-// flow.handleRejection switches to a new producer ID.
+// planRetry counts [OutOfSequence] and [UnknownProducer] errors. If the next attempt's lookup does not explain them,
+// flow.handleSequenceError switches to a new producer ID.
 
-// rejection tracks the sequence number errors that the upstream has returned since the last acknowledgment.
-type rejection struct {
+// sequenceErrors tracks the sequence number errors that the upstream has returned since the last acknowledgment.
+type sequenceErrors struct {
 	position int64 // cursor position at the last error
 	count    int   // number of errors at that position
 	kind     ErrorKind
 	pending  bool // the last error has not been handled yet
 }
 
-func (r *rejection) add(position int64, kind ErrorKind) {
+func (r *sequenceErrors) add(position int64, kind ErrorKind) {
 	if r.position != position {
 		r.count = 0
 	}
-	*r = rejection{position: position, count: r.count + 1, kind: kind, pending: true}
+	*r = sequenceErrors{position: position, count: r.count + 1, kind: kind, pending: true}
 }
 
-// newProducerAt returns the error count at which the flow switches to a new producer ID. A single [Misplaced]
+// newProducerAt returns the error count at which the flow switches to a new producer ID. A single [OutOfSequence]
 // error is tolerated, because it can result from a race with another drainer.
-func (r *rejection) newProducerAt() int {
-	if r.kind == Forgotten {
+func (r *sequenceErrors) newProducerAt() int {
+	if r.kind == UnknownProducer {
 		return 1
 	}
 	return 2
 }
 
-// isFinal reports whether the errors have outlasted both a lookup and a new producer ID.
-func (r *rejection) isFinal() bool { return r.count > r.newProducerAt() }
+// exhausted reports whether the errors have outlasted both a lookup and a new producer ID.
+func (r *sequenceErrors) exhausted() bool { return r.count > r.newProducerAt() }
 
-// handleRejection switches the flow to a new producer ID if the upstream has rejected a sequence number and
+// handleSequenceError switches the flow to a new producer ID if the upstream has rejected a sequence number and
 // the lookup did not explain why.
-func (f *flow) handleRejection(ctx context.Context, l *lookup, found finding) error {
-	r, c := &f.rejection, f.cursor
+func (f *flow) handleSequenceError(ctx context.Context, l *lookup, found lookupResult) error {
+	r, c := &f.seqErrors, f.cursor
 	unexplained := r.pending && r.position == c.Position && !found.listed
 	switch {
 	case !unexplained:
@@ -1239,8 +1239,8 @@ func (f *flow) handleRejection(ctx context.Context, l *lookup, found finding) er
 // replaceProducer continues the flow under a producer ID assigned by the upstream. The upstream can't
 // deduplicate across producer IDs, so any records that the lookup may have missed are reported as possible
 // duplicates.
-func (f *flow) replaceProducer(ctx context.Context, l *lookup, found finding) error {
-	known := f.rejection.kind != Forgotten
+func (f *flow) replaceProducer(ctx context.Context, l *lookup, found lookupResult) error {
+	known := f.seqErrors.kind != UnknownProducer
 	if known {
 		if err := f.checkLateRequests(); err != nil {
 			return err
@@ -1257,11 +1257,11 @@ func (f *flow) replaceProducer(ctx context.Context, l *lookup, found finding) er
 	// A broker that knows the producer rejects its next sequence number only if it has lost records or
 	// another drainer has sent more. If the gateway can't read the topic, it can't tell which of its records
 	// survived.
-	isOnlySender := f.senders.acked == f.cursor.Producer && !f.d.isCutOff()
-	unexpected := known && isOnlySender && l.isRecent(f.cursor.AckedAt-l.up.ClockAhead.Milliseconds())
+	onlySender := f.senders.acked == f.cursor.Producer && !f.d.isCutOff()
+	unexpected := known && onlySender && l.isRecent(f.cursor.AckedAt-l.up.ClockAhead.Milliseconds())
 	mayHaveLost := unexpected && l.cannotRead
 	if mayHaveLost {
-		found.rewind(l.firstStored(&found.flowRecord), end)
+		found.rewind(l.firstStored(&found.flowState), end)
 		f.reportLost(found.Position, f.cursor.Position)
 		f.cursor = found.Cursor
 	}
@@ -1281,9 +1281,9 @@ func (f *flow) replaceProducer(ctx context.Context, l *lookup, found finding) er
 // Records that the upstream will never accept go to the dead-letter queue, and records that the log has lost
 // are counted as a gap. Either way, the flow continues after them under a new producer ID.
 
-// dlqRecords dead-letters the records of f, up to the end of the first stored batch that f was built from.
+// deadLetterRecords dead-letters the records of f, up to the end of the first stored batch that f was built from.
 // The records are written as they were stored, without the changes made for the upstream.
-func (a *attempt) dlqRecords(f *flight, cause error) error {
+func (a *attempt) deadLetterRecords(f *inFlightBatch, cause error) error {
 	raw, _, err := a.readBatch(f.first())
 	if err != nil {
 		return &Error{Kind: Denied, Err: err}
@@ -1293,27 +1293,27 @@ func (a *attempt) dlqRecords(f *flight, cause error) error {
 	if err != nil {
 		return &Error{Kind: Denied, Err: fmt.Errorf("extracting rejected records from their batch: %w", err)}
 	}
-	return a.dlq(rejected.Bytes, rejected.Header.NextOffset(), reasonOf(cause), cause)
+	return a.deadLetter(rejected.Bytes, rejected.Header.NextOffset(), reasonOf(cause), cause)
 }
 
-// dlqBatch dead-letters the stored batch at the cursor.
-func (a *attempt) dlqBatch(cause error) error {
+// deadLetterBatch dead-letters the stored batch at the cursor.
+func (a *attempt) deadLetterBatch(cause error) error {
 	raw, next, err := a.readBatch(a.cursor.Position)
 	if err != nil {
 		return &Error{Kind: Denied, Err: err}
 	}
-	return a.dlq(raw, next, damagedOnDisk, cause)
+	return a.deadLetter(raw, next, damagedOnDisk, cause)
 }
 
-// dlq writes b, which holds the records from the cursor up to next, to the dead-letter queue and advances the
+// deadLetter writes b, which holds the records from the cursor up to next, to the dead-letter queue and advances the
 // cursor past them. Both steps are durable before any later record is sent. A crash between the two causes
 // the same batch to be dead-lettered again.
-func (a *attempt) dlq(b []byte, next int64, reason string, cause error) error {
+func (a *attempt) deadLetter(b []byte, next int64, reason string, cause error) error {
 	if err := a.checkLateRequests(); err != nil {
 		return err
 	}
 	first := a.cursor.Position
-	err := a.d.cfg.DLQ.Add(Poison{
+	err := a.d.cfg.DLQ.Add(DeadLetter{
 		Partition:   a.id,
 		FirstOffset: first,
 		LastOffset:  next - 1,
@@ -1327,7 +1327,7 @@ func (a *attempt) dlq(b []byte, next int64, reason string, cause error) error {
 	}
 	after := a.cursor
 	for offset := first + 1; offset <= next; offset++ { // derive the same ID as a gateway that dead-letters them one by one
-		after = after.behind(offset)
+		after = after.skipTo(offset)
 	}
 	if err := a.omitRecords(after, Tallies{DeadLettered: oneRange(next - first)}); err != nil {
 		return err
@@ -1342,7 +1342,7 @@ func (a *attempt) omitMissing(to int64, reason string) error {
 		return err
 	}
 	first := a.cursor.Position
-	if err := a.omitRecords(a.cursor.behind(to), Tallies{Gaps: oneRange(to - first)}); err != nil {
+	if err := a.omitRecords(a.cursor.skipTo(to), Tallies{Gaps: oneRange(to - first)}); err != nil {
 		return err
 	}
 	a.logger.Error("records lost before they were drained", "first", first, "last", to-1, "reason", reason)
@@ -1354,14 +1354,14 @@ func (a *attempt) omitMissing(to int64, reason string) error {
 // afterward.
 func (f *flow) omitRecords(after Cursor, counted Tallies) error {
 	if end := f.senders.unknownEnd; after.Position < end { // the upstream can't deduplicate these under the new producer ID
-		f.reportUnproven(after.Position, end, DoubtUnknown)
+		f.reportDuplicates(after.Position, end, DoubtUnknown)
 	}
 	before := f.cursor
 	f.mu.Lock()
 	from, drained := f.from, f.drained
 	f.mu.Unlock()
 	f.cursor = after
-	f.rememberSent(before)
+	f.markSentDrained(before)
 	err := f.saveSync(counted)
 	if err != nil {
 		f.cursor = before

@@ -22,10 +22,10 @@ import (
 // fakeDLQ is an in-memory DLQ.
 type fakeDLQ struct {
 	mu      sync.Mutex
-	batches []Poison
+	batches []DeadLetter
 }
 
-func (q *fakeDLQ) Add(p Poison) error {
+func (q *fakeDLQ) Add(p DeadLetter) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	p.Batch = slices.Clone(p.Batch)
@@ -71,7 +71,7 @@ func recordsOf(t *testing.T, b []byte) (all []batch.Record) {
 	return all
 }
 
-func refusal(reason string) *Error {
+func rejectedError(reason string) *Error {
 	return &Error{Kind: Rejected, Reason: reason, Err: errors.New(reason)}
 }
 
@@ -94,7 +94,7 @@ func (d *delivery) offsets() (all []int64) {
 
 // deliver drains the log to an upstream that checks sequence numbers and accepts every batch for which reject
 // returns nil.
-func (td *testDrain) deliver(t *testing.T, reject func(piece []byte) error) (d delivery) {
+func (td *testDrain) deliver(t *testing.T, reject func(out []byte) error) (d delivery) {
 	t.Helper()
 	sequences := map[int64]int32{} // next sequence number by producer ID
 	for idle, before := 0, int64(0); idle < 3; idle++ {
@@ -104,7 +104,7 @@ func (td *testDrain) deliver(t *testing.T, reject func(piece []byte) error) (d d
 		for sent := td.sink.take(); len(sent) > 0; sent = td.sink.take() {
 			for _, s := range sent {
 				if next, known := sequences[s.id]; known && next != s.sequence {
-					s.done(-1, &Error{Kind: Misplaced, Err: errors.New("out of order")})
+					s.done(-1, &Error{Kind: OutOfSequence, Err: errors.New("out of order")})
 				} else if err := reject(s.b); err != nil {
 					sequences[s.id] = s.sequence
 					d.rejected++
@@ -135,11 +135,11 @@ func numbers(from, to int64, without ...int64) (all []int64) {
 // rejectAny rejects batches that contain any of the poison records. If named is true, the error includes the
 // offset of the first one.
 func rejectAny(t *testing.T, named bool, poison []int64) func([]byte) error {
-	return func(piece []byte) error {
-		for _, r := range recordsOf(t, piece) {
+	return func(out []byte) error {
+		for _, r := range recordsOf(t, out) {
 			if slices.Contains(poison, r.Offset) {
-				e := refusal("INVALID_RECORD")
-				e.Own = true
+				e := rejectedError("INVALID_RECORD")
+				e.RecordSpecific = true
 				if named {
 					e.Records = Range{From: r.Offset, To: r.Offset + 1}
 				}
@@ -167,7 +167,7 @@ func TestRejectedRecords(t *testing.T) {
 						if merged {
 							c.Sink = mergingSink(1 << 10)
 						}
-						b := startDrainWith(t, newFakeLog(t, 0, 30), nil, Session{}, c)
+						b := startDrainWith(t, newFakeLog(t, 0, 30), nil, ProducerSession{}, c)
 						d := b.deliver(t, rejectAny(t, named, poison))
 						if got := q.offsets(t); !slices.Equal(got, poison) {
 							t.Errorf("dead-lettered: got records %v, want %v", got, poison)
@@ -192,10 +192,10 @@ func TestRejectedRecords(t *testing.T) {
 func TestRejectedRange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := &fakeDLQ{}
-		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Session{}, Config{DLQ: q})
-		d := b.deliver(t, func(piece []byte) error {
-			if h, _ := batch.ParseHeader(piece); h.BaseOffset < 18 && h.NextOffset() > 13 {
-				e := refusal("INVALID_RECORD")
+		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, ProducerSession{}, Config{DLQ: q})
+		d := b.deliver(t, func(out []byte) error {
+			if h, _ := batch.ParseHeader(out); h.BaseOffset < 18 && h.NextOffset() > 13 {
+				e := rejectedError("INVALID_RECORD")
 				e.Records = Range{From: 13, To: 18}
 				return e
 			}
@@ -230,10 +230,10 @@ func TestTooLarge(t *testing.T) {
 			sizes[500] = 3 * limit / 2
 			log.append(t, sizes...)
 			q := &fakeDLQ{}
-			b := startDrainWith(t, log, nil, Session{}, Config{DLQ: q, Sink: &fakeSink{traits: Traits{MaxBytes: known}}})
-			d := b.deliver(t, func(piece []byte) error {
-				if len(piece) > limit {
-					return refusal(messageTooLarge)
+			b := startDrainWith(t, log, nil, ProducerSession{}, Config{DLQ: q, Sink: &fakeSink{traits: Traits{MaxBytes: known}}})
+			d := b.deliver(t, func(out []byte) error {
+				if len(out) > limit {
+					return rejectedError(messageTooLarge)
 				}
 				return nil
 			})
@@ -252,7 +252,7 @@ func TestTooLarge(t *testing.T) {
 
 // TestSizeGrows checks that a learned size limit grows again, since the topic's limit may have changed.
 func TestSizeGrows(t *testing.T) {
-	l := &limits{}
+	l := &sizeLimit{}
 	for n := 1 << 20; n > 1000; n /= 2 {
 		if !l.rejectSize(n) {
 			t.Fatalf("a rejection of %d bytes did not change the limit", n)
@@ -262,7 +262,7 @@ func TestSizeGrows(t *testing.T) {
 		t.Error("a rejection of a size above the limit changed the limit")
 	}
 	for range 6000 {
-		l.takeSize(l.size())
+		l.acceptSize(l.size())
 	}
 	if n := l.size(); n < 1<<20 {
 		t.Errorf("got limit %d after many accepted batches, want at least %d", n, 1<<20)
@@ -294,17 +294,17 @@ func (d *delivery) checkTimes(t *testing.T, own map[int64]int64) (replaced int) 
 func TestTimes(t *testing.T) {
 	const day = 24 * time.Hour
 	for name, c := range map[string]struct {
-		traits      status.Times
+		traits      status.TimestampPolicy
 		rejects     time.Duration // age at which records are rejected
 		ahead       time.Duration // clock error when the records were stored; the upstream rejects future timestamps
 		least, most int           // number of records with the header
 		rejections  int
 	}{
 		"unchanged":                      {},
-		"replaced":                       {traits: status.Times{Replaced: true}, least: 480, most: 480},
-		"deleted by age":                 {traits: status.Times{MaxAge: 7 * day}, least: 310, most: 330},
+		"replaced":                       {traits: status.TimestampPolicy{Replaced: true}, least: 480, most: 480},
+		"deleted by age":                 {traits: status.TimestampPolicy{MaxAge: 7 * day}, least: 310, most: 330},
 		"rejected by age":                {rejects: 7 * day, least: 310, most: 370, rejections: 10},
-		"rejected by age, limit known":   {traits: status.Times{MaxAge: 7 * day}, rejects: 7 * day, least: 310, most: 330},
+		"rejected by age, limit known":   {traits: status.TimestampPolicy{MaxAge: 7 * day}, rejects: 7 * day, least: 310, most: 330},
 		"rejected for future timestamps": {ahead: 30 * day, least: 480, most: 480, rejections: 5},
 	} {
 		for _, merged := range []bool{false, true} {
@@ -323,12 +323,12 @@ func TestTimes(t *testing.T) {
 					if merged {
 						sink.traits.PreferredBytes = 4 << 10
 					}
-					b := startDrainWith(t, log, nil, Session{}, config)
-					d := b.deliver(t, func(piece []byte) error {
-						for _, r := range recordsOf(t, piece) {
+					b := startDrainWith(t, log, nil, ProducerSession{}, config)
+					d := b.deliver(t, func(out []byte) error {
+						for _, r := range recordsOf(t, out) {
 							age := config.Now().Sub(time.UnixMilli(r.Timestamp))
 							if c.rejects > 0 && age > c.rejects || c.ahead > 0 && -age > time.Hour {
-								return refusal(invalidTimestamp)
+								return rejectedError(invalidTimestamp)
 							}
 						}
 						return nil
@@ -362,9 +362,9 @@ func TestUnsetClock(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			c := Config{Sink: &fakeSink{traits: Traits{Times: status.Times{MaxAge: 7 * 24 * time.Hour}}}}
+			c := Config{Sink: &fakeSink{traits: Traits{Times: status.TimestampPolicy{MaxAge: 7 * 24 * time.Hour}}}}
 			c.Shaper = rebatch.New(rebatch.Config{BootAt: func(string) (int64, bool) { return booted, known }})
-			b := startDrainWith(t, &fakeLog{batches: [][]byte{stored}, hw: 1}, nil, Session{}, c)
+			b := startDrainWith(t, &fakeLog{batches: [][]byte{stored}, hw: 1}, nil, ProducerSession{}, c)
 			d := b.deliver(t, func([]byte) error { return nil })
 			want := map[bool]int64{true: booted + 1000, false: booted + time.Hour.Milliseconds()}[known]
 			if len(d.records) != 1 || d.records[0].Timestamp != want || len(d.records[0].Headers) != 1 {
@@ -377,13 +377,13 @@ func TestUnsetClock(t *testing.T) {
 // TestTimeAtLimiter checks that a restamped batch is restamped again after waiting for the limiter.
 func TestTimeAtLimiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := Config{Sink: &fakeSink{traits: Traits{Times: status.Times{MaxAge: time.Minute}}}}
+		c := Config{Sink: &fakeSink{traits: Traits{Times: status.TimestampPolicy{MaxAge: time.Minute}}}}
 		c.Limiter, c.Now = nightLimiter(t)
-		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Session{}, c)
+		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, ProducerSession{}, c)
 		time.Sleep(2 * time.Hour)
-		d := b.deliver(t, func(piece []byte) error {
-			if h, _ := batch.ParseHeader(piece); c.Now().Sub(time.UnixMilli(h.MaxTimestamp)) > time.Minute {
-				return refusal(invalidTimestamp)
+		d := b.deliver(t, func(out []byte) error {
+			if h, _ := batch.ParseHeader(out); c.Now().Sub(time.UnixMilli(h.MaxTimestamp)) > time.Minute {
+				return rejectedError(invalidTimestamp)
 			}
 			return nil
 		})
@@ -398,10 +398,10 @@ func TestTimeAtLimiter(t *testing.T) {
 func TestRejectedNewTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := &fakeDLQ{}
-		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, Session{}, Config{DLQ: q})
-		d := b.deliver(t, func(piece []byte) error {
-			if h, _ := batch.ParseHeader(piece); h.BaseOffset <= 15 && h.NextOffset() > 15 {
-				return refusal(invalidTimestamp)
+		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, ProducerSession{}, Config{DLQ: q})
+		d := b.deliver(t, func(out []byte) error {
+			if h, _ := batch.ParseHeader(out); h.BaseOffset <= 15 && h.NextOffset() > 15 {
+				return rejectedError(invalidTimestamp)
 			}
 			return nil
 		})
@@ -422,9 +422,9 @@ func TestRecode(t *testing.T) {
 		runInBubble(t, name, func(t *testing.T) {
 			log := &fakeLog{codec: metadata.CodecLZ4}
 			log.grow(t, 30)
-			b := startDrainWith(t, log, nil, Session{}, Config{})
-			d := b.deliver(t, func(piece []byte) error {
-				if h, _ := batch.ParseHeader(piece); h.Codec() != metadata.CodecNone {
+			b := startDrainWith(t, log, nil, ProducerSession{}, Config{})
+			d := b.deliver(t, func(out []byte) error {
+				if h, _ := batch.ParseHeader(out); h.Codec() != metadata.CodecNone {
 					b.sink.setTraits(Traits{Codecs: codecs})
 					return &Error{Kind: Recode, Err: errors.New("unknown codec")}
 				}
@@ -446,15 +446,15 @@ func TestRecode(t *testing.T) {
 func TestRejectedRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := &fakeDLQ{}
-		b := startDrainWith(t, newFakeLog(t, 0, 30), nil, Session{}, Config{DLQ: q})
+		b := startDrainWith(t, newFakeLog(t, 0, 30), nil, ProducerSession{}, Config{DLQ: q})
 		reject := func() {
 			for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
-				fail(sent, refusal("INVALID_RECORD"))
+				fail(sent, rejectedError("INVALID_RECORD"))
 			}
 		}
 		for more := range 5 {
 			reject()
-			if s := b.Status().Partitions[0]; len(q.batches) != MaxRejectedRun+more || s.State != status.StateStopped {
+			if s := b.Status().Partitions[0]; len(q.batches) != MaxRejectedRun+more || s.State != status.DrainStopped {
 				t.Fatalf("%d dead-lettered batches, want %d; status %+v", len(q.batches), MaxRejectedRun+more, s)
 			}
 			time.Sleep(DeniedRetry)
@@ -475,20 +475,20 @@ func TestRejectedForAnHour(t *testing.T) {
 		named       bool
 		least, most int // dead-lettered records
 	}{
-		"all":                 {Range{From: 0, To: 3000}, false, RejectedRunLong, 110},
-		"all, named":          {Range{From: 0, To: 3000}, true, RejectedRunLong, 110},
+		"all":                 {Range{From: 0, To: 3000}, false, LongRejectedRun, 110},
+		"all, named":          {Range{From: 0, To: 3000}, true, LongRejectedRun, 110},
 		"some in a row":       {Range{From: 0, To: 40}, false, 40, 40},
 		"many among the good": {Range{From: 1, To: 900}, true, 899, 899},
 	} {
 		runInBubble(t, name, func(t *testing.T) {
 			q, end := &fakeDLQ{}, time.Now().Add(time.Hour)
-			b := startDrainWith(t, newLogOf(t, 3, 1000, 1), nil, Session{}, Config{DLQ: q})
-			reject := func(piece []byte) error {
-				h, _ := batch.ParseHeader(piece)
+			b := startDrainWith(t, newLogOf(t, 3, 1000, 1), nil, ProducerSession{}, Config{DLQ: q})
+			reject := func(out []byte) error {
+				h, _ := batch.ParseHeader(out)
 				if h.BaseOffset >= c.bad.To || h.NextOffset() <= c.bad.From || time.Now().After(end) {
 					return nil
 				}
-				e := refusal("INVALID_RECORD")
+				e := rejectedError("INVALID_RECORD")
 				if c.named {
 					e.Records = c.bad
 				}
@@ -510,9 +510,9 @@ func TestRejectedForAnHour(t *testing.T) {
 	}
 }
 
-// TestDamagedPiece checks that when the upstream reports a damaged batch, only a stored batch with a wrong
+// TestDamagedBatch checks that when the upstream reports a damaged batch, only a stored batch with a wrong
 // checksum is dead-lettered.
-func TestDamagedPiece(t *testing.T) {
+func TestDamagedBatch(t *testing.T) {
 	for _, merged := range []bool{false, true} {
 		inBubble(t, func(t *testing.T) {
 			q := &fakeDLQ{}
@@ -522,9 +522,9 @@ func TestDamagedPiece(t *testing.T) {
 			if merged {
 				c.Sink = mergingSink(1 << 10)
 			}
-			b := startDrainWith(t, log, nil, Session{}, c)
-			d := b.deliver(t, func(piece []byte) error {
-				if _, err := batch.Verify(piece); err != nil {
+			b := startDrainWith(t, log, nil, ProducerSession{}, c)
+			d := b.deliver(t, func(out []byte) error {
+				if _, err := batch.Verify(out); err != nil {
 					return &Error{Kind: Corrupt, Err: err}
 				}
 				return nil
@@ -542,7 +542,7 @@ func TestLinger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &fakeLog{fresh: true}
 		log.grow(t, 1)
-		b := startDrainWith(t, log, nil, Session{}, Config{Sink: mergingSink(1 << 10), Linger: 5 * time.Second})
+		b := startDrainWith(t, log, nil, ProducerSession{}, Config{Sink: mergingSink(1 << 10), Linger: 5 * time.Second})
 		wantBases(t, "immediately", b.sink.take())
 		time.Sleep(time.Second)
 		log.grow(t, 2)
@@ -573,7 +573,7 @@ func TestLingerWhileReading(t *testing.T) {
 		log := &fakeLog{fresh: true}
 		log.grow(t, 1)
 		log.onRead = func() { log.add(t, 1); log.notify() }
-		b := startDrainWith(t, log, nil, Session{}, Config{Sink: mergingSink(1 << 10), Linger: 5 * time.Second})
+		b := startDrainWith(t, log, nil, ProducerSession{}, Config{Sink: mergingSink(1 << 10), Linger: 5 * time.Second})
 		wantBases(t, "while it waits", b.sink.take())
 		time.Sleep(5 * time.Second)
 		sent := b.sink.take()
@@ -585,13 +585,13 @@ func TestLingerWhileReading(t *testing.T) {
 	})
 }
 
-// TestShapedMemory checks that the memory of rebuilt batches is charged to the budget and then released.
-func TestShapedMemory(t *testing.T) {
+// TestRebuiltBatchMemory checks that the memory of rebuilt batches is charged to the budget and then released.
+func TestRebuiltBatchMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := startDrainWith(t, newFakeLog(t, 0, 300), nil, Session{}, Config{Sink: mergingSink(1 << 10)})
+		b := startDrainWith(t, newFakeLog(t, 0, 300), nil, ProducerSession{}, Config{Sink: mergingSink(1 << 10)})
 		for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
-			if n := b.Status().BufferBytes; n < len(sent[0].b) || n > BufferBytesDefault {
-				t.Fatalf("%d bytes in use, want %d to %d", n, len(sent[0].b), BufferBytesDefault)
+			if n := b.Status().BufferBytes; n < len(sent[0].b) || n > DefaultBufferBytes {
+				t.Fatalf("%d bytes in use, want %d to %d", n, len(sent[0].b), DefaultBufferBytes)
 			}
 			b.respond(sent)
 		}
@@ -607,9 +607,9 @@ func TestFullDLQ(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 3), nil) // with noDLQ
 		for sent := b.sink.take(); len(sent) > 0; sent = b.sink.take() {
-			fail(sent, refusal("INVALID_RECORD"))
+			fail(sent, rejectedError("INVALID_RECORD"))
 		}
-		if s := b.Status().Partitions[0]; s.State != status.StateStopped || !strings.Contains(s.Reason, "expects no dead letters") {
+		if s := b.Status().Partitions[0]; s.State != status.DrainStopped || !strings.Contains(s.Reason, "expects no dead letters") {
 			t.Errorf("unexpected status %+v", s)
 		}
 		if d := b.deliver(t, func([]byte) error { return nil }); !slices.Equal(d.offsets(), numbers(0, 30)) {

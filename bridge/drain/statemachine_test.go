@@ -143,7 +143,7 @@ func TestUnwritableState(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 3), state)
 		time.Sleep(time.Minute)
 		wantBases(t, "while writes fail", b.sink.take())
-		if s := b.Status().Partitions[0]; s.State != status.StateRetrying || !strings.Contains(s.Reason, "read-only") {
+		if s := b.Status().Partitions[0]; s.State != status.DrainRetrying || !strings.Contains(s.Reason, "read-only") {
 			t.Errorf("unexpected status %+v", s)
 		}
 		state.setError(nil)
@@ -163,7 +163,7 @@ func TestHighWatermark(t *testing.T) {
 		wantBases(t, "below the high watermark", second, 10)
 		b.respond(second)
 		wantBases(t, "at the high watermark", b.sink.take())
-		if s := b.Status().Partitions[0]; s.State != status.StateIdle || s.Lag != 0 {
+		if s := b.Status().Partitions[0]; s.State != status.DrainIdle || s.Lag != 0 {
 			t.Errorf("unexpected status %+v", s)
 		}
 		log.setHighWatermark(30)
@@ -206,7 +206,7 @@ func TestRemove(t *testing.T) {
 		if c := b.state.cursor(t); c.Position != 10 {
 			t.Errorf("saved position: got %d, want 10", c.Position)
 		}
-		if err := b.Add(newFakeLog(t, 0, 3), Session{}); err != nil {
+		if err := b.Add(newFakeLog(t, 0, 3), ProducerSession{}); err != nil {
 			t.Fatal(err)
 		}
 		wantBases(t, "when it was added again", b.sink.take(), 10)
@@ -217,7 +217,7 @@ func TestRemove(t *testing.T) {
 // the disk lost the end of the log or was restored from an older image.
 func TestLogTruncated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		session := Session{Alone: true}
+		session := ProducerSession{Standalone: true}
 		b := startDrainWith(t, newFakeLog(t, 0, 3), nil, session, Config{})
 		b.drainAll()
 		b.stop()
@@ -232,11 +232,11 @@ func TestLogTruncated(t *testing.T) {
 }
 
 // The topic is recreated between a range and the live flow, whose cursor has no target yet.
-func TestTopicCreatedAgainBetweenFlows(t *testing.T) {
+func TestTopicRecreatedBetweenFlows(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 1)
-		r := newRecord(log.EndOffset())
-		r.Live.LogEpoch, r.Older = 0, []flowRecord{{End: log.EndOffset(), Cursor: NewCursor(0)}}
+		r := newCheckpoint(log.EndOffset())
+		r.Live.LogEpoch, r.Older = 0, []flowState{{End: log.EndOffset(), Cursor: NewCursor(0)}}
 		b := startDrain(t, log, newFakeState(r.encode()))
 		sent := b.sink.take()
 		b.sink.loseAll()
@@ -250,7 +250,7 @@ func TestRejectionOfPreviousTargetIsForgotten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 1), nil)
 		reject := func() {
-			b.sink.take()[0].done(-1, &Error{Kind: Misplaced, Err: errors.New("out of order")})
+			b.sink.take()[0].done(-1, &Error{Kind: OutOfSequence, Err: errors.New("out of order")})
 			synctest.Wait()
 		}
 		reject()
@@ -259,8 +259,8 @@ func TestRejectionOfPreviousTargetIsForgotten(t *testing.T) {
 		b.sink.mu.Unlock()
 		time.Sleep(MaxBackoff)
 		reject()
-		if s := b.Status().Partitions[0]; s.State != status.StateRetrying {
-			t.Errorf("got state %q, want %q", s.State, status.StateRetrying)
+		if s := b.Status().Partitions[0]; s.State != status.DrainRetrying {
+			t.Errorf("got state %q, want %q", s.State, status.DrainRetrying)
 		}
 	})
 }
@@ -273,8 +273,8 @@ func TestRetryNow(t *testing.T) {
 		for range 3 {
 			fail(b.sink.take(), &Error{Kind: Denied, Err: errors.New("no permission")})
 			synctest.Wait()
-			if s := b.Status().Partitions[0]; s.State != status.StateStopped {
-				t.Fatalf("got state %q, want %q", s.State, status.StateStopped)
+			if s := b.Status().Partitions[0]; s.State != status.DrainStopped {
+				t.Fatalf("got state %q, want %q", s.State, status.DrainStopped)
 			}
 			start := time.Now()
 			b.RetryNow()
@@ -289,14 +289,14 @@ func TestRetryNow(t *testing.T) {
 // TestAddRejects checks that Add returns an error if the checkpoint can't be decoded or has an unsupported
 // version.
 func TestAddRejects(t *testing.T) {
-	newer := newRecord(0)
-	newer.Version = recordVersion + 1
-	older := newRecord(0)
-	older.Version = legacyRecordVersion - 1
+	newer := newCheckpoint(0)
+	newer.Version = checkpointVersion + 1
+	older := newCheckpoint(0)
+	older.Version = legacyCheckpointVersion - 1
 	for name, stored := range map[string][]byte{"garbage": []byte("garbage"), "a newer version": newer.encode(), "an older version": older.encode()} {
 		state := newFakeState(stored)
 		d := New(Config{Sink: &fakeSink{}, State: state, DLQ: noDLQ{}})
-		if err := d.Add(newFakeLog(t, 0, 1), Session{}); err == nil || !strings.Contains(err.Error(), "s/0") {
+		if err := d.Add(newFakeLog(t, 0, 1), ProducerSession{}); err == nil || !strings.Contains(err.Error(), "s/0") {
 			t.Errorf("%s: got error %v, want one that names the partition", name, err)
 		}
 	}

@@ -22,7 +22,7 @@ func TransferTime(bytes int, bytesPerSecond float64) time.Duration {
 // Status is the state of the whole drain.
 type Status struct {
 	Uplink         status.Uplink
-	Partitions     []status.PartitionStatus // in the order in which they were added
+	Partitions     []status.PartitionDrain // in the order in which they were added
 	BufferBytes    int
 	MaxBufferBytes int
 }
@@ -30,15 +30,15 @@ type Status struct {
 // Status returns the state of the drain.
 func (d *Drainer) Status() Status {
 	d.mu.Lock()
-	order := append([]*partition(nil), d.order...)
+	partitions := append([]*partition(nil), d.ordered...)
 	d.mu.Unlock()
 	now := d.cfg.Now()
 	s := Status{Uplink: d.cfg.Sink.Uplink(), BufferBytes: d.budget.inUse(), MaxBufferBytes: d.budget.max}
 	s.Uplink.Throughput = d.meter.read(now)
-	if limiter := d.cfg.Limiter.Status(); limiter.Limits() {
+	if limiter := d.cfg.Limiter.Status(); limiter.IsLimiting() {
 		s.Uplink.Pacing = &limiter
 	}
-	for _, p := range order {
+	for _, p := range partitions {
 		s.Partitions = append(s.Partitions, p.status(now))
 	}
 	return s
@@ -46,14 +46,14 @@ func (d *Drainer) Status() Status {
 
 // severity ranks the states. A partition reports the most severe state of any of its flows.
 var severity = map[string]int{
-	status.StateOff: 0, status.StateIdle: 1, status.StateWaiting: 2, status.StateDraining: 3, status.StatePaced: 4, status.StateConnecting: 5, status.StateRetrying: 6, status.StateRepairing: 7, status.StateStopped: 8,
+	status.DrainOff: 0, status.DrainIdle: 1, status.DrainWaiting: 2, status.DrainActive: 3, status.DrainPaced: 4, status.DrainConnecting: 5, status.DrainRetrying: 6, status.DrainRepairing: 7, status.DrainStopped: 8,
 }
 
-func (p *partition) status(now time.Time) status.PartitionStatus {
+func (p *partition) status(now time.Time) status.PartitionDrain {
 	hw := p.log.HighWatermark()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	s := status.PartitionStatus{Partition: p.id, Cursor: p.lowest(), Target: p.live.view.target, Paused: p.paused,
+	s := status.PartitionDrain{Partition: p.id, Cursor: p.lowest(), Target: p.live.view.target, Paused: p.paused,
 		DeadLettered: p.counts.DeadLettered.Records, Missed: p.counts.Gaps.Records, Skipped: p.counts.Skipped.Records,
 		Restamped: p.counts.Restamped.Records, Abandoned: p.counts.Abandoned.Records, Resent: p.resent.Load(), Throughput: p.meter.read(now),
 		ProducerID: p.live.view.producer, Times: p.times, Behind: p.growth.behind()}
@@ -67,8 +67,8 @@ func (p *partition) status(now time.Time) status.PartitionStatus {
 		if f.kind == Live {
 			v.To = -1
 		}
-		v.State = p.stateOf(f, i)
-		if v.Reason == "" && (v.State == status.StateConnecting || v.State == status.StateDraining) {
+		v.State = p.reportedState(f, i)
+		if v.Reason == "" && (v.State == status.DrainConnecting || v.State == status.DrainActive) {
 			v.Reason = f.view.failure
 		}
 		if s.State == "" || severity[v.State] > severity[s.State] {
@@ -84,7 +84,7 @@ func (p *partition) status(now time.Time) status.PartitionStatus {
 }
 
 // setTimes updates the partition's Times for the status.
-func (p *partition) setTimes(t status.Times) {
+func (p *partition) setTimes(t status.TimestampPolicy) {
 	p.mu.Lock()
 	p.times = t
 	p.mu.Unlock()
@@ -92,15 +92,15 @@ func (p *partition) setTimes(t status.Times) {
 
 // publish updates the status, and calls OnCursor if the cursor has moved.
 func (f *flow) publish() {
-	f.show()
+	f.updateView()
 	f.notifyCursor()
 	if metadata.IsOrphan(f.id.Stream) {
 		f.d.notifyOlderLog(f.partition)
 	}
 }
 
-// show copies the cursor to the view.
-func (f *flow) show() {
+// updateView copies the cursor to the view.
+func (f *flow) updateView() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	v := &f.view

@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// A limit guessed from a rejected record is set 1/guessShare closer to the present than that record.
+	// A limit guessed from a rejected record is set 1/guessDivisor closer to the present than that record.
 	// Otherwise every record in a backlog would cost a rejection.
-	guessShare = 8
+	guessDivisor = 8
 	// A timestamp within minAge of the current time can't be the reason for a rejection.
 	minAge = time.Second
 	// Learned limits expire after relearnAfter, because the upstream config behind them may change unnoticed.
@@ -41,7 +41,7 @@ type learnedTimes struct {
 
 	// The conditions at the time of the last rejection.
 	at         time.Time // zero if nothing has been learned
-	settings   TimeLimits
+	configured TimeLimits
 	clockAhead time.Duration
 }
 
@@ -53,15 +53,17 @@ type timeRejection struct {
 	reported   *TimeLimits   // Error.TimeLimits
 }
 
-func limitsOf(t status.Times) TimeLimits { return TimeLimits{Age: t.MaxAge, Ahead: t.MaxAhead} }
+func configuredLimits(t status.TimestampPolicy) TimeLimits {
+	return TimeLimits{Age: t.MaxAge, Ahead: t.MaxAhead}
+}
 
-// kept returns the range of timestamps that can be sent unchanged. now is the upstream's time.
-func (l *timeLimits) kept(now time.Time, traits *Traits) rebatch.Times {
+// accepted returns the range of timestamps that can be sent unchanged. now is the upstream's time.
+func (l *timeLimits) accepted(now time.Time, traits *Traits) rebatch.Times {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.dropOutdated(traits)
 	t := rebatch.Times{Now: now.UnixMilli(), Newest: math.MaxInt64, Inspect: l.inspect}
-	if age := lower(traits.Times.MaxAge, l.Age); age > 0 {
+	if age := minLimit(traits.Times.MaxAge, l.Age); age > 0 {
 		t.Oldest = now.Add(-age).UnixMilli()
 	}
 	if l.Ahead > 0 {
@@ -73,7 +75,7 @@ func (l *timeLimits) kept(now time.Time, traits *Traits) rebatch.Times {
 // dropOutdated forgets the limits if the topic's config or the upstream's clock has changed. The caller holds
 // l.mu.
 func (l *timeLimits) dropOutdated(traits *Traits) {
-	if l.settings != limitsOf(traits.Times) || (l.clockAhead-traits.ClockAhead).Abs() >= clockTolerance {
+	if l.configured != configuredLimits(traits.Times) || (l.clockAhead-traits.ClockAhead).Abs() >= clockTolerance {
 		l.learnedTimes = learnedTimes{}
 	}
 }
@@ -84,7 +86,7 @@ func (l *timeLimits) learn(r timeRejection, traits *Traits) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.dropOutdated(traits)
-	l.at, l.settings, l.clockAhead = time.Now(), limitsOf(traits.Times), traits.ClockAhead
+	l.at, l.configured, l.clockAhead = time.Now(), configuredLimits(traits.Times), traits.ClockAhead
 	switch known := traits.Times.MaxAge; {
 	case r.reported != nil:
 		l.Age, l.Ahead = r.withMargin(r.reported.Age), r.reported.Ahead
@@ -93,8 +95,8 @@ func (l *timeLimits) learn(r timeRejection, traits *Traits) bool {
 	case r.exact:
 		return l.guess(r)
 	}
-	isTooOld, isTooNew := l.Age > 0 && r.age > l.Age, l.Ahead > 0 && r.ahead > l.Ahead
-	if isTooOld || isTooNew {
+	tooOld, tooNew := l.Age > 0 && r.age > l.Age, l.Ahead > 0 && r.ahead > l.Ahead
+	if tooOld || tooNew {
 		return true
 	}
 	if r.exact || l.inspect {
@@ -119,9 +121,9 @@ func (l *timeLimits) guess(r timeRejection) bool {
 	case mayBeOld == mayBeNew:
 		return false
 	case mayBeOld:
-		l.Age = lower(l.Age, r.age-r.age/guessShare)
+		l.Age = minLimit(l.Age, r.age-r.age/guessDivisor)
 	default:
-		l.Ahead = lower(l.Ahead, r.ahead-r.ahead/guessShare)
+		l.Ahead = minLimit(l.Ahead, r.ahead-r.ahead/guessDivisor)
 	}
 	return true
 }
@@ -133,9 +135,9 @@ func (l *timeLimits) forget() {
 	l.learnedTimes = learnedTimes{}
 }
 
-// noteAcked clears limits that are older than relearnAfter. Doing so only on an acknowledgment keeps them in
+// onAck clears limits that are older than relearnAfter. Doing so only on an acknowledgment keeps them in
 // force until a batch gets through, however long it waits for the limiter.
-func (l *timeLimits) noteAcked() {
+func (l *timeLimits) onAck() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.at.IsZero() && time.Since(l.at) > relearnAfter {
@@ -144,10 +146,10 @@ func (l *timeLimits) noteAcked() {
 }
 
 // learnTimes implements learnLimit for a batch that was rejected because of its timestamps.
-func (a *attempt) learnTimes(f *flight, e *Error) error {
+func (a *attempt) learnTimes(f *inFlightBatch, e *Error) error {
 	a.traits = a.sender.Traits() // the sink may have learned the upstream's time from the rejection
 	now := a.upstreamTime()
-	earliest, restamped := f.stamps.Earliest, f.stamps.Restamped > 0
+	earliest, restamped := f.timeStats.Earliest, f.timeStats.Restamped > 0
 	hasMoved := (a.traits.ClockAhead - f.clockAhead).Abs() >= minAge
 	if hasMoved {
 		a.timeLimits.forget()
@@ -158,7 +160,7 @@ func (a *attempt) learnTimes(f *flight, e *Error) error {
 	learned := a.timeLimits.learn(timeRejection{
 		age:      now.Sub(time.UnixMilli(min(earliest, now.UnixMilli()))),
 		ahead:    time.UnixMilli(f.header.MaxTimestamp).Sub(now),
-		exact:    f.stamps.Exact,
+		exact:    f.timeStats.Exact,
 		transit:  time.Since(f.sentAt),
 		reported: e.TimeLimits,
 	}, &a.traits)
@@ -168,15 +170,15 @@ func (a *attempt) learnTimes(f *flight, e *Error) error {
 	case learned:
 		a.logger.Info("the upstream rejects the timestamps of some records: restamping them with its time, and keeping the original in a header", "first", f.first(), "last", f.next()-1, "error", e)
 		return errRejected
-	case restamped && f.stampedAt < a.keptTimes().Oldest:
+	case restamped && f.stampedAt < a.acceptedTimes().Oldest:
 		return fmt.Errorf("records become too old for the upstream while in transit: %w", e.Err)
 	}
 	return nil
 }
 
 // countRestamped counts the records in an acknowledged batch that lost their original timestamps.
-func (a *attempt) countRestamped(f *flight) {
-	records := int64(f.stamps.Restamped)
+func (a *attempt) countRestamped(f *inFlightBatch) {
+	records := int64(f.timeStats.Restamped)
 	if delayed := a.delayedRecords(f); delayed > records {
 		if times := a.sender.Traits().Times; times.Replaced && times.Setting != "" { // the response may have changed the traits
 			records = delayed
@@ -195,12 +197,12 @@ func (a *attempt) countRestamped(f *flight) {
 
 // delayedRecords returns the number of records in a batch whose arrival time is too late to stand in for
 // their original timestamp.
-func (a *attempt) delayedRecords(f *flight) int64 {
+func (a *attempt) delayedRecords(f *inFlightBatch) int64 {
 	hasWaited := f.header.MaxTimestamp < a.upstreamTime().Add(-rebatch.DelayedAfter).UnixMilli() // possibly after it was built
 	if hasWaited || a.d.cfg.IsReplay {
 		return f.records()
 	}
-	return int64(f.stamps.Delayed)
+	return int64(f.timeStats.Delayed)
 }
 
 const (
@@ -215,9 +217,9 @@ var restampedMu sync.Mutex
 
 // LoadRestamped returns the counts of restamped records from a gateway's local state. It returns zero counts
 // if they can't be decoded.
-func LoadRestamped(state State) (r status.Restamped) {
+func LoadRestamped(state State) (r status.RestampedCounts) {
 	if err := msgpack.Unmarshal(state.Get(restampedKey), &r); err != nil {
-		return status.Restamped{}
+		return status.RestampedCounts{}
 	}
 	return r
 }

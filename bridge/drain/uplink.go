@@ -14,7 +14,7 @@ import (
 // UplinkState tracks the state of a [Sink]'s connection to the upstream. While the uplink is up, it also
 // holds a value of type T, such as the connection or the cluster's metadata.
 //
-// Sink.Run updates the state with [UplinkState.Become] and [UplinkState.Up], and checks the upstream again
+// Sink.Run updates the state with [UplinkState.SetState] and [UplinkState.Up], and checks the upstream again
 // whenever the Wake channel is signaled. Sink.Open waits for the current value with Await, or for a newer one
 // with Refresh. UplinkState logs when the connection goes up or down, but not every connection attempt.
 //
@@ -26,7 +26,7 @@ type UplinkState[T any] struct {
 
 	mu        sync.Mutex
 	state     status.Uplink
-	use       T             // valid while the uplink is up
+	conn      T             // valid while the uplink is up
 	logged    string        // the state that was logged last: up or down
 	responses uint64        // number of calls to Up
 	changed   chan struct{} // closed and replaced on every change
@@ -49,12 +49,12 @@ func (s *UplinkState[T]) Status() status.Uplink {
 	return u
 }
 
-// Become sets any state other than up, and clears the held value. err is the reason, and may be nil.
-func (s *UplinkState[T]) Become(state string, err error) {
+// SetState sets any state other than up, and clears the held value. err is the reason, and may be nil.
+func (s *UplinkState[T]) SetState(state string, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var none T
-	s.use = none
+	s.conn = none
 	if err != nil {
 		s.state.LastError, s.state.LastErrorAt = reasonText(err), s.now()
 	}
@@ -68,13 +68,13 @@ func (s *UplinkState[T]) Become(state string, err error) {
 // Up marks the uplink as up after a response from the upstream, and stores conn for Await. It calls update to
 // fill in the status. log holds additional key-value pairs for the log line, which is written only if the
 // uplink was not already up.
-func (s *UplinkState[T]) Up(use T, learn func(*status.Uplink), log ...any) {
+func (s *UplinkState[T]) Up(conn T, update func(*status.Uplink), log ...any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.use = use
+	s.conn = conn
 	s.responses++
 	s.state.LastResponse = s.now()
-	learn(&s.state)
+	update(&s.state)
 	if s.logged != status.UplinkUp {
 		s.logged = status.UplinkUp
 		s.logger.Info("uplink is up", log...)
@@ -108,10 +108,10 @@ func (s *UplinkState[T]) RetryNow() { retry.Wake(s.wake) }
 func (s *UplinkState[T]) Wake() <-chan struct{} { return s.wake }
 
 // Current returns the held value without waiting. up is false if there is none.
-func (s *UplinkState[T]) Current() (use T, up bool) {
+func (s *UplinkState[T]) Current() (conn T, up bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.use, s.state.State == status.UplinkUp
+	return s.conn, s.state.State == status.UplinkUp
 }
 
 // Await waits until the uplink is up and returns the held value. It returns ctx.Err() if ctx is canceled
@@ -132,11 +132,11 @@ func (s *UplinkState[T]) Refresh(ctx context.Context) (T, error) {
 func (s *UplinkState[T]) await(ctx context.Context, before uint64) (T, error) {
 	for {
 		s.mu.Lock()
-		use, changed := s.use, s.changed
+		conn, changed := s.conn, s.changed
 		ready := s.state.State == status.UplinkUp && s.responses > before
 		s.mu.Unlock()
 		if ready {
-			return use, nil
+			return conn, nil
 		}
 		select {
 		case <-changed:

@@ -27,40 +27,40 @@ func TestUplinkStateAwait(t *testing.T) {
 		got := make(chan string, 1)
 		wait := func() {
 			go func() {
-				use, err := l.Await(t.Context())
+				conn, err := l.Await(t.Context())
 				if err != nil {
 					t.Error(err)
 				}
-				got <- use
+				got <- conn
 			}()
 			synctest.Wait()
 		}
 		wait()
 		for _, state := range []string{status.UplinkConnecting, status.UplinkDown, status.UplinkConnecting} {
-			l.Become(state, errors.New("no route"))
+			l.SetState(state, errors.New("no route"))
 			synctest.Wait()
 			if len(got) > 0 {
 				t.Fatalf("Await returned while the state was %s", state)
 			}
 		}
 		l.Up("first", func(*status.Uplink) {})
-		if use := <-got; use != "first" {
-			t.Errorf("got %q, want first", use)
+		if conn := <-got; conn != "first" {
+			t.Errorf("got %q, want first", conn)
 		}
 		wait()
-		if use := <-got; use != "first" {
-			t.Errorf("the uplink was already up: got %q, want first", use)
+		if conn := <-got; conn != "first" {
+			t.Errorf("the uplink was already up: got %q, want first", conn)
 		}
-		l.Become(status.UplinkConnecting, nil)
+		l.SetState(status.UplinkConnecting, nil)
 		wait()
 		if len(got) > 0 {
 			t.Errorf("got %q while the uplink was not up", <-got)
 		}
 		l.Up("second", func(*status.Uplink) {})
-		if use := <-got; use != "second" {
-			t.Errorf("got %q, want the new value", use)
+		if conn := <-got; conn != "second" {
+			t.Errorf("got %q, want the new value", conn)
 		}
-		l.Become(status.UplinkOff, nil)
+		l.SetState(status.UplinkOff, nil)
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		if _, err := l.Await(ctx); !errors.Is(err, context.Canceled) {
@@ -78,11 +78,11 @@ func TestUplinkStateRefresh(t *testing.T) {
 		got := make(chan string, 2)
 		for range cap(got) {
 			go func() {
-				use, err := l.Refresh(t.Context())
+				conn, err := l.Refresh(t.Context())
 				if err != nil {
 					t.Error(err)
 				}
-				got <- use
+				got <- conn
 			}()
 		}
 		synctest.Wait()
@@ -92,15 +92,15 @@ func TestUplinkStateRefresh(t *testing.T) {
 			t.Error("two checks were requested, want one")
 		default:
 		}
-		l.Become(status.UplinkDown, nil)
+		l.SetState(status.UplinkDown, nil)
 		synctest.Wait()
 		if len(got) > 0 {
 			t.Errorf("got %q without a response", <-got)
 		}
 		l.Up("new", func(*status.Uplink) {})
 		for range cap(got) {
-			if use := <-got; use != "new" {
-				t.Errorf("got %q, want new", use)
+			if conn := <-got; conn != "new" {
+				t.Errorf("got %q, want new", conn)
 			}
 		}
 	})
@@ -112,11 +112,11 @@ func TestUplinkStateStatus(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, logged := newTestUplink()
 		began := time.Now()
-		l.Become(status.UplinkConnecting, nil)
+		l.SetState(status.UplinkConnecting, nil)
 		for range 3 {
 			time.Sleep(time.Second)
-			l.Become(status.UplinkDown, errors.New("no route"))
-			l.Become(status.UplinkConnecting, nil)
+			l.SetState(status.UplinkDown, errors.New("no route"))
+			l.SetState(status.UplinkConnecting, nil)
 		}
 		if s := l.Status(); s.LastError != "no route" || !s.LastErrorAt.Equal(began.Add(3*time.Second)) || !s.LastResponse.IsZero() {
 			t.Errorf("while it fails: got %+v, want the last error, its time, and no response", s)
@@ -137,7 +137,7 @@ func TestUplinkStateStatus(t *testing.T) {
 		if l.Responded(); !l.Status().LastResponse.Equal(began.Add(7 * time.Second)) {
 			t.Errorf("got last response at %v, want %v", l.Status().LastResponse, began.Add(7*time.Second))
 		}
-		l.Become(status.UplinkOff, nil)
+		l.SetState(status.UplinkOff, nil)
 		log := logged.String()
 		if strings.Count(log, "uplink is down") != 1 || strings.Count(log, "uplink is up") != 1 || !strings.Contains(log, "cluster=c") {
 			t.Errorf("got log %s, want one line for each of up and down", log)

@@ -36,8 +36,8 @@ func (s *SASL) sendSignature(ctx context.Context, c *Conn, credentials string) e
 // temporary credentials write. It returns the "default" profile, or the only profile if there is just one.
 // Its errors never quote the file's content.
 func parseAWSCredentials(text string) (aws.Auth, error) {
-	const usual = "default"
-	profiles, name := map[string]aws.Auth{}, usual
+	const defaultProfile = "default"
+	profiles, name := map[string]aws.Auth{}, defaultProfile
 	for line := range strings.Lines(text) {
 		line = strings.TrimSpace(line)
 		if header, ok := strings.CutPrefix(line, "["); ok {
@@ -59,11 +59,11 @@ func parseAWSCredentials(text string) (aws.Auth, error) {
 		}
 		profiles[name] = auth
 	}
-	auth, hasUsual := profiles[usual]
-	if !hasUsual && len(profiles) > 1 {
+	auth, hasDefault := profiles[defaultProfile]
+	if !hasDefault && len(profiles) > 1 {
 		return auth, errors.New("it has several profiles, and none of them is [default]")
 	}
-	if !hasUsual {
+	if !hasDefault {
 		for _, only := range profiles {
 			auth = only
 		}

@@ -150,11 +150,11 @@ func (c *Client) startTLS(ctx context.Context, nc net.Conn, addr string) (net.Co
 	tc := tls.Client(nc, cfg)
 	if err := tc.HandshakeContext(ctx); err != nil {
 		nc.Close()
-		isTimeout := errors.Is(ctx.Err(), context.DeadlineExceeded)
+		timedOut := errors.Is(ctx.Err(), context.DeadlineExceeded)
 		switch {
-		case ctx.Err() != nil && !isTimeout:
+		case ctx.Err() != nil && !timedOut:
 			return nil, ctx.Err()
-		case isTimeout, retry.HungUp(err), errors.As(err, new(tls.RecordHeaderError)):
+		case timedOut, retry.HungUp(err), errors.As(err, new(tls.RecordHeaderError)):
 			return nil, fmt.Errorf("%w: TLS handshake: %w", ErrNoTLS, err)
 		}
 		return nil, fmt.Errorf("%w: TLS: %w", ErrAuth, err)
@@ -176,7 +176,7 @@ func (c *Client) handshake(ctx context.Context, conn *Conn, secret string) error
 		return fmt.Errorf("broker %s: %w", conn.name(), err)
 	}
 	if !conn.renewAt.IsZero() {
-		conn.expiring, conn.turn = c.cfg.SASL, make(chan struct{}, 1)
+		conn.renewalSASL, conn.writeSem = c.cfg.SASL, make(chan struct{}, 1)
 	}
 	return nil
 }

@@ -97,12 +97,12 @@ func TestClientDialTimeout(t *testing.T) {
 		}
 		c := New(Config{Brokers: []string{"silent:9092"}, Dial: dial})
 		defer c.Close()
-		began := time.Now()
+		start := time.Now()
 		if _, err := c.Metadata(t.Context()); !errors.Is(err, ErrNoBroker) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("got %v, want ErrNoBroker and DeadlineExceeded", err)
 		}
-		if took := time.Since(began); took != DialTimeoutDefault {
-			t.Errorf("Metadata failed after %s, want %s", took, DialTimeoutDefault)
+		if took := time.Since(start); took != DefaultDialTimeout {
+			t.Errorf("Metadata failed after %s, want %s", took, DefaultDialTimeout)
 		}
 	})
 }
@@ -145,7 +145,7 @@ func TestChooseVersions(t *testing.T) {
 	if err != nil || v[kmsg.Produce] != 8 || v[kmsg.Fetch] != 12 {
 		t.Errorf("got %v, %v; want Produce 8, Fetch 12", v, err)
 	}
-	if _, err := v.of(kmsg.NewPtrDescribeProducersRequest()); !errors.Is(err, ErrTooOld) {
+	if _, err := v.versionFor(kmsg.NewPtrDescribeProducersRequest()); !errors.Is(err, ErrTooOld) {
 		t.Errorf("version of a request that the broker lacks: got %v, want ErrTooOld", err)
 	}
 	for name, s := range map[string]VersionRange{"below": {0, 2}, "above": {10, 13}} {
@@ -187,8 +187,8 @@ func TestReadTopicConfig(t *testing.T) {
 		{map[string]string{"message.timestamp.type": "LogAppendTime"}, TopicConfig{LogAppendTime: true}},
 		{map[string]string{"cleanup.policy": "delete", "retention.ms": day}, TopicConfig{MaxAge: 24 * time.Hour, AgeSetting: "retention.ms"}},
 		{map[string]string{"cleanup.policy": "delete", "retention.ms": "-1"}, TopicConfig{}},
-		{map[string]string{"cleanup.policy": "compact", "retention.ms": day}, TopicConfig{Compacts: true}},
-		{map[string]string{"cleanup.policy": "compact,delete", "retention.ms": day}, TopicConfig{MaxAge: 24 * time.Hour, AgeSetting: "retention.ms", Compacts: true}},
+		{map[string]string{"cleanup.policy": "compact", "retention.ms": day}, TopicConfig{Compacted: true}},
+		{map[string]string{"cleanup.policy": "compact,delete", "retention.ms": day}, TopicConfig{MaxAge: 24 * time.Hour, AgeSetting: "retention.ms", Compacted: true}},
 		{map[string]string{"message.timestamp.before.max.ms": "5000", "message.timestamp.difference.max.ms": never}, TopicConfig{MaxAge: 5 * time.Second, AgeSetting: "message.timestamp.before.max.ms"}},
 		{map[string]string{"message.timestamp.difference.max.ms": "5000", "cleanup.policy": "delete", "retention.ms": day}, TopicConfig{MaxAge: 5 * time.Second, AgeSetting: "message.timestamp.difference.max.ms", MaxAhead: 5 * time.Second, AheadSetting: "message.timestamp.difference.max.ms"}},
 		{map[string]string{"message.timestamp.after.max.ms": "5000"}, TopicConfig{MaxAhead: 5 * time.Second, AheadSetting: "message.timestamp.after.max.ms"}},
@@ -245,7 +245,7 @@ func TestReadWithOldVersions(t *testing.T) {
 	}
 }
 
-func TestMissingRequestIsNoOutage(t *testing.T) {
+func TestUnsupportedRequestIsNotAnOutage(t *testing.T) {
 	c, _ := newClient(t, kfake.NumBrokers(1), upToVersion(kmsg.FindCoordinator, -1))
 	if _, err := c.Coordinator(t.Context(), "g"); !errors.Is(err, ErrTooOld) || errors.Is(err, ErrNoBroker) {
 		t.Errorf("got %v, want ErrTooOld and not ErrNoBroker", err)

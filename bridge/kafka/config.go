@@ -11,8 +11,8 @@ import (
 
 // Client limits. Sizes are checked before memory is allocated.
 const (
-	DialTimeoutDefault    = 10 * time.Second // covers TCP, TLS, version negotiation and SASL
-	RequestTimeoutDefault = 30 * time.Second // from writing a request to receiving its response
+	DefaultDialTimeout    = 10 * time.Second // covers TCP, TLS, version negotiation and SASL
+	DefaultRequestTimeout = 30 * time.Second // from writing a request to receiving its response
 
 	MaxBrokers    = 4096    // per cluster
 	MaxPartitions = 100_000 // per topic
@@ -38,8 +38,8 @@ type Config struct {
 	TLS  func() *tls.Config // called for each connection; nil for plain TCP
 	SASL *SASL              // nil for no authentication
 
-	DialTimeout    time.Duration // DialTimeoutDefault if 0
-	RequestTimeout time.Duration // RequestTimeoutDefault if 0
+	DialTimeout    time.Duration // DefaultDialTimeout if 0
+	RequestTimeout time.Duration // DefaultRequestTimeout if 0
 
 	// Dial opens the TCP connection. If it is nil, a net.Dialer is used.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
@@ -47,8 +47,8 @@ type Config struct {
 
 func (c *Config) withDefaults() Config {
 	d := *c
-	d.DialTimeout = cmp.Or(d.DialTimeout, DialTimeoutDefault)
-	d.RequestTimeout = cmp.Or(d.RequestTimeout, RequestTimeoutDefault)
+	d.DialTimeout = cmp.Or(d.DialTimeout, DefaultDialTimeout)
+	d.RequestTimeout = cmp.Or(d.RequestTimeout, DefaultRequestTimeout)
 	if d.Dial == nil {
 		d.Dial = (&net.Dialer{}).DialContext
 	}
@@ -58,17 +58,17 @@ func (c *Config) withDefaults() Config {
 // UsesIAM reports whether connections authenticate with [AWSMSKIAM].
 func (c *Config) UsesIAM() bool { return c.SASL != nil && c.SASL.Mechanism == AWSMSKIAM }
 
-// PermissionFix returns the hint to show for a missing permission. That is aclFix, unless the cluster uses
+// PermissionHint returns the hint to show for a missing permission. That is aclHint, unless the cluster uses
 // IAM and so ignores Kafka ACLs.
-func (c *Config) PermissionFix(aclFix string) string {
+func (c *Config) PermissionHint(aclHint string) string {
 	if c.UsesIAM() {
 		return "allow it in the IAM policy, as in docs/hosted.md"
 	}
-	return aclFix
+	return aclHint
 }
 
-// IAMLoginFix is the hint to show when the cluster rejects [AWSMSKIAM] authentication.
-const IAMLoginFix = "renew credentials_file, allow kafka-cluster:Connect in the IAM policy, or set this host's clock"
+// IAMAuthHint is the hint to show when the cluster rejects [AWSMSKIAM] authentication.
+const IAMAuthHint = "renew credentials_file, allow kafka-cluster:Connect in the IAM policy, or set this host's clock"
 
 // Principal returns the identity that connections authenticate as, both as text for messages and as a
 // principal for kafka-acls.

@@ -28,9 +28,9 @@ type Conn struct {
 
 	// These fields are used only if the broker limits the lifetime of the SASL session. Otherwise the first
 	// two are nil. Neither of those changes after the dial.
-	expiring *SASL
-	turn     chan struct{} // semaphore held while writing a request or renewing the session; guards renewAt
-	renewAt  time.Time     // shortly before the session expires; zero means never
+	renewalSASL *SASL
+	writeSem    chan struct{} // semaphore held while writing a request or renewing the session; guards renewAt
+	renewAt     time.Time     // shortly before the session expires; zero means never
 
 	prefix  [8]byte // size and correlation ID of a response; used only by the reader
 	scratch []byte  // see readBuffer; used only by the reader
@@ -102,12 +102,12 @@ type SendOptions struct {
 // ctx applies only to that renewal.
 func (c *Conn) start(ctx context.Context, req kmsg.Request, o SendOptions, done func(kmsg.Response, error)) error {
 	key := kmsg.Key(req.Key())
-	if c.expiring == nil || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate {
+	if c.renewalSASL == nil || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate {
 		return c.write(req, o, done)
 	}
 	select {
-	case c.turn <- struct{}{}:
-		defer func() { <-c.turn }()
+	case c.writeSem <- struct{}{}:
+		defer func() { <-c.writeSem }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -134,17 +134,17 @@ func (c *Conn) reauthenticate(ctx context.Context) error {
 		case <-ctx.Done():
 		}
 	}()
-	secret, err := c.expiring.secret(ctx)
+	secret, err := c.renewalSASL.secret(ctx)
 	if err != nil {
 		return err
 	}
 	c.renewAt = time.Time{}
-	return c.expiring.authenticate(ctx, c, secret)
+	return c.renewalSASL.authenticate(ctx, c, secret)
 }
 
 // write encodes and writes a request.
 func (c *Conn) write(req kmsg.Request, o SendOptions, done func(kmsg.Response, error)) error {
-	version, err := c.versions.of(req)
+	version, err := c.versions.versionFor(req)
 	if err != nil {
 		return fmt.Errorf("broker %s: %w", c.name(), err)
 	}

@@ -94,7 +94,7 @@ func TestConnKeepsOrder(t *testing.T) {
 
 // A malformed or missing response closes the connection, and done is then called for each pending request in
 // order.
-func TestBadResponseEndsConn(t *testing.T) {
+func TestBadResponseClosesConn(t *testing.T) {
 	tests := map[string]struct {
 		response func(b *testBroker, id int32)
 		want     error
@@ -149,7 +149,7 @@ func TestBadResponseEndsConn(t *testing.T) {
 	}
 }
 
-func TestResponseWithoutRequestEndsConn(t *testing.T) {
+func TestResponseWithoutRequestClosesConn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, b := dialBroker(t)
 		go b.respond(1, metadata("x", 0))
@@ -178,7 +178,7 @@ func TestIdleConnStaysOpen(t *testing.T) {
 			if _, err := c.Do(t.Context(), kmsg.NewPtrMetadataRequest()); err != nil {
 				t.Fatal(err)
 			}
-			time.Sleep(10 * RequestTimeoutDefault)
+			time.Sleep(10 * DefaultRequestTimeout)
 		}
 	})
 }
@@ -205,7 +205,7 @@ func TestDoWaitsForThrottleTime(t *testing.T) {
 	})
 }
 
-func TestContextEndsDo(t *testing.T) {
+func TestContextCancelsDo(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, b := dialBroker(t)
 		go b.request() // never respond

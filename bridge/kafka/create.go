@@ -16,10 +16,10 @@ const (
 	createTimeout = 15 * time.Second
 	// clusterDefault requests the cluster's default partition count or replication factor.
 	clusterDefault = -1
-	// createWithDefaults is the first version of CreateTopics that accepts clusterDefault (KIP-464).
-	createWithDefaults = 4
-	// usualReplicas is the replication factor to use on a cluster that can't apply its own default.
-	usualReplicas = 3
+	// minDefaultsVersion is the first version of CreateTopics that accepts clusterDefault (KIP-464).
+	minDefaultsVersion = 4
+	// fallbackReplicas is the replication factor to use on a cluster that can't apply its own default.
+	fallbackReplicas = 3
 )
 
 // Setting is a topic configuration entry, such as retention.ms.
@@ -75,15 +75,15 @@ func (c *Client) CreateTopic(ctx context.Context, t NewTopic) (applied []Setting
 	if !ok {
 		return nil, c.autoCreate(ctx, t.Name)
 	}
-	shape, err := c.shapeOf(ctx, t, version)
+	base, err := c.topicRequest(ctx, t, version)
 	if err != nil {
 		return nil, err
 	}
 	applied = Preferred(t.Settings)
-	_, err = c.createTopic(ctx, shape, applied, t.DryRun)
-	if len(applied) > 0 && mayRejectSetting(err) {
-		if applied, err = c.acceptedSettings(ctx, shape, t.Settings); err == nil {
-			_, err = c.createTopic(ctx, shape, applied, t.DryRun)
+	_, err = c.createTopic(ctx, base, applied, t.DryRun)
+	if len(applied) > 0 && maybeSettingError(err) {
+		if applied, err = c.acceptedSettings(ctx, base, t.Settings); err == nil {
+			_, err = c.createTopic(ctx, base, applied, t.DryRun)
 		}
 	}
 	if err != nil {
@@ -92,43 +92,43 @@ func (c *Client) CreateTopic(ctx context.Context, t NewTopic) (applied []Setting
 	return applied, nil
 }
 
-// shapeOf builds the CreateTopics entry for t, without its settings. version is the negotiated version of
+// topicRequest builds the CreateTopics entry for t, without its settings. version is the negotiated version of
 // CreateTopics.
-func (c *Client) shapeOf(ctx context.Context, t NewTopic, version int16) (kmsg.CreateTopicsRequestTopic, error) {
-	shape := kmsg.NewCreateTopicsRequestTopic()
-	shape.Topic, shape.NumPartitions, shape.ReplicationFactor = t.Name, clusterDefault, clusterDefault
-	if version < createWithDefaults {
+func (c *Client) topicRequest(ctx context.Context, t NewTopic, version int16) (kmsg.CreateTopicsRequestTopic, error) {
+	base := kmsg.NewCreateTopicsRequestTopic()
+	base.Topic, base.NumPartitions, base.ReplicationFactor = t.Name, clusterDefault, clusterDefault
+	if version < minDefaultsVersion {
 		cluster, err := c.Metadata(ctx)
 		if err != nil {
-			return shape, fmt.Errorf("creating topic %q: %w", t.Name, err)
+			return base, fmt.Errorf("creating topic %q: %w", t.Name, err)
 		}
-		shape.NumPartitions, shape.ReplicationFactor = 1, int16(min(len(cluster.Brokers), usualReplicas))
+		base.NumPartitions, base.ReplicationFactor = 1, int16(min(len(cluster.Brokers), fallbackReplicas))
 	}
 	switch {
 	case t.Partitions > 0:
-		shape.NumPartitions = t.Partitions
+		base.NumPartitions = t.Partitions
 	case t.MinPartitions > 1:
-		byDefault, err := c.createTopic(ctx, shape, nil, true)
-		if err != nil && !mayRejectSetting(err) { // a policy may reject the default but accept the minimum
-			return shape, err
+		defaultPartitions, err := c.createTopic(ctx, base, nil, true)
+		if err != nil && !maybeSettingError(err) { // a policy may reject the default but accept the minimum
+			return base, err
 		}
-		shape.NumPartitions = max(byDefault, t.MinPartitions)
+		base.NumPartitions = max(defaultPartitions, t.MinPartitions)
 	}
-	return shape, nil
+	return base, nil
 }
 
 // acceptedSettings returns the settings that the cluster accepts in combination. It adds them one at a time
 // in validate-only requests, because a rejection message is free text and may not name the offending setting.
-func (c *Client) acceptedSettings(ctx context.Context, shape kmsg.CreateTopicsRequestTopic, wanted []Setting) (accepted []Setting, err error) {
+func (c *Client) acceptedSettings(ctx context.Context, base kmsg.CreateTopicsRequestTopic, wanted []Setting) (accepted []Setting, err error) {
 	for _, s := range wanted {
 		if hasSetting(accepted, s.Name) {
 			continue
 		}
 		with := append(slices.Clip(accepted), s)
-		switch _, err := c.createTopic(ctx, shape, with, true); {
+		switch _, err := c.createTopic(ctx, base, with, true); {
 		case err == nil:
 			accepted = with
-		case !mayRejectSetting(err):
+		case !maybeSettingError(err):
 			return nil, err
 		}
 	}
@@ -139,10 +139,10 @@ func hasSetting(settings []Setting, name string) bool {
 	return slices.ContainsFunc(settings, func(s Setting) bool { return s.Name == name })
 }
 
-// mayRejectSetting reports whether err could have been caused by a topic setting. Kafka responds with
+// maybeSettingError reports whether err could have been caused by a topic setting. Kafka responds with
 // INVALID_CONFIG or POLICY_VIOLATION, but other brokers may use any code, so only codes that clearly mean
 // something else are ruled out.
-func mayRejectSetting(err error) bool {
+func maybeSettingError(err error) bool {
 	code, ok := errors.AsType[*kerr.Error](err)
 	if !ok || code.Retriable {
 		return false
@@ -174,7 +174,7 @@ func (c *Client) createTopic(ctx context.Context, t kmsg.CreateTopicsRequestTopi
 		}
 		return created.NumPartitions, err
 	}
-	return -1, missing("CreateTopics", t.Topic, -1)
+	return -1, missingPartitionError("CreateTopics", t.Topic, -1)
 }
 
 // autoCreate sends a Metadata request that creates the topic if the cluster has auto.create.topics.enable

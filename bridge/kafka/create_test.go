@@ -100,7 +100,7 @@ func TestCreateTopicRejectedForAnotherReason(t *testing.T) {
 
 func TestCreateTopicOnOldBrokers(t *testing.T) {
 	t.Run("no defaults", func(t *testing.T) {
-		c, cluster := newClient(t, kfake.NumBrokers(2), upToVersion(kmsg.CreateTopics, createWithDefaults-1))
+		c, cluster := newClient(t, kfake.NumBrokers(2), upToVersion(kmsg.CreateTopics, minDefaultsVersion-1))
 		rejectTopics(cluster, kerr.InvalidPartitions, func(topic kmsg.CreateTopicsRequestTopic) bool {
 			return topic.NumPartitions < 1 || topic.ReplicationFactor != 2
 		})

@@ -13,8 +13,8 @@ import (
 var (
 	// ErrTooOld means that the broker does not support a required request or request version.
 	ErrTooOld = errors.New("the broker lacks a required request that Kafka 2.8 and newer support")
-	// ErrVersions means that a peer and this gateway have no version of a request in common.
-	ErrVersions = errors.New("no common version")
+	// ErrNoCommonVersion means that a peer and this gateway have no version of a request in common.
+	ErrNoCommonVersion = errors.New("no common version")
 	// ErrAuth means that the broker rejected the gateway's credentials or certificate, or that the broker's
 	// own certificate is not trusted.
 	ErrAuth = errors.New("authentication failed")

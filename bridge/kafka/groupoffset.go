@@ -49,7 +49,7 @@ func (c *Client) Commit(ctx context.Context, o GroupOffset) error {
 			}
 		}
 	}
-	return missing("OffsetCommit", o.Topic, o.Partition)
+	return missingPartitionError("OffsetCommit", o.Topic, o.Partition)
 }
 
 // Committed returns a group's committed offset. Besides the usual request errors, it may return
@@ -78,5 +78,5 @@ func (c *Client) Committed(ctx context.Context, node int32, group, topic string,
 			return o, codeError(p.ErrorCode, "offset of group %q for %s/%d", group, topic, partition)
 		}
 	}
-	return o, missing("OffsetFetch", topic, partition)
+	return o, missingPartitionError("OffsetFetch", topic, partition)
 }

@@ -24,11 +24,11 @@ func (c *Client) Probe(ctx context.Context, addr string) (cluster *Cluster, roun
 	for range 2 {
 		req := kmsg.NewPtrMetadataRequest()
 		req.Topics = []kmsg.MetadataRequestTopic{} // nil would request all topics
-		began := time.Now()
+		start := time.Now()
 		if resp, err = do[*kmsg.MetadataResponse](ctx, conn, req); err != nil {
 			return nil, 0, err
 		}
-		roundTrip = min(roundTrip, time.Since(began))
+		roundTrip = min(roundTrip, time.Since(start))
 	}
 	cluster, err = readMetadata(resp)
 	return cluster, roundTrip, err
@@ -53,9 +53,9 @@ type TopicDetails struct {
 	Replicas, InSync int
 }
 
-// metadataWithoutCreation is the first version of Metadata that lets a client ask for a topic without
+// minNoCreateVersion is the first version of Metadata that lets a client ask for a topic without
 // creating it.
-const metadataWithoutCreation = 4
+const minNoCreateVersion = 4
 
 // DescribeTopic returns the details of a topic without creating it. err is set only if the request fails (see
 // the package documentation). An error about the topic itself, such as [kerr.UnknownTopicOrPartition], is
@@ -67,7 +67,7 @@ func (c *Client) DescribeTopic(ctx context.Context, name string) (d TopicDetails
 	}
 	req := kmsg.NewPtrMetadataRequest()
 	req.AllowAutoTopicCreation, req.IncludeTopicAuthorizedOperations = false, true
-	mayCreate := versions[kmsg.Metadata] < metadataWithoutCreation
+	mayCreate := versions[kmsg.Metadata] < minNoCreateVersion
 	if !mayCreate { // otherwise request all topics
 		req.Topics = []kmsg.MetadataRequestTopic{{Topic: &name}}
 	}
@@ -93,7 +93,7 @@ func (c *Client) DescribeTopic(ctx context.Context, name string) (d TopicDetails
 		d.Topic = Topic{Name: name, Err: codeError(kerr.UnknownTopicOrPartition.Code, "topic %q", name)}
 		return d, nil
 	}
-	return d, missing("Metadata", name, -1)
+	return d, missingPartitionError("Metadata", name, -1)
 }
 
 // CheckGroup checks whether the client may commit offsets for a consumer group. It returns nil if it may and

@@ -57,14 +57,14 @@ type layout struct {
 
 func upTo(last int16, fields ...field) layout { return layout{last, fields} }
 
-// topicNumbers is an array of topics, each with a list of partition numbers.
-var topicNumbers = structs(str, values(fixed(4)))
+// partitionsByTopic is an array of topics, each with a list of partition numbers.
+var partitionsByTopic = structs(str, values(fixed(4)))
 
 // requestLayouts holds the layout of every request that a Server can route.
 var requestLayouts = map[kmsg.Key]layout{
 	kmsg.Produce: upTo(10, str.since(3), fixed(2+4), topics(fixed(4), blob)),
 	kmsg.Fetch: upTo(12, fixed(4+4+4), fixed(4).since(3), fixed(1).since(4), fixed(4+4).since(7),
-		topics(fixed(4+8+4), fixed(8).since(5), fixed(4).since(9), fixed(4).since(12)), topicNumbers.since(7), str.since(11)),
+		topics(fixed(4+8+4), fixed(8).since(5), fixed(4).since(9), fixed(4).since(12)), partitionsByTopic.since(7), str.since(11)),
 	kmsg.ListOffsets:          upTo(6, fixed(4), fixed(1).since(2), topics(fixed(4+8), fixed(4).until(0), fixed(4).since(4))),
 	kmsg.OffsetForLeaderEpoch: upTo(4, fixed(4).since(3), topics(fixed(4+4), fixed(4).since(2))),
 	kmsg.InitProducerID:       upTo(4, str, fixed(4), fixed(8+2).since(3)),
@@ -75,8 +75,8 @@ var requestLayouts = map[kmsg.Key]layout{
 	kmsg.CreateTopics:      upTo(7, structs(str, fixed(4+2), structs(fixed(4), values(fixed(4))), structs(str, str)), fixed(4), fixed(1).since(1)),
 	kmsg.DescribeCluster:   upTo(0, fixed(1)),
 	kmsg.DescribeConfigs:   upTo(4, structs(fixed(1), str, values(str)), fixed(1).since(1), fixed(1).since(3)),
-	kmsg.DescribeLogDirs:   upTo(2, topicNumbers),
-	kmsg.DescribeProducers: upTo(0, topicNumbers),
+	kmsg.DescribeLogDirs:   upTo(2, partitionsByTopic),
+	kmsg.DescribeProducers: upTo(0, partitionsByTopic),
 
 	kmsg.FindCoordinator: upTo(3, str, fixed(1).since(1)),
 	kmsg.JoinGroup:       upTo(7, str, fixed(4), fixed(4).since(1), str, str.since(5), str, structs(str, blob)),
@@ -85,7 +85,7 @@ var requestLayouts = map[kmsg.Key]layout{
 	kmsg.LeaveGroup:      upTo(4, str, str.until(2), structs(str, str).since(3)),
 	kmsg.OffsetCommit: upTo(8, str, fixed(4).since(1), str.since(1), str.since(7), fixed(8).since(2).until(4),
 		topics(fixed(4+8), fixed(8).since(1).until(1), fixed(4).since(6), str)),
-	kmsg.OffsetFetch:    upTo(7, str, topicNumbers, fixed(1).since(7)),
+	kmsg.OffsetFetch:    upTo(7, str, partitionsByTopic, fixed(1).since(7)),
 	kmsg.OffsetDelete:   upTo(0, str, topics(fixed(4))),
 	kmsg.DescribeGroups: upTo(5, values(str), fixed(1).since(3)),
 	kmsg.ListGroups:     upTo(4, values(str).since(4)),

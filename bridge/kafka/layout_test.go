@@ -103,7 +103,7 @@ func TestLayouts(t *testing.T) {
 }
 
 // A request with too many elements is rejected. Tagged fields count as elements.
-func TestElementsMax(t *testing.T) {
+func TestMaxElements(t *testing.T) {
 	for _, m := range messages() {
 		if req, ok := m.(kmsg.Request); ok && len(filled(m, 10)) > len(filled(m, 9)) && req.Key() != int16(kmsg.SASLAuthenticate) {
 			if check(m, filled(m, 10), 9) == nil {
@@ -119,7 +119,7 @@ func TestElementsMax(t *testing.T) {
 }
 
 // A large count or length at any position in a message is either rejected or cheap to decode.
-func TestAnnouncedNumbers(t *testing.T) {
+func TestHugeLengths(t *testing.T) {
 	for _, m := range messages() {
 		valid := filled(m, 1)
 		for i := range len(valid) - 4 {

@@ -30,7 +30,7 @@ func countingServer(handled *int) *Server {
 	return s
 }
 
-func TestMalformedRequestEndsConn(t *testing.T) {
+func TestMalformedRequestClosesConn(t *testing.T) {
 	header := []byte{0, 1, 'c', 0} // client id, no tags
 	with := func(body ...byte) []byte { return append(append([]byte{}, header...), body...) }
 	produce := func(body ...byte) []byte { return with(append([]byte{0, 0, 1, 0, 0, 0, 0}, body...)...) }

@@ -33,8 +33,8 @@ type Topic struct {
 	Partitions []TopicPartition // indexed by partition number
 }
 
-// Led reports whether the topic has partitions and all of them have a leader.
-func (t Topic) Led() bool {
+// HasLeaders reports whether the topic has partitions and all of them have a leader.
+func (t Topic) HasLeaders() bool {
 	return t.Err == nil && len(t.Partitions) > 0 && !slices.ContainsFunc(t.Partitions, func(p TopicPartition) bool { return p.Leader < 0 })
 }
 

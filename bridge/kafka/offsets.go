@@ -73,11 +73,11 @@ func (c *Client) listOffset(ctx context.Context, leader int32, topic string, par
 			return p.Offset, nil
 		}
 	}
-	return 0, missing("ListOffsets", topic, partition)
+	return 0, missingPartitionError("ListOffsets", topic, partition)
 }
 
-// Fetched holds the batches fetched from one partition.
-type Fetched struct {
+// FetchResult holds the batches fetched from one partition.
+type FetchResult struct {
 	Batches       []byte // the last one may be incomplete
 	HighWatermark int64
 
@@ -91,7 +91,7 @@ type Fetched struct {
 //
 // Besides the usual request errors (see the package documentation), it returns [kerr.OffsetOutOfRange] if
 // offset is not in the log.
-func (c *Client) Fetch(ctx context.Context, leader int32, topic string, partition int32, offset int64, maxBytes int32) (Fetched, error) {
+func (c *Client) Fetch(ctx context.Context, leader int32, topic string, partition int32, offset int64, maxBytes int32) (FetchResult, error) {
 	req := kmsg.NewPtrFetchRequest()
 	req.MaxWaitMillis, req.MinBytes, req.MaxBytes = 0, 0, min(maxBytes, MaxFetchBytes)
 	req.SessionEpoch = -1 // no fetch session
@@ -100,10 +100,10 @@ func (c *Client) Fetch(ctx context.Context, leader int32, topic string, partitio
 	req.Topics = []kmsg.FetchRequestTopic{{Topic: topic, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
 	resp, err := request[*kmsg.FetchResponse](ctx, c, leader, req)
 	if err != nil {
-		return Fetched{}, fmt.Errorf("fetching %s/%d from offset %d: %w", topic, partition, offset, err)
+		return FetchResult{}, fmt.Errorf("fetching %s/%d from offset %d: %w", topic, partition, offset, err)
 	}
 	if err := codeError(resp.ErrorCode, "fetching %s/%d", topic, partition); err != nil {
-		return Fetched{}, err
+		return FetchResult{}, err
 	}
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {
@@ -111,12 +111,12 @@ func (c *Client) Fetch(ctx context.Context, leader int32, topic string, partitio
 				continue
 			}
 			if err := codeError(p.ErrorCode, "fetching %s/%d from offset %d", topic, partition, offset); err != nil {
-				return Fetched{}, err
+				return FetchResult{}, err
 			}
-			return Fetched{Batches: p.RecordBatches, HighWatermark: p.HighWatermark}, nil
+			return FetchResult{Batches: p.RecordBatches, HighWatermark: p.HighWatermark}, nil
 		}
 	}
-	return Fetched{}, missing("Fetch", topic, partition)
+	return FetchResult{}, missingPartitionError("Fetch", topic, partition)
 }
 
 // readCommitted is the isolation level at which a Fetch stops before the first open transaction.
@@ -129,7 +129,7 @@ const readCommitted = 1
 //
 // It returns the errors of [Conn.Do], or a [*kerr.Error] such as [kerr.OffsetOutOfRange] if any partition
 // fails.
-func (c *Conn) Poll(ctx context.Context, topic string, offsets map[int32]int64, wait time.Duration, maxBytes int32) ([]Fetched, error) {
+func (c *Conn) Poll(ctx context.Context, topic string, offsets map[int32]int64, wait time.Duration, maxBytes int32) ([]FetchResult, error) {
 	req := kmsg.NewPtrFetchRequest()
 	req.MaxWaitMillis, req.MinBytes, req.MaxBytes = int32(wait.Milliseconds()), 1, min(maxBytes, MaxFetchBytes)
 	req.SessionEpoch, req.IsolationLevel = -1, readCommitted
@@ -144,7 +144,7 @@ func (c *Conn) Poll(ctx context.Context, topic string, offsets map[int32]int64, 
 	if err != nil {
 		return nil, fmt.Errorf("fetching %s: %w", topic, err)
 	}
-	var all []Fetched
+	var all []FetchResult
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {
 			offset, asked := offsets[p.Partition]
@@ -154,7 +154,7 @@ func (c *Conn) Poll(ctx context.Context, topic string, offsets map[int32]int64, 
 			if err := codeError(p.ErrorCode, "fetching %s/%d from offset %d", topic, p.Partition, offset); err != nil {
 				return nil, err
 			}
-			all = append(all, Fetched{Batches: p.RecordBatches, HighWatermark: p.LastStableOffset, Partition: p.Partition, Aborted: p.AbortedTransactions})
+			all = append(all, FetchResult{Batches: p.RecordBatches, HighWatermark: p.LastStableOffset, Partition: p.Partition, Aborted: p.AbortedTransactions})
 		}
 	}
 	return all, codeError(resp.ErrorCode, "fetching %s", topic)

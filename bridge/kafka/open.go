@@ -19,7 +19,7 @@ func (v VersionRange) has(version int16) bool { return v.Min <= version && versi
 // requests lists the supported versions of each request that the caller needs. If it is empty, no versions
 // are negotiated and each request is sent with the version that the caller set on it.
 //
-// Open returns [ErrVersions] if there is no common version of some request, or an error from [Conn.Do]. It
+// Open returns [ErrNoCommonVersion] if there is no common version of some request, or an error from [Conn.Do]. It
 // closes nc on failure.
 func Open(ctx context.Context, nc net.Conn, node int32, addr string, cfg Config, requests map[kmsg.Key]VersionRange) (*Conn, error) {
 	d := cfg.withDefaults()
@@ -45,10 +45,10 @@ func negotiateAll(ctx context.Context, c *Conn, requests map[kmsg.Key]VersionRan
 	if err != nil {
 		return nil, err
 	}
-	v := common(offered, requests)
+	v := commonVersions(offered, requests)
 	for key, s := range requests {
 		if _, ok := v[key]; !ok {
-			return nil, fmt.Errorf("%w of %s, this gateway supports %d to %d", ErrVersions, key.Name(), s.Min, s.Max)
+			return nil, fmt.Errorf("%w of %s, this gateway supports %d to %d", ErrNoCommonVersion, key.Name(), s.Min, s.Max)
 		}
 	}
 	return v, nil

@@ -21,8 +21,8 @@ type Batch struct {
 	Bytes     []byte
 }
 
-// Produced is the result of producing one batch.
-type Produced struct {
+// ProduceResult is the result of producing one batch.
+type ProduceResult struct {
 	BaseOffset    int64     // upstream offset, or -1 if unknown
 	LogAppendTime int64     // arrival time that replaced the record timestamps, in Unix ms; 0 if they were preserved
 	Err           error     // nil if the batch was stored
@@ -70,18 +70,18 @@ func maxErrorBytes(req *kmsg.ProduceRequest) int {
 //
 // done is called exactly once, as described for [Conn.Start], with either one result per batch, in order, or
 // an error. After an error, it is unknown which batches were stored.
-func (c *Conn) Produce(batches []Batch, o SendOptions, done func([]Produced, error)) error {
+func (c *Conn) Produce(batches []Batch, o SendOptions, done func([]ProduceResult, error)) error {
 	return c.produce(context.Background(), batches, o, done)
 }
 
-func (c *Conn) produce(ctx context.Context, batches []Batch, o SendOptions, done func([]Produced, error)) error {
+func (c *Conn) produce(ctx context.Context, batches []Batch, o SendOptions, done func([]ProduceResult, error)) error {
 	req := kmsg.NewPtrProduceRequest()
 	req.Acks = acksAll
 	req.TimeoutMillis = int32(c.timeout.Milliseconds())
 	targets := make([]topicPartition, len(batches))
 	for i, b := range batches {
 		targets[i] = topicPartition{b.Topic, b.Partition}
-		t := topicOf(req, b.Topic)
+		t := findOrAddTopic(req, b.Topic)
 		t.Partitions = append(t.Partitions, kmsg.ProduceRequestTopicPartition{Partition: b.Partition, Records: b.Bytes})
 	}
 	return c.start(ctx, req, o, func(resp kmsg.Response, err error) {
@@ -89,25 +89,27 @@ func (c *Conn) produce(ctx context.Context, batches []Batch, o SendOptions, done
 			done(nil, err)
 			return
 		}
-		done(c.readProduced(resp.(*kmsg.ProduceResponse), targets), nil)
+		done(c.readProduceResults(resp.(*kmsg.ProduceResponse), targets), nil)
 	})
 }
 
 // Produce sends a small batch to its partition's leader and waits for the result. It uses the control
 // connection, so the batch does not queue behind large ones. The result's Err is one of the usual request
 // errors (see the package documentation).
-func (c *Client) Produce(ctx context.Context, leader int32, b Batch) Produced {
+func (c *Client) Produce(ctx context.Context, leader int32, b Batch) ProduceResult {
 	addr, err := c.address(leader)
 	if err != nil {
-		return Produced{Err: err}
+		return ProduceResult{Err: err}
 	}
 	conn, err := c.connTo(ctx, leader, addr)
 	if err != nil {
-		return Produced{Err: err}
+		return ProduceResult{Err: err}
 	}
-	results, err := rpc.Await(ctx, func(done func([]Produced, error)) error { return conn.produce(ctx, []Batch{b}, SendOptions{}, done) })
+	results, err := rpc.Await(ctx, func(done func([]ProduceResult, error)) error {
+		return conn.produce(ctx, []Batch{b}, SendOptions{}, done)
+	})
 	if err != nil {
-		return Produced{Err: err}
+		return ProduceResult{Err: err}
 	}
 	return results[0]
 }
@@ -117,8 +119,8 @@ type topicPartition struct {
 	partition int32
 }
 
-// topicOf returns the entry for the named topic in req, adding one if necessary.
-func topicOf(req *kmsg.ProduceRequest, name string) *kmsg.ProduceRequestTopic {
+// findOrAddTopic returns the entry for the named topic in req, adding one if necessary.
+func findOrAddTopic(req *kmsg.ProduceRequest, name string) *kmsg.ProduceRequestTopic {
 	for i := range req.Topics {
 		if req.Topics[i].Topic == name {
 			return &req.Topics[i]
@@ -128,8 +130,8 @@ func topicOf(req *kmsg.ProduceRequest, name string) *kmsg.ProduceRequestTopic {
 	return &req.Topics[len(req.Topics)-1]
 }
 
-// readProduced extracts the results from resp, in the order of targets.
-func (c *Conn) readProduced(resp *kmsg.ProduceResponse, targets []topicPartition) []Produced {
+// readProduceResults extracts the results from resp, in the order of targets.
+func (c *Conn) readProduceResults(resp *kmsg.ProduceResponse, targets []topicPartition) []ProduceResult {
 	partitions := make(map[topicPartition]*kmsg.ProduceResponseTopicPartition, len(targets))
 	for i := range resp.Topics {
 		t := &resp.Topics[i]
@@ -137,14 +139,14 @@ func (c *Conn) readProduced(resp *kmsg.ProduceResponse, targets []topicPartition
 			partitions[topicPartition{t.Topic, t.Partitions[j].Partition}] = &t.Partitions[j]
 		}
 	}
-	results := make([]Produced, len(targets))
+	results := make([]ProduceResult, len(targets))
 	for i, to := range targets {
 		p, ok := partitions[to]
 		switch {
 		case !ok:
-			results[i] = Produced{BaseOffset: -1, Err: missing("Produce", to.topic, to.partition)}
+			results[i] = ProduceResult{BaseOffset: -1, Err: missingPartitionError("Produce", to.topic, to.partition)}
 		case p.ErrorCode != 0:
-			results[i] = Produced{BaseOffset: -1, Err: c.produceError(p, to), Accepted: acceptedTimes(p.ErrorMessage)}
+			results[i] = ProduceResult{BaseOffset: -1, Err: c.produceError(p, to), Accepted: acceptedTimes(p.ErrorMessage)}
 			for _, r := range p.ErrorRecords {
 				results[i].Invalid = append(results[i].Invalid, r.RelativeOffset)
 				if results[i].Accepted == (TimeRange{}) {
@@ -152,7 +154,7 @@ func (c *Conn) readProduced(resp *kmsg.ProduceResponse, targets []topicPartition
 				}
 			}
 		default:
-			results[i] = Produced{BaseOffset: p.BaseOffset, LogAppendTime: max(p.LogAppendTime, 0)}
+			results[i] = ProduceResult{BaseOffset: p.BaseOffset, LogAppendTime: max(p.LogAppendTime, 0)}
 		}
 	}
 	return results

@@ -63,7 +63,7 @@ func (c *Client) Producers(ctx context.Context, leader int32, topic string, part
 			return states, nil
 		}
 	}
-	return nil, missing("DescribeProducers", topic, partition)
+	return nil, missingPartitionError("DescribeProducers", topic, partition)
 }
 
 // ProducerExpiration returns how long a broker remembers a producer after its last record, or 0 if the broker
@@ -84,14 +84,14 @@ func (c *Client) ProducerExpiration(ctx context.Context, node int32) (time.Durat
 	for _, r := range resp.Resources {
 		for _, e := range r.Configs {
 			if e.Value != nil {
-				values[e.Name] = duration(*e.Value)
+				values[e.Name] = parseMillis(*e.Value)
 			}
 		}
 	}
 	return cmp.Or(values[setting], values[older]), nil
 }
 
-// missing returns the error for a response that omits the requested partition.
-func missing(request, topic string, partition int32) error {
+// missingPartitionError returns the error for a response that omits the requested partition.
+func missingPartitionError(request, topic string, partition int32) error {
 	return fmt.Errorf("%w: the response to %s lacks %s/%d", ErrProtocol, request, topic, partition)
 }

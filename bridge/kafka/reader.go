@@ -45,7 +45,7 @@ func (c *Conn) read(in *bufio.Reader, oldest func() (rpc.Call[kmsg.Response], bo
 	if err := decode(call.Response, body); err != nil {
 		return 0, nil, fmt.Errorf("%w: response to %s: %w", ErrProtocol, call.Name, err)
 	}
-	c.noteThrottle(call.Response)
+	c.recordThrottle(call.Response)
 	return id, call.Response, nil
 }
 
@@ -77,7 +77,7 @@ func decode(resp kmsg.Response, body []byte) error {
 	return resp.ReadFrom(s.b)
 }
 
-func (c *Conn) noteThrottle(resp kmsg.Response) {
+func (c *Conn) recordThrottle(resp kmsg.Response) {
 	if t, ok := resp.(kmsg.ThrottleResponse); ok {
 		if ms, after := t.Throttle(); ms > 0 && after {
 			wait := min(time.Duration(ms)*time.Millisecond, MaxThrottle)

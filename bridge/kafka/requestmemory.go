@@ -7,10 +7,10 @@ import (
 )
 
 // While a request is waiting for memory, other requests from the same principal that are still being received
-// must advance by arrivalBytes every arrivalTime. Otherwise their connections may be closed.
+// must advance by minProgressBytes every stallTimeout. Otherwise their connections may be closed.
 const (
-	arrivalTime  = 500 * time.Millisecond
-	arrivalBytes = 16 << 10
+	stallTimeout     = 500 * time.Millisecond
+	minProgressBytes = 16 << 10
 )
 
 // RequestMemory limits the total size of the requests held in memory across all connections. Small, medium
@@ -26,8 +26,8 @@ const (
 
 // NewRequestMemory returns a RequestMemory for requests of up to maxSize bytes. The name of the resource and
 // the report function are as in [quota.Limit].
-func NewRequestMemory(thing string, maxSize int64, report func(quota.Shortage)) *RequestMemory {
-	pool := func(size int64) *quota.Pool { return quota.NewPool(thing, size, arrivalTime, report) }
+func NewRequestMemory(resource string, maxSize int64, report func(quota.Shortage)) *RequestMemory {
+	pool := func(size int64) *quota.Pool { return quota.NewPool(resource, size, stallTimeout, report) }
 	return &RequestMemory{pool(maxSmallBytes), pool(maxMediumBytes), pool(maxSize)}
 }
 
@@ -44,5 +44,5 @@ func (m *RequestMemory) acquire(c *ServerConn, size int64) (*quota.Lease, error)
 	case size <= maxMediumSize:
 		pool = m.medium
 	}
-	return pool.Acquire(c.ctx, c.Holder, size, c.End)
+	return pool.Acquire(c.ctx, c.Principal, size, c.Close)
 }

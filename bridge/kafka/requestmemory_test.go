@@ -35,7 +35,7 @@ func TestHalfSentRequests(t *testing.T) {
 		for range 5 {
 			nc := ln.dial()
 			defer nc.Close()
-			head := binary.BigEndian.AppendUint32(nil, headLen-4+size)
+			head := binary.BigEndian.AppendUint32(nil, headerLen-4+size)
 			head = binary.BigEndian.AppendUint32(head, uint32(kmsg.Produce)<<16|9)
 			if _, err := nc.Write(append(append(head, 0, 0, 0, 1), make([]byte, readBufferBytes+1)...)); err != nil {
 				t.Fatal(err)
@@ -45,13 +45,13 @@ func TestHalfSentRequests(t *testing.T) {
 		for _, test := range []struct {
 			bytes   int
 			maxWait time.Duration
-		}{{10, 0}, {maxMediumSize / 2, 0}, {maxMediumSize, 12 * arrivalTime}} {
+		}{{10, 0}, {maxMediumSize / 2, 0}, {maxMediumSize, 12 * stallTimeout}} {
 			req := &kmsg.ProduceRequest{Topics: []kmsg.ProduceRequestTopic{{Partitions: []kmsg.ProduceRequestTopicPartition{{Records: make([]byte, test.bytes)}}}}}
-			began := time.Now()
+			start := time.Now()
 			if _, err := open(t, ln, kmsg.Produce).Do(await.Context(t), req); err != nil {
 				t.Error(err)
 			}
-			if waited := time.Since(began); waited > test.maxWait {
+			if waited := time.Since(start); waited > test.maxWait {
 				t.Errorf("a request of %d bytes waited for %s, want at most %s", test.bytes, waited, test.maxWait)
 			}
 		}
@@ -66,7 +66,7 @@ func TestUnreadResponses(t *testing.T) {
 		cfg := ampleLimits
 		cfg.MaxConns, cfg.Pending = 100, quota.NewPool("", poolBytes, time.Hour, nil)
 		cfg.Admit = func(_ context.Context, conn *ServerConn, _ kmsg.Key, _ int64) error {
-			conn.Holder.User = fmt.Sprint(max(conn.Number(), greedyConns))
+			conn.Principal.User = fmt.Sprint(max(conn.Number(), greedyConns))
 			return nil
 		}
 		r := route(kmsg.Produce, nil)
@@ -88,11 +88,11 @@ func TestUnreadResponses(t *testing.T) {
 			synctest.Wait()
 		}
 		for i := range 50 {
-			began := time.Now()
+			start := time.Now()
 			_, err := open(t, ln, kmsg.Produce).Do(await.Context(t), &kmsg.ProduceRequest{})
 			synctest.Wait() // let the evicted connections release their memory
-			if used := cfg.Pending.Used(); err != nil || time.Since(began) > time.Second || used > 2*poolBytes {
-				t.Fatalf("client %d: %v after %s, with %d bytes in use", i, err, time.Since(began), used)
+			if used := cfg.Pending.Used(); err != nil || time.Since(start) > time.Second || used > 2*poolBytes {
+				t.Fatalf("client %d: %v after %s, with %d bytes in use", i, err, time.Since(start), used)
 			}
 		}
 	})
@@ -106,7 +106,7 @@ func TestTinyElements(t *testing.T) {
 		cfg := ampleLimits
 		cfg.MaxConns, cfg.Pending = 100, quota.NewPool("", poolBytes, time.Hour, nil)
 		cfg.Admit = func(_ context.Context, conn *ServerConn, _ kmsg.Key, _ int64) error {
-			conn.Holder.User = fmt.Sprint(max(conn.Number(), greedyConns))
+			conn.Principal.User = fmt.Sprint(max(conn.Number(), greedyConns))
 			return nil
 		}
 		var decoded atomic.Int64 // elements in the requests that are blocked in the handler
@@ -127,20 +127,20 @@ func TestTinyElements(t *testing.T) {
 		for range greedyConns { // each connection acquires memory for its encoded request
 			nc := ln.dial()
 			defer nc.Close()
-			go nc.Write(request[:headLen])
+			go nc.Write(request[:headerLen])
 			synctest.Wait()
 			conns = append(conns, nc)
 		}
 		for _, nc := range conns {
-			go nc.Write(request[headLen:])
+			go nc.Write(request[headerLen:])
 			synctest.Wait()
 			if bytes := decoded.Load() * elementBytes; bytes > 2*poolBytes {
 				t.Fatalf("the decoded requests take %d bytes, want at most %d", bytes, 2*poolBytes)
 			}
 		}
-		began := time.Now()
-		if _, err := open(t, ln, kmsg.Produce).Do(await.Context(t), &kmsg.ProduceRequest{}); err != nil || time.Since(began) > time.Second {
-			t.Errorf("another principal: %v after %s", err, time.Since(began))
+		start := time.Now()
+		if _, err := open(t, ln, kmsg.Produce).Do(await.Context(t), &kmsg.ProduceRequest{}); err != nil || time.Since(start) > time.Second {
+			t.Errorf("another principal: %v after %s", err, time.Since(start))
 		}
 	})
 }

@@ -17,13 +17,13 @@ import (
 const (
 	// writeBatchBytes is the amount of encoded responses at which the writer flushes its buffer.
 	writeBatchBytes = 64 << 10
-	// writePartBytes is the maximum size of a single write.
-	writePartBytes = 256 << 10
+	// maxWriteBytes is the maximum size of a single write.
+	maxWriteBytes = 256 << 10
 )
 
-// PartedResponse is a response that is written in parts, so that its records need not be copied into a
+// MultipartResponse is a response that is written in parts, so that its records need not be copied into a
 // buffer.
-type PartedResponse interface {
+type MultipartResponse interface {
 	kmsg.Response
 	// Parts returns the encoded response.
 	Parts() net.Buffers
@@ -32,7 +32,7 @@ type PartedResponse interface {
 }
 
 func release(resp kmsg.Response) {
-	if r, ok := resp.(PartedResponse); ok {
+	if r, ok := resp.(MultipartResponse); ok {
 		r.Release()
 	}
 }
@@ -49,7 +49,7 @@ func (r *encodedResponse) AppendTo(dst []byte) []byte { return append(dst, r.byt
 // response that the client may never read. It returns resp unchanged if pending is nil or the response
 // accounts for its own memory.
 func (s *Server) encode(resp kmsg.Response, version int16, pending *quota.Lease) kmsg.Response {
-	if _, parted := resp.(PartedResponse); parted || resp == nil || pending == nil {
+	if _, multipart := resp.(MultipartResponse); multipart || resp == nil || pending == nil {
 		return resp
 	}
 	resp.SetVersion(version)
@@ -146,14 +146,14 @@ func (q *responseQueue) fits(bytes int) bool {
 
 // hold attaches a lease to an entry, to be released once the response has been written. If the connection has
 // already closed, it releases the lease immediately and returns false.
-func (q *responseQueue) hold(number uint64, use *quota.Lease) bool {
+func (q *responseQueue) hold(number uint64, lease *quota.Lease) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.closed {
-		use.Release()
+		lease.Release()
 		return false
 	}
-	q.entries[number-q.first].pending = use
+	q.entries[number-q.first].pending = lease
 	return true
 }
 
@@ -207,7 +207,7 @@ func (q *responseQueue) take(dst []queuedResponse, max int) (responses []queuedR
 // write sends responses until the connection closes. It coalesces all ready responses into one write, so that
 // many small ones cost a single system call and TLS record.
 func (c *ServerConn) write() {
-	defer c.end()
+	defer c.cancel()
 	var batch []queuedResponse
 	var buf []byte
 	for {
@@ -240,13 +240,13 @@ func (c *ServerConn) write() {
 // writeResponse appends an encoded response to buf, and flushes buf if it is large enough or this is the last
 // response.
 func (c *ServerConn) writeResponse(buf []byte, r *queuedResponse, last bool) ([]byte, error) {
-	if parted, ok := r.resp.(PartedResponse); ok {
-		parts := parted.Parts()
+	if multipart, ok := r.resp.(MultipartResponse); ok {
+		parts := multipart.Parts()
 		size := 0
 		for _, p := range parts {
 			size += len(p)
 		}
-		buf = appendHead(buf, r.correlation, parted, size)
+		buf = appendHeader(buf, r.correlation, multipart, size)
 		return buf[:0], c.send(append(net.Buffers{buf}, parts...))
 	}
 	buf = slices.Grow(buf, recordBytes(r.resp))
@@ -257,13 +257,13 @@ func (c *ServerConn) writeResponse(buf []byte, r *queuedResponse, last bool) ([]
 	return buf[:0], c.send(net.Buffers{buf})
 }
 
-// send writes parts in chunks of writePartBytes. It keeps waiting as long as the client makes progress.
+// send writes parts in chunks of maxWriteBytes. It keeps waiting as long as the client makes progress.
 func (c *ServerConn) send(parts net.Buffers) error {
 	one := make(net.Buffers, 0, len(parts))
 	for len(parts) > 0 {
 		size := 0
-		for one = one[:0]; len(parts) > 0 && size < writePartBytes; {
-			n := min(len(parts[0]), writePartBytes-size)
+		for one = one[:0]; len(parts) > 0 && size < maxWriteBytes; {
+			n := min(len(parts[0]), maxWriteBytes-size)
 			one, size = append(one, parts[0][:n]), size+n
 			if parts[0] = parts[0][n:]; len(parts[0]) == 0 {
 				parts = parts[1:]
@@ -291,13 +291,13 @@ func appendResponse(dst []byte, correlation int32, resp kmsg.Response) []byte {
 		return dst
 	}
 	start := len(dst)
-	dst = resp.AppendTo(appendHead(dst, correlation, resp, 0))
+	dst = resp.AppendTo(appendHeader(dst, correlation, resp, 0))
 	binary.BigEndian.PutUint32(dst[start:], uint32(len(dst)-start-4))
 	return dst
 }
 
-// appendHead appends the length prefix and header for a response of size bytes.
-func appendHead(dst []byte, correlation int32, resp kmsg.Response, size int) []byte {
+// appendHeader appends the length prefix and header for a response of size bytes.
+func appendHeader(dst []byte, correlation int32, resp kmsg.Response, size int) []byte {
 	tags := 0
 	if resp.IsFlexible() && kmsg.Key(resp.Key()) != kmsg.ApiVersions {
 		tags = 1 // one byte for the tagged field count, which is zero

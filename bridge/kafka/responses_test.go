@@ -13,35 +13,35 @@ import (
 	"cistern/bridge/netutil/progress/slowlink"
 )
 
-// partedResponse is a Fetch response in several parts. Its records are too large for a single write.
-type partedResponse struct {
+// multipartResponse is a Fetch response in several parts. Its records are too large for a single write.
+type multipartResponse struct {
 	kmsg.FetchResponse
 	parts    net.Buffers
 	released int
 }
 
-func (r *partedResponse) Parts() net.Buffers { return append(net.Buffers{}, r.parts...) }
-func (r *partedResponse) Release()           { r.released++ }
+func (r *multipartResponse) Parts() net.Buffers { return append(net.Buffers{}, r.parts...) }
+func (r *multipartResponse) Release()           { r.released++ }
 
-func newPartedResponse() *partedResponse {
-	r := &partedResponse{FetchResponse: kmsg.NewFetchResponse()}
+func newMultipartResponse() *multipartResponse {
+	r := &multipartResponse{FetchResponse: kmsg.NewFetchResponse()}
 	for i := range 4 {
-		r.parts = append(r.parts, bytes.Repeat([]byte{byte(i)}, i*writePartBytes))
+		r.parts = append(r.parts, bytes.Repeat([]byte{byte(i)}, i*maxWriteBytes))
 	}
 	return r
 }
 
-// A PartedResponse is sent in order among other responses and is released once it has been written. If the
+// A MultipartResponse is sent in order among other responses and is released once it has been written. If the
 // connection closes, unwritten responses are released too.
-func TestPartedResponses(t *testing.T) {
+func TestMultipartResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := NewServer(ampleLimits)
-		var all []*partedResponse
+		var all []*multipartResponse
 		s.Handle(route(kmsg.Fetch, func(_ context.Context, _ *ServerConn, _ kmsg.Request, respond func(kmsg.Response)) {
-			r := newPartedResponse()
+			r := newMultipartResponse()
 			all = append(all, r)
 			respond(r)
-			second := newPartedResponse()
+			second := newMultipartResponse()
 			if respond(second); second.released != 1 {
 				t.Errorf("the second response to a request was released %d times, want 1", second.released)
 			}
@@ -54,7 +54,7 @@ func TestPartedResponses(t *testing.T) {
 				nc.Write(f.AppendRequest(nil, &kmsg.ApiVersionsRequest{}, 2*id+1))
 			}
 		}()
-		want := bytes.Join(newPartedResponse().parts, nil)
+		want := bytes.Join(newMultipartResponse().parts, nil)
 		for i := range int32(4) {
 			id, body := readResponse(t, nc)
 			if i%2 == 0 && (len(body) == 0 || !bytes.Equal(body[1:], want)) || id != i { // body[0]: the header has no tagged fields
@@ -82,13 +82,13 @@ func TestPartedResponses(t *testing.T) {
 func TestSlowReaders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := NewServer(ampleLimits)
-		r := newPartedResponse()
+		r := newMultipartResponse()
 		s.Handle(route(kmsg.Fetch, func(_ context.Context, _ *ServerConn, _ kmsg.Request, respond func(kmsg.Response)) { respond(r) }))
 		nc := serve(t, s).dial()
 		defer nc.Close()
 		go nc.Write(kmsg.NewRequestFormatter().AppendRequest(nil, &kmsg.FetchRequest{Version: 12}, 1))
-		buf := make([]byte, writePartBytes)
-		for read := 0; read < 3*writePartBytes; {
+		buf := make([]byte, maxWriteBytes)
+		for read := 0; read < 3*maxWriteBytes; {
 			time.Sleep(ServerWriteTimeout / 4)
 			n, err := nc.Read(buf)
 			if err != nil {

@@ -40,10 +40,10 @@ type ServerConfig struct {
 	// been written. The server stops reading from a connection while there is no memory for its next request.
 	Pending *quota.Pool
 
-	// Opened, if not nil, is called for each connection before its first request. If it returns nil, the
+	// OnOpen, if not nil, is called for each connection before its first request. If it returns nil, the
 	// connection is closed. Otherwise the returned function is called with the reason once the connection has
 	// closed.
-	Opened func(conn *ServerConn) (closed func(error))
+	OnOpen func(conn *ServerConn) (closed func(error))
 	// Admit, if not nil, is called for each request before its body, of size bytes, is read. It may block
 	// until ctx is canceled, which happens when the connection closes. If it returns an error, the connection
 	// is closed.

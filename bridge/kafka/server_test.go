@@ -83,7 +83,7 @@ func route(key kmsg.Key, serve Handler) Route {
 }
 
 // The handler responds in reverse order.
-func TestResponsesLeaveInOrder(t *testing.T) {
+func TestResponsesAreSentInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const n = 20
 		var late []func()
@@ -241,7 +241,7 @@ func TestServerClosesIdleConns(t *testing.T) {
 	})
 }
 
-func TestServerClosesConnsAboveConnsMax(t *testing.T) {
+func TestServerClosesConnsAboveMaxConns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ln := serve(t, NewServer(ServerConfig{MaxConns: 1, MaxPending: 64, MaxPendingBytes: 4 << 20, Logger: noLog}))
 		first := ln.dial()
@@ -289,7 +289,7 @@ func TestServeWaitsForHandlers(t *testing.T) {
 }
 
 // Serve retries after temporary Accept errors.
-func TestServeEndsWithClosedListener(t *testing.T) {
+func TestServeReturnsWhenListenerCloses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ln := &failingListener{errs: []error{errors.New("too many open files"), errors.New("too many open files"), net.ErrClosed}}
 		err := NewServer(ampleLimits).Serve(context.Background(), ln)
@@ -316,7 +316,7 @@ func TestOpenWithoutCommonVersion(t *testing.T) {
 		s.Handle(Route{New: kmsg.Fetch.Request, Versions: VersionRange{4, 11}, Serve: func(context.Context, *ServerConn, kmsg.Request, func(kmsg.Response)) {}})
 		ln := serve(t, s)
 		_, err := Open(context.Background(), ln.dial(), 7, "server", Config{}, map[kmsg.Key]VersionRange{kmsg.Fetch: {12, 12}})
-		if !errors.Is(err, ErrVersions) {
+		if !errors.Is(err, ErrNoCommonVersion) {
 			t.Errorf("got %v, want ErrVersions", err)
 		}
 	})

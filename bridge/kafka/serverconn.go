@@ -26,13 +26,13 @@ var apiVersionsRange = VersionRange{0, 3}
 const (
 	codeUnsupportedVersion = 35
 
-	// headLen is the length of the fixed part of a request: size, key, version and correlation ID.
-	headLen = 4 + 2 + 2 + 4
+	// headerLen is the length of the fixed part of a request: size, key, version and correlation ID.
+	headerLen = 4 + 2 + 2 + 4
 	// readBufferBytes is the size of a connection's read buffer. The remainder of a larger request bypasses
 	// the buffer.
 	readBufferBytes = 4 << 10
-	// bodyBytesFirst is the most memory that is allocated for a request before its bytes arrive.
-	bodyBytesFirst = 1 << 20
+	// initialBodyBytes is the most memory that is allocated for a request before its bytes arrive.
+	initialBodyBytes = 1 << 20
 	// maxClientID is the length to which client IDs are truncated.
 	maxClientID = 255
 	// pendingOverhead is the memory charged for a pending request in addition to its encoded and decoded
@@ -54,8 +54,8 @@ type ServerConn struct {
 	// State holds per-connection state for the handlers. It may be used only during a Handler call.
 	State any
 
-	// Holder is charged for the memory of subsequent requests. Only ServerConfig.Admit may set it.
-	Holder quota.Principal
+	// Principal is charged for the memory of subsequent requests. Only ServerConfig.Admit may set it.
+	Principal quota.Principal
 
 	// Raw, if not nil, handles incoming messages instead of the routes. These messages and their responses
 	// have a length prefix but no request header. Clients authenticate this way after version 0 of
@@ -63,17 +63,17 @@ type ServerConn struct {
 	// returns an error the connection is closed.
 	Raw func(ctx context.Context, message []byte) (response []byte, err error)
 
-	server *Server
-	number uint64 // position in accept order, starting at 1
-	nc     net.Conn
-	in     *bufio.Reader
-	log    *slog.Logger
-	ctx    context.Context
-	end    context.CancelFunc
-	work   sync.WaitGroup // the writer and handler goroutines
-	client string         // client ID of the latest request; used only by the reader
-	memory *quota.Lease   // the latest request's lease on Route.Memory; used only by the reader
-	size   int            // size of the request being served
+	server   *Server
+	number   uint64 // position in accept order, starting at 1
+	nc       net.Conn
+	in       *bufio.Reader
+	log      *slog.Logger
+	ctx      context.Context
+	cancel   context.CancelFunc
+	work     sync.WaitGroup // the writer and handler goroutines
+	clientID string         // client ID of the latest request; used only by the reader
+	memory   *quota.Lease   // the latest request's lease on Route.Memory; used only by the reader
+	size     int            // size of the request being served
 
 	responses responseQueue
 }
@@ -85,12 +85,12 @@ func (c *ServerConn) NetConn() net.Conn { return c.nc }
 // Number returns the connection's sequence number. Connections that were accepted earlier have lower numbers.
 func (c *ServerConn) Number() uint64 { return c.number }
 
-// End closes the connection. Pending requests get no response.
-func (c *ServerConn) End() { c.end() }
+// Close closes the connection. Pending requests get no response.
+func (c *ServerConn) Close() { c.cancel() }
 
 // ClientID returns the client ID from the latest request. It may be called only during a Handler call, or
-// from the function returned by [ServerConfig.Opened].
-func (c *ServerConn) ClientID() string { return c.client }
+// from the function returned by [ServerConfig.OnOpen].
+func (c *ServerConn) ClientID() string { return c.clientID }
 
 // RequestMemory returns the current request's lease on Route.Memory. It may be called only during a Handler
 // call.
@@ -104,13 +104,13 @@ func (c *ServerConn) Go(f func()) { c.work.Go(f) }
 
 func (s *Server) serveConn(ctx context.Context, nc net.Conn, number uint64) {
 	ctx, cancel := context.WithCancel(ctx)
-	c := &ServerConn{server: s, number: number, nc: nc, in: bufio.NewReaderSize(nc, readBufferBytes), ctx: ctx, end: cancel}
+	c := &ServerConn{server: s, number: number, nc: nc, in: bufio.NewReaderSize(nc, readBufferBytes), ctx: ctx, cancel: cancel}
 	c.log = s.cfg.Logger.With("peer", nc.RemoteAddr())
 	c.responses.init(s.cfg.MaxPending, s.cfg.MaxPendingBytes)
 	stop := context.AfterFunc(ctx, func() { c.responses.close(); nc.Close() })
 	closed := func(error) {}
-	if s.cfg.Opened != nil {
-		closed = s.cfg.Opened(c)
+	if s.cfg.OnOpen != nil {
+		closed = s.cfg.OnOpen(c)
 		if closed == nil {
 			cancel()
 			nc.Close()
@@ -127,9 +127,9 @@ func (s *Server) serveConn(ctx context.Context, nc net.Conn, number uint64) {
 	closed(err)
 	switch {
 	case errors.Is(err, ErrProtocol):
-		s.limiter.Warn("connection closed: bad request", "peer", nc.RemoteAddr(), "client", c.client, "error", err)
+		s.limiter.Warn("connection closed: bad request", "peer", nc.RemoteAddr(), "client", c.clientID, "error", err)
 	case err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, net.ErrClosed):
-		c.log.Debug("connection closed", "client", c.client, "error", err)
+		c.log.Debug("connection closed", "client", c.clientID, "error", err)
 	}
 }
 
@@ -137,17 +137,17 @@ func (s *Server) serveConn(ctx context.Context, nc net.Conn, number uint64) {
 func (c *ServerConn) read() error {
 	for {
 		if c.Raw != nil {
-			if err := c.respondRaw(); err != nil {
+			if err := c.serveRaw(); err != nil {
 				return err
 			}
 			continue
 		}
-		head, err := c.head()
+		head, err := c.peekHeader()
 		if err != nil {
 			return err
 		}
-		size := int64(binary.BigEndian.Uint32(head)) - (headLen - 4)
-		r := requestHead{
+		size := int64(binary.BigEndian.Uint32(head)) - (headerLen - 4)
+		r := requestHeader{
 			key:         kmsg.Key(int16(binary.BigEndian.Uint16(head[4:]))),
 			version:     int16(binary.BigEndian.Uint16(head[6:])),
 			correlation: int32(binary.BigEndian.Uint32(head[8:])),
@@ -162,7 +162,7 @@ func (c *ServerConn) read() error {
 				return err
 			}
 		}
-		c.in.Discard(headLen) // can't fail, because the bytes are buffered
+		c.in.Discard(headerLen) // can't fail, because the bytes are buffered
 		var ok bool
 		if r.number, ok = c.responses.push(r.correlation, int(size)); !ok {
 			return net.ErrClosed
@@ -178,7 +178,7 @@ func (c *ServerConn) read() error {
 
 // acquirePending waits for memory in ServerConfig.Pending and hands the lease to the responseQueue, which
 // releases it. ok is false if the connection has closed.
-func (c *ServerConn) acquirePending(route Route, number uint64, size int64) (use *quota.Lease, ok bool) {
+func (c *ServerConn) acquirePending(route Route, number uint64, size int64) (lease *quota.Lease, ok bool) {
 	pool := c.server.cfg.Pending
 	if pool == nil {
 		return nil, true
@@ -187,25 +187,25 @@ func (c *ServerConn) acquirePending(route Route, number uint64, size int64) (use
 	if route.Memory != nil {
 		need = 0 // nothing is charged until there is a response
 	}
-	use, err := pool.Acquire(c.ctx, c.Holder, need, c.End)
-	return use, err == nil && c.responses.hold(number, use)
+	lease, err := pool.Acquire(c.ctx, c.Principal, need, c.Close)
+	return lease, err == nil && c.responses.hold(number, lease)
 }
 
 // readRequest reads the rest of a request and calls its handler. If it returns an error, the handler was not
 // called.
-func (c *ServerConn) readRequest(route Route, r requestHead, size int64) (err error) {
+func (c *ServerConn) readRequest(route Route, r requestHeader, size int64) (err error) {
 	c.memory = nil
 	if route.Memory != nil {
 		if c.memory, err = route.Memory.acquire(c, size); err != nil {
 			return net.ErrClosed
 		}
 	}
-	body, err := c.body(int(size), c.memory)
+	body, err := c.readBody(int(size), c.memory)
 	if c.memory != nil {
 		c.memory.Keep() // from here on, closing the connection would not free this memory
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		c.server.limiter.Warn("connection closed: client stalled in the middle of a request", "peer", c.nc.RemoteAddr(), "client", c.client)
+		c.server.limiter.Warn("connection closed: client stalled in the middle of a request", "peer", c.nc.RemoteAddr(), "client", c.clientID)
 	}
 	if err == nil {
 		if err = c.serve(route, r, body); err != nil && !errors.Is(err, net.ErrClosed) {
@@ -221,9 +221,9 @@ func (c *ServerConn) readRequest(route Route, r requestHead, size int64) (err er
 // maxRawBytes limits the size of a message passed to Raw.
 const maxRawBytes = 4 << 10
 
-// respondRaw reads one message, passes it to Raw and writes the response. It assumes that no request is
+// serveRaw reads one message, passes it to Raw and writes the response. It assumes that no request is
 // pending, since that request's response would have to go first.
-func (c *ServerConn) respondRaw() error {
+func (c *ServerConn) serveRaw() error {
 	c.nc.SetReadDeadline(time.Now().Add(ServerFrameTimeout))
 	size := make([]byte, 4)
 	if _, err := io.ReadFull(c.in, size); err != nil {
@@ -233,7 +233,7 @@ func (c *ServerConn) respondRaw() error {
 	if n > maxRawBytes {
 		return fmt.Errorf("%w: a SASL message of %d bytes, at most %d are accepted", ErrProtocol, n, maxRawBytes)
 	}
-	message, err := c.body(int(n), nil)
+	message, err := c.readBody(int(n), nil)
 	if err != nil {
 		return err
 	}
@@ -245,7 +245,7 @@ func (c *ServerConn) respondRaw() error {
 	return err
 }
 
-type requestHead struct {
+type requestHeader struct {
 	key         kmsg.Key
 	version     int16
 	correlation int32
@@ -253,12 +253,12 @@ type requestHead struct {
 	pending     *quota.Lease // lease on ServerConfig.Pending, or nil if that is not set
 }
 
-// head waits for the fixed part of the next request and returns it without consuming it. ServerIdleTimeout
+// peekHeader waits for the fixed part of the next request and returns it without consuming it. ServerIdleTimeout
 // counts from the last response, because a client in a long poll sends nothing until then.
-func (c *ServerConn) head() ([]byte, error) {
+func (c *ServerConn) peekHeader() ([]byte, error) {
 	for {
 		c.nc.SetReadDeadline(time.Now().Add(ServerIdleTimeout))
-		head, err := c.in.Peek(headLen)
+		head, err := c.in.Peek(headerLen)
 		switch {
 		case err == nil:
 			return head, nil
@@ -269,38 +269,38 @@ func (c *ServerConn) head() ([]byte, error) {
 	}
 }
 
-// body reads the rest of a request into a new buffer, because the decoded records will refer to it. For a
+// readBody reads the rest of a request into a new buffer, because the decoded records will refer to it. For a
 // large request, the buffer grows as the bytes arrive. The lease may be nil.
-func (c *ServerConn) body(size int, use *quota.Lease) ([]byte, error) {
+func (c *ServerConn) readBody(size int, lease *quota.Lease) ([]byte, error) {
 	if size > c.in.Buffered() {
 		c.nc.SetReadDeadline(time.Now().Add(ServerFrameTimeout))
 	}
 	var body []byte
 	for {
-		part := min(size-len(body), max(len(body), bodyBytesFirst))
+		part := min(size-len(body), max(len(body), initialBodyBytes))
 		body = slices.Grow(body, part)[:len(body)+part]
-		if _, err := io.ReadFull(&arrivals{from: c, use: use}, body[len(body)-part:]); err != nil || len(body) == size {
+		if _, err := io.ReadFull(&progressReader{conn: c, lease: lease}, body[len(body)-part:]); err != nil || len(body) == size {
 			return body, err
 		}
 	}
 }
 
-// arrivals reads from a connection and tracks a request's progress. It extends the read deadline after every
-// progress.MinBytes, and touches the memory lease after every arrivalBytes.
-type arrivals struct {
-	from  *ServerConn
-	use   *quota.Lease // may be nil
+// progressReader reads from a connection and tracks a request's progress. It extends the read deadline after every
+// progress.MinBytes, and touches the memory lease after every minProgressBytes.
+type progressReader struct {
+	conn  *ServerConn
+	lease *quota.Lease // may be nil
 	bytes int          // total read so far
 }
 
-func (a *arrivals) Read(b []byte) (int, error) {
-	n, err := a.from.in.Read(b)
+func (a *progressReader) Read(b []byte) (int, error) {
+	n, err := a.conn.in.Read(b)
 	a.bytes += n
 	if a.bytes%progress.MinBytes < n {
-		a.from.nc.SetReadDeadline(time.Now().Add(ServerFrameTimeout))
+		a.conn.nc.SetReadDeadline(time.Now().Add(ServerFrameTimeout))
 	}
-	if a.use != nil && a.bytes%arrivalBytes < n {
-		a.use.Touch()
+	if a.lease != nil && a.bytes%minProgressBytes < n {
+		a.lease.Touch()
 	}
 	return n, err
 }
@@ -326,14 +326,14 @@ func (e *UnsupportedError) Unwrap() error { return ErrProtocol }
 // buffered.
 func (c *ServerConn) peekClient() {
 	b, _ := c.in.Peek(c.in.Buffered())
-	s := scanner{b: b[headLen:]}
+	s := scanner{b: b[headerLen:]}
 	if id := s.skipHeader(); s.err == nil {
 		c.setClient(id)
 	}
 }
 
 // route returns the route for a request. It fails if the request's type, version or size is not accepted.
-func (s *Server) route(r requestHead, size int64) (Route, error) {
+func (s *Server) route(r requestHeader, size int64) (Route, error) {
 	route, ok := s.routes[r.key]
 	switch {
 	case r.key == kmsg.ApiVersions:
@@ -351,7 +351,7 @@ func (s *Server) route(r requestHead, size int64) (Route, error) {
 }
 
 // serve checks and decodes a request, and calls its handler.
-func (c *ServerConn) serve(route Route, r requestHead, body []byte) error {
+func (c *ServerConn) serve(route Route, r requestHeader, body []byte) error {
 	c.size = len(body)
 	if r.key == kmsg.ApiVersions {
 		// There is no need to decode the body: it doesn't affect the response, and its version may be
@@ -389,7 +389,7 @@ func (c *ServerConn) serve(route Route, r requestHead, body []byte) error {
 // setClient sets the client ID. It allocates only if the ID has changed.
 func (c *ServerConn) setClient(id []byte) {
 	id = id[:min(len(id), maxClientID)]
-	if string(id) != c.client {
-		c.client = string(id)
+	if string(id) != c.clientID {
+		c.clientID = string(id)
 	}
 }

@@ -56,7 +56,7 @@ func (e *TokenEndpoint) Token(ctx context.Context) (string, error) {
 
 // request fetches a new token. lifetime is 0 if the endpoint does not report one.
 func (e *TokenEndpoint) request(ctx context.Context) (token string, lifetime time.Duration, err error) {
-	ctx, cancel := context.WithTimeout(ctx, RequestTimeoutDefault)
+	ctx, cancel := context.WithTimeout(ctx, DefaultRequestTimeout)
 	defer cancel()
 	form := url.Values{"grant_type": {"client_credentials"}}
 	if e.Scope != "" {
@@ -69,7 +69,7 @@ func (e *TokenEndpoint) request(ctx context.Context) (token string, lifetime tim
 	req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	req.SetBasicAuth(url.QueryEscape(e.ClientID), url.QueryEscape(e.Secret()))
 	// A bare Transport does not follow redirects, so the secret is sent only to e.URL.
-	transport := &http.Transport{DialContext: e.Dial, TLSClientConfig: e.TLS(), TLSHandshakeTimeout: RequestTimeoutDefault, DisableKeepAlives: true}
+	transport := &http.Transport{DialContext: e.Dial, TLSClientConfig: e.TLS(), TLSHandshakeTimeout: DefaultRequestTimeout, DisableKeepAlives: true}
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
 		return "", 0, err

@@ -20,7 +20,7 @@ type TopicConfig struct {
 	AgeSetting    string        // name of the setting that determines MaxAge
 	MaxAhead      time.Duration // records further in the future are rejected; 0 for no limit
 	AheadSetting  string        // name of the setting that determines MaxAhead
-	Compacts      bool          // cleanup.policy includes compact
+	Compacted     bool          // cleanup.policy includes compact
 	MinInSync     int           // min.insync.replicas
 }
 
@@ -63,7 +63,7 @@ func readTopicConfig(entries []kmsg.DescribeConfigsResponseResourceConfig) Topic
 // parse.
 func ParseTopicConfig(values map[string]string) TopicConfig {
 	c := TopicConfig{LogAppendTime: values["message.timestamp.type"] == "LogAppendTime"}
-	c.Compacts = strings.Contains(values["cleanup.policy"], "compact")
+	c.Compacted = strings.Contains(values["cleanup.policy"], "compact")
 	c.MinInSync, _ = strconv.Atoi(values["min.insync.replicas"])
 	for _, name := range []string{"max.message.bytes", "segment.bytes"} {
 		if n, err := strconv.ParseInt(values[name], 10, 64); err == nil && (c.MaxBatchBytes == 0 || n < c.MaxBatchBytes) {
@@ -83,16 +83,16 @@ func ParseTopicConfig(values map[string]string) TopicConfig {
 // none of them sets a limit.
 func lowestLimit(values map[string]string, names ...string) (limit time.Duration, setting string) {
 	for _, name := range names {
-		if d := duration(values[name]); d > 0 && (limit == 0 || d < limit) {
+		if d := parseMillis(values[name]); d > 0 && (limit == 0 || d < limit) {
 			limit, setting = d, name
 		}
 	}
 	return limit, setting
 }
 
-// duration parses a number of milliseconds. It returns 0 if value is not a number, is negative or overflows a
+// parseMillis parses a number of milliseconds. It returns 0 if value is not a number, is negative or overflows a
 // Duration.
-func duration(value string) time.Duration {
+func parseMillis(value string) time.Duration {
 	const maxMs = int64(1<<63-1) / int64(time.Millisecond)
 	ms, err := strconv.ParseInt(value, 10, 64)
 	if err != nil || ms < 0 || ms > maxMs {

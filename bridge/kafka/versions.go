@@ -44,7 +44,7 @@ var required = []kmsg.Key{kmsg.Produce, kmsg.Metadata}
 // versions holds the negotiated version of each request on a connection. It is immutable after the dial.
 type versions map[kmsg.Key]int16
 
-func (v versions) of(req kmsg.Request) (int16, error) {
+func (v versions) versionFor(req kmsg.Request) (int16, error) {
 	if v == nil { // see Open
 		return req.GetVersion(), nil
 	}
@@ -108,7 +108,7 @@ func requestVersions(ctx context.Context, c *Conn) ([]kmsg.ApiVersionsResponseAp
 
 // chooseVersions returns the highest common version of each request, or an error if a required one has none.
 func chooseVersions(offered []kmsg.ApiVersionsResponseApiKey) (versions, error) {
-	v := common(offered, supported)
+	v := commonVersions(offered, supported)
 	for _, key := range required {
 		if _, ok := v[key]; !ok {
 			return nil, fmt.Errorf("%w: no common version of %s, this gateway supports %d to %d",
@@ -124,8 +124,8 @@ func chooseVersions(offered []kmsg.ApiVersionsResponseApiKey) (versions, error) 
 	return v, nil
 }
 
-// common returns the highest common version of each request that has one.
-func common(offered []kmsg.ApiVersionsResponseApiKey, supported map[kmsg.Key]VersionRange) versions {
+// commonVersions returns the highest common version of each request that has one.
+func commonVersions(offered []kmsg.ApiVersionsResponseApiKey, supported map[kmsg.Key]VersionRange) versions {
 	v := make(versions, len(supported))
 	for _, o := range offered {
 		s, ok := supported[kmsg.Key(o.ApiKey)]

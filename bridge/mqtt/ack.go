@@ -35,10 +35,10 @@ func (c *conn) enqueue(p *packet.Publish) (seq uint64, isNew bool, err error) {
 // must be held.
 func (c *conn) isDuplicate(p *packet.Publish) bool {
 	if p.QoS == 1 {
-		return p.Dup && c.acks.Waiting(p.PacketID)
+		return p.Dup && c.acks.IsPending(p.PacketID)
 	}
 	x, known := c.incoming.ids[p.PacketID]
-	if !known || x.content != contentOf(p.Topic, p.Payload) {
+	if !known || x.checksum != contentChecksum(p.Topic, p.Payload) {
 		return false
 	}
 	if x.stored { // the PUBREC may have been lost
@@ -59,11 +59,11 @@ func (c *conn) awaitWindow() error {
 // delay other clients' acks.
 func (c *conn) Complete(seq uint64, _ int64, err error) (flush bool) {
 	if err != nil {
-		c.s.noteError(err)
+		c.s.detectFull(err)
 		c.logUnstored("", err)
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.acks.DeferAck(seq, deferReason(err), true)
+		c.acks.Defer(seq, deferReason(err), true)
 		c.queueAcks()
 		return c.needsFlush()
 	}
@@ -115,24 +115,24 @@ func (c *conn) queueAcks() {
 		if !ok {
 			break
 		}
-		c.confirm(a)
+		c.acknowledge(a)
 	}
 	if c.awaitsAcks && c.acks.Len() <= c.s.limits.ReceiveMaximum/2 {
 		c.changed.Broadcast()
 	}
 }
 
-// confirm responds to one PUBLISH. MQTT 3.1.1 has no reason codes, so there a rejected message is
+// acknowledge responds to one PUBLISH. MQTT 3.1.1 has no reason codes, so there a rejected message is
 // acknowledged like any other. mu must be held.
-func (c *conn) confirm(a Ack) {
+func (c *conn) acknowledge(a Ack) {
 	if a.QoS == 2 {
-		c.incoming.confirm(a, c.version)
+		c.incoming.acknowledge(a, c.version)
 	}
 	switch {
 	case a.Deferred:
 		c.s.count.deferred.Inc()
 		if a.MayBeStored { // later records in its partition may be committed, so the client must resend it soon
-			c.endLocked(a.Reason, sendAgain)
+			c.endLocked(a.Reason, resendReason)
 		}
 		return
 	case !a.Reason.Failed():
@@ -148,15 +148,15 @@ func (c *conn) confirm(a Ack) {
 	c.ack(t, a.PacketID, a.Reason)
 }
 
-// sendAgain is the reason given for closing a connection that has deferred messages.
-const sendAgain = "messages can't be stored right now and must be resent"
+// resendReason is the reason given for closing a connection that has deferred messages.
+const resendReason = "messages can't be stored right now and must be resent"
 
 // deferAck handles a message that cannot be stored right now. The message is not acknowledged, and the
-// connection is closed after Limits.ResendTime so that the client resends it. Until then, messages for other
+// connection is closed after Limits.ResendDelay so that the client resends it. Until then, messages for other
 // partitions are still stored, while later messages for the same partition are deferred too, to preserve
 // their order.
 func (c *conn) deferAck(d *destination, seq uint64, err error) {
-	first := c.waitError(d.partition) == nil
+	first := c.deferralError(d.partition) == nil
 	if first {
 		c.logUnstored(d.topic, err)
 	}
@@ -164,24 +164,24 @@ func (c *conn) deferAck(d *destination, seq uint64, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if first {
-		c.deferred = append(c.deferred, postponement{d.partition, err})
+		c.deferred = append(c.deferred, deferral{d.partition, err})
 	}
 	if c.resendTimer == nil {
-		c.resendTimer = time.AfterFunc(c.s.limits.ResendTime, func() { c.resendIfDue(reason) })
+		c.resendTimer = time.AfterFunc(c.s.limits.ResendDelay, func() { c.resendIfDue(reason) })
 	}
-	c.acks.DeferAck(seq, reason, false)
+	c.acks.Defer(seq, reason, false)
 	c.queueAcks()
 }
 
-// postponement records that a client has deferred messages for a partition, and why the first one was
+// deferral records that a client has deferred messages for a partition, and why the first one was
 // deferred.
-type postponement struct {
+type deferral struct {
 	partition metadata.PartitionID
 	err       error
 }
 
-// waitError returns the error that caused an earlier message for the partition to be deferred, or nil.
-func (c *conn) waitError(p metadata.PartitionID) error {
+// deferralError returns the error that caused an earlier message for the partition to be deferred, or nil.
+func (c *conn) deferralError(p metadata.PartitionID) error {
 	for _, x := range c.deferred {
 		if x.partition == p {
 			return x.err
@@ -198,24 +198,24 @@ func (c *conn) resendIfDue(reason packet.Reason) {
 	c.mu.Lock()
 	deferred := c.deferred
 	c.mu.Unlock()
-	if !c.neededOnSite.Load() || slices.ContainsFunc(deferred, c.mayRetry) {
-		c.end(reason, sendAgain)
+	if !c.usedLocally.Load() || slices.ContainsFunc(deferred, c.mayRetry) {
+		c.end(reason, resendReason)
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.ended.Load() {
-		c.resendTimer.Reset(c.s.limits.ResendTime)
+		c.resendTimer.Reset(c.s.limits.ResendDelay)
 	}
 }
 
 // mayRetry reports whether the deferred messages might be accepted now.
-func (c *conn) mayRetry(p postponement) bool {
+func (c *conn) mayRetry(p deferral) bool {
 	if !errors.Is(p.err, ingest.ErrFull) {
 		return true
 	}
 	full := c.s.config.Full != nil && c.s.config.Full(p.partition)
-	return !full && !c.s.config.Flash.Rejects(c.holder, c.client)
+	return !full && !c.s.config.DiskQuota.Rejects(c.principal, c.client)
 }
 
 // commitWait is how long a closing connection or a SUBSCRIBE waits for the client's records to be committed.
@@ -234,13 +234,13 @@ func (c *conn) awaitAcks(pending func() bool) {
 
 // awaitAcksBriefly is like awaitAcks, but gives up after commitWait. mu must be held.
 func (c *conn) awaitAcksBriefly(pending func() bool) {
-	late := false
+	timedOut := false
 	timer := time.AfterFunc(commitWait, func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		late = true
+		timedOut = true
 		c.changed.Broadcast()
 	})
 	defer timer.Stop()
-	c.awaitAcks(func() bool { return !late && pending() })
+	c.awaitAcks(func() bool { return !timedOut && pending() })
 }

@@ -51,8 +51,8 @@ func (q *AckQueue) Settle(seq uint64, reason packet.Reason) {
 	a.settled, a.Reason = true, reason
 }
 
-// DeferAck settles the entry of a message that cannot be stored right now.
-func (q *AckQueue) DeferAck(seq uint64, reason packet.Reason, mayBeStored bool) {
+// Defer settles the entry of a message that cannot be stored right now.
+func (q *AckQueue) Defer(seq uint64, reason packet.Reason, mayBeStored bool) {
 	q.Settle(seq, reason)
 	if seq-q.head < q.tail-q.head {
 		a := q.at(seq)
@@ -73,8 +73,8 @@ func (q *AckQueue) Pop() (Ack, bool) {
 	return a, true
 }
 
-// Waiting reports whether there is an unsettled PUBLISH with the given packet ID.
-func (q *AckQueue) Waiting(id uint16) bool {
+// IsPending reports whether there is an unsettled PUBLISH with the given packet ID.
+func (q *AckQueue) IsPending(id uint16) bool {
 	for seq := q.head; seq != q.tail; seq++ {
 		if a := q.at(seq); a.PacketID == id && !a.settled {
 			return true

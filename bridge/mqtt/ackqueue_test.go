@@ -58,11 +58,11 @@ func TestAckQueueIgnoresUnknownEntries(t *testing.T) {
 	if _, ok := q.Pop(); ok {
 		t.Error("Pop returned an unsettled entry")
 	}
-	if !q.Waiting(7) || q.Waiting(8) {
-		t.Errorf("Waiting(7), Waiting(8): got %v, %v; want true, false", q.Waiting(7), q.Waiting(8))
+	if !q.IsPending(7) || q.IsPending(8) {
+		t.Errorf("Waiting(7), Waiting(8): got %v, %v; want true, false", q.IsPending(7), q.IsPending(8))
 	}
 	q.Settle(seq, packet.Success)
-	if q.Waiting(7) {
+	if q.IsPending(7) {
 		t.Error("Waiting is true for a settled entry")
 	}
 }

@@ -10,14 +10,14 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// rules is an ACL that lets each user use the topics below its own name, and receive messages below "all".
-type rules struct{}
+// userACL is an ACL that lets each user use the topics below its own name, and receive messages below "all".
+type userACL struct{}
 
 type userPermissions struct{ user string }
 
-func (rules) Permissions(user, _ string) auth.Permissions { return userPermissions{user} }
+func (userACL) Permissions(user, _ string) auth.Permissions { return userPermissions{user} }
 
-func (rules) Problem() error { return nil }
+func (userACL) Problem() error { return nil }
 
 func (r userPermissions) MayPublish(topic string) bool { return strings.HasPrefix(topic, r.user+"/") }
 
@@ -34,10 +34,10 @@ func (r userPermissions) MaySubscribe(filter string) bool {
 }
 
 // The ACL applies to a client's messages, will and subscriptions, and to the messages delivered to it.
-func TestAccessRules(t *testing.T) {
+func TestACL(t *testing.T) {
 	for _, v := range []packet.Version{packet.V311, packet.V5} {
 		for qos := range byte(3) {
-			g := autoCommit(start(t, keepRejected, func(c *setup) { c.Access = rules{} }))
+			g := autoCommit(start(t, storeRejectedMessages, func(c *setup) { c.Access = userACL{} }))
 			adam, eve := g.connect(v, "a", asUser("adam")), g.connect(v, "e", asUser("eve"), func(p *packet.Connect) {
 				p.HasWill, p.Will.Topic, p.Will.Payload = true, []byte("adam/door"), []byte("open")
 			})

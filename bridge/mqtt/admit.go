@@ -19,8 +19,8 @@ import (
 // Principal implements fanout.Client. Until the client has authenticated, its principal is its address. It
 // may be called from any goroutine.
 func (c *conn) Principal() quota.Principal {
-	if c.isClient.Load() {
-		return c.holder
+	if c.authenticated.Load() {
+		return c.principal
 	}
 	return quota.PrincipalFor("", addressOf(c.net.RemoteAddr()))
 }
@@ -35,7 +35,7 @@ func (s *Server) admit(nc net.Conn, l *listener) bool {
 	c := newConn(s, nc, l)
 	s.conns[c] = struct{}{}
 	s.connected.Add(1)
-	if !s.idle.add(c, c.clock.handshakeEnd) {
+	if !s.idle.add(c, c.clock.handshakeDeadline) {
 		s.serving.Go(c.serve)
 	}
 	return true
@@ -48,34 +48,34 @@ func (s *Server) admitClient(c *conn) error {
 	if c.certified || s.config.Auth != nil { // with no users configured, a client can claim any name
 		user = c.verifiedUser()
 	}
-	c.holder = quota.PrincipalFor(user, addressOf(c.net.RemoteAddr()))
-	c.isClient.Store(true)
+	c.principal = quota.PrincipalFor(user, addressOf(c.net.RemoteAddr()))
+	c.authenticated.Store(true)
 	replacesOther := slices.ContainsFunc(c.connectedKeys(), c.mayUseSession)
 	switch {
-	case c.slot.Authenticate(c.holder.User, replacesOther):
+	case c.slot.Authenticate(c.principal.User, replacesOther):
 		return nil
 	case c.ended.Load():
 		return errEnded
 	}
 	s.count.connectsRejected(rejectedLimit).Inc()
-	return &packet.Error{Reason: packet.QuotaExceeded, Detail: c.connectionsReached()}
+	return &packet.Error{Reason: packet.QuotaExceeded, Detail: c.connectionLimitReason()}
 }
 
-// endSurplus evicts a connection of the principal that has the most connections. It may be called from any
+// evictOverLimit evicts a connection of the principal that has the most connections. It may be called from any
 // goroutine.
-func (c *conn) endSurplus() {
+func (c *conn) evictOverLimit() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.isClient.Load() {
+	if c.authenticated.Load() {
 		c.s.count.connectsRejected(rejectedLimit).Inc()
-		c.endLocked(packet.QuotaExceeded, c.connectionsReached())
+		c.endLocked(packet.QuotaExceeded, c.connectionLimitReason())
 		return
 	}
 	c.s.count.connectsRejected(rejectedPending).Inc()
 	c.killLocked(packet.QuotaExceeded, "its address has the most connections that are not authenticated")
 }
 
-func (c *conn) connectionsReached() string {
+func (c *conn) connectionLimitReason() string {
 	return c.s.connectionLimit(&c.listener.config) + " is reached, and this user or address has the most"
 }
 
@@ -87,8 +87,8 @@ func (s *Server) connectionLimit(l *Listener) string {
 	return fmt.Sprintf("max_connections = %d in [mqtt]", s.limits.Connections)
 }
 
-// connectionsOf returns the table that counts the connections of a listener.
-func (s *Server) connectionsOf(l *listener) *admission.Table {
+// connectionTable returns the table that counts the connections of a listener.
+func (s *Server) connectionTable(l *listener) *admission.Table {
 	return cmp.Or(l.connections, s.connections)
 }
 
@@ -101,20 +101,20 @@ type budget conn
 // connection's memory to be released.
 func (b *budget) Await(n int) bool {
 	c := (*conn)(b)
-	var tooLong <-chan time.Time
+	var timeout <-chan time.Time
 	for !b.Reserve(n) {
 		freed := c.s.memory.freed()
 		if b.Reserve(n) { // memory may have been freed before freed was called
 			break
 		}
-		if tooLong == nil {
-			tooLong = time.After(roomWait)
+		if timeout == nil {
+			timeout = time.After(memoryWaitTimeout)
 		}
-		c.s.makeRoom(c, n)
+		c.s.evictForMemory(c, n)
 		select {
 		case <-freed:
 		case <-time.After(stalledAfter): // other connections may have stalled by now
-		case <-tooLong:
+		case <-timeout:
 			return false
 		case <-c.ctx.Done():
 			return false
@@ -125,7 +125,7 @@ func (b *budget) Await(n int) bool {
 
 // IsScarce reports whether at least half of the memory is in use. Without this check, the read buffers of
 // busy clients would use up all memory, and the next packet would get one of them evicted.
-func (b *budget) IsScarce() bool { return b.s.memory.used.Load() >= b.s.memory.left()/2 }
+func (b *budget) IsScarce() bool { return b.s.memory.used.Load() >= b.s.memory.available()/2 }
 
 // Reserve reserves n bytes. It returns false if there is not enough memory.
 func (b *budget) Reserve(n int) bool {
@@ -146,25 +146,25 @@ func (b *budget) Release(n int) {
 }
 
 const (
-	roomWait     = 10 * time.Second       // how long a client waits for memory; the server does not read from it in the meantime
-	stalledAfter = 500 * time.Millisecond // a packet that receives no bytes for this long is stalled, and may be evicted even for its own principal
+	memoryWaitTimeout = 10 * time.Second       // how long a client waits for memory; the server does not read from it in the meantime
+	stalledAfter      = 500 * time.Millisecond // a packet that receives no bytes for this long is stalled, and may be evicted even for its own principal
 )
 
-// searchPause is the delay after an eviction scan, as a multiple of the time that the scan took. A scan
+// evictionScanBackoff is the delay after an eviction scan, as a multiple of the time that the scan took. A scan
 // visits every connection, and thousands of clients may need memory at the same time.
-const searchPause = 10
+const evictionScanBackoff = 10
 
-// makeRoom evicts connections to free n bytes for a packet from c. It picks the principal that uses the most
+// evictForMemory evicts connections to free n bytes for a packet from c. It picks the principal that uses the most
 // memory, and starts with its largest stalled packet. A packet that is still arriving is evicted only in
 // favor of another principal.
-func (s *Server) makeRoom(c *conn, n int) {
+func (s *Server) evictForMemory(c *conn, n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	began := time.Now()
-	if began.Before(s.nextSearch) {
+	start := time.Now()
+	if start.Before(s.nextEvictionScan) {
 		return
 	}
-	defer func() { s.nextSearch = time.Now().Add(searchPause * time.Since(began)) }()
+	defer func() { s.nextEvictionScan = time.Now().Add(evictionScanBackoff * time.Since(start)) }()
 	var claims []quota.Claim
 	for o := range s.conns {
 		size := o.bytes.Load()
@@ -174,9 +174,9 @@ func (s *Server) makeRoom(c *conn, n int) {
 		if o.ended.Load() {
 			return // its memory is about to be released
 		}
-		silence := began.Sub(time.Unix(0, o.grownAt.Load()))
-		rank := size>>12<<32 + min(silence.Milliseconds(), math.MaxInt32) // oldest first among equal sizes
-		if silence < stalledAfter {
+		quietFor := start.Sub(time.Unix(0, o.grownAt.Load()))
+		rank := size>>12<<32 + min(quietFor.Milliseconds(), math.MaxInt32) // oldest first among equal sizes
+		if quietFor < stalledAfter {
 			rank += math.MinInt64
 		}
 		claims = append(claims, quota.Claim{Principal: o.Principal(), Size: size, Rank: rank, Evict: func() {

@@ -155,7 +155,7 @@ func TestBusyClientsLeaveMemoryForOthers(t *testing.T) {
 }
 
 // The server may end a connection while its client is authenticating. This test relies on the race detector.
-func TestEndDuringLogin(t *testing.T) {
+func TestEndDuringAuthentication(t *testing.T) {
 	s := New(Config{Auth: anyUser{}})
 	clientEnd, serverEnd := net.Pipe()
 	defer clientEnd.Close()
@@ -179,14 +179,14 @@ func TestManyClientsWithoutMemory(t *testing.T) {
 	clientEnd, serverEnd := net.Pipe()
 	defer clientEnd.Close()
 	c := newConn(g.Server, serverEnd, anonymousListener)
-	g.makeRoom(c, 1)
-	if g.nextSearch.IsZero() {
+	g.evictForMemory(c, 1)
+	if g.nextEvictionScan.IsZero() {
 		t.Error("no backoff after a scan, want one")
 	}
 	pauseEnd := time.Now().Add(time.Hour)
-	g.nextSearch = pauseEnd
-	g.makeRoom(c, 1)
-	if g.nextSearch != pauseEnd {
+	g.nextEvictionScan = pauseEnd
+	g.evictForMemory(c, 1)
+	if g.nextEvictionScan != pauseEnd {
 		t.Error("scanned all connections during the backoff")
 	}
 }

@@ -10,10 +10,10 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// watchLogins rechecks the connected clients whenever users, ACLs or certificates change, until ctx is
+// watchCredentials rechecks the connected clients whenever users, ACLs or certificates change, until ctx is
 // canceled.
-func (s *Server) watchLogins(ctx context.Context) {
-	tick := retry.NewTicker(auth.LoginInterval)
+func (s *Server) watchCredentials(ctx context.Context) {
+	tick := retry.NewTicker(auth.RecheckInterval)
 	defer tick.Stop()
 	for checked := uint64(0); retry.Await(ctx, tick.C) == nil; {
 		revision := s.revision()
@@ -22,7 +22,7 @@ func (s *Server) watchLogins(ctx context.Context) {
 		}
 		checked = revision
 		for _, c := range s.connectedClients() {
-			if c.checkLogin() == nil {
+			if c.checkCredentials() == nil {
 				c.checkPermissions()
 			}
 		}
@@ -42,12 +42,12 @@ func (s *Server) revision() (sum uint64) {
 	return sum
 }
 
-// checkLogin closes the connection and discards its will if its credentials are no longer valid, and returns
+// checkCredentials closes the connection and discards its will if its credentials are no longer valid, and returns
 // the reason. It may be called from any goroutine.
-func (c *conn) checkLogin() error {
-	c.loginMu.Lock()
-	defer c.loginMu.Unlock()
-	err := c.login.Check(c.s.config.Accounts)
+func (c *conn) checkCredentials() error {
+	c.credentialsMu.Lock()
+	defer c.credentialsMu.Unlock()
+	err := c.credentials.Check(c.s.config.Accounts)
 	if err != nil && !c.revoked.Swap(true) {
 		c.report(problem.Problem{Kind: problem.AccessRevoked, Reason: "disconnected because " + err.Error()})
 		c.end(packet.NotAuthorized, err.Error())
@@ -57,7 +57,7 @@ func (c *conn) checkLogin() error {
 
 // checkPermissions reports subscriptions that the client no longer has permission for. A client that was
 // denied a session because it had no permissions is disconnected once it gains some, so that it gets a
-// session when it reconnects. It is called by watchLogins.
+// session when it reconnects. It is called by watchCredentials.
 func (c *conn) checkPermissions() {
 	if c.permissions == nil {
 		return
@@ -91,8 +91,8 @@ func (s *Server) isRemoved(o session.Owner) bool {
 	if o.User == "" || s.config.Accounts == nil {
 		return false
 	}
-	a, isSite := s.config.Accounts(o.User), s.config.WasAway != nil
+	a, multiNode := s.config.Accounts(o.User), s.config.WasDisconnected != nil
 	hadPassword := s.config.Auth != nil && !o.Certified
-	hasLostPassword := hadPassword && a.Password == 0
-	return a.Removed || hasLostPassword && !isSite
+	hasLostPassword := hadPassword && a.PasswordID == 0
+	return a.Removed || hasLostPassword && !multiNode
 }

@@ -27,7 +27,7 @@ type directory struct {
 func (d *directory) use(c *setup) {
 	c.Auth, c.Access, c.Revision = anyUser{}, d, d.revision.Load
 	c.Accounts = func(user string) auth.Account {
-		a, _ := d.accounts.LoadOrStore(user, auth.Account{Password: 1})
+		a, _ := d.accounts.LoadOrStore(user, auth.Account{PasswordID: 1})
 		return a.(auth.Account)
 	}
 }
@@ -63,19 +63,19 @@ func (a allOrNothing) IsEmpty() bool {
 
 // When a user or its password is removed, its connections are closed without publishing their wills. Other
 // devices are unaffected.
-func TestConnectionEndsWithItsLogin(t *testing.T) {
-	for _, next := range []auth.Account{{}, {Removed: true}, {Password: 2}} {
+func TestRevokedPasswordClosesConnection(t *testing.T) {
+	for _, next := range []auth.Account{{}, {Removed: true}, {PasswordID: 2}} {
 		for _, v := range []packet.Version{packet.V311, packet.V5} {
 			synctest.Test(t, func(t *testing.T) {
 				d := &directory{}
 				g := autoCommit(start(t, inMemory, d.use))
 				other, stolen := g.connect(v, "other", asUser("adam")), g.connect(v, "stolen", asUser("eve"), withWill("valve/open", "", 0, false))
 				d.set("eve", next)
-				time.Sleep(auth.LoginInterval)
+				time.Sleep(auth.RecheckInterval)
 				stolen.expectEnd(packet.NotAuthorized)
 				other.ping()
 				g.expectProblem(problem.Problem{Kind: problem.AccessRevoked, User: "eve"})
-				if next.Password == 0 { // a will that has waited out its delay
+				if next.PasswordID == 0 { // a will that has waited out its delay
 					g.PublishWill("away", session.Owner{User: "eve"}, &session.Will{Message: packet.Publish{Topic: []byte("valve/open")}}, func(error) {})
 				}
 				synctest.Wait()
@@ -89,7 +89,7 @@ func TestConnectionEndsWithItsLogin(t *testing.T) {
 
 // A certificate stops being a valid credential when it is revoked or its user is removed. Its name does not
 // have to be a configured user.
-func TestConnectionEndsWithItsCertificate(t *testing.T) {
+func TestRevokedCertificateClosesConnection(t *testing.T) {
 	t.Parallel()
 	a, d := certstest.New(t, "authority"), &directory{}
 	g := startTLS(t, a, d.use, func(c *setup) {
@@ -117,7 +117,7 @@ func TestConnectionEndsWithItsCertificate(t *testing.T) {
 
 // A client that has lost a permission receives neither its queued messages nor the unacknowledged ones in its
 // session. The session is kept, because the ACL may be wrong only briefly.
-func TestLostRightEndsDeliveries(t *testing.T) {
+func TestLostPermissionStopsDeliveries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &directory{}
 		g := autoCommit(start(t, inMemory, d.use))
@@ -130,7 +130,7 @@ func TestLostRightEndsDeliveries(t *testing.T) {
 		id := c.expectDelivery().PacketID
 		c.expectDelivery()
 		d.deny("eve", true)
-		time.Sleep(2 * auth.LoginInterval)
+		time.Sleep(2 * auth.RecheckInterval)
 		c.sendAck(packet.TypePuback, id)
 		c.ping()
 		if !slices.ContainsFunc(g.Problems(), func(p problem.Problem) bool { return p.Kind == problem.SubscriptionsRejected && p.Client == "dev" }) {
@@ -152,10 +152,10 @@ func TestNoSessionWithoutPermissions(t *testing.T) {
 		d := &directory{}
 		g := start(t, inMemory, d.use)
 		d.deny("eve", true)
-		for _, kept := range []bool{false, false, true} {
+		for _, wantPresent := range []bool{false, false, true} {
 			c, present := g.resume(packet.V311, "dev", asUser("eve"))
-			if present != kept {
-				t.Errorf("session present: got %v, want %v", present, kept)
+			if present != wantPresent {
+				t.Errorf("session present: got %v, want %v", present, wantPresent)
 			}
 			if g.config.Access.Permissions("eve", "").IsEmpty() {
 				d.deny("eve", false)

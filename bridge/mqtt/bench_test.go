@@ -110,7 +110,7 @@ func startLoad(b testing.TB, g *gateway, clients, inflight, messages int) *exec.
 type intervalAppender struct {
 	interval time.Duration
 	mu       sync.Mutex
-	waiting  []uncommitted
+	pending  []uncommitted
 	spare    []uncommitted
 }
 
@@ -122,7 +122,7 @@ func (a *intervalAppender) Append(_ context.Context, _ metadata.PartitionID, r *
 		return nil
 	}
 	a.mu.Lock()
-	a.waiting = append(a.waiting, uncommitted{done: c, seq: seq})
+	a.pending = append(a.pending, uncommitted{done: c, seq: seq})
 	a.mu.Unlock()
 	return nil
 }
@@ -141,8 +141,8 @@ func (a *intervalAppender) run(done <-chan struct{}) {
 			return
 		}
 		a.mu.Lock()
-		records := a.waiting
-		a.waiting, a.spare = a.spare[:0], records
+		records := a.pending
+		a.pending, a.spare = a.spare[:0], records
 		a.mu.Unlock()
 		for _, w := range records {
 			if w.done.Complete(w.seq, 0, nil) {

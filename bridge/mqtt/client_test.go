@@ -29,8 +29,8 @@ func TestMain(m *testing.M) {
 
 // noTimeouts are limits that never close a connection, even on a slow host. A test of a particular limit
 // overrides it.
-var noTimeouts = Limits{ConnectTime: time.Hour, PacketTime: time.Hour, WriteTime: time.Hour, LingerTime: time.Hour, StopTime: time.Hour, ResendTime: time.Hour,
-	TakeoverPause: time.Nanosecond}
+var noTimeouts = Limits{ConnectTimeout: time.Hour, PacketTimeout: time.Hour, WriteTimeout: time.Hour, LingerTimeout: time.Hour, StopTimeout: time.Hour, ResendDelay: time.Hour,
+	TakeoverDelay: time.Nanosecond}
 
 // inMemory removes the listeners, for tests in a synctest bubble. Connections then use pipes.
 func inMemory(c *setup) { c.Listeners = nil }

@@ -29,31 +29,31 @@ import (
 // another user adopted the session at the same moment.
 const maxKeyAttempts = 3
 
-// takeSession makes c the only connection with its session key, and returns the stored session, or nil if the
+// acquireSession makes c the only connection with its session key, and returns the stored session, or nil if the
 // session is new. Any error is a *packet.Error.
-func (c *conn) takeSession(ctx context.Context, p *packet.Connect) (s *session.State, err error) {
+func (c *conn) acquireSession(ctx context.Context, p *packet.Connect) (s *session.State, err error) {
 	var lost []session.KeyUse
 	for range maxKeyAttempts {
-		s, err = c.trySession(ctx, p, lost)
+		s, err = c.tryAcquireSession(ctx, p, lost)
 		if err == nil {
 			return s, nil
 		}
 		c.s.releaseID(c)
-		taken, ok := errors.AsType[*session.OwnerError](err)
+		ownerErr, ok := errors.AsType[*session.OwnerError](err)
 		if !ok {
 			break
 		}
-		lost = append(lost, session.KeyUse{Key: c.sessionKey, Owner: taken.Owner, Connected: true})
+		lost = append(lost, session.KeyUse{Key: c.sessionKey, Owner: ownerErr.Owner, Connected: true})
 	}
-	if wrong, ok := errors.AsType[*packet.Error](err); ok {
-		return nil, wrong
+	if perr, ok := errors.AsType[*packet.Error](err); ok {
+		return nil, perr
 	}
 	return nil, &packet.Error{Reason: packet.ServerBusy, Detail: err.Error()}
 }
 
-// trySession makes a single attempt for takeSession. lost lists the keys that earlier attempts found to be in
+// tryAcquireSession makes a single attempt for acquireSession. lost lists the keys that earlier attempts found to be in
 // use.
-func (c *conn) trySession(ctx context.Context, p *packet.Connect, lost []session.KeyUse) (*session.State, error) {
+func (c *conn) tryAcquireSession(ctx context.Context, p *packet.Connect, lost []session.KeyUse) (*session.State, error) {
 	stored, err := c.s.sessions.Keys(ctx, c.client)
 	if err != nil {
 		return nil, fmt.Errorf("its session can't be loaded: %w", err)
@@ -62,7 +62,7 @@ func (c *conn) trySession(ctx context.Context, p *packet.Connect, lost []session
 	if err := c.s.claimID(ctx, c, key); err != nil {
 		return nil, err
 	}
-	if err := c.checkLogin(); err != nil { // watchLogins may have run while c was waiting for its key
+	if err := c.checkCredentials(); err != nil { // watchCredentials may have run while c was waiting for its key
 		return nil, &packet.Error{Reason: packet.NotAuthorized, Detail: err.Error()}
 	}
 	s, err := c.openSession(ctx, p)
@@ -77,7 +77,7 @@ func (c *conn) trySession(ctx context.Context, p *packet.Connect, lost []session
 func (c *conn) connectedKeys() (uses []session.KeyUse) {
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
-	for _, key := range []string{c.client, session.Key(c.client, c.holder.User)} {
+	for _, key := range []string{c.client, session.Key(c.client, c.principal.User)} {
 		if other := c.s.clients[key]; other != nil {
 			uses = append(uses, other.keyUse())
 		}
@@ -98,7 +98,7 @@ func (c *conn) chooseKey(uses []session.KeyUse) string {
 	for _, u := range slices.Backward(uses) {
 		byKey[u.Key] = u
 	}
-	scoped := session.Key(c.client, c.holder.User)
+	scoped := session.Key(c.client, c.principal.User)
 	if u, ok := byKey[scoped]; ok && c.isSameUser(u.Owner) {
 		return scoped
 	}
@@ -116,7 +116,7 @@ func (c *conn) chooseKey(uses []session.KeyUse) string {
 		_, used := byKey[key]
 		return !used
 	}
-	if c.holder.User == "" && free(c.client) {
+	if c.principal.User == "" && free(c.client) {
 		return c.client
 	}
 	for !free(scoped) { // another user adopted the session while this user did not exist
@@ -131,8 +131,8 @@ func (c *conn) mayUseSession(u session.KeyUse) bool { return c.isSameUser(u.Owne
 // isSameUser reports whether o is the client's user. All clients without a verified user count as the same
 // user.
 func (c *conn) isSameUser(o session.Owner) bool {
-	if c.holder.User != "" {
-		return o.User == c.holder.User
+	if c.principal.User != "" {
+		return o.User == c.principal.User
 	}
 	return c.s.isAnonymous(o)
 }
@@ -144,7 +144,7 @@ func (c *conn) mayAdopt(u session.KeyUse) bool {
 	case c.hasNoPermissions():
 		return false
 	case !c.s.isAnonymous(u.Owner):
-		return c.s.isGone(u.Owner)
+		return c.s.isDefunct(u.Owner)
 	case u.Address == "" && !u.Connected: // its client had an unverified name
 		return true
 	}
@@ -156,15 +156,15 @@ func (s *Server) isAnonymous(o session.Owner) bool {
 	return !o.Certified && (o.User == "" || s.config.Auth == nil)
 }
 
-// isGone reports whether o's user can no longer authenticate.
-func (s *Server) isGone(o session.Owner) bool {
+// isDefunct reports whether o's user can no longer authenticate.
+func (s *Server) isDefunct(o session.Owner) bool {
 	if s.isRemoved(o) {
 		return true
 	}
 	// In a multi-node site, a user that is unknown here may be in another gateway's password file, unless the
 	// name dates from before the site had any users.
-	mayBeElsewhere := s.config.WasAway != nil && o.Principal().User != ""
-	if o.Certified || mayBeElsewhere {
+	mayExistOnPeer := s.config.WasDisconnected != nil && o.Principal().User != ""
+	if o.Certified || mayExistOnPeer {
 		return false
 	}
 	return s.config.Auth != nil && !s.config.Auth.Has(o.User)
@@ -188,7 +188,7 @@ func (s *Server) rivalFor(o session.Owner, client, topic string) (user string, o
 // findRival returns another user that has sufficient permissions and at least as strong a claim to the client
 // ID as o. The strongest claim is that of the user whose name equals the ID, followed by the ID's registered
 // owner, and then by any user that has a session with the ID.
-func (s *Server) findRival(o session.Owner, client string, suffices func(auth.Permissions) bool) (rival session.Owner, ok bool) {
+func (s *Server) findRival(o session.Owner, client string, sufficient func(auth.Permissions) bool) (rival session.Owner, ok bool) {
 	user := o.Principal().User
 	if s.isAnonymous(o) {
 		user = ""
@@ -198,7 +198,7 @@ func (s *Server) findRival(o session.Owner, client string, suffices func(auth.Pe
 	}
 	owner, hasOwner := s.idOwner(client)
 	if owner.User != client && s.config.Auth != nil && s.config.Auth.Has(client) {
-		if named := (session.Owner{User: client}); s.counts(named, client, suffices) {
+		if named := (session.Owner{User: client}); s.isEligible(named, client, sufficient) {
 			return named, true
 		}
 	}
@@ -206,7 +206,7 @@ func (s *Server) findRival(o session.Owner, client string, suffices func(auth.Pe
 		return rival, false
 	}
 	for _, other := range append([]session.Owner{owner}, s.registry.SessionOwners(client)...) {
-		if other.User != user && s.counts(other, client, suffices) {
+		if other.User != user && s.isEligible(other, client, sufficient) {
 			return other, true
 		}
 	}
@@ -221,33 +221,33 @@ func (s *Server) idOwner(client string) (o session.Owner, ok bool) {
 	return s.registry.IDOwner(client)
 }
 
-// counts reports whether o is a verified user that still exists and has sufficient permissions under the
+// isEligible reports whether o is a verified user that still exists and has sufficient permissions under the
 // given client ID.
-func (s *Server) counts(o session.Owner, client string, suffices func(auth.Permissions) bool) bool {
-	if s.isAnonymous(o) || s.isGone(o) {
+func (s *Server) isEligible(o session.Owner, client string, sufficient func(auth.Permissions) bool) bool {
+	if s.isAnonymous(o) || s.isDefunct(o) {
 		return false
 	}
 	r := s.permissionsOf(o, client)
 	_, unknown := r.(noPermissions) // the ACL belongs to another gateway's listener, and could allow anything
-	return r == nil || unknown || suffices(r)
+	return r == nil || unknown || sufficient(r)
 }
 
-func hasAnyRight(r auth.Permissions) bool { return !r.IsEmpty() }
+func hasAnyPermission(r auth.Permissions) bool { return !r.IsEmpty() }
 
 // registerID registers the client's user as the owner of its client ID, or renews the registration. If
 // another user holds the ID, it reports a problem. After authentication it may be called from any goroutine.
 func (c *conn) registerID() {
-	if c.hasAssignedID || c.hasNoPermissions() {
+	if c.assignedID || c.hasNoPermissions() {
 		return
 	}
-	s, user := c.s, c.holder.User
+	s, user := c.s, c.principal.User
 	owner, hasOwner := s.idOwner(c.client)
-	taken := hasOwner && owner.User != user && s.counts(owner, c.client, hasAnyRight)
+	taken := hasOwner && owner.User != user && s.isEligible(owner, c.client, hasAnyPermission)
 	mayOwn := !taken || user == c.client
 	if mayOwn && user != "" && s.registry != nil {
 		s.registry.ClaimID(c.client, c.owner(), owner.User)
 	}
-	if rival, ok := s.findRival(c.owner(), c.client, hasAnyRight); ok {
+	if rival, ok := s.findRival(c.owner(), c.client, hasAnyPermission); ok {
 		c.reportSecondUser(rival.User, user)
 	} else if taken && user == c.client {
 		c.reportSecondUser(user, owner.User)

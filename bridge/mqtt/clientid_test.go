@@ -41,7 +41,7 @@ func withUsers(users *userList, names ...string) func(*setup) {
 	for _, name := range names {
 		users.Store(name, true)
 	}
-	return func(c *setup) { c.Auth, c.Access, c.Sessions = users, rules{}, &registry{} }
+	return func(c *setup) { c.Auth, c.Access, c.Sessions = users, userACL{}, &registry{} }
 }
 
 // registry is an in-memory Store that tracks the owners of client IDs.
@@ -75,49 +75,49 @@ func TestChooseKey(t *testing.T) {
 		adam, eve, nobody, gone = session.Owner{User: "adam"}, session.Owner{User: "eve"}, session.Owner{User: "nobody"}, session.Owner{User: "gone"}
 		press                   = session.Owner{User: "press", Certified: true}
 		anonymous               = session.Owner{}
-		elsewhere               = session.Owner{Address: "192.0.2.9"}
+		remote                  = session.Owner{Address: "192.0.2.9"}
 	)
 	key := func(user string) string { return session.Key("plc", user) }
-	away := func(key string, o session.Owner) session.KeyUse { return session.KeyUse{Key: key, Owner: o} }
+	offline := func(key string, o session.Owner) session.KeyUse { return session.KeyUse{Key: key, Owner: o} }
 	online := func(key string, o session.Owner) session.KeyUse {
 		return session.KeyUse{Key: key, Owner: o, Connected: true}
 	}
 	type uses = []session.KeyUse
 	for name, tc := range map[string]struct {
-		client          session.Owner
-		uses            uses
-		want            string
-		noUsers, isSite bool
+		client             session.Owner
+		uses               uses
+		want               string
+		noUsers, multiNode bool
 	}{
 		"a new user":                        {client: adam, want: key("adam")},
 		"a new anonymous client":            {client: anonymous, want: "plc"},
-		"session from an earlier version":   {client: adam, uses: uses{away("plc", adam)}, want: "plc"},
-		"session of another user":           {client: eve, uses: uses{away("plc", adam)}, want: key("eve")},
-		"anonymous alongside a user":        {client: anonymous, uses: uses{away("plc", adam)}, want: key("")},
-		"anonymous keeps its key":           {client: anonymous, uses: uses{away(key(""), anonymous)}, want: key("")},
-		"own session before adoption":       {client: adam, uses: uses{away("plc", anonymous), away(key("adam"), adam)}, want: key("adam")},
-		"adopts an anonymous session":       {client: adam, uses: uses{away("plc", anonymous)}, want: "plc"},
-		"not one from another address":      {client: adam, uses: uses{away("plc", elsewhere)}, want: key("adam")},
+		"session from an earlier version":   {client: adam, uses: uses{offline("plc", adam)}, want: "plc"},
+		"session of another user":           {client: eve, uses: uses{offline("plc", adam)}, want: key("eve")},
+		"anonymous alongside a user":        {client: anonymous, uses: uses{offline("plc", adam)}, want: key("")},
+		"anonymous keeps its key":           {client: anonymous, uses: uses{offline(key(""), anonymous)}, want: key("")},
+		"own session before adoption":       {client: adam, uses: uses{offline("plc", anonymous), offline(key("adam"), adam)}, want: key("adam")},
+		"adopts an anonymous session":       {client: adam, uses: uses{offline("plc", anonymous)}, want: "plc"},
+		"not one from another address":      {client: adam, uses: uses{offline("plc", remote)}, want: key("adam")},
 		"replaces its anonymous connection": {client: adam, uses: uses{online("plc", anonymous)}, want: "plc"},
-		"but not that of another address":   {client: adam, uses: uses{online("plc", elsewhere)}, want: key("adam")},
-		"adopts from a removed user":        {client: adam, uses: uses{away(key("gone"), gone)}, want: key("gone")},
-		"keeps an adopted session":          {client: adam, uses: uses{away("plc", anonymous), away(key("gone"), adam)}, want: key("gone")},
-		"user of another gateway's file":    {client: adam, uses: uses{away(key("gone"), gone)}, want: key("adam"), isSite: true},
-		"its key was adopted":               {client: adam, uses: uses{away(key("adam"), eve)}, want: session.Key(key("adam"), "")},
-		"the first use of a key wins":       {client: adam, uses: uses{online("plc", eve), away("plc", anonymous)}, want: key("adam")},
-		"no adoption without permissions":   {client: nobody, uses: uses{away("plc", anonymous)}, want: key("nobody")},
-		"a certificate needs no account":    {client: eve, uses: uses{away("plc", press)}, want: key("eve")},
-		"certificate, no users":             {client: press, uses: uses{away("plc", press)}, want: "plc", noUsers: true},
-		"anonymous alongside a certificate": {client: anonymous, uses: uses{away("plc", press)}, want: key(""), noUsers: true},
+		"but not that of another address":   {client: adam, uses: uses{online("plc", remote)}, want: key("adam")},
+		"adopts from a removed user":        {client: adam, uses: uses{offline(key("gone"), gone)}, want: key("gone")},
+		"keeps an adopted session":          {client: adam, uses: uses{offline("plc", anonymous), offline(key("gone"), adam)}, want: key("gone")},
+		"user of another gateway's file":    {client: adam, uses: uses{offline(key("gone"), gone)}, want: key("adam"), multiNode: true},
+		"its key was adopted":               {client: adam, uses: uses{offline(key("adam"), eve)}, want: session.Key(key("adam"), "")},
+		"the first use of a key wins":       {client: adam, uses: uses{online("plc", eve), offline("plc", anonymous)}, want: key("adam")},
+		"no adoption without permissions":   {client: nobody, uses: uses{offline("plc", anonymous)}, want: key("nobody")},
+		"a certificate needs no account":    {client: eve, uses: uses{offline("plc", press)}, want: key("eve")},
+		"certificate, no users":             {client: press, uses: uses{offline("plc", press)}, want: "plc", noUsers: true},
+		"anonymous alongside a certificate": {client: anonymous, uses: uses{offline("plc", press)}, want: key(""), noUsers: true},
 		"names prove nothing without users": {client: anonymous, uses: uses{online("plc", eve)}, want: "plc", noUsers: true},
 	} {
 		pipe, _ := net.Pipe()
-		c := &conn{s: &Server{}, net: pipe, client: "plc", holder: tc.client.Principal(), permissions: userPermissions{tc.client.User}}
+		c := &conn{s: &Server{}, net: pipe, client: "plc", principal: tc.client.Principal(), permissions: userPermissions{tc.client.User}}
 		if !tc.noUsers {
 			c.s.config.Auth = users
 		}
-		if tc.isSite {
-			c.s.config.WasAway = func(time.Time) bool { return false }
+		if tc.multiNode {
+			c.s.config.WasDisconnected = func(time.Time) bool { return false }
 		}
 		if got := c.chooseKey(tc.uses); got != tc.want {
 			t.Errorf("%s: got key %q, want %q", name, got, tc.want)
@@ -127,7 +127,7 @@ func TestChooseKey(t *testing.T) {
 
 // A device keeps its session when it is first assigned a user, or when its user is replaced. Nobody else gets
 // the session.
-func TestWhoContinuesASession(t *testing.T) {
+func TestWhoResumesSession(t *testing.T) {
 	for _, tc := range []struct {
 		owner, next, client string
 		continues           bool
@@ -139,28 +139,28 @@ func TestWhoContinuesASession(t *testing.T) {
 		{"gone", "eve", "press-7", true},
 		{"", "eve", "press-7", true},
 	} {
-		for _, isAway := range []bool{true, false} {
+		for _, offline := range []bool{true, false} {
 			users := &userList{}
 			g := start(t, withUsers(users, "adam", "eve", "gone"), func(c *setup) { c.Listeners[0].Anonymous = true })
-			owner, _ := g.resume(packet.V5, tc.client, withLogin(tc.owner, ""))
-			if isAway {
+			owner, _ := g.resume(packet.V5, tc.client, withCredentials(tc.owner, ""))
+			if offline {
 				owner.leave(packet.Disconnect{})
 			}
 			users.Delete("gone")
-			next, present := g.resume(packet.V5, tc.client, withLogin(tc.next, ""))
+			next, present := g.resume(packet.V5, tc.client, withCredentials(tc.next, ""))
 			if present != tc.continues {
-				t.Errorf("%+v, disconnected %v: got session present %v", tc, isAway, present)
+				t.Errorf("%+v, disconnected %v: got session present %v", tc, offline, present)
 			}
 			if reported := len(g.Problems()) > 0; reported == tc.continues {
-				t.Errorf("%+v, disconnected %v: got problems %+v", tc, isAway, g.Problems())
+				t.Errorf("%+v, disconnected %v: got problems %+v", tc, offline, g.Problems())
 			}
-			if !tc.continues && !isAway {
+			if !tc.continues && !offline {
 				owner.ping()
 			}
 			next.leave(packet.Disconnect{})
-			next, present = g.resume(packet.V5, tc.client, withLogin(tc.next, ""))
+			next, present = g.resume(packet.V5, tc.client, withCredentials(tc.next, ""))
 			if !present {
-				t.Errorf("%+v, disconnected %v: the second user lost its session", tc, isAway)
+				t.Errorf("%+v, disconnected %v: the second user lost its session", tc, offline)
 			}
 			owner.nc.Close()
 			next.nc.Close()
@@ -225,7 +225,7 @@ func (*adoptedSessions) Keys(_ context.Context, id string) ([]session.KeyUse, er
 	return []session.KeyUse{{Key: id}}, nil
 }
 
-func TestLosingAnAdoptionGivesANewSession(t *testing.T) {
+func TestLostAdoptionRaceCreatesNewSession(t *testing.T) {
 	sessions := &adoptedSessions{}
 	runInBubble(t, func(g *gateway) {
 		first, _ := g.resume(packet.V5, "plc", asUser("adam"))
@@ -239,7 +239,7 @@ func TestLosingAnAdoptionGivesANewSession(t *testing.T) {
 	}, withUsers(&userList{}, "adam", "eve"), func(c *setup) { c.Sessions = sessions })
 }
 
-func TestRivalsForAnID(t *testing.T) {
+func TestClientIDRivals(t *testing.T) {
 	users := &userList{}
 	runInBubble(t, func(g *gateway) {
 		use := func(id string, names ...string) {

@@ -7,22 +7,22 @@ import (
 
 // clientLimits holds the limits that a client declared in its CONNECT.
 type clientLimits struct {
-	receiveMaximum int // unacknowledged QoS 1 and 2 deliveries
-	packetBytes    int
-	aliases        int  // topic aliases
-	problems       bool // the client wants Reason Strings in acks
+	receiveMaximum   int // unacknowledged QoS 1 and 2 deliveries
+	maxPacketSize    int
+	maxAliases       int  // topic aliases
+	wantsProblemInfo bool // the client wants Reason Strings in acks
 }
 
-// receiveMaximumOut is the maximum number of unacknowledged deliveries to a client. It is also the default
+// maxInFlightDeliveries is the maximum number of unacknowledged deliveries to a client. It is also the default
 // for clients that send no Receive Maximum, such as MQTT 3.1.1 clients.
-const receiveMaximumOut = 64
+const maxInFlightDeliveries = 64
 
 func (l *clientLimits) set(p *packet.Properties) {
 	*l = clientLimits{
-		receiveMaximum: min(receiveMaximumOut, int(p.Number(packet.ReceiveMaximum, receiveMaximumOut))),
-		packetBytes:    int(min(p.Number(packet.MaximumPacketSize, packet.MaxRemainingLength), packet.MaxRemainingLength)),
-		aliases:        min(maxTopicAliases, int(p.Number(packet.TopicAliasMaximum, 0))),
-		problems:       p.Number(packet.RequestProblemInfo, 1) == 1,
+		receiveMaximum:   min(maxInFlightDeliveries, int(p.Number(packet.ReceiveMaximum, maxInFlightDeliveries))),
+		maxPacketSize:    int(min(p.Number(packet.MaximumPacketSize, packet.MaxRemainingLength), packet.MaxRemainingLength)),
+		maxAliases:       min(maxTopicAliases, int(p.Number(packet.TopicAliasMaximum, 0))),
+		wantsProblemInfo: p.Number(packet.RequestProblemInfo, 1) == 1,
 	}
 }
 
@@ -35,7 +35,7 @@ func (c *conn) respondWithReason(props *packet.Properties, reason string, write 
 		props.SetField(packet.ReasonString, record.UnsafeBytes(reason))
 	}
 	b.b = write(b.b)
-	if reason != "" && len(b.b)-before > c.clientLimits.packetBytes {
+	if reason != "" && len(b.b)-before > c.clientLimits.maxPacketSize {
 		props.Remove(packet.ReasonString)
 		b.b = write(b.b[:before])
 	}

@@ -45,12 +45,12 @@ type CommandSubscriber struct {
 type CommandGate interface {
 	// Admit is called from fanout.Subscriber.Deliver. If the message must wait, the gate calls Resume later.
 	Admit(m *record.Message, d fanout.Delivery) Admission
-	// AdmitRepeat is like Admit, for a delivery that an earlier connection left unacknowledged. If the
+	// AdmitRedelivery is like Admit, for a delivery that an earlier connection left unacknowledged. If the
 	// delivery must wait, the caller has to retry.
-	AdmitRepeat(m *record.Message, d fanout.Delivery) Admission
-	// NoteFull tells the gate that the subscriber's queue is full, so the subscriber itself is why messages
+	AdmitRedelivery(m *record.Message, d fanout.Delivery) Admission
+	// MarkFull tells the gate that the subscriber's queue is full, so the subscriber itself is why messages
 	// are waiting.
-	NoteFull()
+	MarkFull()
 	// Close releases all claims.
 	Close()
 }
@@ -99,8 +99,8 @@ type outgoingCommand struct {
 // held.
 func (c *conn) admit(m *record.Message, delivery fanout.Delivery) Admission {
 	gate := c.gateFor(m)
-	isInLog := m.Partition.Stream != ""
-	canWait := delivery.Retained || isInLog && delivery.Share == nil
+	inLog := m.Partition.Stream != ""
+	canWait := delivery.Retained || inLog && delivery.Share == nil
 	switch {
 	case gate == nil:
 		return Admission{Message: m}
@@ -112,13 +112,13 @@ func (c *conn) admit(m *record.Message, delivery fanout.Delivery) Admission {
 
 // gateFor returns the connection's gate, or nil if m does not have to pass through it. mu must be held.
 func (c *conn) gateFor(m *record.Message) CommandGate {
-	all, d := c.s.config.Commands, c.deliveries
-	if all == nil || m.Command == nil && !all.Allows(m.Topic) {
+	commands, d := c.s.config.Commands, c.deliveries
+	if commands == nil || m.Command == nil && !commands.Allows(m.Topic) {
 		return nil
 	}
 	if d.commands == nil {
 		owner := c.owner()
-		d.commands = &commandDeliveries{gate: all.NewGate(CommandSubscriber{Client: c.client, User: owner.User,
+		d.commands = &commandDeliveries{gate: commands.NewGate(CommandSubscriber{Client: c.client, User: owner.User,
 			Rival: func(topic string) (string, bool) { return c.s.rivalFor(owner, c.client, topic) }, Progress: d.reader.Progress, Resume: d.reader.Resume})}
 	}
 	return d.commands.gate
@@ -145,10 +145,10 @@ func (o *outgoingCommand) release() {
 
 // writeDelivery is like writePublish, for a delivery that may be a command. It also returns false if the
 // command has expired or been withdrawn since it was admitted. mu must be held.
-func (c *conn) writeDelivery(q queued, id uint16, isDup bool) bool {
+func (c *conn) writeDelivery(q queued, id uint16, dup bool) bool {
 	o := q.command
 	if o == nil {
-		return c.writePublish(q, id, isDup)
+		return c.writePublish(q, id, dup)
 	}
 	expired := !o.expires.IsZero() && !time.Now().Before(o.expires)
 	if expired || o.hasClaim() && !o.claim.Begin() {
@@ -156,7 +156,7 @@ func (c *conn) writeDelivery(q queued, id uint16, isDup bool) bool {
 		c.s.large.release(q.large)
 		return false
 	}
-	written := c.writePublish(q, id, isDup)
+	written := c.writePublish(q, id, dup)
 	switch {
 	case !o.hasClaim():
 	case !written:
@@ -175,19 +175,19 @@ func (c *conn) writeDelivery(q queued, id uint16, isDup bool) bool {
 // commandAcked handles the first acknowledgment of a delivery, in case that delivery is a command. mu must be
 // held.
 func (c *conn) commandAcked(id uint16, reason packet.Reason) {
-	all := c.deliveries.commands
-	if all == nil {
+	commands := c.deliveries.commands
+	if commands == nil {
 		return
 	}
-	i := slices.IndexFunc(all.sent, func(o *outgoingCommand) bool { return o.packetID == id })
+	i := slices.IndexFunc(commands.sent, func(o *outgoingCommand) bool { return o.packetID == id })
 	if i < 0 {
 		return
 	}
-	if o := all.sent[i]; o.hasClaim() {
+	if o := commands.sent[i]; o.hasClaim() {
 		o.claim.Acknowledged(reason)
 	}
-	all.sent = slices.Delete(all.sent, i, i+1)
-	if len(all.sent) == 0 {
+	commands.sent = slices.Delete(commands.sent, i, i+1)
+	if len(commands.sent) == 0 {
 		c.stopWatching()
 	}
 }
@@ -206,23 +206,23 @@ func (c *conn) watchCommands(expires time.Time) {
 	if expires.IsZero() {
 		return
 	}
-	all, pause := c.deliveries.commands, min(commandCheckInterval, time.Until(expires))
-	next := time.Now().Add(pause)
+	commands, delay := c.deliveries.commands, min(commandCheckInterval, time.Until(expires))
+	next := time.Now().Add(delay)
 	switch {
-	case all.timer == nil:
+	case commands.timer == nil:
 		discardOnClose(c.net, true)
-		all.timer, all.nextCheck = time.AfterFunc(pause, func() { c.checkCommands(all) }), next
-	case all.nextCheck.IsZero() || next.Before(all.nextCheck):
-		all.timer.Reset(pause)
-		all.nextCheck = next
+		commands.timer, commands.nextCheck = time.AfterFunc(delay, func() { c.checkCommands(commands) }), next
+	case commands.nextCheck.IsZero() || next.Before(commands.nextCheck):
+		commands.timer.Reset(delay)
+		commands.nextCheck = next
 	}
 }
 
 // stopWatching undoes watchCommands once no command is buffered. mu must be held.
 func (c *conn) stopWatching() {
-	if all := c.deliveries.commands; all.timer != nil {
-		all.timer.Stop()
-		all.timer = nil
+	if commands := c.deliveries.commands; commands.timer != nil {
+		commands.timer.Stop()
+		commands.timer = nil
 		discardOnClose(c.net, false)
 	}
 }
@@ -231,15 +231,15 @@ func (c *conn) stopWatching() {
 func (c *conn) isFlushed() bool { return c.unwritten() == 0 && progress.Of(c.net).Pending == 0 }
 
 // checkCommands resets the connection if an expired command may still be buffered. It runs on a timer.
-func (c *conn) checkCommands(all *commandDeliveries) {
+func (c *conn) checkCommands(commands *commandDeliveries) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if all.closed || all.timer == nil {
+	if commands.closed || commands.timer == nil {
 		return
 	}
-	all.nextCheck = time.Time{}
+	commands.nextCheck = time.Time{}
 	flushed, first := c.isFlushed(), time.Time{}
-	for _, o := range all.sent {
+	for _, o := range commands.sent {
 		switch {
 		case flushed:
 			o.expires = time.Time{}
@@ -250,7 +250,7 @@ func (c *conn) checkCommands(all *commandDeliveries) {
 	}
 	switch {
 	case first.IsZero():
-		all.sent = slices.DeleteFunc(all.sent, func(o *outgoingCommand) bool { return o.packetID == 0 })
+		commands.sent = slices.DeleteFunc(commands.sent, func(o *outgoingCommand) bool { return o.packetID == 0 })
 		c.stopWatching()
 	case time.Now().Before(first):
 		c.watchCommands(first)
@@ -261,32 +261,32 @@ func (c *conn) checkCommands(all *commandDeliveries) {
 
 // closeCommands closes the gate after the subscriptions have ended. mu must be held.
 func (c *conn) closeCommands() {
-	all := c.deliveries.commands
-	if all == nil {
+	commands := c.deliveries.commands
+	if commands == nil {
 		return
 	}
-	all.gate.Close()
-	if all.timer != nil && !c.isFlushed() {
-		c.killLocked(c.reason, c.why)
+	commands.gate.Close()
+	if commands.timer != nil && !c.isFlushed() {
+		c.killLocked(c.reason, c.detail)
 	}
 	c.stopWatching()
-	all.closed = true
+	commands.closed = true
 }
 
-// admitRepeat is like admit, for a delivery left over from an earlier connection, but it blocks until the
+// admitRedelivery is like admit, for a delivery left over from an earlier connection, but it blocks until the
 // gate has decided. m may be nil. mu must be held, and is released while waiting.
-func (c *conn) admitRepeat(m *record.Message, delivery fanout.Delivery) Admission {
-	pause := retry.Backoff{Min: 5 * time.Millisecond, Max: 250 * time.Millisecond}
+func (c *conn) admitRedelivery(m *record.Message, delivery fanout.Delivery) Admission {
+	backoff := retry.Backoff{Min: 5 * time.Millisecond, Max: 250 * time.Millisecond}
 	for m != nil && !c.ended.Load() {
 		a := Admission{Message: m}
 		if gate := c.gateFor(m); gate != nil {
-			a = gate.AdmitRepeat(m, delivery)
+			a = gate.AdmitRedelivery(m, delivery)
 		}
 		if !a.MustWait {
 			return a
 		}
 		c.mu.Unlock()
-		_ = pause.Sleep(c.ctx) // returns early only if the connection has ended
+		_ = backoff.Sleep(c.ctx) // returns early only if the connection has ended
 		c.mu.Lock()
 	}
 	return Admission{}
@@ -345,11 +345,11 @@ func (s *Server) FindSessions(ctx context.Context) (func(*PendingCommand) bool, 
 		if err != nil {
 			return nil, err
 		}
-		for one := range all {
-			byClient[one.Client] = append(byClient[one.Client], &one)
-			for _, sub := range one.State.Subscriptions {
+		for stored := range all {
+			byClient[stored.Client] = append(byClient[stored.Client], &stored)
+			for _, sub := range stored.State.Subscriptions {
 				if filter := topicFilter(sub.Filter); packet.ValidTopic(filter) {
-					byFilter[filter] = append(byFilter[filter], &one)
+					byFilter[filter] = append(byFilter[filter], &stored)
 				}
 			}
 		}
@@ -359,21 +359,21 @@ func (s *Server) FindSessions(ctx context.Context) (func(*PendingCommand) bool, 
 		if p.Device != "" {
 			candidates = byClient[p.Device]
 		}
-		return slices.ContainsFunc(candidates, func(one *session.Stored) bool { return s.willDeliver(one, p) })
+		return slices.ContainsFunc(candidates, func(stored *session.Stored) bool { return s.willDeliver(stored, p) })
 	}, nil
 }
 
 // willDeliver reports whether the stored session belongs to an addressee of p and will deliver p when it is
 // resumed.
-func (s *Server) willDeliver(one *session.Stored, p *PendingCommand) bool {
-	unacked := slices.ContainsFunc(one.State.Unacked, func(u session.Delivery) bool { return u.Partition == commandsPartition && u.Offset == p.Offset })
-	isAhead := unacked || one.State.Positions[commandsPartition] <= p.Offset
-	for _, sub := range one.State.Subscriptions {
+func (s *Server) willDeliver(stored *session.Stored, p *PendingCommand) bool {
+	unacked := slices.ContainsFunc(stored.State.Unacked, func(u session.Delivery) bool { return u.Partition == commandsPartition && u.Offset == p.Offset })
+	pending := unacked || stored.State.Positions[commandsPartition] <= p.Offset
+	for _, sub := range stored.State.Subscriptions {
 		filter := topicFilter(sub.Filter)
 		shared := filter != sub.Filter // the session does not hold the position of a shared subscription
 		queued := s.config.QueueQoS0 || min(p.QoS, sub.Options.QoS()) > 0
-		kept := queued && (isAhead || shared)
-		if kept && packet.Match(filter, p.Topic) && s.isFor(p, one.Owner, one.Client, filter == p.Topic) {
+		delivers := queued && (pending || shared)
+		if delivers && packet.Match(filter, p.Topic) && s.isFor(p, stored.Owner, stored.Client, filter == p.Topic) {
 			return true
 		}
 	}

@@ -96,7 +96,7 @@ type Config struct {
 
 	Commands Commands // nil to treat records in metadata.CommandsStream like any others
 
-	Flash *quota.Disk // divides the backlog's disk space among clients; nil if any client may fill it
+	DiskQuota *quota.Disk // divides the backlog's disk space among clients; nil if any client may fill it
 
 	// These hooks are used when the disk is full; see unstored.go. Any of them may be nil.
 	MayBeFull func() bool                     // reports whether any disk in the site is nearly full; called for every message
@@ -107,22 +107,22 @@ type Config struct {
 	// Origin recognizes the site's own records when a client loops them back. They are acknowledged but not
 	// stored.
 	Origin record.Origin
-	// LoopOf returns the URL of a source that would re-ingest the messages that a bridge receives for filter,
+	// FindLoop returns the URL of a source that would re-ingest the messages that a bridge receives for filter,
 	// or "" if there is none. notificationTopic is the topic on which the bridge reports its state, or "".
-	// LoopOf may be nil.
-	LoopOf func(ctx context.Context, bridge netip.Addr, notice, filter string) string
+	// FindLoop may be nil.
+	FindLoop func(ctx context.Context, bridge netip.Addr, notificationTopic, filter string) string
 
-	// WasAway reports whether this gateway has been disconnected from its site at any point since the given
+	// WasDisconnected reports whether this gateway has been disconnected from its site at any point since the given
 	// time. Available reports whether a partition has the leader and replicas that it needs to acknowledge
 	// records. Both are nil on a standalone gateway.
-	WasAway   func(since time.Time) bool
-	Available func(metadata.PartitionID) bool
+	WasDisconnected func(since time.Time) bool
+	Available       func(metadata.PartitionID) bool
 
-	// VirtualIP is the site's virtual IP, or the zero value if it has none. TrackVirtual is called when a
+	// VirtualIP is the site's virtual IP, or the zero value if it has none. TrackVIP is called when a
 	// client has authenticated through the virtual IP, and again when that connection closes. port is the
-	// listener's port. TrackVirtual must not block.
-	VirtualIP    netip.Addr
-	TrackVirtual func(client netip.AddrPort, port uint16, open bool)
+	// listener's port. TrackVIP must not block.
+	VirtualIP netip.Addr
+	TrackVIP  func(client netip.AddrPort, port uint16, open bool)
 
 	QueueQoS0 bool // see fanout.Config.QueueQoS0
 
@@ -151,16 +151,16 @@ const (
 // Limits bounds the memory and CPU time that clients can consume. A zero value selects the default; see
 // withDefaults.
 type Limits struct {
-	Connections  int           `toml:"max_connections"` // authenticated clients; the same number may be waiting to authenticate
-	FailureRate  int           // failed connections per second from one address (IPv6: /64)
-	FailureBurst int           // failed connections allowed in a burst, on top of FailureRate
-	ConnectTime  time.Duration // from accept to the end of the CONNECT
-	KeepAlive    time.Duration `toml:"max_keep_alive"` // maximum keep alive for MQTT 5 clients (Server Keep Alive); 0 for no limit
-	PacketTime   time.Duration // an incomplete packet must grow by progress.MinBytes within this time
-	PacketBytes  int           `toml:"max_packet_bytes"`  // maximum size of any packet except CONNECT
-	PayloadBytes int           `toml:"max_payload_bytes"` // maximum payload size of a PUBLISH or will; 0 if only PacketBytes applies
-	WriteTime    time.Duration // a client that accepts no output for this long is considered dead
-	LingerTime   time.Duration // before closing a connection, drain its input until it is quiet for this long
+	Connections    int           `toml:"max_connections"` // authenticated clients; the same number may be waiting to authenticate
+	FailureRate    int           // failed connections per second from one address (IPv6: /64)
+	FailureBurst   int           // failed connections allowed in a burst, on top of FailureRate
+	ConnectTimeout time.Duration // from accept to the end of the CONNECT
+	KeepAlive      time.Duration `toml:"max_keep_alive"` // maximum keep alive for MQTT 5 clients (Server Keep Alive); 0 for no limit
+	PacketTimeout  time.Duration // an incomplete packet must grow by progress.MinBytes within this time
+	PacketBytes    int           `toml:"max_packet_bytes"`  // maximum size of any packet except CONNECT
+	PayloadBytes   int           `toml:"max_payload_bytes"` // maximum payload size of a PUBLISH or will; 0 if only PacketBytes applies
+	WriteTimeout   time.Duration // a client that accepts no output for this long is considered dead
+	LingerTimeout  time.Duration // before closing a connection, drain its input until it is quiet for this long
 
 	// ReceiveMaximum is the number of PUBLISH packets per client that may be waiting for their commit. If a
 	// client sends more, the server reads them later. It caps a client's throughput: 256 messages per 20 ms
@@ -179,10 +179,10 @@ type Limits struct {
 	// topic aliases. When it is exhausted, the principal that uses the most is throttled or evicted.
 	MemoryBytes int
 
-	StopTime   time.Duration // how long shutdown waits for outstanding acks
-	ResendTime time.Duration // from deferring a message to closing its connection
+	StopTimeout time.Duration // how long shutdown waits for outstanding acks
+	ResendDelay time.Duration // from deferring a message to closing its connection
 
-	TakeoverPause time.Duration // between takeovers of a client ID on this gateway; see session.TakeoverDelay
+	TakeoverDelay time.Duration // between takeovers of a client ID on this gateway; see session.TakeoverDelay
 }
 
 // withDefaults returns l with its zero values replaced by the defaults.
@@ -191,21 +191,21 @@ func (l Limits) withDefaults() Limits {
 		Connections:    cmp.Or(l.Connections, 12_000),
 		FailureRate:    cmp.Or(l.FailureRate, 200),
 		FailureBurst:   cmp.Or(l.FailureBurst, 2000),
-		ConnectTime:    cmp.Or(l.ConnectTime, 30*time.Second),
+		ConnectTimeout: cmp.Or(l.ConnectTimeout, 30*time.Second),
 		KeepAlive:      l.KeepAlive,
-		TakeoverPause:  cmp.Or(l.TakeoverPause, session.TakeoverDelay),
+		TakeoverDelay:  cmp.Or(l.TakeoverDelay, session.TakeoverDelay),
 		SessionExpiry:  l.SessionExpiry,
-		PacketTime:     cmp.Or(l.PacketTime, 2*time.Minute),
+		PacketTimeout:  cmp.Or(l.PacketTimeout, 2*time.Minute),
 		PacketBytes:    cmp.Or(l.PacketBytes, MaxPacketBytes),
 		PayloadBytes:   l.PayloadBytes,
-		WriteTime:      cmp.Or(l.WriteTime, 30*time.Second),
-		LingerTime:     cmp.Or(l.LingerTime, time.Second),
+		WriteTimeout:   cmp.Or(l.WriteTimeout, 30*time.Second),
+		LingerTimeout:  cmp.Or(l.LingerTimeout, time.Second),
 		ReceiveMaximum: cmp.Or(l.ReceiveMaximum, 256),
 		OutputBytes:    cmp.Or(l.OutputBytes, 64<<10),
 		Subscriptions:  cmp.Or(l.Subscriptions, 10_000),
 		QueueMessages:  cmp.Or(l.QueueMessages, 1000),
 		MemoryBytes:    cmp.Or(l.MemoryBytes, 64<<20),
-		StopTime:       cmp.Or(l.StopTime, 5*time.Second),
-		ResendTime:     cmp.Or(l.ResendTime, 2*time.Second),
+		StopTimeout:    cmp.Or(l.StopTimeout, 5*time.Second),
+		ResendDelay:    cmp.Or(l.ResendDelay, 2*time.Second),
 	}
 }

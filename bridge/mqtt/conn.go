@@ -29,7 +29,7 @@ import (
 // has no goroutine. Methods run on the serving goroutine without mu, unless their comments name another
 // goroutine or say that mu must be held.
 //
-// Server.mu, loginMu and the fan-out lock are acquired before mu, never after it. Nothing may wait for the
+// Server.mu, credentialsMu and the fan-out lock are acquired before mu, never after it. Nothing may wait for the
 // network or the disk while holding mu, because Complete must not block.
 type conn struct {
 	// Set by newConn and never changed.
@@ -39,83 +39,83 @@ type conn struct {
 	listener *listener
 	slot     *admission.Conn // its entry in the connection table; see admit.go
 	copies   int             // copies of the output that exist during a write; see copiesOf
-	isPlain  bool            // net is the TCP connection itself, without TLS or WebSocket
+	plainTCP bool            // net is the TCP connection itself, without TLS or WebSocket
 
 	// Set by the serving goroutine while it handles the CONNECT, and constant afterward.
-	version       packet.Version
-	isBridge      bool             // a Mosquitto bridge using MQTT 3.1 or 3.1.1
-	certified     bool             // user comes from the certificate
-	unverified    bool             // user is merely claimed by the client; see listener.ignoresPasswords
-	isNew         bool             // the client asked for a new session
-	hasAssignedID bool             // the server generated the client ID, so it is used only once
-	isVirtual     bool             // the client connected through Config.VirtualIP; see virtualip.go
-	notice        string           // the topic on which a Mosquitto bridge reports its state, or ""
-	client        string           // set with mu held, because endLocked logs it
-	user          string           // also set with mu held; from the CONNECT or the certificate
-	sessionKey    string           // client ID scoped by user (see clientid.go); never displayed or put in a record; set with Server.mu held
-	holder        quota.Principal  // set before isClient
-	permissions   auth.Permissions // nil if the client may use any topic
-	keepAlive     time.Duration    // 1.5 times the keep alive; 0 if there is none
-	router        *Router          // nil before the CONNACK
-	clientLimits  clientLimits     // set with mu held
-	ctx           context.Context  // canceled when the connection ends; replaced once with mu held, see renewContext
-	cancel        context.CancelFunc
+	version           packet.Version
+	bridge            bool             // a Mosquitto bridge using MQTT 3.1 or 3.1.1
+	certified         bool             // user comes from the certificate
+	unverified        bool             // user is merely claimed by the client; see listener.ignoresPasswords
+	cleanStart        bool             // the client asked for a new session
+	assignedID        bool             // the server generated the client ID, so it is used only once
+	viaVIP            bool             // the client connected through Config.VirtualIP; see virtualip.go
+	notificationTopic string           // the topic on which a Mosquitto bridge reports its state, or ""
+	client            string           // set with mu held, because endLocked logs it
+	user              string           // also set with mu held; from the CONNECT or the certificate
+	sessionKey        string           // client ID scoped by user (see clientid.go); never displayed or put in a record; set with Server.mu held
+	principal         quota.Principal  // set before authenticated
+	permissions       auth.Permissions // nil if the client may use any topic
+	keepAlive         time.Duration    // 1.5 times the keep alive; 0 if there is none
+	router            *Router          // nil before the CONNACK
+	clientLimits      clientLimits     // set with mu held
+	ctx               context.Context  // canceled when the connection ends; replaced once with mu held, see renewContext
+	cancel            context.CancelFunc
 
 	// Used only by the serving goroutine, except that Devices reads the atomic fields of activity.
 	in              *packet.Reader
 	clock           readClock
 	activity        activity
 	scratch         *scratch // nil unless a packet is being handled
-	routed          destinations
-	deferred        []postponement  // see deferAck; modified with mu held, because resendTimer reads it
+	routeCache      destinations
+	deferred        []deferral      // see deferAck; modified with mu held, because resendTimer reads it
 	reader          *fanout.Reader  // nil without subscriptions
 	unsaved         map[string]bool // filters of subscriptions that could not be saved with the session
-	found           *session.State  // the stored session while it is being restored, otherwise nil
+	restoring       *session.State  // the stored session while it is being restored, otherwise nil
 	replacedAddress string          // address of the connection from which c took over the client ID
 	aliases         []string        // MQTT 5 topic aliases, indexed by alias-1
 	aliasBytes      int             // size of aliases, reserved from Server.memory
 	expiry          uint32          // see session.Client; an MQTT 5 client may change it in its DISCONNECT
 	reliableCount   uint32          // number of QoS 1 and 2 messages, which a later QoS 0 message must not overtake
 	noLocal         bool            // a subscription has No Local set, so records must carry the client ID
-	hasNoRoom       bool            // the store had no space for the session that the client requested
+	noSessionSpace  bool            // the store had no space for the session that the client requested
 
 	// mu guards the fields from here through deliveries. Acks are added to the output in PUBLISH order. Only
 	// one goroutine at a time, the writer, writes the output; output.writing is set until it is done.
-	mu           sync.Mutex
-	changed      sync.Cond // signaled when the window opens, output is written, or the connection ends
-	awaitsAcks   bool      // the serving goroutine is blocked in awaitAcks
-	flushDue     bool      // Complete has returned true, and Flush has not been called yet
-	paused       bool      // deliveries are waiting for a SUBACK or for the next connection
-	restored     bool      // the session has been fully restored; see state
-	needsSession bool      // the client requested a session, but was denied one because it had no permissions
-	silent       bool      // send no DISCONNECT: the client has no CONNACK yet, has disconnected, or is unreachable
-	closed       bool      // no more output is written
-	reason       packet.Reason
-	why          string // explains reason; both are constant once ended is set
-	acks         AckQueue
-	resendTimer  *time.Timer // closes the connection after a message is deferred; nil until then
-	retaining    int         // see expectRetained
-	watching     *watchList  // nil until the disk is nearly full; only the serving goroutine sets it
-	incoming     incoming    // QoS 2 messages from the client
-	output       output
-	deliveries   *deliveries // nil without subscriptions, and after closeSession
+	mu              sync.Mutex
+	changed         sync.Cond // signaled when the window opens, output is written, or the connection ends
+	awaitsAcks      bool      // the serving goroutine is blocked in awaitAcks
+	flushDue        bool      // Complete has returned true, and Flush has not been called yet
+	paused          bool      // deliveries are waiting for a SUBACK or for the next connection
+	restored        bool      // the session has been fully restored; see state
+	needsSession    bool      // the client requested a session, but was denied one because it had no permissions
+	skipDisconnect  bool      // send no DISCONNECT: the client has no CONNACK yet, has disconnected, or is unreachable
+	closed          bool      // no more output is written
+	reason          packet.Reason
+	detail          string // explains reason; both are constant once ended is set
+	acks            AckQueue
+	resendTimer     *time.Timer // closes the connection after a message is deferred; nil until then
+	pendingRetained int         // see expectRetained
+	watching        *watchList  // nil until the disk is nearly full; only the serving goroutine sets it
+	incoming        incoming    // QoS 2 messages from the client
+	output          output
+	deliveries      *deliveries // nil without subscriptions, and after closeSession
 
 	// Guarded by the lock named in each comment.
-	loginMu    sync.Mutex
-	login      auth.Login    // loginMu, once c has its client ID
-	released   chan struct{} // Server.mu; see idReleased
-	descriptor int32         // idle.mu
+	credentialsMu sync.Mutex
+	credentials   auth.Credentials // credentialsMu, once c has its client ID
+	released      chan struct{}    // Server.mu; see idReleased
+	descriptor    int32            // idle.mu
 
 	// Readable from any goroutine. Once set, a flag is never cleared.
-	isClient       atomic.Bool          // the client has authenticated, so its names and principal no longer change
+	authenticated  atomic.Bool          // the client has authenticated, so its names and principal no longer change
 	ended          atomic.Bool          // set with mu held; see end.go
 	closing        atomic.Bool          // see Server.DisconnectClients
-	neededOnSite   atomic.Bool          // see resendIfDue
+	usedLocally    atomic.Bool          // see resendIfDue
 	stalled        atomic.Bool          // see numbered.Withdraws
 	revoked        atomic.Bool          // its credentials are no longer valid, or it was forgotten; its will is discarded
 	successor      atomic.Pointer[conn] // the connection that took over the client ID
-	keepsIDUntil   atomic.Int64         // ns since Server.began; 0 unless c took its ID from an open connection, see keepID
-	pieceWrittenAt atomic.Int64         // when a chunk of a large message was last written, since Server.began; see noteProgress
+	keepsIDUntil   atomic.Int64         // ns since Server.startTime; 0 unless c took its ID from an open connection, see keepID
+	chunkWrittenAt atomic.Int64         // when a chunk of a large message was last written, since Server.startTime; see updateProgress
 	bytes          atomic.Int64         // reserved from Server.memory
 	grownAt        atomic.Int64         // when bytes last increased, in Unix ns
 }
@@ -128,17 +128,17 @@ type scratch struct {
 }
 
 func newConn(s *Server, nc net.Conn, l *listener) *conn {
-	c := &conn{s: s, net: nc, listener: l, silent: true}
-	c.socket, c.isPlain = progress.Socket(nc)
+	c := &conn{s: s, net: nc, listener: l, skipDisconnect: true}
+	c.socket, c.plainTCP = progress.Socket(nc)
 	c.copies = copiesOf(nc)
-	c.clock.handshakeEnd = time.Now().Add(s.limits.ConnectTime)
+	c.clock.handshakeDeadline = time.Now().Add(s.limits.ConnectTimeout)
 	c.incoming.startAt(rand.Uint32())
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.changed.L = &c.mu
-	c.in = packet.NewReader((*source)(c), maxConnectBytes, (*budget)(c))
-	c.activity.begin(time.Since(s.began))
+	c.in = packet.NewReader((*connReader)(c), maxConnectBytes, (*budget)(c))
+	c.activity.begin(time.Since(s.startTime))
 	c.clientLimits.set(&packet.Properties{})
-	c.slot = s.connectionsOf(l).Add(addressOf(nc.RemoteAddr()), c.endSurplus)
+	c.slot = s.connectionTable(l).Add(addressOf(nc.RemoteAddr()), c.evictOverLimit)
 	return c
 }
 
@@ -155,18 +155,18 @@ func (c *conn) renewContext() {
 
 // readClock holds the times that determine the read deadline.
 type readClock struct {
-	lastRead     time.Time     // when bytes were last read, or reading resumed after a wait
-	lastProgress time.Duration // since Server.began, like largeAt; see noteProgress
-	largeAt      time.Duration // when a chunk of a large message was written; 0 once noteProgress has seen it arrive
-	packetSince  time.Time     // when the incomplete packet last made progress; zero if there is none
-	packetBytes  int           // bytes read since then
-	armed        time.Time     // the deadline currently set, or zero
-	handshakeEnd time.Time     // deadline for the CONNECT; zero afterward
-	idleAt       time.Time     // when c goes idle if no bytes arrive; zero if it cannot go idle
-	reads        uint8         // since the last pause; see busyReads
-	isOverdue    bool          // see checkNotMoved
-	wasBehind    bool          // many bytes were in flight to the client when noteProgress last ran
-	fired        bool          // the deadline has passed; reads fail until a new one is set
+	lastRead          time.Time     // when bytes were last read, or reading resumed after a wait
+	lastProgress      time.Duration // since Server.startTime, like largeAt; see updateProgress
+	largeAt           time.Duration // when a chunk of a large message was written; 0 once updateProgress has seen it arrive
+	packetSince       time.Time     // when the incomplete packet last made progress; zero if there is none
+	packetBytes       int           // bytes read since then
+	armed             time.Time     // the deadline currently set, or zero
+	handshakeDeadline time.Time     // deadline for the CONNECT; zero afterward
+	idleAt            time.Time     // when c goes idle if no bytes arrive; zero if it cannot go idle
+	reads             uint8         // since the last pause; see busyReads
+	overdue           bool          // see checkNotMoved
+	wasBehind         bool          // many bytes were in flight to the client when updateProgress last ran
+	fired             bool          // the deadline has passed; reads fail until a new one is set
 }
 
 // A connection normally goes idle as soon as its packets have been handled. After busyReads reads with no
@@ -177,18 +177,18 @@ const (
 	busyReads = 16
 )
 
-// noteOverdue marks the connection as overdue if nothing was read for longer than the keep alive, or while
+// markIfOverdue marks the connection as overdue if nothing was read for longer than the keep alive, or while
 // this gateway was disconnected from its site. In either case the client may have connected to another
 // gateway.
-func (c *conn) noteOverdue(now time.Time) {
-	silence, wasAway := now.Sub(c.clock.lastRead), c.s.config.WasAway
-	if c.keepAlive > 0 && silence >= c.keepAlive {
-		c.clock.isOverdue = true
+func (c *conn) markIfOverdue(now time.Time) {
+	gap, wasDisconnected := now.Sub(c.clock.lastRead), c.s.config.WasDisconnected
+	if c.keepAlive > 0 && gap >= c.keepAlive {
+		c.clock.overdue = true
 		return
 	}
-	longGap := silence >= settleTime && !c.clock.lastRead.IsZero()
-	if longGap && wasAway != nil && wasAway(c.clock.lastRead) {
-		c.clock.isOverdue = true
+	longGap := gap >= settleDelay && !c.clock.lastRead.IsZero()
+	if longGap && wasDisconnected != nil && wasDisconnected(c.clock.lastRead) {
+		c.clock.overdue = true
 	}
 }
 
@@ -209,47 +209,47 @@ func (r *readClock) received(now time.Time, n int) {
 	}
 }
 
-// noteProgress is called when the keep alive expires. It advances lastProgress if a transfer is preventing
+// updateProgress is called when the keep alive expires. It advances lastProgress if a transfer is preventing
 // the client from sending a packet: many clients send no PINGREQ while reading a large message, or are
 // waiting for a PINGRESP that is queued behind it. A few small messages do not count as progress, because the
 // TCP stack of a hung client acknowledges those too.
 //
-// A large packet in either direction may stall for Limits.WriteTime, even if the keep alive is shorter. Such
+// A large packet in either direction may stall for Limits.WriteTimeout, even if the keep alive is shorter. Such
 // a packet fills the queues of a slow link, and TCP backs off for seconds after a loss.
-func (c *conn) noteProgress(now time.Time) {
+func (c *conn) updateProgress(now time.Time) {
 	k, tcp := &c.clock, progress.Of(c.net)
-	if at := c.pieceWrittenAt.Swap(0); at != 0 {
+	if at := c.chunkWrittenAt.Swap(0); at != 0 {
 		k.largeAt = time.Duration(at)
 	}
 	var largeAt time.Time
 	if k.largeAt != 0 {
-		largeAt = c.s.began.Add(k.largeAt)
+		largeAt = c.s.startTime.Add(k.largeAt)
 	}
 	if c.socket == nil {
 		tcp.SentAt = largeAt
 	}
-	sendsLarge, isBehind := largeAt.After(k.lastRead.Add(-c.s.limits.WriteTime)), tcp.Pending > pieceBytes
+	sendsLarge, behind := largeAt.After(k.lastRead.Add(-c.s.limits.WriteTimeout)), tcp.Pending > chunkBytes
 	last := k.lastRead
-	transferring := sendsLarge || isBehind || k.wasBehind
+	transferring := sendsLarge || behind || k.wasBehind
 	if transferring && tcp.SentAt.After(last) {
 		last = tcp.SentAt
 	}
-	if encryptedOf(c.net) != nil && tcp.ReceivedAt.After(last) { // reads return only complete TLS records
+	if tlsConnOf(c.net) != nil && tcp.ReceivedAt.After(last) { // reads return only complete TLS records
 		last = tcp.ReceivedAt
 	}
 	if sendsLarge && tcp.Pending > 0 || c.in.Buffered() >= progress.MinBytes {
-		last = last.Add(max(0, min(c.s.limits.WriteTime-c.keepAlive, now.Sub(last))))
+		last = last.Add(max(0, min(c.s.limits.WriteTimeout-c.keepAlive, now.Sub(last))))
 	}
 	if tcp.Pending == 0 {
 		k.largeAt = 0
 	}
-	k.lastProgress, k.wasBehind = last.Sub(c.s.began), isBehind
+	k.lastProgress, k.wasBehind = last.Sub(c.s.startTime), behind
 }
 
-// keepAliveEnd returns the time at which a client with a keep alive is considered dead.
-func (c *conn) keepAliveEnd() time.Time {
-	if k := &c.clock; k.lastProgress > max(0, k.lastRead.Sub(c.s.began)) {
-		return c.s.began.Add(k.lastProgress + c.keepAlive)
+// keepAliveDeadline returns the time at which a client with a keep alive is considered dead.
+func (c *conn) keepAliveDeadline() time.Time {
+	if k := &c.clock; k.lastProgress > max(0, k.lastRead.Sub(c.s.startTime)) {
+		return c.s.startTime.Add(k.lastProgress + c.keepAlive)
 	}
 	return c.clock.lastRead.Add(c.keepAlive)
 }
@@ -265,11 +265,11 @@ func (r *readClock) restartKeepAlive(now time.Time) {
 // minUnread is the shortest gap in reading for which restartKeepAlive has an effect.
 const minUnread = 100 * time.Millisecond
 
-// source reads from the network on behalf of the packet.Reader. To avoid setting a timer on every read, it
+// connReader reads from the network on behalf of the packet.Reader. To avoid setting a timer on every read, it
 // changes the read deadline only when an earlier one is needed, and sets it again if it fires too early.
-type source conn
+type connReader conn
 
-func (s *source) Read(p []byte) (int, error) {
+func (s *connReader) Read(p []byte) (int, error) {
 	c := (*conn)(s)
 	k := &c.clock
 	wanted := c.deadline()
@@ -285,7 +285,7 @@ func (s *source) Read(p []byte) (int, error) {
 	if n > 0 {
 		c.s.count.bytesIn.Add(n)
 		now := time.Now()
-		c.noteOverdue(now)
+		c.markIfOverdue(now)
 		k.received(now, n)
 		return n, nil
 	}
@@ -298,8 +298,8 @@ func (s *source) Read(p []byte) (int, error) {
 // deadline returns the deadline for the next read, or zero.
 func (c *conn) deadline() time.Time {
 	k := &c.clock
-	if !k.handshakeEnd.IsZero() {
-		return k.handshakeEnd
+	if !k.handshakeDeadline.IsZero() {
+		return k.handshakeDeadline
 	}
 	var first time.Time
 	earliest := func(t time.Time) {
@@ -308,10 +308,10 @@ func (c *conn) deadline() time.Time {
 		}
 	}
 	if c.keepAlive > 0 {
-		earliest(c.keepAliveEnd())
+		earliest(c.keepAliveDeadline())
 	}
 	if !k.packetSince.IsZero() {
-		earliest(k.packetSince.Add(c.s.limits.PacketTime))
+		earliest(k.packetSince.Add(c.s.limits.PacketTimeout))
 	}
 	if !k.idleAt.IsZero() {
 		earliest(k.idleAt)
@@ -328,17 +328,17 @@ const incompletePacket = "the end of a packet is missing: its length is wrong, o
 func (c *conn) checkDeadline(now time.Time) error {
 	k := &c.clock
 	k.fired = true
-	stuck := !k.packetSince.IsZero() && !now.Before(k.packetSince.Add(c.s.limits.PacketTime))
-	if !stuck && c.isLate(now) {
+	stuck := !k.packetSince.IsZero() && !now.Before(k.packetSince.Add(c.s.limits.PacketTimeout))
+	if !stuck && c.hasLateInput(now) {
 		return nil
 	}
-	if c.keepAlive > 0 && !now.Before(c.keepAliveEnd()) {
-		c.noteProgress(now)
+	if c.keepAlive > 0 && !now.Before(c.keepAliveDeadline()) {
+		c.updateProgress(now)
 	}
 	switch {
-	case !k.handshakeEnd.IsZero():
+	case !k.handshakeDeadline.IsZero():
 		return &packet.Error{Reason: packet.MaximumConnectTime, Detail: "it sent no CONNECT"}
-	case c.keepAlive > 0 && !now.Before(c.keepAliveEnd()):
+	case c.keepAlive > 0 && !now.Before(c.keepAliveDeadline()):
 		if !k.packetSince.IsZero() {
 			return &packet.Error{Reason: packet.KeepAliveTimeout, Detail: incompletePacket}
 		}

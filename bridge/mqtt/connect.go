@@ -22,8 +22,8 @@ const maxClientID = 256
 // it.
 const maxUserName = 1024
 
-// loginTime limits the time from a CONNECT to its CONNACK. Most devices give up sooner.
-const loginTime = time.Minute
+// authTimeout limits the time from a CONNECT to its CONNACK. Most devices give up sooner.
+const authTimeout = time.Minute
 
 // connect reads the CONNECT and responds to it. On success, c is the only connection with its session key.
 // connect returns the session to restore, or nil if the session is new.
@@ -34,7 +34,7 @@ func (c *conn) connect() (*session.State, error) {
 		return nil, err
 	}
 	c.slot.BeginAuth()
-	ctx, cancel := context.WithTimeout(c.ctx, loginTime)
+	ctx, cancel := context.WithTimeout(c.ctx, authTimeout)
 	defer cancel()
 	err = c.identify(ctx, p)
 	if err == nil {
@@ -45,7 +45,7 @@ func (c *conn) connect() (*session.State, error) {
 		return nil, err
 	}
 	c.registerID() // before the session exists, which could make it the owner of an unregistered ID
-	s, err := c.takeSession(ctx, p)
+	s, err := c.acquireSession(ctx, p)
 	if err != nil {
 		c.reject(err)
 		return nil, err
@@ -54,16 +54,16 @@ func (c *conn) connect() (*session.State, error) {
 	return s, nil
 }
 
-// foreign holds the error messages for other protocols that devices use by mistake. The key is the protocol's
+// wrongProtocols holds the error messages for other protocols that devices use by mistake. The key is the protocol's
 // first byte, decoded as an MQTT packet header.
-var foreign = map[packet.Header]string{
+var wrongProtocols = map[packet.Header]string{
 	{Type: 0x1, Flags: 0x6}: "it speaks TLS, but this listener has no encryption (cert_file)",
 	{Type: 0x4, Flags: 0x7}: "it speaks HTTP or WebSocket, but this listener expects MQTT over TCP (websocket)",
 }
 
 func (c *conn) readConnect() (*packet.Connect, error) {
 	h, body, err := c.next()
-	if text := foreign[h]; text != "" {
+	if text := wrongProtocols[h]; text != "" {
 		return nil, &packet.Error{Reason: packet.ProtocolError, Detail: text}
 	}
 	if err != nil {
@@ -76,9 +76,9 @@ func (c *conn) readConnect() (*packet.Connect, error) {
 	err = p.Decode(body)
 	c.version = p.Version
 	if err == nil {
-		c.isBridge = p.Bridge
-		if topic := string(p.Will.Topic); isNotice(topic) {
-			c.notice = topic
+		c.bridge = p.Bridge
+		if topic := string(p.Will.Topic); isBridgeNotification(topic) {
+			c.notificationTopic = topic
 		}
 		c.mu.Lock()
 		c.clientLimits.set(&p.Properties)
@@ -110,7 +110,7 @@ func (c *conn) identify(ctx context.Context, p *packet.Connect) error {
 	if err := c.authenticate(ctx, p); err != nil {
 		return err
 	}
-	if err := c.login.Check(c.s.config.Accounts); err != nil {
+	if err := c.credentials.Check(c.s.config.Accounts); err != nil {
 		return &packet.Error{Reason: packet.NotAuthorized, Detail: err.Error()}
 	}
 	if c.listener.config.UserAsClientID {
@@ -121,7 +121,7 @@ func (c *conn) identify(ctx context.Context, p *packet.Connect) error {
 	}
 	if c.client == "" {
 		c.setNames(AssignedIDPrefix+strings.ToLower(rand.Text()), c.user)
-		c.hasAssignedID = true
+		c.assignedID = true
 	}
 	c.permissions = c.s.permissionsOf(c.owner(), c.client)
 	return nil
@@ -157,7 +157,7 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 	if name != "" {
 		c.setNames(c.client, name)
 		c.certified = true
-		c.login.UseCertificate(name)
+		c.credentials.UseCertificate(name)
 		return nil
 	}
 	switch l := c.listener; {
@@ -178,7 +178,7 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 	if authenticator == nil {
 		return nil // with no users configured, any name is accepted
 	}
-	c.login.UsePassword(c.s.config.Accounts, string(p.UserName))
+	c.credentials.UsePassword(c.s.config.Accounts, string(p.UserName))
 	err = authenticator.Authenticate(ctx, quota.Network(addressOf(c.net.RemoteAddr())), string(p.UserName), p.Password)
 	switch {
 	case err == nil:
@@ -191,12 +191,12 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 
 // connected sends a successful CONNACK and prepares c to receive further packets.
 func (c *conn) connected(p *packet.Connect, present bool) {
-	c.in.SetSizeMax(c.s.limits.PacketBytes)
-	c.router, c.isNew = c.s.config.Router(), p.CleanStart
-	keepAlive := c.keepAliveOf(p)
+	c.in.SetMaxSize(c.s.limits.PacketBytes)
+	c.router, c.cleanStart = c.s.config.Router(), p.CleanStart
+	keepAlive := c.effectiveKeepAlive(p)
 	c.keepAlive = keepAlive * 3 / 2
-	c.trackIfVirtual()
-	c.clock.handshakeEnd = time.Time{}
+	c.trackIfVIP()
+	c.clock.handshakeDeadline = time.Time{}
 	c.clock.packetSince = time.Time{}
 	c.s.count.connects.Inc()
 	c.s.problems.connected(c.client, c.user, c.address())
@@ -205,29 +205,29 @@ func (c *conn) connected(p *packet.Connect, present bool) {
 	ack := packet.Connack{SessionPresent: present}
 	if c.version == packet.V5 {
 		c.addLimits(&ack.Properties)
-		if seconds := uint32(c.requestedKeepAlive(keepAlive) / time.Second); seconds != uint32(p.KeepAlive) {
+		if seconds := uint32(c.advertisedKeepAlive(keepAlive) / time.Second); seconds != uint32(p.KeepAlive) {
 			ack.Properties.SetNumber(packet.ServerKeepAlive, seconds)
 		}
-		if c.hasNoRoom {
+		if c.noSessionSpace {
 			ack.Properties.SetNumber(packet.SessionExpiryInterval, c.expiry)
 		}
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.silent = false
+	c.skipDisconnect = false
 	c.respondLocked(func(b []byte) []byte { return ack.AppendTo(b, c.version) })
 	c.flush()
 }
 
-// keepAliveOf returns the connection's keep alive: the one in the CONNECT, or the server's limit if that is
+// effectiveKeepAlive returns the connection's keep alive: the one in the CONNECT, or the server's limit if that is
 // shorter. Only MQTT 5 lets the server override the client's value.
-func (c *conn) keepAliveOf(p *packet.Connect) time.Duration {
-	own, limit := time.Duration(p.KeepAlive)*time.Second, c.s.limits.KeepAlive
-	exceedsLimit := limit > 0 && (own == 0 || own > limit)
+func (c *conn) effectiveKeepAlive(p *packet.Connect) time.Duration {
+	requested, limit := time.Duration(p.KeepAlive)*time.Second, c.s.limits.KeepAlive
+	exceedsLimit := limit > 0 && (requested == 0 || requested > limit)
 	if p.Version == packet.V5 && exceedsLimit {
 		return limit.Truncate(time.Second)
 	}
-	return own
+	return requested
 }
 
 // addLimits adds the server's limits to an MQTT 5 CONNACK. It omits properties that have their default
@@ -242,13 +242,13 @@ func (c *conn) addLimits(props *packet.Properties) {
 	if c.expiry == 0 {
 		props.SetNumber(packet.TopicAliasMaximum, maxTopicAliases)
 	}
-	if c.hasAssignedID {
+	if c.assignedID {
 		props.SetField(packet.AssignedClientID, []byte(c.client))
 	}
 }
 
-// isBroken reports whether r rejects a packet for violating the MQTT specification.
-func isBroken(r packet.Reason) bool {
+// isProtocolViolation reports whether r rejects a packet for violating the MQTT specification.
+func isProtocolViolation(r packet.Reason) bool {
 	switch r {
 	case packet.MalformedPacket, packet.ProtocolError, packet.PacketTooLarge, packet.TopicNameInvalid:
 		return true
@@ -260,22 +260,22 @@ func isBroken(r packet.Reason) bool {
 // if an MQTT 3 CONNECT is malformed.
 func (c *conn) reject(err error) {
 	c.reportRejectedConnect(err)
-	var wrong *packet.Error
+	var perr *packet.Error
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !errors.As(err, &wrong) {
+	if !errors.As(err, &perr) {
 		c.endLocked(packet.Success, "")
 		return
 	}
-	c.endLocked(wrong.Reason, wrong.Detail)
-	if c.version == 0 || c.version < packet.V5 && isBroken(wrong.Reason) {
+	c.endLocked(perr.Reason, perr.Detail)
+	if c.version == 0 || c.version < packet.V5 && isProtocolViolation(perr.Reason) {
 		return
 	}
 	c.version = min(max(c.version, packet.V31), packet.V5)
-	ack := packet.Connack{Reason: wrong.Reason}
-	c.respondWithReason(&ack.Properties, wrong.Detail, func(b []byte) []byte { return ack.AppendTo(b, c.version) })
+	ack := packet.Connack{Reason: perr.Reason}
+	c.respondWithReason(&ack.Properties, perr.Detail, func(b []byte) []byte { return ack.AppendTo(b, c.version) })
 	c.flushAndWait()
 	c.mu.Unlock()
-	linger(c.net, c.s.limits.LingerTime, 1)
+	linger(c.net, c.s.limits.LingerTimeout, 1)
 	c.mu.Lock()
 }

@@ -87,7 +87,7 @@ func (u fakeUsers) Authenticate(_ context.Context, _ netip.Addr, user string, pa
 	return auth.ErrBadCredentials
 }
 
-func withLogin(user, password string) func(*packet.Connect) {
+func withCredentials(user, password string) func(*packet.Connect) {
 	return func(p *packet.Connect) {
 		p.HasUserName, p.UserName = user != "", []byte(user)
 		p.HasPassword, p.Password = user != "", []byte(password)
@@ -103,15 +103,15 @@ func TestUsers(t *testing.T) {
 		want      packet.Reason
 		want311   packet.Reason
 	}{
-		{"right password", fakeUsers{}, false, withLogin("eve", "secret"), 0, 0},
-		{"wrong password", fakeUsers{}, false, withLogin("eve", "guess"), packet.BadUserNameOrPassword, 4},
-		{"wrong password where anonymous is allowed", fakeUsers{}, true, withLogin("eve", "guess"), packet.BadUserNameOrPassword, 4},
-		{"no user on loopback with users", fakeUsers{}, false, withLogin("", ""), packet.NotAuthorized, 5},
-		{"no user where anonymous is allowed", fakeUsers{}, true, withLogin("", ""), 0, 0},
+		{"right password", fakeUsers{}, false, withCredentials("eve", "secret"), 0, 0},
+		{"wrong password", fakeUsers{}, false, withCredentials("eve", "guess"), packet.BadUserNameOrPassword, 4},
+		{"wrong password where anonymous is allowed", fakeUsers{}, true, withCredentials("eve", "guess"), packet.BadUserNameOrPassword, 4},
+		{"no user on loopback with users", fakeUsers{}, false, withCredentials("", ""), packet.NotAuthorized, 5},
+		{"no user where anonymous is allowed", fakeUsers{}, true, withCredentials("", ""), 0, 0},
 		{"empty user name where anonymous is allowed", fakeUsers{}, true, asUser(""), 0, 0},
 		{"empty user name with users", fakeUsers{}, false, asUser(""), packet.BadUserNameOrPassword, 4},
-		{"any user without an Authenticator", nil, false, withLogin("any", "thing"), 0, 0},
-		{"busy Authenticator", fakeUsers{busy: true}, false, withLogin("eve", "secret"), packet.ServerBusy, 3},
+		{"any user without an Authenticator", nil, false, withCredentials("any", "thing"), 0, 0},
+		{"busy Authenticator", fakeUsers{busy: true}, false, withCredentials("eve", "secret"), packet.ServerBusy, 3},
 	} {
 		for i, v := range versions {
 			t.Run(fmt.Sprint(tc.name, " ", v), func(t *testing.T) {
@@ -128,12 +128,12 @@ func TestUsers(t *testing.T) {
 	}
 }
 
-// A connection whose CONNECT is incomplete after ConnectTime is closed and reported, even if bytes are still
+// A connection whose CONNECT is incomplete after ConnectTimeout is closed and reported, even if bytes are still
 // arriving.
 func TestConnectDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const connectTime = 5 * time.Second
-		g := start(t, inMemory, func(c *setup) { c.Limits.ConnectTime = connectTime })
+		g := start(t, inMemory, func(c *setup) { c.Limits.ConnectTimeout = connectTime })
 		g.dial(packet.V311).nc.Close() // like a health check: not reported
 		silent, slow := g.dial(packet.V311), g.dial(packet.V311)
 		var sending sync.WaitGroup
@@ -156,7 +156,7 @@ func TestConnectDeadline(t *testing.T) {
 	})
 }
 
-// A client without a keep alive may stay idle forever. ConnectTime no longer applies after the CONNECT.
+// A client without a keep alive may stay idle forever. ConnectTimeout no longer applies after the CONNECT.
 func TestIdleWithoutKeepAlive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := start(t, inMemory).connect(packet.V311, "dev")
@@ -202,12 +202,12 @@ func TestKeepAliveWhileWindowIsFull(t *testing.T) {
 // failingListener is a listener whose first few calls to Accept fail for lack of file descriptors.
 type failingListener struct {
 	net.Listener
-	left int // number of calls that will still fail
+	failures int // number of calls that will still fail
 }
 
 func (f *failingListener) Accept() (net.Conn, error) {
-	if f.left > 0 {
-		f.left--
+	if f.failures > 0 {
+		f.failures--
 		return nil, &net.OpError{Op: "accept", Err: syscall.EMFILE}
 	}
 	return f.Listener.Accept()
@@ -234,7 +234,7 @@ func TestAcceptContinuesAfterErrors(t *testing.T) {
 	<-done
 }
 
-func TestListenNamesUsedAddress(t *testing.T) {
+func TestListenReportsAddressInUse(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -249,7 +249,7 @@ func TestListenNamesUsedAddress(t *testing.T) {
 	}
 }
 
-// After shutdown or DisconnectClients, a connection is closed once its client has its acks, or after StopTime
+// After shutdown or DisconnectClients, a connection is closed once its client has its acks, or after StopTimeout
 // if nothing is committed. No DISCONNECT is sent; see mustReconnect. After DisconnectClients, the client can
 // resume its session on the same gateway.
 func TestStopWaitsForAcks(t *testing.T) {
@@ -257,7 +257,7 @@ func TestStopWaitsForAcks(t *testing.T) {
 	forVersions(t, func(t *testing.T, v packet.Version) {
 		for _, tc := range []struct{ stops, commits bool }{{true, true}, {true, false}, {false, true}, {false, false}} {
 			synctest.Test(t, func(t *testing.T) {
-				g := start(t, inMemory, func(c *setup) { c.Limits.ReceiveMaximum, c.Limits.StopTime = 1, stopTime })
+				g := start(t, inMemory, func(c *setup) { c.Limits.ReceiveMaximum, c.Limits.StopTimeout = 1, stopTime })
 				c, _ := g.resume(v, "dev")
 				g.dial(v) // sends no CONNECT
 				c.publish("a", 1, 1)

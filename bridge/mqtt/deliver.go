@@ -14,19 +14,19 @@ import (
 // deliveries holds the unsent and unacknowledged messages for one subscriber. It is guarded by conn.mu,
 // except for reader, which never changes.
 type deliveries struct {
-	reader   *fanout.Reader
-	queue    []queued
-	first    [1]queued          // backs a short queue, so that a subscriber that keeps up causes no allocation
-	bytes    int                // size of the messages in queue
-	own      int                // memory used by queue, excluding messages shared with other queues
-	reserved int                // from memory.queues; see reserve
-	isBehind bool               // Deliver has rejected a message, so the reader must be resumed
-	resumeAt int                // the queue length at which to resume it
-	shared   map[uint16]queued  // the deliveries in unacked that belong to shared subscriptions, by packet ID
-	unacked  []session.Delivery // QoS 1 and 2 deliveries, in send order
-	old      map[uint16]bool    // packet IDs of retained and redelivered messages in unacked; the reader may be behind them
-	unsent   []session.Delivery // unacknowledged deliveries from earlier connections that have yet to be resent; see resend
-	lastID   uint16
+	reader     *fanout.Reader
+	queue      []queued
+	first      [1]queued          // backs a short queue, so that a subscriber that keeps up causes no allocation
+	bytes      int                // size of the messages in queue
+	ownBytes   int                // memory used by queue, excluding messages shared with other queues
+	reserved   int                // from memory.queues; see reserve
+	behind     bool               // Deliver has rejected a message, so the reader must be resumed
+	resumeAt   int                // the queue length at which to resume it
+	shared     map[uint16]queued  // the deliveries in unacked that belong to shared subscriptions, by packet ID
+	unacked    []session.Delivery // QoS 1 and 2 deliveries, in send order
+	outOfOrder map[uint16]bool    // packet IDs of retained and redelivered messages in unacked; the reader may be behind them
+	unsent     []session.Delivery // unacknowledged deliveries from earlier connections that have yet to be resent; see resend
+	lastID     uint16
 
 	hasSession bool // the session outlives the connection
 	held       held
@@ -39,11 +39,11 @@ type deliveries struct {
 
 // queued is an unsent delivery.
 type queued struct {
-	message  *record.Message // only a stub if large is set
-	delivery fanout.Delivery
-	large    *largePacket     // nil if the message is copied to the output
-	command  *outgoingCommand // nil for ordinary messages and for observers' copies
-	isCommon bool             // the message is accounted for once across all queues that hold it
+	message    *record.Message // only a stub if large is set
+	delivery   fanout.Delivery
+	large      *largePacket     // nil if the message is copied to the output
+	command    *outgoingCommand // nil for ordinary messages and for observers' copies
+	refCounted bool             // the message is accounted for once across all queues that hold it
 }
 
 // queuedBytes is the size of a queued value, including its share of the queue's spare capacity.
@@ -54,7 +54,7 @@ func (q *queued) ownBytes() int {
 	switch {
 	case q.large != nil:
 		return record.Overhead + len(q.message.Topic)
-	case q.isCommon:
+	case q.refCounted:
 		return queuedBytes
 	}
 	return q.message.Size
@@ -62,7 +62,7 @@ func (q *queued) ownBytes() int {
 
 // Deliver implements fanout.Subscriber. It queues m unless the queue is full. It may be called from any
 // goroutine.
-func (c *conn) Deliver(m *record.Message, delivery fanout.Delivery) (taken bool) {
+func (c *conn) Deliver(m *record.Message, delivery fanout.Delivery) (accepted bool) {
 	if delivery.Share == nil && !c.mayReceive(m.Topic) { // Fits has already checked this for shared subscriptions
 		return true
 	}
@@ -73,7 +73,7 @@ func (c *conn) Deliver(m *record.Message, delivery fanout.Delivery) (taken bool)
 		return false
 	}
 	if len(d.queue) > 0 && (len(d.queue) >= c.s.limits.QueueMessages || d.bytes+m.Size > maxQueueBytes) {
-		d.noteFull()
+		d.markFull()
 		return false
 	}
 	a := c.admit(m, delivery)
@@ -85,7 +85,7 @@ func (c *conn) Deliver(m *record.Message, delivery fanout.Delivery) (taken bool)
 	}
 	q, ok := c.newQueued(a.Message, delivery)
 	if !ok {
-		d.noteFull()
+		d.markFull()
 		return false
 	}
 	q.command = a.outgoing(delivery)
@@ -94,28 +94,28 @@ func (c *conn) Deliver(m *record.Message, delivery fanout.Delivery) (taken bool)
 		d.first[0] = queued{} // append has copied it
 	}
 	d.bytes += m.Size
-	d.own += q.ownBytes()
+	d.ownBytes += q.ownBytes()
 	c.fillOutput()
 	return true
 }
 
-// noteFull records that Deliver had no space for a message.
-func (d *deliveries) noteFull() {
-	d.isBehind, d.resumeAt = true, len(d.queue)/2
+// markFull records that Deliver had no space for a message.
+func (d *deliveries) markFull() {
+	d.behind, d.resumeAt = true, len(d.queue)/2
 	if d.commands != nil {
-		d.commands.gate.NoteFull()
+		d.commands.gate.MarkFull()
 	}
 }
 
 // newQueued reserves the memory for a delivery. If the subscriber has no pending output, it can fail only for
 // a message that has no record. mu must be held.
 func (c *conn) newQueued(m *record.Message, delivery fanout.Delivery) (q queued, ok bool) {
-	q = queued{message: m, delivery: delivery, isCommon: len(c.deliveries.queue) > 0} // the first one is usually sent immediately
+	q = queued{message: m, delivery: delivery, refCounted: len(c.deliveries.queue) > 0} // the first one is usually sent immediately
 	canCopy := m.Size <= maxCopiedBytes && c.reserve(q.ownBytes())
-	if canCopy && (!q.isCommon || c.s.holdCommon(m)) {
+	if canCopy && (!q.refCounted || c.s.refMessage(m)) {
 		return q, true
 	}
-	if m.Size <= freeBytes || !c.reserve(record.Overhead) {
+	if m.Size <= unreservedBytes || !c.reserve(record.Overhead) {
 		return q, false
 	}
 	p := c.newLargePacket(m, delivery)
@@ -125,9 +125,9 @@ func (c *conn) newQueued(m *record.Message, delivery fanout.Delivery) (q queued,
 	return queued{message: p.stub, delivery: delivery, large: p}, true
 }
 
-// holdCommon records that one more queue holds m. The first queue reserves m's memory, and holdCommon returns
+// refMessage records that one more queue holds m. The first queue reserves m's memory, and refMessage returns
 // false if that fails. A message is offered to all subscribers by a single goroutine.
-func (s *Server) holdCommon(m *record.Message) bool {
+func (s *Server) refMessage(m *record.Message) bool {
 	if m.Queues.Add(1) > 1 || s.memory.queues.Reserve(m.Size) {
 		return true
 	}
@@ -135,24 +135,24 @@ func (s *Server) holdCommon(m *record.Message) bool {
 	return false
 }
 
-// releaseCommon undoes holdCommon when q leaves its queue.
-func (s *Server) releaseCommon(q *queued) {
-	if q.isCommon && q.message.Queues.Add(-1) == 0 {
+// unrefMessage undoes refMessage when q leaves its queue.
+func (s *Server) unrefMessage(q *queued) {
+	if q.refCounted && q.message.Queues.Add(-1) == 0 {
 		s.memory.queues.Release(q.message.Size)
 	}
 }
 
-// freeBytes is how much a subscriber may have in its queue and output without reserving memory. It keeps
+// unreservedBytes is how much a subscriber may have in its queue and output without reserving memory. It keeps
 // deliveries flowing when slow subscribers have exhausted memory.queues. Beyond that, memory is reserved in
 // steps of this size.
-const freeBytes = 4 << 10
+const unreservedBytes = 4 << 10
 
 // reserve adjusts the reserved memory to cover the queue and the output, plus more additional bytes. It
 // returns false if there is not enough memory. mu must be held.
 func (c *conn) reserve(more int) bool {
 	d := c.deliveries
-	size := d.own + c.output.ownBytes() + d.held.ownBytes() + more
-	wanted := max(0, size-1) / freeBytes * freeBytes * c.copies
+	size := d.ownBytes + c.output.ownBytes() + d.held.ownBytes() + more
+	wanted := max(0, size-1) / unreservedBytes * unreservedBytes * c.copies
 	switch {
 	case wanted < d.reserved:
 		c.s.memory.queues.Release(d.reserved - wanted)
@@ -169,7 +169,7 @@ func (c *conn) releaseDeliveries() {
 	d := c.deliveries
 	for _, q := range d.queue {
 		c.s.large.release(q.large)
-		c.s.releaseCommon(&q)
+		c.s.unrefMessage(&q)
 	}
 	c.s.memory.queues.Release(d.reserved + d.aliasBytes)
 	c.deliveries = nil
@@ -204,14 +204,14 @@ func (c *conn) fillOutput() {
 		if q.delivery.QoS > 0 && len(d.unacked) >= c.clientLimits.receiveMaximum {
 			break
 		}
-		hasMemory := !q.isCommon || c.reserve(q.message.Size)
-		if !hasMemory && c.unwritten() > 0 && c.unwritten()+q.message.Size > freeBytes {
+		hasMemory := !q.refCounted || c.reserve(q.message.Size)
+		if !hasMemory && c.unwritten() > 0 && c.unwritten()+q.message.Size > unreservedBytes {
 			break
 		}
 		d.bytes -= q.message.Size
-		d.own -= q.ownBytes()
-		c.s.releaseCommon(&q)
-		if !hasMemory && q.message.Size > freeBytes {
+		d.ownBytes -= q.ownBytes()
+		c.s.unrefMessage(&q)
+		if !hasMemory && q.message.Size > unreservedBytes {
 			q.large = c.newLargePacket(q.message, q.delivery)
 		}
 		if c.mayReceive(q.message.Topic) { // the ACL may have changed while the message was queued
@@ -226,8 +226,8 @@ func (c *conn) fillOutput() {
 	if len(d.queue) == 0 {
 		d.queue = d.first[:0]
 	}
-	if d.isBehind && len(d.queue) <= d.resumeAt {
-		d.isBehind = false
+	if d.behind && len(d.queue) <= d.resumeAt {
+		d.behind = false
 		d.reader.Resume()
 	}
 }
@@ -267,13 +267,13 @@ func (c *conn) send(q queued) (id uint16) {
 
 // addUnacked tracks a delivery until it is acknowledged. outOfOrder is true for retained and redelivered
 // messages.
-func (d *deliveries) addUnacked(u session.Delivery, old bool) {
+func (d *deliveries) addUnacked(u session.Delivery, outOfOrder bool) {
 	d.unacked = append(d.unacked, u)
-	if old {
-		if d.old == nil {
-			d.old = map[uint16]bool{}
+	if outOfOrder {
+		if d.outOfOrder == nil {
+			d.outOfOrder = map[uint16]bool{}
 		}
-		d.old[u.PacketID] = true
+		d.outOfOrder[u.PacketID] = true
 	}
 }
 
@@ -295,10 +295,10 @@ func (f *publishFlags) publish(m *record.Message) packet.Publish {
 
 // writePublish appends the PUBLISH for q to the output. It returns false if the packet is too large for the
 // client. mu must be held.
-func (c *conn) writePublish(q queued, id uint16, isDup bool) bool {
-	m, flags := q.message, publishFlags{q.delivery.QoS, q.delivery.Retain, isDup, id, q.delivery.IDs}
+func (c *conn) writePublish(q queued, id uint16, dup bool) bool {
+	m, flags := q.message, publishFlags{q.delivery.QoS, q.delivery.Retain, dup, id, q.delivery.IDs}
 	if l := q.large; l != nil {
-		if l.size > c.clientLimits.packetBytes {
+		if l.size > c.clientLimits.maxPacketSize {
 			c.s.count.deliveryDropped.Inc()
 			c.s.large.release(l)
 			return false
@@ -314,16 +314,16 @@ func (c *conn) writePublish(q queued, id uint16, isDup bool) bool {
 		p.Properties.SetNumber(packet.TopicAlias, alias)
 	}
 	size := p.Size(c.version)
-	if size > c.clientLimits.packetBytes {
+	if size > c.clientLimits.maxPacketSize {
 		c.s.count.deliveryDropped.Inc()
 		return false
 	}
-	if alias == 0 && size+aliasBytes <= c.clientLimits.packetBytes {
+	if alias == 0 && size+aliasBytes <= c.clientLimits.maxPacketSize {
 		c.addAlias(&p, m.Topic)
 	}
 	b := c.openDelivery(p.QoS)
 	if len(b.b)+size > cap(b.b) { // append would grow it in many small steps
-		b.b = append(make([]byte, 0, max(len(b.b)+size, min(2*cap(b.b), deliverHigh+size))), b.b...)
+		b.b = append(make([]byte, 0, max(len(b.b)+size, min(2*cap(b.b), outputHighWater+size))), b.b...)
 	}
 	b.b = p.AppendTo(b.b, c.version)
 	return true
@@ -336,7 +336,7 @@ const aliasBytes = 4
 // are never reassigned. mu must be held.
 func (c *conn) addAlias(p *packet.Publish, topic string) {
 	d := c.deliveries
-	if len(d.aliases) >= c.clientLimits.aliases || !c.s.memory.queues.Reserve(len(topic)) {
+	if len(d.aliases) >= c.clientLimits.maxAliases || !c.s.memory.queues.Reserve(len(topic)) {
 		return
 	}
 	if d.aliases == nil {
@@ -364,10 +364,10 @@ func (d *deliveries) find(id uint16) int {
 	return slices.IndexFunc(d.unacked, func(u session.Delivery) bool { return u.PacketID == id })
 }
 
-// receivedBefore handles a PUBREC for a delivery from an earlier connection that has not been resent yet. It
+// handleEarlyPubrec handles a PUBREC for a delivery from an earlier connection that has not been resent yet. It
 // returns false if there is no such delivery. Some clients send the PUBREC only after reconnecting. If they
 // then received the PUBLISH again after the PUBREL, they would treat it as a new message.
-func (c *conn) receivedBefore(p *packet.Ack) bool {
+func (c *conn) handleEarlyPubrec(p *packet.Ack) bool {
 	d := c.deliveries
 	if d == nil {
 		return false
@@ -379,8 +379,8 @@ func (c *conn) receivedBefore(p *packet.Ack) bool {
 	return i >= 0
 }
 
-// acked handles a client's acknowledgment of a delivery.
-func (c *conn) acked(t packet.Type, body []byte) error {
+// handleAck handles a client's acknowledgment of a delivery.
+func (c *conn) handleAck(t packet.Type, body []byte) error {
 	var p packet.Ack
 	if err := p.Decode(c.version, body); err != nil {
 		return err
@@ -392,7 +392,7 @@ func (c *conn) acked(t packet.Type, body []byte) error {
 		i = d.find(p.PacketID)
 	}
 	if i < 0 {
-		if t == packet.TypePubrec && !c.receivedBefore(&p) {
+		if t == packet.TypePubrec && !c.handleEarlyPubrec(&p) {
 			c.ack(packet.TypePubrel, p.PacketID, packet.PacketIdentifierNotFound)
 		}
 		return nil
@@ -414,7 +414,7 @@ func (c *conn) acked(t packet.Type, body []byte) error {
 	}
 	d.unacked = slices.Delete(d.unacked, i, i+1)
 	d.endShared(p.PacketID)
-	delete(d.old, p.PacketID)
+	delete(d.outOfOrder, p.PacketID)
 	c.refill()
 	return nil
 }

@@ -18,14 +18,14 @@ import (
 type committingAppender struct {
 	*store
 	mu      sync.Mutex
-	waiting []uncommitted
+	pending []uncommitted
 }
 
 func (c *committingAppender) Append(_ context.Context, p metadata.PartitionID, r *batch.Record, done ingest.Completion, seq uint64) error {
 	record := copyRecord(r)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.waiting = append(c.waiting, uncommitted{p, record, done, seq})
+	c.pending = append(c.pending, uncommitted{p, record, done, seq})
 	return nil
 }
 
@@ -38,8 +38,8 @@ func (c *committingAppender) run(ctx context.Context) {
 		case <-ctx.Done():
 		}
 		c.mu.Lock()
-		records := c.waiting
-		c.waiting = nil
+		records := c.pending
+		c.pending = nil
 		c.mu.Unlock()
 		c.finish(records)
 	}

@@ -20,13 +20,13 @@ type activity struct {
 
 	messages   atomic.Int64  // count at the last update
 	levelsSeen atomic.Uint32 // levels at the last update
-	seen       atomic.Int64  // time of the last update, in ns since Server.began
+	seen       atomic.Int64  // time of the last update, in ns since Server.startTime
 	rateSince  atomic.Uint64 // the encoded mark from which the rate is measured
 }
 
 // mark is a message count at a point in time.
 type mark struct {
-	at       uint32 // seconds since Server.began
+	at       uint32 // seconds since Server.startTime
 	messages uint32 // the low bits of activity.count
 }
 
@@ -36,7 +36,7 @@ func (m mark) encode() uint64 { return uint64(m.at)<<32 | uint64(m.messages) }
 // longer if the client is quiet.
 const rateInterval = 30 * time.Second
 
-// update is called after the packets of a read have been handled. now is the time since Server.began.
+// update is called after the packets of a read have been handled. now is the time since Server.startTime.
 func (a *activity) update(now time.Duration) {
 	a.levelsSeen.Store(a.levels)
 	a.messages.Store(a.count)
@@ -81,8 +81,8 @@ func (s *Server) Devices() iter.Seq[status.Device] {
 				return
 			}
 		}
-		if away, ok := s.sessions.(session.Lister); ok {
-			for a := range away.OfflineClients() {
+		if offline, ok := s.sessions.(session.Lister); ok {
+			for a := range offline.OfflineClients() {
 				d := status.Device{Client: a.Client, User: a.User}
 				if a.OfflineFor >= 0 {
 					d.Seen = now.Add(-a.OfflineFor)
@@ -97,7 +97,7 @@ func (s *Server) Devices() iter.Seq[status.Device] {
 
 // device returns c's entry for Devices. After authentication it may be called from any goroutine.
 func (c *conn) device(now time.Time) status.Device {
-	elapsed := now.Sub(c.s.began)
+	elapsed := now.Sub(c.s.startTime)
 	return status.Device{Client: c.client, User: c.user, Address: c.address(), Connected: true, Messages: c.activity.messages.Load(),
 		QoS: c.activity.qos(), Rate: c.activity.rate(elapsed), Seen: now.Add(time.Duration(c.activity.seen.Load()) - elapsed).UTC()}
 }

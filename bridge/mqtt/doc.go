@@ -26,7 +26,7 @@
 // A listener can use TLS and WebSocket; see listener.open. A client authenticates with a password or a
 // certificate, and [auth.Access] determines which topics its user may publish to and receive. Client IDs are
 // scoped by user, so no user can end, read or block another user's session; see clientid.go. A connection is
-// closed when its user, password or certificate stops being valid; see [auth.Login].
+// closed when its user, password or certificate stops being valid; see [auth.Credentials].
 //
 // # Problems
 //
@@ -50,7 +50,7 @@
 // Subscribers receive committed records; see package fanout. A slow subscriber catches up from disk and does
 // not delay publishers. A resumed session receives its unfinished deliveries first. Large messages are shared
 // between subscribers; see large.go. Timeouts are measured from the most recent progress; see
-// conn.noteProgress and package progress.
+// conn.updateProgress and package progress.
 //
 // # Limits
 //

@@ -41,11 +41,11 @@ import (
 
 // Errors that stop serve, in addition to *packet.Error.
 var (
-	errEnded    = errors.New("the connection was ended") // see conn.end
-	errStopping = errors.New("the server is shutting down or disconnecting its clients")
-	errLeft     = errors.New("the client sent DISCONNECT")
-	errLeftWill = errors.New("the client sent DISCONNECT with will message")
-	errIdle     = errors.New("the connection is idle") // it resumes on another goroutine; see idle and queueSubscribe
+	errEnded              = errors.New("the connection was ended") // see conn.end
+	errStopping           = errors.New("the server is shutting down or disconnecting its clients")
+	errDisconnect         = errors.New("the client sent DISCONNECT")
+	errDisconnectWithWill = errors.New("the client sent DISCONNECT with will message")
+	errIdle               = errors.New("the connection is idle") // it resumes on another goroutine; see idle and queueSubscribe
 )
 
 // end starts tearing down the connection, without blocking. serve then stops reading, sends the reason and
@@ -62,12 +62,12 @@ func (c *conn) endLocked(r packet.Reason, reason string) {
 	if c.ended.Load() {
 		return
 	}
-	c.reason, c.why = r, reason
+	c.reason, c.detail = r, reason
 	c.ended.Store(true)
 	c.changed.Broadcast()
 	c.cancel()
 	c.wake()
-	c.net.SetWriteDeadline(time.Now().Add(c.s.limits.WriteTime)) // from now on, progress does not extend the deadline
+	c.net.SetWriteDeadline(time.Now().Add(c.s.limits.WriteTimeout)) // from now on, progress does not extend the deadline
 	if r.Failed() && r != packet.ServerShuttingDown {
 		c.s.limiter.Warn("mqtt: client disconnected: "+r.String(), "client", c.client, "user", displayName(c.user), "remote", c.net.RemoteAddr().String(), "reason", reason)
 	}
@@ -76,7 +76,7 @@ func (c *conn) endLocked(r packet.Reason, reason string) {
 // killLocked closes the connection immediately, without a DISCONNECT. mu must be held.
 func (c *conn) killLocked(r packet.Reason, reason string) {
 	c.endLocked(r, reason)
-	c.silent = true
+	c.skipDisconnect = true
 	c.net.Close()
 }
 
@@ -117,15 +117,15 @@ func (c *conn) finish(err error) {
 	c.s.releaseID(c)
 	c.s.count.disconnects(c.reason).Inc()
 	successor := c.successor.Load()
-	isOther := c.reason == packet.SessionTakenOver && !hasLeft(c.net) // the successor may be a different device
+	maybeOtherDevice := c.reason == packet.SessionTakenOver && !closedByClient(c.net) // the successor may be a different device
 	closed := c.close()
-	if isOther {
-		sharesID := closed || successor != nil && c.hasReturned(successor)
+	if maybeOtherDevice {
+		sharesID := closed || successor != nil && c.alternatesWith(successor)
 		if sharesID {
 			c.reportSharedID(successor)
 		}
 	}
-	c.s.forget(c)
+	c.s.removeConn(c)
 	if unsettled != nil {
 		c.settleUnsettled(unsettled)
 	}
@@ -133,22 +133,22 @@ func (c *conn) finish(err error) {
 
 // awaitLastAcks waits for the client's records to be committed, so that they are not stored a second time:
 // either the client gets their acks, or the session holds their packet IDs. During shutdown it waits for up
-// to Limits.StopTime. Otherwise it waits for up to commitWait, and only after an invalid packet or if there
+// to Limits.StopTimeout. Otherwise it waits for up to commitWait, and only after an invalid packet or if there
 // are unacknowledged QoS 2 messages.
 func (c *conn) awaitLastAcks(err error) {
 	stopping := errors.Is(err, errStopping)
 	if stopping {
 		c.finishDeliveries()
-		timer := time.AfterFunc(c.s.limits.StopTime, func() { c.end(packet.ServerShuttingDown, "the gateway is shutting down") })
+		timer := time.AfterFunc(c.s.limits.StopTimeout, func() { c.end(packet.ServerShuttingDown, "the gateway is shutting down") })
 		defer timer.Stop()
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	_, broken := errors.AsType[*packet.Error](err)
+	_, isPacketErr := errors.AsType[*packet.Error](err)
 	switch {
 	case stopping:
 		c.awaitAcks(func() bool { return c.acks.Len() > 0 && !c.ended.Load() })
-	case broken || c.incoming.hasUnacked():
+	case isPacketErr || c.incoming.hasUnacked():
 		c.awaitAcksBriefly(func() bool { return c.acks.Len() > 0 })
 	}
 }
@@ -166,7 +166,7 @@ func (c *conn) finishDeliveries() {
 		h, body, err := in.Next()
 		isAck := h.Type == packet.TypePuback || h.Type == packet.TypePubrec || h.Type == packet.TypePubcomp
 		if err == nil && isAck {
-			err = c.acked(h.Type, body)
+			err = c.handleAck(h.Type, body)
 		}
 		if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) { // wake also sets a deadline
 			return
@@ -192,7 +192,7 @@ func (c *conn) awaitsPubcomp() bool {
 // a busy gateway, the new CONNECT may be handled before the old DISCONNECT. Ignoring the DISCONNECT would
 // publish the client's will and keep its session. findDisconnect returns err if there is no DISCONNECT.
 func (c *conn) findDisconnect(err error) error {
-	if !errors.Is(err, errEnded) || c.successor.Load() == nil || !c.isPlain {
+	if !errors.Is(err, errEnded) || c.successor.Load() == nil || !c.plainTCP {
 		return err
 	}
 	rest := packet.NewReader(io.MultiReader(c.in.Rest(), io.LimitReader((*unreadBytes)(c), maxUnreadBytes)), c.s.limits.PacketBytes, nil)
@@ -202,7 +202,7 @@ func (c *conn) findDisconnect(err error) error {
 			return err
 		}
 		if h.Type == packet.TypeDisconnect {
-			if reason := c.disconnected(body); errors.Is(reason, errLeft) || errors.Is(reason, errLeftWill) {
+			if reason := c.handleDisconnect(body); errors.Is(reason, errDisconnect) || errors.Is(reason, errDisconnectWithWill) {
 				return reason
 			}
 			return err
@@ -230,15 +230,15 @@ func (u *unreadBytes) Read(p []byte) (n int, err error) {
 func (c *conn) setEndReason(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	switch wrong, broken := errors.AsType[*packet.Error](err); {
-	case broken:
-		c.endLocked(wrong.Reason, wrong.Detail)
+	switch perr, isPacketErr := errors.AsType[*packet.Error](err); {
+	case isPacketErr:
+		c.endLocked(perr.Reason, perr.Detail)
 	case errors.Is(err, errStopping):
 		c.endLocked(packet.ServerShuttingDown, "the gateway is shutting down")
 	case errors.Is(err, errEnded):
 	default: // DISCONNECT, EOF or a broken connection
 		c.endLocked(packet.Success, "")
-		c.silent = true
+		c.skipDisconnect = true
 	}
 }
 
@@ -283,9 +283,9 @@ func (c *conn) settleUnsettled(u *unsettledConn) {
 // closeSession ends the subscriptions and hands the session to the store. err is the reason that the
 // connection ended.
 func (c *conn) closeSession(err error) {
-	end := session.End{Expiry: c.expiry, Will: !errors.Is(err, errLeft) && !c.revoked.Load(), Stopped: errors.Is(err, errStopping), TakenOver: c.successor.Load() != nil}
+	end := session.End{Expiry: c.expiry, Will: !errors.Is(err, errDisconnect) && !c.revoked.Load(), Stopped: errors.Is(err, errStopping), TakenOver: c.successor.Load() != nil}
 	if c.expiry != 0 {
-		end.State = cmp.Or(c.state(), c.found, &session.State{})
+		end.State = cmp.Or(c.state(), c.restoring, &session.State{})
 	}
 	c.mu.Lock()
 	c.restored = false // from now on the subscriptions are incomplete
@@ -309,7 +309,7 @@ func (c *conn) closeSession(err error) {
 	c.s.sessions.Close(c.sessionKey, end)
 }
 
-// maxLinger limits how long the input of a closing connection is drained, as a multiple of Limits.LingerTime.
+// maxLinger limits how long the input of a closing connection is drained, as a multiple of Limits.LingerTimeout.
 // Before authentication, the limit is 1.
 const maxLinger = 5
 
@@ -328,21 +328,21 @@ func (c *conn) close() bool {
 	(*budget)(c).Release(c.aliasBytes)
 	c.Memory().Release(c.incoming.bytes())
 	c.mu.Lock()
-	if !c.silent {
+	if !c.skipDisconnect {
 		c.output.responses = 0 // the DISCONNECT always fits
 		if c.version == packet.V5 && !mustReconnect(c.reason) {
 			p := packet.Disconnect{Reason: c.reason}
-			c.respondWithReason(&p.Properties, c.why, func(b []byte) []byte { return p.AppendTo(b, c.version) })
+			c.respondWithReason(&p.Properties, c.detail, func(b []byte) []byte { return p.AppendTo(b, c.version) })
 		}
-		c.net.SetWriteDeadline(time.Now().Add(c.s.limits.LingerTime))
+		c.net.SetWriteDeadline(time.Now().Add(c.s.limits.LingerTimeout))
 		c.flushAndWait()
 	}
-	silent := c.silent
+	skipDisconnect := c.skipDisconnect
 	if c.resendTimer != nil {
 		c.resendTimer.Stop()
 	}
 	c.mu.Unlock()
-	closed := !silent && linger(c.net, c.s.limits.LingerTime, maxLinger)
+	closed := !skipDisconnect && linger(c.net, c.s.limits.LingerTimeout, maxLinger)
 	c.net.Close()
 	c.mu.Lock()
 	c.closed = true
@@ -359,24 +359,24 @@ func (c *conn) close() bool {
 // linger half-closes the connection, and then discards input until the client closes its side, sends nothing
 // for one quiet period, or maxPeriods such periods have passed. Closing with unread input would reset the
 // connection, and the client would lose its last acks. linger reports whether the client closed its side.
-func linger(nc net.Conn, pause time.Duration, maxPauses int) bool {
+func linger(nc net.Conn, quiet time.Duration, maxPeriods int) bool {
 	half, ok := nc.(interface{ CloseWrite() error })
 	if !ok || half.CloseWrite() != nil {
 		return false
 	}
-	_, err := io.Copy(io.Discard, lingerReader{nc, pause, time.Now().Add(time.Duration(maxPauses) * pause)})
+	_, err := io.Copy(io.Discard, lingerReader{nc, quiet, time.Now().Add(time.Duration(maxPeriods) * quiet)})
 	return err == nil
 }
 
 // lingerReader is a connection whose reads fail after a quiet period with no input, or once end has passed.
 type lingerReader struct {
 	net.Conn
-	pause time.Duration
+	quiet time.Duration
 	end   time.Time
 }
 
 func (l lingerReader) Read(b []byte) (int, error) {
-	deadline := time.Now().Add(l.pause)
+	deadline := time.Now().Add(l.quiet)
 	if deadline.After(l.end) {
 		deadline = l.end
 	}
@@ -384,8 +384,8 @@ func (l lingerReader) Read(b []byte) (int, error) {
 	return l.Conn.Read(b)
 }
 
-// forget removes a closed connection from the server.
-func (s *Server) forget(c *conn) {
+// removeConn removes a closed connection from the server.
+func (s *Server) removeConn(c *conn) {
 	c.slot.Remove()
 	s.mu.Lock()
 	defer s.mu.Unlock()

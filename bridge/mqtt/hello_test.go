@@ -55,7 +55,7 @@ func readHello(t *testing.T, input []byte) uint32 {
 	return h.recordLimit.Load()
 }
 
-func TestRecordLimitOfAHello(t *testing.T) {
+func TestClientHelloRecordLimit(t *testing.T) {
 	for extensions, want := range map[string]uint32{
 		"":                                 0,
 		"\x00\x01\x00\x01\x01":             512,

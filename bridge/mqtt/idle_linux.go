@@ -17,10 +17,10 @@ import (
 // buffer; a single goroutine waits for all of them with epoll. A connection gets a goroutine again when bytes
 // arrive, its deadline passes, or it has to be closed.
 type idle struct {
-	began time.Time
-	epoll *os.File      // nil if there are no listeners, in which case connections never go idle
-	fd    int           // epoll's descriptor
-	ended chan struct{} // closed when run returns
+	startTime time.Time
+	epoll     *os.File      // nil if there are no listeners, in which case connections never go idle
+	fd        int           // epoll's descriptor
+	done      chan struct{} // closed when run returns
 
 	mu    sync.Mutex
 	conns []idleConn    // by descriptor
@@ -30,15 +30,15 @@ type idle struct {
 
 type idleConn struct {
 	conn     *conn         // nil if no idle connection has this descriptor
-	deadline time.Duration // since idle.began; 0 for none
+	deadline time.Duration // since idle.startTime; 0 for none
 }
 
-// expiryPause is the minimum time between two scans for expired deadlines.
-const expiryPause = 50 * time.Millisecond
+// minExpiryInterval is the minimum time between two scans for expired deadlines.
+const minExpiryInterval = 50 * time.Millisecond
 
 // open creates the epoll instance. It must be called before run.
 func (i *idle) open() error {
-	i.began = time.Now()
+	i.startTime = time.Now()
 	fd, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
 	if err != nil {
 		return fmt.Errorf("mqtt: epoll: %w", err)
@@ -47,7 +47,7 @@ func (i *idle) open() error {
 		unix.Close(fd)
 		return fmt.Errorf("mqtt: epoll: %w", err)
 	}
-	i.epoll, i.fd, i.ended = os.NewFile(uintptr(fd), "epoll"), fd, make(chan struct{})
+	i.epoll, i.fd, i.done = os.NewFile(uintptr(fd), "epoll"), fd, make(chan struct{})
 	return nil
 }
 
@@ -55,7 +55,7 @@ func (i *idle) open() error {
 func (i *idle) close() {
 	if i.epoll != nil {
 		i.epoll.Close()
-		<-i.ended
+		<-i.done
 	}
 }
 
@@ -64,7 +64,7 @@ func (i *idle) close() {
 
 // run waits for events on the idle connections until close is called.
 func (i *idle) run() {
-	defer close(i.ended)
+	defer close(i.done)
 	raw, err := i.epoll.SyscallConn()
 	if err != nil {
 		return
@@ -93,15 +93,15 @@ func (i *idle) resume(events []unix.EpollEvent, s *socketWriter) {
 		i.mu.Lock()
 		c := i.take(int(e.Fd))
 		i.mu.Unlock()
-		if c != nil && !(c.respondPing(s) && i.add(c, c.deadline())) {
+		if c != nil && !(c.handleIdlePing(s) && i.add(c, c.deadline())) {
 			c.s.workers.Go(c.serve)
 		}
 	}
 }
 
-// respondPing responds to a PINGREQ. It returns false if anything else has arrived. The caller must own c.
-func (c *conn) respondPing(s *socketWriter) bool {
-	if !c.isPlain || c.router == nil {
+// handleIdlePing responds to a PINGREQ. It returns false if anything else has arrived. The caller must own c.
+func (c *conn) handleIdlePing(s *socketWriter) bool {
+	if !c.plainTCP || c.router == nil {
 		return false
 	}
 	var b [3]byte
@@ -121,28 +121,28 @@ func (c *conn) respondPing(s *socketWriter) bool {
 	c.s.count.packetsIn.Inc()
 	c.s.count.bytesIn.Add(len(pingreq))
 	now := time.Now()
-	c.noteOverdue(now)
+	c.markIfOverdue(now)
 	c.clock.lastRead = now
-	c.activity.update(now.Sub(c.s.began))
-	c.writeAtOnce(s)
+	c.activity.update(now.Sub(c.s.startTime))
+	c.writeNow(s)
 	return true
 }
 
-// isLate reports whether bytes have arrived that the gateway has been too overloaded to read, for example
+// hasLateInput reports whether bytes have arrived that the gateway has been too overloaded to read, for example
 // after a power failure. If so, they count as having been read now.
-func (c *conn) isLate(now time.Time) bool {
+func (c *conn) hasLateInput(now time.Time) bool {
 	var b [1]byte
 	if c.socket == nil || !c.read(b[:], unix.MSG_PEEK, len(b)) {
 		return false
 	}
-	if e := encryptedOf(c.net); e != nil && e.failed {
+	if e := tlsConnOf(c.net); e != nil && e.failed {
 		return false
 	}
-	c.noteOverdue(now)
+	c.markIfOverdue(now)
 	k := &c.clock
 	k.lastRead, k.idleAt = now, now.Add(idleAfter)
-	if !k.handshakeEnd.IsZero() {
-		k.handshakeEnd = now.Add(time.Second)
+	if !k.handshakeDeadline.IsZero() {
+		k.handshakeDeadline = now.Add(time.Second)
 	}
 	return true
 }
@@ -151,12 +151,12 @@ const pingreq = "\xc0\x00"
 
 // read reads into b with recvfrom, and reports whether it got want bytes. It never blocks.
 func (c *conn) read(b []byte, flags, want int) bool {
-	isThere := false
+	ok := false
 	_ = c.socket.Control(func(fd uintptr) {
 		n, _, err := unix.RawSyscall6(unix.SYS_RECVFROM, fd, uintptr(unsafe.Pointer(&b[0])), uintptr(len(b)), uintptr(flags|unix.MSG_DONTWAIT), 0, 0)
-		isThere = err == 0 && int(n) == want
+		ok = err == 0 && int(n) == want
 	})
-	return isThere
+	return ok
 }
 
 // add makes c idle. It returns false if c cannot go idle right now. If it returns true, c belongs to another
@@ -167,7 +167,7 @@ func (i *idle) add(c *conn, deadline time.Time) (added bool) {
 	}
 	at := time.Duration(0)
 	if !deadline.IsZero() {
-		at = max(1, deadline.Sub(i.began))
+		at = max(1, deadline.Sub(i.startTime))
 	}
 	if t := tcpOf(c.net); t != nil {
 		t.detach(i.fd)
@@ -240,8 +240,8 @@ func (i *idle) schedule(at time.Duration) {
 	if at == 0 || i.next != 0 && i.next <= at {
 		return
 	}
-	now := time.Since(i.began)
-	i.next = max(at, now+expiryPause)
+	now := time.Since(i.startTime)
+	i.next = max(at, now+minExpiryInterval)
 	if i.timer == nil {
 		i.timer = time.AfterFunc(i.next-now, i.expire)
 	} else {
@@ -251,7 +251,7 @@ func (i *idle) schedule(at time.Duration) {
 
 // expire passes each connection that has reached its deadline to the workers.
 func (i *idle) expire() {
-	now := time.Since(i.began)
+	now := time.Since(i.startTime)
 	var due []*conn
 	i.mu.Lock()
 	first := time.Duration(0)

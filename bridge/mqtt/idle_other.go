@@ -12,13 +12,13 @@ import (
 // config.
 type idle struct{}
 
-func (*idle) open() error               { return errors.ErrUnsupported }
-func (*idle) run()                      {}
-func (*idle) close()                    {}
-func (*idle) add(*conn, time.Time) bool { return false }
-func (*idle) wake(*conn)                {}
-func (*conn) isLate(time.Time) bool     { return false }
-func (*socketWriter) writeTo(uintptr)   {}
-func newTCPConn(nc net.Conn) net.Conn   { return nc }
-func limitUnsent(net.Conn)              {}
-func discardOnClose(net.Conn, bool)     {}
+func (*idle) open() error                 { return errors.ErrUnsupported }
+func (*idle) run()                        {}
+func (*idle) close()                      {}
+func (*idle) add(*conn, time.Time) bool   { return false }
+func (*idle) wake(*conn)                  {}
+func (*conn) hasLateInput(time.Time) bool { return false }
+func (*socketWriter) writeTo(uintptr)     {}
+func newTCPConn(nc net.Conn) net.Conn     { return nc }
+func limitUnsent(net.Conn)                {}
+func discardOnClose(net.Conn, bool)       {}

@@ -86,7 +86,7 @@ func TestBytesReadLate(t *testing.T) {
 	g := start(t)
 	clientEnd, serverEnd := tcpPair(t)
 	c := newConn(g.Server, serverEnd, anonymousListener)
-	now := time.Now().Add(2 * g.limits.ConnectTime)
+	now := time.Now().Add(2 * g.limits.ConnectTimeout)
 	if err := c.checkDeadline(now); err == nil {
 		t.Error("no error for a silent client after its deadline")
 	}
@@ -94,7 +94,7 @@ func TestBytesReadLate(t *testing.T) {
 		t.Fatal(err)
 	}
 	await.True(t, func() bool { return c.checkDeadline(now) == nil }, "the arrived byte")
-	if !c.clock.handshakeEnd.After(now) {
+	if !c.clock.handshakeDeadline.After(now) {
 		t.Error("the deadline was not extended")
 	}
 }
@@ -108,7 +108,7 @@ func TestLateHandshake(t *testing.T) {
 	dialTLS := func() (*client, *conn) {
 		clientEnd, serverEnd := tcpPair(t)
 		c := newConn(g.Server, g.listeners[0].open(serverEnd), anonymousListener)
-		c.clock.handshakeEnd = time.Now()
+		c.clock.handshakeDeadline = time.Now()
 		dev := (&client{t: t, nc: clientEnd, v: packet.V5}).secure(&tls.Config{RootCAs: a.Pool})
 		go dev.nc.(*tls.Conn).Handshake()
 		await.True(t, func() bool { return c.read(make([]byte, 1), unix.MSG_PEEK, 1) }, "the first bytes")

@@ -28,12 +28,12 @@ import (
 // it could not send in time (see qos2Completion), and verifies that it still owns the client before it
 // accepts late messages (see checkNotMoved).
 
-// numbered is the Completion for the QoS 2 messages of a client with a session.
-type numbered struct{ *conn }
+// qos2Completion is the Completion for the QoS 2 messages of a client with a session.
+type qos2Completion struct{ *conn }
 
 // Withdraws implements ingest.Withdrawer. Withdrawing a message closes the connection, and the client resends
 // it.
-func (n numbered) Withdraws(stalled bool) bool {
+func (n qos2Completion) Withdraws(stalled bool) bool {
 	if stalled {
 		n.stalled.Store(true)
 	}
@@ -45,90 +45,90 @@ type incoming struct {
 	// These fields are guarded by conn.mu. Only the serving goroutine modifies reservedIDs, next and
 	// searchStarts, so it may read them without the lock.
 	ids          map[uint16]exchange // by packet ID, from PUBLISH to PUBREL
-	room         int                 // number of packet IDs for which memory is reserved
+	reservedIDs  int                 // number of packet IDs for which memory is reserved
 	next         uint32              // number of the next message
-	confirmed    uint32              // number of the first unacknowledged message
+	firstUnacked uint32              // number of the first unacknowledged message
 	mayBeStored  bool                // unacknowledged messages may be in the log, after a failed commit or an interrupted search
 	searchStarts searchStarts        // for the records of unacknowledged messages
-	hasExceeded  bool                // the client has exceeded the Receive Maximum; see finishReleases
+	exceededMax  bool                // the client has exceeded the Receive Maximum; see finishReleases
 
 	// Only the serving goroutine uses these fields.
 	nextStarts  searchStarts // replaces searchStarts once all messages numbered below nextFrom are acknowledged
 	nextFrom    uint32
 	released    []uint16      // packet IDs of PUBRELs that are waiting for their PUBCOMP
-	saveRetryAt time.Duration // since Server.began; after an error, no save is attempted before this time
+	saveRetryAt time.Duration // since Server.startTime; after an error, no save is attempted before this time
 }
 
 // exchange is a QoS 2 message that the client has not released.
 type exchange struct {
-	content uint32 // see session.Received
-	stored  bool   // the record is committed
+	checksum uint32 // see session.Received
+	stored   bool   // the record is committed
 }
 
 // searchStarts holds the offsets at which the search for packet IDs starts after a crash.
 type searchStarts map[metadata.PartitionID]int64
 
 const (
-	idsFree         = 1024 // packet IDs per client that need no memory reservation
+	unreservedIDs   = 1024 // packet IDs per client that need no memory reservation
 	idsStep         = 1024
 	idBytes         = 16
 	maxSearchStarts = 256 // partitions per client; messages in further partitions may be stored twice after a crash
 
-	saveTime  = 2 * time.Second  // for saving the session; when it expires, PUBCOMP is sent anyway
-	saveRetry = 30 * time.Second // backoff after a failed save
+	saveTimeout    = 2 * time.Second  // for saving the session; when it expires, PUBCOMP is sent anyway
+	saveRetryDelay = 30 * time.Second // backoff after a failed save
 
-	// settleTime is the time allowed for a failed gateway's records to reach the other replicas.
-	settleTime = time.Second
-	// recoverTime limits the search for packet IDs. Messages that have not been found by then may be stored
+	// settleDelay is the time allowed for a failed gateway's records to reach the other replicas.
+	settleDelay = time.Second
+	// recoverTimeout limits the search for packet IDs. Messages that have not been found by then may be stored
 	// twice.
-	recoverTime = 20 * time.Second
+	recoverTimeout = 20 * time.Second
 )
 
-func (in *incoming) startAt(number uint32) { in.next, in.confirmed = number, number }
+func (in *incoming) startAt(number uint32) { in.next, in.firstUnacked = number, number }
 
 // hasUnacked reports whether there may be records whose packet IDs are not in the session.
-func (in *incoming) hasUnacked() bool { return in.mayBeStored || in.next != in.confirmed }
+func (in *incoming) hasUnacked() bool { return in.mayBeStored || in.next != in.firstUnacked }
 
 // bytes returns the size of the reserved memory.
-func (in *incoming) bytes() int { return in.room * idBytes }
+func (in *incoming) bytes() int { return in.reservedIDs * idBytes }
 
 // beginExchange registers a new message, whose number is next-1 after the call. mu must be held.
 func (c *conn) beginExchange(p *packet.Publish) error {
 	in := &c.incoming
-	if len(in.ids) >= idsFree+in.room {
+	if len(in.ids) >= unreservedIDs+in.reservedIDs {
 		if !c.Memory().Reserve(idsStep * idBytes) {
 			return packet.ErrNoMemory
 		}
-		in.room += idsStep
+		in.reservedIDs += idsStep
 	}
 	if in.ids == nil {
 		in.ids = map[uint16]exchange{}
 	}
-	if len(in.ids) >= c.s.limits.ReceiveMaximum && c.version == packet.V5 && c.isNew {
-		in.hasExceeded = true
+	if len(in.ids) >= c.s.limits.ReceiveMaximum && c.version == packet.V5 && c.cleanStart {
+		in.exceededMax = true
 	}
-	in.ids[p.PacketID] = exchange{content: contentOf(p.Topic, p.Payload)}
+	in.ids[p.PacketID] = exchange{checksum: contentChecksum(p.Topic, p.Payload)}
 	in.next++
 	return nil
 }
 
-// confirm records the result of a message. conn.mu must be held.
-func (in *incoming) confirm(a Ack, v packet.Version) {
+// acknowledge records the result of a message. conn.mu must be held.
+func (in *incoming) acknowledge(a Ack, v packet.Version) {
 	if a.Deferred || a.Reason.Failed() && v == packet.V5 {
 		delete(in.ids, a.PacketID)
 	} else {
-		in.ids[a.PacketID] = exchange{in.ids[a.PacketID].content, true}
+		in.ids[a.PacketID] = exchange{in.ids[a.PacketID].checksum, true}
 	}
 	in.mayBeStored = in.mayBeStored || a.MayBeStored
 	if !in.mayBeStored {
-		in.confirmed++
+		in.firstUnacked++
 	}
 }
 
-// pubrel handles a PUBREL, which ends a QoS 2 exchange. An unknown packet ID gets a PUBCOMP too, so that the
+// handlePubrel handles a PUBREL, which ends a QoS 2 exchange. An unknown packet ID gets a PUBCOMP too, so that the
 // client can finish the exchange. In a resumed session that PUBCOMP reports success, because the original one
 // may have been lost, and reason code 0x92 would make MQTT.js report a stored message as lost.
-func (c *conn) pubrel(body []byte) error {
+func (c *conn) handlePubrel(body []byte) error {
 	var p packet.Ack
 	if err := p.Decode(c.version, body); err != nil {
 		return err
@@ -140,7 +140,7 @@ func (c *conn) pubrel(body []byte) error {
 	switch {
 	case !known:
 		reason := packet.Success
-		if c.isNew {
+		if c.cleanStart {
 			reason = packet.PacketIdentifierNotFound
 		}
 		c.ack(packet.TypePubcomp, p.PacketID, reason)
@@ -174,7 +174,7 @@ func (c *conn) finishReleases() {
 		c.ack(packet.TypePubcomp, id, packet.Success)
 	}
 	in.released = in.released[:0]
-	if in.hasExceeded && len(in.ids) == 0 && c.acks.Len() == 0 {
+	if in.exceededMax && len(in.ids) == 0 && c.acks.Len() == 0 {
 		c.endLocked(packet.ReceiveMaximumExceeded, "it had more QoS 2 messages in flight than the Receive Maximum")
 	}
 }
@@ -183,11 +183,11 @@ func (c *conn) finishReleases() {
 // message may be stored twice, or a new message with the same content and packet ID as an old one may be
 // mistaken for a duplicate.
 func (c *conn) saveSession() {
-	if time.Since(c.s.began) < c.incoming.saveRetryAt {
+	if time.Since(c.s.startTime) < c.incoming.saveRetryAt {
 		return
 	}
-	if err := c.saveWithin(saveTime); err != nil {
-		c.incoming.saveRetryAt = time.Since(c.s.began) + saveRetry
+	if err := c.saveWithin(saveTimeout); err != nil {
+		c.incoming.saveRetryAt = time.Since(c.s.startTime) + saveRetryDelay
 		c.s.limiter.Warn("mqtt: failed to save a session; QoS 2 messages may be stored twice if this gateway fails", "client", c.client, "error", err)
 	}
 }
@@ -196,13 +196,13 @@ func (c *conn) saveSession() {
 // unplugged, a gateway may read messages that the client has already resent to another gateway, and they
 // would be stored twice.
 func (c *conn) checkNotMoved() error {
-	if !c.clock.isOverdue || c.expiry == 0 {
+	if !c.clock.overdue || c.expiry == 0 {
 		return nil
 	}
-	if err := c.saveWithin(saveTime); err != nil {
+	if err := c.saveWithin(saveTimeout); err != nil {
 		return &packet.Error{Reason: packet.ServerBusy, Detail: "its QoS 2 messages were read late, and it may have sent them to another gateway: " + err.Error()}
 	}
-	c.clock.isOverdue = false
+	c.clock.overdue = false
 	return nil
 }
 
@@ -234,7 +234,7 @@ func (c *conn) addSearchStart(d *destination) {
 func (c *conn) advanceSearchStarts() {
 	in := &c.incoming
 	c.mu.Lock()
-	due, next := in.nextStarts == nil || int32(in.confirmed-in.nextFrom) >= 0, in.next
+	due, next := in.nextStarts == nil || int32(in.firstUnacked-in.nextFrom) >= 0, in.next
 	if due && in.nextStarts != nil {
 		in.searchStarts = in.nextStarts
 	}
@@ -265,10 +265,10 @@ func (s *Server) highWatermark(p metadata.PartitionID) (offset int64, ok bool) {
 func (in *incoming) save(s *session.State) {
 	for id, x := range in.ids {
 		if x.stored {
-			s.Received = append(s.Received, session.Received{PacketID: id, Content: x.content})
+			s.Received = append(s.Received, session.Received{PacketID: id, Content: x.checksum})
 		}
 	}
-	s.Number, s.Published, s.Interrupted = in.confirmed, maps.Clone(in.searchStarts), in.hasUnacked()
+	s.Number, s.Published, s.Interrupted = in.firstUnacked, maps.Clone(in.searchStarts), in.hasUnacked()
 }
 
 // restoreIncoming restores the state of the QoS 2 messages from a session.
@@ -290,7 +290,7 @@ func (c *conn) restoreIncoming(s *session.State) {
 		c.recoverIDs(s)
 		if c.checkStop() != nil { // the search was interrupted; the next connection will repeat it
 			c.mu.Lock()
-			in.confirmed, in.mayBeStored = s.Number, true
+			in.firstUnacked, in.mayBeStored = s.Number, true
 			c.mu.Unlock()
 		}
 	}
@@ -308,7 +308,7 @@ func (c *conn) awaitUnsettled(ctx context.Context) {
 
 // recoverIDs searches the logs for packet IDs that are missing from the saved session.
 func (c *conn) recoverIDs(s *session.State) {
-	ctx, cancel := context.WithTimeout(c.ctx, recoverTime)
+	ctx, cancel := context.WithTimeout(c.ctx, recoverTimeout)
 	defer cancel()
 	c.awaitUnsettled(ctx)
 	// A gateway that can save the session is connected to its site, and will find every record.
@@ -316,7 +316,7 @@ func (c *conn) recoverIDs(s *session.State) {
 		c.end(packet.ServerBusy, "its QoS 2 messages can't be recovered right now: "+err.Error())
 		return
 	}
-	_ = retry.Sleep(ctx, settleTime) // scan reports a canceled ctx
+	_ = retry.Sleep(ctx, settleDelay) // scan reports a canceled ctx
 	in := &c.incoming
 	for p, from := range s.Published {
 		c.s.awaitCommitted(ctx, p)
@@ -330,7 +330,7 @@ func (c *conn) recoverIDs(s *session.State) {
 			if in.ids == nil {
 				in.ids = map[uint16]exchange{}
 			}
-			in.ids[n.PacketID] = exchange{contentOf(record.UnsafeBytes(record.TopicOf(r)), r.Value), true}
+			in.ids[n.PacketID] = exchange{contentChecksum(record.UnsafeBytes(record.TopicOf(r)), r.Value), true}
 			if after := n.Number + 1; int32(after-in.next) > 0 {
 				in.startAt(after)
 			}
@@ -344,7 +344,7 @@ func (c *conn) recoverIDs(s *session.State) {
 // awaitCommitted waits until the records currently in a partition are committed. After a gateway failure,
 // that requires the site to remove the gateway from the ISR, and the partition to have a leader.
 func (s *Server) awaitCommitted(ctx context.Context, p metadata.PartitionID) {
-	for s.config.Available != nil && !s.config.Available(p) && retry.Sleep(ctx, settleTime) == nil {
+	for s.config.Available != nil && !s.config.Available(p) && retry.Sleep(ctx, settleDelay) == nil {
 	}
 	log, err := s.config.Logs(p)
 	if err != nil {
@@ -365,7 +365,7 @@ func (s *Server) awaitCommitted(ctx context.Context, p metadata.PartitionID) {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-func contentOf(topic, payload []byte) uint32 {
+func contentChecksum(topic, payload []byte) uint32 {
 	return crc32.Update(crc32.Checksum(topic, castagnoli), castagnoli, payload)
 }
 

@@ -32,14 +32,14 @@ type siteSessions struct {
 // nothing more.
 type gatewaySessions struct {
 	*siteSessions
-	logs      *store
-	hasFailed bool
+	logs   *store
+	failed bool
 }
 
 func (s *gatewaySessions) Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.hasFailed {
+	if s.failed {
 		return errFailed
 	}
 	return s.logs.Append(ctx, p, r, c, seq)
@@ -79,7 +79,7 @@ func (s *gatewaySessions) Seconds() int64 { return time.Now().Unix() }
 func (s *gatewaySessions) put(id string, state *session.State, open bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.hasFailed {
+	if s.failed {
 		return errFailed
 	}
 	s.saves++
@@ -102,7 +102,7 @@ type publisher struct {
 	*client
 	t        *testing.T
 	rng      *rand.Rand
-	maxIds   uint16
+	maxIDs   uint16
 	same     bool // all messages have the same payload
 	setsDup  bool // set DUP on resent messages
 	sent     int
@@ -118,7 +118,7 @@ type sentMessage struct {
 // publishNew publishes a message if a packet ID is free.
 func (p *publisher) publishNew() {
 	id := uint16(0)
-	for i := range p.maxIds { // use the lowest free ID, as some clients do
+	for i := range p.maxIDs { // use the lowest free ID, as some clients do
 		if !slices.ContainsFunc(p.inFlight, func(f sentMessage) bool { return f.id == i+1 }) {
 			id = i + 1
 			break
@@ -174,7 +174,7 @@ func (p *publisher) handleResponses() {
 // A gateway fails, or the connection breaks, at a random point between PUBLISH and PUBCOMP. Each QoS 2
 // message is stored exactly once. The client reuses packet IDs immediately, even for messages with the same
 // payload.
-func TestQoS2OnceAcrossGateways(t *testing.T) {
+func TestQoS2ExactlyOnceAcrossGateways(t *testing.T) {
 	seeds := 300
 	if testing.Short() {
 		seeds = 40
@@ -190,13 +190,13 @@ func TestQoS2OnceAcrossGateways(t *testing.T) {
 func runQoS2Client(t *testing.T, seed uint64) {
 	rng := rand.New(rand.NewPCG(seed, 6))
 	site, logs := &siteSessions{states: map[string]*session.State{}, open: map[string]bool{}}, newStore()
-	p := &publisher{t: t, rng: rng, maxIds: uint16(1 + rng.IntN(4)), same: seed%2 == 0, setsDup: seed%3 > 0}
+	p := &publisher{t: t, rng: rng, maxIDs: uint16(1 + rng.IntN(4)), same: seed%2 == 0, setsDup: seed%3 > 0}
 	var g *gateway
 	var sessions *gatewaySessions
 	startGateway := func() {
 		sessions = &gatewaySessions{siteSessions: site, logs: logs}
 		g = start(t, inMemory, func(c *setup) {
-			c.Appender, c.Logs, c.Sessions, c.Limits.LingerTime = sessions, logs.Logs, sessions, time.Second
+			c.Appender, c.Logs, c.Sessions, c.Limits.LingerTimeout = sessions, logs.Logs, sessions, time.Second
 		})
 	}
 	connect := func() {
@@ -212,14 +212,14 @@ func runQoS2Client(t *testing.T, seed uint64) {
 		switch rng.IntN(11) {
 		case 0: // the gateway fails; records that it has sent to the partition's leader may be committed
 			site.mu.Lock()
-			sessions.hasFailed = true
+			sessions.failed = true
 			site.mu.Unlock()
 			p.nc.Close()
 			synctest.Wait()
 			if rng.IntN(2) == 0 {
 				logs.commitLate(metadata.PartitionID{Stream: "mqtt"}, rng.IntN(3), time.Duration(rng.IntN(5))*time.Second)
 			}
-			logs.dropWaiting()
+			logs.dropUncommitted()
 			startGateway()
 			connect()
 		case 1: // the network fails
@@ -264,11 +264,11 @@ func runQoS2Client(t *testing.T, seed uint64) {
 	}
 }
 
-// dropWaiting discards the uncommitted records, as a gateway failure would.
-func (s *store) dropWaiting() {
+// dropUncommitted discards the uncommitted records, as a gateway failure would.
+func (s *store) dropUncommitted() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.waiting = nil
+	s.pending = nil
 }
 
 // A client that missed the PUBCOMP resends the PUBREL when it resumes its session. The response reports
@@ -312,7 +312,7 @@ func TestQoS2RecordsAreWithdrawn(t *testing.T) {
 		publish := func(c *client, qos byte) (w ingest.Withdrawer) {
 			c.publish("a", qos, uint16(qos))
 			g.store.await(1)
-			w, _ = g.store.waiting[len(g.store.waiting)-1].done.(ingest.Withdrawer)
+			w, _ = g.store.pending[len(g.store.pending)-1].done.(ingest.Withdrawer)
 			return w
 		}
 		stalled, _ := g.resume(packet.V311, "stalled")
@@ -340,9 +340,9 @@ func TestSearchWaitsForSite(t *testing.T) {
 			p := metadata.PartitionID{Stream: "mqtt"}
 			site := &siteSessions{open: map[string]bool{"dev": true},
 				states: map[string]*session.State{"dev": {Published: map[metadata.PartitionID]int64{p: 0}}}}
-			leaderAt := time.Now().Add(recoverTime / 2)
+			leaderAt := time.Now().Add(recoverTimeout / 2)
 			g := autoCommit(start(t, inMemory, func(c *setup) {
-				c.Sessions = &gatewaySessions{siteSessions: site, hasFailed: cutOff}
+				c.Sessions = &gatewaySessions{siteSessions: site, failed: cutOff}
 				c.Available = func(metadata.PartitionID) bool { return !time.Now().Before(leaderAt) }
 			}))
 			c, _ := g.resume(packet.V311, "dev")

@@ -15,23 +15,23 @@ import (
 // stored.
 
 const (
-	maxRepeats    = 3               // without DUP, which some libraries never set, the third identical PUBLISH counts as a repeat
-	repeatsWithin = 2 * time.Minute // maximum time between two repeats
-	maxBroken     = 256             // entries across all clients
+	maxRepeats          = 3               // without DUP, which some libraries never set, the third identical PUBLISH counts as a repeat
+	repeatWindow        = 2 * time.Minute // maximum time between two repeats
+	maxInvalidPublishes = 256             // entries across all clients
 )
 
-// brokenPublishes tracks recent PUBLISH packets that violated the specification.
-type brokenPublishes struct {
+// invalidPublishes tracks recent PUBLISH packets that violated the specification.
+type invalidPublishes struct {
 	mu  sync.Mutex
-	all map[brokenPublish]*repeats
+	all map[invalidPublish]*repeats
 }
 
-// brokenPublish identifies an invalid PUBLISH.
-type brokenPublish struct {
-	session string // conn.sessionKey
-	flags   byte
-	length  int
-	content uint32 // excludes the packet ID, which may change when resent; 0 if unknown
+// invalidPublish identifies an invalid PUBLISH.
+type invalidPublish struct {
+	session  string // conn.sessionKey
+	flags    byte
+	length   int
+	checksum uint32 // excludes the packet ID, which may change when resent; 0 if unknown
 }
 
 type repeats struct {
@@ -40,17 +40,17 @@ type repeats struct {
 }
 
 // isRepeat records a PUBLISH and reports whether it is a repeat.
-func (b *brokenPublishes) isRepeat(sessionKey string, h packet.Header, content uint32) bool {
+func (b *invalidPublishes) isRepeat(sessionKey string, h packet.Header, checksum uint32) bool {
 	if h.Flags&packet.FlagDup != 0 {
 		return true
 	}
-	key := brokenPublish{session: sessionKey, flags: h.Flags, length: h.Length, content: content}
+	key := invalidPublish{session: sessionKey, flags: h.Flags, length: h.Length, checksum: checksum}
 	now := time.Now()
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	r := b.all[key]
-	if r == nil || now.Sub(r.last) > repeatsWithin {
-		b.makeRoom(now)
+	if r == nil || now.Sub(r.last) > repeatWindow {
+		b.prune(now)
 		r = &repeats{}
 		b.all[key] = r
 	}
@@ -59,16 +59,16 @@ func (b *brokenPublishes) isRepeat(sessionKey string, h packet.Header, content u
 	return r.count >= maxRepeats
 }
 
-// makeRoom frees space in a full table by removing the expired entries, or all entries if none has expired.
-func (b *brokenPublishes) makeRoom(now time.Time) {
+// prune frees space in a full table by removing the expired entries, or all entries if none has expired.
+func (b *invalidPublishes) prune(now time.Time) {
 	if b.all == nil {
-		b.all = map[brokenPublish]*repeats{}
+		b.all = map[invalidPublish]*repeats{}
 	}
-	if len(b.all) < maxBroken {
+	if len(b.all) < maxInvalidPublishes {
 		return
 	}
-	maps.DeleteFunc(b.all, func(_ brokenPublish, r *repeats) bool { return now.Sub(r.last) > repeatsWithin })
-	if len(b.all) >= maxBroken {
+	maps.DeleteFunc(b.all, func(_ invalidPublish, r *repeats) bool { return now.Sub(r.last) > repeatWindow })
+	if len(b.all) >= maxInvalidPublishes {
 		clear(b.all)
 	}
 }
@@ -86,13 +86,13 @@ func (c *conn) isTolerated(err error, p *packet.Publish, h packet.Header, body [
 	if p.QoS > 0 {
 		rest = rest[2:]
 	}
-	return h.Truncated || c.s.broken.isRepeat(c.sessionKey, h, contentOf(p.Topic, rest))
+	return h.Truncated || c.s.invalid.isRepeat(c.sessionKey, h, contentChecksum(p.Topic, rest))
 }
 
-// isCut reports whether an oversized packet should be read to its end and then rejected. Otherwise the
+// shouldTruncate reports whether an oversized packet should be read to its end and then rejected. Otherwise the
 // connection is closed, which is what happens to an MQTT 5 client the first time, since it knows the Maximum
 // Packet Size.
-func (c *conn) isCut(h packet.Header, err error) bool {
+func (c *conn) shouldTruncate(h packet.Header, err error) bool {
 	if c.version == 0 || h.Type != packet.TypePublish {
 		return false
 	}
@@ -101,5 +101,5 @@ func (c *conn) isCut(h packet.Header, err error) bool {
 	if !oversized {
 		return false
 	}
-	return c.version != packet.V5 || c.s.broken.isRepeat(c.sessionKey, h, 0)
+	return c.version != packet.V5 || c.s.invalid.isRepeat(c.sessionKey, h, 0)
 }

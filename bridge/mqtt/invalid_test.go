@@ -12,7 +12,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-func TestBrokenPacketsEndTheConnection(t *testing.T) {
+func TestInvalidPacketsCloseConnection(t *testing.T) {
 	for _, tc := range []struct {
 		name string
 		b    string
@@ -105,24 +105,24 @@ func TestQoS2WithoutPubrelIsBounded(t *testing.T) {
 	}()
 	for acked := 0; ; acked++ {
 		if _, _, err := c.next(); err != nil {
-			if acked < idsFree {
-				t.Errorf("closed after %d messages, want at least %d", acked, idsFree)
+			if acked < unreservedIDs {
+				t.Errorf("closed after %d messages, want at least %d", acked, unreservedIDs)
 			}
 			break
 		}
-		if acked > 64<<10/idBytes+idsFree {
+		if acked > 64<<10/idBytes+unreservedIDs {
 			t.Fatalf("%d PUBRECs, want a closed connection", acked)
 		}
 	}
 	c.nc.Close()
 	g.stop()
-	if left := g.memory.used.Load() + g.memory.lasting.used.Load(); left != 0 {
+	if left := g.memory.used.Load() + g.memory.longLived.used.Load(); left != 0 {
 		t.Errorf("%d bytes are still reserved, want 0", left)
 	}
 }
 
 // Clients send randomly corrupted packets and disconnect. The server still accepts other clients.
-func TestDamagedPackets(t *testing.T) {
+func TestCorruptPackets(t *testing.T) {
 	g := autoCommit(start(t))
 	for seed := range uint64(60) {
 		rng := rand.New(rand.NewPCG(seed, 4))
@@ -164,7 +164,7 @@ func TestMemoryBudget(t *testing.T) {
 		c.nc.Write(p.AppendTo(nil, c.v)) // fails if the connection is closed first
 	}
 	c.expectEnd(packet.QuotaExceeded)
-	if left := g.memory.used.Load() + g.memory.lasting.used.Load(); left != 0 {
+	if left := g.memory.used.Load() + g.memory.longLived.used.Load(); left != 0 {
 		t.Errorf("%d bytes are reserved after the DISCONNECT, want 0", left)
 	}
 	c.nc.Close()
@@ -180,7 +180,7 @@ func TestMemoryBudget(t *testing.T) {
 	}
 	c.nc.Close()
 	g.stop()
-	if left := g.memory.used.Load() + g.memory.lasting.used.Load(); left != 0 {
+	if left := g.memory.used.Load() + g.memory.longLived.used.Load(); left != 0 {
 		t.Errorf("%d bytes are still reserved, want 0", left)
 	}
 }
@@ -193,7 +193,7 @@ func TestSubscriptionsLeaveMemory(t *testing.T) {
 		for n := 0; c.subscribe(fmt.Sprint(n, strings.Repeat("/x", levels)), 0) != packet.QuotaExceeded; n++ {
 		}
 	}
-	if left := g.limits.MemoryBytes - int(g.memory.used.Load()+g.memory.lasting.used.Load()); left < g.limits.MemoryBytes/5 {
+	if left := g.limits.MemoryBytes - int(g.memory.used.Load()+g.memory.longLived.used.Load()); left < g.limits.MemoryBytes/5 {
 		t.Errorf("%d bytes are left for packets, want a fifth of the memory", left)
 	}
 }

@@ -22,7 +22,7 @@ import (
 
 const (
 	maxCopiedBytes = 16 << 10 // larger messages are always sent from the cache
-	pieceBytes     = 4 << 10
+	chunkBytes     = 4 << 10
 )
 
 // largeCache holds the large messages that are being sent to subscribers.
@@ -153,8 +153,8 @@ func (lc *largeCache) use(l *largeMessage, m *record.Message) *content {
 
 var errMessageGone = &packet.Error{Reason: packet.UnspecifiedError, Detail: "a large message was deleted or replaced before the client had read it"}
 
-// contentOf returns l's content. If it was dropped, it is reread from the log or from the retained messages.
-func (s *Server) contentOf(l *largeMessage) (*content, error) {
+// largeContent returns l's content. If it was dropped, it is reread from the log or from the retained messages.
+func (s *Server) largeContent(l *largeMessage) (*content, error) {
 	l.loading.Lock()
 	defer l.loading.Unlock()
 	if c := s.large.use(l, nil); c != nil {
@@ -196,45 +196,45 @@ func (c *conn) newLargePacket(m *record.Message, delivery fanout.Delivery) *larg
 // writeLarge writes a packet in chunks, so that it holds only one chunk while it waits for the client. It
 // runs on the writer.
 func (c *conn) writeLarge(p *largePacket) error {
-	piece := buffers.Get().(*buffer)
-	defer piece.free()
-	for sent := 0; sent < p.size; sent += len(piece.b) {
+	chunk := buffers.Get().(*buffer)
+	defer chunk.free()
+	for sent := 0; sent < p.size; sent += len(chunk.b) {
 		content, err := c.awaitContent(p.largeMessage)
 		if err != nil {
 			return err
 		}
-		piece.b = p.appendPiece(piece.b[:0], content, c.version, sent)
-		if len(piece.b) == 0 { // a different record with the same key
+		chunk.b = p.appendChunk(chunk.b[:0], content, c.version, sent)
+		if len(chunk.b) == 0 { // a different record with the same key
 			return errMessageGone
 		}
-		if err := c.writeAll(piece.b); err != nil {
+		if err := c.writeAll(chunk.b); err != nil {
 			return err
 		}
-		c.pieceWrittenAt.Store(int64(time.Since(c.s.began)))
+		c.chunkWrittenAt.Store(int64(time.Since(c.s.startTime)))
 	}
 	return nil
 }
 
 // awaitContent returns l's content, retrying while the log is unreadable. It runs on the writer.
 func (c *conn) awaitContent(l *largeMessage) (*content, error) {
-	pause := retry.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
-	for end := time.Now().Add(c.s.limits.WriteTime); ; {
-		content, err := c.s.contentOf(l)
+	backoff := retry.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
+	for end := time.Now().Add(c.s.limits.WriteTimeout); ; {
+		content, err := c.s.largeContent(l)
 		switch {
 		case err == nil:
 			return content, nil
 		case errors.Is(err, errMessageGone):
 			c.s.count.deliveryMissed.Inc()
 			return nil, err
-		case time.Now().After(end) || pause.Sleep(c.ctx) != nil: // acks are queued behind the packet
+		case time.Now().After(end) || backoff.Sleep(c.ctx) != nil: // acks are queued behind the packet
 			return nil, &packet.Error{Reason: packet.ServerBusy, Detail: "a large message can't be reread right now: " + err.Error()}
 		}
 	}
 }
 
-// appendPiece appends up to pieceBytes of the packet, starting at byte offset from, to dst, which must be
+// appendChunk appends up to chunkBytes of the packet, starting at byte offset from, to dst, which must be
 // empty.
-func (p *largePacket) appendPiece(dst []byte, c *content, v packet.Version, from int) []byte {
+func (p *largePacket) appendChunk(dst []byte, c *content, v packet.Version, from int) []byte {
 	parts := [3][]byte{2: c.Payload}
 	if v == packet.V5 {
 		parts[1] = c.users
@@ -248,7 +248,7 @@ func (p *largePacket) appendPiece(dst []byte, c *content, v packet.Version, from
 	for _, part := range parts {
 		skipped := min(from, len(part))
 		part, from = part[skipped:], from-skipped
-		dst = append(dst, part[:min(len(part), pieceBytes-len(dst))]...)
+		dst = append(dst, part[:min(len(part), chunkBytes-len(dst))]...)
 	}
 	return dst
 }

@@ -7,33 +7,33 @@ import (
 
 // memory enforces the memory limit that all clients share.
 type memory struct {
-	max     int64
-	used    atomic.Int64 // excluding longLived
-	lasting lastingMemory
-	queues  quarter // for subscribers' queues, outputs and topic aliases
-	large   quarter // for Server.large
+	max       int64
+	used      atomic.Int64 // excluding longLived
+	longLived longLivedMemory
+	queues    quarter // for subscribers' queues, outputs and topic aliases
+	large     quarter // for Server.large
 
-	waiting atomic.Bool // a client is waiting for memory
-	mu      sync.Mutex
-	room    chan struct{} // closed by the next Release; nil if no client is waiting
+	waiting  atomic.Bool // a client is waiting for memory
+	mu       sync.Mutex
+	released chan struct{} // closed by the next Release; nil if no client is waiting
 }
 
 // Reserve reserves n bytes. It returns false if that would exceed the limit. A negative n always succeeds.
 // Any excess in the quarters is not counted, because slow subscribers could hold it for a long time.
 func (m *memory) Reserve(n int) bool {
-	return m.reserve(n, m.left()+m.queues.excess()+m.large.excess())
+	return m.reserve(n, m.available()+m.queues.excess()+m.large.excess())
 }
 
 // quarter is a budget for messages being sent to subscribers. It covers a quarter of the memory that is not
 // used by long-lived data. There are two of them, which leaves half for incoming packets.
 type quarter struct {
-	of   *memory
-	used atomic.Int64
+	parent *memory
+	used   atomic.Int64
 }
 
 // Reserve implements packet.Budget.
 func (q *quarter) Reserve(n int) bool {
-	if q.used.Add(int64(n)) <= q.of.left()/4 && q.of.Reserve(n) {
+	if q.used.Add(int64(n)) <= q.parent.available()/4 && q.parent.Reserve(n) {
 		return true
 	}
 	q.used.Add(-int64(n))
@@ -43,15 +43,15 @@ func (q *quarter) Reserve(n int) bool {
 // Release implements packet.Budget.
 func (q *quarter) Release(n int) {
 	q.used.Add(-int64(n))
-	q.of.Release(n)
+	q.parent.Release(n)
 }
 
 // excess returns the number of bytes over the limit. It is nonzero if long-lived data has grown since they
 // were reserved.
-func (q *quarter) excess() int64 { return max(0, q.used.Load()-q.of.left()/4) }
+func (q *quarter) excess() int64 { return max(0, q.used.Load()-q.parent.available()/4) }
 
-// left returns the amount of memory that is not used by long-lived data.
-func (m *memory) left() int64 { return m.max - m.lasting.used.Load() }
+// available returns the amount of memory that is not used by long-lived data.
+func (m *memory) available() int64 { return m.max - m.longLived.used.Load() }
 
 // fanoutMemory is the budget for QoS 0 messages that are waiting for their commit. It leaves a quarter for
 // incoming packets.
@@ -60,7 +60,7 @@ type fanoutMemory memory
 // Reserve implements packet.Budget.
 func (f *fanoutMemory) Reserve(n int) bool {
 	m := (*memory)(f)
-	return m.reserve(n, m.left()/4*3)
+	return m.reserve(n, m.available()/4*3)
 }
 
 // Release implements packet.Budget.
@@ -81,9 +81,9 @@ func (m *memory) Release(n int) {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		m.waiting.Store(false)
-		if m.room != nil { // nil if another Release has already closed it
-			close(m.room)
-			m.room = nil
+		if m.released != nil { // nil if another Release has already closed it
+			close(m.released)
+			m.released = nil
 		}
 	}
 }
@@ -92,9 +92,9 @@ func (m *memory) Release(n int) {
 func (m *memory) freed() <-chan struct{} {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.room == nil {
-		m.room = make(chan struct{})
+	if m.released == nil {
+		m.released = make(chan struct{})
 	}
 	m.waiting.Store(true)
-	return m.room
+	return m.released
 }

@@ -61,12 +61,12 @@ func (s *Server) Listen() error {
 // listener is an open listener.
 type listener struct {
 	net.Listener
-	second      net.Listener // on ::1 if the host is localhost; otherwise nil
-	config      Listener
-	anonymous   bool             // clients need no user name
-	connections *admission.Table // nil without MaxConnections
-	certs       *certs.Keeper    // nil without TLS
-	tls         *tls.Config
+	ipv6Loopback net.Listener // on ::1 if the host is localhost; otherwise nil
+	config       Listener
+	anonymous    bool             // clients need no user name
+	connections  *admission.Table // nil without MaxConnections
+	certs        *certs.Reloader  // nil without TLS
+	tls          *tls.Config
 
 	// ignoresPasswords is true if the listener accepts any user name unverified, even though it may belong to
 	// a real user.
@@ -84,7 +84,7 @@ func (s *Server) listen(l Listener) (*listener, error) {
 		// Go listens only on 127.0.0.1, but some clients try only ::1. An error means that IPv6 is
 		// unavailable.
 		_, port, _ := net.SplitHostPort(ln.Addr().String())
-		bound.second, _ = config.Listen(context.Background(), "tcp6", net.JoinHostPort("::1", port))
+		bound.ipv6Loopback, _ = config.Listen(context.Background(), "tcp6", net.JoinHostPort("::1", port))
 	}
 	if l.MaxConnections > 0 {
 		bound.connections = admission.NewTable(s.limits.Connections, l.MaxConnections, "connections", s.connectionLimit(&l), s.reportShortage)
@@ -98,8 +98,8 @@ func (s *Server) listen(l Listener) (*listener, error) {
 
 // Close closes the sockets of the listener.
 func (l *listener) Close() error {
-	if l.second != nil {
-		l.second.Close()
+	if l.ipv6Loopback != nil {
+		l.ipv6Loopback.Close()
 	}
 	return l.Listener.Close()
 }
@@ -148,7 +148,7 @@ func (s *Server) accept(ctx context.Context, l *listener, socket net.Listener) {
 	for {
 		nc, err := retry.Accept(ctx, socket.Accept, func(err error) {
 			s.count.acceptErrors.Inc()
-			s.connectionsOf(l).EvictPending()
+			s.connectionTable(l).EvictPending()
 			s.problems.add(problem.Problem{Kind: problem.DevicesLimited, Reason: err.Error() + " (LimitNOFILE in the service's unit, or ulimit -n)"})
 		})
 		if err != nil {
@@ -166,7 +166,7 @@ func (s *Server) ServeConn(nc net.Conn) { s.handleConn(nc, &listener{anonymous: 
 func (s *Server) handleConn(nc net.Conn, l *listener) {
 	if !s.failures.Allows(addressOf(nc.RemoteAddr()), time.Now()) {
 		s.count.connectsRejected(rejectedFailures).Inc()
-		s.problems.add(problem.Problem{Kind: problem.DevicesLimited, Address: addressText(nc), Reason: fmt.Sprintf("more than %d failed connections per second", s.limits.FailureRate)})
+		s.problems.add(problem.Problem{Kind: problem.DevicesLimited, Address: remoteIP(nc), Reason: fmt.Sprintf("more than %d failed connections per second", s.limits.FailureRate)})
 		nc.Close()
 		return
 	}
@@ -183,8 +183,8 @@ func addressOf(a net.Addr) netip.Addr {
 	return netip.Addr{}
 }
 
-// addressText returns the IP address of the client, or "" if it has none.
-func addressText(nc net.Conn) string {
+// remoteIP returns the IP address of the client, or "" if it has none.
+func remoteIP(nc net.Conn) string {
 	if a := addressOf(nc.RemoteAddr()); a.IsValid() {
 		return a.String()
 	}

@@ -31,7 +31,7 @@ func withListeners(all ...Listener) func(*setup) {
 	}
 }
 
-func TestWhoGetsIntoAListener(t *testing.T) {
+func TestListenerAuthentication(t *testing.T) {
 	const in, out, wrong, badID = packet.Success, packet.NotAuthorized, packet.BadUserNameOrPassword, packet.ClientIdentifierNotValid
 	for _, test := range []struct {
 		listener              Listener
@@ -64,7 +64,7 @@ func TestWhoGetsIntoAListener(t *testing.T) {
 				id += name
 			}
 			c := g.dial(packet.V5)
-			if got := c.sendConnect(id, withLogin(name, "")).Reason; got != want {
+			if got := c.sendConnect(id, withCredentials(name, "")).Reason; got != want {
 				t.Errorf("%+v, user %q: got %s, want %s", test, name, got, want)
 			}
 			c.nc.Close()
@@ -73,14 +73,16 @@ func TestWhoGetsIntoAListener(t *testing.T) {
 	}
 }
 
-// ownRules is a listener's ACL that lets each name use the topics below own/NAME.
-type ownRules struct{ rules }
+// listenerACL is a listener's ACL that lets each name use the topics below own/NAME.
+type listenerACL struct{ userACL }
 
-func (ownRules) Permissions(user, _ string) auth.Permissions { return userPermissions{"own/" + user} }
+func (listenerACL) Permissions(user, _ string) auth.Permissions {
+	return userPermissions{"own/" + user}
+}
 
 // Messages and wills are subject to the ACL of the client's listener. An unverified name gets no permissions
 // from the server's ACL.
-func TestACLOfAListener(t *testing.T) {
+func TestListenerACL(t *testing.T) {
 	topics := []string{"adam/x", "own/adam/x", "/x"} // the last one is for clients without a name
 	for _, test := range []struct {
 		listener Listener
@@ -93,9 +95,9 @@ func TestACLOfAListener(t *testing.T) {
 		{Listener{Anonymous: true, Passwords: IgnorePasswords, ACLFile: "own"}, "own/adam/x"},
 	} {
 		g := autoCommit(start(t, withListeners(test.listener), func(c *setup) {
-			c.Access, c.ListenerAccess = rules{}, map[string]auth.Access{"own": ownRules{}}
+			c.Access, c.ListenerAccess = userACL{}, map[string]auth.Access{"own": listenerACL{}}
 		}))
-		c := g.connect(packet.V5, "c", withLogin("adam", ""))
+		c := g.connect(packet.V5, "c", withCredentials("adam", ""))
 		var published []string
 		for i, topic := range topics {
 			if c.publish(topic, 1, uint16(i+1)); !c.expectAck(packet.TypePuback).Reason.Failed() {
@@ -122,8 +124,8 @@ func TestACLOfAListener(t *testing.T) {
 
 // When a client's gateway fails, another gateway publishes its will. That gateway may have the listener's ACL
 // at a different path, or not at all.
-func TestACLOfAnotherGatewaysListener(t *testing.T) {
-	s := New(Config{ListenerAccess: map[string]auth.Access{"/here/own": ownRules{}, "/a/twice": ownRules{}, "/b/twice": ownRules{}}})
+func TestListenerACLFromAnotherGateway(t *testing.T) {
+	s := New(Config{ListenerAccess: map[string]auth.Access{"/here/own": listenerACL{}, "/a/twice": listenerACL{}, "/b/twice": listenerACL{}}})
 	for path, want := range map[string]bool{"/there/own": true, "/a/twice": true, "/there/twice": false, "/there/other": false} {
 		if got := s.permissionsOf(session.Owner{User: "adam", ACL: path}, "c").MayPublish("own/adam/x"); got != want {
 			t.Errorf("%s: got %v, want %v", path, got, want)
@@ -131,26 +133,26 @@ func TestACLOfAnotherGatewaysListener(t *testing.T) {
 	}
 }
 
-func TestUnverifiedNameGetsNoSessionOfTheUser(t *testing.T) {
+func TestUnverifiedNameCannotResumeUserSession(t *testing.T) {
 	for _, id := range []string{"press-7", "adam"} {
-		for _, isAway := range []bool{false, true} {
+		for _, offline := range []bool{false, true} {
 			g := start(t, withListeners(Listener{}, Listener{Anonymous: true, Passwords: IgnorePasswords}))
 			owner := g.dial(packet.V5)
-			owner.expectConnack(packet.Success, id, withLogin("adam", ""), keepSession)
-			if isAway {
+			owner.expectConnack(packet.Success, id, withCredentials("adam", ""), keepSession)
+			if offline {
 				owner.leave(packet.Disconnect{})
 			}
-			impostor, present := g.on(1).resume(packet.V5, id, withLogin("adam", ""))
+			impostor, present := g.on(1).resume(packet.V5, id, withCredentials("adam", ""))
 			if present {
-				t.Errorf("%s, offline %v: the impostor has the user's session", id, isAway)
+				t.Errorf("%s, offline %v: the impostor has the user's session", id, offline)
 			}
-			if !isAway {
+			if !offline {
 				owner.ping()
 			}
 			impostor.nc.Close()
-			again, present := g.resume(packet.V5, id, withLogin("adam", ""))
+			again, present := g.resume(packet.V5, id, withCredentials("adam", ""))
 			if !present {
-				t.Errorf("%s, offline %v: the user lost its session", id, isAway)
+				t.Errorf("%s, offline %v: the user lost its session", id, offline)
 			}
 			owner.nc.Close()
 			again.nc.Close()
@@ -160,24 +162,24 @@ func TestUnverifiedNameGetsNoSessionOfTheUser(t *testing.T) {
 }
 
 // Without a password file, certificates are the only proof of a name.
-func TestUnverifiedNameGetsNoPermissionsOfACertificate(t *testing.T) {
+func TestUnverifiedNameLacksCertificatePermissions(t *testing.T) {
 	a := certstest.New(t, "authority")
 	cert, key := a.Issue("gateway")
 	withCertificates := Listener{Server: certs.Server{CertFile: cert, KeyFile: key, CAFile: a.File}}
-	g := autoCommit(start(t, withListeners(Listener{}, withCertificates), func(c *setup) { c.Auth, c.Access = nil, rules{} }))
-	c := g.connect(packet.V5, "c", withLogin("adam", ""))
+	g := autoCommit(start(t, withListeners(Listener{}, withCertificates), func(c *setup) { c.Auth, c.Access = nil, userACL{} }))
+	c := g.connect(packet.V5, "c", withCredentials("adam", ""))
 	if c.publish("adam/x", 1, 1); c.expectAck(packet.TypePuback).Reason != packet.NotAuthorized {
 		t.Error("a client that only claims the name adam may publish to adam/x")
 	}
 }
 
-func TestConnectionLimitOfAListener(t *testing.T) {
+func TestListenerConnectionLimit(t *testing.T) {
 	g := start(t, withListeners(Listener{MaxConnections: 2}, Listener{}), func(c *setup) { c.Limits.Connections = 3 })
 	for listener, limit := range []int{2, 3} {
 		for i := range limit {
-			g.on(listener).connect(packet.V5, fmt.Sprint(listener, "-", i), withLogin("adam", ""))
+			g.on(listener).connect(packet.V5, fmt.Sprint(listener, "-", i), withCredentials("adam", ""))
 		}
-		g.on(listener).dial(packet.V5).expectConnack(packet.QuotaExceeded, "one more", withLogin("adam", ""))
+		g.on(listener).dial(packet.V5).expectConnack(packet.QuotaExceeded, "one more", withCredentials("adam", ""))
 	}
 }
 
@@ -197,7 +199,7 @@ func TestPayloadLimit(t *testing.T) {
 	g.expectRecords(1)
 }
 
-func TestVersionsOfIP(t *testing.T) {
+func TestIPVersions(t *testing.T) {
 	for address, want := range map[string]string{":1": "tcp", "0.0.0.0:1": "tcp4", "[::]:1": "tcp6", "localhost:1": "tcp"} {
 		if got := (Listener{Address: address}).Network(); got != want {
 			t.Errorf("%s: got %s, want %s", address, got, want)
@@ -205,7 +207,7 @@ func TestVersionsOfIP(t *testing.T) {
 	}
 	g := start(t, func(c *setup) { c.Listeners[0].Address = "localhost:0" })
 	g.connect(packet.V5, "by IPv4")
-	if second := g.listeners[0].second; second != nil { // the host has IPv6
+	if second := g.listeners[0].ipv6Loopback; second != nil { // the host has IPv6
 		g.addr = second.Addr().String()
 		g.connect(packet.V5, "by IPv6")
 	}

@@ -8,9 +8,9 @@ import (
 	"cistern/gossip/base/quota"
 )
 
-// lastingMemory accounts for data that clients may hold for years: subscriptions and the packet IDs of QoS 2
+// longLivedMemory accounts for data that clients may hold for years: subscriptions and the packet IDs of QoS 2
 // messages. It is limited to three quarters of all memory, so that clients can always publish.
-type lastingMemory struct {
+type longLivedMemory struct {
 	used atomic.Int64 // modified with mu held
 
 	mu    sync.Mutex // no other lock is acquired while it is held, except problemTable.mu
@@ -18,13 +18,13 @@ type lastingMemory struct {
 	held  map[*conn]int64
 }
 
-// lastingBudget is one connection's view of lastingMemory. It implements packet.Budget.
-type lastingBudget conn
+// longLivedBudget is one connection's view of longLivedMemory. It implements packet.Budget.
+type longLivedBudget conn
 
 // Reserve reserves n bytes. At the limit, it either evicts connections of the principal that uses the most,
 // or returns false.
-func (b *lastingBudget) Reserve(n int) bool {
-	c, m, size := (*conn)(b), &b.s.memory.lasting, int64(n)
+func (b *longLivedBudget) Reserve(n int) bool {
+	c, m, size := (*conn)(b), &b.s.memory.longLived, int64(n)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.used.Load()+size > m.limit.Max {
@@ -40,14 +40,14 @@ func (b *lastingBudget) Reserve(n int) bool {
 }
 
 // Release releases n bytes.
-func (b *lastingBudget) Release(n int) {
-	m := &b.s.memory.lasting
+func (b *longLivedBudget) Release(n int) {
+	m := &b.s.memory.longLived
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.release((*conn)(b), int64(n))
 }
 
-func (m *lastingMemory) release(c *conn, size int64) {
+func (m *longLivedMemory) release(c *conn, size int64) {
 	size = min(size, m.held[c]) // an evicted connection's memory was released at eviction
 	m.used.Add(-size)
 	m.held[c] -= size
@@ -56,7 +56,7 @@ func (m *lastingMemory) release(c *conn, size int64) {
 	}
 }
 
-func (m *lastingMemory) claims(yield func(quota.Claim) bool) {
+func (m *longLivedMemory) claims(yield func(quota.Claim) bool) {
 	for c, size := range m.held {
 		if !yield(m.claim(c, size)) {
 			return
@@ -68,7 +68,7 @@ func (m *lastingMemory) claims(yield func(quota.Claim) bool) {
 // similar devices do not evict each other.
 const rankBytes = 64 << 10
 
-func (m *lastingMemory) claim(c *conn, size int64) quota.Claim {
+func (m *longLivedMemory) claim(c *conn, size int64) quota.Claim {
 	return quota.Claim{Principal: c.Principal(), Name: c.client, Size: size, Rank: size / rankBytes, Evict: func() {
 		m.release(c, size)
 		go c.Evict("subscriptions") // asynchronously, because the caller may hold another connection's lock
@@ -79,9 +79,9 @@ func (m *lastingMemory) claim(c *conn, size int64) quota.Claim {
 func (c *conn) SessionKey() string { return c.sessionKey }
 
 // Memory implements fanout.Client. It may be called from any goroutine.
-func (c *conn) Memory() packet.Budget { return (*lastingBudget)(c) }
+func (c *conn) Memory() packet.Budget { return (*longLivedBudget)(c) }
 
 // Evict implements fanout.Client. It may be called from any goroutine.
-func (c *conn) Evict(thing string) {
-	c.end(packet.QuotaExceeded, "there is no space for more "+thing+", and this user or address has the most")
+func (c *conn) Evict(resource string) {
+	c.end(packet.QuotaExceeded, "there is no space for more "+resource+", and this user or address has the most")
 }

@@ -36,7 +36,7 @@ type counters struct {
 	delivered       *metrics.Counter
 	deliveryDropped *metrics.Counter
 	deliveryMissed  *metrics.Counter
-	shortages       *metrics.Counter
+	quotaExceeded   *metrics.Counter
 }
 
 func newCounters(set *metrics.Set) *counters {
@@ -64,7 +64,7 @@ func newCounters(set *metrics.Set) *counters {
 		reservedNames:   count("reserved_properties_total", "User properties that were not stored because their names start with mqtt. or cistern."),
 		delivered:       count("delivered_total", "PUBLISH packets sent to subscribers."),
 		deliveryDropped: count("delivery_dropped_total", "Messages that were too large for a subscriber."),
-		shortages:       metric.Counter(set, "cistern_quota_exceeded_total", "Number of times that a shared limit was reached and the user or address using the most was throttled or evicted."),
+		quotaExceeded:   metric.Counter(set, "cistern_quota_exceeded_total", "Number of times that a shared limit was reached and the user or address using the most was throttled or evicted."),
 		deliveryMissed:  fanout.MissedCounter(set),
 	}
 	for qos := range c.received {

@@ -47,7 +47,7 @@ func (c *conn) queuePubrel(id uint16) {
 }
 
 // isOutputFull reports whether further deliveries must wait. mu must be held.
-func (c *conn) isOutputFull() bool { return c.unwritten() >= deliverHigh }
+func (c *conn) isOutputFull() bool { return c.unwritten() >= outputHighWater }
 
 // unwritten returns the size of the packets that have not been written yet. mu must be held.
 func (c *conn) unwritten() int { return c.output.total() + c.deliveries.held.total() }

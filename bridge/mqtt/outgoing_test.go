@@ -75,7 +75,7 @@ func runQoS2Subscriber(t *testing.T, seed uint64) {
 		switch rng.IntN(6) {
 		case 0:
 			site.mu.Lock()
-			sessions.hasFailed = true
+			sessions.failed = true
 			site.mu.Unlock()
 			r.handle(rng.IntN(4)) // the gateway can still reach its client, but not its site
 			r.nc.Close()

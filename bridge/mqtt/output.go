@@ -27,14 +27,14 @@ type buffer struct {
 }
 
 const (
-	bufferKept  = 8 << 10  // larger buffers are not returned to the pool
-	deliverHigh = 32 << 10 // no deliveries are added once the output reaches this size
+	maxPooledBytes  = 8 << 10  // larger buffers are not returned to the pool
+	outputHighWater = 32 << 10 // no deliveries are added once the output reaches this size
 )
 
 var buffers = sync.Pool{New: func() any { return &buffer{b: make([]byte, 0, 256)} }}
 
 func (b *buffer) free() {
-	if cap(b.b) <= bufferKept {
+	if cap(b.b) <= maxPooledBytes {
 		*b = buffer{b: b.b[:0]}
 		buffers.Put(b)
 	}
@@ -90,7 +90,7 @@ func (o *output) open() *buffer {
 // respondLocked queues a response, which write appends to a buffer. If the client is not reading its
 // responses, the connection is closed. mu must be held.
 func (c *conn) respondLocked(write func([]byte) []byte) {
-	if c.ended.Load() && c.silent {
+	if c.ended.Load() && c.skipDisconnect {
 		return
 	}
 	b := c.output.open()
@@ -110,7 +110,7 @@ func (c *conn) ack(t packet.Type, id uint16, r packet.Reason) {
 // countResponse accounts for a queued response of n bytes, and closes the connection if a limit is exceeded.
 // mu must be held.
 func (c *conn) countResponse(n int) {
-	if n > c.clientLimits.packetBytes {
+	if n > c.clientLimits.maxPacketSize {
 		c.killLocked(packet.PacketTooLarge, "its Maximum Packet Size is too small for a response")
 		return
 	}
@@ -186,7 +186,7 @@ func (c *conn) writeAll(b []byte) error {
 	if len(b) == 0 {
 		return nil
 	}
-	n, err := progress.Write(c.net, b, c.s.limits.WriteTime)
+	n, err := progress.Write(c.net, b, c.s.limits.WriteTimeout)
 	c.s.count.bytesOut.Add(n)
 	return err
 }
@@ -204,11 +204,11 @@ func (c *conn) written(err error) {
 
 // writeFailure returns the reason for closing a connection after a write error. It runs on the writer.
 func (c *conn) writeFailure(err error) (r packet.Reason, reason string) {
-	switch wrong, broken := errors.AsType[*packet.Error](err); {
+	switch perr, isPacketErr := errors.AsType[*packet.Error](err); {
 	case errors.Is(err, progress.ErrStalled):
-		return packet.KeepAliveTimeout, fmt.Sprintf("it has received nothing for %s: it is not reading, or its network has failed", c.s.limits.WriteTime)
-	case broken:
-		return wrong.Reason, wrong.Detail
+		return packet.KeepAliveTimeout, fmt.Sprintf("it has received nothing for %s: it is not reading, or its network has failed", c.s.limits.WriteTimeout)
+	case isPacketErr:
+		return perr.Reason, perr.Detail
 	}
 	return packet.Success, "" // the client has disconnected
 }

@@ -24,18 +24,20 @@ func TestOverdueMessages(t *testing.T) {
 	}{
 		{"in time", &failingSessions{}, 3600, time.Minute - 1, true, false},
 		{"late", &failingSessions{}, 3600, time.Minute, false, false},
-		{"after the gateway was disconnected", &failingSessions{}, 3600, settleTime, false, true},
+		{"after the gateway was disconnected", &failingSessions{}, 3600, settleDelay, false, true},
 		{"late, but still connected here", &session.Memory{}, 3600, time.Minute, true, false},
 		{"late, without a session", &failingSessions{}, 0, time.Minute, true, false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			g := start(t, func(c *setup) { c.Sessions, c.WasAway = tc.sessions, func(time.Time) bool { return tc.wasAway } })
+			g := start(t, func(c *setup) {
+				c.Sessions, c.WasDisconnected = tc.sessions, func(time.Time) bool { return tc.wasAway }
+			})
 			clientEnd, serverEnd := net.Pipe()
 			defer clientEnd.Close()
 			defer serverEnd.Close()
 			c := newConn(g.Server, serverEnd, anonymousListener)
 			c.client, c.expiry, c.keepAlive, c.clock.lastRead = "valve", tc.expiry, time.Minute, now
-			c.noteOverdue(now.Add(tc.late))
+			c.markIfOverdue(now.Add(tc.late))
 			if err := c.checkNotMoved(); (err == nil) != tc.accepted {
 				t.Errorf("got %v, want accepted: %v", err, tc.accepted)
 			}
@@ -64,7 +66,7 @@ func TestOverduePing(t *testing.T) {
 	whileIdle(func() { c.clock.lastRead = time.Now().Add(-c.keepAlive) })
 	client.ping()
 	whileIdle(func() {
-		if !c.clock.isOverdue {
+		if !c.clock.overdue {
 			t.Error("the connection is not overdue after a late ping")
 		}
 	})

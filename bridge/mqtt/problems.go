@@ -17,14 +17,14 @@ const (
 	problemExpiry      = 10 * time.Minute // since the last occurrence
 	problemsPerKind    = 16
 	problemsPerAddress = 8  // per kind
-	maxName            = 64 // characters in a client ID, user name or topic
+	maxNameLength      = 64 // characters in a client ID, user name or topic
 
-	minRepetitions  = 3               // an uncertain problem is listed once it has occurred this often
+	minOccurrences  = 3               // an uncertain problem is listed once it has occurred this often
 	uncertainExpiry = 2 * time.Minute // like problemExpiry, for uncertain problems
 
-	// busyTime is how long the server must be busy before that is reported as a problem. After startup, it
+	// busyThreshold is how long the server must be busy before that is reported as a problem. After startup, it
 	// has to check every device's password.
-	busyTime = 30 * time.Second
+	busyThreshold = 30 * time.Second
 )
 
 // problemTable holds the problems from the last few minutes.
@@ -58,17 +58,17 @@ func (p *problemTable) entry(t *problem.Problem) *problem.Problem {
 	if t.Kind == problem.DevicesLimited {
 		key.limit = t.Reason
 	}
-	ofKind, ofAddress := 0, 0
+	sameKind, sameAddress := 0, 0
 	for k := range p.all {
 		if k.kind == t.Kind {
-			ofKind++
+			sameKind++
 			if k.address == t.Address {
-				ofAddress++
+				sameAddress++
 			}
 		}
 	}
-	full := ofKind >= problemsPerKind
-	addressFull := t.Address != "" && ofAddress >= problemsPerAddress
+	full := sameKind >= problemsPerKind
+	addressFull := t.Address != "" && sameAddress >= problemsPerAddress
 	if p.all[key] == nil && (full || addressFull) {
 		key = problemKey{kind: t.Kind, address: t.Address}
 	}
@@ -83,13 +83,13 @@ func (p *problemTable) entry(t *problem.Problem) *problem.Problem {
 
 func (p *problemTable) expire(now time.Time) {
 	maps.DeleteFunc(p.all, func(_ problemKey, t *problem.Problem) bool {
-		lasts := problemExpiry
+		ttl := problemExpiry
 		serverBusy := t.Kind == problem.DevicesRejected && t.Uncertain
 		maybeSharedID := t.Kind == problem.ClientIDShared && !isCertain(t)
 		if serverBusy || maybeSharedID {
-			lasts = uncertainExpiry
+			ttl = uncertainExpiry
 		}
-		return now.Sub(t.Last) > lasts
+		return now.Sub(t.Last) > ttl
 	})
 }
 
@@ -97,9 +97,9 @@ func (p *problemTable) expire(now time.Time) {
 // same time.
 func isCertain(p *problem.Problem) bool {
 	if p.Kind == problem.DevicesRejected && p.Uncertain {
-		return p.Last.Sub(p.First) >= busyTime
+		return p.Last.Sub(p.First) >= busyThreshold
 	}
-	return !p.Uncertain || p.Client != "" && p.Count >= minRepetitions
+	return !p.Uncertain || p.Client != "" && p.Count >= minOccurrences
 }
 
 // connected removes the entries of a previously rejected device that has now connected. Devices that have no
@@ -113,8 +113,8 @@ func (p *problemTable) connected(client, user, address string) {
 		unnamed := k.client == "" && k.user == ""
 		sameDevice := k.client == client || sameUser || unnamed
 		wasRejected := k.kind == problem.DevicesRejected && sameDevice
-		isBack := k.kind == problem.AccessRevoked && k.client == client && k.user == user // with the new password
-		return k.address == address && (wasRejected || isBack)
+		wasRevoked := k.kind == problem.AccessRevoked && k.client == client && k.user == user // with the new password
+		return k.address == address && (wasRejected || wasRevoked)
 	})
 }
 
@@ -143,13 +143,13 @@ func (p *problemTable) list() []problem.Problem {
 	return list
 }
 
-// displayName truncates a device-supplied name to maxName characters, and replaces unprintable characters.
+// displayName truncates a device-supplied name to maxNameLength characters, and replaces unprintable characters.
 func displayName[T string | []byte](name T) string {
 	var b strings.Builder
 	n := 0
-	for _, r := range string(name[:min(len(name), utf8.UTFMax*(maxName+1))]) {
+	for _, r := range string(name[:min(len(name), utf8.UTFMax*(maxNameLength+1))]) {
 		n++
-		if n > maxName {
+		if n > maxNameLength {
 			b.WriteRune('…')
 			break
 		}

@@ -60,7 +60,7 @@ func TestRejectedDevicesAreReported(t *testing.T) {
 		client, user string
 		reason       string
 	}{
-		"wrong password":   {fakeUsers{}, connect("press-7", withLogin("adam", "")), "press-7", "adam", "unknown user or wrong password"},
+		"wrong password":   {fakeUsers{}, connect("press-7", withCredentials("adam", "")), "press-7", "adam", "unknown user or wrong password"},
 		"no user":          {fakeUsers{}, connect("press-7"), "press-7", "", "no user name"},
 		"unknown version":  {nil, []byte("\x10\x0d\x00\x04MQTT\x06\x02\x00\x00\x00\x01a"), "", "", "the client asked for MQTT level 6"},
 		"no clean session": {nil, connect("", func(p *packet.Connect) { p.CleanStart = false }), "", "", "an empty client id"},
@@ -82,27 +82,27 @@ func TestRejectedDevicesAreReported(t *testing.T) {
 func TestConnectRemovesProblem(t *testing.T) {
 	g := start(t, func(c *setup) { c.Auth = fakeUsers{} })
 	for range 3 {
-		g.dial(packet.V5).sendConnect("press-7", withLogin("eve", "wrong"))
+		g.dial(packet.V5).sendConnect("press-7", withCredentials("eve", "wrong"))
 	}
 	if got := g.wantProblem(); got.Count != 3 {
 		t.Errorf("count %d, want 3", got.Count)
 	}
-	g.connect(packet.V5, "press-7", withLogin("eve", "secret"))
+	g.connect(packet.V5, "press-7", withCredentials("eve", "secret"))
 	g.expectNoProblem()
 	// Devices that have no client ID, or use a new one for each connection, are recognized by their user.
-	g.dial(packet.V5).sendConnect("", withLogin("eve", "wrong"))
-	g.dial(packet.V5).sendConnect("js-4711", withLogin("eve", "wrong"))
+	g.dial(packet.V5).sendConnect("", withCredentials("eve", "wrong"))
+	g.dial(packet.V5).sendConnect("js-4711", withCredentials("eve", "wrong"))
 	await.True(t, func() bool { return len(g.Problems()) == 2 }, "both problems")
-	g.connect(packet.V5, "js-4712", withLogin("eve", "secret"))
+	g.connect(packet.V5, "js-4712", withCredentials("eve", "secret"))
 	g.expectNoProblem()
 }
 
 // After startup, all devices connect at the same time and the server is busy. That is reported only after
-// busyTime.
+// busyThreshold.
 func TestBusyServerIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, inMemory, func(c *setup) { c.Auth = fakeUsers{busy: true} })
-		for range int(busyTime / (10 * time.Second)) {
+		for range int(busyThreshold / (10 * time.Second)) {
 			g.dial(packet.V311).sendConnect("press-7", asUser("eve"))
 			synctest.Wait()
 			g.expectNoProblem()
@@ -138,13 +138,13 @@ func TestRejectedMessagesAreReported(t *testing.T) {
 	}
 }
 
-// An incomplete packet closes its connection after PacketTime. This is reported only if it recurs, because a
+// An incomplete packet closes its connection after PacketTimeout. This is reported only if it recurs, because a
 // network failure can cause it once.
 func TestIncompletePackets(t *testing.T) {
 	for _, keepAlive := range []uint16{60, 0} {
 		synctest.Test(t, func(t *testing.T) {
-			g := start(t, inMemory, func(c *setup) { c.Limits.PacketTime = time.Minute })
-			for range minRepetitions {
+			g := start(t, inMemory, func(c *setup) { c.Limits.PacketTimeout = time.Minute })
+			for range minOccurrences {
 				g.expectNoProblem()
 				c := g.connect(packet.V5, "press-7", withKeepAlive(keepAlive))
 				c.write([]byte{0x32, 0x7f, 0x00})
@@ -184,7 +184,7 @@ func TestReachedLimitsAreReported(t *testing.T) {
 func TestSharedClientID(t *testing.T) {
 	g := start(t)
 	old := g.connect(packet.V5, "ESP8266Client")
-	for range minRepetitions {
+	for range minOccurrences {
 		g.expectNoProblem()
 		next := g.connect(packet.V5, "ESP8266Client")
 		old.expectEnd(packet.SessionTakenOver)
@@ -192,14 +192,14 @@ func TestSharedClientID(t *testing.T) {
 		old = next
 		g.awaitConnections(1)
 	}
-	g.expectProblem(problem.Problem{Kind: problem.ClientIDShared, Client: "ESP8266Client", Count: minRepetitions, Reason: "two devices at 127.0.0.1"})
+	g.expectProblem(problem.Problem{Kind: problem.ClientIDShared, Client: "ESP8266Client", Count: minOccurrences, Reason: "two devices at 127.0.0.1"})
 }
 
 // Two devices with the same client ID are slow to close their connections after a takeover. They are
 // recognized by their addresses.
 func TestSharedClientIDOfSlowDevices(t *testing.T) {
-	g := start(t, func(c *setup) { c.Limits.LingerTime = time.Millisecond })
-	for i := range 2 + minRepetitions {
+	g := start(t, func(c *setup) { c.Limits.LingerTimeout = time.Millisecond })
+	for i := range 2 + minOccurrences {
 		from := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, byte(1+i%2))}}
 		nc, err := from.DialContext(t.Context(), "tcp", g.addr)
 		if err != nil {
@@ -224,8 +224,8 @@ func TestReconnectIsNotSharedClientID(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			g := start(t, func(c *setup) { c.Limits.LingerTime, c.Limits.ReceiveMaximum = time.Millisecond, 1 })
-			for range 3 * minRepetitions {
+			g := start(t, func(c *setup) { c.Limits.LingerTimeout, c.Limits.ReceiveMaximum = time.Millisecond, 1 })
+			for range 3 * minOccurrences {
 				lose(g.connect(packet.V311, "press-7"))
 			}
 			g.connect(packet.V311, "press-7")
@@ -298,11 +298,11 @@ func TestProblemsExpire(t *testing.T) {
 
 func TestDisplayName(t *testing.T) {
 	for name, want := range map[string]string{
-		"press-7":                      "press-7",
-		"\x1b[2J\r\n\xff":              "?[2J???",
-		strings.Repeat("ü", maxName):   strings.Repeat("ü", maxName),
-		strings.Repeat("ü", maxName+1): strings.Repeat("ü", maxName) + "…",
-		strings.Repeat("🌡", 60_000):    strings.Repeat("🌡", maxName) + "…",
+		"press-7":                            "press-7",
+		"\x1b[2J\r\n\xff":                    "?[2J???",
+		strings.Repeat("ü", maxNameLength):   strings.Repeat("ü", maxNameLength),
+		strings.Repeat("ü", maxNameLength+1): strings.Repeat("ü", maxNameLength) + "…",
+		strings.Repeat("🌡", 60_000):          strings.Repeat("🌡", maxNameLength) + "…",
 	} {
 		if got := displayName(name); got != want {
 			t.Errorf("%.20q: got %q, want %q", name, got, want)

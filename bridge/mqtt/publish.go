@@ -26,10 +26,10 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 		c.scratch = c.s.scratch.Get().(*scratch)
 	}
 	p := &c.scratch.publish
-	wrong := c.decode(p, h, body)
-	if wrong != nil {
-		if !c.isTolerated(wrong, p, h, body) {
-			return wrong
+	decodeErr := c.decode(p, h, body)
+	if decodeErr != nil {
+		if !c.isTolerated(decodeErr, p, h, body) {
+			return decodeErr
 		}
 		if err := c.resolveAlias(p); err == packet.ErrNoMemory { // later messages may use the alias
 			return err
@@ -52,8 +52,8 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 			return err
 		}
 	}
-	if wrong != nil {
-		c.rejectMessage(p, wrong, len(p.Payload)+h.Length-len(body), seq)
+	if decodeErr != nil {
+		c.rejectMessage(p, decodeErr, len(p.Payload)+h.Length-len(body), seq)
 		return nil
 	}
 	if limit := c.s.limits.PayloadBytes; limit > 0 && len(p.Payload) > limit {
@@ -65,9 +65,9 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 		c.settle(p, seq, packet.Success)
 		return nil
 	}
-	d := c.routed.find(p.Topic, c.router, c.client)
+	d := c.routeCache.find(p.Topic, c.router, c.client)
 	if p.QoS == 0 {
-		c.appendUnacked(d, p)
+		c.appendQoS0(d, p)
 		return nil
 	}
 	c.append(d, p, seq)
@@ -129,20 +129,20 @@ func (c *conn) setAlias(alias int, topic []byte) error {
 	return nil
 }
 
-// awaitedBytes is the payload size at which a QoS 0 message waits for memory, like QoS 1 and 2 messages do. A
+// qos0WaitBytes is the payload size at which a QoS 0 message waits for memory, like QoS 1 and 2 messages do. A
 // few images are enough to fill the memory for uncommitted records, and the next one would otherwise be
 // dropped.
-const awaitedBytes = 256 << 10
+const qos0WaitBytes = 256 << 10
 
-// appendUnacked appends a QoS 0 message. If the message cannot be stored right now, it is dropped and
+// appendQoS0 appends a QoS 0 message. If the message cannot be stored right now, it is dropped and
 // counted.
-func (c *conn) appendUnacked(d *destination, p *packet.Publish) {
-	done := ingest.Completion((*unacked)(c.s))
+func (c *conn) appendQoS0(d *destination, p *packet.Publish) {
+	done := ingest.Completion((*qos0Completion)(c.s))
 	if p.Retain {
 		done = c.expectRetained()
 	}
 	ctx := noWait
-	if len(p.Payload) >= awaitedBytes {
+	if len(p.Payload) >= qos0WaitBytes {
 		ctx = c.ctx
 	}
 	err := c.appendTo(ctx, d, p, done, 0)
@@ -151,7 +151,7 @@ func (c *conn) appendUnacked(d *destination, p *packet.Publish) {
 	}
 	switch {
 	case err == nil:
-	case isFinal(err):
+	case isPermanent(err):
 		c.rejectMessage(p, err, len(p.Payload), 0)
 	default:
 		c.s.count.dropped.Inc()
@@ -161,24 +161,24 @@ func (c *conn) appendUnacked(d *destination, p *packet.Publish) {
 
 // append passes a QoS 1 or 2 message to the Appender. The result settles entry seq in the ack queue.
 func (c *conn) append(d *destination, p *packet.Publish, seq uint64) {
-	if err := c.waitError(d.partition); err != nil && (p.QoS == 2 || !errors.Is(err, ingest.ErrFull)) { // otherwise, subscribers still receive it now
+	if err := c.deferralError(d.partition); err != nil && (p.QoS == 2 || !errors.Is(err, ingest.ErrFull)) { // otherwise, subscribers still receive it now
 		c.deferAck(d, seq, err)
 		return
 	}
 	done := ingest.Completion(c)
 	if p.QoS == 2 && c.expiry != 0 {
 		c.addSearchStart(d)
-		done = numbered{c}
+		done = qos2Completion{c}
 	}
-	confirmed := d.route != nil && d.route.Acks == metadata.AcksNone
-	if confirmed {
+	ackImmediately := d.route != nil && d.route.Acks == metadata.AcksNone
+	if ackImmediately {
 		done = nil
 	}
 	switch err := c.appendTo(c.ctx, d, p, done, seq); {
-	case err == nil && confirmed:
+	case err == nil && ackImmediately:
 		c.settle(p, seq, packet.Success)
 	case err == nil: // Complete settles it
-	case isFinal(err):
+	case isPermanent(err):
 		c.rejectMessage(p, err, len(p.Payload), seq)
 	default:
 		c.deferAck(d, seq, err)
@@ -198,12 +198,12 @@ func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, 
 		client = c.client
 	}
 	m := &c.scratch.mapper
-	form := c.router.form(d, client)
-	form.Principal = c.holder
+	opts := c.router.recordOptions(d, client)
+	opts.Principal = c.principal
 	if p.QoS == 2 && c.expiry != 0 {
-		form.Client, form.Number, form.Numbered = c.client, c.incoming.next-1, true
+		opts.Client, opts.Number, opts.Numbered = c.client, c.incoming.next-1, true
 	}
-	r := m.ToRecord(p, &form, c.clock.lastRead)
+	r := m.ToRecord(p, &opts, c.clock.lastRead)
 	if m.Dropped > 0 {
 		c.s.count.reservedNames.Add(m.Dropped)
 	}
@@ -213,11 +213,11 @@ func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, 
 	} else {
 		c.reliableCount++
 	}
-	if (p.QoS == 0 || d.route.Local) && !c.neededOnSite.Load() {
-		c.neededOnSite.Store(true)
+	if (p.QoS == 0 || d.route.Local) && !c.usedLocally.Load() {
+		c.usedLocally.Store(true)
 	}
 	err := c.store(ctx, d, p, r, done, seq)
-	if c.s.noteError(err) && p.QoS < 2 {
+	if c.s.detectFull(err) && p.QoS < 2 {
 		c.awaitWatched(d.partition)
 		c.s.publishUnstored(c.liveCopyOf(d, p, r))
 	}
@@ -227,13 +227,13 @@ func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, 
 // store passes p's record to the Appender, unless an earlier message was deferred or the client has exhausted
 // its disk quota.
 func (c *conn) store(ctx context.Context, d *destination, p *packet.Publish, r *batch.Record, done ingest.Completion, seq uint64) error {
-	if err := c.waitError(d.partition); err != nil && p.QoS > 0 {
+	if err := c.deferralError(d.partition); err != nil && p.QoS > 0 {
 		return err
 	}
-	if !d.route.Local && !c.s.config.Flash.Take(c.holder, c.client, p.Size(packet.V5)) {
-		return errFlashShare
+	if !d.route.Local && !c.s.config.DiskQuota.Take(c.principal, c.client, p.Size(packet.V5)) {
+		return errDiskQuota
 	}
-	c.scratch.sender = ingest.Sender{Context: ctx, Principal: c.holder, Client: c.client}
+	c.scratch.sender = ingest.Sender{Context: ctx, Principal: c.principal, Client: c.client}
 	var live *liveCopy
 	if p.QoS < 2 && !d.route.Local && c.s.mayBeFull() {
 		live = c.liveCopyOf(d, p, r)
@@ -248,5 +248,5 @@ func (c *conn) liveCopyOf(d *destination, p *packet.Publish, r *batch.Record) *l
 	if p.QoS == 0 {
 		return c.s.newLiveCopy(d, r, nil)
 	}
-	return c.s.newLiveCopy(d, r, &repeatable{c.client, c.verifiedUser(), p.PacketID})
+	return c.s.newLiveCopy(d, r, &publishID{c.client, c.verifiedUser(), p.PacketID})
 }

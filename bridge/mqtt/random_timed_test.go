@@ -46,8 +46,8 @@ func TestTimedRandomClients(t *testing.T) {
 
 func runRandomClients(t *testing.T, seed uint64) {
 	newRNG := func(stream uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, stream)) }
-	g := start(t, inMemory, withRetained, keepRejected, func(c *setup) {
-		c.Access, c.Limits = rules{}, Limits{}
+	g := start(t, inMemory, withRetained, storeRejectedMessages, func(c *setup) {
+		c.Access, c.Limits = userACL{}, Limits{}
 		if seed%2 == 1 {
 			c.Limits = Limits{Connections: 3, ReceiveMaximum: 4, QueueMessages: 3, MemoryBytes: 64 << 10}
 		}
@@ -74,11 +74,11 @@ func runRandomClients(t *testing.T, seed uint64) {
 
 	began := time.Now()
 	g.stop()
-	if took := time.Since(began); took > 2*g.limits.StopTime {
-		t.Errorf("the server took %s to stop, want at most %s", took, 2*g.limits.StopTime)
+	if took := time.Since(began); took > 2*g.limits.StopTimeout {
+		t.Errorf("the server took %s to stop, want at most %s", took, 2*g.limits.StopTimeout)
 	}
 	stopCommits()
-	if left := g.memory.used.Load() + g.memory.lasting.used.Load(); left != 0 {
+	if left := g.memory.used.Load() + g.memory.longLived.used.Load(); left != 0 {
 		t.Errorf("%d bytes are still reserved, want 0", left)
 	}
 	stored, rejected := map[string]int{}, map[string]int{}
@@ -175,7 +175,7 @@ type randomConn struct {
 	rng     *rand.Rand  // for the reading goroutine
 	out     chan []byte // packets for the writing goroutine
 	connack chan packet.Connack
-	gone    chan struct{} // closed when the connection has ended
+	done    chan struct{} // closed when the connection has ended
 
 	sent    map[uint16]*randomMessage // by packet ID
 	aliases [4]string
@@ -218,7 +218,7 @@ func (d *randomDevice) connect(rng *rand.Rand) *randomConn {
 		}
 	}
 	c := &randomConn{d: d, nc: d.g.open(), v: p.Version, rng: rand.New(rand.NewPCG(rng.Uint64(), 0)), out: make(chan []byte, 1000),
-		connack: make(chan packet.Connack, 1), gone: make(chan struct{}), sent: map[uint16]*randomMessage{}}
+		connack: make(chan packet.Connack, 1), done: make(chan struct{}), sent: map[uint16]*randomMessage{}}
 	d.readers.Go(c.read)
 	go c.write()
 	d.mu.Lock()
@@ -241,7 +241,7 @@ func (d *randomDevice) connect(rng *rand.Rand) *randomConn {
 		}
 		c.resume(ack.SessionPresent)
 		return c
-	case <-c.gone:
+	case <-c.done:
 		return nil
 	}
 }
@@ -270,14 +270,14 @@ func (c *randomConn) write() {
 		select {
 		case b := <-c.out:
 			c.nc.Write(b)
-		case <-c.gone:
+		case <-c.done:
 			return
 		}
 	}
 }
 
 func (c *randomConn) read() {
-	defer close(c.gone)
+	defer close(c.done)
 	defer c.nc.Close()
 	in := packet.NewReader(c.nc, packet.MaxRemainingLength, nil)
 	for {
@@ -285,15 +285,15 @@ func (c *randomConn) read() {
 		if err != nil {
 			return
 		}
-		c.take(h, body)
+		c.handle(h, body)
 		if c.rng.IntN(20) == 0 {
 			time.Sleep(time.Duration(c.rng.IntN(500)) * time.Millisecond)
 		}
 	}
 }
 
-// take handles a packet from the server.
-func (c *randomConn) take(h packet.Header, body []byte) {
+// handle handles a packet from the server.
+func (c *randomConn) handle(h packet.Header, body []byte) {
 	c.d.mu.Lock()
 	defer c.d.mu.Unlock()
 	switch h.Type {
@@ -385,7 +385,7 @@ func (d *randomDevice) topic(rng *rand.Rand) string {
 // step performs a random step. It returns false after the connection's last step.
 func (c *randomConn) step(rng *rand.Rand) bool {
 	select {
-	case <-c.gone:
+	case <-c.done:
 		return false
 	default:
 	}
@@ -408,7 +408,7 @@ func (c *randomConn) step(rng *rand.Rand) bool {
 			c.late = slices.Delete(c.late, i, i+1)
 		}
 	case n < 33:
-		c.repeat(rng)
+		c.resend(rng)
 	case n < 35:
 		c.send(packet.AppendPingreq(nil))
 	case n < 36:
@@ -462,8 +462,8 @@ func (c *randomConn) publish(m *randomMessage, p packet.Publish) {
 	c.send(p.AppendTo(nil, c.v))
 }
 
-// repeat resends some of the unfinished messages.
-func (c *randomConn) repeat(rng *rand.Rand) {
+// resend resends some of the unfinished messages.
+func (c *randomConn) resend(rng *rand.Rand) {
 	for _, m := range c.d.all {
 		switch {
 		case c.d.current != c || c.d.open[m.id] != m || rng.IntN(2) == 0:

@@ -29,10 +29,10 @@ import (
 var (
 	errUnrouted = errors.New("no route for this topic")
 	errReserved = errors.New("topics that start with $ or " + metadata.AuditStream + "/ are reserved for the broker")
-	// errNotice marks a Mosquitto bridge's notifications about its own state. They are acknowledged but not
+	// errBridgeNotification marks a Mosquitto bridge's notifications about its own state. They are acknowledged but not
 	// stored.
-	errNotice     = errors.New("a bridge notification")
-	errFlashShare = fmt.Errorf("%w for this client: it has used more than is left for all others", ingest.ErrFull)
+	errBridgeNotification = errors.New("a bridge notification")
+	errDiskQuota          = fmt.Errorf("%w for this client: it has used more than is left for all others", ingest.ErrFull)
 	// errPayloadTooLarge is for a payload above Limits.PayloadBytes.
 	errPayloadTooLarge = &packet.Error{Reason: packet.PacketTooLarge, Detail: "its payload is larger than max_payload_bytes in [mqtt]"}
 )
@@ -40,16 +40,16 @@ var (
 // rejection returns the reason why the topic has no route.
 func (d *destination) rejection() error {
 	switch {
-	case isNotice(d.topic):
-		return errNotice
+	case isBridgeNotification(d.topic):
+		return errBridgeNotification
 	case isReserved(d.topic):
 		return errReserved
 	}
 	return errUnrouted
 }
 
-// isNotice reports whether topic is one on which a Mosquitto bridge reports its state.
-func isNotice(topic string) bool {
+// isBridgeNotification reports whether topic is one on which a Mosquitto bridge reports its state.
+func isBridgeNotification(topic string) bool {
 	client, ok := strings.CutPrefix(topic, "$SYS/broker/connection/")
 	return ok && strings.HasSuffix(client, "/state")
 }
@@ -58,13 +58,13 @@ func isNotice(topic string) bool {
 // broker. Every message would loop forever, with nothing to mark it as a copy. Without the bridge, the source
 // stores each of that broker's messages once.
 func (c *conn) rejectLoop(p *packet.Subscribe) error {
-	if c.s.config.LoopOf == nil || !c.isBridge && c.notice == "" {
+	if c.s.config.FindLoop == nil || !c.bridge && c.notificationTopic == "" {
 		return nil
 	}
 	from, _ := netip.ParseAddrPort(c.net.RemoteAddr().String())
 	for b := range p.Filters() {
 		filter := string(b)
-		url := c.s.config.LoopOf(c.ctx, from.Addr().Unmap(), c.notice, filter)
+		url := c.s.config.FindLoop(c.ctx, from.Addr().Unmap(), c.notificationTopic, filter)
 		if url == "" {
 			continue
 		}
@@ -79,18 +79,18 @@ func (c *conn) rejectLoop(p *packet.Subscribe) error {
 	return nil
 }
 
-// isFinal reports whether err means that a message can never be stored. Other errors, such as a full disk or
+// isPermanent reports whether err means that a message can never be stored. Other errors, such as a full disk or
 // too few in-sync replicas, are temporary.
-func isFinal(err error) bool {
-	final := []error{errUnrouted, errReserved, errNotice, errDenied, ingest.ErrTooLarge}
-	return slices.ContainsFunc(final, func(f error) bool { return errors.Is(err, f) })
+func isPermanent(err error) bool {
+	permanent := []error{errUnrouted, errReserved, errBridgeNotification, errDenied, ingest.ErrTooLarge}
+	return slices.ContainsFunc(permanent, func(f error) bool { return errors.Is(err, f) })
 }
 
 // rejectionReason returns the reason code for an MQTT 5 client. PUBACK and PUBREC allow only a subset of the
 // codes.
 func rejectionReason(err error) packet.Reason {
 	switch wrong, broken := errors.AsType[*packet.Error](err); {
-	case errors.Is(err, errNotice):
+	case errors.Is(err, errBridgeNotification):
 		return packet.NoMatchingSubscribers
 	case errors.Is(err, errReserved), errors.Is(err, errDenied):
 		return packet.NotAuthorized
@@ -112,19 +112,19 @@ func deferReason(err error) packet.Reason {
 
 // rejectMessage stores a rejected message in metadata.RejectedStream and acknowledges it. size is the size of
 // the full payload. seq is the message's entry in the ack queue; QoS 0 messages have none.
-func (c *conn) rejectMessage(p *packet.Publish, why error, size int, seq uint64) {
-	reason := rejectionReason(why)
-	if errors.Is(why, errNotice) {
+func (c *conn) rejectMessage(p *packet.Publish, rejectErr error, size int, seq uint64) {
+	reason := rejectionReason(rejectErr)
+	if errors.Is(rejectErr, errBridgeNotification) {
 		c.settle(p, seq, reason)
 		return
 	}
 	c.s.count.rejected.Inc()
-	c.reportRejectedMessage(p.Topic, why)
-	from := record.Rejection{Reason: reasonText(why), Client: c.client, User: c.user, Address: c.address(), Size: size}
+	c.reportRejectedMessage(p.Topic, rejectErr)
+	from := record.Rejection{Reason: reasonText(rejectErr), Client: c.client, User: c.user, Address: c.address(), Size: size}
 	if len(p.Payload) > metadata.MaxBatchBytes { // only the stored part is charged to the principal
 		p.Payload = p.Payload[:packet.TruncatedSize]
 	}
-	if !c.s.mayKeepRejected(c.holder, p) {
+	if !c.s.mayStoreRejected(c.principal, p) {
 		c.settle(p, seq, reason)
 		return
 	}
@@ -132,7 +132,7 @@ func (c *conn) rejectMessage(p *packet.Publish, why error, size int, seq uint64)
 		c.s.storeRejected(noWait, c.router, p, &from, nil, 0)
 		return
 	}
-	err := c.s.storeRejected(c.ctx, c.router, p, &from, &rejected{c, reason}, seq)
+	err := c.s.storeRejected(c.ctx, c.router, p, &from, &rejectedCompletion{c, reason}, seq)
 	switch {
 	case err == nil: // the Completion acknowledges it
 	case errors.Is(err, ingest.ErrUnknownPartition): // there is no stream for rejected messages
@@ -142,14 +142,14 @@ func (c *conn) rejectMessage(p *packet.Publish, why error, size int, seq uint64)
 	}
 }
 
-// rejected is the Completion for a rejected message. It acknowledges the message once it is stored.
-type rejected struct {
+// rejectedCompletion is the Completion for a rejected message. It acknowledges the message once it is stored.
+type rejectedCompletion struct {
 	*conn
 	reason packet.Reason
 }
 
 // Complete implements ingest.Completion.
-func (r *rejected) Complete(seq uint64, offset int64, err error) (flush bool) {
+func (r *rejectedCompletion) Complete(seq uint64, offset int64, err error) (flush bool) {
 	if err != nil {
 		return r.conn.Complete(seq, offset, err)
 	}
@@ -168,23 +168,23 @@ const (
 
 // rejectedBytes tracks the size of the rejected messages in the current rejectedInterval.
 type rejectedBytes struct {
-	mu       sync.Mutex
-	since    time.Time
-	byHolder map[quota.Principal]int
+	mu          sync.Mutex
+	since       time.Time
+	byPrincipal map[quota.Principal]int
 }
 
-// mayKeepRejected charges a rejected message to its principal, and reports whether it should be stored.
-func (s *Server) mayKeepRejected(h quota.Principal, p *packet.Publish) bool {
+// mayStoreRejected charges a rejected message to its principal, and reports whether it should be stored.
+func (s *Server) mayStoreRejected(principal quota.Principal, p *packet.Publish) bool {
 	r, size := &s.rejectedBytes, p.Size(packet.V5)+record.Overhead
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if time.Since(r.since) >= rejectedInterval {
-		r.since, r.byHolder = time.Now(), map[quota.Principal]int{}
+		r.since, r.byPrincipal = time.Now(), map[quota.Principal]int{}
 	}
-	if r.byHolder[h] >= maxRejectedBytes {
+	if r.byPrincipal[principal] >= maxRejectedBytes {
 		return false
 	}
-	r.byHolder[h] += size
+	r.byPrincipal[principal] += size
 	return true
 }
 
@@ -194,12 +194,12 @@ func (s *Server) storeRejected(ctx context.Context, router *Router, p *packet.Pu
 		return ingest.ErrUnknownPartition
 	}
 	var m record.Mapper
-	form := record.Options{Key: p.Topic, Rejection: reason, Site: router.site, ClockMark: router.clockMark}
+	opts := record.Options{Key: p.Topic, Rejection: reason, Site: router.site, ClockMark: router.clockMark}
 	appendRecord := func(r *batch.Record) error { return s.config.Rejected.Append(ctx, rejectedPartition, r, done, seq) }
-	err := appendRecord(m.ToRecord(p, &form, time.Now()))
+	err := appendRecord(m.ToRecord(p, &opts, time.Now()))
 	if errors.Is(err, ingest.ErrTooLarge) {
 		firstPart := packet.Publish{QoS: p.QoS, Retain: p.Retain, Payload: p.Payload[:min(len(p.Payload), packet.TruncatedSize)]}
-		err = appendRecord(m.ToRecord(&firstPart, &form, time.Now()))
+		err = appendRecord(m.ToRecord(&firstPart, &opts, time.Now()))
 	}
 	if err != nil {
 		s.limiter.Warn("mqtt: failed to store a rejected message", "client", reason.Client, "topic", displayName(p.Topic), "reason", reason.Reason, "error", err)
@@ -208,14 +208,14 @@ func (s *Server) storeRejected(ctx context.Context, router *Router, p *packet.Pu
 }
 
 // rejectWill handles a will that can never be stored in its own stream, by storing it as a rejected message.
-func (s *Server) rejectWill(client string, o session.Owner, w *session.Will, why error) {
-	if errors.Is(why, errNotice) {
+func (s *Server) rejectWill(client string, o session.Owner, w *session.Will, rejectErr error) {
+	if errors.Is(rejectErr, errBridgeNotification) {
 		return
 	}
 	s.count.rejected.Inc()
-	reason := "its will: " + reasonText(why)
+	reason := "its will: " + reasonText(rejectErr)
 	s.problems.add(problem.Problem{Kind: problem.MessagesRejected, Client: client, User: o.User, Topic: displayName(w.Message.Topic), Reason: reason})
-	if s.mayKeepRejected(o.Principal(), &w.Message) {
+	if s.mayStoreRejected(o.Principal(), &w.Message) {
 		s.storeRejected(noWait, s.config.Router(), &w.Message, &record.Rejection{Reason: reason, Client: client, User: o.User, Size: len(w.Message.Payload)}, nil, 0)
 	}
 }

@@ -18,17 +18,17 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// keepRejected makes the server store rejected messages.
-func keepRejected(c *setup) { c.Rejected = c.Appender }
+// storeRejectedMessages makes the server store rejected messages.
+func storeRejectedMessages(c *setup) { c.Rejected = c.Appender }
 
 // wantRejected checks that n rejected messages are stored, and returns them.
 func (g *gateway) wantRejected(t *testing.T, n int) []batch.Record {
 	t.Helper()
-	kept := g.store.records(metadata.RejectedStream)
-	if len(kept) != n {
-		t.Fatalf("%d rejected messages are stored, want %d: %+v", len(kept), n, kept)
+	stored := g.store.records(metadata.RejectedStream)
+	if len(stored) != n {
+		t.Fatalf("%d rejected messages are stored, want %d: %+v", len(stored), n, stored)
 	}
-	return kept
+	return stored
 }
 
 func header(r *batch.Record, name string) string {
@@ -76,9 +76,9 @@ func TestRejectedMessageDoesNotBlockOthers(t *testing.T) {
 			for qos := range byte(3) {
 				t.Run(fmt.Sprint(tc.name, " ", v, " QoS ", qos), func(t *testing.T) {
 					if qos == 0 && (v == packet.V5 || tc.name == "wildcard" || tc.name == "not UTF-8") {
-						return // the connection is closed; see TestRepeatedBrokenPublish
+						return // the connection is closed; see TestRepeatedInvalidPublish
 					}
-					g := start(t, keepRejected, func(c *setup) {
+					g := start(t, storeRejectedMessages, func(c *setup) {
 						c.Routes, c.Access = []record.Route{{Filter: "plant/#", Stream: "mqtt", Acks: metadata.AcksAll}}, noSecrets{}
 					})
 					g.store.checkRecord = func(p metadata.PartitionID, r *batch.Record) error {
@@ -124,7 +124,7 @@ func TestRejectedMessageDoesNotBlockOthers(t *testing.T) {
 
 // An invalid PUBLISH closes the connection. If it is resent, it is rejected instead, and the messages behind
 // it are stored. Without the DUP flag, it counts as a repeat from the third attempt on.
-func TestRepeatedBrokenPublish(t *testing.T) {
+func TestRepeatedInvalidPublish(t *testing.T) {
 	for _, tc := range []struct {
 		name string
 		v    packet.Version
@@ -137,7 +137,7 @@ func TestRepeatedBrokenPublish(t *testing.T) {
 	} {
 		for _, dup := range []bool{true, false} {
 			t.Run(fmt.Sprint(tc.name, " DUP ", dup), func(t *testing.T) {
-				g := autoCommit(start(t, keepRejected))
+				g := autoCommit(start(t, storeRejectedMessages))
 				closed := 1
 				if !dup {
 					closed = maxRepeats - 1
@@ -167,8 +167,8 @@ func TestRepeatedBrokenPublish(t *testing.T) {
 // messages are still stored.
 func TestRejectedMessagesAreLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := autoCommit(start(t, inMemory, keepRejected))
-		kept := func(address string, count int) int {
+		g := autoCommit(start(t, inMemory, storeRejectedMessages))
+		stored := func(address string, count int) int {
 			before := len(g.store.records(metadata.RejectedStream))
 			c := g.dialFrom(address)
 			c.sendConnect(address)
@@ -177,9 +177,9 @@ func TestRejectedMessagesAreLimited(t *testing.T) {
 			}
 			return len(g.store.records(metadata.RejectedStream)) - before
 		}
-		greedy, other := kept("192.0.2.1", 20), kept("192.0.2.2", 1)
+		greedy, other := stored("192.0.2.1", 20), stored("192.0.2.2", 1)
 		time.Sleep(rejectedInterval)
-		if later := kept("192.0.2.1", 1); greedy != 8 || other != 1 || later != 1 || g.count.rejected.Get() != 22 {
+		if later := stored("192.0.2.1", 1); greedy != 8 || other != 1 || later != 1 || g.count.rejected.Get() != 22 {
 			t.Errorf("stored %d, %d from another principal and %d later, out of %d; want 8, 1, 1, 22", greedy, other, later, g.count.rejected.Get())
 		}
 	})
@@ -189,7 +189,7 @@ func TestRejectedMessagesAreLimited(t *testing.T) {
 // messages can use the alias.
 func TestAliasOfTooLargePublish(t *testing.T) {
 	for topic, want := range map[string]string{"": "small", "large": "large"} {
-		g := autoCommit(start(t, keepRejected))
+		g := autoCommit(start(t, storeRejectedMessages))
 		c := g.connect(packet.V5, "dev")
 		c.publish("small", 0, 0, withAlias(1))
 		c.publishAcked(topic, 1, withAlias(1), withDup, withPayload(make([]byte, MaxPacketBytes)))
@@ -208,7 +208,7 @@ func withAlias(n uint32) func(*packet.Publish) {
 // under the previous topic.
 func TestAliasOfInvalidTopic(t *testing.T) {
 	for _, topic := range []string{"a/#", "a\xff"} {
-		g := autoCommit(start(t, keepRejected))
+		g := autoCommit(start(t, storeRejectedMessages))
 		c := g.connect(packet.V5, "dev")
 		c.publish("former", 1, 1, withAlias(1))
 		c.publish(topic, 1, 2, withAlias(1), withDup)
@@ -221,8 +221,8 @@ func TestAliasOfInvalidTopic(t *testing.T) {
 }
 
 // Invalid PUBLISH packets with different payloads do not count as repeats.
-func TestDifferentBrokenPublishes(t *testing.T) {
-	g := start(t, keepRejected)
+func TestDifferentInvalidPublishes(t *testing.T) {
+	g := start(t, storeRejectedMessages)
 	for i := range 2 * maxRepeats {
 		c := g.connect(packet.V5, "dev")
 		c.publish("a/+", 1, 1, func(p *packet.Publish) { p.Payload = []byte{byte(i)} })
@@ -233,21 +233,21 @@ func TestDifferentBrokenPublishes(t *testing.T) {
 }
 
 // The number of entries for invalid PUBLISH packets is bounded.
-func TestBrokenPublishesAreBounded(t *testing.T) {
-	var b brokenPublishes
-	for i := range 10 * maxBroken {
+func TestInvalidPublishesAreBounded(t *testing.T) {
+	var b invalidPublishes
+	for i := range 10 * maxInvalidPublishes {
 		b.isRepeat(fmt.Sprint("dev-", i), packet.Header{Type: packet.TypePublish, Length: 7}, 1)
-		if len(b.all) > maxBroken {
-			t.Fatalf("%d entries, want at most %d", len(b.all), maxBroken)
+		if len(b.all) > maxInvalidPublishes {
+			t.Fatalf("%d entries, want at most %d", len(b.all), maxInvalidPublishes)
 		}
 	}
 }
 
 // A Mosquitto bridge publishes notifications about its state for other brokers. They are acknowledged but not
 // stored.
-func TestBridgeNotices(t *testing.T) {
+func TestBridgeNotifications(t *testing.T) {
 	const topic = "$SYS/broker/connection/plant.gateway/state"
-	g := autoCommit(start(t, keepRejected))
+	g := autoCommit(start(t, storeRejectedMessages))
 	for _, v := range versions {
 		c := g.connect(v, "bridge", func(p *packet.Connect) {
 			p.HasWill, p.Will = true, packet.Will{Topic: []byte(topic), Payload: []byte("0"), Retain: true}
@@ -264,7 +264,7 @@ func TestBridgeNotices(t *testing.T) {
 }
 
 func TestRejectedWillIsStored(t *testing.T) {
-	g := start(t, keepRejected)
+	g := start(t, storeRejectedMessages)
 	g.PublishWill("press-7", session.Owner{User: "adam"}, &session.Will{Message: packet.Publish{Topic: []byte("$aws/gone"), Payload: []byte("x"), QoS: 1}}, func(err error) {
 		if err != nil {
 			t.Errorf("got %v, want no error, since the will is stored as rejected", err)
@@ -289,9 +289,9 @@ func TestDeferredMessages(t *testing.T) {
 			for qos := byte(1); qos <= 2; qos++ {
 				t.Run(fmt.Sprint(rejection, " ", v, " QoS ", qos), func(t *testing.T) {
 					synctest.Test(t, func(t *testing.T) {
-						g := start(t, inMemory, keepRejected, func(c *setup) {
+						g := start(t, inMemory, storeRejectedMessages, func(c *setup) {
 							c.Routes = []record.Route{{Filter: "alarm", Stream: "alarms", Acks: metadata.AcksAll}, {Filter: "#", Stream: "mqtt", Acks: metadata.AcksAll}}
-							c.Limits.ResendTime, c.Limits.LingerTime = time.Second, time.Second
+							c.Limits.ResendDelay, c.Limits.LingerTimeout = time.Second, time.Second
 						})
 						g.store.auto.Store(true)
 						full := true
@@ -335,7 +335,7 @@ func TestDeferredMessages(t *testing.T) {
 // When a commit fails, neither its record nor any later one is acknowledged.
 func TestFailedCommit(t *testing.T) {
 	forVersions(t, func(t *testing.T, v packet.Version) {
-		g := start(t, keepRejected)
+		g := start(t, storeRejectedMessages)
 		c := g.connect(v, "dev")
 		for id := range uint16(3) {
 			c.publish("a", 1, id+1)
@@ -352,7 +352,7 @@ func TestFailedCommit(t *testing.T) {
 }
 
 // A client sends a message and then an invalid packet. It gets the ack before the connection is closed.
-func TestAcksBeforeBrokenPacket(t *testing.T) {
+func TestAcksBeforeInvalidPacket(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // in a bubble, since the connection waits only for commitWait
 		g := start(t, inMemory)
 		c := g.connect(packet.V311, "dev")
@@ -377,7 +377,7 @@ func (a fullAppender) Append(ctx context.Context, _ metadata.PartitionID, _ *bat
 
 // When there is no buffer space for a will, PublishWill returns an error immediately, because waiting would
 // delay all sessions. The will is published later.
-func TestWillDoesNotWaitForRoom(t *testing.T) {
+func TestWillDoesNotWaitForSpace(t *testing.T) {
 	g := start(t, func(c *setup) { c.Appender = fullAppender{t} })
 	var response error
 	g.PublishWill("press-7", session.Owner{}, &session.Will{Message: packet.Publish{Topic: []byte("gone")}}, func(err error) { response = err })

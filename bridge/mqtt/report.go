@@ -26,19 +26,19 @@ func (s *Server) Problems() []problem.Problem {
 // Report records a problem that another component has found, such as a problem with a Kafka client.
 func (s *Server) Report(p problem.Problem) {
 	if p.Kind == problem.QuotaExceeded {
-		s.count.shortages.Inc()
+		s.count.quotaExceeded.Inc()
 		s.limiter.Warn("mqtt: limit reached; throttling or evicting the user or address that uses the most", "user", displayName(p.User), "address", p.Address, "reason", p.Reason)
 	}
 	s.problems.add(p)
 }
 
-func (s *Server) reportShortage(shortage quota.Shortage) { s.Report(problem.ShareProblem(shortage)) }
+func (s *Server) reportShortage(shortage quota.Shortage) { s.Report(problem.FromShortage(shortage)) }
 
 // Recovered clears the problems of a previously rejected client that has now authenticated.
 func (s *Server) Recovered(client, user, address string) { s.problems.connected(client, user, address) }
 
 // address returns the client's IP address. After authentication it may be called from any goroutine.
-func (c *conn) address() string { return addressText(c.net) }
+func (c *conn) address() string { return remoteIP(c.net) }
 
 // report records a problem with the client. It may be called from any goroutine.
 func (c *conn) report(t problem.Problem) {
@@ -52,24 +52,24 @@ func (s *Server) reportNoMemory() {
 
 // reportRejectedConnect counts and reports a rejected CONNECT.
 func (c *conn) reportRejectedConnect(err error) {
-	var wrong *packet.Error
-	if !errors.As(err, &wrong) {
+	var perr *packet.Error
+	if !errors.As(err, &perr) {
 		return // the client disconnected, or the server is shutting down
 	}
-	c.s.count.connectsRejected(reasonLabel(wrong.Reason)).Inc()
+	c.s.count.connectsRejected(reasonLabel(perr.Reason)).Inc()
 	switch {
-	case wrong == packet.ErrNoMemory:
+	case perr == packet.ErrNoMemory:
 		c.s.reportNoMemory()
-	case wrong.Reason == packet.QuotaExceeded: // already reported by admitClient
+	case perr.Reason == packet.QuotaExceeded: // already reported by admitClient
 	default:
-		c.report(problem.Problem{Kind: problem.DevicesRejected, Reason: wrong.Detail, Uncertain: wrong.Reason == packet.ServerBusy})
+		c.report(problem.Problem{Kind: problem.DevicesRejected, Reason: perr.Detail, Uncertain: perr.Reason == packet.ServerBusy})
 	}
 }
 
 // countFailure counts a connection that ended before a successful CONNECT, unless the server was the cause.
 func (s *Server) countFailure(c *conn, err error) {
-	switch wrong, broken := errors.AsType[*packet.Error](err); {
-	case broken && (wrong.Reason == packet.ServerBusy || wrong.Reason == packet.QuotaExceeded):
+	switch perr, isPacketErr := errors.AsType[*packet.Error](err); {
+	case isPacketErr && (perr.Reason == packet.ServerBusy || perr.Reason == packet.QuotaExceeded):
 	case errors.Is(err, errEnded), errors.Is(err, errStopping):
 	default:
 		s.failures.Add(addressOf(c.net.RemoteAddr()), time.Now())
@@ -78,14 +78,14 @@ func (s *Server) countFailure(c *conn, err error) {
 
 // reportPacket reports a packet that caused the connection to be closed.
 func (c *conn) reportPacket(err error, h packet.Header, body []byte) {
-	var wrong *packet.Error
+	var perr *packet.Error
 	switch {
-	case errors.As(err, &wrong) && wrong.Detail == incompletePacket:
+	case errors.As(err, &perr) && perr.Detail == incompletePacket:
 		c.report(problem.Problem{Kind: problem.MessagesRejected, Reason: incompletePacket, Uncertain: true})
 		return
-	case wrong == nil, wrong.Reason == packet.KeepAliveTimeout:
+	case perr == nil, perr.Reason == packet.KeepAliveTimeout:
 		return // the client disconnected or lost its network
-	case wrong == packet.ErrNoMemory:
+	case perr == packet.ErrNoMemory:
 		c.s.reportNoMemory()
 		return
 	}
@@ -93,7 +93,7 @@ func (c *conn) reportPacket(err error, h packet.Header, body []byte) {
 	if h.Type == packet.TypePublish {
 		topic = displayName(packet.PeekTopic(body))
 	}
-	c.report(problem.Problem{Kind: problem.MessagesRejected, Topic: topic, Reason: reasonText(wrong)})
+	c.report(problem.Problem{Kind: problem.MessagesRejected, Topic: topic, Reason: reasonText(perr)})
 }
 
 // logUnstored logs a message that cannot be stored right now. The status has a separate warning for the

@@ -72,14 +72,14 @@ func TestSavedSessionIsComplete(t *testing.T) {
 	})
 }
 
-// partlyRead is a log whose records below a given offset are unreadable while it is marked as broken.
-type partlyRead struct {
+// partlyReadableLog is a log whose records below a given offset are unreadable while it is marked as broken.
+type partlyReadableLog struct {
 	fanout.Log
 	below  int64
 	broken *atomic.Bool
 }
 
-func (p partlyRead) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
+func (p partlyReadableLog) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 	if offset < p.below && p.broken.Load() {
 		return buf, errors.New("its gateway can't be reached")
 	}
@@ -149,7 +149,7 @@ func TestRetainedMessageKeepsPosition(t *testing.T) {
 			logs := c.Logs
 			c.Logs = func(p metadata.PartitionID) (fanout.Log, error) {
 				log, err := logs(p)
-				return partlyRead{log, 1, &broken}, err
+				return partlyReadableLog{log, 1, &broken}, err
 			}
 		}, withRetained))
 		g.connect(packet.V311, "other").subscribe("none", 0) // so that the partition is read
@@ -192,9 +192,9 @@ func TestNoMemoryForSession(t *testing.T) {
 	sub.subscribe(long, 1)
 	sub.leave(packet.Disconnect{})
 	setMax := func(bytes int) {
-		g.memory.lasting.mu.Lock()
-		defer g.memory.lasting.mu.Unlock()
-		g.memory.lasting.limit.Max = int64(bytes)
+		g.memory.longLived.mu.Lock()
+		defer g.memory.longLived.mu.Unlock()
+		g.memory.longLived.limit.Max = int64(bytes)
 	}
 	setMax(len(long))
 	sub, _ = g.resume(packet.V311, "sub")

@@ -117,7 +117,7 @@ func TestConnectionKeepsPartitions(t *testing.T) {
 	g.store.await(4 * topics)
 	g.store.mu.Lock()
 	defer g.store.mu.Unlock()
-	for _, w := range g.store.waiting {
+	for _, w := range g.store.pending {
 		if want := int32(1 + strings.Count(string(w.record.Key), "after")); w.partition.Partition != want {
 			t.Errorf("%s went to partition %d, want %d", w.record.Key, w.partition.Partition, want)
 		}

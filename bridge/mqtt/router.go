@@ -49,8 +49,8 @@ func (r *Router) Map(p *packet.Publish, rec *batch.Record) (metadata.PartitionID
 	}
 	var m record.Mapper
 	m.Reuse(rec)
-	form := r.form(d, "")
-	*rec = *m.ToRecord(p, &form, time.Now())
+	opts := r.recordOptions(d, "")
+	*rec = *m.ToRecord(p, &opts, time.Now())
 	return d.partition, nil
 }
 
@@ -63,9 +63,9 @@ func (r *Router) PartitionOf(topic string) metadata.PartitionID {
 	return r.resolve(topic, "").partition
 }
 
-// form returns the key and headers for records sent to d. If client is not "", the client ID is included as a
+// recordOptions returns the key and headers for records sent to d. If client is not "", the client ID is included as a
 // header.
-func (r *Router) form(d *destination, client string) record.Options {
+func (r *Router) recordOptions(d *destination, client string) record.Options {
 	f := record.Options{Key: d.key, Client: client, Tombstone: d.route.Tombstone, Site: r.site, ClockMark: r.clockMark}
 	if !d.route.keyIsTopic || !d.route.OmitsTopic {
 		f.Topic = d.topic

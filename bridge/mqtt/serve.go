@@ -13,15 +13,15 @@ import (
 func (c *conn) serve() {
 	c.clock.idleAt = time.Now().Add(idleAfter)
 	if c.router == nil { // before CONNECT
-		if now := time.Now(); !now.Before(c.clock.handshakeEnd) && c.isLate(now) {
-			c.clock.handshakeEnd = now.Add(c.s.limits.ConnectTime) // a TLS handshake cannot recover from an expired deadline
+		if now := time.Now(); !now.Before(c.clock.handshakeDeadline) && c.hasLateInput(now) {
+			c.clock.handshakeDeadline = now.Add(c.s.limits.ConnectTimeout) // a TLS handshake cannot recover from an expired deadline
 		}
 		s, err := c.connect()
 		if err != nil {
 			c.s.countFailure(c, err)
 			c.s.releaseID(c)
 			c.close()
-			c.s.forget(c)
+			c.s.removeConn(c)
 			return
 		}
 		c.renewContext() // before restore, whose goroutine uses it
@@ -66,8 +66,8 @@ func (c *conn) receive() error {
 	}
 }
 
-// subscribePause is the workers.pause for SUBSCRIBE packets.
-const subscribePause = 5 * time.Millisecond
+// subscribeSpareDelay is the workers.spareDelay for SUBSCRIBE packets.
+const subscribeSpareDelay = 5 * time.Millisecond
 
 // queueSubscribe hands c to a separate worker pool, which handles the SUBSCRIBE and then resumes serving c.
 // The caller must not use c afterward. The pool is separate because every subscription needs the fan-out
@@ -94,9 +94,9 @@ func (c *conn) prepareRead() {
 	c.freeScratch()
 	c.finishReleases()
 	now := time.Now()
-	c.noteOverdue(now)
+	c.markIfOverdue(now)
 	c.clock.restartKeepAlive(now)
-	c.activity.update(now.Sub(c.s.began))
+	c.activity.update(now.Sub(c.s.startTime))
 	c.mu.Lock()
 	c.flush()
 	c.mu.Unlock()
@@ -120,7 +120,7 @@ func (c *conn) next() (packet.Header, []byte, error) {
 				return h, nil, err
 			}
 		}
-		if err != nil && c.isCut(h, err) {
+		if err != nil && c.shouldTruncate(h, err) {
 			c.in.Truncate()
 			continue
 		}
@@ -141,7 +141,7 @@ func (c *conn) freeScratch() {
 		c.scratch.mapper.Clear()
 		c.s.scratch.Put(c.scratch)
 		c.scratch = nil
-		c.routed.long = nil
+		c.routeCache.long = nil
 	}
 }
 
@@ -154,22 +154,22 @@ func (c *conn) handle(h packet.Header, body []byte) error {
 	case packet.TypePublish:
 		return c.publish(h, body)
 	case packet.TypePubrel:
-		return c.pubrel(body)
+		return c.handlePubrel(body)
 	case packet.TypePuback, packet.TypePubrec, packet.TypePubcomp:
-		return c.acked(h.Type, body)
+		return c.handleAck(h.Type, body)
 	case packet.TypeSubscribe:
 		return c.subscribe(body)
 	case packet.TypeUnsubscribe:
 		return c.unsubscribe(body)
 	case packet.TypePingreq:
-		return c.ping(body)
+		return c.handlePing(body)
 	case packet.TypeDisconnect:
-		return c.disconnected(body)
+		return c.handleDisconnect(body)
 	}
 	return &packet.Error{Reason: packet.ProtocolError, Detail: "a client can't send " + h.Type.String() + " here"}
 }
 
-func (c *conn) ping(body []byte) error {
+func (c *conn) handlePing(body []byte) error {
 	if len(body) > 0 {
 		return &packet.Error{Reason: packet.MalformedPacket, Detail: "a PINGREQ with a body"}
 	}
@@ -179,7 +179,7 @@ func (c *conn) ping(body []byte) error {
 	return nil
 }
 
-func (c *conn) disconnected(body []byte) error {
+func (c *conn) handleDisconnect(body []byte) error {
 	var p packet.Disconnect
 	if err := p.Decode(c.version, body); err != nil {
 		return err
@@ -188,7 +188,7 @@ func (c *conn) disconnected(body []byte) error {
 	if p.Properties.Has(packet.SessionExpiryInterval) {
 		expiry = min(p.Properties.Number(packet.SessionExpiryInterval, 0), maxExpiry)
 	}
-	if c.hasNoRoom {
+	if c.noSessionSpace {
 		expiry = 0
 	}
 	if c.expiry == 0 && expiry != 0 {
@@ -196,7 +196,7 @@ func (c *conn) disconnected(body []byte) error {
 	}
 	c.expiry = expiry
 	if p.Reason != packet.Success {
-		return errLeftWill
+		return errDisconnectWithWill
 	}
-	return errLeft
+	return errDisconnect
 }

@@ -24,7 +24,7 @@ import (
 type Server struct {
 	config        Config
 	limits        Limits
-	began         time.Time
+	startTime     time.Time
 	count         *counters
 	log           *slog.Logger
 	limiter       *retry.LogLimiter
@@ -33,7 +33,7 @@ type Server struct {
 	connections   *admission.Table
 	rejectedBytes rejectedBytes
 	unstored      unstored
-	broken        brokenPublishes
+	invalid       invalidPublishes
 	memory        *memory
 	large         largeCache
 	fanout        *fanout.Fanout
@@ -46,17 +46,17 @@ type Server struct {
 	workers       workers
 	subscribing   workers // see conn.queueSubscribe
 
-	mu         sync.Mutex
-	listeners  []*listener
-	conns      map[*conn]struct{}
-	clients    map[string]*conn            // by session key
-	maxClients int                         // peak number of connected clients
-	unsettled  map[string][]*unsettledConn // by session key
-	packets    quota.Limit                 // memory for incoming packets
-	nextSearch time.Time                   // no eviction scan runs before this time
-	stopping   atomic.Bool                 // accept no new connections or messages; set with mu held
-	serving    sync.WaitGroup              // serve and write goroutines
-	connected  sync.WaitGroup              // conns, including idle ones
+	mu               sync.Mutex
+	listeners        []*listener
+	conns            map[*conn]struct{}
+	clients          map[string]*conn            // by session key
+	maxClients       int                         // peak number of connected clients
+	unsettled        map[string][]*unsettledConn // by session key
+	packets          quota.Limit                 // memory for incoming packets
+	nextEvictionScan time.Time                   // no eviction scan runs before this time
+	stopping         atomic.Bool                 // accept no new connections or messages; set with mu held
+	serving          sync.WaitGroup              // serve and write goroutines
+	connected        sync.WaitGroup              // conns, including idle ones
 }
 
 // New returns a Server. Call Run to start it.
@@ -66,7 +66,7 @@ func New(config Config) *Server {
 	s := &Server{
 		config:    config,
 		limits:    limits,
-		began:     time.Now(),
+		startTime: time.Now(),
 		count:     newCounters(config.Metrics),
 		log:       log,
 		limiter:   retry.NewLogLimiter(log),
@@ -79,13 +79,13 @@ func New(config Config) *Server {
 	}
 	s.connections = admission.NewTable(limits.Connections, limits.Connections, "connections", s.connectionLimit(&Listener{}), s.reportShortage)
 	s.packets = quota.Limit{Resource: fmt.Sprintf("memory for unfinished messages (%d MiB)", limits.MemoryBytes>>20), Waits: true, Report: s.reportShortage}
-	lasting := &s.memory.lasting
-	lasting.held, lasting.limit = map[*conn]int64{}, quota.Limit{Max: s.memory.max / 4 * 3, Report: s.reportShortage}
-	lasting.limit.Resource = fmt.Sprintf("subscriptions (%s of memory)", human.Bytes(lasting.limit.Max))
-	s.memory.queues.of, s.memory.large.of = s.memory, s.memory
+	longLived := &s.memory.longLived
+	longLived.held, longLived.limit = map[*conn]int64{}, quota.Limit{Max: s.memory.max / 4 * 3, Report: s.reportShortage}
+	longLived.limit.Resource = fmt.Sprintf("subscriptions (%s of memory)", human.Bytes(longLived.limit.Max))
+	s.memory.queues.parent, s.memory.large.parent = s.memory, s.memory
 	s.large = largeCache{memory: &s.memory.large, pinned: &s.memory.queues, all: map[largeKey]*largeMessage{}}
 	s.workers.running = &s.serving
-	s.subscribing.running, s.subscribing.pause = &s.serving, subscribePause
+	s.subscribing.running, s.subscribing.spareDelay = &s.serving, subscribeSpareDelay
 	s.scratch.New = func() any { return new(scratch) }
 	s.sessions = config.Sessions
 	if s.sessions == nil {
@@ -106,7 +106,7 @@ func (s *Server) Connections() int {
 }
 
 // Run serves clients until ctx is canceled. It then stops accepting connections and messages, waits up to
-// Limits.StopTime for outstanding acks, and returns nil once all of the server's goroutines have exited.
+// Limits.StopTimeout for outstanding acks, and returns nil once all of the server's goroutines have exited.
 //
 // Run returns an error only if it cannot start: either [Server.Listen] fails or epoll cannot be set up. On
 // systems other than Linux, the latter is reported as [errors.ErrUnsupported].
@@ -124,8 +124,8 @@ func (s *Server) Run(ctx context.Context) error {
 	}
 	for _, l := range s.listeners {
 		accepting.Go(func() { s.accept(ctx, l, l.Listener) })
-		if l.second != nil {
-			accepting.Go(func() { s.accept(ctx, l, l.second) })
+		if l.ipv6Loopback != nil {
+			accepting.Go(func() { s.accept(ctx, l, l.ipv6Loopback) })
 		}
 		s.log.Info("mqtt: listening", "address", l.Addr().String(), "anonymous", l.anonymous)
 	}
@@ -133,7 +133,7 @@ func (s *Server) Run(ctx context.Context) error {
 	for topic, state := range s.config.Connections {
 		accepting.Go(func() { s.sysTopics.watchConnection(ctx, topic, state) })
 	}
-	accepting.Go(func() { s.watchLogins(ctx) })
+	accepting.Go(func() { s.watchCredentials(ctx) })
 	accepting.Go(func() { s.renewIDs(ctx) })
 	<-ctx.Done()
 	s.stop()
@@ -160,7 +160,7 @@ func (s *Server) stop() {
 		}
 	}
 	s.mu.Unlock()
-	timer := time.AfterFunc(s.limits.StopTime, s.endAll)
+	timer := time.AfterFunc(s.limits.StopTimeout, s.endAll)
 	s.connected.Wait()
 	s.idle.close()
 	s.serving.Wait()

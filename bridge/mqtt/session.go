@@ -31,17 +31,17 @@ func (c *conn) openSession(ctx context.Context, p *packet.Connect) (*session.Sta
 		return nil, err
 	}
 	if p.HasWill {
-		c.neededOnSite.Store(true)
+		c.usedLocally.Store(true)
 		c.s.forgetWill(c.client, c.verifiedUser())
 	}
 	c.expiry = client.Expiry
-	c.hasNoRoom = c.expiry != expiryOf(p)
+	c.noSessionSpace = c.expiry != expiryOf(p)
 	if client.TookOver {
 		c.keepID()
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.needsSession = c.hasNoRoom && client.OnlyResumes
+	c.needsSession = c.noSessionSpace && client.OnlyResumes
 	return s, nil
 }
 
@@ -60,7 +60,7 @@ func (c *conn) isSessionIdle() bool {
 // conn.mu must be held.
 func (d *deliveries) isCaughtUp() bool {
 	pending := len(d.unacked) + len(d.unsent) + len(d.queue)
-	return pending == 0 && !d.isBehind
+	return pending == 0 && !d.behind
 }
 
 // expiryOf returns how many seconds the session outlives the connection. In MQTT 3, a session either ends
@@ -93,11 +93,11 @@ func willOf(p *packet.Connect) *session.Will {
 // restore resumes a session. The client first receives its unacknowledged deliveries again, and then the
 // records that it has missed.
 func (c *conn) restore(s *session.State) error {
-	c.found = s
+	c.restoring = s
 	if err := c.restoreState(s); err != nil {
 		return err
 	}
-	c.found = nil // c.state returns the session from now on
+	c.restoring = nil // c.state returns the session from now on
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.restored = true
@@ -122,7 +122,7 @@ func (c *conn) restoreState(s *session.State) error {
 			return err
 		}
 		if s.Unsaved {
-			c.noteUnsaved(sub.Filter)
+			c.markUnsaved(sub.Filter)
 		}
 		c.noLocal = c.noLocal || sub.Options.NoLocal()
 	}
@@ -143,22 +143,22 @@ func (c *conn) resend(subscriptions []packet.Subscription) {
 		return
 	}
 	for len(d.unsent) > 0 {
-		for !c.ended.Load() && (len(d.unacked) >= c.clientLimits.receiveMaximum || !c.canRepeat()) {
+		for !c.ended.Load() && (len(d.unacked) >= c.clientLimits.receiveMaximum || !c.canRedeliver()) {
 			c.flush()
 			c.changed.Wait()
 		}
 		next := d.unsent[0]
 		c.mu.Unlock()
-		m := c.readAgain(next)
+		m := c.rereadMessage(next)
 		c.mu.Lock()
-		delivery := repeatedDelivery(next, m, subscriptions)
-		a := c.admitRepeat(m, delivery)
+		delivery := redeliveryOptions(next, m, subscriptions)
+		a := c.admitRedelivery(m, delivery)
 		if c.ended.Load() {
 			return
 		}
-		next = d.unsent[0] // its PUBREC may have arrived; see receivedBefore
+		next = d.unsent[0] // its PUBREC may have arrived; see handleEarlyPubrec
 		d.unsent = d.unsent[1:]
-		c.repeat(next, a, delivery)
+		c.redeliver(next, a, delivery)
 	}
 	if d.commands != nil {
 		d.reader.Resume() // see admit
@@ -167,39 +167,39 @@ func (c *conn) resend(subscriptions []packet.Subscription) {
 	c.flush()
 }
 
-// canRepeat reports whether there is enough output space and memory for another delivery. mu must be held.
-func (c *conn) canRepeat() bool {
-	return c.unwritten() == 0 || !c.isOutputFull() && c.reserve(freeBytes)
+// canRedeliver reports whether there is enough output space and memory for another delivery. mu must be held.
+func (c *conn) canRedeliver() bool {
+	return c.unwritten() == 0 || !c.isOutputFull() && c.reserve(unreservedBytes)
 }
 
-// readAgain returns the message for a delivery, retrying while the log is unreadable. It returns nil if only
+// rereadMessage returns the message for a delivery, retrying while the log is unreadable. It returns nil if only
 // the PUBREL remains to be sent, if the record or its stream has been deleted, or if the client has lost
 // permission for the topic. It is called by resend.
-func (c *conn) readAgain(d session.Delivery) *record.Message {
+func (c *conn) rereadMessage(d session.Delivery) *record.Message {
 	if d.Received {
 		return nil
 	}
-	pause := retry.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
+	backoff := retry.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
 	for {
 		m, err := c.s.fanout.Find(d.Partition, d.Offset)
 		if m != nil && !c.mayReceive(m.Topic) {
 			return nil
 		}
-		if err == nil || errors.Is(err, segstore.ErrUnknownStream) || pause.Sleep(c.ctx) != nil {
+		if err == nil || errors.Is(err, segstore.ErrUnknownStream) || backoff.Sleep(c.ctx) != nil {
 			return m
 		}
 	}
 }
 
-// repeat resends a delivery, to the extent that it was admitted. mu must be held.
-func (c *conn) repeat(d session.Delivery, a Admission, delivery fanout.Delivery) {
+// redeliver resends a delivery, to the extent that it was admitted. mu must be held.
+func (c *conn) redeliver(d session.Delivery, a Admission, delivery fanout.Delivery) {
 	switch {
 	case d.Received:
 		if a.Claim != nil && a.Claim.Begin() {
 			a.Claim.Acknowledged(packet.Success)
 		}
 		c.queuePubrel(d.PacketID)
-	case a.Message != nil && c.writeRepeat(d.PacketID, a, delivery):
+	case a.Message != nil && c.writeRedelivery(d.PacketID, a, delivery):
 	case d.QoS == 1:
 		c.s.count.deliveryMissed.Inc()
 		return
@@ -211,18 +211,18 @@ func (c *conn) repeat(d session.Delivery, a Admission, delivery fanout.Delivery)
 	c.deliveries.addUnacked(d, true)
 }
 
-// writeRepeat appends the PUBLISH for a redelivery to the output, and reports whether it succeeded. mu must
+// writeRedelivery appends the PUBLISH for a redelivery to the output, and reports whether it succeeded. mu must
 // be held.
-func (c *conn) writeRepeat(id uint16, a Admission, delivery fanout.Delivery) bool {
+func (c *conn) writeRedelivery(id uint16, a Admission, delivery fanout.Delivery) bool {
 	q := queued{message: a.Message, delivery: delivery, command: a.outgoing(delivery)}
-	if a.Message.Size > freeBytes {
+	if a.Message.Size > unreservedBytes {
 		q.large = c.newLargePacket(a.Message, delivery)
 	}
 	return c.writeDelivery(q, id, true)
 }
 
-// repeatedDelivery returns the options for redelivering m, which may be nil.
-func repeatedDelivery(d session.Delivery, m *record.Message, subscriptions []packet.Subscription) fanout.Delivery {
+// redeliveryOptions returns the options for redelivering m, which may be nil.
+func redeliveryOptions(d session.Delivery, m *record.Message, subscriptions []packet.Subscription) fanout.Delivery {
 	delivery := fanout.Delivery{QoS: d.QoS, Retain: d.Retain}
 	if m == nil {
 		return delivery
@@ -262,7 +262,7 @@ func (c *conn) state() *session.State {
 	}
 	s.Unacked = slices.Concat(d.ownUnacked(), d.unsent)
 	for _, u := range d.unacked { // account for those sent after the call to Positions
-		if at, ok := s.Positions[u.Partition]; ok && !d.old[u.PacketID] && d.shared[u.PacketID].message == nil {
+		if at, ok := s.Positions[u.Partition]; ok && !d.outOfOrder[u.PacketID] && d.shared[u.PacketID].message == nil {
 			s.Positions[u.Partition] = max(at, u.Offset+1)
 		}
 	}
@@ -281,28 +281,28 @@ func lowerPosition(positions map[metadata.PartitionID]int64, m *record.Message) 
 	}
 }
 
-// subscribeTime limits how long a SUBSCRIBE waits for its session to be saved. It is long enough for a leader
+// subscribeTimeout limits how long a SUBSCRIBE waits for its session to be saved. It is long enough for a leader
 // election, or for a new site to create its session table. Many applications ignore an error in a SUBACK.
-const subscribeTime = 8 * time.Second
+const subscribeTimeout = 8 * time.Second
 
-var errNoRoom = errors.New("there is no space for the session")
+var errNoSessionSpace = errors.New("there is no space for the session")
 
 // saveSubscriptions saves the session and returns once it is on disk. A session that ends with the connection
 // is not saved.
 func (c *conn) saveSubscriptions() error {
 	switch {
-	case c.hasNoRoom && c.version != packet.V5: // only an MQTT 5 CONNACK carries the expiry
-		return errNoRoom
+	case c.noSessionSpace && c.version != packet.V5: // only an MQTT 5 CONNACK carries the expiry
+		return errNoSessionSpace
 	case c.expiry == 0:
 		return nil
 	}
-	timeout := subscribeTime
-	if time.Since(c.s.began) < c.incoming.saveRetryAt { // a client may send hundreds of SUBSCRIBE packets
-		timeout = saveTime
+	timeout := subscribeTimeout
+	if time.Since(c.s.startTime) < c.incoming.saveRetryAt { // a client may send hundreds of SUBSCRIBE packets
+		timeout = saveTimeout
 	}
 	err := c.saveWithin(timeout)
 	if err != nil {
-		c.incoming.saveRetryAt = time.Since(c.s.began) + saveRetry
+		c.incoming.saveRetryAt = time.Since(c.s.startTime) + saveRetryDelay
 		c.s.limiter.Warn("mqtt: failed to save a session's subscriptions", "client", c.client, "error", err)
 	}
 	return err
@@ -333,20 +333,20 @@ func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, do
 		err = errDenied
 	} else if d.route != nil {
 		var m record.Mapper
-		form := router.form(d, client)
-		form.Principal, err = o.Principal(), errFlashShare
-		r := m.ToRecord(&w.Message, &form, time.Now())
-		if d.route.Local || s.config.Flash.Take(form.Principal, client, w.Message.Size(packet.V5)) {
-			err = s.config.Appender.Append(noWait, d.partition, r, willStored(done), 0)
+		opts := router.recordOptions(d, client)
+		opts.Principal, err = o.Principal(), errDiskQuota
+		r := m.ToRecord(&w.Message, &opts, time.Now())
+		if d.route.Local || s.config.DiskQuota.Take(opts.Principal, client, w.Message.Size(packet.V5)) {
+			err = s.config.Appender.Append(noWait, d.partition, r, willCompletion(done), 0)
 		}
-		if s.noteError(err) {
-			s.publishUnstored(s.newLiveCopy(d, r, &repeatable{client: client, user: o.User}))
+		if s.detectFull(err) {
+			s.publishUnstored(s.newLiveCopy(d, r, &publishID{client: client, user: o.User}))
 		}
 	}
 	switch {
 	case err == nil:
 		return
-	case isFinal(err):
+	case isPermanent(err):
 		s.rejectWill(client, o, w, err)
 		err = nil
 	default:
@@ -355,14 +355,14 @@ func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, do
 	done(err)
 }
 
-// willStored is the Completion for a will's record. It is called with the result.
-type willStored func(error)
+// willCompletion is the Completion for a will's record. It is called with the result.
+type willCompletion func(error)
 
 // Complete implements ingest.Completion.
-func (w willStored) Complete(_ uint64, _ int64, err error) bool {
+func (w willCompletion) Complete(_ uint64, _ int64, err error) bool {
 	w(err)
 	return false
 }
 
 // Flush implements ingest.Completion.
-func (willStored) Flush() {}
+func (willCompletion) Flush() {}

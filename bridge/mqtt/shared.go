@@ -22,12 +22,12 @@ func (c *conn) Fits(m *record.Message, delivery fanout.Delivery) bool {
 	if m.Command != nil && delivery.Exact && !IsAddressee(m.Command.Device, c.client, true) {
 		return false
 	}
-	if c.clientLimits.packetBytes >= packet.MaxRemainingLength {
+	if c.clientLimits.maxPacketSize >= packet.MaxRemainingLength {
 		return true
 	}
 	flags := publishFlags{qos: delivery.QoS, ids: delivery.IDs}
 	p := flags.publish(m)
-	return p.Size(c.version) <= c.clientLimits.packetBytes
+	return p.Size(c.version) <= c.clientLimits.maxPacketSize
 }
 
 // MayReceiveAll reports whether the client may receive every topic that matches filter. It is called by the
@@ -57,8 +57,8 @@ func (d *deliveries) keepShared(q queued, id uint16) {
 	if d.shared == nil {
 		d.shared = map[uint16]queued{}
 	}
-	place := &record.Message{Partition: q.message.Partition, Offset: q.message.Offset} // don't keep the payload
-	d.shared[id] = queued{message: place, delivery: q.delivery}
+	position := &record.Message{Partition: q.message.Partition, Offset: q.message.Offset} // don't keep the payload
+	d.shared[id] = queued{message: position, delivery: q.delivery}
 }
 
 // endShared removes a delivery that the client has acknowledged.

@@ -61,12 +61,12 @@ func TestSharedMessagesWaitForAMemberThatMayReadThem(t *testing.T) {
 		g.expectProblem(problem.Problem{Kind: problem.SubscriptionsRejected, Client: "camera", Topic: filter})
 		worker, _ = g.resume(packet.V311, "worker", asUser("adam"))
 		worker.expectMessages("adam/job 1")
-	}, func(c *setup) { c.Access = adamMayAll{} })
+	}, func(c *setup) { c.Access = adamUnrestricted{} })
 }
 
-type adamMayAll struct{ rules }
+type adamUnrestricted struct{ userACL }
 
-func (adamMayAll) Permissions(user, _ string) auth.Permissions {
+func (adamUnrestricted) Permissions(user, _ string) auth.Permissions {
 	if user == "adam" {
 		return nil
 	}
@@ -115,23 +115,23 @@ func TestSharedQoS(t *testing.T) {
 
 // The ACL changes between choosing a member and delivering to it. The shared subscription's message is not
 // lost.
-func TestSharedWhileRulesChange(t *testing.T) {
-	g := autoCommit(start(t, func(c *setup) { c.Access = &changingRules{} }))
+func TestSharedWhileACLChanges(t *testing.T) {
+	g := autoCommit(start(t, func(c *setup) { c.Access = &changingACL{} }))
 	c := g.connect(packet.V5, "c")
 	c.subscribe("$share/g/#", 1)
 	c.publish("a", 0, 0)
 	c.expectTopic("a")
 }
 
-// changingRules is an ACL that fails the second permission check for a message and passes all others.
-type changingRules struct{ checks atomic.Int32 }
+// changingACL is an ACL that fails the second permission check for a message and passes all others.
+type changingACL struct{ checks atomic.Int32 }
 
-func (r *changingRules) Permissions(string, string) auth.Permissions { return r }
-func (r *changingRules) Problem() error                              { return nil }
-func (r *changingRules) MayPublish(string) bool                      { return true }
-func (r *changingRules) MaySubscribe(string) bool                    { return true }
-func (r *changingRules) MayReceive(string) bool                      { return r.checks.Add(1) != 2 }
+func (r *changingACL) Permissions(string, string) auth.Permissions { return r }
+func (r *changingACL) Problem() error                              { return nil }
+func (r *changingACL) MayPublish(string) bool                      { return true }
+func (r *changingACL) MaySubscribe(string) bool                    { return true }
+func (r *changingACL) MayReceive(string) bool                      { return r.checks.Add(1) != 2 }
 
-func (*changingRules) MayReceiveAll(string, ...string) bool { return true }
-func (*changingRules) IsEmpty() bool                        { return false }
-func (*changingRules) MayPublishAll(string) bool            { return true }
+func (*changingACL) MayReceiveAll(string, ...string) bool { return true }
+func (*changingACL) IsEmpty() bool                        { return false }
+func (*changingACL) MayPublishAll(string) bool            { return true }

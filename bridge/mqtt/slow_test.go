@@ -64,8 +64,8 @@ func (g *gateway) dialOver(l *listener, rate int) *client {
 // webSocketClient is the client side of a WebSocket connection. It supports frames smaller than 64 KiB.
 type webSocketClient struct {
 	net.Conn
-	in   *bufio.Reader
-	left int // bytes remaining in the current frame
+	in        *bufio.Reader
+	remaining int // bytes remaining in the current frame
 }
 
 func (w *webSocketClient) Write(b []byte) (int, error) {
@@ -80,24 +80,24 @@ func (w *webSocketClient) Write(b []byte) (int, error) {
 }
 
 func (w *webSocketClient) Read(b []byte) (int, error) {
-	if w.left == 0 {
+	if w.remaining == 0 {
 		var head [2]byte
 		if _, err := io.ReadFull(w.in, head[:]); err != nil {
 			return 0, err
 		}
-		w.left = int(head[1])
+		w.remaining = int(head[1])
 		if head[0]&0xf == opClose {
 			return 0, io.EOF
 		}
-		if w.left == 126 {
+		if w.remaining == 126 {
 			if _, err := io.ReadFull(w.in, head[:]); err != nil {
 				return 0, err
 			}
-			w.left = int(head[0])<<8 | int(head[1])
+			w.remaining = int(head[0])<<8 | int(head[1])
 		}
 	}
-	n, err := w.in.Read(b[:min(len(b), w.left)])
-	w.left -= n
+	n, err := w.in.Read(b[:min(len(b), w.remaining)])
+	w.remaining -= n
 	return n, err
 }
 
@@ -110,7 +110,7 @@ func noise(seed, size int) []byte {
 
 func withPayload(b []byte) func(*packet.Publish) { return func(p *packet.Publish) { p.Payload = b } }
 
-func defaultTimeouts(c *setup) { c.Limits.PacketTime, c.Limits.WriteTime = 0, 0 }
+func defaultTimeouts(c *setup) { c.Limits.PacketTimeout, c.Limits.WriteTimeout = 0, 0 }
 
 // A large message takes minutes in each direction, which exceeds every timeout. The client sends no PINGREQ
 // in the meantime.
@@ -135,9 +135,9 @@ func TestSlowLink(t *testing.T) {
 	}
 }
 
-// A client stops reading in the middle of a large message. Its connection is closed after WriteTime, and the
+// A client stops reading in the middle of a large message. Its connection is closed after WriteTimeout, and the
 // reason is logged.
-func TestStalledSubscriberEnds(t *testing.T) {
+func TestStalledSubscriberIsDisconnected(t *testing.T) {
 	for name, l := range transports(t) {
 		t.Run(name, func(t *testing.T) {
 			var log await.Buffer
@@ -148,7 +148,7 @@ func TestStalledSubscriberEnds(t *testing.T) {
 				g.connect(packet.V5, "desk").publish("firmware", 0, 0, withPayload(noise(1, 890_000)))
 				_, err := io.CopyN(io.Discard, c.nc, 100_000)
 				c.check(err)
-				time.Sleep(g.limits.WriteTime - time.Second)
+				time.Sleep(g.limits.WriteTimeout - time.Second)
 				before := g.Connections()
 				time.Sleep(2 * time.Second)
 				if after := g.Connections(); before != 2 || after != 1 || !strings.Contains(log.String(), "it has received nothing for 30s") {
@@ -160,55 +160,55 @@ func TestStalledSubscriberEnds(t *testing.T) {
 }
 
 // An upload stalls for longer than the keep alive, as TCP does after a loss. That is allowed for up to
-// WriteTime.
+// WriteTimeout.
 func TestUploadPauses(t *testing.T) {
 	runInBubble(t, func(g *gateway) {
 		c := g.connect(packet.V5, "camera", withKeepAlive(2))
 		p := packet.Publish{Topic: []byte("photo"), Payload: noise(1, 100_000)}
 		whole := p.AppendTo(nil, c.v)
 		c.write(whole[:10_000])
-		time.Sleep(g.limits.WriteTime - time.Second)
+		time.Sleep(g.limits.WriteTimeout - time.Second)
 		c.write(whole[10_000:20_000])
-		c.expectEndAfter(packet.KeepAliveTimeout, g.limits.WriteTime)
+		c.expectEndAfter(packet.KeepAliveTimeout, g.limits.WriteTimeout)
 	}, defaultTimeouts)
 }
 
 // A packet has the wrong length, and the client keeps sending pings. They do not count as progress.
-func TestTrickleIsNoProgress(t *testing.T) {
+func TestTrickleIsNotProgress(t *testing.T) {
 	runInBubble(t, func(g *gateway) {
 		c := g.connect(packet.V311, "dev", withKeepAlive(10))
 		c.write([]byte{0x30, 0xff, 0x7f})
-		for end := time.Now().Add(g.limits.PacketTime + time.Minute); time.Now().Before(end); time.Sleep(10 * time.Second) {
+		for end := time.Now().Add(g.limits.PacketTimeout + time.Minute); time.Now().Before(end); time.Sleep(10 * time.Second) {
 			if _, err := c.nc.Write(packet.AppendPingreq(nil)); err != nil {
 				return
 			}
 		}
 		t.Error("the connection is still open")
-	}, defaultTimeouts, func(c *setup) { c.Limits.LingerTime = time.Second })
+	}, defaultTimeouts, func(c *setup) { c.Limits.LingerTimeout = time.Second })
 }
 
-// crowd is a test case for TestSlowSubscribersShareMemory. It describes the messages for the slow
+// slowSubscriberCase is a test case for TestSlowSubscribersShareMemory. It describes the messages for the slow
 // subscribers.
-type crowd struct {
+type slowSubscriberCase struct {
 	transport    string
 	qos          byte
 	count, size  int    // number and size of the messages per subscriber
-	isCommon     bool   // all subscribers get the same messages
+	sameMessages bool   // all subscribers get the same messages
 	inProperties bool   // the bytes are in user properties
 	source       string // "live", "retained", "backlog", "repeated" or "shared"
 	subscribers  int
 }
 
-func (c crowd) topic(subscriber int) string {
-	if c.isCommon {
+func (c slowSubscriberCase) topic(subscriber int) string {
+	if c.sameMessages {
 		subscriber = 0
 	}
 	return fmt.Sprint("slow/", subscriber)
 }
 
 // message returns message n of a subscriber.
-func (c crowd) message(subscriber, n int) packet.Publish {
-	if c.isCommon {
+func (c slowSubscriberCase) message(subscriber, n int) packet.Publish {
+	if c.sameMessages {
 		subscriber = 0
 	}
 	p := packet.Publish{Topic: []byte(c.topic(subscriber)), QoS: 1, PacketID: 1, Retain: c.source == "retained", Payload: noise(subscriber*c.count+n, c.size)}
@@ -220,10 +220,10 @@ func (c crowd) message(subscriber, n int) packet.Publish {
 	return p
 }
 
-func (c crowd) publish(g *gateway) {
+func (c slowSubscriberCase) publish(g *gateway) {
 	pub := g.connect(packet.V5, "pub")
 	for i := range c.subscribers {
-		for n := 0; n < c.count && (i == 0 || !c.isCommon); n++ {
+		for n := 0; n < c.count && (i == 0 || !c.sameMessages); n++ {
 			p := c.message(i, n)
 			pub.write(p.AppendTo(nil, pub.v))
 			if p.QoS == 2 {
@@ -237,14 +237,14 @@ func (c crowd) publish(g *gateway) {
 }
 
 // join connects the subscribers. They read nothing after their CONNACK or SUBACK.
-func (c crowd) join(g *gateway, l *listener, isBack bool) (all []*client) {
+func (c slowSubscriberCase) join(g *gateway, l *listener, resume bool) (all []*client) {
 	for i := range c.subscribers {
 		client := g.dialOver(l, 0)
 		client.sendConnect(fmt.Sprint("slow-", i), keepSession)
 		switch {
 		case c.source == "shared":
 			client.subscribe("$share/workers/"+c.topic(i), packet.Options(c.qos))
-		case !isBack:
+		case !resume:
 			client.subscribe(c.topic(i), packet.Options(c.qos))
 		}
 		all = append(all, client)
@@ -253,7 +253,7 @@ func (c crowd) join(g *gateway, l *listener, isBack bool) (all []*client) {
 }
 
 // stall returns the subscribers, with all of their messages in flight.
-func (c crowd) stall(g *gateway, l *listener) []*client {
+func (c slowSubscriberCase) stall(g *gateway, l *listener) []*client {
 	if c.source == "retained" {
 		c.publish(g)
 		return c.join(g, l, false)
@@ -277,7 +277,7 @@ func (c crowd) stall(g *gateway, l *listener) []*client {
 }
 
 // expect checks that a subscriber gets all its messages, and acknowledges them.
-func (c crowd) expect(client *client, subscriber int) {
+func (c slowSubscriberCase) expect(client *client, subscriber int) {
 	for n := 0; n < c.count; {
 		h, body, err := client.next()
 		client.check(err)
@@ -298,8 +298,8 @@ func (c crowd) expect(client *client, subscriber int) {
 	}
 }
 
-// heapBesideLog returns the size of the live heap, excluding the records in the test's store.
-func (g *gateway) heapBesideLog() int {
+// heapExcludingLog returns the size of the live heap, excluding the records in the test's store.
+func (g *gateway) heapExcludingLog() int {
 	runtime.GC()
 	runtime.GC() // empties the pools
 	var m runtime.MemStats
@@ -326,11 +326,11 @@ func TestSlowSubscribersShareMemory(t *testing.T) {
 		memoryBytes, subscribers = 1<<20, 12
 	}
 	listeners := transports(t)
-	for name, k := range map[string]crowd{
-		"the same messages":  {transport: "tcp", source: "live", qos: 0, count: 3, size: 200_000, isCommon: true},
+	for name, k := range map[string]slowSubscriberCase{
+		"the same messages":  {transport: "tcp", source: "live", qos: 0, count: 3, size: 200_000, sameMessages: true},
 		"different messages": {transport: "tcp", source: "live", qos: 1, count: 1, size: 200_000},
 		"QoS 2":              {transport: "tcp", source: "live", qos: 2, count: 1, size: 200_000},
-		"small messages":     {transport: "ws", source: "live", qos: 0, count: 100, size: 2000, isCommon: true},
+		"small messages":     {transport: "ws", source: "live", qos: 0, count: 100, size: 2000, sameMessages: true},
 		"medium messages":    {transport: "tcp", source: "backlog", qos: 1, count: 10, size: 12_000},
 		"user properties":    {transport: "tcp", source: "live", qos: 1, count: 1, size: 200_000, inProperties: true},
 		"retained":           {transport: "tls", source: "retained", qos: 1, count: 1, size: 200_000},
@@ -341,10 +341,10 @@ func TestSlowSubscribersShareMemory(t *testing.T) {
 		k.subscribers = subscribers
 		t.Run(name, func(t *testing.T) {
 			runInBubble(t, func(g *gateway) {
-				before := g.heapBesideLog()
+				before := g.heapExcludingLog()
 				slow := k.stall(g, listeners[k.transport])
 				time.Sleep(time.Minute)
-				if grown, limit := g.heapBesideLog()-before, memoryBytes+subscribers*connectionBytes; grown > limit {
+				if grown, limit := g.heapExcludingLog()-before, memoryBytes+subscribers*connectionBytes; grown > limit {
 					t.Errorf("the heap grew by %d bytes, want at most %d", grown, limit)
 				}
 				expectOthersUndisturbed(g, subscribers/2)
@@ -383,7 +383,7 @@ func expectOthersUndisturbed(g *gateway, devices int) {
 }
 
 // A message is dropped from the cache in the middle of its packet while its log is unreadable. The packet is
-// completed if the log recovers within WriteTime. Otherwise the connection is closed.
+// completed if the log recovers within WriteTimeout. Otherwise the connection is closed.
 func TestLargeMessageWhileLogIsUnreadable(t *testing.T) {
 	for outage, arrives := range map[time.Duration]bool{10 * time.Second: true, time.Minute: false} {
 		runInBubble(t, func(g *gateway) {

@@ -53,7 +53,7 @@ func TestBridge(t *testing.T) {
 	}
 }
 
-func TestTopicAliasesTowardsClients(t *testing.T) {
+func TestOutgoingTopicAliases(t *testing.T) {
 	g := autoCommit(start(t))
 	for _, maximum := range []uint32{0, 2} {
 		sub := g.connect(packet.V5, "sub", withNumber(packet.TopicAliasMaximum, maximum))
@@ -204,11 +204,11 @@ func TestMaximumPacketSizeOfClient(t *testing.T) {
 // failingSessions is a Store that cannot save sessions, and keeps them only in memory.
 type failingSessions struct {
 	session.Memory
-	hasNoRoom bool // sessions end with their connection
+	noSessionSpace bool // sessions end with their connection
 }
 
 func (s *failingSessions) Open(ctx context.Context, c *session.Client) (*session.State, error) {
-	if s.hasNoRoom {
+	if s.noSessionSpace {
 		c.Expiry = 0
 	}
 	state, err := s.Memory.Open(ctx, c)
@@ -243,8 +243,8 @@ func TestUnsavedSubscription(t *testing.T) {
 
 // A client can connect even if there is no space for its session. MQTT 5 reports that in the CONNACK, and
 // MQTT 3.1.1 in the SUBACK.
-func TestSessionWithoutRoom(t *testing.T) {
-	g := start(t, func(c *setup) { c.Sessions = &failingSessions{hasNoRoom: true} })
+func TestSessionWithoutSpace(t *testing.T) {
+	g := start(t, func(c *setup) { c.Sessions = &failingSessions{noSessionSpace: true} })
 	old, _ := g.resume(packet.V311, "old")
 	c := g.dial(packet.V5)
 	ack := c.sendConnect("valve", keepSession)
@@ -292,7 +292,7 @@ func TestSubackAfterSave(t *testing.T) {
 
 // A client reconnects with unfinished deliveries. They are resent in order, with DUP and the same packet IDs,
 // ahead of new messages and within the client's Receive Maximum.
-func TestUnfinishedDeliveriesAreRepeated(t *testing.T) {
+func TestUnfinishedDeliveriesAreResent(t *testing.T) {
 	forVersions(t, func(t *testing.T, v packet.Version) {
 		g := autoCommit(start(t))
 		c, _ := g.resume(v, "sub")
@@ -548,7 +548,7 @@ func TestPublishAfterRejectedConnect(t *testing.T) {
 		c.expectClosed()
 		c.nc.Close()
 		g.stop()
-		if n := len(g.store.waiting); n != 0 {
+		if n := len(g.store.pending); n != 0 {
 			t.Errorf("%s: %d messages were stored, want 0", v, n)
 		}
 	}

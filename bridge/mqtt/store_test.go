@@ -20,7 +20,7 @@ import (
 type store struct {
 	mu           sync.Mutex
 	logs         map[metadata.PartitionID]*memoryLog
-	waiting      []uncommitted
+	pending      []uncommitted
 	arrived      chan struct{} // gets one element per appended record; see await
 	auto         atomic.Bool
 	appendError  error                                           // returned by Append
@@ -54,7 +54,7 @@ func (s *store) Append(_ context.Context, p metadata.PartitionID, r *batch.Recor
 			return err
 		}
 	}
-	s.waiting = append(s.waiting, uncommitted{p, copyRecord(r), c, seq})
+	s.pending = append(s.pending, uncommitted{p, copyRecord(r), c, seq})
 	s.arrived <- struct{}{}
 	if s.auto.Load() {
 		go s.commit(-1)
@@ -88,11 +88,11 @@ func (s *store) commit(n int) {
 	s.committing.Lock()
 	defer s.committing.Unlock()
 	s.mu.Lock()
-	if n < 0 || n > len(s.waiting) {
-		n = len(s.waiting)
+	if n < 0 || n > len(s.pending) {
+		n = len(s.pending)
 	}
-	records := s.waiting[:n:n]
-	s.waiting = s.waiting[n:]
+	records := s.pending[:n:n]
+	s.pending = s.pending[n:]
 	s.mu.Unlock()
 	s.finish(records)
 }
@@ -106,8 +106,8 @@ func (s *store) commitNext(n int) {
 // commitShuffled commits all records in random order, over several commits.
 func (s *store) commitShuffled(rng *rand.Rand) {
 	s.mu.Lock()
-	all := s.waiting
-	s.waiting = nil
+	all := s.pending
+	s.pending = nil
 	s.mu.Unlock()
 	rng.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	for len(all) > 0 {

@@ -31,7 +31,7 @@ func (c *conn) subscribe(body []byte) error {
 		if err := c.checkStop(); err != nil { // each filter can take seconds while a partition is unreadable
 			return err
 		}
-		if c.isBridge {
+		if c.bridge {
 			options |= packet.BridgeOptions
 		}
 		sub := packet.Subscription{Filter: string(filter), Options: options, ID: id}
@@ -54,45 +54,45 @@ func (c *conn) subscribe(body []byte) error {
 		reason = "the subscription is valid for this connection, but can't be saved with the session right now"
 		for i, filter := range changed {
 			ack.Reasons[i] = byte(packet.UnspecifiedError)
-			c.noteUnsaved(filter)
+			c.markUnsaved(filter)
 		}
 	}
-	c.respondAll(&ack, packet.TypeSuback, reason)
+	c.queueSuback(&ack, packet.TypeSuback, reason)
 	return nil
 }
 
-// retaining is the Completion for a client's retained QoS 0 messages.
-type retaining conn
+// retainedCompletion is the Completion for a client's retained QoS 0 messages.
+type retainedCompletion conn
 
 // expectRetained counts a retained QoS 0 message from the client as pending until its record is committed.
 func (c *conn) expectRetained() ingest.Completion {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.retaining++
-	return (*retaining)(c)
+	c.pendingRetained++
+	return (*retainedCompletion)(c)
 }
 
 // Complete implements ingest.Completion.
-func (r *retaining) Complete(seq uint64, offset int64, err error) (flush bool) {
-	(*unacked)(r.s).Complete(seq, offset, err)
+func (r *retainedCompletion) Complete(seq uint64, offset int64, err error) (flush bool) {
+	(*qos0Completion)(r.s).Complete(seq, offset, err)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.retaining--
-	if r.retaining == 0 {
+	r.pendingRetained--
+	if r.pendingRetained == 0 {
 		r.changed.Broadcast()
 	}
 	return false
 }
 
 // Flush implements ingest.Completion.
-func (r *retaining) Flush() {}
+func (r *retainedCompletion) Flush() {}
 
 // awaitPublished waits for the messages that the client published before its SUBSCRIBE to be committed.
 // Otherwise the new subscription would receive all of them, rather than only the retained ones.
 func (c *conn) awaitPublished() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.awaitAcksBriefly(func() bool { return c.acks.Len()+c.retaining > 0 && c.checkStop() == nil })
+	c.awaitAcksBriefly(func() bool { return c.acks.Len()+c.pendingRetained > 0 && c.checkStop() == nil })
 }
 
 func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {
@@ -132,7 +132,7 @@ func (c *conn) expectDeliveries(positions map[metadata.PartitionID]int64) {
 	if c.reader != nil {
 		return
 	}
-	c.neededOnSite.Store(true)
+	c.usedLocally.Store(true)
 	c.reader = c.s.fanout.Join(c, c.client, positions)
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -158,7 +158,7 @@ func (c *conn) unsubscribe(body []byte) error {
 	if changed {
 		c.saveSubscriptions()
 	}
-	c.respondAll(&ack, packet.TypeUnsuback, "")
+	c.queueSuback(&ack, packet.TypeUnsuback, "")
 	return nil
 }
 
@@ -168,19 +168,19 @@ func (c *conn) removeSubscription(filter string) bool {
 	return c.reader != nil && c.reader.Unsubscribe(filter)
 }
 
-// noteUnsaved makes the next SUBSCRIBE with this filter save the session.
-func (c *conn) noteUnsaved(filter string) {
+// markUnsaved makes the next SUBSCRIBE with this filter save the session.
+func (c *conn) markUnsaved(filter string) {
 	if c.unsaved == nil {
 		c.unsaved = map[string]bool{}
 	}
 	c.unsaved[filter] = true
 }
 
-// respondAll queues a SUBACK or UNSUBACK.
-func (c *conn) respondAll(ack *packet.Suback, t packet.Type, reason string) {
+// queueSuback queues a SUBACK or UNSUBACK.
+func (c *conn) queueSuback(ack *packet.Suback, t packet.Type, reason string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.clientLimits.problems {
+	if !c.clientLimits.wantsProblemInfo {
 		reason = ""
 	}
 	c.respondWithReason(&ack.Properties, reason, func(b []byte) []byte { return ack.AppendTo(b, c.version, t) })

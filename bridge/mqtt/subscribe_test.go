@@ -188,7 +188,7 @@ func TestSlowSubscribers(t *testing.T) {
 				sub.subscribe("#", qos)
 				pub := g.connect(packet.V311, "pub")
 				for id := range uint16(messages) {
-					pub.publish(fmt.Sprint(id), 1, id+1, withPayload(make([]byte, deliverHigh)))
+					pub.publish(fmt.Sprint(id), 1, id+1, withPayload(make([]byte, outputHighWater)))
 					pub.expectAckOf(packet.TypePuback, id+1)
 					synctest.Wait()
 				}

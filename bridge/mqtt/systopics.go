@@ -48,7 +48,7 @@ type sysTopics struct {
 func newSysTopics(s *Server) *sysTopics {
 	y := &sysTopics{s: s, topics: map[string]func() string{}, last: map[string]string{}}
 	y.topics["version"] = func() string { return "cistern " + s.config.Version }
-	y.topics["uptime"] = func() string { return fmt.Sprintf("%d seconds", time.Since(s.began)/time.Second) }
+	y.topics["uptime"] = func() string { return fmt.Sprintf("%d seconds", time.Since(s.startTime)/time.Second) }
 	y.addCounts()
 	y.addLoads()
 	y.states = map[string]string{}
@@ -70,9 +70,9 @@ func (t *sysTopics) addCounts() {
 		"subscriptions/count": func() int { return s.fanout.Subscriptions() },
 	}
 	if sessions, ok := s.sessions.(session.Counter); ok {
-		counts["clients/disconnected"] = func() int { away, _ := sessions.Count(); return away }
+		counts["clients/disconnected"] = func() int { offline, _ := sessions.Count(); return offline }
 		counts["clients/expired"] = func() int { _, expired := sessions.Count(); return expired }
-		counts["clients/total"] = func() int { away, _ := sessions.Count(); return away + counts["clients/connected"]() }
+		counts["clients/total"] = func() int { offline, _ := sessions.Count(); return offline + counts["clients/connected"]() }
 	}
 	if retained, ok := s.config.Retained.(interface{ Count() int }); ok {
 		counts["retained messages/count"] = retained.Count

@@ -51,9 +51,9 @@ func (s *Server) claimID(ctx context.Context, c *conn, key string) error {
 func (c *conn) takeOver(ctx context.Context, old *conn) {
 	c.replacedAddress = old.address()
 	old.successor.Store(c)
-	if pause := time.Duration(old.keepsIDUntil.Load()) - time.Since(c.s.began); pause > 0 {
+	if wait := time.Duration(old.keepsIDUntil.Load()) - time.Since(c.s.startTime); wait > 0 {
 		select {
-		case <-time.After(pause):
+		case <-time.After(wait):
 		case <-old.idReleased(): // its client closed it
 			return
 		case <-ctx.Done():
@@ -70,7 +70,7 @@ func (c *conn) takeOver(ctx context.Context, old *conn) {
 
 // keepID makes the next connection with c's client ID wait; see session.TakeoverDelay.
 func (c *conn) keepID() {
-	c.keepsIDUntil.Store(int64(time.Since(c.s.began) + c.s.limits.TakeoverPause))
+	c.keepsIDUntil.Store(int64(time.Since(c.s.startTime) + c.s.limits.TakeoverDelay))
 }
 
 // releaseID frees c's session key for another connection. c must have stopped accepting messages.
@@ -103,32 +103,32 @@ var closedChannel = func() chan struct{} {
 	return c
 }()
 
-// hasReturned reports whether two addresses are taking turns with the client ID: c's successor has the same
+// alternatesWith reports whether two addresses are taking turns with the client ID: c's successor has the same
 // address as its predecessor, and c has a different one.
-func (c *conn) hasReturned(successor *conn) bool {
+func (c *conn) alternatesWith(successor *conn) bool {
 	return successor.address() == c.replacedAddress && c.address() != c.replacedAddress
 }
 
-// hasLeft reports whether the client has closed its side of the connection. A reconnecting device has already
+// closedByClient reports whether the client has closed its side of the connection. A reconnecting device has already
 // done so. When two devices share a client ID, the displaced one closes its connection only after the server
 // does.
-func hasLeft(nc net.Conn) bool {
+func closedByClient(nc net.Conn) bool {
 	socket, _ := progress.Socket(nc)
 	if socket == nil {
 		return false
 	}
-	left := false
+	closed := false
 	socket.Control(func(fd uintptr) { // reads only bytes that have already arrived
 		b := make([]byte, 4<<10)
-		for range hasLeftBytesMax / len(b) {
+		for range maxEOFScanBytes / len(b) {
 			if n, err := sys.Read(fd, b); n <= 0 {
-				left = !errors.Is(err, syscall.EAGAIN)
+				closed = !errors.Is(err, syscall.EAGAIN)
 				break
 			}
 		}
 	})
-	return left
+	return closed
 }
 
-// hasLeftBytesMax is how many unread bytes hasLeft skips before it stops looking for EOF.
-const hasLeftBytesMax = 1 << 20
+// maxEOFScanBytes is how many unread bytes closedByClient skips before it stops looking for EOF.
+const maxEOFScanBytes = 1 << 20

@@ -32,7 +32,7 @@ func TestTakeOver(t *testing.T) {
 // A client reconnects while its old connection is sending faster than the server can read. The old connection
 // must be closed.
 func TestTakeOverFromFloodingClient(t *testing.T) {
-	g := start(t, func(c *setup) { c.Limits.LingerTime = 1 })
+	g := start(t, func(c *setup) { c.Limits.LingerTimeout = 1 })
 	old := g.connect(packet.V311, "dev")
 	flood := slices.Repeat(packet.AppendAck(nil, packet.V311, packet.TypePuback, 1, packet.Success), 1<<14)
 	const maxBytes = 64 << 20 // more than maxUnreadBytes and the buffers of both sockets
@@ -76,7 +76,7 @@ func TestTakeOverDuringSubscribe(t *testing.T) {
 
 // A client gets no CONNACK and reconnects many times. Only the last connection is accepted, because an
 // earlier one with a clean session would end the session.
-func TestLastOfManyConnectionsStays(t *testing.T) {
+func TestLastOfManyConnectionsWins(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, inMemory)
 		g.connect(packet.V311, "dev").publish("a", 2, 1) // the next connection waits for its commit
@@ -97,9 +97,9 @@ func TestLastOfManyConnectionsStays(t *testing.T) {
 
 // Two devices with the same client ID reconnect as soon as they are disconnected. Each keeps the ID for a
 // second.
-func TestSharedClientIDIsSlowedDown(t *testing.T) {
+func TestSharedClientIDIsThrottled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := start(t, inMemory, func(c *setup) { c.Limits.TakeoverPause = 0 })
+		g := start(t, inMemory, func(c *setup) { c.Limits.TakeoverDelay = 0 })
 		began := time.Now()
 		connect := func(want time.Duration) *client {
 			t.Helper()
@@ -121,7 +121,7 @@ func TestSharedClientIDIsSlowedDown(t *testing.T) {
 func TestSharedClientIDAtAnotherGatewayIsReported(t *testing.T) {
 	store := &lastClientSessions{Store: &session.Memory{}}
 	g := start(t, func(c *setup) { c.Sessions = store })
-	for range minRepetitions {
+	for range minOccurrences {
 		c := g.connect(packet.V311, "dev")
 		store.mu.Lock()
 		store.last.TakenOver()

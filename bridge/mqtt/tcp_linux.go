@@ -24,10 +24,10 @@ type tcpConn struct {
 	remote netip.AddrPort
 	writes atomic.Int32 // number of Write calls using file
 
-	mu                sync.RWMutex // read-locked while fd is in use
-	fd                int          // -1 after Close
-	file              *os.File     // owns fd; nil while fd is not registered with the poller
-	readEnd, writeEnd time.Time    // zero for no deadline
+	mu                          sync.RWMutex // read-locked while fd is in use
+	fd                          int          // -1 after Close
+	file                        *os.File     // owns fd; nil while fd is not registered with the poller
+	readDeadline, writeDeadline time.Time    // zero for no deadline
 }
 
 // newTCPConn converts nc to a tcpConn and closes nc. If that fails, for example because no descriptor is
@@ -66,8 +66,8 @@ func (t *tcpConn) attach() *os.File {
 	defer t.mu.Unlock()
 	if t.file == nil && t.fd >= 0 {
 		t.file = os.NewFile(uintptr(t.fd), "tcp")
-		t.file.SetReadDeadline(t.readEnd)
-		t.file.SetWriteDeadline(t.writeEnd)
+		t.file.SetReadDeadline(t.readDeadline)
+		t.file.SetWriteDeadline(t.writeDeadline)
 	}
 	return t.file
 }
@@ -108,7 +108,7 @@ func (t *tcpConn) try(call func(int, []byte) (int, error), b []byte, deadline *t
 }
 
 func (t *tcpConn) Read(b []byte) (int, error) {
-	n, file, err := t.try(syscall.Read, b, &t.readEnd)
+	n, file, err := t.try(syscall.Read, b, &t.readDeadline)
 	if err == unix.EAGAIN {
 		if file == nil {
 			file = t.attach()
@@ -125,7 +125,7 @@ func (t *tcpConn) Read(b []byte) (int, error) {
 func (t *tcpConn) Write(b []byte) (int, error) {
 	t.writes.Add(1)
 	defer t.writes.Add(-1)
-	n, file, err := t.try(syscall.Write, b, &t.writeEnd)
+	n, file, err := t.try(syscall.Write, b, &t.writeDeadline)
 	if err == unix.EAGAIN || err == nil && n < len(b) {
 		if file == nil {
 			file = t.attach()
@@ -142,8 +142,8 @@ func netError(op string, err error) error {
 	if err == nil {
 		return nil
 	}
-	if ofFile, ok := err.(*os.PathError); ok {
-		err = ofFile.Err
+	if pathErr, ok := err.(*os.PathError); ok {
+		err = pathErr.Err
 	}
 	if err == os.ErrClosed || err == os.ErrInvalid {
 		err = net.ErrClosed
@@ -172,28 +172,28 @@ func (t *tcpConn) CloseWrite() error {
 	return unix.Shutdown(t.fd, unix.SHUT_WR)
 }
 
-func (t *tcpConn) SetDeadline(end time.Time) error {
-	return errors.Join(t.SetReadDeadline(end), t.SetWriteDeadline(end))
+func (t *tcpConn) SetDeadline(deadline time.Time) error {
+	return errors.Join(t.SetReadDeadline(deadline), t.SetWriteDeadline(deadline))
 }
 
-func (t *tcpConn) SetReadDeadline(end time.Time) error {
+func (t *tcpConn) SetReadDeadline(deadline time.Time) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.readEnd = end
+	t.readDeadline = deadline
 	if t.file == nil {
 		return nil
 	}
-	return t.file.SetReadDeadline(end)
+	return t.file.SetReadDeadline(deadline)
 }
 
-func (t *tcpConn) SetWriteDeadline(end time.Time) error {
+func (t *tcpConn) SetWriteDeadline(deadline time.Time) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.writeEnd = end
+	t.writeDeadline = deadline
 	if t.file == nil {
 		return nil
 	}
-	return t.file.SetWriteDeadline(end)
+	return t.file.SetWriteDeadline(deadline)
 }
 
 func (t *tcpConn) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(t.remote) }

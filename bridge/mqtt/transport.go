@@ -16,8 +16,8 @@ func (l *listener) open(nc net.Conn) net.Conn {
 	nc = newTCPConn(nc)
 	limitUnsent(nc)
 	if l.certs != nil {
-		e := &encrypted{below: helloReader{Conn: nc}, certs: l.certs, peer: l.certs.NewPeer()}
-		e.Conn = tls.Server(&e.below, l.tls)
+		e := &tlsConn{inner: helloReader{Conn: nc}, certs: l.certs, peer: l.certs.NewPeer()}
+		e.Conn = tls.Server(&e.inner, l.tls)
 		nc = e
 	}
 	if l.config.WebSocket {
@@ -34,19 +34,19 @@ func copiesOf(nc net.Conn) int {
 	return 1
 }
 
-// encrypted is a TLS connection. The first Read performs the handshake, under the deadline for the CONNECT.
-type encrypted struct {
+// tlsConn is a TLS connection. The first Read performs the handshake, under the deadline for the CONNECT.
+type tlsConn struct {
 	*tls.Conn
-	below  helloReader
-	certs  *certs.Keeper
+	inner  helloReader
+	certs  *certs.Reloader
 	peer   certs.Peer
 	ready  bool // the handshake is done
 	failed bool // the handshake failed, possibly on a read deadline; nothing more can be read
 }
 
-func (e *encrypted) Read(p []byte) (int, error) {
+func (e *tlsConn) Read(p []byte) (int, error) {
 	if !e.ready {
-		e.SetWriteDeadline(time.Now().Add(loginTime)) // the caller's deadline covers only reads
+		e.SetWriteDeadline(time.Now().Add(authTimeout)) // the caller's deadline covers only reads
 		if err := e.Handshake(); err != nil {
 			e.failed = true
 			return 0, handshakeError(err, e.certs)
@@ -58,8 +58,8 @@ func (e *encrypted) Read(p []byte) (int, error) {
 }
 
 // Write writes p in records that fit the client's buffer.
-func (e *encrypted) Write(p []byte) (n int, err error) {
-	limit := int(e.below.recordLimit.Load())
+func (e *tlsConn) Write(p []byte) (n int, err error) {
+	limit := int(e.inner.recordLimit.Load())
 	if limit == 0 {
 		return e.Conn.Write(p)
 	}
@@ -73,34 +73,34 @@ func (e *encrypted) Write(p []byte) (n int, err error) {
 }
 
 // NetConn returns the TCP connection.
-func (e *encrypted) NetConn() net.Conn { return e.below.Conn }
+func (e *tlsConn) NetConn() net.Conn { return e.inner.Conn }
 
 // Close closes the TCP connection without waiting for the client. CloseWrite has already sent the TLS alert.
-func (e *encrypted) Close() error { return e.NetConn().Close() }
+func (e *tlsConn) Close() error { return e.NetConn().Close() }
 
-// encryptedOf returns a client's TLS connection, or nil if the client does not use TLS.
-func encryptedOf(nc net.Conn) *encrypted {
+// tlsConnOf returns a client's TLS connection, or nil if the client does not use TLS.
+func tlsConnOf(nc net.Conn) *tlsConn {
 	if w, ok := nc.(*webSocket); ok {
 		nc = w.Conn
 	}
-	e, _ := nc.(*encrypted)
+	e, _ := nc.(*tlsConn)
 	return e
 }
 
 // readCertificate adds the client's certificate to its credentials. It returns the user name in the
 // certificate, or "".
 func (c *conn) readCertificate() (user string, err error) {
-	e := encryptedOf(c.net)
+	e := tlsConnOf(c.net)
 	if e == nil {
 		return "", nil
 	}
 	state := e.ConnectionState()
-	e.peer.Chain, c.login.Peer = state.PeerCertificates, &e.peer
+	e.peer.Chain, c.credentials.Peer = state.PeerCertificates, &e.peer
 	return e.certs.User(&state)
 }
 
 // handshakeError returns the reason for a failed TLS handshake as a *packet.Error. It returns network errors unchanged.
-func handshakeError(err error, keeper *certs.Keeper) error {
+func handshakeError(err error, keeper *certs.Reloader) error {
 	reason := auth.HandshakeProblem(err, keeper)
 	if reason == "" {
 		return err

@@ -209,7 +209,7 @@ func TestCertificateProblems(t *testing.T) {
 
 // The server must be able to close the connection of a device that is not reading without blocking, because
 // it holds a lock at that point.
-func TestCloseOfEncryptedConnectionNeverWaits(t *testing.T) {
+func TestTLSCloseNeverBlocks(t *testing.T) {
 	a := certstest.New(t, "authority")
 	g := startTLS(t, a)
 	clientEnd, serverEnd := net.Pipe()

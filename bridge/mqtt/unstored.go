@@ -25,12 +25,12 @@ import (
 
 // unstored holds the server's state for messages that were rejected because the disk is full.
 type unstored struct {
-	lastFull atomic.Int64 // when the disk last rejected a record, since Server.began; 0 if it never has
+	lastFull atomic.Int64 // when the disk last rejected a record, since Server.startTime; 0 if it never has
 
 	mu      sync.Mutex
 	queue   []record.Unstored // their memory is reserved from memory.queues
 	running bool              // runUnstored is running
-	shown   shownMessages
+	seen    seenMessages
 }
 
 // watchAfterFull is how long the server expects further rejections after one; see Server.mayBeFull.
@@ -39,16 +39,16 @@ const watchAfterFull = 10 * time.Minute
 // mayBeFull reports whether a leader might reject upcoming records. Only then is it worth keeping a copy of
 // each one; see watchList.
 func (s *Server) mayBeFull() bool {
-	if last := time.Duration(s.unstored.lastFull.Load()); last != 0 && time.Since(s.began)-last < watchAfterFull {
+	if last := time.Duration(s.unstored.lastFull.Load()); last != 0 && time.Since(s.startTime)-last < watchAfterFull {
 		return true
 	}
 	return s.config.MayBeFull != nil && s.config.MayBeFull()
 }
 
-// noteError reports whether an error from the Appender means that a disk is full, and if so records the time.
-func (s *Server) noteError(err error) (full bool) {
+// detectFull reports whether an error from the Appender means that a disk is full, and if so records the time.
+func (s *Server) detectFull(err error) (full bool) {
 	if full = errors.Is(err, ingest.ErrFull); full {
-		s.unstored.lastFull.Store(int64(time.Since(s.began)) + 1)
+		s.unstored.lastFull.Store(int64(time.Since(s.startTime)) + 1)
 	}
 	return full
 }
@@ -57,13 +57,13 @@ func (s *Server) noteError(err error) (full bool) {
 type liveCopy struct {
 	message     *record.Message // its memory is reserved from memory.queues
 	partition   metadata.PartitionID
-	sent        *repeatable // nil if the message is never resent
-	wasAppended bool        // see record.Unstored.MayBeStored
+	id          *publishID // nil if the message is never resent
+	wasAppended bool       // see record.Unstored.MayBeStored
 }
 
 // newLiveCopy returns a live copy of r. It returns nil if subscribers must not receive the record, or if
 // there is no memory for it.
-func (s *Server) newLiveCopy(d *destination, r *batch.Record, sent *repeatable) *liveCopy {
+func (s *Server) newLiveCopy(d *destination, r *batch.Record, id *publishID) *liveCopy {
 	if record.IsCopy(r) {
 		return nil
 	}
@@ -71,7 +71,7 @@ func (s *Server) newLiveCopy(d *destination, r *batch.Record, sent *repeatable) 
 	if m.QoS = 0; !s.memory.queues.Reserve(m.Size) {
 		return nil
 	}
-	return &liveCopy{message: m, partition: d.partition, sent: sent}
+	return &liveCopy{message: m, partition: d.partition, id: id}
 }
 
 // publishUnstored queues a message for the subscribers, unless they have already received it. l may be nil.
@@ -83,7 +83,7 @@ func (s *Server) publishUnstored(l *liveCopy) {
 	u := &s.unstored
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if l.sent != nil && u.shown.add(*l.sent, l.message) {
+	if l.id != nil && u.seen.add(*l.id, l.message) {
 		s.memory.queues.Release(l.message.Size)
 		return
 	}
@@ -103,7 +103,7 @@ func (s *Server) runUnstored() {
 		for i := range all {
 			u := &all[i]
 			if _, ok := ends[u.Partition]; !ok {
-				ends[u.Partition] = s.endOf(u.Partition)
+				ends[u.Partition] = s.committedEnd(u.Partition)
 			}
 			u.Before = ends[u.Partition]
 			if u.Message.Retain && s.config.Retain != nil {
@@ -126,8 +126,8 @@ func (u *unstored) take() (all []record.Unstored) {
 	return all
 }
 
-// endOf returns the offset that follows the acknowledged records of a partition, or 0 if it is unknown.
-func (s *Server) endOf(p metadata.PartitionID) int64 {
+// committedEnd returns the offset that follows the acknowledged records of a partition, or 0 if it is unknown.
+func (s *Server) committedEnd(p metadata.PartitionID) int64 {
 	if s.config.Logs == nil {
 		return 0
 	}
@@ -153,34 +153,34 @@ func (s *Server) PublishUnstored(p metadata.PartitionID, r *batch.Record) {
 // never blocks.
 func (s *Server) DeliverUnstored(u record.Unstored) { s.fanout.PublishUnstored(u) }
 
-// repeatable identifies a message that its sender resends until it is stored. Wills use packet ID 0.
-type repeatable struct {
+// publishID identifies a message that its sender resends until it is stored. Wills use packet ID 0.
+type publishID struct {
 	client, user string
 	packetID     uint16
 }
 
-// shownMessages remembers the unstored messages that subscribers have received, so that a command that a
+// seenMessages remembers the unstored messages that subscribers have received, so that a command that a
 // device resends every few seconds is not executed every time. It keeps two generations of hashes, and
 // periodically drops the older one.
-type shownMessages struct {
+type seenMessages struct {
 	current, previous map[uint64]uint64 // content hash, by hash of the publishID
 	since             time.Time         // when current was created
 }
 
 const (
-	maxShown      = 1 << 15 // entries per generation
-	shownLifetime = time.Hour
+	maxSeen      = 1 << 15 // entries per generation
+	seenLifetime = time.Hour
 )
 
-var shownSeed = maphash.MakeSeed()
+var seenSeed = maphash.MakeSeed()
 
 // add records m, and reports whether it is identical to the previous message with the same packet ID.
-func (s *shownMessages) add(sent repeatable, m *record.Message) (repeated bool) {
-	if len(s.current) >= maxShown || s.current == nil || time.Since(s.since) >= shownLifetime {
+func (s *seenMessages) add(id publishID, m *record.Message) (repeated bool) {
+	if len(s.current) >= maxSeen || s.current == nil || time.Since(s.since) >= seenLifetime {
 		s.current, s.previous, s.since = map[uint64]uint64{}, s.current, time.Now()
 	}
-	key := maphash.Comparable(shownSeed, sent)
-	content := maphash.String(shownSeed, m.Topic) + 3*maphash.Bytes(shownSeed, m.Payload)
+	key := maphash.Comparable(seenSeed, id)
+	content := maphash.String(seenSeed, m.Topic) + 3*maphash.Bytes(seenSeed, m.Payload)
 	last, ok := s.current[key]
 	if !ok {
 		last, ok = s.previous[key]
@@ -195,9 +195,9 @@ func (s *Server) forgetWill(client, user string) {
 	u := &s.unstored
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	key := maphash.Comparable(shownSeed, repeatable{client: client, user: user})
-	delete(u.shown.current, key)
-	delete(u.shown.previous, key)
+	key := maphash.Comparable(seenSeed, publishID{client: client, user: user})
+	delete(u.seen.current, key)
+	delete(u.seen.previous, key)
 }
 
 // watchList holds a client's records that their leaders may still reject or be unable to replicate. It is
@@ -236,7 +236,7 @@ func (c *conn) appendWatched(l *liveCopy, r *batch.Record, next ingest.Completio
 
 // Complete implements ingest.Completion.
 func (w *watched) Complete(seq uint64, offset int64, err error) (flush bool) {
-	w.end(w.c.s.noteError(err))
+	w.end(w.c.s.detectFull(err))
 	return w.next != nil && w.next.Complete(seq, offset, err)
 }
 
@@ -311,17 +311,17 @@ func (c *conn) awaitWatched(p metadata.PartitionID) {
 	c.endWatched(func(other metadata.PartitionID) bool { return other == p })
 }
 
-// unacked is the Completion for QoS 0 messages. It counts those that their leader rejects.
-type unacked Server
+// qos0Completion is the Completion for QoS 0 messages. It counts those that their leader rejects.
+type qos0Completion Server
 
 // Complete implements ingest.Completion.
-func (u *unacked) Complete(_ uint64, _ int64, err error) (flush bool) {
+func (u *qos0Completion) Complete(_ uint64, _ int64, err error) (flush bool) {
 	if err != nil {
 		u.count.dropped.Inc()
-		(*Server)(u).noteError(err)
+		(*Server)(u).detectFull(err)
 	}
 	return false
 }
 
 // Flush implements ingest.Completion.
-func (u *unacked) Flush() {}
+func (u *qos0Completion) Flush() {}

@@ -29,7 +29,7 @@ func startFull(t *testing.T, change ...func(*setup)) *fullGateway {
 	full := func(p metadata.PartitionID) bool { return g.full.Load() && p.Stream == "mqtt" }
 	g.gateway = start(t, append([]func(*setup){inMemory, func(c *setup) {
 		c.Routes = []record.Route{{Filter: "local/#", Stream: "local", Local: true, Acks: metadata.AcksAll}, DefaultRoutes()[0]}
-		c.Full, c.Limits.ResendTime = full, 2*time.Second
+		c.Full, c.Limits.ResendDelay = full, 2*time.Second
 	}}, change...)...)
 	g.store.checkRecord = func(p metadata.PartitionID, _ *batch.Record) error {
 		if full(p) {
@@ -219,7 +219,7 @@ func TestWillWhileTheDiskIsFull(t *testing.T) {
 
 // A relayed message waits for the records that precede it, but not forever. The other gateways and the
 // retained index are given the same position.
-func TestUnstoredMessageKeepsItsPlace(t *testing.T) {
+func TestUnstoredMessageKeepsItsPosition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var passed []int64
 		g := startFull(t, func(c *setup) {

@@ -23,7 +23,7 @@ type addressedListener struct{ net.Listener }
 
 func (addressedListener) Addr() net.Addr { return &net.TCPAddr{Port: 1883} }
 
-func TestVirtualIPShortensOnlyTheRequestedKeepAlive(t *testing.T) {
+func TestVirtualIPShortensOnlyAdvertisedKeepAlive(t *testing.T) {
 	virtual, own := netip.MustParseAddr("10.0.0.10"), netip.MustParseAddr("10.0.0.11")
 	for name, test := range map[string]struct {
 		to         netip.Addr
@@ -42,7 +42,7 @@ func TestVirtualIPShortensOnlyTheRequestedKeepAlive(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				g := start(t, inMemory, func(c *setup) {
-					c.VirtualIP, c.TrackVirtual, c.Limits.KeepAlive = virtual, func(netip.AddrPort, uint16, bool) {}, test.limit
+					c.VirtualIP, c.TrackVIP, c.Limits.KeepAlive = virtual, func(netip.AddrPort, uint16, bool) {}, test.limit
 				})
 				nc, serverEnd := net.Pipe()
 				defer nc.Close()
@@ -72,7 +72,7 @@ func TestConnectionsToVirtualIPAreTracked(t *testing.T) {
 	events := make(chan event, 4)
 	g := start(t, func(c *setup) {
 		c.VirtualIP = netip.MustParseAddr("127.0.0.1")
-		c.TrackVirtual = func(client netip.AddrPort, port uint16, open bool) { events <- event{client, port, open} }
+		c.TrackVIP = func(client netip.AddrPort, port uint16, open bool) { events <- event{client, port, open} }
 	})
 	g.dial(packet.V311).nc.Close() // it never authenticates
 	c := g.connect(packet.V311, "dev")

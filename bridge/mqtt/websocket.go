@@ -30,7 +30,7 @@ type webSocket struct {
 	listener *Listener
 	ready    bool // the handshake is done
 
-	head    []byte // the part of the current frame header read so far
+	header  []byte // the part of the current frame header read so far
 	frame   frame
 	control []byte // payload of a control frame
 	started bool   // the current message has more frames
@@ -39,11 +39,11 @@ type webSocket struct {
 
 // frame is the header of a frame.
 type frame struct {
-	opcode byte
-	final  bool
-	mask   [4]byte
-	left   int64 // remaining payload bytes
-	pos    int   // index into mask, modulo 4
+	opcode    byte
+	final     bool
+	mask      [4]byte
+	remaining int64 // remaining payload bytes
+	pos       int   // index into mask, modulo 4
 }
 
 // Frame opcodes.
@@ -58,7 +58,7 @@ const (
 const (
 	maxUpgradeBytes = 8 << 10          // size of the HTTP request
 	maxControlBytes = 125              // size of a control frame's payload
-	pongTime        = 30 * time.Second // same as the default of Limits.WriteTime
+	pongTimeout     = 30 * time.Second // same as the default of Limits.WriteTimeout
 )
 
 // NetConn returns the connection that carries the frames.
@@ -86,16 +86,16 @@ func (w *webSocket) Read(p []byte) (int, error) {
 func (w *webSocket) decode(b []byte) (n int, err error) {
 	out := b
 	for len(b) > 0 && err == nil {
-		if w.frame.left == 0 {
-			w.head = append(w.head, b[0])
+		if w.frame.remaining == 0 {
+			w.header = append(w.header, b[0])
 			b = b[1:]
-			if len(w.head) < headSize(w.head) {
+			if len(w.header) < frameHeaderSize(w.header) {
 				continue
 			}
-			err = w.begin()
-			w.head = w.head[:0]
+			err = w.beginFrame()
+			w.header = w.header[:0]
 		} else {
-			payload := b[:min(int64(len(b)), w.frame.left)]
+			payload := b[:min(int64(len(b)), w.frame.remaining)]
 			b = b[len(payload):]
 			w.frame.unmask(payload)
 			if w.frame.isControl() {
@@ -104,23 +104,23 @@ func (w *webSocket) decode(b []byte) (n int, err error) {
 				n += copy(out[n:], payload)
 			}
 		}
-		if err == nil && w.frame.left == 0 && w.frame.isControl() {
-			err = w.respond()
+		if err == nil && w.frame.remaining == 0 && w.frame.isControl() {
+			err = w.handleControl()
 		}
 	}
 	return n, err
 }
 
-// headSize returns the size of the frame header that starts with the given bytes.
-func headSize(head []byte) int {
-	if len(head) < 2 {
+// frameHeaderSize returns the size of the frame header that starts with the given bytes.
+func frameHeaderSize(header []byte) int {
+	if len(header) < 2 {
 		return 2
 	}
 	size := 2
-	if head[1]&0x80 != 0 {
+	if header[1]&0x80 != 0 {
 		size += 4
 	}
-	switch head[1] & 0x7f {
+	switch header[1] & 0x7f {
 	case 126:
 		size += 2
 	case 127:
@@ -129,37 +129,37 @@ func headSize(head []byte) int {
 	return size
 }
 
-// begin starts a new frame once its header is complete.
-func (w *webSocket) begin() error {
-	h := w.head
-	f := frame{opcode: h[0] & 0xf, final: h[0]&0x80 != 0, left: int64(h[1] & 0x7f)}
-	switch f.left {
+// beginFrame starts a new frame once its header is complete.
+func (w *webSocket) beginFrame() error {
+	h := w.header
+	f := frame{opcode: h[0] & 0xf, final: h[0]&0x80 != 0, remaining: int64(h[1] & 0x7f)}
+	switch f.remaining {
 	case 126:
-		f.left = int64(binary.BigEndian.Uint16(h[2:]))
+		f.remaining = int64(binary.BigEndian.Uint16(h[2:]))
 	case 127:
-		f.left = int64(binary.BigEndian.Uint64(h[2:]))
+		f.remaining = int64(binary.BigEndian.Uint64(h[2:]))
 	}
-	wrong := ""
+	violation := ""
 	switch {
 	case h[0]&0x70 != 0:
-		wrong = "a frame with reserved bits"
+		violation = "a frame with reserved bits"
 	case h[1]&0x80 == 0:
-		wrong = "a frame without a mask"
-	case f.left < 0:
-		wrong = "a frame of more than 2^63 bytes"
+		violation = "a frame without a mask"
+	case f.remaining < 0:
+		violation = "a frame of more than 2^63 bytes"
 	case f.isControl():
-		if f.opcode > opPong || !f.final || f.left > maxControlBytes {
-			wrong = "an invalid control frame"
+		if f.opcode > opPong || !f.final || f.remaining > maxControlBytes {
+			violation = "an invalid control frame"
 		}
 	case f.opcode != opBinary && f.opcode != opContinuation:
-		wrong = "a message that is not binary"
+		violation = "a message that is not binary"
 	case (f.opcode == opContinuation) != w.started:
-		wrong = "frames in the wrong order"
+		violation = "frames in the wrong order"
 	default:
 		w.started = !f.final
 	}
-	if wrong != "" {
-		return &packet.Error{Reason: packet.ProtocolError, Detail: "WebSocket: " + wrong}
+	if violation != "" {
+		return &packet.Error{Reason: packet.ProtocolError, Detail: "WebSocket: " + violation}
 	}
 	copy(f.mask[:], h[len(h)-4:])
 	w.frame = f
@@ -174,16 +174,16 @@ func (f *frame) unmask(payload []byte) {
 		payload[i] ^= f.mask[f.pos&3]
 		f.pos++
 	}
-	f.left -= int64(len(payload))
+	f.remaining -= int64(len(payload))
 }
 
-// respond handles a complete control frame.
-func (w *webSocket) respond() error {
+// handleControl handles a complete control frame.
+func (w *webSocket) handleControl() error {
 	payload := w.control
 	w.control = w.control[:0]
 	switch w.frame.opcode {
 	case opPing:
-		err := progress.Watch(w.Conn, pongTime, func() error { return w.write(opPong, payload) })
+		err := progress.Watch(w.Conn, pongTimeout, func() error { return w.write(opPong, payload) })
 		if errors.Is(err, progress.ErrStalled) {
 			return &packet.Error{Reason: packet.KeepAliveTimeout, Detail: "WebSocket: " + err.Error()}
 		}
@@ -191,7 +191,7 @@ func (w *webSocket) respond() error {
 			return io.EOF // not the timeout error, because the connection survives a read timeout
 		}
 	case opClose:
-		w.Conn.SetWriteDeadline(time.Now().Add(pongTime))
+		w.Conn.SetWriteDeadline(time.Now().Add(pongTimeout))
 		_ = w.write(opClose, payload[:min(len(payload), 2)]) // the client closes the connection anyway
 		return io.EOF
 	}
@@ -258,7 +258,7 @@ func (w *webSocket) upgrade() error {
 	if err == nil && in.Buffered() == 0 {
 		status, rejection = w.checkRequest(r)
 	}
-	w.Conn.SetWriteDeadline(time.Now().Add(pongTime))
+	w.Conn.SetWriteDeadline(time.Now().Add(pongTimeout))
 	defer w.Conn.SetWriteDeadline(time.Time{})
 	if rejection != "" {
 		fmt.Fprintf(w.Conn, "HTTP/1.1 %d %s\r\nConnection: close\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nContent-Length: %d\r\n\r\n%s\n",
@@ -302,15 +302,15 @@ func (w *webSocket) allows(r *http.Request) bool {
 	if origin == "" || slices.Contains(origins, "*") || slices.ContainsFunc(origins, func(o string) bool { return strings.EqualFold(o, origin) }) {
 		return true
 	}
-	if encryptedOf(w) == nil && !(admission.Hosts{Address: w.listener.Address}).Allows(r.Host) {
+	if tlsConnOf(w) == nil && !(admission.Hosts{Address: w.listener.Address}).Allows(r.Host) {
 		return false
 	}
-	page, err := url.Parse(origin)
-	here, hereErr := url.Parse("//" + r.Host)
-	if err != nil || hereErr != nil {
+	originURL, err := url.Parse(origin)
+	hostURL, hostErr := url.Parse("//" + r.Host)
+	if err != nil || hostErr != nil {
 		return false
 	}
-	return page.Hostname() != "" && strings.EqualFold(page.Hostname(), here.Hostname())
+	return originURL.Hostname() != "" && strings.EqualFold(originURL.Hostname(), hostURL.Hostname())
 }
 
 // subprotocol returns the MQTT subprotocol that the client offers, or "". Old libraries use mqttv3.1.

@@ -14,10 +14,10 @@ import (
 type workers struct {
 	running *sync.WaitGroup
 
-	// pause delays spare workers while maxSpares tasks are running. It is meant for tasks that contend for a
+	// spareDelay delays spare workers while maxSpares tasks are running. It is meant for tasks that contend for a
 	// single lock: they block too, but extra workers would only wait for the same lock. If all tasks block
 	// for a long time, maxSpares more are started after each delay.
-	pause time.Duration
+	spareDelay time.Duration
 
 	mu     sync.Mutex
 	queue  []func()
@@ -49,9 +49,9 @@ func (w *workers) addSpare() {
 // run runs tasks until the queue is empty, or until newer workers have replaced this one.
 func (w *workers) run() {
 	w.mu.Lock()
-	if w.pause > 0 && w.busy >= maxSpares {
+	if w.spareDelay > 0 && w.busy >= maxSpares {
 		w.mu.Unlock()
-		time.Sleep(w.pause)
+		time.Sleep(w.spareDelay)
 		w.mu.Lock()
 	}
 	w.spares--

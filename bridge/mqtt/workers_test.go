@@ -22,9 +22,9 @@ import (
 // A task does not wait for blocked tasks ahead of it, apart from the configured delay.
 func TestBlockedTasks(t *testing.T) {
 	const blocked = 50 * maxSpares
-	for _, pause := range []time.Duration{0, subscribePause} {
+	for _, pause := range []time.Duration{0, subscribeSpareDelay} {
 		synctest.Test(t, func(t *testing.T) {
-			w := workers{running: new(sync.WaitGroup), pause: pause}
+			w := workers{running: new(sync.WaitGroup), spareDelay: pause}
 			began, last := time.Now(), make(chan struct{})
 			for range blocked {
 				w.Go(func() { <-last })
@@ -41,7 +41,7 @@ func TestBlockedTasks(t *testing.T) {
 // Tasks that contend for one lock do not each get a goroutine.
 func TestContendingTasks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := workers{running: new(sync.WaitGroup), pause: subscribePause}
+		w := workers{running: new(sync.WaitGroup), spareDelay: subscribeSpareDelay}
 		lock, most := make(chan struct{}, 1), 0
 		for range 100 * maxSpares {
 			w.Go(func() {
@@ -75,7 +75,7 @@ func (g *goroutineCounter) Append(ctx context.Context, p metadata.PartitionID, r
 // All clients send at the same moment, several times over. That takes only a few goroutines, and afterward
 // none of the connections is registered with the runtime's poller. Clients that have sent half a packet do
 // not delay the others.
-func TestAllSendAtOnce(t *testing.T) {
+func TestSimultaneousSends(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that the OS cannot suspend a thread that holds a lock while others run
 	const n, slow = 400, 2 * maxSpares
 	counter := new(goroutineCounter)

@@ -11,19 +11,19 @@ import (
 // others.
 type writers struct {
 	mu      sync.Mutex
-	waiting []*conn
+	queue   []*conn
 	running int
 }
 
-// clientsAtOnce is the number of clients that a writer takes from the queue at a time.
-const clientsAtOnce = 32
+// writerBatchSize is the number of clients that a writer takes from the queue at a time.
+const writerBatchSize = 32
 
 // add queues c for a writer.
 func (w *writers) add(c *conn) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.waiting = append(w.waiting, c)
-	if w.running == 0 || len(w.waiting) > clientsAtOnce && w.running < runtime.GOMAXPROCS(0) {
+	w.queue = append(w.queue, c)
+	if w.running == 0 || len(w.queue) > writerBatchSize && w.running < runtime.GOMAXPROCS(0) {
 		w.running++
 		c.s.serving.Go(w.run)
 	}
@@ -33,11 +33,11 @@ func (w *writers) add(c *conn) {
 func (w *writers) next(all []*conn) []*conn {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	n := min(len(w.waiting), clientsAtOnce)
-	all = append(all[:0], w.waiting[:n]...)
-	left := copy(w.waiting, w.waiting[n:])
-	clear(w.waiting[left:])
-	w.waiting = w.waiting[:left]
+	n := min(len(w.queue), writerBatchSize)
+	all = append(all[:0], w.queue[:n]...)
+	left := copy(w.queue, w.queue[n:])
+	clear(w.queue[left:])
+	w.queue = w.queue[:left]
 	if n == 0 {
 		w.running--
 	}
@@ -54,21 +54,21 @@ func (w *writers) run() {
 			return
 		}
 		for i, c := range all {
-			c.writeAtOnce(s)
+			c.writeNow(s)
 			all[i] = nil
 		}
 	}
 }
 
-// writeAtOnce writes as much as it can without blocking, and leaves the rest to a worker. It runs on the
+// writeNow writes as much as it can without blocking, and leaves the rest to a worker. It runs on the
 // writer.
-func (c *conn) writeAtOnce(s *socketWriter) {
+func (c *conn) writeNow(s *socketWriter) {
 	c.mu.Lock()
 	b := c.output.take()
 	c.mu.Unlock()
 	if b.size() > 0 {
 		n := 0
-		if c.isPlain && len(b.large) == 0 {
+		if c.plainTCP && len(b.large) == 0 {
 			n = s.writeSome(c.socket, b.b)
 			c.s.count.bytesOut.Add(n)
 		}

@@ -51,8 +51,8 @@ const ACLReason = "the access rules "
 // IsDenial reports whether the message or subscription was denied by an ACL.
 func (p *Problem) IsDenial() bool { return strings.Contains(p.Reason, ACLReason) }
 
-// ShareProblem returns the problem to report for a principal that was throttled or evicted for exceeding its
+// FromShortage returns the problem to report for a principal that was throttled or evicted for exceeding its
 // quota.
-func ShareProblem(s quota.Shortage) Problem {
+func FromShortage(s quota.Shortage) Problem {
 	return Problem{Kind: QuotaExceeded, User: s.Principal.User, Address: s.Principal.Address, Reason: s.String(), Limit: s.Resource}
 }

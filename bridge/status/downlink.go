@@ -3,11 +3,11 @@ package status
 // Downlink is the state of the downlink, as shown by `cistern status --json`.
 type Downlink struct {
 	// Site-wide state.
-	Counts
-	LastRejection *Event `json:"last_rejection,omitempty"`
-	LastFailure   *Event `json:"last_failure,omitempty"`   // a command expired, or was sent but not acknowledged
-	LastHeldBack  *Event `json:"last_held_back,omitempty"` // the site could not prove that some commands were new
-	LastGap       *Event `json:"last_gap,omitempty"`
+	CommandCounts
+	LastRejection *DownlinkEvent `json:"last_rejection,omitempty"`
+	LastFailure   *DownlinkEvent `json:"last_failure,omitempty"`   // a command expired, or was sent but not acknowledged
+	LastHeldBack  *DownlinkEvent `json:"last_held_back,omitempty"` // the site could not prove that some commands were new
+	LastGap       *DownlinkEvent `json:"last_gap,omitempty"`
 
 	// State of this gateway.
 	Reading        bool    `json:"reading"`
@@ -19,8 +19,8 @@ type Downlink struct {
 	StalledSeconds float64 `json:"stalled_seconds,omitempty"`
 }
 
-// Counts holds the number of commands in each state since the site read its first command.
-type Counts struct {
+// CommandCounts holds the number of commands in each state since the site read its first command.
+type CommandCounts struct {
 	Stored  int64 `json:"stored"`                    // accepted for a device, regardless of the outcome
 	Pending int64 `json:"pending" msgpack:"Waiting"` // currently pending
 
@@ -33,8 +33,8 @@ type Counts struct {
 	HeldBack int64 `json:"held_back"` // the subset of Unknown that the site could not prove to be new
 }
 
-// Event is a downlink event that the operator should know about.
-type Event struct {
+// DownlinkEvent is a downlink event that the operator should know about.
+type DownlinkEvent struct {
 	Text       string  `json:"text"`
 	At         int64   `json:"-"` // Unix time in milliseconds
 	AgeSeconds float64 `json:"age_seconds" msgpack:"-"`

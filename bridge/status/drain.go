@@ -6,9 +6,9 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// PartitionStatus is the state of one partition's drain, as shown by `cistern status --json`. State, Reason
+// PartitionDrain is the state of one partition's drain, as shown by `cistern status --json`. State, Reason
 // and Since come from the flow that is in the worst state.
-type PartitionStatus struct {
+type PartitionDrain struct {
 	Partition metadata.PartitionID `json:"-"`
 	Cursor    int64                `json:"drained_offset"`   // first offset that is not yet upstream; -1 if not drained by this gateway
 	Target    string               `json:"target,omitempty"` // topic or subject, plus the partition if there is one
@@ -26,10 +26,10 @@ type PartitionStatus struct {
 	Abandoned    int64 `json:"records_abandoned,omitempty"` // stored upstream but lost locally, for example in an unclean election
 	Resent       int64 `json:"batches_resent,omitempty"`    // since the drain started
 
-	Behind *Behind `json:"falling_behind,omitempty"` // nil unless the backlog keeps growing
+	Behind *BacklogGrowth `json:"falling_behind,omitempty"` // nil unless the backlog keeps growing
 
 	// Times is the upstream's last known timestamp policy.
-	Times Times `json:"-"`
+	Times TimestampPolicy `json:"-"`
 
 	Throughput
 
@@ -38,26 +38,26 @@ type PartitionStatus struct {
 
 // States of a partition's drain.
 const (
-	StateOff        = "off"        // not running
-	StateConnecting = "connecting" // waiting for the uplink, the topic or the position
-	StateDraining   = "draining"
-	StateIdle       = "idle"      // all records are upstream
-	StateRetrying   = "retrying"  // backing off after the failure in Reason
-	StateStopped    = "stopped"   // needs operator action; see Reason
-	StatePaced      = "paced"     // held back by the rate limit, the schedule or the daily budget
-	StateWaiting    = "waiting"   // waiting for an older flow, or for the gateway named in Reason
-	StatePaused     = "paused"    // see drain.Drainer.Pause
-	StateRepairing  = "repairing" // the disk lost the next records, but another replica may have them
+	DrainOff        = "off"        // not running
+	DrainConnecting = "connecting" // waiting for the uplink, the topic or the position
+	DrainActive     = "draining"
+	DrainIdle       = "idle"      // all records are upstream
+	DrainRetrying   = "retrying"  // backing off after the failure in Reason
+	DrainStopped    = "stopped"   // needs operator action; see Reason
+	DrainPaced      = "paced"     // held back by the rate limit, the schedule or the daily budget
+	DrainWaiting    = "waiting"   // waiting for an older flow, or for the gateway named in Reason
+	DrainPaused     = "paused"    // see drain.Drainer.Pause
+	DrainRepairing  = "repairing" // the disk lost the next records, but another replica may have them
 )
 
 // FlowStatus is the state of a flow.
 type FlowStatus struct {
-	Kind     Flow   `json:"kind"`
-	Position int64  `json:"position"`
-	To       int64  `json:"end"`     // offset after the last record; -1 if the flow is unbounded
-	Lag      int64  `json:"records"` // records still to be sent
-	State    string `json:"state"`
-	Reason   string `json:"reason,omitempty"`
+	Kind     FlowKind `json:"kind"`
+	Position int64    `json:"position"`
+	To       int64    `json:"end"`     // offset after the last record; -1 if the flow is unbounded
+	Lag      int64    `json:"records"` // records still to be sent
+	State    string   `json:"state"`
+	Reason   string   `json:"reason,omitempty"`
 	// InDoubt is set if the upstream may already have records at or after Position.
 	InDoubt bool `json:"in_doubt,omitempty"`
 	// FailedAt is the time of the last failure, or zero if records have been delivered since. While it is
@@ -65,17 +65,17 @@ type FlowStatus struct {
 	FailedAt time.Time `json:"failed_at,omitzero"`
 }
 
-// Flow is the kind of a flow: live, backfill or replay.
-type Flow uint8
+// FlowKind is the kind of a flow: live, backfill or replay.
+type FlowKind uint8
 
 const (
-	Live     Flow = iota // new records
-	Backfill             // a bounded range: the backlog from an outage, or the rest of a previous producer session
-	Replay               // used only in an Opening, by package replay; its offsets are not the partition's
+	Live     FlowKind = iota // new records
+	Backfill                 // a bounded range: the backlog from an outage, or the rest of a previous producer session
+	Replay                   // used only in an Opening, by package replay; its offsets are not the partition's
 )
 
 // String returns "live", "backfill" or "replay".
-func (f Flow) String() string {
+func (f FlowKind) String() string {
 	if f == Replay {
 		return "replay"
 	}
@@ -86,10 +86,10 @@ func (f Flow) String() string {
 }
 
 // MarshalText implements encoding.TextMarshaler.
-func (f Flow) MarshalText() ([]byte, error) { return []byte(f.String()), nil }
+func (f FlowKind) MarshalText() ([]byte, error) { return []byte(f.String()), nil }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
-func (f *Flow) UnmarshalText(b []byte) error {
+func (f *FlowKind) UnmarshalText(b []byte) error {
 	*f = Live
 	if string(b) == "backfill" {
 		*f = Backfill
@@ -97,9 +97,9 @@ func (f *Flow) UnmarshalText(b []byte) error {
 	return nil
 }
 
-// Behind describes a partition whose backlog keeps growing. All values are averages over the period of
+// BacklogGrowth describes a partition whose backlog keeps growing. All values are averages over the period of
 // growth.
-type Behind struct {
+type BacklogGrowth struct {
 	InPerSecond  float64 `json:"in_per_second"`  // records added to the backlog
 	OutPerSecond float64 `json:"out_per_second"` // records acknowledged by the upstream
 	InFlight     float64 `json:"in_flight"`      // records
@@ -113,10 +113,10 @@ type Behind struct {
 	Failure string `json:"failure,omitempty"` // the last failure during that period
 }
 
-// Times describes how the upstream treats record timestamps. If the upstream would overwrite a record's
+// TimestampPolicy describes how the upstream treats record timestamps. If the upstream would overwrite a record's
 // timestamp, or would reject or delete the record because of it, the original time is sent in the
 // record.HeaderTime header.
-type Times struct {
+type TimestampPolicy struct {
 	// Replaced is set if the upstream overwrites every timestamp with the time of arrival.
 	Replaced bool `msgpack:"r,omitempty"`
 	// MaxAge is the age at which the upstream rejects a record or deletes it soon after it arrives. It is 0
@@ -130,24 +130,24 @@ type Times struct {
 	Setting string `msgpack:"s,omitempty"`
 }
 
-// Restamped counts the records that were given a new timestamp upstream since an operator last dismissed the
+// RestampedCounts counts the records that were given a new timestamp upstream since an operator last dismissed the
 // warning.
-type Restamped struct {
+type RestampedCounts struct {
 	Records int64 `json:"records" msgpack:"n"`
 	// Streams holds the counts for the first 20 affected streams.
 	Streams map[string]int64 `json:"streams" msgpack:"s"`
 }
 
-// UnprovenList lists the ranges that a gateway has sent without an exactly-once guarantee since an operator
+// InDoubtList lists the ranges that a gateway has sent without an exactly-once guarantee since an operator
 // last dismissed the warning.
-type UnprovenList struct {
-	Ranges []Unproven `json:"ranges" msgpack:"r"` // newest last
+type InDoubtList struct {
+	Ranges []InDoubtRange `json:"ranges" msgpack:"r"` // newest last
 	// Unlisted is the number of records in older ranges that no longer fit in the list.
 	Unlisted int64 `json:"records_unlisted,omitempty" msgpack:"u,omitempty"`
 }
 
 // Records returns an upper bound on the number of affected records.
-func (l UnprovenList) Records() int64 {
+func (l InDoubtList) Records() int64 {
 	n := l.Unlisted
 	for _, u := range l.Ranges {
 		n += u.Records()
@@ -155,24 +155,24 @@ func (l UnprovenList) Records() int64 {
 	return n
 }
 
-// Unproven is a range of records that may arrive upstream twice or out of order.
-type Unproven struct {
-	Stream    string `json:"stream" msgpack:"s"` // the log's name at the time; see metadata.Origin
-	Partition int32  `json:"partition" msgpack:"p"`
-	First     int64  `json:"first" msgpack:"f"` // offsets in that log, both inclusive
-	Last      int64  `json:"last" msgpack:"l"`
-	Doubt     Doubt  `json:"reason" msgpack:"d"`
+// InDoubtRange is a range of records that may arrive upstream twice or out of order.
+type InDoubtRange struct {
+	Stream    string      `json:"stream" msgpack:"s"` // the log's name at the time; see metadata.Origin
+	Partition int32       `json:"partition" msgpack:"p"`
+	First     int64       `json:"first" msgpack:"f"` // offsets in that log, both inclusive
+	Last      int64       `json:"last" msgpack:"l"`
+	Doubt     DoubtReason `json:"reason" msgpack:"d"`
 }
 
 // Records returns the number of records in the range.
-func (u Unproven) Records() int64 { return u.Last + 1 - u.First }
+func (u InDoubtRange) Records() int64 { return u.Last + 1 - u.First }
 
-// Doubt is the reason why records were sent without a guarantee that they arrive exactly once and in order.
+// DoubtReason is the reason why records were sent without a guarantee that they arrive exactly once and in order.
 // The values are defined in package drain.
-type Doubt string
+type DoubtReason string
 
-// Range is the half-open offset range [From, To).
-type Range struct {
+// OffsetRange is the half-open offset range [From, To).
+type OffsetRange struct {
 	From int64 `json:"from"`
 	To   int64 `json:"to"`
 }

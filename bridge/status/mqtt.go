@@ -16,16 +16,16 @@ type Device struct {
 	Rate      float64   `json:"rate"`          // messages per second over roughly the last minute
 }
 
-// SourceStatus is the state of an MQTT source, as shown by `cistern status --json`. The counters are reset
+// MQTTSource is the state of an MQTT source, as shown by `cistern status --json`. The counters are reset
 // when the process starts.
-type SourceStatus struct {
-	URL            string         `json:"url"`
-	Connected      bool           `json:"connected"`
-	ConnectedSince time.Time      `json:"connected_since,omitzero"`
-	Protocol       string         `json:"protocol,omitempty"` // used by the last connection
-	SessionPresent bool           `json:"session_present"`    // the broker still had the session when the gateway connected
-	SessionsLost   int64          `json:"sessions_lost"`      // sessions that the broker lost, along with their queued messages
-	Subscriptions  []Subscription `json:"subscriptions"`
+type MQTTSource struct {
+	URL            string               `json:"url"`
+	Connected      bool                 `json:"connected"`
+	ConnectedSince time.Time            `json:"connected_since,omitzero"`
+	Protocol       string               `json:"protocol,omitempty"` // used by the last connection
+	SessionPresent bool                 `json:"session_present"`    // the broker still had the session when the gateway connected
+	SessionsLost   int64                `json:"sessions_lost"`      // sessions that the broker lost, along with their queued messages
+	Subscriptions  []SourceSubscription `json:"subscriptions"`
 
 	Error     string `json:"error,omitempty"` // LastError while disconnected, otherwise Waiting
 	LastError string `json:"-"`               // never cleared
@@ -43,8 +43,8 @@ type SourceStatus struct {
 	Loop string `json:"loop,omitempty"` // set if the site's own records could come back unrecognized
 }
 
-// Subscription is one of a source's topic filters, with the broker's response to it.
-type Subscription struct {
+// SourceSubscription is one of a source's topic filters, with the broker's response to it.
+type SourceSubscription struct {
 	Filter  string `json:"filter"`
 	Granted bool   `json:"granted"`
 	QoS     byte   `json:"qos"`             // the granted QoS

@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// Progress is the state of a replay. All counts are in records. When a replay has finished, Records is the
+// ReplayProgress is the state of a replay. All counts are in records. When a replay has finished, Records is the
 // sum of Sent, Rejected and Missing.
-type Progress struct {
+type ReplayProgress struct {
 	Records  int64 `json:"records"`  // total to replay; grows while the search is running
 	Sent     int64 `json:"sent"`     // acknowledged by the upstream
 	Rejected int64 `json:"rejected"` // rejected by the upstream
@@ -28,7 +28,7 @@ type Progress struct {
 }
 
 // Add adds the progress of another part of the same replay.
-func (p *Progress) Add(o Progress) {
+func (p *ReplayProgress) Add(o ReplayProgress) {
 	p.Records += o.Records
 	p.Sent += o.Sent
 	p.Rejected += o.Rejected
@@ -44,9 +44,9 @@ func (p *Progress) Add(o Progress) {
 	p.Problems = append(p.Problems, o.Problems...)
 }
 
-// Stored describes the time range that can be replayed from one or more logs. A time is zero if there is no
+// ReplayableRange describes the time range that can be replayed from one or more logs. A time is zero if there is no
 // such record, or if the record is unreadable or has no valid timestamp.
-type Stored struct {
+type ReplayableRange struct {
 	HasRecords bool `json:"has_records"`
 
 	Oldest time.Time `json:"oldest,omitzero"` // time of the first record
@@ -57,7 +57,7 @@ type Stored struct {
 }
 
 // Add merges the range of another log into s.
-func (s *Stored) Add(o Stored) {
+func (s *ReplayableRange) Add(o ReplayableRange) {
 	s.HasRecords = s.HasRecords || o.HasRecords
 	s.Oldest, s.Newest, s.CompleteFrom = earlier(s.Oldest, o.Oldest), later(s.Newest, o.Newest), later(s.CompleteFrom, o.CompleteFrom)
 }

@@ -51,10 +51,10 @@ type Uplink struct {
 	Throughput
 	Pacing *Pacing `json:"pacing,omitempty"` // nil if records are sent as fast as possible
 
-	Ups          int64     `json:"-"` // number of times the connection has come up
-	LastResponse time.Time `json:"-"`
-	LastErrorAt  time.Time `json:"-"`
-	Awaited      Awaited   `json:"-"`
+	Ups          int64           `json:"-"` // number of times the connection has come up
+	LastResponse time.Time       `json:"-"`
+	LastErrorAt  time.Time       `json:"-"`
+	Awaited      PendingResponse `json:"-"`
 }
 
 // States of the uplink.
@@ -94,9 +94,9 @@ type Throughput struct {
 	BytesPerSecond   float64 `json:"bytes_per_second"`
 }
 
-// Awaited describes the next response that a sink expects for the records it has sent. It is zero while none
+// PendingResponse describes the next response that a sink expects for the records it has sent. It is zero while none
 // are in flight.
-type Awaited struct {
+type PendingResponse struct {
 	Since    time.Time     // earliest time the response could have arrived over an infinitely fast link
 	Transfer time.Duration // how long the request may take to reach the upstream; see drain.TransferTime
 }
@@ -117,14 +117,14 @@ type Pacing struct {
 	Classes        []PacingClass `json:"classes,omitempty"`
 }
 
-// Limits reports whether the limiter is closed or has a rate cap, a daily budget or a schedule.
-func (s *Pacing) Limits() bool {
+// IsLimiting reports whether the limiter is closed or has a rate cap, a daily budget or a schedule.
+func (s *Pacing) IsLimiting() bool {
 	capped := s.BytesPerSecond > 0 || s.DailyBytes > 0
 	return !s.Open || capped || len(s.Schedule) > 0
 }
 
-// IsSpent reports whether the daily budget is used up.
-func (s *Pacing) IsSpent() bool { return s.DailyBytes > 0 && s.BytesToday >= s.DailyBytes }
+// IsBudgetSpent reports whether the daily budget is used up.
+func (s *Pacing) IsBudgetSpent() bool { return s.DailyBytes > 0 && s.BytesToday >= s.DailyBytes }
 
 // PacingClass is the state of one of the limiter's traffic classes.
 type PacingClass struct {

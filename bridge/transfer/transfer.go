@@ -45,8 +45,8 @@ type MoveRequest struct {
 
 // MoveResult is the result of a MoveRequest.
 type MoveResult struct {
-	Skipped []status.Range `json:"skipped"`  // the ranges that the drain skips
-	InDoubt bool           `json:"in_doubt"` // the first of those records may already be upstream
+	Skipped []status.OffsetRange `json:"skipped"`  // the ranges that the drain skips
+	InDoubt bool                 `json:"in_doubt"` // the first of those records may already be upstream
 }
 
 // Chunk is a piece of an exported partition that is being imported.

@@ -90,7 +90,7 @@ func drainWith(c DrainSetting, l *repeatingLog, cfg drain.Config, meanwhile func
 		}
 	}
 	d := drain.New(cfg)
-	if err := d.Add(l, drain.Session{}); err != nil {
+	if err := d.Add(l, drain.ProducerSession{}); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancel(context.Background())

@@ -53,7 +53,7 @@ func (g *gateway) place(e *entry) (base, end int64, err error) {
 		if err := g.part.AdmitTruncation(e.truncation); err != nil {
 			return 0, 0, err
 		}
-		if e.truncation.Restart {
+		if e.truncation.Reset {
 			g.s.count("restarts of a log")
 			log.restart(e.truncation.Offset)
 		} else {
@@ -105,10 +105,10 @@ func (g *gateway) sync(entries []entry) {
 	for i := range entries {
 		e := &entries[i]
 		switch {
-		case e.truncation != nil && e.err == nil && e.truncation.Restart:
-			g.applyEffects(g.part.Restarted(e.truncation.Offset))
+		case e.truncation != nil && e.err == nil && e.truncation.Reset:
+			g.applyEffects(g.part.ResetSynced(e.truncation.Offset))
 		case e.truncation != nil && e.err == nil:
-			g.applyEffects(g.part.Truncated(e.truncation.Offset))
+			g.applyEffects(g.part.TruncationSynced(e.truncation.Offset))
 		}
 	}
 	g.applyEffects(g.part.Synced(g.s.now))

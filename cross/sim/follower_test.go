@@ -82,7 +82,7 @@ func (g *gateway) handleFetched(request replica.FetchPartition, a replica.Fetche
 		g.divergedSince = 0
 	}
 	switch {
-	case step.Truncate || step.Restart:
+	case step.Truncate || step.Reset:
 		g.s.trace("%s truncates: %+v of %s", g.name, step, show(&g.card.log))
 		g.submit(entry{truncation: &step, done: func(_, _ int64, _ error) { again() }})
 	case step.Records != nil:

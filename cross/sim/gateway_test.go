@@ -175,7 +175,7 @@ func (g *gateway) apply(img *metadata.Image) {
 // open makes the replica from the data on the card.
 func (g *gateway) open() {
 	c := g.card
-	g.part = replica.NewPartition(partition, &c.log, c.highWatermark, replica.Options{Self: g.id, MaxReplicaLag: g.s.MaxLag, Unreached: g.isUnreached, Without: g.s.Rules})
+	g.part = replica.NewPartition(partition, &c.log, c.highWatermark, replica.Options{Self: g.id, MaxReplicaLag: g.s.MaxLag, Unreachable: g.isUnreached, Without: g.s.Rules})
 	producers := replica.NewProducers()
 	if c.producers != nil {
 		var err error
@@ -185,7 +185,7 @@ func (g *gateway) open() {
 		if !producers.Matches(&c.log) {
 			g.part.ResetHighWatermark()
 		}
-		producers.Align(&c.log)
+		producers.ClearIfStale(&c.log)
 	}
 	if producers.IsIncomplete() {
 		producers = replica.NewProducers()

@@ -48,7 +48,7 @@ func (s *Simulation) unreached(g *gateway) (names []string) {
 	return names
 }
 
-// isUnreached is replica.Options.Unreached.
+// isUnreached is replica.Options.Unreachable.
 func (g *gateway) isUnreached(n metadata.NodeID) bool {
 	return g.s.link.blocks(g, g.s.byID(n)) && len(g.s.unreached(g)) > 0
 }

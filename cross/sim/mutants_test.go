@@ -25,7 +25,7 @@ var mutants = []mutant{
 	{"Kip320.tla: ISR joined at the high watermark", replica.WithoutEpochStart, 0, false, 383},
 	{"KIP-966: high watermark moves with too few in sync", replica.WithoutMinISRWatermark, 0, false, 12},
 	{"KAFKA-14704: high watermark moves before the truncation", replica.WithoutTruncateFirst, 0, false, 14},
-	{"KAFKA-9491: log start moves without the high watermark", replica.WithoutRestartTogether, 0, false, 48},
+	{"KAFKA-9491: log start moves without the high watermark", replica.WithoutAtomicReset, 0, false, 48},
 	{"records counted before they are synced", replica.WithoutSyncedEnd, 0, false, 4},
 	{"answers to older requests accepted", replica.WithoutPositionCheck, 0, false, 12},
 	{"late truncations made", replica.WithoutTruncationCheck, 0, true, 310},

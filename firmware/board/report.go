@@ -34,7 +34,7 @@ func ReadReport(root string) *hardware.Report {
 	for _, monitor := range entries(root, "sys/class/hwmon/*") {
 		if read(monitor, "name") == "rpi_volt" {
 			// The driver updates the alarm every two seconds.
-			r.Supply = &hardware.Supply{UnderVoltage: read(monitor, "in0_lcrit_alarm") == "1"}
+			r.Supply = &hardware.PowerSupply{UnderVoltage: read(monitor, "in0_lcrit_alarm") == "1"}
 		}
 	}
 	for _, dir := range entries(root, "sys/block/*") {

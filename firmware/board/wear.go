@@ -48,5 +48,5 @@ func (w *Wear) Count(d *hardware.Disk, r *hardware.Report, journal int64) {
 	}
 	from := w.Days[0]
 	d.WrittenTotal = w.Bytes
-	d.Recent = &hardware.Written{Seconds: w.Age - from.Age, Bytes: w.Bytes - from.Bytes, Journal: w.Own - from.Own}
+	d.Recent = &hardware.WriteStats{Seconds: w.Age - from.Age, Bytes: w.Bytes - from.Bytes, Journal: w.Own - from.Own}
 }

@@ -9,7 +9,7 @@ type Report struct {
 	Model        string        `json:"model,omitempty"`
 	Serial       string        `json:"serial,omitempty"`
 	Temperatures []Temperature `json:"temperatures,omitempty"`
-	Supply       *Supply       `json:"supply,omitempty"` // nil if the voltage is not measured
+	Supply       *PowerSupply  `json:"supply,omitempty"` // nil if the voltage is not measured
 	Disks        []Disk        `json:"disks"`
 
 	BootID string  `json:"-"`
@@ -23,8 +23,8 @@ type Temperature struct {
 	Celsius float64 `json:"celsius"`
 }
 
-// Supply is the state of a Raspberry Pi's supply voltage.
-type Supply struct {
+// PowerSupply is the state of a Raspberry Pi's supply voltage.
+type PowerSupply struct {
 	UnderVoltage           bool `json:"under_voltage"`
 	UnderVoltageSinceStart bool `json:"under_voltage_since_start"` // undervoltage has occurred since the agent started
 }
@@ -50,8 +50,8 @@ type Disk struct {
 	BytesWritten   int64 `json:"bytes_written_since_boot"`
 	// WrittenTotal is the total number of bytes written, and Recent covers the last one to two days of
 	// uptime. Both are set by board.Wear.Count.
-	WrittenTotal int64    `json:"bytes_written_counted,omitempty"`
-	Recent       *Written `json:"recent_writes,omitempty"`
+	WrittenTotal int64       `json:"bytes_written_counted,omitempty"`
+	Recent       *WriteStats `json:"recent_writes,omitempty"`
 }
 
 // Kinds of disks.
@@ -86,24 +86,24 @@ func (d *Disk) IsLowEndurance() bool { return d.Kind == SD || d.Kind == EMMC || 
 // LifeUsed returns the greater of LifeA and LifeB.
 func (d *Disk) LifeUsed() int { return max(d.LifeA, d.LifeB) }
 
-// Written is the amount of data written to a disk over a period of time.
-type Written struct {
+// WriteStats is the amount of data written to a disk over a period of time.
+type WriteStats struct {
 	Seconds float64 `json:"seconds"` // length of the period, in uptime
 	Bytes   int64   `json:"bytes"`
 	Journal int64   `json:"journal_bytes"` // the portion of Bytes written by the journal
 }
 
 // PerDay extrapolates the write rate to bytes per day. It returns -1 if there is not enough data yet.
-func (w *Written) PerDay() float64 {
-	if w == nil || w.Seconds < minProject {
+func (w *WriteStats) PerDay() float64 {
+	if w == nil || w.Seconds < minSampleSeconds {
 		return -1
 	}
-	return float64(w.Bytes) * daySeconds / w.Seconds
+	return float64(w.Bytes) * secondsPerDay / w.Seconds
 }
 
 const (
-	daySeconds = 24 * 60 * 60
-	// minProject is how long writes must be measured before PerDay returns an estimate. This keeps an import,
+	secondsPerDay = 24 * 60 * 60
+	// minSampleSeconds is how long writes must be measured before PerDay returns an estimate. This keeps an import,
 	// or the initial replication to a new gateway, from triggering a warning.
-	minProject = daySeconds / 4
+	minSampleSeconds = secondsPerDay / 4
 )

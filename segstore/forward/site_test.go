@@ -91,8 +91,8 @@ func (s *testSite) Fetch(ctx context.Context, to metadata.Member, r *replica.Fet
 	return a, nil
 }
 
-func (s *testSite) Recall(_ context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallResponse, error) {
-	return s.gateways[to.ID-1].replicas.Recall(r), nil
+func (s *testSite) RepairFetch(_ context.Context, to metadata.Member, r *replica.RepairFetchRequest) (*replica.RepairFetchResponse, error) {
+	return s.gateways[to.ID-1].replicas.RepairFetch(r), nil
 }
 
 func (s *testSite) Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadResponse, error) {

@@ -22,7 +22,7 @@ func SkipReplicated(store *segstore.Store) error {
 		if id.Stream, parked = strings.CutPrefix(id.Stream, ParkedPrefix); !parked {
 			continue
 		}
-		replicated, err := replica.Batches(store, id)
+		replicated, err := replica.BatchLookup(store, id)
 		if err != nil {
 			return err
 		}

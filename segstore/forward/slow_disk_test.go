@@ -30,7 +30,7 @@ func TestOneGatewayWithSlowDisk(t *testing.T) {
 			devices.Go(func() {
 				for range 100 {
 					took, err := d.publish(t.Context())
-					if limit := replica.ReplicaLagMaxDefault + 500*time.Millisecond; err != nil || took > limit {
+					if limit := replica.DefaultMaxReplicaLag + 500*time.Millisecond; err != nil || took > limit {
 						t.Errorf("a device at gateway %d waited %s, want at most %s (%v)", i%3+1, took, limit, err)
 					}
 					time.Sleep(s.random(100 * time.Millisecond))

@@ -54,28 +54,28 @@ func StoredHighWatermark(s *segstore.Store, id metadata.PartitionID) int64 {
 }
 
 // Unclean returns the partitions for which this gateway's disk has lost committed records, meaning that the
-// log is damaged or ends below the stored high watermark. See [MayLackEnd] for which of them the gateway must
+// log is damaged or ends below the stored high watermark. See [MayHaveLostTail] for which of them the gateway must
 // report when it registers.
 func Unclean(s *segstore.Store) []metadata.PartitionID {
 	lost := s.Unclean()
 	for _, log := range s.Logs() {
-		if endsEarly(s, log) && !slices.Contains(lost, log.Partition()) {
+		if endsBelowHighWatermark(s, log) && !slices.Contains(lost, log.Partition()) {
 			lost = append(lost, log.Partition())
 		}
 	}
 	return lost
 }
 
-// MayLackEnd reports whether a partition returned by [Unclean] may have lost records from the end of its log
+// MayHaveLostTail reports whether a partition returned by [Unclean] may have lost records from the end of its log
 // without a trace. If so, the gateway must leave the ISR. Otherwise the log only has known gaps, like those
 // found by the scrubber. The replica repairs these from the other replicas and may lead in the meantime.
-func MayLackEnd(s *segstore.Store, id metadata.PartitionID) bool {
+func MayHaveLostTail(s *segstore.Store, id metadata.PartitionID) bool {
 	log := s.Log(id)
-	return log == nil || !log.HasOnlyPackDamage() || endsEarly(s, log)
+	return log == nil || !log.HasOnlyPackDamage() || endsBelowHighWatermark(s, log)
 }
 
-// endsEarly reports whether a log ends below its stored high watermark.
-func endsEarly(s *segstore.Store, log *segstore.Log) bool {
+// endsBelowHighWatermark reports whether a log ends below its stored high watermark.
+func endsBelowHighWatermark(s *segstore.Store, log *segstore.Log) bool {
 	c, err := loadCheckpoint(s.State(), log.Partition())
 	return err == nil && c.HighWatermark > log.EndOffset()
 }

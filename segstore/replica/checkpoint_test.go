@@ -60,7 +60,7 @@ func (site *retainedSite) wantNoDuplicate(checkpoint []byte) {
 
 // Retention deletes a batch right after it is acknowledged, and then the gateway crashes. After the restart,
 // a retry must still be recognized.
-func TestCheckpointHasFreedBatches(t *testing.T) {
+func TestCheckpointCoversDeletedBatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newRetainedSite(t)
 		stored, err := loadCheckpoint(site.g.store.State(), site.p)

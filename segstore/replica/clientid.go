@@ -49,9 +49,9 @@ func ClientProducerID(user string, id int64, epoch int16) int64 {
 	return hash<<clientUserShift | numbered&(1<<clientUserShift-1)
 }
 
-// clientOf converts a stored producer ID back to the client's ID and epoch. For epochs of 256 and above, both
+// decodeClientID converts a stored producer ID back to the client's ID and epoch. For epochs of 256 and above, both
 // results differ from what the client sent.
-func clientOf(stored int64) (id int64, epoch int16) {
+func decodeClientID(stored int64) (id int64, epoch int16) {
 	return (stored >> clientEpochBits & clientNumberMask) << clientIDShift, int16(stored & clientEpochMask)
 }
 

@@ -108,7 +108,7 @@ func TestClientIDOfAnotherUser(t *testing.T) {
 	if err := p.checkSequence(header(own, 1, 1)); err != nil {
 		t.Errorf("the owner's next batch: %v, want no error", err)
 	}
-	if got, epoch := clientOf(ClientProducerID("mes", id, 3)); got != id || epoch != 3 {
+	if got, epoch := decodeClientID(ClientProducerID("mes", id, 3)); got != id || epoch != 3 {
 		t.Errorf("the stored ID is reported as %d in epoch %d, want %d in epoch 3", got, epoch, id)
 	}
 }

@@ -27,11 +27,11 @@ import (
 type fakeSite struct {
 	t testing.TB
 
-	mu           sync.Mutex
-	image        *metadata.Image
-	gateways     []*fakeGateway // indexed by node ID - 1
-	noRecalls    bool           // repair fetches get no response
-	segmentBytes int64          // 0 means the default
+	mu              sync.Mutex
+	image           *metadata.Image
+	gateways        []*fakeGateway // indexed by node ID - 1
+	noRepairFetches bool           // repair fetches get no response
+	segmentBytes    int64          // 0 means the default
 
 	listed    atomic.Int64 // total number of partitions listed in Fetch requests
 	loseEvery atomic.Int64 // drop every nth Fetch response; 0 drops none
@@ -42,7 +42,7 @@ type fakeGateway struct {
 	site  *fakeSite
 	node  metadata.NodeID
 	dir   string
-	flash *fakeFlash
+	disk  *fakeDisk
 	store *segstore.Store
 	m     *Manager
 	stop  func()
@@ -59,7 +59,7 @@ func newFakeSite(t testing.TB, gateways, partitions, minInsync int) *fakeSite {
 func newFakeSiteWithSegments(t testing.TB, segmentBytes int64, gateways, partitions, minInsync int) *fakeSite {
 	site := &fakeSite{t: t, image: metadata.NewImage(), segmentBytes: segmentBytes}
 	for i := range gateways {
-		g := &fakeGateway{site: site, node: metadata.NodeID(i + 1), dir: t.TempDir(), flash: &fakeFlash{FS: vfs.OS, unblock: make(chan struct{})}}
+		g := &fakeGateway{site: site, node: metadata.NodeID(i + 1), dir: t.TempDir(), disk: &fakeDisk{FS: vfs.OS, unblock: make(chan struct{})}}
 		site.gateways = append(site.gateways, g)
 		g.start()
 	}
@@ -141,7 +141,7 @@ func (site *fakeSite) state(p metadata.PartitionID) metadata.PartitionState {
 }
 
 func (g *fakeGateway) storeConfig() segstore.Config {
-	return segstore.Config{Dir: g.dir, FS: g.flash, MaxBytes: 64 << 20, SegmentBytes: g.site.segmentBytes}
+	return segstore.Config{Dir: g.dir, FS: g.disk, MaxBytes: 64 << 20, SegmentBytes: g.site.segmentBytes}
 }
 
 func (g *fakeGateway) start() {
@@ -276,12 +276,12 @@ func (site *fakeSite) losesResponse() bool {
 	return n > 0 && site.responses.Add(1)%n == 0
 }
 
-func (p fakePeers) Recall(_ context.Context, to metadata.Member, r *RecallRequest) (*RecallResponse, error) {
+func (p fakePeers) RepairFetch(_ context.Context, to metadata.Member, r *RepairFetchRequest) (*RepairFetchResponse, error) {
 	p.site.mu.Lock()
-	noRecalls := p.site.noRecalls
+	noRepairFetches := p.site.noRepairFetches
 	p.site.mu.Unlock()
-	if m := p.manager(to.ID); m != nil && !noRecalls {
-		return m.Recall(r), nil
+	if m := p.manager(to.ID); m != nil && !noRepairFetches {
+		return m.RepairFetch(r), nil
 	}
 	return nil, errNoConnection
 }
@@ -300,10 +300,10 @@ func (p fakePeers) Produce(to metadata.Member, batches []*Append) {
 	}
 }
 
-func (site *fakeSite) setNoRecalls(on bool) {
+func (site *fakeSite) setNoRepairFetches(on bool) {
 	site.mu.Lock()
 	defer site.mu.Unlock()
-	site.noRecalls = on
+	site.noRepairFetches = on
 }
 
 // fakeProducer creates batches with consecutive sequence numbers.

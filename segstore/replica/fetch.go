@@ -11,33 +11,33 @@ import (
 	"cistern/segstore/batch"
 )
 
-// poll tracks which of the replicas in a fetch session have changed.
-type poll struct {
+// changeWatcher tracks which of the replicas in a fetch session have changed.
+type changeWatcher struct {
 	wake  chan struct{} // signaled when a partition is added to dirty
 	ended chan struct{}
 
 	mu      sync.Mutex
-	watched map[*local]struct{}               // nil once end has been called
+	watched map[*localReplica]struct{}        // nil once end has been called
 	dirty   map[metadata.PartitionID]struct{} // changed partitions
 }
 
-func newPoll() *poll {
-	return &poll{wake: make(chan struct{}, 1), ended: make(chan struct{}), watched: map[*local]struct{}{}}
+func newChangeWatcher() *changeWatcher {
+	return &changeWatcher{wake: make(chan struct{}, 1), ended: make(chan struct{}), watched: map[*localReplica]struct{}{}}
 }
 
 // watch subscribes to a replica's changes until end is called.
-func (p *poll) watch(l *local) {
+func (p *changeWatcher) watch(l *localReplica) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.watched != nil {
-		p.watched[l], l.polls[p] = struct{}{}, struct{}{}
+		p.watched[l], l.watchers[p] = struct{}{}, struct{}{}
 	}
 }
 
 // end cancels all subscriptions and the request in progress. It is safe to call more than once.
-func (p *poll) end() {
+func (p *changeWatcher) end() {
 	p.mu.Lock()
 	watched := p.watched
 	p.watched = nil
@@ -48,12 +48,12 @@ func (p *poll) end() {
 	close(p.ended)
 	for l := range watched {
 		l.mu.Lock()
-		delete(l.polls, p)
+		delete(l.watchers, p)
 		l.mu.Unlock()
 	}
 }
 
-func (p *poll) markDirty(id metadata.PartitionID) {
+func (p *changeWatcher) markDirty(id metadata.PartitionID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.dirty == nil {
@@ -64,7 +64,7 @@ func (p *poll) markDirty(id metadata.PartitionID) {
 }
 
 // takeDirty returns the partitions that have changed since the last call.
-func (p *poll) takeDirty() map[metadata.PartitionID]struct{} {
+func (p *changeWatcher) takeDirty() map[metadata.PartitionID]struct{} {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	retry.IsReady(p.wake) // consume the wakeup for these partitions
@@ -74,8 +74,8 @@ func (p *poll) takeDirty() map[metadata.PartitionID]struct{} {
 }
 
 // wake marks this partition as changed in every session that includes it. l.mu must be held.
-func (l *local) wake() {
-	for p := range l.polls {
+func (l *localReplica) wake() {
+	for p := range l.watchers {
 		p.markDirty(l.id)
 	}
 }
@@ -84,41 +84,41 @@ func (l *local) wake() {
 // report, or when the request's MaxWait has elapsed. Errors are reported per partition; see
 // [Partition.Fetch].
 func (m *Manager) Fetch(ctx context.Context, r *FetchRequest) *FetchResponse {
-	a := &FetchResponse{}
+	resp := &FetchResponse{}
 	if !m.isRunning() {
 		for _, p := range r.Partitions {
-			a.Partitions = append(a.Partitions, FetchedPartition{Partition: p.Partition, Err: ErrNotLeader})
+			resp.Partitions = append(resp.Partitions, FetchedPartition{Partition: p.Partition, Err: ErrNotLeader})
 		}
-		return a
+		return resp
 	}
-	left := min(r.MaxBytes, MaxFetchBytes) // bytes of records that still fit in the response
+	remaining := min(r.MaxBytes, MaxFetchBytes) // bytes of records that still fit in the response
 	check := func(fp FetchPartition, expired bool) (FetchedPartition, urgency) {
 		l := m.local(fp.Partition)
 		if l == nil {
-			return FetchedPartition{Partition: fp.Partition, Err: ErrUnknownPartition}, atOnce
+			return FetchedPartition{Partition: fp.Partition, Err: ErrUnknownPartition}, sendNow
 		}
-		response, changed := l.fetch(r, &fp, left)
-		left -= len(response.Records)
-		followerMustAct := response.Err != nil || response.Diverging != nil || len(response.Records) > 0
+		part, changed := l.fetch(r, &fp, remaining)
+		remaining -= len(part.Records)
+		followerMustAct := part.Err != nil || part.Diverging != nil || len(part.Records) > 0
 		switch {
 		case followerMustAct || changed && fp.HasSubscribers:
-			return response, atOnce
-		case changed || expired && left > 0: // a response in an earlier session may have been lost
-			return response, soon
-		case left <= 0:
-			return response, deferred
+			return part, sendNow
+		case changed || expired && remaining > 0: // a response in an earlier session may have been lost
+			return part, sendSoon
+		case remaining <= 0:
+			return part, deferred
 		}
-		return response, unchanged
+		return part, unchanged
 	}
-	a.Partitions, a.SessionID = serve(ctx, m, &m.fetches, r.Node, r.Session, r.Partitions, r.MaxWait, check)
-	return a
+	resp.Partitions, resp.SessionID = serve(ctx, m, &m.fetches, r.Node, r.Session, r.Partitions, r.MaxWait, check)
+	return resp
 }
 
 // fetch builds the leader's response for one partition. changed reports whether the high watermark or the
 // released offset has changed since the last response to this follower.
-func (l *local) fetch(r *FetchRequest, fp *FetchPartition, maxSize int) (response FetchedPartition, changed bool) {
+func (l *localReplica) fetch(r *FetchRequest, fp *FetchPartition, maxSize int) (response FetchedPartition, changed bool) {
 	l.mu.Lock()
-	l.endQuiet()
+	l.unquiesce()
 	response, read, e := l.p.Fetch(l.m.now(), r.Node, r.Incarnation, fp)
 	if response.Err == nil && response.Diverging == nil { // the logs match, so the follower's released offset is meaningful
 		l.learnReleased(r.Node, fp.Released)
@@ -129,14 +129,14 @@ func (l *local) fetch(r *FetchRequest, fp *FetchPartition, maxSize int) (respons
 		read, changed = false, false
 	}
 	if read {
-		l.p.Serve(r.Node, Reading)
+		l.p.SetReadState(r.Node, ReadInProgress)
 	}
-	l.finish(e)
-	serving := Served
+	l.applyAndUnlock(e)
+	readState := ReadDone
 	if read {
 		var err error
 		if response.Records, err = l.read(fp.Offset, maxSize); err != nil {
-			serving = Unreadable
+			readState = ReadFailed
 			l.rejectRead(fp, &response, err)
 		}
 	}
@@ -146,7 +146,7 @@ func (l *local) fetch(r *FetchRequest, fp *FetchPartition, maxSize int) (respons
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if read {
-		l.p.Serve(r.Node, serving)
+		l.p.SetReadState(r.Node, readState)
 	}
 	if response.Err == nil {
 		l.releasedSent[r.Node] = response.Released
@@ -158,7 +158,7 @@ func (l *local) fetch(r *FetchRequest, fp *FetchPartition, maxSize int) (respons
 // read returns the batches starting at offset, including those that are still being written. A single log
 // read returns either synced or unsynced batches, but a lagging follower needs both or it would never catch
 // up under load.
-func (l *local) read(offset int64, maxSize int) ([]byte, error) {
+func (l *localReplica) read(offset int64, maxSize int) ([]byte, error) {
 	records, err := l.log.ReadUnsynced(offset, nil, maxSize)
 	if err != nil || len(records) == 0 || len(records) >= maxSize {
 		return records, err
@@ -173,8 +173,8 @@ func (l *local) read(offset int64, maxSize int) ([]byte, error) {
 	return records, nil
 }
 
-// readRejection translates an error from reading the log into one that can be sent to another gateway.
-func readRejection(err error) error {
+// toPeerReadError translates an error from reading the log into one that can be sent to another gateway.
+func toPeerReadError(err error) error {
 	switch _, lost := errors.AsType[*segstore.CorruptError](err); {
 	case lost:
 		return ErrCorrupt

@@ -13,8 +13,8 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// fakeFlash is a file system that can delay syncs and inject errors.
-type fakeFlash struct {
+// fakeDisk is a file system that can delay syncs and inject errors.
+type fakeDisk struct {
 	vfs.FS
 	blockSyncs  atomic.Bool   // syncs block until unblock is closed
 	unblock     chan struct{} // closed by the test
@@ -26,25 +26,25 @@ type fakeFlash struct {
 
 type fakeFile struct {
 	vfs.File
-	flash *fakeFlash
-	name  string
+	disk *fakeDisk
+	name string
 }
 
-func (flash *fakeFlash) Open(name string) (vfs.File, error) {
-	f, err := flash.FS.Open(name)
-	return fakeFile{f, flash, name}, err
+func (disk *fakeDisk) Open(name string) (vfs.File, error) {
+	f, err := disk.FS.Open(name)
+	return fakeFile{f, disk, name}, err
 }
 
-func (flash *fakeFlash) OpenRead(name string) (vfs.File, error) {
-	f, err := flash.FS.OpenRead(name)
-	return fakeFile{f, flash, name}, err
+func (disk *fakeDisk) OpenRead(name string) (vfs.File, error) {
+	f, err := disk.FS.OpenRead(name)
+	return fakeFile{f, disk, name}, err
 }
 
 func (f fakeFile) ReadAt(b []byte, at int64) (int, error) {
-	if f.flash.badSegments.Load() && strings.HasSuffix(f.name, ".seg") {
+	if f.disk.badSegments.Load() && strings.HasSuffix(f.name, ".seg") {
 		return 0, syscall.EIO
 	}
-	if read := f.flash.beforeRead.Load(); read != nil {
+	if read := f.disk.beforeRead.Load(); read != nil {
 		if err := (*read)(); err != nil {
 			return 0, err
 		}
@@ -53,7 +53,7 @@ func (f fakeFile) ReadAt(b []byte, at int64) (int, error) {
 }
 
 func (f fakeFile) WriteAt(b []byte, at int64) (int, error) {
-	if f.flash.badWrites.Load() {
+	if f.disk.badWrites.Load() {
 		return 0, syscall.EIO
 	}
 	return f.File.WriteAt(b, at)
@@ -61,16 +61,16 @@ func (f fakeFile) WriteAt(b []byte, at int64) (int, error) {
 
 var errFull = errors.New("no space left")
 
-func (flash *fakeFlash) Create(name string) (vfs.File, error) {
-	if flash.full.Load() {
+func (disk *fakeDisk) Create(name string) (vfs.File, error) {
+	if disk.full.Load() {
 		return nil, errFull
 	}
-	return flash.FS.Create(name)
+	return disk.FS.Create(name)
 }
 
 func (f fakeFile) Sync() error {
-	if f.flash.blockSyncs.Load() {
-		<-f.flash.unblock
+	if f.disk.blockSyncs.Load() {
+		<-f.disk.unblock
 	}
 	return f.File.Sync()
 }
@@ -78,8 +78,8 @@ func (f fakeFile) Sync() error {
 // A lagging follower gets both synced and unsynced batches in one response. Otherwise it would always be one
 // commit behind under load.
 func TestFetchReturnsSyncedAndUnsyncedBatches(t *testing.T) {
-	flash := &fakeFlash{FS: vfs.OS, unblock: make(chan struct{})}
-	store, err := segstore.Open(segstore.Config{Dir: t.TempDir(), FS: flash, MaxBytes: 64 << 20})
+	disk := &fakeDisk{FS: vfs.OS, unblock: make(chan struct{})}
+	store, err := segstore.Open(segstore.Config{Dir: t.TempDir(), FS: disk, MaxBytes: 64 << 20})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -88,14 +88,14 @@ func TestFetchReturnsSyncedAndUnsyncedBatches(t *testing.T) {
 		t.Fatal(err)
 	}
 	placed := make(chan struct{}, 8)
-	l := &local{log: store.Log(testPartition)}
+	l := &localReplica{log: store.Log(testPartition)}
 	l.log.Replicate(func() { placed <- struct{}{} })
 	d := &fakeProducer{id: 1}
 	if _, err := store.Commit(segstore.Entry{Log: l.log, Batch: d.batch(t, 2)}, segstore.Entry{Log: l.log, Batch: d.batch(t, 1)}); err != nil {
 		t.Fatal(err)
 	}
 	<-placed
-	flash.blockSyncs.Store(true)
+	disk.blockSyncs.Store(true)
 	done := make(chan struct{})
 	store.Submit(&segstore.Group{
 		Entries: []segstore.Entry{{Log: l.log, Batch: d.batch(t, 3)}, {Log: l.log, Batch: d.batch(t, 1)}},
@@ -119,8 +119,8 @@ func TestFetchReturnsSyncedAndUnsyncedBatches(t *testing.T) {
 			t.Errorf("from %d with %d bytes: ends at %d, want %d", c.offset, c.size, end, c.end)
 		}
 	}
-	flash.blockSyncs.Store(false)
-	close(flash.unblock)
+	disk.blockSyncs.Store(false)
+	close(disk.unblock)
 	<-done
 }
 

@@ -31,7 +31,7 @@ type fetcher struct {
 
 	session     FetchSessionHandler
 	incarnation uint64                 // this gateway's incarnation in the current session
-	outside     []metadata.PartitionID // partitions that a response has removed from the session
+	toRejoin    []metadata.PartitionID // partitions that a response has removed from the session
 
 	mu        sync.Mutex
 	reason    string                                  // why the leader is not responding, or "" if it is
@@ -70,8 +70,8 @@ func (f *fetcher) run(ctx context.Context) {
 			f.sleep(ctx, r.MaxWait)
 			continue
 		}
-		changed, err := f.round(ctx, r)
-		f.noteResponse(err)
+		changed, err := f.fetchOnce(ctx, r)
+		f.recordResponse(err)
 		switch {
 		case changed:
 			f.session.Reset()
@@ -95,8 +95,8 @@ func (f *fetcher) sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// noteResponse records whether the leader responded, and logs a message when that changes.
-func (f *fetcher) noteResponse(err error) {
+// recordResponse records whether the leader responded, and logs a message when that changes.
+func (f *fetcher) recordResponse(err error) {
 	if (err == nil) == (f.lastErr == nil) {
 		return
 	}
@@ -130,13 +130,13 @@ func (f *fetcher) request() *FetchRequest {
 	}
 	r := &FetchRequest{Node: self, Incarnation: incarnation, MaxBytes: MaxFetchBytes}
 	r.Session, r.MaxWait = f.session.Begin(f.m.now())
-	due := f.due(r.Session)
+	candidates := f.candidates(r.Session)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if r.Session.ID == 0 {
 		clear(f.positions)
 	}
-	for _, l := range due {
+	for _, l := range candidates {
 		leader, p, ok := l.nextFetch()
 		if !ok || leader != f.leader {
 			delete(f.positions, l.id)
@@ -146,7 +146,7 @@ func (f *fetcher) request() *FetchRequest {
 		f.positions[l.id] = p
 		if rejected := f.rejected[l.id]; rejected != nil && rejected.until > f.m.now() {
 			r.MaxWait = min(r.MaxWait, rejected.until-f.m.now())
-			f.outside = append(f.outside, l.id)
+			f.toRejoin = append(f.toRejoin, l.id)
 			continue
 		}
 		r.Partitions = append(r.Partitions, p)
@@ -154,14 +154,14 @@ func (f *fetcher) request() *FetchRequest {
 	return r
 }
 
-// due returns the replicas to consider for the next request.
-func (f *fetcher) due(s FetchSession) (due []*local) {
-	outside := f.outside
-	f.outside = nil
+// candidates returns the replicas to consider for the next request.
+func (f *fetcher) candidates(s FetchSession) (due []*localReplica) {
+	toRejoin := f.toRejoin
+	f.toRejoin = nil
 	if s.ID == 0 {
 		return f.m.all()
 	}
-	for _, id := range outside {
+	for _, id := range toRejoin {
 		if l := f.m.local(id); l != nil {
 			due = append(due, l)
 		}
@@ -177,8 +177,8 @@ func (f *fetcher) hasRequested(p FetchPartition) bool {
 	return ok && last.LeaderEpoch == p.LeaderEpoch
 }
 
-// noteResult starts or extends a partition's backoff after an error, and clears it after a success.
-func (f *fetcher) noteResult(p metadata.PartitionID, err error) {
+// recordResult starts or extends a partition's backoff after an error, and clears it after a success.
+func (f *fetcher) recordResult(p metadata.PartitionID, err error) {
 	l := f.m.local(p)
 	if l == nil { // the log has been orphaned in the meantime
 		return
@@ -193,21 +193,21 @@ func (f *fetcher) noteResult(p metadata.PartitionID, err error) {
 		rejected = &rejectedFetch{backoff: retry.Backoff{Min: minFetchRetry, Max: maxFetchRetry}}
 		f.rejected[p] = rejected
 	}
-	pause := rejected.backoff.NextExact()
-	if errors.Is(err, errNoRoomForOrphans) {
-		pause = noRoomRetry
+	delay := rejected.backoff.NextExact()
+	if errors.Is(err, errNoSpaceForOrphans) {
+		delay = noSpaceRetry
 	}
-	rejected.until = f.m.now() + pause/2 + rand.N(pause)
-	if 2*pause > maxFetchRetry && !rejected.logged {
+	rejected.until = f.m.now() + delay/2 + rand.N(delay)
+	if 2*delay > maxFetchRetry && !rejected.logged {
 		rejected.logged = true
 		l.setFetchError(err.Error())
 		f.m.log.Warn("cannot fetch a partition from its leader; retrying", "leader", f.m.Image().NameOf(f.leader), "error", err)
 	}
 }
 
-// round sends one request and handles the response. changed reports whether the metadata changed before the
+// fetchOnce sends one request and handles the response. changed reports whether the metadata changed before the
 // response arrived.
-func (f *fetcher) round(ctx context.Context, r *FetchRequest) (changed bool, err error) {
+func (f *fetcher) fetchOnce(ctx context.Context, r *FetchRequest) (changed bool, err error) {
 	to, ok := f.m.Image().Members[f.leader]
 	if !ok {
 		return false, fmt.Errorf("the leader was removed: %w", metadata.ErrUnknownMember)
@@ -242,7 +242,7 @@ func (f *fetcher) setCancel(cancel context.CancelFunc) {
 
 // pendingFetch is one partition's part of a response while the journal is writing it.
 type pendingFetch struct {
-	l       *local
+	l       *localReplica
 	step    FollowerStep
 	entries int
 }
@@ -255,31 +255,31 @@ type laneCommit struct {
 
 // handleResponse applies a response and returns once its records are on disk. If one partition fails, the
 // error is logged and the others are still written.
-func (f *fetcher) handleResponse(a *FetchResponse) {
-	commits := map[*rounds]*laneCommit{}
-	for i := range a.Partitions {
-		response := &a.Partitions[i]
-		p, ok := f.positions[response.Partition]
-		l := f.m.local(response.Partition)
+func (f *fetcher) handleResponse(resp *FetchResponse) {
+	commits := map[*groupCommitter]*laneCommit{}
+	for i := range resp.Partitions {
+		part := &resp.Partitions[i]
+		p, ok := f.positions[part.Partition]
+		l := f.m.local(part.Partition)
 		if !ok || l == nil {
 			continue
 		}
-		f.outside = append(f.outside, l.id)
-		c, entries, err := l.fetched(p, response)
+		f.toRejoin = append(f.toRejoin, l.id)
+		c, entries, err := l.fetched(p, part)
 		if err != nil {
-			f.noteResult(l.id, err)
+			f.recordResult(l.id, err)
 			f.m.log.Debug("failed to fetch a partition", "leader", f.m.Image().NameOf(f.leader), "error", err)
 			continue
 		}
 		if len(entries) == 0 { // otherwise the result is recorded after the commit
-			f.noteResult(l.id, nil)
+			f.recordResult(l.id, nil)
 			l.fetchWritten(c, nil)
 			continue
 		}
-		b := commits[l.rounds]
+		b := commits[l.committer]
 		if b == nil {
 			b = &laneCommit{}
-			commits[l.rounds] = b
+			commits[l.committer] = b
 		}
 		c.entries = len(entries)
 		b.parts = append(b.parts, c)
@@ -289,10 +289,10 @@ func (f *fetcher) handleResponse(a *FetchResponse) {
 }
 
 // commit submits the commits for all lanes concurrently and waits for them to finish.
-func (f *fetcher) commit(commits map[*rounds]*laneCommit) {
+func (f *fetcher) commit(commits map[*groupCommitter]*laneCommit) {
 	done := make(chan *laneCommit, len(commits))
-	for rounds, b := range commits {
-		rounds.noteFollowing(b.parts[0].l.log.FlushTime())
+	for committer, b := range commits {
+		committer.pauseIfSlow(b.parts[0].l.log.FlushTime())
 		b.group.Done = func(*segstore.Group) { done <- b }
 		f.m.cfg.Store.Submit(&b.group)
 	}
@@ -301,7 +301,7 @@ func (f *fetcher) commit(commits map[*rounds]*laneCommit) {
 		at := 0
 		for _, c := range b.parts {
 			err := c.l.fetchWritten(c, b.group.Entries[at:at+c.entries])
-			f.noteResult(c.l.id, err)
+			f.recordResult(c.l.id, err)
 			if err != nil {
 				f.m.log.Debug("failed to append a batch from the leader", "leader", f.m.Image().NameOf(f.leader), "error", err)
 			}
@@ -311,30 +311,30 @@ func (f *fetcher) commit(commits map[*rounds]*laneCommit) {
 }
 
 // fetched converts the leader's response into journal entries.
-func (l *local) fetched(requested FetchPartition, response *FetchedPartition) (pendingFetch, []segstore.Entry, error) {
+func (l *localReplica) fetched(requested FetchPartition, response *FetchedPartition) (pendingFetch, []segstore.Entry, error) {
 	l.mu.Lock()
 	step := l.p.Fetched(l.m.now(), requested, response)
-	l.noteDiverged(step.Err)
-	l.finish(step.Effects)
+	l.recordDiverged(step.Err)
+	l.applyAndUnlock(step.Effects)
 	c := pendingFetch{l: l, step: step}
 	switch {
 	case step.Err != nil:
 		return c, nil, fmt.Errorf("%s: %w", l.id, step.Err)
-	case len(step.Records) > 0 && !l.m.takeRoom(l.id, step.Records):
+	case len(step.Records) > 0 && !l.m.reserveSpace(l.id, step.Records):
 		l.fetchWritten(c, nil) // learning the released offset may free up space
-		return c, nil, fmt.Errorf("%s: %w", l.id, errNoRoomForOrphans)
+		return c, nil, fmt.Errorf("%s: %w", l.id, errNoSpaceForOrphans)
 	case step.Truncate:
 		l.m.log.Warn("log truncated: the leader has different records at these offsets", "partition", l.id, "to", step.Offset, "records", l.log.EndOffset()-step.Offset, "epoch", step.LeaderEpoch)
-		return c, []segstore.Entry{{Log: l.log, Truncate: true, Offset: step.Offset, Admit: l.admitCut(&c.step)}}, nil
-	case step.Restart:
+		return c, []segstore.Entry{{Log: l.log, Truncate: true, Offset: step.Offset, Admit: l.admitTruncation(&c.step)}}, nil
+	case step.Reset:
 		l.m.log.Warn("log reset: the leader no longer has the next records", "partition", l.id, "at", step.Offset, "end", l.log.EndOffset())
-		return c, []segstore.Entry{{Log: l.log, Reset: true, Offset: step.Offset, Admit: l.admitCut(&c.step)}}, nil
+		return c, []segstore.Entry{{Log: l.log, Reset: true, Offset: step.Offset, Admit: l.admitTruncation(&c.step)}}, nil
 	}
 	entries, err := l.fetchedEntries(step)
 	return c, entries, err
 }
 
-func (l *local) admitCut(step *FollowerStep) func(*batch.Header, int64) (int32, error) {
+func (l *localReplica) admitTruncation(step *FollowerStep) func(*batch.Header, int64) (int32, error) {
 	return func(*batch.Header, int64) (int32, error) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -343,7 +343,7 @@ func (l *local) admitCut(step *FollowerStep) func(*batch.Header, int64) (int32, 
 }
 
 // fetchedEntries verifies the fetched batches and wraps them in journal entries.
-func (l *local) fetchedEntries(step FollowerStep) (entries []segstore.Entry, err error) {
+func (l *localReplica) fetchedEntries(step FollowerStep) (entries []segstore.Entry, err error) {
 	for rest := step.Records; len(rest) > 0; {
 		one, more, err := batch.Next(rest)
 		if err == nil {
@@ -365,7 +365,7 @@ func (l *local) fetchedEntries(step FollowerStep) (entries []segstore.Entry, err
 // fetchWritten is called when the journal has written or rejected the entries, and advances the high
 // watermark. A rejected entry does not mean that the journal has failed: this gateway may have become the
 // leader before the entry was appended.
-func (l *local) fetchWritten(c pendingFetch, entries []segstore.Entry) (failure error) {
+func (l *localReplica) fetchWritten(c pendingFetch, entries []segstore.Entry) (failure error) {
 	for i := range entries {
 		if err := entries[i].Err; err != nil && failure == nil {
 			failure = fmt.Errorf("%s: %w", l.id, err)
@@ -379,16 +379,16 @@ func (l *local) fetchWritten(c pendingFetch, entries []segstore.Entry) (failure 
 	case failure != nil:
 		e = l.p.NotAppended(l.m.now())
 	case c.step.Truncate:
-		e = l.p.Truncated(l.log.EndOffset()) // this can be below Offset, because only whole batches are removed
-	case c.step.Restart:
-		e = l.p.Restarted(c.step.Offset)
+		e = l.p.TruncationSynced(l.log.EndOffset()) // this can be below Offset, because only whole batches are removed
+	case c.step.Reset:
+		e = l.p.ResetSynced(c.step.Offset)
 	case len(entries) > 0:
 		e = l.p.Synced(l.m.now())
 	}
 	l.unsaved = l.unsaved || len(entries) > 0
-	if c.step.Agrees && c.step.LeaderEpoch == l.p.LeaderEpoch() { // even after a failure, since a full disk needs it to free space
+	if c.step.LogsMatch && c.step.LeaderEpoch == l.p.LeaderEpoch() { // even after a failure, since a full disk needs it to free space
 		l.learnReleased(l.p.Leader(), c.step.Released)
 	}
-	l.finish(e)
+	l.applyAndUnlock(e)
 	return failure
 }

@@ -36,7 +36,7 @@ func TestFollowerReportsRejectedRecords(t *testing.T) {
 		producer, follower := &fakeProducer{id: 1}, site.follower()
 		site.fill(producer, 1)
 		reason := func() string { return follower.m.Views()[0].FetchError }
-		follower.flash.badWrites.Store(true)
+		follower.disk.badWrites.Store(true)
 		site.fill(producer, 1)
 		await.True(t, func() bool { return strings.Contains(reason(), syscall.EIO.Error()) }, "the follower to report its disk's error")
 		if fetches := site.listed.Load(); fetches > 100 {

@@ -29,16 +29,16 @@ var NoFetchSession = FetchSession{Epoch: -1}
 // MaxFetchWait or when a response is lost. This bounds the delay for changes that trigger no event, such as a
 // new released offset.
 type FetchSessionHandler struct {
-	next FetchSession
-	ends time.Duration
+	next     FetchSession
+	deadline time.Duration
 }
 
 // Begin returns the session and the MaxWait to use for the next request.
 func (f *FetchSessionHandler) Begin(now time.Duration) (s FetchSession, maxWait time.Duration) {
-	if f.next.ID == 0 || f.ends-now < watermarkDelay {
-		f.next, f.ends = FetchSession{}, now+MaxFetchWait
+	if f.next.ID == 0 || f.deadline-now < watermarkDelay {
+		f.next, f.deadline = FetchSession{}, now+MaxFetchWait
 	}
-	return f.next, f.ends - now
+	return f.next, f.deadline - now
 }
 
 // Responded records the session ID from a response. If it is 0, the next request starts a new session.
@@ -54,7 +54,7 @@ type position interface{ partition() metadata.PartitionID }
 
 // session is the server side of a fetch session.
 type session[P position] struct {
-	*poll
+	*changeWatcher
 	next      FetchSession               // expected in the next request; NoFetchSession during a request. Guarded by sessions.mu.
 	positions map[metadata.PartitionID]P // accessed only by the request in progress
 }
@@ -70,7 +70,7 @@ type sessions[P position] struct {
 // of 0.
 func serve[P position, A any](ctx context.Context, m *Manager, all *sessions[P], from metadata.NodeID, at FetchSession, positions []P,
 	maxWait time.Duration, check checkFunc[P, A]) (responses []A, id int32) {
-	s, id := all.take(from, at)
+	s, id := all.acquire(from, at)
 	if s == nil {
 		return nil, 0
 	}
@@ -94,9 +94,9 @@ func serve[P position, A any](ctx context.Context, m *Manager, all *sessions[P],
 	return responses, id
 }
 
-// take returns the session that a request belongs to, or nil if it is unknown. Starting a new session ends
+// acquire returns the session that a request belongs to, or nil if it is unknown. Starting a new session ends
 // the gateway's previous one.
-func (ss *sessions[P]) take(from metadata.NodeID, at FetchSession) (s *session[P], id int32) {
+func (ss *sessions[P]) acquire(from metadata.NodeID, at FetchSession) (s *session[P], id int32) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	last := ss.byNode[from]
@@ -107,7 +107,7 @@ func (ss *sessions[P]) take(from metadata.NodeID, at FetchSession) (s *session[P
 		last.next = NoFetchSession
 		return last, at.ID
 	}
-	s = &session[P]{poll: newPoll(), next: NoFetchSession, positions: map[metadata.PartitionID]P{}}
+	s = &session[P]{changeWatcher: newChangeWatcher(), next: NoFetchSession, positions: map[metadata.PartitionID]P{}}
 	if at == NoFetchSession {
 		return s, 0
 	}
@@ -124,8 +124,8 @@ type urgency int
 const (
 	unchanged urgency = iota // there is nothing to send
 	deferred                 // the response is full; check the partition again on the next request
-	soon                     // send along with the next records, or after watermarkDelay
-	atOnce
+	sendSoon                 // send along with the next records, or after watermarkDelay
+	sendNow
 )
 
 // watermarkDelay is how long a new high watermark is held back in the hope of sending it in the same response
@@ -194,12 +194,12 @@ func (a *pendingResponse[P, A]) add(p P, expired bool) {
 	switch response, u := a.check(p, expired); u {
 	case deferred:
 		a.deferred = append(a.deferred, id)
-	case soon:
+	case sendSoon:
 		if a.delayed == nil {
 			a.delayed = map[metadata.PartitionID]A{}
 		}
 		a.delayed[id] = response
-	case atOnce:
+	case sendNow:
 		a.urgent = append(a.urgent, response)
 		delete(a.delayed, id)
 		delete(a.positions, id)

@@ -13,7 +13,7 @@ func partitionOf(n int) metadata.PartitionID {
 }
 
 // After a record is produced, followers list only that record's partition in their requests.
-func TestRecordDoesNotPayForQuietPartitions(t *testing.T) {
+func TestRequestsOmitIdlePartitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const records = 20
 		site := newFakeSite(t, 5, 100, 2)
@@ -62,7 +62,7 @@ func TestSessionsKeepAllPartitions(t *testing.T) {
 
 // Partitions that do not fit in a response are included in later responses, even though the requests do not
 // list them again.
-func TestFullResponsePostponesPartitions(t *testing.T) {
+func TestFullResponseDefersPartitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const partitions = 12
 		site := newFakeSite(t, 3, partitions, 2)
@@ -94,7 +94,7 @@ func TestFullResponsePostponesPartitions(t *testing.T) {
 
 // A quiescent partition gets no ticks. Its follower must still be given exactly MaxReplicaLag to fetch the
 // next record.
-func TestLagCountsFromTheEndOfQuiet(t *testing.T) {
+func TestLagCountsFromEndOfQuiescence(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 2)
 		d := &fakeProducer{id: 1}
@@ -102,20 +102,20 @@ func TestLagCountsFromTheEndOfQuiet(t *testing.T) {
 		leader := site.leader(testPartition)
 		site.others(leader)[0].kill()
 		time.Sleep(MaxFetchWait - time.Second)
-		if !leader.m.local(testPartition).quiet.Load() {
+		if !leader.m.local(testPartition).quiescent.Load() {
 			t.Error("the partition is not quiescent")
 		}
 		began := time.Now()
 		site.fill(d, 1)
-		if took := time.Since(began); took < ReplicaLagMaxDefault || took > ReplicaLagMaxDefault+2*tickInterval {
-			t.Errorf("the record waited %s for a dead follower, want %s", took, ReplicaLagMaxDefault)
+		if took := time.Since(began); took < DefaultMaxReplicaLag || took > DefaultMaxReplicaLag+2*tickInterval {
+			t.Errorf("the record waited %s for a dead follower, want %s", took, DefaultMaxReplicaLag)
 		}
 	})
 }
 
 // A group commit that is waiting for a dead follower delays other partitions' batches only once, by
-// maxRoundWait.
-func TestStalledRoundDelaysOthersOnce(t *testing.T) {
+// maxGroupCommitWait.
+func TestStalledGroupCommitDelaysOthersOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 2)
 		leader := site.leader(testPartition)
@@ -132,8 +132,8 @@ func TestStalledRoundDelaysOthersOnce(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if took := time.Since(began); took != maxRoundWait {
-			t.Errorf("10 batches of another partition took %s, want %s", took, maxRoundWait)
+		if took := time.Since(began); took != maxGroupCommitWait {
+			t.Errorf("10 batches of another partition took %s, want %s", took, maxGroupCommitWait)
 		}
 	})
 }

@@ -29,7 +29,7 @@ type Append struct {
 	BaseOffset int64
 	Err        error
 
-	round *rounds // set on the leader while the batch is part of a group commit
+	committer *groupCommitter // set on the leader while the batch is part of a group commit
 }
 
 // FetchRequest is a follower's request to one leader for the next records in several partitions.
@@ -96,9 +96,9 @@ type Peers interface {
 	// Produce sends batches to a leader, in order, without blocking. Every Append is eventually completed,
 	// with [ErrUnreachable] if it is unknown whether the batch was appended.
 	Produce(to metadata.Member, batches []*Append)
-	// Recall asks a replica for records that the local disk has lost. An error means that no response was
+	// RepairFetch asks a replica for records that the local disk has lost. An error means that no response was
 	// received.
-	Recall(ctx context.Context, to metadata.Member, r *RecallRequest) (*RecallResponse, error)
+	RepairFetch(ctx context.Context, to metadata.Member, r *RepairFetchRequest) (*RepairFetchResponse, error)
 	// Read requests committed records from a gateway that has a replica. An error means that no response was
 	// received.
 	Read(ctx context.Context, to metadata.Member, r *ReadRequest) (*ReadResponse, error)
@@ -110,8 +110,8 @@ type Service interface {
 	Fetch(ctx context.Context, r *FetchRequest) *FetchResponse
 	// Produce appends batches to partitions that this gateway leads. It does not block.
 	Produce(batches []*Append)
-	// Recall returns records from this gateway's own replica.
-	Recall(r *RecallRequest) *RecallResponse
+	// RepairFetch returns records from this gateway's own replica.
+	RepairFetch(r *RepairFetchRequest) *RepairFetchResponse
 	// Read returns committed records, waiting up to MaxWait for changes.
 	Read(ctx context.Context, r *ReadRequest) *ReadResponse
 }

@@ -16,22 +16,22 @@ import (
 	"cistern/segstore/replica/repair"
 )
 
-// local is this gateway's replica of one partition. It ties together the protocol state machine, the log, and
+// localReplica is this gateway's replica of one partition. It ties together the protocol state machine, the log, and
 // the appends that are waiting to be committed.
-type local struct {
-	m      *Manager
-	id     metadata.PartitionID
-	log    *segstore.Log
-	rounds *rounds // shared by all replicas in the lane
+type localReplica struct {
+	m         *Manager
+	id        metadata.PartitionID
+	log       *segstore.Log
+	committer *groupCommitter // shared by all replicas in the lane
 
-	quiet         atomic.Bool  // tick has nothing to do; written only with mu held
+	quiescent     atomic.Bool  // tick has nothing to do; written only with mu held
 	divergedSince atomic.Int64 // time.Duration at which fetches started failing with ErrDiverged, or 0
 
 	mu                 sync.Mutex
 	p                  *Partition
 	members            map[metadata.NodeID]metadata.Member // from the last applied image
-	waiting            []waiting                           // sorted by end offset
-	polls              map[*poll]struct{}                  // one for each session that includes this partition
+	pending            []pendingAppend                     // sorted by end offset
+	watchers           map[*changeWatcher]struct{}         // one for each session that includes this partition
 	releasedSent       map[metadata.NodeID]int64           // the released offset last sent to each follower
 	drainer            metadata.NodeID                     // from the site's metadata; see releasedSource
 	saved              time.Duration                       // when the checkpoint was last stored
@@ -39,18 +39,18 @@ type local struct {
 	unsaved            bool
 	broken             bool          // the partition has stopped and the error has been logged
 	closed             bool          // the log has been orphaned, so its checkpoint is no longer stored
-	left               bool          // the replica is no longer assigned to this gateway
+	removed            bool          // the replica is no longer assigned to this gateway
 	truncating         bool          // truncateTail is in progress
 	restoringProducers bool          // restoreProducers is in progress
 	fetchError         string        // why this follower has been unable to fetch for a second or more
 	mustRepair         bool          // records may be missing and RepairAll has not been started yet
 	repairUntil        time.Duration // fetching is suspended until this time while RepairAll runs
-	starved            Starved       // the last unrecoverable range that a follower was waiting for
+	starved            StarvedRange  // the last unrecoverable range that a follower was waiting for
 	starvedAt          time.Duration // when the follower last requested that range
 }
 
-// waiting is an append that is on the leader's disk but has not yet reached all in-sync replicas.
-type waiting struct {
+// pendingAppend is an append that is on the leader's disk but has not yet reached all in-sync replicas.
+type pendingAppend struct {
 	a    *Append
 	base int64
 	end  int64
@@ -58,25 +58,25 @@ type waiting struct {
 
 // isSameBatch reports whether w is waiting for the batch at the given offsets. Duplicates of old batches have
 // no base offset and may share an end offset, so they never match.
-func (w waiting) isSameBatch(base, end int64) bool {
+func (w pendingAppend) isSameBatch(base, end int64) bool {
 	return base >= 0 && w.base == base && w.end == end
 }
 
-// newLocal opens a replica. It loads the high watermark and producer table from the checkpoint, and replays
+// newLocalReplica opens a replica. It loads the high watermark and producer table from the checkpoint, and replays
 // any later batches from the log.
-func newLocal(m *Manager, id metadata.PartitionID, log *segstore.Log) (*local, error) {
+func newLocalReplica(m *Manager, id metadata.PartitionID, log *segstore.Log) (*localReplica, error) {
 	c, _ := m.cfg.Store.Stream(id.Stream)
-	l := &local{m: m, id: id, log: log, rounds: m.rounds[c.Lane], polls: map[*poll]struct{}{}, releasedSent: map[metadata.NodeID]int64{}}
+	l := &localReplica{m: m, id: id, log: log, committer: m.committers[c.Lane], watchers: map[*changeWatcher]struct{}{}, releasedSent: map[metadata.NodeID]int64{}}
 	stored, err := loadCheckpoint(m.cfg.Store.State(), id)
 	if err != nil {
 		return nil, err
 	}
-	if !m.cfg.Alone {
-		log.Replicate(l.placed)
+	if !m.cfg.Standalone {
+		log.Replicate(l.onUnsynced)
 	}
 	self, incarnation := m.Self()
-	l.p = NewPartition(id, log, stored.HighWatermark, Options{Self: self, MaxReplicaLag: m.cfg.MaxReplicaLag, Slow: m.cfg.Slow, Unreached: m.cfg.Unreached,
-		Fenced: l.isFenced, Alone: m.cfg.Alone})
+	l.p = NewPartition(id, log, stored.HighWatermark, Options{Self: self, MaxReplicaLag: m.cfg.MaxReplicaLag, Slow: m.cfg.Slow, Unreachable: m.cfg.Unreachable,
+		Fenced: l.isFenced, Standalone: m.cfg.Standalone})
 	l.p.Registered(incarnation)
 	if err := l.replay(stored.producers); err != nil {
 		return nil, err
@@ -88,7 +88,7 @@ func newLocal(m *Manager, id metadata.PartitionID, log *segstore.Log) (*local, e
 	return l, nil
 }
 
-func (l *local) registered(incarnation uint64) {
+func (l *localReplica) registered(incarnation uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.p.Registered(incarnation)
@@ -97,19 +97,19 @@ func (l *local) registered(incarnation uint64) {
 // apply applies the partition's state from the site's metadata. A nil state means that no replica is assigned
 // to this gateway. It reports whether the role, leader or epoch changed, in which case the fetchers must send
 // new requests.
-func (l *local) apply(state *metadata.PartitionState, image *metadata.Image, minInsync int) (changed bool) {
+func (l *localReplica) apply(state *metadata.PartitionState, image *metadata.Image, minInsync int) (changed bool) {
 	l.mu.Lock()
-	l.endQuiet()
+	l.unquiesce()
 	role, leader, epoch := l.p.Role(), l.p.Leader(), l.p.LeaderEpoch()
 	l.members = image.Members
-	l.left = state == nil && (l.left || l.p.HasReplica())
+	l.removed = state == nil && (l.removed || l.p.HasReplica())
 	e := l.p.ApplyImage(l.m.now(), state, image.Incarnation, minInsync)
 	drainer, _, _ := image.Drainer(l.id)
 	l.setDrainer(drainer)
 	if changed = role != l.p.Role() || leader != l.p.Leader() || epoch != l.p.LeaderEpoch(); changed {
 		l.divergedSince.Store(0) // the new leader may have the records
 		level := slog.LevelInfo
-		if l.m.cfg.Alone {
+		if l.m.cfg.Standalone {
 			level = slog.LevelDebug
 		}
 		l.m.log.Log(context.Background(), level, "partition leader, epoch or role changed", "partition", l.id, "role", l.p.Role(), "leader", image.NameOf(l.p.Leader()), "epoch", l.p.LeaderEpoch(), "end", l.log.EndOffset())
@@ -118,59 +118,59 @@ func (l *local) apply(state *metadata.PartitionState, image *metadata.Image, min
 		}
 		l.wake()
 	}
-	l.finish(e)
+	l.applyAndUnlock(e)
 	return changed
 }
 
 // isFenced implements Options.Fenced. l.mu must be held.
-func (l *local) isFenced(n metadata.NodeID) bool { return l.members[n].Fenced }
+func (l *localReplica) isFenced(n metadata.NodeID) bool { return l.members[n].Fenced }
 
-func (l *local) setFetchError(reason string) {
+func (l *localReplica) setFetchError(reason string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.fetchError = reason
 }
 
 // admit is called by the lane just before it appends a batch.
-func (l *local) admit(h *batch.Header, base int64, acks metadata.Acks) (int32, error) {
+func (l *localReplica) admit(h *batch.Header, base int64, acks metadata.Acks) (int32, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.endQuiet()
+	l.unquiesce()
 	return l.p.Admit(h, base, acks)
 }
 
-// placed is called by the lane just before it writes batches. From that point on, followers can fetch them.
-func (l *local) placed() {
+// onUnsynced is called by the lane just before it writes batches. From that point on, followers can fetch them.
+func (l *localReplica) onUnsynced() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.wake()
 }
 
 // appended is called on the leader when the journal has written or rejected a batch.
-func (l *local) appended(a *Append, e *segstore.Entry) {
+func (l *localReplica) appended(a *Append, e *segstore.Entry) {
 	dup, repeated := errors.AsType[*DuplicateError](e.Err)
 	switch {
 	case e.Err == nil:
 		h, _ := batch.ParseHeader(e.Batch)
-		l.wait(a, e.BaseOffset, e.BaseOffset+int64(h.LastOffsetDelta)+1)
+		l.awaitCommit(a, e.BaseOffset, e.BaseOffset+int64(h.LastOffsetDelta)+1)
 	case repeated && dup.End > l.log.UnsyncedOffset(): // the original was part of the same commit, which failed
 		a.fail(ErrJournal)
 	case repeated:
-		l.wait(a, dup.Base, dup.End)
+		l.awaitCommit(a, dup.Base, dup.End)
 	case errors.Is(e.Err, segstore.ErrFailed), errors.Is(e.Err, segstore.ErrEpochSpent):
 		l.failed()
-		a.fail(rejection(e.Err))
+		a.fail(toPeerError(e.Err))
 	default:
-		a.fail(rejection(e.Err))
+		a.fail(toPeerError(e.Err))
 	}
 }
 
-// wait completes an append once the high watermark has reached its end. The leader epoch no longer matters at
+// awaitCommit completes an append once the high watermark has reached its end. The leader epoch no longer matters at
 // that point, because every later leader has the same bytes below the high watermark.
 //
 // An append never waits for replicas that are down, since that would hold up all later responses to a Kafka
 // client. Only the most recent retry of a batch is kept waiting, so retries do not pile up.
-func (l *local) wait(a *Append, base, end int64) {
+func (l *localReplica) awaitCommit(a *Append, base, end int64) {
 	l.mu.Lock()
 	switch {
 	case a.Acks != metadata.AcksAll || end <= l.p.HighWatermark():
@@ -179,55 +179,55 @@ func (l *local) wait(a *Append, base, end int64) {
 	case l.p.Role() != RoleLeader:
 		l.mu.Unlock()
 		a.fail(ErrNotLeader)
-	case l.p.lacksReplicas():
+	case l.p.isUnderMinISR():
 		l.mu.Unlock()
 		a.fail(ErrNotEnoughReplicasAfterAppend)
 	default:
-		i := len(l.waiting) // a duplicate may end before appends that arrived earlier
-		for i > 0 && l.waiting[i-1].end > end {
+		i := len(l.pending) // a duplicate may end before appends that arrived earlier
+		for i > 0 && l.pending[i-1].end > end {
 			i--
 		}
-		if i > 0 && l.waiting[i-1].isSameBatch(base, end) {
-			earlier := l.waiting[i-1].a
-			l.waiting[i-1].a = a
+		if i > 0 && l.pending[i-1].isSameBatch(base, end) {
+			earlier := l.pending[i-1].a
+			l.pending[i-1].a = a
 			l.mu.Unlock()
 			earlier.fail(errRetried)
 			return
 		}
-		l.waiting = slices.Insert(l.waiting, i, waiting{a, base, end})
+		l.pending = slices.Insert(l.pending, i, pendingAppend{a, base, end})
 		l.mu.Unlock()
 	}
 }
 
 // synced is called when the log's synced end has advanced.
-func (l *local) synced() {
+func (l *localReplica) synced() {
 	l.mu.Lock()
 	l.unsaved = true
-	l.finish(l.p.Synced(l.m.now()))
+	l.applyAndUnlock(l.p.Synced(l.m.now()))
 }
 
 // failed is called when admitted batches could not be written.
-func (l *local) failed() {
+func (l *localReplica) failed() {
 	l.mu.Lock()
-	l.finish(l.p.Failed(l.m.now()))
+	l.applyAndUnlock(l.p.Failed(l.m.now()))
 }
 
 // tick runs the periodic checks. A quiescent replica skips them, so a gateway pays only for partitions that
 // are in use.
-func (l *local) tick() {
-	if l.quiet.Load() {
+func (l *localReplica) tick() {
+	if l.quiescent.Load() {
 		return
 	}
 	l.mu.Lock()
 	if l.unsaved && l.m.now()-l.saved >= checkpointInterval {
 		l.save()
 	}
-	l.finish(l.p.Tick(l.m.now()))
+	l.applyAndUnlock(l.p.Tick(l.m.now()))
 	l.truncateTail()
 	l.startRepair()
 
 	l.mu.Lock()
-	l.quiet.Store(!l.unsaved && l.p.isQuiet(l.m.now()) && !l.hasTailToTruncate())
+	l.quiescent.Store(!l.unsaved && l.p.isQuiescent(l.m.now()) && !l.hasTailToTruncate())
 	l.mu.Unlock()
 	// A replica that became a follower while its journal was still writing is not in any fetch session yet.
 	if leader, p, ok := l.nextFetch(); ok {
@@ -239,36 +239,38 @@ func (l *local) tick() {
 
 // hasTailToTruncate reports whether the replica has been removed from this gateway while its log still has
 // records above the high watermark. l.mu must be held.
-func (l *local) hasTailToTruncate() bool { return l.left && l.p.HighWatermark() < l.log.EndOffset() }
+func (l *localReplica) hasTailToTruncate() bool {
+	return l.removed && l.p.HighWatermark() < l.log.EndOffset()
+}
 
-// endQuiet is called on every event. If the event can cause a follower to fall behind, it must be called
+// unquiesce is called on every event. If the event can cause a follower to fall behind, it must be called
 // before the event is applied. l.mu must be held.
-func (l *local) endQuiet() {
-	if l.quiet.Swap(false) {
-		l.p.noteCaughtUp(l.m.now())
+func (l *localReplica) unquiesce() {
+	if l.quiescent.Swap(false) {
+		l.p.refreshCaughtUp(l.m.now())
 		retry.Wake(l.m.busy)
 	}
 }
 
-func (l *local) altered(a *metadata.AlterPartition, r metadata.Result, err error) {
+func (l *localReplica) altered(a *metadata.AlterPartition, r metadata.Result, err error) {
 	l.mu.Lock()
-	l.finish(l.p.Altered(l.m.now(), a, r, err))
+	l.applyAndUnlock(l.p.Altered(l.m.now(), a, r, err))
 }
 
-// finish carries out the protocol's effects. It must be called with l.mu held, and releases it. Appends are
+// applyAndUnlock carries out the protocol's effects. It must be called with l.mu held, and releases it. Appends are
 // completed after unlocking, because their Done callbacks may call back into this package.
-func (l *local) finish(e Effects) {
-	l.endQuiet()
-	var done, failed []waiting
+func (l *localReplica) applyAndUnlock(e Effects) {
+	l.unquiesce()
+	var done, failed []pendingAppend
 	restoreProducers := l.p.HasIncompleteProducers() && !l.restoringProducers // happens after an unclean election that removed many records
 	l.restoringProducers = l.restoringProducers || restoreProducers
-	if e.Moved {
+	if e.HighWatermarkMoved {
 		l.log.SetHighWatermark(e.HighWatermark)
 		n := 0
-		for n < len(l.waiting) && l.waiting[n].end <= e.HighWatermark {
+		for n < len(l.pending) && l.pending[n].end <= e.HighWatermark {
 			n++
 		}
-		done, l.waiting = l.waiting[:n:n], l.waiting[n:]
+		done, l.pending = l.pending[:n:n], l.pending[n:]
 		l.unsaved = true
 		l.wake()
 	}
@@ -280,12 +282,12 @@ func (l *local) finish(e Effects) {
 	var reason error
 	switch {
 	case e.Resigned || e.Broken != "":
-		failed, l.waiting, reason = l.waiting, nil, ErrNotLeader
-	case l.p.lacksReplicas():
-		failed, l.waiting, reason = l.waiting, nil, ErrNotEnoughReplicasAfterAppend
+		failed, l.pending, reason = l.pending, nil, ErrNotLeader
+	case l.p.isUnderMinISR():
+		failed, l.pending, reason = l.pending, nil, ErrNotEnoughReplicasAfterAppend
 	}
-	if len(l.waiting) == 0 {
-		l.waiting = nil
+	if len(l.pending) == 0 {
+		l.pending = nil
 	}
 	l.mu.Unlock()
 	if restoreProducers && !l.m.Go(l.restoreProducers) {
@@ -309,16 +311,16 @@ func (l *local) finish(e Effects) {
 
 // nextFetch returns this replica's leader and the next request to send to it. The last result is false if
 // there is nothing to send right now.
-func (l *local) nextFetch() (metadata.NodeID, FetchPartition, bool) {
+func (l *localReplica) nextFetch() (metadata.NodeID, FetchPartition, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.mustRepair || l.m.now() < l.repairUntil {
-		l.endQuiet()
+		l.unquiesce()
 		return metadata.NoNode, FetchPartition{}, false
 	}
 	leader, r, ok := l.p.NextFetch()
 	if !ok && l.p.Role() == RoleFollower {
-		l.endQuiet() // tick must add it to a session later
+		l.unquiesce() // tick must add it to a session later
 	}
 	if !l.p.caughtUp {
 		r.HighWatermark = -1 // makes the leader respond even if it has no records
@@ -327,7 +329,7 @@ func (l *local) nextFetch() (metadata.NodeID, FetchPartition, bool) {
 }
 
 // save stores the checkpoint, which reaches the disk with the next commit.
-func (l *local) save() {
+func (l *localReplica) save() {
 	if l.closed {
 		return
 	}
@@ -337,7 +339,7 @@ func (l *local) save() {
 
 // saveBelow stores the checkpoint unless the last one already covers the batches below start. Retention is
 // about to delete those batches, so after a restart their producers could not be recovered from the log.
-func (l *local) saveBelow(start int64) {
+func (l *localReplica) saveBelow(start int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.unsaved && l.savedHW < start {
@@ -347,8 +349,8 @@ func (l *local) saveBelow(start int64) {
 
 // close stores the checkpoint and fails all pending appends, since it is unknown whether they will be
 // committed.
-func (l *local) close() {
+func (l *localReplica) close() {
 	l.mu.Lock()
 	l.save()
-	l.finish(l.p.Resign(l.m.now()))
+	l.applyAndUnlock(l.p.Resign(l.m.now()))
 }

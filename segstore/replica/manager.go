@@ -22,7 +22,7 @@ import (
 
 // Limits and defaults for a [Manager].
 const (
-	ReplicaLagMaxDefault = 2 * time.Second
+	DefaultMaxReplicaLag = 2 * time.Second
 	MaxFetchWait         = 5 * time.Second // how long a leader may hold an idle follower's request
 	MaxFetchBytes        = 4 << 20         // maximum size of the records in one response
 	maxAlters            = 32              // maximum number of ISR change requests in flight
@@ -43,17 +43,17 @@ type Config struct {
 	// MinInsync returns how many replicas must be in sync, given a stream's config and its number of
 	// replicas.
 	MinInsync func(c metadata.StreamConfig, replicas int) int
-	// Settings maps a stream's site-wide config to the one this gateway stores the stream with. If it is nil,
+	// EffectiveConfig maps a stream's site-wide config to the one this gateway stores the stream with. If it is nil,
 	// the site-wide config is used unchanged.
-	Settings      func(metadata.StreamConfig) metadata.StreamConfig
-	MaxReplicaLag time.Duration
-	Slow          func(metadata.NodeID) bool // see Options
-	Unreached     func(metadata.NodeID) bool // see Options
-	ScrubEvery    time.Duration              // how long one scrub of all replicas takes; 0 disables scrubbing
-	// Alone is set on a standalone gateway, which can never have followers. Its logs are not replicated,
+	EffectiveConfig func(metadata.StreamConfig) metadata.StreamConfig
+	MaxReplicaLag   time.Duration
+	Slow            func(metadata.NodeID) bool // see Options
+	Unreachable     func(metadata.NodeID) bool // see Options
+	ScrubInterval   time.Duration              // how long one scrub of all replicas takes; 0 disables scrubbing
+	// Standalone is set on a standalone gateway, which can never have followers. Its logs are not replicated,
 	// MinInsync is ignored, and Peers may be nil.
-	Alone  bool
-	Logger *slog.Logger
+	Standalone bool
+	Logger     *slog.Logger
 }
 
 // Manager runs the replication protocol for every partition that has a replica on this gateway. It connects
@@ -69,9 +69,9 @@ type Manager struct {
 	stopped chan struct{} // closed when Run stops
 	busy    chan struct{} // signaled when a replica stops being quiescent
 
-	rounds  map[string]*rounds       // by lane
-	fetches sessions[FetchPartition] // sessions of followers
-	reads   sessions[ReadFrom]       // sessions of gateways with subscribers
+	committers map[string]*groupCommitter // by lane
+	fetches    sessions[FetchPartition]   // sessions of followers
+	reads      sessions[ReadPartition]    // sessions of gateways with subscribers
 
 	applying sync.Mutex        // serializes Apply
 	applied  *metadata.Image   // the last applied image, or nil if it must be applied again
@@ -81,15 +81,15 @@ type Manager struct {
 	self        metadata.NodeID // NoNode until Registered is called
 	incarnation uint64
 	image       *metadata.Image
-	locals      map[metadata.PartitionID]*local
+	locals      map[metadata.PartitionID]*localReplica
 	fetchers    map[metadata.NodeID]*fetcher
 	running     context.Context // the context passed to Run, or nil if not running
 	watchers    retry.Watchers
 	wg          sync.WaitGroup
 
-	room      orphanRoom
-	fullUntil atomic.Int64 // a time.Duration; see IsUnfitToLead
-	gaveUpAt  atomic.Int64 // when this gateway last requested another leader, as a time.Duration
+	orphanBudget orphanBudget
+	fullUntil    atomic.Int64 // a time.Duration; see IsUnfitToLead
+	lastHandover atomic.Int64 // when this gateway last requested another leader, as a time.Duration
 
 	repairer *repair.Repairer
 	readers  atomic.Pointer[Readers]
@@ -100,23 +100,23 @@ var _ Service = (*Manager)(nil)
 
 // NewManager returns a manager with no partitions. They are added by [Manager.Apply].
 func NewManager(cfg Config) *Manager {
-	cfg.MaxReplicaLag = cmp.Or(cfg.MaxReplicaLag, ReplicaLagMaxDefault)
+	cfg.MaxReplicaLag = cmp.Or(cfg.MaxReplicaLag, DefaultMaxReplicaLag)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	if cfg.Settings == nil {
-		cfg.Settings = func(c metadata.StreamConfig) metadata.StreamConfig { return c }
+	if cfg.EffectiveConfig == nil {
+		cfg.EffectiveConfig = func(c metadata.StreamConfig) metadata.StreamConfig { return c }
 	}
-	if cfg.Alone {
+	if cfg.Standalone {
 		cfg.MinInsync = func(metadata.StreamConfig, int) int { return 1 }
 	}
 	m := &Manager{
 		cfg: cfg, log: cfg.Logger, start: time.Now(), alters: make(chan struct{}, maxAlters), stopped: make(chan struct{}), busy: make(chan struct{}, 1),
 		self: metadata.NoNode, image: metadata.NewImage(),
-		checked: map[string]uint64{}, locals: map[metadata.PartitionID]*local{}, fetchers: map[metadata.NodeID]*fetcher{},
+		checked: map[string]uint64{}, locals: map[metadata.PartitionID]*localReplica{}, fetchers: map[metadata.NodeID]*fetcher{},
 	}
-	m.fetches.byNode, m.reads.byNode = map[metadata.NodeID]*session[FetchPartition]{}, map[metadata.NodeID]*session[ReadFrom]{}
-	m.rounds = map[string]*rounds{}
+	m.fetches.byNode, m.reads.byNode = map[metadata.NodeID]*session[FetchPartition]{}, map[metadata.NodeID]*session[ReadPartition]{}
+	m.committers = map[string]*groupCommitter{}
 	for _, lane := range metadata.Lanes {
-		m.rounds[lane] = newRounds(cfg.Store)
+		m.committers[lane] = newGroupCommitter(cfg.Store)
 	}
 	m.SetReaders(noReaders{})
 	m.repairer = repair.New(repair.Config{Store: cfg.Store, Site: repairSite{m}, Now: m.now, Logger: m.log})
@@ -140,16 +140,16 @@ func (m *Manager) Run(ctx context.Context) error {
 		m.startFetcher(f)
 	}
 	m.wg.Go(func() { m.repairer.Run(ctx) })
-	m.wg.Go(func() { m.repairer.Scrub(ctx, m.cfg.ScrubEvery) })
+	m.wg.Go(func() { m.repairer.Scrub(ctx, m.cfg.ScrubInterval) })
 	m.mu.Unlock()
 	for retry.Sleep(ctx, retry.UntilNext(tickInterval)) == nil {
-		maySleep := m.cfg.Alone // in a replicated site, readers need their periodic updates
+		maySleep := m.cfg.Standalone // in a replicated site, readers need their periodic updates
 		for _, l := range m.all() {
 			l.tick()
 			if l.hasDivergedFor(divergedWait) {
 				m.orphanDiverged(l.id.Stream)
 			}
-			maySleep = maySleep && l.quiet.Load()
+			maySleep = maySleep && l.quiescent.Load()
 		}
 		m.currentReaders().Update()
 		if maySleep {
@@ -182,10 +182,10 @@ func (m *Manager) isRunning() bool {
 	return m.running != nil
 }
 
-func (m *Manager) all() []*local {
+func (m *Manager) all() []*localReplica {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return slices.AppendSeq(make([]*local, 0, len(m.locals)), maps.Values(m.locals))
+	return slices.AppendSeq(make([]*localReplica, 0, len(m.locals)), maps.Values(m.locals))
 }
 
 // Registered sets the node ID and incarnation that the controller assigned to this gateway. Until it is
@@ -226,11 +226,11 @@ func (m *Manager) Apply(image *metadata.Image) error {
 		m.mu.Unlock()
 		return nil
 	}
-	isNew := image.Index != m.image.Index
+	newer := image.Index != m.image.Index
 	m.image = image
 	self := m.self
 	m.mu.Unlock()
-	if isNew {
+	if newer {
 		m.repairer.MetadataChanged()
 	}
 	if self == metadata.NoNode {
@@ -245,7 +245,7 @@ func (m *Manager) Apply(image *metadata.Image) error {
 	if err != nil {
 		m.applied = nil
 	}
-	if isNew {
+	if newer {
 		m.currentReaders().MetadataChanged()
 	}
 	return err
@@ -253,7 +253,7 @@ func (m *Manager) Apply(image *metadata.Image) error {
 
 // applyPartitions applies the state of every partition and returns the first error.
 func (m *Manager) applyPartitions(image *metadata.Image, self metadata.NodeID) (failure error) {
-	moved := false
+	anyChanged := false
 	for name, s := range image.Streams {
 		if err := m.checkStream(name, s.ID); err != nil {
 			failure = cmp.Or(failure, err)
@@ -265,15 +265,15 @@ func (m *Manager) applyPartitions(image *metadata.Image, self metadata.NodeID) (
 			id := metadata.PartitionID{Stream: name, Partition: int32(n)}
 			changed, err := m.applyPartition(id, s, image)
 			failure = cmp.Or(failure, err)
-			moved = moved || changed
+			anyChanged = anyChanged || changed
 		}
 	}
 	for _, l := range m.all() {
 		if image.Partition(l.id) == nil && l.apply(nil, image, 0) {
-			moved = true
+			anyChanged = true
 		}
 	}
-	if moved {
+	if anyChanged {
 		m.followLeaders()
 	}
 	return failure
@@ -284,7 +284,7 @@ func (m *Manager) Watch() (<-chan struct{}, func()) { return m.watchers.Watch() 
 
 // updateStream passes a stream's current config to the store, if the store has that stream.
 func (m *Manager) updateStream(s *metadata.StreamState) error {
-	c := m.cfg.Settings(s.Config)
+	c := m.cfg.EffectiveConfig(s.Config)
 	if known, ok := m.cfg.Store.Stream(c.Name); !ok || known == c {
 		return nil
 	}
@@ -310,17 +310,17 @@ func (m *Manager) applyPartition(id metadata.PartitionID, s *metadata.StreamStat
 }
 
 // addLocal creates or opens this gateway's replica of a partition.
-func (m *Manager) addLocal(id metadata.PartitionID, s *metadata.StreamState) (*local, error) {
-	if err := m.cfg.Store.PutStream(m.cfg.Settings(s.Config)); err != nil {
+func (m *Manager) addLocal(id metadata.PartitionID, s *metadata.StreamState) (*localReplica, error) {
+	if err := m.cfg.Store.PutStream(m.cfg.EffectiveConfig(s.Config)); err != nil {
 		return nil, err
 	}
 	stream, state := binary.BigEndian.AppendUint64(nil, s.ID), m.cfg.Store.State()
-	if !m.cfg.Alone && !bytes.Equal(state.Get(streamKey(id)), stream) { // a standalone gateway never deletes a stream
+	if !m.cfg.Standalone && !bytes.Equal(state.Get(streamKey(id)), stream) { // a standalone gateway never deletes a stream
 		if err := state.PutSync(streamKey(id), stream); err != nil {
 			return nil, err
 		}
 	}
-	l, err := newLocal(m, id, m.cfg.Store.Log(id))
+	l, err := newLocalReplica(m, id, m.cfg.Store.Log(id))
 	if err != nil {
 		return nil, err
 	}
@@ -373,9 +373,9 @@ func (m *Manager) Image() *metadata.Image {
 	return m.image
 }
 
-// Others returns the other gateways that have a replica of p, in-sync replicas first. known is false if this
+// OtherReplicas returns the other gateways that have a replica of p, in-sync replicas first. known is false if this
 // gateway does not know the partition or has not registered yet.
-func (m *Manager) Others(p metadata.PartitionID) (nodes []metadata.NodeID, known bool) {
+func (m *Manager) OtherReplicas(p metadata.PartitionID) (nodes []metadata.NodeID, known bool) {
 	m.mu.RLock()
 	image, self := m.image, m.self
 	m.mu.RUnlock()
@@ -391,14 +391,14 @@ func (m *Manager) Others(p metadata.PartitionID) (nodes []metadata.NodeID, known
 	return nodes, true
 }
 
-func (m *Manager) local(id metadata.PartitionID) *local {
+func (m *Manager) local(id metadata.PartitionID) *localReplica {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return m.locals[id]
 }
 
 // propose sends an ISR change to the controller and passes the response to the partition.
-func (m *Manager) propose(l *local, a *metadata.AlterPartition) {
+func (m *Manager) propose(l *localReplica, a *metadata.AlterPartition) {
 	m.Go(func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, alterTimeout)
 		defer cancel()
@@ -418,7 +418,7 @@ func (m *Manager) propose(l *local, a *metadata.AlterPartition) {
 // handOver sends a single election request to the controller. Partition.Tick repeats the request until there
 // is a new leader.
 func (m *Manager) handOver(e *metadata.Elect) {
-	m.gaveUpAt.Store(int64(m.now()))
+	m.lastHandover.Store(int64(m.now()))
 	m.Go(func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, alterTimeout)
 		defer cancel()
@@ -433,7 +433,7 @@ func (m *Manager) handOver(e *metadata.Elect) {
 }
 
 // IsUnfitToLead reports whether other gateways should lead instead of this one, because its disk is stalling,
-// failing or full, or because GaveUpLead is true. The controller must act on this itself, since a gateway
+// failing or full, or because RecentlyHandedOver is true. The controller must act on this itself, since a gateway
 // with a failed disk may be unable to resign. It should be called several times per second.
 //
 // Once a disk has been full, it counts as full for rebalanceAfter. Otherwise leadership would chase the last
@@ -443,15 +443,15 @@ func (m *Manager) IsUnfitToLead(rebalanceAfter time.Duration) bool {
 		m.fullUntil.Store(int64(m.now() + rebalanceAfter))
 	}
 	wasFull := m.now() < time.Duration(m.fullUntil.Load())
-	return m.cfg.Store.FlushStalls() || wasFull || m.GaveUpLead(rebalanceAfter)
+	return m.cfg.Store.FlushStalls() || wasFull || m.RecentlyHandedOver(rebalanceAfter)
 }
 
-// GaveUpLead reports whether this gateway asked to be replaced as a leader within the last rebalanceAfter.
+// RecentlyHandedOver reports whether this gateway asked to be replaced as a leader within the last rebalanceAfter.
 // The controller needs to know this, or it would immediately re-elect the preferred leader. Requests made
 // shortly after startup are ignored: they are normal after a power failure, and the controller waits during
 // that time anyway.
-func (m *Manager) GaveUpLead(rebalanceAfter time.Duration) bool {
-	at := time.Duration(m.gaveUpAt.Load())
+func (m *Manager) RecentlyHandedOver(rebalanceAfter time.Duration) bool {
+	at := time.Duration(m.lastHandover.Load())
 	return at > rebalanceAfter && m.now()-at < rebalanceAfter
 }
 

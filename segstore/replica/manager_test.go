@@ -85,15 +85,15 @@ func TestPreviousLeaderFollowsAfterSlowSync(t *testing.T) {
 		d := &fakeProducer{id: 3}
 		site.produce(d.batch(t, 2), testPartition)
 		old := site.leader(testPartition)
-		old.flash.blockSyncs.Store(true)
+		old.disk.blockSyncs.Store(true)
 		one := d.batch(t, 2)
 		responded := make(chan struct{})
 		old.m.Deliver([]*Append{{Partition: testPartition, Batch: one, Acks: metadata.AcksAll, Done: func(*Append) { close(responded) }}})
 		next := site.gateways[old.node%3]
 		await.True(t, func() bool { return next.store.Log(testPartition).EndOffset() == 4 }, "a follower to get the batch that its leader is writing")
 		site.fence(old)
-		old.flash.blockSyncs.Store(false)
-		close(old.flash.unblock)
+		old.disk.blockSyncs.Store(false)
+		close(old.disk.unblock)
 		<-responded
 		site.produce(one, testPartition)
 		site.produce(d.batch(t, 2), testPartition)
@@ -173,7 +173,7 @@ func TestAppendsDoNotWaitForMissingReplicas(t *testing.T) {
 			for range cap(results) {
 				lead.m.Produce([]*Append{{Partition: testPartition, Batch: one, Acks: metadata.AcksAll, Done: func(a *Append) { results <- a.Err }}})
 			}
-			time.Sleep(ReplicaLagMaxDefault / 4)
+			time.Sleep(DefaultMaxReplicaLag / 4)
 			if waiting := cap(results) - len(results); waiting != 1 {
 				t.Errorf("%+v: %d copies of a batch are pending, want 1", c, waiting)
 			}
@@ -190,7 +190,7 @@ func TestAppendsDoNotWaitForMissingReplicas(t *testing.T) {
 			if err := lead.deliver(next, testPartition); !errors.Is(err, ErrNotEnoughReplicas) {
 				t.Errorf("%+v: the next batch: got %v, want ErrNotEnoughReplicas", c, err)
 			}
-			if took := time.Since(began); took > 2*ReplicaLagMaxDefault {
+			if took := time.Since(began); took > 2*DefaultMaxReplicaLag {
 				t.Errorf("%+v: the errors took %s", c, took)
 			}
 			for _, g := range stopped {
@@ -216,7 +216,7 @@ func BenchmarkManagerAppend(b *testing.B) {
 }
 
 // While its leader is not responding, a follower reports why it gets no records.
-func TestFollowerReportsSilentLeader(t *testing.T) {
+func TestFollowerReportsUnresponsiveLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 2, 1, 1)
 		site.fill(&fakeProducer{id: 1<<40 + 7}, 3)
@@ -235,7 +235,7 @@ func TestFollowerReportsSilentLeader(t *testing.T) {
 }
 
 // When a stream's config changes, every gateway with a replica applies it immediately.
-func TestChangedStreamSettings(t *testing.T) {
+func TestStreamConfigChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 1)
 		c := site.image.Streams["s"].Config
@@ -268,7 +268,7 @@ func TestInterruptWithoutManagerLock(t *testing.T) {
 }
 
 // A gateway that cannot store a stream's new config still follows the new leader.
-func TestRoleChangesDespiteInvalidSettings(t *testing.T) {
+func TestRoleChangesDespiteInvalidConfig(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 1)
 		g := site.leader(testPartition)
@@ -295,7 +295,7 @@ func TestRoleChangesDespiteInvalidSettings(t *testing.T) {
 
 // After the whole site restarts, the leader is recovering and does not drain until all in-sync followers are
 // back.
-func TestLeaderIsUnsureAfterRestart(t *testing.T) {
+func TestLeaderIsRecoveringAfterRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 3, 1, 2)
 		site.fill(&fakeProducer{id: 1}, 1)
@@ -318,7 +318,7 @@ func TestLeaderIsUnsureAfterRestart(t *testing.T) {
 
 // A gateway with an empty disk starts at the leader's start offset. Once it leads, it must still recognize a
 // retry of an earlier batch.
-func TestRestartedLogKnowsEarlierProducers(t *testing.T) {
+func TestResetLogKnowsEarlierProducers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSiteWithSegments(t, segstore.MinSegmentBytes, 3, 1, 2)
 		p := site.addStream("r", 3)

@@ -29,7 +29,7 @@ type manualSite struct {
 	state        metadata.PartitionState
 	incarnations map[metadata.NodeID]uint64
 	minInsync    int
-	unsure       bool // gateways start in recovery; see Partition.unsure
+	recovering   bool // gateways start in recovery; see Partition.recovering
 	gateways     map[metadata.NodeID]*manualGateway
 }
 
@@ -58,14 +58,14 @@ func (site *manualSite) start(n metadata.NodeID) {
 	site.incarnations[n]++
 	g.Partition = NewPartition(testPartition, g.log, g.storedHW, Options{Self: n, Without: site.without})
 	g.Registered(site.incarnations[n])
-	g.unsure = site.unsure
+	g.recovering = site.recovering
 	g.requestedISR = nil
 }
 
 // cutPower discards unsynced records and starts a new process.
 func (site *manualSite) cutPower(n metadata.NodeID) {
 	g := site.gateways[n]
-	g.log.cut(g.log.synced)
+	g.log.truncate(g.log.synced)
 	site.start(n)
 }
 
@@ -129,7 +129,7 @@ func (site *manualSite) tryAppend(n metadata.NodeID, acks metadata.Acks, p batch
 	h, _ := batch.ParseHeader(b)
 	epoch, err := g.Admit(&h, g.log.UnsyncedOffset(), acks)
 	if err == nil {
-		g.log.place(b, epoch)
+		g.log.appendBatch(b, epoch)
 	}
 	return err
 }
@@ -175,33 +175,33 @@ func (site *manualSite) handleResponse(n metadata.NodeID, r FetchPartition, a Fe
 	g := site.gateways[n]
 	s := g.Fetched(site.now, r, &a)
 	site.handleEffects(n, s.Effects)
-	site.carryOut(n, &s)
+	site.applyStep(n, &s)
 	return s
 }
 
-// carryOut applies a step to the log and syncs it.
-func (site *manualSite) carryOut(n metadata.NodeID, s *FollowerStep) {
+// applyStep applies a step to the log and syncs it.
+func (site *manualSite) applyStep(n metadata.NodeID, s *FollowerStep) {
 	g := site.gateways[n]
 	switch {
-	case s.Truncate || s.Restart:
+	case s.Truncate || s.Reset:
 		if g.AdmitTruncation(s) != nil {
 			return
 		}
 		if s.Truncate {
-			g.log.cut(s.Offset)
-			site.handleEffects(n, g.Truncated(s.Offset))
+			g.log.truncate(s.Offset)
+			site.handleEffects(n, g.TruncationSynced(s.Offset))
 		} else {
-			g.log.restart(s.Offset)
-			site.handleEffects(n, g.Restarted(s.Offset))
+			g.log.reset(s.Offset)
+			site.handleEffects(n, g.ResetSynced(s.Offset))
 		}
 	case s.Records != nil:
-		site.place(n, s)
+		site.appendFetched(n, s)
 		site.sync(n)
 	}
 }
 
-// place appends a step's fetched records without syncing them.
-func (site *manualSite) place(n metadata.NodeID, s *FollowerStep) {
+// appendFetched appends a step's fetched records without syncing them.
+func (site *manualSite) appendFetched(n metadata.NodeID, s *FollowerStep) {
 	g := site.gateways[n]
 	for rest := s.Records; len(rest) > 0; {
 		one, more, err := batch.Next(rest)
@@ -213,7 +213,7 @@ func (site *manualSite) place(n metadata.NodeID, s *FollowerStep) {
 		if err != nil {
 			return
 		}
-		g.log.place(one, epoch)
+		g.log.appendBatch(one, epoch)
 		rest = more
 	}
 }
@@ -231,7 +231,7 @@ func (site *manualSite) follow(leader metadata.NodeID, nodes ...metadata.NodeID)
 	for range 2 { // the second pass delivers the high watermark
 		for _, n := range nodes {
 			for range 20 {
-				if s := site.fetch(leader, n); !s.Truncate && !s.Restart && s.Records == nil {
+				if s := site.fetch(leader, n); !s.Truncate && !s.Reset && s.Records == nil {
 					break
 				}
 			}

@@ -44,7 +44,7 @@ func (l *memLog) EndOffsetForEpoch(epoch int32) (int32, int64) {
 	return -1, -1
 }
 
-func (l *memLog) place(b []byte, epoch int32) {
+func (l *memLog) appendBatch(b []byte, epoch int32) {
 	b = slices.Clone(b)
 	batch.Stamp(b, l.UnsyncedOffset(), epoch)
 	h, err := batch.ParseHeader(b)
@@ -56,15 +56,15 @@ func (l *memLog) place(b []byte, epoch int32) {
 
 func (l *memLog) sync() { l.synced = l.UnsyncedOffset() }
 
-// cut removes the batches that end after to, whether or not they are synced.
-func (l *memLog) cut(to int64) {
+// truncate removes the batches that end after to, whether or not they are synced.
+func (l *memLog) truncate(to int64) {
 	for len(l.batches) > 0 && l.UnsyncedOffset() > to {
 		l.batches, l.bytes = l.batches[:len(l.batches)-1], l.bytes[:len(l.bytes)-1]
 	}
 	l.synced = min(l.synced, to)
 }
 
-func (l *memLog) restart(at int64) { *l = memLog{start: at, synced: at, stale: -1} }
+func (l *memLog) reset(at int64) { *l = memLog{start: at, synced: at, stale: -1} }
 
 // expire removes the batches that end at or before to.
 func (l *memLog) expire(to int64) {

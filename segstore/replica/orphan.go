@@ -23,27 +23,27 @@ const divergedWait = 10 * time.Second
 // new records.
 const (
 	maxAdoptedFill = 0.75
-	noRoomRetry    = 30 * time.Second // each attempt wastes a fetch of up to MaxFetchBytes
-	roomCheckAge   = 2 * time.Second  // see segstore.Store.Usage
+	noSpaceRetry   = 30 * time.Second // each attempt wastes a fetch of up to MaxFetchBytes
+	maxUsageAge    = 2 * time.Second  // see segstore.Store.Usage
 )
 
-var errNoRoomForOrphans = errors.New("the disk has no space for a copy of these orphaned records: restore the uplink, or raise max_bytes in [storage]")
+var errNoSpaceForOrphans = errors.New("the disk has no space for a copy of these orphaned records: restore the uplink, or raise max_bytes in [storage]")
 
-// orphanRoom tracks how much more data from adopted streams a follower may store.
-type orphanRoom struct {
+// orphanBudget tracks how much more data from adopted streams a follower may store.
+type orphanBudget struct {
 	mu         sync.Mutex
 	validUntil time.Duration
 	bytes      int64 // space available at the last usage check, minus what has been reserved since
 }
 
-// take reserves size bytes and reports whether there was any space left. Reservations are tracked because
+// reserve reserves size bytes and reports whether there was any space left. Reservations are tracked because
 // copying can fill a small disk before the next usage check.
-func (r *orphanRoom) take(size int64, now time.Duration, usage func() segstore.Usage) bool {
+func (r *orphanBudget) reserve(size int64, now time.Duration, usage func() segstore.Usage) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if now >= r.validUntil || size > r.bytes { // records usually take up less space on disk than their size
 		u := usage()
-		r.bytes, r.validUntil = int64(maxAdoptedFill*float64(u.CapacityBytes))-u.BacklogBytes, now+roomCheckAge
+		r.bytes, r.validUntil = int64(maxAdoptedFill*float64(u.CapacityBytes))-u.BacklogBytes, now+maxUsageAge
 	}
 	if r.bytes <= 0 {
 		return false
@@ -52,10 +52,10 @@ func (r *orphanRoom) take(size int64, now time.Duration, usage func() segstore.U
 	return true
 }
 
-// takeRoom reports whether this follower may store the given records, and reserves space for them if they
+// reserveSpace reports whether this follower may store the given records, and reserves space for them if they
 // belong to an adopted stream.
-func (m *Manager) takeRoom(id metadata.PartitionID, records []byte) bool {
-	return !metadata.IsAdopted(id.Stream) || m.room.take(int64(len(records)), m.now(), m.cfg.Store.Usage)
+func (m *Manager) reserveSpace(id metadata.PartitionID, records []byte) bool {
+	return !metadata.IsAdopted(id.Stream) || m.orphanBudget.reserve(int64(len(records)), m.now(), m.cfg.Store.Usage)
 }
 
 // streamKey returns the state key that holds the site-wide ID of the stream that a log belongs to.
@@ -67,14 +67,14 @@ func (m *Manager) checkStream(name string, id uint64) error {
 	if m.checked[name] == id {
 		return nil
 	}
-	isPrevious := false
+	recreated := false
 	c, _ := m.cfg.Store.Stream(name)
 	for n := range c.Partitions {
-		kept := m.cfg.Store.State().Get(streamKey(metadata.PartitionID{Stream: name, Partition: n}))
-		isPrevious = isPrevious || len(kept) == 8 && binary.BigEndian.Uint64(kept) != id
+		storedID := m.cfg.Store.State().Get(streamKey(metadata.PartitionID{Stream: name, Partition: n}))
+		recreated = recreated || len(storedID) == 8 && binary.BigEndian.Uint64(storedID) != id
 	}
-	if isPrevious {
-		if err := m.setAside(name); err != nil {
+	if recreated {
+		if err := m.orphanStream(name); err != nil {
 			return err
 		}
 	}
@@ -82,10 +82,10 @@ func (m *Manager) checkStream(name string, id uint64) error {
 	return nil
 }
 
-// FreeName makes a stream's name available for new, empty logs. A stream without records is removed. A stream
+// FreeStreamName makes a stream's name available for new, empty logs. A stream without records is removed. A stream
 // that has records, or losses that the operator has not seen yet, is orphaned, and its new name is returned.
 // Errors come from [segstore.Store.Remove] and [segstore.Store.OrphanStream].
-func FreeName(store *segstore.Store, stream string) (aside string, err error) {
+func FreeStreamName(store *segstore.Store, stream string) (orphanName string, err error) {
 	if store.HasNewLosses(stream) {
 		return store.OrphanStream(stream)
 	}
@@ -122,15 +122,15 @@ func TruncateUnacked(store *segstore.Store) error {
 	return nil
 }
 
-// setAside closes the local replicas of a stream and frees its name.
-func (m *Manager) setAside(name string) error {
+// orphanStream closes the local replicas of a stream and frees its name.
+func (m *Manager) orphanStream(name string) error {
 	m.closeStream(name)
-	aside, err := FreeName(m.cfg.Store, name)
-	if err != nil || aside == "" {
+	orphanName, err := FreeStreamName(m.cfg.Store, name)
+	if err != nil || orphanName == "" {
 		return err
 	}
-	m.log.Warn("the stream was recreated: its old records are orphaned, and will be drained under another name", "stream", name, "renamed_to", aside)
-	m.exposeOrphans(aside)
+	m.log.Warn("the stream was recreated: its old records are orphaned, and will be drained under another name", "stream", name, "renamed_to", orphanName)
+	m.exposeOrphans(orphanName)
 	return nil
 }
 
@@ -153,7 +153,7 @@ func (m *Manager) closeStream(stream string) {
 	}
 }
 
-func (m *Manager) closeLocal(l *local) {
+func (m *Manager) closeLocal(l *localReplica) {
 	m.mu.Lock()
 	delete(m.locals, l.id)
 	m.mu.Unlock()
@@ -224,7 +224,7 @@ func (m *Manager) orphan(stream string, partitions []int32) error {
 }
 
 // hasDivergedFor reports whether fetches have been failing with ErrDiverged for at least d.
-func (l *local) hasDivergedFor(d time.Duration) bool {
+func (l *localReplica) hasDivergedFor(d time.Duration) bool {
 	since := time.Duration(l.divergedSince.Load())
 	return since > 0 && l.m.now()-since >= d
 }
@@ -240,21 +240,21 @@ func (m *Manager) RemoveDeleted(stream string) (bool, error) {
 	c, _ := m.cfg.Store.Stream(stream)
 	image := m.Image()
 	wasReplicated := false
-	var restarts []segstore.Entry
+	var resets []segstore.Entry
 	for n := range c.Partitions {
 		id := metadata.PartitionID{Stream: stream, Partition: n}
 		createdAt := m.cfg.Store.State().Get(streamKey(id)) // a stream's ID is the index of the change that created it
 		wasReplicated = wasReplicated || len(createdAt) == 8 && binary.BigEndian.Uint64(createdAt) < image.Index
 		if log := m.cfg.Store.Log(id); log.StartOffset() < log.EndOffset() {
-			restarts = append(restarts, segstore.Entry{Log: log, Reset: true, Offset: log.EndOffset()})
+			resets = append(resets, segstore.Entry{Log: log, Reset: true, Offset: log.EndOffset()})
 		}
 	}
 	if !metadata.IsAdopted(stream) || !wasReplicated || image.Streams[stream] != nil {
 		return false, nil
 	}
 	m.closeStream(stream)
-	if len(restarts) > 0 {
-		if _, err := m.cfg.Store.Commit(restarts...); err != nil {
+	if len(resets) > 0 {
+		if _, err := m.cfg.Store.Commit(resets...); err != nil {
 			return true, fmt.Errorf("empty stream %q: %w", stream, err)
 		}
 	}
@@ -264,9 +264,9 @@ func (m *Manager) RemoveDeleted(stream string) (bool, error) {
 	return true, m.cfg.Store.Remove(stream)
 }
 
-// noteDiverged records when fetches started failing with ErrDiverged. Any other result, including nil, clears
+// recordDiverged records when fetches started failing with ErrDiverged. Any other result, including nil, clears
 // that time. l.mu must be held.
-func (l *local) noteDiverged(err error) {
+func (l *localReplica) recordDiverged(err error) {
 	if errors.Is(err, ErrDiverged) {
 		l.divergedSince.CompareAndSwap(0, int64(l.m.now()))
 	} else {
@@ -276,22 +276,22 @@ func (l *local) noteDiverged(err error) {
 
 // truncateTail truncates the log to its high watermark once the replica is no longer assigned to this
 // gateway. The high watermark will never advance again, and retention does not delete anything above it.
-func (l *local) truncateTail() {
+func (l *localReplica) truncateTail() {
 	l.mu.Lock()
 	hw := l.p.HighWatermark()
-	mayTruncate := l.left && !l.closed && !l.truncating
+	mayTruncate := l.removed && !l.closed && !l.truncating
 	due := mayTruncate && hw < l.log.EndOffset()
 	l.truncating = l.truncating || due
 	l.mu.Unlock()
 	if !due {
 		return
 	}
-	cut := segstore.Entry{Log: l.log, Truncate: true, Offset: hw, Admit: func(*batch.Header, int64) (int32, error) {
+	entry := segstore.Entry{Log: l.log, Truncate: true, Offset: hw, Admit: func(*batch.Header, int64) (int32, error) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		return 0, l.p.AdmitLeave()
+		return 0, l.p.AdmitRemoval()
 	}}
-	l.m.cfg.Store.Submit(&segstore.Group{Entries: []segstore.Entry{cut}, Done: func(*segstore.Group) {
+	l.m.cfg.Store.Submit(&segstore.Group{Entries: []segstore.Entry{entry}, Done: func(*segstore.Group) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		l.truncating = false

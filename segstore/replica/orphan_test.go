@@ -69,7 +69,7 @@ func TestRetentionAfterReplicaMoved(t *testing.T) {
 
 // While a leader rereads its whole log to find one producer's batches, it keeps serving all other producers.
 // It rejects batches from that producer until it knows which ones it already has.
-func TestRelearningBlocksOneProducer(t *testing.T) {
+func TestRestoringProducersBlocksOnlyOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 1, 2, 1)
 		d, e, other := &fakeProducer{id: 5}, &fakeProducer{id: 6}, metadata.PartitionID{Stream: "s", Partition: 1}
@@ -77,11 +77,11 @@ func TestRelearningBlocksOneProducer(t *testing.T) {
 		site.produce(e.batch(t, 1), other)
 		g, reads, unblock := site.gateways[0], make(chan struct{}, 100), make(chan struct{})
 		read := func() error { reads <- struct{}{}; <-unblock; return nil }
-		g.flash.beforeRead.Store(&read)
+		g.disk.beforeRead.Store(&read)
 		l := g.m.local(testPartition)
 		l.mu.Lock() // the same state as after an unclean election that truncated many records
-		l.p.producers.byID[d.id] = &producer{more: true}
-		l.p.producers.empty = true
+		l.p.producers.byID[d.id] = &producer{hasOlder: true}
+		l.p.producers.maybeIncomplete = true
 		l.mu.Unlock()
 		await.Value(t, reads, "a read of the log")
 		if err := g.deliver(e.batch(t, 1), other); err != nil {
@@ -94,7 +94,7 @@ func TestRelearningBlocksOneProducer(t *testing.T) {
 		if err := g.deliver(sent[29], testPartition); !errors.Is(err, ErrNoLeader) {
 			t.Errorf("batch that the log may already have: %v, want ErrNoLeader", err)
 		}
-		g.flash.beforeRead.Store(nil)
+		g.disk.beforeRead.Store(nil)
 		close(unblock)
 		site.produce(sent[29], testPartition)
 		site.produce(d.batch(t, 10), testPartition)
@@ -105,12 +105,12 @@ func TestRelearningBlocksOneProducer(t *testing.T) {
 // A stream is deleted and recreated. Its old records are kept under another name and the new logs start
 // empty, even on a gateway that was offline at the time.
 func TestRecreatedStream(t *testing.T) {
-	for name, isOff := range map[string]bool{"gateway is online": false, "gateway is offline": true} {
+	for name, offline := range map[string]bool{"gateway is online": false, "gateway is offline": true} {
 		t.Run(name, inBubble(func(t *testing.T) {
 			site, _ := newFilledSite(t, 2, 2, 1, 3)
 			g := site.follower()
 			want := g.readAll()
-			if isOff {
+			if offline {
 				g.fail()
 			}
 			site.change(metadata.Change{DeleteStream: &metadata.DeleteStream{Name: "s"}})
@@ -118,7 +118,7 @@ func TestRecreatedStream(t *testing.T) {
 			c.Partitions, c.MinInsync = 2, 1
 			site.change(metadata.Change{PutStream: &metadata.PutStream{Config: c}})
 			site.produce((&fakeProducer{id: 9}).batch(t, 5), testPartition)
-			if isOff {
+			if offline {
 				g.start()
 				if s := site.state(testPartition); !s.IsReplica(g.node) {
 					site.change(metadata.Change{Reassign: &metadata.Reassign{Partition: testPartition, PartitionEpoch: -1, Replicas: []metadata.NodeID{3 - g.node, g.node}}})
@@ -126,12 +126,12 @@ func TestRecreatedStream(t *testing.T) {
 			}
 			site.awaitEqualLogs(testPartition, 5)
 			var kept []byte
-			var confirmed int64
+			var committed int64
 			for _, l := range g.store.Logs() {
 				if p := l.Partition(); metadata.IsOrphan(p.Stream) && metadata.Origin(p.Stream) == "s" && p.Partition == 0 {
 					kept = readLog(t, l)
 					f, err := loadCheckpoint(g.store.State(), p)
-					if confirmed = f.HighWatermark; err != nil {
+					if committed = f.HighWatermark; err != nil {
 						t.Error(err)
 					}
 				}
@@ -139,8 +139,8 @@ func TestRecreatedStream(t *testing.T) {
 			if !bytes.Equal(kept, want) {
 				t.Errorf("%d of %d bytes are kept; losses: %v", len(kept), len(want), g.store.Losses())
 			}
-			if confirmed != 30 {
-				t.Errorf("stored high watermark %d, want 30", confirmed)
+			if committed != 30 {
+				t.Errorf("stored high watermark %d, want 30", committed)
 			}
 			if id := g.store.State().Get(streamKey(testPartition)); binary.BigEndian.Uint64(id) != site.image.Streams["s"].ID {
 				t.Errorf("the log belongs to stream %x, want %x", id, site.image.Streams["s"].ID)
@@ -165,7 +165,7 @@ func testUnreadableLeader(t *testing.T, read func() error) {
 	site.fill(d, 5)
 	site.awaitEqualLogs(testPartition, 50)
 	lead := site.leader(testPartition)
-	lead.flash.beforeRead.Store(&read)
+	lead.disk.beforeRead.Store(&read)
 	await.True(t, func() bool {
 		site.produce(d.batch(t, 10), testPartition)
 		s := site.state(testPartition)
@@ -174,14 +174,14 @@ func testUnreadableLeader(t *testing.T, read func() error) {
 		}
 		return s.Leader != lead.node
 	}, "another leader")
-	lead.flash.beforeRead.Store(nil)
+	lead.disk.beforeRead.Store(nil)
 	lead.fail()
 	site.produce(d.batch(t, 10), testPartition)
 }
 
-// newSiteWithOlderCards returns a site of three stopped gateways. Two of the disks were restored from older
+// newSiteWithStaleDisks returns a site of three stopped gateways. Two of the disks were restored from older
 // images and are missing the last 20 of 50 committed records. The third has all of them.
-func newSiteWithOlderCards(t *testing.T) (site *fakeSite, whole *fakeGateway) {
+func newSiteWithStaleDisks(t *testing.T) (site *fakeSite, whole *fakeGateway) {
 	site = newFakeSite(t, 3, 1, 2)
 	d := &fakeProducer{id: 1<<40 + 7}
 	site.fill(d, 3)
@@ -209,9 +209,9 @@ func newSiteWithOlderCards(t *testing.T) (site *fakeSite, whole *fakeGateway) {
 }
 
 // Two of three disks are restored from older images. The committed records on the third must survive.
-func TestCardsFromOlderImages(t *testing.T) {
+func TestDisksRestoredFromOlderImages(t *testing.T) {
 	t.Run("all gateways start", inBubble(func(t *testing.T) {
-		site, whole := newSiteWithOlderCards(t)
+		site, whole := newSiteWithStaleDisks(t)
 		for _, g := range append(site.others(whole), whole) {
 			g.start()
 		}
@@ -220,7 +220,7 @@ func TestCardsFromOlderImages(t *testing.T) {
 		site.awaitEqualLogs(testPartition, 60)
 	}))
 	t.Run("the complete replica starts late", inBubble(func(t *testing.T) {
-		site, whole := newSiteWithOlderCards(t)
+		site, whole := newSiteWithStaleDisks(t)
 		for _, g := range site.others(whole) {
 			g.start()
 		}
@@ -315,19 +315,19 @@ func (g *fakeGateway) forgetCheckpoint(id metadata.PartitionID) {
 
 // A follower copies an adopted stream up to three quarters of its capacity, no matter how fast the records
 // arrive or how well they compress.
-func TestRoomForOrphans(t *testing.T) {
+func TestOrphanBudget(t *testing.T) {
 	const capacity, fetch = 64 << 20, 1 << 20
 	for _, compression := range []int64{1, 10} {
-		var room orphanRoom
+		var space orphanBudget
 		u := segstore.Usage{CapacityBytes: capacity}
-		for u.BacklogBytes < capacity && room.take(fetch, 0, func() segstore.Usage { return u }) {
+		for u.BacklogBytes < capacity && space.reserve(fetch, 0, func() segstore.Usage { return u }) {
 			u.BacklogBytes += fetch / compression
 		}
 		if want := int64(capacity * 3 / 4); u.BacklogBytes < want || u.BacklogBytes > want+fetch {
 			t.Errorf("compression %d: the copy stops at %d bytes, want %d", compression, u.BacklogBytes, want)
 		}
 		u.BacklogBytes = 0
-		if !room.take(fetch, 0, func() segstore.Usage { return u }) {
+		if !space.reserve(fetch, 0, func() segstore.Usage { return u }) {
 			t.Errorf("compression %d: the copy does not continue after the backlog is drained", compression)
 		}
 	}

@@ -14,8 +14,8 @@ import (
 // block, and it preserves the order of batches within a partition. A batch fails with [ErrNoLeader] if its
 // partition has no known leader. See [Manager.Produce] and [Peers] for the other errors.
 func (m *Manager) Deliver(batches []*Append) {
-	here := make([]*Append, 0, 8)
-	var away map[metadata.NodeID][]*Append
+	ledHere := make([]*Append, 0, 8)
+	var remote map[metadata.NodeID][]*Append
 	m.mu.RLock()
 	image, self := m.image, m.self
 	m.mu.RUnlock()
@@ -24,16 +24,16 @@ func (m *Manager) Deliver(batches []*Append) {
 		case p == nil || p.Leader == metadata.NoNode: // p is nil if the local metadata is out of date
 			a.fail(ErrNoLeader)
 		case p.Leader == self:
-			here = append(here, a)
+			ledHere = append(ledHere, a)
 		default:
-			if away == nil {
-				away = map[metadata.NodeID][]*Append{}
+			if remote == nil {
+				remote = map[metadata.NodeID][]*Append{}
 			}
-			away[p.Leader] = append(away[p.Leader], a)
+			remote[p.Leader] = append(remote[p.Leader], a)
 		}
 	}
-	m.Produce(here)
-	for node, list := range away {
+	m.Produce(ledHere)
+	for node, list := range remote {
 		m.cfg.Peers.Produce(image.Members[node], list)
 	}
 }
@@ -50,42 +50,42 @@ func (m *Manager) Produce(batches []*Append) {
 			a.fail(ErrNotLeader)
 			continue
 		}
-		i := slices.IndexFunc(groups, func(g *leaderGroup) bool { return g.rounds == l.rounds })
+		i := slices.IndexFunc(groups, func(g *leaderGroup) bool { return g.committer == l.committer })
 		if i < 0 {
-			i, groups = len(groups), append(groups, newLeaderGroup(l.rounds))
+			i, groups = len(groups), append(groups, newLeaderGroup(l.committer))
 		}
 		groups[i].add(l, a)
 	}
 	for _, g := range groups {
-		if m.cfg.Alone { // there are no followers to wait for
+		if m.cfg.Standalone { // there are no followers to wait for
 			g.group.Done = g.done
 			m.cfg.Store.Submit(&g.group)
 			continue
 		}
-		g.rounds.submit(g)
+		g.committer.submit(g)
 	}
 }
 
 // leaderGroup is a group of batches that the journal writes together, for partitions that this gateway leads.
 type leaderGroup struct {
-	rounds  *rounds
-	group   segstore.Group
-	locals  []*local
-	appends []*Append
+	committer *groupCommitter
+	group     segstore.Group
+	locals    []*localReplica
+	appends   []*Append
 
 	// Initial backing arrays for the three slices. Most groups have only one batch.
 	entry  [1]segstore.Entry
-	local  [1]*local
+	local  [1]*localReplica
 	append [1]*Append
 }
 
-func newLeaderGroup(r *rounds) *leaderGroup {
-	g := &leaderGroup{rounds: r}
+func newLeaderGroup(gc *groupCommitter) *leaderGroup {
+	g := &leaderGroup{committer: gc}
 	g.group.Entries, g.locals, g.appends = g.entry[:0], g.local[:0], g.append[:0]
 	return g
 }
 
-func (g *leaderGroup) add(l *local, a *Append) {
+func (g *leaderGroup) add(l *localReplica, a *Append) {
 	if len(g.appends) == 0 || a.Delay < g.group.Delay {
 		g.group.Delay = a.Delay
 	}
@@ -121,18 +121,18 @@ func (g *leaderGroup) done(*segstore.Group) {
 
 // respond sets the result of an append and calls Done.
 func (a *Append) respond(base int64, err error) {
-	round := a.round
-	a.BaseOffset, a.Err, a.round = base, err, nil
+	committer := a.committer
+	a.BaseOffset, a.Err, a.committer = base, err, nil
 	a.Done(a)
-	if round != nil {
-		round.responded()
+	if committer != nil {
+		committer.batchDone()
 	}
 }
 
 func (a *Append) fail(err error) { a.respond(-1, fmt.Errorf("%s: %w", a.Partition, err)) }
 
-// rejection translates an error from the journal into one that can be sent to another gateway.
-func rejection(err error) error {
+// toPeerError translates an error from the journal into one that can be sent to another gateway.
+func toPeerError(err error) error {
 	switch {
 	case errors.Is(err, segstore.ErrFull):
 		return fmt.Errorf("%w: %w", ErrFull, err)

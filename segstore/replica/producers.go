@@ -32,21 +32,21 @@ const (
 // Producers is the table that detects duplicate batches from idempotent producers (KIP-98). It remembers the
 // last few batches of each producer, so that it can be rolled back when batches are truncated.
 type Producers struct {
-	byID  map[int64]*producer
-	end   int64 // all batches below this offset have been observed
-	epoch int32 // in a stored table, the epoch of the last record before end
-	empty bool  // some producer may have no known batches; see IsIncomplete
+	byID            map[int64]*producer
+	end             int64 // all batches below this offset have been observed
+	epoch           int32 // in a stored table, the epoch of the last record before end
+	maybeIncomplete bool  // some producer may have no known batches; see IsIncomplete
 }
 
 // producer is the state for one gateway process, or for one epoch of a Kafka client.
 type producer struct {
-	window [ProducerWindow]sent // oldest first
-	n      int
-	more   bool // it has batches older than those in window
+	window   [ProducerWindow]batchInfo // oldest first
+	n        int
+	hasOlder bool // it has batches older than those in window
 }
 
-// sent describes one batch by its record count, its last sequence number and its end offset.
-type sent struct {
+// batchInfo describes one batch by its record count, its last sequence number and its end offset.
+type batchInfo struct {
 	records int32
 	last    int32
 	end     int64
@@ -93,11 +93,11 @@ func (ps *Producers) checkSequence(h *batch.Header) error {
 	case p == nil:
 		return fmt.Errorf("producer %d starts at sequence %d: %w", h.Producer.ID, first, ErrUnknownProducer)
 	}
-	next := after(p.window[p.n-1].last)
+	next := nextSequence(p.window[p.n-1].last)
 	switch {
 	case first == next:
 		return nil
-	case before(last, next):
+	case sequenceBefore(last, next):
 		return p.duplicate(first, last)
 	}
 	return fmt.Errorf("producer %d: got sequence %d, expected %d: %w", h.Producer.ID, first, next, ErrOutOfOrderSequence)
@@ -128,9 +128,9 @@ func (ps *Producers) hasNewerEpoch(id int64) bool {
 func (p *producer) duplicate(first, last int32) error {
 	for _, s := range p.window[:p.n] {
 		switch {
-		case s.last == last && after(last-s.records) == first:
+		case s.last == last && nextSequence(last-s.records) == first:
 			return &DuplicateError{Base: s.end - int64(s.records), End: s.end}
-		case !before(s.last, last):
+		case !sequenceBefore(s.last, last):
 			return &DuplicateError{Base: -1, End: s.end}
 		}
 	}
@@ -150,14 +150,14 @@ func (ps *Producers) Observe(h *batch.Header, base int64) {
 	p := ps.byID[h.Producer.ID]
 	if p == nil {
 		defer ps.evict(isClient(h.Producer.ID))
-		p = &producer{more: h.Producer.Sequence != 0}
+		p = &producer{hasOlder: h.Producer.Sequence != 0}
 		ps.byID[h.Producer.ID] = p
 	}
 	if p.n == ProducerWindow {
 		copy(p.window[:], p.window[1:])
-		p.n, p.more = p.n-1, true
+		p.n, p.hasOlder = p.n-1, true
 	}
-	p.window[p.n] = sent{records: h.LastOffsetDelta + 1, last: lastSequence(h), end: end}
+	p.window[p.n] = batchInfo{records: h.LastOffsetDelta + 1, last: lastSequence(h), end: end}
 	p.n++
 }
 
@@ -169,7 +169,7 @@ func (ps *Producers) Insert(h *batch.Header, base int64) {
 		ps.end = max(ps.end, base+int64(h.LastOffsetDelta)+1)
 		return
 	}
-	s := sent{records: h.LastOffsetDelta + 1, last: lastSequence(h), end: base + int64(h.LastOffsetDelta) + 1}
+	s := batchInfo{records: h.LastOffsetDelta + 1, last: lastSequence(h), end: base + int64(h.LastOffsetDelta) + 1}
 	p := ps.byID[h.Producer.ID]
 	if p == nil {
 		defer ps.evict(isClient(h.Producer.ID))
@@ -180,10 +180,10 @@ func (ps *Producers) Insert(h *batch.Header, base int64) {
 	}
 	ps.end = max(ps.end, s.end)
 	p.insert(s)
-	p.more = p.more || h.Producer.Sequence != 0 && p.window[0] == s
+	p.hasOlder = p.hasOlder || h.Producer.Sequence != 0 && p.window[0] == s
 }
 
-func (p *producer) insert(s sent) {
+func (p *producer) insert(s batchInfo) {
 	i := p.n
 	for i > 0 && p.window[i-1].end > s.end {
 		i--
@@ -200,7 +200,7 @@ func (p *producer) insert(s sent) {
 		copy(p.window[:i-1], p.window[1:i])
 		p.window[i-1] = s
 	}
-	p.more = true
+	p.hasOlder = true
 }
 
 // evict removes the lowest-ranked client or gateway producers until their number is within the limit.
@@ -227,10 +227,10 @@ func (ps *Producers) byRank(clients bool) []int64 {
 	if !clients {
 		return ids
 	}
-	rank, ofUser := make(map[int64]int, len(ids)), map[int64]int{}
+	rank, perUser := make(map[int64]int, len(ids)), map[int64]int{}
 	for _, id := range ids {
-		rank[id] = ofUser[id>>clientUserShift] / producersPerRank
-		ofUser[id>>clientUserShift]++
+		rank[id] = perUser[id>>clientUserShift] / producersPerRank
+		perUser[id>>clientUserShift]++
 	}
 	slices.SortStableFunc(ids, func(a, b int64) int { return cmp.Compare(rank[a], rank[b]) })
 	return ids
@@ -267,17 +267,17 @@ func (ps *Producers) Rollback(to int64) {
 		for p.n > 0 && p.window[p.n-1].end > to {
 			p.n--
 		}
-		if p.n == 0 && !p.more {
+		if p.n == 0 && !p.hasOlder {
 			delete(ps.byID, id)
 		}
-		ps.empty = ps.empty || p.n == 0
+		ps.maybeIncomplete = ps.maybeIncomplete || p.n == 0
 	}
 }
 
 // IsIncomplete reports whether some producer has had all of its known batches truncated but has older ones in
 // the log. That producer's batches are rejected until [Producers.Restore] is called.
 func (ps *Producers) IsIncomplete() bool {
-	if !ps.empty { // fast path: the leader calls this on every event
+	if !ps.maybeIncomplete { // fast path: the leader calls this on every event
 		return false
 	}
 	for _, p := range ps.byID {
@@ -300,12 +300,12 @@ func (ps *Producers) Restore(whole *Producers) {
 			delete(ps.byID, id)
 		}
 	}
-	ps.empty = false
+	ps.maybeIncomplete = false
 }
 
 // upTo returns a copy of the table as it was when the log ended at offset.
 func (ps *Producers) upTo(offset int64) *Producers {
-	c := &Producers{byID: make(map[int64]*producer, len(ps.byID)), end: ps.end, empty: ps.empty}
+	c := &Producers{byID: make(map[int64]*producer, len(ps.byID)), end: ps.end, maybeIncomplete: ps.maybeIncomplete}
 	for id, p := range ps.byID {
 		one := *p
 		c.byID[id] = &one
@@ -321,9 +321,9 @@ func (ps *Producers) below(offset int64) *Producers {
 	return c
 }
 
-// Align clears a stored table that does not match the log. After an unclean election the log may contain
+// ClearIfStale clears a stored table that does not match the log. After an unclean election the log may contain
 // different records, in which case all of them must be observed again.
-func (ps *Producers) Align(log Log) {
+func (ps *Producers) ClearIfStale(log Log) {
 	if !ps.Matches(log) {
 		*ps = *NewProducers()
 	}
@@ -339,10 +339,10 @@ func lastSequence(h *batch.Header) int32 {
 	return int32((int64(h.Producer.Sequence) + int64(h.LastOffsetDelta)) & sequenceMask)
 }
 
-func after(sequence int32) int32 { return int32((int64(sequence) + 1) & sequenceMask) }
+func nextSequence(sequence int32) int32 { return int32((int64(sequence) + 1) & sequenceMask) }
 
-// before reports whether sequence number a precedes b, allowing for wraparound.
-func before(a, b int32) bool {
+// sequenceBefore reports whether sequence number a precedes b, allowing for wraparound.
+func sequenceBefore(a, b int32) bool {
 	d := (int64(b) - int64(a)) & sequenceMask
 	return d != 0 && d < 1<<30
 }
@@ -363,7 +363,7 @@ func (ps *Producers) active() (all []ActiveProducer) {
 		}
 		a := ActiveProducer{ID: id, LastSequence: p.window[p.n-1].last}
 		if isClient(id) {
-			a.ID, a.Epoch = clientOf(id)
+			a.ID, a.Epoch = decodeClientID(id)
 		}
 		all = append(all, a)
 	}

@@ -39,7 +39,7 @@ var errProducers = errors.New("producers: malformed table")
 func (ps *Producers) Encode() []byte {
 	b := binary.AppendUvarint([]byte{producersVersion}, uint64(ps.end))
 	b = binary.AppendUvarint(b, uint64(ps.epoch+1))
-	ids, room := alternate(ps.byRank(false), ps.byRank(true)), MaxProducersBytes-len(b)
+	ids, space := alternate(ps.byRank(false), ps.byRank(true)), MaxProducersBytes-len(b)
 	var entries [][]byte
 	for i, id := range ids {
 		batches := 1
@@ -47,14 +47,14 @@ func (ps *Producers) Encode() []byte {
 			batches = ProducerWindow
 		}
 		entry := ps.byID[id].encode(id, ps.end, batches)
-		if len(entry) > room {
+		if len(entry) > space {
 			break
 		}
-		entries, room = append(entries, entry), room-len(entry)
+		entries, space = append(entries, entry), space-len(entry)
 	}
 	for i, entry := range entries {
-		if full := ps.byID[ids[i]].encode(ids[i], ps.end, ProducerWindow); len(full)-len(entry) <= room {
-			entry, room = full, room-(len(full)-len(entry))
+		if full := ps.byID[ids[i]].encode(ids[i], ps.end, ProducerWindow); len(full)-len(entry) <= space {
+			entry, space = full, space-(len(full)-len(entry))
 		}
 		b = append(b, entry...)
 	}
@@ -75,7 +75,7 @@ func (p *producer) encode(id, end int64, batches int) []byte {
 	b := binary.BigEndian.AppendUint64(nil, uint64(id))
 	batches = min(batches, p.n)
 	head := byte(batches)
-	if p.more || batches < p.n {
+	if p.hasOlder || batches < p.n {
 		head |= 0x80
 	}
 	b = append(b, head)
@@ -102,7 +102,7 @@ func DecodeProducers(b []byte) (*Producers, error) {
 	t.epoch = int32(d.offset(math.MaxInt32)) - 1
 	for len(d.b) > 0 && d.err == nil {
 		id, p := d.producer(t.end)
-		t.empty = t.empty || p != nil && p.n == 0
+		t.maybeIncomplete = t.maybeIncomplete || p != nil && p.n == 0
 		if t.byID[id] = p; len(t.byID) > MaxProducers+MaxClientProducers {
 			return nil, fmt.Errorf("%w: more than %d", errProducers, MaxProducers+MaxClientProducers)
 		}
@@ -133,7 +133,7 @@ func (d *decoder) producer(end int64) (int64, *producer) {
 	}
 	id, head := int64(binary.BigEndian.Uint64(d.b)), d.b[8]
 	d.b = d.b[9:]
-	p := &producer{n: int(head & 0x7f), more: head&0x80 != 0}
+	p := &producer{n: int(head & 0x7f), hasOlder: head&0x80 != 0}
 	if p.n > ProducerWindow {
 		d.err = errProducers
 		return 0, nil
@@ -142,7 +142,7 @@ func (d *decoder) producer(end int64) (int64, *producer) {
 	for i := p.n - 1; i >= 0; i-- {
 		end -= d.offset(end)
 		last := int32((int64(next) - d.offset(sequenceMask)) & sequenceMask)
-		p.window[i] = sent{end: end, last: last, records: int32(d.offset(sequenceMask))}
+		p.window[i] = batchInfo{end: end, last: last, records: int32(d.offset(sequenceMask))}
 		next = last
 	}
 	return id, p

@@ -18,15 +18,15 @@ const (
 	// the producer table only after a batch from a Kafka client (one second later), so an entire backlog may
 	// follow the checkpoint.
 	replayTailBytes = 16 << 20
-	// replayPatience is how long a partition rejects records while the disk fails to read its latest batches
+	// replayReadTimeout is how long a partition rejects records while the disk fails to read its latest batches
 	// for the producer table. A bad sector must not stop the partition forever. The unreadable records
 	// themselves are not discarded.
-	replayPatience = 30 * time.Second
+	replayReadTimeout = 30 * time.Second
 )
 
 // replay rebuilds the producer table from the stored table and all later batches. Batches that the disk has
 // lost are added once they are repaired.
-func (l *local) replay(stored []byte) error {
+func (l *localReplica) replay(stored []byte) error {
 	known := NewProducers()
 	if len(stored) > 0 {
 		var err error
@@ -37,7 +37,7 @@ func (l *local) replay(stored []byte) error {
 	if len(stored) > 0 && !known.Matches(l.log) {
 		l.p.ResetHighWatermark()
 	}
-	known.Align(l.log)
+	known.ClearIfStale(l.log)
 	if err := l.replayIncomplete(known); err != nil {
 		return err
 	}
@@ -45,7 +45,7 @@ func (l *local) replay(stored []byte) error {
 		return err
 	}
 	from := max(known.End(), l.log.StartOffset())
-	if l.m.cfg.Alone {
+	if l.m.cfg.Standalone {
 		from = max(from, l.log.TailOffset(replayTailBytes))
 	}
 	err := l.eachBatch(from, l.log.EndOffset, func(h *batch.Header) {
@@ -60,7 +60,7 @@ func (l *local) replay(stored []byte) error {
 // replayIncomplete completes a stored table that has a producer with no known batches, by reading the log up
 // to the table's end. The other producers are left as they are, since retention may have deleted their
 // batches.
-func (l *local) replayIncomplete(known *Producers) error {
+func (l *localReplica) replayIncomplete(known *Producers) error {
 	if !known.IsIncomplete() {
 		return nil
 	}
@@ -76,7 +76,7 @@ func (l *local) replayIncomplete(known *Producers) error {
 
 // restoreProducers rereads the whole log after all known batches of a producer have been truncated. This can
 // take a long time, so it reads without holding the lock.
-func (l *local) restoreProducers(ctx context.Context) {
+func (l *localReplica) restoreProducers(ctx context.Context) {
 	l.mu.Lock()
 	epoch := l.p.LeaderEpoch()
 	l.mu.Unlock()
@@ -99,7 +99,7 @@ func (l *local) restoreProducers(ctx context.Context) {
 }
 
 // replayPatches adds the batches in patches to a stored table, since a patch may be newer than the table.
-func (l *local) replayPatches(known *Producers) error {
+func (l *localReplica) replayPatches(known *Producers) error {
 	for at := l.log.StartOffset(); ; {
 		first, last, ok := l.log.Patched(at)
 		if !ok || first >= known.End() {
@@ -119,14 +119,14 @@ func (l *local) replayPatches(known *Producers) error {
 
 // addRepaired adds the repaired batches in the offset range [first, next) to the producer table. If the log
 // has been truncated in the meantime, only the remaining batches are added.
-func (l *local) addRepaired(first, next int64) {
+func (l *localReplica) addRepaired(first, next int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.unsaved = true
-	l.endQuiet()
+	l.unquiesce()
 	err := l.eachBatch(first, func() int64 { return min(next, l.log.EndOffset()) }, func(h *batch.Header) {
 		if h.BaseOffset < next {
-			l.p.Recovered(h)
+			l.p.AddRepairedBatch(h)
 		}
 	})
 	if err != nil {
@@ -137,7 +137,7 @@ func (l *local) addRepaired(first, next int64) {
 
 // eachBatch calls fn for every readable batch from offset at up to end. It may also visit some batches beyond
 // end.
-func (l *local) eachBatch(at int64, end func() int64, fn func(*batch.Header)) error {
+func (l *localReplica) eachBatch(at int64, end func() int64, fn func(*batch.Header)) error {
 	var buf []byte
 	for at < end() {
 		var err error
@@ -146,7 +146,7 @@ func (l *local) eachBatch(at int64, end func() int64, fn func(*batch.Header)) er
 				at = c.LastOffset + 1 // the next reader of these records will log the loss
 				continue
 			}
-			if u, ok := errors.AsType[*segstore.UnreadableError](err); ok && u.Lasted >= replayPatience {
+			if u, ok := errors.AsType[*segstore.UnreadableError](err); ok && u.Lasted >= replayReadTimeout {
 				l.m.log.Warn("cannot read records to rebuild the producer table: a late retry may be stored twice", incident.Duplicates.Attr(), "error", err)
 				at = u.LastOffset + 1
 				continue
@@ -172,13 +172,13 @@ func (l *local) eachBatch(at int64, end func() int64, fn func(*batch.Header)) er
 	return nil
 }
 
-// Batches returns a function that reports whether the store's replica of a partition contains a given batch.
+// BatchLookup returns a function that reports whether the store's replica of a partition contains a given batch.
 // Batches are identified by producer ID and sequence number. The store must not be in use by a [Manager].
 //
 // It returns an error if the checkpoint is invalid, such as [segstore.ErrFormat], or if the log cannot be
 // read.
-func Batches(store *segstore.Store, id metadata.PartitionID) (has func(h *batch.Header) bool, err error) {
-	l, known := &local{id: id, log: store.Log(id)}, NewProducers()
+func BatchLookup(store *segstore.Store, id metadata.PartitionID) (has func(h *batch.Header) bool, err error) {
+	l, known := &localReplica{id: id, log: store.Log(id)}, NewProducers()
 	has = func(h *batch.Header) bool { return isDuplicate(known.checkSequence(h)) }
 	if l.log == nil {
 		return has, nil
@@ -190,6 +190,6 @@ func Batches(store *segstore.Store, id metadata.PartitionID) (has func(h *batch.
 	if err != nil {
 		return nil, err
 	}
-	known.Align(l.log)
+	known.ClearIfStale(l.log)
 	return has, l.eachBatch(max(known.End(), l.log.StartOffset()), l.log.EndOffset, func(h *batch.Header) { known.Observe(h, h.BaseOffset) })
 }

@@ -132,21 +132,21 @@ func TestProducersCodec(t *testing.T) {
 	p.Rollback(3 * 175)
 	b := p.Encode()
 	got, err := DecodeProducers(b)
-	if err != nil || !reflect.DeepEqual(got.normal(), p.normal()) {
-		t.Fatalf("decoded %d bytes, error %v:\n%v, want\n%v", len(b), err, got.normal(), p.normal())
+	if err != nil || !reflect.DeepEqual(got.normalized(), p.normalized()) {
+		t.Fatalf("decoded %d bytes, error %v:\n%v, want\n%v", len(b), err, got.normalized(), p.normalized())
 	}
 	for i := range b {
 		DecodeProducers(b[:i]) // may return an error or a shorter table, but must not panic
 	}
 }
 
-// normal returns each producer's known batches in a comparable form.
-func (ps *Producers) normal() map[int64][]sent {
-	m := map[int64][]sent{-1: {{end: ps.end}}}
+// normalized returns each producer's known batches in a comparable form.
+func (ps *Producers) normalized() map[int64][]batchInfo {
+	m := map[int64][]batchInfo{-1: {{end: ps.end}}}
 	for id, p := range ps.byID {
-		m[id] = append([]sent{}, p.window[:p.n]...)
-		if p.more {
-			m[id] = append(m[id], sent{})
+		m[id] = append([]batchInfo{}, p.window[:p.n]...)
+		if p.hasOlder {
+			m[id] = append(m[id], batchInfo{})
 		}
 	}
 	return m
@@ -256,7 +256,7 @@ func TestStoredProducersAfterTruncation(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	known.Align(site.gateways[B].log)
+	known.ClearIfStale(site.gateways[B].log)
 	for _, h := range site.gateways[B].log.batches {
 		known.Observe(&h, h.BaseOffset)
 	}
@@ -287,12 +287,12 @@ func TestStoredProducersAfterUncleanElection(t *testing.T) {
 	site.state.Unclean++
 	site.elect(C, []metadata.NodeID{C}, B, C)
 	for range 5 {
-		site.gateways[C].log.place(oneRecord(1, noProducer), site.state.LeaderEpoch)
+		site.gateways[C].log.appendBatch(oneRecord(1, noProducer), site.state.LeaderEpoch)
 	}
 	site.sync(C)
 	site.gateways[B].hw = 0 // its stored high watermark is older than its table
 	site.follow(C, B)
-	if stored.Align(site.gateways[B].log); stored.End() != 0 || len(stored.byID) != 0 {
+	if stored.ClearIfStale(site.gateways[B].log); stored.End() != 0 || len(stored.byID) != 0 {
 		t.Fatal("the table still has the producers of replaced records")
 	}
 }
@@ -336,7 +336,7 @@ func TestProducersInsert(t *testing.T) {
 		}
 		for id, exp := range want.byID {
 			g := got.byID[id]
-			if g.n != exp.n || g.window != exp.window || exp.more && !g.more {
+			if g.n != exp.n || g.window != exp.window || exp.hasOlder && !g.hasOlder {
 				t.Fatalf("seed %d, producer %d: %+v, want %+v", seed, id, g, exp)
 			}
 		}

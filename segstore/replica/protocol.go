@@ -52,7 +52,7 @@ import (
 // # ISR changes
 //
 // The leader asks the controller to remove followers that lag and to add those that have caught up
-// (wantedISR). Until the leader knows the outcome, the high watermark waits for the members of both the
+// (desiredISR). Until the leader knows the outcome, the high watermark waits for the members of both the
 // current and the requested ISR (KIP-497).
 //
 // # Truncation
@@ -60,15 +60,15 @@ import (
 // After an election, a follower may have uncommitted records that the new leader lacks. It identifies them by
 // leader epoch, never by its own high watermark (KIP-101). Every fetch request carries the follower's end
 // offset and last epoch. If the leader's log differs (checkDivergence), the response says where that epoch
-// ends on the leader (KIP-595). The follower then truncates (cutDiverging) and fetches again, repeating until
+// ends on the leader (KIP-595). The follower then truncates (truncateDiverging) and fetches again, repeating until
 // the logs match (KIP-279). It never truncates records that may have been acknowledged, and reports
-// ErrDiverged instead (checkCut).
+// ErrDiverged instead (checkTruncation).
 //
 // # Recovery
 //
 // A disk can lose writes that it reported as synced. A leader that has just started therefore appends nothing
-// until every in-sync follower has either fetched or left the ISR (mustWait), and it hands leadership over to
-// a follower that turns out to have a more complete log (hasMore). A leader whose journal fails resigns.
+// until every in-sync follower has either fetched or left the ISR (isAwaitingFollowers), and it hands leadership over to
+// a follower that turns out to have a more complete log (followerIsAhead). A leader whose journal fails resigns.
 //
 // The rest of the file follows the same order. Calls to p.without always return false in production. The
 // simulator uses them to disable individual safety rules and demonstrate the failure that each one prevents;
@@ -87,27 +87,27 @@ type Partition struct {
 	opt         Options
 	incarnation uint64 // this process's incarnation; 0 until Registered is called
 
-	role         Role
-	known        bool                    // whether state is valid
-	state        metadata.PartitionState // the latest state received from the controller
-	incarnations map[metadata.NodeID]uint64
-	minInsync    int
-	epoch        int32 // the leader epoch in which role was assumed, or -1
-	resigned     int32 // this gateway must not lead in this or any earlier epoch
-	electAfter   time.Duration
-	unsure       bool // the log may have lost committed records before this process started; see hasMore
-	hw           int64
-	broken       string
-	producers    *Producers
+	role          Role
+	hasState      bool                    // whether state is valid
+	state         metadata.PartitionState // the latest state received from the controller
+	incarnations  map[metadata.NodeID]uint64
+	minInsync     int
+	epoch         int32 // the leader epoch in which role was assumed, or -1
+	resignedEpoch int32 // this gateway must not lead in this or any earlier epoch
+	electAfter    time.Duration
+	recovering    bool // the log may have lost committed records before this process started; see followerIsAhead
+	hw            int64
+	broken        string
+	producers     *Producers
 
 	truncating bool  // a truncation or reset has been admitted but not yet synced
 	truncateTo int64 // upper bound on the synced end while truncating is set
 
-	untruncated      *untruncated // nil once the last truncation is known to be on disk
-	restartProducers []byte       // the encoded producer table to install when the pending reset completes
+	undo           *truncationUndo // nil once the last truncation is known to be on disk
+	resetProducers []byte          // the encoded producer table to install when the pending reset completes
 
-	leadState   // valid while role is RoleLeader
-	followState // valid while role is RoleFollower
+	leaderState   // valid while role is RoleLeader
+	followerState // valid while role is RoleFollower
 }
 
 // Role is the part that a gateway plays in replicating a partition.
@@ -130,31 +130,31 @@ func (r Role) String() string {
 	return "idle"
 }
 
-// leadState is the state that only a leader keeps. It is reset at the start of every epoch.
-type leadState struct {
+// leaderState is the state that only a leader keeps. It is reset at the start of every epoch.
+type leaderState struct {
 	epochStart int64 // the log's end offset at the start of the epoch
 	prevEpoch  int32 // the epoch of the last record at that time, or -1 if the log was empty
-	followers  map[metadata.NodeID]*follower
-	alter      alter
-	lagging    int // number of ISR members that are lagging; see lacksReplicas
+	followers  map[metadata.NodeID]*followerProgress
+	alter      alterState
+	lagging    int // number of ISR members that are lagging; see isUnderMinISR
 
 	admittedBefore int64 // end offset of the last batch admitted before this epoch
 }
 
-// follower is the leader's view of one follower's progress in the current epoch.
-type follower struct {
+// followerProgress is the leader's view of one follower's progress in the current epoch.
+type followerProgress struct {
 	incarnation  uint64        // incarnation in its last request, or 0 if it has not sent one
 	end          int64         // its synced end, up to which its log matches the leader's; -1 if unknown
 	lastFetch    time.Duration // when its last request arrived
 	lastFetchEnd int64         // the leader's end offset at that time
-	caughtUp     time.Duration // when it was last known to have reached the leader's end
+	lastCaughtUp time.Duration // when it was last known to have reached the leader's end
 	sentHW       int64         // the last high watermark sent to it
-	serving      Serving       // state of the log read for its last request
+	readState    ReadState     // state of the log read for its last request
 }
 
-// followState is the state that only a follower keeps. It is reset at the start of every epoch.
-type followState struct {
-	bound       int64 // the leader's high watermark, taken only from responses that showed the logs to match
+// followerState is the state that only a follower keeps. It is reset at the start of every epoch.
+type followerState struct {
+	leaderHW    int64 // the leader's high watermark, taken only from responses that showed the logs to match
 	truncations int   // number of truncations and resets in this epoch
 	caughtUp    bool  // a response has shown that this log had all of the leader's records
 }
@@ -174,15 +174,15 @@ type Log interface {
 // Options configures a [Partition].
 type Options struct {
 	Self          metadata.NodeID
-	MaxReplicaLag time.Duration // how long a follower may lag; 0 means ReplicaLagMaxDefault
+	MaxReplicaLag time.Duration // how long a follower may lag; 0 means DefaultMaxReplicaLag
 	// Slow, if non-nil, reports whether a gateway's disk takes seconds per flush.
 	Slow func(metadata.NodeID) bool
 	// Fenced, if non-nil, reports whether the controller has fenced a gateway.
 	Fenced func(metadata.NodeID) bool
-	// Unreached, if non-nil, reports whether a gateway is alive but cannot be reached from this one.
-	Unreached func(metadata.NodeID) bool
-	// Alone is set on a standalone gateway; see [Config].
-	Alone bool
+	// Unreachable, if non-nil, reports whether a gateway is alive but cannot be reached from this one.
+	Unreachable func(metadata.NodeID) bool
+	// Standalone is set on a standalone gateway; see [Config].
+	Standalone bool
 	// Without disables safety rules so that the simulator can show that each of them is necessary. It is 0 in
 	// production.
 	Without Rules
@@ -190,18 +190,18 @@ type Options struct {
 
 // Effects lists the actions that the caller must take after a call to a [Partition].
 type Effects struct {
-	HighWatermark int64                    // the current high watermark
-	Moved         bool                     // set HighWatermark on the log and acknowledge the appends below it
-	Alter         *metadata.AlterPartition // send this to the controller once and pass the response to Altered
-	Elect         *metadata.Elect          // send this to the controller once to request another leader; the response is not needed
-	Resigned      bool                     // this gateway is no longer the leader: fail pending appends with ErrNotLeader
-	Broken        string                   // if non-empty, an invariant was violated and the partition has stopped permanently
+	HighWatermark      int64                    // the current high watermark
+	HighWatermarkMoved bool                     // set HighWatermark on the log and acknowledge the appends below it
+	Alter              *metadata.AlterPartition // send this to the controller once and pass the response to Altered
+	Elect              *metadata.Elect          // send this to the controller once to request another leader; the response is not needed
+	Resigned           bool                     // this gateway is no longer the leader: fail pending appends with ErrNotLeader
+	Broken             string                   // if non-empty, an invariant was violated and the partition has stopped permanently
 }
 
 // NewPartition returns the state machine for a log whose stored high watermark is hw.
 func NewPartition(id metadata.PartitionID, log Log, hw int64, o Options) *Partition {
-	o.MaxReplicaLag = cmp.Or(o.MaxReplicaLag, ReplicaLagMaxDefault)
-	p := &Partition{id: id, log: log, opt: o, epoch: -1, resigned: -1, unsure: true, producers: NewProducers(),
+	o.MaxReplicaLag = cmp.Or(o.MaxReplicaLag, DefaultMaxReplicaLag)
+	p := &Partition{id: id, log: log, opt: o, epoch: -1, resignedEpoch: -1, recovering: true, producers: NewProducers(),
 		incarnations: map[metadata.NodeID]uint64{}}
 	p.hw = min(max(hw, log.StartOffset()), log.EndOffset())
 	return p
@@ -223,7 +223,7 @@ func (p *Partition) syncedEnd() int64 {
 // ---- Role changes ----
 //
 // A new partition state arrives either in a metadata image or in the response to an ISR change. In both
-// cases, takeRole derives the role from it.
+// cases, updateRole derives the role from it.
 
 // Registered sets the incarnation that the controller assigned to this process. The partition does not become
 // leader until it has been called.
@@ -233,79 +233,79 @@ func (p *Partition) Registered(incarnation uint64) { p.incarnation = incarnation
 // assigned to this gateway. A state older than the current one is ignored.
 func (p *Partition) ApplyImage(now time.Duration, state *metadata.PartitionState, incarnation func(metadata.NodeID) uint64, minInsync int) Effects {
 	if state == nil {
-		p.known, p.state = false, metadata.PartitionState{}
-		return p.takeRole(now)
+		p.hasState, p.state = false, metadata.PartitionState{}
+		return p.updateRole(now)
 	}
-	if !p.known || state.PartitionEpoch >= p.state.PartitionEpoch {
+	if !p.hasState || state.PartitionEpoch >= p.state.PartitionEpoch {
 		p.minInsync = minInsync
 	}
-	p.noteIncarnation(p.opt.Self, incarnation(p.opt.Self))
+	p.observeIncarnation(p.opt.Self, incarnation(p.opt.Self))
 	for _, n := range state.Replicas {
-		p.noteIncarnation(n, incarnation(n))
+		p.observeIncarnation(n, incarnation(n))
 	}
 	for _, n := range state.ISR {
-		p.noteIncarnation(n, incarnation(n))
+		p.observeIncarnation(n, incarnation(n))
 	}
-	p.adopt(state)
-	return p.takeRole(now)
+	p.updateState(state)
+	return p.updateRole(now)
 }
 
-// noteIncarnation records a gateway's incarnation, which only ever increases. A new incarnation may have lost
+// observeIncarnation records a gateway's incarnation, which only ever increases. A new incarnation may have lost
 // records that its predecessor had on disk.
-func (p *Partition) noteIncarnation(n metadata.NodeID, incarnation uint64) {
+func (p *Partition) observeIncarnation(n metadata.NodeID, incarnation uint64) {
 	if incarnation > p.incarnations[n] {
 		p.incarnations[n] = incarnation
 	}
 }
 
-// adopt replaces the partition's state if the given one is newer.
-func (p *Partition) adopt(state *metadata.PartitionState) {
+// updateState replaces the partition's state if the given one is newer.
+func (p *Partition) updateState(state *metadata.PartitionState) {
 	switch {
-	case p.known && state.PartitionEpoch < p.state.PartitionEpoch:
+	case p.hasState && state.PartitionEpoch < p.state.PartitionEpoch:
 		return
-	case p.known && state.LeaderEpoch < p.state.LeaderEpoch:
+	case p.hasState && state.LeaderEpoch < p.state.LeaderEpoch:
 		p.markBroken("the leader epoch moved backward from %d to %d", p.state.LeaderEpoch, state.LeaderEpoch)
 		return
-	case p.known && state.PartitionEpoch == p.state.PartitionEpoch:
+	case p.hasState && state.PartitionEpoch == p.state.PartitionEpoch:
 		return
 	}
-	p.known, p.state, p.electAfter = true, state.Clone(), 0
+	p.hasState, p.state, p.electAfter = true, state.Clone(), 0
 	p.clearAlter()
 }
 
-// takeRole switches to the role that the partition's state assigns to this gateway.
-func (p *Partition) takeRole(now time.Duration) Effects {
+// updateRole switches to the role that the partition's state assigns to this gateway.
+func (p *Partition) updateRole(now time.Duration) Effects {
 	var fx Effects
 	role, epoch := p.nextRole(), p.state.LeaderEpoch
-	was, before := p.role, p.epoch
-	fx.Resigned = was == RoleLeader && role != RoleLeader
+	prevRole, prevEpoch := p.role, p.epoch
+	fx.Resigned = prevRole == RoleLeader && role != RoleLeader
 	p.role, p.epoch = role, epoch
 	switch {
-	case role == RoleLeader && (was != RoleLeader || epoch != before):
-		p.lead(now)
+	case role == RoleLeader && (prevRole != RoleLeader || epoch != prevEpoch):
+		p.becomeLeader(now)
 	case role == RoleLeader:
 		p.updateFollowers(now)
-	case role == RoleFollower && (was != RoleFollower || epoch != before):
-		p.follow()
+	case role == RoleFollower && (prevRole != RoleFollower || epoch != prevEpoch):
+		p.becomeFollower()
 	}
 	if role != RoleLeader {
-		p.leadState = leadState{}
+		p.leaderState = leaderState{}
 	}
-	return p.act(now, fx)
+	return p.computeEffects(now, fx)
 }
 
 // nextRole returns the role that this gateway should have in the current state.
 func (p *Partition) nextRole() Role {
 	s := &p.state
 	switch {
-	case !p.known || p.broken != "" || s.Leader == metadata.NoNode:
+	case !p.hasState || p.broken != "" || s.Leader == metadata.NoNode:
 		return RoleIdle
 	case s.Leader != p.opt.Self:
 		if s.IsReplica(p.opt.Self) || s.InISR(p.opt.Self) {
 			return RoleFollower
 		}
 		return RoleIdle
-	case s.LeaderEpoch <= p.resigned || p.incarnation == 0:
+	case s.LeaderEpoch <= p.resignedEpoch || p.incarnation == 0:
 		return RoleIdle
 	case p.incarnations[p.opt.Self] != p.incarnation && !p.without(WithoutIncarnation):
 		return RoleIdle // the leader named in the state is a different incarnation of this gateway
@@ -313,13 +313,13 @@ func (p *Partition) nextRole() Role {
 	return RoleLeader
 }
 
-// lead starts a new epoch as the leader.
-func (p *Partition) lead(now time.Duration) {
+// becomeLeader starts a new epoch as the leader.
+func (p *Partition) becomeLeader(now time.Duration) {
 	if last := p.log.LastEpoch(); last >= p.epoch {
 		p.markBroken("elected leader in epoch %d, but the log already has records from epoch %d", p.epoch, last)
 	}
-	p.unsure = p.unsure && p.epoch > 0 // nothing can have been committed before the first epoch
-	p.leadState = leadState{epochStart: p.log.UnsyncedOffset(), prevEpoch: p.log.LastEpoch(), followers: map[metadata.NodeID]*follower{}}
+	p.recovering = p.recovering && p.epoch > 0 // nothing can have been committed before the first epoch
+	p.leaderState = leaderState{epochStart: p.log.UnsyncedOffset(), prevEpoch: p.log.LastEpoch(), followers: map[metadata.NodeID]*followerProgress{}}
 	p.admittedBefore = p.producers.End()
 	p.updateFollowers(now)
 }
@@ -338,23 +338,23 @@ func (p *Partition) updateFollowers(now time.Duration) {
 			switch {
 			case n == p.opt.Self:
 			case f == nil:
-				p.followers[n] = &follower{end: -1, caughtUp: now}
+				p.followers[n] = &followerProgress{end: -1, lastCaughtUp: now}
 			case f.incarnation != 0 && f.incarnation != p.incarnations[n] && !p.without(WithoutIncarnation):
-				*f = follower{end: -1, caughtUp: f.caughtUp}
+				*f = followerProgress{end: -1, lastCaughtUp: f.lastCaughtUp}
 			}
 		}
 	}
 }
 
-// follow starts a new epoch as a follower.
-func (p *Partition) follow() { p.followState = followState{} }
+// becomeFollower starts a new epoch as a follower.
+func (p *Partition) becomeFollower() { p.followerState = followerState{} }
 
 // hasEarlierEpochs reports whether the log is known to contain all records from earlier epochs. A follower
 // may still have to fetch some of them, and a recovering leader may have lost some. A new leader's journal
 // may also have admitted a batch or a truncation that is not yet visible in the log.
 func (p *Partition) hasEarlierEpochs() bool {
 	if p.role == RoleLeader {
-		return !p.mustWait() && !p.truncating && p.log.UnsyncedOffset() >= min(p.admittedBefore, p.producers.End())
+		return !p.isAwaitingFollowers() && !p.truncating && p.log.UnsyncedOffset() >= min(p.admittedBefore, p.producers.End())
 	}
 	if p.role != RoleFollower {
 		return false
@@ -367,13 +367,13 @@ func (p *Partition) hasEarlierEpochs() bool {
 }
 
 // HasReplica reports whether a replica of the partition is assigned to this gateway.
-func (p *Partition) HasReplica() bool { return p.known }
+func (p *Partition) HasReplica() bool { return p.hasState }
 
-// AdmitLeave is called by the journal just before it truncates a replica that is no longer assigned to this
+// AdmitRemoval is called by the journal just before it truncates a replica that is no longer assigned to this
 // gateway to its high watermark. It returns [ErrFencedLeaderEpoch] if the replica has been assigned to this
 // gateway again in the meantime.
-func (p *Partition) AdmitLeave() error {
-	if p.known {
+func (p *Partition) AdmitRemoval() error {
+	if p.hasState {
 		return fmt.Errorf("%s: the replica is assigned to this gateway again: %w", p.id, ErrFencedLeaderEpoch)
 	}
 	p.rollbackForTruncation(p.hw)
@@ -385,7 +385,7 @@ func (p *Partition) AdmitLeave() error {
 // Most event handlers finish by calling computeEffects, which derives the Effects from the new state.
 
 // Synced is called when the log's synced end has advanced.
-func (p *Partition) Synced(now time.Duration) Effects { return p.act(now, Effects{}) }
+func (p *Partition) Synced(now time.Duration) Effects { return p.computeEffects(now, Effects{}) }
 
 // Failed is called when admitted batches or truncations could not be written. A leader resigns, because
 // followers may already have fetched those batches, and an offset must never be reused for a different batch
@@ -394,8 +394,8 @@ func (p *Partition) Failed(now time.Duration) Effects {
 	p.truncating = false
 	p.undoFailedTruncation()
 	p.producers.Rollback(p.log.UnsyncedOffset())
-	if p.opt.Alone {
-		return p.act(now, Effects{})
+	if p.opt.Standalone {
+		return p.computeEffects(now, Effects{})
 	}
 	return p.Resign(now)
 }
@@ -404,43 +404,43 @@ func (p *Partition) Failed(now time.Duration) Effects {
 // because they were stale or invalid. Batches that were appended earlier remain in the log.
 func (p *Partition) NotAppended(now time.Duration) Effects {
 	p.truncating = false
-	return p.act(now, Effects{})
+	return p.computeEffects(now, Effects{})
 }
 
 // Tick must be called a few times per MaxReplicaLag. It shrinks the ISR, requests a new leader if this
 // gateway is unable to lead, and retries requests that got no response.
 func (p *Partition) Tick(now time.Duration) Effects {
-	p.noteCaughtUp(now)
-	fx := p.act(now, Effects{})
-	if p.cantLead(now) {
-		fx.Elect = p.electOther(now, metadata.NoNode)
+	p.refreshCaughtUp(now)
+	fx := p.computeEffects(now, Effects{})
+	if p.isUnableToLead(now) {
+		fx.Elect = p.requestElection(now, metadata.NoNode)
 	}
 	return fx
 }
 
-// isQuiet reports whether Tick has nothing to do except call noteCaughtUp. If so, that remains true until
+// isQuiescent reports whether Tick has nothing to do except call refreshCaughtUp. If so, that remains true until
 // some other method is called.
-func (p *Partition) isQuiet(now time.Duration) bool {
+func (p *Partition) isQuiescent(now time.Duration) bool {
 	if p.role != RoleLeader {
 		return p.state.Leader != p.opt.Self
 	}
 	for n, f := range p.followers {
-		isBehind, mayJoin := f.end < p.log.UnsyncedOffset(), now-f.lastFetch <= p.opt.MaxReplicaLag
+		behind, mayJoin := f.end < p.log.UnsyncedOffset(), now-f.lastFetch <= p.opt.MaxReplicaLag
 		inSync := p.state.InISR(n)
-		if mayLeave := inSync && isBehind; mayLeave {
+		if mayLeave := inSync && behind; mayLeave {
 			return false
 		}
 		if !inSync && mayJoin {
 			return false
 		}
 	}
-	return p.alter.request == nil && !p.unsure
+	return p.alter.request == nil && !p.recovering
 }
 
-// act is the last step of most event handlers. It advances the high watermark as far as possible and, on a
+// computeEffects is the last step of most event handlers. It advances the high watermark as far as possible and, on a
 // leader, requests an ISR change if one is needed.
-func (p *Partition) act(now time.Duration, fx Effects) Effects {
-	fx = p.updateWatermark(fx)
+func (p *Partition) computeEffects(now time.Duration, fx Effects) Effects {
+	fx = p.updateHighWatermark(fx)
 	if p.role == RoleLeader {
 		p.countLagging(now)
 		fx.Alter = p.nextAlter(now)
@@ -473,19 +473,19 @@ func (p *Partition) Admit(h *batch.Header, base int64, acks metadata.Acks) (epoc
 	if p.role != RoleLeader {
 		return 0, fmt.Errorf("%s: %w", p.id, ErrNotLeader)
 	}
-	if p.mustWait() {
-		return 0, p.errStarting()
+	if p.isAwaitingFollowers() {
+		return 0, p.errRecovering()
 	}
 	p.rollback(base)
 	if !p.without(WithoutProducerCheck) {
 		err = cmp.Or(checkBase(h, base), p.producers.checkSequence(h))
 	}
-	if isGap := errors.Is(err, ErrOutOfOrderSequence) || errors.Is(err, ErrUnknownProducer); isGap && p.followerMayDiffer() {
+	if gap := errors.Is(err, ErrOutOfOrderSequence) || errors.Is(err, ErrUnknownProducer); gap && p.followerMayDiffer() {
 		err = fmt.Errorf("an in-sync replica may have more batches from producer %d: %w", h.Producer.ID, ErrNoLeader)
 	}
 	// Once a batch has been rejected for lack of replicas, the batches after it must get the same error.
 	// Reporting the resulting sequence gap instead would be fatal for some clients.
-	if acks == metadata.AcksAll && p.lacksReplicas() && !isDuplicate(err) {
+	if acks == metadata.AcksAll && p.isUnderMinISR() && !isDuplicate(err) {
 		err = fmt.Errorf("%d of %d in sync: %w", len(p.state.ISR)-p.lagging, p.minInsync, ErrNotEnoughReplicas)
 	}
 	if err != nil {
@@ -495,9 +495,9 @@ func (p *Partition) Admit(h *batch.Header, base int64, acks metadata.Acks) (epoc
 	return p.epoch, nil
 }
 
-// lacksReplicas reports whether this is a leader with too few in-sync replicas to acknowledge records.
-// Lagging followers do not count, even if they are kept in the ISR; see keepsSuccessors.
-func (p *Partition) lacksReplicas() bool {
+// isUnderMinISR reports whether this is a leader with too few in-sync replicas to acknowledge records.
+// Lagging followers do not count, even if they are kept in the ISR; see shouldKeepSuccessors.
+func (p *Partition) isUnderMinISR() bool {
 	return p.role == RoleLeader && len(p.state.ISR)-p.lagging < p.minInsync
 }
 
@@ -505,7 +505,7 @@ func (p *Partition) lacksReplicas() bool {
 func (p *Partition) countLagging(now time.Duration) {
 	p.lagging = 0
 	for _, n := range p.state.ISR {
-		if f := p.followers[n]; f != nil && p.late(now, f) {
+		if f := p.followers[n]; f != nil && p.isLagging(now, f) {
 			p.lagging++
 		}
 	}
@@ -523,51 +523,51 @@ func (p *Partition) countLagging(now time.Duration) {
 // it is still recovering, [ErrFencedLeaderEpoch] or [ErrUnknownLeaderEpoch] if the request's epoch is older
 // or newer than the leader's (KIP-320), [ErrUnknownPartition] if node is not a replica, [ErrStaleIncarnation]
 // if incarnation is not the node's current one, and [ErrOffsetOutOfRange] if the follower must reset its log.
-func (p *Partition) Fetch(now time.Duration, node metadata.NodeID, incarnation uint64, r *FetchPartition) (a FetchedPartition, read bool, fx Effects) {
-	a = FetchedPartition{Partition: p.id, LeaderEpoch: p.epoch, HighWatermark: p.hw, LogStart: p.log.StartOffset()}
-	if a.Err = p.reject(node, incarnation, r); a.Err != nil {
-		return a, false, p.act(now, fx)
+func (p *Partition) Fetch(now time.Duration, node metadata.NodeID, incarnation uint64, req *FetchPartition) (resp FetchedPartition, read bool, fx Effects) {
+	resp = FetchedPartition{Partition: p.id, LeaderEpoch: p.epoch, HighWatermark: p.hw, LogStart: p.log.StartOffset()}
+	if resp.Err = p.validateFetch(node, incarnation, req); resp.Err != nil {
+		return resp, false, p.computeEffects(now, fx)
 	}
 	f := p.followers[node]
 	if f.incarnation != incarnation {
-		*f = follower{incarnation: incarnation, end: -1, caughtUp: f.caughtUp}
+		*f = followerProgress{incarnation: incarnation, end: -1, lastCaughtUp: f.lastCaughtUp}
 	}
-	if p.hasMore(node, r) {
-		a.Err = fmt.Errorf("%w anymore: the follower has records that this log lacks", ErrNotLeader)
+	if p.followerIsAhead(node, req) {
+		resp.Err = fmt.Errorf("%w anymore: the follower has records that this log lacks", ErrNotLeader)
 		// An unreachable follower would be elected only to lose leadership again. Instead, let it drop out of
 		// the ISR as if it had stopped fetching.
-		if p.opt.Unreached == nil || !p.opt.Unreached(node) {
-			f.caughtUp, fx.Elect = now, p.electOther(now, node)
+		if p.opt.Unreachable == nil || !p.opt.Unreachable(node) {
+			f.lastCaughtUp, fx.Elect = now, p.requestElection(now, node)
 		}
-		return a, false, p.act(now, fx)
+		return resp, false, p.computeEffects(now, fx)
 	}
-	if p.mustWait() && !p.state.InISR(node) {
-		a.Err = p.errStarting()
-		return a, false, p.act(now, fx)
+	if p.isAwaitingFollowers() && !p.state.InISR(node) {
+		resp.Err = p.errRecovering()
+		return resp, false, p.computeEffects(now, fx)
 	}
-	if a.Diverging, a.Err = p.compare(r); a.Diverging != nil || a.Err != nil {
+	if resp.Diverging, resp.Err = p.checkDivergence(req); resp.Diverging != nil || resp.Err != nil {
 		f.end = -1
-		if a.Err != nil {
-			a.Producers = p.producers.below(a.LogStart).Encode()
+		if resp.Err != nil {
+			resp.Producers = p.producers.below(resp.LogStart).Encode()
 		}
-		return a, false, p.act(now, fx)
+		return resp, false, p.computeEffects(now, fx)
 	}
-	p.noteFetch(now, f, r.Offset)
-	f.sentHW = r.HighWatermark // an earlier response may have been lost
-	fx = p.act(now, fx)
-	a.HighWatermark = p.hw
-	return a, r.Offset < p.log.UnsyncedOffset(), fx
+	p.recordFetch(now, f, req.Offset)
+	f.sentHW = req.HighWatermark // an earlier response may have been lost
+	fx = p.computeEffects(now, fx)
+	resp.HighWatermark = p.hw
+	return resp, req.Offset < p.log.UnsyncedOffset(), fx
 }
 
-// reject returns an error if a fetch request cannot be served in the current role and epoch.
-func (p *Partition) reject(node metadata.NodeID, incarnation uint64, r *FetchPartition) error {
+// validateFetch returns an error if a fetch request cannot be served in the current role and epoch.
+func (p *Partition) validateFetch(node metadata.NodeID, incarnation uint64, req *FetchPartition) error {
 	_, known := p.followers[node]
 	switch {
 	case p.role != RoleLeader:
 		return ErrNotLeader
-	case r.LeaderEpoch < p.epoch && !p.without(WithoutEpochCheck):
+	case req.LeaderEpoch < p.epoch && !p.without(WithoutEpochCheck):
 		return ErrFencedLeaderEpoch
-	case r.LeaderEpoch > p.epoch && !p.without(WithoutEpochCheck):
+	case req.LeaderEpoch > p.epoch && !p.without(WithoutEpochCheck):
 		return ErrUnknownLeaderEpoch
 	case !known:
 		return ErrUnknownPartition
@@ -577,52 +577,52 @@ func (p *Partition) reject(node metadata.NodeID, incarnation uint64, r *FetchPar
 	return nil
 }
 
-// compare checks whether the follower's log is a prefix of this one, and returns the point of divergence if
+// checkDivergence checks whether the follower's log is a prefix of this one, and returns the point of divergence if
 // it is not. It returns ErrOffsetOutOfRange if the follower must reset its log to this log's start offset.
-func (p *Partition) compare(r *FetchPartition) (*Divergence, error) {
+func (p *Partition) checkDivergence(req *FetchPartition) (*Divergence, error) {
 	start, end := p.log.StartOffset(), p.log.UnsyncedOffset()
-	if r.Offset < start {
+	if req.Offset < start {
 		return nil, ErrOffsetOutOfRange
 	}
-	if r.LastEpoch < 0 { // the follower's log is empty
-		if r.Offset > end {
+	if req.LastEpoch < 0 { // the follower's log is empty
+		if req.Offset > end {
 			return nil, ErrOffsetOutOfRange
 		}
 		return nil, nil
 	}
-	epoch, end := p.log.EndOffsetForEpoch(r.LastEpoch)
+	epoch, end := p.log.EndOffsetForEpoch(req.LastEpoch)
 	switch {
 	case epoch < 0: // the follower's last epoch predates every record in this log
 		return nil, ErrOffsetOutOfRange
-	case epoch != r.LastEpoch || end < r.Offset:
+	case epoch != req.LastEpoch || end < req.Offset:
 		return &Divergence{Epoch: epoch, EndOffset: end}, nil
 	}
 	return nil, nil
 }
 
-// noteFetch records that a follower has synced all records below end, and updates the time at which it was
+// recordFetch records that a follower has synced all records below end, and updates the time at which it was
 // last known to be caught up.
-func (p *Partition) noteFetch(now time.Duration, f *follower, end int64) {
-	placed := p.log.UnsyncedOffset()
+func (p *Partition) recordFetch(now time.Duration, f *followerProgress, end int64) {
+	leaderEnd := p.log.UnsyncedOffset()
 	switch {
-	case end >= placed:
-		f.caughtUp = now
+	case end >= leaderEnd:
+		f.lastCaughtUp = now
 	case end >= f.lastFetchEnd:
-		f.caughtUp = max(f.caughtUp, f.lastFetch)
+		f.lastCaughtUp = max(f.lastCaughtUp, f.lastFetch)
 	}
-	if end > f.end && f.serving == Unreadable {
-		f.serving = Served
+	if end > f.end && f.readState == ReadFailed {
+		f.readState = ReadDone
 	}
 	// Requests can be delayed or duplicated, but within one incarnation and epoch a follower's end offset
 	// never decreases.
-	f.end, f.lastFetch, f.lastFetchEnd = max(f.end, end), now, placed
+	f.end, f.lastFetch, f.lastFetchEnd = max(f.end, end), now, leaderEnd
 }
 
-// noteCaughtUp marks every follower that has nothing left to fetch as caught up at the given time.
-func (p *Partition) noteCaughtUp(now time.Duration) {
+// refreshCaughtUp marks every follower that has nothing left to fetch as caught up at the given time.
+func (p *Partition) refreshCaughtUp(now time.Duration) {
 	for _, f := range p.followers {
 		if f.end >= p.log.UnsyncedOffset() {
-			f.caughtUp = now
+			f.lastCaughtUp = now
 		}
 	}
 }
@@ -646,12 +646,12 @@ func (p *Partition) SentHighWatermark(node metadata.NodeID, hw int64) {
 // The leader computes the high watermark from the ISR. A follower uses the leader's value, capped at its own
 // synced end.
 
-// updateWatermark advances the high watermark and reports it in fx. It also stops the partition if an
+// updateHighWatermark advances the high watermark and reports it in fx. It also stops the partition if an
 // invariant has been violated.
-func (p *Partition) updateWatermark(fx Effects) Effects {
+func (p *Partition) updateHighWatermark(fx Effects) Effects {
 	before := p.hw
-	p.advance()
-	p.clearUnsure()
+	p.advanceHighWatermark()
+	p.maybeEndRecovery()
 	if p.hw > p.log.EndOffset() {
 		p.markBroken("the high watermark %d is above the synced end %d", p.hw, p.log.EndOffset())
 	}
@@ -660,12 +660,12 @@ func (p *Partition) updateWatermark(fx Effects) Effects {
 		p.role = RoleIdle
 	}
 	fx.HighWatermark, fx.Broken = p.hw, p.broken
-	fx.Moved = fx.Moved || p.hw != before
+	fx.HighWatermarkMoved = fx.HighWatermarkMoved || p.hw != before
 	return fx
 }
 
-// advance raises the high watermark as far as the current role allows.
-func (p *Partition) advance() {
+// advanceHighWatermark raises the high watermark as far as the current role allows.
+func (p *Partition) advanceHighWatermark() {
 	switch p.role {
 	case RoleLeader:
 		minInsync := p.minInsync
@@ -678,26 +678,26 @@ func (p *Partition) advance() {
 				ends = append(ends, f.end)
 			}
 		}
-		if hw := watermark(p.hw, ends, len(p.state.ISR), minInsync); hw != p.hw {
+		if hw := nextHighWatermark(p.hw, ends, len(p.state.ISR), minInsync); hw != p.hw {
 			p.hw = hw
 			p.assertReplicated()
 		}
 	case RoleFollower:
-		p.hw = max(p.hw, min(p.bound, p.syncedEnd()))
+		p.hw = max(p.hw, min(p.leaderHW, p.syncedEnd()))
 	}
 }
 
-// watermark implements the commit rule. Given the current high watermark, it returns the new one.
+// nextHighWatermark implements the commit rule. Given the current high watermark, it returns the new one.
 //
 // ends holds the synced end of every replica that may be in sync, including the leader, with -1 for an
 // unknown end. isr is the size of the ISR that the controller has committed. The new high watermark is the
 // lowest of the ends. It does not advance while fewer than minInsync replicas are in sync, because a single
 // power failure could then lose records that readers have already seen (KIP-966).
-func watermark(now int64, ends []int64, isr, minInsync int) int64 {
+func nextHighWatermark(current int64, ends []int64, isr, minInsync int) int64 {
 	if isr < minInsync || len(ends) == 0 {
-		return now
+		return current
 	}
-	return max(now, slices.Min(ends))
+	return max(current, slices.Min(ends))
 }
 
 // maximalISR returns every replica that may be in sync, which is the union of the committed ISR and the
@@ -748,13 +748,13 @@ const (
 	alterResponseTimeout = 10 * time.Second // after this, the response is presumed lost
 )
 
-// alter tracks a leader's ISR change request until its outcome is known.
+// alterState tracks a leader's ISR change request until its outcome is known.
 //
 // The controller may have accepted a request even though its response was lost. The replicas named in the
 // request therefore count as in sync until the partition epoch advances or the request is rejected (KIP-497).
 // A rejection also settles all earlier attempts with the same content, because epochs and incarnations only
 // increase.
-type alter struct {
+type alterState struct {
 	request  *metadata.AlterPartition // nil if no request is pending
 	inFlight bool                     // the request was sent and a response is expected
 	sent     time.Duration
@@ -772,7 +772,7 @@ func (p *Partition) nextAlter(now time.Duration) *metadata.AlterPartition {
 		return nil
 	}
 	if a.request == nil {
-		isr := p.wantedISR(now)
+		isr := p.desiredISR(now)
 		if slices.Equal(isr, p.state.ISR) {
 			return nil
 		}
@@ -782,9 +782,9 @@ func (p *Partition) nextAlter(now time.Duration) *metadata.AlterPartition {
 	return a.request
 }
 
-// wantedISR returns the replicas that should be in the ISR. Members are removed if they have lagged for too
+// desiredISR returns the replicas that should be in the ISR. Members are removed if they have lagged for too
 // long or have lost committed records, and replicas that have caught up are added.
-func (p *Partition) wantedISR(now time.Duration) []metadata.NodeID {
+func (p *Partition) desiredISR(now time.Duration) []metadata.NodeID {
 	var isr, joining []metadata.NodeID
 	for _, n := range p.state.Replicas {
 		if f := p.followers[n]; f != nil && !p.state.InISR(n) && p.mayJoin(now, n, f) {
@@ -797,68 +797,68 @@ func (p *Partition) wantedISR(now time.Duration) []metadata.NodeID {
 			isr = append(isr, n)
 		}
 	}
-	if len(isr)+len(joining) < p.minInsync && p.keepsSuccessors() {
-		isr = slices.DeleteFunc(slices.Clone(p.state.ISR), func(n metadata.NodeID) bool { return n != p.opt.Self && p.lost(p.followers[n]) })
+	if len(isr)+len(joining) < p.minInsync && p.shouldKeepSuccessors() {
+		isr = slices.DeleteFunc(slices.Clone(p.state.ISR), func(n metadata.NodeID) bool { return n != p.opt.Self && p.hasLostRecords(p.followers[n]) })
 	}
 	return append(isr, joining...)
 }
 
 // staysInSync reports whether a member of the ISR may remain in it. Lag caused by the leader is not held
 // against the follower.
-func (p *Partition) staysInSync(now time.Duration, f *follower) bool {
-	if p.lost(f) {
+func (p *Partition) staysInSync(now time.Duration, f *followerProgress) bool {
+	if p.hasLostRecords(f) {
 		return false
 	}
-	return !p.late(now, f) || p.waitsForRead(now, f)
+	return !p.isLagging(now, f) || p.isBlockedOnRead(now, f)
 }
 
-// lost reports whether a follower is missing records that it had previously acknowledged.
-func (p *Partition) lost(f *follower) bool { return f.end >= 0 && f.end < p.hw }
+// hasLostRecords reports whether a follower is missing records that it had previously acknowledged.
+func (p *Partition) hasLostRecords(f *followerProgress) bool { return f.end >= 0 && f.end < p.hw }
 
-// late reports whether a follower has been behind the leader for longer than allowed.
-func (p *Partition) late(now time.Duration, f *follower) bool {
+// isLagging reports whether a follower has been behind the leader for longer than allowed.
+func (p *Partition) isLagging(now time.Duration, f *followerProgress) bool {
 	maxLag := p.opt.MaxReplicaLag
-	if p.unsure && p.hasNoFetches() && !p.without(WithoutSuccession) {
-		maxLag *= unsureLagFactor
+	if p.recovering && p.hasNoFetches() && !p.without(WithoutSuccession) {
+		maxLag *= recoveryLagFactor
 	}
-	return f.end < p.log.UnsyncedOffset() && now-f.caughtUp > maxLag
+	return f.end < p.log.UnsyncedOffset() && now-f.lastCaughtUp > maxLag
 }
 
 // mayJoin reports whether a follower may join the ISR. It must have reached both the high watermark and the
 // start of the epoch. The high watermark alone is not enough, because on a new leader it may trail the last
 // committed record, whereas the leader's log contained all committed records when the epoch started.
-func (p *Partition) mayJoin(now time.Duration, n metadata.NodeID, f *follower) bool {
+func (p *Partition) mayJoin(now time.Duration, n metadata.NodeID, f *followerProgress) bool {
 	from := max(p.hw, p.epochStart)
 	if p.without(WithoutEpochStart) {
 		from = p.hw
 	}
 	caughtUp := f.end >= from && now-f.lastFetch <= p.opt.MaxReplicaLag
-	return caughtUp && f.incarnation == p.incarnations[n] && !p.staysOut(n)
+	return caughtUp && f.incarnation == p.incarnations[n] && !p.isExcludedFromISR(n)
 }
 
-// staysOut reports whether a follower should be kept out of the ISR even if it has caught up.
+// isExcludedFromISR reports whether a follower should be kept out of the ISR even if it has caught up.
 //
 // A fenced follower may still be fetching, but including it would make the controller reject the whole
 // request, which would keep other followers out as well. A follower with a slow disk is kept out as long as
 // there are enough others. On a low-traffic partition it would otherwise catch up after every record, rejoin,
 // and delay the next one.
-func (p *Partition) staysOut(n metadata.NodeID) bool {
+func (p *Partition) isExcludedFromISR(n metadata.NodeID) bool {
 	if p.opt.Fenced != nil && p.opt.Fenced(n) {
 		return true
 	}
 	return len(p.state.ISR) >= max(p.minInsync, 2) && p.opt.Slow != nil && p.opt.Slow(n)
 }
 
-// keepsSuccessors reports whether lagging followers should be kept in the ISR when removing them would shrink
+// shouldKeepSuccessors reports whether lagging followers should be kept in the ISR when removing them would shrink
 // it below min_insync. No records can be committed either way, but the fault may lie with this leader's own
 // network, and only an in-sync replica can take over from it. This helps only if there are at least
 // min_insync replicas besides the leader.
 //
 // The exception is a recovering leader, which lets no replica catch up while it waits for the ISR. It drops
 // the unresponsive members as soon as a replica outside the ISR tries to fetch.
-func (p *Partition) keepsSuccessors() bool {
+func (p *Partition) shouldKeepSuccessors() bool {
 	for n, f := range p.followers {
-		if f.incarnation != 0 && !p.state.InISR(n) && p.mustWait() {
+		if f.incarnation != 0 && !p.state.InISR(n) && p.isAwaitingFollowers() {
 			return false
 		}
 	}
@@ -876,7 +876,7 @@ func (p *Partition) newAlter(isr []metadata.NodeID) *metadata.AlterPartition {
 		}
 	}
 	for _, n := range p.state.ISR {
-		if f := p.followers[n]; f != nil && p.lost(f) {
+		if f := p.followers[n]; f != nil && p.hasLostRecords(f) {
 			r.Incomplete = append(r.Incomplete, n)
 		}
 	}
@@ -885,25 +885,25 @@ func (p *Partition) newAlter(isr []metadata.NodeID) *metadata.AlterPartition {
 
 // Altered handles the controller's response to the request in [Effects.Alter]. A non-nil err means that it is
 // unknown whether the request was accepted.
-func (p *Partition) Altered(now time.Duration, r *metadata.AlterPartition, response metadata.Result, err error) Effects {
+func (p *Partition) Altered(now time.Duration, req *metadata.AlterPartition, response metadata.Result, err error) Effects {
 	a := &p.alter
-	current := p.role == RoleLeader && r.LeaderEpoch == p.epoch && r == a.request
-	if s := response.Partition; err == nil && s != nil && p.known {
+	current := p.role == RoleLeader && req.LeaderEpoch == p.epoch && req == a.request
+	if s := response.Partition; err == nil && s != nil && p.hasState {
 		if s.LeaderEpoch > p.state.LeaderEpoch {
 			// The response carries no incarnations, so it does not say whether this process is the leader in
 			// the new epoch. Wait for the next metadata image, which does.
-			p.resigned, p.electAfter = max(p.resigned, p.state.LeaderEpoch), now+electRetry
+			p.resignedEpoch, p.electAfter = max(p.resignedEpoch, p.state.LeaderEpoch), now+electRetry
 		} else {
 			// min_insync may have been raised since the last image. The controller relies on the leader
 			// enforcing it when it tracks eligible leader replicas (KIP-966).
 			if s.PartitionEpoch > p.state.PartitionEpoch {
 				p.minInsync = max(p.minInsync, response.MinInsync)
 			}
-			p.adopt(s)
+			p.updateState(s)
 		}
 	}
 	if !current || a.request == nil {
-		return p.takeRole(now)
+		return p.updateRole(now)
 	}
 	a.inFlight = false
 	a.backoff.Min, a.backoff.Max = minAlterRetry, maxAlterRetry // set here so that the zero value is usable
@@ -911,12 +911,12 @@ func (p *Partition) Altered(now time.Duration, r *metadata.AlterPartition, respo
 	if err == nil && response.Err() != nil {
 		a.request = nil
 	}
-	return p.takeRole(now)
+	return p.updateRole(now)
 }
 
 // clearAlter forgets the pending request. It is called when the partition epoch has advanced, at which point
 // the request either has been accepted or never will be.
-func (p *Partition) clearAlter() { p.alter = alter{} }
+func (p *Partition) clearAlter() { p.alter = alterState{} }
 
 // ---- Follower: fetching ----
 //
@@ -925,19 +925,19 @@ func (p *Partition) clearAlter() { p.alter = alter{} }
 
 // NextFetch returns the next request to send to the leader. ok is false if there is no leader to follow, or
 // if the log has changes that are not synced yet.
-func (p *Partition) NextFetch() (leader metadata.NodeID, r FetchPartition, ok bool) {
+func (p *Partition) NextFetch() (leader metadata.NodeID, req FetchPartition, ok bool) {
 	end := p.log.EndOffset()
 	if p.without(WithoutSyncedEnd) {
 		end = p.log.UnsyncedOffset()
 	}
 	if p.role != RoleFollower || p.truncating || end != p.log.UnsyncedOffset() {
-		return metadata.NoNode, r, false
+		return metadata.NoNode, req, false
 	}
-	r = FetchPartition{Partition: p.id, LeaderEpoch: p.epoch, Offset: end, LastEpoch: p.log.LastEpoch(), HighWatermark: p.hw}
+	req = FetchPartition{Partition: p.id, LeaderEpoch: p.epoch, Offset: end, LastEpoch: p.log.LastEpoch(), HighWatermark: p.hw}
 	if p.without(WithoutEpochTruncation) || p.without(WithoutEpochWalk) && p.truncations > 0 {
-		r.LastEpoch = -1
+		req.LastEpoch = -1
 	}
-	return p.state.Leader, r, true
+	return p.state.Leader, req, true
 }
 
 // FollowerStep tells a follower what to do with a fetch response. At most one of Truncate, Reset and Records
@@ -946,10 +946,10 @@ func (p *Partition) NextFetch() (leader metadata.NodeID, r FetchPartition, ok bo
 type FollowerStep struct {
 	LeaderEpoch int32
 	Truncate    bool   // truncate the log to Offset, then call TruncationSynced
-	Restart     bool   // empty the log and continue at Offset, then call ResetSynced
+	Reset       bool   // empty the log and continue at Offset, then call ResetSynced
 	Offset      int64  // target of Truncate or Reset
 	Records     []byte // whole batches to append verbatim, then call Synced or Failed
-	Agrees      bool   // the log is a prefix of the leader's
+	LogsMatch   bool   // the log is a prefix of the leader's
 	Released    int64  // the leader's released offset; valid if LogsMatch is set
 	Err         error  // ErrDiverged, or else the fetch was rejected or the response is invalid: retry later
 	Effects
@@ -960,31 +960,31 @@ type FollowerStep struct {
 
 // Fetched handles the leader's response to a request from NextFetch. The response is ignored unless both the
 // leader epoch and the end of the log are unchanged since the request was built.
-func (p *Partition) Fetched(now time.Duration, request FetchPartition, a *FetchedPartition) FollowerStep {
+func (p *Partition) Fetched(now time.Duration, request FetchPartition, resp *FetchedPartition) FollowerStep {
 	s := FollowerStep{LeaderEpoch: request.LeaderEpoch, request: request}
-	outOfRange := errors.Is(a.Err, ErrOffsetOutOfRange)
+	outOfRange := errors.Is(resp.Err, ErrOffsetOutOfRange)
 	switch {
 	case p.role != RoleFollower || !p.isCurrent(request):
-	case a.Err != nil && !outOfRange:
-		s.Err = a.Err
-	case a.LeaderEpoch != p.epoch && !p.without(WithoutEpochCheck):
-		s.Err = fmt.Errorf("%s: the response is from epoch %d, but the current epoch is %d: %w", p.id, a.LeaderEpoch, p.epoch, ErrFencedLeaderEpoch)
+	case resp.Err != nil && !outOfRange:
+		s.Err = resp.Err
+	case resp.LeaderEpoch != p.epoch && !p.without(WithoutEpochCheck):
+		s.Err = fmt.Errorf("%s: the response is from epoch %d, but the current epoch is %d: %w", p.id, resp.LeaderEpoch, p.epoch, ErrFencedLeaderEpoch)
 	case p.without(WithoutEpochTruncation) && p.truncations == 0 && p.hw < request.Offset:
 		p.setTruncation(&s, p.hw)
 	case outOfRange:
-		s.producers = a.Producers
-		p.restart(&s, a.LogStart)
-	case a.Diverging != nil:
-		p.cutDiverging(&s, a)
+		s.producers = resp.Producers
+		p.setReset(&s, resp.LogStart)
+	case resp.Diverging != nil:
+		p.truncateDiverging(&s, resp)
 		if p.without(WithoutTruncateFirst) {
-			p.hw = max(p.hw, min(a.HighWatermark, p.syncedEnd()))
+			p.hw = max(p.hw, min(resp.HighWatermark, p.syncedEnd()))
 		}
 	default:
-		s.Agrees, s.Released = true, a.Released
-		p.bound, p.caughtUp = max(p.bound, a.HighWatermark), p.caughtUp || len(a.Records) == 0
-		p.append(&s, a)
+		s.LogsMatch, s.Released = true, resp.Released
+		p.leaderHW, p.caughtUp = max(p.leaderHW, resp.HighWatermark), p.caughtUp || len(resp.Records) == 0
+		p.acceptRecords(&s, resp)
 	}
-	s.Effects = p.act(now, s.Effects)
+	s.Effects = p.computeEffects(now, s.Effects)
 	return s
 }
 
@@ -1000,20 +1000,20 @@ func (p *Partition) isCurrent(request FetchPartition) bool {
 	return sameEnd && !p.truncating || p.without(WithoutPositionCheck)
 }
 
-// append makes s append the fetched records if they start at the end of the log. If they start elsewhere and
+// acceptRecords makes s append the fetched records if they start at the end of the log. If they start elsewhere and
 // the log is empty, it makes s reset the log to the leader's start offset.
-func (p *Partition) append(s *FollowerStep, a *FetchedPartition) {
-	if len(a.Records) == 0 {
+func (p *Partition) acceptRecords(s *FollowerStep, resp *FetchedPartition) {
+	if len(resp.Records) == 0 {
 		return
 	}
-	h, err := batch.ParseHeader(a.Records)
+	h, err := batch.ParseHeader(resp.Records)
 	switch {
 	case err != nil:
 		s.Err = fmt.Errorf("%s: records at %d: %w", p.id, s.request.Offset, err)
 	case h.BaseOffset == s.request.Offset:
-		s.Records = a.Records
+		s.Records = resp.Records
 	case p.log.StartOffset() == p.log.UnsyncedOffset():
-		p.restart(s, a.LogStart)
+		p.setReset(s, resp.LogStart)
 	default:
 		s.Err = fmt.Errorf("%s: requested offset %d, but the response starts at %d: %w", p.id, s.request.Offset, h.BaseOffset, ErrOffsetOutOfRange)
 	}
@@ -1044,23 +1044,23 @@ func (p *Partition) AdmitFetched(h *batch.Header, base int64, leaderEpoch int32)
 // A follower truncates its log at the point where it diverges from the leader's. If the two logs have no
 // records in common, the follower instead resets its log to the leader's start offset.
 
-// cutDiverging makes s truncate the log to the highest offset up to which it can still match the leader's.
+// truncateDiverging makes s truncate the log to the highest offset up to which it can still match the leader's.
 // That is where the latest epoch common to both logs ends, in whichever log it ends first. If the logs still
 // differ, the next fetch compares an earlier epoch, and so on until they match (KIP-279).
-func (p *Partition) cutDiverging(s *FollowerStep, a *FetchedPartition) {
+func (p *Partition) truncateDiverging(s *FollowerStep, resp *FetchedPartition) {
 	if p.without(WithoutEpochWalk) {
-		p.setTruncation(s, min(a.Diverging.EndOffset, s.request.Offset))
+		p.setTruncation(s, min(resp.Diverging.EndOffset, s.request.Offset))
 		return
 	}
-	epoch, end := p.log.EndOffsetForEpoch(a.Diverging.Epoch)
-	if epoch == a.Diverging.Epoch {
-		end = min(end, a.Diverging.EndOffset)
+	epoch, end := p.log.EndOffsetForEpoch(resp.Diverging.Epoch)
+	if epoch == resp.Diverging.Epoch {
+		end = min(end, resp.Diverging.EndOffset)
 	}
 	switch start := p.log.StartOffset(); {
 	case epoch < 0 && start < s.request.Offset:
 		p.setTruncation(s, start)
 	case end < start || end >= s.request.Offset:
-		p.restart(s, a.LogStart)
+		p.setReset(s, resp.LogStart)
 	default:
 		p.setTruncation(s, end)
 	}
@@ -1068,18 +1068,18 @@ func (p *Partition) cutDiverging(s *FollowerStep, a *FetchedPartition) {
 
 // setTruncation makes s a truncation, unless that could remove acknowledged records.
 func (p *Partition) setTruncation(s *FollowerStep, to int64) {
-	if s.Err = p.checkCut(to); s.Err == nil {
+	if s.Err = p.checkTruncation(to); s.Err == nil {
 		p.truncations++
 		s.Truncate, s.Offset = true, to
 	}
 }
 
-// restart makes s a reset to the leader's start offset, unless that could remove acknowledged records that
+// setReset makes s a reset to the leader's start offset, unless that could remove acknowledged records that
 // the leader never had. The start offset and the high watermark move there together (KAFKA-9491).
-func (p *Partition) restart(s *FollowerStep, at int64) {
-	if s.Err = p.checkCut(at); s.Err == nil {
+func (p *Partition) setReset(s *FollowerStep, at int64) {
+	if s.Err = p.checkTruncation(at); s.Err == nil {
 		p.truncations++
-		s.Restart, s.Offset = true, at
+		s.Reset, s.Offset = true, at
 	}
 }
 
@@ -1088,14 +1088,14 @@ func (p *Partition) restart(s *FollowerStep, at int64) {
 // orphaned instead.
 var ErrDiverged = errors.New("this replica has records that its leader lacks")
 
-// checkCut returns ErrDiverged if it is unsafe to truncate or reset the log to the given offset.
+// checkTruncation returns ErrDiverged if it is unsafe to truncate or reset the log to the given offset.
 //
 // Records below the high watermark have been acknowledged. Records above it may have been too, because a
 // follower learns the high watermark late and persists it lazily. This is harmless as long as every leader
 // has all acknowledged records, but an unclean election breaks that guarantee. A log that predates an unclean
 // election is therefore never truncated or reset. That applies even if the leader's start offset is beyond
 // the end of this log, since the records that the leader has deleted may have been different ones.
-func (p *Partition) checkCut(to int64) error {
+func (p *Partition) checkTruncation(to int64) error {
 	switch {
 	case p.without(WithoutAssertions):
 		p.hw = min(p.hw, max(to, p.log.StartOffset()))
@@ -1122,31 +1122,31 @@ func (p *Partition) AdmitTruncation(s *FollowerStep) error {
 	if !p.without(WithoutTruncationCheck) && (p.role != RoleFollower || !p.isCurrent(s.request)) {
 		return fmt.Errorf("%s: the truncation to %d from epoch %d is stale: %w", p.id, s.Offset, s.LeaderEpoch, ErrFencedLeaderEpoch)
 	}
-	p.truncating, p.truncateTo, p.restartProducers = true, s.Offset, s.producers
+	p.truncating, p.truncateTo, p.resetProducers = true, s.Offset, s.producers
 	p.rollbackForTruncation(s.Offset)
 	return nil
 }
 
-// Truncated is called once a truncation is on disk.
-func (p *Partition) Truncated(to int64) Effects {
-	p.truncating, p.untruncated = false, nil
+// TruncationSynced is called once a truncation is on disk.
+func (p *Partition) TruncationSynced(to int64) Effects {
+	p.truncating, p.undo = false, nil
 	p.rollback(to)
-	return p.updateWatermark(Effects{})
+	return p.updateHighWatermark(Effects{})
 }
 
-// Restarted is called once a reset is on disk.
-func (p *Partition) Restarted(at int64) Effects {
-	p.truncating, p.untruncated = false, nil
+// ResetSynced is called once a reset is on disk.
+func (p *Partition) ResetSynced(at int64) Effects {
+	p.truncating, p.undo = false, nil
 	p.producers = NewProducers()
-	if t, err := DecodeProducers(p.restartProducers); err == nil && t.End() <= at {
+	if t, err := DecodeProducers(p.resetProducers); err == nil && t.End() <= at {
 		p.producers = t
 	}
 	fx := Effects{}
-	if !p.without(WithoutRestartTogether) {
-		fx.Moved = p.hw != at
+	if !p.without(WithoutAtomicReset) {
+		fx.HighWatermarkMoved = p.hw != at
 		p.hw = at
 	}
-	return p.updateWatermark(fx)
+	return p.updateHighWatermark(fx)
 }
 
 // ---- Recovery after startup ----
@@ -1154,26 +1154,26 @@ func (p *Partition) Restarted(at int64) Effects {
 // Until a replica has compared its log with the others, it must assume that the disk has lost the tail of
 // that log.
 
-// mustWait reports whether a recovering leader is still waiting for the first fetch from an in-sync follower,
+// isAwaitingFollowers reports whether a recovering leader is still waiting for the first fetch from an in-sync follower,
 // which may have more records than it does. While it waits, the leader appends nothing, because a record in
 // the new epoch would be taken as proof that its log is complete. Nor does it tell any follower to truncate.
-func (p *Partition) mustWait() bool {
-	return p.unsure && !p.without(WithoutSuccession) && p.followerMayDiffer()
+func (p *Partition) isAwaitingFollowers() bool {
+	return p.recovering && !p.without(WithoutSuccession) && p.followerMayDiffer()
 }
 
-// hasMore reports whether an in-sync follower has a more complete log than this recovering leader had at the
+// followerIsAhead reports whether an in-sync follower has a more complete log than this recovering leader had at the
 // start of its epoch. The leader can be missing the tail of its log if its disk did not honor fsync before a
 // power failure, or if the disk was restored from an older image. The follower's extra records may never have
 // been committed, but keeping them does no harm.
-func (p *Partition) hasMore(node metadata.NodeID, r *FetchPartition) bool {
-	mayHaveMore := p.unsure && p.state.InISR(node) && r.LastEpoch < p.epoch
-	if !mayHaveMore || p.without(WithoutSuccession) {
+func (p *Partition) followerIsAhead(node metadata.NodeID, req *FetchPartition) bool {
+	mayBeAhead := p.recovering && p.state.InISR(node) && req.LastEpoch < p.epoch
+	if !mayBeAhead || p.without(WithoutSuccession) {
 		return false
 	}
-	if hasLaterEpoch := r.LastEpoch > p.prevEpoch && p.prevEpoch >= 0; hasLaterEpoch {
+	if hasLaterEpoch := req.LastEpoch > p.prevEpoch && p.prevEpoch >= 0; hasLaterEpoch {
 		return true
 	}
-	return r.LastEpoch >= p.prevEpoch && r.Offset > p.epochStart
+	return req.LastEpoch >= p.prevEpoch && req.Offset > p.epochStart
 }
 
 // followerMayDiffer reports whether an in-sync follower may still hold batches that this leader lacks. Those
@@ -1192,20 +1192,20 @@ func (p *Partition) hasFetched(n metadata.NodeID) bool {
 	return f != nil && f.end >= 0
 }
 
-func (p *Partition) errStarting() error {
+func (p *Partition) errRecovering() error {
 	return fmt.Errorf("%s: the leader has just started and is waiting for the in-sync replicas: %w", p.id, ErrNoLeader)
 }
 
-// clearUnsure ends recovery once the log is known to contain all committed records. A leader knows this when
+// maybeEndRecovery ends recovery once the log is known to contain all committed records. A leader knows this when
 // every in-sync follower has fetched from it. A follower knows it when its high watermark has passed a record
 // from the current epoch, because all records committed earlier precede that one.
-func (p *Partition) clearUnsure() {
+func (p *Partition) maybeEndRecovery() {
 	switch {
-	case !p.unsure:
+	case !p.recovering:
 	case p.role == RoleLeader:
-		p.unsure = p.mustWait()
-	case p.role == RoleFollower && p.bound > 0 && p.hw >= p.bound:
-		p.unsure = epochBefore(p.log, p.hw) != p.epoch
+		p.recovering = p.isAwaitingFollowers()
+	case p.role == RoleFollower && p.leaderHW > 0 && p.hw >= p.leaderHW:
+		p.recovering = epochBefore(p.log, p.hw) != p.epoch
 	}
 }
 
@@ -1232,9 +1232,9 @@ func epochBefore(log Log, offset int64) int32 {
 const (
 	// electRetry is how long to wait for a new leader before requesting an election again.
 	electRetry = 2 * time.Second
-	// unsureLagFactor multiplies MaxReplicaLag until a recovering leader has heard from at least one in-sync
+	// recoveryLagFactor multiplies MaxReplicaLag until a recovering leader has heard from at least one in-sync
 	// follower. The followers may have more records than the leader, and may still be starting up.
-	unsureLagFactor = 5
+	recoveryLagFactor = 5
 )
 
 // Resign gives up leadership until the next epoch. A gateway resigns when its journal stops accepting
@@ -1242,33 +1242,33 @@ const (
 func (p *Partition) Resign(now time.Duration) Effects {
 	fx := Effects{HighWatermark: p.hw, Broken: p.broken}
 	if p.role == RoleLeader {
-		p.resigned = p.epoch
-		p.role, p.leadState = RoleIdle, leadState{}
-		fx.Resigned, fx.Elect = true, p.electOther(now, metadata.NoNode)
+		p.resignedEpoch = p.epoch
+		p.role, p.leaderState = RoleIdle, leaderState{}
+		fx.Resigned, fx.Elect = true, p.requestElection(now, metadata.NoNode)
 	}
 	return fx
 }
 
-// cantLead reports whether this gateway is the assigned leader but is unable to act as one, because it has
+// isUnableToLead reports whether this gateway is the assigned leader but is unable to act as one, because it has
 // resigned or is broken, or because it cannot read the records that an in-sync follower needs.
-func (p *Partition) cantLead(now time.Duration) bool {
-	if !p.known || p.state.Leader != p.opt.Self {
+func (p *Partition) isUnableToLead(now time.Duration) bool {
+	if !p.hasState || p.state.Leader != p.opt.Self {
 		return false
 	}
 	if p.role != RoleLeader {
-		return p.broken != "" || p.state.LeaderEpoch <= p.resigned
+		return p.broken != "" || p.state.LeaderEpoch <= p.resignedEpoch
 	}
 	for _, n := range p.state.ISR {
-		if f := p.followers[n]; f != nil && p.waitsForRead(now, f) && p.late(now, f) {
+		if f := p.followers[n]; f != nil && p.isBlockedOnRead(now, f) && p.isLagging(now, f) {
 			return true
 		}
 	}
 	return false
 }
 
-// electOther returns a request to elect node, or any in-sync replica if node is NoNode. It returns nil if no
+// requestElection returns a request to elect node, or any in-sync replica if node is NoNode. It returns nil if no
 // other replica is in sync, or if an election was requested within the last electRetry.
-func (p *Partition) electOther(now time.Duration, node metadata.NodeID) *metadata.Elect {
+func (p *Partition) requestElection(now time.Duration, node metadata.NodeID) *metadata.Elect {
 	if now < p.electAfter || len(p.state.ISR) < 2 {
 		return nil
 	}
@@ -1276,27 +1276,27 @@ func (p *Partition) electOther(now time.Duration, node metadata.NodeID) *metadat
 	return &metadata.Elect{Partition: p.id, Node: node, PartitionEpoch: p.state.PartitionEpoch}
 }
 
-// Serving is the state of the leader's log read on behalf of a follower.
-type Serving uint8
+// ReadState is the state of the leader's log read on behalf of a follower.
+type ReadState uint8
 
 const (
-	Served     Serving = iota // the records were read, or there were none to read
-	Reading                   // the read has not returned yet
-	Unreadable                // the records could not be read
+	ReadDone       ReadState = iota // the records were read, or there were none to read
+	ReadInProgress                  // the read has not returned yet
+	ReadFailed                      // the records could not be read
 )
 
-// Serve records the state of the log read for the given follower.
-func (p *Partition) Serve(node metadata.NodeID, s Serving) {
+// SetReadState records the state of the log read for the given follower.
+func (p *Partition) SetReadState(node metadata.NodeID, s ReadState) {
 	if f := p.followers[node]; f != nil {
-		f.serving = s
+		f.readState = s
 	}
 }
 
-// waitsForRead reports whether a follower is waiting for records that this leader cannot read, or cannot read
+// isBlockedOnRead reports whether a follower is waiting for records that this leader cannot read, or cannot read
 // fast enough. In that case the follower's lag is the leader's fault.
-func (p *Partition) waitsForRead(now time.Duration, f *follower) bool {
+func (p *Partition) isBlockedOnRead(now time.Duration, f *followerProgress) bool {
 	fetching := now-f.lastFetch <= max(p.opt.MaxReplicaLag, 2*maxFetchRetry)
-	waiting := f.serving == Reading || f.serving == Unreadable && fetching
+	waiting := f.readState == ReadInProgress || f.readState == ReadFailed && fetching
 	return waiting && !p.without(WithoutSuccession)
 }
 
@@ -1314,8 +1314,8 @@ func (p *Partition) rollback(base int64) {
 	}
 }
 
-// untruncated is a snapshot of the producer table and the end of the log, taken just before a truncation.
-type untruncated struct {
+// truncationUndo is a snapshot of the producer table and the end of the log, taken just before a truncation.
+type truncationUndo struct {
 	producers *Producers
 	end       int64
 	epoch     int32
@@ -1326,26 +1326,26 @@ type untruncated struct {
 func (p *Partition) rollbackForTruncation(to int64) {
 	p.undoFailedTruncation()
 	end := p.log.UnsyncedOffset()
-	before := &untruncated{p.producers.upTo(end), end, p.log.LastEpoch()}
+	before := &truncationUndo{p.producers.upTo(end), end, p.log.LastEpoch()}
 	p.rollback(to)
-	p.untruncated = before
+	p.undo = before
 }
 
 // undoFailedTruncation restores the producer table if the last truncation did not take effect, that is, if
 // the log still ends where it did before. Otherwise a retry of one of the last batches would be appended a
 // second time.
 func (p *Partition) undoFailedTruncation() {
-	if u := p.untruncated; u != nil && u.end == p.log.UnsyncedOffset() && u.epoch == p.log.LastEpoch() {
-		p.producers, p.untruncated = u.producers, nil
+	if u := p.undo; u != nil && u.end == p.log.UnsyncedOffset() && u.epoch == p.log.LastEpoch() {
+		p.producers, p.undo = u.producers, nil
 	}
 }
 
 // SetProducers installs a producer table, which must cover the log up to its end.
 func (p *Partition) SetProducers(t *Producers) { p.producers = t }
 
-// Recovered adds a batch that was unreadable when the producer table was built. If a truncation is being
+// AddRepairedBatch adds a batch that was unreadable when the producer table was built. If a truncation is being
 // written, batches beyond the truncation point are ignored.
-func (p *Partition) Recovered(h *batch.Header) {
+func (p *Partition) AddRepairedBatch(h *batch.Header) {
 	if !p.truncating || h.NextOffset() <= p.truncateTo {
 		p.producers.Insert(h, h.BaseOffset)
 	}

@@ -10,7 +10,7 @@ import (
 
 // KIP-101, scenario 1: follower B restarts with a high watermark that trails a committed record. It fetches
 // once from A, then A fails and B becomes the leader. B must still have the record.
-func TestRestartKeepsConfirmedRecord(t *testing.T) {
+func TestRestartKeepsCommittedRecord(t *testing.T) {
 	testRule(t, WithoutEpochTruncation, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
 		site.replicate(1, A, B, C)
@@ -36,7 +36,7 @@ func TestRestartKeepsConfirmedRecord(t *testing.T) {
 
 // KIP-101, scenario 2: all gateways lose power when only B has synced the last record, and C becomes the
 // leader with a shorter log. The record must not have been committed, because it can be replaced.
-func TestUnsyncedRecordIsNotConfirmed(t *testing.T) {
+func TestUnsyncedRecordIsNotCommitted(t *testing.T) {
 	testRule(t, WithoutSyncedEnd, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
 		site.replicate(1, A, B, C)
@@ -46,7 +46,7 @@ func TestUnsyncedRecordIsNotConfirmed(t *testing.T) {
 				if _, r, ok := site.gateways[n].NextFetch(); ok {
 					a := site.respond(A, n, r)
 					s := site.gateways[n].Fetched(site.now, r, &a)
-					site.place(n, &s)
+					site.appendFetched(n, &s)
 				}
 			}
 		}
@@ -88,7 +88,7 @@ func TestLogsAgreeAfterFastElections(t *testing.T) {
 
 // KIP-320: leader A cannot reach the controller and stays in its epoch, while B is already in the next one. A
 // must not count a request from B as an acknowledgment.
-func TestPreviousLeaderConfirmsNothing(t *testing.T) {
+func TestPreviousLeaderCommitsNothing(t *testing.T) {
 	testRule(t, WithoutEpochCheck, func(site *manualSite) string {
 		site.elect(A, []metadata.NodeID{A, B}, allGateways...)
 		site.replicate(1, A, B)
@@ -143,14 +143,14 @@ func TestLateResponseOfPreviousLeader(t *testing.T) {
 
 // KIP-966: all followers lag, leaving leader A as the only member of the ISR. With min_insync 2 it must
 // commit nothing, since a single power failure could lose the records.
-func TestLeaderAloneConfirmsNothing(t *testing.T) {
+func TestLeaderUnderMinISRCommitsNothing(t *testing.T) {
 	testRule(t, WithoutMinISRWatermark, func(site *manualSite) string {
-		site.state.Replicas = []metadata.NodeID{A, B} // with a third replica, B would stay in the ISR; see keepsSuccessors
+		site.state.Replicas = []metadata.NodeID{A, B} // with a third replica, B would stay in the ISR; see shouldKeepSuccessors
 		site.elect(A, site.state.Replicas, A, B)
 		site.replicate(1, A, B)
 		site.write(A, 1)
 		site.handleEffects(A, site.gateways[A].Tick(site.now))
-		site.now += 2*ReplicaLagMaxDefault + 1
+		site.now += 2*DefaultMaxReplicaLag + 1
 		site.handleEffects(A, site.gateways[A].Altered(site.now, site.gateways[A].requestedISR, site.grant(A), nil))
 		if n := len(site.state.ISR); n != 1 {
 			return fmt.Sprintf("%d replicas are in sync, want 1: B sent no requests", n)
@@ -168,17 +168,17 @@ func TestLeaderAloneConfirmsNothing(t *testing.T) {
 // All in-sync replicas are lost, and C becomes the leader with fewer records than were acknowledged. B must
 // not truncate its log if it knows that its records were acknowledged, or if they predate an unclean
 // election.
-func TestAcknowledgedRecordsAreNeverCut(t *testing.T) {
+func TestAcknowledgedRecordsAreNeverTruncated(t *testing.T) {
 	for name, test := range map[string]struct {
-		isUnclean     bool
+		unclean       bool
 		highWatermark int64 // B's
 		leaderStart   int64 // 0 if the leader has not deleted any records
 		diverges      bool
 	}{
 		"known to be acknowledged":                    {highWatermark: 3, diverges: true},
 		"not acknowledged":                            {highWatermark: 1},
-		"unclean election, old high watermark":        {isUnclean: true, highWatermark: 1, diverges: true},
-		"unclean election, leader's log starts later": {isUnclean: true, highWatermark: 1, leaderStart: 9, diverges: true},
+		"unclean election, old high watermark":        {unclean: true, highWatermark: 1, diverges: true},
+		"unclean election, leader's log starts later": {unclean: true, highWatermark: 1, leaderStart: 9, diverges: true},
 		"leader's log starts later":                   {highWatermark: 3, leaderStart: 9},
 	} {
 		site := newManualSite(t, 0)
@@ -187,10 +187,10 @@ func TestAcknowledgedRecordsAreNeverCut(t *testing.T) {
 		site.fetch(A, C)
 		site.follow(A, B, C)
 		site.elect(metadata.NoNode, nil, allGateways...)
-		site.gateways[C].log.cut(1)
+		site.gateways[C].log.truncate(1)
 		site.gateways[C].storedHW = 1
 		site.start(C)
-		if test.isUnclean {
+		if test.unclean {
 			site.state.Unclean, site.state.UncleanEpoch = 1, site.state.LeaderEpoch+1
 		}
 		site.elect(C, []metadata.NodeID{C}, B, C)
@@ -201,7 +201,7 @@ func TestAcknowledgedRecordsAreNeverCut(t *testing.T) {
 			a.Diverging, a.Err, a.LogStart = nil, ErrOffsetOutOfRange, test.leaderStart
 		}
 		s := site.gateways[B].Fetched(site.now, r, &a)
-		if diverges, cuts := errors.Is(s.Err, ErrDiverged), s.Truncate || s.Restart; diverges != test.diverges || cuts == test.diverges {
+		if diverges, cuts := errors.Is(s.Err, ErrDiverged), s.Truncate || s.Reset; diverges != test.diverges || cuts == test.diverges {
 			t.Errorf("%s: %+v, want ErrDiverged: %v, and a truncation or reset otherwise", name, s, test.diverges)
 		}
 	}

@@ -15,8 +15,8 @@ func TestLeaderThatLostRecordsHandsOver(t *testing.T) {
 	testRule(t, WithoutSuccession, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
 		site.replicate(3, A, B, C)
-		site.unsure = true
-		site.gateways[A].log.cut(2)
+		site.recovering = true
+		site.gateways[A].log.truncate(2)
 		for _, n := range allGateways {
 			site.cutPower(n)
 		}
@@ -40,12 +40,12 @@ func TestLeaderThatLostRecordsHandsOver(t *testing.T) {
 
 // Leader A may be missing records that in-sync replica B has. Until B has fetched, A must not tell any other
 // follower to truncate.
-func TestUnsureLeaderTruncatesNoFollower(t *testing.T) {
+func TestRecoveringLeaderTruncatesNoFollower(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.elect(A, allGateways, allGateways...)
 	site.replicate(1, A, B, C)
-	site.unsure = true
-	site.gateways[A].log.cut(0)
+	site.recovering = true
+	site.gateways[A].log.truncate(0)
 	site.start(A)
 	site.state.LeaderEpoch++
 	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
@@ -66,17 +66,17 @@ func TestUnreadableLeaderKeepsFollowersInSync(t *testing.T) {
 	site.replicate(1, A, B, C)
 	site.write(A, 1)
 	for range 5 {
-		site.now += ReplicaLagMaxDefault / 2
+		site.now += DefaultMaxReplicaLag / 2
 		for _, n := range []metadata.NodeID{B, C} {
 			site.respond(A, n, site.request(n))
-			site.gateways[A].Serve(n, Unreadable)
+			site.gateways[A].SetReadState(n, ReadFailed)
 		}
 		site.handleEffects(A, site.gateways[A].Tick(site.now))
 	}
 	if g := site.gateways[A]; g.requestedISR != nil || g.requestedLeader == nil || g.requestedLeader.Node != metadata.NoNode {
 		t.Fatalf("A requests the ISR %+v and the leader %+v, want no ISR change and any other leader", g.requestedISR, g.requestedLeader)
 	}
-	site.now += 5 * ReplicaLagMaxDefault // B and C do not fetch during this time
+	site.now += 5 * DefaultMaxReplicaLag // B and C do not fetch during this time
 	site.handleEffects(A, site.gateways[A].Tick(site.now))
 	if g := site.gateways[A]; g.requestedISR == nil || len(g.requestedISR.ISR) != 1 {
 		t.Errorf("A requests the ISR %+v, want only A", g.requestedISR)
@@ -85,11 +85,11 @@ func TestUnreadableLeaderKeepsFollowersInSync(t *testing.T) {
 
 // No follower can reach leader A. They stay in the ISR, since one of them has to replace A. A lagging
 // follower is removed only if enough replicas remain.
-func TestLeaderThatIsCutOffKeepsSuccessors(t *testing.T) {
+func TestIsolatedLeaderKeepsSuccessors(t *testing.T) {
 	testRule(t, WithoutSuccessors, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
 		site.write(A, 1)
-		site.now += 100 * ReplicaLagMaxDefault
+		site.now += 100 * DefaultMaxReplicaLag
 		site.handleEffects(A, site.gateways[A].Tick(site.now))
 		if r := site.gateways[A].requestedISR; r != nil {
 			return fmt.Sprintf("A requests the ISR %v, want no change", r.ISR)
@@ -104,17 +104,17 @@ func TestLeaderThatIsCutOffKeepsSuccessors(t *testing.T) {
 
 // B replaces A, which can still connect to B and has one extra uncommitted record. B must not hand leadership
 // back, and must not wait for A forever, because C needs to catch up.
-func TestUnsureLeaderGoesOnWithoutUnreachedFollower(t *testing.T) {
+func TestRecoveringLeaderDropsUnreachableFollower(t *testing.T) {
 	site := newManualSite(t, 0)
 	b := site.gateways[B]
-	b.opt.Unreached = func(n metadata.NodeID) bool { return n == A }
+	b.opt.Unreachable = func(n metadata.NodeID) bool { return n == A }
 	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
 	site.replicate(1, A, B)
 	site.write(A, 1)
-	b.unsure = true
+	b.recovering = true
 	site.elect(B, []metadata.NodeID{A, B}, allGateways...)
-	for range unsureLagFactor + 1 {
-		site.now += ReplicaLagMaxDefault
+	for range recoveryLagFactor + 1 {
+		site.now += DefaultMaxReplicaLag
 		site.fetch(B, A)
 		site.fetch(B, C)
 	}

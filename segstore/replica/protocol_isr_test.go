@@ -94,7 +94,7 @@ func TestRejectedISRChange(t *testing.T) {
 
 // Follower C has a slow disk, and enough other replicas are in sync. C stays out of the ISR, since every
 // record would otherwise have to wait for its disk.
-func TestFollowerWithSlowCardStaysOutOfSync(t *testing.T) {
+func TestFollowerWithSlowDiskStaysOutOfISR(t *testing.T) {
 	site := newManualSite(t, 0)
 	slow := true
 	site.gateways[A].opt.Slow = func(n metadata.NodeID) bool { return n == C && slow }
@@ -111,7 +111,7 @@ func TestFollowerWithSlowCardStaysOutOfSync(t *testing.T) {
 }
 
 // Follower C is fenced but keeps fetching. That must not keep B out of the ISR.
-func TestFencedFollowerKeepsNoOtherOut(t *testing.T) {
+func TestFencedFollowerDoesNotBlockOthers(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.gateways[A].opt.Fenced = func(n metadata.NodeID) bool { return n == C }
 	site.elect(A, []metadata.NodeID{A}, allGateways...)
@@ -124,7 +124,7 @@ func TestFencedFollowerKeepsNoOtherOut(t *testing.T) {
 
 // KIP-903: follower B catches up and then restarts with an empty disk. Leader A must not add it to the ISR
 // based on what its previous incarnation had.
-func TestEmptyCardMustCatchUpAgain(t *testing.T) {
+func TestEmptyDiskMustCatchUpAgain(t *testing.T) {
 	testRule(t, WithoutIncarnation, func(site *manualSite) string {
 		site.elect(A, []metadata.NodeID{A, C}, allGateways...)
 		site.replicate(1, A, C)
@@ -132,7 +132,7 @@ func TestEmptyCardMustCatchUpAgain(t *testing.T) {
 		old.Offset, old.LastEpoch = 1, 1
 		site.gateways[A].Partition.alter.retryAt = site.now + 1 // delays the request until B has restarted
 		site.respond(A, B, old)
-		site.gateways[B].log.restart(0)
+		site.gateways[B].log.reset(0)
 		site.start(B)
 		site.notify(A, B)
 		site.now += 2
@@ -210,7 +210,7 @@ func TestLeaderResignsAfterJournalFailure(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.elect(A, allGateways, allGateways...)
 	site.append(A)
-	site.gateways[A].log.cut(0)
+	site.gateways[A].log.truncate(0)
 	if fx := site.gateways[A].Failed(site.now); !fx.Resigned {
 		t.Fatal("A does not resign")
 	}
@@ -231,7 +231,7 @@ func TestMinInsyncComesWithTheISR(t *testing.T) {
 	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
 	site.write(A, 1)
 	leader, oldImage := site.gateways[A], site.state.Clone()
-	site.now += 2 * ReplicaLagMaxDefault
+	site.now += 2 * DefaultMaxReplicaLag
 	response := site.grant(A)
 	response.MinInsync = 2
 	leader.Altered(site.now, leader.requestedISR, response, nil)

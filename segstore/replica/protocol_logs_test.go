@@ -51,7 +51,7 @@ func TestSyncFromBeforeTruncation(t *testing.T) {
 		if err := site.gateways[B].AdmitTruncation(&s); err != nil {
 			return err.Error()
 		}
-		site.gateways[B].log.cut(s.Offset)
+		site.gateways[B].log.truncate(s.Offset)
 		site.gateways[B].log.stale = 2 // until the truncation is on disk
 		site.state.Unclean++
 		site.elect(B, []metadata.NodeID{B}, B)
@@ -61,7 +61,7 @@ func TestSyncFromBeforeTruncation(t *testing.T) {
 			return fmt.Sprintf("high watermark of B: %d, want 1: the new record is not synced", hw)
 		}
 		site.gateways[B].log.stale = -1
-		site.handleEffects(B, site.gateways[B].Truncated(s.Offset))
+		site.handleEffects(B, site.gateways[B].TruncationSynced(s.Offset))
 		site.sync(B)
 		if hw := site.gateways[B].HighWatermark(); hw != 2 {
 			return fmt.Sprintf("high watermark of B: %d, want 2: both records are synced", hw)
@@ -80,7 +80,7 @@ func TestLateTruncationIsRejected(t *testing.T) {
 		late := site.gateways[B].Fetched(site.now, r, &a)
 		site.handleResponse(B, r, a) // applies the same truncation
 		site.follow(A, B)
-		site.carryOut(B, &late)
+		site.applyStep(B, &late)
 		if end := site.gateways[B].log.UnsyncedOffset(); end != 3 {
 			return fmt.Sprintf("the log of B ends at %d, want 3: B has acknowledged 3 records", end)
 		}
@@ -90,13 +90,13 @@ func TestLateTruncationIsRejected(t *testing.T) {
 
 // KAFKA-9491, KAFKA-7414: retention on leader A has deleted the records that follower B needs next. B resets
 // its log to A's start offset and moves its high watermark there too.
-func TestFollowerBehindRetentionRestarts(t *testing.T) {
-	testRule(t, WithoutRestartTogether, func(site *manualSite) string {
+func TestFollowerBehindRetentionIsReset(t *testing.T) {
+	testRule(t, WithoutAtomicReset, func(site *manualSite) string {
 		site.elect(A, []metadata.NodeID{A, C}, allGateways...)
 		site.replicate(4, A, C)
 		site.gateways[A].log.expire(3)
 		s := site.fetch(A, B)
-		if !s.Restart || s.Offset != 3 {
+		if !s.Reset || s.Offset != 3 {
 			return fmt.Sprintf("step %+v, want a reset to 3", s)
 		}
 		g := site.gateways[B]
@@ -112,11 +112,11 @@ func TestFollowerBehindRetentionRestarts(t *testing.T) {
 }
 
 // Follower B's empty log starts beyond the leader's end. B resets it to the leader's start offset.
-func TestEmptyLogBehindLeadersEndRestarts(t *testing.T) {
+func TestEmptyLogBeyondLeaderEndIsReset(t *testing.T) {
 	site := newManualSite(t, 0)
 	site.elect(A, []metadata.NodeID{A, C}, allGateways...)
 	site.replicate(2, A, C)
-	site.gateways[B].log.restart(7)
+	site.gateways[B].log.reset(7)
 	site.state.Unclean++
 	site.start(B)
 	site.notify(A, B)
@@ -125,7 +125,7 @@ func TestEmptyLogBehindLeadersEndRestarts(t *testing.T) {
 }
 
 // Requests and responses are duplicated and delayed. The logs must stay identical.
-func TestRepeatedRespondsAndRequests(t *testing.T) {
+func TestDuplicatedRequestsAndResponses(t *testing.T) {
 	testRule(t, WithoutPositionCheck, func(site *manualSite) string {
 		diverge(site)
 		r := site.request(B)
@@ -204,7 +204,7 @@ func TestDrainWaitsForAdmittedBatch(t *testing.T) {
 	if err != nil || g.LeaderEpoch() == epoch || g.hasEarlierEpochs() {
 		t.Fatalf("error %v, epochs %d and %d, may drain: %v; want a new epoch in which A may not drain yet", err, epoch, g.LeaderEpoch(), g.hasEarlierEpochs())
 	}
-	g.log.place(b, epoch)
+	g.log.appendBatch(b, epoch)
 	if !g.hasEarlierEpochs() {
 		t.Error("A may not drain after the batch was appended")
 	}
@@ -244,7 +244,7 @@ func TestFollowerThatLostRecordsLeavesISR(t *testing.T) {
 	site.elect(A, allGateways, allGateways...)
 	site.replicate(3, A, B, C)
 	site.storeHighWatermark(B)
-	site.gateways[B].log.cut(1)
+	site.gateways[B].log.truncate(1)
 	site.start(B)
 	if hw := site.gateways[B].HighWatermark(); hw != 1 {
 		t.Fatalf("the high watermark is %d, want 1", hw)

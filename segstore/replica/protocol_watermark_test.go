@@ -2,7 +2,7 @@ package replica
 
 import "testing"
 
-func TestWatermark(t *testing.T) {
+func TestNextHighWatermark(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		now      int64
@@ -16,7 +16,7 @@ func TestWatermark(t *testing.T) {
 		{"unknown end", 3, []int64{9, -1}, 2, 2, 3},
 		{"too few in sync", 3, []int64{9}, 1, 2, 3},
 	} {
-		if got := watermark(c.now, c.ends, c.isr, c.min); got != c.want {
+		if got := nextHighWatermark(c.now, c.ends, c.isr, c.min); got != c.want {
 			t.Errorf("%s: high watermark %d, want %d", c.name, got, c.want)
 		}
 	}

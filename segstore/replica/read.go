@@ -17,18 +17,18 @@ type ReadRequest struct {
 	Session    FetchSession
 	MaxWait    time.Duration // how long the server may wait for changes before it responds
 	MaxBytes   int           // limit across all partitions; the first batch is sent even if it is larger
-	Partitions []ReadFrom
+	Partitions []ReadPartition
 }
 
-// ReadFrom is the per-partition part of a [ReadRequest].
-type ReadFrom struct {
+// ReadPartition is the per-partition part of a [ReadRequest].
+type ReadPartition struct {
 	Partition     metadata.PartitionID
 	Offset        int64
 	HighWatermark int64 // the reader's high watermark, or -1 if unknown; a higher one counts as a change
 	MaxBytes      int   // limit for the records; 0 requests only the high watermark
 }
 
-func (f ReadFrom) partition() metadata.PartitionID { return f.Partition }
+func (f ReadPartition) partition() metadata.PartitionID { return f.Partition }
 
 // ReadResponse contains those partitions of the session that have changed.
 type ReadResponse struct {
@@ -45,7 +45,7 @@ type ReadResult struct {
 	Records       []byte // whole batches; the first contains the requested offset
 	Resume        int64  // set with ErrCorrupt
 
-	End metadata.LogEnd // see RecallResponse; only Offset is set, and only if the reader's high watermark is unknown
+	End metadata.LogEnd // see RepairFetchResponse; only Offset is set, and only if the reader's high watermark is unknown
 }
 
 // Read serves a request from the local replicas. It returns as soon as one of the partitions has changed, or
@@ -53,53 +53,53 @@ type ReadResult struct {
 // is no usable local replica, and [ErrOffsetOutOfRange], [ErrCorrupt] or [ErrJournal] if the log cannot be
 // read.
 func (m *Manager) Read(ctx context.Context, r *ReadRequest) *ReadResponse {
-	a := &ReadResponse{}
+	resp := &ReadResponse{}
 	if !m.isRunning() {
 		for _, f := range r.Partitions {
-			a.Partitions = append(a.Partitions, ReadResult{Partition: f.Partition, Err: ErrUnknownPartition})
+			resp.Partitions = append(resp.Partitions, ReadResult{Partition: f.Partition, Err: ErrUnknownPartition})
 		}
-		return a
+		return resp
 	}
-	left := min(r.MaxBytes, MaxFetchBytes)
-	check := func(f ReadFrom, _ bool) (ReadResult, urgency) {
-		x, changed := m.readFrom(&f, left)
+	remaining := min(r.MaxBytes, MaxFetchBytes)
+	check := func(f ReadPartition, _ bool) (ReadResult, urgency) {
+		result, changed := m.readPartition(&f, remaining)
 		if !changed {
-			return x, unchanged
+			return result, unchanged
 		}
-		left -= len(x.Records)
-		return x, atOnce
+		remaining -= len(result.Records)
+		return result, sendNow
 	}
-	a.Partitions, a.SessionID = serve(ctx, m, &m.reads, r.Node, r.Session, r.Partitions, r.MaxWait, check)
-	return a
+	resp.Partitions, resp.SessionID = serve(ctx, m, &m.reads, r.Node, r.Session, r.Partitions, r.MaxWait, check)
+	return resp
 }
 
-// readFrom returns the response for one partition, limiting its records to the given number of bytes.
-func (m *Manager) readFrom(f *ReadFrom, left int) (x ReadResult, changed bool) {
-	x.Partition = f.Partition
+// readPartition returns the response for one partition, limiting its records to the given number of bytes.
+func (m *Manager) readPartition(f *ReadPartition, remaining int) (result ReadResult, changed bool) {
+	result.Partition = f.Partition
 	l := m.local(f.Partition)
 	if l == nil || !l.isReadable() {
-		x.Err = ErrUnknownPartition
-		return x, true
+		result.Err = ErrUnknownPartition
+		return result, true
 	}
-	x.LogStart, x.HighWatermark = l.log.StartOffset(), l.log.HighWatermark()
+	result.LogStart, result.HighWatermark = l.log.StartOffset(), l.log.HighWatermark()
 	if f.HighWatermark < 0 {
-		x.End.Offset = l.log.EndOffset()
+		result.End.Offset = l.log.EndOffset()
 	}
-	if x.HighWatermark <= f.HighWatermark {
-		return x, false
+	if result.HighWatermark <= f.HighWatermark {
+		return result, false
 	}
-	left = min(left, f.MaxBytes)
-	if left <= 0 {
-		return x, true
+	remaining = min(remaining, f.MaxBytes)
+	if remaining <= 0 {
+		return result, true
 	}
 	var err error
-	if x.Records, err = m.ReadCommitted(l.log, f.Offset, nil, left); err != nil {
-		x.Err = readRejection(err)
+	if result.Records, err = m.ReadCommitted(l.log, f.Offset, nil, remaining); err != nil {
+		result.Err = toPeerReadError(err)
 		if lost := (*segstore.CorruptError)(nil); errors.As(err, &lost) {
-			x.Resume = lost.LastOffset + 1
+			result.Resume = lost.LastOffset + 1
 		}
 	}
-	return x, true
+	return result, true
 }
 
 // Readable returns the log of the local replica and whether it is in sync. The log is nil if this gateway has
@@ -117,14 +117,14 @@ func (m *Manager) Readable(id metadata.PartitionID) (log *segstore.Log, inSync b
 // replicas, so a [*segstore.CorruptError] means that no replica has them.
 func (m *Manager) ReadCommitted(log *segstore.Log, offset int64, buf []byte, maxSize int) ([]byte, error) {
 	out, err := log.ReadPaced(offset, buf, maxSize)
-	if lost, ok := errors.AsType[*segstore.CorruptError](err); ok && m.repairer.Repair(log.Partition(), lost.FirstOffset, lost.LastOffset) != repair.Nowhere {
+	if lost, ok := errors.AsType[*segstore.CorruptError](err); ok && m.repairer.Repair(log.Partition(), lost.FirstOffset, lost.LastOffset) != repair.Unrecoverable {
 		return out, fmt.Errorf("the local disk lost records that have not been repaired yet: %v", err) // %v so that the result is not a CorruptError
 	}
 	return out, err
 }
 
 // isReadable reports whether the replica is assigned to this gateway and working.
-func (l *local) isReadable() bool {
+func (l *localReplica) isReadable() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.p.HasReplica() && !l.closed && !l.broken

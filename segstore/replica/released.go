@@ -13,7 +13,7 @@ import (
 
 // releasedSource returns the gateway from which this replica takes its released offset. It returns NoNode if
 // the partition has no leader or is not assigned to this gateway. l.mu must be held.
-func (l *local) releasedSource() metadata.NodeID {
+func (l *localReplica) releasedSource() metadata.NodeID {
 	switch self := l.p.opt.Self; {
 	case l.p.Leader() == metadata.NoNode:
 		return metadata.NoNode
@@ -24,7 +24,7 @@ func (l *local) releasedSource() metadata.NodeID {
 }
 
 // setDrainer records the partition's drainer from the site's metadata. l.mu must be held.
-func (l *local) setDrainer(n metadata.NodeID) {
+func (l *localReplica) setDrainer(n metadata.NodeID) {
 	l.drainer = n
 	if l.releasedSource() != l.p.opt.Self {
 		l.log.ForgetCursor()
@@ -33,7 +33,7 @@ func (l *local) setDrainer(n metadata.NodeID) {
 
 // learnReleased applies a released offset received from another gateway, if that gateway is this replica's
 // source. l.mu must be held.
-func (l *local) learnReleased(from metadata.NodeID, offset int64) {
+func (l *localReplica) learnReleased(from metadata.NodeID, offset int64) {
 	if from == l.releasedSource() {
 		moveReleased(l.log, min(offset, l.log.EndOffset()))
 	}

@@ -43,17 +43,17 @@ func TestFollowerDrainsWhenItHasEarlierEpochs(t *testing.T) {
 		site.awaitEqualLogs(testPartition, 10)
 		previous := site.leader(testPartition)
 		next, drainer := site.others(previous)[0], site.others(previous)[1]
-		drainer.flash.blockSyncs.Store(true)
+		drainer.disk.blockSyncs.Store(true)
 		for range 2 { // the drainer is still writing the first batch when the second arrives
 			previous.m.Deliver([]*Append{{Partition: testPartition, Batch: d.batch(t, 10), Acks: metadata.AcksAll, Done: func(*Append) {}}})
-			time.Sleep(2 * maxRoundWait)
+			time.Sleep(2 * maxGroupCommitWait)
 		}
 		site.change(metadata.Change{Elect: &metadata.Elect{Partition: testPartition, Node: next.node, PartitionEpoch: site.state(testPartition).PartitionEpoch}})
 		site.change(metadata.Change{AssignDrain: &metadata.AssignDrain{Partition: testPartition, Node: drainer.node}})
 		if _, drains := drainer.m.Drains(testPartition); drains {
 			t.Error("the follower drains while it lacks records from the previous epoch")
 		}
-		close(drainer.flash.unblock)
+		close(drainer.disk.unblock)
 		time.Sleep(time.Second)
 		if _, drains := drainer.m.Drains(testPartition); !drains || drainer.store.Log(testPartition).EndOffset() != 30 {
 			t.Errorf("the follower drains: %v, with %d of 30 records", drains, drainer.store.Log(testPartition).EndOffset())

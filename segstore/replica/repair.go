@@ -33,15 +33,15 @@ func (s repairSite) Logs() map[metadata.PartitionID]*segstore.Log {
 	return logs
 }
 
-func (s repairSite) Recall(ctx context.Context, from metadata.NodeID, p metadata.PartitionID, offset int64, maxBytes int) (repair.Response, error) {
-	a, err := s.cfg.Peers.Recall(ctx, s.Image().Members[from], &RecallRequest{Partition: p, Offset: offset, MaxBytes: maxBytes})
+func (s repairSite) RepairFetch(ctx context.Context, from metadata.NodeID, p metadata.PartitionID, offset int64, maxBytes int) (repair.Response, error) {
+	resp, err := s.cfg.Peers.RepairFetch(ctx, s.Image().Members[from], &RepairFetchRequest{Partition: p, Offset: offset, MaxBytes: maxBytes})
 	switch {
 	case err != nil:
 		return repair.Response{}, err
-	case errors.Is(a.Err, ErrOffsetOutOfRange), errors.Is(a.Err, ErrCorrupt):
-		return repair.Response{Lacks: true, Resume: a.Resume}, nil
+	case errors.Is(resp.Err, ErrOffsetOutOfRange), errors.Is(resp.Err, ErrCorrupt):
+		return repair.Response{Missing: true, Resume: resp.Resume}, nil
 	}
-	return repair.Response{Records: a.Records, Err: a.Err}, nil
+	return repair.Response{Records: resp.Records, Err: resp.Err}, nil
 }
 
 func (s repairSite) Repaired(p metadata.PartitionID, first, next int64) {
@@ -52,7 +52,7 @@ func (s repairSite) Repaired(p metadata.PartitionID, first, next int64) {
 
 // startRepair starts fetching missing records if the replica is marked as incomplete. If the manager has
 // already stopped, they are fetched after the next restart.
-func (l *local) startRepair() {
+func (l *localReplica) startRepair() {
 	l.mu.Lock()
 	start := l.mustRepair
 	if start {
@@ -64,23 +64,23 @@ func (l *local) startRepair() {
 	}
 }
 
-func (l *local) endRepair() {
+func (l *localReplica) endRepair() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.repairUntil = 0
 }
 
-// RecallRequest asks for records that the requesting gateway's disk has lost. Any replica can serve it, not
+// RepairFetchRequest asks for records that the requesting gateway's disk has lost. Any replica can serve it, not
 // just the leader.
-type RecallRequest struct {
+type RepairFetchRequest struct {
 	Partition metadata.PartitionID
 	Offset    int64
 	MaxBytes  int // limit for the records; the first batch is sent even if it is larger
 }
 
-// RecallResponse contains the requested records. If Err is [ErrOffsetOutOfRange] or [ErrCorrupt], the replica
+// RepairFetchResponse contains the requested records. If Err is [ErrOffsetOutOfRange] or [ErrCorrupt], the replica
 // does not have the first record. After any other error it may still have it.
-type RecallResponse struct {
+type RepairFetchResponse struct {
 	Err     error
 	Records []byte // whole batches; the first contains the requested offset
 	Resume  int64  // the next offset that the replica has, or 0 if there is none
@@ -88,39 +88,39 @@ type RecallResponse struct {
 	End metadata.LogEnd // the replica's synced end; set only if the requested offset is at or beyond it
 }
 
-// Recall returns synced records to a gateway that has lost them. The records need not be committed and this
+// RepairFetch returns synced records to a gateway that has lost them. The records need not be committed and this
 // gateway need not be the leader, because a leader epoch and an offset identify a batch uniquely and the
 // requester checks both.
-func (m *Manager) Recall(r *RecallRequest) *RecallResponse {
+func (m *Manager) RepairFetch(r *RepairFetchRequest) *RepairFetchResponse {
 	l := m.local(r.Partition)
 	if l == nil { // this gateway may not know yet that it has a replica
-		return &RecallResponse{Err: ErrNoLeader}
+		return &RepairFetchResponse{Err: ErrNoLeader}
 	}
 	if end := l.log.EndOffset(); r.Offset >= end {
-		return &RecallResponse{Err: ErrOffsetOutOfRange, End: metadata.LogEnd{Epoch: epochBefore(l.log, end), Offset: end}}
+		return &RepairFetchResponse{Err: ErrOffsetOutOfRange, End: metadata.LogEnd{Epoch: epochBefore(l.log, end), Offset: end}}
 	}
 	raw, err := l.log.ReadUnsynced(r.Offset, nil, max(0, min(r.MaxBytes, MaxFetchBytes)))
 	if err == nil {
-		return &RecallResponse{Records: raw}
+		return &RepairFetchResponse{Records: raw}
 	}
-	a := &RecallResponse{Err: readRejection(err)}
+	resp := &RepairFetchResponse{Err: toPeerReadError(err)}
 	if c := (*segstore.CorruptError)(nil); errors.As(err, &c) {
-		a.Resume = c.LastOffset + 1
+		resp.Resume = c.LastOffset + 1
 	} else if start := l.log.StartOffset(); start > r.Offset {
-		a.Resume = start
+		resp.Resume = start
 	}
-	return a
+	return resp
 }
 
 // LogEnd returns the end of a partition's replica on the given gateway, which may be this one. It returns
 // [ErrUnreachable] if the gateway does not respond, and [ErrNoLeader] if the gateway has not opened its
 // replica yet.
-func (m *Manager) LogEnd(ctx context.Context, of metadata.NodeID, id metadata.PartitionID) (end metadata.LogEnd, err error) {
-	request := &RecallRequest{Partition: id, Offset: math.MaxInt64}
-	var response *RecallResponse
-	if self, _ := m.Self(); of == self {
-		response = m.Recall(request)
-	} else if response, err = m.cfg.Peers.Recall(ctx, m.Image().Members[of], request); err != nil {
+func (m *Manager) LogEnd(ctx context.Context, node metadata.NodeID, id metadata.PartitionID) (end metadata.LogEnd, err error) {
+	request := &RepairFetchRequest{Partition: id, Offset: math.MaxInt64}
+	var response *RepairFetchResponse
+	if self, _ := m.Self(); node == self {
+		response = m.RepairFetch(request)
+	} else if response, err = m.cfg.Peers.RepairFetch(ctx, m.Image().Members[node], request); err != nil {
 		return end, err
 	}
 	if !errors.Is(response.Err, ErrOffsetOutOfRange) {
@@ -132,56 +132,56 @@ func (m *Manager) LogEnd(ctx context.Context, of metadata.NodeID, id metadata.Pa
 // rejectRead fills in the response for a follower whose next records cannot be read. Normally the records are
 // repaired from another replica while the follower retries. If no replica has them, the leader responds as if
 // its log started after them, so that the follower resets to that offset instead of waiting forever.
-func (l *local) rejectRead(fp *FetchPartition, response *FetchedPartition, err error) {
-	response.Err = readRejection(err)
+func (l *localReplica) rejectRead(fp *FetchPartition, response *FetchedPartition, err error) {
+	response.Err = toPeerReadError(err)
 	c := (*segstore.CorruptError)(nil)
-	if !errors.As(err, &c) || l.m.repairer.Repair(l.id, c.FirstOffset, c.LastOffset) != repair.Nowhere {
+	if !errors.As(err, &c) || l.m.repairer.Repair(l.id, c.FirstOffset, c.LastOffset) != repair.Unrecoverable {
 		return
 	}
-	if next := c.LastOffset + 1; l.mayRestart(fp, response, next) {
+	if next := c.LastOffset + 1; l.mayReset(fp, response, next) {
 		response.Err, response.LogStart = ErrOffsetOutOfRange, next
 	} else if next > fp.Offset {
-		l.noteStarved(c)
+		l.recordStarved(c)
 	}
 }
 
-// mayRestart reports whether a follower may reset its log to next. Doing so discards its records below next,
+// mayReset reports whether a follower may reset its log to next. Doing so discards its records below next,
 // of which it may hold the last copy, so either its log must be empty or those records must have been
 // drained. They must also be committed, since next becomes the follower's high watermark.
-func (l *local) mayRestart(fp *FetchPartition, response *FetchedPartition, next int64) bool {
+func (l *localReplica) mayReset(fp *FetchPartition, response *FetchedPartition, next int64) bool {
 	empty := fp.LastEpoch < 0
 	inRange := next > fp.Offset && next <= response.HighWatermark
 	return inRange && (empty || next <= l.log.Released())
 }
 
-// Starved is a range of records that no replica has, and that a follower is blocked on.
-type Starved struct {
+// StarvedRange is a range of records that no replica has, and that a follower is blocked on.
+type StarvedRange struct {
 	First int64 `json:"first"`
 	Last  int64 `json:"last"`
 }
 
-// starvedKept is how long a follower is considered blocked after its last request. A blocked follower retries
+// starvedTTL is how long a follower is considered blocked after its last request. A blocked follower retries
 // within maxFetchRetry.
-const starvedKept = 10 * time.Second
+const starvedTTL = 10 * time.Second
 
-// starving returns the range that a follower is currently blocked on, or nil if there is none. l.mu must be
+// starvedRange returns the range that a follower is currently blocked on, or nil if there is none. l.mu must be
 // held.
-func (l *local) starving() *Starved {
-	if l.starvedAt == 0 || l.m.now()-l.starvedAt > starvedKept {
+func (l *localReplica) starvedRange() *StarvedRange {
+	if l.starvedAt == 0 || l.m.now()-l.starvedAt > starvedTTL {
 		return nil
 	}
 	s := l.starved
 	return &s
 }
 
-// noteStarved records that a follower is blocked on lost records. Each range is logged once.
-func (l *local) noteStarved(c *segstore.CorruptError) {
-	now := Starved{c.FirstOffset, c.LastOffset}
+// recordStarved records that a follower is blocked on lost records. Each range is logged once.
+func (l *localReplica) recordStarved(c *segstore.CorruptError) {
+	current := StarvedRange{c.FirstOffset, c.LastOffset}
 	l.mu.Lock()
-	isNew := l.starvedAt == 0 || l.starved.First != now.First
-	l.starved, l.starvedAt = now, l.m.now()
+	newRange := l.starvedAt == 0 || l.starved.First != current.First
+	l.starved, l.starvedAt = current, l.m.now()
 	l.mu.Unlock()
-	if isNew {
+	if newRange {
 		l.m.log.Error("a follower needs records that the local disk lost and no other replica has; it stays out of sync until all earlier records are committed and drained, and then skips the lost ones: check that an uplink is working and that enough gateways are in sync",
 			"partition", l.id, "first", c.FirstOffset, "last", c.LastOffset, "drained", l.log.Released())
 	}

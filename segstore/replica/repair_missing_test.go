@@ -26,7 +26,7 @@ func (g *fakeGateway) awaitRepaired(records int64) {
 // no response.
 func restartDamaged(t *testing.T, pick func(*fakeSite) *fakeGateway) (site *fakeSite, g *fakeGateway, want []byte) {
 	site, sent := newFilledSite(t, 3, 1, 2, 30)
-	site.setNoRecalls(true)
+	site.setNoRepairFetches(true)
 	g = pick(site)
 	want = g.readAll()
 	g.fail()
@@ -48,7 +48,7 @@ func TestRepairAllBeforeInSync(t *testing.T) {
 			if site.isInSync(g) {
 				t.Fatal("the replica is in sync, but lacks records")
 			}
-			site.setNoRecalls(false)
+			site.setNoRepairFetches(false)
 			site.awaitInSync(g)
 			g.wantRepaired(20)
 			site.awaitEqualLogs(testPartition, 300)
@@ -75,7 +75,7 @@ func TestRepairAllContinuesAfterRestart(t *testing.T) {
 		if site.isInSync(g) {
 			t.Fatal("the replica is in sync, but lacks records")
 		}
-		site.setNoRecalls(false)
+		site.setNoRepairFetches(false)
 		site.awaitInSync(g)
 		g.wantLog(want)
 	})
@@ -83,7 +83,7 @@ func TestRepairAllContinuesAfterRestart(t *testing.T) {
 
 // If the lost records cannot be fetched within maxRepairWait, the replica follows its leader anyway and
 // fetches them later.
-func TestReplicaFollowsAfterRepairWaitMax(t *testing.T) {
+func TestReplicaFollowsAfterMaxRepairWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, g, want := restartDamaged(t, (*fakeSite).follower)
 		g.awaitBlocked()
@@ -91,7 +91,7 @@ func TestReplicaFollowsAfterRepairWaitMax(t *testing.T) {
 		if g.m.Stats().Repaired != 0 {
 			t.Fatal("records were repaired before maxRepairWait, want none")
 		}
-		site.setNoRecalls(false)
+		site.setNoRepairFetches(false)
 		g.awaitRepaired(20)
 		site.awaitEqualLogs(testPartition, 300)
 		g.wantLog(want)

@@ -36,7 +36,7 @@ func newDamagedSite(t *testing.T) *damagedSite {
 	site.fill(others, 10)
 	site.end = 240
 	site.awaitEqualLogs(testPartition, site.end)
-	site.setNoRecalls(true)
+	site.setNoRepairFetches(true)
 	site.g = site.leader(testPartition)
 	site.other = site.others(site.g)[0]
 	site.g.killWithCheckpoint(checkpoint{}.encode())
@@ -81,7 +81,7 @@ func (site *damagedSite) wantNoDuplicates() {
 func TestRepairedBatchesAreNotStoredTwice(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newDamagedSite(t)
-		site.setNoRecalls(false)
+		site.setNoRepairFetches(false)
 		site.makeLeader()
 		site.wantNoDuplicates()
 	})
@@ -92,7 +92,7 @@ func TestBatchesRepairedByLeaderAreNotStoredTwice(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newDamagedSite(t)
 		site.makeLeader()
-		site.setNoRecalls(false)
+		site.setNoRepairFetches(false)
 		site.other.start()
 		site.g.awaitRepaired(20)
 		site.awaitLead()
@@ -115,7 +115,7 @@ func TestRepairedBatchesAfterCrashAreNotStoredTwice(t *testing.T) {
 		if f, err := loadCheckpoint(site.g.store.State(), testPartition); err != nil || f.HighWatermark != site.end {
 			t.Fatalf("stored high watermark %d, want %d; %v", f.HighWatermark, site.end, err)
 		}
-		site.setNoRecalls(false)
+		site.setNoRepairFetches(false)
 		site.g.awaitRepaired(20)
 		site.g.killWithCheckpoint(old)
 		site.fence(site.g)
@@ -127,7 +127,7 @@ func TestRepairedBatchesAfterCrashAreNotStoredTwice(t *testing.T) {
 
 // The log is truncated while lost batches are being repaired. Batches beyond the truncation point must not be
 // added to the producer table.
-func TestRepairedBatchesBehindTruncation(t *testing.T) {
+func TestRepairedBatchesBeyondTruncation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site := newFakeSite(t, 1, 1, 1)
 		d := &fakeProducer{id: gatewayIDBit + 7}

@@ -24,7 +24,7 @@ func (g *fakeGateway) wantBounds(start, end int64) {
 
 // The leader has lost the first records of its log, and no other replica has them. A follower with an empty
 // disk gets the remaining records.
-func TestFollowerStartsBehindLostRecords(t *testing.T) {
+func TestFollowerStartsAfterLostRecords(t *testing.T) {
 	for name, restarted := range map[string]bool{"leader keeps running": false, "leader restarts": true} {
 		t.Run(name, inBubble(func(t *testing.T) {
 			site := newFakeSite(t, 2, 2, 1)
@@ -67,7 +67,7 @@ func TestFollowerWaitsForDrainBeforeLostRecords(t *testing.T) {
 		fresh.startEmpty()
 		await.True(t, func() bool {
 			s := lead.m.Views()[0].Starved
-			return s != nil && *s == Starved{70, 79}
+			return s != nil && *s == StarvedRange{70, 79}
 		}, "the leader to report that a follower is blocked")
 		time.Sleep(3 * tickInterval) // enough time for the follower to reset its log
 		if start, end := fresh.bounds(); start != 0 || end != 70 || site.isInSync(fresh) {

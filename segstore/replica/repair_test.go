@@ -23,7 +23,7 @@ func (g *fakeGateway) awaitRepair(first, last int64) (result repair.State) {
 	g.site.t.Helper()
 	await.True(g.site.t, func() bool {
 		result = g.m.repairer.Repair(testPartition, first, last)
-		return result != repair.Underway
+		return result != repair.InProgress
 	}, "the result of repairing offsets %d to %d", first, last)
 	return result
 }
@@ -49,7 +49,7 @@ func (g *fakeGateway) wantRead(want []byte, wantLost int64) {
 		c := (*segstore.CorruptError)(nil)
 		switch {
 		case errors.As(err, &c):
-			if g.awaitRepair(c.FirstOffset, c.LastOffset) == repair.Nowhere {
+			if g.awaitRepair(c.FirstOffset, c.LastOffset) == repair.Unrecoverable {
 				lost += c.LastOffset + 1 - at
 				at = c.LastOffset + 1
 			}
@@ -114,7 +114,7 @@ func TestRepairFromSeveralReplicas(t *testing.T) {
 		if got := g.awaitRepair(80, 109); got != repair.Repaired { // because part of the range is repaired
 			t.Errorf("offsets 80 to 109: %d, want Repaired", got)
 		}
-		if got := g.awaitRepair(80, 89); got != repair.Nowhere {
+		if got := g.awaitRepair(80, 89); got != repair.Unrecoverable {
 			t.Errorf("offsets 80 to 89: %d, want Unrecoverable", got)
 		}
 	})
@@ -145,14 +145,14 @@ func TestRepairWaitsForUnreachableReplica(t *testing.T) {
 func (site *fakeSite) awaitNeeds(g, other *fakeGateway, first int64) {
 	site.t.Helper()
 	await.True(site.t, func() bool {
-		if got := g.m.repairer.Repair(testPartition, first, first+9); got != repair.Underway {
+		if got := g.m.repairer.Repair(testPartition, first, first+9); got != repair.InProgress {
 			site.t.Fatalf("Repair: %d, want InProgress while the other replica is not responding", got)
 		}
 		waits := g.m.repairer.Pending()
-		if len(waits) != 1 || len(waits[0].Awaits) != 1 {
+		if len(waits) != 1 || len(waits[0].WaitingFor) != 1 {
 			return false
 		}
-		if s := waits[0]; s.Awaits[0] != other.node || s.First != first || s.Last != first+9 || s.Reason == "" {
+		if s := waits[0]; s.WaitingFor[0] != other.node || s.First != first || s.Last != first+9 || s.Reason == "" {
 			site.t.Fatalf("status %+v, want offsets %d to %d, gateway %d and a reason", s, first, first+9, other.node)
 		}
 		return true
@@ -165,7 +165,7 @@ func TestRepairWithoutOtherReplica(t *testing.T) {
 		site, sent := newFilledSite(t, 1, 1, 1, 3)
 		g := site.gateways[0]
 		g.damage(sent[1])
-		if got := g.m.repairer.Repair(testPartition, 10, 19); got != repair.Nowhere {
+		if got := g.m.repairer.Repair(testPartition, 10, 19); got != repair.Unrecoverable {
 			t.Errorf("Repair: %d, want Unrecoverable", got)
 		}
 		g.wantRead(nil, 10)
@@ -192,44 +192,44 @@ func TestEmptyFollowerGetsRepairedRecords(t *testing.T) {
 // wrongPeers returns the same response to every repair fetch.
 type wrongPeers struct {
 	Peers
-	response *RecallResponse
+	response *RepairFetchResponse
 }
 
-func (p *wrongPeers) Recall(context.Context, metadata.Member, *RecallRequest) (*RecallResponse, error) {
+func (p *wrongPeers) RepairFetch(context.Context, metadata.Member, *RepairFetchRequest) (*RepairFetchResponse, error) {
 	return p.response, nil
 }
 
 // A replica sends records that cannot be verified as the lost ones. The status lists its gateway as
 // unverified rather than unreachable.
-func TestRepairReportsUnprovenRecords(t *testing.T) {
+func TestRepairReportsUnverifiedRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, sent := newFilledSite(t, 2, 1, 1, 4)
 		g := site.leader(testPartition)
 		other := site.others(g)[0]
 		g.damage(sent[1])
-		g.m.cfg.Peers = &wrongPeers{Peers: g.m.cfg.Peers, response: &RecallResponse{Records: bytes.Repeat([]byte{7}, 200)}}
+		g.m.cfg.Peers = &wrongPeers{Peers: g.m.cfg.Peers, response: &RepairFetchResponse{Records: bytes.Repeat([]byte{7}, 200)}}
 		s := g.awaitReason(10, 19)
-		if len(s.Awaits) != 0 || !slices.Equal(s.Unproven, []metadata.NodeID{other.node}) || !strings.Contains(s.Reason, "gateway g2") && !strings.Contains(s.Reason, "gateway g1") {
+		if len(s.WaitingFor) != 0 || !slices.Equal(s.Unverified, []metadata.NodeID{other.node}) || !strings.Contains(s.Reason, "gateway g2") && !strings.Contains(s.Reason, "gateway g1") {
 			t.Errorf("status %+v, want gateway %d only as unverified, with its name in the reason", s, other.node)
 		}
-		g.m.cfg.Peers = &wrongPeers{Peers: g.m.cfg.Peers, response: &RecallResponse{Err: ErrNoLeader}}
-		await.True(t, func() bool { s = g.awaitReason(10, 19); return len(s.Awaits) == 1 && len(s.Unproven) == 0 },
+		g.m.cfg.Peers = &wrongPeers{Peers: g.m.cfg.Peers, response: &RepairFetchResponse{Err: ErrNoLeader}}
+		await.True(t, func() bool { s = g.awaitReason(10, 19); return len(s.WaitingFor) == 1 && len(s.Unverified) == 0 },
 			"the status to list gateway %d as unreachable", other.node)
 	})
 }
 
 // The disk is full, so fetched records cannot be stored and are served from memory, one chunk at a time. They
 // are stored once there is free space again.
-func TestRepairWithFullFlash(t *testing.T) {
+func TestRepairWithFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, sent := newFilledSite(t, 2, 1, 1, 12)
 		g := site.leader(testPartition)
 		want := g.readAll()
 		g.damage(sent[1], sent[2], sent[5], sent[9])
-		g.flash.full.Store(true)
+		g.disk.full.Store(true)
 		g.wantRead(want, 0)
 		all := g.m.repairer.Pending()
-		if len(all) != 1 || len(all[0].Awaits)+len(all[0].Unproven) != 0 {
+		if len(all) != 1 || len(all[0].WaitingFor)+len(all[0].Unverified) != 0 {
 			t.Fatalf("status %+v, want one range that needs no other gateway", all)
 		}
 		for _, part := range []string{errFull.Error(), "from memory", "replace the disk, or free up space"} {
@@ -238,7 +238,7 @@ func TestRepairWithFullFlash(t *testing.T) {
 			}
 		}
 		g.wantRepaired(0)
-		g.flash.full.Store(false)
+		g.disk.full.Store(false)
 		await.True(t, func() bool { return len(g.m.repairer.Pending()) == 0 }, "the records to be stored, although no reader asks for them")
 		if st := g.store.Stats(); st.PatchedRecords != 10 || g.m.Stats().Repaired != 10 {
 			t.Errorf("%d patched and %d repaired records, want 10 of each", st.PatchedRecords, g.m.Stats().Repaired)
@@ -248,17 +248,17 @@ func TestRepairWithFullFlash(t *testing.T) {
 
 // The disk is full, and no replica has the first part of a lost range. That part is discarded, and the rest
 // is served from memory.
-func TestRepairPartOfRangeWithFullFlash(t *testing.T) {
+func TestRepairPartOfRangeWithFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, sent := newFilledSite(t, 2, 1, 1, 4)
 		g := site.leader(testPartition)
 		g.damage(sent[1], sent[2])
 		site.others(g)[0].damage(sent[1])
-		g.flash.full.Store(true)
+		g.disk.full.Store(true)
 		if got := g.awaitRepair(10, 29); got != repair.Repaired || !g.store.Log(testPartition).IsInMemory(20) {
 			t.Errorf("offsets 10 to 29: %d, in memory: %v; want Repaired and true", got, g.store.Log(testPartition).IsInMemory(20))
 		}
-		if got := g.m.repairer.Repair(testPartition, 10, 19); got != repair.Nowhere {
+		if got := g.m.repairer.Repair(testPartition, 10, 19); got != repair.Unrecoverable {
 			t.Errorf("offsets 10 to 19: %d, want Unrecoverable", got)
 		}
 	})
@@ -279,7 +279,7 @@ func TestRepairReadableRecords(t *testing.T) {
 func (g *fakeGateway) awaitReason(first, last int64) (s repair.Status) {
 	g.site.t.Helper()
 	await.True(g.site.t, func() bool {
-		if got := g.m.repairer.Repair(testPartition, first, last); got != repair.Underway {
+		if got := g.m.repairer.Repair(testPartition, first, last); got != repair.InProgress {
 			g.site.t.Fatalf("Repair: %d, want InProgress", got)
 		}
 		all := g.m.repairer.Pending()
@@ -301,17 +301,17 @@ func TestUnackedRecordsAreNotLost(t *testing.T) {
 		site.awaitEqualLogs(testPartition, 10)
 		leader := site.leader(testPartition)
 		for _, g := range site.others(leader) {
-			g.flash.blockSyncs.Store(true)
+			g.disk.blockSyncs.Store(true)
 		}
 		one := d.batch(t, 10)
 		leader.m.Deliver([]*Append{{Partition: testPartition, Batch: one, Acks: metadata.AcksAll, Done: func(*Append) {}}})
 		await.True(t, func() bool { return leader.store.Log(testPartition).EndOffset() == 20 }, "the leader's commit")
 		leader.damage(one)
-		if got := leader.awaitRepair(10, 19); got != repair.Nowhere {
+		if got := leader.awaitRepair(10, 19); got != repair.Unrecoverable {
 			t.Errorf("before the followers have the records: %d, want Unrecoverable", got)
 		}
 		for _, g := range site.others(leader) {
-			close(g.flash.unblock)
+			close(g.disk.unblock)
 		}
 		leader.awaitEnd(testPartition, 20)
 		if got := leader.awaitRepair(10, 19); got != repair.Repaired {
@@ -353,7 +353,7 @@ func TestUnreadableRecords(t *testing.T) {
 			g := site.gateways[0]
 			log := g.store.Log(testPartition)
 			await.True(t, func() bool { return log.HighWatermark() == 10 }, "the high watermark")
-			g.flash.badSegments.Store(true)
+			g.disk.badSegments.Store(true)
 			for range 60 {
 				if _, err := g.m.ReadCommitted(log, 0, nil, 1); errors.As(err, new(*segstore.CorruptError)) {
 					t.Fatalf("%d gateways: %v", gateways, err)
@@ -361,7 +361,7 @@ func TestUnreadableRecords(t *testing.T) {
 				time.Sleep(time.Second)
 			}
 			g.wantRepaired(int64(gateways-1) * 10)
-			g.flash.badSegments.Store(false)
+			g.disk.badSegments.Store(false)
 			if got := g.readAll(); len(got) != len(sent[0]) || len(g.store.Losses()) > 0 {
 				t.Errorf("%d gateways: %d bytes and the losses %v, want %d and none", gateways, len(got), g.store.Losses(), len(sent[0]))
 			}
@@ -371,13 +371,13 @@ func TestUnreadableRecords(t *testing.T) {
 
 // A gateway that does not know the partition, or temporarily cannot read it, must not report that it lacks
 // the records.
-func TestRecallOfUnknownOrUnreadableLog(t *testing.T) {
+func TestRepairFetchOfUnknownOrUnreadableLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, _ := newFilledSite(t, 1, 1, 1, 1)
 		g, fail := site.gateways[0], func() error { return syscall.EIO }
-		g.flash.beforeRead.Store(&fail)
+		g.disk.beforeRead.Store(&fail)
 		for p, want := range map[metadata.PartitionID]error{testPartition: ErrJournal, {Stream: "unknown"}: ErrNoLeader} {
-			if a := g.m.Recall(&RecallRequest{Partition: p, MaxBytes: 1}); a.Err != want {
+			if a := g.m.RepairFetch(&RepairFetchRequest{Partition: p, MaxBytes: 1}); a.Err != want {
 				t.Errorf("%s: got %v, want %v", p, a.Err, want)
 			}
 		}

@@ -13,7 +13,7 @@ const (
 	WithoutEpochStart                         // join the ISR on reaching only the high watermark (Kip320.tla)
 	WithoutMinISRWatermark                    // advance the high watermark with too few replicas in sync (before KIP-966)
 	WithoutTruncateFirst                      // advance the high watermark before truncating (KAFKA-14704)
-	WithoutRestartTogether                    // move the log start on a reset, but not the high watermark (KAFKA-9491)
+	WithoutAtomicReset                        // move the log start on a reset, but not the high watermark (KAFKA-9491)
 	WithoutSyncedEnd                          // count records that are written but not synced
 	WithoutPositionCheck                      // accept a response to an outdated request
 	WithoutTruncationCheck                    // apply stale truncations, and trust a sync that started before a truncation

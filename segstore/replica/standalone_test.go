@@ -17,26 +17,26 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// loneGateway is a standalone gateway.
-type loneGateway struct {
+// standaloneGateway is a standalone gateway.
+type standaloneGateway struct {
 	t      *testing.T
-	flash  *vfstest.PowerCut
+	disk   *vfstest.PowerCut
 	faults *vfstest.Faulty
 	store  *segstore.Store
 	s      *Manager
 	stop   func()
 }
 
-func newLoneGateway(t *testing.T) *loneGateway {
-	g := &loneGateway{t: t, flash: vfstest.NewPowerCut()}
+func newStandaloneGateway(t *testing.T) *standaloneGateway {
+	g := &standaloneGateway{t: t, disk: vfstest.NewPowerCut()}
 	g.openStore()
 	g.start()
 	t.Cleanup(func() { g.stop() })
 	return g
 }
 
-func (g *loneGateway) openStore() {
-	g.faults = vfstest.NewFaulty(g.flash)
+func (g *standaloneGateway) openStore() {
+	g.faults = vfstest.NewFaulty(g.disk)
 	store, err := segstore.Open(segstore.Config{Dir: "store", FS: g.faults, MaxBytes: 128 << 20,
 		Clock: segstore.Clock{Sleep: func(time.Duration) {}}}) // the store sleeps while holding a lock, which would stall virtual time
 	await.NoError(g.t, err)
@@ -44,9 +44,9 @@ func (g *loneGateway) openStore() {
 	await.NoError(g.t, g.store.PutStream(metadata.DefaultStreamConfig(testPartition.Stream)))
 }
 
-func (g *loneGateway) start() {
+func (g *standaloneGateway) start() {
 	q := standalone.New(standalone.Config{Streams: g.store.Streams(), Epoch: func(p metadata.PartitionID) int32 { return g.store.Log(p).Epoch() }})
-	g.s = NewManager(Config{Store: g.store, Controller: q, Alone: true})
+	g.s = NewManager(Config{Store: g.store, Controller: q, Standalone: true})
 	await.NoError(g.t, errors.Join(g.s.Registered(standalone.Node, standalone.Incarnation), g.s.Apply(q.Image())))
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
@@ -57,31 +57,31 @@ func (g *loneGateway) start() {
 }
 
 // cutPower simulates a power failure and restarts the gateway.
-func (g *loneGateway) cutPower(seed uint64) {
-	g.flash.CutAfter(0) // must come first, or a commit after Crash would be acknowledged and then lost
-	after := g.flash.Crash(seed, vfstest.Tear{Unsynced: vfstest.Mixed})
+func (g *standaloneGateway) cutPower(seed uint64) {
+	g.disk.CutAfter(0) // must come first, or a commit after Crash would be acknowledged and then lost
+	after := g.disk.Crash(seed, vfstest.Tear{Unsynced: vfstest.Mixed})
 	g.stop()
-	g.flash = after
+	g.disk = after
 	g.openStore()
 	g.start()
 }
 
 // deliver appends a batch and returns a channel for its result.
-func (g *loneGateway) deliver(one []byte) <-chan *Append {
+func (g *standaloneGateway) deliver(one []byte) <-chan *Append {
 	done := make(chan *Append, 1)
 	g.s.Deliver([]*Append{{Partition: testPartition, Batch: bytes.Clone(one), Acks: metadata.AcksAll, Done: func(a *Append) { done <- a }}})
 	return done
 }
 
-func (g *loneGateway) deliverOne(one []byte) *Append {
+func (g *standaloneGateway) deliverOne(one []byte) *Append {
 	return await.Value(g.t, g.deliver(one), "a response to a batch")
 }
 
 // A standalone gateway loses power while a client has up to five batches in flight. The client resends them,
 // and the log must contain every record exactly once, in order.
-func TestAloneStoresBatchesOnce(t *testing.T) {
+func TestStandaloneStoresBatchesOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := newLoneGateway(t)
+		g := newStandaloneGateway(t)
 		d, device := &fakeProducer{id: NewClientID()}, &fakeProducer{id: batch.NoProducer.ID}
 		for round := range 40 {
 			var batches [][]byte
@@ -121,8 +121,8 @@ func TestAloneStoresBatchesOnce(t *testing.T) {
 
 // Two writers send conditional batches for the same end offset. Only the first is stored, even if it is not
 // committed yet when the second arrives.
-func TestAloneChecksConditionalBatches(t *testing.T) {
-	g := newLoneGateway(t)
+func TestStandaloneChecksConditionalBatches(t *testing.T) {
+	g := newStandaloneGateway(t)
 	b := batch.NewBuilder(metadata.CodecNone)
 	_, appendErr := b.Append(&batch.Record{Value: []byte("order")})
 	one, err := b.AppendTo(nil, batch.Conditional)
@@ -141,9 +141,9 @@ func TestAloneChecksConditionalBatches(t *testing.T) {
 
 // After a client's last batch, other producers write more than is replayed at startup. The client must still
 // be in the stored producer table.
-func TestAloneStoresProducers(t *testing.T) {
+func TestStandaloneStoresProducers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := newLoneGateway(t)
+		g := newStandaloneGateway(t)
 		d := &fakeProducer{id: NewClientID()}
 		last := d.batch(t, 3)
 		if a := g.deliverOne(last); a.Err != nil || a.BaseOffset != 0 {
@@ -166,7 +166,7 @@ func TestAloneStoresProducers(t *testing.T) {
 }
 
 // fill stores twice as much data as is replayed at startup.
-func (g *loneGateway) fill(store func(large []byte) error) {
+func (g *standaloneGateway) fill(store func(large []byte) error) {
 	builder := batch.NewBuilder(metadata.CodecNone)
 	_, appendErr := builder.Append(&batch.Record{Value: make([]byte, metadata.MaxBatchBytes/2)})
 	large, err := builder.AppendTo(nil, batch.NoProducer)
@@ -178,9 +178,9 @@ func (g *loneGateway) fill(store func(large []byte) error) {
 
 // Version 0.9 wrote a backlog without a checkpoint. Only its tail is replayed at startup, and the client is
 // found there.
-func TestAloneReadsTailOfOldBacklog(t *testing.T) {
+func TestStandaloneReadsTailOfOldBacklog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := &loneGateway{t: t, flash: vfstest.NewPowerCut()}
+		g := &standaloneGateway{t: t, disk: vfstest.NewPowerCut()}
 		g.openStore()
 		commit := func(one []byte) error {
 			_, err := g.store.Commit(segstore.Entry{Log: g.store.Log(testPartition), Batch: bytes.Clone(one)})
@@ -201,10 +201,10 @@ func TestAloneReadsTailOfOldBacklog(t *testing.T) {
 
 // A commit that contains a client's batch and its retry fails, and their offsets are reused for device
 // records. Neither copy is acknowledged, and the next retry must not be treated as a duplicate.
-func TestAloneForgetsFailedBatch(t *testing.T) {
+func TestStandaloneForgetsFailedBatch(t *testing.T) {
 	for _, acks := range []metadata.Acks{metadata.AcksAll, metadata.AcksLeader} {
 		synctest.Test(t, func(t *testing.T) {
-			g := newLoneGateway(t)
+			g := newStandaloneGateway(t)
 			client, device := &fakeProducer{id: NewClientID()}, &fakeProducer{id: batch.NoProducer.ID}
 			g.deliverOne(client.batch(t, 1))
 			synctest.Wait()

@@ -39,7 +39,7 @@ func (p *Partition) Status() Status {
 	}
 	end := p.log.UnsyncedOffset()
 	for n, f := range p.followers {
-		s.Followers = append(s.Followers, FollowerStatus{Node: n, Lag: end - max(f.end, 0), CaughtUp: f.caughtUp, Incarnation: f.incarnation})
+		s.Followers = append(s.Followers, FollowerStatus{Node: n, Lag: end - max(f.end, 0), CaughtUp: f.lastCaughtUp, Incarnation: f.incarnation})
 	}
 	slices.SortFunc(s.Followers, func(a, b FollowerStatus) int { return int(a.Node) - int(b.Node) })
 	return s
@@ -52,7 +52,7 @@ func (p *Partition) HighWatermark() int64 { return p.hw }
 
 // Leader returns the current leader, or metadata.NoNode if the partition has none.
 func (p *Partition) Leader() metadata.NodeID {
-	if !p.known {
+	if !p.hasState {
 		return metadata.NoNode
 	}
 	return p.state.Leader
@@ -93,10 +93,10 @@ func (m *Manager) Stats() Stats {
 type View struct {
 	Partition metadata.PartitionID
 	Status
-	Truncated  int64    // number of records removed by truncations and resets
-	Diverged   int64    // number of undrained records in a log that is about to be orphaned; see ErrDiverged
-	Starved    *Starved // unrecoverable records that a follower is blocked on, or nil
-	FetchError string   // why this follower cannot fetch from its leader, or "" if it can
+	Truncated  int64         // number of records removed by truncations and resets
+	Diverged   int64         // number of undrained records in a log that is about to be orphaned; see ErrDiverged
+	Starved    *StarvedRange // unrecoverable records that a follower is blocked on, or nil
+	FetchError string        // why this follower cannot fetch from its leader, or "" if it can
 }
 
 // Views returns the state of every partition that has a replica on this gateway.
@@ -104,7 +104,7 @@ func (m *Manager) Views() []View {
 	var out []View
 	for _, l := range m.all() {
 		l.mu.Lock()
-		v := View{Partition: l.id, Status: l.p.Status(), Starved: l.starving(), FetchError: l.fetchError}
+		v := View{Partition: l.id, Status: l.p.Status(), Starved: l.starvedRange(), FetchError: l.fetchError}
 		l.mu.Unlock()
 		if v.Role != RoleFollower {
 			v.FetchError = ""

@@ -195,7 +195,7 @@ func (t *Table) notifyChange() {
 // next call to follow.
 func (t *Table) skipLost(v *values, err error) bool {
 	lost, ok := errors.AsType[*segstore.CorruptError](err)
-	if !ok || t.c.Replicas != nil && t.c.Replicas.Repairer().Repair(t.id, lost.FirstOffset, lost.LastOffset) != repair.Nowhere {
+	if !ok || t.c.Replicas != nil && t.c.Replicas.Repairer().Repair(t.id, lost.FirstOffset, lost.LastOffset) != repair.Unrecoverable {
 		return false
 	}
 	t.c.Logger.Error("values of a table may be lost or stale: the disk lost records that no other gateway has", incident.StateLost.Attr(),

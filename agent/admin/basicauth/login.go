@@ -40,7 +40,7 @@ type Files struct {
 // Guard admits users to an HTTP server.
 type Guard struct {
 	users    *users.Verifier
-	certs    *certs.Keeper
+	certs    *certs.Reloader
 	table    *admission.Table
 	failures *admission.Failures
 }
@@ -128,7 +128,7 @@ func (g *Guard) whileValid(ctx context.Context, user string, account auth.Accoun
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
 		defer cancel()
-		for retry.Sleep(ctx, auth.LoginInterval) == nil && g.users.Account(user) == account {
+		for retry.Sleep(ctx, auth.RecheckInterval) == nil && g.users.Account(user) == account {
 		}
 	}()
 	return ctx, cancel

@@ -32,9 +32,9 @@ func PacedDocument() *api.Document {
 	return &api.Document{
 		Uplink: status.Uplink{State: "up", Kind: "kafka", Mode: "sequence", Pacing: &status.Pacing{Open: true, Schedule: []string{"02:00-05:00"}, DailyBytes: 1000, BytesToday: 10}},
 		Streams: []api.Stream{{Name: "mqtt", Backlog: api.Backlog{Records: 50, OldestSeconds: 3600}, Partitions: []api.Partition{
-			{Partition: 0, PartitionStatus: status.PartitionStatus{Cursor: 7, Skipped: 3, Missed: 2, Flows: []status.FlowStatus{
+			{Partition: 0, PartitionDrain: status.PartitionDrain{Cursor: 7, Skipped: 3, Missed: 2, Flows: []status.FlowStatus{
 				{Kind: status.Backfill, Lag: 20}, {Kind: status.Backfill, Lag: 20}, {Kind: status.Live, Lag: 10}}}},
-			{Partition: 1, PartitionStatus: status.PartitionStatus{Cursor: -1}},
+			{Partition: 1, PartitionDrain: status.PartitionDrain{Cursor: -1}},
 		}}},
 	}
 }

@@ -13,7 +13,7 @@ import (
 // warnOfGrowth sets and clears the warning about backlogs that keep growing. It describes the partition that grows fastest.
 // Whatever stops the drain altogether has a warning of its own.
 func warnOfGrowth(h *Health, d *api.Document) {
-	var worst *status.Behind
+	var worst *status.BacklogGrowth
 	name, others := "", 0
 	for s, p := range d.Partitions() {
 		b := p.Behind
@@ -45,11 +45,11 @@ func isDraining(d *api.Document, p *api.Partition) bool {
 	if closed || d.Uplink.State == status.UplinkDown {
 		return false
 	}
-	return !p.Paused && p.State != status.StateStopped && p.State != status.StateRepairing
+	return !p.Paused && p.State != status.DrainStopped && p.State != status.DrainRepairing
 }
 
 // bottleneck names what the drain spends most of its time on, and the fix.
-func bottleneck(b *status.Behind, u *status.Uplink) string {
+func bottleneck(b *status.BacklogGrowth, u *status.Uplink) string {
 	limit := cmp.Or(u.Pacing, new(status.Pacing)).BytesPerSecond
 	waiting, limited := b.AwaitingAck, b.Paced
 	if limit == 0 { // the limiter only keeps the link's queue short
@@ -69,7 +69,7 @@ func bottleneck(b *status.Behind, u *status.Uplink) string {
 }
 
 // upstreamBottleneck explains why acknowledgments come too slowly.
-func upstreamBottleneck(b *status.Behind, u *status.Uplink) string {
+func upstreamBottleneck(b *status.BacklogGrowth, u *status.Uplink) string {
 	switch {
 	case u.Bottleneck != "":
 		return u.Bottleneck

@@ -42,14 +42,14 @@ func TestFallingBehindNamesTheBottleneck(t *testing.T) {
 		"uplink down":    {func(u *status.Uplink, _ *api.Partition) { u.State = status.UplinkDown }, ""},
 		"limiter closed": {func(u *status.Uplink, _ *api.Partition) { u.Pacing = &status.Pacing{} }, ""},
 		"paused":         {func(_ *status.Uplink, p *api.Partition) { p.Paused = true }, ""},
-		"stopped":        {func(_ *status.Uplink, p *api.Partition) { p.State = status.StateStopped }, ""},
+		"stopped":        {func(_ *status.Uplink, p *api.Partition) { p.State = status.DrainStopped }, ""},
 	} {
 		d := &api.Document{
 			Uplink:  status.Uplink{State: status.UplinkUp, RoundTripSeconds: 0.1},
 			Streams: []api.Stream{{Name: "mqtt", Partitions: []api.Partition{{Partition: 0}, {Partition: 1}}}},
 		}
 		p := &d.Streams[0].Partitions[1]
-		p.Behind = &status.Behind{InPerSecond: 100, OutPerSecond: 50, InFlight: 5, AwaitingAck: 0.4}
+		p.Behind = &status.BacklogGrowth{InPerSecond: 100, OutPerSecond: 50, InFlight: 5, AwaitingAck: 0.4}
 		var h Health
 		var w Warner
 		w.Warn(&h, d)

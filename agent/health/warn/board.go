@@ -37,7 +37,7 @@ func OfBoard(h *Health, d *api.Document) {
 	h.Update(api.DiskFailing, len(failing) > 0, "%s", human.Names(failing))
 	h.Update(api.DiskWorn, len(worn) > 0, "%s", human.Names(worn))
 	h.Update(api.DiskWritesHigh, busy != "", "%s", busy)
-	supply := cmp.Or(b.Supply, new(hardware.Supply))
+	supply := cmp.Or(b.Supply, new(hardware.PowerSupply))
 	h.Update(api.UnderVoltage, supply.UnderVoltage, "now")
 	h.Update(api.UnderVoltageOnce, supply.UnderVoltageSinceStart && !supply.UnderVoltage, "since the gateway was started")
 	h.Update(api.BoardHot, b.Hottest() >= tooHot, "%.0f °C", b.Hottest())
@@ -46,7 +46,7 @@ func OfBoard(h *Health, d *api.Document) {
 
 // isOverBudget reports whether too much was written to the disk with the data folder. The journal's writes above the
 // budget don't count while it has allowance left.
-func isOverBudget(w *hardware.Written, s *api.Storage) bool {
+func isOverBudget(w *hardware.WriteStats, s *api.Storage) bool {
 	perDay, budget := w.PerDay(), float64(s.DailyWriteBudget)
 	if perDay <= 0 || budget == 0 {
 		return false

@@ -16,7 +16,7 @@ func TestBoardWarnings(t *testing.T) {
 		return &api.Board{Report: hardware.Report{Disks: []hardware.Disk{d}}, DataOn: "mmcblk0"}
 	}
 	written := func(seconds float64, bytes int64) *api.Board {
-		return card(hardware.Disk{Recent: &hardware.Written{Seconds: seconds, Bytes: bytes, Journal: 8 << 30}})
+		return card(hardware.Disk{Recent: &hardware.WriteStats{Seconds: seconds, Bytes: bytes, Journal: 8 << 30}})
 	}
 	elsewhere := written(24*hours, 99<<30)
 	elsewhere.DataOn = "sda"
@@ -27,7 +27,7 @@ func TestBoardWarnings(t *testing.T) {
 		detail string
 	}{
 		"no board":        {},
-		"no fault":        {b: report(hardware.Report{Temperatures: []hardware.Temperature{{Celsius: 79}}, Supply: &hardware.Supply{}, Disks: []hardware.Disk{{LifeA: 70, PreEOL: hardware.PreEOLNormal}}})},
+		"no fault":        {b: report(hardware.Report{Temperatures: []hardware.Temperature{{Celsius: 79}}, Supply: &hardware.PowerSupply{}, Disks: []hardware.Disk{{LifeA: 70, PreEOL: hardware.PreEOLNormal}}})},
 		"an SD card":      {b: card(hardware.Disk{Kind: hardware.SD})},
 		"a read-only CD":  {b: card(hardware.Disk{Kind: hardware.Other, WriteProtected: true})},
 		"life used":       {card(hardware.Disk{LifeA: 10, LifeB: 80}), api.DiskWorn, "mmcblk0: 80 % of its life used, spare blocks: not known"},
@@ -36,8 +36,8 @@ func TestBoardWarnings(t *testing.T) {
 		"no spare blocks": {card(hardware.Disk{PreEOL: hardware.PreEOLUrgent, LifeA: 80}), api.DiskFailing, "spare blocks: urgent"},
 		"write-protected": {card(hardware.Disk{Kind: hardware.SD, WriteProtected: true}), api.DiskFailing, "refuses writes"},
 		"hot":             {report(hardware.Report{Temperatures: []hardware.Temperature{{Celsius: 40}, {Celsius: 81.4}}}), api.BoardHot, "81 °C"},
-		"voltage now":     {report(hardware.Report{Supply: &hardware.Supply{UnderVoltage: true, UnderVoltageSinceStart: true}}), api.UnderVoltage, "now"},
-		"voltage once":    {report(hardware.Report{Supply: &hardware.Supply{UnderVoltageSinceStart: true}}), api.UnderVoltageOnce, "since"},
+		"voltage now":     {report(hardware.Report{Supply: &hardware.PowerSupply{UnderVoltage: true, UnderVoltageSinceStart: true}}), api.UnderVoltage, "now"},
+		"voltage once":    {report(hardware.Report{Supply: &hardware.PowerSupply{UnderVoltageSinceStart: true}}), api.UnderVoltageOnce, "since"},
 		"failed part":     {&api.Board{Problems: []string{"led: no such file"}}, api.BoardHardwareFailed, "led: no such file"},
 
 		"at the budget":  {b: written(24*hours, 8<<30)},
@@ -87,7 +87,7 @@ func TestWriteBudgetWarnings(t *testing.T) {
 		"without allowance": {journal: 30, want: api.DiskWritesHigh},
 		"waiting":           {journal: 8, waits: true, want: api.WriteBudgetExhausted},
 	} {
-		disk := hardware.Disk{Device: "mmcblk0", Recent: &hardware.Written{Seconds: 86400, Bytes: (test.journal + test.others) << 30, Journal: test.journal << 30}}
+		disk := hardware.Disk{Device: "mmcblk0", Recent: &hardware.WriteStats{Seconds: 86400, Bytes: (test.journal + test.others) << 30, Journal: test.journal << 30}}
 		var h Health
 		OfBoard(&h, &api.Document{Board: &api.Board{Report: hardware.Report{Disks: []hardware.Disk{disk}}, DataOn: disk.Device},
 			Storage: api.Storage{DailyWriteBudget: 8 << 30, WriteAllowance: test.allowance << 30, WriteBudgetThrottled: test.waits}})

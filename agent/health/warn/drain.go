@@ -144,9 +144,9 @@ func (w *Warner) stoppedHere(d *api.Document, now time.Time) []string {
 // one. Then new records get offsets that the centre already has, and can't be sent.
 func hasWork(f *status.FlowStatus, highWatermark int64) bool {
 	switch f.State {
-	case status.StateConnecting, status.StateDraining, status.StateRetrying:
+	case status.DrainConnecting, status.DrainActive, status.DrainRetrying:
 		return f.Lag > 0
-	case status.StateStopped:
+	case status.DrainStopped:
 		return f.Lag > 0 || f.Position > highWatermark
 	}
 	return false
@@ -158,14 +158,14 @@ func (s *stall) update(f *status.FlowStatus, now time.Time, up, maybeSlow bool) 
 	if s.failed.IsZero() && f.FailedAt.After(s.since) {
 		s.failed = f.FailedAt
 	}
-	if f.State == status.StateStopped || up && now.Sub(s.since) >= maxStall && s.hasFailed(f, now, maybeSlow) {
+	if f.State == status.DrainStopped || up && now.Sub(s.since) >= maxStall && s.hasFailed(f, now, maybeSlow) {
 		s.stopped = true
 	}
 }
 
 func (s *stall) hasFailed(f *status.FlowStatus, now time.Time, maybeSlow bool) bool {
 	if s.failed.IsZero() { // without a failure, only if the first attempt does not end
-		return f.State == status.StateConnecting && f.FailedAt.IsZero() && now.Sub(s.since) >= maxOpening
+		return f.State == status.DrainConnecting && f.FailedAt.IsZero() && now.Sub(s.since) >= maxOpening
 	}
 	repeated := f.FailedAt.After(s.failed)
 	return repeated || !maybeSlow && now.Sub(s.failed) >= failureGrace
@@ -183,8 +183,8 @@ func warnOfPacing(h *Health, d *api.Document) {
 	h.Update(api.DrainPaused, len(paused) > 0, "%s", human.Names(paused))
 	p := cmp.Or(d.Uplink.Pacing, &status.Pacing{Open: true})
 	backlog := d.BacklogTotal()
-	h.Update(api.DailyBytesExhausted, p.IsSpent() && backlog.Records > 0, "%s of %s; %s waiting", human.Bytes(p.BytesToday), human.Bytes(p.DailyBytes), human.Plural(backlog.Records, "record"))
+	h.Update(api.DailyBytesExhausted, p.IsBudgetSpent() && backlog.Records > 0, "%s of %s; %s waiting", human.Bytes(p.BytesToday), human.Bytes(p.DailyBytes), human.Plural(backlog.Records, "record"))
 	old := time.Duration(backlog.OldestSeconds * float64(time.Second))
-	h.Update(api.ScheduleClosed, !p.Open && !p.IsSpent() && len(p.Schedule) > 0 && old > scheduleGrace,
+	h.Update(api.ScheduleClosed, !p.Open && !p.IsBudgetSpent() && len(p.Schedule) > 0 && old > scheduleGrace,
 		"%s waiting, the oldest for %s", human.Plural(backlog.Records, "record"), human.Age(old))
 }

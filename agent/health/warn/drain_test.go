@@ -36,7 +36,7 @@ func (d drainState) document(begin time.Time) *api.Document {
 	return &api.Document{
 		Uplink: status.Uplink{State: d.uplink, Since: at(d.since), Brokers: []string{"kafka1:9092"}, Kind: "kafka"},
 		Streams: []api.Stream{{Name: "mqtt", Backlog: api.Backlog{Records: 100 - d.position, Bytes: d.bytes},
-			Partitions: []api.Partition{{HighWatermark: 100, PartitionStatus: status.PartitionStatus{Flows: []status.FlowStatus{f}}}}}},
+			Partitions: []api.Partition{{HighWatermark: 100, PartitionDrain: status.PartitionDrain{Flows: []status.FlowStatus{f}}}}}},
 	}
 }
 
@@ -60,92 +60,92 @@ func TestDrainStoppedTiming(t *testing.T) {
 		ends          int    // time from which on there must be no warning; 0 if not checked
 	}{
 		"each request is refused": {func(t int) drainState {
-			return drainState{uplink: "up", state: status.StateRetrying, failed: last(t, 1, 5), bytes: large}
+			return drainState{uplink: "up", state: status.DrainRetrying, failed: last(t, 1, 5), bytes: large}
 		}, [2]int{30, 60}, [2]int{}, 0},
 		"refused, then progress": {func(t int) drainState {
 			if t > 100 {
-				return drainState{uplink: "up", state: status.StateDraining, position: int64(t / 10)}
+				return drainState{uplink: "up", state: status.DrainActive, position: int64(t / 10)}
 			}
-			return drainState{uplink: "up", state: status.StateRetrying, failed: last(t, 1, 5)}
+			return drainState{uplink: "up", state: status.DrainRetrying, failed: last(t, 1, 5)}
 		}, [2]int{30, 60}, [2]int{}, 105},
 		"stopped, needs an operator": {func(t int) drainState {
 			if t%10 == 0 && t > 0 { // a new attempt
-				return drainState{uplink: "up", state: status.StateConnecting, failed: t - 10 + 1}
+				return drainState{uplink: "up", state: status.DrainConnecting, failed: t - 10 + 1}
 			}
-			return drainState{uplink: "up", state: status.StateStopped, failed: last(t, 1, 10)}
+			return drainState{uplink: "up", state: status.DrainStopped, failed: last(t, 1, 10)}
 		}, [2]int{0, 5}, [2]int{}, 0},
 		"no batch is answered": {func(t int) drainState {
-			return drainState{uplink: "up", state: status.StateDraining, failed: last(t, 30, 30), bytes: small}
+			return drainState{uplink: "up", state: status.DrainActive, failed: last(t, 30, 30), bytes: small}
 		}, [2]int{30, 60}, [2]int{}, 0},
 		"no batch is answered, and each attempt ends with a new connection": {func(t int) drainState {
-			m := drainState{uplink: "up", state: status.StateDraining, since: last(t, 35, 35), failed: last(t, 30, 35), bytes: small}
+			m := drainState{uplink: "up", state: status.DrainActive, since: last(t, 35, 35), failed: last(t, 30, 35), bytes: small}
 			if t%35 >= 30 {
 				m.uplink, m.since = "down", m.failed
 			}
 			return m
 		}, [2]int{30, 60}, [2]int{30, 60}, 0},
 		"no answer before the first batch": {func(t int) drainState {
-			return drainState{uplink: "up", state: status.StateConnecting}
+			return drainState{uplink: "up", state: status.DrainConnecting}
 		}, [2]int{30, 60}, [2]int{}, 0},
 		"a large batch on a slow uplink, after a timeout": {func(t int) drainState {
-			m := drainState{uplink: "up", state: status.StateDraining, position: int64(t / 150), bytes: large}
+			m := drainState{uplink: "up", state: status.DrainActive, position: int64(t / 150), bytes: large}
 			if t < 150 {
 				m.failed = last(t, 30, never)
 			}
 			return m
 		}, [2]int{}, [2]int{}, 0},
 		"slow progress with failures": {func(t int) drainState {
-			return drainState{uplink: "up", state: status.StateRetrying, position: int64(t / 25), failed: last(t, 1, 5), bytes: large}
+			return drainState{uplink: "up", state: status.DrainRetrying, position: int64(t / 25), failed: last(t, 1, 5), bytes: large}
 		}, [2]int{}, [2]int{}, 0},
 		"an outage": {func(t int) drainState {
 			switch {
 			case t < 10:
-				return drainState{uplink: "connecting", state: status.StateConnecting, failed: 1}
+				return drainState{uplink: "connecting", state: status.DrainConnecting, failed: 1}
 			case t < 500:
-				return drainState{uplink: "down", since: 10, state: status.StateConnecting, failed: 1}
+				return drainState{uplink: "down", since: 10, state: status.DrainConnecting, failed: 1}
 			case t < 520:
-				return drainState{uplink: "up", since: 500, state: status.StateDraining, failed: 1}
+				return drainState{uplink: "up", since: 500, state: status.DrainActive, failed: 1}
 			}
-			return drainState{uplink: "up", since: 500, state: status.StateDraining, position: int64(t)}
+			return drainState{uplink: "up", since: 500, state: status.DrainActive, position: int64(t)}
 		}, [2]int{}, [2]int{10, 15}, 505},
 		"an outage without refused connections": {func(t int) drainState {
 			switch {
 			case t < 30:
-				return drainState{uplink: "up", state: status.StateDraining}
+				return drainState{uplink: "up", state: status.DrainActive}
 			case t < 70:
-				return drainState{uplink: "connecting", since: 30, state: status.StateConnecting, failed: 30}
+				return drainState{uplink: "connecting", since: 30, state: status.DrainConnecting, failed: 30}
 			}
-			return drainState{uplink: "down", since: 70, state: status.StateConnecting, failed: 30}
+			return drainState{uplink: "down", since: 70, state: status.DrainConnecting, failed: 30}
 		}, [2]int{}, [2]int{30, 60}, 0},
 		"the uplink never answers": {func(t int) drainState {
-			return drainState{uplink: "connecting", state: status.StateConnecting}
+			return drainState{uplink: "connecting", state: status.DrainConnecting}
 		}, [2]int{}, [2]int{15, 60}, 0},
 		"split after the first failure": {func(t int) drainState {
 			if t < 31 {
-				return drainState{uplink: "up", state: status.StateDraining, failed: last(t, 30, 30), bytes: large}
+				return drainState{uplink: "up", state: status.DrainActive, failed: last(t, 30, 30), bytes: large}
 			}
-			return drainState{uplink: "up", state: status.StateDraining, failed: last(t, 60, 30), bytes: large, split: true}
+			return drainState{uplink: "up", state: status.DrainActive, failed: last(t, 60, 30), bytes: large, split: true}
 		}, [2]int{30, 65}, [2]int{}, 0},
 		"40 s before the first batch": {func(t int) drainState {
 			if t < 41 {
-				return drainState{uplink: "up", state: status.StateConnecting}
+				return drainState{uplink: "up", state: status.DrainConnecting}
 			}
-			return drainState{uplink: "up", state: status.StateDraining, position: int64(t)}
+			return drainState{uplink: "up", state: status.DrainActive, position: int64(t)}
 		}, [2]int{}, [2]int{}, 0},
 		"paced": {func(t int) drainState {
-			return drainState{uplink: "up", state: status.StatePaced, failed: last(t, 1, 5)}
+			return drainState{uplink: "up", state: status.DrainPaced, failed: last(t, 1, 5)}
 		}, [2]int{}, [2]int{}, 0},
 		"paused": {func(t int) drainState {
-			return drainState{uplink: "up", state: status.StatePaused, failed: last(t, 1, 5)}
+			return drainState{uplink: "up", state: status.DrainPaused, failed: last(t, 1, 5)}
 		}, [2]int{}, [2]int{}, 0},
 		"waiting": {func(t int) drainState {
-			return drainState{uplink: "up", state: status.StateWaiting, failed: last(t, 1, 5)}
+			return drainState{uplink: "up", state: status.DrainWaiting, failed: last(t, 1, 5)}
 		}, [2]int{}, [2]int{}, 0},
 		"the log was replaced by an older one": {func(t int) drainState {
-			return drainState{uplink: "up", state: status.StateStopped, position: 120, failed: last(t, 1, 10)}
+			return drainState{uplink: "up", state: status.DrainStopped, position: 120, failed: last(t, 1, 10)}
 		}, [2]int{0, 5}, [2]int{}, 0},
 		"drained": {func(t int) drainState {
-			return drainState{uplink: "up", state: status.StateStopped, position: 100, failed: 1}
+			return drainState{uplink: "up", state: status.DrainStopped, position: 100, failed: 1}
 		}, [2]int{}, [2]int{}, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -178,11 +178,11 @@ func TestDrainStoppedTiming(t *testing.T) {
 // The detail groups partitions by the reason.
 func TestDrainStoppedDetail(t *testing.T) {
 	flow := func(reason string) []status.FlowStatus {
-		return []status.FlowStatus{{To: -1, Lag: 1, State: status.StateStopped, Reason: reason}}
+		return []status.FlowStatus{{To: -1, Lag: 1, State: status.DrainStopped, Reason: reason}}
 	}
 	d := &api.Document{Uplink: status.Uplink{State: "up"}, Streams: []api.Stream{
-		{Name: "a", Partitions: []api.Partition{{PartitionStatus: status.PartitionStatus{Flows: flow("no topic a")}}, {Partition: 1, PartitionStatus: status.PartitionStatus{Flows: flow("no topic a")}}}},
-		{Name: "b", Partitions: []api.Partition{{PartitionStatus: status.PartitionStatus{Flows: flow("no right")}}}},
+		{Name: "a", Partitions: []api.Partition{{PartitionDrain: status.PartitionDrain{Flows: flow("no topic a")}}, {Partition: 1, PartitionDrain: status.PartitionDrain{Flows: flow("no topic a")}}}},
+		{Name: "b", Partitions: []api.Partition{{PartitionDrain: status.PartitionDrain{Flows: flow("no right")}}}},
 	}}
 	var h Health
 	new(Warner).Warn(&h, d)

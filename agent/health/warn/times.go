@@ -35,7 +35,7 @@ func warnOfTimes(h *Health, d *api.Document) {
 }
 
 // warnOfRestamped warns about records that have lost their timestamps.
-func warnOfRestamped(h *Health, r *status.Restamped) {
+func warnOfRestamped(h *Health, r *status.RestampedCounts) {
 	var all []string
 	unlisted := r.Records
 	for _, stream := range slices.Sorted(maps.Keys(r.Streams)) {
@@ -78,7 +78,7 @@ func topicOf(target string) string {
 }
 
 // limitText describes how a topic treats old records, and the command that changes it.
-func limitText(topic string, t *status.Times, u *status.Uplink) string {
+func limitText(topic string, t *status.TimestampPolicy, u *status.Uplink) string {
 	var server string
 	if len(u.Brokers) > 0 {
 		server = u.Brokers[0]

@@ -15,26 +15,26 @@ import (
 func TestTimeLimits(t *testing.T) {
 	const day = 24 * time.Hour
 	for name, test := range map[string]struct {
-		times  status.Times
+		times  status.TimestampPolicy
 		oldest time.Duration
 		code   api.Code // "" for no warning
 		detail []string
 	}{
-		"no limit":                         {status.Times{}, 300 * day, "", nil},
-		"Kafka's defaults, no backlog":     {status.Times{MaxAge: 7 * day, Setting: "retention.ms"}, 0, api.TimestampsNotPreserved, []string{"retention.ms=-1`"}},
-		"a long limit":                     {status.Times{MaxAge: 90 * day, Setting: "retention.ms"}, 3 * day, "", nil},
-		"unreadable settings":              {status.Times{MaxAge: 7 * day}, 0, api.TimestampsNotPreserved, []string{"can't be read", "DescribeConfigs"}},
-		"unreadable settings, an outage":   {status.Times{MaxAge: 7 * day}, 4 * day, api.TimeLimitNear, nil},
-		"Kafka's defaults, a short outage": {status.Times{MaxAge: 7 * day, Setting: "retention.ms"}, 3 * day, api.TimestampsNotPreserved, nil},
-		"Kafka's defaults, a long outage": {status.Times{MaxAge: 7 * day, Setting: "retention.ms"}, 4 * day, api.TimeLimitNear,
+		"no limit":                         {status.TimestampPolicy{}, 300 * day, "", nil},
+		"Kafka's defaults, no backlog":     {status.TimestampPolicy{MaxAge: 7 * day, Setting: "retention.ms"}, 0, api.TimestampsNotPreserved, []string{"retention.ms=-1`"}},
+		"a long limit":                     {status.TimestampPolicy{MaxAge: 90 * day, Setting: "retention.ms"}, 3 * day, "", nil},
+		"unreadable settings":              {status.TimestampPolicy{MaxAge: 7 * day}, 0, api.TimestampsNotPreserved, []string{"can't be read", "DescribeConfigs"}},
+		"unreadable settings, an outage":   {status.TimestampPolicy{MaxAge: 7 * day}, 4 * day, api.TimeLimitNear, nil},
+		"Kafka's defaults, a short outage": {status.TimestampPolicy{MaxAge: 7 * day, Setting: "retention.ms"}, 3 * day, api.TimestampsNotPreserved, nil},
+		"Kafka's defaults, a long outage": {status.TimestampPolicy{MaxAge: 7 * day, Setting: "retention.ms"}, 4 * day, api.TimeLimitNear,
 			[]string{`topic "plant" deletes records that are older than 7d`, "mqtt/3, oldest 4d", "--entity-name plant --add-config retention.ms="}},
-		"a short limit": {status.Times{MaxAge: day, Setting: "message.timestamp.before.max.ms"}, 0, api.TimestampsNotPreserved,
+		"a short limit": {status.TimestampPolicy{MaxAge: day, Setting: "message.timestamp.before.max.ms"}, 0, api.TimestampsNotPreserved,
 			[]string{`topic "plant" takes no records older than 1d`, "`kafka-configs.sh --bootstrap-server kafka1:9092 --alter", "message.timestamp.before.max.ms=9223372036854775807`"}},
-		"a short limit, and an outage": {status.Times{MaxAge: day, Setting: "message.timestamp.difference.max.ms"}, 13 * time.Hour, api.TimeLimitNear, nil},
-		"timestamps are replaced": {status.Times{Replaced: true, Setting: "message.timestamp.type"}, 0, api.TimestampsNotPreserved,
+		"a short limit, and an outage": {status.TimestampPolicy{MaxAge: day, Setting: "message.timestamp.difference.max.ms"}, 13 * time.Hour, api.TimeLimitNear, nil},
+		"timestamps are replaced": {status.TimestampPolicy{Replaced: true, Setting: "message.timestamp.type"}, 0, api.TimestampsNotPreserved,
 			[]string{`topic "plant" replaces the timestamp of each record by the time of its arrival`, "message.timestamp.type=CreateTime"}},
-		"settings not known yet":            {status.Times{Replaced: true}, 0, "", nil},
-		"a limit of another kind of centre": {status.Times{MaxAge: day, Setting: "max_age"}, 0, api.TimestampsNotPreserved, []string{`topic "plant" takes no records older than 1d0h (mqtt)`}},
+		"settings not known yet":            {status.TimestampPolicy{Replaced: true}, 0, "", nil},
+		"a limit of another kind of centre": {status.TimestampPolicy{MaxAge: day, Setting: "max_age"}, 0, api.TimestampsNotPreserved, []string{`topic "plant" takes no records older than 1d0h (mqtt)`}},
 	} {
 		p := api.Partition{Partition: 3, Backlog: api.Backlog{OldestSeconds: test.oldest.Seconds()}}
 		p.Target, p.Times = "plant/7", test.times

@@ -10,7 +10,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-var doubtTexts = map[status.Doubt]string{
+var doubtTexts = map[status.DoubtReason]string{
 	drain.DoubtUnknown:   "sent again, since the gateway could not find out whether upstream had them",
 	drain.DoubtOrphaned:  "the end of an orphaned log",
 	drain.DoubtParked:    "parked when the gateway changed its site or name",

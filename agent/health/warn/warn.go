@@ -68,8 +68,8 @@ const (
 // OfDownlink sets and clears the warnings about commands from upstream.
 func OfDownlink(h *Health, d *api.Document) {
 	s := cmp.Or(d.Downlink, new(status.Downlink))
-	warnOfEvent := func(code api.Code, e *status.Event, seconds float64, prefix string) {
-		e = cmp.Or(e, new(status.Event))
+	warnOfEvent := func(code api.Code, e *status.DownlinkEvent, seconds float64, prefix string) {
+		e = cmp.Or(e, new(status.DownlinkEvent))
 		h.Update(code, e.Text != "" && e.AgeSeconds < seconds, "%s%s", prefix, e.Text)
 	}
 	h.Update(api.CommandsNotRead, s.FailingSeconds >= commandsFailingAfter && d.Uplink.State == status.UplinkUp, "%s", s.Error)

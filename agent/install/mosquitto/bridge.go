@@ -31,7 +31,7 @@ type bridge struct {
 func (b *bridge) set(option string, value any) { fmt.Fprintf(&b.options, "%s = %v\n", option, value) }
 
 // convertBridge writes a connection block. The first one that sends messages becomes [uplink.mqtt], with both its directions on one
-// connection. Each other one becomes an [[mqtt.source]]. A bridge that would be less protected than in Mosquitto is left out.
+// connection. Each other one becomes an [[mqtt.connReader]]. A bridge that would be less protected than in Mosquitto is left out.
 func (c *converter) convertBridge(s section) {
 	b := &bridge{section: s}
 	s[0].handled = true

@@ -100,7 +100,7 @@ func (c *converter) setMQTT(option string, value any) {
 	fmt.Fprintf(&c.mqtt, "%s = %v\n", option, value)
 }
 
-// printf writes a part of a table, such as [[mqtt.source]].
+// printf writes a part of a table, such as [[mqtt.connReader]].
 func (c *converter) printf(format string, args ...any) { fmt.Fprintf(&c.tables, format, args...) }
 
 // use marks the directives with a name as converted. It returns the last one, which is the one that counts, or nil.

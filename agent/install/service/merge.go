@@ -196,7 +196,7 @@ func (i *imported) isLocal(broker string) bool {
 	return isOwn && mosquitto.Overlaps(i.Listeners, net.JoinHostPort(host, port))
 }
 
-// entry is an [[mqtt.listener]] or an [[mqtt.source]].
+// entry is an [[mqtt.listener]] or an [[mqtt.connReader]].
 type entry struct {
 	Address, URL string
 	ClientID     string `toml:"client_id"`
@@ -205,7 +205,7 @@ type entry struct {
 // address returns the address of a listener, which has a default.
 func (e entry) address() string { return cmp.Or(e.Address, config.Default().MQTT.Listeners[0].Address) }
 
-// readEntries returns the entries in the text of a configuration, by the keys mqtt.listener and mqtt.source.
+// readEntries returns the entries in the text of a configuration, by the keys mqtt.listener and mqtt.connReader.
 func readEntries(text []byte) (map[string][]entry, error) {
 	var values struct {
 		MQTT struct{ Listener, Source []entry }

@@ -63,7 +63,7 @@ func (k *Sender) partitionsOf(ctx context.Context, name string) ([]kafka.TopicPa
 		return nil, err
 	}
 	topic := cluster.Topics[name]
-	if topic.Err == nil && !topic.Led() {
+	if topic.Err == nil && !topic.HasLeaders() {
 		return nil, fmt.Errorf("topic %q: %w", name, kerr.LeaderNotAvailable)
 	}
 	return topic.Partitions, topic.Err
@@ -255,7 +255,7 @@ func (k *Sender) explain(err error, operation, topic string) error {
 			Hint: "check --site, and topic in [downlink]; a site with [downlink] creates the topic when it first reaches the centre"}
 	case errors.Is(err, kerr.TopicAuthorizationFailed):
 		return &fleet.Error{Err: fmt.Errorf("%s lacks the right %s on topic %q at the centre", user, operation, topic),
-			Hint: k.config.PermissionFix(fmt.Sprintf("allow it: `kafka-acls.sh --bootstrap-server %s --add --allow-principal %s --operation %s --topic %s`",
+			Hint: k.config.PermissionHint(fmt.Sprintf("allow it: `kafka-acls.sh --bootstrap-server %s --add --allow-principal %s --operation %s --topic %s`",
 				k.config.Brokers[0], principal, operation, topic))}
 	}
 	return fleet.Explain(&k.config, topic, err)

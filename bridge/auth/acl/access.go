@@ -112,23 +112,23 @@ func (f *File) Permissions(user, client string) auth.Permissions {
 	return &permissions{file: f, user: user, client: client}
 }
 
-// RulesOf returns the rules and patterns that apply to a user, as lines such as "write status/%c", where %c
+// RulesFor returns the rules and patterns that apply to a user, as lines such as "write status/%c", where %c
 // stands for the client ID. It returns no lines if they do not allow any topic. The second result reports
 // whether a rule in the user's own section allows a topic.
-func (f *File) RulesOf(user string) (lines []string, hasOwn bool) {
+func (f *File) RulesFor(user string) (lines []string, hasUserRules bool) {
 	c := f.rules.Load().forClient(user, "%c")
-	hasOwn = grantsSome(c.own, c.own)
-	if !hasOwn && !grantsSome(c.patterns, c.own, c.patterns) {
+	hasUserRules = grantsAny(c.userRules, c.userRules)
+	if !hasUserRules && !grantsAny(c.patterns, c.userRules, c.patterns) {
 		return nil, false
 	}
-	for _, r := range slices.Concat(c.own, c.patterns) {
-		for word, a := range words {
+	for _, r := range slices.Concat(c.userRules, c.patterns) {
+		for word, a := range accessKeywords {
 			if a == r.access {
 				lines = append(lines, word+" "+r.filter)
 			}
 		}
 	}
-	return lines, hasOwn
+	return lines, hasUserRules
 }
 
 // permissions implements [auth.Permissions] for one client.
@@ -165,20 +165,20 @@ func (r *permissions) MayPublishAll(filter string) bool {
 
 func (r *permissions) IsEmpty() bool {
 	c := r.current()
-	return !grantsSome(c.own, c.own) && !grantsSome(c.patterns, c.own, c.patterns)
+	return !grantsAny(c.userRules, c.userRules) && !grantsAny(c.patterns, c.userRules, c.patterns)
 }
 
-// grantsSome reports whether any of the rules allows topics that are not covered by a deny rule.
-func grantsSome(rules []rule, denies ...[]rule) bool {
+// grantsAny reports whether any of the rules allows topics that are not covered by a deny rule.
+func grantsAny(rules []rule, denies ...[]rule) bool {
 	return slices.ContainsFunc(rules, func(r rule) bool { return r.access != deny && !isDenied(r.filter, denies) })
 }
 
 // clientRules are the rules that apply to one client.
 type clientRules struct {
-	file     *rules // the rule set that these were derived from
-	own      []rule // the rules of the client's user; shared with other clients
-	patterns []rule // with %c and %u replaced by the client ID and user name
-	cache    []atomic.Pointer[decision]
+	file      *rules // the rule set that these were derived from
+	userRules []rule // the rules of the client's user; shared with other clients
+	patterns  []rule // with %c and %u replaced by the client ID and user name
+	cache     []atomic.Pointer[decision]
 }
 
 // decision is the access that a client has to one topic.
@@ -188,20 +188,20 @@ type decision struct {
 }
 
 const (
-	// cacheFrom is the minimum number of rules for which decisions are cached. With fewer, it is faster to
+	// minRulesToCache is the minimum number of rules for which decisions are cached. With fewer, it is faster to
 	// evaluate them again.
-	cacheFrom  = 4
-	cacheSlots = 32 // cached topics per client
-	// maxCacheTopic is the maximum length of a cached topic, in bytes. Topics are chosen by clients and can
+	minRulesToCache = 4
+	cacheSlots      = 32 // cached topics per client
+	// maxCachedTopicBytes is the maximum length of a cached topic, in bytes. Topics are chosen by clients and can
 	// be up to 64 KiB long.
-	maxCacheTopic = 512
+	maxCachedTopicBytes = 512
 )
 
 var topicSeed = maphash.MakeSeed()
 
 // find returns the client's access to a topic.
 func (c *clientRules) find(topic string) access {
-	if c.cache == nil || len(topic) > maxCacheTopic {
+	if c.cache == nil || len(topic) > maxCachedTopicBytes {
 		return c.decide(topic)
 	}
 	slot := &c.cache[maphash.String(topicSeed, topic)%cacheSlots]
@@ -214,15 +214,15 @@ func (c *clientRules) find(topic string) access {
 }
 
 func (c *clientRules) decide(topic string) access {
-	own, denied := match(c.own, topic)
+	own, denied := match(c.userRules, topic)
 	if denied {
 		return 0
 	}
-	more, denied := match(c.patterns, topic)
+	fromPatterns, denied := match(c.patterns, topic)
 	if denied {
 		return own
 	}
-	return own | more
+	return own | fromPatterns
 }
 
 // match returns the access that rules grant to a topic. denied is true if one of them denies it.
@@ -241,27 +241,27 @@ func match(rules []rule, topic string) (granted access, denied bool) {
 
 // maySubscribe reports whether the client may receive at least one topic that matches filter.
 func (c *clientRules) maySubscribe(filter string) bool {
-	return mayRead(c.own, filter, c.own) || mayRead(c.patterns, filter, c.own, c.patterns)
+	return mayRead(c.userRules, filter, c.userRules) || mayRead(c.patterns, filter, c.userRules, c.patterns)
 }
 
 // mayUseAll reports whether a single rule grants access a to all topics that match filter, and none of those
 // topics is denied. Topics that match a filter in except are ignored. Several rules that only cover the
 // filter in combination are not sufficient.
 func (c *clientRules) mayUseAll(a access, filter string, except []string) bool {
-	if deniesSome(c.own, filter, except) {
+	if deniesAny(c.userRules, filter, except) {
 		return false
 	}
-	return allowsAll(c.own, a, filter) || allowsAll(c.patterns, a, filter) && !deniesSome(c.patterns, filter, except)
+	return allowsAll(c.userRules, a, filter) || allowsAll(c.patterns, a, filter) && !deniesAny(c.patterns, filter, except)
 }
 
 func allowsAll(rules []rule, a access, filter string) bool {
 	return slices.ContainsFunc(rules, func(r rule) bool { return r.access&a != 0 && covers(r.filter, filter) })
 }
 
-func deniesSome(rules []rule, filter string, except []string) bool {
+func deniesAny(rules []rule, filter string, except []string) bool {
 	return slices.ContainsFunc(rules, func(r rule) bool {
-		isExcept := slices.ContainsFunc(except, func(e string) bool { return covers(e, r.filter) })
-		return r.access == deny && !isExcept && overlaps(r.filter, filter)
+		excepted := slices.ContainsFunc(except, func(e string) bool { return covers(e, r.filter) })
+		return r.access == deny && !excepted && overlaps(r.filter, filter)
 	})
 }
 

@@ -146,10 +146,10 @@ var invalidLines = map[string]string{
 	"topic b\npattern #\nx\ny\nuser": "acl:5: \"x\": a line must start with user, topic or pattern, in lowercase; 3 lines are invalid",
 }
 
-const adamsSection = "user adam\ntopic readwrite a/#\n"
+const adamSection = "user adam\ntopic readwrite a/#\n"
 
 func TestValidSpellings(t *testing.T) {
-	for _, text := range []string{"\ufeff" + strings.ReplaceAll(adamsSection, "\n", " \r\n\r\n"), "user\tadam\ntopic \t readwrite\ta/# \n# note\n  # note\n"} {
+	for _, text := range []string{"\ufeff" + strings.ReplaceAll(adamSection, "\n", " \r\n\r\n"), "user\tadam\ntopic \t readwrite\ta/# \n# note\n  # note\n"} {
 		f := open(t, text)
 		if err := f.Problem(); err != nil || !f.Permissions("adam", "c").MayPublish("a/b") {
 			t.Errorf("%q: got the problem %v, or no access to a/b", text, err)
@@ -159,7 +159,7 @@ func TestValidSpellings(t *testing.T) {
 
 func TestInvalidFileGrantsNothing(t *testing.T) {
 	for lines, want := range invalidLines {
-		f := open(t, adamsSection+lines)
+		f := open(t, adamSection+lines)
 		if err := f.Problem(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want %s", lines, err, want)
 		}
@@ -181,9 +181,9 @@ func replace(t *testing.T, f *File, text string) error {
 
 func TestInvalidChangeKeepsLastValidRules(t *testing.T) {
 	for lines, want := range invalidLines {
-		f := open(t, adamsSection)
+		f := open(t, adamSection)
 		r := f.Permissions("adam", "c")
-		if err := replace(t, f, adamsSection+lines); err == nil || !strings.Contains(err.Error(), want) {
+		if err := replace(t, f, adamSection+lines); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want %s", lines, err, want)
 		}
 		if !r.MayPublish("a/b") {
@@ -192,7 +192,7 @@ func TestInvalidChangeKeepsLastValidRules(t *testing.T) {
 		if r.MayPublish("b") || r.MayReceive("b") {
 			t.Errorf("%q: adam gained access to b", lines)
 		}
-		if err := replace(t, f, adamsSection+"topic b"); err != nil || !r.MayPublish("b") {
+		if err := replace(t, f, adamSection+"topic b"); err != nil || !r.MayPublish("b") {
 			t.Errorf("%q: after the correction: got the problem %v, or no access to b", lines, err)
 		}
 	}
@@ -201,12 +201,12 @@ func TestInvalidChangeKeepsLastValidRules(t *testing.T) {
 // A new deny rule must take effect immediately, even if it or another line contains a mistake.
 func TestDenyRulesOfAnInvalidChangeApply(t *testing.T) {
 	for _, lines := range []string{"topic deny a/no # secret", "topic deny a/no#", "topic deny a/no\nUser admin\ntopic #"} {
-		f := open(t, adamsSection)
+		f := open(t, adamSection)
 		r := f.Permissions("adam", "c")
-		if err := replace(t, f, adamsSection+lines); err == nil || r.MayPublish("a/no") {
+		if err := replace(t, f, adamSection+lines); err == nil || r.MayPublish("a/no") {
 			t.Errorf("%q: got no problem (%v), or access to a/no", lines, err)
 		}
-		if err := replace(t, f, adamsSection+"x"); err == nil || !r.MayPublish("a/no") {
+		if err := replace(t, f, adamSection+"x"); err == nil || !r.MayPublish("a/no") {
 			t.Errorf("%q: after its removal: got no problem (%v), or no access to a/no", lines, err)
 		}
 	}
@@ -263,7 +263,7 @@ func TestCache(t *testing.T) {
 func TestLongTopicsAreNotCached(t *testing.T) {
 	r := open(t, "topic a/#\ntopic b\ntopic c\ntopic d").Permissions("", "c").(*permissions)
 	for i := range 100 {
-		for _, n := range []int{10, maxCacheTopic, maxCacheTopic + 1, 65_000} {
+		for _, n := range []int{10, maxCachedTopicBytes, maxCachedTopicBytes + 1, 65_000} {
 			if topic := fmt.Sprintf("a/%0*d", n-2, i); !r.MayPublish(topic) {
 				t.Fatalf("%d bytes: denied", len(topic))
 			}
@@ -273,7 +273,7 @@ func TestLongTopicsAreNotCached(t *testing.T) {
 	for i := range r.current().cache {
 		if d := r.current().cache[i].Load(); d != nil {
 			cached++
-			if len(d.topic) > maxCacheTopic {
+			if len(d.topic) > maxCachedTopicBytes {
 				t.Errorf("a topic of %d bytes is cached", len(d.topic))
 			}
 		}
@@ -293,7 +293,7 @@ func FuzzParse(f *testing.F) {
 		c := rules.forClient(name, name)
 		c.find("a/b")
 		c.maySubscribe("#")
-		for _, r := range append(c.own, c.patterns...) {
+		for _, r := range append(c.userRules, c.patterns...) {
 			if !covers(r.filter, r.filter) || !covers("#", r.filter) && r.filter[0] != '$' {
 				t.Errorf("%q is not covered by itself and by #", r.filter)
 			}

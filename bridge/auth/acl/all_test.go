@@ -86,7 +86,7 @@ func TestMayReceiveAllAgreesWithEachTopic(t *testing.T) {
 	yes, no := 0, 0
 	for range 20_000 {
 		c := &clientRules{}
-		for _, rules := range []*[]rule{&c.own, &c.patterns} {
+		for _, rules := range []*[]rule{&c.userRules, &c.patterns} {
 			for range random.IntN(3) {
 				*rules = append(*rules, rule{[]access{deny, read, write, read | write}[random.IntN(4)], pick()})
 			}
@@ -98,7 +98,7 @@ func TestMayReceiveAllAgreesWithEachTopic(t *testing.T) {
 				rejected = topic
 			}
 		}
-		for _, r := range append(c.own, c.patterns...) {
+		for _, r := range append(c.userRules, c.patterns...) {
 			if r.access&read != 0 {
 				reading++
 			}
@@ -110,10 +110,10 @@ func TestMayReceiveAllAgreesWithEachTopic(t *testing.T) {
 			no++
 		}
 		if got && rejected != "" {
-			t.Fatalf("own %v, patterns %v: may receive all of %s without %v, but not %s", c.own, c.patterns, filter, except, rejected)
+			t.Fatalf("own %v, patterns %v: may receive all of %s without %v, but not %s", c.userRules, c.patterns, filter, except, rejected)
 		}
 		if !got && rejected == "" && reading == 1 && len(except) == 0 {
-			t.Fatalf("own %v, patterns %v: may not receive all of %s, but may receive each topic", c.own, c.patterns, filter)
+			t.Fatalf("own %v, patterns %v: may not receive all of %s, but may receive each topic", c.userRules, c.patterns, filter)
 		}
 	}
 	if yes < 1000 || no < 1000 {

@@ -23,8 +23,8 @@ const (
 	write
 )
 
-// words maps the access keywords of an ACL file to their values.
-var words = map[string]access{"read": read, "write": write, "readwrite": read | write, "deny": deny}
+// accessKeywords maps the access keywords of an ACL file to their values.
+var accessKeywords = map[string]access{"read": read, "write": write, "readwrite": read | write, "deny": deny}
 
 type rule struct {
 	access access
@@ -42,16 +42,16 @@ func (r *rules) withDenies(other *rules) *rules {
 	denies := func(all []rule) []rule {
 		return slices.DeleteFunc(slices.Clone(all), func(r rule) bool { return r.access != deny })
 	}
-	sum := &rules{users: maps.Clone(r.users), patterns: slices.Concat(r.patterns, denies(other.patterns))}
+	merged := &rules{users: maps.Clone(r.users), patterns: slices.Concat(r.patterns, denies(other.patterns))}
 	for user, own := range other.users {
-		sum.users[user] = slices.Concat(r.users[user], denies(own))
+		merged.users[user] = slices.Concat(r.users[user], denies(own))
 	}
-	return sum
+	return merged
 }
 
-// blanks are the characters that separate words. As in Mosquitto, other Unicode whitespace is part of a name
+// whitespace are the characters that separate words. As in Mosquitto, other Unicode whitespace is part of a name
 // or topic.
-const blanks = " \t\r\n\v\f"
+const whitespace = " \t\r\n\v\f"
 
 // parser reads a file line by line.
 type parser struct {
@@ -68,7 +68,7 @@ func parse(path string, text []byte) (*rules, error) {
 	n, invalid := 0, 0
 	for line := range strings.Lines(string(text)) {
 		n++
-		line = strings.Trim(line, blanks)
+		line = strings.Trim(line, whitespace)
 		if line == "" || line[0] == '#' {
 			continue
 		}
@@ -112,7 +112,7 @@ func (p *parser) add(line string) error {
 // with the error. Dropping that rule would give the client access that the operator meant to deny.
 func parseRule(text string) (r rule, err error) {
 	word, filter := cutWord(text)
-	switch a, known := words[word]; {
+	switch a, known := accessKeywords[word]; {
 	case word == "":
 		return r, errors.New("the topic is missing")
 	case filter == "": // the access keyword is optional
@@ -129,13 +129,13 @@ func parseRule(text string) (r rule, err error) {
 	if r.access != deny {
 		return rule{}, err
 	}
-	r.filter = validPart(r.filter)
+	r.filter = validPrefix(r.filter)
 	return r, err
 }
 
-// validPart returns a filter that matches every topic starting with the valid leading levels of an invalid
+// validPrefix returns a filter that matches every topic starting with the valid leading levels of an invalid
 // filter.
-func validPart(filter string) string {
+func validPrefix(filter string) string {
 	levels := strings.Split(filter, "/")
 	for i, level := range levels {
 		if strings.ContainsAny(level, "#\x00") || len(level) > 1 && strings.Contains(level, "+") {
@@ -152,12 +152,12 @@ func cutWord(line string) (word, rest string) {
 	if i < 0 {
 		return line, ""
 	}
-	return line[:i], strings.Trim(line[i:], blanks)
+	return line[:i], strings.Trim(line[i:], whitespace)
 }
 
 // forClient returns the rules that apply to a client.
 func (r *rules) forClient(user, client string) *clientRules {
-	c := &clientRules{file: r, own: r.users[user]}
+	c := &clientRules{file: r, userRules: r.users[user]}
 	if len(r.patterns) > 0 && !strings.ContainsAny(user+client, "+#") { // names with wildcards would match other clients' topics
 		names := strings.NewReplacer("%c", client, "%u", user)
 		for _, p := range r.patterns {
@@ -173,7 +173,7 @@ func (r *rules) forClient(user, client string) *clientRules {
 			c.patterns = append(c.patterns, rule{p.access, names.Replace(p.filter)})
 		}
 	}
-	if len(c.own)+len(c.patterns) >= cacheFrom {
+	if len(c.userRules)+len(c.patterns) >= minRulesToCache {
 		c.cache = make([]atomic.Pointer[decision], cacheSlots)
 	}
 	return c

@@ -30,9 +30,9 @@ type Client struct {
 	SkipHostnameCheck bool `toml:"skip_hostname_check"`
 }
 
-// Login holds the current TLS configuration and password for connections to one server. It reloads their
+// Credentials holds the current TLS configuration and password for connections to one server. It reloads their
 // files when they change. While a file is missing or invalid, its previous contents stay in use.
-type Login struct {
+type Credentials struct {
 	tls      *textfile.Value[*tls.Config]
 	password *textfile.Value[string]
 	secrets  []string // paths of the secret files; each may be ""
@@ -40,11 +40,11 @@ type Login struct {
 
 // Open reads the files named in c, and the password or token in passwordFile unless that is "". It returns an
 // error if a file is invalid. Other errors come from the file system.
-func (c Client) Open(passwordFile string) (*Login, error) {
+func (c Client) Open(passwordFile string) (*Credentials, error) {
 	if !c.Enabled {
 		c = Client{}
 	}
-	l := &Login{
+	l := &Credentials{
 		tls:      textfile.NewValue(func(*tls.Config) (*tls.Config, error) { return c.Load() }, c.CAFile, c.CertFile, c.KeyFile),
 		password: textfile.NewValue(func(previous string) (string, error) { return readPassword(passwordFile, previous) }, passwordFile),
 		secrets:  []string{c.KeyFile, passwordFile},
@@ -57,18 +57,18 @@ func (c Client) Open(passwordFile string) (*Login, error) {
 
 // TLS returns the configuration for the next connection, or nil if TLS is disabled. The caller must not
 // modify it.
-func (l *Login) TLS() *tls.Config {
+func (l *Credentials) TLS() *tls.Config {
 	c, _ := l.tls.Get() // Problem returns the error
 	return c
 }
 
 // Password returns the password for the next connection, or "" if there is no password file.
-func (l *Login) Password() string {
+func (l *Credentials) Password() string {
 	password, _ := l.password.Get() // Problem returns the error
 	return password
 }
 
-func (l *Login) readError() error {
+func (l *Credentials) readError() error {
 	_, tlsErr := l.tls.Get()
 	_, passwordErr := l.password.Get()
 	return cmp.Or(tlsErr, passwordErr)
@@ -76,7 +76,7 @@ func (l *Login) readError() error {
 
 // Problem returns an error if the gateway would fail to start with the current files, because one is
 // unreadable or invalid, or because other users can read a secret.
-func (l *Login) Problem() error {
+func (l *Credentials) Problem() error {
 	if err := l.readError(); err != nil {
 		return fmt.Errorf("%w; the previous contents stay in use until the gateway is restarted", err)
 	}
@@ -117,7 +117,7 @@ func (c Client) Load() (*tls.Config, error) {
 		if err != nil {
 			return nil, err
 		}
-		config.RootCAs = poolOf(cas)
+		config.RootCAs = newCertPool(cas)
 	}
 	if c.MinVersion == "1.3" {
 		config.MinVersion = tls.VersionTLS13
@@ -145,7 +145,7 @@ func CheckNameWith(config *tls.Config, expected func(leaf *x509.Certificate) boo
 	config.InsecureSkipVerify = true // crypto/tls has no way to skip only the name check
 	config.VerifyConnection = func(s tls.ConnectionState) error {
 		leaf := s.PeerCertificates[0] // never empty on a client
-		_, err := leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: poolOf(s.PeerCertificates[1:])})
+		_, err := leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: newCertPool(s.PeerCertificates[1:])})
 		if err == nil && !expected(leaf) {
 			err = x509.HostnameError{Certificate: leaf, Host: config.ServerName}
 		}

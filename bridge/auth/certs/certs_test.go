@@ -21,17 +21,17 @@ func write(t *testing.T, file, text string) {
 
 // The next connection uses the renewed files. A missing or incomplete file is reported, and its previous
 // contents stay in use.
-func TestLoginIsReadAgain(t *testing.T) {
+func TestCredentialsReload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := certstest.New(t, "ca")
 		files, password := certs.Client{Enabled: true, CAFile: a.File}, filepath.Join(a.Dir, "password")
 		files.CertFile, files.KeyFile = a.Issue("gateway")
 		write(t, password, "first\n")
-		login, err := files.Open(password)
+		creds, err := files.Open(password)
 		if err != nil {
 			t.Fatal(err)
 		}
-		first := login.TLS()
+		first := creds.TLS()
 		for _, file := range []string{files.CAFile, files.CertFile, files.KeyFile, password} {
 			text, _ := os.ReadFile(file)
 			half := string(text[:len(text)/2])
@@ -41,11 +41,11 @@ func TestLoginIsReadAgain(t *testing.T) {
 			for _, damage := range []func(){func() { os.Remove(file) }, func() { write(t, file, half) }} {
 				damage()
 				time.Sleep(time.Second)
-				c := login.TLS()
-				if err := login.Problem(); err == nil || !strings.Contains(err.Error(), file) {
+				c := creds.TLS()
+				if err := creds.Problem(); err == nil || !strings.Contains(err.Error(), file) {
 					t.Errorf("got problem %v, want one with %s", err, file)
 				}
-				if !c.RootCAs.Equal(a.Pool) || !c.Certificates[0].Leaf.Equal(first.Certificates[0].Leaf) || login.Password() != "first" {
+				if !c.RootCAs.Equal(a.Pool) || !c.Certificates[0].Leaf.Equal(first.Certificates[0].Leaf) || creds.Password() != "first" {
 					t.Errorf("the previous contents of %s are not in use", file)
 				}
 			}
@@ -60,14 +60,14 @@ func TestLoginIsReadAgain(t *testing.T) {
 		renewed := certstest.Load(t, certFile, keyFile)
 		write(t, password, "second\n")
 		time.Sleep(time.Second)
-		c := login.TLS()
+		c := creds.TLS()
 		sent, _ := c.GetClientCertificate(nil)
-		if !c.RootCAs.Equal(other.Pool) || !sent.Leaf.Equal(renewed.Leaf) || login.Password() != "second" || login.Problem() != nil {
-			t.Errorf("the new files are not in use; problem %v", login.Problem())
+		if !c.RootCAs.Equal(other.Pool) || !sent.Leaf.Equal(renewed.Leaf) || creds.Password() != "second" || creds.Problem() != nil {
+			t.Errorf("the new files are not in use; problem %v", creds.Problem())
 		}
 
 		os.Chmod(password, 0o644)
-		if err := login.Problem(); err == nil || !strings.Contains(err.Error(), "chmod 600") {
+		if err := creds.Problem(); err == nil || !strings.Contains(err.Error(), "chmod 600") {
 			t.Errorf("password file readable by others: got %v, want the command that fixes it", err)
 		}
 	})
@@ -77,7 +77,7 @@ func TestPasswordFile(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "password")
 	for text, want := range map[string]string{" s3cret \r\n": " s3cret ", "\xff\xfea\x00b\x00\r\x00\n\x00": "ab", "": ""} {
 		write(t, file, text)
-		if login, err := (certs.Client{}).Open(file); err != nil || login.Password() != want {
+		if creds, err := (certs.Client{}).Open(file); err != nil || creds.Password() != want {
 			t.Errorf("%q: got error %v, or a password other than %q", text, err, want)
 		}
 	}

@@ -27,9 +27,9 @@ func commonNames(cert *x509.Certificate) (names []string) {
 	return names
 }
 
-// checkFitness performs the checks on a client certificate that OpenSSL does but crypto/x509 does not.
+// checkClientCert performs the checks on a client certificate that OpenSSL does but crypto/x509 does not.
 // Without them, the gateway would accept certificates that Mosquitto rejects.
-func checkFitness(cert *x509.Certificate) error {
+func checkClientCert(cert *x509.Certificate) error {
 	if cert.KeyUsage != 0 && cert.KeyUsage&(x509.KeyUsageDigitalSignature|x509.KeyUsageKeyAgreement) == 0 {
 		return errors.New("its keyUsage does not allow client authentication: issue it with digitalSignature")
 	}

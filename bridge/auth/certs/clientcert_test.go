@@ -19,8 +19,8 @@ func TestCertificatesThatOpenSSLRejects(t *testing.T) {
 		}
 	}
 	for name, test := range map[string]struct {
-		change func(*x509.Certificate)
-		isFit  bool
+		change   func(*x509.Certificate)
+		accepted bool
 	}{
 		"no key usage":      {func(c *x509.Certificate) { c.KeyUsage = 0 }, true},
 		"key encipherment":  {func(c *x509.Certificate) { c.KeyUsage = x509.KeyUsageKeyEncipherment }, false},
@@ -28,12 +28,12 @@ func TestCertificatesThatOpenSSLRejects(t *testing.T) {
 		"nsCertType server": {certType(0x40), false},
 	} {
 		certFile, keyFile := ca.Issue("press", test.change)
-		err := trust{roots: ca.Pool}.verify([]*x509.Certificate{certstest.Load(t, certFile, keyFile).Leaf})
-		if (err == nil) != test.isFit {
-			t.Errorf("%s: got %v, want it accepted: %t", name, err, test.isFit)
+		err := trustStore{roots: ca.Pool}.verify([]*x509.Certificate{certstest.Load(t, certFile, keyFile).Leaf})
+		if (err == nil) != test.accepted {
+			t.Errorf("%s: got %v, want it accepted: %t", name, err, test.accepted)
 		}
 	}
-	if checkFitness(&x509.Certificate{PublicKey: &rsa.PublicKey{N: new(big.Int).Lsh(big.NewInt(1), 1023)}}) == nil {
+	if checkClientCert(&x509.Certificate{PublicKey: &rsa.PublicKey{N: new(big.Int).Lsh(big.NewInt(1), 1023)}}) == nil {
 		t.Error("a 1024-bit RSA key was accepted")
 	}
 }

@@ -58,8 +58,8 @@ func parseRevocations(file string, text []byte, cas []*x509.Certificate) (all re
 		return nil, expiry, fmt.Errorf("%s has no PEM revocation list; `openssl crl -inform DER -in FILE` converts one from DER", file)
 	}
 	// pem.Decode silently skips a corrupt block, which would make the certificates listed in it valid again.
-	if begun := max(bytes.Count(text, []byte("-BEGIN X509 CRL")), bytes.Count(text, []byte("-END X509 CRL"))); begun != len(lists) {
-		return nil, expiry, fmt.Errorf("%s: only %d of its %d revocation lists can be read: replace the damaged ones", file, len(lists), begun)
+	if markers := max(bytes.Count(text, []byte("-BEGIN X509 CRL")), bytes.Count(text, []byte("-END X509 CRL"))); markers != len(lists) {
+		return nil, expiry, fmt.Errorf("%s: only %d of its %d revocation lists can be read: replace the damaged ones", file, len(lists), markers)
 	}
 	all = revocations{}
 	for _, der := range lists {
@@ -106,19 +106,19 @@ func pemBlocks(text []byte, kind string) (all [][]byte) {
 	return all
 }
 
-// trust decides which client certificates are accepted. It is immutable.
-type trust struct {
+// trustStore decides which client certificates are accepted. It is immutable.
+type trustStore struct {
 	roots   *x509.CertPool // the CAs that are not revoked
 	revoked revocations
 }
 
 // readTrust reads ca_file and crl_file.
-func (s *Server) readTrust() (t trust, err error) {
+func (s *Server) readTrust() (t trustStore, err error) {
 	cas, err := readCAs(s.CAFile)
 	if err == nil && s.CRLFile != "" {
 		t.revoked, err = readRevocations(s.CRLFile, cas)
 	}
-	t.roots = poolOf(slices.DeleteFunc(cas, t.revoked.has))
+	t.roots = newCertPool(slices.DeleteFunc(cas, t.revoked.has))
 	return t, err
 }
 
@@ -126,12 +126,12 @@ func (s *Server) readTrust() (t trust, err error) {
 type Peer struct {
 	Chain []*x509.Certificate // set by the caller after the handshake; empty without a certificate
 
-	keeper *Keeper
-	roots  *x509.CertPool // the roots that Chain was verified against, or older ones
+	reloader *Reloader
+	roots    *x509.CertPool // the roots that Chain was verified against, or older ones
 }
 
 // NewPeer returns the Peer for a new connection. Call it before the handshake.
-func (k *Keeper) NewPeer() Peer { return Peer{keeper: k, roots: k.currentTrust().roots} }
+func (k *Reloader) NewPeer() Peer { return Peer{reloader: k, roots: k.currentTrust().roots} }
 
 // Check returns a [*ClientError] if the certificate has been revoked or its CA removed since the handshake.
 // The error may wrap [ErrRevoked] or [ErrNoRevocationList]. Signatures are verified again only if the CAs
@@ -140,7 +140,7 @@ func (p *Peer) Check() error {
 	if len(p.Chain) == 0 {
 		return nil
 	}
-	t := p.keeper.currentTrust()
+	t := p.reloader.currentTrust()
 	if t.roots == p.roots {
 		return t.checkRevoked(p.Chain)
 	}
@@ -151,7 +151,7 @@ func (p *Peer) Check() error {
 	return err
 }
 
-func (t trust) checkRevoked(chain []*x509.Certificate) error {
+func (t trustStore) checkRevoked(chain []*x509.Certificate) error {
 	if slices.ContainsFunc(chain, t.revoked.has) {
 		return &ClientError{chain[0], ErrRevoked}
 	}

@@ -16,7 +16,7 @@ import (
 )
 
 // handshake connects a client and returns the server's side of the connection.
-func handshake(k *certs.Keeper, listener, client *tls.Config) (peer certs.Peer, resumed bool, err error) {
+func handshake(k *certs.Reloader, listener, client *tls.Config) (peer certs.Peer, resumed bool, err error) {
 	a, near := net.Pipe()
 	far, b := net.Pipe()
 	go io.Copy(near, far) // provides buffering, since both sides write at the same time

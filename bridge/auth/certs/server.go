@@ -80,30 +80,30 @@ func (s *Server) User(c *tls.ConnectionState) (string, error) {
 	return names[0], nil
 }
 
-// Keeper holds the current certificate of a listener and reloads its files when they change. If the new files
+// Reloader holds the current certificate of a listener and reloads its files when they change. If the new files
 // are invalid, the previous certificate stays in use.
-type Keeper struct {
+type Reloader struct {
 	files Server
-	value *textfile.Value[loaded]
+	value *textfile.Value[serverState]
 }
 
-// loaded is the parsed contents of a listener's files.
-type loaded struct {
+// serverState is the parsed contents of a listener's files.
+type serverState struct {
 	config *tls.Config // nil until the files have been read successfully
 	leaf   *x509.Certificate
-	trust  trust  // used by config
-	loads  uint64 // number of successful loads
+	trust  trustStore // used by config
+	loads  uint64     // number of successful loads
 }
 
-// Open reads the files and returns a [Keeper] for them. Errors are reported by [Keeper.Certificate].
-func (s Server) Open() *Keeper {
-	k := &Keeper{files: s, value: textfile.NewValue(s.load, s.CertFile, s.KeyFile, s.CAFile, s.CRLFile, s.ChainFile)}
+// Open reads the files and returns a [Reloader] for them. Errors are reported by [Reloader.Certificate].
+func (s Server) Open() *Reloader {
+	k := &Reloader{files: s, value: textfile.NewValue(s.load, s.CertFile, s.KeyFile, s.CAFile, s.CRLFile, s.ChainFile)}
 	_, _ = k.value.Get() // Certificate returns the error
 	return k
 }
 
 // Config returns the listener's TLS configuration. Each new connection uses the current certificate.
-func (k *Keeper) Config() *tls.Config {
+func (k *Reloader) Config() *tls.Config {
 	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
 		l, err := k.value.Get()
 		if l.config == nil {
@@ -116,7 +116,7 @@ func (k *Keeper) Config() *tls.Config {
 // Certificate returns the certificate in use, or nil if none has been loaded yet. The error means that the
 // current files are unreadable or invalid, in which case the certificate may come from an earlier version of
 // them.
-func (k *Keeper) Certificate() (*x509.Certificate, error) {
+func (k *Reloader) Certificate() (*x509.Certificate, error) {
 	l, err := k.value.Get()
 	if err != nil && l.leaf != nil {
 		err = fmt.Errorf("%w; the previous certificate stays in use until the gateway is restarted", err)
@@ -125,38 +125,38 @@ func (k *Keeper) Certificate() (*x509.Certificate, error) {
 }
 
 // Revision returns a number that increases whenever the result of [Peer.Check] may have changed.
-func (k *Keeper) Revision() uint64 {
+func (k *Reloader) Revision() uint64 {
 	l, _ := k.value.Get()
 	return l.loads
 }
 
-func (k *Keeper) currentTrust() trust {
+func (k *Reloader) currentTrust() trustStore {
 	l, _ := k.value.Get()
 	return l.trust
 }
 
 // User is like [Server.User] and returns the same errors.
-func (k *Keeper) User(c *tls.ConnectionState) (string, error) { return k.files.User(c) }
+func (k *Reloader) User(c *tls.ConnectionState) (string, error) { return k.files.User(c) }
 
 // load reads the files. previous is the result of the last successful load.
-func (s Server) load(previous loaded) (loaded, error) {
+func (s Server) load(previous serverState) (serverState, error) {
 	pair, err := readPair(s.CertFile, s.KeyFile)
 	if err != nil {
-		return loaded{}, err
+		return serverState{}, err
 	}
 	if err := s.addChain(&pair); err != nil {
-		return loaded{}, err
+		return serverState{}, err
 	}
 	c := &tls.Config{Certificates: []tls.Certificate{pair}}
 	if err := s.setProtocol(c); err != nil {
-		return loaded{}, err
+		return serverState{}, err
 	}
-	l := loaded{config: c, leaf: pair.Leaf, loads: previous.loads + 1}
+	l := serverState{config: c, leaf: pair.Leaf, loads: previous.loads + 1}
 	if s.CAFile == "" {
 		return l, nil
 	}
 	if l.trust, err = s.readTrust(); err != nil {
-		return loaded{}, err
+		return serverState{}, err
 	}
 	if l.trust.roots.Equal(previous.trust.roots) {
 		l.trust.roots = previous.trust.roots // Peer.Check compares the pointers
@@ -246,7 +246,7 @@ func readCertificates(option, file string) ([]*x509.Certificate, error) {
 	return all, nil
 }
 
-func poolOf(all []*x509.Certificate) *x509.CertPool {
+func newCertPool(all []*x509.Certificate) *x509.CertPool {
 	pool := x509.NewCertPool()
 	for _, c := range all {
 		pool.AddCert(c)
@@ -265,13 +265,13 @@ func (e *ClientError) Unwrap() error { return e.Err }
 
 // verify checks a client's certificate, if there is one. It accepts certificates that are not yet valid,
 // because the clock of a gateway without time synchronization may be set to 1970.
-func (t trust) verify(chain []*x509.Certificate) error {
+func (t trustStore) verify(chain []*x509.Certificate) error {
 	if len(chain) == 0 {
 		return nil
 	}
 	o := x509.VerifyOptions{Roots: t.roots, Intermediates: x509.NewCertPool(), CurrentTime: time.Now(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
-	if begin := chain[0].NotBefore; o.CurrentTime.Before(begin) {
-		o.CurrentTime = begin
+	if notBefore := chain[0].NotBefore; o.CurrentTime.Before(notBefore) {
+		o.CurrentTime = notBefore
 	}
 	for _, c := range chain[1:] {
 		o.Intermediates.AddCert(c)
@@ -279,7 +279,7 @@ func (t trust) verify(chain []*x509.Certificate) error {
 	if _, err := chain[0].Verify(o); err != nil {
 		return &ClientError{chain[0], err}
 	}
-	if err := checkFitness(chain[0]); err != nil {
+	if err := checkClientCert(chain[0]); err != nil {
 		return &ClientError{chain[0], err}
 	}
 	return t.checkRevoked(chain)

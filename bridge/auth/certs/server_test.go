@@ -16,7 +16,7 @@ import (
 
 // The next connection uses the certificate from the new files. If they are invalid, the previous certificate
 // stays in use.
-func TestKeeperUsesNewFiles(t *testing.T) {
+func TestReloaderUsesNewFiles(t *testing.T) {
 	a := certstest.New(t, "authority")
 	synctest.Test(t, func(t *testing.T) {
 		var files certs.Server

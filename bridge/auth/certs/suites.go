@@ -70,8 +70,8 @@ func SuiteNames(ids []uint16) (names []string) {
 	return names
 }
 
-// SuiteFits reports whether a TLS 1.2 cipher suite can be used with the key in a server's certificate.
-func SuiteFits(id uint16, cert *x509.Certificate) bool {
+// SuiteMatchesKey reports whether a TLS 1.2 cipher suite can be used with the key in a server's certificate.
+func SuiteMatchesKey(id uint16, cert *x509.Certificate) bool {
 	return strings.Contains(tls.CipherSuiteName(id), "_RSA_") == (cert.PublicKeyAlgorithm == x509.RSA)
 }
 
@@ -112,7 +112,7 @@ func (s *Server) setProtocol(c *tls.Config) (err error) {
 }
 
 // Versions returns the TLS versions that the listener allows.
-func (k *Keeper) Versions() []string {
+func (k *Reloader) Versions() []string {
 	if len(k.files.Versions) == 0 {
 		return []string{TLS12, TLS13}
 	}
@@ -121,7 +121,7 @@ func (k *Keeper) Versions() []string {
 
 // CipherProblem explains that a client supports none of the listener's cipher suites, and suggests a fix.
 // cert is the listener's certificate.
-func (k *Keeper) CipherProblem(cert *x509.Certificate) string {
+func (k *Reloader) CipherProblem(cert *x509.Certificate) string {
 	problem := fmt.Sprintf("it has no cipher suite that this listener allows with its %s certificate", cert.PublicKeyAlgorithm)
 	allowed, _ := Suites(k.files.CipherSuites)
 	if !slices.Equal(SuiteNames(allowed), []string{DefaultSuites, LegacySuites}) {

@@ -64,7 +64,7 @@ func TestChainFile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		root, dir := certstest.New(t, "root"), t.TempDir()
 		files := certs.Server{CertFile: dir + "/cert.pem", KeyFile: dir + "/privkey.pem", ChainFile: dir + "/chain.pem"}
-		var k *certs.Keeper
+		var k *certs.Reloader
 		for _, name := range []string{"first", "renewed"} {
 			upper := root.Intermediate(name + " upper")
 			lower := upper.Intermediate(name + " lower")
@@ -102,7 +102,7 @@ func join(t *testing.T, to string, files ...string) (text []byte) {
 	return text
 }
 
-func TestSubjectIsThatOfOpenSSL(t *testing.T) {
+func TestSubjectMatchesOpenSSL(t *testing.T) {
 	if _, err := exec.LookPath("openssl"); err != nil {
 		t.Skip("openssl is not installed")
 	}

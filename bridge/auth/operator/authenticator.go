@@ -15,11 +15,11 @@ import (
 )
 
 // ErrNoKey is returned by [Authenticator.Admit] if the client has only the site key.
-var ErrNoKey = errors.New("only an operator may do this, and the site key is not enough: " + WhereIsKey)
+var ErrNoKey = errors.New("only an operator may do this, and the site key is not enough: " + KeyHint)
 
-// WhereIsKey is a hint that tells the user where to find the right operator key. Generating a new key would
+// KeyHint is a hint that tells the user where to find the right operator key. Generating a new key would
 // not help, because the gateways would not know it.
-const WhereIsKey = "pass an operator key with --operator-key. The first one is ~/.config/cistern/operator.key " +
+const KeyHint = "pass an operator key with --operator-key. The first one is ~/.config/cistern/operator.key " +
 	"of the user who ran `cistern site init` or `cistern card new`, on that host"
 
 // Authenticator decides who may operate this gateway through its site port.
@@ -43,7 +43,7 @@ func (a *Authenticator) Admit(c tls.ConnectionState) (PublicKey, error) {
 		return PublicKey{}, ErrNoKey
 	}
 	client := PublicKey{key: [ed25519.PublicKeySize]byte(sitekey.PeerKey(c))}
-	known, err := a.known(client)
+	known, err := a.trustedKeys(client)
 	if err != nil {
 		return PublicKey{}, err
 	}
@@ -55,11 +55,11 @@ func (a *Authenticator) Admit(c tls.ConnectionState) (PublicKey, error) {
 		labels = append(labels, p.Label())
 	}
 	return PublicKey{}, fmt.Errorf("operator key %s is not one of this gateway's (%s): %s. Or add yours to operators in [site] on each gateway",
-		client.ID(), strings.Join(labels, ", "), WhereIsKey)
+		client.ID(), strings.Join(labels, ", "), KeyHint)
 }
 
-// known returns the trusted operator keys. If there are none yet, it saves and trusts first.
-func (a *Authenticator) known(first PublicKey) (PublicKeys, error) {
+// trustedKeys returns the trusted operator keys. If there are none yet, it saves and trusts first.
+func (a *Authenticator) trustedKeys(first PublicKey) (PublicKeys, error) {
 	if len(a.Keys) > 0 {
 		return a.Keys, nil
 	}

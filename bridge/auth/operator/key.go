@@ -139,8 +139,8 @@ var ErrSignature = errors.New("not signed by an operator of this site")
 
 // Verify returns the public key that made a signature. It returns [ErrSignature] if none of the keys did.
 func (k PublicKeys) Verify(context string, message []byte, signature string) (PublicKey, error) {
-	id, coded, _ := strings.Cut(signature, ".")
-	s, err := base64.RawURLEncoding.DecodeString(coded)
+	id, encoded, _ := strings.Cut(signature, ".")
+	s, err := base64.RawURLEncoding.DecodeString(encoded)
 	if err != nil {
 		return PublicKey{}, ErrSignature
 	}

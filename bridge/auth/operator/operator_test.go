@@ -90,8 +90,8 @@ func TestRows(t *testing.T) {
 	all := PublicKeys{newKey(t, "").Public(), k.Public()}
 	row := Row{Table: "users", Site: "plant-7", Key: "press-7", Revision: 3, Value: []byte("hash\nsecond line")}
 	sealed := k.Seal(row)
-	place := Row{Table: "users", Site: "plant-7", Key: "press-7"}
-	got, by, err := all.Open(place, sealed)
+	location := Row{Table: "users", Site: "plant-7", Key: "press-7"}
+	got, by, err := all.Open(location, sealed)
 	if err != nil || by.Name != "anna" || got.Revision != 3 || string(got.Value) != string(row.Value) {
 		t.Errorf("got %+v by %q, %v, want %+v by anna", got, by.Name, err, row)
 	}
@@ -105,10 +105,10 @@ func TestRows(t *testing.T) {
 		"other table":    {Row{Table: "settings", Site: "plant-7", Key: "press-7"}, string(sealed)},
 		"other site":     {Row{Table: "users", Site: "plant-8", Key: "press-7"}, string(sealed)},
 		"other key":      {Row{Table: "users", Site: "plant-7", Key: "press-8"}, string(sealed)},
-		"other revision": {place, strings.Replace(string(sealed), " 3 ", " 4 ", 1)},
-		"other value":    {place, string(sealed) + "x"},
-		"not signed":     {place, "hash"},
-		"empty":          {place, ""},
+		"other revision": {location, strings.Replace(string(sealed), " 3 ", " 4 ", 1)},
+		"other value":    {location, string(sealed) + "x"},
+		"not signed":     {location, "hash"},
+		"empty":          {location, ""},
 	} {
 		if _, _, err := all.Open(test.place, []byte(test.sealed)); !errors.Is(err, ErrSignature) {
 			t.Errorf("%s: got %v, want ErrSignature", name, err)
@@ -120,7 +120,7 @@ func TestRows(t *testing.T) {
 }
 
 func TestMayReplace(t *testing.T) {
-	place := Row{Table: "users", Site: "s", Key: "u"}
+	location := Row{Table: "users", Site: "s", Key: "u"}
 	k, other := newKey(t, ""), newKey(t, "")
 	seal := func(k *Key, revision uint64, value string) string {
 		return string(k.Seal(Row{Table: "users", Site: "s", Key: "u", Revision: revision, Value: []byte(value)}))
@@ -143,11 +143,11 @@ func TestMayReplace(t *testing.T) {
 		"signed over a forged revision": {seal(other, 9, "x"), seal(k, 1, "a"), true},
 		"unsigned over unsigned":        {"x", "y", true},
 	} {
-		if got := (PublicKeys{k.Public()}).MayReplace(place, []byte(test.old), []byte(test.new)); got != test.want {
+		if got := (PublicKeys{k.Public()}).MayReplace(location, []byte(test.old), []byte(test.new)); got != test.want {
 			t.Errorf("%s: got %t, want %t", name, got, test.want)
 		}
 	}
-	if got := (PublicKeys{}).MayReplace(place, []byte(seal(k, 2, "b")), []byte("x")); !got {
+	if got := (PublicKeys{}).MayReplace(location, []byte(seal(k, 2, "b")), []byte("x")); !got {
 		t.Errorf("without operators: got %t, want true", got)
 	}
 }

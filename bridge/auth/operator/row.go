@@ -34,14 +34,14 @@ func (k *Key) Seal(r Row) []byte {
 	return append(fmt.Appendf(nil, "%s%d %s\n", rowPrefix, r.Revision, k.Sign(rowContext, r.message())), r.Value...)
 }
 
-// maxClockError is the maximum accepted clock skew between two operators' workstations.
-const maxClockError = 24 * time.Hour
+// maxClockSkew is the maximum accepted clock skew between two operators' workstations.
+const maxClockSkew = 24 * time.Hour
 
 // CheckRevision returns an error if a revision reported by a gateway is too far in the future. Revisions are
 // either Unix seconds or count up from 1. Without this check, a malicious gateway could report a revision
 // near the maximum, and the next change would be the last one possible.
 func CheckRevision(revision uint64, now time.Time) error {
-	if limit := now.Add(maxClockError).Unix(); limit < 0 || revision > uint64(limit) {
+	if limit := now.Add(maxClockSkew).Unix(); limit < 0 || revision > uint64(limit) {
 		return fmt.Errorf("the gateway returned revision %d, which is in the future: correct this host's clock, or use a gateway that you trust", revision)
 	}
 	return nil
@@ -74,17 +74,17 @@ func Revision(sealed []byte) uint64 {
 // Open verifies a stored value and returns the row and the operator who signed it. The first argument gives
 // the Table, Site and Key where the value was found. Open returns [ErrSignature] if the value has no valid
 // signature.
-func (k PublicKeys) Open(place Row, sealed []byte) (Row, PublicKey, error) {
+func (k PublicKeys) Open(location Row, sealed []byte) (Row, PublicKey, error) {
 	revision, signature, value, ok := split(sealed)
 	if !ok {
 		return Row{}, PublicKey{}, ErrSignature
 	}
-	place.Revision, place.Value = revision, value
-	by, err := k.Verify(rowContext, place.message(), signature)
+	location.Revision, location.Value = revision, value
+	signer, err := k.Verify(rowContext, location.message(), signature)
 	if err != nil {
 		return Row{}, PublicKey{}, err
 	}
-	return place, by, nil
+	return location, signer, nil
 }
 
 // MayReplace reports whether a stored value may be replaced by a new one. The first argument is the same as
@@ -92,14 +92,14 @@ func (k PublicKeys) Open(place Row, sealed []byte) (Row, PublicKey, error) {
 // change requires an operator key and old rows cannot be replayed.
 //
 // To keep startup fast, the first value of a key is not verified here. Readers verify every value with Open.
-func (k PublicKeys) MayReplace(place Row, old, new []byte) bool {
+func (k PublicKeys) MayReplace(location Row, old, new []byte) bool {
 	if len(k) == 0 || len(old) == 0 || bytes.Equal(old, new) {
 		return true
 	}
-	row, _, err := k.Open(place, new)
+	row, _, err := k.Open(location, new)
 	if err == nil && row.Revision > Revision(old) {
 		return true
 	}
-	_, _, err = k.Open(place, old)
+	_, _, err = k.Open(location, old)
 	return err != nil
 }

@@ -24,7 +24,7 @@ type Entry struct {
 	Name        string `json:"name"`
 	Removed     bool   `json:"removed,omitempty"`
 	Ignored     bool   `json:"ignored,omitempty"`      // the user has no valid signature and cannot authenticate
-	IsInFile    bool   `json:"in_file,omitempty"`      // the gateway's password file has a password for the user
+	InFile      bool   `json:"in_file,omitempty"`      // the gateway's password file has a password for the user
 	FollowsFile bool   `json:"follows_file,omitempty"` // changes to that file apply to the user
 	Revision    uint64 `json:"revision,omitempty"`     // revision of the signature; 0 if there is no valid one
 

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// proof is a keyed hash of a password and its stored hash, computed by [Verifier.proof].
-type proof [sha256.Size]byte
+// digest is a keyed hash of a password and its stored hash, computed by [Verifier.digest].
+type digest [sha256.Size]byte
 
 // origin is the client address and user name that a password came from. The user is "" in keys that count
 // failures per address.
@@ -25,21 +25,21 @@ type origin struct {
 // guesses.
 type attemptQueue struct {
 	mu      sync.Mutex
-	waiting []*attempt         // oldest first
-	pending map[proof]*attempt // queued or running
-	running int                // number of running checks
-	onBusy  func(bool)         // see Verifier.OnBusy; may be nil
+	queued  []*attempt          // oldest first
+	pending map[digest]*attempt // queued or running
+	running int                 // number of running checks
+	onBusy  func(bool)          // see Verifier.OnBusy; may be nil
 	busy    bool
-	right   map[proof]struct{} // cached results
-	wrong   map[proof]struct{}
+	correct map[digest]struct{} // cached results
+	wrong   map[digest]struct{}
 
-	failed   map[origin]int // failed attempts per address and user, and per address
-	failedAt time.Time      // time of the first failure counted in failed
+	failures      map[origin]int // failed attempts per address and user, and per address
+	failuresSince time.Time      // time of the first failure counted in failed
 }
 
 // attempt is one password in the queue.
 type attempt struct {
-	proof   proof
+	digest  digest
 	from    origin
 	matches func() bool // the slow check
 	waiters int         // number of calls to do that are waiting for the result
@@ -49,33 +49,33 @@ type attempt struct {
 }
 
 const (
-	maxWrong     = 1024             // cached wrong passwords; devices keep retrying with theirs
-	maxFailed    = 4096             // origins whose failures are counted
-	failedMemory = 10 * time.Minute // the counts are reset after this time
+	maxCachedWrong    = 1024             // cached wrong passwords; devices keep retrying with theirs
+	maxFailureOrigins = 4096             // origins whose failures are counted
+	failureWindow     = 10 * time.Minute // the counts are reset after this time
 )
 
 func newAttemptQueue() *attemptQueue {
-	return &attemptQueue{pending: map[proof]*attempt{}, right: map[proof]struct{}{}, wrong: map[proof]struct{}{}, failed: map[origin]int{}}
+	return &attemptQueue{pending: map[digest]*attempt{}, correct: map[digest]struct{}{}, wrong: map[digest]struct{}{}, failures: map[origin]int{}}
 }
 
 // do reports whether the password in c is correct. It returns a cached result or waits for a slow check. It
 // returns errBusy if ctx is canceled first.
 func (q *attemptQueue) do(ctx context.Context, c *attempt) (ok bool, err error) {
 	q.mu.Lock()
-	if _, ok := q.right[c.proof]; ok {
+	if _, ok := q.correct[c.digest]; ok {
 		q.mu.Unlock()
 		return true, nil
 	}
-	if _, known := q.wrong[c.proof]; known {
+	if _, known := q.wrong[c.digest]; known {
 		q.mu.Unlock()
 		return false, nil
 	}
-	if same := q.pending[c.proof]; same != nil {
+	if same := q.pending[c.digest]; same != nil {
 		c = same
 	} else {
 		c.done = make(chan struct{})
-		q.pending[c.proof] = c
-		q.waiting = append(q.waiting, c)
+		q.pending[c.digest] = c
+		q.queued = append(q.queued, c)
 		q.start()
 	}
 	c.waiters++
@@ -84,29 +84,29 @@ func (q *attemptQueue) do(ctx context.Context, c *attempt) (ok bool, err error) 
 	case <-c.done:
 		return c.ok, nil
 	case <-ctx.Done():
-		q.leave(c)
+		q.abandon(c)
 		return false, errBusy
 	}
 }
 
-// leave removes a check from the queue unless it has started or another caller is waiting for it.
-func (q *attemptQueue) leave(c *attempt) {
+// abandon removes a check from the queue unless it has started or another caller is waiting for it.
+func (q *attemptQueue) abandon(c *attempt) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if c.waiters--; c.waiters > 0 || c.started {
 		return
 	}
-	delete(q.pending, c.proof)
-	if i := slices.Index(q.waiting, c); i >= 0 {
-		q.waiting = slices.Delete(q.waiting, i, i+1)
+	delete(q.pending, c.digest)
+	if i := slices.Index(q.queued, c); i >= 0 {
+		q.queued = slices.Delete(q.queued, i, i+1)
 	}
 }
 
 // start starts as many checks as are allowed to run. If there are several CPUs, it leaves one free for the
 // journal. q.mu must be held.
 func (q *attemptQueue) start() {
-	if time.Since(q.failedAt) > failedMemory {
-		clear(q.failed)
+	if time.Since(q.failuresSince) > failureWindow {
+		clear(q.failures)
 	}
 	for q.running < max(1, runtime.GOMAXPROCS(0)-1) {
 		c := q.next()
@@ -127,8 +127,8 @@ func (q *attemptQueue) start() {
 // next returns nil as long as another check is running.
 func (q *attemptQueue) next() *attempt {
 	best, least := -1, [2]int{}
-	for i, c := range q.waiting {
-		n := [2]int{q.failed[c.from], q.failed[origin{address: c.from.address}]}
+	for i, c := range q.queued {
+		n := [2]int{q.failures[c.from], q.failures[origin{address: c.from.address}]}
 		fewerFailures := n[0] < least[0] || n[0] == least[0] && n[1] < least[1]
 		if best < 0 || fewerFailures {
 			best, least = i, n
@@ -137,8 +137,8 @@ func (q *attemptQueue) next() *attempt {
 	if best < 0 || least[1] > 0 && q.running > 0 {
 		return nil
 	}
-	c := q.waiting[best]
-	q.waiting = slices.Delete(q.waiting, best, best+1)
+	c := q.queued[best]
+	q.queued = slices.Delete(q.queued, best, best+1)
 	return c
 }
 
@@ -148,11 +148,11 @@ func (q *attemptQueue) run(c *attempt) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.running--
-	delete(q.pending, c.proof)
+	delete(q.pending, c.digest)
 	if c.ok {
-		remember(q.right, c.proof, maxProofs)
+		addToCache(q.correct, c.digest, maxCached)
 	} else {
-		remember(q.wrong, c.proof, maxWrong)
+		addToCache(q.wrong, c.digest, maxCachedWrong)
 		q.countFailure(c.from)
 	}
 	close(c.done)
@@ -161,16 +161,16 @@ func (q *attemptQueue) run(c *attempt) {
 
 // countFailure records a failed attempt.
 func (q *attemptQueue) countFailure(from origin) {
-	if len(q.failed) >= maxFailed || time.Since(q.failedAt) > failedMemory {
-		clear(q.failed)
-		q.failedAt = time.Now()
+	if len(q.failures) >= maxFailureOrigins || time.Since(q.failuresSince) > failureWindow {
+		clear(q.failures)
+		q.failuresSince = time.Now()
 	}
-	q.failed[from]++
-	q.failed[origin{address: from.address}]++
+	q.failures[from]++
+	q.failures[origin{address: from.address}]++
 }
 
-// remember adds p to a cache, which it clears first if it has reached the limit.
-func remember(all map[proof]struct{}, p proof, limit int) {
+// addToCache adds p to a cache, which it clears first if it has reached the limit.
+func addToCache(all map[digest]struct{}, p digest, limit int) {
 	if len(all) >= limit {
 		clear(all)
 	}

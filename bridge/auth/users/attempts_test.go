@@ -24,18 +24,18 @@ func slowResult(ok bool) func() bool {
 
 // newCheck returns an attempt for password number n.
 func newCheck(from origin, n int, matches func() bool) *attempt {
-	return &attempt{proof: proofNumber(n), from: from, matches: matches}
+	return &attempt{digest: testDigest(n), from: from, matches: matches}
 }
 
-// proofNumber returns a distinct digest for each n.
-func proofNumber(n int) (p proof) {
+// testDigest returns a distinct digest for each n.
+func testDigest(n int) (p digest) {
 	copy(p[:], fmt.Sprint(n))
 	return p
 }
 
 // A device does not wait behind guesses at another user's password, whether they come from another address or
 // its own.
-func TestGuessesComeLast(t *testing.T) {
+func TestGuessesAreCheckedLast(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := newAttemptQueue()
 		for i := range 1000 {
@@ -53,12 +53,12 @@ func TestGuessesComeLast(t *testing.T) {
 	})
 }
 
-// The failure counts are reset after failedMemory, even if there are no further failures.
-func TestFailuresAreForgotten(t *testing.T) {
+// The failure counts are reset after failureWindow, even if there are no further failures.
+func TestFailureCountsExpire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := newAttemptQueue()
 		_, _ = q.do(t.Context(), newCheck(origin{here, "adam"}, 1, slowResult(false)))
-		time.Sleep(failedMemory + time.Second)
+		time.Sleep(failureWindow + time.Second)
 		synctest.Wait()
 		q.running = 1000 // makes the next checks wait
 		ctx, cancel := context.WithCancel(t.Context())
@@ -74,7 +74,7 @@ func TestFailuresAreForgotten(t *testing.T) {
 }
 
 // Devices that share a password need only one check, and its result is cached.
-func TestOneCheckForAll(t *testing.T) {
+func TestSharedPasswordIsCheckedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := newAttemptQueue()
 		began := time.Now()
@@ -113,7 +113,7 @@ func TestCanceledCheckIsRemoved(t *testing.T) {
 		}
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
-		if len(q.waiting)+len(q.pending)+q.running != 0 {
+		if len(q.queued)+len(q.pending)+q.running != 0 {
 			t.Errorf("got %+v after all checks finished, want an empty queue", q)
 		}
 	})

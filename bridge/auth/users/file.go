@@ -22,10 +22,10 @@ import (
 
 // Limits of a password file.
 const (
-	maxUsers     = 10_000
-	maxNameBytes = 256
-	minPassword  = 1
-	maxPassword  = 1024
+	maxUsers         = 10_000
+	maxNameBytes     = 256
+	minPasswordBytes = 1
+	maxPasswordBytes = 1024
 )
 
 // MaxFileBytes is the maximum size of a password file.
@@ -36,11 +36,11 @@ type File struct {
 	path     string
 	users    map[string]hash
 	removed  map[string]bool // names; see Removed
-	badLines []line
+	badLines []badLine
 }
 
-// line is an invalid line. [Edit] preserves its text unless the edit changes or removes that user.
-type line struct {
+// badLine is an invalid line. [Edit] preserves its text unless the edit changes or removes that user.
+type badLine struct {
 	user, text string // text is "" if the line is only a duplicate of an earlier one for the same user
 	err        error
 }
@@ -79,7 +79,7 @@ func Parse(path string, text []byte) *File {
 
 // add parses a line and adds its user to f. If a user has several lines, the last one wins, as in Mosquitto
 // 2.0, because people append a line to change a password.
-func (f *File) add(text string) (l line) {
+func (f *File) add(text string) (l badLine) {
 	l.text = text
 	name, rest, found := strings.Cut(text, ":")
 	name = strings.TrimSpace(name)
@@ -181,14 +181,14 @@ func (f *File) SetHash(name, text string) error {
 		return err
 	}
 	f.users[name] = h
-	f.forget(name)
+	f.dropBadLines(name)
 	return nil
 }
 
-// forget deletes a user's invalid lines and reports whether there were any.
-func (f *File) forget(name string) (found bool) {
+// dropBadLines deletes a user's invalid lines and reports whether there were any.
+func (f *File) dropBadLines(name string) (found bool) {
 	n := len(f.badLines)
-	f.badLines = slices.DeleteFunc(f.badLines, func(l line) bool { return l.user == name })
+	f.badLines = slices.DeleteFunc(f.badLines, func(l badLine) bool { return l.user == name })
 	return len(f.badLines) < n
 }
 
@@ -200,7 +200,7 @@ var ErrNoUser = errors.New("no such user")
 
 // Remove removes a user. It returns [ErrNoUser] if the file has no such user.
 func (f *File) Remove(name string) error {
-	if _, known := f.users[name]; !f.forget(name) && !known {
+	if _, known := f.users[name]; !f.dropBadLines(name) && !known {
 		return fmt.Errorf("%w: %q in %s", ErrNoUser, name, f.path)
 	}
 	return f.SetHash(name, userlist.Removed)

@@ -71,8 +71,8 @@ func Validate(name, hash string) error {
 
 // newHash returns the hash of a password with a new salt.
 func newHash(password string, iterations int) (hash, error) {
-	if n := len(password); n < minPassword || n > maxPassword {
-		return hash{}, fmt.Errorf("the password is %d bytes long; it must be %d to %d", n, minPassword, maxPassword)
+	if n := len(password); n < minPasswordBytes || n > maxPasswordBytes {
+		return hash{}, fmt.Errorf("the password is %d bytes long; it must be %d to %d", n, minPasswordBytes, maxPasswordBytes)
 	}
 	salt := make([]byte, saltBytes)
 	rand.Read(salt)
@@ -98,7 +98,7 @@ func pbkdf2Hash(iterations int, salt []byte) hash {
 var (
 	errFormat = errors.New("is not a known hash: expected $7$iterations$salt$hash, $6$salt$hash or $argon2id$...; " +
 		"`mosquitto_passwd -U FILE` hashes the plain-text passwords of a file")
-	errCostly = errors.New("is too expensive to check: create the hash with `cistern user add`")
+	errTooExpensive = errors.New("is too expensive to check: create the hash with `cistern user add`")
 )
 
 // parseHash parses a hash created by `cistern user add` or any version of mosquitto_passwd. Its errors never
@@ -127,7 +127,7 @@ func parseHash(text string) (h hash, err error) {
 			return h, errFormat
 		}
 		if n > maxIterations {
-			return h, errCostly
+			return h, errTooExpensive
 		}
 		h = pbkdf2Hash(n, salt)
 	case kind == "argon2id" && len(fields) == 6 && fields[2] == "v=19":
@@ -159,7 +159,7 @@ func argonHash(parameters string, salt []byte, size int) (hash, error) {
 			human.Bytes(int64(kib)<<10), human.Bytes(int64(maxArgonKiB)<<10))
 	}
 	if passes > maxArgonTime || lanes > maxArgonLanes {
-		return hash{}, errCostly
+		return hash{}, errTooExpensive
 	}
 	return hash{key: func(password []byte) []byte {
 		argonMu.Lock()

@@ -40,8 +40,8 @@ const (
 	// must also stay unchanged for this long, because an editor may have written only half of it.
 	importInterval = time.Second
 	importTimeout  = 30 * time.Second
-	// conflictTime is how long [Store.Problem] reports a change to the file that had no effect.
-	conflictTime = time.Hour
+	// conflictReportTime is how long [Store.Problem] reports a change to the file that had no effect.
+	conflictReportTime = time.Hour
 )
 
 // snapshot is the contents of the password file when it was last imported.
@@ -56,18 +56,18 @@ type inputs struct {
 	carried  map[string]string // hashes from carriedFile that are not in the table yet
 	imported *snapshot         // nil before the first import
 
-	read     *File             // the most recently read contents of the password file
-	readAt   time.Time         // when those contents were first seen
-	hashes   map[string]string // the hashes in the last accepted contents
-	accepted *File             // the last accepted contents
+	latest      *File             // the most recently read contents of the password file
+	latestSince time.Time         // when those contents were first seen
+	hashes      map[string]string // the hashes in the last accepted contents
+	accepted    *File             // the last accepted contents
 
 	conflicts   []string // users whose lines changed without effect
 	conflictsAt time.Time
 }
 
-// Carry saves the users of a standalone gateway that is joining a site, before its logs are orphaned. The
+// CarryOver saves the users of a standalone gateway that is joining a site, before its logs are orphaned. The
 // [Store] later adds those that the site does not already have. Errors come from the file system.
-func Carry(store *segstore.Store, data string) error {
+func CarryOver(store *segstore.Store, data string) error {
 	path, rows := filepath.Join(data, carriedFile), map[string]string{}
 	_ = readJSON(path, &rows) // exists only if an earlier startup was interrupted
 	for name, row := range table.New(table.Config{Name: userlist.Table, Store: store, MaxBytes: tableBytes, Choose: chooseRow(nil, "")}).Range("") {
@@ -120,16 +120,16 @@ func (s *Store) refresh() {
 		return
 	}
 	f, _ := s.file.current() // Problem reports the error
-	if f != s.read {
-		if s.read == nil || !maps.EqualFunc(f.users, s.read.users, func(a, b hash) bool { return a.text == b.text }) {
-			s.readAt = time.Now()
+	if f != s.latest {
+		if s.latest == nil || !maps.EqualFunc(f.users, s.latest.users, func(a, b hash) bool { return a.text == b.text }) {
+			s.latestSince = time.Now()
 		}
-		s.read = f
+		s.latest = f
 	}
 	if f == s.accepted {
 		return
 	}
-	if s.accepted != nil && time.Since(s.readAt) < importInterval && hasLostUsers(s.accepted, f) {
+	if s.accepted != nil && time.Since(s.latestSince) < importInterval && hasLostUsers(s.accepted, f) {
 		return
 	}
 	hashes := f.Hashes()
@@ -160,9 +160,9 @@ func (s *Store) lastImport() map[string]string {
 	return s.imported.Hashes
 }
 
-// lines returns the hashes in the password file, by name. If no file is configured, it returns those of the
+// fileHashes returns the hashes in the password file, by name. If no file is configured, it returns those of the
 // last import. s.mu must be held.
-func (s *Store) lines() map[string]string {
+func (s *Store) fileHashes() map[string]string {
 	if s.file == nil {
 		return s.lastImport()
 	}
@@ -177,7 +177,7 @@ func (s *Store) nextRow(name string, row []byte) string {
 	if len(row) == 0 && s.carried[name] != "" {
 		return s.carried[name]
 	}
-	line, last := s.lines()[name], s.lastImport()
+	line, last := s.fileHashes()[name], s.lastImport()
 	hasChanged := last != nil && line != last[name]
 	mayWrite := len(row) == 0 || hasChanged && isImported(row)
 	if line == "" || !mayWrite {
@@ -189,9 +189,9 @@ func (s *Store) nextRow(name string, row []byte) string {
 // Run imports the password file whenever it changes and advances [Store.Revision] when the table changes.
 // Call it once the gateway knows its site. It retries failed imports and returns nil when ctx is canceled.
 func (s *Store) Run(ctx context.Context) error {
-	var counting sync.WaitGroup
-	defer counting.Wait()
-	counting.Go(func() {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() {
 		for range s.table.Changes(ctx) {
 			s.revision.Add(1)
 		}
@@ -227,7 +227,7 @@ func (s *Store) importInputs(ctx context.Context) error {
 		return err
 	}
 	s.mu.Lock()
-	next, last := &snapshot{s.config.SiteID(), s.lines()}, s.lastImport()
+	next, last := &snapshot{s.config.SiteID(), s.fileHashes()}, s.lastImport()
 	rows, conflicts := s.plan()
 	s.mu.Unlock()
 
@@ -235,7 +235,7 @@ func (s *Store) importInputs(ctx context.Context) error {
 		if err := s.putRows(ctx, rows); err != nil {
 			return err
 		}
-		s.report(rows)
+		s.reportImport(rows)
 	}
 	if s.file != nil && (last == nil || !maps.Equal(last, next.Hashes)) {
 		if err := writeJSON(s.path(importedFile), next); err != nil {
@@ -261,7 +261,7 @@ func (s *Store) importInputs(ctx context.Context) error {
 // plan returns the rows to write, and the users whose lines changed even though the file no longer controls
 // them. s.mu must be held.
 func (s *Store) plan() (rows []table.Change, conflicts []string) {
-	lines, last := s.lines(), s.lastImport()
+	lines, last := s.fileHashes(), s.lastImport()
 	names := slices.Concat(slices.Collect(maps.Keys(lines)), slices.Collect(maps.Keys(s.carried)))
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {
@@ -276,7 +276,7 @@ func (s *Store) plan() (rows []table.Change, conflicts []string) {
 	return rows, conflicts
 }
 
-func (s *Store) report(rows []table.Change) {
+func (s *Store) reportImport(rows []table.Change) {
 	var set, removed []string
 	for _, r := range rows {
 		if strings.TrimPrefix(string(r.Value), importedPrefix) == userlist.Removed {
@@ -300,7 +300,7 @@ func (s *Store) Problem() error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if time.Since(s.conflictsAt) > conflictTime {
+	if time.Since(s.conflictsAt) > conflictReportTime {
 		return nil
 	}
 	for _, name := range s.conflicts {

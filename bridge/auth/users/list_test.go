@@ -10,7 +10,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-func TestRevisionOfChange(t *testing.T) {
+func TestChangeRevision(t *testing.T) {
 	own, err := operator.Generate("")
 	await.NoError(t, err)
 	other, err := operator.Generate("")

@@ -36,7 +36,7 @@ func (h hash) scramSalt() (salt []byte, count int) {
 func (h hash) scramText(password string) string {
 	salt, count := h.scramSalt()
 	salted, _ := pbkdf2.Key(sha512.New, password, salt, count, hashBytes) // fails only for invalid parameters
-	stored, server := auth.SCRAMKeysOf(salted)
+	stored, server := auth.DeriveSCRAMKeys(salted)
 	return scramPrefix + base64.StdEncoding.EncodeToString(stored) + "$" + base64.StdEncoding.EncodeToString(server)
 }
 

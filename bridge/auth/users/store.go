@@ -146,17 +146,17 @@ func (s *Store) resolve(name string, row []byte) (hash string) {
 	case len(row) == 0:
 		return ""
 	case isImported(row) && len(s.config.Operators) > 0:
-		return s.lines()[name] // any gateway could have written the row, so trust only the local file
+		return s.fileHashes()[name] // any gateway could have written the row, so trust only the local file
 	case isImported(row):
 		return string(row[len(importedPrefix):])
 	case s.isValid(name, row):
-		return hashOf(row)
+		return rowHash(row)
 	}
 	return ""
 }
 
-// hashOf returns the hash in a row that was not imported, or [userlist.Removed].
-func hashOf(row []byte) string { return cmp.Or(string(operator.Value(row)), userlist.Removed) }
+// rowHash returns the hash in a row that was not imported, or [userlist.Removed].
+func rowHash(row []byte) string { return cmp.Or(string(operator.Value(row)), userlist.Removed) }
 
 // isValid reports whether a row that was not imported is signed by an operator or needs no signature. s.mu
 // must be held.
@@ -167,13 +167,13 @@ func (s *Store) isValid(name string, row []byte) bool {
 	if c, ok := s.checked[name]; ok && bytes.Equal(c.value, row) {
 		return c.valid
 	}
-	_, _, err := s.config.Operators.Open(s.place(name), row)
+	_, _, err := s.config.Operators.Open(s.location(name), row)
 	c := checkedRow{row, err == nil || s.unsigned.Get(name) == string(row)}
 	s.checked[name] = c
 	return c.valid
 }
 
-func (s *Store) place(name string) operator.Row {
+func (s *Store) location(name string) operator.Row {
 	return operator.Row{Table: userlist.Table, Site: s.config.Site, Key: name}
 }
 
@@ -233,12 +233,12 @@ func (s *Store) validate(c userlist.Change) error {
 	if len(s.config.Operators) == 0 {
 		return nil
 	}
-	row, _, err := s.config.Operators.Open(s.place(c.Name), value)
+	row, _, err := s.config.Operators.Open(s.location(c.Name), value)
 	if err != nil {
 		return fmt.Errorf("user %q: %w; their public keys are in operators in [site]", c.Name, err)
 	}
 	old, _ := s.table.Get(c.Name)
-	if _, _, err := s.config.Operators.Open(s.place(c.Name), old); err == nil && row.Revision <= operator.Revision(old) {
+	if _, _, err := s.config.Operators.Open(s.location(c.Name), old); err == nil && row.Revision <= operator.Revision(old) {
 		return fmt.Errorf("user %q was changed concurrently; try again", c.Name)
 	}
 	return nil
@@ -250,7 +250,7 @@ func (s *Store) List(withHashes bool) *userlist.List {
 	rows := maps.Collect(s.table.Range(""))
 	s.mu.Lock()
 	s.refresh()
-	names := slices.Concat(slices.Collect(maps.Keys(rows)), slices.Collect(maps.Keys(s.lines())), slices.Collect(maps.Keys(s.carried)))
+	names := slices.Concat(slices.Collect(maps.Keys(rows)), slices.Collect(maps.Keys(s.fileHashes())), slices.Collect(maps.Keys(s.carried)))
 	s.mu.Unlock()
 	slices.Sort(names)
 	l := &userlist.List{Site: s.config.Site, NeedsSignature: len(s.config.Operators) > 0, Users: []userlist.Entry{}}
@@ -271,14 +271,14 @@ func (s *Store) entry(name string, row []byte) userlist.Entry {
 	defer s.mu.Unlock()
 	e := userlist.Entry{Name: name, Hash: s.resolve(name, row), Row: string(row)}
 	if e.Ignored = e.Hash == ""; e.Ignored {
-		e.Hash = hashOf(bytes.TrimPrefix(row, []byte(importedPrefix)))
+		e.Hash = rowHash(bytes.TrimPrefix(row, []byte(importedPrefix)))
 	} else {
 		e.Revision = operator.Revision(row)
 	}
 	e.Removed = e.Hash == userlist.Removed
-	if line := s.lines()[name]; s.file != nil && line != "" {
+	if line := s.fileHashes()[name]; s.file != nil && line != "" {
 		e.FollowsFile = isImported(row) || len(row) == 0 && s.carried[name] == ""
-		e.IsInFile = line != userlist.Removed
+		e.InFile = line != userlist.Removed
 	}
 	return e
 }

@@ -147,7 +147,7 @@ func TestEditKeepsBadLines(t *testing.T) {
 
 func TestVerifier(t *testing.T) {
 	path := newFile(t, "adam", "right")
-	v := verifierOf(t, path)
+	v := newFileVerifier(t, path)
 	check := func(user, password string) error {
 		return v.Authenticate(t.Context(), netip.Addr{}, user, []byte(password))
 	}
@@ -176,7 +176,7 @@ func TestVerifier(t *testing.T) {
 
 func TestVerifierSeesChanges(t *testing.T) {
 	path := newFile(t, "adam", "old", "eve", "pw")
-	v := verifierOf(t, path)
+	v := newFileVerifier(t, path)
 	await.NoError(t, v.Authenticate(t.Context(), netip.Addr{}, "adam", []byte("old")))
 	edit(t, path, func(f *File) error {
 		return errors.Join(f.Set("adam", "new"), f.Remove("eve"))
@@ -244,7 +244,7 @@ func TestOtherHashes(t *testing.T) {
 
 // A file written by mosquitto_passwd 2.0.11 works unchanged.
 func TestMosquittoPasswd(t *testing.T) {
-	v := verifierOf(t, "testdata/mosquitto_passwd")
+	v := newFileVerifier(t, "testdata/mosquitto_passwd")
 	if err := v.Problem(); err != nil {
 		t.Error(err)
 	}
@@ -267,7 +267,7 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-func verifierOf(t *testing.T, path string) *Verifier {
+func newFileVerifier(t *testing.T, path string) *Verifier {
 	t.Helper()
 	f, err := Watch(path)
 	await.NoError(t, err)
@@ -280,10 +280,10 @@ func TestRemovedUsers(t *testing.T) {
 	path := newFile(t, "gone", "a", "back", "b")
 	edit(t, path, func(f *File) error { return errors.Join(f.Remove("gone"), f.Remove("back")) })
 	edit(t, path, func(f *File) error { return f.Set("back", "d") })
-	v := verifierOf(t, path)
+	v := newFileVerifier(t, path)
 	await.NoError(t, v.Problem())
 	for user, want := range map[string][2]bool{"gone": {false, true}, "back": {true, false}, "never": {}} {
-		if a := v.Account(user); [2]bool{a.Password != 0, a.Removed} != want || v.Has(user) != want[0] {
+		if a := v.Account(user); [2]bool{a.PasswordID != 0, a.Removed} != want || v.Has(user) != want[0] {
 			t.Errorf("%s: got %+v, want a password and a removal: %v", user, a, want)
 		}
 	}
@@ -294,12 +294,12 @@ func TestRemovedUsers(t *testing.T) {
 func TestSCRAMKeys(t *testing.T) {
 	hash, _ := Hash("secret", false)
 	other, _ := Hash("other", false)
-	v := verifierOf(t, write(t, "new:"+hash+"\nold:"+withoutSCRAM(hash)+"\nedited:"+withoutSCRAM(other)+hash[len(withoutSCRAM(hash)):]+"\n"))
+	v := newFileVerifier(t, write(t, "new:"+hash+"\nold:"+withoutSCRAM(hash)+"\nedited:"+withoutSCRAM(other)+hash[len(withoutSCRAM(hash)):]+"\n"))
 	for user, want := range map[string]bool{"new": true, "old": false, "edited": false, "unknown": false} {
 		keys := v.SCRAM(user)
 		stored, _ := v.lookup(user)
 		logsIn := func(salted []byte) bool {
-			stored, _ := auth.SCRAMKeysOf(salted)
+			stored, _ := auth.DeriveSCRAMKeys(salted)
 			return bytes.Equal(stored, keys.StoredKey)
 		}
 		salted, _ := pbkdf2.Key(sha512.New, "secret", keys.Salt, keys.Iterations, sha512.Size)

@@ -15,8 +15,8 @@ import (
 	"cistern/bridge/auth/userlist"
 )
 
-// maxProofs is the maximum number of correct passwords that are cached.
-const maxProofs = 2 * maxUsers
+// maxCached is the maximum number of correct passwords that are cached.
+const maxCached = 2 * maxUsers
 
 // Directory is a source of users, such as a [Store] or a [WatchedFile]. It must be safe for concurrent use.
 type Directory interface {
@@ -71,7 +71,7 @@ func (v *Verifier) Account(user string) auth.Account {
 	if text == "" || text == userlist.Removed {
 		return auth.Account{Removed: text == userlist.Removed}
 	}
-	return auth.Account{Password: maphash.String(passwordSeed, text) | 1}
+	return auth.Account{PasswordID: maphash.String(passwordSeed, text) | 1}
 }
 
 var passwordSeed = maphash.MakeSeed()
@@ -84,7 +84,7 @@ func (v *Verifier) Authenticate(ctx context.Context, from netip.Addr, user strin
 	if !known {
 		h = decoy()
 	}
-	ok, err := v.checks.do(ctx, &attempt{proof: v.proof(h, password), from: origin{from, user}, matches: func() bool { return h.matches(password) }})
+	ok, err := v.checks.do(ctx, &attempt{digest: v.digest(h, password), from: origin{from, user}, matches: func() bool { return h.matches(password) }})
 	if err != nil {
 		return err
 	}
@@ -100,9 +100,9 @@ func (v *Verifier) awaitCaughtUp() {
 	}
 }
 
-// proof returns a keyed hash of a password and its stored hash. The caches hold this value instead of the
+// digest returns a keyed hash of a password and its stored hash. The caches hold this value instead of the
 // password.
-func (v *Verifier) proof(h hash, password []byte) (sum proof) {
+func (v *Verifier) digest(h hash, password []byte) (sum digest) {
 	m := hmac.New(sha256.New, v.key[:])
 	fmt.Fprintf(m, "%s:", h.text)
 	m.Write(password)

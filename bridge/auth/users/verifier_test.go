@@ -18,7 +18,7 @@ func (d *oneUser) Problem() error    { return nil }
 
 // A user who was removed while the gateway was offline cannot authenticate while the gateway is still
 // catching up.
-func TestLoginWaitsForMissedChanges(t *testing.T) {
+func TestAuthenticateWaitsUntilCaughtUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		hash, _ := Hash("secret", true)
 		d, caughtUp, result := &oneUser{hash}, make(chan struct{}), make(chan error, 1)

@@ -44,7 +44,7 @@ func (f *finder) findLast(ctx context.Context, start, end int64, last downlink.O
 	case last.Next < start:
 		text := fmt.Sprintf("Kafka deleted up to %s of %s/%d before the site could read them: raise the topic's retention",
 			human.Plural(start-last.Next, "command"), f.Topic, f.partition)
-		return f.in.AddGap(ctx, downlink.Origin{Partition: f.partition, Next: start, Unproven: last.Unproven}, text)
+		return f.in.AddGap(ctx, downlink.Origin{Partition: f.partition, Next: start, InDoubtBelow: last.InDoubtBelow}, text)
 	case last.Next == start && (start > 0 || last.Sum == 0): // retention has deleted the last command
 		return nil
 	case last.Next <= end:
@@ -71,14 +71,14 @@ func (f *finder) findFirst(ctx context.Context, start, end int64) error {
 			return err
 		}
 	}
-	at.Next, at.Unproven = max(start, committed), end
+	at.Next, at.InDoubtBelow = max(start, committed), end
 	if at.Next == start {
 		f.in.MoveTo(at)
 		return nil
 	}
 	text := fmt.Sprintf("the site is new or has a new disk, and skips %s of %s/%d; those that were pending on a previous disk get no final receipt",
 		human.Plural(at.Next-start, "earlier record"), f.Topic, f.partition)
-	return f.in.PassOver(ctx, at, text, false)
+	return f.in.SkipInDoubt(ctx, at, text, false)
 }
 
 // firstRelevant returns the offset of the first record that is recent enough to warrant a receipt, or 0 if
@@ -109,9 +109,9 @@ func (f *finder) compareWithGroup(ctx context.Context, start, end int64) error {
 	case committed > at.Next:
 		text := fmt.Sprintf("the site has read %s/%d up to offset %d before, but its disk is at offset %d, as if restored from an image: it skips %s",
 			f.Topic, f.partition, committed, at.Next, human.Plural(committed-at.Next, "record"))
-		return f.in.PassOver(ctx, downlink.Origin{Partition: f.partition, Next: committed, Unproven: end}, text, true)
-	case missing && at.Unproven < end:
-		at.Unproven = end
+		return f.in.SkipInDoubt(ctx, downlink.Origin{Partition: f.partition, Next: committed, InDoubtBelow: end}, text, true)
+	case missing && at.InDoubtBelow < end:
+		at.InDoubtBelow = end
 		f.in.MoveTo(at)
 	}
 	return nil
@@ -130,7 +130,7 @@ func (f *finder) committed(ctx context.Context, start, end int64) (offset int64,
 	case errors.Is(err, kerr.GroupIDNotFound), err == nil && found.Offset < 0:
 		return -1, true, nil
 	case isUnsupported(err), lacksCoordinator:
-		f.noteGroup(err)
+		f.recordGroupResult(err)
 		return -1, false, nil
 	case err != nil:
 		return -1, false, err // the group may have an offset
@@ -177,16 +177,16 @@ func (f *finder) findUnknown(ctx context.Context, start, end int64, last downlin
 	f.known[f.partition] = history
 	at := downlink.Origin{Partition: f.partition, Next: start}
 	hasKnown, old := false, true
-	err = f.each(ctx, start, end, pollBytes, func(o *downlink.Command, isCommand bool) bool {
-		_, known := history.Later[o.Origin.Sum]
+	err = f.each(ctx, start, end, pollBytes, func(c *downlink.Command, isCommand bool) bool {
+		_, known := history.Later[c.Origin.Sum]
 		switch {
-		case !isCommand || !f.in.IsForSite(&o.Record):
+		case !isCommand || !f.in.IsForSite(&c.Record):
 		case known:
-			at, hasKnown = o.Origin, true
+			at, hasKnown = c.Origin, true
 		case hasKnown:
 			return false
-		case old && o.Origin.Time < history.Oldest:
-			at = o.Origin
+		case old && c.Origin.Time < history.Oldest:
+			at = c.Origin
 		default:
 			old = false
 		}
@@ -202,18 +202,18 @@ func (f *finder) findUnknown(ctx context.Context, start, end int64, last downlin
 
 // each calls visit for each record in the offset range [from, to) until visit returns false. It stops early
 // at an open transaction.
-func (f *finder) each(ctx context.Context, from, to int64, maxBytes int32, visit func(o *downlink.Command, isCommand bool) bool) error {
+func (f *finder) each(ctx context.Context, from, to int64, maxBytes int32, visit func(c *downlink.Command, isCommand bool) bool) error {
 	for before := int64(-1); before < from && from < to; {
 		before = from
 		fetched, err := f.conn.Poll(ctx, f.Topic, map[int32]int64{f.partition: from}, 0, maxBytes)
 		if err != nil || len(fetched) == 0 {
 			return err
 		}
-		for o, isCommand := range records(&fetched[0], from) {
-			if !visit(o, isCommand) {
+		for c, isCommand := range records(&fetched[0], from) {
+			if !visit(c, isCommand) {
 				return nil
 			}
-			from = o.Origin.Next
+			from = c.Origin.Next
 		}
 	}
 	return nil

@@ -39,7 +39,7 @@ func TestOffsetWithoutGroup(t *testing.T) {
 				await.NoError(t, err)
 				defer cluster.Close()
 				config := kafka.Config{Brokers: cluster.ListenAddrs(), Dial: network.DialContext}
-				s := &Source{Client: kafka.New(config), Login: config, Topic: "commands", Group: "g", SiteID: func() string { return "site" },
+				s := &Source{Client: kafka.New(config), ClientConfig: config, Topic: "commands", Group: "g", SiteID: func() string { return "site" },
 					Fallbacks: new(drain.Fallbacks), Logger: slog.New(slog.DiscardHandler)}
 				defer s.Client.Close()
 				_, err = s.Client.Metadata(t.Context())
@@ -56,9 +56,9 @@ func TestOffsetWithoutGroup(t *testing.T) {
 				if got := s.Fallbacks.List(); (len(got) > 0) != test.fallback {
 					t.Errorf("got the fallbacks %q, want one: %v", got, test.fallback)
 				}
-				began := time.Now()
+				start := time.Now()
 				f.commitAll(t.Context())
-				if waited := time.Since(began); waited > 0 {
+				if waited := time.Since(start); waited > 0 {
 					t.Errorf("the next command waited %s for the group", waited)
 				}
 			})

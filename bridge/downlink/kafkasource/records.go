@@ -15,8 +15,8 @@ import (
 // records yields the fetched records at or above from. isCommand is false for offsets that only advance the
 // position: aborted transactions, transaction markers and records removed by compaction. An unreadable batch
 // yields a single invalid command.
-func records(f *kafka.Fetched, from int64) iter.Seq2[*downlink.Command, bool] {
-	return func(yield func(o *downlink.Command, isCommand bool) bool) {
+func records(f *kafka.FetchResult, from int64) iter.Seq2[*downlink.Command, bool] {
+	return func(yield func(c *downlink.Command, isCommand bool) bool) {
 		aborted := slices.Clone(f.Aborted)
 		for rest := f.Batches; ; {
 			h, encoded, after, err := batch.Cut(rest)
@@ -31,7 +31,7 @@ func records(f *kafka.Fetched, from int64) iter.Seq2[*downlink.Command, bool] {
 						continue
 					}
 					from = r.Offset + 1
-					origin := downlink.Origin{Partition: f.Partition, Next: from, Time: r.Timestamp, Sum: downlink.SumOf(&r)}
+					origin := downlink.Origin{Partition: f.Partition, Next: from, Time: r.Timestamp, Sum: downlink.Checksum(&r)}
 					if !yield(&downlink.Command{Record: r, Origin: origin}, true) {
 						return
 					}
@@ -40,12 +40,12 @@ func records(f *kafka.Fetched, from int64) iter.Seq2[*downlink.Command, bool] {
 			if from >= h.NextOffset() {
 				continue
 			}
-			o := &downlink.Command{Origin: downlink.Origin{Partition: f.Partition, Next: h.NextOffset(), Time: h.MaxTimestamp, Sum: uint64(h.CRC) + 1}}
+			c := &downlink.Command{Origin: downlink.Origin{Partition: f.Partition, Next: h.NextOffset(), Time: h.MaxTimestamp, Sum: uint64(h.CRC) + 1}}
 			if err != nil {
-				o.Invalid = fmt.Errorf("the records at offsets %d to %d of partition %d can't be read: %w", from, h.LastOffset(), f.Partition, err)
+				c.Invalid = fmt.Errorf("the records at offsets %d to %d of partition %d can't be read: %w", from, h.LastOffset(), f.Partition, err)
 			}
 			from = h.NextOffset()
-			if !yield(o, err != nil) {
+			if !yield(c, err != nil) {
 				return
 			}
 		}

@@ -22,10 +22,10 @@ import (
 
 // Source reads the commands for one site. It implements [downlink.Source].
 type Source struct {
-	Client *kafka.Client
-	Login  kafka.Config // the config of Client, used for hints in errors
-	Topic  string
-	Group  string // consumer group that holds a copy of the site's position
+	Client       *kafka.Client
+	ClientConfig kafka.Config // the config of Client, used for hints in errors
+	Topic        string
+	Group        string // consumer group that holds a copy of the site's position
 	// SiteID returns an ID that all gateways of this site share, and that differs from that of any other
 	// site, even one with the same name.
 	SiteID func() string
@@ -33,9 +33,9 @@ type Source struct {
 	CreateTopic func(context.Context, kafka.NewTopic) error
 	Fallbacks   *drain.Fallbacks // drain.NoCommandOffset is set while the group is unusable
 
-	Wait      time.Duration // maximum wait of a long poll
-	Responded func()        // called after each poll response
-	Logger    *slog.Logger
+	Wait       time.Duration // maximum wait of a long poll
+	OnResponse func()        // called after each poll response
+	Logger     *slog.Logger
 }
 
 const (
@@ -72,37 +72,37 @@ func NewTopic(name string) kafka.NewTopic {
 // session is the state of one call to Read.
 type session struct {
 	*Source
-	// turn is a semaphore that guards the other fields. It is not a mutex because it is held during requests,
+	// sem is a semaphore that guards the other fields. It is not a mutex because it is held during requests,
 	// and a simulation's virtual time does not advance while a goroutine is blocked on a mutex.
-	turn chan struct{}
-	in   *downlink.Inbox
+	sem chan struct{}
+	in  *downlink.Inbox
 	// stored holds the positions that the site has stored. uncommitted is the subset that has not been
 	// committed to the group yet.
 	stored, uncommitted map[int32]downlink.Origin
 	// known holds the site's history for partitions whose contents have changed. A mirror may still be
 	// appending those commands.
 	known map[int32]downlink.History
-	// groupFails is set if the last request for the site's group failed.
-	groupFails bool
-	// ownIn is the set of partitions for which this session has committed an offset. Any offset found there
+	// groupFailing is set if the last request for the site's group failed.
+	groupFailing bool
+	// hasCommitted is the set of partitions for which this session has committed an offset. Any offset found there
 	// later must be its own.
-	ownIn map[int32]bool
+	hasCommitted map[int32]bool
 }
 
 // Read implements [downlink.Source]. Errors come from the inbox, the network or the cluster, and include a
 // hint if the topic is missing or access is denied.
 func (s *Source) Read(ctx context.Context, in *downlink.Inbox) error {
-	return s.advise(s.newSession(in).run(ctx))
+	return s.withHint(s.newSession(in).run(ctx))
 }
 
 func (s *Source) newSession(in *downlink.Inbox) *session {
-	return &session{Source: s, in: in, turn: make(chan struct{}, 1), ownIn: map[int32]bool{},
+	return &session{Source: s, in: in, sem: make(chan struct{}, 1), hasCommitted: map[int32]bool{},
 		known: map[int32]downlink.History{}, stored: map[int32]downlink.Origin{}, uncommitted: map[int32]downlink.Origin{}}
 }
 
-func (s *session) takeTurn() (end func()) {
-	s.turn <- struct{}{}
-	return func() { <-s.turn }
+func (s *session) lock() (unlock func()) {
+	s.sem <- struct{}{}
+	return func() { <-s.sem }
 }
 
 func (s *session) run(ctx context.Context) error {
@@ -163,7 +163,7 @@ func (s *Source) openTopic(ctx context.Context) (kafka.Topic, error) {
 		return topic, topic.Err
 	case len(topic.Partitions) > MaxPartitions:
 		return topic, fmt.Errorf("topic %q has %d partitions, but at most %d are allowed: one is enough", s.Topic, len(topic.Partitions), MaxPartitions)
-	case !topic.Led():
+	case !topic.HasLeaders():
 		return topic, fmt.Errorf("topic %q: %w", s.Topic, kerr.LeaderNotAvailable)
 	}
 	return topic, nil
@@ -171,13 +171,13 @@ func (s *Source) openTopic(ctx context.Context) (kafka.Topic, error) {
 
 // watchTopic returns an error when the topic is recreated or its partition count changes. It also
 // periodically recommits the group's offsets.
-func (s *session) watchTopic(ctx context.Context, was kafka.Topic) error {
+func (s *session) watchTopic(ctx context.Context, original kafka.Topic) error {
 	for retry.Sleep(ctx, metadataInterval) == nil {
 		topic, err := s.openTopic(ctx)
 		if err != nil {
 			return err
 		}
-		if topic.ID != was.ID || len(topic.Partitions) != len(was.Partitions) {
+		if topic.ID != original.ID || len(topic.Partitions) != len(original.Partitions) {
 			return fmt.Errorf("topic %q has changed", s.Topic)
 		}
 		s.commitAll(ctx)
@@ -200,23 +200,23 @@ func (s *session) poll(ctx context.Context, conn *kafka.Conn, positions map[int3
 		for partition, at := range positions {
 			offsets[partition] = at.next
 		}
-		began := time.Now()
+		start := time.Now()
 		fetched, err := conn.Poll(ctx, s.Topic, offsets, s.Wait, pollBytes)
 		if err != nil {
 			return err
 		}
-		s.Responded()
+		s.OnResponse()
 		for _, at := range positions {
 			if at.next == at.end { // the broker would have responded as soon as a record arrived
-				at.endAt = at.endAt.Add(time.Since(began))
+				at.endAt = at.endAt.Add(time.Since(start))
 			}
 		}
-		if slices.ContainsFunc(fetched, func(f kafka.Fetched) bool { return len(f.Batches) > 0 }) {
+		if slices.ContainsFunc(fetched, func(f kafka.FetchResult) bool { return len(f.Batches) > 0 }) {
 			err = s.store(ctx, fetched, positions)
 		} else {
-			noteEnds(fetched, positions, time.Now())
+			updateEnds(fetched, positions, time.Now())
 			// Some services respond immediately or limit the wait to a fraction of a second.
-			err = retry.Sleep(ctx, time.Second-time.Since(began))
+			err = retry.Sleep(ctx, time.Second-time.Since(start))
 		}
 		if err != nil {
 			return err
@@ -224,8 +224,8 @@ func (s *session) poll(ctx context.Context, conn *kafka.Conn, positions map[int3
 	}
 }
 
-// noteEnds records which partitions were read to their end by a response that arrived at time t.
-func noteEnds(fetched []kafka.Fetched, positions map[int32]*position, t time.Time) {
+// updateEnds records which partitions were read to their end by a response that arrived at time t.
+func updateEnds(fetched []kafka.FetchResult, positions map[int32]*position, t time.Time) {
 	for _, f := range fetched {
 		if at := positions[f.Partition]; at.next >= f.HighWatermark {
 			at.end, at.endAt = at.next, t
@@ -234,9 +234,9 @@ func noteEnds(fetched []kafka.Fetched, positions map[int32]*position, t time.Tim
 }
 
 // store stores the fetched commands and advances the positions past them.
-func (s *session) store(ctx context.Context, fetched []kafka.Fetched, positions map[int32]*position) error {
-	defer noteEnds(fetched, positions, time.Now())
-	defer s.takeTurn()()
+func (s *session) store(ctx context.Context, fetched []kafka.FetchResult, positions map[int32]*position) error {
+	defer updateEnds(fetched, positions, time.Now())
+	defer s.lock()()
 	moved := map[int32]downlink.Origin{}
 	for _, f := range fetched {
 		at := positions[f.Partition]
@@ -267,7 +267,7 @@ func (s *session) store(ctx context.Context, fetched []kafka.Fetched, positions 
 
 // commitAll commits the positions in all partitions to the group.
 func (s *session) commitAll(ctx context.Context) {
-	defer s.takeTurn()()
+	defer s.lock()()
 	maps.Copy(s.uncommitted, s.stored)
 	s.commitGroup(ctx)
 }
@@ -275,13 +275,13 @@ func (s *session) commitAll(ctx context.Context) {
 // retryCommits retries failed commits until ctx is canceled. The first group in a cluster has no coordinator
 // for a while.
 func (s *session) retryCommits(ctx context.Context) error {
-	for pause := (retry.Backoff{Min: groupTimeout, Max: metadataInterval}); pause.Sleep(ctx) == nil; {
-		endTurn := s.takeTurn()
+	for backoff := (retry.Backoff{Min: groupTimeout, Max: metadataInterval}); backoff.Sleep(ctx) == nil; {
+		unlock := s.lock()
 		s.commitGroup(ctx)
 		if len(s.uncommitted) == 0 {
-			pause.Reset()
+			backoff.Reset()
 		}
-		endTurn()
+		unlock()
 	}
 	return ctx.Err()
 }
@@ -304,7 +304,7 @@ func (s *session) commitGroup(ctx context.Context) {
 		}
 	}
 	if ctx.Err() == nil {
-		s.noteGroup(err)
+		s.recordGroupResult(err)
 	}
 }
 
@@ -313,14 +313,14 @@ func (s *session) commitGroup(ctx context.Context) {
 // indistinguishable from a site with a new disk.
 func (s *session) commit(ctx context.Context, node int32, at downlink.Origin, partition int32) error {
 	own := offsetMetadata{sum: at.Sum, site: s.SiteID()}
-	if s.ownIn[partition] {
+	if s.hasCommitted[partition] {
 		last, err := s.Client.Committed(ctx, node, s.Group, s.Topic, partition)
 		if site := parseMetadata(last.Metadata).site; err == nil && site != "" && site != own.site {
-			s.in.NoteNamesake()
+			s.in.ReportDuplicateSite()
 		}
 	}
 	err := s.Client.Commit(ctx, kafka.GroupOffset{Group: s.Group, Node: node, Topic: s.Topic, Partition: partition, Offset: at.Next, Metadata: own.String()})
-	s.ownIn[partition] = s.ownIn[partition] || err == nil
+	s.hasCommitted[partition] = s.hasCommitted[partition] || err == nil
 	return err
 }
 
@@ -345,35 +345,35 @@ func parseMetadata(text string) offsetMetadata {
 // coordinator returns the coordinator of the site's group. It waits up to the given timeout for one, because
 // a cluster elects coordinators only when its first group is used. It does not wait again after a failure,
 // since that would delay every command.
-func (s *session) coordinator(ctx context.Context, patience time.Duration) (node int32, err error) {
-	for end := time.Now().Add(patience); ; {
+func (s *session) coordinator(ctx context.Context, timeout time.Duration) (node int32, err error) {
+	for deadline := time.Now().Add(timeout); ; {
 		node, err = s.Client.Coordinator(ctx, s.Group)
-		mayAppear := errors.Is(err, kerr.CoordinatorNotAvailable) && !s.groupFails
-		if !mayAppear || time.Now().After(end) || retry.Sleep(ctx, groupTimeout/10) != nil {
+		mayAppear := errors.Is(err, kerr.CoordinatorNotAvailable) && !s.groupFailing
+		if !mayAppear || time.Now().After(deadline) || retry.Sleep(ctx, groupTimeout/10) != nil {
 			return node, err
 		}
 	}
 }
 
-// noteGroup records the result of a request for the site's group.
-func (s *session) noteGroup(err error) {
-	s.groupFails = err != nil
+// recordGroupResult records the result of a request for the site's group.
+func (s *session) recordGroupResult(err error) {
+	s.groupFailing = err != nil
 	if err == nil {
 		s.Fallbacks.Clear(drain.NoCommandOffset, "")
 		return
 	}
-	reason := fmt.Sprintf("the cluster does not keep the site's offset, so a disk that is restored from an image may repeat commands: %v", s.advise(err))
+	reason := fmt.Sprintf("the cluster does not keep the site's offset, so a disk that is restored from an image may repeat commands: %v", s.withHint(err))
 	if s.Fallbacks.Set(drain.NoCommandOffset, "", reason) {
 		s.Logger.Warn("downlink: the site's consumer group can't be used", "reason", reason)
 	}
 }
 
-// advise adds a hint to errors that the operator of the upstream must fix.
-func (s *Source) advise(err error) error {
-	user, principal := s.Login.Principal()
-	server := " --bootstrap-server " + s.Login.Brokers[0]
+// withHint adds a hint to errors that the operator of the upstream must fix.
+func (s *Source) withHint(err error) error {
+	user, principal := s.ClientConfig.Principal()
+	server := " --bootstrap-server " + s.ClientConfig.Brokers[0]
 	allow := func(resource string) string {
-		return s.Login.PermissionFix("`kafka-acls.sh" + server + " --add --allow-principal " + principal + " --operation Read " + resource + "`")
+		return s.ClientConfig.PermissionHint("`kafka-acls.sh" + server + " --add --allow-principal " + principal + " --operation Read " + resource + "`")
 	}
 	switch {
 	case errors.Is(err, kerr.UnknownTopicOrPartition):

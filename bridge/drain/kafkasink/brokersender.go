@@ -206,7 +206,7 @@ func (s *brokerSender) produce(batches []*producerBatch) error {
 	}
 	request, extra := s.window.sent(size)
 	options.ExtraTime = extra
-	done := func(results []kafka.Produced, err error) {
+	done := func(results []kafka.ProduceResult, err error) {
 		s.markCompleted(batches, results)
 		close(responded)
 		if err != nil {
@@ -221,7 +221,7 @@ func (s *brokerSender) produce(batches []*producerBatch) error {
 			p.finish(results[i])
 		}
 	}
-	err := s.conn.Produce(encoded, options, func(results []kafka.Produced, err error) {
+	err := s.conn.Produce(encoded, options, func(results []kafka.ProduceResult, err error) {
 		<-s.slots
 		done(results, err)
 	})
@@ -250,7 +250,7 @@ func (s *brokerSender) awaitTurn(batches []*producerBatch, previous <-chan struc
 // markCompleted records that batches are no longer in flight. results is nil if they got no response. A serial
 // sender whose batch was not stored is halted under the same lock, so that it never appears idle and ready
 // for its next batch.
-func (s *brokerSender) markCompleted(batches []*producerBatch, results []kafka.Produced) {
+func (s *brokerSender) markCompleted(batches []*producerBatch, results []kafka.ProduceResult) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for i, p := range batches {

@@ -107,15 +107,15 @@ func TestFinishBatch(t *testing.T) {
 	for _, c := range []struct {
 		name           string
 		count          int32
-		result         kafka.Produced
+		result         kafka.ProduceResult
 		upstreamOffset int64
 		ok             bool
 	}{
-		{"stored", 10, kafka.Produced{BaseOffset: 70}, 80, true},
-		{"stored, unknown offset", 10, kafka.Produced{BaseOffset: -1}, -1, true},
-		{"duplicate record", 1, kafka.Produced{BaseOffset: -1, Err: kerr.DuplicateSequenceNumber}, -1, true},
-		{"duplicate batch", 10, kafka.Produced{BaseOffset: -1, Err: kerr.DuplicateSequenceNumber}, -1, false},
-		{"refused", 10, kafka.Produced{BaseOffset: -1, Err: kerr.MessageTooLarge}, -1, false},
+		{"stored", 10, kafka.ProduceResult{BaseOffset: 70}, 80, true},
+		{"stored, unknown offset", 10, kafka.ProduceResult{BaseOffset: -1}, -1, true},
+		{"duplicate record", 1, kafka.ProduceResult{BaseOffset: -1, Err: kerr.DuplicateSequenceNumber}, -1, true},
+		{"duplicate batch", 10, kafka.ProduceResult{BaseOffset: -1, Err: kerr.DuplicateSequenceNumber}, -1, false},
+		{"refused", 10, kafka.ProduceResult{BaseOffset: -1, Err: kerr.MessageTooLarge}, -1, false},
 	} {
 		called := 0
 		p := &producerBatch{sender: &sender{sink: sink}, count: c.count, done: func(upstreamOffset int64, err error) {

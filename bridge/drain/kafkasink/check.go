@@ -20,7 +20,7 @@ import (
 )
 
 // checkParallelism limits how many connections Check opens at a time. On a satellite link, more concurrent
-// TLS handshakes would not complete within kafka.DialTimeoutDefault.
+// TLS handshakes would not complete within kafka.DefaultDialTimeout.
 const checkParallelism = 8
 
 // Needs lists the resources that a gateway uses in the cluster.
@@ -234,7 +234,7 @@ func (c *checker) requestFailed(subject string, err error, topic string) preflig
 // kafka-acls.sh flags.
 func (c *checker) allowCommand(resource string, operations ...string) string {
 	command := c.sink.expandHint(allowCmd, requestInfo{}) + "--operation " + strings.Join(operations, " --operation ") + " " + resource + "`"
-	return c.sink.cfg.Client.PermissionFix(command)
+	return c.sink.cfg.Client.PermissionHint(command)
 }
 
 // checkProducerIDs checks the IdempotentWrite permission. Since Kafka 2.8, which also introduced

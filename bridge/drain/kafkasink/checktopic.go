@@ -161,7 +161,7 @@ func (t *topicCheck) checkPermissions(ctx context.Context, details *kafka.TopicD
 	var allowed, denied, unknown []string
 	for _, p := range t.needs {
 		isAllowed, known := details.Operations.Allows(p.op), details.Operations.IsKnown()
-		if !known && p == mayRead && details.Led() {
+		if !known && p == mayRead && details.HasLeaders() {
 			err := t.tryRead(ctx, details.Partitions[0].Leader)
 			isAllowed, known = err == nil, err == nil || errors.Is(err, kerr.TopicAuthorizationFailed)
 		}
@@ -249,7 +249,7 @@ func (t *topicCheck) describeNew(applied []kafka.Setting) {
 
 // checkExisting checks the replicas and config of an existing topic.
 func (t *topicCheck) checkExisting(ctx context.Context, details *kafka.TopicDetails) {
-	if !details.Led() {
+	if !details.HasLeaders() {
 		t.fail(kerr.LeaderNotAvailable)
 		return
 	}
@@ -320,7 +320,7 @@ func (t *topicCheck) checkSize(limit int64) {
 
 // checkRetention checks how the topic treats old records.
 func (t *topicCheck) checkRetention(config kafka.TopicConfig) {
-	if config.Compacts {
+	if config.Compacted {
 		t.add(preflight.Warning, "is compacted: it keeps only the latest record of each key, and rejects records without a key",
 			"if consumers need every record: "+t.alterCommand("cleanup.policy=delete"))
 		t.caveats = append(t.caveats, "Compaction may remove records before consumers have read them.")

@@ -30,7 +30,7 @@ func classifyBy(err error, tables ...map[int16]drain.ErrorKind) error {
 	}
 	for _, kinds := range tables {
 		if kind, ok := kinds[ke.Code]; ok {
-			return &drain.Error{Kind: kind, Reason: ke.Message, Own: recordSpecific[ke.Code], Err: err}
+			return &drain.Error{Kind: kind, Reason: ke.Message, RecordSpecific: recordSpecific[ke.Code], Err: err}
 		}
 	}
 	return &drain.Error{Kind: drain.Retry, Reason: ke.Message, Err: err}
@@ -41,13 +41,13 @@ func isFinal(err error) bool { return kafka.Code(err) != "" && !kerr.IsRetriable
 
 // produceKinds maps the error codes for a batch in a Produce request to their kinds.
 var produceKinds = map[int16]drain.ErrorKind{
-	kerr.OutOfOrderSequenceNumber.Code: drain.Misplaced,
-	kerr.DuplicateSequenceNumber.Code:  drain.Misplaced, // see producerBatch.isDuplicate
-	kerr.InvalidProducerEpoch.Code:     drain.Misplaced,
-	kerr.ProducerFenced.Code:           drain.Misplaced,
+	kerr.OutOfOrderSequenceNumber.Code: drain.OutOfSequence,
+	kerr.DuplicateSequenceNumber.Code:  drain.OutOfSequence, // see producerBatch.isDuplicate
+	kerr.InvalidProducerEpoch.Code:     drain.OutOfSequence,
+	kerr.ProducerFenced.Code:           drain.OutOfSequence,
 
-	kerr.UnknownProducerID.Code:        drain.Forgotten,
-	kerr.InvalidProducerIDMapping.Code: drain.Forgotten,
+	kerr.UnknownProducerID.Code:        drain.UnknownProducer,
+	kerr.InvalidProducerIDMapping.Code: drain.UnknownProducer,
 
 	kerr.MessageTooLarge.Code:    drain.Rejected,
 	kerr.RecordListTooLarge.Code: drain.Rejected,

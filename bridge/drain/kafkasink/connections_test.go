@@ -171,7 +171,7 @@ func TestManyPartitionsShareBuffer(t *testing.T) {
 			if s.BufferBytes > s.MaxBufferBytes {
 				t.Fatalf("%d bytes in buffers, limit %d", s.BufferBytes, s.MaxBufferBytes)
 			}
-			return !slices.ContainsFunc(s.Partitions, func(p status.PartitionStatus) bool { return p.Lag > 0 })
+			return !slices.ContainsFunc(s.Partitions, func(p status.PartitionDrain) bool { return p.Lag > 0 })
 		})
 		if s := g.Drainer.Status(); s.BufferBytes != 0 {
 			t.Errorf("buffers after the drain: got %d bytes, want 0", s.BufferBytes)

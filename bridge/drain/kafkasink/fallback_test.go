@@ -98,7 +98,7 @@ func TestNoZstdWithOldFetch(t *testing.T) {
 		c, log := fakeTopic(t, 1, offering(map[kmsg.Key]int16{kmsg.Produce: produceZstd, kmsg.Fetch: fetchZstd - 1}))
 		g := c.gateway(setup{})
 		cursor := drain.NewCursor(0)
-		sender, err := g.sink.Open(t.Context(), log.ID, &cursor, drain.Opening{First: true, Locate: func(context.Context, drain.Upstream) error { return nil }})
+		sender, err := g.sink.Open(t.Context(), log.ID, &cursor, drain.OpenOptions{First: true, Locate: func(context.Context, drain.Upstream) error { return nil }})
 		await.NoError(t, err)
 		defer sender.Close()
 		if codecs := sender.Traits().Codecs; len(codecs) == 0 || slices.Contains(codecs, metadata.CodecZstd) {

@@ -135,7 +135,7 @@ func TestRejectedSequenceNumberStopsPartition(t *testing.T) {
 		c, log := fakeTopic(t, 10)
 		c.failProduce(kerr.OutOfOrderSequenceNumber, -1, hasRecord(t, log, 30))
 		g := c.gateway(unmerged, log)
-		if p := g.awaitState(status.StateStopped); p.Cursor != 30 || !strings.Contains(p.Reason, "OUT_OF_ORDER_SEQUENCE_NUMBER") {
+		if p := g.awaitState(status.DrainStopped); p.Cursor != 30 || !strings.Contains(p.Reason, "OUT_OF_ORDER_SEQUENCE_NUMBER") {
 			t.Errorf("status: got %+v, want cursor 30 and the error code", p)
 		}
 		g.Stop()

@@ -77,7 +77,7 @@ func (s *Sink) withHint(err error, info requestInfo) error {
 	}
 	problem, fix := s.expandHint(a.problem, info), s.expandHint(a.fix, info)
 	if strings.Contains(a.fix, allowCmd) {
-		fix = s.cfg.Client.PermissionFix(fix)
+		fix = s.cfg.Client.PermissionHint(fix)
 	}
 	text := fmt.Sprintf("%s: %s (%v)", problem, fix, err)
 	if code := kafka.Code(err); code != "" && !errors.Is(err, kerr.InvalidRecord) { // for INVALID_RECORD, the reason is only in the broker's message
@@ -114,7 +114,7 @@ func (s *Sink) connectError(err error) error {
 	case rejected && c.SASL != nil && c.SASL.Mechanism == kafka.OAuthBearer:
 		return fmt.Errorf("the upstream rejects the token: renew token_file, or correct scope and extensions in [uplink.kafka.sasl] (%w)", err)
 	case rejected && c.UsesIAM():
-		return fmt.Errorf("MSK rejects the AWS credentials: %s (%w)", kafka.IAMLoginFix, err)
+		return fmt.Errorf("MSK rejects the AWS credentials: %s (%w)", kafka.IAMAuthHint, err)
 	case rejected:
 		return fmt.Errorf("the upstream rejects %s or the password: correct user and password_file in [uplink.kafka.sasl] (%w)", user, err)
 	case is(kafka.ErrTLS):

@@ -43,7 +43,7 @@ func TestAwaited(t *testing.T) {
 		}
 		close(respond)
 		g.AwaitDrained(nil, log)
-		if got := g.sink.Uplink().Awaited; got != (status.Awaited{}) {
+		if got := g.sink.Uplink().Awaited; got != (status.PendingResponse{}) {
 			t.Errorf("after the response: got %+v, want zero", got)
 		}
 	})

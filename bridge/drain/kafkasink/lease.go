@@ -69,7 +69,7 @@ var errOtherProducer = errors.New("the producer id changed while the lease was b
 
 // acquireLease prepares a sender for old records by acquiring the flow's lease and then looking up the position.
 // Without a lease, two gateways could both send a record, and the upstream would not recognize the duplicate.
-func (p upstreamPartition) acquireLease(ctx context.Context, newSender *sender, c *drain.Cursor, opening drain.Opening, up drain.Upstream) error {
+func (p upstreamPartition) acquireLease(ctx context.Context, newSender *sender, c *drain.Cursor, opening drain.OpenOptions, up drain.Upstream) error {
 	r := p.register(c.Producer)
 	acquired, found, err := p.sink.old.leases.Acquire(ctx, r.group, r, p.sink.background, func() {
 		if opening.Waiter != nil {

@@ -42,7 +42,7 @@ func TestOldRecordsAreSentOnce(t *testing.T) {
 		bySender := produced.Hits()
 		waiting := c.gateway(setup{state: first.State.Survive(true)}, log)
 		waiting.Until("the gateway waits, or all records are drained", func(s drain.Status) bool {
-			return s.Partitions[0].State == status.StateWaiting || s.Partitions[0].Lag == 0
+			return s.Partitions[0].State == status.DrainWaiting || s.Partitions[0].Lag == 0
 		})
 		waiting.AwaitDrained(nil, log)
 		if n := produced.Hits(); n != bySender {

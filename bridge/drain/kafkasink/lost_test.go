@@ -195,7 +195,7 @@ func TestTakeoverWithStaleMetadata(t *testing.T) {
 		c.remove("t")
 		c.create("t", 2)
 		c.drain(setup{state: next.State}, log)
-		await.NoError(t, next.Drainer.Add(log.Fill(t, 1, 10), drain.Session{Epoch: sinktest.Epoch}))
+		await.NoError(t, next.Drainer.Add(log.Fill(t, 1, 10), drain.ProducerSession{Epoch: sinktest.Epoch}))
 		next.AwaitDrained(nil, log)
 		c.expectAll(log)
 		if cursorOf(t, next.State, log).Target.TopicID != c.fake.TopicInfo("t").TopicID {

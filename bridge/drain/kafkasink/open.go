@@ -16,7 +16,7 @@ import (
 // Use [drain.KindOf] to classify its errors. The kind is [drain.Denied] if an operator has to intervene, for
 // example because a permission is missing or the topic can't be created. Network errors have the kind
 // [drain.Retry].
-func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, opening drain.Opening) (drain.Sender, error) {
+func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, opening drain.OpenOptions) (drain.Sender, error) {
 	name, err := s.topicOf(p, c)
 	if err != nil {
 		return nil, err
@@ -45,7 +45,7 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 
 // open connects to the partition's leader, locates the cursor, and acquires the lease if the records are old
 // enough to need one.
-func (p upstreamPartition) open(ctx context.Context, c *drain.Cursor, opening drain.Opening, mode Mode) (*sender, error) {
+func (p upstreamPartition) open(ctx context.Context, c *drain.Cursor, opening drain.OpenOptions, mode Mode) (*sender, error) {
 	broker, err := p.sink.brokerSender(ctx, connKey{p.leader, opening.Flow})
 	if err != nil {
 		return nil, err
@@ -53,7 +53,7 @@ func (p upstreamPartition) open(ctx context.Context, c *drain.Cursor, opening dr
 	up := drain.Upstream{Target: p.to, Reader: p, Unnumbered: mode == ModeAtLeastOnce}
 	up.ClockAhead, _ = p.sink.clock.ahead()
 	if mode == ModeSequence {
-		up.Remembers = p.oldAge(ctx)
+		up.ProducerExpiry = p.oldAge(ctx)
 	}
 	if err := opening.Locate(ctx, up); err != nil {
 		return nil, err
@@ -66,7 +66,7 @@ func (p upstreamPartition) open(ctx context.Context, c *drain.Cursor, opening dr
 	case mode == ModeAtLeastOnce:
 		newSender.id = -1
 	case !p.sink.topics.replacesTimes(p.to.Topic):
-		newSender.remembers, newSender.old = up.Remembers, opening.Old
+		newSender.remembers, newSender.old = up.ProducerExpiry, opening.Old
 	}
 	if newSender.old {
 		err = p.acquireLease(ctx, newSender, c, opening, up)
@@ -79,7 +79,7 @@ func (p upstreamPartition) open(ctx context.Context, c *drain.Cursor, opening dr
 func (s *Sink) target(p metadata.PartitionID, c *drain.Cursor, cluster *kafka.Cluster, topic kafka.Topic) drain.Target {
 	count := int32(len(topic.Partitions))
 	to := drain.Target{Cluster: cluster.ID, Topic: topic.Name, TopicID: topic.ID}
-	if !c.Target.IsElsewhere(to) && c.Target.Partition < count {
+	if !c.Target.IsDifferentTopic(to) && c.Target.Partition < count {
 		to.Partition = c.Target.Partition
 		return to
 	}

@@ -56,7 +56,7 @@ func TestTopicRejectsAllRecords(t *testing.T) {
 		c, log := fakeTopic(t, 40)
 		fault := c.fail(kerr.InvalidRecord, kmsg.Produce)
 		g := c.gateway(setup{}, log)
-		g.awaitState(status.StateStopped)
+		g.awaitState(status.DrainStopped)
 		if n := len(g.DLQ.Names()); n != drain.MaxRejectedRun {
 			t.Errorf("got %d dead-lettered batches, want %d", n, drain.MaxRejectedRun)
 		}

@@ -72,7 +72,7 @@ func TestListedRecordsAreLost(t *testing.T) {
 			})
 			g := c.gateway(setup{state: state}, log.Fill(t, 4, 10))
 			if showsLogEnd {
-				if p := g.awaitState(status.StateRetrying); p.Cursor != 60 || !strings.Contains(p.Reason, "lag behind their leader") {
+				if p := g.awaitState(status.DrainRetrying); p.Cursor != 60 || !strings.Contains(p.Reason, "lag behind their leader") {
 					t.Errorf("got cursor %d and reason %q, want 60 and the lag", p.Cursor, p.Reason)
 				}
 			} else {
@@ -170,7 +170,7 @@ var blindBrokers = map[string]func(*testUpstream) (restore func()){
 // individual records.
 type withoutIDs struct{ drain.Sink }
 
-func (s withoutIDs) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, opening drain.Opening) (drain.Sender, error) {
+func (s withoutIDs) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, opening drain.OpenOptions) (drain.Sender, error) {
 	locate := opening.Locate
 	opening.Locate = func(ctx context.Context, up drain.Upstream) error {
 		up.Reader = readerWithoutIDs{up.Reader}
@@ -199,7 +199,7 @@ func TestScanEndsOnSlowLink(t *testing.T) {
 		c.writeOthers(40, 20_000)
 		link := &sinktest.Link{RoundTrip: 2 * time.Second, BytesPerSecond: 32_000}
 		g := c.drain(setup{state: crashed, wrap: link.Wrap}, log.Fill(t, 1, 10))
-		want := []status.Unproven{{Stream: "t", First: 10, Last: 19, Doubt: drain.DoubtUnknown}}
+		want := []status.InDoubtRange{{Stream: "t", First: 10, Last: 19, Doubt: drain.DoubtUnknown}}
 		if got := g.Reported(); !slices.Equal(got, want) {
 			t.Errorf("got the reports %+v, want %+v", got, want)
 		}
@@ -238,7 +238,7 @@ func TestDuplicateResponseToOverlappingBatch(t *testing.T) {
 		c, log := fakeTopic(t, 3)
 		state := c.drain(setup{}, log).State
 		late := c.gateway(setup{state: state.Survive(true), batchBytes: sinkDecides}, log)
-		late.awaitState(status.StateIdle)
+		late.awaitState(status.DrainIdle)
 		c.drain(setup{state: state}, sinktest.NewLog("t", 0).Fill(t, 3, 10).Fill(t, 1, 4)) // another gateway is four records ahead
 		duplicate := c.failProduce(kerr.DuplicateSequenceNumber, 1, hasSequence30)
 		late.finish(log.Fill(t, 1, 10))

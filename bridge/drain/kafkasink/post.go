@@ -131,7 +131,7 @@ func (s *Sink) postTopic(ctx context.Context, name string) (kafka.Topic, error) 
 		return kafka.Topic{}, err
 	}
 	topic := cluster.Topics[name]
-	if topic.Err == nil && !topic.Led() {
+	if topic.Err == nil && !topic.HasLeaders() {
 		return topic, kerr.LeaderNotAvailable
 	}
 	return topic, topic.Err

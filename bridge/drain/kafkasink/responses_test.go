@@ -259,14 +259,14 @@ func (r *row) faults(t *testing.T, key kmsg.Key, e *kerr.Error, log *sinktest.Lo
 func (r *row) checkStopped(t *testing.T, g *gateway, e *kerr.Error, fault *kfake.FaultHandle) {
 	t.Helper()
 	immediate, later := strings.Contains(r.status, "at once"), strings.Contains(r.status, "after 30 s")
-	var last status.PartitionStatus
+	var last status.PartitionDrain
 	want := slices.Clone(r.quotes)
 	if strings.Contains(r.status, "the code") {
 		want = append(want, e.Message)
 	}
 	if !await.Until(func() bool {
 		last = g.Drainer.Status().Partitions[0]
-		return fault.Hits() > 0 && (immediate && last.State == status.StateStopped || later && last.State == status.StateRetrying) &&
+		return fault.Hits() > 0 && (immediate && last.State == status.DrainStopped || later && last.State == status.DrainRetrying) &&
 			!slices.ContainsFunc(want, func(text string) bool { return !strings.Contains(last.Reason, text) })
 	}) {
 		t.Errorf("status: got %s: %s\nwant: %s", last.State, last.Reason, r.status)

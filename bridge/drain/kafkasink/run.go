@@ -18,7 +18,7 @@ func (s *Sink) Run(ctx context.Context) error {
 	s.mu.Unlock()
 	defer s.stop()
 	backoff := retry.Backoff{Min: drain.MinBackoff, Max: drain.MaxBackoff}
-	s.uplink.Become(status.UplinkConnecting, nil)
+	s.uplink.SetState(status.UplinkConnecting, nil)
 	ids := map[string][16]byte{}
 	for {
 		cluster, err := s.client.Metadata(ctx, s.topics.names()...)
@@ -34,12 +34,12 @@ func (s *Sink) Run(ctx context.Context) error {
 		}
 		wait := MinRefreshInterval
 		if err != nil {
-			s.uplink.Become(status.UplinkDown, s.connectError(err))
+			s.uplink.SetState(status.UplinkDown, s.connectError(err))
 			wait = backoff.Next()
 		} else {
 			isNew := s.hasNewTopic(cluster, ids)
 			if isNew {
-				s.uplink.Become(status.UplinkConnecting, nil) // makes the drains look up their positions once it is up again
+				s.uplink.SetState(status.UplinkConnecting, nil) // makes the drains look up their positions once it is up again
 			}
 			s.uplink.markUp(cluster)
 			if isNew {
@@ -138,5 +138,5 @@ func (s *Sink) stop() {
 	s.closeConns()
 	s.group.Wait()
 	s.client.Close()
-	s.uplink.Become(status.UplinkOff, nil)
+	s.uplink.SetState(status.UplinkOff, nil)
 }

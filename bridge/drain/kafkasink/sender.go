@@ -31,8 +31,8 @@ type sender struct {
 	ackedEnd        int64 // the upstream offset just past the last acknowledged batch
 	offsetRegressed bool  // a batch was stored below ackedEnd
 
-	remembers time.Duration // Traits.Remembers
-	old       bool          // the sender is for records older than Traits.Remembers
+	remembers time.Duration // Traits.ProducerExpiry
+	old       bool          // the sender is for records older than Traits.ProducerExpiry
 	lease     *lease.Lease  // nil if the sender needs none
 }
 
@@ -99,7 +99,7 @@ func (s *sender) Traits() drain.Traits {
 	}
 	t := s.sink.topics.traits(s.to.Topic, version)
 	t.ClockAhead, _ = s.sink.clock.ahead()
-	t.Remembers = s.remembers
+	t.ProducerExpiry = s.remembers
 	t.Serial, t.PreferredBytes = s.isSerial(), s.broker.window.preferredBytes()
 	if s.mode == ModeAtLeastOnce {
 		t.Identified, t.Unnumbered = true, true
@@ -137,7 +137,7 @@ func (s *sender) observeOffsets(base, end int64) {
 }
 
 // finish reports the broker's result to the drain.
-func (p *producerBatch) finish(r kafka.Produced) {
+func (p *producerBatch) finish(r kafka.ProduceResult) {
 	switch {
 	case r.Err == nil:
 		// In the response to a duplicate, Kafka returns the batch's own timestamp as the log append time.
@@ -162,12 +162,12 @@ func (p *producerBatch) finish(r kafka.Produced) {
 
 // isDuplicate reports whether the broker says that it already has the entire batch. DUPLICATE_SEQUENCE_NUMBER
 // only proves that for the first record, which the broker may have received in a shorter batch.
-func (p *producerBatch) isDuplicate(r kafka.Produced) bool {
+func (p *producerBatch) isDuplicate(r kafka.ProduceResult) bool {
 	return errors.Is(r.Err, kerr.DuplicateSequenceNumber) && p.count == 1
 }
 
 // rejectionError returns the error for a rejected batch, and updates the topic's state accordingly.
-func (p *producerBatch) rejectionError(r kafka.Produced) error {
+func (p *producerBatch) rejectionError(r kafka.ProduceResult) error {
 	sink, topic := p.sender.sink, p.sender.to.Topic
 	if mayBeCodecError(r.Err) {
 		if h, err := batch.ParseHeader(p.batch.Bytes); err == nil && sink.topics.markCodecRejected(topic, h.Codec()) {

@@ -91,7 +91,7 @@ func New(cfg Config) (*Sink, error) {
 		return nil, err
 	}
 	cfg.RequestBytes = cmp.Or(cfg.RequestBytes, RequestBytesDefault)
-	cfg.Client.RequestTimeout = cmp.Or(cfg.Client.RequestTimeout, kafka.RequestTimeoutDefault)
+	cfg.Client.RequestTimeout = cmp.Or(cfg.Client.RequestTimeout, kafka.DefaultRequestTimeout)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.Default())
 	if cfg.Now == nil {
 		cfg.Now = time.Now

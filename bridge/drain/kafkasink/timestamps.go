@@ -61,7 +61,7 @@ const longOutage = 90 * 24 * time.Hour
 
 // EndangersTimestamps reports whether records lose their timestamps in a topic with these limits, either
 // always or after an outage of less than 90 days.
-func EndangersTimestamps(t status.Times) bool {
+func EndangersTimestamps(t status.TimestampPolicy) bool {
 	short := t.MaxAge > 0 && t.MaxAge < longOutage
 	return short || t.Replaced && t.Setting != ""
 }
@@ -69,7 +69,7 @@ func EndangersTimestamps(t status.Times) bool {
 // ExplainTimes describes how a topic treats old records and how to make it preserve their timestamps. t must
 // contain a limit. server is the bootstrap address to use in Kafka's scripts. fix is empty if no fix is
 // known.
-func ExplainTimes(topic string, t status.Times, server string) (problem, fix string) {
+func ExplainTimes(topic string, t status.TimestampPolicy, server string) (problem, fix string) {
 	switch {
 	case t.Setting == "":
 		return fmt.Sprintf("the config of topic %q can't be read, so it is assumed to delete records that are older than %s", topic, human.Age(t.MaxAge)),
@@ -88,11 +88,11 @@ func ExplainTimes(topic string, t status.Times, server string) (problem, fix str
 }
 
 // timesOf returns how a topic with the given config treats timestamps.
-func timesOf(c kafka.TopicConfig) status.Times {
+func timesOf(c kafka.TopicConfig) status.TimestampPolicy {
 	if c.LogAppendTime {
-		return status.Times{Replaced: true, Setting: timestampType}
+		return status.TimestampPolicy{Replaced: true, Setting: timestampType}
 	}
-	return status.Times{MaxAge: c.MaxAge, MaxAhead: c.MaxAhead, Setting: c.AgeSetting}
+	return status.TimestampPolicy{MaxAge: c.MaxAge, MaxAhead: c.MaxAhead, Setting: c.AgeSetting}
 }
 
 // topicIdentity distinguishes a topic from an earlier one with the same name, provided that the cluster

@@ -24,12 +24,12 @@ func TestTraitsFromTopicConfig(t *testing.T) {
 		want     drain.Traits
 	}{
 		{"Kafka's defaults", nil, false, zstd,
-			drain.Traits{MaxBytes: 1048588, Times: status.Times{MaxAge: 7 * 24 * time.Hour, Setting: "retention.ms"}}},
+			drain.Traits{MaxBytes: 1048588, Times: status.TimestampPolicy{MaxAge: 7 * 24 * time.Hour, Setting: "retention.ms"}}},
 		{"other limits", map[string]string{"max.message.bytes": "20000", "cleanup.policy": "compact"}, false, zstd,
 			drain.Traits{MaxBytes: 20000}},
 		{"LogAppendTime", map[string]string{"message.timestamp.type": "LogAppendTime"}, false, zstd,
-			drain.Traits{MaxBytes: 1048588, Times: status.Times{Replaced: true, Setting: "message.timestamp.type"}}},
-		{"unreadable", nil, true, zstd, drain.Traits{Times: status.Times{MaxAge: assumedRetention}}},
+			drain.Traits{MaxBytes: 1048588, Times: status.TimestampPolicy{Replaced: true, Setting: "message.timestamp.type"}}},
+		{"unreadable", nil, true, zstd, drain.Traits{Times: status.TimestampPolicy{MaxAge: assumedRetention}}},
 		{"no zstd", map[string]string{"cleanup.policy": "compact"}, false, zstd - 1,
 			drain.Traits{MaxBytes: 1048588, Codecs: []metadata.Codec{metadata.CodecGzip, metadata.CodecLZ4, metadata.CodecSnappy, metadata.CodecNone}}},
 	} {

@@ -125,7 +125,7 @@ func (s *Sink) topic(ctx context.Context, name, stream string, stale bool) (*kaf
 func (s *Sink) awaitTopic(ctx context.Context, name string) (*kafka.Cluster, error) {
 	for deadline := time.Now().Add(createdTimeout); ; {
 		cluster, err := s.uplink.Refresh(ctx)
-		if err != nil || cluster.Topics[name].Led() || time.Now().After(deadline) {
+		if err != nil || cluster.Topics[name].HasLeaders() || time.Now().After(deadline) {
 			return cluster, err
 		}
 	}
@@ -134,7 +134,7 @@ func (s *Sink) awaitTopic(ctx context.Context, name string) (*kafka.Cluster, err
 // create creates a missing topic and returns metadata that includes it. On failure, the error contains a
 // command that an operator can use to create the topic. The caller must hold state.creating.
 func (s *Sink) create(ctx context.Context, state *topicState, name, stream string) (*kafka.Cluster, error) {
-	if cluster, up := s.uplink.Current(); up && cluster.Topics[name].Led() {
+	if cluster, up := s.uplink.Current(); up && cluster.Topics[name].HasLeaders() {
 		return cluster, nil // another partition has created it
 	}
 	topic, command := s.newTopic(name, stream)

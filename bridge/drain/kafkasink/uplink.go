@@ -38,7 +38,7 @@ func (u *uplink) choose(c *choice) {
 // until the response arrives.
 func (u *uplink) probe(err error) {
 	if err != nil {
-		u.Become(status.UplinkConnecting, err)
+		u.SetState(status.UplinkConnecting, err)
 	}
 	u.RetryNow()
 }

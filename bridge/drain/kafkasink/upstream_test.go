@@ -449,9 +449,9 @@ func (g *gateway) finish(logs ...*sinktest.Log) *gateway {
 }
 
 // partition returns the status of the first partition.
-func (g *gateway) partition() status.PartitionStatus { return g.Drainer.Status().Partitions[0] }
+func (g *gateway) partition() status.PartitionDrain { return g.Drainer.Status().Partitions[0] }
 
-func (g *gateway) awaitState(state string) status.PartitionStatus {
+func (g *gateway) awaitState(state string) status.PartitionDrain {
 	g.t.Helper()
 	return g.Until("the partition is "+state, func(s drain.Status) bool { return s.Partitions[0].State == state }).Partitions[0]
 }

@@ -7,7 +7,7 @@ import (
 
 // awaited returns the value for drain.Uplink.Awaited. The broker acknowledges messages one by one, so the
 // next response waits for at most one message to be transferred.
-func (s *Sink) awaited() (a status.Awaited) {
+func (s *Sink) awaited() (a status.PendingResponse) {
 	c, up := s.uplink.Current()
 	if !up {
 		return a

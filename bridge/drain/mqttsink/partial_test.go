@@ -46,7 +46,7 @@ func (b *batchingUpstream) respond(q *queue) (rejected bool, err error) {
 		switch {
 		case b.rejected[offset]:
 			rejected = true
-			q.Rejected(offset, &drain.Error{Reason: "DENIED", Own: true, Err: errors.New("denied")})
+			q.Rejected(offset, &drain.Error{Reason: "DENIED", RecordSpecific: true, Err: errors.New("denied")})
 		case b.cutsLeft > 0 && b.rng.IntN(20) == 0:
 			b.cutsLeft--
 			return rejected, errCut

@@ -151,7 +151,7 @@ func (p *publisher) handleResponses(q *queue, flights <-chan *inflightMsg, stop 
 		case first != nil:
 			last = f
 		case rejected != nil && rejected.isPermanent():
-			q.Rejected(f.offset, &drain.Error{Reason: rejected.name(), Own: true, Err: f.describe(err)})
+			q.Rejected(f.offset, &drain.Error{Reason: rejected.name(), RecordSpecific: true, Err: f.describe(err)})
 		default:
 			first, last, failure = f, f, err
 		}
@@ -205,7 +205,7 @@ func (p *publisher) classify(f *inflightMsg, last int64, failure error) error {
 		suspects.add(p.log, f.offset, last, kind == permanent)
 		return failure
 	case kind == permanent:
-		return &drain.Error{Reason: reason, Own: true, Err: failure}
+		return &drain.Error{Reason: reason, RecordSpecific: true, Err: failure}
 	}
 	return suspects.addFailure(p.log, f.offset, reason, failure)
 }

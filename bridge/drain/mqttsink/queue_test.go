@@ -34,7 +34,7 @@ func (c *fakeUpstream) Run(ctx context.Context) error {
 
 func (c *fakeUpstream) Uplink() status.Uplink { return status.Uplink{State: status.UplinkUp} }
 
-func (c *fakeUpstream) Open(_ context.Context, p metadata.PartitionID, cursor *drain.Cursor, _ drain.Opening) (drain.Sender, error) {
+func (c *fakeUpstream) Open(_ context.Context, p metadata.PartitionID, cursor *drain.Cursor, _ drain.OpenOptions) (drain.Sender, error) {
 	if cursor.Producer < 0 {
 		cursor.BeginAssigned(time.Now(), drain.Target{Topic: p.Stream}, 0, 0, 0)
 	}
@@ -111,7 +111,7 @@ func TestNoBatchOvertakesFailedOne(t *testing.T) {
 	ended := make(chan error, 1)
 	go func() { ended <- c.Run(ctx) }()
 	cursor := drain.NewCursor(0)
-	sender, err := c.Open(ctx, log.ID, &cursor, drain.Opening{})
+	sender, err := c.Open(ctx, log.ID, &cursor, drain.OpenOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}

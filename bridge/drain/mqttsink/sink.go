@@ -160,7 +160,7 @@ func (s *Sink) Run(ctx context.Context) error {
 		role := s.role()
 		inRole, cancel := s.whileRole(ctx, role)
 		if role.Standby {
-			s.uplink.Become(status.UplinkStandby, nil)
+			s.uplink.SetState(status.UplinkStandby, nil)
 			<-inRole.Done()
 		} else {
 			s.stayConnected(inRole, role)
@@ -168,13 +168,13 @@ func (s *Sink) Run(ctx context.Context) error {
 		cancel(nil)
 	}
 	s.queues.Wait()
-	s.uplink.Become(status.UplinkOff, nil)
+	s.uplink.SetState(status.UplinkOff, nil)
 	return nil
 }
 
 // stayConnected connects in the given role and reconnects after each failure, until ctx is canceled.
 func (s *Sink) stayConnected(ctx context.Context, role Role) {
-	s.uplink.Become(status.UplinkConnecting, nil)
+	s.uplink.SetState(status.UplinkConnecting, nil)
 	s.Backoff.Reset()
 	for ctx.Err() == nil {
 		began := time.Now()
@@ -182,7 +182,7 @@ func (s *Sink) stayConnected(ctx context.Context, role Role) {
 		if ctx.Err() != nil {
 			break
 		}
-		s.uplink.Become(status.UplinkDown, err)
+		s.uplink.SetState(status.UplinkDown, err)
 		if exceedsSessions(err) {
 			s.posts.yield()
 		}
@@ -249,7 +249,7 @@ func (s *Sink) markUp(c *conn) {
 
 // Open waits for a connection and returns the sender for a flow. The flow resumes from its cursor, because an
 // MQTT broker can't report which records it has. Errors come from ctx or from opening.Locate.
-func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, opening drain.Opening) (drain.Sender, error) {
+func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, opening drain.OpenOptions) (drain.Sender, error) {
 	conn, err := s.uplink.Await(ctx)
 	if err != nil {
 		return nil, err

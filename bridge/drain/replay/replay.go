@@ -76,12 +76,12 @@ type Replay struct {
 	inDoubt    atomic.Bool
 
 	mu       sync.Mutex
-	searched status.Progress // the results of the search
+	searched status.ReplayProgress // the results of the search
 }
 
 // New returns a replay. Call Run to start it.
 func New(c Config) *Replay {
-	r := &Replay{cfg: c, sink: &sharedSink{Sink: c.Sink}, moved: make(chan struct{}, 1), searched: status.Progress{Searching: true}}
+	r := &Replay{cfg: c, sink: &sharedSink{Sink: c.Sink}, moved: make(chan struct{}, 1), searched: status.ReplayProgress{Searching: true}}
 	codecs := map[string]metadata.Codec{}
 	for _, s := range c.Sources {
 		codecs[s.Log.Partition().Stream] = s.Codec
@@ -89,10 +89,10 @@ func New(c Config) *Replay {
 	r.drainer = drain.New(drain.Config{
 		Sink: r.sink, State: &r.cursors, DLQ: &r.rejections, BufferBytes: bufferBytes,
 		Limiter: c.Limiter, Site: c.Site, Envelope: c.Envelope, IsReplay: true,
-		LaneOf:     func(string) string { return pace.ReplayLane },
-		CodecOf:    func(stream string) metadata.Codec { return codecs[stream] },
-		OnCursor:   func(metadata.PartitionID, int64) { retry.Wake(r.moved) },
-		OnUnproven: func(status.Unproven) { r.inDoubt.Store(true) },
+		LaneFor:              func(string) string { return pace.ReplayLane },
+		CodecFor:             func(stream string) metadata.Codec { return codecs[stream] },
+		OnCursor:             func(metadata.PartitionID, int64) { retry.Wake(r.moved) },
+		OnPossibleDuplicates: func(status.InDoubtRange) { r.inDoubt.Store(true) },
 		// The drainer's log messages would read like data loss in the live drain, at offsets that no log has.
 		// Progress reports the same information.
 		Logger: slog.New(slog.DiscardHandler),
@@ -112,7 +112,7 @@ func (r *Replay) Run(ctx context.Context) error {
 		c := drain.NewCursor(0) // with a new producer ID, or Kafka would treat the records as duplicates
 		c.Target, c.LogEpoch = v.Target, viewEpoch
 		r.cursors.Put(drain.StateKey(v.Partition()), drain.EncodeCursor(c))
-		if err := r.drainer.Add(v, drain.Session{Epoch: viewEpoch, Private: true}); err != nil {
+		if err := r.drainer.Add(v, drain.ProducerSession{Epoch: viewEpoch, Private: true}); err != nil {
 			return err
 		}
 	}
@@ -166,11 +166,11 @@ func (r *Replay) followPauses(ctx context.Context, views []*view, paused map[met
 // search returns a view of each source that has records to replay.
 func (r *Replay) search(ctx context.Context) (views []*view, err error) {
 	shared := r.newReader(ctx)
-	var done status.Progress
-	publish := func(current status.Progress) {
+	var done status.ReplayProgress
+	publish := func(current status.ReplayProgress) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.searched = status.Progress{}
+		r.searched = status.ReplayProgress{}
 		r.searched.Add(done)
 		r.searched.Add(current)
 	}
@@ -194,12 +194,12 @@ func (r *Replay) search(ctx context.Context) (views []*view, err error) {
 			views = append(views, s.view)
 		}
 	}
-	publish(status.Progress{})
+	publish(status.ReplayProgress{})
 	return views, nil
 }
 
-func (s *search) progress() status.Progress {
-	p := status.Progress{Records: s.total, Backlog: s.backlog, Undated: s.undated, Unreadable: s.unreadable}
+func (s *search) progress() status.ReplayProgress {
+	p := status.ReplayProgress{Records: s.total, Backlog: s.backlog, Undated: s.undated, Unreadable: s.unreadable}
 	if metadata.IsOrphan(s.Partition().Stream) {
 		p.Orphaned = s.total
 	}
@@ -237,7 +237,7 @@ func (r *Replay) newReader(ctx context.Context) *reader {
 }
 
 // Progress returns the state of the replay. It may be called at any time, from any goroutine.
-func (r *Replay) Progress() (p status.Progress) {
+func (r *Replay) Progress() (p status.ReplayProgress) {
 	r.mu.Lock()
 	p.Add(r.searched)
 	r.mu.Unlock()
@@ -248,8 +248,8 @@ func (r *Replay) Progress() (p status.Progress) {
 	return p
 }
 
-func (r *Replay) progressOf(s *status.PartitionStatus, uplink *status.Uplink) status.Progress {
-	p := status.Progress{
+func (r *Replay) progressOf(s *status.PartitionDrain, uplink *status.Uplink) status.ReplayProgress {
+	p := status.ReplayProgress{
 		Sent: max(0, s.Cursor-s.DeadLettered-s.Missed), Rejected: s.DeadLettered, Missing: s.Missed, Restamped: s.Restamped,
 		PossibleDuplicates: r.inDoubt.Load() || s.Resent > 0 && r.sink.atLeastOnce.Load(),
 	}
@@ -267,7 +267,7 @@ func (r *Replay) progressOf(s *status.PartitionStatus, uplink *status.Uplink) st
 }
 
 // waitReason returns why a partition is not making progress, or "".
-func waitReason(s *status.PartitionStatus, uplink *status.Uplink) string {
+func waitReason(s *status.PartitionDrain, uplink *status.Uplink) string {
 	switch {
 	case s.Paused:
 		return fmt.Sprintf("%s is paused; `cistern drain resume` resumes it", s.Partition)
@@ -294,7 +294,7 @@ func (s *sharedSink) Run(ctx context.Context) error {
 }
 
 // Open opens a sender that does not share its queue with live records.
-func (s *sharedSink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, opening drain.Opening) (drain.Sender, error) {
+func (s *sharedSink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, opening drain.OpenOptions) (drain.Sender, error) {
 	opening.Flow = drain.Replay
 	sender, err := s.Sink.Open(ctx, p, c, opening)
 	if err == nil && sender.Traits().Unnumbered {
@@ -325,7 +325,7 @@ type rejections struct {
 	first sync.Map // maps a metadata.PartitionID to the error string of its first rejected record
 }
 
-func (r *rejections) Add(p drain.Poison) error {
+func (r *rejections) Add(p drain.DeadLetter) error {
 	r.first.LoadOrStore(p.Partition, p.Detail)
 	return nil
 }

@@ -156,7 +156,7 @@ func TestExactlyOnceThroughFailures(t *testing.T) {
 		r.until("the log is drained", r.isDrained)
 
 		original, replayed := r.arrived()
-		r.want("progress", status.Progress{Records: 3000, Sent: 3000}, replay.Progress())
+		r.want("progress", status.ReplayProgress{Records: 3000, Sent: 3000}, replay.Progress())
 		r.want("replayed records", stored, replayed)
 		r.want("live records", r.log.Values(), original)
 	})
@@ -169,7 +169,7 @@ func TestRepeatsAreReportedWithoutSequenceNumbers(t *testing.T) {
 		r.until("records are sent", func() bool { return replay.Progress().Sent > 0 })
 		r.network.LoseResponse()
 		await.NoError(t, wait())
-		r.want("progress", status.Progress{Records: 1000, Sent: 1000, PossibleDuplicates: true}, replay.Progress())
+		r.want("progress", status.ReplayProgress{Records: 1000, Sent: 1000, PossibleDuplicates: true}, replay.Progress())
 	})
 }
 
@@ -196,7 +196,7 @@ func TestRecordsThatAreNotSent(t *testing.T) {
 		if len(p.Problems) != 2 || !strings.Contains(p.Problems[0], "MESSAGE_TOO_LARGE") {
 			t.Errorf("got problems %q, want the rejection with its reason, and the deletion", p.Problems)
 		}
-		r.want("progress", status.Progress{Records: 210, Sent: 139, Rejected: 1, Missing: 70, Problems: p.Problems}, p)
+		r.want("progress", status.ReplayProgress{Records: 210, Sent: 139, Rejected: 1, Missing: 70, Problems: p.Problems}, p)
 		_, replayed := r.arrived()
 		r.want("replayed records", r.log.Values(200)[70:], replayed)
 	})

@@ -82,7 +82,7 @@ func difference(want, got any) string {
 }
 
 // searched returns the view of a log and the result of its search.
-func searched(t *testing.T, c Config, s Source) (*view, status.Progress) {
+func searched(t *testing.T, c Config, s Source) (*view, status.ReplayProgress) {
 	t.Helper()
 	s.End = s.Log.HighWatermark()
 	c.ID, c.Sources = "id", []Source{s}
@@ -233,13 +233,13 @@ func TestDescribe(t *testing.T) {
 	for name, c := range map[string]struct {
 		start     int64
 		deletedAt time.Time
-		want      status.Stored
+		want      status.ReplayableRange
 	}{
-		"nothing deleted":         {0, time.Time{}, status.Stored{HasRecords: true, Oldest: at(1), Newest: at(30)}},
-		"a quiet partition":       {1, at(2), status.Stored{HasRecords: true, Oldest: at(20), Newest: at(30), CompleteFrom: at(2)}},
-		"a busy partition":        {1, at(21), status.Stored{HasRecords: true, Oldest: at(20), Newest: at(30), CompleteFrom: at(20)}},
-		"a copy of a later start": {1, time.Time{}, status.Stored{HasRecords: true, Oldest: at(20), Newest: at(30), CompleteFrom: at(20)}},
-		"all deleted":             {3, at(31), status.Stored{CompleteFrom: at(31)}},
+		"nothing deleted":         {0, time.Time{}, status.ReplayableRange{HasRecords: true, Oldest: at(1), Newest: at(30)}},
+		"a quiet partition":       {1, at(2), status.ReplayableRange{HasRecords: true, Oldest: at(20), Newest: at(30), CompleteFrom: at(2)}},
+		"a busy partition":        {1, at(21), status.ReplayableRange{HasRecords: true, Oldest: at(20), Newest: at(30), CompleteFrom: at(20)}},
+		"a copy of a later start": {1, time.Time{}, status.ReplayableRange{HasRecords: true, Oldest: at(20), Newest: at(30), CompleteFrom: at(20)}},
+		"all deleted":             {3, at(31), status.ReplayableRange{CompleteFrom: at(31)}},
 	} {
 		log := newLog(0)
 		for _, hour := range []int64{1, 20, 30} {

@@ -23,7 +23,7 @@ type Setup struct {
 	State      *State
 	DLQ        *DLQ
 	Config     drain.Config // Start sets Sink, State and Quarantine
-	Standalone bool         // see drain.Session
+	Standalone bool         // see drain.ProducerSession
 	// PreferredBytes caps the value in the sink's traits, so that even a small log yields several merged
 	// batches.
 	PreferredBytes int
@@ -41,7 +41,7 @@ type preferringSink struct {
 	bytes int
 }
 
-func (s preferringSink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, opening drain.Opening) (drain.Sender, error) {
+func (s preferringSink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, opening drain.OpenOptions) (drain.Sender, error) {
 	sender, err := s.Sink.Open(ctx, p, c, opening)
 	if err != nil {
 		return nil, err
@@ -89,12 +89,12 @@ func Start(t testing.TB, sink drain.Sink, s Setup, logs ...*Log) *Gateway {
 	}
 	c := s.Config
 	c.Sink, c.State, c.DLQ, c.Logger = sink, g.State, g.DLQ, cmp.Or(c.Logger, Logger())
-	if c.OnUnproven == nil {
-		c.OnUnproven = func(u status.Unproven) { _ = drain.AddUnproven(g.reports, u) } // this state has no injected faults
+	if c.OnPossibleDuplicates == nil {
+		c.OnPossibleDuplicates = func(u status.InDoubtRange) { _ = drain.AddPossibleDuplicates(g.reports, u) } // this state has no injected faults
 	}
 	g.Drainer = drain.New(c)
 	for _, l := range logs {
-		if err := g.Drainer.Add(l, drain.Session{Epoch: Epoch, Alone: s.Standalone}); err != nil {
+		if err := g.Drainer.Add(l, drain.ProducerSession{Epoch: Epoch, Standalone: s.Standalone}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -125,8 +125,10 @@ func (g *Gateway) Cursor(l *Log) int64 {
 }
 
 // Reported returns the records that the gateway has reported as possible duplicates, unless its Config sets
-// OnUnproven.
-func (g *Gateway) Reported() []status.Unproven { return drain.LoadUnproven(g.reports).Ranges }
+// OnPossibleDuplicates.
+func (g *Gateway) Reported() []status.InDoubtRange {
+	return drain.LoadPossibleDuplicates(g.reports).Ranges
+}
 
 // Until waits for a status for which holds returns true. condition describes that status in the failure
 // message.

@@ -65,15 +65,15 @@ func (s *State) Survive(keepPuts bool) *State {
 // DLQ is an in-memory drain.DLQ.
 type DLQ struct {
 	mu      sync.Mutex
-	batches map[string]drain.Poison // by name; see Names
+	batches map[string]drain.DeadLetter // by name; see Names
 }
 
 // Add implements drain.DLQ.
-func (q *DLQ) Add(p drain.Poison) error {
+func (q *DLQ) Add(p drain.DeadLetter) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.batches == nil {
-		q.batches = map[string]drain.Poison{}
+		q.batches = map[string]drain.DeadLetter{}
 	}
 	p.Batch = slices.Clone(p.Batch)
 	q.batches[fmt.Sprintf("%s@%d-%d %s", p.Partition, p.FirstOffset, p.LastOffset, p.Reason)] = p
@@ -88,7 +88,7 @@ func (q *DLQ) Names() []string {
 }
 
 // Get returns the batch with the given name; see Names.
-func (q *DLQ) Get(name string) drain.Poison {
+func (q *DLQ) Get(name string) drain.DeadLetter {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.batches[name]

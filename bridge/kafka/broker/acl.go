@@ -32,7 +32,7 @@ const (
 )
 
 // permissions returns the permissions of the client's user, or nil if it may use every topic.
-func (c *client) permissions() auth.Permissions { return c.login.who.Load().permissions }
+func (c *client) permissions() auth.Permissions { return c.auth.identity.Load().permissions }
 
 // mayCreate reports whether the client may create streams.
 func (s *Server) mayCreate(c *client) bool {
@@ -40,16 +40,16 @@ func (s *Server) mayCreate(c *client) bool {
 	return permissions == nil || permissions.MayPublishAll("#")
 }
 
-// readable caches the results of mayRead for one second.
-type readable struct {
+// readCache caches the results of mayRead for one second.
+type readCache struct {
 	mu          sync.Mutex
 	since       time.Time
 	permissions auth.Permissions
 	streams     map[string]bool
 }
 
-// permissionsAge is how long a client's read permission for a stream is cached.
-const permissionsAge = time.Second
+// readCacheTTL is how long a client's read permission for a stream is cached.
+const readCacheTTL = time.Second
 
 // mayRead reports whether the client may read a stream. It is safe for concurrent use.
 func (s *Server) mayRead(c *client, stream string) bool {
@@ -60,18 +60,18 @@ func (s *Server) mayRead(c *client, stream string) bool {
 	if permissions == nil {
 		return true
 	}
-	r := &c.readable
+	r := &c.readCache
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if now := time.Now(); now.Sub(r.since) > permissionsAge || r.permissions != permissions || len(r.streams) > metadata.MaxStreams {
+	if now := time.Now(); now.Sub(r.since) > readCacheTTL || r.permissions != permissions || len(r.streams) > metadata.MaxStreams {
 		r.since, r.permissions, r.streams = now, permissions, map[string]bool{}
 	}
-	may, known := r.streams[stream]
+	allowed, known := r.streams[stream]
 	if !known {
-		may = mayReceiveRouted(permissions, s.cfg.Routes(), stream)
-		r.streams[stream] = may
+		allowed = mayReceiveRouted(permissions, s.cfg.Routes(), stream)
+		r.streams[stream] = allowed
 	}
-	return may
+	return allowed
 }
 
 // mayReceiveRouted reports whether permissions cover every topic that is routed to stream.

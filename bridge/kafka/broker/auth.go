@@ -29,12 +29,12 @@ import (
 // Limits on unauthenticated clients.
 const (
 	maxUnauthenticated = 128              // connections that have not authenticated yet
-	loginTime          = time.Minute      // from accepting a connection to completing authentication
+	authTimeout        = time.Minute      // from accepting a connection to completing authentication
 	maxSaslBytes       = 4 << 10          // size of a request before authentication
 	failureRate        = 5                // failed attempts per second from one address (or IPv6 /64)
 	failureBurst       = 100              // failed attempts in a burst
 	failureLinger      = 2 * time.Second  // time for a rejected client to read the reason
-	passwordTime       = 50 * time.Second // timeout for a password check, which queues behind others
+	passwordTimeout    = 50 * time.Second // timeout for a password check, which queues behind others
 )
 
 // Authenticator authenticates the gateway's users. Kafka and MQTT clients share the same users.
@@ -55,49 +55,49 @@ type Problems interface {
 type identity struct {
 	user        string           // "" if anonymous
 	permissions auth.Permissions // nil if every client may use every topic
-	certified   bool             // whether the name comes from the client's certificate
+	fromCert    bool             // whether the name comes from the client's certificate
 }
 
-// login holds a client's authentication state.
-type login struct {
-	who       atomic.Pointer[identity] // nil until authenticated
+// authState holds a client's authentication state.
+type authState struct {
+	identity  atomic.Pointer[identity] // nil until authenticated
 	slot      *admission.Conn
 	mechanism string         // set by SaslHandshake
 	scram     *scramExchange // set by the first SCRAM message
 	busy      atomic.Bool    // set while a message is being checked, and stays set if it fails
 
-	given  auth.Login // credentials presented so far
-	mu     sync.Mutex // guards the next field
-	proofs auth.Login // credentials that were accepted
+	presented auth.Credentials // credentials presented so far
+	mu        sync.Mutex       // guards the next field
+	accepted  auth.Credentials // credentials that were accepted
 }
 
 // opened registers a new connection. It returns nil if the client's address is blocked.
 func (s *Server) opened(conn *kafka.ServerConn) (closed func(error)) {
-	c := &client{ServerConn: conn, isPeer: transport.PeerName(conn.NetConn()) != ""}
+	c := &client{ServerConn: conn, fromPeer: transport.PeerName(conn.NetConn()) != ""}
 	conn.State = c
-	if c.isPeer { // a peer has proven that it holds the site key
-		c.login.who.Store(&identity{})
+	if c.fromPeer { // a peer has proven that it holds the site key
+		c.auth.identity.Store(&identity{})
 		return func(error) {}
 	}
 	if !s.failures.Allows(c.address(), time.Now()) {
 		s.report(c, problem.DevicesLimited, "", fmt.Sprintf("Kafka clients are failing to authenticate more than %d times per second", failureRate))
 		return nil
 	}
-	slot := s.table.Add(c.address(), conn.End)
-	c.login.slot = slot
+	slot := s.table.Add(c.address(), conn.Close)
+	c.auth.slot = slot
 	if s.certs != nil {
 		peer := s.certs.NewPeer()
-		c.login.given.Peer = &peer
+		c.auth.presented.Peer = &peer
 	}
-	s.logins.Store(c, nil)
-	late := time.AfterFunc(loginTime, func() {
-		if c.login.who.Load() == nil {
-			conn.End()
+	s.clients.Store(c, nil)
+	late := time.AfterFunc(authTimeout, func() {
+		if c.auth.identity.Load() == nil {
+			conn.Close()
 		}
 	})
 	return func(err error) {
 		late.Stop()
-		s.logins.Delete(c)
+		s.clients.Delete(c)
 		slot.Remove()
 		unsupported, ok := errors.AsType[*kafka.UnsupportedError](err)
 		switch {
@@ -121,9 +121,9 @@ func (c *client) speaksKafka(err *kafka.UnsupportedError) bool {
 // reportUnsupported reports an unsupported request that caused its connection to be closed. The client sees
 // only EOF.
 func (s *Server) reportUnsupported(c *client, err *kafka.UnsupportedError) {
-	s.count.rejected.Inc()
+	s.metrics.rejected.Inc()
 	if s.cfg.Problems != nil {
-		s.cfg.Problems.Report(problem.Problem{Kind: problem.KafkaRequestRejected, Client: c.ClientID(), User: s.holderOf(c).User, Address: c.address().String(), Reason: err.Error()})
+		s.cfg.Problems.Report(problem.Problem{Kind: problem.KafkaRequestRejected, Client: c.ClientID(), User: s.principalFor(c).User, Address: c.address().String(), Reason: err.Error()})
 	}
 }
 
@@ -148,19 +148,19 @@ func (s *Server) reportUnauthenticated(c *client, err error) {
 // applies the user's quota.
 func (s *Server) admit(ctx context.Context, conn *kafka.ServerConn, key kmsg.Key, size int64) error {
 	c := conn.State.(*client)
-	if !c.hasRequest && !c.isPeer {
+	if !c.hasRequest && !c.fromPeer {
 		c.hasRequest = true
 		if err := s.identify(c); err != nil {
 			return err
 		}
 	}
-	if c.login.who.Load() != nil {
-		s.count.request(key, size)
+	if c.auth.identity.Load() != nil {
+		s.metrics.request(key, size)
 		s.meter(ctx, c, key, size)
 		return nil
 	}
-	isLogin := key == kmsg.ApiVersions || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate
-	if isLogin && size <= maxSaslBytes {
+	authRequest := key == kmsg.ApiVersions || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate
+	if authRequest && size <= maxSaslBytes {
 		return nil
 	}
 	s.failures.Add(c.address(), time.Now())
@@ -178,33 +178,33 @@ func (s *Server) identify(c *client) error {
 			s.report(c, problem.DevicesRejected, "", err.Error())
 			return err
 		}
-		c.login.given.Peer.Chain = state.PeerCertificates
-		c.login.given.UseCertificate(user)
-		if err := c.login.accept(s.cfg.Accounts); err != nil {
+		c.auth.presented.Peer.Chain = state.PeerCertificates
+		c.auth.presented.UseCertificate(user)
+		if err := c.auth.accept(s.cfg.Accounts); err != nil {
 			s.report(c, problem.DevicesRejected, user, "a Kafka client: "+err.Error())
 			return err
 		}
 		if user != "" {
-			s.logIn(c, user, true)
+			s.setUser(c, user, true)
 			return nil
 		}
 	}
 	if s.cfg.Listener.Anonymous || s.cfg.Auth == nil && admission.IsLoopback(s.ln.Addr().String()) {
-		s.logIn(c, "", false)
+		s.setUser(c, "", false)
 	}
 	return nil
 }
 
-// logIn marks a connection as authenticated by user.
-func (s *Server) logIn(c *client, user string, certified bool) {
-	who := &identity{user: user, certified: certified}
+// setUser marks a connection as authenticated by user.
+func (s *Server) setUser(c *client, user string, fromCert bool) {
+	ident := &identity{user: user, fromCert: fromCert}
 	if s.cfg.Access != nil {
-		who.permissions = s.cfg.Access.Permissions(user, "")
+		ident.permissions = s.cfg.Access.Permissions(user, "")
 	}
-	c.login.who.Store(who)
-	s.count.connects.Inc()
-	if !c.login.slot.Authenticate(s.holderOf(c).User, false) {
-		c.End()
+	c.auth.identity.Store(ident)
+	s.metrics.connects.Inc()
+	if !c.auth.slot.Authenticate(s.principalFor(c).User, false) {
+		c.Close()
 	}
 	if s.cfg.Problems != nil {
 		s.cfg.Problems.Recovered("", user, c.address().String())
@@ -213,36 +213,36 @@ func (s *Server) logIn(c *client, user string, certified bool) {
 
 // accept commits the credentials that the client has presented so far. It returns an error if they are no
 // longer valid.
-func (l *login) accept(accounts auth.Accounts) error {
+func (l *authState) accept(accounts auth.Accounts) error {
 	l.mu.Lock()
-	l.proofs = l.given
+	l.accepted = l.presented
 	l.mu.Unlock()
 	return l.checkValid(accounts)
 }
 
 // checkValid returns an error if the user, the password or the certificate is no longer valid.
-func (l *login) checkValid(accounts auth.Accounts) error {
+func (l *authState) checkValid(accounts auth.Accounts) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.proofs.Check(accounts)
+	return l.accepted.Check(accounts)
 }
 
-// watchLogins closes connections whose credentials are no longer valid. It runs until ctx is canceled.
-func (s *Server) watchLogins(ctx context.Context) {
-	tick := retry.NewTicker(auth.LoginInterval)
+// watchCredentials closes connections whose credentials are no longer valid. It runs until ctx is canceled.
+func (s *Server) watchCredentials(ctx context.Context) {
+	tick := retry.NewTicker(auth.RecheckInterval)
 	defer tick.Stop()
 	for retry.Await(ctx, tick.C) == nil {
-		for key := range s.logins.Range {
+		for key := range s.clients.Range {
 			c := key.(*client)
-			who := c.login.who.Load()
-			if who == nil {
+			ident := c.auth.identity.Load()
+			if ident == nil {
 				continue
 			}
-			if err := c.login.checkValid(s.cfg.Accounts); err != nil {
-				s.logins.Delete(c)
-				s.report(c, problem.AccessRevoked, who.user, "a Kafka client was disconnected because "+err.Error())
-				s.cfg.Logger.Warn("kafka: client disconnected", "user", who.user, "remote", c.address(), "reason", err)
-				c.End()
+			if err := c.auth.checkValid(s.cfg.Accounts); err != nil {
+				s.clients.Delete(c)
+				s.report(c, problem.AccessRevoked, ident.user, "a Kafka client was disconnected because "+err.Error())
+				s.cfg.Logger.Warn("kafka: client disconnected", "user", ident.user, "remote", c.address(), "reason", err)
+				c.Close()
 			}
 		}
 	}
@@ -259,17 +259,17 @@ func (s *Server) mechanisms() []string {
 
 func (s *Server) saslHandshake(_ context.Context, c *client, req *kmsg.SASLHandshakeRequest, respond func(kmsg.Response)) {
 	resp := req.ResponseKind().(*kmsg.SASLHandshakeResponse)
-	who := c.login.who.Load()
-	identified := who != nil && (who.certified || who.user != "")
+	ident := c.auth.identity.Load()
+	identified := ident != nil && (ident.fromCert || ident.user != "")
 	switch {
-	case c.isPeer || c.login.mechanism != "" || identified:
+	case c.fromPeer || c.auth.mechanism != "" || identified:
 		resp.ErrorCode = kerr.IllegalSaslState.Code
 	case !slices.Contains(s.mechanisms(), req.Mechanism):
 		resp.ErrorCode, resp.SupportedMechanisms = kerr.UnsupportedSaslMechanism.Code, s.mechanisms()
 		s.report(c, problem.DevicesRejected, "", fmt.Sprintf("a Kafka client requested the SASL mechanism %.20q; it can use %s", req.Mechanism, strings.Join(s.mechanisms(), " or ")))
 	default:
 		resp.SupportedMechanisms = s.mechanisms()
-		c.login.mechanism = req.Mechanism
+		c.auth.mechanism = req.Mechanism
 		if req.Version == 0 {
 			c.Raw = func(ctx context.Context, message []byte) ([]byte, error) {
 				response, done, err := s.authenticate(ctx, c, message)
@@ -285,7 +285,7 @@ func (s *Server) saslHandshake(_ context.Context, c *client, req *kmsg.SASLHands
 
 func (s *Server) saslAuthenticate(ctx context.Context, c *client, req *kmsg.SASLAuthenticateRequest, respond func(kmsg.Response)) {
 	resp := req.ResponseKind().(*kmsg.SASLAuthenticateResponse)
-	if c.login.mechanism == "" || !c.login.busy.CompareAndSwap(false, true) {
+	if c.auth.mechanism == "" || !c.auth.busy.CompareAndSwap(false, true) {
 		resp.ErrorCode, resp.ErrorMessage = kerr.IllegalSaslState.Code, new("send SaslHandshake first, then one message at a time")
 		respond(resp)
 		return
@@ -296,40 +296,40 @@ func (s *Server) saslAuthenticate(ctx context.Context, c *client, req *kmsg.SASL
 			resp.ErrorCode, resp.ErrorMessage = kerr.SaslAuthenticationFailed.Code, new(err.Error())
 			respond(resp)
 			if retry.Sleep(ctx, failureLinger) == nil {
-				c.End()
+				c.Close()
 			}
 			return
 		}
 		resp.SASLAuthBytes = response
-		c.login.busy.Store(done) // a client can authenticate only once
+		c.auth.busy.Store(done) // a client can authenticate only once
 		respond(resp)
 	})
 }
 
-// errBadLogin is deliberately vague, so that unauthenticated clients can't find out which users exist.
-var errBadLogin = errors.New("unknown user or wrong password")
+// errAuthFailed is deliberately vague, so that unauthenticated clients can't find out which users exist.
+var errAuthFailed = errors.New("unknown user or wrong password")
 
 // authenticate handles one SASL message, and may block while a password is checked. done is true after the
 // final message.
 func (s *Server) authenticate(ctx context.Context, c *client, message []byte) (response []byte, done bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, passwordTime)
+	ctx, cancel := context.WithTimeout(ctx, passwordTimeout)
 	defer cancel()
 	user, reason := "", ""
-	if c.login.mechanism == kafka.Plain {
+	if c.auth.mechanism == kafka.Plain {
 		user, err = s.checkPlain(ctx, c, message)
 		done = err == nil
 	} else {
 		response, done, err = s.exchange(c, message)
-		if c.login.scram != nil {
-			user = c.login.scram.user
+		if c.auth.scram != nil {
+			user = c.auth.scram.user
 		}
 		reason = ". If the password is right, use PLAIN: SCRAM needs its own keys, which `cistern user add` stores when the password is set again, without --generate"
 	}
-	if err == nil && done && c.login.accept(s.cfg.Accounts) != nil { // the user was modified during authentication
-		err = errBadLogin
+	if err == nil && done && c.auth.accept(s.cfg.Accounts) != nil { // the user was modified during authentication
+		err = errAuthFailed
 	}
 	if err == nil && done {
-		s.logIn(c, user, false)
+		s.setUser(c, user, false)
 	}
 	if err == nil || ctx.Err() != nil {
 		return response, done, err
@@ -337,7 +337,7 @@ func (s *Server) authenticate(ctx context.Context, c *client, message []byte) (r
 	s.failures.Add(c.address(), time.Now())
 	s.report(c, problem.DevicesRejected, user, "a Kafka client: "+err.Error()+reason)
 	if errors.Is(err, auth.ErrBadCredentials) {
-		err = errBadLogin // don't reveal the name of the password file
+		err = errAuthFailed // don't reveal the name of the password file
 	}
 	return nil, false, err
 }
@@ -361,24 +361,24 @@ func (s *Server) checkPlain(ctx context.Context, c *client, message []byte) (use
 	if authenticator == nil {
 		return user, nil
 	}
-	c.login.given.UsePassword(s.cfg.Accounts, user)
+	c.auth.presented.UsePassword(s.cfg.Accounts, user)
 	return user, authenticator.Authenticate(ctx, c.address(), user, fields[2])
 }
 
 // exchange handles one SCRAM message.
 func (s *Server) exchange(c *client, message []byte) (response []byte, done bool, err error) {
-	l := &c.login
+	l := &c.auth
 	if l.scram == nil {
 		l.scram = &scramExchange{}
 		response, err = l.scram.first(message, func(user string) auth.SCRAMKeys {
-			l.given.UsePassword(s.cfg.Accounts, user)
+			l.presented.UsePassword(s.cfg.Accounts, user)
 			return s.cfg.Auth.SCRAM(user)
 		})
 		return response, false, err
 	}
 	response, ok, err := l.scram.final(message)
 	if err == nil && !ok {
-		err = errBadLogin
+		err = errAuthFailed
 	}
 	return response, ok, err
 }
@@ -393,7 +393,7 @@ func (s *Server) Warnings() []problem.Problem {
 
 // report counts a rejected client and reports it to the operator.
 func (s *Server) report(c *client, kind, user, reason string) {
-	s.count.rejected.Inc()
+	s.metrics.rejected.Inc()
 	if s.cfg.Problems != nil {
 		s.cfg.Problems.Report(problem.Problem{Kind: kind, User: user, Address: c.address().String(), Reason: reason})
 	}
@@ -402,20 +402,20 @@ func (s *Server) report(c *client, kind, user, reason string) {
 // reportShortage is the quota.Limit.Report callback for all of the server's limits.
 func (s *Server) reportShortage(shortage quota.Shortage) {
 	if s.cfg.Problems != nil {
-		s.cfg.Problems.Report(problem.ShareProblem(shortage))
+		s.cfg.Problems.Report(problem.FromShortage(shortage))
 	}
 }
 
-// holderOf returns the principal that a client's usage is charged to.
-func (s *Server) holderOf(c *client) quota.Principal {
-	return quota.PrincipalFor(s.provenUser(c), c.address())
+// principalFor returns the principal that a client's usage is charged to.
+func (s *Server) principalFor(c *client) quota.Principal {
+	return quota.PrincipalFor(s.verifiedUser(c), c.address())
 }
 
-// provenUser returns the client's verified user name, or "". If no users are defined, a name is trusted only
+// verifiedUser returns the client's verified user name, or "". If no users are defined, a name is trusted only
 // if it comes from a certificate.
-func (s *Server) provenUser(c *client) string {
-	if who := c.login.who.Load(); who != nil && (who.certified || s.cfg.Auth != nil) {
-		return who.user
+func (s *Server) verifiedUser(c *client) string {
+	if ident := c.auth.identity.Load(); ident != nil && (ident.fromCert || s.cfg.Auth != nil) {
+		return ident.user
 	}
 	return ""
 }

@@ -53,7 +53,7 @@ func (p passwords) SCRAM(user string) auth.SCRAMKeys {
 	keys := auth.SCRAMKeys{Salt: []byte("salt of " + user), Iterations: 4096}
 	if p.Has(user) {
 		salted, _ := pbkdf2.Key(sha512.New, p[user], keys.Salt, keys.Iterations, sha512.Size)
-		keys.StoredKey, keys.ServerKey = auth.SCRAMKeysOf(salted)
+		keys.StoredKey, keys.ServerKey = auth.DeriveSCRAMKeys(salted)
 	}
 	return keys
 }
@@ -105,7 +105,7 @@ func topics(t *testing.T, address string, options ...kgo.Opt) ([]string, error) 
 	return list.Names(), err
 }
 
-func TestLogin(t *testing.T) {
+func TestAuth(t *testing.T) {
 	users := passwords{"adam": "apple", "a,b=c": "comma"}
 	seen := &problems{}
 	_, address := serve(t, Config{Auth: users, Problems: seen})
@@ -168,7 +168,7 @@ func TestSCRAMNonce(t *testing.T) {
 }
 
 // If no users are defined, any local client may connect, with or without a name.
-func TestLoginWithoutUsers(t *testing.T) {
+func TestAuthWithoutUsers(t *testing.T) {
 	_, address := serve(t, Config{})
 	for _, options := range [][]kgo.Opt{nil, {kgo.SASL(plain.Auth{User: "any", Pass: "x"}.AsMechanism())}} {
 		if names, err := topics(t, address, options...); err != nil || len(names) != 2 {
@@ -178,7 +178,7 @@ func TestLoginWithoutUsers(t *testing.T) {
 }
 
 // A client certificate identifies the user, so no password is needed.
-func TestLoginWithCertificate(t *testing.T) {
+func TestAuthWithCertificate(t *testing.T) {
 	a := certstest.New(t, "authority")
 	c := Config{Auth: passwords{}, Access: ownStream{}, Routes: streamRoutes}
 	c.Listener.Server = certs.Server{CAFile: a.File, ClientCertificate: certs.Required, CertificateUser: certs.CommonName}
@@ -250,7 +250,7 @@ func (allButSecret) MayReceiveAll(_ string, except ...string) bool {
 }
 
 // Reading a stream does not require permission for topics that an earlier route sends elsewhere.
-func TestPermissionsBehindEarlierRoute(t *testing.T) {
+func TestPermissionsWithEarlierRoute(t *testing.T) {
 	secret, rest := record.Route{Filter: "secret/#", Stream: "secret"}, record.Route{Filter: "#", Stream: "rest"}
 	if !mayReceiveRouted(allButSecret{}, []record.Route{secret, rest}, "rest") {
 		t.Error("the user may not read a stream without secret topics")
@@ -261,7 +261,7 @@ func TestPermissionsBehindEarlierRoute(t *testing.T) {
 }
 
 // A command can have any topic, regardless of the routes.
-func TestPermissionsToOrders(t *testing.T) {
+func TestPermissionsForCommands(t *testing.T) {
 	routes := []record.Route{{Filter: "secret/#", Stream: "secret"}, {Filter: "#", Stream: metadata.CommandsStream}}
 	if mayReceiveRouted(allButSecret{}, routes, metadata.CommandsStream) {
 		t.Error("a user without permission for secret/# may read the commands")
@@ -312,13 +312,13 @@ func handshake(version int16) *kmsg.SASLHandshakeRequest {
 }
 
 // kafka-python 2.0 sends SASL messages without wrapping them in requests.
-func TestLoginWithRawMessages(t *testing.T) {
+func TestAuthWithRawMessages(t *testing.T) {
 	_, address := serve(t, Config{Auth: passwords{"adam": "a"}})
 	message := func(text string) []byte {
 		return append(binary.BigEndian.AppendUint32(nil, uint32(len(text))), text...)
 	}
 	metadataRequest := kmsg.NewPtrMetadataRequest()
-	for text, isRight := range map[string]bool{"\x00adam\x00a": true, "\x00adam\x00b": false, "": false} {
+	for text, valid := range map[string]bool{"\x00adam\x00a": true, "\x00adam\x00b": false, "": false} {
 		r := dialRaw(t, address)
 		r.send(handshake(0))
 		if r.frame() == nil {
@@ -328,7 +328,7 @@ func TestLoginWithRawMessages(t *testing.T) {
 			t.Fatal(err)
 		}
 		response := r.frame()
-		if !isRight {
+		if !valid {
 			if response != nil {
 				t.Errorf("%q: got a response, want the connection closed", text)
 			}
@@ -345,7 +345,7 @@ func TestLoginWithRawMessages(t *testing.T) {
 }
 
 // Connections from applications that speak another protocol are reported to the operator.
-func TestUnauthenticated(t *testing.T) {
+func TestOtherProtocolsAreReported(t *testing.T) {
 	a := certstest.New(t, "authority")
 	var encrypted Listener
 	encrypted.CertFile, encrypted.KeyFile = a.Issue("gateway")
@@ -371,7 +371,7 @@ func TestUnauthenticated(t *testing.T) {
 }
 
 // Requests sent in the wrong order are rejected.
-func TestLoginInWrongOrder(t *testing.T) {
+func TestAuthInWrongOrder(t *testing.T) {
 	_, address := serve(t, Config{Auth: passwords{"adam": "a"}})
 	authenticate := kmsg.NewPtrSASLAuthenticateRequest()
 	authenticate.SASLAuthBytes = []byte("\x00adam\x00a")

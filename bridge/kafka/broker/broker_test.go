@@ -44,7 +44,7 @@ type testLog struct {
 	*segstore.Log
 	mu                  sync.Mutex
 	lostFirst, lostNext int64
-	isPast              int64 // no gateway has records from this offset on; 0 if unknown
+	knownEnd            int64 // no gateway has records from this offset on; 0 if unknown
 	reads               atomic.Int32
 	asked               chan int64 // offsets past the high watermark that readers are waiting for
 }
@@ -79,7 +79,7 @@ func (l *testLog) EndsBefore(_ context.Context, offset int64) bool {
 	case l.asked <- offset:
 	default:
 	}
-	return l.isPast > 0 && offset > l.isPast
+	return l.knownEnd > 0 && offset > l.knownEnd
 }
 
 func (l *testLog) EndOffsetForEpoch(epoch int32) (int32, int64, bool) {

@@ -69,27 +69,27 @@ func (s *Server) findCoordinator(ctx context.Context, c *client, req *kmsg.FindC
 
 // serveGroup handles a consumer group request, or forwards it to the coordinator.
 func (s *Server) serveGroup(ctx context.Context, c *client, req kmsg.Request, respond func(kmsg.Response)) {
-	if !c.isPeer {
+	if !c.fromPeer {
 		switch r := req.(type) {
 		case *kmsg.OffsetCommitRequest:
 			respond = s.filterCommit(c, r, respond)
 		case *kmsg.JoinGroupRequest:
 			if c.permissions() != nil && len(s.visibleStreams(c, s.cfg.Image())) == 0 { // all it could do is take group names away from other users
-				s.report(c, problem.SubscriptionsRejected, c.Holder.User, "a Kafka client tried to join a consumer group but may not read any stream")
+				s.report(c, problem.SubscriptionsRejected, c.Principal.User, "a Kafka client tried to join a consumer group but may not read any stream")
 				respond(group.Rejection(r, kerr.GroupAuthorizationFailed.Code))
 				return
 			}
 		}
 	}
 	from := s.groupClient(c)
-	serveHere := func() { s.cfg.Groups.Serve(ctx, from, req, respond) }
-	coordinator, isOther := s.otherCoordinator()
-	if !isOther || c.isPeer {
+	serveLocally := func() { s.cfg.Groups.Serve(ctx, from, req, respond) }
+	coordinator, remote := s.otherCoordinator()
+	if !remote || c.fromPeer {
 		// The pool makes principals take turns, which the coordinator's mutex would not. An evicted
 		// connection stops waiting for its turn, because its request's memory is no longer accounted for.
-		if slot, err := s.checks.Acquire(ctx, c.Holder, 1, nil); err == nil {
+		if slot, err := s.checks.Acquire(ctx, c.Principal, 1, nil); err == nil {
 			defer slot.Release()
-			serveHere() // rejects the request if this gateway is not the coordinator
+			serveLocally() // rejects the request if this gateway is not the coordinator
 		}
 		return
 	}
@@ -98,7 +98,7 @@ func (s *Server) serveGroup(ctx context.Context, c *client, req kmsg.Request, re
 		close(c.forward.sent)
 		context.AfterFunc(ctx, c.forward.redialer.Close)
 	}
-	c.forward.forward(ctx, c, from, coordinator, req, respond, serveHere)
+	c.forward.forward(ctx, c, from, coordinator, req, respond, serveLocally)
 }
 
 // groupClient describes the sender of a request to the coordinator.
@@ -106,7 +106,7 @@ func (s *Server) groupClient(c *client) group.Client {
 	if c.forwardedFor != nil {
 		return *c.forwardedFor
 	}
-	from := group.Client{ID: c.ClientID(), Host: hostOf(c.NetConn().RemoteAddr()), Holder: c.Holder}
+	from := group.Client{ID: c.ClientID(), Host: hostOf(c.NetConn().RemoteAddr()), Principal: c.Principal}
 	if permissions := c.permissions(); permissions != nil {
 		from.MaySeeAll, from.MayChangeAll = permissions.MayReceive(groupsTopic), permissions.MayPublish(groupsTopic)
 	}
@@ -116,14 +116,14 @@ func (s *Server) groupClient(c *client) group.Client {
 // authenticateOrIntroduce handles SaslAuthenticate. When it comes from another gateway, the request instead
 // carries the group.Client on whose behalf the following requests are sent.
 func (s *Server) authenticateOrIntroduce(ctx context.Context, c *client, req *kmsg.SASLAuthenticateRequest, respond func(kmsg.Response)) {
-	if !c.isPeer {
+	if !c.fromPeer {
 		s.saslAuthenticate(ctx, c, req, respond)
 		return
 	}
 	first := c.forwardedFor == nil
 	c.forwardedFor = new(group.Client) // if decoding fails, requests that were already read get no permissions
-	if msgpack.Unmarshal(req.SASLAuthBytes, c.forwardedFor) != nil || first && !s.countPeer(ctx, c, c.forwardedFor.Holder) {
-		c.End()
+	if msgpack.Unmarshal(req.SASLAuthBytes, c.forwardedFor) != nil || first && !s.countPeer(ctx, c, c.forwardedFor.Principal) {
+		c.Close()
 	}
 	respond(req.ResponseKind())
 }
@@ -132,21 +132,21 @@ func (s *Server) authenticateOrIntroduce(ctx context.Context, c *client, req *km
 // false if that principal is over its quota.
 func (s *Server) countPeer(ctx context.Context, c *client, h quota.Principal) bool {
 	address, _ := netip.ParseAddr(h.Address)
-	slot := s.peers.Add(address, c.End)
+	slot := s.peers.Add(address, c.Close)
 	context.AfterFunc(ctx, slot.Remove)
 	return slot.Authenticate(h.User, false)
 }
 
-// otherCoordinator returns the gateway that coordinates the groups. isOther is false if that is this gateway
+// otherCoordinator returns the gateway that coordinates the groups. remote is false if that is this gateway
 // or is unknown.
-func (s *Server) otherCoordinator() (m metadata.Member, isOther bool) {
+func (s *Server) otherCoordinator() (m metadata.Member, remote bool) {
 	image := s.cfg.Image()
 	p := image.Partition(offsetsPartition)
 	if p == nil || p.Leader == s.cfg.Self() {
 		return m, false
 	}
-	m, isOther = image.Members[p.Leader]
-	return m, isOther && !m.Fenced
+	m, remote = image.Members[p.Leader]
+	return m, remote && !m.Fenced
 }
 
 // forwarder holds one client's connection to the coordinator. Each client needs its own, because responses

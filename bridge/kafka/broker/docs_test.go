@@ -45,11 +45,11 @@ func TestDocumentedRequests(t *testing.T) {
 		}
 		offered = append(offered, fmt.Sprintf("| %s | %s |", kmsg.Key(k.ApiKey).Name(), versions))
 	}
-	page, err := os.ReadFile("REQUESTS.md")
+	doc, err := os.ReadFile("REQUESTS.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	documented := regexp.MustCompile(`(?m)^\| [A-Za-z]+ \| [0-9–]+ \|`).FindAllString(string(page), -1)
+	documented := regexp.MustCompile(`(?m)^\| [A-Za-z]+ \| [0-9–]+ \|`).FindAllString(string(doc), -1)
 	slices.Sort(offered)
 	slices.Sort(documented)
 	if !slices.Equal(offered, documented) {

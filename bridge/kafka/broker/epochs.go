@@ -11,18 +11,18 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// epochWait is the timeout for forwarding an OffsetForLeaderEpoch request to the leaders.
-const epochWait = 10 * time.Second
+// epochTimeout is the timeout for forwarding an OffsetForLeaderEpoch request to the leaders.
+const epochTimeout = 10 * time.Second
 
-// maxAsking limits the number of concurrent requests forwarded to other leaders. Each one uses a connection
+// maxLeaderRequests limits the number of concurrent requests forwarded to other leaders. Each one uses a connection
 // on the leader.
-const maxAsking = 32
+const maxLeaderRequests = 32
 
 // offsetForLeaderEpoch responds with the end offsets of leader epochs. A client uses them to detect that an
 // unclean election truncated records that it had already read (KIP-320).
 func (s *Server) offsetForLeaderEpoch(ctx context.Context, c *client, req *kmsg.OffsetForLeaderEpochRequest, respond func(kmsg.Response)) {
 	c.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, epochWait)
+		ctx, cancel := context.WithTimeout(ctx, epochTimeout)
 		defer cancel()
 		image := s.cfg.Image()
 		resp := req.ResponseKind().(*kmsg.OffsetForLeaderEpochResponse)
@@ -60,7 +60,7 @@ func (s *Server) endOfEpoch(ctx context.Context, c *client, image *metadata.Imag
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.Version = 4
 	req.Topics = append(req.Topics, kmsg.OffsetForLeaderEpochRequestTopic{Topic: id.Stream, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{*q}})
-	resp, _ := s.askLeader(ctx, c, image, id, req).(*kmsg.OffsetForLeaderEpochResponse)
+	resp, _ := s.forwardToLeader(ctx, c, image, id, req).(*kmsg.OffsetForLeaderEpochResponse)
 	if resp != nil && len(resp.Topics) == 1 && len(resp.Topics[0].Partitions) == 1 {
 		return resp.Topics[0].Partitions[0]
 	}
@@ -68,14 +68,14 @@ func (s *Server) endOfEpoch(ctx context.Context, c *client, image *metadata.Imag
 	return p
 }
 
-// askLeader forwards a request to a partition's leader. It returns nil if the leader does not respond or is
+// forwardToLeader forwards a request to a partition's leader. It returns nil if the leader does not respond or is
 // this gateway.
-func (s *Server) askLeader(ctx context.Context, c *client, image *metadata.Image, id metadata.PartitionID, req kmsg.Request) kmsg.Response {
+func (s *Server) forwardToLeader(ctx context.Context, c *client, image *metadata.Image, id metadata.PartitionID, req kmsg.Request) kmsg.Response {
 	leader, ok := image.Members[image.Partition(id).Leader]
-	if !ok || c.isPeer || leader.ID == s.cfg.Self() {
+	if !ok || c.fromPeer || leader.ID == s.cfg.Self() {
 		return nil
 	}
-	slot, err := s.asking.Acquire(ctx, s.holderOf(c), 1, nil)
+	slot, err := s.leaderRequests.Acquire(ctx, s.principalFor(c), 1, nil)
 	if err != nil {
 		return nil
 	}

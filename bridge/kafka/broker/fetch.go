@@ -22,7 +22,7 @@ const (
 	maxFetchPartitions = 4096
 	maxFetchRequest    = maxFetchPartitions*(metadata.MaxStreamNameBytes+64) + 1<<10 // bytes
 	maxFetchWait       = 30 * time.Second
-	endWait            = time.Second // timeout for asking other gateways where a log ends
+	logEndTimeout      = time.Second // timeout for asking other gateways where a log ends
 )
 
 // fetch responds with committed records from the local replica or another gateway, waiting until enough are
@@ -34,17 +34,17 @@ func (s *Server) fetch(ctx context.Context, c *client, req *kmsg.FetchRequest, r
 		if earlier != nil { // keep at most one response per client in memory
 			<-earlier
 		}
-		resp := s.respondFetch(ctx, c, s.holderOf(c), req, func() { c.fetchedAt = time.Now(); close(written) })
-		s.count.fetchedBytes.Add(len(resp.records))
+		resp := s.buildFetchResponse(ctx, c, s.principalFor(c), req, func() { c.fetchedAt = time.Now(); close(written) })
+		s.metrics.fetchedBytes.Add(len(resp.records))
 		s.charge(c, true, int64(len(resp.records)))
 		resp.ThrottleMillis = c.throttle.millis()
 		respond(resp)
 	})
 }
 
-// respondFetch builds the response to req. written is called once the response has been sent or the
+// buildFetchResponse builds the response to req. written is called once the response has been sent or the
 // connection has closed.
-func (s *Server) respondFetch(ctx context.Context, c *client, h quota.Principal, req *kmsg.FetchRequest, written func()) *fetchResponse {
+func (s *Server) buildFetchResponse(ctx context.Context, c *client, h quota.Principal, req *kmsg.FetchRequest, written func()) *fetchResponse {
 	resp := &fetchResponse{FetchResponse: kmsg.NewFetchResponse(), committed: req.IsolationLevel == 1, release: written}
 	partitions, code := c.fetchSession.update(req)
 	if code != 0 {
@@ -52,20 +52,20 @@ func (s *Server) respondFetch(ctx context.Context, c *client, h quota.Principal,
 		return resp
 	}
 	resp.SessionID = c.fetchSession.id
-	f := &fetch{server: s, client: c, holder: h, minBytes: int(req.MinBytes), maxBytes: int(req.MaxBytes), version: req.Version}
+	f := &fetch{server: s, client: c, principal: h, minBytes: int(req.MinBytes), maxBytes: int(req.MaxBytes), version: req.Version}
 	f.open(partitions)
-	isQuick := time.Since(c.fetchedAt) < aheadTime
+	keepingUp := time.Since(c.fetchedAt) < readAheadTTL
 	if c.ahead == nil || !f.adopt(<-c.ahead) {
 		f.run(ctx, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, maxFetchWait))
 	}
 	writing := make(chan struct{}) // closed when this response gets its turn to write, so that read-ahead doesn't delay it
 	hasMore := f.full && !f.failed
-	if hasMore && isQuick && s.memory.pool.Used() <= maxAheadBytes {
+	if hasMore && keepingUp && s.memory.pool.Used() <= maxReadAheadBytes {
 		next, offer := f.next(), make(chan *fetch)
 		c.ahead = offer
 		c.Go(func() { next.readAhead(ctx, writing, offer) })
 	}
-	for _, p := range f.all {
+	for _, p := range f.partitions {
 		if req.SessionEpoch <= epochFirst || p.hasChanged() {
 			resp.partitions = append(resp.partitions, p)
 		}
@@ -77,12 +77,12 @@ func (s *Server) respondFetch(ctx context.Context, c *client, h quota.Principal,
 	if f.full {
 		c.fetchSession.rotate()
 	}
-	if slices.ContainsFunc(f.all, func(p *fetched) bool { return p.code == kerr.UnknownTopicOrPartition.Code }) {
+	if slices.ContainsFunc(f.partitions, func(p *partitionResult) bool { return p.code == kerr.UnknownTopicOrPartition.Code }) {
 		c.fetchSession, resp.SessionID = fetchSession{}, 0 // don't let a client fill a session with made-up names
 	}
 	if resp.records = f.records; f.records != nil {
-		resp.startWrite = func() (end func()) { defer close(writing); return s.turns.take(f.holder) }
-		resp.release = func() { s.memory.give(f.records, f.memory); written() }
+		resp.startWrite = func() (end func()) { defer close(writing); return s.turns.take(f.principal) }
+		resp.release = func() { s.memory.release(f.records, f.memory); written() }
 	}
 	return resp
 }
@@ -91,21 +91,21 @@ func (s *Server) respondFetch(ctx context.Context, c *client, h quota.Principal,
 type fetch struct {
 	server             *Server
 	client             *client
-	holder             quota.Principal
-	all                []*fetched
+	principal          quota.Principal
+	partitions         []*partitionResult
 	minBytes, maxBytes int
 	version            int16 // request version
 
-	records []byte       // for all partitions; nil before the first read
-	memory  *quota.Lease // lease for records
-	left    int          // space remaining in records
-	bytes   int          // total size of the records read
-	full    bool         // some partition has more records than fit
-	failed  bool         // some partition has an error
+	records   []byte       // for all partitions; nil before the first read
+	memory    *quota.Lease // lease for records
+	remaining int          // space remaining in records
+	bytes     int          // total size of the records read
+	full      bool         // some partition has more records than fit
+	failed    bool         // some partition has an error
 }
 
-// fetched is one partition's part of a Fetch response.
-type fetched struct {
+// partitionResult is one partition's part of a Fetch response.
+type partitionResult struct {
 	*fetchPartition
 	log                  Log // nil after an error
 	code                 int16
@@ -120,36 +120,36 @@ type fetched struct {
 type span struct{ from, to int }
 
 // hasChanged reports whether the partition must be included in an incremental response.
-func (f *fetched) hasChanged() bool {
+func (f *partitionResult) hasChanged() bool {
 	boundsMoved := f.start != f.sentStart || f.highWatermark != f.sentHighWatermark
 	return f.bytes > 0 || f.code != 0 || boundsMoved
 }
 
-// maxOpenings is the number of logs that one request opens concurrently. Opening a log on another gateway can
+// maxConcurrentOpens is the number of logs that one request opens concurrently. Opening a log on another gateway can
 // take seconds.
-const maxOpenings = 64
+const maxConcurrentOpens = 64
 
-func newOpenings() *errgroup.Group {
+func newOpenGroup() *errgroup.Group {
 	g := new(errgroup.Group)
-	g.SetLimit(maxOpenings)
+	g.SetLimit(maxConcurrentOpens)
 	return g
 }
 
 // open opens the log of each partition.
 func (f *fetch) open(partitions []*fetchPartition) {
 	image := f.server.cfg.Image()
-	openings := newOpenings()
+	opens := newOpenGroup()
 	for _, p := range partitions {
-		x := &fetched{fetchPartition: p, next: p.offset, start: -1, highWatermark: -1}
-		f.all = append(f.all, x)
+		x := &partitionResult{fetchPartition: p, next: p.offset, start: -1, highWatermark: -1}
+		f.partitions = append(f.partitions, x)
 		if x.code = checkEpoch(image, p.id, p.epoch); x.code == 0 {
-			openings.Go(func() error {
+			opens.Go(func() error {
 				x.log, x.code = f.server.openLog(f.client, p.id)
 				return nil
 			})
 		}
 	}
-	_ = openings.Wait()
+	_ = opens.Wait()
 }
 
 // checkEpoch returns an error code if the stream does not exist or the client's leader epoch differs from
@@ -190,7 +190,7 @@ func (f *fetch) run(ctx context.Context, wait time.Duration) {
 		return
 	}
 	moved := make(chan struct{}, 1)
-	for _, p := range f.all {
+	for _, p := range f.partitions {
 		if p.log != nil {
 			defer p.log.Notify(moved)()
 		}
@@ -215,8 +215,8 @@ func (f *fetch) run(ctx context.Context, wait time.Duration) {
 func (f *fetch) isDone() bool { return f.failed || f.full || f.bytes >= f.minBytes }
 
 func (f *fetch) read(ctx context.Context) {
-	defer f.server.turns.take(f.holder)()
-	for _, p := range f.all {
+	defer f.server.turns.take(f.principal)()
+	for _, p := range f.partitions {
 		for p.log != nil && f.readNext(ctx, p) {
 		}
 		f.failed = f.failed || p.code != 0
@@ -224,7 +224,7 @@ func (f *fetch) read(ctx context.Context) {
 }
 
 // readNext reads the next records of a partition. It returns true if it should be called again.
-func (f *fetch) readNext(ctx context.Context, p *fetched) bool {
+func (f *fetch) readNext(ctx context.Context, p *partitionResult) bool {
 	p.highWatermark, p.start = p.log.HighWatermark(), p.log.StartOffset()
 	// A client may know about records that this gateway does not yet know are committed. It receives them
 	// once the local high watermark catches up.
@@ -237,27 +237,27 @@ func (f *fetch) readNext(ctx context.Context, p *fetched) bool {
 	}
 	if f.records == nil {
 		size := 0
-		for _, x := range f.all {
+		for _, x := range f.partitions {
 			size = min(size+min(x.maxBytes, maxResponseBytes), f.maxBytes, maxResponseBytes)
 		}
-		f.records, f.memory = f.server.memory.take(ctx, f.holder, size/3*4, f.client.End) // Read needs extra space for other partitions' batches
+		f.records, f.memory = f.server.memory.acquire(ctx, f.principal, size/3*4, f.client.Close) // Read needs extra space for other partitions' batches
 		if f.records == nil {
 			return false
 		}
-		f.left = min(f.maxBytes, cap(f.records)/4*3)
+		f.remaining = min(f.maxBytes, cap(f.records)/4*3)
 	}
-	room := min(f.left, p.maxBytes-p.bytes)
-	if f.bytes > 0 && room <= 0 {
+	space := min(f.remaining, p.maxBytes-p.bytes)
+	if f.bytes > 0 && space <= 0 {
 		f.full = true
 		return false
 	}
 	from := len(f.records)
 	var err error
-	f.records, err = p.log.Read(p.next, f.records, room)
+	f.records, err = p.log.Read(p.next, f.records, space)
 	f.memory.Resize(int64(cap(f.records)))
-	lost, isLost := errors.AsType[*segstore.CorruptError](err)
+	lost, corrupt := errors.AsType[*segstore.CorruptError](err)
 	switch {
-	case isLost: // other gateways have already searched for the records and logged the loss
+	case corrupt: // other gateways have already searched for the records and logged the loss
 		f.records = batch.AppendEmpty(f.records, p.next, max(p.next, min(lost.LastOffset, p.highWatermark-1)))
 	case errors.Is(err, segstore.ErrOffsetOutOfRange):
 		if p.start = p.log.StartOffset(); p.next < p.start {
@@ -273,13 +273,13 @@ func (f *fetch) readNext(ctx context.Context, p *fetched) bool {
 	if n == 0 {
 		return false
 	}
-	if !f.convert(p, from, room) {
+	if !f.convert(p, from, space) {
 		return false
 	}
 	n = len(f.records) - from
 	p.records, p.bytes = append(p.records, span{from, from + n}), p.bytes+n
-	f.left, f.bytes = f.left-n, f.bytes+n
-	if isLost || 2*n < room { // Read may stop at the end of a segment
+	f.remaining, f.bytes = f.remaining-n, f.bytes+n
+	if corrupt || 2*n < space { // Read may stop at the end of a segment
 		return true
 	}
 	f.full = f.full || p.next < p.highWatermark
@@ -288,12 +288,12 @@ func (f *fetch) readNext(ctx context.Context, p *fetched) bool {
 
 // convert rewrites the batches in f.records[from:] in a format that the client understands, and advances
 // p.next past them. It returns false if a batch can't be decoded.
-func (f *fetch) convert(p *fetched, from, room int) bool {
+func (f *fetch) convert(p *partitionResult, from, space int) bool {
 	first, batches := p.next, f.records[from:]
-	p.next = f.server.correct(batches, first)
+	p.next = f.server.fixTimestamps(batches, first)
 	switch {
 	case f.version < fetchBatchVersion:
-		set, next, err := messageSet(batches, first, room)
+		set, next, err := messageSet(batches, first, space)
 		f.records, p.next = append(f.records[:from], set...), next
 		if err != nil && len(set) == 0 {
 			p.fail(kerr.CorruptMessage)
@@ -306,11 +306,11 @@ func (f *fetch) convert(p *fetched, from, room int) bool {
 	return true
 }
 
-func (f *fetched) fail(err *kerr.Error) { f.code, f.log = err.Code, nil }
+func (f *partitionResult) fail(err *kerr.Error) { f.code, f.log = err.Code, nil }
 
-// correct fixes the timestamps of records that were stored before the clock was set, just as the drain does.
+// fixTimestamps fixes the timestamps of records that were stored before the clock was set, just as the drain does.
 // It returns the offset that follows the batches.
-func (s *Server) correct(batches []byte, next int64) int64 {
+func (s *Server) fixTimestamps(batches []byte, next int64) int64 {
 	for len(batches) > 0 {
 		h, err := batch.ParseHeader(batches)
 		if err != nil || h.Size() > len(batches) {
@@ -351,9 +351,9 @@ func (s *Server) replaceZstd(batches []byte) (out []byte) {
 // lost records. A client may simply be ahead of this gateway, so it is left waiting unless it is certain that
 // no replica has the records.
 func (f *fetch) checkEnds(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, endWait)
+	ctx, cancel := context.WithTimeout(ctx, logEndTimeout)
 	defer cancel()
-	for _, p := range f.all {
+	for _, p := range f.partitions {
 		if p.log != nil && p.next > p.highWatermark && p.log.EndsBefore(ctx, p.next) {
 			p.fail(kerr.OffsetOutOfRange)
 		}

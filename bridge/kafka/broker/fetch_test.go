@@ -185,7 +185,7 @@ func TestFetchErrors(t *testing.T) {
 	s.commit(0)
 	s.image.Streams["other"] = &metadata.StreamState{Partitions: make([]metadata.PartitionState, testPartitions+1)}
 	s.image.Streams["cistern.x"] = s.image.Streams[testStream]
-	s.logs[1].isPast = 1
+	s.logs[1].knownEnd = 1
 	conn := s.connect()
 	for name, test := range map[string]struct {
 		stream    string
@@ -217,7 +217,7 @@ func TestFetchErrors(t *testing.T) {
 
 // Records that were stored before the clock was set get corrected timestamps, just as they do when drained
 // upstream.
-func TestCorrectedTimes(t *testing.T) {
+func TestCorrectedTimestamps(t *testing.T) {
 	t.Parallel()
 	s := newTestServer(t)
 	b := batch.NewBuilder(metadata.CodecNone)
@@ -250,7 +250,7 @@ func TestFetchResponseEncoding(t *testing.T) {
 		{"a", []span{{0, 10}}},
 		{"b", []span{{0, 10}, {10, 10 + len(large)}, {10 + len(large), 20 + len(large)}}},
 	} {
-		x := &fetched{fetchPartition: &fetchPartition{id: metadata.PartitionID{Stream: p.stream, Partition: int32(i)}}, code: int16(i), start: 5, highWatermark: 9, records: p.records}
+		x := &partitionResult{fetchPartition: &fetchPartition{id: metadata.PartitionID{Stream: p.stream, Partition: int32(i)}}, code: int16(i), start: 5, highWatermark: 9, records: p.records}
 		y := kmsg.NewFetchResponseTopicPartition()
 		y.Partition, y.ErrorCode, y.LogStartOffset, y.HighWatermark, y.LastStableOffset, y.RecordBatches = int32(i), int16(i), 5, 9, 9, []byte{}
 		for _, s := range p.records {

@@ -12,7 +12,7 @@ import (
 // writes them to the connection directly from the buffer that they were read into.
 type fetchResponse struct {
 	kmsg.FetchResponse // Topics is unused
-	partitions         []*fetched
+	partitions         []*partitionResult
 	records            []byte // for all partitions
 	committed          bool   // whether the isolation level is read_committed
 	release            func()
@@ -37,7 +37,7 @@ func (r *fetchResponse) AppendTo(dst []byte) []byte {
 
 func (r *fetchResponse) ReadFrom([]byte) error { return errNotEncoded }
 
-// Release implements kafka.PartedResponse.
+// Release implements kafka.MultipartResponse.
 func (r *fetchResponse) Release() {
 	if r.endWrite != nil {
 		r.endWrite()
@@ -45,12 +45,12 @@ func (r *fetchResponse) Release() {
 	r.release()
 }
 
-// Parts implements kafka.PartedResponse.
+// Parts implements kafka.MultipartResponse.
 func (r *fetchResponse) Parts() net.Buffers {
 	if r.startWrite != nil {
 		r.endWrite = r.startWrite()
 	}
-	e := fetchEncoder{isFlexible: r.IsFlexible(), version: r.Version}
+	e := fetchEncoder{flexible: r.IsFlexible(), version: r.Version}
 	e.int32(r.ThrottleMillis)
 	if r.Version >= 7 {
 		e.int16(r.ErrorCode)
@@ -82,14 +82,14 @@ func (r *fetchResponse) Parts() net.Buffers {
 }
 
 type fetchEncoder struct {
-	version    int16
-	isFlexible bool
-	b          []byte
-	sent       int // length of the prefix of b that is already in parts
-	parts      net.Buffers
+	version  int16
+	flexible bool
+	b        []byte
+	sent     int // length of the prefix of b that is already in parts
+	parts    net.Buffers
 }
 
-func (e *fetchEncoder) partition(p *fetched, r *fetchResponse) {
+func (e *fetchEncoder) partition(p *partitionResult, r *fetchResponse) {
 	e.int32(p.id.Partition)
 	e.int16(p.code)
 	e.int64(p.highWatermark)
@@ -129,7 +129,7 @@ func (e *fetchEncoder) int64(v int64) { e.b = binary.BigEndian.AppendUint64(e.b,
 // field in non-flexible versions.
 func (e *fetchEncoder) length(n, size int) {
 	switch {
-	case e.isFlexible:
+	case e.flexible:
 		e.b = binary.AppendUvarint(e.b, uint64(n+1))
 	case size == 2:
 		e.int16(int16(n))
@@ -140,7 +140,7 @@ func (e *fetchEncoder) length(n, size int) {
 
 // tags encodes an empty set of tagged fields.
 func (e *fetchEncoder) tags() {
-	if e.isFlexible {
+	if e.flexible {
 		e.b = append(e.b, 0)
 	}
 }

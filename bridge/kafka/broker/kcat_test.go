@@ -40,7 +40,7 @@ func TestKcatSkipsLostRecords(t *testing.T) {
 }
 
 // librdkafka authenticates over TLS with the options from docs/kafka.md.
-func TestKcatLogsIn(t *testing.T) {
+func TestKcatAuthenticates(t *testing.T) {
 	t.Parallel()
 	kcat, err := exec.LookPath("kcat")
 	if err != nil {

@@ -28,13 +28,13 @@ func TestMadeUpNames(t *testing.T) {
 }
 
 // Kafka clients can't use up the partitions needed for the site's tables and configured streams.
-func TestCreatedTopicsLeaveRoom(t *testing.T) {
+func TestCreateTopicsKeepsReserve(t *testing.T) {
 	image := metadata.NewImage()
 	image.Streams["greedy"] = &metadata.StreamState{Partitions: make([]metadata.PartitionState, controller.MaxPartitions/2)}
-	if err := checkRoom(image, controller.MaxPartitions/4); err != nil {
+	if err := checkStreamLimits(image, controller.MaxPartitions/4); err != nil {
 		t.Errorf("up to three quarters: %v", err)
 	}
-	if err := checkRoom(image, controller.MaxPartitions/4+1); !errors.Is(err, kerr.PolicyViolation) {
+	if err := checkStreamLimits(image, controller.MaxPartitions/4+1); !errors.Is(err, kerr.PolicyViolation) {
 		t.Errorf("above three quarters: %v, want POLICY_VIOLATION", err)
 	}
 }

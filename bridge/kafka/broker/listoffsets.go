@@ -29,22 +29,22 @@ func (s *Server) listOffsets(ctx context.Context, c *client, req *kmsg.ListOffse
 		defer cancel()
 		image := s.cfg.Image()
 		resp := req.ResponseKind().(*kmsg.ListOffsetsResponse)
-		openings := newOpenings()
+		opens := newOpenGroup()
 		if hasTime(req) { // a search may wait a long time, and each goroutine uses memory
-			openings.SetLimit(maxSearches)
+			opens.SetLimit(maxSearches)
 		}
 		for i := range req.Topics {
 			t := kmsg.ListOffsetsResponseTopic{Topic: req.Topics[i].Topic}
 			t.Partitions = make([]kmsg.ListOffsetsResponseTopicPartition, len(req.Topics[i].Partitions))
 			resp.Topics = append(resp.Topics, t)
 			for j := range t.Partitions {
-				openings.Go(func() error {
+				opens.Go(func() error {
 					t.Partitions[j] = s.listOffset(ctx, c, image, t.Topic, &req.Topics[i].Partitions[j])
 					return nil
 				})
 			}
 		}
-		_ = openings.Wait()
+		_ = opens.Wait()
 		respond(resp)
 	})
 }
@@ -92,14 +92,14 @@ func (s *Server) findTime(ctx context.Context, c *client, image *metadata.Image,
 	p := kmsg.NewListOffsetsResponseTopicPartition()
 	p.Partition = q.Partition
 	var err error
-	if p.Offset, p.Timestamp, err = s.searchTime(ctx, s.holderOf(c), log, max(0, q.Timestamp)); err == nil {
+	if p.Offset, p.Timestamp, err = s.searchTime(ctx, s.principalFor(c), log, max(0, q.Timestamp)); err == nil {
 		return p
 	}
 	s.cfg.Logger.Debug("kafka: local timestamp lookup failed", "partition", id, "error", err)
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.Version = 6
 	req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: id.Stream, Partitions: []kmsg.ListOffsetsRequestTopicPartition{*q}})
-	resp, _ := s.askLeader(ctx, c, image, id, req).(*kmsg.ListOffsetsResponse)
+	resp, _ := s.forwardToLeader(ctx, c, image, id, req).(*kmsg.ListOffsetsResponse)
 	if resp != nil && len(resp.Topics) == 1 && len(resp.Topics[0].Partitions) == 1 {
 		return resp.Topics[0].Partitions[0]
 	}
@@ -128,9 +128,9 @@ func (s *Server) searchTime(ctx context.Context, h quota.Principal, log Log, tim
 		}
 		at = next
 		buf, err = log.Read(at, buf[:0], searchBytes)
-		lost, isLost := errors.AsType[*segstore.CorruptError](err)
+		lost, corrupt := errors.AsType[*segstore.CorruptError](err)
 		switch start := log.StartOffset(); {
-		case isLost:
+		case corrupt:
 			at = max(at, lost.LastOffset) + 1
 			continue
 		case errors.Is(err, segstore.ErrOffsetOutOfRange) && at < start:
@@ -141,7 +141,7 @@ func (s *Server) searchTime(ctx context.Context, h quota.Principal, log Log, tim
 		case len(buf) == 0: // an unclean election truncated the last records
 			return -1, -1, nil
 		}
-		next = s.correct(buf, at)
+		next = s.fixTimestamps(buf, at)
 		if offset, found, err = firstSince(buf, at, time); offset >= 0 || err != nil {
 			return offset, found, err
 		}

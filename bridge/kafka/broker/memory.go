@@ -16,9 +16,9 @@ const (
 	maxResponseBytes = 4 << 20  // per response
 	minResponseBytes = maxRecordsBytes / 2 / maxConns
 
-	// readTime is how long a client may take to read a response while other clients of the same principal are
+	// readTimeout is how long a client may take to read a response while other clients of the same principal are
 	// waiting for memory.
-	readTime = 5 * time.Second
+	readTimeout = 5 * time.Second
 )
 
 // recordMemory lends buffers to Fetch responses. The first half of maxRecordsBytes is shared, and each
@@ -33,13 +33,13 @@ type recordMemory struct {
 const responseClasses = 8
 
 func newRecordMemory(report func(quota.Shortage)) *recordMemory {
-	return &recordMemory{pool: quota.NewPool("memory for unread Fetch responses", maxRecordsBytes, readTime, report)}
+	return &recordMemory{pool: quota.NewPool("memory for unread Fetch responses", maxRecordsBytes, readTimeout, report)}
 }
 
-// take returns an empty buffer for up to size bytes. It blocks while responses with very large batches are
+// acquire returns an empty buffer for up to size bytes. It blocks while responses with very large batches are
 // using all the memory, and returns nil if ctx is canceled. The callback closes the client's connection if it
 // is evicted. The caller must resize the lease after each read.
-func (m *recordMemory) take(ctx context.Context, h quota.Principal, size int, end func()) ([]byte, *quota.Lease) {
+func (m *recordMemory) acquire(ctx context.Context, h quota.Principal, size int, end func()) ([]byte, *quota.Lease) {
 	part := max(minResponseBytes, min(maxResponseBytes, (maxRecordsBytes/2-int(m.pool.Used()))/4))
 	class := 0
 	for class+1 < responseClasses && classBytes(class) < size && classBytes(class+1) <= part {
@@ -49,22 +49,22 @@ func (m *recordMemory) take(ctx context.Context, h quota.Principal, size int, en
 	if m.pool.Used()+need > maxRecordsBytes { // otherwise the space freed by one large batch would go to many responses, which would then all grow
 		need = max(need, metadata.MaxLargeBatchBytes)
 	}
-	use, err := m.pool.Acquire(ctx, h, need, end)
+	lease, err := m.pool.Acquire(ctx, h, need, end)
 	if err != nil {
 		return nil, nil
 	}
 	if b, ok := m.idle[class].Get().(*[]byte); ok {
-		return (*b)[:0], use
+		return (*b)[:0], lease
 	}
-	return make([]byte, 0, classBytes(class)), use
+	return make([]byte, 0, classBytes(class)), lease
 }
 
 func classBytes(class int) int { return minResponseBytes << class }
 
-// give returns a buffer to the pool and releases its lease.
-func (m *recordMemory) give(b []byte, use *quota.Lease) {
+// release returns a buffer to the pool and releases its lease.
+func (m *recordMemory) release(b []byte, lease *quota.Lease) {
 	if class := bits.Len(uint(cap(b)/minResponseBytes)) - 1; class < responseClasses && cap(b) == classBytes(class) {
 		m.idle[class].Put(&b)
 	}
-	use.Release()
+	lease.Release()
 }

@@ -45,7 +45,7 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 	p := &pendingProduce{client: c, acks: req.Acks, respond: respond, release: c.RequestMemory().Release}
 	p.resp = req.ResponseKind().(*kmsg.ProduceResponse)
 	p.resp.Topics = make([]kmsg.ProduceResponseTopic, len(req.Topics))
-	check, image := batchCheck{version: req.Version, permissions: c.permissions(), user: c.Holder.User, site: s.cfg.Site}, s.cfg.Image()
+	check, image := batchCheck{version: req.Version, permissions: c.permissions(), user: c.Principal.User, site: s.cfg.Site}, s.cfg.Image()
 	if check.permissions != nil {
 		check.routes = s.cfg.Routes()
 	}
@@ -61,11 +61,11 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 			id := metadata.PartitionID{Stream: in.Topic, Partition: response.Partition}
 			err := checkTarget(req, image, id)
 			if err == nil {
-				slot := takeSlot(s.checks, c.Holder)
+				slot := takeSlot(s.checks, c.Principal)
 				err = check.validate(in.Topic, records)
 				slot.Release()
 			}
-			if err == nil && drains(image, in.Topic) && !s.takeFlash(c, len(records)) {
+			if err == nil && drains(image, in.Topic) && !s.chargeDisk(c, len(records)) {
 				err = reject(kerr.KafkaStorageError, "the disk is nearly full, and this client has used more space than is left for all others")
 			}
 			if err != nil {
@@ -76,8 +76,8 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 			batches = append(batches, &replica.Append{Partition: id, Batch: records, Acks: metadata.Acks(req.Acks), Done: func(a *replica.Append) { p.done(a, response) }})
 		}
 	}
-	if p.waiting = len(batches); p.waiting == 0 {
-		p.answer()
+	if p.inflight = len(batches); p.inflight == 0 {
+		p.sendResponse()
 		p.release()
 		return
 	}
@@ -88,9 +88,9 @@ func (s *Server) produce(_ context.Context, c *client, req *kmsg.ProduceRequest,
 // drains reports whether a stream's records add to the backlog. Other streams have reserved space.
 func drains(image *metadata.Image, stream string) bool { return image.Streams[stream].Config.Drains() }
 
-// takeFlash charges bytes to the client's disk quota. It returns false if the write must be rejected.
-func (s *Server) takeFlash(c *client, bytes int) bool {
-	return s.cfg.Flash.Take(c.Holder, "kafka@"+c.address().String(), bytes)
+// chargeDisk charges bytes to the client's disk quota. It returns false if the write must be rejected.
+func (s *Server) chargeDisk(c *client, bytes int) bool {
+	return s.cfg.Disk.Take(c.Principal, "kafka@"+c.address().String(), bytes)
 }
 
 // checkTarget returns an error if the request may not write to the partition.
@@ -117,11 +117,11 @@ type pendingProduce struct {
 	respond func(kmsg.Response)
 	release func() // releases the request's memory
 
-	mu      sync.Mutex
-	resp    *kmsg.ProduceResponse // nil once the response has been sent
-	failed  bool                  // whether any batch failed
-	waiting int                   // number of batches still in flight
-	timer   *time.Timer
+	mu       sync.Mutex
+	resp     *kmsg.ProduceResponse // nil once the response has been sent
+	failed   bool                  // whether any batch failed
+	inflight int                   // number of batches still in flight
+	timer    *time.Timer
 }
 
 // fail records a batch's error. p.mu must be held unless no batch has been sent yet.
@@ -142,7 +142,7 @@ func (p *pendingProduce) fail(response *kmsg.ProduceResponseTopicPartition, err 
 func (p *pendingProduce) respondAfter(d time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.timer = time.AfterFunc(d, p.answer)
+	p.timer = time.AfterFunc(d, p.sendResponse)
 }
 
 // done records a batch's result. The last batch to complete sends the response, unless it has already been
@@ -156,18 +156,18 @@ func (p *pendingProduce) done(a *replica.Append, response *kmsg.ProduceResponseT
 	default:
 		response.ErrorCode, response.BaseOffset = 0, a.BaseOffset
 	}
-	p.waiting--
-	last := p.waiting == 0
+	p.inflight--
+	last := p.inflight == 0
 	p.mu.Unlock()
 	if last {
-		p.answer()
+		p.sendResponse()
 		p.release()
 	}
 }
 
-// answer sends the response unless it has already been sent. A request with acks=0 has no response, so on
+// sendResponse sends the response unless it has already been sent. A request with acks=0 has no response, so on
 // error the connection is closed to let the client know.
-func (p *pendingProduce) answer() {
+func (p *pendingProduce) sendResponse() {
 	p.mu.Lock()
 	resp, failed := p.resp, p.failed
 	p.resp = nil
@@ -182,7 +182,7 @@ func (p *pendingProduce) answer() {
 		p.respond(resp)
 	default:
 		if failed {
-			p.client.End()
+			p.client.Close()
 		}
 		p.respond(nil)
 	}

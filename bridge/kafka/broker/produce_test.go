@@ -48,7 +48,7 @@ func newProduceGateway(t *testing.T, leader Leader) *produceGateway {
 	}
 	image := standalone.New(standalone.Config{Streams: store.Streams(), Epoch: func(metadata.PartitionID) int32 { return 0 }}).Image()
 	if leader == nil {
-		replicas := replica.NewManager(replica.Config{Store: store, Alone: true})
+		replicas := replica.NewManager(replica.Config{Store: store, Standalone: true})
 		await.NoError(t, errors.Join(replicas.Registered(standalone.Node, standalone.Incarnation), replicas.Apply(image)))
 		leader = replicas
 	}
@@ -173,18 +173,18 @@ func TestCutConnections(t *testing.T) {
 	}
 }
 
-// fakeLeader completes each batch with err. If err is errSilent, it never completes them.
+// fakeLeader completes each batch with err. If err is errNoResponse, it never completes them.
 type fakeLeader struct {
 	err  error
 	acks chan metadata.Acks
 }
 
-var errSilent = errors.New("no response")
+var errNoResponse = errors.New("no response")
 
 func (l *fakeLeader) Deliver(batches []*replica.Append) {
 	for _, a := range batches {
 		l.acks <- a.Acks
-		if l.err != errSilent {
+		if l.err != errNoResponse {
 			a.BaseOffset, a.Err = 7, l.err
 			a.Done(a)
 		}
@@ -237,7 +237,7 @@ func TestProduceResponses(t *testing.T) {
 		{"receipts", nil, 9, -1, func(r *kmsg.ProduceRequest) { r.Topics[0].Topic = metadata.ReceiptsStream }, 5, kerr.InvalidTopicException},
 		{"full", replica.ErrFull, 9, -1, nil, metadata.AcksAll, kerr.KafkaStorageError},
 		{"too few replicas", replica.ErrNotEnoughReplicas, 9, -1, nil, metadata.AcksAll, kerr.NotEnoughReplicas},
-		{"timeout", errSilent, 9, -1, nil, metadata.AcksAll, kerr.RequestTimedOut},
+		{"timeout", errNoResponse, 9, -1, nil, metadata.AcksAll, kerr.RequestTimedOut},
 	} {
 		leader := &fakeLeader{c.leader, make(chan metadata.Acks, 1)}
 		g := newProduceGateway(t, leader)
@@ -253,7 +253,7 @@ func TestProduceResponses(t *testing.T) {
 		if err := kerr.ErrorForCode(p.ErrorCode); c.want == nil && (err != nil || p.BaseOffset != 7) || c.want != nil && (err != c.want || p.BaseOffset != -1) {
 			t.Errorf("%s: offset %d, error %v, want %v", c.name, p.BaseOffset, err, c.want)
 		}
-		if hasText := p.ErrorMessage != nil; c.version >= 8 && c.want != nil && c.leader != errSilent && !hasText {
+		if hasText := p.ErrorMessage != nil; c.version >= 8 && c.want != nil && c.leader != errNoResponse && !hasText {
 			t.Errorf("%s: the response has no message", c.name)
 		}
 		sent := metadata.Acks(5)

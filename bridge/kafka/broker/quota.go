@@ -33,9 +33,9 @@ type quotas struct {
 }
 
 type quotaKey struct {
-	user    string
-	address netip.Addr // set only for anonymous clients
-	isFetch bool       // true for bytes sent to the client
+	user     string
+	address  netip.Addr // set only for anonymous clients
+	outbound bool       // true for bytes sent to the client
 }
 
 // charge records n bytes and returns how long it will take until usage is back within the quota.
@@ -64,8 +64,8 @@ func (q *quotas) charge(key quotaKey, n int64, now time.Time) time.Duration {
 type throttle struct{ until atomic.Pointer[time.Time] } // nil if never throttled
 
 // charge records n bytes for the client's user, and throttles the connection if the user is over quota.
-func (s *Server) charge(c *client, isFetch bool, n int64) {
-	key := quotaKey{user: c.login.who.Load().user, isFetch: isFetch}
+func (s *Server) charge(c *client, outbound bool, n int64) {
+	key := quotaKey{user: c.auth.identity.Load().user, outbound: outbound}
 	if key.user == "" {
 		key.address = c.address()
 	}
@@ -75,8 +75,8 @@ func (s *Server) charge(c *client, isFetch bool, n int64) {
 	}
 }
 
-// left returns the remaining throttle time.
-func (t *throttle) left() time.Duration {
+// remaining returns the remaining throttle time.
+func (t *throttle) remaining() time.Duration {
 	if until := t.until.Load(); until != nil {
 		return max(0, time.Until(*until))
 	}
@@ -84,18 +84,18 @@ func (t *throttle) left() time.Duration {
 }
 
 // millis returns the remaining throttle time in milliseconds, for use in a response.
-func (t *throttle) millis() int32 { return int32(t.left().Milliseconds()) }
+func (t *throttle) millis() int32 { return int32(t.remaining().Milliseconds()) }
 
 // wait blocks until the throttle time has elapsed.
 func (t *throttle) wait(ctx context.Context) {
-	for d := t.left(); d > 0 && ctx.Err() == nil; d = t.left() {
+	for d := t.remaining(); d > 0 && ctx.Err() == nil; d = t.remaining() {
 		_ = retry.Sleep(ctx, d)
 	}
 }
 
 // meter applies the quota before a request is read.
 func (s *Server) meter(ctx context.Context, c *client, key kmsg.Key, size int64) {
-	if s.quotas.perSecond == 0 || c.isPeer {
+	if s.quotas.perSecond == 0 || c.fromPeer {
 		return
 	}
 	c.throttle.wait(ctx)

@@ -22,7 +22,7 @@ func TestQuota(t *testing.T) {
 		if rate := float64(sent) / now.Sub(start).Seconds(); rate < 9900 || rate > 10_300 {
 			t.Errorf("requests of %d bytes: %.0f bytes per second, want 10,000", size, rate)
 		}
-		for _, other := range []quotaKey{{user: "greedy", isFetch: true}, {user: "adam"}} {
+		for _, other := range []quotaKey{{user: "greedy", outbound: true}, {user: "adam"}} {
 			if d := q.charge(other, 100, now); d > 0 {
 				t.Errorf("%+v waits for %s", other, d)
 			}
@@ -45,14 +45,14 @@ func TestThrottle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &Server{quotas: quotas{perSecond: 1000}}
 		c := &client{}
-		c.login.who.Store(&identity{user: "adam"})
-		began := time.Now()
+		c.auth.identity.Store(&identity{user: "adam"})
+		start := time.Now()
 		s.meter(t.Context(), c, kmsg.Produce, 6000)
 		if got := c.throttle.millis(); got != 5000 {
 			t.Errorf("throttle time %d ms, want 5000", got)
 		}
 		s.meter(t.Context(), c, kmsg.Fetch, 100)
-		if waited := time.Since(began); waited != 5*time.Second {
+		if waited := time.Since(start); waited != 5*time.Second {
 			t.Errorf("the next request was read after %s, want 5s", waited)
 		}
 	})

@@ -12,23 +12,23 @@ import (
 // read and verified while the previous response is being written and decoded, at the cost of a second buffer
 // for that client.
 const (
-	aheadTime     = 250 * time.Millisecond // how long prefetched records are kept; slower clients get no read-ahead
-	maxAheadBytes = maxRecordsBytes / 2    // read-ahead is disabled while responses use more memory than this
+	readAheadTTL      = 250 * time.Millisecond // how long prefetched records are kept; slower clients get no read-ahead
+	maxReadAheadBytes = maxRecordsBytes / 2    // read-ahead is disabled while responses use more memory than this
 )
 
 // next returns the fetch that the client is expected to send after f.
 func (f *fetch) next() *fetch {
-	a := &fetch{server: f.server, client: f.client, holder: f.holder, maxBytes: f.maxBytes, version: f.version}
-	var served []*fetched // these go last, as in a fetch session
-	for _, p := range f.all {
-		x := &fetched{fetchPartition: &fetchPartition{id: p.id, offset: p.next, maxBytes: p.maxBytes}, log: p.log, next: p.next}
+	a := &fetch{server: f.server, client: f.client, principal: f.principal, maxBytes: f.maxBytes, version: f.version}
+	var served []*partitionResult // these go last, as in a fetch session
+	for _, p := range f.partitions {
+		x := &partitionResult{fetchPartition: &fetchPartition{id: p.id, offset: p.next, maxBytes: p.maxBytes}, log: p.log, next: p.next}
 		if p.bytes > 0 {
 			served = append(served, x)
 		} else {
-			a.all = append(a.all, x)
+			a.partitions = append(a.partitions, x)
 		}
 	}
-	a.all = append(a.all, served...)
+	a.partitions = append(a.partitions, served...)
 	return a
 }
 
@@ -45,10 +45,10 @@ func (f *fetch) readAhead(ctx context.Context, start <-chan struct{}, offer chan
 	select {
 	case offer <- f:
 		return
-	case <-time.After(aheadTime):
+	case <-time.After(readAheadTTL):
 	case <-ctx.Done():
 	}
-	f.server.memory.give(f.records, f.memory)
+	f.server.memory.release(f.records, f.memory)
 }
 
 // adopt takes over the records that were read ahead into a, provided that the client asked for all of them
@@ -57,24 +57,24 @@ func (f *fetch) adopt(a *fetch) bool {
 	if a == nil {
 		return false
 	}
-	ahead := make(map[metadata.PartitionID]*fetched, len(a.all))
-	for _, x := range a.all {
+	ahead := make(map[metadata.PartitionID]*partitionResult, len(a.partitions))
+	for _, x := range a.partitions {
 		ahead[x.id] = x
 	}
 	hasRecords := !a.failed && a.bytes > 0
 	enough := a.full || a.bytes >= f.minBytes
-	sameRequest := a.version == f.version && a.maxBytes == f.maxBytes && len(a.all) == len(f.all)
+	sameRequest := a.version == f.version && a.maxBytes == f.maxBytes && len(a.partitions) == len(f.partitions)
 	fits := hasRecords && enough && sameRequest
-	for _, p := range f.all {
+	for _, p := range f.partitions {
 		x := ahead[p.id]
 		sameRange := x != nil && x.offset == p.offset && x.maxBytes == p.maxBytes
 		fits = fits && p.log != nil && sameRange
 	}
 	if !fits {
-		f.server.memory.give(a.records, a.memory)
+		f.server.memory.release(a.records, a.memory)
 		return false
 	}
-	for _, p := range f.all {
+	for _, p := range f.partitions {
 		x := ahead[p.id]
 		p.start, p.highWatermark, p.next, p.records, p.bytes = x.start, x.highWatermark, x.next, x.records, x.bytes
 	}

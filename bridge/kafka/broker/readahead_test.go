@@ -36,13 +36,13 @@ func TestReadAhead(t *testing.T) {
 		"a smaller total":   func(r *kmsg.FetchRequest, _ *part) { r.MaxBytes = 1 },
 		"an old version":    func(r *kmsg.FetchRequest, _ *part) { r.Version = 3 },
 		"an old epoch":      func(_ *kmsg.FetchRequest, p *part) { p.CurrentLeaderEpoch = testEpoch - 1 },
-		"too late":          func(*kmsg.FetchRequest, *part) { time.Sleep(2 * aheadTime) },
+		"too late":          func(*kmsg.FetchRequest, *part) { time.Sleep(2 * readAheadTTL) },
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			// The helper returns the encoded response and whether the log had to be read for it.
 			response := func(c *client, req *kmsg.FetchRequest) (encoded []byte, wasRead bool) {
 				before := s.logs[0].reads.Load()
-				resp := s.respondFetch(t.Context(), c, c.Holder, req, func() { c.fetchedAt = time.Now() })
+				resp := s.buildFetchResponse(t.Context(), c, c.Principal, req, func() { c.fetchedAt = time.Now() })
 				wasRead, resp.Version = s.logs[0].reads.Load() > before, req.Version
 				encoded = resp.AppendTo(nil)
 				resp.Release()
@@ -51,7 +51,7 @@ func TestReadAhead(t *testing.T) {
 			}
 			newClient := func() *client {
 				c := &client{ServerConn: new(kafka.ServerConn)}
-				c.login.who.Store(new(identity))
+				c.auth.identity.Store(new(identity))
 				return c
 			}
 			c := newClient()
@@ -66,7 +66,7 @@ func TestReadAhead(t *testing.T) {
 			if name == "the next records" && wasRead {
 				t.Errorf("%s: they were not read ahead", name)
 			}
-			if time.Sleep(2 * aheadTime); s.memory.pool.Used() != 0 {
+			if time.Sleep(2 * readAheadTTL); s.memory.pool.Used() != 0 {
 				t.Errorf("%s: %d bytes are still in use", name, s.memory.pool.Used())
 			}
 		})

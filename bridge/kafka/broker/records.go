@@ -77,7 +77,7 @@ func (c *batchCheck) validate(stream string, b []byte) error {
 	if err != nil {
 		return err
 	}
-	return c.number(b, h.Producer, latest)
+	return c.rewriteHeader(b, h.Producer, latest)
 }
 
 func (c *batchCheck) checkHeader(h *batch.Header) error {
@@ -191,8 +191,8 @@ func (c *batchCheck) checkTopic(stream string, topic []byte) error {
 	return nil
 }
 
-// number rewrites a batch's header with its maximum timestamp and the producer ID under which it is stored.
-func (c *batchCheck) number(b []byte, p batch.Producer, latest int64) error {
+// rewriteHeader rewrites a batch's header with its maximum timestamp and the producer ID under which it is stored.
+func (c *batchCheck) rewriteHeader(b []byte, p batch.Producer, latest int64) error {
 	if p.ID < 0 {
 		p = batch.NoProducer
 	} else {

@@ -22,12 +22,12 @@ import (
 )
 
 // A connection is closed when its user, password or certificate is revoked. Other users stay connected.
-func TestConnectionEndsWithItsLogin(t *testing.T) {
+func TestRevokedCredentialsCloseConnection(t *testing.T) {
 	t.Parallel()
 	var accounts sync.Map
 	a, seen := certstest.New(t, "authority"), &problems{}
 	c := Config{Auth: passwords{"plain": "x", "scram": "x", "other": "x"}, Problems: seen, Accounts: func(user string) auth.Account {
-		account, _ := accounts.LoadOrStore(user, auth.Account{Password: 1})
+		account, _ := accounts.LoadOrStore(user, auth.Account{PasswordID: 1})
 		return account.(auth.Account)
 	}}
 	c.Listener.Server = certs.Server{CAFile: a.File, CRLFile: a.Revoke(), ClientCertificate: certs.Optional}
@@ -54,7 +54,7 @@ func TestConnectionEndsWithItsLogin(t *testing.T) {
 	a.Revoke(revoked)
 	accounts.Store("removed", auth.Account{Removed: true})
 	accounts.Store("plain", auth.Account{})
-	accounts.Store("scram", auth.Account{Password: 2})
+	accounts.Store("scram", auth.Account{PasswordID: 2})
 	await.True(t, func() bool { return s.Clients() == 1 }, "all connections but one to close")
 	if _, err := topics(t, address, with(removed)); err == nil {
 		t.Error("the certificate of a removed user is accepted")
@@ -64,29 +64,29 @@ func TestConnectionEndsWithItsLogin(t *testing.T) {
 	}
 }
 
-// lostRight grants read permission only the first time it is checked.
-type lostRight struct {
+// revokedPermissions grants read permission only the first time it is checked.
+type revokedPermissions struct {
 	ownStream
 	checks *atomic.Int32
 }
 
-func (r lostRight) MayReceiveAll(string, ...string) bool { return r.checks.Add(1) == 1 }
+func (r revokedPermissions) MayReceiveAll(string, ...string) bool { return r.checks.Add(1) == 1 }
 
 // A Fetch request can wait for half a minute. It gets no records if the permission is revoked in the
 // meantime.
-func TestWaitingFetchLosesRight(t *testing.T) {
+func TestWaitingFetchLosesPermission(t *testing.T) {
 	t.Parallel()
 	s := newTestServer(t)
 	s.cfg.Routes = func() []record.Route { return nil }
 	c := &client{}
-	c.login.who.Store(&identity{permissions: lostRight{checks: new(atomic.Int32)}})
+	c.auth.identity.Store(&identity{permissions: revokedPermissions{checks: new(atomic.Int32)}})
 	f := &fetch{server: s.Server, client: c, minBytes: 1, maxBytes: 1 << 20}
 	f.open([]*fetchPartition{{id: metadata.PartitionID{Stream: testStream}, epoch: -1, maxBytes: 1 << 20}})
-	c.readable.since = c.readable.since.Add(-2 * permissionsAge)
+	c.readCache.since = c.readCache.since.Add(-2 * readCacheTTL)
 	s.append(0, 1, 10, 1)
 	s.commit(0)
 	f.read(t.Context())
-	if p := f.all[0]; p.code != kerr.TopicAuthorizationFailed.Code || p.bytes > 0 {
+	if p := f.partitions[0]; p.code != kerr.TopicAuthorizationFailed.Code || p.bytes > 0 {
 		t.Errorf("got code %d and %d bytes, want a rejection", p.code, p.bytes)
 	}
 }

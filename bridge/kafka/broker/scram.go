@@ -26,26 +26,26 @@ type scramExchange struct {
 	keys     auth.SCRAMKeys
 }
 
-// first handles the client's first message and returns the response. keysOf looks up a user's keys.
-func (s *scramExchange) first(message []byte, keysOf func(user string) auth.SCRAMKeys) ([]byte, error) {
+// first handles the client's first message and returns the response. lookupKeys looks up a user's keys.
+func (s *scramExchange) first(message []byte, lookupKeys func(user string) auth.SCRAMKeys) ([]byte, error) {
 	parts := strings.SplitN(string(message), ",", 3) // channel binding, authorization identity, the rest
 	if len(parts) < 3 || parts[0] != "n" && parts[0] != "y" {
 		return nil, errSCRAM
 	}
 	bare := parts[2]
 	fields := strings.Split(bare, ",")
-	user, isUser := strings.CutPrefix(fields[0], "n=")
+	user, hasUser := strings.CutPrefix(fields[0], "n=")
 	actsAsOther := parts[1] != "" && parts[1] != "a="+user
-	if len(fields) < 2 || !isUser || actsAsOther {
+	if len(fields) < 2 || !hasUser || actsAsOther {
 		return nil, errSCRAM
 	}
-	nonce, isNonce := strings.CutPrefix(fields[1], "r=")
-	if !isNonce || nonce == "" {
+	nonce, hasNonce := strings.CutPrefix(fields[1], "r=")
+	if !hasNonce || nonce == "" {
 		return nil, errSCRAM
 	}
 	s.user = strings.NewReplacer("=2C", ",", "=3D", "=").Replace(user)
 	s.header, s.nonce = parts[0]+","+parts[1]+",", nonce+rand.Text()
-	s.keys = keysOf(s.user)
+	s.keys = lookupKeys(s.user)
 	response := fmt.Sprintf("r=%s,s=%s,i=%d", s.nonce, base64.StdEncoding.EncodeToString(s.keys.Salt), s.keys.Iterations)
 	s.messages = bare + "," + response
 	return []byte(response), nil

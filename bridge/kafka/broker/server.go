@@ -58,7 +58,7 @@ type Config struct {
 	Shaper *rebatch.Shaper
 
 	Leader Leader      // receives the batches that clients produce
-	Flash  *quota.Disk // nil if any client may fill the disk
+	Disk   *quota.Disk // nil if any client may fill the disk
 	// Producers returns a partition's producers. ok is false if this gateway has no replica.
 	Producers func(metadata.PartitionID) (all []replica.ActiveProducer, ok bool)
 
@@ -116,19 +116,19 @@ type Server struct {
 	cfg      Config
 	kafka    *kafka.Server
 	ln       net.Listener
-	certs    *certs.Keeper // nil without TLS
-	logins   sync.Map      // set of *client for all connections except those from other gateways
+	certs    *certs.Reloader // nil without TLS
+	clients  sync.Map        // set of *client for all connections except those from other gateways
 	table    *admission.Table
 	failures *admission.Failures
 	quotas   quotas
-	count    counters
+	metrics  counters
 
-	checks   *quota.Pool      // see maxChecks
-	peers    *admission.Table // connections that other gateways opened on behalf of their clients
-	memory   *recordMemory
-	turns    turns
-	searches *quota.Pool // see maxSearches
-	asking   *quota.Pool // see maxAsking
+	checks         *quota.Pool      // see maxChecks
+	peers          *admission.Table // connections that other gateways opened on behalf of their clients
+	memory         *recordMemory
+	turns          turns
+	searches       *quota.Pool // see maxSearches
+	leaderRequests *quota.Pool // see maxLeaderRequests
 }
 
 // New returns a server for cfg.
@@ -138,12 +138,12 @@ func New(cfg Config) *Server {
 	s.peers = admission.NewTable(2*maxConns, 2*maxConns, "Kafka connections from other gateways", fmt.Sprint("at most ", 2*maxConns), s.reportShortage)
 	s.kafka = kafka.NewServer(kafka.ServerConfig{
 		MaxConns:   2 * (maxConns + maxUnauthenticated), // above the table's limit, so that it can evict existing connections to admit new ones
-		MaxPending: maxPending, MaxPendingBytes: maxPendingBytes, Logger: cfg.Logger, Opened: s.opened, Admit: s.admitHolder,
+		MaxPending: maxPending, MaxPendingBytes: maxPendingBytes, Logger: cfg.Logger, OnOpen: s.opened, Admit: s.admitAndAttribute,
 		Pending: quota.NewPool("memory for Kafka requests and their responses", maxAllPendingBytes, maxFetchWait, s.reportShortage),
 	})
-	s.count = newCounters(cfg.Metrics)
+	s.metrics = newCounters(cfg.Metrics)
 	s.quotas.perSecond = cfg.Listener.ClientBytesPerSecond
-	s.checks, s.asking = newSlots(maxChecks), newSlots(maxAsking)
+	s.checks, s.leaderRequests = newSlots(maxChecks), newSlots(maxLeaderRequests)
 	s.memory, s.turns, s.searches = newRecordMemory(s.reportShortage), newTurns(cfg.Idle), newSlots(maxSearches)
 	s.addRoutes()
 	return s
@@ -186,13 +186,13 @@ func (s *Server) addRoutes() {
 	}
 }
 
-// admitHolder calls admit and then sets the principal that the request is charged to.
-func (s *Server) admitHolder(ctx context.Context, conn *kafka.ServerConn, key kmsg.Key, size int64) error {
+// admitAndAttribute calls admit and then sets the principal that the request is charged to.
+func (s *Server) admitAndAttribute(ctx context.Context, conn *kafka.ServerConn, key kmsg.Key, size int64) error {
 	err := s.admit(ctx, conn, key, size)
 	if c := conn.State.(*client); c.forwardedFor != nil {
-		conn.Holder = c.forwardedFor.Holder
+		conn.Principal = c.forwardedFor.Principal
 	} else {
-		conn.Holder = s.holderOf(c)
+		conn.Principal = s.principalFor(c)
 	}
 	return err
 }
@@ -221,7 +221,7 @@ func (s *Server) Run(ctx context.Context) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer cancel()
-	watching.Go(func() { s.watchLogins(ctx) })
+	watching.Go(func() { s.watchCredentials(ctx) })
 	return s.kafka.Serve(ctx, s.ln)
 }
 
@@ -234,7 +234,7 @@ func (s *Server) ServePeers(ctx context.Context, ln net.Listener) error {
 // reader.
 type client struct {
 	*kafka.ServerConn
-	isPeer     bool       // whether this is another gateway forwarding its clients' requests
+	fromPeer   bool       // whether this is another gateway forwarding its clients' requests
 	hasRequest bool       // whether it has sent a request
 	forward    *forwarder // connection to the group coordinator; nil until first needed
 
@@ -247,9 +247,9 @@ type client struct {
 	fetchedAt    time.Time     // when the last response was written
 	ahead        <-chan *fetch // see readAhead; nil until first used
 
-	login    login    // used from any goroutine; see identity
-	readable readable // used from any goroutine
-	throttle throttle // used from any goroutine
+	auth      authState // used from any goroutine; see identity
+	readCache readCache // used from any goroutine
+	throttle  throttle  // used from any goroutine
 }
 
 // route builds a route for a typed handler. new creates an empty request, and maxElements is as in

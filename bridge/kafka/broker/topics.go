@@ -44,14 +44,14 @@ var topicConfigs = []topicConfig{
 			return err
 		}},
 	{"retention.ms", "How long records are kept. Records not yet delivered upstream are kept longer.",
-		func(c *metadata.StreamConfig) string { return limitText(c.RetentionTime.Milliseconds()) },
+		func(c *metadata.StreamConfig) string { return formatLimit(c.RetentionTime.Milliseconds()) },
 		func(c *metadata.StreamConfig, value string) error {
 			ms, err := parseLimit(value)
 			c.RetentionTime = time.Duration(min(ms, int64(maxRetention/time.Millisecond))) * time.Millisecond
 			return err
 		}},
 	{"retention.bytes", "The size above which old records are deleted.",
-		func(c *metadata.StreamConfig) string { return limitText(c.RetentionBytes) },
+		func(c *metadata.StreamConfig) string { return formatLimit(c.RetentionBytes) },
 		func(c *metadata.StreamConfig, value string) (err error) {
 			c.RetentionBytes, err = parseLimit(value)
 			return err
@@ -75,8 +75,8 @@ func only(allowed string) func(*metadata.StreamConfig, string) error {
 
 func ignored(*metadata.StreamConfig, string) error { return nil }
 
-// limitText formats a limit the way Kafka does, with -1 meaning no limit.
-func limitText(n int64) string {
+// formatLimit formats a limit the way Kafka does, with -1 meaning no limit.
+func formatLimit(n int64) string {
 	if n == 0 {
 		n = -1
 	}
@@ -113,10 +113,10 @@ func (s *Server) createTopic(ctx context.Context, c *client, t *kmsg.CreateTopic
 		err = fmt.Errorf("%w: only users who may publish to all topics can create streams", kerr.TopicAuthorizationFailed)
 	}
 	if err == nil {
-		err = checkRoom(image, config.Partitions)
+		err = checkStreamLimits(image, config.Partitions)
 	}
 	if err == nil && !validateOnly {
-		err = s.cfg.CreateStream(ctx, config, s.provenUser(c), c.address())
+		err = s.cfg.CreateStream(ctx, config, s.verifiedUser(c), c.address())
 	}
 	if err != nil {
 		r.ErrorCode, r.ErrorMessage = adminCode(err), new(err.Error())
@@ -124,7 +124,7 @@ func (s *Server) createTopic(ctx context.Context, c *client, t *kmsg.CreateTopic
 	}
 	if !validateOnly {
 		s.cfg.Logger.Info("a Kafka client created a stream", "stream", t.Topic, "partitions", config.Partitions,
-			"user", c.login.who.Load().user, "peer", c.NetConn().RemoteAddr())
+			"user", c.auth.identity.Load().user, "peer", c.NetConn().RemoteAddr())
 	}
 	r.NumPartitions, r.ReplicationFactor, r.Configs = config.Partitions, int16(max(1, config.Replicas)), nil
 	for _, k := range topicConfigs {
@@ -135,10 +135,10 @@ func (s *Server) createTopic(ctx context.Context, c *client, t *kmsg.CreateTopic
 	return r
 }
 
-// checkRoom returns an error if a new stream would eat into the last quarter of the site's stream or
+// checkStreamLimits returns an error if a new stream would eat into the last quarter of the site's stream or
 // partition limit. Streams can't be deleted, and the site needs a reserve for its tables and configured
 // streams.
-func checkRoom(image *metadata.Image, partitions int32) error {
+func checkStreamLimits(image *metadata.Image, partitions int32) error {
 	const maxStreams, maxPartitions = metadata.MaxStreams * 3 / 4, controller.MaxPartitions * 3 / 4
 	for _, stream := range image.Streams {
 		partitions += int32(len(stream.Partitions))
@@ -167,8 +167,8 @@ func newStream(t *kmsg.CreateTopicsRequestTopic, image *metadata.Image) (metadat
 	}
 	if t.ReplicationFactor != -1 {
 		c.Replicas = int(t.ReplicationFactor)
-		if most := min(len(image.Members), metadata.MaxReplicas); c.Replicas < 1 || c.Replicas > most {
-			return c, fmt.Errorf("%w: %d replicas, the site can have 1 to %d", kerr.InvalidReplicationFactor, c.Replicas, most)
+		if maxReplicas := min(len(image.Members), metadata.MaxReplicas); c.Replicas < 1 || c.Replicas > maxReplicas {
+			return c, fmt.Errorf("%w: %d replicas, the site can have 1 to %d", kerr.InvalidReplicationFactor, c.Replicas, maxReplicas)
 		}
 	}
 	for _, x := range t.Configs {

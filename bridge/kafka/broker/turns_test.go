@@ -9,14 +9,14 @@ import (
 )
 
 // A response waits for its turn, but is not held up by a client that stops reading.
-func TestTurnEnds(t *testing.T) {
+func TestTurnExpires(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		all := turns{newSlots(1), func() bool { return true }}
 		endFirst := all.take(quota.Principal{})
 		start := time.Now()
 		end := all.take(quota.Principal{})
-		if d := time.Since(start); d != turnTime {
-			t.Errorf("the second turn started after %v, want %v", d, turnTime)
+		if d := time.Since(start); d != maxTurn {
+			t.Errorf("the second turn started after %v, want %v", d, maxTurn)
 		}
 		endFirst() // already expired, so the second turn is unaffected
 		if all.Used() != 1 {
@@ -29,7 +29,7 @@ func TestTurnEnds(t *testing.T) {
 }
 
 // Responses get half of the CPUs while the gateway is storing records, and all of them otherwise.
-func TestTurnsLeaveProcessorsToDevices(t *testing.T) {
+func TestTurnsLeaveCPUsForDevices(t *testing.T) {
 	for idle, want := range map[bool]int{false: 2, true: 4} {
 		synctest.Test(t, func(t *testing.T) {
 			all, start, got := turns{newSlots(4), func() bool { return idle }}, time.Now(), 0

@@ -58,12 +58,12 @@ type Coordinator struct {
 
 	mu     sync.Mutex
 	epoch  int32             // the table's leader epoch for which groups is valid, or notLeading
-	groups map[string]*group // indexed by key; see keyOf
+	groups map[string]*group // indexed by key; see groupKey
 	next   time.Time         // when Run will next check the groups
 	wake   chan struct{}     // wakes Run
 
-	made   int64 // number of groups created so far
-	limits limits
+	created int64 // number of groups created so far
+	limits  limits
 
 	writes  []*write // queued writes, oldest first
 	writing bool     // whether a write is awaiting acknowledgment
@@ -86,7 +86,7 @@ func New(cfg Config) *Coordinator {
 		cfg.MayReadMore = func(string, string) bool { return false }
 	}
 	return &Coordinator{table: cfg.Table, users: cfg.Users, mayReadMore: cfg.MayReadMore,
-		report: cfg.Report, limits: newLimits(func(s quota.Shortage) { cfg.Report(problem.ShareProblem(s)) }),
+		report: cfg.Report, limits: newLimits(func(s quota.Shortage) { cfg.Report(problem.FromShortage(s)) }),
 		log: cfg.Logger, limiter: retry.NewLogLimiter(cfg.Logger), epoch: notLeading, groups: map[string]*group{},
 		wake: make(chan struct{}, 1), queued: make(chan struct{}, 1)}
 }
@@ -103,7 +103,7 @@ func (c *Coordinator) Run(ctx context.Context) error {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for ctx.Err() == nil {
-		c.followLead(ctx)
+		c.followLeadership(ctx)
 		timer.Reset(c.advanceAll())
 		select {
 		case <-ctx.Done():
@@ -115,9 +115,9 @@ func (c *Coordinator) Run(ctx context.Context) error {
 	return nil
 }
 
-// followLead resigns if this gateway no longer leads the table, and loads the groups if it has just become
+// followLeadership resigns if this gateway no longer leads the table, and loads the groups if it has just become
 // the leader.
-func (c *Coordinator) followLead(ctx context.Context) {
+func (c *Coordinator) followLeadership(ctx context.Context) {
 	epoch, leads := c.table.Lead()
 	c.mu.Lock()
 	known := c.epoch
@@ -149,7 +149,7 @@ func (c *Coordinator) resign() {
 	for _, g := range c.groups {
 		g.enter(dead)
 		for _, m := range g.members {
-			c.respondWaiting(m, kerr.NotCoordinator.Code)
+			c.failWaiters(m, kerr.NotCoordinator.Code)
 		}
 	}
 	clear(c.groups)
@@ -190,8 +190,8 @@ func (c *Coordinator) unlock() {
 	responses := c.responses
 	c.responses = nil
 	c.mu.Unlock()
-	for _, response := range responses {
-		response()
+	for _, reply := range responses {
+		reply()
 	}
 }
 
@@ -201,41 +201,41 @@ func (c *Coordinator) Serve(ctx context.Context, from Client, req kmsg.Request, 
 	epoch, leads := c.table.Lead()
 	c.mu.Lock()
 	defer c.unlock()
-	response := func(r kmsg.Response) { c.responses = append(c.responses, func() { respond(r) }) }
+	reply := func(r kmsg.Response) { c.responses = append(c.responses, func() { respond(r) }) }
 	switch {
 	case !leads:
-		response(Rejection(req, kerr.NotCoordinator.Code))
+		reply(Rejection(req, kerr.NotCoordinator.Code))
 		return
 	case epoch != c.epoch:
 		retry.Wake(c.wake)
-		response(Rejection(req, kerr.CoordinatorLoadInProgress.Code))
+		reply(Rejection(req, kerr.CoordinatorLoadInProgress.Code))
 		return
 	case !c.authorizeRequest(from, req):
-		response(Rejection(req, kerr.GroupAuthorizationFailed.Code))
+		reply(Rejection(req, kerr.GroupAuthorizationFailed.Code))
 		return
 	}
 	switch r := req.(type) {
 	case *kmsg.JoinGroupRequest:
-		c.join(ctx, from, r, response)
+		c.join(ctx, from, r, reply)
 	case *kmsg.SyncGroupRequest:
-		c.sync(r, response)
+		c.sync(r, reply)
 	case *kmsg.HeartbeatRequest:
-		response(Rejection(r, c.heartbeat(r)))
+		reply(Rejection(r, c.heartbeat(r)))
 	case *kmsg.LeaveGroupRequest:
-		response(c.leave(r))
+		reply(c.leave(r))
 	case *kmsg.OffsetCommitRequest:
-		c.commit(from, r, response)
+		c.commit(from, r, reply)
 	case *kmsg.OffsetFetchRequest:
-		c.fetchAfterCommits(from, r, response)
+		c.fetchAfterCommits(from, r, reply)
 	case *kmsg.OffsetDeleteRequest:
-		c.deleteOffsets(from, r, response)
+		c.deleteOffsets(from, r, reply)
 	case *kmsg.DescribeGroupsRequest:
-		response(c.describe(from, r))
+		reply(c.describe(from, r))
 	case *kmsg.ListGroupsRequest:
-		response(c.list(from, r))
+		reply(c.list(from, r))
 	case *kmsg.DeleteGroupsRequest:
-		c.deleteGroups(from, r, response)
+		c.deleteGroups(from, r, reply)
 	default:
-		response(Rejection(req, kerr.UnsupportedVersion.Code))
+		reply(Rejection(req, kerr.UnsupportedVersion.Code))
 	}
 }

@@ -15,7 +15,7 @@ func (c *Coordinator) describe(from Client, r *kmsg.DescribeGroupsRequest) kmsg.
 	resp := Rejection(r, 0).(*kmsg.DescribeGroupsResponse)
 	for i := range resp.Groups {
 		x := &resp.Groups[i]
-		key := c.keyOf(from, x.Group, from.MaySeeAll)
+		key := c.groupKey(from, x.Group, from.MaySeeAll)
 		g := c.groups[key]
 		switch {
 		case !c.authorize(from, key, from.MaySeeAll):
@@ -62,11 +62,11 @@ func (g *group) describe(x *kmsg.DescribeGroupsResponseGroup) {
 func (c *Coordinator) list(from Client, r *kmsg.ListGroupsRequest) kmsg.Response {
 	resp := r.ResponseKind().(*kmsg.ListGroupsResponse)
 	add := func(key, protocolType string, s state) {
-		name := nameOf(key)
+		name := groupName(key)
 		if len(r.StatesFilter) > 0 && !slices.Contains(r.StatesFilter, string(s)) {
 			return
 		}
-		if !c.mayUse(from, key, from.MaySeeAll) || c.keyOf(from, name, from.MaySeeAll) != key {
+		if !c.mayUse(from, key, from.MaySeeAll) || c.groupKey(from, name, from.MaySeeAll) != key {
 			return
 		}
 		resp.Groups = append(resp.Groups, kmsg.ListGroupsResponseGroup{Group: name, ProtocolType: protocolType, GroupState: string(s)})
@@ -90,13 +90,13 @@ func (c *Coordinator) list(from Client, r *kmsg.ListGroupsRequest) kmsg.Response
 	return resp
 }
 
-func (c *Coordinator) deleteGroups(from Client, r *kmsg.DeleteGroupsRequest, response func(kmsg.Response)) {
+func (c *Coordinator) deleteGroups(from Client, r *kmsg.DeleteGroupsRequest, reply func(kmsg.Response)) {
 	r.Groups = Distinct(r.Groups)
 	resp := Rejection(r, 0).(*kmsg.DeleteGroupsResponse)
 	var changes []table.Change
 	for i := range resp.Groups {
 		x := &resp.Groups[i]
-		name := c.keyOf(from, x.Group, from.MayChangeAll)
+		name := c.groupKey(from, x.Group, from.MayChangeAll)
 		if !c.authorize(from, name, from.MayChangeAll) {
 			x.ErrorCode = kerr.GroupAuthorizationFailed.Code
 			continue
@@ -113,13 +113,13 @@ func (c *Coordinator) deleteGroups(from Client, r *kmsg.DeleteGroupsRequest, res
 			x.ErrorCode = kerr.GroupIDNotFound.Code
 		}
 	}
-	c.enqueue(owner{Holder: from.Holder}, changes, func(code int16) {
+	c.enqueue(owner{Principal: from.Principal}, changes, func(code int16) {
 		for i := range resp.Groups {
 			if x := &resp.Groups[i]; x.ErrorCode == 0 {
 				x.ErrorCode = code
 			}
 		}
-		response(resp)
+		reply(resp)
 	})
 }
 

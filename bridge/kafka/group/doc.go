@@ -18,7 +18,7 @@
 // A group belongs to the user who created it (see owner.go). The owner row is written together with the
 // group's other rows, and deleted with the last of them. A user with more read access than the owner gets a
 // separate group under the same name. For that reason, <group> is a key rather than a name, both in the table
-// and in memory. It may consist of the name, a zero byte and the user (see keyOf).
+// and in memory. It may consist of the name, a zero byte and the user (see groupKey).
 //
 // Each group is charged to its owner for the shared limits on groups, memory, queued writes and table size.
 // The coordinator is the table's only writer and frees space itself, by deleting whole groups, oldest first

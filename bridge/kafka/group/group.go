@@ -61,14 +61,14 @@ type member struct {
 
 // waiter is a JoinGroup or SyncGroup request that is waiting for its response.
 type waiter struct {
-	req      kmsg.Request
-	response func(kmsg.Response)
-	stop     func() bool // stops watching the client's connection
+	req   kmsg.Request
+	reply func(kmsg.Response)
+	stop  func() bool // stops watching the client's connection
 }
 
 func (w *waiter) respond(r kmsg.Response) {
 	w.stop()
-	w.response(r)
+	w.reply(r)
 }
 
 func (m *member) isStatic() bool { return m.instance != nil }
@@ -208,10 +208,10 @@ func (c *Coordinator) prepareRebalance(g *group, reason string) {
 	if g.state == preparingRebalance {
 		return
 	}
-	c.log.Debug("consumer group is starting a rebalance", "group", nameOf(g.name), "generation", g.generation, "reason", reason)
+	c.log.Debug("consumer group is starting a rebalance", "group", groupName(g.name), "generation", g.generation, "reason", reason)
 	for _, m := range g.members {
 		if m.syncWait != nil {
-			c.respondWaiting(m, kerr.RebalanceInProgress.Code)
+			c.failWaiters(m, kerr.RebalanceInProgress.Code)
 			m.touch()
 		}
 	}
@@ -222,8 +222,8 @@ func (c *Coordinator) prepareRebalance(g *group, reason string) {
 	g.enter(preparingRebalance)
 }
 
-// respondWaiting fails a member's waiting requests with the given code.
-func (c *Coordinator) respondWaiting(m *member, code int16) {
+// failWaiters fails a member's waiting requests with the given code.
+func (c *Coordinator) failWaiters(m *member, code int16) {
 	for _, w := range []**waiter{&m.joinWait, &m.syncWait} {
 		if *w != nil {
 			(*w).respond(Rejection((*w).req, code))
@@ -234,7 +234,7 @@ func (c *Coordinator) respondWaiting(m *member, code int16) {
 
 // remove removes a member and makes the others rebalance.
 func (c *Coordinator) remove(g *group, m *member, code int16, reason string) {
-	c.respondWaiting(m, code)
+	c.failWaiters(m, code)
 	g.members = slices.DeleteFunc(g.members, func(other *member) bool { return other == m })
 	if g.leader == m.id {
 		g.leader = ""
@@ -254,15 +254,15 @@ func (c *Coordinator) advance(g *group) {
 	now := time.Now()
 	for _, m := range slices.Clone(g.members) {
 		if m.isExpired(now) {
-			c.log.Info("member of a consumer group sent no heartbeat within its session timeout", "group", nameOf(g.name), "member", m.id, "timeout", m.session)
+			c.log.Info("member of a consumer group sent no heartbeat within its session timeout", "group", groupName(g.name), "member", m.id, "timeout", m.session)
 			c.remove(g, m, kerr.UnknownMemberID.Code, "session timeout")
 		}
 	}
 	maps.DeleteFunc(g.pending, func(_ string, end time.Time) bool { return !now.Before(end) })
-	if g.state == completingRebalance && g.isLate(now) && !g.isSaving() {
+	if g.state == completingRebalance && g.rebalanceTimedOut(now) && !g.isSaving() {
 		c.removeUnsynced(g)
 	}
-	if g.state == preparingRebalance && (g.isLate(now) || g.isJoinComplete(now)) {
+	if g.state == preparingRebalance && (g.rebalanceTimedOut(now) || g.isJoinComplete(now)) {
 		c.completeJoin(g)
 	}
 	if len(g.members) == 0 && len(g.pending) == 0 {
@@ -273,8 +273,10 @@ func (c *Coordinator) advance(g *group) {
 	c.schedule(g.due)
 }
 
-// isLate reports whether the rebalance timeout has expired.
-func (g *group) isLate(now time.Time) bool { return !now.Before(g.since.Add(g.rebalanceTimeout())) }
+// rebalanceTimedOut reports whether the rebalance timeout has expired.
+func (g *group) rebalanceTimedOut(now time.Time) bool {
+	return !now.Before(g.since.Add(g.rebalanceTimeout()))
+}
 
 // nextChange returns the time at which advance must be called next.
 func (g *group) nextChange(now time.Time) time.Time {
@@ -315,7 +317,7 @@ func (g *group) allJoined() bool {
 func (c *Coordinator) removeUnsynced(g *group) {
 	unsynced := slices.DeleteFunc(slices.Clone(g.members), func(m *member) bool { return m.syncWait != nil || m.isStatic() })
 	for _, m := range unsynced {
-		c.log.Info("member of a consumer group sent no SyncGroup in time", "group", nameOf(g.name), "member", m.id)
+		c.log.Info("member of a consumer group sent no SyncGroup in time", "group", groupName(g.name), "member", m.id)
 		c.remove(g, m, kerr.UnknownMemberID.Code, "SyncGroup timeout")
 	}
 	c.prepareRebalance(g, "SyncGroup timeout")
@@ -326,7 +328,7 @@ func (c *Coordinator) removeUnsynced(g *group) {
 func (c *Coordinator) completeJoin(g *group) {
 	for _, m := range slices.Clone(g.members) {
 		if m.joinWait == nil && !m.isStatic() {
-			c.log.Info("member of a consumer group did not join the rebalance in time", "group", nameOf(g.name), "member", m.id)
+			c.log.Info("member of a consumer group did not join the rebalance in time", "group", groupName(g.name), "member", m.id)
 			c.remove(g, m, kerr.UnknownMemberID.Code, "")
 		}
 	}
@@ -350,15 +352,15 @@ func (c *Coordinator) completeJoin(g *group) {
 		m.assignment = nil
 		if w := m.joinWait; w != nil {
 			m.joinWait, m.knowsID = nil, true
-			w.respond(g.joined(w.req.(*kmsg.JoinGroupRequest), m))
+			w.respond(g.joinResponse(w.req.(*kmsg.JoinGroupRequest), m))
 			m.touch()
 		}
 	}
 }
 
-// joined builds the JoinGroup response for a member of the current generation. The leader also gets the
+// joinResponse builds the JoinGroup response for a member of the current generation. The leader also gets the
 // member list.
-func (g *group) joined(req *kmsg.JoinGroupRequest, m *member) *kmsg.JoinGroupResponse {
+func (g *group) joinResponse(req *kmsg.JoinGroupRequest, m *member) *kmsg.JoinGroupResponse {
 	r := req.ResponseKind().(*kmsg.JoinGroupResponse)
 	r.Generation, r.ProtocolType, r.Protocol, r.LeaderID, r.MemberID = g.generation, new(g.protocolType), new(g.protocol), g.leader, m.id
 	if m.id != g.leader || g.state == stable {
@@ -392,9 +394,9 @@ func (c *Coordinator) admit(l *quota.Limit, name string, o owner, more int, size
 	if more <= 0 || int64(used+more) <= l.Max {
 		return true
 	}
-	return l.Admit(quota.Claim{Principal: o.Holder, Name: nameOf(name), Size: int64(more), Rank: math.MaxInt64}, func(yield func(quota.Claim) bool) {
+	return l.Admit(quota.Claim{Principal: o.Principal, Name: groupName(name), Size: int64(more), Rank: math.MaxInt64}, func(yield func(quota.Claim) bool) {
 		for _, g := range c.groups {
-			if !yield(quota.Claim{Principal: g.owner.Holder, Name: nameOf(g.name), Size: int64(size(g)), Rank: g.number, Evict: func() { c.dissolve(g) }}) {
+			if !yield(quota.Claim{Principal: g.owner.Principal, Name: groupName(g.name), Size: int64(size(g)), Rank: g.number, Evict: func() { c.dissolve(g) }}) {
 				return
 			}
 		}
@@ -409,7 +411,7 @@ func (c *Coordinator) admitMemory(g *group, more int) bool {
 // dissolve removes all members of a group but keeps its offsets.
 func (c *Coordinator) dissolve(g *group) {
 	for _, m := range g.members {
-		c.respondWaiting(m, kerr.CoordinatorNotAvailable.Code)
+		c.failWaiters(m, kerr.CoordinatorNotAvailable.Code)
 	}
 	g.enter(dead)
 	delete(c.groups, g.name)
@@ -419,9 +421,9 @@ func (c *Coordinator) dissolve(g *group) {
 // await holds a member's JoinGroup request until the rebalance completes. If the connection closes first, the
 // client must rejoin within its session timeout. A client that does not know its member ID yet will rejoin as
 // a new member.
-func (c *Coordinator) await(ctx context.Context, g *group, m *member, req *kmsg.JoinGroupRequest, response func(kmsg.Response)) {
-	c.respondWaiting(m, kerr.RebalanceInProgress.Code) // any earlier request, whose connection has usually closed
-	w := &waiter{req: req, response: response}
+func (c *Coordinator) await(ctx context.Context, g *group, m *member, req *kmsg.JoinGroupRequest, reply func(kmsg.Response)) {
+	c.failWaiters(m, kerr.RebalanceInProgress.Code) // any earlier request, whose connection has usually closed
+	w := &waiter{req: req, reply: reply}
 	m.joinWait = w
 	w.stop = context.AfterFunc(ctx, func() {
 		c.mu.Lock()
@@ -429,7 +431,7 @@ func (c *Coordinator) await(ctx context.Context, g *group, m *member, req *kmsg.
 		if m.joinWait != w {
 			return
 		}
-		c.respondWaiting(m, kerr.UnknownMemberID.Code)
+		c.failWaiters(m, kerr.UnknownMemberID.Code)
 		m.touch()
 		if !m.knowsID {
 			c.remove(g, m, kerr.UnknownMemberID.Code, "connection closed")

@@ -17,20 +17,20 @@ const maxProtocols = 32
 // minRebalanceTimeout is the lower bound for a member's rebalance timeout.
 const minRebalanceTimeout = time.Second
 
-func (c *Coordinator) join(ctx context.Context, from Client, r *kmsg.JoinGroupRequest, response func(kmsg.Response)) {
+func (c *Coordinator) join(ctx context.Context, from Client, r *kmsg.JoinGroupRequest, reply func(kmsg.Response)) {
 	g, code := c.groupToJoin(from, r)
 	if code != 0 {
-		response(Rejection(r, code))
+		reply(Rejection(r, code))
 		return
 	}
 	defer c.advance(g)
 	if r.MemberID == "" {
-		code = c.joinNew(ctx, g, from, r, response)
+		code = c.joinNew(ctx, g, from, r, reply)
 	} else {
-		code = c.joinAgain(ctx, g, from, r, response)
+		code = c.rejoin(ctx, g, from, r, reply)
 	}
 	if code != 0 {
-		response(Rejection(r, code))
+		reply(Rejection(r, code))
 	}
 }
 
@@ -38,9 +38,9 @@ func (c *Coordinator) join(ctx context.Context, from Client, r *kmsg.JoinGroupRe
 func (c *Coordinator) groupToJoin(from Client, r *kmsg.JoinGroupRequest) (*group, int16) {
 	session := milliseconds(r.SessionTimeoutMillis)
 	g := c.groups[r.Group]
-	isInstanceIDTooLong := r.InstanceID != nil && len(*r.InstanceID) > MaxNameBytes
+	instanceIDTooLong := r.InstanceID != nil && len(*r.InstanceID) > MaxNameBytes
 	switch {
-	case r.Group == "" || len(nameOf(r.Group)) > MaxNameBytes || isInstanceIDTooLong:
+	case r.Group == "" || len(groupName(r.Group)) > MaxNameBytes || instanceIDTooLong:
 		return nil, kerr.InvalidGroupID.Code
 	case session < MinSessionTimeout || session > MaxSessionTimeout:
 		return nil, kerr.InvalidSessionTimeout.Code
@@ -55,8 +55,8 @@ func (c *Coordinator) groupToJoin(from Client, r *kmsg.JoinGroupRequest) (*group
 	if !c.admit(&c.limits.groups, r.Group, o, 1, func(*group) int { return 1 }) {
 		return nil, kerr.CoordinatorNotAvailable.Code
 	}
-	c.made++
-	g = &group{name: r.Group, owner: o, number: c.made, state: empty, since: time.Now(), pending: map[string]time.Time{}}
+	c.created++
+	g = &group{name: r.Group, owner: o, number: c.created, state: empty, since: time.Now(), pending: map[string]time.Time{}}
 	c.groups[r.Group] = g
 	return g, 0
 }
@@ -64,7 +64,7 @@ func (c *Coordinator) groupToJoin(from Client, r *kmsg.JoinGroupRequest) (*group
 // joinNew handles a member that has no ID yet. It adds the member, or replaces the static member with the
 // same group.instance.id. From version 4, a dynamic member is first issued an ID and must join again with it,
 // so that a retried request doesn't create a second member (KIP-394).
-func (c *Coordinator) joinNew(ctx context.Context, g *group, from Client, r *kmsg.JoinGroupRequest, response func(kmsg.Response)) int16 {
+func (c *Coordinator) joinNew(ctx context.Context, g *group, from Client, r *kmsg.JoinGroupRequest, reply func(kmsg.Response)) int16 {
 	var old *member
 	if r.InstanceID != nil {
 		old = g.static(*r.InstanceID)
@@ -80,17 +80,17 @@ func (c *Coordinator) joinNew(ctx context.Context, g *group, from Client, r *kms
 		return kerr.CoordinatorNotAvailable.Code
 	}
 	if old != nil {
-		c.replaceStatic(ctx, g, old, id, from, r, response)
+		c.replaceStatic(ctx, g, old, id, from, r, reply)
 		return 0
 	}
 	if r.Version >= 4 && r.InstanceID == nil {
 		g.pending[id] = time.Now().Add(pendingTimeout)
 		resp := Rejection(r, kerr.MemberIDRequired.Code).(*kmsg.JoinGroupResponse)
 		resp.MemberID = id
-		response(resp)
+		reply(resp)
 		return 0
 	}
-	c.add(ctx, g, id, from, r, response)
+	c.add(ctx, g, id, from, r, reply)
 	return 0
 }
 
@@ -111,8 +111,8 @@ func (c *Coordinator) admitMember(g *group, old *member, r *kmsg.JoinGroupReques
 	return c.admitMemory(g, protocolBytes(r.Protocols)-protocolBytes(old.protocols))
 }
 
-// joinAgain handles a member that already has an ID.
-func (c *Coordinator) joinAgain(ctx context.Context, g *group, from Client, r *kmsg.JoinGroupRequest, response func(kmsg.Response)) int16 {
+// rejoin handles a member that already has an ID.
+func (c *Coordinator) rejoin(ctx context.Context, g *group, from Client, r *kmsg.JoinGroupRequest, reply func(kmsg.Response)) int16 {
 	if _, ok := g.pending[r.MemberID]; ok && r.InstanceID == nil {
 		if !g.supports(r.ProtocolType, r.Protocols, nil) {
 			return kerr.InconsistentGroupProtocol.Code
@@ -121,7 +121,7 @@ func (c *Coordinator) joinAgain(ctx context.Context, g *group, from Client, r *k
 			return kerr.CoordinatorNotAvailable.Code
 		}
 		delete(g.pending, r.MemberID)
-		c.add(ctx, g, r.MemberID, from, r, response).knowsID = true
+		c.add(ctx, g, r.MemberID, from, r, reply).knowsID = true
 		return 0
 	}
 	m, code := g.find(r.MemberID, r.InstanceID)
@@ -137,20 +137,20 @@ func (c *Coordinator) joinAgain(ctx context.Context, g *group, from Client, r *k
 	stableFollower := g.state == stable && m.id != g.leader
 	if unchanged && (g.state == completingRebalance || stableFollower) {
 		m.touch()
-		response(g.joined(r, m)) // the client missed the first response
+		reply(g.joinResponse(r, m)) // the client missed the first response
 		return 0
 	}
 	if !c.admitMember(g, m, r) {
 		return kerr.CoordinatorNotAvailable.Code
 	}
 	m.update(from, r)
-	c.await(ctx, g, m, r, response)
+	c.await(ctx, g, m, r, reply)
 	c.prepareRebalance(g, "member rejoined as the leader or with new metadata")
 	return 0
 }
 
 // add adds a member and starts a rebalance.
-func (c *Coordinator) add(ctx context.Context, g *group, id string, from Client, r *kmsg.JoinGroupRequest, response func(kmsg.Response)) *member {
+func (c *Coordinator) add(ctx context.Context, g *group, id string, from Client, r *kmsg.JoinGroupRequest, reply func(kmsg.Response)) *member {
 	m := &member{id: id, instance: r.InstanceID}
 	m.update(from, r)
 	g.members = append(g.members, m)
@@ -158,7 +158,7 @@ func (c *Coordinator) add(ctx context.Context, g *group, id string, from Client,
 	if g.leader == "" {
 		g.leader = id
 	}
-	c.await(ctx, g, m, r, response)
+	c.await(ctx, g, m, r, reply)
 	c.prepareRebalance(g, "new member")
 	if g.generation == 0 { // others may be about to join
 		g.earliest = time.Now().Add(InitialDelay)
@@ -187,8 +187,8 @@ func milliseconds(n int32) time.Duration { return time.Duration(n) * time.Millis
 // replaceStatic gives a static member a new ID after its client has restarted, which fences the old client
 // (KIP-345). In a stable group, the member keeps its assignment without a rebalance, unless its topics or the
 // group's protocol change.
-func (c *Coordinator) replaceStatic(ctx context.Context, g *group, m *member, id string, from Client, r *kmsg.JoinGroupRequest, response func(kmsg.Response)) {
-	c.respondWaiting(m, kerr.FencedInstanceID.Code)
+func (c *Coordinator) replaceStatic(ctx context.Context, g *group, m *member, id string, from Client, r *kmsg.JoinGroupRequest, reply func(kmsg.Response)) {
+	c.failWaiters(m, kerr.FencedInstanceID.Code)
 	leader, before := g.leader, m.protocols
 	if g.leader == m.id {
 		g.leader = id
@@ -196,21 +196,21 @@ func (c *Coordinator) replaceStatic(ctx context.Context, g *group, m *member, id
 	m.id, m.knowsID = id, true
 	m.update(from, r)
 	if g.state != stable || g.selectProtocol() != g.protocol || !sameSubscription(g, before, m) {
-		c.await(ctx, g, m, r, response)
+		c.await(ctx, g, m, r, reply)
 		c.prepareRebalance(g, "static member was replaced")
 		return
 	}
 	// Report the previous leader ID. Seeing its own would make the client compute a new assignment, which a
 	// stable group does not accept.
-	resp := g.joined(r, m)
+	resp := g.joinResponse(r, m)
 	resp.LeaderID = leader
 	generation := g.generation
 	c.save(g, func(code int16) {
 		if code == 0 || g.generation != generation {
-			response(resp)
+			reply(resp)
 			return
 		}
-		response(Rejection(r, code))
+		reply(Rejection(r, code))
 	})
 }
 
@@ -226,10 +226,10 @@ func sameSubscription(g *group, before []kmsg.JoinGroupRequestProtocol, m *membe
 	return slices.Equal(subscription(old), subscription(now))
 }
 
-func (c *Coordinator) sync(r *kmsg.SyncGroupRequest, response func(kmsg.Response)) {
+func (c *Coordinator) sync(r *kmsg.SyncGroupRequest, reply func(kmsg.Response)) {
 	g := c.groups[r.Group]
 	if g == nil {
-		response(Rejection(r, kerr.UnknownMemberID.Code))
+		reply(Rejection(r, kerr.UnknownMemberID.Code))
 		return
 	}
 	defer c.advance(g)
@@ -244,17 +244,17 @@ func (c *Coordinator) sync(r *kmsg.SyncGroupRequest, response func(kmsg.Response
 		code = kerr.RebalanceInProgress.Code
 	case g.state == stable:
 		m.touch()
-		response(g.synced(r, m))
+		reply(g.syncResponse(r, m))
 		return
 	}
 	if code != 0 {
-		response(Rejection(r, code))
+		reply(Rejection(r, code))
 		return
 	}
-	c.respondWaiting(m, kerr.RebalanceInProgress.Code)
+	c.failWaiters(m, kerr.RebalanceInProgress.Code)
 	// Keep only the version, which is all that the response needs. The request may be large, and the waiter
 	// outlives the connection.
-	m.syncWait = &waiter{req: &kmsg.SyncGroupRequest{Version: r.Version}, response: response, stop: func() bool { return true }}
+	m.syncWait = &waiter{req: &kmsg.SyncGroupRequest{Version: r.Version}, reply: reply, stop: func() bool { return true }}
 	if m.id == g.leader && !g.isSaving() {
 		c.assign(g, r)
 	}
@@ -269,14 +269,14 @@ func (c *Coordinator) assign(g *group, r *kmsg.SyncGroupRequest) {
 	for _, a := range r.GroupAssignment {
 		size += len(a.MemberAssignment)
 	}
-	hasRoom := c.admitMemory(g, size)
+	fits := c.admitMemory(g, size)
 	for _, a := range r.GroupAssignment {
 		m := g.member(a.MemberID)
 		if m == nil {
 			continue
 		}
-		if len(a.MemberAssignment) > MaxAssignmentBytes || !hasRoom {
-			c.limiter.Warn("the assignment for a consumer group member is too large", "group", nameOf(g.name), "bytes", len(a.MemberAssignment))
+		if len(a.MemberAssignment) > MaxAssignmentBytes || !fits {
+			c.limiter.Warn("the assignment for a consumer group member is too large", "group", groupName(g.name), "bytes", len(a.MemberAssignment))
 			c.remove(g, g.member(g.leader), kerr.InvalidRequest.Code, "assignment too large")
 			return
 		}
@@ -297,7 +297,7 @@ func (c *Coordinator) assign(g *group, r *kmsg.SyncGroupRequest) {
 		for _, m := range g.members {
 			if w := m.syncWait; w != nil {
 				m.syncWait = nil
-				w.respond(g.synced(w.req.(*kmsg.SyncGroupRequest), m))
+				w.respond(g.syncResponse(w.req.(*kmsg.SyncGroupRequest), m))
 				m.touch()
 			}
 		}
@@ -305,8 +305,8 @@ func (c *Coordinator) assign(g *group, r *kmsg.SyncGroupRequest) {
 	})
 }
 
-// synced builds the SyncGroup response with a member's assignment.
-func (g *group) synced(r *kmsg.SyncGroupRequest, m *member) *kmsg.SyncGroupResponse {
+// syncResponse builds the SyncGroup response with a member's assignment.
+func (g *group) syncResponse(r *kmsg.SyncGroupRequest, m *member) *kmsg.SyncGroupResponse {
 	resp := r.ResponseKind().(*kmsg.SyncGroupResponse)
 	resp.ProtocolType, resp.Protocol, resp.MemberAssignment = new(g.protocolType), new(g.protocol), m.assignment
 	return resp

@@ -198,7 +198,7 @@ func (fullTable) Write(context.Context, int32, time.Duration, []table.Change) er
 }
 
 // While the disk is full, consumers can read records but can't commit.
-func TestFullFlash(t *testing.T) {
+func TestFullDisk(t *testing.T) {
 	run(t, 1, table.Config{}, func(t *testing.T, s *testSite) {
 		c := New(Config{Table: fullTable{s.Gateways[0].Table}, Logger: testLog})
 		ctx, cancel := context.WithCancel(t.Context())

@@ -26,11 +26,11 @@ func offsetKey(group, topic string, partition int32) string {
 }
 
 func parseOffsetKey(key string) (group, topic string, partition int32, ok bool) {
-	rest, isOffset := strings.CutPrefix(key, offsetPrefix)
+	rest, hasPrefix := strings.CutPrefix(key, offsetPrefix)
 	digits, rest, _ := strings.Cut(rest, "/")
 	n, err := strconv.Atoi(digits)
 	validLength := err == nil && 0 <= n && n < len(rest)
-	if !isOffset || !validLength {
+	if !hasPrefix || !validLength {
 		return "", "", 0, false
 	}
 	group, rest = rest[:n], rest[n+1:]
@@ -46,27 +46,27 @@ func parseOffsetKey(key string) (group, topic string, partition int32, ok bool) 
 // is the sequence number of the write, and shows which group committed least recently. A timestamp would not
 // work, because not every gateway knows the time.
 const (
-	ageBytes        = 8
-	offsetHeadBytes = ageBytes + 8 + 4
+	ageBytes          = 8
+	offsetHeaderBytes = ageBytes + 8 + 4
 )
 
 func offsetValue(offset int64, leaderEpoch int32, metadata string) []byte {
-	b := make([]byte, ageBytes, offsetHeadBytes+len(metadata))
+	b := make([]byte, ageBytes, offsetHeaderBytes+len(metadata))
 	b = binary.BigEndian.AppendUint64(b, uint64(offset))
 	b = binary.BigEndian.AppendUint32(b, uint32(leaderEpoch))
 	return append(b, metadata...)
 }
 
 func parseOffsetValue(b []byte) (offset int64, leaderEpoch int32, metadata string) {
-	return int64(binary.BigEndian.Uint64(b[ageBytes:])), int32(binary.BigEndian.Uint32(b[ageBytes+8:])), string(b[offsetHeadBytes:])
+	return int64(binary.BigEndian.Uint64(b[ageBytes:])), int32(binary.BigEndian.Uint32(b[ageBytes+8:])), string(b[offsetHeaderBytes:])
 }
 
-func ageOf(value []byte) uint64       { return binary.BigEndian.Uint64(value) }
+func offsetAge(value []byte) uint64   { return binary.BigEndian.Uint64(value) }
 func setAge(value []byte, age uint64) { binary.BigEndian.PutUint64(value, age) }
 
-func (c *Coordinator) commit(from Client, r *kmsg.OffsetCommitRequest, response func(kmsg.Response)) {
+func (c *Coordinator) commit(from Client, r *kmsg.OffsetCommitRequest, reply func(kmsg.Response)) {
 	if code := c.checkCommit(r); code != 0 {
-		response(Rejection(r, code))
+		reply(Rejection(r, code))
 		return
 	}
 	resp := Rejection(r, 0).(*kmsg.OffsetCommitResponse)
@@ -96,10 +96,10 @@ func (c *Coordinator) commit(from Client, r *kmsg.OffsetCommitRequest, response 
 	}
 	c.enqueue(o, changes, func(code int16) {
 		if code != 0 {
-			response(Rejection(r, code))
+			reply(Rejection(r, code))
 			return
 		}
-		response(resp)
+		reply(resp)
 	})
 }
 
@@ -108,7 +108,7 @@ func (c *Coordinator) commit(from Client, r *kmsg.OffsetCommitRequest, response 
 func (c *Coordinator) checkCommit(r *kmsg.OffsetCommitRequest) int16 {
 	g := c.groups[r.Group]
 	switch {
-	case r.Group == "" || len(nameOf(r.Group)) > MaxNameBytes:
+	case r.Group == "" || len(groupName(r.Group)) > MaxNameBytes:
 		return kerr.InvalidGroupID.Code
 	case g == nil || len(g.members) == 0:
 		if r.Generation >= 0 {
@@ -121,13 +121,13 @@ func (c *Coordinator) checkCommit(r *kmsg.OffsetCommitRequest) int16 {
 
 // fetchAfterCommits responds with a group's offsets once all earlier commits have been written. The size of
 // the response counts toward the queue limit.
-func (c *Coordinator) fetchAfterCommits(from Client, r *kmsg.OffsetFetchRequest, response func(kmsg.Response)) {
-	w := &write{holder: cmp.Or(c.ownerOf(r.Group).Holder, from.Holder), size: writeOverhead, done: func(code int16) {
+func (c *Coordinator) fetchAfterCommits(from Client, r *kmsg.OffsetFetchRequest, reply func(kmsg.Response)) {
+	w := &write{principal: cmp.Or(c.ownerOf(r.Group).Principal, from.Principal), size: writeOverhead, done: func(code int16) {
 		if code != 0 {
-			response(Rejection(r, code))
+			reply(Rejection(r, code))
 			return
 		}
-		response(c.fetch(r))
+		reply(c.fetch(r))
 	}}
 	for _, value := range c.table.Range(groupOffsets(r.Group)) {
 		w.size += len(value)
@@ -148,7 +148,7 @@ func (c *Coordinator) fetch(r *kmsg.OffsetFetchRequest) kmsg.Response {
 			key := offsetKey(r.Group, t.Topic, p)
 			value, committed := c.table.Get(key)
 			if !seen[key] {
-				x.Partitions = append(x.Partitions, fetched(p, value))
+				x.Partitions = append(x.Partitions, offsetFetchEntry(p, value))
 			}
 			if committed {
 				seen[key] = true
@@ -170,12 +170,12 @@ func (c *Coordinator) fetchAll(group string, resp *kmsg.OffsetFetchResponse) {
 			resp.Topics = append(resp.Topics, kmsg.OffsetFetchResponseTopic{Topic: topic})
 		}
 		t := &resp.Topics[len(resp.Topics)-1]
-		t.Partitions = append(t.Partitions, fetched(partition, value))
+		t.Partitions = append(t.Partitions, offsetFetchEntry(partition, value))
 	}
 }
 
-// fetched builds the OffsetFetch entry for a stored offset. The offset is -1 if value is empty.
-func fetched(partition int32, value []byte) kmsg.OffsetFetchResponseTopicPartition {
+// offsetFetchEntry builds the OffsetFetch entry for a stored offset. The offset is -1 if value is empty.
+func offsetFetchEntry(partition int32, value []byte) kmsg.OffsetFetchResponseTopicPartition {
 	p := kmsg.NewOffsetFetchResponseTopicPartition()
 	p.Partition, p.Offset, p.LeaderEpoch, p.Metadata = partition, -1, -1, new(string)
 	if len(value) > 0 {
@@ -191,15 +191,15 @@ func (c *Coordinator) hasOffsets(group string) bool {
 	return false
 }
 
-func (c *Coordinator) deleteOffsets(from Client, r *kmsg.OffsetDeleteRequest, response func(kmsg.Response)) {
+func (c *Coordinator) deleteOffsets(from Client, r *kmsg.OffsetDeleteRequest, reply func(kmsg.Response)) {
 	g := c.groups[r.Group]
 	hasMembers := g != nil && len(g.members) > 0
 	switch {
 	case hasMembers && g.protocolType != consumerProtocol:
-		response(Rejection(r, kerr.NonEmptyGroup.Code))
+		reply(Rejection(r, kerr.NonEmptyGroup.Code))
 		return
 	case !hasMembers && !c.hasOffsets(r.Group):
-		response(Rejection(r, kerr.GroupIDNotFound.Code))
+		reply(Rejection(r, kerr.GroupIDNotFound.Code))
 		return
 	}
 	resp := r.ResponseKind().(*kmsg.OffsetDeleteResponse)
@@ -221,10 +221,10 @@ func (c *Coordinator) deleteOffsets(from Client, r *kmsg.OffsetDeleteRequest, re
 		}
 		resp.Topics = append(resp.Topics, x)
 	}
-	c.enqueue(cmp.Or(c.ownerOf(r.Group), owner{Holder: from.Holder}), changes, func(code int16) {
+	c.enqueue(cmp.Or(c.ownerOf(r.Group), owner{Principal: from.Principal}), changes, func(code int16) {
 		if resp.ErrorCode = code; code != 0 {
 			resp.Topics = nil
 		}
-		response(resp)
+		reply(resp)
 	})
 }

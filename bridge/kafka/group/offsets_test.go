@@ -237,14 +237,14 @@ func TestCommitsShareFlushes(t *testing.T) {
 	})
 }
 
-// confirmation receives the result of appending a record.
-type confirmation chan error
+// ackWaiter receives the result of appending a record.
+type ackWaiter chan error
 
-func (c confirmation) Complete(_ uint64, _ int64, err error) bool { c <- err; return false }
-func (c confirmation) Flush()                                     {}
+func (c ackWaiter) Complete(_ uint64, _ int64, err error) bool { c <- err; return false }
+func (c ackWaiter) Flush()                                     {}
 
 func appendRecord(t *testing.T, records *ingest.Accumulator) {
-	done := make(confirmation, 1)
+	done := make(ackWaiter, 1)
 	r := batch.Record{Timestamp: 1, Value: []byte("value")}
 	if err := records.Append(t.Context(), metadata.PartitionID{Stream: "s"}, &r, done, 0); err != nil {
 		t.Fatal(err)

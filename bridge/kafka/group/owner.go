@@ -14,9 +14,9 @@ import (
 
 // Client is the sender of a request.
 type Client struct {
-	ID     string
-	Host   string // client address, for DescribeGroups
-	Holder quota.Principal
+	ID        string
+	Host      string          // client address, for DescribeGroups
+	Principal quota.Principal `msgpack:"Holder"`
 
 	// Permissions for other users' groups. Neither allows joining one.
 	MaySeeAll, MayChangeAll bool
@@ -24,7 +24,7 @@ type Client struct {
 
 // owner identifies the client that created a group. The zero value means no owner.
 type owner struct {
-	Holder quota.Principal // if it has no user, any client may use the group
+	Principal quota.Principal `msgpack:"Holder"` // if it has no user, any client may use the group
 	// Listed records whether the user was in Config.Users. If not, the user has a certificate or a password
 	// on another gateway, and being absent from Config.Users does not mean that it was removed.
 	Listed bool `msgpack:"IsListed"`
@@ -60,59 +60,59 @@ func (c *Coordinator) ownerOf(name string) owner {
 	return c.storedOwner(name)
 }
 
-// isVacant reports whether the next client to join or commit to a group replaces o as its owner.
-func (c *Coordinator) isVacant(name string, o owner) bool {
+// isClaimable reports whether the next client to join or commit to a group replaces o as its owner.
+func (c *Coordinator) isClaimable(name string, o owner) bool {
 	switch g := c.groups[name]; {
 	case o == owner{}:
 		return true
 	case g != nil && len(g.members)+len(g.pending) > 0:
 		return false
 	}
-	if o.Holder.User == "" || c.users == nil {
-		return o.Holder.User == "" || o.Listed
+	if o.Principal.User == "" || c.users == nil {
+		return o.Principal.User == "" || o.Listed
 	}
-	a := c.users.Account(o.Holder.User)
+	a := c.users.Account(o.Principal.User)
 	if a.Removed {
 		return true
 	}
-	unlisted := o.Listed && a.Password == 0
+	unlisted := o.Listed && a.PasswordID == 0
 	return unlisted && c.users.Problem() == nil
 }
 
 // claim returns who owns a group after the given client has joined or committed to it.
 func (c *Coordinator) claim(from Client, name string) owner {
 	o := c.ownerOf(name)
-	if from.Holder.User != "" && from.Holder.User == o.Holder.User || !c.isVacant(name, o) {
+	if from.Principal.User != "" && from.Principal.User == o.Principal.User || !c.isClaimable(name, o) {
 		return o
 	}
-	if plain := nameOf(name); plain != name && o == (owner{}) {
-		c.report(problem.Problem{Kind: problem.SubscriptionsRejected, User: from.Holder.User, Address: from.Host, Reason: fmt.Sprintf(
+	if plain := groupName(name); plain != name && o == (owner{}) {
+		c.report(problem.Problem{Kind: problem.SubscriptionsRejected, User: from.Principal.User, Address: from.Host, Reason: fmt.Sprintf(
 			"the consumer group %.64q belongs to the user %.64q, so this user got a separate group with that name: give one of them a different group.id",
-			plain, c.ownerOf(plain).Holder.User)})
+			plain, c.ownerOf(plain).Principal.User)})
 	}
-	return owner{Holder: from.Holder, Listed: from.Holder.User != "" && c.users != nil && c.users.Account(from.Holder.User).Password != 0}
+	return owner{Principal: from.Principal, Listed: from.Principal.User != "" && c.users != nil && c.users.Account(from.Principal.User).PasswordID != 0}
 }
 
-// mayUse reports whether a client may make a request for a group. hasRight is true if it may do so for every
+// mayUse reports whether a client may make a request for a group. anyOwner is true if it may do so for every
 // user's groups.
-func (c *Coordinator) mayUse(from Client, name string, hasRight bool) bool {
-	if hasRight {
+func (c *Coordinator) mayUse(from Client, name string, anyOwner bool) bool {
+	if anyOwner {
 		return true
 	}
 	o := c.ownerOf(name)
-	return o.Holder.User == "" || o.Holder.User == from.Holder.User || c.isVacant(name, o)
+	return o.Principal.User == "" || o.Principal.User == from.Principal.User || c.isClaimable(name, o)
 }
 
 // scopeSeparator separates the name from the user in the key of a per-user group.
 const scopeSeparator = "\x00"
 
-// nameOf returns the name that clients use for the group with the given key.
-func nameOf(key string) string {
+// groupName returns the name that clients use for the group with the given key.
+func groupName(key string) string {
 	name, _, _ := strings.Cut(key, scopeSeparator)
 	return name
 }
 
-// keyOf returns the key of the group that a client means by name. That is usually the name itself. hasRight
+// groupKey returns the key of the group that a client means by name. That is usually the name itself. anyOwner
 // is as in mayUse.
 //
 // If the name belongs to a user who can't read everything that the client can, the client gets a separate
@@ -120,36 +120,36 @@ func nameOf(key string) string {
 // group names of the site's applications before they first start. All other users are still rejected. They
 // are probably consumers that are meant to share the work, and in separate groups each of them would process
 // every record.
-func (c *Coordinator) keyOf(from Client, name string, hasRight bool) string {
+func (c *Coordinator) groupKey(from Client, name string, anyOwner bool) string {
 	if strings.Contains(name, scopeSeparator) {
 		return "" // matches no group, and is invalid for a new one
 	}
-	separate := name + scopeSeparator + from.Holder.User
+	separate := name + scopeSeparator + from.Principal.User
 	if c.groups[separate] != nil || c.storedOwner(separate) != (owner{}) {
 		return separate
 	}
-	if !c.mayUse(from, name, hasRight) && c.mayReadMore(from.Holder.User, c.ownerOf(name).Holder.User) {
+	if !c.mayUse(from, name, anyOwner) && c.mayReadMore(from.Principal.User, c.ownerOf(name).Principal.User) {
 		return separate
 	}
 	return name
 }
 
 // authorize is like mayUse, but also reports a rejection to the operator.
-func (c *Coordinator) authorize(from Client, name string, hasRight bool) bool {
-	if c.mayUse(from, name, hasRight) {
+func (c *Coordinator) authorize(from Client, name string, anyOwner bool) bool {
+	if c.mayUse(from, name, anyOwner) {
 		return true
 	}
-	c.report(problem.Problem{Kind: problem.SubscriptionsRejected, User: from.Holder.User, Address: from.Host, Reason: fmt.Sprintf(
-		"the consumer group %.64q belongs to the user %.64q: use another group.id, or delete the group as that user", nameOf(name), c.ownerOf(name).Holder.User)})
+	c.report(problem.Problem{Kind: problem.SubscriptionsRejected, User: from.Principal.User, Address: from.Host, Reason: fmt.Sprintf(
+		"the consumer group %.64q belongs to the user %.64q: use another group.id, or delete the group as that user", groupName(name), c.ownerOf(name).Principal.User)})
 	return false
 }
 
 // authorizeRequest authorizes a request that names a single group, and replaces the name in the request with
 // the group's key. For requests that name several groups, the handlers do this for each one.
 func (c *Coordinator) authorizeRequest(from Client, req kmsg.Request) bool {
-	authorize := func(name *string, hasRight bool) bool {
-		*name = c.keyOf(from, *name, hasRight)
-		return c.authorize(from, *name, hasRight)
+	authorize := func(name *string, anyOwner bool) bool {
+		*name = c.groupKey(from, *name, anyOwner)
+		return c.authorize(from, *name, anyOwner)
 	}
 	switch r := req.(type) {
 	case *kmsg.JoinGroupRequest:

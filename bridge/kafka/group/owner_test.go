@@ -23,13 +23,13 @@ func (u *testUsers) Account(user string) auth.Account {
 	if a, ok := u.accounts.Load(user); ok {
 		return a.(auth.Account)
 	}
-	return auth.Account{Password: 1}
+	return auth.Account{PasswordID: 1}
 }
 
 // as returns a consumer for the given user. Its session never expires during a test.
 func as(t *testing.T, c *Coordinator, user, group string) *consumer {
 	m := newConsumer(t, c, group)
-	m.from.Holder, m.session, m.generation = quota.Principal{User: user}, MaxSessionTimeout, -1
+	m.from.Principal, m.session, m.generation = quota.Principal{User: user}, MaxSessionTimeout, -1
 	return m
 }
 
@@ -83,7 +83,7 @@ func wantNoAccess(t *testing.T, owner *consumer, when string) {
 	t.Helper()
 	for _, h := range []quota.Principal{{User: "eve"}, {Address: "10.0.0.1"}} {
 		eve := *owner
-		eve.from.Holder = h
+		eve.from.Principal = h
 		_, fetchCode := eve.fetch()
 		codes := map[kmsg.Key]int16{
 			kmsg.JoinGroup: eve.join(), kmsg.SyncGroup: eve.sync(), kmsg.Heartbeat: eve.heartbeat(), kmsg.LeaveGroup: eve.leave(),
@@ -144,7 +144,7 @@ func TestNameTakenBeforeFirstUse(t *testing.T) {
 				camera.wantOffset(1)
 				for _, user := range []*consumer{camera, m} {
 					if all := user.call(&kmsg.ListGroupsRequest{}).(*kmsg.ListGroupsResponse).Groups; len(all) != 1 || all[0].Group != longest {
-						t.Errorf("%v lists %+v, want one group with the plain name", user.from.Holder, all)
+						t.Errorf("%v lists %+v, want one group with the plain name", user.from.Principal, all)
 					}
 				}
 				if g := m.call(&kmsg.DescribeGroupsRequest{Groups: []string{longest}}).(*kmsg.DescribeGroupsResponse).Groups[0]; g.Group != longest || len(g.Members) != 1 {
@@ -176,7 +176,7 @@ func TestOwnerChanges(t *testing.T) {
 			return m.store(1)
 		},
 		"no user": func(_ *testSite, m *consumer) int16 {
-			m.from.Holder = quota.Principal{Address: "10.0.0.2"}
+			m.from.Principal = quota.Principal{Address: "10.0.0.2"}
 			return m.store(1)
 		},
 		"set by an operator": func(_ *testSite, m *consumer) int16 {
@@ -268,12 +268,12 @@ func TestGreedyUser(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			run(t, 1, table.Config{MaxBytes: 128 << 10}, func(t *testing.T, s *testSite) { besideGreedyUser(t, s.coordinator(), take) })
+			run(t, 1, table.Config{MaxBytes: 128 << 10}, func(t *testing.T, s *testSite) { runWithGreedyUser(t, s.coordinator(), take) })
 		})
 	}
 }
 
-func besideGreedyUser(t *testing.T, c *Coordinator, take func(*testing.T, *Coordinator)) {
+func runWithGreedyUser(t *testing.T, c *Coordinator, take func(*testing.T, *Coordinator)) {
 	var others []*consumer
 	for i := range 50 {
 		if i == 25 {

@@ -54,7 +54,7 @@ func rejectFetch(req *kmsg.OffsetFetchRequest, resp *kmsg.OffsetFetchResponse, c
 	for _, t := range req.Topics {
 		x := kmsg.OffsetFetchResponseTopic{Topic: t.Topic}
 		for _, p := range t.Partitions {
-			y := fetched(p, nil)
+			y := offsetFetchEntry(p, nil)
 			y.ErrorCode = code
 			x.Partitions = append(x.Partitions, y)
 		}

@@ -25,17 +25,17 @@ import (
 // write is a set of table changes queued for the writer. A write without changes is a barrier that waits for
 // its principal's earlier writes.
 type write struct {
-	holder  quota.Principal // the group's owner, which keeps a group's writes in order
-	size    int             // memory use in bytes
-	changes []table.Change
-	done    func(code int16) // called with mu held
-	err     error            // set by the writer
+	principal quota.Principal // the group's owner, which keeps a group's writes in order
+	size      int             // memory use in bytes
+	changes   []table.Change
+	done      func(code int16) // called with mu held
+	err       error            // set by the writer
 }
 
 // enqueue queues changes on behalf of o, and calls done once they have been acknowledged or have failed. c.mu
 // must be held.
 func (c *Coordinator) enqueue(o owner, changes []table.Change, done func(code int16)) {
-	c.enqueueWrite(&write{holder: o.Holder, size: writeOverhead + changesSize(changes), changes: changes, done: done})
+	c.enqueueWrite(&write{principal: o.Principal, size: writeOverhead + changesSize(changes), changes: changes, done: done})
 }
 
 // enqueueWrite adds a write to the queue. If the queue is full, the newest writes of the principal that uses
@@ -53,9 +53,9 @@ func (c *Coordinator) enqueueWrite(w *write) {
 	if used > maxQueueBytes {
 		var claims []quota.Claim
 		for i, x := range c.writes {
-			claims = append(claims, quota.Claim{Principal: x.holder, Size: int64(x.size), Rank: int64(i), Evict: func() { rejected = append(rejected, x) }})
+			claims = append(claims, quota.Claim{Principal: x.principal, Size: int64(x.size), Rank: int64(i), Evict: func() { rejected = append(rejected, x) }})
 		}
-		if !c.limits.queue.Admit(quota.Claim{Principal: w.holder, Size: int64(w.size), Rank: math.MaxInt64}, slices.Values(claims)) {
+		if !c.limits.queue.Admit(quota.Claim{Principal: w.principal, Size: int64(w.size), Rank: math.MaxInt64}, slices.Values(claims)) {
 			rejected = append(rejected, w)
 		}
 	}
@@ -86,8 +86,8 @@ func (c *Coordinator) writeAll(ctx context.Context) {
 func (c *Coordinator) takeWrites() []*write {
 	before, sums := make(map[*write]int, len(c.writes)), map[quota.Principal]int{}
 	for _, w := range c.writes {
-		before[w] = sums[w.holder]
-		sums[w.holder] += w.size
+		before[w] = sums[w.principal]
+		sums[w.principal] += w.size
 	}
 	writes := slices.SortedStableFunc(slices.Values(c.writes), func(a, b *write) int { return cmp.Compare(before[a], before[b]) })
 	n := min(1, len(writes))
@@ -144,26 +144,26 @@ func (c *Coordinator) store(ctx context.Context, epoch int32, age uint64, writes
 		c.mu.Unlock()
 		err = c.table.Write(ctx, epoch, WriteDelay, changes)
 	}
-	byHolder := map[quota.Principal][]*write{}
+	byPrincipal := map[quota.Principal][]*write{}
 	for _, w := range writes {
 		w.err = err
-		byHolder[w.holder] = append(byHolder[w.holder], w)
+		byPrincipal[w.principal] = append(byPrincipal[w.principal], w)
 	}
 	if !errors.Is(err, table.ErrFull) {
 		return
 	}
-	for holder, own := range byHolder {
-		err := c.storeInFullTable(ctx, epoch, holder, c.merge(age, own))
+	for principal, own := range byPrincipal {
+		err := c.storeInFullTable(ctx, epoch, principal, c.merge(age, own))
 		for _, w := range own {
 			w.err = err
 		}
 	}
 }
 
-func (c *Coordinator) storeInFullTable(ctx context.Context, epoch int32, holder quota.Principal, changes []table.Change) error {
+func (c *Coordinator) storeInFullTable(ctx context.Context, epoch int32, principal quota.Principal, changes []table.Change) error {
 	for len(changes) > 0 {
 		err := c.table.Write(ctx, epoch, 0, changes)
-		if !errors.Is(err, table.ErrFull) || !c.makeRoom(ctx, epoch, holder, changes) {
+		if !errors.Is(err, table.ErrFull) || !c.evictGroups(ctx, epoch, principal, changes) {
 			return err
 		}
 	}
@@ -198,7 +198,7 @@ func (c *Coordinator) merge(age uint64, writes []*write) (changes []table.Change
 	}
 	stays := map[string]bool{} // by group, whether a row other than the owner is being written
 	for key, value := range last {
-		name := groupOf(key)
+		name := groupForKey(key)
 		stays[name] = stays[name] || len(value) > 0 && key != ownerPrefix+name
 	}
 	for name, written := range stays {
@@ -216,8 +216,8 @@ func (c *Coordinator) merge(age uint64, writes []*write) (changes []table.Change
 	return changes
 }
 
-// groupOf returns the group that a table key belongs to.
-func groupOf(key string) string {
+// groupForKey returns the group that a table key belongs to.
+func groupForKey(key string) string {
 	if name, _, _, ok := parseOffsetKey(key); ok {
 		return name
 	}
@@ -249,7 +249,7 @@ func (c *Coordinator) isStored(age uint64, key string, value []byte) bool {
 		return false
 	}
 	setAge(value, age)
-	return ok && bytes.Equal(old[ageBytes:], value[ageBytes:]) && age-ageOf(old) < refreshAfter
+	return ok && bytes.Equal(old[ageBytes:], value[ageBytes:]) && age-offsetAge(old) < refreshAfter
 }
 
 // storedGroup is the msgpack encoding of a stable group in the table.
@@ -292,7 +292,7 @@ func (c *Coordinator) save(g *group, done func(code int16)) {
 		x.Value = value
 	} else {
 		c.limiter.Warn("consumer group is too large for the table: its members will rebalance if another gateway becomes the coordinator",
-			"group", nameOf(g.name), "members", len(g.members), "bytes", len(value), "error", err)
+			"group", groupName(g.name), "members", len(g.members), "bytes", len(value), "error", err)
 	}
 	g.stored = true
 	c.enqueue(g.owner, []table.Change{x, g.owner.change(g.name)}, func(code int16) {
@@ -316,7 +316,7 @@ func (c *Coordinator) forget(g *group) {
 func (c *Coordinator) load(epoch int32) {
 	groups, age := map[string]*group{}, uint64(0)
 	for _, value := range c.table.Range(offsetPrefix) {
-		age = max(age, ageOf(value))
+		age = max(age, offsetAge(value))
 	}
 	for key, value := range c.table.Range(groupPrefix) {
 		var s storedGroup

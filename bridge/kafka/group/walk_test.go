@@ -15,9 +15,9 @@ import (
 	"cistern/segstore/table"
 )
 
-// TestWalk has the consumers of a group join, commit, leave and crash at random, while gateways stop, lose
+// TestRandomWalk has the consumers of a group join, commit, leave and crash at random, while gateways stop, lose
 // power and take over from each other. It checks the guarantees that consumers rely on (see model).
-func TestWalk(t *testing.T) {
+func TestRandomWalk(t *testing.T) {
 	for seed := range uint64(8) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			run(t, 3, table.Config{}, func(t *testing.T, s *testSite) { walk(t, s, rand.New(rand.NewPCG(seed, 1))) })

@@ -14,7 +14,7 @@ import (
 	"cistern/segstore/replica"
 )
 
-// While a gateway refuses connections, the backoff between dials grows to maxDialWait, and every batch fails.
+// While a gateway refuses connections, the backoff between dials grows to maxDialBackoff, and every batch fails.
 func TestDialBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var dials []time.Time
@@ -34,21 +34,21 @@ func TestDialBackoff(t *testing.T) {
 		if n := len(dials); n < 60 || n > 127 || resets != n {
 			t.Errorf("got %d dials in a minute and %d calls of OnReset, want the same number, 60 to 127", n, resets)
 		}
-		if d := dials[1].Sub(dials[0]); d < minDialWait/2 || d > minDialWait {
-			t.Errorf("backoff before the second dial: got %v, want %v to %v", d, minDialWait/2, minDialWait)
+		if d := dials[1].Sub(dials[0]); d < minDialBackoff/2 || d > minDialBackoff {
+			t.Errorf("backoff before the second dial: got %v, want %v to %v", d, minDialBackoff/2, minDialBackoff)
 		}
 	})
 }
 
 // A batch that had to wait a long time for a connection is rejected. The next batch uses that connection.
-func TestLateDial(t *testing.T) {
+func TestSlowDial(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		to, _ := start(t, &Server{Service: &service{produce: confirm}, Logger: quiet}, 1)
+		to, _ := start(t, &Server{Service: &service{produce: ackAll}, Logger: quiet}, 1)
 		p := startPeers(t, Config{Dial: func(ctx context.Context, addr, protocol string) (net.Conn, error) {
-			time.Sleep(dialLate + time.Second)
+			time.Sleep(slowDial + time.Second)
 			return dialPlain(ctx, addr, protocol)
 		}})
-		for n, want := range []error{errDialLate, nil} {
+		for n, want := range []error{errSlowDial, nil} {
 			if a := produceOne(t, p, to, n); !errors.Is(a.Err, want) {
 				t.Errorf("batch %d: got %v, want %v", n, a.Err, want)
 			}
@@ -56,11 +56,11 @@ func TestLateDial(t *testing.T) {
 	})
 }
 
-// The Produce connection is closed after idleAfter without a batch, and OnReset is not called. The next batch
+// The Produce connection is closed after idleTimeout without a batch, and OnReset is not called. The next batch
 // opens a new connection.
 func TestIdleConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		to, _ := start(t, &Server{Service: &service{produce: confirm}}, 1)
+		to, _ := start(t, &Server{Service: &service{produce: ackAll}}, 1)
 		var conns []net.Conn
 		p := startPeers(t, Config{
 			Dial: func(ctx context.Context, addr, protocol string) (net.Conn, error) {
@@ -74,7 +74,7 @@ func TestIdleConnection(t *testing.T) {
 			if a := produceOne(t, p, to, i); a.Err != nil {
 				t.Fatal(a.Err)
 			}
-			time.Sleep([]time.Duration{idleAfter / 2, 2 * idleAfter, 0}[i])
+			time.Sleep([]time.Duration{idleTimeout / 2, 2 * idleTimeout, 0}[i])
 		}
 		if len(conns) != 2 {
 			t.Errorf("got %d connections, want one for the first two batches and one for the third", len(conns))

@@ -65,6 +65,6 @@
 //
 // Although all remote reads use the same request, [replica.Peers] has three methods for them, because their
 // rules differ. A follower's [Peers.Fetch] acknowledges records and is fenced by epochs. [Peers.Read] stops
-// at the high watermark and repairs gaps. [Peers.Recall] must do neither. A single method would need the
+// at the high watermark and repairs gaps. [Peers.RepairFetch] must do neither. A single method would need the
 // fields of all three, plus a mode.
 package peer

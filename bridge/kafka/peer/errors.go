@@ -9,9 +9,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-// errorOf converts the error code in a response to an error, using the leader's message if it sent one. An
+// decodeError converts the error code in a response to an error, using the leader's message if it sent one. An
 // unknown code becomes ErrUnreachable, because the batch may or may not have been stored.
-func errorOf(code int16, gateway string, text *string) error {
+func decodeError(code int16, gateway string, text *string) error {
 	if code == 0 {
 		return nil
 	}
@@ -37,8 +37,8 @@ func (r *rejection) Error() string { return fmt.Sprintf("gateway %s: %s", r.gate
 
 func (r *rejection) Unwrap() error { return r.cause }
 
-// textOf returns the message of err, truncated to maxErrorText bytes.
-func textOf(err error) *string {
+// errorText returns the message of err, truncated to maxErrorText bytes.
+func errorText(err error) *string {
 	text := err.Error()
 	return new(text[:min(len(text), maxErrorText)])
 }

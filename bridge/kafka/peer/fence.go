@@ -32,23 +32,23 @@ func (fe *fence) run(c *kafka.ServerConn, f func()) bool {
 	case name == "" || last == c: // name is "" in tests that have no site port
 	case last == nil || last.Number() < c.Number():
 		if last != nil {
-			last.End()
+			last.Close()
 		}
 		fe.remember(name, c)
 	default:
-		c.End()
+		c.Close()
 		return false
 	}
 	f()
 	return true
 }
 
-// end closes the connection that a gateway most recently produced on.
-func (fe *fence) end(name string) {
+// closeConn closes the connection that a gateway most recently produced on.
+func (fe *fence) closeConn(name string) {
 	fe.mu.Lock()
 	defer fe.mu.Unlock()
 	if last := fe.newest[name]; last != nil {
-		last.End()
+		last.Close()
 	}
 }
 

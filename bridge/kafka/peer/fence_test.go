@@ -22,7 +22,7 @@ func TestLateProduce(t *testing.T) {
 			mu.Lock()
 			got = append(got, number(batches[0]))
 			mu.Unlock()
-			confirm(batches)
+			ackAll(batches)
 		}})
 		unused, older, newest := produceTo(t, local, remote), produceTo(t, local, remote), produceTo(t, local, remote)
 		if err := older(1); err != nil {
@@ -48,9 +48,9 @@ func TestLateProduce(t *testing.T) {
 }
 
 // Batches that were in transit when their gateway was declared dead are rejected.
-func TestProduceOfDeadGateway(t *testing.T) {
+func TestProduceFromDeadGateway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &Server{Service: &service{produce: confirm}, Logger: quiet}
+		s := &Server{Service: &service{produce: ackAll}, Logger: quiet}
 		local, remote := serveTLS(t, s)
 		old := produceTo(t, local, remote)
 		if err := old(1); err != nil {

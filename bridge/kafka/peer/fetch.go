@@ -43,20 +43,20 @@ func (p *Peers) Fetch(ctx context.Context, to metadata.Member, r *replica.FetchR
 	return decodeFetchResponse(resp, to.Name), nil
 }
 
-// Recall fetches records that were lost on the local disk from another replica. It returns the same errors as
+// RepairFetch fetches records that were lost on the local disk from another replica. It returns the same errors as
 // [Peers.Fetch]. If the response omits the partition, the result's Err is set to an error that does not mean
 // lost records, because the other gateway may still have them.
-func (p *Peers) Recall(ctx context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallResponse, error) {
-	read := &replica.ReadRequest{Node: consumer, Session: replica.NoFetchSession, MaxBytes: r.MaxBytes,
-		Partitions: []replica.ReadFrom{{Partition: r.Partition, Offset: r.Offset, MaxBytes: r.MaxBytes}}}
+func (p *Peers) RepairFetch(ctx context.Context, to metadata.Member, r *replica.RepairFetchRequest) (*replica.RepairFetchResponse, error) {
+	read := &replica.ReadRequest{Node: consumerReplicaID, Session: replica.NoFetchSession, MaxBytes: r.MaxBytes,
+		Partitions: []replica.ReadPartition{{Partition: r.Partition, Offset: r.Offset, MaxBytes: r.MaxBytes}}}
 	resp, err := p.fetch(ctx, to, followerPool, encodeReadRequest(read, readUncommitted))
 	if err != nil {
 		return nil, err
 	}
 	if x := decodeReadResponse(resp, to.Name).Partitions; len(x) == 1 && x[0].Partition == r.Partition {
-		return &replica.RecallResponse{Err: x[0].Err, Records: x[0].Records, Resume: x[0].Resume, End: x[0].End}, nil
+		return &replica.RepairFetchResponse{Err: x[0].Err, Records: x[0].Records, Resume: x[0].Resume, End: x[0].End}, nil
 	}
-	return &replica.RecallResponse{Err: fmt.Errorf("gateway %s sent no response for %s", to.Name, r.Partition)}, nil
+	return &replica.RepairFetchResponse{Err: fmt.Errorf("gateway %s sent no response for %s", to.Name, r.Partition)}, nil
 }
 
 // Read fetches committed records for subscribers on this gateway. It returns the same errors as
@@ -111,14 +111,14 @@ func (p *fetchPool) fetch(ctx context.Context, req *kmsg.FetchRequest) (*kmsg.Fe
 		return nil, err
 	}
 	wait := time.Duration(req.MaxWaitMillis) * time.Millisecond
-	limited, cancelLimited := context.WithTimeoutCause(ctx, wait+transferTime(int(req.MaxBytes)+metadata.MaxLargeBatchBytes), kafka.ErrTimeout)
+	limited, cancelLimited := context.WithTimeoutCause(ctx, wait+transferTimeout(int(req.MaxBytes)+metadata.MaxLargeBatchBytes), kafka.ErrTimeout)
 	defer cancelLimited()
 	resp, err := conn.Do(limited, req)
 	if err != nil {
 		conn.Close()
 		<-conn.Done()
 		if ctx.Err() == nil && p.remote.ctx.Err() == nil {
-			err = p.lost(limited, err)
+			err = p.connLost(limited, err)
 		}
 		return nil, err
 	}
@@ -129,9 +129,9 @@ func (p *fetchPool) fetch(ctx context.Context, req *kmsg.FetchRequest) (*kmsg.Fe
 	return response, nil
 }
 
-// lost logs and reports a lost connection and returns err. If the request's context expired instead, it
+// connLost logs and reports a lost connection and returns err. If the request's context expired instead, it
 // returns the cause of that.
-func (p *fetchPool) lost(limited context.Context, err error) error {
+func (p *fetchPool) connLost(limited context.Context, err error) error {
 	if limited.Err() != nil {
 		return context.Cause(limited)
 	}
@@ -141,7 +141,7 @@ func (p *fetchPool) lost(limited context.Context, err error) error {
 }
 
 func (p *fetchPool) dial(ctx context.Context) (*kafka.Conn, error) {
-	return p.remote.dial(ctx, MaxFetchWait+transferTime(MaxFetchBytes+metadata.MaxLargeBatchBytes))
+	return p.remote.dial(ctx, MaxFetchWait+transferTimeout(MaxFetchBytes+metadata.MaxLargeBatchBytes))
 }
 
 // acquire reserves the first free connection and returns its index, so that the others are dialed only when

@@ -56,7 +56,7 @@ func TestLongPoll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		waiting, ended := make(chan struct{}), make(chan struct{})
 		local, remote := startTLS(t, &service{
-			produce: confirm,
+			produce: ackAll,
 			fetch: func(ctx context.Context, r *replica.FetchRequest) *replica.FetchResponse {
 				if r.MaxBytes == 1 {
 					return &replica.FetchResponse{}

@@ -19,7 +19,7 @@ const (
 	resumeTag      = 0x6374 // if the replica is missing the requested records, the next offset that it has
 	subscribersTag = 0x6375 // 1 if subscribers are reading the follower's log
 	producersTag   = 0x6376 // raw bytes; see replica.FetchedPartition.Producers
-	endOffsetTag   = 0x6377 // see replica.RecallResponse.End
+	endOffsetTag   = 0x6377 // see replica.RepairFetchResponse.End
 	endEpochTag    = 0x6378
 )
 
@@ -30,16 +30,16 @@ func setOffset(tags *kmsg.Tags, tag uint32, offset int64) {
 	}
 }
 
-// offsetOf returns the value of a numeric tagged field, or 0 if it is missing.
-func offsetOf(tags *kmsg.Tags, tag uint32) int64 {
-	if b := bytesOf(tags, tag); len(b) == 8 {
+// getOffset returns the value of a numeric tagged field, or 0 if it is missing.
+func getOffset(tags *kmsg.Tags, tag uint32) int64 {
+	if b := getBytes(tags, tag); len(b) == 8 {
 		return int64(binary.BigEndian.Uint64(b))
 	}
 	return 0
 }
 
-// bytesOf returns the content of a tagged field, or nil if it is missing.
-func bytesOf(tags *kmsg.Tags, tag uint32) (b []byte) {
+// getBytes returns the content of a tagged field, or nil if it is missing.
+func getBytes(tags *kmsg.Tags, tag uint32) (b []byte) {
 	tags.Each(func(key uint32, value []byte) {
 		if key == tag {
 			b = value
@@ -57,8 +57,8 @@ func newFetch(node metadata.NodeID, s replica.FetchSession, wait time.Duration, 
 	return req
 }
 
-// headOf is the inverse of newFetch. It clamps the values to the limits.
-func headOf(req *kmsg.FetchRequest) (metadata.NodeID, replica.FetchSession, time.Duration, int) {
+// fetchParams is the inverse of newFetch. It clamps the values to the limits.
+func fetchParams(req *kmsg.FetchRequest) (metadata.NodeID, replica.FetchSession, time.Duration, int) {
 	return metadata.NodeID(req.ReplicaState.ID), replica.FetchSession{ID: req.SessionID, Epoch: req.SessionEpoch},
 		max(0, min(time.Duration(req.MaxWaitMillis)*time.Millisecond, MaxFetchWait)), int(max(0, min(req.MaxBytes, MaxFetchBytes)))
 }
@@ -90,8 +90,8 @@ func addToRequest(req *kmsg.FetchRequest, stream string, p kmsg.FetchRequestTopi
 	t.Partitions = append(t.Partitions, p)
 }
 
-// addToRespond is like addToRequest but for a response.
-func addToRespond(resp *kmsg.FetchResponse, stream string, p kmsg.FetchResponseTopicPartition) {
+// addToResponse is like addToRequest but for a response.
+func addToResponse(resp *kmsg.FetchResponse, stream string, p kmsg.FetchResponseTopicPartition) {
 	if n := len(resp.Topics); n == 0 || resp.Topics[n-1].Topic != stream {
 		resp.Topics = append(resp.Topics, kmsg.FetchResponseTopic{Topic: stream})
 	}
@@ -114,8 +114,8 @@ func requestPartitions(req *kmsg.FetchRequest) iter.Seq2[metadata.PartitionID, *
 	}
 }
 
-// respondPartitions iterates over the partitions of a Fetch response.
-func respondPartitions(resp *kmsg.FetchResponse) iter.Seq2[metadata.PartitionID, *kmsg.FetchResponseTopicPartition] {
+// responsePartitions iterates over the partitions of a Fetch response.
+func responsePartitions(resp *kmsg.FetchResponse) iter.Seq2[metadata.PartitionID, *kmsg.FetchResponseTopicPartition] {
 	return func(yield func(metadata.PartitionID, *kmsg.FetchResponseTopicPartition) bool) {
 		for i := range resp.Topics {
 			t := &resp.Topics[i]
@@ -131,7 +131,7 @@ func respondPartitions(resp *kmsg.FetchResponse) iter.Seq2[metadata.PartitionID,
 
 func decodeFetchRequest(req *kmsg.FetchRequest) *replica.FetchRequest {
 	r := &replica.FetchRequest{Incarnation: uint64(req.ReplicaState.Epoch)}
-	r.Node, r.Session, r.MaxWait, r.MaxBytes = headOf(req)
+	r.Node, r.Session, r.MaxWait, r.MaxBytes = fetchParams(req)
 	for id, p := range requestPartitions(req) {
 		r.Partitions = append(r.Partitions, replica.FetchPartition{
 			Partition:   id,
@@ -140,9 +140,9 @@ func decodeFetchRequest(req *kmsg.FetchRequest) *replica.FetchRequest {
 			LastEpoch:   p.LastFetchedEpoch,
 
 			HighWatermark: p.HighWatermark,
-			Released:      offsetOf(&p.UnknownTags, drainedTag),
+			Released:      getOffset(&p.UnknownTags, drainedTag),
 
-			HasSubscribers: offsetOf(&p.UnknownTags, subscribersTag) > 0,
+			HasSubscribers: getOffset(&p.UnknownTags, subscribersTag) > 0,
 		})
 	}
 	return r
@@ -156,7 +156,7 @@ func encodeFetchResponse(a *replica.FetchResponse) *kmsg.FetchResponse {
 	resp.SessionID = a.SessionID
 	for i := range a.Partitions {
 		f := &a.Partitions[i]
-		addToRespond(resp, f.Partition.Stream, encodeFetchedPartition(f))
+		addToResponse(resp, f.Partition.Stream, encodeFetchedPartition(f))
 	}
 	return resp
 }
@@ -183,16 +183,16 @@ func encodeFetchedPartition(f *replica.FetchedPartition) kmsg.FetchResponseTopic
 // follower.
 func decodeFetchResponse(resp *kmsg.FetchResponse, gateway string) *replica.FetchResponse {
 	a := &replica.FetchResponse{SessionID: resp.SessionID}
-	for id, p := range respondPartitions(resp) {
+	for id, p := range responsePartitions(resp) {
 		f := replica.FetchedPartition{
 			Partition:     id,
-			Err:           errorOf(p.ErrorCode, gateway, nil),
+			Err:           decodeError(p.ErrorCode, gateway, nil),
 			LeaderEpoch:   p.CurrentLeader.LeaderEpoch,
 			HighWatermark: p.HighWatermark,
 			LogStart:      p.LogStartOffset,
-			Released:      offsetOf(&p.UnknownTags, drainedTag),
+			Released:      getOffset(&p.UnknownTags, drainedTag),
 			Records:       p.RecordBatches,
-			Producers:     bytesOf(&p.UnknownTags, producersTag),
+			Producers:     getBytes(&p.UnknownTags, producersTag),
 		}
 		if d := p.DivergingEpoch; d.Epoch != -1 || d.EndOffset != -1 { // both are -1 if the field is missing
 			f.Diverging = &replica.Divergence{Epoch: d.Epoch, EndOffset: d.EndOffset}

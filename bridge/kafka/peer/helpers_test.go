@@ -22,7 +22,7 @@ var quiet = slog.New(slog.DiscardHandler)
 type service struct {
 	produce func([]*replica.Append)
 	fetch   func(context.Context, *replica.FetchRequest) *replica.FetchResponse
-	recall  func(*replica.RecallRequest) *replica.RecallResponse
+	repair  func(*replica.RepairFetchRequest) *replica.RepairFetchResponse
 	read    func(context.Context, *replica.ReadRequest) *replica.ReadResponse
 }
 
@@ -31,13 +31,15 @@ func (s *service) Fetch(ctx context.Context, r *replica.FetchRequest) *replica.F
 	return s.fetch(ctx, r)
 }
 
-func (s *service) Recall(r *replica.RecallRequest) *replica.RecallResponse { return s.recall(r) }
+func (s *service) RepairFetch(r *replica.RepairFetchRequest) *replica.RepairFetchResponse {
+	return s.repair(r)
+}
 func (s *service) Read(ctx context.Context, r *replica.ReadRequest) *replica.ReadResponse {
 	return s.read(ctx, r)
 }
 
-// confirm acknowledges every batch immediately, using the number in the batch as its offset.
-func confirm(batches []*replica.Append) {
+// ackAll acknowledges every batch immediately, using the number in the batch as its offset.
+func ackAll(batches []*replica.Append) {
 	for _, a := range batches {
 		finish(a, int64(number(a)), nil)
 	}
@@ -170,20 +172,20 @@ func startPeers(t testing.TB, cfg Config) *Peers {
 	return p
 }
 
-// responses collects completed batches. It fails the test if one completes twice.
-type responses struct {
+// collector collects completed batches. It fails the test if one completes twice.
+type collector struct {
 	t     testing.TB
 	mu    sync.Mutex
 	count map[*replica.Append]int
 	all   chan *replica.Append
 }
 
-func newResponses(t testing.TB) *responses {
-	return &responses{t: t, count: map[*replica.Append]int{}, all: make(chan *replica.Append, 100_000)}
+func newCollector(t testing.TB) *collector {
+	return &collector{t: t, count: map[*replica.Append]int{}, all: make(chan *replica.Append, 100_000)}
 }
 
 // batch returns a batch that contains n and is collected when it completes.
-func (as *responses) batch(stream string, partition int32, acks metadata.Acks, n int) *replica.Append {
+func (as *collector) batch(stream string, partition int32, acks metadata.Acks, n int) *replica.Append {
 	return &replica.Append{
 		Partition: metadata.PartitionID{Stream: stream, Partition: partition},
 		Batch:     fmt.Appendf(nil, "%d ", n),
@@ -202,13 +204,13 @@ func (as *responses) batch(stream string, partition int32, acks metadata.Acks, n
 
 // produceOne sends a batch that contains n, and returns it once it has completed.
 func produceOne(t testing.TB, p *Peers, to metadata.Member, n int) *replica.Append {
-	o := &responses{t: t, count: map[*replica.Append]int{}, all: make(chan *replica.Append, 2)}
+	o := &collector{t: t, count: map[*replica.Append]int{}, all: make(chan *replica.Append, 2)}
 	p.Produce(to, []*replica.Append{o.batch("s", 0, metadata.AcksAll, n)})
 	return <-o.all
 }
 
 // next waits for n batches to complete.
-func (as *responses) next(n int) (got []*replica.Append) {
+func (as *collector) next(n int) (got []*replica.Append) {
 	for range n {
 		got = append(got, <-as.all)
 	}

@@ -8,9 +8,9 @@ import (
 
 // Limits on connections between gateways. The receiver's limits are higher than what a sender uses.
 const (
-	DialTimeout = 5 * time.Second       // covers TCP, TLS and ApiVersions
-	minDialWait = 50 * time.Millisecond // backoff after a failed dial; see retry.Backoff
-	maxDialWait = time.Second
+	DialTimeout    = 5 * time.Second       // covers TCP, TLS and ApiVersions
+	minDialBackoff = 50 * time.Millisecond // backoff after a failed dial; see retry.Backoff
+	maxDialBackoff = time.Second
 
 	// ProduceRequestBytes is the maximum total size of the batches in one request. A larger batch is sent in
 	// a request of its own.
@@ -34,7 +34,7 @@ const (
 	resultWait = 20 * time.Millisecond
 	// ProduceWait is the maximum time between a batch's arrival and its result.
 	ProduceWait = 10 * time.Second
-	idleAfter   = time.Minute // the Produce connection is closed after this long without a request
+	idleTimeout = time.Minute // the Produce connection is closed after this long without a request
 
 	MaxPartitions = 4096             // per Fetch
 	MaxFetchWait  = 10 * time.Second // maximum long poll
@@ -51,10 +51,10 @@ const (
 	maxErrorText    = 512 // bytes of error text in a response
 )
 
-// transferTime returns the timeout for sending the given number of bytes to another gateway. It is generous
+// transferTimeout returns the timeout for sending the given number of bytes to another gateway. It is generous
 // enough for a slow radio link, where a shorter timeout would make every attempt fail. Gossip detects a dead
 // gateway sooner, which results in a call to Peers.Drop.
-func transferTime(bytes int) time.Duration {
+func transferTimeout(bytes int) time.Duration {
 	const (
 		margin  = 5 * time.Second
 		slowest = 64 << 10 // bytes per second

@@ -32,10 +32,10 @@ type Config struct {
 // Peers manages the connections to the other gateways and implements [replica.Peers]. It is usable from New
 // until Run returns.
 type Peers struct {
-	cfg  Config
-	ctx  context.Context // canceled when Run stops
-	end  context.CancelFunc
-	work sync.WaitGroup // goroutines of all remotes
+	cfg    Config
+	ctx    context.Context // canceled when Run stops
+	cancel context.CancelFunc
+	work   sync.WaitGroup // goroutines of all remotes
 
 	mu      sync.Mutex
 	remotes map[metadata.NodeID]*remote
@@ -48,7 +48,7 @@ var errStopped = errors.New("this gateway is stopping")
 // New returns a Peers. It connects to each gateway on first use.
 func New(cfg Config) *Peers {
 	p := &Peers{cfg: cfg, remotes: map[metadata.NodeID]*remote{}}
-	p.ctx, p.end = context.WithCancel(context.Background())
+	p.ctx, p.cancel = context.WithCancel(context.Background())
 	return p
 }
 
@@ -57,7 +57,7 @@ func New(cfg Config) *Peers {
 func (p *Peers) Run(ctx context.Context) error {
 	<-ctx.Done()
 	p.mu.Lock()
-	p.end()
+	p.cancel()
 	for id := range p.remotes {
 		p.drop(id)
 	}
@@ -90,7 +90,7 @@ func (p *Peers) Drop(id metadata.NodeID) {
 
 func (p *Peers) drop(id metadata.NodeID) {
 	if r := p.remotes[id]; r != nil {
-		r.end()
+		r.cancel()
 		delete(p.remotes, id)
 	}
 }

@@ -57,10 +57,10 @@ func (e *encoder) request(batches []*replica.Append) *kmsg.ProduceRequest {
 // release drops the references to the batches of the last request.
 func (e *encoder) release() { clear(e.partitions) }
 
-// responded matches each result in a response to the oldest outstanding batch of its partition.
-func (c *call) responded(resp kmsg.Response, err error) {
+// handleResponse matches each result in a response to the oldest outstanding batch of its partition.
+func (c *call) handleResponse(resp kmsg.Response, err error) {
 	s := c.sender
-	defer s.ended(c) // only after the results are handled, or the sender would poll for them
+	defer s.finishCall(c) // only after the results are handled, or the sender would poll for them
 	if err != nil {
 		return
 	}
@@ -75,7 +75,7 @@ func (c *call) responded(resp kmsg.Response, err error) {
 			if p.ErrorCode != 0 {
 				p.BaseOffset = -1
 			}
-			finish(a, p.BaseOffset, errorOf(p.ErrorCode, s.remote.to.Name, p.ErrorMessage))
+			finish(a, p.BaseOffset, decodeError(p.ErrorCode, s.remote.to.Name, p.ErrorMessage))
 		}
 	}
 }
@@ -129,8 +129,8 @@ func (s *sentBatches) removeAll() (all []*replica.Append) {
 	return all
 }
 
-// hasRoom reports whether another batch may be sent for a partition (see partitionWindow).
-func (s *sentBatches) hasRoom(p metadata.PartitionID) bool {
+// canSend reports whether another batch may be sent for a partition (see partitionWindow).
+func (s *sentBatches) canSend(p metadata.PartitionID) bool {
 	if s.count >= MaxQueue || s.bytes >= MaxQueueBytes {
 		return false
 	}

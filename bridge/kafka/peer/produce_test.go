@@ -43,10 +43,10 @@ func TestProduce(t *testing.T) {
 					t.Errorf("got acks %d, want %d", a.Acks, want)
 				}
 			}
-			confirm(batches)
+			ackAll(batches)
 		}})
 		p := startPeers(t, Config{Dial: local})
-		o := newResponses(t)
+		o := newCollector(t)
 		for n := range each {
 			var batches []*replica.Append
 			for i := range partitions {
@@ -89,7 +89,7 @@ func TestErrorCodes(t *testing.T) {
 			},
 		})
 		p := startPeers(t, Config{Dial: local})
-		o := newResponses(t)
+		o := newCollector(t)
 		var batches []*replica.Append
 		r := &replica.FetchRequest{MaxBytes: 1}
 		for i := range errs {
@@ -135,7 +135,7 @@ func TestLostConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const n = 500
 		var mu sync.Mutex
-		var kept []*replica.Append
+		var held []*replica.Append
 		enough := make(chan struct{})
 		to, stop := start(t, &Server{Service: &service{produce: func(batches []*replica.Append) {
 			mu.Lock()
@@ -145,14 +145,14 @@ func TestLostConnection(t *testing.T) {
 					finish(a, int64(number(a)), nil)
 					continue
 				}
-				if kept = append(kept, a); len(kept) == 10 {
+				if held = append(held, a); len(held) == 10 {
 					close(enough)
 				}
 			}
 		}}}, 1)
 		resets := make(chan metadata.Member, 10)
 		p := startPeers(t, Config{OnReset: func(m metadata.Member, err error) { resets <- m }})
-		o := newResponses(t)
+		o := newCollector(t)
 		for i := range n {
 			p.Produce(to, []*replica.Append{o.batch("s", 0, metadata.AcksAll, i)})
 		}
@@ -171,7 +171,7 @@ func TestLostConnection(t *testing.T) {
 		if m := <-resets; m.ID != to.ID {
 			t.Errorf("OnReset got %v, want %v", m, to)
 		}
-		again, _ := start(t, &Server{Service: &service{produce: confirm}}, 1)
+		again, _ := start(t, &Server{Service: &service{produce: ackAll}}, 1)
 		again.Incarnation = 2
 		if a := produceOne(t, p, again, 77); a.Err != nil || a.BaseOffset != 77 {
 			t.Errorf("result from the next incarnation: got offset %d, %v; want 77", a.BaseOffset, a.Err)
@@ -179,7 +179,7 @@ func TestLostConnection(t *testing.T) {
 		if a := produceOne(t, p, to, 78); a.Err != nil { // the caller still has the old incarnation
 			t.Errorf("Produce to the old incarnation: %v", a.Err)
 		}
-		for _, a := range kept { // late results on a closed connection must be harmless
+		for _, a := range held { // late results on a closed connection must be harmless
 			finish(a, 1, nil)
 		}
 	})
@@ -192,7 +192,7 @@ func TestRefusedDial(t *testing.T) {
 		stop()
 		resets := make(chan error, 10)
 		p := startPeers(t, Config{OnReset: func(_ metadata.Member, err error) { resets <- err }})
-		o := newResponses(t)
+		o := newCollector(t)
 		p.Produce(to, []*replica.Append{o.batch("s", 0, metadata.AcksAll, 1), o.batch("s", 0, metadata.AcksAll, 2)})
 		for _, a := range o.next(2) {
 			if !errors.Is(a.Err, replica.ErrUnreachable) {
@@ -208,7 +208,7 @@ func TestRefusedDial(t *testing.T) {
 // Batches are not sent if a different gateway is listening on the address.
 func TestAddressOfAnotherGateway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		local, remote := startTLS(t, &service{produce: confirm})
+		local, remote := startTLS(t, &service{produce: ackAll})
 		remote.Name = "other"
 		p := startPeers(t, Config{Dial: local})
 		if a := produceOne(t, p, remote, 1); !errors.Is(a.Err, transport.ErrOtherGateway) || !errors.Is(a.Err, replica.ErrUnreachable) {
@@ -225,9 +225,9 @@ func TestBlockedGateway(t *testing.T) {
 		defer ln.Close()
 		go ln.Accept() // the connection is never read
 		blocked := metadata.Member{ID: 9, Name: "blocked", Address: ln.address, Incarnation: 1}
-		other, _ := start(t, &Server{Service: &service{produce: confirm}}, 1)
+		other, _ := start(t, &Server{Service: &service{produce: ackAll}}, 1)
 		p := startPeers(t, Config{})
-		waiting := newResponses(t)
+		waiting := newCollector(t)
 		for i := range MaxQueue + 10 {
 			p.Produce(blocked, []*replica.Append{waiting.batch("s", 0, metadata.AcksAll, i)})
 		}
@@ -278,7 +278,7 @@ func TestResponsesInOrder(t *testing.T) {
 			}
 		}}}, 1)
 		p := startPeers(t, Config{})
-		o := newResponses(t)
+		o := newCollector(t)
 		batches := []*replica.Append{o.batch("s", 1, metadata.AcksAll, 99)}
 		for i := range n {
 			batches = append(batches, o.batch("s", 0, metadata.AcksAll, i))
@@ -329,7 +329,7 @@ func TestStuckPartitionDelaysNoOther(t *testing.T) {
 					time.AfterFunc(flush, func() { finish(a, int64(number(a)), nil) })
 				}
 			}}}, 1)
-			p, stuck, healthy := startPeers(t, Config{}), newResponses(t), newResponses(t)
+			p, stuck, healthy := startPeers(t, Config{}), newCollector(t), newCollector(t)
 			data, n := make([]byte, size), min(3*RequestsInFlight, MaxQueueBytes/2/size)
 			for i := range n {
 				a := stuck.batch("stuck", 0, metadata.AcksAll, i)
@@ -367,7 +367,7 @@ func TestResultsReachTheirBatches(t *testing.T) {
 				time.AfterFunc(delay(a), func() { finish(a, int64(number(a)), nil) })
 			}
 		}}}, 1)
-		p, o := startPeers(t, Config{}), newResponses(t)
+		p, o := startPeers(t, Config{}), newCollector(t)
 		for n := range partitions * each {
 			p.Produce(to, []*replica.Append{o.batch("s", int32(n%partitions), metadata.AcksAll, n)})
 		}
@@ -391,9 +391,9 @@ func TestResultsReachTheirBatches(t *testing.T) {
 // Invalid batches are rejected without affecting the others in the same call.
 func TestBadBatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		to, _ := start(t, &Server{Service: &service{produce: confirm}}, 1)
+		to, _ := start(t, &Server{Service: &service{produce: ackAll}}, 1)
 		p := startPeers(t, Config{})
-		o := newResponses(t)
+		o := newCollector(t)
 		large := o.batch("s", 0, metadata.AcksAll, 1)
 		large.Batch = make([]byte, metadata.MaxLargeBatchBytes+1)
 		empty := o.batch("s", 1, metadata.AcksAll, 1)
@@ -412,8 +412,8 @@ func TestBadBatches(t *testing.T) {
 func TestLargeBatches(t *testing.T) {
 	for rejection, want := range map[error]error{nil: nil, errors.New("small segments"): replica.ErrTooLarge} {
 		synctest.Test(t, func(t *testing.T) {
-			to, _ := start(t, &Server{Service: &service{produce: confirm}}, 1)
-			p, o := startPeers(t, Config{CheckLarge: func(string, int) error { return rejection }}), newResponses(t)
+			to, _ := start(t, &Server{Service: &service{produce: ackAll}}, 1)
+			p, o := startPeers(t, Config{CheckLarge: func(string, int) error { return rejection }}), newCollector(t)
 			large := o.batch("s", 0, metadata.AcksAll, 1)
 			large.Batch = append(large.Batch, make([]byte, metadata.MaxLargeBatchBytes-len(large.Batch))...)
 			p.Produce(to, []*replica.Append{large})
@@ -432,7 +432,7 @@ func TestCallsAfterRun(t *testing.T) {
 			fetch:   func(ctx context.Context, _ *replica.FetchRequest) *replica.FetchResponse { <-ctx.Done(); return nil },
 		}}, 1)
 		p := New(Config{Dial: dialPlain, Logger: quiet})
-		o := newResponses(t)
+		o := newCollector(t)
 		ctx, cancel := context.WithCancel(context.Background())
 		done := make(chan error)
 		go func() { done <- p.Run(ctx) }()

@@ -7,10 +7,10 @@ import (
 
 // queue holds the batches waiting to be sent to one gateway, in one FIFO per partition.
 type queue struct {
-	waiting map[metadata.PartitionID][]*replica.Append
-	turns   []metadata.PartitionID // partitions that have batches, in the order they will be served
-	count   int                    // total number of batches
-	bytes   int                    // total size of the batches
+	byPartition map[metadata.PartitionID][]*replica.Append
+	turns       []metadata.PartitionID // partitions that have batches, in the order they will be served
+	count       int                    // total number of batches
+	bytes       int                    // total size of the batches
 }
 
 // add appends a to its partition's FIFO. It returns false if the queue is full.
@@ -18,14 +18,14 @@ func (q *queue) add(a *replica.Append) bool {
 	if q.count >= MaxQueue || q.count > 0 && q.bytes+len(a.Batch) > MaxQueueBytes {
 		return false
 	}
-	if q.waiting == nil {
-		q.waiting = map[metadata.PartitionID][]*replica.Append{}
+	if q.byPartition == nil {
+		q.byPartition = map[metadata.PartitionID][]*replica.Append{}
 	}
-	before := q.waiting[a.Partition]
+	before := q.byPartition[a.Partition]
 	if len(before) == 0 {
 		q.turns = append(q.turns, a.Partition)
 	}
-	q.waiting[a.Partition] = append(before, a)
+	q.byPartition[a.Partition] = append(before, a)
 	q.count++
 	q.bytes += len(a.Batch)
 	return true
@@ -33,8 +33,8 @@ func (q *queue) add(a *replica.Append) bool {
 
 // take moves the batches for the next request to dst. It takes at most one per partition, all with the same
 // acks, and stays within the request limits. A partition that is skipped, because its batch does not fit or
-// hasRoom returns false, goes first next time.
-func (q *queue) take(dst []*replica.Append, hasRoom func(metadata.PartitionID) bool) []*replica.Append {
+// canSend returns false, goes first next time.
+func (q *queue) take(dst []*replica.Append, canSend func(metadata.PartitionID) bool) []*replica.Append {
 	var skipped, again []metadata.PartitionID
 	bytes := 0
 	fits := func(a *replica.Append) bool {
@@ -45,9 +45,9 @@ func (q *queue) take(dst []*replica.Append, hasRoom func(metadata.PartitionID) b
 		return sameAcks && len(dst) < MaxProducePartitions && bytes+len(a.Batch) <= ProduceRequestBytes
 	}
 	for _, p := range q.turns {
-		list := q.waiting[p]
+		list := q.byPartition[p]
 		head := list[0]
-		if !fits(head) || !hasRoom(p) {
+		if !fits(head) || !canSend(p) {
 			skipped = append(skipped, p)
 			continue
 		}
@@ -56,10 +56,10 @@ func (q *queue) take(dst []*replica.Append, hasRoom func(metadata.PartitionID) b
 		q.count--
 		list[0] = nil
 		if list = list[1:]; len(list) > 0 {
-			q.waiting[p] = list
+			q.byPartition[p] = list
 			again = append(again, p)
 		} else {
-			delete(q.waiting, p)
+			delete(q.byPartition, p)
 		}
 	}
 	q.bytes -= bytes
@@ -71,7 +71,7 @@ func (q *queue) take(dst []*replica.Append, hasRoom func(metadata.PartitionID) b
 func (q *queue) removeAll() []*replica.Append {
 	var all []*replica.Append
 	for _, p := range q.turns {
-		all = append(all, q.waiting[p]...)
+		all = append(all, q.byPartition[p]...)
 	}
 	*q = queue{}
 	return all

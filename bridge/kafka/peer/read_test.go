@@ -26,7 +26,7 @@ func TestRead(t *testing.T) {
 		id := func(stream string, n int32) metadata.PartitionID {
 			return metadata.PartitionID{Stream: stream, Partition: n}
 		}
-		want := &replica.ReadRequest{Node: 3, Session: replica.FetchSession{ID: 8, Epoch: 9}, MaxWait: time.Second, MaxBytes: 5000, Partitions: []replica.ReadFrom{
+		want := &replica.ReadRequest{Node: 3, Session: replica.FetchSession{ID: 8, Epoch: 9}, MaxWait: time.Second, MaxBytes: 5000, Partitions: []replica.ReadPartition{
 			{Partition: id("a", 0), Offset: 17, HighWatermark: 17, MaxBytes: 1000}, {Partition: id("a", 2), HighWatermark: -1}, {Partition: id("b", 1), Offset: 1 << 40, HighWatermark: 1 << 41, MaxBytes: 1}}}
 		for name, results := range map[string][]replica.ReadResult{
 			"nothing new": nil,

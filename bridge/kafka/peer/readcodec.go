@@ -8,13 +8,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// consumer is the replica ID in a Fetch that does not come from a follower. Any replica can serve such a
+// consumerReplicaID is the replica ID in a Fetch that does not come from a follower. Any replica can serve such a
 // request (KIP-392).
-const consumer = -1
+const consumerReplicaID = -1
 
 // Isolation levels in a consumer's Fetch.
 const (
-	readUncommitted = 0 // used by [Peers.Recall]
+	readUncommitted = 0 // used by [Peers.RepairFetch]
 	readCommitted   = 1 // used by [Peers.Read]
 )
 
@@ -32,9 +32,9 @@ func encodeReadRequest(r *replica.ReadRequest, isolation int8) *kmsg.FetchReques
 
 func decodeReadRequest(req *kmsg.FetchRequest) *replica.ReadRequest {
 	r := &replica.ReadRequest{}
-	r.Node, r.Session, r.MaxWait, r.MaxBytes = headOf(req)
+	r.Node, r.Session, r.MaxWait, r.MaxBytes = fetchParams(req)
 	for id, p := range requestPartitions(req) {
-		r.Partitions = append(r.Partitions, replica.ReadFrom{
+		r.Partitions = append(r.Partitions, replica.ReadPartition{
 			Partition: id,
 			Offset:    p.FetchOffset, HighWatermark: p.HighWatermark, MaxBytes: int(p.PartitionMaxBytes),
 		})
@@ -53,7 +53,7 @@ func encodeReadResponse(a *replica.ReadResponse) *kmsg.FetchResponse {
 		setOffset(&p.UnknownTags, resumeTag, x.Resume)
 		setOffset(&p.UnknownTags, endOffsetTag, x.End.Offset)
 		setOffset(&p.UnknownTags, endEpochTag, int64(x.End.Epoch))
-		addToRespond(resp, x.Partition.Stream, p)
+		addToResponse(resp, x.Partition.Stream, p)
 	}
 	return resp
 }
@@ -61,12 +61,12 @@ func encodeReadResponse(a *replica.ReadResponse) *kmsg.FetchResponse {
 // decodeReadResponse decodes the response to a consumer's Fetch.
 func decodeReadResponse(resp *kmsg.FetchResponse, gateway string) *replica.ReadResponse {
 	a := &replica.ReadResponse{SessionID: resp.SessionID}
-	for id, p := range respondPartitions(resp) {
+	for id, p := range responsePartitions(resp) {
 		a.Partitions = append(a.Partitions, replica.ReadResult{
 			Partition: id,
-			Err:       errorOf(p.ErrorCode, gateway, nil), LogStart: p.LogStartOffset, HighWatermark: p.HighWatermark,
-			Records: p.RecordBatches, Resume: offsetOf(&p.UnknownTags, resumeTag),
-			End: metadata.LogEnd{Epoch: int32(offsetOf(&p.UnknownTags, endEpochTag)), Offset: offsetOf(&p.UnknownTags, endOffsetTag)},
+			Err:       decodeError(p.ErrorCode, gateway, nil), LogStart: p.LogStartOffset, HighWatermark: p.HighWatermark,
+			Records: p.RecordBatches, Resume: getOffset(&p.UnknownTags, resumeTag),
+			End: metadata.LogEnd{Epoch: int32(getOffset(&p.UnknownTags, endEpochTag)), Offset: getOffset(&p.UnknownTags, endOffsetTag)},
 		})
 	}
 	return a

@@ -29,21 +29,21 @@ type remote struct {
 	to      metadata.Member
 	log     *slog.Logger
 	ctx     context.Context
-	end     context.CancelFunc
+	cancel  context.CancelFunc
 	sender  sender
 	fetches *fetchPool // for followers and repairs
 	reads   *fetchPool // for subscribers
 
-	mu      sync.Mutex
-	backoff retry.Backoff
-	failed  int       // number of consecutive failed dials
-	next    time.Time // earliest time of the next dial
+	mu       sync.Mutex
+	backoff  retry.Backoff
+	failures int       // number of consecutive failed dials
+	next     time.Time // earliest time of the next dial
 }
 
 func newRemote(p *Peers, to metadata.Member) *remote {
 	r := &remote{peers: p, to: to, log: p.cfg.Logger.With("gateway", to.Name, "address", to.Address)}
-	r.backoff = retry.Backoff{Min: minDialWait, Max: maxDialWait}
-	r.ctx, r.end = context.WithCancel(p.ctx)
+	r.backoff = retry.Backoff{Min: minDialBackoff, Max: maxDialBackoff}
+	r.ctx, r.cancel = context.WithCancel(p.ctx)
 	r.sender = sender{remote: r, wake: make(chan struct{}, 1)}
 	r.fetches, r.reads = newFetchPool(r, MaxFetches), newFetchPool(r, MaxReads)
 	return r
@@ -59,7 +59,7 @@ func (r *remote) run() {
 // dial opens a connection with the given request timeout. It backs off first if the previous dial failed, so
 // callers can retry immediately.
 func (r *remote) dial(ctx context.Context, timeout time.Duration) (*kafka.Conn, error) {
-	if err := r.pause(ctx); err != nil {
+	if err := r.waitBackoff(ctx); err != nil {
 		return nil, err
 	}
 	dialing, cancel := context.WithTimeout(ctx, DialTimeout)
@@ -68,7 +68,7 @@ func (r *remote) dial(ctx context.Context, timeout time.Duration) (*kafka.Conn, 
 	if ctx.Err() != nil && err != nil {
 		return nil, ctx.Err()
 	}
-	r.noteDial(err)
+	r.recordDial(err)
 	return conn, err
 }
 
@@ -81,31 +81,31 @@ func (r *remote) open(ctx context.Context, timeout time.Duration) (*kafka.Conn, 
 	return kafka.Open(ctx, nc, -1, r.to.Address, cfg, versions) // -1 keeps a broker ID out of error messages
 }
 
-// pause waits until the next dial is allowed.
-func (r *remote) pause(ctx context.Context) error {
+// waitBackoff waits until the next dial is allowed.
+func (r *remote) waitBackoff(ctx context.Context) error {
 	r.mu.Lock()
 	wait := time.Until(r.next)
 	r.mu.Unlock()
 	return retry.Sleep(ctx, wait)
 }
 
-// noteDial records the result of a dial. It schedules the next attempt and logs changes in reachability.
-func (r *remote) noteDial(err error) {
+// recordDial records the result of a dial. It schedules the next attempt and logs changes in reachability.
+func (r *remote) recordDial(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err == nil {
-		if r.failed > 0 {
-			r.log.Info("reconnected to a gateway", "attempts", r.failed+1)
+		if r.failures > 0 {
+			r.log.Info("reconnected to a gateway", "attempts", r.failures+1)
 		}
-		r.failed, r.next = 0, time.Time{}
+		r.failures, r.next = 0, time.Time{}
 		r.backoff.Reset()
 		return
 	}
-	if r.failed == 0 {
+	if r.failures == 0 {
 		r.log.Warn("can't connect to a gateway", "error", err)
 	}
 	r.next = time.Now().Add(r.backoff.Next())
-	r.failed++
+	r.failures++
 	r.reportReset(err)
 }
 

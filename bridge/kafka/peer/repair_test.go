@@ -16,17 +16,17 @@ import (
 )
 
 // All fields of a request for lost records and its response arrive unchanged.
-func TestRecall(t *testing.T) {
+func TestRepair(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		id := metadata.PartitionID{Stream: "s", Partition: 3}
-		var request replica.RecallRequest
-		response := &replica.RecallResponse{}
-		to, _ := start(t, &Server{Service: &service{recall: func(r *replica.RecallRequest) *replica.RecallResponse {
+		var request replica.RepairFetchRequest
+		response := &replica.RepairFetchResponse{}
+		to, _ := start(t, &Server{Service: &service{repair: func(r *replica.RepairFetchRequest) *replica.RepairFetchResponse {
 			request = *r
 			return response
 		}}}, 2)
 		p := startPeers(t, Config{})
-		for name, want := range map[string]*replica.RecallResponse{
+		for name, want := range map[string]*replica.RepairFetchResponse{
 			"records":      {Records: bytes.Repeat([]byte("x"), 1000)},
 			"damaged":      {Err: replica.ErrCorrupt, Resume: 30},
 			"expired":      {Err: replica.ErrOffsetOutOfRange, Resume: 1 << 40},
@@ -35,11 +35,11 @@ func TestRecall(t *testing.T) {
 			"past the end": {Err: replica.ErrOffsetOutOfRange, End: metadata.LogEnd{Epoch: 7, Offset: 12}},
 		} {
 			response = want
-			got, err := p.Recall(t.Context(), to, &replica.RecallRequest{Partition: id, Offset: 17, MaxBytes: 5000})
+			got, err := p.RepairFetch(t.Context(), to, &replica.RepairFetchRequest{Partition: id, Offset: 17, MaxBytes: 5000})
 			if err != nil {
 				t.Fatal(name, err)
 			}
-			if request != (replica.RecallRequest{Partition: id, Offset: 17, MaxBytes: 5000}) {
+			if request != (replica.RepairFetchRequest{Partition: id, Offset: 17, MaxBytes: 5000}) {
 				t.Errorf("%s: got request %+v, want it unchanged", name, request)
 			}
 			if same := got.Resume == want.Resume && got.End == want.End && bytes.Equal(got.Records, want.Records); !same || !errors.Is(got.Err, want.Err) {
@@ -51,12 +51,12 @@ func TestRecall(t *testing.T) {
 
 // An empty response, or one for another partition, must not be taken to mean that the gateway lacks the
 // records.
-func TestRecallWithoutResponse(t *testing.T) {
+func TestRepairWithoutResponse(t *testing.T) {
 	for _, results := range [][]replica.ReadResult{nil, {{Partition: metadata.PartitionID{Stream: "other"}, Err: replica.ErrCorrupt}}} {
 		synctest.Test(t, func(t *testing.T) {
 			resp := encodeReadResponse(&replica.ReadResponse{Partitions: results})
 			resp.Version = 12
-			got, err := responding(t, resp).Recall(t.Context(), metadata.Member{}, &replica.RecallRequest{Partition: metadata.PartitionID{Stream: "s"}})
+			got, err := responding(t, resp).RepairFetch(t.Context(), metadata.Member{}, &replica.RepairFetchRequest{Partition: metadata.PartitionID{Stream: "s"}})
 			if err != nil || got.Err == nil || errors.Is(got.Err, replica.ErrOffsetOutOfRange) || errors.Is(got.Err, replica.ErrCorrupt) {
 				t.Errorf("got %+v and %v, want a response whose error does not mean lost records", got, err)
 			}
@@ -66,7 +66,7 @@ func TestRecallWithoutResponse(t *testing.T) {
 
 // Version 0.9 recognizes a Fetch for lost records by these fields, and would treat any other Fetch as a
 // follower's.
-func TestRecallForPreviousVersion(t *testing.T) {
+func TestRepairForPreviousVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := kafka.NewServer(kafka.ServerConfig{MaxConns: 1, MaxPending: 1, Logger: quiet})
 		serve := func(_ context.Context, _ *kafka.ServerConn, req kmsg.Request, respond func(kmsg.Response)) {
@@ -81,7 +81,7 @@ func TestRecallForPreviousVersion(t *testing.T) {
 		}
 		ln := listen()
 		background(t, func(ctx context.Context) error { return k.Serve(ctx, ln) })
-		if _, err := startPeers(t, Config{}).Recall(t.Context(), metadata.Member{Address: ln.address}, &replica.RecallRequest{MaxBytes: 5000}); err != nil {
+		if _, err := startPeers(t, Config{}).RepairFetch(t.Context(), metadata.Member{Address: ln.address}, &replica.RepairFetchRequest{MaxBytes: 5000}); err != nil {
 			t.Error(err)
 		}
 	})

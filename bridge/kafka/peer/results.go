@@ -91,7 +91,7 @@ func (rs *results) done(r *result, a *replica.Append) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	if a.Err != nil {
-		rs.finish(r, -1, errcode.Of(a.Err), textOf(a.Err))
+		rs.finish(r, -1, errcode.Of(a.Err), errorText(a.Err))
 		return
 	}
 	rs.finish(r, a.BaseOffset, 0, nil)
@@ -194,9 +194,9 @@ func checkBatch(acks int16, records []byte) (code int16, text *string) {
 	case acks != int16(metadata.AcksAll) && acks != int16(metadata.AcksLeader):
 		return kerr.InvalidRequiredAcks.Code, nil
 	case len(records) == 0:
-		return errcode.Of(replica.ErrCorrupt), textOf(fmt.Errorf("%w: it is empty", replica.ErrCorrupt))
+		return errcode.Of(replica.ErrCorrupt), errorText(fmt.Errorf("%w: it is empty", replica.ErrCorrupt))
 	case len(records) > metadata.MaxLargeBatchBytes:
-		return errcode.Of(replica.ErrTooLarge), textOf(fmt.Errorf("%w: %d bytes, at most %d", replica.ErrTooLarge, len(records), metadata.MaxLargeBatchBytes))
+		return errcode.Of(replica.ErrTooLarge), errorText(fmt.Errorf("%w: %d bytes, at most %d", replica.ErrTooLarge, len(records), metadata.MaxLargeBatchBytes))
 	}
 	return 0, nil
 }

@@ -16,12 +16,12 @@ import (
 
 var (
 	errQueueFull = errors.New("too many batches are waiting for it")
-	errDialLate  = errors.New("connecting to it took too long")
+	errSlowDial  = errors.New("connecting to it took too long")
 )
 
-// dialLate is the dial duration above which queued batches are rejected even though the connection succeeded.
+// slowDial is the dial duration above which queued batches are rejected even though the connection succeeded.
 // This makes the caller check whether any records were withdrawn in the meantime before it resends them.
-const dialLate = 2 * time.Second
+const slowDial = 2 * time.Second
 
 // sender sends batches to one gateway. It consists of a queue and a goroutine that owns one connection.
 type sender struct {
@@ -70,14 +70,14 @@ func (s *sender) checkSize(size int) error {
 // run sends batches until ctx is canceled. It connects only when a batch is queued.
 func (s *sender) run(ctx context.Context) {
 	for s.await(ctx) {
-		began := time.Now()
-		conn, err := s.remote.dial(ctx, ProduceWait+transferTime(max(bytesInFlight+metadata.MaxBatchBytes, metadata.MaxLargeBatchBytes)))
+		start := time.Now()
+		conn, err := s.remote.dial(ctx, ProduceWait+transferTimeout(max(bytesInFlight+metadata.MaxBatchBytes, metadata.MaxLargeBatchBytes)))
 		if err != nil {
 			s.rejectQueued(err)
 			continue
 		}
-		if time.Since(began) > dialLate {
-			s.rejectQueued(errDialLate)
+		if time.Since(start) > slowDial {
+			s.rejectQueued(errSlowDial)
 		}
 		err = s.send(ctx, conn)
 		conn.Close()
@@ -112,24 +112,24 @@ func (s *sender) hasBatches() bool {
 }
 
 // send sends batches on conn until conn closes or ctx is canceled. It returns nil once the connection has
-// been idle for idleAfter.
+// been idle for idleTimeout.
 func (s *sender) send(ctx context.Context, conn *kafka.Conn) error {
 	stop := context.AfterFunc(ctx, conn.Close) // also interrupts a blocked write
 	defer stop()
-	idle := time.NewTimer(idleAfter)
+	idle := time.NewTimer(idleTimeout)
 	defer idle.Stop()
 	var enc encoder
 	for {
 		if call := s.take(conn); call != nil {
-			err := conn.Start(enc.request(call.batches), call.responded)
+			err := conn.Start(enc.request(call.batches), call.handleResponse)
 			enc.release()
 			if err != nil {
-				s.ended(call)
+				s.finishCall(call)
 				return err
 			}
 			continue
 		}
-		idle.Reset(idleAfter)
+		idle.Reset(idleTimeout)
 		select {
 		case <-s.wake:
 		case <-conn.Done():
@@ -155,7 +155,7 @@ func (s *sender) take(conn *kafka.Conn) *call {
 	if s.requests >= RequestsInFlight || s.bytes >= bytesInFlight {
 		return nil
 	}
-	batches := s.queue.take(nil, s.sent.hasRoom)
+	batches := s.queue.take(nil, s.sent.canSend)
 	mustPoll := s.requests == 0 && s.sent.count > 0 // the leader needs a request to respond to
 	if len(batches) == 0 && !mustPoll {
 		return nil
@@ -189,8 +189,8 @@ func (s *sender) abandon(conn *kafka.Conn) {
 	conn.Close()
 }
 
-// ended removes a request from the in-flight counts.
-func (s *sender) ended(c *call) {
+// finishCall removes a request from the in-flight counts.
+func (s *sender) finishCall(c *call) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.requests--

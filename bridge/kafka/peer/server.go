@@ -60,19 +60,19 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 // Drop rejects any batches still in transit from a gateway that has been declared dead. TCP would otherwise
 // deliver them when the network recovers, and by then their devices may have resent the messages to another
 // gateway.
-func (s *Server) Drop(gateway string) { s.fence.end(gateway) }
+func (s *Server) Drop(gateway string) { s.fence.closeConn(gateway) }
 
 func (s *Server) fetch(ctx context.Context, conn *kafka.ServerConn, req kmsg.Request, respond func(kmsg.Response)) {
 	fetch := req.(*kmsg.FetchRequest)
 	conn.Go(func() {
 		var resp *kmsg.FetchResponse
 		switch {
-		case fetch.ReplicaID != consumer:
+		case fetch.ReplicaID != consumerReplicaID:
 			resp = encodeFetchResponse(s.Service.Fetch(ctx, decodeFetchRequest(fetch)))
 		case fetch.IsolationLevel == readCommitted:
 			resp = encodeReadResponse(s.Service.Read(ctx, decodeReadRequest(fetch)))
 		default:
-			resp = encodeReadResponse(s.recall(decodeReadRequest(fetch)))
+			resp = encodeReadResponse(s.repair(decodeReadRequest(fetch)))
 		}
 		if ctx.Err() == nil { // otherwise the connection is closed, or about to be because this gateway is stopping
 			respond(resp)
@@ -80,13 +80,13 @@ func (s *Server) fetch(ctx context.Context, conn *kafka.ServerConn, req kmsg.Req
 	})
 }
 
-// recall handles a Fetch for lost records, which always names a single partition.
-func (s *Server) recall(r *replica.ReadRequest) *replica.ReadResponse {
+// repair handles a Fetch for lost records, which always names a single partition.
+func (s *Server) repair(r *replica.ReadRequest) *replica.ReadResponse {
 	if len(r.Partitions) != 1 {
 		return &replica.ReadResponse{}
 	}
 	from := r.Partitions[0]
-	a := s.Service.Recall(&replica.RecallRequest{Partition: from.Partition, Offset: from.Offset, MaxBytes: r.MaxBytes})
+	a := s.Service.RepairFetch(&replica.RepairFetchRequest{Partition: from.Partition, Offset: from.Offset, MaxBytes: r.MaxBytes})
 	return &replica.ReadResponse{Partitions: []replica.ReadResult{{Partition: from.Partition, Err: a.Err, Records: a.Records, Resume: a.Resume, End: a.End}}}
 }
 
@@ -98,8 +98,8 @@ func (s *Server) produce(_ context.Context, conn *kafka.ServerConn, req kmsg.Req
 	if len(batches) == 0 {
 		return
 	}
-	isNewest := s.fence.run(conn, func() { s.Service.Produce(batches) })
-	if !isNewest {
+	newest := s.fence.run(conn, func() { s.Service.Produce(batches) })
+	if !newest {
 		s.Logger.Info("rejected late batches from a gateway's previous process", "gateway", transport.PeerName(conn.NetConn()), "batches", len(batches))
 	}
 }

@@ -53,8 +53,8 @@ func NewReader(src io.Reader, maxSize int, budget Budget) *Reader {
 	return &Reader{src: src, maxSize: maxSize, budget: budget}
 }
 
-// SetSizeMax changes the size limit, starting with the next packet.
-func (r *Reader) SetSizeMax(n int) { r.maxSize = n }
+// SetMaxSize changes the size limit, starting with the next packet.
+func (r *Reader) SetMaxSize(n int) { r.maxSize = n }
 
 // Buffered returns the number of received bytes that Next has not returned yet.
 func (r *Reader) Buffered() int { return r.end - r.start }

@@ -156,7 +156,7 @@ func (c *connection) isStopped(err error) bool {
 func (c *connection) setConnected(present bool) {
 	lost := c.hadSession && !present
 	c.hadSession, c.resumed = !c.config.CleanSession, present
-	c.state.set(func(s *status.SourceStatus) {
+	c.state.set(func(s *status.MQTTSource) {
 		s.ConnectedSince, s.SessionPresent = time.Now(), present
 		s.Protocol, c.state.isFromUpstream = string(c.protocol), c.isFromUpstream
 		if lost {

@@ -187,6 +187,6 @@ func (c *connection) acknowledge(ctx context.Context) {
 func (c *connection) reject(m *inbound, err error) {
 	c.state.rejected.Add(1)
 	text := fmt.Sprintf("message on topic %.100q: %v", m.Topic, err) // the size is omitted, since a large payload has been truncated
-	c.state.set(func(s *status.SourceStatus) { s.LastRejected = text })
+	c.state.set(func(s *status.MQTTSource) { s.LastRejected = text })
 	c.rejected.Warn("a message can't be stored and was acknowledged", incident.MessagesMissed.Attr(), "reason", err, "message", text)
 }

@@ -71,7 +71,7 @@ func waitForToken(t testing.TB, token mqtt.Token) {
 }
 
 // openCredentials reads the credential files named in config, which must be valid.
-func openCredentials(config Config) *certs.Login {
+func openCredentials(config Config) *certs.Credentials {
 	creds, err := config.TLS.Open(config.PasswordFile)
 	if err != nil {
 		panic(err)

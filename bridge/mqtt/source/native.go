@@ -54,7 +54,7 @@ func (c *connection) dialNative(clientCfg *client.Config) (o opened, sessionPres
 	o.disconnect = func() { conn.Disconnect(c.timing.disconnect) }
 	o.start = func() {
 		link := conn.Link(c.timing.keepAlive, c.timing.pingTimeout())
-		link.SetSizeMax(maxPacketSize)
+		link.SetMaxSize(maxPacketSize)
 		var reading sync.WaitGroup
 		n := c.useNative(conn, link.Send, func(clean bool) {
 			defer time.AfterFunc(c.timing.disconnect, link.Close).Stop()

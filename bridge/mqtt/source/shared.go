@@ -43,7 +43,7 @@ func (s *Source) Attach(shared client.Shared) client.Receiver {
 			shared.Fail(context.Cause(c.ctx))
 		}
 	})}
-	shared.In.SetSizeMax(maxPacketSize)
+	shared.In.SetMaxSize(maxPacketSize)
 	if s.running.Err() != nil {
 		return a
 	}

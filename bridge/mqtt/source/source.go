@@ -38,7 +38,7 @@ type Source struct {
 	staleFilters []string // see NewShared
 
 	config   Config
-	creds    *certs.Login
+	creds    *certs.Credentials
 	router   Router
 	appender Appender
 	log      *slog.Logger
@@ -102,7 +102,7 @@ var defaultTiming = timing{
 
 // New returns a source, which must be started with Run. creds holds the credentials from the files named in
 // config. New fails only if config.URL cannot be parsed.
-func New(config Config, creds *certs.Login, router Router, appender Appender, log *slog.Logger) (*Source, error) {
+func New(config Config, creds *certs.Credentials, router Router, appender Appender, log *slog.Logger) (*Source, error) {
 	s := newSource(config, router, appender, log)
 	s.creds = creds
 	if _, err := s.clientConfig(); err != nil {
@@ -121,7 +121,7 @@ func newSource(config Config, router Router, appender Appender, log *slog.Logger
 		toLocal:  config.Topics.ToLocal(), toRemote: config.Topics.ToRemote(), subscriptions: subscriptionsFor(config.Topics),
 	}
 	s.rejected = retry.NewLogLimiter(s.log)
-	s.state.status = status.SourceStatus{URL: config.URL}
+	s.state.status = status.MQTTSource{URL: config.URL}
 	return s
 }
 

@@ -16,17 +16,17 @@ type state struct {
 	received, committed, skipped, returned, rejected, dropped atomic.Int64
 
 	mu             sync.Mutex
-	status         status.SourceStatus // without the counters
-	isFromUpstream bool                // applies to the last connection
-	window         *window             // window of the current connection; nil if disconnected
+	status         status.MQTTSource // without the counters
+	isFromUpstream bool              // applies to the last connection
+	window         *window           // window of the current connection; nil if disconnected
 }
 
 // Status returns the current status. It may be called at any time.
-func (s *Source) Status() status.SourceStatus {
+func (s *Source) Status() status.MQTTSource {
 	s.state.mu.Lock()
 	defer s.state.mu.Unlock()
 	st := s.state.status
-	st.Subscriptions = append([]status.Subscription{}, st.Subscriptions...) // non-nil, so that it is not encoded as null in JSON
+	st.Subscriptions = append([]status.SourceSubscription{}, st.Subscriptions...) // non-nil, so that it is not encoded as null in JSON
 	st.Connected, st.Error = !st.ConnectedSince.IsZero(), st.Waiting
 	if !st.Connected {
 		st.Error = human.OneLine(st.LastError)
@@ -43,7 +43,7 @@ func (s *Source) Status() status.SourceStatus {
 	return st
 }
 
-func (s *state) set(change func(*status.SourceStatus)) {
+func (s *state) set(change func(*status.MQTTSource)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	change(&s.status)
@@ -56,12 +56,12 @@ func (s *state) setWindow(w *window) {
 }
 
 func (s *state) setError(err error) {
-	s.set(func(status *status.SourceStatus) { status.LastError = err.Error() })
+	s.set(func(status *status.MQTTSource) { status.LastError = err.Error() })
 }
 
 // setBlocked records why the gateway cannot store messages at the moment, or "" if it can.
 func (s *state) setBlocked(reason string) {
-	s.set(func(status *status.SourceStatus) { status.Waiting = reason })
+	s.set(func(status *status.MQTTSource) { status.Waiting = reason })
 }
 
 func (s *state) isBlocked() bool {
@@ -71,7 +71,7 @@ func (s *state) isBlocked() bool {
 }
 
 func (s *state) setDisconnected() {
-	s.set(func(status *status.SourceStatus) {
+	s.set(func(status *status.MQTTSource) {
 		status.ConnectedSince, status.SessionPresent, status.Subscriptions, status.Waiting = time.Time{}, false, nil, ""
 	})
 	s.setWindow(nil)

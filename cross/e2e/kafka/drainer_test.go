@@ -123,7 +123,7 @@ type drainer struct {
 // dlq fails the test if a record is quarantined.
 type dlq struct{ t *testing.T }
 
-func (q dlq) Add(p drain.Poison) error {
+func (q dlq) Add(p drain.DeadLetter) error {
 	q.t.Errorf("quarantined: %+v", p)
 	return nil
 }
@@ -144,8 +144,8 @@ func drainTo(t *testing.T, b *apachekafka.Broker, log *backlog, st *state, chang
 	must(t, err)
 	batchBytes := 300 + 170*int(startedDrainers.Add(1)%5)
 	d := drain.New(drain.Config{Sink: sinktest.Preferring(sink, batchBytes), State: st, DLQ: dlq{t}, Logger: logger, Now: c.Now,
-		OnUnproven: func(u status.Unproven) { logger.Warn(reportLine, "range", u) }})
-	must(t, d.Add(log, drain.Session{Epoch: log.epoch}))
+		OnPossibleDuplicates: func(u status.InDoubtRange) { logger.Warn(reportLine, "range", u) }})
+	must(t, d.Add(log, drain.ProducerSession{Epoch: log.epoch}))
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() { defer close(done); d.Run(ctx) }()

@@ -111,7 +111,7 @@ func TestLeaderDiesWithUnreplicatedBatch(t *testing.T) {
 	}, "the leader to list the producer")
 	first.stop()
 	next := drainTo(t, leader, log, first.state, nil)
-	var p status.PartitionStatus
+	var p status.PartitionDrain
 	await.True(t, func() bool {
 		p = next.d.Status().Partitions[0]
 		return p.Cursor > 0 || strings.Contains(p.Reason, "lag behind their leader")

@@ -69,7 +69,7 @@ func (v inventory) readLogs(disk string, store *segstore.Store) error {
 
 // takeInventory notes the records on a stopped gateway's disk, before the disk is erased or at the end. It returns the possible
 // duplicates that are stored there.
-func (g *gateway) takeInventory() ([]status.Unproven, error) {
+func (g *gateway) takeInventory() ([]status.InDoubtRange, error) {
 	if files, err := os.ReadDir(g.data()); err != nil || len(files) == 0 {
 		return nil, err
 	}
@@ -78,7 +78,7 @@ func (g *gateway) takeInventory() ([]status.Unproven, error) {
 		return nil, fmt.Errorf("reading the disk of %s: %w", g.id, err)
 	}
 	defer store.Close()
-	return drain.LoadUnproven(store.State()).Ranges, g.w.inventory.readLogs(g.topic(), store)
+	return drain.LoadPossibleDuplicates(store.State()).Ranges, g.w.inventory.readLogs(g.topic(), store)
 }
 
 // keptAs finds the name of an orphaned stream in a gateway's log.

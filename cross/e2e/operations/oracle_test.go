@@ -19,9 +19,9 @@ const moved = "in another partition"
 
 // oracle decides which faults are exceptions of docs/guarantees.md. It knows single records, and nothing about the run as a whole.
 type oracle struct {
-	inventory inventory         // of the disks that were replaced, and at the end of all others
-	reported  []status.Unproven // by POSSIBLE_DUPLICATES
-	orphaned  []string          // the orphaned streams that gateways have named in their logs
+	inventory inventory             // of the disks that were replaced, and at the end of all others
+	reported  []status.InDoubtRange // by POSSIBLE_DUPLICATES
+	orphaned  []string              // the orphaned streams that gateways have named in their logs
 
 	gone               map[record]guarantees.Exception // records that an operation has destroyed or discarded
 	atOldUpstreams     records                         // at an upstream cluster that was replaced
@@ -135,7 +135,7 @@ func (o *oracle) wasLeftBehind(r, newer record) bool {
 }
 
 // isReported reports whether a gateway has warned of a range in which r is.
-func (o *oracle) isReported(r record, reason status.Doubt) bool {
+func (o *oracle) isReported(r record, reason status.DoubtReason) bool {
 	for _, u := range o.reported {
 		for _, at := range o.inventory[r] {
 			sameLog := at.log.Partition == u.Partition && isParked(at.log.Stream) == isParked(u.Stream)
@@ -296,7 +296,7 @@ func TestOracle(t *testing.T) {
 					o.inventory[r] = append(o.inventory[r], location{disk: "b0", log: metadata.PartitionID{Stream: orphan}, offset: seq - 1})
 				}
 			}
-			o.orphaned, o.reported = []string{orphan}, []status.Unproven{{Stream: orphan, First: 2, Last: 3, Doubt: drain.DoubtOrphaned}}
+			o.orphaned, o.reported = []string{orphan}, []status.InDoubtRange{{Stream: orphan, First: 2, Last: 3, Doubt: drain.DoubtOrphaned}}
 			if c.change != nil {
 				c.change(&o)
 			}

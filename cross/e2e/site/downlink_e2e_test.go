@@ -100,6 +100,6 @@ func TestOrdersFromTheUpstream(t *testing.T) {
 	s.Uplink.Restore(s.Upstream.Address())
 	take(connect(s.Gateways[2]), ids)
 	must(t, s.Gateways[0].AwaitStatus(await.Context(t), func(d *api.Document) bool {
-		return d.Downlink.Counts == status.Counts{Stored: int64(sent), Delivered: int64(sent), Expired: 1} && d.Downlink.LastGap != nil
+		return d.Downlink.CommandCounts == status.CommandCounts{Stored: int64(sent), Delivered: int64(sent), Expired: 1} && d.Downlink.LastGap != nil
 	}))
 }

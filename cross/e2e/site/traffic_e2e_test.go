@@ -158,7 +158,7 @@ func TestDailyBytesAreThoseOfTheCarrier(t *testing.T) {
 	}
 	billed, before := countPackets(t, g.Host, s.UplinkHost), counted()
 	f := s.StartFleet(t.Context(), 1, interval, devicesStay, g)
-	must(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return d.Uplink.Pacing.IsSpent() }))
+	must(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return d.Uplink.Pacing.IsBudgetSpent() }))
 	must(t, f.Stop())
 	awaitBilled(t, func() int64 { return counted() - before }, billed)
 	awaitBilled(t, func() int64 { return budget - before }, billed)

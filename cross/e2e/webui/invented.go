@@ -134,11 +134,11 @@ func (p *plant) Status() *api.Document {
 			part.Leader, part.Drainer, part.Replicas, part.ISR, part.Role = leader, leader, names, names, api.RoleFollower
 			part.Cursor = -1
 			if n == 0 {
-				part.Role, part.Cursor, part.State = api.RoleLeader, 7, status.StateDraining
+				part.Role, part.Cursor, part.State = api.RoleLeader, 7, status.DrainActive
 				part.Backlog, part.RecordsPerSecond = s.Backlog, r.Rates.Drained
 				part.Followers = []api.Follower{{Name: names[1]}, {Name: names[2], Lag: 3}}
 				if part.Paused = p.paused.Load(); part.Paused {
-					part.State = status.StatePaused
+					part.State = status.DrainPaused
 				}
 			}
 			stream.Partitions = append(stream.Partitions, part)

@@ -23,7 +23,7 @@ func statusOf(name string, parked int64, partitions ...api.Partition) *api.Docum
 }
 
 func partition(role, leader string, epoch int32, hw, drained int64) api.Partition {
-	p := api.Partition{HighWatermark: hw, EndOffset: hw, PartitionStatus: status.PartitionStatus{Cursor: drained}}
+	p := api.Partition{HighWatermark: hw, EndOffset: hw, PartitionDrain: status.PartitionDrain{Cursor: drained}}
 	p.Role, p.Leader, p.LeaderEpoch = role, leader, epoch
 	return p
 }

@@ -73,7 +73,7 @@ func (s *site) busyReason() error {
 			}
 		}
 		for _, d := range p.drain.Status().Partitions {
-			if d.Lag > 0 || d.State != status.StateIdle {
+			if d.Lag > 0 || d.State != status.DrainIdle {
 				errs = append(errs, fmt.Errorf("gateway %s drains %s: %s, lag %d: %s", g.name, d.Partition, d.State, d.Lag, d.Reason))
 			}
 		}

@@ -25,10 +25,10 @@ type published struct {
 	confirmed bool // with acks=all
 
 	// Causes of exceptions.
-	lostUpstream   bool           // it was in the topic when that was deleted
-	orphaned       bool           // it was in an orphaned log
-	wasParkedAtLie bool           // it was parked when its disk stopped flushing, so the disk may lose the note of its handover
-	doubts         []status.Doubt // with which gateways have reported it as a possible duplicate
+	lostUpstream   bool                 // it was in the topic when that was deleted
+	orphaned       bool                 // it was in an orphaned log
+	wasParkedAtLie bool                 // it was parked when its disk stopped flushing, so the disk may lose the note of its handover
+	doubts         []status.DoubtReason // with which gateways have reported it as a possible duplicate
 }
 
 // source has the records that stay in order.

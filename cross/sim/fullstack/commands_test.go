@@ -121,8 +121,8 @@ func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) err
 	p.must(err)
 	c := downlink.Config{
 		Site: "site", Allows: func(topic string) bool { return strings.HasSuffix(topic, "/set") },
-		Source: &kafkasource.Source{Client: sink.Client(), Login: p.upstreamLogin(), Topic: commandsTopic, Group: "site", SiteID: func() string { return "site" }, Fallbacks: sink.Fallbacks(),
-			Wait: 5 * time.Second, Responded: sink.RecordResponse, Logger: p.log},
+		Source: &kafkasource.Source{Client: sink.Client(), ClientConfig: p.upstreamLogin(), Topic: commandsTopic, Group: "site", SiteID: func() string { return "site" }, Fallbacks: sink.Fallbacks(),
+			Wait: 5 * time.Second, OnResponse: sink.RecordResponse, Logger: p.log},
 		MayRead: func() bool {
 			_, drains := p.drain.Cursor(metadata.PartitionID{Stream: metadata.ReceiptsStream})
 			return drains && sink.Uplink().State != status.UplinkDown // unlike an agent, also without a quorum: then two gateways read

@@ -155,8 +155,8 @@ func (l *lie) mayHaveLost(during span) bool {
 	return !wasAcked && !during.from.After(l.cut)
 }
 
-// noteUnproven implements drain.Config.OnUnproven. It marks the records that the gateway reports.
-func (p *process) noteUnproven(u status.Unproven) {
+// noteUnproven implements drain.Config.OnPossibleDuplicates. It marks the records that the gateway reports.
+func (p *process) noteUnproven(u status.InDoubtRange) {
 	p.log.Info("drain: unproven", "range", u)
 	p.s.running.Go(func() {
 		mark := func(r *published) { r.doubts = append(r.doubts, u.Doubt) }

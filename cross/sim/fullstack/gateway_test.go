@@ -152,7 +152,7 @@ func (p *process) openStore() {
 }
 
 func (p *process) openReplicas() {
-	p.replicas = replica.NewManager(replica.Config{Store: p.store, Peers: p, Controller: p, MinInsync: controller.MinInsync, Alone: p.s.isStandalone, Logger: p.log})
+	p.replicas = replica.NewManager(replica.Config{Store: p.store, Peers: p, Controller: p, MinInsync: controller.MinInsync, Standalone: p.s.isStandalone, Logger: p.log})
 	p.forward = forward.New(forward.Config{Store: p.store, Leader: p.replicas, Image: p.latestImage, Changed: p.replicas.Watch, MinInsync: p.minInsync,
 		Standalone: p.s.isStandalone, Logger: p.log})
 	if p.s.isStandalone {
@@ -196,13 +196,13 @@ func (p *process) openDrain() *kafkasink.Sink {
 	p.must(err)
 	cursors := uplink.CursorsConfig{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.order, Alone: p.s.isStandalone, Logger: p.log,
 		Settings: func(c metadata.StreamConfig) metadata.StreamConfig { return c },
-		Add:      func(log drain.Log, session drain.Session) error { return p.drain.Add(log, session) },
+		Add:      func(log drain.Log, session drain.ProducerSession) error { return p.drain.Add(log, session) },
 		Remove:   func(id metadata.PartitionID) <-chan struct{} { return p.drain.Remove(id) }}
 	p.cursors = uplink.NewCursors(cursors)
 	p.drain = drain.New(drain.Config{Sink: sinktest.Preferring(sink, p.batchBytes()), State: p.cursors, DLQ: &sinktest.DLQ{}, CutOff: p.cursors.IsCutOff, Repairer: p.replicas.Repairer(), Logger: p.log,
-		OnUnproven:  p.noteUnproven,
-		AwaitsOlder: func(id metadata.PartitionID) bool { return p.orphans.AwaitsOlder(id) },
-		OnCursor:    func(id metadata.PartitionID, offset int64) { p.replicas.SetCursor(p.store.Log(id), offset) }})
+		OnPossibleDuplicates: p.noteUnproven,
+		AwaitsOlder:          func(id metadata.PartitionID) bool { return p.orphans.AwaitsOlder(id) },
+		OnCursor:             func(id metadata.PartitionID, offset int64) { p.replicas.SetCursor(p.store.Log(id), offset) }})
 	for _, log := range p.store.Logs() {
 		if c, _ := p.store.Stream(log.Partition().Stream); c.Drains() {
 			p.must(uplink.RestoreReleased(p.store, log))

@@ -52,8 +52,8 @@ func (p *process) Fetch(ctx context.Context, to metadata.Member, r *replica.Fetc
 	return call(ctx, p, to, func(ctx context.Context, m *replica.Manager) *replica.FetchResponse { return m.Fetch(ctx, r) })
 }
 
-func (p *process) Recall(ctx context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallResponse, error) {
-	return call(ctx, p, to, func(_ context.Context, m *replica.Manager) *replica.RecallResponse { return m.Recall(r) })
+func (p *process) RepairFetch(ctx context.Context, to metadata.Member, r *replica.RepairFetchRequest) (*replica.RepairFetchResponse, error) {
+	return call(ctx, p, to, func(_ context.Context, m *replica.Manager) *replica.RepairFetchResponse { return m.RepairFetch(r) })
 }
 
 func (p *process) Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadResponse, error) {

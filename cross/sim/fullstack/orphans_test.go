@@ -41,7 +41,7 @@ func (g *gateway) bringBacklog() {
 		s.ledger.records[n].confirmed, s.ledger.records[n].to = true, time.Now()
 	}
 	records.Close()
-	_, orphanErr := replica.FreeName(store, s.stream.Name)
+	_, orphanErr := replica.FreeStreamName(store, s.stream.Name)
 	if err = cmp.Or(err, orphanErr, store.Close()); err != nil {
 		s.t.Fatal(err)
 	}

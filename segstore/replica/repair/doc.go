@@ -6,7 +6,7 @@
 //	RepairAll ─┘
 //
 // A reader that gets a *segstore.CorruptError calls [Repairer.Repair]. [Repairer.Scrub] finds losses before
-// any reader does, and [Repairer.RepairAll] repairs those found at startup. Records are declared [Nowhere]
+// any reader does, and [Repairer.RepairAll] repairs those found at startup. Records are declared [Unrecoverable]
 // only after every other replica has reported that it does not have them.
 //
 // The package accesses replicas only through [Site]. See decisions 15 to 20 in ../DESIGN.md for the design,

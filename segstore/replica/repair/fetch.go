@@ -13,79 +13,79 @@ import (
 // Response is another replica's response to a request for records.
 type Response struct {
 	Records []byte // whole batches; the first contains the requested offset
-	Lacks   bool   // the replica does not have the first record
+	Missing bool   // the replica does not have the first record
 	Resume  int64  // if the record is missing, the next offset that the replica has; 0 if there is none
 	Err     error  // the replica cannot respond right now, but may have the records
 }
 
-// piece is the result of one attempt to fetch records starting at a given offset.
-type piece struct {
+// chunkResult is the result of one attempt to fetch records starting at a given offset.
+type chunkResult struct {
 	readable int64 // number of records that are readable again
-	kept     int64 // how many of those the disk had actually lost
+	restored int64 // how many of those the disk had actually lost
 	next     int64 // the offset after them; if there are none, the next offset that some replica has
 	inMemory bool  // the records could not be written to disk and are served from memory
-	blocked
+	blocker
 }
 
-// fetchPiece asks each replica in turn for the records starting at offset at.
-func (r *Repairer) fetchPiece(ctx context.Context, id metadata.PartitionID, at, last int64) piece {
-	none := piece{next: last + 1}
-	nodes, known := r.cfg.Site.Others(id)
+// fetchChunk asks each replica in turn for the records starting at offset at.
+func (r *Repairer) fetchChunk(ctx context.Context, id metadata.PartitionID, at, last int64) chunkResult {
+	failed := chunkResult{next: last + 1}
+	nodes, known := r.cfg.Site.OtherReplicas(id)
 	log := r.cfg.Store.Log(id)
 	if !known || log == nil {
-		none.err = fmt.Errorf("%s: unknown stream or partition", id)
-		return none
+		failed.err = fmt.Errorf("%s: unknown stream or partition", id)
+		return failed
 	}
 	for _, n := range nodes {
-		a, err := r.recall(ctx, n, id, at)
-		if err == nil && a.Lacks {
-			if a.Resume > at {
-				none.next = min(none.next, a.Resume)
+		resp, err := r.request(ctx, n, id, at)
+		if err == nil && resp.Missing {
+			if resp.Resume > at {
+				failed.next = min(failed.next, resp.Resume)
 			}
 			continue
 		}
-		var got piece
+		var got chunkResult
 		if err == nil {
-			got, err = r.patch(log, a.Records, at, last)
+			got, err = r.patch(log, resp.Records, at, last)
 		}
 		switch {
 		case err == nil:
 			return got
 		case errors.Is(err, segstore.ErrBatchMismatch):
-			none.unproven = append(none.unproven, n)
+			failed.unverified = append(failed.unverified, n)
 		default:
-			none.await = append(none.await, n)
+			failed.waitingFor = append(failed.waitingFor, n)
 		}
-		none.err = errors.Join(none.err, fmt.Errorf("gateway %s: %w", r.cfg.Site.NameOf(n), err))
+		failed.err = errors.Join(failed.err, fmt.Errorf("gateway %s: %w", r.cfg.Site.NameOf(n), err))
 	}
-	return none
+	return failed
 }
 
 // patch stores records received from another replica. It returns an error if they are not the records that
 // were lost, which can happen if that replica has diverged and has yet to be truncated.
-func (r *Repairer) patch(log *segstore.Log, sent []byte, at, last int64) (piece, error) {
-	raw, next := wanted(sent, at, last)
+func (r *Repairer) patch(log *segstore.Log, received []byte, at, last int64) (chunkResult, error) {
+	raw, next := batchesInRange(received, at, last)
 	if len(raw) == 0 {
-		return piece{}, fmt.Errorf("it sent different records for offset %d: %w", at, segstore.ErrBatchMismatch)
+		return chunkResult{}, fmt.Errorf("it sent different records for offset %d: %w", at, segstore.ErrBatchMismatch)
 	}
-	kept, err := log.Patch(raw)
+	restored, err := log.Patch(raw)
 	switch {
 	case errors.Is(err, segstore.ErrBatchMismatch):
-		return piece{}, err
+		return chunkResult{}, err
 	case err != nil:
 		state, inMemory := "they were fetched", log.IsInMemory(at)
 		if inMemory {
 			state = "they are served from memory for now"
 		}
-		return piece{inMemory: inMemory, blocked: blocked{err: fmt.Errorf("%s, but cannot be stored: replace the disk, or free up space: %w", state, err)}}, nil
+		return chunkResult{inMemory: inMemory, blocker: blocker{err: fmt.Errorf("%s, but cannot be stored: replace the disk, or free up space: %w", state, err)}}, nil
 	}
 	r.cfg.Site.Repaired(log.Partition(), at, next)
-	return piece{readable: min(next, last+1) - at, kept: kept, next: next}, nil
+	return chunkResult{readable: min(next, last+1) - at, restored: restored, next: next}, nil
 }
 
-// wanted returns the batches in raw that contain records from at through last, and the offset after those
+// batchesInRange returns the batches in raw that contain records from at through last, and the offset after those
 // batches. Verifying them is left to Log.Patch.
-func wanted(raw []byte, at, last int64) (b []byte, next int64) {
+func batchesInRange(raw []byte, at, last int64) (b []byte, next int64) {
 	for size := 0; ; {
 		h, one, _, err := batch.Cut(raw[size:])
 		if err != nil {
@@ -100,23 +100,23 @@ func wanted(raw []byte, at, last int64) (b []byte, next int64) {
 	}
 }
 
-// recall requests records from a gateway, unless that gateway has recently failed to respond. An error means
+// request requests records from a gateway, unless that gateway has recently failed to respond. An error means
 // that the gateway may still have the records.
-func (r *Repairer) recall(ctx context.Context, n metadata.NodeID, id metadata.PartitionID, at int64) (Response, error) {
+func (r *Repairer) request(ctx context.Context, n metadata.NodeID, id metadata.PartitionID, at int64) (Response, error) {
 	r.mu.Lock()
-	until := r.silent[n]
+	until := r.unresponsive[n]
 	r.mu.Unlock()
 	if until > r.cfg.Now() {
 		return Response{}, errors.New("it did not respond to a recent request")
 	}
-	a, err := r.cfg.Site.Recall(ctx, n, id, at, pieceBytes)
+	resp, err := r.cfg.Site.RepairFetch(ctx, n, id, at, chunkBytes)
 	switch {
 	case err != nil:
 		r.mu.Lock()
-		r.silent[n] = r.cfg.Now() + silence
+		r.unresponsive[n] = r.cfg.Now() + unresponsiveBackoff
 		r.mu.Unlock()
-	case a.Err != nil:
-		err = fmt.Errorf("it cannot serve the request right now: %w", a.Err)
+	case resp.Err != nil:
+		err = fmt.Errorf("it cannot serve the request right now: %w", resp.Err)
 	}
-	return a, err
+	return resp, err
 }

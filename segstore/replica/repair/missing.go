@@ -47,7 +47,7 @@ func MarkMissing(store *segstore.Store, lost []metadata.PartitionID) error {
 func (r *Repairer) RepairAll(ctx context.Context, id metadata.PartitionID, log *segstore.Log, done func()) {
 	repaired, cancel := r.WatchRepairs()
 	defer cancel()
-	nowhere := int64(0)
+	unrecoverable := int64(0)
 	for at := int64(0); ctx.Err() == nil; {
 		first, last, ok, err := log.Hole(at)
 		_, unreadable := errors.AsType[*segstore.UnreadableError](err)
@@ -56,10 +56,10 @@ func (r *Repairer) RepairAll(ctx context.Context, id metadata.PartitionID, log *
 			first = at
 		case err != nil || !ok:
 			done()
-			r.removeMark(id, nowhere, err)
+			r.removeMark(id, unrecoverable, err)
 			return
-		case r.Repair(id, first, last) == Nowhere:
-			nowhere += last + 1 - first
+		case r.Repair(id, first, last) == Unrecoverable:
+			unrecoverable += last + 1 - first
 			at = last + 1
 			continue
 		}
@@ -73,15 +73,15 @@ func (r *Repairer) RepairAll(ctx context.Context, id metadata.PartitionID, log *
 }
 
 // removeMark removes a replica's mark and logs the result of RepairAll.
-func (r *Repairer) removeMark(id metadata.PartitionID, nowhere int64, failure error) {
+func (r *Repairer) removeMark(id metadata.PartitionID, unrecoverable int64, failure error) {
 	if err := r.cfg.Store.State().PutSync(missingKey(id), nil); err != nil {
 		r.cfg.Logger.Warn("cannot clear the missing-records mark; the log will be searched again at the next startup", "partition", id, "error", err)
 	}
 	switch {
 	case failure != nil:
 		r.cfg.Logger.Error("cannot search the log for missing records; they will be fetched when they are read", incident.TaskFailed.Attr(), "partition", id, "error", failure)
-	case nowhere > 0:
-		r.cfg.Logger.Error("the local disk lost records that no other replica has", "partition", id, "records", nowhere)
+	case unrecoverable > 0:
+		r.cfg.Logger.Error("the local disk lost records that no other replica has", "partition", id, "records", unrecoverable)
 	default:
 		r.cfg.Logger.Info("missing records were fetched from other replicas", "partition", id)
 	}

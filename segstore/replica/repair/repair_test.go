@@ -27,15 +27,17 @@ type fakeSite struct {
 	response *Response // nil if the other replicas are unreachable
 }
 
-func (s *fakeSite) Others(metadata.PartitionID) ([]metadata.NodeID, bool) { return s.others, true }
-func (s *fakeSite) NameOf(metadata.NodeID) string                         { return "other" }
-func (s *fakeSite) Repaired(metadata.PartitionID, int64, int64)           {}
+func (s *fakeSite) OtherReplicas(metadata.PartitionID) ([]metadata.NodeID, bool) {
+	return s.others, true
+}
+func (s *fakeSite) NameOf(metadata.NodeID) string               { return "other" }
+func (s *fakeSite) Repaired(metadata.PartitionID, int64, int64) {}
 
 func (s *fakeSite) Logs() map[metadata.PartitionID]*segstore.Log {
 	return map[metadata.PartitionID]*segstore.Log{partition: s.log}
 }
 
-func (s *fakeSite) Recall(context.Context, metadata.NodeID, metadata.PartitionID, int64, int) (Response, error) {
+func (s *fakeSite) RepairFetch(context.Context, metadata.NodeID, metadata.PartitionID, int64, int) (Response, error) {
 	if s.response == nil {
 		return Response{}, errors.New("no connection")
 	}
@@ -81,7 +83,7 @@ func newRepairer(t *testing.T, others ...metadata.NodeID) (*Repairer, *fakeSite)
 
 // A replica responds with bytes that differ from the lost ones. They are rejected, and the lost records are
 // not discarded.
-func TestRepairRejectsOtherRecords(t *testing.T) {
+func TestRepairRejectsMismatchedRecords(t *testing.T) {
 	r, site := newRepairer(t, 2)
 	good := site.stored[5]
 	damaged, epoch := bytes.Clone(good), bytes.Clone(good)
@@ -89,28 +91,28 @@ func TestRepairRejectsOtherRecords(t *testing.T) {
 	batch.Stamp(epoch, 50, site.log.Epoch()+1)
 	for name, raw := range map[string][]byte{"damaged": damaged, "wrong epoch": epoch, "random bytes": bytes.Repeat([]byte{7}, 200), "no records": nil} {
 		site.response = &Response{Records: raw}
-		if got := r.fetchPiece(t.Context(), partition, 50, 59); got.readable != 0 || got.err == nil {
+		if got := r.fetchChunk(t.Context(), partition, 50, 59); got.readable != 0 || got.err == nil {
 			t.Errorf("%s: got %+v, want no records and an error: without one the lost records are discarded", name, got)
 		}
 	}
 	site.response = &Response{Records: good}
-	if got := r.fetchPiece(t.Context(), partition, 50, 59); got.readable != 10 || got.kept != 10 || got.next != 60 {
+	if got := r.fetchChunk(t.Context(), partition, 50, 59); got.readable != 10 || got.restored != 10 || got.next != 60 {
 		t.Errorf("the lost batch: %+v, want 10 readable records", got)
 	}
 }
 
 // Lost records cannot be fetched because there is no other replica or it is unreachable. The scrubber
 // continues past them.
-func TestScrubContinuesBehindLostRecords(t *testing.T) {
+func TestScrubContinuesPastLostRecords(t *testing.T) {
 	for _, others := range [][]metadata.NodeID{nil, {2}} {
 		synctest.Test(t, func(t *testing.T) {
 			r, site := newRepairer(t, others...)
 			go r.Run(t.Context())
-			s := &scrubber{Repairer: r, at: place{id: partition}}
+			s := &scrubber{Repairer: r, at: position{id: partition}}
 			for i := 0; i < 1000 && s.at.offset < site.log.HighWatermark(); i++ {
 				s.readNext()
 			}
-			time.Sleep(2 * resultKept)
+			time.Sleep(2 * resultTTL)
 			if lost := r.Pending(); len(lost) != 2*len(others) {
 				t.Errorf("with the other replicas %v, these ranges are not repaired: %v; want %d", others, lost, 2*len(others))
 			}
@@ -132,7 +134,7 @@ func TestScrubPause(t *testing.T) {
 		{kept / 2, time.Hour / 2, time.Hour / 4}, {kept, time.Hour / 2, time.Hour / 2}, {10 * kept, time.Hour / 2, time.Hour / 2},
 		{0, time.Hour / 2, minScrubPause}, {kept, 10 * 365 * 24 * time.Hour, maxScrubPause},
 	} {
-		s := &scrubber{Repairer: r, roundTime: test.round}
+		s := &scrubber{Repairer: r, passDuration: test.round}
 		if got := s.pause(test.read); got.Round(time.Minute) != test.want.Round(time.Minute) {
 			t.Errorf("after %d bytes of %d: %s, want %s", test.read, kept, got, test.want)
 		}

@@ -19,18 +19,18 @@ import (
 type State uint8
 
 const (
-	Underway State = iota // being fetched, or a replica that may have them is unreachable; call Repair again
-	Repaired              // at least some of them are readable again
-	Nowhere               // no other replica has them
+	InProgress    State = iota // being fetched, or a replica that may have them is unreachable; call Repair again
+	Repaired                   // at least some of them are readable again
+	Unrecoverable              // no other replica has them
 )
 
 // Limits for a [Repairer].
 const (
-	maxLosses  = 1024             // lost ranges tracked at once; others are added when readers retry
-	pieceBytes = 256 << 10        // maximum size of the records in one request
-	resultKept = time.Minute      // how long a result remains valid
-	storeRetry = 20 * time.Second // interval between attempts to store records that are served from memory
-	silence    = 10 * time.Second // how long an unresponsive gateway is skipped, unless the metadata changes
+	maxLosses           = 1024             // lost ranges tracked at once; others are added when readers retry
+	chunkBytes          = 256 << 10        // maximum size of the records in one request
+	resultTTL           = time.Minute      // how long a result remains valid
+	storeRetry          = 20 * time.Second // interval between attempts to store records that are served from memory
+	unresponsiveBackoff = 10 * time.Second // how long an unresponsive gateway is skipped, unless the metadata changes
 )
 
 // backoff is the template for the delay between attempts to fetch a range. Each loss gets its own copy.
@@ -43,8 +43,8 @@ type Status struct {
 	Partition   metadata.PartitionID
 	First, Last int64
 	Since       time.Duration     // as reported by Config.Now
-	Awaits      []metadata.NodeID // gateways that may have the records but are unreachable or not ready
-	Unproven    []metadata.NodeID // gateways that sent records that could not be verified as the lost ones
+	WaitingFor  []metadata.NodeID // gateways that may have the records but are unreachable or not ready
+	Unverified  []metadata.NodeID // gateways that sent records that could not be verified as the lost ones
 	Reason      string            // why the records have not been repaired; "" during the first attempt
 }
 
@@ -57,19 +57,21 @@ type lossKey struct {
 // loss is a range of records that a reader could not read.
 type loss struct {
 	lossKey
-	last          int64
-	since, needed time.Duration // when a reader first and last called Repair for it
-	due           time.Duration // time of the next fetch, or never if it must wait for another call to Repair
-	backoff       retry.Backoff
-	ended         time.Duration // when due was set to never
-	nowhere       int64         // no other replica has the records from first up to this offset
-	hw            int64         // the log's high watermark when the loss was first reported
-	blocked
+	last              int64
+	since, lastNeeded time.Duration // when a reader first and last called Repair for it
+	due               time.Duration // time of the next fetch, or never if it must wait for another call to Repair
+	backoff           retry.Backoff
+	ended             time.Duration // when due was set to never
+	unrecoverableEnd  int64         // no other replica has the records from first up to this offset
+	hw                int64         // the log's high watermark when the loss was first reported
+	blocker
 }
 
-// isConfirmedSince reports whether records that no other replica had have since been committed, in which case
+// isCommittedSince reports whether records that no other replica had have since been committed, in which case
 // other replicas may have them now.
-func (l *loss) isConfirmedSince(hw int64) bool { return l.nowhere > max(l.first, l.hw) && hw > l.hw }
+func (l *loss) isCommittedSince(hw int64) bool {
+	return l.unrecoverableEnd > max(l.first, l.hw) && hw > l.hw
+}
 
 // nextFetch returns when the range should next be fetched. A range that is only in memory is retried even if
 // no reader is waiting for it, because the disk may have recovered and the range stays in the status until it
@@ -87,7 +89,7 @@ func (l *loss) hasStaleResult(last, hw int64, now time.Duration) bool {
 	if l.due != never {
 		return false
 	}
-	return last > l.last || now-l.ended > resultKept || l.isConfirmedSince(hw)
+	return last > l.last || now-l.ended > resultTTL || l.isCommittedSince(hw)
 }
 
 // isMemoryOnly reports whether the range was fetched but could not be written to disk.
@@ -95,28 +97,28 @@ func (l *loss) isMemoryOnly() bool { return l.due == never && l.err != nil }
 
 const never time.Duration = math.MaxInt64
 
-// blocked is the reason why records have not been repaired or are only in memory. If err is nil, the records
+// blocker is the reason why records have not been repaired or are only in memory. If err is nil, the records
 // have been repaired or no other replica has them.
-type blocked struct {
-	await    []metadata.NodeID // see Status
-	unproven []metadata.NodeID
-	err      error
+type blocker struct {
+	waitingFor []metadata.NodeID // see Status
+	unverified []metadata.NodeID
+	err        error
 }
 
-func (b *blocked) same(o blocked) bool {
-	return (b.err == nil) == (o.err == nil) && slices.Equal(b.await, o.await) && slices.Equal(b.unproven, o.unproven)
+func (b *blocker) equal(o blocker) bool {
+	return (b.err == nil) == (o.err == nil) && slices.Equal(b.waitingFor, o.waitingFor) && slices.Equal(b.unverified, o.unverified)
 }
 
 // Site provides access to the replicas on this and other gateways. It is implemented by package replica.
 type Site interface {
 	// Logs returns the logs of the replicas on this gateway.
 	Logs() map[metadata.PartitionID]*segstore.Log
-	// Others returns the other gateways that have a replica of p, in order of preference. known is false if
+	// OtherReplicas returns the other gateways that have a replica of p, in order of preference. known is false if
 	// this gateway does not know them yet.
-	Others(p metadata.PartitionID) (nodes []metadata.NodeID, known bool)
+	OtherReplicas(p metadata.PartitionID) (nodes []metadata.NodeID, known bool)
 	NameOf(n metadata.NodeID) string
-	// Recall requests records from a gateway. An error means that no response was received.
-	Recall(ctx context.Context, from metadata.NodeID, p metadata.PartitionID, offset int64, maxBytes int) (Response, error)
+	// RepairFetch requests records from a gateway. An error means that no response was received.
+	RepairFetch(ctx context.Context, from metadata.NodeID, p metadata.PartitionID, offset int64, maxBytes int) (Response, error)
 	// Repaired is called when the records in the offset range [first, next) are readable again.
 	Repaired(p metadata.PartitionID, first, next int64)
 }
@@ -137,26 +139,26 @@ type Repairer struct {
 	repaired atomic.Int64 // records
 	scrubbed atomic.Int64 // bytes
 
-	mu       sync.Mutex // guards the fields below and those of each loss
-	losses   map[lossKey]*loss
-	silent   map[metadata.NodeID]time.Duration // unresponsive gateways, and the time until which they are skipped
-	watchers retry.Watchers
+	mu           sync.Mutex // guards the fields below and those of each loss
+	losses       map[lossKey]*loss
+	unresponsive map[metadata.NodeID]time.Duration // unresponsive gateways, and the time until which they are skipped
+	watchers     retry.Watchers
 }
 
 // New returns a Repairer. It fetches records only while [Repairer.Run] is running.
 func New(cfg Config) *Repairer {
-	return &Repairer{cfg: cfg, limiter: retry.NewLogLimiter(cfg.Logger), wake: make(chan struct{}, 1), losses: map[lossKey]*loss{}, silent: map[metadata.NodeID]time.Duration{}}
+	return &Repairer{cfg: cfg, limiter: retry.NewLogLimiter(cfg.Logger), wake: make(chan struct{}, 1), losses: map[lossKey]*loss{}, unresponsive: map[metadata.NodeID]time.Duration{}}
 }
 
 // Repair starts fetching a range of lost records from another replica and returns the range's state. It does
-// not block. The state remains [Underway] as long as any replica is unreachable, since that may be the only
+// not block. The state remains [InProgress] as long as any replica is unreachable, since that may be the only
 // one that has the records.
 func (r *Repairer) Repair(p metadata.PartitionID, first, last int64) State {
-	result := Nowhere
-	if others, known := r.cfg.Site.Others(p); !known || len(others) > 0 {
+	result := Unrecoverable
+	if others, known := r.cfg.Site.OtherReplicas(p); !known || len(others) > 0 {
 		result = r.schedule(lossKey{p, first}, last)
 	}
-	if result == Nowhere {
+	if result == Unrecoverable {
 		r.cfg.Store.AddLoss(p, first, last)
 	}
 	return result
@@ -174,7 +176,7 @@ func (r *Repairer) Pending() (out []Status) {
 		if e.due == never && e.err == nil {
 			continue
 		}
-		s := Status{Partition: e.id, First: e.first, Last: e.last, Since: e.since, Awaits: e.await, Unproven: e.unproven}
+		s := Status{Partition: e.id, First: e.first, Last: e.last, Since: e.since, WaitingFor: e.waitingFor, Unverified: e.unverified}
 		if e.err != nil {
 			s.Reason = e.err.Error()
 		}
@@ -192,9 +194,9 @@ func (r *Repairer) schedule(k lossKey, last int64) State {
 	defer r.mu.Unlock()
 	now, e := r.cfg.Now(), r.losses[k]
 	if e == nil && len(r.losses) >= maxLosses {
-		maps.DeleteFunc(r.losses, func(_ lossKey, e *loss) bool { return e.due == never || now-e.needed > resultKept })
+		maps.DeleteFunc(r.losses, func(_ lossKey, e *loss) bool { return e.due == never || now-e.lastNeeded > resultTTL })
 		if len(r.losses) >= maxLosses {
-			return Underway
+			return InProgress
 		}
 	}
 	log, hw := r.cfg.Store.Log(k.id), int64(0)
@@ -202,32 +204,32 @@ func (r *Repairer) schedule(k lossKey, last int64) State {
 		hw = log.HighWatermark()
 	}
 	if e == nil || e.hasStaleResult(last, hw, now) {
-		e = &loss{lossKey: k, last: last, since: now, due: now, backoff: backoff, nowhere: k.first, hw: hw}
+		e = &loss{lossKey: k, last: last, since: now, due: now, backoff: backoff, unrecoverableEnd: k.first, hw: hw}
 		r.losses[k] = e
 		retry.Wake(r.wake)
 	}
-	e.needed, e.last = now, max(e.last, last)
+	e.lastNeeded, e.last = now, max(e.last, last)
 	switch {
-	case last < e.nowhere:
-		return Nowhere
+	case last < e.unrecoverableEnd:
+		return Unrecoverable
 	case e.due != never:
-		return Underway
+		return InProgress
 	case e.err == nil:
 		return Repaired
 	}
 	e.due = now // the disk may have free space again
 	retry.Wake(r.wake)
-	if log != nil && log.IsInMemory(e.nowhere) {
+	if log != nil && log.IsInMemory(e.unrecoverableEnd) {
 		return Repaired
 	}
-	return Underway
+	return InProgress
 }
 
 // MetadataChanged makes all ranges that are backing off due immediately.
 func (r *Repairer) MetadataChanged() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	clear(r.silent)
+	clear(r.unresponsive)
 	for _, e := range r.losses {
 		if e.due != never {
 			e.due = 0
@@ -264,7 +266,7 @@ func (r *Repairer) Run(ctx context.Context) {
 // they are not declared lost, because the disk may recover.
 func (r *Repairer) scheduleUnreadable() {
 	for _, u := range r.cfg.Store.Unreadable() {
-		if others, _ := r.cfg.Site.Others(u.Partition); len(others) > 0 {
+		if others, _ := r.cfg.Site.OtherReplicas(u.Partition); len(others) > 0 {
 			r.schedule(lossKey{u.Partition, u.FirstOffset}, u.LastOffset)
 		}
 	}
@@ -275,7 +277,7 @@ func (r *Repairer) next() (first *loss, wait time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := r.cfg.Now()
-	maps.DeleteFunc(r.losses, func(_ lossKey, e *loss) bool { return r.isOver(e, now) })
+	maps.DeleteFunc(r.losses, func(_ lossKey, e *loss) bool { return r.isObsolete(e, now) })
 	for _, e := range r.losses {
 		if e.nextFetch() != never && (first == nil || e.nextFetch() < first.nextFetch()) {
 			first = e
@@ -287,15 +289,15 @@ func (r *Repairer) next() (first *loss, wait time.Duration) {
 	return first, first.nextFetch() - now
 }
 
-// isOver reports whether a range no longer needs to be fetched. Records that have not been released are
+// isObsolete reports whether a range no longer needs to be fetched. Records that have not been released are
 // retried for as long as they are in the log. r.mu must be held.
-func (r *Repairer) isOver(e *loss, now time.Duration) bool {
+func (r *Repairer) isObsolete(e *loss, now time.Duration) bool {
 	log := r.cfg.Store.Log(e.id)
 	inLog := log != nil && e.last >= log.StartOffset() && e.first < log.EndOffset()
 	if !inLog {
 		return true
 	}
-	if recentlyNeeded := now-e.needed <= resultKept; recentlyNeeded {
+	if recentlyNeeded := now-e.lastNeeded <= resultTTL; recentlyNeeded {
 		return false
 	}
 	return e.nextFetch() == never || e.last < log.Released()
@@ -307,56 +309,56 @@ func (r *Repairer) fetch(ctx context.Context, e *loss) {
 	r.mu.Lock()
 	last := e.last
 	r.mu.Unlock()
-	var all, got piece
-	at, nowhere := e.first, e.first // no other replica has the leading records up to this offset
+	var all, got chunkResult
+	at, unrecoverableEnd := e.first, e.first // no other replica has the leading records up to this offset
 	for at <= last && ctx.Err() == nil {
-		if got = r.fetchPiece(ctx, e.id, at, last); got.err != nil {
+		if got = r.fetchChunk(ctx, e.id, at, last); got.err != nil {
 			break
 		}
-		at, all.readable, all.kept = got.next, all.readable+got.readable, all.kept+got.kept
+		at, all.readable, all.restored = got.next, all.readable+got.readable, all.restored+got.restored
 		if all.readable == 0 {
-			nowhere = min(at, last+1)
+			unrecoverableEnd = min(at, last+1)
 		}
 	}
 	if ctx.Err() == nil {
-		all.next, all.inMemory, all.blocked = at, got.inMemory, got.blocked
-		r.noteResult(e, last, nowhere, all)
+		all.next, all.inMemory, all.blocker = at, got.inMemory, got.blocker
+		r.recordResult(e, last, unrecoverableEnd, all)
 	}
 }
 
-// noteResult records the result of fetching a range up to last. If the fetch was blocked, got.next is the
+// recordResult records the result of fetching a range up to last. If the fetch was blocked, got.next is the
 // offset at which it stopped.
-func (r *Repairer) noteResult(e *loss, last, nowhere int64, got piece) {
+func (r *Repairer) recordResult(e *loss, last, unrecoverableEnd int64, got chunkResult) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := r.cfg.Now()
-	e.nowhere = nowhere
-	r.repaired.Add(got.kept)
-	if got.kept > 0 {
-		r.log(e, "records lost by the local disk were fetched from another gateway", "records", got.kept)
+	e.unrecoverableEnd = unrecoverableEnd
+	r.repaired.Add(got.restored)
+	if got.restored > 0 {
+		r.log(e, "records lost by the local disk were fetched from another gateway", "records", got.restored)
 	}
 	rest := e
 	if got.readable > 0 && got.err != nil { // track the remainder as a separate loss
-		rest = &loss{lossKey: lossKey{e.id, got.next}, last: last, since: e.since, needed: now, backoff: backoff, nowhere: got.next}
+		rest = &loss{lossKey: lossKey{e.id, got.next}, last: last, since: e.since, lastNeeded: now, backoff: backoff, unrecoverableEnd: got.next}
 		r.losses[rest.lossKey] = rest
 	}
 	if got.readable > 0 || got.err == nil {
-		e.blocked, e.due, e.ended, e.last = blocked{}, never, now, last
+		e.blocker, e.due, e.ended, e.last = blocker{}, never, now, last
 	}
-	if got.err != nil && !r.delay(rest, got) && rest == e {
+	if got.err != nil && !r.reschedule(rest, got) && rest == e {
 		return // nothing has changed for watchers
 	}
 	r.watchers.Wake()
 }
 
-// delay records why a range has not been repaired and schedules the next attempt. readable is true if the
+// reschedule records why a range has not been repaired and schedules the next attempt. readable is true if the
 // records can be served from memory in the meantime. r.mu must be held.
-func (r *Repairer) delay(e *loss, got piece) (readable bool) {
+func (r *Repairer) reschedule(e *loss, got chunkResult) (readable bool) {
 	now := r.cfg.Now()
-	if !e.same(got.blocked) {
+	if !e.equal(got.blocker) {
 		r.log(e, "the local disk lost records that have not been repaired yet", "error", got.err)
 	}
-	e.blocked, e.due = got.blocked, now+e.backoff.NextExact()
+	e.blocker, e.due = got.blocker, now+e.backoff.NextExact()
 	if got.inMemory { // only a log's last fetched chunk is kept in memory, so forget its other ranges
 		maps.DeleteFunc(r.losses, func(k lossKey, o *loss) bool { return o != e && k.id == e.id && o.isMemoryOnly() })
 		e.due, e.ended = never, now

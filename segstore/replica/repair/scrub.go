@@ -26,24 +26,24 @@ const (
 // the next pass.
 type scrubber struct {
 	*Repairer
-	roundTime time.Duration
-	at        place // the next position to read
+	passDuration time.Duration
+	at           position // the next position to read
 }
 
-// place is an offset in a replica.
-type place struct {
+// position is an offset in a replica.
+type position struct {
 	id     metadata.PartitionID
 	offset int64
 }
 
-// Scrub reads all replicas on this gateway once per roundTime until ctx is canceled. If roundTime is 0, it
+// Scrub reads all replicas on this gateway once per passDuration until ctx is canceled. If passDuration is 0, it
 // returns immediately.
-func (r *Repairer) Scrub(ctx context.Context, roundTime time.Duration) {
-	if roundTime <= 0 {
+func (r *Repairer) Scrub(ctx context.Context, passDuration time.Duration) {
+	if passDuration <= 0 {
 		return
 	}
-	s := &scrubber{Repairer: r, roundTime: roundTime}
-	s.at = s.randomPlace()
+	s := &scrubber{Repairer: r, passDuration: passDuration}
+	s.at = s.randomPosition()
 	for read := int64(scrubBytes); ; read = s.readNext() {
 		select {
 		case <-ctx.Done():
@@ -54,14 +54,14 @@ func (r *Repairer) Scrub(ctx context.Context, roundTime time.Duration) {
 }
 
 // pause returns how long to wait after reading the given number of bytes, so that a full pass takes
-// roundTime.
+// passDuration.
 func (s *scrubber) pause(read int64) time.Duration {
-	var kept int64
+	var total int64
 	for _, log := range s.cfg.Site.Logs() {
-		kept += log.Bytes()
+		total += log.Bytes()
 	}
-	share := min(float64(read)/float64(max(kept, 1)), 1)
-	return min(max(time.Duration(share*float64(s.roundTime)), minScrubPause), maxScrubPause)
+	fraction := min(float64(read)/float64(max(total, 1)), 1)
+	return min(max(time.Duration(fraction*float64(s.passDuration)), minScrubPause), maxScrubPause)
 }
 
 // readNext reads the next chunk and returns its size.
@@ -77,7 +77,7 @@ func (s *scrubber) readNext() (read int64) {
 // read reads up to maxSize bytes starting at p, but at least one batch, and calls Repair for any lost
 // records. It returns the position after what it read. At the end of a replica, that is offset 0 of the next
 // one.
-func (s *scrubber) read(p place, maxSize int) (next place, read int64) {
+func (s *scrubber) read(p position, maxSize int) (next position, read int64) {
 	log := s.cfg.Site.Logs()[p.id]
 	if log == nil || p.offset >= log.HighWatermark() {
 		return s.after(p.id), 0
@@ -90,41 +90,41 @@ func (s *scrubber) read(p place, maxSize int) (next place, read int64) {
 	switch {
 	case errors.As(err, &lost):
 		s.Repair(p.id, lost.FirstOffset, lost.LastOffset)
-		return place{p.id, lost.LastOffset + 1}, read
+		return position{p.id, lost.LastOffset + 1}, read
 	case errors.As(err, &unreadable): // the store keeps retrying these
-		return place{p.id, unreadable.LastOffset + 1}, scrubBytes
+		return position{p.id, unreadable.LastOffset + 1}, scrubBytes
 	case errors.Is(err, segstore.ErrOffsetOutOfRange): // the record has expired in the meantime
-		return place{p.id, max(log.StartOffset(), 1)}, read
+		return position{p.id, max(log.StartOffset(), 1)}, read
 	case err != nil: // not a damaged record
 		s.cfg.Logger.Warn("scrubbing a replica failed; it will be retried on the next pass", "partition", p.id, "offset", p.offset, "error", err)
 		return s.after(p.id), read
 	}
-	return place{p.id, max(batch.EndOffset(raw), p.offset+1)}, read
+	return position{p.id, max(batch.EndOffset(raw), p.offset+1)}, read
 }
 
 // after returns the start of the next replica in name order, wrapping around after the last one.
-func (s *scrubber) after(id metadata.PartitionID) place {
+func (s *scrubber) after(id metadata.PartitionID) position {
 	ids := s.ids()
 	if len(ids) == 0 {
-		return place{}
+		return position{}
 	}
 	i, found := slices.BinarySearchFunc(ids, id, metadata.PartitionID.Compare)
 	if found {
 		i++
 	}
-	return place{id: ids[i%len(ids)]}
+	return position{id: ids[i%len(ids)]}
 }
 
-// randomPlace returns a random starting position. Without it, a gateway that restarts every day would always
+// randomPosition returns a random starting position. Without it, a gateway that restarts every day would always
 // read the same records.
-func (s *scrubber) randomPlace() place {
+func (s *scrubber) randomPosition() position {
 	logs := s.cfg.Site.Logs()
 	if len(logs) == 0 {
-		return place{}
+		return position{}
 	}
 	id := slices.Collect(maps.Keys(logs))[rand.IntN(len(logs))]
 	start, end := logs[id].StartOffset(), logs[id].HighWatermark()
-	return place{id, start + rand.Int64N(max(end-start, 1))}
+	return position{id, start + rand.Int64N(max(end-start, 1))}
 }
 
 func (s *scrubber) ids() []metadata.PartitionID {

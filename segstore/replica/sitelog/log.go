@@ -25,15 +25,15 @@ type Log struct {
 	mu            sync.Mutex
 	log           *segstore.Log // the local replica, or nil
 	inSync        bool          // the local replica is in sync, so no other gateway is polled
-	isHere        bool          // inSync, and log has all records below hw
+	useLocal      bool          // inSync, and log has all records below hw
 	start         int64         // start offset from the last remote response
 	hw            int64
-	known         chan struct{} // closed once hw is known
+	hwKnown       chan struct{} // closed once hw is known
 	prefetched    []byte        // records that have been received but not read yet
 	prefetchedEnd int64         // the offset after those records
 	watchers      map[chan struct{}]func()
 	created       time.Time
-	used          time.Time                     // when it was last requested
+	lastUsed      time.Time                     // when it was last requested
 	avoided       map[metadata.NodeID]time.Time // unresponsive gateways, and the time until which they are skipped
 
 	refreshing  bool          // runRefreshes is running
@@ -56,8 +56,8 @@ func (l *Logs) Open(id metadata.PartitionID) (*Log, error) {
 	}
 	l.Update()
 	select {
-	case <-log.known:
-	case <-time.After(openWait - time.Since(log.created)):
+	case <-log.hwKnown:
+	case <-time.After(openTimeout - time.Since(log.created)):
 		if !log.useStaleReplica() {
 			return nil, fmt.Errorf("%s: %w from a gateway with a replica", id, replica.ErrUnreachable)
 		}
@@ -67,7 +67,7 @@ func (l *Logs) Open(id metadata.PartitionID) (*Log, error) {
 
 func (l *Log) isKnown() bool {
 	l.HighWatermark()
-	return retry.IsReady(l.known)
+	return retry.IsReady(l.hwKnown)
 }
 
 // useStaleReplica falls back to the high watermark of an out-of-sync local replica when no other gateway
@@ -84,8 +84,8 @@ func (l *Log) useStaleReplica() bool {
 // setBounds sets the log's start offset and high watermark. l.mu must be held.
 func (l *Log) setBounds(start, hw int64) {
 	l.start, l.hw = start, max(l.hw, hw)
-	if !retry.IsReady(l.known) {
-		close(l.known)
+	if !retry.IsReady(l.hwKnown) {
+		close(l.hwKnown)
 	}
 }
 
@@ -97,11 +97,11 @@ func (l *Log) update() {
 	if inSync && !l.inSync {
 		l.notify() // the local high watermark applies from now on, and it may be higher
 	}
-	l.inSync, l.isHere = inSync, l.isHere && inSync
+	l.inSync, l.useLocal = inSync, l.useLocal && inSync
 	if log == l.log {
 		return
 	}
-	l.log, l.isHere = log, false
+	l.log, l.useLocal = log, false
 	for ch, unwatch := range l.watchers {
 		unwatch()
 		l.watchers[ch] = l.watch(ch)
@@ -141,7 +141,7 @@ func (l *Log) Notify(ch chan struct{}) (end func()) {
 		defer l.mu.Unlock()
 		l.watchers[ch]()
 		delete(l.watchers, ch)
-		l.used = time.Now()
+		l.lastUsed = time.Now()
 	}
 }
 
@@ -151,7 +151,7 @@ func (l *Log) HighWatermark() int64 {
 	defer l.mu.Unlock()
 	if l.inSync {
 		hw := l.log.HighWatermark()
-		if l.isHere = l.isHere || hw >= l.hw; l.isHere {
+		if l.useLocal = l.useLocal || hw >= l.hw; l.useLocal {
 			l.prefetched = nil
 			l.setBounds(l.log.StartOffset(), hw)
 			l.hw = hw // an unclean election may lower it
@@ -194,8 +194,8 @@ func (l *Log) EndsBefore(ctx context.Context, offset int64) bool {
 		if n == self {
 			continue
 		}
-		a, err := l.cfg.Peers.Recall(ctx, l.cfg.Replicas.Image().Members[n], &replica.RecallRequest{Partition: l.id, Offset: offset - 1, MaxBytes: 1})
-		if err != nil || !errors.Is(a.Err, replica.ErrOffsetOutOfRange) {
+		resp, err := l.cfg.Peers.RepairFetch(ctx, l.cfg.Replicas.Image().Members[n], &replica.RepairFetchRequest{Partition: l.id, Offset: offset - 1, MaxBytes: 1})
+		if err != nil || !errors.Is(resp.Err, replica.ErrOffsetOutOfRange) {
 			return false
 		}
 	}
@@ -220,7 +220,7 @@ func (l *Log) EndOffsetForEpoch(epoch int32) (last int32, end int64, ok bool) {
 func (l *Log) OffsetForTime(from, time int64) (offset int64, ok bool) {
 	l.HighWatermark()
 	l.mu.Lock()
-	log, ok := l.log, l.isHere
+	log, ok := l.log, l.useLocal
 	l.mu.Unlock()
 	if !ok {
 		return -1, false
@@ -232,7 +232,7 @@ func (l *Log) OffsetForTime(from, time int64) (offset int64, ok bool) {
 func (l *Log) StartOffset() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.isHere {
+	if l.useLocal {
 		return l.log.StartOffset()
 	}
 	return l.start

@@ -120,35 +120,35 @@ func (l *Log) refreshFromAny(ctx context.Context, sources []metadata.NodeID) boo
 func (l *Log) refreshFrom(ctx context.Context, n metadata.NodeID) bool {
 	ctx, cancel := context.WithTimeout(ctx, refreshTimeout)
 	defer cancel()
-	request := &replica.ReadRequest{Session: replica.NoFetchSession, Partitions: []replica.ReadFrom{{Partition: l.id, HighWatermark: -1}}}
-	a, err := l.cfg.Peers.Read(ctx, l.cfg.Replicas.Image().Members[n], request)
-	if err != nil || len(a.Partitions) != 1 || a.Partitions[0].Err != nil {
+	request := &replica.ReadRequest{Session: replica.NoFetchSession, Partitions: []replica.ReadPartition{{Partition: l.id, HighWatermark: -1}}}
+	resp, err := l.cfg.Peers.Read(ctx, l.cfg.Replicas.Image().Members[n], request)
+	if err != nil || len(resp.Partitions) != 1 || resp.Partitions[0].Err != nil {
 		return false
 	}
 	l.HighWatermark() // picks up the local high watermark, which may have moved in the meantime
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.remoteEnd = a.Partitions[0].End.Offset
-	if hw := a.Partitions[0].HighWatermark; hw > l.hw {
-		l.hw, l.isHere = hw, false // Read fetches the difference remotely until the local replica catches up
+	l.remoteEnd = resp.Partitions[0].End.Offset
+	if hw := resp.Partitions[0].HighWatermark; hw > l.hw {
+		l.hw, l.useLocal = hw, false // Read fetches the difference remotely until the local replica catches up
 		l.notify()
 	}
 	return true
 }
 
 const (
-	// verifiedFor is how long a verification remains valid. A site takes longer than this to fail over from a
+	// verifyTTL is how long a verification remains valid. A site takes longer than this to fail over from a
 	// gateway.
-	verifiedFor = time.Second
-	// verifyTimeout is shorter than verifiedFor so that callers make progress even if no gateway responds.
-	verifyTimeout = verifiedFor / 2
+	verifyTTL = time.Second
+	// verifyTimeout is shorter than verifyTTL so that callers make progress even if no gateway responds.
+	verifyTimeout = verifyTTL / 2
 )
 
 // Verify is like [Log.Refresh] but does not trust this gateway's metadata. A gateway that was frozen or
 // partitioned believes for a while that its replicas are still in sync, and they catch up one at a time.
 // Verify therefore gets the high watermark from any other in-sync replica.
 //
-// It returns nil if this was already attempted within the last verifiedFor. Otherwise it returns a channel
+// It returns nil if this was already attempted within the last verifyTTL. Otherwise it returns a channel
 // that is closed within verifyTimeout, after which the caller should call Verify again.
 func (l *Log) Verify() <-chan struct{} {
 	self, _ := l.cfg.Replicas.Self()
@@ -159,10 +159,10 @@ func (l *Log) Verify() <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	age := time.Since(l.verifiedAt)
-	if age >= verifiedFor/2 && l.verifying == nil { // renew early, so that a steady flow of messages never has to wait
+	if age >= verifyTTL/2 && l.verifying == nil { // renew early, so that a steady flow of messages never has to wait
 		l.startVerifying(slices.DeleteFunc(slices.Clone(state.ISR), func(n metadata.NodeID) bool { return n == self }))
 	}
-	if age < verifiedFor {
+	if age < verifyTTL {
 		return nil
 	}
 	return l.verifying

@@ -46,7 +46,7 @@ func TestRefreshWithoutLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, p := newSite(t, 3, 1, 3)
 		site.produce(p, 1)
-		site.setSilent(true, site.state(p).Leader)
+		site.setIsolated(true, site.state(p).Leader)
 		began := time.Now()
 		for _, n := range site.nodes() {
 			log := site.open(n, p)
@@ -93,7 +93,7 @@ func TestVerify(t *testing.T) {
 		}
 
 		site.hanging.Store(int64(leader))
-		time.Sleep(verifiedFor)
+		time.Sleep(verifyTTL)
 		began := time.Now()
 		<-log.Verify()
 		if waited := time.Since(began); waited != verifyTimeout || log.Verify() != nil {
@@ -108,7 +108,7 @@ func TestAckedBelowWithoutReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, p := newSite(t, 4, 1, 3)
 		log := site.open(site.withoutReplica(p), p)
-		site.setSilent(true, site.state(p).Leader)
+		site.setIsolated(true, site.state(p).Leader)
 		site.produce(p, 1)
 		refresh(log)
 		if hw, got := log.HighWatermark(), log.AckedBelow(); hw == site.next || got != site.next {

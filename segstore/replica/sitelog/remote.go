@@ -20,12 +20,12 @@ import (
 
 // Limits for reading from other gateways.
 const (
-	openWait       = 5 * time.Second  // how long Open waits for the first remote response, once per log
-	readWait       = 10 * time.Second // how long a read from other gateways may take
-	logKept        = 30 * time.Second // how long a log without watchers is kept up to date
-	sourceAvoid    = 10 * time.Second // how long an unresponsive gateway is skipped, unless the metadata changes
-	maxPrefetch    = 1 << 20          // prefetched bytes across all logs; a single batch may exceed it
-	maxPrefetchLog = 64 << 10         // prefetched bytes per log
+	openTimeout       = 5 * time.Second  // how long Open waits for the first remote response, once per log
+	readTimeout       = 10 * time.Second // how long a read from other gateways may take
+	logIdleTimeout    = 30 * time.Second // how long a log without watchers is kept up to date
+	sourceBackoff     = 10 * time.Second // how long an unresponsive gateway is skipped, unless the metadata changes
+	maxPrefetch       = 1 << 20          // prefetched bytes across all logs; a single batch may exceed it
+	maxPrefetchPerLog = 64 << 10         // prefetched bytes per log
 )
 
 var errBehind = errors.New("its replica is behind")
@@ -35,7 +35,7 @@ var errBehind = errors.New("its replica is behind")
 type Replicas interface {
 	Image() *metadata.Image
 	Self() (metadata.NodeID, uint64)
-	Others(p metadata.PartitionID) (nodes []metadata.NodeID, known bool)
+	OtherReplicas(p metadata.PartitionID) (nodes []metadata.NodeID, known bool)
 	Readable(p metadata.PartitionID) (log *segstore.Log, inSync bool)
 	ReadCommitted(log *segstore.Log, offset int64, buf []byte, maxSize int) ([]byte, error)
 	SetReaders(replica.Readers)
@@ -45,7 +45,7 @@ type Replicas interface {
 // Peers is the subset of [replica.Peers] that is needed for reading.
 type Peers interface {
 	Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadResponse, error)
-	Recall(ctx context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallResponse, error)
+	RepairFetch(ctx context.Context, to metadata.Member, r *replica.RepairFetchRequest) (*replica.RepairFetchResponse, error)
 }
 
 // Config configures [Logs]. All fields are required.
@@ -58,8 +58,8 @@ type Config struct {
 // Logs manages the logs that subscribers on this gateway read. For each log that has no in-sync local
 // replica, it polls another gateway. It uses one session per remote gateway for all partitions.
 type Logs struct {
-	cfg   Config
-	began time.Time
+	cfg     Config
+	started time.Time
 
 	mu          sync.Mutex // acquired before Log.mu
 	logs        map[metadata.PartitionID]*Log
@@ -69,13 +69,13 @@ type Logs struct {
 
 // sourcePoll is the state of the session with one remote gateway.
 type sourcePoll struct {
-	session replica.FetchSessionHandler
-	outside []*Log // logs that the last response removed from the session
+	session  replica.FetchSessionHandler
+	toRejoin []*Log // logs that the last response removed from the session
 
 	// The following fields are guarded by Logs.mu.
 	logs   map[metadata.PartitionID]requestedLog
 	cancel context.CancelFunc // cancels the request in flight
-	old    bool               // a log is missing from the session
+	stale  bool               // a log is missing from the session
 }
 
 // requestedLog is a log and the offset in its last request.
@@ -87,7 +87,7 @@ type requestedLog struct {
 // New creates a gateway's Logs and registers them as the readers of cfg.Replicas. They are kept up to date as
 // long as cfg.Replicas is running.
 func New(cfg Config) *Logs {
-	r := &Logs{cfg: cfg, began: time.Now(), logs: map[metadata.PartitionID]*Log{}, polls: map[metadata.NodeID]*sourcePoll{},
+	r := &Logs{cfg: cfg, started: time.Now(), logs: map[metadata.PartitionID]*Log{}, polls: map[metadata.NodeID]*sourcePoll{},
 		prefetching: map[*Log]struct{}{}}
 	cfg.Replicas.SetReaders(r)
 	return r
@@ -104,13 +104,13 @@ func (l *Logs) log(id metadata.PartitionID) (*Log, error) {
 	defer l.mu.Unlock()
 	log := l.logs[id]
 	if log == nil {
-		log = &Log{cfg: &l.cfg, id: id, created: time.Now(), known: make(chan struct{}), watchers: map[chan struct{}]func(){}, avoided: map[metadata.NodeID]time.Time{}}
+		log = &Log{cfg: &l.cfg, id: id, created: time.Now(), hwKnown: make(chan struct{}), watchers: map[chan struct{}]func(){}, avoided: map[metadata.NodeID]time.Time{}}
 		l.logs[id] = log
 		log.update()
 	}
 	log.mu.Lock()
 	defer log.mu.Unlock()
-	log.used = time.Now()
+	log.lastUsed = time.Now()
 	return log, nil
 }
 
@@ -160,7 +160,7 @@ func (l *Logs) Update() {
 				l.polls[n] = p
 			}
 		case p.cancel != nil && p.logs[log.id].Log != log:
-			p.old = true
+			p.stale = true
 			p.cancel()
 		}
 	}
@@ -169,7 +169,7 @@ func (l *Logs) Update() {
 func (l *Log) isUnused() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return len(l.watchers) == 0 && time.Since(l.used) > logKept
+	return len(l.watchers) == 0 && time.Since(l.lastUsed) > logIdleTimeout
 }
 
 // source returns the gateway to poll, or NoNode if the local replica is in sync or no gateway is responding.
@@ -190,7 +190,7 @@ func (l *Log) source() metadata.NodeID {
 // other in-sync replicas.
 func (l *Log) sources() []metadata.NodeID {
 	image := l.cfg.Replicas.Image()
-	all, _ := l.cfg.Replicas.Others(l.id)
+	all, _ := l.cfg.Replicas.OtherReplicas(l.id)
 	if state := image.Partition(l.id); state != nil {
 		if i := slices.Index(all, state.Leader); i > 0 {
 			all = slices.Insert(slices.Delete(all, i, i+1), 0, state.Leader)
@@ -205,7 +205,7 @@ func (l *Log) sources() []metadata.NodeID {
 func (l *Log) avoid(n metadata.NodeID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.avoided[n] = time.Now().Add(sourceAvoid)
+	l.avoided[n] = time.Now().Add(sourceBackoff)
 }
 
 // poll requests changes from a gateway until no log needs them anymore.
@@ -217,12 +217,12 @@ func (l *Logs) poll(ctx context.Context, n metadata.NodeID, p *sourcePoll) {
 			cancel()
 			return
 		}
-		a, err := l.cfg.Peers.Read(polling, l.cfg.Replicas.Image().Members[n], request)
+		resp, err := l.cfg.Peers.Read(polling, l.cfg.Replicas.Image().Members[n], request)
 		interrupted := polling.Err() != nil
 		cancel()
 		switch {
 		case err == nil:
-			l.handleResponse(n, p, a)
+			l.handleResponse(n, p, resp)
 		case interrupted:
 			p.session.Reset()
 		default:
@@ -241,19 +241,19 @@ func (l *Logs) request(n metadata.NodeID, p *sourcePoll, cancel context.CancelFu
 	self, _ := l.cfg.Replicas.Self()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if p.old {
+	if p.stale {
 		p.session.Reset()
 	}
-	for _, log := range p.outside {
+	for _, log := range p.toRejoin {
 		l.prefetching[log] = struct{}{}
 	}
-	request := &replica.ReadRequest{Node: self, MaxBytes: l.prefetchRoom()}
-	request.Session, request.MaxWait = p.session.Begin(time.Since(l.began))
+	request := &replica.ReadRequest{Node: self, MaxBytes: l.prefetchBudget()}
+	request.Session, request.MaxWait = p.session.Begin(time.Since(l.started))
 	if self == metadata.NoNode { // the other gateway identifies sessions by node ID
 		request.Session = replica.NoFetchSession
 	}
-	due := p.outside
-	p.outside, p.cancel, p.old = nil, cancel, false
+	due := p.toRejoin
+	p.toRejoin, p.cancel, p.stale = nil, cancel, false
 	if request.Session.ID == 0 {
 		due, p.logs = slices.Collect(maps.Values(l.logs)), map[metadata.PartitionID]requestedLog{}
 	}
@@ -273,17 +273,17 @@ func (l *Logs) request(n metadata.NodeID, p *sourcePoll, cancel context.CancelFu
 	return request
 }
 
-// prefetchRoom returns how many more bytes may be prefetched. l.mu must be held.
-func (l *Logs) prefetchRoom() int {
-	room := maxPrefetch
+// prefetchBudget returns how many more bytes may be prefetched. l.mu must be held.
+func (l *Logs) prefetchBudget() int {
+	budget := maxPrefetch
 	for log := range l.prefetching {
 		bytes := log.prefetchedBytes()
 		if bytes == 0 || l.logs[log.id] != log {
 			delete(l.prefetching, log)
 		}
-		room -= bytes
+		budget -= bytes
 	}
-	return room
+	return budget
 }
 
 func (l *Log) prefetchedBytes() int {
@@ -294,28 +294,28 @@ func (l *Log) prefetchedBytes() int {
 
 // next returns the log's part of the next request. The response arrives once the high watermark has moved,
 // and contains the new records.
-func (l *Log) next() replica.ReadFrom {
+func (l *Log) next() replica.ReadPartition {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	f := replica.ReadFrom{Partition: l.id, Offset: l.hw, HighWatermark: l.hw, MaxBytes: max(0, maxPrefetchLog-len(l.prefetched))}
-	if !retry.IsReady(l.known) {
+	f := replica.ReadPartition{Partition: l.id, Offset: l.hw, HighWatermark: l.hw, MaxBytes: max(0, maxPrefetchPerLog-len(l.prefetched))}
+	if !retry.IsReady(l.hwKnown) {
 		f.HighWatermark, f.MaxBytes = -1, 0 // get the bounds immediately
 	}
 	return f
 }
 
-func (l *Logs) handleResponse(n metadata.NodeID, p *sourcePoll, a *replica.ReadResponse) {
-	p.session.Responded(a.SessionID)
+func (l *Logs) handleResponse(n metadata.NodeID, p *sourcePoll, resp *replica.ReadResponse) {
+	p.session.Responded(resp.SessionID)
 	failed := false
-	for i := range a.Partitions {
-		x := &a.Partitions[i]
-		log, ok := p.logs[x.Partition]
+	for i := range resp.Partitions {
+		result := &resp.Partitions[i]
+		log, ok := p.logs[result.Partition]
 		if !ok {
 			continue
 		}
-		p.outside = append(p.outside, log.Log)
-		if x.Err == nil || errors.Is(x.Err, replica.ErrOffsetOutOfRange) || errors.Is(x.Err, replica.ErrCorrupt) { // readers skip lost records
-			log.handleResult(x, log.offset)
+		p.toRejoin = append(p.toRejoin, log.Log)
+		if result.Err == nil || errors.Is(result.Err, replica.ErrOffsetOutOfRange) || errors.Is(result.Err, replica.ErrCorrupt) { // readers skip lost records
+			log.handleResult(result, log.offset)
 			continue
 		}
 		failed = true
@@ -328,32 +328,32 @@ func (l *Logs) handleResponse(n metadata.NodeID, p *sourcePoll, a *replica.ReadR
 
 // handleResult applies the bounds and records received from another gateway. offset is the offset that was
 // requested.
-func (l *Log) handleResult(x *replica.ReadResult, offset int64) {
+func (l *Log) handleResult(result *replica.ReadResult, offset int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.isHere {
+	if l.useLocal {
 		return
 	}
-	if end := batch.EndOffset(x.Records); end > offset {
+	if end := batch.EndOffset(result.Records); end > offset {
 		if l.prefetchedEnd != offset {
 			l.prefetched = nil
 		}
-		l.prefetched, l.prefetchedEnd = append(l.prefetched, x.Records...), end
+		l.prefetched, l.prefetchedEnd = append(l.prefetched, result.Records...), end
 	}
-	l.setBounds(x.LogStart, x.HighWatermark)
+	l.setBounds(result.LogStart, result.HighWatermark)
 	l.notify()
 }
 
 // readRemote reads records from the first gateway that has them.
 func (l *Log) readRemote(offset int64, buf []byte, maxSize int) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), readWait)
+	ctx, cancel := context.WithTimeout(context.Background(), readTimeout)
 	defer cancel()
 	failed := fmt.Errorf("%s: %w from a gateway with a replica", l.id, replica.ErrUnreachable)
 	maxSize = max(1, maxSize)
-	request := &replica.ReadRequest{Session: replica.NoFetchSession, MaxBytes: maxSize, Partitions: []replica.ReadFrom{{Partition: l.id, Offset: offset, HighWatermark: -1, MaxBytes: maxSize}}}
+	request := &replica.ReadRequest{Session: replica.NoFetchSession, MaxBytes: maxSize, Partitions: []replica.ReadPartition{{Partition: l.id, Offset: offset, HighWatermark: -1, MaxBytes: maxSize}}}
 	for _, n := range l.sources() {
-		a, err := l.cfg.Peers.Read(ctx, l.cfg.Replicas.Image().Members[n], request)
-		if err == nil && len(a.Partitions) != 1 {
+		resp, err := l.cfg.Peers.Read(ctx, l.cfg.Replicas.Image().Members[n], request)
+		if err == nil && len(resp.Partitions) != 1 {
 			err = errors.New("the partition is missing from its response")
 		}
 		if err != nil {
@@ -361,24 +361,24 @@ func (l *Log) readRemote(offset int64, buf []byte, maxSize int) ([]byte, error) 
 			failed = fmt.Errorf("gateway %s: %w", l.cfg.Replicas.Image().NameOf(n), err)
 			continue
 		}
-		x := &a.Partitions[0]
+		result := &resp.Partitions[0]
 		switch {
-		case x.Err == nil && len(x.Records) > 0:
+		case result.Err == nil && len(result.Records) > 0:
 			l.mu.Lock()
-			l.setBounds(x.LogStart, x.HighWatermark)
+			l.setBounds(result.LogStart, result.HighWatermark)
 			l.mu.Unlock()
-			return append(buf, x.Records...), nil
-		case errors.Is(x.Err, replica.ErrCorrupt) && x.Resume > offset:
-			return buf, &segstore.CorruptError{Stream: l.id.Stream, Partition: l.id.Partition, FirstOffset: offset, LastOffset: x.Resume - 1, Cause: x.Err}
-		case errors.Is(x.Err, replica.ErrOffsetOutOfRange) && x.LogStart > offset:
+			return append(buf, result.Records...), nil
+		case errors.Is(result.Err, replica.ErrCorrupt) && result.Resume > offset:
+			return buf, &segstore.CorruptError{Stream: l.id.Stream, Partition: l.id.Partition, FirstOffset: offset, LastOffset: result.Resume - 1, Cause: result.Err}
+		case errors.Is(result.Err, replica.ErrOffsetOutOfRange) && result.LogStart > offset:
 			l.mu.Lock()
-			l.setBounds(x.LogStart, x.HighWatermark)
+			l.setBounds(result.LogStart, result.HighWatermark)
 			l.mu.Unlock()
 			return buf, fmt.Errorf("%s, offset %d: %w", l.id, offset, segstore.ErrOffsetOutOfRange)
-		case errors.Is(x.Err, replica.ErrUnknownPartition):
+		case errors.Is(result.Err, replica.ErrUnknownPartition):
 			l.avoid(n)
 		}
-		failed = fmt.Errorf("gateway %s does not have the records right now: %w", l.cfg.Replicas.Image().NameOf(n), cmp.Or(x.Err, errBehind))
+		failed = fmt.Errorf("gateway %s does not have the records right now: %w", l.cfg.Replicas.Image().NameOf(n), cmp.Or(result.Err, errBehind))
 	}
 	return buf, failed
 }

@@ -28,16 +28,16 @@ type testSite struct {
 	next   int64        // the offset after the last produced record
 	listed atomic.Int64 // total number of partitions listed in Read requests
 
-	mu     sync.Mutex
-	logs   map[metadata.NodeID]*Logs
-	silent map[metadata.NodeID]bool // these gateways can neither be reached nor reach others
+	mu       sync.Mutex
+	logs     map[metadata.NodeID]*Logs
+	isolated map[metadata.NodeID]bool // these gateways can neither be reached nor reach others
 
 	hanging atomic.Int64 // a metadata.NodeID whose Read responses never arrive
 }
 
 // newSite returns a site and the first partition of its stream. Records expire after a second.
 func newSite(t *testing.T, gateways, partitions, replicas int) (*testSite, metadata.PartitionID) {
-	site := &testSite{Site: tabletest.New(t, gateways, table.Config{Name: "unused"}), t: t, logs: map[metadata.NodeID]*Logs{}, silent: map[metadata.NodeID]bool{}}
+	site := &testSite{Site: tabletest.New(t, gateways, table.Config{Name: "unused"}), t: t, logs: map[metadata.NodeID]*Logs{}, isolated: map[metadata.NodeID]bool{}}
 	t.Cleanup(site.Close)
 	for _, n := range site.nodes() {
 		site.attach(n)
@@ -63,14 +63,14 @@ func (site *testSite) attach(n metadata.NodeID) {
 	logs := New(Config{Replicas: site.Gateways[n-1].Replicas, Peers: testPeers{site, n}, Logger: slog.New(slog.DiscardHandler)})
 	site.mu.Lock()
 	defer site.mu.Unlock()
-	site.logs[n], site.silent[n] = logs, false
+	site.logs[n], site.isolated[n] = logs, false
 }
 
-func (site *testSite) setSilent(silent bool, nodes ...metadata.NodeID) {
+func (site *testSite) setIsolated(isolated bool, nodes ...metadata.NodeID) {
 	site.mu.Lock()
 	defer site.mu.Unlock()
 	for _, n := range nodes {
-		site.silent[n] = silent
+		site.isolated[n] = isolated
 	}
 }
 
@@ -124,7 +124,7 @@ type testPeers struct {
 func (p testPeers) at(to metadata.Member) *replica.Manager {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.silent[p.from] || p.silent[to.ID] {
+	if p.isolated[p.from] || p.isolated[to.ID] {
 		return nil
 	}
 	return p.logs[to.ID].cfg.Replicas.(*replica.Manager)
@@ -144,9 +144,9 @@ func (p testPeers) Read(ctx context.Context, to metadata.Member, r *replica.Read
 	return nil, replica.ErrUnreachable
 }
 
-func (p testPeers) Recall(_ context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallResponse, error) {
+func (p testPeers) RepairFetch(_ context.Context, to metadata.Member, r *replica.RepairFetchRequest) (*replica.RepairFetchResponse, error) {
 	if m := p.at(to); m != nil {
-		return m.Recall(r), nil
+		return m.RepairFetch(r), nil
 	}
 	return nil, replica.ErrUnreachable
 }
@@ -257,7 +257,7 @@ func TestSubscribersGetAllRecords(t *testing.T) {
 		}
 		lead := site.state(p).Leader
 		all[lead].stop()
-		site.setSilent(true, lead)
+		site.setIsolated(true, lead)
 		site.Stop(site.Gateways[lead-1])
 		awaitAll()
 		site.Start(site.Gateways[lead-1])
@@ -269,14 +269,14 @@ func TestSubscribersGetAllRecords(t *testing.T) {
 
 // A subscriber is reading from a remote gateway that stops responding. It switches to the next gateway before
 // the controller has noticed the failure.
-func TestSubscriberLeavesSilentGateway(t *testing.T) {
+func TestSubscriberLeavesUnresponsiveGateway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, p := newSite(t, 3, 1, 2)
 		site.produce(p, 3)
 		reader := 6 - site.state(p).Replicas[0] - site.state(p).Replicas[1]
 		s := site.subscribe(reader, p)
 		s.await(3)
-		site.setSilent(true, site.state(p).Leader)
+		site.setIsolated(true, site.state(p).Leader)
 		site.subscribe(reader, p).await(3)
 		site.Stop(site.Gateways[site.state(p).Leader-1])
 		site.produce(p, 3)
@@ -284,14 +284,14 @@ func TestSubscriberLeavesSilentGateway(t *testing.T) {
 	})
 }
 
-// Without subscribers, logs and requests in flight are cleaned up after logKept.
+// Without subscribers, logs and requests in flight are cleaned up after logIdleTimeout.
 func TestUnusedLogsAreRemoved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, p := newSite(t, 3, 1, 1)
 		for _, n := range site.nodes() {
 			site.subscribe(n, p).stop()
 		}
-		time.Sleep(logKept + replica.MaxFetchWait + time.Second)
+		time.Sleep(logIdleTimeout + replica.MaxFetchWait + time.Second)
 		for n, logs := range site.logs {
 			logs.mu.Lock()
 			if len(logs.logs)+len(logs.polls) > 0 {
@@ -304,7 +304,7 @@ func TestUnusedLogsAreRemoved(t *testing.T) {
 
 // Subscribers on all gateways get a record as soon as it is committed. Gateways without a replica list only
 // that record's partition in their requests.
-func TestSubscribersGetRecordsAtOnce(t *testing.T) {
+func TestSubscribersGetRecordsImmediately(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const partitions, records = 20, 20
 		site, p := newSite(t, 4, partitions, 2)
@@ -343,14 +343,14 @@ func TestSubscriberContinuesAfterRetention(t *testing.T) {
 		log := site.open(reader, p)
 		_, unwatch := log.Watch()
 		defer unwatch()
-		site.setSilent(true, reader)
+		site.setIsolated(true, reader)
 		for range 40 {
 			site.produce(p, 1000)
 		}
 		go store.Run(t.Context())
 		store.Log(p).Release(site.next)
 		await.True(t, func() bool { return store.Log(p).StartOffset() > 3 }, "records to expire")
-		site.setSilent(false, reader)
+		site.setIsolated(false, reader)
 		await.True(t, func() bool { return log.HighWatermark() == site.next }, "the high watermark %d", site.next)
 	})
 }
@@ -374,12 +374,12 @@ func TestEndsBefore(t *testing.T) {
 		if epoch, end, ok := site.open(site.state(p).Leader, p).EndOffsetForEpoch(site.state(p).LeaderEpoch); !ok || end != 3 {
 			t.Errorf("got epoch %d up to %d, %t, want the end 3", epoch, end, ok)
 		}
-		for _, othersResponse := range []bool{true, false} {
-			site.setSilent(!othersResponse, site.nodes()...)
+		for _, othersRespond := range []bool{true, false} {
+			site.setIsolated(!othersRespond, site.nodes()...)
 			for _, n := range site.nodes() {
 				log := site.open(n, p)
-				if last, behind := log.EndsBefore(t.Context(), 3), log.EndsBefore(t.Context(), 4); last || behind != othersResponse {
-					t.Errorf("others respond: %t; gateway %d reports %t for the last record and %t for the next", othersResponse, n, last, behind)
+				if last, behind := log.EndsBefore(t.Context(), 3), log.EndsBefore(t.Context(), 4); last || behind != othersRespond {
+					t.Errorf("others respond: %t; gateway %d reports %t for the last record and %t for the next", othersRespond, n, last, behind)
 				}
 			}
 		}
@@ -397,7 +397,7 @@ func (u *unregistered) Readable(p metadata.PartitionID) (*segstore.Log, bool) {
 	return log, inSync && u.registered.Load()
 }
 
-func TestOpenReturnsWhenTheReplicaHereIsInSync(t *testing.T) {
+func TestOpenReturnsWhenLocalReplicaIsInSync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, p := newSite(t, 1, 1, 1)
 		replicas := &unregistered{Replicas: site.Gateways[0].Replicas}
@@ -425,7 +425,7 @@ func TestOpenReturnsWhenTheReplicaHereIsInSync(t *testing.T) {
 
 // The local replica receives the last record before it counts as in sync. The subscriber must wake up even
 // though no further record arrives.
-func TestSubscriberWakesWhenTheReplicaHereIsInSync(t *testing.T) {
+func TestSubscriberWakesWhenLocalReplicaIsInSync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, p := newSite(t, 1, 1, 1)
 		replicas := &unregistered{Replicas: site.Gateways[0].Replicas}

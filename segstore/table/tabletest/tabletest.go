@@ -244,12 +244,12 @@ func (p *peers) Fetch(ctx context.Context, to metadata.Member, r *replica.FetchR
 	return a, ctx.Err()
 }
 
-func (p *peers) Recall(_ context.Context, to metadata.Member, r *replica.RecallRequest) (*replica.RecallResponse, error) {
+func (p *peers) RepairFetch(_ context.Context, to metadata.Member, r *replica.RepairFetchRequest) (*replica.RepairFetchResponse, error) {
 	m := p.at(to.ID)
 	if m == nil {
 		return nil, replica.ErrNoLeader
 	}
-	return m.Recall(r), nil
+	return m.RepairFetch(r), nil
 }
 
 func (p *peers) Read(ctx context.Context, to metadata.Member, r *replica.ReadRequest) (*replica.ReadResponse, error) {
