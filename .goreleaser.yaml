@@ -34,7 +34,7 @@ builds:
           build/goreleaser/cistern_{{ .Version }}_image_{{ .Arch }}{{ with .Arm }}v{{ . }}{{ end }}.tar.gz
   - {<<: *build, id: 64-bit, targets: [linux_arm64_v8.0, linux_amd64_v1], hooks: {post: [*deb, *image]}}
   # The commands for operators. A gateway needs Linux.
-  - {<<: *build, id: desk, targets: [darwin_arm64_v8.0, windows_amd64_v1], hooks: {}}
+  - {<<: *build, id: workstation, targets: [darwin_arm64_v8.0, windows_amd64_v1], hooks: {}}
 
 archives:
   - name_template: "cistern_{{ .Version }}_{{ .Os }}_{{ .Arch }}{{ with .Arm }}v{{ . }}{{ end }}"

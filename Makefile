@@ -45,7 +45,7 @@ demo: ## three gateways, a cut uplink, a kill -9, and a table with the results; 
 test: ## all tests that need nothing but Go
 	$(GO) test ./...
 
-# The packages that a record passes between its device and the way up.
+# The packages that a record passes between its device and the upstream.
 CORE = ./gossip/... ./segstore/... ./bridge/mqtt/... ./bridge/drain
 
 # These tests allocate much and keep little. Fewer collections save them up to a quarter of their time, depending on the machine.
@@ -85,7 +85,7 @@ test-arm: ## the core on emulated ARM processors (qemu-user-static)
 	QEMU_CPU=cortex-a7 CISTERN_EMULATOR=qemu-arm-static GOARCH=arm GOARM=7 $(EMULATED) -exec qemu-arm-static $(CORE)
 	QEMU_CPU=cortex-a53 CISTERN_EMULATOR=qemu-aarch64-static GOARCH=arm64 $(EMULATED) -exec qemu-aarch64-static $(CORE)
 
-test-timed: ## tests that measure time, and a crash of the drain at every step, every answer of Kafka
+test-timed: ## tests that measure time, and a crash of the drain at every step, every response of Kafka
 	$(GO) test -tags timed -count=1 -p 1 -timeout 30m -run '^TestTimed' -v $(addprefix ./,$(sort $(dir $(shell git ls-files '*_timed_test.go'))))
 	CISTERN_THOROUGH=1 $(GO) test -count=1 -timeout 30m -v ./bridge/drain/kafkasink ./bridge/drain/mqttsink
 	CISTERN_THOROUGH=1 $(GO) test -count=1 -run '^TestRetry$$' -v ./agent/uplink
@@ -131,18 +131,18 @@ libraries: ## build/clients: these libraries, and the example's Telegraf and Kaf
 test-example: ## docs/example with Kafka, Telegraf, PostgreSQL, InfluxDB and Kafka Connect (root, make libraries)
 	$(GO) test -tags verify -count=1 -timeout 30m -v ./cross/e2e/example
 
-test-nats: ## the recipe of docs/upstream.md for a nats-server as the centre, with a real one
+test-nats: ## the recipe of docs/upstream.md for a nats-server as the upstream, with a real one
 	cd cross/bench/peers && $(GO) test -count=1 -run TestNATS -v .
 
 UPLOT        = 1.6.32
 UPLOT_SHA512 = 2883159c6ebccefbb95d751b0b82d010f9e1c0ec41b8bc96d401eda66e882935c89a46cb824332fa369b8cb8122cc6ac36e186cd09bf7a9ded3a4c93c6989023
-vendor-page: ## the library for the web page's plots, from the npm registry (npm)
+vendor-webui: ## the library for the web UI's plots, from the npm registry (npm)
 	@mkdir -p build && cd build && npm pack --silent uplot@$(UPLOT)
 	@cd build && echo '$(UPLOT_SHA512)  uplot-$(UPLOT).tgz' | sha512sum -c
 	@tar -xzf build/uplot-$(UPLOT).tgz -C agent/admin/webui/files/uplot --transform='s|.*/||' \
 		package/LICENSE package/dist/uPlot.iife.min.js package/dist/uPlot.min.css
 
-test-page: ## the web page in a browser, with a site of three gateways (chromium)
+test-webui: ## the web UI in a browser, against a three-node site (chromium)
 	cd cross/e2e/webui && $(GO) test -mod=mod -count=1 -v .
 
 images: ## the screenshots in docs/images (chromium, fonts-inter)
@@ -158,7 +158,7 @@ downloads: ## what lint and the tests against Kafka fetch, and nothing else
 test-monitoring: ## alert rules and dashboard, with Prometheus' own parser and query engine
 	cd cross/e2e/monitoring && GOWORK=off $(GO) test -count=1 .
 
-test-deb: ## packages, cards, updates, power cuts and the board, in emulators and containers (root)
+test-deb: ## packages, SD cards, upgrades, power cuts and the board, in emulators and containers (root)
 	$(GO) test -tags deb -count=1 -timeout 180m -v ./cross/e2e/deb ./cross/e2e/board
 	$(GO) test -tags docs -count=1 -run Docs -v ./agent/cli
 
@@ -180,7 +180,7 @@ endif
 test-container: ## the image for each platform: read-only, as an ordinary user, with a volume (root, buildah, qemu-user-static)
 	$(GO) test -tags verify -count=1 -timeout 30m -v ./cross/e2e/container
 
-e2e: ## gateways are killed and networks cut, and no confirmed record may be lost (root)
+e2e: ## gateways are killed and networks cut, and no acknowledged record may be lost (root)
 	$(GO) test -tags e2e -count=1 -timeout 20m -parallel 2 -v ./cross/e2e/site ./cross/compat/clients/kafkatools ./cross/compat/mosquitto
 
 e2e-all: ## all tests of real processes, also full disks, common clients, failover times (root)
@@ -211,12 +211,12 @@ sim-drain: ## the drain with a simulated Kafka that is shared, forgetful and res
 	CISTERN_DRAIN_SEEDS=100000 $(GO) test -count=1 -cpu 1 -timeout 60m -run 'TestModel$$' -v ./bridge/drain
 	CISTERN_DRAIN_SEEDS=5000 CISTERN_DRAIN_TWICE=1 $(GO) test -count=1 -timeout 30m -run 'TestModel$$' ./bridge/drain
 
-sim-seams: ## the same with the real journal, drain, table and clients together: 3,000 new seeds; and of repacking
+sim-fullstack: ## the same with the real journal, drain, table and clients together: 3,000 new seeds; and of repacking
 	CISTERN_SIM_BASE=fresh CISTERN_SIM_SEEDS=3000 $(GO) test -count=1 -timeout 60m ./cross/sim/fullstack
 	CISTERN_SIM_SEEDS=500 $(GO) test -count=1 -timeout 30m -run TestRepackingModel ./segstore
 
-# A mount namespace of its own: containers of other tests would inherit its mounts, and keep the cards busy.
-operations: ## operators copy cards, move gateways and rebuild the centre: 300 new seeds with power cuts (root)
+# A mount namespace of its own: containers of other tests would inherit its mounts, and keep the disks busy.
+operations: ## operators copy disks, move gateways and rebuild the upstream: 300 new seeds with power cuts (root)
 	CISTERN_OPERATIONS_DISKS=1 CISTERN_OPERATIONS_BASE=fresh CISTERN_OPERATIONS_SEEDS=300 \
 		unshare --mount $(GO) test -count=1 -timeout 60m ./cross/e2e/operations
 
@@ -226,7 +226,7 @@ GORELEASER = 2.15.4
 CYCLONEDX  = 1.10.0
 TOOLS      = $(CURDIR)/build/tools-$(NFPM)-$(GORELEASER)-$(CYCLONEDX)
 SOURCE_DATE_EPOCH ?= $(shell git log -1 --format=%ct 2>/dev/null || date +%s)
-# A package must not depend on the settings of the computer that builds it.
+# A package must not depend on the environment of the host that builds it.
 PACKAGING = PATH="$(TOOLS):$$PATH" SOURCE_DATE_EPOCH=$(SOURCE_DATE_EPOCH) GOFLAGS=-buildvcs=false GOWORK=off GOEXPERIMENT= GOFIPS140=off
 $(TOOLS)/nfpm:
 	@echo 'compiling nfpm, only this time: about a minute on two cores'
@@ -251,11 +251,11 @@ deb: $(TOOLS)/nfpm ## build/deb: the Debian package for this machine, or for ARC
 	done
 
 # The workflow sets RELEASE_KEY, and PUBLISH to the flags for an upload.
-RELEASE_KEY ?= build/trial-key
+RELEASE_KEY ?= build/test-key
 release: $(TOOLS)/nfpm $(TOOLS)/goreleaser $(TOOLS)/cyclonedx-gomod ## build/release: programs, packages, images, SBOMs, signed checksums (buildah, ssh-keygen); see cross/packaging/release
 	@echo 'making the release $(VERSION): about 3 minutes on two cores, and 10 minutes the first time'
 	@command -v buildah >/dev/null && command -v ssh-keygen >/dev/null || { echo 'first run: sudo apt install buildah openssh-client' >&2; exit 1; }
-	@test -e build/trial-key || ssh-keygen -q -t ed25519 -N '' -C 'for trials only' -f build/trial-key
+	@test -e build/test-key || ssh-keygen -q -t ed25519 -N '' -C 'for tests only' -f build/test-key
 	@key=$$(ssh-keygen -y -f $(RELEASE_KEY)) && echo "cistern $$key" >build/allowed_signers
 	@$(PACKAGING) VERSION='$(VERSION)' COMMIT=$(COMMIT) COMMIT_DATE=$$(date -u -d @$(SOURCE_DATE_EPOCH) +%FT%TZ) RELEASE_KEY=$(RELEASE_KEY) \
 		goreleaser release --clean $(or $(PUBLISH),--snapshot)

@@ -40,7 +40,7 @@ services:
     environment: {PGPASSWORD: *password}
     volumes: ["./telegraf.conf:/etc/telegraf/telegraf.conf:ro"]
     depends_on: [kafka, postgres]
-    restart: unless-stopped # Telegraf ends if Kafka or PostgreSQL does not answer at its start
+    restart: unless-stopped # Telegraf exits if Kafka or PostgreSQL does not respond at startup
 
   postgres:
     image: postgres:17.7

@@ -1,4 +1,4 @@
-# A site of three gateways: see ../install.md#a-container.
+# A three-node site: see ../install.md#a-container.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: cistern}
@@ -63,7 +63,7 @@ spec:
           requiredDuringSchedulingIgnoredDuringExecution:
             - {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: cistern}}}
       initContainers:
-        - name: keys # the files of a Secret belong to root, and a gateway refuses secrets that its group can read
+        - name: keys # the files of a Secret belong to root, and a gateway rejects secrets that its group can read
           image: busybox:1.37
           command: [sh, -c, "install -m 600 /secret/* /keys/"]
           volumeMounts: [{name: secret, mountPath: /secret}, {name: keys, mountPath: /keys}]

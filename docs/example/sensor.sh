@@ -1,6 +1,6 @@
 #!/bin/sh
 # Two thermometers that publish a reading every second.
-publish() { until mosquitto_pub -h cistern -q 1 -t "$1" -m "$2"; do sleep 1; done; } # until the gateway confirms it
+publish() { until mosquitto_pub -h cistern -q 1 -t "$1" -m "$2"; do sleep 1; done; } # until the gateway acknowledges it
 c=70
 while sleep 1; do
   c=$((c >= 80 ? 70 : c + 1))

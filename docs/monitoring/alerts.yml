@@ -1,5 +1,5 @@
 # Alert rules for Cistern gateways. None fires while a gateway restarts or another one takes over.
-# severity: critical means that records are not accepted, or not drained although the centre answers.
+# severity: critical means that records are not accepted, or not drained although the upstream responds.
 # On a site, several gateways can report the same fault: let Alertmanager group by alertname and site.
 
 groups:
@@ -10,8 +10,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: the gateway does not answer"
-          description: "Check its power and its network. Its records stay on its card. On a site, the other gateways take over, and devices can use them."
+          summary: "{{ $labels.instance }}: the gateway does not respond"
+          description: "Check its power and its network. Its records stay on its disk. On a site, the other gateways take over, and devices can use them."
 
       # From /metrics of `cistern fleet --serve`.
       - alert: CisternGatewayUnresponsive
@@ -20,7 +20,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the gateway does not report"
-          description: "Check its power, its network and its uplink. Records that it has confirmed are on its flash, and reach the centre when it is back."
+          description: "Check its power, its network and its uplink. Records that it has acknowledged are on its disk, and are delivered when it is back."
 
       - alert: CisternReportsUnreadable
         expr: cistern_warning{code=~"UPSTREAM_UNREADABLE|REPORTS_UNREAD|REPORTS_BEHIND|REPORT_INVALID|WARNING_UNKNOWN"} == 1
@@ -28,7 +28,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: `cistern fleet` can't read all reports of the gateways"
-          description: "Until it can, its metrics are old or incomplete. Its page has the reason and the cure."
+          description: "Until it can, its metrics are old or incomplete. Its web UI shows the reason and a hint."
 
       - alert: CisternGatewayRestarts
         expr: changes(process_start_time_seconds{job="cistern"}[1h]) > 4
@@ -47,7 +47,7 @@ groups:
           summary: "{{ $labels.instance }}: the disk will be full in {{ $value | humanizeDuration }}"
           description: "Bring the uplink back, or raise max_bytes in [storage]. Otherwise records will be rejected or dropped, depending on each stream's when_full."
 
-  # One rule for each warning of a gateway, with its cure. Made from agent/api/warnings.go.
+  # One rule for each warning of a gateway, with its hint. Generated from agent/api/warnings.go.
   - name: cistern-warnings
     rules:
       - alert: CisternStoreFailed

@@ -1,5 +1,5 @@
 #!/bin/sh
-# run.sh [FOLDER] runs Kafka Connect with the sink (Java 17, Maven). The first run downloads both into FOLDER.
+# run.sh [DIR] runs Kafka Connect with the sink (Java 17, Maven). The first run downloads both into DIR.
 set -e
 cd "$(dirname "$0")"
 libs=${1:-$PWD/libs}

@@ -1,11 +1,11 @@
-// The messages of the last day, and those that are waiting now.
+// The messages of the last day, and the current backlog.
 
 import {fill, list} from './dom.js'
 import {get, repeat} from './server.js'
 import * as human from './human.js'
 import {plot} from './plot.js'
 
-const waitingMin = 60 // seconds after which a stream with waiting messages is listed
+const minBacklogAge = 60 // seconds after which a stream with a backlog is listed
 
 const section = document.getElementById('day')
 
@@ -24,7 +24,7 @@ export function showDay(view) {
   }
   draw()
 
-  const streams = view.site ? view.sites.flatMap(s => s.streams).filter(s => s.backlog.oldest_seconds >= waitingMin) : []
+  const streams = view.site ? view.sites.flatMap(s => s.streams).filter(s => s.backlog.oldest_seconds >= minBacklogAge) : []
   list(section.querySelector('tbody'), streams, s => s.name, 'stream-row', (row, {name, backlog}) => fill(row, {
     name, records: human.count(backlog.records), bytes: human.bytes(backlog.bytes), oldest: human.seconds(backlog.oldest_seconds),
   }))
@@ -33,11 +33,11 @@ export function showDay(view) {
 async function getHistory() {
   const site = latest.site
   try {
-    const answer = await get('fleet/history', {site})
-    if (site === latest.site) history = answer
+    const response = await get('fleet/history', {site})
+    if (site === latest.site) history = response
     draw()
   } catch {
-    // the page shows already that the server does not answer
+    // the header already shows that the server does not respond
   }
 }
 

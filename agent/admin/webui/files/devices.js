@@ -40,7 +40,7 @@ function show({devices, total, unreachable}, wanted) {
     field(row, 'state').dataset.severity = d.rejected ? 'warning' : d.connected ? '' : 'info'
     fill(row, {
       client: d.client || '(no client id)',
-      state: d.connected ? 'connected' : d.rejected ? 'refused' : 'away',
+      state: d.connected ? 'connected' : d.rejected ? 'rejected' : 'offline',
       rejected: d.rejected && (d.rejected_count > 1 ? `${d.rejected}, ${human.plural(d.rejected_count, 'time')}` : d.rejected),
       gateway: d.gateway ?? '-',
       user: d.user ?? '-',
@@ -53,7 +53,7 @@ function show({devices, total, unreachable}, wanted) {
   setText(field(section, 'count'), human.count(total))
   showText(more, devices.length > shown.length && `Show ${total > devices.length ? 'the first' : 'all'} ${human.count(devices.length)}`)
   showText(field(section, 'note'), [
-    !devices.length && `No ${wanted ? 'such ' : ''}device is connected, is refused, or has a session.`,
-    unreachable && `No answer from ${unreachable.join(', ')}: devices there are not listed.`,
+    !devices.length && `No ${wanted ? 'such ' : ''}device is connected, was rejected, or has a session.`,
+    unreachable && `No response from ${unreachable.join(', ')}: devices there are not listed.`,
   ].filter(Boolean).join(' '))
 }

@@ -66,7 +66,7 @@ function show(d) {
   fill(section, {
     uplink: uplink.since ? `${uplink.state} for ${human.since(uplink.since)}` : uplink.state,
     backlog: storage.capacity_bytes ? `${human.bytes(storage.backlog_bytes)} of ${human.bytes(storage.capacity_bytes)}` : '-',
-    flash: `${human.bytes(storage.used_bytes)} of ${human.bytes(storage.max_bytes)}`,
+    disk: `${human.bytes(storage.used_bytes)} of ${human.bytes(storage.max_bytes)}`,
     memory: human.bytes(process.rss_bytes) + (process.anonymous_bytes ? ` (${human.bytes(process.anonymous_bytes)} anonymous)` : ''),
     uptime: human.seconds(gateway.uptime_seconds),
     version: human.version(gateway.version),
@@ -81,8 +81,8 @@ function showPartition(row, p, d) {
   const isHere = !d.site || p.role
   const isDrainedHere = p.drained_offset >= 0 && (!d.site || p.drainer === d.gateway.name)
   const leader = d.site?.members?.find(m => m.name === p.leader)
-  const isLeaderAway = leader && !leader.self && !['alive', 'suspect'].includes(leader.state)
-  const isBroken = p.error || d.site && !p.leader || isLeaderAway
+  const isLeaderOffline = leader && !leader.self && !['alive', 'suspect'].includes(leader.state)
+  const isBroken = p.error || d.site && !p.leader || isLeaderOffline
   field(row, 'state').dataset.severity = isBroken ? 'error' : p.drain_paused || p.under_replicated ? 'warning' : ''
   fill(row, {
     name: p.name,
@@ -91,7 +91,7 @@ function showPartition(row, p, d) {
     leader: p.leader || '-',
     isr: p.replicas ? `${p.isr?.length ?? 0} of ${p.replicas.length}` : '-',
     lag: p.followers?.length ? human.count(Math.max(...p.followers.map(f => f.lag_records))) : '-',
-    waiting: isHere ? human.count(p.backlog.records) : '-',
+    records: isHere ? human.count(p.backlog.records) : '-',
     oldest: isHere ? human.seconds(p.backlog.oldest_seconds) : '-',
     rate: isDrainedHere ? human.rate(p.records_per_second) : '-',
   })

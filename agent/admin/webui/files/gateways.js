@@ -38,7 +38,7 @@ export function showSites(view) {
       gateways: s.alive < s.gateways ? `${s.alive} of ${s.gateways}` : s.gateways,
       devices: s.alive ? human.count(s.devices) : '-',
       received: s.alive ? human.rate(s.rates.received) : '-',
-      waiting: s.alive || s.backlog.records ? human.count(s.backlog.records) : '-',
+      backlog: s.alive || s.backlog.records ? human.count(s.backlog.records) : '-',
       buffer: s.buffer.text,
     })
   })
@@ -58,7 +58,7 @@ export function showGateways(view) {
       state: g.state_text + (!isAlive && g.seen_seconds >= 0 ? ` for ${human.seconds(g.seen_seconds)}` : ''),
       devices: r && isAlive ? human.count(r.devices) : '-',
       received: r && isAlive ? human.rate(r.rates.received) : '-',
-      waiting: isKnown ? human.count(r.backlog.records) : '-',
+      backlog: isKnown ? human.count(r.backlog.records) : '-',
       oldest: isKnown ? human.seconds(r.backlog.oldest_seconds) : '-',
       buffer: g.buffer.text,
       version: r ? human.version(r.software) : '-',

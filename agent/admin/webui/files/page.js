@@ -12,28 +12,28 @@ import {showDrain} from './drain.js'
 import {showGateway} from './gateway.js'
 import {allowTail} from './tail.js'
 
-const patience = 3000         // milliseconds until a missing answer is shown
+const staleAfter = 3000       // milliseconds until a missing response is shown
 const hiddenInterval = 20_000 // a tab in the background still shows its title and its icon
 
 const page = name => document.getElementById(name)
 
 let latest                // the fleet.View that is shown
-let answered = new Date() // its time
+let responded = new Date() // its time
 let asked                 // time of the first request since then
-let failure               // why there is no answer
+let failure               // why there is no response
 
 async function update() {
   asked ??= Date.now()
   try {
     const site = choice('site')
     const view = await get('fleet', {site, ...siteQuery()})
-    answered = new Date()
+    responded = new Date()
     asked = failure = undefined
     if (site === choice('site')) show(view)
   } catch (error) {
-    failure = error instanceof Unreachable ? 'does not answer' : `can't show the gateways: ${error.message}`
+    failure = error instanceof Unreachable ? 'does not respond' : `can't show the gateways: ${error.message}`
   }
-  showVerdict()
+  showSummary()
 }
 
 function show(view) {
@@ -55,22 +55,22 @@ function show(view) {
   }
 }
 
-// showVerdict shows the verdict in the first line, the title and the icon. While the server does not answer, the verdict is unknown.
-function showVerdict() {
-  const isLost = Boolean(failure || asked && Date.now() - asked > patience)
-  const server = latest?.gateway ?? 'The server', time = human.clock(answered)
-  setText(page('connection'), isLost ? 'no answer' : time)
+// showSummary shows the health summary in the first line, the title and the icon. While the server does not respond, the summary is unknown.
+function showSummary() {
+  const isLost = Boolean(failure || asked && Date.now() - asked > staleAfter)
+  const server = latest?.gateway ?? 'The server', time = human.clock(responded)
+  setText(page('connection'), isLost ? 'no response' : time)
   page('connection').dataset.severity = isLost ? 'error' : ''
   document.body.classList.toggle('stale', isLost)
-  showText(page('unreachable'), isLost && `${server} ${failure ?? 'does not answer'}, since ${time}. The page shows the state of that time.`)
+  showText(page('unreachable'), isLost && `${server} ${failure ?? 'does not respond'} since ${time}. This is the last known state.`)
 
-  const verdict = isLost ? {text: `${server} does not answer. The state is unknown.`, severity: 'error'} : latest?.summary
-  if (!verdict) return
-  const [, cause, effect] = verdict.text.match(/^(.*\.) (.*)$/s) ?? [, verdict.text, ''] // a narrow page breaks the line between them
+  const summary = isLost ? {text: `${server} does not respond. The state is unknown.`, severity: 'error'} : latest?.summary
+  if (!summary) return
+  const [, cause, effect] = summary.text.match(/^(.*\.) (.*)$/s) ?? [, summary.text, ''] // a narrow page breaks the line between them
   fill(page('summary'), {cause, effect})
-  page('summary').dataset.severity = verdict.severity ?? ''
-  setText(document.querySelector('title'), `${verdict.text} · ${latest?.site ?? 'Cistern'}`)
-  const icon = document.querySelector('[rel=icon]'), file = `icon-${verdict.severity ?? 'healthy'}.svg`
+  page('summary').dataset.severity = summary.severity ?? ''
+  setText(document.querySelector('title'), `${summary.text} · ${latest?.site ?? 'Cistern'}`)
+  const icon = document.querySelector('[rel=icon]'), file = `icon-${summary.severity ?? 'healthy'}.svg`
   if (icon.getAttribute('href') !== file) icon.href = file
 }
 
@@ -88,4 +88,4 @@ function showPipeline(view) {
 const updateNow = repeat(1000, update, hiddenInterval)
 addEventListener('hashchange', updateNow)
 onSiteQuery(updateNow)
-setInterval(showVerdict, 1000)
+setInterval(showSummary, 1000)

@@ -1,4 +1,4 @@
-// The plot of a day, drawn by uPlot: messages in and out, and the waiting ones if there were any.
+// The plot of a day, drawn by uPlot: messages in and out, and the backlog if there was one.
 
 /* global uPlot */
 import {fill} from './dom.js'
@@ -12,27 +12,27 @@ const incrs = [...Array(15).keys()].flatMap(i => [1, 2, 5].map(n => n * 10 ** i)
 
 let chart
 
-// plot draws four arrays: Unix seconds, waiting messages, and messages a second in and out.
+// plot draws four arrays: Unix seconds, the backlog, and messages a second in and out.
 export function plot(figure, data) {
   chart ??= draw(figure)
-  const [times, waiting, received, sent] = data
-  const hasWaiting = Math.max(...waiting) > fewSeconds * Math.max(...received)
-  chart.setData([times, hasWaiting ? waiting : waiting.map(() => null), received, sent])
+  const [times, backlog, received, sent] = data
+  const hasBacklog = Math.max(...backlog) > fewSeconds * Math.max(...received)
+  chart.setData([times, hasBacklog ? backlog : backlog.map(() => null), received, sent])
   caption(figure)
 }
 
 // caption shows the values at the pointer, or the present ones.
 function caption(figure) {
-  const [times, waiting, received, sent] = chart.data
+  const [times, backlog, received, sent] = chart.data
   const i = chart.cursor.idx ?? times.length - 1
   const rate = r => r === null ? 'unknown' : `${human.rate(r)}/s`
   fill(figure, {
     time: i < times.length - 1 ? human.clock(times[i] * 1000, false) : 'now',
     in: `in ${rate(received[i])}`,
     out: `out ${rate(sent[i])}`,
-    waiting: waiting[i] === null ? '' : `waiting ${human.count(waiting[i])}`,
+    backlog: backlog[i] === null ? '' : `backlog ${human.count(backlog[i])}`,
   })
-  figure.querySelector('.plot').ariaLabel = `Plot of the last 24 hours. At most ${rate(Math.max(...received))} in, and ${human.count(Math.max(...waiting))} waiting`
+  figure.querySelector('.plot').ariaLabel = `Plot of the last 24 hours. At most ${rate(Math.max(...received))} in, and ${human.count(Math.max(...backlog))} in the backlog`
 }
 
 // labelWidth returns the width of an axis with these labels, in pixels.
@@ -51,17 +51,17 @@ function draw(figure) {
     width: box.clientWidth, height,
     legend: {show: false},
     cursor: {y: false, drag: {x: false, y: false}},
-    scales: {x: {range: (_, first, last) => [last - day, last]}, y: fromZero, waiting: fromZero},
+    scales: {x: {range: (_, first, last) => [last - day, last]}, y: fromZero, backlog: fromZero},
     series: [
       {},
-      {scale: 'waiting', stroke: color('--waiting'), fill: color('--waiting'), points},
+      {scale: 'backlog', stroke: color('--backlog'), fill: color('--backlog'), points},
       {stroke: color('--accent'), width: 2, points},
       {stroke: color('--text'), width: 1.5, dash: [5, 4], points},
     ],
     axes: [
       {...axis, size: 24, values: (_, times) => times.map(t => human.clock(t * 1000, false))},
       {...axis, size: labelWidth, incrs, values: (_, rates) => rates.map(r => `${human.count(r)}/s`)},
-      {...axis, size: labelWidth, incrs, scale: 'waiting', side: 1, grid: {show: false}, values: ({data}, counts) => counts.map(n => data[1].at(-1) === null ? '' : human.count(n))},
+      {...axis, size: labelWidth, incrs, scale: 'backlog', side: 1, grid: {show: false}, values: ({data}, counts) => counts.map(n => data[1].at(-1) === null ? '' : human.count(n))},
     ],
     hooks: {setCursor: [({data}) => data[0].length && caption(figure)]},
   }, [[], [], [], []], box)

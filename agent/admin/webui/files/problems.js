@@ -37,12 +37,12 @@ function headline({headline, title}) {
   return headline.startsWith(title) ? headline[0].toUpperCase() + headline.slice(1) : headline
 }
 
-// isShort reports whether the facts of a consequence fit into its line. Others are at the end of the box.
+// isShort reports whether the details of a consequence fit into its line. Others are at the end of the box.
 function isShort({details}) {
   return details.length === 1 && details[0].length <= 80
 }
 
-// consequenceText has the cure only for an error. Otherwise that of the cause is enough.
+// consequenceText includes the hint only for an error. Otherwise the hint of the cause is enough.
 function consequenceText(problem) {
   const {details, severity, hint} = problem
   return `${headline(problem)}${isShort(problem) ? `: ${details[0]}` : ''}. ${severity === 'error' ? hint : ''}`

@@ -1,20 +1,20 @@
-// Requests to the server of the page: a gateway, or `cistern fleet` at the centre.
+// Requests to the server behind the web UI: a gateway, or `cistern fleet`.
 
-const answerTimeout = 10_000 // milliseconds
+const responseTimeout = 10_000 // milliseconds
 
-// address returns the URL of a path. If the page was opened with a user and a password in its URL, fetch refuses relative paths.
+// address returns the URL of a path. If the page was opened with a user and a password in its URL, fetch rejects relative paths.
 export function address(path) {
   return new URL(path, location.origin + location.pathname).href
 }
 
-// get returns the JSON at a path, with these parameters. Without an answer it throws an Unreachable,
-// and the error's text if the server refuses.
+// get returns the JSON at a path, with these parameters. Without a response it throws an Unreachable,
+// and the error's text if the server rejects the request.
 export function get(path, parameters = {}) {
   const query = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value))
   return request(query.size ? `${path}?${query}` : path)
 }
 
-// post sends an order.
+// post sends an admin request.
 export function post(path, order) {
   return request(path, {method: 'POST', headers: {'Content-Type': 'application/json'}, body: JSON.stringify(order)})
 }
@@ -24,10 +24,10 @@ export class Unreachable extends Error {}
 async function request(path, options) {
   let response, text
   try {
-    response = await fetch(address(path), {signal: AbortSignal.timeout(answerTimeout), ...options})
+    response = await fetch(address(path), {signal: AbortSignal.timeout(responseTimeout), ...options})
     text = await response.text()
   } catch (cause) {
-    throw new Unreachable('no answer', {cause})
+    throw new Unreachable('no response', {cause})
   }
   if (response.ok) return JSON.parse(text)
   throw new Error(text.startsWith('{') ? JSON.parse(text).error : `${response.status} ${text}`)

@@ -1,4 +1,4 @@
-// A live view of the confirmed messages that match a topic filter.
+// A live view of the acknowledged messages that match a topic filter.
 
 import {field, fill, make, setText, showText} from './dom.js'
 import {address} from './server.js'

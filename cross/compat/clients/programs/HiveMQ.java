@@ -9,7 +9,7 @@ import java.util.concurrent.TimeUnit;
 
 /** Test program for the HiveMQ client. Its input and output: see doc.go. */
 class HiveMQ {
-    /** Publishes a reading. The result is completed when the server has confirmed it. */
+    /** Publishes a reading. The result is completed when the server has acknowledged it. */
     interface Publisher {
         CompletableFuture<?> publish(MqttQos qos, byte[] reading);
     }
@@ -24,7 +24,7 @@ class HiveMQ {
             MqttQos qos = MqttQos.fromCode(line.charAt(0) - '0');
             String reading = line.substring(2);
             publisher.publish(qos, reading.getBytes()).whenComplete((result, error) ->
-                System.out.println(error == null ? "confirmed " + reading : "refused " + reading + " " + error));
+                System.out.println(error == null ? "acked " + reading : "rejected " + reading + " " + error));
             System.out.println("accepted " + reading);
         }
     }

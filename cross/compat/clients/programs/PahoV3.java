@@ -21,16 +21,16 @@ class PahoV3 {
             try {
                 publisher.publish(topic, reading.getBytes(), line.charAt(0) - '0', false, null, new IMqttActionListener() {
                     public void onSuccess(IMqttToken token) {
-                        System.out.println("confirmed " + reading);
+                        System.out.println("acked " + reading);
                     }
 
                     public void onFailure(IMqttToken token, Throwable error) {
-                        System.out.println("refused " + reading + " " + error);
+                        System.out.println("rejected " + reading + " " + error);
                     }
                 });
                 System.out.println("accepted " + reading);
             } catch (Exception error) {
-                System.out.println("refused " + reading + " " + error);
+                System.out.println("rejected " + reading + " " + error);
             }
         }
     }

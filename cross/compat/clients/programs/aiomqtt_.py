@@ -11,12 +11,12 @@ publish_port, subscribe_port, version, topic = sys.argv[1:]
 
 
 def new_client(name, port):
-    settings = {"protocol": aiomqtt.ProtocolVersion.V311, "clean_session": False}
+    options = {"protocol": aiomqtt.ProtocolVersion.V311, "clean_session": False}
     if version == "5":
         session = Properties(PacketTypes.CONNECT)
         session.SessionExpiryInterval = 3600
-        settings = {"protocol": aiomqtt.ProtocolVersion.V5, "clean_start": False, "properties": session}
-    return aiomqtt.Client("127.0.0.1", int(port), identifier=name, keepalive=5, **settings)
+        options = {"protocol": aiomqtt.ProtocolVersion.V5, "clean_start": False, "properties": session}
+    return aiomqtt.Client("127.0.0.1", int(port), identifier=name, keepalive=5, **options)
 
 
 async def stay_connected(client, connected):
@@ -36,9 +36,9 @@ async def publish(client, connected, qos, reading):
     print("accepted", reading, flush=True)
     try:
         await client.publish(topic, reading, int(qos), timeout=120)
-        print("confirmed", reading, flush=True)
+        print("acked", reading, flush=True)
     except aiomqtt.MqttError as error:
-        print("refused", reading, error, flush=True)
+        print("rejected", reading, error, flush=True)
 
 
 async def main():
@@ -52,5 +52,5 @@ async def main():
         tasks.add(asyncio.create_task(publish(publisher, connected, *line.split())))
 
 
-logging.disable(logging.WARNING)  # aiomqtt logs the number of unconfirmed messages
+logging.disable(logging.WARNING)  # aiomqtt logs the number of unacknowledged messages
 asyncio.run(main())

@@ -1,6 +1,6 @@
 #!/bin/bash
-# Test program for mosquitto_pub and mosquitto_sub. Its input and output: see doc.go. It prints no "confirmed",
-# because mosquitto_pub does not report confirmations.
+# Test program for mosquitto_pub and mosquitto_sub. Its input and output: see doc.go. It prints no "acked",
+# because mosquitto_pub does not report acknowledgments.
 publish_port=$1 subscribe_port=$2 version=${3/4/311} topic=$4
 both=(-h 127.0.0.1 -V "$version" -k 5 -t "$topic" -c)
 subscriber=("${both[@]}" -p "$subscribe_port" -i "$topic-subscriber" -q 2)

@@ -21,7 +21,7 @@ const publisher = connect(topic, publishPort);
 readline.createInterface({ input: process.stdin }).on('line', (line) => {
   const [qos, reading] = line.split(' ');
   publisher.publish(topic, reading, { qos: +qos }, (error) => {
-    console.log(error ? `refused ${reading} ${error.message}` : 'confirmed ' + reading);
+    console.log(error ? `rejected ${reading} ${error.message}` : 'acked ' + reading);
   });
   console.log('accepted ' + reading);
 });

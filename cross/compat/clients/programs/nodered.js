@@ -36,10 +36,10 @@ RED.init(http.createServer(), {
   mqttReconnectTime: 1000, functionGlobalContext: { receive }, logging: { console: { level: 'error' } },
 });
 
-// The node "mqtt out" completes a message when it is confirmed.
+// The node "mqtt out" completes a message when it is acknowledged.
 RED.hooks.add('onComplete', ({ msg, error, node }) => {
   if (node.id === 'out' && msg.payload !== 'hello') {
-    console.log(error ? `refused ${msg.payload} ${error.message}` : 'confirmed ' + msg.payload);
+    console.log(error ? `rejected ${msg.payload} ${error.message}` : 'acked ' + msg.payload);
   }
 });
 
@@ -52,7 +52,7 @@ RED.start().then(() => {
   require('readline').createInterface({ input: process.stdin }).on('line', (line) => {
     const [qos, payload] = line.split(' ');
     if (!RED.nodes.getNode('publish-to').connected) { // without a connection, the node "mqtt out" drops messages without an error
-      console.log(`refused ${payload} Node-RED is not connected`);
+      console.log(`rejected ${payload} Node-RED is not connected`);
       return;
     }
     out().receive({ payload, qos: +qos });

@@ -23,16 +23,16 @@ def connect(name, port, on_connect=None):
         client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, client_id=name, protocol=mqtt.MQTTv5)
         session = Properties(PacketTypes.CONNECT)
         session.SessionExpiryInterval = 3600
-        settings = {"clean_start": False, "properties": session}
+        options = {"clean_start": False, "properties": session}
     else:
         client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, client_id=name, protocol=mqtt.MQTTv311, clean_session=False)
-        settings = {}
+        options = {}
     client.reconnect_delay_set(1, 1)
     client.on_connect = on_connect
     client.on_subscribe = lambda *_: print_line("subscribed")
     client.on_message = lambda _, __, message: print_line("got", message.payload.decode())
     client.on_publish = lambda _, __, packet_id, *___: published.put(packet_id)
-    client.connect("127.0.0.1", int(port), keepalive=5, **settings)
+    client.connect("127.0.0.1", int(port), keepalive=5, **options)
     client.loop_start()
     return client
 
@@ -42,15 +42,15 @@ def subscribe_once(client, userdata, flags, *_):
         client.subscribe(topic, 2)
 
 
-def confirm():
+def report_acks():
     while True:
         packet_id = published.get()
         while packet_id not in readings:  # on_publish may be called before publish returns
             time.sleep(0.01)
-        print_line("confirmed", readings.pop(packet_id))
+        print_line("acked", readings.pop(packet_id))
 
 
-threading.Thread(target=confirm, daemon=True).start()
+threading.Thread(target=report_acks, daemon=True).start()
 subscriber = connect(topic + "-subscriber", subscribe_port, subscribe_once)
 publisher = connect(topic, publish_port)
 for line in sys.stdin:

@@ -32,8 +32,8 @@ class JavaClient {
     }
 
     static void produce(String bootstrap, String topic) throws Exception {
-        Map<String, Object> settings = Map.of("bootstrap.servers", bootstrap, "compression.type", "lz4");
-        try (var producer = new KafkaProducer<>(settings, new StringSerializer(), new StringSerializer())) {
+        Map<String, Object> options = Map.of("bootstrap.servers", bootstrap, "compression.type", "lz4");
+        try (var producer = new KafkaProducer<>(options, new StringSerializer(), new StringSerializer())) {
             var input = new BufferedReader(new InputStreamReader(System.in));
             List<Future<?>> pending = new ArrayList<>();
             for (String line; (line = input.readLine()) != null; ) {
@@ -46,8 +46,8 @@ class JavaClient {
     }
 
     static void consume(String bootstrap, String topic, String group) {
-        Map<String, Object> settings = Map.of("bootstrap.servers", bootstrap, "group.id", group, "auto.offset.reset", "earliest");
-        var consumer = new KafkaConsumer<>(settings, new StringDeserializer(), new StringDeserializer());
+        Map<String, Object> options = Map.of("bootstrap.servers", bootstrap, "group.id", group, "auto.offset.reset", "earliest");
+        var consumer = new KafkaConsumer<>(options, new StringDeserializer(), new StringDeserializer());
         Thread reader = Thread.currentThread();
         Runtime.getRuntime().addShutdownHook(new Thread(() -> {
             consumer.wakeup();
