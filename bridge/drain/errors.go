@@ -26,7 +26,7 @@ const (
 	Recode                           // the upstream does not support the batch's codec; Sender.Traits now lists others
 )
 
-var errorKindNames = [...]string{"retry", "misplaced", "forgotten", "rejected", "corrupt", "denied", "recode"}
+var errorKindNames = [...]string{"retry", "out_of_sequence", "unknown_producer", "rejected", "corrupt", "denied", "recode"}
 
 // String returns the name of the kind.
 func (k ErrorKind) String() string {

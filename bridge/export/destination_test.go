@@ -270,7 +270,7 @@ func TestImportRejectsInvalidChunks(t *testing.T) {
 	short := testChunk(t, 0, 3)
 	short.Batches = short.Batches[:len(short.Batches)-1]
 	for want, chunk := range map[string]transfer.Chunk{
-		"checksum": damaged, "declare it in the configuration": other, "0 bytes": empty, `no stream "cistern.x"`: reserved, "cut short": short,
+		"checksum": damaged, "declare it in the configuration": other, "0 bytes": empty, `no stream "cistern.x"`: reserved, "truncated": short,
 	} {
 		if _, err := c.Import(t.Context(), chunk); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got error %v, want %q", err, want)

@@ -46,7 +46,7 @@ const (
 )
 
 // ACLReason is the prefix of the reason for every problem caused by an ACL. [Problem.IsDenial] matches on it.
-const ACLReason = "the access rules "
+const ACLReason = "the ACL rules "
 
 // IsDenial reports whether the message or subscription was denied by an ACL.
 func (p *Problem) IsDenial() bool { return strings.Contains(p.Reason, ACLReason) }

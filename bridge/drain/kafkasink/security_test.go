@@ -55,7 +55,7 @@ func TestTLSAndSASL(t *testing.T) {
 		"no client certificate": {opts: onlyTLS, tls: &certs.Client{Enabled: true, CAFile: files.CAFile}, fail: "cert_file"},
 		"expired by our clock": {opts: onlyTLS,
 			tls: &files, time: func() time.Time { return time.Now().AddDate(3, 0, 0) }, fail: "correct the clock"},
-		"too old": {opts: []kfake.Opt{kfake.SeedTopics(1, "secret"), kfake.MaxVersions(kversion.V0_10_2())}, fail: "lacks a request that is needed"},
+		"too old": {opts: []kfake.Opt{kfake.SeedTopics(1, "secret"), kfake.MaxVersions(kversion.V0_10_2())}, fail: "lacks a required request"},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {

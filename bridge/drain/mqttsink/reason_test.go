@@ -173,7 +173,7 @@ func TestConnectionClosed(t *testing.T) {
 				}
 				return connack(p.Version, packet.Success, nil)
 			}
-			if o := drainTenRecords(t, b); !slices.Equal(o.deadLetters, []string{"s/0@5-5 CONNECTION_CLOSED"}) || !strings.Contains(o.errors, "the broker ended the connection") {
+			if o := drainTenRecords(t, b); !slices.Equal(o.deadLetters, []string{"s/0@5-5 CONNECTION_CLOSED"}) || !strings.Contains(o.errors, "the broker closed the connection") {
 				t.Errorf("got %+v, want the rejected record in the dead-letter queue", o)
 			}
 		})
@@ -196,7 +196,7 @@ func TestConnectionRefused(t *testing.T) {
 				}
 				return connack(p.Version, packet.Success, nil)
 			}
-			if o := drainTenRecords(t, b); len(o.deadLetters) > 0 || !strings.Contains(o.errors, "refuses the connection: "+code.String()) || b.version != packet.V5 {
+			if o := drainTenRecords(t, b); len(o.deadLetters) > 0 || !strings.Contains(o.errors, "rejected the connection: "+code.String()) || b.version != packet.V5 {
 				t.Errorf("got %+v in MQTT %s, want no dead letters, the reason %q, and MQTT 5", o, b.version, code)
 			}
 		})
